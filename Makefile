@@ -1,9 +1,9 @@
-# Every target with its help line; `make help` prints them.
+# Run `make help` to list the targets.
 SHELL := /bin/bash
 .DEFAULT_GOAL := build
 TOOL := go tool -modfile=tools/go.mod
-# The packages of bench/ that are ours; ./caddy would have all of Caddy compiled.
-BENCHED := . ./backend ./relay ./reverseproxy
+# Packages in bench/ to lint. ./caddy is omitted to avoid compiling Caddy.
+BENCH_PKGS := . ./backend ./relay ./reverseproxy
 export GOFLAGS := -buildvcs=false
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 
@@ -22,7 +22,7 @@ build: ## build bin/fairlead (the default)
 	go build -ldflags "-X github.com/fairlead-platform/fairlead/internal/cli.version=$(VERSION)" -o bin/fairlead ./cmd/fairlead
 
 .PHONY: demo
-demo: build ## build, start everything, deploy, send requests through a new revision, say what happened, and stay open
+demo: build ## start a local cluster and demonstrate a rollout under load
 	@scripts/demo.sh
 
 .PHONY: test
@@ -49,12 +49,12 @@ lint: ## gofumpt, go vet, staticcheck (bench too), buf lint, buf breaking
 	  if [ -n "$$bad" ]; then echo "not gofumpt'ed (run: make format):"; echo "$$bad"; exit 1; fi
 	go vet -tags $(ALL_TAGS) ./...
 	$(TOOL) staticcheck -tags $(ALL_TAGS) ./...
-	cd bench && go vet $(BENCHED) && go tool -modfile=../tools/go.mod staticcheck $(BENCHED)
+	cd bench && go vet $(BENCH_PKGS) && go tool -modfile=../tools/go.mod staticcheck $(BENCH_PKGS)
 	$(TOOL) buf lint
 	$(TOOL) buf breaking --against api/image.binpb
 
 .PHONY: format
-format: ## rewrite Go files as gofumpt does
+format: ## format Go files with gofumpt
 	$(TOOL) gofumpt -w $$(git ls-files '*.go' | grep -v '\.pb\.go$$' | grep -v connect/)
 
 .PHONY: generate
@@ -63,7 +63,7 @@ generate: ## generate code from api/*.proto and the command-line reference
 	go run ./cmd/fairlead reference > docs/reference/cli.md
 
 .PHONY: api-accept
-api-accept: ## make today's contracts the base of the breaking-change check
+api-accept: ## use the current API as the baseline for the breaking-change check
 	$(TOOL) buf build -o api/image.binpb
 
 .PHONY: bench
@@ -72,15 +72,15 @@ bench: ## compare with peers and print ratios (not part of CI; see bench/RESULTS
 	cd bench && go run . $(BENCH)
 
 .PHONY: soak
-soak: ## deploy 1,000 and 100 times under load with everything killed in rotation (SOAK=1000x200ms,100x3s); a short form runs in make test-all
+soak: ## deploy repeatedly under load while killing each role in turn (SOAK=1000x200ms,100x3s); a short form runs in make test-all
 	go test -tags slow ./e2e -count=1 -run 'TestDeploysInARow' -soak=$${SOAK:-1000x200ms,100x3s} -timeout 3h -v
 
 .PHONY: crashpoints
-crashpoints: ## try all pairs of faults at the controller's calls, one shard of 40 (SHARD=0/40 to 39/40); singles and a sample run in make test-all
+crashpoints: ## test one shard of all controller fault pairs (SHARD=0/40 to 39/40); single faults and sampled pairs run in make test-all
 	FAIRLEAD_SHARD=$${SHARD:-0/40} go test -tags integration $(CRASHPOINTS) -count=1 -run Crashpoints -pairs=all -timeout 30m
 
 .PHONY: mutants
-mutants: ## take each rule of deployments out of the code in turn, and see that its test fails (RULE=words tries some)
+mutants: ## break each deployment invariant and check that its test fails (filter with RULE=text)
 	go run ./scripts/mutants -only "$(RULE)"
 
 .PHONY: fuzz
@@ -88,7 +88,7 @@ fuzz: ## run every fuzz target for FUZZTIME each (default 20s)
 	@scripts/fuzz.sh $${FUZZTIME:-20s}
 
 .PHONY: clean
-clean: ## remove what was built
+clean: ## remove build output
 	rm -rf bin
 
 .PHONY: help

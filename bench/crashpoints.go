@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// leastCases of the crash points that two cores try in a minute.
-const leastCases = 2000
+// minCasesPerMinute is the target crash-point throughput on two cores.
+const minCasesPerMinute = 2000
 
 // benchCrashpoints runs the harness as `make test-all` does and counts its cases.
 func benchCrashpoints(ctx context.Context, b *bench) (*section, error) {
 	const pkg = "./internal/testutil/crashpoints"
-	// Compiling is no part of the figure.
-	if _, err := output1(ctx, "..", "go", "test", "-tags=integration", "-count=1", "-run", "^$", pkg); err != nil {
+	// Compile first, to exclude build time.
+	if _, err := runCommand(ctx, "..", "go", "test", "-tags=integration", "-count=1", "-run", "^$", pkg); err != nil {
 		return nil, err
 	}
 	args := []string{"test", "-tags=integration", "-count=1", "-run", "^TestCrashpoints$", "-v", "-timeout", "30m"}
@@ -24,16 +24,16 @@ func benchCrashpoints(ctx context.Context, b *bench) (*section, error) {
 	} else {
 		args = append(args, pkg, "-pairs=sample")
 	}
-	began := time.Now()
-	out, err := output1(ctx, "..", "go", args...)
-	took := time.Since(began)
+	startedAt := time.Now()
+	out, err := runCommand(ctx, "..", "go", args...)
+	elapsed := time.Since(startedAt)
 	if err != nil {
 		return nil, err
 	}
 	cases, pairs := 0, 0
 	for lines := bufio.NewScanner(strings.NewReader(out)); lines.Scan(); {
 		text, ok := strings.CutPrefix(strings.TrimSpace(lines.Text()), "--- PASS: ")
-		if !ok || strings.Count(text, "/") < 2 { // an operation, whose cases follow
+		if !ok || strings.Count(text, "/") < 2 { // a parent test, not a case
 			continue
 		}
 		cases++
@@ -41,10 +41,10 @@ func benchCrashpoints(ctx context.Context, b *bench) (*section, error) {
 			pairs++
 		}
 	}
-	rate := float64(cases) / took.Minutes()
-	t := verdicts()
-	t.judge("crash points, cases a minute", fmt.Sprintf("%.0f", rate), fmt.Sprintf("≥ %d on 2 cores", leastCases), rate >= leastCases)
-	d := table{head: []string{"cases", "of which pairs", "took"}}
-	d.add(fmt.Sprint(cases), fmt.Sprint(pairs), took.Round(time.Second).String())
-	return &section{tables: []table{t, d}, notes: []string{"Without the race detector; one case in fifty is tried a second time over SQLite, and counts once."}}, nil
+	rate := float64(cases) / elapsed.Minutes()
+	t := newTargetTable()
+	t.addResult("crash-point cases per minute", fmt.Sprintf("%.0f", rate), fmt.Sprintf("≥ %d on 2 cores", minCasesPerMinute), rate >= minCasesPerMinute)
+	d := table{head: []string{"cases", "fault pairs", "duration"}}
+	d.add(fmt.Sprint(cases), fmt.Sprint(pairs), elapsed.Round(time.Second).String())
+	return &section{tables: []table{t, d}, notes: []string{"Run without the race detector. One case in 50 is repeated on SQLite and counted once."}}, nil
 }

@@ -7,17 +7,16 @@ import (
 	"time"
 )
 
-// Readiness asks for a process to be live so long; it is no part of the figure.
+// minReady is the default --min-ready, which is subtracted from the measured times.
 const (
-	readyFor   = 3 * time.Second
-	mostBeside = 300 * time.Millisecond
-	deploys    = 11
+	minReady          = 3 * time.Second
+	maxDeployOverhead = 300 * time.Millisecond
+	deploys           = 11
 )
 
-// benchDeploy deploys one revision after the other and takes the time of the
-// command from its start to its end, as a person at a terminal would.
+// benchDeploy measures the wall-clock time of successive `fairlead deploy` commands.
 func benchDeploy(ctx context.Context, b *bench) (*section, error) {
-	program, err := b.backend(ctx)
+	program, err := b.buildBackend(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -25,23 +24,23 @@ func benchDeploy(ctx context.Context, b *bench) (*section, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer p.end()
-	var beside []float64
-	took := steps{}
+	defer p.close()
+	var overhead []float64
+	elapsed := stepTimes{}
 	for n := range deploys {
-		began := time.Now()
+		startedAt := time.Now()
 		if _, err := p.deploy(ctx, program, n); err != nil {
 			return nil, err
 		}
-		beside = append(beside, float64(time.Since(began)-readyFor)/float64(time.Millisecond))
-		if err := took.read(ctx, p, n+1); err != nil {
+		overhead = append(overhead, float64(time.Since(startedAt)-minReady)/float64(time.Millisecond))
+		if err := elapsed.read(ctx, p, n+1); err != nil {
 			return nil, err
 		}
 	}
-	t := verdicts()
-	t.judge("a deploy beyond the 3 s of readiness, median of 11", fmt.Sprintf("%.0f ms", median(beside)), "≤ "+ms(mostBeside), median(beside) <= float64(mostBeside.Milliseconds()))
-	t.judge("the longest of them", fmt.Sprintf("%.0f ms", slices.Max(beside)), "≤ "+ms(mostBeside), slices.Max(beside) <= float64(mostBeside.Milliseconds()))
-	return &section{tables: []table{t, took.table()}, notes: []string{
-		"From the start of the command to its end. The first stores the program (2 MB) and makes the service; the others make a revision.",
+	t := newTargetTable()
+	t.addResult("deploy time excluding the 3 s readiness period, median of 11", fmt.Sprintf("%.0f ms", median(overhead)), "≤ "+ms(maxDeployOverhead), median(overhead) <= float64(maxDeployOverhead.Milliseconds()))
+	t.addResult("slowest deploy", fmt.Sprintf("%.0f ms", slices.Max(overhead)), "≤ "+ms(maxDeployOverhead), slices.Max(overhead) <= float64(maxDeployOverhead.Milliseconds()))
+	return &section{tables: []table{t, elapsed.table()}, notes: []string{
+		"Wall-clock time of the command. The first deploy uploads the executable (2 MB) and creates the service; the others create a revision.",
 	}}, nil
 }

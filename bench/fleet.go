@@ -12,10 +12,10 @@ import (
 	"strings"
 )
 
-// fleet is the product with every role a process of its own: a control, two
-// gateways and a host on one data folder. The product's process is control's.
+// fleet is a control plane, two gateways and a host, running as separate processes with one data
+// directory. The embedded cluster's process is the control plane.
 type fleet struct {
-	*product
+	*cluster
 	gateways []*fleetGateway
 	host     *process
 	client   *http.Client
@@ -23,12 +23,12 @@ type fleet struct {
 
 type fleetGateway struct {
 	*process
-	name, address, poll string
+	name, address, hostListen string
 }
 
-// fleet starts one, and deploys two revisions of the backend as "bench".
-func (b *bench) fleet(ctx context.Context) (*fleet, error) {
-	backend, err := b.backend(ctx)
+// startFleet starts a fleet and deploys two revisions of the backend as "bench".
+func (b *bench) startFleet(ctx context.Context) (*fleet, error) {
+	backend, err := b.buildBackend(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -36,24 +36,24 @@ func (b *bench) fleet(ctx context.Context) (*fleet, error) {
 	if err != nil {
 		return nil, err
 	}
-	free, err := addresses(6)
+	free, err := freeAddresses(6)
 	if err != nil {
 		return nil, err
 	}
-	f := &fleet{product: &product{program: program, api: free[0], ops: free[1], gateway: free[2]}}
-	f.client = f.operator()
+	f := &fleet{cluster: &cluster{program: program, api: free[0], ops: free[1], gateway: free[2]}}
+	f.client = f.apiClient()
 	if f.data, err = os.MkdirTemp(b.dir, "data"); err != nil {
 		return nil, err
 	}
-	f.gateways = []*fleetGateway{{name: "gw1", address: free[2], poll: free[3]}, {name: "gw2", address: free[4], poll: free[5]}}
-	if err := f.begin(ctx, backend); err != nil {
-		f.end()
+	f.gateways = []*fleetGateway{{name: "gw1", address: free[2], hostListen: free[3]}, {name: "gw2", address: free[4], hostListen: free[5]}}
+	if err := f.setUp(ctx, backend); err != nil {
+		f.close()
 		return nil, err
 	}
 	return f, nil
 }
 
-func (f *fleet) begin(ctx context.Context, backend string) error {
+func (f *fleet) setUp(ctx context.Context, backend string) error {
 	if err := f.startControl(ctx); err != nil {
 		return err
 	}
@@ -66,7 +66,7 @@ func (f *fleet) begin(ctx context.Context, backend string) error {
 	if err != nil {
 		return err
 	}
-	f.host, err = f.role(ctx, "host", "--name", "h1", "--control", f.api, "--token", strings.TrimSpace(token))
+	f.host, err = f.startRole(ctx, "host", "--name", "h1", "--control", f.api, "--token", strings.TrimSpace(token))
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (f *fleet) begin(ctx context.Context, backend string) error {
 	return nil
 }
 
-func (f *fleet) role(ctx context.Context, role string, args ...string) (*process, error) {
+func (f *fleet) startRole(ctx context.Context, role string, args ...string) (*process, error) {
 	if role != "control" {
 		args = append(args, "--ops", "127.0.0.1:0")
 	}
@@ -86,17 +86,17 @@ func (f *fleet) role(ctx context.Context, role string, args ...string) (*process
 	if err != nil {
 		return nil, err
 	}
-	return p, p.await(ctx, "it said that it is up", func() bool { return strings.Contains(p.out.String(), role+" is up") })
+	return p, p.await(ctx, "the startup banner", func() bool { return strings.Contains(p.out.String(), role+" is up") })
 }
 
 func (f *fleet) startControl(ctx context.Context) (err error) {
-	f.process, err = f.role(ctx, "control", "--api", f.api, "--ops", f.ops)
+	f.process, err = f.startRole(ctx, "control", "--api", f.api, "--ops", f.ops)
 	return err
 }
 
-// startGateway starts it, with a token where it is the first time.
+// startGateway starts g, creating a join token on its first start.
 func (f *fleet) startGateway(ctx context.Context, g *fleetGateway) error {
-	args := []string{"--name", g.name, "--control", f.api, "--listen", g.address, "--poll", g.poll}
+	args := []string{"--name", g.name, "--control", f.api, "--listen", g.address, "--host-listen", g.hostListen}
 	if g.process == nil {
 		token, err := f.run(ctx, "token", "create", "--role", "gateway")
 		if err != nil {
@@ -104,28 +104,28 @@ func (f *fleet) startGateway(ctx context.Context, g *fleetGateway) error {
 		}
 		args = append(args, "--token", strings.TrimSpace(token))
 	}
-	p, err := f.role(ctx, "gateway", args...)
+	p, err := f.startRole(ctx, "gateway", args...)
 	g.process = p
 	return err
 }
 
-// kill ends it without asking.
+// kill sends SIGKILL and waits for the process to exit.
 func (p *process) kill() {
-	p.cmd.Process.Kill() // already gone is fine
+	p.cmd.Process.Kill() // it may have exited already
 	<-p.done
 }
 
-func (f *fleet) end() {
+func (f *fleet) close() {
 	f.client.CloseIdleConnections()
 	for _, p := range []*process{f.host, f.gateways[0].process, f.gateways[1].process, f.process} {
 		if p != nil {
 			p.stop()
 		}
 	}
-	os.RemoveAll(f.data) // the whole folder goes at the end in any case
+	os.RemoveAll(f.data) // best effort; the parent is removed on exit
 }
 
-// call one method of the API.
+// call invokes a unary API method.
 func (f *fleet) call(ctx context.Context, method string, request, response any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
@@ -151,12 +151,12 @@ func (f *fleet) call(ctx context.Context, method string, request, response any) 
 	return json.Unmarshal(text, response)
 }
 
-// served says whether routes and catalog give all to the revision, and both
-// gateways have acknowledged that.
-func (f *fleet) served(ctx context.Context, revision string) (bool, error) {
+// isServing reports whether the routes and catalog send all traffic to revision and both gateways
+// have acknowledged it.
+func (f *fleet) isServing(ctx context.Context, revision string) (bool, error) {
 	out, err := f.run(ctx, "status", "bench", "-o", "json")
 	if err != nil {
-		return false, nil // control is not there yet
+		return false, nil // the control plane is still starting
 	}
 	type part struct {
 		Revision string

@@ -8,65 +8,61 @@ import (
 	"time"
 )
 
-// Targets of the gateway, as ratios to Caddy's.
+// Gateway targets, as ratios to Caddy.
 const (
-	leastThroughput = 1.3
-	mostP99         = 1.0
+	minThroughputRatio = 1.3
+	maxP99Ratio        = 1.0
 )
 
-// A sample in which other programs had more than this share of the machine is
-// taken again, so often.
+// A sample is retried if unrelated processes used more than maxNoise of the machine's CPU.
 const (
-	disturbed = 0.10
-	tries     = 4
-	patience  = 5 * time.Minute // in all
+	maxNoise    = 0.10
+	maxAttempts = 4
+	retryBudget = 5 * time.Minute // for the whole benchmark
 )
 
 var connectionCounts = []int{1, 32, 256}
 
-// contest is the gateway's comparison while it runs.
-type contest struct {
-	proxies []*proxy
-	// pids of backends, beside the proxies' own.
-	pids    []int
-	samples map[string]map[int][]sample // :: proxy → connections → one per round
-	others  []float64                   // of each sample
-	// patience is how long may still be spent on waiting for a calm machine and on
-	// samples that are taken again.
-	patience time.Duration
+// comparison is the state of the gateway benchmark.
+type comparison struct {
+	proxies     []*proxy
+	backendPIDs []int
+	samples     map[string]map[int][]sample // by proxy and connection count; one per round
+	noise       []float64                   // one per sample
+	// retryBudget is the time remaining for retries and for waiting until the machine is idle.
+	retryBudget time.Duration
 }
 
-// sample is one proxy under load once.
+// sample is one load run against one proxy.
 type sample struct {
-	load
-	cpu time.Duration // of the proxy, per request
-	// others is the share of the machine's CPU time that neither load nor proxy
-	// nor backend used.
-	others float64
+	wrkResult
+	cpu time.Duration // proxy CPU time per request
+	// noise is the fraction of the machine's CPU time used by unrelated processes.
+	noise float64
 }
 
 func benchGateway(ctx context.Context, b *bench) (*section, error) {
-	c := &contest{samples: map[string]map[int][]sample{}, patience: patience}
+	c := &comparison{samples: map[string]map[int][]sample{}, retryBudget: retryBudget}
 	defer func() {
 		for _, p := range c.proxies {
 			p.stop()
 		}
 	}()
-	stop, err := c.assemble(ctx, b)
+	stop, err := c.setUp(ctx, b)
 	defer stop()
 	if err != nil {
 		return nil, err
 	}
-	if err := c.play(ctx, b); err != nil {
+	if err := c.runRounds(ctx, b); err != nil {
 		return nil, err
 	}
 	return c.section(b), nil
 }
 
-// assemble starts a backend with the peers before it, and ours with the same
-// program deployed behind it; whichever is idle costs nothing.
-func (c *contest) assemble(ctx context.Context, b *bench) (stop func(), err error) {
-	program, err := b.backend(ctx)
+// setUp starts the other proxies in front of one backend, and Fairlead with its own copy of that
+// backend.
+func (c *comparison) setUp(ctx context.Context, b *bench) (stop func(), err error) {
+	program, err := b.buildBackend(ctx)
 	if err != nil {
 		return func() {}, err
 	}
@@ -82,43 +78,42 @@ func (c *contest) assemble(ctx context.Context, b *bench) (stop func(), err erro
 	if err != nil {
 		return func() {}, err
 	}
-	c.pids = append(c.pids, backend.pid())
+	c.backendPIDs = append(c.backendPIDs, backend.pid())
 	if err := backend.awaitPort(ctx, address); err != nil {
 		return backend.stop, err
 	}
-	ours, err := c.ours(ctx, b, program)
+	ours, err := c.startFairlead(ctx, b, program)
 	if err != nil {
 		return backend.stop, err
 	}
-	peers, err := b.peers(ctx, address)
+	peers, err := b.startPeers(ctx, address)
 	c.proxies = append([]*proxy{ours}, peers...)
 	return backend.stop, err
 }
 
-func (c *contest) ours(ctx context.Context, b *bench, program string) (*proxy, error) {
+func (c *comparison) startFairlead(ctx context.Context, b *bench, program string) (*proxy, error) {
 	p, err := b.up(ctx)
 	if err != nil {
 		return nil, err
 	}
 	if _, err := p.deploy(ctx, program, 1); err != nil {
-		p.end()
+		p.close()
 		return nil, err
 	}
-	pid, err := p.instance(ctx)
+	pid, err := p.instancePID(ctx)
 	if err != nil {
-		p.end()
+		p.close()
 		return nil, err
 	}
-	c.pids = append(c.pids, pid)
-	return &proxy{name: "Fairlead", address: p.gateway, process: p.process, stop: p.end}, nil
+	c.backendPIDs = append(c.backendPIDs, pid)
+	return &proxy{name: "Fairlead", address: p.gateway, process: p.process, stop: p.close}, nil
 }
 
-// play takes the samples in rounds. In each everyone has a turn at every number
-// of connections, and who begins moves on by one.
-func (c *contest) play(ctx context.Context, b *bench) error {
+// runRounds samples every proxy at every connection count in each round, rotating their order.
+func (c *comparison) runRounds(ctx context.Context, b *bench) error {
 	for _, p := range c.proxies {
 		c.samples[p.name] = map[int][]sample{}
-		if _, err := b.wrk(ctx, p.address, hostName, 256, time.Second); err != nil { // to warm up
+		if _, err := b.wrk(ctx, p.address, hostName, 256, time.Second); err != nil { // warm-up
 			return fmt.Errorf("%s: %w", p.name, err)
 		}
 	}
@@ -126,7 +121,7 @@ func (c *contest) play(ctx context.Context, b *bench) error {
 		for _, n := range connectionCounts {
 			for i := range c.proxies {
 				p := c.proxies[(i+round)%len(c.proxies)]
-				if err := c.take(ctx, b, p, n); err != nil {
+				if err := c.recordSample(ctx, b, p, n); err != nil {
 					return fmt.Errorf("%s: %w", p.name, err)
 				}
 			}
@@ -136,35 +131,34 @@ func (c *contest) play(ctx context.Context, b *bench) error {
 	return nil
 }
 
-// take takes one sample. One that other programs disturbed is taken again, for
-// everyone alike; where that does not help, the least disturbed counts.
-func (c *contest) take(ctx context.Context, b *bench, p *proxy, connections int) error {
-	began := time.Now()
-	calm(ctx, c.patience)
-	best, err := c.try(ctx, b, p, connections)
+// recordSample measures p, retrying noisy runs, and records the least noisy one.
+func (c *comparison) recordSample(ctx context.Context, b *bench, p *proxy, connections int) error {
+	startedAt := time.Now()
+	waitForIdle(ctx, c.retryBudget)
+	best, err := c.measure(ctx, b, p, connections)
 	if err != nil {
 		return err
 	}
-	c.patience -= time.Since(began) - b.sample
-	for try := 1; try < tries && best.others > disturbed && c.patience > 0; try++ {
-		began := time.Now()
-		calm(ctx, c.patience)
-		s, err := c.try(ctx, b, p, connections)
+	c.retryBudget -= time.Since(startedAt) - b.sample
+	for try := 1; try < maxAttempts && best.noise > maxNoise && c.retryBudget > 0; try++ {
+		startedAt := time.Now()
+		waitForIdle(ctx, c.retryBudget)
+		s, err := c.measure(ctx, b, p, connections)
 		if err != nil {
 			return err
 		}
-		if s.others < best.others {
+		if s.noise < best.noise {
 			best = s
 		}
-		c.patience -= time.Since(began)
+		c.retryBudget -= time.Since(startedAt)
 	}
 	c.samples[p.name][connections] = append(c.samples[p.name][connections], best)
-	c.others = append(c.others, best.others)
+	c.noise = append(c.noise, best.noise)
 	return nil
 }
 
-func (c *contest) try(ctx context.Context, b *bench, p *proxy, connections int) (sample, error) {
-	before, err := c.used(p)
+func (c *comparison) measure(ctx context.Context, b *bench, p *proxy, connections int) (sample, error) {
+	before, err := c.cpuUsage(p)
 	if err != nil {
 		return sample{}, err
 	}
@@ -172,95 +166,95 @@ func (c *contest) try(ctx context.Context, b *bench, p *proxy, connections int) 
 	if err != nil {
 		return sample{}, err
 	}
-	after, err := c.used(p)
+	after, err := c.cpuUsage(p)
 	if err != nil {
 		return sample{}, err
 	}
 	all := float64(after.all - before.all)
 	known := float64(after.known - before.known + l.cpu)
 	return sample{
-		load: l, cpu: time.Duration(after.proxy-before.proxy) * time.Second / ticksPerSecond / time.Duration(l.requests),
-		others: max(0, all-known) / (b.sample.Seconds() * ticksPerSecond * float64(thisMachine().cores)),
+		wrkResult: l, cpu: time.Duration(after.proxy-before.proxy) * time.Second / ticksPerSecond / time.Duration(l.requests),
+		noise: max(0, all-known) / (b.sample.Seconds() * ticksPerSecond * float64(thisMachine().cores)),
 	}, nil
 }
 
-// calm waits until the machine has little to do, but not for long.
-func calm(ctx context.Context, most time.Duration) {
-	const look = 200 * time.Millisecond
-	idle := disturbed * look.Seconds() * ticksPerSecond * float64(thisMachine().cores)
-	for until := time.Now().Add(min(most, 10*time.Second)); time.Now().Before(until); {
-		before, errBefore := busy()
+// waitForIdle waits until the machine is mostly idle, for at most limit or 10 s.
+func waitForIdle(ctx context.Context, limit time.Duration) {
+	const interval = 200 * time.Millisecond
+	idle := maxNoise * interval.Seconds() * ticksPerSecond * float64(thisMachine().cores)
+	for until := time.Now().Add(min(limit, 10*time.Second)); time.Now().Before(until); {
+		before, errBefore := machineCPU()
 		select {
-		case <-time.After(look):
+		case <-time.After(interval):
 		case <-ctx.Done():
 			return
 		}
-		after, errAfter := busy()
+		after, errAfter := machineCPU()
 		if errBefore != nil || errAfter != nil || float64(after-before) <= idle {
 			return
 		}
 	}
 }
 
-// usage of CPU time, in ticks.
+// usageTicks is the CPU time of the proxy, of the proxy plus backends, and of the whole machine.
 type usageTicks struct {
 	proxy, known, all int64
 }
 
-func (c *contest) used(p *proxy) (u usageTicks, err error) {
-	if u.proxy, err = cpuOf(p.process.pid()); err != nil {
+func (c *comparison) cpuUsage(p *proxy) (u usageTicks, err error) {
+	if u.proxy, err = processCPU(p.process.pid()); err != nil {
 		return u, err
 	}
 	u.known = u.proxy
-	for _, pid := range c.pids {
-		one, err := cpuOf(pid)
+	for _, pid := range c.backendPIDs {
+		one, err := processCPU(pid)
 		if err != nil {
 			return u, err
 		}
 		u.known += one
 	}
-	u.all, err = busy()
+	u.all, err = machineCPU()
 	return u, err
 }
 
-func (c *contest) section(b *bench) *section {
+func (c *comparison) section(b *bench) *section {
 	measured := table{head: []string{"connections", "proxy", "requests/s", "p50", "p99", "CPU per request", "errors"}}
-	against := verdicts()
+	targets := newTargetTable()
 	for _, n := range connectionCounts {
 		for _, p := range c.proxies {
 			s := c.samples[p.name][n]
-			measured.add(fmt.Sprint(n), p.name, fmt.Sprintf("%.0f", median(each(s, rate))),
-				fmt.Sprintf("%.2f ms", median(each(s, p50))), fmt.Sprintf("%.2f ms", median(each(s, p99))),
-				fmt.Sprintf("%.0f µs", median(each(s, cpuPer))), fmt.Sprint(slices.Max(each(s, failures))))
+			measured.add(fmt.Sprint(n), p.name, fmt.Sprintf("%.0f", median(mapSamples(s, rate))),
+				fmt.Sprintf("%.2f ms", median(mapSamples(s, p50))), fmt.Sprintf("%.2f ms", median(mapSamples(s, p99))),
+				fmt.Sprintf("%.0f µs", median(mapSamples(s, cpuPerRequest))), fmt.Sprint(slices.Max(mapSamples(s, failures))))
 		}
 		ours, caddy := c.samples["Fairlead"][n], c.samples["Caddy"][n]
-		more := ratios(each(ours, rate), each(caddy, rate))
-		against.judge(fmt.Sprintf("requests/s, ours / Caddy's, %d connections", n), spread(more, "%.2f"),
-			fmt.Sprintf("≥ %.1f", leastThroughput), median(more) >= leastThroughput)
-		later := ratios(each(ours, p99), each(caddy, p99))
-		against.judge(fmt.Sprintf("p99, ours / Caddy's, %d connections", n), spread(later, "%.2f"),
-			fmt.Sprintf("≤ %.1f", mostP99), median(later) <= mostP99)
+		rateRatios := ratios(mapSamples(ours, rate), mapSamples(caddy, rate))
+		targets.addResult(fmt.Sprintf("requests/s relative to Caddy, %d connections", n), spread(rateRatios, "%.2f"),
+			fmt.Sprintf("≥ %.1f", minThroughputRatio), median(rateRatios) >= minThroughputRatio)
+		p99Ratios := ratios(mapSamples(ours, p99), mapSamples(caddy, p99))
+		targets.addResult(fmt.Sprintf("p99 relative to Caddy, %d connections", n), spread(p99Ratios, "%.2f"),
+			fmt.Sprintf("≤ %.1f", maxP99Ratio), median(p99Ratios) <= maxP99Ratio)
 	}
-	beside := table{head: []string{"requests/s, ours over"}}
+	relative := table{head: []string{"Fairlead requests/s relative to"}}
 	for _, n := range connectionCounts {
-		beside.head = append(beside.head, fmt.Sprintf("%d connections", n))
+		relative.head = append(relative.head, fmt.Sprintf("%d connections", n))
 	}
 	for _, p := range c.proxies[1:] {
 		row := []string{p.name}
 		for _, n := range connectionCounts {
-			row = append(row, spread(ratios(each(c.samples["Fairlead"][n], rate), each(c.samples[p.name][n], rate)), "%.2f"))
+			row = append(row, spread(ratios(mapSamples(c.samples["Fairlead"][n], rate), mapSamples(c.samples[p.name][n], rate)), "%.2f"))
 		}
-		beside.add(row...)
+		relative.add(row...)
 	}
-	return &section{tables: []table{measured, against, beside}, notes: []string{fmt.Sprintf(
-		"%d interleaved rounds of %s a sample; load, proxy and backend share the cores. In brackets: the least and the most of a round. "+
-			"ReverseProxy is net/http/httputil's; relay passes bytes on without reading them, which is what the network costs a Go program. "+
-			"Other programs of the machine used %.0f%% of its CPU time (median of the samples; at most %.0f%%); "+
-			"a sample with over %.0f%% was taken again up to %d times, and the least disturbed counts.",
-		b.runs, b.sample, 100*median(c.others), 100*slices.Max(c.others), 100*disturbed, tries-1)}}
+	return &section{tables: []table{measured, targets, relative}, notes: []string{fmt.Sprintf(
+		"%d interleaved rounds, %s per sample. The load generator, proxy and backend share the CPUs. Parentheses show the range across rounds. "+
+			"ReverseProxy is from net/http/httputil; relay copies bytes without parsing them, as a baseline for network cost in Go. "+
+			"Unrelated processes used a median of %.0f%% of CPU time (maximum %.0f%%); "+
+			"samples above %.0f%% were retried up to %d times, keeping the least noisy.",
+		b.runs, b.sample, 100*median(c.noise), 100*slices.Max(c.noise), 100*maxNoise, maxAttempts-1)}}
 }
 
-func each(all []sample, f func(sample) float64) []float64 {
+func mapSamples(all []sample, f func(sample) float64) []float64 {
 	out := make([]float64, len(all))
 	for i, s := range all {
 		out[i] = f(s)
@@ -268,8 +262,8 @@ func each(all []sample, f func(sample) float64) []float64 {
 	return out
 }
 
-func rate(s sample) float64     { return s.rate }
-func p50(s sample) float64      { return float64(s.p50) / float64(time.Millisecond) }
-func p99(s sample) float64      { return float64(s.p99) / float64(time.Millisecond) }
-func cpuPer(s sample) float64   { return float64(s.cpu) / float64(time.Microsecond) }
-func failures(s sample) float64 { return float64(s.errors) }
+func rate(s sample) float64          { return s.rate }
+func p50(s sample) float64           { return float64(s.p50) / float64(time.Millisecond) }
+func p99(s sample) float64           { return float64(s.p99) / float64(time.Millisecond) }
+func cpuPerRequest(s sample) float64 { return float64(s.cpu) / float64(time.Microsecond) }
+func failures(s sample) float64      { return float64(s.errors) }

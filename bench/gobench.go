@@ -9,13 +9,12 @@ import (
 	"time"
 )
 
-// mostPass is what one pass over a thousand unchanged services may take.
-const mostPass = 200 * time.Millisecond
+// maxReconcileTime is the target for one pass over 1,000 unchanged services.
+const maxReconcileTime = 200 * time.Millisecond
 
-// goBench runs benchmarks of one of our packages and returns, by name, each
-// run's value in the unit.
+// goBench runs Go benchmarks and returns each run's value for unit, keyed by benchmark name.
 func (b *bench) goBench(ctx context.Context, pkg, pattern, unit, benchtime string) (map[string][]float64, error) {
-	out, err := output1(ctx, "..", "go", "test", "-run", "^$", "-bench", pattern,
+	out, err := runCommand(ctx, "..", "go", "test", "-run", "^$", "-bench", pattern,
 		"-benchtime", benchtime, "-count", strconv.Itoa(b.runs), "-timeout", "9m", pkg)
 	if err != nil {
 		return nil, err
@@ -30,9 +29,9 @@ func (b *bench) goBench(ctx context.Context, pkg, pattern, unit, benchtime strin
 			if f[i] == unit {
 				v, err := strconv.ParseFloat(f[i-1], 64)
 				if err != nil {
-					return nil, fmt.Errorf("cannot read %q: %w", lines.Text(), err)
+					return nil, fmt.Errorf("cannot parse %q: %w", lines.Text(), err)
 				}
-				found[name(f[0])] = append(found[name(f[0])], v)
+				found[trimProcs(f[0])] = append(found[trimProcs(f[0])], v)
 			}
 		}
 	}
@@ -42,8 +41,8 @@ func (b *bench) goBench(ctx context.Context, pkg, pattern, unit, benchtime strin
 	return found, nil
 }
 
-// name of a benchmark without the number of processors.
-func name(s string) string {
+// trimProcs removes the GOMAXPROCS suffix from a benchmark name.
+func trimProcs(s string) string {
 	if i := strings.LastIndexByte(s, '-'); i > 0 {
 		if _, err := strconv.Atoi(s[i+1:]); err == nil {
 			return s[:i]
@@ -52,8 +51,8 @@ func name(s string) string {
 	return s
 }
 
-// endingIn finds the series of the benchmark whose name ends so.
-func endingIn(found map[string][]float64, suffix string) ([]float64, error) {
+// findBySuffix returns the results of the benchmark whose name ends in suffix.
+func findBySuffix(found map[string][]float64, suffix string) ([]float64, error) {
 	for n, v := range found {
 		if strings.HasSuffix(n, suffix) {
 			return v, nil
@@ -67,16 +66,16 @@ func benchReconcile(ctx context.Context, b *bench) (*section, error) {
 	if err != nil {
 		return nil, err
 	}
-	thousand, err := endingIn(found, "=1000")
+	thousand, err := findBySuffix(found, "=1000")
 	if err != nil {
 		return nil, err
 	}
-	tenfold, err := endingIn(found, "=10000")
+	tenfold, err := findBySuffix(found, "=10000")
 	if err != nil {
 		return nil, err
 	}
-	t := verdicts()
-	t.judge("one pass over 1,000 unchanged services", spread(scaled(thousand, 1e-6), "%.1f ms"), "≤ "+ms(mostPass), median(thousand) <= float64(mostPass))
+	t := newTargetTable()
+	t.addResult("one pass over 1,000 unchanged services", spread(scaled(thousand, 1e-6), "%.1f ms"), "≤ "+ms(maxReconcileTime), median(thousand) <= float64(maxReconcileTime))
 	grown := table{head: []string{"growth", "measured"}}
 	grown.add("one pass over 10,000", spread(scaled(tenfold, 1e-6), "%.1f ms"))
 	grown.add("10,000 / 1,000 (10 is linear)", fmt.Sprintf("%.1f", median(tenfold)/median(thousand)))
@@ -88,26 +87,26 @@ func benchCommits(ctx context.Context, b *bench) (*section, error) {
 	if err != nil {
 		return nil, err
 	}
-	single, err := endingIn(found, "Single")
+	single, err := findBySuffix(found, "Single")
 	if err != nil {
 		return nil, err
 	}
-	t := table{head: []string{"commits", "per second", "of single"}}
-	t.add("one caller", spread(single, "%.0f"), "1.0")
+	t := table{head: []string{"commits", "per second", "speedup"}}
+	t.add("one writer", spread(single, "%.0f"), "1.0")
 	for _, callers := range []string{"8", "100"} {
-		grouped, err := endingIn(found, "callers="+callers)
+		grouped, err := findBySuffix(found, "callers="+callers)
 		if err != nil {
 			return nil, err
 		}
-		t.add(callers+" callers at once, grouped", spread(grouped, "%.0f"), fmt.Sprintf("%.1f", median(grouped)/median(single)))
+		t.add(callers+" concurrent writers, group commit", spread(grouped, "%.0f"), fmt.Sprintf("%.1f", median(grouped)/median(single)))
 	}
-	return &section{tables: []table{t}, notes: []string{"Each commit writes one document of 400 bytes to SQLite with `synchronous=FULL`, and is on disk when it is answered."}}, nil
+	return &section{tables: []table{t}, notes: []string{"Each commit writes one 400-byte document to SQLite with `synchronous=FULL` and is durable when it returns."}}, nil
 }
 
-func scaled(all []float64, by float64) []float64 {
+func scaled(all []float64, factor float64) []float64 {
 	out := make([]float64, len(all))
 	for i, v := range all {
-		out[i] = v * by
+		out[i] = v * factor
 	}
 	return out
 }

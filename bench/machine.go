@@ -10,7 +10,7 @@ import (
 	"syscall"
 )
 
-// machine is what figures depend on. It names no host.
+// machine describes the benchmark environment. It deliberately omits the host name.
 type machine struct {
 	cores           int
 	kernel, version string
@@ -36,7 +36,7 @@ func (m machine) String() string {
 	return fmt.Sprintf("%d cores, Linux %s, %s", m.cores, m.kernel, m.version)
 }
 
-// commit that the tree stands at, with a mark where files differ from it.
+// commit describes the current Git commit, noting uncommitted changes.
 func commit() string {
 	out, err := exec.Command("git", "describe", "--always", "--dirty=, changed").Output()
 	if err != nil {
@@ -45,16 +45,16 @@ func commit() string {
 	return "commit " + strings.TrimSpace(string(out))
 }
 
-// ticks are hundredths of a second, the kernel's unit of CPU time.
+// ticksPerSecond is USER_HZ, the unit of CPU time in /proc.
 const ticksPerSecond = 100
 
-// cpuOf is the CPU time that a process and its threads have used, in ticks.
-func cpuOf(pid int) (int64, error) {
+// processCPU returns the CPU time used by a process, in ticks.
+func processCPU(pid int) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0, err
 	}
-	// The command's name, in parentheses, may hold anything.
+	// Skip the parenthesized command name, which may contain spaces.
 	f := strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+1:]))
 	user, err := strconv.ParseInt(f[11], 10, 64)
 	if err != nil {
@@ -64,8 +64,8 @@ func cpuOf(pid int) (int64, error) {
 	return user + system, err
 }
 
-// busy is the CPU time that all programs of the machine have used, in ticks.
-func busy() (int64, error) {
+// machineCPU returns the CPU time used by all processes, in ticks.
+func machineCPU() (int64, error) {
 	b, err := os.ReadFile("/proc/stat")
 	if err != nil {
 		return 0, err
@@ -77,15 +77,15 @@ func busy() (int64, error) {
 		if err != nil {
 			return 0, err
 		}
-		if i != 3 && i != 4 { // idle, waiting for a disk
+		if i != 3 && i != 4 { // idle, iowait
 			sum += n
 		}
 	}
 	return sum, nil
 }
 
-// memory reads one field of a process's status, in KiB.
-func memory(pid int, field string) (int64, error) {
+// memoryKiB returns a memory field of /proc/PID/status.
+func memoryKiB(pid int, field string) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return 0, err

@@ -1,12 +1,10 @@
-// Command bench compares Fairlead with its peers and with its own targets, on
-// the machine it runs on. Figures differ from machine to machine, so what counts
-// are ratios within one run. Read [benchmark] first; each has a file of its name.
+// Command bench measures Fairlead against its performance targets and comparable software. Absolute
+// numbers depend on the machine, so compare ratios within one run.
 //
 //	go run . [-quick] [-write] [NAME]
 //
-// It needs wrk and haproxy (scripts/deps.sh installs them) and builds everything
-// else into a temporary folder. With -write the sections of RESULTS.md that were
-// measured are replaced, and the others kept.
+// It requires wrk and haproxy (see scripts/deps.sh) and builds everything else in a temporary
+// directory. With -write, it updates the measured sections of RESULTS.md.
 package main
 
 import (
@@ -20,34 +18,33 @@ import (
 	"time"
 )
 
-// benchmark measures one promise.
+// benchmark is a named measurement that produces one section of the report.
 type benchmark struct {
-	name string
-	// what it measures, in one line.
-	what string
-	run  func(context.Context, *bench) (*section, error)
+	name        string
+	description string
+	run         func(context.Context, *bench) (*section, error)
 }
 
 var benchmarks = []benchmark{
-	{"gateway", "the gateway against Caddy, HAProxy and httputil.ReverseProxy", benchGateway},
-	{"deploy", "deploying a program that is ready at once", benchDeploy},
+	{"gateway", "gateway compared with Caddy, HAProxy and httputil.ReverseProxy", benchGateway},
+	{"deploy", "deploy time for a program that starts instantly", benchDeploy},
 	{"reconcile", "one reconcile pass over unchanged services", benchReconcile},
-	{"up", "starting from nothing, and idle memory", benchUp},
-	{"rollback", "going back to a revision that is kept warm, until the last gateway has acknowledged", benchRollback},
-	{"heal", "healing a route table that was damaged at a gateway or in the store", benchHeal},
-	{"crashpoints", "trying faults at the controller's calls", benchCrashpoints},
-	{"relay", "memory of a subscriber at a relay", benchRelay},
-	{"estate", "the discovery plane's fold and views at a region's size", benchEstate},
+	{"up", "startup time and idle memory", benchUp},
+	{"rollback", "rollback latency to a warm revision", benchRollback},
+	{"heal", "recovery from a corrupt route table", benchHeal},
+	{"crashpoints", "crash-point test throughput", benchCrashpoints},
+	{"relay", "relay memory per subscriber", benchRelay},
+	{"estate", "health evaluation and view assembly at regional scale", benchEstate},
 	{"tick", "CPU time of one whole discovery tick", benchTick},
-	{"pick", "a caller's pick at 3,000 endpoints", benchPick},
-	{"coldstart", "a caller's start from the views on its disk", benchColdStart},
-	{"views", "a change's way to many subscribers, and go-control-plane's delta EDS", benchViews},
-	{"commits", "commits of the store, single and grouped", benchCommits},
+	{"pick", "resolver pick latency with 3,000 endpoints", benchPick},
+	{"coldstart", "resolver startup from persisted views", benchColdStart},
+	{"views", "view fan-out compared with go-control-plane's delta EDS", benchViews},
+	{"commits", "store commit throughput", benchCommits},
 }
 
-// bench is one run of the program.
+// bench contains the settings shared by all benchmarks.
 type bench struct {
-	dir    string // for what is built and written; removed at the end
+	dir    string // temporary directory, removed on exit
 	quick  bool
 	runs   int
 	sample time.Duration
@@ -65,14 +62,14 @@ func main() {
 
 func run(ctx context.Context) error {
 	b := &bench{}
-	quick := flag.Bool("quick", false, "fewer and shorter samples, while developing")
+	quick := flag.Bool("quick", false, "take fewer and shorter samples")
 	write := flag.Bool("write", false, "replace the measured sections of RESULTS.md")
-	flag.IntVar(&b.runs, "runs", 0, "how often each figure is measured (default 7, 3 with -quick)")
-	flag.DurationVar(&b.sample, "sample", 0, "length of one sample of load (default 3s, 1s with -quick)")
+	flag.IntVar(&b.runs, "runs", 0, "runs per measurement (default 7, 3 with -quick)")
+	flag.DurationVar(&b.sample, "sample", 0, "duration of each load sample (default 3s, 1s with -quick)")
 	flag.Usage = usage
 	flag.Parse()
 	b.quick = *quick
-	b.defaults()
+	b.setDefaults()
 	chosen, err := choose(flag.Args())
 	if err != nil {
 		return err
@@ -84,10 +81,10 @@ func run(ctx context.Context) error {
 	if err := os.Chmod(b.dir, 0o755); err != nil {
 		return err
 	}
-	return b.all(ctx, chosen, *write)
+	return b.runAll(ctx, chosen, *write)
 }
 
-func (b *bench) defaults() {
+func (b *bench) setDefaults() {
 	if b.runs <= 0 {
 		b.runs = 7
 		if b.quick {
@@ -102,20 +99,20 @@ func (b *bench) defaults() {
 	}
 }
 
-// all runs the chosen ones. One that fails does not keep the others from it.
-func (b *bench) all(ctx context.Context, chosen []benchmark, write bool) error {
-	m, at := thisMachine(), commit() // as it was built
+// runAll runs the chosen benchmarks, continuing after failures.
+func (b *bench) runAll(ctx context.Context, chosen []benchmark, write bool) error {
+	m, at := thisMachine(), commit() // before -write modifies the tree
 	fmt.Println(m)
 	var failed []string
 	for _, one := range chosen {
-		fmt.Printf("\n== %s: %s\n", one.name, one.what)
+		fmt.Printf("\n== %s: %s\n", one.name, one.description)
 		s, err := one.run(ctx, b)
 		if err != nil {
 			fmt.Fprintf(os.Stderr, "%s: %v\n", one.name, err)
 			failed = append(failed, one.name)
 			continue
 		}
-		s.name, s.what, s.command = one.name, one.what, b.command(one.name)
+		s.name, s.description, s.command = one.name, one.description, b.command(one.name)
 		fmt.Print(s.text())
 		if write {
 			if err := writeSection("RESULTS.md", s, m, at); err != nil {
@@ -124,7 +121,7 @@ func (b *bench) all(ctx context.Context, chosen []benchmark, write bool) error {
 		}
 	}
 	if len(failed) > 0 {
-		return fmt.Errorf("cannot measure: %s", strings.Join(failed, ", "))
+		return fmt.Errorf("benchmarks failed: %s", strings.Join(failed, ", "))
 	}
 	return nil
 }
@@ -150,7 +147,7 @@ func choose(args []string) ([]benchmark, error) {
 			}
 		}
 		if !found {
-			return nil, fmt.Errorf("there is no benchmark %q; run with -h to see which there are", a)
+			return nil, fmt.Errorf("unknown benchmark %q; run with -h to list them", a)
 		}
 	}
 	return chosen, nil
@@ -159,7 +156,7 @@ func choose(args []string) ([]benchmark, error) {
 func usage() {
 	fmt.Fprintln(os.Stderr, "usage: go run . [FLAGS] [NAME]...   (no name: all)")
 	for _, one := range benchmarks {
-		fmt.Fprintf(os.Stderr, "  %-10s %s\n", one.name, one.what)
+		fmt.Fprintf(os.Stderr, "  %-10s %s\n", one.name, one.description)
 	}
 	flag.PrintDefaults()
 }

@@ -15,14 +15,14 @@ import (
 	"time"
 )
 
-// process is a program under test. It dies with us.
+// process is a child process, which is terminated if the benchmark exits.
 type process struct {
 	cmd  *exec.Cmd
 	out  output
 	done chan struct{}
 }
 
-// output is what a process said.
+// output collects a process's output. It is safe for concurrent use.
 type output struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -49,7 +49,7 @@ func start(env []string, name string, args ...string) (*process, error) {
 		return nil, err
 	}
 	go func() {
-		p.cmd.Wait() // how it ended is told by its output
+		p.cmd.Wait() // failures are diagnosed from the output
 		close(p.done)
 	}()
 	return p, nil
@@ -57,9 +57,9 @@ func start(env []string, name string, args ...string) (*process, error) {
 
 func (p *process) pid() int { return p.cmd.Process.Pid }
 
-// stop ends it, by force where asking does not help within 15 s.
+// stop sends SIGTERM, then SIGKILL after 15 s, and waits for the process to exit.
 func (p *process) stop() {
-	p.cmd.Process.Signal(syscall.SIGTERM) // already gone is fine
+	p.cmd.Process.Signal(syscall.SIGTERM) // it may have exited already
 	select {
 	case <-p.done:
 	case <-time.After(15 * time.Second):
@@ -68,15 +68,15 @@ func (p *process) stop() {
 	}
 }
 
-// await polls until cond holds, the process ends, or 30 s have passed.
-func (p *process) await(ctx context.Context, what string, cond func() bool) error {
-	late := time.After(30 * time.Second)
+// await polls until cond is true. It fails if the process exits or 30 s pass.
+func (p *process) await(ctx context.Context, desc string, cond func() bool) error {
+	timeout := time.After(30 * time.Second)
 	for !cond() {
 		select {
 		case <-p.done:
-			return fmt.Errorf("%s ended before %s:\n%s", filepath.Base(p.cmd.Path), what, p.out.String())
-		case <-late:
-			return fmt.Errorf("%s: %s not within 30 s:\n%s", filepath.Base(p.cmd.Path), what, p.out.String())
+			return fmt.Errorf("%s exited while waiting for %s:\n%s", filepath.Base(p.cmd.Path), desc, p.out.String())
+		case <-timeout:
+			return fmt.Errorf("%s: timed out after 30 s waiting for %s:\n%s", filepath.Base(p.cmd.Path), desc, p.out.String())
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-time.After(time.Millisecond):
@@ -86,7 +86,7 @@ func (p *process) await(ctx context.Context, what string, cond func() bool) erro
 }
 
 func (p *process) awaitPort(ctx context.Context, address string) error {
-	return p.await(ctx, "it listened on "+address, func() bool {
+	return p.await(ctx, "a listener on "+address, func() bool {
 		c, err := net.Dial("tcp", address)
 		if err != nil {
 			return false
@@ -96,7 +96,7 @@ func (p *process) awaitPort(ctx context.Context, address string) error {
 	})
 }
 
-// freeAddress is a loopback port below those that the kernel and hosts give out.
+// freeAddress returns an unused loopback address below the ephemeral and instance port ranges.
 func freeAddress() (string, error) {
 	for i := range 5000 {
 		address := fmt.Sprintf("127.0.0.1:%d", 10000+(os.Getpid()*41+int(time.Now().UnixNano()/1000)+i)%9000)
@@ -109,8 +109,8 @@ func freeAddress() (string, error) {
 	return "", errors.New("no free port between 10000 and 19000")
 }
 
-// addresses are distinct free ones.
-func addresses(n int) ([]string, error) {
+// freeAddresses returns n distinct unused addresses.
+func freeAddresses(n int) ([]string, error) {
 	seen, all := map[string]bool{}, []string{}
 	for len(all) < n {
 		a, err := freeAddress()
@@ -124,20 +124,20 @@ func addresses(n int) ([]string, error) {
 	return all, nil
 }
 
-// build builds a command of a module's folder and returns the program's path.
+// build compiles a command in the given module directory and returns the binary's path.
 func (b *bench) build(ctx context.Context, module, command string) (string, error) {
 	to := filepath.Join(b.dir, filepath.Base(command))
 	if _, err := os.Stat(to); err == nil {
 		return to, nil
 	}
 	fmt.Printf("building %s\n", filepath.Base(command))
-	_, err := output1(ctx, module, "go", "build", "-o", to, command)
+	_, err := runCommand(ctx, module, "go", "build", "-o", to, command)
 	return to, err
 }
 
-// output1 runs a command in a folder and returns what it printed; where it
-// fails that is part of the error.
-func output1(ctx context.Context, dir, name string, args ...string) (string, error) {
+// runCommand runs a command in dir and returns its standard output. Errors include the last lines of
+// output.
+func runCommand(ctx context.Context, dir, name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Dir = dir
 	var out, errs bytes.Buffer

@@ -8,11 +8,10 @@ import (
 	"path/filepath"
 )
 
-// hostName that every proxy is asked for, and routes by where it can.
+// hostName is the Host header of all benchmark requests.
 const hostName = "bench.localhost"
 
-// proxy is one contender: where it listens, and the processes whose CPU time is
-// its own.
+// proxy is a running proxy under test.
 type proxy struct {
 	name    string
 	address string
@@ -20,9 +19,9 @@ type proxy struct {
 	stop    func()
 }
 
-// peers of ours, in a process each, before one backend. They keep their
-// connections to it, log nothing, and use the processors that there are.
-func (b *bench) peers(ctx context.Context, backend string) ([]*proxy, error) {
+// startPeers starts the proxies that Fairlead is compared with. All of them reuse backend
+// connections, disable logging and use every CPU.
+func (b *bench) startPeers(ctx context.Context, backend string) ([]*proxy, error) {
 	var all []*proxy
 	for _, one := range []struct {
 		name  string
@@ -46,8 +45,8 @@ func (b *bench) peers(ctx context.Context, backend string) ([]*proxy, error) {
 
 type object = map[string]any
 
-// startCaddy gives Caddy room for as many idle connections as there are callers:
-// its default of 32 would make it dial anew at 256.
+// startCaddy raises Caddy's idle connection limit, because the default of 32 would force it to redial
+// with 256 clients.
 func (b *bench) startCaddy(ctx context.Context, listen, backend string) (*process, error) {
 	program, err := b.build(ctx, ".", "./caddy")
 	if err != nil {
@@ -109,13 +108,13 @@ func (b *bench) startHAProxy(_ context.Context, listen, backend string) (*proces
 		return nil, err
 	}
 	name := "haproxy"
-	if _, err := os.Stat("/usr/sbin/haproxy"); err == nil { // not in everyone's PATH
+	if _, err := os.Stat("/usr/sbin/haproxy"); err == nil { // /usr/sbin may not be in PATH
 		name = "/usr/sbin/haproxy"
 	}
 	return start(nil, name, "-db", "-q", "-f", file)
 }
 
-// startGo starts one of this folder's own programs.
+// startGo returns a function that builds and starts a proxy from this module.
 func (b *bench) startGo(command string) func(ctx context.Context, listen, backend string) (*process, error) {
 	return func(ctx context.Context, listen, backend string) (*process, error) {
 		program, err := b.build(ctx, ".", "./"+command)

@@ -10,31 +10,30 @@ import (
 	"time"
 )
 
-// Targets of a rollback to a revision that is kept warm.
+// Targets for a rollback to a warm revision.
 const (
-	mostRollback     = 50 * time.Millisecond
-	mostRollbackSync = 10 // times the p99 of an fsync
+	maxRollback       = 50 * time.Millisecond
+	maxRollbackFsyncs = 10 // multiple of the fsync p99
 )
 
-// benchRollback goes back and forth between two revisions that both run, by
-// the API, and takes the time from the call until the last gateway has
-// acknowledged, as control records it, and until the change has ended.
+// benchRollback alternates between two running revisions. It measures the time from the API call to
+// the last gateway's acknowledgement, and to completion.
 func benchRollback(ctx context.Context, b *bench) (*section, error) {
-	f, err := b.fleet(ctx)
+	f, err := b.startFleet(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer f.end()
+	defer f.close()
 	n := 200
 	if b.quick {
 		n = 40
 	}
-	disk, err := newSyncer(f.data)
+	disk, err := newFsyncSampler(f.data)
 	if err != nil {
 		return nil, err
 	}
 	defer disk.close()
-	var took, ended []time.Duration
+	var elapsed, finished []time.Duration
 	for i := range n {
 		if err := disk.sample(5); err != nil {
 			return nil, err
@@ -43,28 +42,27 @@ func benchRollback(ctx context.Context, b *bench) (*section, error) {
 		if err != nil {
 			return nil, err
 		}
-		took, ended = append(took, acknowledged), append(ended, end)
+		elapsed, finished = append(elapsed, acknowledged), append(finished, end)
 	}
-	t := verdicts()
-	sync := percentile(disk.took, 0.99)
-	most := mostRollbackSync * sync
-	t.judge(fmt.Sprintf("a rollback to a warm revision, two gateways, median of %d", n), millis(percentile(took, 0.5)), "≤ "+ms(mostRollback), percentile(took, 0.5) <= mostRollback)
-	t.judge("the same, p99", millis(percentile(took, 0.99)), "≤ "+millis(most)+", ten times an fsync's", percentile(took, 0.99) <= most)
-	t.add("until its last step has ended, median and p99", millis(percentile(ended, 0.5))+", "+millis(percentile(ended, 0.99)), "", "")
-	d := table{head: []string{"fsync of 4 KiB in between, same disk", "of", "median", "p99"}}
-	d.add("", fmt.Sprint(len(disk.took)), millis(percentile(disk.took, 0.5)), millis(sync))
+	t := newTargetTable()
+	sync := percentile(disk.latencies, 0.99)
+	limit := maxRollbackFsyncs * sync
+	t.addResult(fmt.Sprintf("rollback to a warm revision, two gateways, median of %d", n), millis(percentile(elapsed, 0.5)), "≤ "+ms(maxRollback), percentile(elapsed, 0.5) <= maxRollback)
+	t.addResult("rollback, p99", millis(percentile(elapsed, 0.99)), "≤ "+millis(limit)+" (10 × fsync p99)", percentile(elapsed, 0.99) <= limit)
+	t.add("time to completion, median and p99", millis(percentile(finished, 0.5))+", "+millis(percentile(finished, 0.99)), "", "")
+	d := table{head: []string{"interleaved 4 KiB fsync, same disk", "samples", "median", "p99"}}
+	d.add("", fmt.Sprint(len(disk.latencies)), millis(percentile(disk.latencies, 0.5)), millis(sync))
 	return &section{tables: []table{t, d}, notes: []string{
-		"From the call of the API until control has both gateways' acknowledgements and the view follows, and until its last step has ended. Nobody follows the change meanwhile: the times are those of the steps, by the same clock. Each process is one of its own; the store is the embedded one.",
+		"Measured from the API call until both gateways have acknowledged and the view is updated, and until the last step finishes. Times come from the recorded steps, with no watcher attached. Each role is a separate process, and the store is SQLite.",
 	}}, nil
 }
 
-// unwatched is how long a rollback is left alone before anybody asks how it
-// went: who follows it takes a part of the two cores.
-const unwatched = 50 * time.Millisecond
+// watchDelay postpones watching a rollback, so that the watcher does not compete with it for CPU.
+const watchDelay = 50 * time.Millisecond
 
-// rollback to a revision, which has to be warm. The times are from the call, by
-// the record of the steps, which has the same clock.
-func (f *fleet) rollback(ctx context.Context, to string) (acknowledged, ended time.Duration, err error) {
+// rollback rolls back to a warm revision. The durations run from the API call to the recorded step
+// times, which use the same clock.
+func (f *fleet) rollback(ctx context.Context, to string) (acknowledged, finished time.Duration, err error) {
 	type request struct {
 		Service string `json:"service"`
 		To      string `json:"to"`
@@ -73,76 +71,75 @@ func (f *fleet) rollback(ctx context.Context, to string) (acknowledged, ended ti
 		Generation int
 		Warm       bool
 	}
-	began := time.Now()
+	startedAt := time.Now()
 	if err := f.call(ctx, "RollbackService", request{"bench", to}, &done); err != nil {
 		return 0, 0, err
 	}
-	time.Sleep(unwatched)
-	took, err := f.ends(ctx, done.Generation)
-	if err == nil && (!done.Warm || took["publish"].IsZero() || took["record"].IsZero()) {
-		err = fmt.Errorf("%s was not warm, or not all of its steps were told", to)
+	time.Sleep(watchDelay)
+	elapsed, err := f.stepFinishTimes(ctx, done.Generation)
+	if err == nil && (!done.Warm || elapsed["publish"].IsZero() || elapsed["record"].IsZero()) {
+		err = fmt.Errorf("%s was not warm, or step timings are missing", to)
 	}
-	return took["publish"].Sub(began), took["record"].Sub(began), err
+	return elapsed["publish"].Sub(startedAt), elapsed["record"].Sub(startedAt), err
 }
 
-// ends watches a generation to its end, which has to be a good one, and returns
-// when each step was done.
-func (f *fleet) ends(ctx context.Context, generation int) (map[string]time.Time, error) {
+// stepFinishTimes waits for a generation to succeed and returns when each step finished.
+func (f *fleet) stepFinishTimes(ctx context.Context, generation int) (map[string]time.Time, error) {
 	body, err := f.watch(ctx, generation)
 	if err != nil {
 		return nil, err
 	}
 	defer body.Close()
-	done := map[string]time.Time{} // :: step → when
+	done := map[string]time.Time{}
 	for {
 		m, err := nextMessage(body)
 		if err != nil {
 			return nil, fmt.Errorf("cannot watch the deployment: %w", err)
 		}
 		for _, s := range m.Steps {
-			if took, err := time.ParseDuration(s.Took); err == nil && s.State == "done" {
-				done[s.Step] = s.Began.Add(took)
+			if elapsed, err := time.ParseDuration(s.Duration); err == nil && s.State == "done" {
+				done[s.Step] = s.StartedAt.Add(elapsed)
 			}
 		}
 		switch {
-		case m.Ended == nil:
-		case m.Ended.Outcome != "" && m.Ended.Outcome != "done":
-			return nil, errors.New("the change ended: " + m.Ended.Outcome)
+		case m.Result == nil:
+		case m.Result.Outcome != "" && m.Result.Outcome != "done":
+			return nil, errors.New("unexpected rollout outcome: " + m.Result.Outcome)
 		default:
 			return done, nil
 		}
 	}
 }
 
-// syncer measures what the disk takes for the smallest thing that is durable.
-type syncer struct {
-	file *os.File
-	took []time.Duration
+// fsyncSampler measures the latency of a minimal durable write.
+type fsyncSampler struct {
+	file      *os.File
+	latencies []time.Duration
 }
 
-func newSyncer(folder string) (*syncer, error) {
-	file, err := os.Create(filepath.Join(folder, "fsync"))
-	return &syncer{file: file}, err
+func newFsyncSampler(dir string) (*fsyncSampler, error) {
+	file, err := os.Create(filepath.Join(dir, "fsync"))
+	return &fsyncSampler{file: file}, err
 }
 
-func (s *syncer) sample(n int) error {
+func (s *fsyncSampler) sample(n int) error {
 	block := make([]byte, 4<<10)
 	for range n {
-		began := time.Now()
+		startedAt := time.Now()
 		if _, err := s.file.Write(block); err != nil {
 			return err
 		}
 		if err := s.file.Sync(); err != nil {
 			return err
 		}
-		s.took = append(s.took, time.Since(began))
+		s.latencies = append(s.latencies, time.Since(startedAt))
 	}
 	return nil
 }
 
-func (s *syncer) close() { s.file.Close() } // of no use to anyone any more
+func (s *fsyncSampler) close() { s.file.Close() } // scratch file
 
-// percentile of what was measured, p from 0 to 1.
+// percentile returns the p-quantile of all, for p between 0 and 1.
 func percentile(all []time.Duration, p float64) time.Duration {
 	s := slices.Sorted(slices.Values(all))
 	return s[int(p*float64(len(s)-1))]

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// median of what was measured; zero of nothing.
+// median returns the median of all, or zero if it is empty.
 func median[T cmp.Ordered](all []T) T {
 	s := slices.Sorted(slices.Values(all))
 	if len(s) == 0 {
@@ -17,7 +17,7 @@ func median[T cmp.Ordered](all []T) T {
 	return s[(len(s)-1)/2]
 }
 
-// ratios of two series, round by round.
+// ratios divides two series element by element.
 func ratios(over, under []float64) []float64 {
 	all := make([]float64, 0, len(over))
 	for i := range min(len(over), len(under)) {
@@ -30,7 +30,7 @@ func ms(d time.Duration) string {
 	return fmt.Sprintf("%.0f ms", float64(d)/float64(time.Millisecond))
 }
 
-// spread shows the least and the most beside a median.
+// spread formats a series as "median (min to max)".
 func spread(all []float64, format string) string {
 	return fmt.Sprintf(format+" ("+format+" to "+format+")", median(all), slices.Min(all), slices.Max(all))
 }

@@ -15,59 +15,59 @@ import (
 	"time"
 )
 
-// sagaSteps of a deploy, in order.
+// sagaSteps lists the steps of a deploy in order.
 var sagaSteps = []string{"queue", "install", "instances", "ready", "routes", "finalize"}
 
-// steps collects how long each step of the deploys took, in milliseconds.
-type steps map[string][]float64
+// stepTimes collects durations in milliseconds, keyed by step name.
+type stepTimes map[string][]float64
 
 // progress is one message of the WatchDeployment stream, as JSON.
 type progress struct {
 	Steps []struct {
-		Step, State, Took string
-		Began             time.Time
+		Step, State, Duration string
+		StartedAt             time.Time
 	}
-	Ended *struct{ Outcome string }
+	Result *struct{ Outcome string }
 }
 
-// read asks for a generation that has ended: its steps are told again.
-func (s steps) read(ctx context.Context, p *product, generation int) error {
+// read records the step durations of a finished generation.
+func (s stepTimes) read(ctx context.Context, p *cluster, generation int) error {
 	body, err := p.watch(ctx, generation)
 	if err != nil {
 		return err
 	}
 	defer body.Close()
-	took := map[string]time.Duration{}
+	elapsed := map[string]time.Duration{}
 	for {
 		m, err := nextMessage(body)
 		if err != nil {
 			return fmt.Errorf("cannot watch the deployment: %w", err)
 		}
 		for _, one := range m.Steps {
-			if d, err := time.ParseDuration(one.Took); err == nil && one.State == "done" {
-				took[one.Step] = d
+			if d, err := time.ParseDuration(one.Duration); err == nil && one.State == "done" {
+				elapsed[one.Step] = d
 			}
 		}
-		if m.Ended != nil {
+		if m.Result != nil {
 			break
 		}
 	}
-	for step, d := range took {
+	for step, d := range elapsed {
 		s[step] = append(s[step], float64(d)/float64(time.Millisecond))
 	}
 	return nil
 }
 
-// watch opens the stream that tells the progress of a generation of "bench".
-func (p *product) watch(ctx context.Context, generation int) (io.ReadCloser, error) {
-	body := enveloped(fmt.Appendf(nil, `{"service":"bench","generation":%d}`, generation))
+// watch opens a WatchDeployment stream for a generation of "bench".
+func (p *cluster) watch(ctx context.Context, generation int) (io.ReadCloser, error) {
+	body := addEnvelope(fmt.Appendf(nil, `{"service":"bench","generation":%d}`, generation))
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://api/fairlead.v1.ServiceAPIService/WatchDeployment", bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
 	req.Header.Set("Content-Type", "application/connect+json")
 	req.Header.Set("Connect-Protocol-Version", "1")
-	resp, err := p.operator().Do(req)
+	resp, err := p.apiClient().Do(req)
 	if err != nil {
 		return nil, fmt.Errorf("cannot watch the deployment: %w", err)
 	}
@@ -78,8 +78,8 @@ func (p *product) watch(ctx context.Context, generation int) (io.ReadCloser, err
 	return resp.Body, nil
 }
 
-// operator is a client of the API by the socket in the data folder.
-func (p *product) operator() *http.Client {
+// apiClient returns an HTTP client that connects to the cluster's API socket.
+func (p *cluster) apiClient() *http.Client {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		var d net.Dialer
 		return d.DialContext(ctx, "unix", filepath.Join(p.data, "api.sock"))
@@ -87,9 +87,8 @@ func (p *product) operator() *http.Client {
 	return &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
 }
 
-// enveloped puts Connect's prefix of a streamed message before it: a byte of
-// flags, four of length.
-func enveloped(message []byte) []byte {
+// addEnvelope prepends the Connect stream header: one byte of flags and a four-byte length.
+func addEnvelope(message []byte) []byte {
 	return append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))), message...)
 }
 
@@ -102,7 +101,7 @@ func nextMessage(r io.Reader) (progress, error) {
 	if _, err := io.ReadFull(r, b); err != nil {
 		return progress{}, err
 	}
-	if prefix[0]&2 != 0 { // the last one, which tells errors
+	if prefix[0]&2 != 0 { // end-of-stream message, which carries any error
 		return progress{}, errors.New(string(b))
 	}
 	var m progress
@@ -110,7 +109,7 @@ func nextMessage(r io.Reader) (progress, error) {
 	return m, err
 }
 
-func (s steps) table() table {
+func (s stepTimes) table() table {
 	t := table{head: []string{"step", "median", "longest"}}
 	for _, step := range sagaSteps {
 		if all := s[step]; len(all) > 0 {

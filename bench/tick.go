@@ -34,9 +34,9 @@ func benchTick(ctx context.Context, b *bench) (*section, error) {
 		}
 	}
 	small, large := median(samples[6000]), median(samples[60_000])
-	t := verdicts()
-	t.judge("60,000 instances", spread(samples[60_000], "%.1f ms"), "≤ 100 ms", large <= 100)
+	t := newTargetTable()
+	t.addResult("60,000 instances", spread(samples[60_000], "%.1f ms"), "≤ 100 ms", large <= 100)
 	ratio := fmt.Sprintf("%.1f times %.1f ms", large/small, small)
-	t.judge("relative to 6,000 instances", ratio, "≤ 12 times", large <= 12*small)
+	t.addResult("relative to 6,000 instances", ratio, "≤ 12 times", large <= 12*small)
 	return &section{tables: []table{t}, notes: []string{tickNote}}, nil
 }

@@ -7,32 +7,32 @@ import (
 	"time"
 )
 
-// Targets of starting, and of doing nothing.
+// Targets for startup time and idle memory.
 const (
-	mostToServing = 1500 * time.Millisecond
-	mostIdleKiB   = 40 << 10
-	idleFor       = 10 * time.Second
+	maxStartup = 1500 * time.Millisecond
+	maxIdleKiB = 40 << 10
+	idleFor    = 10 * time.Second
 )
 
-// benchUp starts the product from nothing, each time on a folder of its own.
-// The first start reads the program from disk, and counts like the others.
+// benchUp measures startup with an empty data directory. The first run, which loads the binary from
+// disk, is included.
 func benchUp(ctx context.Context, b *bench) (*section, error) {
 	if _, err := b.build(ctx, "..", "./cmd/fairlead"); err != nil {
 		return nil, err
 	}
-	var took []float64
+	var elapsed []float64
 	for range b.runs {
-		began := time.Now()
+		startedAt := time.Now()
 		p, err := b.up(ctx)
 		if err != nil {
 			return nil, err
 		}
-		took = append(took, float64(time.Since(began))/float64(time.Millisecond))
-		p.end()
+		elapsed = append(elapsed, float64(time.Since(startedAt))/float64(time.Millisecond))
+		p.close()
 	}
-	s := verdicts()
-	s.judge("from an empty folder until the gateway answers", spread(took, "%.0f ms"), "≤ "+ms(mostToServing), median(took) <= float64(mostToServing.Milliseconds()))
-	if err := b.idle(ctx, &s); err != nil {
+	s := newTargetTable()
+	s.addResult("startup to first gateway response", spread(elapsed, "%.0f ms"), "≤ "+ms(maxStartup), median(elapsed) <= float64(maxStartup.Milliseconds()))
+	if err := b.measureIdle(ctx, &s); err != nil {
 		return nil, err
 	}
 	info, err := os.Stat(b.dir + "/fairlead")
@@ -40,40 +40,39 @@ func benchUp(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	return &section{tables: []table{s}, notes: []string{fmt.Sprintf(
-		"Memory is RssAnon of the one process that holds all roles, %s after the last thing happened. The program has %.1f MiB.", idleFor, float64(info.Size())/(1<<20))}}, nil
+		"Memory is RssAnon of the `fairlead up` process after %s idle. The binary is %.1f MiB.", idleFor, float64(info.Size())/(1<<20))}}, nil
 }
 
-// idle looks at the memory of one that has nothing to do: with nothing
-// deployed, and with one service.
-func (b *bench) idle(ctx context.Context, t *table) error {
+// measureIdle records idle memory with no services and with one.
+func (b *bench) measureIdle(ctx context.Context, t *table) error {
 	p, err := b.up(ctx)
 	if err != nil {
 		return err
 	}
-	defer p.end()
-	if err := p.weigh(ctx, t, "anonymous memory, idle, nothing deployed"); err != nil {
+	defer p.close()
+	if err := p.recordMemory(ctx, t, "anonymous memory, idle, nothing deployed"); err != nil {
 		return err
 	}
-	program, err := b.backend(ctx)
+	program, err := b.buildBackend(ctx)
 	if err != nil {
 		return err
 	}
 	if _, err := p.deploy(ctx, program, 1); err != nil {
 		return err
 	}
-	return p.weigh(ctx, t, "anonymous memory, idle, one service deployed")
+	return p.recordMemory(ctx, t, "anonymous memory, idle, one service deployed")
 }
 
-func (p *product) weigh(ctx context.Context, t *table, figure string) error {
+func (p *cluster) recordMemory(ctx context.Context, t *table, figure string) error {
 	select {
 	case <-time.After(idleFor):
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	kib, err := memory(p.pid(), "RssAnon")
+	kib, err := memoryKiB(p.pid(), "RssAnon")
 	if err != nil {
 		return err
 	}
-	t.judge(figure, fmt.Sprintf("%.1f MiB", float64(kib)/1024), fmt.Sprintf("≤ %d MiB", mostIdleKiB>>10), kib <= mostIdleKiB)
+	t.addResult(figure, fmt.Sprintf("%.1f MiB", float64(kib)/1024), fmt.Sprintf("≤ %d MiB", maxIdleKiB>>10), kib <= maxIdleKiB)
 	return nil
 }

@@ -14,19 +14,19 @@ import (
 	"time"
 )
 
-// crowd is a server of views and its subscribers, each in a process of its own.
-type crowd struct {
-	server     *exec.Cmd
-	in         io.WriteCloser
-	out        *bufio.Scanner
-	client     *process
-	of         int
-	heap, from int64 // KiB that the server used with the subscribers, and before
-	joined     time.Duration
+// fanout is a view server process and a second process that runs its subscribers.
+type fanout struct {
+	server             *exec.Cmd
+	in                 io.WriteCloser
+	out                *bufio.Scanner
+	client             *process
+	subscribers        int
+	loadedKiB, baseKiB int64 // server memory with and without subscribers
+	syncTime           time.Duration
 }
 
-// measured is what the server answers.
-type measured struct {
+// fanoutResult is the server's JSON response to a command.
+type fanoutResult struct {
 	P99, P999 float64
 	Churned   *struct {
 		Changes                int
@@ -39,13 +39,13 @@ type measured struct {
 	HeapKiB, StackKiB int64
 }
 
-func (b *bench) crowd(ctx context.Context, program string, ours bool, subscribers, endpoints int) (_ *crowd, err error) {
+func (b *bench) startFanout(ctx context.Context, program string, ours bool, subscribers, endpoints int) (_ *fanout, err error) {
 	address, err := freeAddress()
 	if err != nil {
 		return nil, err
 	}
 	args := []string{fmt.Sprintf("-ours=%t", ours), "-subscribers", strconv.Itoa(subscribers), "-endpoints", strconv.Itoa(endpoints)}
-	c := &crowd{of: subscribers, server: exec.CommandContext(ctx, program, append(args, "-listen", address)...)}
+	c := &fanout{subscribers: subscribers, server: exec.CommandContext(ctx, program, append(args, "-listen", address)...)}
 	c.server.Stderr = os.Stderr
 	c.server.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if c.in, err = c.server.StdinPipe(); err != nil {
@@ -65,41 +65,41 @@ func (b *bench) crowd(ctx context.Context, program string, ours bool, subscriber
 		}
 	}()
 	if !c.out.Scan() || c.out.Text() != "ready" {
-		return nil, errors.New("the server of views did not begin")
+		return nil, errors.New("the view server did not start")
 	}
-	m, err := c.ask("memory")
+	m, err := c.send("memory")
 	if err != nil {
 		return nil, err
 	}
-	c.from = m.HeapKiB + m.StackKiB
-	began := time.Now()
+	c.baseKiB = m.HeapKiB + m.StackKiB
+	startedAt := time.Now()
 	if c.client, err = start(nil, program, append(args, "-subscribe", address)...); err != nil {
 		return nil, err
 	}
-	if _, err = c.ask("await"); err != nil {
+	if _, err = c.send("await"); err != nil {
 		return nil, err
 	}
-	c.joined = time.Since(began)
-	if m, err = c.ask("memory"); err != nil {
+	c.syncTime = time.Since(startedAt)
+	if m, err = c.send("memory"); err != nil {
 		return nil, err
 	}
-	c.heap = m.HeapKiB + m.StackKiB
+	c.loadedKiB = m.HeapKiB + m.StackKiB
 	return c, nil
 }
 
-// ask a command, and wait for its answer.
-func (c *crowd) ask(command string) (m measured, err error) {
+// send sends a command to the server and returns its response.
+func (c *fanout) send(command string) (m fanoutResult, err error) {
 	if _, err := fmt.Fprintln(c.in, command); err != nil {
-		return m, fmt.Errorf("the server of views has ended: %w", err)
+		return m, fmt.Errorf("cannot send a command to the view server: %w", err)
 	}
 	if !c.out.Scan() {
-		return m, fmt.Errorf("the server of views ended during %q", command)
+		return m, fmt.Errorf("the view server exited during %q", command)
 	}
 	return m, json.Unmarshal(c.out.Bytes(), &m)
 }
 
-func (c *crowd) stop() {
-	c.server.Process.Kill() // it holds nothing
+func (c *fanout) stop() {
+	c.server.Process.Kill() // it has no state to save
 	c.server.Wait()
 	if c.client != nil {
 		c.client.cmd.Process.Kill()
@@ -107,13 +107,16 @@ func (c *crowd) stop() {
 	}
 }
 
-func (c *crowd) each() float64 { return float64(c.heap-c.from) / float64(c.of) }
+func (c *fanout) kibPerSubscriber() float64 {
+	return float64(c.loadedKiB-c.baseKiB) / float64(c.subscribers)
+}
 
-// fails takes an instance out some times: the medians. Each turn is two changes.
-func (c *crowd) fails(n int) (p99, p999, bytes, cpu float64, err error) {
+// measureFailures fails and restores an instance n times and returns the medians. Bytes and CPU are
+// halved, counting each round as two changes.
+func (c *fanout) measureFailures(n int) (p99, p999, bytes, cpu float64, err error) {
 	var a, aa, bs, cs []float64
 	for range n {
-		m, err := c.ask("fail")
+		m, err := c.send("fail")
 		if err != nil {
 			return 0, 0, 0, 0, err
 		}
@@ -122,87 +125,87 @@ func (c *crowd) fails(n int) (p99, p999, bytes, cpu float64, err error) {
 	return median(a), median(aa), median(bs), median(cs), nil
 }
 
-// benchViews measures how a change reaches many subscribers, on the same cores.
+// benchViews measures the propagation of changes to many subscribers.
 func benchViews(ctx context.Context, b *bench) (*section, error) {
 	program, err := b.build(ctx, ".", "./fanout")
 	if err != nil {
 		return nil, err
 	}
-	s, t := &section{}, verdicts()
-	most, some, few, turns := 60_000, 6_000, 600, 3
+	s, t := &section{}, newTargetTable()
+	large, medium, small, rounds := 60_000, 6_000, 600, 3
 	steady, burst, rate := 20*time.Second, time.Minute, 15*time.Second
 	if b.quick {
-		most, some, few, turns = 3_000, 600, 60, 2
+		large, medium, small, rounds = 3_000, 600, 60, 2
 		steady, burst, rate = 5*time.Second, 10*time.Second, 5*time.Second
 	}
-	if err := b.many(ctx, program, &t, most, turns, steady, burst); err != nil {
+	if err := b.measureFanout(ctx, program, &t, large, rounds, steady, burst); err != nil {
 		return nil, err
 	}
-	if err := b.against(ctx, program, &t, some, 100, turns, rate, 30); err != nil {
+	if err := b.compareWithXDS(ctx, program, &t, medium, 100, rounds, rate, 30); err != nil {
 		return nil, err
 	}
-	if err := b.against(ctx, program, &t, few, 3000, turns, 0, 1000); err != nil {
+	if err := b.compareWithXDS(ctx, program, &t, small, 3000, rounds, 0, 1000); err != nil {
 		return nil, err
 	}
 	s.tables = append(s.tables, t)
-	s.notes = append(s.notes, "Server and subscribers are two processes on the same cores, 100 streams a connection, TLS; each subscriber holds the first of 450 services, whose instance fails, and nine others, and acknowledges all. "+
-		"What fails is published at once, and what fails within 50 ms after it at their end. Of the changes of the steady time half are failures, of those of the burst one in twenty; what is no failure may wait, and under saturation waits. "+
-		"go-control-plane's is the delta EDS of its linear cache, which is told at once; its changes are endpoints that leave and come.")
+	s.notes = append(s.notes, "The server and the subscribers are two processes sharing the CPUs, with 100 streams per TLS connection. Each subscriber watches the failing service and nine others out of 450, and acknowledges every update. "+
+		"Failures are published immediately, at most once per 50 ms. They make up 50% of steady-state changes and 5% of burst changes; other changes are deferred under load. "+
+		"The peer is go-control-plane's delta EDS with a linear cache, updated immediately on each endpoint addition or removal.")
 	return s, nil
 }
 
-// many subscribers of one service.
-func (b *bench) many(ctx context.Context, program string, t *table, n, turns int, steady, burst time.Duration) error {
-	c, err := b.crowd(ctx, program, true, n, 20)
+// measureFanout measures Fairlead with n subscribers.
+func (b *bench) measureFanout(ctx context.Context, program string, t *table, n, rounds int, steady, burst time.Duration) error {
+	c, err := b.startFanout(ctx, program, true, n, 20)
 	if err != nil {
 		return err
 	}
 	defer c.stop()
-	who := thousands(n) + " subscribers"
-	t.add(who+": all subscribed and current after", fmt.Sprintf("%.0f s", c.joined.Seconds()), "", "")
-	t.add(who+": heap and stacks of the server, each, with the transport's", fmt.Sprintf("%.1f KiB", c.each()), "", "")
-	p99, p999, _, _, err := c.fails(turns)
+	label := thousands(n) + " subscribers"
+	t.add(label+": initial sync", fmt.Sprintf("%.0f s", c.syncTime.Seconds()), "", "")
+	t.add(label+": server memory per subscriber, including transport", fmt.Sprintf("%.1f KiB", c.kibPerSubscriber()), "", "")
+	p99, p999, _, _, err := c.measureFailures(rounds)
 	if err != nil {
 		return err
 	}
-	t.judge(who+": a failure to 99% acknowledged", fmt.Sprintf("%.2f s", p99), "≤ 1.5 s", p99 <= 1.5)
-	t.judge(who+": a failure to 99.9% acknowledged", fmt.Sprintf("%.2f s", p999), "≤ 2.5 s", p999 <= 2.5)
+	t.addResult(label+": a failure to 99% acknowledged", fmt.Sprintf("%.2f s", p99), "≤ 1.5 s", p99 <= 1.5)
+	t.addResult(label+": a failure to 99.9% acknowledged", fmt.Sprintf("%.2f s", p999), "≤ 2.5 s", p999 <= 2.5)
 	for _, x := range []struct {
 		name     string
 		rate     int
 		d        time.Duration
 		failures int
 	}{{"2,500 changes a minute", 42, steady, 50}, {"40,000 changes a minute", 667, burst, 5}} {
-		m, err := c.ask(fmt.Sprintf("churn %d %s %d", x.rate, x.d, x.failures))
+		m, err := c.send(fmt.Sprintf("churn %d %s %d", x.rate, x.d, x.failures))
 		if err != nil {
 			return err
 		}
 		h := m.Churned
-		t.judge(fmt.Sprintf("%s, %s: withdrawals acknowledged in 5 s / in 15 s", who, x.name), fmt.Sprintf("%.3f%% / %.3f%%", 100*h.In5, 100*h.In15), "≥ 99% / 99.9%", h.In5 >= 0.99 && h.In15 >= 0.999)
-		t.judge(fmt.Sprintf("%s, %s: additions acknowledged in 30 s", who, x.name), fmt.Sprintf("%.3f%%", 100*h.In30), "≥ 99%", h.In30 >= 0.99)
-		t.add(fmt.Sprintf("%s, %s: changes made; longest window of additions; cores used by the server", who, x.name), fmt.Sprintf("%s; %.0f s; %.2f", thousands(h.Changes), h.Window, m.CPU/(x.d.Seconds()+max(h.Behind, 0))), "", "")
+		t.addResult(fmt.Sprintf("%s, %s: withdrawals acknowledged in 5 s / in 15 s", label, x.name), fmt.Sprintf("%.3f%% / %.3f%%", 100*h.In5, 100*h.In15), "≥ 99% / 99.9%", h.In5 >= 0.99 && h.In15 >= 0.999)
+		t.addResult(fmt.Sprintf("%s, %s: additions acknowledged in 30 s", label, x.name), fmt.Sprintf("%.3f%%", 100*h.In30), "≥ 99%", h.In30 >= 0.99)
+		t.add(fmt.Sprintf("%s, %s: total changes; maximum addition delay; server cores", label, x.name), fmt.Sprintf("%s; %.0f s; %.2f", thousands(h.Changes), h.Window, m.CPU/(x.d.Seconds()+max(h.Behind, 0))), "", "")
 	}
 	return nil
 }
 
-// against compares one size with go-control-plane's.
-func (b *bench) against(ctx context.Context, program string, t *table, n, endpoints, turns int, churn time.Duration, fewer float64) error {
+// compareWithXDS compares Fairlead with go-control-plane at one cluster size.
+func (b *bench) compareWithXDS(ctx context.Context, program string, t *table, n, endpoints, rounds int, churn time.Duration, minByteReduction float64) error {
 	type figures struct{ p99, bytes, cpu, each, behind, made float64 }
 	var got [2]figures
 	for i, ours := range []bool{true, false} {
-		c, err := b.crowd(ctx, program, ours, n, endpoints)
+		c, err := b.startFanout(ctx, program, ours, n, endpoints)
 		if err != nil {
 			return err
 		}
 		f := &got[i]
-		f.each = c.each()
-		if f.p99, _, f.bytes, f.cpu, err = c.fails(turns); err == nil && churn > 0 {
-			var m measured
-			if m, err = c.ask(fmt.Sprintf("churn 667 %s 5", churn)); err == nil {
+		f.each = c.kibPerSubscriber()
+		if f.p99, _, f.bytes, f.cpu, err = c.measureFailures(rounds); err == nil && churn > 0 {
+			var m fanoutResult
+			if m, err = c.send(fmt.Sprintf("churn 667 %s 5", churn)); err == nil {
 				f.behind, f.made = m.Churned.Behind, float64(m.Churned.Changes)/churn.Seconds()
 				if ours {
 					h := m.Churned
-					t.judge(fmt.Sprintf("%s × %d, 667 changes/s: withdrawals in 5 s / 15 s, additions in 30 s", thousands(n), endpoints),
+					t.addResult(fmt.Sprintf("%s × %d, 667 changes/s: withdrawals in 5 s / 15 s, additions in 30 s", thousands(n), endpoints),
 						fmt.Sprintf("%.2f%% / %.2f%%, %.2f%%", 100*h.In5, 100*h.In15, 100*h.In30), "≥ 99% / 99.9%, 99%", h.In5 >= 0.99 && h.In15 >= 0.999 && h.In30 >= 0.99)
 				}
 			}
@@ -214,18 +217,18 @@ func (b *bench) against(ctx context.Context, program string, t *table, n, endpoi
 	}
 	o, x := got[0], got[1]
 	size := fmt.Sprintf("%s × %d, one change, ", thousands(n), endpoints)
-	t.judge(size+"to 99% (peer, ratio)", fmt.Sprintf("%.2f s (%.2f s, %.2f)", o.p99, x.p99, o.p99/x.p99), "≤ 1/2", o.p99 <= x.p99/2)
-	t.judge(size+"bytes (peer, ratio)", fmt.Sprintf("%.2f MiB (%.1f MiB, 1/%.0f)", o.bytes/(1<<20), x.bytes/(1<<20), x.bytes/o.bytes), fmt.Sprintf("≤ 1/%.0f", fewer), o.bytes <= x.bytes/fewer)
-	t.judge(size+"CPU of the server (peer, ratio)", fmt.Sprintf("%.2f s (%.2f s, %.2f)", o.cpu, x.cpu, o.cpu/x.cpu), "≤ 1/3", o.cpu <= x.cpu/3)
-	t.add(size+"server's memory each (peer)", fmt.Sprintf("%.1f KiB (%.1f KiB)", o.each, x.each), "", "")
+	t.addResult(size+"p99 latency (peer, ratio)", fmt.Sprintf("%.2f s (%.2f s, %.2f)", o.p99, x.p99, o.p99/x.p99), "≤ 1/2", o.p99 <= x.p99/2)
+	t.addResult(size+"bytes (peer, ratio)", fmt.Sprintf("%.2f MiB (%.1f MiB, 1/%.0f)", o.bytes/(1<<20), x.bytes/(1<<20), x.bytes/o.bytes), fmt.Sprintf("≤ 1/%.0f", minByteReduction), o.bytes <= x.bytes/minByteReduction)
+	t.addResult(size+"server CPU (peer, ratio)", fmt.Sprintf("%.2f s (%.2f s, %.2f)", o.cpu, x.cpu, o.cpu/x.cpu), "≤ 1/3", o.cpu <= x.cpu/3)
+	t.add(size+"server memory per subscriber (peer)", fmt.Sprintf("%.1f KiB (%.1f KiB)", o.each, x.each), "", "")
 	if churn > 0 {
-		t.add(fmt.Sprintf("%s × %d, 667 changes/s asked for %s: made a second, and current again after (peer)", thousands(n), endpoints, churn),
-			fmt.Sprintf("%.0f, %s (%.0f, %s)", o.made, behindText(o.behind), x.made, behindText(x.behind)), "", "")
+		t.add(fmt.Sprintf("%s × %d, 667 changes/s offered for %s: achieved rate, catch-up time (peer)", thousands(n), endpoints, churn),
+			fmt.Sprintf("%.0f, %s (%.0f, %s)", o.made, catchUpText(o.behind), x.made, catchUpText(x.behind)), "", "")
 	}
 	return nil
 }
 
-func behindText(s float64) string {
+func catchUpText(s float64) string {
 	if s < 0 {
 		return "more than 60 s"
 	}

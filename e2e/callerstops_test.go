@@ -78,7 +78,7 @@ func TestAStopWaitsForACallerAtARelayThatTakesNothingAndSaysSo(t *testing.T) {
 	done := make(chan result, 1)
 	go func() { done <- f.run("scale", "hello", "1") }()
 	eventually(t, "status says for whom the stop waits", func() bool {
-		return regexp.MustCompile(`waits +the stop of instance \S+ \(.*\) waits for 1 caller \(1 at relay/r-1\); it goes on at `).MatchString(f.run("status", "hello").stdout)
+		return regexp.MustCompile(`pending stop +the stop of instance \S+ \(.*\) waits for 1 caller \(1 at relay/r-1\); it goes on at `).MatchString(f.run("status", "hello").stdout)
 	})
 
 	if out := f.must("explain", "hello").stdout; !strings.Contains(out, "waits for 1 caller (1 at relay/r-1)") {

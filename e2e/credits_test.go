@@ -145,7 +145,7 @@ func TestCreditsMoveBetweenGatewaysAndNoneIsLostOrUsedTwiceWhenAGatewayOrAHostDi
 	gw.kill()
 	more("it was killed, and its hosts saw its process end")
 	for _, c := range all {
-		eventually(t, "no credit of "+c.service+" is missing", func() bool { return len(p.status(c.service).Missing) == 0 })
+		eventually(t, "no credit of "+c.service+" is missing", func() bool { return len(p.status(c.service).MissingCredits) == 0 })
 	}
 	gw.again()
 	more("it came back after all")

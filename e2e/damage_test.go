@@ -55,7 +55,7 @@ func (p *plant) repairs() string {
 		p.t.Fatal(err)
 	}
 	for line := range strings.Lines(string(text)) {
-		if n, ok := strings.CutPrefix(line, `fairlead_control_repairs_total{what="routes"} `); ok {
+		if n, ok := strings.CutPrefix(line, `fairlead_control_repairs_total{kind="routes"} `); ok {
 			return strings.TrimSpace(n)
 		}
 	}

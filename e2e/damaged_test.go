@@ -81,7 +81,7 @@ func TestAServiceThatCannotBeRepairedDelaysNoOtherAndARevisionMarkedServingThatN
 	// A deploy that failed at its last record, which says of the revision what is not so.
 	p.deploy("marked")
 	callers["marked"] = p.call("marked", 2)
-	f.at(t, crashpoints.NotLanded, "event marked.", "StepDone deploy finalize")
+	f.at(t, crashpoints.ErrorBefore, "event marked.", "StepDone deploy finalize")
 	p.fails("it failed, as the case asks for", p.deployArgs("marked", "--env", "A=b")...)
 	p.agree("marked", one("marked"))
 
@@ -96,7 +96,7 @@ func TestAServiceThatCannotBeRepairedDelaysNoOtherAndARevisionMarkedServingThatN
 	for _, h := range p.hosts {
 		p.forgetsSlots(h.name)
 	}
-	refused := f.always(t, crashpoints.NotLanded, "assign hello-00001")
+	refused := f.always(t, crashpoints.ErrorBefore, "assign hello-00001")
 	for _, m := range append([]*member{p.control}, p.hosts...) {
 		m.again()
 	}

@@ -17,7 +17,7 @@ func TestTheDemoLeavesNothingRunningAfterTheCtrlCOfATerminal(t *testing.T) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // a terminal's foreground group
 	cmd.Env = []string{"PATH=" + filepath.Dir(fairlead) + ":" + os.Getenv("PATH"), "TMPDIR=" + w.data}
 	demo := w.startCommand(cmd)
-	demo.waitFor("It stays up until Ctrl-C")
+	demo.waitFor("The cluster runs until Ctrl-C")
 	// With what runs out of the folder are the demo's own processes, which have it as TMPDIR.
 	if n := len(processesOf(w.data)); n < 3 {
 		t.Fatalf("%d processes run, expected the script, everything in one, and instances", n)

@@ -61,7 +61,7 @@ func TestAReleaseThatExitsSoonAfterItsStartIsNeverPromoted(t *testing.T) {
 	if r.code != 1 {
 		t.Fatalf("exit %d, expected 1:\n%s", r.code, r.all())
 	}
-	for _, want := range []string{"ready", "exit status 7", "testapp gives up, as it was told", "hello-00001"} {
+	for _, want := range []string{"ready", "exit status 7", "testapp exiting: -exit-after elapsed", "hello-00001"} {
 		if !strings.Contains(r.all(), want) {
 			t.Errorf("the deploy should say %q:\n%s", want, r.all())
 		}
@@ -214,7 +214,7 @@ func TestWhatAProgramSaidBeforeItCrashedIsStillInItsLogs(t *testing.T) {
 	})
 
 	out := w.must("logs", "hello").stdout
-	for _, want := range []string{"testapp gives up, as it was told", "the process before ended with: exit status 7"} {
+	for _, want := range []string{"testapp exiting: -exit-after elapsed", "previous process exited: exit status 7"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("the logs should say %q:\n%s", want, out)
 		}

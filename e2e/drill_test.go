@@ -13,22 +13,22 @@ import (
 
 // drilled is what a drill prints as JSON.
 type drilled struct {
-	State   string
-	Parties int
-	Back    int
-	Aborted bool
-	Routers []struct {
+	State        string
+	Participants int
+	Reconnected  int
+	Aborted      bool
+	Routers      []struct {
 		Role, Name              string
 		Before, After, Services int
 	}
 	Verdict struct {
-		Held             bool
-		Against, Notes   []struct{ Reason, Message string }
-		Calls            string
-		Failed           string
-		Unroutable       string
-		Asked            int
-		Oldest, Returned string
+		Passed                     bool
+		Violations, Notes          []struct{ Reason, Message string }
+		Calls                      string
+		Failed                     string
+		Unroutable                 string
+		RoutersChecked             int
+		MaxStaleness, RecoveryTime string
 	}
 }
 
@@ -56,11 +56,11 @@ func TestADrillOnARunningSystemShowsThatNotOneCallFailsWithoutControl(t *testing
 	if err := json.Unmarshal([]byte(d.out.String()), &v); err != nil {
 		t.Fatalf("%v\n%s", err, d.out)
 	}
-	if v.Verdict.Asked != 1 || len(v.Routers) != 1 || v.Routers[0].Name != "gw" || v.Routers[0].After != 1 || v.Routers[0].Services != 1 {
-		t.Errorf("of the table were asked %d: %+v", v.Verdict.Asked, v.Routers)
+	if v.Verdict.RoutersChecked != 1 || len(v.Routers) != 1 || v.Routers[0].Name != "gw" || v.Routers[0].After != 1 || v.Routers[0].Services != 1 {
+		t.Errorf("of the table were asked %d: %+v", v.Verdict.RoutersChecked, v.Routers)
 	}
 	// Its views, its routes, and the host.
-	if !v.Verdict.Held || v.Parties != 3 || v.Back != 3 || v.Verdict.Unroutable != "0" || v.Verdict.Calls == "0" {
+	if !v.Verdict.Passed || v.Participants != 3 || v.Reconnected != 3 || v.Verdict.Unroutable != "0" || v.Verdict.Calls == "0" {
 		t.Errorf("the verdict: %+v", v)
 	}
 	// What control learns on its return makes new views, which take a moment to arrive.
@@ -85,14 +85,14 @@ func TestADrillEndsByItselfThoughItsCommandIsKilledAndNotWithoutBeingAsked(t *te
 		}
 	}
 	d := f.start("cluster", "drill", "control-plane", "--for", "5s", "--yes")
-	d.waitFor("control is away")
+	d.waitFor("Control plane suspended")
 	d.kill()
 	eventually(t, "control leads again", func() bool {
 		return strings.Contains(f.run("events", "hello", "-o", "json").stdout, "DrillEnded")
 	})
 
 	d = f.start("cluster", "drill", "control-plane", "--for", "10m", "--yes")
-	d.waitFor("control is away")
+	d.waitFor("Control plane suspended")
 	f.must("cluster", "drill", "end")
 	if err := d.wait(); err == nil || !strings.Contains(d.out.String(), "DrillAborted") {
 		t.Errorf("one that was ended early: %v\n%s", err, d.out)
@@ -118,7 +118,7 @@ func TestADrillAsksForCallersAtRelaysByTheTableAndForThoseWhoWentOverToOne(t *te
 		t.Fatalf("%v\n%s", err, r.all())
 	}
 	// The gateway's views, here or by now at the relay, and its routes; the host; the relay.
-	if !v.Verdict.Held || v.Parties != 4 || v.Back != 4 || v.Verdict.Asked != 2 || len(v.Routers) != 2 {
+	if !v.Verdict.Passed || v.Participants != 4 || v.Reconnected != 4 || v.Verdict.RoutersChecked != 2 || len(v.Routers) != 2 {
 		t.Fatalf("the verdict: %+v", v)
 	}
 	for i, name := range []string{"batch", "gw"} {

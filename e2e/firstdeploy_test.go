@@ -17,7 +17,7 @@ import (
 func (f *fleet) pickerOf(service, identity, state string) *resolver.Resolver {
 	f.t.Helper()
 	r, err := resolver.Open(f.t.Context(), resolver.Config{
-		StateDir: filepath.Join(f.data, state), Services: []string{service}, Plane: []string{f.api}, Identity: identity, FirstView: -1,
+		StateDir: filepath.Join(f.data, state), Services: []string{service}, Servers: []string{f.api}, IdentityDir: identity, InitialFetchTimeout: -1,
 	})
 	if err != nil {
 		f.t.Fatal(err)

@@ -34,7 +34,7 @@ func (w *world) token(role string) string {
 }
 
 func (w *world) startGateway(extra ...string) *process {
-	p := w.start(append([]string{"gateway", "--name", "gw", "--data", w.data, "--control", w.api, "--listen", w.gateway, "--poll", w.poll, "--ops", "127.0.0.1:0"}, extra...)...)
+	p := w.start(append([]string{"gateway", "--name", "gw", "--data", w.data, "--control", w.api, "--listen", w.gateway, "--host-listen", w.poll, "--ops", "127.0.0.1:0"}, extra...)...)
 	p.waitFor("gateway is up")
 	return p
 }

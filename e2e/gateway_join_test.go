@@ -12,7 +12,7 @@ import (
 
 func TestAGatewayThatJoinsWhileTheRoutesAreWaitedForIsWaitedForToo(t *testing.T) {
 	t.Parallel()
-	p := newPlant(t, plantOptions{controlArgs: []string{"--ready-dwell", "500ms"}}) // a gateway that hears nothing is not waited for long
+	p := newPlant(t, plantOptions{controlArgs: []string{"--min-ready", "500ms"}}) // a gateway that hears nothing is not waited for long
 	slow, joins := startRelay(t, p.api), startRelay(t, p.api)
 	joins.delay(50 * time.Millisecond)
 	at := func(r *relay) place {

@@ -37,7 +37,7 @@ func (f *fleet) startCaller(service, state, identity string) *goCaller {
 func (f *fleet) startCallerAt(service, state, identity, plane string) *goCaller {
 	f.t.Helper()
 	cmd := exec.Command(testcaller, "-state", state, "-service", service)
-	cmd.Env = []string{"FAIRLEAD_PLANE=" + plane, "FAIRLEAD_IDENTITY=" + identity}
+	cmd.Env = []string{"FAIRLEAD_SERVERS=" + plane, "FAIRLEAD_IDENTITY=" + identity}
 	return &goCaller{process: f.startCommand(cmd), f: f, state: state, identity: identity}
 }
 
@@ -113,7 +113,7 @@ func readmesCaller(t *testing.T, state string) string {
 func (f *fleet) runReadmes(program, identity string) string {
 	f.t.Helper()
 	cmd := exec.Command(program)
-	cmd.Env = []string{"FAIRLEAD_PLANE=" + f.api, "FAIRLEAD_IDENTITY=" + identity}
+	cmd.Env = []string{"FAIRLEAD_SERVERS=" + f.api, "FAIRLEAD_IDENTITY=" + identity}
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		f.t.Errorf("README's program ended by %v", err)
@@ -188,7 +188,7 @@ func (f *fleet) expire(dir, caller string) {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	a, err := identity.OpenAuthority(filepath.Join(f.data, "authority"), identity.AuthorityOptions{Lifetime: time.Second})
+	a, err := identity.OpenCA(filepath.Join(f.data, "authority"), identity.CAOptions{Lifetime: time.Second})
 	if err != nil {
 		f.t.Fatal(err)
 	}

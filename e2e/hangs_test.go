@@ -65,7 +65,7 @@ func TestAnInstanceThatHangsIsOutThoughProbesPassAndItsCallersAreTooImpatientFor
 	eventually(t, "it is out by its callers", func() bool {
 		said = w.must("explain", "hello/"+stuck.ID).stdout
 		s := w.instances("hello")[stuck.ID]
-		return s.Verdict == "ineligible" && s.Rule == "failing-callers"
+		return s.Verdict == "ineligible" && s.Rule == "failing-requests"
 	})
 
 	if said = w.must("explain", "hello/"+stuck.ID).stdout; !strings.Contains(said, "it gave no answer to") {

@@ -65,10 +65,10 @@ func TestAPortInUseAndADataFolderInUseAreSaid(t *testing.T) {
 	w := newWorld(t)
 	w.up()
 	other := newWorld(t)
-	if r := other.run("up", "--data", other.data, "--api", w.api, "--gateway", other.gateway, "--ops", other.ops, "--poll", other.poll); r.code != 2 || !strings.Contains(r.stderr, w.api) || !strings.Contains(r.stderr, "--api") {
+	if r := other.run("up", "--data", other.data, "--api", w.api, "--gateway", other.gateway, "--ops", other.ops, "--host-listen", other.poll); r.code != 2 || !strings.Contains(r.stderr, w.api) || !strings.Contains(r.stderr, "--api") {
 		t.Errorf("exit %d, expected 2, naming the port and the flag:\n%s", r.code, r.all())
 	}
-	if r := other.run("up", "--data", w.data, "--api", other.api, "--gateway", other.gateway, "--ops", other.ops, "--poll", other.poll); r.code != 2 || !strings.Contains(r.stderr, w.data) {
+	if r := other.run("up", "--data", w.data, "--api", other.api, "--gateway", other.gateway, "--ops", other.ops, "--host-listen", other.poll); r.code != 2 || !strings.Contains(r.stderr, w.data) {
 		t.Errorf("exit %d, expected 2, naming the folder in use:\n%s", r.code, r.all())
 	}
 }

@@ -25,7 +25,7 @@ func TestControlKilledBeforeAndAfterTheRecordOfEachStepTheSameRevisionIsFinished
 	for name, fault := range map[string]crashpoints.Fault{"before": crashpoints.CrashBefore, "after": crashpoints.CrashAfter} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p, f := newFaultyPlant(t, "--ready-dwell", "500ms")
+			p, f := newFaultyPlant(t, "--min-ready", "500ms")
 			p.deploy("hello")
 			c := p.call("hello", 4)
 			for i, step := range steps {
@@ -55,15 +55,15 @@ func (p *plant) silence(host *member) time.Duration {
 	p.t.Helper()
 	var list struct {
 		Hosts []struct {
-			Name, Silent string
-			Connected    bool
+			Name, LastSeenAge string
+			Connected         bool
 		}
 	}
 	if err := json.Unmarshal([]byte(p.must("hosts", "-o", "json").stdout), &list); err != nil {
 		p.t.Fatal(err)
 	}
 	for _, h := range list.Hosts {
-		silent, err := time.ParseDuration(h.Silent)
+		silent, err := time.ParseDuration(h.LastSeenAge)
 		if err != nil {
 			p.t.Fatal(err)
 		}
@@ -104,7 +104,7 @@ func (p *plant) dies(m *member) {
 // acknowledged them, and when it may have.
 func TestEachGatewayKilledWhileRoutesArePublishedTheDeployIsFinished(t *testing.T) {
 	t.Parallel()
-	p, f := newFaultyPlant(t, "--ready-dwell", "500ms")
+	p, f := newFaultyPlant(t, "--min-ready", "500ms")
 	p.deploy("hello")
 	c := p.call("hello", 4, one("hello"))
 	n := 1

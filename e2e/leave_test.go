@@ -231,7 +231,7 @@ func TestASecondSignalEndsAHostThatLeavesAtOnceAndLeavesWhatItRunsToBeAdopted(t 
 	h := p.hosts[1]
 	mine := p.liveOn("hello", h.name)
 	h.signal(syscall.SIGTERM)
-	h.waitFor("a second Ctrl-C ends at once")
+	h.waitFor("press Ctrl-C again to exit now")
 	h.signal(syscall.SIGTERM)
 	if err := h.process.wait(); err == nil {
 		t.Error("it ended as if it had waited")

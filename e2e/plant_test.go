@@ -129,7 +129,7 @@ type place struct {
 func (p *plant) addGatewayAt(name string, at place, token string) {
 	m := p.member(name, "gateway is up", func() *exec.Cmd {
 		args := append(p.line(at.enter...), fairlead, "gateway", "--name", name, "--data", p.data, "--control", at.control,
-			"--listen", at.listen, "--poll", at.poll, "--ops", "127.0.0.1:0", "--token", token)
+			"--listen", at.listen, "--host-listen", at.poll, "--ops", "127.0.0.1:0", "--token", token)
 		return exec.Command(args[0], args[1:]...)
 	})
 	m.again()

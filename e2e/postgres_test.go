@@ -67,7 +67,7 @@ func readStatus(t *testing.T, text string) status {
 // led waits until the control leads, and hosts and gateways have found it.
 func (r *region) led(p plane) {
 	r.t.Helper()
-	p.waitFor("this control leads")
+	p.waitFor("this replica is now the leader")
 	since := time.Now()
 	eventually(r.t, "hosts and gateways found the new leader", func() bool {
 		hosts, gateways := r.run(r.by(p, "hosts")...), r.run(r.by(p, "gateways")...)
@@ -129,7 +129,7 @@ func TestALeaderStoppedSucceededAndContinuedIsNotObeyedAndStandsBy(t *testing.T)
 	c.expect(three("hello"))
 	pid := r.pidOf("hello")
 	r.a.resume()
-	r.a.waitFor("this control leads no more")
+	r.a.waitFor("this replica is no longer the leader")
 	eventually(t, "the one that slept stands by", func() bool {
 		resp, err := http.Get("http://" + r.a.ops + "/readyz")
 		if err != nil {
@@ -143,7 +143,7 @@ func TestALeaderStoppedSucceededAndContinuedIsNotObeyedAndStandsBy(t *testing.T)
 	if now := r.pidOf("hello"); now != pid {
 		t.Errorf("pid %d serves, expected %d: somebody obeyed who slept", now, pid)
 	}
-	if strings.Contains(r.b.out.String(), "leads no more") {
+	if strings.Contains(r.b.out.String(), "no longer the leader") {
 		t.Error("the successor should not have been disturbed")
 	}
 	for name, p := range map[string]plane{"the leader": r.b, "the one that stands by": r.a} {
@@ -173,11 +173,11 @@ func TestPostgreSQLRestartedInMidSagaTheDeployIsFinished(t *testing.T) {
 			}
 			eventually(t, "nobody leads", func() bool {
 				said := r.a.out.String() + r.b.out.String()
-				return strings.Count(said, "this control leads no more") == strings.Count(said, "this control leads\n")
+				return strings.Count(said, "this replica is no longer the leader") == strings.Count(said, "this replica is now the leader\n")
 			})
 
 			c.more(200)
-			return r.server.StartAgain()
+			return r.server.Start()
 		},
 	} {
 		was, is := fmt.Sprintf("hello-%05d", i+1), fmt.Sprintf("hello-%05d", i+2)

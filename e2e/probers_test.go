@@ -22,10 +22,10 @@ func (p *plant) addProber(name, zone string) *member {
 
 // proberStatus is one line of `fairlead cluster probers`.
 type proberStatus struct {
-	Name, Zone               string
-	Connected, Gone, Suspect bool
-	Targets, Borrowed        int
-	Assignment               string
+	Name, Zone                  string
+	Connected, Expired, Suspect bool
+	Targets, CrossZoneTargets   int
+	Assignment                  string
 }
 
 func (w *world) probers() map[string]proberStatus {
@@ -103,14 +103,14 @@ func TestProbersFindAClosedPortAndAStalledProcessAndTheirOwnLossRemovesNobody(t 
 	}
 
 	probers[1].signal(syscall.SIGSTOP)
-	eventually(t, "the stopped prober is silent", func() bool { return p.probers()["p-a2"].Gone })
+	eventually(t, "the stopped prober is silent", func() bool { return p.probers()["p-a2"].Expired })
 	if out := p.must("cluster", "info").stdout; !strings.Contains(out, "Prober p-a2 in zone a has been unreachable") {
 		t.Errorf("no alarm names it:\n%s", out)
 	}
 	probers[0].kill()
 	eventually(t, "the next zone's prober looks at all", func() bool {
 		b := p.probers()["p-b1"]
-		return b.Targets == 8 && b.Borrowed == 4
+		return b.Targets == 8 && b.CrossZoneTargets == 4
 	})
 
 	probers[2].kill()
@@ -132,7 +132,7 @@ func TestProbersFindAClosedPortAndAStalledProcessAndTheirOwnLossRemovesNobody(t 
 	if out := p.must("cluster", "probers").stdout; !strings.Contains(out, "p-b1 is silent") {
 		t.Errorf("the listing does not say who is silent:\n%s", out)
 	}
-	p.hurt("plain", syscall.SIGUSR2, "refused-to-probers", "refused")
+	p.hurt("plain", syscall.SIGUSR2, "probe-connection-refused", "refused")
 }
 
 // hurt sends a signal to one of the service's instances in each zone, and waits

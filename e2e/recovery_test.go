@@ -56,7 +56,7 @@ func failsOnce(record string, flags ...string) func(t *testing.T, p *plant, f *f
 		p.deploy(name, flags...)
 		c := p.call(name, 2, one(name))
 		c.more(50)
-		fault := f.at(t, crashpoints.NotLanded, "event "+name+".", record)
+		fault := f.at(t, crashpoints.ErrorBefore, "event "+name+".", record)
 		c.expect(one(name), two(name))
 		p.fails("it failed, as the case asks for", p.deployArgs(name, append(flags, "--env", "A=b")...)...)
 		fault.hit(1)
@@ -100,7 +100,7 @@ func deployTwice(p *plant, name string) *caller {
 // comes: the rollback stays.
 func rollbackInTheBackOff(t *testing.T, p *plant, f *faults, name string) {
 	c := deployTwice(p, name)
-	f.at(t, crashpoints.NotLanded, "event "+name+".", "StepDone deploy finalize")
+	f.at(t, crashpoints.ErrorBefore, "event "+name+".", "StepDone deploy finalize")
 	c.expect(two(name), three(name))
 	p.fails("it failed, as the case asks for", p.deployArgs(name, "--env", "A=c")...)
 	p.agreeNow(name, two(name))
@@ -119,7 +119,7 @@ func rollbackInTheBackOff(t *testing.T, p *plant, f *faults, name string) {
 // what serves outlives the collector's grace.
 func rollbackWhoseRecordFails(t *testing.T, p *plant, f *faults, name string) {
 	c := deployTwice(p, name)
-	fault := f.at(t, crashpoints.NotLanded, "event "+name+".", "StepDone traffic record")
+	fault := f.at(t, crashpoints.ErrorBefore, "event "+name+".", "StepDone traffic record")
 	c.expect(one(name), two(name))
 	p.fails("it failed, as the case asks for", "rollback", name)
 	fault.hit(1)
@@ -145,7 +145,7 @@ func publishThatErrsAndLanded(t *testing.T, p *plant, f *faults, name string) {
 		{two(name), p.deployArgs(name, "--env", "A=b")},
 		{one(name), []string{"rollback", name}},
 	} {
-		fault := f.at(t, crashpoints.Landed, "event "+name+".", "RoutesPublished")
+		fault := f.at(t, crashpoints.ErrorAfter, "event "+name+".", "RoutesPublished")
 		c.expect(one(name), two(name))
 		p.must(x.args...)
 		fault.hit(1)

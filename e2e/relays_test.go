@@ -86,8 +86,8 @@ func TestControlAndRelayKilledForGoodUnderLoadCostNotOneRequest(t *testing.T) {
 	l.end()
 	away := time.Since(killed)
 	c.end()
-	line := c.waitFor("heard ")
-	if age, err := time.ParseDuration(regexp.MustCompile(`heard (\S+) ago`).FindStringSubmatch(line)[1]); err != nil || age < away {
+	line := c.waitFor("last contact ")
+	if age, err := time.ParseDuration(regexp.MustCompile(`last contact (\S+) ago`).FindStringSubmatch(line)[1]); err != nil || age < away {
 		t.Errorf("control is away for %s, and the caller says %q", away, line)
 	}
 }

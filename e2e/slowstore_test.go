@@ -14,8 +14,8 @@ import (
 func TestAStoreThatIsSlowByFiveSecondsOrReadOnlyStopsNothingThatServesAndLosesNothing(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
-	slow := startRelay(t, filepath.Join(server.Folder, ".s.PGSQL.5432"))
-	p := newPlant(t, plantOptions{controlArgs: []string{"--store", strings.Replace(server.URL, server.Folder, filepath.Dir(slow.address), 1)}})
+	slow := startRelay(t, filepath.Join(server.Dir, ".s.PGSQL.5432"))
+	p := newPlant(t, plantOptions{controlArgs: []string{"--store", strings.Replace(server.URL, server.Dir, filepath.Dir(slow.address), 1)}})
 	p.deploy("hello")
 	p.agree("hello", "hello-00001")
 	c := p.call("hello", 4, "hello-00001", "hello-00002")
@@ -32,7 +32,7 @@ func TestAStoreThatIsSlowByFiveSecondsOrReadOnlyStopsNothingThatServesAndLosesNo
 	set := func(value string) {
 		t.Helper()
 		for _, sql := range []string{"ALTER SYSTEM SET default_transaction_read_only = " + value, "SELECT pg_reload_conf()"} {
-			if out, err := server.Command("psql", "-h", server.Folder, "-U", "postgres", "-c", "SET default_transaction_read_only = off", "-c", sql).CombinedOutput(); err != nil {
+			if out, err := server.Command("psql", "-h", server.Dir, "-U", "postgres", "-c", "SET default_transaction_read_only = off", "-c", sql).CombinedOutput(); err != nil {
 				t.Fatalf("%v\n%s", err, out)
 			}
 		}

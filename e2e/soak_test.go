@@ -55,7 +55,7 @@ func TestDeploysInARowWithEverythingKilledInRotationLoseNothingAndLeaveNothingBe
 			}
 			seed := uint64(time.Now().UnixNano())
 			t.Logf("seed %d", seed)
-			s := &soak{plant: newPlant(t, plantOptions{controlArgs: []string{"--ready-dwell", dwell.String()}}), random: rand.New(rand.NewPCG(seed, 0))}
+			s := &soak{plant: newPlant(t, plantOptions{controlArgs: []string{"--min-ready", dwell.String()}}), random: rand.New(rand.NewPCG(seed, 0))}
 			s.run(deploys, dwell)
 		})
 	}

@@ -32,8 +32,8 @@ func said(v *view.Service) *pb.ResolveResponse {
 			Instance: e.ID, Address: e.Address, Zone: e.Zone, Revision: e.Revision, Weight: uint32(e.Weight), Verdict: string(e.Verdict), HealthUnknown: e.HealthUnknown,
 		})
 	}
-	for _, k := range v.Marks {
-		m.Marks = append(m.Marks, &pb.ZoneMark{Group: k.Group, Zone: k.Zone, DegradedConfidence: k.DegradedConfidence, Counted: uint32(k.Counted), In: uint32(k.In)})
+	for _, k := range v.Zones {
+		m.Zones = append(m.Zones, &pb.ZoneStatus{Group: k.Group, Zone: k.Zone, DegradedConfidence: k.DegradedConfidence, Counted: uint32(k.Counted), InRotation: uint32(k.InRotation)})
 	}
 	for _, s := range v.Shares {
 		m.Shares = append(m.Shares, &pb.RouteShare{Percent: uint32(s.Percent), Revisions: s.Revisions})
@@ -77,7 +77,7 @@ func TestEverySurfaceSaysTheSameOfOneView(t *testing.T) {
 	f.must("deploy", "hello", "--env", "A=b")
 	f.must("traffic", "hello", "hello-00001=75", "hello-00002=25", "--tag", "canary=hello-00002")
 	f.startAgent(identity, socket)
-	r, err := resolver.Open(t.Context(), resolver.Config{StateDir: t.TempDir(), Services: []string{"hello"}, Plane: []string{f.api}, Identity: identity})
+	r, err := resolver.Open(t.Context(), resolver.Config{StateDir: t.TempDir(), Services: []string{"hello"}, Servers: []string{f.api}, IdentityDir: identity})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func TestEverySurfaceSaysTheSameOfOneView(t *testing.T) {
 			}
 		}
 		out, _ := held.Endpoint(ill.ID)
-		return len(held.Endpoints) == 6 && held.InRotation() == 5 && !out.In()
+		return len(held.Endpoints) == 6 && held.InRotation() == 5 && !out.InRotation()
 	})
 
 	if len(held.Shares) != 2 || len(held.Tags) != 1 {

@@ -58,7 +58,7 @@ func TestInstancesAndExplainTellTheTruthWhileAHandKillsStallsClosesSlowsAndLies(
 		return false
 	})
 
-	if out := w.must("health", "history", "hello", "--instance", killed.ID).stdout; !strings.Contains(out, "gone") {
+	if out := w.must("health", "history", "hello", "--instance", killed.ID).stdout; !strings.Contains(out, "exited") {
 		t.Errorf("the history does not say that it ended:\n%s", out)
 	}
 	for id, is := range map[string]struct {
@@ -66,10 +66,10 @@ func TestInstancesAndExplainTellTheTruthWhileAHandKillsStallsClosesSlowsAndLies(
 		rules []string
 		says  []string
 	}{
-		stalled.ID: {"the stalled one", []string{"failing-probes", "says-unready", "failing-callers"}, []string{"timed out", "not ready", "failed"}},
-		closed.ID:  {"the closed one", []string{"refused-to-probers", "refused-to-callers", "says-unready"}, []string{"refused", "not ready"}},
-		lies.ID:    {"the lying one", []string{"failing-callers"}, []string{"reporters fare worse here"}},
-		slow.ID:    {"the slow one", []string{"failing-probes", "says-unready"}, []string{"timed out", "does not answer within"}},
+		stalled.ID: {"the stalled one", []string{"failing-probes", "self-reported-unready", "failing-requests"}, []string{"timed out", "not ready", "failed"}},
+		closed.ID:  {"the closed one", []string{"probe-connection-refused", "client-connection-refused", "self-reported-unready"}, []string{"refused", "not ready"}},
+		lies.ID:    {"the lying one", []string{"failing-requests"}, []string{"reporters fare worse here"}},
+		slow.ID:    {"the slow one", []string{"failing-probes", "self-reported-unready"}, []string{"timed out", "does not answer within"}},
 	} {
 		eventually(t, is.what+" is out, by what is wrong with it", func() bool {
 			s := truth(id)

@@ -63,7 +63,7 @@ func TestAnInstanceThatFailsAThirdOfItsRequestsIsToldFromItsSiblingsAndWhy(t *te
 	}
 	eventually(t, "the ill instance is out by its callers", func() bool {
 		s := w.instances("hello")[ill.ID]
-		return s.Verdict == "ineligible" && s.Rule == "failing-callers"
+		return s.Verdict == "ineligible" && s.Rule == "failing-requests"
 	})
 
 	for id, s := range w.instances("hello") {
@@ -72,13 +72,13 @@ func TestAnInstanceThatFailsAThirdOfItsRequestsIsToldFromItsSiblingsAndWhy(t *te
 		}
 	}
 	why := w.must("explain", "hello/"+ill.ID).stdout
-	for _, want := range []string{"ineligible", "failing-callers", "are expected by its siblings", "of 1 reporters fare worse here", "changes   by"} {
+	for _, want := range []string{"ineligible", "failing-requests", "are expected by its siblings", "of 1 reporters fare worse here", "changes   by"} {
 		if !strings.Contains(why, want) {
 			t.Errorf("the explanation does not say %q:\n%s", want, why)
 		}
 	}
 	history := w.must("health", "history", "hello", "--instance", ill.ID).stdout
-	degraded, out := strings.Index(history, "failing-some"), strings.Index(history, "failing-callers")
+	degraded, out := strings.Index(history, "elevated-errors"), strings.Index(history, "failing-requests")
 	if degraded < 0 || out < degraded {
 		t.Errorf("it was not degraded before it was out:\n%s", history)
 	}

@@ -166,7 +166,7 @@ func TestAStoppedInstanceLeavesAndComesBackByTheRampAndWhereAllAreOutAllAreServe
 	w.up()
 	w.must("deploy", "hello", "--instances", "3", "--ready-path", "/", "--", testapp)
 	contract := filepath.Join(w.data, "contract.yaml")
-	if err := os.WriteFile(contract, []byte("returnAfter: 10\n"), 0o600); err != nil {
+	if err := os.WriteFile(contract, []byte("recoveryPeriod: 10\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	w.must("contract", "set", "hello", "-f", contract)

@@ -50,7 +50,7 @@ func TestAPythonInstanceWhoseDatabaseFaltersLosesWeightAndStays(t *testing.T) {
 	}
 	eventually(t, "its weight falls by its word", func() bool {
 		s := w.instances("shop")[id]
-		return s.Verdict == "degraded" && s.Rule == "dependency"
+		return s.Verdict == "degraded" && s.Rule == "dependency-degraded"
 	})
 
 	why := w.must("explain", "shop/"+id).stdout

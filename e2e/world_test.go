@@ -41,7 +41,7 @@ var (
 const hangTimeout = 3 * time.Minute
 
 func TestMain(m *testing.M) {
-	reaper.Tests()
+	reaper.Start()
 	dir, err := os.MkdirTemp("", "fairlead-e2e")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -292,7 +292,7 @@ func (w *world) env() []string {
 // up starts everything in one process and waits until it is up.
 func (w *world) up(extra ...string) *process {
 	w.t.Helper()
-	args := append([]string{"up", "--data", w.data, "--api", w.api, "--gateway", w.gateway, "--ops", w.ops, "--poll", w.poll}, extra...)
+	args := append([]string{"up", "--data", w.data, "--api", w.api, "--gateway", w.gateway, "--ops", w.ops, "--host-listen", w.poll}, extra...)
 	p := w.start(args...)
 	p.waitFor("fairlead is up")
 	return p
@@ -348,9 +348,9 @@ type status struct {
 		Acknowledged int
 		Behind       []string
 	}
-	Revisions []struct{ Name, State, Digest, CreatedAt string }
-	Instances []instance
-	Missing   []struct {
+	Revisions      []struct{ Name, State, Digest, CreatedAt string }
+	Instances      []instance
+	MissingCredits []struct {
 		Gateway string
 		Credits int
 	}

@@ -55,7 +55,7 @@ func BenchmarkPickTail(b *testing.B) {
 func BenchmarkColdStart(b *testing.B) {
 	dir := b.TempDir()
 	cfg := Config{
-		StateDir: dir, Plane: []string{"127.0.0.1:1"}, Name: "bench", FirstView: -1,
+		StateDir: dir, Servers: []string{"127.0.0.1:1"}, Name: "bench", InitialFetchTimeout: -1,
 		Dial: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
 	}
 	for i := range 450 {
@@ -96,13 +96,13 @@ func fillDisk(t testing.TB, dir string, services []string, endpoints int) {
 		}
 		p.publish(&v)
 	}
-	cfg := Config{StateDir: dir, Plane: []string{"plane"}, Services: services}
-	cfg.fill()
+	cfg := Config{StateDir: dir, Servers: []string{"plane"}, Services: services}
+	cfg.setDefaults()
 	r, err := open(t.Context(), cfg, p.config(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(r.Await(t.Context(), services...), r.Close()); err != nil || len(r.OnDisk()) != len(services) {
-		t.Fatalf("%d views are on disk: %v", len(r.OnDisk()), err)
+	if err := errors.Join(r.Await(t.Context(), services...), r.Close()); err != nil || len(r.PersistedServices()) != len(services) {
+		t.Fatalf("%d views are on disk: %v", len(r.PersistedServices()), err)
 	}
 }

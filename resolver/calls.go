@@ -2,25 +2,25 @@ package resolver
 
 import "sync/atomic"
 
-// callCount counts calls since the resolver was opened: those that ended are counted each second,
-// those that had nowhere to go at once.
+// callCount counts calls since Open. Completed calls are added once a second, and unroutable calls
+// immediately.
 type callCount struct{ good, failed, unroutable atomic.Uint64 }
 
-func (c *callCount) ended(good, failed uint64) {
+func (c *callCount) addCompleted(good, failed uint64) {
 	if c != nil {
 		c.good.Add(good)
 		c.failed.Add(failed)
 	}
 }
 
-func (c *callCount) refused() {
+func (c *callCount) addUnroutable() {
 	if c != nil {
 		c.unroutable.Add(1)
 	}
 }
 
-// since the resolver was opened, as the plane is told after it was away.
-func (c *callCount) since() (all, failed, unroutable uint64) {
+// totals returns the counts that are reported to the control plane after an outage.
+func (c *callCount) totals() (all, failed, unroutable uint64) {
 	failed, unroutable = c.failed.Load(), c.unroutable.Load()
 	return c.good.Load() + failed + unroutable, failed, unroutable
 }

@@ -16,100 +16,97 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// Where a Config that does not say it finds the plane, the caller's identity,
-// its zone and its revision. Under one of our hosts all of them are set.
+// Environment variables that supply defaults for [Config]. A Fairlead host sets them for every
+// instance that it runs.
 const (
-	EnvPlane    = "FAIRLEAD_PLANE"    // addresses, comma separated
-	EnvIdentity = "FAIRLEAD_IDENTITY" // a folder
+	EnvServers  = "FAIRLEAD_SERVERS"  // comma-separated host:port addresses
+	EnvIdentity = "FAIRLEAD_IDENTITY" // a directory
 	EnvZone     = "FAIRLEAD_ZONE"
 	EnvRevision = "FAIRLEAD_REVISION"
 )
 
-// MostServices that one resolver may subscribe to.
-const MostServices = 2000
+// MaxServices is the maximum number of services that a resolver can subscribe to.
+const MaxServices = 2000
 
-// Config says which services' instances are picked, and where what is known of
-// them is kept. StateDir and Services suffice where the environment says the rest.
+// Config configures a [Resolver]. On a Fairlead host, only StateDir and Services need to be set.
 type Config struct {
-	// StateDir keeps the views between runs, in a folder of its own in it. It is
-	// made where it is missing. Required.
+	// StateDir is the directory under which views are persisted across restarts. It is required, and is
+	// created if it does not exist.
 	StateDir string
-	// Services whose instances are picked, at most MostServices; Subscribe adds more.
+	// Services lists the services to subscribe to, at most [MaxServices]. [Resolver.Subscribe] adds
+	// more.
 	Services []string
-	// Plane are the addresses to subscribe at, host:port, tried in turn; empty
-	// means those in EnvPlane.
-	Plane []string
-	// Identity is the folder with this caller's identity, as `fairlead identity
-	// caller` writes it; empty means the one in EnvIdentity. A renewed identity is
-	// used from the next connection on. Not read where TLS or Dial is given.
-	Identity string
-	// Zone of this caller, whose endpoints are preferred; empty means EnvZone,
-	// and without that none is preferred.
+	// Servers lists the host:port addresses of the control plane, which are tried in turn. The default
+	// comes from [EnvServers].
+	Servers []string
+	// IdentityDir is the directory with the client's certificate and key, as written by `fairlead
+	// identity caller`. The default comes from [EnvIdentity]. A renewed certificate is used for the
+	// next connection. IdentityDir is ignored if TLS is set.
+	IdentityDir string
+	// Zone is the client's zone, whose endpoints are preferred. The default comes from [EnvZone]. If
+	// both are empty, no zone is preferred.
 	Zone string
-	// Revision of this caller's program; empty means EnvRevision. With Zone it goes
-	// with what is reported: what fails for all callers of one revision or one zone,
-	// and for nobody else, is charged to them and to no instance.
+	// Revision is the revision of the calling program. The default comes from [EnvRevision]. Revision
+	// and Zone are reported with outcomes, so that failures seen only by the callers of one revision or
+	// zone are not attributed to the instances they call.
 	Revision string
-	// Fallback has addresses by service, used as long as no view of it was ever
-	// held. They are no instances of the plane: nothing is reported of them.
+	// Fallback maps service names to addresses that are used until the service has a view. Their
+	// outcomes are not reported.
 	Fallback map[string][]string
-	// FirstView is how long Open waits for the views of which nothing is on
-	// disk and that have no fallback; zero means 1 s, and less not at all. That none
-	// came is no error of Open's.
-	FirstView time.Duration
-	// Ejection and Retry are good at their zero values.
+	// InitialFetchTimeout limits how long Open waits for services with no cached view and no fallback.
+	// The default is 1s; a negative value disables waiting. Open does not fail on timeout.
+	InitialFetchTimeout time.Duration
+	// Ejection and Retry configure outlier ejection and the retry budget. Both are enabled by default.
 	Ejection Ejection
 	Retry    RetryBudget
 
-	// Name that the plane knows this caller by; needed with TLS or Dial, and read
-	// from the identity otherwise.
+	// Name identifies the client to the control plane. It is required if TLS or Dial supplies the
+	// credentials. Otherwise the name in the certificate is used.
 	Name string
-	// TLS dials the plane otherwise than by Identity. It must check the peer.
+	// TLS, if set, secures control-plane connections in place of IdentityDir. It must verify the
+	// server.
 	TLS *tls.Config
-	// Dial has further options of connections to the plane. With neither TLS nor an
-	// Identity it has their credentials too.
+	// Dial lists additional options for control-plane connections. If there is neither TLS nor an
+	// identity directory, it must include transport credentials.
 	Dial []grpc.DialOption
-	// Observer is told of what happens, one event at a time and in order. It runs
-	// beside everything else: events that it does not take soon enough are dropped
-	// and counted, and a panic of it is caught. It may be nil.
+	// Observer, if set, is called with each event, in order, on a dedicated goroutine. If it falls
+	// behind, events are dropped and counted in [Status]. Its panics are recovered.
 	Observer func(Event)
-	// Log may be nil.
+	// Log receives the resolver's logs. If it is nil, they are discarded.
 	Log *slog.Logger
 }
 
-// fill takes what is not said from the environment.
-func (c *Config) fill() {
-	if len(c.Plane) == 0 {
-		for _, a := range strings.Split(os.Getenv(EnvPlane), ",") {
+func (c *Config) setDefaults() {
+	if len(c.Servers) == 0 {
+		for _, a := range strings.Split(os.Getenv(EnvServers), ",") {
 			if a = strings.TrimSpace(a); a != "" {
-				c.Plane = append(c.Plane, a)
+				c.Servers = append(c.Servers, a)
 			}
 		}
 	}
-	c.Identity = cmp.Or(c.Identity, os.Getenv(EnvIdentity))
+	c.IdentityDir = cmp.Or(c.IdentityDir, os.Getenv(EnvIdentity))
 	c.Zone = cmp.Or(c.Zone, os.Getenv(EnvZone))
 	c.Revision = cmp.Or(c.Revision, os.Getenv(EnvRevision))
-	c.FirstView = cmp.Or(c.FirstView, time.Second)
+	c.InitialFetchTimeout = cmp.Or(c.InitialFetchTimeout, time.Second)
 	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
-	c.Ejection.fill()
-	c.Retry.fill()
+	c.Ejection.setDefaults()
+	c.Retry.setDefaults()
 }
 
-// check says what is wrong, and what to do.
-func (c *Config) check() error {
+func (c *Config) validate() error {
 	switch {
 	case c.StateDir == "":
-		return fmt.Errorf("%w: StateDir is empty: name a folder that outlives the process", ErrConfig)
-	case len(c.Plane) == 0:
-		return fmt.Errorf("%w: no address of the plane: set Config.Plane or %s to host:port", ErrConfig, EnvPlane)
-	case len(c.Services) > MostServices:
-		return fmt.Errorf("%w: %d services are named, and %d may be", ErrConfig, len(c.Services), MostServices)
+		return fmt.Errorf("%w: StateDir is required: set it to a directory that persists across restarts", ErrConfig)
+	case len(c.Servers) == 0:
+		return fmt.Errorf("%w: no control plane address: set Config.Servers or %s to host:port", ErrConfig, EnvServers)
+	case len(c.Services) > MaxServices:
+		return fmt.Errorf("%w: Services has %d entries; the limit is %d", ErrConfig, len(c.Services), MaxServices)
 	case slices.Contains(c.Services, ""):
-		return fmt.Errorf("%w: a service has no name", ErrConfig)
-	case c.Name == "" && c.ownDial():
-		return fmt.Errorf("%w: TLS or Dial is given without Name: say what the plane knows this caller by", ErrConfig)
-	case c.Identity == "" && !c.ownDial():
-		return fmt.Errorf("%w: no identity: set Config.Identity or %s to the folder that `fairlead identity caller NAME --out FOLDER` made", ErrConfig, EnvIdentity)
+		return fmt.Errorf("%w: Services contains an empty name", ErrConfig)
+	case c.Name == "" && c.hasCustomCredentials():
+		return fmt.Errorf("%w: Name is required when TLS or Dial supplies the credentials", ErrConfig)
+	case c.IdentityDir == "" && !c.hasCustomCredentials():
+		return fmt.Errorf("%w: no identity: set Config.IdentityDir or %s to a directory created by `fairlead identity caller NAME --out DIR`", ErrConfig, EnvIdentity)
 	}
 	for service, addresses := range c.Fallback {
 		if service == "" || slices.Contains(addresses, "") {
@@ -117,16 +114,18 @@ func (c *Config) check() error {
 		}
 	}
 	if info, err := os.Stat(c.StateDir); err == nil && !info.IsDir() || err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: StateDir %s cannot be a folder: %w", ErrConfig, c.StateDir, errors.Join(err, fs.ErrInvalid))
+		return fmt.Errorf("%w: cannot use StateDir %s as a directory: %w", ErrConfig, c.StateDir, errors.Join(err, fs.ErrInvalid))
 	}
-	return errors.Join(c.Ejection.check(), c.Retry.check())
+	return errors.Join(c.Ejection.validate(), c.Retry.validate())
 }
 
-// ownDial says that connections are made by the user's own means.
-func (c *Config) ownDial() bool { return c.TLS != nil || c.Identity == "" && len(c.Dial) > 0 }
+// hasCustomCredentials reports whether TLS or Dial replaces the identity directory.
+func (c *Config) hasCustomCredentials() bool {
+	return c.TLS != nil || c.IdentityDir == "" && len(c.Dial) > 0
+}
 
-// dial is how the plane is dialled by the user's own means.
-func (c *Config) dial() []grpc.DialOption {
+// dialOptions returns the options for connecting with custom credentials.
+func (c *Config) dialOptions() []grpc.DialOption {
 	if c.TLS == nil {
 		return c.Dial
 	}

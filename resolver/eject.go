@@ -9,216 +9,214 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
 )
 
-// Ejection says when a caller sets an endpoint aside by what it saw itself,
-// before the plane has judged it. Zero fields mean the defaults.
+// Ejection configures outlier ejection: the client temporarily stops using an endpoint whose requests
+// fail, without waiting for the control plane. Zero fields select the defaults.
 //
-// An endpoint is set aside after Consecutive failures without a success between
-// them, or where Rate of at least Requests recent ones failed (of the last ten
-// seconds, about), in both cases only where its siblings do clearly better: what
-// fails for all is no fault of one. A refused connection counts like half of
-// Consecutive, whatever the siblings do; another instance at the address sets it
-// aside at once. Time aside doubles each time, and falls back once the endpoint
-// has done well for as long. When it comes back its first failure sets it aside
-// again.
+// An endpoint is ejected when it reaches ConsecutiveFailures or FailureRate, provided that it fails
+// clearly more often than the other endpoints. If they fail too, the difference must be statistically
+// significant, which can take more failures. A refused connection counts as half of
+// ConsecutiveFailures and skips that comparison. A [Stale] outcome ejects the endpoint immediately.
 //
-// If other endpoints fail too, the difference must also be statistically significant, which can
-// take more failures. At low traffic, results count as recent for a minute or two.
-//
-// At most Share of the endpoints in rotation are set aside, and never the last.
+// The duration doubles with each ejection, and resets once the endpoint has stayed in use for as long
+// as its next ejection would last. If the first request after an ejection fails, the endpoint is
+// ejected again. The last available endpoint is never ejected.
 type Ejection struct {
-	// Off sets nothing aside.
-	Off bool
-	// Consecutive failures; zero means 5.
-	Consecutive int
-	// Rate of failure from 0 to 1; zero means 0.5. Requests that it needs; zero means 20.
-	Rate     float64
-	Requests int
-	// Base is how long the first time lasts; zero means 5 s. Longest bounds
-	// what doubling makes of it; zero means 5 min.
-	Base, Longest time.Duration
-	// Share of the endpoints in rotation; zero means 0.5.
-	Share float64
+	// Disabled turns ejection off.
+	Disabled bool
+	// ConsecutiveFailures is the number of failures in a row that ejects an endpoint. The default is 5.
+	ConsecutiveFailures int
+	// FailureRate, from 0 to 1, ejects an endpoint that has at least MinRequests recent requests. The
+	// defaults are 0.5 and 20. Requests are recent for about 10 seconds, or a minute or two at low
+	// traffic.
+	FailureRate float64
+	MinRequests int
+	// BaseDuration is the length of the first ejection, and MaxDuration limits later ones. The defaults
+	// are 5s and 5m.
+	BaseDuration, MaxDuration time.Duration
+	// MaxFraction limits the fraction of endpoints that are ejected at once, from 0 to 1, but always
+	// allows one. The default is 0.5.
+	MaxFraction float64
 }
 
-func (e *Ejection) fill() {
-	e.Consecutive = cmp.Or(e.Consecutive, 5)
-	e.Rate = cmp.Or(e.Rate, 0.5)
-	e.Requests = cmp.Or(e.Requests, 20)
-	e.Base = cmp.Or(e.Base, 5*time.Second)
-	e.Longest = max(cmp.Or(e.Longest, 5*time.Minute), e.Base)
-	e.Share = cmp.Or(e.Share, 0.5)
+func (e *Ejection) setDefaults() {
+	e.ConsecutiveFailures = cmp.Or(e.ConsecutiveFailures, 5)
+	e.FailureRate = cmp.Or(e.FailureRate, 0.5)
+	e.MinRequests = cmp.Or(e.MinRequests, 20)
+	e.BaseDuration = cmp.Or(e.BaseDuration, 5*time.Second)
+	e.MaxDuration = max(cmp.Or(e.MaxDuration, 5*time.Minute), e.BaseDuration)
+	e.MaxFraction = cmp.Or(e.MaxFraction, 0.5)
 }
 
-func (e *Ejection) check() error {
-	if e.Consecutive < 0 || e.Rate < 0 || e.Rate > 1 || e.Requests < 0 || e.Base < 0 || e.Longest < 0 || e.Share < 0 || e.Share > 1 {
-		return fmt.Errorf("%w: Ejection has a negative field, or a rate or share above 1", ErrConfig)
+func (e *Ejection) validate() error {
+	if e.ConsecutiveFailures < 0 || e.FailureRate < 0 || e.FailureRate > 1 || e.MinRequests < 0 || e.BaseDuration < 0 || e.MaxDuration < 0 || e.MaxFraction < 0 || e.MaxFraction > 1 {
+		return fmt.Errorf("%w: Ejection fields must not be negative, and FailureRate and MaxFraction must not exceed 1", ErrConfig)
 	}
 	return nil
 }
 
-// Ejected is why an endpoint is set aside.
-type Ejected string
+// EjectionReason is the reason that an endpoint was ejected.
+type EjectionReason string
 
 const (
-	EjectedConsecutive Ejected = "consecutive failures"
-	EjectedRate        Ejected = "failure rate"
-	EjectedRefused     Ejected = "connection refused"
-	EjectedStale       Ejected = "another instance at its address"
+	EjectedConsecutive EjectionReason = "consecutive failures"
+	EjectedRate        EjectionReason = "failure rate"
+	EjectedRefused     EjectionReason = "connection refused"
+	EjectedStale       EjectionReason = "another instance at its address"
 )
 
-// count takes an outcome in.
-func (p *pool) count(n *node, o Outcome) {
+func (p *pool) recordOutcome(n *endpointStats, o Outcome) {
 	switch o {
 	case Good:
 		n.ok.Add(1)
-		if n.row.Load() != 0 {
-			n.row.Store(0)
+		if n.failureStreak.Load() != 0 {
+			n.failureStreak.Store(0)
 		}
 	case Failed:
 		n.failed.Add(1)
-		p.failure(n, 1, EjectedConsecutive)
+		p.recordFailure(n, 1, EjectedConsecutive)
 	case Refused:
 		n.refused.Add(1)
 		n.failed.Add(1)
-		p.failure(n, int32(p.ejection.Consecutive+1)/2, EjectedRefused)
+		p.recordFailure(n, int32(p.ejection.ConsecutiveFailures+1)/2, EjectedRefused)
 	case Stale:
-		p.suspect(n, EjectedStale)
+		p.maybeEject(n, EjectedStale)
 	}
 }
 
-// failure judges the endpoint at each full row.
-func (p *pool) failure(n *node, weight int32, why Ejected) {
-	limit := int32(p.ejection.Consecutive)
-	if now := n.row.Add(weight); now/limit != (now-weight)/limit {
-		p.suspect(n, why)
+// recordFailure extends the failure streak and considers ejection at each multiple of
+// ConsecutiveFailures.
+func (p *pool) recordFailure(n *endpointStats, weight int32, reason EjectionReason) {
+	limit := int32(p.ejection.ConsecutiveFailures)
+	if now := n.failureStreak.Add(weight); now/limit != (now-weight)/limit {
+		p.maybeEject(n, reason)
 	}
 }
 
-// suspect sets an endpoint aside, if the rules allow it.
-func (p *pool) suspect(n *node, why Ejected) {
-	if p.ejection.Off {
+// maybeEject ejects the endpoint if the configuration allows it, and schedules a table rebuild.
+func (p *pool) maybeEject(n *endpointStats, reason EjectionReason) {
+	if p.ejection.Disabled {
 		return
 	}
 	p.mu.Lock()
-	s := p.sumUp()
-	set := p.judge(n, why, p.clock(), &s)
+	s := p.summarizeLocked()
+	ejected := p.tryEjectLocked(n, reason, p.clock(), &s)
 	p.mu.Unlock()
-	if set {
+	if ejected {
 		p.dirty.Store(true)
-		p.stirred()
+		p.requestRebuild()
 	}
 }
 
-// sum is how all endpoints of a service do, as this caller sees it.
-type sum struct {
-	in, out int
-	results result // of those that are in
+// poolSummary aggregates the statistics of a service's endpoints.
+type poolSummary struct {
+	active, ejected int
+	results         requestCounts // active endpoints only
 }
 
-// sumUp looks at all endpoints. The lock is held.
-func (p *pool) sumUp() (s sum) {
+func (p *pool) summarizeLocked() (s poolSummary) {
 	for _, m := range p.members {
-		if m.out.Load() {
-			s.out++
+		if m.ejected.Load() {
+			s.ejected++
 			continue
 		}
-		s.in++
-		s.results = s.results.plus(m.seen())
+		s.active++
+		s.results = s.results.plus(m.recentCounts())
 	}
 	return s
 }
 
-// judge sets n aside where the cap and the siblings allow it, and says whether
-// it did. The lock is held.
-func (p *pool) judge(n *node, why Ejected, now time.Duration, s *sum) bool {
-	if n.out.Load() {
+// tryEjectLocked ejects n and updates s, unless the ejection limit is reached or n is no worse than
+// its peers. It reports whether n was ejected.
+func (p *pool) tryEjectLocked(n *endpointStats, reason EjectionReason, now time.Duration, s *poolSummary) bool {
+	if n.ejected.Load() {
 		return false
 	}
-	own := n.seen()
-	others := result{max(0, s.results.ok-own.ok), max(0, s.results.failed-own.failed)}
-	most := max(1, int(p.ejection.Share*float64(s.in+s.out)))
-	soft := why == EjectedConsecutive || why == EjectedRate
-	if s.in <= 1 || s.out >= most || soft && !n.worseThan(others) {
+	own := n.recentCounts()
+	others := requestCounts{max(0, s.results.ok-own.ok), max(0, s.results.failed-own.failed)}
+	limit := max(1, int(p.ejection.MaxFraction*float64(s.active+s.ejected)))
+	soft := reason == EjectedConsecutive || reason == EjectedRate
+	if s.active <= 1 || s.ejected >= limit || soft && !n.worseThan(others) {
 		return false
 	}
-	if now-n.back > p.aside(n.times) {
-		n.times = 0
+	if now-n.restoredAt > p.ejectionDuration(n.ejectionCount) {
+		n.ejectionCount = 0
 	}
-	n.why, n.until = why, now+p.aside(n.times)
-	n.times++
-	n.out.Store(true)
-	p.event(Event{Kind: EndpointEjected, Service: p.service, Instance: n.id, Why: string(why)})
-	s.in, s.out, s.results = s.in-1, s.out+1, others
+	n.ejectReason, n.ejectedUntil = reason, now+p.ejectionDuration(n.ejectionCount)
+	n.ejectionCount++
+	n.ejected.Store(true)
+	p.emit(Event{Kind: EndpointEjected, Service: p.service, Instance: n.id, Reason: string(reason)})
+	s.active, s.ejected, s.results = s.active-1, s.ejected+1, others
 	p.ejections.Add(1)
 	return true
 }
 
 // worseThan reports whether the endpoint fails clearly more often than its peers. An endpoint
 // that has not succeeded since its last ejection needs no new statistical evidence.
-func (n *node) worseThan(peers result) bool {
-	own := n.seen()
-	relapsed := n.times > 0 && own.ok == 0
-	return own.rate() > 2*peers.rate() &&
-		(relapsed || outlier.Significant(own.counts(), int(n.row.Load()), peers.counts()))
+func (n *endpointStats) worseThan(peers requestCounts) bool {
+	own := n.recentCounts()
+	relapsed := n.ejectionCount > 0 && own.ok == 0
+	return own.failureRate() > 2*peers.failureRate() &&
+		(relapsed || outlier.Significant(own.counts(), int(n.failureStreak.Load()), peers.counts()))
 }
 
-// aside is how long the next time lasts, after so many.
-func (p *pool) aside(times int) time.Duration {
-	d := p.ejection.Base
+// ejectionDuration returns the length of an ejection that follows the given number of earlier ones.
+func (p *pool) ejectionDuration(times int) time.Duration {
+	d := p.ejection.BaseDuration
 	for range times {
-		if d *= 2; d >= p.ejection.Longest {
-			return p.ejection.Longest
+		if d *= 2; d >= p.ejection.MaxDuration {
+			return p.ejection.MaxDuration
 		}
 	}
 	return d
 }
 
-// comeBack has those return whose time is over. The lock is held.
-func (p *pool) comeBack(now time.Duration) (any bool) {
+// restoreExpiredLocked restores endpoints whose ejection has expired and reports whether there were
+// any.
+func (p *pool) restoreExpiredLocked(now time.Duration) (changed bool) {
 	for _, m := range p.members {
-		if m.out.Load() && now >= m.until {
-			m.row.Store(int32(p.ejection.Consecutive) - 1) // the next failure decides
-			m.recent, m.back = result{}, now
-			m.out.Store(false)
-			p.event(Event{Kind: EndpointReturned, Service: p.service, Instance: m.ID})
-			any = true
+		if m.ejected.Load() && now >= m.ejectedUntil {
+			m.failureStreak.Store(int32(p.ejection.ConsecutiveFailures) - 1) // one more failure ejects it again
+			m.recent, m.restoredAt = requestCounts{}, now
+			m.ejected.Store(false)
+			p.emit(Event{Kind: EndpointReturned, Service: p.service, Instance: m.ID})
+			changed = true
 		}
 	}
-	return any
+	return changed
 }
 
-// rates sets aside whose rate of failure is too high. The lock is held.
-func (p *pool) rates(now time.Duration) (any bool) {
-	if p.ejection.Off {
+// ejectByRateLocked ejects endpoints that reach FailureRate and reports whether there were any.
+func (p *pool) ejectByRateLocked(now time.Duration) (changed bool) {
+	if p.ejection.Disabled {
 		return false
 	}
-	s := p.sumUp()
+	s := p.summarizeLocked()
 	for _, m := range p.members {
 		r := m.recent
-		if r.all() >= float64(p.ejection.Requests) && r.rate() >= p.ejection.Rate && p.judge(m.node, EjectedRate, now, &s) {
-			any = true
+		if r.total() >= float64(p.ejection.MinRequests) && r.failureRate() >= p.ejection.FailureRate && p.tryEjectLocked(m.endpointStats, EjectedRate, now, &s) {
+			changed = true
 		}
 	}
-	return any
+	return changed
 }
 
-// EjectedEndpoint is one that is set aside.
+// EjectedEndpoint describes an endpoint that this client has ejected.
 type EjectedEndpoint struct {
 	ID, Address string
-	Why         Ejected
-	// For is how long still.
-	For time.Duration
+	Reason      EjectionReason
+	// Remaining is the time until the ejection expires.
+	Remaining time.Duration
 }
 
-// ejected are those that are set aside now, by ID.
+// ejected returns the currently ejected endpoints, sorted by ID.
 func (p *pool) ejected() []EjectedEndpoint {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := p.clock()
 	var out []EjectedEndpoint
 	for _, m := range p.members {
-		if m.out.Load() {
-			out = append(out, EjectedEndpoint{m.ID, m.Address, m.why, max(0, m.until-now)})
+		if m.ejected.Load() {
+			out = append(out, EjectedEndpoint{m.ID, m.Address, m.ejectReason, max(0, m.ejectedUntil-now)})
 		}
 	}
 	slices.SortFunc(out, func(a, b EjectedEndpoint) int { return cmp.Compare(a.ID, b.ID) })

@@ -15,7 +15,7 @@ func TestEjection_RandomUniformFailuresEjectNothing(t *testing.T) {
 				if random.IntN(4) == 0 {
 					outcome = Failed
 				}
-				p.count(p.members[random.IntN(4)].node, outcome)
+				p.recordOutcome(p.members[random.IntN(4)].endpointStats, outcome)
 			}
 			r.second()
 		}

@@ -38,7 +38,7 @@ func TestFiveFailuresInARowSetAnEndpointAside(t *testing.T) {
 	if got["a"] != 5 || r.isOut() != "a" {
 		t.Errorf("picked %v, out are %q", got, r.isOut())
 	}
-	if e := r.pool().ejected(); e[0].Why != EjectedConsecutive || e[0].For != 5*time.Second {
+	if e := r.pool().ejected(); e[0].Reason != EjectedConsecutive || e[0].Remaining != 5*time.Second {
 		t.Errorf("out are %+v", e)
 	}
 }
@@ -96,7 +96,7 @@ func TestTwoRefusedConnectionsSetAnEndpointAsideWhateverTheOthersDo(t *testing.T
 		}
 		return Failed
 	})
-	if got["a"] != 2 || r.pool().ejected()[0].Why != EjectedRefused {
+	if got["a"] != 2 || r.pool().ejected()[0].Reason != EjectedRefused {
 		t.Errorf("picked %v, out are %+v", got, r.pool().ejected())
 	}
 }
@@ -128,14 +128,14 @@ func TestAtMostAShareIsSetAsideAndNeverTheLast(t *testing.T) {
 
 func TestTimeAsideDoublesAndFallsBackAfterAsLongInGoodHealth(t *testing.T) {
 	r := newRig("", four()...)
-	aside := func() (for_ time.Duration) {
+	ejected := func() (for_ time.Duration) {
 		t.Helper()
 		r.picks(t, 200, failing(Refused, "a"))
 		e := r.pool().ejected()
 		if len(e) != 1 {
 			t.Fatalf("out are %+v", e)
 		}
-		return e[0].For
+		return e[0].Remaining
 	}
 	wait := func(d time.Duration, o Outcome) {
 		for end := r.now + d; r.now < end; {
@@ -145,7 +145,7 @@ func TestTimeAsideDoublesAndFallsBackAfterAsLongInGoodHealth(t *testing.T) {
 	}
 	var got []time.Duration
 	for range 4 {
-		d := aside()
+		d := ejected()
 		got = append(got, d)
 		for end := r.now + d; r.now < end; {
 			r.second()
@@ -158,7 +158,7 @@ func TestTimeAsideDoublesAndFallsBackAfterAsLongInGoodHealth(t *testing.T) {
 		t.Errorf("aside for %v", got)
 	}
 	wait(90*time.Second, Good)
-	if d := aside(); d != 5*time.Second {
+	if d := ejected(); d != 5*time.Second {
 		t.Errorf("aside for %s after it did well", d)
 	}
 }
@@ -205,7 +205,7 @@ func TestWhereAllAreSetAsideAllArePicked(t *testing.T) {
 
 func TestWithEjectionOffNobodyIsSetAside(t *testing.T) {
 	r := newRig("", four()...)
-	r.pool().ejection.Off = true
+	r.pool().ejection.Disabled = true
 	r.picks(t, 400, failing(Refused, "a"))
 	for range 10 {
 		r.second()
@@ -216,9 +216,9 @@ func TestWithEjectionOffNobodyIsSetAside(t *testing.T) {
 }
 
 func TestRetriesAreAFifthOfTheRequestsOfASecondAndTen(t *testing.T) {
-	b := newBudget(RetryBudget{Share: 0.2, Floor: 10})
+	b := newBudget(RetryBudget{Ratio: 0.2, MinPerSecond: 10})
 	spend := func() (n int) {
-		for b.take() {
+		for b.tryAcquire() {
 			n++
 		}
 		return n
@@ -227,13 +227,13 @@ func TestRetriesAreAFifthOfTheRequestsOfASecondAndTen(t *testing.T) {
 		t.Errorf("%d at first, want ten seconds of the floor", n)
 	}
 	for _, c := range []struct{ requests, want int }{{0, 10}, {100, 30}, {10_000, 2010}, {1, 10}} {
-		b.earn(uint64(c.requests))
+		b.refill(uint64(c.requests))
 		if n := spend(); n != c.want {
 			t.Errorf("%d after %d requests, want %d", n, c.requests, c.want)
 		}
 	}
 	for range 100 {
-		b.earn(100)
+		b.refill(100)
 	}
 	if n := spend(); n != 300 {
 		t.Errorf("%d were saved, want those of ten seconds", n)

@@ -2,27 +2,27 @@ package resolver
 
 import "errors"
 
-// Why a pick is not made. They are given at once, wrapped in a [*PickError].
+// Errors returned by [Resolver.Pick], wrapped in a [*PickError].
 var (
-	// ErrNotSubscribed: the service was named neither in Config.Services nor
-	// to Subscribe.
-	ErrNotSubscribed = errors.New("the service is not subscribed to")
-	// ErrNoView: nothing was ever heard of the service, nothing of it is on
-	// disk, and no fallback is configured.
-	ErrNoView = errors.New("no view is held yet")
-	// ErrNoEndpoint: the view says that no instance is to be used: the service
-	// is deleted, or has none by intent.
+	// ErrNotSubscribed means that the service is not in Config.Services and was not passed to
+	// Subscribe.
+	ErrNotSubscribed = errors.New("not subscribed to the service")
+	// ErrNoView means that the service has no view, either from the control plane or on disk, and no
+	// fallback.
+	ErrNoView = errors.New("no view has been received from the control plane yet")
+	// ErrNoEndpoint means that the view has no usable endpoint, for example because the service was
+	// deleted or scaled to zero.
 	ErrNoEndpoint = errors.New("no endpoint is in rotation")
-	// ErrNoMatch: there are endpoints, and none is as the options ask.
-	ErrNoMatch = errors.New("no endpoint is as asked for")
-	// ErrRetryBudget: the pick is a retry, and too many requests are retries.
-	ErrRetryBudget = errors.New("the retry budget is spent")
+	// ErrNoMatch means that the service has endpoints, but none matches the options.
+	ErrNoMatch = errors.New("no endpoint matches the pick options")
+	// ErrRetryBudget means that a pick with the [Retry] option exceeded the service's [RetryBudget].
+	ErrRetryBudget = errors.New("retry budget exhausted")
 )
 
-// ErrConfig is wrapped by every error about a Config.
-var ErrConfig = errors.New("the configuration does not do")
+// ErrConfig is wrapped by every error caused by an invalid [Config].
+var ErrConfig = errors.New("invalid configuration")
 
-// PickError says of which service no endpoint was picked, and why.
+// PickError records why no endpoint of a service could be picked.
 type PickError struct {
 	Service string
 	// Err is one of ErrNotSubscribed, ErrNoView, ErrNoEndpoint, ErrNoMatch and
@@ -34,16 +34,16 @@ func (e *PickError) Error() string {
 	return "cannot pick an instance of " + e.Service + ": " + e.Err.Error()
 }
 
-// Unwrap makes errors.Is(err, ErrNoView) true.
+// Unwrap returns e.Err.
 func (e *PickError) Unwrap() error { return e.Err }
 
-// refusals of one service, made once: to refuse costs no allocation either.
-type refusals struct {
+// pickErrors holds a service's preallocated errors, so that failed picks do not allocate.
+type pickErrors struct {
 	noView, noEndpoint, noMatch, budget *PickError
 }
 
-func refusalsOf(service string) refusals {
-	return refusals{
+func newPickErrors(service string) pickErrors {
+	return pickErrors{
 		noView: &PickError{service, ErrNoView}, noEndpoint: &PickError{service, ErrNoEndpoint},
 		noMatch: &PickError{service, ErrNoMatch}, budget: &PickError{service, ErrRetryBudget},
 	}

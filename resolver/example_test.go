@@ -91,7 +91,7 @@ func ExampleRetry() {
 }
 
 // examplePlane is a plane with one instance of payments, and a folder for a caller.
-func examplePlane() (plane *resolvertest.Plane, dir string) {
+func examplePlane() (plane *resolvertest.Server, dir string) {
 	plane, err := resolvertest.Start()
 	if err != nil {
 		panic(err)

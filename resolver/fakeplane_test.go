@@ -35,7 +35,7 @@ type noSocket struct {
 	// applied is what was acknowledged last.
 	applied []*pb.AppliedView
 	// refuses every service so; nil serves them.
-	refuses *pb.RefusedRoute
+	refuses *pb.ServiceRejection
 	// slowest bounds the back-off of who is refused; zero is the product's.
 	slowest time.Duration
 
@@ -57,10 +57,10 @@ func (p *noSocket) config() viewclient.Config {
 }
 
 // goAway breaks every stream and refuses to be dialled, until come.
-func (p *noSocket) goAway(why error) {
+func (p *noSocket) goAway(reason error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.away = why
+	p.away = reason
 	for s := range p.open {
 		s.cancel()
 	}
@@ -83,7 +83,7 @@ func (p *noSocket) publish(v *view.Service) {
 }
 
 // refuse answers subscriptions with a refusal from now on; nil serves them.
-func (p *noSocket) refuse(no *pb.RefusedRoute) {
+func (p *noSocket) refuse(no *pb.ServiceRejection) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.refuses = no
@@ -156,12 +156,12 @@ func (s *noStream) SendMsg(m any) error {
 	}
 	for _, sub := range request.GetEdit().GetAdd() {
 		if no := s.p.refuses; no != nil {
-			no = &pb.RefusedRoute{Service: sub.GetService(), Reason: no.GetReason(), Retry: no.GetRetry()}
-			s.out <- &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Refused{Refused: &pb.SubscriptionsRefused{Services: []*pb.RefusedRoute{no}}}}
+			no = &pb.ServiceRejection{Service: sub.GetService(), Reason: no.GetReason(), Retry: no.GetRetry()}
+			s.out <- &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Rejected{Rejected: &pb.SubscriptionsRejected{Services: []*pb.ServiceRejection{no}}}}
 			continue
 		}
 		v := s.p.views[sub.GetService()]
-		held := wire.Version(sub.GetHeld().GetVersion())
+		held := wire.Version(sub.GetCached().GetVersion())
 		if v != nil && (held.Incarnation != v.Version.Incarnation || held.Epoch != v.Version.Epoch || held.Counter != v.Version.Counter) {
 			s.say(v)
 		}
@@ -178,7 +178,7 @@ func (s *noStream) RecvMsg(into any) error {
 	case m := <-s.out:
 		response.Message = m.GetMessage()
 	case <-beat.C:
-		response.Message = &pb.SubscribeResponse_Beat{Beat: &pb.FollowBeat{}}
+		response.Message = &pb.SubscribeResponse_Heartbeat{Heartbeat: &pb.Heartbeat{}}
 	case <-s.ctx.Done():
 		return status.Error(codes.Unavailable, "the plane has gone away")
 	}

@@ -59,12 +59,12 @@ func TestAPlaneThatMarksAllIneligibleIsStoppedByTheCallersOwnGuard(t *testing.T)
 			t.Errorf("%d instances are picked, want half of 20", n)
 		}
 		got, err := r.Resolve("payments")
-		if err != nil || !strings.Contains(got.Objection, "10 of these stay") || got.View.Version.Counter != 11 {
+		if err != nil || !strings.Contains(got.NackReason, "10 of these stay") || got.View.Version.Counter != 11 {
 			t.Errorf("resolved to %+v: %v", got, err)
 		}
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if len(p.applied) != 1 || p.applied[0].GetObjection() == "" || p.applied[0].GetCounter() != 11 {
+		if len(p.applied) != 1 || p.applied[0].GetNackReason() == "" || p.applied[0].GetCounter() != 11 {
 			t.Errorf("the plane was told %v", p.applied)
 		}
 	})
@@ -133,7 +133,7 @@ func TestALowerVersionAReplayAndAnotherRegionsViewAreRefusedAndCounted(t *testin
 		time.Sleep(time.Second)
 		p.publish(payments(p.epoch, 10, several(20, 20)...)) // a replay
 		time.Sleep(time.Second)
-		if s := r.Status(); s.RefusedViews < 2 || s.Services[0].Version.Counter != 11 || pickedOf(t, r) != 20 {
+		if s := r.Status(); s.RejectedViews < 2 || s.Services[0].Version.Counter != 11 || pickedOf(t, r) != 20 {
 			t.Errorf("status: %+v", s)
 		}
 		p.succeeded("eu", view.Epoch{Incarnation: "i", Number: 2, Nonce: "m"}, 20)
@@ -142,9 +142,9 @@ func TestALowerVersionAReplayAndAnotherRegionsViewAreRefusedAndCounted(t *testin
 			t.Fatalf("status: %+v", s)
 		}
 		p.succeeded("us", view.Epoch{Incarnation: "other", Number: 7, Nonce: "n"}, 1)
-		before := r.Status().RefusedViews
+		before := r.Status().RejectedViews
 		time.Sleep(time.Minute)
-		if s := r.Status(); s.RefusedViews == before || s.Services[0].Version.Region != "eu" || pickedOf(t, r) != 20 || !strings.Contains(fmt.Sprint(s.Notes), "another region") {
+		if s := r.Status(); s.RejectedViews == before || s.Services[0].Version.Region != "eu" || pickedOf(t, r) != 20 || !strings.Contains(fmt.Sprint(s.Warnings), "another region") {
 			t.Errorf("status: %+v", s)
 		}
 	})
@@ -185,14 +185,14 @@ func TestOnAFullDiskViewsArePickedByAndSaidToBeInMemoryAlone(t *testing.T) {
 		time.Sleep(2 * cachefile.FlushDelay)
 		synctest.Wait()
 		s := r.Status()
-		if !strings.Contains(s.KeepError, "no space left") || s.Services[0].Version.Counter != 11 || s.Services[0].Keeps.Counter != 10 || pickedOf(t, r) != 5 {
+		if !strings.Contains(s.PersistError, "no space left") || s.Services[0].Version.Counter != 11 || s.Services[0].PersistedVersion.Counter != 10 || pickedOf(t, r) != 5 {
 			t.Errorf("status: %+v", s)
 		}
 		if after, err := os.ReadFile(file); err != nil || string(after) != string(before) {
 			t.Errorf("the former file is not what it was: %v", err)
 		}
 		time.Sleep(2 * time.Second) // what was begun was removed: there is room again
-		if s := r.Status(); s.KeepError != "" || s.Services[0].Keeps.Counter != 11 {
+		if s := r.Status(); s.PersistError != "" || s.Services[0].PersistedVersion.Counter != 11 {
 			t.Errorf("status: %+v", s)
 		}
 	})
@@ -212,7 +212,7 @@ func TestATornFileIsSetAsideAndTheViewIsHadAnew(t *testing.T) {
 				t.Fatal(err)
 			}
 			again := opened(t, p, dir)
-			if s := again.Status(); len(s.Notes) == 0 || !strings.Contains(s.Notes[0], "set aside") || pickedOf(t, again) != 20 {
+			if s := again.Status(); len(s.Warnings) == 0 || !strings.Contains(s.Warnings[0], "set aside") || pickedOf(t, again) != 20 {
 				t.Errorf("%s: status %+v", name, s)
 			}
 			time.Sleep(time.Second)
@@ -226,20 +226,20 @@ func TestTwoProcessesOfOneFolderBothPickAndOneOfThemKeeps(t *testing.T) {
 		time.Sleep(time.Second)
 		second := opened(t, p, dir)
 		time.Sleep(time.Second)
-		if s := second.Status(); pickedOf(t, second) != 20 || !strings.Contains(s.KeepError, "a folder of its own") {
+		if s := second.Status(); pickedOf(t, second) != 20 || !strings.Contains(s.PersistError, "a folder of its own") {
 			t.Errorf("the second: %+v", s)
 		}
 		p.publish(payments(p.epoch, 11, several(5, 5)...))
 		time.Sleep(time.Second)
-		if s := second.Status(); pickedOf(t, second) != 5 || !strings.Contains(s.KeepError, "a folder of its own") {
+		if s := second.Status(); pickedOf(t, second) != 5 || !strings.Contains(s.PersistError, "a folder of its own") {
 			t.Errorf("the second: %+v", s)
 		}
-		if s := r.Status(); s.KeepError != "" || s.Services[0].Keeps.Counter != 11 {
+		if s := r.Status(); s.PersistError != "" || s.Services[0].PersistedVersion.Counter != 11 {
 			t.Errorf("the first: %+v", s)
 		}
 		closed(t, r)
 		time.Sleep(2 * time.Second)
-		if s := second.Status(); s.KeepError != "" || s.Services[0].Keeps.Counter != 11 {
+		if s := second.Status(); s.PersistError != "" || s.Services[0].PersistedVersion.Counter != 11 {
 			t.Errorf("the second, after the first has ended: %+v", s)
 		}
 		closed(t, second)

@@ -13,28 +13,27 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
-// identify finds how the plane is dialled, and by which name. The folder is nil
-// where the user has his own means. One that holds nothing yet will do: a host
-// may fill it later.
-func identify(cfg *Config) (views viewclient.Config, folder *credential.Folder, err error) {
-	if cfg.ownDial() {
-		return viewclient.Config{Name: cfg.Name, Dial: cfg.dial()}, nil, nil
+// loadIdentity returns the client name and dial options for the control plane. creds is nil with
+// custom credentials. An empty identity directory is accepted, because a host may populate it later.
+func loadIdentity(cfg *Config) (views viewclient.Config, creds *credential.Dir, err error) {
+	if cfg.hasCustomCredentials() {
+		return viewclient.Config{Name: cfg.Name, Dial: cfg.dialOptions()}, nil, nil
 	}
-	if _, err := os.Stat(cfg.Identity); err != nil {
-		return views, nil, fmt.Errorf("%w: the folder of the identity: %w", ErrConfig, err)
+	if _, err := os.Stat(cfg.IdentityDir); err != nil {
+		return views, nil, fmt.Errorf("%w: cannot access the identity directory: %w", ErrConfig, err)
 	}
-	folder, err = credential.Open(cfg.Identity)
-	if err != nil && !errors.Is(err, credential.ErrNone) {
+	creds, err = credential.Open(cfg.IdentityDir)
+	if err != nil && !errors.Is(err, credential.ErrNotFound) {
 		return views, nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
-	dial := append([]grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(folder.TLS()))}, cfg.Dial...)
-	return viewclient.Config{Name: "by identity", NameFunc: folder.Name, Dial: dial}, folder, nil
+	dial := append([]grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(creds.TLS()))}, cfg.Dial...)
+	return viewclient.Config{Name: "by identity", NameFunc: creds.Name, Dial: dial}, creds, nil
 }
 
-// renewal asks the plane's addresses in turn to sign a request.
-func renewal(plane []string, dial []grpc.DialOption) credential.Call {
-	targets := make([]string, len(plane))
-	for i, address := range plane {
+// newRenewCall returns a function that tries each server in turn to renew the certificate.
+func newRenewCall(servers []string, dial []grpc.DialOption) credential.SignFunc {
+	targets := make([]string, len(servers))
+	for i, address := range servers {
 		targets[i] = reconnect.DialTarget(address)
 	}
 	return credential.RenewVia(targets, dial...)

@@ -31,11 +31,11 @@ func payments(e view.Epoch, counter uint64, endpoints ...view.Endpoint) *view.Se
 // opened follows p, in a bubble.
 func opened(t *testing.T, p *noSocket, dir string, change ...func(*Config)) *Resolver {
 	t.Helper()
-	cfg := Config{StateDir: dir, Services: []string{"payments"}, Plane: []string{"a", "b"}, Name: "g", Identity: "none"}
+	cfg := Config{StateDir: dir, Services: []string{"payments"}, Servers: []string{"a", "b"}, Name: "g", IdentityDir: "none"}
 	for _, f := range change {
 		f(&cfg)
 	}
-	cfg.fill()
+	cfg.setDefaults()
 	r, err := open(t.Context(), cfg, p.config(), nil)
 	if err != nil {
 		t.Fatal(err)
@@ -78,7 +78,7 @@ func testOutage(t *testing.T, lasts, every time.Duration) {
 		}
 		p.publish(payments(p.epoch, 2, in("d", "", 1000)))
 		p.come()
-		time.Sleep(max(slowestReturn, every) + time.Second)
+		time.Sleep(max(maxReconnectBackoff, every) + time.Second)
 		if got, err := r.Resolve("payments"); err != nil || !got.Connected || got.Age > 2*time.Second || len(got.View.Endpoints) != 1 {
 			t.Errorf("after its return: %+v: %v", got, err)
 		}
@@ -104,7 +104,7 @@ func TestAPlaneIsLeftAloneForAsLongAsItAsks(t *testing.T) {
 		}
 		p := newNoSocket()
 		p.goAway(s.Err())
-		r := opened(t, p, t.TempDir(), func(c *Config) { c.FirstView = -1 })
+		r := opened(t, p, t.TempDir(), func(c *Config) { c.InitialFetchTimeout = -1 })
 		defer closed(t, r)
 		synctest.Wait()
 		if n := p.dialled(); n != 1 {
@@ -125,11 +125,11 @@ func TestAPlaneIsLeftAloneForAsLongAsItAsks(t *testing.T) {
 
 func TestWhatThereIsNoRoomForIsAskedForAgainAndWhatAPolicyForbidsIsNot(t *testing.T) {
 	for _, c := range []struct {
-		no    *pb.RefusedRoute
+		no    *pb.ServiceRejection
 		again bool
 	}{
-		{&pb.RefusedRoute{Reason: "there is no room", Retry: durationpb.New(10 * time.Second)}, true},
-		{&pb.RefusedRoute{Reason: "payments does not allow g"}, false},
+		{&pb.ServiceRejection{Reason: "there is no room", Retry: durationpb.New(10 * time.Second)}, true},
+		{&pb.ServiceRejection{Reason: "payments does not allow g"}, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			p, dir := newNoSocket(), t.TempDir()
@@ -143,13 +143,13 @@ func TestWhatThereIsNoRoomForIsAskedForAgainAndWhatAPolicyForbidsIsNot(t *testin
 			if pick, err := r.Pick("payments"); err != nil || pick.ID() != "a" {
 				t.Errorf("%s: picked %q: %v", c.no.GetReason(), pick.ID(), err)
 			}
-			if got, err := r.Resolve("payments"); err != nil || got.Refused != c.no.GetReason() || got.Crowded != c.again {
+			if got, err := r.Resolve("payments"); err != nil || got.RejectReason != c.no.GetReason() || got.LimitExceeded != c.again {
 				t.Errorf("%s: %+v: %v", c.no.GetReason(), got, err)
 			}
 			p.refuse(nil)
 			time.Sleep(20 * time.Second)
 			got, err := r.Resolve("payments")
-			if err != nil || (got.View.Version.Counter == 2) != c.again || (got.Refused == "") != c.again {
+			if err != nil || (got.View.Version.Counter == 2) != c.again || (got.RejectReason == "") != c.again {
 				t.Errorf("%s, until a while ago: %+v: %v", c.no.GetReason(), got, err)
 			}
 			if n := p.dialled(); n != 2 {
@@ -170,7 +170,7 @@ func TestMemoryIsTheSameAfterManyReconnections(t *testing.T) {
 				p.goAway(errAway)
 				synctest.Wait()
 				p.come()
-				time.Sleep(slowestReturn)
+				time.Sleep(maxReconnectBackoff)
 			}
 		}
 		reconnect(100)
@@ -259,14 +259,14 @@ func TestAnObserverThatTakesNothingDelaysNobody(t *testing.T) {
 		r := opened(t, p, t.TempDir(), func(c *Config) { c.Observer = func(Event) { <-release } })
 		defer closed(t, r)
 		defer close(release)
-		for n := range uint64(2 * eventsHeld) {
+		for n := range uint64(2 * eventQueueSize) {
 			p.publish(payments(p.epoch, n+2, in("a", "", 1000)))
 			if n%100 == 0 {
 				synctest.Wait()
 			}
 		}
 		synctest.Wait()
-		if s := r.Status(); s.Services[0].Version.Counter != 2*eventsHeld+1 || s.DroppedEvents == 0 {
+		if s := r.Status(); s.Services[0].Version.Counter != 2*eventQueueSize+1 || s.DroppedEvents == 0 {
 			t.Errorf("status: %+v", s)
 		}
 	})
@@ -278,7 +278,7 @@ func TestAnObserverIsToldWhatHappens(t *testing.T) {
 		p.publish(payments(p.epoch, 2, four()...))
 		var got []string
 		r := opened(t, p, t.TempDir(), func(c *Config) {
-			c.Observer = func(e Event) { got = append(got, fmt.Sprint(e.Kind, " ", e.Service, e.Instance, e.Plane)) }
+			c.Observer = func(e Event) { got = append(got, fmt.Sprint(e.Kind, " ", e.Service, e.Instance, e.Server)) }
 		})
 		pick, err := r.Pick("payments", Instance("a"))
 		if err != nil {
@@ -316,21 +316,21 @@ func TestReportsThatNobodyTakesAreDroppedAndCounted(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
-		if s := r.Status(); s.Dropped < 4*(seconds-5) || s.Dropped > 4*seconds || s.Reported != 0 || len(s.Notes) == 0 || !strings.Contains(s.Notes[len(s.Notes)-1], "no reports here") {
+		if s := r.Status(); s.Dropped < 4*(seconds-5) || s.Dropped > 4*seconds || s.Reported != 0 || len(s.Warnings) == 0 || !strings.Contains(s.Warnings[len(s.Warnings)-1], "no reports here") {
 			t.Errorf("status: %+v", s)
 		}
 	})
 }
 
 func TestEveryoneWhoPicksFirstFindsTheViewOnDisk(t *testing.T) {
-	folder := t.TempDir()
+	creds := t.TempDir()
 	var services []string
 	for i := range 20 {
 		services = append(services, fmt.Sprintf("service-%d", i))
 	}
-	fillDisk(t, folder, services, 50)
+	fillDisk(t, creds, services, 50)
 	r, err := Open(t.Context(), Config{
-		StateDir: folder, Plane: []string{"127.0.0.1:1"}, Name: "bench", FirstView: -1, Services: services,
+		StateDir: creds, Servers: []string{"127.0.0.1:1"}, Name: "bench", InitialFetchTimeout: -1, Services: services,
 		Fallback: map[string][]string{"service-0": {"127.0.0.1:2"}},
 		Dial:     []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
 	})

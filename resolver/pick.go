@@ -8,22 +8,21 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Outcome is what became of one request to a picked endpoint.
+// Outcome is the result of one request to a picked endpoint.
 type Outcome uint8
 
 const (
-	// Unknown says nothing of the endpoint: the caller gave up, or something
-	// of his own failed.
+	// Unknown means that the request was canceled or failed locally. It does not affect the endpoint's
+	// health.
 	Unknown Outcome = iota
-	// Good: it answered, and not that it failed.
+	// Good means that the endpoint responded without a server error.
 	Good
-	// Failed: no answer, one that could not be read, or one that says that it
-	// failed (of HTTP a status of 500 and above).
+	// Failed means no response, an unreadable response, or a server error such as HTTP 5xx.
 	Failed
-	// Refused: nothing listens at its address.
+	// Refused means that the connection was refused.
 	Refused
-	// Stale: an instance of another slot responded (see [naming.SameSlot]). It is not counted as
-	// a failure.
+	// Stale means that the address now belongs to a different instance, other than a restart in the
+	// same slot. It ejects the endpoint but is not reported as a failure.
 	Stale
 )
 
@@ -31,15 +30,15 @@ func (o Outcome) String() string {
 	return [...]string{"unknown", "good", "failed", "refused", "stale"}[min(o, Stale)]
 }
 
-// Pick is one endpoint for one request. Call Done once when the request has
-// ended: until then it counts as in flight. A Pick is used by one goroutine at
-// a time and not copied; the zero Pick is of no endpoint.
+// Pick is the endpoint chosen for one request. The request counts as in flight until [Pick.Done] is
+// called. A Pick must not be copied or used concurrently. Its accessors return zero values after Done
+// and on the zero Pick.
 type Pick struct {
 	m *member
 	p *pool
 }
 
-// Endpoint that was picked. Of a configured fallback only its address is known.
+// Endpoint returns the picked endpoint. For a fallback, only Address is meaningful.
 func (p *Pick) Endpoint() view.Endpoint {
 	if p.m == nil {
 		return view.Endpoint{}
@@ -47,8 +46,7 @@ func (p *Pick) Endpoint() view.Endpoint {
 	return *p.m.Endpoint
 }
 
-// ID is the identity of the instance that was picked; empty for a configured
-// fallback.
+// ID returns the instance ID, or "" for a fallback address.
 func (p *Pick) ID() string {
 	if p.m == nil {
 		return ""
@@ -56,7 +54,7 @@ func (p *Pick) ID() string {
 	return p.m.ID
 }
 
-// Address is host:port, or a URL; shape as in the view.
+// Address returns the endpoint's address, which is host:port or a URL.
 func (p *Pick) Address() string {
 	if p.m == nil {
 		return ""
@@ -64,7 +62,7 @@ func (p *Pick) Address() string {
 	return p.m.Address
 }
 
-// Done says what became of the request. Calls after the first do nothing.
+// Done records the request's outcome. Calls after the first do nothing.
 func (p *Pick) Done(o Outcome) { p.DoneWith(o, Measurement{}) }
 
 // Measurement describes one attempt. Leave a field zero if it was not measured.
@@ -89,7 +87,7 @@ func (p *Pick) DoneWith(o Outcome, measured Measurement) {
 	if measured.Bytes > 0 {
 		m.bytes.Add(measured.Bytes)
 	}
-	p.p.count(m.node, o)
+	p.p.recordOutcome(m.endpointStats, o)
 	if o != Good {
 		measured.Latency = 0
 	}
@@ -98,7 +96,7 @@ func (p *Pick) DoneWith(o Outcome, measured Measurement) {
 	}
 }
 
-// Option narrows a pick down. Options are made by the functions below.
+// Option restricts or modifies a call to [Resolver.Pick].
 type Option struct {
 	kind  uint8
 	value string
@@ -115,57 +113,52 @@ const (
 	optTag
 )
 
-// Exclude leaves one instance out, by its identity: it was tried already.
+// Exclude skips the instance with the given ID, typically because it was already tried.
 func Exclude(id string) Option { return Option{optExclude, id} }
 
-// Exclude leaves the endpoint of this pick out of another one. It is asked
-// before Done.
+// Exclude returns an option that skips this endpoint in another pick. It must be called before Done.
 func (p *Pick) Exclude() Option {
-	if p.m != nil && p.m.ID == "" { // of a fallback
+	if p.m != nil && p.m.ID == "" { // fallback addresses have no ID
 		return Option{optExcludeAddress, p.m.Address}
 	}
 	return Exclude(p.ID())
 }
 
-// Instance picks this one, by its identity, as long as it is in rotation.
+// Instance selects the instance with the given ID, which must be in rotation.
 func Instance(id string) Option { return Option{optInstance, id} }
 
-// Revision picks among the instances of one revision, by its name.
+// Revision selects the instances of the named revision.
 func Revision(name string) Option { return Option{optRevision, name} }
 
-// Tag picks among the instances of the revisions that a tag of the service's route
-// names, e.g. "canary". Where there is no such tag nothing matches, and so it is
-// with a configured fallback.
+// Tag selects the instances of the revisions with the given route tag, such as "canary". An unknown
+// tag matches nothing, and fallback addresses have no tags.
 func Tag(name string) Option { return Option{optTag, name} }
 
-// RequireVerified picks among those whose health somebody has seen: an
-// endpoint whose runtime supplies no signal, or whose verdict is unknown, does
-// not do.
+// RequireVerified selects only endpoints for which [Verified] is true.
 func RequireVerified() Option { return Option{kind: optRequireVerified} }
 
-// PreferVerified is RequireVerified where one does, and nothing where none does.
+// PreferVerified is like [RequireVerified], but has no effect if no verified endpoint matches.
 func PreferVerified() Option { return Option{kind: optPreferVerified} }
 
-// Retry says that the pick is for a request that failed once: it is taken from
-// the service's retry budget, and refused with ErrRetryBudget where that is
-// spent.
+// Retry charges the pick to the service's [RetryBudget]. If the budget is exhausted, the pick fails
+// with [ErrRetryBudget].
 func Retry() Option { return Option{kind: optRetry} }
 
-// Verified says whether somebody has seen how the endpoint does.
+// Verified reports whether e has probes or self-reports and its verdict is eligible or degraded.
 func Verified(e view.Endpoint) bool {
 	return !e.HealthUnknown && (e.Verdict == view.Eligible || e.Verdict == view.Degraded)
 }
 
-// filter is what options ask of an endpoint.
+// filter matches endpoints against pick options.
 type filter struct {
 	options  []Option
-	verified bool // required, or preferred and not yet given up
-	names    bool // whom it takes, so that also who draws nothing does
+	verified bool // match only verified endpoints
+	explicit bool // an instance, revision or tag was requested, so the traffic split is ignored
 	tagged   []string
-	byTag    bool // of tagged only
+	byTag    bool // match only the revisions in tagged
 }
 
-func (f *filter) takes(m *member) bool {
+func (f *filter) matches(m *member) bool {
 	for i := range f.options {
 		switch o := &f.options[i]; {
 		case o.kind == optExclude && m.ID == o.value, o.kind == optExcludeAddress && m.Address == o.value,
@@ -179,9 +172,11 @@ func (f *filter) takes(m *member) bool {
 	return !f.verified || Verified(*m.Endpoint)
 }
 
-// Pick an instance of the service. It never waits, takes no lock and does not
-// allocate, but for one right after Open that is the first of its service: it
-// works the view out that is on disk, unless that has been done. The error is a [*PickError], at once.
+// Pick chooses an endpoint of the service by traffic split, zone, weight and load. The caller must
+// call [Pick.Done] when the request finishes. Errors are of type [*PickError].
+//
+// Pick never waits for the control plane. It does not lock or allocate, except that a service's first
+// pick after Open may have to decode the persisted view.
 func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 	p := (*r.pools.Load())[service]
 	if p == nil {
@@ -189,76 +184,74 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 	}
 	t := p.table.Load()
 	if t == nil {
-		if t = p.first(); t == nil {
-			p.calls.refused()
-			return Pick{}, p.refusals.noView
+		if t = p.loadTable(); t == nil {
+			p.calls.addUnroutable()
+			return Pick{}, p.errs.noView
 		}
 	}
 	var m *member
 	if len(options) == 0 {
 		m = t.pick()
 	} else {
-		var why *PickError
-		if m, why = p.pickBy(t, options); why != nil {
-			return Pick{}, why
+		var reason *PickError
+		if m, reason = p.pickWithOptions(t, options); reason != nil {
+			return Pick{}, reason
 		}
 	}
 	if m == nil {
-		p.calls.refused()
-		return Pick{}, p.refusals.noEndpoint
+		p.calls.addUnroutable()
+		return Pick{}, p.errs.noEndpoint
 	}
 	m.inflight.Add(1)
 	return Pick{m, p}, nil
 }
 
-// pickBy picks among those that the options leave.
-func (p *pool) pickBy(t *table, options []Option) (*member, *PickError) {
+func (p *pool) pickWithOptions(t *table, options []Option) (*member, *PickError) {
 	if len(t.members) == 0 {
-		return nil, p.refusals.noEndpoint
+		return nil, p.errs.noEndpoint
 	}
 	f := filter{options: options}
 	required, retry := false, false
-	var one *member
+	var requested *member
 	for i := range options {
 		switch options[i].kind {
 		case optInstance:
-			one, f.names = t.find(options[i].value), true
+			requested, f.explicit = t.find(options[i].value), true
 		case optRevision:
-			f.names = true
+			f.explicit = true
 		case optRequireVerified:
 			required, f.verified = true, true
 		case optPreferVerified:
 			f.verified = true
-		case optTag: // of two tags, what both name
-			named := t.view.Tagged(options[i].value)
+		case optTag: // multiple tags must all match
+			named := t.view.TaggedRevisions(options[i].value)
 			if f.byTag {
-				named = both(f.tagged, named)
+				named = intersect(f.tagged, named)
 			}
-			f.tagged, f.byTag, f.names = named, true, true
+			f.tagged, f.byTag, f.explicit = named, true, true
 		case optRetry:
 			retry = true
 		}
 	}
-	m := t.pickFiltered(&f, one)
+	m := t.pickFiltered(&f, requested)
 	if m == nil && f.verified && !required {
 		f.verified = false
-		m = t.pickFiltered(&f, one)
+		m = t.pickFiltered(&f, requested)
 	}
 	if m == nil {
-		return nil, p.refusals.noMatch
+		return nil, p.errs.noMatch
 	}
-	if retry && !p.budget.take() {
-		return nil, p.refusals.budget
+	if retry && !p.budget.tryAcquire() {
+		return nil, p.errs.budget
 	}
 	return m, nil
 }
 
-// both are the names in a and b.
-func both(a, b []string) []string {
+func intersect(a, b []string) []string {
 	return slices.DeleteFunc(slices.Clone(a), func(s string) bool { return !slices.Contains(b, s) })
 }
 
-// find a member by its identity; nil where it is not in rotation.
+// find returns the member with the given ID, or nil if it is not in rotation.
 func (t *table) find(id string) *member {
 	at := sort.Search(len(t.members), func(i int) bool { return t.members[i].ID >= id })
 	if at == len(t.members) || t.members[at].ID != id {
@@ -267,14 +260,13 @@ func (t *table) find(id string) *member {
 	return t.members[at]
 }
 
-// pickFiltered tries the one that is asked for, where one is, then a few picks,
-// and then looks through all.
-func (t *table) pickFiltered(f *filter, one *member) *member {
-	if one != nil && f.takes(one) {
-		return one
+// pickFiltered tries the requested member, if any, then a few random picks, then a linear search.
+func (t *table) pickFiltered(f *filter, requested *member) *member {
+	if requested != nil && f.matches(requested) {
+		return requested
 	}
-	for range draws {
-		if m := t.pick(); m != nil && f.takes(m) {
+	for range maxSamples {
+		if m := t.pick(); m != nil && f.matches(m) {
 			return m
 		}
 	}

@@ -18,11 +18,11 @@ type rig struct {
 }
 
 func newRig(zone string, endpoints ...view.Endpoint) *rig {
-	r := &rig{Resolver: &Resolver{stir: make(chan struct{}, 1)}}
+	r := &rig{Resolver: &Resolver{rebuild: make(chan struct{}, 1)}}
 	cfg := Config{Zone: zone}
-	cfg.Ejection.fill()
-	cfg.Retry.fill()
-	p := newPool("a", &cfg, func() time.Duration { return r.now }, r.stirred, func(Event) {})
+	cfg.Ejection.setDefaults()
+	cfg.Retry.setDefaults()
+	p := newPool("a", &cfg, func() time.Duration { return r.now }, r.requestRebuild, func(Event) {})
 	r.pools.Store(&map[string]*pool{"a": p})
 	r.set(endpoints...)
 	return r
@@ -40,16 +40,16 @@ func (r *rig) publish(v view.Service) {
 		}
 		return 1
 	})
-	r.pool().take(&v)
+	r.pool().setView(&v)
 }
 
-// second passes: what keepTime does.
+// second passes: what runTicker does.
 func (r *rig) second() {
 	r.now += time.Second
 	r.pool().tick(r.now)
 }
 
-func (r *rig) settle() { r.pool().remake() }
+func (r *rig) settle() { r.pool().rebuild() }
 
 // picks counts who is picked, each with the outcome that of says.
 func (r *rig) picks(t testing.TB, n int, of func(id string) Outcome, options ...Option) map[string]int {
@@ -138,7 +138,7 @@ func TestWhereCallersAreEvenEachEndpointGetsTheSameForItsWeight(t *testing.T) {
 func TestAMarkedZoneIsLeftForOneThatIsNot(t *testing.T) {
 	v := view.Service{
 		Endpoints: []view.Endpoint{in("a", "z1", 1000), in("b", "z2", 1000), in("c", "z3", 1000)},
-		Marks:     []view.ZoneMark{{Group: "g", Zone: "z1", DegradedConfidence: true}, {Group: "g", Zone: "z2"}, {Group: "g", Zone: "z3"}},
+		Zones:     []view.ZoneStatus{{Group: "g", Zone: "z1", DegradedConfidence: true}, {Group: "g", Zone: "z2"}, {Group: "g", Zone: "z3"}},
 	}
 	r := newRig("z1")
 	r.publish(v)
@@ -146,8 +146,8 @@ func TestAMarkedZoneIsLeftForOneThatIsNot(t *testing.T) {
 	r = newRig("z2")
 	r.publish(v)
 	wantShares(t, r.picks(t, 1000, good), map[string]float64{"b": 1})
-	for i := range v.Marks {
-		v.Marks[i].DegradedConfidence = true
+	for i := range v.Zones {
+		v.Zones[i].DegradedConfidence = true
 	}
 	r = newRig("z1")
 	r.publish(v)
@@ -196,14 +196,14 @@ func TestWhatEndedAfterItsEndpointLeftIsReportedAndForgotten(t *testing.T) {
 	}
 	r.set(in("b", "", 1000))
 	r.second()
-	if len(r.pool().ended) != 1 {
+	if len(r.pool().removed) != 1 {
 		t.Fatal("it was forgotten with a request in flight")
 	}
 	held.Done(Failed)
 	if rows := r.pool().tick(0); len(rows) != 1 || rows[0].GetFailed() != 1 {
 		t.Errorf("reported %v", rows)
 	}
-	if r.second(); len(r.pool().ended) != 0 {
+	if r.second(); len(r.pool().removed) != 0 {
 		t.Error("it is remembered for ever")
 	}
 }

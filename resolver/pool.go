@@ -11,39 +11,39 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// pool is what picks of one service need, as long as it is subscribed to.
+// pool holds the load-balancing state of one subscribed service.
 type pool struct {
-	service  string
-	zone     string
-	clock    func() time.Duration
-	ejection Ejection
-	refusals refusals
-	budget   *budget
-	stirred  func() // remake is to be called, elsewhere
-	event    func(Event)
-	calls    *callCount // nil counts none
+	service        string
+	zone           string
+	clock          func() time.Duration
+	ejection       Ejection
+	errs           pickErrors
+	budget         *budget
+	requestRebuild func() // schedules a call to rebuild
+	emit           func(Event)
+	calls          *callCount // may be nil
 
-	table     atomic.Pointer[table] // nil where there is neither view nor fallback; see first
-	cold      atomic.Bool           // a view that is on disk was not asked for yet
-	ask       func()                // for that view, and take it by takeFirst; nil where there is none
+	table     atomic.Pointer[table] // nil without a view or fallback; see loadTable
+	needsLoad atomic.Bool           // a persisted view has not been loaded yet
+	load      func()                // passes the persisted view to setInitialView; nil if there is none
 	ejections atomic.Uint64
-	dirty     atomic.Bool // endpoints were set aside since the table was made
+	dirty     atomic.Bool // endpoints were ejected since the table was built
 
 	mu      sync.Mutex
 	view    *view.Service
-	members []*member        // in rotation, by ID
-	ended   map[string]*node // :: instance → one that left, until its requests have ended and are told
+	members []*member                 // in rotation, sorted by ID
+	removed map[string]*endpointStats // keyed by instance ID; retained until all requests are reported
 }
 
-func newPool(service string, cfg *Config, clock func() time.Duration, stirred func(), event func(Event)) *pool {
+func newPool(service string, cfg *Config, clock func() time.Duration, requestRebuild func(), event func(Event)) *pool {
 	p := &pool{
-		service: service, zone: cfg.Zone, clock: clock, ejection: cfg.Ejection, refusals: refusalsOf(service),
-		budget: newBudget(cfg.Retry), stirred: stirred, event: event, ended: map[string]*node{},
+		service: service, zone: cfg.Zone, clock: clock, ejection: cfg.Ejection, errs: newPickErrors(service),
+		budget: newBudget(cfg.Retry), requestRebuild: requestRebuild, emit: event, removed: map[string]*endpointStats{},
 	}
 	if addresses := cfg.Fallback[service]; len(addresses) > 0 {
 		for _, a := range addresses {
 			p.members = append(p.members, &member{
-				&view.Endpoint{Address: a, Weight: view.FullWeight, Verdict: view.Unknown, HealthUnknown: true}, &node{}, view.FullWeight, view.FullWeight,
+				&view.Endpoint{Address: a, Weight: view.FullWeight, Verdict: view.Unknown, HealthUnknown: true}, &endpointStats{}, view.FullWeight, view.FullWeight,
 			})
 		}
 		t := newTable(nil, p.members, "")
@@ -53,163 +53,161 @@ func newPool(service string, cfg *Config, clock func() time.Duration, stirred fu
 	return p
 }
 
-// take has a view picked by from now on.
-func (p *pool) take(v *view.Service) {
+// setView makes subsequent picks use v.
+func (p *pool) setView(v *view.Service) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if v == p.view {
 		return
 	}
-	p.takeLocked(v)
+	p.setViewLocked(v)
 }
 
-func (p *pool) takeLocked(v *view.Service) {
-	p.view, p.members = v, p.keep(v)
+func (p *pool) setViewLocked(v *view.Service) {
+	p.view, p.members = v, p.buildMembersLocked(v)
 	p.table.Store(newTable(v, p.members, p.zone))
-	p.cold.Store(false)
+	p.needsLoad.Store(false)
 }
 
-// first is the table where none was seen: it is made of what is on disk, unless
-// that is done.
-func (p *pool) first() *table {
-	if p.cold.Load() {
-		p.ask()
-		p.cold.Store(false)
+// loadTable loads the persisted view, if that is still pending, and returns the table.
+func (p *pool) loadTable() *table {
+	if p.needsLoad.Load() {
+		p.load()
+		p.needsLoad.Store(false)
 	}
 	return p.table.Load()
 }
 
-// takeFirst has a view picked by unless another came first.
-func (p *pool) takeFirst(v *view.Service) {
+// setInitialView applies v unless the pool already has a view.
+func (p *pool) setInitialView(v *view.Service) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if v != nil && p.view == nil {
-		p.takeLocked(v)
+		p.setViewLocked(v)
 	}
 }
 
-// current is what is picked by; nil where there is nothing.
+// current returns the table, or nil if there is no view or fallback.
 func (p *pool) current() *table {
 	if t := p.table.Load(); t != nil {
 		return t
 	}
-	return p.first()
+	return p.loadTable()
 }
 
-// keep makes the members of a view, each with what is known of it already. Both
-// are ordered by ID. The lock is held.
-func (p *pool) keep(v *view.Service) []*member {
+// buildMembersLocked returns the members of v, carrying over their statistics. It relies on both
+// lists being sorted by ID.
+func (p *pool) buildMembersLocked(v *view.Service) []*member {
 	before := p.members
-	made := make([]member, v.InRotation())
-	var fresh []node
-	if len(before) == 0 && len(p.ended) == 0 { // the first view, of which there may be hundreds at once
-		fresh = make([]node, len(made))
+	storage := make([]member, v.InRotation())
+	var fresh []endpointStats
+	if len(before) == 0 && len(p.removed) == 0 { // allocate in bulk: hundreds of views may load at startup
+		fresh = make([]endpointStats, len(storage))
 	}
-	out := make([]*member, 0, len(made))
+	out := make([]*member, 0, len(storage))
 	for i := range v.Endpoints {
 		e := &v.Endpoints[i]
-		if !e.In() {
+		if !e.InRotation() {
 			continue
 		}
 		for len(before) > 0 && before[0].ID < e.ID {
-			p.leave(before[0].node)
+			p.retireStats(before[0].endpointStats)
 			before = before[1:]
 		}
-		m := &made[len(out)]
+		m := &storage[len(out)]
 		m.Endpoint, m.weight = e, int64(e.Weight)
 		if len(before) > 0 && before[0].ID == e.ID {
-			m.node, before = before[0].node, before[1:]
+			m.endpointStats, before = before[0].endpointStats, before[1:]
 		} else if fresh != nil {
-			m.node = &fresh[len(out)]
-			m.node.id = e.ID
+			m.endpointStats = &fresh[len(out)]
+			m.endpointStats.id = e.ID
 		} else {
-			m.node = p.enter(e.ID)
+			m.endpointStats = p.acquireStats(e.ID)
 		}
 		out = append(out, m)
 	}
 	for _, m := range before {
-		p.leave(m.node)
+		p.retireStats(m.endpointStats)
 	}
-	setPulls(v, out)
+	setEffectiveWeights(v, out)
 	return out
 }
 
-func (p *pool) enter(id string) *node {
-	if n := p.ended[id]; n != nil {
-		delete(p.ended, id)
+func (p *pool) acquireStats(id string) *endpointStats {
+	if n := p.removed[id]; n != nil {
+		delete(p.removed, id)
 		return n
 	}
-	return &node{id: id}
+	return &endpointStats{id: id}
 }
 
-// leave keeps what is still to be told of an endpoint that is picked no more,
-// and whether it was set aside, should it come back.
-func (p *pool) leave(n *node) {
+// retireStats retains a removed endpoint's unreported outcomes, and its ejection state in case it
+// returns.
+func (p *pool) retireStats(n *endpointStats) {
 	if n.id != "" {
-		p.ended[n.id] = n
+		p.removed[n.id] = n
 	}
 }
 
-// tick ends a second: it returns what became of its requests, and has those
-// come back or set aside whose time it is.
-func (p *pool) tick(now time.Duration) (rows []*pb.OutcomeRow) {
+// tick returns the last second's outcomes, refills the retry budget and updates ejections.
+func (p *pool) tick(now time.Duration) (rows []*pb.InstanceOutcomes) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var requests uint64
-	take := func(n *node) (told bool) {
-		r := n.take()
+	flush := func(n *endpointStats) (active bool) {
+		r := n.flush()
 		if r == nil {
 			return false
 		}
 		requests += uint64(r.GetOk()) + uint64(r.GetFailed())
-		p.calls.ended(uint64(r.GetOk()), uint64(r.GetFailed()))
+		p.calls.addCompleted(uint64(r.GetOk()), uint64(r.GetFailed()))
 		if n.id != "" {
 			rows = append(rows, r)
 		}
 		return true
 	}
 	for _, m := range p.members {
-		take(m.node)
+		flush(m.endpointStats)
 	}
-	for id, n := range p.ended {
-		if !take(n) && n.inflight.Load() == 0 && (!n.out.Load() || now >= n.until) {
-			delete(p.ended, id)
+	for id, n := range p.removed {
+		if !flush(n) && n.inflight.Load() == 0 && (!n.ejected.Load() || now >= n.ejectedUntil) {
+			delete(p.removed, id)
 		}
 	}
-	p.budget.earn(requests)
-	if back, aside := p.comeBack(now), p.rates(now); back || aside {
-		p.remakeLocked()
+	p.budget.refill(requests)
+	if restored, ejected := p.restoreExpiredLocked(now), p.ejectByRateLocked(now); restored || ejected {
+		p.rebuildLocked()
 	}
 	return rows
 }
 
-// remake works out the table anew, after endpoints were set aside.
-func (p *pool) remake() {
+// rebuild recomputes the table if endpoints have been ejected.
+func (p *pool) rebuild() {
 	if !p.dirty.Swap(false) {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.remakeLocked()
+	p.rebuildLocked()
 }
 
-func (p *pool) remakeLocked() {
-	was := p.table.Load()
-	if was == nil {
+func (p *pool) rebuildLocked() {
+	old := p.table.Load()
+	if old == nil {
 		return
 	}
 	t := newTable(p.view, p.members, p.zone)
-	t.fallback = was.fallback
+	t.fallback = old.fallback
 	p.table.Store(t)
 }
 
-// markedZones are the zones whose endpoints the guard marks, in order.
-func markedZones(v *view.Service) []string {
+// degradedZones returns the sorted zones in which the fraction guard ignores health.
+func degradedZones(v *view.Service) []string {
 	seen := map[string]bool{}
 	var out []string
 	for i := range v.Endpoints {
 		if z := v.Endpoints[i].Zone; !seen[z] {
-			if seen[z] = true; markedZone(v, z) {
+			if seen[z] = true; isDegradedZone(v, z) {
 				out = append(out, z)
 			}
 		}

@@ -80,8 +80,8 @@ func TestACallersMemoryIsTheSameBeforeAndAfterTenThousandReconnections(t *testin
 			t.Error(err)
 		}
 	}()
-	cfg := Config{StateDir: t.TempDir(), Services: []string{"payments"}, Plane: []string{listener.Addr().String()}, Name: "g", Identity: "none"}
-	cfg.fill()
+	cfg := Config{StateDir: t.TempDir(), Services: []string{"payments"}, Servers: []string{listener.Addr().String()}, Name: "g", IdentityDir: "none"}
+	cfg.setDefaults()
 	r, err := open(t.Context(), cfg, viewclient.Config{
 		Name: "g", Dial: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
 		Authenticated: func(*peer.Peer) bool { return true }, Jitter: func() float64 { return 0 }, // at once, each time

@@ -10,8 +10,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-// report carries batches to the plane over the connection that the views come
-// by, until ctx ends.
+// report sends outcome batches over the view stream's connection until ctx is done.
 func (r *Resolver) report(ctx context.Context, conn grpc.ClientConnInterface) {
 	client := pb.NewEvidenceServiceClient(conn)
 	var stream pb.EvidenceService_ReportOutcomesClient
@@ -28,7 +27,7 @@ func (r *Resolver) report(ctx context.Context, conn grpc.ClientConnInterface) {
 			number = 1
 		}
 		if err == nil {
-			b.Number = number
+			b.Sequence = number
 			number++
 			err = stream.Send(b)
 		}
@@ -36,26 +35,26 @@ func (r *Resolver) report(ctx context.Context, conn grpc.ClientConnInterface) {
 			r.reported.Add(uint64(len(b.GetRows())))
 			continue
 		}
-		r.drop(len(b.GetRows()))
+		r.countDropped(len(b.GetRows()))
 		if ctx.Err() == nil {
-			r.notReported(stream, err)
+			r.warnReportFailed(stream, err)
 		}
 		stream = nil
 	}
 }
 
-// notReported says why reports are not taken.
-func (r *Resolver) notReported(stream pb.EvidenceService_ReportOutcomesClient, err error) {
+// warnReportFailed records a warning with the cause of a failed report.
+func (r *Resolver) warnReportFailed(stream pb.EvidenceService_ReportOutcomesClient, err error) {
 	if errors.Is(err, io.EOF) && stream != nil {
-		if _, why := stream.CloseAndRecv(); why != nil { // the stream has ended: it does not wait
-			err = why
+		if _, reason := stream.CloseAndRecv(); reason != nil { // does not block, because the stream is closed
+			err = reason
 		}
 	}
-	r.views.Warn("outcomes are not taken by the plane: " + err.Error())
+	r.views.Warn("cannot report outcomes to the control plane: " + err.Error())
 }
 
-// drop counts rows that reach nobody.
-func (r *Resolver) drop(rows int) {
+// countDropped records outcome rows that could not be sent.
+func (r *Resolver) countDropped(rows int) {
 	r.dropped.Add(uint64(rows))
-	r.event(Event{Kind: OutcomesDropped, Count: rows})
+	r.emit(Event{Kind: OutcomesDropped, Count: rows})
 }

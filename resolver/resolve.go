@@ -10,81 +10,82 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Resolution is what is known of one service.
+// Resolution is a snapshot of the resolver's state for one service.
 type Resolution struct {
-	// View that is picked by; nil where endpoints come from Config.Fallback. It
-	// is shared: do not change it.
+	// View is the view used for picks, or nil if Fallback is in use. It must not be modified.
 	View *view.Service
-	// Fallback says that there is no view, and these addresses are picked by.
+	// Fallback lists the addresses from Config.Fallback while there is no view.
 	Fallback []string
 	// Source is SourceDisk or SourceStream; empty for a fallback.
 	Source string
-	// Connected to the plane, which was heard Age ago; before it ever was, Age is
-	// since the newest view was written to disk.
+	// Connected reports whether the control plane is connected. Age is the time since its last message
+	// or, before the first, since the newest view was persisted.
 	Connected bool
 	Age       time.Duration
-	// Marked are the zones in which health is disregarded (degraded confidence).
-	Marked []string
-	// Objection says why View is not what the plane told; empty where it is.
-	Objection string
-	// Refused says why the plane gives no newer view; empty where it does. Crowded
-	// says that this is for want of room alone: it is asked for again by itself.
-	Refused string
-	Crowded bool
-	// Ejected endpoints are set aside by this caller, for what it saw itself.
+	// DegradedZones lists the zones in which health is ignored because too few endpoints are healthy.
+	DegradedZones []string
+	// NackReason explains why View differs from the view that the server sent. It is empty if they
+	// match.
+	NackReason string
+	// RejectReason is set if the server rejected the subscription. LimitExceeded means that the cause
+	// was a capacity limit, in which case the subscription is retried automatically.
+	RejectReason  string
+	LimitExceeded bool
+	// Ejected lists the endpoints that this client has ejected, sorted by ID.
 	Ejected []EjectedEndpoint
 }
 
-// Resolve says what picks of a service go by. It never waits for the plane. The
-// error is a [*PickError] with ErrNotSubscribed or ErrNoView.
+// Resolve returns the cached state of a service without waiting for the control plane. Any error is a
+// [*PickError] that wraps [ErrNotSubscribed] or [ErrNoView].
 func (r *Resolver) Resolve(service string) (Resolution, error) {
 	p := (*r.pools.Load())[service]
 	if p == nil {
 		return Resolution{}, &PickError{service, ErrNotSubscribed}
 	}
 	out := Resolution{Ejected: p.ejected()}
-	var standing viewclient.ViewStatus
-	standing, out.Age, out.Connected = r.views.ServiceStatus(service)
-	out.Refused, out.Crowded = standing.Refused, standing.Crowded
+	var status viewclient.ViewStatus
+	status, out.Age, out.Connected = r.views.ServiceStatus(service)
+	out.RejectReason, out.LimitExceeded = status.RejectReason, status.LimitExceeded
 	t := p.current()
 	switch {
 	case t == nil:
-		return Resolution{}, p.refusals.noView
+		return Resolution{}, p.errs.noView
 	case t.fallback:
 		for _, m := range t.members {
 			out.Fallback = append(out.Fallback, m.Address)
 		}
 	default:
-		out.View, out.Source, out.Objection, out.Marked = t.view, standing.Source, standing.Objection, markedZones(t.view)
+		out.View, out.Source, out.NackReason, out.DegradedZones = t.view, status.Source, status.NackReason, degradedZones(t.view)
 	}
 	return out, nil
 }
 
-// Status says how a resolver stands.
+// Status is a snapshot of a resolver's connection, subscriptions and counters.
 type Status struct {
-	// Connected to Plane, the address that is followed; Age is as in Resolution.
+	// Connected reports whether the resolver is connected to the address Server. Age is as in
+	// [Resolution].
 	Connected bool
-	Plane     string
+	Server    string
 	Age       time.Duration
-	// Identity is the caller's, e.g. spiffe://fairlead/caller/batch, which ends
-	// at Until; both are empty where Config has TLS, or none was found yet.
-	Identity string
-	Until    time.Time
-	// Services by name.
+	// Identity is the client's SPIFFE ID, such as spiffe://fairlead/caller/batch. It and IdentityExpiry
+	// are zero with custom credentials, or until a certificate is available.
+	Identity       string
+	IdentityExpiry time.Time
+	// Services is sorted by name.
 	Services []ServiceStatus
-	// RefusedViews were not taken: lower ones, and such as did not fit what is held.
-	RefusedViews uint64
-	// Reported and Dropped count rows of outcomes: one is of one endpoint and second.
+	// RejectedViews counts updates that were outdated or inconsistent with the cached view.
+	RejectedViews uint64
+	// Reported and Dropped count outcome rows. A row covers one endpoint for one second.
 	Reported, Dropped uint64
-	// DroppedEvents were not told to Config.Observer.
+	// DroppedEvents counts events dropped because Config.Observer was too slow.
 	DroppedEvents uint64
-	// KeepError says why views are not on disk; empty where they are.
-	KeepError string
-	// Panics were caught; LastPanic is the last, with its stack.
+	// PersistError is set while views cannot be written to disk.
+	PersistError string
+	// Panics counts recovered panics. LastPanic describes the latest, with its stack trace.
 	Panics    uint64
 	LastPanic string
-	// Notes are what a person should know, the latest last.
-	Notes []string
+	// Warnings lists recent messages for the operator, oldest first.
+	Warnings []string
 }
 
 // Origins of a view.
@@ -94,43 +95,44 @@ const (
 	SourceStream = cachefile.SourceStream
 )
 
-// ViewStatus is one service's view.
+// ViewStatus describes the cached view of one service.
 type ViewStatus struct {
 	Service string
-	// Version as the plane told it, and the one on disk; zero is none.
-	Version, Keeps view.Version
-	// Source is SourceDisk or SourceStream; SourceNone where nothing is held.
+	// Version is the version received from the server, and PersistedVersion the one on disk. Each is
+	// zero if there is none.
+	Version, PersistedVersion view.Version
+	// Source is SourceDisk, SourceStream, or SourceNone if there is no view.
 	Source string
-	// Objection says why what is picked by is not what was told.
-	Objection string
-	// Refused says why the plane does not give it.
-	Refused string
-	// Crowded says that it is refused for want of room alone, and not by the
-	// service's policy: it is asked for again by itself.
-	Crowded bool
+	// NackReason explains why the view in use differs from the one received, if it does.
+	NackReason string
+	// RejectReason is set if the server rejected the subscription.
+	RejectReason string
+	// LimitExceeded means that the rejection was caused by a capacity limit rather than the service's
+	// policy. The subscription is retried automatically.
+	LimitExceeded bool
 }
 
-// ServiceStatus is how one service stands.
+// ServiceStatus describes one subscribed service.
 type ServiceStatus struct {
 	ViewStatus
-	// Endpoints in rotation; of a fallback its addresses.
-	Endpoints int
-	Fallback  bool
-	Marked    []string
-	Ejected   []EjectedEndpoint
-	// Ejections counts how often an endpoint was set aside.
+	// Endpoints is the number of endpoints in rotation, or of fallback addresses if Fallback is set.
+	Endpoints     int
+	Fallback      bool
+	DegradedZones []string
+	Ejected       []EjectedEndpoint
+	// Ejections counts the ejections since the subscription started.
 	Ejections uint64
 }
 
-// Status says how the resolver stands now.
+// Status returns the resolver's current status.
 func (r *Resolver) Status() Status {
 	v := r.views.Status()
 	s := Status{
-		Connected: v.Connected, Plane: v.Control, Age: v.Age, RefusedViews: v.Refusals, DroppedEvents: r.untold.Load(), KeepError: v.KeepError, Notes: v.Notes,
+		Connected: v.Connected, Server: v.Server, Age: v.Age, RejectedViews: v.RejectedViews, DroppedEvents: r.droppedEvents.Load(), PersistError: v.PersistError, Warnings: v.Warnings,
 		Reported: r.reported.Load(), Dropped: r.dropped.Load(), Panics: r.views.Panics.Count(), LastPanic: r.views.Panics.Last(),
 	}
 	if r.identity != nil {
-		s.Identity, s.Until = r.identity.ID(), r.identity.NotAfter()
+		s.Identity, s.IdentityExpiry = r.identity.ID(), r.identity.NotAfter()
 	}
 	pools := *r.pools.Load()
 	for _, vs := range v.Views {
@@ -147,21 +149,22 @@ func (p *pool) status(v ViewStatus) ServiceStatus {
 	if t := p.current(); t != nil {
 		s.Endpoints, s.Fallback = len(t.members), t.fallback
 		if !t.fallback {
-			s.Marked = markedZones(t.view)
+			s.DegradedZones = degradedZones(t.view)
 		}
 	}
 	return s
 }
 
-// Changed is closed at the next change of Status, ages and counters apart.
+// Changed returns a channel that is closed when the connection or a view next changes. Ages and
+// counters do not trigger it.
 func (r *Resolver) Changed() <-chan struct{} { return r.views.Changed() }
 
-// OnDisk are the services of which a view is held, subscribed to or not: what
-// an earlier run was subscribed to.
-func (r *Resolver) OnDisk() []string {
+// PersistedServices returns the services that have a view on disk, including those that only an
+// earlier run subscribed to.
+func (r *Resolver) PersistedServices() []string {
 	var out []string
 	for _, v := range r.views.Status().Views {
-		if !v.Keeps.Zero() {
+		if !v.PersistedVersion.IsZero() {
 			out = append(out, v.Service)
 		}
 	}

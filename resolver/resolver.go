@@ -23,61 +23,60 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Resolver picks instances of services by the views that it holds, whatever
-// happens to the plane that it has them from. It is safe for concurrent use.
-// Nothing of it panics in its host's process, and nothing but Open, Await and
-// Close waits.
+// Resolver picks service endpoints from cached views, and keeps working while the control plane is
+// unavailable. It is safe for concurrent use. Only Open, Await and Close wait for the network. Panics
+// in its background goroutines are recovered and reported in [Status].
 type Resolver struct {
-	cfg      Config
-	identity *credential.Folder // nil: the user has his own means
-	views    *viewclient.Client
-	began    time.Time
-	stir     chan struct{} // endpoints were set aside
-	batches  chan *pb.ReportOutcomesRequest
-	events   chan Event
-	cancel   context.CancelFunc
-	running  sync.WaitGroup
+	cfg       Config
+	identity  *credential.Dir // nil with custom credentials
+	views     *viewclient.Client
+	startedAt time.Time
+	rebuild   chan struct{} // signaled after an ejection
+	batches   chan *pb.ReportOutcomesRequest
+	events    chan Event
+	cancel    context.CancelFunc
+	running   sync.WaitGroup
 
-	calls    callCount
-	dropped  atomic.Uint64 // rows of outcomes
-	reported atomic.Uint64
-	untold   atomic.Uint64 // events
+	calls         callCount
+	dropped       atomic.Uint64 // outcome rows
+	reported      atomic.Uint64
+	droppedEvents atomic.Uint64
 
-	mu    sync.Mutex                       // whoever changes pools
-	pools atomic.Pointer[map[string]*pool] // :: service → its; immutable
+	mu    sync.Mutex                       // serializes updates to pools
+	pools atomic.Pointer[map[string]*pool] // keyed by service; copy-on-write
 }
 
-// slowestReturn bounds the back-off between two connections to the plane.
-const slowestReturn = 5 * time.Second
+const maxReconnectBackoff = 5 * time.Second
 
-// Open loads what is on disk, and begins to follow the plane. It picks by what
-// was on disk from the beginning, whether or not the plane answers. The error
-// wraps ErrConfig: that the plane is away, or a file damaged, is none. Ctx bounds
-// Open alone; Close ends the resolver.
+// Open loads persisted views and connects to the control plane in the background. Persisted views are
+// usable immediately; for other services Open waits up to cfg.InitialFetchTimeout.
+//
+// If cfg is invalid, the error wraps [ErrConfig]. An unreachable control plane or a corrupt cache
+// file is not an error. ctx applies only to Open; call [Resolver.Close] to stop the resolver.
 func Open(ctx context.Context, cfg Config) (*Resolver, error) {
-	cfg.fill()
-	if err := cfg.check(); err != nil {
+	cfg.setDefaults()
+	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("cannot open a resolver: %w", err)
 	}
-	views, folder, err := identify(&cfg)
+	views, creds, err := loadIdentity(&cfg)
 	if err != nil {
 		return nil, fmt.Errorf("cannot open a resolver: %w", err)
 	}
-	return open(ctx, cfg, views, folder)
+	return open(ctx, cfg, views, creds)
 }
 
-// open is Open, of what is filled and checked.
-func open(ctx context.Context, cfg Config, views viewclient.Config, folder *credential.Folder) (*Resolver, error) {
-	views.Library, views.Folder, views.Controls = library(), filepath.Join(cfg.StateDir, "fairlead", "views"), cfg.Plane
+// open implements Open for a validated Config.
+func open(ctx context.Context, cfg Config, views viewclient.Config, creds *credential.Dir) (*Resolver, error) {
+	views.Library, views.Dir, views.Servers = libraryVersion(), filepath.Join(cfg.StateDir, "fairlead", "views"), cfg.Servers
 	views.Relays = viewclient.RelaysFirst
-	views.Log, views.MaxBackoff = cfg.Log, cmp.Or(views.MaxBackoff, slowestReturn)
+	views.Log, views.MaxBackoff = cfg.Log, cmp.Or(views.MaxBackoff, maxReconnectBackoff)
 	r := &Resolver{
-		cfg: cfg, identity: folder, began: time.Now(), stir: make(chan struct{}, 1),
-		batches: make(chan *pb.ReportOutcomesRequest, batchesHeld), events: make(chan Event, eventsHeld),
+		cfg: cfg, identity: creds, startedAt: time.Now(), rebuild: make(chan struct{}, 1),
+		batches: make(chan *pb.ReportOutcomesRequest, batchQueueSize), events: make(chan Event, eventQueueSize),
 	}
 	r.pools.Store(&map[string]*pool{})
-	views.Calls = r.calls.since
-	views.OnConnect, views.OnEvent = r.report, r.clientEvent
+	views.Calls = r.calls.totals
+	views.OnConnect, views.OnEvent = r.report, r.onClientEvent
 	var err error
 	if r.views, err = viewclient.Open(views); err != nil {
 		return nil, fmt.Errorf("cannot open a resolver: %w", err)
@@ -86,12 +85,12 @@ func open(ctx context.Context, cfg Config, views viewclient.Config, folder *cred
 		return nil, fmt.Errorf("cannot open a resolver: %w", err)
 	}
 	r.start(views.Dial)
-	r.awaitFirst(ctx)
+	r.awaitInitialViews(ctx)
 	return r, nil
 }
 
-// library says by which version of this package a caller picks.
-func library() string {
+// libraryVersion returns the client name and version that are reported to the server.
+func libraryVersion() string {
 	const path = "github.com/fairlead-platform/fairlead"
 	if info, ok := debug.ReadBuildInfo(); ok {
 		for _, m := range append(info.Deps, &info.Main) {
@@ -103,40 +102,42 @@ func library() string {
 	return "resolver-go"
 }
 
-// start runs what runs until Close.
+// start launches the background goroutines, which run until Close.
 func (r *Resolver) start(dial []grpc.DialOption) {
 	ctx, cancel := context.WithCancel(context.Background())
 	r.cancel = cancel
 	panics := &r.views.Panics
 	r.views.Watch.Attach(viewwatch.Consumer{Publish: func(v *view.Service, _ viewdiff.ChangeKind) {
-		panics.Catch("applying a view", func() { r.see(v) })
+		panics.Catch("applying a view", func() { r.applyView(v) })
 	}})
-	r.running.Go(func() { panics.Catch("loading views", r.views.LoadAll) }) // but for those that are asked for before
-	r.running.Go(func() { panics.Restart(ctx, "following the plane", func() { _ = r.views.Run(ctx) }) })
-	r.running.Go(func() { panics.Restart(ctx, "telling the observer", func() { r.observe(ctx) }) })
-	r.running.Go(func() { panics.Restart(ctx, "keeping time", func() { r.keepTime(ctx) }) })
+	r.running.Go(func() { panics.Catch("loading views", r.views.LoadAll) }) // picks load views on demand in the meantime
+	r.running.Go(func() { panics.Restart(ctx, "watching views", func() { _ = r.views.Run(ctx) }) })
+	r.running.Go(func() { panics.Restart(ctx, "calling the observer", func() { r.runObserver(ctx) }) })
+	r.running.Go(func() { panics.Restart(ctx, "collecting outcomes", func() { r.runTicker(ctx) }) })
 	if r.identity != nil {
 		r.running.Go(func() {
-			panics.Restart(ctx, "renewing the identity", func() { r.identity.Run(ctx, renewal(r.cfg.Plane, dial), r.notRenewed) })
+			panics.Restart(ctx, "renewing the identity", func() { r.identity.Run(ctx, newRenewCall(r.cfg.Servers, dial), r.warnRenewalFailed) })
 		})
 	}
 }
 
-func (r *Resolver) notRenewed(err error) { r.views.Warn("the identity is not renewed: " + err.Error()) }
+func (r *Resolver) warnRenewalFailed(err error) {
+	r.views.Warn("cannot renew the client certificate: " + err.Error())
+}
 
-// Close ends the resolver and waits until what is held is on disk. Picks go on
-// by what is held; outcomes are reported no more.
+// Close stops the resolver and waits for cached views to be persisted. Pick keeps working from the
+// cache, but outcomes are no longer reported.
 //
-// Call Close before the process exits. Otherwise planned stops of the subscribed services wait
-// 15 seconds or more for this client to reconnect. Close waits up to 3 seconds for the server.
+// Call Close before the process exits. Otherwise planned stops of the subscribed services wait 15
+// seconds or more for this client to reconnect. Close waits up to 3 seconds for the server.
 func (r *Resolver) Close() error {
 	r.cancel()
 	r.running.Wait()
 	return nil
 }
 
-// Subscribe has the views of more services held, from now on and on disk. One
-// whose view is on disk is picked by at once. The error names a limit.
+// Subscribe adds subscriptions. Persisted views are usable immediately; use [Resolver.Await] to wait
+// for others. It returns an error if a name is empty or the total would exceed [MaxServices].
 func (r *Resolver) Subscribe(services ...string) error {
 	if err := r.subscribe(services); err != nil {
 		return err
@@ -157,32 +158,31 @@ func (r *Resolver) subscribe(services []string) error {
 			next[s] = r.newPool(s)
 		}
 	}
-	if len(next) > MostServices {
-		return fmt.Errorf("cannot subscribe to %d services: %d may be", len(next), MostServices)
+	if len(next) > MaxServices {
+		return fmt.Errorf("cannot subscribe to %d services: the limit is %d", len(next), MaxServices)
 	}
 	r.pools.Store(&next)
-	r.views.Add(services...)
+	r.views.Subscribe(services...)
 	return nil
 }
 
-// newPool picks by what is on disk from its first pick on.
+// newPool returns a pool that loads the service's persisted view on first use.
 func (r *Resolver) newPool(service string) *pool {
-	p := newPool(service, &r.cfg, r.clock, r.stirred, r.event)
+	p := newPool(service, &r.cfg, r.clock, r.requestRebuild, r.emit)
 	p.calls = &r.calls
 	if !r.views.Has(service) {
 		return p
 	}
-	p.ask = func() {
-		r.views.Panics.Catch("loading "+service, func() { p.takeFirst(r.views.View(service)) })
+	p.load = func() {
+		r.views.Panics.Catch("loading "+service, func() { p.setInitialView(r.views.View(service)) })
 	}
-	if p.cold.Store(true); p.table.Load() != nil { // what is on disk goes before a fallback
-		p.first()
+	if p.needsLoad.Store(true); p.table.Load() != nil { // a persisted view takes precedence over the fallback
+		p.loadTable()
 	}
 	return p
 }
 
-// Unsubscribe has the views of services held no more; they are removed from
-// disk too.
+// Unsubscribe removes subscriptions and deletes their views from memory and disk.
 func (r *Resolver) Unsubscribe(services ...string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -191,27 +191,27 @@ func (r *Resolver) Unsubscribe(services ...string) {
 		delete(next, s)
 	}
 	r.pools.Store(&next)
-	r.views.Drop(services...)
+	r.views.Unsubscribe(services...)
 }
 
-// Await waits until a view of each of the services is held, or ctx ends, whose
-// error it then gives. One that the plane refuses has none: see Status.
+// Await waits until each service has a view. If ctx is done first, the error wraps ctx.Err(). A
+// rejected subscription does not interrupt the wait; see [Resolver.Status].
 func (r *Resolver) Await(ctx context.Context, services ...string) error {
 	for {
 		changed := r.views.Changed()
-		missing := slices.DeleteFunc(slices.Clone(services), r.holds)
+		missing := slices.DeleteFunc(slices.Clone(services), r.hasView)
 		if len(missing) == 0 {
 			return nil
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("cannot wait longer for the views of %v: %w", missing, ctx.Err())
+			return fmt.Errorf("no view received for %v: %w", missing, ctx.Err())
 		}
 	}
 }
 
-func (r *Resolver) holds(service string) bool {
+func (r *Resolver) hasView(service string) bool {
 	p := (*r.pools.Load())[service]
 	if p == nil {
 		return false
@@ -220,16 +220,16 @@ func (r *Resolver) holds(service string) bool {
 	return t != nil && !t.fallback
 }
 
-// awaitFirst waits a moment for views of which there is nothing at all.
-func (r *Resolver) awaitFirst(ctx context.Context) {
-	if r.cfg.FirstView < 0 {
+// awaitInitialViews waits up to InitialFetchTimeout for services with no cached view or fallback.
+func (r *Resolver) awaitInitialViews(ctx context.Context) {
+	if r.cfg.InitialFetchTimeout < 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.FirstView)
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.InitialFetchTimeout)
 	defer cancel()
 	pools := *r.pools.Load()
-	bare := slices.DeleteFunc(slices.Clone(r.cfg.Services), func(s string) bool { return pools[s].table.Load() != nil || r.views.Has(s) })
-	if err := r.Await(ctx, bare...); err != nil {
-		r.cfg.Log.Info("no view came yet", "services", bare)
+	missing := slices.DeleteFunc(slices.Clone(r.cfg.Services), func(s string) bool { return pools[s].table.Load() != nil || r.views.Has(s) })
+	if err := r.Await(ctx, missing...); err != nil {
+		r.cfg.Log.Info("timed out waiting for initial views", "services", missing)
 	}
 }

@@ -73,8 +73,8 @@ func picked(t *testing.T, r *resolver.Resolver, service string, options ...resol
 func TestACallerPicksWithNothingButAStateDirAndServicesNamed(t *testing.T) {
 	plane := resolvertest.New(t)
 	plane.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"))
-	t.Setenv(resolver.EnvPlane, "127.0.0.1:1, "+plane.Address())
-	t.Setenv(resolver.EnvIdentity, plane.Identity())
+	t.Setenv(resolver.EnvServers, "127.0.0.1:1, "+plane.Address())
+	t.Setenv(resolver.EnvIdentity, plane.IdentityDir())
 	r := openResolver(t, resolver.Config{StateDir: t.TempDir(), Services: []string{"payments"}})
 	await(t, r, "payments")
 	p, err := r.Pick("payments")
@@ -87,8 +87,8 @@ func TestACallerPicksWithNothingButAStateDirAndServicesNamed(t *testing.T) {
 	if err := plane.AwaitOutcomes(ctx, func(o map[string]resolvertest.Outcomes) bool { return o["i1"].OK == 1 }); err != nil {
 		t.Error(err)
 	}
-	s := untilResolver(t, r, "it is kept", func(s resolver.Status) bool { return s.Services[0].Keeps == s.Services[0].Version })
-	if !s.Connected || s.Identity != "spiffe://fairlead/caller/test" || s.Until.IsZero() || s.Services[0].Endpoints != 1 {
+	s := untilResolver(t, r, "it is kept", func(s resolver.Status) bool { return s.Services[0].PersistedVersion == s.Services[0].Version })
+	if !s.Connected || s.Identity != "spiffe://fairlead/caller/test" || s.IdentityExpiry.IsZero() || s.Services[0].Endpoints != 1 {
 		t.Errorf("status: %+v", s)
 	}
 }
@@ -114,7 +114,7 @@ func TestWithoutAViewAPickFailsAtOnceByItsType(t *testing.T) {
 	plane.Publish(view.Service{Name: "scaled-to-zero", Empty: true})
 	plane.Publish(view.Service{Name: "deleted", Deleted: true})
 	cfg := plane.Config(t.TempDir(), "nobody-knows-it", "scaled-to-zero", "deleted")
-	cfg.FirstView = -1
+	cfg.InitialFetchTimeout = -1
 	r := openResolver(t, cfg)
 	await(t, r, "scaled-to-zero", "deleted")
 	for service, want := range map[string]error{
@@ -200,7 +200,7 @@ func TestWhatAnEarlierRunSubscribedToIsKeptUntilItIsSaidOtherwise(t *testing.T) 
 	if _, err := r.Pick("b"); !errors.Is(err, resolver.ErrNotSubscribed) {
 		t.Errorf("picked of b: %v", err)
 	}
-	if got := fmt.Sprint(r.OnDisk()); got != "[a b]" {
+	if got := fmt.Sprint(r.PersistedServices()); got != "[a b]" {
 		t.Errorf("on disk are %s", got)
 	}
 	if err := r.Subscribe("b"); err != nil {
@@ -210,13 +210,13 @@ func TestWhatAnEarlierRunSubscribedToIsKeptUntilItIsSaidOtherwise(t *testing.T) 
 		t.Errorf("picked %q", id)
 	}
 	r.Unsubscribe("b")
-	if got := fmt.Sprint(r.OnDisk()); got != "[a]" {
+	if got := fmt.Sprint(r.PersistedServices()); got != "[a]" {
 		t.Errorf("on disk are %s", got)
 	}
 }
 
 func TestABadConfigurationIsSaidAndChangesNothing(t *testing.T) {
-	t.Setenv(resolver.EnvPlane, "")
+	t.Setenv(resolver.EnvServers, "")
 	t.Setenv(resolver.EnvIdentity, "")
 	dir := t.TempDir()
 	file := filepath.Join(dir, "file")
@@ -224,7 +224,7 @@ func TestABadConfigurationIsSaidAndChangesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	damaged := filepath.Join(dir, "damaged")
-	if err := os.CopyFS(damaged, os.DirFS(resolvertest.New(t).Identity())); err != nil {
+	if err := os.CopyFS(damaged, os.DirFS(resolvertest.New(t).IdentityDir())); err != nil {
 		t.Fatal(err)
 	}
 	for name, content := range map[string]string{"key.pem": "", "cert.pem": "not a certificate"} {
@@ -236,19 +236,19 @@ func TestABadConfigurationIsSaidAndChangesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	good := resolver.Config{StateDir: filepath.Join(dir, "state"), Plane: []string{"127.0.0.1:1"}, Identity: "x", Services: []string{"a"}}
+	good := resolver.Config{StateDir: filepath.Join(dir, "state"), Servers: []string{"127.0.0.1:1"}, IdentityDir: "x", Services: []string{"a"}}
 	for want, change := range map[string]func(*resolver.Config){
 		"StateDir is empty":            func(c *resolver.Config) { c.StateDir = "" },
 		"cannot be a folder":           func(c *resolver.Config) { c.StateDir = file },
-		"no address of the plane":      func(c *resolver.Config) { c.Plane = nil },
-		"no identity":                  func(c *resolver.Config) { c.Identity = "" },
-		"the folder of the identity":   func(c *resolver.Config) { c.Identity = filepath.Join(dir, "nothing") },
-		"invalid credential: cert.pem": func(c *resolver.Config) { c.Identity = damaged },
+		"no address of the plane":      func(c *resolver.Config) { c.Servers = nil },
+		"no identity":                  func(c *resolver.Config) { c.IdentityDir = "" },
+		"the folder of the identity":   func(c *resolver.Config) { c.IdentityDir = filepath.Join(dir, "nothing") },
+		"invalid credential: cert.pem": func(c *resolver.Config) { c.IdentityDir = damaged },
 		"a service has no name":        func(c *resolver.Config) { c.Services = []string{""} },
 		"2001 services are named":      func(c *resolver.Config) { c.Services = make([]string, 2001) },
 		"Fallback has":                 func(c *resolver.Config) { c.Fallback = map[string][]string{"a": {""}} },
-		"Ejection has":                 func(c *resolver.Config) { c.Ejection.Share = 2 },
-		"RetryBudget has":              func(c *resolver.Config) { c.Retry.Share = -1 },
+		"Ejection has":                 func(c *resolver.Config) { c.Ejection.MaxFraction = 2 },
+		"RetryBudget has":              func(c *resolver.Config) { c.Retry.Ratio = -1 },
 	} {
 		c := good
 		change(&c)
@@ -276,7 +276,7 @@ func TestAnIdentityThatComesLaterIsTakenUpAndPicksAreFromDiskMeanwhile(t *testin
 	if err := first.Close(); err != nil {
 		t.Fatal(err)
 	}
-	cfg.Identity = t.TempDir()
+	cfg.IdentityDir = t.TempDir()
 	r := openResolver(t, cfg)
 	if id := picked(t, r, "payments"); id != "i1" {
 		t.Errorf("picked %q", id)
@@ -285,11 +285,11 @@ func TestAnIdentityThatComesLaterIsTakenUpAndPicksAreFromDiskMeanwhile(t *testin
 		t.Errorf("status: %+v", s)
 	}
 	for _, name := range []string{"key.pem", "bundle.pem", "cert.pem"} {
-		b, err := os.ReadFile(filepath.Join(plane.Identity(), name))
+		b, err := os.ReadFile(filepath.Join(plane.IdentityDir(), name))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(filepath.Join(cfg.Identity, name), b, 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(cfg.IdentityDir, name), b, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -14,23 +14,23 @@ import (
 )
 
 // shares are the chances that a draw gives its members, read from its slots.
-func (d *draw) shares(times float64, into map[string]float64) {
+func (d *aliasTable) shares(times float64, into map[string]float64) {
 	for _, s := range d.slots {
-		own := (float64(s.cut) + 1) / (1 << 32)
+		own := (float64(s.threshold) + 1) / (1 << 32)
 		into[s.m.ID] += times * own / float64(len(d.slots))
-		into[d.slots[s.other].m.ID] += times * (1 - own) / float64(len(d.slots))
+		into[d.slots[s.alias].m.ID] += times * (1 - own) / float64(len(d.slots))
 	}
 }
 
 // shares of a table's picks, with nothing in flight.
 func (t *table) shares(into map[string]float64, times float64) {
-	stay := float64(t.stay) / stays
-	if len(t.others.slots) == 0 {
+	stay := float64(t.localChance) / alwaysLocal
+	if len(t.spillover.slots) == 0 {
 		stay = 1
 	}
-	t.own.shares(times*stay, into)
+	t.local.shares(times*stay, into)
 	if stay < 1 {
-		t.others.shares(times*(1-stay), into)
+		t.spillover.shares(times*(1-stay), into)
 	}
 }
 
@@ -96,7 +96,7 @@ func TestPicksGoOnWhileViewsChangeAndEndpointsAreSetAside(t *testing.T) {
 		all := many(60)
 		r.set(all[n%30 : 30+n%30]...)
 		r.pool().tick(r.now)
-		r.pool().remake()
+		r.pool().rebuild()
 		r.pool().ejected()
 	}
 	stop.Store(true)
@@ -109,10 +109,10 @@ func TestPicksGoOnWhileViewsChangeAndEndpointsAreSetAside(t *testing.T) {
 }
 
 func TestWhatRequestsTouchOfAnEndpointSharesItsLineOfMemoryWithNoOther(t *testing.T) {
-	if size := unsafe.Sizeof(node{}); size != nodeSize {
+	if size := unsafe.Sizeof(endpointStats{}); size != endpointStatsSize {
 		t.Errorf("a node has %d bytes, not two lines", size)
 	}
-	if end := unsafe.Offsetof(node{}.bytes) + 8; end > 64 {
+	if end := unsafe.Offsetof(endpointStats{}.bytes) + 8; end > 64 {
 		t.Errorf("what requests touch ends at %d", end)
 	}
 }

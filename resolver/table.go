@@ -7,59 +7,55 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// table is what picks of one service go by: a view, worked out. It is
-// immutable, and replaced whole.
+// table is the immutable structure that picks use, precomputed from a view.
 //
-// Which zone. Where W is the weight of all endpoints, and n the number of zones
-// that have some, each zone's callers are taken to be an n-th of all. A zone
-// whose own endpoints weigh W/n or more keeps all requests of its callers. One
-// that has less keeps that share which its endpoints can take at the load of
-// all others, and the rest spills to the zones that have more than W/n, each by
-// what it has more. So every endpoint gets the same load for its weight, and
-// no more requests leave a zone than must. Endpoints that are set aside weigh
-// nothing, and so does a zone that is marked degraded confidence while another
-// is not. A caller without a zone, or in one without endpoints, spreads over
-// all by weight, and so do all callers of a service whose policy has them pick
-// from any zone.
+// Zone preference assumes that callers are spread evenly over the n zones that have endpoints. If W
+// is the total weight, a zone with at least W/n serves all of its own callers. A smaller zone serves
+// a proportional part, and the rest spills over to the other zones in proportion to their surplus.
+// This equalizes load per unit of weight with minimal cross-zone traffic.
+//
+// Ejected endpoints have no weight, and neither do degraded-confidence zones unless all zones are
+// degraded. There is no zone preference if the caller has no zone, its zone has no weight, or the
+// service sets AnyZone.
 type table struct {
-	view     *view.Service
-	fallback bool // made of configured addresses: there is no view
-	members  []*member
-	own      draw   // of the caller's zone
-	others   draw   // where what spills goes
-	stay     uint32 // of 2^32: the chance that a pick stays in the own zone
+	view        *view.Service
+	fallback    bool // built from Config.Fallback
+	members     []*member
+	local       aliasTable // the caller's zone, or all zones if there is no preference
+	spillover   aliasTable // zones with surplus weight
+	localChance uint32     // probability of using local, scaled to 2^32
 }
 
-// stays for certain.
-const stays = math.MaxUint32
+// alwaysLocal is the localChance that disables spillover.
+const alwaysLocal = math.MaxUint32
 
-// newTable works out how picks by members go.
+// newTable builds the table for a caller in the given zone.
 func newTable(v *view.Service, members []*member, zone string) *table {
-	t := &table{view: v, members: members, stay: stays}
-	z := weigh(v, usable(members))
-	own, here := z.named(zone)
-	if zone == "" || v != nil && v.AnyZone || !here || !z.all[own].counts {
-		t.own = newDraw(z.members, func(i int) float64 { return z.weight(i) })
+	t := &table{view: v, members: members, localChance: alwaysLocal}
+	z := weighZones(v, usable(members))
+	own, here := z.find(zone)
+	if zone == "" || v != nil && v.AnyZone || !here || !z.all[own].eligible {
+		t.local = newAliasTable(z.members, func(i int) float64 { return z.weight(i) })
 		return t
 	}
-	t.own = newDraw(z.members, func(i int) float64 {
-		if z.of[i] != own {
+	t.local = newAliasTable(z.members, func(i int) float64 {
+		if z.zoneIndex[i] != own {
 			return 0
 		}
 		return z.weight(i)
 	})
-	if share := z.total / float64(z.counted); z.all[own].weight < share {
-		t.stay = uint32(z.all[own].weight / share * stays)
-		t.others = newDraw(z.members, func(i int) float64 { return z.weight(i) * z.all[z.of[i]].surplus(share) })
+	if share := z.total / float64(z.numEligible); z.all[own].weight < share {
+		t.localChance = uint32(z.all[own].weight / share * alwaysLocal)
+		t.spillover = newAliasTable(z.members, func(i int) float64 { return z.weight(i) * z.all[z.zoneIndex[i]].surplus(share) })
 	}
 	return t
 }
 
-// usable are the members that are not set aside; all, where all are.
+// usable returns the members that are not ejected, or all members if every one is.
 func usable(members []*member) []*member {
 	out := make([]*member, 0, len(members))
 	for _, m := range members {
-		if !m.out.Load() {
+		if !m.ejected.Load() {
 			out = append(out, m)
 		}
 	}
@@ -69,55 +65,55 @@ func usable(members []*member) []*member {
 	return out
 }
 
-// zones are what each zone of a table weighs.
-type zones struct {
-	members []*member
-	of      []int // :: member → its zone
-	all     []zone
-	counted int // of all, those that count
-	total   float64
+// zoneWeights holds the total effective weight of each zone.
+type zoneWeights struct {
+	members     []*member
+	zoneIndex   []int // for each member, an index into all
+	all         []zone
+	numEligible int
+	total       float64
 }
 
 type zone struct {
-	name   string
-	weight float64
-	counts bool // it is not marked, or all are
+	name     string
+	weight   float64
+	eligible bool // the zone is not degraded, or all zones are
 }
 
-func weigh(v *view.Service, members []*member) *zones {
-	z := &zones{members: members, of: make([]int, len(members))}
+func weighZones(v *view.Service, members []*member) *zoneWeights {
+	z := &zoneWeights{members: members, zoneIndex: make([]int, len(members))}
 	at := 0
 	for i, m := range members {
-		if m.pull == 0 {
-			continue // it draws nothing, wherever it stands
+		if m.effectiveWeight == 0 {
+			continue
 		}
 		if at == len(z.all) || z.all[at].name != m.Zone {
 			at = z.index(m.Zone)
 		}
-		z.of[i] = at
-		z.all[at].weight += float64(m.pull)
+		z.zoneIndex[i] = at
+		z.all[at].weight += float64(m.effectiveWeight)
 	}
 	for i := range z.all {
-		if z.all[i].counts = !markedZone(v, z.all[i].name); z.all[i].counts {
-			z.counted++
+		if z.all[i].eligible = !isDegradedZone(v, z.all[i].name); z.all[i].eligible {
+			z.numEligible++
 		}
 	}
 	for i := range z.all {
-		if z.counted == 0 {
-			z.all[i].counts = true
+		if z.numEligible == 0 {
+			z.all[i].eligible = true
 		}
-		if z.all[i].counts {
+		if z.all[i].eligible {
 			z.total += z.all[i].weight
 		}
 	}
-	if z.counted == 0 {
-		z.counted = len(z.all)
+	if z.numEligible == 0 {
+		z.numEligible = len(z.all)
 	}
 	return z
 }
 
-func (z *zones) named(name string) (at int, found bool) {
-	for i := range z.all { // they are few
+func (z *zoneWeights) find(name string) (at int, found bool) {
+	for i := range z.all { // there are few zones
 		if z.all[i].name == name {
 			return i, true
 		}
@@ -125,23 +121,23 @@ func (z *zones) named(name string) (at int, found bool) {
 	return 0, false
 }
 
-func (z *zones) index(name string) int {
-	if i, found := z.named(name); found {
+func (z *zoneWeights) index(name string) int {
+	if i, found := z.find(name); found {
 		return i
 	}
 	z.all = append(z.all, zone{name: name})
 	return len(z.all) - 1
 }
 
-// weight of a member where its zone counts.
-func (z *zones) weight(i int) float64 {
-	if z.members[i].pull == 0 || !z.all[z.of[i]].counts {
+// weight returns the effective weight of member i, or 0 if its zone is not eligible.
+func (z *zoneWeights) weight(i int) float64 {
+	if z.members[i].effectiveWeight == 0 || !z.all[z.zoneIndex[i]].eligible {
 		return 0
 	}
-	return float64(z.members[i].pull)
+	return float64(z.members[i].effectiveWeight)
 }
 
-// surplus is the part of a zone's weight that it has above the share of each.
+// surplus returns the fraction of the zone's weight that exceeds share.
 func (z *zone) surplus(share float64) float64 {
 	if z.weight <= share {
 		return 0
@@ -149,28 +145,27 @@ func (z *zone) surplus(share float64) float64 {
 	return (z.weight - share) / z.weight
 }
 
-// markedZone says whether a view's guard disregards health in a zone: callers
-// prefer one where it does not.
-func markedZone(v *view.Service, zone string) bool {
+// isDegradedZone reports whether the fraction guard ignores health in the zone.
+func isDegradedZone(v *view.Service, zone string) bool {
 	if v == nil {
 		return false
 	}
-	for _, m := range v.Marks {
-		if v.Disregarded(m.Group, zone) {
+	for _, m := range v.Zones {
+		if v.HealthIgnored(m.Group, zone) {
 			return true
 		}
 	}
 	return false
 }
 
-// pick by the rules of the table; nil where there is no member at all.
+// pick chooses a member, or returns nil if none can receive traffic.
 func (t *table) pick() *member {
-	d, random := &t.own, rand.Uint64()
-	if t.stay != stays && len(t.others.slots) > 0 {
-		if uint32(random) > t.stay {
-			d = &t.others
+	d, random := &t.local, rand.Uint64()
+	if t.localChance != alwaysLocal && len(t.spillover.slots) > 0 {
+		if uint32(random) > t.localChance {
+			d = &t.spillover
 		}
-		random = further(random)
+		random = nextRandom(random)
 	}
 	if m := d.pick(random); m != nil {
 		return m
@@ -178,35 +173,33 @@ func (t *table) pick() *member {
 	return t.search(nil)
 }
 
-// search looks through all members for those that the filter takes: those that
-// are not set aside first, and among these one at random by what it draws, or by
-// its weight where the filter names it; nil where there is none. A nil filter takes
-// all that draw.
+// search scans all members and returns a weighted random match, or nil. It returns an ejected member
+// only if no other matches. A nil filter matches every member with an effective weight.
 func (t *table) search(f *filter) *member {
-	var found, aside *member
-	var weight, weightAside uint64
+	var found, ejected *member
+	var weight, ejectedWeight uint64
 	for _, m := range t.members {
-		pull := uint64(m.pull)
-		if f != nil && f.names {
-			pull = uint64(m.weight)
+		w := uint64(m.effectiveWeight)
+		if f != nil && f.explicit {
+			w = uint64(m.weight)
 		}
-		if pull == 0 || f != nil && !f.takes(m) {
+		if w == 0 || f != nil && !f.matches(m) {
 			continue
 		}
-		if m.out.Load() {
-			weightAside += pull
-			if rand.Uint64N(weightAside) < pull {
-				aside = m
+		if m.ejected.Load() {
+			ejectedWeight += w
+			if rand.Uint64N(ejectedWeight) < w {
+				ejected = m
 			}
 			continue
 		}
-		weight += pull
-		if rand.Uint64N(weight) < pull {
+		weight += w
+		if rand.Uint64N(weight) < w {
 			found = m
 		}
 	}
 	if found == nil {
-		return aside
+		return ejected
 	}
 	return found
 }

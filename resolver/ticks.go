@@ -10,45 +10,41 @@ import (
 )
 
 const (
-	tickEvery = time.Second
-	// batchesHeld wait for a plane that does not take them; more are dropped,
-	// since what is old says little.
-	batchesHeld = 3
-	// mostRows of a batch.
-	mostRows = 20_000
+	tickInterval = time.Second
+	// batchQueueSize limits unsent outcome batches. It is small because old outcomes have little value.
+	batchQueueSize = 3
+	maxBatchRows   = 20_000
 )
 
-func (r *Resolver) clock() time.Duration { return time.Since(r.began) }
+func (r *Resolver) clock() time.Duration { return time.Since(r.startedAt) }
 
-func (r *Resolver) stirred() { notify.Signal(r.stir) }
+func (r *Resolver) requestRebuild() { notify.Signal(r.rebuild) }
 
-// see has a view picked by that came into force.
-func (r *Resolver) see(v *view.Service) {
+func (r *Resolver) applyView(v *view.Service) {
 	if p := (*r.pools.Load())[v.Name]; p != nil {
-		p.take(v)
+		p.setView(v)
 	}
 }
 
-// keepTime ends each second of every service, and works out anew the tables
-// whose endpoints were set aside.
-func (r *Resolver) keepTime(ctx context.Context) {
-	tick := time.NewTicker(tickEvery)
+// runTicker collects outcomes every second and rebuilds tables after ejections.
+func (r *Resolver) runTicker(ctx context.Context) {
+	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
 	for {
-		select { // endpoints were set aside, a second is over, or the end
-		case <-r.stir:
+		select {
+		case <-r.rebuild:
 			for _, p := range *r.pools.Load() {
-				p.remake()
+				p.rebuild()
 			}
 		case <-tick.C:
-			r.tell(r.tick())
+			r.enqueueOutcomes(r.tick())
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func (r *Resolver) tick() (rows []*pb.OutcomeRow) {
+func (r *Resolver) tick() (rows []*pb.InstanceOutcomes) {
 	now := r.clock()
 	for _, p := range *r.pools.Load() {
 		rows = append(rows, p.tick(now)...)
@@ -56,15 +52,15 @@ func (r *Resolver) tick() (rows []*pb.OutcomeRow) {
 	return rows
 }
 
-// tell hands a second's rows to whoever reports. What does not fit is dropped
-// and counted: nobody waits for it.
-func (r *Resolver) tell(rows []*pb.OutcomeRow) {
+// enqueueOutcomes queues rows for reporting without blocking. Rows that do not fit are dropped and
+// counted.
+func (r *Resolver) enqueueOutcomes(rows []*pb.InstanceOutcomes) {
 	for len(rows) > 0 {
-		n := min(len(rows), mostRows)
+		n := min(len(rows), maxBatchRows)
 		select {
 		case r.batches <- &pb.ReportOutcomesRequest{Rows: rows[:n], Zone: r.cfg.Zone, Revision: r.cfg.Revision}:
 		default:
-			r.drop(n)
+			r.countDropped(n)
 		}
 		rows = rows[n:]
 	}

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# The main job, from nothing: everything up, a deploy, requests through a new
-# revision, what happened. Then it stays open until Ctrl-C. DEMO_EXIT=1 ends at once.
+# Starts a cluster, rolls out a revision under load and shows a failed release. The cluster then
+# runs until Ctrl-C, unless DEMO_EXIT=1 is set.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 PATH="$PWD/bin:$PATH"
-say() { printf '\n\033[1m%s\033[0m\n' "$*"; }
+heading() { printf '\n\033[1m%s\033[0m\n' "$*"; }
 run() { printf '$ %s\n' "$*"; "$@"; }
 
 data=$(mktemp -d "${TMPDIR:-/tmp}/fairlead-demo.XXXXXX")
@@ -23,9 +23,9 @@ trap 'exit 0' INT TERM HUP
 
 go build -o bin/hello ./examples/hello
 
-say "Everything in one process"
-set -m # a process group of its own: a Ctrl-C of the terminal and that of finish would be two, and end it at once
-fairlead up --data "$data" --api 127.0.0.1:0 --ops 127.0.0.1:0 --poll 127.0.0.1:0 --gateway "${DEMO_GATEWAY:-127.0.0.1:0}" >"$log" 2>&1 &
+heading "Start a single-process cluster"
+set -m # use a separate process group, or Ctrl-C plus the SIGINT from finish would force an exit
+fairlead up --data "$data" --api 127.0.0.1:0 --ops 127.0.0.1:0 --host-listen 127.0.0.1:0 --gateway "${DEMO_GATEWAY:-127.0.0.1:0}" >"$log" 2>&1 &
 up=$!
 set +m
 for _ in $(seq 200); do
@@ -36,31 +36,31 @@ done
 grep '^fairlead is up' "$log"
 gateway=$(grep -oE 'gateway[= ]+(http://)?127\.0\.0\.1:[0-9]+' "$log" | grep -oE '127\.0\.0\.1:[0-9]+' | head -n1)
 
-say "Deploy a program"
+heading "Deploy a program"
 run fairlead deploy hello --instances 2 -- ./bin/hello
 
-say "Requests all the time, while a new revision takes over"
+heading "Roll out a new revision under load"
 (
-  while [ ! -e "$data/enough" ]; do
+  while [ ! -e "$data/stop" ]; do
     curl -s -o /dev/null -w '%{http_code}\n' --max-time 10 -H 'Host: hello.localhost' "http://$gateway/" || echo failed
   done
-) >"$data/answers" &
-asking=$!
+) >"$data/responses" &
+load_pid=$!
 run fairlead deploy hello --env GREETING=hi
 run curl -s -H 'Host: hello.localhost' "http://$gateway/"
-touch "$data/enough"
-wait "$asking"
-printf '%s requests, %s of them failed\n' "$(wc -l <"$data/answers")" "$(grep -vc '^200$' "$data/answers" || true)"
+touch "$data/stop"
+wait "$load_pid"
+printf '%s requests, %s of them failed\n' "$(wc -l <"$data/responses")" "$(grep -vc '^200$' "$data/responses" || true)"
 
-say "A release that does not hold"
+heading "Deploy a release that crashes"
 run fairlead deploy hello --ready-timeout 5s -- sh -c 'echo no database; sleep 1.5; exit 3' || true
 run curl -s -H 'Host: hello.localhost' "http://$gateway/"
 
-say "What happened"
+heading "Show status and events"
 run fairlead status hello
 run fairlead events hello
 
-say "It stays up until Ctrl-C. To play with it from a second terminal:"
+heading "The cluster runs until Ctrl-C. To use it from another terminal:"
 printf '  export PATH=%s/bin:$PATH FAIRLEAD_DATA=%s\n  curl http://hello.localhost:%s/\n' "$PWD" "$data" "${gateway##*:}"
 [ -z "${DEMO_EXIT:-}" ] || exit 0
 wait "$up"

@@ -34,7 +34,7 @@ fi
 echo "installing: ${packages[*]}"
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
-# A package that starts a server of its own must not: policy-rc.d says no for this call.
+# A temporary policy-rc.d stops the packages from starting their servers.
 policy=/usr/sbin/policy-rc.d
 if [ ! -e "$policy" ]; then
   printf '#!/bin/sh\nexit 101\n' >"$policy" && chmod 755 "$policy"

@@ -24,8 +24,8 @@ type Endpoint struct {
 // FullWeight is the weight of a healthy endpoint that has completed slow start.
 const FullWeight = 1000
 
-// In reports whether the endpoint is in rotation.
-func (e Endpoint) In() bool { return e.Weight > 0 }
+// InRotation reports whether the endpoint is in rotation.
+func (e Endpoint) InRotation() bool { return e.Weight > 0 }
 
 // Verdict is the control plane's assessment of an endpoint's health. A newer server may send
 // values that are not listed here.
@@ -38,8 +38,8 @@ const (
 	Unknown    Verdict = "unknown" // there is no recent evidence, which is not a failure
 )
 
-// In reports whether the verdict leaves an endpoint in rotation.
-func (v Verdict) In() bool { return v != Ineligible }
+// InRotation reports whether the verdict leaves an endpoint in rotation.
+func (v Verdict) InRotation() bool { return v != Ineligible }
 
 // RemovalReason is why an endpoint left rotation. After a health or override removal the endpoint
 // stays in the view with weight 0. After a source or planned removal it is no longer listed.

@@ -7,16 +7,16 @@ type GuardFloor int32
 // NoFloor makes clients follow health even if no endpoint is left.
 const NoFloor GuardFloor = -1
 
-// Of returns how many of n endpoints must stay in rotation.
-func (f GuardFloor) Of(n int) int {
+// MinEndpoints returns how many of n endpoints must stay in rotation.
+func (f GuardFloor) MinEndpoints(n int) int {
 	switch {
 	case f == NoFloor:
 		return 0
 	case f <= 0 || f > 1000:
-		f = DefaultFraction
+		f = DefaultGuardFloor
 	}
 	return (n*int(f) + 999) / 1000
 }
 
-// DefaultFraction is the default guard floor, in thousandths.
-const DefaultFraction = 500
+// DefaultGuardFloor is the default guard floor, in thousandths.
+const DefaultGuardFloor = 500

@@ -18,8 +18,8 @@ type Service struct {
 	// Shed is set while an overloaded server delays changes that are not urgent.
 	Shed bool `json:"shed,omitempty"`
 	Attributes
-	Endpoints []Endpoint `json:"endpoints,omitempty"` // sorted by ID
-	Marks     []ZoneMark `json:"marks,omitempty"`     // sorted by group and zone
+	Endpoints []Endpoint   `json:"endpoints,omitempty"` // sorted by ID
+	Zones     []ZoneStatus `json:"zones,omitempty"`     // sorted by group and zone
 	// Removed lists the endpoints dropped by the update that produced this view, sorted by ID.
 	// It is empty if the view was received in full or read from disk.
 	Removed []Removal `json:"-"`
@@ -70,14 +70,14 @@ type Share struct {
 	Unrecognized RawFields `json:"unrecognized,omitempty"`
 }
 
-// ZoneMark is the fraction guard's status for one request group in one zone.
-type ZoneMark struct {
+// ZoneStatus is the fraction guard's status for one request group in one zone.
+type ZoneStatus struct {
 	Group string `json:"group"`
 	Zone  string `json:"zone,omitempty"` // empty for the pool of small zones
 	// DegradedConfidence is set if health is ignored because too few endpoints would remain.
 	DegradedConfidence bool      `json:"degradedConfidence,omitempty"`
-	Counted            int       `json:"counted"` // instances that the guard counts
-	In                 int       `json:"in"`      // counted instances that are not ineligible
+	Counted            int       `json:"counted"`    // instances that the guard counts
+	InRotation         int       `json:"inRotation"` // counted instances that are not ineligible
 	Unrecognized       RawFields `json:"unrecognized,omitempty"`
 }
 
@@ -119,8 +119,8 @@ func (s *Service) InRotation() (n int) {
 	return n
 }
 
-// Tagged returns the revisions that have the given tag. s may be nil.
-func (s *Service) Tagged(name string) []string {
+// TaggedRevisions returns the revisions that have the given tag. s may be nil.
+func (s *Service) TaggedRevisions(name string) []string {
 	if s == nil {
 		return nil
 	}
@@ -132,10 +132,10 @@ func (s *Service) Tagged(name string) []string {
 	return nil
 }
 
-// Disregarded reports whether the fraction guard ignores health for a request group in a zone.
-func (s *Service) Disregarded(group, zone string) bool {
+// HealthIgnored reports whether the fraction guard ignores health for a request group in a zone.
+func (s *Service) HealthIgnored(group, zone string) bool {
 	pooled := false
-	for _, m := range s.Marks {
+	for _, m := range s.Zones {
 		switch {
 		case m.Group != group:
 		case m.Zone == zone:

@@ -6,54 +6,54 @@ import (
 	"strings"
 )
 
-// Epoch is one term of leadership in a region. Every command to a host and
-// every table to a gateway carries one; who keeps the highest refuses less.
+// Epoch identifies one term of control-plane leadership in a region. Every command, route table and
+// view carries one, so that receivers can reject messages from a former leader.
 type Epoch struct {
-	// Incarnation is the random identity minted with the store. Numbers are
-	// compared only within one incarnation.
+	// Incarnation is a random ID generated when the store is created. Numbers are comparable only
+	// within one incarnation.
 	Incarnation string `json:"incarnation"`
 	Number      uint64 `json:"number"`
-	// Nonce is the leader's own: the same number with another nonce means
-	// that two stores think they are one.
+	// Nonce is unique to the leader. Equal numbers with different nonces mean that two copies of a
+	// store are in use.
 	Nonce string `json:"nonce"`
 }
 
-// Zero says that no epoch is held yet.
-func (e Epoch) Zero() bool { return e == Epoch{} }
+// IsZero reports whether e is unset.
+func (e Epoch) IsZero() bool { return e == Epoch{} }
 
 func (e Epoch) String() string {
 	return fmt.Sprintf("%s/%d/%s", e.Incarnation, e.Number, e.Nonce)
 }
 
-// Order is what a comparison of two epochs or versions can say.
+// Order is the result of comparing two epochs or versions.
 type Order int
 
 const (
-	Older   Order = -1
-	Same    Order = 0
-	Newer   Order = 1
-	Foreign Order = 2 // another incarnation: not comparable
-	Rival   Order = 3 // the same number under another nonce: two leaders of one number
+	Older        Order = -1
+	Same         Order = 0
+	Newer        Order = 1
+	Incomparable Order = 2 // different incarnations or regions
+	Conflicting  Order = 3 // two leaders claim the same epoch number
 )
 
-// Against says how e stands to held.
-func (e Epoch) Against(held Epoch) Order {
+// Compare returns the order of e relative to other: for example, Newer if e is the later one.
+func (e Epoch) Compare(other Epoch) Order {
 	switch {
-	case e.Incarnation != held.Incarnation:
-		return Foreign
-	case e.Number < held.Number:
+	case e.Incarnation != other.Incarnation:
+		return Incomparable
+	case e.Number < other.Number:
 		return Older
-	case e.Number > held.Number:
+	case e.Number > other.Number:
 		return Newer
-	case e.Nonce != held.Nonce:
-		return Rival
+	case e.Nonce != other.Nonce:
+		return Conflicting
 	default:
 		return Same
 	}
 }
 
-// Version numbers a view: (region, incarnation, epoch, counter). For the route
-// table the counter is the store's sequence at which the table is true.
+// Version identifies one state of a view or route table. For a route table, Counter is the store
+// sequence number that the table reflects.
 type Version struct {
 	Region      string `json:"region,omitempty"`
 	Incarnation string `json:"incarnation"`
@@ -61,18 +61,18 @@ type Version struct {
 	Counter     uint64 `json:"counter"`
 }
 
-// Zero says that no view is held yet.
-func (v Version) Zero() bool { return v == Version{} }
+// IsZero reports whether v is unset.
+func (v Version) IsZero() bool { return v == Version{} }
 
-// Against says how v stands to held. The epoch counts before the counter.
-func (v Version) Against(held Version) Order {
+// Compare returns the order of v relative to other, by epoch and then by counter.
+func (v Version) Compare(other Version) Order {
 	switch {
-	case v.Region != held.Region || v.Incarnation != held.Incarnation:
-		return Foreign
-	case v.Epoch != held.Epoch:
-		return sign(v.Epoch > held.Epoch)
-	case v.Counter != held.Counter:
-		return sign(v.Counter > held.Counter)
+	case v.Region != other.Region || v.Incarnation != other.Incarnation:
+		return Incomparable
+	case v.Epoch != other.Epoch:
+		return sign(v.Epoch > other.Epoch)
+	case v.Counter != other.Counter:
+		return sign(v.Counter > other.Counter)
 	default:
 		return Same
 	}
@@ -85,10 +85,10 @@ func sign(newer bool) Order {
 	return Older
 }
 
-// String is the version as it is shown outside protobuf, e.g. "7f3a9c/3/1204",
-// with the region before it where there is one.
+// String formats v as "[region/]incarnation/epoch/counter", such as "7f3a9c/3/1204". It returns ""
+// for the zero Version.
 func (v Version) String() string {
-	if v.Zero() {
+	if v.IsZero() {
 		return ""
 	}
 	s := v.Incarnation + "/" + strconv.FormatUint(v.Epoch, 10) + "/" + strconv.FormatUint(v.Counter, 10)
@@ -98,7 +98,7 @@ func (v Version) String() string {
 	return s
 }
 
-// ParseVersion reads what String wrote.
+// ParseVersion parses the format of [Version.String].
 func ParseVersion(s string) (Version, error) {
 	if s == "" {
 		return Version{}, nil
@@ -109,15 +109,15 @@ func ParseVersion(s string) (Version, error) {
 		v.Region, parts = parts[0], parts[1:]
 	}
 	if len(parts) != 3 || parts[0] == "" {
-		return Version{}, fmt.Errorf("cannot read version %q: expected incarnation/epoch/counter", s)
+		return Version{}, fmt.Errorf("cannot parse version %q: expected incarnation/epoch/counter", s)
 	}
 	v.Incarnation = parts[0]
 	var err error
 	if v.Epoch, err = strconv.ParseUint(parts[1], 10, 64); err != nil {
-		return Version{}, fmt.Errorf("cannot read version %q: bad epoch", s)
+		return Version{}, fmt.Errorf("cannot parse version %q: invalid epoch", s)
 	}
 	if v.Counter, err = strconv.ParseUint(parts[2], 10, 64); err != nil {
-		return Version{}, fmt.Errorf("cannot read version %q: bad counter", s)
+		return Version{}, fmt.Errorf("cannot parse version %q: invalid counter", s)
 	}
 	return v, nil
 }

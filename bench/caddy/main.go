@@ -1,6 +1,5 @@
-// Command caddy is Caddy's reverse proxy as it comes from its module, with the
-// apps that proxying needs and no others: it runs the JSON configuration named
-// as its argument until it is told to end.
+// Command caddy runs Caddy with only the modules needed for reverse proxying. Its argument is a JSON
+// configuration file.
 package main
 
 import (
@@ -22,9 +21,9 @@ func main() {
 	if err := caddy.Load(config, true); err != nil {
 		log.Fatalf("cannot start Caddy: %v", err)
 	}
-	ended := make(chan os.Signal, 1)
-	signal.Notify(ended, syscall.SIGTERM, syscall.SIGINT)
-	<-ended
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGTERM, syscall.SIGINT)
+	<-signals
 	if err := caddy.Stop(); err != nil {
 		log.Fatalf("cannot stop Caddy: %v", err)
 	}

@@ -1,7 +1,7 @@
-// Command fanout is both ends of the comparison of how a change reaches many
-// subscribers: a server, ours or go-control-plane's delta EDS cache, which takes
-// commands by its standard input and answers each with a line of JSON, and the
-// subscribers, which acknowledge what they are sent. Both know the same services.
+// Command fanout is the server and the load generator of the views benchmark. The server runs either
+// Fairlead's view stream or go-control-plane's delta EDS cache; it reads commands from standard input
+// and writes one line of JSON for each. With -subscribe, the command runs subscribers that
+// acknowledge every update.
 package main
 
 import (
@@ -29,21 +29,21 @@ import (
 	"time"
 )
 
-// size of what is compared. A subscriber holds the first service, which changes
-// when something fails, and nine of the others.
+// size describes the simulated cluster.
 type size struct {
 	subscribers, services, endpoints int
 }
 
-const held = 10
+const servicesPerSubscriber = 10
 
 func service(i int) string { return fmt.Sprintf("service-%03d", i) }
 
-// holds are the services of one subscriber.
-func (z size) holds(subscriber int) []string {
+// subscriptions returns a subscriber's services: service 0, where failures are injected, and nine
+// others.
+func (z size) subscriptions(subscriber int) []string {
 	out := []string{service(0)}
-	for k := range held - 1 {
-		out = append(out, service(1+(subscriber*(held-1)+k)%(z.services-1)))
+	for k := range servicesPerSubscriber - 1 {
+		out = append(out, service(1+(subscriber*(servicesPerSubscriber-1)+k)%(z.services-1)))
 	}
 	return out
 }
@@ -52,36 +52,34 @@ func endpoint(service string, i int) string { return fmt.Sprintf("%s-00001.%05d"
 
 func address(i int) string { return fmt.Sprintf("10.%d.%d.%d:8080", 1+i/62500, i/250%250, 1+i%250) }
 
-// side is one way of serving.
-type side interface {
-	// await returns once every subscriber has acknowledged everything.
+// implementation is a server under test.
+type implementation interface {
+	// await blocks until every subscriber has acknowledged every update.
 	await(z size)
-	// fail takes an endpoint of the first service out, and returns how long 99% and
-	// 99.9% of the acknowledgements took.
+	// fail removes an endpoint of service 0 and returns the acknowledgement latency.
 	fail(z size) (p99, p999 time.Duration)
-	// recover puts it back, and returns once that is acknowledged.
+	// recover restores that endpoint and waits for the acknowledgements.
 	recover(z size)
-	// churn changes endpoints at a rate for a while; so many of a hundred are
-	// failures.
-	churn(z size, rate float64, d time.Duration, failures int) churned
+	// churn makes rate changes per second for d. failures is the percentage that are endpoint failures.
+	churn(z size, rate float64, d time.Duration, failures int) churnResult
 }
 
-// churned is what became of a time of changes.
-type churned struct {
+// churnResult summarizes a churn run.
+type churnResult struct {
 	Changes                int
-	Withdrawals, Additions int64   // acknowledgements that were due
-	In5, In15, In30        float64 // shares of them that came in time
-	Window                 float64 // seconds that additions waited at most
-	Behind                 float64 // seconds after the last change until all was acknowledged; -1 is not within a minute
+	Withdrawals, Additions int64   // acknowledgement counts
+	In5, In15, In30        float64 // fraction received within 5, 15 and 30 s
+	Window                 float64 // maximum delay of additions, in seconds
+	Behind                 float64 // seconds from the last change to the last ack; -1 if over a minute
 }
 
-var sent atomic.Int64 // bytes, with TLS
+var bytesSent atomic.Int64 // including TLS overhead
 
-type counting struct{ net.Listener }
+type countingListener struct{ net.Listener }
 
 type countingConn struct{ net.Conn }
 
-func (l counting) Accept() (net.Conn, error) {
+func (l countingListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
@@ -91,14 +89,14 @@ func (l counting) Accept() (net.Conn, error) {
 
 func (c countingConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
-	sent.Add(int64(n))
+	bytesSent.Add(int64(n))
 	return n, err
 }
 
 func main() {
-	ours := flag.Bool("ours", true, "ours, or go-control-plane's")
-	client := flag.String("subscribe", "", "address to subscribe at; empty serves")
-	listen := flag.String("listen", "127.0.0.1:0", "address to serve at")
+	ours := flag.Bool("ours", true, "use Fairlead instead of go-control-plane")
+	client := flag.String("subscribe", "", "server address to subscribe to; if empty, run the server")
+	listen := flag.String("listen", "127.0.0.1:0", "address to listen on")
 	var z size
 	flag.IntVar(&z.subscribers, "subscribers", 1000, "")
 	flag.IntVar(&z.services, "services", 450, "")
@@ -106,7 +104,7 @@ func main() {
 	flag.Parse()
 	if *client != "" {
 		if *ours {
-			subscribeOurs(*client, z)
+			subscribeFairlead(*client, z)
 		} else {
 			subscribeXDS(*client, z)
 		}
@@ -116,58 +114,58 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	var s side
+	var s implementation
 	if *ours {
-		s = serveOurs(counting{l}, z)
+		s = serveFairlead(countingListener{l}, z)
 	} else {
-		s = serveXDS(counting{l}, z)
+		s = serveXDS(countingListener{l}, z)
 	}
 	fmt.Println("ready")
-	obey(s, z)
+	serveCommands(s, z)
 }
 
-// answer to a command.
-type answer struct {
-	P99, P999 float64  `json:",omitempty"` // ms
-	Churned   *churned `json:",omitempty"`
+// result is the response to a command.
+type result struct {
+	P99, P999 float64      `json:",omitempty"` // ms
+	Churned   *churnResult `json:",omitempty"`
 	Bytes     int64
 	CPU       float64 // seconds
 	HeapKiB   int64   `json:",omitempty"`
 	StackKiB  int64   `json:",omitempty"`
 }
 
-func obey(s side, z size) {
+func serveCommands(s implementation, z size) {
 	in := bufio.NewScanner(os.Stdin)
 	for in.Scan() {
-		words := strings.Fields(in.Text())
-		if len(words) == 0 {
+		args := strings.Fields(in.Text())
+		if len(args) == 0 {
 			continue
 		}
-		var a answer
-		bytes, cpu := sent.Load(), cpuSeconds()
-		switch words[0] {
+		var a result
+		bytes, cpu := bytesSent.Load(), cpuSeconds()
+		switch args[0] {
 		case "await":
 			s.await(z)
 		case "fail":
 			p99, p999 := s.fail(z)
-			time.Sleep(50 * time.Millisecond) // the last thousandth
+			time.Sleep(50 * time.Millisecond) // wait for the last 0.1%
 			a.P99, a.P999 = float64(p99.Microseconds())/1000, float64(p999.Microseconds())/1000
-			a.Bytes, a.CPU = sent.Load()-bytes, cpuSeconds()-cpu
+			a.Bytes, a.CPU = bytesSent.Load()-bytes, cpuSeconds()-cpu
 			s.recover(z)
-			tell(a)
+			printResult(a)
 			continue
 		case "churn":
-			rate, badRate := strconv.ParseFloat(words[1], 64)
-			d, badTime := time.ParseDuration(words[2])
-			failures, badCount := strconv.Atoi(words[3])
+			rate, badRate := strconv.ParseFloat(args[1], 64)
+			d, badTime := time.ParseDuration(args[2])
+			failures, badCount := strconv.Atoi(args[3])
 			if err := errors.Join(badRate, badTime, badCount); err != nil {
-				log.Fatalf("cannot churn as %q asks: %v", words, err)
+				log.Fatalf("invalid churn command %q: %v", args, err)
 			}
 			c := s.churn(z, rate, d, failures)
 			a.Churned = &c
 		case "profile":
-			if len(words) > 1 {
-				f, err := os.Create(words[1])
+			if len(args) > 1 {
+				f, err := os.Create(args[1])
 				if err == nil {
 					err = pprof.StartCPUProfile(f)
 				}
@@ -183,14 +181,14 @@ func obey(s side, z size) {
 			runtime.ReadMemStats(&m)
 			a.HeapKiB, a.StackKiB = int64(m.HeapAlloc/1024), int64(m.StackInuse/1024)
 		default:
-			log.Fatalf("unknown command %q", words[0])
+			log.Fatalf("unknown command %q", args[0])
 		}
-		a.Bytes, a.CPU = sent.Load()-bytes, cpuSeconds()-cpu
-		tell(a)
+		a.Bytes, a.CPU = bytesSent.Load()-bytes, cpuSeconds()-cpu
+		printResult(a)
 	}
 }
 
-func tell(a answer) {
+func printResult(a result) {
 	b, err := json.Marshal(a)
 	if err != nil {
 		log.Fatal(err)
@@ -206,8 +204,8 @@ func cpuSeconds() float64 {
 	return float64(u.Utime.Nano()+u.Stime.Nano()) / 1e9
 }
 
-// certificate is made anew: subscribers take any.
-func certificate() *tls.Config {
+// selfSignedTLS returns a server configuration with a new certificate. Subscribers do not verify it.
+func selfSignedTLS() *tls.Config {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		log.Fatal(err)
@@ -220,16 +218,15 @@ func certificate() *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"}}
 }
 
-// quantiles waits until so many acknowledgements were counted, and says how long
-// 99% and 99.9% of them took.
-func quantiles(all int64, began time.Time, count func() int64) (p99, p999 time.Duration) {
-	for p999 == 0 && time.Since(began) < 2*time.Minute {
+// quantiles polls count and returns the times at which it reached 99% and 99.9% of total.
+func quantiles(total int64, start time.Time, count func() int64) (p99, p999 time.Duration) {
+	for p999 == 0 && time.Since(start) < 2*time.Minute {
 		n := count()
-		if p99 == 0 && 100*n >= 99*all {
-			p99 = time.Since(began)
+		if p99 == 0 && 100*n >= 99*total {
+			p99 = time.Since(start)
 		}
-		if 1000*n >= 999*all {
-			p999 = time.Since(began)
+		if 1000*n >= 999*total {
+			p999 = time.Since(start)
 		}
 		time.Sleep(2 * time.Millisecond)
 	}

@@ -17,17 +17,16 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-// perConnection streams share one.
-const perConnection = 100
+const streamsPerConn = 100
 
-// each opens the subscribers' streams, those of some connections at once, and
-// goes on once these have what they subscribe to: a fleet is admitted so too. Then
-// it waits for ever. Open has synced called once that is so.
-func each(address string, z size, open func(conn *grpc.ClientConn, i int, synced func()) error) {
+// runSubscribers opens all streams, four connections at a time to mimic admission control, and then
+// blocks forever. open must arrange for synced to be called once the subscriber has its initial
+// views.
+func runSubscribers(address string, z size, open func(conn *grpc.ClientConn, i int, synced func()) error) {
 	creds := credentials.NewTLS(&tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"}})
 	var opened sync.WaitGroup
 	gate := make(chan struct{}, 4)
-	for first := 0; first < z.subscribers; first += perConnection {
+	for first := 0; first < z.subscribers; first += streamsPerConn {
 		gate <- struct{}{}
 		opened.Add(1)
 		go func() {
@@ -38,7 +37,7 @@ func each(address string, z size, open func(conn *grpc.ClientConn, i int, synced
 				log.Fatal(err)
 			}
 			var all sync.WaitGroup
-			for i := first; i < min(first+perConnection, z.subscribers); i++ {
+			for i := first; i < min(first+streamsPerConn, z.subscribers); i++ {
 				all.Add(1)
 				if err := open(conn, i, all.Done); err != nil {
 					log.Fatal(err)
@@ -52,8 +51,8 @@ func each(address string, z size, open func(conn *grpc.ClientConn, i int, synced
 	select {}
 }
 
-func subscribeOurs(address string, z size) {
-	each(address, z, func(conn *grpc.ClientConn, i int, synced func()) error {
+func subscribeFairlead(address string, z size) {
+	runSubscribers(address, z, func(conn *grpc.ClientConn, i int, synced func()) error {
 		name := fmt.Sprintf("c%05d", i)
 		stream, err := pb.NewSubscriptionServiceClient(conn).Subscribe(metadata.AppendToOutgoingContext(context.Background(), "name", name))
 		if err != nil {
@@ -64,7 +63,7 @@ func subscribeOurs(address string, z size) {
 			return err
 		}
 		e := &pb.SubscriptionEdit{}
-		for _, s := range z.holds(i) {
+		for _, s := range z.subscriptions(i) {
 			e.Add = append(e.Add, &pb.Subscription{Service: s})
 		}
 		if err := stream.Send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}}); err != nil {
@@ -75,8 +74,8 @@ func subscribeOurs(address string, z size) {
 	})
 }
 
-// applied acknowledges what came together, as our client does once it is applied.
-func applied(changes ...*pb.ViewChange) *pb.SubscribeRequest {
+// newAck acknowledges a batch of changes in one message, as the real client does.
+func newAck(changes ...*pb.ViewChange) *pb.SubscribeRequest {
 	out := &pb.ViewsApplied{}
 	for _, c := range changes {
 		out.Views = append(out.Views, &pb.AppliedView{Service: c.GetService(), Epoch: 1, Counter: c.GetCounter()})
@@ -84,53 +83,53 @@ func applied(changes ...*pb.ViewChange) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: out}}
 }
 
-// acknowledge everything that comes, and answer beats.
+// acknowledge responds to every change and heartbeat on stream.
 func acknowledge(stream pb.SubscriptionService_SubscribeClient, synced func()) {
 	for changes, all := 0, false; ; {
 		m, err := stream.Recv()
 		if err != nil {
-			log.Fatalf("a stream ended: %v", err)
+			log.Fatalf("stream closed: %v", err)
 		}
-		var back *pb.SubscribeRequest
+		var reply *pb.SubscribeRequest
 		switch m := m.GetMessage().(type) {
 		case *pb.SubscribeResponse_Change:
-			back = applied(m.Change)
+			reply = newAck(m.Change)
 			changes++
 		case *pb.SubscribeResponse_Changes:
-			back = applied(m.Changes.GetChanges()...)
+			reply = newAck(m.Changes.GetChanges()...)
 			changes += len(m.Changes.GetChanges())
-		case *pb.SubscribeResponse_Beat:
-			back = &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Beat{Beat: &pb.FollowBeat{}}}
-		case *pb.SubscribeResponse_Refusal, *pb.SubscribeResponse_Refused:
-			log.Fatalf("refused: %v", m)
+		case *pb.SubscribeResponse_Heartbeat:
+			reply = &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Heartbeat{Heartbeat: &pb.Heartbeat{}}}
+		case *pb.SubscribeResponse_Rejection, *pb.SubscribeResponse_Rejected:
+			log.Fatalf("subscription rejected: %v", m)
 		}
-		if back == nil {
+		if reply == nil {
 			continue
 		}
-		if !all && changes >= held {
+		if !all && changes >= servicesPerSubscriber {
 			all = true
 			synced()
 		}
-		if err := stream.Send(back); err != nil {
+		if err := stream.Send(reply); err != nil {
 			log.Fatalf("cannot acknowledge: %v", err)
 		}
 	}
 }
 
 func subscribeXDS(address string, z size) {
-	each(address, z, func(conn *grpc.ClientConn, i int, synced func()) error {
+	runSubscribers(address, z, func(conn *grpc.ClientConn, i int, synced func()) error {
 		stream, err := endpointservice.NewEndpointDiscoveryServiceClient(conn).DeltaEndpoints(context.Background())
 		if err != nil {
 			return err
 		}
-		if err := stream.Send(&discovery.DeltaDiscoveryRequest{Node: &core.Node{Id: fmt.Sprintf("c%05d", i)}, TypeUrl: typeEDS, ResourceNamesSubscribe: z.holds(i)}); err != nil {
+		if err := stream.Send(&discovery.DeltaDiscoveryRequest{Node: &core.Node{Id: fmt.Sprintf("c%05d", i)}, TypeUrl: typeEDS, ResourceNamesSubscribe: z.subscriptions(i)}); err != nil {
 			return err
 		}
 		go func() {
 			for first := true; ; first = false {
 				m, err := stream.Recv()
 				if err != nil {
-					log.Fatalf("a stream ended: %v", err)
+					log.Fatalf("stream closed: %v", err)
 				}
 				if err := stream.Send(&discovery.DeltaDiscoveryRequest{TypeUrl: typeEDS, ResponseNonce: m.GetNonce()}); err != nil {
 					log.Fatalf("cannot acknowledge: %v", err)

@@ -1,8 +1,6 @@
-// Command relay passes requests and responses on without reading them: what a
-// proxy written in Go pays for the network alone. It is no proxy: it has one
-// connection to the backend per caller, and takes what one read gives it for a
-// whole message. Its arguments are the address to listen on and the address of
-// the backend.
+// Command relay copies bytes between clients and a backend without parsing them, as a baseline for
+// the network cost of a Go proxy. It opens one backend connection per client and assumes that each
+// read returns a whole message.
 package main
 
 import (
@@ -20,17 +18,17 @@ func main() {
 		log.Fatalf("cannot listen: %v", err)
 	}
 	for {
-		caller, err := l.Accept()
+		client, err := l.Accept()
 		if err != nil {
 			log.Fatalf("cannot accept: %v", err)
 		}
-		go serve(caller, os.Args[2])
+		go serve(client, os.Args[2])
 	}
 }
 
-// serve ends at the first error, which is the caller's going away.
-func serve(caller net.Conn, address string) {
-	defer caller.Close()
+// serve relays until the first error, normally a client disconnect.
+func serve(client net.Conn, address string) {
+	defer client.Close()
 	backend, err := net.Dial("tcp", address)
 	if err != nil {
 		return
@@ -38,12 +36,12 @@ func serve(caller net.Conn, address string) {
 	defer backend.Close()
 	buf := make([]byte, 8<<10)
 	for {
-		for _, way := range [2][2]net.Conn{{caller, backend}, {backend, caller}} {
-			n, err := way[0].Read(buf)
+		for _, pair := range [2][2]net.Conn{{client, backend}, {backend, client}} {
+			n, err := pair[0].Read(buf)
 			if err != nil {
 				return
 			}
-			if _, err := way[1].Write(buf[:n]); err != nil {
+			if _, err := pair[1].Write(buf[:n]); err != nil {
 				return
 			}
 		}

@@ -1,6 +1,4 @@
-// Command reverseproxy is httputil.ReverseProxy as bare as it comes: what a Go
-// program gets for nothing. Its arguments are the address to listen on and the
-// address of the backend.
+// Command reverseproxy runs a minimal httputil.ReverseProxy, as a standard-library baseline.
 package main
 
 import (

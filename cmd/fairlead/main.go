@@ -1,4 +1,4 @@
-// Command fairlead deploys services and keeps every caller routed.
+// Command fairlead deploys services and routes clients to their healthy instances.
 package main
 
 import (
@@ -9,7 +9,7 @@ import (
 )
 
 func main() {
-	ctx, cancel := daemon.Signals()
+	ctx, cancel := daemon.SignalContext()
 	code := cli.Run(ctx, cli.Env{Args: os.Args[1:], Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv, Roles: daemon.Roles{}})
 	cancel()
 	os.Exit(code)

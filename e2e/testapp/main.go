@@ -1,7 +1,6 @@
-// Command testapp is the program that the end-to-end tests deploy: an HTTP
-// server that says who it is, streams, upgrades, swallows and makes large
-// bodies, prints at every request, keeps a ledger of what it executed, and
-// misbehaves on request. It never imports Fairlead. Read main's routes first.
+// Command testapp is the HTTP server that the end-to-end tests deploy. Its endpoints exercise
+// streaming, upgrades and large bodies, and flags and signals inject failures. It does not import
+// Fairlead.
 package main
 
 import (
@@ -23,32 +22,32 @@ import (
 	"github.com/coder/websocket"
 )
 
-// version is replaced by the tests (-ldflags -X) to make another program of the same name.
+// version is set with -ldflags -X to build distinct binaries.
 var version = "1"
 
 func main() {
 	listen := flag.String("listen", "0.0.0.0:"+os.Getenv("PORT"), "address to listen on")
 	exitAfter := flag.Duration("exit-after", 0, "exit with status 7 after this long; zero means never")
-	needs := flag.String("needs", "", "exit with status 8 a second after the start unless this file is there")
+	requiredFile := flag.String("needs", "", "exit with status 8 after one second unless this file exists")
 	slowStart := flag.Duration("slow-start", 0, "wait before listening")
-	alone := flag.String("alone", "", "lock this file; where another has it, note that in FILE.met and exit with status 8")
-	ignoreTerm := flag.Bool("ignore-term", false, "do not end on SIGTERM")
+	lockFile := flag.String("alone", "", "lock this file; if it is already locked, write FILE.met and exit with status 8")
+	ignoreTerm := flag.Bool("ignore-term", false, "ignore SIGTERM")
 	flag.Parse()
 	fmt.Printf("testapp %s starts: revision %s instance %s on %s\n", version, os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), *listen)
 	if *exitAfter > 0 {
 		time.AfterFunc(*exitAfter, func() {
-			fmt.Println("testapp gives up, as it was told")
+			fmt.Println("testapp exiting: -exit-after elapsed")
 			os.Exit(7)
 		})
 	}
-	if _, err := os.Stat(*needs); *needs != "" && err != nil {
+	if _, err := os.Stat(*requiredFile); *requiredFile != "" && err != nil {
 		time.AfterFunc(time.Second, func() {
-			fmt.Println("testapp lacks a file:", err)
+			fmt.Println("testapp is missing a required file:", err)
 			os.Exit(8)
 		})
 	}
-	if *alone != "" {
-		lock(*alone)
+	if *lockFile != "" {
+		lockOrExit(*lockFile)
 	}
 	time.Sleep(*slowStart)
 	l, err := net.Listen("tcp", *listen)
@@ -68,18 +67,18 @@ func main() {
 			fmt.Println("cannot shut down:", err)
 		}
 	}()
-	var deaf atomic.Bool // from SIGUSR2 on it takes no connection, and lives on
+	var listenerClosed atomic.Bool // SIGUSR2 closes the listener without exiting
 	usr2 := make(chan os.Signal, 1)
 	signal.Notify(usr2, syscall.SIGUSR2)
 	go func() {
 		<-usr2
-		deaf.Store(true)
+		listenerClosed.Store(true)
 		if err := l.Close(); err != nil {
-			fmt.Println("cannot close its port:", err)
+			fmt.Println("cannot close the listener:", err)
 		}
 	}()
 	err = server.Serve(l)
-	if deaf.Load() {
+	if listenerClosed.Load() {
 		select {}
 	}
 	if !errors.Is(err, http.ErrServerClosed) {
@@ -88,8 +87,8 @@ func main() {
 	}
 }
 
-// lock has a file until the process ends, or ends the process.
-func lock(path string) {
+// lockOrExit locks a file for the life of the process. On failure, it records the conflict and exits.
+func lockOrExit(path string) {
 	fd, err := syscall.Open(path, syscall.O_CREAT|syscall.O_RDWR|syscall.O_CLOEXEC, 0o600)
 	if err == nil {
 		err = syscall.Flock(fd, syscall.LOCK_EX|syscall.LOCK_NB)
@@ -97,30 +96,30 @@ func lock(path string) {
 	if err == nil {
 		return
 	}
-	fmt.Println("not alone:", err)
-	if err := os.WriteFile(path+".met", []byte(os.Getenv("FAIRLEAD_REVISION")+" met another\n"), 0o600); err != nil {
+	fmt.Println("cannot acquire the lock:", err)
+	if err := os.WriteFile(path+".met", []byte(os.Getenv("FAIRLEAD_REVISION")+" overlapped with another instance\n"), 0o600); err != nil {
 		fmt.Println(err)
 	}
 	os.Exit(8)
 }
 
-// from the first signal of a kind on it is true.
-func from(s syscall.Signal) *atomic.Bool {
-	came := &atomic.Bool{}
+// flagOnSignal returns a flag that is set when s is first received.
+func flagOnSignal(s syscall.Signal) *atomic.Bool {
+	received := &atomic.Bool{}
 	c := make(chan os.Signal, 1)
 	signal.Notify(c, s)
 	go func() {
 		<-c
-		came.Store(true)
+		received.Store(true)
 	}()
-	return came
+	return received
 }
 
 func routes() http.Handler {
-	var served, inFlight, most atomic.Int64
-	ill := from(syscall.SIGUSR1)     // on a third of all requests fail
-	slow := from(syscall.SIGWINCH)   // on each answer takes two seconds
-	hangs := from(syscall.SIGVTALRM) // on nobody is answered
+	var served, inFlight, peak atomic.Int64
+	failing := flagOnSignal(syscall.SIGUSR1) // every third request fails
+	slow := flagOnSignal(syscall.SIGWINCH)   // responses take two seconds
+	hangs := flagOnSignal(syscall.SIGVTALRM) // requests never complete
 	mux := http.NewServeMux()
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "%s %s %s\n", os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), version)
@@ -142,17 +141,17 @@ func routes() http.Handler {
 	mux.HandleFunc("/count", count)
 	mux.HandleFunc("/echo", echo)
 	mux.HandleFunc("/ticks", ticks)
-	mux.HandleFunc("/ws", socket)
-	mux.HandleFunc("/most", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, most.Load()) })
-	mux.HandleFunc("/now", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, inFlight.Load()-1) }) // without this one
+	mux.HandleFunc("/ws", echoWebSocket)
+	mux.HandleFunc("/most", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, peak.Load()) })
+	mux.HandleFunc("/now", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, inFlight.Load()-1) }) // excluding this request
 	mux.HandleFunc("/die", func(w http.ResponseWriter, r *http.Request) {
-		fmt.Println("testapp dies, as it was told")
+		fmt.Println("testapp crashing on request")
 		os.Exit(9)
 	})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		now := inFlight.Add(1)
 		defer inFlight.Add(-1)
-		for m := most.Load(); now > m && !most.CompareAndSwap(m, now); m = most.Load() {
+		for m := peak.Load(); now > m && !peak.CompareAndSwap(m, now); m = peak.Load() {
 		}
 		n := served.Add(1)
 		fmt.Printf("request %d: %s %s\n", n, r.Method, r.URL.Path)
@@ -163,15 +162,15 @@ func routes() http.Handler {
 		if slow.Load() {
 			time.Sleep(2 * time.Second)
 		}
-		if ill.Load() && n%3 == 0 {
-			http.Error(w, "ill, as it was told", http.StatusInternalServerError)
+		if failing.Load() && n%3 == 0 {
+			http.Error(w, "injected failure", http.StatusInternalServerError)
 			return
 		}
 		mux.ServeHTTP(w, r)
 	})
 }
 
-// sleep answers after ?for=DURATION, or notices that the caller left.
+// sleep responds after ?for=DURATION, or logs that the client disconnected.
 func sleep(w http.ResponseWriter, r *http.Request) {
 	d, err := time.ParseDuration(r.URL.Query().Get("for"))
 	if err != nil {
@@ -186,8 +185,8 @@ func sleep(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// execute notes ?key= in the ledger, in the folder that LEDGER names, takes
-// ?for=, and says who it is.
+// execute appends ?key= to $LEDGER/executed, sleeps for ?for=, and responds with the revision and
+// instance.
 func execute(w http.ResponseWriter, r *http.Request) {
 	d, errD := time.ParseDuration(r.URL.Query().Get("for"))
 	f, errF := os.OpenFile(filepath.Join(os.Getenv("LEDGER"), "executed"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
@@ -222,7 +221,7 @@ func zeros(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// count reads the whole body and says how long it was.
+// count responds with the length of the request body.
 func count(w http.ResponseWriter, r *http.Request) {
 	n, err := io.Copy(io.Discard, r.Body)
 	if err != nil {
@@ -232,7 +231,7 @@ func count(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprint(w, n)
 }
 
-// echo sends each part of the body back as soon as it comes.
+// echo streams the request body back as it arrives.
 func echo(w http.ResponseWriter, r *http.Request) {
 	rc := http.NewResponseController(w)
 	if err := rc.EnableFullDuplex(); err != nil {
@@ -255,7 +254,7 @@ func echo(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// ticks sends ?n= lines, one each ?every=.
+// ticks sends ?n= server-sent events at intervals of ?every=.
 func ticks(w http.ResponseWriter, r *http.Request) {
 	n, errN := strconv.Atoi(r.URL.Query().Get("n"))
 	every, errD := time.ParseDuration(r.URL.Query().Get("every"))
@@ -277,8 +276,8 @@ func ticks(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// socket echoes WebSocket messages, each with the revision before it.
-func socket(w http.ResponseWriter, r *http.Request) {
+// echoWebSocket echoes each message, prefixed with the revision name.
+func echoWebSocket(w http.ResponseWriter, r *http.Request) {
 	c, err := websocket.Accept(w, r, nil)
 	if err != nil {
 		fmt.Println("cannot accept:", err)

@@ -1,6 +1,5 @@
-// Command testcaller is a caller as the README writes one, for the end-to-end
-// tests: it sends requests to a service, one after the other, and prints each
-// outcome that is new, and at its end how many there were of each.
+// Command testcaller is a resolver client for the end-to-end tests. It calls a service in a loop,
+// printing the first occurrence of each outcome and running totals.
 package main
 
 import (
@@ -20,16 +19,16 @@ import (
 )
 
 func main() {
-	state := flag.String("state", "", "folder that is kept between runs")
-	service := flag.String("service", "", "whom to call")
-	workers := flag.Int("workers", 4, "how many call at once")
+	state := flag.String("state", "", "state directory, preserved between runs")
+	service := flag.String("service", "", "service to call")
+	workers := flag.Int("workers", 4, "number of concurrent workers")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 
 	r, err := resolver.Open(ctx, resolver.Config{StateDir: *state, Services: []string{*service}})
 	if err != nil {
-		fmt.Println("cannot open:", err)
+		fmt.Println("cannot open the resolver:", err)
 		os.Exit(1)
 	}
 	client := &http.Client{Transport: httpresolver.New(r), Timeout: 10 * time.Second}
@@ -37,35 +36,35 @@ func main() {
 		fmt.Println("opened with a view from", got.Source)
 	}
 
-	if err := r.Await(ctx, *service); err != nil { // it may be started before anything is deployed
+	if err := r.Await(ctx, *service); err != nil { // the service may not be deployed yet
 		fmt.Println(err)
 	}
 
 	c := &counts{all: map[string]int{}}
-	var calling sync.WaitGroup
+	var wg sync.WaitGroup
 	for range *workers {
-		calling.Go(func() {
+		wg.Go(func() {
 			for ctx.Err() == nil {
 				c.add(call(client, "http://"+*service+"/"))
 				time.Sleep(2 * time.Millisecond)
 			}
 		})
 	}
-	go func() { // every second, for who waits for more
+	go func() { // tests poll these totals
 		for range time.Tick(time.Second) {
 			c.print("so far")
 		}
 	}()
-	calling.Wait()
+	wg.Wait()
 	c.print("in all")
 	s := r.Status()
-	fmt.Printf("connected %v, heard %s ago, notes %q, panics %d\n", s.Connected, s.Age, s.Notes, s.Panics)
+	fmt.Printf("connected %v, last contact %s ago, warnings %q, panics %d\n", s.Connected, s.Age, s.Warnings, s.Panics)
 	if err := r.Close(); err != nil {
-		fmt.Println("cannot close:", err)
+		fmt.Println("cannot close the resolver:", err)
 	}
 }
 
-// call is the outcome of one request, in a word.
+// call sends one request and returns its status or error as text.
 func call(client *http.Client, url string) string {
 	resp, err := client.Get(url)
 	if err != nil {
@@ -78,7 +77,7 @@ func call(client *http.Client, url string) string {
 	return resp.Status
 }
 
-// counts are how many there were of each outcome.
+// counts tallies requests by outcome.
 type counts struct {
 	mu  sync.Mutex
 	all map[string]int
@@ -92,8 +91,8 @@ func (c *counts) add(outcome string) {
 	}
 }
 
-func (c *counts) print(what string) {
+func (c *counts) print(label string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	fmt.Println(what, c.all)
+	fmt.Println(label, c.all)
 }

@@ -1,6 +1,5 @@
-// Command hello is the tour's second program: it greets, says which revision
-// of itself answers, and prints each request. It knows nothing of Fairlead
-// beyond the PORT it is told to listen on.
+// Command hello is an example service. It listens on $PORT, logs each request, and responds with a
+// greeting and its revision name.
 package main
 
 import (

@@ -15,15 +15,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// documentFlag names the file that documents are read from.
-type documentFlag struct {
-	File string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"File of one or more documents, or - for standard input."`
+type fileFlag struct {
+	File string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML file with one or more manifests, or - for standard input."`
 }
 
-// read reads all documents and the files that they name: nothing is asked of
-// anybody before all of them can be read.
-func (f documentFlag) read(c *call) ([]loadedManifest, error) {
-	text, folder, err := f.text(c)
+// load parses all manifests and hashes their executables, so that invalid input is reported before
+// any API call.
+func (f fileFlag) load(c *invocation) ([]loadedManifest, error) {
+	text, dir, err := f.readBytes(c)
 	if err != nil {
 		return nil, err
 	}
@@ -33,43 +32,43 @@ func (f documentFlag) read(c *call) ([]loadedManifest, error) {
 	}
 	out := make([]loadedManifest, 0, len(all))
 	for _, d := range all {
-		one, err := loadManifest(d, folder)
+		loaded, err := loadManifest(d, dir)
 		if err != nil {
 			return nil, fmt.Errorf("service %s: %w", d.Metadata.Name, err)
 		}
-		out = append(out, one)
+		out = append(out, loaded)
 	}
 	return out, nil
 }
 
-// maxDocuments bounds what is read, in bytes.
-const maxDocuments = 8 << 20
+const maxInputBytes = 8 << 20
 
-func (f documentFlag) text(c *call) (text []byte, folder string, err error) {
-	in, folder := c.env.Stdin, "."
+func (f fileFlag) readBytes(c *invocation) (text []byte, dir string, err error) {
+	in, dir := c.env.Stdin, "."
 	if f.File != "-" {
 		file, err := os.Open(f.File)
 		if err != nil {
-			return nil, "", errcode.New(errcode.Invalid, "", "cannot read documents: %w", err)
+			return nil, "", errcode.New(errcode.Invalid, "", "cannot read input file: %w", err)
 		}
 		defer file.Close()
-		in, folder = file, filepath.Dir(f.File)
+		in, dir = file, filepath.Dir(f.File)
 	}
-	text, err = io.ReadAll(io.LimitReader(in, maxDocuments+1))
-	if err == nil && len(text) > maxDocuments {
-		err = errcode.New(errcode.Invalid, "", "cannot read documents: there are more than %d bytes", maxDocuments)
+	text, err = io.ReadAll(io.LimitReader(in, maxInputBytes+1))
+	if err == nil && len(text) > maxInputBytes {
+		err = errcode.New(errcode.Invalid, "", "cannot read input file: larger than %d bytes", maxInputBytes)
 	}
-	return text, folder, err
+	return text, dir, err
 }
 
 type applyCmd struct {
-	documentFlag
+	fileFlag
 	waitFlags
 }
 
-// Run writes all documents, each bound to what it read, and then follows each.
-func (cmd *applyCmd) Run(c *call) error {
-	all, err := cmd.read(c)
+// Run submits each manifest, conditional on the service's current generation, and then waits for the
+// rollouts.
+func (cmd *applyCmd) Run(c *invocation) error {
+	all, err := cmd.load(c)
 	if err != nil {
 		return err
 	}
@@ -78,63 +77,63 @@ func (cmd *applyCmd) Run(c *call) error {
 		return err
 	}
 	defer cl.close()
-	var asked []applied
+	var submitted []applyResult
 	for _, d := range all {
 		a, err := c.apply(cl, d)
 		if err != nil {
-			c.tellApplied(asked)
+			c.printSubmitted(submitted)
 			return fmt.Errorf("service %s: %w", d.Metadata.Name, err)
 		}
-		asked = append(asked, a)
+		submitted = append(submitted, a)
 	}
 	var failed error
-	for _, a := range asked {
-		failed = cmp.Or(failed, c.followApplied(cl, a, cmd.waitFlags))
+	for _, a := range submitted {
+		failed = cmp.Or(failed, c.waitForApply(cl, a, cmd.waitFlags))
 	}
 	return failed
 }
 
-// applied is what became of one document.
-type applied struct {
+// applyResult is the API's response to one manifest.
+type applyResult struct {
 	service string
 	*fairleadv1.DeployResponse
 }
 
-func (c *call) apply(cl *client, d loadedManifest) (applied, error) {
-	base, err := c.standing(cl, d.Metadata.Name)
+func (c *invocation) apply(cl *client, d loadedManifest) (applyResult, error) {
+	base, err := c.baseSettings(cl, d.Metadata.Name)
 	if err != nil {
-		return applied{}, err
+		return applyResult{}, err
 	}
 	if d.file != nil {
 		if err := c.upload(cl, d.file); err != nil {
-			return applied{}, err
+			return applyResult{}, err
 		}
 	}
 	d.request.ExpectedGeneration = base.GetGeneration()
 	resp, err := cl.Deploy(c.ctx, connect.NewRequest(d.request))
 	if err != nil {
-		return applied{}, remote(err)
+		return applyResult{}, apiError(err)
 	}
 	if text := resp.Msg.GetMessage(); text != "" {
 		fmt.Fprintf(c.env.Stderr, "%s: %s\n", d.Metadata.Name, text)
 	}
-	return applied{service: d.Metadata.Name, DeployResponse: resp.Msg}, nil
+	return applyResult{service: d.Metadata.Name, DeployResponse: resp.Msg}, nil
 }
 
-// tellApplied names what was asked for before something was refused.
-func (c *call) tellApplied(asked []applied) {
-	for _, a := range asked {
+// printSubmitted lists the rollouts that were submitted before a later manifest failed.
+func (c *invocation) printSubmitted(submitted []applyResult) {
+	for _, a := range submitted {
 		if !a.GetUnchanged() {
-			fmt.Fprintf(c.env.Stderr, "generation %d of %s was asked for before, and goes on\n", a.GetGeneration(), a.service)
+			fmt.Fprintf(c.env.Stderr, "generation %d of %s was already submitted and continues to roll out\n", a.GetGeneration(), a.service)
 		}
 	}
 }
 
-func (c *call) followApplied(cl *client, a applied, wait waitFlags) error {
+func (c *invocation) waitForApply(cl *client, a applyResult, wait waitFlags) error {
 	if a.GetUnchanged() {
-		return c.unchanged(cl, a.service, a.DeployResponse)
+		return c.printUnchanged(cl, a.service, a.DeployResponse)
 	}
-	return c.follow(cl, following{service: a.service, generation: a.GetGeneration(), verb: "deploy", wait: wait})
+	return c.waitFor(cl, operation{service: a.service, generation: a.GetGeneration(), verb: "deploy", wait: wait})
 }
 
 // loadedManifest is a manifest and the local executable that it refers to, if any.
@@ -152,7 +151,7 @@ func loadManifest(s manifest.Service, dir string) (loadedManifest, error) {
 			command[0] = "./" + command[0]
 		}
 	}
-	file, err := localFile(command)
+	file, err := localArtifact(command)
 	if err != nil {
 		return loadedManifest{}, err
 	}

@@ -18,14 +18,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// artifact is a local file that a command names, hashed.
+// artifact is a local executable to upload.
 type artifact struct {
 	path   string
 	digest string
 	state  fileState
 }
 
-// fileState is what changes when a file does.
+// fileState is the metadata used to detect that a file was modified or replaced.
 type fileState struct {
 	size     int64
 	modified time.Time
@@ -33,7 +33,7 @@ type fileState struct {
 	device   uint64
 }
 
-func stateOf(f *os.File) (fileState, error) {
+func statFile(f *os.File) (fileState, error) {
 	info, err := f.Stat()
 	if err != nil {
 		return fileState{}, err
@@ -47,14 +47,14 @@ func stateOf(f *os.File) (fileState, error) {
 
 const chunkSize = 256 << 10
 
-// localFile hashes the file that the command names; nil where it names none: a
-// command without a slash is looked up on the host.
-func localFile(command []string) (*artifact, error) {
+// localArtifact hashes the command's executable. It returns nil if the name contains no slash,
+// because hosts look such commands up in their PATH.
+func localArtifact(command []string) (*artifact, error) {
 	if len(command) == 0 || !strings.Contains(command[0], "/") {
 		return nil, nil
 	}
 	path := command[0]
-	if err := runnable(path); err != nil {
+	if err := checkExecutable(path); err != nil {
 		return nil, err
 	}
 	a := &artifact{path: path}
@@ -70,30 +70,29 @@ func localFile(command []string) (*artifact, error) {
 	return a, nil
 }
 
-func runnable(path string) error {
+func checkExecutable(path string) error {
 	info, err := os.Stat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return errcode.New(errcode.Invalid, "a command with a slash is a file on this machine; without one it is looked up in the PATH of the hosts", "there is no file %s", path)
+		return errcode.New(errcode.Invalid, "a command containing a slash is uploaded from this machine; other commands are looked up in each host's PATH", "file %s does not exist", path)
 	case err != nil:
 		return errcode.New(errcode.Invalid, "", "cannot read %s: %w", path, err)
 	case !info.Mode().IsRegular():
-		return errcode.New(errcode.Invalid, "give the program itself", "%s is not a file", path)
+		return errcode.New(errcode.Invalid, "specify the path of an executable", "%s is not a regular file", path)
 	case info.Mode().Perm()&0o111 == 0:
 		return errcode.New(errcode.Invalid, "run chmod +x "+path, "%s is not executable", path)
 	}
 	return nil
 }
 
-// read hands the file's bytes to take, and fails where the file changes or is
-// replaced meanwhile.
-func (a *artifact) read(take func([]byte) error) (fileState, error) {
+// read passes the file to consume in chunks. It fails if the file is modified or replaced meanwhile.
+func (a *artifact) read(consume func([]byte) error) (fileState, error) {
 	f, err := os.Open(a.path)
 	if err != nil {
 		return fileState{}, errcode.New(errcode.Invalid, "", "cannot read %s: %w", a.path, err)
 	}
 	defer f.Close()
-	before, err := stateOf(f)
+	before, err := statFile(f)
 	if err != nil {
 		return fileState{}, fmt.Errorf("cannot read %s: %w", a.path, err)
 	}
@@ -101,7 +100,7 @@ func (a *artifact) read(take func([]byte) error) (fileState, error) {
 	for {
 		n, err := f.Read(buf)
 		if n > 0 {
-			if err := take(buf[:n]); err != nil {
+			if err := consume(buf[:n]); err != nil {
 				return fileState{}, err
 			}
 		}
@@ -112,40 +111,39 @@ func (a *artifact) read(take func([]byte) error) (fileState, error) {
 			return fileState{}, fmt.Errorf("cannot read %s: %w", a.path, err)
 		}
 	}
-	return before, a.unchanged(f, before)
+	return before, a.checkUnchanged(f, before)
 }
 
-// unchanged looks at the open file and at what its name leads to now.
-func (a *artifact) unchanged(f *os.File, before fileState) error {
-	after, err := stateOf(f)
+// checkUnchanged verifies that both f and the file now at a.path still match before.
+func (a *artifact) checkUnchanged(f *os.File, before fileState) error {
+	after, err := statFile(f)
 	if err != nil {
 		return fmt.Errorf("cannot read %s: %w", a.path, err)
 	}
-	named, err := os.Open(a.path)
+	reopened, err := os.Open(a.path)
 	if err != nil {
-		return a.changed()
+		return a.changedError()
 	}
-	defer named.Close()
-	now, err := stateOf(named)
+	defer reopened.Close()
+	now, err := statFile(reopened)
 	if err != nil {
 		return fmt.Errorf("cannot read %s: %w", a.path, err)
 	}
 	if after != before || now != before {
-		return a.changed()
+		return a.changedError()
 	}
 	return nil
 }
 
-func (a *artifact) changed() error {
-	return errcode.New(errcode.Invalid, "deploy again when it is whole", "%s changed while it was read: nothing was deployed", a.path)
+func (a *artifact) changedError() error {
+	return errcode.New(errcode.Invalid, "wait until the file is completely written, then deploy again", "%s changed while it was being read; nothing was deployed", a.path)
 }
 
-// upload stores the file unless the API has it. The API holds the bytes
-// against the digest, so what is stored is what was hashed.
-func (c *call) upload(cl *client, a *artifact) error {
+// upload sends the artifact unless the server already has it. The server verifies the digest.
+func (c *invocation) upload(cl *client, a *artifact) error {
 	has, err := cl.HasArtifact(c.ctx, connect.NewRequest(&fairleadv1.HasArtifactRequest{Digest: a.digest}))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
 	if has.Msg.GetPresent() {
 		return nil
@@ -159,15 +157,15 @@ func (c *call) upload(cl *client, a *artifact) error {
 			return s.Send(&fairleadv1.UploadArtifactRequest{Part: &fairleadv1.UploadArtifactRequest_Chunk{Chunk: b}})
 		})
 	}
-	// Where the API ended the stream, its answer says why.
-	if _, answer := s.CloseAndReceive(); answer != nil && (err == nil || errors.Is(err, io.EOF)) {
-		return remote(answer)
+	// If the server closed the stream, its response has the real error.
+	if _, closeErr := s.CloseAndReceive(); closeErr != nil && (err == nil || errors.Is(err, io.EOF)) {
+		return apiError(closeErr)
 	}
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
 	if state != a.state {
-		return a.changed()
+		return a.changedError()
 	}
 	return nil
 }

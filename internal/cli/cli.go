@@ -1,8 +1,5 @@
-// Package cli is the command line: it speaks the public API, turns flags into
-// requests and answers into text for people or JSON and YAML for programs. It
-// holds no rule of the product but how flags merge, which the service package
-// says. The roles that run in a process of their own are handed to [Roles].
-// Read [Run] and [commands] first; each command has a file of its noun.
+// Package cli implements the fairlead command. It translates flags into API requests and prints the
+// responses as text, JSON or YAML. Commands that start a server delegate to [Roles].
 package cli
 
 import (
@@ -27,32 +24,32 @@ import (
 
 // Exit codes.
 const (
-	ExitDone        = 0
-	ExitFailed      = 1 // it failed; a failed deploy leaves what served before serving
-	ExitRefused     = 2 // wrong usage, or refused input; nothing was changed
-	ExitUnreachable = 3 // the API cannot be reached
-	ExitUnknown     = 4 // too little is known to say
+	ExitOK           = 0
+	ExitFailed       = 1 // after a failed deploy, the previous revision keeps serving
+	ExitInvalid      = 2 // invalid usage or rejected input; nothing was changed
+	ExitUnreachable  = 3
+	ExitInconclusive = 4 // not enough data for a result
 )
 
 const exitCodes = "Exit codes: 0 success, 1 failure, 2 invalid input (nothing was changed),\n" +
 	"3 API unreachable, 4 inconclusive."
 
-// Env is what a command line runs in.
+// Env provides the arguments, I/O streams and environment for [Run].
 type Env struct {
-	Args           []string  // without the program's name
-	Stdin          io.Reader // nil means the process's own
+	Args           []string  // excluding the program name
+	Stdin          io.Reader // nil means os.Stdin
 	Stdout, Stderr io.Writer
 	Getenv         func(string) string
 	Roles          Roles
 }
 
-// commands is the whole command line.
+// commands defines the global flags and the command tree.
 type commands struct {
-	API    string `name:"api" env:"FAIRLEAD_API" placeholder:"ADDR" help:"Address of the API: HOST:PORT, or the path of a socket. Default: the socket of the data folder, else 127.0.0.1:7700."`
-	Data   string `name:"data" env:"FAIRLEAD_DATA" placeholder:"DIR" help:"Data folder. Default: /var/lib/fairlead as root, else $XDG_DATA_HOME/fairlead."`
-	Output string `short:"o" name:"output" enum:"table,json,yaml" default:"table" help:"Form of what is printed: ${enum}."`
+	API    string `name:"api" env:"FAIRLEAD_API" placeholder:"ADDR" help:"API address, as HOST:PORT or a socket path. Default: the socket in the data directory, then 127.0.0.1:7700."`
+	Data   string `name:"data" env:"FAIRLEAD_DATA" placeholder:"DIR" help:"Data directory. Default: /var/lib/fairlead for root, otherwise $XDG_DATA_HOME/fairlead."`
+	Output string `short:"o" name:"output" enum:"table,json,yaml" default:"table" help:"Output format: ${enum}."`
 
-	ShowVersion kong.VersionFlag `name:"version" help:"Show the version of this program."`
+	ShowVersion kong.VersionFlag `name:"version" help:"Print the version."`
 
 	Deploy   deployCmd   `cmd:"" group:"Deploy" help:"Deploy a service or a new revision."`
 	Apply    applyCmd    `cmd:"" group:"Deploy" help:"Create or update services from YAML files."`
@@ -98,49 +95,49 @@ type commands struct {
 }
 
 type rolloutCmd struct {
-	History revisionsCmd `cmd:"" help:"List a service's revisions."`
-	Pause   pauseCmd     `cmd:"" help:"Pause a rollout before its next step."`
-	Resume  resumeCmd    `cmd:"" help:"Resume a paused rollout."`
+	History rolloutHistoryCmd `cmd:"" help:"List a service's revisions."`
+	Pause   rolloutPauseCmd   `cmd:"" help:"Pause a rollout before its next step."`
+	Resume  rolloutResumeCmd  `cmd:"" help:"Resume a paused rollout."`
 }
 
 type healthCmd struct {
-	History historyCmd `cmd:"" help:"List changes in the health of a service's instances."`
-	Flaps   flapsCmd   `cmd:"" help:"List flapping and quarantined instances."`
-	Guard   guardCmd   `cmd:"" help:"Accept or decline removals that the fraction guard blocked."`
+	History healthHistoryCmd `cmd:"" help:"List changes in the health of a service's instances."`
+	Flaps   healthFlapsCmd   `cmd:"" help:"List flapping and quarantined instances."`
+	Guard   guardCmd         `cmd:"" help:"Accept or decline removals that the fraction guard blocked."`
 }
 
 type clientsCmd struct {
-	List        subscribersCmd `cmd:"" help:"List a service's subscribers and their view versions."`
-	Routes      routesCmd      `cmd:"" help:"Show which revisions each gateway and client can still reach."`
-	Propagation propagationCmd `cmd:"" help:"Compare update latency with the propagation objectives."`
+	List        clientsListCmd        `cmd:"" help:"List a service's subscribers and their view versions."`
+	Routes      clientsRoutesCmd      `cmd:"" help:"Show which revisions each gateway and client can still reach."`
+	Propagation clientsPropagationCmd `cmd:"" help:"Compare update latency with the propagation objectives."`
 }
 
 type sourceCmd struct {
-	Register registerCmd    `cmd:"" help:"Register an instance and renew its lease until interrupted."`
-	Static   externalCmd    `cmd:"" help:"Manage services with a fixed list of endpoints."`
-	Diff     diffRuntimeCmd `cmd:"" help:"Compare each source with the registry; exit 1 on a mismatch."`
+	Register sourceRegisterCmd `cmd:"" help:"Register an instance and renew its lease until interrupted."`
+	Static   staticCmd         `cmd:"" help:"Manage services with a fixed list of endpoints."`
+	Diff     sourceDiffCmd     `cmd:"" help:"Compare each source with the registry; exit 1 on a mismatch."`
 }
 
 type clusterCmd struct {
-	Info    infoCmd    `cmd:"" help:"Show the leader, the store and cluster-wide alerts."`
-	Probers probersCmd `cmd:"" help:"List probers and their status."`
-	Drill   drillCmd   `cmd:"" help:"Simulate a failure on the running cluster."`
+	Info    clusterInfoCmd    `cmd:"" help:"Show the leader, the store and cluster-wide alerts."`
+	Probers clusterProbersCmd `cmd:"" help:"List probers and their status."`
+	Drill   drillCmd          `cmd:"" help:"Simulate a failure on the running cluster."`
 }
 
-// call is one running command line.
-type call struct {
+// invocation is the state shared by one run of a command.
+type invocation struct {
 	ctx  context.Context
 	env  Env
 	opts *commands
 	out  *printer
 }
 
-// exitError ends the command with a code, its text being said already.
+// exitError sets the exit code of a command that has already printed its failure.
 type exitError struct{ code int }
 
 func (e exitError) Error() string { return fmt.Sprintf("exit %d", e.code) }
 
-// Run runs one command line and returns its exit code.
+// Run executes the command in env.Args and returns its exit code.
 func Run(ctx context.Context, env Env) int {
 	if env.Stdin == nil {
 		env.Stdin = os.Stdin
@@ -149,39 +146,39 @@ func Run(ctx context.Context, env Env) int {
 	exited := -1
 	parser, err := kong.New(&opts,
 		kong.Name("fairlead"),
-		kong.Vars{"version": thisVersion().String()},
+		kong.Vars{"version": currentVersion().String()},
 		kong.Writers(env.Stdout, env.Stderr),
 		kong.Exit(func(code int) { exited = code }),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.Help(printHelp),
 	)
 	if err != nil {
-		return say(env, err)
+		return reportError(env, err)
 	}
 	if len(env.Args) == 0 {
 		env.Args = []string{"--help"}
 	}
 	kctx, err := parser.Parse(env.Args)
-	if exited >= 0 { // help or the version was asked for
+	if exited >= 0 { // --help or --version
 		return exited
 	}
 	if err != nil {
 		fmt.Fprintf(env.Stderr, "fairlead: %v\n%s\n", err, usageHint(err, env.Args))
-		return ExitRefused
+		return ExitInvalid
 	}
 	if opts.Data == "" {
-		opts.Data = options.DefaultData(env.Getenv, os.Geteuid())
+		opts.Data = options.DefaultDataDir(env.Getenv, os.Geteuid())
 	}
-	if opts.Data, err = filepath.Abs(opts.Data); err != nil { // it is printed for other terminals, and kept on disk
-		return say(env, fmt.Errorf("cannot find the data folder: %w", err))
+	if opts.Data, err = filepath.Abs(opts.Data); err != nil { // the path is printed and persisted
+		return reportError(env, fmt.Errorf("cannot resolve the data directory: %w", err))
 	}
-	c := &call{ctx: ctx, env: env, opts: &opts, out: newPrinter(env, opts.Output)}
-	return say(env, c.run(kctx))
+	c := &invocation{ctx: ctx, env: env, opts: &opts, out: newPrinter(env, opts.Output)}
+	return reportError(env, c.run(kctx))
 }
 
 // run runs the selected command. If its Run method takes a *client, the API is dialled first.
 // Commands that validate local input before connecting call dial themselves.
-func (c *call) run(kctx *kong.Context) error {
+func (c *invocation) run(kctx *kong.Context) error {
 	var cl *client
 	var dialErr error
 	err := kctx.BindToProvider(func() (*client, error) {
@@ -198,46 +195,46 @@ func (c *call) run(kctx *kong.Context) error {
 	return cmp.Or(dialErr, err) // kong prefixes a provider's error with its Go type
 }
 
-// say tells an error and what to do about it, and returns the exit code.
-func say(env Env, err error) int {
+// reportError prints err and its hint, if any, and returns the exit code.
+func reportError(env Env, err error) int {
 	if err == nil {
-		return ExitDone
+		return ExitOK
 	}
 	if exit, ok := errors.AsType[exitError](err); ok {
 		return exit.code
 	}
-	fmt.Fprintln(env.Stderr, "fairlead: "+plain(err.Error()))
+	fmt.Fprintln(env.Stderr, "fairlead: "+sanitize(err.Error()))
 	hint := errcode.HintOf(err)
 	if input, ok := errors.AsType[*naming.InputError](err); ok {
 		hint = input.Hint
 	}
 	if hint != "" {
-		fmt.Fprintln(env.Stderr, "  "+plain(hint))
+		fmt.Fprintln(env.Stderr, "  "+sanitize(hint))
 	}
 	return exitCode(err)
 }
 
 func exitCode(err error) int {
 	if _, ok := errors.AsType[*naming.InputError](err); ok {
-		return ExitRefused
+		return ExitInvalid
 	}
-	if unreachable(err) {
+	if isUnreachable(err) {
 		return ExitUnreachable
 	}
 	switch errcode.CodeOf(err) {
 	case errcode.Invalid, errcode.NotFound, errcode.Conflict, errcode.Exists, errcode.Forbidden, errcode.Unauthenticated:
-		return ExitRefused
+		return ExitInvalid
 	}
 	return ExitFailed
 }
 
-// usageHint says what to do about a command line that cannot be read.
+// usageHint suggests a fix for a command line that failed to parse.
 func usageHint(err error, args []string) string {
 	help := "fairlead"
-	var wrong *kong.ParseError
-	if errors.As(err, &wrong) && wrong.Context != nil {
-		node := wrong.Context.Selected()
-		for node != nil && !slices.Contains(args, node.Name) { // a command that goes without saying
+	var parseErr *kong.ParseError
+	if errors.As(err, &parseErr) && parseErr.Context != nil {
+		node := parseErr.Context.Selected()
+		for node != nil && !slices.Contains(args, node.Name) { // skip an implicit default subcommand
 			node = node.Parent
 		}
 		if node != nil {
@@ -246,48 +243,46 @@ func usageHint(err error, args []string) string {
 	}
 	at := slices.Index(args, "deploy")
 	if at < 0 || slices.Contains(args, "--") {
-		return nameless(wrong) + fmt.Sprintf("Try `%s --help`.", help)
+		return missingNameHint(parseErr) + fmt.Sprintf("Try `%s --help`.", help)
 	}
-	// The first two words after deploy are taken for the name and the program.
-	words := 0
+	// Assume that the first two arguments of deploy are the service and the executable.
+	positional := 0
 	for i, a := range args[at+1:] {
 		if strings.HasPrefix(a, "-") {
 			break
 		}
-		if words++; words == 2 {
+		if positional++; positional == 2 {
 			i += at + 1
-			return "  the command stands after --: fairlead " + manifest.ShellQuote(args[:i]) + " -- " + manifest.ShellQuote(args[i:])
+			return "  put the command after --: fairlead " + manifest.ShellQuote(args[:i]) + " -- " + manifest.ShellQuote(args[i:])
 		}
 	}
-	return "Try `fairlead deploy --help`; the command, if you give one, stands after --."
+	return "Try `fairlead deploy --help`. The command to run must come after --."
 }
 
-// nameless says how to find the name that a command was not given; empty where
-// that is not what is wrong.
-func nameless(wrong *kong.ParseError) string {
-	if wrong == nil || wrong.Context == nil || wrong.Context.Selected() == nil {
+// missingNameHint explains how to find an omitted service, gateway or host name. It returns "" for
+// other parse errors.
+func missingNameHint(parseErr *kong.ParseError) string {
+	if parseErr == nil || parseErr.Context == nil || parseErr.Context.Selected() == nil {
 		return ""
 	}
-	node := wrong.Context.Selected()
-	if len(node.Positional) == 0 || !strings.Contains(wrong.Error(), "<"+node.Positional[0].Name+">") {
+	node := parseErr.Context.Selected()
+	if len(node.Positional) == 0 || !strings.Contains(parseErr.Error(), "<"+node.Positional[0].Name+">") {
 		return ""
 	}
-	for what, lists := range map[string]string{"service": "get", "gateway": "gateways", "host": "hosts"} {
-		if node.Positional[0].Tag.Get("noun") == what {
-			return fmt.Sprintf("Name the %s: %s NAME; `fairlead %s` lists them. ", what, node.FullPath(), lists)
+	for noun, listCmd := range map[string]string{"service": "get", "gateway": "gateways", "host": "hosts"} {
+		if node.Positional[0].Tag.Get("noun") == noun {
+			return fmt.Sprintf("Specify a %s: %s NAME. Run `fairlead %s` to list them. ", noun, node.FullPath(), listCmd)
 		}
 	}
 	return ""
 }
 
-// isTerminal says whether w shows to a person.
 func isTerminal(w io.Writer) bool {
 	f, ok := w.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// dashed says whether "--" stands on the command line.
-func (c *call) dashed() bool { return slices.Contains(c.env.Args, "--") }
+func (c *invocation) hasDoubleDash() bool { return slices.Contains(c.env.Args, "--") }
 
 func joinLines(lines []string, indent string) string {
 	return indent + strings.Join(lines, "\n"+indent)

@@ -22,15 +22,15 @@ import (
 )
 
 const (
-	// DefaultAPI is where the API is dialled when the socket is dead.
-	DefaultAPI = "127.0.0.1:7700"
-	// dialWait is how long the API may take to take a connection.
-	dialWait = 10 * time.Second
-	// answerWait is how long an answer may take before it is said what is waited for.
-	answerWait = 10 * time.Second
+	// DefaultAPI is the default TCP address of the API. Commands fall back to it if the local socket is
+	// unavailable.
+	DefaultAPI  = "127.0.0.1:7700"
+	dialTimeout = 10 * time.Second
+	// slowResponseThreshold is how long a request may take before a warning is printed.
+	slowResponseThreshold = 10 * time.Second
 )
 
-// client is the API as a command uses it.
+// client bundles the clients of all API services.
 type client struct {
 	fairleadv1connect.ServiceAPIServiceClient
 	fairleadv1connect.DiscoveryAPIServiceClient
@@ -41,29 +41,29 @@ type client struct {
 	close    func()
 }
 
-// dial finds the API: the one that is named, or the data folder's socket, or,
-// where that is dead, the default address.
-func (c *call) dial() (*client, error) {
+// dial connects to --api if it is set. Otherwise it tries the socket in the data directory and then
+// DefaultAPI.
+func (c *invocation) dial() (*client, error) {
 	if api := c.opts.API; api != "" {
 		if path, ok := socketPath(api); ok {
-			return c.overSocket(path)
+			return c.dialSocket(path)
 		}
-		return c.overTLS(api)
+		return c.dialTLS(api)
 	}
-	cl, err := c.overSocket(filepath.Join(c.opts.Data, options.SocketName))
+	cl, err := c.dialSocket(filepath.Join(c.opts.Data, options.SocketName))
 	if err == nil {
 		return cl, nil
 	}
-	remote, tlsErr := c.overTLS(DefaultAPI)
+	remote, tlsErr := c.dialTLS(DefaultAPI)
 	if tlsErr == nil {
 		return remote, nil
 	}
 	return nil, &unreachableError{errcode.New(errcode.Unavailable,
-		"start one with `fairlead up`; or name the data folder of the one that runs by --data or FAIRLEAD_DATA",
-		"no control answers: %w; nor does %s: %w", err, DefaultAPI, tlsErr)}
+		"start a cluster with `fairlead up`, or set --data or FAIRLEAD_DATA to the data directory of a running one",
+		"no control plane found: %w; also tried %s: %w", err, DefaultAPI, tlsErr)}
 }
 
-// socketPath says whether an address is a socket's.
+// socketPath returns the path in api and reports whether api refers to a Unix socket.
 func socketPath(api string) (string, bool) {
 	if path, ok := strings.CutPrefix(api, "unix:"); ok {
 		return path, true
@@ -71,13 +71,13 @@ func socketPath(api string) (string, bool) {
 	return api, strings.Contains(api, "/")
 }
 
-func (c *call) overSocket(path string) (*client, error) {
+func (c *invocation) dialSocket(path string) (*client, error) {
 	dial := func(ctx context.Context) (net.Conn, error) { return unixsocket.Dial(ctx, path) }
 	probe, err := dial(c.ctx)
 	if err != nil {
 		return nil, &unreachableError{fmt.Errorf("cannot reach the API: %w", err)}
 	}
-	first := make(chan net.Conn, 1) // the probe is the first request's connection
+	first := make(chan net.Conn, 1) // reused for the first request
 	first <- probe
 	transport := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		select {
@@ -90,22 +90,22 @@ func (c *call) overSocket(path string) (*client, error) {
 	return c.newClient(transport, "http://fairlead"), nil
 }
 
-func (c *call) overTLS(address string) (*client, error) {
+func (c *invocation) dialTLS(address string) (*client, error) {
 	cfg, err := identity.OperatorTLS(c.opts.Data)
 	if err != nil {
 		return nil, &unreachableError{err}
 	}
-	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialWait}, Config: cfg}).DialContext(c.ctx, "tcp", address)
+	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: cfg}).DialContext(c.ctx, "tcp", address)
 	if err != nil {
 		return nil, &unreachableError{fmt.Errorf("cannot reach the API at %s: %w", address, err)}
 	}
-	_ = probe.Close() // only whether it is there was asked
+	_ = probe.Close() // only a reachability check
 	return c.newClient(&http.Transport{TLSClientConfig: cfg}, "https://"+address), nil
 }
 
-func (c *call) newClient(t *http.Transport, base string) *client {
-	hc := &http.Client{Transport: &patient{next: t, after: answerWait, tell: func() {
-		fmt.Fprintln(c.env.Stderr, "fairlead: the API has not answered for "+answerWait.String()+" and is waited for: its process may be stopped or stuck")
+func (c *invocation) newClient(t *http.Transport, base string) *client {
+	hc := &http.Client{Transport: &slowWarningTransport{next: t, after: slowResponseThreshold, warn: func() {
+		fmt.Fprintln(c.env.Stderr, "fairlead: no response from the API after "+slowResponseThreshold.String()+"; still waiting (the server may be suspended or hung)")
 	}}}
 	return &client{
 		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, base),
@@ -118,30 +118,29 @@ func (c *call) newClient(t *http.Transport, base string) *client {
 	}
 }
 
-// patient tells once per request that its answer is long in coming. Streams are
-// waited for in silence: they may have nothing to say.
-type patient struct {
+// slowWarningTransport calls warn once for each slow request. Streams are exempt because they may be
+// idle.
+type slowWarningTransport struct {
 	next  http.RoundTripper
 	after time.Duration
-	tell  func()
+	warn  func()
 }
 
-// RoundTrip is that of http.RoundTripper.
-func (p *patient) RoundTrip(r *http.Request) (*http.Response, error) {
+func (p *slowWarningTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+") {
-		defer time.AfterFunc(p.after, p.tell).Stop()
+		defer time.AfterFunc(p.after, p.warn).Stop()
 	}
 	return p.next.RoundTrip(r)
 }
 
-// unreachableError says that no API answered.
+// unreachableError marks a failure to reach the API.
 type unreachableError struct{ err error }
 
 func (e *unreachableError) Error() string { return e.err.Error() }
 func (e *unreachableError) Unwrap() error { return e.err }
 
-// unreachable says whether err came from the way to the API, not from the API.
-func unreachable(err error) bool {
+// isUnreachable reports whether err is a transport failure rather than a response from the API.
+func isUnreachable(err error) bool {
 	if _, ok := errors.AsType[*unreachableError](err); ok {
 		return true
 	}
@@ -149,20 +148,18 @@ func unreachable(err error) bool {
 	if !errors.As(err, &ce) || connect.IsWireError(err) || errors.Is(err, context.Canceled) {
 		return false
 	}
-	// What did not come by the wire was made here, of a connection that failed
-	// or of a request that could not be made.
+	// The error was generated locally, by either a failed connection or a malformed request.
 	return ce.Code() != connect.CodeInvalidArgument && ce.Code() != connect.CodeUnimplemented
 }
 
-// away says whether who follows something had better ask again: there is no
-// API, or it is on its way out or not yet in.
-func away(err error) bool {
-	return unreachable(err) || errors.Is(remote(err), errcode.Unavailable)
+// isRetryable reports whether err means that the API is unreachable, starting or shutting down.
+func isRetryable(err error) bool {
+	return isUnreachable(err) || errors.Is(apiError(err), errcode.Unavailable)
 }
 
-// remote gives what the API said its code and hint.
-func remote(err error) error {
-	if err == nil || unreachable(err) {
+// apiError restores the code and hint of an error returned by the API.
+func apiError(err error) error {
+	if err == nil || isUnreachable(err) {
 		return err
 	}
 	return errcode.FromConnect(err)
@@ -174,20 +171,20 @@ func show[Req, Resp any, Msg interface {
 	*Resp
 	proto.Message
 }](
-	c *call,
+	c *invocation,
 	rpc func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error),
 	req *Req,
 	render func(Msg),
 ) error {
 	resp, err := rpc(c.ctx, connect.NewRequest(req))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
 	m := Msg(resp.Msg)
-	if !c.out.table() {
-		return c.out.message(m)
+	if !c.out.isTable() {
+		return c.out.printProto(m)
 	}
-	plainFields(m)
+	sanitizeFields(m)
 	render(m)
 	return nil
 }

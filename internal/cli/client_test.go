@@ -24,7 +24,7 @@ func TestAnAnswerThatIsLongInComingIsSaidOnceAndWaitedFor(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			told := 0
-			p := &patient{after: answerWait, tell: func() { told++ }, next: answering(func(*http.Request) (*http.Response, error) {
+			p := &slowWarningTransport{after: slowResponseThreshold, warn: func() { told++ }, next: answering(func(*http.Request) (*http.Response, error) {
 				time.Sleep(x.takes)
 				synctest.Wait()
 				return &http.Response{Body: http.NoBody}, nil

@@ -18,33 +18,34 @@ import (
 )
 
 type deployCmd struct {
-	Name    string   `arg:"" noun:"service" help:"Name of the service: a DNS label."`
-	Command []string `arg:"" optional:"" help:"After --, the program and its arguments; with a slash in it, the program is a local file. It must listen on $$PORT; '$$(PORT)' in an argument, in single quotes, is expanded on the host. May be left out once the service exists."`
+	Name    string   `arg:"" noun:"service" help:"Name of the service. Must be a DNS label."`
+	Command []string `arg:"" optional:"" help:"Command and arguments, after --. A command containing a slash is uploaded from this machine. It must listen on $$PORT; a single-quoted '$$(PORT)' in an argument is expanded on the host. Optional for an existing service."`
 
-	Instances      *int32         `name:"instances" placeholder:"N" help:"How many instances run. Default: 1."`
+	Instances      *int32         `name:"instances" placeholder:"N" help:"Number of instances. Default: 1."`
 	Env            []string       `name:"env" sep:"none" placeholder:"K=V" help:"Set an environment variable; K- removes it. May be repeated."`
-	Dir            *string        `name:"dir" placeholder:"DIR" help:"Working directory, used in place. Default: an empty folder of the instance's own."`
-	HostName       []string       `name:"host-name" sep:"none" placeholder:"H" help:"Host name that leads here too. May be repeated; the given ones replace the list, an empty one empties it."`
-	ReadyPath      *string        `name:"ready-path" placeholder:"PATH" help:"Path that must answer 2xx or 3xx for an instance to be live."`
-	User           *string        `name:"user" placeholder:"U" help:"User that the instances run as."`
-	Concurrency    *int           `name:"concurrency" placeholder:"N" help:"Requests that an instance takes at once. Default: 100."`
-	RequestTimeout *time.Duration `name:"request-timeout" placeholder:"D" help:"Time to the first byte of a response. Default: 60s."`
-	Drain          *time.Duration `name:"drain" placeholder:"D" help:"How long old requests may go on after a handover. Default: 30s."`
-	ReadyTimeout   *time.Duration `name:"ready-timeout" placeholder:"D" help:"How long an attempt may take to become ready. Default: 60s."`
-	RequestGroup   *string        `name:"request-group" placeholder:"G" help:"Request group that revisions of this service share: one of them answers at a time. Empty gives each its own, as by default."`
-	Handover       *string        `name:"handover" placeholder:"H" help:"How a revision follows another: exclusive stops the old one before the new one starts, requests wait meanwhile; empty lets them run beside each other, as by default."`
-	NoTraffic      bool           `name:"no-traffic" help:"Leave the traffic where it is."`
-	Tag            string         `name:"tag" placeholder:"T" help:"Make TAG---NAME lead to the new revision alone."`
-	Force          bool           `name:"force" help:"Make a new revision even of what is deployed already."`
+	Dir            *string        `name:"dir" placeholder:"DIR" help:"Working directory on the host (not uploaded). Default: an empty directory per instance."`
+	HostName       []string       `name:"host-name" sep:"none" placeholder:"HOST" help:"Additional host name to route to the service. May be repeated. Replaces the current list; an empty value clears it."`
+	ReadyPath      *string        `name:"ready-path" placeholder:"PATH" help:"HTTP path of the readiness check. It must return 2xx or 3xx."`
+	User           *string        `name:"user" placeholder:"USER" help:"User that the instances run as."`
+	Concurrency    *int           `name:"concurrency" placeholder:"N" help:"Maximum concurrent requests per instance. Default: 100."`
+	RequestTimeout *time.Duration `name:"request-timeout" placeholder:"D" help:"Maximum time to the first byte of a response. Default: 60s."`
+	Drain          *time.Duration `name:"drain" placeholder:"D" help:"Time allowed for in-flight requests to finish after traffic moves to another revision. Default: 30s."`
+	ReadyTimeout   *time.Duration `name:"ready-timeout" placeholder:"D" help:"Maximum time for the new revision to become ready. Default: 60s."`
+	RequestGroup   *string        `name:"request-group" placeholder:"GROUP" help:"Request group to join. Only one revision in a group serves requests at a time. Default (empty): a separate group per revision."`
+	Handover       *string        `name:"handover" placeholder:"MODE" help:"Set to 'exclusive' to stop the old revision before starting the new one, queuing requests in between. Default (empty): the revisions overlap."`
+	NoTraffic      bool           `name:"no-traffic" help:"Deploy the revision without sending traffic to it."`
+	Tag            string         `name:"tag" placeholder:"TAG" help:"Tag the new revision, making it reachable at the host name TAG---NAME."`
+	Force          bool           `name:"force" help:"Create a new revision even if nothing has changed."`
 	waitFlags
 }
 
-// Run uploads, writes bound to what was read, and follows.
-func (cmd *deployCmd) Run(c *call) error {
+// Run uploads the executable, submits the deploy conditional on the current generation, and waits for
+// the rollout.
+func (cmd *deployCmd) Run(c *invocation) error {
 	if err := cmd.check(c); err != nil {
 		return err
 	}
-	file, err := localFile(cmd.Command)
+	file, err := localArtifact(cmd.Command)
 	if err != nil {
 		return err
 	}
@@ -53,7 +54,7 @@ func (cmd *deployCmd) Run(c *call) error {
 		return err
 	}
 	defer cl.close()
-	base, err := c.standing(cl, cmd.Name)
+	base, err := c.baseSettings(cl, cmd.Name)
 	if err != nil {
 		return err
 	}
@@ -68,55 +69,54 @@ func (cmd *deployCmd) Run(c *call) error {
 	}
 	resp, err := cl.Deploy(c.ctx, connect.NewRequest(req))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
 	if resp.Msg.GetMessage() != "" {
-		fmt.Fprintln(c.env.Stderr, plain(resp.Msg.GetMessage()))
+		fmt.Fprintln(c.env.Stderr, sanitize(resp.Msg.GetMessage()))
 	}
 	if resp.Msg.GetUnchanged() {
-		return c.unchanged(cl, cmd.Name, resp.Msg)
+		return c.printUnchanged(cl, cmd.Name, resp.Msg)
 	}
-	if attempt := attemptOf(req); !cmd.NoWait && cmd.Wait < attempt {
-		fmt.Fprintf(c.env.Stderr, "--wait %s is shorter than an attempt may take to be ready (%s): this command may end before it is known how the deploy went\n",
+	if attempt := readyTimeout(req); !cmd.NoWait && cmd.Wait < attempt {
+		fmt.Fprintf(c.env.Stderr, "warning: --wait %s is shorter than the ready timeout (%s); this command may exit before the deploy finishes\n",
 			shortDuration(cmd.Wait), shortDuration(attempt))
 	}
-	return c.follow(cl, following{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "deploy", wait: cmd.waitFlags})
+	return c.waitFor(cl, operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "deploy", wait: cmd.waitFlags})
 }
 
-// attemptOf is how long one attempt may take to be ready.
-func attemptOf(req *fairleadv1.DeployRequest) time.Duration {
+func readyTimeout(req *fairleadv1.DeployRequest) time.Duration {
 	return service.Template{ReadyTimeout: req.GetTemplate().GetReadyTimeout().AsDuration()}.ReadyDeadline()
 }
 
-// check refuses what is wrong without asking anybody.
-func (cmd *deployCmd) check(c *call) error {
+// check validates the flags locally and makes --dir absolute.
+func (cmd *deployCmd) check(c *invocation) error {
 	if err := naming.CheckServiceName(cmd.Name); err != nil {
 		return err
 	}
-	if len(cmd.Command) > 0 && !c.dashed() {
-		return errcode.New(errcode.Invalid, fmt.Sprintf("fairlead deploy %s -- %s", cmd.Name, manifest.ShellQuote(cmd.Command)), "the command must stand after --")
+	if len(cmd.Command) > 0 && !c.hasDoubleDash() {
+		return errcode.New(errcode.Invalid, fmt.Sprintf("fairlead deploy %s -- %s", cmd.Name, manifest.ShellQuote(cmd.Command)), "the command must come after --")
 	}
 	if cmd.Instances != nil && *cmd.Instances < 1 {
-		return errcode.New(errcode.Invalid, "give 1 or more", "%d instances cannot be deployed", *cmd.Instances)
+		return errcode.New(errcode.Invalid, "set --instances to 1 or more", "invalid instance count %d", *cmd.Instances)
 	}
 	if cmd.Dir != nil && *cmd.Dir != "" && !filepath.IsAbs(*cmd.Dir) {
-		// A relative folder is meant here, so here it must be.
+		// A relative path refers to this machine, so it must exist here.
 		abs, err := filepath.Abs(*cmd.Dir)
 		if err != nil {
-			return fmt.Errorf("cannot find folder %s: %w", *cmd.Dir, err)
+			return fmt.Errorf("cannot resolve directory %s: %w", *cmd.Dir, err)
 		}
 		if info, err := os.Stat(abs); err != nil || !info.IsDir() {
-			return errcode.New(errcode.Invalid, "give the absolute path that the folder has on the hosts", "there is no folder %s here", *cmd.Dir)
+			return errcode.New(errcode.Invalid, "for a directory that exists only on the hosts, use an absolute path", "directory %s does not exist on this machine", *cmd.Dir)
 		}
 		*cmd.Dir = abs
 	}
 	return nil
 }
 
-// standing returns the settings that a deploy starts from, or nil for a new service.
-func (c *call) standing(cl *client, name string) (*fairleadv1.Service, error) {
+// baseSettings returns the settings that a deploy starts from, or nil for a new service.
+func (c *invocation) baseSettings(cl *client, name string) (*fairleadv1.Service, error) {
 	resp, err := cl.GetService(c.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: name}))
-	if err = remote(err); errors.Is(err, errcode.NotFound) {
+	if err = apiError(err); errors.Is(err, errcode.NotFound) {
 		return nil, nil
 	}
 	if err != nil {
@@ -130,7 +130,7 @@ func (c *call) standing(cl *client, name string) (*fairleadv1.Service, error) {
 	return resp.Msg.GetService(), nil
 }
 
-// request merges the flags with what stands.
+// request builds the deploy request by applying the flags to base.
 func (cmd *deployCmd) request(base *fairleadv1.Service, file *artifact) (*fairleadv1.DeployRequest, error) {
 	flags := service.DeployFlags{
 		Command: cmd.Command, Env: cmd.Env, Dir: cmd.Dir, HostNames: cmd.HostName, ReadyPath: cmd.ReadyPath, User: cmd.User,
@@ -140,7 +140,7 @@ func (cmd *deployCmd) request(base *fairleadv1.Service, file *artifact) (*fairle
 		flags.Command = append([]string{filepath.Base(file.path)}, cmd.Command[1:]...)
 		flags.Artifact = file.digest
 	}
-	t, hosts, err := flags.Merge(desiredOf(base))
+	t, hosts, err := flags.Merge(toDesired(base))
 	if err != nil {
 		return nil, err
 	}
@@ -150,7 +150,7 @@ func (cmd *deployCmd) request(base *fairleadv1.Service, file *artifact) (*fairle
 	if cmd.Handover != nil {
 		t.Handover = *cmd.Handover
 	}
-	if err := t.Check(); err != nil {
+	if err := t.Validate(); err != nil {
 		return nil, err
 	}
 	req := &fairleadv1.DeployRequest{
@@ -163,8 +163,8 @@ func (cmd *deployCmd) request(base *fairleadv1.Service, file *artifact) (*fairle
 	return req, nil
 }
 
-// desiredOf is as much of the document as flags are merged with.
-func desiredOf(s *fairleadv1.Service) *service.Desired {
+// toDesired converts the fields of s that are needed to merge deploy flags.
+func toDesired(s *fairleadv1.Service) *service.Desired {
 	if s == nil {
 		return nil
 	}

@@ -7,13 +7,13 @@ import (
 )
 
 type diffCmd struct {
-	documentFlag
-	ShowEnv bool `name:"show-env" help:"Show the values of environment variables too."`
+	fileFlag
+	ShowEnv bool `name:"show-env" help:"Show the values of environment variables."`
 }
 
-// Run compares, and exits with 1 where something differs.
-func (cmd *diffCmd) Run(c *call) error {
-	all, err := cmd.read(c)
+// Run exits with ExitFailed if there are differences.
+func (cmd *diffCmd) Run(c *invocation) error {
+	all, err := cmd.load(c)
 	if err != nil {
 		return err
 	}
@@ -24,13 +24,13 @@ func (cmd *diffCmd) Run(c *call) error {
 	defer cl.close()
 	out := []manifest.Difference{}
 	for _, d := range all {
-		base, err := c.standing(cl, d.Metadata.Name)
+		base, err := c.baseSettings(cl, d.Metadata.Name)
 		if err != nil {
 			return err
 		}
 		out = append(out, manifest.Diff(base, d.request, cmd.ShowEnv)...)
 	}
-	if err := c.out.tellDifferences(out); err != nil {
+	if err := c.out.printDifferences(out); err != nil {
 		return err
 	}
 	if len(out) > 0 {
@@ -39,9 +39,9 @@ func (cmd *diffCmd) Run(c *call) error {
 	return nil
 }
 
-func (p *printer) tellDifferences(all []manifest.Difference) error {
-	if !p.table() {
-		return p.value(all)
+func (p *printer) printDifferences(all []manifest.Difference) error {
+	if !p.isTable() {
+		return p.printValue(all)
 	}
 	last := ""
 	for _, d := range all {
@@ -49,12 +49,12 @@ func (p *printer) tellDifferences(all []manifest.Difference) error {
 			last = d.Service
 			p.line("%s", d.Service)
 		}
-		d.Current, d.Desired = plain(d.Current), plain(d.Desired)
+		d.Current, d.Desired = sanitize(d.Current), sanitize(d.Desired)
 		if d.Current != "" {
-			p.line("%s", p.paint(red, fmt.Sprintf("- %-16s %s", d.Field, d.Current)))
+			p.line("%s", p.colorize(red, fmt.Sprintf("- %-16s %s", d.Field, d.Current)))
 		}
 		if d.Desired != "" {
-			p.line("%s", p.paint(green, fmt.Sprintf("+ %-16s %s", d.Field, d.Desired)))
+			p.line("%s", p.colorize(green, fmt.Sprintf("+ %-16s %s", d.Field, d.Desired)))
 		}
 	}
 	return nil

@@ -17,77 +17,81 @@ import (
 )
 
 type drillCmd struct {
-	ControlPlane drillControlPlaneCmd `cmd:"" name:"control-plane" help:"Keep control away for a while on the running system, and say whether anybody's calls failed for it."`
-	End          drillEndCmd          `cmd:"" help:"End a drill early: control answers again."`
+	ControlPlane drillControlPlaneCmd `cmd:"" name:"control-plane" help:"Simulate a control-plane outage and report whether requests failed."`
+	End          drillEndCmd          `cmd:"" help:"Stop the current drill and resume the control plane."`
 }
 
 type drillControlPlaneCmd struct {
-	For time.Duration `name:"for" placeholder:"DURATION" default:"30s" help:"How long control answers no stream: 5s to 1h. Default: ${default}."`
-	Yes bool          `name:"yes" help:"Do not ask."`
+	For time.Duration `name:"for" placeholder:"DURATION" default:"30s" help:"Length of the outage, from 5s to 1h. Default: ${default}."`
+	Yes bool          `name:"yes" help:"Skip the confirmation prompt."`
 }
 
-const drillWarning = `For %s control will do nothing: it answers no stream of gateways, callers, relays, hosts and probers, places and replaces nothing, and takes note of no
-failure. What is deployed or edited meanwhile is recorded and done afterwards. Callers route by what they hold, and by their own eyes; an instance that
-dies is not replaced before its host is led again. The API goes on: fairlead cluster drill end ends it at once, and it ends by itself though this command is killed.
+const drillWarning = `This drill suspends the control plane for %s. During that time:
+  - Gateways, clients, relays, hosts and probers are disconnected from it.
+  - Clients route from cached views and rely on their own failure detection.
+  - The control plane does not detect failures or replace instances.
+  - The API stays available. Changes are recorded and applied after the drill.
+To stop early, run 'fairlead cluster drill end'. The drill finishes on time even if this
+command is killed.
 `
 
-// Run makes the drill, follows it, and exits with 1 where the claim did not hold.
-func (cmd *drillControlPlaneCmd) Run(c *call, cl *client) error {
-	// What cannot begin is refused before anybody is asked.
-	ready, err := cl.PrepareDrill(c.ctx, connect.NewRequest(&fairleadv1.PrepareDrillRequest{Length: durationpb.New(cmd.For)}))
+// Run starts the drill and waits for it. It exits with ExitFailed if the drill fails.
+func (cmd *drillControlPlaneCmd) Run(c *invocation, cl *client) error {
+	// Check the preconditions before prompting.
+	ready, err := cl.PrepareDrill(c.ctx, connect.NewRequest(&fairleadv1.PrepareDrillRequest{Duration: durationpb.New(cmd.For)}))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
-	if c.out.table() {
-		c.out.line(drillWarning, span(cmd.For))
-		c.out.tellDoubts(ready.Msg)
+	if c.out.isTable() {
+		c.out.line(drillWarning, formatDuration(cmd.For))
+		c.out.printDrillWarnings(ready.Msg)
 	}
-	if !cmd.Yes && !c.confirmed() {
-		return errcode.New(errcode.Invalid, "answer yes, or give --yes", "the drill was not begun")
+	if !cmd.Yes && !c.confirm() {
+		return errcode.New(errcode.Invalid, "type yes at the prompt, or pass --yes", "drill not started: confirmation required")
 	}
-	if _, err := cl.StartDrill(c.ctx, connect.NewRequest(&fairleadv1.StartDrillRequest{Length: durationpb.New(cmd.For)})); err != nil {
-		return remote(err)
+	if _, err := cl.StartDrill(c.ctx, connect.NewRequest(&fairleadv1.StartDrillRequest{Duration: durationpb.New(cmd.For)})); err != nil {
+		return apiError(err)
 	}
-	d, err := c.followDrill(cl)
+	d, err := c.waitForDrill(cl)
 	if err != nil {
 		return err
 	}
-	if c.out.table() {
-		plainFields(d)
-		c.out.tellDrill(d)
-	} else if err := c.out.message(d); err != nil {
+	if c.out.isTable() {
+		sanitizeFields(d)
+		c.out.printDrill(d)
+	} else if err := c.out.printProto(d); err != nil {
 		return err
 	}
-	if !d.GetVerdict().GetHeld() {
+	if !d.GetVerdict().GetPassed() {
 		return exitError{ExitFailed}
 	}
 	return nil
 }
 
-// tellDoubts names who would not route as they should.
-func (p *printer) tellDoubts(m *fairleadv1.PrepareDrillResponse) {
-	if len(m.GetDoubts()) == 0 {
-		p.line("%d are connected; every gateway and caller in the table of who may route holds what it needs", m.GetParties())
+// printDrillWarnings lists the gateways and clients that may misroute during the outage.
+func (p *printer) printDrillWarnings(m *fairleadv1.PrepareDrillResponse) {
+	if len(m.GetWarnings()) == 0 {
+		p.line("Connections: %d. All gateways and clients are ready to route from their caches.", m.GetParticipants())
 		return
 	}
-	p.line("%d are connected; of these would not route as they should:", m.GetParties())
-	for _, d := range m.GetDoubts() {
-		p.line("  %s", p.paint(red, alertText(d)))
+	p.line("Connections: %d. The following may not route correctly during the outage:", m.GetParticipants())
+	for _, d := range m.GetWarnings() {
+		p.line("  %s", p.colorize(red, alertText(d)))
 	}
 }
 
-// confirmed asks a person, where there is one.
-func (c *call) confirmed() bool {
+// confirm prompts for confirmation. It returns false if output is not a terminal.
+func (c *invocation) confirm() bool {
 	if !c.out.terminal {
 		return false
 	}
-	fmt.Fprint(c.out, "Begin? Type yes: ")
+	fmt.Fprint(c.out, "Start the drill? Type yes: ")
 	answer, err := bufio.NewReader(io.LimitReader(c.env.Stdin, 100)).ReadString('\n')
 	return err == nil && strings.TrimSpace(answer) == "yes"
 }
 
-// followDrill waits for its end. One that is interrupted ends the drill.
-func (c *call) followDrill(cl *client) (*fairleadv1.Drill, error) {
+// waitForDrill polls until the drill finishes. If the command is interrupted, it stops the drill.
+func (c *invocation) waitForDrill(cl *client) (*fairleadv1.Drill, error) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	state := ""
@@ -96,10 +100,10 @@ func (c *call) followDrill(cl *client) (*fairleadv1.Drill, error) {
 		case <-c.ctx.Done():
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(c.ctx), 5*time.Second)
 			defer cancel()
-			if _, err := cl.EndDrill(ctx, connect.NewRequest(&fairleadv1.EndDrillRequest{})); err != nil {
-				return nil, fmt.Errorf("interrupted, and the drill goes on until its time has passed: %w", remote(err))
+			if _, err := cl.StopDrill(ctx, connect.NewRequest(&fairleadv1.StopDrillRequest{})); err != nil {
+				return nil, fmt.Errorf("interrupted, but cannot stop the drill; it will run for its full duration: %w", apiError(err))
 			}
-			return nil, fmt.Errorf("interrupted: control answers again: %w", c.ctx.Err())
+			return nil, fmt.Errorf("drill interrupted; the control plane has resumed: %w", c.ctx.Err())
 		case <-tick.C:
 		}
 		resp, err := cl.GetDrill(c.ctx, connect.NewRequest(&fairleadv1.GetDrillRequest{}))
@@ -107,80 +111,79 @@ func (c *call) followDrill(cl *client) (*fairleadv1.Drill, error) {
 			if c.ctx.Err() != nil {
 				continue
 			}
-			return nil, fmt.Errorf("the drill goes on, and its verdict is in its record: %w", remote(err))
+			return nil, fmt.Errorf("cannot get the drill's status (the drill continues and its result will be recorded): %w", apiError(err))
 		}
 		d := resp.Msg.GetDrill()
-		if d.GetState() != state && c.out.table() {
+		if d.GetState() != state && c.out.isTable() {
 			state = d.GetState()
 			switch state {
 			case "outage":
-				c.out.line("control is away; %d were connected", d.GetParties())
-			case "return":
-				c.out.line("control answers again after %s", spanOf(d.GetElapsed()))
+				c.out.line("Control plane suspended; %d connections closed.", d.GetParticipants())
+			case "recovery":
+				c.out.line("Control plane resumed after %s.", durationText(d.GetElapsed()))
 			}
 		}
-		if d.GetState() == "over" {
+		if d.GetState() == "finished" {
 			return d, nil
 		}
 	}
 }
 
-func (p *printer) tellDrill(d *fairleadv1.Drill) {
+func (p *printer) printDrill(d *fairleadv1.Drill) {
 	v := d.GetVerdict()
-	p.line("%d of %d are back, the last one after %s", d.GetBack(), d.GetParties(), spanOf(v.GetReturned()))
-	p.line("%d calls were made without control; %d failed at an instance, %d had nowhere to go; the oldest view was %s old", v.GetCalls(), v.GetFailed(), v.GetUnroutable(), spanOf(v.GetOldest()))
-	p.line("the table of who may route by what: %d asked for by name, the most silent one heard %s ago", v.GetAsked(), spanOf(v.GetSilent()))
-	p.tellRoutersAfter(d.GetRouters())
+	p.line("Reconnected: %d of %d, the last after %s", d.GetReconnected(), d.GetParticipants(), durationText(v.GetRecoveryTime()))
+	p.line("Requests during the outage: %d total, %d failed at an instance, %d unroutable; oldest cached view: %s", v.GetCalls(), v.GetFailed(), v.GetUnroutable(), durationText(v.GetMaxStaleness()))
+	p.line("Gateways and clients checked: %d; least recently seen: %s ago", v.GetRoutersChecked(), durationText(v.GetMaxLastSeenAge()))
+	p.printDrillClients(d.GetRouters())
 	for _, n := range v.GetNotes() {
 		p.line("note: %s", alertText(n))
 	}
-	for _, a := range v.GetAgainst() {
-		p.line("%s", p.paint(red, "against: "+alertText(a)))
+	for _, a := range v.GetViolations() {
+		p.line("%s", p.colorize(red, "violation: "+alertText(a)))
 	}
-	if v.GetHeld() {
-		p.line("%s", p.paint(green, "the claim held: no call failed for want of control, and everybody in the table stands as before"))
+	if v.GetPassed() {
+		p.line("%s", p.colorize(green, "Drill passed: the outage caused no request failures, and all gateways and clients recovered."))
 	} else {
-		p.line("%s", p.paint(red, "the claim did not hold"))
+		p.line("%s", p.colorize(red, "Drill failed."))
 	}
 }
 
-// routersShown are listed for people; all are in the answer.
-const routersShown = 20
+// maxDrillRows limits table output. JSON and YAML output is complete.
+const maxDrillRows = 20
 
-func (p *printer) tellRoutersAfter(all []*fairleadv1.DrillRouter) {
+func (p *printer) printDrillClients(all []*fairleadv1.DrillRouter) {
 	var rows [][]string
-	for _, r := range all[:min(len(all), routersShown)] {
-		holds := fmt.Sprintf("%d of %d newest", r.GetCurrent(), r.GetServices())
+	for _, r := range all[:min(len(all), maxDrillRows)] {
+		views := fmt.Sprintf("%d of %d current", r.GetCurrent(), r.GetServices())
 		if r.GetServices() == 0 {
-			holds = "-"
+			views = "-"
 		}
 		rows = append(rows, []string{
-			r.GetRole() + "/" + r.GetName(), fmt.Sprintf("%d of %d", r.GetAfter(), r.GetBefore()), holds, cmp.Or(r.GetServes(), "-"),
-			spanOf(r.GetSilent()), cmp.Or(messages(r.GetAgainst()), "-"),
+			r.GetRole() + "/" + r.GetName(), fmt.Sprintf("%d of %d", r.GetAfter(), r.GetBefore()), views, cmp.Or(r.GetServing(), "-"),
+			durationText(r.GetLastSeenAge()), cmp.Or(joinMessages(r.GetViolations()), "-"),
 		})
 	}
 	if len(rows) > 0 {
-		p.rows("WHO BACK VIEWS SERVES HEARD AGAINST", rows)
+		p.printTable("CLIENT RECONNECTED VIEWS ROUTES LAST-SEEN VIOLATIONS", rows)
 	}
 	if more := len(all) - len(rows); more > 0 {
-		p.line("and %d more: -o json has them", more)
+		p.line("%d more not shown; use -o json to list all", more)
 	}
 }
 
 type drillEndCmd struct{}
 
-// Run ends it.
-func (cmd *drillEndCmd) Run(c *call, cl *client) error {
-	if _, err := cl.EndDrill(c.ctx, connect.NewRequest(&fairleadv1.EndDrillRequest{})); err != nil {
-		return remote(err)
+func (cmd *drillEndCmd) Run(c *invocation, cl *client) error {
+	if _, err := cl.StopDrill(c.ctx, connect.NewRequest(&fairleadv1.StopDrillRequest{})); err != nil {
+		return apiError(err)
 	}
-	if c.out.table() {
-		c.out.line("control answers again")
+	if c.out.isTable() {
+		c.out.line("Control plane resumed.")
 	}
 	return nil
 }
 
-func messages(all []*fairleadv1.Condition) (text string) {
+func joinMessages(all []*fairleadv1.Condition) (text string) {
 	for _, c := range all {
 		text += " " + c.GetMessage()
 	}

@@ -55,62 +55,62 @@ func TestTheExitCodeSaysWhetherItWasDoneFailedRefusedOrUnreachable(t *testing.T)
 		line string
 		code int
 	}{
-		{"--help", ExitDone},
-		{"--version", ExitDone},
-		{"version", ExitDone},
-		{"get", ExitDone},
-		{"cluster info", ExitDone},
-		{"hosts", ExitDone},
-		{"gateways", ExitDone},
-		{"token create --role host", ExitDone},
-		{"deploy hello -- python3", ExitDone},
-		{"deploy hello", ExitDone},
-		{"get hello", ExitDone},
-		{"status hello", ExitDone},
-		{"rollout history hello", ExitDone},
-		{"explain hello", ExitDone},
-		{"events hello", ExitDone},
-		{"instances hello", ExitDone},
-		{"health history hello", ExitDone},
-		{"contract get hello", ExitDone},
-		{"health flaps hello", ExitDone},
-		{"health flaps helo", ExitRefused},
-		{"source diff", ExitDone},
-		{"instances helo", ExitRefused},
-		{"health history helo", ExitRefused},
-		{"contract get helo", ExitRefused},
-		{"contract set hello -f /no/such/file", ExitRefused},
-		{"explain hello/01ABD", ExitRefused},
-		{"logs hello --instance 01ABC", ExitDone},
-		{"scale hello 2", ExitDone},
-		{"nothing", ExitRefused},
-		{"--output xml get", ExitRefused},
-		{"deploy", ExitRefused},
-		{"deploy hello python3", ExitRefused},
-		{"deploy Hello -- python3", ExitRefused},
-		{"deploy hello -- ./no-such-file", ExitRefused},
-		{"scale hello 0", ExitRefused},
-		{"scale hello two", ExitRefused},
-		{"scale hello 4294967298", ExitRefused}, // which 32 bits hold as 2
-		{"deploy hello --instances 4294967298", ExitRefused},
-		{"events hello --limit 4294967298", ExitRefused},
-		{"scale helo 2", ExitRefused},
-		{"status helo", ExitRefused},
-		{"explain helo", ExitRefused},
-		{"rollout history helo", ExitRefused},
-		{"events helo", ExitRefused},
-		{"logs helo", ExitRefused},
-		{"delete helo", ExitRefused},
-		{"traffic hello LATEST=90", ExitRefused},
-		{"traffic hello LATEST", ExitRefused},
-		{"rollback hello --to hello-00009", ExitRefused},
-		{"abort hello", ExitRefused},
-		{"rollout resume hello", ExitRefused},
-		{"apply -f /no/such/file", ExitRefused},
-		{"diff -f /no/such/file", ExitRefused},
-		{"gateways retire nobody", ExitRefused},
-		{"hosts retire nobody", ExitRefused},
-		{"token create --role king", ExitRefused},
+		{"--help", ExitOK},
+		{"--version", ExitOK},
+		{"version", ExitOK},
+		{"get", ExitOK},
+		{"cluster info", ExitOK},
+		{"hosts", ExitOK},
+		{"gateways", ExitOK},
+		{"token create --role host", ExitOK},
+		{"deploy hello -- python3", ExitOK},
+		{"deploy hello", ExitOK},
+		{"get hello", ExitOK},
+		{"status hello", ExitOK},
+		{"rollout history hello", ExitOK},
+		{"explain hello", ExitOK},
+		{"events hello", ExitOK},
+		{"instances hello", ExitOK},
+		{"health history hello", ExitOK},
+		{"contract get hello", ExitOK},
+		{"health flaps hello", ExitOK},
+		{"health flaps helo", ExitInvalid},
+		{"source diff", ExitOK},
+		{"instances helo", ExitInvalid},
+		{"health history helo", ExitInvalid},
+		{"contract get helo", ExitInvalid},
+		{"contract set hello -f /no/such/file", ExitInvalid},
+		{"explain hello/01ABD", ExitInvalid},
+		{"logs hello --instance 01ABC", ExitOK},
+		{"scale hello 2", ExitOK},
+		{"nothing", ExitInvalid},
+		{"--output xml get", ExitInvalid},
+		{"deploy", ExitInvalid},
+		{"deploy hello python3", ExitInvalid},
+		{"deploy Hello -- python3", ExitInvalid},
+		{"deploy hello -- ./no-such-file", ExitInvalid},
+		{"scale hello 0", ExitInvalid},
+		{"scale hello two", ExitInvalid},
+		{"scale hello 4294967298", ExitInvalid}, // which 32 bits hold as 2
+		{"deploy hello --instances 4294967298", ExitInvalid},
+		{"events hello --limit 4294967298", ExitInvalid},
+		{"scale helo 2", ExitInvalid},
+		{"status helo", ExitInvalid},
+		{"explain helo", ExitInvalid},
+		{"rollout history helo", ExitInvalid},
+		{"events helo", ExitInvalid},
+		{"logs helo", ExitInvalid},
+		{"delete helo", ExitInvalid},
+		{"traffic hello LATEST=90", ExitInvalid},
+		{"traffic hello LATEST", ExitInvalid},
+		{"rollback hello --to hello-00009", ExitInvalid},
+		{"abort hello", ExitInvalid},
+		{"rollout resume hello", ExitInvalid},
+		{"apply -f /no/such/file", ExitInvalid},
+		{"diff -f /no/such/file", ExitInvalid},
+		{"gateways retire nobody", ExitInvalid},
+		{"hosts retire nobody", ExitInvalid},
+		{"token create --role king", ExitInvalid},
 		{"up", ExitFailed}, // of a role that ends with an error
 		{"--api 127.0.0.1:1 get", ExitUnreachable},
 		{"--api /no/such.sock deploy hello -- python3", ExitUnreachable},
@@ -124,14 +124,14 @@ func TestTheExitCodeSaysWhetherItWasDoneFailedRefusedOrUnreachable(t *testing.T)
 	if code, _, _ := p.run("deploy", "hello", "--env", "A=b", "--wait", "100ms"); code != ExitFailed {
 		t.Errorf("a wait that is over: exit code %d", code)
 	}
-	if code, _, _ := p.run("delete", "hello", "--no-wait"); code != ExitDone {
+	if code, _, _ := p.run("delete", "hello", "--no-wait"); code != ExitOK {
 		t.Errorf("a change that is not waited for: exit code %d", code)
 	}
 }
 
 func TestADifferenceOrALagIsAnExitCode(t *testing.T) {
 	p := newPlaneFor(t)
-	if code, out, _ := p.run("source", "diff"); code != ExitDone || !strings.Contains(out, "no row differs") {
+	if code, out, _ := p.run("source", "diff"); code != ExitOK || !strings.Contains(out, "no row differs") {
 		t.Errorf("without a difference: exit code %d\n%s", code, out)
 	}
 	p.must(t, "lags", "11s")
@@ -141,7 +141,7 @@ func TestADifferenceOrALagIsAnExitCode(t *testing.T) {
 	p.must(t, "lags", "1s")
 	p.must(t, "differs", "hello", "i1")
 	for _, form := range []string{"table", "json"} {
-		if code, out, _ := p.run("source", "diff", "-o", form); code != ExitFailed || !strings.Contains(out, "held") {
+		if code, out, _ := p.run("source", "diff", "-o", form); code != ExitFailed || !strings.Contains(out, "unconfirmed") {
 			t.Errorf("with a difference: exit code %d\n%s", code, out)
 		}
 	}
@@ -150,7 +150,7 @@ func TestADifferenceOrALagIsAnExitCode(t *testing.T) {
 func TestACondemnedContractIsAnExitCode(t *testing.T) {
 	p := newPlaneFor(t)
 	p.must(t, "automatic", "on")
-	if code, _, stderr := p.run("deploy", "hello", "--", "python3"); code != ExitDone {
+	if code, _, stderr := p.run("deploy", "hello", "--", "python3"); code != ExitOK {
 		t.Fatal(stderr)
 	}
 	file := filepath.Join(t.TempDir(), "contract.yaml")
@@ -159,10 +159,10 @@ func TestACondemnedContractIsAnExitCode(t *testing.T) {
 		code     int
 		says     string
 	}{
-		{"{}", ExitDone, "would not have tripped"},
-		{"outByOutcomes: 0.09\ndegradeAt: 0.09\nin: 0.05", ExitFailed, "i1        not       failing-callers"},
-		{"worse: 0.01", ExitFailed, "it would be refused: worse is 10"},
-		{"wrose: 0.1", ExitRefused, ""},
+		{"{}", ExitOK, "would not have tripped"},
+		{"errorRateThreshold: 0.09\ndegradedThreshold: 0.09\nrecoveryThreshold: 0.05", ExitFailed, "i1        not       failing-requests"},
+		{"outlierMargin: 0.01", ExitFailed, "it would be refused: outlierMargin is 10"},
+		{"wrose: 0.1", ExitInvalid, ""},
 	} {
 		if err := os.WriteFile(file, []byte(c.contract), 0o600); err != nil {
 			t.Fatal(err)
@@ -175,7 +175,7 @@ func TestACondemnedContractIsAnExitCode(t *testing.T) {
 			t.Errorf("%s as JSON: exit code %d", c.contract, code)
 		}
 	}
-	if code, _, _ := p.run("contract", "test", "hello", "-f", file, "--since", "200h"); code != ExitRefused {
+	if code, _, _ := p.run("contract", "test", "hello", "-f", file, "--since", "200h"); code != ExitInvalid {
 		t.Errorf("a window that nothing is kept of: exit code %d", code)
 	}
 }
@@ -183,11 +183,11 @@ func TestACondemnedContractIsAnExitCode(t *testing.T) {
 func TestAContractTestOverEvidenceMostOfWhichIsLostDoesNotPassUnlessThatIsAccepted(t *testing.T) {
 	p := newPlaneFor(t)
 	p.must(t, "automatic", "on")
-	if code, _, stderr := p.run("deploy", "hello", "--", "python3"); code != ExitDone {
+	if code, _, stderr := p.run("deploy", "hello", "--", "python3"); code != ExitOK {
 		t.Fatal(stderr)
 	}
 	mild, wrong := filepath.Join(t.TempDir(), "mild.yaml"), filepath.Join(t.TempDir(), "wrong.yaml")
-	for file, contract := range map[string]string{mild: "{}", wrong: "outByOutcomes: 0.09\ndegradeAt: 0.09\nin: 0.05"} {
+	for file, contract := range map[string]string{mild: "{}", wrong: "errorRateThreshold: 0.09\ndegradedThreshold: 0.09\nrecoveryThreshold: 0.05"} {
 		if err := os.WriteFile(file, []byte(contract), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -198,10 +198,10 @@ func TestAContractTestOverEvidenceMostOfWhichIsLostDoesNotPassUnlessThatIsAccept
 		code       int
 		says, not  string
 	}{
-		{"300", "-f " + mild, ExitDone, "would not have tripped", little},
-		{"301", "-f " + mild, ExitUnknown, little, "would not have tripped"},
-		{"301", "-o json -f " + mild, ExitUnknown, `"inconclusive": "of the 601 s`, ""},
-		{"601", "-f " + mild + " --allow-partial", ExitDone, little, "it is not known"},
+		{"300", "-f " + mild, ExitOK, "would not have tripped", little},
+		{"301", "-f " + mild, ExitInconclusive, little, "would not have tripped"},
+		{"301", "-o json -f " + mild, ExitInconclusive, `"inconclusive": "of the 601 s`, ""},
+		{"601", "-f " + mild + " --allow-partial", ExitOK, little, "it is not known"},
 		{"601", "-f " + wrong, ExitFailed, "condemned", "it is not known"}, // what it would have done, it would have
 	} {
 		p.must(t, "loses", c.lost)
@@ -227,7 +227,7 @@ func TestAWaitThatIsShorterThanAnAttemptIsSaid(t *testing.T) {
 	} {
 		args := append(append([]string{"deploy", "hello"}, strings.Fields(c.flags)...), "--", "python3")
 		code, _, stderr := p.run(args...)
-		if said := strings.Contains(stderr, "is shorter than an attempt may take"); code != ExitDone || said != c.said {
+		if said := strings.Contains(stderr, "is shorter than an attempt may take"); code != ExitOK || said != c.said {
 			t.Errorf("%s: exit code %d, it says %q", c.flags, code, stderr)
 		}
 	}
@@ -236,7 +236,7 @@ func TestAWaitThatIsShorterThanAnAttemptIsSaid(t *testing.T) {
 func TestWhatIsRefusedSaysWhatToDo(t *testing.T) {
 	p := newPlaneFor(t)
 	p.must(t, "automatic", "on")
-	if code, _, stderr := p.run("deploy", "hello", "--", "python3"); code != ExitDone {
+	if code, _, stderr := p.run("deploy", "hello", "--", "python3"); code != ExitOK {
 		t.Fatal(stderr)
 	}
 	for _, line := range []string{
@@ -274,7 +274,7 @@ func (p *plane) answersWith(t *testing.T, line, keys string) {
 		if form == "json" {
 			err = json.Unmarshal([]byte(out), &v)
 		}
-		if got := strings.Join(keysOf(v), " "); code != ExitDone || err != nil || got != keys {
+		if got := strings.Join(keysOf(v), " "); code != ExitOK || err != nil || got != keys {
 			t.Errorf("fairlead %s -o %s: code %d %v %s, keys\n%s, expected\n%s", line, form, code, err, stderr, got, keys)
 		}
 	}
@@ -298,14 +298,14 @@ func TestEveryReadingCommandHasTheSameKeysEmptyOrFullInJSONAndYAML(t *testing.T)
 	const ended = "hint lastLines outcome reason reasonCode retryAt revision serving step traffic url"
 	for _, r := range append([][2]string{
 		{"deploy hello --env A=1 -- python3", ended}, // changes, and changes nothing the second time
-		{"get hello", "at by deleted generation hostNames instances paused round service template traffic"},
-		{"status hello", "alerts deleting deployment failedRelease generation health hostNames instances missing notes observedGeneration paused pinned refused revisions routes service stops traffic url view viewHolders wantedTraffic warm warmUntil"},
+		{"get hello", "deleted generation hostNames instances paused restartGeneration service template traffic updatedAt updatedBy"},
+		{"status hello", "alerts deleting denied deployment desiredTraffic failedRelease generation health hostNames instances missingCredits notes observedGeneration paused pinned revisions routes service stops subscribers traffic url view warm warmUntil"},
 		{"rollout history hello", "revisions"},
 		{"explain hello", "health sections service summary"},
 		{"events hello", "events"},
-		{"clients routes hello", "callers more plan routers routes service stops unheard view"},
+		{"clients routes hello", "callers omitted plan routers routes service stops unreachableRelays view"},
 		{"instances hello", "guards health instances observing service"},
-		{"health history hello", "missing policies transitions"},
+		{"health history hello", "incompleteReason policies transitions"},
 		{"contract get hello", "contract declared service"},
 		{"health flaps hello", "changes observing quarantines service"},
 		{"rollback hello --to hello-00001 --dry-run", "generation reason reasonCode revision warm"},
@@ -333,7 +333,7 @@ func TestADataFolderIsTheSameFromEveryFolder(t *testing.T) {
 	}
 	var asked options.Up
 	env := Env{Args: []string{"--data", "rel/data", "up"}, Stdout: io.Discard, Stderr: io.Discard, Getenv: func(string) string { return "" }, Roles: upRoles{asked: &asked}}
-	if code := Run(context.Background(), env); code != ExitDone || asked.Data != filepath.Join(here, "rel/data") {
+	if code := Run(context.Background(), env); code != ExitOK || asked.Data != filepath.Join(here, "rel/data") {
 		t.Errorf("code %d, the data folder is %q, not an absolute path", code, asked.Data)
 	}
 }

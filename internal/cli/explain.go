@@ -7,19 +7,19 @@ import (
 )
 
 type explainCmd struct {
-	Name string `arg:"" name:"service[/instance]" noun:"service" help:"Name of the service, or of one instance of it: SERVICE/INSTANCE."`
+	Name string `arg:"" name:"service[/instance]" noun:"service" help:"Name of the service, optionally followed by an instance ID."`
 }
 
-func (cmd *explainCmd) Run(c *call, cl *client) error {
-	if service, instance, of := strings.Cut(cmd.Name, "/"); of {
+func (cmd *explainCmd) Run(c *invocation, cl *client) error {
+	if service, instance, ok := strings.Cut(cmd.Name, "/"); ok {
 		return c.explainInstance(cl, service, instance)
 	}
 	req := &fairleadv1.ExplainServiceRequest{Service: cmd.Name}
 	return show(c, cl.ExplainService, req, func(m *fairleadv1.ExplainServiceResponse) {
 		c.out.line("%s: %s", m.GetService(), m.GetSummary().GetMessage())
-		c.out.health(m.GetHealth())
+		c.out.printHealth(m.GetHealth())
 		for _, s := range m.GetSections() {
-			c.out.line("\n%s", c.out.paint(bold, s.GetTitle()))
+			c.out.line("\n%s", c.out.colorize(bold, s.GetTitle()))
 			for _, l := range s.GetLines() {
 				c.out.line("  %s", l.GetMessage())
 			}

@@ -11,38 +11,38 @@ import (
 )
 
 type getCmd struct {
-	Name    string `arg:"" optional:"" noun:"service" help:"Name of the service; all services when it is left out."`
-	ShowEnv bool   `name:"show-env" help:"Show the values of environment variables too."`
+	Name    string `arg:"" optional:"" noun:"service" help:"Name of the service. Omit it to list all services."`
+	ShowEnv bool   `name:"show-env" help:"Show the values of environment variables."`
 }
 
-func (cmd *getCmd) Run(c *call, cl *client) error {
+func (cmd *getCmd) Run(c *invocation, cl *client) error {
 	if cmd.Name == "" {
-		return c.getAll(cl)
+		return c.listServices(cl)
 	}
 	resp, err := cl.GetService(c.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: cmd.Name}))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
 	s := resp.Msg.GetService()
 	if !cmd.ShowEnv {
-		s = hideEnv(s)
+		s = redactEnv(s)
 	}
-	if !c.out.table() {
-		return c.out.message(s)
+	if !c.out.isTable() {
+		return c.out.printProto(s)
 	}
-	plainFields(s)
-	c.out.service(s)
+	sanitizeFields(s)
+	c.out.printService(s)
 	status, err := cl.GetStatus(c.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: cmd.Name}))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
-	plainFields(status.Msg)
+	sanitizeFields(status.Msg)
 	c.out.line("%-16s %s", "health", healthText(status.Msg.GetHealth()))
 	return nil
 }
 
-// hideEnv is s with the names of its environment and not the values.
-func hideEnv(s *fairleadv1.Service) *fairleadv1.Service {
+// redactEnv returns a copy of s with the values of environment variables redacted.
+func redactEnv(s *fairleadv1.Service) *fairleadv1.Service {
 	out := proto.CloneOf(s)
 	for k := range out.GetTemplate().GetEnv() {
 		out.Template.Env[k] = manifest.Redacted
@@ -50,11 +50,11 @@ func hideEnv(s *fairleadv1.Service) *fairleadv1.Service {
 	return out
 }
 
-func (c *call) getAll(cl *client) error {
+func (c *invocation) listServices(cl *client) error {
 	req := &fairleadv1.ListServicesRequest{}
 	return show(c, cl.ListServices, req, func(m *fairleadv1.ListServicesResponse) {
 		if len(m.GetServices()) == 0 {
-			c.out.line("There are no services yet: `fairlead deploy NAME -- COMMAND` makes one.")
+			c.out.line("No services found. Create one with `fairlead deploy NAME -- COMMAND`.")
 			return
 		}
 		var rows [][]string
@@ -64,21 +64,21 @@ func (c *call) getAll(cl *client) error {
 				orDash(s.GetRollout()), orDash(s.GetSource()), orDash(s.GetUrl()),
 			})
 		}
-		c.out.rows("SERVICE HEALTH REVISION HEALTHY ROLLOUT SOURCE URL", rows)
+		c.out.printTable("SERVICE HEALTH REVISION HEALTHY ROLLOUT SOURCE URL", rows)
 	})
 }
 
-// service prints the desired document.
-func (p *printer) service(s *fairleadv1.Service) {
+// printService prints a service's desired state.
+func (p *printer) printService(s *fairleadv1.Service) {
 	rows := append([][2]string{
 		{"service", s.GetService()},
-		{"generation", fmt.Sprintf("%d, by %s at %s", s.GetGeneration(), orDash(s.GetBy()), clock(s.GetAt()))},
+		{"generation", fmt.Sprintf("%d, by %s at %s", s.GetGeneration(), orDash(s.GetUpdatedBy()), formatTime(s.GetUpdatedAt()))},
 	}, manifest.Fields(s)...)
 	if s.GetDeleted() {
-		rows = append(rows, [2]string{"deleted", "it is being torn down"})
+		rows = append(rows, [2]string{"deleted", "deletion in progress"})
 	}
 	if s.GetPaused() {
-		rows = append(rows, [2]string{"paused", "it goes on by: fairlead rollout resume " + s.GetService()})
+		rows = append(rows, [2]string{"paused", "to resume: fairlead rollout resume " + s.GetService()})
 	}
 	for _, r := range rows {
 		if r[1] != "" {

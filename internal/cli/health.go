@@ -41,14 +41,14 @@ func healthText(h *fairleadv1.ServiceHealth) string {
 	return text
 }
 
-func (p *printer) health(h *fairleadv1.ServiceHealth) {
+func (p *printer) printHealth(h *fairleadv1.ServiceHealth) {
 	if h != nil {
 		p.line("health         %s", healthText(h))
 	}
 }
 
 // verdictText returns an instance's verdict, qualified if its host is unreachable.
-func verdictText(i *fairleadv1.InstanceStanding) string {
+func verdictText(i *fairleadv1.InstanceHealth) string {
 	if i.GetHostUnreachable() {
 		return i.GetVerdict() + "," + string(service.InstanceHostUnreachable)
 	}

@@ -10,8 +10,8 @@ import (
 
 type hostsCmd struct {
 	List    hostsListCmd    `cmd:"" default:"withargs" help:"List the known hosts."`
-	Drain   hostsDrainCmd   `cmd:"" help:"Have what a host runs served by others, and place nothing there until it is undrained."`
-	Undrain hostsUndrainCmd `cmd:"" help:"Let instances be placed on a host again; nothing is moved back."`
+	Drain   hostsDrainCmd   `cmd:"" help:"Move a host's instances to other hosts and stop placing new ones on it."`
+	Undrain hostsUndrainCmd `cmd:"" help:"Allow new instances on a drained host. Existing instances are not moved back."`
 	Retire  hostsRetireCmd  `cmd:"" help:"Remove a host and permanently revoke its name. Its instances move to other hosts."`
 }
 
@@ -19,25 +19,25 @@ type hostsRetireCmd struct {
 	Name string `arg:"" noun:"host" help:"Name of the host."`
 }
 
-func (cmd *hostsRetireCmd) Run(c *call, cl *client) error {
+func (cmd *hostsRetireCmd) Run(c *invocation, cl *client) error {
 	if _, err := cl.admin.RetireHost(c.ctx, connect.NewRequest(&fairleadv1.RetireHostRequest{Name: cmd.Name})); err != nil {
-		return remote(err)
+		return apiError(err)
 	}
-	return c.out.retired("host", cmd.Name)
+	return c.out.printRetired("host", cmd.Name)
 }
 
 type hostsDrainCmd struct {
 	Name string `arg:"" noun:"host" help:"Name of the host."`
 }
 
-func (cmd *hostsDrainCmd) Run(c *call, cl *client) error {
+func (cmd *hostsDrainCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.admin.DrainHost(c.ctx, connect.NewRequest(&fairleadv1.DrainHostRequest{Name: cmd.Name}))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
-	plainFields(resp.Msg)
-	if !c.out.table() {
-		return c.out.value(map[string]string{"host": cmd.Name, "state": "draining", "reason": resp.Msg.GetDetail().GetReason(), "detail": resp.Msg.GetDetail().GetMessage()})
+	sanitizeFields(resp.Msg)
+	if !c.out.isTable() {
+		return c.out.printValue(map[string]string{"host": cmd.Name, "state": "draining", "reason": resp.Msg.GetDetail().GetReason(), "detail": resp.Msg.GetDetail().GetMessage()})
 	}
 	c.out.line("host %s: %s", cmd.Name, resp.Msg.GetDetail().GetMessage())
 	return nil
@@ -47,36 +47,36 @@ type hostsUndrainCmd struct {
 	Name string `arg:"" noun:"host" help:"Name of the host."`
 }
 
-func (cmd *hostsUndrainCmd) Run(c *call, cl *client) error {
+func (cmd *hostsUndrainCmd) Run(c *invocation, cl *client) error {
 	if _, err := cl.admin.UndrainHost(c.ctx, connect.NewRequest(&fairleadv1.UndrainHostRequest{Name: cmd.Name})); err != nil {
-		return remote(err)
+		return apiError(err)
 	}
-	if !c.out.table() {
-		return c.out.value(map[string]string{"host": cmd.Name, "state": "not draining"})
+	if !c.out.isTable() {
+		return c.out.printValue(map[string]string{"host": cmd.Name, "state": "not draining"})
 	}
-	c.out.line("host %s takes instances again", cmd.Name)
+	c.out.line("host %s accepts new instances again", cmd.Name)
 	return nil
 }
 
 type hostsListCmd struct{}
 
-func (cmd *hostsListCmd) Run(c *call, cl *client) error {
+func (cmd *hostsListCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListHostsRequest{}
 	return show(c, cl.admin.ListHosts, req, func(m *fairleadv1.ListHostsResponse) {
 		var rows [][]string
 		for _, h := range m.GetHosts() {
 			rows = append(rows, []string{
-				h.GetName(), h.GetZone(), connected(h.GetConnected()), spanOf(h.GetSilent()), fmt.Sprint(h.GetInstances()),
-				orDash(h.GetState()), freeText(h.GetFreeBytes()),
+				h.GetName(), h.GetZone(), yesNo(h.GetConnected()), durationText(h.GetLastSeenAge()), fmt.Sprint(h.GetInstances()),
+				orDash(h.GetState()), formatBytes(h.GetFreeBytes()),
 			})
 		}
-		c.out.rows("HOST ZONE CONNECTED SILENT INSTANCES STATE FREE", rows)
+		c.out.printTable("HOST ZONE CONNECTED LAST-SEEN INSTANCES STATE DISK-FREE", rows)
 		for _, h := range m.GetHosts() {
 			if h.GetDetail().GetMessage() != "" {
 				c.out.line("%s: %s", h.GetName(), h.GetDetail().GetMessage())
 			}
-			if h.GetRefuses() != "" {
-				c.out.line("%s takes no more instances: %s", h.GetName(), h.GetRefuses())
+			if h.GetUnschedulableReason() != "" {
+				c.out.line("%s is not accepting new instances: %s", h.GetName(), h.GetUnschedulableReason())
 			}
 		}
 		for _, n := range m.GetNotes() {
@@ -85,8 +85,8 @@ func (cmd *hostsListCmd) Run(c *call, cl *client) error {
 	})
 }
 
-// freeText is a number of bytes on a disk, or a dash where none was told.
-func freeText(bytes int64) string {
+// formatBytes formats a size in MiB or GiB, or returns "-" if it is unknown.
+func formatBytes(bytes int64) string {
 	switch {
 	case bytes <= 0:
 		return "-"

@@ -23,32 +23,32 @@ import (
 )
 
 type identityCmd struct {
-	Caller identityCallerCmd `cmd:"" help:"Make an identity for someone who calls services from outside our hosts."`
-	Renew  identityRenewCmd  `cmd:"" help:"Renew the identity in a folder by itself, expired or not."`
-	Show   identityShowCmd   `cmd:"" help:"Show whose identity a folder holds, and until when."`
+	Caller identityCallerCmd `cmd:"" help:"Issue an identity for a client that does not run on a Fairlead host."`
+	Renew  identityRenewCmd  `cmd:"" help:"Renew an identity's certificate, even if it has expired."`
+	Show   identityShowCmd   `cmd:"" help:"Show an identity's name, expiry and revocation status."`
 	List   identityListCmd   `cmd:"" help:"List issued and revoked identities."`
-	Revoke identityRevokeCmd `cmd:"" help:"Refuse an identity from now on, everywhere and for good."`
+	Revoke identityRevokeCmd `cmd:"" help:"Permanently revoke an identity throughout the cluster."`
 }
 
 type identityCallerCmd struct {
-	Name  string `arg:"" help:"Name of the caller, unique in the installation."`
-	Out   string `name:"out" required:"" placeholder:"DIR" help:"Folder to write key.pem, cert.pem and bundle.pem into; made where it is missing."`
-	Again bool   `name:"again" help:"Give a name that was given before to another key as well; the former stays valid."`
-	Force bool   `name:"force" help:"Replace the identity that the folder holds."`
+	Name    string `arg:"" help:"Name of the caller. Must be unique in the cluster."`
+	Out     string `name:"out" required:"" placeholder:"DIR" help:"Directory for key.pem, cert.pem and bundle.pem. Created if necessary."`
+	Reissue bool   `name:"reissue" help:"Issue another certificate for an existing name. Earlier certificates remain valid."`
+	Force   bool   `name:"force" help:"Overwrite an existing identity in the output directory."`
 }
 
-// Run makes the key here: it never leaves this machine.
-func (cmd *identityCallerCmd) Run(c *call) error {
+// Run generates the private key locally and sends only a signing request.
+func (cmd *identityCallerCmd) Run(c *invocation) error {
 	dir, err := filepath.Abs(cmd.Out)
 	if err != nil {
-		return fmt.Errorf("cannot find the folder: %w", err)
+		return fmt.Errorf("cannot resolve the output directory: %w", err)
 	}
-	there, err := credential.Exists(dir)
+	exists, err := credential.Exists(dir)
 	if err != nil {
 		return err
 	}
-	if there && !cmd.Force {
-		return errcode.New(errcode.Exists, "name another folder, or replace it by --force: whoever uses it goes on by the new one", "%s holds an identity already", dir)
+	if exists && !cmd.Force {
+		return errcode.New(errcode.Exists, "choose another directory, or pass --force to overwrite it; programs using it will switch to the new identity", "%s already contains an identity", dir)
 	}
 	key, err := credential.NewKey()
 	if err != nil {
@@ -63,149 +63,150 @@ func (cmd *identityCallerCmd) Run(c *call) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.identity.IssueCaller(c.ctx, connect.NewRequest(&fairleadv1.IssueCallerRequest{Name: cmd.Name, CsrPem: csr, Again: cmd.Again || there && replaces(dir, cmd.Name)}))
+	resp, err := cl.identity.IssueCaller(c.ctx, connect.NewRequest(&fairleadv1.IssueCallerRequest{Name: cmd.Name, CsrPem: csr, Reissue: cmd.Reissue || exists && containsCaller(dir, cmd.Name)}))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
 	if err := (credential.Files{Key: key.PEM, Cert: resp.Msg.GetCertificatePem(), Bundle: resp.Msg.GetBundlePem()}).Write(dir); err != nil {
 		return err
 	}
-	return c.out.tellIdentity(dir)
+	return c.out.printIssuedIdentity(dir)
 }
 
-// replaces says whether the folder holds the identity of that very caller.
-func replaces(dir, name string) bool {
+// containsCaller reports whether dir contains the identity of the named caller.
+func containsCaller(dir, name string) bool {
 	f, err := credential.Open(dir)
 	return err == nil && strings.HasSuffix(f.ID(), "/caller/"+name)
 }
 
 type identityShowCmd struct {
-	Dir string `arg:"" help:"Folder of the identity."`
+	Dir string `arg:"" help:"Identity directory."`
 }
 
-// Run asks control, too: what is in the folder says not that it was revoked.
-func (cmd *identityShowCmd) Run(c *call) error {
+// Run also queries the control plane, because revocation is not recorded in the local files.
+func (cmd *identityShowCmd) Run(c *invocation) error {
 	f, err := credential.Open(cmd.Dir)
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
-	revoked, said := c.isRevoked(f)
-	return c.out.tell(f, cmd.Dir, revoked, said)
+	revoked, detail := c.checkRevoked(f)
+	return c.out.printIdentity(f, cmd.Dir, revoked, detail)
 }
 
-// showWait bounds how long control is asked: the folder is shown without it.
-const showWait = 3 * time.Second
+// revocationCheckTimeout limits checkRevoked, so that an identity can be shown during an outage.
+const revocationCheckTimeout = 3 * time.Second
 
-// isRevoked shows the identity itself to control: who is revoked is refused as
-// such, whatever he asks for. Nil is not known, and said why.
-func (c *call) isRevoked(f *credential.Folder) (revoked *bool, said string) {
-	addresses, err := c.planeAddresses()
+// checkRevoked makes a request as f to learn whether it is revoked; any RPC would do. On success,
+// detail is the address of the server that responded. Otherwise revoked is nil and detail is the
+// error.
+func (c *invocation) checkRevoked(f *credential.Dir) (revoked *bool, detail string) {
+	addresses, err := c.serverAddresses()
 	if err != nil {
 		return nil, err.Error()
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, showWait)
+	ctx, cancel := context.WithTimeout(c.ctx, revocationCheckTimeout)
 	defer cancel()
 	for _, address := range addresses {
 		transport := &http.Transport{TLSClientConfig: f.TLS("control"), ForceAttemptHTTP2: true}
 		client := fairleadv1connect.NewIdentityServiceClient(&http.Client{Transport: transport}, "https://"+address, connect.WithGRPC())
 		_, err = client.ListIdentities(ctx, connect.NewRequest(&fairleadv1.ListIdentitiesRequest{}))
 		transport.CloseIdleConnections()
-		err = remote(err)
-		switch is := errcode.HasReason(err, errcode.ReasonRevoked); {
-		case is, err == nil, errors.Is(err, errcode.Forbidden):
-			return &is, address
+		err = apiError(err)
+		switch isRevoked := errcode.HasReason(err, errcode.ReasonRevoked); {
+		case isRevoked, err == nil, errors.Is(err, errcode.Forbidden):
+			return &isRevoked, address
 		}
 	}
 	return nil, err.Error()
 }
 
-// planeAddresses are those that a caller's program would ask, without --api.
-func (c *call) planeAddresses() ([]string, error) {
-	if plane := c.env.Getenv("FAIRLEAD_PLANE"); c.opts.API == "" && plane != "" {
-		return strings.Split(plane, ","), nil
+// serverAddresses returns the control-plane addresses, preferring --api to FAIRLEAD_SERVERS.
+func (c *invocation) serverAddresses() ([]string, error) {
+	if servers := c.env.Getenv("FAIRLEAD_SERVERS"); c.opts.API == "" && servers != "" {
+		return strings.Split(servers, ","), nil
 	}
 	address, err := c.tlsAddress()
 	return []string{address}, err
 }
 
-func (p *printer) tellIdentity(dir string) error {
+func (p *printer) printIssuedIdentity(dir string) error {
 	f, err := credential.Open(dir)
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
-	no := false // control has just signed it
-	return p.tell(f, dir, &no, "")
+	revoked := false // just issued
+	return p.printIdentity(f, dir, &revoked, "")
 }
 
-// tell of an identity; revoked is nil where that is not known, for what is said.
-func (p *printer) tell(f *credential.Folder, dir string, revoked *bool, said string) error {
-	if !p.table() {
-		all := map[string]any{"identity": f.ID(), "folder": dir, "expires": f.NotAfter(), "renewal": f.RenewAt(), "managed": f.Managed(), "revoked": revoked}
+// printIdentity prints an identity along with the results of checkRevoked.
+func (p *printer) printIdentity(f *credential.Dir, dir string, revoked *bool, detail string) error {
+	if !p.isTable() {
+		all := map[string]any{"identity": f.ID(), "directory": dir, "expires": f.NotAfter(), "renewal": f.RenewAt(), "managed": f.Managed(), "revoked": revoked}
 		if revoked == nil {
-			all["revokedUnknown"] = said
+			all["revokedUnknown"] = detail
 		}
-		return p.value(all)
+		return p.printValue(all)
 	}
 	p.line("identity %s in %s", f.ID(), dir)
 	switch {
 	case revoked == nil:
-		p.line("revoked  not known, since control was not asked: %s; name it by --api HOST:PORT", said)
+		p.line("revoked  unknown, cannot query the control plane: %s; set its address with --api HOST:PORT", detail)
 	case *revoked:
-		p.line("%s  by an operator, for good, says control at %s: it is answered nothing; take another name (fairlead identity list)", p.paint(red, "revoked"), said)
-	case said != "":
-		p.line("revoked  no, says control at %s", said)
+		p.line("%s  yes, permanently (checked with %s); issue an identity with a new name, and see `fairlead identity list` for details", p.colorize(red, "revoked"), detail)
+	case detail != "":
+		p.line("revoked  no (checked with %s)", detail)
 	}
 	left := time.Until(f.NotAfter())
 	if left > 0 {
-		p.line("expires  %s, in %s", f.NotAfter().Local().Format("2006-01-02 15:04:05"), span(left))
+		p.line("expires  %s, in %s", f.NotAfter().Local().Format("2006-01-02 15:04:05"), formatDuration(left))
 	} else {
-		p.line("expired  %s, %s ago: it may renew itself still, and nothing else", f.NotAfter().Local().Format("2006-01-02 15:04:05"), span(-left))
+		p.line("expired  %s, %s ago; the certificate is now valid only for renewal", f.NotAfter().Local().Format("2006-01-02 15:04:05"), formatDuration(-left))
 	}
 	if f.Managed() {
-		p.line("renewed  by the host that wrote it")
+		p.line("renewal  automatic, by the host that manages this directory")
 	} else {
-		p.line("renewed  by the resolver or agent that uses it, at one third of its life (from %s); or by: fairlead identity renew %s", f.RenewAt().Local().Format("2006-01-02"), dir)
+		p.line("renewal  automatic from %s if a resolver or agent uses it; to renew now: fairlead identity renew %s", f.RenewAt().Local().Format("2006-01-02"), dir)
 	}
 	return nil
 }
 
 type identityRenewCmd struct {
-	Dir   string `arg:"" help:"Folder of the identity."`
-	IfDue bool   `name:"if-due" help:"Do nothing before one third of its life is over, for a daily job."`
+	Dir   string `arg:"" help:"Identity directory."`
+	IfDue bool   `name:"if-due" help:"Renew only if a third of the certificate's lifetime has passed. Useful in a daily job."`
 }
 
-// Run shows the identity itself, and needs no operator's.
-func (cmd *identityRenewCmd) Run(c *call) error {
+// Run authenticates with the identity being renewed, so it needs no operator credential.
+func (cmd *identityRenewCmd) Run(c *invocation) error {
 	f, err := credential.Open(cmd.Dir)
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	if f.Managed() {
-		return errcode.New(errcode.Invalid, "", "the host that wrote %s renews it", cmd.Dir)
+		return errcode.New(errcode.Invalid, "", "cannot renew %s: it is managed by a host, which renews it automatically", cmd.Dir)
 	}
 	if cmd.IfDue && time.Now().Before(f.RenewAt()) {
-		revoked, said := c.isRevoked(f)
-		return c.out.tell(f, cmd.Dir, revoked, said)
+		revoked, detail := c.checkRevoked(f)
+		return c.out.printIdentity(f, cmd.Dir, revoked, detail)
 	}
 	address, err := c.tlsAddress()
 	if err != nil {
 		return err
 	}
-	if err := c.reach(f, address); err != nil {
+	if err := c.checkReachable(f, address); err != nil {
 		return err
 	}
-	if err := credential.Renew(c.ctx, f, renewAt(f, address)); err != nil {
+	if err := credential.Renew(c.ctx, f, renewFunc(f, address)); err != nil {
 		return err
 	}
-	return c.out.tellIdentity(cmd.Dir)
+	return c.out.printIssuedIdentity(cmd.Dir)
 }
 
-// dialBy finds the API as an operator, or shows the identity of a folder.
-func (c *call) dialBy(folder string) (*client, error) {
-	if folder == "" {
+// dialAs connects with the identity in dir, or as the operator if dir is empty.
+func (c *invocation) dialAs(dir string) (*client, error) {
+	if dir == "" {
 		return c.dial()
 	}
-	f, err := credential.Open(folder)
+	f, err := credential.Open(dir)
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
@@ -213,42 +214,42 @@ func (c *call) dialBy(folder string) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := c.reach(f, address); err != nil {
+	if err := c.checkReachable(f, address); err != nil {
 		return nil, err
 	}
 	return c.newClient(&http.Transport{TLSClientConfig: f.TLS("control")}, "https://"+address), nil
 }
 
-// tlsAddress is where control is shown an identity.
-func (c *call) tlsAddress() (string, error) {
-	// The file exists only on a machine that runs control.
+// tlsAddress returns the TCP address of the control plane's API.
+func (c *invocation) tlsAddress() (string, error) {
+	// The file exists only on a machine that runs the control plane.
 	local, _ := os.ReadFile(filepath.Join(c.opts.Data, options.AddressFile))
 	api := cmp.Or(c.opts.API, strings.TrimSpace(string(local)), DefaultAPI)
 	if path, ok := socketPath(api); ok {
-		return "", errcode.New(errcode.Invalid, "name control by --api HOST:PORT", "an identity is shown by TLS, and not at the socket %s", path)
+		return "", errcode.New(errcode.Invalid, "set the control-plane address with --api HOST:PORT", "cannot use socket %s: authenticating with an identity requires TLS", path)
 	}
 	return api, nil
 }
 
-// reach says whether control is there at all.
-func (c *call) reach(f *credential.Folder, address string) error {
-	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialWait}, Config: f.TLS("control")}).DialContext(c.ctx, "tcp", address)
+// checkReachable verifies that a TLS connection to the control plane can be established.
+func (c *invocation) checkReachable(f *credential.Dir, address string) error {
+	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: f.TLS("control")}).DialContext(c.ctx, "tcp", address)
 	if err != nil {
-		return &unreachableError{fmt.Errorf("cannot reach control at %s: %w", address, err)}
+		return &unreachableError{fmt.Errorf("cannot reach the control plane at %s: %w", address, err)}
 	}
 	return probe.Close()
 }
 
-// renewAt asks the control at the address.
-func renewAt(f *credential.Folder, address string) credential.Call {
+// renewFunc returns a function that renews f through the control plane at address.
+func renewFunc(f *credential.Dir, address string) credential.SignFunc {
 	return func(ctx context.Context, csr []byte) (cert, bundle []byte, err error) {
-		// gRPC wherever it lands: a valid identity is served among roles, an expired one beside operators.
+		// Valid and expired certificates are routed to different servers, and only gRPC works with both.
 		transport := &http.Transport{TLSClientConfig: f.TLS("control"), ForceAttemptHTTP2: true}
 		defer transport.CloseIdleConnections()
 		client := fairleadv1connect.NewIdentityServiceClient(&http.Client{Transport: transport}, "https://"+address, connect.WithGRPC())
 		resp, err := client.Renew(ctx, connect.NewRequest(&fairleadv1.RenewRequest{CsrPem: csr}))
 		if err != nil {
-			return nil, nil, remote(err)
+			return nil, nil, apiError(err)
 		}
 		return resp.Msg.GetCertificatePem(), resp.Msg.GetBundlePem(), nil
 	}

@@ -14,17 +14,17 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
-func (p *plane) Admits(lease.Registration) error { return nil }
+func (p *plane) CheckRegistration(lease.Registration) error { return nil }
 
 // Register enters the row, as the leader does.
 func (p *plane) Register(_ context.Context, r lease.Registration) (string, error) {
 	id := "lease-of-" + r.Service
 	return id, errors.Join(
 		p.put(ownership.Kind, r.Service, ownership.Record{Service: r.Service, Source: ownership.Lease}),
-		p.put(history.KindInstance, id, registry.Instance{ID: id, Handle: 1, Service: r.Service, Source: registry.Lease, Scope: r.By, Address: r.Address}))
+		p.put(history.KindInstance, id, registry.Instance{ID: id, Handle: 1, Service: r.Service, Source: registry.Lease, Scope: r.Registrant, Address: r.Address}))
 }
 
-func (p *plane) Renew(string, string, workload.Word) error { return nil }
+func (p *plane) Renew(string, string, workload.SelfReport) error { return nil }
 
 func (p *plane) Deregister(_, id string) error {
 	return errors.Join(p.erase(ownership.Kind, strings.TrimPrefix(id, "lease-of-")), p.erase(history.KindInstance, id))

@@ -15,35 +15,35 @@ import (
 )
 
 type policyCmd struct {
-	Get policyGetCmd `cmd:"" help:"Show the policy in force."`
-	Set policySetCmd `cmd:"" help:"Declare a policy; a dangerous one is refused with the reason."`
+	Get policyGetCmd `cmd:"" help:"Show a service's current policy."`
+	Set policySetCmd `cmd:"" help:"Set a service's policy. Unsafe policies are rejected."`
 }
 
 type policyGetCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
-func (cmd *policyGetCmd) Run(c *call, cl *client) error {
+func (cmd *policyGetCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.GetPolicy(c.ctx, connect.NewRequest(&fairleadv1.GetPolicyRequest{Service: cmd.Name}))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
+	if !c.out.isTable() {
+		return c.out.printProto(resp.Msg)
 	}
-	plainFields(resp.Msg)
-	return c.out.file(resp.Msg.GetPolicy(), resp.Msg.GetDeclared())
+	sanitizeFields(resp.Msg)
+	return c.out.printConfig(resp.Msg.GetPolicy(), resp.Msg.GetDeclared())
 }
 
 type policySetCmd struct {
 	Name  string `arg:"" noun:"service" help:"Name of the service."`
-	File  string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"File of the policy, or - for standard input. What it leaves out is as in the default."`
-	Force bool   `name:"force" help:"Take a policy that is dangerous."`
+	File  string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML policy file, or - for standard input. Omitted fields use their defaults."`
+	Force bool   `name:"force" help:"Apply the policy even if it is unsafe."`
 }
 
-func (cmd *policySetCmd) Run(c *call) error {
+func (cmd *policySetCmd) Run(c *invocation) error {
 	m := &fairleadv1.ServicePolicy{}
-	if err := c.readFile(cmd.File, "policy", "docs/reference/service-policy.md lists the fields that there are", m); err != nil {
+	if err := c.readYAML(cmd.File, "policy", "see docs/reference/service-policy.md for the supported fields", m); err != nil {
 		return err
 	}
 	cl, err := c.dial()
@@ -53,35 +53,34 @@ func (cmd *policySetCmd) Run(c *call) error {
 	defer cl.close()
 	resp, err := cl.SetPolicy(c.ctx, connect.NewRequest(&fairleadv1.SetPolicyRequest{Service: cmd.Name, Policy: m, Force: cmd.Force}))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
 	if p := resp.Msg.GetPolicy().GetProtocol(); p != string(view.HTTP) {
 		fmt.Fprintf(c.env.Stderr, "warning: the gateway does not support protocol %q and will reject requests for %s; "+
 			"clients must use the resolver or the agent\n", p, cmd.Name)
 	}
-	if !c.out.table() {
-		return c.out.message(resp.Msg)
+	if !c.out.isTable() {
+		return c.out.printProto(resp.Msg)
 	}
-	plainFields(resp.Msg)
-	return c.out.file(resp.Msg.GetPolicy(), true)
+	sanitizeFields(resp.Msg)
+	return c.out.printConfig(resp.Msg.GetPolicy(), true)
 }
 
-// readFile reads a message from a YAML file; a field that it does not have is
-// refused by its name.
-func (c *call) readFile(file, what, hint string, m proto.Message) error {
-	text, _, err := documentFlag{file}.text(c)
+// readYAML decodes a YAML file into m, rejecting unknown fields.
+func (c *invocation) readYAML(file, kind, hint string, m proto.Message) error {
+	text, _, err := fileFlag{file}.readBytes(c)
 	if err != nil {
 		return err
 	}
 	raw, err := yaml.YAMLToJSONStrict(text)
 	if err != nil {
-		return errcode.New(errcode.Invalid, hint, "it is not YAML that can be read: %w", err)
+		return errcode.New(errcode.Invalid, hint, "invalid YAML: %w", err)
 	}
 	if !bytes.HasPrefix(raw, []byte("{")) {
-		return errcode.New(errcode.Invalid, hint, "it is no %s, which is fields with values: it is empty, a list or a single word", what)
+		return errcode.New(errcode.Invalid, hint, "invalid %s: expected a YAML mapping", kind)
 	}
 	if err := protojson.Unmarshal(raw, m); err != nil {
-		return errcode.New(errcode.Invalid, hint, "it is no %s: %w", what, err)
+		return errcode.New(errcode.Invalid, hint, "invalid %s: %w", kind, err)
 	}
 	return nil
 }

@@ -16,38 +16,37 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// printer writes answers in the form that was asked for.
+// printer writes command output in the format selected by --output.
 type printer struct {
 	io.Writer
-	form     string // table, json or yaml
+	format   string // table, json or yaml
 	terminal bool
 	color    bool
 }
 
-func newPrinter(env Env, form string) *printer {
+func newPrinter(env Env, format string) *printer {
 	terminal := isTerminal(env.Stdout)
-	return &printer{Writer: env.Stdout, form: form, terminal: terminal, color: terminal && env.Getenv("NO_COLOR") == "" && env.Getenv("TERM") != "dumb"}
+	return &printer{Writer: env.Stdout, format: format, terminal: terminal, color: terminal && env.Getenv("NO_COLOR") == "" && env.Getenv("TERM") != "dumb"}
 }
 
-// table says whether people read the output.
-func (p *printer) table() bool { return p.form == "table" }
+// isTable reports whether the output format is human-readable text.
+func (p *printer) isTable() bool { return p.format == "table" }
 
-// message writes m as JSON or YAML. Numbers stay numbers, and what is not set
-// is written too.
-func (p *printer) message(m proto.Message) error {
+// printProto writes m as JSON or YAML, including unset fields.
+func (p *printer) printProto(m proto.Message) error {
 	raw, err := protojson.MarshalOptions{EmitUnpopulated: true}.Marshal(m)
 	if err != nil {
-		return fmt.Errorf("cannot encode the answer: %w", err)
+		return fmt.Errorf("cannot encode the output: %w", err)
 	}
 	var out bytes.Buffer
-	if err := json.Indent(&out, raw, "", "  "); err != nil { // protojson varies its spaces on purpose
-		return fmt.Errorf("cannot encode the answer: %w", err)
+	if err := json.Indent(&out, raw, "", "  "); err != nil { // protojson randomizes its whitespace
+		return fmt.Errorf("cannot encode the output: %w", err)
 	}
 	out.WriteByte('\n')
-	if p.form == "yaml" {
+	if p.format == "yaml" {
 		text, err := yaml.JSONToYAML(out.Bytes())
 		if err != nil {
-			return fmt.Errorf("cannot encode the answer: %w", err)
+			return fmt.Errorf("cannot encode the output: %w", err)
 		}
 		out.Reset()
 		out.Write(text)
@@ -56,27 +55,27 @@ func (p *printer) message(m proto.Message) error {
 	return err
 }
 
-// value writes v as JSON or YAML.
-func (p *printer) value(v any) error {
+// printValue writes v as JSON or YAML.
+func (p *printer) printValue(v any) error {
 	raw, err := json.MarshalIndent(v, "", "  ")
-	if err == nil && p.form == "yaml" {
+	if err == nil && p.format == "yaml" {
 		raw, err = yaml.JSONToYAML(raw)
 	}
 	if err != nil {
-		return fmt.Errorf("cannot encode the answer: %w", err)
+		return fmt.Errorf("cannot encode the output: %w", err)
 	}
 	_, err = fmt.Fprintln(p, strings.TrimRight(string(raw), "\n"))
 	return err
 }
 
-// rows writes a table with a heading.
-func (p *printer) rows(heading string, rows [][]string) {
+// printTable writes aligned rows under heading, a space-separated list of column names.
+func (p *printer) printTable(heading string, rows [][]string) {
 	w := tabwriter.NewWriter(p, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, strings.Join(strings.Fields(heading), "\t"))
 	for _, r := range rows {
 		fmt.Fprintln(w, strings.Join(r, "\t"))
 	}
-	_ = w.Flush() // a reader that went away cannot be told
+	_ = w.Flush() // nowhere to report a write error
 }
 
 func (p *printer) line(format string, args ...any) { fmt.Fprintf(p, format+"\n", args...) }
@@ -88,15 +87,15 @@ const (
 	bold  = "1"
 )
 
-func (p *printer) paint(color, text string) string {
+func (p *printer) colorize(color, text string) string {
 	if !p.color || text == "" {
 		return text
 	}
 	return "\x1b[" + color + "m" + text + "\x1b[0m"
 }
 
-// span is a duration as a person reads it: "12 ms", "3.4 s", "2 m 5 s".
-func span(d time.Duration) string {
+// formatDuration formats d for display, such as "12 ms", "3.4 s" or "2 m 5 s".
+func formatDuration(d time.Duration) string {
 	switch {
 	case d < time.Second:
 		return fmt.Sprintf("%d ms", d.Milliseconds())
@@ -110,14 +109,14 @@ func span(d time.Duration) string {
 	return fmt.Sprintf("%d days", int(d.Hours()/24))
 }
 
-func spanOf(d *durationpb.Duration) string {
+func durationText(d *durationpb.Duration) string {
 	if d == nil {
 		return "-"
 	}
-	return span(d.AsDuration())
+	return formatDuration(d.AsDuration())
 }
 
-func clock(t *timestamppb.Timestamp) string {
+func formatTime(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return "-"
 	}

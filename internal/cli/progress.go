@@ -17,97 +17,96 @@ import (
 )
 
 type waitFlags struct {
-	Wait   time.Duration `name:"wait" default:"2m" placeholder:"D" help:"How long to wait for the end; what was asked for goes on after it. Default: ${default}."`
-	NoWait bool          `name:"no-wait" help:"Do not wait for the end."`
+	Wait   time.Duration `name:"wait" default:"2m" placeholder:"D" help:"How long to wait for the operation to finish. It continues after a timeout. Default: ${default}."`
+	NoWait bool          `name:"no-wait" help:"Return without waiting for the operation to finish."`
 }
 
-// following is one change that is waited for.
-type following struct {
+// operation identifies a submitted change that a command waits for.
+type operation struct {
 	service    string
 	generation int32
 	verb       string // the command's name
 	wait       waitFlags
 }
 
-// kind of change to wait for: a deploy waits for all that it asked for, and a
-// deletion for the end of everything.
-func (f following) kind() string {
-	switch f.verb {
+// kind returns the kind of change to watch, or "" to wait for everything in the generation.
+func (op operation) kind() string {
+	switch op.verb {
 	case "scale", "restart", "traffic", "pause", "resume", "abort":
-		return f.verb
+		return op.verb
 	}
 	return ""
 }
 
-// follow tells the progress of a change until it ends or the wait is over. Where
-// the API goes away meanwhile it is dialled again until then.
-func (c *call) follow(cl *client, f following) error {
-	if f.wait.NoWait {
-		return c.out.askedFor(f)
+// waitFor prints an operation's progress until it finishes or --wait expires, reconnecting to the API
+// as needed.
+func (c *invocation) waitFor(cl *client, op operation) error {
+	if op.wait.NoWait {
+		return c.out.printAccepted(op)
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, f.wait.Wait)
+	ctx, cancel := context.WithTimeout(c.ctx, op.wait.Wait)
 	defer cancel()
-	p := c.progress()
-	var lost error
-	said := false
+	p := c.newProgress()
+	var connErr error
+	warned := false
 	for ctx.Err() == nil {
-		end, err := c.watch(ctx, cl, f, p)
-		if end != nil {
-			return c.ended(cl, f, end)
+		result, err := c.watch(ctx, cl, op, p)
+		if result != nil {
+			return c.reportResult(cl, op, result)
 		}
 		if ctx.Err() != nil || connect.CodeOf(err) == connect.CodeDeadlineExceeded {
-			break // the API may see the end of the wait before this clock does
+			break // the server may reach the deadline first
 		}
-		if !away(err) {
-			return remote(err)
+		if !isRetryable(err) {
+			return apiError(err)
 		}
-		if !said {
-			said = true
-			p.note("the API is gone; waiting for it to come back")
+		if !warned {
+			warned = true
+			p.note("lost connection to the API; reconnecting")
 		}
-		lost = err
+		connErr = err
 		retry.Sleep(ctx, reconnectDelay)
-		if cl = c.again(ctx); cl != nil {
-			lost = nil
+		if cl = c.reconnect(ctx); cl != nil {
+			connErr = nil
 			defer cl.close()
 		}
 	}
 	p.clear()
 	if c.ctx.Err() != nil {
-		return fmt.Errorf("interrupted: the %s goes on; `fairlead status %s` shows how far it is", f.verb, f.service)
+		return fmt.Errorf("interrupted; the %s operation continues in the background (see `fairlead status %s`)", op.verb, op.service)
 	}
-	if lost != nil {
-		return &unreachableError{fmt.Errorf("the API did not come back within %s, so how the %s went is not known: %w", f.wait.Wait, f.verb, lost)}
+	if connErr != nil {
+		return &unreachableError{fmt.Errorf("cannot reconnect to the API within %s, so the result of the %s operation is unknown: %w", op.wait.Wait, op.verb, connErr)}
 	}
-	return stillGoing(f, p.at)
+	return waitTimeoutError(op, p.currentStep)
 }
 
-// askedFor tells where to look at what is not waited for.
-func (p *printer) askedFor(f following) error {
-	if !p.table() {
-		return p.value(struct {
+// printAccepted confirms an operation submitted with --no-wait.
+func (p *printer) printAccepted(op operation) error {
+	if !p.isTable() {
+		return p.printValue(struct {
 			Service    string `json:"service"`
 			Generation int32  `json:"generation"`
-		}{f.service, f.generation})
+		}{op.service, op.generation})
 	}
-	p.line("generation %d of %s is asked for: `fairlead status %s` shows how far it is", f.generation, f.service, f.service)
+	p.line("generation %d of %s submitted; run `fairlead status %s` to see its progress", op.generation, op.service, op.service)
 	return nil
 }
 
-// stillGoing says that only the wait has ended, and how to follow what goes on.
-func stillGoing(f following, at string) error {
-	if at != "" {
-		at = ", at step " + at
+// waitTimeoutError returns the error for an operation that is still running when --wait expires.
+func waitTimeoutError(op operation, step string) error {
+	if step != "" {
+		step = ", at step " + step
 	}
-	hint := fmt.Sprintf("follow it by `fairlead status %s` and `fairlead events %s`", f.service, f.service)
-	if f.verb != "abort" && f.verb != "delete" {
-		hint += fmt.Sprintf("; end it by `fairlead abort %s`", f.service)
+	hint := fmt.Sprintf("check progress with `fairlead status %s` or `fairlead events %s`", op.service, op.service)
+	if op.verb != "abort" && op.verb != "delete" {
+		hint += fmt.Sprintf("; cancel with `fairlead abort %s`", op.service)
 	}
-	return errcode.New(errcode.Timeout, hint+"; --wait says how long to wait",
-		"still in progress after %s%s: the %s of %s goes on without this command", shortDuration(f.wait.Wait), at, f.verb, f.service)
+	return errcode.New(errcode.Timeout, hint+"; use --wait to wait longer",
+		"still in progress after %s%s: the %s operation on %s continues in the background", shortDuration(op.wait.Wait), step, op.verb, op.service)
 }
 
-// shortDuration is 2m, not 2m0s.
+// shortDuration formats d without trailing zero units: 2m instead of 2m0s.
 func shortDuration(d time.Duration) string {
 	text := d.String()
 	if strings.HasSuffix(text, "m0s") {
@@ -119,8 +118,8 @@ func shortDuration(d time.Duration) string {
 	return text
 }
 
-// again dials until the API answers or ctx ends; then it returns nil.
-func (c *call) again(ctx context.Context) *client {
+// reconnect dials until it succeeds. It returns nil if ctx is done first.
+func (c *invocation) reconnect(ctx context.Context) *client {
 	for ctx.Err() == nil {
 		if cl, err := c.dial(); err == nil {
 			return cl
@@ -133,9 +132,9 @@ func (c *call) again(ctx context.Context) *client {
 // reconnectDelay separates attempts to reach an unavailable API.
 const reconnectDelay = 200 * time.Millisecond
 
-// watch follows on one connection. It returns the end, or why there is none.
-func (c *call) watch(ctx context.Context, cl *client, f following, p *progress) (*fairleadv1.DeploymentEnd, error) {
-	s, err := cl.WatchDeployment(ctx, connect.NewRequest(&fairleadv1.WatchDeploymentRequest{Service: f.service, Generation: f.generation, Kind: f.kind()}))
+// watch streams progress over one connection and returns the operation's result.
+func (c *invocation) watch(ctx context.Context, cl *client, op operation, p *progress) (*fairleadv1.DeploymentResult, error) {
+	s, err := cl.WatchDeployment(ctx, connect.NewRequest(&fairleadv1.WatchDeploymentRequest{Service: op.service, Generation: op.generation, Kind: op.kind()}))
 	if err != nil {
 		return nil, err
 	}
@@ -144,49 +143,49 @@ func (c *call) watch(ctx context.Context, cl *client, f following, p *progress) 
 		for _, step := range s.Msg().GetSteps() {
 			p.step(step)
 		}
-		if end := s.Msg().GetEnded(); end != nil {
+		if result := s.Msg().GetResult(); result != nil {
 			p.clear()
-			return end, nil
+			return result, nil
 		}
 	}
 	if err := s.Err(); err != nil {
 		return nil, err
 	}
-	// A server that is stopped ends its streams without an end.
-	return nil, &unreachableError{errors.New("the API ended the stream")}
+	// A server that is shutting down closes the stream without a result.
+	return nil, &unreachableError{errors.New("the API server closed the stream")}
 }
 
-// progress shows steps: on a terminal the one that runs as a line that is
-// written over, elsewhere a plain line for each that ended.
+// progress prints a line for each finished step. On a terminal, it also shows the running step on a
+// line that is updated in place.
 type progress struct {
-	out   *printer
-	err   *printer
-	live  bool
-	shown map[string]bool // :: attempt, step and state → shown already
-	open  bool            // a line stands that is written over
-	at    string          // the step that runs, with what it says
+	out         *printer
+	err         *printer
+	live        bool
+	shown       map[string]bool // keyed by attempt/step/state
+	lineOpen    bool            // the last line is temporary and must be cleared
+	currentStep string          // the running step and its message
 }
 
-func (c *call) progress() *progress {
+func (c *invocation) newProgress() *progress {
 	p := &progress{out: c.out, err: &printer{Writer: c.env.Stderr}, shown: map[string]bool{}}
-	if !c.out.table() { // standard output is for a program
+	if !c.out.isTable() { // keep stdout machine-readable
 		p.out = p.err
 	}
-	p.live = c.out.table() && isTerminal(c.env.Stdout)
+	p.live = c.out.isTable() && isTerminal(c.env.Stdout)
 	return p
 }
 
 func (p *progress) step(s *fairleadv1.StepProgress) {
-	plainFields(s)
+	sanitizeFields(s)
 	key := fmt.Sprintf("%d/%s/%s", s.GetAttempt(), s.GetStep(), s.GetState())
 	if s.GetState() == "running" || s.GetState() == "waiting" {
-		p.at = strings.TrimSuffix(s.GetStep()+" ("+s.GetText()+")", " ()")
+		p.currentStep = strings.TrimSuffix(s.GetStep()+" ("+s.GetText()+")", " ()")
 	}
 	if s.GetState() == "running" {
 		if p.live {
 			p.clear()
-			fmt.Fprintf(p.out, "%-10s %s  %s", s.GetStep(), p.out.paint(faint, ".."), s.GetText())
-			p.open = true
+			fmt.Fprintf(p.out, "%-10s %s  %s", s.GetStep(), p.out.colorize(faint, ".."), s.GetText())
+			p.lineOpen = true
 		}
 		return
 	}
@@ -195,25 +194,25 @@ func (p *progress) step(s *fairleadv1.StepProgress) {
 	}
 	p.shown[key] = true
 	p.clear()
-	state, text := p.out.paint(green, "ok"), s.GetText()
+	state, text := p.out.colorize(green, "ok"), s.GetText()
 	switch s.GetState() {
 	case "done":
 	case "failed":
-		state, text = p.out.paint(red, "failed"), "" // the end says why, once
+		state, text = p.out.colorize(red, "failed"), "" // printFailure prints the reason
 	default:
-		state = p.out.paint(red, s.GetState()) // held by a person, or for what is away
+		state = p.out.colorize(red, s.GetState()) // paused, or waiting for a dependency
 	}
 	took := ""
-	if s.GetTook() != nil {
-		took = "  " + span(s.GetTook().AsDuration())
+	if s.GetDuration() != nil {
+		took = "  " + formatDuration(s.GetDuration().AsDuration())
 	}
 	p.out.line("%s", strings.TrimRight(fmt.Sprintf("%-10s %s%s  %s", s.GetStep(), state, took, text), " "))
 }
 
 func (p *progress) clear() {
-	if p.open {
+	if p.lineOpen {
 		fmt.Fprint(p.out, "\r\x1b[K")
-		p.open = false
+		p.lineOpen = false
 	}
 }
 
@@ -222,100 +221,100 @@ func (p *progress) note(text string) {
 	p.err.line("%s", text)
 }
 
-// ended tells how a change ended, and gives the exit code to it.
-func (c *call) ended(cl *client, f following, end *fairleadv1.DeploymentEnd) error {
-	if !c.out.table() {
-		if err := c.out.message(end); err != nil {
+// reportResult prints an operation's result and returns an exitError if it did not succeed.
+func (c *invocation) reportResult(cl *client, op operation, result *fairleadv1.DeploymentResult) error {
+	if !c.out.isTable() {
+		if err := c.out.printProto(result); err != nil {
 			return err
 		}
 	}
-	plainFields(end)
+	sanitizeFields(result)
 	switch {
-	case end.GetOutcome() == "done":
-		return c.done(cl, f, end)
-	case end.GetOutcome() == "deleted" && f.verb == "delete":
-		if c.out.table() {
-			c.out.line("%s is gone", f.service)
+	case result.GetOutcome() == "done":
+		return c.printSuccess(cl, op, result)
+	case result.GetOutcome() == "deleted" && op.verb == "delete":
+		if c.out.isTable() {
+			c.out.line("%s deleted", op.service)
 		}
 		return nil
 	}
-	c.tellFailure(f, end)
+	c.printFailure(op, result)
 	return exitError{ExitFailed}
 }
 
-func (c *call) done(cl *client, f following, end *fairleadv1.DeploymentEnd) error {
-	if !c.out.table() {
+func (c *invocation) printSuccess(cl *client, op operation, result *fairleadv1.DeploymentResult) error {
+	if !c.out.isTable() {
 		return nil
 	}
-	if f.verb == "pause" {
-		c.out.line("%s is paused: %s", f.service, cmp.Or(end.GetReason(), "nothing is in progress; it goes on by: fairlead rollout resume "+f.service))
+	if op.verb == "pause" {
+		c.out.line("%s is paused: %s", op.service, cmp.Or(result.GetReason(), "no rollout is in progress; to resume: fairlead rollout resume "+op.service))
 		return nil
 	}
-	c.out.line("%s", end.GetServing())
+	c.out.line("%s", result.GetServing())
 	var err error
-	if f.verb == "deploy" {
-		err = c.reached(cl, f.service, end.GetUrl())
+	if op.verb == "deploy" {
+		err = c.printURL(cl, op.service, result.GetUrl())
 	}
-	if end.GetHint() != "" {
-		c.out.line("%s", end.GetHint())
+	if result.GetHint() != "" {
+		c.out.line("%s", result.GetHint())
 	}
 	return err
 }
 
-// unchanged tells of a deploy that asks for what there is already.
-func (c *call) unchanged(cl *client, name string, resp *fairleadv1.DeployResponse) error {
-	if !c.out.table() {
-		return c.out.message(&fairleadv1.DeploymentEnd{Outcome: "done", Reason: resp.GetMessage(), Url: resp.GetUrl()})
+// printUnchanged prints the result of a deploy that changed nothing.
+func (c *invocation) printUnchanged(cl *client, name string, resp *fairleadv1.DeployResponse) error {
+	if !c.out.isTable() {
+		return c.out.printProto(&fairleadv1.DeploymentResult{Outcome: "done", Reason: resp.GetMessage(), Url: resp.GetUrl()})
 	}
-	return c.reached(cl, name, resp.GetUrl())
+	return c.printURL(cl, name, resp.GetUrl())
 }
 
-// reached prints where the service is reached, and a line that works where
-// NAME.localhost does not resolve.
-func (c *call) reached(cl *client, name, url string) error {
-	if !c.out.table() {
+// printURL prints the service's URL and a curl command that works even if NAME.localhost does not
+// resolve.
+func (c *invocation) printURL(cl *client, name, url string) error {
+	if !c.out.isTable() {
 		return nil
 	}
 	c.out.line("%s", url)
 	info, err := cl.admin.GetInfo(c.ctx, connect.NewRequest(&fairleadv1.GetInfoRequest{}))
-	// What was asked for is done; that the address cannot be asked for changes nothing of it.
+	// The deploy has succeeded, so a failed lookup is not an error.
 	if err == nil && info.Msg.GetGatewayUrl() != "" {
 		c.out.line("curl -H 'Host: %s' %s", naming.LocalHost(name), info.Msg.GetGatewayUrl())
 	}
 	return nil
 }
 
-// tellFailure names the step, the reason, the last lines, what serves now, and
-// whether it is tried again.
-func (c *call) tellFailure(f following, end *fairleadv1.DeploymentEnd) {
+// printFailure prints the failed step, the cause, recent output, the serving revision and the next
+// retry.
+func (c *invocation) printFailure(op operation, result *fairleadv1.DeploymentResult) {
 	err := &printer{Writer: c.env.Stderr}
-	what := f.verb + " of " + f.service
-	if end.GetRevision() != "" {
-		what += " (" + end.GetRevision() + ")"
+	subject := op.verb + " of " + op.service
+	if result.GetRevision() != "" {
+		subject += " (" + result.GetRevision() + ")"
 	}
 	switch {
-	case end.GetOutcome() == "deleted":
-		err.line("%s ended: the service was deleted", what)
-	case end.GetOutcome() == "superseded":
-		err.line("%s was %s", what, end.GetReason())
-	case end.GetStep() != "":
-		err.line("%s failed at step %s: %s", what, end.GetStep(), end.GetReason())
+	case result.GetOutcome() == "deleted":
+		err.line("%s was cancelled: the service was deleted", subject)
+	case result.GetOutcome() == "superseded":
+		err.line("%s was %s", subject, result.GetReason())
+	case result.GetStep() != "":
+		err.line("%s failed at step %s: %s", subject, result.GetStep(), result.GetReason())
 	default:
-		err.line("%s failed: %s", what, end.GetReason())
+		err.line("%s failed: %s", subject, result.GetReason())
 	}
-	if len(end.GetLastLines()) > 0 {
-		err.line("its last lines were:\n%s", joinLines(end.GetLastLines(), "  | "))
+	if len(result.GetLastLines()) > 0 {
+		err.line("Last output:\n%s", joinLines(result.GetLastLines(), "  | "))
 	}
-	if end.GetServing() != "" {
-		err.line("%s", end.GetServing())
+	if result.GetServing() != "" {
+		err.line("%s", result.GetServing())
 	}
 	switch {
-	case end.GetRetryAt() != nil:
-		err.line("it is tried again at %s", clock(end.GetRetryAt()))
-	case end.GetOutcome() == "failed" && end.GetHint() == "":
-		err.line("it is not tried again")
+	case result.GetRetryAt() != nil:
+		err.line("Next retry: %s", formatTime(result.GetRetryAt()))
+	case result.GetOutcome() == "failed" && result.GetHint() == "":
+		err.line("The operation will not be retried automatically.")
 	}
-	if end.GetHint() != "" {
-		err.line("%s", end.GetHint())
+	if result.GetHint() != "" {
+		err.line("%s", result.GetHint())
 	}
 }

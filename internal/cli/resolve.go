@@ -14,15 +14,14 @@ import (
 
 type resolveCmd struct {
 	Name  string        `arg:"" noun:"service" help:"Name of the service."`
-	Agent string        `name:"agent" placeholder:"SOCKET" help:"Ask the agent at this socket what it holds, instead of control what is published."`
-	Wait  time.Duration `name:"wait" placeholder:"D" help:"Of an agent that holds no view yet: how long to wait for one, at most 1s."`
+	Agent string        `name:"agent" placeholder:"SOCKET" help:"Show the view cached by the agent at this socket instead of querying the control plane."`
+	Wait  time.Duration `name:"wait" placeholder:"D" help:"With --agent, how long to wait if no view is cached yet. At most 1s."`
 }
 
-// Run shows the view, what is known of its age, and each endpoint.
-func (cmd *resolveCmd) Run(c *call) error {
+func (cmd *resolveCmd) Run(c *invocation) error {
 	dial := c.dial
 	if cmd.Agent != "" {
-		dial = func() (*client, error) { return c.overSocket(strings.TrimPrefix(cmd.Agent, "unix:")) }
+		dial = func() (*client, error) { return c.dialSocket(strings.TrimPrefix(cmd.Agent, "unix:")) }
 	}
 	cl, err := dial()
 	if err != nil {
@@ -33,11 +32,11 @@ func (cmd *resolveCmd) Run(c *call) error {
 	if cmd.Wait > 0 {
 		req.Wait = durationpb.New(cmd.Wait)
 	}
-	return show(c, cl.resolve.Resolve, req, c.out.tellView)
+	return show(c, cl.resolve.Resolve, req, c.out.printView)
 }
 
-func (p *printer) tellView(m *fairleadv1.ResolveResponse) {
-	p.line("%s at version %s of %s, %s", p.paint(bold, m.GetService()), m.GetVersion(), m.GetIncarnation(), from(m))
+func (p *printer) printView(m *fairleadv1.ResolveResponse) {
+	p.line("%s at version %s (incarnation %s), %s", p.colorize(bold, m.GetService()), m.GetVersion(), m.GetIncarnation(), viewOriginText(m))
 	for _, f := range [][2]string{{"protocol", m.GetProtocol()}, {"region", m.GetRegion()}, {"owner", m.GetOwner()}} {
 		if f[1] != "" {
 			p.line("%-9s %s", f[0], f[1])
@@ -47,16 +46,16 @@ func (p *printer) tellView(m *fairleadv1.ResolveResponse) {
 		p.line("label     %s=%s", k, m.GetLabels()[k])
 	}
 	if m.GetDeleted() {
-		p.line("deleted   the service is gone: nobody picks any instance of it")
+		p.line("deleted   the service was deleted; clients no longer route to it")
 	}
 	if m.GetEmpty() {
-		p.line("empty     it has no instances by intent")
+		p.line("empty     the service intentionally has no instances")
 	}
 	if len(m.GetAllowedCallers()) > 0 {
 		p.line("allowed   %s", strings.Join(m.GetAllowedCallers(), ", "))
 	}
 	if m.GetAnyZone() {
-		p.line("zones     callers pick from all zones alike")
+		p.line("zones     clients have no zone preference")
 	}
 	for _, s := range m.GetShares() {
 		if len(m.GetShares()) > 1 {
@@ -66,56 +65,56 @@ func (p *printer) tellView(m *fairleadv1.ResolveResponse) {
 	for _, t := range m.GetTags() {
 		p.line("tag       %s is %s", t.GetName(), strings.Join(t.GetRevisions(), ", "))
 	}
-	for _, k := range m.GetMarks() {
+	for _, k := range m.GetZones() {
 		if k.GetDegradedConfidence() {
-			p.line("%s     health is disregarded in %s of %s: of %d that are counted, only %d are in rotation by their verdicts", p.paint(red, "guard"), zoneOf(k), k.GetGroup(), k.GetCounted(), k.GetIn())
+			p.line("%s     ignoring health in %s for %s: out of %d instances, only %d are healthy", p.colorize(red, "guard"), zoneText(k), k.GetGroup(), k.GetCounted(), k.GetInRotation())
 		}
 	}
-	if m.GetObjection() != "" {
-		p.line("otherwise %s", m.GetObjection())
+	if m.GetNackReason() != "" {
+		p.line("warning   view not fully applied: %s", m.GetNackReason())
 	}
-	if m.GetRefused() != "" {
-		p.line("refused   %s", m.GetRefused())
+	if m.GetRejection() != "" {
+		p.line("denied    %s", m.GetRejection())
 	}
 	var rows [][]string
 	for _, e := range m.GetEndpoints() {
-		rows = append(rows, []string{e.GetInstance(), e.GetAddress(), orDash(e.GetZone()), e.GetVerdict(), weightOf(e), capability(e), e.GetRevision()})
+		rows = append(rows, []string{e.GetInstance(), e.GetAddress(), orDash(e.GetZone()), e.GetVerdict(), weightText(e), healthKnownText(e), e.GetRevision()})
 	}
-	p.rows("INSTANCE ADDRESS ZONE VERDICT WEIGHT HEALTH REVISION", rows)
+	p.printTable("INSTANCE ADDRESS ZONE VERDICT WEIGHT HEALTH REVISION", rows)
 }
 
-// from says where a view is from, and how old what is known is.
-func from(m *fairleadv1.ResolveResponse) string {
-	age := spanOf(m.GetAge())
+// viewOriginText describes the origin and age of a view.
+func viewOriginText(m *fairleadv1.ResolveResponse) string {
+	age := durationText(m.GetAge())
 	switch {
 	case m.GetSource() == "published":
 		return "published " + age + " ago"
 	case m.GetConnected():
-		return fmt.Sprintf("from %s; the plane was heard %s ago", m.GetSource(), age)
+		return fmt.Sprintf("from %s; control plane last seen %s ago", m.GetSource(), age)
 	}
-	return fmt.Sprintf("from %s; the plane is not heard, for %s", m.GetSource(), age)
+	return fmt.Sprintf("from %s; control plane unreachable for %s", m.GetSource(), age)
 }
 
-func zoneOf(k *fairleadv1.ZoneMark) string {
+func zoneText(k *fairleadv1.ZoneStatus) string {
 	if k.GetZone() == "" {
-		return "the small zones"
+		return "the pooled small zones"
 	}
 	return "zone " + k.GetZone()
 }
 
-func weightOf(e *fairleadv1.ResolvedEndpoint) string {
+func weightText(e *fairleadv1.ResolvedEndpoint) string {
 	switch {
 	case e.GetEjected():
-		return "set aside"
+		return "ejected"
 	case e.GetRemovalReason() != "":
-		return "out (" + e.GetRemovalReason() + ")"
+		return "removed (" + e.GetRemovalReason() + ")"
 	case e.GetWeight() == 0:
-		return "out"
+		return "removed"
 	}
-	return share(float64(e.GetWeight()) / 1000)
+	return formatPercent(float64(e.GetWeight()) / 1000)
 }
 
-func capability(e *fairleadv1.ResolvedEndpoint) string {
+func healthKnownText(e *fairleadv1.ResolvedEndpoint) string {
 	if e.GetHealthUnknown() {
 		return "unknown"
 	}

@@ -11,10 +11,10 @@ type retryCmd struct {
 	waitFlags
 }
 
-func (cmd *retryCmd) Run(c *call, cl *client) error {
+func (cmd *retryCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.RetryService(c.ctx, connect.NewRequest(&fairleadv1.RetryServiceRequest{Service: cmd.Name}))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
-	return c.follow(cl, following{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "retry", wait: cmd.waitFlags})
+	return c.waitFor(cl, operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "retry", wait: cmd.waitFlags})
 }

@@ -23,7 +23,7 @@ func failedRelease(t *testing.T) func(line string, code int, want ...string) str
 		return stdout
 	}
 	p.must(t, "automatic", "on")
-	run("deploy hello --instances 2 -- good", ExitDone)
+	run("deploy hello --instances 2 -- good", ExitOK)
 	p.must(t, "automatic", "off")
 	p.must(t, "crashes", "hello")
 	run("deploy hello --instances 5 --env broken=1 --host-name broken.example -- broken",
@@ -33,8 +33,8 @@ func failedRelease(t *testing.T) func(line string, code int, want ...string) str
 
 func TestDeploy_InheritsFromTheLastSuccessfulDeploy(t *testing.T) {
 	run := failedRelease(t)
-	run("deploy hello --env V=9 --no-wait", ExitDone)
-	out := run("get hello -o yaml", ExitDone, "good", "V:", "instances: 2")
+	run("deploy hello --env V=9 --no-wait", ExitOK)
+	out := run("get hello -o yaml", ExitOK, "good", "V:", "instances: 2")
 	if strings.Contains(out, "broken") {
 		t.Errorf("the deploy inherited from the failed release:\n%s", out)
 	}
@@ -42,14 +42,14 @@ func TestDeploy_InheritsFromTheLastSuccessfulDeploy(t *testing.T) {
 
 func TestRetry_RequestsTheFailedReleaseAgain(t *testing.T) {
 	run := failedRelease(t)
-	run("restart hello --no-wait", ExitDone)
-	run("status hello", ExitDone, "CrashLoop", "fairlead retry hello")
-	run("get -o yaml", ExitDone, "rollout: failed")
-	run("explain hello", ExitDone, "CrashLoop", "fairlead retry hello")
-	run("retry hello --no-wait", ExitDone)
-	run("get hello -o yaml", ExitDone, "broken", "instances: 5")
-	run("status hello -o yaml", ExitDone, "failedRelease: null")
-	run("retry hello", ExitRefused)
+	run("restart hello --no-wait", ExitOK)
+	run("status hello", ExitOK, "CrashLoop", "fairlead retry hello")
+	run("get -o yaml", ExitOK, "rollout: failed")
+	run("explain hello", ExitOK, "CrashLoop", "fairlead retry hello")
+	run("retry hello --no-wait", ExitOK)
+	run("get hello -o yaml", ExitOK, "broken", "instances: 5")
+	run("status hello -o yaml", ExitOK, "failedRelease: null")
+	run("retry hello", ExitInvalid)
 }
 
 func TestScale_ReportsTheFailedFirstDeploy(t *testing.T) {
@@ -70,14 +70,14 @@ func TestDeploy_ExclusiveIsRefusedWhileTrafficIsPinned(t *testing.T) {
 		line string
 		code int
 	}{
-		{"deploy hello --handover exclusive -- one", ExitDone},
-		{"deploy hello -- two", ExitDone},
-		{"rollback hello", ExitDone},
-		{"deploy hello -- three", ExitRefused},
-		{"deploy hello --handover= -- three", ExitRefused},
-		{"deploy hello --instances 2", ExitDone}, // creates no revision
-		{"traffic hello LATEST=100", ExitDone},
-		{"deploy hello -- three", ExitDone},
+		{"deploy hello --handover exclusive -- one", ExitOK},
+		{"deploy hello -- two", ExitOK},
+		{"rollback hello", ExitOK},
+		{"deploy hello -- three", ExitInvalid},
+		{"deploy hello --handover= -- three", ExitInvalid},
+		{"deploy hello --instances 2", ExitOK}, // creates no revision
+		{"traffic hello LATEST=100", ExitOK},
+		{"deploy hello -- three", ExitOK},
 	} {
 		if code, out, errs := p.run(strings.Fields(step.line)...); code != step.code {
 			t.Fatalf("%s: exit code %d, want %d\n%s%s", step.line, code, step.code, out, errs)

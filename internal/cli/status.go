@@ -15,60 +15,60 @@ type statusCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
-func (cmd *statusCmd) Run(c *call, cl *client) error {
-	return show(c, cl.GetStatus, &fairleadv1.GetStatusRequest{Service: cmd.Name}, c.out.status)
+func (cmd *statusCmd) Run(c *invocation, cl *client) error {
+	return show(c, cl.GetStatus, &fairleadv1.GetStatusRequest{Service: cmd.Name}, c.out.printStatus)
 }
 
-func (p *printer) status(s *fairleadv1.GetStatusResponse) {
+func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	p.line("%s  %s", s.GetService(), s.GetUrl())
 	if len(s.GetHostNames()) > 1 {
-		p.line("also at        %s", strings.Join(s.GetHostNames()[1:], " "))
+		p.line("aliases        %s", strings.Join(s.GetHostNames()[1:], " "))
 	}
-	p.health(s.GetHealth())
-	p.line("generation     %d wanted, %d applied", s.GetGeneration(), s.GetObservedGeneration())
+	p.printHealth(s.GetHealth())
+	p.line("generation     %d desired, %d applied", s.GetGeneration(), s.GetObservedGeneration())
 	if s.GetDeleting() {
-		p.line("deleting       it is being torn down")
+		p.line("deleting       in progress")
 	}
 	if s.GetPaused() {
-		p.line("%s         it goes on by: fairlead rollout resume %s", p.paint(red, "paused"), s.GetService())
+		p.line("%s         to resume: fairlead rollout resume %s", p.colorize(red, "paused"), s.GetService())
 	}
 	p.line("traffic        %s", orDash(trafficText(s.GetTraffic())))
 	if s.GetPinned() {
 		p.line("pinned         New revisions get no traffic. To unpin: fairlead traffic %s LATEST=100", s.GetService())
 	}
 	if s.GetWarm() != "" {
-		p.line("warm           %s, until %s: going back to it is one write", s.GetWarm(), clock(s.GetWarmUntil()))
+		p.line("warm           %s keeps running until %s for instant rollback", s.GetWarm(), formatTime(s.GetWarmUntil()))
 	}
-	p.routes(s.GetRoutes(), s.GetService())
-	p.missing(s.GetMissing())
+	p.printRoutes(s.GetRoutes(), s.GetService())
+	p.printMissingCredits(s.GetMissingCredits())
 	if s.GetView() != "" {
-		p.line("view           %s, %s", s.GetView(), heldBy(s.GetViewHolders()))
+		p.line("view           %s, %s", s.GetView(), viewSubscribersText(s.GetSubscribers()))
 	}
-	if n := s.GetRefused(); n > 0 {
-		p.line("refused        %d by policy, which may still pick by what they hold: fairlead clients list %s", n, s.GetService())
+	if n := s.GetDenied(); n > 0 {
+		p.line("denied         %d clients are denied by policy but may still use cached views; see `fairlead clients list %s`", n, s.GetService())
 	}
 	failed := s.GetFailedRelease()
 	if !proto.Equal(failed, s.GetDeployment()) {
-		p.deployment(s.GetDeployment())
+		p.printDeployment(s.GetDeployment())
 	}
 	if failed != nil {
-		p.line("%s %s (%s): %s", p.paint(red, "failed release"),
+		p.line("%s %s (%s): %s", p.colorize(red, "failed release"),
 			cmp.Or(failed.GetRevision(), "traffic change"), failed.GetReasonCode(), failed.GetError())
 		p.line("               %s", service.FailedReleaseHint(s.GetService()))
 	}
 	for _, w := range s.GetStops() {
-		p.line("waits          %s", w.GetMessage())
+		p.line("pending stop   %s", w.GetMessage())
 	}
 	for _, n := range s.GetNotes() {
 		p.line("note           %s", n.GetMessage())
 	}
 	for _, a := range s.GetAlerts() {
-		p.line("%s          %s", p.paint(red, "alert"), alertText(a))
+		p.line("%s          %s", p.colorize(red, "alert"), alertText(a))
 	}
 	p.line("")
-	p.revisions(s.GetRevisions())
+	p.printRevisions(s.GetRevisions())
 	p.line("")
-	p.instances(s.GetInstances())
+	p.printInstances(s.GetInstances())
 }
 
 func trafficText(all []*fairleadv1.TrafficStatus) string {
@@ -83,13 +83,13 @@ func trafficText(all []*fairleadv1.TrafficStatus) string {
 	return strings.Join(out, ", ")
 }
 
-func (p *printer) routes(r *fairleadv1.RoutesStatus, service string) {
+func (p *printer) printRoutes(r *fairleadv1.RoutesStatus, service string) {
 	if r.GetVersion() == "" {
 		p.line("routes         none published")
 		return
 	}
-	if r.GetHeld() {
-		p.line("%s           since %s, %s: fairlead explain %s", p.paint(red, "held"), clock(r.GetHeldSince()), waiting(r.GetWaiting()), service)
+	if r.GetQueuing() {
+		p.line("%s        since %s, %s; see `fairlead explain %s`", p.colorize(red, "queuing"), formatTime(r.GetQueuingSince()), waitingText(r.GetWaiting()), service)
 	}
 	var out []string
 	for _, t := range r.GetTraffic() {
@@ -98,42 +98,42 @@ func (p *printer) routes(r *fairleadv1.RoutesStatus, service string) {
 	p.line("routes         %s  version %s", orDash(strings.Join(out, ", ")), r.GetVersion())
 	more := ""
 	if len(r.GetBehind()) > 0 {
-		more = "; behind: " + strings.Join(r.GetBehind(), ", ")
+		more = "; outdated: " + strings.Join(r.GetBehind(), ", ")
 	}
-	for i, g := range r.GetUnheard() {
-		more += map[bool]string{true: "; not heard: ", false: ", "}[i == 0] + unheard(g)
+	for i, g := range r.GetUnreachable() {
+		more += map[bool]string{true: "; unreachable: ", false: ", "}[i == 0] + unreachableGatewayText(g)
 	}
-	p.line("gateways       %d of %d serve it%s", r.GetAcknowledged(), r.GetGateways(), more)
+	p.line("gateways       %d of %d up to date%s", r.GetAcknowledged(), r.GetGateways(), more)
 }
 
-func waiting(n int32) string {
+func waitingText(n int32) string {
 	if n == 1 {
-		return "1 request waits"
+		return "1 request waiting"
 	}
-	return fmt.Sprintf("%d requests wait", n)
+	return fmt.Sprintf("%d requests waiting", n)
 }
 
-func unheard(g *fairleadv1.UnheardGateway) string {
-	if g.GetSilent() == nil {
-		return g.GetName() + " since control began to lead"
+func unreachableGatewayText(g *fairleadv1.UnreachableGateway) string {
+	if g.GetLastSeenAge() == nil {
+		return g.GetName() + " since the leader was elected"
 	}
-	return g.GetName() + " for " + spanOf(g.GetSilent())
+	return g.GetName() + " for " + durationText(g.GetLastSeenAge())
 }
 
-// missing says which credits nobody can use, and what to do.
-func (p *printer) missing(all []*fairleadv1.MissingCredits) {
+// printMissingCredits reports request capacity that is allocated to unreachable gateways.
+func (p *printer) printMissingCredits(all []*fairleadv1.MissingCredits) {
 	for _, m := range all {
-		text := fmt.Sprintf("%d of %d credits are with gateway %s, which ", m.GetCredits(), m.GetOf(), m.GetGateway())
-		if m.GetHeard() {
-			text += "its hosts do not hear; control does"
+		text := fmt.Sprintf("%d of %d request credits are allocated to gateway %s, which ", m.GetCredits(), m.GetTotal(), m.GetGateway())
+		if m.GetGatewayConnected() {
+			text += "is connected to the control plane but not to the service's hosts"
 		} else {
-			text += "is not heard; if it does not come back: fairlead gateways retire " + m.GetGateway()
+			text += "is unreachable; if it is permanently down, run: fairlead gateways retire " + m.GetGateway()
 		}
-		p.line("%s        %s", p.paint(red, "missing"), text)
+		p.line("%s        %s", p.colorize(red, "warning"), text)
 	}
 }
 
-func (p *printer) deployment(d *fairleadv1.DeploymentStatus) {
+func (p *printer) printDeployment(d *fairleadv1.DeploymentStatus) {
 	if d == nil {
 		return
 	}
@@ -147,7 +147,7 @@ func (p *printer) deployment(d *fairleadv1.DeploymentStatus) {
 	}
 	p.line("last change    %s", text)
 	if d.GetHeld() != "" {
-		p.line("held           %s", d.GetHeld())
+		p.line("blocked        %s", d.GetHeld())
 	}
 	if d.GetReasonCode() != "" {
 		p.line("reason         %s", d.GetReasonCode())
@@ -156,20 +156,20 @@ func (p *printer) deployment(d *fairleadv1.DeploymentStatus) {
 		p.line("error          %s", d.GetError())
 	}
 	if d.GetRetryAt() != nil {
-		p.line("tried again    %s", clock(d.GetRetryAt()))
+		p.line("next retry     %s", formatTime(d.GetRetryAt()))
 	}
 }
 
-func (p *printer) revisions(all []*fairleadv1.RevisionStatus) {
+func (p *printer) printRevisions(all []*fairleadv1.RevisionStatus) {
 	var rows [][]string
 	for _, r := range all {
-		rows = append(rows, []string{r.GetName(), r.GetState(), clock(r.GetCreatedAt()), short(r.GetDigest()), r.GetReason()})
+		rows = append(rows, []string{r.GetName(), r.GetState(), formatTime(r.GetCreatedAt()), shortDigest(r.GetDigest()), r.GetReason()})
 	}
-	p.rows("REVISION STATE CREATED DIGEST REASON", rows)
+	p.printTable("REVISION STATE CREATED DIGEST REASON", rows)
 }
 
-// short is enough of a digest to tell it from others.
-func short(digest string) string {
+// shortDigest returns the first 12 hex digits of a digest.
+func shortDigest(digest string) string {
 	_, hex, ok := strings.Cut(digest, ":")
 	if !ok || len(hex) < 12 {
 		return orDash(digest)
@@ -177,7 +177,7 @@ func short(digest string) string {
 	return hex[:12]
 }
 
-func (p *printer) instances(all []*fairleadv1.InstanceStatus) {
+func (p *printer) printInstances(all []*fairleadv1.InstanceStatus) {
 	var rows [][]string
 	for _, i := range all {
 		detail := i.GetDetail()
@@ -189,24 +189,13 @@ func (p *printer) instances(all []*fairleadv1.InstanceStatus) {
 			i.GetHost() + "/" + i.GetZone(), i.GetEligibility(), detail,
 		})
 	}
-	p.rows("INSTANCE SLOT STATE PID RESTARTS HOST/ZONE ELIGIBILITY DETAIL", rows)
-}
-
-type revisionsCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of the service."`
-}
-
-func (cmd *revisionsCmd) Run(c *call, cl *client) error {
-	req := &fairleadv1.ListRevisionsRequest{Service: cmd.Name}
-	return show(c, cl.ListRevisions, req, func(m *fairleadv1.ListRevisionsResponse) {
-		c.out.revisions(m.GetRevisions())
-	})
+	p.printTable("INSTANCE SLOT STATE PID RESTARTS HOST/ZONE ELIGIBILITY DETAIL", rows)
 }
 
 func alertText(a *fairleadv1.Condition) string {
 	text := a.GetReason() + ": " + a.GetMessage()
 	if a.GetSince() != nil {
-		text += " (since " + clock(a.GetSince()) + ")"
+		text += " (since " + formatTime(a.GetSince()) + ")"
 	}
 	return text
 }

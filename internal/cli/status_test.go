@@ -15,15 +15,15 @@ import (
 func TestStatusInTroubleIsTold(t *testing.T) {
 	var out bytes.Buffer
 	held := timestamppb.New(time.Date(2026, 3, 14, 15, 9, 26, 0, time.Local))
-	(&printer{Writer: &out, form: "table"}).status(&fairleadv1.GetStatusResponse{
+	(&printer{Writer: &out, format: "table"}).printStatus(&fairleadv1.GetStatusResponse{
 		Service: "shop", Url: "http://shop.localhost/", Generation: 2, ObservedGeneration: 1,
 		Routes: &fairleadv1.RoutesStatus{
-			Version: "7f/3/11", Gateways: 3, Acknowledged: 1, Behind: []string{"gw-c"}, Held: true, HeldSince: held, Waiting: 14,
-			Traffic: []*fairleadv1.RouteTraffic{{Revision: "shop-00002", Percent: 100}},
-			Unheard: []*fairleadv1.UnheardGateway{{Name: "gw-b", Silent: durationpb.New(192 * time.Second)}, {Name: "gw-c"}},
+			Version: "7f/3/11", Gateways: 3, Acknowledged: 1, Behind: []string{"gw-c"}, Queuing: true, QueuingSince: held, Waiting: 14,
+			Traffic:     []*fairleadv1.RouteTraffic{{Revision: "shop-00002", Percent: 100}},
+			Unreachable: []*fairleadv1.UnreachableGateway{{Name: "gw-b", LastSeenAge: durationpb.New(192 * time.Second)}, {Name: "gw-c"}},
 		},
-		Missing: []*fairleadv1.MissingCredits{
-			{Gateway: "gw-a", Credits: 3, Of: 200, Heard: true}, {Gateway: "gw-b", Credits: 30, Of: 200},
+		MissingCredits: []*fairleadv1.MissingCredits{
+			{Gateway: "gw-a", Credits: 3, Total: 200, GatewayConnected: true}, {Gateway: "gw-b", Credits: 30, Total: 200},
 		},
 		Deployment: &fairleadv1.DeploymentStatus{Kind: "scale", Attempt: 1, State: "done"},
 		Instances: []*fairleadv1.InstanceStatus{

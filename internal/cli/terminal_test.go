@@ -19,7 +19,7 @@ import (
 func (p *plane) onTerminal(t *testing.T, args ...string) string {
 	t.Helper()
 	code, text := p.atTerminal(t, args...)
-	if code != ExitDone {
+	if code != ExitOK {
 		t.Fatalf("exit code %d: %s", code, text)
 	}
 	return text
@@ -70,7 +70,7 @@ func TestADrillIsNotBegunAtATerminalWhereNobodySaysYes(t *testing.T) {
 	p.config.Drills = drills
 	p.api.Store(api.New(p.config).Handler())
 	code, text := p.atTerminal(t, "cluster", "drill", "control-plane")
-	if code != ExitRefused || !strings.Contains(text, "Begin? Type yes: ") || !strings.Contains(text, "the drill was not begun") {
+	if code != ExitInvalid || !strings.Contains(text, "Begin? Type yes: ") || !strings.Contains(text, "the drill was not begun") {
 		t.Errorf("exit code %d: %s", code, text)
 	}
 	if !strings.Contains(text, "NoView") {
@@ -99,7 +99,7 @@ func (d *drillsAtHand) Start(context.Context, time.Duration) error {
 func TestWhatAProgramWroteDoesNotSteerTheTerminal(t *testing.T) {
 	p := newPlaneFor(t)
 	p.must(t, "automatic", "on")
-	if code, _, stderr := p.run("deploy", "hello", "--", "python3"); code != ExitDone {
+	if code, _, stderr := p.run("deploy", "hello", "--", "python3"); code != ExitOK {
 		t.Fatal(stderr)
 	}
 	line := "\x1b[2J\x1b]0;title\x07\x1b[31mred\x1b[0m \u009b1A\rover"
@@ -120,7 +120,7 @@ func TestATextShowsItsControlCharacters(t *testing.T) {
 		"\u202egnp.exe":                   `\u202egnp.exe`,
 		"not \xff UTF-8 \x1b":             "not \ufffd UTF-8 " + `\x1b`,
 	} {
-		if got := plain(text); got != want {
+		if got := sanitize(text); got != want {
 			t.Errorf("%q is shown as %q, not %q", text, got, want)
 		}
 	}

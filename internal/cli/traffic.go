@@ -12,15 +12,15 @@ import (
 
 type trafficCmd struct {
 	Name   string   `arg:"" noun:"service" help:"Name of the service."`
-	Shares []string `arg:"" optional:"" name:"revision=percent" help:"Share of a revision; LATEST is whichever is the latest. Shares add up to 100; without any they stay as they are."`
-	Tag    []string `name:"tag" sep:"none" placeholder:"T=REV" help:"Make TAG---NAME lead to the revision alone; T- removes the tag. May be repeated."`
+	Shares []string `arg:"" optional:"" name:"revision=percent" help:"Percentage of traffic for each revision, totalling 100. LATEST tracks the newest revision. Omit to keep the current split."`
+	Tag    []string `name:"tag" sep:"none" placeholder:"TAG=REV" help:"Route the host name TAG---NAME to a revision; TAG- removes the tag. May be repeated."`
 	waitFlags
 }
 
-func (cmd *trafficCmd) Run(c *call) error {
+func (cmd *trafficCmd) Run(c *invocation) error {
 	req := &fairleadv1.SetTrafficRequest{Service: cmd.Name, Tags: map[string]string{}}
 	for _, s := range cmd.Shares {
-		share, err := shareOf(s)
+		share, err := parseTrafficTarget(s)
 		if err != nil {
 			return err
 		}
@@ -32,7 +32,7 @@ func (cmd *trafficCmd) Run(c *call) error {
 			tag, ok = removed, true
 		}
 		if !ok || tag == "" {
-			return errcode.New(errcode.Invalid, "say TAG=REVISION, or TAG- to remove it", "--tag %q names no tag and revision", t)
+			return errcode.New(errcode.Invalid, "use TAG=REVISION to set a tag, or TAG- to remove one", "invalid --tag value %q", t)
 		}
 		req.Tags[tag] = revision
 	}
@@ -43,40 +43,40 @@ func (cmd *trafficCmd) Run(c *call) error {
 	defer cl.close()
 	resp, err := cl.SetTraffic(c.ctx, connect.NewRequest(req))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
-	return c.follow(cl, following{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "traffic", wait: cmd.waitFlags})
+	return c.waitFor(cl, operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "traffic", wait: cmd.waitFlags})
 }
 
-// shareOf is REVISION=PERCENT, with a percent sign or without.
-func shareOf(s string) (*fairleadv1.TrafficTarget, error) {
+// parseTrafficTarget parses REVISION=PERCENT, with an optional percent sign.
+func parseTrafficTarget(s string) (*fairleadv1.TrafficTarget, error) {
 	revision, percent, ok := strings.Cut(s, "=")
 	n, err := strconv.Atoi(strings.TrimSuffix(percent, "%"))
 	if !ok || revision == "" || err != nil {
-		return nil, errcode.New(errcode.Invalid, "say REVISION=PERCENT, e.g. LATEST=100", "%q is not a share of the traffic", s)
+		return nil, errcode.New(errcode.Invalid, "use REVISION=PERCENT, such as LATEST=100", "invalid traffic target %q", s)
 	}
 	return &fairleadv1.TrafficTarget{Revision: revision, Percent: int32(min(max(n, -1), 101))}, nil
 }
 
 type rollbackCmd struct {
 	Name   string `arg:"" noun:"service" help:"Name of the service."`
-	To     string `name:"to" placeholder:"REV" help:"Revision to go back to. Default: the one that served before."`
-	DryRun bool   `name:"dry-run" help:"Say which revision it would be, and why; change nothing."`
+	To     string `name:"to" placeholder:"REV" help:"Revision to roll back to. Default: the previously serving revision."`
+	DryRun bool   `name:"dry-run" help:"Show which revision would be chosen, without rolling back."`
 	waitFlags
 }
 
-// Run says which revision it will be and why, and then goes back to that one or
-// to none.
-func (cmd *rollbackCmd) Run(c *call, cl *client) error {
+// Run prints the target chosen by a dry run, then rolls back on the condition that the target has not
+// changed.
+func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.RollbackServiceRequest{Service: cmd.Name, To: cmd.To, DryRun: true}
 	choice, err := cl.RollbackService(c.ctx, connect.NewRequest(req))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
-	if cmd.DryRun && !c.out.table() {
-		return c.out.message(choice.Msg)
+	if cmd.DryRun && !c.out.isTable() {
+		return c.out.printProto(choice.Msg)
 	}
-	c.announce(cmd.Name, choice.Msg)
+	c.printRollbackPlan(cmd.Name, choice.Msg)
 	if cmd.DryRun {
 		return nil
 	}
@@ -85,20 +85,20 @@ func (cmd *rollbackCmd) Run(c *call, cl *client) error {
 	}
 	done, err := cl.RollbackService(c.ctx, connect.NewRequest(req))
 	if err != nil {
-		return remote(err)
+		return apiError(err)
 	}
-	return c.follow(cl, following{service: cmd.Name, generation: done.Msg.GetGeneration(), verb: "rollback", wait: cmd.waitFlags})
+	return c.waitFor(cl, operation{service: cmd.Name, generation: done.Msg.GetGeneration(), verb: "rollback", wait: cmd.waitFlags})
 }
 
-func (c *call) announce(name string, choice *fairleadv1.RollbackServiceResponse) {
+func (c *invocation) printRollbackPlan(name string, choice *fairleadv1.RollbackServiceResponse) {
 	out := c.out
-	if !out.table() { // standard output is for a program
+	if !out.isTable() { // keep stdout machine-readable
 		out = &printer{Writer: c.env.Stderr}
 	}
-	how := "it is started again before traffic is moved"
+	plan := "the revision will be started before traffic moves"
 	if choice.GetWarm() {
-		how = "it runs, so that only the routes change"
+		plan = "the revision is still running, so only the routes change"
 	}
-	out.line("%s goes back to %s: %s; %s", name, choice.GetRevision(), choice.GetReason(), how)
-	out.line("its configuration comes back with it, and traffic is pinned to it until: fairlead traffic %s LATEST=100", name)
+	out.line("Rollback target for %s is %s: %s; %s", name, choice.GetRevision(), choice.GetReason(), plan)
+	out.line("A rollback restores the revision's configuration and pins traffic to it. To unpin: fairlead traffic %s LATEST=100", name)
 }

@@ -5,7 +5,7 @@ import (
 	"runtime"
 )
 
-// version is set by the build; it is never changed.
+// version is set at link time.
 var version = "dev"
 
 type programVersion struct {
@@ -14,7 +14,7 @@ type programVersion struct {
 	Platform string `json:"platform"`
 }
 
-func thisVersion() programVersion {
+func currentVersion() programVersion {
 	return programVersion{Version: version, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
 }
 
@@ -24,10 +24,10 @@ func (v programVersion) String() string {
 
 type versionCmd struct{}
 
-func (cmd *versionCmd) Run(c *call) error {
-	if !c.out.table() {
-		return c.out.value(thisVersion())
+func (cmd *versionCmd) Run(c *invocation) error {
+	if !c.out.isTable() {
+		return c.out.printValue(currentVersion())
 	}
-	c.out.line("%s", thisVersion())
+	c.out.line("%s", currentVersion())
 	return nil
 }

@@ -131,7 +131,7 @@ func (p *plane) view(name string, allowed []string) *view.Service {
 			{ID: "i1", Revision: name + "-00001", Address: "10.0.0.7:20001", Zone: "a", Weight: 1000, Verdict: view.Eligible},
 			{ID: "i2", Revision: name + "-00001", Address: "10.0.0.8:20001", Zone: "b", Weight: 0, Verdict: view.Ineligible, HealthUnknown: true},
 		},
-		Marks: []view.ZoneMark{{Group: name + "-00001", Zone: "a", DegradedConfidence: true, Counted: 4, In: 1}},
+		Zones: []view.ZoneStatus{{Group: name + "-00001", Zone: "a", DegradedConfidence: true, Counted: 4, InRotation: 1}},
 	}
 }
 
@@ -140,7 +140,7 @@ type plane struct {
 	data      string
 	store     *memory.Store
 	bucket    *dir.Bucket
-	authority *identity.Authority
+	authority *identity.CA
 	views     *surface.Server
 	config    api.Config
 	api       atomic.Value // http.Handler
@@ -172,13 +172,13 @@ func newPlane(work string) (*plane, error) {
 	if p.bucket, err = dir.Open(filepath.Join(p.data, "bucket")); err != nil {
 		return nil, err
 	}
-	if p.authority, err = identity.OpenAuthority(filepath.Join(p.data, "authority"), identity.AuthorityOptions{}); err != nil {
+	if p.authority, err = identity.OpenCA(filepath.Join(p.data, "authority"), identity.CAOptions{}); err != nil {
 		return nil, err
 	}
 	p.views = surface.New(surface.Config{})
 	p.views.Views.Begin(p.Epoch())
 	p.config = api.Config{
-		Store: p.store, Bucket: p.bucket, Hosts: hosts{p}, Gateways: gateways{}, Logs: p, Leader: p, Authority: p.authority, Discovery: p, Runtime: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
+		Store: p.store, Bucket: p.bucket, Hosts: hosts{p}, Gateways: gateways{}, Logs: p, Leader: p, CA: p.authority, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
 	}
 	p.api.Store(api.New(p.config).Handler())
 	ctx, cancel := context.WithCancel(context.Background())
@@ -244,47 +244,47 @@ func (h hosts) States() []workload.HostState {
 type gateways struct{}
 
 func (gateways) States() []routing.GatewayState {
-	return []routing.GatewayState{{Name: "gw", Connected: true, Public: "127.0.0.1:8080", Poll: "127.0.0.1:7702"}}
+	return []routing.GatewayState{{Name: "gw", Connected: true, PublicAddress: "127.0.0.1:8080", HostAddress: "127.0.0.1:7702"}}
 }
 
-// Runtime says what the script made of it.
-func (p *plane) Runtime() ([]inventory.SourceState, []inventory.Difference, bool) {
+// DiffSources says what the script made of it.
+func (p *plane) DiffSources() ([]inventory.SourceState, []inventory.Difference, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return []inventory.SourceState{{Source: registry.Host, Name: "h1", Listed: 1, Registered: 1, Heard: true, Lag: p.lag}}, p.differences, true
+	return []inventory.SourceState{{Source: registry.Host, Name: "h1", Listed: 1, Registered: 1, Reported: true, Lag: p.lag}}, p.differences, true
 }
 
-// Try condemns what would remove by a tenth of the results.
-func (p *plane) Try(_ context.Context, _ string, c eligibility.Contract, since time.Duration) (engine.Trial, error) {
+// ReplayContract condemns what would remove by a tenth of the results.
+func (p *plane) ReplayContract(_ context.Context, _ string, c eligibility.Contract, since time.Duration) (engine.ReplayResult, error) {
 	if since != 6*time.Hour {
-		return engine.Trial{}, fmt.Errorf("since is %s", since)
+		return engine.ReplayResult{}, fmt.Errorf("since is %s", since)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	t := engine.Trial{Lost: p.lost, From: time.Unix(1_700_000_000, 0), To: time.Unix(1_700_000_600, 0), Seconds: 601, Recorded: 2, Reproduced: 2}
-	t.Removals = append(t.Removals, engine.Removal{Instance: "i1", At: t.To, Rule: eligibility.FailingCallers, Why: "a third fails", AlsoInForce: c.OutByOutcomes > 100})
+	t := engine.ReplayResult{Lost: p.lost, From: time.Unix(1_700_000_000, 0), To: time.Unix(1_700_000_600, 0), Seconds: 601, Recorded: 2, Reproduced: 2}
+	t.Removals = append(t.Removals, engine.Removal{Instance: "i1", At: t.To, Rule: eligibility.FailingRequests, Reason: "a third fails", AlsoCurrent: c.ErrorRateThreshold > 100})
 	return t, nil
 }
 
-// Standings has a verdict on every instance that runs.
-func (p *plane) Standings(name string) (out []engine.Standing, observing bool) {
+// InstanceStatuses has a verdict on every instance that runs.
+func (p *plane) InstanceStatuses(name string) (out []engine.InstanceStatus, observing bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, i := range p.instances {
 		if i.Service == name {
-			out = append(out, engine.Standing{At: time.Unix(1_700_000_000, 0), Served: 400, Declared: engine.DefaultContract().Profile, Standing: evaluate.Standing{
-				Confidence: eligibility.Confidence{Heard: eligibility.Profile{Self: true, Outcomes: true}, Age: 4},
+			out = append(out, engine.InstanceStatus{ChangedAt: time.Unix(1_700_000_000, 0), PublishedWeight: 400, Declared: engine.DefaultContract().Profile, InstanceStatus: evaluate.InstanceStatus{
+				Confidence: eligibility.Confidence{Fresh: eligibility.Profile{Self: true, Outcomes: true}, Age: 4},
 				Instance:   registry.Instance{ID: i.ID, Slot: i.Slot, Revision: i.Revision, Zone: "a"},
-				Verdict:    view.Degraded, Rule: eligibility.FailingSome, Weight: 800,
-				Account: eligibility.Account{Why: "a third fails", Classes: []string{"probes: none", "self: ready", "outcomes: 33%"}, Next: "time"},
+				Verdict:    view.Degraded, Rule: eligibility.ElevatedErrors, Weight: 800,
+				Explanation: eligibility.Explanation{Reason: "a third fails", Signals: []string{"probes: none", "self: ready", "outcomes: 33%"}, Next: "time"},
 			}})
 		}
 	}
 	return out, true
 }
 
-// Misfits has none.
-func (p *plane) Misfits(string) []engine.Misfit { return nil }
+// CapabilityMismatches has none.
+func (p *plane) CapabilityMismatches(string) []engine.ProfileMismatch { return nil }
 
 // Guards are those that the script tripped.
 func (p *plane) Guards(string) []engine.GuardState {
@@ -293,8 +293,8 @@ func (p *plane) Guards(string) []engine.GuardState {
 	return slices.Clone(p.guards)
 }
 
-// Decide takes any decision about any of them.
-func (p *plane) Decide(_ context.Context, name string, d engine.GuardDecision) ([]engine.GuardState, error) {
+// DecideGuard takes any decision about any of them.
+func (p *plane) DecideGuard(_ context.Context, name string, d engine.GuardDecision) ([]engine.GuardState, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.guards) == 0 {
@@ -310,8 +310,8 @@ func (p *plane) Decide(_ context.Context, name string, d engine.GuardDecision) (
 func (p *plane) Probers() (all []scheduler.ProberState, unlooked int, observing bool) {
 	return []scheduler.ProberState{
 		{Name: "p1", Zone: "a", Connected: true, Targets: 12, Assignment: 7},
-		{Name: "p2", Zone: "a", Connected: true, Targets: 12, Borrowed: 3, Assignment: 7, Suspect: time.Unix(1_700_000_000, 0), Why: "9 of the 12 targets that it looked at last failed"},
-		{Name: "p3", Zone: "b", Gone: true, Silent: 40 * time.Second},
+		{Name: "p2", Zone: "a", Connected: true, Targets: 12, CrossZone: 3, Assignment: 7, SuspectSince: time.Unix(1_700_000_000, 0), SuspectReason: "9 of the 12 targets that it looked at last failed"},
+		{Name: "p3", Zone: "b", Unreachable: true, SinceLastSeen: 40 * time.Second},
 	}, 2, true
 }
 
@@ -320,7 +320,7 @@ func (p *plane) Leading() bool                                               { r
 func (p *plane) Epoch() view.Epoch                                           { return view.Epoch{Incarnation: p.store.Incarnation(), Number: 1} }
 func (p *plane) Alerts() []alert.Alert                                       { return nil }
 func (p *plane) ServiceAlerts(string) []alert.Alert                          { return nil }
-func (p *plane) Stops(string) []service.StopWait                             { return nil }
+func (p *plane) PendingStops(string) []service.PendingStop                   { return nil }
 func (p *plane) RetryAt(string) time.Time                                    { return time.Time{} }
 func (p *plane) RetireGateway(context.Context, string, ...store.Write) error { return nil }
 func (p *plane) RetireHost(context.Context, string, ...store.Write) error    { return nil }
@@ -430,17 +430,17 @@ func (p *plane) deployed(d service.Desired) error {
 
 // recorded is the catalog once the generation is applied with latest the latest.
 func recorded(d service.Desired, c service.Catalog, latest string) service.Catalog {
-	lead := service.Lead(c.Traffic)
+	lead := service.Primary(c.Traffic)
 	c.Service, c.ObservedGeneration, c.Latest, c.Traffic = d.Service, d.Generation, latest, nil
 	for _, t := range d.Traffic {
 		name := cmp.Or(t.Revision, latest)
-		c.Traffic = append(c.Traffic, service.CatalogPart{Revision: name, Percent: t.Percent, Tag: t.Tag, Group: name})
+		c.Traffic = append(c.Traffic, service.TrafficShare{Revision: name, Percent: t.Percent, Tag: t.Tag, Group: name})
 	}
 	if len(d.Traffic) == 0 {
-		c.Traffic = []service.CatalogPart{{Revision: latest, Percent: 100, Group: latest}}
+		c.Traffic = []service.TrafficShare{{Revision: latest, Percent: 100, Group: latest}}
 	}
-	if lead != "" && lead != service.Lead(c.Traffic) {
-		c.Earlier = append([]service.EarlierTraffic{{Revision: lead, Ended: time.Now()}}, c.Earlier...)
+	if lead != "" && lead != service.Primary(c.Traffic) {
+		c.Earlier = append([]service.PastPrimary{{Revision: lead, Ended: time.Now()}}, c.Earlier...)
 		c.Warm, c.WarmUntil = lead, time.Now().Add(time.Minute)
 	}
 	return c
@@ -481,12 +481,12 @@ func (p *plane) put(kind, name string, value any) error {
 	if err != nil {
 		return err
 	}
-	_, err = p.store.Apply(context.Background(), store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Any: true, Body: body}}})
+	_, err = p.store.Apply(context.Background(), store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Body: body}}})
 	return err
 }
 
 func (p *plane) erase(kind, name string) error {
-	_, err := p.store.Apply(context.Background(), store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Any: true, Delete: true}}})
+	_, err := p.store.Apply(context.Background(), store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Delete: true}}})
 	return err
 }
 
@@ -516,7 +516,7 @@ func (p *plane) do(args []string) error {
 			Steps: []saga.Step{{Name: "queue", State: "done"}, {Name: args[2], State: "running"}}, Started: time.Now(),
 		}
 		if len(args) > 3 {
-			r.Held = args[3]
+			r.PauseReason = args[3]
 		}
 		return p.put(service.KindSaga, r.ID, r)
 	case "undone": // what was in progress of a service
@@ -530,21 +530,21 @@ func (p *plane) do(args []string) error {
 		return nil
 	case "judged": // a transition of an instance
 		x := history.Record{
-			Service: args[1], Instance: args[2], At: time.Now(), Tick: 7, To: eligibility.Ineligible, Rule: eligibility.FailingCallers,
-			From: eligibility.Eligible, Why: "a third fails", Row: registry.Instance{Handle: 1},
+			Service: args[1], Instance: args[2], At: time.Now(), Tick: 7, To: eligibility.Ineligible, Rule: eligibility.FailingRequests,
+			From: eligibility.Eligible, Reason: "a third fails", Row: registry.Instance{Handle: 1},
 		}
 		return p.put(history.KindTransition, args[1]+".000000000007.1", x)
 	case "trips": // the guard of a group, in a mode
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.guards = append(p.guards, engine.GuardState{
-			Guarded: assemble.Guarded{ZoneMark: view.ZoneMark{Group: args[1], Zone: "a", Counted: 10, In: 3}, Served: 8}, Mode: assemble.GuardMode(args[2]), Since: time.Unix(1_700_000_000, 0),
+			TrippedGuard: assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: args[1], Zone: "a", Counted: 10, InRotation: 3}, Served: 8}, Mode: assemble.GuardMode(args[2]), Since: time.Unix(1_700_000_000, 0),
 		})
 		return nil
 	case "differs": // an instance's row from what its host says
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.differences = append(p.differences, inventory.Difference{Source: registry.Host, Name: "h1", Service: args[1], Instance: args[2], What: inventory.HeldDrop, Authority: "-", Registry: "registered"})
+		p.differences = append(p.differences, inventory.Difference{Source: registry.Host, Name: "h1", Service: args[1], Instance: args[2], Kind: inventory.UnconfirmedRemoval, SourceValue: "-", RegistryValue: "registered"})
 		return nil
 	case "lags": // the host's last word is so old
 		p.mu.Lock()

@@ -24,25 +24,25 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// agentRole is one agent: a resolver, its local API, and its trust.
+// agentRole runs an agent: a resolver, the local API and certificate renewal.
 type agentRole struct {
-	p        *process
-	o        options.Agent
-	folder   string
-	lock     *os.File
-	keys     *identity.Keystore // where it joins by token
-	own      *credential.Folder // where it was given an identity
-	resolver *resolver.Resolver
-	agent    *agent.Agent
-	member   *enroll.Member
-	socket   *unixsocket.Listener
-	port     net.Listener // nil without tokens
-	runs     []*running
-	webs     []*http.Server
+	p           *process
+	opts        options.Agent
+	dir         string
+	lock        *os.File
+	keys        *identity.Keystore // set when joining with a token
+	identityDir *credential.Dir    // set when started with --identity
+	resolver    *resolver.Resolver
+	agent       *agent.Agent
+	member      *enroll.Member
+	socket      *unixsocket.Listener
+	tcpListener net.Listener // nil without tokens
+	tasks       []*task
+	servers     []*http.Server
 }
 
 func openAgent(p *process, o options.Agent) (*agentRole, error) {
-	a := &agentRole{p: p, o: o, folder: p.roleDir(identity.Agent, o.Name)}
+	a := &agentRole{p: p, opts: o, dir: p.roleDir(identity.Agent, o.Name)}
 	if err := a.open(); err != nil {
 		return nil, errors.Join(err, a.stop())
 	}
@@ -50,89 +50,88 @@ func openAgent(p *process, o options.Agent) (*agentRole, error) {
 }
 
 func (a *agentRole) open() error {
-	// 1. Who may ask by a token, because what cannot be read is refused before anything is made.
-	tokens, err := agent.ReadTokens(a.o.Tokens)
+	// Read the tokens first, so that a bad file is rejected before anything is created.
+	tokens, err := agent.ReadTokens(a.opts.Tokens)
 	if err != nil {
 		return err
 	}
-	// 2. The identity, and the lock of the folder: two agents would write the same views.
-	role, dial, err := a.identify()
+	// The lock stops two agents from writing to the same view cache.
+	role, tlsConfig, err := a.loadIdentity()
 	if err != nil {
 		return err
 	}
-	if a.lock, err = lockRoleDir(a.folder); err != nil {
+	if a.lock, err = lockRoleDir(a.dir); err != nil {
 		return err
 	}
-	// 3. What is on disk: it is picked by before any connection is made.
+	// Load the persisted views without waiting for the control plane.
 	a.resolver, err = resolver.Open(context.Background(), resolver.Config{
-		StateDir: a.folder, Plane: a.o.Control, Name: a.o.Name, TLS: dial, Zone: a.o.Zone, FirstView: -1, Log: a.p.log.With("part", "resolver"),
+		StateDir: a.dir, Servers: a.opts.Control, Name: a.opts.Name, TLS: tlsConfig, Zone: a.opts.Zone, InitialFetchTimeout: -1, Log: a.p.log.With("part", "resolver"),
 	})
 	if err != nil {
 		return err
 	}
 	a.agent, err = agent.New(agent.Config{
-		Resolver: a.resolver, Role: string(role), Name: a.o.Name, Identity: a.identity,
-		Workloads: a.o.Workloads, Tokens: tokens, Metrics: a.p.ops.Registry(), Log: a.p.log,
+		Resolver: a.resolver, Role: string(role), Name: a.opts.Name, Identity: a.identity,
+		Workloads: a.opts.Workloads, Tokens: tokens, Metrics: a.p.ops.Registry(), Log: a.p.log,
 	})
 	if err != nil {
 		return err
 	}
-	a.p.ops.Check("views of agent "+a.o.Name, a.ready)
-	// 4. Where it is asked.
-	if err := unixsocket.CheckUnused(a.o.Socket); err != nil {
+	a.p.ops.AddCheck("views of agent "+a.opts.Name, a.checkReady)
+	if err := unixsocket.CheckUnused(a.opts.Socket); err != nil {
 		return err
 	}
-	if a.socket, err = unixsocket.Listen(a.o.Socket); err != nil {
+	if a.socket, err = unixsocket.Listen(a.opts.Socket); err != nil {
 		return err
 	}
-	// Each is known by his user: the folder of the socket says who reaches it.
-	if err := os.Chmod(a.o.Socket, 0o666); err != nil {
-		return fmt.Errorf("cannot open the socket to workloads: %w", err)
+	// Clients are identified by user ID; the parent directory's permissions control access.
+	if err := os.Chmod(a.opts.Socket, 0o666); err != nil {
+		return fmt.Errorf("cannot set permissions on the agent socket: %w", err)
 	}
 	if len(tokens) == 0 {
 		return nil
 	}
-	if a.port, err = net.Listen("tcp", a.o.Listen); err != nil {
-		return cannotListen("--listen", a.o.Listen, err)
+	if a.tcpListener, err = net.Listen("tcp", a.opts.Listen); err != nil {
+		return listenError("--listen", a.opts.Listen, err)
 	}
 	return nil
 }
 
-// ready: it holds something to answer by, or hears the plane.
-func (a *agentRole) ready() error {
-	if s := a.resolver.Status(); !s.Connected && len(a.resolver.OnDisk()) == 0 {
-		return errors.New("no view is held and the plane is not heard")
+// checkReady succeeds if the agent is connected or has persisted views to serve.
+func (a *agentRole) checkReady() error {
+	if s := a.resolver.Status(); !s.Connected && len(a.resolver.PersistedServices()) == 0 {
+		return errors.New("no cached views, and the control plane is unreachable")
 	}
 	return nil
 }
 
-// identify is what the agent is, and how it dials the plane.
-func (a *agentRole) identify() (identity.Role, *tls.Config, error) {
-	if a.o.Identity != "" {
-		f, err := credential.Open(a.o.Identity)
+// loadIdentity returns the agent's role and its TLS configuration for dialing the control plane.
+func (a *agentRole) loadIdentity() (identity.Role, *tls.Config, error) {
+	if a.opts.Identity != "" {
+		f, err := credential.Open(a.opts.Identity)
 		if err != nil {
 			return "", nil, errcode.Wrap(errcode.Invalid, "", err)
 		}
-		if f.Name() != a.o.Name {
-			return "", nil, errcode.New(errcode.Invalid, "leave --name out, or name the folder of its identity", "the identity in %s is %s, not one named %q", a.o.Identity, f.ID(), a.o.Name)
+		if f.Name() != a.opts.Name {
+			return "", nil, errcode.New(errcode.Invalid, "omit --name, or set --identity to the matching directory", "the identity in %s is %s, which does not match --name %q", a.opts.Identity, f.ID(), a.opts.Name)
 		}
-		a.own = f
+		a.identityDir = f
 		return identity.Role(f.Role()), f.TLS(), nil
 	}
-	keys, err := openKeys(a.p, a.folder, identity.Agent, false)
+	keys, err := openKeys(a.p, a.dir, identity.Agent, false)
 	if err != nil {
 		return "", nil, err
 	}
 	a.keys = keys
 	connected := func() bool { return a.resolver.Status().Connected }
-	a.member = enroll.New(joinConfig(identity.Agent, a.o.Joining), keys, connected, a.p.log, a.p.ops)
+	a.member = enroll.New(joinConfig(identity.Agent, a.opts.Join), keys, connected, a.p.log, a.p.ops)
 	return identity.Agent, keys.ClientTLS(identity.Control, identity.Relay), nil
 }
 
-// identity that the agent has now; empty before it has joined.
+// identity returns the agent's current identity, or "" if it has not joined yet.
 func (a *agentRole) identity() string {
-	if a.own != nil {
-		return a.own.ID()
+	if a.identityDir != nil {
+		return a.identityDir.ID()
 	}
 	id, err := a.keys.ID()
 	if err != nil {
@@ -141,47 +140,47 @@ func (a *agentRole) identity() string {
 	return id.String()
 }
 
-// serve answers, by what is held, and follows the plane.
+// serve starts the local API and the background tasks.
 func (a *agentRole) serve(ctx context.Context) {
-	quiet := slog.NewLogLogger(a.p.log.Handler(), slog.LevelDebug)
-	web := func(s *http.Server, l net.Listener) {
-		s.ReadHeaderTimeout, s.ErrorLog = 10*time.Second, quiet
-		a.webs = append(a.webs, s)
-		a.runs = append(a.runs, start(ctx, func(context.Context) error { return plain("the agent", s.Serve(l)) }))
+	errorLog := slog.NewLogLogger(a.p.log.Handler(), slog.LevelDebug)
+	serveHTTP := func(s *http.Server, l net.Listener) {
+		s.ReadHeaderTimeout, s.ErrorLog = 10*time.Second, errorLog
+		a.servers = append(a.servers, s)
+		a.tasks = append(a.tasks, startTask(ctx, func(context.Context) error { return serveError("the agent", s.Serve(l)) }))
 	}
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true) // gRPC without TLS
-	web(&http.Server{Handler: a.agent.OnSocket(), ConnContext: a.agent.SocketContext, Protocols: protocols}, a.socket)
-	if a.port != nil {
-		web(&http.Server{Handler: a.agent.OnPort(), Protocols: protocols}, a.port)
+	serveHTTP(&http.Server{Handler: a.agent.SocketHandler(), ConnContext: a.agent.SocketContext, Protocols: protocols}, a.socket)
+	if a.tcpListener != nil {
+		serveHTTP(&http.Server{Handler: a.agent.TokenHandler(), Protocols: protocols}, a.tcpListener)
 	}
-	a.runs = append(a.runs, start(ctx, a.agent.Run))
+	a.tasks = append(a.tasks, startTask(ctx, a.agent.Run))
 	if a.member != nil {
-		a.runs = append(a.runs, start(ctx, a.member.Run))
+		a.tasks = append(a.tasks, startTask(ctx, a.member.Run))
 		return
 	}
-	a.runs = append(a.runs, start(ctx, func(ctx context.Context) error {
-		renew := credential.RenewVia(a.o.Control, grpc.WithTransportCredentials(credentials.NewTLS(a.own.TLS("control"))))
-		a.own.Run(ctx, renew, func(err error) { a.p.log.Warn("cannot renew the identity, will try again", "error", err) })
+	a.tasks = append(a.tasks, startTask(ctx, func(ctx context.Context) error {
+		renew := credential.RenewVia(a.opts.Control, grpc.WithTransportCredentials(credentials.NewTLS(a.identityDir.TLS("control"))))
+		a.identityDir.Run(ctx, renew, func(err error) { a.p.log.Warn("cannot renew the identity; will retry", "error", err) })
 		return nil
 	}))
 }
 
-// stop ends what was begun.
+// stop releases all resources. It is safe to call after open has failed.
 func (a *agentRole) stop() error {
 	var errs []error
-	for _, s := range a.webs {
+	for _, s := range a.servers {
 		errs = append(errs, s.Close())
 	}
-	for _, r := range a.runs {
+	for _, r := range a.tasks {
 		errs = append(errs, r.stop())
 	}
-	if len(a.webs) == 0 && a.socket != nil {
+	if len(a.servers) == 0 && a.socket != nil {
 		errs = append(errs, a.socket.Close())
 	}
-	if len(a.webs) == 0 && a.port != nil {
-		errs = append(errs, a.port.Close())
+	if len(a.servers) == 0 && a.tcpListener != nil {
+		errs = append(errs, a.tcpListener.Close())
 	}
 	if a.resolver != nil {
 		errs = append(errs, a.resolver.Close())
@@ -192,13 +191,13 @@ func (a *agentRole) stop() error {
 	return errors.Join(errs...)
 }
 
-// Agent runs an agent as a process of its own.
+// Agent runs an agent until ctx is done.
 func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {
 		return err
 	}
-	// 1. What can be refused is refused before anything is made.
+	// Validate the options before creating anything.
 	if o.Name == "" && o.Identity != "" {
 		f, err := credential.Open(o.Identity)
 		if err != nil {
@@ -207,9 +206,9 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 		o.Name = f.Name()
 	}
 	if err := identity.CheckName(o.Name); err != nil {
-		return errcode.Wrap(errcode.Invalid, "name the agent by --name", err)
+		return errcode.Wrap(errcode.Invalid, "set the agent's name with --name", err)
 	}
-	if err := free(port{"--ops", o.Ops}, port{"--listen", o.Listen}); err != nil {
+	if err := checkListenable(listenFlag{"--ops", o.Ops}, listenFlag{"--listen", o.Listen}); err != nil {
 		return err
 	}
 	a, err := openAgent(p, o)
@@ -222,16 +221,16 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, p.closeOps()) }()
-	// 2. It answers by what is on disk, whether or not it has joined yet.
+	// Serve persisted views even before joining.
 	a.serve(ctx)
-	where := o.Socket
-	if a.port != nil {
-		where += " and http://" + a.port.Addr().String() + "/"
+	addrs := o.Socket
+	if a.tcpListener != nil {
+		addrs += " and http://" + a.tcpListener.Addr().String() + "/"
 	}
-	p.say("agent is up: %s on %s, ops http://%s/", o.Name, where, ops)
-	if a.keys != nil && !a.keys.Have() {
+	p.printLine("agent is up: %s on %s, ops http://%s/", o.Name, addrs, ops)
+	if a.keys != nil && !a.keys.Joined() {
 		if err := a.member.Join(ctx); err != nil {
-			return endedIsFine(ctx, err)
+			return ignoreIfCanceled(ctx, err)
 		}
 	}
 	releaseMemory()

@@ -30,7 +30,7 @@ import (
 // authority that control will have.
 func shortLived(t *testing.T, data, name string) string {
 	t.Helper()
-	a, err := identity.OpenAuthority(filepath.Join(data, dirAuthority), identity.AuthorityOptions{Lifetime: time.Nanosecond})
+	a, err := identity.OpenCA(filepath.Join(data, dirCA), identity.CAOptions{Lifetime: time.Nanosecond})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,14 +66,14 @@ func TestAnIdentityThatExpiredDuringAnOutageRenewsItselfAndNothingElse(t *testin
 	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
 		t.Fatal(errs)
 	}
-	cfg := resolver.Config{StateDir: state, Services: []string{"pay"}, Plane: []string{api}, Identity: callerAt(t, data, "batch"), FirstView: -1}
+	cfg := resolver.Config{StateDir: state, Services: []string{"pay"}, Servers: []string{api}, IdentityDir: callerAt(t, data, "batch"), InitialFetchTimeout: -1}
 	first, err := resolver.Open(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	err = errors.Join(first.Await(ctx, "pay"), until(ctx, func() bool { return len(first.OnDisk()) == 1 }), first.Close())
+	err = errors.Join(first.Await(ctx, "pay"), pollUntil(ctx, func() bool { return len(first.PersistedServices()) == 1 }), first.Close())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,7 +97,7 @@ func TestAnIdentityThatExpiredDuringAnOutageRenewsItselfAndNothingElse(t *testin
 	if err := control.stop(); err != nil {
 		t.Fatal(err)
 	}
-	cfg.Identity = expired
+	cfg.IdentityDir = expired
 	r, err := resolver.Open(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -108,8 +108,8 @@ func TestAnIdentityThatExpiredDuringAnOutageRenewsItselfAndNothingElse(t *testin
 	}
 	// And when control is back, it renews itself, and is heard again.
 	startControl(t, data, api)
-	if err := until(ctx, func() bool { return r.Status().Connected }); err != nil || time.Now().After(f.NotAfter()) {
-		t.Errorf("after the outage: %v, until %s; %v", err, f.NotAfter(), r.Status().Notes)
+	if err := pollUntil(ctx, func() bool { return r.Status().Connected }); err != nil || time.Now().After(f.NotAfter()) {
+		t.Errorf("after the outage: %v, until %s; %v", err, f.NotAfter(), r.Status().Warnings)
 	}
 }
 
@@ -132,12 +132,12 @@ func TestAnAgentJoinsByTokenAndIsAskedOnItsSocketAndItsPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := options.Agent{
-		Joining: options.Joining{Name: "m1", Control: []string{api}, Token: token(t, data, "agent")}, Socket: socket, Listen: anyPort, Tokens: tokens,
+		Join: options.Join{Name: "m1", Control: []string{api}, Token: token(t, data, "agent")}, Socket: socket, Listen: anyPort, Tokens: tokens,
 	}
 	a := run(t, agentOf(o), data)
 	port := a.waitFor(`agent is up: m1 on \S+ and http://([0-9.:]+)/`)[1]
 	code, out, errs := 0, "", ""
-	if err := until(t.Context(), func() bool {
+	if err := pollUntil(t.Context(), func() bool {
 		code, out, errs = fairlead(t, data, "resolve", "pay", "--agent", socket, "--wait", "1s")
 		return code == 0
 	}); err != nil || !strings.Contains(out, "127.0.0.1:9") || !strings.Contains(out, "from stream") {
@@ -194,13 +194,13 @@ func TestAnAgentIsRefusedWhatCannotBeBeforeAnythingIsMade(t *testing.T) {
 	}
 	defer live.Close()
 	for says, o := range map[string]options.Agent{
-		"others may read it":            {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: loose},
-		"of 16 characters or more":      {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: short},
-		"no identity found":             {Joining: options.Joining{Control: []string{"127.0.0.1:1"}}, Socket: socket, Identity: t.TempDir()},
-		"is not 1 to 128 letters":       {Joining: options.Joining{Control: []string{"127.0.0.1:1"}}, Socket: socket},
-		"no token to join with":         {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Listen: anyPort},
-		"something else is there":       {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: precious, Listen: anyPort},
-		"another process listens there": {Joining: options.Joining{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: live.Addr().String(), Listen: anyPort},
+		"others may read it":            {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: loose},
+		"of 16 characters or more":      {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: short},
+		"no identity found":             {Join: options.Join{Control: []string{"127.0.0.1:1"}}, Socket: socket, Identity: t.TempDir()},
+		"is not 1 to 128 letters":       {Join: options.Join{Control: []string{"127.0.0.1:1"}}, Socket: socket},
+		"no token to join with":         {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Listen: anyPort},
+		"something else is there":       {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: precious, Listen: anyPort},
+		"another process listens there": {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: live.Addr().String(), Listen: anyPort},
 	} {
 		mustSay(t, run(t, agentOf(o), data).end(), says)
 	}

@@ -21,7 +21,7 @@ func TestAnAgentFollowsARelay(t *testing.T) {
 	defer cancel()
 	data := folder(t)
 	control, api := startControl(t, data, anyPort)
-	relay := run(t, relayOf(options.Joining{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}, anyPort), folder(t))
+	relay := run(t, relayOf(options.Join{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}, anyPort), folder(t))
 	atRelay := relay.waitFor(`subscribers ([0-9.:]+)`)[1]
 	for _, service := range []string{"pay", "mail"} {
 		if code, _, errs := fairlead(t, data, "source", "static", "set", service, "--endpoint", "127.0.0.1:9,z"); code != 0 {
@@ -36,7 +36,7 @@ func TestAnAgentFollowsARelay(t *testing.T) {
 	start := func(name, identity string) (ask func(path string) (status int, body map[string]any)) {
 		agentData := folder(t)
 		a := run(t, agentOf(options.Agent{
-			Joining: options.Joining{Name: name, Control: []string{atRelay}}, Identity: identity,
+			Join: options.Join{Name: name, Control: []string{atRelay}}, Identity: identity,
 			Socket: filepath.Join(filepath.Dir(agentData), name+".sock"), Listen: anyPort, Tokens: tokens,
 		}), agentData)
 		port := a.waitFor(`agent is up: ` + name + ` on \S+ and http://([0-9.:]+)/`)[1]
@@ -70,7 +70,7 @@ func TestAnAgentFollowsARelay(t *testing.T) {
 	picks := func(ask func(string) (int, map[string]any), service string) string {
 		t.Helper()
 		var last map[string]any
-		if until(ctx, func() bool {
+		if pollUntil(ctx, func() bool {
 			status, body := ask("/v1/pick/" + service + "?wait=1s")
 			last = body
 			return status == http.StatusOK
@@ -82,7 +82,7 @@ func TestAnAgentFollowsARelay(t *testing.T) {
 	}
 	first := start("m1", callerAt(t, data, "m1"))
 	picks(first, "pay")
-	if _, s := first("/v1/status"); s["plane"] != atRelay || s["connected"] != true {
+	if _, s := first("/v1/status"); s["server"] != atRelay || s["connected"] != true {
 		t.Errorf("it follows %v", s)
 	}
 	picks(first, "mail") // so that the relay holds it
@@ -90,13 +90,13 @@ func TestAnAgentFollowsARelay(t *testing.T) {
 	stopped(t, control)
 	late := start("m2", second)
 	pick := picks(late, "mail")
-	if _, s := late("/v1/status"); s["plane"] != atRelay || s["connected"] != true {
+	if _, s := late("/v1/status"); s["server"] != atRelay || s["connected"] != true {
 		t.Errorf("while control is away it follows %v", s)
 	}
-	if status, got := late(`/v1/outcomes {"outcomes":[{"pick":"` + pick + `","outcome":"good"}]}`); status != http.StatusOK || got["taken"] != "1" && got["taken"] != 1.0 {
+	if status, got := late(`/v1/outcomes {"outcomes":[{"pick":"` + pick + `","outcome":"good"}]}`); status != http.StatusOK || got["accepted"] != "1" && got["accepted"] != 1.0 {
 		t.Errorf("its report is answered %v", got)
 	}
-	if until(ctx, func() bool { _, s := late("/v1/status"); return s["reported"] != "0" }) != nil {
+	if pollUntil(ctx, func() bool { _, s := late("/v1/status"); return s["reported"] != "0" }) != nil {
 		_, s := late("/v1/status")
 		t.Errorf("it is not reported: %v", s)
 	}

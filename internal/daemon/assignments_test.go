@@ -34,11 +34,11 @@ type hostClaim struct {
 	valid       bool
 }
 
-func hostClaims(t *testing.T, authority *identity.Authority) []hostClaim {
-	foreign, err := identity.OpenAuthority(folder(t), identity.AuthorityOptions{})
+func hostClaims(t *testing.T, authority *identity.CA) []hostClaim {
+	foreign, err := identity.OpenCA(folder(t), identity.CAOptions{})
 	noError(t, err)
 	defer foreign.Close()
-	sign := func(a *identity.Authority, host, slot string) string {
+	sign := func(a *identity.CA, host, slot string) string {
 		payload, err := json.Marshal(workload.Placement{
 			Host: host, IP: "127.0.0.1", Service: "web", Revision: "web-00001", RevisionUID: "uid", Slot: slot,
 		})
@@ -52,7 +52,7 @@ func hostClaims(t *testing.T, authority *identity.Authority) []hostClaim {
 		slot := workload.SlotID("web-00001", index)
 		c := hostClaim{name: name, token: sign(authority, "h1", slot), Instance: workload.Instance{
 			ID:      workload.InstanceID(fmt.Sprintf("%016d", len(claims)), "h1", slot, "uid"),
-			Service: "web", Revision: "web-00001", Minted: "uid", Slot: slot, Address: "127.0.0.1:9",
+			Service: "web", Revision: "web-00001", RevisionUID: "uid", Slot: slot, Address: "127.0.0.1:9",
 		}}
 		edit(&c)
 		claims = append(claims, c)
@@ -66,7 +66,7 @@ func hostClaims(t *testing.T, authority *identity.Authority) []hostClaim {
 	add("other host's ID", 4, func(c *hostClaim) { c.ID = workload.InstanceID(c.ID, "h2", c.Slot, "uid") })
 	add("other service", 5, func(c *hostClaim) { c.Service = "pay" })
 	add("other revision", 6, func(c *hostClaim) { c.Revision = "web-00002" })
-	add("wildcard revision UID", 7, func(c *hostClaim) { c.Minted = "" })
+	add("wildcard revision UID", 7, func(c *hostClaim) { c.RevisionUID = "" })
 	add("other slot", 8, func(c *hostClaim) { c.Slot = "web-00001.99" })
 	add("other IP", 9, func(c *hostClaim) { c.Address = "127.0.0.2:9" })
 	add("host name", 10, func(c *hostClaim) { c.Address = "localhost:9" })
@@ -77,7 +77,7 @@ func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	data := folder(t)
-	authority, err := identity.OpenAuthority(data+"/authority", identity.AuthorityOptions{})
+	authority, err := identity.OpenCA(data+"/authority", identity.CAOptions{})
 	noError(t, err)
 	claims := hostClaims(t, authority)
 	keys, err := identity.OpenKeystore(folder(t))
@@ -101,7 +101,7 @@ func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 	}
 
 	control, api := startControl(t, data, anyPort)
-	joining := options.Joining{Name: "gw", Control: []string{api}, Token: token(t, data, "gateway")}
+	joining := options.Join{Name: "gw", Control: []string{api}, Token: token(t, data, "gateway")}
 	gateway := run(t, gatewayOf(joining), data)
 	says(t, data, " yes ", "gateways")
 
@@ -113,13 +113,13 @@ func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 		report := &pb.HostReport{Full: true}
 		for _, c := range claims {
 			report.Instances = append(report.Instances, &pb.InstanceReport{
-				Id: c.ID, Service: c.Service, Revision: c.Revision, Minted: c.Minted, Slot: c.Slot,
+				Id: c.ID, Service: c.Service, Revision: c.Revision, RevisionUid: c.RevisionUID, Slot: c.Slot,
 				Address: c.Address, State: "live", AssignmentToken: c.token,
 			})
 		}
 		noError(t, stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Report{Report: report}}))
 		var listed string
-		noError(t, until(ctx, func() bool {
+		noError(t, pollUntil(ctx, func() bool {
 			_, listed, _ = fairlead(t, data, "instances", "web")
 			return strings.Contains(listed, claims[0].ID)
 		}))
@@ -131,14 +131,14 @@ func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 	poll := run(t, gatewayOf(joining), data).waitFor(`gateway is up: .* hosts ([0-9.:]+)`)[1]
 
 	t.Run("offers to a gateway restarted without control", func(t *testing.T) {
-		client := pb.NewPollServiceClient(dial(t, poll, identity.Gateway))
-		hello := &pb.PollRequest{Message: &pb.PollRequest_Hello{Hello: &pb.PollHello{Host: "h1"}}}
-		stream, err := client.Poll(ctx)
+		client := pb.NewCreditServiceClient(dial(t, poll, identity.Gateway))
+		hello := &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Hello{Hello: &pb.CreditHello{Host: "h1"}}}
+		stream, err := client.Exchange(ctx)
 		noError(t, err)
 		noError(t, stream.Send(hello))
 		for _, c := range claims {
-			noError(t, stream.Send(&pb.PollRequest{Message: &pb.PollRequest_Offer{Offer: &pb.InstanceOffer{
-				Instance: c.ID, Service: c.Service, Revision: c.Revision, Minted: c.Minted, Slot: c.Slot,
+			noError(t, stream.Send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Offer{Offer: &pb.InstanceOffer{
+				Instance: c.ID, Service: c.Service, Revision: c.Revision, RevisionUid: c.RevisionUID, Slot: c.Slot,
 				Group: c.Revision, Address: c.Address, Grant: 1, AssignmentToken: c.token,
 			}}}))
 		}
@@ -147,13 +147,13 @@ func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 			_, err = stream.Recv()
 		}
 		// The next welcome lists the instances that the gateway accepted.
-		stream, err = client.Poll(ctx)
+		stream, err = client.Exchange(ctx)
 		noError(t, err)
 		noError(t, stream.Send(hello))
 		m, err := stream.Recv()
 		noError(t, err)
 		check(t, func(id string) bool {
-			return slices.ContainsFunc(m.GetWelcome().GetHoldings(), func(h *pb.Holding) bool { return h.GetInstance() == id })
+			return slices.ContainsFunc(m.GetWelcome().GetBalances(), func(h *pb.CreditBalance) bool { return h.GetInstance() == id })
 		})
 	})
 

@@ -33,7 +33,7 @@ type authzCluster struct {
 	t         *testing.T
 	data      string // control's data directory
 	edgeData  string // data directory of the gateway and the relay
-	authority *identity.Authority
+	authority *identity.CA
 	address   map[string]string // by listener: control, ops, relay, gateway
 
 	control, gateway, relay *role
@@ -43,9 +43,9 @@ func newAuthzCluster(t *testing.T) *authzCluster {
 	c := &authzCluster{t: t, data: folder(t), edgeData: folder(t), address: map[string]string{}}
 	c.startControl()
 	dir := filepath.Join(t.TempDir(), "authority") // control locks the original
-	c.copyDir(dir, filepath.Join(c.data, dirAuthority))
+	c.copyDir(dir, filepath.Join(c.data, dirCA))
 	var err error
-	c.authority, err = identity.OpenAuthority(dir, identity.AuthorityOptions{})
+	c.authority, err = identity.OpenCA(dir, identity.CAOptions{})
 	c.check(err)
 	t.Cleanup(func() { _ = c.authority.Close() })
 	return c
@@ -76,8 +76,8 @@ func (c *authzCluster) startControl() {
 // startEdge starts or restarts the gateway and the relay.
 func (c *authzCluster) startEdge() {
 	first := c.gateway == nil
-	joining := func(role string) options.Joining {
-		j := options.Joining{Name: "edge", Control: []string{c.address["control"]}}
+	joining := func(role string) options.Join {
+		j := options.Join{Name: "edge", Control: []string{c.address["control"]}}
 		if first {
 			j.Token = token(c.t, c.data, role)
 		}
@@ -125,7 +125,7 @@ func (c *authzCluster) client(subject string) *authzClient {
 		keys, err := identity.OpenKeystore(c.t.TempDir())
 		c.check(err)
 		id := identity.ID{TrustDomain: c.authority.TrustDomain(), Role: identity.Role(role), Name: name}
-		c.check(c.authority.Issue(keys, id, identity.HeldBy(host)))
+		c.check(c.authority.Issue(keys, id, identity.ForHost(host)))
 		config = keys.ClientTLS(identity.Control, identity.Relay, identity.Gateway)
 	}
 	return &authzClient{c, name, config, map[string]*grpc.ClientConn{}}
@@ -220,12 +220,12 @@ func (c *authzClient) call(listener, method, request string) codes.Code {
 func (c *authzCluster) join(token, name string) error {
 	keys, err := identity.OpenKeystore(c.t.TempDir())
 	c.check(err)
-	joining := identity.Joining{Address: c.address["control"], Token: token, Name: name}
+	joining := identity.JoinConfig{Address: c.address["control"], Token: token, Name: name}
 	return identity.Join(c.t.Context(), keys, joining)
 }
 
 const (
 	ownHello          = `{"hello": {"name": "$NAME"}}`
 	ownPollHello      = `{"hello": {"host": "$NAME"}}`
-	ownSubscribeHello = `{"hello": {"name": "$NAME", "holdsNothing": true, "relaysFailed": true}}`
+	ownSubscribeHello = `{"hello": {"name": "$NAME", "cacheEmpty": true, "relaysFailed": true}}`
 )

@@ -34,16 +34,16 @@ var rpcAccess = []struct {
 		ResumeService DeleteRevision ExplainService ListInstances ExplainInstance ListTransitions
 		GetContract SetContract ListEvents StreamLogs UploadArtifact HasArtifact
 		CreateToken ListGateways RetireGateway ListHosts RetireHost ListProbers DrainHost
-		UndrainHost GetInfo ListFlaps DiffRuntime TestContract SetExternal ListExternals GetPolicy
-		SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill EndDrill
+		UndrainHost GetInfo ListFlaps DiffRuntime TestContract SetStaticService ListStaticServices GetPolicy
+		SetPolicy DecideGuard ListSubscribers ListRouters GetPropagation GetDrill StopDrill
 		IssueCaller RevokeIdentity ListIdentities RetryService`},
-	{methods: "PrepareDrill StartDrill", control: "operator", request: `{"length": "-1s"}`},
+	{methods: "PrepareDrill StartDrill", control: "operator", request: `{"duration": "-1s"}`},
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "Renew", control: "operator host prober " + subscriberRoles},
-	{methods: "FollowRefusals", control: "gateway relay"},
+	{methods: "WatchRevocations", control: "gateway relay"},
 	{methods: "IssueService FetchArtifact SendLog Attach", control: "host"},
-	{methods: "Poll", gateway: "host"},
-	{methods: "Follow", control: "gateway"},
+	{methods: "Exchange", gateway: "host"},
+	{methods: "WatchRoutes", control: "gateway"},
 	{methods: "Probe", control: "prober"},
 	{methods: "Subscribe ReportOutcomes", control: subscriberRoles, relay: subscriberRoles},
 	{methods: "ReportMerged", control: "relay"},
@@ -54,7 +54,7 @@ var rpcAccess = []struct {
 
 // deployWeb runs the service web on host h1.
 func (c *authzCluster) deployWeb() {
-	joining := options.Joining{Name: "h1", Control: []string{c.address["control"]}, Token: token(c.t, c.data, "host")}
+	joining := options.Join{Name: "h1", Control: []string{c.address["control"]}, Token: token(c.t, c.data, "host")}
 	run(c.t, hostOf(joining), folder(c.t)).waitFor("host is up")
 	c.client("operator/admin").call("control", "Deploy",
 		`{"service": "web", "instances": 1, "template": {"command": ["sleep", "600"], "drain": "1s"}}`)
@@ -158,8 +158,8 @@ func TestAuthorization_Objects(t *testing.T) {
 	}{
 		// Objects of another identity.
 		{"host/h2", "control", "Attach", otherHello, denied},
-		{"host/h2", "gateway", "Poll", `{"hello": {"host": "h1"}}`, denied},
-		{"gateway/g", "control", "Follow", otherHello, denied},
+		{"host/h2", "gateway", "Exchange", `{"hello": {"host": "h1"}}`, denied},
+		{"gateway/g", "control", "WatchRoutes", otherHello, denied},
 		{"prober/p", "control", "Probe", otherHello, denied},
 		{"agent/a", "control", "Subscribe", otherHello, denied},
 		{"agent/a", "relay", "Subscribe", otherHello, denied},
@@ -192,8 +192,8 @@ func TestAuthorization_Objects(t *testing.T) {
 		{"caller/batch", "control", "Register", register("address", "DB.example:80"), invalid},
 		{"host/h2", "control", "Attach", hello("zone", "a\nb"), invalid},
 		{"host/h2", "control", "FetchArtifact", `{"digest": "../evidence"}`, invalid},
-		{"host/h2", "gateway", "Poll", `{"hello": {"host": "h2", "session": "a\nb"}}`, invalid},
-		{"gateway/g", "control", "Follow", hello("pollAddress", "unix:///run/x"), invalid},
+		{"host/h2", "gateway", "Exchange", `{"hello": {"host": "h2", "session": "a\nb"}}`, invalid},
+		{"gateway/g", "control", "WatchRoutes", hello("creditAddress", "unix:///run/x"), invalid},
 		{"prober/p", "control", "Probe", hello("zone", huge), invalid},
 		{"agent/a", "control", "Subscribe", hello("session", huge), invalid},
 		{"agent/a", "relay", "Subscribe", hello("session", huge), invalid},
@@ -245,7 +245,7 @@ func TestEpoch_PeersCannotRaiseItWithoutBound(t *testing.T) {
 	}
 	c.await("a plausible epoch is adopted", func() bool { return claim("host/h", "Attach", 9000) })
 	for _, number := range []uint64{18000, 1 << 32, 1 << 53, 1<<64 - 1} {
-		for subject, method := range map[string]string{"host/h": "Attach", "gateway/g": "Follow", "prober/p": "Probe"} {
+		for subject, method := range map[string]string{"host/h": "Attach", "gateway/g": "WatchRoutes", "prober/p": "Probe"} {
 			if claim(subject, method, number) {
 				t.Errorf("%s raised the epoch above %d", subject, number)
 			}

@@ -16,13 +16,13 @@ func TestCallersOfAZoneThatFailEverywhereAreChargedByWhatTheirResolversTell(t *t
 	for _, port := range []string{"9", "10", "11"} {
 		args = append(args, "--endpoint", "127.0.0.1:"+port)
 	}
-	if err := until(t.Context(), func() bool { code, _, _ := fairlead(t, data, args...); return code == 0 }); err != nil {
+	if err := pollUntil(t.Context(), func() bool { code, _, _ := fairlead(t, data, args...); return code == 0 }); err != nil {
 		t.Fatal(err)
 	}
 	callers := map[string]*resolver.Resolver{} // :: zone → in it
 	for _, zone := range []string{"a", "b", "c"} {
 		r, err := resolver.Open(t.Context(), resolver.Config{
-			StateDir: t.TempDir(), Services: []string{"pay"}, Plane: []string{api}, Identity: callerAt(t, data, "shop-"+zone), Zone: zone, Revision: "shop-00001", FirstView: -1,
+			StateDir: t.TempDir(), Services: []string{"pay"}, Servers: []string{api}, IdentityDir: callerAt(t, data, "shop-"+zone), Zone: zone, Revision: "shop-00001", InitialFetchTimeout: -1,
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -36,7 +36,7 @@ func TestCallersOfAZoneThatFailEverywhereAreChargedByWhatTheirResolversTell(t *t
 	call := time.NewTicker(5 * time.Millisecond)
 	defer call.Stop()
 	text := ""
-	for end, n := time.Now().Add(time.Minute), 0; !strings.Contains(text, `fairlead_discovery_alarms{alarm="ClientsFailing",service="pay"} 1`); n++ {
+	for end, n := time.Now().Add(time.Minute), 0; !strings.Contains(text, `fairlead_discovery_alerts{alert="ClientsFailing",service="pay"} 1`); n++ {
 		if time.Now().After(end) {
 			t.Fatal("nobody is charged")
 		}

@@ -27,44 +27,43 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
 
-// controlRole is the control plane of one process: store, authority, bucket,
-// the leader, and the sockets by which it is reached.
+// controlRole runs a control-plane replica.
 type controlRole struct {
 	p         *process
-	plane     options.Plane
-	authority *identity.Authority
+	opts      options.ControlPlane
+	ca        *identity.CA
 	keys      *identity.Keystore
 	store     store.Store
 	bucket    *dir.Bucket
 	hosts     *hostrpc.Server
 	gateways  *routestream.Server
 	leader    *leader.Elector
-	deploy    *controller.Control
-	discovery *engine.Plane
+	deploy    *controller.Controller
+	discovery *engine.Engine
 	views     *viewstream.Server
-	witness   *ingest.Server
+	ingest    *ingest.Server
 	api       *api.API
 	drills    *drill.Runner
 	artifacts artifact.Collector
 	proxy     *standby.Proxy
-	refusals  *identity.Refusals
+	revoked   *identity.RevocationList
 
-	// listening is where the API listens; address is where it is dialled here.
-	listening, address string
-	socket             *unixsocket.Listener
-	grpc               *grpc.Server
-	web                *http.Server
-	local              *http.Server
-	serving            *running
-	leading            *running
-	chores             *running
-	refusing           *running
-	closings           []func() error // in the order of their opening
+	// listenAddr is the API's bound address; address is a form of it that can be dialed locally.
+	listenAddr, address string
+	socket              *unixsocket.Listener
+	grpc                *grpc.Server
+	tlsServer           *http.Server
+	socketServer        *http.Server
+	serveTask           *task
+	electionTask        *task
+	maintenanceTask     *task
+	revocationTask      *task
+	closers             []func() error // run in reverse order
 }
 
-// openControl opens everything in the data folder. Nothing is served yet.
-func openControl(ctx context.Context, p *process, plane options.Plane, api string) (*controlRole, error) {
-	c := &controlRole{p: p, plane: plane}
+// openControl opens the store, CA and bucket. It does not start serving.
+func openControl(ctx context.Context, p *process, opts options.ControlPlane, api string) (*controlRole, error) {
+	c := &controlRole{p: p, opts: opts}
 	if err := c.open(ctx, api); err != nil {
 		return nil, errors.Join(err, c.closeAll())
 	}
@@ -72,64 +71,63 @@ func openControl(ctx context.Context, p *process, plane options.Plane, api strin
 }
 
 func (c *controlRole) open(ctx context.Context, api string) error {
-	// 1. The folder's lock, because everything below belongs to whoever has it.
+	// The lock protects everything opened below.
 	lock, err := lockRoleDir(filepath.Join(c.p.Data, dirControl))
 	if err != nil {
 		return err
 	}
-	c.closings = append(c.closings, lock.Close)
-	// 2. The store, before the authority, because it says which authority it is led under.
-	if c.store, err = openStore(ctx, c.p, c.plane.Store); err != nil {
+	c.closers = append(c.closers, lock.Close)
+	// Open the store first, because it records which CA the cluster uses.
+	if c.store, err = openStore(ctx, c.p, c.opts.Store); err != nil {
 		return err
 	}
-	c.closings = append(c.closings, c.store.Close)
-	// 3. The authority, in a folder of its own: losing the store does not lose the trust.
-	if err := c.openAuthority(ctx); err != nil {
+	c.closers = append(c.closers, c.store.Close)
+	// The CA has its own directory so that it survives the loss of the store.
+	if err := c.openCA(ctx); err != nil {
 		return err
 	}
-	c.closings = append(c.closings, c.authority.Close)
-	if c.plane.Region, err = region.Ensure(ctx, c.store, c.plane.Region); err != nil {
+	c.closers = append(c.closers, c.ca.Close)
+	if c.opts.Region, err = region.Ensure(ctx, c.store, c.opts.Region); err != nil {
 		return err
 	}
 	if err := c.openIdentity(api); err != nil {
 		return err
 	}
-	// 4. The bucket.
 	if err := c.openBucket(); err != nil {
 		return err
 	}
-	c.closings = append(c.closings, c.bucket.Close)
+	c.closers = append(c.closers, c.bucket.Close)
 	return nil
 }
 
-// shared says that other controls may have the store open.
-func (c *controlRole) shared() bool { return c.plane.Store != "" }
+// hasSharedStore reports whether other replicas may be using the store.
+func (c *controlRole) hasSharedStore() bool { return c.opts.Store != "" }
 
 func (c *controlRole) openBucket() error {
 	open := dir.Open
-	if c.shared() {
+	if c.hasSharedStore() {
 		open = dir.OpenShared
 	}
 	var err error
-	if c.bucket, err = open(orFolder(c.plane.Bucket, c.p.Data, dirBucket)); err == nil {
+	if c.bucket, err = open(dirOrDefault(c.opts.Bucket, c.p.Data, dirBucket)); err == nil {
 		c.bucket.Log = c.p.log.With("part", "bucket")
 	}
 	return err
 }
 
-// orFolder is the folder that was named, or the data folder's own.
-func orFolder(named, data, own string) string {
-	if named != "" {
-		return named
+// dirOrDefault returns dir or, if it is empty, the given subdirectory of data.
+func dirOrDefault(dir, data, subdir string) string {
+	if dir != "" {
+		return dir
 	}
-	return filepath.Join(data, own)
+	return filepath.Join(data, subdir)
 }
 
-// standDown ends leading, and nothing else: what is under way is taken up again
-// by who leads next. It may be called twice.
-func (c *controlRole) standDown() error {
+// resign gives up leadership but keeps serving. The next leader resumes unfinished operations. It is
+// idempotent.
+func (c *controlRole) resign() error {
 	var errs []error
-	for _, r := range []*running{c.chores, c.refusing, c.leading} {
+	for _, r := range []*task{c.maintenanceTask, c.revocationTask, c.electionTask} {
 		if r != nil {
 			errs = append(errs, r.stop())
 		}
@@ -137,15 +135,15 @@ func (c *controlRole) standDown() error {
 	return errors.Join(errs...)
 }
 
-// close ends leading first, then the sockets, then gives everything up.
+// close resigns, stops the servers and releases all resources, in that order.
 func (c *controlRole) close() error {
-	errs := []error{c.standDown()}
+	errs := []error{c.resign()}
 	if c.drills != nil {
 		c.drills.Close()
 	}
-	if c.serving != nil {
+	if c.serveTask != nil {
 		c.grpc.Stop()
-		errs = append(errs, c.web.Close(), c.local.Close(), c.serving.stop())
+		errs = append(errs, c.tlsServer.Close(), c.socketServer.Close(), c.serveTask.stop())
 		c.proxy.Close()
 	}
 	return errors.Join(append(errs, c.closeAll())...)
@@ -153,30 +151,29 @@ func (c *controlRole) close() error {
 
 func (c *controlRole) closeAll() error {
 	var errs []error
-	for i := len(c.closings) - 1; i >= 0; i-- {
-		errs = append(errs, c.closings[i]())
+	for i := len(c.closers) - 1; i >= 0; i-- {
+		errs = append(errs, c.closers[i]())
 	}
-	c.closings = nil
+	c.closers = nil
 	return errors.Join(errs...)
 }
 
-// Control runs the control plane as a process of its own.
+// Control runs a control-plane replica until ctx is done.
 func (Roles) Control(ctx context.Context, o options.Control) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {
 		return err
 	}
-	// 1. What can be refused is refused before anything is made.
+	// Validate the options before creating anything.
 	if err := checkControlData(o.Data, o.Store); err != nil {
 		return err
 	}
-	if err := free(port{"--api", o.API}, port{"--ops", o.Ops}); err != nil {
+	if err := checkListenable(listenFlag{"--api", o.API}, listenFlag{"--ops", o.Ops}); err != nil {
 		return err
 	}
-	// 2. Open, then serve.
-	c, err := openControl(ctx, p, o.Plane, o.API)
+	c, err := openControl(ctx, p, o.ControlPlane, o.API)
 	if err != nil {
-		return endedIsFine(ctx, err)
+		return ignoreIfCanceled(ctx, err)
 	}
 	defer func() { err = errors.Join(err, c.close()) }()
 	if err := c.serve(ctx, o.API); err != nil {
@@ -187,33 +184,33 @@ func (Roles) Control(ctx context.Context, o options.Control) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, p.closeOps()) }()
-	// 3. Say so once it leads, or knows who does.
-	if err := until(ctx, func() bool { return c.leader.Leading() || c.shared() && c.leader.Leader().Holder != "" }); err != nil {
-		return nil // told to end before it began
+	// Print the banner once a leader is known.
+	if err := pollUntil(ctx, func() bool { return c.leader.Leading() || c.hasSharedStore() && c.leader.Leader().Holder != "" }); err != nil {
+		return nil // interrupted during startup
 	}
-	p.say("control is up: API %s and %s, ops http://%s/", c.address, c.socket.Path, ops)
-	c.tellStore()
+	p.printLine("control is up: API %s and %s, ops http://%s/", c.address, c.socket.Path, ops)
+	c.printStoreInfo()
 	releaseMemory()
 	<-ctx.Done()
 	return nil
 }
 
-// turned is told when this control begins to lead and when it ends: whoever
-// follows a leader that is none any more is sent to look for the other.
-func (c *controlRole) turned(leads bool) {
-	if leads {
+// onLeadershipChange accepts hosts and gateways when this replica is elected. When it loses
+// leadership, they are disconnected so that they find the new leader.
+func (c *controlRole) onLeadershipChange(isLeader bool) {
+	if isLeader {
 		c.hosts.Lead()
 		c.gateways.Lead()
 	} else {
-		const reason = "this control leads no more"
-		c.hosts.Depose(reason)
-		c.gateways.Dismiss(reason, "") // who is next is not known yet
+		const reason = "this replica is no longer the leader"
+		c.hosts.StepDown(reason)
+		c.gateways.StepDown(reason, "") // the next leader is not known yet
 	}
 	switch {
-	case !c.shared():
-	case leads:
-		c.p.say("this control leads")
+	case !c.hasSharedStore():
+	case isLeader:
+		c.p.printLine("this replica is now the leader")
 	default:
-		c.p.say("this control leads no more")
+		c.p.printLine("this replica is no longer the leader")
 	}
 }

@@ -1,8 +1,6 @@
-// Package daemon joins the rooms into processes: everything in one (up), or
-// each role in its own. It holds no rule of the product; each role's file reads
-// as numbered steps, and an order that matters says why. Roles inside up talk
-// over the same sockets and the same mutual TLS as on a fleet, and join by the
-// same tokens. Read up.go first, then control.go, gateway.go and host.go.
+// Package daemon wires components into server processes: one per role, or all roles together for
+// `fairlead up`. Roles that share a process use the same sockets, mutual TLS and join tokens as
+// separate ones.
 package daemon
 
 import (
@@ -23,35 +21,35 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
-// Roles runs the long-running parts for the command line.
+// Roles starts the server processes on behalf of the CLI.
 type Roles struct{}
 
-// Signals returns a context that ends with the first SIGINT or SIGTERM. The
-// second one ends the process at once; what runs is left to be adopted. A
-// terminal that is closed is a first one, however often it says so: shell and
-// kernel both do. Where SIGHUP was ignored from the start, it stays so.
-func Signals() (context.Context, context.CancelFunc) {
+// SignalContext returns a context that is canceled by SIGINT, SIGTERM or SIGHUP. A second SIGINT or
+// SIGTERM exits immediately, leaving instances for the next start to adopt. SIGHUP never forces an
+// exit, because both the shell and the kernel send one when a terminal closes. If SIGHUP was ignored
+// at startup, it stays ignored.
+func SignalContext() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.Background())
-	got := make(chan os.Signal, 2)
+	signals := make(chan os.Signal, 2)
 	if !signal.Ignored(syscall.SIGHUP) {
-		closed := make(chan os.Signal, 1)
-		signal.Notify(closed, syscall.SIGHUP)
+		hangup := make(chan os.Signal, 1)
+		signal.Notify(hangup, syscall.SIGHUP)
 		go func() { // lives as long as the process
-			<-closed
+			<-hangup
 			cancel()
 		}()
 	}
-	signal.Notify(got, syscall.SIGINT, syscall.SIGTERM)
+	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
 	go func() { // lives as long as the process
-		<-got
+		<-signals
 		cancel()
-		<-got
+		<-signals
 		os.Exit(1)
 	}()
 	return ctx, cancel
 }
 
-// process is what every role of one process shares.
+// process is the state shared by all roles in an OS process.
 type process struct {
 	options.Process
 	log *slog.Logger
@@ -77,11 +75,10 @@ func newProcess(p options.Process) (*process, error) {
 		return nil, dataDirError(p.Data, err)
 	}
 	tuneMemory()
-	// A reader of the output that ends, like a pager, must not end a role: its
-	// instances would be left running. It is caught and not ignored, because
-	// instances would inherit that.
+	// A closed output pipe must not kill the process and orphan its instances. Catch SIGPIPE instead of
+	// ignoring it, because instances would inherit an ignored signal.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	if err := keepToOurselves(); err != nil {
+	if err := setCloseOnExec(); err != nil {
 		return nil, err
 	}
 	p.Stdout = cmp.Or(p.Stdout, io.Discard)
@@ -92,22 +89,22 @@ func newProcess(p options.Process) (*process, error) {
 	}
 	ops := telemetry.NewOps(log)
 	if p.Pprof {
-		ops.Profile()
+		ops.EnableProfiling()
 	}
 	return &process{Process: p, log: log, ops: ops}, nil
 }
 
-// serveOps opens the plain port. It returns its address.
+// serveOps starts the health and metrics server and returns its address.
 func (p *process) serveOps(address string) (string, error) {
 	addr, err := p.ops.Listen(address)
 	if err != nil {
-		return "", cannotListen("--ops", address, err)
+		return "", listenError("--ops", address, err)
 	}
 	p.listeners.Store(addr.String(), nil)
 	return addr.String(), nil
 }
 
-// closeTimeout bounds what is waited for at the end beside draining.
+// closeTimeout limits each shutdown step other than draining.
 const closeTimeout = 2 * time.Second
 
 func (p *process) closeOps() error {
@@ -116,20 +113,20 @@ func (p *process) closeOps() error {
 	return p.ops.Shutdown(ctx)
 }
 
-func (p *process) say(format string, args ...any) { fmt.Fprintf(p.Stdout, format+"\n", args...) }
+func (p *process) printLine(format string, args ...any) { fmt.Fprintf(p.Stdout, format+"\n", args...) }
 
-// running is a part that runs until it is told to stop.
-type running struct {
+// task is a background goroutine that can be stopped and waited for.
+type task struct {
 	cancel context.CancelFunc
 	done   chan struct{}
 	err    error // set before done is closed
 }
 
-// start runs f until stop. It does not end with ctx, only with stop: the parts
-// of a process end in an order.
-func start(ctx context.Context, f func(context.Context) error) *running {
+// startTask runs f until stop is called. It ignores cancellation of ctx, so that tasks can be stopped
+// in a defined order.
+func startTask(ctx context.Context, f func(context.Context) error) *task {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	r := &running{cancel: cancel, done: make(chan struct{})}
+	r := &task{cancel: cancel, done: make(chan struct{})}
 	go func() {
 		defer close(r.done)
 		r.err = f(ctx)
@@ -137,7 +134,7 @@ func start(ctx context.Context, f func(context.Context) error) *running {
 	return r
 }
 
-func (r *running) stop() error {
+func (r *task) stop() error {
 	r.cancel()
 	<-r.done
 	return r.err

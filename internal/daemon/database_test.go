@@ -39,13 +39,13 @@ func TestAStoreThatCannotBeUsedIsToldWithWhatToDoAndWithoutItsPassword(t *testin
 	server := postgrestest.Start(t)
 	const secret = "swordfish"
 	here := func(user, database string) string {
-		return "postgres://" + user + ":" + secret + "@/" + database + "?host=" + server.Folder + "&port=5432&sslmode=disable"
+		return "postgres://" + user + ":" + secret + "@/" + database + "?host=" + server.Dir + "&port=5432&sslmode=disable"
 	}
 	exec(t, server.URL, `CREATE DATABASE newer`)
 	exec(t, server.URL, `CREATE DATABASE latin ENCODING 'LATIN1' TEMPLATE template0`)
 	exec(t, server.URL, `CREATE ROLE reader LOGIN`)
 	data := folder(t)
-	first := run(t, controlOn(options.Plane{Store: here("postgres", "newer")}), data)
+	first := run(t, controlOn(options.ControlPlane{Store: here("postgres", "newer")}), data)
 	first.waitFor("control is up")
 	if err := first.stop(); err != nil {
 		t.Fatal(err)
@@ -56,26 +56,26 @@ func TestAStoreThatCannotBeUsedIsToldWithWhatToDoAndWithoutItsPassword(t *testin
 		code int
 		says string
 	}{
-		"another kind":     {"mysql://root:" + secret + "@h/db", cli.ExitRefused, "postgres://USER@HOST"},
-		"no URL":           {"root:" + secret + "@h", cli.ExitRefused, "postgres://USER@HOST"},
-		"a bad escape":     {"postgres://u:" + secret + "%zz@h/db", cli.ExitRefused, "percent-encode"},
-		"a hash":           {"postgres://u:" + secret + "#1@h/db", cli.ExitRefused, "%23"},
-		"a bad port":       {"postgres://u:" + secret + "@h:99999/db", cli.ExitRefused, "postgres://USER@HOST"},
-		"a bad setting":    {"postgres://u:" + secret + "@h/db?sslmode=perhaps", cli.ExitRefused, "postgres://USER@HOST"},
-		"nobody there":     {"postgres://u:" + secret + "@" + porttest.Dead(t).Address() + "/db", cli.ExitUnreachable, "start the server"},
+		"another kind":     {"mysql://root:" + secret + "@h/db", cli.ExitInvalid, "postgres://USER@HOST"},
+		"no URL":           {"root:" + secret + "@h", cli.ExitInvalid, "postgres://USER@HOST"},
+		"a bad escape":     {"postgres://u:" + secret + "%zz@h/db", cli.ExitInvalid, "percent-encode"},
+		"a hash":           {"postgres://u:" + secret + "#1@h/db", cli.ExitInvalid, "%23"},
+		"a bad port":       {"postgres://u:" + secret + "@h:99999/db", cli.ExitInvalid, "postgres://USER@HOST"},
+		"a bad setting":    {"postgres://u:" + secret + "@h/db?sslmode=perhaps", cli.ExitInvalid, "postgres://USER@HOST"},
+		"nobody there":     {"postgres://u:" + secret + "@" + porttest.Refusing(t).Address() + "/db", cli.ExitUnreachable, "start the server"},
 		"no such host":     {"postgres://u:" + secret + "@nowhere.invalid/db", cli.ExitUnreachable, "start the server"},
-		"no such user":     {here("nobody", "postgres"), cli.ExitRefused, "pg_hba.conf"},
-		"no such database": {here("postgres", "absent"), cli.ExitRefused, "create it"},
-		"no right":         {here("reader", "postgres"), cli.ExitRefused, "may create a schema"},
-		"another encoding": {here("postgres", "latin"), cli.ExitRefused, "UTF8"},
-		"a newer schema":   {here("postgres", "newer"), cli.ExitRefused, "newer Fairlead"},
+		"no such user":     {here("nobody", "postgres"), cli.ExitInvalid, "pg_hba.conf"},
+		"no such database": {here("postgres", "absent"), cli.ExitInvalid, "create it"},
+		"no right":         {here("reader", "postgres"), cli.ExitInvalid, "may create a schema"},
+		"another encoding": {here("postgres", "latin"), cli.ExitInvalid, "UTF8"},
+		"a newer schema":   {here("postgres", "newer"), cli.ExitInvalid, "newer Fairlead"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			data := folder(t)
 			for _, role := range []string{"control", "up"} {
 				args := []string{role, "--store", c.url, "--log-level", "debug", "--api", anyPort, "--ops", anyPort}
 				if role == "up" {
-					args = append(args, "--gateway", anyPort, "--poll", anyPort)
+					args = append(args, "--gateway", anyPort, "--host-listen", anyPort)
 				}
 				code, out, errs := fairlead(t, data, args...)
 				if code != c.code || !strings.Contains(errs, c.says) {
@@ -85,7 +85,7 @@ func TestAStoreThatCannotBeUsedIsToldWithWhatToDoAndWithoutItsPassword(t *testin
 					t.Errorf("%s: the password is told:\n%s%s", role, out, errs)
 				}
 			}
-			if _, err := os.Stat(filepath.Join(data, dirAuthority)); !errors.Is(err, os.ErrNotExist) {
+			if _, err := os.Stat(filepath.Join(data, dirCA)); !errors.Is(err, os.ErrNotExist) {
 				t.Errorf("an authority was made: %v", err)
 			}
 		})
@@ -95,7 +95,7 @@ func TestAStoreThatCannotBeUsedIsToldWithWhatToDoAndWithoutItsPassword(t *testin
 func TestOneOfTwoControlsLeadsAndTheOtherAsksItWhatOnlyItKnows(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
-	plane := options.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
+	plane := options.ControlPlane{Store: server.URL, CADir: folder(t), Bucket: folder(t)}
 	dataA, dataB := folder(t), folder(t)
 	a := run(t, controlOn(plane), dataA)
 	atA := a.waitFor(controlLine)
@@ -117,8 +117,8 @@ func TestOneOfTwoControlsLeadsAndTheOtherAsksItWhatOnlyItKnows(t *testing.T) {
 	// By the standby a token is made, and a host joins, and finds the leader.
 	controls := []string{atB[1], atA[1]}
 	hostData := folder(t)
-	run(t, hostOf(options.Joining{Name: "h-1", Control: controls, Token: token(t, dataB, "host")}), hostData).waitFor("host is up: h-1")
-	gw := run(t, gatewayOf(options.Joining{Name: "gw-1", Control: controls, Token: token(t, dataB, "gateway")}), hostData)
+	run(t, hostOf(options.Join{Name: "h-1", Control: controls, Token: token(t, dataB, "host")}), hostData).waitFor("host is up: h-1")
+	gw := run(t, gatewayOf(options.Join{Name: "gw-1", Control: controls, Token: token(t, dataB, "gateway")}), hostData)
 	public := gw.waitFor(`requests http://([0-9.:]+)/`)[1]
 	for _, data := range []string{dataA, dataB} {
 		says(t, data, " yes ", "hosts")
@@ -163,7 +163,7 @@ func TestOneOfTwoControlsLeadsAndTheOtherAsksItWhatOnlyItKnows(t *testing.T) {
 		t.Errorf("exit %d: what the store knows needs no leader\n%s%s", code, out, errs)
 	}
 	b.waitFor(`msg="became leader" .*reason=LeaseReleased`)
-	b.waitFor("this control leads")
+	b.waitFor("this replica is now the leader")
 	says(t, dataB, " yes ", "hosts")
 	says(t, dataB, " yes ", "gateways")
 	says(t, dataB, "live", "status", "hello")
@@ -176,15 +176,15 @@ func TestControlsOfOneStoreHaveOneAuthority(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
 	dataA, dataB := folder(t), folder(t)
-	a := run(t, controlOn(options.Plane{Store: server.URL}), dataA)
-	a.waitFor("this control leads")
+	a := run(t, controlOn(options.ControlPlane{Store: server.URL}), dataA)
+	a.waitFor("this replica is now the leader")
 
-	err := run(t, controlOn(options.Plane{Store: server.URL}), dataB).end()
-	mustSay(t, err, filepath.Join(dataB, dirAuthority), "holds no authority")
+	err := run(t, controlOn(options.ControlPlane{Store: server.URL}), dataB).end()
+	mustSay(t, err, filepath.Join(dataB, dirCA), "holds no authority")
 	if !errors.Is(err, errcode.Invalid) || !strings.Contains(errcode.HintOf(err), "copy the authority folder") {
 		t.Errorf("%s, %q", errcode.CodeOf(err), errcode.HintOf(err))
 	}
-	if _, err := os.Stat(filepath.Join(dataB, dirAuthority)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(dataB, dirCA)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("an authority was made: %v", err)
 	}
 
@@ -194,28 +194,28 @@ func TestControlsOfOneStoreHaveOneAuthority(t *testing.T) {
 	if err := alone.stop(); err != nil {
 		t.Fatal(err)
 	}
-	mustSay(t, run(t, controlOn(options.Plane{Store: server.URL}), other).end(), "holds another authority")
+	mustSay(t, run(t, controlOn(options.ControlPlane{Store: server.URL}), other).end(), "holds another authority")
 
 	// As the operator copies it.
-	if err := os.CopyFS(filepath.Join(dataB, dirAuthority), os.DirFS(filepath.Join(dataA, dirAuthority))); err != nil {
+	if err := os.CopyFS(filepath.Join(dataB, dirCA), os.DirFS(filepath.Join(dataA, dirCA))); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Chmod(filepath.Join(dataB, dirAuthority), 0o700); err != nil {
+	if err := os.Chmod(filepath.Join(dataB, dirCA), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"ca.key", "ca.crt"} {
-		if err := os.Chmod(filepath.Join(dataB, dirAuthority, name), 0o600); err != nil {
+		if err := os.Chmod(filepath.Join(dataB, dirCA, name), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	b := run(t, controlOn(options.Plane{Store: server.URL}), dataB)
+	b := run(t, controlOn(options.ControlPlane{Store: server.URL}), dataB)
 	b.waitFor("stands by")
 	if err := errors.Join(b.stop(), a.stop()); err != nil {
 		t.Fatal(err)
 	}
 	// It is lost for good, and somebody says so.
-	run(t, controlOn(options.Plane{Store: server.URL, NewAuthority: true}), other).waitFor("this control leads")
-	mustSay(t, run(t, controlOn(options.Plane{Store: server.URL}), dataA).end(), "holds another authority")
+	run(t, controlOn(options.ControlPlane{Store: server.URL, ReplaceCA: true}), other).waitFor("this replica is now the leader")
+	mustSay(t, run(t, controlOn(options.ControlPlane{Store: server.URL}), dataA).end(), "holds another authority")
 }
 
 func TestUpOnADatabaseIsAloneThere(t *testing.T) {
@@ -226,9 +226,9 @@ func TestUpOnADatabaseIsAloneThere(t *testing.T) {
 	first := run(t, up(onIt), data)
 	first.waitFor(upLine)
 	first.waitFor("store postgres: ")
-	authority := filepath.Join(data, dirAuthority)
-	err := run(t, up(func(o *options.Up) { onIt(o); o.Authority = authority }), folder(t)).end()
-	mustSay(t, err, "another control leads", "at 127.0.0.1:")
+	authority := filepath.Join(data, dirCA)
+	err := run(t, up(func(o *options.Up) { onIt(o); o.CADir = authority }), folder(t)).end()
+	mustSay(t, err, "another replica is already the leader", "at 127.0.0.1:")
 	if !errors.Is(err, errcode.Conflict) {
 		t.Errorf("its code is %s", errcode.CodeOf(err))
 	}
@@ -241,7 +241,7 @@ func TestUpOnADatabaseIsAloneThere(t *testing.T) {
 func TestReadyzOfControlSaysThatNobodyLeadsWhileTheDatabaseIsAway(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
-	plane := options.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
+	plane := options.ControlPlane{Store: server.URL, CADir: folder(t), Bucket: folder(t)}
 	a := run(t, controlOn(plane), folder(t))
 	opsA := a.waitFor(controlLine)[2]
 	dataB := folder(t)
@@ -252,13 +252,13 @@ func TestReadyzOfControlSaysThatNobodyLeadsWhileTheDatabaseIsAway(t *testing.T) 
 	if err := server.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	a.waitFor("this control leads no more")
+	a.waitFor("this replica is no longer the leader")
 	saysAll(t, ready(t, opsA, 503), "control: not ready: this control does not lead")
 	saysAll(t, ready(t, opsB, 503), "has not renewed its lease for")
 	if code, _, errs := fairlead(t, dataB, "status", "hello"); code != cli.ExitFailed || !strings.Contains(errs, "known to the leader only") {
 		t.Errorf("exit %d: %s", code, errs)
 	}
-	if err := server.StartAgain(); err != nil {
+	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}
 	ready(t, opsA, 200)
@@ -270,7 +270,7 @@ func TestReadyzOfControlSaysThatNobodyLeadsWhileTheDatabaseIsAway(t *testing.T) 
 func TestARevocationAtOneOfTwoControlsIsInForceAtBothAndOutlivesItsLeader(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
-	plane := options.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
+	plane := options.ControlPlane{Store: server.URL, CADir: folder(t), Bucket: folder(t)}
 	dataA, dataB := folder(t), folder(t)
 	a := run(t, controlOn(plane), dataA)
 	atA := a.waitFor(controlLine)[1]
@@ -278,19 +278,19 @@ func TestARevocationAtOneOfTwoControlsIsInForceAtBothAndOutlivesItsLeader(t *tes
 	stolen, other := callerAt(t, dataA, "stolen"), callerAt(t, dataB, "other")
 	ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
 	defer cancel()
-	r, err := resolver.Open(ctx, resolver.Config{StateDir: t.TempDir(), Services: []string{"pay"}, Plane: []string{atA, atB}, Identity: stolen, FirstView: -1})
+	r, err := resolver.Open(ctx, resolver.Config{StateDir: t.TempDir(), Services: []string{"pay"}, Servers: []string{atA, atB}, IdentityDir: stolen, InitialFetchTimeout: -1})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	if err := until(ctx, func() bool { return r.Status().Connected }); err != nil {
+	if err := pollUntil(ctx, func() bool { return r.Status().Connected }); err != nil {
 		t.Fatal("it never subscribed at the leader")
 	}
 
 	if code, out, errs := fairlead(t, dataB, "identity", "revoke", "stolen"); code != 0 {
 		t.Fatalf("asked of the standby: exit %d: %s%s", code, out, errs)
 	}
-	if err := until(ctx, func() bool { return !r.Status().Connected }); err != nil {
+	if err := pollUntil(ctx, func() bool { return !r.Status().Connected }); err != nil {
 		t.Error("its stream at the leader goes on")
 	}
 	for _, at := range []string{atB, atA} {
@@ -299,7 +299,7 @@ func TestARevocationAtOneOfTwoControlsIsInForceAtBothAndOutlivesItsLeader(t *tes
 			t.Errorf("its renewal at %s: exit %d: %s", at, code, errs)
 		}
 	}
-	if code, _, errs := fairlead(t, dataA, "identity", "caller", "stolen", "--out", filepath.Join(t.TempDir(), "x"), "--again"); code == 0 || !strings.Contains(errs, "was revoked") {
+	if code, _, errs := fairlead(t, dataA, "identity", "caller", "stolen", "--out", filepath.Join(t.TempDir(), "x"), "--reissue"); code == 0 || !strings.Contains(errs, "was revoked") {
 		t.Errorf("given anew by the other control: exit %d: %s", code, errs)
 	}
 	if err := subscribeOnce(ctx, atA, other); err != nil {
@@ -307,7 +307,7 @@ func TestARevocationAtOneOfTwoControlsIsInForceAtBothAndOutlivesItsLeader(t *tes
 	}
 
 	stopped(t, a)
-	if err := until(ctx, func() bool { return subscribeOnce(ctx, atB, other) == nil }); err != nil {
+	if err := pollUntil(ctx, func() bool { return subscribeOnce(ctx, atB, other) == nil }); err != nil {
 		t.Error("the other control never serves another caller")
 	}
 	refuses(t, ctx, atB, stolen)

@@ -14,11 +14,11 @@ import (
 
 // Names within the data directory. Roles other than control use DATA/ROLE/NAME.
 const (
-	dirControl   = "control"
-	dirAuthority = "authority"
-	dirBucket    = "bucket"
-	fileLock     = "lock"
-	fileStore    = "store.db"
+	dirControl = "control"
+	dirCA      = "authority"
+	dirBucket  = "bucket"
+	fileLock   = "lock"
+	fileStore  = "store.db"
 )
 
 // dataDirError adds the directory and a hint to err, which may be nil.

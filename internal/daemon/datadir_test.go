@@ -49,15 +49,15 @@ func requireRejectedUnchanged(t *testing.T, start func(context.Context, options.
 }
 
 func TestRoles_RejectIncompatibleDataDirUnchanged(t *testing.T) {
-	j := options.Joining{Name: "a", Control: []string{"127.0.0.1:1"}}
+	j := options.Join{Name: "a", Control: []string{"127.0.0.1:1"}}
 	for name, start := range map[string]func(context.Context, options.Process) error{
-		"up": up(nil), "control": controlOn(options.Plane{}),
+		"up": up(nil), "control": controlOn(options.ControlPlane{}),
 		"gateway": gatewayOf(j), "host": hostOf(j), "prober": proberOf(j),
 		"relay": func(ctx context.Context, p options.Process) error {
-			return Roles{}.Relay(ctx, options.Relay{Process: p, Joining: j})
+			return Roles{}.Relay(ctx, options.Relay{Process: p, Join: j})
 		},
 		"agent": func(ctx context.Context, p options.Process) error {
-			return Roles{}.Agent(ctx, options.Agent{Process: p, Joining: j})
+			return Roles{}.Agent(ctx, options.Agent{Process: p, Join: j})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -89,16 +89,16 @@ func TestControl_ChecksFormatOfRestoredDatabase(t *testing.T) {
 			t.Fatal(err)
 		}
 		if version == dataformat.Version {
-			run(t, controlOn(options.Plane{}), data).waitFor("control is up")
+			run(t, controlOn(options.ControlPlane{}), data).waitFor("control is up")
 		} else {
-			requireRejectedUnchanged(t, controlOn(options.Plane{}), data)
+			requireRejectedUnchanged(t, controlOn(options.ControlPlane{}), data)
 		}
 	}
 }
 
 func TestIdentityRenew_FindsControlThroughDataDir(t *testing.T) {
 	data, dir := folder(t), t.TempDir()
-	run(t, controlOn(options.Plane{}), data).waitFor("control is up")
+	run(t, controlOn(options.ControlPlane{}), data).waitFor("control is up")
 	for _, args := range [][]string{{"identity", "caller", "batch", "--out", dir}, {"identity", "renew", dir}} {
 		if code, _, stderr := fairlead(t, data, args...); code != 0 {
 			t.Fatalf("%v: exit code %d: %s", args, code, stderr)

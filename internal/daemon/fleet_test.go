@@ -18,21 +18,21 @@ func controlAt(api string) func(context.Context, options.Process) error {
 	}
 }
 
-func gatewayOf(j options.Joining) func(context.Context, options.Process) error {
+func gatewayOf(j options.Join) func(context.Context, options.Process) error {
 	return func(ctx context.Context, p options.Process) error {
-		return Roles{}.Gateway(ctx, options.Gateway{Process: p, Joining: j, Listen: anyPort, Poll: anyPort, Ops: anyPort})
+		return Roles{}.Gateway(ctx, options.Gateway{Process: p, Join: j, Listen: anyPort, HostListen: anyPort, Ops: anyPort})
 	}
 }
 
-func hostOf(j options.Joining) func(context.Context, options.Process) error {
+func hostOf(j options.Join) func(context.Context, options.Process) error {
 	return func(ctx context.Context, p options.Process) error {
-		return Roles{}.Host(ctx, options.Host{Process: p, Joining: j, Zone: "a", Ops: anyPort, Advertise: "127.0.0.1"})
+		return Roles{}.Host(ctx, options.Host{Process: p, Join: j, Zone: "a", Ops: anyPort, Advertise: "127.0.0.1"})
 	}
 }
 
-func proberOf(j options.Joining) func(context.Context, options.Process) error {
+func proberOf(j options.Join) func(context.Context, options.Process) error {
 	return func(ctx context.Context, p options.Process) error {
-		return Roles{}.Prober(ctx, options.Prober{Process: p, Joining: j, Zone: "a", Ops: anyPort})
+		return Roles{}.Prober(ctx, options.Prober{Process: p, Join: j, Zone: "a", Ops: anyPort})
 	}
 }
 
@@ -55,7 +55,7 @@ func token(t *testing.T, data, role string) string {
 // eventually waits for what the API says, which gives no signal to a test.
 func says(t *testing.T, data, word string, args ...string) {
 	t.Helper()
-	if err := until(t.Context(), func() bool {
+	if err := pollUntil(t.Context(), func() bool {
 		_, out, _ := fairlead(t, data, args...)
 		return strings.Contains(out, word)
 	}); err != nil {
@@ -66,18 +66,18 @@ func says(t *testing.T, data, word string, args ...string) {
 func TestRolesAreProcessesOfTheirOwnThatJoinByToken(t *testing.T) {
 	data := folder(t)
 	_, api := startControl(t, data, anyPort)
-	j := options.Joining{Name: "gw-1", Control: []string{api}, Token: token(t, data, "gateway")}
+	j := options.Join{Name: "gw-1", Control: []string{api}, Token: token(t, data, "gateway")}
 	gw := run(t, gatewayOf(j), data)
 	gw.waitFor("gateway is up: gw-1")
-	h := run(t, hostOf(options.Joining{Name: "h-1", Control: []string{api}, Token: token(t, data, "host")}), data)
+	h := run(t, hostOf(options.Join{Name: "h-1", Control: []string{api}, Token: token(t, data, "host")}), data)
 	h.waitFor("host is up: h-1")
 	says(t, data, " yes ", "gateways")
 	says(t, data, " yes ", "hosts")
-	pj := options.Joining{Name: "p-1", Control: []string{api}, Token: token(t, data, "prober")}
+	pj := options.Join{Name: "p-1", Control: []string{api}, Token: token(t, data, "prober")}
 	p := run(t, proberOf(pj), data)
 	ops := p.waitFor("prober is up: p-1 in zone a, ops http://([0-9.:]+)/")[1]
 	says(t, data, "p-1     a     yes ", "cluster", "probers")
-	if err := until(t.Context(), func() bool { code, _ := get(t, "http://"+ops+"/readyz"); return code == 200 }); err != nil {
+	if err := pollUntil(t.Context(), func() bool { code, _ := get(t, "http://"+ops+"/readyz"); return code == 200 }); err != nil {
 		t.Error("a prober that control hears is not ready")
 	}
 	// A second of its name would take its stream away, and be taken it, for ever.
@@ -102,8 +102,8 @@ func TestARoleWithoutAnIdentityAndWithoutAGoodTokenIsRefused(t *testing.T) {
 	data := folder(t)
 	_, api := startControl(t, data, anyPort)
 	used := token(t, data, "gateway")
-	run(t, gatewayOf(options.Joining{Name: "gw-1", Control: []string{api}, Token: used}), data).waitFor("gateway is up")
-	for name, j := range map[string]options.Joining{
+	run(t, gatewayOf(options.Join{Name: "gw-1", Control: []string{api}, Token: used}), data).waitFor("gateway is up")
+	for name, j := range map[string]options.Join{
 		"no token":           {Name: "gw-2", Control: []string{api}},
 		"a used token":       {Name: "gw-2", Control: []string{api}, Token: used},
 		"a prober's":         {Name: "gw-2", Control: []string{api}, Token: token(t, data, "prober")},
@@ -131,7 +131,7 @@ func TestARoleThatLostTrustServesOnAlarmsAndJoinsAgainByToken(t *testing.T) {
 		}
 	}
 	write(token(t, data, "gateway"))
-	gw := run(t, gatewayOf(options.Joining{Name: "gw", Control: []string{api}, TokenFile: file}), apart)
+	gw := run(t, gatewayOf(options.Join{Name: "gw", Control: []string{api}, TokenFile: file}), apart)
 	ops := gw.waitFor(`gateway is up: .* ops http://([0-9.:]+)/`)[1]
 	says(t, data, " yes ", "gateways")
 
@@ -146,7 +146,7 @@ func TestARoleThatLostTrustServesOnAlarmsAndJoinsAgainByToken(t *testing.T) {
 	if code, body := get(t, "http://"+ops+"/readyz"); code != 503 || !strings.Contains(body, "another authority") {
 		t.Errorf("readyz answers %d: %s", code, body)
 	}
-	if _, body := get(t, "http://"+ops+"/metrics"); !strings.Contains(body, `fairlead_trust_lost{name="gw",role="gateway"} 1`) {
+	if _, body := get(t, "http://"+ops+"/metrics"); !strings.Contains(body, `fairlead_identity_ca_mismatch{name="gw",role="gateway"} 1`) {
 		t.Error("the metric does not say so")
 	}
 	write(token(t, data, "gateway"))

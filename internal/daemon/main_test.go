@@ -18,10 +18,10 @@ const childEnv = "FAIRLEAD_DAEMON_TEST_CHILD"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(childEnv) == "" {
-		reaper.Tests()
+		reaper.Start()
 		os.Exit(m.Run())
 	}
-	ctx, cancel := Signals()
+	ctx, cancel := SignalContext()
 	code := cli.Run(ctx, cli.Env{Args: os.Args[1:], Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv, Roles: Roles{}})
 	cancel()
 	os.Exit(code)
@@ -67,7 +67,7 @@ func spawnWith(t *testing.T, wrap func(*osexec.Cmd), args ...string) *child {
 
 func spawnUp(t *testing.T, data string, extra ...string) *child {
 	t.Helper()
-	return spawn(t, append([]string{"up", "--data", data, "--api", anyPort, "--ops", anyPort, "--gateway", anyPort, "--poll", anyPort, "--log-level", "info"}, extra...)...)
+	return spawn(t, append([]string{"up", "--data", data, "--api", anyPort, "--ops", anyPort, "--gateway", anyPort, "--host-listen", anyPort, "--log-level", "info"}, extra...)...)
 }
 
 func (c *child) signal(s os.Signal) {

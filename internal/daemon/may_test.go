@@ -60,7 +60,7 @@ func TestACallerThatAPolicyDoesNotAllowIsRefusedByNameAndCounted(t *testing.T) {
 		_, err := fairleadv1.NewResolveServiceClient(conn).Resolve(ctx, &fairleadv1.ResolveRequest{Service: "pay"})
 		return errcode.FromGRPC(err)
 	}
-	if err := until(ctx, func() bool { return errors.Is(ask(), errcode.Forbidden) }); err != nil {
+	if err := pollUntil(ctx, func() bool { return errors.Is(ask(), errcode.Forbidden) }); err != nil {
 		t.Fatalf("asked, it is answered %v", ask())
 	}
 	if err := ask(); !strings.Contains(err.Error(), "service pay does not allow caller/batch") {
@@ -69,9 +69,9 @@ func TestACallerThatAPolicyDoesNotAllowIsRefusedByNameAndCounted(t *testing.T) {
 
 	var refusals atomic.Int32
 	r, err := resolver.Open(ctx, resolver.Config{
-		StateDir: t.TempDir(), Services: []string{"pay"}, Plane: []string{api}, Identity: dir, FirstView: -1,
+		StateDir: t.TempDir(), Services: []string{"pay"}, Servers: []string{api}, IdentityDir: dir, InitialFetchTimeout: -1,
 		Observer: func(e resolver.Event) {
-			if e.Kind == resolver.SubscriptionRefused {
+			if e.Kind == resolver.SubscriptionRejected {
 				refusals.Add(1)
 			}
 		},
@@ -83,17 +83,17 @@ func TestACallerThatAPolicyDoesNotAllowIsRefusedByNameAndCounted(t *testing.T) {
 	refused := func() string {
 		for _, s := range r.Status().Services {
 			if s.Service == "pay" {
-				return s.Refused
+				return s.RejectReason
 			}
 		}
 		return ""
 	}
-	if err := until(ctx, func() bool { return refused() != "" }); err != nil || !strings.Contains(refused(), "does not allow caller/batch") {
+	if err := pollUntil(ctx, func() bool { return refused() != "" }); err != nil || !strings.Contains(refused(), "does not allow caller/batch") {
 		t.Errorf("subscribed, it is refused by %q, %v", refused(), err)
 	}
 	_, text := get(t, ops+"/metrics")
 	for _, what := range []string{"query", "subscription"} {
-		if !regexp.MustCompile(`fairlead_may_refused_total{what="` + what + `"} [1-9]`).MatchString(text) {
+		if !regexp.MustCompile(`fairlead_authz_denied_total{operation="` + what + `"} [1-9]`).MatchString(text) {
 			t.Errorf("no refused %s is counted", what)
 		}
 	}
@@ -101,14 +101,14 @@ func TestACallerThatAPolicyDoesNotAllowIsRefusedByNameAndCounted(t *testing.T) {
 	if err := r.Await(ctx, "pay"); err != nil {
 		t.Errorf("when the policy lets it in: %v", err)
 	}
-	if err := until(ctx, func() bool { return refused() == "" }); err != nil {
+	if err := pollUntil(ctx, func() bool { return refused() == "" }); err != nil {
 		t.Errorf("it is served, and said to be refused: %q", refused())
 	}
 
 	// It is shut out while it holds a view: it goes on by that, and both sides say so.
 	says(t, data, "caller/batch", "clients", "list", "pay")
 	allow("service/web")
-	if err := until(ctx, func() bool { return refused() != "" }); err != nil {
+	if err := pollUntil(ctx, func() bool { return refused() != "" }); err != nil {
 		t.Error("a caller that holds a view is not told that it is refused")
 	}
 	if e, err := r.Pick("pay"); err != nil || e.Endpoint().Address != "127.0.0.1:9" {
@@ -116,7 +116,7 @@ func TestACallerThatAPolicyDoesNotAllowIsRefusedByNameAndCounted(t *testing.T) {
 	}
 	says(t, data, "refused by policy for", "clients", "list", "pay")
 	says(t, data, "1 more are refused by its policy, and may still pick by what they hold", "clients", "list", "pay")
-	if err := until(ctx, func() bool { return refusals.Load() == 2 }); err != nil {
+	if err := pollUntil(ctx, func() bool { return refusals.Load() == 2 }); err != nil {
 		t.Errorf("its observer was told of %d refusals", refusals.Load())
 	}
 }

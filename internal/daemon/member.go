@@ -12,7 +12,7 @@ import (
 )
 
 // joinConfig returns the join settings of a role that runs in its own process.
-func joinConfig(role identity.Role, j options.Joining) enroll.Config {
+func joinConfig(role identity.Role, j options.Join) enroll.Config {
 	return enroll.Config{Role: role, Name: j.Name, Servers: j.Control, Token: j.Token, TokenFile: j.TokenFile}
 }
 
@@ -28,8 +28,8 @@ func openKeys(p *process, dir string, role identity.Role, replaceCorrupt bool) (
 	}
 	opts := []identity.KeystoreOption{identity.ForRole(role)}
 	if replaceCorrupt {
-		opts = append(opts, identity.PutAside(func(err error) {
-			p.log.Error("replacing a corrupt identity", "part", "trust", "role", role, "error", err)
+		opts = append(opts, identity.ResetIfCorrupt(func(err error) {
+			p.log.Error("replacing a corrupt identity", "part", "identity", "role", role, "error", err)
 		}))
 	}
 	return identity.OpenKeystore(dir, opts...)
@@ -37,22 +37,22 @@ func openKeys(p *process, dir string, role identity.Role, replaceCorrupt bool) (
 
 // runMember opens the ops port, joins if necessary, calls serve, and waits until ctx is done or the
 // task that serve returns has ended. A role that has joined before starts without the control plane.
-func (p *process) runMember(ctx context.Context, m *enroll.Member, opsAddr string, serve func(opsAddr string) *running) (err error) {
+func (p *process) runMember(ctx context.Context, m *enroll.Member, opsAddr string, serve func(opsAddr string) *task) (err error) {
 	if opsAddr, err = p.serveOps(opsAddr); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, p.closeOps()) }()
-	if !m.Keys.Have() {
+	if !m.Keys.Joined() {
 		if err := m.Join(ctx); err != nil {
-			return endedIsFine(ctx, err)
+			return ignoreIfCanceled(ctx, err)
 		}
 	}
-	task := serve(opsAddr)
+	t := serve(opsAddr)
 	releaseMemory()
 	select {
 	case <-ctx.Done():
 		return nil
-	case <-task.done:
-		return task.err
+	case <-t.done:
+		return t.err
 	}
 }

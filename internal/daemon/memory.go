@@ -5,19 +5,17 @@ import (
 	"runtime/debug"
 )
 
-// gcPercent lets the small heap of a process grow to five times what lives
-// before it is collected. A gateway under load makes garbage with every request:
-// at the usual 100 it collects so often that the requests which help the
-// collector are the slowest ones (bench/RESULTS.md). Idle memory stays low,
-// since it is given back after the start.
+// gcPercent trades memory for tail latency. The live heap is small, so at the default of 100 a busy
+// gateway collects often enough for GC assists to dominate its slowest requests (see
+// bench/RESULTS.md). releaseMemory keeps idle usage low.
 const gcPercent = 400
 
-// tuneMemory sets gcPercent, unless GOGC says otherwise.
+// tuneMemory applies gcPercent unless GOGC is set.
 func tuneMemory() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(gcPercent)
 	}
 }
 
-// releaseMemory gives back what only the start needed.
+// releaseMemory returns memory used during startup to the OS.
 func releaseMemory() { debug.FreeOSMemory() }

@@ -10,37 +10,37 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// port is an address that a flag names.
-type port struct{ flag, address string }
+// listenFlag is a listen address and the flag that set it.
+type listenFlag struct{ flag, address string }
 
-// free says which of the addresses cannot be listened on, and leaves nothing
-// behind: a process that cannot have its ports changes nothing.
-func free(ports ...port) error {
+// checkListenable verifies that each address can be bound, so that startup can fail before it
+// modifies anything.
+func checkListenable(ports ...listenFlag) error {
 	for _, p := range ports {
 		l, err := net.Listen("tcp", p.address)
 		if err != nil {
-			return cannotListen(p.flag, p.address, err)
+			return listenError(p.flag, p.address, err)
 		}
 		if err := l.Close(); err != nil {
-			return fmt.Errorf("cannot try %s: %w", p.address, err)
+			return fmt.Errorf("cannot close the test listener on %s: %w", p.address, err)
 		}
 	}
 	return nil
 }
 
-func cannotListen(flag, address string, err error) error {
-	hint := fmt.Sprintf("name another by %s; a port of 0 picks one", flag)
+func listenError(flag, address string, err error) error {
+	hint := fmt.Sprintf("choose another address with %s (port 0 selects a free port)", flag)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return errcode.New(errcode.Invalid, "stop what listens there, or "+hint, "cannot listen on %s (%s): it is in use", address, flag)
+		return errcode.New(errcode.Invalid, "stop the process using the port, or "+hint, "cannot listen on %s (%s): address already in use", address, flag)
 	}
 	return errcode.New(errcode.Invalid, hint, "cannot listen on %s (%s): %w", address, flag, err)
 }
 
-// advertised is where others reach what listens here. A name is better than
-// an address that means every machine.
-func advertised(named, listening string) string {
-	if named != "" {
-		return named
+// advertiseAddr returns override if it is set. Otherwise it returns the listen address, with a
+// wildcard IP replaced by the host name.
+func advertiseAddr(override, listening string) string {
+	if override != "" {
+		return override
 	}
 	host, port, err := net.SplitHostPort(listening)
 	if err != nil {

@@ -13,18 +13,17 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
-// proberRole is one prober and its trust.
+// proberRole runs a prober and renews its certificate.
 type proberRole struct {
-	name     string
-	lock     *os.File
-	keys     *identity.Keystore
-	prober   *prober.Role
-	member   *enroll.Member
-	running  *running
-	trusting *running
+	name      string
+	lock      *os.File
+	keys      *identity.Keystore
+	prober    *prober.Role
+	member    *enroll.Member
+	runTask   *task
+	renewTask *task
 }
 
-// proberConfig of one prober.
 type proberConfig struct {
 	enroll.Config
 	zone string
@@ -32,17 +31,17 @@ type proberConfig struct {
 
 func openProber(p *process, cfg proberConfig) (*proberRole, error) {
 	r := &proberRole{name: cfg.Name}
-	folder := p.roleDir(cfg.Role, cfg.Name)
+	dir := p.roleDir(cfg.Role, cfg.Name)
 	var err error
-	if r.keys, err = openKeys(p, folder, identity.Prober, cfg.Mint != nil); err != nil {
+	if r.keys, err = openKeys(p, dir, identity.Prober, cfg.CreateToken != nil); err != nil {
 		return nil, err
 	}
-	// Two of one name would take each other's stream away for ever.
-	if r.lock, err = lockRoleDir(folder); err != nil {
+	// Two probers with the same name would keep replacing each other's stream.
+	if r.lock, err = lockRoleDir(dir); err != nil {
 		return nil, err
 	}
 	r.prober = prober.NewRole(prober.RoleConfig{
-		Name: cfg.Name, Zone: cfg.zone, Control: cfg.Servers, Connect: prober.ByGRPC(toControl(r.keys, cfg.Servers)),
+		Name: cfg.Name, Zone: cfg.zone, Servers: cfg.Servers, Connect: prober.GRPCConnector(controlDialOptions(r.keys, cfg.Servers)),
 		Library: "fairlead prober " + p.Version, Logger: p.log, Metrics: p.ops.Registry(),
 	})
 	r.member = enroll.New(cfg.Config, r.keys, r.prober.Connected, p.log, p.ops)
@@ -50,26 +49,26 @@ func openProber(p *process, cfg proberConfig) (*proberRole, error) {
 }
 
 func (r *proberRole) serve(ctx context.Context) {
-	r.running = start(ctx, r.prober.Run)
-	r.trusting = start(ctx, r.member.Run)
+	r.runTask = startTask(ctx, r.prober.Run)
+	r.renewTask = startTask(ctx, r.member.Run)
 }
 
 func (r *proberRole) stop() error {
-	if r.running == nil {
+	if r.runTask == nil {
 		return r.lock.Close()
 	}
-	return errors.Join(r.running.stop(), r.trusting.stop(), r.lock.Close())
+	return errors.Join(r.runTask.stop(), r.renewTask.stop(), r.lock.Close())
 }
 
-// ready: a prober that no control hears is of no use.
-func (r *proberRole) ready() error {
+// checkReady succeeds if the prober is connected to the control plane.
+func (r *proberRole) checkReady() error {
 	if !r.prober.Connected() {
-		return errors.New("no control is heard: what is seen is told to nobody")
+		return errors.New("cannot report probe results: the control plane is unreachable")
 	}
 	return nil
 }
 
-// Prober runs a prober as a process of its own.
+// Prober runs a prober until ctx is done.
 func (Roles) Prober(ctx context.Context, o options.Prober) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {
@@ -82,21 +81,21 @@ func (Roles) Prober(ctx context.Context, o options.Prober) (err error) {
 	if err := validate.Label(o.Zone); err != nil {
 		return errcode.New(errcode.Invalid, "", "invalid --zone: %w", err)
 	}
-	if err := free(port{"--ops", o.Ops}); err != nil {
+	if err := checkListenable(listenFlag{"--ops", o.Ops}); err != nil {
 		return err
 	}
 	r, err := openProber(p, proberConfig{
-		Config: joinConfig(identity.Prober, o.Joining),
+		Config: joinConfig(identity.Prober, o.Join),
 		zone:   o.Zone,
 	})
 	if err != nil {
 		return err
 	}
-	p.ops.Check("prober "+o.Name, r.ready)
+	p.ops.AddCheck("prober "+o.Name, r.checkReady)
 	defer func() { err = errors.Join(err, r.stop()) }()
-	return p.runMember(ctx, r.member, o.Ops, func(ops string) *running {
+	return p.runMember(ctx, r.member, o.Ops, func(ops string) *task {
 		r.serve(ctx)
-		p.say("prober is up: %s in zone %s, ops http://%s/", o.Name, o.Zone, ops)
-		return r.running
+		p.printLine("prober is up: %s in zone %s, ops http://%s/", o.Name, o.Zone, ops)
+		return r.runTask
 	})
 }

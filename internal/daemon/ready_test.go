@@ -17,7 +17,7 @@ func ready(t *testing.T, ops string, code int) string {
 	t.Helper()
 	var body string
 	deadline := time.Now().Add(20 * time.Second)
-	if err := until(t.Context(), func() bool {
+	if err := pollUntil(t.Context(), func() bool {
 		var got int
 		got, body = get(t, "http://"+ops+"/readyz")
 		return got == code || time.Now().After(deadline)
@@ -60,14 +60,14 @@ func TestReadyzNamesEachConditionAndWhatIsMissing(t *testing.T) {
 	data := folder(t)
 	r := run(t, up(nil), data)
 	ops := r.waitFor(upLine)[4]
-	saysAll(t, ready(t, ops, 200), "control: ok", "routes of gateway gw: ok", "trust of gateway gw: ok", "trust of host host-default: ok", "\nready\n")
+	saysAll(t, ready(t, ops, 200), "control: ok", "routes of gateway gw: ok", "identity of gateway gw: ok", "identity of host host-default: ok", "\nready\n")
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
 	}
 	// A gateway that has never had a table, and hears nobody.
 	apart := folder(t)
 	controlPlane, api := startControl(t, data, anyPort)
-	j := options.Joining{Name: "gw-1", Control: []string{api}, Token: token(t, data, "gateway")}
+	j := options.Join{Name: "gw-1", Control: []string{api}, Token: token(t, data, "gateway")}
 	gw := run(t, gatewayOf(j), apart)
 	gw.waitFor("gateway is up")
 	if err := errors.Join(gw.stop(), controlPlane.stop()); err != nil {
@@ -83,7 +83,7 @@ func TestReadyzNamesEachConditionAndWhatIsMissing(t *testing.T) {
 		}
 	}
 	ops = run(t, gatewayOf(j), apart).waitFor(`gateway is up: .* ops http://([0-9.:]+)/`)[1]
-	saysAll(t, ready(t, ops, 503), "routes of gateway gw-1: not ready: no route table is held and no control is heard", "trust of gateway gw-1: ok", "\nnot ready\n")
+	saysAll(t, ready(t, ops, 503), "routes of gateway gw-1: not ready: no route table is held and no control is heard", "identity of gateway gw-1: ok", "\nnot ready\n")
 	startControl(t, data, api)
 	saysAll(t, ready(t, ops, 200), "routes of gateway gw-1: ok")
 }
@@ -100,7 +100,7 @@ func TestWhereOthersReachAControl(t *testing.T) {
 		{"control.example:443", "0.0.0.0:7700", "control.example:443"},
 		{"", "no address", "no address"},
 	} {
-		if got := advertised(c.named, c.listening); got != c.want {
+		if got := advertiseAddr(c.named, c.listening); got != c.want {
 			t.Errorf("advertised(%q, %q) = %q, expected %q", c.named, c.listening, got, c.want)
 		}
 	}

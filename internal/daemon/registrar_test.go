@@ -32,7 +32,7 @@ import (
 func TestAControlThatStandsByRegistersAtTheLeaderOnBehalfOfWhoAsks(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)
-	plane := options.Plane{Store: server.URL, Authority: folder(t), Bucket: folder(t)}
+	plane := options.ControlPlane{Store: server.URL, CADir: folder(t), Bucket: folder(t)}
 	dataA, dataB := folder(t), folder(t)
 	a := run(t, controlOn(plane), dataA)
 	leader := a.waitFor(controlLine)[1]

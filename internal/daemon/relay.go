@@ -20,25 +20,24 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
-// relayRole is one relay, the port at which it is subscribed to, and its trust.
+// relayRole runs a relay, its gRPC server and certificate renewal.
 type relayRole struct {
-	p           *process
-	lock        *os.File
-	keys        *identity.Keystore
-	refusals    *identity.Refusals
-	revocations revocationWatcher
-	watching    *running
-	relay       *relay.Relay
-	member      *enroll.Member
-	listener    net.Listener
-	grpc        *grpc.Server
-	drain       time.Duration
-	following   *running
-	serving     *running
-	trusting    *running
+	p              *process
+	lock           *os.File
+	keys           *identity.Keystore
+	revoked        *identity.RevocationList
+	revocations    revocationWatcher
+	revocationTask *task
+	relay          *relay.Relay
+	member         *enroll.Member
+	listener       net.Listener
+	grpc           *grpc.Server
+	drain          time.Duration
+	upstreamTask   *task
+	serveTask      *task
+	renewTask      *task
 }
 
-// relayConfig of one relay.
 type relayConfig struct {
 	enroll.Config
 	listen, advertise string
@@ -46,75 +45,73 @@ type relayConfig struct {
 }
 
 func openRelay(p *process, cfg relayConfig) (*relayRole, error) {
-	folder := p.roleDir(cfg.Role, cfg.Name)
+	dir := p.roleDir(cfg.Role, cfg.Name)
 	r := &relayRole{p: p, drain: cfg.drain}
-	// 1. The identity that was given to it, if it has one, and the folder's lock.
 	var err error
-	if r.keys, err = openKeys(p, folder, identity.Relay, false); err != nil {
+	if r.keys, err = openKeys(p, dir, identity.Relay, false); err != nil {
 		return nil, err
 	}
-	if r.lock, err = lockRoleDir(folder); err != nil {
+	if r.lock, err = lockRoleDir(dir); err != nil {
 		return nil, err
 	}
-	if r.refusals, err = p.openRevocations(identity.Relay, folder); err != nil {
+	if r.revoked, err = p.openRevocations(identity.Relay, dir); err != nil {
 		return nil, errors.Join(err, r.lock.Close())
 	}
-	r.revocations = revocationWatcher{list: r.refusals, keys: r.keys, controls: cfg.Servers, log: p.log}
-	// 2. The listener, before what tells control where it is.
+	r.revocations = revocationWatcher{list: r.revoked, keys: r.keys, servers: cfg.Servers, log: p.log}
+	// Listen first, because the relay advertises the bound address.
 	if r.listener, err = net.Listen("tcp", cfg.listen); err != nil {
-		return nil, errors.Join(cannotListen("--listen", cfg.listen, err), r.lock.Close())
+		return nil, errors.Join(listenError("--listen", cfg.listen, err), r.lock.Close())
 	}
-	// 3. What it serves: from disk, until control is heard.
+	// The relay serves persisted views until it connects to the control plane.
 	r.relay, err = relay.Open(relay.Config{
-		Name: cfg.Name, Session: newID(), Library: "fairlead relay " + p.Version, Address: advertised(cfg.advertise, r.listener.Addr().String()),
-		Folder: folder, Controls: cfg.Servers, Dial: toControl(r.keys, cfg.Servers), Peer: peerRole, Reporter: reporting, Log: p.log.With("part", "relay"),
+		Name: cfg.Name, Session: newID(), Library: "fairlead relay " + p.Version, Address: advertiseAddr(cfg.advertise, r.listener.Addr().String()),
+		Dir: dir, Servers: cfg.Servers, Dial: controlDialOptions(r.keys, cfg.Servers), Peer: peerRole, Reporter: reporterID, Log: p.log.With("part", "relay"),
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.listener.Close(), r.lock.Close())
 	}
 	r.member = enroll.New(cfg.Config, r.keys, r.relay.Connected, p.log, p.ops)
 	p.ops.Registry().MustRegister(relay.NewMetrics(r.relay))
-	p.ops.Check("views of relay "+cfg.Name, r.ready)
+	p.ops.AddCheck("views of relay "+cfg.Name, r.checkReady)
 	return r, nil
 }
 
-// ready: there is something to serve.
-func (r *relayRole) ready() error {
-	if !r.relay.Serves() {
-		return errors.New("no view is held and no control was heard")
+// checkReady succeeds if the relay can serve views.
+func (r *relayRole) checkReady() error {
+	if !r.relay.CanServe() {
+		return errors.New("no cached views, and the control plane has not been reached")
 	}
 	return nil
 }
 
 func (r *relayRole) serve(ctx context.Context) {
-	guard := rpcauth.Guard{Socket: rpcauth.SocketRelay, Revoked: r.refusals}
+	guard := rpcauth.Guard{Socket: rpcauth.SocketRelay, Revoked: r.revoked}
 	r.grpc = grpc.NewServer(append(routestream.ServerOptions(),
-		grpc.Creds(r.keys.RoleCredentials(identity.ServerOptions{Revoked: r.refusals})),
+		grpc.Creds(r.keys.RoleCredentials(identity.ServerOptions{Revoked: r.revoked})),
 		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
 		grpc.ChainStreamInterceptor(guard.Stream, validate.Stream))...)
 	r.relay.Register(r.grpc)
-	r.watching = start(ctx, r.revocations.run)
-	r.following = start(ctx, r.relay.Run)
-	r.serving = start(ctx, func(context.Context) error {
-		return plain("subscribers", r.grpc.Serve(r.p.ops.Watch(r.listener, "relay")))
+	r.revocationTask = startTask(ctx, r.revocations.run)
+	r.upstreamTask = startTask(ctx, r.relay.Run)
+	r.serveTask = startTask(ctx, func(context.Context) error {
+		return serveError("subscribers", r.grpc.Serve(r.p.ops.InstrumentListener(r.listener, "relay")))
 	})
-	r.trusting = start(ctx, r.member.Run)
+	r.renewTask = startTask(ctx, r.member.Run)
 }
 
-// stop sends subscribers elsewhere first, while control still hears that this
-// relay is about to end.
+// stop drains subscribers before disconnecting, so that the control plane learns of the shutdown.
 func (r *relayRole) stop() error {
-	if r.following == nil {
+	if r.upstreamTask == nil {
 		return errors.Join(r.listener.Close(), r.lock.Close())
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), r.drain)
 	defer cancel()
 	r.relay.Drain(ctx)
 	r.grpc.Stop()
-	return errors.Join(r.serving.stop(), r.following.stop(), r.trusting.stop(), r.watching.stop(), r.lock.Close())
+	return errors.Join(r.serveTask.stop(), r.upstreamTask.stop(), r.renewTask.stop(), r.revocationTask.stop(), r.lock.Close())
 }
 
-// Relay runs a relay as a process of its own.
+// Relay runs a relay until ctx is done.
 func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {
@@ -127,20 +124,20 @@ func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 	if err := validate.Address(strings.ToLower(o.Advertise)); o.Advertise != "" && err != nil {
 		return errcode.New(errcode.Invalid, "", "invalid --advertise: %w", err)
 	}
-	if err := free(port{"--listen", o.Listen}, port{"--ops", o.Ops}); err != nil {
+	if err := checkListenable(listenFlag{"--listen", o.Listen}, listenFlag{"--ops", o.Ops}); err != nil {
 		return err
 	}
 	r, err := openRelay(p, relayConfig{
-		Config: joinConfig(identity.Relay, o.Joining),
+		Config: joinConfig(identity.Relay, o.Join),
 		listen: o.Listen, advertise: o.Advertise, drain: o.Drain,
 	})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, r.stop()) }()
-	return p.runMember(ctx, r.member, o.Ops, func(ops string) *running {
+	return p.runMember(ctx, r.member, o.Ops, func(ops string) *task {
 		r.serve(ctx)
-		p.say("relay is up: %s, subscribers %s, ops http://%s/", o.Name, r.listener.Addr(), ops)
-		return r.serving
+		p.printLine("relay is up: %s, subscribers %s, ops http://%s/", o.Name, r.listener.Addr(), ops)
+		return r.serveTask
 	})
 }

@@ -10,10 +10,10 @@ func TestReporting_ServiceIsOneIdentityAcrossHosts(t *testing.T) {
 	for _, name := range []string{"cart", "search"} {
 		for _, host := range []string{"", "h1", "h2"} {
 			peer := identity.Peer{
-				ID:     identity.ID{TrustDomain: "test", Role: identity.Service, Name: name},
-				HeldBy: host, Serial: name + host,
+				ID:   identity.ID{TrustDomain: "test", Role: identity.Service, Name: name},
+				Host: host, Serial: name + host,
 			}
-			got, err := reporting(identity.ContextWithPeer(t.Context(), peer))
+			got, err := reporterID(identity.ContextWithPeer(t.Context(), peer))
 			if want := "service/" + name; got != want || err != nil {
 				t.Errorf("on host %q: identity is %q (%v), want %q", host, got, err, want)
 			}

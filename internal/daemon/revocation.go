@@ -20,8 +20,8 @@ const revocationsFile = "revoked.json"
 
 // openRevocations loads a role's copy of the revocation list. A corrupt file prevents startup,
 // because ignoring it would readmit revoked identities.
-func (p *process) openRevocations(role identity.Role, dir string) (*identity.Refusals, error) {
-	list, err := identity.OpenRefusals(filepath.Join(dir, revocationsFile))
+func (p *process) openRevocations(role identity.Role, dir string) (*identity.RevocationList, error) {
+	list, err := identity.OpenRevocationList(filepath.Join(dir, revocationsFile))
 	if err != nil {
 		const hint = "remove the file; it is rebuilt once the control plane is reachable"
 		return nil, errcode.Wrap(errcode.NeedsOperator, hint, err)
@@ -39,10 +39,10 @@ func (p *process) openRevocations(role identity.Role, dir string) (*identity.Ref
 
 // revocationWatcher keeps the revocation list of a gateway or relay up to date.
 type revocationWatcher struct {
-	list     *identity.Refusals
-	keys     *identity.Keystore
-	controls []string
-	log      *slog.Logger
+	list    *identity.RevocationList
+	keys    *identity.Keystore
+	servers []string
+	log     *slog.Logger
 	// evictHost, if set, is called for every revoked host after each update.
 	evictHost func(name string)
 }
@@ -50,12 +50,12 @@ type revocationWatcher struct {
 // run watches all control-plane replicas, so revocations arrive even without a leader.
 func (w revocationWatcher) run(ctx context.Context) error {
 	var wg sync.WaitGroup
-	for _, address := range w.controls {
+	for _, address := range w.servers {
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				err := w.watch(ctx, address)
 				w.log.Debug("revocation stream ended", "control", address, "error", err)
-				retry.Sleep(ctx, refusalsEvery)
+				retry.Sleep(ctx, revocationSyncInterval)
 			}
 		})
 	}
@@ -70,8 +70,8 @@ func (w revocationWatcher) watch(ctx context.Context, address string) error {
 	}
 	defer conn.Close()
 	enforced, _ := w.list.List()
-	request := &fairleadv1.FollowRefusalsRequest{Enforced: enforced}
-	stream, err := fairleadv1.NewIdentityServiceClient(conn).FollowRefusals(ctx, request)
+	request := &fairleadv1.WatchRevocationsRequest{Enforced: enforced}
+	stream, err := fairleadv1.NewIdentityServiceClient(conn).WatchRevocations(ctx, request)
 	if err != nil {
 		return err
 	}
@@ -80,8 +80,8 @@ func (w revocationWatcher) watch(ctx context.Context, address string) error {
 		if err != nil {
 			return err
 		}
-		err = w.list.Add(update.GetRefused())
-		for _, subject := range update.GetRefused() {
+		err = w.list.Add(update.GetRevoked())
+		for _, subject := range update.GetRevoked() {
 			if name, ok := strings.CutPrefix(subject, "host/"); ok && w.evictHost != nil {
 				w.evictHost(name)
 			}

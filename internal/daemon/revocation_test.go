@@ -24,11 +24,11 @@ func TestRevoke_EveryRoleOnEveryListener(t *testing.T) {
 	cases := []struct{ subject, revoke, listener, method, request string }{
 		{"operator/a", "", "control", "WatchDeployment", `{"service": "web", "generation": 1}`},
 		{"host/a", "", "control", "Attach", ownHello},
-		{"host/b", "", "gateway", "Poll", ownPollHello},
-		{"gateway/a", "", "control", "Follow", ownHello},
+		{"host/b", "", "gateway", "Exchange", ownPollHello},
+		{"gateway/a", "", "control", "WatchRoutes", ownHello},
 		{"gateway/b", "", "relay", "Subscribe", ownSubscribeHello},
 		{"prober/a", "", "control", "Probe", ownHello},
-		{"relay/a", "", "control", "FollowRefusals", `{}`},
+		{"relay/a", "", "control", "WatchRevocations", `{}`},
 		{"relay/b", "", "relay", "Subscribe", ownSubscribeHello},
 		{"agent/a", "", "control", "Subscribe", ownSubscribeHello},
 		{"agent/b", "", "relay", "Subscribe", ownSubscribeHello},
@@ -44,7 +44,7 @@ func TestRevoke_EveryRoleOnEveryListener(t *testing.T) {
 		var stream *authzStream
 		c.await(tc.subject+" is served", func() bool {
 			stream = client.open(tc.listener, tc.method, tc.request)
-			return stream.next() == codes.OK && !strings.Contains(fmt.Sprint(stream.response), "refusal")
+			return stream.next() == codes.OK && !strings.Contains(fmt.Sprint(stream.response), "rejection")
 		})
 		c.cli("identity", "revoke", cmp.Or(tc.revoke, tc.subject))
 		if code := stream.wait(); code != codes.Unavailable && code != codes.Canceled {
@@ -66,7 +66,7 @@ func TestRevoke_EveryRoleOnEveryListener(t *testing.T) {
 			t.Errorf("%s after a restart without control: %v", tc.subject, got)
 		}
 	}
-	if got := c.client("host/other").call("gateway", "Poll", ownPollHello); got != codes.OK {
+	if got := c.client("host/other").call("gateway", "Exchange", ownPollHello); got != codes.OK {
 		t.Errorf("a host that is not revoked: %v", got)
 	}
 }
@@ -75,7 +75,7 @@ func TestRetire_RevokesIdentity(t *testing.T) {
 	c := newAuthzCluster(t)
 	for role, tc := range map[string]struct{ method, last string }{
 		"host":    {"Attach", `{"leaving": {"stopped": true}}`},
-		"gateway": {"Follow", ownHello}, // a second hello ends the stream
+		"gateway": {"WatchRoutes", ownHello}, // a second hello ends the stream
 	} {
 		earlierToken := c.cli("token", "create", "--role", role, "--name", "old")
 		client := c.client(role + "/old")

@@ -19,9 +19,9 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-func relayOf(j options.Joining, listen string) func(context.Context, options.Process) error {
+func relayOf(j options.Join, listen string) func(context.Context, options.Process) error {
 	return func(ctx context.Context, p options.Process) error {
-		return Roles{}.Relay(ctx, options.Relay{Process: p, Joining: j, Listen: listen, Ops: anyPort})
+		return Roles{}.Relay(ctx, options.Relay{Process: p, Join: j, Listen: listen, Ops: anyPort})
 	}
 }
 
@@ -30,7 +30,7 @@ func relayOf(j options.Joining, listen string) func(context.Context, options.Pro
 func TestARevokedIdentityIsRefusedEverywhereAndItsStreamsEnd(t *testing.T) {
 	data, relayData := folder(t), folder(t)
 	control, api := startControl(t, data, anyPort)
-	joining := options.Joining{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}
+	joining := options.Join{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}
 	relay := run(t, relayOf(joining, anyPort), relayData)
 	atRelay := relay.waitFor(`subscribers ([0-9.:]+)`)[1]
 	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
@@ -48,10 +48,10 @@ func TestARevokedIdentityIsRefusedEverywhereAndItsStreamsEnd(t *testing.T) {
 		}
 	}
 	shows("revoked  no, says control at "+api, "--api", api)
-	shows("revoked  not known, since control was not asked", "--api", porttest.Dead(t).Address())
+	shows("revoked  not known, since control was not asked", "--api", porttest.Refusing(t).Address())
 	at := map[string]*resolver.Resolver{} // :: where it subscribes → by the identity that is to be revoked
 	for _, plane := range []string{api, atRelay} {
-		r, err := resolver.Open(ctx, resolver.Config{StateDir: t.TempDir(), Services: []string{"pay"}, Plane: []string{plane}, Identity: dir, FirstView: -1})
+		r, err := resolver.Open(ctx, resolver.Config{StateDir: t.TempDir(), Services: []string{"pay"}, Servers: []string{plane}, IdentityDir: dir, InitialFetchTimeout: -1})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -65,7 +65,7 @@ func TestARevokedIdentityIsRefusedEverywhereAndItsStreamsEnd(t *testing.T) {
 		t.Fatalf("exit %d: %s%s", code, out, errs)
 	}
 	for plane, r := range at {
-		if err := until(ctx, func() bool { return !r.Status().Connected }); err != nil {
+		if err := pollUntil(ctx, func() bool { return !r.Status().Connected }); err != nil {
 			t.Errorf("its stream at %s goes on", plane)
 		}
 		if _, err := r.Pick("pay"); err != nil {
@@ -85,7 +85,7 @@ func TestARevokedIdentityIsRefusedEverywhereAndItsStreamsEnd(t *testing.T) {
 	}
 
 	stopped(t, control, relay)
-	relay = run(t, relayOf(options.Joining{Name: "r1", Control: []string{api}}, atRelay), relayData) // control is away
+	relay = run(t, relayOf(options.Join{Name: "r1", Control: []string{api}}, atRelay), relayData) // control is away
 	relay.waitFor(`subscribers ([0-9.:]+)`)
 	refuses(t, ctx, atRelay, dir)
 	if err := subscribeOnce(ctx, atRelay, other); err != nil {
@@ -108,7 +108,7 @@ func stopped(t *testing.T, roles ...*role) {
 func refuses(t *testing.T, ctx context.Context, address, identity string) {
 	t.Helper()
 	var err error
-	if until(ctx, func() bool {
+	if pollUntil(ctx, func() bool {
 		err = subscribeOnce(ctx, address, identity)
 		return errors.Is(err, errcode.Forbidden)
 	}) != nil || !strings.Contains(err.Error(), "identity is refused") {
@@ -131,7 +131,7 @@ func subscribeOnce(ctx context.Context, address, identity string) error {
 	if err != nil {
 		return errcode.FromGRPC(err)
 	}
-	hello := &fairleadv1.SubscribeHello{Name: filepath.Base(identity), Session: newID(), HoldsNothing: true, RelaysFailed: true}
+	hello := &fairleadv1.SubscribeHello{Name: filepath.Base(identity), Session: newID(), CacheEmpty: true, RelaysFailed: true}
 	if err := stream.Send(&fairleadv1.SubscribeRequest{Message: &fairleadv1.SubscribeRequest_Hello{Hello: hello}}); err != nil {
 		return errcode.FromGRPC(err)
 	}
@@ -148,10 +148,10 @@ func TestANameIsGivenOnceUnlessItIsAskedForAgain(t *testing.T) {
 		code, _, errs := fairlead(t, data, append([]string{"identity", "caller", "batch", "--out", filepath.Join(t.TempDir(), "x")}, more...)...)
 		return code, errs
 	}
-	if code, errs := give(); code == 0 || !strings.Contains(errs, "was given already") || !strings.Contains(errs, "--again") || !strings.Contains(errs, "identity renew") {
+	if code, errs := give(); code == 0 || !strings.Contains(errs, "was given already") || !strings.Contains(errs, "--reissue") || !strings.Contains(errs, "identity renew") {
 		t.Errorf("given twice: exit %d: %s", code, errs)
 	}
-	if code, errs := give("--again"); code != 0 {
+	if code, errs := give("--reissue"); code != 0 {
 		t.Errorf("asked for again: exit %d: %s", code, errs)
 	}
 	for range 2 { // once more changes nothing
@@ -159,7 +159,7 @@ func TestANameIsGivenOnceUnlessItIsAskedForAgain(t *testing.T) {
 			t.Errorf("exit %d: %s", code, errs)
 		}
 	}
-	if code, errs := give("--again"); code == 0 || !strings.Contains(errs, "was revoked") || !strings.Contains(errs, "another name") {
+	if code, errs := give("--reissue"); code == 0 || !strings.Contains(errs, "was revoked") || !strings.Contains(errs, "another name") {
 		t.Errorf("given after it was revoked: exit %d: %s", code, errs)
 	}
 }

@@ -117,7 +117,7 @@ const anyPort = "127.0.0.1:0"
 
 func up(edit func(*options.Up)) func(context.Context, options.Process) error {
 	return func(ctx context.Context, p options.Process) error {
-		o := options.Up{Process: p, API: anyPort, Ops: anyPort, Gateway: anyPort, Poll: anyPort}
+		o := options.Up{Process: p, API: anyPort, Ops: anyPort, Gateway: anyPort, HostListen: anyPort}
 		if edit != nil {
 			edit(&o)
 		}
@@ -178,9 +178,9 @@ func mustSay(t *testing.T, err error, words ...string) {
 	}
 }
 
-func controlOn(plane options.Plane) func(context.Context, options.Process) error {
+func controlOn(plane options.ControlPlane) func(context.Context, options.Process) error {
 	return func(ctx context.Context, p options.Process) error {
-		return Roles{}.Control(ctx, options.Control{Process: p, Plane: plane, API: anyPort, Ops: anyPort})
+		return Roles{}.Control(ctx, options.Control{Process: p, ControlPlane: plane, API: anyPort, Ops: anyPort})
 	}
 }
 

@@ -47,8 +47,8 @@ func TestTheFirstCtrlCWaitsForRequestsAndTheSecondEndsAtOnceAndLeavesInstancesTo
 	}()
 	says(t, data, "slow begins", "logs", "hello")
 	up.signal(syscall.SIGINT)
-	up.waitFor("a second Ctrl-C ends at once")
-	if err := until(t.Context(), func() bool { // it takes no more requests, and waits for the one
+	up.waitFor("press Ctrl-C again to exit now")
+	if err := pollUntil(t.Context(), func() bool { // it takes no more requests, and waits for the one
 		_, _, err := ask(t, gateway, "/")
 		return err != nil
 	}); err != nil {
@@ -73,7 +73,7 @@ func TestTheFirstCtrlCWaitsForRequestsAndTheSecondEndsAtOnceAndLeavesInstancesTo
 	}
 	again := spawnUp(t, data)
 	gateway = again.waitFor(upLine)[1]
-	if err := until(t.Context(), func() bool {
+	if err := pollUntil(t.Context(), func() bool {
 		code, body, err := ask(t, gateway, "/")
 		return err == nil && code == http.StatusOK && body == strconv.Itoa(pid)
 	}); err != nil {
@@ -93,7 +93,7 @@ func TestTheFirstCtrlCWaitsForRequestsAndTheSecondEndsAtOnceAndLeavesInstancesTo
 func deployed(t *testing.T, wrap func(*osexec.Cmd)) (up *child, data string) {
 	t.Helper()
 	data = folder(t)
-	up = spawnWith(t, wrap, "up", "--data", data, "--api", anyPort, "--ops", anyPort, "--gateway", anyPort, "--poll", anyPort, "--log-level", "info")
+	up = spawnWith(t, wrap, "up", "--data", data, "--api", anyPort, "--ops", anyPort, "--gateway", anyPort, "--host-listen", anyPort, "--log-level", "info")
 	up.waitFor(upLine)
 	mustRun(t, data, "deploy", "hello", "--", "python3", "-c", slow, "$(PORT)")
 	return up, data
@@ -118,7 +118,7 @@ func TestATerminalThatIsClosedEndsUpCleanlyHoweverOftenItSaysSo(t *testing.T) {
 	t.Cleanup(func() { signal.Stop(caught) })
 	up, data := deployed(t, nil)
 	up.signal(syscall.SIGHUP)
-	up.waitFor("a second Ctrl-C ends at once")
+	up.waitFor("press Ctrl-C again to exit now")
 	_ = up.cmd.Process.Signal(syscall.SIGHUP) // it may have ended
 	_ = up.cmd.Process.Signal(syscall.SIGHUP)
 	endedCleanly(t, up, data)

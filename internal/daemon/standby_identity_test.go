@@ -15,12 +15,12 @@ import (
 )
 
 func TestStandby_ForwardsPrincipalAndEnforcesRevocation(t *testing.T) {
-	plane := options.Plane{Store: postgrestest.Start(t).URL, Authority: folder(t), Bucket: folder(t)}
+	plane := options.ControlPlane{Store: postgrestest.Start(t).URL, CADir: folder(t), Bucket: folder(t)}
 	c := &authzCluster{t: t, data: folder(t), address: map[string]string{}}
 	c.address["leader"] = run(t, controlOn(plane), folder(t)).waitFor(controlLine)[1]
 	c.address["standby"] = run(t, controlOn(plane), c.data).waitFor(controlLine)[1]
 	var err error
-	c.authority, err = identity.OpenAuthority(plane.Authority, identity.AuthorityOptions{Shared: true})
+	c.authority, err = identity.OpenCA(plane.CADir, identity.CAOptions{Shared: true})
 	c.check(err)
 	defer c.authority.Close()
 

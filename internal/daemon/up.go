@@ -17,12 +17,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity/enroll"
 )
 
-const upGateway = "gw"
+const localGatewayName = "gw"
 
-// installation is everything in one process.
-type installation struct {
+// localCluster is the single-process cluster run by `fairlead up`.
+type localCluster struct {
 	p       *process
-	o       options.Up
+	opts    options.Up
 	control *controlRole
 	gateway *gatewayRole
 	hosts   []*hostRole
@@ -30,7 +30,7 @@ type installation struct {
 	ops     string
 }
 
-// Up runs everything in one process.
+// Up runs a control plane, a gateway, hosts and probers until ctx is done.
 func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {
@@ -39,219 +39,216 @@ func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 	if len(o.Zones) == 0 {
 		o.Zones = []string{"default"}
 	}
-	in := &installation{p: p, o: o}
-	// 1. What can be refused is refused before anything is made.
-	if err := in.check(); err != nil {
+	lc := &localCluster{p: p, opts: o}
+	// Validate the options before creating anything.
+	if err := lc.check(); err != nil {
 		return err
 	}
-	// 2. Control first, because the others join at it.
-	if in.control, err = openControl(ctx, p, o.Plane, o.API); err != nil {
-		return endedIsFine(ctx, err)
+	// Start the control plane first, so that the other roles can join it.
+	if lc.control, err = openControl(ctx, p, o.ControlPlane, o.API); err != nil {
+		return ignoreIfCanceled(ctx, err)
 	}
-	defer func() { err = errors.Join(err, in.control.close()) }()
-	if err := in.control.serve(ctx, o.API); err != nil {
+	defer func() { err = errors.Join(err, lc.control.close()) }()
+	if err := lc.control.serve(ctx, o.API); err != nil {
 		return err
 	}
-	if in.ops, err = p.serveOps(o.Ops); err != nil {
+	if lc.ops, err = p.serveOps(o.Ops); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, p.closeOps()) }()
-	if err := in.lead(ctx); err != nil {
-		return endedIsFine(ctx, err)
+	if err := lc.awaitLeadership(ctx); err != nil {
+		return ignoreIfCanceled(ctx, err)
 	}
-	// 3. The gateway, the hosts and the probers, which join by tokens like anyone's.
-	if err := in.open(); err != nil {
-		return errors.Join(err, in.close())
+	if err := lc.open(); err != nil {
+		return errors.Join(err, lc.close())
 	}
-	defer func() { err = errors.Join(err, in.close()) }()
-	if err := in.join(ctx); err != nil {
-		return endedIsFine(ctx, err)
+	defer func() { err = errors.Join(err, lc.close()) }()
+	if err := lc.join(ctx); err != nil {
+		return ignoreIfCanceled(ctx, err)
 	}
-	in.gateway.serve(ctx)
-	for _, h := range in.hosts {
+	lc.gateway.serve(ctx)
+	for _, h := range lc.hosts {
 		h.serve(ctx)
 	}
-	for _, r := range in.probers {
+	for _, r := range lc.probers {
 		r.serve(ctx)
 	}
-	// 4. Say so once all of them serve.
-	if err := until(ctx, in.serves); err != nil {
-		return nil // told to end before it began
+	if err := pollUntil(ctx, lc.isReady); err != nil {
+		return nil // interrupted during startup
 	}
-	in.greet()
+	lc.printBanner()
 	releaseMemory()
-	return in.wait(ctx)
+	return lc.wait(ctx)
 }
 
-func (in *installation) check() error {
-	seen := map[string]bool{} // :: zone → named already
-	for _, z := range in.o.Zones {
+func (lc *localCluster) check() error {
+	seen := map[string]bool{}
+	for _, z := range lc.opts.Zones {
 		if err := identity.CheckName(hostName(z)); err != nil || z == "" {
-			return errcode.New(errcode.Invalid, "give letters and digits, separated by commas: --zones a,b,c", "%q is not the name of a zone", z)
+			return errcode.New(errcode.Invalid, "use comma-separated alphanumeric names, such as --zones a,b,c", "invalid zone name %q", z)
 		}
 		if seen[z] {
-			return errcode.New(errcode.Invalid, "name each zone once", "zone %q is named twice", z)
+			return errcode.New(errcode.Invalid, "list each zone once in --zones", "duplicate zone %q", z)
 		}
 		seen[z] = true
 	}
-	// The folder before the ports: who starts twice is told of the first.
-	if err := checkControlData(in.o.Data, in.o.Store); err != nil {
+	// Check the directory before the ports, so that a second `up` reports the running process.
+	if err := checkControlData(lc.opts.Data, lc.opts.Store); err != nil {
 		return err
 	}
-	return free(port{"--api", in.o.API}, port{"--ops", in.o.Ops}, port{"--gateway", in.o.Gateway}, port{"--poll", in.o.Poll})
+	return checkListenable(listenFlag{"--api", lc.opts.API}, listenFlag{"--ops", lc.opts.Ops}, listenFlag{"--gateway", lc.opts.Gateway}, listenFlag{"--host-listen", lc.opts.HostListen})
 }
 
 func hostName(zone string) string { return "host-" + zone }
 
 func proberName(zone string) string { return "prober-" + zone }
 
-// standsBy is how long up waits for the lead: a term of one that died, and some.
-const standsBy = 12 * time.Second
+// leadershipTimeout is slightly longer than a crashed leader's lease takes to expire.
+const leadershipTimeout = 12 * time.Second
 
-// lead waits until control leads. Beside another control the gateway and the
-// hosts of up would wait for ever, each of a name that the other's may have.
-func (in *installation) lead(ctx context.Context) error {
-	limited, cancel := context.WithTimeout(ctx, standsBy)
+// awaitLeadership waits for the local replica to be elected. `up` cannot run as a standby: its
+// gateway and hosts would wait forever, and their names could collide with those of the leader's.
+func (lc *localCluster) awaitLeadership(ctx context.Context) error {
+	limited, cancel := context.WithTimeout(ctx, leadershipTimeout)
 	defer cancel()
-	err := until(limited, in.control.leader.Leading)
-	if other := in.control.leader.Leader(); err != nil && ctx.Err() == nil && other.Holder != "" {
-		return errcode.New(errcode.Conflict, "run `fairlead control`, `gateway` and `host` where there is more than one control, or name another store",
-			"another control leads on this store: %s at %s", other.Holder, other.Address)
+	err := pollUntil(limited, lc.control.leader.Leading)
+	if other := lc.control.leader.Leader(); err != nil && ctx.Err() == nil && other.Holder != "" {
+		return errcode.New(errcode.Conflict, "use a different --store, or run `fairlead control`, `gateway` and `host` separately for a multi-replica cluster",
+			"another replica is already the leader for this store: %s at %s", other.Holder, other.Address)
 	}
 	if err != nil && ctx.Err() == nil {
-		return errcode.New(errcode.Unavailable, "look at the log, and at the store", "the lead could not be taken within %s", standsBy)
+		return errcode.New(errcode.Unavailable, "check the logs and the availability of the store", "cannot acquire leadership within %s", leadershipTimeout)
 	}
 	return err
 }
 
-// open makes the roles; nothing of them runs yet.
-func (in *installation) open() error {
-	mint := func(ctx context.Context, role identity.Role, name string) (string, error) {
-		token, _, err := in.control.api.Enrollment.CreateToken(ctx, role, name, 0)
+// open creates the gateway, hosts and probers without starting them.
+func (lc *localCluster) open() error {
+	createToken := func(ctx context.Context, role identity.Role, name string) (string, error) {
+		token, _, err := lc.control.api.Enrollment.CreateToken(ctx, role, name, 0)
 		return token, err
 	}
 	member := func(role identity.Role, name string) enroll.Config {
 		// The user cannot choose these names, so a revoked one is replaced automatically.
-		name = in.control.refusals.UnrevokedName(role, name)
-		return enroll.Config{Role: role, Name: name, Servers: []string{in.control.address}, Mint: mint}
+		name = lc.control.revoked.UnrevokedName(role, name)
+		return enroll.Config{Role: role, Name: name, Servers: []string{lc.control.address}, CreateToken: createToken}
 	}
 	var err error
-	in.gateway, err = openGateway(in.p, gatewayConfig{
-		Config: member(identity.Gateway, upGateway),
-		public: in.o.Gateway, poll: in.o.Poll, drain: in.o.Drain, bodyTimeout: in.o.BodyTimeout,
-		// Instances end when nothing is in flight any more and while the gateway
-		// still hears its hosts, because hosts wait for it to let them go.
-		stopping: func() { in.stopHosts() },
+	lc.gateway, err = openGateway(lc.p, gatewayConfig{
+		Config: member(identity.Gateway, localGatewayName),
+		public: lc.opts.Gateway, hostListen: lc.opts.HostListen, drain: lc.opts.Drain, bodyTimeout: lc.opts.BodyTimeout,
+		// Stop the hosts after requests have drained but while the gateway is still connected, because
+		// hosts wait for it to release their instances.
+		onDrained: func() { lc.stopHosts() },
 	})
 	if err != nil {
 		return err
 	}
-	for _, zone := range in.o.Zones {
-		h, err := openHost(in.p, hostConfig{
-			Config: member(identity.Host, hostName(zone)), zone: zone, keep: in.o.KeepInstances,
+	for _, zone := range lc.opts.Zones {
+		h, err := openHost(lc.p, hostConfig{
+			Config: member(identity.Host, hostName(zone)), zone: zone, keepInstances: lc.opts.KeepInstances,
 		})
 		if err != nil {
 			return err
 		}
-		in.hosts = append(in.hosts, h)
-		r, err := openProber(in.p, proberConfig{Config: member(identity.Prober, proberName(zone)), zone: zone})
+		lc.hosts = append(lc.hosts, h)
+		r, err := openProber(lc.p, proberConfig{Config: member(identity.Prober, proberName(zone)), zone: zone})
 		if err != nil {
 			return err
 		}
-		in.probers = append(in.probers, r)
+		lc.probers = append(lc.probers, r)
 	}
 	return nil
 }
 
-// join gives an identity of the present authority to who has none.
-func (in *installation) join(ctx context.Context) error {
+// join enrolls each member that has no certificate from the current CA.
+func (lc *localCluster) join(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
-	members := []*enroll.Member{in.gateway.member}
-	for _, h := range in.hosts {
+	members := []*enroll.Member{lc.gateway.member}
+	for _, h := range lc.hosts {
 		members = append(members, h.member)
 	}
-	for _, r := range in.probers {
+	for _, r := range lc.probers {
 		members = append(members, r.member)
 	}
 	for _, m := range members {
-		if c, err := m.Keys.Current(); err != nil || !in.control.authority.Issued(c) {
+		if c, err := m.Keys.Current(); err != nil || !lc.control.ca.Issued(c) {
 			group.Go(func() error { return m.Join(ctx) })
 		}
 	}
 	return group.Wait()
 }
 
-// serves: the leader leads, the gateway follows it, the hosts are attached.
-func (in *installation) serves() bool {
-	if !in.control.leader.Leading() || !in.gateway.holder.Status().Connected {
+// isReady reports whether the replica is the leader and the gateway and all hosts are connected.
+func (lc *localCluster) isReady() bool {
+	if !lc.control.leader.Leading() || !lc.gateway.routes.Status().Connected {
 		return false
 	}
 	attached := 0
-	for _, h := range in.control.hosts.States() {
-		if h.Connected && h.Reported && slices.ContainsFunc(in.hosts, func(r *hostRole) bool { return r.name == h.Name }) {
+	for _, h := range lc.control.hosts.States() {
+		if h.Connected && h.Reported && slices.ContainsFunc(lc.hosts, func(r *hostRole) bool { return r.name == h.Name }) {
 			attached++
 		}
 	}
-	return attached == len(in.hosts)
+	return attached == len(lc.hosts)
 }
 
-func (in *installation) greet() {
-	in.p.say("fairlead is up: gateway http://%s/, API %s and %s, ops http://%s/, data %s",
-		in.gateway.gateway.PublicAddr(), in.control.address, in.control.socket.Path, in.ops, in.p.Data)
-	if len(in.o.Zones) > 1 {
-		in.p.say("zones %s", strings.Join(in.o.Zones, ", "))
+func (lc *localCluster) printBanner() {
+	lc.p.printLine("fairlead is up: gateway http://%s/, API %s and %s, ops http://%s/, data %s",
+		lc.gateway.gateway.PublicAddr(), lc.control.address, lc.control.socket.Path, lc.ops, lc.p.Data)
+	if len(lc.opts.Zones) > 1 {
+		lc.p.printLine("zones %s", strings.Join(lc.opts.Zones, ", "))
 	}
-	if in.p.Data != options.DefaultData(os.Getenv, os.Geteuid()) {
-		in.p.say("in a second terminal first:\n  export FAIRLEAD_DATA=%s", in.p.Data)
+	if lc.p.Data != options.DefaultDataDir(os.Getenv, os.Geteuid()) {
+		lc.p.printLine("to use the CLI in another terminal, run:\n  export FAIRLEAD_DATA=%s", lc.p.Data)
 	}
 	if os.Geteuid() == 0 {
-		in.p.say("note: instances run as root unless deployed with --user, and could then read the operator's credential and socket in %s", in.p.Data)
+		lc.p.printLine("note: instances run as root unless deployed with --user, and could then read the operator's credential and socket in %s", lc.p.Data)
 	} else {
-		in.p.say("note: instances run as the user that runs fairlead, and could read the operator's credential and socket in %s", in.p.Data)
+		lc.p.printLine("note: instances run as the user that runs fairlead, and could read the operator's credential and socket in %s", lc.p.Data)
 	}
-	in.control.tellStore()
-	in.p.say("deploy something: fairlead deploy hello -- python3 -m http.server '$(PORT)'")
+	lc.control.printStoreInfo()
+	lc.p.printLine("deploy a service: fairlead deploy hello -- python3 -m http.server '$(PORT)'")
 }
 
-// wait for the end that is asked for, or for the failure of a role.
-func (in *installation) wait(ctx context.Context) error {
-	failed := make(chan error, 1+len(in.hosts))
-	watch := func(what string, r *running) {
+// wait blocks until ctx is done or a role exits.
+func (lc *localCluster) wait(ctx context.Context) error {
+	failed := make(chan error, 1+len(lc.hosts))
+	watch := func(name string, r *task) {
 		<-r.done
-		failed <- fmt.Errorf("%s ended: %w", what, errors.Join(r.err, errors.New("everything else is ended with it")))
+		failed <- fmt.Errorf("%s exited unexpectedly: %w", name, errors.Join(r.err, errors.New("shutting down all other roles")))
 	}
-	go watch("the gateway", in.gateway.serving) // these end with their roles
-	for _, h := range in.hosts {
-		go watch(h.name, h.running)
+	go watch("the gateway", lc.gateway.serveTask) // each goroutine exits with its role
+	for _, h := range lc.hosts {
+		go watch(h.name, h.runTask)
 	}
 	select {
 	case <-ctx.Done():
-		in.p.say("ending: requests in flight may go on for %s; a second Ctrl-C ends at once", in.o.Drain)
+		lc.p.printLine("shutting down: waiting up to %s for in-flight requests; press Ctrl-C again to exit now", lc.opts.Drain)
 		return nil
 	case err := <-failed:
 		return err
 	}
 }
 
-// stopHosts stops all hosts side by side. It may be called twice.
-func (in *installation) stopHosts() error {
+// stopHosts stops all hosts concurrently. It is idempotent.
+func (lc *localCluster) stopHosts() error {
 	var group errgroup.Group
-	for _, h := range in.hosts {
+	for _, h := range lc.hosts {
 		group.Go(h.stop)
 	}
 	return group.Wait()
 }
 
-// close ends leading, because a deploy that meets hosts which end would be
-// taken to have failed; then the probers, whom nobody hears; then the gateway, which ends the hosts when nothing is
-// in flight; and then whatever of the hosts is left.
-func (in *installation) close() error {
-	errs := []error{in.control.standDown()}
-	for _, r := range in.probers {
+// close resigns leadership first, so that stopping the hosts does not fail a running deploy. It then
+// stops the probers, the gateway (which stops the hosts once drained) and any remaining hosts.
+func (lc *localCluster) close() error {
+	errs := []error{lc.control.resign()}
+	for _, r := range lc.probers {
 		errs = append(errs, r.stop())
 	}
-	if in.gateway != nil {
-		errs = append(errs, in.gateway.stop(false))
+	if lc.gateway != nil {
+		errs = append(errs, lc.gateway.stop(false))
 	}
-	return errors.Join(append(errs, in.stopHosts())...)
+	return errors.Join(append(errs, lc.stopHosts())...)
 }

@@ -27,7 +27,7 @@ func TestUpServesAllRolesAndSaysWhere(t *testing.T) {
 	if code, body := get(t, "http://"+at[4]+"/readyz"); code != 200 {
 		t.Errorf("readyz answers %d: %s", code, body)
 	}
-	if _, body := get(t, "http://"+at[4]+"/metrics"); !strings.Contains(body, `fairlead_trust_lost{name="host-a",role="host"} 0`) {
+	if _, body := get(t, "http://"+at[4]+"/metrics"); !strings.Contains(body, `fairlead_identity_ca_mismatch{name="host-a",role="host"} 0`) {
 		t.Error("the metrics do not tell of trust")
 	}
 	info, err := os.Stat(filepath.Join(data, options.SocketName))
@@ -116,10 +116,10 @@ func TestAPortInUseIsNamedWithItsFlagAndNothingIsMade(t *testing.T) {
 	defer l.Close()
 	taken := l.Addr().String()
 	for flag, edit := range map[string]func(*options.Up){
-		"--api":     func(o *options.Up) { o.API = taken },
-		"--ops":     func(o *options.Up) { o.Ops = taken },
-		"--gateway": func(o *options.Up) { o.Gateway = taken },
-		"--poll":    func(o *options.Up) { o.Poll = taken },
+		"--api":         func(o *options.Up) { o.API = taken },
+		"--ops":         func(o *options.Up) { o.Ops = taken },
+		"--gateway":     func(o *options.Up) { o.Gateway = taken },
+		"--host-listen": func(o *options.Up) { o.HostListen = taken },
 	} {
 		data := folder(t)
 		err := run(t, up(edit), data).end()
@@ -146,7 +146,7 @@ func TestADataFolderOfANewerVersionIsRefused(t *testing.T) {
 	if !errors.Is(err, errcode.Invalid) {
 		t.Errorf("its code is %s", errcode.CodeOf(err))
 	}
-	if _, err := os.Stat(filepath.Join(data, dirAuthority)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(data, dirCA)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("something was made in it: %v", err)
 	}
 }
@@ -158,7 +158,7 @@ func TestRolesOfUpJoinAgainWhereTheAuthorityWasReplaced(t *testing.T) {
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.RemoveAll(filepath.Join(data, dirAuthority)); err != nil {
+	if err := os.RemoveAll(filepath.Join(data, dirCA)); err != nil {
 		t.Fatal(err)
 	}
 	again := run(t, up(nil), data)

@@ -32,7 +32,7 @@ func TestAnInstanceFindsItsServicesIdentityInItsEnvironment(t *testing.T) {
 		k, v, _ := strings.Cut(line, "=")
 		env[k] = v
 	}
-	if env["FAIRLEAD_PLANE"] != api || env["FAIRLEAD_ZONE"] != "north" || env["FAIRLEAD_INSTANCE"] == "" {
+	if env["FAIRLEAD_SERVERS"] != api || env["FAIRLEAD_ZONE"] != "north" || env["FAIRLEAD_INSTANCE"] == "" {
 		t.Errorf("it is told %v", env)
 	}
 	f, err := credential.Open(env["FAIRLEAD_IDENTITY"])
@@ -48,9 +48,9 @@ func TestWhatAHostStartsIsToldOfRelaysFirst(t *testing.T) {
 	defer cancel()
 	data, hostData := folder(t), folder(t)
 	control, api := startControl(t, data, anyPort)
-	relay := run(t, relayOf(options.Joining{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}, anyPort), folder(t))
+	relay := run(t, relayOf(options.Join{Name: "r1", Control: []string{api}, Token: token(t, data, "relay")}, anyPort), folder(t))
 	atRelay := relay.waitFor(`subscribers ([0-9.:]+)`)[1]
-	joining := options.Joining{Name: "h1", Control: []string{api}, Token: token(t, data, "host")}
+	joining := options.Join{Name: "h1", Control: []string{api}, Token: token(t, data, "host")}
 	host := run(t, hostOf(joining), hostData)
 	kept := func() string {
 		found, _ := filepath.Glob(filepath.Join(hostData, "host", "h1", "relays.json*"))
@@ -60,12 +60,12 @@ func TestWhatAHostStartsIsToldOfRelaysFirst(t *testing.T) {
 		b, _ := os.ReadFile(found[0])
 		return string(b)
 	}
-	if err := until(ctx, func() bool { return strings.Contains(kept(), atRelay) }); err != nil {
+	if err := pollUntil(ctx, func() bool { return strings.Contains(kept(), atRelay) }); err != nil {
 		t.Fatal("the host keeps no relay")
 	}
 	says(t, data, "h1", "hosts")
 	told := filepath.Join(hostData, "told")
-	script := `env | grep ^FAIRLEAD_PLANE= >` + told + `.new; mv ` + told + `.new ` + told + `; exec python3 -m http.server "$PORT"`
+	script := `env | grep ^FAIRLEAD_SERVERS= >` + told + `.new; mv ` + told + `.new ` + told + `; exec python3 -m http.server "$PORT"`
 	if code, out, errs := fairlead(t, data, "deploy", "web", "--no-wait", "--", "sh", "-c", script); code != 0 {
 		t.Fatalf("exit %d: %s%s", code, out, errs)
 	}
@@ -73,16 +73,16 @@ func TestWhatAHostStartsIsToldOfRelaysFirst(t *testing.T) {
 		b, _ := os.ReadFile(told)
 		return strings.TrimSpace(string(b))
 	}
-	want := "FAIRLEAD_PLANE=" + atRelay + "," + api
-	if until(ctx, func() bool { return env() != "" }); env() != want {
+	want := "FAIRLEAD_SERVERS=" + atRelay + "," + api
+	if pollUntil(ctx, func() bool { return env() != "" }); env() != want {
 		t.Errorf("it is told %s, want %s", env(), want)
 	}
 	stopped(t, control, host)
 	if err := os.Remove(told); err != nil {
 		t.Fatal(err)
 	}
-	run(t, hostOf(options.Joining{Name: "h1", Control: []string{api}}), hostData)
-	if until(ctx, func() bool { return env() != "" }); env() != want {
+	run(t, hostOf(options.Join{Name: "h1", Control: []string{api}}), hostData)
+	if pollUntil(ctx, func() bool { return env() != "" }); env() != want {
 		t.Errorf("while control is away it is told %s, want %s", env(), want)
 	}
 }

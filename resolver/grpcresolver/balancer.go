@@ -17,7 +17,7 @@ import (
 
 const balancerName = "fairlead_resolver"
 
-// grpc-go takes balancers by their names, and only while a program starts.
+// grpc-go requires balancers to be registered during initialization.
 func init() { balancer.Register(balancerBuilder{}) }
 
 type balancerBuilder struct{}
@@ -25,31 +25,31 @@ type balancerBuilder struct{}
 func (balancerBuilder) Name() string { return balancerName }
 
 func (balancerBuilder) Build(cc balancer.ClientConn, _ balancer.BuildOptions) balancer.Balancer {
-	return &connections{cc: cc, conns: map[key]*connection{}}
+	return &connBalancer{cc: cc, conns: map[endpointKey]*connection{}}
 }
 
-// connections of one ClientConn, one for each endpoint. grpc-go calls its
-// methods and listeners one at a time.
-type connections struct {
-	cc    balancer.ClientConn
-	from  *targeted
-	conns map[key]*connection // replaced whole, since pickers read it
+// connBalancer maintains one connection per endpoint for a ClientConn. grpc-go serializes calls to
+// its methods and listeners.
+type connBalancer struct {
+	cc     balancer.ClientConn
+	target *serviceTarget
+	conns  map[endpointKey]*connection // copy-on-write, because pickers read it
 }
 
-// connection to one endpoint.
+// connection tracks the SubConn of one endpoint.
 type connection struct {
 	sub     balancer.SubConn
 	state   atomic.Int32 // a connectivity.State
-	failure atomic.Value // failed: why it is in TransientFailure
+	failure atomic.Value // a connFailure: the cause of TransientFailure
 }
 
-type failed struct{ err error }
+type connFailure struct{ err error }
 
-func (c *connection) is() connectivity.State { return connectivity.State(c.state.Load()) }
+func (c *connection) loadState() connectivity.State { return connectivity.State(c.state.Load()) }
 
-// outcome of a request that found the connection failed.
+// outcome classifies the connection's last failure.
 func (c *connection) outcome() resolver.Outcome {
-	f, _ := c.failure.Load().(failed)
+	f, _ := c.failure.Load().(connFailure)
 	switch {
 	case errors.Is(f.err, errStale):
 		return resolver.Stale
@@ -59,25 +59,24 @@ func (c *connection) outcome() resolver.Outcome {
 	return resolver.Failed
 }
 
-// UpdateClientConnState takes the endpoints of a new view: those that stay keep
-// their connections.
-func (b *connections) UpdateClientConnState(s balancer.ClientConnState) error {
-	from, ok := s.ResolverState.Attributes.Value(sourceKey{}).(*targeted)
+// UpdateClientConnState applies a new endpoint list, reusing existing connections.
+func (b *connBalancer) UpdateClientConnState(s balancer.ClientConnState) error {
+	from, ok := s.ResolverState.Attributes.Value(targetAttr{}).(*serviceTarget)
 	if !ok {
-		return errors.New("cannot pick: the target is not fairlead:///SERVICE")
+		return errors.New("cannot pick an instance: the target must have the form fairlead:///SERVICE")
 	}
-	b.from = from
-	next := make(map[key]*connection, len(s.ResolverState.Endpoints))
+	b.target = from
+	next := make(map[endpointKey]*connection, len(s.ResolverState.Endpoints))
 	var errs []error
 	for _, e := range s.ResolverState.Endpoints {
-		k, ok := e.Attributes.Value(keyKey{}).(key)
+		k, ok := e.Attributes.Value(endpointAttr{}).(endpointKey)
 		if !ok {
 			continue
 		}
 		if next[k] = b.conns[k]; next[k] != nil {
 			continue
 		}
-		c, err := b.connection(e.Addresses)
+		c, err := b.newConnection(e.Addresses)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("cannot connect to %s: %w", k.address, err))
 			delete(next, k)
@@ -87,46 +86,46 @@ func (b *connections) UpdateClientConnState(s balancer.ClientConnState) error {
 	}
 	for k, c := range b.conns {
 		if next[k] == nil {
-			c.sub.Shutdown() // what goes over it may end
+			c.sub.Shutdown() // in-flight calls are allowed to finish
 		}
 	}
 	b.conns = next
-	b.publish()
+	b.updatePicker()
 	return errors.Join(errs...)
 }
 
-// connection that is made once it is picked.
-func (b *connections) connection(addresses []grpcresolver.Address) (c *connection, err error) {
+// newConnection returns an idle connection, which is dialed when it is first picked.
+func (b *connBalancer) newConnection(addresses []grpcresolver.Address) (c *connection, err error) {
 	c = &connection{}
 	c.state.Store(int32(connectivity.Idle))
 	//lint:ignore SA1019 it is deprecated for more than one address, and there is no other
 	c.sub, err = b.cc.NewSubConn(addresses, balancer.NewSubConnOptions{StateListener: func(s balancer.SubConnState) {
 		if s.ConnectivityState == connectivity.TransientFailure {
-			c.failure.Store(failed{s.ConnectionError})
+			c.failure.Store(connFailure{s.ConnectionError})
 		}
 		c.state.Store(int32(s.ConnectivityState))
 		if s.ConnectivityState != connectivity.Shutdown {
-			b.publish()
+			b.updatePicker()
 		}
 	}})
 	return c, err
 }
 
-// publish has waiting calls picked again.
-func (b *connections) publish() {
-	if b.from == nil {
+// updatePicker installs a new picker, which makes grpc-go retry blocked picks.
+func (b *connBalancer) updatePicker() {
+	if b.target == nil {
 		return
 	}
-	state, ready := b.sum()
-	b.cc.UpdateState(balancer.State{ConnectivityState: state, Picker: &picker{b.from, b.conns, ready}})
+	state, ready := b.aggregateState()
+	b.cc.UpdateState(balancer.State{ConnectivityState: state, Picker: &picker{b.target, b.conns, ready}})
 }
 
-// sum is the state of all, and those that are ready.
-func (b *connections) sum() (connectivity.State, []key) {
-	var ready []key
+// aggregateState returns the overall connectivity state and the ready endpoints.
+func (b *connBalancer) aggregateState() (connectivity.State, []endpointKey) {
+	var ready []endpointKey
 	count := map[connectivity.State]int{}
 	for k, c := range b.conns {
-		s := c.is()
+		s := c.loadState()
 		if count[s]++; s == connectivity.Ready {
 			ready = append(ready, k)
 		}
@@ -139,37 +138,39 @@ func (b *connections) sum() (connectivity.State, []key) {
 	return connectivity.TransientFailure, nil
 }
 
-// ResolverError is told of a target that cannot be resolved.
-func (b *connections) ResolverError(err error) {
-	if b.from == nil {
-		b.cc.UpdateState(balancer.State{ConnectivityState: connectivity.TransientFailure, Picker: failing{err}})
+// ResolverError fails all calls if the target has never been resolved.
+func (b *connBalancer) ResolverError(err error) {
+	if b.target == nil {
+		b.cc.UpdateState(balancer.State{ConnectivityState: connectivity.TransientFailure, Picker: errPicker{err}})
 	}
 }
 
 // UpdateSubConnState is not called: each connection has a listener.
-func (b *connections) UpdateSubConnState(balancer.SubConn, balancer.SubConnState) {}
+func (b *connBalancer) UpdateSubConnState(balancer.SubConn, balancer.SubConnState) {}
 
 // ExitIdle connects to one endpoint.
-func (b *connections) ExitIdle() {
-	if b.from == nil {
+func (b *connBalancer) ExitIdle() {
+	if b.target == nil {
 		return
 	}
-	pick, err := b.from.r.Pick(b.from.service, b.from.options...)
+	pick, err := b.target.r.Pick(b.target.service, b.target.options...)
 	if err != nil {
 		return
 	}
-	if c := b.conns[b.from.key(&pick)]; c != nil {
+	if c := b.conns[b.target.key(&pick)]; c != nil {
 		c.sub.Connect()
 	}
 	pick.Done(resolver.Unknown)
 }
 
-// Close ends it: grpc-go ends the connections.
-func (b *connections) Close() {}
+// Close does nothing, because grpc-go closes the connections.
+func (b *connBalancer) Close() {}
 
-func (t *targeted) key(p *resolver.Pick) key { return key{p.ID(), p.Address(), t.service} }
+func (t *serviceTarget) key(p *resolver.Pick) endpointKey {
+	return endpointKey{p.ID(), p.Address(), t.service}
+}
 
-// hostPort of an address, which may be a URL.
+// hostPort returns the host:port of an address that may be a URL.
 func hostPort(address string) string {
 	if u, err := url.Parse(address); err == nil && u.Host != "" {
 		return u.Host

@@ -13,37 +13,37 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// Credentials are c, which must be TLS by SPIFFE identities, and besides refuse
-// an instance of another service than was picked: its address was reused. That is
-// charged to nobody, and the call goes elsewhere.
+// Credentials wraps c, which must use TLS with SPIFFE certificates, to detect reused addresses. The
+// handshake fails if the server belongs to a different service or slot than the picked endpoint. The
+// call then uses another endpoint, and no failure is reported.
 func Credentials(c credentials.TransportCredentials) credentials.TransportCredentials {
-	return checked{c}
+	return verifyingCredentials{c}
 }
 
-type checked struct {
+type verifyingCredentials struct {
 	credentials.TransportCredentials
 }
 
-func (c checked) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (c verifyingCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn, info, err := c.TransportCredentials.ClientHandshake(ctx, authority, raw)
 	if err != nil {
 		return nil, nil, err
 	}
-	k, _ := credentials.ClientHandshakeInfoFromContext(ctx).Attributes.Value(keyKey{}).(key)
+	k, _ := credentials.ClientHandshakeInfoFromContext(ctx).Attributes.Value(endpointAttr{}).(endpointKey)
 	tls, _ := info.(credentials.TLSInfo)
-	if k.id != "" && tls.SPIFFEID != nil && foreign(tls.SPIFFEID, k) {
+	if k.id != "" && tls.SPIFFEID != nil && identityMismatch(tls.SPIFFEID, k) {
 		return nil, nil, errors.Join(fmt.Errorf("cannot use %s for %s: %w: %s", k.address, k.service, errStale, tls.SPIFFEID), conn.Close())
 	}
 	return conn, info, nil
 }
 
-func (c checked) Clone() credentials.TransportCredentials {
-	return checked{c.TransportCredentials.Clone()}
+func (c verifyingCredentials) Clone() credentials.TransportCredentials {
+	return verifyingCredentials{c.TransportCredentials.Clone()}
 }
 
-// foreign says that an identity is of another service or instance: ours are
-// spiffe://DOMAIN/service/SERVICE, with or without the instance after it.
-func foreign(id *url.URL, k key) bool {
+// identityMismatch reports whether id, of the form spiffe://DOMAIN/service/SERVICE[/INSTANCE],
+// belongs to a different service or slot than k.
+func identityMismatch(id *url.URL, k endpointKey) bool {
 	parts := strings.Split(strings.TrimPrefix(id.Path, "/"), "/")
 	if len(parts) < 2 || parts[0] != "service" {
 		return false

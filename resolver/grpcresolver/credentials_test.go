@@ -18,12 +18,12 @@ import (
 // trust signs for the instances of a test and their caller.
 type trust struct {
 	t *testing.T
-	a *identity.Authority
+	a *identity.CA
 }
 
 func newTrust(t *testing.T) *trust {
 	t.Helper()
-	a, err := identity.OpenAuthority(t.TempDir(), identity.AuthorityOptions{})
+	a, err := identity.OpenCA(t.TempDir(), identity.CAOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

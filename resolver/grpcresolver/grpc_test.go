@@ -72,13 +72,13 @@ func start(t *testing.T, id string, answer func(context.Context) error) *instanc
 
 // dead is an instance of which nothing is left but its address.
 func dead(t *testing.T) *instance {
-	return &instance{id: "dead", at: resolvertest.Endpoint("dead", porttest.Dead(t).Address())}
+	return &instance{id: "dead", at: resolvertest.Endpoint("dead", porttest.Refusing(t).Address())}
 }
 
 // world is a plane, a caller of "payments", and its connection.
 type world struct {
 	t      *testing.T
-	plane  *resolvertest.Plane
+	plane  *resolvertest.Server
 	r      *resolver.Resolver
 	client grpc_health_v1.HealthClient
 }
@@ -87,8 +87,8 @@ func newWorld(t *testing.T, options ...resolver.Option) *world {
 	t.Helper()
 	w := &world{t: t, plane: resolvertest.New(t)}
 	cfg := w.plane.Config(t.TempDir(), "payments")
-	cfg.FirstView = -1
-	cfg.Ejection.Off = true
+	cfg.InitialFetchTimeout = -1
+	cfg.Ejection.Disabled = true
 	var err error
 	if w.r, err = resolver.Open(t.Context(), cfg); err != nil {
 		t.Fatal(err)

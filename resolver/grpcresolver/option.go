@@ -1,7 +1,6 @@
-// Package grpcresolver has the calls of a grpc.ClientConn go to instances that
-// package resolver picks: fairlead:///payments names the service. Each instance
-// has one connection, made when it is first picked; outcomes are reported by
-// themselves. Read [Option] first.
+// Package grpcresolver load-balances grpc-go calls with a Fairlead resolver. Pass [Option] or
+// [WithRetries] to grpc.NewClient, with a target such as "fairlead:///payments". Each instance gets
+// one connection, opened on first use, and call outcomes are reported automatically.
 package grpcresolver
 
 import (
@@ -18,70 +17,69 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Scheme of the targets that Option serves: fairlead:///SERVICE.
+// Scheme is the URI scheme of Fairlead targets, as in fairlead:///SERVICE.
 const Scheme = "fairlead"
 
-// Option has targets of Scheme picked by r, each pick narrowed down by the
-// options. Without a view calls fail at once with code Unavailable and the
-// reason; those that wait for ready wait. Nothing is sent again but what grpc-go
-// itself knows that no instance has seen (see [WithRetries]); a service config of
-// the program's own is not used.
+// Option returns a dial option that resolves fairlead:/// targets with r, applying options to every
+// pick. While the service has no view, calls fail immediately with Unavailable unless they use
+// WaitForReady. Only grpc-go's transparent retries apply; see [WithRetries] for more. The
+// application's default service config is ignored.
 //
-// Of an outcome: Unavailable, Internal, Unknown, DataLoss and DeadlineExceeded are
-// failures, any other code is an answer. What the caller cancelled says nothing.
+// Unavailable, Internal, Unknown, DataLoss and DeadlineExceeded count as endpoint failures. Canceled
+// is not counted, and all other codes count as successes.
 func Option(r *resolver.Resolver, options ...resolver.Option) grpc.DialOption {
 	return grpc.WithResolvers(&builder{&source{r: r, options: options}})
 }
 
-// source is where picks come from.
+// source holds the resolver and the settings used for picks.
 type source struct {
 	r       *resolver.Resolver
 	options []resolver.Option
 	retries Retries
 }
 
-type builder struct{ from *source }
+type builder struct{ source *source }
 
 func (b *builder) Scheme() string { return Scheme }
 
-// Build begins to tell a ClientConn of the instances of its target.
+// Build starts sending the target's endpoints to cc.
 func (b *builder) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, _ grpcresolver.BuildOptions) (grpcresolver.Resolver, error) {
 	service := target.Endpoint()
 	if service == "" || target.URL.Host != "" {
-		return nil, fmt.Errorf("cannot resolve %q: a target is fairlead:///SERVICE, with three slashes", target.URL.String())
+		return nil, fmt.Errorf("cannot resolve %q: expected fairlead:///SERVICE, with three slashes", target.URL.String())
 	}
-	config := cc.ParseServiceConfig(b.from.retries.config())
+	config := cc.ParseServiceConfig(b.source.retries.serviceConfig())
 	if config.Err != nil {
 		return nil, config.Err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	w := &watch{from: b.from, service: service, cc: cc, config: grpcresolver.State{
-		ServiceConfig: config, Attributes: attributes.New(sourceKey{}, &targeted{b.from, service}),
+	w := &watch{source: b.source, service: service, cc: cc, config: grpcresolver.State{
+		ServiceConfig: config, Attributes: attributes.New(targetAttr{}, &serviceTarget{b.source, service}),
 	}, cancel: cancel}
 	w.running.Go(func() { w.run(ctx) })
 	return w, nil
 }
 
-// targeted is what the balancer is told of where its picks come from.
-type targeted struct {
+// serviceTarget passes the resolver and service name to the balancer.
+type serviceTarget struct {
 	*source
 	service string
 }
 
 type (
-	sourceKey struct{} // of a State: *targeted
-	keyKey    struct{} // of an Endpoint and its Address: key
+	targetAttr   struct{} // State attribute of type *serviceTarget
+	endpointAttr struct{} // Endpoint and Address attribute of type endpointKey
 )
 
-// key names an endpoint: by its instance, or of a fallback by its address.
-type key struct{ id, address, service string }
+// endpointKey identifies an endpoint. id is empty for a fallback address.
+type endpointKey struct{ id, address, service string }
 
-// Equal is how attributes compare.
-func (k key) Equal(o any) bool { return k == o }
+// Equal is used by grpc-go to compare attributes.
+func (k endpointKey) Equal(o any) bool { return k == o }
 
-// watch tells one ClientConn of each view.
+// watch forwards a service's view updates to one ClientConn.
 type watch struct {
-	from    *source
+	source  *source
 	service string
 	cc      grpcresolver.ClientConn
 	config  grpcresolver.State
@@ -89,23 +87,22 @@ type watch struct {
 	running sync.WaitGroup
 }
 
-// ResolveNow does nothing: views come by themselves.
+// ResolveNow does nothing, because the control plane pushes updates.
 func (w *watch) ResolveNow(grpcresolver.ResolveNowOptions) {}
 
-// Close ends it.
 func (w *watch) Close() {
 	w.cancel()
 	w.running.Wait()
 }
 
 func (w *watch) run(ctx context.Context) {
-	var told *view.Service
+	var last *view.Service
 	for first := true; ; first = false {
-		changed := w.from.r.Changed()
-		got, err := w.from.r.Resolve(w.service)
-		if first || err == nil && got.View != told {
-			told = got.View
-			w.tell(got, err)
+		changed := w.source.r.Changed()
+		got, err := w.source.r.Resolve(w.service)
+		if first || err == nil && got.View != last {
+			last = got.View
+			w.updateState(got, err)
 		}
 		select {
 		case <-changed:
@@ -115,30 +112,30 @@ func (w *watch) run(ctx context.Context) {
 	}
 }
 
-// tell the ClientConn of the endpoints in rotation. One error alone is of use
-// to it: that there is no such service here.
-func (w *watch) tell(got resolver.Resolution, err error) {
+// updateState sends the endpoints in rotation to the ClientConn. Errors other than ErrNotSubscribed
+// are left to the picker.
+func (w *watch) updateState(got resolver.Resolution, err error) {
 	if errors.Is(err, resolver.ErrNotSubscribed) {
 		w.cc.ReportError(err)
 		return
 	}
 	s := w.config
 	for _, a := range got.Fallback {
-		s.Endpoints = append(s.Endpoints, endpoint(key{address: a, service: w.service}))
+		s.Endpoints = append(s.Endpoints, endpoint(endpointKey{address: a, service: w.service}))
 	}
 	if got.View != nil {
 		for _, e := range got.View.Endpoints {
-			if e.In() {
-				s.Endpoints = append(s.Endpoints, endpoint(key{e.ID, e.Address, w.service}))
+			if e.InRotation() {
+				s.Endpoints = append(s.Endpoints, endpoint(endpointKey{e.ID, e.Address, w.service}))
 			}
 		}
 	}
-	_ = w.cc.UpdateState(s) // what the balancer says of it is for resolvers that can ask again
+	_ = w.cc.UpdateState(s) // the error matters only to resolvers that poll
 }
 
-func endpoint(k key) grpcresolver.Endpoint {
+func endpoint(k endpointKey) grpcresolver.Endpoint {
 	return grpcresolver.Endpoint{
-		Addresses:  []grpcresolver.Address{{Addr: hostPort(k.address), Attributes: attributes.New(keyKey{}, k)}},
-		Attributes: attributes.New(keyKey{}, k),
+		Addresses:  []grpcresolver.Address{{Addr: hostPort(k.address), Attributes: attributes.New(endpointAttr{}, k)}},
+		Attributes: attributes.New(endpointAttr{}, k),
 	}
 }

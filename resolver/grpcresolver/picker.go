@@ -20,79 +20,78 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// mostTried endpoints whose connections are looked at for one call.
-const mostTried = 8
+// maxCandidates limits the endpoints considered in one pick.
+const maxCandidates = 8
 
-// InstanceTrailer names the instance that answers. Where it names another than
-// was picked the address was reused: nobody is charged. A successor in the same
-// slot is accepted; see [naming.SameSlot].
+// InstanceTrailer is the trailer in which a server can return its instance ID. If it differs from the
+// picked instance, the address was reused and the outcome is [resolver.Stale]. A restarted instance
+// in the same slot and revision is accepted.
 const InstanceTrailer = "fairlead-instance"
 
-// picker picks for calls until the next state of any connection.
+// picker chooses a connection for each call. It is replaced whenever a connection changes state.
 type picker struct {
-	from  *targeted
-	conns map[key]*connection
-	ready []key
+	target *serviceTarget
+	conns  map[endpointKey]*connection
+	ready  []endpointKey
 }
 
-// failing fails every call.
-type failing struct{ err error }
+// errPicker fails every call.
+type errPicker struct{ err error }
 
-func (f failing) Pick(balancer.PickInfo) (balancer.PickResult, error) {
+func (f errPicker) Pick(balancer.PickInfo) (balancer.PickResult, error) {
 	return balancer.PickResult{}, f.err
 }
 
-// Pick an endpoint whose connection is ready. One that has none yet is
-// connected to, and another is picked meanwhile.
+// Pick returns a ready connection. If the chosen endpoint is idle, Pick starts connecting to it and
+// tries another.
 func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
-	of, _ := info.Ctx.Value(callKey{}).(*call)
+	attempts, _ := info.Ctx.Value(callKey{}).(*call)
 	unary := isUnary(info.FullMethodName)
-	options := p.from.options[:len(p.from.options):len(p.from.options)]
-	if of != nil {
-		if again := of.again(); again != nil {
-			return p.retry(of, unary, append(options, again...))
+	options := p.target.options[:len(p.target.options):len(p.target.options)]
+	if attempts != nil {
+		if retryOpts := attempts.retryOptions(); retryOpts != nil {
+			return p.retry(attempts, unary, append(options, retryOpts...))
 		}
 	}
-	coming := false
+	connecting := false
 	var last error
-	for range mostTried {
-		pick, err := p.from.r.Pick(p.from.service, options...)
+	for range maxCandidates {
+		pick, err := p.target.r.Pick(p.target.service, options...)
 		if err != nil {
-			if len(options) == len(p.from.options) { // it is no matter of connections
+			if len(options) == len(p.target.options) { // nothing was excluded, so connection state is not the cause
 				return balancer.PickResult{}, err
 			}
 			break
 		}
 		options = append(options, pick.Exclude())
-		c := p.conns[p.from.key(&pick)]
+		c := p.conns[p.target.key(&pick)]
 		switch {
-		case c == nil: // of a view that is told to grpc-go just now
-			coming = true
-		case c.is() == connectivity.Ready:
-			return result(c, pick, of, unary), nil
-		case c.is() == connectivity.TransientFailure:
-			f, _ := c.failure.Load().(failed)
+		case c == nil: // the balancer has not received this view yet
+			connecting = true
+		case c.loadState() == connectivity.Ready:
+			return result(c, pick, attempts, unary), nil
+		case c.loadState() == connectivity.TransientFailure:
+			f, _ := c.failure.Load().(connFailure)
 			last = f.err
 			pick.Done(c.outcome())
 			continue
 		default:
-			c.sub.Connect() // nothing, where it is connecting
-			coming = true
+			c.sub.Connect() // no-op if already connecting
+			connecting = true
 		}
 		pick.Done(resolver.Unknown)
 	}
-	if r, ok := p.anyReady(of, unary); ok {
+	if r, ok := p.pickReady(attempts, unary); ok {
 		return r, nil
 	}
-	if coming {
+	if connecting {
 		return balancer.PickResult{}, balancer.ErrNoSubConnAvailable
 	}
-	return balancer.PickResult{}, fmt.Errorf("cannot reach an instance of %s: %w", p.from.service, cmp.Or(last, errClosing))
+	return balancer.PickResult{}, fmt.Errorf("cannot reach an instance of %s: %w", p.target.service, cmp.Or(last, errClosing))
 }
 
-// anyReady is one of the endpoints that are connected already, where those that
-// were picked are not.
-func (p *picker) anyReady(of *call, unary bool) (balancer.PickResult, bool) {
+// pickReady returns any connected endpoint that matches the options.
+func (p *picker) pickReady(attempts *call, unary bool) (balancer.PickResult, bool) {
 	if len(p.ready) == 0 {
 		return balancer.PickResult{}, false
 	}
@@ -100,47 +99,46 @@ func (p *picker) anyReady(of *call, unary bool) (balancer.PickResult, bool) {
 	for i := range p.ready {
 		k := p.ready[(at+i)%len(p.ready)]
 		c := p.conns[k]
-		if c == nil || k.id == "" || c.is() != connectivity.Ready {
+		if c == nil || k.id == "" || c.loadState() != connectivity.Ready {
 			continue
 		}
-		options := append(p.from.options[:len(p.from.options):len(p.from.options)], resolver.Instance(k.id))
-		if pick, err := p.from.r.Pick(p.from.service, options...); err == nil {
-			return result(c, pick, of, unary), true
+		options := append(p.target.options[:len(p.target.options):len(p.target.options)], resolver.Instance(k.id))
+		if pick, err := p.target.r.Pick(p.target.service, options...); err == nil {
+			return result(c, pick, attempts, unary), true
 		}
 	}
 	return balancer.PickResult{}, false
 }
 
-// retry picks for a call that failed elsewhere, once within the budget. An
-// endpoint that is not connected is not waited for: another one is picked of those
-// that are.
-func (p *picker) retry(of *call, unary bool, options []resolver.Option) (balancer.PickResult, error) {
-	pick, err := p.from.r.Pick(p.from.service, options...)
-	if err != nil { // by a status grpc-go knows that the call is not to be tried again
-		return balancer.PickResult{}, status.Errorf(codes.Unavailable, "the call failed, and is not sent again: %v", err)
+// retry picks an endpoint for a retry, charging the budget once. It uses only ready connections and
+// does not wait.
+func (p *picker) retry(attempts *call, unary bool, options []resolver.Option) (balancer.PickResult, error) {
+	pick, err := p.target.r.Pick(p.target.service, options...)
+	if err != nil { // a status error stops grpc-go from retrying
+		return balancer.PickResult{}, status.Errorf(codes.Unavailable, "cannot retry the failed call: %v", err)
 	}
-	if c := p.conns[p.from.key(&pick)]; c != nil && c.is() == connectivity.Ready {
-		return result(c, pick, of, unary), nil
+	if c := p.conns[p.target.key(&pick)]; c != nil && c.loadState() == connectivity.Ready {
+		return result(c, pick, attempts, unary), nil
 	} else if c != nil {
 		c.sub.Connect()
 	}
 	pick.Done(resolver.Unknown)
-	if r, ok := p.readyBut(of, unary); ok {
+	if r, ok := p.pickUntried(attempts, unary); ok {
 		return r, nil
 	}
-	return balancer.PickResult{}, status.Errorf(codes.Unavailable, "the call failed, and no other instance of %s is connected", p.from.service)
+	return balancer.PickResult{}, status.Errorf(codes.Unavailable, "cannot retry the failed call: no other instance of %s is connected", p.target.service)
 }
 
-// readyBut is one that is connected, and was not tried for the call.
-func (p *picker) readyBut(of *call, unary bool) (balancer.PickResult, bool) {
-	tried := of.again()[1:] // without the budget: it was taken from
-	for range mostTried {
-		pick, err := p.from.r.Pick(p.from.service, append(p.from.options[:len(p.from.options):len(p.from.options)], tried...)...)
+// pickUntried returns a connected endpoint that the call has not tried.
+func (p *picker) pickUntried(attempts *call, unary bool) (balancer.PickResult, bool) {
+	tried := attempts.retryOptions()[1:] // skip the Retry option: the budget is already charged
+	for range maxCandidates {
+		pick, err := p.target.r.Pick(p.target.service, append(p.target.options[:len(p.target.options):len(p.target.options)], tried...)...)
 		if err != nil {
 			return balancer.PickResult{}, false
 		}
-		if c := p.conns[p.from.key(&pick)]; c != nil && c.is() == connectivity.Ready {
-			return result(c, pick, of, unary), true
+		if c := p.conns[p.target.key(&pick)]; c != nil && c.loadState() == connectivity.Ready {
+			return result(c, pick, attempts, unary), true
 		}
 		tried = append(tried, pick.Exclude())
 		pick.Done(resolver.Unknown)
@@ -148,11 +146,11 @@ func (p *picker) readyBut(of *call, unary bool) (balancer.PickResult, bool) {
 	return balancer.PickResult{}, false
 }
 
-func result(c *connection, pick resolver.Pick, of *call, unary bool) balancer.PickResult {
+func result(c *connection, pick resolver.Pick, attempts *call, unary bool) balancer.PickResult {
 	id, start := pick.ID(), time.Now()
 	return balancer.PickResult{SubConn: c.sub, Done: func(d balancer.DoneInfo) {
-		if of != nil && d.Err != nil && d.BytesSent {
-			of.failed(&pick)
+		if attempts != nil && d.Err != nil && d.BytesSent {
+			attempts.recordFailure(&pick)
 		}
 		measured := resolver.Measurement{Busy: time.Since(start)}
 		if unary { // a picker sees only the end of a call, which for unary calls is the response
@@ -181,12 +179,12 @@ func isUnary(path string) bool {
 	return unary
 }
 
-// outcome of a call.
+// outcome classifies a finished call to instance id.
 func outcome(d balancer.DoneInfo, id string) resolver.Outcome {
-	if !d.BytesSent && !d.BytesReceived && d.Err == nil { // it was not sent at all
+	if !d.BytesSent && !d.BytesReceived && d.Err == nil { // the call was never sent
 		return resolver.Unknown
 	}
-	if who := d.Trailer.Get(InstanceTrailer); id != "" && len(who) > 0 && !naming.SameSlot(who[0], id) {
+	if ids := d.Trailer.Get(InstanceTrailer); id != "" && len(ids) > 0 && !naming.SameSlot(ids[0], id) {
 		return resolver.Stale
 	}
 	switch status.Code(d.Err) {
@@ -198,7 +196,7 @@ func outcome(d balancer.DoneInfo, id string) resolver.Outcome {
 	return resolver.Good
 }
 
-var errClosing = errors.New("its connection is closing")
+var errClosing = errors.New("connection is closing")
 
-// errStale ends a handshake with another instance than was picked.
-var errStale = errors.New("another instance answers at the address")
+// errStale fails a handshake with an instance other than the picked one.
+var errStale = errors.New("the address now belongs to a different instance")

@@ -12,21 +12,19 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// Retries say which calls may be sent again to another instance, because it does
-// no harm where the first has seen them too.
+// Retries configures which calls may be retried on another instance.
 type Retries struct {
-	// Idempotent methods, "package.Service/Method", or "package.Service/" for all
-	// of a service. None is none.
+	// Idempotent lists the methods that are safe to retry, as "package.Service/Method", or
+	// "package.Service/" for a whole service. If it is empty, none are retried.
 	Idempotent []string
-	// Attempts of one call at most, the first included; zero means 2, and more
-	// than 5 is 5.
+	// Attempts is the maximum number of attempts per call, including the first. The default is 2, and
+	// values above 5 are treated as 5.
 	Attempts int
 }
 
-// WithRetries is Option, with calls of idempotent methods sent again when they
-// end with code Unavailable before anything of an answer has come: to another
-// instance, and within the retry budget of the resolver's service (Config.Retry). A
-// call that the budget does not let go again ends with Unavailable, and says so.
+// WithRetries is like [Option], but retries idempotent calls on another instance if they fail with
+// Unavailable before any response arrives. If the service's [resolver.RetryBudget] is exhausted, the
+// call fails with Unavailable.
 //
 //	grpc.NewClient("fairlead:///payments", append(grpcresolver.WithRetries(r, retries), credentials)...)
 func WithRetries(r *resolver.Resolver, retries Retries, options ...resolver.Option) []grpc.DialOption {
@@ -41,8 +39,8 @@ func WithRetries(r *resolver.Resolver, retries Retries, options ...resolver.Opti
 	}
 }
 
-// config is the service config, by which grpc-go sends calls again.
-func (t Retries) config() string {
+// serviceConfig returns the gRPC service config with the balancer and retry policy.
+func (t Retries) serviceConfig() string {
 	type name struct {
 		Service string `json:"service"`
 		Method  string `json:"method,omitempty"`
@@ -72,7 +70,7 @@ func (t Retries) config() string {
 		config.Methods = []method{m}
 	}
 	b, err := json.Marshal(config)
-	if err != nil { // it holds nothing that JSON cannot say
+	if err != nil { // unreachable: every field is encodable
 		return `{"loadBalancingConfig":[{"` + balancerName + `":{}}]}`
 	}
 	return string(b)
@@ -80,22 +78,21 @@ func (t Retries) config() string {
 
 type callKey struct{}
 
-// call is one call of WithRetries, from attempt to attempt.
+// call tracks the failed attempts of one RPC.
 type call struct {
 	mu    sync.Mutex
-	tried []resolver.Option // without whom it failed
+	tried []resolver.Option // excludes the endpoints that failed
 }
 
-// failed notes that an attempt which somebody may have seen went wrong.
-func (c *call) failed(pick *resolver.Pick) {
+// recordFailure excludes the picked endpoint from later attempts.
+func (c *call) recordFailure(pick *resolver.Pick) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.tried = append(c.tried, pick.Exclude())
 }
 
-// again is how the next attempt is picked: within the budget and elsewhere; nil
-// for the first.
-func (c *call) again() []resolver.Option {
+// retryOptions returns the Retry option followed by the exclusions, or nil for the first attempt.
+func (c *call) retryOptions() []resolver.Option {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.tried) == 0 {

@@ -21,7 +21,7 @@ func retrying(t *testing.T, budget resolver.RetryBudget, methods ...string) *wor
 	t.Helper()
 	w := &world{t: t, plane: resolvertest.New(t)}
 	cfg := w.plane.Config(t.TempDir(), "payments")
-	cfg.FirstView, cfg.Ejection.Off, cfg.Retry = -1, true, budget
+	cfg.InitialFetchTimeout, cfg.Ejection.Disabled, cfg.Retry = -1, true, budget
 	var err error
 	if w.r, err = resolver.Open(t.Context(), cfg); err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func (w *world) connected(instances ...*instance) {
 func TestACallOfAnIdempotentMethodThatFailsIsSentAgainElsewhereAndNoOtherIs(t *testing.T) {
 	for method, again := range map[string]bool{"grpc.health.v1.Health/Check": true, "/grpc.health.v1.Health/": true, "grpc.health.v1.Health/Watch": false} {
 		bad, well := start(t, "bad", unavailable), start(t, "good", nil)
-		w := retrying(t, resolver.RetryBudget{Floor: 1000}, method)
+		w := retrying(t, resolver.RetryBudget{MinPerSecond: 1000}, method)
 		w.connected(bad, well)
 		before := bad.calls.Load()
 		failed := 0
@@ -79,7 +79,7 @@ func TestACallOfAnIdempotentMethodThatFailsIsSentAgainElsewhereAndNoOtherIs(t *t
 
 func TestCallsAreSentAgainWithinTheRetryBudgetAlone(t *testing.T) {
 	bad, well := start(t, "bad", unavailable), start(t, "good", unavailable)
-	w := retrying(t, resolver.RetryBudget{Floor: 1}, "grpc.health.v1.Health/Check")
+	w := retrying(t, resolver.RetryBudget{MinPerSecond: 1}, "grpc.health.v1.Health/Check")
 	w.connected(bad, well)
 	before := bad.calls.Load() + well.calls.Load()
 	said := false

@@ -19,16 +19,16 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// attempt is one instance's try at a request.
+// attempt is one try of a request against one instance.
 type attempt struct {
-	x       *exchange
-	pick    resolver.Pick
-	resp    *http.Response
-	err     error
-	outcome resolver.Outcome // of the head; the body may yet fail
-	unsent  bool             // nothing of the request reached anybody
-	late    bool             // its time was over before there was a head
-	cancel  context.CancelFunc
+	x        *exchange
+	pick     resolver.Pick
+	resp     *http.Response
+	err      error
+	outcome  resolver.Outcome // based on the response header; the body may still fail
+	unsent   bool             // no part of the request was sent
+	timedOut bool             // the attempt timeout expired before the response header
+	cancel   context.CancelFunc
 
 	start   time.Time
 	written atomic.Int64  // time from start until the whole request was written
@@ -39,14 +39,14 @@ func (a *attempt) done(o resolver.Outcome, bytes uint64) {
 	a.pick.DoneWith(o, resolver.Measurement{Bytes: bytes, Latency: a.latency, Busy: time.Since(a.start)})
 }
 
-// send sends the request, and gives up when the attempt's time is over.
+// send performs the round trip, subject to the attempt timeout.
 func (a *attempt) send(out *http.Request) {
 	ctx, cancel := context.WithCancel(out.Context())
 	a.cancel = cancel
-	over := func() bool { return false }
-	if d := a.x.t.patience; d > 0 {
+	expired := func() bool { return false }
+	if d := a.x.t.attemptTimeout; d > 0 {
 		timer := time.AfterFunc(d, cancel)
-		over = func() bool { return !timer.Stop() && a.x.req.Context().Err() == nil }
+		expired = func() bool { return !timer.Stop() && a.x.req.Context().Err() == nil }
 	}
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		WroteRequest: func(httptrace.WroteRequestInfo) { a.written.Store(int64(time.Since(a.start))) },
@@ -56,7 +56,7 @@ func (a *attempt) send(out *http.Request) {
 		written := time.Duration(a.written.Load())
 		a.latency = time.Since(a.start) - written
 	}
-	if a.late = over(); a.late && a.resp != nil { // its body would break
+	if a.timedOut = expired(); a.timedOut && a.resp != nil { // the context is canceled, so the body is unreadable
 		a.resp, a.err = nil, errors.Join(context.Canceled, a.resp.Body.Close())
 	}
 	if a.err != nil {
@@ -64,10 +64,10 @@ func (a *attempt) send(out *http.Request) {
 	}
 }
 
-var errLate = errors.New("no answer within the time of an attempt")
+var errAttemptTimeout = errors.New("attempt timed out waiting for the response header")
 
-// judge says what the head of the response, or the error, means.
-func (a *attempt) judge() {
+// classify sets the outcome from the response header or error.
+func (a *attempt) classify() {
 	var dial *net.OpError
 	a.unsent = a.err != nil && errors.As(a.err, &dial) && dial.Op == "dial"
 	switch err := a.err; {
@@ -77,9 +77,9 @@ func (a *attempt) judge() {
 		a.outcome = resolver.Good
 	case err == nil:
 		a.outcome = resolver.Failed
-	case a.late && err != nil:
-		a.outcome, a.err = resolver.Failed, fmt.Errorf("%w: %w", errLate, err)
-	case cancelled(a.x.req.Context(), err), lacking(err):
+	case a.timedOut && err != nil:
+		a.outcome, a.err = resolver.Failed, fmt.Errorf("%w: %w", errAttemptTimeout, err)
+	case cancelled(a.x.req.Context(), err), isResourceExhausted(err):
 		a.outcome = resolver.Unknown
 	case errors.Is(err, syscall.ECONNREFUSED):
 		a.outcome = resolver.Refused
@@ -88,13 +88,13 @@ func (a *attempt) judge() {
 	}
 }
 
-// lacking says that this machine has too little of something.
-func lacking(err error) bool {
+// isResourceExhausted reports whether the client ran out of file descriptors or ports.
+func isResourceExhausted(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.EADDRNOTAVAIL)
 }
 
-// stale says that somebody else answers, where the response or its connection
-// says who does.
+// stale reports whether the response header or certificate identifies an instance other than the
+// picked one.
 func (a *attempt) stale() bool {
 	if a.pick.ID() == "" {
 		return false
@@ -102,12 +102,12 @@ func (a *attempt) stale() bool {
 	if id := a.resp.Header.Get(InstanceHeader); id != "" {
 		return !naming.SameSlot(id, a.pick.ID())
 	}
-	return a.resp.TLS != nil && len(a.resp.TLS.PeerCertificates) > 0 && foreign(a.resp.TLS.PeerCertificates[0].URIs, a.x.service, a.pick.ID())
+	return a.resp.TLS != nil && len(a.resp.TLS.PeerCertificates) > 0 && identityMismatch(a.resp.TLS.PeerCertificates[0].URIs, a.x.service, a.pick.ID())
 }
 
-// foreign says that a certificate is of another service or instance: ours are
-// spiffe://DOMAIN/service/SERVICE, with or without the instance after it.
-func foreign(uris []*url.URL, service, instance string) bool {
+// identityMismatch reports whether a certificate's URI, of the form
+// spiffe://DOMAIN/service/SERVICE[/INSTANCE], belongs to a different service or slot.
+func identityMismatch(uris []*url.URL, service, instance string) bool {
 	if len(uris) != 1 || uris[0].Scheme != "spiffe" {
 		return false
 	}
@@ -118,7 +118,7 @@ func foreign(uris []*url.URL, service, instance string) bool {
 	return parts[1] != service || len(parts) > 2 && !naming.SameSlot(parts[2], instance)
 }
 
-// final says that the response is the caller's, or that there will be none.
+// final reports whether the result should be returned without considering a retry.
 func (a *attempt) final() bool {
 	if a.err != nil {
 		return a.outcome == resolver.Unknown && !a.unsent
@@ -128,22 +128,23 @@ func (a *attempt) final() bool {
 	}
 	switch a.resp.StatusCode {
 	case http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
-		return false // it says that somebody else may do better
+		return false // another instance may succeed
 	}
 	return true
 }
 
-// discard ends an attempt in whose place another is made.
+// discard reports the outcome and releases a response that will not be returned.
 func (a *attempt) discard() {
 	a.done(a.outcome, 0)
 	if a.resp != nil {
-		_ = a.resp.Body.Close() // nobody reads it
+		_ = a.resp.Body.Close() // the response is unused
 		a.cancel()
 	}
 }
 
-// give hands the attempt's end to the caller.
-func (a *attempt) give() (*http.Response, error) {
+// deliver returns the attempt's result. If the response has a body, the outcome is reported when the
+// body is consumed or closed.
+func (a *attempt) deliver() (*http.Response, error) {
 	if a.outcome == resolver.Stale {
 		a.discard()
 		return nil, fmt.Errorf("cannot send a request to %s: %w", a.x.service, ErrStale)
@@ -153,20 +154,20 @@ func (a *attempt) give() (*http.Response, error) {
 		return nil, a.err
 	}
 	a.resp.Request = a.x.req
-	b := &watched{ReadCloser: a.resp.Body, a: a}
+	b := &responseBody{ReadCloser: a.resp.Body, a: a}
 	if a.resp.Body == http.NoBody || a.x.req.Method == http.MethodHead {
-		b.end(a.outcome)
+		b.finish(a.outcome)
 		return a.resp, nil
 	}
 	a.resp.Body = b
 	if w, ok := b.ReadCloser.(io.Writer); ok { // an upgraded connection
-		a.resp.Body = &upgraded{b, w}
+		a.resp.Body = &upgradedBody{b, w}
 	}
 	return a.resp, nil
 }
 
-// address makes the request that goes to one instance; its body is set later.
-func address(req *http.Request, to string) (*http.Request, error) {
+// rewriteRequest returns a copy of req addressed to one instance. The caller sets the body.
+func rewriteRequest(req *http.Request, to string) (*http.Request, error) {
 	out := req.Clone(req.Context())
 	out.Host = cmp.Or(out.Host, req.URL.Host)
 	if !strings.Contains(to, "://") {

@@ -10,70 +10,69 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// replay has a request's body sent more than once, where that can be.
-type replay struct {
-	req   *http.Request
-	first *untouched // nil: there is no body
+// replayableBody supplies the request body for each attempt.
+type replayableBody struct {
+	req      *http.Request
+	original *requestBody // nil if there is no body
 }
 
-func replayOf(req *http.Request) *replay {
-	b := &replay{req: req}
+func newReplayableBody(req *http.Request) *replayableBody {
+	b := &replayableBody{req: req}
 	if req.Body != nil && req.Body != http.NoBody {
-		b.first = &untouched{ReadCloser: req.Body}
+		b.original = &requestBody{ReadCloser: req.Body}
 	}
 	return b
 }
 
-// again says whether next can be called once more.
-func (b *replay) again() bool {
-	return b.first == nil || !b.first.read.Load() || b.req.GetBody != nil
+// canReplay reports whether next can supply the body again.
+func (b *replayableBody) canReplay() bool {
+	return b.original == nil || !b.original.read.Load() || b.req.GetBody != nil
 }
 
-// next is the body for one attempt.
-func (b *replay) next() (io.ReadCloser, error) {
+// next returns the body for the next attempt.
+func (b *replayableBody) next() (io.ReadCloser, error) {
 	switch {
-	case b.first == nil:
+	case b.original == nil:
 		return b.req.Body, nil
-	case !b.first.read.Load():
-		return b.first.send(), nil
+	case !b.original.read.Load():
+		return b.original.send(), nil
 	case b.req.GetBody == nil:
-		return nil, errors.New("it was read, and the request has no GetBody")
+		return nil, errors.New("the body was already read and Request.GetBody is nil")
 	}
 	return b.req.GetBody()
 }
 
-// end leaves the caller's body to whoever still sends it, and closes it where
-// nobody does, as a RoundTripper must.
-func (b *replay) end() {
-	if b.first != nil {
-		b.first.release()
+// release closes the original body, as a RoundTripper must, or leaves that to the transport that is
+// still sending it.
+func (b *replayableBody) release() {
+	if b.original != nil {
+		b.original.release()
 	}
 }
 
-// untouched is the caller's body, which is not closed by whoever sends it as
-// long as it may be sent elsewhere.
-type untouched struct {
+// requestBody defers closing the caller's body while a retry may still need it.
+type requestBody struct {
 	io.ReadCloser
 	read atomic.Bool
 
 	mu       sync.Mutex
-	sending  bool // somebody has it who will close it
-	released bool // it is sent to nobody else
+	sending  bool // a transport is using the body and will close it
+	released bool // there will be no more attempts
 }
 
-func (u *untouched) Read(p []byte) (int, error) {
+func (u *requestBody) Read(p []byte) (int, error) {
 	u.read.Store(true)
 	return u.ReadCloser.Read(p)
 }
 
-func (u *untouched) send() *untouched {
+func (u *requestBody) send() *requestBody {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.sending = true
 	return u
 }
 
-func (u *untouched) Close() error {
+func (u *requestBody) Close() error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.sending = false; u.released {
@@ -82,55 +81,55 @@ func (u *untouched) Close() error {
 	return nil
 }
 
-func (u *untouched) release() {
+func (u *requestBody) release() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.released = true; !u.sending {
-		_ = u.ReadCloser.Close() // the caller's own
+		_ = u.ReadCloser.Close() // the error does not affect the response
 	}
 }
 
-// watched is a response's body that says how the exchange ended.
-type watched struct {
+// responseBody reports the attempt's outcome on EOF, a read error or Close.
+type responseBody struct {
 	io.ReadCloser
 	a     *attempt
 	once  sync.Once
 	bytes atomic.Uint64
 }
 
-func (w *watched) Read(p []byte) (int, error) {
+func (w *responseBody) Read(p []byte) (int, error) {
 	n, err := w.ReadCloser.Read(p)
 	w.bytes.Add(uint64(n))
 	switch {
 	case err == nil:
 	case errors.Is(err, io.EOF):
-		w.end(w.a.outcome)
+		w.finish(w.a.outcome)
 	case cancelled(w.a.x.req.Context(), err):
-		w.end(resolver.Unknown)
+		w.finish(resolver.Unknown)
 	default:
-		w.end(resolver.Failed)
+		w.finish(resolver.Failed)
 	}
 	return n, err
 }
 
-// Close before the end is the caller's choice: what came so far was good.
-func (w *watched) Close() error {
+// Close closes the body. Closing before EOF is not an endpoint failure.
+func (w *responseBody) Close() error {
 	err := w.ReadCloser.Close()
-	w.end(w.a.outcome)
+	w.finish(w.a.outcome)
 	return err
 }
 
-func (w *watched) end(o resolver.Outcome) {
+func (w *responseBody) finish(o resolver.Outcome) {
 	w.once.Do(func() {
 		w.a.cancel()
 		w.a.done(o, w.bytes.Load()+uint64(max(0, w.a.x.req.ContentLength)))
 	})
 }
 
-// upgraded is the body of a connection that speaks something else from here on.
-type upgraded struct {
-	*watched
+// upgradedBody is the writable body of a 101 Switching Protocols response.
+type upgradedBody struct {
+	*responseBody
 	w io.Writer
 }
 
-func (u *upgraded) Write(p []byte) (int, error) { return u.w.Write(p) }
+func (u *upgradedBody) Write(p []byte) (int, error) { return u.w.Write(p) }

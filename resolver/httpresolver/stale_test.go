@@ -18,11 +18,11 @@ func TestACertificateTellsAnotherServiceOrInstance(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := foreign([]*url.URL{u}, "payments", "i1"); got != want {
+		if got := identityMismatch([]*url.URL{u}, "payments", "i1"); got != want {
 			t.Errorf("%s: %v", id, got)
 		}
 	}
-	if foreign(nil, "payments", "i1") {
+	if identityMismatch(nil, "payments", "i1") {
 		t.Error("no identity is another's")
 	}
 }

@@ -1,7 +1,9 @@
-// Package httpresolver sends the requests of an http.Client to instances that
-// package resolver picks: the host in http://payments/path names the service.
-// Outcomes are reported by themselves, and what may be sent again is sent to
-// another instance. Read [New] first.
+// Package httpresolver load-balances net/http requests with a Fairlead resolver. The host of a URL is
+// the service name. Outcomes are reported automatically, and failed requests are retried on another
+// instance when that is safe.
+//
+//	client := &http.Client{Transport: httpresolver.New(r)}
+//	resp, err := client.Get("http://payments/path")
 package httpresolver
 
 import (
@@ -16,78 +18,80 @@ import (
 )
 
 const (
-	// DefaultAttempts that a request is given, the first included. Those that
-	// reached nobody (refused, or another instance at the address) are not counted.
+	// DefaultAttempts is the default limit on attempts per request, including the first. Attempts that
+	// fail to connect or reach the wrong instance are not counted.
 	DefaultAttempts = 3
-	// mostTried instances in all.
-	mostTried = 8
-	// InstanceHeader names the instance that answers. Where it names another than
-	// was picked the address was reused: nobody is charged, and the request is sent
-	// elsewhere.
-	// A successor in the same slot and revision is accepted.
+	// maxCandidates limits the instances tried per request, including uncounted attempts.
+	maxCandidates = 8
+	// InstanceHeader is the response header in which a server can return its instance ID. If it differs
+	// from the picked instance, the address was reused: no failure is reported, and the request is
+	// retried if possible. A restarted instance in the same slot and revision is accepted.
 	InstanceHeader = "Fairlead-Instance"
 )
 
-// ErrStale: another instance than the one that was picked answered, and the
-// request may not be sent again.
-var ErrStale = errors.New("another instance answers at the address")
+// ErrStale means that an instance other than the picked one responded and the request could not be
+// retried.
+var ErrStale = errors.New("the address now belongs to a different instance")
 
-// Transport is an http.RoundTripper that picks instances.
+// Transport is an [http.RoundTripper] that sends each request to an instance of a service. It is safe
+// for concurrent use.
 type Transport struct {
-	r          *resolver.Resolver
-	base       http.RoundTripper
-	attempts   int
-	patience   time.Duration // with one attempt; 0 has no end
-	pick       []resolver.Option
-	idempotent func(*http.Request) bool
+	r              *resolver.Resolver
+	base           http.RoundTripper
+	attempts       int
+	attemptTimeout time.Duration // 0 means no timeout
+	pick           []resolver.Option
+	idempotent     func(*http.Request) bool
 }
 
-// Option changes how a Transport works.
+// Option configures a [Transport].
 type Option func(*Transport)
 
-// Base sends what the Transport addressed; without it a clone of
-// http.DefaultTransport without proxy does.
+// Base sets the underlying transport. The default is a clone of [http.DefaultTransport] with no
+// proxy.
 func Base(t http.RoundTripper) Option { return func(x *Transport) { x.base = t } }
 
-// Attempts that a request is given, the first included; at least 1.
+// Attempts sets the limit on attempts per request, including the first. The default is
+// [DefaultAttempts], and the minimum is 1.
 func Attempts(n int) Option { return func(x *Transport) { x.attempts = max(1, n) } }
 
-// AttemptTimeout is how long an attempt may take to the head of its response;
-// then it has failed, and the request goes elsewhere by the rules of New. Without
-// it an attempt may take as long as the request's deadline leaves.
-func AttemptTimeout(d time.Duration) Option { return func(x *Transport) { x.patience = d } }
+// AttemptTimeout limits how long each attempt waits for the response header. A timeout counts as a
+// failure and may be retried; see [New]. By default only the request's deadline applies.
+func AttemptTimeout(d time.Duration) Option { return func(x *Transport) { x.attemptTimeout = d } }
 
-// PickBy narrows every pick down.
-func PickBy(options ...resolver.Option) Option { return func(x *Transport) { x.pick = options } }
+// PickOptions applies options to every pick.
+func PickOptions(options ...resolver.Option) Option { return func(x *Transport) { x.pick = options } }
 
-// Idempotent says which requests may be sent again after they reached an
-// instance. Without it those by GET, HEAD, OPTIONS, TRACE, PUT and DELETE may,
-// and those with a header Idempotency-Key.
+// Idempotent sets the function that reports whether a request is safe to retry after reaching an
+// instance. The default accepts GET, HEAD, OPTIONS, TRACE, PUT, DELETE and any request with an
+// Idempotency-Key header.
 func Idempotent(f func(*http.Request) bool) Option { return func(x *Transport) { x.idempotent = f } }
 
-// New makes a Transport. Requests to services that r does not subscribe to fail
-// with resolver.ErrNotSubscribed; all errors of picking pass through http.Client
-// for errors.Is. A request is sent again only where nothing of a response was
-// given to the caller, its body can be had again, its deadline leaves time, and
-// the retry budget of the service allows it. Without a Base of its own URLs are
-// http: of an https one the certificate would have to name an address.
+// New returns a Transport that picks instances with r. Pick errors, such as
+// [resolver.ErrNotSubscribed], can be matched with [errors.Is] on the client's error. Use http URLs
+// unless you set [Base]: with https, the default transport verifies the certificate against the
+// instance's address.
 //
-// Of an outcome: no answer, a broken one, a deadline that passed, and a status of
-// 500 and above are failures. What the caller cancelled says nothing.
+// After a transport error or status 502, 503 or 504, a request is retried if it is idempotent or was
+// never sent, its body can be replayed, its context is not done, and the retry budget allows it. It
+// is never retried once a response has been returned.
+//
+// Transport errors, truncated responses, timeouts and statuses of 500 or above count as endpoint
+// failures. Canceled requests are not counted.
 func New(r *resolver.Resolver, options ...Option) *Transport {
-	t := &Transport{r: r, attempts: DefaultAttempts, idempotent: byMethod}
+	t := &Transport{r: r, attempts: DefaultAttempts, idempotent: isIdempotent}
 	for _, o := range options {
 		o(t)
 	}
 	if t.base == nil {
-		t.base = plain()
+		t.base = defaultBase()
 	}
 	return t
 }
 
-func plain() http.RoundTripper {
+func defaultBase() http.RoundTripper {
 	d, ok := http.DefaultTransport.(*http.Transport)
-	if !ok { // the program replaced it
+	if !ok { // the application replaced DefaultTransport
 		return &http.Transport{}
 	}
 	c := d.Clone()
@@ -96,14 +100,14 @@ func plain() http.RoundTripper {
 	return c
 }
 
-// CloseIdleConnections as http.Client asks for.
+// CloseIdleConnections closes the idle connections of the underlying transport.
 func (t *Transport) CloseIdleConnections() {
 	if c, ok := t.base.(interface{ CloseIdleConnections() }); ok {
 		c.CloseIdleConnections()
 	}
 }
 
-func byMethod(r *http.Request) bool {
+func isIdempotent(r *http.Request) bool {
 	switch r.Method {
 	case "", http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace, http.MethodPut, http.MethodDelete:
 		return true
@@ -111,12 +115,12 @@ func byMethod(r *http.Request) bool {
 	return r.Header.Get("Idempotency-Key") != ""
 }
 
-// RoundTrip sends the request to an instance of the service that its host names.
+// RoundTrip sends req to an instance of the service named by the URL's host.
 func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
-	x := &exchange{t: t, req: req, service: req.URL.Hostname(), body: replayOf(req)}
-	defer x.body.end()
+	x := &exchange{t: t, req: req, service: req.URL.Hostname(), body: newReplayableBody(req)}
+	defer x.body.release()
 	if x.service == "" {
-		return nil, errors.New("cannot send a request: its URL names no service")
+		return nil, errors.New("cannot send the request: the URL has no host to use as the service name")
 	}
 	pick, err := t.r.Pick(x.service, t.pick...)
 	if err != nil {
@@ -130,36 +134,36 @@ type exchange struct {
 	t       *Transport
 	req     *http.Request
 	service string
-	body    *replay
-	tried   []resolver.Option // leave out whom it was sent to
-	counted int               // attempts that may have reached one
+	body    *replayableBody
+	tried   []resolver.Option // excludes the instances already tried
+	counted int               // attempts that may have reached the picked instance
 }
 
-// run tries until there is a response to give or nothing more may be tried.
+// run makes attempts until one is final or no retry is allowed.
 func (x *exchange) run(pick resolver.Pick) (*http.Response, error) {
 	for {
 		a := x.attempt(pick)
 		if a.final() {
-			return a.give()
+			return a.deliver()
 		}
-		next, ok := x.another(a)
+		next, ok := x.pickRetry(a)
 		if !ok {
-			return a.give()
+			return a.deliver()
 		}
 		a.discard()
 		pick = next
 	}
 }
 
-// another instance to try, where the rules allow it.
-func (x *exchange) another(a *attempt) (resolver.Pick, bool) {
+// pickRetry picks another instance if the request may be retried.
+func (x *exchange) pickRetry(a *attempt) (resolver.Pick, bool) {
 	free := a.outcome == resolver.Refused || a.outcome == resolver.Stale || a.unsent
-	again := a.unsent || x.t.idempotent(x.req)
-	if !again || !x.body.again() || x.req.Context().Err() != nil || len(x.tried) >= mostTried || !free && x.counted >= x.t.attempts {
+	retryable := a.unsent || x.t.idempotent(x.req)
+	if !retryable || !x.body.canReplay() || x.req.Context().Err() != nil || len(x.tried) >= maxCandidates || !free && x.counted >= x.t.attempts {
 		return resolver.Pick{}, false
 	}
 	options := slices.Concat(x.t.pick, x.tried)
-	if !free { // what reached nobody is no load that is to be bounded
+	if !free { // only attempts that put load on the service use the budget
 		options = append(options, resolver.Retry())
 	}
 	pick, err := x.t.r.Pick(x.service, options...)
@@ -170,26 +174,26 @@ func (x *exchange) another(a *attempt) (resolver.Pick, bool) {
 func (x *exchange) attempt(pick resolver.Pick) *attempt {
 	a := &attempt{x: x, pick: pick, start: time.Now()}
 	x.tried = append(x.tried, pick.Exclude())
-	out, err := address(x.req, pick.Address())
+	out, err := rewriteRequest(x.req, pick.Address())
 	if err != nil {
 		a.err, a.unsent = err, true
 		return a
 	}
 	body, err := x.body.next()
 	if err != nil {
-		a.err = fmt.Errorf("cannot have the body of the request again: %w", err)
+		a.err = fmt.Errorf("cannot replay the request body: %w", err)
 		return a
 	}
 	out.Body = body
 	a.send(out)
-	a.judge()
+	a.classify()
 	if !a.unsent && a.outcome != resolver.Stale {
 		x.counted++
 	}
 	return a
 }
 
-// cancelled says that the caller gave up, which says nothing of the instance.
+// cancelled reports whether the caller canceled the request, which is not an endpoint failure.
 func cancelled(ctx context.Context, err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(ctx.Err(), context.Canceled)
 }

@@ -28,7 +28,7 @@ const patience = 20 * time.Second
 // world is a plane, a caller of "payments", and its instances.
 type world struct {
 	t         *testing.T
-	plane     *resolvertest.Plane
+	plane     *resolvertest.Server
 	r         *resolver.Resolver
 	client    *http.Client
 	endpoints []view.Endpoint
@@ -37,8 +37,8 @@ type world struct {
 func newWorld(t *testing.T, options ...httpresolver.Option) *world {
 	w := &world{t: t, plane: resolvertest.New(t)}
 	cfg := w.plane.Config(t.TempDir(), "payments")
-	cfg.FirstView = -1
-	cfg.Ejection.Off = true
+	cfg.InitialFetchTimeout = -1
+	cfg.Ejection.Disabled = true
 	var err error
 	if w.r, err = resolver.Open(t.Context(), cfg); err != nil {
 		t.Fatal(err)
@@ -65,7 +65,7 @@ func (w *world) instance(id string, h http.HandlerFunc) {
 // dead adds one at whose address nobody listens.
 func (w *world) dead(id string) {
 	w.t.Helper()
-	w.endpoints = append(w.endpoints, resolvertest.Endpoint(id, porttest.Dead(w.t).Address()))
+	w.endpoints = append(w.endpoints, resolvertest.Endpoint(id, porttest.Refusing(w.t).Address()))
 }
 
 func (w *world) publish() {

@@ -1,5 +1,4 @@
-// Package prommetrics shows how a resolver stands as Prometheus metrics. It reads
-// the resolver's status when it is scraped and keeps nothing. Read [New] first.
+// Package prommetrics exports a resolver's status as Prometheus metrics.
 package prommetrics
 
 import (
@@ -8,49 +7,48 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// one is a metric and how it is read.
-type one struct {
+// resolverMetric is a metric with a single series.
+type resolverMetric struct {
 	desc  *prometheus.Desc
 	kind  prometheus.ValueType
 	value func(*resolver.Status) float64
 }
 
-// each is a metric of every service.
-type each struct {
+// serviceMetric is a metric with one series per service.
+type serviceMetric struct {
 	desc  *prometheus.Desc
 	kind  prometheus.ValueType
 	value func(*resolver.ServiceStatus) float64
 }
 
-// collector of one resolver.
 type collector struct {
 	r        *resolver.Resolver
-	ones     []one
-	services []each
+	global   []resolverMetric
+	services []serviceMetric
 }
 
-// New makes a collector of r's metrics, named fairlead_resolver_…: see the help
-// text of each. Series are one for each service that r subscribes to.
+// New returns a collector that reads r's status on each scrape. Metric names start with
+// fairlead_resolver_, and per-service metrics have a "service" label.
 func New(r *resolver.Resolver) prometheus.Collector {
 	c := &collector{r: r}
-	c.add("connected", "Whether the plane is connected: 1, or 0.", prometheus.GaugeValue, func(s *resolver.Status) float64 { return flag(s.Connected) })
-	c.add("age_seconds", "How long ago the plane was last heard; before it ever was, how long ago the newest view was written to disk.", prometheus.GaugeValue, func(s *resolver.Status) float64 { return s.Age.Seconds() })
-	c.add("views_refused_total", "Views that were not taken: lower ones, and such as did not fit what is held.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.RefusedViews) })
-	c.add("outcomes_reported_total", "Rows of outcomes that were sent; one is of one endpoint and second.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Reported) })
-	c.add("outcomes_dropped_total", "Rows of outcomes that reach nobody.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Dropped) })
-	c.add("events_dropped_total", "Events that the observer did not take soon enough.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.DroppedEvents) })
-	c.add("panics_total", "Panics of the library or of its hooks that were caught.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Panics) })
-	c.add("kept", "Whether what is held is on disk: 1, or 0 where it cannot be written.", prometheus.GaugeValue, func(s *resolver.Status) float64 { return flag(s.KeepError == "") })
-	c.addEach("view_epoch", "Epoch of the view that is picked by; 0 where there is none.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Version.Epoch) })
-	c.addEach("view_counter", "Counter of the view that is picked by, within its epoch.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Version.Counter) })
-	c.addEach("view_from_disk", "Whether the view is still the one from disk: 1, or 0.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return flag(s.Source == resolver.SourceDisk) })
-	c.addEach("view_guarded", "Whether a guard keeps endpoints that the plane took away without an explanation: 1, or 0.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return flag(s.Objection != "") })
-	c.addEach("view_withheld", "Whether the plane refuses to give the view: 1, or 0.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return flag(s.Refused != "") })
-	c.addEach("fallback", "Whether configured addresses are picked, for want of a view: 1, or 0.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return flag(s.Fallback) })
-	c.addEach("endpoints", "Endpoints in rotation.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Endpoints) })
-	c.addEach("degraded_confidence_zones", "Zones in which health is disregarded.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.Marked)) })
-	c.addEach("ejected", "Endpoints that this caller has set aside.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.Ejected)) })
-	c.addEach("ejections_total", "How often this caller set an endpoint aside.", prometheus.CounterValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Ejections) })
+	c.add("connected", "Whether the resolver is connected to the control plane (1 or 0).", prometheus.GaugeValue, func(s *resolver.Status) float64 { return boolValue(s.Connected) })
+	c.add("age_seconds", "Seconds since the last message from the control plane or, before the first, since the newest view was persisted.", prometheus.GaugeValue, func(s *resolver.Status) float64 { return s.Age.Seconds() })
+	c.add("views_rejected_total", "View updates rejected as outdated or inconsistent with the cached view.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.RejectedViews) })
+	c.add("outcomes_reported_total", "Outcome rows sent to the control plane. A row covers one endpoint for one second.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Reported) })
+	c.add("outcomes_dropped_total", "Outcome rows dropped because they could not be sent.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Dropped) })
+	c.add("events_dropped_total", "Events dropped because the observer was too slow.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.DroppedEvents) })
+	c.add("panics_total", "Panics recovered in the resolver or its callbacks.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Panics) })
+	c.add("persisted", "Whether cached views are being written to disk successfully (1 or 0).", prometheus.GaugeValue, func(s *resolver.Status) float64 { return boolValue(s.PersistError == "") })
+	c.addPerService("view_epoch", "Epoch of the current view, or 0 if there is none.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Version.Epoch) })
+	c.addPerService("view_counter", "Version counter of the current view within its epoch.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Version.Counter) })
+	c.addPerService("view_from_disk", "Whether the current view was loaded from disk and not yet refreshed (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolValue(s.Source == resolver.SourceDisk) })
+	c.addPerService("view_guarded", "Whether the client retains removed endpoints because an update left too few (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolValue(s.NackReason != "") })
+	c.addPerService("subscription_rejected", "Whether the control plane rejected the subscription (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolValue(s.RejectReason != "") })
+	c.addPerService("fallback", "Whether fallback addresses are in use because there is no view (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolValue(s.Fallback) })
+	c.addPerService("endpoints", "Endpoints in rotation.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Endpoints) })
+	c.addPerService("degraded_confidence_zones", "Zones in which health is ignored because too few endpoints are healthy.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.DegradedZones)) })
+	c.addPerService("ejected", "Endpoints currently ejected by this client.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.Ejected)) })
+	c.addPerService("ejections_total", "Endpoint ejections by this client.", prometheus.CounterValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Ejections) })
 	return c
 }
 
@@ -59,39 +57,37 @@ func desc(name, help string, labels ...string) *prometheus.Desc {
 }
 
 func (c *collector) add(name, help string, kind prometheus.ValueType, value func(*resolver.Status) float64) {
-	c.ones = append(c.ones, one{desc(name, help), kind, value})
+	c.global = append(c.global, resolverMetric{desc(name, help), kind, value})
 }
 
-func (c *collector) addEach(name, help string, kind prometheus.ValueType, value func(*resolver.ServiceStatus) float64) {
-	c.services = append(c.services, each{desc(name, help, "service"), kind, value})
+func (c *collector) addPerService(name, help string, kind prometheus.ValueType, value func(*resolver.ServiceStatus) float64) {
+	c.services = append(c.services, serviceMetric{desc(name, help, "service"), kind, value})
 }
 
-func flag(is bool) float64 {
-	if is {
+func boolValue(b bool) float64 {
+	if b {
 		return 1
 	}
 	return 0
 }
 
-// Describe sends the descriptions.
-func (c *collector) Describe(to chan<- *prometheus.Desc) {
-	for _, m := range c.ones {
-		to <- m.desc
+func (c *collector) Describe(ch chan<- *prometheus.Desc) {
+	for _, m := range c.global {
+		ch <- m.desc
 	}
 	for _, m := range c.services {
-		to <- m.desc
+		ch <- m.desc
 	}
 }
 
-// Collect sends the values as they are now.
-func (c *collector) Collect(to chan<- prometheus.Metric) {
+func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	s := c.r.Status()
-	for _, m := range c.ones {
-		to <- prometheus.MustNewConstMetric(m.desc, m.kind, m.value(&s))
+	for _, m := range c.global {
+		ch <- prometheus.MustNewConstMetric(m.desc, m.kind, m.value(&s))
 	}
 	for i := range s.Services {
 		for _, m := range c.services {
-			to <- prometheus.MustNewConstMetric(m.desc, m.kind, m.value(&s.Services[i]), s.Services[i].Service)
+			ch <- prometheus.MustNewConstMetric(m.desc, m.kind, m.value(&s.Services[i]), s.Services[i].Service)
 		}
 	}
 }

@@ -7,9 +7,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
-// identify makes an authority, and what it signs for the plane and for a caller.
-func (p *Plane) identify() (err error) {
-	a, err := identity.OpenAuthority(filepath.Join(p.dir, "authority"), identity.AuthorityOptions{})
+// issueCertificates creates a CA and issues certificates for the server and one client.
+func (p *Server) issueCertificates() (err error) {
+	a, err := identity.OpenCA(filepath.Join(p.dir, "authority"), identity.CAOptions{})
 	if err != nil {
 		return err
 	}
@@ -26,5 +26,5 @@ func (p *Plane) identify() (err error) {
 	if err != nil {
 		return err
 	}
-	return files.Write(p.Identity())
+	return files.Write(p.IdentityDir())
 }

@@ -14,14 +14,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// evidence takes outcomes in.
-type evidence struct {
+// evidenceServer records the outcomes that clients report.
+type evidenceServer struct {
 	pb.UnimplementedEvidenceServiceServer
-	p *Plane
+	p *Server
 }
 
-// ReportOutcomes sums up what one caller saw.
-func (e *evidence) ReportOutcomes(st grpc.ClientStreamingServer[pb.ReportOutcomesRequest, pb.ReportOutcomesResponse]) error {
+func (e *evidenceServer) ReportOutcomes(st grpc.ClientStreamingServer[pb.ReportOutcomesRequest, pb.ReportOutcomesResponse]) error {
 	for {
 		m, err := st.Recv()
 		if errors.Is(err, io.EOF) {
@@ -30,11 +29,11 @@ func (e *evidence) ReportOutcomes(st grpc.ClientStreamingServer[pb.ReportOutcome
 		if err != nil {
 			return err
 		}
-		e.p.take(m)
+		e.p.recordOutcomes(m)
 	}
 }
 
-func (p *Plane) take(m *pb.ReportOutcomesRequest) {
+func (p *Server) recordOutcomes(m *pb.ReportOutcomesRequest) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, r := range m.GetRows() {
@@ -48,16 +47,16 @@ func (p *Plane) take(m *pb.ReportOutcomesRequest) {
 	p.changed.Notify()
 }
 
-// Outcomes that were reported, by instance.
-func (p *Plane) Outcomes() map[string]Outcomes {
+// Outcomes returns the totals reported so far, keyed by instance ID.
+func (p *Server) Outcomes() map[string]Outcomes {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return maps.Clone(p.outcomes)
 }
 
-// AwaitOutcomes waits until what was reported is as ok wants it: reports come
+// AwaitOutcomes waits until ok returns true for the reported totals, or ctx is done. Resolvers report
 // once a second.
-func (p *Plane) AwaitOutcomes(ctx context.Context, ok func(map[string]Outcomes) bool) error {
+func (p *Server) AwaitOutcomes(ctx context.Context, ok func(map[string]Outcomes) bool) error {
 	for {
 		p.mu.Lock()
 		changed, got := p.changed.Wait(), maps.Clone(p.outcomes)
@@ -68,7 +67,7 @@ func (p *Plane) AwaitOutcomes(ctx context.Context, ok func(map[string]Outcomes) 
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("cannot wait longer for outcomes, reported are %v: %w", got, ctx.Err())
+			return fmt.Errorf("expected outcomes were not reported (got %v): %w", got, ctx.Err())
 		}
 	}
 }

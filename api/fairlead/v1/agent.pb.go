@@ -25,17 +25,17 @@ const (
 type PickRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Wait    *durationpb.Duration   `protobuf:"bytes,2,opt,name=wait,proto3" json:"wait,omitempty"`
-	// Exclude instances that were tried already.
+	// As in ResolveRequest.
+	Wait *durationpb.Duration `protobuf:"bytes,2,opt,name=wait,proto3" json:"wait,omitempty"`
+	// IDs of instances to skip, such as those already tried.
 	Exclude []string `protobuf:"bytes,3,rep,name=exclude,proto3" json:"exclude,omitempty"`
-	// Revision to pick from; empty is any.
+	// Restricts the pick to one revision. Empty allows any.
 	Revision string `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Verified is prefer or require, of endpoints whose health somebody has seen;
-	// empty is neither.
+	// Whether to "prefer" or "require" endpoints with known health. Empty means no preference.
 	Verified string `protobuf:"bytes,5,opt,name=verified,proto3" json:"verified,omitempty"`
-	// Retry says that the request failed once: it is taken from the retry budget.
+	// Marks a retry of a failed request, which counts against the retry budget.
 	Retry bool `protobuf:"varint,6,opt,name=retry,proto3" json:"retry,omitempty"`
-	// Tag of the service's route: picked is of the revisions that it names.
+	// Restricts the pick to the revisions with this route tag.
 	Tag           string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -122,8 +122,7 @@ func (x *PickRequest) GetTag() string {
 
 type PickResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Pick names it in the report; until then it counts as in flight, for two
-	// minutes at most.
+	// The ID to pass to Report. The request counts as in flight until then, for at most two minutes.
 	Pick     string            `protobuf:"bytes,1,opt,name=pick,proto3" json:"pick,omitempty"`
 	Endpoint *ResolvedEndpoint `protobuf:"bytes,2,opt,name=endpoint,proto3" json:"endpoint,omitempty"`
 	Version  string            `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
@@ -238,9 +237,9 @@ func (x *ReportRequest) GetOutcomes() []*PickOutcome {
 type PickOutcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Pick  string                 `protobuf:"bytes,1,opt,name=pick,proto3" json:"pick,omitempty"`
-	// Outcome is good, failed, refused, stale or unknown.
+	// One of good, failed, refused, stale and unknown.
 	Outcome string `protobuf:"bytes,2,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	// Bytes of request and response, about.
+	// The approximate size of the request and response.
 	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Time from sending the whole request to the first byte of the response. Optional; used only if
 	// the outcome is good.
@@ -317,9 +316,9 @@ func (x *PickOutcome) GetBusy() *durationpb.Duration {
 }
 
 type ReportResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Taken outcomes, and those of picks that are not known, or not the caller's.
-	Taken         uint32 `protobuf:"varint,1,opt,name=taken,proto3" json:"taken,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Accepted uint32                 `protobuf:"varint,1,opt,name=accepted,proto3" json:"accepted,omitempty"`
+	// The number of outcomes whose pick is unknown or belongs to another workload.
 	Discarded     uint32 `protobuf:"varint,2,opt,name=discarded,proto3" json:"discarded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -355,9 +354,9 @@ func (*ReportResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *ReportResponse) GetTaken() uint32 {
+func (x *ReportResponse) GetAccepted() uint32 {
 	if x != nil {
-		return x.Taken
+		return x.Accepted
 	}
 	return 0
 }
@@ -409,17 +408,17 @@ type GetAgentResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Identity  string                 `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
 	Connected bool                   `protobuf:"varint,2,opt,name=connected,proto3" json:"connected,omitempty"`
-	// Plane is the address that is followed.
-	Plane string               `protobuf:"bytes,3,opt,name=plane,proto3" json:"plane,omitempty"`
-	Age   *durationpb.Duration `protobuf:"bytes,4,opt,name=age,proto3" json:"age,omitempty"`
-	Views []*HeldView          `protobuf:"bytes,5,rep,name=views,proto3" json:"views,omitempty"`
-	// Workload is who asks, as this agent knows it.
+	// The address of the relay or control-plane replica that the agent subscribes to.
+	Server string               `protobuf:"bytes,3,opt,name=server,proto3" json:"server,omitempty"`
+	Age    *durationpb.Duration `protobuf:"bytes,4,opt,name=age,proto3" json:"age,omitempty"`
+	Views  []*CachedView        `protobuf:"bytes,5,rep,name=views,proto3" json:"views,omitempty"`
+	// The identity of the calling workload.
 	Workload  string `protobuf:"bytes,6,opt,name=workload,proto3" json:"workload,omitempty"`
 	PicksOpen uint64 `protobuf:"varint,7,opt,name=picks_open,json=picksOpen,proto3" json:"picks_open,omitempty"`
 	Reported  uint64 `protobuf:"varint,8,opt,name=reported,proto3" json:"reported,omitempty"`
 	Dropped   uint64 `protobuf:"varint,9,opt,name=dropped,proto3" json:"dropped,omitempty"`
-	// Refused requests, by the policies of services.
-	Refused       uint64   `protobuf:"varint,10,opt,name=refused,proto3" json:"refused,omitempty"`
+	// The number of requests that service policies denied.
+	Denied        uint64   `protobuf:"varint,10,opt,name=denied,proto3" json:"denied,omitempty"`
 	Notes         []string `protobuf:"bytes,11,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -469,9 +468,9 @@ func (x *GetAgentResponse) GetConnected() bool {
 	return false
 }
 
-func (x *GetAgentResponse) GetPlane() string {
+func (x *GetAgentResponse) GetServer() string {
 	if x != nil {
-		return x.Plane
+		return x.Server
 	}
 	return ""
 }
@@ -483,7 +482,7 @@ func (x *GetAgentResponse) GetAge() *durationpb.Duration {
 	return nil
 }
 
-func (x *GetAgentResponse) GetViews() []*HeldView {
+func (x *GetAgentResponse) GetViews() []*CachedView {
 	if x != nil {
 		return x.Views
 	}
@@ -518,9 +517,9 @@ func (x *GetAgentResponse) GetDropped() uint64 {
 	return 0
 }
 
-func (x *GetAgentResponse) GetRefused() uint64 {
+func (x *GetAgentResponse) GetDenied() uint64 {
 	if x != nil {
-		return x.Refused
+		return x.Denied
 	}
 	return 0
 }
@@ -532,35 +531,36 @@ func (x *GetAgentResponse) GetNotes() []string {
 	return nil
 }
 
-type HeldView struct {
+// CachedView describes an agent's copy of a service's view.
+type CachedView struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Version string                 `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
-	// Source is stream or disk; empty where no view is held yet.
-	Source    string `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
-	Endpoints uint32 `protobuf:"varint,4,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
-	Objection string `protobuf:"bytes,5,opt,name=objection,proto3" json:"objection,omitempty"`
-	Refused   string `protobuf:"bytes,6,opt,name=refused,proto3" json:"refused,omitempty"`
-	// The subscription was refused because of a capacity limit, not by policy.
+	// Either stream or disk. Empty if no view is cached yet.
+	Source     string `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
+	Endpoints  uint32 `protobuf:"varint,4,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
+	NackReason string `protobuf:"bytes,5,opt,name=nack_reason,json=nackReason,proto3" json:"nack_reason,omitempty"`
+	Rejection  string `protobuf:"bytes,6,opt,name=rejection,proto3" json:"rejection,omitempty"`
+	// The subscription was rejected because of a capacity limit, not by policy.
 	OverCapacity  bool `protobuf:"varint,7,opt,name=over_capacity,json=overCapacity,proto3" json:"over_capacity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *HeldView) Reset() {
-	*x = HeldView{}
+func (x *CachedView) Reset() {
+	*x = CachedView{}
 	mi := &file_fairlead_v1_agent_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *HeldView) String() string {
+func (x *CachedView) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*HeldView) ProtoMessage() {}
+func (*CachedView) ProtoMessage() {}
 
-func (x *HeldView) ProtoReflect() protoreflect.Message {
+func (x *CachedView) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_agent_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -572,54 +572,54 @@ func (x *HeldView) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use HeldView.ProtoReflect.Descriptor instead.
-func (*HeldView) Descriptor() ([]byte, []int) {
+// Deprecated: Use CachedView.ProtoReflect.Descriptor instead.
+func (*CachedView) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_agent_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *HeldView) GetService() string {
+func (x *CachedView) GetService() string {
 	if x != nil {
 		return x.Service
 	}
 	return ""
 }
 
-func (x *HeldView) GetVersion() string {
+func (x *CachedView) GetVersion() string {
 	if x != nil {
 		return x.Version
 	}
 	return ""
 }
 
-func (x *HeldView) GetSource() string {
+func (x *CachedView) GetSource() string {
 	if x != nil {
 		return x.Source
 	}
 	return ""
 }
 
-func (x *HeldView) GetEndpoints() uint32 {
+func (x *CachedView) GetEndpoints() uint32 {
 	if x != nil {
 		return x.Endpoints
 	}
 	return 0
 }
 
-func (x *HeldView) GetObjection() string {
+func (x *CachedView) GetNackReason() string {
 	if x != nil {
-		return x.Objection
+		return x.NackReason
 	}
 	return ""
 }
 
-func (x *HeldView) GetRefused() string {
+func (x *CachedView) GetRejection() string {
 	if x != nil {
-		return x.Refused
+		return x.Rejection
 	}
 	return ""
 }
 
-func (x *HeldView) GetOverCapacity() bool {
+func (x *CachedView) GetOverCapacity() bool {
 	if x != nil {
 		return x.OverCapacity
 	}
@@ -651,32 +651,34 @@ const file_fairlead_v1_agent_proto_rawDesc = "" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x123\n" +
 	"\alatency\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\alatency\x12-\n" +
-	"\x04busy\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04busy\"D\n" +
-	"\x0eReportResponse\x12\x14\n" +
-	"\x05taken\x18\x01 \x01(\rR\x05taken\x12\x1c\n" +
+	"\x04busy\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04busy\"J\n" +
+	"\x0eReportResponse\x12\x1a\n" +
+	"\baccepted\x18\x01 \x01(\rR\baccepted\x12\x1c\n" +
 	"\tdiscarded\x18\x02 \x01(\rR\tdiscarded\"\x11\n" +
-	"\x0fGetAgentRequest\"\xdd\x02\n" +
+	"\x0fGetAgentRequest\"\xdf\x02\n" +
 	"\x10GetAgentResponse\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\x12\x1c\n" +
-	"\tconnected\x18\x02 \x01(\bR\tconnected\x12\x14\n" +
-	"\x05plane\x18\x03 \x01(\tR\x05plane\x12+\n" +
-	"\x03age\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03age\x12+\n" +
-	"\x05views\x18\x05 \x03(\v2\x15.fairlead.v1.HeldViewR\x05views\x12\x1a\n" +
+	"\tconnected\x18\x02 \x01(\bR\tconnected\x12\x16\n" +
+	"\x06server\x18\x03 \x01(\tR\x06server\x12+\n" +
+	"\x03age\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03age\x12-\n" +
+	"\x05views\x18\x05 \x03(\v2\x17.fairlead.v1.CachedViewR\x05views\x12\x1a\n" +
 	"\bworkload\x18\x06 \x01(\tR\bworkload\x12\x1d\n" +
 	"\n" +
 	"picks_open\x18\a \x01(\x04R\tpicksOpen\x12\x1a\n" +
 	"\breported\x18\b \x01(\x04R\breported\x12\x18\n" +
-	"\adropped\x18\t \x01(\x04R\adropped\x12\x18\n" +
-	"\arefused\x18\n" +
-	" \x01(\x04R\arefused\x12\x14\n" +
-	"\x05notes\x18\v \x03(\tR\x05notes\"\xd1\x01\n" +
-	"\bHeldView\x12\x18\n" +
+	"\adropped\x18\t \x01(\x04R\adropped\x12\x16\n" +
+	"\x06denied\x18\n" +
+	" \x01(\x04R\x06denied\x12\x14\n" +
+	"\x05notes\x18\v \x03(\tR\x05notes\"\xda\x01\n" +
+	"\n" +
+	"CachedView\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x16\n" +
 	"\x06source\x18\x03 \x01(\tR\x06source\x12\x1c\n" +
-	"\tendpoints\x18\x04 \x01(\rR\tendpoints\x12\x1c\n" +
-	"\tobjection\x18\x05 \x01(\tR\tobjection\x12\x18\n" +
-	"\arefused\x18\x06 \x01(\tR\arefused\x12#\n" +
+	"\tendpoints\x18\x04 \x01(\rR\tendpoints\x12\x1f\n" +
+	"\vnack_reason\x18\x05 \x01(\tR\n" +
+	"nackReason\x12\x1c\n" +
+	"\trejection\x18\x06 \x01(\tR\trejection\x12#\n" +
 	"\rover_capacity\x18\a \x01(\bR\foverCapacity2\xd7\x01\n" +
 	"\fAgentService\x12;\n" +
 	"\x04Pick\x12\x18.fairlead.v1.PickRequest\x1a\x19.fairlead.v1.PickResponse\x12A\n" +
@@ -704,7 +706,7 @@ var file_fairlead_v1_agent_proto_goTypes = []any{
 	(*ReportResponse)(nil),      // 4: fairlead.v1.ReportResponse
 	(*GetAgentRequest)(nil),     // 5: fairlead.v1.GetAgentRequest
 	(*GetAgentResponse)(nil),    // 6: fairlead.v1.GetAgentResponse
-	(*HeldView)(nil),            // 7: fairlead.v1.HeldView
+	(*CachedView)(nil),          // 7: fairlead.v1.CachedView
 	(*durationpb.Duration)(nil), // 8: google.protobuf.Duration
 	(*ResolvedEndpoint)(nil),    // 9: fairlead.v1.ResolvedEndpoint
 }
@@ -715,7 +717,7 @@ var file_fairlead_v1_agent_proto_depIdxs = []int32{
 	8,  // 3: fairlead.v1.PickOutcome.latency:type_name -> google.protobuf.Duration
 	8,  // 4: fairlead.v1.PickOutcome.busy:type_name -> google.protobuf.Duration
 	8,  // 5: fairlead.v1.GetAgentResponse.age:type_name -> google.protobuf.Duration
-	7,  // 6: fairlead.v1.GetAgentResponse.views:type_name -> fairlead.v1.HeldView
+	7,  // 6: fairlead.v1.GetAgentResponse.views:type_name -> fairlead.v1.CachedView
 	0,  // 7: fairlead.v1.AgentService.Pick:input_type -> fairlead.v1.PickRequest
 	2,  // 8: fairlead.v1.AgentService.Report:input_type -> fairlead.v1.ReportRequest
 	5,  // 9: fairlead.v1.AgentService.GetAgent:input_type -> fairlead.v1.GetAgentRequest

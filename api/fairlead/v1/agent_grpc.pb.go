@@ -28,15 +28,14 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// AgentService is how programs of any language pick instances: spoken on a
-// UNIX socket or a loopback port of their machine, where each is known by its
-// user or its token.
+// AgentService lets programs in any language select instances. It is served on a UNIX socket or a
+// loopback port, where a workload is identified by its user or token.
 type AgentServiceClient interface {
-	// Pick gives one endpoint for one request.
+	// Pick selects an endpoint for one request.
 	Pick(ctx context.Context, in *PickRequest, opts ...grpc.CallOption) (*PickResponse, error)
-	// Report says what became of requests.
+	// Report records the outcomes of requests to picked endpoints.
 	Report(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*ReportResponse, error)
-	// GetAgent says how the agent stands.
+	// GetAgent returns the agent's status.
 	GetAgent(ctx context.Context, in *GetAgentRequest, opts ...grpc.CallOption) (*GetAgentResponse, error)
 }
 
@@ -82,15 +81,14 @@ func (c *agentServiceClient) GetAgent(ctx context.Context, in *GetAgentRequest, 
 // All implementations must embed UnimplementedAgentServiceServer
 // for forward compatibility.
 //
-// AgentService is how programs of any language pick instances: spoken on a
-// UNIX socket or a loopback port of their machine, where each is known by its
-// user or its token.
+// AgentService lets programs in any language select instances. It is served on a UNIX socket or a
+// loopback port, where a workload is identified by its user or token.
 type AgentServiceServer interface {
-	// Pick gives one endpoint for one request.
+	// Pick selects an endpoint for one request.
 	Pick(context.Context, *PickRequest) (*PickResponse, error)
-	// Report says what became of requests.
+	// Report records the outcomes of requests to picked endpoints.
 	Report(context.Context, *ReportRequest) (*ReportResponse, error)
-	// GetAgent says how the agent stands.
+	// GetAgent returns the agent's status.
 	GetAgent(context.Context, *GetAgentRequest) (*GetAgentResponse, error)
 	mustEmbedUnimplementedAgentServiceServer()
 }

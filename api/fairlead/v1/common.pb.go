@@ -22,8 +22,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Epoch is one term of leadership. Every command to a host and every table to
-// a gateway carries one; receivers keep the highest on disk and refuse less.
+// Epoch identifies a leadership term. Every host command and route table carries one. Receivers
+// persist the highest epoch that they have seen and reject lower ones.
 type Epoch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Incarnation   string                 `protobuf:"bytes,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
@@ -84,7 +84,7 @@ func (x *Epoch) GetNonce() string {
 	return ""
 }
 
-// Version numbers a view within one incarnation of the store.
+// Version orders the views published within one incarnation of the store.
 type Version struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Region        string                 `protobuf:"bytes,1,opt,name=region,proto3" json:"region,omitempty"`
@@ -153,7 +153,7 @@ func (x *Version) GetCounter() uint64 {
 	return 0
 }
 
-// Route is one service's entry of the route table.
+// Route is one service's entry in the route table.
 type Route struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -316,10 +316,10 @@ type Split struct {
 	Group    string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
 	Allowed  []string               `protobuf:"bytes,4,rep,name=allowed,proto3" json:"allowed,omitempty"`
 	Tag      string                 `protobuf:"bytes,5,opt,name=tag,proto3" json:"tag,omitempty"`
-	// Nobody leases from the group; what comes waits.
+	// Queues the group's requests instead of dispatching them.
 	Hold bool `protobuf:"varint,6,opt,name=hold,proto3" json:"hold,omitempty"`
-	// Which life of its name each of allowed is, in its order; empty means any.
-	Minted        []string `protobuf:"bytes,7,rep,name=minted,proto3" json:"minted,omitempty"`
+	// The UID of each revision in allowed, in the same order. Empty matches any UID.
+	RevisionUids  []string `protobuf:"bytes,7,rep,name=revision_uids,json=revisionUids,proto3" json:"revision_uids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -396,14 +396,14 @@ func (x *Split) GetHold() bool {
 	return false
 }
 
-func (x *Split) GetMinted() []string {
+func (x *Split) GetRevisionUids() []string {
 	if x != nil {
-		return x.Minted
+		return x.RevisionUids
 	}
 	return nil
 }
 
-// Limits bound what waits and how long; absent fields mean the defaults.
+// Limits holds a route's queue limit and timeouts. Unset fields use the defaults.
 type Limits struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	MaxWaiting    int32                  `protobuf:"varint,1,opt,name=max_waiting,json=maxWaiting,proto3" json:"max_waiting,omitempty"`
@@ -472,7 +472,7 @@ func (x *Limits) GetIdempotent() bool {
 	return false
 }
 
-// Template is what a revision is made of.
+// Template specifies how to run the instances of a revision.
 type Template struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Command        []string               `protobuf:"bytes,1,rep,name=command,proto3" json:"command,omitempty"`
@@ -638,15 +638,15 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\tSlotRange\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\x05R\x05start\x12\x10\n" +
-	"\x03end\x18\x03 \x01(\x05R\x03end\"\xab\x01\n" +
+	"\x03end\x18\x03 \x01(\x05R\x03end\"\xb8\x01\n" +
 	"\x05Split\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12\x18\n" +
 	"\aallowed\x18\x04 \x03(\tR\aallowed\x12\x10\n" +
 	"\x03tag\x18\x05 \x01(\tR\x03tag\x12\x12\n" +
-	"\x04hold\x18\x06 \x01(\bR\x04hold\x12\x16\n" +
-	"\x06minted\x18\a \x03(\tR\x06minted\"\xb4\x01\n" +
+	"\x04hold\x18\x06 \x01(\bR\x04hold\x12#\n" +
+	"\rrevision_uids\x18\a \x03(\tR\frevisionUids\"\xb4\x01\n" +
 	"\x06Limits\x12\x1f\n" +
 	"\vmax_waiting\x18\x01 \x01(\x05R\n" +
 	"maxWaiting\x128\n" +

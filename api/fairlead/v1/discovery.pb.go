@@ -135,11 +135,10 @@ func (x *ListInstancesRequest) GetService() string {
 type ListInstancesResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Service   string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Instances []*InstanceStanding    `protobuf:"bytes,2,rep,name=instances,proto3" json:"instances,omitempty"`
-	// Observing says that this control leads and has begun to observe; false
-	// means that nothing is known yet.
+	Instances []*InstanceHealth      `protobuf:"bytes,2,rep,name=instances,proto3" json:"instances,omitempty"`
+	// False if this replica is not the leader or has no health data yet.
 	Observing bool `protobuf:"varint,3,opt,name=observing,proto3" json:"observing,omitempty"`
-	// Guards that have tripped.
+	// The fraction guards that have tripped.
 	Guards        []*GuardState  `protobuf:"bytes,4,rep,name=guards,proto3" json:"guards,omitempty"`
 	Health        *ServiceHealth `protobuf:"bytes,5,opt,name=health,proto3" json:"health,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -183,7 +182,7 @@ func (x *ListInstancesResponse) GetService() string {
 	return ""
 }
 
-func (x *ListInstancesResponse) GetInstances() []*InstanceStanding {
+func (x *ListInstancesResponse) GetInstances() []*InstanceHealth {
 	if x != nil {
 		return x.Instances
 	}
@@ -211,23 +210,23 @@ func (x *ListInstancesResponse) GetHealth() *ServiceHealth {
 	return nil
 }
 
-// GuardState is one request group in one zone, or in several small ones, in
-// which health would leave too little.
+// GuardState describes a tripped fraction guard: too few instances of a request group are healthy
+// in a zone.
 type GuardState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// Zone is empty where small zones are pooled.
+	// Empty if small zones are pooled.
 	Zone string `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	// Mode is serve-all, hold or honour.
+	// One of serve-all, hold and honour.
 	Mode    string `protobuf:"bytes,3,opt,name=mode,proto3" json:"mode,omitempty"`
 	Counted int32  `protobuf:"varint,4,opt,name=counted,proto3" json:"counted,omitempty"`
-	// In rotation by their verdicts, and served all the same.
-	In     int32 `protobuf:"varint,5,opt,name=in,proto3" json:"in,omitempty"`
+	// The number of instances whose verdict keeps them in rotation.
+	InRotation int32 `protobuf:"varint,5,opt,name=in_rotation,json=inRotation,proto3" json:"in_rotation,omitempty"`
+	// The number of instances that receive traffic despite their verdict.
 	Served int32 `protobuf:"varint,6,opt,name=served,proto3" json:"served,omitempty"`
-	// Decision is accepted or declined; empty in mode hold is that it waits for
-	// a person.
+	// Either accepted or declined. In hold mode, empty means that an operator has yet to decide.
 	Decision      string                 `protobuf:"bytes,7,opt,name=decision,proto3" json:"decision,omitempty"`
-	By            string                 `protobuf:"bytes,8,opt,name=by,proto3" json:"by,omitempty"`
+	DecidedBy     string                 `protobuf:"bytes,8,opt,name=decided_by,json=decidedBy,proto3" json:"decided_by,omitempty"`
 	Since         *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -291,9 +290,9 @@ func (x *GuardState) GetCounted() int32 {
 	return 0
 }
 
-func (x *GuardState) GetIn() int32 {
+func (x *GuardState) GetInRotation() int32 {
 	if x != nil {
-		return x.In
+		return x.InRotation
 	}
 	return 0
 }
@@ -312,9 +311,9 @@ func (x *GuardState) GetDecision() string {
 	return ""
 }
 
-func (x *GuardState) GetBy() string {
+func (x *GuardState) GetDecidedBy() string {
 	if x != nil {
-		return x.By
+		return x.DecidedBy
 	}
 	return ""
 }
@@ -326,8 +325,8 @@ func (x *GuardState) GetSince() *timestamppb.Timestamp {
 	return nil
 }
 
-// InstanceStanding is what is believed of one instance.
-type InstanceStanding struct {
+// InstanceHealth is an instance's current verdict and weight.
+type InstanceHealth struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Revision string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -335,19 +334,18 @@ type InstanceStanding struct {
 	Host     string                 `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`
 	Zone     string                 `protobuf:"bytes,5,opt,name=zone,proto3" json:"zone,omitempty"`
 	Address  string                 `protobuf:"bytes,6,opt,name=address,proto3" json:"address,omitempty"`
-	// Verdict is eligible, degraded, ineligible or unknown.
+	// One of eligible, degraded, ineligible and unknown.
 	Verdict string `protobuf:"bytes,7,opt,name=verdict,proto3" json:"verdict,omitempty"`
-	// Rule that decided, by its name.
+	// The name of the rule that produced the verdict.
 	Rule string `protobuf:"bytes,8,opt,name=rule,proto3" json:"rule,omitempty"`
-	// Weight that its view gives it, 0 to 1; 0 where it is not in the view.
+	// The weight in the view, from 0 to 1. It is 0 if the instance is not in the view.
 	Weight float64 `protobuf:"fixed64,9,opt,name=weight,proto3" json:"weight,omitempty"`
-	// Since when verdict and rule are what they are.
+	// When the verdict or rule last changed.
 	Since       *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=since,proto3" json:"since,omitempty"`
 	Terminating bool                   `protobuf:"varint,11,opt,name=terminating,proto3" json:"terminating,omitempty"`
-	// Changes between in and out of rotation by evidence, in ten minutes.
+	// How often evidence moved the instance in or out of rotation in the last ten minutes.
 	Changes int32 `protobuf:"varint,12,opt,name=changes,proto3" json:"changes,omitempty"`
-	// Confidence is what the verdict rests on; none where a fact decides and no
-	// evidence: the process ended, its lease did, or a person holds it out.
+	// Unset if the verdict follows from a process exit, lease expiry or operator override.
 	Confidence *Confidence `protobuf:"bytes,13,opt,name=confidence,proto3" json:"confidence,omitempty"`
 	// The instance's host is unreachable. The verdict still decides whether it gets traffic.
 	HostUnreachable bool `protobuf:"varint,14,opt,name=host_unreachable,json=hostUnreachable,proto3" json:"host_unreachable,omitempty"`
@@ -355,20 +353,20 @@ type InstanceStanding struct {
 	sizeCache       protoimpl.SizeCache
 }
 
-func (x *InstanceStanding) Reset() {
-	*x = InstanceStanding{}
+func (x *InstanceHealth) Reset() {
+	*x = InstanceHealth{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *InstanceStanding) String() string {
+func (x *InstanceHealth) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*InstanceStanding) ProtoMessage() {}
+func (*InstanceHealth) ProtoMessage() {}
 
-func (x *InstanceStanding) ProtoReflect() protoreflect.Message {
+func (x *InstanceHealth) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -380,118 +378,117 @@ func (x *InstanceStanding) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use InstanceStanding.ProtoReflect.Descriptor instead.
-func (*InstanceStanding) Descriptor() ([]byte, []int) {
+// Deprecated: Use InstanceHealth.ProtoReflect.Descriptor instead.
+func (*InstanceHealth) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *InstanceStanding) GetId() string {
+func (x *InstanceHealth) GetId() string {
 	if x != nil {
 		return x.Id
 	}
 	return ""
 }
 
-func (x *InstanceStanding) GetRevision() string {
+func (x *InstanceHealth) GetRevision() string {
 	if x != nil {
 		return x.Revision
 	}
 	return ""
 }
 
-func (x *InstanceStanding) GetSlot() string {
+func (x *InstanceHealth) GetSlot() string {
 	if x != nil {
 		return x.Slot
 	}
 	return ""
 }
 
-func (x *InstanceStanding) GetHost() string {
+func (x *InstanceHealth) GetHost() string {
 	if x != nil {
 		return x.Host
 	}
 	return ""
 }
 
-func (x *InstanceStanding) GetZone() string {
+func (x *InstanceHealth) GetZone() string {
 	if x != nil {
 		return x.Zone
 	}
 	return ""
 }
 
-func (x *InstanceStanding) GetAddress() string {
+func (x *InstanceHealth) GetAddress() string {
 	if x != nil {
 		return x.Address
 	}
 	return ""
 }
 
-func (x *InstanceStanding) GetVerdict() string {
+func (x *InstanceHealth) GetVerdict() string {
 	if x != nil {
 		return x.Verdict
 	}
 	return ""
 }
 
-func (x *InstanceStanding) GetRule() string {
+func (x *InstanceHealth) GetRule() string {
 	if x != nil {
 		return x.Rule
 	}
 	return ""
 }
 
-func (x *InstanceStanding) GetWeight() float64 {
+func (x *InstanceHealth) GetWeight() float64 {
 	if x != nil {
 		return x.Weight
 	}
 	return 0
 }
 
-func (x *InstanceStanding) GetSince() *timestamppb.Timestamp {
+func (x *InstanceHealth) GetSince() *timestamppb.Timestamp {
 	if x != nil {
 		return x.Since
 	}
 	return nil
 }
 
-func (x *InstanceStanding) GetTerminating() bool {
+func (x *InstanceHealth) GetTerminating() bool {
 	if x != nil {
 		return x.Terminating
 	}
 	return false
 }
 
-func (x *InstanceStanding) GetChanges() int32 {
+func (x *InstanceHealth) GetChanges() int32 {
 	if x != nil {
 		return x.Changes
 	}
 	return 0
 }
 
-func (x *InstanceStanding) GetConfidence() *Confidence {
+func (x *InstanceHealth) GetConfidence() *Confidence {
 	if x != nil {
 		return x.Confidence
 	}
 	return nil
 }
 
-func (x *InstanceStanding) GetHostUnreachable() bool {
+func (x *InstanceHealth) GetHostUnreachable() bool {
 	if x != nil {
 		return x.HostUnreachable
 	}
 	return false
 }
 
-// Confidence is how many kinds of witness are heard of an instance, and how
-// fresh their word is.
+// Confidence describes how much recent evidence supports a verdict.
 type Confidence struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Heard are the classes of evidence that are not silent: probes, self, outcomes.
-	Heard []string `protobuf:"bytes,1,rep,name=heard,proto3" json:"heard,omitempty"`
-	// Declared is how many classes the service's capability profile names.
+	// The evidence classes with recent samples: probes, self, outcomes.
+	FreshClasses []string `protobuf:"bytes,1,rep,name=fresh_classes,json=freshClasses,proto3" json:"fresh_classes,omitempty"`
+	// The number of classes in the service's capability profile.
 	Declared int32 `protobuf:"varint,2,opt,name=declared,proto3" json:"declared,omitempty"`
-	// Age of the newest sample of any; none where there never was one.
+	// The age of the newest sample. Unset if there has never been one.
 	Age           *durationpb.Duration `protobuf:"bytes,3,opt,name=age,proto3" json:"age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -527,9 +524,9 @@ func (*Confidence) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *Confidence) GetHeard() []string {
+func (x *Confidence) GetFreshClasses() []string {
 	if x != nil {
-		return x.Heard
+		return x.FreshClasses
 	}
 	return nil
 }
@@ -603,21 +600,21 @@ func (x *ExplainInstanceRequest) GetInstance() string {
 type ExplainInstanceResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Instance *InstanceStanding      `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
-	// Why is the rule in a sentence, with its figures.
-	Why string `protobuf:"bytes,3,opt,name=why,proto3" json:"why,omitempty"`
-	// Evidence is what each class says: probes, self, outcomes.
+	Instance *InstanceHealth        `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
+	// Describes the deciding rule and its inputs.
+	Explanation string `protobuf:"bytes,3,opt,name=explanation,proto3" json:"explanation,omitempty"`
+	// One line for each evidence class: probes, self, outcomes.
 	Evidence []string `protobuf:"bytes,4,rep,name=evidence,proto3" json:"evidence,omitempty"`
-	// Next is what would change the verdict.
+	// Describes what would change the verdict.
 	Next string `protobuf:"bytes,5,opt,name=next,proto3" json:"next,omitempty"`
-	// View is the version that is published.
-	View        string        `protobuf:"bytes,6,opt,name=view,proto3" json:"view,omitempty"`
-	ViewHolders []*ViewHolder `protobuf:"bytes,7,rep,name=view_holders,json=viewHolders,proto3" json:"view_holders,omitempty"`
-	// Guards of the service that have tripped.
+	// The published version of the view. Empty if there is none.
+	View        string            `protobuf:"bytes,6,opt,name=view,proto3" json:"view,omitempty"`
+	Subscribers []*ViewSubscriber `protobuf:"bytes,7,rep,name=subscribers,proto3" json:"subscribers,omitempty"`
+	// The service's fraction guards that have tripped.
 	Guards []*GuardState `protobuf:"bytes,8,rep,name=guards,proto3" json:"guards,omitempty"`
 	// Absent if no requests were reported recently.
 	RequestStats *RequestStats `protobuf:"bytes,9,opt,name=request_stats,json=requestStats,proto3" json:"request_stats,omitempty"`
-	// The data behind why and evidence, which are for display only.
+	// The data behind explanation and evidence, which are for display only.
 	EvidenceSummary *EvidenceSummary `protobuf:"bytes,10,opt,name=evidence_summary,json=evidenceSummary,proto3" json:"evidence_summary,omitempty"`
 	// The rule that prevents ejection despite failed requests, such as peers-fail-too; or empty.
 	EjectionBlocker string `protobuf:"bytes,11,opt,name=ejection_blocker,json=ejectionBlocker,proto3" json:"ejection_blocker,omitempty"`
@@ -662,16 +659,16 @@ func (x *ExplainInstanceResponse) GetService() string {
 	return ""
 }
 
-func (x *ExplainInstanceResponse) GetInstance() *InstanceStanding {
+func (x *ExplainInstanceResponse) GetInstance() *InstanceHealth {
 	if x != nil {
 		return x.Instance
 	}
 	return nil
 }
 
-func (x *ExplainInstanceResponse) GetWhy() string {
+func (x *ExplainInstanceResponse) GetExplanation() string {
 	if x != nil {
-		return x.Why
+		return x.Explanation
 	}
 	return ""
 }
@@ -697,9 +694,9 @@ func (x *ExplainInstanceResponse) GetView() string {
 	return ""
 }
 
-func (x *ExplainInstanceResponse) GetViewHolders() []*ViewHolder {
+func (x *ExplainInstanceResponse) GetSubscribers() []*ViewSubscriber {
 	if x != nil {
-		return x.ViewHolders
+		return x.Subscribers
 	}
 	return nil
 }
@@ -815,9 +812,9 @@ func (x *RequestStats) GetBusy() *durationpb.Duration {
 type ListTransitionsRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Instance; empty means all.
+	// Empty selects all instances.
 	Instance string `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
-	// Limit to the newest; zero means 100.
+	// The number of most recent transitions to return. The default is 100.
 	Limit         int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -877,14 +874,12 @@ func (x *ListTransitionsRequest) GetLimit() int32 {
 type ListTransitionsResponse struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Transitions []*Transition          `protobuf:"bytes,1,rep,name=transitions,proto3" json:"transitions,omitempty"`
-	// Policies are changes of what governs the verdicts, the oldest first; none
-	// where one instance is asked about.
+	// Changes to the service's settings, oldest first. Empty if the request names an instance.
 	Policies []*PolicyChange `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
-	// Missing says why not all of the sealed history could be read; empty if all
-	// that was asked for is here.
-	Missing       string `protobuf:"bytes,3,opt,name=missing,proto3" json:"missing,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Why part of the archived history could not be read. Empty if the result is complete.
+	IncompleteReason string `protobuf:"bytes,3,opt,name=incomplete_reason,json=incompleteReason,proto3" json:"incomplete_reason,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ListTransitionsResponse) Reset() {
@@ -931,22 +926,21 @@ func (x *ListTransitionsResponse) GetPolicies() []*PolicyChange {
 	return nil
 }
 
-func (x *ListTransitionsResponse) GetMissing() string {
+func (x *ListTransitionsResponse) GetIncompleteReason() string {
 	if x != nil {
-		return x.Missing
+		return x.IncompleteReason
 	}
 	return ""
 }
 
-// PolicyChange is a change of what governs the verdicts of a service.
+// PolicyChange is the audit record of a change to the settings that determine a service's verdicts.
 type PolicyChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	At    *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
-	// By whom, as far as it is known.
-	By string `protobuf:"bytes,2,opt,name=by,proto3" json:"by,omitempty"`
-	// What was changed: contract.
-	What string `protobuf:"bytes,3,opt,name=what,proto3" json:"what,omitempty"`
-	// Changes, field by field.
+	// Empty if unknown.
+	Author string `protobuf:"bytes,2,opt,name=author,proto3" json:"author,omitempty"`
+	// The kind of setting that changed, such as contract.
+	Kind          string         `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
 	Changes       []*FieldChange `protobuf:"bytes,4,rep,name=changes,proto3" json:"changes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -989,16 +983,16 @@ func (x *PolicyChange) GetAt() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *PolicyChange) GetBy() string {
+func (x *PolicyChange) GetAuthor() string {
 	if x != nil {
-		return x.By
+		return x.Author
 	}
 	return ""
 }
 
-func (x *PolicyChange) GetWhat() string {
+func (x *PolicyChange) GetKind() string {
 	if x != nil {
-		return x.What
+		return x.Kind
 	}
 	return ""
 }
@@ -1011,18 +1005,18 @@ func (x *PolicyChange) GetChanges() []*FieldChange {
 }
 
 type Transition struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	At       *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
-	Instance string                 `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
-	From     string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
-	To       string                 `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
-	Rule     string                 `protobuf:"bytes,5,opt,name=rule,proto3" json:"rule,omitempty"`
-	Weight   float64                `protobuf:"fixed64,6,opt,name=weight,proto3" json:"weight,omitempty"`
-	Why      string                 `protobuf:"bytes,7,opt,name=why,proto3" json:"why,omitempty"`
-	Evidence []string               `protobuf:"bytes,8,rep,name=evidence,proto3" json:"evidence,omitempty"`
-	// Quarantined says that this change began a quarantine.
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	At          *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
+	Instance    string                 `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
+	From        string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	To          string                 `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	Rule        string                 `protobuf:"bytes,5,opt,name=rule,proto3" json:"rule,omitempty"`
+	Weight      float64                `protobuf:"fixed64,6,opt,name=weight,proto3" json:"weight,omitempty"`
+	Explanation string                 `protobuf:"bytes,7,opt,name=explanation,proto3" json:"explanation,omitempty"`
+	Evidence    []string               `protobuf:"bytes,8,rep,name=evidence,proto3" json:"evidence,omitempty"`
+	// Whether this transition started a quarantine.
 	Quarantined bool `protobuf:"varint,9,opt,name=quarantined,proto3" json:"quarantined,omitempty"`
-	// Late says that it was in force before it was recorded.
+	// Whether the transition took effect before it was recorded.
 	Late          bool `protobuf:"varint,10,opt,name=late,proto3" json:"late,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1100,9 +1094,9 @@ func (x *Transition) GetWeight() float64 {
 	return 0
 }
 
-func (x *Transition) GetWhy() string {
+func (x *Transition) GetExplanation() string {
 	if x != nil {
-		return x.Why
+		return x.Explanation
 	}
 	return ""
 }
@@ -1176,7 +1170,7 @@ type GetContractResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Contract *HealthContract        `protobuf:"bytes,2,opt,name=contract,proto3" json:"contract,omitempty"`
-	// Declared says that a person set it; otherwise it is the default.
+	// False if the service uses the default contract.
 	Declared      bool `protobuf:"varint,3,opt,name=declared,proto3" json:"declared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1287,7 +1281,7 @@ func (x *SetContractRequest) GetContract() *HealthContract {
 
 type SetContractResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Contract with what was left out.
+	// The contract with defaults filled in.
 	Contract      *HealthContract `protobuf:"bytes,1,opt,name=contract,proto3" json:"contract,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1330,34 +1324,42 @@ func (x *SetContractResponse) GetContract() *HealthContract {
 	return nil
 }
 
-// HealthContract says how the evidence about a service's instances is read.
-// Shares are numbers between 0 and 1, times are seconds.
+// HealthContract configures how evidence about a service's instances is evaluated. Ratios are
+// between 0 and 1, and durations are in seconds.
 type HealthContract struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Profile       *HealthProfile         `protobuf:"bytes,1,opt,name=profile,proto3" json:"profile,omitempty"`
 	ProbeInterval *int32                 `protobuf:"varint,2,opt,name=probe_interval,json=probeInterval,proto3,oneof" json:"probe_interval,omitempty"`
-	HalfLife      *int32                 `protobuf:"varint,3,opt,name=half_life,json=halfLife,proto3,oneof" json:"half_life,omitempty"`
-	OutByProbes   *float64               `protobuf:"fixed64,4,opt,name=out_by_probes,json=outByProbes,proto3,oneof" json:"out_by_probes,omitempty"`
-	OutByOutcomes *float64               `protobuf:"fixed64,5,opt,name=out_by_outcomes,json=outByOutcomes,proto3,oneof" json:"out_by_outcomes,omitempty"`
-	DegradeAt     *float64               `protobuf:"fixed64,6,opt,name=degrade_at,json=degradeAt,proto3,oneof" json:"degrade_at,omitempty"`
-	In            *float64               `protobuf:"fixed64,7,opt,name=in,proto3,oneof" json:"in,omitempty"`
-	Worse         *float64               `protobuf:"fixed64,8,opt,name=worse,proto3,oneof" json:"worse,omitempty"`
-	ReturnAfter   *int32                 `protobuf:"varint,9,opt,name=return_after,json=returnAfter,proto3,oneof" json:"return_after,omitempty"`
-	Sufficient    *uint32                `protobuf:"varint,10,opt,name=sufficient,proto3,oneof" json:"sufficient,omitempty"`
-	SilentAfter   *int32                 `protobuf:"varint,11,opt,name=silent_after,json=silentAfter,proto3,oneof" json:"silent_after,omitempty"`
-	SilenceFails  *bool                  `protobuf:"varint,12,opt,name=silence_fails,json=silenceFails,proto3,oneof" json:"silence_fails,omitempty"`
-	Ramp          *int32                 `protobuf:"varint,13,opt,name=ramp,proto3,oneof" json:"ramp,omitempty"`
-	Dependencies  []*HealthDependency    `protobuf:"bytes,14,rep,name=dependencies,proto3" json:"dependencies,omitempty"`
-	// Check says how probers look; where it is not said, by the service's ready
-	// path, or by a connection where it has none.
+	// The time in which a sample loses half of its weight.
+	HalfLife *int32 `protobuf:"varint,3,opt,name=half_life,json=halfLife,proto3,oneof" json:"half_life,omitempty"`
+	// The probe failure ratio at which an instance is ejected.
+	ProbeFailureThreshold *float64 `protobuf:"fixed64,4,opt,name=probe_failure_threshold,json=probeFailureThreshold,proto3,oneof" json:"probe_failure_threshold,omitempty"`
+	// The request error ratio at which an instance is ejected.
+	ErrorRateThreshold *float64 `protobuf:"fixed64,5,opt,name=error_rate_threshold,json=errorRateThreshold,proto3,oneof" json:"error_rate_threshold,omitempty"`
+	// The request error ratio at which an instance is degraded.
+	DegradedThreshold *float64 `protobuf:"fixed64,6,opt,name=degraded_threshold,json=degradedThreshold,proto3,oneof" json:"degraded_threshold,omitempty"`
+	// An ejected instance returns once its failure ratio stays below this for recovery_period.
+	RecoveryThreshold *float64 `protobuf:"fixed64,7,opt,name=recovery_threshold,json=recoveryThreshold,proto3,oneof" json:"recovery_threshold,omitempty"`
+	// How far an instance's error ratio must exceed that of its peers to count against it.
+	OutlierMargin  *float64 `protobuf:"fixed64,8,opt,name=outlier_margin,json=outlierMargin,proto3,oneof" json:"outlier_margin,omitempty"`
+	RecoveryPeriod *int32   `protobuf:"varint,9,opt,name=recovery_period,json=recoveryPeriod,proto3,oneof" json:"recovery_period,omitempty"`
+	// The number of outcomes in ten seconds needed for them to decide the verdict.
+	MinRequestVolume *uint32 `protobuf:"varint,10,opt,name=min_request_volume,json=minRequestVolume,proto3,oneof" json:"min_request_volume,omitempty"`
+	// The time without samples after which an evidence class is stale.
+	StaleAfter    *int32 `protobuf:"varint,11,opt,name=stale_after,json=staleAfter,proto3,oneof" json:"stale_after,omitempty"`
+	FailWhenStale *bool  `protobuf:"varint,12,opt,name=fail_when_stale,json=failWhenStale,proto3,oneof" json:"fail_when_stale,omitempty"`
+	// The duration of slow start: 0 to disable it, or at least 60.
+	Ramp         *int32              `protobuf:"varint,13,opt,name=ramp,proto3,oneof" json:"ramp,omitempty"`
+	Dependencies []*HealthDependency `protobuf:"bytes,14,rep,name=dependencies,proto3" json:"dependencies,omitempty"`
+	// The default is an HTTP probe of the service's ready path, or a TCP probe if it has none.
 	Check *HealthCheck `protobuf:"bytes,15,opt,name=check,proto3" json:"check,omitempty"`
-	// LeastByProbes is how much of its weight an instance keeps while only probes
-	// speak against it; 0: they may put it out by themselves.
-	LeastByProbes *float64 `protobuf:"fixed64,16,opt,name=least_by_probes,json=leastByProbes,proto3,oneof" json:"least_by_probes,omitempty"`
-	// LeastByOutcomes is the same of what callers saw.
-	LeastByOutcomes *float64 `protobuf:"fixed64,17,opt,name=least_by_outcomes,json=leastByOutcomes,proto3,oneof" json:"least_by_outcomes,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The fraction of its weight that an instance keeps while only probes fail. If 0, probes alone
+	// can eject it.
+	MinWeightOnProbeFailure *float64 `protobuf:"fixed64,16,opt,name=min_weight_on_probe_failure,json=minWeightOnProbeFailure,proto3,oneof" json:"min_weight_on_probe_failure,omitempty"`
+	// Like min_weight_on_probe_failure, for request errors.
+	MinWeightOnErrors *float64 `protobuf:"fixed64,17,opt,name=min_weight_on_errors,json=minWeightOnErrors,proto3,oneof" json:"min_weight_on_errors,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *HealthContract) Reset() {
@@ -1411,65 +1413,65 @@ func (x *HealthContract) GetHalfLife() int32 {
 	return 0
 }
 
-func (x *HealthContract) GetOutByProbes() float64 {
-	if x != nil && x.OutByProbes != nil {
-		return *x.OutByProbes
+func (x *HealthContract) GetProbeFailureThreshold() float64 {
+	if x != nil && x.ProbeFailureThreshold != nil {
+		return *x.ProbeFailureThreshold
 	}
 	return 0
 }
 
-func (x *HealthContract) GetOutByOutcomes() float64 {
-	if x != nil && x.OutByOutcomes != nil {
-		return *x.OutByOutcomes
+func (x *HealthContract) GetErrorRateThreshold() float64 {
+	if x != nil && x.ErrorRateThreshold != nil {
+		return *x.ErrorRateThreshold
 	}
 	return 0
 }
 
-func (x *HealthContract) GetDegradeAt() float64 {
-	if x != nil && x.DegradeAt != nil {
-		return *x.DegradeAt
+func (x *HealthContract) GetDegradedThreshold() float64 {
+	if x != nil && x.DegradedThreshold != nil {
+		return *x.DegradedThreshold
 	}
 	return 0
 }
 
-func (x *HealthContract) GetIn() float64 {
-	if x != nil && x.In != nil {
-		return *x.In
+func (x *HealthContract) GetRecoveryThreshold() float64 {
+	if x != nil && x.RecoveryThreshold != nil {
+		return *x.RecoveryThreshold
 	}
 	return 0
 }
 
-func (x *HealthContract) GetWorse() float64 {
-	if x != nil && x.Worse != nil {
-		return *x.Worse
+func (x *HealthContract) GetOutlierMargin() float64 {
+	if x != nil && x.OutlierMargin != nil {
+		return *x.OutlierMargin
 	}
 	return 0
 }
 
-func (x *HealthContract) GetReturnAfter() int32 {
-	if x != nil && x.ReturnAfter != nil {
-		return *x.ReturnAfter
+func (x *HealthContract) GetRecoveryPeriod() int32 {
+	if x != nil && x.RecoveryPeriod != nil {
+		return *x.RecoveryPeriod
 	}
 	return 0
 }
 
-func (x *HealthContract) GetSufficient() uint32 {
-	if x != nil && x.Sufficient != nil {
-		return *x.Sufficient
+func (x *HealthContract) GetMinRequestVolume() uint32 {
+	if x != nil && x.MinRequestVolume != nil {
+		return *x.MinRequestVolume
 	}
 	return 0
 }
 
-func (x *HealthContract) GetSilentAfter() int32 {
-	if x != nil && x.SilentAfter != nil {
-		return *x.SilentAfter
+func (x *HealthContract) GetStaleAfter() int32 {
+	if x != nil && x.StaleAfter != nil {
+		return *x.StaleAfter
 	}
 	return 0
 }
 
-func (x *HealthContract) GetSilenceFails() bool {
-	if x != nil && x.SilenceFails != nil {
-		return *x.SilenceFails
+func (x *HealthContract) GetFailWhenStale() bool {
+	if x != nil && x.FailWhenStale != nil {
+		return *x.FailWhenStale
 	}
 	return false
 }
@@ -1495,26 +1497,26 @@ func (x *HealthContract) GetCheck() *HealthCheck {
 	return nil
 }
 
-func (x *HealthContract) GetLeastByProbes() float64 {
-	if x != nil && x.LeastByProbes != nil {
-		return *x.LeastByProbes
+func (x *HealthContract) GetMinWeightOnProbeFailure() float64 {
+	if x != nil && x.MinWeightOnProbeFailure != nil {
+		return *x.MinWeightOnProbeFailure
 	}
 	return 0
 }
 
-func (x *HealthContract) GetLeastByOutcomes() float64 {
-	if x != nil && x.LeastByOutcomes != nil {
-		return *x.LeastByOutcomes
+func (x *HealthContract) GetMinWeightOnErrors() float64 {
+	if x != nil && x.MinWeightOnErrors != nil {
+		return *x.MinWeightOnErrors
 	}
 	return 0
 }
 
-// HealthCheck is one kind of look.
+// HealthCheck specifies how to probe an instance.
 type HealthCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Kind is tcp, http or grpc.
+	// One of tcp, http and grpc.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// Path of an HTTP look; service of a gRPC look.
+	// The HTTP path or gRPC service name.
 	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1564,7 +1566,7 @@ func (x *HealthCheck) GetPath() string {
 	return ""
 }
 
-// HealthProfile names the signals that are read; one that is not named is not.
+// HealthProfile selects the evidence classes to evaluate.
 type HealthProfile struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Probe         bool                   `protobuf:"varint,1,opt,name=probe,proto3" json:"probe,omitempty"`
@@ -1625,13 +1627,13 @@ func (x *HealthProfile) GetOutcomes() bool {
 	return false
 }
 
-// HealthDependency is one that a workload reports on by name.
+// HealthDependency configures a dependency that appears in a workload's self-reports.
 type HealthDependency struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Authority is informational, weight (where empty) or unready.
-	Authority string `protobuf:"bytes,2,opt,name=authority,proto3" json:"authority,omitempty"`
-	// Shared by the service's instances; true where it is not said.
+	// The effect of a degraded dependency: informational, weight (the default) or unready.
+	Effect string `protobuf:"bytes,2,opt,name=effect,proto3" json:"effect,omitempty"`
+	// Whether all instances share the dependency. The default is true.
 	Shared        *bool `protobuf:"varint,3,opt,name=shared,proto3,oneof" json:"shared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1674,9 +1676,9 @@ func (x *HealthDependency) GetName() string {
 	return ""
 }
 
-func (x *HealthDependency) GetAuthority() string {
+func (x *HealthDependency) GetEffect() string {
 	if x != nil {
-		return x.Authority
+		return x.Effect
 	}
 	return ""
 }
@@ -1727,10 +1729,10 @@ func (*ListProbersRequest) Descriptor() ([]byte, []int) {
 type ListProbersResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Probers []*ProberStatus        `protobuf:"bytes,1,rep,name=probers,proto3" json:"probers,omitempty"`
-	// Observing is false while this control does not look, or has only just begun to.
+	// As in ListInstancesResponse.
 	Observing bool `protobuf:"varint,2,opt,name=observing,proto3" json:"observing,omitempty"`
-	// Unwatched instances are looked at by nobody: there is no room for them.
-	Unwatched     int32 `protobuf:"varint,3,opt,name=unwatched,proto3" json:"unwatched,omitempty"`
+	// The number of instances that no prober has capacity for.
+	Unprobed      int32 `protobuf:"varint,3,opt,name=unprobed,proto3" json:"unprobed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1779,33 +1781,31 @@ func (x *ListProbersResponse) GetObserving() bool {
 	return false
 }
 
-func (x *ListProbersResponse) GetUnwatched() int32 {
+func (x *ListProbersResponse) GetUnprobed() int32 {
 	if x != nil {
-		return x.Unwatched
+		return x.Unprobed
 	}
 	return 0
 }
 
 type ProberStatus struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Zone      string                 `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	Connected bool                   `protobuf:"varint,3,opt,name=connected,proto3" json:"connected,omitempty"`
-	// Silent is how long nothing was heard of it.
-	Silent  *durationpb.Duration `protobuf:"bytes,4,opt,name=silent,proto3" json:"silent,omitempty"`
-	Targets int32                `protobuf:"varint,5,opt,name=targets,proto3" json:"targets,omitempty"`
-	// Borrowed of the targets are in a zone without a prober.
-	Borrowed int32 `protobuf:"varint,6,opt,name=borrowed,proto3" json:"borrowed,omitempty"`
-	// Assignment is the version of what it looks at.
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Zone        string                 `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
+	Connected   bool                   `protobuf:"varint,3,opt,name=connected,proto3" json:"connected,omitempty"`
+	LastSeenAge *durationpb.Duration   `protobuf:"bytes,4,opt,name=last_seen_age,json=lastSeenAge,proto3" json:"last_seen_age,omitempty"`
+	Targets     int32                  `protobuf:"varint,5,opt,name=targets,proto3" json:"targets,omitempty"`
+	// The number of targets in other zones that have no prober.
+	CrossZoneTargets int32 `protobuf:"varint,6,opt,name=cross_zone_targets,json=crossZoneTargets,proto3" json:"cross_zone_targets,omitempty"`
+	// The version of the prober's assignment.
 	Assignment uint64 `protobuf:"varint,7,opt,name=assignment,proto3" json:"assignment,omitempty"`
-	// Looked is how long ago its last look was taken in; absent where none was.
-	Looked *durationpb.Duration `protobuf:"bytes,8,opt,name=looked,proto3" json:"looked,omitempty"`
-	// Gone says that it was silent for so long that others look at its targets.
-	Gone         bool                   `protobuf:"varint,9,opt,name=gone,proto3" json:"gone,omitempty"`
-	Suspect      bool                   `protobuf:"varint,10,opt,name=suspect,proto3" json:"suspect,omitempty"`
-	SuspectSince *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=suspect_since,json=suspectSince,proto3" json:"suspect_since,omitempty"`
-	// Why it is suspect.
-	Why           string `protobuf:"bytes,12,opt,name=why,proto3" json:"why,omitempty"`
+	// The time since its last result was received. Unset if there was none.
+	LastProbeAge *durationpb.Duration `protobuf:"bytes,8,opt,name=last_probe_age,json=lastProbeAge,proto3" json:"last_probe_age,omitempty"`
+	// The prober was unreachable for so long that its targets were reassigned.
+	Expired       bool                   `protobuf:"varint,9,opt,name=expired,proto3" json:"expired,omitempty"`
+	Suspect       bool                   `protobuf:"varint,10,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	SuspectSince  *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=suspect_since,json=suspectSince,proto3" json:"suspect_since,omitempty"`
+	SuspectReason string                 `protobuf:"bytes,12,opt,name=suspect_reason,json=suspectReason,proto3" json:"suspect_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1861,9 +1861,9 @@ func (x *ProberStatus) GetConnected() bool {
 	return false
 }
 
-func (x *ProberStatus) GetSilent() *durationpb.Duration {
+func (x *ProberStatus) GetLastSeenAge() *durationpb.Duration {
 	if x != nil {
-		return x.Silent
+		return x.LastSeenAge
 	}
 	return nil
 }
@@ -1875,9 +1875,9 @@ func (x *ProberStatus) GetTargets() int32 {
 	return 0
 }
 
-func (x *ProberStatus) GetBorrowed() int32 {
+func (x *ProberStatus) GetCrossZoneTargets() int32 {
 	if x != nil {
-		return x.Borrowed
+		return x.CrossZoneTargets
 	}
 	return 0
 }
@@ -1889,16 +1889,16 @@ func (x *ProberStatus) GetAssignment() uint64 {
 	return 0
 }
 
-func (x *ProberStatus) GetLooked() *durationpb.Duration {
+func (x *ProberStatus) GetLastProbeAge() *durationpb.Duration {
 	if x != nil {
-		return x.Looked
+		return x.LastProbeAge
 	}
 	return nil
 }
 
-func (x *ProberStatus) GetGone() bool {
+func (x *ProberStatus) GetExpired() bool {
 	if x != nil {
-		return x.Gone
+		return x.Expired
 	}
 	return false
 }
@@ -1917,17 +1917,17 @@ func (x *ProberStatus) GetSuspectSince() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *ProberStatus) GetWhy() string {
+func (x *ProberStatus) GetSuspectReason() string {
 	if x != nil {
-		return x.Why
+		return x.SuspectReason
 	}
 	return ""
 }
 
 type PrepareDrillRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Length as in StartDrillRequest.
-	Length        *durationpb.Duration `protobuf:"bytes,1,opt,name=length,proto3" json:"length,omitempty"`
+	// As in StartDrillRequest.
+	Duration      *durationpb.Duration `protobuf:"bytes,1,opt,name=duration,proto3" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1962,21 +1962,20 @@ func (*PrepareDrillRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{23}
 }
 
-func (x *PrepareDrillRequest) GetLength() *durationpb.Duration {
+func (x *PrepareDrillRequest) GetDuration() *durationpb.Duration {
 	if x != nil {
-		return x.Length
+		return x.Duration
 	}
 	return nil
 }
 
 type PrepareDrillResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Length *durationpb.Duration   `protobuf:"bytes,1,opt,name=length,proto3" json:"length,omitempty"`
-	// Parties that are connected.
-	Parties int32 `protobuf:"varint,2,opt,name=parties,proto3" json:"parties,omitempty"`
-	// Doubts name who would not route as they should without control, and why:
-	// callers that hold no view, gateways that are behind.
-	Doubts        []*Condition `protobuf:"bytes,3,rep,name=doubts,proto3" json:"doubts,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Duration *durationpb.Duration   `protobuf:"bytes,1,opt,name=duration,proto3" json:"duration,omitempty"`
+	// The number of connected participants.
+	Participants int32 `protobuf:"varint,2,opt,name=participants,proto3" json:"participants,omitempty"`
+	// Clients without a view and outdated gateways, which may misroute during the outage.
+	Warnings      []*Condition `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2011,31 +2010,31 @@ func (*PrepareDrillResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{24}
 }
 
-func (x *PrepareDrillResponse) GetLength() *durationpb.Duration {
+func (x *PrepareDrillResponse) GetDuration() *durationpb.Duration {
 	if x != nil {
-		return x.Length
+		return x.Duration
 	}
 	return nil
 }
 
-func (x *PrepareDrillResponse) GetParties() int32 {
+func (x *PrepareDrillResponse) GetParticipants() int32 {
 	if x != nil {
-		return x.Parties
+		return x.Participants
 	}
 	return 0
 }
 
-func (x *PrepareDrillResponse) GetDoubts() []*Condition {
+func (x *PrepareDrillResponse) GetWarnings() []*Condition {
 	if x != nil {
-		return x.Doubts
+		return x.Warnings
 	}
 	return nil
 }
 
 type StartDrillRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Length from 5 seconds to an hour; absent means 30 seconds.
-	Length        *durationpb.Duration `protobuf:"bytes,1,opt,name=length,proto3" json:"length,omitempty"`
+	// From 5 seconds to 1 hour. The default is 30 seconds.
+	Duration      *durationpb.Duration `protobuf:"bytes,1,opt,name=duration,proto3" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2070,9 +2069,9 @@ func (*StartDrillRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{25}
 }
 
-func (x *StartDrillRequest) GetLength() *durationpb.Duration {
+func (x *StartDrillRequest) GetDuration() *durationpb.Duration {
 	if x != nil {
-		return x.Length
+		return x.Duration
 	}
 	return nil
 }
@@ -2201,26 +2200,26 @@ func (x *GetDrillResponse) GetDrill() *Drill {
 	return nil
 }
 
-type EndDrillRequest struct {
+type StopDrillRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *EndDrillRequest) Reset() {
-	*x = EndDrillRequest{}
+func (x *StopDrillRequest) Reset() {
+	*x = StopDrillRequest{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *EndDrillRequest) String() string {
+func (x *StopDrillRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*EndDrillRequest) ProtoMessage() {}
+func (*StopDrillRequest) ProtoMessage() {}
 
-func (x *EndDrillRequest) ProtoReflect() protoreflect.Message {
+func (x *StopDrillRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2232,31 +2231,31 @@ func (x *EndDrillRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use EndDrillRequest.ProtoReflect.Descriptor instead.
-func (*EndDrillRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use StopDrillRequest.ProtoReflect.Descriptor instead.
+func (*StopDrillRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{29}
 }
 
-type EndDrillResponse struct {
+type StopDrillResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *EndDrillResponse) Reset() {
-	*x = EndDrillResponse{}
+func (x *StopDrillResponse) Reset() {
+	*x = StopDrillResponse{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *EndDrillResponse) String() string {
+func (x *StopDrillResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*EndDrillResponse) ProtoMessage() {}
+func (*StopDrillResponse) ProtoMessage() {}
 
-func (x *EndDrillResponse) ProtoReflect() protoreflect.Message {
+func (x *StopDrillResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2268,33 +2267,33 @@ func (x *EndDrillResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use EndDrillResponse.ProtoReflect.Descriptor instead.
-func (*EndDrillResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use StopDrillResponse.ProtoReflect.Descriptor instead.
+func (*StopDrillResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{30}
 }
 
+// Drill is the status of a simulated control-plane outage.
 type Drill struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// State is outage, return or over.
-	State   string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
-	At      *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=at,proto3" json:"at,omitempty"`
-	Length  *durationpb.Duration   `protobuf:"bytes,4,opt,name=length,proto3" json:"length,omitempty"`
-	Elapsed *durationpb.Duration   `protobuf:"bytes,5,opt,name=elapsed,proto3" json:"elapsed,omitempty"`
-	// Aborted says that somebody ended it early.
+	// One of outage, recovery and finished.
+	State    string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	At       *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=at,proto3" json:"at,omitempty"`
+	Duration *durationpb.Duration   `protobuf:"bytes,4,opt,name=duration,proto3" json:"duration,omitempty"`
+	Elapsed  *durationpb.Duration   `protobuf:"bytes,5,opt,name=elapsed,proto3" json:"elapsed,omitempty"`
+	// Whether an operator stopped the drill early.
 	Aborted bool `protobuf:"varint,6,opt,name=aborted,proto3" json:"aborted,omitempty"`
-	// Parties were connected when it began, and so many are back.
-	Parties int32 `protobuf:"varint,7,opt,name=parties,proto3" json:"parties,omitempty"`
-	Back    int32 `protobuf:"varint,8,opt,name=back,proto3" json:"back,omitempty"`
-	// Named are they, 1,000 at most.
-	Named []*DrillParty `protobuf:"bytes,9,rep,name=named,proto3" json:"named,omitempty"`
-	// Verdict once it is over.
+	// The number of participants connected at the start.
+	Participants int32 `protobuf:"varint,7,opt,name=participants,proto3" json:"participants,omitempty"`
+	Reconnected  int32 `protobuf:"varint,8,opt,name=reconnected,proto3" json:"reconnected,omitempty"`
+	// At most 1,000 entries.
+	ParticipantDetails []*DrillParticipant `protobuf:"bytes,9,rep,name=participant_details,json=participantDetails,proto3" json:"participant_details,omitempty"`
+	// Set once the drill has finished.
 	Verdict *DrillVerdict `protobuf:"bytes,10,opt,name=verdict,proto3" json:"verdict,omitempty"`
-	// Doubts as PrepareDrill named them, when it began.
-	Doubts []*Condition `protobuf:"bytes,11,rep,name=doubts,proto3" json:"doubts,omitempty"`
-	// Routers are those of the table of who may route by what, gateways and callers
-	// by name, who were in it when the drill began: how they stand now, once control
-	// answers again; 1,000 at most, those against whom something speaks first.
+	// The warnings of PrepareDrill at the start.
+	Warnings []*Condition `protobuf:"bytes,11,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// The status, after the outage, of the gateways and clients that were routing before it. At most
+	// 1,000 entries, those with violations first.
 	Routers       []*DrillRouter `protobuf:"bytes,12,rep,name=routers,proto3" json:"routers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2351,9 +2350,9 @@ func (x *Drill) GetAt() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *Drill) GetLength() *durationpb.Duration {
+func (x *Drill) GetDuration() *durationpb.Duration {
 	if x != nil {
-		return x.Length
+		return x.Duration
 	}
 	return nil
 }
@@ -2372,23 +2371,23 @@ func (x *Drill) GetAborted() bool {
 	return false
 }
 
-func (x *Drill) GetParties() int32 {
+func (x *Drill) GetParticipants() int32 {
 	if x != nil {
-		return x.Parties
+		return x.Participants
 	}
 	return 0
 }
 
-func (x *Drill) GetBack() int32 {
+func (x *Drill) GetReconnected() int32 {
 	if x != nil {
-		return x.Back
+		return x.Reconnected
 	}
 	return 0
 }
 
-func (x *Drill) GetNamed() []*DrillParty {
+func (x *Drill) GetParticipantDetails() []*DrillParticipant {
 	if x != nil {
-		return x.Named
+		return x.ParticipantDetails
 	}
 	return nil
 }
@@ -2400,9 +2399,9 @@ func (x *Drill) GetVerdict() *DrillVerdict {
 	return nil
 }
 
-func (x *Drill) GetDoubts() []*Condition {
+func (x *Drill) GetWarnings() []*Condition {
 	if x != nil {
-		return x.Doubts
+		return x.Warnings
 	}
 	return nil
 }
@@ -2414,23 +2413,23 @@ func (x *Drill) GetRouters() []*DrillRouter {
 	return nil
 }
 
+// DrillRouter compares a gateway or client before and after a drill.
 type DrillRouter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Role  string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Before and after are how many of its processes are connected.
+	// The number of its processes connected before and after the outage.
 	Before int32 `protobuf:"varint,3,opt,name=before,proto3" json:"before,omitempty"`
 	After  int32 `protobuf:"varint,4,opt,name=after,proto3" json:"after,omitempty"`
-	// Services whose views it held before, and of how many of them it holds the
-	// newest.
+	// The number of services that it subscribed to before the outage.
 	Services int32 `protobuf:"varint,5,opt,name=services,proto3" json:"services,omitempty"`
-	Current  int32 `protobuf:"varint,6,opt,name=current,proto3" json:"current,omitempty"`
-	// Serves is the table that a gateway routes by.
-	Serves string `protobuf:"bytes,7,opt,name=serves,proto3" json:"serves,omitempty"`
-	// Silent is how long nothing was heard of it.
-	Silent *durationpb.Duration `protobuf:"bytes,8,opt,name=silent,proto3" json:"silent,omitempty"`
-	// Against are the reasons why it does not stand as before.
-	Against       []*Condition `protobuf:"bytes,9,rep,name=against,proto3" json:"against,omitempty"`
+	// The number of those services for which it has the latest view.
+	Current int32 `protobuf:"varint,6,opt,name=current,proto3" json:"current,omitempty"`
+	// The version of a gateway's active route table.
+	Serving     string               `protobuf:"bytes,7,opt,name=serving,proto3" json:"serving,omitempty"`
+	LastSeenAge *durationpb.Duration `protobuf:"bytes,8,opt,name=last_seen_age,json=lastSeenAge,proto3" json:"last_seen_age,omitempty"`
+	// The ways in which its state is worse than before the drill.
+	Violations    []*Condition `protobuf:"bytes,9,rep,name=violations,proto3" json:"violations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2507,62 +2506,62 @@ func (x *DrillRouter) GetCurrent() int32 {
 	return 0
 }
 
-func (x *DrillRouter) GetServes() string {
+func (x *DrillRouter) GetServing() string {
 	if x != nil {
-		return x.Serves
+		return x.Serving
 	}
 	return ""
 }
 
-func (x *DrillRouter) GetSilent() *durationpb.Duration {
+func (x *DrillRouter) GetLastSeenAge() *durationpb.Duration {
 	if x != nil {
-		return x.Silent
+		return x.LastSeenAge
 	}
 	return nil
 }
 
-func (x *DrillRouter) GetAgainst() []*Condition {
+func (x *DrillRouter) GetViolations() []*Condition {
 	if x != nil {
-		return x.Against
+		return x.Violations
 	}
 	return nil
 }
 
-type DrillParty struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Role  string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
-	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Back  bool                   `protobuf:"varint,3,opt,name=back,proto3" json:"back,omitempty"`
-	// Back after control answered again; absent is not.
-	BackAfter *durationpb.Duration `protobuf:"bytes,4,opt,name=back_after,json=backAfter,proto3" json:"back_after,omitempty"`
-	// Away is for how long it heard nobody, by its own word; absent where it says
-	// nothing of its calls.
-	Away       *durationpb.Duration `protobuf:"bytes,5,opt,name=away,proto3" json:"away,omitempty"`
-	Calls      uint64               `protobuf:"varint,6,opt,name=calls,proto3" json:"calls,omitempty"`
-	Failed     uint64               `protobuf:"varint,7,opt,name=failed,proto3" json:"failed,omitempty"`
-	Unroutable uint64               `protobuf:"varint,8,opt,name=unroutable,proto3" json:"unroutable,omitempty"`
-	// Started anew meanwhile: it does not know of its calls before.
-	StartedAnew bool `protobuf:"varint,9,opt,name=started_anew,json=startedAnew,proto3" json:"started_anew,omitempty"`
-	// Elsewhere says that it is back by a relay.
-	Elsewhere     bool `protobuf:"varint,10,opt,name=elsewhere,proto3" json:"elsewhere,omitempty"`
+// DrillParticipant is a process that was connected when a drill started.
+type DrillParticipant struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Role        string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
+	Name        string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Reconnected bool                   `protobuf:"varint,3,opt,name=reconnected,proto3" json:"reconnected,omitempty"`
+	// Measured from the end of the outage. Unset if it has not reconnected.
+	ReconnectedAfter *durationpb.Duration `protobuf:"bytes,4,opt,name=reconnected_after,json=reconnectedAfter,proto3" json:"reconnected_after,omitempty"`
+	// As reported by the participant. Unset if it sent no OutageReport.
+	DisconnectedFor *durationpb.Duration `protobuf:"bytes,5,opt,name=disconnected_for,json=disconnectedFor,proto3" json:"disconnected_for,omitempty"`
+	Calls           uint64               `protobuf:"varint,6,opt,name=calls,proto3" json:"calls,omitempty"`
+	Failed          uint64               `protobuf:"varint,7,opt,name=failed,proto3" json:"failed,omitempty"`
+	Unroutable      uint64               `protobuf:"varint,8,opt,name=unroutable,proto3" json:"unroutable,omitempty"`
+	// The process restarted during the drill, so its earlier calls are not counted.
+	Restarted bool `protobuf:"varint,9,opt,name=restarted,proto3" json:"restarted,omitempty"`
+	// It reconnected through a relay.
+	ViaRelay      bool `protobuf:"varint,10,opt,name=via_relay,json=viaRelay,proto3" json:"via_relay,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *DrillParty) Reset() {
-	*x = DrillParty{}
+func (x *DrillParticipant) Reset() {
+	*x = DrillParticipant{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *DrillParty) String() string {
+func (x *DrillParticipant) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*DrillParty) ProtoMessage() {}
+func (*DrillParticipant) ProtoMessage() {}
 
-func (x *DrillParty) ProtoReflect() protoreflect.Message {
+func (x *DrillParticipant) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2574,102 +2573,102 @@ func (x *DrillParty) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use DrillParty.ProtoReflect.Descriptor instead.
-func (*DrillParty) Descriptor() ([]byte, []int) {
+// Deprecated: Use DrillParticipant.ProtoReflect.Descriptor instead.
+func (*DrillParticipant) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{33}
 }
 
-func (x *DrillParty) GetRole() string {
+func (x *DrillParticipant) GetRole() string {
 	if x != nil {
 		return x.Role
 	}
 	return ""
 }
 
-func (x *DrillParty) GetName() string {
+func (x *DrillParticipant) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *DrillParty) GetBack() bool {
+func (x *DrillParticipant) GetReconnected() bool {
 	if x != nil {
-		return x.Back
+		return x.Reconnected
 	}
 	return false
 }
 
-func (x *DrillParty) GetBackAfter() *durationpb.Duration {
+func (x *DrillParticipant) GetReconnectedAfter() *durationpb.Duration {
 	if x != nil {
-		return x.BackAfter
+		return x.ReconnectedAfter
 	}
 	return nil
 }
 
-func (x *DrillParty) GetAway() *durationpb.Duration {
+func (x *DrillParticipant) GetDisconnectedFor() *durationpb.Duration {
 	if x != nil {
-		return x.Away
+		return x.DisconnectedFor
 	}
 	return nil
 }
 
-func (x *DrillParty) GetCalls() uint64 {
+func (x *DrillParticipant) GetCalls() uint64 {
 	if x != nil {
 		return x.Calls
 	}
 	return 0
 }
 
-func (x *DrillParty) GetFailed() uint64 {
+func (x *DrillParticipant) GetFailed() uint64 {
 	if x != nil {
 		return x.Failed
 	}
 	return 0
 }
 
-func (x *DrillParty) GetUnroutable() uint64 {
+func (x *DrillParticipant) GetUnroutable() uint64 {
 	if x != nil {
 		return x.Unroutable
 	}
 	return 0
 }
 
-func (x *DrillParty) GetStartedAnew() bool {
+func (x *DrillParticipant) GetRestarted() bool {
 	if x != nil {
-		return x.StartedAnew
+		return x.Restarted
 	}
 	return false
 }
 
-func (x *DrillParty) GetElsewhere() bool {
+func (x *DrillParticipant) GetViaRelay() bool {
 	if x != nil {
-		return x.Elsewhere
+		return x.ViaRelay
 	}
 	return false
 }
 
 type DrillVerdict struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Held says that no call had nowhere to go, and that everybody came back and
-	// stands in the table of who may route by what as before, or better.
-	Held bool `protobuf:"varint,1,opt,name=held,proto3" json:"held,omitempty"`
-	// Against are the reasons where it was not.
-	Against    []*Condition `protobuf:"bytes,2,rep,name=against,proto3" json:"against,omitempty"`
+	// Every call was routable, and every participant reconnected and is at least as up to date as
+	// before.
+	Passed bool `protobuf:"varint,1,opt,name=passed,proto3" json:"passed,omitempty"`
+	// The reasons why the drill failed.
+	Violations []*Condition `protobuf:"bytes,2,rep,name=violations,proto3" json:"violations,omitempty"`
 	Notes      []*Condition `protobuf:"bytes,3,rep,name=notes,proto3" json:"notes,omitempty"`
 	Calls      uint64       `protobuf:"varint,4,opt,name=calls,proto3" json:"calls,omitempty"`
 	Failed     uint64       `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
 	Unroutable uint64       `protobuf:"varint,6,opt,name=unroutable,proto3" json:"unroutable,omitempty"`
-	// Oldest is the longest that somebody routed by what it held.
-	Oldest *durationpb.Duration `protobuf:"bytes,7,opt,name=oldest,proto3" json:"oldest,omitempty"`
-	// Returned is how long it took until everybody was back.
-	Returned *durationpb.Duration `protobuf:"bytes,8,opt,name=returned,proto3" json:"returned,omitempty"`
-	// Asked are those of the table before who were asked for after, by name; silent
-	// is the longest that one of them was not heard then.
-	Asked         int32                `protobuf:"varint,9,opt,name=asked,proto3" json:"asked,omitempty"`
-	Silent        *durationpb.Duration `protobuf:"bytes,10,opt,name=silent,proto3" json:"silent,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The longest time that a participant routed from its cache while disconnected.
+	MaxStaleness *durationpb.Duration `protobuf:"bytes,7,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
+	// The time until all participants had reconnected.
+	RecoveryTime *durationpb.Duration `protobuf:"bytes,8,opt,name=recovery_time,json=recoveryTime,proto3" json:"recovery_time,omitempty"`
+	// The number of gateways and clients compared before and after the outage.
+	RoutersChecked int32 `protobuf:"varint,9,opt,name=routers_checked,json=routersChecked,proto3" json:"routers_checked,omitempty"`
+	// The largest last_seen_age among them.
+	MaxLastSeenAge *durationpb.Duration `protobuf:"bytes,10,opt,name=max_last_seen_age,json=maxLastSeenAge,proto3" json:"max_last_seen_age,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *DrillVerdict) Reset() {
@@ -2702,16 +2701,16 @@ func (*DrillVerdict) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{34}
 }
 
-func (x *DrillVerdict) GetHeld() bool {
+func (x *DrillVerdict) GetPassed() bool {
 	if x != nil {
-		return x.Held
+		return x.Passed
 	}
 	return false
 }
 
-func (x *DrillVerdict) GetAgainst() []*Condition {
+func (x *DrillVerdict) GetViolations() []*Condition {
 	if x != nil {
-		return x.Against
+		return x.Violations
 	}
 	return nil
 }
@@ -2744,30 +2743,30 @@ func (x *DrillVerdict) GetUnroutable() uint64 {
 	return 0
 }
 
-func (x *DrillVerdict) GetOldest() *durationpb.Duration {
+func (x *DrillVerdict) GetMaxStaleness() *durationpb.Duration {
 	if x != nil {
-		return x.Oldest
+		return x.MaxStaleness
 	}
 	return nil
 }
 
-func (x *DrillVerdict) GetReturned() *durationpb.Duration {
+func (x *DrillVerdict) GetRecoveryTime() *durationpb.Duration {
 	if x != nil {
-		return x.Returned
+		return x.RecoveryTime
 	}
 	return nil
 }
 
-func (x *DrillVerdict) GetAsked() int32 {
+func (x *DrillVerdict) GetRoutersChecked() int32 {
 	if x != nil {
-		return x.Asked
+		return x.RoutersChecked
 	}
 	return 0
 }
 
-func (x *DrillVerdict) GetSilent() *durationpb.Duration {
+func (x *DrillVerdict) GetMaxLastSeenAge() *durationpb.Duration {
 	if x != nil {
-		return x.Silent
+		return x.MaxLastSeenAge
 	}
 	return nil
 }
@@ -2775,9 +2774,8 @@ func (x *DrillVerdict) GetSilent() *durationpb.Duration {
 type ListSubscribersRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Most rows that are wanted, those that are behind first; 0 is 1,000, and no
-	// answer has more.
-	Most          int32 `protobuf:"varint,2,opt,name=most,proto3" json:"most,omitempty"`
+	// The maximum number of subscribers to return, stalest first. The default and maximum is 1,000.
+	Limit         int32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2819,9 +2817,9 @@ func (x *ListSubscribersRequest) GetService() string {
 	return ""
 }
 
-func (x *ListSubscribersRequest) GetMost() int32 {
+func (x *ListSubscribersRequest) GetLimit() int32 {
 	if x != nil {
-		return x.Most
+		return x.Limit
 	}
 	return 0
 }
@@ -2829,20 +2827,19 @@ func (x *ListSubscribersRequest) GetMost() int32 {
 type ListSubscribersResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Published is the newest version; empty is none.
+	// The published version of the view. Empty if there is none.
 	Published string `protobuf:"bytes,2,opt,name=published,proto3" json:"published,omitempty"`
-	// Callers that are connected, at control or at a relay.
+	// The number of clients connected to the control plane or a relay.
 	Callers int32 `protobuf:"varint,3,opt,name=callers,proto3" json:"callers,omitempty"`
-	// Versions that they acknowledged last, the newest first.
-	Versions    []*HeldVersion   `protobuf:"bytes,4,rep,name=versions,proto3" json:"versions,omitempty"`
-	Subscribers []*SubscriberRow `protobuf:"bytes,5,rep,name=subscribers,proto3" json:"subscribers,omitempty"`
-	// More rows are left out.
-	More int32 `protobuf:"varint,6,opt,name=more,proto3" json:"more,omitempty"`
-	// Unheard are relays that did not say who their subscribers are.
-	Unheard []string `protobuf:"bytes,7,rep,name=unheard,proto3" json:"unheard,omitempty"`
-	// Refused are how many more the service's policy refuses, that may still pick by
-	// the view that they held before.
-	Refused       int32 `protobuf:"varint,8,opt,name=refused,proto3" json:"refused,omitempty"`
+	// The versions that subscribers last acknowledged, newest first.
+	Versions    []*AcknowledgedVersion `protobuf:"bytes,4,rep,name=versions,proto3" json:"versions,omitempty"`
+	Subscribers []*SubscriberStatus    `protobuf:"bytes,5,rep,name=subscribers,proto3" json:"subscribers,omitempty"`
+	// The number of subscribers omitted because of the limit.
+	Omitted int32 `protobuf:"varint,6,opt,name=omitted,proto3" json:"omitted,omitempty"`
+	// Relays that did not return their subscribers.
+	UnreachableRelays []string `protobuf:"bytes,7,rep,name=unreachable_relays,json=unreachableRelays,proto3" json:"unreachable_relays,omitempty"`
+	// The number of clients that the service's policy denies but that may still use a cached view.
+	Denied        int32 `protobuf:"varint,8,opt,name=denied,proto3" json:"denied,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2898,65 +2895,66 @@ func (x *ListSubscribersResponse) GetCallers() int32 {
 	return 0
 }
 
-func (x *ListSubscribersResponse) GetVersions() []*HeldVersion {
+func (x *ListSubscribersResponse) GetVersions() []*AcknowledgedVersion {
 	if x != nil {
 		return x.Versions
 	}
 	return nil
 }
 
-func (x *ListSubscribersResponse) GetSubscribers() []*SubscriberRow {
+func (x *ListSubscribersResponse) GetSubscribers() []*SubscriberStatus {
 	if x != nil {
 		return x.Subscribers
 	}
 	return nil
 }
 
-func (x *ListSubscribersResponse) GetMore() int32 {
+func (x *ListSubscribersResponse) GetOmitted() int32 {
 	if x != nil {
-		return x.More
+		return x.Omitted
 	}
 	return 0
 }
 
-func (x *ListSubscribersResponse) GetUnheard() []string {
+func (x *ListSubscribersResponse) GetUnreachableRelays() []string {
 	if x != nil {
-		return x.Unheard
+		return x.UnreachableRelays
 	}
 	return nil
 }
 
-func (x *ListSubscribersResponse) GetRefused() int32 {
+func (x *ListSubscribersResponse) GetDenied() int32 {
 	if x != nil {
-		return x.Refused
+		return x.Denied
 	}
 	return 0
 }
 
-type HeldVersion struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Version string                 `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
-	Holders int32                  `protobuf:"varint,2,opt,name=holders,proto3" json:"holders,omitempty"`
-	// Behind is for how long there has been a newer one; absent is current.
+// AcknowledgedVersion counts the subscribers at one version of a view.
+type AcknowledgedVersion struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Version     string                 `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
+	Subscribers int32                  `protobuf:"varint,2,opt,name=subscribers,proto3" json:"subscribers,omitempty"`
+	// How long a newer version has been available. Unset if up to date.
 	Behind        *durationpb.Duration `protobuf:"bytes,3,opt,name=behind,proto3" json:"behind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *HeldVersion) Reset() {
-	*x = HeldVersion{}
+func (x *AcknowledgedVersion) Reset() {
+	*x = AcknowledgedVersion{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *HeldVersion) String() string {
+func (x *AcknowledgedVersion) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*HeldVersion) ProtoMessage() {}
+func (*AcknowledgedVersion) ProtoMessage() {}
 
-func (x *HeldVersion) ProtoReflect() protoreflect.Message {
+func (x *AcknowledgedVersion) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2968,79 +2966,77 @@ func (x *HeldVersion) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use HeldVersion.ProtoReflect.Descriptor instead.
-func (*HeldVersion) Descriptor() ([]byte, []int) {
+// Deprecated: Use AcknowledgedVersion.ProtoReflect.Descriptor instead.
+func (*AcknowledgedVersion) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{37}
 }
 
-func (x *HeldVersion) GetVersion() string {
+func (x *AcknowledgedVersion) GetVersion() string {
 	if x != nil {
 		return x.Version
 	}
 	return ""
 }
 
-func (x *HeldVersion) GetHolders() int32 {
+func (x *AcknowledgedVersion) GetSubscribers() int32 {
 	if x != nil {
-		return x.Holders
+		return x.Subscribers
 	}
 	return 0
 }
 
-func (x *HeldVersion) GetBehind() *durationpb.Duration {
+func (x *AcknowledgedVersion) GetBehind() *durationpb.Duration {
 	if x != nil {
 		return x.Behind
 	}
 	return nil
 }
 
-// SubscriberRow is one of those who route by a service's view.
-type SubscriberRow struct {
+// SubscriberStatus describes one subscriber to a service's view.
+type SubscriberStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Role  string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Via is the relay that it subscribes at; empty is control.
+	// The relay that it is connected to. Empty for a direct connection.
 	Via     string `protobuf:"bytes,3,opt,name=via,proto3" json:"via,omitempty"`
 	Library string `protobuf:"bytes,4,opt,name=library,proto3" json:"library,omitempty"`
-	// Version that it acknowledged last; empty is none.
+	// The last acknowledged view version. Empty if there is none.
 	Version   string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
 	Current   bool   `protobuf:"varint,6,opt,name=current,proto3" json:"current,omitempty"`
 	Connected bool   `protobuf:"varint,7,opt,name=connected,proto3" json:"connected,omitempty"`
-	// Behind is for how long there has been a newer version; absent is current.
-	Behind *durationpb.Duration `protobuf:"bytes,8,opt,name=behind,proto3" json:"behind,omitempty"`
-	// Silent is how long nothing was heard of it.
-	Silent *durationpb.Duration `protobuf:"bytes,9,opt,name=silent,proto3" json:"silent,omitempty"`
-	// Objection says why it picks by something else than was sent.
-	Objection string `protobuf:"bytes,10,opt,name=objection,proto3" json:"objection,omitempty"`
-	// Routes is the version of the route table that a gateway serves; others have
-	// none.
+	// How long a newer version has been available. Unset if up to date.
+	Behind      *durationpb.Duration `protobuf:"bytes,8,opt,name=behind,proto3" json:"behind,omitempty"`
+	LastSeenAge *durationpb.Duration `protobuf:"bytes,9,opt,name=last_seen_age,json=lastSeenAge,proto3" json:"last_seen_age,omitempty"`
+	// Why the subscriber did not apply the view as sent. Empty if it did.
+	NackReason string `protobuf:"bytes,10,opt,name=nack_reason,json=nackReason,proto3" json:"nack_reason,omitempty"`
+	// The version of the active route table. Set only for gateways.
 	Routes string `protobuf:"bytes,12,opt,name=routes,proto3" json:"routes,omitempty"`
-	// Stands says in words how it stands, as ListRouters does, and Until until when
-	// it counts as one who may pick by an earlier view; empty: it does not.
-	Stands string `protobuf:"bytes,13,opt,name=stands,proto3" json:"stands,omitempty"`
-	Until  string `protobuf:"bytes,14,opt,name=until,proto3" json:"until,omitempty"`
-	// Refused is for how long the service's policy has refused it: it is given no
-	// view, and may still pick by the one that it holds. Absent: it does not.
-	Refused       *durationpb.Duration `protobuf:"bytes,15,opt,name=refused,proto3" json:"refused,omitempty"`
+	// Describes state, for display only.
+	Summary string `protobuf:"bytes,13,opt,name=summary,proto3" json:"summary,omitempty"`
+	// Describes how long the subscriber counts as stale. Empty if it is not stale.
+	Until string `protobuf:"bytes,14,opt,name=until,proto3" json:"until,omitempty"`
+	// How long the service's policy has denied the subscriber, which may still use its cached view.
+	// Unset if it is allowed.
+	DeniedFor     *durationpb.Duration `protobuf:"bytes,15,opt,name=denied_for,json=deniedFor,proto3" json:"denied_for,omitempty"`
 	State         SyncState            `protobuf:"varint,16,opt,name=state,proto3,enum=fairlead.v1.SyncState" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SubscriberRow) Reset() {
-	*x = SubscriberRow{}
+func (x *SubscriberStatus) Reset() {
+	*x = SubscriberStatus{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SubscriberRow) String() string {
+func (x *SubscriberStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SubscriberRow) ProtoMessage() {}
+func (*SubscriberStatus) ProtoMessage() {}
 
-func (x *SubscriberRow) ProtoReflect() protoreflect.Message {
+func (x *SubscriberStatus) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3052,110 +3048,110 @@ func (x *SubscriberRow) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SubscriberRow.ProtoReflect.Descriptor instead.
-func (*SubscriberRow) Descriptor() ([]byte, []int) {
+// Deprecated: Use SubscriberStatus.ProtoReflect.Descriptor instead.
+func (*SubscriberStatus) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{38}
 }
 
-func (x *SubscriberRow) GetRole() string {
+func (x *SubscriberStatus) GetRole() string {
 	if x != nil {
 		return x.Role
 	}
 	return ""
 }
 
-func (x *SubscriberRow) GetName() string {
+func (x *SubscriberStatus) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *SubscriberRow) GetVia() string {
+func (x *SubscriberStatus) GetVia() string {
 	if x != nil {
 		return x.Via
 	}
 	return ""
 }
 
-func (x *SubscriberRow) GetLibrary() string {
+func (x *SubscriberStatus) GetLibrary() string {
 	if x != nil {
 		return x.Library
 	}
 	return ""
 }
 
-func (x *SubscriberRow) GetVersion() string {
+func (x *SubscriberStatus) GetVersion() string {
 	if x != nil {
 		return x.Version
 	}
 	return ""
 }
 
-func (x *SubscriberRow) GetCurrent() bool {
+func (x *SubscriberStatus) GetCurrent() bool {
 	if x != nil {
 		return x.Current
 	}
 	return false
 }
 
-func (x *SubscriberRow) GetConnected() bool {
+func (x *SubscriberStatus) GetConnected() bool {
 	if x != nil {
 		return x.Connected
 	}
 	return false
 }
 
-func (x *SubscriberRow) GetBehind() *durationpb.Duration {
+func (x *SubscriberStatus) GetBehind() *durationpb.Duration {
 	if x != nil {
 		return x.Behind
 	}
 	return nil
 }
 
-func (x *SubscriberRow) GetSilent() *durationpb.Duration {
+func (x *SubscriberStatus) GetLastSeenAge() *durationpb.Duration {
 	if x != nil {
-		return x.Silent
+		return x.LastSeenAge
 	}
 	return nil
 }
 
-func (x *SubscriberRow) GetObjection() string {
+func (x *SubscriberStatus) GetNackReason() string {
 	if x != nil {
-		return x.Objection
+		return x.NackReason
 	}
 	return ""
 }
 
-func (x *SubscriberRow) GetRoutes() string {
+func (x *SubscriberStatus) GetRoutes() string {
 	if x != nil {
 		return x.Routes
 	}
 	return ""
 }
 
-func (x *SubscriberRow) GetStands() string {
+func (x *SubscriberStatus) GetSummary() string {
 	if x != nil {
-		return x.Stands
+		return x.Summary
 	}
 	return ""
 }
 
-func (x *SubscriberRow) GetUntil() string {
+func (x *SubscriberStatus) GetUntil() string {
 	if x != nil {
 		return x.Until
 	}
 	return ""
 }
 
-func (x *SubscriberRow) GetRefused() *durationpb.Duration {
+func (x *SubscriberStatus) GetDeniedFor() *durationpb.Duration {
 	if x != nil {
-		return x.Refused
+		return x.DeniedFor
 	}
 	return nil
 }
 
-func (x *SubscriberRow) GetState() SyncState {
+func (x *SubscriberStatus) GetState() SyncState {
 	if x != nil {
 		return x.State
 	}
@@ -3165,9 +3161,8 @@ func (x *SubscriberRow) GetState() SyncState {
 type ListRoutersRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Most callers that are listed, those that are behind first; 0 is 1,000, and no
-	// answer has more.
-	Most          int32 `protobuf:"varint,2,opt,name=most,proto3" json:"most,omitempty"`
+	// The maximum number of subscribers to return, stalest first. The default and maximum is 1,000.
+	Limit         int32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3209,9 +3204,9 @@ func (x *ListRoutersRequest) GetService() string {
 	return ""
 }
 
-func (x *ListRoutersRequest) GetMost() int32 {
+func (x *ListRoutersRequest) GetLimit() int32 {
 	if x != nil {
-		return x.Most
+		return x.Limit
 	}
 	return 0
 }
@@ -3219,22 +3214,23 @@ func (x *ListRoutersRequest) GetMost() int32 {
 type ListRoutersResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Plan that is in force, in words, and the table in which it was published;
-	// empty is none.
-	Plan   string `protobuf:"bytes,2,opt,name=plan,proto3" json:"plan,omitempty"`
+	// Describes the current traffic plan. Empty if there is none.
+	Plan string `protobuf:"bytes,2,opt,name=plan,proto3" json:"plan,omitempty"`
+	// The version of the route table that published the plan.
 	Routes string `protobuf:"bytes,3,opt,name=routes,proto3" json:"routes,omitempty"`
-	// View that is published; empty is none.
+	// The published version of the view. Empty if there is none.
 	View string `protobuf:"bytes,4,opt,name=view,proto3" json:"view,omitempty"`
-	// Routers are the known gateways, then callers.
+	// The known gateways, followed by the clients.
 	Routers []*Router `protobuf:"bytes,5,rep,name=routers,proto3" json:"routers,omitempty"`
-	// Callers that are connected, at control or at a relay; More are not listed.
+	// The number of clients connected to the control plane or a relay.
 	Callers int32 `protobuf:"varint,6,opt,name=callers,proto3" json:"callers,omitempty"`
-	More    int32 `protobuf:"varint,7,opt,name=more,proto3" json:"more,omitempty"`
-	// Unheard are relays that did not say who their subscribers are.
-	Unheard       []string       `protobuf:"bytes,8,rep,name=unheard,proto3" json:"unheard,omitempty"`
-	Stops         []*PendingStop `protobuf:"bytes,9,rep,name=stops,proto3" json:"stops,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The number of subscribers omitted because of the limit.
+	Omitted int32 `protobuf:"varint,7,opt,name=omitted,proto3" json:"omitted,omitempty"`
+	// Relays that did not return their subscribers.
+	UnreachableRelays []string       `protobuf:"bytes,8,rep,name=unreachable_relays,json=unreachableRelays,proto3" json:"unreachable_relays,omitempty"`
+	Stops             []*PendingStop `protobuf:"bytes,9,rep,name=stops,proto3" json:"stops,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ListRoutersResponse) Reset() {
@@ -3309,16 +3305,16 @@ func (x *ListRoutersResponse) GetCallers() int32 {
 	return 0
 }
 
-func (x *ListRoutersResponse) GetMore() int32 {
+func (x *ListRoutersResponse) GetOmitted() int32 {
 	if x != nil {
-		return x.More
+		return x.Omitted
 	}
 	return 0
 }
 
-func (x *ListRoutersResponse) GetUnheard() []string {
+func (x *ListRoutersResponse) GetUnreachableRelays() []string {
 	if x != nil {
-		return x.Unheard
+		return x.UnreachableRelays
 	}
 	return nil
 }
@@ -3330,28 +3326,25 @@ func (x *ListRoutersResponse) GetStops() []*PendingStop {
 	return nil
 }
 
-// Router is one of those who may route a service's requests.
+// Router is a gateway or client that may route a service's requests.
 type Router struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Role  string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Via is the relay that it subscribes at; empty is control.
+	// The relay that it is connected to. Empty for a direct connection.
 	Via string `protobuf:"bytes,3,opt,name=via,proto3" json:"via,omitempty"`
-	// Serves and Keeps are the tables of a gateway, in force and on its disk; empty
-	// is not known.
-	Serves string `protobuf:"bytes,4,opt,name=serves,proto3" json:"serves,omitempty"`
-	Keeps  string `protobuf:"bytes,5,opt,name=keeps,proto3" json:"keeps,omitempty"`
-	// View that it acknowledged last; empty is none.
-	View      string `protobuf:"bytes,6,opt,name=view,proto3" json:"view,omitempty"`
-	Connected bool   `protobuf:"varint,7,opt,name=connected,proto3" json:"connected,omitempty"`
-	// Silent is how long nothing was heard of it.
-	Silent *durationpb.Duration `protobuf:"bytes,8,opt,name=silent,proto3" json:"silent,omitempty"`
-	// Stands says in words how it stands.
-	Stands string `protobuf:"bytes,9,opt,name=stands,proto3" json:"stands,omitempty"`
-	// MayRoute are revisions that it may still route to, beside those in force.
+	// The versions of a gateway's active and persisted route tables. Empty if unknown.
+	Serving   string `protobuf:"bytes,4,opt,name=serving,proto3" json:"serving,omitempty"`
+	Persisted string `protobuf:"bytes,5,opt,name=persisted,proto3" json:"persisted,omitempty"`
+	// The last acknowledged view version. Empty if there is none.
+	View        string               `protobuf:"bytes,6,opt,name=view,proto3" json:"view,omitempty"`
+	Connected   bool                 `protobuf:"varint,7,opt,name=connected,proto3" json:"connected,omitempty"`
+	LastSeenAge *durationpb.Duration `protobuf:"bytes,8,opt,name=last_seen_age,json=lastSeenAge,proto3" json:"last_seen_age,omitempty"`
+	// Describes state, for display only.
+	Summary string `protobuf:"bytes,9,opt,name=summary,proto3" json:"summary,omitempty"`
+	// Revisions outside the current plan to which it may still send requests.
 	MayRoute []string `protobuf:"bytes,10,rep,name=may_route,json=mayRoute,proto3" json:"may_route,omitempty"`
-	// Until says until when it counts as one who may route otherwise than is in
-	// force; empty: it does not.
+	// Describes how long the router counts as stale. Empty if it is not stale.
 	Until         string    `protobuf:"bytes,11,opt,name=until,proto3" json:"until,omitempty"`
 	State         SyncState `protobuf:"varint,12,opt,name=state,proto3,enum=fairlead.v1.SyncState" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3409,16 +3402,16 @@ func (x *Router) GetVia() string {
 	return ""
 }
 
-func (x *Router) GetServes() string {
+func (x *Router) GetServing() string {
 	if x != nil {
-		return x.Serves
+		return x.Serving
 	}
 	return ""
 }
 
-func (x *Router) GetKeeps() string {
+func (x *Router) GetPersisted() string {
 	if x != nil {
-		return x.Keeps
+		return x.Persisted
 	}
 	return ""
 }
@@ -3437,16 +3430,16 @@ func (x *Router) GetConnected() bool {
 	return false
 }
 
-func (x *Router) GetSilent() *durationpb.Duration {
+func (x *Router) GetLastSeenAge() *durationpb.Duration {
 	if x != nil {
-		return x.Silent
+		return x.LastSeenAge
 	}
 	return nil
 }
 
-func (x *Router) GetStands() string {
+func (x *Router) GetSummary() string {
 	if x != nil {
-		return x.Stands
+		return x.Summary
 	}
 	return ""
 }
@@ -3517,18 +3510,17 @@ func (x *GetPropagationRequest) GetService() string {
 }
 
 type GetPropagationResponse struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Service   string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Published string                 `protobuf:"bytes,2,opt,name=published,proto3" json:"published,omitempty"`
-	Callers   int32                  `protobuf:"varint,3,opt,name=callers,proto3" json:"callers,omitempty"`
-	Latencies []*PropagationLatency  `protobuf:"bytes,4,rep,name=latencies,proto3" json:"latencies,omitempty"`
-	Promises  []*PropagationPromise  `protobuf:"bytes,5,rep,name=promises,proto3" json:"promises,omitempty"`
-	// Behind are callers that are not current, the longest first, ten at most.
-	Behind []*SubscriberRow `protobuf:"bytes,6,rep,name=behind,proto3" json:"behind,omitempty"`
-	// Shed is how long what takes no traffic from trouble waits now, where that is
-	// longer than it should; absent is not. Shed why says what for.
-	Shed    *durationpb.Duration `protobuf:"bytes,7,opt,name=shed,proto3" json:"shed,omitempty"`
-	ShedWhy string               `protobuf:"bytes,8,opt,name=shed_why,json=shedWhy,proto3" json:"shed_why,omitempty"`
+	state      protoimpl.MessageState  `protogen:"open.v1"`
+	Service    string                  `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Published  string                  `protobuf:"bytes,2,opt,name=published,proto3" json:"published,omitempty"`
+	Callers    int32                   `protobuf:"varint,3,opt,name=callers,proto3" json:"callers,omitempty"`
+	Latencies  []*PropagationLatency   `protobuf:"bytes,4,rep,name=latencies,proto3" json:"latencies,omitempty"`
+	Objectives []*PropagationObjective `protobuf:"bytes,5,rep,name=objectives,proto3" json:"objectives,omitempty"`
+	// Up to ten stale clients, the stalest first.
+	Behind []*SubscriberStatus `protobuf:"bytes,6,rep,name=behind,proto3" json:"behind,omitempty"`
+	// The delay that load shedding imposes on deferred changes. Unset if not shedding.
+	ShedDelay  *durationpb.Duration `protobuf:"bytes,7,opt,name=shed_delay,json=shedDelay,proto3" json:"shed_delay,omitempty"`
+	ShedReason string               `protobuf:"bytes,8,opt,name=shed_reason,json=shedReason,proto3" json:"shed_reason,omitempty"`
 	// Subscribers that lost their connection and count as stale. They are not included in callers.
 	Disconnected int32 `protobuf:"varint,9,opt,name=disconnected,proto3" json:"disconnected,omitempty"`
 	// The time until the last of them stops being counted.
@@ -3595,30 +3587,30 @@ func (x *GetPropagationResponse) GetLatencies() []*PropagationLatency {
 	return nil
 }
 
-func (x *GetPropagationResponse) GetPromises() []*PropagationPromise {
+func (x *GetPropagationResponse) GetObjectives() []*PropagationObjective {
 	if x != nil {
-		return x.Promises
+		return x.Objectives
 	}
 	return nil
 }
 
-func (x *GetPropagationResponse) GetBehind() []*SubscriberRow {
+func (x *GetPropagationResponse) GetBehind() []*SubscriberStatus {
 	if x != nil {
 		return x.Behind
 	}
 	return nil
 }
 
-func (x *GetPropagationResponse) GetShed() *durationpb.Duration {
+func (x *GetPropagationResponse) GetShedDelay() *durationpb.Duration {
 	if x != nil {
-		return x.Shed
+		return x.ShedDelay
 	}
 	return nil
 }
 
-func (x *GetPropagationResponse) GetShedWhy() string {
+func (x *GetPropagationResponse) GetShedReason() string {
 	if x != nil {
-		return x.ShedWhy
+		return x.ShedReason
 	}
 	return ""
 }
@@ -3637,16 +3629,15 @@ func (x *GetPropagationResponse) GetExpectedWithin() *durationpb.Duration {
 	return nil
 }
 
-// PropagationLatency is how long acknowledgements of one kind of change took
-// since control leads.
+// PropagationLatency is the acknowledgement latency of one kind of change in the current leadership
+// term.
 type PropagationLatency struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Kind is withdrawal, removal or addition.
+	// One of withdrawal, removal and addition.
 	Kind         string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	Acknowledged int64  `protobuf:"varint,2,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
-	// Within these times half, 99% and 99.9% came; rounded up to a bound of the
-	// histogram, and at its last bound where they took longer.
-	Half          *durationpb.Duration `protobuf:"bytes,3,opt,name=half,proto3" json:"half,omitempty"`
+	// Percentiles are rounded up to a histogram bound and capped at the last bound.
+	P50           *durationpb.Duration `protobuf:"bytes,3,opt,name=p50,proto3" json:"p50,omitempty"`
 	P99           *durationpb.Duration `protobuf:"bytes,4,opt,name=p99,proto3" json:"p99,omitempty"`
 	P999          *durationpb.Duration `protobuf:"bytes,5,opt,name=p999,proto3" json:"p999,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3697,9 +3688,9 @@ func (x *PropagationLatency) GetAcknowledged() int64 {
 	return 0
 }
 
-func (x *PropagationLatency) GetHalf() *durationpb.Duration {
+func (x *PropagationLatency) GetP50() *durationpb.Duration {
 	if x != nil {
-		return x.Half
+		return x.P50
 	}
 	return nil
 }
@@ -3718,13 +3709,13 @@ func (x *PropagationLatency) GetP999() *durationpb.Duration {
 	return nil
 }
 
-// PropagationPromise is how one was kept in the last minutes.
-type PropagationPromise struct {
+// PropagationObjective reports compliance with a propagation SLO over the last few minutes.
+type PropagationObjective struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Kind   string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	Within *durationpb.Duration   `protobuf:"bytes,2,opt,name=within,proto3" json:"within,omitempty"`
-	// Share that is promised, of those that were due.
-	Share         float64 `protobuf:"fixed64,3,opt,name=share,proto3" json:"share,omitempty"`
+	// The fraction of due acknowledgements that must arrive in time.
+	Target        float64 `protobuf:"fixed64,3,opt,name=target,proto3" json:"target,omitempty"`
 	Due           int64   `protobuf:"varint,4,opt,name=due,proto3" json:"due,omitempty"`
 	InTime        int64   `protobuf:"varint,5,opt,name=in_time,json=inTime,proto3" json:"in_time,omitempty"`
 	Missed        bool    `protobuf:"varint,6,opt,name=missed,proto3" json:"missed,omitempty"`
@@ -3732,20 +3723,20 @@ type PropagationPromise struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *PropagationPromise) Reset() {
-	*x = PropagationPromise{}
+func (x *PropagationObjective) Reset() {
+	*x = PropagationObjective{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *PropagationPromise) String() string {
+func (x *PropagationObjective) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*PropagationPromise) ProtoMessage() {}
+func (*PropagationObjective) ProtoMessage() {}
 
-func (x *PropagationPromise) ProtoReflect() protoreflect.Message {
+func (x *PropagationObjective) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3757,47 +3748,47 @@ func (x *PropagationPromise) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use PropagationPromise.ProtoReflect.Descriptor instead.
-func (*PropagationPromise) Descriptor() ([]byte, []int) {
+// Deprecated: Use PropagationObjective.ProtoReflect.Descriptor instead.
+func (*PropagationObjective) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{45}
 }
 
-func (x *PropagationPromise) GetKind() string {
+func (x *PropagationObjective) GetKind() string {
 	if x != nil {
 		return x.Kind
 	}
 	return ""
 }
 
-func (x *PropagationPromise) GetWithin() *durationpb.Duration {
+func (x *PropagationObjective) GetWithin() *durationpb.Duration {
 	if x != nil {
 		return x.Within
 	}
 	return nil
 }
 
-func (x *PropagationPromise) GetShare() float64 {
+func (x *PropagationObjective) GetTarget() float64 {
 	if x != nil {
-		return x.Share
+		return x.Target
 	}
 	return 0
 }
 
-func (x *PropagationPromise) GetDue() int64 {
+func (x *PropagationObjective) GetDue() int64 {
 	if x != nil {
 		return x.Due
 	}
 	return 0
 }
 
-func (x *PropagationPromise) GetInTime() int64 {
+func (x *PropagationObjective) GetInTime() int64 {
 	if x != nil {
 		return x.InTime
 	}
 	return 0
 }
 
-func (x *PropagationPromise) GetMissed() bool {
+func (x *PropagationObjective) GetMissed() bool {
 	if x != nil {
 		return x.Missed
 	}
@@ -3851,12 +3842,11 @@ func (x *ListFlapsRequest) GetService() string {
 type ListFlapsResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Quarantines of the history that is kept, the newest first.
+	// The quarantines in the retained history, newest first.
 	Quarantines []*Quarantine `protobuf:"bytes,2,rep,name=quarantines,proto3" json:"quarantines,omitempty"`
-	// Changes between in and out of rotation by evidence, of all instances, in
-	// the last ten minutes.
+	// How often evidence moved any instance in or out of rotation in the last ten minutes.
 	Changes int32 `protobuf:"varint,3,opt,name=changes,proto3" json:"changes,omitempty"`
-	// Observing as in ListInstancesResponse.
+	// As in ListInstancesResponse.
 	Observing     bool `protobuf:"varint,4,opt,name=observing,proto3" json:"observing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3920,17 +3910,15 @@ func (x *ListFlapsResponse) GetObserving() bool {
 	return false
 }
 
-// Quarantine holds an instance out that came and went too often.
+// Quarantine is a period for which a flapping instance is kept out of rotation.
 type Quarantine struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	At       *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
-	// Length that it was given.
-	Length *durationpb.Duration `protobuf:"bytes,3,opt,name=length,proto3" json:"length,omitempty"`
-	// In force says that it lasts still.
-	InForce bool `protobuf:"varint,4,opt,name=in_force,json=inForce,proto3" json:"in_force,omitempty"`
-	// Earned by these changes, the oldest first.
-	EarnedBy      []*Transition `protobuf:"bytes,5,rep,name=earned_by,json=earnedBy,proto3" json:"earned_by,omitempty"`
+	Duration *durationpb.Duration   `protobuf:"bytes,3,opt,name=duration,proto3" json:"duration,omitempty"`
+	Active   bool                   `protobuf:"varint,4,opt,name=active,proto3" json:"active,omitempty"`
+	// The transitions that triggered the quarantine, oldest first.
+	CausedBy      []*Transition `protobuf:"bytes,5,rep,name=caused_by,json=causedBy,proto3" json:"caused_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3979,23 +3967,23 @@ func (x *Quarantine) GetAt() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *Quarantine) GetLength() *durationpb.Duration {
+func (x *Quarantine) GetDuration() *durationpb.Duration {
 	if x != nil {
-		return x.Length
+		return x.Duration
 	}
 	return nil
 }
 
-func (x *Quarantine) GetInForce() bool {
+func (x *Quarantine) GetActive() bool {
 	if x != nil {
-		return x.InForce
+		return x.Active
 	}
 	return false
 }
 
-func (x *Quarantine) GetEarnedBy() []*Transition {
+func (x *Quarantine) GetCausedBy() []*Transition {
 	if x != nil {
-		return x.EarnedBy
+		return x.CausedBy
 	}
 	return nil
 }
@@ -4040,7 +4028,7 @@ type DiffRuntimeResponse struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Sources     []*RuntimeSource       `protobuf:"bytes,1,rep,name=sources,proto3" json:"sources,omitempty"`
 	Differences []*RuntimeDifference   `protobuf:"bytes,2,rep,name=differences,proto3" json:"differences,omitempty"`
-	// Observing as in ListInstancesResponse.
+	// As in ListInstancesResponse.
 	Observing     bool `protobuf:"varint,3,opt,name=observing,proto3" json:"observing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4097,22 +4085,21 @@ func (x *DiffRuntimeResponse) GetObserving() bool {
 	return false
 }
 
-// RuntimeSource is one authority on which instances exist.
+// RuntimeSource is the status of one source of instances.
 type RuntimeSource struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Source is the kind of authority: host, lease or external.
+	// The kind of source: host, lease or static.
 	Source string `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
-	// Name of the authority: a host's.
+	// The host name, for a host source.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Rows that it lists, and rows that the registry has of it.
-	Listed     int32 `protobuf:"varint,3,opt,name=listed,proto3" json:"listed,omitempty"`
+	// The number of instances that the source reports.
+	Listed int32 `protobuf:"varint,3,opt,name=listed,proto3" json:"listed,omitempty"`
+	// The number of the source's instances in the registry.
 	Registered int32 `protobuf:"varint,4,opt,name=registered,proto3" json:"registered,omitempty"`
-	// Lag is how old its last word is; absent when it was never heard since this
-	// control leads.
+	// The age of its last report. Unset if it has not reported in this leadership term.
 	Lag *durationpb.Duration `protobuf:"bytes,5,opt,name=lag,proto3" json:"lag,omitempty"`
-	// Answers says that its word is as fresh as it should be. One that does not
-	// answer changes nothing.
-	Answers       bool `protobuf:"varint,6,opt,name=answers,proto3" json:"answers,omitempty"`
+	// Whether its last report is recent. An unreachable source does not change the registry.
+	Reachable     bool `protobuf:"varint,6,opt,name=reachable,proto3" json:"reachable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4182,25 +4169,24 @@ func (x *RuntimeSource) GetLag() *durationpb.Duration {
 	return nil
 }
 
-func (x *RuntimeSource) GetAnswers() bool {
+func (x *RuntimeSource) GetReachable() bool {
 	if x != nil {
-		return x.Answers
+		return x.Reachable
 	}
 	return false
 }
 
-// RuntimeDifference is one instance of which authority and registry do not say
-// the same.
+// RuntimeDifference is an instance on which a source and the registry disagree.
 type RuntimeDifference struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Source   string                 `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
 	Name     string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Service  string                 `protobuf:"bytes,3,opt,name=service,proto3" json:"service,omitempty"`
 	Instance string                 `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
-	// What differs: unregistered, missing, held, or a field's name.
-	What          string `protobuf:"bytes,5,opt,name=what,proto3" json:"what,omitempty"`
-	Authority     string `protobuf:"bytes,6,opt,name=authority,proto3" json:"authority,omitempty"`
-	Registry      string `protobuf:"bytes,7,opt,name=registry,proto3" json:"registry,omitempty"`
+	// The kind of difference, such as unregistered or missing, or the name of the differing field.
+	Kind          string `protobuf:"bytes,5,opt,name=kind,proto3" json:"kind,omitempty"`
+	SourceValue   string `protobuf:"bytes,6,opt,name=source_value,json=sourceValue,proto3" json:"source_value,omitempty"`
+	RegistryValue string `protobuf:"bytes,7,opt,name=registry_value,json=registryValue,proto3" json:"registry_value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4263,23 +4249,23 @@ func (x *RuntimeDifference) GetInstance() string {
 	return ""
 }
 
-func (x *RuntimeDifference) GetWhat() string {
+func (x *RuntimeDifference) GetKind() string {
 	if x != nil {
-		return x.What
+		return x.Kind
 	}
 	return ""
 }
 
-func (x *RuntimeDifference) GetAuthority() string {
+func (x *RuntimeDifference) GetSourceValue() string {
 	if x != nil {
-		return x.Authority
+		return x.SourceValue
 	}
 	return ""
 }
 
-func (x *RuntimeDifference) GetRegistry() string {
+func (x *RuntimeDifference) GetRegistryValue() string {
 	if x != nil {
-		return x.Registry
+		return x.RegistryValue
 	}
 	return ""
 }
@@ -4288,7 +4274,7 @@ type TestContractRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Contract *HealthContract        `protobuf:"bytes,2,opt,name=contract,proto3" json:"contract,omitempty"`
-	// Since is how long ago the window begins; absent means 6 hours.
+	// How far back to replay. The default is 6 hours.
 	Since         *durationpb.Duration `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4348,29 +4334,26 @@ func (x *TestContractRequest) GetSince() *durationpb.Duration {
 type TestContractResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Condemned says that an instance would have been removed that was not, or
-	// that the fraction guard would have tripped where it did not.
-	Condemned bool                   `protobuf:"varint,2,opt,name=condemned,proto3" json:"condemned,omitempty"`
-	From      *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
-	To        *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
-	// Seconds of the window that were observed, and those of them of which
-	// nothing is retained.
-	Seconds     int32 `protobuf:"varint,5,opt,name=seconds,proto3" json:"seconds,omitempty"`
+	// The proposed contract would have caused additional removals or fraction guard trips.
+	HasRegressions bool                   `protobuf:"varint,2,opt,name=has_regressions,json=hasRegressions,proto3" json:"has_regressions,omitempty"`
+	From           *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	To             *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=to,proto3" json:"to,omitempty"`
+	// The number of observed seconds in the window.
+	Seconds int32 `protobuf:"varint,5,opt,name=seconds,proto3" json:"seconds,omitempty"`
+	// The number of those seconds for which no evidence is retained.
 	LostSeconds int32 `protobuf:"varint,6,opt,name=lost_seconds,json=lostSeconds,proto3" json:"lost_seconds,omitempty"`
-	// Recorded changes of the window, and those that the contract in force gives
-	// again over the same evidence.
-	Recorded   int32 `protobuf:"varint,7,opt,name=recorded,proto3" json:"recorded,omitempty"`
+	// The number of transitions recorded in the window.
+	Recorded int32 `protobuf:"varint,7,opt,name=recorded,proto3" json:"recorded,omitempty"`
+	// The number of those transitions that replaying the current contract reproduces.
 	Reproduced int32 `protobuf:"varint,8,opt,name=reproduced,proto3" json:"reproduced,omitempty"`
-	// Removals by the proposed contract, in order.
-	Removals []*TestedRemoval `protobuf:"bytes,9,rep,name=removals,proto3" json:"removals,omitempty"`
-	// Spared are removals by the contract in force that the proposed one would
-	// not have made.
-	Spared []*TestedRemoval `protobuf:"bytes,10,rep,name=spared,proto3" json:"spared,omitempty"`
-	Trips  []*TestedTrip    `protobuf:"bytes,11,rep,name=trips,proto3" json:"trips,omitempty"`
-	// Dangerous says why the contract would be refused; empty if it would not.
-	Dangerous string `protobuf:"bytes,12,opt,name=dangerous,proto3" json:"dangerous,omitempty"`
-	// Inconclusive says why too little was replayed for what would not have
-	// happened to be known; empty where it was enough.
+	// The removals under the proposed contract, oldest first.
+	Removals []*ReplayedRemoval `protobuf:"bytes,9,rep,name=removals,proto3" json:"removals,omitempty"`
+	// The removals under the current contract that the proposed one avoids.
+	AvoidedRemovals []*ReplayedRemoval   `protobuf:"bytes,10,rep,name=avoided_removals,json=avoidedRemovals,proto3" json:"avoided_removals,omitempty"`
+	Trips           []*ReplayedGuardTrip `protobuf:"bytes,11,rep,name=trips,proto3" json:"trips,omitempty"`
+	// Why SetContract would reject the contract. Empty if it is safe.
+	UnsafeReason string `protobuf:"bytes,12,opt,name=unsafe_reason,json=unsafeReason,proto3" json:"unsafe_reason,omitempty"`
+	// Why there is too little evidence to rule out regressions. Empty if there is enough.
 	Inconclusive  string `protobuf:"bytes,13,opt,name=inconclusive,proto3" json:"inconclusive,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4413,9 +4396,9 @@ func (x *TestContractResponse) GetService() string {
 	return ""
 }
 
-func (x *TestContractResponse) GetCondemned() bool {
+func (x *TestContractResponse) GetHasRegressions() bool {
 	if x != nil {
-		return x.Condemned
+		return x.HasRegressions
 	}
 	return false
 }
@@ -4462,30 +4445,30 @@ func (x *TestContractResponse) GetReproduced() int32 {
 	return 0
 }
 
-func (x *TestContractResponse) GetRemovals() []*TestedRemoval {
+func (x *TestContractResponse) GetRemovals() []*ReplayedRemoval {
 	if x != nil {
 		return x.Removals
 	}
 	return nil
 }
 
-func (x *TestContractResponse) GetSpared() []*TestedRemoval {
+func (x *TestContractResponse) GetAvoidedRemovals() []*ReplayedRemoval {
 	if x != nil {
-		return x.Spared
+		return x.AvoidedRemovals
 	}
 	return nil
 }
 
-func (x *TestContractResponse) GetTrips() []*TestedTrip {
+func (x *TestContractResponse) GetTrips() []*ReplayedGuardTrip {
 	if x != nil {
 		return x.Trips
 	}
 	return nil
 }
 
-func (x *TestContractResponse) GetDangerous() string {
+func (x *TestContractResponse) GetUnsafeReason() string {
 	if x != nil {
-		return x.Dangerous
+		return x.UnsafeReason
 	}
 	return ""
 }
@@ -4497,32 +4480,32 @@ func (x *TestContractResponse) GetInconclusive() string {
 	return ""
 }
 
-type TestedRemoval struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
-	At       *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
-	Rule     string                 `protobuf:"bytes,3,opt,name=rule,proto3" json:"rule,omitempty"`
-	Why      string                 `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"`
-	// AlsoInForce says that the contract in force does so too, within a minute.
-	AlsoInForce   bool `protobuf:"varint,5,opt,name=also_in_force,json=alsoInForce,proto3" json:"also_in_force,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+type ReplayedRemoval struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Instance    string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
+	At          *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=at,proto3" json:"at,omitempty"`
+	Rule        string                 `protobuf:"bytes,3,opt,name=rule,proto3" json:"rule,omitempty"`
+	Explanation string                 `protobuf:"bytes,4,opt,name=explanation,proto3" json:"explanation,omitempty"`
+	// The current contract causes the same removal within a minute.
+	AlsoUnderCurrent bool `protobuf:"varint,5,opt,name=also_under_current,json=alsoUnderCurrent,proto3" json:"also_under_current,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
-func (x *TestedRemoval) Reset() {
-	*x = TestedRemoval{}
+func (x *ReplayedRemoval) Reset() {
+	*x = ReplayedRemoval{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TestedRemoval) String() string {
+func (x *ReplayedRemoval) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TestedRemoval) ProtoMessage() {}
+func (*ReplayedRemoval) ProtoMessage() {}
 
-func (x *TestedRemoval) ProtoReflect() protoreflect.Message {
+func (x *ReplayedRemoval) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4534,74 +4517,74 @@ func (x *TestedRemoval) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TestedRemoval.ProtoReflect.Descriptor instead.
-func (*TestedRemoval) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReplayedRemoval.ProtoReflect.Descriptor instead.
+func (*ReplayedRemoval) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{55}
 }
 
-func (x *TestedRemoval) GetInstance() string {
+func (x *ReplayedRemoval) GetInstance() string {
 	if x != nil {
 		return x.Instance
 	}
 	return ""
 }
 
-func (x *TestedRemoval) GetAt() *timestamppb.Timestamp {
+func (x *ReplayedRemoval) GetAt() *timestamppb.Timestamp {
 	if x != nil {
 		return x.At
 	}
 	return nil
 }
 
-func (x *TestedRemoval) GetRule() string {
+func (x *ReplayedRemoval) GetRule() string {
 	if x != nil {
 		return x.Rule
 	}
 	return ""
 }
 
-func (x *TestedRemoval) GetWhy() string {
+func (x *ReplayedRemoval) GetExplanation() string {
 	if x != nil {
-		return x.Why
+		return x.Explanation
 	}
 	return ""
 }
 
-func (x *TestedRemoval) GetAlsoInForce() bool {
+func (x *ReplayedRemoval) GetAlsoUnderCurrent() bool {
 	if x != nil {
-		return x.AlsoInForce
+		return x.AlsoUnderCurrent
 	}
 	return false
 }
 
-// TestedTrip is the fraction guard's, which would have disregarded health.
-type TestedTrip struct {
+// ReplayedGuardTrip is a fraction guard trip that the proposed contract would have caused.
+type ReplayedGuardTrip struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	At    *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
 	Group string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
-	// Zone; empty where small zones are pooled.
-	Zone          string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
-	InRotation    int32  `protobuf:"varint,4,opt,name=in_rotation,json=inRotation,proto3" json:"in_rotation,omitempty"`
-	Counted       int32  `protobuf:"varint,5,opt,name=counted,proto3" json:"counted,omitempty"`
-	AlsoInForce   bool   `protobuf:"varint,6,opt,name=also_in_force,json=alsoInForce,proto3" json:"also_in_force,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Empty if small zones are pooled.
+	Zone             string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
+	InRotation       int32  `protobuf:"varint,4,opt,name=in_rotation,json=inRotation,proto3" json:"in_rotation,omitempty"`
+	Counted          int32  `protobuf:"varint,5,opt,name=counted,proto3" json:"counted,omitempty"`
+	AlsoUnderCurrent bool   `protobuf:"varint,6,opt,name=also_under_current,json=alsoUnderCurrent,proto3" json:"also_under_current,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
-func (x *TestedTrip) Reset() {
-	*x = TestedTrip{}
+func (x *ReplayedGuardTrip) Reset() {
+	*x = ReplayedGuardTrip{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TestedTrip) String() string {
+func (x *ReplayedGuardTrip) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TestedTrip) ProtoMessage() {}
+func (*ReplayedGuardTrip) ProtoMessage() {}
 
-func (x *TestedTrip) ProtoReflect() protoreflect.Message {
+func (x *ReplayedGuardTrip) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4613,75 +4596,75 @@ func (x *TestedTrip) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TestedTrip.ProtoReflect.Descriptor instead.
-func (*TestedTrip) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReplayedGuardTrip.ProtoReflect.Descriptor instead.
+func (*ReplayedGuardTrip) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{56}
 }
 
-func (x *TestedTrip) GetAt() *timestamppb.Timestamp {
+func (x *ReplayedGuardTrip) GetAt() *timestamppb.Timestamp {
 	if x != nil {
 		return x.At
 	}
 	return nil
 }
 
-func (x *TestedTrip) GetGroup() string {
+func (x *ReplayedGuardTrip) GetGroup() string {
 	if x != nil {
 		return x.Group
 	}
 	return ""
 }
 
-func (x *TestedTrip) GetZone() string {
+func (x *ReplayedGuardTrip) GetZone() string {
 	if x != nil {
 		return x.Zone
 	}
 	return ""
 }
 
-func (x *TestedTrip) GetInRotation() int32 {
+func (x *ReplayedGuardTrip) GetInRotation() int32 {
 	if x != nil {
 		return x.InRotation
 	}
 	return 0
 }
 
-func (x *TestedTrip) GetCounted() int32 {
+func (x *ReplayedGuardTrip) GetCounted() int32 {
 	if x != nil {
 		return x.Counted
 	}
 	return 0
 }
 
-func (x *TestedTrip) GetAlsoInForce() bool {
+func (x *ReplayedGuardTrip) GetAlsoUnderCurrent() bool {
 	if x != nil {
-		return x.AlsoInForce
+		return x.AlsoUnderCurrent
 	}
 	return false
 }
 
-type SetExternalRequest struct {
+type SetStaticServiceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Endpoints     []*ExternalEndpoint    `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
+	Endpoints     []*StaticEndpoint      `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SetExternalRequest) Reset() {
-	*x = SetExternalRequest{}
+func (x *SetStaticServiceRequest) Reset() {
+	*x = SetStaticServiceRequest{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SetExternalRequest) String() string {
+func (x *SetStaticServiceRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SetExternalRequest) ProtoMessage() {}
+func (*SetStaticServiceRequest) ProtoMessage() {}
 
-func (x *SetExternalRequest) ProtoReflect() protoreflect.Message {
+func (x *SetStaticServiceRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4693,46 +4676,46 @@ func (x *SetExternalRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SetExternalRequest.ProtoReflect.Descriptor instead.
-func (*SetExternalRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use SetStaticServiceRequest.ProtoReflect.Descriptor instead.
+func (*SetStaticServiceRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{57}
 }
 
-func (x *SetExternalRequest) GetService() string {
+func (x *SetStaticServiceRequest) GetService() string {
 	if x != nil {
 		return x.Service
 	}
 	return ""
 }
 
-func (x *SetExternalRequest) GetEndpoints() []*ExternalEndpoint {
+func (x *SetStaticServiceRequest) GetEndpoints() []*StaticEndpoint {
 	if x != nil {
 		return x.Endpoints
 	}
 	return nil
 }
 
-type SetExternalResponse struct {
+type SetStaticServiceResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	External      *External              `protobuf:"bytes,1,opt,name=external,proto3" json:"external,omitempty"`
+	Service       *StaticService         `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SetExternalResponse) Reset() {
-	*x = SetExternalResponse{}
+func (x *SetStaticServiceResponse) Reset() {
+	*x = SetStaticServiceResponse{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SetExternalResponse) String() string {
+func (x *SetStaticServiceResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SetExternalResponse) ProtoMessage() {}
+func (*SetStaticServiceResponse) ProtoMessage() {}
 
-func (x *SetExternalResponse) ProtoReflect() protoreflect.Message {
+func (x *SetStaticServiceResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4744,38 +4727,38 @@ func (x *SetExternalResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SetExternalResponse.ProtoReflect.Descriptor instead.
-func (*SetExternalResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use SetStaticServiceResponse.ProtoReflect.Descriptor instead.
+func (*SetStaticServiceResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{58}
 }
 
-func (x *SetExternalResponse) GetExternal() *External {
+func (x *SetStaticServiceResponse) GetService() *StaticService {
 	if x != nil {
-		return x.External
+		return x.Service
 	}
 	return nil
 }
 
-type ListExternalsRequest struct {
+type ListStaticServicesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ListExternalsRequest) Reset() {
-	*x = ListExternalsRequest{}
+func (x *ListStaticServicesRequest) Reset() {
+	*x = ListStaticServicesRequest{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ListExternalsRequest) String() string {
+func (x *ListStaticServicesRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ListExternalsRequest) ProtoMessage() {}
+func (*ListStaticServicesRequest) ProtoMessage() {}
 
-func (x *ListExternalsRequest) ProtoReflect() protoreflect.Message {
+func (x *ListStaticServicesRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4787,32 +4770,32 @@ func (x *ListExternalsRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ListExternalsRequest.ProtoReflect.Descriptor instead.
-func (*ListExternalsRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use ListStaticServicesRequest.ProtoReflect.Descriptor instead.
+func (*ListStaticServicesRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{59}
 }
 
-type ListExternalsResponse struct {
+type ListStaticServicesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Externals     []*External            `protobuf:"bytes,1,rep,name=externals,proto3" json:"externals,omitempty"`
+	Services      []*StaticService       `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ListExternalsResponse) Reset() {
-	*x = ListExternalsResponse{}
+func (x *ListStaticServicesResponse) Reset() {
+	*x = ListStaticServicesResponse{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ListExternalsResponse) String() string {
+func (x *ListStaticServicesResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ListExternalsResponse) ProtoMessage() {}
+func (*ListStaticServicesResponse) ProtoMessage() {}
 
-func (x *ListExternalsResponse) ProtoReflect() protoreflect.Message {
+func (x *ListStaticServicesResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4824,42 +4807,42 @@ func (x *ListExternalsResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ListExternalsResponse.ProtoReflect.Descriptor instead.
-func (*ListExternalsResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use ListStaticServicesResponse.ProtoReflect.Descriptor instead.
+func (*ListStaticServicesResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{60}
 }
 
-func (x *ListExternalsResponse) GetExternals() []*External {
+func (x *ListStaticServicesResponse) GetServices() []*StaticService {
 	if x != nil {
-		return x.Externals
+		return x.Services
 	}
 	return nil
 }
 
-// External is a service of somebody else's: its health is unknown but for what
-// becomes of calls to it.
-type External struct {
+// StaticService is a third-party service with a fixed list of endpoints. Request outcomes are its
+// only health signal.
+type StaticService struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Endpoints     []*ExternalEndpoint    `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
+	Endpoints     []*StaticEndpoint      `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *External) Reset() {
-	*x = External{}
+func (x *StaticService) Reset() {
+	*x = StaticService{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *External) String() string {
+func (x *StaticService) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*External) ProtoMessage() {}
+func (*StaticService) ProtoMessage() {}
 
-func (x *External) ProtoReflect() protoreflect.Message {
+func (x *StaticService) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4871,50 +4854,50 @@ func (x *External) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use External.ProtoReflect.Descriptor instead.
-func (*External) Descriptor() ([]byte, []int) {
+// Deprecated: Use StaticService.ProtoReflect.Descriptor instead.
+func (*StaticService) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{61}
 }
 
-func (x *External) GetService() string {
+func (x *StaticService) GetService() string {
 	if x != nil {
 		return x.Service
 	}
 	return ""
 }
 
-func (x *External) GetEndpoints() []*ExternalEndpoint {
+func (x *StaticService) GetEndpoints() []*StaticEndpoint {
 	if x != nil {
 		return x.Endpoints
 	}
 	return nil
 }
 
-type ExternalEndpoint struct {
+type StaticEndpoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Address is host:port, or a URL.
+	// A host:port pair or a URL.
 	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Zone    string `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	// Id is given when it is declared.
+	// Assigned by the server.
 	Id            string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ExternalEndpoint) Reset() {
-	*x = ExternalEndpoint{}
+func (x *StaticEndpoint) Reset() {
+	*x = StaticEndpoint{}
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ExternalEndpoint) String() string {
+func (x *StaticEndpoint) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ExternalEndpoint) ProtoMessage() {}
+func (*StaticEndpoint) ProtoMessage() {}
 
-func (x *ExternalEndpoint) ProtoReflect() protoreflect.Message {
+func (x *StaticEndpoint) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_discovery_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4926,26 +4909,26 @@ func (x *ExternalEndpoint) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ExternalEndpoint.ProtoReflect.Descriptor instead.
-func (*ExternalEndpoint) Descriptor() ([]byte, []int) {
+// Deprecated: Use StaticEndpoint.ProtoReflect.Descriptor instead.
+func (*StaticEndpoint) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_discovery_proto_rawDescGZIP(), []int{62}
 }
 
-func (x *ExternalEndpoint) GetAddress() string {
+func (x *StaticEndpoint) GetAddress() string {
 	if x != nil {
 		return x.Address
 	}
 	return ""
 }
 
-func (x *ExternalEndpoint) GetZone() string {
+func (x *StaticEndpoint) GetZone() string {
 	if x != nil {
 		return x.Zone
 	}
 	return ""
 }
 
-func (x *ExternalEndpoint) GetId() string {
+func (x *StaticEndpoint) GetId() string {
 	if x != nil {
 		return x.Id
 	}
@@ -5000,7 +4983,7 @@ type GetPolicyResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Policy  *ServicePolicy         `protobuf:"bytes,2,opt,name=policy,proto3" json:"policy,omitempty"`
-	// Declared says that it is the service's own, and not the default.
+	// False if the service uses the default policy.
 	Declared      bool `protobuf:"varint,3,opt,name=declared,proto3" json:"declared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5061,7 +5044,7 @@ type SetPolicyRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Policy  *ServicePolicy         `protobuf:"bytes,2,opt,name=policy,proto3" json:"policy,omitempty"`
-	// Force takes a policy that is dangerous, though not one that is wrong.
+	// Accepts an unsafe policy. An invalid policy is still rejected.
 	Force         bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5162,18 +5145,17 @@ func (x *SetPolicyResponse) GetPolicy() *ServicePolicy {
 	return nil
 }
 
-// ServicePolicy is what an owner decides about a service, beside what shall run
-// and how its health is read. What is not said is as in the default.
+// ServicePolicy holds a service's metadata and its routing and access settings. Unset fields use
+// the defaults.
 type ServicePolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Owner string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
-	// ZonePolicy is prefer, where callers pick from their own zone while it has
-	// room, or any.
+	// Either prefer (clients use their own zone while it has capacity) or any.
 	ZonePolicy string       `protobuf:"bytes,2,opt,name=zone_policy,json=zonePolicy,proto3" json:"zone_policy,omitempty"`
 	Guard      *GuardPolicy `protobuf:"bytes,3,opt,name=guard,proto3" json:"guard,omitempty"`
-	// Ramp in place of the health contract's; absent leaves it to that.
+	// If set, overrides the ramp of the health contract.
 	Ramp *RampPolicy `protobuf:"bytes,4,opt,name=ramp,proto3" json:"ramp,omitempty"`
-	// Allowed callers, ROLE/NAME or ROLE/*; none is everyone.
+	// Each entry is ROLE/NAME or ROLE/*. An empty list allows all callers.
 	AllowedCallers []string `protobuf:"bytes,5,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
 	// One of http (the default), http2, grpc and tcp. The gateway carries only http.
 	Protocol string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
@@ -5262,13 +5244,13 @@ func (x *ServicePolicy) GetLabels() map[string]string {
 	return nil
 }
 
-// GuardPolicy is the fraction guard: what happens where health would leave too
-// little of a request group in a zone.
+// GuardPolicy configures the fraction guard, which trips when too few instances of a request group
+// are healthy in a zone.
 type GuardPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Fraction of the counted instances, between 0.1 and 1.
+	// The minimum healthy fraction, from 0.1 to 1.
 	Fraction *float64 `protobuf:"fixed64,1,opt,name=fraction,proto3,oneof" json:"fraction,omitempty"`
-	// Mode is serve-all, hold (a person decides) or honour.
+	// One of serve-all, hold (an operator decides) and honour.
 	Mode          string `protobuf:"bytes,2,opt,name=mode,proto3" json:"mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5320,9 +5302,9 @@ func (x *GuardPolicy) GetMode() string {
 
 type RampPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Seconds to full weight: 0 is none, else at least 60.
+	// The time to reach full weight: 0 to disable slow start, or at least 60.
 	Seconds int32 `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"`
-	// Steps are shares of the weight, rising to 1; none are the platform's.
+	// Fractions of the full weight, increasing to 1. Empty selects the default steps.
 	Steps         []float64 `protobuf:"fixed64,2,rep,packed,name=steps,proto3" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5375,11 +5357,11 @@ func (x *RampPolicy) GetSteps() []float64 {
 type DecideGuardRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Group and zone of the trip; empty is every one that waits.
+	// The group and zone of the guard. Empty selects all guards that await a decision.
 	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	Zone  string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
-	// Accept follows health: what it keeps out is withdrawn. Otherwise what was
-	// in rotation stays. Either holds until the trip is over.
+	// If true, unhealthy instances are withdrawn. Otherwise they stay in rotation. The decision
+	// applies until the guard resets.
 	Accept        bool `protobuf:"varint,4,opt,name=accept,proto3" json:"accept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5672,25 +5654,27 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\n" +
 	"\x1bfairlead/v1/discovery.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"0\n" +
 	"\x14ListInstancesRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xf1\x01\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xef\x01\n" +
 	"\x15ListInstancesResponse\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12;\n" +
-	"\tinstances\x18\x02 \x03(\v2\x1d.fairlead.v1.InstanceStandingR\tinstances\x12\x1c\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
+	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceHealthR\tinstances\x12\x1c\n" +
 	"\tobserving\x18\x03 \x01(\bR\tobserving\x12/\n" +
 	"\x06guards\x18\x04 \x03(\v2\x17.fairlead.v1.GuardStateR\x06guards\x122\n" +
-	"\x06health\x18\x05 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"\xea\x01\n" +
+	"\x06health\x18\x05 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"\x8a\x02\n" +
 	"\n" +
 	"GuardState\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x12\n" +
 	"\x04mode\x18\x03 \x01(\tR\x04mode\x12\x18\n" +
-	"\acounted\x18\x04 \x01(\x05R\acounted\x12\x0e\n" +
-	"\x02in\x18\x05 \x01(\x05R\x02in\x12\x16\n" +
+	"\acounted\x18\x04 \x01(\x05R\acounted\x12\x1f\n" +
+	"\vin_rotation\x18\x05 \x01(\x05R\n" +
+	"inRotation\x12\x16\n" +
 	"\x06served\x18\x06 \x01(\x05R\x06served\x12\x1a\n" +
-	"\bdecision\x18\a \x01(\tR\bdecision\x12\x0e\n" +
-	"\x02by\x18\b \x01(\tR\x02by\x120\n" +
-	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xac\x03\n" +
-	"\x10InstanceStanding\x12\x0e\n" +
+	"\bdecision\x18\a \x01(\tR\bdecision\x12\x1d\n" +
+	"\n" +
+	"decided_by\x18\b \x01(\tR\tdecidedBy\x120\n" +
+	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xaa\x03\n" +
+	"\x0eInstanceHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
 	"\x04slot\x18\x03 \x01(\tR\x04slot\x12\x12\n" +
@@ -5707,23 +5691,23 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\n" +
 	"confidence\x18\r \x01(\v2\x17.fairlead.v1.ConfidenceR\n" +
 	"confidence\x12)\n" +
-	"\x10host_unreachable\x18\x0e \x01(\bR\x0fhostUnreachable\"k\n" +
+	"\x10host_unreachable\x18\x0e \x01(\bR\x0fhostUnreachable\"z\n" +
 	"\n" +
-	"Confidence\x12\x14\n" +
-	"\x05heard\x18\x01 \x03(\tR\x05heard\x12\x1a\n" +
+	"Confidence\x12#\n" +
+	"\rfresh_classes\x18\x01 \x03(\tR\ffreshClasses\x12\x1a\n" +
 	"\bdeclared\x18\x02 \x01(\x05R\bdeclared\x12+\n" +
 	"\x03age\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03age\"N\n" +
 	"\x16ExplainInstanceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
-	"\binstance\x18\x02 \x01(\tR\binstance\"\xe5\x03\n" +
+	"\binstance\x18\x02 \x01(\tR\binstance\"\xf6\x03\n" +
 	"\x17ExplainInstanceResponse\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
-	"\binstance\x18\x02 \x01(\v2\x1d.fairlead.v1.InstanceStandingR\binstance\x12\x10\n" +
-	"\x03why\x18\x03 \x01(\tR\x03why\x12\x1a\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
+	"\binstance\x18\x02 \x01(\v2\x1b.fairlead.v1.InstanceHealthR\binstance\x12 \n" +
+	"\vexplanation\x18\x03 \x01(\tR\vexplanation\x12\x1a\n" +
 	"\bevidence\x18\x04 \x03(\tR\bevidence\x12\x12\n" +
 	"\x04next\x18\x05 \x01(\tR\x04next\x12\x12\n" +
-	"\x04view\x18\x06 \x01(\tR\x04view\x12:\n" +
-	"\fview_holders\x18\a \x03(\v2\x17.fairlead.v1.ViewHolderR\vviewHolders\x12/\n" +
+	"\x04view\x18\x06 \x01(\tR\x04view\x12=\n" +
+	"\vsubscribers\x18\a \x03(\v2\x1b.fairlead.v1.ViewSubscriberR\vsubscribers\x12/\n" +
 	"\x06guards\x18\b \x03(\v2\x17.fairlead.v1.GuardStateR\x06guards\x12>\n" +
 	"\rrequest_stats\x18\t \x01(\v2\x19.fairlead.v1.RequestStatsR\frequestStats\x12G\n" +
 	"\x10evidence_summary\x18\n" +
@@ -5738,16 +5722,16 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x16ListTransitionsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\tR\binstance\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\x05R\x05limit\"\xa5\x01\n" +
+	"\x05limit\x18\x03 \x01(\x05R\x05limit\"\xb8\x01\n" +
 	"\x17ListTransitionsResponse\x129\n" +
 	"\vtransitions\x18\x01 \x03(\v2\x17.fairlead.v1.TransitionR\vtransitions\x125\n" +
-	"\bpolicies\x18\x02 \x03(\v2\x19.fairlead.v1.PolicyChangeR\bpolicies\x12\x18\n" +
-	"\amissing\x18\x03 \x01(\tR\amissing\"\x92\x01\n" +
+	"\bpolicies\x18\x02 \x03(\v2\x19.fairlead.v1.PolicyChangeR\bpolicies\x12+\n" +
+	"\x11incomplete_reason\x18\x03 \x01(\tR\x10incompleteReason\"\x9a\x01\n" +
 	"\fPolicyChange\x12*\n" +
-	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x0e\n" +
-	"\x02by\x18\x02 \x01(\tR\x02by\x12\x12\n" +
-	"\x04what\x18\x03 \x01(\tR\x04what\x122\n" +
-	"\achanges\x18\x04 \x03(\v2\x18.fairlead.v1.FieldChangeR\achanges\"\x88\x02\n" +
+	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x16\n" +
+	"\x06author\x18\x02 \x01(\tR\x06author\x12\x12\n" +
+	"\x04kind\x18\x03 \x01(\tR\x04kind\x122\n" +
+	"\achanges\x18\x04 \x03(\v2\x18.fairlead.v1.FieldChangeR\achanges\"\x98\x02\n" +
 	"\n" +
 	"Transition\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x1a\n" +
@@ -5755,8 +5739,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x04from\x18\x03 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\tR\x02to\x12\x12\n" +
 	"\x04rule\x18\x05 \x01(\tR\x04rule\x12\x16\n" +
-	"\x06weight\x18\x06 \x01(\x01R\x06weight\x12\x10\n" +
-	"\x03why\x18\a \x01(\tR\x03why\x12\x1a\n" +
+	"\x06weight\x18\x06 \x01(\x01R\x06weight\x12 \n" +
+	"\vexplanation\x18\a \x01(\tR\vexplanation\x12\x1a\n" +
 	"\bevidence\x18\b \x03(\tR\bevidence\x12 \n" +
 	"\vquarantined\x18\t \x01(\bR\vquarantined\x12\x12\n" +
 	"\x04late\x18\n" +
@@ -5771,164 +5755,164 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
 	"\bcontract\x18\x02 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\"N\n" +
 	"\x13SetContractResponse\x127\n" +
-	"\bcontract\x18\x01 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\"\xa4\a\n" +
+	"\bcontract\x18\x01 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\"\xfd\b\n" +
 	"\x0eHealthContract\x124\n" +
 	"\aprofile\x18\x01 \x01(\v2\x1a.fairlead.v1.HealthProfileR\aprofile\x12*\n" +
 	"\x0eprobe_interval\x18\x02 \x01(\x05H\x00R\rprobeInterval\x88\x01\x01\x12 \n" +
-	"\thalf_life\x18\x03 \x01(\x05H\x01R\bhalfLife\x88\x01\x01\x12'\n" +
-	"\rout_by_probes\x18\x04 \x01(\x01H\x02R\voutByProbes\x88\x01\x01\x12+\n" +
-	"\x0fout_by_outcomes\x18\x05 \x01(\x01H\x03R\routByOutcomes\x88\x01\x01\x12\"\n" +
-	"\n" +
-	"degrade_at\x18\x06 \x01(\x01H\x04R\tdegradeAt\x88\x01\x01\x12\x13\n" +
-	"\x02in\x18\a \x01(\x01H\x05R\x02in\x88\x01\x01\x12\x19\n" +
-	"\x05worse\x18\b \x01(\x01H\x06R\x05worse\x88\x01\x01\x12&\n" +
-	"\freturn_after\x18\t \x01(\x05H\aR\vreturnAfter\x88\x01\x01\x12#\n" +
-	"\n" +
-	"sufficient\x18\n" +
-	" \x01(\rH\bR\n" +
-	"sufficient\x88\x01\x01\x12&\n" +
-	"\fsilent_after\x18\v \x01(\x05H\tR\vsilentAfter\x88\x01\x01\x12(\n" +
-	"\rsilence_fails\x18\f \x01(\bH\n" +
-	"R\fsilenceFails\x88\x01\x01\x12\x17\n" +
+	"\thalf_life\x18\x03 \x01(\x05H\x01R\bhalfLife\x88\x01\x01\x12;\n" +
+	"\x17probe_failure_threshold\x18\x04 \x01(\x01H\x02R\x15probeFailureThreshold\x88\x01\x01\x125\n" +
+	"\x14error_rate_threshold\x18\x05 \x01(\x01H\x03R\x12errorRateThreshold\x88\x01\x01\x122\n" +
+	"\x12degraded_threshold\x18\x06 \x01(\x01H\x04R\x11degradedThreshold\x88\x01\x01\x122\n" +
+	"\x12recovery_threshold\x18\a \x01(\x01H\x05R\x11recoveryThreshold\x88\x01\x01\x12*\n" +
+	"\x0eoutlier_margin\x18\b \x01(\x01H\x06R\routlierMargin\x88\x01\x01\x12,\n" +
+	"\x0frecovery_period\x18\t \x01(\x05H\aR\x0erecoveryPeriod\x88\x01\x01\x121\n" +
+	"\x12min_request_volume\x18\n" +
+	" \x01(\rH\bR\x10minRequestVolume\x88\x01\x01\x12$\n" +
+	"\vstale_after\x18\v \x01(\x05H\tR\n" +
+	"staleAfter\x88\x01\x01\x12+\n" +
+	"\x0ffail_when_stale\x18\f \x01(\bH\n" +
+	"R\rfailWhenStale\x88\x01\x01\x12\x17\n" +
 	"\x04ramp\x18\r \x01(\x05H\vR\x04ramp\x88\x01\x01\x12A\n" +
 	"\fdependencies\x18\x0e \x03(\v2\x1d.fairlead.v1.HealthDependencyR\fdependencies\x12.\n" +
-	"\x05check\x18\x0f \x01(\v2\x18.fairlead.v1.HealthCheckR\x05check\x12+\n" +
-	"\x0fleast_by_probes\x18\x10 \x01(\x01H\fR\rleastByProbes\x88\x01\x01\x12/\n" +
-	"\x11least_by_outcomes\x18\x11 \x01(\x01H\rR\x0fleastByOutcomes\x88\x01\x01B\x11\n" +
+	"\x05check\x18\x0f \x01(\v2\x18.fairlead.v1.HealthCheckR\x05check\x12A\n" +
+	"\x1bmin_weight_on_probe_failure\x18\x10 \x01(\x01H\fR\x17minWeightOnProbeFailure\x88\x01\x01\x124\n" +
+	"\x14min_weight_on_errors\x18\x11 \x01(\x01H\rR\x11minWeightOnErrors\x88\x01\x01B\x11\n" +
 	"\x0f_probe_intervalB\f\n" +
 	"\n" +
-	"_half_lifeB\x10\n" +
-	"\x0e_out_by_probesB\x12\n" +
-	"\x10_out_by_outcomesB\r\n" +
-	"\v_degrade_atB\x05\n" +
-	"\x03_inB\b\n" +
-	"\x06_worseB\x0f\n" +
-	"\r_return_afterB\r\n" +
-	"\v_sufficientB\x0f\n" +
-	"\r_silent_afterB\x10\n" +
-	"\x0e_silence_failsB\a\n" +
-	"\x05_rampB\x12\n" +
-	"\x10_least_by_probesB\x14\n" +
-	"\x12_least_by_outcomes\"5\n" +
+	"_half_lifeB\x1a\n" +
+	"\x18_probe_failure_thresholdB\x17\n" +
+	"\x15_error_rate_thresholdB\x15\n" +
+	"\x13_degraded_thresholdB\x15\n" +
+	"\x13_recovery_thresholdB\x11\n" +
+	"\x0f_outlier_marginB\x12\n" +
+	"\x10_recovery_periodB\x15\n" +
+	"\x13_min_request_volumeB\x0e\n" +
+	"\f_stale_afterB\x12\n" +
+	"\x10_fail_when_staleB\a\n" +
+	"\x05_rampB\x1e\n" +
+	"\x1c_min_weight_on_probe_failureB\x17\n" +
+	"\x15_min_weight_on_errors\"5\n" +
 	"\vHealthCheck\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\"U\n" +
 	"\rHealthProfile\x12\x14\n" +
 	"\x05probe\x18\x01 \x01(\bR\x05probe\x12\x12\n" +
 	"\x04self\x18\x02 \x01(\bR\x04self\x12\x1a\n" +
-	"\boutcomes\x18\x03 \x01(\bR\boutcomes\"l\n" +
+	"\boutcomes\x18\x03 \x01(\bR\boutcomes\"f\n" +
 	"\x10HealthDependency\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\tauthority\x18\x02 \x01(\tR\tauthority\x12\x1b\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06effect\x18\x02 \x01(\tR\x06effect\x12\x1b\n" +
 	"\x06shared\x18\x03 \x01(\bH\x00R\x06shared\x88\x01\x01B\t\n" +
 	"\a_shared\"\x14\n" +
-	"\x12ListProbersRequest\"\x86\x01\n" +
+	"\x12ListProbersRequest\"\x84\x01\n" +
 	"\x13ListProbersResponse\x123\n" +
 	"\aprobers\x18\x01 \x03(\v2\x19.fairlead.v1.ProberStatusR\aprobers\x12\x1c\n" +
-	"\tobserving\x18\x02 \x01(\bR\tobserving\x12\x1c\n" +
-	"\tunwatched\x18\x03 \x01(\x05R\tunwatched\"\x91\x03\n" +
+	"\tobserving\x18\x02 \x01(\bR\tobserving\x12\x1a\n" +
+	"\bunprobed\x18\x03 \x01(\x05R\bunprobed\"\xd8\x03\n" +
 	"\fProberStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x1c\n" +
-	"\tconnected\x18\x03 \x01(\bR\tconnected\x121\n" +
-	"\x06silent\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06silent\x12\x18\n" +
-	"\atargets\x18\x05 \x01(\x05R\atargets\x12\x1a\n" +
-	"\bborrowed\x18\x06 \x01(\x05R\bborrowed\x12\x1e\n" +
+	"\tconnected\x18\x03 \x01(\bR\tconnected\x12=\n" +
+	"\rlast_seen_age\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\vlastSeenAge\x12\x18\n" +
+	"\atargets\x18\x05 \x01(\x05R\atargets\x12,\n" +
+	"\x12cross_zone_targets\x18\x06 \x01(\x05R\x10crossZoneTargets\x12\x1e\n" +
 	"\n" +
 	"assignment\x18\a \x01(\x04R\n" +
-	"assignment\x121\n" +
-	"\x06looked\x18\b \x01(\v2\x19.google.protobuf.DurationR\x06looked\x12\x12\n" +
-	"\x04gone\x18\t \x01(\bR\x04gone\x12\x18\n" +
+	"assignment\x12?\n" +
+	"\x0elast_probe_age\x18\b \x01(\v2\x19.google.protobuf.DurationR\flastProbeAge\x12\x18\n" +
+	"\aexpired\x18\t \x01(\bR\aexpired\x12\x18\n" +
 	"\asuspect\x18\n" +
 	" \x01(\bR\asuspect\x12?\n" +
-	"\rsuspect_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\fsuspectSince\x12\x10\n" +
-	"\x03why\x18\f \x01(\tR\x03why\"H\n" +
-	"\x13PrepareDrillRequest\x121\n" +
-	"\x06length\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06length\"\x93\x01\n" +
-	"\x14PrepareDrillResponse\x121\n" +
-	"\x06length\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06length\x12\x18\n" +
-	"\aparties\x18\x02 \x01(\x05R\aparties\x12.\n" +
-	"\x06doubts\x18\x03 \x03(\v2\x16.fairlead.v1.ConditionR\x06doubts\"F\n" +
-	"\x11StartDrillRequest\x121\n" +
-	"\x06length\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06length\">\n" +
+	"\rsuspect_since\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\fsuspectSince\x12%\n" +
+	"\x0esuspect_reason\x18\f \x01(\tR\rsuspectReason\"L\n" +
+	"\x13PrepareDrillRequest\x125\n" +
+	"\bduration\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\bduration\"\xa5\x01\n" +
+	"\x14PrepareDrillResponse\x125\n" +
+	"\bduration\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\bduration\x12\"\n" +
+	"\fparticipants\x18\x02 \x01(\x05R\fparticipants\x122\n" +
+	"\bwarnings\x18\x03 \x03(\v2\x16.fairlead.v1.ConditionR\bwarnings\"J\n" +
+	"\x11StartDrillRequest\x125\n" +
+	"\bduration\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\bduration\">\n" +
 	"\x12StartDrillResponse\x12(\n" +
 	"\x05drill\x18\x01 \x01(\v2\x12.fairlead.v1.DrillR\x05drill\"\x11\n" +
 	"\x0fGetDrillRequest\"<\n" +
 	"\x10GetDrillResponse\x12(\n" +
-	"\x05drill\x18\x01 \x01(\v2\x12.fairlead.v1.DrillR\x05drill\"\x11\n" +
-	"\x0fEndDrillRequest\"\x12\n" +
-	"\x10EndDrillResponse\"\xd1\x03\n" +
+	"\x05drill\x18\x01 \x01(\v2\x12.fairlead.v1.DrillR\x05drill\"\x12\n" +
+	"\x10StopDrillRequest\"\x13\n" +
+	"\x11StopDrillResponse\"\x92\x04\n" +
 	"\x05Drill\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12*\n" +
-	"\x02at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x121\n" +
-	"\x06length\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06length\x123\n" +
+	"\x02at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x125\n" +
+	"\bduration\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\bduration\x123\n" +
 	"\aelapsed\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\aelapsed\x12\x18\n" +
-	"\aaborted\x18\x06 \x01(\bR\aaborted\x12\x18\n" +
-	"\aparties\x18\a \x01(\x05R\aparties\x12\x12\n" +
-	"\x04back\x18\b \x01(\x05R\x04back\x12-\n" +
-	"\x05named\x18\t \x03(\v2\x17.fairlead.v1.DrillPartyR\x05named\x123\n" +
+	"\aaborted\x18\x06 \x01(\bR\aaborted\x12\"\n" +
+	"\fparticipants\x18\a \x01(\x05R\fparticipants\x12 \n" +
+	"\vreconnected\x18\b \x01(\x05R\vreconnected\x12N\n" +
+	"\x13participant_details\x18\t \x03(\v2\x1d.fairlead.v1.DrillParticipantR\x12participantDetails\x123\n" +
 	"\averdict\x18\n" +
-	" \x01(\v2\x19.fairlead.v1.DrillVerdictR\averdict\x12.\n" +
-	"\x06doubts\x18\v \x03(\v2\x16.fairlead.v1.ConditionR\x06doubts\x122\n" +
-	"\arouters\x18\f \x03(\v2\x18.fairlead.v1.DrillRouterR\arouters\"\x96\x02\n" +
+	" \x01(\v2\x19.fairlead.v1.DrillVerdictR\averdict\x122\n" +
+	"\bwarnings\x18\v \x03(\v2\x16.fairlead.v1.ConditionR\bwarnings\x122\n" +
+	"\arouters\x18\f \x03(\v2\x18.fairlead.v1.DrillRouterR\arouters\"\xaa\x02\n" +
 	"\vDrillRouter\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
 	"\x06before\x18\x03 \x01(\x05R\x06before\x12\x14\n" +
 	"\x05after\x18\x04 \x01(\x05R\x05after\x12\x1a\n" +
 	"\bservices\x18\x05 \x01(\x05R\bservices\x12\x18\n" +
-	"\acurrent\x18\x06 \x01(\x05R\acurrent\x12\x16\n" +
-	"\x06serves\x18\a \x01(\tR\x06serves\x121\n" +
-	"\x06silent\x18\b \x01(\v2\x19.google.protobuf.DurationR\x06silent\x120\n" +
-	"\aagainst\x18\t \x03(\v2\x16.fairlead.v1.ConditionR\aagainst\"\xc0\x02\n" +
+	"\acurrent\x18\x06 \x01(\x05R\acurrent\x12\x18\n" +
+	"\aserving\x18\a \x01(\tR\aserving\x12=\n" +
+	"\rlast_seen_age\x18\b \x01(\v2\x19.google.protobuf.DurationR\vlastSeenAge\x126\n" +
 	"\n" +
-	"DrillParty\x12\x12\n" +
+	"violations\x18\t \x03(\v2\x16.fairlead.v1.ConditionR\n" +
+	"violations\"\xf3\x02\n" +
+	"\x10DrillParticipant\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
-	"\x04back\x18\x03 \x01(\bR\x04back\x128\n" +
-	"\n" +
-	"back_after\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\tbackAfter\x12-\n" +
-	"\x04away\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04away\x12\x14\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12 \n" +
+	"\vreconnected\x18\x03 \x01(\bR\vreconnected\x12F\n" +
+	"\x11reconnected_after\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x10reconnectedAfter\x12D\n" +
+	"\x10disconnected_for\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x0fdisconnectedFor\x12\x14\n" +
 	"\x05calls\x18\x06 \x01(\x04R\x05calls\x12\x16\n" +
 	"\x06failed\x18\a \x01(\x04R\x06failed\x12\x1e\n" +
 	"\n" +
 	"unroutable\x18\b \x01(\x04R\n" +
-	"unroutable\x12!\n" +
-	"\fstarted_anew\x18\t \x01(\bR\vstartedAnew\x12\x1c\n" +
-	"\telsewhere\x18\n" +
-	" \x01(\bR\telsewhere\"\x83\x03\n" +
-	"\fDrillVerdict\x12\x12\n" +
-	"\x04held\x18\x01 \x01(\bR\x04held\x120\n" +
-	"\aagainst\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\aagainst\x12,\n" +
+	"unroutable\x12\x1c\n" +
+	"\trestarted\x18\t \x01(\bR\trestarted\x12\x1b\n" +
+	"\tvia_relay\x18\n" +
+	" \x01(\bR\bviaRelay\"\xc9\x03\n" +
+	"\fDrillVerdict\x12\x16\n" +
+	"\x06passed\x18\x01 \x01(\bR\x06passed\x126\n" +
+	"\n" +
+	"violations\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\n" +
+	"violations\x12,\n" +
 	"\x05notes\x18\x03 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\x12\x14\n" +
 	"\x05calls\x18\x04 \x01(\x04R\x05calls\x12\x16\n" +
 	"\x06failed\x18\x05 \x01(\x04R\x06failed\x12\x1e\n" +
 	"\n" +
 	"unroutable\x18\x06 \x01(\x04R\n" +
-	"unroutable\x121\n" +
-	"\x06oldest\x18\a \x01(\v2\x19.google.protobuf.DurationR\x06oldest\x125\n" +
-	"\breturned\x18\b \x01(\v2\x19.google.protobuf.DurationR\breturned\x12\x14\n" +
-	"\x05asked\x18\t \x01(\x05R\x05asked\x121\n" +
-	"\x06silent\x18\n" +
-	" \x01(\v2\x19.google.protobuf.DurationR\x06silent\"F\n" +
+	"unroutable\x12>\n" +
+	"\rmax_staleness\x18\a \x01(\v2\x19.google.protobuf.DurationR\fmaxStaleness\x12>\n" +
+	"\rrecovery_time\x18\b \x01(\v2\x19.google.protobuf.DurationR\frecoveryTime\x12'\n" +
+	"\x0frouters_checked\x18\t \x01(\x05R\x0eroutersChecked\x12D\n" +
+	"\x11max_last_seen_age\x18\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\x0emaxLastSeenAge\"H\n" +
 	"\x16ListSubscribersRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
-	"\x04most\x18\x02 \x01(\x05R\x04most\"\xa7\x02\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\x05R\x05limit\"\xcb\x02\n" +
 	"\x17ListSubscribersResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1c\n" +
 	"\tpublished\x18\x02 \x01(\tR\tpublished\x12\x18\n" +
-	"\acallers\x18\x03 \x01(\x05R\acallers\x124\n" +
-	"\bversions\x18\x04 \x03(\v2\x18.fairlead.v1.HeldVersionR\bversions\x12<\n" +
-	"\vsubscribers\x18\x05 \x03(\v2\x1a.fairlead.v1.SubscriberRowR\vsubscribers\x12\x12\n" +
-	"\x04more\x18\x06 \x01(\x05R\x04more\x12\x18\n" +
-	"\aunheard\x18\a \x03(\tR\aunheard\x12\x18\n" +
-	"\arefused\x18\b \x01(\x05R\arefused\"t\n" +
-	"\vHeldVersion\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\tR\aversion\x12\x18\n" +
-	"\aholders\x18\x02 \x01(\x05R\aholders\x121\n" +
-	"\x06behind\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x06behind\"\xe2\x03\n" +
-	"\rSubscriberRow\x12\x12\n" +
+	"\acallers\x18\x03 \x01(\x05R\acallers\x12<\n" +
+	"\bversions\x18\x04 \x03(\v2 .fairlead.v1.AcknowledgedVersionR\bversions\x12?\n" +
+	"\vsubscribers\x18\x05 \x03(\v2\x1d.fairlead.v1.SubscriberStatusR\vsubscribers\x12\x18\n" +
+	"\aomitted\x18\x06 \x01(\x05R\aomitted\x12-\n" +
+	"\x12unreachable_relays\x18\a \x03(\tR\x11unreachableRelays\x12\x16\n" +
+	"\x06denied\x18\b \x01(\x05R\x06denied\"\x84\x01\n" +
+	"\x13AcknowledgedVersion\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\tR\aversion\x12 \n" +
+	"\vsubscribers\x18\x02 \x01(\x05R\vsubscribers\x121\n" +
+	"\x06behind\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x06behind\"\xfb\x03\n" +
+	"\x10SubscriberStatus\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03via\x18\x03 \x01(\tR\x03via\x12\x18\n" +
@@ -5936,66 +5920,72 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\aversion\x18\x05 \x01(\tR\aversion\x12\x18\n" +
 	"\acurrent\x18\x06 \x01(\bR\acurrent\x12\x1c\n" +
 	"\tconnected\x18\a \x01(\bR\tconnected\x121\n" +
-	"\x06behind\x18\b \x01(\v2\x19.google.protobuf.DurationR\x06behind\x121\n" +
-	"\x06silent\x18\t \x01(\v2\x19.google.protobuf.DurationR\x06silent\x12\x1c\n" +
-	"\tobjection\x18\n" +
-	" \x01(\tR\tobjection\x12\x16\n" +
-	"\x06routes\x18\f \x01(\tR\x06routes\x12\x16\n" +
-	"\x06stands\x18\r \x01(\tR\x06stands\x12\x14\n" +
-	"\x05until\x18\x0e \x01(\tR\x05until\x123\n" +
-	"\arefused\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\arefused\x12,\n" +
-	"\x05state\x18\x10 \x01(\x0e2\x16.fairlead.v1.SyncStateR\x05state\"B\n" +
+	"\x06behind\x18\b \x01(\v2\x19.google.protobuf.DurationR\x06behind\x12=\n" +
+	"\rlast_seen_age\x18\t \x01(\v2\x19.google.protobuf.DurationR\vlastSeenAge\x12\x1f\n" +
+	"\vnack_reason\x18\n" +
+	" \x01(\tR\n" +
+	"nackReason\x12\x16\n" +
+	"\x06routes\x18\f \x01(\tR\x06routes\x12\x18\n" +
+	"\asummary\x18\r \x01(\tR\asummary\x12\x14\n" +
+	"\x05until\x18\x0e \x01(\tR\x05until\x128\n" +
+	"\n" +
+	"denied_for\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\tdeniedFor\x12,\n" +
+	"\x05state\x18\x10 \x01(\x0e2\x16.fairlead.v1.SyncStateR\x05state\"D\n" +
 	"\x12ListRoutersRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
-	"\x04most\x18\x02 \x01(\x05R\x04most\"\x96\x02\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\x05R\x05limit\"\xb1\x02\n" +
 	"\x13ListRoutersResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
 	"\x04plan\x18\x02 \x01(\tR\x04plan\x12\x16\n" +
 	"\x06routes\x18\x03 \x01(\tR\x06routes\x12\x12\n" +
 	"\x04view\x18\x04 \x01(\tR\x04view\x12-\n" +
 	"\arouters\x18\x05 \x03(\v2\x13.fairlead.v1.RouterR\arouters\x12\x18\n" +
-	"\acallers\x18\x06 \x01(\x05R\acallers\x12\x12\n" +
-	"\x04more\x18\a \x01(\x05R\x04more\x12\x18\n" +
-	"\aunheard\x18\b \x03(\tR\aunheard\x12.\n" +
-	"\x05stops\x18\t \x03(\v2\x18.fairlead.v1.PendingStopR\x05stops\"\xce\x02\n" +
+	"\acallers\x18\x06 \x01(\x05R\acallers\x12\x18\n" +
+	"\aomitted\x18\a \x01(\x05R\aomitted\x12-\n" +
+	"\x12unreachable_relays\x18\b \x03(\tR\x11unreachableRelays\x12.\n" +
+	"\x05stops\x18\t \x03(\v2\x18.fairlead.v1.PendingStopR\x05stops\"\xe6\x02\n" +
 	"\x06Router\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03via\x18\x03 \x01(\tR\x03via\x12\x16\n" +
-	"\x06serves\x18\x04 \x01(\tR\x06serves\x12\x14\n" +
-	"\x05keeps\x18\x05 \x01(\tR\x05keeps\x12\x12\n" +
+	"\x03via\x18\x03 \x01(\tR\x03via\x12\x18\n" +
+	"\aserving\x18\x04 \x01(\tR\aserving\x12\x1c\n" +
+	"\tpersisted\x18\x05 \x01(\tR\tpersisted\x12\x12\n" +
 	"\x04view\x18\x06 \x01(\tR\x04view\x12\x1c\n" +
-	"\tconnected\x18\a \x01(\bR\tconnected\x121\n" +
-	"\x06silent\x18\b \x01(\v2\x19.google.protobuf.DurationR\x06silent\x12\x16\n" +
-	"\x06stands\x18\t \x01(\tR\x06stands\x12\x1b\n" +
+	"\tconnected\x18\a \x01(\bR\tconnected\x12=\n" +
+	"\rlast_seen_age\x18\b \x01(\v2\x19.google.protobuf.DurationR\vlastSeenAge\x12\x18\n" +
+	"\asummary\x18\t \x01(\tR\asummary\x12\x1b\n" +
 	"\tmay_route\x18\n" +
 	" \x03(\tR\bmayRoute\x12\x14\n" +
 	"\x05until\x18\v \x01(\tR\x05until\x12,\n" +
 	"\x05state\x18\f \x01(\x0e2\x16.fairlead.v1.SyncStateR\x05state\"1\n" +
 	"\x15GetPropagationRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xcc\x03\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xe6\x03\n" +
 	"\x16GetPropagationResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1c\n" +
 	"\tpublished\x18\x02 \x01(\tR\tpublished\x12\x18\n" +
 	"\acallers\x18\x03 \x01(\x05R\acallers\x12=\n" +
-	"\tlatencies\x18\x04 \x03(\v2\x1f.fairlead.v1.PropagationLatencyR\tlatencies\x12;\n" +
-	"\bpromises\x18\x05 \x03(\v2\x1f.fairlead.v1.PropagationPromiseR\bpromises\x122\n" +
-	"\x06behind\x18\x06 \x03(\v2\x1a.fairlead.v1.SubscriberRowR\x06behind\x12-\n" +
-	"\x04shed\x18\a \x01(\v2\x19.google.protobuf.DurationR\x04shed\x12\x19\n" +
-	"\bshed_why\x18\b \x01(\tR\ashedWhy\x12\"\n" +
+	"\tlatencies\x18\x04 \x03(\v2\x1f.fairlead.v1.PropagationLatencyR\tlatencies\x12A\n" +
+	"\n" +
+	"objectives\x18\x05 \x03(\v2!.fairlead.v1.PropagationObjectiveR\n" +
+	"objectives\x125\n" +
+	"\x06behind\x18\x06 \x03(\v2\x1d.fairlead.v1.SubscriberStatusR\x06behind\x128\n" +
+	"\n" +
+	"shed_delay\x18\a \x01(\v2\x19.google.protobuf.DurationR\tshedDelay\x12\x1f\n" +
+	"\vshed_reason\x18\b \x01(\tR\n" +
+	"shedReason\x12\"\n" +
 	"\fdisconnected\x18\t \x01(\x05R\fdisconnected\x12B\n" +
 	"\x0fexpected_within\x18\n" +
-	" \x01(\v2\x19.google.protobuf.DurationR\x0eexpectedWithin\"\xd7\x01\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\x0eexpectedWithin\"\xd5\x01\n" +
 	"\x12PropagationLatency\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\"\n" +
-	"\facknowledged\x18\x02 \x01(\x03R\facknowledged\x12-\n" +
-	"\x04half\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04half\x12+\n" +
+	"\facknowledged\x18\x02 \x01(\x03R\facknowledged\x12+\n" +
+	"\x03p50\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
 	"\x03p99\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p99\x12-\n" +
-	"\x04p999\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04p999\"\xb4\x01\n" +
-	"\x12PropagationPromise\x12\x12\n" +
+	"\x04p999\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04p999\"\xb8\x01\n" +
+	"\x14PropagationObjective\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x121\n" +
-	"\x06within\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06within\x12\x14\n" +
-	"\x05share\x18\x03 \x01(\x01R\x05share\x12\x10\n" +
+	"\x06within\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06within\x12\x16\n" +
+	"\x06target\x18\x03 \x01(\x01R\x06target\x12\x10\n" +
 	"\x03due\x18\x04 \x01(\x03R\x03due\x12\x17\n" +
 	"\ain_time\x18\x05 \x01(\x03R\x06inTime\x12\x16\n" +
 	"\x06missed\x18\x06 \x01(\bR\x06missed\",\n" +
@@ -6005,19 +5995,19 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
 	"\vquarantines\x18\x02 \x03(\v2\x17.fairlead.v1.QuarantineR\vquarantines\x12\x18\n" +
 	"\achanges\x18\x03 \x01(\x05R\achanges\x12\x1c\n" +
-	"\tobserving\x18\x04 \x01(\bR\tobserving\"\xd8\x01\n" +
+	"\tobserving\x18\x04 \x01(\bR\tobserving\"\xd9\x01\n" +
 	"\n" +
 	"Quarantine\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12*\n" +
-	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x121\n" +
-	"\x06length\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x06length\x12\x19\n" +
-	"\bin_force\x18\x04 \x01(\bR\ainForce\x124\n" +
-	"\tearned_by\x18\x05 \x03(\v2\x17.fairlead.v1.TransitionR\bearnedBy\"\x14\n" +
+	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x125\n" +
+	"\bduration\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\bduration\x12\x16\n" +
+	"\x06active\x18\x04 \x01(\bR\x06active\x124\n" +
+	"\tcaused_by\x18\x05 \x03(\v2\x17.fairlead.v1.TransitionR\bcausedBy\"\x14\n" +
 	"\x12DiffRuntimeRequest\"\xab\x01\n" +
 	"\x13DiffRuntimeResponse\x124\n" +
 	"\asources\x18\x01 \x03(\v2\x1a.fairlead.v1.RuntimeSourceR\asources\x12@\n" +
 	"\vdifferences\x18\x02 \x03(\v2\x1e.fairlead.v1.RuntimeDifferenceR\vdifferences\x12\x1c\n" +
-	"\tobserving\x18\x03 \x01(\bR\tobserving\"\xba\x01\n" +
+	"\tobserving\x18\x03 \x01(\bR\tobserving\"\xbe\x01\n" +
 	"\rRuntimeSource\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -6025,23 +6015,23 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\n" +
 	"registered\x18\x04 \x01(\x05R\n" +
 	"registered\x12+\n" +
-	"\x03lag\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x18\n" +
-	"\aanswers\x18\x06 \x01(\bR\aanswers\"\xc3\x01\n" +
+	"\x03lag\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03lag\x12\x1c\n" +
+	"\treachable\x18\x06 \x01(\bR\treachable\"\xd3\x01\n" +
 	"\x11RuntimeDifference\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aservice\x18\x03 \x01(\tR\aservice\x12\x1a\n" +
 	"\binstance\x18\x04 \x01(\tR\binstance\x12\x12\n" +
-	"\x04what\x18\x05 \x01(\tR\x04what\x12\x1c\n" +
-	"\tauthority\x18\x06 \x01(\tR\tauthority\x12\x1a\n" +
-	"\bregistry\x18\a \x01(\tR\bregistry\"\x99\x01\n" +
+	"\x04kind\x18\x05 \x01(\tR\x04kind\x12!\n" +
+	"\fsource_value\x18\x06 \x01(\tR\vsourceValue\x12%\n" +
+	"\x0eregistry_value\x18\a \x01(\tR\rregistryValue\"\x99\x01\n" +
 	"\x13TestContractRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x127\n" +
 	"\bcontract\x18\x02 \x01(\v2\x1b.fairlead.v1.HealthContractR\bcontract\x12/\n" +
-	"\x05since\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05since\"\x80\x04\n" +
+	"\x05since\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05since\"\xb0\x04\n" +
 	"\x14TestContractResponse\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1c\n" +
-	"\tcondemned\x18\x02 \x01(\bR\tcondemned\x12.\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12'\n" +
+	"\x0fhas_regressions\x18\x02 \x01(\bR\x0ehasRegressions\x12.\n" +
 	"\x04from\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
 	"\x02to\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x18\n" +
 	"\aseconds\x18\x05 \x01(\x05R\aseconds\x12!\n" +
@@ -6049,40 +6039,39 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\brecorded\x18\a \x01(\x05R\brecorded\x12\x1e\n" +
 	"\n" +
 	"reproduced\x18\b \x01(\x05R\n" +
-	"reproduced\x126\n" +
-	"\bremovals\x18\t \x03(\v2\x1a.fairlead.v1.TestedRemovalR\bremovals\x122\n" +
-	"\x06spared\x18\n" +
-	" \x03(\v2\x1a.fairlead.v1.TestedRemovalR\x06spared\x12-\n" +
-	"\x05trips\x18\v \x03(\v2\x17.fairlead.v1.TestedTripR\x05trips\x12\x1c\n" +
-	"\tdangerous\x18\f \x01(\tR\tdangerous\x12\"\n" +
-	"\finconclusive\x18\r \x01(\tR\finconclusive\"\xa1\x01\n" +
-	"\rTestedRemoval\x12\x1a\n" +
+	"reproduced\x128\n" +
+	"\bremovals\x18\t \x03(\v2\x1c.fairlead.v1.ReplayedRemovalR\bremovals\x12G\n" +
+	"\x10avoided_removals\x18\n" +
+	" \x03(\v2\x1c.fairlead.v1.ReplayedRemovalR\x0favoidedRemovals\x124\n" +
+	"\x05trips\x18\v \x03(\v2\x1e.fairlead.v1.ReplayedGuardTripR\x05trips\x12#\n" +
+	"\runsafe_reason\x18\f \x01(\tR\funsafeReason\x12\"\n" +
+	"\finconclusive\x18\r \x01(\tR\finconclusive\"\xbd\x01\n" +
+	"\x0fReplayedRemoval\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12*\n" +
 	"\x02at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x12\n" +
-	"\x04rule\x18\x03 \x01(\tR\x04rule\x12\x10\n" +
-	"\x03why\x18\x04 \x01(\tR\x03why\x12\"\n" +
-	"\ralso_in_force\x18\x05 \x01(\bR\valsoInForce\"\xc1\x01\n" +
-	"\n" +
-	"TestedTrip\x12*\n" +
+	"\x04rule\x18\x03 \x01(\tR\x04rule\x12 \n" +
+	"\vexplanation\x18\x04 \x01(\tR\vexplanation\x12,\n" +
+	"\x12also_under_current\x18\x05 \x01(\bR\x10alsoUnderCurrent\"\xd2\x01\n" +
+	"\x11ReplayedGuardTrip\x12*\n" +
 	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1f\n" +
 	"\vin_rotation\x18\x04 \x01(\x05R\n" +
 	"inRotation\x12\x18\n" +
-	"\acounted\x18\x05 \x01(\x05R\acounted\x12\"\n" +
-	"\ralso_in_force\x18\x06 \x01(\bR\valsoInForce\"k\n" +
-	"\x12SetExternalRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12;\n" +
-	"\tendpoints\x18\x02 \x03(\v2\x1d.fairlead.v1.ExternalEndpointR\tendpoints\"H\n" +
-	"\x13SetExternalResponse\x121\n" +
-	"\bexternal\x18\x01 \x01(\v2\x15.fairlead.v1.ExternalR\bexternal\"\x16\n" +
-	"\x14ListExternalsRequest\"L\n" +
-	"\x15ListExternalsResponse\x123\n" +
-	"\texternals\x18\x01 \x03(\v2\x15.fairlead.v1.ExternalR\texternals\"a\n" +
-	"\bExternal\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12;\n" +
-	"\tendpoints\x18\x02 \x03(\v2\x1d.fairlead.v1.ExternalEndpointR\tendpoints\"P\n" +
-	"\x10ExternalEndpoint\x12\x18\n" +
+	"\acounted\x18\x05 \x01(\x05R\acounted\x12,\n" +
+	"\x12also_under_current\x18\x06 \x01(\bR\x10alsoUnderCurrent\"n\n" +
+	"\x17SetStaticServiceRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
+	"\tendpoints\x18\x02 \x03(\v2\x1b.fairlead.v1.StaticEndpointR\tendpoints\"P\n" +
+	"\x18SetStaticServiceResponse\x124\n" +
+	"\aservice\x18\x01 \x01(\v2\x1a.fairlead.v1.StaticServiceR\aservice\"\x1b\n" +
+	"\x19ListStaticServicesRequest\"T\n" +
+	"\x1aListStaticServicesResponse\x126\n" +
+	"\bservices\x18\x01 \x03(\v2\x1a.fairlead.v1.StaticServiceR\bservices\"d\n" +
+	"\rStaticService\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
+	"\tendpoints\x18\x02 \x03(\v2\x1b.fairlead.v1.StaticEndpointR\tendpoints\"N\n" +
+	"\x0eStaticEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\",\n" +
@@ -6151,7 +6140,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x17SYNC_STATE_DISCONNECTED\x10\x03\x12\x17\n" +
 	"\x13SYNC_STATE_REJECTED\x10\x04\x12\x15\n" +
 	"\x11SYNC_STATE_DENIED\x10\x05\x12\x16\n" +
-	"\x12SYNC_STATE_DRIFTED\x10\x062\xe7\r\n" +
+	"\x12SYNC_STATE_DRIFTED\x10\x062\x88\x0e\n" +
 	"\x13DiscoveryAPIService\x12V\n" +
 	"\rListInstances\x12!.fairlead.v1.ListInstancesRequest\x1a\".fairlead.v1.ListInstancesResponse\x12\\\n" +
 	"\x0fExplainInstance\x12#.fairlead.v1.ExplainInstanceRequest\x1a$.fairlead.v1.ExplainInstanceResponse\x12\\\n" +
@@ -6161,9 +6150,9 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\vListProbers\x12\x1f.fairlead.v1.ListProbersRequest\x1a .fairlead.v1.ListProbersResponse\x12J\n" +
 	"\tListFlaps\x12\x1d.fairlead.v1.ListFlapsRequest\x1a\x1e.fairlead.v1.ListFlapsResponse\x12P\n" +
 	"\vDiffRuntime\x12\x1f.fairlead.v1.DiffRuntimeRequest\x1a .fairlead.v1.DiffRuntimeResponse\x12S\n" +
-	"\fTestContract\x12 .fairlead.v1.TestContractRequest\x1a!.fairlead.v1.TestContractResponse\x12P\n" +
-	"\vSetExternal\x12\x1f.fairlead.v1.SetExternalRequest\x1a .fairlead.v1.SetExternalResponse\x12V\n" +
-	"\rListExternals\x12!.fairlead.v1.ListExternalsRequest\x1a\".fairlead.v1.ListExternalsResponse\x12J\n" +
+	"\fTestContract\x12 .fairlead.v1.TestContractRequest\x1a!.fairlead.v1.TestContractResponse\x12_\n" +
+	"\x10SetStaticService\x12$.fairlead.v1.SetStaticServiceRequest\x1a%.fairlead.v1.SetStaticServiceResponse\x12e\n" +
+	"\x12ListStaticServices\x12&.fairlead.v1.ListStaticServicesRequest\x1a'.fairlead.v1.ListStaticServicesResponse\x12J\n" +
 	"\tGetPolicy\x12\x1d.fairlead.v1.GetPolicyRequest\x1a\x1e.fairlead.v1.GetPolicyResponse\x12J\n" +
 	"\tSetPolicy\x12\x1d.fairlead.v1.SetPolicyRequest\x1a\x1e.fairlead.v1.SetPolicyResponse\x12P\n" +
 	"\vDecideGuard\x12\x1f.fairlead.v1.DecideGuardRequest\x1a .fairlead.v1.DecideGuardResponse\x12\\\n" +
@@ -6173,8 +6162,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\fPrepareDrill\x12 .fairlead.v1.PrepareDrillRequest\x1a!.fairlead.v1.PrepareDrillResponse\x12M\n" +
 	"\n" +
 	"StartDrill\x12\x1e.fairlead.v1.StartDrillRequest\x1a\x1f.fairlead.v1.StartDrillResponse\x12G\n" +
-	"\bGetDrill\x12\x1c.fairlead.v1.GetDrillRequest\x1a\x1d.fairlead.v1.GetDrillResponse\x12G\n" +
-	"\bEndDrill\x12\x1c.fairlead.v1.EndDrillRequest\x1a\x1d.fairlead.v1.EndDrillResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\bGetDrill\x12\x1c.fairlead.v1.GetDrillRequest\x1a\x1d.fairlead.v1.GetDrillResponse\x12J\n" +
+	"\tStopDrill\x12\x1d.fairlead.v1.StopDrillRequest\x1a\x1e.fairlead.v1.StopDrillResponseBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_discovery_proto_rawDescOnce sync.Once
@@ -6191,99 +6180,99 @@ func file_fairlead_v1_discovery_proto_rawDescGZIP() []byte {
 var file_fairlead_v1_discovery_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_fairlead_v1_discovery_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_fairlead_v1_discovery_proto_goTypes = []any{
-	(SyncState)(0),                  // 0: fairlead.v1.SyncState
-	(*ListInstancesRequest)(nil),    // 1: fairlead.v1.ListInstancesRequest
-	(*ListInstancesResponse)(nil),   // 2: fairlead.v1.ListInstancesResponse
-	(*GuardState)(nil),              // 3: fairlead.v1.GuardState
-	(*InstanceStanding)(nil),        // 4: fairlead.v1.InstanceStanding
-	(*Confidence)(nil),              // 5: fairlead.v1.Confidence
-	(*ExplainInstanceRequest)(nil),  // 6: fairlead.v1.ExplainInstanceRequest
-	(*ExplainInstanceResponse)(nil), // 7: fairlead.v1.ExplainInstanceResponse
-	(*RequestStats)(nil),            // 8: fairlead.v1.RequestStats
-	(*ListTransitionsRequest)(nil),  // 9: fairlead.v1.ListTransitionsRequest
-	(*ListTransitionsResponse)(nil), // 10: fairlead.v1.ListTransitionsResponse
-	(*PolicyChange)(nil),            // 11: fairlead.v1.PolicyChange
-	(*Transition)(nil),              // 12: fairlead.v1.Transition
-	(*GetContractRequest)(nil),      // 13: fairlead.v1.GetContractRequest
-	(*GetContractResponse)(nil),     // 14: fairlead.v1.GetContractResponse
-	(*SetContractRequest)(nil),      // 15: fairlead.v1.SetContractRequest
-	(*SetContractResponse)(nil),     // 16: fairlead.v1.SetContractResponse
-	(*HealthContract)(nil),          // 17: fairlead.v1.HealthContract
-	(*HealthCheck)(nil),             // 18: fairlead.v1.HealthCheck
-	(*HealthProfile)(nil),           // 19: fairlead.v1.HealthProfile
-	(*HealthDependency)(nil),        // 20: fairlead.v1.HealthDependency
-	(*ListProbersRequest)(nil),      // 21: fairlead.v1.ListProbersRequest
-	(*ListProbersResponse)(nil),     // 22: fairlead.v1.ListProbersResponse
-	(*ProberStatus)(nil),            // 23: fairlead.v1.ProberStatus
-	(*PrepareDrillRequest)(nil),     // 24: fairlead.v1.PrepareDrillRequest
-	(*PrepareDrillResponse)(nil),    // 25: fairlead.v1.PrepareDrillResponse
-	(*StartDrillRequest)(nil),       // 26: fairlead.v1.StartDrillRequest
-	(*StartDrillResponse)(nil),      // 27: fairlead.v1.StartDrillResponse
-	(*GetDrillRequest)(nil),         // 28: fairlead.v1.GetDrillRequest
-	(*GetDrillResponse)(nil),        // 29: fairlead.v1.GetDrillResponse
-	(*EndDrillRequest)(nil),         // 30: fairlead.v1.EndDrillRequest
-	(*EndDrillResponse)(nil),        // 31: fairlead.v1.EndDrillResponse
-	(*Drill)(nil),                   // 32: fairlead.v1.Drill
-	(*DrillRouter)(nil),             // 33: fairlead.v1.DrillRouter
-	(*DrillParty)(nil),              // 34: fairlead.v1.DrillParty
-	(*DrillVerdict)(nil),            // 35: fairlead.v1.DrillVerdict
-	(*ListSubscribersRequest)(nil),  // 36: fairlead.v1.ListSubscribersRequest
-	(*ListSubscribersResponse)(nil), // 37: fairlead.v1.ListSubscribersResponse
-	(*HeldVersion)(nil),             // 38: fairlead.v1.HeldVersion
-	(*SubscriberRow)(nil),           // 39: fairlead.v1.SubscriberRow
-	(*ListRoutersRequest)(nil),      // 40: fairlead.v1.ListRoutersRequest
-	(*ListRoutersResponse)(nil),     // 41: fairlead.v1.ListRoutersResponse
-	(*Router)(nil),                  // 42: fairlead.v1.Router
-	(*GetPropagationRequest)(nil),   // 43: fairlead.v1.GetPropagationRequest
-	(*GetPropagationResponse)(nil),  // 44: fairlead.v1.GetPropagationResponse
-	(*PropagationLatency)(nil),      // 45: fairlead.v1.PropagationLatency
-	(*PropagationPromise)(nil),      // 46: fairlead.v1.PropagationPromise
-	(*ListFlapsRequest)(nil),        // 47: fairlead.v1.ListFlapsRequest
-	(*ListFlapsResponse)(nil),       // 48: fairlead.v1.ListFlapsResponse
-	(*Quarantine)(nil),              // 49: fairlead.v1.Quarantine
-	(*DiffRuntimeRequest)(nil),      // 50: fairlead.v1.DiffRuntimeRequest
-	(*DiffRuntimeResponse)(nil),     // 51: fairlead.v1.DiffRuntimeResponse
-	(*RuntimeSource)(nil),           // 52: fairlead.v1.RuntimeSource
-	(*RuntimeDifference)(nil),       // 53: fairlead.v1.RuntimeDifference
-	(*TestContractRequest)(nil),     // 54: fairlead.v1.TestContractRequest
-	(*TestContractResponse)(nil),    // 55: fairlead.v1.TestContractResponse
-	(*TestedRemoval)(nil),           // 56: fairlead.v1.TestedRemoval
-	(*TestedTrip)(nil),              // 57: fairlead.v1.TestedTrip
-	(*SetExternalRequest)(nil),      // 58: fairlead.v1.SetExternalRequest
-	(*SetExternalResponse)(nil),     // 59: fairlead.v1.SetExternalResponse
-	(*ListExternalsRequest)(nil),    // 60: fairlead.v1.ListExternalsRequest
-	(*ListExternalsResponse)(nil),   // 61: fairlead.v1.ListExternalsResponse
-	(*External)(nil),                // 62: fairlead.v1.External
-	(*ExternalEndpoint)(nil),        // 63: fairlead.v1.ExternalEndpoint
-	(*GetPolicyRequest)(nil),        // 64: fairlead.v1.GetPolicyRequest
-	(*GetPolicyResponse)(nil),       // 65: fairlead.v1.GetPolicyResponse
-	(*SetPolicyRequest)(nil),        // 66: fairlead.v1.SetPolicyRequest
-	(*SetPolicyResponse)(nil),       // 67: fairlead.v1.SetPolicyResponse
-	(*ServicePolicy)(nil),           // 68: fairlead.v1.ServicePolicy
-	(*GuardPolicy)(nil),             // 69: fairlead.v1.GuardPolicy
-	(*RampPolicy)(nil),              // 70: fairlead.v1.RampPolicy
-	(*DecideGuardRequest)(nil),      // 71: fairlead.v1.DecideGuardRequest
-	(*DecideGuardResponse)(nil),     // 72: fairlead.v1.DecideGuardResponse
-	(*FieldChange)(nil),             // 73: fairlead.v1.FieldChange
-	(*EvidenceSummary)(nil),         // 74: fairlead.v1.EvidenceSummary
-	nil,                             // 75: fairlead.v1.ServicePolicy.LabelsEntry
-	(*ServiceHealth)(nil),           // 76: fairlead.v1.ServiceHealth
-	(*timestamppb.Timestamp)(nil),   // 77: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),     // 78: google.protobuf.Duration
-	(*ViewHolder)(nil),              // 79: fairlead.v1.ViewHolder
-	(*Condition)(nil),               // 80: fairlead.v1.Condition
-	(*PendingStop)(nil),             // 81: fairlead.v1.PendingStop
+	(SyncState)(0),                     // 0: fairlead.v1.SyncState
+	(*ListInstancesRequest)(nil),       // 1: fairlead.v1.ListInstancesRequest
+	(*ListInstancesResponse)(nil),      // 2: fairlead.v1.ListInstancesResponse
+	(*GuardState)(nil),                 // 3: fairlead.v1.GuardState
+	(*InstanceHealth)(nil),             // 4: fairlead.v1.InstanceHealth
+	(*Confidence)(nil),                 // 5: fairlead.v1.Confidence
+	(*ExplainInstanceRequest)(nil),     // 6: fairlead.v1.ExplainInstanceRequest
+	(*ExplainInstanceResponse)(nil),    // 7: fairlead.v1.ExplainInstanceResponse
+	(*RequestStats)(nil),               // 8: fairlead.v1.RequestStats
+	(*ListTransitionsRequest)(nil),     // 9: fairlead.v1.ListTransitionsRequest
+	(*ListTransitionsResponse)(nil),    // 10: fairlead.v1.ListTransitionsResponse
+	(*PolicyChange)(nil),               // 11: fairlead.v1.PolicyChange
+	(*Transition)(nil),                 // 12: fairlead.v1.Transition
+	(*GetContractRequest)(nil),         // 13: fairlead.v1.GetContractRequest
+	(*GetContractResponse)(nil),        // 14: fairlead.v1.GetContractResponse
+	(*SetContractRequest)(nil),         // 15: fairlead.v1.SetContractRequest
+	(*SetContractResponse)(nil),        // 16: fairlead.v1.SetContractResponse
+	(*HealthContract)(nil),             // 17: fairlead.v1.HealthContract
+	(*HealthCheck)(nil),                // 18: fairlead.v1.HealthCheck
+	(*HealthProfile)(nil),              // 19: fairlead.v1.HealthProfile
+	(*HealthDependency)(nil),           // 20: fairlead.v1.HealthDependency
+	(*ListProbersRequest)(nil),         // 21: fairlead.v1.ListProbersRequest
+	(*ListProbersResponse)(nil),        // 22: fairlead.v1.ListProbersResponse
+	(*ProberStatus)(nil),               // 23: fairlead.v1.ProberStatus
+	(*PrepareDrillRequest)(nil),        // 24: fairlead.v1.PrepareDrillRequest
+	(*PrepareDrillResponse)(nil),       // 25: fairlead.v1.PrepareDrillResponse
+	(*StartDrillRequest)(nil),          // 26: fairlead.v1.StartDrillRequest
+	(*StartDrillResponse)(nil),         // 27: fairlead.v1.StartDrillResponse
+	(*GetDrillRequest)(nil),            // 28: fairlead.v1.GetDrillRequest
+	(*GetDrillResponse)(nil),           // 29: fairlead.v1.GetDrillResponse
+	(*StopDrillRequest)(nil),           // 30: fairlead.v1.StopDrillRequest
+	(*StopDrillResponse)(nil),          // 31: fairlead.v1.StopDrillResponse
+	(*Drill)(nil),                      // 32: fairlead.v1.Drill
+	(*DrillRouter)(nil),                // 33: fairlead.v1.DrillRouter
+	(*DrillParticipant)(nil),           // 34: fairlead.v1.DrillParticipant
+	(*DrillVerdict)(nil),               // 35: fairlead.v1.DrillVerdict
+	(*ListSubscribersRequest)(nil),     // 36: fairlead.v1.ListSubscribersRequest
+	(*ListSubscribersResponse)(nil),    // 37: fairlead.v1.ListSubscribersResponse
+	(*AcknowledgedVersion)(nil),        // 38: fairlead.v1.AcknowledgedVersion
+	(*SubscriberStatus)(nil),           // 39: fairlead.v1.SubscriberStatus
+	(*ListRoutersRequest)(nil),         // 40: fairlead.v1.ListRoutersRequest
+	(*ListRoutersResponse)(nil),        // 41: fairlead.v1.ListRoutersResponse
+	(*Router)(nil),                     // 42: fairlead.v1.Router
+	(*GetPropagationRequest)(nil),      // 43: fairlead.v1.GetPropagationRequest
+	(*GetPropagationResponse)(nil),     // 44: fairlead.v1.GetPropagationResponse
+	(*PropagationLatency)(nil),         // 45: fairlead.v1.PropagationLatency
+	(*PropagationObjective)(nil),       // 46: fairlead.v1.PropagationObjective
+	(*ListFlapsRequest)(nil),           // 47: fairlead.v1.ListFlapsRequest
+	(*ListFlapsResponse)(nil),          // 48: fairlead.v1.ListFlapsResponse
+	(*Quarantine)(nil),                 // 49: fairlead.v1.Quarantine
+	(*DiffRuntimeRequest)(nil),         // 50: fairlead.v1.DiffRuntimeRequest
+	(*DiffRuntimeResponse)(nil),        // 51: fairlead.v1.DiffRuntimeResponse
+	(*RuntimeSource)(nil),              // 52: fairlead.v1.RuntimeSource
+	(*RuntimeDifference)(nil),          // 53: fairlead.v1.RuntimeDifference
+	(*TestContractRequest)(nil),        // 54: fairlead.v1.TestContractRequest
+	(*TestContractResponse)(nil),       // 55: fairlead.v1.TestContractResponse
+	(*ReplayedRemoval)(nil),            // 56: fairlead.v1.ReplayedRemoval
+	(*ReplayedGuardTrip)(nil),          // 57: fairlead.v1.ReplayedGuardTrip
+	(*SetStaticServiceRequest)(nil),    // 58: fairlead.v1.SetStaticServiceRequest
+	(*SetStaticServiceResponse)(nil),   // 59: fairlead.v1.SetStaticServiceResponse
+	(*ListStaticServicesRequest)(nil),  // 60: fairlead.v1.ListStaticServicesRequest
+	(*ListStaticServicesResponse)(nil), // 61: fairlead.v1.ListStaticServicesResponse
+	(*StaticService)(nil),              // 62: fairlead.v1.StaticService
+	(*StaticEndpoint)(nil),             // 63: fairlead.v1.StaticEndpoint
+	(*GetPolicyRequest)(nil),           // 64: fairlead.v1.GetPolicyRequest
+	(*GetPolicyResponse)(nil),          // 65: fairlead.v1.GetPolicyResponse
+	(*SetPolicyRequest)(nil),           // 66: fairlead.v1.SetPolicyRequest
+	(*SetPolicyResponse)(nil),          // 67: fairlead.v1.SetPolicyResponse
+	(*ServicePolicy)(nil),              // 68: fairlead.v1.ServicePolicy
+	(*GuardPolicy)(nil),                // 69: fairlead.v1.GuardPolicy
+	(*RampPolicy)(nil),                 // 70: fairlead.v1.RampPolicy
+	(*DecideGuardRequest)(nil),         // 71: fairlead.v1.DecideGuardRequest
+	(*DecideGuardResponse)(nil),        // 72: fairlead.v1.DecideGuardResponse
+	(*FieldChange)(nil),                // 73: fairlead.v1.FieldChange
+	(*EvidenceSummary)(nil),            // 74: fairlead.v1.EvidenceSummary
+	nil,                                // 75: fairlead.v1.ServicePolicy.LabelsEntry
+	(*ServiceHealth)(nil),              // 76: fairlead.v1.ServiceHealth
+	(*timestamppb.Timestamp)(nil),      // 77: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),        // 78: google.protobuf.Duration
+	(*ViewSubscriber)(nil),             // 79: fairlead.v1.ViewSubscriber
+	(*Condition)(nil),                  // 80: fairlead.v1.Condition
+	(*PendingStop)(nil),                // 81: fairlead.v1.PendingStop
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
-	4,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceStanding
+	4,   // 0: fairlead.v1.ListInstancesResponse.instances:type_name -> fairlead.v1.InstanceHealth
 	3,   // 1: fairlead.v1.ListInstancesResponse.guards:type_name -> fairlead.v1.GuardState
 	76,  // 2: fairlead.v1.ListInstancesResponse.health:type_name -> fairlead.v1.ServiceHealth
 	77,  // 3: fairlead.v1.GuardState.since:type_name -> google.protobuf.Timestamp
-	77,  // 4: fairlead.v1.InstanceStanding.since:type_name -> google.protobuf.Timestamp
-	5,   // 5: fairlead.v1.InstanceStanding.confidence:type_name -> fairlead.v1.Confidence
+	77,  // 4: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
+	5,   // 5: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
 	78,  // 6: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
-	4,   // 7: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceStanding
-	79,  // 8: fairlead.v1.ExplainInstanceResponse.view_holders:type_name -> fairlead.v1.ViewHolder
+	4,   // 7: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
+	79,  // 8: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
 	3,   // 9: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.GuardState
 	8,   // 10: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
 	74,  // 11: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
@@ -6302,55 +6291,55 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	20,  // 24: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
 	18,  // 25: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
 	23,  // 26: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	78,  // 27: fairlead.v1.ProberStatus.silent:type_name -> google.protobuf.Duration
-	78,  // 28: fairlead.v1.ProberStatus.looked:type_name -> google.protobuf.Duration
+	78,  // 27: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	78,  // 28: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
 	77,  // 29: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	78,  // 30: fairlead.v1.PrepareDrillRequest.length:type_name -> google.protobuf.Duration
-	78,  // 31: fairlead.v1.PrepareDrillResponse.length:type_name -> google.protobuf.Duration
-	80,  // 32: fairlead.v1.PrepareDrillResponse.doubts:type_name -> fairlead.v1.Condition
-	78,  // 33: fairlead.v1.StartDrillRequest.length:type_name -> google.protobuf.Duration
+	78,  // 30: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
+	78,  // 31: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
+	80,  // 32: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
+	78,  // 33: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
 	32,  // 34: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
 	32,  // 35: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
 	77,  // 36: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	78,  // 37: fairlead.v1.Drill.length:type_name -> google.protobuf.Duration
+	78,  // 37: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
 	78,  // 38: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
-	34,  // 39: fairlead.v1.Drill.named:type_name -> fairlead.v1.DrillParty
+	34,  // 39: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
 	35,  // 40: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	80,  // 41: fairlead.v1.Drill.doubts:type_name -> fairlead.v1.Condition
+	80,  // 41: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
 	33,  // 42: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	78,  // 43: fairlead.v1.DrillRouter.silent:type_name -> google.protobuf.Duration
-	80,  // 44: fairlead.v1.DrillRouter.against:type_name -> fairlead.v1.Condition
-	78,  // 45: fairlead.v1.DrillParty.back_after:type_name -> google.protobuf.Duration
-	78,  // 46: fairlead.v1.DrillParty.away:type_name -> google.protobuf.Duration
-	80,  // 47: fairlead.v1.DrillVerdict.against:type_name -> fairlead.v1.Condition
+	78,  // 43: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
+	80,  // 44: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
+	78,  // 45: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
+	78,  // 46: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
+	80,  // 47: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
 	80,  // 48: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
-	78,  // 49: fairlead.v1.DrillVerdict.oldest:type_name -> google.protobuf.Duration
-	78,  // 50: fairlead.v1.DrillVerdict.returned:type_name -> google.protobuf.Duration
-	78,  // 51: fairlead.v1.DrillVerdict.silent:type_name -> google.protobuf.Duration
-	38,  // 52: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.HeldVersion
-	39,  // 53: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberRow
-	78,  // 54: fairlead.v1.HeldVersion.behind:type_name -> google.protobuf.Duration
-	78,  // 55: fairlead.v1.SubscriberRow.behind:type_name -> google.protobuf.Duration
-	78,  // 56: fairlead.v1.SubscriberRow.silent:type_name -> google.protobuf.Duration
-	78,  // 57: fairlead.v1.SubscriberRow.refused:type_name -> google.protobuf.Duration
-	0,   // 58: fairlead.v1.SubscriberRow.state:type_name -> fairlead.v1.SyncState
+	78,  // 49: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
+	78,  // 50: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
+	78,  // 51: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
+	38,  // 52: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
+	39,  // 53: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
+	78,  // 54: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
+	78,  // 55: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
+	78,  // 56: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	78,  // 57: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
+	0,   // 58: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
 	42,  // 59: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
 	81,  // 60: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
-	78,  // 61: fairlead.v1.Router.silent:type_name -> google.protobuf.Duration
+	78,  // 61: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
 	0,   // 62: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
 	45,  // 63: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
-	46,  // 64: fairlead.v1.GetPropagationResponse.promises:type_name -> fairlead.v1.PropagationPromise
-	39,  // 65: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberRow
-	78,  // 66: fairlead.v1.GetPropagationResponse.shed:type_name -> google.protobuf.Duration
+	46,  // 64: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
+	39,  // 65: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
+	78,  // 66: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
 	78,  // 67: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	78,  // 68: fairlead.v1.PropagationLatency.half:type_name -> google.protobuf.Duration
+	78,  // 68: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
 	78,  // 69: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
 	78,  // 70: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	78,  // 71: fairlead.v1.PropagationPromise.within:type_name -> google.protobuf.Duration
+	78,  // 71: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
 	49,  // 72: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
 	77,  // 73: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	78,  // 74: fairlead.v1.Quarantine.length:type_name -> google.protobuf.Duration
-	12,  // 75: fairlead.v1.Quarantine.earned_by:type_name -> fairlead.v1.Transition
+	78,  // 74: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
+	12,  // 75: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
 	52,  // 76: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
 	53,  // 77: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
 	78,  // 78: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
@@ -6358,15 +6347,15 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	78,  // 80: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
 	77,  // 81: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
 	77,  // 82: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	56,  // 83: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.TestedRemoval
-	56,  // 84: fairlead.v1.TestContractResponse.spared:type_name -> fairlead.v1.TestedRemoval
-	57,  // 85: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.TestedTrip
-	77,  // 86: fairlead.v1.TestedRemoval.at:type_name -> google.protobuf.Timestamp
-	77,  // 87: fairlead.v1.TestedTrip.at:type_name -> google.protobuf.Timestamp
-	63,  // 88: fairlead.v1.SetExternalRequest.endpoints:type_name -> fairlead.v1.ExternalEndpoint
-	62,  // 89: fairlead.v1.SetExternalResponse.external:type_name -> fairlead.v1.External
-	62,  // 90: fairlead.v1.ListExternalsResponse.externals:type_name -> fairlead.v1.External
-	63,  // 91: fairlead.v1.External.endpoints:type_name -> fairlead.v1.ExternalEndpoint
+	56,  // 83: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedRemoval
+	56,  // 84: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedRemoval
+	57,  // 85: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.ReplayedGuardTrip
+	77,  // 86: fairlead.v1.ReplayedRemoval.at:type_name -> google.protobuf.Timestamp
+	77,  // 87: fairlead.v1.ReplayedGuardTrip.at:type_name -> google.protobuf.Timestamp
+	63,  // 88: fairlead.v1.SetStaticServiceRequest.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	62,  // 89: fairlead.v1.SetStaticServiceResponse.service:type_name -> fairlead.v1.StaticService
+	62,  // 90: fairlead.v1.ListStaticServicesResponse.services:type_name -> fairlead.v1.StaticService
+	63,  // 91: fairlead.v1.StaticService.endpoints:type_name -> fairlead.v1.StaticEndpoint
 	68,  // 92: fairlead.v1.GetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
 	68,  // 93: fairlead.v1.SetPolicyRequest.policy:type_name -> fairlead.v1.ServicePolicy
 	68,  // 94: fairlead.v1.SetPolicyResponse.policy:type_name -> fairlead.v1.ServicePolicy
@@ -6386,8 +6375,8 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	47,  // 108: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
 	50,  // 109: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
 	54,  // 110: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	58,  // 111: fairlead.v1.DiscoveryAPIService.SetExternal:input_type -> fairlead.v1.SetExternalRequest
-	60,  // 112: fairlead.v1.DiscoveryAPIService.ListExternals:input_type -> fairlead.v1.ListExternalsRequest
+	58,  // 111: fairlead.v1.DiscoveryAPIService.SetStaticService:input_type -> fairlead.v1.SetStaticServiceRequest
+	60,  // 112: fairlead.v1.DiscoveryAPIService.ListStaticServices:input_type -> fairlead.v1.ListStaticServicesRequest
 	64,  // 113: fairlead.v1.DiscoveryAPIService.GetPolicy:input_type -> fairlead.v1.GetPolicyRequest
 	66,  // 114: fairlead.v1.DiscoveryAPIService.SetPolicy:input_type -> fairlead.v1.SetPolicyRequest
 	71,  // 115: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
@@ -6397,7 +6386,7 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	24,  // 119: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
 	26,  // 120: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
 	28,  // 121: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	30,  // 122: fairlead.v1.DiscoveryAPIService.EndDrill:input_type -> fairlead.v1.EndDrillRequest
+	30,  // 122: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
 	2,   // 123: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
 	7,   // 124: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
 	10,  // 125: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
@@ -6407,8 +6396,8 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	48,  // 129: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
 	51,  // 130: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
 	55,  // 131: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	59,  // 132: fairlead.v1.DiscoveryAPIService.SetExternal:output_type -> fairlead.v1.SetExternalResponse
-	61,  // 133: fairlead.v1.DiscoveryAPIService.ListExternals:output_type -> fairlead.v1.ListExternalsResponse
+	59,  // 132: fairlead.v1.DiscoveryAPIService.SetStaticService:output_type -> fairlead.v1.SetStaticServiceResponse
+	61,  // 133: fairlead.v1.DiscoveryAPIService.ListStaticServices:output_type -> fairlead.v1.ListStaticServicesResponse
 	65,  // 134: fairlead.v1.DiscoveryAPIService.GetPolicy:output_type -> fairlead.v1.GetPolicyResponse
 	67,  // 135: fairlead.v1.DiscoveryAPIService.SetPolicy:output_type -> fairlead.v1.SetPolicyResponse
 	72,  // 136: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
@@ -6418,7 +6407,7 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	25,  // 140: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
 	27,  // 141: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
 	29,  // 142: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	31,  // 143: fairlead.v1.DiscoveryAPIService.EndDrill:output_type -> fairlead.v1.EndDrillResponse
+	31,  // 143: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
 	123, // [123:144] is the sub-list for method output_type
 	102, // [102:123] is the sub-list for method input_type
 	102, // [102:102] is the sub-list for extension type_name

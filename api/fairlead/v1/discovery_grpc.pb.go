@@ -19,27 +19,27 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	DiscoveryAPIService_ListInstances_FullMethodName   = "/fairlead.v1.DiscoveryAPIService/ListInstances"
-	DiscoveryAPIService_ExplainInstance_FullMethodName = "/fairlead.v1.DiscoveryAPIService/ExplainInstance"
-	DiscoveryAPIService_ListTransitions_FullMethodName = "/fairlead.v1.DiscoveryAPIService/ListTransitions"
-	DiscoveryAPIService_GetContract_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/GetContract"
-	DiscoveryAPIService_SetContract_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/SetContract"
-	DiscoveryAPIService_ListProbers_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/ListProbers"
-	DiscoveryAPIService_ListFlaps_FullMethodName       = "/fairlead.v1.DiscoveryAPIService/ListFlaps"
-	DiscoveryAPIService_DiffRuntime_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/DiffRuntime"
-	DiscoveryAPIService_TestContract_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/TestContract"
-	DiscoveryAPIService_SetExternal_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/SetExternal"
-	DiscoveryAPIService_ListExternals_FullMethodName   = "/fairlead.v1.DiscoveryAPIService/ListExternals"
-	DiscoveryAPIService_GetPolicy_FullMethodName       = "/fairlead.v1.DiscoveryAPIService/GetPolicy"
-	DiscoveryAPIService_SetPolicy_FullMethodName       = "/fairlead.v1.DiscoveryAPIService/SetPolicy"
-	DiscoveryAPIService_DecideGuard_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/DecideGuard"
-	DiscoveryAPIService_ListSubscribers_FullMethodName = "/fairlead.v1.DiscoveryAPIService/ListSubscribers"
-	DiscoveryAPIService_ListRouters_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/ListRouters"
-	DiscoveryAPIService_GetPropagation_FullMethodName  = "/fairlead.v1.DiscoveryAPIService/GetPropagation"
-	DiscoveryAPIService_PrepareDrill_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/PrepareDrill"
-	DiscoveryAPIService_StartDrill_FullMethodName      = "/fairlead.v1.DiscoveryAPIService/StartDrill"
-	DiscoveryAPIService_GetDrill_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/GetDrill"
-	DiscoveryAPIService_EndDrill_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/EndDrill"
+	DiscoveryAPIService_ListInstances_FullMethodName      = "/fairlead.v1.DiscoveryAPIService/ListInstances"
+	DiscoveryAPIService_ExplainInstance_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/ExplainInstance"
+	DiscoveryAPIService_ListTransitions_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/ListTransitions"
+	DiscoveryAPIService_GetContract_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/GetContract"
+	DiscoveryAPIService_SetContract_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/SetContract"
+	DiscoveryAPIService_ListProbers_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/ListProbers"
+	DiscoveryAPIService_ListFlaps_FullMethodName          = "/fairlead.v1.DiscoveryAPIService/ListFlaps"
+	DiscoveryAPIService_DiffRuntime_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/DiffRuntime"
+	DiscoveryAPIService_TestContract_FullMethodName       = "/fairlead.v1.DiscoveryAPIService/TestContract"
+	DiscoveryAPIService_SetStaticService_FullMethodName   = "/fairlead.v1.DiscoveryAPIService/SetStaticService"
+	DiscoveryAPIService_ListStaticServices_FullMethodName = "/fairlead.v1.DiscoveryAPIService/ListStaticServices"
+	DiscoveryAPIService_GetPolicy_FullMethodName          = "/fairlead.v1.DiscoveryAPIService/GetPolicy"
+	DiscoveryAPIService_SetPolicy_FullMethodName          = "/fairlead.v1.DiscoveryAPIService/SetPolicy"
+	DiscoveryAPIService_DecideGuard_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/DecideGuard"
+	DiscoveryAPIService_ListSubscribers_FullMethodName    = "/fairlead.v1.DiscoveryAPIService/ListSubscribers"
+	DiscoveryAPIService_ListRouters_FullMethodName        = "/fairlead.v1.DiscoveryAPIService/ListRouters"
+	DiscoveryAPIService_GetPropagation_FullMethodName     = "/fairlead.v1.DiscoveryAPIService/GetPropagation"
+	DiscoveryAPIService_PrepareDrill_FullMethodName       = "/fairlead.v1.DiscoveryAPIService/PrepareDrill"
+	DiscoveryAPIService_StartDrill_FullMethodName         = "/fairlead.v1.DiscoveryAPIService/StartDrill"
+	DiscoveryAPIService_GetDrill_FullMethodName           = "/fairlead.v1.DiscoveryAPIService/GetDrill"
+	DiscoveryAPIService_StopDrill_FullMethodName          = "/fairlead.v1.DiscoveryAPIService/StopDrill"
 )
 
 // DiscoveryAPIServiceClient is the client API for DiscoveryAPIService service.
@@ -48,58 +48,51 @@ const (
 //
 // DiscoveryAPIService reports which instances can serve and why, and configures discovery.
 type DiscoveryAPIServiceClient interface {
-	// ListInstances says what is believed of each instance, and since when.
+	// ListInstances returns the verdict of each instance of a service.
 	ListInstances(ctx context.Context, in *ListInstancesRequest, opts ...grpc.CallOption) (*ListInstancesResponse, error)
-	// ExplainInstance says why: what each class of evidence says, the rule that
-	// decided, and what would change it.
+	// ExplainInstance returns the evidence and rule behind a verdict, and what would change it.
 	ExplainInstance(ctx context.Context, in *ExplainInstanceRequest, opts ...grpc.CallOption) (*ExplainInstanceResponse, error)
-	// ListTransitions is the history of verdicts, oldest first.
+	// ListTransitions returns the history of verdict changes, oldest first.
 	ListTransitions(ctx context.Context, in *ListTransitionsRequest, opts ...grpc.CallOption) (*ListTransitionsResponse, error)
-	// GetContract is the contract in force, and whether it was declared.
+	// GetContract returns a service's effective health contract.
 	GetContract(ctx context.Context, in *GetContractRequest, opts ...grpc.CallOption) (*GetContractResponse, error)
-	// SetContract declares a health contract; what is left out is as in the
-	// default. A dangerous one is refused with the reason.
+	// SetContract replaces a health contract. Unset fields use the defaults. An unsafe contract is
+	// rejected.
 	SetContract(ctx context.Context, in *SetContractRequest, opts ...grpc.CallOption) (*SetContractResponse, error)
-	// ListProbers says who looks at instances, and who of them is silent or suspect.
+	// ListProbers returns the status of every prober.
 	ListProbers(ctx context.Context, in *ListProbersRequest, opts ...grpc.CallOption) (*ListProbersResponse, error)
-	// ListFlaps says who came and went too often, with the changes that earned it.
+	// ListFlaps returns the instances quarantined for flapping and the transitions that caused it.
 	ListFlaps(ctx context.Context, in *ListFlapsRequest, opts ...grpc.CallOption) (*ListFlapsResponse, error)
-	// DiffRuntime compares, row by row, what the authorities say exists with the
-	// registry.
+	// DiffRuntime compares the instances that each source reports with the registry.
 	DiffRuntime(ctx context.Context, in *DiffRuntimeRequest, opts ...grpc.CallOption) (*DiffRuntimeResponse, error)
-	// TestContract says what a proposed contract would have done over the
-	// evidence that is retained. Nothing is changed.
+	// TestContract replays retained evidence against a proposed contract, without applying it.
 	TestContract(ctx context.Context, in *TestContractRequest, opts ...grpc.CallOption) (*TestContractResponse, error)
-	// SetExternal declares the endpoints of somebody else's service, all of them;
-	// none takes it back.
-	SetExternal(ctx context.Context, in *SetExternalRequest, opts ...grpc.CallOption) (*SetExternalResponse, error)
-	ListExternals(ctx context.Context, in *ListExternalsRequest, opts ...grpc.CallOption) (*ListExternalsResponse, error)
-	// GetPolicy gives the policy of a service.
+	// SetStaticService replaces the endpoints of a static service. An empty list deletes the service.
+	SetStaticService(ctx context.Context, in *SetStaticServiceRequest, opts ...grpc.CallOption) (*SetStaticServiceResponse, error)
+	ListStaticServices(ctx context.Context, in *ListStaticServicesRequest, opts ...grpc.CallOption) (*ListStaticServicesResponse, error)
+	// GetPolicy returns a service's effective policy.
 	GetPolicy(ctx context.Context, in *GetPolicyRequest, opts ...grpc.CallOption) (*GetPolicyResponse, error)
-	// SetPolicy declares one, whole: what it leaves out is as in the default. A
-	// dangerous one is refused with the reason, unless it is forced.
+	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
+	// force is set.
 	SetPolicy(ctx context.Context, in *SetPolicyRequest, opts ...grpc.CallOption) (*SetPolicyResponse, error)
-	// DecideGuard takes a person's decision about trips of a guard in mode hold.
+	// DecideGuard records an operator's decision on fraction guards that tripped in hold mode.
 	DecideGuard(ctx context.Context, in *DecideGuardRequest, opts ...grpc.CallOption) (*DecideGuardResponse, error)
-	// ListSubscribers says who routes by a service's view, and by which version.
+	// ListSubscribers returns a service's subscribers and the view version that each uses.
 	ListSubscribers(ctx context.Context, in *ListSubscribersRequest, opts ...grpc.CallOption) (*ListSubscribersResponse, error)
-	// ListRouters says who may route a service's requests, by which route table or
-	// view, and until when each counts as one who may route otherwise than is in
-	// force: what every stop by plan waits for.
+	// ListRouters returns the gateways and clients that may route a service's requests, and whether
+	// each is up to date. Planned stops wait for those that are not.
 	ListRouters(ctx context.Context, in *ListRoutersRequest, opts ...grpc.CallOption) (*ListRoutersResponse, error)
-	// GetPropagation says how soon those who route by a service's view
-	// acknowledged its versions, against what is promised.
+	// GetPropagation returns the acknowledgement latency of a service's views and its SLO status.
 	GetPropagation(ctx context.Context, in *GetPropagationRequest, opts ...grpc.CallOption) (*GetPropagationResponse, error)
-	// PrepareDrill says whether a drill may begin, and who would not route as they
-	// should without control. Nothing begins.
+	// PrepareDrill checks whether a drill can start and warns about clients that it could disrupt.
 	PrepareDrill(ctx context.Context, in *PrepareDrillRequest, opts ...grpc.CallOption) (*PrepareDrillResponse, error)
-	// StartDrill keeps control away for a while on the running system: it answers
-	// no stream, and leads nothing. It ends by itself.
+	// StartDrill simulates a control-plane outage on the live cluster: the server stops serving
+	// streams and stops leading until the drill expires.
 	StartDrill(ctx context.Context, in *StartDrillRequest, opts ...grpc.CallOption) (*StartDrillResponse, error)
-	// GetDrill says how the last one stands.
+	// GetDrill returns the status of the latest drill.
 	GetDrill(ctx context.Context, in *GetDrillRequest, opts ...grpc.CallOption) (*GetDrillResponse, error)
-	// EndDrill has control answer again before its time has passed.
-	EndDrill(ctx context.Context, in *EndDrillRequest, opts ...grpc.CallOption) (*EndDrillResponse, error)
+	// StopDrill stops the simulated outage early.
+	StopDrill(ctx context.Context, in *StopDrillRequest, opts ...grpc.CallOption) (*StopDrillResponse, error)
 }
 
 type discoveryAPIServiceClient struct {
@@ -200,20 +193,20 @@ func (c *discoveryAPIServiceClient) TestContract(ctx context.Context, in *TestCo
 	return out, nil
 }
 
-func (c *discoveryAPIServiceClient) SetExternal(ctx context.Context, in *SetExternalRequest, opts ...grpc.CallOption) (*SetExternalResponse, error) {
+func (c *discoveryAPIServiceClient) SetStaticService(ctx context.Context, in *SetStaticServiceRequest, opts ...grpc.CallOption) (*SetStaticServiceResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(SetExternalResponse)
-	err := c.cc.Invoke(ctx, DiscoveryAPIService_SetExternal_FullMethodName, in, out, cOpts...)
+	out := new(SetStaticServiceResponse)
+	err := c.cc.Invoke(ctx, DiscoveryAPIService_SetStaticService_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *discoveryAPIServiceClient) ListExternals(ctx context.Context, in *ListExternalsRequest, opts ...grpc.CallOption) (*ListExternalsResponse, error) {
+func (c *discoveryAPIServiceClient) ListStaticServices(ctx context.Context, in *ListStaticServicesRequest, opts ...grpc.CallOption) (*ListStaticServicesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListExternalsResponse)
-	err := c.cc.Invoke(ctx, DiscoveryAPIService_ListExternals_FullMethodName, in, out, cOpts...)
+	out := new(ListStaticServicesResponse)
+	err := c.cc.Invoke(ctx, DiscoveryAPIService_ListStaticServices_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -310,10 +303,10 @@ func (c *discoveryAPIServiceClient) GetDrill(ctx context.Context, in *GetDrillRe
 	return out, nil
 }
 
-func (c *discoveryAPIServiceClient) EndDrill(ctx context.Context, in *EndDrillRequest, opts ...grpc.CallOption) (*EndDrillResponse, error) {
+func (c *discoveryAPIServiceClient) StopDrill(ctx context.Context, in *StopDrillRequest, opts ...grpc.CallOption) (*StopDrillResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(EndDrillResponse)
-	err := c.cc.Invoke(ctx, DiscoveryAPIService_EndDrill_FullMethodName, in, out, cOpts...)
+	out := new(StopDrillResponse)
+	err := c.cc.Invoke(ctx, DiscoveryAPIService_StopDrill_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -326,58 +319,51 @@ func (c *discoveryAPIServiceClient) EndDrill(ctx context.Context, in *EndDrillRe
 //
 // DiscoveryAPIService reports which instances can serve and why, and configures discovery.
 type DiscoveryAPIServiceServer interface {
-	// ListInstances says what is believed of each instance, and since when.
+	// ListInstances returns the verdict of each instance of a service.
 	ListInstances(context.Context, *ListInstancesRequest) (*ListInstancesResponse, error)
-	// ExplainInstance says why: what each class of evidence says, the rule that
-	// decided, and what would change it.
+	// ExplainInstance returns the evidence and rule behind a verdict, and what would change it.
 	ExplainInstance(context.Context, *ExplainInstanceRequest) (*ExplainInstanceResponse, error)
-	// ListTransitions is the history of verdicts, oldest first.
+	// ListTransitions returns the history of verdict changes, oldest first.
 	ListTransitions(context.Context, *ListTransitionsRequest) (*ListTransitionsResponse, error)
-	// GetContract is the contract in force, and whether it was declared.
+	// GetContract returns a service's effective health contract.
 	GetContract(context.Context, *GetContractRequest) (*GetContractResponse, error)
-	// SetContract declares a health contract; what is left out is as in the
-	// default. A dangerous one is refused with the reason.
+	// SetContract replaces a health contract. Unset fields use the defaults. An unsafe contract is
+	// rejected.
 	SetContract(context.Context, *SetContractRequest) (*SetContractResponse, error)
-	// ListProbers says who looks at instances, and who of them is silent or suspect.
+	// ListProbers returns the status of every prober.
 	ListProbers(context.Context, *ListProbersRequest) (*ListProbersResponse, error)
-	// ListFlaps says who came and went too often, with the changes that earned it.
+	// ListFlaps returns the instances quarantined for flapping and the transitions that caused it.
 	ListFlaps(context.Context, *ListFlapsRequest) (*ListFlapsResponse, error)
-	// DiffRuntime compares, row by row, what the authorities say exists with the
-	// registry.
+	// DiffRuntime compares the instances that each source reports with the registry.
 	DiffRuntime(context.Context, *DiffRuntimeRequest) (*DiffRuntimeResponse, error)
-	// TestContract says what a proposed contract would have done over the
-	// evidence that is retained. Nothing is changed.
+	// TestContract replays retained evidence against a proposed contract, without applying it.
 	TestContract(context.Context, *TestContractRequest) (*TestContractResponse, error)
-	// SetExternal declares the endpoints of somebody else's service, all of them;
-	// none takes it back.
-	SetExternal(context.Context, *SetExternalRequest) (*SetExternalResponse, error)
-	ListExternals(context.Context, *ListExternalsRequest) (*ListExternalsResponse, error)
-	// GetPolicy gives the policy of a service.
+	// SetStaticService replaces the endpoints of a static service. An empty list deletes the service.
+	SetStaticService(context.Context, *SetStaticServiceRequest) (*SetStaticServiceResponse, error)
+	ListStaticServices(context.Context, *ListStaticServicesRequest) (*ListStaticServicesResponse, error)
+	// GetPolicy returns a service's effective policy.
 	GetPolicy(context.Context, *GetPolicyRequest) (*GetPolicyResponse, error)
-	// SetPolicy declares one, whole: what it leaves out is as in the default. A
-	// dangerous one is refused with the reason, unless it is forced.
+	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
+	// force is set.
 	SetPolicy(context.Context, *SetPolicyRequest) (*SetPolicyResponse, error)
-	// DecideGuard takes a person's decision about trips of a guard in mode hold.
+	// DecideGuard records an operator's decision on fraction guards that tripped in hold mode.
 	DecideGuard(context.Context, *DecideGuardRequest) (*DecideGuardResponse, error)
-	// ListSubscribers says who routes by a service's view, and by which version.
+	// ListSubscribers returns a service's subscribers and the view version that each uses.
 	ListSubscribers(context.Context, *ListSubscribersRequest) (*ListSubscribersResponse, error)
-	// ListRouters says who may route a service's requests, by which route table or
-	// view, and until when each counts as one who may route otherwise than is in
-	// force: what every stop by plan waits for.
+	// ListRouters returns the gateways and clients that may route a service's requests, and whether
+	// each is up to date. Planned stops wait for those that are not.
 	ListRouters(context.Context, *ListRoutersRequest) (*ListRoutersResponse, error)
-	// GetPropagation says how soon those who route by a service's view
-	// acknowledged its versions, against what is promised.
+	// GetPropagation returns the acknowledgement latency of a service's views and its SLO status.
 	GetPropagation(context.Context, *GetPropagationRequest) (*GetPropagationResponse, error)
-	// PrepareDrill says whether a drill may begin, and who would not route as they
-	// should without control. Nothing begins.
+	// PrepareDrill checks whether a drill can start and warns about clients that it could disrupt.
 	PrepareDrill(context.Context, *PrepareDrillRequest) (*PrepareDrillResponse, error)
-	// StartDrill keeps control away for a while on the running system: it answers
-	// no stream, and leads nothing. It ends by itself.
+	// StartDrill simulates a control-plane outage on the live cluster: the server stops serving
+	// streams and stops leading until the drill expires.
 	StartDrill(context.Context, *StartDrillRequest) (*StartDrillResponse, error)
-	// GetDrill says how the last one stands.
+	// GetDrill returns the status of the latest drill.
 	GetDrill(context.Context, *GetDrillRequest) (*GetDrillResponse, error)
-	// EndDrill has control answer again before its time has passed.
-	EndDrill(context.Context, *EndDrillRequest) (*EndDrillResponse, error)
+	// StopDrill stops the simulated outage early.
+	StopDrill(context.Context, *StopDrillRequest) (*StopDrillResponse, error)
 	mustEmbedUnimplementedDiscoveryAPIServiceServer()
 }
 
@@ -415,11 +401,11 @@ func (UnimplementedDiscoveryAPIServiceServer) DiffRuntime(context.Context, *Diff
 func (UnimplementedDiscoveryAPIServiceServer) TestContract(context.Context, *TestContractRequest) (*TestContractResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TestContract not implemented")
 }
-func (UnimplementedDiscoveryAPIServiceServer) SetExternal(context.Context, *SetExternalRequest) (*SetExternalResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method SetExternal not implemented")
+func (UnimplementedDiscoveryAPIServiceServer) SetStaticService(context.Context, *SetStaticServiceRequest) (*SetStaticServiceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetStaticService not implemented")
 }
-func (UnimplementedDiscoveryAPIServiceServer) ListExternals(context.Context, *ListExternalsRequest) (*ListExternalsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListExternals not implemented")
+func (UnimplementedDiscoveryAPIServiceServer) ListStaticServices(context.Context, *ListStaticServicesRequest) (*ListStaticServicesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListStaticServices not implemented")
 }
 func (UnimplementedDiscoveryAPIServiceServer) GetPolicy(context.Context, *GetPolicyRequest) (*GetPolicyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPolicy not implemented")
@@ -448,8 +434,8 @@ func (UnimplementedDiscoveryAPIServiceServer) StartDrill(context.Context, *Start
 func (UnimplementedDiscoveryAPIServiceServer) GetDrill(context.Context, *GetDrillRequest) (*GetDrillResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetDrill not implemented")
 }
-func (UnimplementedDiscoveryAPIServiceServer) EndDrill(context.Context, *EndDrillRequest) (*EndDrillResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method EndDrill not implemented")
+func (UnimplementedDiscoveryAPIServiceServer) StopDrill(context.Context, *StopDrillRequest) (*StopDrillResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method StopDrill not implemented")
 }
 func (UnimplementedDiscoveryAPIServiceServer) mustEmbedUnimplementedDiscoveryAPIServiceServer() {}
 func (UnimplementedDiscoveryAPIServiceServer) testEmbeddedByValue()                             {}
@@ -634,38 +620,38 @@ func _DiscoveryAPIService_TestContract_Handler(srv interface{}, ctx context.Cont
 	return interceptor(ctx, in, info, handler)
 }
 
-func _DiscoveryAPIService_SetExternal_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(SetExternalRequest)
+func _DiscoveryAPIService_SetStaticService_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetStaticServiceRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(DiscoveryAPIServiceServer).SetExternal(ctx, in)
+		return srv.(DiscoveryAPIServiceServer).SetStaticService(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: DiscoveryAPIService_SetExternal_FullMethodName,
+		FullMethod: DiscoveryAPIService_SetStaticService_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(DiscoveryAPIServiceServer).SetExternal(ctx, req.(*SetExternalRequest))
+		return srv.(DiscoveryAPIServiceServer).SetStaticService(ctx, req.(*SetStaticServiceRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _DiscoveryAPIService_ListExternals_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListExternalsRequest)
+func _DiscoveryAPIService_ListStaticServices_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListStaticServicesRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(DiscoveryAPIServiceServer).ListExternals(ctx, in)
+		return srv.(DiscoveryAPIServiceServer).ListStaticServices(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: DiscoveryAPIService_ListExternals_FullMethodName,
+		FullMethod: DiscoveryAPIService_ListStaticServices_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(DiscoveryAPIServiceServer).ListExternals(ctx, req.(*ListExternalsRequest))
+		return srv.(DiscoveryAPIServiceServer).ListStaticServices(ctx, req.(*ListStaticServicesRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -832,20 +818,20 @@ func _DiscoveryAPIService_GetDrill_Handler(srv interface{}, ctx context.Context,
 	return interceptor(ctx, in, info, handler)
 }
 
-func _DiscoveryAPIService_EndDrill_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(EndDrillRequest)
+func _DiscoveryAPIService_StopDrill_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StopDrillRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(DiscoveryAPIServiceServer).EndDrill(ctx, in)
+		return srv.(DiscoveryAPIServiceServer).StopDrill(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: DiscoveryAPIService_EndDrill_FullMethodName,
+		FullMethod: DiscoveryAPIService_StopDrill_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(DiscoveryAPIServiceServer).EndDrill(ctx, req.(*EndDrillRequest))
+		return srv.(DiscoveryAPIServiceServer).StopDrill(ctx, req.(*StopDrillRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -894,12 +880,12 @@ var DiscoveryAPIService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _DiscoveryAPIService_TestContract_Handler,
 		},
 		{
-			MethodName: "SetExternal",
-			Handler:    _DiscoveryAPIService_SetExternal_Handler,
+			MethodName: "SetStaticService",
+			Handler:    _DiscoveryAPIService_SetStaticService_Handler,
 		},
 		{
-			MethodName: "ListExternals",
-			Handler:    _DiscoveryAPIService_ListExternals_Handler,
+			MethodName: "ListStaticServices",
+			Handler:    _DiscoveryAPIService_ListStaticServices_Handler,
 		},
 		{
 			MethodName: "GetPolicy",
@@ -938,8 +924,8 @@ var DiscoveryAPIService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _DiscoveryAPIService_GetDrill_Handler,
 		},
 		{
-			MethodName: "EndDrill",
-			Handler:    _DiscoveryAPIService_EndDrill_Handler,
+			MethodName: "StopDrill",
+			Handler:    _DiscoveryAPIService_StopDrill_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

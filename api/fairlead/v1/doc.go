@@ -1,4 +1,3 @@
-// Package fairleadv1 is the generated code of the wire contracts: what the
-// command line, the roles and other people's programs say to Fairlead. It holds
-// no rule. Read operator.proto first, then view.proto, host.proto and poll.proto.
+// Package fairleadv1 contains the generated code for Fairlead's gRPC APIs. The operator APIs are
+// defined in operator.proto and discovery.proto, and the route and view streams in view.proto.
 package fairleadv1

@@ -77,14 +77,14 @@ func (ProbeResult) EnumDescriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{0}
 }
 
-// ReportOutcomesRequest is a batch. What a control does not take is lost.
+// ReportOutcomesRequest is a batch of outcomes. Dropped batches are not resent.
 type ReportOutcomesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Number rises on a stream; one that was taken before is not taken again.
-	Number uint64        `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Rows   []*OutcomeRow `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
-	// Zone and revision of the reporter; empty where he has none. What fails for
-	// all callers of one zone or one revision, and for nobody else, is theirs.
+	// Increases within a stream. Duplicate batches are ignored.
+	Sequence uint64              `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Rows     []*InstanceOutcomes `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
+	// The reporter's zone and revision, if any. Failures seen by all callers of one zone or revision,
+	// and by no others, are attributed to those callers.
 	Zone          string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
 	Revision      string `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -121,14 +121,14 @@ func (*ReportOutcomesRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *ReportOutcomesRequest) GetNumber() uint64 {
+func (x *ReportOutcomesRequest) GetSequence() uint64 {
 	if x != nil {
-		return x.Number
+		return x.Sequence
 	}
 	return 0
 }
 
-func (x *ReportOutcomesRequest) GetRows() []*OutcomeRow {
+func (x *ReportOutcomesRequest) GetRows() []*InstanceOutcomes {
 	if x != nil {
 		return x.Rows
 	}
@@ -149,19 +149,18 @@ func (x *ReportOutcomesRequest) GetRevision() string {
 	return ""
 }
 
-// OutcomeRow is what the reporter saw of one instance in the second.
-type OutcomeRow struct {
+// InstanceOutcomes counts one reporter's requests to one instance during one second.
+type InstanceOutcomes struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	Ok       uint32                 `protobuf:"varint,2,opt,name=ok,proto3" json:"ok,omitempty"`
-	// Failed: no response, one that could not be read, or a status of 500 and
-	// above of the instance; refused connections included.
+	// Attempts with no response, an unreadable response or a 5xx status. Includes refused.
 	Failed  uint32 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
 	Refused uint32 `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
-	// Bytes of what was asked and answered, by the instance's connections.
+	// The request and response bytes exchanged with the instance.
 	Bytes uint64 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// Unanswered of the failed: their callers gave up, and the instance had sent
-	// nobody a byte for as long as they waited, while its siblings answered.
+	// The failed attempts that the caller abandoned while the instance sent no data to any caller and
+	// its peers were responding.
 	Unanswered uint32 `protobuf:"varint,6,opt,name=unanswered,proto3" json:"unanswered,omitempty"`
 	// Total duration of the attempts that ended, whatever their result.
 	BusyMicros uint64 `protobuf:"varint,7,opt,name=busy_micros,json=busyMicros,proto3" json:"busy_micros,omitempty"`
@@ -172,20 +171,20 @@ type OutcomeRow struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *OutcomeRow) Reset() {
-	*x = OutcomeRow{}
+func (x *InstanceOutcomes) Reset() {
+	*x = InstanceOutcomes{}
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *OutcomeRow) String() string {
+func (x *InstanceOutcomes) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*OutcomeRow) ProtoMessage() {}
+func (*InstanceOutcomes) ProtoMessage() {}
 
-func (x *OutcomeRow) ProtoReflect() protoreflect.Message {
+func (x *InstanceOutcomes) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -197,61 +196,61 @@ func (x *OutcomeRow) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use OutcomeRow.ProtoReflect.Descriptor instead.
-func (*OutcomeRow) Descriptor() ([]byte, []int) {
+// Deprecated: Use InstanceOutcomes.ProtoReflect.Descriptor instead.
+func (*InstanceOutcomes) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *OutcomeRow) GetInstance() string {
+func (x *InstanceOutcomes) GetInstance() string {
 	if x != nil {
 		return x.Instance
 	}
 	return ""
 }
 
-func (x *OutcomeRow) GetOk() uint32 {
+func (x *InstanceOutcomes) GetOk() uint32 {
 	if x != nil {
 		return x.Ok
 	}
 	return 0
 }
 
-func (x *OutcomeRow) GetFailed() uint32 {
+func (x *InstanceOutcomes) GetFailed() uint32 {
 	if x != nil {
 		return x.Failed
 	}
 	return 0
 }
 
-func (x *OutcomeRow) GetRefused() uint32 {
+func (x *InstanceOutcomes) GetRefused() uint32 {
 	if x != nil {
 		return x.Refused
 	}
 	return 0
 }
 
-func (x *OutcomeRow) GetBytes() uint64 {
+func (x *InstanceOutcomes) GetBytes() uint64 {
 	if x != nil {
 		return x.Bytes
 	}
 	return 0
 }
 
-func (x *OutcomeRow) GetUnanswered() uint32 {
+func (x *InstanceOutcomes) GetUnanswered() uint32 {
 	if x != nil {
 		return x.Unanswered
 	}
 	return 0
 }
 
-func (x *OutcomeRow) GetBusyMicros() uint64 {
+func (x *InstanceOutcomes) GetBusyMicros() uint64 {
 	if x != nil {
 		return x.BusyMicros
 	}
 	return 0
 }
 
-func (x *OutcomeRow) GetLatency() []uint64 {
+func (x *InstanceOutcomes) GetLatency() []uint64 {
 	if x != nil {
 		return x.Latency
 	}
@@ -294,20 +293,20 @@ func (*ReportOutcomesResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{2}
 }
 
-// ReportMergedRequest is a batch. What a control does not take is lost.
+// ReportMergedRequest is a batch of merged outcomes. Dropped batches are not resent.
 type ReportMergedRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Number rises on a stream; one that was taken before is not taken again.
-	Number uint64       `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Rows   []*MergedRow `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
-	// Reporters is how many reports were merged; bytes are those that they had.
+	// Increases within a stream. Duplicate batches are ignored.
+	Sequence uint64            `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Rows     []*MergedOutcomes `protobuf:"bytes,2,rep,name=rows,proto3" json:"rows,omitempty"`
+	// The number of reports merged.
 	Reporters uint32 `protobuf:"varint,3,opt,name=reporters,proto3" json:"reporters,omitempty"`
-	Bytes     uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// Calls are the bytes of what was asked and answered, of all rows.
-	Calls uint64 `protobuf:"varint,5,opt,name=calls,proto3" json:"calls,omitempty"`
-	// Callers are names of zones and revisions, which parts and groups speak of.
-	Callers []string `protobuf:"bytes,6,rep,name=callers,proto3" json:"callers,omitempty"`
-	// Groups are what callers of each zone, and of each revision, saw of a service.
+	// The total size of those reports.
+	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// The request and response bytes of all rows.
+	TrafficBytes uint64 `protobuf:"varint,5,opt,name=traffic_bytes,json=trafficBytes,proto3" json:"traffic_bytes,omitempty"`
+	// The zone and revision names that MergedPart.caller and MergedGroup.caller index.
+	Callers       []string       `protobuf:"bytes,6,rep,name=callers,proto3" json:"callers,omitempty"`
 	Groups        []*MergedGroup `protobuf:"bytes,7,rep,name=groups,proto3" json:"groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -343,14 +342,14 @@ func (*ReportMergedRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *ReportMergedRequest) GetNumber() uint64 {
+func (x *ReportMergedRequest) GetSequence() uint64 {
 	if x != nil {
-		return x.Number
+		return x.Sequence
 	}
 	return 0
 }
 
-func (x *ReportMergedRequest) GetRows() []*MergedRow {
+func (x *ReportMergedRequest) GetRows() []*MergedOutcomes {
 	if x != nil {
 		return x.Rows
 	}
@@ -371,9 +370,9 @@ func (x *ReportMergedRequest) GetBytes() uint64 {
 	return 0
 }
 
-func (x *ReportMergedRequest) GetCalls() uint64 {
+func (x *ReportMergedRequest) GetTrafficBytes() uint64 {
 	if x != nil {
-		return x.Calls
+		return x.TrafficBytes
 	}
 	return 0
 }
@@ -392,42 +391,41 @@ func (x *ReportMergedRequest) GetGroups() []*MergedGroup {
 	return nil
 }
 
-// MergedRow is what all reporters of a relay saw of one instance in the second:
-// of each so many results as count, and who they were by one bit of 64 each.
-// What is compared is what each reporter saw of the siblings.
-type MergedRow struct {
+// MergedOutcomes aggregates one second of a relay's reports about one instance. Each reporter's
+// contribution is capped, and reporters are represented by bits in 64-bit sets.
+type MergedOutcomes struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	Total    *MergedPart            `protobuf:"bytes,2,opt,name=total,proto3" json:"total,omitempty"`
 	// Reporters whose requests to the service mostly failed, by zone and again by revision, and the
 	// remaining reporters. All three are absent if there are no such reporters.
-	Zones     []*MergedPart `protobuf:"bytes,3,rep,name=zones,proto3" json:"zones,omitempty"`
-	Revisions []*MergedPart `protobuf:"bytes,4,rep,name=revisions,proto3" json:"revisions,omitempty"`
-	Well      *MergedPart   `protobuf:"bytes,5,opt,name=well,proto3" json:"well,omitempty"`
+	Zones          []*MergedPart `protobuf:"bytes,3,rep,name=zones,proto3" json:"zones,omitempty"`
+	Revisions      []*MergedPart `protobuf:"bytes,4,rep,name=revisions,proto3" json:"revisions,omitempty"`
+	HealthyCallers *MergedPart   `protobuf:"bytes,5,opt,name=healthy_callers,json=healthyCallers,proto3" json:"healthy_callers,omitempty"`
 	// Counts before the per-reporter caps.
 	Requests uint32 `protobuf:"varint,6,opt,name=requests,proto3" json:"requests,omitempty"`
 	Errors   uint32 `protobuf:"varint,7,opt,name=errors,proto3" json:"errors,omitempty"`
-	// As in OutcomeRow.
+	// As in InstanceOutcomes.
 	BusyMicros    uint64   `protobuf:"varint,8,opt,name=busy_micros,json=busyMicros,proto3" json:"busy_micros,omitempty"`
 	Latency       []uint64 `protobuf:"varint,9,rep,packed,name=latency,proto3" json:"latency,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *MergedRow) Reset() {
-	*x = MergedRow{}
+func (x *MergedOutcomes) Reset() {
+	*x = MergedOutcomes{}
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *MergedRow) String() string {
+func (x *MergedOutcomes) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*MergedRow) ProtoMessage() {}
+func (*MergedOutcomes) ProtoMessage() {}
 
-func (x *MergedRow) ProtoReflect() protoreflect.Message {
+func (x *MergedOutcomes) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -439,68 +437,68 @@ func (x *MergedRow) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use MergedRow.ProtoReflect.Descriptor instead.
-func (*MergedRow) Descriptor() ([]byte, []int) {
+// Deprecated: Use MergedOutcomes.ProtoReflect.Descriptor instead.
+func (*MergedOutcomes) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *MergedRow) GetInstance() string {
+func (x *MergedOutcomes) GetInstance() string {
 	if x != nil {
 		return x.Instance
 	}
 	return ""
 }
 
-func (x *MergedRow) GetTotal() *MergedPart {
+func (x *MergedOutcomes) GetTotal() *MergedPart {
 	if x != nil {
 		return x.Total
 	}
 	return nil
 }
 
-func (x *MergedRow) GetZones() []*MergedPart {
+func (x *MergedOutcomes) GetZones() []*MergedPart {
 	if x != nil {
 		return x.Zones
 	}
 	return nil
 }
 
-func (x *MergedRow) GetRevisions() []*MergedPart {
+func (x *MergedOutcomes) GetRevisions() []*MergedPart {
 	if x != nil {
 		return x.Revisions
 	}
 	return nil
 }
 
-func (x *MergedRow) GetWell() *MergedPart {
+func (x *MergedOutcomes) GetHealthyCallers() *MergedPart {
 	if x != nil {
-		return x.Well
+		return x.HealthyCallers
 	}
 	return nil
 }
 
-func (x *MergedRow) GetRequests() uint32 {
+func (x *MergedOutcomes) GetRequests() uint32 {
 	if x != nil {
 		return x.Requests
 	}
 	return 0
 }
 
-func (x *MergedRow) GetErrors() uint32 {
+func (x *MergedOutcomes) GetErrors() uint32 {
 	if x != nil {
 		return x.Errors
 	}
 	return 0
 }
 
-func (x *MergedRow) GetBusyMicros() uint64 {
+func (x *MergedOutcomes) GetBusyMicros() uint64 {
 	if x != nil {
 		return x.BusyMicros
 	}
 	return 0
 }
 
-func (x *MergedRow) GetLatency() []uint64 {
+func (x *MergedOutcomes) GetLatency() []uint64 {
 	if x != nil {
 		return x.Latency
 	}
@@ -586,19 +584,18 @@ func (x *FailureSource) GetExpected() uint64 {
 	return 0
 }
 
-// MergedPart is what some of a row's reporters saw.
+// MergedPart aggregates the outcomes from a subset of an instance's reporters.
 type MergedPart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Caller is the place of the name in the batch's callers, from 1; 0 is of no
-	// name, and of those for whom there was no place.
+	// A 1-based index into the batch's callers. It is 0 if the name is empty or did not fit.
 	Caller uint32 `protobuf:"varint,1,opt,name=caller,proto3" json:"caller,omitempty"`
 	Ok     uint32 `protobuf:"varint,2,opt,name=ok,proto3" json:"ok,omitempty"`
 	Failed uint32 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
 	// Bit sets of all reporters, those with more failures here than at other instances, and those
 	// whose connections were refused.
-	Reporters uint64 `protobuf:"fixed64,4,opt,name=reporters,proto3" json:"reporters,omitempty"`
-	Hurt      uint64 `protobuf:"fixed64,5,opt,name=hurt,proto3" json:"hurt,omitempty"`
-	Refusing  uint64 `protobuf:"fixed64,6,opt,name=refusing,proto3" json:"refusing,omitempty"`
+	Reporters        uint64 `protobuf:"fixed64,4,opt,name=reporters,proto3" json:"reporters,omitempty"`
+	FailingReporters uint64 `protobuf:"fixed64,5,opt,name=failing_reporters,json=failingReporters,proto3" json:"failing_reporters,omitempty"`
+	RefusedReporters uint64 `protobuf:"fixed64,6,opt,name=refused_reporters,json=refusedReporters,proto3" json:"refused_reporters,omitempty"`
 	// Results from reporters that also called other instances, and the failures expected among them
 	// at those instances' rate, in thousandths.
 	Compared uint32 `protobuf:"varint,7,opt,name=compared,proto3" json:"compared,omitempty"`
@@ -667,16 +664,16 @@ func (x *MergedPart) GetReporters() uint64 {
 	return 0
 }
 
-func (x *MergedPart) GetHurt() uint64 {
+func (x *MergedPart) GetFailingReporters() uint64 {
 	if x != nil {
-		return x.Hurt
+		return x.FailingReporters
 	}
 	return 0
 }
 
-func (x *MergedPart) GetRefusing() uint64 {
+func (x *MergedPart) GetRefusedReporters() uint64 {
 	if x != nil {
-		return x.Refusing
+		return x.RefusedReporters
 	}
 	return 0
 }
@@ -702,16 +699,16 @@ func (x *MergedPart) GetSources() []*FailureSource {
 	return nil
 }
 
-// MergedGroup is what callers of one zone, or of one revision, saw of a service.
+// MergedGroup aggregates a service's outcomes from the callers of one zone or revision.
 type MergedGroup struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Revision bool                   `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Caller as in a part; 0 says only that some of no name called.
+	// As in MergedPart. A group with 0 only indicates that unnamed callers made requests.
 	Caller  uint32 `protobuf:"varint,3,opt,name=caller,proto3" json:"caller,omitempty"`
 	Results uint64 `protobuf:"varint,4,opt,name=results,proto3" json:"results,omitempty"`
 	Failed  uint64 `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
-	// Reporters, and those most of whose results failed, one bit of 64 each.
+	// Bit sets of all reporters and of those whose requests mostly failed.
 	Reporters     uint64 `protobuf:"fixed64,6,opt,name=reporters,proto3" json:"reporters,omitempty"`
 	Failing       uint64 `protobuf:"fixed64,7,opt,name=failing,proto3" json:"failing,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -838,8 +835,8 @@ type ProbeRequest struct {
 	// Types that are valid to be assigned to Message:
 	//
 	//	*ProbeRequest_Hello
-	//	*ProbeRequest_Looks
-	//	*ProbeRequest_Beat
+	//	*ProbeRequest_Batch
+	//	*ProbeRequest_Heartbeat
 	Message       isProbeRequest_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -891,19 +888,19 @@ func (x *ProbeRequest) GetHello() *ProberHello {
 	return nil
 }
 
-func (x *ProbeRequest) GetLooks() *ProbeLooks {
+func (x *ProbeRequest) GetBatch() *ProbeBatch {
 	if x != nil {
-		if x, ok := x.Message.(*ProbeRequest_Looks); ok {
-			return x.Looks
+		if x, ok := x.Message.(*ProbeRequest_Batch); ok {
+			return x.Batch
 		}
 	}
 	return nil
 }
 
-func (x *ProbeRequest) GetBeat() *ProberBeat {
+func (x *ProbeRequest) GetHeartbeat() *ProberHeartbeat {
 	if x != nil {
-		if x, ok := x.Message.(*ProbeRequest_Beat); ok {
-			return x.Beat
+		if x, ok := x.Message.(*ProbeRequest_Heartbeat); ok {
+			return x.Heartbeat
 		}
 	}
 	return nil
@@ -917,26 +914,26 @@ type ProbeRequest_Hello struct {
 	Hello *ProberHello `protobuf:"bytes,1,opt,name=hello,proto3,oneof"`
 }
 
-type ProbeRequest_Looks struct {
-	Looks *ProbeLooks `protobuf:"bytes,2,opt,name=looks,proto3,oneof"`
+type ProbeRequest_Batch struct {
+	Batch *ProbeBatch `protobuf:"bytes,2,opt,name=batch,proto3,oneof"`
 }
 
-type ProbeRequest_Beat struct {
-	Beat *ProberBeat `protobuf:"bytes,3,opt,name=beat,proto3,oneof"`
+type ProbeRequest_Heartbeat struct {
+	Heartbeat *ProberHeartbeat `protobuf:"bytes,3,opt,name=heartbeat,proto3,oneof"`
 }
 
 func (*ProbeRequest_Hello) isProbeRequest_Message() {}
 
-func (*ProbeRequest_Looks) isProbeRequest_Message() {}
+func (*ProbeRequest_Batch) isProbeRequest_Message() {}
 
-func (*ProbeRequest_Beat) isProbeRequest_Message() {}
+func (*ProbeRequest_Heartbeat) isProbeRequest_Message() {}
 
 type ProberHello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name is that of its certificate.
+	// Must match the prober's certificate.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Zone string `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	// Epoch is the highest that it was led by.
+	// The highest epoch that the prober has seen.
 	Epoch         *Epoch `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Library       string `protobuf:"bytes,4,opt,name=library,proto3" json:"library,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1001,30 +998,30 @@ func (x *ProberHello) GetLibrary() string {
 	return ""
 }
 
-// ProbeLooks is a batch. What a control does not take is lost.
-type ProbeLooks struct {
+// ProbeBatch is a batch of probe results. Dropped batches are not resent.
+type ProbeBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Number rises on a stream; one that was taken before is not taken again.
-	Number        uint64       `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Looks         []*ProbeLook `protobuf:"bytes,2,rep,name=looks,proto3" json:"looks,omitempty"`
+	// Increases within a stream. Duplicate batches are ignored.
+	Sequence      uint64         `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Samples       []*ProbeSample `protobuf:"bytes,2,rep,name=samples,proto3" json:"samples,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ProbeLooks) Reset() {
-	*x = ProbeLooks{}
+func (x *ProbeBatch) Reset() {
+	*x = ProbeBatch{}
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ProbeLooks) String() string {
+func (x *ProbeBatch) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ProbeLooks) ProtoMessage() {}
+func (*ProbeBatch) ProtoMessage() {}
 
-func (x *ProbeLooks) ProtoReflect() protoreflect.Message {
+func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1036,56 +1033,56 @@ func (x *ProbeLooks) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ProbeLooks.ProtoReflect.Descriptor instead.
-func (*ProbeLooks) Descriptor() ([]byte, []int) {
+// Deprecated: Use ProbeBatch.ProtoReflect.Descriptor instead.
+func (*ProbeBatch) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
 }
 
-func (x *ProbeLooks) GetNumber() uint64 {
+func (x *ProbeBatch) GetSequence() uint64 {
 	if x != nil {
-		return x.Number
+		return x.Sequence
 	}
 	return 0
 }
 
-func (x *ProbeLooks) GetLooks() []*ProbeLook {
+func (x *ProbeBatch) GetSamples() []*ProbeSample {
 	if x != nil {
-		return x.Looks
+		return x.Samples
 	}
 	return nil
 }
 
-// ProbeLook is one look that was really made.
-type ProbeLook struct {
+// ProbeSample is the result of one probe.
+type ProbeSample struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Instance is the target's, as assigned on this stream.
+	// The ProbeTarget.instance assigned on this stream.
 	Instance uint32      `protobuf:"varint,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	Result   ProbeResult `protobuf:"varint,2,opt,name=result,proto3,enum=fairlead.v1.ProbeResult" json:"result,omitempty"`
-	// Age of the look as the batch is sent.
-	AgeMs  uint32 `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
-	TookMs uint32 `protobuf:"varint,4,opt,name=took_ms,json=tookMs,proto3" json:"took_ms,omitempty"`
-	// Bytes on the wire, about.
+	// The age of the result when the batch was sent.
+	AgeMs      uint32 `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	DurationMs uint32 `protobuf:"varint,4,opt,name=duration_ms,json=durationMs,proto3" json:"duration_ms,omitempty"`
+	// The approximate number of bytes transferred.
 	Bytes uint32 `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// Detail is for people; empty where all was well.
+	// Describes a failure, for display only.
 	Detail        string `protobuf:"bytes,6,opt,name=detail,proto3" json:"detail,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ProbeLook) Reset() {
-	*x = ProbeLook{}
+func (x *ProbeSample) Reset() {
+	*x = ProbeSample{}
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ProbeLook) String() string {
+func (x *ProbeSample) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ProbeLook) ProtoMessage() {}
+func (*ProbeSample) ProtoMessage() {}
 
-func (x *ProbeLook) ProtoReflect() protoreflect.Message {
+func (x *ProbeSample) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1097,73 +1094,73 @@ func (x *ProbeLook) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ProbeLook.ProtoReflect.Descriptor instead.
-func (*ProbeLook) Descriptor() ([]byte, []int) {
+// Deprecated: Use ProbeSample.ProtoReflect.Descriptor instead.
+func (*ProbeSample) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *ProbeLook) GetInstance() uint32 {
+func (x *ProbeSample) GetInstance() uint32 {
 	if x != nil {
 		return x.Instance
 	}
 	return 0
 }
 
-func (x *ProbeLook) GetResult() ProbeResult {
+func (x *ProbeSample) GetResult() ProbeResult {
 	if x != nil {
 		return x.Result
 	}
 	return ProbeResult_PROBE_RESULT_UNSPECIFIED
 }
 
-func (x *ProbeLook) GetAgeMs() uint32 {
+func (x *ProbeSample) GetAgeMs() uint32 {
 	if x != nil {
 		return x.AgeMs
 	}
 	return 0
 }
 
-func (x *ProbeLook) GetTookMs() uint32 {
+func (x *ProbeSample) GetDurationMs() uint32 {
 	if x != nil {
-		return x.TookMs
+		return x.DurationMs
 	}
 	return 0
 }
 
-func (x *ProbeLook) GetBytes() uint32 {
+func (x *ProbeSample) GetBytes() uint32 {
 	if x != nil {
 		return x.Bytes
 	}
 	return 0
 }
 
-func (x *ProbeLook) GetDetail() string {
+func (x *ProbeSample) GetDetail() string {
 	if x != nil {
 		return x.Detail
 	}
 	return ""
 }
 
-type ProberBeat struct {
+type ProberHeartbeat struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ProberBeat) Reset() {
-	*x = ProberBeat{}
+func (x *ProberHeartbeat) Reset() {
+	*x = ProberHeartbeat{}
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ProberBeat) String() string {
+func (x *ProberHeartbeat) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ProberBeat) ProtoMessage() {}
+func (*ProberHeartbeat) ProtoMessage() {}
 
-func (x *ProberBeat) ProtoReflect() protoreflect.Message {
+func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1175,8 +1172,8 @@ func (x *ProberBeat) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ProberBeat.ProtoReflect.Descriptor instead.
-func (*ProberBeat) Descriptor() ([]byte, []int) {
+// Deprecated: Use ProberHeartbeat.ProtoReflect.Descriptor instead.
+func (*ProberHeartbeat) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
 }
 
@@ -1186,7 +1183,7 @@ type ProbeResponse struct {
 	//
 	//	*ProbeResponse_Assignment
 	//	*ProbeResponse_Now
-	//	*ProbeResponse_Beat
+	//	*ProbeResponse_Heartbeat
 	Message       isProbeResponse_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1247,10 +1244,10 @@ func (x *ProbeResponse) GetNow() *ProbeNow {
 	return nil
 }
 
-func (x *ProbeResponse) GetBeat() *ProberBeat {
+func (x *ProbeResponse) GetHeartbeat() *ProberHeartbeat {
 	if x != nil {
-		if x, ok := x.Message.(*ProbeResponse_Beat); ok {
-			return x.Beat
+		if x, ok := x.Message.(*ProbeResponse_Heartbeat); ok {
+			return x.Heartbeat
 		}
 	}
 	return nil
@@ -1265,27 +1262,27 @@ type ProbeResponse_Assignment struct {
 }
 
 type ProbeResponse_Now struct {
-	// Now has targets looked at at once: another prober was refused there.
+	// Requests immediate probes of targets that refused another prober's connection.
 	Now *ProbeNow `protobuf:"bytes,2,opt,name=now,proto3,oneof"`
 }
 
-type ProbeResponse_Beat struct {
-	Beat *ProberBeat `protobuf:"bytes,3,opt,name=beat,proto3,oneof"`
+type ProbeResponse_Heartbeat struct {
+	Heartbeat *ProberHeartbeat `protobuf:"bytes,3,opt,name=heartbeat,proto3,oneof"`
 }
 
 func (*ProbeResponse_Assignment) isProbeResponse_Message() {}
 
 func (*ProbeResponse_Now) isProbeResponse_Message() {}
 
-func (*ProbeResponse_Beat) isProbeResponse_Message() {}
+func (*ProbeResponse_Heartbeat) isProbeResponse_Message() {}
 
-// ProbeAssignment is what a prober is to look at, or what changed of it.
+// ProbeAssignment replaces or updates a prober's targets.
 type ProbeAssignment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Epoch *Epoch                 `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Version rises with each assignment that is made.
+	// Increases with each assignment.
 	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	// Full says that nothing else is assigned: the first of a stream.
+	// Replaces all targets. Set in the first assignment of a stream.
 	Full          bool           `protobuf:"varint,3,opt,name=full,proto3" json:"full,omitempty"`
 	Targets       []*ProbeTarget `protobuf:"bytes,4,rep,name=targets,proto3" json:"targets,omitempty"`
 	Dropped       []uint32       `protobuf:"varint,5,rep,packed,name=dropped,proto3" json:"dropped,omitempty"`
@@ -1360,15 +1357,15 @@ func (x *ProbeAssignment) GetDropped() []uint32 {
 
 type ProbeTarget struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Instance names the target in looks, on this stream.
+	// A handle that identifies the target on this stream.
 	Instance uint32 `protobuf:"varint,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	Id       string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	// Address is host:port.
+	// A host:port pair.
 	Address  string               `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	Check    *ProbeCheck          `protobuf:"bytes,4,opt,name=check,proto3" json:"check,omitempty"`
 	Interval *durationpb.Duration `protobuf:"bytes,5,opt,name=interval,proto3" json:"interval,omitempty"`
-	// Alone says that nobody else looks at it: a refusal is looked at twice.
-	Alone         bool `protobuf:"varint,6,opt,name=alone,proto3" json:"alone,omitempty"`
+	// No other prober has this target, so a refused connection is confirmed by a second probe.
+	SoleProber    bool `protobuf:"varint,6,opt,name=sole_prober,json=soleProber,proto3" json:"sole_prober,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1438,18 +1435,18 @@ func (x *ProbeTarget) GetInterval() *durationpb.Duration {
 	return nil
 }
 
-func (x *ProbeTarget) GetAlone() bool {
+func (x *ProbeTarget) GetSoleProber() bool {
 	if x != nil {
-		return x.Alone
+		return x.SoleProber
 	}
 	return false
 }
 
 type ProbeCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Kind is tcp, http or grpc.
+	// One of tcp, http and grpc.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// Path of an HTTP check; service of a gRPC check.
+	// The HTTP path or gRPC service name.
 	Path          string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1547,14 +1544,13 @@ var File_fairlead_v1_evidence_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\"\x8c\x01\n" +
-	"\x15ReportOutcomesRequest\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\x12+\n" +
-	"\x04rows\x18\x02 \x03(\v2\x17.fairlead.v1.OutcomeRowR\x04rows\x12\x12\n" +
+	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\"\x96\x01\n" +
+	"\x15ReportOutcomesRequest\x12\x1a\n" +
+	"\bsequence\x18\x01 \x01(\x04R\bsequence\x121\n" +
+	"\x04rows\x18\x02 \x03(\v2\x1d.fairlead.v1.InstanceOutcomesR\x04rows\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\tR\brevision\"\xdb\x01\n" +
-	"\n" +
-	"OutcomeRow\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\tR\brevision\"\xe1\x01\n" +
+	"\x10InstanceOutcomes\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x0e\n" +
 	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +
 	"\x06failed\x18\x03 \x01(\rR\x06failed\x12\x18\n" +
@@ -1566,21 +1562,21 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\vbusy_micros\x18\a \x01(\x04R\n" +
 	"busyMicros\x12\x18\n" +
 	"\alatency\x18\b \x03(\x04R\alatency\"\x18\n" +
-	"\x16ReportOutcomesResponse\"\xef\x01\n" +
-	"\x13ReportMergedRequest\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\x12*\n" +
-	"\x04rows\x18\x02 \x03(\v2\x16.fairlead.v1.MergedRowR\x04rows\x12\x1c\n" +
+	"\x16ReportOutcomesResponse\"\x87\x02\n" +
+	"\x13ReportMergedRequest\x12\x1a\n" +
+	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12/\n" +
+	"\x04rows\x18\x02 \x03(\v2\x1b.fairlead.v1.MergedOutcomesR\x04rows\x12\x1c\n" +
 	"\treporters\x18\x03 \x01(\rR\treporters\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x14\n" +
-	"\x05calls\x18\x05 \x01(\x04R\x05calls\x12\x18\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12#\n" +
+	"\rtraffic_bytes\x18\x05 \x01(\x04R\ftrafficBytes\x12\x18\n" +
 	"\acallers\x18\x06 \x03(\tR\acallers\x120\n" +
-	"\x06groups\x18\a \x03(\v2\x18.fairlead.v1.MergedGroupR\x06groups\"\xd8\x02\n" +
-	"\tMergedRow\x12\x1a\n" +
+	"\x06groups\x18\a \x03(\v2\x18.fairlead.v1.MergedGroupR\x06groups\"\xf2\x02\n" +
+	"\x0eMergedOutcomes\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12-\n" +
 	"\x05total\x18\x02 \x01(\v2\x17.fairlead.v1.MergedPartR\x05total\x12-\n" +
 	"\x05zones\x18\x03 \x03(\v2\x17.fairlead.v1.MergedPartR\x05zones\x125\n" +
-	"\trevisions\x18\x04 \x03(\v2\x17.fairlead.v1.MergedPartR\trevisions\x12+\n" +
-	"\x04well\x18\x05 \x01(\v2\x17.fairlead.v1.MergedPartR\x04well\x12\x1a\n" +
+	"\trevisions\x18\x04 \x03(\v2\x17.fairlead.v1.MergedPartR\trevisions\x12@\n" +
+	"\x0fhealthy_callers\x18\x05 \x01(\v2\x17.fairlead.v1.MergedPartR\x0ehealthyCallers\x12\x1a\n" +
 	"\brequests\x18\x06 \x01(\rR\brequests\x12\x16\n" +
 	"\x06errors\x18\a \x01(\rR\x06errors\x12\x1f\n" +
 	"\vbusy_micros\x18\b \x01(\x04R\n" +
@@ -1591,15 +1587,15 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\aresults\x18\x02 \x01(\x04R\aresults\x12\x16\n" +
 	"\x06failed\x18\x03 \x01(\x04R\x06failed\x12\x1a\n" +
 	"\bcompared\x18\x04 \x01(\x04R\bcompared\x12\x1a\n" +
-	"\bexpected\x18\x05 \x01(\x04R\bexpected\"\x88\x02\n" +
+	"\bexpected\x18\x05 \x01(\x04R\bexpected\"\xb2\x02\n" +
 	"\n" +
 	"MergedPart\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\rR\x06caller\x12\x0e\n" +
 	"\x02ok\x18\x02 \x01(\rR\x02ok\x12\x16\n" +
 	"\x06failed\x18\x03 \x01(\rR\x06failed\x12\x1c\n" +
-	"\treporters\x18\x04 \x01(\x06R\treporters\x12\x12\n" +
-	"\x04hurt\x18\x05 \x01(\x06R\x04hurt\x12\x1a\n" +
-	"\brefusing\x18\x06 \x01(\x06R\brefusing\x12\x1a\n" +
+	"\treporters\x18\x04 \x01(\x06R\treporters\x12+\n" +
+	"\x11failing_reporters\x18\x05 \x01(\x06R\x10failingReporters\x12+\n" +
+	"\x11refused_reporters\x18\x06 \x01(\x06R\x10refusedReporters\x12\x1a\n" +
 	"\bcompared\x18\a \x01(\rR\bcompared\x12\x1a\n" +
 	"\bexpected\x18\b \x01(\x04R\bexpected\x124\n" +
 	"\asources\x18\t \x03(\v2\x1a.fairlead.v1.FailureSourceR\asources\"\xc5\x01\n" +
@@ -1611,50 +1607,51 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x06failed\x18\x05 \x01(\x04R\x06failed\x12\x1c\n" +
 	"\treporters\x18\x06 \x01(\x06R\treporters\x12\x18\n" +
 	"\afailing\x18\a \x01(\x06R\afailing\"\x16\n" +
-	"\x14ReportMergedResponse\"\xab\x01\n" +
+	"\x14ReportMergedResponse\"\xba\x01\n" +
 	"\fProbeRequest\x120\n" +
 	"\x05hello\x18\x01 \x01(\v2\x18.fairlead.v1.ProberHelloH\x00R\x05hello\x12/\n" +
-	"\x05looks\x18\x02 \x01(\v2\x17.fairlead.v1.ProbeLooksH\x00R\x05looks\x12-\n" +
-	"\x04beat\x18\x03 \x01(\v2\x17.fairlead.v1.ProberBeatH\x00R\x04beatB\t\n" +
+	"\x05batch\x18\x02 \x01(\v2\x17.fairlead.v1.ProbeBatchH\x00R\x05batch\x12<\n" +
+	"\theartbeat\x18\x03 \x01(\v2\x1c.fairlead.v1.ProberHeartbeatH\x00R\theartbeatB\t\n" +
 	"\amessage\"y\n" +
 	"\vProberHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12(\n" +
 	"\x05epoch\x18\x03 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x18\n" +
-	"\alibrary\x18\x04 \x01(\tR\alibrary\"R\n" +
+	"\alibrary\x18\x04 \x01(\tR\alibrary\"\\\n" +
 	"\n" +
-	"ProbeLooks\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\x12,\n" +
-	"\x05looks\x18\x02 \x03(\v2\x16.fairlead.v1.ProbeLookR\x05looks\"\xb7\x01\n" +
-	"\tProbeLook\x12\x1a\n" +
+	"ProbeBatch\x12\x1a\n" +
+	"\bsequence\x18\x01 \x01(\x04R\bsequence\x122\n" +
+	"\asamples\x18\x02 \x03(\v2\x18.fairlead.v1.ProbeSampleR\asamples\"\xc1\x01\n" +
+	"\vProbeSample\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\rR\binstance\x120\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x18.fairlead.v1.ProbeResultR\x06result\x12\x15\n" +
-	"\x06age_ms\x18\x03 \x01(\rR\x05ageMs\x12\x17\n" +
-	"\atook_ms\x18\x04 \x01(\rR\x06tookMs\x12\x14\n" +
+	"\x06age_ms\x18\x03 \x01(\rR\x05ageMs\x12\x1f\n" +
+	"\vduration_ms\x18\x04 \x01(\rR\n" +
+	"durationMs\x12\x14\n" +
 	"\x05bytes\x18\x05 \x01(\rR\x05bytes\x12\x16\n" +
-	"\x06detail\x18\x06 \x01(\tR\x06detail\"\f\n" +
-	"\n" +
-	"ProberBeat\"\xb4\x01\n" +
+	"\x06detail\x18\x06 \x01(\tR\x06detail\"\x11\n" +
+	"\x0fProberHeartbeat\"\xc3\x01\n" +
 	"\rProbeResponse\x12>\n" +
 	"\n" +
 	"assignment\x18\x01 \x01(\v2\x1c.fairlead.v1.ProbeAssignmentH\x00R\n" +
 	"assignment\x12)\n" +
-	"\x03now\x18\x02 \x01(\v2\x15.fairlead.v1.ProbeNowH\x00R\x03now\x12-\n" +
-	"\x04beat\x18\x03 \x01(\v2\x17.fairlead.v1.ProberBeatH\x00R\x04beatB\t\n" +
+	"\x03now\x18\x02 \x01(\v2\x15.fairlead.v1.ProbeNowH\x00R\x03now\x12<\n" +
+	"\theartbeat\x18\x03 \x01(\v2\x1c.fairlead.v1.ProberHeartbeatH\x00R\theartbeatB\t\n" +
 	"\amessage\"\xb7\x01\n" +
 	"\x0fProbeAssignment\x12(\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x12\n" +
 	"\x04full\x18\x03 \x01(\bR\x04full\x122\n" +
 	"\atargets\x18\x04 \x03(\v2\x18.fairlead.v1.ProbeTargetR\atargets\x12\x18\n" +
-	"\adropped\x18\x05 \x03(\rR\adropped\"\xcf\x01\n" +
+	"\adropped\x18\x05 \x03(\rR\adropped\"\xda\x01\n" +
 	"\vProbeTarget\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\rR\binstance\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12-\n" +
 	"\x05check\x18\x04 \x01(\v2\x17.fairlead.v1.ProbeCheckR\x05check\x125\n" +
-	"\binterval\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\binterval\x12\x14\n" +
-	"\x05alone\x18\x06 \x01(\bR\x05alone\"4\n" +
+	"\binterval\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\binterval\x12\x1f\n" +
+	"\vsole_prober\x18\x06 \x01(\bR\n" +
+	"soleProber\"4\n" +
 	"\n" +
 	"ProbeCheck\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
@@ -1690,19 +1687,19 @@ var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(ProbeResult)(0),               // 0: fairlead.v1.ProbeResult
 	(*ReportOutcomesRequest)(nil),  // 1: fairlead.v1.ReportOutcomesRequest
-	(*OutcomeRow)(nil),             // 2: fairlead.v1.OutcomeRow
+	(*InstanceOutcomes)(nil),       // 2: fairlead.v1.InstanceOutcomes
 	(*ReportOutcomesResponse)(nil), // 3: fairlead.v1.ReportOutcomesResponse
 	(*ReportMergedRequest)(nil),    // 4: fairlead.v1.ReportMergedRequest
-	(*MergedRow)(nil),              // 5: fairlead.v1.MergedRow
+	(*MergedOutcomes)(nil),         // 5: fairlead.v1.MergedOutcomes
 	(*FailureSource)(nil),          // 6: fairlead.v1.FailureSource
 	(*MergedPart)(nil),             // 7: fairlead.v1.MergedPart
 	(*MergedGroup)(nil),            // 8: fairlead.v1.MergedGroup
 	(*ReportMergedResponse)(nil),   // 9: fairlead.v1.ReportMergedResponse
 	(*ProbeRequest)(nil),           // 10: fairlead.v1.ProbeRequest
 	(*ProberHello)(nil),            // 11: fairlead.v1.ProberHello
-	(*ProbeLooks)(nil),             // 12: fairlead.v1.ProbeLooks
-	(*ProbeLook)(nil),              // 13: fairlead.v1.ProbeLook
-	(*ProberBeat)(nil),             // 14: fairlead.v1.ProberBeat
+	(*ProbeBatch)(nil),             // 12: fairlead.v1.ProbeBatch
+	(*ProbeSample)(nil),            // 13: fairlead.v1.ProbeSample
+	(*ProberHeartbeat)(nil),        // 14: fairlead.v1.ProberHeartbeat
 	(*ProbeResponse)(nil),          // 15: fairlead.v1.ProbeResponse
 	(*ProbeAssignment)(nil),        // 16: fairlead.v1.ProbeAssignment
 	(*ProbeTarget)(nil),            // 17: fairlead.v1.ProbeTarget
@@ -1712,23 +1709,23 @@ var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(*durationpb.Duration)(nil),    // 21: google.protobuf.Duration
 }
 var file_fairlead_v1_evidence_proto_depIdxs = []int32{
-	2,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.OutcomeRow
-	5,  // 1: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedRow
+	2,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
+	5,  // 1: fairlead.v1.ReportMergedRequest.rows:type_name -> fairlead.v1.MergedOutcomes
 	8,  // 2: fairlead.v1.ReportMergedRequest.groups:type_name -> fairlead.v1.MergedGroup
-	7,  // 3: fairlead.v1.MergedRow.total:type_name -> fairlead.v1.MergedPart
-	7,  // 4: fairlead.v1.MergedRow.zones:type_name -> fairlead.v1.MergedPart
-	7,  // 5: fairlead.v1.MergedRow.revisions:type_name -> fairlead.v1.MergedPart
-	7,  // 6: fairlead.v1.MergedRow.well:type_name -> fairlead.v1.MergedPart
+	7,  // 3: fairlead.v1.MergedOutcomes.total:type_name -> fairlead.v1.MergedPart
+	7,  // 4: fairlead.v1.MergedOutcomes.zones:type_name -> fairlead.v1.MergedPart
+	7,  // 5: fairlead.v1.MergedOutcomes.revisions:type_name -> fairlead.v1.MergedPart
+	7,  // 6: fairlead.v1.MergedOutcomes.healthy_callers:type_name -> fairlead.v1.MergedPart
 	6,  // 7: fairlead.v1.MergedPart.sources:type_name -> fairlead.v1.FailureSource
 	11, // 8: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
-	12, // 9: fairlead.v1.ProbeRequest.looks:type_name -> fairlead.v1.ProbeLooks
-	14, // 10: fairlead.v1.ProbeRequest.beat:type_name -> fairlead.v1.ProberBeat
+	12, // 9: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
+	14, // 10: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
 	20, // 11: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
-	13, // 12: fairlead.v1.ProbeLooks.looks:type_name -> fairlead.v1.ProbeLook
-	0,  // 13: fairlead.v1.ProbeLook.result:type_name -> fairlead.v1.ProbeResult
+	13, // 12: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
+	0,  // 13: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
 	16, // 14: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
 	19, // 15: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
-	14, // 16: fairlead.v1.ProbeResponse.beat:type_name -> fairlead.v1.ProberBeat
+	14, // 16: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
 	20, // 17: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
 	17, // 18: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
 	18, // 19: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
@@ -1754,13 +1751,13 @@ func file_fairlead_v1_evidence_proto_init() {
 	file_fairlead_v1_common_proto_init()
 	file_fairlead_v1_evidence_proto_msgTypes[9].OneofWrappers = []any{
 		(*ProbeRequest_Hello)(nil),
-		(*ProbeRequest_Looks)(nil),
-		(*ProbeRequest_Beat)(nil),
+		(*ProbeRequest_Batch)(nil),
+		(*ProbeRequest_Heartbeat)(nil),
 	}
 	file_fairlead_v1_evidence_proto_msgTypes[14].OneofWrappers = []any{
 		(*ProbeResponse_Assignment)(nil),
 		(*ProbeResponse_Now)(nil),
-		(*ProbeResponse_Beat)(nil),
+		(*ProbeResponse_Heartbeat)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

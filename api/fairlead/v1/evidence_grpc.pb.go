@@ -27,13 +27,13 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// EvidenceService takes in what witnesses saw of instances.
+// EvidenceService receives the request outcomes that clients observe.
 type EvidenceServiceClient interface {
-	// ReportOutcomes is dialled by whoever calls instances, and stays open. Each
-	// message is one second of one reporter, who is known by his certificate.
+	// ReportOutcomes is a long-lived stream on which a client, identified by its certificate, sends
+	// one batch per second.
 	ReportOutcomes(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[ReportOutcomesRequest, ReportOutcomesResponse], error)
-	// ReportMerged is dialled by relays only, and stays open. Each message is one
-	// second of all who report to the relay, by their certificates.
+	// ReportMerged is a long-lived stream on which a relay sends the merged outcomes of its reporters
+	// once per second.
 	ReportMerged(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[ReportMergedRequest, ReportMergedResponse], error)
 }
 
@@ -75,13 +75,13 @@ type EvidenceService_ReportMergedClient = grpc.ClientStreamingClient[ReportMerge
 // All implementations must embed UnimplementedEvidenceServiceServer
 // for forward compatibility.
 //
-// EvidenceService takes in what witnesses saw of instances.
+// EvidenceService receives the request outcomes that clients observe.
 type EvidenceServiceServer interface {
-	// ReportOutcomes is dialled by whoever calls instances, and stays open. Each
-	// message is one second of one reporter, who is known by his certificate.
+	// ReportOutcomes is a long-lived stream on which a client, identified by its certificate, sends
+	// one batch per second.
 	ReportOutcomes(grpc.ClientStreamingServer[ReportOutcomesRequest, ReportOutcomesResponse]) error
-	// ReportMerged is dialled by relays only, and stays open. Each message is one
-	// second of all who report to the relay, by their certificates.
+	// ReportMerged is a long-lived stream on which a relay sends the merged outcomes of its reporters
+	// once per second.
 	ReportMerged(grpc.ClientStreamingServer[ReportMergedRequest, ReportMergedResponse]) error
 	mustEmbedUnimplementedEvidenceServiceServer()
 }
@@ -164,10 +164,10 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ProbeService is dialled by probers, and stays open.
+// ProbeService connects probers to the control plane.
 type ProbeServiceClient interface {
-	// Probe: what is to be looked at comes down, looks go up. The first message
-	// up is Hello, the first one down an assignment. Both ends beat each second.
+	// Probe is a long-lived stream of assignments to the prober and results from it. The prober
+	// starts with a hello and the server with an assignment. Both send a heartbeat every second.
 	Probe(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ProbeRequest, ProbeResponse], error)
 }
 
@@ -196,10 +196,10 @@ type ProbeService_ProbeClient = grpc.BidiStreamingClient[ProbeRequest, ProbeResp
 // All implementations must embed UnimplementedProbeServiceServer
 // for forward compatibility.
 //
-// ProbeService is dialled by probers, and stays open.
+// ProbeService connects probers to the control plane.
 type ProbeServiceServer interface {
-	// Probe: what is to be looked at comes down, looks go up. The first message
-	// up is Hello, the first one down an assignment. Both ends beat each second.
+	// Probe is a long-lived stream of assignments to the prober and results from it. The prober
+	// starts with a hello and the server with an assignment. Both send a heartbeat every second.
 	Probe(grpc.BidiStreamingServer[ProbeRequest, ProbeResponse]) error
 	mustEmbedUnimplementedProbeServiceServer()
 }

@@ -29,7 +29,7 @@ type AttachRequest struct {
 	//	*AttachRequest_Hello
 	//	*AttachRequest_Report
 	//	*AttachRequest_Result
-	//	*AttachRequest_Beat
+	//	*AttachRequest_Heartbeat
 	//	*AttachRequest_Leaving
 	Message       isAttachRequest_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
@@ -100,10 +100,10 @@ func (x *AttachRequest) GetResult() *CommandResult {
 	return nil
 }
 
-func (x *AttachRequest) GetBeat() *HostBeat {
+func (x *AttachRequest) GetHeartbeat() *HostHeartbeat {
 	if x != nil {
-		if x, ok := x.Message.(*AttachRequest_Beat); ok {
-			return x.Beat
+		if x, ok := x.Message.(*AttachRequest_Heartbeat); ok {
+			return x.Heartbeat
 		}
 	}
 	return nil
@@ -134,8 +134,8 @@ type AttachRequest_Result struct {
 	Result *CommandResult `protobuf:"bytes,3,opt,name=result,proto3,oneof"`
 }
 
-type AttachRequest_Beat struct {
-	Beat *HostBeat `protobuf:"bytes,4,opt,name=beat,proto3,oneof"`
+type AttachRequest_Heartbeat struct {
+	Heartbeat *HostHeartbeat `protobuf:"bytes,4,opt,name=heartbeat,proto3,oneof"`
 }
 
 type AttachRequest_Leaving struct {
@@ -148,7 +148,7 @@ func (*AttachRequest_Report) isAttachRequest_Message() {}
 
 func (*AttachRequest_Result) isAttachRequest_Message() {}
 
-func (*AttachRequest_Beat) isAttachRequest_Message() {}
+func (*AttachRequest_Heartbeat) isAttachRequest_Message() {}
 
 func (*AttachRequest_Leaving) isAttachRequest_Message() {}
 
@@ -156,16 +156,16 @@ type HostHello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Zone  string                 `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	// Session identifies the host's process.
+	// Identifies the host process.
 	Session string `protobuf:"bytes,3,opt,name=session,proto3" json:"session,omitempty"`
-	// Epoch is the highest that it has kept.
+	// The highest epoch that the host has persisted.
 	Epoch *Epoch `protobuf:"bytes,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// RunsAsRoot says that it can give instances another user.
+	// Whether the host can run instances as another user.
 	RunsAsRoot bool   `protobuf:"varint,5,opt,name=runs_as_root,json=runsAsRoot,proto3" json:"runs_as_root,omitempty"`
 	Library    string `protobuf:"bytes,6,opt,name=library,proto3" json:"library,omitempty"`
-	// Leaving says that its process is about to end in order.
-	Leaving bool      `protobuf:"varint,7,opt,name=leaving,proto3" json:"leaving,omitempty"`
-	Room    *HostRoom `protobuf:"bytes,8,opt,name=room,proto3" json:"room,omitempty"`
+	// Whether the host is shutting down gracefully.
+	Leaving  bool          `protobuf:"varint,7,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	Capacity *HostCapacity `protobuf:"bytes,8,opt,name=capacity,proto3" json:"capacity,omitempty"`
 	// The IP address of the host's instances.
 	Ip            string `protobuf:"bytes,9,opt,name=ip,proto3" json:"ip,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -251,9 +251,9 @@ func (x *HostHello) GetLeaving() bool {
 	return false
 }
 
-func (x *HostHello) GetRoom() *HostRoom {
+func (x *HostHello) GetCapacity() *HostCapacity {
 	if x != nil {
-		return x.Room
+		return x.Capacity
 	}
 	return nil
 }
@@ -265,31 +265,31 @@ func (x *HostHello) GetIp() string {
 	return ""
 }
 
-// HostRoom is what a host can take.
-type HostRoom struct {
+// HostCapacity reports whether a host can accept more instances.
+type HostCapacity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Free bytes on the disk of its folder; zero means not told.
+	// Free space in the host's data directory. Zero if unknown.
 	FreeBytes int64 `protobuf:"varint,1,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
-	// Refuses says why it takes no more instances; empty when it does.
-	Refuses       string `protobuf:"bytes,2,opt,name=refuses,proto3" json:"refuses,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Why the host accepts no more instances. Empty if it accepts them.
+	UnschedulableReason string `protobuf:"bytes,2,opt,name=unschedulable_reason,json=unschedulableReason,proto3" json:"unschedulable_reason,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
-func (x *HostRoom) Reset() {
-	*x = HostRoom{}
+func (x *HostCapacity) Reset() {
+	*x = HostCapacity{}
 	mi := &file_fairlead_v1_host_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *HostRoom) String() string {
+func (x *HostCapacity) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*HostRoom) ProtoMessage() {}
+func (*HostCapacity) ProtoMessage() {}
 
-func (x *HostRoom) ProtoReflect() protoreflect.Message {
+func (x *HostCapacity) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_host_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -301,30 +301,30 @@ func (x *HostRoom) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use HostRoom.ProtoReflect.Descriptor instead.
-func (*HostRoom) Descriptor() ([]byte, []int) {
+// Deprecated: Use HostCapacity.ProtoReflect.Descriptor instead.
+func (*HostCapacity) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *HostRoom) GetFreeBytes() int64 {
+func (x *HostCapacity) GetFreeBytes() int64 {
 	if x != nil {
 		return x.FreeBytes
 	}
 	return 0
 }
 
-func (x *HostRoom) GetRefuses() string {
+func (x *HostCapacity) GetUnschedulableReason() string {
 	if x != nil {
-		return x.Refuses
+		return x.UnschedulableReason
 	}
 	return ""
 }
 
-// HostLeaving says that the host's process is about to end in order. Control
-// answers with a ReleaseCommand once nothing keeps it.
+// HostLeaving announces a graceful shutdown. The control plane replies with a ReleaseCommand when
+// the host may exit.
 type HostLeaving struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Stopped says that nothing that it ran runs any more; the last message.
+	// Set in the final message, after all instances have stopped.
 	Stopped       bool `protobuf:"varint,1,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -367,14 +367,14 @@ func (x *HostLeaving) GetStopped() bool {
 	return false
 }
 
-// HostReport gives instances. A full report replaces all that was known of the
-// host; otherwise each instance replaces its earlier state by id.
+// HostReport carries instance states. A full report replaces all earlier state of the host; other
+// reports update instances by ID.
 type HostReport struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Full      bool                   `protobuf:"varint,1,opt,name=full,proto3" json:"full,omitempty"`
 	Instances []*InstanceReport      `protobuf:"bytes,2,rep,name=instances,proto3" json:"instances,omitempty"`
-	// Gone instances by id: exited and forgotten.
-	Gone []string `protobuf:"bytes,3,rep,name=gone,proto3" json:"gone,omitempty"`
+	// IDs of exited instances that the host no longer tracks.
+	Removed []string `protobuf:"bytes,3,rep,name=removed,proto3" json:"removed,omitempty"`
 	// Slots assigned to the host; only in a full report.
 	Slots         []string `protobuf:"bytes,4,rep,name=slots,proto3" json:"slots,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -425,9 +425,9 @@ func (x *HostReport) GetInstances() []*InstanceReport {
 	return nil
 }
 
-func (x *HostReport) GetGone() []string {
+func (x *HostReport) GetRemoved() []string {
 	if x != nil {
-		return x.Gone
+		return x.Removed
 	}
 	return nil
 }
@@ -446,28 +446,25 @@ type InstanceReport struct {
 	Service  string                 `protobuf:"bytes,3,opt,name=service,proto3" json:"service,omitempty"`
 	Revision string                 `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	Address  string                 `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
-	// State is one of starting, live, draining, exited.
-	State      string               `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`
-	Pid        int32                `protobuf:"varint,7,opt,name=pid,proto3" json:"pid,omitempty"`
-	Restarts   int32                `protobuf:"varint,8,opt,name=restarts,proto3" json:"restarts,omitempty"`
-	Round      int32                `protobuf:"varint,9,opt,name=round,proto3" json:"round,omitempty"`
-	LiveFor    *durationpb.Duration `protobuf:"bytes,10,opt,name=live_for,json=liveFor,proto3" json:"live_for,omitempty"`
-	Detail     string               `protobuf:"bytes,11,opt,name=detail,proto3" json:"detail,omitempty"`
-	LastLines  []string             `protobuf:"bytes,12,rep,name=last_lines,json=lastLines,proto3" json:"last_lines,omitempty"`
-	ExitStatus string               `protobuf:"bytes,13,opt,name=exit_status,json=exitStatus,proto3" json:"exit_status,omitempty"`
-	Adopted    bool                 `protobuf:"varint,14,opt,name=adopted,proto3" json:"adopted,omitempty"`
-	// Minted is that of its assignment.
-	Minted string `protobuf:"bytes,15,opt,name=minted,proto3" json:"minted,omitempty"`
-	// Before says how the process before it in its slot ended, and its last
-	// line; empty when there was none, or it was told to end.
-	Before string `protobuf:"bytes,16,opt,name=before,proto3" json:"before,omitempty"`
-	// Away are credits of it that gateways have which the host does not hear.
-	Away []*CreditsAway `protobuf:"bytes,17,rep,name=away,proto3" json:"away,omitempty"`
+	// One of starting, live, draining and exited.
+	State             string               `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`
+	Pid               int32                `protobuf:"varint,7,opt,name=pid,proto3" json:"pid,omitempty"`
+	Restarts          int32                `protobuf:"varint,8,opt,name=restarts,proto3" json:"restarts,omitempty"`
+	RestartGeneration int32                `protobuf:"varint,9,opt,name=restart_generation,json=restartGeneration,proto3" json:"restart_generation,omitempty"`
+	LiveFor           *durationpb.Duration `protobuf:"bytes,10,opt,name=live_for,json=liveFor,proto3" json:"live_for,omitempty"`
+	Detail            string               `protobuf:"bytes,11,opt,name=detail,proto3" json:"detail,omitempty"`
+	LastLines         []string             `protobuf:"bytes,12,rep,name=last_lines,json=lastLines,proto3" json:"last_lines,omitempty"`
+	ExitStatus        string               `protobuf:"bytes,13,opt,name=exit_status,json=exitStatus,proto3" json:"exit_status,omitempty"`
+	Adopted           bool                 `protobuf:"varint,14,opt,name=adopted,proto3" json:"adopted,omitempty"`
+	RevisionUid       string               `protobuf:"bytes,15,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
+	// The exit status and last log line of the slot's previous process. Empty if there was none or it
+	// was stopped deliberately.
+	PreviousExit    string             `protobuf:"bytes,16,opt,name=previous_exit,json=previousExit,proto3" json:"previous_exit,omitempty"`
+	StrandedCredits []*StrandedCredits `protobuf:"bytes,17,rep,name=stranded_credits,json=strandedCredits,proto3" json:"stranded_credits,omitempty"`
 	// Set if the host, rather than the release, caused the launch to fail.
 	HostError bool `protobuf:"varint,19,opt,name=host_error,json=hostError,proto3" json:"host_error,omitempty"`
-	// Word is what the instance said of itself by the host's instance API;
-	// absent when it said nothing.
-	Word *WorkloadWord `protobuf:"bytes,20,opt,name=word,proto3" json:"word,omitempty"`
+	// Unset if the instance has not reported through the host's instance API.
+	SelfReport *SelfReport `protobuf:"bytes,20,opt,name=self_report,json=selfReport,proto3" json:"self_report,omitempty"`
 	// The token from the slot's AssignCommand.
 	AssignmentToken string `protobuf:"bytes,25,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
 	unknownFields   protoimpl.UnknownFields
@@ -560,9 +557,9 @@ func (x *InstanceReport) GetRestarts() int32 {
 	return 0
 }
 
-func (x *InstanceReport) GetRound() int32 {
+func (x *InstanceReport) GetRestartGeneration() int32 {
 	if x != nil {
-		return x.Round
+		return x.RestartGeneration
 	}
 	return 0
 }
@@ -602,23 +599,23 @@ func (x *InstanceReport) GetAdopted() bool {
 	return false
 }
 
-func (x *InstanceReport) GetMinted() string {
+func (x *InstanceReport) GetRevisionUid() string {
 	if x != nil {
-		return x.Minted
+		return x.RevisionUid
 	}
 	return ""
 }
 
-func (x *InstanceReport) GetBefore() string {
+func (x *InstanceReport) GetPreviousExit() string {
 	if x != nil {
-		return x.Before
+		return x.PreviousExit
 	}
 	return ""
 }
 
-func (x *InstanceReport) GetAway() []*CreditsAway {
+func (x *InstanceReport) GetStrandedCredits() []*StrandedCredits {
 	if x != nil {
-		return x.Away
+		return x.StrandedCredits
 	}
 	return nil
 }
@@ -630,9 +627,9 @@ func (x *InstanceReport) GetHostError() bool {
 	return false
 }
 
-func (x *InstanceReport) GetWord() *WorkloadWord {
+func (x *InstanceReport) GetSelfReport() *SelfReport {
 	if x != nil {
-		return x.Word
+		return x.SelfReport
 	}
 	return nil
 }
@@ -644,7 +641,8 @@ func (x *InstanceReport) GetAssignmentToken() string {
 	return ""
 }
 
-type CreditsAway struct {
+// StrandedCredits counts an instance's credits owned by a gateway that the host cannot reach.
+type StrandedCredits struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Gateway       string                 `protobuf:"bytes,1,opt,name=gateway,proto3" json:"gateway,omitempty"`
 	Credits       int32                  `protobuf:"varint,2,opt,name=credits,proto3" json:"credits,omitempty"`
@@ -652,20 +650,20 @@ type CreditsAway struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *CreditsAway) Reset() {
-	*x = CreditsAway{}
+func (x *StrandedCredits) Reset() {
+	*x = StrandedCredits{}
 	mi := &file_fairlead_v1_host_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *CreditsAway) String() string {
+func (x *StrandedCredits) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*CreditsAway) ProtoMessage() {}
+func (*StrandedCredits) ProtoMessage() {}
 
-func (x *CreditsAway) ProtoReflect() protoreflect.Message {
+func (x *StrandedCredits) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_host_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -677,51 +675,50 @@ func (x *CreditsAway) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use CreditsAway.ProtoReflect.Descriptor instead.
-func (*CreditsAway) Descriptor() ([]byte, []int) {
+// Deprecated: Use StrandedCredits.ProtoReflect.Descriptor instead.
+func (*StrandedCredits) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *CreditsAway) GetGateway() string {
+func (x *StrandedCredits) GetGateway() string {
 	if x != nil {
 		return x.Gateway
 	}
 	return ""
 }
 
-func (x *CreditsAway) GetCredits() int32 {
+func (x *StrandedCredits) GetCredits() int32 {
 	if x != nil {
 		return x.Credits
 	}
 	return 0
 }
 
-// WorkloadWord is what a workload says about itself; it can only lower what is
-// believed of it.
-type WorkloadWord struct {
+// SelfReport is a workload's report of its own health. It can only worsen the verdict.
+type SelfReport struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Unready  bool                   `protobuf:"varint,1,opt,name=unready,proto3" json:"unready,omitempty"`
 	Draining bool                   `protobuf:"varint,2,opt,name=draining,proto3" json:"draining,omitempty"`
-	// Dependencies by name.
-	Dependencies  []*DependencyWord `protobuf:"bytes,3,rep,name=dependencies,proto3" json:"dependencies,omitempty"`
+	// Sorted by name.
+	Dependencies  []*DependencyReport `protobuf:"bytes,3,rep,name=dependencies,proto3" json:"dependencies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *WorkloadWord) Reset() {
-	*x = WorkloadWord{}
+func (x *SelfReport) Reset() {
+	*x = SelfReport{}
 	mi := &file_fairlead_v1_host_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *WorkloadWord) String() string {
+func (x *SelfReport) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*WorkloadWord) ProtoMessage() {}
+func (*SelfReport) ProtoMessage() {}
 
-func (x *WorkloadWord) ProtoReflect() protoreflect.Message {
+func (x *SelfReport) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_host_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -733,56 +730,56 @@ func (x *WorkloadWord) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use WorkloadWord.ProtoReflect.Descriptor instead.
-func (*WorkloadWord) Descriptor() ([]byte, []int) {
+// Deprecated: Use SelfReport.ProtoReflect.Descriptor instead.
+func (*SelfReport) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *WorkloadWord) GetUnready() bool {
+func (x *SelfReport) GetUnready() bool {
 	if x != nil {
 		return x.Unready
 	}
 	return false
 }
 
-func (x *WorkloadWord) GetDraining() bool {
+func (x *SelfReport) GetDraining() bool {
 	if x != nil {
 		return x.Draining
 	}
 	return false
 }
 
-func (x *WorkloadWord) GetDependencies() []*DependencyWord {
+func (x *SelfReport) GetDependencies() []*DependencyReport {
 	if x != nil {
 		return x.Dependencies
 	}
 	return nil
 }
 
-type DependencyWord struct {
+type DependencyReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Degraded by so many thousandths.
+	// The degree of degradation, in thousandths.
 	Degraded      uint32 `protobuf:"varint,2,opt,name=degraded,proto3" json:"degraded,omitempty"`
 	Detail        string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *DependencyWord) Reset() {
-	*x = DependencyWord{}
+func (x *DependencyReport) Reset() {
+	*x = DependencyReport{}
 	mi := &file_fairlead_v1_host_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *DependencyWord) String() string {
+func (x *DependencyReport) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*DependencyWord) ProtoMessage() {}
+func (*DependencyReport) ProtoMessage() {}
 
-func (x *DependencyWord) ProtoReflect() protoreflect.Message {
+func (x *DependencyReport) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_host_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -794,26 +791,26 @@ func (x *DependencyWord) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use DependencyWord.ProtoReflect.Descriptor instead.
-func (*DependencyWord) Descriptor() ([]byte, []int) {
+// Deprecated: Use DependencyReport.ProtoReflect.Descriptor instead.
+func (*DependencyReport) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *DependencyWord) GetName() string {
+func (x *DependencyReport) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *DependencyWord) GetDegraded() uint32 {
+func (x *DependencyReport) GetDegraded() uint32 {
 	if x != nil {
 		return x.Degraded
 	}
 	return 0
 }
 
-func (x *DependencyWord) GetDetail() string {
+func (x *DependencyReport) GetDetail() string {
 	if x != nil {
 		return x.Detail
 	}
@@ -823,9 +820,9 @@ func (x *DependencyWord) GetDetail() string {
 type CommandResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Error is empty when the command was accepted and is on the host's disk.
+	// Empty if the host accepted and persisted the command.
 	Error string `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
-	// Code is a fault code when error is set.
+	// The error code, if error is set.
 	Code          string `protobuf:"bytes,3,opt,name=code,proto3" json:"code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -882,31 +879,31 @@ func (x *CommandResult) GetCode() string {
 	return ""
 }
 
-type HostBeat struct {
+type HostHeartbeat struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Room of the host; only in what the host says.
-	Room *HostRoom `protobuf:"bytes,1,opt,name=room,proto3" json:"room,omitempty"`
-	// Relays that serve views now, by address; only in what control says. None
-	// says nothing: those told before stand.
+	// Set only by the host.
+	Capacity *HostCapacity `protobuf:"bytes,1,opt,name=capacity,proto3" json:"capacity,omitempty"`
+	// The addresses of the available relays, set only by the control plane. If empty, the previous
+	// list still applies.
 	Relays        []string `protobuf:"bytes,2,rep,name=relays,proto3" json:"relays,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *HostBeat) Reset() {
-	*x = HostBeat{}
+func (x *HostHeartbeat) Reset() {
+	*x = HostHeartbeat{}
 	mi := &file_fairlead_v1_host_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *HostBeat) String() string {
+func (x *HostHeartbeat) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*HostBeat) ProtoMessage() {}
+func (*HostHeartbeat) ProtoMessage() {}
 
-func (x *HostBeat) ProtoReflect() protoreflect.Message {
+func (x *HostHeartbeat) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_host_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -918,19 +915,19 @@ func (x *HostBeat) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use HostBeat.ProtoReflect.Descriptor instead.
-func (*HostBeat) Descriptor() ([]byte, []int) {
+// Deprecated: Use HostHeartbeat.ProtoReflect.Descriptor instead.
+func (*HostHeartbeat) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *HostBeat) GetRoom() *HostRoom {
+func (x *HostHeartbeat) GetCapacity() *HostCapacity {
 	if x != nil {
-		return x.Room
+		return x.Capacity
 	}
 	return nil
 }
 
-func (x *HostBeat) GetRelays() []string {
+func (x *HostHeartbeat) GetRelays() []string {
 	if x != nil {
 		return x.Relays
 	}
@@ -945,8 +942,8 @@ type AttachResponse struct {
 	//	*AttachResponse_Command
 	//	*AttachResponse_Gateways
 	//	*AttachResponse_Log
-	//	*AttachResponse_Beat
-	//	*AttachResponse_Refusal
+	//	*AttachResponse_Heartbeat
+	//	*AttachResponse_Rejection
 	Message       isAttachResponse_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1016,7 +1013,7 @@ func (x *AttachResponse) GetGateways() *GatewayList {
 	return nil
 }
 
-func (x *AttachResponse) GetLog() *LogOrder {
+func (x *AttachResponse) GetLog() *LogRequest {
 	if x != nil {
 		if x, ok := x.Message.(*AttachResponse_Log); ok {
 			return x.Log
@@ -1025,19 +1022,19 @@ func (x *AttachResponse) GetLog() *LogOrder {
 	return nil
 }
 
-func (x *AttachResponse) GetBeat() *HostBeat {
+func (x *AttachResponse) GetHeartbeat() *HostHeartbeat {
 	if x != nil {
-		if x, ok := x.Message.(*AttachResponse_Beat); ok {
-			return x.Beat
+		if x, ok := x.Message.(*AttachResponse_Heartbeat); ok {
+			return x.Heartbeat
 		}
 	}
 	return nil
 }
 
-func (x *AttachResponse) GetRefusal() *HostRefusal {
+func (x *AttachResponse) GetRejection() *HostRejection {
 	if x != nil {
-		if x, ok := x.Message.(*AttachResponse_Refusal); ok {
-			return x.Refusal
+		if x, ok := x.Message.(*AttachResponse_Rejection); ok {
+			return x.Rejection
 		}
 	}
 	return nil
@@ -1060,15 +1057,15 @@ type AttachResponse_Gateways struct {
 }
 
 type AttachResponse_Log struct {
-	Log *LogOrder `protobuf:"bytes,4,opt,name=log,proto3,oneof"`
+	Log *LogRequest `protobuf:"bytes,4,opt,name=log,proto3,oneof"`
 }
 
-type AttachResponse_Beat struct {
-	Beat *HostBeat `protobuf:"bytes,5,opt,name=beat,proto3,oneof"`
+type AttachResponse_Heartbeat struct {
+	Heartbeat *HostHeartbeat `protobuf:"bytes,5,opt,name=heartbeat,proto3,oneof"`
 }
 
-type AttachResponse_Refusal struct {
-	Refusal *HostRefusal `protobuf:"bytes,6,opt,name=refusal,proto3,oneof"`
+type AttachResponse_Rejection struct {
+	Rejection *HostRejection `protobuf:"bytes,6,opt,name=rejection,proto3,oneof"`
 }
 
 func (*AttachResponse_Welcome) isAttachResponse_Message() {}
@@ -1079,14 +1076,14 @@ func (*AttachResponse_Gateways) isAttachResponse_Message() {}
 
 func (*AttachResponse_Log) isAttachResponse_Message() {}
 
-func (*AttachResponse_Beat) isAttachResponse_Message() {}
+func (*AttachResponse_Heartbeat) isAttachResponse_Message() {}
 
-func (*AttachResponse_Refusal) isAttachResponse_Message() {}
+func (*AttachResponse_Rejection) isAttachResponse_Message() {}
 
 type HostWelcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Epoch *Epoch                 `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Relays as in HostBeat.
+	// As in HostHeartbeat.
 	Relays        []string `protobuf:"bytes,2,rep,name=relays,proto3" json:"relays,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1136,7 +1133,7 @@ func (x *HostWelcome) GetRelays() []string {
 	return nil
 }
 
-type HostRefusal struct {
+type HostRejection struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Reason        string                 `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
 	Leader        string                 `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
@@ -1144,20 +1141,20 @@ type HostRefusal struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *HostRefusal) Reset() {
-	*x = HostRefusal{}
+func (x *HostRejection) Reset() {
+	*x = HostRejection{}
 	mi := &file_fairlead_v1_host_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *HostRefusal) String() string {
+func (x *HostRejection) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*HostRefusal) ProtoMessage() {}
+func (*HostRejection) ProtoMessage() {}
 
-func (x *HostRefusal) ProtoReflect() protoreflect.Message {
+func (x *HostRejection) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_host_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1169,26 +1166,26 @@ func (x *HostRefusal) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use HostRefusal.ProtoReflect.Descriptor instead.
-func (*HostRefusal) Descriptor() ([]byte, []int) {
+// Deprecated: Use HostRejection.ProtoReflect.Descriptor instead.
+func (*HostRejection) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *HostRefusal) GetReason() string {
+func (x *HostRejection) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-func (x *HostRefusal) GetLeader() string {
+func (x *HostRejection) GetLeader() string {
 	if x != nil {
 		return x.Leader
 	}
 	return ""
 }
 
-// GatewayList names every known gateway; hosts dial each and keep the list on disk.
+// GatewayList lists all known gateways. Hosts persist the list and connect to each gateway.
 type GatewayList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Epoch         *Epoch                 `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
@@ -1244,7 +1241,7 @@ func (x *GatewayList) GetGateways() []*GatewayAddress {
 type GatewayAddress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	PollAddress   string                 `protobuf:"bytes,2,opt,name=poll_address,json=pollAddress,proto3" json:"poll_address,omitempty"`
+	CreditAddress string                 `protobuf:"bytes,2,opt,name=credit_address,json=creditAddress,proto3" json:"credit_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1286,14 +1283,14 @@ func (x *GatewayAddress) GetName() string {
 	return ""
 }
 
-func (x *GatewayAddress) GetPollAddress() string {
+func (x *GatewayAddress) GetCreditAddress() string {
 	if x != nil {
-		return x.PollAddress
+		return x.CreditAddress
 	}
 	return ""
 }
 
-// HostCommand is obeyed only when its epoch is not below the highest kept.
+// HostCommand is a command from the leader. The host rejects it if it has seen a higher epoch.
 type HostCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1477,19 +1474,19 @@ func (x *PrepareCommand) GetTemplate() *Template {
 	return nil
 }
 
-// AssignCommand asks for one slot to be kept running.
+// AssignCommand makes the host run and supervise an instance in a slot.
 type AssignCommand struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Slot     string                 `protobuf:"bytes,1,opt,name=slot,proto3" json:"slot,omitempty"`
-	Service  string                 `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
-	Revision string                 `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	Group    string                 `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
-	Template *Template              `protobuf:"bytes,5,opt,name=template,proto3" json:"template,omitempty"`
-	Round    int32                  `protobuf:"varint,6,opt,name=round,proto3" json:"round,omitempty"`
-	Dwell    *durationpb.Duration   `protobuf:"bytes,7,opt,name=dwell,proto3" json:"dwell,omitempty"`
-	// Minted identifies this life of the revision's name: a process of another
-	// one is ended at once. Empty means any.
-	Minted string `protobuf:"bytes,8,opt,name=minted,proto3" json:"minted,omitempty"`
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Slot              string                 `protobuf:"bytes,1,opt,name=slot,proto3" json:"slot,omitempty"`
+	Service           string                 `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+	Revision          string                 `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Group             string                 `protobuf:"bytes,4,opt,name=group,proto3" json:"group,omitempty"`
+	Template          *Template              `protobuf:"bytes,5,opt,name=template,proto3" json:"template,omitempty"`
+	RestartGeneration int32                  `protobuf:"varint,6,opt,name=restart_generation,json=restartGeneration,proto3" json:"restart_generation,omitempty"`
+	MinReady          *durationpb.Duration   `protobuf:"bytes,7,opt,name=min_ready,json=minReady,proto3" json:"min_ready,omitempty"`
+	// Distinguishes revisions that reuse a name. A process with another UID is stopped immediately.
+	// Empty matches any UID.
+	RevisionUid string `protobuf:"bytes,8,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
 	// Signed proof of this assignment, which the host presents with every claim about the slot.
 	AssignmentToken string `protobuf:"bytes,12,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
 	unknownFields   protoimpl.UnknownFields
@@ -1561,23 +1558,23 @@ func (x *AssignCommand) GetTemplate() *Template {
 	return nil
 }
 
-func (x *AssignCommand) GetRound() int32 {
+func (x *AssignCommand) GetRestartGeneration() int32 {
 	if x != nil {
-		return x.Round
+		return x.RestartGeneration
 	}
 	return 0
 }
 
-func (x *AssignCommand) GetDwell() *durationpb.Duration {
+func (x *AssignCommand) GetMinReady() *durationpb.Duration {
 	if x != nil {
-		return x.Dwell
+		return x.MinReady
 	}
 	return nil
 }
 
-func (x *AssignCommand) GetMinted() string {
+func (x *AssignCommand) GetRevisionUid() string {
 	if x != nil {
-		return x.Minted
+		return x.RevisionUid
 	}
 	return ""
 }
@@ -1589,14 +1586,14 @@ func (x *AssignCommand) GetAssignmentToken() string {
 	return ""
 }
 
-// StopCommand ends a slot: withdrawn, drained, terminated, killed.
+// StopCommand withdraws and drains a slot's instance, then terminates it, by force if necessary.
 type StopCommand struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Slot   string                 `protobuf:"bytes,1,opt,name=slot,proto3" json:"slot,omitempty"`
 	Drain  *durationpb.Duration   `protobuf:"bytes,2,opt,name=drain,proto3" json:"drain,omitempty"`
 	Reason string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Minted spares a slot that another life of its name has.
-	Minted string `protobuf:"bytes,4,opt,name=minted,proto3" json:"minted,omitempty"`
+	// A slot with a different revision UID is not stopped.
+	RevisionUid string `protobuf:"bytes,4,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
 	// Retain the end of the slot's logs after its processes are removed.
 	KeepLogs      bool `protobuf:"varint,5,opt,name=keep_logs,json=keepLogs,proto3" json:"keep_logs,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1654,9 +1651,9 @@ func (x *StopCommand) GetReason() string {
 	return ""
 }
 
-func (x *StopCommand) GetMinted() string {
+func (x *StopCommand) GetRevisionUid() string {
 	if x != nil {
-		return x.Minted
+		return x.RevisionUid
 	}
 	return ""
 }
@@ -1668,12 +1665,12 @@ func (x *StopCommand) GetKeepLogs() bool {
 	return false
 }
 
-// ReleaseCommand lets a host end that said that it leaves.
+// ReleaseCommand allows a host that sent HostLeaving to exit.
 type ReleaseCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty says that nothing of it serves any more.
+	// Whether all of the host's instances have stopped serving.
 	Empty bool `protobuf:"varint,1,opt,name=empty,proto3" json:"empty,omitempty"`
-	// Reason says why what it runs stays there until it ends.
+	// Why the remaining instances could not be moved.
 	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1723,12 +1720,12 @@ func (x *ReleaseCommand) GetReason() string {
 	return ""
 }
 
-// LogOrder asks the host to open SendLog with this id.
-type LogOrder struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Service, and instance when one is meant; empty means all of the service's.
-	Service   string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+// LogRequest asks the host to call SendLog with this ID.
+type LogRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Id      string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Service string                 `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+	// Empty selects all instances of the service.
 	Instance  string `protobuf:"bytes,3,opt,name=instance,proto3" json:"instance,omitempty"`
 	TailLines int32  `protobuf:"varint,4,opt,name=tail_lines,json=tailLines,proto3" json:"tail_lines,omitempty"`
 	Follow    bool   `protobuf:"varint,5,opt,name=follow,proto3" json:"follow,omitempty"`
@@ -1741,20 +1738,20 @@ type LogOrder struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *LogOrder) Reset() {
-	*x = LogOrder{}
+func (x *LogRequest) Reset() {
+	*x = LogRequest{}
 	mi := &file_fairlead_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *LogOrder) String() string {
+func (x *LogRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*LogOrder) ProtoMessage() {}
+func (*LogRequest) ProtoMessage() {}
 
-func (x *LogOrder) ProtoReflect() protoreflect.Message {
+func (x *LogRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1766,61 +1763,61 @@ func (x *LogOrder) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use LogOrder.ProtoReflect.Descriptor instead.
-func (*LogOrder) Descriptor() ([]byte, []int) {
+// Deprecated: Use LogRequest.ProtoReflect.Descriptor instead.
+func (*LogRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
-func (x *LogOrder) GetId() string {
+func (x *LogRequest) GetId() string {
 	if x != nil {
 		return x.Id
 	}
 	return ""
 }
 
-func (x *LogOrder) GetService() string {
+func (x *LogRequest) GetService() string {
 	if x != nil {
 		return x.Service
 	}
 	return ""
 }
 
-func (x *LogOrder) GetInstance() string {
+func (x *LogRequest) GetInstance() string {
 	if x != nil {
 		return x.Instance
 	}
 	return ""
 }
 
-func (x *LogOrder) GetTailLines() int32 {
+func (x *LogRequest) GetTailLines() int32 {
 	if x != nil {
 		return x.TailLines
 	}
 	return 0
 }
 
-func (x *LogOrder) GetFollow() bool {
+func (x *LogRequest) GetFollow() bool {
 	if x != nil {
 		return x.Follow
 	}
 	return false
 }
 
-func (x *LogOrder) GetCancel() bool {
+func (x *LogRequest) GetCancel() bool {
 	if x != nil {
 		return x.Cancel
 	}
 	return false
 }
 
-func (x *LogOrder) GetRevision() string {
+func (x *LogRequest) GetRevision() string {
 	if x != nil {
 		return x.Revision
 	}
 	return ""
 }
 
-func (x *LogOrder) GetRetained() []string {
+func (x *LogRequest) GetRetained() []string {
 	if x != nil {
 		return x.Retained
 	}
@@ -2084,14 +2081,14 @@ var File_fairlead_v1_host_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/host.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\"\x96\x02\n" +
+	"\x16fairlead/v1/host.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\"\xa5\x02\n" +
 	"\rAttachRequest\x12.\n" +
 	"\x05hello\x18\x01 \x01(\v2\x16.fairlead.v1.HostHelloH\x00R\x05hello\x121\n" +
 	"\x06report\x18\x02 \x01(\v2\x17.fairlead.v1.HostReportH\x00R\x06report\x124\n" +
-	"\x06result\x18\x03 \x01(\v2\x1a.fairlead.v1.CommandResultH\x00R\x06result\x12+\n" +
-	"\x04beat\x18\x04 \x01(\v2\x15.fairlead.v1.HostBeatH\x00R\x04beat\x124\n" +
+	"\x06result\x18\x03 \x01(\v2\x1a.fairlead.v1.CommandResultH\x00R\x06result\x12:\n" +
+	"\theartbeat\x18\x04 \x01(\v2\x1a.fairlead.v1.HostHeartbeatH\x00R\theartbeat\x124\n" +
 	"\aleaving\x18\x05 \x01(\v2\x18.fairlead.v1.HostLeavingH\x00R\aleavingB\t\n" +
-	"\amessage\"\x88\x02\n" +
+	"\amessage\"\x94\x02\n" +
 	"\tHostHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x18\n" +
@@ -2100,21 +2097,21 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\fruns_as_root\x18\x05 \x01(\bR\n" +
 	"runsAsRoot\x12\x18\n" +
 	"\alibrary\x18\x06 \x01(\tR\alibrary\x12\x18\n" +
-	"\aleaving\x18\a \x01(\bR\aleaving\x12)\n" +
-	"\x04room\x18\b \x01(\v2\x15.fairlead.v1.HostRoomR\x04room\x12\x0e\n" +
-	"\x02ip\x18\t \x01(\tR\x02ip\"C\n" +
-	"\bHostRoom\x12\x1d\n" +
+	"\aleaving\x18\a \x01(\bR\aleaving\x125\n" +
+	"\bcapacity\x18\b \x01(\v2\x19.fairlead.v1.HostCapacityR\bcapacity\x12\x0e\n" +
+	"\x02ip\x18\t \x01(\tR\x02ip\"`\n" +
+	"\fHostCapacity\x12\x1d\n" +
 	"\n" +
-	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x12\x18\n" +
-	"\arefuses\x18\x02 \x01(\tR\arefuses\"'\n" +
+	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x121\n" +
+	"\x14unschedulable_reason\x18\x02 \x01(\tR\x13unschedulableReason\"'\n" +
 	"\vHostLeaving\x12\x18\n" +
-	"\astopped\x18\x01 \x01(\bR\astopped\"\x85\x01\n" +
+	"\astopped\x18\x01 \x01(\bR\astopped\"\x8b\x01\n" +
 	"\n" +
 	"HostReport\x12\x12\n" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
-	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x12\n" +
-	"\x04gone\x18\x03 \x03(\tR\x04gone\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xdd\x04\n" +
+	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
+	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xb4\x05\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -2123,8 +2120,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\aaddress\x18\x05 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05state\x18\x06 \x01(\tR\x05state\x12\x10\n" +
 	"\x03pid\x18\a \x01(\x05R\x03pid\x12\x1a\n" +
-	"\brestarts\x18\b \x01(\x05R\brestarts\x12\x14\n" +
-	"\x05round\x18\t \x01(\x05R\x05round\x124\n" +
+	"\brestarts\x18\b \x01(\x05R\brestarts\x12-\n" +
+	"\x12restart_generation\x18\t \x01(\x05R\x11restartGeneration\x124\n" +
 	"\blive_for\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationR\aliveFor\x12\x16\n" +
 	"\x06detail\x18\v \x01(\tR\x06detail\x12\x1d\n" +
@@ -2132,52 +2129,54 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"last_lines\x18\f \x03(\tR\tlastLines\x12\x1f\n" +
 	"\vexit_status\x18\r \x01(\tR\n" +
 	"exitStatus\x12\x18\n" +
-	"\aadopted\x18\x0e \x01(\bR\aadopted\x12\x16\n" +
-	"\x06minted\x18\x0f \x01(\tR\x06minted\x12\x16\n" +
-	"\x06before\x18\x10 \x01(\tR\x06before\x12,\n" +
-	"\x04away\x18\x11 \x03(\v2\x18.fairlead.v1.CreditsAwayR\x04away\x12\x1d\n" +
+	"\aadopted\x18\x0e \x01(\bR\aadopted\x12!\n" +
+	"\frevision_uid\x18\x0f \x01(\tR\vrevisionUid\x12#\n" +
+	"\rprevious_exit\x18\x10 \x01(\tR\fpreviousExit\x12G\n" +
+	"\x10stranded_credits\x18\x11 \x03(\v2\x1c.fairlead.v1.StrandedCreditsR\x0fstrandedCredits\x12\x1d\n" +
 	"\n" +
-	"host_error\x18\x13 \x01(\bR\thostError\x12-\n" +
-	"\x04word\x18\x14 \x01(\v2\x19.fairlead.v1.WorkloadWordR\x04word\x12)\n" +
-	"\x10assignment_token\x18\x19 \x01(\tR\x0fassignmentToken\"A\n" +
-	"\vCreditsAway\x12\x18\n" +
+	"host_error\x18\x13 \x01(\bR\thostError\x128\n" +
+	"\vself_report\x18\x14 \x01(\v2\x17.fairlead.v1.SelfReportR\n" +
+	"selfReport\x12)\n" +
+	"\x10assignment_token\x18\x19 \x01(\tR\x0fassignmentToken\"E\n" +
+	"\x0fStrandedCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\x85\x01\n" +
-	"\fWorkloadWord\x12\x18\n" +
+	"\n" +
+	"SelfReport\x12\x18\n" +
 	"\aunready\x18\x01 \x01(\bR\aunready\x12\x1a\n" +
-	"\bdraining\x18\x02 \x01(\bR\bdraining\x12?\n" +
-	"\fdependencies\x18\x03 \x03(\v2\x1b.fairlead.v1.DependencyWordR\fdependencies\"X\n" +
-	"\x0eDependencyWord\x12\x12\n" +
+	"\bdraining\x18\x02 \x01(\bR\bdraining\x12A\n" +
+	"\fdependencies\x18\x03 \x03(\v2\x1d.fairlead.v1.DependencyReportR\fdependencies\"Z\n" +
+	"\x10DependencyReport\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bdegraded\x18\x02 \x01(\rR\bdegraded\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\"I\n" +
 	"\rCommandResult\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x12\n" +
-	"\x04code\x18\x03 \x01(\tR\x04code\"M\n" +
-	"\bHostBeat\x12)\n" +
-	"\x04room\x18\x01 \x01(\v2\x15.fairlead.v1.HostRoomR\x04room\x12\x16\n" +
-	"\x06relays\x18\x02 \x03(\tR\x06relays\"\xcd\x02\n" +
+	"\x04code\x18\x03 \x01(\tR\x04code\"^\n" +
+	"\rHostHeartbeat\x125\n" +
+	"\bcapacity\x18\x01 \x01(\v2\x19.fairlead.v1.HostCapacityR\bcapacity\x12\x16\n" +
+	"\x06relays\x18\x02 \x03(\tR\x06relays\"\xe4\x02\n" +
 	"\x0eAttachResponse\x124\n" +
 	"\awelcome\x18\x01 \x01(\v2\x18.fairlead.v1.HostWelcomeH\x00R\awelcome\x124\n" +
 	"\acommand\x18\x02 \x01(\v2\x18.fairlead.v1.HostCommandH\x00R\acommand\x126\n" +
-	"\bgateways\x18\x03 \x01(\v2\x18.fairlead.v1.GatewayListH\x00R\bgateways\x12)\n" +
-	"\x03log\x18\x04 \x01(\v2\x15.fairlead.v1.LogOrderH\x00R\x03log\x12+\n" +
-	"\x04beat\x18\x05 \x01(\v2\x15.fairlead.v1.HostBeatH\x00R\x04beat\x124\n" +
-	"\arefusal\x18\x06 \x01(\v2\x18.fairlead.v1.HostRefusalH\x00R\arefusalB\t\n" +
+	"\bgateways\x18\x03 \x01(\v2\x18.fairlead.v1.GatewayListH\x00R\bgateways\x12+\n" +
+	"\x03log\x18\x04 \x01(\v2\x17.fairlead.v1.LogRequestH\x00R\x03log\x12:\n" +
+	"\theartbeat\x18\x05 \x01(\v2\x1a.fairlead.v1.HostHeartbeatH\x00R\theartbeat\x12:\n" +
+	"\trejection\x18\x06 \x01(\v2\x1a.fairlead.v1.HostRejectionH\x00R\trejectionB\t\n" +
 	"\amessage\"O\n" +
 	"\vHostWelcome\x12(\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x16\n" +
-	"\x06relays\x18\x02 \x03(\tR\x06relays\"=\n" +
-	"\vHostRefusal\x12\x16\n" +
+	"\x06relays\x18\x02 \x03(\tR\x06relays\"?\n" +
+	"\rHostRejection\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\"p\n" +
 	"\vGatewayList\x12(\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x127\n" +
-	"\bgateways\x18\x02 \x03(\v2\x1b.fairlead.v1.GatewayAddressR\bgateways\"G\n" +
+	"\bgateways\x18\x02 \x03(\v2\x1b.fairlead.v1.GatewayAddressR\bgateways\"K\n" +
 	"\x0eGatewayAddress\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
-	"\fpoll_address\x18\x02 \x01(\tR\vpollAddress\"\xaa\x02\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
+	"\x0ecredit_address\x18\x02 \x01(\tR\rcreditAddress\"\xaa\x02\n" +
 	"\vHostCommand\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12(\n" +
 	"\x05epoch\x18\x02 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x127\n" +
@@ -2188,27 +2187,28 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\acommand\"_\n" +
 	"\x0ePrepareCommand\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x121\n" +
-	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xac\x02\n" +
+	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xd7\x02\n" +
 	"\rAssignCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\tR\brevision\x12\x14\n" +
 	"\x05group\x18\x04 \x01(\tR\x05group\x121\n" +
-	"\btemplate\x18\x05 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\x12\x14\n" +
-	"\x05round\x18\x06 \x01(\x05R\x05round\x12/\n" +
-	"\x05dwell\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05dwell\x12\x16\n" +
-	"\x06minted\x18\b \x01(\tR\x06minted\x12)\n" +
-	"\x10assignment_token\x18\f \x01(\tR\x0fassignmentToken\"\x9f\x01\n" +
+	"\btemplate\x18\x05 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\x12-\n" +
+	"\x12restart_generation\x18\x06 \x01(\x05R\x11restartGeneration\x126\n" +
+	"\tmin_ready\x18\a \x01(\v2\x19.google.protobuf.DurationR\bminReady\x12!\n" +
+	"\frevision_uid\x18\b \x01(\tR\vrevisionUid\x12)\n" +
+	"\x10assignment_token\x18\f \x01(\tR\x0fassignmentToken\"\xaa\x01\n" +
 	"\vStopCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12/\n" +
 	"\x05drain\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05drain\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x16\n" +
-	"\x06minted\x18\x04 \x01(\tR\x06minted\x12\x1b\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12!\n" +
+	"\frevision_uid\x18\x04 \x01(\tR\vrevisionUid\x12\x1b\n" +
 	"\tkeep_logs\x18\x05 \x01(\bR\bkeepLogs\">\n" +
 	"\x0eReleaseCommand\x12\x14\n" +
 	"\x05empty\x18\x01 \x01(\bR\x05empty\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xd7\x01\n" +
-	"\bLogOrder\x12\x0e\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xd9\x01\n" +
+	"\n" +
+	"LogRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
 	"\binstance\x18\x03 \x01(\tR\binstance\x12\x1d\n" +
@@ -2253,18 +2253,18 @@ var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_fairlead_v1_host_proto_goTypes = []any{
 	(*AttachRequest)(nil),         // 0: fairlead.v1.AttachRequest
 	(*HostHello)(nil),             // 1: fairlead.v1.HostHello
-	(*HostRoom)(nil),              // 2: fairlead.v1.HostRoom
+	(*HostCapacity)(nil),          // 2: fairlead.v1.HostCapacity
 	(*HostLeaving)(nil),           // 3: fairlead.v1.HostLeaving
 	(*HostReport)(nil),            // 4: fairlead.v1.HostReport
 	(*InstanceReport)(nil),        // 5: fairlead.v1.InstanceReport
-	(*CreditsAway)(nil),           // 6: fairlead.v1.CreditsAway
-	(*WorkloadWord)(nil),          // 7: fairlead.v1.WorkloadWord
-	(*DependencyWord)(nil),        // 8: fairlead.v1.DependencyWord
+	(*StrandedCredits)(nil),       // 6: fairlead.v1.StrandedCredits
+	(*SelfReport)(nil),            // 7: fairlead.v1.SelfReport
+	(*DependencyReport)(nil),      // 8: fairlead.v1.DependencyReport
 	(*CommandResult)(nil),         // 9: fairlead.v1.CommandResult
-	(*HostBeat)(nil),              // 10: fairlead.v1.HostBeat
+	(*HostHeartbeat)(nil),         // 10: fairlead.v1.HostHeartbeat
 	(*AttachResponse)(nil),        // 11: fairlead.v1.AttachResponse
 	(*HostWelcome)(nil),           // 12: fairlead.v1.HostWelcome
-	(*HostRefusal)(nil),           // 13: fairlead.v1.HostRefusal
+	(*HostRejection)(nil),         // 13: fairlead.v1.HostRejection
 	(*GatewayList)(nil),           // 14: fairlead.v1.GatewayList
 	(*GatewayAddress)(nil),        // 15: fairlead.v1.GatewayAddress
 	(*HostCommand)(nil),           // 16: fairlead.v1.HostCommand
@@ -2272,7 +2272,7 @@ var file_fairlead_v1_host_proto_goTypes = []any{
 	(*AssignCommand)(nil),         // 18: fairlead.v1.AssignCommand
 	(*StopCommand)(nil),           // 19: fairlead.v1.StopCommand
 	(*ReleaseCommand)(nil),        // 20: fairlead.v1.ReleaseCommand
-	(*LogOrder)(nil),              // 21: fairlead.v1.LogOrder
+	(*LogRequest)(nil),            // 21: fairlead.v1.LogRequest
 	(*SendLogRequest)(nil),        // 22: fairlead.v1.SendLogRequest
 	(*LogLine)(nil),               // 23: fairlead.v1.LogLine
 	(*SendLogResponse)(nil),       // 24: fairlead.v1.SendLogResponse
@@ -2286,22 +2286,22 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
 	4,  // 1: fairlead.v1.AttachRequest.report:type_name -> fairlead.v1.HostReport
 	9,  // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
-	10, // 3: fairlead.v1.AttachRequest.beat:type_name -> fairlead.v1.HostBeat
+	10, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
 	3,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
 	27, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
-	2,  // 6: fairlead.v1.HostHello.room:type_name -> fairlead.v1.HostRoom
+	2,  // 6: fairlead.v1.HostHello.capacity:type_name -> fairlead.v1.HostCapacity
 	5,  // 7: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
 	28, // 8: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
-	6,  // 9: fairlead.v1.InstanceReport.away:type_name -> fairlead.v1.CreditsAway
-	7,  // 10: fairlead.v1.InstanceReport.word:type_name -> fairlead.v1.WorkloadWord
-	8,  // 11: fairlead.v1.WorkloadWord.dependencies:type_name -> fairlead.v1.DependencyWord
-	2,  // 12: fairlead.v1.HostBeat.room:type_name -> fairlead.v1.HostRoom
+	6,  // 9: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.StrandedCredits
+	7,  // 10: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
+	8,  // 11: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
+	2,  // 12: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
 	12, // 13: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
 	16, // 14: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
 	14, // 15: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
-	21, // 16: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogOrder
-	10, // 17: fairlead.v1.AttachResponse.beat:type_name -> fairlead.v1.HostBeat
-	13, // 18: fairlead.v1.AttachResponse.refusal:type_name -> fairlead.v1.HostRefusal
+	21, // 16: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
+	10, // 17: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
+	13, // 18: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
 	27, // 19: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
 	27, // 20: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
 	15, // 21: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
@@ -2312,7 +2312,7 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	20, // 26: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
 	29, // 27: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
 	29, // 28: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
-	28, // 29: fairlead.v1.AssignCommand.dwell:type_name -> google.protobuf.Duration
+	28, // 29: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
 	28, // 30: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
 	23, // 31: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
 	0,  // 32: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
@@ -2338,7 +2338,7 @@ func file_fairlead_v1_host_proto_init() {
 		(*AttachRequest_Hello)(nil),
 		(*AttachRequest_Report)(nil),
 		(*AttachRequest_Result)(nil),
-		(*AttachRequest_Beat)(nil),
+		(*AttachRequest_Heartbeat)(nil),
 		(*AttachRequest_Leaving)(nil),
 	}
 	file_fairlead_v1_host_proto_msgTypes[11].OneofWrappers = []any{
@@ -2346,8 +2346,8 @@ func file_fairlead_v1_host_proto_init() {
 		(*AttachResponse_Command)(nil),
 		(*AttachResponse_Gateways)(nil),
 		(*AttachResponse_Log)(nil),
-		(*AttachResponse_Beat)(nil),
-		(*AttachResponse_Refusal)(nil),
+		(*AttachResponse_Heartbeat)(nil),
+		(*AttachResponse_Rejection)(nil),
 	}
 	file_fairlead_v1_host_proto_msgTypes[16].OneofWrappers = []any{
 		(*HostCommand_Prepare)(nil),

@@ -28,13 +28,14 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// HostControlService is dialled by hosts.
+// HostControlService connects hosts to the control plane.
 type HostControlServiceClient interface {
-	// Attach stays open: commands come down, reports go up. The first message up is Hello.
+	// Attach is a long-lived stream of commands to the host and reports from it. The host starts with
+	// a hello.
 	Attach(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[AttachRequest, AttachResponse], error)
-	// FetchArtifact gives the bytes of an artifact by digest.
+	// FetchArtifact downloads an artifact by digest.
 	FetchArtifact(ctx context.Context, in *FetchArtifactRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchArtifactResponse], error)
-	// SendLog answers a LogOrder that came down the Attach stream.
+	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[SendLogRequest, SendLogResponse], error)
 }
 
@@ -95,13 +96,14 @@ type HostControlService_SendLogClient = grpc.ClientStreamingClient[SendLogReques
 // All implementations must embed UnimplementedHostControlServiceServer
 // for forward compatibility.
 //
-// HostControlService is dialled by hosts.
+// HostControlService connects hosts to the control plane.
 type HostControlServiceServer interface {
-	// Attach stays open: commands come down, reports go up. The first message up is Hello.
+	// Attach is a long-lived stream of commands to the host and reports from it. The host starts with
+	// a hello.
 	Attach(grpc.BidiStreamingServer[AttachRequest, AttachResponse]) error
-	// FetchArtifact gives the bytes of an artifact by digest.
+	// FetchArtifact downloads an artifact by digest.
 	FetchArtifact(*FetchArtifactRequest, grpc.ServerStreamingServer[FetchArtifactResponse]) error
-	// SendLog answers a LogOrder that came down the Attach stream.
+	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(grpc.ClientStreamingServer[SendLogRequest, SendLogResponse]) error
 	mustEmbedUnimplementedHostControlServiceServer()
 }

@@ -25,10 +25,10 @@ const (
 type JoinRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Token string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
-	// Name that the role wants, e.g. the gateway's name.
+	// The requested name, such as the gateway's name.
 	Name   string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	CsrPem []byte `protobuf:"bytes,3,opt,name=csr_pem,json=csrPem,proto3" json:"csr_pem,omitempty"`
-	// Role that it wants to be, so that a token of another role is not spent on it.
+	// The requested role. A token for another role is rejected without being consumed.
 	Role          string `protobuf:"bytes,4,opt,name=role,proto3" json:"role,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -244,8 +244,8 @@ type IssueCallerRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Name   string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	CsrPem []byte                 `protobuf:"bytes,2,opt,name=csr_pem,json=csrPem,proto3" json:"csr_pem,omitempty"`
-	// Give the name once more, to another key; the former stays valid.
-	Again         bool `protobuf:"varint,3,opt,name=again,proto3" json:"again,omitempty"`
+	// Allows an existing name to be issued for another key. Earlier certificates stay valid.
+	Reissue       bool `protobuf:"varint,3,opt,name=reissue,proto3" json:"reissue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -294,9 +294,9 @@ func (x *IssueCallerRequest) GetCsrPem() []byte {
 	return nil
 }
 
-func (x *IssueCallerRequest) GetAgain() bool {
+func (x *IssueCallerRequest) GetReissue() bool {
 	if x != nil {
-		return x.Again
+		return x.Reissue
 	}
 	return false
 }
@@ -462,7 +462,7 @@ type RevokeIdentityRequest struct {
 	// Any role except control. The default is caller.
 	Role string `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Why, for the record.
+	// Recorded for auditing.
 	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -521,7 +521,7 @@ func (x *RevokeIdentityRequest) GetReason() string {
 
 type RevokeIdentityResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The identity that is refused, e.g. spiffe://fairlead/caller/batch.
+	// The revoked identity, such as spiffe://fairlead/caller/batch.
 	Identity      string `protobuf:"bytes,1,opt,name=identity,proto3" json:"identity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -602,7 +602,7 @@ func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
 
 type ListIdentitiesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Identities    []*GivenIdentity       `protobuf:"bytes,1,rep,name=identities,proto3" json:"identities,omitempty"`
+	Identities    []*IdentityRecord      `protobuf:"bytes,1,rep,name=identities,proto3" json:"identities,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -637,24 +637,23 @@ func (*ListIdentitiesResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{11}
 }
 
-func (x *ListIdentitiesResponse) GetIdentities() []*GivenIdentity {
+func (x *ListIdentitiesResponse) GetIdentities() []*IdentityRecord {
 	if x != nil {
 		return x.Identities
 	}
 	return nil
 }
 
-// GivenIdentity is an identity that was issued or revoked.
-type GivenIdentity struct {
+// IdentityRecord describes an identity that was issued or revoked.
+type IdentityRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Role  string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// When it was given last, and by whom; absent where that is not known.
-	Given   *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=given,proto3" json:"given,omitempty"`
-	GivenBy string                 `protobuf:"bytes,4,opt,name=given_by,json=givenBy,proto3" json:"given_by,omitempty"`
-	// How often it was given.
-	Times uint32 `protobuf:"varint,5,opt,name=times,proto3" json:"times,omitempty"`
-	// When it was revoked, by whom and why; absent where it was not.
+	// When the identity was last issued. Unset if unknown.
+	Issued     *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=issued,proto3" json:"issued,omitempty"`
+	IssuedBy   string                 `protobuf:"bytes,4,opt,name=issued_by,json=issuedBy,proto3" json:"issued_by,omitempty"`
+	IssueCount uint32                 `protobuf:"varint,5,opt,name=issue_count,json=issueCount,proto3" json:"issue_count,omitempty"`
+	// Unset unless the identity was revoked.
 	Revoked       *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=revoked,proto3" json:"revoked,omitempty"`
 	RevokedBy     string                 `protobuf:"bytes,7,opt,name=revoked_by,json=revokedBy,proto3" json:"revoked_by,omitempty"`
 	Reason        string                 `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -662,20 +661,20 @@ type GivenIdentity struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *GivenIdentity) Reset() {
-	*x = GivenIdentity{}
+func (x *IdentityRecord) Reset() {
+	*x = IdentityRecord{}
 	mi := &file_fairlead_v1_identity_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *GivenIdentity) String() string {
+func (x *IdentityRecord) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*GivenIdentity) ProtoMessage() {}
+func (*IdentityRecord) ProtoMessage() {}
 
-func (x *GivenIdentity) ProtoReflect() protoreflect.Message {
+func (x *IdentityRecord) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_identity_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -687,90 +686,90 @@ func (x *GivenIdentity) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use GivenIdentity.ProtoReflect.Descriptor instead.
-func (*GivenIdentity) Descriptor() ([]byte, []int) {
+// Deprecated: Use IdentityRecord.ProtoReflect.Descriptor instead.
+func (*IdentityRecord) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *GivenIdentity) GetRole() string {
+func (x *IdentityRecord) GetRole() string {
 	if x != nil {
 		return x.Role
 	}
 	return ""
 }
 
-func (x *GivenIdentity) GetName() string {
+func (x *IdentityRecord) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *GivenIdentity) GetGiven() *timestamppb.Timestamp {
+func (x *IdentityRecord) GetIssued() *timestamppb.Timestamp {
 	if x != nil {
-		return x.Given
+		return x.Issued
 	}
 	return nil
 }
 
-func (x *GivenIdentity) GetGivenBy() string {
+func (x *IdentityRecord) GetIssuedBy() string {
 	if x != nil {
-		return x.GivenBy
+		return x.IssuedBy
 	}
 	return ""
 }
 
-func (x *GivenIdentity) GetTimes() uint32 {
+func (x *IdentityRecord) GetIssueCount() uint32 {
 	if x != nil {
-		return x.Times
+		return x.IssueCount
 	}
 	return 0
 }
 
-func (x *GivenIdentity) GetRevoked() *timestamppb.Timestamp {
+func (x *IdentityRecord) GetRevoked() *timestamppb.Timestamp {
 	if x != nil {
 		return x.Revoked
 	}
 	return nil
 }
 
-func (x *GivenIdentity) GetRevokedBy() string {
+func (x *IdentityRecord) GetRevokedBy() string {
 	if x != nil {
 		return x.RevokedBy
 	}
 	return ""
 }
 
-func (x *GivenIdentity) GetReason() string {
+func (x *IdentityRecord) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-type FollowRefusalsRequest struct {
+type WatchRevocationsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The revocations that the client already enforces, as ROLE/NAME. Control raises an alert for
-	// any that it lacks, but does not adopt them: only an operator may revoke.
+	// The revocations that the client already enforces, as ROLE/NAME. The control plane raises an
+	// alert for any that it lacks, but does not adopt them: only an operator may revoke.
 	Enforced      []string `protobuf:"bytes,1,rep,name=enforced,proto3" json:"enforced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FollowRefusalsRequest) Reset() {
-	*x = FollowRefusalsRequest{}
+func (x *WatchRevocationsRequest) Reset() {
+	*x = WatchRevocationsRequest{}
 	mi := &file_fairlead_v1_identity_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FollowRefusalsRequest) String() string {
+func (x *WatchRevocationsRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FollowRefusalsRequest) ProtoMessage() {}
+func (*WatchRevocationsRequest) ProtoMessage() {}
 
-func (x *FollowRefusalsRequest) ProtoReflect() protoreflect.Message {
+func (x *WatchRevocationsRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_identity_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -782,40 +781,40 @@ func (x *FollowRefusalsRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FollowRefusalsRequest.ProtoReflect.Descriptor instead.
-func (*FollowRefusalsRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use WatchRevocationsRequest.ProtoReflect.Descriptor instead.
+func (*WatchRevocationsRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{13}
 }
 
-func (x *FollowRefusalsRequest) GetEnforced() []string {
+func (x *WatchRevocationsRequest) GetEnforced() []string {
 	if x != nil {
 		return x.Enforced
 	}
 	return nil
 }
 
-type FollowRefusalsResponse struct {
+type WatchRevocationsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Refused are all identities that are, as ROLE/NAME.
-	Refused       []string `protobuf:"bytes,1,rep,name=refused,proto3" json:"refused,omitempty"`
+	// All revoked identities, as ROLE/NAME.
+	Revoked       []string `protobuf:"bytes,1,rep,name=revoked,proto3" json:"revoked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FollowRefusalsResponse) Reset() {
-	*x = FollowRefusalsResponse{}
+func (x *WatchRevocationsResponse) Reset() {
+	*x = WatchRevocationsResponse{}
 	mi := &file_fairlead_v1_identity_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FollowRefusalsResponse) String() string {
+func (x *WatchRevocationsResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FollowRefusalsResponse) ProtoMessage() {}
+func (*WatchRevocationsResponse) ProtoMessage() {}
 
-func (x *FollowRefusalsResponse) ProtoReflect() protoreflect.Message {
+func (x *WatchRevocationsResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_identity_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -827,14 +826,14 @@ func (x *FollowRefusalsResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FollowRefusalsResponse.ProtoReflect.Descriptor instead.
-func (*FollowRefusalsResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use WatchRevocationsResponse.ProtoReflect.Descriptor instead.
+func (*WatchRevocationsResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_identity_proto_rawDescGZIP(), []int{14}
 }
 
-func (x *FollowRefusalsResponse) GetRefused() []string {
+func (x *WatchRevocationsResponse) GetRevoked() []string {
 	if x != nil {
-		return x.Refused
+		return x.Revoked
 	}
 	return nil
 }
@@ -858,11 +857,11 @@ const file_fairlead_v1_identity_proto_rawDesc = "" +
 	"\rRenewResponse\x12'\n" +
 	"\x0fcertificate_pem\x18\x01 \x01(\fR\x0ecertificatePem\x12\x1d\n" +
 	"\n" +
-	"bundle_pem\x18\x02 \x01(\fR\tbundlePem\"W\n" +
+	"bundle_pem\x18\x02 \x01(\fR\tbundlePem\"[\n" +
 	"\x12IssueCallerRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
-	"\acsr_pem\x18\x02 \x01(\fR\x06csrPem\x12\x14\n" +
-	"\x05again\x18\x03 \x01(\bR\x05again\"]\n" +
+	"\acsr_pem\x18\x02 \x01(\fR\x06csrPem\x12\x18\n" +
+	"\areissue\x18\x03 \x01(\bR\areissue\"]\n" +
 	"\x13IssueCallerResponse\x12'\n" +
 	"\x0fcertificate_pem\x18\x01 \x01(\fR\x0ecertificatePem\x12\x1d\n" +
 	"\n" +
@@ -880,33 +879,34 @@ const file_fairlead_v1_identity_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\"4\n" +
 	"\x16RevokeIdentityResponse\x12\x1a\n" +
 	"\bidentity\x18\x01 \x01(\tR\bidentity\"\x17\n" +
-	"\x15ListIdentitiesRequest\"T\n" +
-	"\x16ListIdentitiesResponse\x12:\n" +
+	"\x15ListIdentitiesRequest\"U\n" +
+	"\x16ListIdentitiesResponse\x12;\n" +
 	"\n" +
-	"identities\x18\x01 \x03(\v2\x1a.fairlead.v1.GivenIdentityR\n" +
-	"identities\"\x87\x02\n" +
-	"\rGivenIdentity\x12\x12\n" +
+	"identities\x18\x01 \x03(\v2\x1b.fairlead.v1.IdentityRecordR\n" +
+	"identities\"\x97\x02\n" +
+	"\x0eIdentityRecord\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x120\n" +
-	"\x05given\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05given\x12\x19\n" +
-	"\bgiven_by\x18\x04 \x01(\tR\agivenBy\x12\x14\n" +
-	"\x05times\x18\x05 \x01(\rR\x05times\x124\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x122\n" +
+	"\x06issued\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x06issued\x12\x1b\n" +
+	"\tissued_by\x18\x04 \x01(\tR\bissuedBy\x12\x1f\n" +
+	"\vissue_count\x18\x05 \x01(\rR\n" +
+	"issueCount\x124\n" +
 	"\arevoked\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\arevoked\x12\x1d\n" +
 	"\n" +
 	"revoked_by\x18\a \x01(\tR\trevokedBy\x12\x16\n" +
-	"\x06reason\x18\b \x01(\tR\x06reason\"3\n" +
-	"\x15FollowRefusalsRequest\x12\x1a\n" +
-	"\benforced\x18\x01 \x03(\tR\benforced\"2\n" +
-	"\x16FollowRefusalsResponse\x12\x18\n" +
-	"\arefused\x18\x01 \x03(\tR\arefused2\xc8\x04\n" +
+	"\x06reason\x18\b \x01(\tR\x06reason\"5\n" +
+	"\x17WatchRevocationsRequest\x12\x1a\n" +
+	"\benforced\x18\x01 \x03(\tR\benforced\"4\n" +
+	"\x18WatchRevocationsResponse\x12\x18\n" +
+	"\arevoked\x18\x01 \x03(\tR\arevoked2\xce\x04\n" +
 	"\x0fIdentityService\x12;\n" +
 	"\x04Join\x12\x18.fairlead.v1.JoinRequest\x1a\x19.fairlead.v1.JoinResponse\x12>\n" +
 	"\x05Renew\x12\x19.fairlead.v1.RenewRequest\x1a\x1a.fairlead.v1.RenewResponse\x12P\n" +
 	"\vIssueCaller\x12\x1f.fairlead.v1.IssueCallerRequest\x1a .fairlead.v1.IssueCallerResponse\x12S\n" +
 	"\fIssueService\x12 .fairlead.v1.IssueServiceRequest\x1a!.fairlead.v1.IssueServiceResponse\x12Y\n" +
 	"\x0eRevokeIdentity\x12\".fairlead.v1.RevokeIdentityRequest\x1a#.fairlead.v1.RevokeIdentityResponse\x12Y\n" +
-	"\x0eListIdentities\x12\".fairlead.v1.ListIdentitiesRequest\x1a#.fairlead.v1.ListIdentitiesResponse\x12[\n" +
-	"\x0eFollowRefusals\x12\".fairlead.v1.FollowRefusalsRequest\x1a#.fairlead.v1.FollowRefusalsResponse0\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x0eListIdentities\x12\".fairlead.v1.ListIdentitiesRequest\x1a#.fairlead.v1.ListIdentitiesResponse\x12a\n" +
+	"\x10WatchRevocations\x12$.fairlead.v1.WatchRevocationsRequest\x1a%.fairlead.v1.WatchRevocationsResponse0\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_identity_proto_rawDescOnce sync.Once
@@ -922,41 +922,41 @@ func file_fairlead_v1_identity_proto_rawDescGZIP() []byte {
 
 var file_fairlead_v1_identity_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_fairlead_v1_identity_proto_goTypes = []any{
-	(*JoinRequest)(nil),            // 0: fairlead.v1.JoinRequest
-	(*JoinResponse)(nil),           // 1: fairlead.v1.JoinResponse
-	(*RenewRequest)(nil),           // 2: fairlead.v1.RenewRequest
-	(*RenewResponse)(nil),          // 3: fairlead.v1.RenewResponse
-	(*IssueCallerRequest)(nil),     // 4: fairlead.v1.IssueCallerRequest
-	(*IssueCallerResponse)(nil),    // 5: fairlead.v1.IssueCallerResponse
-	(*IssueServiceRequest)(nil),    // 6: fairlead.v1.IssueServiceRequest
-	(*IssueServiceResponse)(nil),   // 7: fairlead.v1.IssueServiceResponse
-	(*RevokeIdentityRequest)(nil),  // 8: fairlead.v1.RevokeIdentityRequest
-	(*RevokeIdentityResponse)(nil), // 9: fairlead.v1.RevokeIdentityResponse
-	(*ListIdentitiesRequest)(nil),  // 10: fairlead.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil), // 11: fairlead.v1.ListIdentitiesResponse
-	(*GivenIdentity)(nil),          // 12: fairlead.v1.GivenIdentity
-	(*FollowRefusalsRequest)(nil),  // 13: fairlead.v1.FollowRefusalsRequest
-	(*FollowRefusalsResponse)(nil), // 14: fairlead.v1.FollowRefusalsResponse
-	(*timestamppb.Timestamp)(nil),  // 15: google.protobuf.Timestamp
+	(*JoinRequest)(nil),              // 0: fairlead.v1.JoinRequest
+	(*JoinResponse)(nil),             // 1: fairlead.v1.JoinResponse
+	(*RenewRequest)(nil),             // 2: fairlead.v1.RenewRequest
+	(*RenewResponse)(nil),            // 3: fairlead.v1.RenewResponse
+	(*IssueCallerRequest)(nil),       // 4: fairlead.v1.IssueCallerRequest
+	(*IssueCallerResponse)(nil),      // 5: fairlead.v1.IssueCallerResponse
+	(*IssueServiceRequest)(nil),      // 6: fairlead.v1.IssueServiceRequest
+	(*IssueServiceResponse)(nil),     // 7: fairlead.v1.IssueServiceResponse
+	(*RevokeIdentityRequest)(nil),    // 8: fairlead.v1.RevokeIdentityRequest
+	(*RevokeIdentityResponse)(nil),   // 9: fairlead.v1.RevokeIdentityResponse
+	(*ListIdentitiesRequest)(nil),    // 10: fairlead.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),   // 11: fairlead.v1.ListIdentitiesResponse
+	(*IdentityRecord)(nil),           // 12: fairlead.v1.IdentityRecord
+	(*WatchRevocationsRequest)(nil),  // 13: fairlead.v1.WatchRevocationsRequest
+	(*WatchRevocationsResponse)(nil), // 14: fairlead.v1.WatchRevocationsResponse
+	(*timestamppb.Timestamp)(nil),    // 15: google.protobuf.Timestamp
 }
 var file_fairlead_v1_identity_proto_depIdxs = []int32{
-	12, // 0: fairlead.v1.ListIdentitiesResponse.identities:type_name -> fairlead.v1.GivenIdentity
-	15, // 1: fairlead.v1.GivenIdentity.given:type_name -> google.protobuf.Timestamp
-	15, // 2: fairlead.v1.GivenIdentity.revoked:type_name -> google.protobuf.Timestamp
+	12, // 0: fairlead.v1.ListIdentitiesResponse.identities:type_name -> fairlead.v1.IdentityRecord
+	15, // 1: fairlead.v1.IdentityRecord.issued:type_name -> google.protobuf.Timestamp
+	15, // 2: fairlead.v1.IdentityRecord.revoked:type_name -> google.protobuf.Timestamp
 	0,  // 3: fairlead.v1.IdentityService.Join:input_type -> fairlead.v1.JoinRequest
 	2,  // 4: fairlead.v1.IdentityService.Renew:input_type -> fairlead.v1.RenewRequest
 	4,  // 5: fairlead.v1.IdentityService.IssueCaller:input_type -> fairlead.v1.IssueCallerRequest
 	6,  // 6: fairlead.v1.IdentityService.IssueService:input_type -> fairlead.v1.IssueServiceRequest
 	8,  // 7: fairlead.v1.IdentityService.RevokeIdentity:input_type -> fairlead.v1.RevokeIdentityRequest
 	10, // 8: fairlead.v1.IdentityService.ListIdentities:input_type -> fairlead.v1.ListIdentitiesRequest
-	13, // 9: fairlead.v1.IdentityService.FollowRefusals:input_type -> fairlead.v1.FollowRefusalsRequest
+	13, // 9: fairlead.v1.IdentityService.WatchRevocations:input_type -> fairlead.v1.WatchRevocationsRequest
 	1,  // 10: fairlead.v1.IdentityService.Join:output_type -> fairlead.v1.JoinResponse
 	3,  // 11: fairlead.v1.IdentityService.Renew:output_type -> fairlead.v1.RenewResponse
 	5,  // 12: fairlead.v1.IdentityService.IssueCaller:output_type -> fairlead.v1.IssueCallerResponse
 	7,  // 13: fairlead.v1.IdentityService.IssueService:output_type -> fairlead.v1.IssueServiceResponse
 	9,  // 14: fairlead.v1.IdentityService.RevokeIdentity:output_type -> fairlead.v1.RevokeIdentityResponse
 	11, // 15: fairlead.v1.IdentityService.ListIdentities:output_type -> fairlead.v1.ListIdentitiesResponse
-	14, // 16: fairlead.v1.IdentityService.FollowRefusals:output_type -> fairlead.v1.FollowRefusalsResponse
+	14, // 16: fairlead.v1.IdentityService.WatchRevocations:output_type -> fairlead.v1.WatchRevocationsResponse
 	10, // [10:17] is the sub-list for method output_type
 	3,  // [3:10] is the sub-list for method input_type
 	3,  // [3:3] is the sub-list for extension type_name

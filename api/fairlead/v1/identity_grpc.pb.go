@@ -19,40 +19,38 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	IdentityService_Join_FullMethodName           = "/fairlead.v1.IdentityService/Join"
-	IdentityService_Renew_FullMethodName          = "/fairlead.v1.IdentityService/Renew"
-	IdentityService_IssueCaller_FullMethodName    = "/fairlead.v1.IdentityService/IssueCaller"
-	IdentityService_IssueService_FullMethodName   = "/fairlead.v1.IdentityService/IssueService"
-	IdentityService_RevokeIdentity_FullMethodName = "/fairlead.v1.IdentityService/RevokeIdentity"
-	IdentityService_ListIdentities_FullMethodName = "/fairlead.v1.IdentityService/ListIdentities"
-	IdentityService_FollowRefusals_FullMethodName = "/fairlead.v1.IdentityService/FollowRefusals"
+	IdentityService_Join_FullMethodName             = "/fairlead.v1.IdentityService/Join"
+	IdentityService_Renew_FullMethodName            = "/fairlead.v1.IdentityService/Renew"
+	IdentityService_IssueCaller_FullMethodName      = "/fairlead.v1.IdentityService/IssueCaller"
+	IdentityService_IssueService_FullMethodName     = "/fairlead.v1.IdentityService/IssueService"
+	IdentityService_RevokeIdentity_FullMethodName   = "/fairlead.v1.IdentityService/RevokeIdentity"
+	IdentityService_ListIdentities_FullMethodName   = "/fairlead.v1.IdentityService/ListIdentities"
+	IdentityService_WatchRevocations_FullMethodName = "/fairlead.v1.IdentityService/WatchRevocations"
 )
 
 // IdentityServiceClient is the client API for IdentityService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// IdentityService gives identities to those who show a token, and renews them.
+// IdentityService issues, renews and revokes identities.
 type IdentityServiceClient interface {
-	// Join trades a single-use token for an identity. Called without one.
+	// Join exchanges a single-use token for a certificate. It requires no client certificate.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
-	// Renew gives a new certificate for the identity that the caller shows, expired or not.
+	// Renew issues a new certificate for the caller's identity, even if the old one has expired.
 	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewResponse, error)
-	// IssueCaller gives an operator the identity of someone who calls services
-	// from outside our hosts: spiffe://<trust domain>/caller/NAME.
-	// A name that was given already is refused (EXISTS) unless again is set, and
-	// one that was revoked always.
+	// IssueCaller lets an operator obtain spiffe://<trust domain>/caller/NAME for a client that does
+	// not run on a Fairlead host. It rejects revoked names and, unless reissue is set, names already
+	// issued.
 	IssueCaller(ctx context.Context, in *IssueCallerRequest, opts ...grpc.CallOption) (*IssueCallerResponse, error)
-	// IssueService gives a host the identity of a service that it was assigned
-	// instances of: spiffe://<trust domain>/service/NAME.
+	// IssueService issues spiffe://<trust domain>/service/NAME to a host that is assigned instances
+	// of the service.
 	IssueService(ctx context.Context, in *IssueServiceRequest, opts ...grpc.CallOption) (*IssueServiceResponse, error)
-	// RevokeIdentity puts an identity on the refusal list, for good: nothing is
-	// answered to it from then on, and its connections end.
+	// RevokeIdentity permanently revokes an identity and closes its connections.
 	RevokeIdentity(ctx context.Context, in *RevokeIdentityRequest, opts ...grpc.CallOption) (*RevokeIdentityResponse, error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(ctx context.Context, in *ListIdentitiesRequest, opts ...grpc.CallOption) (*ListIdentitiesResponse, error)
-	// FollowRefusals sends a relay or gateway the whole revocation list, now and on every change.
-	FollowRefusals(ctx context.Context, in *FollowRefusalsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FollowRefusalsResponse], error)
+	// WatchRevocations sends a relay or gateway the whole revocation list, now and on every change.
+	WatchRevocations(ctx context.Context, in *WatchRevocationsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchRevocationsResponse], error)
 }
 
 type identityServiceClient struct {
@@ -123,13 +121,13 @@ func (c *identityServiceClient) ListIdentities(ctx context.Context, in *ListIden
 	return out, nil
 }
 
-func (c *identityServiceClient) FollowRefusals(ctx context.Context, in *FollowRefusalsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FollowRefusalsResponse], error) {
+func (c *identityServiceClient) WatchRevocations(ctx context.Context, in *WatchRevocationsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchRevocationsResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &IdentityService_ServiceDesc.Streams[0], IdentityService_FollowRefusals_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &IdentityService_ServiceDesc.Streams[0], IdentityService_WatchRevocations_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	x := &grpc.GenericClientStream[FollowRefusalsRequest, FollowRefusalsResponse]{ClientStream: stream}
+	x := &grpc.GenericClientStream[WatchRevocationsRequest, WatchRevocationsResponse]{ClientStream: stream}
 	if err := x.ClientStream.SendMsg(in); err != nil {
 		return nil, err
 	}
@@ -140,33 +138,31 @@ func (c *identityServiceClient) FollowRefusals(ctx context.Context, in *FollowRe
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type IdentityService_FollowRefusalsClient = grpc.ServerStreamingClient[FollowRefusalsResponse]
+type IdentityService_WatchRevocationsClient = grpc.ServerStreamingClient[WatchRevocationsResponse]
 
 // IdentityServiceServer is the server API for IdentityService service.
 // All implementations must embed UnimplementedIdentityServiceServer
 // for forward compatibility.
 //
-// IdentityService gives identities to those who show a token, and renews them.
+// IdentityService issues, renews and revokes identities.
 type IdentityServiceServer interface {
-	// Join trades a single-use token for an identity. Called without one.
+	// Join exchanges a single-use token for a certificate. It requires no client certificate.
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
-	// Renew gives a new certificate for the identity that the caller shows, expired or not.
+	// Renew issues a new certificate for the caller's identity, even if the old one has expired.
 	Renew(context.Context, *RenewRequest) (*RenewResponse, error)
-	// IssueCaller gives an operator the identity of someone who calls services
-	// from outside our hosts: spiffe://<trust domain>/caller/NAME.
-	// A name that was given already is refused (EXISTS) unless again is set, and
-	// one that was revoked always.
+	// IssueCaller lets an operator obtain spiffe://<trust domain>/caller/NAME for a client that does
+	// not run on a Fairlead host. It rejects revoked names and, unless reissue is set, names already
+	// issued.
 	IssueCaller(context.Context, *IssueCallerRequest) (*IssueCallerResponse, error)
-	// IssueService gives a host the identity of a service that it was assigned
-	// instances of: spiffe://<trust domain>/service/NAME.
+	// IssueService issues spiffe://<trust domain>/service/NAME to a host that is assigned instances
+	// of the service.
 	IssueService(context.Context, *IssueServiceRequest) (*IssueServiceResponse, error)
-	// RevokeIdentity puts an identity on the refusal list, for good: nothing is
-	// answered to it from then on, and its connections end.
+	// RevokeIdentity permanently revokes an identity and closes its connections.
 	RevokeIdentity(context.Context, *RevokeIdentityRequest) (*RevokeIdentityResponse, error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(context.Context, *ListIdentitiesRequest) (*ListIdentitiesResponse, error)
-	// FollowRefusals sends a relay or gateway the whole revocation list, now and on every change.
-	FollowRefusals(*FollowRefusalsRequest, grpc.ServerStreamingServer[FollowRefusalsResponse]) error
+	// WatchRevocations sends a relay or gateway the whole revocation list, now and on every change.
+	WatchRevocations(*WatchRevocationsRequest, grpc.ServerStreamingServer[WatchRevocationsResponse]) error
 	mustEmbedUnimplementedIdentityServiceServer()
 }
 
@@ -195,8 +191,8 @@ func (UnimplementedIdentityServiceServer) RevokeIdentity(context.Context, *Revok
 func (UnimplementedIdentityServiceServer) ListIdentities(context.Context, *ListIdentitiesRequest) (*ListIdentitiesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListIdentities not implemented")
 }
-func (UnimplementedIdentityServiceServer) FollowRefusals(*FollowRefusalsRequest, grpc.ServerStreamingServer[FollowRefusalsResponse]) error {
-	return status.Error(codes.Unimplemented, "method FollowRefusals not implemented")
+func (UnimplementedIdentityServiceServer) WatchRevocations(*WatchRevocationsRequest, grpc.ServerStreamingServer[WatchRevocationsResponse]) error {
+	return status.Error(codes.Unimplemented, "method WatchRevocations not implemented")
 }
 func (UnimplementedIdentityServiceServer) mustEmbedUnimplementedIdentityServiceServer() {}
 func (UnimplementedIdentityServiceServer) testEmbeddedByValue()                         {}
@@ -327,16 +323,16 @@ func _IdentityService_ListIdentities_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
-func _IdentityService_FollowRefusals_Handler(srv interface{}, stream grpc.ServerStream) error {
-	m := new(FollowRefusalsRequest)
+func _IdentityService_WatchRevocations_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(WatchRevocationsRequest)
 	if err := stream.RecvMsg(m); err != nil {
 		return err
 	}
-	return srv.(IdentityServiceServer).FollowRefusals(m, &grpc.GenericServerStream[FollowRefusalsRequest, FollowRefusalsResponse]{ServerStream: stream})
+	return srv.(IdentityServiceServer).WatchRevocations(m, &grpc.GenericServerStream[WatchRevocationsRequest, WatchRevocationsResponse]{ServerStream: stream})
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type IdentityService_FollowRefusalsServer = grpc.ServerStreamingServer[FollowRefusalsResponse]
+type IdentityService_WatchRevocationsServer = grpc.ServerStreamingServer[WatchRevocationsResponse]
 
 // IdentityService_ServiceDesc is the grpc.ServiceDesc for IdentityService service.
 // It's only intended for direct use with grpc.RegisterService,
@@ -372,8 +368,8 @@ var IdentityService_ServiceDesc = grpc.ServiceDesc{
 	},
 	Streams: []grpc.StreamDesc{
 		{
-			StreamName:    "FollowRefusals",
-			Handler:       _IdentityService_FollowRefusals_Handler,
+			StreamName:    "WatchRevocations",
+			Handler:       _IdentityService_WatchRevocations_Handler,
 			ServerStreams: true,
 		},
 	},

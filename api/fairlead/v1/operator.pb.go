@@ -238,19 +238,18 @@ func (x *PendingStop) GetMessage() string {
 type DeployRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// ExpectedGeneration that the caller read; zero means that the service must not exist.
+	// The generation that the caller read. Zero requires that the service does not exist.
 	ExpectedGeneration int32 `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
-	// Template as it shall be. The caller merges its flags with what it read.
+	// The complete template. The server does not merge it with the previous one.
 	Template *Template `protobuf:"bytes,3,opt,name=template,proto3" json:"template,omitempty"`
-	// Instances; zero keeps the number, or means 1 for a new service.
+	// Zero keeps the current count, or means 1 for a new service.
 	Instances int32    `protobuf:"varint,4,opt,name=instances,proto3" json:"instances,omitempty"`
 	HostNames []string `protobuf:"bytes,5,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`
-	// NoTraffic pins traffic where it is; the new revision gets 0%.
+	// Pins traffic to the current revisions, so that the new one gets 0%.
 	NoTraffic bool   `protobuf:"varint,6,opt,name=no_traffic,json=noTraffic,proto3" json:"no_traffic,omitempty"`
 	Tag       string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
 	Force     bool   `protobuf:"varint,8,opt,name=force,proto3" json:"force,omitempty"`
-	// SetTraffic makes traffic what is asked for, whole: what stood, tags
-	// included, is replaced. Without it traffic stays as it is asked for today.
+	// If set, traffic replaces the desired traffic split, including tags.
 	SetTraffic    bool             `protobuf:"varint,10,opt,name=set_traffic,json=setTraffic,proto3" json:"set_traffic,omitempty"`
 	Traffic       []*TrafficTarget `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -360,7 +359,7 @@ func (x *DeployRequest) GetTraffic() []*TrafficTarget {
 type DeployResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Generation int32                  `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
-	// Unchanged says that the intent is met already and nothing was written.
+	// The service already matches the request, so nothing was written.
 	Unchanged     bool   `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	Url           string `protobuf:"bytes,4,opt,name=url,proto3" json:"url,omitempty"`
@@ -430,11 +429,9 @@ type WatchDeploymentRequest struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Service    string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Generation int32                  `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	// Kind of change that the caller waits for: deploy, scale or restart. What
-	// else the generation asks for, such as another attempt of a deploy that
-	// failed before it, is then not waited for. Empty waits for all of it. With
-	// pause, resume and abort, what an earlier generation began is followed:
-	// until it is held, until it ends, or until it is undone.
+	// The kind of change to wait for: deploy, scale or restart. Other work for the generation, such
+	// as retrying an earlier deploy, is ignored. Empty waits for all work. The kinds pause, resume
+	// and abort watch an earlier generation's rollout until it is paused, finished or undone.
 	Kind          string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -495,8 +492,8 @@ type WatchDeploymentResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Progress lines since the last message.
 	Steps []*StepProgress `protobuf:"bytes,1,rep,name=steps,proto3" json:"steps,omitempty"`
-	// Ended is set in the last message.
-	Ended         *DeploymentEnd `protobuf:"bytes,2,opt,name=ended,proto3" json:"ended,omitempty"`
+	// Set in the last message.
+	Result        *DeploymentResult `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -538,26 +535,26 @@ func (x *WatchDeploymentResponse) GetSteps() []*StepProgress {
 	return nil
 }
 
-func (x *WatchDeploymentResponse) GetEnded() *DeploymentEnd {
+func (x *WatchDeploymentResponse) GetResult() *DeploymentResult {
 	if x != nil {
-		return x.Ended
+		return x.Result
 	}
 	return nil
 }
 
 type StepProgress struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Step is queue, install, instances, ready, routes or finalize.
+	// One of queue, install, instances, ready, routes and finalize.
 	Step string `protobuf:"bytes,1,opt,name=step,proto3" json:"step,omitempty"`
-	// State is running, done or failed; held by a person; or waiting, in a
-	// deletion, for what is away.
+	// One of running, done, failed, paused and waiting (a deletion blocked by an unreachable host or
+	// gateway).
 	State    string               `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	Text     string               `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
-	Took     *durationpb.Duration `protobuf:"bytes,4,opt,name=took,proto3" json:"took,omitempty"`
+	Duration *durationpb.Duration `protobuf:"bytes,4,opt,name=duration,proto3" json:"duration,omitempty"`
 	Attempt  int32                `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Revision string               `protobuf:"bytes,6,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Began is when the step began; none where it has not.
-	Began         *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=began,proto3" json:"began,omitempty"`
+	// Unset if the step has not started.
+	StartedAt     *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=started_at,json=startedAt,proto3" json:"started_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -613,9 +610,9 @@ func (x *StepProgress) GetText() string {
 	return ""
 }
 
-func (x *StepProgress) GetTook() *durationpb.Duration {
+func (x *StepProgress) GetDuration() *durationpb.Duration {
 	if x != nil {
-		return x.Took
+		return x.Duration
 	}
 	return nil
 }
@@ -634,27 +631,27 @@ func (x *StepProgress) GetRevision() string {
 	return ""
 }
 
-func (x *StepProgress) GetBegan() *timestamppb.Timestamp {
+func (x *StepProgress) GetStartedAt() *timestamppb.Timestamp {
 	if x != nil {
-		return x.Began
+		return x.StartedAt
 	}
 	return nil
 }
 
-type DeploymentEnd struct {
+type DeploymentResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Outcome is done, failed, superseded or deleted.
+	// One of done, failed, superseded and deleted.
 	Outcome   string   `protobuf:"bytes,1,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	Revision  string   `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	Step      string   `protobuf:"bytes,3,opt,name=step,proto3" json:"step,omitempty"`
 	Reason    string   `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	LastLines []string `protobuf:"bytes,5,rep,name=last_lines,json=lastLines,proto3" json:"last_lines,omitempty"`
-	// Serving says in a sentence what serves now.
+	// Describes the revisions that now serve traffic, for display only.
 	Serving string `protobuf:"bytes,6,opt,name=serving,proto3" json:"serving,omitempty"`
-	// RetryAt is when it will be tried again; absent when it will not be.
+	// The time of the next retry. Unset if none is scheduled.
 	RetryAt *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=retry_at,json=retryAt,proto3" json:"retry_at,omitempty"`
 	Url     string                 `protobuf:"bytes,8,opt,name=url,proto3" json:"url,omitempty"`
-	// Hint says what to do.
+	// The suggested next action.
 	Hint string `protobuf:"bytes,9,opt,name=hint,proto3" json:"hint,omitempty"`
 	// Classifies a failure; see DeploymentStatus.reason_code.
 	ReasonCode string `protobuf:"bytes,10,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
@@ -664,20 +661,20 @@ type DeploymentEnd struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *DeploymentEnd) Reset() {
-	*x = DeploymentEnd{}
+func (x *DeploymentResult) Reset() {
+	*x = DeploymentResult{}
 	mi := &file_fairlead_v1_operator_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *DeploymentEnd) String() string {
+func (x *DeploymentResult) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*DeploymentEnd) ProtoMessage() {}
+func (*DeploymentResult) ProtoMessage() {}
 
-func (x *DeploymentEnd) ProtoReflect() protoreflect.Message {
+func (x *DeploymentResult) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_operator_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -689,82 +686,82 @@ func (x *DeploymentEnd) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use DeploymentEnd.ProtoReflect.Descriptor instead.
-func (*DeploymentEnd) Descriptor() ([]byte, []int) {
+// Deprecated: Use DeploymentResult.ProtoReflect.Descriptor instead.
+func (*DeploymentResult) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *DeploymentEnd) GetOutcome() string {
+func (x *DeploymentResult) GetOutcome() string {
 	if x != nil {
 		return x.Outcome
 	}
 	return ""
 }
 
-func (x *DeploymentEnd) GetRevision() string {
+func (x *DeploymentResult) GetRevision() string {
 	if x != nil {
 		return x.Revision
 	}
 	return ""
 }
 
-func (x *DeploymentEnd) GetStep() string {
+func (x *DeploymentResult) GetStep() string {
 	if x != nil {
 		return x.Step
 	}
 	return ""
 }
 
-func (x *DeploymentEnd) GetReason() string {
+func (x *DeploymentResult) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-func (x *DeploymentEnd) GetLastLines() []string {
+func (x *DeploymentResult) GetLastLines() []string {
 	if x != nil {
 		return x.LastLines
 	}
 	return nil
 }
 
-func (x *DeploymentEnd) GetServing() string {
+func (x *DeploymentResult) GetServing() string {
 	if x != nil {
 		return x.Serving
 	}
 	return ""
 }
 
-func (x *DeploymentEnd) GetRetryAt() *timestamppb.Timestamp {
+func (x *DeploymentResult) GetRetryAt() *timestamppb.Timestamp {
 	if x != nil {
 		return x.RetryAt
 	}
 	return nil
 }
 
-func (x *DeploymentEnd) GetUrl() string {
+func (x *DeploymentResult) GetUrl() string {
 	if x != nil {
 		return x.Url
 	}
 	return ""
 }
 
-func (x *DeploymentEnd) GetHint() string {
+func (x *DeploymentResult) GetHint() string {
 	if x != nil {
 		return x.Hint
 	}
 	return ""
 }
 
-func (x *DeploymentEnd) GetReasonCode() string {
+func (x *DeploymentResult) GetReasonCode() string {
 	if x != nil {
 		return x.ReasonCode
 	}
 	return ""
 }
 
-func (x *DeploymentEnd) GetTraffic() []*TrafficStatus {
+func (x *DeploymentResult) GetTraffic() []*TrafficStatus {
 	if x != nil {
 		return x.Traffic
 	}
@@ -1067,8 +1064,7 @@ type ServiceSummary struct {
 	// The state of the latest change: complete, deploying, failed, deleting or needs-operator.
 	// Empty for a service that is not deployed here.
 	Rollout string `protobuf:"bytes,11,opt,name=rollout,proto3" json:"rollout,omitempty"`
-	// Source is the authority on its instances: host (deployed here), lease (they are
-	// registered) or external (declared as a third party's).
+	// The source of its instances: host (deployed by Fairlead), lease (registered) or static.
 	Source        string `protobuf:"bytes,9,opt,name=source,proto3" json:"source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1160,20 +1156,20 @@ func (x *ServiceSummary) GetSource() string {
 	return ""
 }
 
-// Service is the desired document.
+// Service is the desired state of a service.
 type Service struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Service    string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Generation int32                  `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	Deleted    bool                   `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
-	Template   *Template              `protobuf:"bytes,4,opt,name=template,proto3" json:"template,omitempty"`
-	Instances  int32                  `protobuf:"varint,5,opt,name=instances,proto3" json:"instances,omitempty"`
-	HostNames  []string               `protobuf:"bytes,6,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`
-	Traffic    []*TrafficTarget       `protobuf:"bytes,7,rep,name=traffic,proto3" json:"traffic,omitempty"`
-	Round      int32                  `protobuf:"varint,8,opt,name=round,proto3" json:"round,omitempty"`
-	By         string                 `protobuf:"bytes,9,opt,name=by,proto3" json:"by,omitempty"`
-	At         *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=at,proto3" json:"at,omitempty"`
-	// Paused holds a deployment before its next step.
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Service           string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Generation        int32                  `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Deleted           bool                   `protobuf:"varint,3,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Template          *Template              `protobuf:"bytes,4,opt,name=template,proto3" json:"template,omitempty"`
+	Instances         int32                  `protobuf:"varint,5,opt,name=instances,proto3" json:"instances,omitempty"`
+	HostNames         []string               `protobuf:"bytes,6,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`
+	Traffic           []*TrafficTarget       `protobuf:"bytes,7,rep,name=traffic,proto3" json:"traffic,omitempty"`
+	RestartGeneration int32                  `protobuf:"varint,8,opt,name=restart_generation,json=restartGeneration,proto3" json:"restart_generation,omitempty"`
+	UpdatedBy         string                 `protobuf:"bytes,9,opt,name=updated_by,json=updatedBy,proto3" json:"updated_by,omitempty"`
+	UpdatedAt         *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=updated_at,json=updatedAt,proto3" json:"updated_at,omitempty"`
+	// Whether rollouts pause before their next step.
 	Paused        bool `protobuf:"varint,11,opt,name=paused,proto3" json:"paused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1258,23 +1254,23 @@ func (x *Service) GetTraffic() []*TrafficTarget {
 	return nil
 }
 
-func (x *Service) GetRound() int32 {
+func (x *Service) GetRestartGeneration() int32 {
 	if x != nil {
-		return x.Round
+		return x.RestartGeneration
 	}
 	return 0
 }
 
-func (x *Service) GetBy() string {
+func (x *Service) GetUpdatedBy() string {
 	if x != nil {
-		return x.By
+		return x.UpdatedBy
 	}
 	return ""
 }
 
-func (x *Service) GetAt() *timestamppb.Timestamp {
+func (x *Service) GetUpdatedAt() *timestamppb.Timestamp {
 	if x != nil {
-		return x.At
+		return x.UpdatedAt
 	}
 	return nil
 }
@@ -1288,7 +1284,7 @@ func (x *Service) GetPaused() bool {
 
 type TrafficTarget struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Revision; empty means the latest, as LATEST does.
+	// A revision name. Empty or LATEST selects the latest revision.
 	Revision      string `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	Percent       int32  `protobuf:"varint,2,opt,name=percent,proto3" json:"percent,omitempty"`
 	Tag           string `protobuf:"bytes,3,opt,name=tag,proto3" json:"tag,omitempty"`
@@ -1397,7 +1393,7 @@ type GetStatusResponse struct {
 	Generation         int32                  `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
 	ObservedGeneration int32                  `protobuf:"varint,3,opt,name=observed_generation,json=observedGeneration,proto3" json:"observed_generation,omitempty"`
 	Url                string                 `protobuf:"bytes,4,opt,name=url,proto3" json:"url,omitempty"`
-	// Traffic is the catalog's.
+	// The traffic split committed to the catalog.
 	Traffic    []*TrafficStatus  `protobuf:"bytes,5,rep,name=traffic,proto3" json:"traffic,omitempty"`
 	Routes     *RoutesStatus     `protobuf:"bytes,6,opt,name=routes,proto3" json:"routes,omitempty"`
 	Revisions  []*RevisionStatus `protobuf:"bytes,7,rep,name=revisions,proto3" json:"revisions,omitempty"`
@@ -1409,27 +1405,24 @@ type GetStatusResponse struct {
 	HostNames     []string          `protobuf:"bytes,12,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`
 	// The active alerts of the service and the cluster.
 	Alerts []*Condition `protobuf:"bytes,13,rep,name=alerts,proto3" json:"alerts,omitempty"`
-	// Paused says that a person holds what is in progress.
+	// Whether an operator has paused the rollout.
 	Paused bool `protobuf:"varint,14,opt,name=paused,proto3" json:"paused,omitempty"`
-	// Wanted traffic; empty means all to the latest revision.
-	WantedTraffic []*TrafficTarget `protobuf:"bytes,15,rep,name=wanted_traffic,json=wantedTraffic,proto3" json:"wanted_traffic,omitempty"`
-	// True if wanted_traffic gives new revisions no traffic.
+	// Empty sends all traffic to the latest revision.
+	DesiredTraffic []*TrafficTarget `protobuf:"bytes,15,rep,name=desired_traffic,json=desiredTraffic,proto3" json:"desired_traffic,omitempty"`
+	// True if desired_traffic gives new revisions no traffic.
 	Pinned bool `protobuf:"varint,16,opt,name=pinned,proto3" json:"pinned,omitempty"`
-	// Warm is the revision that is kept running so that going back is one write.
-	Warm      string                 `protobuf:"bytes,17,opt,name=warm,proto3" json:"warm,omitempty"`
-	WarmUntil *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=warm_until,json=warmUntil,proto3" json:"warm_until,omitempty"`
-	// Missing are credits of the service's live instances that gateways have which
-	// their hosts do not hear: nobody else can use them.
-	Missing []*MissingCredits `protobuf:"bytes,19,rep,name=missing,proto3" json:"missing,omitempty"`
+	// The revision that is kept running for a fast rollback.
+	Warm           string                 `protobuf:"bytes,17,opt,name=warm,proto3" json:"warm,omitempty"`
+	WarmUntil      *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=warm_until,json=warmUntil,proto3" json:"warm_until,omitempty"`
+	MissingCredits []*MissingCredits      `protobuf:"bytes,19,rep,name=missing_credits,json=missingCredits,proto3" json:"missing_credits,omitempty"`
 	// Warnings about instance placement.
 	Notes []*Condition `protobuf:"bytes,20,rep,name=notes,proto3" json:"notes,omitempty"`
-	// View is the version of the view that is published of its instances; empty is none.
-	View        string         `protobuf:"bytes,21,opt,name=view,proto3" json:"view,omitempty"`
-	ViewHolders []*ViewHolder  `protobuf:"bytes,22,rep,name=view_holders,json=viewHolders,proto3" json:"view_holders,omitempty"`
-	Stops       []*PendingStop `protobuf:"bytes,23,rep,name=stops,proto3" json:"stops,omitempty"`
-	// Refused are how many callers the service's policy refuses that may still pick
-	// by the view that they held before, here and at relays.
-	Refused       int32          `protobuf:"varint,24,opt,name=refused,proto3" json:"refused,omitempty"`
+	// The published version of the view. Empty if there is none.
+	View        string            `protobuf:"bytes,21,opt,name=view,proto3" json:"view,omitempty"`
+	Subscribers []*ViewSubscriber `protobuf:"bytes,22,rep,name=subscribers,proto3" json:"subscribers,omitempty"`
+	Stops       []*PendingStop    `protobuf:"bytes,23,rep,name=stops,proto3" json:"stops,omitempty"`
+	// The number of clients that the service's policy denies but that may still use a cached view.
+	Denied        int32          `protobuf:"varint,24,opt,name=denied,proto3" json:"denied,omitempty"`
 	Health        *ServiceHealth `protobuf:"bytes,25,opt,name=health,proto3" json:"health,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1563,9 +1556,9 @@ func (x *GetStatusResponse) GetPaused() bool {
 	return false
 }
 
-func (x *GetStatusResponse) GetWantedTraffic() []*TrafficTarget {
+func (x *GetStatusResponse) GetDesiredTraffic() []*TrafficTarget {
 	if x != nil {
-		return x.WantedTraffic
+		return x.DesiredTraffic
 	}
 	return nil
 }
@@ -1591,9 +1584,9 @@ func (x *GetStatusResponse) GetWarmUntil() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *GetStatusResponse) GetMissing() []*MissingCredits {
+func (x *GetStatusResponse) GetMissingCredits() []*MissingCredits {
 	if x != nil {
-		return x.Missing
+		return x.MissingCredits
 	}
 	return nil
 }
@@ -1612,9 +1605,9 @@ func (x *GetStatusResponse) GetView() string {
 	return ""
 }
 
-func (x *GetStatusResponse) GetViewHolders() []*ViewHolder {
+func (x *GetStatusResponse) GetSubscribers() []*ViewSubscriber {
 	if x != nil {
-		return x.ViewHolders
+		return x.Subscribers
 	}
 	return nil
 }
@@ -1626,9 +1619,9 @@ func (x *GetStatusResponse) GetStops() []*PendingStop {
 	return nil
 }
 
-func (x *GetStatusResponse) GetRefused() int32 {
+func (x *GetStatusResponse) GetDenied() int32 {
 	if x != nil {
-		return x.Refused
+		return x.Denied
 	}
 	return 0
 }
@@ -1640,39 +1633,39 @@ func (x *GetStatusResponse) GetHealth() *ServiceHealth {
 	return nil
 }
 
-// ViewHolder is who picks by a service's view.
-type ViewHolder struct {
+// ViewSubscriber summarizes one subscriber to a service's view.
+type ViewSubscriber struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Role and name, e.g. gateway/gw1.
 	Subscriber string `protobuf:"bytes,1,opt,name=subscriber,proto3" json:"subscriber,omitempty"`
-	// Version that it last acknowledged; empty is none.
+	// The last acknowledged view version. Empty if there is none.
 	Version string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
-	// Current says that this is the published one.
+	// Whether version is the published version.
 	Current   bool `protobuf:"varint,3,opt,name=current,proto3" json:"current,omitempty"`
 	Connected bool `protobuf:"varint,4,opt,name=connected,proto3" json:"connected,omitempty"`
-	// Objection says why it picks by something else than was sent.
-	Objection string `protobuf:"bytes,5,opt,name=objection,proto3" json:"objection,omitempty"`
-	// Refused is for how long the service's policy has refused it: it may still pick
-	// by what it holds. Absent: it does not.
-	Refused       *durationpb.Duration `protobuf:"bytes,6,opt,name=refused,proto3" json:"refused,omitempty"`
+	// Why the subscriber did not apply the view as sent. Empty if it did.
+	NackReason string `protobuf:"bytes,5,opt,name=nack_reason,json=nackReason,proto3" json:"nack_reason,omitempty"`
+	// How long the service's policy has denied the subscriber, which may still use its cached view.
+	// Unset if it is allowed.
+	DeniedFor     *durationpb.Duration `protobuf:"bytes,6,opt,name=denied_for,json=deniedFor,proto3" json:"denied_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ViewHolder) Reset() {
-	*x = ViewHolder{}
+func (x *ViewSubscriber) Reset() {
+	*x = ViewSubscriber{}
 	mi := &file_fairlead_v1_operator_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ViewHolder) String() string {
+func (x *ViewSubscriber) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ViewHolder) ProtoMessage() {}
+func (*ViewSubscriber) ProtoMessage() {}
 
-func (x *ViewHolder) ProtoReflect() protoreflect.Message {
+func (x *ViewSubscriber) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_operator_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1684,63 +1677,65 @@ func (x *ViewHolder) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ViewHolder.ProtoReflect.Descriptor instead.
-func (*ViewHolder) Descriptor() ([]byte, []int) {
+// Deprecated: Use ViewSubscriber.ProtoReflect.Descriptor instead.
+func (*ViewSubscriber) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{18}
 }
 
-func (x *ViewHolder) GetSubscriber() string {
+func (x *ViewSubscriber) GetSubscriber() string {
 	if x != nil {
 		return x.Subscriber
 	}
 	return ""
 }
 
-func (x *ViewHolder) GetVersion() string {
+func (x *ViewSubscriber) GetVersion() string {
 	if x != nil {
 		return x.Version
 	}
 	return ""
 }
 
-func (x *ViewHolder) GetCurrent() bool {
+func (x *ViewSubscriber) GetCurrent() bool {
 	if x != nil {
 		return x.Current
 	}
 	return false
 }
 
-func (x *ViewHolder) GetConnected() bool {
+func (x *ViewSubscriber) GetConnected() bool {
 	if x != nil {
 		return x.Connected
 	}
 	return false
 }
 
-func (x *ViewHolder) GetObjection() string {
+func (x *ViewSubscriber) GetNackReason() string {
 	if x != nil {
-		return x.Objection
+		return x.NackReason
 	}
 	return ""
 }
 
-func (x *ViewHolder) GetRefused() *durationpb.Duration {
+func (x *ViewSubscriber) GetDeniedFor() *durationpb.Duration {
 	if x != nil {
-		return x.Refused
+		return x.DeniedFor
 	}
 	return nil
 }
 
+// MissingCredits counts the credits of live instances that are owned by a gateway that their hosts
+// cannot reach. Other gateways cannot use those credits.
 type MissingCredits struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Gateway string                 `protobuf:"bytes,1,opt,name=gateway,proto3" json:"gateway,omitempty"`
-	// Credits that it has, of all that the instances concerned have.
-	Credits int32 `protobuf:"varint,2,opt,name=credits,proto3" json:"credits,omitempty"`
-	Of      int32 `protobuf:"varint,3,opt,name=of,proto3" json:"of,omitempty"`
-	// Heard by control though not by those hosts.
-	Heard         bool `protobuf:"varint,4,opt,name=heard,proto3" json:"heard,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Credits int32                  `protobuf:"varint,2,opt,name=credits,proto3" json:"credits,omitempty"`
+	// All credits of the affected instances.
+	Total int32 `protobuf:"varint,3,opt,name=total,proto3" json:"total,omitempty"`
+	// Whether the gateway is still connected to the control plane.
+	GatewayConnected bool `protobuf:"varint,4,opt,name=gateway_connected,json=gatewayConnected,proto3" json:"gateway_connected,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *MissingCredits) Reset() {
@@ -1787,16 +1782,16 @@ func (x *MissingCredits) GetCredits() int32 {
 	return 0
 }
 
-func (x *MissingCredits) GetOf() int32 {
+func (x *MissingCredits) GetTotal() int32 {
 	if x != nil {
-		return x.Of
+		return x.Total
 	}
 	return 0
 }
 
-func (x *MissingCredits) GetHeard() bool {
+func (x *MissingCredits) GetGatewayConnected() bool {
 	if x != nil {
-		return x.Heard
+		return x.GatewayConnected
 	}
 	return false
 }
@@ -1863,20 +1858,22 @@ func (x *TrafficStatus) GetTag() string {
 
 type RoutesStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Version of the table in which this plan was published, as a string.
+	// The version of the route table that published this traffic plan.
 	Version string          `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
 	Traffic []*RouteTraffic `protobuf:"bytes,2,rep,name=traffic,proto3" json:"traffic,omitempty"`
-	// Gateways known; Acknowledged of them are heard and serve this version or a later one.
-	Gateways     int32 `protobuf:"varint,3,opt,name=gateways,proto3" json:"gateways,omitempty"`
+	// The number of known gateways.
+	Gateways int32 `protobuf:"varint,3,opt,name=gateways,proto3" json:"gateways,omitempty"`
+	// The number of reachable gateways that serve this version or a later one.
 	Acknowledged int32 `protobuf:"varint,4,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
-	// Behind names gateways that have not acknowledged.
+	// The gateways that have not acknowledged this version.
 	Behind []string `protobuf:"bytes,5,rep,name=behind,proto3" json:"behind,omitempty"`
-	// Unheard are gateways of which nothing is heard, whatever they acknowledged.
-	Unheard []*UnheardGateway `protobuf:"bytes,6,rep,name=unheard,proto3" json:"unheard,omitempty"`
-	// Held says that requests wait at the gateways, and Waiting how many do.
-	Held          bool                   `protobuf:"varint,7,opt,name=held,proto3" json:"held,omitempty"`
-	HeldSince     *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=held_since,json=heldSince,proto3" json:"held_since,omitempty"`
-	Waiting       int32                  `protobuf:"varint,9,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// Unreachable gateways, whichever version they acknowledged.
+	Unreachable []*UnreachableGateway `protobuf:"bytes,6,rep,name=unreachable,proto3" json:"unreachable,omitempty"`
+	// Whether gateways queue the service's requests instead of dispatching them.
+	Queuing      bool                   `protobuf:"varint,7,opt,name=queuing,proto3" json:"queuing,omitempty"`
+	QueuingSince *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=queuing_since,json=queuingSince,proto3" json:"queuing_since,omitempty"`
+	// The number of queued requests.
+	Waiting       int32 `protobuf:"varint,9,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1946,23 +1943,23 @@ func (x *RoutesStatus) GetBehind() []string {
 	return nil
 }
 
-func (x *RoutesStatus) GetUnheard() []*UnheardGateway {
+func (x *RoutesStatus) GetUnreachable() []*UnreachableGateway {
 	if x != nil {
-		return x.Unheard
+		return x.Unreachable
 	}
 	return nil
 }
 
-func (x *RoutesStatus) GetHeld() bool {
+func (x *RoutesStatus) GetQueuing() bool {
 	if x != nil {
-		return x.Held
+		return x.Queuing
 	}
 	return false
 }
 
-func (x *RoutesStatus) GetHeldSince() *timestamppb.Timestamp {
+func (x *RoutesStatus) GetQueuingSince() *timestamppb.Timestamp {
 	if x != nil {
-		return x.HeldSince
+		return x.QueuingSince
 	}
 	return nil
 }
@@ -1974,29 +1971,29 @@ func (x *RoutesStatus) GetWaiting() int32 {
 	return 0
 }
 
-type UnheardGateway struct {
+type UnreachableGateway struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Silent is since when; not set where nothing was heard since the leader began.
-	Silent        *durationpb.Duration `protobuf:"bytes,2,opt,name=silent,proto3" json:"silent,omitempty"`
+	// Unset if the gateway has not been seen in this leadership term.
+	LastSeenAge   *durationpb.Duration `protobuf:"bytes,2,opt,name=last_seen_age,json=lastSeenAge,proto3" json:"last_seen_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *UnheardGateway) Reset() {
-	*x = UnheardGateway{}
+func (x *UnreachableGateway) Reset() {
+	*x = UnreachableGateway{}
 	mi := &file_fairlead_v1_operator_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *UnheardGateway) String() string {
+func (x *UnreachableGateway) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*UnheardGateway) ProtoMessage() {}
+func (*UnreachableGateway) ProtoMessage() {}
 
-func (x *UnheardGateway) ProtoReflect() protoreflect.Message {
+func (x *UnreachableGateway) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_operator_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2008,21 +2005,21 @@ func (x *UnheardGateway) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use UnheardGateway.ProtoReflect.Descriptor instead.
-func (*UnheardGateway) Descriptor() ([]byte, []int) {
+// Deprecated: Use UnreachableGateway.ProtoReflect.Descriptor instead.
+func (*UnreachableGateway) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{22}
 }
 
-func (x *UnheardGateway) GetName() string {
+func (x *UnreachableGateway) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *UnheardGateway) GetSilent() *durationpb.Duration {
+func (x *UnreachableGateway) GetLastSeenAge() *durationpb.Duration {
 	if x != nil {
-		return x.Silent
+		return x.LastSeenAge
 	}
 	return nil
 }
@@ -2098,7 +2095,7 @@ func (x *RouteTraffic) GetTag() string {
 type RevisionStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// State is pending, serving, retired or failed.
+	// One of pending, serving, retired and failed.
 	State     string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	Digest    string                 `protobuf:"bytes,3,opt,name=digest,proto3" json:"digest,omitempty"`
 	CreatedAt *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
@@ -2197,8 +2194,7 @@ type InstanceStatus struct {
 	Address     string `protobuf:"bytes,10,opt,name=address,proto3" json:"address,omitempty"`
 	Detail      string `protobuf:"bytes,11,opt,name=detail,proto3" json:"detail,omitempty"`
 	ExitStatus  string `protobuf:"bytes,12,opt,name=exit_status,json=exitStatus,proto3" json:"exit_status,omitempty"`
-	// Slot_state is leaving where its slot is to stop, stray where no record asks
-	// for it, else empty.
+	// Set to leaving if the slot is due to stop, or stray if no record requires it.
 	SlotState     string `protobuf:"bytes,13,opt,name=slot_state,json=slotState,proto3" json:"slot_state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2329,15 +2325,15 @@ type DeploymentStatus struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Revision string                 `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	Attempt  int32                  `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	// State is running, waiting, done, failed or superseded.
+	// One of running, waiting, done, failed and superseded.
 	State      string                 `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
 	Step       string                 `protobuf:"bytes,4,opt,name=step,proto3" json:"step,omitempty"`
 	Error      string                 `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	RetryAt    *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=retry_at,json=retryAt,proto3" json:"retry_at,omitempty"`
 	Generation int32                  `protobuf:"varint,7,opt,name=generation,proto3" json:"generation,omitempty"`
-	// Kind is deploy, traffic, scale, restart, delete or collect.
+	// One of deploy, traffic, scale, restart, delete and collect.
 	Kind string `protobuf:"bytes,8,opt,name=kind,proto3" json:"kind,omitempty"`
-	// Held says why it does not go on; empty when nobody holds it.
+	// Why the rollout is paused. Empty if it is not.
 	Held string `protobuf:"bytes,9,opt,name=held,proto3" json:"held,omitempty"`
 	// Classifies the error. Release failures: CannotStart, CrashLoop, NotReady. Platform failures:
 	// HostUnreachable, HostError, TrafficConflict, PlatformError.
@@ -2809,13 +2805,11 @@ func (x *DeleteServiceResponse) GetGeneration() int32 {
 type SetTrafficRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// ExpectedGeneration that the caller read; zero means whichever stands.
+	// The generation that the caller read; zero accepts any.
 	ExpectedGeneration int32 `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
-	// Traffic: percents add up to 100; none keeps the shares that stand. A
-	// revision is named as it is, or LATEST.
+	// Percentages must sum to 100. An empty list keeps the current split.
 	Traffic []*TrafficTarget `protobuf:"bytes,3,rep,name=traffic,proto3" json:"traffic,omitempty"`
-	// Tags :: tag → revision; an empty revision removes the tag, and tags that
-	// are not named stay.
+	// Maps tags to revisions. An empty revision removes the tag. Other tags are unchanged.
 	Tags          map[string]string `protobuf:"bytes,4,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2926,14 +2920,13 @@ func (x *SetTrafficResponse) GetGeneration() int32 {
 type RollbackServiceRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// ExpectedGeneration that the caller read; zero means whichever stands.
+	// The generation that the caller read; zero accepts any.
 	ExpectedGeneration int32 `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
-	// To is the revision to go back to; empty means what served before.
+	// The target revision. Empty selects the one that served previously.
 	To string `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
-	// DryRun chooses, and writes nothing.
+	// Selects the revision without changing anything.
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// ExpectedRevision that a dry run chose: another choice is refused. Empty
-	// takes any.
+	// If set, the request fails unless it selects this revision, typically that of a dry run.
 	ExpectedRevision string `protobuf:"bytes,5,opt,name=expected_revision,json=expectedRevision,proto3" json:"expected_revision,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -3006,12 +2999,12 @@ func (x *RollbackServiceRequest) GetExpectedRevision() string {
 
 type RollbackServiceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Generation that was written; of a dry run, the one that was read.
+	// The new generation, or the current one for a dry run.
 	Generation int32  `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
 	Revision   string `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Reason says in words why it is that revision.
+	// Why the revision was selected, for display only.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Warm says that the revision runs, so that going back is one write.
+	// The revision is still running, so only the routes need to change.
 	Warm bool `protobuf:"varint,4,opt,name=warm,proto3" json:"warm,omitempty"`
 	// StillServing, ServedBefore, Requested, RequestedFailed or RequestedNeverServed.
 	ReasonCode    string `protobuf:"bytes,5,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
@@ -3087,7 +3080,7 @@ func (x *RollbackServiceResponse) GetReasonCode() string {
 type AbortServiceRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// ExpectedGeneration that the caller read; zero means whichever stands.
+	// The generation that the caller read; zero accepts any.
 	ExpectedGeneration int32 `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
@@ -3281,7 +3274,7 @@ func (x *RetryServiceResponse) GetGeneration() int32 {
 type PauseServiceRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// ExpectedGeneration that the caller read; zero means whichever stands.
+	// The generation that the caller read; zero accepts any.
 	ExpectedGeneration int32 `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
@@ -3378,7 +3371,7 @@ func (x *PauseServiceResponse) GetGeneration() int32 {
 type ResumeServiceRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// ExpectedGeneration that the caller read; zero means whichever stands.
+	// The generation that the caller read; zero accepts any.
 	ExpectedGeneration int32 `protobuf:"varint,2,opt,name=expected_generation,json=expectedGeneration,proto3" json:"expected_generation,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
@@ -3929,7 +3922,7 @@ type StreamLogsRequest struct {
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Instance string                 `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
 	Follow   bool                   `protobuf:"varint,3,opt,name=follow,proto3" json:"follow,omitempty"`
-	// TailLines per instance; zero means 100.
+	// The number of recent lines per instance. The default is 100.
 	TailLines int32 `protobuf:"varint,4,opt,name=tail_lines,json=tailLines,proto3" json:"tail_lines,omitempty"`
 	// Only this revision, including its retained logs if it failed.
 	Revision      string `protobuf:"bytes,5,opt,name=revision,proto3" json:"revision,omitempty"`
@@ -4190,7 +4183,7 @@ func (*UploadArtifactRequest_Chunk) isUploadArtifactRequest_Part() {}
 
 type ArtifactHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Digest is "sha256:" and 64 hex digits; refused when the bytes differ.
+	// "sha256:" followed by 64 hex digits. The upload is rejected if the content does not match.
 	Digest        string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
 	Size          int64  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
 	FileName      string `protobuf:"bytes,3,opt,name=file_name,json=fileName,proto3" json:"file_name,omitempty"`
@@ -4383,9 +4376,9 @@ func (x *HasArtifactResponse) GetPresent() bool {
 
 type CreateTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Role is host or gateway.
+	// The role that the token grants, such as host or gateway.
 	Role string `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
-	// Name binds the token to one name; empty lets the joiner choose.
+	// Restricts the token to one name. Empty allows any name.
 	Name          string               `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Ttl           *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4576,20 +4569,21 @@ func (x *ListGatewaysResponse) GetGateways() []*GatewayStatus {
 }
 
 type GatewayStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Connected     bool                   `protobuf:"varint,2,opt,name=connected,proto3" json:"connected,omitempty"`
-	Serves        string                 `protobuf:"bytes,3,opt,name=serves,proto3" json:"serves,omitempty"`
-	Keeps         string                 `protobuf:"bytes,4,opt,name=keeps,proto3" json:"keeps,omitempty"`
-	Silent        *durationpb.Duration   `protobuf:"bytes,5,opt,name=silent,proto3" json:"silent,omitempty"`
-	PublicAddress string                 `protobuf:"bytes,6,opt,name=public_address,json=publicAddress,proto3" json:"public_address,omitempty"`
-	PollAddress   string                 `protobuf:"bytes,7,opt,name=poll_address,json=pollAddress,proto3" json:"poll_address,omitempty"`
-	Refused       []string               `protobuf:"bytes,8,rep,name=refused,proto3" json:"refused,omitempty"`
-	KeepError     string                 `protobuf:"bytes,9,opt,name=keep_error,json=keepError,proto3" json:"keep_error,omitempty"`
-	// Views that it holds, and how many of them are not the published ones.
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Connected bool                   `protobuf:"varint,2,opt,name=connected,proto3" json:"connected,omitempty"`
+	// The versions of the active and persisted route tables.
+	Serving        string               `protobuf:"bytes,3,opt,name=serving,proto3" json:"serving,omitempty"`
+	Persisted      string               `protobuf:"bytes,4,opt,name=persisted,proto3" json:"persisted,omitempty"`
+	LastSeenAge    *durationpb.Duration `protobuf:"bytes,5,opt,name=last_seen_age,json=lastSeenAge,proto3" json:"last_seen_age,omitempty"`
+	PublicAddress  string               `protobuf:"bytes,6,opt,name=public_address,json=publicAddress,proto3" json:"public_address,omitempty"`
+	CreditAddress  string               `protobuf:"bytes,7,opt,name=credit_address,json=creditAddress,proto3" json:"credit_address,omitempty"`
+	RejectedRoutes []string             `protobuf:"bytes,8,rep,name=rejected_routes,json=rejectedRoutes,proto3" json:"rejected_routes,omitempty"`
+	PersistError   string               `protobuf:"bytes,9,opt,name=persist_error,json=persistError,proto3" json:"persist_error,omitempty"`
+	// The number of cached views, and how many of them are stale.
 	Views       int32 `protobuf:"varint,10,opt,name=views,proto3" json:"views,omitempty"`
 	ViewsBehind int32 `protobuf:"varint,11,opt,name=views_behind,json=viewsBehind,proto3" json:"views_behind,omitempty"`
-	// Whether it is sent views now.
+	// Whether the gateway's view subscription is connected.
 	ViewsConnected bool `protobuf:"varint,12,opt,name=views_connected,json=viewsConnected,proto3" json:"views_connected,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -4639,23 +4633,23 @@ func (x *GatewayStatus) GetConnected() bool {
 	return false
 }
 
-func (x *GatewayStatus) GetServes() string {
+func (x *GatewayStatus) GetServing() string {
 	if x != nil {
-		return x.Serves
+		return x.Serving
 	}
 	return ""
 }
 
-func (x *GatewayStatus) GetKeeps() string {
+func (x *GatewayStatus) GetPersisted() string {
 	if x != nil {
-		return x.Keeps
+		return x.Persisted
 	}
 	return ""
 }
 
-func (x *GatewayStatus) GetSilent() *durationpb.Duration {
+func (x *GatewayStatus) GetLastSeenAge() *durationpb.Duration {
 	if x != nil {
-		return x.Silent
+		return x.LastSeenAge
 	}
 	return nil
 }
@@ -4667,23 +4661,23 @@ func (x *GatewayStatus) GetPublicAddress() string {
 	return ""
 }
 
-func (x *GatewayStatus) GetPollAddress() string {
+func (x *GatewayStatus) GetCreditAddress() string {
 	if x != nil {
-		return x.PollAddress
+		return x.CreditAddress
 	}
 	return ""
 }
 
-func (x *GatewayStatus) GetRefused() []string {
+func (x *GatewayStatus) GetRejectedRoutes() []string {
 	if x != nil {
-		return x.Refused
+		return x.RejectedRoutes
 	}
 	return nil
 }
 
-func (x *GatewayStatus) GetKeepError() string {
+func (x *GatewayStatus) GetPersistError() string {
 	if x != nil {
-		return x.KeepError
+		return x.PersistError
 	}
 	return ""
 }
@@ -4915,7 +4909,7 @@ func (x *DrainHostRequest) GetName() string {
 
 type DrainHostResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Detail says what moves, or why what runs there stays.
+	// Describes the instances being moved, or why they cannot move.
 	Detail        *Condition `protobuf:"bytes,1,opt,name=detail,proto3" json:"detail,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5128,23 +5122,22 @@ func (x *ListHostsResponse) GetNotes() []*Condition {
 }
 
 type HostStatus struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Zone      string                 `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	Connected bool                   `protobuf:"varint,3,opt,name=connected,proto3" json:"connected,omitempty"`
-	Silent    *durationpb.Duration   `protobuf:"bytes,4,opt,name=silent,proto3" json:"silent,omitempty"`
-	Instances int32                  `protobuf:"varint,5,opt,name=instances,proto3" json:"instances,omitempty"`
-	// State is empty, or one of draining (an operator asked for it), leaving (its
-	// process ends in order), left, revoked.
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Zone        string                 `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
+	Connected   bool                   `protobuf:"varint,3,opt,name=connected,proto3" json:"connected,omitempty"`
+	LastSeenAge *durationpb.Duration   `protobuf:"bytes,4,opt,name=last_seen_age,json=lastSeenAge,proto3" json:"last_seen_age,omitempty"`
+	Instances   int32                  `protobuf:"varint,5,opt,name=instances,proto3" json:"instances,omitempty"`
+	// Empty, or one of draining (requested by an operator), leaving (shutting down), left and
+	// revoked.
 	State string `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`
-	// Detail says what moves away from a host that drains, or why it stays.
+	// As in DrainHostResponse.
 	Detail *Condition `protobuf:"bytes,7,opt,name=detail,proto3" json:"detail,omitempty"`
-	// Free bytes on the disk of its folder; zero where it is not known.
-	FreeBytes int64 `protobuf:"varint,8,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
-	// Refuses says why it takes no more instances; empty when it does.
-	Refuses       string `protobuf:"bytes,9,opt,name=refuses,proto3" json:"refuses,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// As in HostCapacity.
+	FreeBytes           int64  `protobuf:"varint,8,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	UnschedulableReason string `protobuf:"bytes,9,opt,name=unschedulable_reason,json=unschedulableReason,proto3" json:"unschedulable_reason,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *HostStatus) Reset() {
@@ -5198,9 +5191,9 @@ func (x *HostStatus) GetConnected() bool {
 	return false
 }
 
-func (x *HostStatus) GetSilent() *durationpb.Duration {
+func (x *HostStatus) GetLastSeenAge() *durationpb.Duration {
 	if x != nil {
-		return x.Silent
+		return x.LastSeenAge
 	}
 	return nil
 }
@@ -5233,9 +5226,9 @@ func (x *HostStatus) GetFreeBytes() int64 {
 	return 0
 }
 
-func (x *HostStatus) GetRefuses() string {
+func (x *HostStatus) GetUnschedulableReason() string {
 	if x != nil {
-		return x.Refuses
+		return x.UnschedulableReason
 	}
 	return ""
 }
@@ -5422,19 +5415,20 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x02 \x01(\x05R\n" +
 	"generation\x12\x12\n" +
-	"\x04kind\x18\x03 \x01(\tR\x04kind\"|\n" +
+	"\x04kind\x18\x03 \x01(\tR\x04kind\"\x81\x01\n" +
 	"\x17WatchDeploymentResponse\x12/\n" +
-	"\x05steps\x18\x01 \x03(\v2\x19.fairlead.v1.StepProgressR\x05steps\x120\n" +
-	"\x05ended\x18\x02 \x01(\v2\x1a.fairlead.v1.DeploymentEndR\x05ended\"\xe3\x01\n" +
+	"\x05steps\x18\x01 \x03(\v2\x19.fairlead.v1.StepProgressR\x05steps\x125\n" +
+	"\x06result\x18\x02 \x01(\v2\x1d.fairlead.v1.DeploymentResultR\x06result\"\xf4\x01\n" +
 	"\fStepProgress\x12\x12\n" +
 	"\x04step\x18\x01 \x01(\tR\x04step\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x12\n" +
-	"\x04text\x18\x03 \x01(\tR\x04text\x12-\n" +
-	"\x04took\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x04took\x12\x18\n" +
+	"\x04text\x18\x03 \x01(\tR\x04text\x125\n" +
+	"\bduration\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\bduration\x12\x18\n" +
 	"\aattempt\x18\x05 \x01(\x05R\aattempt\x12\x1a\n" +
-	"\brevision\x18\x06 \x01(\tR\brevision\x120\n" +
-	"\x05began\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x05began\"\xde\x02\n" +
-	"\rDeploymentEnd\x12\x18\n" +
+	"\brevision\x18\x06 \x01(\tR\brevision\x129\n" +
+	"\n" +
+	"started_at\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\tstartedAt\"\xe1\x02\n" +
+	"\x10DeploymentResult\x12\x18\n" +
 	"\aoutcome\x18\x01 \x01(\tR\aoutcome\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +
 	"\x04step\x18\x03 \x01(\tR\x04step\x12\x16\n" +
@@ -5466,7 +5460,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\tunhealthy\x18\x05 \x01(\x05R\tunhealthy\x12 \n" +
 	"\vunreachable\x18\x06 \x01(\x05R\vunreachable\x12\x18\n" +
 	"\apending\x18\a \x01(\x05R\apending\x12+\n" +
-	"\x11unreachable_hosts\x18\b \x03(\tR\x10unreachableHosts\"\xa1\x02\n" +
+	"\x11unreachable_hosts\x18\b \x03(\tR\x10unreachableHosts\"\x8f\x02\n" +
 	"\x0eServiceSummary\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5478,7 +5472,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06health\x18\n" +
 	" \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x12\x18\n" +
 	"\arollout\x18\v \x01(\tR\arollout\x12\x16\n" +
-	"\x06source\x18\t \x01(\tR\x06sourceJ\x04\b\x05\x10\x06J\x04\b\a\x10\bJ\x04\b\b\x10\t\"\xed\x02\n" +
+	"\x06source\x18\t \x01(\tR\x06source\"\xa4\x03\n" +
 	"\aService\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5489,18 +5483,20 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\tinstances\x18\x05 \x01(\x05R\tinstances\x12\x1d\n" +
 	"\n" +
 	"host_names\x18\x06 \x03(\tR\thostNames\x124\n" +
-	"\atraffic\x18\a \x03(\v2\x1a.fairlead.v1.TrafficTargetR\atraffic\x12\x14\n" +
-	"\x05round\x18\b \x01(\x05R\x05round\x12\x0e\n" +
-	"\x02by\x18\t \x01(\tR\x02by\x12*\n" +
-	"\x02at\x18\n" +
-	" \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x16\n" +
+	"\atraffic\x18\a \x03(\v2\x1a.fairlead.v1.TrafficTargetR\atraffic\x12-\n" +
+	"\x12restart_generation\x18\b \x01(\x05R\x11restartGeneration\x12\x1d\n" +
+	"\n" +
+	"updated_by\x18\t \x01(\tR\tupdatedBy\x129\n" +
+	"\n" +
+	"updated_at\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\x12\x16\n" +
 	"\x06paused\x18\v \x01(\bR\x06paused\"W\n" +
 	"\rTrafficTarget\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x10\n" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\",\n" +
 	"\x10GetStatusRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xd4\b\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xe6\b\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -5521,52 +5517,52 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"host_names\x18\f \x03(\tR\thostNames\x12.\n" +
 	"\x06alerts\x18\r \x03(\v2\x16.fairlead.v1.ConditionR\x06alerts\x12\x16\n" +
-	"\x06paused\x18\x0e \x01(\bR\x06paused\x12A\n" +
-	"\x0ewanted_traffic\x18\x0f \x03(\v2\x1a.fairlead.v1.TrafficTargetR\rwantedTraffic\x12\x16\n" +
+	"\x06paused\x18\x0e \x01(\bR\x06paused\x12C\n" +
+	"\x0fdesired_traffic\x18\x0f \x03(\v2\x1a.fairlead.v1.TrafficTargetR\x0edesiredTraffic\x12\x16\n" +
 	"\x06pinned\x18\x10 \x01(\bR\x06pinned\x12\x12\n" +
 	"\x04warm\x18\x11 \x01(\tR\x04warm\x129\n" +
 	"\n" +
-	"warm_until\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\twarmUntil\x125\n" +
-	"\amissing\x18\x13 \x03(\v2\x1b.fairlead.v1.MissingCreditsR\amissing\x12,\n" +
+	"warm_until\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\twarmUntil\x12D\n" +
+	"\x0fmissing_credits\x18\x13 \x03(\v2\x1b.fairlead.v1.MissingCreditsR\x0emissingCredits\x12,\n" +
 	"\x05notes\x18\x14 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\x12\x12\n" +
-	"\x04view\x18\x15 \x01(\tR\x04view\x12:\n" +
-	"\fview_holders\x18\x16 \x03(\v2\x17.fairlead.v1.ViewHolderR\vviewHolders\x12.\n" +
-	"\x05stops\x18\x17 \x03(\v2\x18.fairlead.v1.PendingStopR\x05stops\x12\x18\n" +
-	"\arefused\x18\x18 \x01(\x05R\arefused\x122\n" +
-	"\x06health\x18\x19 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"\xd1\x01\n" +
-	"\n" +
-	"ViewHolder\x12\x1e\n" +
+	"\x04view\x18\x15 \x01(\tR\x04view\x12=\n" +
+	"\vsubscribers\x18\x16 \x03(\v2\x1b.fairlead.v1.ViewSubscriberR\vsubscribers\x12.\n" +
+	"\x05stops\x18\x17 \x03(\v2\x18.fairlead.v1.PendingStopR\x05stops\x12\x16\n" +
+	"\x06denied\x18\x18 \x01(\x05R\x06denied\x122\n" +
+	"\x06health\x18\x19 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\"\xdd\x01\n" +
+	"\x0eViewSubscriber\x12\x1e\n" +
 	"\n" +
 	"subscriber\x18\x01 \x01(\tR\n" +
 	"subscriber\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x18\n" +
 	"\acurrent\x18\x03 \x01(\bR\acurrent\x12\x1c\n" +
-	"\tconnected\x18\x04 \x01(\bR\tconnected\x12\x1c\n" +
-	"\tobjection\x18\x05 \x01(\tR\tobjection\x123\n" +
-	"\arefused\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\arefused\"j\n" +
+	"\tconnected\x18\x04 \x01(\bR\tconnected\x12\x1f\n" +
+	"\vnack_reason\x18\x05 \x01(\tR\n" +
+	"nackReason\x128\n" +
+	"\n" +
+	"denied_for\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\tdeniedFor\"\x87\x01\n" +
 	"\x0eMissingCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
-	"\acredits\x18\x02 \x01(\x05R\acredits\x12\x0e\n" +
-	"\x02of\x18\x03 \x01(\x05R\x02of\x12\x14\n" +
-	"\x05heard\x18\x04 \x01(\bR\x05heard\"W\n" +
+	"\acredits\x18\x02 \x01(\x05R\acredits\x12\x14\n" +
+	"\x05total\x18\x03 \x01(\x05R\x05total\x12+\n" +
+	"\x11gateway_connected\x18\x04 \x01(\bR\x10gatewayConnected\"W\n" +
 	"\rTrafficStatus\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x10\n" +
-	"\x03tag\x18\x03 \x01(\tR\x03tag\"\xd5\x02\n" +
+	"\x03tag\x18\x03 \x01(\tR\x03tag\"\xed\x02\n" +
 	"\fRoutesStatus\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x123\n" +
 	"\atraffic\x18\x02 \x03(\v2\x19.fairlead.v1.RouteTrafficR\atraffic\x12\x1a\n" +
 	"\bgateways\x18\x03 \x01(\x05R\bgateways\x12\"\n" +
 	"\facknowledged\x18\x04 \x01(\x05R\facknowledged\x12\x16\n" +
-	"\x06behind\x18\x05 \x03(\tR\x06behind\x125\n" +
-	"\aunheard\x18\x06 \x03(\v2\x1b.fairlead.v1.UnheardGatewayR\aunheard\x12\x12\n" +
-	"\x04held\x18\a \x01(\bR\x04held\x129\n" +
-	"\n" +
-	"held_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\theldSince\x12\x18\n" +
-	"\awaiting\x18\t \x01(\x05R\awaiting\"W\n" +
-	"\x0eUnheardGateway\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
-	"\x06silent\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06silent\"{\n" +
+	"\x06behind\x18\x05 \x03(\tR\x06behind\x12A\n" +
+	"\vunreachable\x18\x06 \x03(\v2\x1f.fairlead.v1.UnreachableGatewayR\vunreachable\x12\x18\n" +
+	"\aqueuing\x18\a \x01(\bR\aqueuing\x12?\n" +
+	"\rqueuing_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\fqueuingSince\x12\x18\n" +
+	"\awaiting\x18\t \x01(\x05R\awaiting\"g\n" +
+	"\x12UnreachableGateway\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12=\n" +
+	"\rlast_seen_age\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\vlastSeenAge\"{\n" +
 	"\fRouteTraffic\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12#\n" +
@@ -5761,18 +5757,17 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"expires_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\texpiresAt\"\x15\n" +
 	"\x13ListGatewaysRequest\"N\n" +
 	"\x14ListGatewaysResponse\x126\n" +
-	"\bgateways\x18\x01 \x03(\v2\x1a.fairlead.v1.GatewayStatusR\bgateways\"\x87\x03\n" +
+	"\bgateways\x18\x01 \x03(\v2\x1a.fairlead.v1.GatewayStatusR\bgateways\"\xb6\x03\n" +
 	"\rGatewayStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\tconnected\x18\x02 \x01(\bR\tconnected\x12\x16\n" +
-	"\x06serves\x18\x03 \x01(\tR\x06serves\x12\x14\n" +
-	"\x05keeps\x18\x04 \x01(\tR\x05keeps\x121\n" +
-	"\x06silent\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x06silent\x12%\n" +
-	"\x0epublic_address\x18\x06 \x01(\tR\rpublicAddress\x12!\n" +
-	"\fpoll_address\x18\a \x01(\tR\vpollAddress\x12\x18\n" +
-	"\arefused\x18\b \x03(\tR\arefused\x12\x1d\n" +
-	"\n" +
-	"keep_error\x18\t \x01(\tR\tkeepError\x12\x14\n" +
+	"\tconnected\x18\x02 \x01(\bR\tconnected\x12\x18\n" +
+	"\aserving\x18\x03 \x01(\tR\aserving\x12\x1c\n" +
+	"\tpersisted\x18\x04 \x01(\tR\tpersisted\x12=\n" +
+	"\rlast_seen_age\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vlastSeenAge\x12%\n" +
+	"\x0epublic_address\x18\x06 \x01(\tR\rpublicAddress\x12%\n" +
+	"\x0ecredit_address\x18\a \x01(\tR\rcreditAddress\x12'\n" +
+	"\x0frejected_routes\x18\b \x03(\tR\x0erejectedRoutes\x12#\n" +
+	"\rpersist_error\x18\t \x01(\tR\fpersistError\x12\x14\n" +
 	"\x05views\x18\n" +
 	" \x01(\x05R\x05views\x12!\n" +
 	"\fviews_behind\x18\v \x01(\x05R\vviewsBehind\x12'\n" +
@@ -5793,19 +5788,19 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x10ListHostsRequest\"p\n" +
 	"\x11ListHostsResponse\x12-\n" +
 	"\x05hosts\x18\x01 \x03(\v2\x17.fairlead.v1.HostStatusR\x05hosts\x12,\n" +
-	"\x05notes\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\"\xa2\x02\n" +
+	"\x05notes\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\"\xc7\x02\n" +
 	"\n" +
 	"HostStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x1c\n" +
-	"\tconnected\x18\x03 \x01(\bR\tconnected\x121\n" +
-	"\x06silent\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06silent\x12\x1c\n" +
+	"\tconnected\x18\x03 \x01(\bR\tconnected\x12=\n" +
+	"\rlast_seen_age\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\vlastSeenAge\x12\x1c\n" +
 	"\tinstances\x18\x05 \x01(\x05R\tinstances\x12\x14\n" +
 	"\x05state\x18\x06 \x01(\tR\x05state\x12.\n" +
 	"\x06detail\x18\a \x01(\v2\x16.fairlead.v1.ConditionR\x06detail\x12\x1d\n" +
 	"\n" +
-	"free_bytes\x18\b \x01(\x03R\tfreeBytes\x12\x18\n" +
-	"\arefuses\x18\t \x01(\tR\arefuses\"\x10\n" +
+	"free_bytes\x18\b \x01(\x03R\tfreeBytes\x121\n" +
+	"\x14unschedulable_reason\x18\t \x01(\tR\x13unschedulableReason\"\x10\n" +
 	"\x0eGetInfoRequest\"\x82\x02\n" +
 	"\x0fGetInfoResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12 \n" +
@@ -5883,7 +5878,7 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	(*WatchDeploymentRequest)(nil),  // 5: fairlead.v1.WatchDeploymentRequest
 	(*WatchDeploymentResponse)(nil), // 6: fairlead.v1.WatchDeploymentResponse
 	(*StepProgress)(nil),            // 7: fairlead.v1.StepProgress
-	(*DeploymentEnd)(nil),           // 8: fairlead.v1.DeploymentEnd
+	(*DeploymentResult)(nil),        // 8: fairlead.v1.DeploymentResult
 	(*GetServiceRequest)(nil),       // 9: fairlead.v1.GetServiceRequest
 	(*GetServiceResponse)(nil),      // 10: fairlead.v1.GetServiceResponse
 	(*ListServicesRequest)(nil),     // 11: fairlead.v1.ListServicesRequest
@@ -5894,11 +5889,11 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	(*TrafficTarget)(nil),           // 16: fairlead.v1.TrafficTarget
 	(*GetStatusRequest)(nil),        // 17: fairlead.v1.GetStatusRequest
 	(*GetStatusResponse)(nil),       // 18: fairlead.v1.GetStatusResponse
-	(*ViewHolder)(nil),              // 19: fairlead.v1.ViewHolder
+	(*ViewSubscriber)(nil),          // 19: fairlead.v1.ViewSubscriber
 	(*MissingCredits)(nil),          // 20: fairlead.v1.MissingCredits
 	(*TrafficStatus)(nil),           // 21: fairlead.v1.TrafficStatus
 	(*RoutesStatus)(nil),            // 22: fairlead.v1.RoutesStatus
-	(*UnheardGateway)(nil),          // 23: fairlead.v1.UnheardGateway
+	(*UnreachableGateway)(nil),      // 23: fairlead.v1.UnreachableGateway
 	(*RouteTraffic)(nil),            // 24: fairlead.v1.RouteTraffic
 	(*RevisionStatus)(nil),          // 25: fairlead.v1.RevisionStatus
 	(*InstanceStatus)(nil),          // 26: fairlead.v1.InstanceStatus
@@ -5971,11 +5966,11 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	86, // 3: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
 	16, // 4: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
 	7,  // 5: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
-	8,  // 6: fairlead.v1.WatchDeploymentResponse.ended:type_name -> fairlead.v1.DeploymentEnd
-	87, // 7: fairlead.v1.StepProgress.took:type_name -> google.protobuf.Duration
-	85, // 8: fairlead.v1.StepProgress.began:type_name -> google.protobuf.Timestamp
-	85, // 9: fairlead.v1.DeploymentEnd.retry_at:type_name -> google.protobuf.Timestamp
-	21, // 10: fairlead.v1.DeploymentEnd.traffic:type_name -> fairlead.v1.TrafficStatus
+	8,  // 6: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
+	87, // 7: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
+	85, // 8: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
+	85, // 9: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
+	21, // 10: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficStatus
 	15, // 11: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
 	15, // 12: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
 	14, // 13: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
@@ -5983,7 +5978,7 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	13, // 15: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
 	86, // 16: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
 	16, // 17: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	85, // 18: fairlead.v1.Service.at:type_name -> google.protobuf.Timestamp
+	85, // 18: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
 	21, // 19: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficStatus
 	22, // 20: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
 	25, // 21: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
@@ -5991,18 +5986,18 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	27, // 23: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
 	27, // 24: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
 	1,  // 25: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
-	16, // 26: fairlead.v1.GetStatusResponse.wanted_traffic:type_name -> fairlead.v1.TrafficTarget
+	16, // 26: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
 	85, // 27: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
-	20, // 28: fairlead.v1.GetStatusResponse.missing:type_name -> fairlead.v1.MissingCredits
+	20, // 28: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.MissingCredits
 	1,  // 29: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
-	19, // 30: fairlead.v1.GetStatusResponse.view_holders:type_name -> fairlead.v1.ViewHolder
+	19, // 30: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
 	2,  // 31: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
 	13, // 32: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
-	87, // 33: fairlead.v1.ViewHolder.refused:type_name -> google.protobuf.Duration
+	87, // 33: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
 	24, // 34: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	23, // 35: fairlead.v1.RoutesStatus.unheard:type_name -> fairlead.v1.UnheardGateway
-	85, // 36: fairlead.v1.RoutesStatus.held_since:type_name -> google.protobuf.Timestamp
-	87, // 37: fairlead.v1.UnheardGateway.silent:type_name -> google.protobuf.Duration
+	23, // 35: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	85, // 36: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	87, // 37: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
 	85, // 38: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
 	85, // 39: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
 	25, // 40: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
@@ -6020,11 +6015,11 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	87, // 52: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
 	85, // 53: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
 	68, // 54: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	87, // 55: fairlead.v1.GatewayStatus.silent:type_name -> google.protobuf.Duration
+	87, // 55: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
 	1,  // 56: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
 	79, // 57: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
 	1,  // 58: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	87, // 59: fairlead.v1.HostStatus.silent:type_name -> google.protobuf.Duration
+	87, // 59: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
 	1,  // 60: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
 	1,  // 61: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
 	3,  // 62: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest

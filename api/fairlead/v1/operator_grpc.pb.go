@@ -46,16 +46,16 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ServiceAPIService is the operator's: the CLI, gRPC and curl (JSON) use it.
+// ServiceAPIService lets operators deploy and inspect services, over gRPC or JSON.
 type ServiceAPIServiceClient interface {
-	// Deploy writes the desired document, bound to the version the caller read.
+	// Deploy updates a service's desired state if its generation is the expected one.
 	Deploy(ctx context.Context, in *DeployRequest, opts ...grpc.CallOption) (*DeployResponse, error)
-	// WatchDeployment tells the progress of one generation until it ends.
+	// WatchDeployment streams the progress of one generation until it finishes.
 	WatchDeployment(ctx context.Context, in *WatchDeploymentRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchDeploymentResponse], error)
-	// GetService returns the desired document.
+	// GetService returns a service's desired state.
 	GetService(ctx context.Context, in *GetServiceRequest, opts ...grpc.CallOption) (*GetServiceResponse, error)
 	ListServices(ctx context.Context, in *ListServicesRequest, opts ...grpc.CallOption) (*ListServicesResponse, error)
-	// GetStatus says what is wanted, true, published and running.
+	// GetStatus returns a service's rollout, traffic, routes and instances.
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*GetStatusResponse, error)
 	ListRevisions(ctx context.Context, in *ListRevisionsRequest, opts ...grpc.CallOption) (*ListRevisionsResponse, error)
 	ScaleService(ctx context.Context, in *ScaleServiceRequest, opts ...grpc.CallOption) (*ScaleServiceResponse, error)
@@ -63,25 +63,24 @@ type ServiceAPIServiceClient interface {
 	DeleteService(ctx context.Context, in *DeleteServiceRequest, opts ...grpc.CallOption) (*DeleteServiceResponse, error)
 	// SetTraffic divides the traffic among revisions, or moves tags.
 	SetTraffic(ctx context.Context, in *SetTrafficRequest, opts ...grpc.CallOption) (*SetTrafficResponse, error)
-	// RollbackService sends all traffic to what served before, with its configuration.
+	// RollbackService restores an earlier revision and its configuration, and sends it all traffic.
 	RollbackService(ctx context.Context, in *RollbackServiceRequest, opts ...grpc.CallOption) (*RollbackServiceResponse, error)
-	// AbortService ends what is in progress: it is undone and not tried again.
+	// AbortService cancels and undoes the rollout in progress. It is not retried.
 	AbortService(ctx context.Context, in *AbortServiceRequest, opts ...grpc.CallOption) (*AbortServiceResponse, error)
 	// RetryService runs a failed deploy, rollback or traffic change again.
 	RetryService(ctx context.Context, in *RetryServiceRequest, opts ...grpc.CallOption) (*RetryServiceResponse, error)
-	// PauseService has what is in progress hold before its next step.
+	// PauseService pauses the rollout in progress before its next step.
 	PauseService(ctx context.Context, in *PauseServiceRequest, opts ...grpc.CallOption) (*PauseServiceResponse, error)
 	ResumeService(ctx context.Context, in *ResumeServiceRequest, opts ...grpc.CallOption) (*ResumeServiceResponse, error)
-	// DeleteRevision forgets a revision that runs nowhere and that nothing refers to.
+	// DeleteRevision deletes a revision that has no instances and is not referenced.
 	DeleteRevision(ctx context.Context, in *DeleteRevisionRequest, opts ...grpc.CallOption) (*DeleteRevisionResponse, error)
-	// ExplainService says what each record and each part of the world says of a
-	// service, where they differ, which one wins and why.
+	// ExplainService compares a service's stored and observed state and explains any differences.
 	ExplainService(ctx context.Context, in *ExplainServiceRequest, opts ...grpc.CallOption) (*ExplainServiceResponse, error)
 	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
 	StreamLogs(ctx context.Context, in *StreamLogsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[StreamLogsResponse], error)
-	// UploadArtifact stores a local file; the first message names its digest and size.
+	// UploadArtifact stores a file. The first message carries its digest and size.
 	UploadArtifact(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[UploadArtifactRequest, UploadArtifactResponse], error)
-	// HasArtifact says whether the digest is stored already.
+	// HasArtifact reports whether an artifact is already stored.
 	HasArtifact(ctx context.Context, in *HasArtifactRequest, opts ...grpc.CallOption) (*HasArtifactResponse, error)
 }
 
@@ -328,16 +327,16 @@ func (c *serviceAPIServiceClient) HasArtifact(ctx context.Context, in *HasArtifa
 // All implementations must embed UnimplementedServiceAPIServiceServer
 // for forward compatibility.
 //
-// ServiceAPIService is the operator's: the CLI, gRPC and curl (JSON) use it.
+// ServiceAPIService lets operators deploy and inspect services, over gRPC or JSON.
 type ServiceAPIServiceServer interface {
-	// Deploy writes the desired document, bound to the version the caller read.
+	// Deploy updates a service's desired state if its generation is the expected one.
 	Deploy(context.Context, *DeployRequest) (*DeployResponse, error)
-	// WatchDeployment tells the progress of one generation until it ends.
+	// WatchDeployment streams the progress of one generation until it finishes.
 	WatchDeployment(*WatchDeploymentRequest, grpc.ServerStreamingServer[WatchDeploymentResponse]) error
-	// GetService returns the desired document.
+	// GetService returns a service's desired state.
 	GetService(context.Context, *GetServiceRequest) (*GetServiceResponse, error)
 	ListServices(context.Context, *ListServicesRequest) (*ListServicesResponse, error)
-	// GetStatus says what is wanted, true, published and running.
+	// GetStatus returns a service's rollout, traffic, routes and instances.
 	GetStatus(context.Context, *GetStatusRequest) (*GetStatusResponse, error)
 	ListRevisions(context.Context, *ListRevisionsRequest) (*ListRevisionsResponse, error)
 	ScaleService(context.Context, *ScaleServiceRequest) (*ScaleServiceResponse, error)
@@ -345,25 +344,24 @@ type ServiceAPIServiceServer interface {
 	DeleteService(context.Context, *DeleteServiceRequest) (*DeleteServiceResponse, error)
 	// SetTraffic divides the traffic among revisions, or moves tags.
 	SetTraffic(context.Context, *SetTrafficRequest) (*SetTrafficResponse, error)
-	// RollbackService sends all traffic to what served before, with its configuration.
+	// RollbackService restores an earlier revision and its configuration, and sends it all traffic.
 	RollbackService(context.Context, *RollbackServiceRequest) (*RollbackServiceResponse, error)
-	// AbortService ends what is in progress: it is undone and not tried again.
+	// AbortService cancels and undoes the rollout in progress. It is not retried.
 	AbortService(context.Context, *AbortServiceRequest) (*AbortServiceResponse, error)
 	// RetryService runs a failed deploy, rollback or traffic change again.
 	RetryService(context.Context, *RetryServiceRequest) (*RetryServiceResponse, error)
-	// PauseService has what is in progress hold before its next step.
+	// PauseService pauses the rollout in progress before its next step.
 	PauseService(context.Context, *PauseServiceRequest) (*PauseServiceResponse, error)
 	ResumeService(context.Context, *ResumeServiceRequest) (*ResumeServiceResponse, error)
-	// DeleteRevision forgets a revision that runs nowhere and that nothing refers to.
+	// DeleteRevision deletes a revision that has no instances and is not referenced.
 	DeleteRevision(context.Context, *DeleteRevisionRequest) (*DeleteRevisionResponse, error)
-	// ExplainService says what each record and each part of the world says of a
-	// service, where they differ, which one wins and why.
+	// ExplainService compares a service's stored and observed state and explains any differences.
 	ExplainService(context.Context, *ExplainServiceRequest) (*ExplainServiceResponse, error)
 	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
 	StreamLogs(*StreamLogsRequest, grpc.ServerStreamingServer[StreamLogsResponse]) error
-	// UploadArtifact stores a local file; the first message names its digest and size.
+	// UploadArtifact stores a file. The first message carries its digest and size.
 	UploadArtifact(grpc.ClientStreamingServer[UploadArtifactRequest, UploadArtifactResponse]) error
-	// HasArtifact says whether the digest is stored already.
+	// HasArtifact reports whether an artifact is already stored.
 	HasArtifact(context.Context, *HasArtifactRequest) (*HasArtifactResponse, error)
 	mustEmbedUnimplementedServiceAPIServiceServer()
 }
@@ -927,20 +925,18 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// AdminAPIService is the operator's, for the installation itself.
+// AdminAPIService lets operators manage the cluster's hosts and gateways.
 type AdminAPIServiceClient interface {
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*CreateTokenResponse, error)
 	ListGateways(ctx context.Context, in *ListGatewaysRequest, opts ...grpc.CallOption) (*ListGatewaysResponse, error)
 	RetireGateway(ctx context.Context, in *RetireGatewayRequest, opts ...grpc.CallOption) (*RetireGatewayResponse, error)
 	ListHosts(ctx context.Context, in *ListHostsRequest, opts ...grpc.CallOption) (*ListHostsResponse, error)
-	// RetireHost ends the membership of a host that will not come back; what it
-	// ran is placed elsewhere.
+	// RetireHost permanently removes a host. Its instances are rescheduled.
 	RetireHost(ctx context.Context, in *RetireHostRequest, opts ...grpc.CallOption) (*RetireHostResponse, error)
-	// DrainHost has what a host runs served elsewhere and places nothing there,
-	// until UndrainHost.
+	// DrainHost moves a host's instances elsewhere and excludes it from placement until UndrainHost.
 	DrainHost(ctx context.Context, in *DrainHostRequest, opts ...grpc.CallOption) (*DrainHostResponse, error)
 	UndrainHost(ctx context.Context, in *UndrainHostRequest, opts ...grpc.CallOption) (*UndrainHostResponse, error)
-	// GetInfo says who leads, the epoch, the store's guarantee, addresses, alerts.
+	// GetInfo returns the server's leadership status, store durability and cluster alerts.
 	GetInfo(ctx context.Context, in *GetInfoRequest, opts ...grpc.CallOption) (*GetInfoResponse, error)
 }
 
@@ -1036,20 +1032,18 @@ func (c *adminAPIServiceClient) GetInfo(ctx context.Context, in *GetInfoRequest,
 // All implementations must embed UnimplementedAdminAPIServiceServer
 // for forward compatibility.
 //
-// AdminAPIService is the operator's, for the installation itself.
+// AdminAPIService lets operators manage the cluster's hosts and gateways.
 type AdminAPIServiceServer interface {
 	CreateToken(context.Context, *CreateTokenRequest) (*CreateTokenResponse, error)
 	ListGateways(context.Context, *ListGatewaysRequest) (*ListGatewaysResponse, error)
 	RetireGateway(context.Context, *RetireGatewayRequest) (*RetireGatewayResponse, error)
 	ListHosts(context.Context, *ListHostsRequest) (*ListHostsResponse, error)
-	// RetireHost ends the membership of a host that will not come back; what it
-	// ran is placed elsewhere.
+	// RetireHost permanently removes a host. Its instances are rescheduled.
 	RetireHost(context.Context, *RetireHostRequest) (*RetireHostResponse, error)
-	// DrainHost has what a host runs served elsewhere and places nothing there,
-	// until UndrainHost.
+	// DrainHost moves a host's instances elsewhere and excludes it from placement until UndrainHost.
 	DrainHost(context.Context, *DrainHostRequest) (*DrainHostResponse, error)
 	UndrainHost(context.Context, *UndrainHostRequest) (*UndrainHostResponse, error)
-	// GetInfo says who leads, the epoch, the store's guarantee, addresses, alerts.
+	// GetInfo returns the server's leadership status, store durability and cluster alerts.
 	GetInfo(context.Context, *GetInfoRequest) (*GetInfoResponse, error)
 	mustEmbedUnimplementedAdminAPIServiceServer()
 }

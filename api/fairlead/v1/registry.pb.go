@@ -25,11 +25,11 @@ const (
 type RegisterRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Address, host:port.
+	// A host:port pair.
 	Address  string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	Zone     string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
 	Revision string `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Challenge that was given, once the address shows it.
+	// The challenge from the first response, once the address serves it.
 	Challenge     string `protobuf:"bytes,5,opt,name=challenge,proto3" json:"challenge,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -102,12 +102,11 @@ func (x *RegisterRequest) GetChallenge() string {
 
 type RegisterResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Instance that was entered; empty while the challenge is open.
+	// The ID of the registered instance. Empty until the challenge is verified.
 	Instance string `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
-	// Lease is the time within which it must be renewed.
+	// The time within which the lease must be renewed.
 	Lease *durationpb.Duration `protobuf:"bytes,2,opt,name=lease,proto3" json:"lease,omitempty"`
-	// Challenge to show: a GET by HTTP of the path at the address is answered
-	// with the content.
+	// To pass the challenge, the address must respond to an HTTP GET of path with content.
 	Challenge     string `protobuf:"bytes,3,opt,name=challenge,proto3" json:"challenge,omitempty"`
 	Path          string `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
 	Content       string `protobuf:"bytes,5,opt,name=content,proto3" json:"content,omitempty"`
@@ -183,8 +182,8 @@ func (x *RegisterResponse) GetContent() string {
 type RenewLeaseRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
-	// Word is what it says about itself; absent: it is well.
-	Word          *WorkloadWord `protobuf:"bytes,2,opt,name=word,proto3" json:"word,omitempty"`
+	// Unset means healthy.
+	SelfReport    *SelfReport `protobuf:"bytes,2,opt,name=self_report,json=selfReport,proto3" json:"self_report,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -226,9 +225,9 @@ func (x *RenewLeaseRequest) GetInstance() string {
 	return ""
 }
 
-func (x *RenewLeaseRequest) GetWord() *WorkloadWord {
+func (x *RenewLeaseRequest) GetSelfReport() *SelfReport {
 	if x != nil {
-		return x.Word
+		return x.SelfReport
 	}
 	return nil
 }
@@ -373,10 +372,11 @@ const file_fairlead_v1_registry_proto_rawDesc = "" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x12\x1c\n" +
 	"\tchallenge\x18\x03 \x01(\tR\tchallenge\x12\x12\n" +
 	"\x04path\x18\x04 \x01(\tR\x04path\x12\x18\n" +
-	"\acontent\x18\x05 \x01(\tR\acontent\"^\n" +
+	"\acontent\x18\x05 \x01(\tR\acontent\"i\n" +
 	"\x11RenewLeaseRequest\x12\x1a\n" +
-	"\binstance\x18\x01 \x01(\tR\binstance\x12-\n" +
-	"\x04word\x18\x02 \x01(\v2\x19.fairlead.v1.WorkloadWordR\x04word\"E\n" +
+	"\binstance\x18\x01 \x01(\tR\binstance\x128\n" +
+	"\vself_report\x18\x02 \x01(\v2\x17.fairlead.v1.SelfReportR\n" +
+	"selfReport\"E\n" +
 	"\x12RenewLeaseResponse\x12/\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05lease\"/\n" +
 	"\x11DeregisterRequest\x12\x1a\n" +
@@ -410,11 +410,11 @@ var file_fairlead_v1_registry_proto_goTypes = []any{
 	(*DeregisterRequest)(nil),   // 4: fairlead.v1.DeregisterRequest
 	(*DeregisterResponse)(nil),  // 5: fairlead.v1.DeregisterResponse
 	(*durationpb.Duration)(nil), // 6: google.protobuf.Duration
-	(*WorkloadWord)(nil),        // 7: fairlead.v1.WorkloadWord
+	(*SelfReport)(nil),          // 7: fairlead.v1.SelfReport
 }
 var file_fairlead_v1_registry_proto_depIdxs = []int32{
 	6, // 0: fairlead.v1.RegisterResponse.lease:type_name -> google.protobuf.Duration
-	7, // 1: fairlead.v1.RenewLeaseRequest.word:type_name -> fairlead.v1.WorkloadWord
+	7, // 1: fairlead.v1.RenewLeaseRequest.self_report:type_name -> fairlead.v1.SelfReport
 	6, // 2: fairlead.v1.RenewLeaseResponse.lease:type_name -> google.protobuf.Duration
 	0, // 3: fairlead.v1.RegistryService.Register:input_type -> fairlead.v1.RegisterRequest
 	2, // 4: fairlead.v1.RegistryService.RenewLease:input_type -> fairlead.v1.RenewLeaseRequest

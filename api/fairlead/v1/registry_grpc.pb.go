@@ -28,18 +28,16 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// RegistryService takes in instances that nothing else watches. Each holds a
-// lease, and whoever registered it renews it. It is answered by the control
-// that leads.
+// RegistryService registers instances that no other source tracks. Each has a lease that the
+// registrant must renew. Only the leader serves it.
 type RegistryServiceClient interface {
-	// Register enters an instance. Asked without a challenge it answers with one,
-	// which the address must show; asked again with that it sends for it, and
-	// enters the instance.
+	// Register adds an instance in two calls. The first returns a challenge to serve at the
+	// instance's address. The second, with the challenge set, verifies it and registers the instance.
 	Register(ctx context.Context, in *RegisterRequest, opts ...grpc.CallOption) (*RegisterResponse, error)
-	// Renew gives the lease its full term anew, with what the instance says of
-	// itself.
+	// RenewLease extends a lease by its full duration and updates the instance's self-report.
 	RenewLease(ctx context.Context, in *RenewLeaseRequest, opts ...grpc.CallOption) (*RenewLeaseResponse, error)
-	// Deregister ends the lease by plan: before the process stops accepting.
+	// Deregister removes an instance gracefully. Call it before the process stops accepting
+	// connections.
 	Deregister(ctx context.Context, in *DeregisterRequest, opts ...grpc.CallOption) (*DeregisterResponse, error)
 }
 
@@ -85,18 +83,16 @@ func (c *registryServiceClient) Deregister(ctx context.Context, in *DeregisterRe
 // All implementations must embed UnimplementedRegistryServiceServer
 // for forward compatibility.
 //
-// RegistryService takes in instances that nothing else watches. Each holds a
-// lease, and whoever registered it renews it. It is answered by the control
-// that leads.
+// RegistryService registers instances that no other source tracks. Each has a lease that the
+// registrant must renew. Only the leader serves it.
 type RegistryServiceServer interface {
-	// Register enters an instance. Asked without a challenge it answers with one,
-	// which the address must show; asked again with that it sends for it, and
-	// enters the instance.
+	// Register adds an instance in two calls. The first returns a challenge to serve at the
+	// instance's address. The second, with the challenge set, verifies it and registers the instance.
 	Register(context.Context, *RegisterRequest) (*RegisterResponse, error)
-	// Renew gives the lease its full term anew, with what the instance says of
-	// itself.
+	// RenewLease extends a lease by its full duration and updates the instance's self-report.
 	RenewLease(context.Context, *RenewLeaseRequest) (*RenewLeaseResponse, error)
-	// Deregister ends the lease by plan: before the process stops accepting.
+	// Deregister removes an instance gracefully. Call it before the process stops accepting
+	// connections.
 	Deregister(context.Context, *DeregisterRequest) (*DeregisterResponse, error)
 	mustEmbedUnimplementedRegistryServiceServer()
 }

@@ -25,8 +25,8 @@ const (
 type ResolveRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Wait for the first view where none is held yet, at most 1 s; absent does
-	// not wait. Only agents heed it.
+	// How long an agent waits for the first view if none is cached, up to 1s. The default is not to
+	// wait. The control plane ignores it.
 	Wait          *durationpb.Duration `protobuf:"bytes,2,opt,name=wait,proto3" json:"wait,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -79,31 +79,31 @@ func (x *ResolveRequest) GetWait() *durationpb.Duration {
 type ResolveResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Version, as EPOCH/COUNTER of an incarnation.
+	// EPOCH/COUNTER within the incarnation.
 	Version     string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
 	Incarnation string `protobuf:"bytes,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// Source is published (at control), stream or disk (at an agent).
+	// Set to published by the control plane, and to stream or disk by an agent.
 	Source string `protobuf:"bytes,4,opt,name=source,proto3" json:"source,omitempty"`
-	// Connected to the plane, which was heard age ago. At control age is that of
-	// the version.
-	Connected bool                 `protobuf:"varint,5,opt,name=connected,proto3" json:"connected,omitempty"`
-	Age       *durationpb.Duration `protobuf:"bytes,6,opt,name=age,proto3" json:"age,omitempty"`
-	// Deleted and empty say that there are no instances by intent.
+	// Whether the agent is connected to the control plane.
+	Connected bool `protobuf:"varint,5,opt,name=connected,proto3" json:"connected,omitempty"`
+	// On an agent, the time since its last contact with the control plane. Otherwise, the age of the
+	// version.
+	Age *durationpb.Duration `protobuf:"bytes,6,opt,name=age,proto3" json:"age,omitempty"`
+	// If deleted or empty is set, the service intentionally has no instances.
 	Deleted   bool                `protobuf:"varint,7,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	Empty     bool                `protobuf:"varint,8,opt,name=empty,proto3" json:"empty,omitempty"`
 	Endpoints []*ResolvedEndpoint `protobuf:"bytes,9,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
-	// Marks of the fraction guard, by group and zone.
-	Marks []*ZoneMark `protobuf:"bytes,10,rep,name=marks,proto3" json:"marks,omitempty"`
-	// Objection says why an agent picks by something else than it was told.
-	Objection string `protobuf:"bytes,11,opt,name=objection,proto3" json:"objection,omitempty"`
-	// Refused says why the plane gives an agent no newer view.
-	Refused string `protobuf:"bytes,12,opt,name=refused,proto3" json:"refused,omitempty"`
-	// AllowedCallers of the service's policy; none is everyone.
+	// The fraction guard status by group and zone.
+	Zones []*ZoneStatus `protobuf:"bytes,10,rep,name=zones,proto3" json:"zones,omitempty"`
+	// Why the agent did not apply the view as sent.
+	NackReason string `protobuf:"bytes,11,opt,name=nack_reason,json=nackReason,proto3" json:"nack_reason,omitempty"`
+	// Why the server rejected the agent's subscription.
+	Rejection string `protobuf:"bytes,12,opt,name=rejection,proto3" json:"rejection,omitempty"`
+	// From the service's policy. An empty list allows all callers.
 	AllowedCallers []string `protobuf:"bytes,13,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
-	// AnyZone: callers pick from all zones alike. Else they prefer their own.
+	// Disables the clients' preference for their own zone.
 	AnyZone bool `protobuf:"varint,14,opt,name=any_zone,json=anyZone,proto3" json:"any_zone,omitempty"`
-	// Shares of the service's route. A revision of none, or of 0%,
-	// is reached by a tag.
+	// The traffic split. A revision that is omitted or has 0% is reachable only by tag.
 	Shares []*RouteShare `protobuf:"bytes,15,rep,name=shares,proto3" json:"shares,omitempty"`
 	Tags   []*RouteTag   `protobuf:"bytes,16,rep,name=tags,proto3" json:"tags,omitempty"`
 	// One of http, http2, grpc and tcp.
@@ -111,7 +111,7 @@ type ResolveResponse struct {
 	Owner    string            `protobuf:"bytes,18,opt,name=owner,proto3" json:"owner,omitempty"`
 	Labels   map[string]string `protobuf:"bytes,19,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Region   string            `protobuf:"bytes,20,opt,name=region,proto3" json:"region,omitempty"`
-	// The subscription was refused because of a capacity limit, not by policy.
+	// The subscription was rejected because of a capacity limit, not by policy.
 	OverCapacity  bool `protobuf:"varint,21,opt,name=over_capacity,json=overCapacity,proto3" json:"over_capacity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -210,23 +210,23 @@ func (x *ResolveResponse) GetEndpoints() []*ResolvedEndpoint {
 	return nil
 }
 
-func (x *ResolveResponse) GetMarks() []*ZoneMark {
+func (x *ResolveResponse) GetZones() []*ZoneStatus {
 	if x != nil {
-		return x.Marks
+		return x.Zones
 	}
 	return nil
 }
 
-func (x *ResolveResponse) GetObjection() string {
+func (x *ResolveResponse) GetNackReason() string {
 	if x != nil {
-		return x.Objection
+		return x.NackReason
 	}
 	return ""
 }
 
-func (x *ResolveResponse) GetRefused() string {
+func (x *ResolveResponse) GetRejection() string {
 	if x != nil {
-		return x.Refused
+		return x.Rejection
 	}
 	return ""
 }
@@ -294,20 +294,20 @@ func (x *ResolveResponse) GetOverCapacity() bool {
 	return false
 }
 
-// ResolvedEndpoint is an instance as its callers see it.
+// ResolvedEndpoint is the address, weight and health of an instance.
 type ResolvedEndpoint struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	Address  string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	Zone     string                 `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
 	Revision string                 `protobuf:"bytes,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Weight in thousandths; 0 is not to be used.
+	// The weight in thousandths. An endpoint with weight 0 must not be used.
 	Weight uint32 `protobuf:"varint,5,opt,name=weight,proto3" json:"weight,omitempty"`
-	// Verdict is eligible, degraded, ineligible or unknown.
+	// One of eligible, degraded, ineligible and unknown.
 	Verdict string `protobuf:"bytes,6,opt,name=verdict,proto3" json:"verdict,omitempty"`
-	// HealthUnknown: what runs it supplies no signal of how it does.
+	// The instance's source provides no health signal.
 	HealthUnknown bool `protobuf:"varint,7,opt,name=health_unknown,json=healthUnknown,proto3" json:"health_unknown,omitempty"`
-	// Ejected says that an agent has set it aside, for what its callers saw.
+	// The agent ejected the endpoint locally because requests to it failed.
 	Ejected bool   `protobuf:"varint,8,opt,name=ejected,proto3" json:"ejected,omitempty"`
 	Region  string `protobuf:"bytes,9,opt,name=region,proto3" json:"region,omitempty"`
 	// Why the weight is 0: health or override.
@@ -423,7 +423,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x19fairlead/v1/resolve.proto\x12\vfairlead.v1\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"Y\n" +
 	"\x0eResolveRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12-\n" +
-	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xa8\x06\n" +
+	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xb1\x06\n" +
 	"\x0fResolveResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12 \n" +
@@ -433,11 +433,12 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x03age\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x03age\x12\x18\n" +
 	"\adeleted\x18\a \x01(\bR\adeleted\x12\x14\n" +
 	"\x05empty\x18\b \x01(\bR\x05empty\x12;\n" +
-	"\tendpoints\x18\t \x03(\v2\x1d.fairlead.v1.ResolvedEndpointR\tendpoints\x12+\n" +
-	"\x05marks\x18\n" +
-	" \x03(\v2\x15.fairlead.v1.ZoneMarkR\x05marks\x12\x1c\n" +
-	"\tobjection\x18\v \x01(\tR\tobjection\x12\x18\n" +
-	"\arefused\x18\f \x01(\tR\arefused\x12'\n" +
+	"\tendpoints\x18\t \x03(\v2\x1d.fairlead.v1.ResolvedEndpointR\tendpoints\x12-\n" +
+	"\x05zones\x18\n" +
+	" \x03(\v2\x17.fairlead.v1.ZoneStatusR\x05zones\x12\x1f\n" +
+	"\vnack_reason\x18\v \x01(\tR\n" +
+	"nackReason\x12\x1c\n" +
+	"\trejection\x18\f \x01(\tR\trejection\x12'\n" +
 	"\x0fallowed_callers\x18\r \x03(\tR\x0eallowedCallers\x12\x19\n" +
 	"\bany_zone\x18\x0e \x01(\bR\aanyZone\x12/\n" +
 	"\x06shares\x18\x0f \x03(\v2\x17.fairlead.v1.RouteShareR\x06shares\x12)\n" +
@@ -484,7 +485,7 @@ var file_fairlead_v1_resolve_proto_goTypes = []any{
 	(*ResolvedEndpoint)(nil),    // 2: fairlead.v1.ResolvedEndpoint
 	nil,                         // 3: fairlead.v1.ResolveResponse.LabelsEntry
 	(*durationpb.Duration)(nil), // 4: google.protobuf.Duration
-	(*ZoneMark)(nil),            // 5: fairlead.v1.ZoneMark
+	(*ZoneStatus)(nil),          // 5: fairlead.v1.ZoneStatus
 	(*RouteShare)(nil),          // 6: fairlead.v1.RouteShare
 	(*RouteTag)(nil),            // 7: fairlead.v1.RouteTag
 }
@@ -492,7 +493,7 @@ var file_fairlead_v1_resolve_proto_depIdxs = []int32{
 	4, // 0: fairlead.v1.ResolveRequest.wait:type_name -> google.protobuf.Duration
 	4, // 1: fairlead.v1.ResolveResponse.age:type_name -> google.protobuf.Duration
 	2, // 2: fairlead.v1.ResolveResponse.endpoints:type_name -> fairlead.v1.ResolvedEndpoint
-	5, // 3: fairlead.v1.ResolveResponse.marks:type_name -> fairlead.v1.ZoneMark
+	5, // 3: fairlead.v1.ResolveResponse.zones:type_name -> fairlead.v1.ZoneStatus
 	6, // 4: fairlead.v1.ResolveResponse.shares:type_name -> fairlead.v1.RouteShare
 	7, // 5: fairlead.v1.ResolveResponse.tags:type_name -> fairlead.v1.RouteTag
 	3, // 6: fairlead.v1.ResolveResponse.labels:type_name -> fairlead.v1.ResolveResponse.LabelsEntry

@@ -26,8 +26,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ResolveService says what callers of a service pick by: at control the view
-// that is published, at an agent the one that it holds.
+// ResolveService returns a service's view: the published one on the control plane, or the cached
+// one on an agent.
 type ResolveServiceClient interface {
 	Resolve(ctx context.Context, in *ResolveRequest, opts ...grpc.CallOption) (*ResolveResponse, error)
 }
@@ -54,8 +54,8 @@ func (c *resolveServiceClient) Resolve(ctx context.Context, in *ResolveRequest, 
 // All implementations must embed UnimplementedResolveServiceServer
 // for forward compatibility.
 //
-// ResolveService says what callers of a service pick by: at control the view
-// that is published, at an agent the one that it holds.
+// ResolveService returns a service's view: the published one on the control plane, or the cached
+// one on an agent.
 type ResolveServiceServer interface {
 	Resolve(context.Context, *ResolveRequest) (*ResolveResponse, error)
 	mustEmbedUnimplementedResolveServiceServer()

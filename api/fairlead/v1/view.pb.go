@@ -84,7 +84,7 @@ const (
 	Verdict_VERDICT_ELIGIBLE    Verdict = 1
 	Verdict_VERDICT_DEGRADED    Verdict = 2
 	Verdict_VERDICT_INELIGIBLE  Verdict = 3
-	// UNKNOWN: nobody sees it, which says nothing about it.
+	// There is no evidence about the instance. This does not imply failure.
 	Verdict_VERDICT_UNKNOWN Verdict = 4
 )
 
@@ -133,33 +133,33 @@ func (Verdict) EnumDescriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{1}
 }
 
-type FollowRequest struct {
+type WatchRoutesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Message:
 	//
-	//	*FollowRequest_Hello
-	//	*FollowRequest_Ack
-	//	*FollowRequest_Beat
-	//	*FollowRequest_Goodbye
-	Message       isFollowRequest_Message `protobuf_oneof:"message"`
+	//	*WatchRoutesRequest_Hello
+	//	*WatchRoutesRequest_Ack
+	//	*WatchRoutesRequest_Heartbeat
+	//	*WatchRoutesRequest_Goodbye
+	Message       isWatchRoutesRequest_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FollowRequest) Reset() {
-	*x = FollowRequest{}
+func (x *WatchRoutesRequest) Reset() {
+	*x = WatchRoutesRequest{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FollowRequest) String() string {
+func (x *WatchRoutesRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FollowRequest) ProtoMessage() {}
+func (*WatchRoutesRequest) ProtoMessage() {}
 
-func (x *FollowRequest) ProtoReflect() protoreflect.Message {
+func (x *WatchRoutesRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -171,115 +171,116 @@ func (x *FollowRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
-func (*FollowRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use WatchRoutesRequest.ProtoReflect.Descriptor instead.
+func (*WatchRoutesRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *FollowRequest) GetMessage() isFollowRequest_Message {
+func (x *WatchRoutesRequest) GetMessage() isWatchRoutesRequest_Message {
 	if x != nil {
 		return x.Message
 	}
 	return nil
 }
 
-func (x *FollowRequest) GetHello() *FollowHello {
+func (x *WatchRoutesRequest) GetHello() *RouteHello {
 	if x != nil {
-		if x, ok := x.Message.(*FollowRequest_Hello); ok {
+		if x, ok := x.Message.(*WatchRoutesRequest_Hello); ok {
 			return x.Hello
 		}
 	}
 	return nil
 }
 
-func (x *FollowRequest) GetAck() *FollowAck {
+func (x *WatchRoutesRequest) GetAck() *RouteAck {
 	if x != nil {
-		if x, ok := x.Message.(*FollowRequest_Ack); ok {
+		if x, ok := x.Message.(*WatchRoutesRequest_Ack); ok {
 			return x.Ack
 		}
 	}
 	return nil
 }
 
-func (x *FollowRequest) GetBeat() *FollowBeat {
+func (x *WatchRoutesRequest) GetHeartbeat() *Heartbeat {
 	if x != nil {
-		if x, ok := x.Message.(*FollowRequest_Beat); ok {
-			return x.Beat
+		if x, ok := x.Message.(*WatchRoutesRequest_Heartbeat); ok {
+			return x.Heartbeat
 		}
 	}
 	return nil
 }
 
-func (x *FollowRequest) GetGoodbye() *FollowGoodbye {
+func (x *WatchRoutesRequest) GetGoodbye() *RouteGoodbye {
 	if x != nil {
-		if x, ok := x.Message.(*FollowRequest_Goodbye); ok {
+		if x, ok := x.Message.(*WatchRoutesRequest_Goodbye); ok {
 			return x.Goodbye
 		}
 	}
 	return nil
 }
 
-type isFollowRequest_Message interface {
-	isFollowRequest_Message()
+type isWatchRoutesRequest_Message interface {
+	isWatchRoutesRequest_Message()
 }
 
-type FollowRequest_Hello struct {
-	Hello *FollowHello `protobuf:"bytes,1,opt,name=hello,proto3,oneof"`
+type WatchRoutesRequest_Hello struct {
+	Hello *RouteHello `protobuf:"bytes,1,opt,name=hello,proto3,oneof"`
 }
 
-type FollowRequest_Ack struct {
-	Ack *FollowAck `protobuf:"bytes,2,opt,name=ack,proto3,oneof"`
+type WatchRoutesRequest_Ack struct {
+	Ack *RouteAck `protobuf:"bytes,2,opt,name=ack,proto3,oneof"`
 }
 
-type FollowRequest_Beat struct {
-	Beat *FollowBeat `protobuf:"bytes,3,opt,name=beat,proto3,oneof"`
+type WatchRoutesRequest_Heartbeat struct {
+	Heartbeat *Heartbeat `protobuf:"bytes,3,opt,name=heartbeat,proto3,oneof"`
 }
 
-type FollowRequest_Goodbye struct {
-	Goodbye *FollowGoodbye `protobuf:"bytes,4,opt,name=goodbye,proto3,oneof"`
+type WatchRoutesRequest_Goodbye struct {
+	Goodbye *RouteGoodbye `protobuf:"bytes,4,opt,name=goodbye,proto3,oneof"`
 }
 
-func (*FollowRequest_Hello) isFollowRequest_Message() {}
+func (*WatchRoutesRequest_Hello) isWatchRoutesRequest_Message() {}
 
-func (*FollowRequest_Ack) isFollowRequest_Message() {}
+func (*WatchRoutesRequest_Ack) isWatchRoutesRequest_Message() {}
 
-func (*FollowRequest_Beat) isFollowRequest_Message() {}
+func (*WatchRoutesRequest_Heartbeat) isWatchRoutesRequest_Message() {}
 
-func (*FollowRequest_Goodbye) isFollowRequest_Message() {}
+func (*WatchRoutesRequest_Goodbye) isWatchRoutesRequest_Message() {}
 
-// FollowHello says who follows and what is held.
-type FollowHello struct {
+// RouteHello identifies a gateway and the route tables that it has.
+type RouteHello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Session identifies the process: a new one means that it started anew.
+	// Identifies the gateway process, and changes when it restarts.
 	Session string `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
-	// PollAddress is where hosts dial it; PublicAddress is where requests come.
-	PollAddress   string `protobuf:"bytes,3,opt,name=poll_address,json=pollAddress,proto3" json:"poll_address,omitempty"`
-	PublicAddress string `protobuf:"bytes,4,opt,name=public_address,json=publicAddress,proto3" json:"public_address,omitempty"`
-	Serves        *Held  `protobuf:"bytes,5,opt,name=serves,proto3" json:"serves,omitempty"`
-	Keeps         *Held  `protobuf:"bytes,6,opt,name=keeps,proto3" json:"keeps,omitempty"`
-	// Epoch is the highest that it has kept.
+	// The address at which hosts reach the gateway's CreditService.
+	CreditAddress string `protobuf:"bytes,3,opt,name=credit_address,json=creditAddress,proto3" json:"credit_address,omitempty"`
+	// The address at which the gateway accepts requests.
+	PublicAddress string       `protobuf:"bytes,4,opt,name=public_address,json=publicAddress,proto3" json:"public_address,omitempty"`
+	Serving       *SnapshotRef `protobuf:"bytes,5,opt,name=serving,proto3" json:"serving,omitempty"`
+	Persisted     *SnapshotRef `protobuf:"bytes,6,opt,name=persisted,proto3" json:"persisted,omitempty"`
+	// The highest epoch that the gateway has persisted.
 	Epoch *Epoch `protobuf:"bytes,7,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Library and version of the follower.
+	// The name and version of the client library.
 	Library       string `protobuf:"bytes,8,opt,name=library,proto3" json:"library,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FollowHello) Reset() {
-	*x = FollowHello{}
+func (x *RouteHello) Reset() {
+	*x = RouteHello{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FollowHello) String() string {
+func (x *RouteHello) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FollowHello) ProtoMessage() {}
+func (*RouteHello) ProtoMessage() {}
 
-func (x *FollowHello) ProtoReflect() protoreflect.Message {
+func (x *RouteHello) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -291,69 +292,69 @@ func (x *FollowHello) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FollowHello.ProtoReflect.Descriptor instead.
-func (*FollowHello) Descriptor() ([]byte, []int) {
+// Deprecated: Use RouteHello.ProtoReflect.Descriptor instead.
+func (*RouteHello) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *FollowHello) GetName() string {
+func (x *RouteHello) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *FollowHello) GetSession() string {
+func (x *RouteHello) GetSession() string {
 	if x != nil {
 		return x.Session
 	}
 	return ""
 }
 
-func (x *FollowHello) GetPollAddress() string {
+func (x *RouteHello) GetCreditAddress() string {
 	if x != nil {
-		return x.PollAddress
+		return x.CreditAddress
 	}
 	return ""
 }
 
-func (x *FollowHello) GetPublicAddress() string {
+func (x *RouteHello) GetPublicAddress() string {
 	if x != nil {
 		return x.PublicAddress
 	}
 	return ""
 }
 
-func (x *FollowHello) GetServes() *Held {
+func (x *RouteHello) GetServing() *SnapshotRef {
 	if x != nil {
-		return x.Serves
+		return x.Serving
 	}
 	return nil
 }
 
-func (x *FollowHello) GetKeeps() *Held {
+func (x *RouteHello) GetPersisted() *SnapshotRef {
 	if x != nil {
-		return x.Keeps
+		return x.Persisted
 	}
 	return nil
 }
 
-func (x *FollowHello) GetEpoch() *Epoch {
+func (x *RouteHello) GetEpoch() *Epoch {
 	if x != nil {
 		return x.Epoch
 	}
 	return nil
 }
 
-func (x *FollowHello) GetLibrary() string {
+func (x *RouteHello) GetLibrary() string {
 	if x != nil {
 		return x.Library
 	}
 	return ""
 }
 
-// Held names a table by version and digest.
-type Held struct {
+// SnapshotRef identifies a route table or view by version and digest.
+type SnapshotRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       *Version               `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
 	Digest        string                 `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
@@ -361,20 +362,20 @@ type Held struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Held) Reset() {
-	*x = Held{}
+func (x *SnapshotRef) Reset() {
+	*x = SnapshotRef{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Held) String() string {
+func (x *SnapshotRef) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Held) ProtoMessage() {}
+func (*SnapshotRef) ProtoMessage() {}
 
-func (x *Held) ProtoReflect() protoreflect.Message {
+func (x *SnapshotRef) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -386,52 +387,52 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Held.ProtoReflect.Descriptor instead.
-func (*Held) Descriptor() ([]byte, []int) {
+// Deprecated: Use SnapshotRef.ProtoReflect.Descriptor instead.
+func (*SnapshotRef) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *Held) GetVersion() *Version {
+func (x *SnapshotRef) GetVersion() *Version {
 	if x != nil {
 		return x.Version
 	}
 	return nil
 }
 
-func (x *Held) GetDigest() string {
+func (x *SnapshotRef) GetDigest() string {
 	if x != nil {
 		return x.Digest
 	}
 	return ""
 }
 
-// FollowAck acknowledges what is now served and what is kept on disk.
-type FollowAck struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Serves *Held                  `protobuf:"bytes,1,opt,name=serves,proto3" json:"serves,omitempty"`
-	Keeps  *Held                  `protobuf:"bytes,2,opt,name=keeps,proto3" json:"keeps,omitempty"`
-	// Refused entries, by service; the rest of the table is applied.
-	Refused []*RefusedRoute `protobuf:"bytes,3,rep,name=refused,proto3" json:"refused,omitempty"`
-	// KeepError says why what is served cannot be kept; empty when it can.
-	KeepError     string `protobuf:"bytes,4,opt,name=keep_error,json=keepError,proto3" json:"keep_error,omitempty"`
+// RouteAck acknowledges the route tables that a gateway is serving and has persisted.
+type RouteAck struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Serving   *SnapshotRef           `protobuf:"bytes,1,opt,name=serving,proto3" json:"serving,omitempty"`
+	Persisted *SnapshotRef           `protobuf:"bytes,2,opt,name=persisted,proto3" json:"persisted,omitempty"`
+	// The routes that the gateway rejected. It applied the rest of the table.
+	Rejected []*ServiceRejection `protobuf:"bytes,3,rep,name=rejected,proto3" json:"rejected,omitempty"`
+	// Why the active table could not be persisted. Empty on success.
+	PersistError  string `protobuf:"bytes,4,opt,name=persist_error,json=persistError,proto3" json:"persist_error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FollowAck) Reset() {
-	*x = FollowAck{}
+func (x *RouteAck) Reset() {
+	*x = RouteAck{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FollowAck) String() string {
+func (x *RouteAck) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FollowAck) ProtoMessage() {}
+func (*RouteAck) ProtoMessage() {}
 
-func (x *FollowAck) ProtoReflect() protoreflect.Message {
+func (x *RouteAck) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -443,46 +444,46 @@ func (x *FollowAck) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FollowAck.ProtoReflect.Descriptor instead.
-func (*FollowAck) Descriptor() ([]byte, []int) {
+// Deprecated: Use RouteAck.ProtoReflect.Descriptor instead.
+func (*RouteAck) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *FollowAck) GetServes() *Held {
+func (x *RouteAck) GetServing() *SnapshotRef {
 	if x != nil {
-		return x.Serves
+		return x.Serving
 	}
 	return nil
 }
 
-func (x *FollowAck) GetKeeps() *Held {
+func (x *RouteAck) GetPersisted() *SnapshotRef {
 	if x != nil {
-		return x.Keeps
+		return x.Persisted
 	}
 	return nil
 }
 
-func (x *FollowAck) GetRefused() []*RefusedRoute {
+func (x *RouteAck) GetRejected() []*ServiceRejection {
 	if x != nil {
-		return x.Refused
+		return x.Rejected
 	}
 	return nil
 }
 
-func (x *FollowAck) GetKeepError() string {
+func (x *RouteAck) GetPersistError() string {
 	if x != nil {
-		return x.KeepError
+		return x.PersistError
 	}
 	return ""
 }
 
-type RefusedRoute struct {
+// ServiceRejection explains why a service's route, or a subscription to its view, was rejected.
+type ServiceRejection struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Reason  string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Retry is after how long the service may be asked for again, where it is
-	// refused for want of room alone; absent is a refusal that stands until the
-	// other end ends it. Only who serves views says it.
+	// When to retry a subscription that was rejected for lack of capacity. If unset, the rejection
+	// applies until the server lifts it.
 	Retry *durationpb.Duration `protobuf:"bytes,3,opt,name=retry,proto3" json:"retry,omitempty"`
 	// Set if the gateway still serves the route although its table omits the service.
 	Orphaned      bool `protobuf:"varint,4,opt,name=orphaned,proto3" json:"orphaned,omitempty"`
@@ -490,20 +491,20 @@ type RefusedRoute struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RefusedRoute) Reset() {
-	*x = RefusedRoute{}
+func (x *ServiceRejection) Reset() {
+	*x = ServiceRejection{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RefusedRoute) String() string {
+func (x *ServiceRejection) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RefusedRoute) ProtoMessage() {}
+func (*ServiceRejection) ProtoMessage() {}
 
-func (x *RefusedRoute) ProtoReflect() protoreflect.Message {
+func (x *ServiceRejection) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -515,75 +516,71 @@ func (x *RefusedRoute) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RefusedRoute.ProtoReflect.Descriptor instead.
-func (*RefusedRoute) Descriptor() ([]byte, []int) {
+// Deprecated: Use ServiceRejection.ProtoReflect.Descriptor instead.
+func (*ServiceRejection) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *RefusedRoute) GetService() string {
+func (x *ServiceRejection) GetService() string {
 	if x != nil {
 		return x.Service
 	}
 	return ""
 }
 
-func (x *RefusedRoute) GetReason() string {
+func (x *ServiceRejection) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-func (x *RefusedRoute) GetRetry() *durationpb.Duration {
+func (x *ServiceRejection) GetRetry() *durationpb.Duration {
 	if x != nil {
 		return x.Retry
 	}
 	return nil
 }
 
-func (x *RefusedRoute) GetOrphaned() bool {
+func (x *ServiceRejection) GetOrphaned() bool {
 	if x != nil {
 		return x.Orphaned
 	}
 	return false
 }
 
-// FollowBeat says that the follower lives; sent at least every second.
-type FollowBeat struct {
+// Heartbeat signals liveness on a route or subscription stream, by default every second.
+type Heartbeat struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Hosts whose poll streams to this gateway are open. Only gateways say them.
+	// The hosts with an open credit stream. Set only by gateways.
 	Hosts []string `protobuf:"bytes,1,rep,name=hosts,proto3" json:"hosts,omitempty"`
-	// Waiting requests by service, in order; a service without any is left out.
+	// Queued requests, sorted by service. Services with none are omitted.
 	Waiting []*WaitingRequests `protobuf:"bytes,2,rep,name=waiting,proto3" json:"waiting,omitempty"`
-	// Shed is how long, in milliseconds, what takes no traffic from trouble waits
-	// because more changes than can be sent; 0 says that nothing waits longer
-	// than it should. Only who serves views says it.
+	// The delay that load shedding imposes on deferred changes, or 0. Set only by view servers.
 	ShedMs uint32 `protobuf:"varint,3,opt,name=shed_ms,json=shedMs,proto3" json:"shed_ms,omitempty"`
-	// Next is within how many milliseconds the following beat comes at the
-	// latest, and how often one is expected in return; 0 is one second. Only who
-	// serves views says it.
+	// The maximum heartbeat interval in both directions; 0 means one second. Set only by view
+	// servers.
 	NextMs uint32 `protobuf:"varint,4,opt,name=next_ms,json=nextMs,proto3" json:"next_ms,omitempty"`
-	// Age of what is sent here: how long ago a relay heard control. Only relays
-	// that do not hear it say one.
+	// The time since the last contact with the control plane. Set only by disconnected relays.
 	Age           *durationpb.Duration `protobuf:"bytes,10,opt,name=age,proto3" json:"age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FollowBeat) Reset() {
-	*x = FollowBeat{}
+func (x *Heartbeat) Reset() {
+	*x = Heartbeat{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FollowBeat) String() string {
+func (x *Heartbeat) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FollowBeat) ProtoMessage() {}
+func (*Heartbeat) ProtoMessage() {}
 
-func (x *FollowBeat) ProtoReflect() protoreflect.Message {
+func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -595,40 +592,40 @@ func (x *FollowBeat) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FollowBeat.ProtoReflect.Descriptor instead.
-func (*FollowBeat) Descriptor() ([]byte, []int) {
+// Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
+func (*Heartbeat) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *FollowBeat) GetHosts() []string {
+func (x *Heartbeat) GetHosts() []string {
 	if x != nil {
 		return x.Hosts
 	}
 	return nil
 }
 
-func (x *FollowBeat) GetWaiting() []*WaitingRequests {
+func (x *Heartbeat) GetWaiting() []*WaitingRequests {
 	if x != nil {
 		return x.Waiting
 	}
 	return nil
 }
 
-func (x *FollowBeat) GetShedMs() uint32 {
+func (x *Heartbeat) GetShedMs() uint32 {
 	if x != nil {
 		return x.ShedMs
 	}
 	return 0
 }
 
-func (x *FollowBeat) GetNextMs() uint32 {
+func (x *Heartbeat) GetNextMs() uint32 {
 	if x != nil {
 		return x.NextMs
 	}
 	return 0
 }
 
-func (x *FollowBeat) GetAge() *durationpb.Duration {
+func (x *Heartbeat) GetAge() *durationpb.Duration {
 	if x != nil {
 		return x.Age
 	}
@@ -687,27 +684,27 @@ func (x *WaitingRequests) GetRequests() int32 {
 	return 0
 }
 
-// FollowGoodbye ends the membership: the gateway serves no more.
-type FollowGoodbye struct {
+// RouteGoodbye deregisters a gateway that has stopped serving.
+type RouteGoodbye struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FollowGoodbye) Reset() {
-	*x = FollowGoodbye{}
+func (x *RouteGoodbye) Reset() {
+	*x = RouteGoodbye{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FollowGoodbye) String() string {
+func (x *RouteGoodbye) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FollowGoodbye) ProtoMessage() {}
+func (*RouteGoodbye) ProtoMessage() {}
 
-func (x *FollowGoodbye) ProtoReflect() protoreflect.Message {
+func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -719,38 +716,38 @@ func (x *FollowGoodbye) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FollowGoodbye.ProtoReflect.Descriptor instead.
-func (*FollowGoodbye) Descriptor() ([]byte, []int) {
+// Deprecated: Use RouteGoodbye.ProtoReflect.Descriptor instead.
+func (*RouteGoodbye) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{7}
 }
 
-type FollowResponse struct {
+type WatchRoutesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Message:
 	//
-	//	*FollowResponse_Welcome
-	//	*FollowResponse_Routes
-	//	*FollowResponse_Beat
-	//	*FollowResponse_Refusal
-	Message       isFollowResponse_Message `protobuf_oneof:"message"`
+	//	*WatchRoutesResponse_Welcome
+	//	*WatchRoutesResponse_Routes
+	//	*WatchRoutesResponse_Heartbeat
+	//	*WatchRoutesResponse_Rejection
+	Message       isWatchRoutesResponse_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FollowResponse) Reset() {
-	*x = FollowResponse{}
+func (x *WatchRoutesResponse) Reset() {
+	*x = WatchRoutesResponse{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FollowResponse) String() string {
+func (x *WatchRoutesResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FollowResponse) ProtoMessage() {}
+func (*WatchRoutesResponse) ProtoMessage() {}
 
-func (x *FollowResponse) ProtoReflect() protoreflect.Message {
+func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -762,104 +759,104 @@ func (x *FollowResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
-func (*FollowResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use WatchRoutesResponse.ProtoReflect.Descriptor instead.
+func (*WatchRoutesResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *FollowResponse) GetMessage() isFollowResponse_Message {
+func (x *WatchRoutesResponse) GetMessage() isWatchRoutesResponse_Message {
 	if x != nil {
 		return x.Message
 	}
 	return nil
 }
 
-func (x *FollowResponse) GetWelcome() *FollowWelcome {
+func (x *WatchRoutesResponse) GetWelcome() *RouteWelcome {
 	if x != nil {
-		if x, ok := x.Message.(*FollowResponse_Welcome); ok {
+		if x, ok := x.Message.(*WatchRoutesResponse_Welcome); ok {
 			return x.Welcome
 		}
 	}
 	return nil
 }
 
-func (x *FollowResponse) GetRoutes() *RouteDelta {
+func (x *WatchRoutesResponse) GetRoutes() *RouteDelta {
 	if x != nil {
-		if x, ok := x.Message.(*FollowResponse_Routes); ok {
+		if x, ok := x.Message.(*WatchRoutesResponse_Routes); ok {
 			return x.Routes
 		}
 	}
 	return nil
 }
 
-func (x *FollowResponse) GetBeat() *FollowBeat {
+func (x *WatchRoutesResponse) GetHeartbeat() *Heartbeat {
 	if x != nil {
-		if x, ok := x.Message.(*FollowResponse_Beat); ok {
-			return x.Beat
+		if x, ok := x.Message.(*WatchRoutesResponse_Heartbeat); ok {
+			return x.Heartbeat
 		}
 	}
 	return nil
 }
 
-func (x *FollowResponse) GetRefusal() *FollowRefusal {
+func (x *WatchRoutesResponse) GetRejection() *StreamRejection {
 	if x != nil {
-		if x, ok := x.Message.(*FollowResponse_Refusal); ok {
-			return x.Refusal
+		if x, ok := x.Message.(*WatchRoutesResponse_Rejection); ok {
+			return x.Rejection
 		}
 	}
 	return nil
 }
 
-type isFollowResponse_Message interface {
-	isFollowResponse_Message()
+type isWatchRoutesResponse_Message interface {
+	isWatchRoutesResponse_Message()
 }
 
-type FollowResponse_Welcome struct {
-	Welcome *FollowWelcome `protobuf:"bytes,1,opt,name=welcome,proto3,oneof"`
+type WatchRoutesResponse_Welcome struct {
+	Welcome *RouteWelcome `protobuf:"bytes,1,opt,name=welcome,proto3,oneof"`
 }
 
-type FollowResponse_Routes struct {
+type WatchRoutesResponse_Routes struct {
 	Routes *RouteDelta `protobuf:"bytes,2,opt,name=routes,proto3,oneof"`
 }
 
-type FollowResponse_Beat struct {
-	Beat *FollowBeat `protobuf:"bytes,3,opt,name=beat,proto3,oneof"`
+type WatchRoutesResponse_Heartbeat struct {
+	Heartbeat *Heartbeat `protobuf:"bytes,3,opt,name=heartbeat,proto3,oneof"`
 }
 
-type FollowResponse_Refusal struct {
-	Refusal *FollowRefusal `protobuf:"bytes,4,opt,name=refusal,proto3,oneof"`
+type WatchRoutesResponse_Rejection struct {
+	Rejection *StreamRejection `protobuf:"bytes,4,opt,name=rejection,proto3,oneof"`
 }
 
-func (*FollowResponse_Welcome) isFollowResponse_Message() {}
+func (*WatchRoutesResponse_Welcome) isWatchRoutesResponse_Message() {}
 
-func (*FollowResponse_Routes) isFollowResponse_Message() {}
+func (*WatchRoutesResponse_Routes) isWatchRoutesResponse_Message() {}
 
-func (*FollowResponse_Beat) isFollowResponse_Message() {}
+func (*WatchRoutesResponse_Heartbeat) isWatchRoutesResponse_Message() {}
 
-func (*FollowResponse_Refusal) isFollowResponse_Message() {}
+func (*WatchRoutesResponse_Rejection) isWatchRoutesResponse_Message() {}
 
-// FollowWelcome carries the leader's epoch, before any table.
-type FollowWelcome struct {
+// RouteWelcome carries the leader's epoch and precedes the first route table.
+type RouteWelcome struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Epoch         *Epoch                 `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FollowWelcome) Reset() {
-	*x = FollowWelcome{}
+func (x *RouteWelcome) Reset() {
+	*x = RouteWelcome{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FollowWelcome) String() string {
+func (x *RouteWelcome) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FollowWelcome) ProtoMessage() {}
+func (*RouteWelcome) ProtoMessage() {}
 
-func (x *FollowWelcome) ProtoReflect() protoreflect.Message {
+func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -871,46 +868,46 @@ func (x *FollowWelcome) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FollowWelcome.ProtoReflect.Descriptor instead.
-func (*FollowWelcome) Descriptor() ([]byte, []int) {
+// Deprecated: Use RouteWelcome.ProtoReflect.Descriptor instead.
+func (*RouteWelcome) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *FollowWelcome) GetEpoch() *Epoch {
+func (x *RouteWelcome) GetEpoch() *Epoch {
 	if x != nil {
 		return x.Epoch
 	}
 	return nil
 }
 
-// FollowRefusal says that this control is not to be followed now, and why.
-type FollowRefusal struct {
+// StreamRejection rejects a stream and may redirect the client.
+type StreamRejection struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Reason string                 `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
-	// Leader's address, when another control leads.
+	// The leader's address, if another replica is the leader.
 	Leader string `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
-	// Retry is how long to stay away at least; absent is for the client to say.
+	// The minimum delay before reconnecting. If unset, the client chooses.
 	Retry *durationpb.Duration `protobuf:"bytes,10,opt,name=retry,proto3" json:"retry,omitempty"`
-	// Others are where to subscribe instead; none says nothing.
-	Others        []string `protobuf:"bytes,11,rep,name=others,proto3" json:"others,omitempty"`
+	// Other addresses to subscribe at, if any.
+	Alternatives  []string `protobuf:"bytes,11,rep,name=alternatives,proto3" json:"alternatives,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FollowRefusal) Reset() {
-	*x = FollowRefusal{}
+func (x *StreamRejection) Reset() {
+	*x = StreamRejection{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FollowRefusal) String() string {
+func (x *StreamRejection) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FollowRefusal) ProtoMessage() {}
+func (*StreamRejection) ProtoMessage() {}
 
-func (x *FollowRefusal) ProtoReflect() protoreflect.Message {
+func (x *StreamRejection) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -922,40 +919,41 @@ func (x *FollowRefusal) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FollowRefusal.ProtoReflect.Descriptor instead.
-func (*FollowRefusal) Descriptor() ([]byte, []int) {
+// Deprecated: Use StreamRejection.ProtoReflect.Descriptor instead.
+func (*StreamRejection) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *FollowRefusal) GetReason() string {
+func (x *StreamRejection) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-func (x *FollowRefusal) GetLeader() string {
+func (x *StreamRejection) GetLeader() string {
 	if x != nil {
 		return x.Leader
 	}
 	return ""
 }
 
-func (x *FollowRefusal) GetRetry() *durationpb.Duration {
+func (x *StreamRejection) GetRetry() *durationpb.Duration {
 	if x != nil {
 		return x.Retry
 	}
 	return nil
 }
 
-func (x *FollowRefusal) GetOthers() []string {
+func (x *StreamRejection) GetAlternatives() []string {
 	if x != nil {
-		return x.Others
+		return x.Alternatives
 	}
 	return nil
 }
 
-// RouteDelta leads from one version of the route table to another. Base absent means a full table.
+// RouteDelta updates the route table from one version to another. If base is unset, it is a full
+// table.
 type RouteDelta struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Base          *Version               `protobuf:"bytes,1,opt,name=base,proto3" json:"base,omitempty"`
@@ -1047,7 +1045,7 @@ type SubscribeRequest struct {
 	//	*SubscribeRequest_Hello
 	//	*SubscribeRequest_Edit
 	//	*SubscribeRequest_Applied
-	//	*SubscribeRequest_Beat
+	//	*SubscribeRequest_Heartbeat
 	//	*SubscribeRequest_Tally
 	//	*SubscribeRequest_Roster
 	//	*SubscribeRequest_Relay
@@ -1120,10 +1118,10 @@ func (x *SubscribeRequest) GetApplied() *ViewsApplied {
 	return nil
 }
 
-func (x *SubscribeRequest) GetBeat() *FollowBeat {
+func (x *SubscribeRequest) GetHeartbeat() *Heartbeat {
 	if x != nil {
-		if x, ok := x.Message.(*SubscribeRequest_Beat); ok {
-			return x.Beat
+		if x, ok := x.Message.(*SubscribeRequest_Heartbeat); ok {
+			return x.Heartbeat
 		}
 	}
 	return nil
@@ -1172,12 +1170,12 @@ type SubscribeRequest_Applied struct {
 	Applied *ViewsApplied `protobuf:"bytes,3,opt,name=applied,proto3,oneof"`
 }
 
-type SubscribeRequest_Beat struct {
-	Beat *FollowBeat `protobuf:"bytes,4,opt,name=beat,proto3,oneof"`
+type SubscribeRequest_Heartbeat struct {
+	Heartbeat *Heartbeat `protobuf:"bytes,4,opt,name=heartbeat,proto3,oneof"`
 }
 
 type SubscribeRequest_Tally struct {
-	// Relays alone say the following two, of those who subscribe to them.
+	// Only relays send the following messages.
 	Tally *RelayTally `protobuf:"bytes,5,opt,name=tally,proto3,oneof"`
 }
 
@@ -1195,7 +1193,7 @@ func (*SubscribeRequest_Edit) isSubscribeRequest_Message() {}
 
 func (*SubscribeRequest_Applied) isSubscribeRequest_Message() {}
 
-func (*SubscribeRequest_Beat) isSubscribeRequest_Message() {}
+func (*SubscribeRequest_Heartbeat) isSubscribeRequest_Message() {}
 
 func (*SubscribeRequest_Tally) isSubscribeRequest_Message() {}
 
@@ -1203,13 +1201,12 @@ func (*SubscribeRequest_Roster) isSubscribeRequest_Message() {}
 
 func (*SubscribeRequest_Relay) isSubscribeRequest_Message() {}
 
-// RelayState is what a relay says of itself, at the beginning and whenever it
-// is otherwise. Nobody else says it.
+// RelayState is sent by a relay when it connects and whenever its state changes.
 type RelayState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Address at which subscribers reach it; empty while it takes none.
+	// The address for subscribers. Empty while the relay accepts none.
 	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	// Subscribers that are connected to it.
+	// The number of connected subscribers.
 	Subscribers   uint32 `protobuf:"varint,2,opt,name=subscribers,proto3" json:"subscribers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1259,22 +1256,20 @@ func (x *RelayState) GetSubscribers() uint32 {
 	return 0
 }
 
-// SubscribeHello says who subscribes.
+// SubscribeHello identifies a subscriber.
 type SubscribeHello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Session identifies the process.
+	// Identifies the subscriber's process.
 	Session string `protobuf:"bytes,2,opt,name=session,proto3" json:"session,omitempty"`
-	// Library and version of the subscriber.
+	// The name and version of the client library.
 	Library string `protobuf:"bytes,3,opt,name=library,proto3" json:"library,omitempty"`
-	// Away is what became of calls since the stream before it ended; absent is
-	// not known.
-	Away *AwayReport `protobuf:"bytes,6,opt,name=away,proto3" json:"away,omitempty"`
-	// HoldsNothing says that it has no view at all, so that it is let in first.
-	// Who says so and then names a view that it holds is let go.
-	HoldsNothing bool `protobuf:"varint,10,opt,name=holds_nothing,json=holdsNothing,proto3" json:"holds_nothing,omitempty"`
-	// RelaysFailed says that the relays that it was told of cannot be subscribed
-	// at, or that it was told of none and subscribes at none.
+	// Covers the time since the previous stream closed. Unset if unknown.
+	Outage *OutageReport `protobuf:"bytes,6,opt,name=outage,proto3" json:"outage,omitempty"`
+	// The subscriber has no views, so it is admitted first. It is disconnected if it then refers to a
+	// cached view.
+	CacheEmpty bool `protobuf:"varint,10,opt,name=cache_empty,json=cacheEmpty,proto3" json:"cache_empty,omitempty"`
+	// The subscriber cannot use any advertised relay, or knows of none and uses none.
 	RelaysFailed  bool `protobuf:"varint,11,opt,name=relays_failed,json=relaysFailed,proto3" json:"relays_failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1331,16 +1326,16 @@ func (x *SubscribeHello) GetLibrary() string {
 	return ""
 }
 
-func (x *SubscribeHello) GetAway() *AwayReport {
+func (x *SubscribeHello) GetOutage() *OutageReport {
 	if x != nil {
-		return x.Away
+		return x.Outage
 	}
 	return nil
 }
 
-func (x *SubscribeHello) GetHoldsNothing() bool {
+func (x *SubscribeHello) GetCacheEmpty() bool {
 	if x != nil {
-		return x.HoldsNothing
+		return x.CacheEmpty
 	}
 	return false
 }
@@ -1352,34 +1347,33 @@ func (x *SubscribeHello) GetRelaysFailed() bool {
 	return false
 }
 
-// AwayReport is what a caller says of its calls while it heard nobody who serves
-// views.
-type AwayReport struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	AwayMs uint64                 `protobuf:"varint,1,opt,name=away_ms,json=awayMs,proto3" json:"away_ms,omitempty"`
-	Calls  uint64                 `protobuf:"varint,2,opt,name=calls,proto3" json:"calls,omitempty"`
-	// Failed at an instance, or on the way to it.
+// OutageReport counts the calls that a client made while it was disconnected from all view servers.
+type OutageReport struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	DurationMs uint64                 `protobuf:"varint,1,opt,name=duration_ms,json=durationMs,proto3" json:"duration_ms,omitempty"`
+	Calls      uint64                 `protobuf:"varint,2,opt,name=calls,proto3" json:"calls,omitempty"`
+	// Calls that failed at an instance or in transit.
 	Failed uint64 `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`
-	// Unroutable had nowhere to go: no view, or nobody in it.
+	// Calls for which there was no view or no endpoint.
 	Unroutable    uint64 `protobuf:"varint,4,opt,name=unroutable,proto3" json:"unroutable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *AwayReport) Reset() {
-	*x = AwayReport{}
+func (x *OutageReport) Reset() {
+	*x = OutageReport{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *AwayReport) String() string {
+func (x *OutageReport) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*AwayReport) ProtoMessage() {}
+func (*OutageReport) ProtoMessage() {}
 
-func (x *AwayReport) ProtoReflect() protoreflect.Message {
+func (x *OutageReport) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1391,43 +1385,43 @@ func (x *AwayReport) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use AwayReport.ProtoReflect.Descriptor instead.
-func (*AwayReport) Descriptor() ([]byte, []int) {
+// Deprecated: Use OutageReport.ProtoReflect.Descriptor instead.
+func (*OutageReport) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
 }
 
-func (x *AwayReport) GetAwayMs() uint64 {
+func (x *OutageReport) GetDurationMs() uint64 {
 	if x != nil {
-		return x.AwayMs
+		return x.DurationMs
 	}
 	return 0
 }
 
-func (x *AwayReport) GetCalls() uint64 {
+func (x *OutageReport) GetCalls() uint64 {
 	if x != nil {
 		return x.Calls
 	}
 	return 0
 }
 
-func (x *AwayReport) GetFailed() uint64 {
+func (x *OutageReport) GetFailed() uint64 {
 	if x != nil {
 		return x.Failed
 	}
 	return 0
 }
 
-func (x *AwayReport) GetUnroutable() uint64 {
+func (x *OutageReport) GetUnroutable() uint64 {
 	if x != nil {
 		return x.Unroutable
 	}
 	return 0
 }
 
-// SubscriptionEdit adds and drops services; at most 2,000 are held at a time.
+// SubscriptionEdit adds and removes subscriptions. A stream may have at most 2,000.
 type SubscriptionEdit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One that is held already is replaced: without held, its whole view is sent.
+	// Replaces any existing subscription to the same service.
 	Add           []*Subscription `protobuf:"bytes,1,rep,name=add,proto3" json:"add,omitempty"`
 	Drop          []string        `protobuf:"bytes,2,rep,name=drop,proto3" json:"drop,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1481,8 +1475,8 @@ func (x *SubscriptionEdit) GetDrop() []string {
 type Subscription struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Held is the view that the subscriber has; absent is none.
-	Held          *Held `protobuf:"bytes,2,opt,name=held,proto3" json:"held,omitempty"`
+	// The subscriber's cached view. If unset, the server sends the full view.
+	Cached        *SnapshotRef `protobuf:"bytes,2,opt,name=cached,proto3" json:"cached,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1524,14 +1518,14 @@ func (x *Subscription) GetService() string {
 	return ""
 }
 
-func (x *Subscription) GetHeld() *Held {
+func (x *Subscription) GetCached() *SnapshotRef {
 	if x != nil {
-		return x.Held
+		return x.Cached
 	}
 	return nil
 }
 
-// ViewsApplied acknowledges what the subscriber picks by now.
+// ViewsApplied acknowledges the views that the subscriber now routes by.
 type ViewsApplied struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Views         []*AppliedView         `protobuf:"bytes,1,rep,name=views,proto3" json:"views,omitempty"`
@@ -1579,12 +1573,11 @@ func (x *ViewsApplied) GetViews() []*AppliedView {
 type AppliedView struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Of the incarnation of the stream.
+	// The version, in the stream's incarnation.
 	Epoch   uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Counter uint64 `protobuf:"varint,3,opt,name=counter,proto3" json:"counter,omitempty"`
-	// Objection says why it picks by something else than the version's content;
-	// empty when it does not.
-	Objection     string `protobuf:"bytes,4,opt,name=objection,proto3" json:"objection,omitempty"`
+	// Why the subscriber did not apply the view as sent. Empty if it did.
+	NackReason    string `protobuf:"bytes,4,opt,name=nack_reason,json=nackReason,proto3" json:"nack_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1640,9 +1633,9 @@ func (x *AppliedView) GetCounter() uint64 {
 	return 0
 }
 
-func (x *AppliedView) GetObjection() string {
+func (x *AppliedView) GetNackReason() string {
 	if x != nil {
-		return x.Objection
+		return x.NackReason
 	}
 	return ""
 }
@@ -1653,11 +1646,11 @@ type SubscribeResponse struct {
 	//
 	//	*SubscribeResponse_Welcome
 	//	*SubscribeResponse_Change
-	//	*SubscribeResponse_Refused
-	//	*SubscribeResponse_Beat
-	//	*SubscribeResponse_Refusal
-	//	*SubscribeResponse_RosterWanted
-	//	*SubscribeResponse_Doors
+	//	*SubscribeResponse_Rejected
+	//	*SubscribeResponse_Heartbeat
+	//	*SubscribeResponse_Rejection
+	//	*SubscribeResponse_RosterRequest
+	//	*SubscribeResponse_Admission
 	//	*SubscribeResponse_Changes
 	Message       isSubscribeResponse_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
@@ -1719,46 +1712,46 @@ func (x *SubscribeResponse) GetChange() *ViewChange {
 	return nil
 }
 
-func (x *SubscribeResponse) GetRefused() *SubscriptionsRefused {
+func (x *SubscribeResponse) GetRejected() *SubscriptionsRejected {
 	if x != nil {
-		if x, ok := x.Message.(*SubscribeResponse_Refused); ok {
-			return x.Refused
+		if x, ok := x.Message.(*SubscribeResponse_Rejected); ok {
+			return x.Rejected
 		}
 	}
 	return nil
 }
 
-func (x *SubscribeResponse) GetBeat() *FollowBeat {
+func (x *SubscribeResponse) GetHeartbeat() *Heartbeat {
 	if x != nil {
-		if x, ok := x.Message.(*SubscribeResponse_Beat); ok {
-			return x.Beat
+		if x, ok := x.Message.(*SubscribeResponse_Heartbeat); ok {
+			return x.Heartbeat
 		}
 	}
 	return nil
 }
 
-func (x *SubscribeResponse) GetRefusal() *FollowRefusal {
+func (x *SubscribeResponse) GetRejection() *StreamRejection {
 	if x != nil {
-		if x, ok := x.Message.(*SubscribeResponse_Refusal); ok {
-			return x.Refusal
+		if x, ok := x.Message.(*SubscribeResponse_Rejection); ok {
+			return x.Rejection
 		}
 	}
 	return nil
 }
 
-func (x *SubscribeResponse) GetRosterWanted() *RosterWanted {
+func (x *SubscribeResponse) GetRosterRequest() *RosterRequest {
 	if x != nil {
-		if x, ok := x.Message.(*SubscribeResponse_RosterWanted); ok {
-			return x.RosterWanted
+		if x, ok := x.Message.(*SubscribeResponse_RosterRequest); ok {
+			return x.RosterRequest
 		}
 	}
 	return nil
 }
 
-func (x *SubscribeResponse) GetDoors() *Doors {
+func (x *SubscribeResponse) GetAdmission() *AdmissionParams {
 	if x != nil {
-		if x, ok := x.Message.(*SubscribeResponse_Doors); ok {
-			return x.Doors
+		if x, ok := x.Message.(*SubscribeResponse_Admission); ok {
+			return x.Admission
 		}
 	}
 	return nil
@@ -1785,29 +1778,28 @@ type SubscribeResponse_Change struct {
 	Change *ViewChange `protobuf:"bytes,2,opt,name=change,proto3,oneof"`
 }
 
-type SubscribeResponse_Refused struct {
-	Refused *SubscriptionsRefused `protobuf:"bytes,3,opt,name=refused,proto3,oneof"`
+type SubscribeResponse_Rejected struct {
+	Rejected *SubscriptionsRejected `protobuf:"bytes,3,opt,name=rejected,proto3,oneof"`
 }
 
-type SubscribeResponse_Beat struct {
-	Beat *FollowBeat `protobuf:"bytes,4,opt,name=beat,proto3,oneof"`
+type SubscribeResponse_Heartbeat struct {
+	Heartbeat *Heartbeat `protobuf:"bytes,4,opt,name=heartbeat,proto3,oneof"`
 }
 
-type SubscribeResponse_Refusal struct {
-	Refusal *FollowRefusal `protobuf:"bytes,5,opt,name=refusal,proto3,oneof"`
+type SubscribeResponse_Rejection struct {
+	Rejection *StreamRejection `protobuf:"bytes,5,opt,name=rejection,proto3,oneof"`
 }
 
-type SubscribeResponse_RosterWanted struct {
-	// RosterWanted is said to relays alone.
-	RosterWanted *RosterWanted `protobuf:"bytes,6,opt,name=roster_wanted,json=rosterWanted,proto3,oneof"`
+type SubscribeResponse_RosterRequest struct {
+	// Sent only to relays.
+	RosterRequest *RosterRequest `protobuf:"bytes,6,opt,name=roster_request,json=rosterRequest,proto3,oneof"`
 }
 
-type SubscribeResponse_Doors struct {
-	Doors *Doors `protobuf:"bytes,10,opt,name=doors,proto3,oneof"`
+type SubscribeResponse_Admission struct {
+	Admission *AdmissionParams `protobuf:"bytes,10,opt,name=admission,proto3,oneof"`
 }
 
 type SubscribeResponse_Changes struct {
-	// Changes batches the changes of several services.
 	Changes *ViewChanges `protobuf:"bytes,11,opt,name=changes,proto3,oneof"`
 }
 
@@ -1815,20 +1807,19 @@ func (*SubscribeResponse_Welcome) isSubscribeResponse_Message() {}
 
 func (*SubscribeResponse_Change) isSubscribeResponse_Message() {}
 
-func (*SubscribeResponse_Refused) isSubscribeResponse_Message() {}
+func (*SubscribeResponse_Rejected) isSubscribeResponse_Message() {}
 
-func (*SubscribeResponse_Beat) isSubscribeResponse_Message() {}
+func (*SubscribeResponse_Heartbeat) isSubscribeResponse_Message() {}
 
-func (*SubscribeResponse_Refusal) isSubscribeResponse_Message() {}
+func (*SubscribeResponse_Rejection) isSubscribeResponse_Message() {}
 
-func (*SubscribeResponse_RosterWanted) isSubscribeResponse_Message() {}
+func (*SubscribeResponse_RosterRequest) isSubscribeResponse_Message() {}
 
-func (*SubscribeResponse_Doors) isSubscribeResponse_Message() {}
+func (*SubscribeResponse_Admission) isSubscribeResponse_Message() {}
 
 func (*SubscribeResponse_Changes) isSubscribeResponse_Message() {}
 
-// ViewChanges are all that a subscriber lacked when it could be sent to, each of
-// another service, those that take traffic from trouble first.
+// ViewChanges batches a subscriber's pending changes, one per service, with urgent changes first.
 type ViewChanges struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Changes       []*ViewChange          `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
@@ -1873,18 +1864,16 @@ func (x *ViewChanges) GetChanges() []*ViewChange {
 	return nil
 }
 
-// Doors say where one may subscribe, and how those who come back are let in.
-type Doors struct {
+// AdmissionParams lists the available relays and the limits on reconnecting.
+type AdmissionParams struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Relays that serve subscribers now. None says nothing: a client keeps the
-	// ones that it knows.
+	// The relays that accept subscribers. If empty, the client keeps its previous list.
 	Relays []string `protobuf:"bytes,1,rep,name=relays,proto3" json:"relays,omitempty"`
-	// Population is how many subscribers there are known to be in the region.
+	// The number of known subscribers in the region.
 	Population uint32 `protobuf:"varint,2,opt,name=population,proto3" json:"population,omitempty"`
-	// Share is how many a relay is to admit in ten seconds. Only relays are told.
+	// The number of subscribers that the relay may admit per ten seconds. Sent only to relays.
 	Share uint32 `protobuf:"varint,3,opt,name=share,proto3" json:"share,omitempty"`
-	// Spread is over how long those whose streams end at once are to spread their
-	// return.
+	// The period over which clients spread their reconnections after a mass disconnect.
 	Spread *durationpb.Duration `protobuf:"bytes,4,opt,name=spread,proto3" json:"spread,omitempty"`
 	// The minimum number of admissions per ten seconds in the region. Sent only to relays.
 	Floor         uint32 `protobuf:"varint,5,opt,name=floor,proto3" json:"floor,omitempty"`
@@ -1892,20 +1881,20 @@ type Doors struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Doors) Reset() {
-	*x = Doors{}
+func (x *AdmissionParams) Reset() {
+	*x = AdmissionParams{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Doors) String() string {
+func (x *AdmissionParams) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Doors) ProtoMessage() {}
+func (*AdmissionParams) ProtoMessage() {}
 
-func (x *Doors) ProtoReflect() protoreflect.Message {
+func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1917,56 +1906,56 @@ func (x *Doors) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Doors.ProtoReflect.Descriptor instead.
-func (*Doors) Descriptor() ([]byte, []int) {
+// Deprecated: Use AdmissionParams.ProtoReflect.Descriptor instead.
+func (*AdmissionParams) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
 }
 
-func (x *Doors) GetRelays() []string {
+func (x *AdmissionParams) GetRelays() []string {
 	if x != nil {
 		return x.Relays
 	}
 	return nil
 }
 
-func (x *Doors) GetPopulation() uint32 {
+func (x *AdmissionParams) GetPopulation() uint32 {
 	if x != nil {
 		return x.Population
 	}
 	return 0
 }
 
-func (x *Doors) GetShare() uint32 {
+func (x *AdmissionParams) GetShare() uint32 {
 	if x != nil {
 		return x.Share
 	}
 	return 0
 }
 
-func (x *Doors) GetSpread() *durationpb.Duration {
+func (x *AdmissionParams) GetSpread() *durationpb.Duration {
 	if x != nil {
 		return x.Spread
 	}
 	return nil
 }
 
-func (x *Doors) GetFloor() uint32 {
+func (x *AdmissionParams) GetFloor() uint32 {
 	if x != nil {
 		return x.Floor
 	}
 	return 0
 }
 
-// SubscribeWelcome comes before any view. Its epoch is that of the views that
-// follow it. A later one on a stream has another epoch, and where that names no
-// incarnation, all else is as before.
+// SubscribeWelcome precedes the first view and sets the epoch of the views that follow. It is sent
+// again when the epoch changes. If the new epoch has no incarnation, all other values are
+// unchanged.
 type SubscribeWelcome struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Epoch  *Epoch                 `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Region string                 `protobuf:"bytes,2,opt,name=region,proto3" json:"region,omitempty"`
-	// Age of what is sent here: how long ago a relay heard control.
+	// On a relay, the time since its last contact with the control plane.
 	Age           *durationpb.Duration `protobuf:"bytes,10,opt,name=age,proto3" json:"age,omitempty"`
-	Doors         *Doors               `protobuf:"bytes,11,opt,name=doors,proto3" json:"doors,omitempty"`
+	Admission     *AdmissionParams     `protobuf:"bytes,11,opt,name=admission,proto3" json:"admission,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2022,34 +2011,34 @@ func (x *SubscribeWelcome) GetAge() *durationpb.Duration {
 	return nil
 }
 
-func (x *SubscribeWelcome) GetDoors() *Doors {
+func (x *SubscribeWelcome) GetAdmission() *AdmissionParams {
 	if x != nil {
-		return x.Doors
+		return x.Admission
 	}
 	return nil
 }
 
-type SubscriptionsRefused struct {
+type SubscriptionsRejected struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Services      []*RefusedRoute        `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
+	Services      []*ServiceRejection    `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SubscriptionsRefused) Reset() {
-	*x = SubscriptionsRefused{}
+func (x *SubscriptionsRejected) Reset() {
+	*x = SubscriptionsRejected{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SubscriptionsRefused) String() string {
+func (x *SubscriptionsRejected) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SubscriptionsRefused) ProtoMessage() {}
+func (*SubscriptionsRejected) ProtoMessage() {}
 
-func (x *SubscriptionsRefused) ProtoReflect() protoreflect.Message {
+func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2061,49 +2050,46 @@ func (x *SubscriptionsRefused) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SubscriptionsRefused.ProtoReflect.Descriptor instead.
-func (*SubscriptionsRefused) Descriptor() ([]byte, []int) {
+// Deprecated: Use SubscriptionsRejected.ProtoReflect.Descriptor instead.
+func (*SubscriptionsRejected) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
 }
 
-func (x *SubscriptionsRefused) GetServices() []*RefusedRoute {
+func (x *SubscriptionsRejected) GetServices() []*ServiceRejection {
 	if x != nil {
 		return x.Services
 	}
 	return nil
 }
 
-// ViewChange leads from one version of a service's view to another. Region,
-// incarnation and epoch are those of the welcome before it.
+// ViewChange updates a service's view from one version to another. The region, incarnation and
+// epoch are those of the preceding welcome.
 type ViewChange struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Base is of the same incarnation; a base_counter of 0 means that the change
-	// is the whole view.
+	// The base version, in the same incarnation. If base_counter is 0, the change is a full view.
 	BaseEpoch   uint64 `protobuf:"varint,2,opt,name=base_epoch,json=baseEpoch,proto3" json:"base_epoch,omitempty"`
 	BaseCounter uint64 `protobuf:"varint,3,opt,name=base_counter,json=baseCounter,proto3" json:"base_counter,omitempty"`
 	Counter     uint64 `protobuf:"varint,4,opt,name=counter,proto3" json:"counter,omitempty"`
-	// Deleted and empty say that there are no instances by intent.
+	// If deleted or empty is set, the service intentionally has no instances.
 	Deleted bool `protobuf:"varint,5,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	Empty   bool `protobuf:"varint,6,opt,name=empty,proto3" json:"empty,omitempty"`
-	// Put are endpoints that are new or otherwise, by id.
-	Put  []*Endpoint        `protobuf:"bytes,7,rep,name=put,proto3" json:"put,omitempty"`
-	Gone []*EndpointRemoval `protobuf:"bytes,8,rep,name=gone,proto3" json:"gone,omitempty"`
-	// Marks are all that there are, unless same_marks says that they are the base's.
-	Marks     []*ZoneMark `protobuf:"bytes,9,rep,name=marks,proto3" json:"marks,omitempty"`
-	SameMarks bool        `protobuf:"varint,10,opt,name=same_marks,json=sameMarks,proto3" json:"same_marks,omitempty"`
-	// Digest of what results, 16 bytes.
+	// New and changed endpoints, sorted by ID.
+	Put     []*Endpoint        `protobuf:"bytes,7,rep,name=put,proto3" json:"put,omitempty"`
+	Removed []*EndpointRemoval `protobuf:"bytes,8,rep,name=removed,proto3" json:"removed,omitempty"`
+	// The complete list, unless zones_unchanged is set.
+	Zones          []*ZoneStatus `protobuf:"bytes,9,rep,name=zones,proto3" json:"zones,omitempty"`
+	ZonesUnchanged bool          `protobuf:"varint,10,opt,name=zones_unchanged,json=zonesUnchanged,proto3" json:"zones_unchanged,omitempty"`
+	// The 16-byte digest of the resulting view.
 	Digest []byte `protobuf:"bytes,11,opt,name=digest,proto3" json:"digest,omitempty"`
-	// Nature is what the change does, a sum: 1 takes traffic from trouble, and is
-	// passed on before what does not; 2 removes by plan; 4 adds, and all else.
-	Nature uint32 `protobuf:"varint,12,opt,name=nature,proto3" json:"nature,omitempty"`
-	// Shed says that more is known than is told here: what takes no traffic from
-	// trouble waits, because more changes than can be sent.
+	// A bit set: 1 for urgent withdrawals, which are forwarded first; 2 for planned removals; 4 for
+	// additions and all other changes.
+	Kind uint32 `protobuf:"varint,12,opt,name=kind,proto3" json:"kind,omitempty"`
+	// Whether deferred changes were withheld because of load shedding.
 	Shed bool `protobuf:"varint,13,opt,name=shed,proto3" json:"shed,omitempty"`
 	// Absent if the attributes are those of the base.
 	Attributes *ViewAttributes `protobuf:"bytes,14,opt,name=attributes,proto3" json:"attributes,omitempty"`
-	// Epoch of the view, where it is another than the welcome's: a relay may hold
-	// a view of an earlier leader.
+	// Set if it differs from the welcome's epoch, as when a relay serves an earlier leader's view.
 	Epoch         *Epoch `protobuf:"bytes,15,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2188,23 +2174,23 @@ func (x *ViewChange) GetPut() []*Endpoint {
 	return nil
 }
 
-func (x *ViewChange) GetGone() []*EndpointRemoval {
+func (x *ViewChange) GetRemoved() []*EndpointRemoval {
 	if x != nil {
-		return x.Gone
+		return x.Removed
 	}
 	return nil
 }
 
-func (x *ViewChange) GetMarks() []*ZoneMark {
+func (x *ViewChange) GetZones() []*ZoneStatus {
 	if x != nil {
-		return x.Marks
+		return x.Zones
 	}
 	return nil
 }
 
-func (x *ViewChange) GetSameMarks() bool {
+func (x *ViewChange) GetZonesUnchanged() bool {
 	if x != nil {
-		return x.SameMarks
+		return x.ZonesUnchanged
 	}
 	return false
 }
@@ -2216,9 +2202,9 @@ func (x *ViewChange) GetDigest() []byte {
 	return nil
 }
 
-func (x *ViewChange) GetNature() uint32 {
+func (x *ViewChange) GetKind() uint32 {
 	if x != nil {
-		return x.Nature
+		return x.Kind
 	}
 	return 0
 }
@@ -2407,7 +2393,7 @@ func (x *EndpointRemoval) GetReason() RemovalReason {
 	return RemovalReason_REMOVAL_REASON_UNSPECIFIED
 }
 
-// RouteTag is a name for some of the revisions that a service's route leads to.
+// RouteTag names a subset of the revisions in a service's route.
 type RouteTag struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2460,7 +2446,7 @@ func (x *RouteTag) GetRevisions() []string {
 	return nil
 }
 
-// RouteShare is a part of a service's requests, and the revisions that answer it.
+// RouteShare assigns a percentage of a service's requests to a set of revisions.
 type RouteShare struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Percent       uint32                 `protobuf:"varint,1,opt,name=percent,proto3" json:"percent,omitempty"`
@@ -2513,9 +2499,8 @@ func (x *RouteShare) GetRevisions() []string {
 	return nil
 }
 
-// RelayTally says how far the subscribers of a relay are. A service whose
-// numbers are as they were told last is left out; it is said every 200 ms at
-// most.
+// RelayTally reports the versions that a relay's subscribers have acknowledged. It omits unchanged
+// services and is sent at most every 200ms.
 type RelayTally struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Services []*ServiceTally        `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
@@ -2573,15 +2558,14 @@ func (x *RelayTally) GetDeferredFor() *durationpb.Duration {
 type ServiceTally struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Subscribers that are connected to the relay and hold the service; zero says
-	// that there are none any more.
+	// The number of connected subscribers to the service. Zero means that none remain.
 	Subscribers uint32 `protobuf:"varint,2,opt,name=subscribers,proto3" json:"subscribers,omitempty"`
-	// Versions that they acknowledged last, all there are, the newest first; who
-	// acknowledged none is in none. At most 64: older ones are added to the last.
+	// Counts by last acknowledged version, newest first, excluding subscribers that have acknowledged
+	// none. At most 64 entries; the last includes all older versions.
 	Versions []*VersionTally `protobuf:"bytes,3,rep,name=versions,proto3" json:"versions,omitempty"`
-	// Refused are connected too, and refused by the service's policy: they may still
-	// pick by the view that they held before, and are none of the subscribers.
-	Refused uint32 `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
+	// Connected clients that the service's policy denies but that may still use a cached view. They
+	// are not included in subscribers.
+	Denied uint32 `protobuf:"varint,4,opt,name=denied,proto3" json:"denied,omitempty"`
 	// IDs of the sessions that subscribed, unsubscribed or lost their connection since the previous
 	// tally. On a new stream, all connected sessions are reported as joined.
 	Joined        []uint64 `protobuf:"fixed64,5,rep,packed,name=joined,proto3" json:"joined,omitempty"`
@@ -2642,9 +2626,9 @@ func (x *ServiceTally) GetVersions() []*VersionTally {
 	return nil
 }
 
-func (x *ServiceTally) GetRefused() uint32 {
+func (x *ServiceTally) GetDenied() uint32 {
 	if x != nil {
-		return x.Refused
+		return x.Denied
 	}
 	return 0
 }
@@ -2672,7 +2656,7 @@ func (x *ServiceTally) GetLost() []uint64 {
 
 type VersionTally struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of the incarnation of the stream.
+	// The version, in the stream's incarnation.
 	Epoch         uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Counter       uint64 `protobuf:"varint,2,opt,name=counter,proto3" json:"counter,omitempty"`
 	Subscribers   uint32 `protobuf:"varint,3,opt,name=subscribers,proto3" json:"subscribers,omitempty"`
@@ -2731,32 +2715,32 @@ func (x *VersionTally) GetSubscribers() uint32 {
 	return 0
 }
 
-// RosterWanted asks a relay who its subscribers of a service are.
-type RosterWanted struct {
+// RosterRequest asks a relay to list its subscribers to a service.
+type RosterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Ask is what the answer names.
-	Ask     uint64 `protobuf:"varint,1,opt,name=ask,proto3" json:"ask,omitempty"`
-	Service string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
-	// Most entries of the answer; 0 is 1,000, and no answer has more.
-	Most          uint32 `protobuf:"varint,3,opt,name=most,proto3" json:"most,omitempty"`
+	// Echoed in the Roster.
+	RequestId uint64 `protobuf:"varint,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Service   string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+	// The maximum number of subscribers to return, stalest first. The default and maximum is 1,000.
+	Limit         uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RosterWanted) Reset() {
-	*x = RosterWanted{}
+func (x *RosterRequest) Reset() {
+	*x = RosterRequest{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RosterWanted) String() string {
+func (x *RosterRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RosterWanted) ProtoMessage() {}
+func (*RosterRequest) ProtoMessage() {}
 
-func (x *RosterWanted) ProtoReflect() protoreflect.Message {
+func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2768,41 +2752,41 @@ func (x *RosterWanted) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RosterWanted.ProtoReflect.Descriptor instead.
-func (*RosterWanted) Descriptor() ([]byte, []int) {
+// Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
+func (*RosterRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
 }
 
-func (x *RosterWanted) GetAsk() uint64 {
+func (x *RosterRequest) GetRequestId() uint64 {
 	if x != nil {
-		return x.Ask
+		return x.RequestId
 	}
 	return 0
 }
 
-func (x *RosterWanted) GetService() string {
+func (x *RosterRequest) GetService() string {
 	if x != nil {
 		return x.Service
 	}
 	return ""
 }
 
-func (x *RosterWanted) GetMost() uint32 {
+func (x *RosterRequest) GetLimit() uint32 {
 	if x != nil {
-		return x.Most
+		return x.Limit
 	}
 	return 0
 }
 
-// Roster answers it.
+// Roster is a relay's response to a RosterRequest.
 type Roster struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Ask     uint64                 `protobuf:"varint,1,opt,name=ask,proto3" json:"ask,omitempty"`
-	Service string                 `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
-	// Entries, those that are behind first, the longest first.
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId uint64                 `protobuf:"varint,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Service   string                 `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+	// The stalest subscribers come first.
 	Entries []*RosterEntry `protobuf:"bytes,3,rep,name=entries,proto3" json:"entries,omitempty"`
-	// More are left out.
-	More          uint32 `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
+	// The number of subscribers omitted because of the limit.
+	Omitted       uint32 `protobuf:"varint,4,opt,name=omitted,proto3" json:"omitted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2837,9 +2821,9 @@ func (*Roster) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
 }
 
-func (x *Roster) GetAsk() uint64 {
+func (x *Roster) GetRequestId() uint64 {
 	if x != nil {
-		return x.Ask
+		return x.RequestId
 	}
 	return 0
 }
@@ -2858,9 +2842,9 @@ func (x *Roster) GetEntries() []*RosterEntry {
 	return nil
 }
 
-func (x *Roster) GetMore() uint32 {
+func (x *Roster) GetOmitted() uint32 {
 	if x != nil {
-		return x.More
+		return x.Omitted
 	}
 	return 0
 }
@@ -2870,20 +2854,18 @@ type RosterEntry struct {
 	Role    string                 `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
 	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Library string                 `protobuf:"bytes,3,opt,name=library,proto3" json:"library,omitempty"`
-	// Version that it acknowledged last, of the incarnation of the stream; zero
-	// is none.
+	// The last acknowledged version, in the stream's incarnation. Zero if there is none.
 	Epoch     uint64 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Counter   uint64 `protobuf:"varint,5,opt,name=counter,proto3" json:"counter,omitempty"`
 	Connected bool   `protobuf:"varint,6,opt,name=connected,proto3" json:"connected,omitempty"`
-	// Behind is for how long there has been a newer version; zero is current.
-	BehindMs uint64 `protobuf:"varint,7,opt,name=behind_ms,json=behindMs,proto3" json:"behind_ms,omitempty"`
-	// Silent is how long nothing was heard of it.
-	SilentMs  uint64 `protobuf:"varint,8,opt,name=silent_ms,json=silentMs,proto3" json:"silent_ms,omitempty"`
-	Objection string `protobuf:"bytes,9,opt,name=objection,proto3" json:"objection,omitempty"`
-	// Refused is for how long the service's policy has refused it; zero: it does not.
-	RefusedMs uint64 `protobuf:"varint,11,opt,name=refused_ms,json=refusedMs,proto3" json:"refused_ms,omitempty"`
-	// Away is what it said of its calls before it came; absent is nothing.
-	Away *AwayReport `protobuf:"bytes,12,opt,name=away,proto3" json:"away,omitempty"`
+	// How long a newer version has been available. Zero if up to date.
+	BehindMs      uint64 `protobuf:"varint,7,opt,name=behind_ms,json=behindMs,proto3" json:"behind_ms,omitempty"`
+	LastSeenAgeMs uint64 `protobuf:"varint,8,opt,name=last_seen_age_ms,json=lastSeenAgeMs,proto3" json:"last_seen_age_ms,omitempty"`
+	NackReason    string `protobuf:"bytes,9,opt,name=nack_reason,json=nackReason,proto3" json:"nack_reason,omitempty"`
+	// How long the service's policy has denied the subscriber. Zero if it is allowed.
+	DeniedMs uint64 `protobuf:"varint,11,opt,name=denied_ms,json=deniedMs,proto3" json:"denied_ms,omitempty"`
+	// The report from the subscriber's hello, if any.
+	Outage *OutageReport `protobuf:"bytes,12,opt,name=outage,proto3" json:"outage,omitempty"`
 	// The session ID, as in ServiceTally.
 	Session       uint64 `protobuf:"fixed64,13,opt,name=session,proto3" json:"session,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2969,30 +2951,30 @@ func (x *RosterEntry) GetBehindMs() uint64 {
 	return 0
 }
 
-func (x *RosterEntry) GetSilentMs() uint64 {
+func (x *RosterEntry) GetLastSeenAgeMs() uint64 {
 	if x != nil {
-		return x.SilentMs
+		return x.LastSeenAgeMs
 	}
 	return 0
 }
 
-func (x *RosterEntry) GetObjection() string {
+func (x *RosterEntry) GetNackReason() string {
 	if x != nil {
-		return x.Objection
+		return x.NackReason
 	}
 	return ""
 }
 
-func (x *RosterEntry) GetRefusedMs() uint64 {
+func (x *RosterEntry) GetDeniedMs() uint64 {
 	if x != nil {
-		return x.RefusedMs
+		return x.DeniedMs
 	}
 	return 0
 }
 
-func (x *RosterEntry) GetAway() *AwayReport {
+func (x *RosterEntry) GetOutage() *OutageReport {
 	if x != nil {
-		return x.Away
+		return x.Outage
 	}
 	return nil
 }
@@ -3004,15 +2986,15 @@ func (x *RosterEntry) GetSession() uint64 {
 	return 0
 }
 
-// Endpoint is an instance as its callers see it.
+// Endpoint is an instance's entry in a view.
 type Endpoint struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Revision string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Address is host:port, or a URL.
+	// A host:port pair or a URL.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	Zone    string `protobuf:"bytes,4,opt,name=zone,proto3" json:"zone,omitempty"`
-	// Weight in thousandths; 0 is not to be used.
+	// The weight in thousandths. An endpoint with weight 0 must not be used.
 	Weight        uint32  `protobuf:"varint,5,opt,name=weight,proto3" json:"weight,omitempty"`
 	Verdict       Verdict `protobuf:"varint,6,opt,name=verdict,proto3,enum=fairlead.v1.Verdict" json:"verdict,omitempty"`
 	HealthUnknown bool    `protobuf:"varint,7,opt,name=health_unknown,json=healthUnknown,proto3" json:"health_unknown,omitempty"`
@@ -3116,34 +3098,34 @@ func (x *Endpoint) GetRemovalReason() RemovalReason {
 	return RemovalReason_REMOVAL_REASON_UNSPECIFIED
 }
 
-// ZoneMark is what callers are told of one group in one zone.
-type ZoneMark struct {
+// ZoneStatus is the fraction guard status of one request group in one zone.
+type ZoneStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
-	// Zone is empty where small zones are pooled.
+	// Empty if small zones are pooled.
 	Zone string `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	// DegradedConfidence: health is disregarded here.
+	// The guard has tripped, so health verdicts are ignored.
 	DegradedConfidence bool   `protobuf:"varint,3,opt,name=degraded_confidence,json=degradedConfidence,proto3" json:"degraded_confidence,omitempty"`
 	Counted            uint32 `protobuf:"varint,4,opt,name=counted,proto3" json:"counted,omitempty"`
-	In                 uint32 `protobuf:"varint,5,opt,name=in,proto3" json:"in,omitempty"`
+	InRotation         uint32 `protobuf:"varint,5,opt,name=in_rotation,json=inRotation,proto3" json:"in_rotation,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
 
-func (x *ZoneMark) Reset() {
-	*x = ZoneMark{}
+func (x *ZoneStatus) Reset() {
+	*x = ZoneStatus{}
 	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ZoneMark) String() string {
+func (x *ZoneStatus) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ZoneMark) ProtoMessage() {}
+func (*ZoneStatus) ProtoMessage() {}
 
-func (x *ZoneMark) ProtoReflect() protoreflect.Message {
+func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3155,42 +3137,42 @@ func (x *ZoneMark) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ZoneMark.ProtoReflect.Descriptor instead.
-func (*ZoneMark) Descriptor() ([]byte, []int) {
+// Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
+func (*ZoneStatus) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
-func (x *ZoneMark) GetGroup() string {
+func (x *ZoneStatus) GetGroup() string {
 	if x != nil {
 		return x.Group
 	}
 	return ""
 }
 
-func (x *ZoneMark) GetZone() string {
+func (x *ZoneStatus) GetZone() string {
 	if x != nil {
 		return x.Zone
 	}
 	return ""
 }
 
-func (x *ZoneMark) GetDegradedConfidence() bool {
+func (x *ZoneStatus) GetDegradedConfidence() bool {
 	if x != nil {
 		return x.DegradedConfidence
 	}
 	return false
 }
 
-func (x *ZoneMark) GetCounted() uint32 {
+func (x *ZoneStatus) GetCounted() uint32 {
 	if x != nil {
 		return x.Counted
 	}
 	return 0
 }
 
-func (x *ZoneMark) GetIn() uint32 {
+func (x *ZoneStatus) GetInRotation() uint32 {
 	if x != nil {
-		return x.In
+		return x.InRotation
 	}
 	return 0
 }
@@ -3199,38 +3181,37 @@ var File_fairlead_v1_view_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/view.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\"\xdf\x01\n" +
-	"\rFollowRequest\x120\n" +
-	"\x05hello\x18\x01 \x01(\v2\x18.fairlead.v1.FollowHelloH\x00R\x05hello\x12*\n" +
-	"\x03ack\x18\x02 \x01(\v2\x16.fairlead.v1.FollowAckH\x00R\x03ack\x12-\n" +
-	"\x04beat\x18\x03 \x01(\v2\x17.fairlead.v1.FollowBeatH\x00R\x04beat\x126\n" +
-	"\agoodbye\x18\x04 \x01(\v2\x1a.fairlead.v1.FollowGoodbyeH\x00R\agoodbyeB\t\n" +
-	"\amessage\"\x9d\x02\n" +
-	"\vFollowHello\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\asession\x18\x02 \x01(\tR\asession\x12!\n" +
-	"\fpoll_address\x18\x03 \x01(\tR\vpollAddress\x12%\n" +
-	"\x0epublic_address\x18\x04 \x01(\tR\rpublicAddress\x12)\n" +
-	"\x06serves\x18\x05 \x01(\v2\x11.fairlead.v1.HeldR\x06serves\x12'\n" +
-	"\x05keeps\x18\x06 \x01(\v2\x11.fairlead.v1.HeldR\x05keeps\x12(\n" +
-	"\x05epoch\x18\a \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x18\n" +
-	"\alibrary\x18\b \x01(\tR\alibrary\"N\n" +
-	"\x04Held\x12.\n" +
-	"\aversion\x18\x01 \x01(\v2\x14.fairlead.v1.VersionR\aversion\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xb3\x01\n" +
-	"\tFollowAck\x12)\n" +
-	"\x06serves\x18\x01 \x01(\v2\x11.fairlead.v1.HeldR\x06serves\x12'\n" +
-	"\x05keeps\x18\x02 \x01(\v2\x11.fairlead.v1.HeldR\x05keeps\x123\n" +
-	"\arefused\x18\x03 \x03(\v2\x19.fairlead.v1.RefusedRouteR\arefused\x12\x1d\n" +
+	"\x16fairlead/v1/view.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\"\xea\x01\n" +
+	"\x12WatchRoutesRequest\x12/\n" +
+	"\x05hello\x18\x01 \x01(\v2\x17.fairlead.v1.RouteHelloH\x00R\x05hello\x12)\n" +
+	"\x03ack\x18\x02 \x01(\v2\x15.fairlead.v1.RouteAckH\x00R\x03ack\x126\n" +
+	"\theartbeat\x18\x03 \x01(\v2\x16.fairlead.v1.HeartbeatH\x00R\theartbeat\x125\n" +
+	"\agoodbye\x18\x04 \x01(\v2\x19.fairlead.v1.RouteGoodbyeH\x00R\agoodbyeB\t\n" +
+	"\amessage\"\xb8\x02\n" +
 	"\n" +
-	"keep_error\x18\x04 \x01(\tR\tkeepError\"\x8d\x01\n" +
-	"\fRefusedRoute\x12\x18\n" +
+	"RouteHello\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\asession\x18\x02 \x01(\tR\asession\x12%\n" +
+	"\x0ecredit_address\x18\x03 \x01(\tR\rcreditAddress\x12%\n" +
+	"\x0epublic_address\x18\x04 \x01(\tR\rpublicAddress\x122\n" +
+	"\aserving\x18\x05 \x01(\v2\x18.fairlead.v1.SnapshotRefR\aserving\x126\n" +
+	"\tpersisted\x18\x06 \x01(\v2\x18.fairlead.v1.SnapshotRefR\tpersisted\x12(\n" +
+	"\x05epoch\x18\a \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x18\n" +
+	"\alibrary\x18\b \x01(\tR\alibrary\"U\n" +
+	"\vSnapshotRef\x12.\n" +
+	"\aversion\x18\x01 \x01(\v2\x14.fairlead.v1.VersionR\aversion\x12\x16\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xd6\x01\n" +
+	"\bRouteAck\x122\n" +
+	"\aserving\x18\x01 \x01(\v2\x18.fairlead.v1.SnapshotRefR\aserving\x126\n" +
+	"\tpersisted\x18\x02 \x01(\v2\x18.fairlead.v1.SnapshotRefR\tpersisted\x129\n" +
+	"\brejected\x18\x03 \x03(\v2\x1d.fairlead.v1.ServiceRejectionR\brejected\x12#\n" +
+	"\rpersist_error\x18\x04 \x01(\tR\fpersistError\"\x91\x01\n" +
+	"\x10ServiceRejection\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12/\n" +
 	"\x05retry\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05retry\x12\x1a\n" +
-	"\borphaned\x18\x04 \x01(\bR\borphaned\"\xb9\x01\n" +
-	"\n" +
-	"FollowBeat\x12\x14\n" +
+	"\borphaned\x18\x04 \x01(\bR\borphaned\"\xb8\x01\n" +
+	"\tHeartbeat\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\x126\n" +
 	"\awaiting\x18\x02 \x03(\v2\x1c.fairlead.v1.WaitingRequestsR\awaiting\x12\x17\n" +
 	"\ashed_ms\x18\x03 \x01(\rR\x06shedMs\x12\x17\n" +
@@ -3239,22 +3220,22 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	" \x01(\v2\x19.google.protobuf.DurationR\x03age\"G\n" +
 	"\x0fWaitingRequests\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
-	"\brequests\x18\x02 \x01(\x05R\brequests\"\x0f\n" +
-	"\rFollowGoodbye\"\xed\x01\n" +
-	"\x0eFollowResponse\x126\n" +
-	"\awelcome\x18\x01 \x01(\v2\x1a.fairlead.v1.FollowWelcomeH\x00R\awelcome\x121\n" +
-	"\x06routes\x18\x02 \x01(\v2\x17.fairlead.v1.RouteDeltaH\x00R\x06routes\x12-\n" +
-	"\x04beat\x18\x03 \x01(\v2\x17.fairlead.v1.FollowBeatH\x00R\x04beat\x126\n" +
-	"\arefusal\x18\x04 \x01(\v2\x1a.fairlead.v1.FollowRefusalH\x00R\arefusalB\t\n" +
-	"\amessage\"9\n" +
-	"\rFollowWelcome\x12(\n" +
-	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\x88\x01\n" +
-	"\rFollowRefusal\x12\x16\n" +
+	"\brequests\x18\x02 \x01(\x05R\brequests\"\x0e\n" +
+	"\fRouteGoodbye\"\x80\x02\n" +
+	"\x13WatchRoutesResponse\x125\n" +
+	"\awelcome\x18\x01 \x01(\v2\x19.fairlead.v1.RouteWelcomeH\x00R\awelcome\x121\n" +
+	"\x06routes\x18\x02 \x01(\v2\x17.fairlead.v1.RouteDeltaH\x00R\x06routes\x126\n" +
+	"\theartbeat\x18\x03 \x01(\v2\x16.fairlead.v1.HeartbeatH\x00R\theartbeat\x12<\n" +
+	"\trejection\x18\x04 \x01(\v2\x1c.fairlead.v1.StreamRejectionH\x00R\trejectionB\t\n" +
+	"\amessage\"8\n" +
+	"\fRouteWelcome\x12(\n" +
+	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\x96\x01\n" +
+	"\x0fStreamRejection\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12/\n" +
 	"\x05retry\x18\n" +
-	" \x01(\v2\x19.google.protobuf.DurationR\x05retry\x12\x16\n" +
-	"\x06others\x18\v \x03(\tR\x06others\"\xe6\x01\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\x05retry\x12\"\n" +
+	"\falternatives\x18\v \x03(\tR\falternatives\"\xe6\x01\n" +
 	"\n" +
 	"RouteDelta\x12(\n" +
 	"\x04base\x18\x01 \x01(\v2\x14.fairlead.v1.VersionR\x04base\x12$\n" +
@@ -3262,12 +3243,12 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x05epoch\x18\x03 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12,\n" +
 	"\achanged\x18\x04 \x03(\v2\x12.fairlead.v1.RouteR\achanged\x12\x18\n" +
 	"\adropped\x18\x05 \x03(\tR\adropped\x12\x16\n" +
-	"\x06digest\x18\x06 \x01(\tR\x06digest\"\xfe\x02\n" +
+	"\x06digest\x18\x06 \x01(\tR\x06digest\"\x87\x03\n" +
 	"\x10SubscribeRequest\x123\n" +
 	"\x05hello\x18\x01 \x01(\v2\x1b.fairlead.v1.SubscribeHelloH\x00R\x05hello\x123\n" +
 	"\x04edit\x18\x02 \x01(\v2\x1d.fairlead.v1.SubscriptionEditH\x00R\x04edit\x125\n" +
-	"\aapplied\x18\x03 \x01(\v2\x19.fairlead.v1.ViewsAppliedH\x00R\aapplied\x12-\n" +
-	"\x04beat\x18\x04 \x01(\v2\x17.fairlead.v1.FollowBeatH\x00R\x04beat\x12/\n" +
+	"\aapplied\x18\x03 \x01(\v2\x19.fairlead.v1.ViewsAppliedH\x00R\aapplied\x126\n" +
+	"\theartbeat\x18\x04 \x01(\v2\x16.fairlead.v1.HeartbeatH\x00R\theartbeat\x12/\n" +
 	"\x05tally\x18\x05 \x01(\v2\x17.fairlead.v1.RelayTallyH\x00R\x05tally\x12-\n" +
 	"\x06roster\x18\x06 \x01(\v2\x13.fairlead.v1.RosterH\x00R\x06roster\x12/\n" +
 	"\x05relay\x18\n" +
@@ -3276,18 +3257,19 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"RelayState\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12 \n" +
-	"\vsubscribers\x18\x02 \x01(\rR\vsubscribers\"\xcf\x01\n" +
+	"\vsubscribers\x18\x02 \x01(\rR\vsubscribers\"\xd1\x01\n" +
 	"\x0eSubscribeHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\asession\x18\x02 \x01(\tR\asession\x12\x18\n" +
-	"\alibrary\x18\x03 \x01(\tR\alibrary\x12+\n" +
-	"\x04away\x18\x06 \x01(\v2\x17.fairlead.v1.AwayReportR\x04away\x12#\n" +
-	"\rholds_nothing\x18\n" +
-	" \x01(\bR\fholdsNothing\x12#\n" +
-	"\rrelays_failed\x18\v \x01(\bR\frelaysFailed\"s\n" +
-	"\n" +
-	"AwayReport\x12\x17\n" +
-	"\aaway_ms\x18\x01 \x01(\x04R\x06awayMs\x12\x14\n" +
+	"\alibrary\x18\x03 \x01(\tR\alibrary\x121\n" +
+	"\x06outage\x18\x06 \x01(\v2\x19.fairlead.v1.OutageReportR\x06outage\x12\x1f\n" +
+	"\vcache_empty\x18\n" +
+	" \x01(\bR\n" +
+	"cacheEmpty\x12#\n" +
+	"\rrelays_failed\x18\v \x01(\bR\frelaysFailed\"}\n" +
+	"\fOutageReport\x12\x1f\n" +
+	"\vduration_ms\x18\x01 \x01(\x04R\n" +
+	"durationMs\x12\x14\n" +
 	"\x05calls\x18\x02 \x01(\x04R\x05calls\x12\x16\n" +
 	"\x06failed\x18\x03 \x01(\x04R\x06failed\x12\x1e\n" +
 	"\n" +
@@ -3295,46 +3277,47 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"unroutable\"S\n" +
 	"\x10SubscriptionEdit\x12+\n" +
 	"\x03add\x18\x01 \x03(\v2\x19.fairlead.v1.SubscriptionR\x03add\x12\x12\n" +
-	"\x04drop\x18\x02 \x03(\tR\x04drop\"O\n" +
+	"\x04drop\x18\x02 \x03(\tR\x04drop\"Z\n" +
 	"\fSubscription\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\x12%\n" +
-	"\x04held\x18\x02 \x01(\v2\x11.fairlead.v1.HeldR\x04held\">\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x120\n" +
+	"\x06cached\x18\x02 \x01(\v2\x18.fairlead.v1.SnapshotRefR\x06cached\">\n" +
 	"\fViewsApplied\x12.\n" +
-	"\x05views\x18\x01 \x03(\v2\x18.fairlead.v1.AppliedViewR\x05views\"u\n" +
+	"\x05views\x18\x01 \x03(\v2\x18.fairlead.v1.AppliedViewR\x05views\"x\n" +
 	"\vAppliedView\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\acounter\x18\x03 \x01(\x04R\acounter\x12\x1c\n" +
-	"\tobjection\x18\x04 \x01(\tR\tobjection\"\xd6\x03\n" +
+	"\acounter\x18\x03 \x01(\x04R\acounter\x12\x1f\n" +
+	"\vnack_reason\x18\x04 \x01(\tR\n" +
+	"nackReason\"\xfd\x03\n" +
 	"\x11SubscribeResponse\x129\n" +
 	"\awelcome\x18\x01 \x01(\v2\x1d.fairlead.v1.SubscribeWelcomeH\x00R\awelcome\x121\n" +
-	"\x06change\x18\x02 \x01(\v2\x17.fairlead.v1.ViewChangeH\x00R\x06change\x12=\n" +
-	"\arefused\x18\x03 \x01(\v2!.fairlead.v1.SubscriptionsRefusedH\x00R\arefused\x12-\n" +
-	"\x04beat\x18\x04 \x01(\v2\x17.fairlead.v1.FollowBeatH\x00R\x04beat\x126\n" +
-	"\arefusal\x18\x05 \x01(\v2\x1a.fairlead.v1.FollowRefusalH\x00R\arefusal\x12@\n" +
-	"\rroster_wanted\x18\x06 \x01(\v2\x19.fairlead.v1.RosterWantedH\x00R\frosterWanted\x12*\n" +
-	"\x05doors\x18\n" +
-	" \x01(\v2\x12.fairlead.v1.DoorsH\x00R\x05doors\x124\n" +
+	"\x06change\x18\x02 \x01(\v2\x17.fairlead.v1.ViewChangeH\x00R\x06change\x12@\n" +
+	"\brejected\x18\x03 \x01(\v2\".fairlead.v1.SubscriptionsRejectedH\x00R\brejected\x126\n" +
+	"\theartbeat\x18\x04 \x01(\v2\x16.fairlead.v1.HeartbeatH\x00R\theartbeat\x12<\n" +
+	"\trejection\x18\x05 \x01(\v2\x1c.fairlead.v1.StreamRejectionH\x00R\trejection\x12C\n" +
+	"\x0eroster_request\x18\x06 \x01(\v2\x1a.fairlead.v1.RosterRequestH\x00R\rrosterRequest\x12<\n" +
+	"\tadmission\x18\n" +
+	" \x01(\v2\x1c.fairlead.v1.AdmissionParamsH\x00R\tadmission\x124\n" +
 	"\achanges\x18\v \x01(\v2\x18.fairlead.v1.ViewChangesH\x00R\achangesB\t\n" +
 	"\amessage\"@\n" +
 	"\vViewChanges\x121\n" +
-	"\achanges\x18\x01 \x03(\v2\x17.fairlead.v1.ViewChangeR\achanges\"\x9e\x01\n" +
-	"\x05Doors\x12\x16\n" +
+	"\achanges\x18\x01 \x03(\v2\x17.fairlead.v1.ViewChangeR\achanges\"\xa8\x01\n" +
+	"\x0fAdmissionParams\x12\x16\n" +
 	"\x06relays\x18\x01 \x03(\tR\x06relays\x12\x1e\n" +
 	"\n" +
 	"population\x18\x02 \x01(\rR\n" +
 	"population\x12\x14\n" +
 	"\x05share\x18\x03 \x01(\rR\x05share\x121\n" +
 	"\x06spread\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06spread\x12\x14\n" +
-	"\x05floor\x18\x05 \x01(\rR\x05floor\"\xab\x01\n" +
+	"\x05floor\x18\x05 \x01(\rR\x05floor\"\xbd\x01\n" +
 	"\x10SubscribeWelcome\x12(\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12+\n" +
 	"\x03age\x18\n" +
-	" \x01(\v2\x19.google.protobuf.DurationR\x03age\x12(\n" +
-	"\x05doors\x18\v \x01(\v2\x12.fairlead.v1.DoorsR\x05doors\"M\n" +
-	"\x14SubscriptionsRefused\x125\n" +
-	"\bservices\x18\x01 \x03(\v2\x19.fairlead.v1.RefusedRouteR\bservices\"\x84\x04\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\x03age\x12:\n" +
+	"\tadmission\x18\v \x01(\v2\x1c.fairlead.v1.AdmissionParamsR\tadmission\"R\n" +
+	"\x15SubscriptionsRejected\x129\n" +
+	"\bservices\x18\x01 \x03(\v2\x1d.fairlead.v1.ServiceRejectionR\bservices\"\x92\x04\n" +
 	"\n" +
 	"ViewChange\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1d\n" +
@@ -3344,14 +3327,13 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\acounter\x18\x04 \x01(\x04R\acounter\x12\x18\n" +
 	"\adeleted\x18\x05 \x01(\bR\adeleted\x12\x14\n" +
 	"\x05empty\x18\x06 \x01(\bR\x05empty\x12'\n" +
-	"\x03put\x18\a \x03(\v2\x15.fairlead.v1.EndpointR\x03put\x120\n" +
-	"\x04gone\x18\b \x03(\v2\x1c.fairlead.v1.EndpointRemovalR\x04gone\x12+\n" +
-	"\x05marks\x18\t \x03(\v2\x15.fairlead.v1.ZoneMarkR\x05marks\x12\x1d\n" +
-	"\n" +
-	"same_marks\x18\n" +
-	" \x01(\bR\tsameMarks\x12\x16\n" +
-	"\x06digest\x18\v \x01(\fR\x06digest\x12\x16\n" +
-	"\x06nature\x18\f \x01(\rR\x06nature\x12\x12\n" +
+	"\x03put\x18\a \x03(\v2\x15.fairlead.v1.EndpointR\x03put\x126\n" +
+	"\aremoved\x18\b \x03(\v2\x1c.fairlead.v1.EndpointRemovalR\aremoved\x12-\n" +
+	"\x05zones\x18\t \x03(\v2\x17.fairlead.v1.ZoneStatusR\x05zones\x12'\n" +
+	"\x0fzones_unchanged\x18\n" +
+	" \x01(\bR\x0ezonesUnchanged\x12\x16\n" +
+	"\x06digest\x18\v \x01(\fR\x06digest\x12\x12\n" +
+	"\x04kind\x18\f \x01(\rR\x04kind\x12\x12\n" +
 	"\x04shed\x18\r \x01(\bR\x04shed\x12;\n" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
@@ -3383,28 +3365,30 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"RelayTally\x125\n" +
 	"\bservices\x18\x01 \x03(\v2\x19.fairlead.v1.ServiceTallyR\bservices\x12<\n" +
-	"\fdeferred_for\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\vdeferredFor\"\xdf\x01\n" +
+	"\fdeferred_for\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\vdeferredFor\"\xdd\x01\n" +
 	"\fServiceTally\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12 \n" +
 	"\vsubscribers\x18\x02 \x01(\rR\vsubscribers\x125\n" +
-	"\bversions\x18\x03 \x03(\v2\x19.fairlead.v1.VersionTallyR\bversions\x12\x18\n" +
-	"\arefused\x18\x04 \x01(\rR\arefused\x12\x16\n" +
+	"\bversions\x18\x03 \x03(\v2\x19.fairlead.v1.VersionTallyR\bversions\x12\x16\n" +
+	"\x06denied\x18\x04 \x01(\rR\x06denied\x12\x16\n" +
 	"\x06joined\x18\x05 \x03(\x06R\x06joined\x12\x16\n" +
 	"\x06closed\x18\x06 \x03(\x06R\x06closed\x12\x12\n" +
 	"\x04lost\x18\a \x03(\x06R\x04lost\"`\n" +
 	"\fVersionTally\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\acounter\x18\x02 \x01(\x04R\acounter\x12 \n" +
-	"\vsubscribers\x18\x03 \x01(\rR\vsubscribers\"N\n" +
-	"\fRosterWanted\x12\x10\n" +
-	"\x03ask\x18\x01 \x01(\x04R\x03ask\x12\x18\n" +
-	"\aservice\x18\x02 \x01(\tR\aservice\x12\x12\n" +
-	"\x04most\x18\x03 \x01(\rR\x04most\"|\n" +
-	"\x06Roster\x12\x10\n" +
-	"\x03ask\x18\x01 \x01(\x04R\x03ask\x12\x18\n" +
+	"\vsubscribers\x18\x03 \x01(\rR\vsubscribers\"^\n" +
+	"\rRosterRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\x04R\trequestId\x12\x18\n" +
+	"\aservice\x18\x02 \x01(\tR\aservice\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\"\x8f\x01\n" +
+	"\x06Roster\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\x04R\trequestId\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x122\n" +
-	"\aentries\x18\x03 \x03(\v2\x18.fairlead.v1.RosterEntryR\aentries\x12\x12\n" +
-	"\x04more\x18\x04 \x01(\rR\x04more\"\xdb\x02\n" +
+	"\aentries\x18\x03 \x03(\v2\x18.fairlead.v1.RosterEntryR\aentries\x12\x18\n" +
+	"\aomitted\x18\x04 \x01(\rR\aomitted\"\xee\x02\n" +
 	"\vRosterEntry\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -3412,12 +3396,12 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\acounter\x18\x05 \x01(\x04R\acounter\x12\x1c\n" +
 	"\tconnected\x18\x06 \x01(\bR\tconnected\x12\x1b\n" +
-	"\tbehind_ms\x18\a \x01(\x04R\bbehindMs\x12\x1b\n" +
-	"\tsilent_ms\x18\b \x01(\x04R\bsilentMs\x12\x1c\n" +
-	"\tobjection\x18\t \x01(\tR\tobjection\x12\x1d\n" +
-	"\n" +
-	"refused_ms\x18\v \x01(\x04R\trefusedMs\x12+\n" +
-	"\x04away\x18\f \x01(\v2\x17.fairlead.v1.AwayReportR\x04away\x12\x18\n" +
+	"\tbehind_ms\x18\a \x01(\x04R\bbehindMs\x12'\n" +
+	"\x10last_seen_age_ms\x18\b \x01(\x04R\rlastSeenAgeMs\x12\x1f\n" +
+	"\vnack_reason\x18\t \x01(\tR\n" +
+	"nackReason\x12\x1b\n" +
+	"\tdenied_ms\x18\v \x01(\x04R\bdeniedMs\x121\n" +
+	"\x06outage\x18\f \x01(\v2\x19.fairlead.v1.OutageReportR\x06outage\x12\x18\n" +
 	"\asession\x18\r \x01(\x06R\asession\"\xae\x02\n" +
 	"\bEndpoint\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
@@ -3428,13 +3412,15 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\averdict\x18\x06 \x01(\x0e2\x14.fairlead.v1.VerdictR\averdict\x12%\n" +
 	"\x0ehealth_unknown\x18\a \x01(\bR\rhealthUnknown\x12\x16\n" +
 	"\x06region\x18\b \x01(\tR\x06region\x12A\n" +
-	"\x0eremoval_reason\x18\t \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\rremovalReason\"\x8f\x01\n" +
-	"\bZoneMark\x12\x14\n" +
+	"\x0eremoval_reason\x18\t \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\rremovalReason\"\xa2\x01\n" +
+	"\n" +
+	"ZoneStatus\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12/\n" +
 	"\x13degraded_confidence\x18\x03 \x01(\bR\x12degradedConfidence\x12\x18\n" +
-	"\acounted\x18\x04 \x01(\rR\acounted\x12\x0e\n" +
-	"\x02in\x18\x05 \x01(\rR\x02in*\x9e\x01\n" +
+	"\acounted\x18\x04 \x01(\rR\acounted\x12\x1f\n" +
+	"\vin_rotation\x18\x05 \x01(\rR\n" +
+	"inRotation*\x9e\x01\n" +
 	"\rRemovalReason\x12\x1e\n" +
 	"\x1aREMOVAL_REASON_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15REMOVAL_REASON_HEALTH\x10\x01\x12\x19\n" +
@@ -3446,9 +3432,9 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x10VERDICT_ELIGIBLE\x10\x01\x12\x14\n" +
 	"\x10VERDICT_DEGRADED\x10\x02\x12\x16\n" +
 	"\x12VERDICT_INELIGIBLE\x10\x03\x12\x13\n" +
-	"\x0fVERDICT_UNKNOWN\x10\x042T\n" +
-	"\vViewService\x12E\n" +
-	"\x06Follow\x12\x1a.fairlead.v1.FollowRequest\x1a\x1b.fairlead.v1.FollowResponse(\x010\x012e\n" +
+	"\x0fVERDICT_UNKNOWN\x10\x042d\n" +
+	"\fRouteService\x12T\n" +
+	"\vWatchRoutes\x12\x1f.fairlead.v1.WatchRoutesRequest\x1a .fairlead.v1.WatchRoutesResponse(\x010\x012e\n" +
 	"\x13SubscriptionService\x12N\n" +
 	"\tSubscribe\x12\x1d.fairlead.v1.SubscribeRequest\x1a\x1e.fairlead.v1.SubscribeResponse(\x010\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
@@ -3467,73 +3453,73 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_fairlead_v1_view_proto_goTypes = []any{
-	(RemovalReason)(0),           // 0: fairlead.v1.RemovalReason
-	(Verdict)(0),                 // 1: fairlead.v1.Verdict
-	(*FollowRequest)(nil),        // 2: fairlead.v1.FollowRequest
-	(*FollowHello)(nil),          // 3: fairlead.v1.FollowHello
-	(*Held)(nil),                 // 4: fairlead.v1.Held
-	(*FollowAck)(nil),            // 5: fairlead.v1.FollowAck
-	(*RefusedRoute)(nil),         // 6: fairlead.v1.RefusedRoute
-	(*FollowBeat)(nil),           // 7: fairlead.v1.FollowBeat
-	(*WaitingRequests)(nil),      // 8: fairlead.v1.WaitingRequests
-	(*FollowGoodbye)(nil),        // 9: fairlead.v1.FollowGoodbye
-	(*FollowResponse)(nil),       // 10: fairlead.v1.FollowResponse
-	(*FollowWelcome)(nil),        // 11: fairlead.v1.FollowWelcome
-	(*FollowRefusal)(nil),        // 12: fairlead.v1.FollowRefusal
-	(*RouteDelta)(nil),           // 13: fairlead.v1.RouteDelta
-	(*SubscribeRequest)(nil),     // 14: fairlead.v1.SubscribeRequest
-	(*RelayState)(nil),           // 15: fairlead.v1.RelayState
-	(*SubscribeHello)(nil),       // 16: fairlead.v1.SubscribeHello
-	(*AwayReport)(nil),           // 17: fairlead.v1.AwayReport
-	(*SubscriptionEdit)(nil),     // 18: fairlead.v1.SubscriptionEdit
-	(*Subscription)(nil),         // 19: fairlead.v1.Subscription
-	(*ViewsApplied)(nil),         // 20: fairlead.v1.ViewsApplied
-	(*AppliedView)(nil),          // 21: fairlead.v1.AppliedView
-	(*SubscribeResponse)(nil),    // 22: fairlead.v1.SubscribeResponse
-	(*ViewChanges)(nil),          // 23: fairlead.v1.ViewChanges
-	(*Doors)(nil),                // 24: fairlead.v1.Doors
-	(*SubscribeWelcome)(nil),     // 25: fairlead.v1.SubscribeWelcome
-	(*SubscriptionsRefused)(nil), // 26: fairlead.v1.SubscriptionsRefused
-	(*ViewChange)(nil),           // 27: fairlead.v1.ViewChange
-	(*ViewAttributes)(nil),       // 28: fairlead.v1.ViewAttributes
-	(*EndpointRemoval)(nil),      // 29: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),             // 30: fairlead.v1.RouteTag
-	(*RouteShare)(nil),           // 31: fairlead.v1.RouteShare
-	(*RelayTally)(nil),           // 32: fairlead.v1.RelayTally
-	(*ServiceTally)(nil),         // 33: fairlead.v1.ServiceTally
-	(*VersionTally)(nil),         // 34: fairlead.v1.VersionTally
-	(*RosterWanted)(nil),         // 35: fairlead.v1.RosterWanted
-	(*Roster)(nil),               // 36: fairlead.v1.Roster
-	(*RosterEntry)(nil),          // 37: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),             // 38: fairlead.v1.Endpoint
-	(*ZoneMark)(nil),             // 39: fairlead.v1.ZoneMark
-	nil,                          // 40: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Epoch)(nil),                // 41: fairlead.v1.Epoch
-	(*Version)(nil),              // 42: fairlead.v1.Version
-	(*durationpb.Duration)(nil),  // 43: google.protobuf.Duration
-	(*Route)(nil),                // 44: fairlead.v1.Route
+	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
+	(Verdict)(0),                  // 1: fairlead.v1.Verdict
+	(*WatchRoutesRequest)(nil),    // 2: fairlead.v1.WatchRoutesRequest
+	(*RouteHello)(nil),            // 3: fairlead.v1.RouteHello
+	(*SnapshotRef)(nil),           // 4: fairlead.v1.SnapshotRef
+	(*RouteAck)(nil),              // 5: fairlead.v1.RouteAck
+	(*ServiceRejection)(nil),      // 6: fairlead.v1.ServiceRejection
+	(*Heartbeat)(nil),             // 7: fairlead.v1.Heartbeat
+	(*WaitingRequests)(nil),       // 8: fairlead.v1.WaitingRequests
+	(*RouteGoodbye)(nil),          // 9: fairlead.v1.RouteGoodbye
+	(*WatchRoutesResponse)(nil),   // 10: fairlead.v1.WatchRoutesResponse
+	(*RouteWelcome)(nil),          // 11: fairlead.v1.RouteWelcome
+	(*StreamRejection)(nil),       // 12: fairlead.v1.StreamRejection
+	(*RouteDelta)(nil),            // 13: fairlead.v1.RouteDelta
+	(*SubscribeRequest)(nil),      // 14: fairlead.v1.SubscribeRequest
+	(*RelayState)(nil),            // 15: fairlead.v1.RelayState
+	(*SubscribeHello)(nil),        // 16: fairlead.v1.SubscribeHello
+	(*OutageReport)(nil),          // 17: fairlead.v1.OutageReport
+	(*SubscriptionEdit)(nil),      // 18: fairlead.v1.SubscriptionEdit
+	(*Subscription)(nil),          // 19: fairlead.v1.Subscription
+	(*ViewsApplied)(nil),          // 20: fairlead.v1.ViewsApplied
+	(*AppliedView)(nil),           // 21: fairlead.v1.AppliedView
+	(*SubscribeResponse)(nil),     // 22: fairlead.v1.SubscribeResponse
+	(*ViewChanges)(nil),           // 23: fairlead.v1.ViewChanges
+	(*AdmissionParams)(nil),       // 24: fairlead.v1.AdmissionParams
+	(*SubscribeWelcome)(nil),      // 25: fairlead.v1.SubscribeWelcome
+	(*SubscriptionsRejected)(nil), // 26: fairlead.v1.SubscriptionsRejected
+	(*ViewChange)(nil),            // 27: fairlead.v1.ViewChange
+	(*ViewAttributes)(nil),        // 28: fairlead.v1.ViewAttributes
+	(*EndpointRemoval)(nil),       // 29: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 30: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 31: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 32: fairlead.v1.RelayTally
+	(*ServiceTally)(nil),          // 33: fairlead.v1.ServiceTally
+	(*VersionTally)(nil),          // 34: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 35: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 36: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 37: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 38: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 39: fairlead.v1.ZoneStatus
+	nil,                           // 40: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Epoch)(nil),                 // 41: fairlead.v1.Epoch
+	(*Version)(nil),               // 42: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 43: google.protobuf.Duration
+	(*Route)(nil),                 // 44: fairlead.v1.Route
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
-	3,  // 0: fairlead.v1.FollowRequest.hello:type_name -> fairlead.v1.FollowHello
-	5,  // 1: fairlead.v1.FollowRequest.ack:type_name -> fairlead.v1.FollowAck
-	7,  // 2: fairlead.v1.FollowRequest.beat:type_name -> fairlead.v1.FollowBeat
-	9,  // 3: fairlead.v1.FollowRequest.goodbye:type_name -> fairlead.v1.FollowGoodbye
-	4,  // 4: fairlead.v1.FollowHello.serves:type_name -> fairlead.v1.Held
-	4,  // 5: fairlead.v1.FollowHello.keeps:type_name -> fairlead.v1.Held
-	41, // 6: fairlead.v1.FollowHello.epoch:type_name -> fairlead.v1.Epoch
-	42, // 7: fairlead.v1.Held.version:type_name -> fairlead.v1.Version
-	4,  // 8: fairlead.v1.FollowAck.serves:type_name -> fairlead.v1.Held
-	4,  // 9: fairlead.v1.FollowAck.keeps:type_name -> fairlead.v1.Held
-	6,  // 10: fairlead.v1.FollowAck.refused:type_name -> fairlead.v1.RefusedRoute
-	43, // 11: fairlead.v1.RefusedRoute.retry:type_name -> google.protobuf.Duration
-	8,  // 12: fairlead.v1.FollowBeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	43, // 13: fairlead.v1.FollowBeat.age:type_name -> google.protobuf.Duration
-	11, // 14: fairlead.v1.FollowResponse.welcome:type_name -> fairlead.v1.FollowWelcome
-	13, // 15: fairlead.v1.FollowResponse.routes:type_name -> fairlead.v1.RouteDelta
-	7,  // 16: fairlead.v1.FollowResponse.beat:type_name -> fairlead.v1.FollowBeat
-	12, // 17: fairlead.v1.FollowResponse.refusal:type_name -> fairlead.v1.FollowRefusal
-	41, // 18: fairlead.v1.FollowWelcome.epoch:type_name -> fairlead.v1.Epoch
-	43, // 19: fairlead.v1.FollowRefusal.retry:type_name -> google.protobuf.Duration
+	3,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
+	5,  // 1: fairlead.v1.WatchRoutesRequest.ack:type_name -> fairlead.v1.RouteAck
+	7,  // 2: fairlead.v1.WatchRoutesRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
+	9,  // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
+	4,  // 4: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
+	4,  // 5: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
+	41, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	42, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	4,  // 8: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
+	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
+	6,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
+	43, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	8,  // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
+	43, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	11, // 14: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
+	13, // 15: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
+	7,  // 16: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	12, // 17: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	41, // 18: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	43, // 19: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
 	42, // 20: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
 	42, // 21: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
 	41, // 22: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
@@ -3541,31 +3527,31 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	16, // 24: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
 	18, // 25: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
 	20, // 26: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
-	7,  // 27: fairlead.v1.SubscribeRequest.beat:type_name -> fairlead.v1.FollowBeat
+	7,  // 27: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
 	32, // 28: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
 	36, // 29: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
 	15, // 30: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
-	17, // 31: fairlead.v1.SubscribeHello.away:type_name -> fairlead.v1.AwayReport
+	17, // 31: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
 	19, // 32: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
-	4,  // 33: fairlead.v1.Subscription.held:type_name -> fairlead.v1.Held
+	4,  // 33: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
 	21, // 34: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
 	25, // 35: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
 	27, // 36: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	26, // 37: fairlead.v1.SubscribeResponse.refused:type_name -> fairlead.v1.SubscriptionsRefused
-	7,  // 38: fairlead.v1.SubscribeResponse.beat:type_name -> fairlead.v1.FollowBeat
-	12, // 39: fairlead.v1.SubscribeResponse.refusal:type_name -> fairlead.v1.FollowRefusal
-	35, // 40: fairlead.v1.SubscribeResponse.roster_wanted:type_name -> fairlead.v1.RosterWanted
-	24, // 41: fairlead.v1.SubscribeResponse.doors:type_name -> fairlead.v1.Doors
+	26, // 37: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
+	7,  // 38: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	12, // 39: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	35, // 40: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	24, // 41: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
 	23, // 42: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
 	27, // 43: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	43, // 44: fairlead.v1.Doors.spread:type_name -> google.protobuf.Duration
+	43, // 44: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
 	41, // 45: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
 	43, // 46: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	24, // 47: fairlead.v1.SubscribeWelcome.doors:type_name -> fairlead.v1.Doors
-	6,  // 48: fairlead.v1.SubscriptionsRefused.services:type_name -> fairlead.v1.RefusedRoute
+	24, // 47: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
+	6,  // 48: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
 	38, // 49: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	29, // 50: fairlead.v1.ViewChange.gone:type_name -> fairlead.v1.EndpointRemoval
-	39, // 51: fairlead.v1.ViewChange.marks:type_name -> fairlead.v1.ZoneMark
+	29, // 50: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	39, // 51: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
 	28, // 52: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
 	41, // 53: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
 	40, // 54: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
@@ -3576,12 +3562,12 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	43, // 59: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
 	34, // 60: fairlead.v1.ServiceTally.versions:type_name -> fairlead.v1.VersionTally
 	37, // 61: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	17, // 62: fairlead.v1.RosterEntry.away:type_name -> fairlead.v1.AwayReport
+	17, // 62: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
 	1,  // 63: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
 	0,  // 64: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 65: fairlead.v1.ViewService.Follow:input_type -> fairlead.v1.FollowRequest
+	2,  // 65: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
 	14, // 66: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	10, // 67: fairlead.v1.ViewService.Follow:output_type -> fairlead.v1.FollowResponse
+	10, // 67: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
 	22, // 68: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
 	67, // [67:69] is the sub-list for method output_type
 	65, // [65:67] is the sub-list for method input_type
@@ -3597,22 +3583,22 @@ func file_fairlead_v1_view_proto_init() {
 	}
 	file_fairlead_v1_common_proto_init()
 	file_fairlead_v1_view_proto_msgTypes[0].OneofWrappers = []any{
-		(*FollowRequest_Hello)(nil),
-		(*FollowRequest_Ack)(nil),
-		(*FollowRequest_Beat)(nil),
-		(*FollowRequest_Goodbye)(nil),
+		(*WatchRoutesRequest_Hello)(nil),
+		(*WatchRoutesRequest_Ack)(nil),
+		(*WatchRoutesRequest_Heartbeat)(nil),
+		(*WatchRoutesRequest_Goodbye)(nil),
 	}
 	file_fairlead_v1_view_proto_msgTypes[8].OneofWrappers = []any{
-		(*FollowResponse_Welcome)(nil),
-		(*FollowResponse_Routes)(nil),
-		(*FollowResponse_Beat)(nil),
-		(*FollowResponse_Refusal)(nil),
+		(*WatchRoutesResponse_Welcome)(nil),
+		(*WatchRoutesResponse_Routes)(nil),
+		(*WatchRoutesResponse_Heartbeat)(nil),
+		(*WatchRoutesResponse_Rejection)(nil),
 	}
 	file_fairlead_v1_view_proto_msgTypes[12].OneofWrappers = []any{
 		(*SubscribeRequest_Hello)(nil),
 		(*SubscribeRequest_Edit)(nil),
 		(*SubscribeRequest_Applied)(nil),
-		(*SubscribeRequest_Beat)(nil),
+		(*SubscribeRequest_Heartbeat)(nil),
 		(*SubscribeRequest_Tally)(nil),
 		(*SubscribeRequest_Roster)(nil),
 		(*SubscribeRequest_Relay)(nil),
@@ -3620,11 +3606,11 @@ func file_fairlead_v1_view_proto_init() {
 	file_fairlead_v1_view_proto_msgTypes[20].OneofWrappers = []any{
 		(*SubscribeResponse_Welcome)(nil),
 		(*SubscribeResponse_Change)(nil),
-		(*SubscribeResponse_Refused)(nil),
-		(*SubscribeResponse_Beat)(nil),
-		(*SubscribeResponse_Refusal)(nil),
-		(*SubscribeResponse_RosterWanted)(nil),
-		(*SubscribeResponse_Doors)(nil),
+		(*SubscribeResponse_Rejected)(nil),
+		(*SubscribeResponse_Heartbeat)(nil),
+		(*SubscribeResponse_Rejection)(nil),
+		(*SubscribeResponse_RosterRequest)(nil),
+		(*SubscribeResponse_Admission)(nil),
 		(*SubscribeResponse_Changes)(nil),
 	}
 	type x struct{}

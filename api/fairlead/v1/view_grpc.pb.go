@@ -19,100 +19,102 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	ViewService_Follow_FullMethodName = "/fairlead.v1.ViewService/Follow"
+	RouteService_WatchRoutes_FullMethodName = "/fairlead.v1.RouteService/WatchRoutes"
 )
 
-// ViewServiceClient is the client API for ViewService service.
+// RouteServiceClient is the client API for RouteService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ViewService streams views to whoever routes by them. The route table is one view.
-type ViewServiceClient interface {
-	// Follow is dialled by gateways and stays open. The first message up is Hello.
-	Follow(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[FollowRequest, FollowResponse], error)
+// RouteService streams the route table to gateways.
+type RouteServiceClient interface {
+	// WatchRoutes is a long-lived stream of route updates and acknowledgements. The gateway starts
+	// with a hello.
+	WatchRoutes(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WatchRoutesRequest, WatchRoutesResponse], error)
 }
 
-type viewServiceClient struct {
+type routeServiceClient struct {
 	cc grpc.ClientConnInterface
 }
 
-func NewViewServiceClient(cc grpc.ClientConnInterface) ViewServiceClient {
-	return &viewServiceClient{cc}
+func NewRouteServiceClient(cc grpc.ClientConnInterface) RouteServiceClient {
+	return &routeServiceClient{cc}
 }
 
-func (c *viewServiceClient) Follow(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[FollowRequest, FollowResponse], error) {
+func (c *routeServiceClient) WatchRoutes(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WatchRoutesRequest, WatchRoutesResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &ViewService_ServiceDesc.Streams[0], ViewService_Follow_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &RouteService_ServiceDesc.Streams[0], RouteService_WatchRoutes_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	x := &grpc.GenericClientStream[FollowRequest, FollowResponse]{ClientStream: stream}
+	x := &grpc.GenericClientStream[WatchRoutesRequest, WatchRoutesResponse]{ClientStream: stream}
 	return x, nil
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type ViewService_FollowClient = grpc.BidiStreamingClient[FollowRequest, FollowResponse]
+type RouteService_WatchRoutesClient = grpc.BidiStreamingClient[WatchRoutesRequest, WatchRoutesResponse]
 
-// ViewServiceServer is the server API for ViewService service.
-// All implementations must embed UnimplementedViewServiceServer
+// RouteServiceServer is the server API for RouteService service.
+// All implementations must embed UnimplementedRouteServiceServer
 // for forward compatibility.
 //
-// ViewService streams views to whoever routes by them. The route table is one view.
-type ViewServiceServer interface {
-	// Follow is dialled by gateways and stays open. The first message up is Hello.
-	Follow(grpc.BidiStreamingServer[FollowRequest, FollowResponse]) error
-	mustEmbedUnimplementedViewServiceServer()
+// RouteService streams the route table to gateways.
+type RouteServiceServer interface {
+	// WatchRoutes is a long-lived stream of route updates and acknowledgements. The gateway starts
+	// with a hello.
+	WatchRoutes(grpc.BidiStreamingServer[WatchRoutesRequest, WatchRoutesResponse]) error
+	mustEmbedUnimplementedRouteServiceServer()
 }
 
-// UnimplementedViewServiceServer must be embedded to have
+// UnimplementedRouteServiceServer must be embedded to have
 // forward compatible implementations.
 //
 // NOTE: this should be embedded by value instead of pointer to avoid a nil
 // pointer dereference when methods are called.
-type UnimplementedViewServiceServer struct{}
+type UnimplementedRouteServiceServer struct{}
 
-func (UnimplementedViewServiceServer) Follow(grpc.BidiStreamingServer[FollowRequest, FollowResponse]) error {
-	return status.Error(codes.Unimplemented, "method Follow not implemented")
+func (UnimplementedRouteServiceServer) WatchRoutes(grpc.BidiStreamingServer[WatchRoutesRequest, WatchRoutesResponse]) error {
+	return status.Error(codes.Unimplemented, "method WatchRoutes not implemented")
 }
-func (UnimplementedViewServiceServer) mustEmbedUnimplementedViewServiceServer() {}
-func (UnimplementedViewServiceServer) testEmbeddedByValue()                     {}
+func (UnimplementedRouteServiceServer) mustEmbedUnimplementedRouteServiceServer() {}
+func (UnimplementedRouteServiceServer) testEmbeddedByValue()                      {}
 
-// UnsafeViewServiceServer may be embedded to opt out of forward compatibility for this service.
-// Use of this interface is not recommended, as added methods to ViewServiceServer will
+// UnsafeRouteServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to RouteServiceServer will
 // result in compilation errors.
-type UnsafeViewServiceServer interface {
-	mustEmbedUnimplementedViewServiceServer()
+type UnsafeRouteServiceServer interface {
+	mustEmbedUnimplementedRouteServiceServer()
 }
 
-func RegisterViewServiceServer(s grpc.ServiceRegistrar, srv ViewServiceServer) {
-	// If the following call panics, it indicates UnimplementedViewServiceServer was
+func RegisterRouteServiceServer(s grpc.ServiceRegistrar, srv RouteServiceServer) {
+	// If the following call panics, it indicates UnimplementedRouteServiceServer was
 	// embedded by pointer and is nil.  This will cause panics if an
 	// unimplemented method is ever invoked, so we test this at initialization
 	// time to prevent it from happening at runtime later due to I/O.
 	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
 		t.testEmbeddedByValue()
 	}
-	s.RegisterService(&ViewService_ServiceDesc, srv)
+	s.RegisterService(&RouteService_ServiceDesc, srv)
 }
 
-func _ViewService_Follow_Handler(srv interface{}, stream grpc.ServerStream) error {
-	return srv.(ViewServiceServer).Follow(&grpc.GenericServerStream[FollowRequest, FollowResponse]{ServerStream: stream})
+func _RouteService_WatchRoutes_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(RouteServiceServer).WatchRoutes(&grpc.GenericServerStream[WatchRoutesRequest, WatchRoutesResponse]{ServerStream: stream})
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type ViewService_FollowServer = grpc.BidiStreamingServer[FollowRequest, FollowResponse]
+type RouteService_WatchRoutesServer = grpc.BidiStreamingServer[WatchRoutesRequest, WatchRoutesResponse]
 
-// ViewService_ServiceDesc is the grpc.ServiceDesc for ViewService service.
+// RouteService_ServiceDesc is the grpc.ServiceDesc for RouteService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
-var ViewService_ServiceDesc = grpc.ServiceDesc{
-	ServiceName: "fairlead.v1.ViewService",
-	HandlerType: (*ViewServiceServer)(nil),
+var RouteService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "fairlead.v1.RouteService",
+	HandlerType: (*RouteServiceServer)(nil),
 	Methods:     []grpc.MethodDesc{},
 	Streams: []grpc.StreamDesc{
 		{
-			StreamName:    "Follow",
-			Handler:       _ViewService_Follow_Handler,
+			StreamName:    "WatchRoutes",
+			Handler:       _RouteService_WatchRoutes_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
 		},
@@ -128,11 +130,11 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// SubscriptionService streams the views of services to whoever picks instances
-// by them.
+// SubscriptionService streams service views to clients.
 type SubscriptionServiceClient interface {
-	// Subscribe stays open. The first message up is Hello. A subscriber that shuts down half-closes
-	// the stream. If the stream ends in any other way, the subscriber is expected to reconnect.
+	// Subscribe is a long-lived stream that the subscriber starts with a hello. A subscriber that
+	// shuts down half-closes the stream. If the stream closes in any other way, the subscriber is
+	// expected to reconnect.
 	Subscribe(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SubscribeRequest, SubscribeResponse], error)
 }
 
@@ -161,11 +163,11 @@ type SubscriptionService_SubscribeClient = grpc.BidiStreamingClient[SubscribeReq
 // All implementations must embed UnimplementedSubscriptionServiceServer
 // for forward compatibility.
 //
-// SubscriptionService streams the views of services to whoever picks instances
-// by them.
+// SubscriptionService streams service views to clients.
 type SubscriptionServiceServer interface {
-	// Subscribe stays open. The first message up is Hello. A subscriber that shuts down half-closes
-	// the stream. If the stream ends in any other way, the subscriber is expected to reconnect.
+	// Subscribe is a long-lived stream that the subscriber starts with a hello. A subscriber that
+	// shuts down half-closes the stream. If the stream closes in any other way, the subscriber is
+	// expected to reconnect.
 	Subscribe(grpc.BidiStreamingServer[SubscribeRequest, SubscribeResponse]) error
 	mustEmbedUnimplementedSubscriptionServiceServer()
 }

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// DefaultData is the data folder where none is named.
-func DefaultData(getenv func(string) string, uid int) string {
+// DefaultDataDir returns the default data directory for a user.
+func DefaultDataDir(getenv func(string) string, uid int) string {
 	if uid == 0 {
 		return "/var/lib/fairlead"
 	}
@@ -19,31 +19,29 @@ func DefaultData(getenv func(string) string, uid int) string {
 	return filepath.Join(getenv("HOME"), ".local", "share", "fairlead")
 }
 
-// Process is what every role has.
+// Process contains the options common to all roles.
 type Process struct {
-	Data           string // folder
+	Data           string // data directory
 	Stdout, Stderr io.Writer
 	Version        string
 	LogLevel       string // debug, info, warn or error
 	LogFormat      string // text or json
-	Pprof          bool   // profiles on the ops port also where others than this machine reach it
+	Pprof          bool   // serve pprof even on a non-loopback ops address
 }
 
-// Plane is where the control plane keeps what it keeps, and what it asks for.
-// Empty fields of the first are folders of the data folder.
-type Plane struct {
-	Store     string // a PostgreSQL URL; empty is the embedded store
-	Authority string // folder
-	Bucket    string // folder
-	// Advertise is where others reach the API; empty is where it listens.
+// ControlPlane contains the options shared by `fairlead up` and `fairlead control`.
+type ControlPlane struct {
+	Store  string // PostgreSQL URL; empty selects SQLite
+	CADir  string // empty selects a subdirectory of the data directory
+	Bucket string // empty selects a subdirectory of the data directory
+	// Advertise is the API address given to other members. It defaults to the listen address.
 	Advertise string
-	// NewAuthority leads under this authority though the store knows another.
-	NewAuthority bool
-	// ReadyDwell is how long an instance must be live without a break to be
-	// ready; zero means 3 s.
-	ReadyDwell time.Duration
-	// MaxArtifacts is how many bytes of artifacts are stored before those that
-	// nothing names are collected early; zero means without a bound.
+	// ReplaceCA allows this replica's CA to replace the one recorded in the store.
+	ReplaceCA bool
+	// MinReady is how long an instance must stay live to count as ready; zero means 3 s.
+	MinReady time.Duration
+	// MaxArtifacts is the total size in bytes above which unreferenced artifacts are deleted early;
+	// zero means no limit.
 	MaxArtifacts int64
 	// Region names the region of a new cluster. Empty accepts the stored region.
 	Region string
@@ -51,84 +49,84 @@ type Plane struct {
 	ReconnectFloor int
 }
 
-// Up of `fairlead up`. A port of 0 picks one.
+// Up configures `fairlead up`. Port 0 in an address selects a free port.
 type Up struct {
 	Process
-	Plane
-	API, Ops, Gateway, Poll string
-	Zones                   []string // one host in each; none means one host
-	KeepInstances           bool
-	Drain                   time.Duration // of the gateway's requests; zero means 30 s
-	BodyTimeout             time.Duration // of the gateway's requests; zero means 20 s
+	ControlPlane
+	API, Ops, Gateway, HostListen string
+	Zones                         []string // one host per zone; empty means a single host
+	KeepInstances                 bool
+	Drain                         time.Duration // shutdown grace period for requests; zero means 30 s
+	BodyTimeout                   time.Duration // maximum pause in a request body; zero means 20 s
 }
 
-// Control of `fairlead control`.
+// Control configures `fairlead control`.
 type Control struct {
 	Process
-	Plane
+	ControlPlane
 	API, Ops string
 }
 
-// Joining is what a role of a fleet has to reach control.
-type Joining struct {
+// Join contains the options that a member needs to join the cluster.
+type Join struct {
 	Name      string
 	Control   []string
 	Token     string
-	TokenFile string // read again at each attempt
+	TokenFile string // reread on each attempt
 }
 
-// Gateway of `fairlead gateway`.
+// Gateway configures `fairlead gateway`.
 type Gateway struct {
 	Process
-	Joining
-	Listen, Poll, Ops string
-	Zone              string // empty prefers none
-	Drain             time.Duration
-	BodyTimeout       time.Duration // zero means 20 s
+	Join
+	Listen, HostListen, Ops string
+	Zone                    string // empty means no zone preference
+	Drain                   time.Duration
+	BodyTimeout             time.Duration // zero means 20 s
 }
 
-// Host of `fairlead host`.
+// Host configures `fairlead host`.
 type Host struct {
 	Process
-	Joining
+	Join
 	Zone, Ops, Advertise string
 	KeepInstances        bool
-	// Leave is how long at most other hosts are given to take what runs.
-	Leave time.Duration
+	// DrainTimeout limits how long shutdown waits for instances to move to other hosts.
+	DrainTimeout time.Duration
 }
 
-// Prober of `fairlead prober`.
+// Prober configures `fairlead prober`.
 type Prober struct {
 	Process
-	Joining
+	Join
 	Zone, Ops string
 }
 
-// Agent of `fairlead agent`.
+// Agent configures `fairlead agent`.
 type Agent struct {
 	Process
-	Joining
-	// Identity is a folder, of one that needs no token.
+	Join
+	// Identity is an existing identity directory, used instead of a join token.
 	Identity string
-	// Socket and Listen are where it is asked; the port only where there are tokens.
+	// Listen is used only if Tokens is set.
 	Socket, Listen, Ops string
 	Zone                string
-	// Workloads by the user of their process; nil takes every local user.
-	Workloads map[uint32]string // :: user id → workload
-	// Tokens is a file with lines of WORKLOAD TOKEN; empty has none.
+	// Workloads maps user IDs to workload names. Nil allows every local user.
+	Workloads map[uint32]string
+	// Tokens is the path of an optional file of "WORKLOAD TOKEN" lines.
 	Tokens string
 }
 
-// Relay of `fairlead relay`.
+// Relay configures `fairlead relay`.
 type Relay struct {
 	Process
-	Joining
+	Join
 	Listen, Advertise, Ops string
-	Drain                  time.Duration // how long at most the end waits until subscribers are elsewhere
+	Drain                  time.Duration // how long shutdown waits for subscribers to move
 }
 
 // SocketName is the name of the API socket in the data directory.
 const SocketName = "api.sock"
 
-// AddressFile is the file in the data directory in which control records its TLS address.
+// AddressFile is the file in the data directory that records the control plane's TLS address.
 const AddressFile = "api.address"

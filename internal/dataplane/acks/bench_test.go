@@ -31,7 +31,7 @@ func BenchmarkMayPick(b *testing.B) {
 			}
 			b.ReportAllocs()
 			for b.Loop() {
-				if p := s.MayPick("a", []string{"i"}); p.Nobody() == behind {
+				if p := s.StaleCallers("a", []string{"i"}); p.Empty() == behind {
 					b.Fatalf("%+v", p)
 				}
 			}

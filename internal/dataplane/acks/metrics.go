@@ -7,14 +7,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
-// Collector has what is measured of propagation, for /metrics.
+// Collector returns the view propagation metrics.
 func (t *Tracker) Collector() prometheus.Collector {
 	c := &telemetry.Collector{Prefix: "fairlead_views_"}
-	latency := c.Desc("propagation_seconds", "From the publication of a view to its acknowledgement by each caller that held the one before, by kind of change.", "kind")
-	callers := c.Desc("callers", "Callers that route by a service's view and are connected, here or at a relay.", "service")
-	behind := c.Desc("callers_behind", "Those of them that have not acknowledged the newest version.", "service")
+	latency := c.Desc("propagation_seconds", "Time from publishing a view to each subscriber's acknowledgement, by kind of change.", "kind")
+	callers := c.Desc("callers", "Subscribers of a service that are connected directly or through a relay.", "service")
+	behind := c.Desc("callers_behind", "Connected subscribers that have not acknowledged the latest view.", "service")
 	disconnected := c.Desc("callers_disconnected", "Subscribers that lost their connection and count as stale.", "service")
-	waits := c.Desc("shed_window_seconds", "How long what takes no traffic from trouble waits, where that is longer than it should; 0 is not.")
+	shedWindow := c.Desc("shed_window_seconds", "Delay applied to non-urgent changes while the server is overloaded, or 0.")
 	c.Scrape = func(out telemetry.Samples) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
@@ -25,14 +25,14 @@ func (t *Tracker) Collector() prometheus.Collector {
 				continue
 			}
 			out.Gauge(disconnected, float64(t.sessions[name].absent()), name)
-			held := svc.tally()
-			out.Gauge(callers, float64(held.Subscribers), name)
-			out.Gauge(behind, float64(held.Subscribers-held.reached(slo.NumberOf(svc.newest.Version))), name)
+			tally := svc.tally()
+			out.Gauge(callers, float64(tally.Subscribers), name)
+			out.Gauge(behind, float64(tally.Subscribers-tally.reached(slo.NumberOf(svc.newest.Version))), name)
 		}
 		for _, k := range slo.Kinds() {
 			out <- constHistogram(latency, &all[k], k.String())
 		}
-		out.Gauge(waits, t.shed.Seconds())
+		out.Gauge(shedWindow, t.shed.Seconds())
 	}
 	return c
 }

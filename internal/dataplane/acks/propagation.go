@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 )
 
-// Propagation of a service's views; false: none are published here.
+// Propagation returns a service's propagation report, or false if it has no published view.
 func (t *Tracker) Propagation(service string) (slo.Report, bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -26,12 +26,12 @@ func (t *Tracker) propagationLocked(service string, svc *serviceState) slo.Repor
 	missing := t.sessions[service].disconnected(t.Now())
 	return slo.Report{
 		Service: service, Published: svc.newest.Version, Callers: svc.callers,
-		Disconnected: missing.Callers, ExpectedWithin: missing.For,
-		Latency: slices.Clone(svc.ledger.Latency[:]), Promises: svc.ledger.Judge(t.Now()),
+		Disconnected: missing.Callers, ExpectedWithin: missing.Remaining,
+		Latency: slices.Clone(svc.ledger.Latency[:]), Objectives: svc.ledger.Evaluate(t.Now()),
 	}
 }
 
-// Propagations of all services, in no order.
+// Propagations returns the reports of all services, in no particular order.
 func (t *Tracker) Propagations() []slo.Report {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -44,48 +44,47 @@ func (t *Tracker) Propagations() []slo.Report {
 	return out
 }
 
-// namedBehind of those who are behind are named.
-const namedBehind = 5
+// maxListedStale limits the stale subscribers listed in a message.
+const maxListedStale = 5
 
-// Missed says of which services the budget of withdrawals is missed, and who is
-// behind: :: service → words.
-func (t *Tracker) Missed() map[string]string {
+// MissedObjectives returns a description, keyed by service, of each missed withdrawal objective.
+func (t *Tracker) MissedObjectives() map[string]string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.expireLocked()
 	out := map[string]string{}
 	now := t.Now()
 	for name, svc := range t.services {
-		for _, p := range svc.ledger.Judge(now) {
+		for _, p := range svc.ledger.Evaluate(now) {
 			if p.Kind != slo.Withdrawal || !p.Missed() {
 				continue
 			}
-			out[name] = fmt.Sprintf("the withdrawal budget is missed: %d of %d acknowledgements by callers came within %s, promised are %g%%%s",
-				p.InTime, p.Due, p.Within, 100*p.Share, t.behindTextLocked(svc, now))
+			out[name] = fmt.Sprintf("endpoint withdrawals are propagating too slowly: %d of %d client acknowledgements arrived within %s (objective: %g%%)%s",
+				p.InTime, p.Due, p.Within, 100*p.Fraction, t.describeStaleLocked(svc, now))
 			break
 		}
 	}
 	return out
 }
 
-// behindTextLocked names who has not acknowledged the last withdrawal.
-func (t *Tracker) behindTextLocked(svc *serviceState, now time.Duration) string {
+// describeStaleLocked lists the subscribers that have not acknowledged the last withdrawal.
+func (t *Tracker) describeStaleLocked(svc *serviceState, now time.Duration) string {
 	last, ok := svc.ledger.Last(slo.Withdrawal)
 	if !ok {
 		return ""
 	}
 	type late struct {
-		who   string
+		name  string
 		since time.Duration
 	}
 	var all []late
 	n := 0
 	for _, s := range svc.subscriptions {
 		sub := s.sub
-		behind, who := 0, sub.Identity()
+		behind, name := 0, sub.Identity()
 		if sub.IsRelay() {
 			if behind = s.Relayed().Subscribers - s.Relayed().reached(last); behind > 0 {
-				who = fmt.Sprintf("%d at %s", behind, who)
+				name = fmt.Sprintf("%d at %s", behind, name)
 			}
 		} else if slo.NumberOf(s.applied).Before(last) {
 			behind = 1
@@ -94,60 +93,60 @@ func (t *Tracker) behindTextLocked(svc *serviceState, now time.Duration) string 
 			continue
 		}
 		n += behind
-		at, _ := svc.ledger.Since(s.owes)
-		all = append(all, late{who, now - at})
+		at, _ := svc.ledger.StaleSince(s.ledgerPos)
+		all = append(all, late{name, now - at})
 	}
-	var missing routing.Pickers
+	var missing routing.StaleCallers
 	if t.sessions[svc.name].addStale(&missing, last, now); missing.Callers > 0 {
 		n += missing.Callers
-		at, _ := svc.ledger.Since(slo.Number{Epoch: last.Epoch, Counter: last.Counter - 1})
+		at, _ := svc.ledger.StaleSince(slo.Number{Epoch: last.Epoch, Counter: last.Counter - 1})
 		all = append(all, late{fmt.Sprintf("%d disconnected", missing.Callers), now - at})
 	}
 	if n == 0 {
-		return "; nobody is behind now"
+		return "; all clients are now up to date"
 	}
 	slices.SortFunc(all, func(a, b late) int { return int(b.since - a.since) })
 	text := fmt.Sprintf("; %d behind:", n)
-	for i, l := range all[:min(len(all), namedBehind)] {
+	for i, l := range all[:min(len(all), maxListedStale)] {
 		if i > 0 {
 			text += ","
 		}
-		text += fmt.Sprintf(" %s (%s)", l.who, l.since.Round(time.Second))
+		text += fmt.Sprintf(" %s (%s)", l.name, l.since.Round(time.Second))
 	}
-	if len(all) > namedBehind {
-		text += " and more: fairlead clients list names them"
+	if len(all) > maxListedStale {
+		text += " and more (run `fairlead clients list`)"
 	}
 	return text
 }
 
-// Shed says for how long what takes no traffic from trouble waits now, and why;
-// zero: no longer than it should. Subscribers are told.
-func (t *Tracker) Shed(window time.Duration, why string) {
+// SetShedding records how long non-urgent changes are delayed under overload, and why. Zero means no
+// overload. Heartbeats carry the window to subscribers.
+func (t *Tracker) SetShedding(window time.Duration, reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.shed, t.shedWhy = window, why
+	t.shed, t.shedReason = window, reason
 }
 
-// Sheds is what Shed said.
-func (t *Tracker) Sheds() (window time.Duration, why string) {
+// ShedDelay returns the values last passed to SetShedding.
+func (t *Tracker) ShedDelay() (window time.Duration, reason string) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.shed, t.shedWhy
+	return t.shed, t.shedReason
 }
 
-// Behind returns for how long a version later than n has existed. The result is always positive.
-func (t *Tracker) Behind(service string, n slo.Number) time.Duration {
+// Lag returns for how long a version later than n has existed. The result is always positive.
+func (t *Tracker) Lag(service string, n slo.Number) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var since time.Duration
 	if svc := t.services[service]; svc != nil {
-		since, _ = svc.ledger.Since(n)
+		since, _ = svc.ledger.StaleSince(n)
 	}
 	return max(t.Now()-since, 1)
 }
 
-// Awaited returns how much longer a disconnected session counts as stale.
-func (t *Tracker) Awaited(service string, session uint64) time.Duration {
+// ExpectedWithin returns how much longer a disconnected session counts as stale.
+func (t *Tracker) ExpectedWithin(service string, session uint64) time.Duration {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.sessions[service].awaited(session, t.Now())
@@ -169,7 +168,7 @@ func (t *Tracker) Load() (sum slo.Load) {
 		l := load()
 		sum.Subscribers += l.Subscribers
 		sum.Stuck += l.Stuck
-		sum.Delay = max(sum.Delay, l.Delay)
+		sum.SendDelay = max(sum.SendDelay, l.SendDelay)
 	}
 	return sum
 }

@@ -36,7 +36,7 @@ func (t *Tracker) SessionCounts() map[string]int {
 }
 
 // DeferredUntil returns when all subscribers whose admission was deferred should have retried.
-func (t *Tracker) DeferredUntil() time.Time { return t.began.Add(t.deferrals.until()) }
+func (t *Tracker) DeferredUntil() time.Time { return t.startedAt.Add(t.deferrals.until()) }
 
 // Inherit starts waiting for the previous leader's sessions.
 func (t *Tracker) Inherit(population int, counts map[string]int) {
@@ -69,9 +69,9 @@ func (t *Tracker) joinWaveLocked(n int) *wave {
 func (t *Tracker) expireLocked() {
 	now, absent := t.Now(), 0
 	for name, x := range t.sessions {
-		for owes, n := range x.expire(now) {
+		for ledgerPos, n := range x.expire(now) {
 			if svc := t.services[name]; svc != nil {
-				svc.ledger.LeaveAll(owes, n)
+				svc.ledger.LeaveAll(ledgerPos, n)
 			}
 		}
 		if len(x.connections)+x.absent()+len(x.overdue)+x.inheritedOverdue == 0 {

@@ -81,7 +81,7 @@ func (svc *serviceState) tally() Tally {
 			for version, count := range s.relay.tally.Versions {
 				out.Versions[version] += count
 			}
-		} else if !s.applied.Zero() {
+		} else if !s.applied.IsZero() {
 			out.Versions[slo.NumberOf(s.applied)]++
 		}
 	}
@@ -102,7 +102,7 @@ func (t *Tracker) ApplyReports(reports map[*Subscription]Report) {
 	for s, r := range reports {
 		if svc := s.service; svc != nil {
 			before, missing := s.relay.tally, s.applySessionChanges(r, t.sessionsLocked(svc.name), w, now)
-			svc.ledger.Reached(before.reachedFunc(), r.reachedFunc(), max(0, before.Subscribers-r.Subscribers-missing), now)
+			svc.ledger.AcknowledgeTotals(before.reachedFunc(), r.reachedFunc(), max(0, before.Subscribers-r.Subscribers-missing), now)
 			svc.callers += r.Subscribers - before.Subscribers
 			s.relay.tally = r.Tally
 		}
@@ -117,7 +117,7 @@ func (s *Subscription) relayedAbsence(w *wave, now time.Duration) *absence {
 	}
 	a, tally := &absence{name: "at " + s.sub.Identity(), since: now, wave: w}, s.relay.tally
 	if v := tally.NewestFirst(); len(v) > 0 && tally.reached(slo.Number{}) == tally.Subscribers {
-		a.applied, a.owes = v[len(v)-1], v[len(v)-1]
+		a.applied, a.ledgerPos = v[len(v)-1], v[len(v)-1]
 	}
 	return a
 }
@@ -139,8 +139,8 @@ func (s *Subscription) applySessionChanges(r Report, x *sessions, w *wave, now t
 	for _, id := range r.Closed {
 		if connections[id] > 0 {
 			remove(id, nil)
-		} else if owes, awaited := x.forget(id, true); awaited { // closed while the relay was cut off
-			s.service.ledger.Leave(owes)
+		} else if ledgerPos, awaited := x.forget(id, true); awaited { // closed while the relay was cut off
+			s.service.ledger.Leave(ledgerPos)
 		}
 	}
 	for _, id := range r.Joined {

@@ -33,11 +33,11 @@ type sessions struct {
 
 // absence describes a missing session.
 type absence struct {
-	name    string     // for status output
-	applied slo.Number // the oldest view that it may be using
-	owes    slo.Number // the ledger expects acknowledgements of later views
-	since   time.Duration
-	wave    *wave
+	name      string     // for status output
+	applied   slo.Number // the oldest view that it may be using
+	ledgerPos slo.Number // the ledger expects acknowledgements of later views
+	since     time.Duration
+	wave      *wave
 }
 
 // maxAbsence is the longest time that a disconnected session counts as stale.
@@ -70,37 +70,37 @@ type wave struct {
 
 // connect records a connection. If the session was missing, it returns the session's position in
 // the ledger. Only a session with a cached view can be an inherited one.
-func (x *sessions) connect(id uint64, cached bool, now time.Duration) (owes slo.Number, returned bool) {
+func (x *sessions) connect(id uint64, cached bool, now time.Duration) (ledgerPos slo.Number, returned bool) {
 	x.connections[id]++
 	if x.connections[id] > 1 {
-		return owes, false
+		return ledgerPos, false
 	}
 	_, overdue := x.overdue[id]
 	overdue = overdue || cached && x.inheritedOverdue > 0
-	if owes, returned = x.forget(id, cached); returned || overdue && now < x.deferrals.until() {
+	if ledgerPos, returned = x.forget(id, cached); returned || overdue && now < x.deferrals.until() {
 		x.catchUpUntil = now + routing.Grace
 	}
-	return owes, returned
+	return ledgerPos, returned
 }
 
 // forget stops waiting for a session, and reports whether the ledger still awaited it.
-func (x *sessions) forget(id uint64, cached bool) (owes slo.Number, awaited bool) {
+func (x *sessions) forget(id uint64, cached bool) (ledgerPos slo.Number, awaited bool) {
 	if a, ok := x.missing[id]; ok {
 		delete(x.missing, id)
-		return a.owes, true
+		return a.ledgerPos, true
 	}
 	if _, ok := x.overdue[id]; ok {
 		delete(x.overdue, id)
-		return owes, false
+		return ledgerPos, false
 	}
 	if cached && x.inheritedOverdue > 0 {
 		x.inheritedOverdue--
 	}
 	if cached && x.inherited > 0 {
 		x.inherited--
-		return owes, true
+		return ledgerPos, true
 	}
-	return owes, false
+	return ledgerPos, false
 }
 
 // disconnect removes a connection, and reports whether the session is now missing. A nil absence
@@ -120,7 +120,7 @@ func (x *sessions) disconnect(id uint64, a *absence) bool {
 var anyVersion = slo.Number{Epoch: ^uint64(0)}
 
 // addStale adds the missing sessions that may be using a view older than n. x may be nil.
-func (x *sessions) addStale(p *routing.Pickers, n slo.Number, now time.Duration) {
+func (x *sessions) addStale(p *routing.StaleCallers, n slo.Number, now time.Duration) {
 	if x == nil {
 		return
 	}
@@ -128,7 +128,7 @@ func (x *sessions) addStale(p *routing.Pickers, n slo.Number, now time.Duration)
 	add := func(a absence, count int) {
 		if left := x.deadline(a) - now; left > 0 {
 			byName[a.name] += count
-			p.For = max(p.For, left)
+			p.Remaining = max(p.Remaining, left)
 		}
 	}
 	if count := x.inherited + x.inheritedOverdue; count > 0 {
@@ -147,7 +147,7 @@ func (x *sessions) addStale(p *routing.Pickers, n slo.Number, now time.Duration)
 }
 
 // disconnected returns all missing sessions. x may be nil.
-func (x *sessions) disconnected(now time.Duration) (p routing.Pickers) {
+func (x *sessions) disconnected(now time.Duration) (p routing.StaleCallers) {
 	x.addStale(&p, anyVersion, now)
 	return p
 }
@@ -170,7 +170,7 @@ func (x *sessions) expire(now time.Duration) map[slo.Number]int {
 	for id, a := range x.missing {
 		if now >= x.deadline(a) {
 			x.overdue[id] = a
-			expired[a.owes]++
+			expired[a.ledgerPos]++
 			delete(x.missing, id)
 		}
 	}

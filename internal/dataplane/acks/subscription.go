@@ -37,13 +37,13 @@ func (s *Subscriber) IsRelay() bool { return s.Role == RoleRelay }
 // Subscription is one subscriber's progress on one service. The output allocates it, must not copy
 // it, and must serialize the calls that use it.
 type Subscription struct {
-	sub      *Subscriber
-	service  *serviceState // nil unless joined
-	index    int32         // in service.subscriptions
-	reported bool          // at a relay: the leader has been sent this session
-	applied  view.Version
-	owes     slo.Number  // the ledger expects acknowledgements of later views
-	relay    *relayState // nil unless the subscriber is a joined relay
+	sub       *Subscriber
+	service   *serviceState // nil unless joined
+	index     int32         // in service.subscriptions
+	reported  bool          // at a relay: the leader has been sent this session
+	applied   view.Version
+	ledgerPos slo.Number  // the ledger expects acknowledgements of later views
+	relay     *relayState // nil unless the subscriber is a joined relay
 }
 
 // Applied returns the version that the subscriber is using, or zero if it has none.
@@ -63,7 +63,7 @@ func (t *Tracker) Join(s *Subscription, sub *Subscriber, service string, cached 
 	svc.subscriptions = append(svc.subscriptions, s)
 	svc.maxDelay = max(svc.maxDelay, sub.Delay)
 	if svc.newest != nil {
-		s.owes = slo.NumberOf(svc.newest.Version)
+		s.ledgerPos = slo.NumberOf(svc.newest.Version)
 	}
 	if sub.IsRelay() {
 		s.relay = &relayState{connections: map[uint64]int{}}
@@ -71,8 +71,8 @@ func (t *Tracker) Join(s *Subscription, sub *Subscriber, service string, cached 
 	}
 	svc.callers++
 	if !t.cfg.Relay && sub.Role != RoleGateway {
-		if owes, returned := t.sessionsLocked(service).connect(sub.Session, !cached.Zero(), t.Now()); returned {
-			s.owes = owes
+		if ledgerPos, returned := t.sessionsLocked(service).connect(sub.Session, !cached.IsZero(), t.Now()); returned {
+			s.ledgerPos = ledgerPos
 		}
 	}
 }
@@ -85,9 +85,9 @@ func (t *Tracker) Ack(s *Subscription, v view.Version) {
 	if svc := s.service; svc != nil {
 		svc.mu.Lock()
 		defer svc.mu.Unlock()
-		if n := slo.NumberOf(v); s.relay == nil && s.owes.Before(n) {
-			svc.ledger.Acknowledge(s.owes, n, 1, t.Now())
-			s.owes = n
+		if n := slo.NumberOf(v); s.relay == nil && s.ledgerPos.Before(n) {
+			svc.ledger.Acknowledge(s.ledgerPos, n, 1, t.Now())
+			s.ledgerPos = n
 		}
 	}
 	s.applied = v
@@ -107,7 +107,7 @@ func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 	} else {
 		svc.callers--
 		if missing := t.disconnectLocked(s, mayHaveView && s.sub.wave != nil); !missing {
-			svc.ledger.Leave(s.owes)
+			svc.ledger.Leave(s.ledgerPos)
 		}
 	}
 	last := len(svc.subscriptions) - 1
@@ -127,7 +127,7 @@ func (t *Tracker) disconnectLocked(s *Subscription, lost bool) bool {
 	case !t.cfg.Relay:
 		var a *absence
 		if lost {
-			a = &absence{name: "of " + sub.Identity(), applied: slo.NumberOf(s.applied), owes: s.owes, since: t.Now(), wave: sub.wave}
+			a = &absence{name: "of " + sub.Identity(), applied: slo.NumberOf(s.applied), ledgerPos: s.ledgerPos, since: t.Now(), wave: sub.wave}
 		}
 		return t.sessionsLocked(svc.name).disconnect(sub.Session, a)
 	case s.reported && lost:

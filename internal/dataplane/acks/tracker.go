@@ -1,5 +1,5 @@
 // Package acks tracks which version of each view every subscriber has acknowledged, whatever
-// protocol delivers the views. It determines who may still pick an instance, which delays planned
+// protocol delivers the views. It finds clients that may still pick an instance, which delays planned
 // stops, and it measures propagation. See docs/adr/0038.
 package acks
 
@@ -26,21 +26,21 @@ type Config struct {
 // call it while holding their own locks.
 type Tracker struct {
 	cfg       Config
-	began     time.Time
+	startedAt time.Time
 	deferrals deferrals
 
 	// Acknowledgements hold mu for reading, together with the service's lock, so that services do
 	// not contend with each other. All other changes hold it for writing.
-	mu       sync.RWMutex
-	services map[string]*serviceState
-	sessions map[string]*sessions // by service; empty at a relay
-	wave     *wave                // the latest one
-	rate     int                  // readmissions per admission.Window
-	jitter   time.Duration        // of reconnecting subscribers
-	past     [3]slo.Histogram     // latencies of forgotten services, by kind
-	outputs  []func() slo.Load
-	shed     time.Duration
-	shedWhy  string
+	mu         sync.RWMutex
+	services   map[string]*serviceState
+	sessions   map[string]*sessions // by service; empty at a relay
+	wave       *wave                // the latest one
+	rate       int                  // readmissions per admission.Window
+	jitter     time.Duration        // of reconnecting subscribers
+	past       [3]slo.Histogram     // latencies of forgotten services, by kind
+	outputs    []func() slo.Load
+	shed       time.Duration
+	shedReason string
 }
 
 type serviceState struct {
@@ -53,7 +53,7 @@ type serviceState struct {
 	closed, lost  []uint64      // at a relay: ended sessions that the leader does not know of yet
 
 	mu     sync.Mutex // guards ledger and the subscriptions' versions
-	ledger slo.Ledger
+	ledger slo.Tracker
 }
 
 // New attaches a Tracker to views. Call it before adding any output to views, so that the tracker
@@ -63,7 +63,7 @@ func New(views *viewwatch.Watch, cfg Config) *Tracker {
 		cfg.Clock = time.Now
 	}
 	t := &Tracker{
-		cfg: cfg, began: cfg.Clock(),
+		cfg: cfg, startedAt: cfg.Clock(),
 		services: map[string]*serviceState{}, sessions: map[string]*sessions{},
 	}
 	views.Attach(viewwatch.Consumer{Publish: t.publish, Forget: t.forget, End: t.end})
@@ -71,7 +71,7 @@ func New(views *viewwatch.Watch, cfg Config) *Tracker {
 }
 
 // Now returns the monotonic time since the tracker was created.
-func (t *Tracker) Now() time.Duration { return t.cfg.Clock().Sub(t.began) }
+func (t *Tracker) Now() time.Duration { return t.cfg.Clock().Sub(t.startedAt) }
 
 func (t *Tracker) publish(v *view.Service, kind viewdiff.ChangeKind) {
 	t.mu.Lock()
@@ -88,7 +88,7 @@ func (t *Tracker) forget(service string) {
 	defer t.mu.Unlock()
 	svc := t.serviceLocked(service)
 	svc.addLatency(&t.past)
-	svc.newest, svc.history, svc.ledger = nil, nil, slo.Ledger{}
+	svc.newest, svc.history, svc.ledger = nil, nil, slo.Tracker{}
 	if len(svc.subscriptions) == 0 {
 		delete(t.services, service)
 	}
@@ -105,7 +105,7 @@ func (t *Tracker) end() {
 	}
 	clear(t.services)
 	clear(t.sessions)
-	t.wave, t.shed, t.shedWhy = nil, 0, ""
+	t.wave, t.shed, t.shedReason = nil, 0, ""
 }
 
 func (t *Tracker) serviceLocked(name string) *serviceState {

@@ -1,8 +1,6 @@
-// Package admission is the rule by which subscribers are let in after many lost
-// their streams at once: at most 5% of the known population in any ten seconds,
-// or a configurable floor if that is greater, so that a small installation is back at
-// once. Who holds nothing, and gateways and hosts, go first. It is pure: the
-// time is passed in, and it knows nothing of streams. Read [Gate] first.
+// Package admission limits the rate at which subscribers reconnect after a mass disconnection. In any
+// ten seconds it admits 5% of the population or a configurable floor, whichever is greater. It does
+// no I/O, and callers supply the time.
 package admission
 
 import (
@@ -13,21 +11,20 @@ import (
 )
 
 const (
-	// Window is the time over which admissions are counted: any, not one that
-	// begins at a full ten seconds.
+	// Window is the sliding window over which admissions are counted.
 	Window = 10 * time.Second
 	// DefaultFloor is the floor that applies unless one is configured.
 	DefaultFloor = 500
 	// burst is how many subscribers a gate admits at once before it paces them.
 	burst = 50
-	// percent of the known population that a window admits.
+	// percent is the percentage of the population admitted per window.
 	percent = 5
-	// longest a refused one is told to stay away: a population that grew, or
-	// was taken for too small, is not kept out by a line that nobody stands in.
-	longest = 5 * time.Minute
-	// missed is how long after its time one that was refused is still expected:
-	// it adds its own jitter.
-	missed = 3 * time.Second
+	// maxRetryAfter caps retry delays, so that a schedule based on an underestimated population does
+	// not lock subscribers out.
+	maxRetryAfter = 5 * time.Minute
+	// retryGrace is how long past its retry time a subscriber is still expected, to allow for its
+	// jitter.
+	retryGrace = 3 * time.Second
 )
 
 // Floor is the minimum number of admissions per window in a region. Zero means DefaultFloor.
@@ -53,49 +50,45 @@ func TimeToAdmit(n, limit int) time.Duration {
 	return time.Duration(n) * Window / time.Duration(max(1, limit))
 }
 
-// Class says who goes first.
+// Class is a subscriber's admission priority.
 type Class int
 
-// The classes, in their order.
 const (
-	// First are gateways, hosts, relays, and callers without any view: these
-	// have nothing to route by.
-	First Class = iota
-	// Rest hold views: for them an hour more is only age.
-	Rest
+	// HighPriority is for gateways, hosts, relays and clients with no cached view.
+	HighPriority Class = iota
+	// LowPriority is for clients that can keep routing from cached views.
+	LowPriority
 )
 
-// classes in all.
-const classes = Rest + 1
+const numClasses = LowPriority + 1
 
-// Gate is one door. It admits at most its limit in any window, the first class
-// before the rest, and tells each that it refuses when to come back, so that
-// these come as fast as they can be admitted. A fifth of a window is the rest's
-// where the rest waits: who claims to hold nothing keeps nobody out for ever. It
-// is used by one goroutine at a time, with times of one monotonic clock that do
-// not fall.
+// Gate limits one server's admissions per window, and assigns rejected subscribers retry times that
+// match that rate. Up to a fifth of the limit is reserved for waiting LowPriority subscribers, so
+// that clients claiming an empty cache cannot starve them.
+//
+// It is not safe for concurrent use. All times must come from one monotonic clock.
 type Gate struct {
-	limit    int
-	all      []time.Duration          // admissions of the last window, in order
-	admitted [classes][]time.Duration // the same, by class
-	expected [classes][]time.Duration // when those who were refused are to be back
-	line     [classes]time.Duration   // when the next one who is refused is to be back
+	limit     int
+	all       []time.Duration             // admissions of the last window, in order
+	admitted  [numClasses][]time.Duration // the same, by class
+	expected  [numClasses][]time.Duration // retry times assigned to rejected subscribers
+	nextRetry [numClasses]time.Duration   // the next retry time to assign
 }
 
-// New makes a gate that admits so many in a window.
+// New returns a Gate that admits limit subscribers per window.
 func New(limit int) *Gate { return &Gate{limit: max(1, limit)} }
 
-// SetLimit changes how many are admitted in a window, from now on.
+// SetLimit changes the number of admissions per window.
 func (g *Gate) SetLimit(limit int) { g.limit = max(1, limit) }
 
-// Limit is how many are admitted in a window.
+// Limit returns the number of admissions per window.
 func (g *Gate) Limit() int { return g.limit }
 
-// Ask admits one, or says after how long it is to ask again at the earliest.
-func (g *Gate) Ask(now time.Duration, c Class) (admitted bool, retry time.Duration) {
-	g.forget(now)
-	if g.free(c) > now {
-		return false, g.book(now, c)
+// Admit admits one subscriber, or returns how long it must wait before retrying.
+func (g *Gate) Admit(now time.Duration, c Class) (admitted bool, retry time.Duration) {
+	g.prune(now)
+	if g.nextFree(c) > now {
+		return false, g.scheduleRetry(now, c)
 	}
 	g.all = append(g.all, now)
 	g.admitted[c] = append(g.admitted[c], now)
@@ -105,18 +98,17 @@ func (g *Gate) Ask(now time.Duration, c Class) (admitted bool, retry time.Durati
 	return true, 0
 }
 
-// forget drops what counts no more.
-func (g *Gate) forget(now time.Duration) {
-	g.all = drop(g.all, now-Window)
-	for c := range classes {
-		g.admitted[c] = drop(g.admitted[c], now-Window)
-		g.expected[c] = drop(g.expected[c], now-missed)
+// prune discards expired admissions and retry times.
+func (g *Gate) prune(now time.Duration) {
+	g.all = dropThrough(g.all, now-Window)
+	for c := range numClasses {
+		g.admitted[c] = dropThrough(g.admitted[c], now-Window)
+		g.expected[c] = dropThrough(g.expected[c], now-retryGrace)
 	}
 }
 
-// drop leaves out what is no later than at, and keeps no room where nothing is
-// left.
-func drop(times []time.Duration, at time.Duration) []time.Duration {
+// dropThrough removes the times up to and including at. If none remain, it releases the slice.
+func dropThrough(times []time.Duration, at time.Duration) []time.Duration {
 	n := sort.Search(len(times), func(i int) bool { return times[i] > at })
 	if n > 0 && n == len(times) {
 		return nil
@@ -124,41 +116,40 @@ func drop(times []time.Duration, at time.Duration) []time.Duration {
 	return times[n:]
 }
 
-// free is when one more of the class can be admitted; what is over needs no
-// waiting. The rest is spread over the window, so that the first class finds
-// room soon whenever it comes.
-func (g *Gate) free(c Class) time.Duration {
-	at := after(g.all, g.limit, Window)
-	rest := max(1, g.limit/5)
-	if c == First {
-		return max(at, after(g.admitted[First], max(1, g.limit-min(rest, len(g.expected[Rest]))), Window))
+// nextFree returns when class c can next be admitted, which may be in the past. Low-priority
+// admissions are paced across the window, so that high-priority subscribers never wait long.
+func (g *Gate) nextFree(c Class) time.Duration {
+	at := belowLimitAt(g.all, g.limit, Window)
+	reserved := max(1, g.limit/5)
+	if c == HighPriority {
+		return max(at, belowLimitAt(g.admitted[HighPriority], max(1, g.limit-min(reserved, len(g.expected[LowPriority]))), Window))
 	}
-	room := g.limit - len(g.admitted[First]) - len(g.expected[First])
-	return max(at, after(g.admitted[Rest], max(rest, room), Window), after(g.admitted[Rest], g.pace(), Window/10))
+	available := g.limit - len(g.admitted[HighPriority]) - len(g.expected[HighPriority])
+	return max(at, belowLimitAt(g.admitted[LowPriority], max(reserved, available), Window), belowLimitAt(g.admitted[LowPriority], g.pace(), Window/10))
 }
 
-// after is when fewer than most of the times are within the span before.
-func after(times []time.Duration, most int, span time.Duration) time.Duration {
-	if len(times) < most {
+// belowLimitAt returns when the trailing span will contain fewer than limit of the times.
+func belowLimitAt(times []time.Duration, limit int, span time.Duration) time.Duration {
+	if len(times) < limit {
 		return 0
 	}
-	return times[len(times)-most] + span
+	return times[len(times)-limit] + span
 }
 
-// pace is how many of the rest a tenth of a window admits: a tenth of the
-// limit and a little more, since jitter does not come evenly.
+// pace returns the low-priority admissions allowed per tenth of a window, with headroom for uneven
+// jitter.
 func (g *Gate) pace() int { return max(min(burst, g.limit), g.limit/10+g.limit/50) }
 
-// book gives one that is refused its place in the line of its class.
-func (g *Gate) book(now time.Duration, c Class) time.Duration {
-	at := max(g.free(c), g.line[c])
-	if c == Rest {
-		at = max(at, min(g.line[First], now+Window))
+// scheduleRetry assigns the class's next retry time and returns the delay until then.
+func (g *Gate) scheduleRetry(now time.Duration, c Class) time.Duration {
+	at := max(g.nextFree(c), g.nextRetry[c])
+	if c == LowPriority {
+		at = max(at, min(g.nextRetry[HighPriority], now+Window))
 	}
-	if at > now+longest {
-		return longest
+	if at > now+maxRetryAfter {
+		return maxRetryAfter
 	}
-	g.line[c] = at + Window/time.Duration(g.limit)
+	g.nextRetry[c] = at + Window/time.Duration(g.limit)
 	i, _ := slices.BinarySearch(g.expected[c], at)
 	g.expected[c] = slices.Insert(g.expected[c], i, at)
 	return at - now

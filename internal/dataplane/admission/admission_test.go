@@ -33,11 +33,11 @@ func TestARegionAdmitsFivePercentAndNeverFewerThanFifty(t *testing.T) {
 func TestASmallInstallationIsBackAtOnce(t *testing.T) {
 	g := admission.New(admission.Floor(50).Share(3, 1))
 	for i := range 50 {
-		if ok, retry := g.Ask(time.Second, admission.Rest); !ok {
+		if ok, retry := g.Admit(time.Second, admission.LowPriority); !ok {
 			t.Fatalf("subscriber %d is told to wait %s", i, retry)
 		}
 	}
-	if ok, retry := g.Ask(time.Second, admission.Rest); ok || retry <= 0 || retry > admission.Window {
+	if ok, retry := g.Admit(time.Second, admission.LowPriority); ok || retry <= 0 || retry > admission.Window {
 		t.Errorf("the 51st: %v, %s", ok, retry)
 	}
 }
@@ -46,11 +46,11 @@ func TestWhoHoldsNothingGoesFirst(t *testing.T) {
 	g := admission.New(1000)
 	now := time.Minute
 	for range 5000 { // all who hold views come first
-		g.Ask(now, admission.Rest)
+		g.Admit(now, admission.LowPriority)
 	}
 	waited := time.Duration(0)
 	for i := range 500 {
-		ok, retry := g.Ask(now, admission.First)
+		ok, retry := g.Admit(now, admission.HighPriority)
 		if !ok {
 			waited = max(waited, retry)
 		}
@@ -67,11 +67,11 @@ func TestWhoClaimsToHoldNothingKeepsNobodyOutForEver(t *testing.T) {
 	g := admission.New(100)
 	in, due := 0, time.Duration(0)
 	for now := time.Duration(0); now < time.Minute; now += time.Millisecond {
-		g.Ask(now, admission.First) // a thousand times a second
+		g.Admit(now, admission.HighPriority) // a thousand times a second
 		if now < due {
 			continue
 		}
-		ok, retry := g.Ask(now, admission.Rest)
+		ok, retry := g.Admit(now, admission.LowPriority)
 		if due = now + retry; ok {
 			in++
 		}
@@ -95,7 +95,7 @@ func storm(t *testing.T, population, limit int, jitter func() time.Duration) (mo
 	var at []time.Duration
 	for len(q) > 0 {
 		a := q[0]
-		ok, retry := g.Ask(a.at, admission.Rest)
+		ok, retry := g.Admit(a.at, admission.LowPriority)
 		if ok {
 			at = append(at, a.at)
 			heap.Pop(&q)
@@ -162,7 +162,7 @@ func TestNeverMoreThanTheLimitInAnyWindow(t *testing.T) {
 		for range rapid.IntRange(1, 300).Draw(t, "asked") {
 			now += time.Duration(rapid.IntRange(0, 2000).Draw(t, "ms")) * time.Millisecond
 			c := admission.Class(rapid.IntRange(0, 1).Draw(t, "class"))
-			ok, retry := g.Ask(now, c)
+			ok, retry := g.Admit(now, c)
 			if ok != (retry == 0) || retry < 0 || retry > 5*time.Minute {
 				t.Fatalf("admitted %v and told to wait %s", ok, retry)
 			}
@@ -181,15 +181,15 @@ func TestNeverMoreThanTheLimitInAnyWindow(t *testing.T) {
 func TestALimitThatFallsIsKeptFromThenOn(t *testing.T) {
 	g := admission.New(100)
 	for range 100 {
-		g.Ask(0, admission.First)
+		g.Admit(0, admission.HighPriority)
 	}
 	g.SetLimit(10)
-	if ok, retry := g.Ask(5*time.Second, admission.First); ok || retry < 5*time.Second {
+	if ok, retry := g.Admit(5*time.Second, admission.HighPriority); ok || retry < 5*time.Second {
 		t.Errorf("within the window: %v, %s", ok, retry)
 	}
 	in := 0
 	for range 100 {
-		if ok, _ := g.Ask(11*time.Second, admission.First); ok {
+		if ok, _ := g.Admit(11*time.Second, admission.HighPriority); ok {
 			in++
 		}
 	}
@@ -200,25 +200,25 @@ func TestALimitThatFallsIsKeptFromThenOn(t *testing.T) {
 
 func TestThePopulationIsTheMostOfTheLastHourAndIsRememberedOverARestart(t *testing.T) {
 	var p admission.Population
-	p.See(0, 500)
-	p.See(59*time.Minute, 20)
-	p.See(61*time.Minute, 20)
-	if p.Known() != 500 {
-		t.Errorf("after an hour: %d", p.Known())
+	p.Observe(0, 500)
+	p.Observe(59*time.Minute, 20)
+	p.Observe(61*time.Minute, 20)
+	if p.Size() != 500 {
+		t.Errorf("after an hour: %d", p.Size())
 	}
-	p.See(119*time.Minute, 30)
-	p.See(125*time.Minute, 10)
-	if p.Known() != 30 {
-		t.Errorf("after two hours: %d", p.Known())
+	p.Observe(119*time.Minute, 30)
+	p.Observe(125*time.Minute, 10)
+	if p.Size() != 30 {
+		t.Errorf("after two hours: %d", p.Size())
 	}
-	p = admission.Remembered(60_000, time.Second)
-	p.See(time.Minute, 3)
-	if p.Known() != 60_000 {
-		t.Errorf("after a restart: %d", p.Known())
+	p = admission.RestorePopulation(60_000, time.Second)
+	p.Observe(time.Minute, 3)
+	if p.Size() != 60_000 {
+		t.Errorf("after a restart: %d", p.Size())
 	}
-	p.See(5*time.Hour, 3)
-	if p.Known() != 3 {
-		t.Errorf("when nobody came back: %d", p.Known())
+	p.Observe(5*time.Hour, 3)
+	if p.Size() != 3 {
+		t.Errorf("when nobody came back: %d", p.Size())
 	}
 }
 

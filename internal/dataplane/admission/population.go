@@ -2,32 +2,30 @@ package admission
 
 import "time"
 
-// Population is how many subscribers there are known to be: the most that were
-// connected within the last hour or two, whoever is connected now. It is what
-// is remembered over a restart.
+// Population estimates the number of subscribers as the peak over the last one to two hours.
 type Population struct {
-	began        time.Duration // of the present hour
-	this, before int           // the most of this hour, and of the one before
+	periodStart        time.Duration
+	peak, previousPeak int
 }
 
-// term is for how long, at least, the most that were connected counts.
-const term = time.Hour
+// peakPeriod is the minimum time for which a peak counts.
+const peakPeriod = time.Hour
 
-// Remembered is a population that was known before a restart.
-func Remembered(known int, now time.Duration) Population {
-	return Population{began: now, this: max(0, known)}
+// RestorePopulation returns a Population with a size that was persisted before a restart.
+func RestorePopulation(size int, now time.Duration) Population {
+	return Population{periodStart: now, peak: max(0, size)}
 }
 
-// See takes in how many are connected.
-func (p *Population) See(now time.Duration, connected int) {
-	switch past := now - p.began; {
-	case past >= 2*term:
-		p.began, p.this, p.before = now, 0, 0
-	case past >= term:
-		p.began, p.this, p.before = now, 0, p.this
+// Observe records the current number of connected subscribers.
+func (p *Population) Observe(now time.Duration, connected int) {
+	switch past := now - p.periodStart; {
+	case past >= 2*peakPeriod:
+		p.periodStart, p.peak, p.previousPeak = now, 0, 0
+	case past >= peakPeriod:
+		p.periodStart, p.peak, p.previousPeak = now, 0, p.peak
 	}
-	p.this = max(p.this, connected)
+	p.peak = max(p.peak, connected)
 }
 
-// Known is how many there are.
-func (p *Population) Known() int { return max(p.this, p.before) }
+// Size returns the estimated number of subscribers.
+func (p *Population) Size() int { return max(p.peak, p.previousPeak) }

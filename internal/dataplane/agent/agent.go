@@ -1,9 +1,7 @@
-// Package agent is a resolver as a daemon, for programs of any language: it
-// holds views, picks by them and takes in what became of requests, by a local
-// API on a UNIX socket and on a loopback port. Who asks is known by the user of
-// its process or by a token, and is refused what a service's policy forbids. It
-// never waits for the plane but where it is asked to, and knows no other rule of
-// picking than package resolver's. Read [Config] first, then [Agent.Handler].
+// Package agent exposes a resolver to local programs in any language, over a Unix socket or a
+// loopback port. It identifies each workload by user ID or bearer token and enforces the services'
+// caller policies. Requests are served from cached views, and wait for the control plane only if they
+// ask to.
 package agent
 
 import (
@@ -22,22 +20,21 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// Config of an agent. Resolver, Role and Name are required.
+// Config configures an Agent. Resolver, Role and Name are required.
 type Config struct {
 	Resolver *resolver.Resolver
-	// Role and Name are those of the agent's identity.
+	// Role and Name identify the agent in caller policies.
 	Role, Name string
-	// Identity says it in full; nil says nothing.
+	// Identity, if set, returns the agent's SPIFFE ID for status output.
 	Identity func() string
-	// Workloads are known by the user of their process; nil takes every local
-	// user for a workload uid-N. :: user id → workload
+	// Workloads maps user IDs to workload names on the Unix socket. If it is nil, every user is
+	// accepted as "uid-N".
 	Workloads map[uint32]string
-	// Tokens of the loopback port. :: token → workload
+	// Tokens maps bearer tokens to workload names on the loopback port.
 	Tokens map[string]string
-	// AtOnce is how many requests of one workload are answered at a time; more are
-	// refused. Zero means 256.
-	AtOnce int
-	// Metrics registry; nil registers nowhere.
+	// MaxConcurrent limits concurrent requests per workload. The default is 256.
+	MaxConcurrent int
+	// Metrics, if set, receives the agent's metrics.
 	Metrics *prometheus.Registry
 	// Now must be monotonic; nil means time.Now.
 	Now func() time.Time
@@ -46,27 +43,27 @@ type Config struct {
 }
 
 const (
-	// mostWait is for how long a request may ask to wait for a first view.
-	mostWait = time.Second
-	// mostBare services are subscribed to of which there is no view yet: names
-	// that nobody serves do not pile up.
-	mostBare = 200
+	// maxWait limits how long a request can wait for a service's first view.
+	maxWait = time.Second
+	// maxUnresolved limits subscriptions without a view, so that unknown service names do not
+	// accumulate.
+	maxUnresolved = 200
 )
 
 // Agent serves the local API.
 type Agent struct {
 	cfg     Config
-	picks   *picks
+	picks   *pickTable
 	metrics metrics
-	bound   bound
+	limiter limiter
 
-	mu      sync.Mutex
-	wanted  map[string]bool // :: service → subscribed to
-	bare    []string        // of these those without a view, the oldest first
-	refused uint64
+	mu         sync.Mutex
+	subscribed map[string]bool // keyed by service
+	unresolved []string        // subscriptions without a view, oldest first
+	denied     uint64
 }
 
-// New makes an agent. It subscribes to what an earlier run had views of.
+// New returns an Agent that is subscribed to the services persisted by an earlier run.
 func New(cfg Config) (*Agent, error) {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -75,127 +72,126 @@ func New(cfg Config) (*Agent, error) {
 	if cfg.Identity == nil {
 		cfg.Identity = func() string { return "" }
 	}
-	a := &Agent{cfg: cfg, wanted: map[string]bool{}, bound: bound{most: cmp.Or(cfg.AtOnce, defaultAtOnce), at: map[string]int{}}}
-	a.picks = newPicks(cfg.Now)
+	a := &Agent{cfg: cfg, subscribed: map[string]bool{}, limiter: limiter{limit: cmp.Or(cfg.MaxConcurrent, defaultMaxConcurrent), active: map[string]int{}}}
+	a.picks = newPickTable(cfg.Now)
 	a.metrics = newMetrics(a, cfg.Metrics)
-	before := cfg.Resolver.OnDisk()
+	before := cfg.Resolver.PersistedServices()
 	for _, s := range before {
-		a.wanted[s] = true
+		a.subscribed[s] = true
 	}
 	return a, cfg.Resolver.Subscribe(before...)
 }
 
-// Run gives up picks that nobody tells the end of, until ctx ends.
+// Run expires unreported picks until ctx is done.
 func (a *Agent) Run(ctx context.Context) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
-		select { // a second is over, or the end
+		select {
 		case <-tick.C:
 			a.picks.expire()
 		case <-ctx.Done():
-			a.picks.giveUp()
+			a.picks.dropAll()
 			return nil
 		}
 	}
 }
 
-// want subscribes to a service that is asked for the first time.
-func (a *Agent) want(name string) error {
+// subscribe subscribes to a service on first use.
+func (a *Agent) subscribe(name string) error {
 	if err := naming.CheckServiceName(name); err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.wanted[name] {
+	if a.subscribed[name] {
 		return nil
 	}
 	if err := a.cfg.Resolver.Subscribe(name); err != nil {
-		return errcode.New(errcode.Exhausted, "", "cannot hold another view: %w", err)
+		return errcode.New(errcode.Exhausted, "", "the agent cannot add a subscription: %w", err)
 	}
-	a.wanted[name] = true
-	a.bare = append(a.bare, name)
-	if len(a.bare) > mostBare {
-		a.forgetLocked()
+	a.subscribed[name] = true
+	a.unresolved = append(a.unresolved, name)
+	if len(a.unresolved) > maxUnresolved {
+		a.pruneUnresolvedLocked()
 	}
 	return nil
 }
 
-// forgetLocked drops the oldest that never got a view.
-func (a *Agent) forgetLocked() {
-	bare := a.bare[:0]
-	for _, name := range a.bare {
+// pruneUnresolvedLocked drops the oldest unresolved subscriptions beyond maxUnresolved.
+func (a *Agent) pruneUnresolvedLocked() {
+	unresolved := a.unresolved[:0]
+	for _, name := range a.unresolved {
 		if _, err := a.cfg.Resolver.Resolve(name); errors.Is(err, resolver.ErrNoView) {
-			bare = append(bare, name)
+			unresolved = append(unresolved, name)
 		}
 	}
-	for ; len(bare) > mostBare; bare = bare[1:] {
-		delete(a.wanted, bare[0])
-		a.cfg.Resolver.Unsubscribe(bare[0])
+	for ; len(unresolved) > maxUnresolved; unresolved = unresolved[1:] {
+		delete(a.subscribed, unresolved[0])
+		a.cfg.Resolver.Unsubscribe(unresolved[0])
 	}
-	a.bare = bare
+	a.unresolved = unresolved
 }
 
-// resolve is the view of a service for a workload; wait is for how long a first
-// one is waited for, zero not at all.
+// resolve returns a service's view if the workload may call it, waiting up to wait for a first view.
 func (a *Agent) resolve(ctx context.Context, workload, name string, wait time.Duration) (resolver.Resolution, error) {
-	if err := a.want(name); err != nil {
+	if err := a.subscribe(name); err != nil {
 		return resolver.Resolution{}, err
 	}
 	r, err := a.cfg.Resolver.Resolve(name)
 	if err != nil && wait > 0 {
-		ctx, cancel := context.WithTimeout(ctx, min(wait, mostWait))
-		_ = a.cfg.Resolver.Await(ctx, name) // what came is seen below
+		ctx, cancel := context.WithTimeout(ctx, min(wait, maxWait))
+		_ = a.cfg.Resolver.Await(ctx, name) // Resolve reports a missing view
 		cancel()
 		r, err = a.cfg.Resolver.Resolve(name)
 	}
 	if err != nil {
-		return r, a.viewless(name, err)
+		return r, a.noViewError(name, err)
 	}
 	switch {
-	case r.Refused != "" && !r.Crowded:
-		err = a.barred(name, r.Refused)
+	case r.RejectReason != "" && !r.LimitExceeded:
+		err = a.deniedError(name, r.RejectReason)
 	case r.View != nil:
-		err = a.may(workload, name, r.View.Callers)
+		err = a.authorize(workload, name, r.View.Callers)
 	}
 	return r, err
 }
 
-// barred: by the service's policy the plane gives no newer view. What is held is
-// of before it was changed.
-func (a *Agent) barred(name, why string) error {
+// deniedError counts and returns a denial by the control plane. Any cached view predates the policy
+// change and must not be served.
+func (a *Agent) deniedError(name, reason string) error {
 	a.mu.Lock()
-	a.refused++
+	a.denied++
 	a.mu.Unlock()
-	return errcode.New(errcode.Forbidden, "", "the plane gives this agent no view of %s: %s", name, why)
+	return errcode.New(errcode.Forbidden, "", "the control plane denied this agent access to %s: %s", name, reason)
 }
 
-// may asks the one check, and counts what it refuses.
-func (a *Agent) may(workload, name string, allowed []string) error {
+// authorize checks the service's caller policy and counts denials.
+func (a *Agent) authorize(workload, name string, allowed []string) error {
 	err := authz.Check(authz.Caller{Role: a.cfg.Role, Name: a.cfg.Name, Workload: workload}, name, allowed)
 	if err == nil {
 		return nil
 	}
 	a.mu.Lock()
-	a.refused++
+	a.denied++
 	a.mu.Unlock()
 	return errcode.Wrap(errcode.Forbidden, "", err)
 }
 
-// viewless says why there is no view.
-func (a *Agent) viewless(name string, err error) error {
+// noViewError explains why a service has no view.
+func (a *Agent) noViewError(name string, err error) error {
 	s := a.cfg.Resolver.Status()
 	for _, v := range s.Services {
 		switch {
-		case v.Service != name || v.Refused == "":
-		case v.Crowded:
-			return errcode.New(errcode.Unavailable, "ask again: the agent does so, too", "no view of %s is held: %s", name, v.Refused)
+		case v.Service != name || v.RejectReason == "":
+		case v.LimitExceeded:
+			return errcode.New(errcode.Unavailable, "retry later; the agent resubscribes automatically", "no cached view of %s: %s", name, v.RejectReason)
 		default:
-			return a.barred(name, v.Refused)
+			return a.deniedError(name, v.RejectReason)
 		}
 	}
 	if !s.Connected {
-		return errcode.New(errcode.Unavailable, "ask again; `fairlead resolve "+name+"` asks control itself", "no view of %s is held, and the plane is not heard: %w", name, err)
+		return errcode.New(errcode.Unavailable, "retry, or run `fairlead resolve "+name+"` to query the control plane directly", "no cached view of %s, and the control plane is unreachable: %w", name, err)
 	}
-	return errcode.New(errcode.Unavailable, "ask again, or with wait: the first view comes within moments where there is such a service", "no view of %s is held yet: %w", name, err)
+	return errcode.New(errcode.Unavailable, "check the service name, then retry or set wait=1s", "no cached view of %s yet: %w", name, err)
 }

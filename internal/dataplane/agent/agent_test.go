@@ -35,14 +35,14 @@ type local struct {
 }
 
 // start runs an agent whose state is in dir, until end or the test's end.
-func start(t *testing.T, p *resolvertest.Plane, dir string, cfg agent.Config) *local {
+func start(t *testing.T, p *resolvertest.Server, dir string, cfg agent.Config) *local {
 	t.Helper()
 	return startBy(t, p.Config(dir), cfg)
 }
 
 func startBy(t *testing.T, rc resolver.Config, cfg agent.Config) *local {
 	t.Helper()
-	rc.FirstView = -1
+	rc.InitialFetchTimeout = -1
 	r, err := resolver.Open(t.Context(), rc)
 	if err != nil {
 		t.Fatal(err)
@@ -61,8 +61,8 @@ func startBy(t *testing.T, rc resolver.Config, cfg agent.Config) *local {
 	if err != nil {
 		t.Fatal(err)
 	}
-	byUser := &http.Server{Handler: a.OnSocket(), ConnContext: a.SocketContext}
-	byToken := &http.Server{Handler: a.OnPort()}
+	byUser := &http.Server{Handler: a.SocketHandler(), ConnContext: a.SocketContext}
+	byToken := &http.Server{Handler: a.TokenHandler()}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 3)
 	go func() { ended <- byUser.Serve(unix) }()
@@ -249,7 +249,7 @@ func TestACallerOfAnAgentCannotResolvePickOrReportWhatThePolicyForbids(t *testin
 		}
 	}
 	a := l.ask(l.port, http.MethodPost, "http://"+l.address+"/v1/outcomes", "token-of-the-job", `{"outcomes":[{"pick":"`+pick+`","outcome":"failed"}]}`)
-	if a.text("taken") != "0" || a.text("discarded") != "1" {
+	if a.text("accepted") != "0" || a.text("discarded") != "1" {
 		t.Errorf("a report by one who is not allowed: %v", a)
 	}
 	if s := l.get("/v1/status"); s.text("refused") == "0" {
@@ -286,12 +286,12 @@ func TestOutcomesReachThePlaneAndThoseOfAnothersPicksDoNot(t *testing.T) {
 	p.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:9"))
 	l := start(t, p, t.TempDir(), agent.Config{Tokens: map[string]string{"token-of-the-web": "web"}})
 	l.waits("/v1/resolve/payments")
-	mine, theirs := l.get("/v1/pick/payments").text("pick"), l.by("token-of-the-web", "/v1/pick/payments").text("pick")
-	a := l.tell(`{"pick":"` + mine + `","outcome":"good","bytes":"100","latency":"0.008s","busy":"2s"},{"pick":"` + theirs + `","outcome":"failed"},{"pick":"x","outcome":"failed"}`)
-	if a.text("taken") != "1" || a.text("discarded") != "2" {
+	owned, theirs := l.get("/v1/pick/payments").text("pick"), l.by("token-of-the-web", "/v1/pick/payments").text("pick")
+	a := l.tell(`{"pick":"` + owned + `","outcome":"good","bytes":"100","latency":"0.008s","busy":"2s"},{"pick":"` + theirs + `","outcome":"failed"},{"pick":"x","outcome":"failed"}`)
+	if a.text("accepted") != "1" || a.text("discarded") != "2" {
 		t.Errorf("told: %v", a)
 	}
-	if a := l.tell(`{"pick":"` + mine + `","outcome":"failed"}`); a.text("discarded") != "1" {
+	if a := l.tell(`{"pick":"` + owned + `","outcome":"failed"}`); a.text("discarded") != "1" {
 		t.Errorf("told twice: %v", a)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -324,7 +324,7 @@ func TestWhatCannotBeMeantIsRefusedWithWhatToSay(t *testing.T) {
 	if a := l.tell(`{"pick":"` + pick + `","outcome":"good"},{"pick":"x","outcome":"fine"}`); a.status != http.StatusBadRequest || !strings.Contains(a.text("error"), `outcome 2 is "fine"`) {
 		t.Errorf("an outcome that there is not: %v", a)
 	}
-	if a := l.tell(`{"pick":"` + pick + `","outcome":"good"}`); a.text("taken") != "1" {
+	if a := l.tell(`{"pick":"` + pick + `","outcome":"good"}`); a.text("accepted") != "1" {
 		t.Errorf("a report that was refused took a part: %v", a)
 	}
 	if a := l.get("/v1/pick/payments?exclude=i1"); a.status != http.StatusServiceUnavailable || !strings.Contains(a.text("error"), "no endpoint is as asked for") {

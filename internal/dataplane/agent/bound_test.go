@@ -17,7 +17,7 @@ import (
 func TestOneWorkloadThatAsksTooMuchAtOnceIsRefusedAndCountedAndTheOthersAreAnswered(t *testing.T) {
 	p := resolvertest.New(t)
 	metrics := prometheus.NewRegistry()
-	l := start(t, p, t.TempDir(), agent.Config{AtOnce: 2, Metrics: metrics, Tokens: map[string]string{"token-of-the-web": "web", "token-of-the-job": "job"}})
+	l := start(t, p, t.TempDir(), agent.Config{MaxConcurrent: 2, Metrics: metrics, Tokens: map[string]string{"token-of-the-web": "web", "token-of-the-job": "job"}})
 	ctx, cancel := context.WithCancel(t.Context())
 	var greedy sync.WaitGroup
 	for range 2 { // who have a request each that waits for a view, again and again

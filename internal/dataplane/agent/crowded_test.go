@@ -28,7 +28,7 @@ func crowded(t *testing.T) (address string, full *atomic.Bool) {
 	full = &atomic.Bool{}
 	s := viewstream.New(viewstream.Config{
 		Peer: func(context.Context) (role, name string, err error) { return "agent", "m1", nil },
-		Has: func(string) error {
+		Reserve: func(string) error {
 			if full.Load() {
 				return errors.New("there is no room")
 			}
@@ -60,7 +60,7 @@ func crowded(t *testing.T) (address string, full *atomic.Bool) {
 
 func TestAnAgentThatAFullPlaneRefusesAnswersByTheViewThatItHolds(t *testing.T) {
 	address, full := crowded(t)
-	rc := resolver.Config{StateDir: t.TempDir(), Plane: []string{address}, Name: "m1", Dial: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}}
+	rc := resolver.Config{StateDir: t.TempDir(), Servers: []string{address}, Name: "m1", Dial: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())}}
 	before := startBy(t, rc, agent.Config{})
 	before.waits("/v1/pick/payments")
 	awaitKept(t, rc.StateDir)

@@ -10,32 +10,32 @@ type metrics struct {
 func newMetrics(a *Agent, r *prometheus.Registry) metrics {
 	m := metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_agent_requests_total", Help: "Requests of local programs, by what was asked and the code of the answer.",
-		}, []string{"what", "code"}),
+			Name: "fairlead_agent_requests_total", Help: "Requests to the local API, by method and result code.",
+		}, []string{"method", "code"}),
 		outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_agent_outcomes_total", Help: "Outcomes that local programs told: taken, or discarded because the pick is not known or not theirs.",
-		}, []string{"what"}),
+			Name: "fairlead_agent_outcomes_total", Help: "Outcomes reported by workloads: accepted, or discarded because the pick is unknown or belongs to another workload.",
+		}, []string{"result"}),
 	}
-	for _, what := range []string{"taken", "discarded"} {
-		m.outcomes.WithLabelValues(what)
+	for _, result := range []string{"accepted", "discarded"} {
+		m.outcomes.WithLabelValues(result)
 	}
 	if r == nil {
 		return m
 	}
 	r.MustRegister(m.requests, m.outcomes,
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "fairlead_agent_picks_open", Help: "Picks whose end was not told yet.",
+			Name: "fairlead_agent_picks_open", Help: "Picks whose outcome has not been reported yet.",
 		}, func() float64 { return float64(a.picks.len()) }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "fairlead_may_refused_total", Help: "Subscriptions and questions that the policy of a service does not allow the caller, by what was asked.",
-			ConstLabels: prometheus.Labels{"what": "query"},
+			Name: "fairlead_authz_denied_total", Help: "Requests denied by a service's caller policy.",
+			ConstLabels: prometheus.Labels{"operation": "query"},
 		}, func() float64 {
 			a.mu.Lock()
 			defer a.mu.Unlock()
-			return float64(a.refused)
+			return float64(a.denied)
 		}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "fairlead_agent_age_seconds", Help: "How long ago the plane was heard; before it ever was, how old the newest view on disk is.",
+			Name: "fairlead_agent_age_seconds", Help: "Seconds since the last message from the control plane or, before the first, since the newest view was persisted.",
 		}, func() float64 { return a.cfg.Resolver.Status().Age.Seconds() }))
 	return m
 }

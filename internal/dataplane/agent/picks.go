@@ -11,21 +11,20 @@ import (
 )
 
 const (
-	// mostPicks are open at once; the oldest of the workload that has most of
-	// them gives way.
-	mostPicks = 20_000
-	// pickFor is how long a pick counts as in flight when nobody tells its end.
-	pickFor = 2 * time.Minute
+	// maxOpenPicks limits unreported picks. Beyond it, the workload with the most loses its oldest.
+	maxOpenPicks = 20_000
+	// pickTTL is how long an unreported pick counts as in flight.
+	pickTTL = 2 * time.Minute
 )
 
-// picks are those whose end was not told yet. A name of a pick cannot be
-// guessed, and is its workload's alone.
-type picks struct {
+// pickTable tracks picks that await an outcome. Each has an unguessable ID that only its workload can
+// use.
+type pickTable struct {
 	now func() time.Time
 
-	mu   sync.Mutex
-	open map[string]*list.Element // :: name → *openPick, in its workload's list
-	of   map[string]*list.List    // :: workload → its own, the oldest first
+	mu         sync.Mutex
+	open       map[string]*list.Element // keyed by pick ID; elements hold *openPick
+	byWorkload map[string]*list.List    // oldest first
 }
 
 type openPick struct {
@@ -34,37 +33,38 @@ type openPick struct {
 	since                   time.Time
 }
 
-func newPicks(now func() time.Time) *picks {
-	return &picks{now: now, open: map[string]*list.Element{}, of: map[string]*list.List{}}
+func newPickTable(now func() time.Time) *pickTable {
+	return &pickTable{now: now, open: map[string]*list.Element{}, byWorkload: map[string]*list.List{}}
 }
 
-// add names a pick.
-func (p *picks) add(workload, service string, pick resolver.Pick) string {
+// add stores a pick and returns its ID.
+func (p *pickTable) add(workload, service string, pick resolver.Pick) string {
 	name := rand.Text()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.of[workload] == nil {
-		p.of[workload] = list.New()
+	if p.byWorkload[workload] == nil {
+		p.byWorkload[workload] = list.New()
 	}
-	p.open[name] = p.of[workload].PushBack(&openPick{name: name, workload: workload, service: service, pick: pick, since: p.now()})
-	if len(p.open) > mostPicks {
-		p.dropLocked(p.mostLocked().Front())
+	p.open[name] = p.byWorkload[workload].PushBack(&openPick{name: name, workload: workload, service: service, pick: pick, since: p.now()})
+	if len(p.open) > maxOpenPicks {
+		p.dropLocked(p.longestLocked().Front())
 	}
 	return name
 }
 
-// mostLocked is the longest list: one who never tells costs others nothing.
-func (p *picks) mostLocked() (most *list.List) {
-	for _, l := range p.of {
-		if most == nil || l.Len() > most.Len() {
-			most = l
+// longestLocked returns the longest list, so that a workload that never reports evicts only its own
+// picks.
+func (p *pickTable) longestLocked() (longest *list.List) {
+	for _, l := range p.byWorkload {
+		if longest == nil || l.Len() > longest.Len() {
+			longest = l
 		}
 	}
-	return most
+	return longest
 }
 
-// take ends a pick, if it is the workload's.
-func (p *picks) take(workload, name string) (*openPick, bool) {
+// take removes and returns a pick if it belongs to the workload.
+func (p *pickTable) take(workload, name string) (*openPick, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	e := p.open[name]
@@ -74,33 +74,33 @@ func (p *picks) take(workload, name string) (*openPick, bool) {
 	return p.removeLocked(e), true
 }
 
-func (p *picks) removeLocked(e *list.Element) *openPick {
+func (p *pickTable) removeLocked(e *list.Element) *openPick {
 	o := e.Value.(*openPick)
 	delete(p.open, o.name)
-	if p.of[o.workload].Remove(e); p.of[o.workload].Len() == 0 {
-		delete(p.of, o.workload)
+	if p.byWorkload[o.workload].Remove(e); p.byWorkload[o.workload].Len() == 0 {
+		delete(p.byWorkload, o.workload)
 	}
 	return o
 }
 
-// dropLocked says nothing of the endpoint.
-func (p *picks) dropLocked(e *list.Element) { p.removeLocked(e).pick.Done(resolver.Unknown) }
+// dropLocked finishes a pick without affecting the endpoint's health.
+func (p *pickTable) dropLocked(e *list.Element) { p.removeLocked(e).pick.Done(resolver.Unknown) }
 
-func (p *picks) expire() { p.dropOlder(pickFor) }
+func (p *pickTable) expire() { p.dropOlder(pickTTL) }
 
-func (p *picks) giveUp() { p.dropOlder(math.MinInt64) }
+func (p *pickTable) dropAll() { p.dropOlder(math.MinInt64) }
 
-func (p *picks) dropOlder(than time.Duration) {
+func (p *pickTable) dropOlder(maxAge time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, l := range p.of {
-		for e := l.Front(); e != nil && p.now().Sub(e.Value.(*openPick).since) > than; e = l.Front() {
+	for _, l := range p.byWorkload {
+		for e := l.Front(); e != nil && p.now().Sub(e.Value.(*openPick).since) > maxAge; e = l.Front() {
 			p.dropLocked(e)
 		}
 	}
 }
 
-func (p *picks) len() int {
+func (p *pickTable) len() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.open)

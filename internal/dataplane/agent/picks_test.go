@@ -9,9 +9,9 @@ import (
 
 func TestAPickWhoseEndNobodyTellsIsGivenUp(t *testing.T) {
 	now := time.Unix(0, 0)
-	p := newPicks(func() time.Time { return now })
+	p := newPickTable(func() time.Time { return now })
 	early := p.add("web", "payments", resolver.Pick{})
-	now = now.Add(pickFor)
+	now = now.Add(pickTTL)
 	late := p.add("web", "payments", resolver.Pick{})
 	now = now.Add(time.Second)
 	p.expire()
@@ -27,18 +27,18 @@ func TestAPickWhoseEndNobodyTellsIsGivenUp(t *testing.T) {
 }
 
 func TestAWorkloadThatNeverTellsTakesNoPicksFromOthers(t *testing.T) {
-	p := newPicks(time.Now)
+	p := newPickTable(time.Now)
 	first := p.add("web", "payments", resolver.Pick{})
-	for range mostPicks + 10 {
+	for range maxOpenPicks + 10 {
 		p.add("job", "payments", resolver.Pick{})
 	}
-	if p.len() != mostPicks {
+	if p.len() != maxOpenPicks {
 		t.Errorf("%d are open", p.len())
 	}
 	if _, ok := p.take("web", first); !ok {
 		t.Error("another's pick gave way")
 	}
-	if p.giveUp(); p.len() != 0 || len(p.of) != 0 {
-		t.Errorf("%d are left of %d workloads", p.len(), len(p.of))
+	if p.dropAll(); p.len() != 0 || len(p.byWorkload) != 0 {
+		t.Errorf("%d are left of %d workloads", p.len(), len(p.byWorkload))
 	}
 }

@@ -23,93 +23,91 @@ import (
 
 type workloadKey struct{}
 
-// workloadOf is who asks; empty is the agent itself.
-func workloadOf(ctx context.Context) string {
+// workloadFromContext returns the calling workload, or "" for the agent itself.
+func workloadFromContext(ctx context.Context) string {
 	w, _ := ctx.Value(workloadKey{}).(string)
 	return w
 }
 
-// known is what a connection shows of its other end.
-type known struct {
+// socketPeer is the result of authenticating a Unix socket connection.
+type socketPeer struct {
 	workload string
 	err      error
 }
 
-type knownKey struct{}
+type socketPeerKey struct{}
 
-// SocketContext is an http.Server's ConnContext on a UNIX socket: who dialled
-// is known by the user of its process.
+// SocketContext is an http.Server ConnContext function that identifies the workload by the peer's
+// user ID.
 func (a *Agent) SocketContext(ctx context.Context, c net.Conn) context.Context {
-	workload, err := a.userOf(c)
-	return context.WithValue(ctx, knownKey{}, known{workload, err})
+	workload, err := a.peerWorkload(c)
+	return context.WithValue(ctx, socketPeerKey{}, socketPeer{workload, err})
 }
 
-func (a *Agent) userOf(c net.Conn) (string, error) {
-	sc, ok := c.(interface{ NetConn() net.Conn }) // what watches a listener may stand before it
+func (a *Agent) peerWorkload(c net.Conn) (string, error) {
+	sc, ok := c.(interface{ NetConn() net.Conn }) // listeners may wrap the connection
 	for ok {
 		c = sc.NetConn()
 		sc, ok = c.(interface{ NetConn() net.Conn })
 	}
 	u, ok := c.(*net.UnixConn)
 	if !ok {
-		return "", errcode.New(errcode.Internal, "", "a %T is no UNIX socket", c)
+		return "", errcode.New(errcode.Internal, "", "connection of type %T is not a Unix socket", c)
 	}
 	raw, err := u.SyscallConn()
 	if err != nil {
-		return "", fmt.Errorf("cannot look at the socket: %w", err)
+		return "", fmt.Errorf("cannot access the socket: %w", err)
 	}
 	var cred *unix.Ucred
 	var cerr error
 	if err := raw.Control(func(fd uintptr) { cred, cerr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) }); err != nil || cerr != nil {
-		return "", fmt.Errorf("cannot tell who dialled the socket: %w", errors.Join(err, cerr))
+		return "", fmt.Errorf("cannot read the socket's peer credentials: %w", errors.Join(err, cerr))
 	}
 	if a.cfg.Workloads == nil {
 		return fmt.Sprintf("uid-%d", cred.Uid), nil
 	}
-	if w, is := a.cfg.Workloads[cred.Uid]; is {
+	if w, found := a.cfg.Workloads[cred.Uid]; found {
 		return w, nil
 	}
-	return "", errcode.New(errcode.Unauthenticated, fmt.Sprintf("start the agent with --workload NAME=%d too", cred.Uid), "user %d is no workload of this agent", cred.Uid)
+	return "", errcode.New(errcode.Unauthenticated, fmt.Sprintf("add --workload NAME=%d to the agent's flags", cred.Uid), "user %d is not mapped to a workload on this agent", cred.Uid)
 }
 
-// OnSocket serves the local API where [Agent.SocketContext] says who asks.
-func (a *Agent) OnSocket() http.Handler {
+// SocketHandler returns the API handler for a Unix socket. The server must use [Agent.SocketContext].
+func (a *Agent) SocketHandler() http.Handler {
 	return a.handler(func(r *http.Request) (string, error) {
-		k, ok := r.Context().Value(knownKey{}).(known)
+		k, ok := r.Context().Value(socketPeerKey{}).(socketPeer)
 		if !ok {
-			return "", errcode.New(errcode.Internal, "", "who asks is not known")
+			return "", errcode.New(errcode.Internal, "", "the connection has no peer credentials")
 		}
 		return k.workload, k.err
 	})
 }
 
-// OnPort serves it on a loopback port, where each request shows the token of
-// its workload.
-func (a *Agent) OnPort() http.Handler {
+// TokenHandler returns the API handler for a loopback port, which requires a bearer token.
+func (a *Agent) TokenHandler() http.Handler {
 	return a.handler(func(r *http.Request) (string, error) {
 		token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 		if !ok {
-			return "", errcode.New(errcode.Unauthenticated, "send `Authorization: Bearer TOKEN`, with the token of the workload", "no token was shown")
+			return "", errcode.New(errcode.Unauthenticated, "send the workload's token as `Authorization: Bearer TOKEN`", "missing bearer token")
 		}
-		shown, found, workload := sha256.Sum256([]byte(token)), false, ""
-		for t, w := range a.cfg.Tokens { // all of them, so that the time tells nothing
+		presented, found, workload := sha256.Sum256([]byte(token)), false, ""
+		for t, w := range a.cfg.Tokens { // compare every token to avoid a timing leak
 			sum := sha256.Sum256([]byte(t))
-			if subtle.ConstantTimeCompare(sum[:], shown[:]) == 1 {
+			if subtle.ConstantTimeCompare(sum[:], presented[:]) == 1 {
 				found, workload = true, w
 			}
 		}
 		if !found {
-			return "", errcode.New(errcode.Unauthenticated, "", "the token is of no workload of this agent")
+			return "", errcode.New(errcode.Unauthenticated, "", "the token does not match any workload on this agent")
 		}
 		return workload, nil
 	})
 }
 
-// handler serves the API: by Connect, gRPC and JSON under the names of its
-// methods, and by short paths for programs that know neither.
-func (a *Agent) handler(who func(*http.Request) (string, error)) http.Handler {
+// handler serves the API over Connect and gRPC, and as plain JSON under /v1/.
+func (a *Agent) handler(authenticate func(*http.Request) (string, error)) http.Handler {
 	mux := http.NewServeMux()
-	opts := []connect.HandlerOption{connect.WithInterceptors(faults{a}), connect.WithReadMaxBytes(8 << 20)}
+	opts := []connect.HandlerOption{connect.WithInterceptors(errorInterceptor{a}), connect.WithReadMaxBytes(8 << 20)}
 	mux.Handle(fairleadv1connect.NewAgentServiceHandler(a, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a, opts...))
 	mux.HandleFunc("GET /v1/resolve/{service}", a.getResolve)
@@ -117,34 +115,34 @@ func (a *Agent) handler(who func(*http.Request) (string, error)) http.Handler {
 	mux.HandleFunc("POST /v1/outcomes", a.postOutcomes)
 	mux.HandleFunc("GET /v1/status", a.getStatus)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		workload, err := who(r)
+		workload, err := authenticate(r)
 		if err != nil {
-			refuse(w, r, err)
+			writeError(w, r, err)
 			return
 		}
-		if err := a.bound.enter(workload); err != nil {
+		if err := a.limiter.acquire(workload); err != nil {
 			a.count("any", err)
-			refuse(w, r, err)
+			writeError(w, r, err)
 			return
 		}
-		defer a.bound.leave(workload)
+		defer a.limiter.release(workload)
 		mux.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), workloadKey{}, workload)))
 	})
 }
 
-// refuse answers in the protocol of the request.
-func refuse(w http.ResponseWriter, r *http.Request, err error) {
+// writeError writes err in the request's protocol.
+func writeError(w http.ResponseWriter, r *http.Request, err error) {
 	if writer := connect.NewErrorWriter(); !strings.HasPrefix(r.URL.Path, "/v1/") && writer.IsSupported(r) {
-		_ = writer.Write(w, r, errcode.ToConnect(err)) // who went away cannot be told
+		_ = writer.Write(w, r, errcode.ToConnect(err)) // the client may have disconnected
 		return
 	}
-	fail(w, err)
+	writeJSONError(w, err)
 }
 
-// faults gives every error its code on the wire, and counts answers.
-type faults struct{ a *Agent }
+// errorInterceptor converts errors to Connect codes and counts requests.
+type errorInterceptor struct{ a *Agent }
 
-func (f faults) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+func (f errorInterceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		resp, err := next(ctx, req)
 		procedure := req.Spec().Procedure
@@ -156,40 +154,40 @@ func (f faults) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	}
 }
 
-func (f faults) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+func (f errorInterceptor) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
 	return next
 }
 
-func (f faults) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+func (f errorInterceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return next
 }
 
-func (a *Agent) count(what string, err error) {
+func (a *Agent) count(method string, err error) {
 	code := "ok"
 	if err != nil {
 		code = string(errcode.CodeOf(err))
 	}
-	a.metrics.requests.WithLabelValues(what, code).Inc()
+	a.metrics.requests.WithLabelValues(method, code).Inc()
 }
 
-// reply answers a short path.
-func (a *Agent) reply(w http.ResponseWriter, what string, m proto.Message, err error) {
-	a.count(what, err)
+// reply counts a /v1/ request and writes its JSON response.
+func (a *Agent) reply(w http.ResponseWriter, method string, m proto.Message, err error) {
+	a.count(method, err)
 	if err != nil {
-		fail(w, err)
+		writeJSONError(w, err)
 		return
 	}
 	body, err := protojson.MarshalOptions{EmitUnpopulated: true}.Marshal(m)
 	if err != nil {
-		fail(w, err)
+		writeJSONError(w, err)
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_, _ = w.Write(append(body, '\n')) // who went away cannot be told
+	_, _ = w.Write(append(body, '\n')) // the client may have disconnected
 }
 
-// fail says what is wrong: {"code", "error", "hint"}.
-func fail(w http.ResponseWriter, err error) {
+// writeJSONError writes err as a JSON object with code, error and hint fields.
+func writeJSONError(w http.ResponseWriter, err error) {
 	code := errcode.CodeOf(err)
 	status, known := map[errcode.Code]int{
 		errcode.Invalid: http.StatusBadRequest, errcode.Unauthenticated: http.StatusUnauthorized, errcode.Forbidden: http.StatusForbidden,
@@ -210,16 +208,15 @@ func fail(w http.ResponseWriter, err error) {
 	_, _ = w.Write(append(body, '\n'))
 }
 
-// mostBody of a report, in bytes.
-const mostBody = 4 << 20
+const maxBodyBytes = 4 << 20
 
 func readAll(r *http.Request) ([]byte, error) {
-	body, err := io.ReadAll(io.LimitReader(r.Body, mostBody+1))
+	body, err := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes+1))
 	switch {
 	case err != nil:
-		return nil, errcode.New(errcode.Invalid, "", "the report cannot be read: %w", err)
-	case len(body) > mostBody:
-		return nil, errcode.New(errcode.Invalid, "send it in parts", "the report is longer than %d bytes", mostBody)
+		return nil, errcode.New(errcode.Invalid, "", "cannot read the report: %w", err)
+	case len(body) > maxBodyBytes:
+		return nil, errcode.New(errcode.Invalid, "split the report into smaller batches", "the report is longer than %d bytes", maxBodyBytes)
 	}
 	return body, nil
 }

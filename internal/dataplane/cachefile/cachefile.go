@@ -23,16 +23,16 @@ import (
 // Format describes a kind of file: the line "MAGIC VERSION sha256:HEX LENGTH", then the body.
 type Format struct {
 	Magic       string
-	Description string // it holds, for people
-	Version     int    // files of any other version are set aside
+	Description string // names the content in error messages
+	Version     int    // Load treats other versions as unreadable
 	// Marshal and Unmarshal encode the body. The default is JSON.
 	Marshal   func(any) ([]byte, error)
 	Unmarshal func(body []byte, into any) error
 }
 
-var errNewer = errors.New("the file was written by a newer program")
+var errNewer = errors.New("the file was written by a newer version of Fairlead")
 
-// Encode makes the content of a file.
+// Encode returns the file content for x.
 func (k Format) Encode(x any) ([]byte, error) {
 	marshal := json.Marshal
 	if k.Marshal != nil {
@@ -52,22 +52,22 @@ func (k Format) header(body []byte) string {
 	return fmt.Sprintf("%s %d sha256:%x %d", k.Magic, k.Version, sha256.Sum256(body), len(body))
 }
 
-// Decode reads what encode made. The error wraps errNewer for a format of a
-// newer program, and is of another kind for anything else that is no such file.
+// Decode verifies and decodes the output of Encode. For a newer format version, the error wraps
+// errNewer.
 func (k Format) Decode(b []byte, into any) error {
 	head, body, ok := bytes.Cut(b, []byte("\n"))
 	if !ok {
-		return fmt.Errorf("cannot read %s: it has no header", k.Description)
+		return fmt.Errorf("cannot read %s: missing file header", k.Description)
 	}
 	// A newer format may have different fields after its version.
-	rest, ours := strings.CutPrefix(string(head), k.Magic+" ")
+	rest, hasMagic := strings.CutPrefix(string(head), k.Magic+" ")
 	number, _, _ := strings.Cut(rest, " ")
 	version, err := strconv.Atoi(number)
-	if !ours || err != nil {
-		return fmt.Errorf("cannot read %s: its header is not ours", k.Description)
+	if !hasMagic || err != nil {
+		return fmt.Errorf("cannot read %s: unrecognized file header", k.Description)
 	}
 	if version > k.Version {
-		return fmt.Errorf("cannot read %s of format %d: %w", k.Description, version, errNewer)
+		return fmt.Errorf("cannot read %s in format %d: %w", k.Description, version, errNewer)
 	}
 	if version != k.Version {
 		return fmt.Errorf("cannot read %s: format %d is no longer supported", k.Description, version)
@@ -92,7 +92,7 @@ type LoadResult struct {
 	Warnings []string
 }
 
-// Load reads a file; what cannot be read is set aside and noted.
+// Load reads and decodes a file. If decoding fails, it renames the file and returns a warning.
 func (k Format) Load(path string, into any) LoadResult {
 	b, written, err := readFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -122,13 +122,13 @@ func readFile(path string) (content []byte, written time.Time, err error) {
 	return content, info.ModTime(), err
 }
 
-// MaxCorruptFiles bounds how many files are set aside; then the last is replaced.
+// MaxCorruptFiles limits the renamed copies of a file. Beyond it, the last copy is overwritten.
 const MaxCorruptFiles = 9
 
-// MoveCorrupt renames a file that cannot be read, and says so.
-func MoveCorrupt(path string, why error) string {
+// MoveCorrupt renames an unreadable file and returns a warning for the operator.
+func MoveCorrupt(path string, cause error) string {
 	kind := "unreadable"
-	if errors.Is(why, errNewer) {
+	if errors.Is(cause, errNewer) {
 		kind = "newer"
 	}
 	var to string
@@ -139,9 +139,9 @@ func MoveCorrupt(path string, why error) string {
 		}
 	}
 	if err := os.Rename(path, to); err != nil {
-		return fmt.Sprintf("%v; it cannot be set aside: %v", why, err)
+		return fmt.Sprintf("%v; cannot rename the file: %v", cause, err)
 	}
-	return fmt.Sprintf("%v; it was set aside as %s", why, filepath.Base(to))
+	return fmt.Sprintf("%v; the file was moved to %s", cause, filepath.Base(to))
 }
 
 // Save encodes x and atomically replaces the file at path.
@@ -166,18 +166,18 @@ const FlushDelay = 5 * time.Millisecond
 // FlushLoop calls flush after each signal on dirty, every second while flush reports failure, and
 // once more when ctx ends.
 func FlushLoop(ctx context.Context, dirty <-chan struct{}, flush func() bool) {
-	var again <-chan time.Time
+	var retry <-chan time.Time
 	for {
 		select {
 		case <-dirty:
 			time.Sleep(FlushDelay)
-		case <-again:
+		case <-retry:
 		case <-ctx.Done():
 			flush()
 			return
 		}
-		if again = nil; !flush() {
-			again = time.After(time.Second)
+		if retry = nil; !flush() {
+			retry = time.After(time.Second)
 		}
 	}
 }

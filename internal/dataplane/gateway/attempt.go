@@ -11,54 +11,50 @@ import (
 	"time"
 )
 
-// attempt is one lease's exchange with its instance.
+// attempt is one try at sending a request to an instance, under one permit.
 type attempt struct {
-	x    *exchange
-	m    *member
-	c    *conn // nil until there is one
-	head head
+	x       *exchange
+	backend *backend
+	c       *upstreamConn // nil until connected
+	head    head
 	// latency is the time from the end of the request to the final response header. It is zero if the
 	// response came first.
 	latency time.Duration
-	// declares says that trailers may follow by the names in the head.
-	declares bool
+	// hasTrailers is set if the response header declares trailers.
+	hasTrailers bool
 	// bodyAttached records that the request body is being, or has been, written to c.
 	bodyAttached bool
-	// begun says that something of a response came.
-	begun bool
-	// heard and answers are how often its instance had been heard, and its group
-	// had answered, before the request was sent.
-	heard, answers uint64
-	// untaken says that the caller did not take a part of the answer.
-	untaken bool
-	// reuse says that the exchange is complete and the connection good.
+	// responseStarted is set once the first response byte has arrived.
+	responseStarted bool
+	// The instance's read count and the group's response count before the request was sent.
+	readsBefore, responsesBefore uint64
+	clientWriteFailed            bool
+	// reuse is set if the response is complete and the connection can be pooled.
 	reuse, closed bool
 }
 
-// try spends the lease. True means that the request is to be sent again, on
-// another lease; false that it was answered.
-func (x *exchange) try() (again bool) {
-	a := attempt{x: x, m: x.ticket.inst.Owner.(*member)}
+// try sends the request under the current permit and reports whether it should be retried.
+func (x *exchange) try() (retry bool) {
+	a := attempt{x: x, backend: x.ticket.inst.Owner.(*backend)}
 	refused, start := false, time.Now()
-	// Closing is the fence: the credit is free only when nothing of the exchange
-	// is left, also when the answer is cut off by a panic.
+	// Finish with the connection before freeing the credit, even if a panic aborts the response.
 	defer func() {
 		a.close()
-		a.m.seen.timing.Record(0, time.Since(start))
+		a.backend.outcomes.timing.Record(0, time.Since(start))
 		if refused {
-			a.m.refused()
+			a.backend.releaseRefused()
 		} else {
-			a.m.end()
+			a.backend.release()
 		}
 	}()
-	err := a.exchange()
-	a.count(err)
+	err := a.roundTrip()
+	a.recordOutcome(err)
 	if err == nil {
 		return false
 	}
 	refused = a.c == nil && errors.Is(err, syscall.ECONNREFUSED)
-	a.close() // before the answer, so that what was written does not change any more
-	return a.failed(err)
+	a.close() // close first, so that the count of written bytes is final
+	return a.handleError(err)
 }
 
 func (a *attempt) close() {
@@ -67,91 +63,89 @@ func (a *attempt) close() {
 	}
 	a.closed = true
 	if a.x.body.detach(a.c, a.reuse) {
-		a.m.pool.put(a.c)
+		a.backend.pool.put(a.c)
 	}
 }
 
-// failed decides what an error means. True: send it again.
-func (a *attempt) failed(err error) bool {
+// handleError reports whether the request should be retried. If not, it fails the request.
+func (a *attempt) handleError(err error) bool {
 	x := a.x
-	untouched := a.c == nil || a.c.written.Load() == 0
+	nothingSent := a.c == nil || a.c.written.Load() == 0
 	switch {
-	case x.end.came():
-		x.gone()
+	case x.canceler.isCanceled():
+		x.handleCanceled()
 		return false
 	case errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, context.DeadlineExceeded):
-		text := " sent no byte of a response within "
-		if a.begun {
-			text = " did not send the whole head of a response within "
+		text := " did not respond within "
+		if a.responseStarted {
+			text = " did not finish sending response headers within "
 		}
-		x.fail(http.StatusGatewayTimeout, "deadline", a.where()+text+x.svc.firstByte().String())
+		x.fail(http.StatusGatewayTimeout, "deadline", a.describeTarget()+text+x.svc.firstByteTimeout().String())
 		return false
 	case errors.Is(err, errMalformed) || errors.Is(err, errHeadTooLarge):
-		x.fail(http.StatusBadGateway, "bad-response", a.where()+": "+err.Error())
+		x.fail(http.StatusBadGateway, "bad-response", a.describeTarget()+": "+err.Error())
 		return false
 	}
-	may := untouched || x.idempotent()
-	if untouched {
+	safe := nothingSent || x.idempotent()
+	if nothingSent {
 		x.unsent++
 	}
-	// Where nothing was sent there is nothing to send again: of many instances
-	// that died at once any number may be met.
-	within := x.resends+1-x.unsent <= maxResends && x.unsent <= maxUnsent
-	if may && !x.informed && x.body.resendable() && within && x.remaining() > 0 {
-		x.ticket.Avoid = a.m.inst
+	// Attempts that sent nothing have a higher limit, because many instances can exit at once.
+	withinLimit := x.retries+1-x.unsent <= maxRetries && x.unsent <= maxUnsent
+	if safe && !x.sent1xx && x.body.canReplay() && withinLimit && x.remaining() > 0 {
+		x.ticket.Avoid = a.backend.inst
 		return true
 	}
-	x.fail(http.StatusBadGateway, "instance-failed", a.where()+failure(err, untouched, x.resends))
+	x.fail(http.StatusBadGateway, "instance-failed", a.describeTarget()+describeFailure(err, nothingSent, x.retries))
 	return false
 }
 
-// failure says in words what befell the request.
-func failure(err error, untouched bool, resends int) string {
+// describeFailure returns the part of an error message that follows the instance's name.
+func describeFailure(err error, nothingSent bool, retries int) string {
 	text := " could not be reached"
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		text = " refused the connection"
-	case !untouched:
-		text = " closed the connection before it answered; the request may have been executed"
+	case !nothingSent:
+		text = " closed the connection before responding; the request may have been processed"
 	}
-	if resends > 0 {
-		text += ", and so did others before it"
+	if retries > 0 {
+		text += "; earlier attempts also failed"
 	}
 	return text
 }
 
-func (a *attempt) where() string {
-	return a.x.where() + ", revision " + a.m.inst.Revision + ": instance " + a.m.inst.ID
+func (a *attempt) describeTarget() string {
+	return a.x.describeTarget() + ", revision " + a.backend.inst.Revision + ": instance " + a.backend.inst.ID
 }
 
-// exchange sends the request and forwards the response. An error means that
-// nothing was forwarded but, perhaps, informational responses.
-func (a *attempt) exchange() error {
+// roundTrip sends the request and forwards the response. On error, at most 1xx responses have been
+// forwarded.
+func (a *attempt) roundTrip() error {
 	x := a.x
-	c, err := a.m.pool.get(x.end, x.by)
+	c, err := a.backend.pool.get(x.canceler, x.deadline)
 	if err != nil {
 		return err
 	}
 	a.c = c
-	a.asks()
-	// A caller that hangs up cancels its request at the instance, as does a body
-	// that fails.
-	if !x.end.guard(c) {
-		return errEnded
+	a.snapshotActivity()
+	// A client disconnect or a body error closes the upstream connection.
+	if !x.canceler.closeOnCancel(c) {
+		return errCanceled
 	}
-	defer x.end.release()
-	if err := c.tcp.SetDeadline(x.by); err != nil {
+	defer x.canceler.release()
+	if err := c.tcp.SetDeadline(x.deadline); err != nil {
 		return err
 	}
 	x.writeHead(c)
-	if !x.expects() || x.body.started {
-		if err := a.send(); err != nil {
+	if !x.expectsContinue() || x.body.started {
+		if err := a.sendBody(); err != nil {
 			return err
 		}
 	} else if err := c.bw.Flush(); err != nil {
 		return err
 	}
-	h, err := a.answer()
+	h, err := a.readResponse()
 	if err != nil {
 		return err
 	}
@@ -163,13 +157,13 @@ func (a *attempt) exchange() error {
 		return a.switchProtocols(h)
 	}
 	a.latency = x.body.sinceSent()
-	a.head, a.declares = h, f.chunked && len(h.header["Trailer"]) > 0
+	a.head, a.hasTrailers = h, f.chunked && len(h.header["Trailer"]) > 0
 	return a.respond(f)
 }
 
-// send starts writing the request body. Later calls do nothing: the instance would parse a second
+// sendBody starts writing the request body. Later calls do nothing: the instance would parse a second
 // copy as part of the body, or as another request.
-func (a *attempt) send() error {
+func (a *attempt) sendBody() error {
 	if a.bodyAttached {
 		return nil
 	}
@@ -177,60 +171,60 @@ func (a *attempt) send() error {
 	x := a.x
 	x.body.start()
 	if x.body.src != nil {
-		// The response's deadline is the only one: a long upload is no failure.
+		// Only the response has a deadline, so that long uploads can finish.
 		if err := a.c.tcp.SetWriteDeadline(time.Time{}); err != nil {
 			return err
 		}
 	}
-	return x.body.attach(a.c, x.by)
+	return x.body.attach(a.c, x.deadline)
 }
 
-// answer reads the head of the final response, and forwards informational ones.
-func (a *attempt) answer() (head, error) {
+// readResponse forwards 1xx responses and returns the head of the final response.
+func (a *attempt) readResponse() (head, error) {
 	x, c := a.x, a.c
-	for range maxInforms + 1 {
+	for range max1xxResponses + 1 {
 		if !a.bodyAttached {
 			if err := a.awaitContinue(); err != nil {
 				return head{}, err
 			}
 		}
 		if _, err := c.br.Peek(1); err != nil {
-			return head{}, noAnswer(err)
+			return head{}, unexpectedEOF(err)
 		}
-		a.begun = true
-		a.m.shard.answers.Add(1)
+		a.responseStarted = true
+		a.backend.shard.responses.Add(1)
 		h, err := c.readHead()
 		if err != nil {
-			return head{}, noAnswer(err)
+			return head{}, unexpectedEOF(err)
 		}
 		switch {
 		case h.status == http.StatusContinue:
-			if err := a.send(); err != nil {
+			if err := a.sendBody(); err != nil {
 				return head{}, err
 			}
 		case h.status < 200 && h.status != http.StatusSwitchingProtocols:
-			x.inform(h)
+			x.forward1xx(h)
 		default:
-			return h, x.body.answered(c)
+			return h, x.body.markResponded(c)
 		}
 	}
-	return head{}, fmt.Errorf("%w: it sent more than %d informational responses", errMalformed, maxInforms)
+	return head{}, fmt.Errorf("%w: more than %d informational responses", errMalformed, max1xxResponses)
 }
 
 // awaitContinue waits up to continueWait for a response, and sends the body if none arrives.
 func (a *attempt) awaitContinue() error {
 	x, c := a.x, a.c
-	if err := c.tcp.SetReadDeadline(earlier(x.by, time.Now().Add(continueWait))); err != nil {
+	if err := c.tcp.SetReadDeadline(earlier(x.deadline, time.Now().Add(continueWait))); err != nil {
 		return err
 	}
 	_, err := c.br.Peek(1)
-	if e := c.tcp.SetReadDeadline(x.by); e != nil {
+	if e := c.tcp.SetReadDeadline(x.deadline); e != nil {
 		return e
 	}
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
-		return noAnswer(err)
+		return unexpectedEOF(err)
 	}
-	return a.send()
+	return a.sendBody()
 }
 
 func earlier(a, b time.Time) time.Time {
@@ -240,8 +234,8 @@ func earlier(a, b time.Time) time.Time {
 	return b
 }
 
-// noAnswer names an end of the stream where a response was due.
-func noAnswer(err error) error {
+// unexpectedEOF converts io.EOF to io.ErrUnexpectedEOF.
+func unexpectedEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
 	}

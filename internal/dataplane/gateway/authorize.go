@@ -10,11 +10,11 @@ import (
 
 // acceptOffer adds an offered instance if its slot was assigned to the host. Otherwise it refuses
 // the credits, which makes the host offer again later. The caller holds h.mu.
-func (p *pollServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
+func (p *creditServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 	id := o.GetInstance()
 	err := p.authorize(h, o)
 	if err == nil {
-		err = p.g.room.offer(h, o)
+		err = p.g.router.offer(h, o)
 	}
 	if err == nil {
 		h.offered[id], h.instances[id] = true, true
@@ -25,7 +25,7 @@ func (p *pollServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 		h.rejectionLogged = true
 		p.g.log.Error("offer rejected", "host", h.name, "slot", fmt.Sprintf("%.100s", o.GetSlot()), "error", err)
 	}
-	box.change(func() {
+	box.update(func() {
 		if len(id) <= naming.InstanceIDLength && len(box.refused) < maxPendingRefusals {
 			box.refused[id] += o.GetGrant()
 		}
@@ -35,10 +35,10 @@ func (p *pollServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 // maxPendingRefusals bounds the memory used for a host that does not read its stream.
 const maxPendingRefusals = 4096
 
-func (p *pollServer) authorize(h *host, o *pb.InstanceOffer) error {
+func (p *creditServer) authorize(h *host, o *pb.InstanceOffer) error {
 	verify := p.g.cfg.VerifyAssignment
-	if verify == nil || p.g.room.member(h, o.GetInstance()) != nil {
-		return nil // room.offer rejects any change to a known instance
+	if verify == nil || p.g.router.backend(h, o.GetInstance()) != nil {
+		return nil // router.offer rejects any change to a known instance
 	}
 	inSlot := 0
 	for id := range h.instances {
@@ -51,6 +51,6 @@ func (p *pollServer) authorize(h *host, o *pb.InstanceOffer) error {
 	}
 	return workload.TokenVerifier(verify).Authorize(o.GetAssignmentToken(), workload.Instance{
 		ID: o.GetInstance(), Host: h.name, Address: o.GetAddress(),
-		Service: o.GetService(), Revision: o.GetRevision(), Minted: o.GetMinted(), Slot: o.GetSlot(),
+		Service: o.GetService(), Revision: o.GetRevision(), RevisionUID: o.GetRevisionUid(), Slot: o.GetSlot(),
 	})
 }

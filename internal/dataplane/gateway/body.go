@@ -12,77 +12,74 @@ import (
 	"time"
 )
 
-// errSlow says that a body does not come, or too slowly.
-var errSlow = errors.New("the body of the request is too slow")
+var errBodyTimeout = errors.New("request body timed out")
 
 var (
-	holds  = sync.Pool{New: func() any { b := make([]byte, 0, holdLimit); return &b }}
-	copies = sync.Pool{New: func() any { b := make([]byte, copySize); return &b }}
+	bodyBuffers = sync.Pool{New: func() any { b := make([]byte, 0, maxBufferedBody); return &b }}
+	copyBuffers = sync.Pool{New: func() any { b := make([]byte, copyBufferSize); return &b }}
 )
 
-// body is a request's body on its way to an instance. A small one is read
-// whole before a lease is taken. Any other is read by a goroutine of its own
-// (run), which lives as long as the request: it holds the first 64 KiB, waits
-// for a connection, is given another one when the request is sent again, and
-// writes while the response is read.
+// body forwards a request body to an instance. A small body is read completely before a permit is
+// acquired. Others are streamed by a goroutine (run) while the response is read, and the first 64 KiB
+// are buffered for retries.
 type body struct {
-	src     io.ReadCloser // nil: there is none, or it is held whole
+	src     io.ReadCloser // nil if the body is empty or fully buffered
 	size    int64         // 0: none, -1: chunked
-	trailer http.Header   // filled by the reading of src
-	// declared are the trailers that were announced, and may follow.
+	trailer http.Header   // populated when src reaches EOF
+	// declared is the value of the Trailer header to forward.
 	declared string
-	// hop :: field that ends here by the caller's Connection header → true
+	// hop contains the fields that the client's Connection header marks as hop-by-hop.
 	hop map[string]bool
-	buf *[]byte // backs held
+	buf *[]byte // backing storage for buffered
 
-	mu   sync.Mutex
-	cond sync.Cond
-	held []byte
-	// whole says that held is all that was read so far: it can be sent again.
-	whole   bool
-	to      *conn // nil while there is none to write to
-	left    time.Duration
-	ended   bool // all was read
-	sent    bool // all was written to the present connection
-	sentAt  time.Time
-	stopped bool
-	err     error // of reading
-	started bool
-	reading atomic.Bool // the source is not exhausted
-	done    chan struct{}
-	// abort ends the exchange, at whatever moment of it the body fails.
+	mu       sync.Mutex
+	cond     sync.Cond
+	buffered []byte
+	// replayable is set while buffered contains everything read so far.
+	replayable       bool
+	dst              *upstreamConn // nil while detached
+	firstByteTimeout time.Duration
+	eof              bool
+	sent             bool // the whole body was written to the current connection
+	sentAt           time.Time
+	stopped          bool
+	err              error // read error
+	started          bool
+	reading          atomic.Bool // the source is not exhausted
+	done             chan struct{}
+	// abort cancels the request when the body fails.
 	abort func()
-	// pace is how fast it has to come; of run alone. waits says that run waits for
-	// the caller.
-	pace  pace
-	waits atomic.Bool
+	// timer is used only by run. waiting is set while run is blocked reading from the client.
+	timer   uploadTimer
+	waiting atomic.Bool
 
-	// clock orders the changes of the read deadline. mu is held while the
-	// instance takes its time to read, and nobody who forwards waits for that.
-	clock sync.Mutex
-	quick bool // the first byte of the response came: no deadline any more
+	// deadlineMu serializes changes to the read deadline. It is separate from mu, which is held during
+	// slow writes that must not block the response.
+	deadlineMu sync.Mutex
+	responded  bool // the response has started, so no deadline applies
 }
 
-// prepareBody looks at the request's body. False means that it was answered.
+// prepareBody buffers the body or sets up streaming. It returns false after sending an error
+// response.
 func (x *exchange) prepareBody(expect bool) bool {
 	b := &x.body
-	b.whole, b.cond.L = true, &b.mu
+	b.replayable, b.cond.L = true, &b.mu
 	b.size = x.r.ContentLength
 	if b.size == 0 {
 		return true
 	}
-	b.takeTrailers(x.r)
-	b.buf = holds.Get().(*[]byte)
-	b.held = (*b.buf)[:0]
-	if b.size > 0 && b.size <= holdLimit && !expect {
+	b.initTrailers(x.r)
+	b.buf = bodyBuffers.Get().(*[]byte)
+	b.buffered = (*b.buf)[:0]
+	if b.size > 0 && b.size <= maxBufferedBody && !expect {
 		return x.readBody()
 	}
 	// The response may be written while the body is read.
 	if err := http.NewResponseController(x.w).EnableFullDuplex(); err != nil {
-		x.fail(http.StatusInternalServerError, "internal", "cannot stream both ways: "+err.Error())
+		x.fail(http.StatusInternalServerError, "internal", "cannot enable full-duplex streaming: "+err.Error())
 		return false
 	}
-	b.src, b.pace = x.r.Body, pace{timeout: x.g.cfg.BodyTimeout}
+	b.src, b.timer = x.r.Body, uploadTimer{timeout: x.g.cfg.BodyTimeout}
 	b.reading.Store(true)
 	x.watchBody()
 	if !expect {
@@ -91,29 +88,28 @@ func (x *exchange) prepareBody(expect bool) bool {
 	return true
 }
 
-// watchBody has the request end when its caller hangs up, which the server
-// notices once the body was read, or its body fails.
+// watchBody cancels the request if the client disconnects or the body fails.
 func (x *exchange) watchBody() {
 	ctx, cancel := context.WithCancel(x.r.Context())
-	end := newEnding() // which may come after the request, so it is no other's
-	context.AfterFunc(ctx, end.come)
-	x.caller.ahead.Store(true)
-	x.end, x.body.abort = end, func() {
-		end.come()
+	c := newCanceler() // not pooled, because it may fire after the request finishes
+	context.AfterFunc(ctx, c.cancel)
+	x.client.allowReadAhead.Store(true)
+	x.canceler, x.body.abort = c, func() {
+		c.cancel()
 		cancel()
 	}
-	go lookOut(ctx, x.body.abort, x.caller)
+	go pollDisconnect(ctx, x.body.abort, x.client)
 }
 
-// readBody reads a small body whole, before a lease is taken for it.
+// readBody buffers a small body. It returns false after sending an error response.
 func (x *exchange) readBody() bool {
 	b := &x.body
-	b.held = b.held[:b.size]
+	b.buffered = b.buffered[:b.size]
 	rc := http.NewResponseController(x.w)
-	within := min(x.svc.firstByte(), x.g.cfg.BodyTimeout+atLeast(b.size))
-	err := rc.SetReadDeadline(x.began.Add(within))
+	timeout := min(x.svc.firstByteTimeout(), x.g.cfg.BodyTimeout+timeAtMinRate(b.size))
+	err := rc.SetReadDeadline(x.start.Add(timeout))
 	if err == nil {
-		_, err = io.ReadFull(x.r.Body, b.held)
+		_, err = io.ReadFull(x.r.Body, b.buffered)
 	}
 	if err == nil {
 		err = rc.SetReadDeadline(time.Time{})
@@ -122,9 +118,9 @@ func (x *exchange) readBody() bool {
 	case err == nil:
 		return true
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		x.fail(http.StatusRequestTimeout, "slow-body", "the body of the request did not come within "+within.String())
+		x.fail(http.StatusRequestTimeout, "slow-body", "request body was not received within "+timeout.String())
 	default:
-		x.fail(http.StatusBadRequest, "bad-request", "the body of the request could not be read")
+		x.fail(http.StatusBadRequest, "bad-request", "cannot read request body")
 	}
 	return false
 }
@@ -138,42 +134,42 @@ func (b *body) start() {
 	go b.run()
 }
 
-// run reads the body to its end.
+// run forwards the body until EOF or an error.
 func (b *body) run() {
 	defer close(b.done)
-	buf := copies.Get().(*[]byte)
-	defer copies.Put(buf)
-	due := time.AfterFunc(b.pace.next(), b.tooSlow)
-	defer due.Stop()
+	buf := copyBuffers.Get().(*[]byte)
+	defer copyBuffers.Put(buf)
+	timer := time.AfterFunc(b.timer.next(), b.onTimeout)
+	defer timer.Stop()
 	for {
-		began := time.Now()
-		b.waits.Store(true)
+		start := time.Now()
+		b.waiting.Store(true)
 		n, err := b.src.Read(*buf)
-		b.waits.Store(false)
-		due.Stop()
-		b.pace.took(n, time.Since(began))
-		if !b.pass((*buf)[:n], err) {
+		b.waiting.Store(false)
+		timer.Stop()
+		b.timer.record(n, time.Since(start))
+		if !b.forward((*buf)[:n], err) {
 			return
 		}
-		due.Reset(b.pace.next())
+		timer.Reset(b.timer.next())
 	}
 }
 
-// tooSlow ends a request whose body does not come, unless it is answered already:
-// what streams both ways takes its time.
-func (b *body) tooSlow() {
+// onTimeout cancels a request whose body is too slow, unless the response has started: bidirectional
+// streams may pause.
+func (b *body) onTimeout() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.clock.Lock()
-	defer b.clock.Unlock()
-	if b.waits.Load() && !b.quick && !b.stopped && b.err == nil {
-		b.err = errSlow
+	b.deadlineMu.Lock()
+	defer b.deadlineMu.Unlock()
+	if b.waiting.Load() && !b.responded && !b.stopped && b.err == nil {
+		b.err = errBodyTimeout
 		b.abort()
 	}
 }
 
-// pass hands on what was read. False ends the reading.
-func (b *body) pass(p []byte, err error) bool {
+// forward buffers and sends the result of one read, and reports whether to continue reading.
+func (b *body) forward(p []byte, err error) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if err != nil && err != io.EOF { // the request cannot be completed
@@ -183,30 +179,30 @@ func (b *body) pass(p []byte, err error) bool {
 		}
 		return false
 	}
-	if len(p) > 0 && b.whole && len(b.held)+len(p) > holdLimit {
-		for b.to == nil && !b.stopped { // no lease yet: the rest waits at the caller
+	if len(p) > 0 && b.replayable && len(b.buffered)+len(p) > maxBufferedBody {
+		for b.dst == nil && !b.stopped { // no connection yet: apply backpressure to the client
 			b.cond.Wait()
 		}
-		b.whole = false
+		b.replayable = false
 	}
 	if b.stopped {
 		return false
 	}
-	if b.whole {
-		b.held = append(b.held, p...)
+	if b.replayable {
+		b.buffered = append(b.buffered, p...)
 	}
 	if err == io.EOF {
-		b.ended = true
+		b.eof = true
 		b.reading.Store(false)
 	}
 	b.write(p)
-	return !b.ended
+	return !b.eof
 }
 
-// write sends a part; locked. An instance that does not take it may still
-// answer, so that an error is left to who reads the response.
+// write sends p. The caller holds b.mu. Errors are left to the response reader, because an instance
+// may respond without reading the whole body.
 func (b *body) write(p []byte) {
-	c := b.to
+	c := b.dst
 	if c == nil {
 		return
 	}
@@ -218,34 +214,33 @@ func (b *body) write(p []byte) {
 	if b.size < 0 && len(p) > 0 {
 		c.bw.WriteString("\r\n")
 	}
-	if b.ended && b.size < 0 {
-		b.end(c)
+	if b.eof && b.size < 0 {
+		b.writeTrailers(c)
 	}
-	if c.bw.Flush() != nil { // sticky: it tells of the writes before it as well
-		b.to = nil
+	if c.bw.Flush() != nil { // also reports errors from the writes above
+		b.dst = nil
 		return
 	}
-	if b.sent = b.ended; b.sent {
+	if b.sent = b.eof; b.sent {
 		b.sentAt = time.Now()
 	}
-	b.prolong(c)
+	b.extendDeadline(c)
 }
 
-// prolong moves the deadline of the first byte on: time that the body takes to
-// come does not count, silence does. A connection that cannot have one is
-// closed already, which its reader sees.
-func (b *body) prolong(c *conn) {
-	b.clock.Lock()
-	defer b.clock.Unlock()
-	if !b.quick && b.left > 0 && c.tcp.SetReadDeadline(time.Now().Add(b.left)) != nil {
-		b.to = nil
+// extendDeadline restarts the first-byte timeout so that upload time does not count towards it. This
+// fails only on a closed connection, which the response reader detects.
+func (b *body) extendDeadline(c *upstreamConn) {
+	b.deadlineMu.Lock()
+	defer b.deadlineMu.Unlock()
+	if !b.responded && b.firstByteTimeout > 0 && c.tcp.SetReadDeadline(time.Now().Add(b.firstByteTimeout)) != nil {
+		b.dst = nil
 	}
 }
 
-// end writes the last chunk and the trailers.
-func (b *body) end(c *conn) {
+// writeTrailers writes the last chunk and the trailers.
+func (b *body) writeTrailers(c *upstreamConn) {
 	c.bw.WriteString("0\r\n")
-	for _, k := range b.trailing() {
+	for _, k := range b.trailerNames() {
 		for _, v := range b.trailer[k] {
 			writeField(c.bw, k, v)
 		}
@@ -253,13 +248,13 @@ func (b *body) end(c *conn) {
 	c.bw.WriteString("\r\n")
 }
 
-// attach gives the body a connection whose head was written, and sends what is
-// held. The first byte is due at by, but for the time that the body takes to come.
-func (b *body) attach(c *conn, by time.Time) error {
+// attach directs the body to c, after the request header, and sends the buffered part. deadline is
+// the first-byte deadline, excluding upload time.
+func (b *body) attach(c *upstreamConn, deadline time.Time) error {
 	if b.src == nil {
-		c.bw.Write(b.held)
+		c.bw.Write(b.buffered)
 		err := c.bw.Flush()
-		// An instance that did not take it all may still have answered.
+		// The instance may have responded without reading the whole body.
 		b.sentAt = time.Now()
 		if b.sent = err == nil; c.written.Load() > 0 {
 			return nil
@@ -268,47 +263,47 @@ func (b *body) attach(c *conn, by time.Time) error {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.clock.Lock()
-	b.quick = false
-	b.clock.Unlock()
-	b.to, b.left, b.sent = c, time.Until(by), false
-	b.write(b.held)
+	b.deadlineMu.Lock()
+	b.responded = false
+	b.deadlineMu.Unlock()
+	b.dst, b.firstByteTimeout, b.sent = c, time.Until(deadline), false
+	b.write(b.buffered)
 	b.cond.Broadcast()
 	return nil
 }
 
-// detach takes the connection away, and closes it unless it is to be kept and
-// the whole request was written to it. It says whether the connection is good.
-func (b *body) detach(c *conn, keep bool) bool {
+// detach stops writing to c and reports whether it can be reused, which requires keep and a fully
+// written request. Otherwise it closes c.
+func (b *body) detach(c *upstreamConn, keep bool) bool {
 	if b.src == nil {
 		if keep = keep && b.sent; !keep {
 			c.Close()
 		}
 		return keep
 	}
-	if !keep || !b.mu.TryLock() { // it is being written to, perhaps for ever
+	if !keep || !b.mu.TryLock() { // a write is in progress and may block forever
 		keep = false
 		c.Close()
 		b.mu.Lock()
 	}
 	defer b.mu.Unlock()
-	b.to = nil
+	b.dst = nil
 	if keep && !b.sent {
 		c.Close()
 	}
 	return keep && b.sent
 }
 
-// answered says that the first byte of the response came: the deadline is over.
-func (b *body) answered(c *conn) error {
-	b.clock.Lock()
-	defer b.clock.Unlock()
-	b.quick = true
+// markResponded clears the first-byte deadline.
+func (b *body) markResponded(c *upstreamConn) error {
+	b.deadlineMu.Lock()
+	defer b.deadlineMu.Unlock()
+	b.responded = true
 	return c.tcp.SetReadDeadline(time.Time{})
 }
 
-// wholeAt says whether the instance had all of the request, and since when.
-func (b *body) wholeAt() (at time.Time, whole bool) {
+// sentTime reports when and whether the whole request was written.
+func (b *body) sentTime() (at time.Time, sent bool) {
 	if b.src != nil {
 		b.mu.Lock()
 		defer b.mu.Unlock()
@@ -329,12 +324,12 @@ func (b *body) sinceSent() time.Duration {
 	return time.Since(b.sentAt)
 }
 
-// resendable says that the body can be sent from its beginning.
-func (b *body) resendable() bool {
+// canReplay reports whether the body can be sent again from the start.
+func (b *body) canReplay() bool {
 	if b.src == nil {
 		return true
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.whole && b.err == nil
+	return b.replayable && b.err == nil
 }

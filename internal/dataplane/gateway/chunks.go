@@ -12,20 +12,20 @@ import (
 	"strings"
 )
 
-// chunks forwards a chunked body and its trailers. The head is held back while
-// what is at hand may yet show that no good response begins here, so that the
-// caller is told; it is not held back for what has yet to come.
-func (a *attempt) chunks() error {
+// copyChunked forwards a chunked body and its trailers. It checks already buffered data before
+// sending the header, so that a malformed response can still become a 502, but does not delay the
+// header for a body that has not started.
+func (a *attempt) copyChunked() error {
 	c := a.c
-	buf := copies.Get().(*[]byte)
-	defer copies.Put(buf)
-	if !a.telling() {
-		a.begin()
+	buf := copyBuffers.Get().(*[]byte)
+	defer copyBuffers.Put(buf)
+	if !a.canCheckFirstChunk() {
+		a.writeHeader()
 		a.flush()
 	}
 	src, p := httputil.NewChunkedReader(c.br), *buf
 	if n := c.br.Buffered(); n > 0 {
-		p = p[:min(n, len(p))] // and no more, which would have to be waited for
+		p = p[:min(n, len(p))] // reading more would block
 	}
 	for ; ; p = *buf {
 		n, err := src.Read(p)
@@ -33,28 +33,28 @@ func (a *attempt) chunks() error {
 			return a.finish(p[:n])
 		}
 		if err != nil {
-			return noChunk(err)
+			return chunkError(err)
 		}
-		a.begin()
+		a.writeHeader()
 		if err := a.write(p[:n]); err != nil {
 			return err
 		}
-		if !a.more() {
+		if !a.nextChunkBuffered() {
 			a.flush()
 		}
 	}
 }
 
-// more says that another chunk, or the last, begins in what is buffered, so that
-// no part of it is waited for while what came before is not sent on.
-func (a *attempt) more() bool {
+// nextChunkBuffered reports whether the next chunk header is buffered, in which case flushing can
+// wait.
+func (a *attempt) nextChunkBuffered() bool {
 	b, err := a.c.br.Peek(a.c.br.Buffered())
 	return err == nil && bytes.IndexByte(bytes.TrimPrefix(b, []byte("\r\n")), '\n') >= 0
 }
 
-// telling says that what is buffered of the body gives its first byte, its end
-// or a fault, or is part of the line that the first chunk begins with.
-func (a *attempt) telling() bool {
+// canCheckFirstChunk reports whether the buffer contains body data, the final chunk, invalid framing
+// or a partial chunk header.
+func (a *attempt) canCheckFirstChunk() bool {
 	b, err := a.c.br.Peek(a.c.br.Buffered())
 	if err != nil || len(b) == 0 {
 		return false
@@ -67,10 +67,10 @@ func (a *attempt) telling() bool {
 	return !errors.Is(err, io.ErrUnexpectedEOF)
 }
 
-// noChunk names what is wrong with a chunk.
-func noChunk(err error) error {
-	var lost net.Error
-	if errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &lost) {
+// chunkError wraps err in errMalformed unless it is a connection error.
+func chunkError(err error) error {
+	var netErr net.Error
+	if errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &netErr) {
 		return err
 	}
 	return fmt.Errorf("%w: %s", errMalformed, err)
@@ -78,22 +78,22 @@ func noChunk(err error) error {
 
 // finish forwards the last part of a body, and the trailers that follow it.
 func (a *attempt) finish(rest []byte) error {
-	waits := a.c.br.Buffered() == 0
-	if a.x.forwarded || waits {
-		a.begin()
+	mayBlock := a.c.br.Buffered() == 0
+	if a.x.forwarded || mayBlock {
+		a.writeHeader()
 		if err := a.write(rest); err != nil {
 			return err
 		}
 		rest = nil
 	}
-	if waits {
+	if mayBlock {
 		a.flush()
 	}
 	t, err := a.readTrailers()
 	if err != nil {
 		return err
 	}
-	a.begin()
+	a.writeHeader()
 	if err := a.write(rest); err != nil {
 		return err
 	}
@@ -108,16 +108,16 @@ func (a *attempt) readTrailers() (http.Header, error) {
 		_, err := c.br.Discard(2)
 		return nil, err
 	}
-	c.budget = maxHeader + c.br.Buffered()
-	defer func() { c.budget = -1 }()
+	c.readLimit = maxHeader + c.br.Buffered()
+	defer func() { c.readLimit = -1 }()
 	t, err := c.readFields()
 	if errors.Is(err, errHeadTooLarge) {
-		err = fmt.Errorf("%w: its trailers are too large", errMalformed)
+		err = fmt.Errorf("%w: trailers are too large", errMalformed)
 	}
-	return t, noAnswer(err)
+	return t, unexpectedEOF(err)
 }
 
-// setTrailers has the trailers follow the body that was written.
+// setTrailers adds the permitted trailers to the client's response.
 func (a *attempt) setTrailers(t http.Header) {
 	known := map[string]bool{}
 	for _, v := range a.head.header["Trailer"] {
@@ -127,11 +127,11 @@ func (a *attempt) setTrailers(t http.Header) {
 	}
 	to, flushed := a.x.w.Header(), false
 	for k, vs := range t {
-		if !trails(k) {
+		if !allowedTrailer(k) {
 			continue
 		}
 		if !known[k] {
-			if !flushed { // a body that was sent by its length has no trailers
+			if !flushed { // force chunked encoding, which trailers require
 				a.flush()
 				flushed = true
 			}

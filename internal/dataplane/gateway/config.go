@@ -16,98 +16,91 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Tables is the holder of the route table, as a gateway needs it.
+// Tables supplies the gateway's route table.
 type Tables interface {
-	// Table in force; nil before any was received.
+	// Table returns the current table, or nil if none has been received.
 	Table() *routetable.Table
-	// OnChange has f called with each later table, in order, one at a time.
-	// When f returns no lease is granted under an earlier table, so the holder
-	// acknowledges a table as served only then. cancel ends the calls.
+	// OnChange calls f with each new table, serially and in order, until cancel is called. Once f
+	// returns, no request is dispatched under an older table, so the new one can be acknowledged.
 	OnChange(f func(*routetable.Table)) (cancel func())
 }
 
-// Views is the holder of the services' views, as a gateway needs it.
+// Views supplies the views of the routed services.
 type Views interface {
-	// Want says which services' views to hold. It does not wait.
-	Want(services []string)
-	// OnChange has f called with each view that is held, and with each later
-	// one, one at a time. When f returns leases are granted by it, so the holder
-	// acknowledges it only then. cancel ends the calls.
+	// SetSubscriptions replaces the set of subscribed services. It does not block.
+	SetSubscriptions(services []string)
+	// OnChange calls f serially with each cached view and each update, until cancel is called. Once f
+	// returns, the view is in use and can be acknowledged.
 	OnChange(f func(*view.Service)) (cancel func())
 }
 
-// Config of a gateway.
+// Config configures a [Gateway].
 type Config struct {
-	// Name it is known by; required.
+	// Name identifies the gateway. It is required.
 	Name string
-	// Session of this process; required. A new session holds no credits of old.
+	// Session identifies this process; credits do not carry over between sessions. It is required.
 	Session string
-	// Public is the address that requests come to; port 0 picks one.
+	// Public is the listen address for client requests. Port 0 picks a free port.
 	Public string
-	// Poll is the address that hosts dial. A port of 0 picks one, which is kept
-	// in Dir so that a restart has it again.
-	Poll string
-	// Dir is the gateway's folder; required. It is locked while the gateway lives.
+	// HostListen is the listen address for the hosts' credit streams. Port 0 picks a free port, which
+	// is persisted in Dir and reused after a restart.
+	HostListen string
+	// Dir is the data directory, which is locked while the gateway runs. It is required.
 	Dir string
-	// Tables to route by; required.
+	// Tables supplies the routes. It is required.
 	Tables Tables
-	// Views to choose by among the instances that a table allows; nil means that
-	// nothing is known of any.
+	// Views supplies instance health and weights. If nil, all instances have full weight.
 	Views Views
-	// ServerCreds of the poll listener; nil means plain text.
+	// ServerCreds secures the host listener. If nil, it uses plain text.
 	ServerCreds credentials.TransportCredentials
-	// ServerOptions are added to the poll server: interceptors and the like.
+	// ServerOptions are extra options for the host listener's gRPC server.
 	ServerOptions []grpc.ServerOption
-	// PeerName says which host is at the other end of a poll stream; nil means
-	// that whoever dials is believed.
+	// PeerName returns the authenticated name of a connecting host. If nil, hosts are not
+	// authenticated.
 	PeerName func(ctx context.Context) (string, error)
 	// VerifyAssignment checks the signature of an offer's assignment token and returns its payload.
 	// If it is nil, offers need no token.
 	VerifyAssignment func(token string) ([]byte, error)
-	// Logger; nil discards.
+	// Logger may be nil to discard logs.
 	Logger *slog.Logger
-	// AccessLog gets one line per request; nil means none.
+	// AccessLog, if set, receives one line per request.
 	AccessLog *slog.Logger
-	// Metrics to register with; nil means none.
+	// Metrics, if set, is where the gateway registers its metrics.
 	Metrics prometheus.Registerer
-	// Drain is how long requests in flight may go on after Run is told to end;
-	// zero means 30 s.
+	// Drain limits how long in-flight requests may continue at shutdown. The default is 30s.
 	Drain time.Duration
-	// Zone that the gateway stands in: its instances are leased first, where the
-	// service's policy does not say otherwise. Empty prefers none.
+	// Zone is the gateway's zone. If set, instances in it are preferred unless the service's policy
+	// disables this.
 	Zone string
-	// BodyTimeout is how long the body of a request may pause, and how long a slow
-	// one may take before it must have come at minBodyRate; zero means 20 s. It
-	// counts while the gateway waits for the caller, until a response begins.
+	// BodyTimeout is the longest allowed pause in a request body, and the grace period before
+	// minBodyRate applies. Only time spent waiting for the client before the response starts counts.
+	// The default is 20s.
 	BodyTimeout time.Duration
-	// AbandonedAfter is for how long callers who gave up must have waited in all for
-	// an instance that sent nobody a byte meanwhile, so that it is counted as its
-	// failure; zero means 5 s.
+	// AbandonedAfter is the total time that clients must wait on an instance that sends no data before
+	// their disconnects count as its failures. The default is 5s.
 	AbandonedAfter time.Duration
-	// Watch is given each listener with a name, and returns what to accept from;
-	// nil leaves them as they are.
-	Watch func(l net.Listener, name string) net.Listener
-	// HideLease leaves out the response headers that name revision and table.
-	HideLease bool
-	// Stopping, when set, is called when nothing is accepted any more and what
-	// was in flight has ended: the place to say goodbye.
-	Stopping func()
+	// WrapListener, if set, wraps each listener before the gateway accepts from it.
+	WrapListener func(l net.Listener, name string) net.Listener
+	// HideRouteHeaders omits the Fairlead-Revision and Fairlead-Table response headers.
+	HideRouteHeaders bool
+	// OnDrained, if set, is called during shutdown after all requests have finished.
+	OnDrained func()
 }
 
 func (c *Config) check() error {
 	switch {
 	case c.Name == "":
-		return errors.New("cannot make a gateway without a name")
+		return errors.New("cannot create gateway: Name is required")
 	case c.Session == "":
-		return errors.New("cannot make a gateway without a session")
+		return errors.New("cannot create gateway: Session is required")
 	case c.Dir == "":
-		return errors.New("cannot make a gateway without a folder")
+		return errors.New("cannot create gateway: Dir is required")
 	case c.Tables == nil:
-		return errors.New("cannot make a gateway without a holder of the route table")
+		return errors.New("cannot create gateway: Tables is required")
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	if c.Watch == nil {
-		c.Watch = func(l net.Listener, _ string) net.Listener { return l }
+	if c.WrapListener == nil {
+		c.WrapListener = func(l net.Listener, _ string) net.Listener { return l }
 	}
 	if c.Drain <= 0 {
 		c.Drain = routetable.DefaultDrain
@@ -121,26 +114,26 @@ func (c *Config) check() error {
 	return nil
 }
 
-// DefaultBodyTimeout is the time-out that a body has by default.
+// DefaultBodyTimeout is the default for [Config.BodyTimeout].
 const DefaultBodyTimeout = 20 * time.Second
 
-// Bounds of the proxy.
+// Proxy limits. Sizes are in bytes.
 const (
-	minBodyRate    = 500             // bytes a second, of a request's body
-	maxHeader      = 64 << 10        // of a request
-	maxAnswer      = 256 << 10       // of a response's head
-	holdLimit      = 64 << 10        // of a body that is kept to be sent again
-	copySize       = 32 << 10        // of a copy buffer
-	maxResends     = 2               // beside those after attempts that sent nothing
-	maxUnsent      = 64              // such attempts of a request
-	maxInforms     = 32              // informational responses before the final one
-	maxIdleConns   = 256             // per instance
-	idleFor        = 4 * time.Second // below the 5 s after which common servers close
-	headerTimeout  = 10 * time.Second
-	callerIdle     = 2 * time.Minute
-	continueWait   = time.Second           // for an instance that ignores Expect
-	upgradeLinger  = 10 * time.Second      // for the second direction to end
-	lookEvery      = 50 * time.Millisecond // at callers whose requests take their time
-	lingerFor      = 5 * time.Second       // for a caller to take its answer while it sends what nobody reads
-	hangupInterval = time.Second           // between looks at a caller whose body is unread
+	minBodyRate         = 500      // request body bytes per second
+	maxHeader           = 64 << 10 // request header, or response trailers
+	maxResponseHeader   = 256 << 10
+	maxBufferedBody     = 64 << 10 // request body buffered for retries
+	copyBufferSize      = 32 << 10
+	maxRetries          = 2               // excluding attempts that sent nothing
+	maxUnsent           = 64              // attempts per request that sent nothing
+	max1xxResponses     = 32              // 1xx responses per attempt
+	maxIdleConns        = 256             // per instance
+	upstreamIdleTimeout = 4 * time.Second // below the 5 s idle timeout of common servers
+	headerTimeout       = 10 * time.Second
+	clientIdleTimeout   = 2 * time.Minute
+	continueWait        = time.Second           // for an instance that ignores Expect
+	upgradeLinger       = 10 * time.Second      // for the second direction to close
+	scanInterval        = 50 * time.Millisecond // between scans for long-running requests
+	lingerTimeout       = 5 * time.Second       // for a client that is still sending to read the response
+	disconnectInterval  = time.Second           // between disconnect checks while a body is unread
 )

@@ -4,14 +4,14 @@ package gateway
 // instances of a host that merely disconnects continue to serve. The caller must prevent the host
 // from reconnecting.
 func (g *Gateway) EvictHost(name string) {
-	h := g.room.host(name)
+	h := g.router.host(name)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if box := h.box.Swap(nil); box != nil {
 		close(box.replaced)
 	}
 	clear(h.instances)
-	for _, id := range g.room.instancesOf(h, nil) {
-		g.room.gone(h, id)
+	for _, id := range g.router.instancesOf(h, nil) {
+		g.router.removeInstance(h, id)
 	}
 }

@@ -12,7 +12,7 @@ func TestEvictHost_StopsRoutingToItsInstances(t *testing.T) {
 		t.Fatalf("before eviction: %q", body)
 	}
 	r.leases(0)
-	r.g.EvictHost(r.g.Polled()[0])
+	r.g.EvictHost(r.g.ConnectedHosts()[0])
 	r.later(t.Context(), r.request(http.MethodGet, "hello.localhost", "/", nil))
 	r.waiting(1)
 }

@@ -79,7 +79,7 @@ func TestADeadInstancesIdempotentRequestsAreSentAgainAndOthersAreTold502(t *test
 				if want := fmt.Sprintf("b got %d bytes", c.body); resp.StatusCode != 200 || body != want {
 					t.Errorf("answered %d %q, want %q", resp.StatusCode, body, want)
 				}
-				if n := r.metric("fairlead_gateway_resends_total"); n != 1 {
+				if n := r.metric("fairlead_gateway_retries_total"); n != 1 {
 					t.Errorf("%v resends are counted", n)
 				}
 			} else {
@@ -120,7 +120,7 @@ func TestARequestOutlivesAnyNumberOfInstancesThatDiedAtOnce(t *testing.T) {
 	r := newRig(t)
 	h := r.host("h1")
 	for i := range 20 {
-		h.offer(instance{ID: fmt.Sprintf("dead%d", i), Service: "hello", Revision: "hello-00001", Address: porttest.Dead(t).Address()}, 100)
+		h.offer(instance{ID: fmt.Sprintf("dead%d", i), Service: "hello", Revision: "hello-00001", Address: porttest.Refusing(t).Address()}, 100)
 	}
 	r.tables.publish(1, route("hello", 1))
 	h.synced()
@@ -154,7 +154,7 @@ func TestARequestOfWhichNothingWasSentIsNotSpentOnInstancesThatCannotBeReached(t
 
 func TestARefusedConnectionEndsTheInstanceAndNoRequest(t *testing.T) {
 	r := newRig(t)
-	dead := porttest.Dead(t)
+	dead := porttest.Refusing(t)
 	addr := dead.Address()
 	h := r.host("h1")
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: addr}, 5)

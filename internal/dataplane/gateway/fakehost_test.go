@@ -20,7 +20,7 @@ type fakeHost struct {
 	t      testing.TB
 	name   string
 	conn   *grpc.ClientConn
-	stream grpc.BidiStreamingClient[pb.PollRequest, pb.PollResponse]
+	stream grpc.BidiStreamingClient[pb.ExchangeRequest, pb.ExchangeResponse]
 	cancel context.CancelFunc
 	done   chan struct{}
 
@@ -39,7 +39,7 @@ type fakeHost struct {
 
 func (r *rig) host(name string) *fakeHost {
 	r.t.Helper()
-	conn, err := grpc.NewClient(r.g.PollAddr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient(r.g.HostAddr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -51,17 +51,17 @@ func (r *rig) host(name string) *fakeHost {
 	h.cond = sync.NewCond(&h.mu)
 	ctx, cancel := context.WithCancel(context.Background())
 	h.cancel = cancel
-	if h.stream, err = pb.NewPollServiceClient(conn).Poll(ctx); err != nil {
+	if h.stream, err = pb.NewCreditServiceClient(conn).Exchange(ctx); err != nil {
 		r.t.Fatal(err)
 	}
-	h.send(&pb.PollRequest{Message: &pb.PollRequest_Hello{Hello: &pb.PollHello{Host: name, Zone: "a", Session: "1"}}})
+	h.send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Hello{Hello: &pb.CreditHello{Host: name, Zone: "a", Session: "1"}}})
 	go h.receive()
 	r.t.Cleanup(h.hangUp)
 	h.await("the welcome", func() bool { return h.session != "" })
 	return h
 }
 
-// hangUp breaks the stream; the instances live on.
+// leaveQueue breaks the stream; the instances live on.
 func (h *fakeHost) hangUp() {
 	h.cancel()
 	h.conn.Close()
@@ -85,22 +85,22 @@ func (h *fakeHost) receive() {
 	}
 }
 
-func (h *fakeHost) note(m *pb.PollResponse) {
+func (h *fakeHost) note(m *pb.ExchangeResponse) {
 	switch m := m.GetMessage().(type) {
-	case *pb.PollResponse_Welcome:
+	case *pb.ExchangeResponse_Welcome:
 		h.session = m.Welcome.GetSession()
-		for _, k := range m.Welcome.GetHoldings() {
+		for _, k := range m.Welcome.GetBalances() {
 			h.holdings[k.GetInstance()] = int(k.GetCredits())
 		}
-	case *pb.PollResponse_Returned:
+	case *pb.ExchangeResponse_Returned:
 		h.returned[m.Returned.GetInstance()] += int(m.Returned.GetCredits())
-	case *pb.PollResponse_Refused:
+	case *pb.ExchangeResponse_Refused:
 		h.refused[m.Refused.GetInstance()] += int(m.Refused.GetCredits())
-	case *pb.PollResponse_Withdrawn:
+	case *pb.ExchangeResponse_Withdrawn:
 		h.withdrawn[m.Withdrawn.GetInstance()] = true
-	case *pb.PollResponse_Ended:
-		h.ended[m.Ended.GetInstance()] = true
-	case *pb.PollResponse_Demand:
+	case *pb.ExchangeResponse_ExitAck:
+		h.ended[m.ExitAck.GetInstance()] = true
+	case *pb.ExchangeResponse_Demand:
 		h.demand[m.Demand.GetGroup()] = int(m.Demand.GetWaiting())
 	}
 }
@@ -128,7 +128,7 @@ func (h *fakeHost) await(what string, ok func() bool) {
 	}
 }
 
-func (h *fakeHost) send(m *pb.PollRequest) {
+func (h *fakeHost) send(m *pb.ExchangeRequest) {
 	h.sendMu.Lock()
 	defer h.sendMu.Unlock()
 	if err := h.stream.Send(m); err != nil {
@@ -143,29 +143,29 @@ func (h *fakeHost) offer(in instance, grant int) {
 	h.mu.Lock()
 	h.granted[in.ID] += grant
 	h.mu.Unlock()
-	h.send(&pb.PollRequest{Message: &pb.PollRequest_Offer{Offer: &pb.InstanceOffer{
-		Instance: in.ID, Service: in.Service, Revision: in.Revision, Minted: in.Minted, Group: in.Group, Address: in.Address, Grant: int32(grant),
+	h.send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Offer{Offer: &pb.InstanceOffer{
+		Instance: in.ID, Service: in.Service, Revision: in.Revision, RevisionUid: in.Minted, Group: in.Group, Address: in.Address, Grant: int32(grant),
 		Slot: in.Slot,
 	}}})
 }
 
 func (h *fakeHost) terminating(id string) {
-	h.send(&pb.PollRequest{Message: &pb.PollRequest_Terminating{Terminating: &pb.InstanceTerminating{Instance: id}}})
+	h.send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Terminating{Terminating: &pb.InstanceTerminating{Instance: id}}})
 }
 
 func (h *fakeHost) gone(id string) {
-	h.send(&pb.PollRequest{Message: &pb.PollRequest_Gone{Gone: &pb.InstanceGone{Instance: id}}})
+	h.send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Exited{Exited: &pb.InstanceExited{Instance: id}}})
 }
 
 func (h *fakeHost) recall(id string, n int) {
-	h.send(&pb.PollRequest{Message: &pb.PollRequest_Recall{Recall: &pb.Recall{Instance: id, Credits: int32(n)}}})
+	h.send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Recall{Recall: &pb.CreditRecall{Instance: id, Credits: int32(n)}}})
 }
 
 // synced returns when the gateway has taken in all that was sent before: it
 // answers the withdrawal of an instance that nobody knows at once.
 func (h *fakeHost) synced() {
 	h.t.Helper()
-	h.send(&pb.PollRequest{Message: &pb.PollRequest_Synced{Synced: &pb.Synced{}}})
+	h.send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Synced{Synced: &pb.Synced{}}})
 	h.barrier()
 }
 
@@ -181,18 +181,18 @@ func (h *fakeHost) barrier() {
 // tryHost says hello under a name, and returns how it was taken.
 func (r *rig) tryHost(name string) error {
 	r.t.Helper()
-	conn, err := grpc.NewClient(r.g.PollAddr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := grpc.NewClient(r.g.HostAddr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	s, err := pb.NewPollServiceClient(conn).Poll(ctx)
+	s, err := pb.NewCreditServiceClient(conn).Exchange(ctx)
 	if err != nil {
 		return err
 	}
-	if err := s.Send(&pb.PollRequest{Message: &pb.PollRequest_Hello{Hello: &pb.PollHello{Host: name}}}); err != nil {
+	if err := s.Send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Hello{Hello: &pb.CreditHello{Host: name}}}); err != nil {
 		return err
 	}
 	_, err = s.Recv()

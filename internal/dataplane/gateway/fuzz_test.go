@@ -36,7 +36,7 @@ func FuzzReadHead(f *testing.F) {
 	f.Add([]byte("HTTP/1.0 304 \r\nTransfer-Encoding: chunked\r\n\r\n"))
 	f.Add([]byte("HTTP/1.1 103 Hints\nLink: a\n b\n\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		c := &conn{budget: -1, br: bufio.NewReader(bytes.NewReader(b))}
+		c := &upstreamConn{readLimit: -1, br: bufio.NewReader(bytes.NewReader(b))}
 		c.text.R = c.br
 		h, err := c.readHead()
 		if err != nil {
@@ -53,7 +53,7 @@ func FuzzReadHead(f *testing.F) {
 
 // Whatever a host says, what is held of it stays in order.
 func FuzzPollMessages(f *testing.F) {
-	add := func(ms ...*pb.PollRequest) {
+	add := func(ms ...*pb.ExchangeRequest) {
 		var b []byte
 		for _, m := range ms {
 			p, err := proto.Marshal(m)
@@ -64,35 +64,35 @@ func FuzzPollMessages(f *testing.F) {
 		}
 		f.Add(b)
 	}
-	offer := &pb.PollRequest{Message: &pb.PollRequest_Offer{Offer: &pb.InstanceOffer{
+	offer := &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Offer{Offer: &pb.InstanceOffer{
 		Instance: "a", Service: "s", Revision: "r", Group: "g", Address: "127.0.0.1:1", Grant: 3,
 	}}}
-	add(offer, &pb.PollRequest{Message: &pb.PollRequest_Recall{Recall: &pb.Recall{Instance: "a", Credits: 2}}})
-	add(offer, &pb.PollRequest{Message: &pb.PollRequest_Terminating{Terminating: &pb.InstanceTerminating{Instance: "a"}}}, offer)
-	add(offer, &pb.PollRequest{Message: &pb.PollRequest_Gone{Gone: &pb.InstanceGone{Instance: "a"}}}, offer)
-	add(offer, &pb.PollRequest{Message: &pb.PollRequest_Synced{Synced: &pb.Synced{}}})
+	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Recall{Recall: &pb.CreditRecall{Instance: "a", Credits: 2}}})
+	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Terminating{Terminating: &pb.InstanceTerminating{Instance: "a"}}}, offer)
+	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Exited{Exited: &pb.InstanceExited{Instance: "a"}}}, offer)
+	add(offer, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Synced{Synced: &pb.Synced{}}})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		g := &Gateway{log: slog.New(slog.DiscardHandler), room: newRoom(newMetrics().of, nil, "")}
-		g.room.apply(routetable.NewTable(view.Version{Incarnation: "7f"}, view.Epoch{}, []routetable.Route{
+		g := &Gateway{log: slog.New(slog.DiscardHandler), router: newRouter(newMetrics().forService, nil, "")}
+		g.router.apply(routetable.NewTable(view.Version{Incarnation: "7f"}, view.Epoch{}, []routetable.Route{
 			{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "g", Allowed: []string{"r"}}}},
 		}))
-		p := &pollServer{g: g}
-		h, box := g.room.attach("h", &pb.PollWelcome{})
+		p := &creditServer{g: g}
+		h, box := g.router.attach("h", &pb.CreditWelcome{})
 		for len(b) > 0 {
 			n := min(int(b[0]), len(b)-1)
-			m := &pb.PollRequest{}
+			m := &pb.ExchangeRequest{}
 			if proto.Unmarshal(b[1:1+n], m) == nil && !p.handle(h, box, m) {
 				t.Fatal("the stream is not the present one")
 			}
 			b = b[1+n:]
-			for _, s := range g.room.sums() {
-				if s.credits < 0 || s.leases != 0 {
+			for _, s := range g.router.queueStats() {
+				if s.credits < 0 || s.permits != 0 {
 					t.Fatalf("%+v", s)
 				}
 			}
 		}
-		g.room.close()
+		g.router.close()
 		g.closing.Wait()
-		box.take()
+		box.flush()
 	})
 }

@@ -19,28 +19,28 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Gateway is one gateway. Make it with New, which opens its listeners, and then Run it.
+// Gateway is an HTTP reverse proxy. Create it with [New] and start it with [Gateway.Run].
 type Gateway struct {
-	cfg     Config
-	log     *slog.Logger
-	start   time.Time // of its monotonic clock
-	room    *room
-	metrics *metrics
-	lock    *os.File
-	public  net.Listener
-	callers *callers
-	poll    net.Listener
-	web     *http.Server
-	grpc    *grpc.Server
+	cfg          Config
+	log          *slog.Logger
+	start        time.Time // origin of the queues' monotonic clock
+	router       *router
+	metrics      *metrics
+	lock         *os.File
+	public       net.Listener
+	clients      *downstreamListener
+	hostListener net.Listener
+	httpServer   *http.Server
+	grpc         *grpc.Server
 
 	inflight sync.WaitGroup // requests
-	closing  sync.WaitGroup // goroutines that wait for connections to end
+	closing  sync.WaitGroup // goroutines waiting for upstream connections to close
 	stopping chan struct{}
-	cutting  atomic.Bool // what is in flight is cut off
+	aborting atomic.Bool // the drain timeout has expired
 	upgrades upgrades
 }
 
-// New locks the gateway's folder and opens its listeners. It serves nobody yet.
+// New locks the data directory and opens the listeners, but does not start serving.
 func New(cfg Config) (*Gateway, error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
@@ -48,64 +48,63 @@ func New(cfg Config) (*Gateway, error) {
 	m := newMetrics()
 	g := &Gateway{
 		cfg: cfg, log: cfg.Logger.With("gateway", cfg.Name), start: time.Now(),
-		metrics: m, room: newRoom(m.of, cfg.Views, cfg.Zone), stopping: make(chan struct{}),
+		metrics: m, router: newRouter(m.forService, cfg.Views, cfg.Zone), stopping: make(chan struct{}),
 	}
 	if cfg.Metrics != nil {
-		if err := m.register(cfg.Metrics, g.room); err != nil {
+		if err := m.register(cfg.Metrics, g.router); err != nil {
 			return nil, fmt.Errorf("cannot register the gateway's metrics: %w", err)
 		}
 	}
 	var err error
-	if g.lock, err = lockFolder(cfg.Dir); err != nil {
+	if g.lock, err = lockDir(cfg.Dir); err != nil {
 		return nil, err
 	}
 	if g.public, err = net.Listen("tcp", cfg.Public); err != nil {
 		return nil, errors.Join(fmt.Errorf("cannot listen for requests: %w", err), g.lock.Close())
 	}
-	if g.poll, err = listenPoll(cfg.Poll, cfg.Dir, g.log); err != nil {
+	if g.hostListener, err = listenForHosts(cfg.HostListen, cfg.Dir, g.log); err != nil {
 		return nil, errors.Join(err, g.public.Close(), g.lock.Close())
 	}
-	g.callers = newCallers(cfg.Watch(g.public, "requests"))
-	g.web, g.grpc = g.newWeb(), g.newGRPC()
+	g.clients = newDownstreamListener(cfg.WrapListener(g.public, "requests"))
+	g.httpServer, g.grpc = g.newHTTPServer(), g.newGRPC()
 	return g, nil
 }
 
-// PublicAddr is where requests come.
+// PublicAddr returns the address that accepts client requests.
 func (g *Gateway) PublicAddr() net.Addr { return g.public.Addr() }
 
-// PollAddr is where hosts dial.
-func (g *Gateway) PollAddr() net.Addr { return g.poll.Addr() }
+// HostAddr returns the address that accepts the hosts' credit streams.
+func (g *Gateway) HostAddr() net.Addr { return g.hostListener.Addr() }
 
-// Serves is the version of the table in force; zero before any.
-func (g *Gateway) Serves() view.Version {
-	if ix := g.room.index.Load(); ix != nil {
+// TableVersion returns the version of the route table in use, or zero if there is none.
+func (g *Gateway) TableVersion() view.Version {
+	if ix := g.router.index.Load(); ix != nil {
 		return ix.version
 	}
 	return view.Version{}
 }
 
-// Polled are the hosts that poll it now, in order.
-func (g *Gateway) Polled() []string { return g.room.polled() }
+// ConnectedHosts returns the sorted names of the hosts with an open credit stream.
+func (g *Gateway) ConnectedHosts() []string { return g.router.connectedHosts() }
 
-// Waiting are the requests in its queues, :: service → how many; a service
-// without any is left out.
-func (g *Gateway) Waiting() map[string]int { return g.room.waiting() }
+// Waiting returns the number of queued requests for each service that has any.
+func (g *Gateway) Waiting() map[string]int { return g.router.waiting() }
 
-// Close gives up a gateway that was never Run.
+// Close releases the resources of a gateway on which Run was never called.
 func (g *Gateway) Close() error {
-	return errors.Join(g.public.Close(), g.poll.Close(), g.lock.Close())
+	return errors.Join(g.public.Close(), g.hostListener.Close(), g.lock.Close())
 }
 
-func (g *Gateway) newWeb() *http.Server {
+func (g *Gateway) newHTTPServer() *http.Server {
 	return &http.Server{
 		Handler:                      g,
 		ReadHeaderTimeout:            headerTimeout,
-		IdleTimeout:                  callerIdle,
+		IdleTimeout:                  clientIdleTimeout,
 		MaxHeaderBytes:               maxHeader,
 		DisableGeneralOptionsHandler: true,
 		ErrorLog:                     slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
-		ConnContext:                  withCaller,
-		ConnState:                    part,
+		ConnContext:                  withDownstream,
+		ConnState:                    closeIfBodyUnread,
 	}
 }
 
@@ -118,73 +117,74 @@ func (g *Gateway) newGRPC() *grpc.Server {
 		opts = append(opts, grpc.Creds(g.cfg.ServerCreds))
 	}
 	s := grpc.NewServer(append(opts, g.cfg.ServerOptions...)...)
-	pb.RegisterPollServiceServer(s, &pollServer{g: g})
+	pb.RegisterCreditServiceServer(s, &creditServer{g: g})
 	return s
 }
 
-// Run serves until ctx ends, then drains, and gives everything up. It begins
-// with the table that is held, however old.
+// Run serves until ctx is done, then drains and releases all resources. It starts with the cached
+// route table, regardless of its age.
 func (g *Gateway) Run(ctx context.Context) error {
-	// The views first: no request is to go where one says that it should not.
+	// Load views first, so that no request reaches an ejected instance.
 	if v := g.cfg.Views; v != nil {
-		defer v.OnChange(g.room.see)()
+		defer v.OnChange(g.router.applyView)()
 	}
-	// Registered first, so that no table between the two is missed.
-	cancel := g.cfg.Tables.OnChange(g.room.apply)
+	// Subscribe before reading the table, so that no update is missed.
+	cancel := g.cfg.Tables.OnChange(g.router.apply)
 	defer cancel()
-	g.room.begin(g.cfg.Tables.Table())
+	g.router.applyInitial(g.cfg.Tables.Table())
 	failed := make(chan error, 2)
 	var serving sync.WaitGroup
 	serving.Go(func() {
-		if err := g.web.Serve(g.callers); !errors.Is(err, http.ErrServerClosed) {
+		if err := g.httpServer.Serve(g.clients); !errors.Is(err, http.ErrServerClosed) {
 			failed <- fmt.Errorf("cannot serve requests: %w", err)
 		}
 	})
 	serving.Go(func() {
-		if err := g.grpc.Serve(g.cfg.Watch(g.poll, "hosts")); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
+		if err := g.grpc.Serve(g.cfg.WrapListener(g.hostListener, "hosts")); err != nil && !errors.Is(err, grpc.ErrServerStopped) {
 			failed <- fmt.Errorf("cannot serve hosts: %w", err)
 		}
 	})
-	tidying, stopTidying := context.WithCancel(context.Background())
-	serving.Go(func() { g.tidy(tidying) })
-	serving.Go(func() { g.callers.look(tidying) })
+	background, stopBackground := context.WithCancel(context.Background())
+	serving.Go(func() { g.runMaintenance(background) })
+	serving.Go(func() { g.clients.scan(background) })
 	var err error
-	select { // one of the two servers fails, or the end is asked for
+	select {
 	case err = <-failed:
 	case <-ctx.Done():
 	}
 	g.drain()
-	stopTidying()
+	stopBackground()
 	serving.Wait()
 	return errors.Join(err, g.lock.Close())
 }
 
-// drain accepts nothing any more, lets what is in flight end, and cuts off the rest.
+// drain stops accepting requests, waits for those in flight, and aborts any that exceed the drain
+// timeout.
 func (g *Gateway) drain() {
 	ctx, cancel := context.WithTimeout(context.Background(), g.cfg.Drain)
 	defer cancel()
-	if err := g.web.Shutdown(ctx); err != nil {
-		g.cutting.Store(true)
-		g.log.Warn("requests are cut off", "after", g.cfg.Drain, "error", err)
-		g.callers.cut()
-		if err := g.web.Close(); err != nil {
+	if err := g.httpServer.Shutdown(ctx); err != nil {
+		g.aborting.Store(true)
+		g.log.Warn("drain timed out; aborting in-flight requests", "timeout", g.cfg.Drain, "error", err)
+		g.clients.stopLingering()
+		if err := g.httpServer.Close(); err != nil {
 			g.log.Debug("cannot close the listener", "error", err)
 		}
 	}
-	g.upgrades.end(ctx)
+	g.upgrades.shutdown(ctx)
 	g.inflight.Wait()
-	defer context.AfterFunc(ctx, g.callers.cut)()
-	g.callers.parting.Wait()
-	if g.cfg.Stopping != nil {
-		g.cfg.Stopping()
+	defer context.AfterFunc(ctx, g.clients.stopLingering)()
+	g.clients.lingerWG.Wait()
+	if g.cfg.OnDrained != nil {
+		g.cfg.OnDrained()
 	}
 	close(g.stopping)
 	g.grpc.Stop()
-	g.room.close()
+	g.router.close()
 	g.closing.Wait()
 }
 
-func (g *Gateway) tidy(ctx context.Context) {
+func (g *Gateway) runMaintenance(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
@@ -192,8 +192,8 @@ func (g *Gateway) tidy(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			g.room.tidy()
-			g.room.relent(time.Since(g.start))
+			g.router.closeIdle()
+			g.router.failOpen(time.Since(g.start))
 		}
 	}
 }

@@ -10,32 +10,31 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
 )
 
-// host is one host as the gateway knows it, connected or not. A stream that
-// breaks is silence, not death: its instances and their credits stay.
+// host is the gateway's state for one host. Its instances and credits remain valid while it is
+// disconnected.
 type host struct {
 	name string
-	box  atomic.Pointer[outbox] // of the present stream; nil while there is none
+	box  atomic.Pointer[outbox] // nil while disconnected
 
 	mu              sync.Mutex
-	offered         map[string]bool // :: instance → offered on the present stream
-	instances       map[string]bool // IDs of the host's members, from any stream
+	offered         map[string]bool // IDs of the instances offered on the current stream
+	instances       map[string]bool // IDs of the host's backends, from any stream
 	rejectionLogged bool            // on the current stream
 }
 
-// tell passes a command on to the host. Without a stream it is dropped: the
-// next one begins with what is held.
-func (h *host) tell(c *dispatch.Command) {
+// send queues a command for the host. Commands are dropped while it is disconnected, because the next
+// stream starts with the current credit counts.
+func (h *host) send(c *dispatch.Command) {
 	if box := h.box.Load(); box != nil {
 		box.command(c)
 	}
 }
 
-// polled are the hosts whose streams are open, in order.
-func (rm *room) polled() []string {
-	rm.mu.Lock()
-	defer rm.mu.Unlock()
+func (rt *router) connectedHosts() []string {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
 	var out []string
-	for name, h := range rm.hosts {
+	for name, h := range rt.hosts {
 		if h.box.Load() != nil {
 			out = append(out, name)
 		}
@@ -44,201 +43,200 @@ func (rm *room) polled() []string {
 	return out
 }
 
-func (rm *room) host(name string) *host {
-	rm.mu.Lock()
-	defer rm.mu.Unlock()
-	h := rm.hosts[name]
+func (rt *router) host(name string) *host {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	h := rt.hosts[name]
 	if h == nil {
 		h = &host{name: name, instances: map[string]bool{}}
-		rm.hosts[name] = h
+		rt.hosts[name] = h
 	}
 	return h
 }
 
-// attach makes a new stream the host's present one. Its outbox begins with the
-// welcome, which says exactly what is held: what is given back from here on is
-// told after it, and nothing is told twice.
-func (rm *room) attach(name string, welcome *pb.PollWelcome) (*host, *outbox) {
-	box, h := newOutbox(), rm.host(name)
+// attach registers a host's new stream, replacing any previous one. The welcome message is a snapshot
+// of the credits held, and only later changes follow it, so no credit is counted twice.
+func (rt *router) attach(name string, welcome *pb.CreditWelcome) (*host, *outbox) {
+	box, h := newOutbox(), rt.host(name)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	rm.mu.Lock()
-	defer rm.mu.Unlock()
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
 	h.offered, h.rejectionLogged = map[string]bool{}, false
 	old := h.box.Swap(box)
 	if old != nil {
 		close(old.replaced)
 	}
-	rm.listen(old, box)
-	for id, m := range rm.members {
-		if m.host != h {
+	rt.replaceOutbox(old, box)
+	for id, b := range rt.backends {
+		if b.host != h {
 			continue
 		}
-		m.shard.mu.Lock()
-		welcome.Holdings = append(welcome.Holdings, &pb.Holding{Instance: id, Credits: int32(m.inst.Owned())})
-		box.forget(id)
-		m.shard.mu.Unlock()
+		b.shard.mu.Lock()
+		welcome.Balances = append(welcome.Balances, &pb.CreditBalance{Instance: id, Credits: int32(b.inst.Owned())})
+		box.dropCredits(id)
+		b.shard.mu.Unlock()
 	}
-	for k, sh := range rm.shards {
+	for k, sh := range rt.shards {
 		sh.mu.Lock()
-		if n := sh.q.Told(); n > 0 {
-			box.change(func() { box.demand[k.Group] = int32(n) })
+		if n := sh.q.ReportedDemand(); n > 0 {
+			box.update(func() { box.demand[k.Group] = int32(n) })
 		}
 		sh.mu.Unlock()
 	}
-	box.change(func() { box.welcome = welcome })
+	box.update(func() { box.welcome = welcome })
 	return h, box
 }
 
-// detach ends a stream, if it is still the present one.
-func (rm *room) detach(h *host, box *outbox) {
-	rm.mu.Lock()
-	defer rm.mu.Unlock()
+// detach unregisters a stream without affecting a newer one.
+func (rt *router) detach(h *host, box *outbox) {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
 	h.box.CompareAndSwap(box, nil)
-	rm.listen(box, nil)
+	rt.replaceOutbox(box, nil)
 }
 
-// listen replaces one of those who hear of demand.
-func (rm *room) listen(old, now *outbox) {
+// replaceOutbox updates the list of demand recipients. Either argument may be nil.
+func (rt *router) replaceOutbox(old, next *outbox) {
 	var boxes []*outbox
-	if p := rm.boxes.Load(); p != nil {
+	if p := rt.boxes.Load(); p != nil {
 		boxes = slices.Clone(*p)
 	}
 	boxes = slices.DeleteFunc(boxes, func(o *outbox) bool { return o == old })
-	if now != nil {
-		boxes = append(boxes, now)
+	if next != nil {
+		boxes = append(boxes, next)
 	}
-	rm.boxes.Store(&boxes)
+	rt.boxes.Store(&boxes)
 }
 
-// demand tells every connected host of a queue.
-func (rm *room) demand(group string, n int) {
-	if p := rm.boxes.Load(); p != nil {
+// broadcastDemand sends a group's queue length to every connected host.
+func (rt *router) broadcastDemand(group string, n int) {
+	if p := rt.boxes.Load(); p != nil {
 		for _, box := range *p {
-			box.change(func() { box.demand[group] = int32(n) })
+			box.update(func() { box.demand[group] = int32(n) })
 		}
 	}
 }
 
-// offer takes an instance and its credits in.
-func (rm *room) offer(h *host, o *pb.InstanceOffer) error {
+// offer adds an offered instance and its credits.
+func (rt *router) offer(h *host, o *pb.InstanceOffer) error {
 	key := dispatch.Key{Service: o.GetService(), Group: o.GetGroup()}
 	if o.GetInstance() == "" || key.Service == "" || key.Group == "" || o.GetRevision() == "" || o.GetAddress() == "" {
-		return fmt.Errorf("cannot take in instance %q of host %s: its offer is incomplete", o.GetInstance(), h.name)
+		return fmt.Errorf("cannot add instance %q from host %s: the offer is missing required fields", o.GetInstance(), h.name)
 	}
-	rm.mu.Lock()
-	defer rm.mu.Unlock()
-	m := rm.members[o.GetInstance()]
-	if m == nil {
-		m = &member{shard: rm.shardLocked(key), pool: newPool(o.GetAddress()), host: h}
-		rm.members[o.GetInstance()] = m
-	} else if m.host != h || m.shard.key != key || m.inst.Revision != o.GetRevision() ||
-		m.inst.Minted != o.GetMinted() || m.pool.address != o.GetAddress() {
-		return fmt.Errorf("cannot take in instance %q of host %s: it is known otherwise", o.GetInstance(), h.name)
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	b := rt.backends[o.GetInstance()]
+	if b == nil {
+		b = &backend{shard: rt.shardLocked(key), pool: newPool(o.GetAddress()), host: h}
+		rt.backends[o.GetInstance()] = b
+	} else if b.host != h || b.shard.key != key || b.inst.Revision != o.GetRevision() ||
+		b.inst.RevisionUID != o.GetRevisionUid() || b.pool.address != o.GetAddress() {
+		return fmt.Errorf("cannot add instance %q from host %s: the offer conflicts with an earlier one for the same ID", o.GetInstance(), h.name)
 	}
-	m.shard.mu.Lock()
-	defer m.shard.mu.Unlock()
-	if m.inst == nil {
-		m.inst = &dispatch.Instance{
-			ID: o.GetInstance(), Revision: o.GetRevision(), Minted: o.GetMinted(), Slot: o.GetSlot(), Owner: m,
+	b.shard.mu.Lock()
+	defer b.shard.mu.Unlock()
+	if b.inst == nil {
+		b.inst = &dispatch.Instance{
+			ID: o.GetInstance(), Revision: o.GetRevision(), RevisionUID: o.GetRevisionUid(), Slot: o.GetSlot(), Owner: b,
 		}
-		m.shard.q.Register(m.inst)
+		b.shard.q.Register(b.inst)
 	}
-	_, cs := m.shard.q.Offer(o.GetInstance(), o.GetRevision(), o.GetMinted(), int(o.GetGrant()))
-	m.shard.obey(cs, nil)
+	_, cs := b.shard.q.Offer(o.GetInstance(), o.GetRevision(), o.GetRevisionUid(), int(o.GetGrant()))
+	b.shard.execute(cs, nil)
 	return nil
 }
 
-// member finds an instance of a host.
-func (rm *room) member(h *host, id string) *member {
-	rm.mu.Lock()
-	defer rm.mu.Unlock()
-	if m := rm.members[id]; m != nil && m.host == h {
-		return m
+// backend returns the host's instance with the given ID, or nil.
+func (rt *router) backend(h *host, id string) *backend {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	if b := rt.backends[id]; b != nil && b.host == h {
+		return b
 	}
 	return nil
 }
 
-// withdraw grants no lease on an instance any more. One that is not known has none.
-func (rm *room) withdraw(h *host, id string) {
-	m := rm.member(h, id)
-	if m == nil {
+// withdraw stops dispatching to an instance. An unknown instance is acknowledged immediately.
+func (rt *router) withdraw(h *host, id string) {
+	b := rt.backend(h, id)
+	if b == nil {
 		if box := h.box.Load(); box != nil {
-			box.change(func() { box.withdrawn[id] = struct{}{} })
+			box.update(func() { box.withdrawn[id] = struct{}{} })
 		}
 		return
 	}
-	m.shard.mu.Lock()
-	defer m.shard.mu.Unlock()
-	m.shard.obey(m.shard.q.Terminate(id), nil)
+	b.shard.mu.Lock()
+	defer b.shard.mu.Unlock()
+	b.shard.execute(b.shard.q.Terminate(id), nil)
 }
 
-func (rm *room) recall(h *host, id string, n int) {
-	m := rm.member(h, id)
-	if m == nil {
+func (rt *router) recall(h *host, id string, n int) {
+	b := rt.backend(h, id)
+	if b == nil {
 		return
 	}
-	m.shard.mu.Lock()
-	defer m.shard.mu.Unlock()
-	m.shard.obey(m.shard.q.Recall(id, n), nil)
+	b.shard.mu.Lock()
+	defer b.shard.mu.Unlock()
+	b.shard.execute(b.shard.q.Recall(id, n), nil)
 }
 
-// gone forgets an instance and closes its connections. The channel is closed
-// when none is left.
-func (rm *room) gone(h *host, id string) <-chan struct{} {
-	rm.mu.Lock()
-	m := rm.members[id]
-	if m == nil || m.host != h {
-		rm.mu.Unlock()
+// removeInstance deletes an instance and closes its connections. The returned channel is closed once
+// all of them are.
+func (rt *router) removeInstance(h *host, id string) <-chan struct{} {
+	rt.mu.Lock()
+	b := rt.backends[id]
+	if b == nil || b.host != h {
+		rt.mu.Unlock()
 		none := make(chan struct{})
 		close(none)
 		return none
 	}
-	delete(rm.members, id)
-	if r := m.seen.take(id); r != nil && len(rm.ended) < maxRows {
-		rm.ended = append(rm.ended, r)
+	delete(rt.backends, id)
+	if r := b.outcomes.flush(id); r != nil && len(rt.finalOutcomes) < maxBatchRows {
+		rt.finalOutcomes = append(rt.finalOutcomes, r)
 	}
-	m.shard.mu.Lock()
-	m.shard.obey(m.shard.q.Gone(id), nil)
-	if m.shard.q.Idle() {
-		delete(rm.shards, m.shard.key)
+	b.shard.mu.Lock()
+	b.shard.execute(b.shard.q.Remove(id), nil)
+	if b.shard.q.Idle() {
+		delete(rt.shards, b.shard.key)
 	}
-	m.shard.mu.Unlock()
-	rm.mu.Unlock()
-	return m.pool.close()
+	b.shard.mu.Unlock()
+	rt.mu.Unlock()
+	return b.pool.close()
 }
 
-// instancesOf a host that is not among those that keep says.
-func (rm *room) instancesOf(h *host, keep map[string]bool) []string {
-	rm.mu.Lock()
-	defer rm.mu.Unlock()
+// instancesOf returns the IDs of the host's instances that are not in except.
+func (rt *router) instancesOf(h *host, except map[string]bool) []string {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
 	var out []string
-	for id, m := range rm.members {
-		if m.host == h && !keep[id] {
+	for id, b := range rt.backends {
+		if b.host == h && !except[id] {
 			out = append(out, id)
 		}
 	}
 	return out
 }
 
-// tidy closes connections that have been idle for too long.
-func (rm *room) tidy() {
-	rm.mu.Lock()
-	pools := make([]*pool, 0, len(rm.members))
-	for _, m := range rm.members {
-		pools = append(pools, m.pool)
+// closeIdle closes connections that have exceeded the idle timeout.
+func (rt *router) closeIdle() {
+	rt.mu.Lock()
+	pools := make([]*pool, 0, len(rt.backends))
+	for _, b := range rt.backends {
+		pools = append(pools, b.pool)
 	}
-	rm.mu.Unlock()
+	rt.mu.Unlock()
 	for _, p := range pools {
-		p.closeIdle(idleFor)
+		p.closeIdle(upstreamIdleTimeout)
 	}
 }
 
-// close ends every connection to every instance.
-func (rm *room) close() {
-	rm.mu.Lock()
-	defer rm.mu.Unlock()
-	for _, m := range rm.members {
-		<-m.pool.close()
+// close closes all upstream connections.
+func (rt *router) close() {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	for _, b := range rt.backends {
+		<-b.pool.close()
 	}
 }

@@ -5,15 +5,14 @@ import (
 	"strings"
 )
 
-// Suffix of the name under which every service is reached on one's own machine.
+// localSuffix forms every service's default host name, NAME.localhost.
 const localSuffix = ".localhost"
 
-// tagMark stands between a tag and a host name: TAG---HOST.
-const tagMark = "---"
+// tagSeparator separates a tag from a host name: TAG---HOST.
+const tagSeparator = "---"
 
-// cleanHost brings a Host header to the form of the index: lower case, without
-// port or trailing dot. It does not allocate where nothing must be changed but
-// the length.
+// cleanHost lowercases a Host header and removes its port and trailing dot. It allocates only to
+// change case.
 func cleanHost(h string) string {
 	if strings.HasPrefix(h, "[") { // an IPv6 literal
 		if i := strings.IndexByte(h, ']'); i > 0 {
@@ -31,7 +30,7 @@ func cleanHost(h string) string {
 	return h
 }
 
-// checkHost says why h cannot be declared as a host name.
+// checkHost validates a declared host name.
 func checkHost(h string) error {
 	switch {
 	case h == "":
@@ -39,9 +38,9 @@ func checkHost(h string) error {
 	case len(h) > 253:
 		return fmt.Errorf("host name %.40q… is longer than 253 bytes", h)
 	case cleanHost(h) != h:
-		return fmt.Errorf("host name %q is not lower case without port and trailing dot", h)
-	case strings.Contains(h, tagMark):
-		return fmt.Errorf("host name %q contains %q, which marks tags", h, tagMark)
+		return fmt.Errorf("host name %q must be lowercase, with no port or trailing dot", h)
+	case strings.Contains(h, tagSeparator):
+		return fmt.Errorf("host name %q must not contain %q, which is reserved for tags", h, tagSeparator)
 	}
 	for label := range strings.SplitSeq(h, ".") {
 		if err := checkLabel(label); err != nil {
@@ -51,7 +50,7 @@ func checkHost(h string) error {
 	return nil
 }
 
-// checkLabel holds a name to the rules of a DNS label.
+// checkLabel validates a DNS label.
 func checkLabel(s string) error {
 	if s == "" || len(s) > 63 {
 		return fmt.Errorf("label %.40q must have 1 to 63 bytes", s)
@@ -60,7 +59,7 @@ func checkLabel(s string) error {
 		c := s[i]
 		letter := 'a' <= c && c <= 'z' || '0' <= c && c <= '9'
 		if !letter && (c != '-' || i == 0 || i == len(s)-1) {
-			return fmt.Errorf("label %q may hold a-z, 0-9 and, inside, -", s)
+			return fmt.Errorf("DNS label %q may contain only a-z, 0-9 and hyphens, and must not start or end with a hyphen", s)
 		}
 	}
 	return nil

@@ -10,43 +10,42 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// index is a table made ready for look-ups. It is immutable.
+// index is a route table prepared for lookups. It is immutable.
 type index struct {
 	version  view.Version
-	hosts    map[string]target   // :: clean host name → where it leads
-	services map[string]*service // :: service name → service
-	// known are the host names that lead to a live service, sorted, without tags.
+	hosts    map[string]target   // keyed by normalized host name
+	services map[string]*service // keyed by service name
+	// known lists the untagged host names of services that are not deleted, sorted.
 	known []string
 }
 
-// target is where a host name leads.
+// target is the service and tag that a host name selects.
 type target struct {
 	svc *service
 	tag string
 }
 
-// service is one route made ready.
+// service is a route prepared for serving requests.
 type service struct {
 	name    string
 	deleted bool
 	chooser *dispatch.Chooser
 	splits  []routetable.Split
-	shards  []*shard // of each split
+	shards  []*shard // parallel to splits
 	limits  routetable.Limits
 	meter   *meter
 }
 
-func (s *service) firstByte() time.Duration {
+func (s *service) firstByteTimeout() time.Duration {
 	if s.limits.FirstByte > 0 {
 		return s.limits.FirstByte
 	}
 	return routetable.DefaultFirstByte
 }
 
-// buildIndex indexes a table. Where two claim one name, a live service comes
-// before a deleted one, a service's own NAME.localhost before a declared host,
-// and of two declared the older route.
-func buildIndex(t *routetable.Table, ready func(routetable.Route) *service) *index {
+// buildIndex indexes a table. If host names conflict, a live service wins over a deleted one,
+// NAME.localhost over a declared name, and an older route over a newer one.
+func buildIndex(t *routetable.Table, prepare func(routetable.Route) *service) *index {
 	ix := &index{version: t.Version, hosts: map[string]target{}, services: map[string]*service{}}
 	routes := t.Routes()
 	slices.SortStableFunc(routes, func(a, b routetable.Route) int {
@@ -63,7 +62,7 @@ func buildIndex(t *routetable.Table, ready func(routetable.Route) *service) *ind
 		return strings.Compare(a.Service, b.Service)
 	})
 	for _, r := range routes {
-		ix.services[r.Service] = ready(r)
+		ix.services[r.Service] = prepare(r)
 	}
 	for _, r := range routes {
 		if !r.Deleted {
@@ -94,12 +93,12 @@ func (ix *index) claim(r routetable.Route, host string) {
 	ix.known = append(ix.known, host)
 	for _, s := range r.Splits {
 		if s.Tag != "" {
-			ix.hosts[s.Tag+tagMark+host] = target{svc: svc, tag: s.Tag}
+			ix.hosts[s.Tag+tagSeparator+host] = target{svc: svc, tag: s.Tag}
 		}
 	}
 }
 
-// find says where a Host header leads.
+// find returns the target for a Host header.
 func (ix *index) find(host string) (target, bool) {
 	t, ok := ix.hosts[cleanHost(host)]
 	return t, ok

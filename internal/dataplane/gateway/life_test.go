@@ -20,10 +20,10 @@ func TestARestartKeepsThePollPort(t *testing.T) {
 	dir := t.TempDir()
 	in := func(c *gateway.Config) { c.Dir = dir }
 	first := newRig(t, in)
-	port := first.g.PollAddr().String()
+	port := first.g.HostAddr().String()
 	first.stop()
 	second := newRig(t, in)
-	if got := second.g.PollAddr().String(); got != port {
+	if got := second.g.HostAddr().String(); got != port {
 		t.Errorf("hosts dial %s, and before %s", got, port)
 	}
 	second.stop()
@@ -32,7 +32,7 @@ func TestARestartKeepsThePollPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if got := newRig(t, in).g.PollAddr().String(); got == port {
+	if got := newRig(t, in).g.HostAddr().String(); got == port {
 		t.Errorf("the port %s is another's", got)
 	}
 }
@@ -40,7 +40,7 @@ func TestARestartKeepsThePollPort(t *testing.T) {
 func TestASecondGatewayOnAFolderIsRefused(t *testing.T) {
 	r := newRig(t)
 	_, err := gateway.New(gateway.Config{
-		Name: "g2", Session: "s2", Dir: r.dir, Tables: &tables{}, Public: "127.0.0.1:0", Poll: "127.0.0.1:0",
+		Name: "g2", Session: "s2", Dir: r.dir, Tables: &tables{}, Public: "127.0.0.1:0", HostListen: "127.0.0.1:0",
 	})
 	if !errors.Is(err, fsutil.ErrLocked) {
 		t.Errorf("the second gateway: %v", err)
@@ -56,7 +56,7 @@ func TestAGatewayServesFromTheTableThatIsHeldAtTheStart(t *testing.T) {
 	if resp, body := r.get("hello.localhost", "/"); body != "ok" || resp.Header.Get("Fairlead-Table") != "7f/1/7" {
 		t.Errorf("answered %q under %s", body, resp.Header.Get("Fairlead-Table"))
 	}
-	if v := r.g.Serves(); v.Counter != 7 {
+	if v := r.g.TableVersion(); v.Counter != 7 {
 		t.Errorf("it serves %s", v)
 	}
 }
@@ -65,7 +65,7 @@ func TestTheEndLetsRequestsInFlightFinish(t *testing.T) {
 	said := make(chan struct{})
 	r := newRig(t, func(c *gateway.Config) {
 		c.Drain = 20 * time.Second
-		c.Stopping = func() { close(said) }
+		c.OnDrained = func() { close(said) }
 	})
 	g := newGate()
 	r.serve("hello", 2, g)
@@ -132,7 +132,7 @@ func TestTheAccessLogNamesTheLease(t *testing.T) {
 	var log logBuffer
 	r := newRig(t, func(c *gateway.Config) {
 		c.AccessLog = slog.New(slog.NewTextHandler(&log, nil))
-		c.HideLease = true
+		c.HideRouteHeaders = true
 	})
 	r.serve("hello", 1, answerWith("ok"))
 	resp, _ := r.get("hello.localhost", "/path")
@@ -152,10 +152,10 @@ func TestBadRoutesAreRefusedByName(t *testing.T) {
 		return routetable.Split{Revision: "r", Percent: p, Group: group, Allowed: allowed}
 	}
 	good := routetable.Route{Service: "hello", Hosts: []string{"www.example.com"}, Splits: []routetable.Split{split(100, "g", "r")}}
-	if err := gateway.RefuseRoute(good); err != nil {
+	if err := gateway.ValidateRoute(good); err != nil {
 		t.Errorf("a good route is refused: %v", err)
 	}
-	if err := gateway.RefuseRoute(routetable.Route{Service: "hello"}); err != nil {
+	if err := gateway.ValidateRoute(routetable.Route{Service: "hello"}); err != nil {
 		t.Errorf("a route without traffic is refused: %v", err)
 	}
 	for want, change := range map[string]func(*routetable.Route){
@@ -177,7 +177,7 @@ func TestBadRoutesAreRefusedByName(t *testing.T) {
 		r := good
 		r.Splits = []routetable.Split{split(100, "g", "r")}
 		change(&r)
-		if err := gateway.RefuseRoute(r); err == nil || !strings.Contains(err.Error(), want) {
+		if err := gateway.ValidateRoute(r); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v is refused with %v, want %q", r, err, want)
 		}
 	}
@@ -194,7 +194,7 @@ func tagged(tags ...string) []routetable.Split {
 func TestARunThatIsEndedAtOnceGivesEverythingUp(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	g, err := gateway.New(gateway.Config{Name: "g", Session: "s", Dir: t.TempDir(), Tables: &tables{}, Public: "127.0.0.1:0", Poll: "127.0.0.1:0"})
+	g, err := gateway.New(gateway.Config{Name: "g", Session: "s", Dir: t.TempDir(), Tables: &tables{}, Public: "127.0.0.1:0", HostListen: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -226,7 +226,7 @@ func TestAGatewaySaysWhichHostsPollIt(t *testing.T) {
 	r := newRig(t)
 	r.host("b")
 	a := r.host("a")
-	until(t, "both poll", func() bool { return slices.Equal(r.g.Polled(), []string{"a", "b"}) })
+	until(t, "both poll", func() bool { return slices.Equal(r.g.ConnectedHosts(), []string{"a", "b"}) })
 	a.hangUp()
-	until(t, "one polls", func() bool { return slices.Equal(r.g.Polled(), []string{"b"}) })
+	until(t, "one polls", func() bool { return slices.Equal(r.g.ConnectedHosts(), []string{"b"}) })
 }

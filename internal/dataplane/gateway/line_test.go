@@ -12,7 +12,7 @@ import (
 )
 
 // twoEnds are both ends of one connection; who is at the other may do as it likes.
-func twoEnds(t *testing.T) (*line, net.Conn) {
+func twoEnds(t *testing.T) (*deadlineConn, net.Conn) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -29,7 +29,7 @@ func twoEnds(t *testing.T) (*line, net.Conn) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	return newLine(c.(*net.TCPConn)), other
+	return newDeadlineConn(c.(*net.TCPConn)), other
 }
 
 func TestADeadlineThatMovesOnNeverStrikesEarly(t *testing.T) {
@@ -67,7 +67,7 @@ func TestADeadlineThatIsTakenAwayNeverStrikes(t *testing.T) {
 	until(t, "the runtime was told", func() bool {
 		l.in.mu.Lock()
 		defer l.in.mu.Unlock()
-		return l.in.told.IsZero()
+		return l.in.applied.IsZero()
 	})
 	other.Write([]byte("x"))
 	if err := <-read; err != nil {
@@ -122,7 +122,7 @@ func TestAWriteThatIsCutByAnEarlierDeadlineGoesOnWhereItWas(t *testing.T) {
 	until(t, "the earlier deadline struck", func() bool {
 		l.out.mu.Lock()
 		defer l.out.mu.Unlock()
-		return time.Until(l.out.told) > 10*time.Second
+		return time.Until(l.out.applied) > 10*time.Second
 	})
 	got := make([]byte, 1+len(sent))
 	if _, err := io.ReadFull(other, got); err != nil {
@@ -142,7 +142,7 @@ func TestAWriteThatIsCutByAnEarlierDeadlineGoesOnWhereItWas(t *testing.T) {
 // before. What it notices ends the request.
 func TestARequestThatTheServerWatchesEndsWhenTheServerSaysSo(t *testing.T) {
 	l, other := twoEnds(t)
-	c := &caller{line: l, all: newCallers(nil)}
+	c := &downstreamConn{deadlineConn: l, listener: newDownstreamListener(nil)}
 	read := make(chan error, 1)
 	go func() {
 		_, err := l.Read(make([]byte, 1))
@@ -150,14 +150,14 @@ func TestARequestThatTheServerWatchesEndsWhenTheServerSaysSo(t *testing.T) {
 	}()
 	until(t, "the server reads", l.in.busy)
 	ctx, cancel := context.WithCancel(t.Context())
-	e := newEnding()
-	c.begin((&http.Request{}).WithContext(ctx), e, time.Now())
-	if c.look(time.Now()) || e.came() {
+	e := newCanceler()
+	c.startRequest((&http.Request{}).WithContext(ctx), e, time.Now())
+	if c.watchIfSlow(time.Now()) || e.isCanceled() {
 		t.Error("it should be watched, and not have ended")
 	}
 	cancel()
-	<-e.news
-	if c.leave() {
+	<-e.done
+	if c.finishRequest() {
 		t.Error("the end came, and leave says that it did not")
 	}
 	other.Close()

@@ -9,41 +9,39 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Closing a connection on which something is unread, or yet comes, resets it,
-// and the reset overtakes the answer: a caller that still sends learns that it
-// cannot, and not what it was told. So such a connection is closed for writing
-// only, and what comes is thrown away, until the caller closes it too or
-// lingerFor has passed.
+// Closing a socket with unread data sends a reset, which can discard the response before the client
+// reads it. Such connections are half-closed instead, and drained until the client closes them or
+// lingerTimeout passes.
 
-// Close is part of net.Conn. A server that closes it amid a request ends that.
-// A second one leaves alone what the first lets linger.
-func (c *caller) Close() error {
-	if c.closing.Swap(true) && c.all.lingers(c) {
+// Close closes the connection and cancels any request in flight. A second call does not interrupt
+// lingering.
+func (c *downstreamConn) Close() error {
+	if c.closing.Swap(true) && c.listener.isLingering(c) {
 		return nil
 	}
-	c.all.remove(c)
+	c.listener.remove(c)
 	var err error
 	switch {
-	case c.torn.Load():
-		err = errors.Join(c.SetLinger(0), c.line.Close())
-	case !c.owed() || c.CloseWrite() != nil || !c.all.linger(c):
-		err = c.line.Close()
+	case c.truncated.Load():
+		err = errors.Join(c.SetLinger(0), c.deadlineConn.Close())
+	case !c.hasPendingInput() || c.CloseWrite() != nil || !c.listener.linger(c):
+		err = c.deadlineConn.Close()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.end != nil {
-		c.end.come()
+	if c.canceler != nil {
+		c.canceler.cancel()
 	}
 	return err
 }
 
-// owed says that the caller sent, or may yet send, what nobody will read.
-func (c *caller) owed() bool {
-	return c.spoiled.Load() || c.heard.Load() || unread(c.TCPConn) > 0
+// hasPendingInput reports whether the client has sent, or may still send, data that will not be read.
+func (c *downstreamConn) hasPendingInput() bool {
+	return c.unreadBody.Load() || c.receivedData.Load() || unreadBytes(c.TCPConn) > 0
 }
 
-// unread is how many bytes came that were not read.
-func unread(c *net.TCPConn) int {
+// unreadBytes returns the number of bytes in the socket's receive buffer.
+func unreadBytes(c *net.TCPConn) int {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return 0
@@ -55,26 +53,25 @@ func unread(c *net.TCPConn) int {
 	return n
 }
 
-// part closes a connection that a request spoiled as soon as its answer was
-// written, before the server takes what follows for a request and answers it.
-func part(c net.Conn, s http.ConnState) {
-	if c, ok := c.(*caller); ok && s == http.StateIdle && c.spoiled.Load() {
-		_ = c.Close() // whoever is gone need not be parted from
+// closeIfBodyUnread is the server's ConnState hook. It closes a connection after the response, before
+// net/http can parse the rest of an unread body as a request.
+func closeIfBodyUnread(c net.Conn, s http.ConnState) {
+	if c, ok := c.(*downstreamConn); ok && s == http.StateIdle && c.unreadBody.Load() {
+		_ = c.Close() // the client may have disconnected already
 	}
 }
 
-// linger has the rest of a connection read in a goroutine of its own. False:
-// there is no time for that any more.
-func (cs *callers) linger(c *caller) bool {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	if cs.over {
+// linger drains c in the background. It returns false after stopLingering.
+func (l *downstreamListener) linger(c *downstreamConn) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.stopped {
 		return false
 	}
-	cs.lingering[c] = struct{}{}
-	cs.parting.Go(func() {
-		defer cs.parted(c)
-		if c.in.force(time.Now().Add(lingerFor)) == nil {
+	l.lingering[c] = struct{}{}
+	l.lingerWG.Go(func() {
+		defer l.finishLinger(c)
+		if c.in.force(time.Now().Add(lingerTimeout)) == nil {
 			discard(c.TCPConn)
 		}
 	})
@@ -83,8 +80,8 @@ func (cs *callers) linger(c *caller) bool {
 
 // discard reads until the other end has closed, or the deadline.
 func discard(c *net.TCPConn) {
-	buf := copies.Get().(*[]byte)
-	defer copies.Put(buf)
+	buf := copyBuffers.Get().(*[]byte)
+	defer copyBuffers.Put(buf)
 	for {
 		if _, err := c.Read(*buf); err != nil {
 			return
@@ -92,26 +89,26 @@ func discard(c *net.TCPConn) {
 	}
 }
 
-func (cs *callers) parted(c *caller) {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	delete(cs.lingering, c)
-	_ = c.TCPConn.Close() // nothing is lost with it
+func (l *downstreamListener) finishLinger(c *downstreamConn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.lingering, c)
+	_ = c.TCPConn.Close()
 }
 
-func (cs *callers) lingers(c *caller) bool {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	_, ok := cs.lingering[c]
+func (l *downstreamListener) isLingering(c *downstreamConn) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, ok := l.lingering[c]
 	return ok
 }
 
-// cut lets nothing linger from here on.
-func (cs *callers) cut() {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	cs.over = true
-	for c := range cs.lingering {
-		_ = c.TCPConn.Close() // its reader sees that
+// stopLingering closes all lingering connections and prevents new ones.
+func (l *downstreamListener) stopLingering() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.stopped = true
+	for c := range l.lingering {
+		_ = c.TCPConn.Close() // unblocks discard
 	}
 }

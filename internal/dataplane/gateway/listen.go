@@ -15,10 +15,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// lockFolder makes the folder and locks it for as long as the file is open.
-func lockFolder(dir string) (*os.File, error) {
+// lockDir creates dir and locks it until the returned file is closed.
+func lockDir(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("cannot make the gateway's folder: %w", err)
+		return nil, fmt.Errorf("cannot create the gateway directory: %w", err)
 	}
 	f, err := fsutil.OpenLocked(filepath.Join(dir, "gateway.lock"), fsutil.TryLock)
 	if err != nil {
@@ -27,10 +27,9 @@ func lockFolder(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// listenPoll opens the poll listener. A picked port is kept in the folder; if
-// another has taken it meanwhile, a new one is picked, and hosts learn of it
-// from control.
-func listenPoll(addr, dir string, log *slog.Logger) (net.Listener, error) {
+// listenForHosts opens the host listener. An automatically chosen port is persisted in dir and reused
+// if it is still free. Hosts learn of a new port from the control plane.
+func listenForHosts(addr, dir string, log *slog.Logger) (net.Listener, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil {
 		return nil, fmt.Errorf("cannot listen for hosts: %w", err)
@@ -43,16 +42,16 @@ func listenPoll(addr, dir string, log *slog.Logger) (net.Listener, error) {
 		return l, nil
 	}
 	file := filepath.Join(dir, "poll.port")
-	kept, err := os.ReadFile(file)
+	saved, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("cannot read the kept port: %w", err)
+		return nil, fmt.Errorf("cannot read the saved host listener port: %w", err)
 	}
 	if err == nil {
-		l, err := net.Listen("tcp", net.JoinHostPort(host, strings.TrimSpace(string(kept))))
+		l, err := net.Listen("tcp", net.JoinHostPort(host, strings.TrimSpace(string(saved))))
 		if err == nil {
 			return l, nil
 		}
-		log.Warn("the kept poll port cannot be had; another is picked", "error", err)
+		log.Warn("cannot reuse the saved host listener port; choosing another", "error", err)
 	}
 	l, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
 	if err != nil {
@@ -64,20 +63,19 @@ func listenPoll(addr, dir string, log *slog.Logger) (net.Listener, error) {
 	return l, nil
 }
 
-// upgrades are the callers' connections that were taken over from the server,
-// which therefore does not end them.
+// upgrades tracks hijacked client connections, which http.Server does not close at shutdown.
 type upgrades struct {
-	mu    sync.Mutex
-	open  map[net.Conn]struct{}
-	over  bool
-	empty chan struct{} // made by end; closed when none is left
+	mu      sync.Mutex
+	open    map[net.Conn]struct{}
+	stopped bool
+	empty   chan struct{} // created by shutdown; closed when open is empty
 }
 
-// add refuses once the end has come.
+// add tracks c. It returns false after shutdown has started.
 func (u *upgrades) add(c net.Conn) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.over {
+	if u.stopped {
 		return false
 	}
 	if u.open == nil {
@@ -91,15 +89,15 @@ func (u *upgrades) remove(c net.Conn) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	delete(u.open, c)
-	if u.over && len(u.open) == 0 {
+	if u.stopped && len(u.open) == 0 {
 		close(u.empty)
 	}
 }
 
-// end waits for those that are open, and closes what is left when ctx ends.
-func (u *upgrades) end(ctx context.Context) {
+// shutdown waits for the connections to close, and closes those that remain when ctx is done.
+func (u *upgrades) shutdown(ctx context.Context) {
 	u.mu.Lock()
-	u.over, u.empty = true, make(chan struct{})
+	u.stopped, u.empty = true, make(chan struct{})
 	n := len(u.open)
 	u.mu.Unlock()
 	if n == 0 {

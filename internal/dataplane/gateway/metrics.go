@@ -10,22 +10,22 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/telemetry"
 )
 
-// metrics of a gateway. What is counted per request is looked up once per table.
+// metrics contains the gateway's Prometheus metrics. Per-service counters are resolved once per route
+// table rather than per request.
 type metrics struct {
-	requests *prometheus.CounterVec // by service and class of the status
-	latency  prometheus.Histogram
-	resends  prometheus.Counter
-	dropped  prometheus.Counter
-	aside    prometheus.Counter
-	// unanswered requests, whose callers gave up on what hangs.
+	requests   *prometheus.CounterVec // by service and status class
+	latency    prometheus.Histogram
+	retries    prometheus.Counter
+	dropped    prometheus.Counter
+	ejections  prometheus.Counter
 	unanswered prometheus.Counter
-	nowhere    *meter
+	noService  *meter
 	calls      calls
 
 	rejectedOffers *prometheus.CounterVec
 
 	mu     sync.Mutex
-	meters map[string]*meter // :: service → meter
+	meters map[string]*meter // keyed by service name
 }
 
 // meter holds the counters of one service, by status/100.
@@ -36,35 +36,35 @@ var classes = [6]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx"}
 func newMetrics() *metrics {
 	m := &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_gateway_requests_total", Help: "Requests answered, by service and class of the status.",
+			Name: "fairlead_gateway_requests_total", Help: "Completed requests, by service and HTTP status class.",
 		}, []string{"service", "code"}),
 		latency: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "fairlead_gateway_request_seconds", Help: "Time from a request's arrival to its end.",
+			Name: "fairlead_gateway_request_seconds", Help: "Request duration in seconds, including time in the queue.",
 			Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60},
 		}),
-		resends: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_gateway_resends_total", Help: "Requests sent again on another lease.",
+		retries: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "fairlead_gateway_retries_total", Help: "Request attempts that failed and were retried.",
 		}),
 		dropped: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_gateway_dropped_outcomes_total", Help: "Seconds of an instance's outcomes that no control took.",
+			Name: "fairlead_gateway_dropped_outcomes_total", Help: "Outcome records (one per instance and second) that could not be sent to the control plane.",
 		}),
-		aside: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_gateway_ejections_total", Help: "Instances set aside by what this gateway saw of them while no control was heard.",
+		ejections: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "fairlead_gateway_ejections_total", Help: "Instances ejected by this gateway while the control plane was unreachable.",
 		}),
 		unanswered: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_gateway_unanswered_total", Help: "Requests whose callers gave up on an instance that sent nobody a byte meanwhile.",
+			Name: "fairlead_gateway_unanswered_total", Help: "Requests that clients abandoned while the instance was unresponsive.",
 		}),
 		rejectedOffers: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "fairlead_gateway_rejected_offers_total", Help: "Instance offers that did not match an assignment, by host.",
 		}, []string{"host"}),
 		meters: map[string]*meter{},
 	}
-	m.nowhere = m.of("")
+	m.noService = m.forService("")
 	return m
 }
 
-// of returns the counters of a service; empty stands for requests that lead nowhere.
-func (m *metrics) of(service string) *meter {
+// forService returns a service's counters. The empty name counts requests that match no service.
+func (m *metrics) forService(service string) *meter {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if k := m.meters[service]; k != nil {
@@ -78,27 +78,27 @@ func (m *metrics) of(service string) *meter {
 	return k
 }
 
-// calls since the gateway began.
+// calls counts requests since startup.
 type calls struct{ all, failed, unroutable atomic.Uint64 }
 
-// Calls are how many requests led to a service, how many of them failed at an
-// instance or on the way to it, and how many the gateway could send nowhere.
+// Calls returns the number of requests since startup, excluding unknown host names: the total, those
+// that failed with a 5xx status, and those with no route or available instance.
 func (g *Gateway) Calls() (all, failed, unroutable uint64) {
 	c := &g.metrics.calls
 	return c.all.Load(), c.failed.Load(), c.unroutable.Load()
 }
 
-func (m *metrics) done(x *exchange, took time.Duration) {
-	if x.svc != nil || x.nowhere {
+func (m *metrics) observe(x *exchange, elapsed time.Duration) {
+	if x.svc != nil || x.unroutable {
 		m.calls.all.Add(1)
 		switch {
-		case x.nowhere:
+		case x.unroutable:
 			m.calls.unroutable.Add(1)
 		case x.status >= 500:
 			m.calls.failed.Add(1)
 		}
 	}
-	k := m.nowhere
+	k := m.noService
 	if x.svc != nil {
 		k = x.svc.meter
 	}
@@ -107,28 +107,28 @@ func (m *metrics) done(x *exchange, took time.Duration) {
 		class = 0
 	}
 	k.class[class].Inc()
-	m.latency.Observe(took.Seconds())
+	m.latency.Observe(elapsed.Seconds())
 }
 
 // newGauges reports queue sizes and the view and route table versions in use.
-func newGauges(rm *room) prometheus.Collector {
+func newGauges(rt *router) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: "fairlead_gateway_"}
-	waiting := c.Desc("waiting", "Requests that wait for a lease.", "service", "group")
-	leases := c.Desc("leases", "Leases held.", "service", "group")
-	credits := c.Desc("credits", "Credits owned, those in use included.", "service", "group")
-	views := c.Desc("view", "The view that a service's instances are chosen by; its counter is the value.", "service", "incarnation", "epoch")
-	served := c.Desc("table", "The route table in force; its counter is the value.", "incarnation", "epoch")
+	waiting := c.Desc("waiting", "Queued requests waiting for an instance.", "service", "group")
+	permits := c.Desc("permits", "Requests currently dispatched to instances.", "service", "group")
+	credits := c.Desc("credits", "Concurrent requests that hosts allow this gateway to send, including those in flight.", "service", "group")
+	views := c.Desc("view", "Version counter of the service view in use.", "service", "incarnation", "epoch")
+	served := c.Desc("table", "Version counter of the route table in use.", "incarnation", "epoch")
 	c.Scrape = func(out telemetry.Samples) {
-		for _, s := range rm.sums() {
+		for _, s := range rt.queueStats() {
 			out.Gauge(waiting, float64(s.waiting), s.service, s.group)
-			out.Gauge(leases, float64(s.leases), s.service, s.group)
+			out.Gauge(permits, float64(s.permits), s.service, s.group)
 			out.Gauge(credits, float64(s.credits), s.service, s.group)
 		}
-		for _, s := range rm.inForce() {
+		for _, s := range rt.viewVersions() {
 			v := s.Version
 			out.Gauge(views, float64(v.Counter), s.Name, v.Incarnation, uitoa(v.Epoch))
 		}
-		if ix := rm.index.Load(); ix != nil {
+		if ix := rt.index.Load(); ix != nil {
 			v := ix.version
 			out.Gauge(served, float64(v.Counter), v.Incarnation, uitoa(v.Epoch))
 		}
@@ -136,8 +136,8 @@ func newGauges(rm *room) prometheus.Collector {
 	return c
 }
 
-func (m *metrics) register(r prometheus.Registerer, rm *room) error {
-	for _, c := range []prometheus.Collector{m.requests, m.latency, m.resends, m.dropped, m.aside, m.unanswered, m.rejectedOffers, newGauges(rm)} {
+func (m *metrics) register(r prometheus.Registerer, rt *router) error {
+	for _, c := range []prometheus.Collector{m.requests, m.latency, m.retries, m.dropped, m.ejections, m.unanswered, m.rejectedOffers, newGauges(rt)} {
 		if err := r.Register(c); err != nil {
 			return err
 		}

@@ -8,20 +8,19 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
-// outbox gathers what one poll stream is to be told, until its sender takes it.
-// It is bounded by the number of instances and groups: news of one of them is
-// added up or replaced.
+// outbox buffers outgoing messages for one credit stream. Updates are coalesced, so its size is
+// bounded by the number of instances and groups.
 type outbox struct {
-	wake     chan struct{} // of one
+	wake     chan struct{} // capacity 1
 	replaced chan struct{} // closed when a newer stream takes its place
 
 	mu        sync.Mutex
-	welcome   *pb.PollWelcome
-	refused   map[string]int32    // :: instance → credits that ended
-	returned  map[string]int32    // :: instance → credits
-	withdrawn map[string]struct{} // :: instance
-	ended     map[string]struct{} // :: instance
-	demand    map[string]int32    // :: group → waiting
+	welcome   *pb.CreditWelcome
+	refused   map[string]int32    // discarded credits by instance ID
+	returned  map[string]int32    // credits by instance ID
+	withdrawn map[string]struct{} // instance IDs
+	ended     map[string]struct{} // instance IDs
+	demand    map[string]int32    // queue length by group
 }
 
 func newOutbox() *outbox {
@@ -31,7 +30,7 @@ func newOutbox() *outbox {
 	}
 }
 
-func (o *outbox) change(f func()) {
+func (o *outbox) update(f func()) {
 	o.mu.Lock()
 	f()
 	o.mu.Unlock()
@@ -39,7 +38,7 @@ func (o *outbox) change(f func()) {
 }
 
 func (o *outbox) command(c *dispatch.Command) {
-	o.change(func() {
+	o.update(func() {
 		id := c.Instance.ID
 		switch c.Verb {
 		case dispatch.Return:
@@ -52,40 +51,40 @@ func (o *outbox) command(c *dispatch.Command) {
 	})
 }
 
-// forget drops the credits that were to be given back: the holdings that are
-// told instead do not count them.
-func (o *outbox) forget(instance string) {
+// dropCredits discards an instance's pending credit updates, which the welcome snapshot already
+// reflects.
+func (o *outbox) dropCredits(instance string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	delete(o.returned, instance)
 	delete(o.refused, instance)
 }
 
-// take empties the outbox into messages, in an order that a host can follow.
-func (o *outbox) take() []*pb.PollResponse {
+// flush empties the outbox and returns its messages in protocol order.
+func (o *outbox) flush() []*pb.ExchangeResponse {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	var out []*pb.PollResponse
+	var out []*pb.ExchangeResponse
 	if o.welcome != nil {
-		out = append(out, &pb.PollResponse{Message: &pb.PollResponse_Welcome{Welcome: o.welcome}})
+		out = append(out, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Welcome{Welcome: o.welcome}})
 		o.welcome = nil
 	}
 	for id, n := range o.refused {
-		out = append(out, &pb.PollResponse{Message: &pb.PollResponse_Refused{
-			Refused: &pb.Refused{Instance: id, Credits: n, Reason: "connection refused or offer rejected"},
+		out = append(out, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Refused{
+			Refused: &pb.ConnectionRefused{Instance: id, Credits: n, Reason: "connection refused or offer rejected"},
 		}})
 	}
 	for id, n := range o.returned {
-		out = append(out, &pb.PollResponse{Message: &pb.PollResponse_Returned{Returned: &pb.Return{Instance: id, Credits: n}}})
+		out = append(out, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Returned{Returned: &pb.CreditReturn{Instance: id, Credits: n}}})
 	}
 	for id := range o.withdrawn {
-		out = append(out, &pb.PollResponse{Message: &pb.PollResponse_Withdrawn{Withdrawn: &pb.Withdrawn{Instance: id}}})
+		out = append(out, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Withdrawn{Withdrawn: &pb.WithdrawalAck{Instance: id}}})
 	}
 	for id := range o.ended {
-		out = append(out, &pb.PollResponse{Message: &pb.PollResponse_Ended{Ended: &pb.Ended{Instance: id}}})
+		out = append(out, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_ExitAck{ExitAck: &pb.ExitAck{Instance: id}}})
 	}
 	for g, n := range o.demand {
-		out = append(out, &pb.PollResponse{Message: &pb.PollResponse_Demand{Demand: &pb.Demand{Group: g, Waiting: n}}})
+		out = append(out, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Demand{Demand: &pb.Demand{Group: g, Waiting: n}}})
 	}
 	clear(o.refused)
 	clear(o.returned)

@@ -12,23 +12,22 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// seen counts what became of the requests to one instance since it was taken
-// last, and the bytes of what was asked and answered.
-type seen struct {
+// outcomeCounters accumulates one instance's request results and bytes between flushes.
+type outcomeCounters struct {
 	ok, failed, refused, unanswered atomic.Uint32
 	bytes                           atomic.Uint64
 	timing                          outcome.Recorder
 }
 
-// count notes how an exchange ended. What the caller ended says nothing of the
-// instance, unless that hangs, and neither does what this machine has too little of.
-func (a *attempt) count(err error) {
-	s := &a.m.seen
+// recordOutcome counts the attempt's result. It ignores local resource exhaustion, and client
+// cancellations unless the instance is unresponsive.
+func (a *attempt) recordOutcome(err error) {
+	s := &a.backend.outcomes
 	if a.c != nil {
 		s.bytes.Add(uint64(a.c.written.Load() + a.c.received.Load()))
 	}
 	switch {
-	case a.x.end.came():
+	case a.x.canceler.isCanceled():
 		if a.unanswered(time.Now()) {
 			a.x.g.metrics.unanswered.Inc()
 			s.unanswered.Add(1)
@@ -46,11 +45,10 @@ func (a *attempt) count(err error) {
 	}
 }
 
-// take gives what was counted, and begins again; nil where nothing was.
-func (s *seen) take(id string) *pb.OutcomeRow {
-	// Refusals and their like first: whoever counts between the two adds to the
-	// failures.
-	r := &pb.OutcomeRow{Instance: id, Refused: s.refused.Swap(0), Unanswered: s.unanswered.Swap(0), Ok: s.ok.Swap(0), Failed: s.failed.Swap(0)}
+// flush returns and resets the counts. It returns nil if there are no results.
+func (s *outcomeCounters) flush(id string) *pb.InstanceOutcomes {
+	// Read the subsets of failed first, so that a concurrent update counts as a plain failure.
+	r := &pb.InstanceOutcomes{Instance: id, Refused: s.refused.Swap(0), Unanswered: s.unanswered.Swap(0), Ok: s.ok.Swap(0), Failed: s.failed.Swap(0)}
 	if r.Ok == 0 && r.Failed == 0 {
 		return nil
 	}
@@ -59,35 +57,35 @@ func (s *seen) take(id string) *pb.OutcomeRow {
 	return r
 }
 
-// outcomes of every instance since they were taken last. By what became of
-// them, those are set aside that fail while no plane is heard that could say so.
-func (rm *room) outcomes(alone bool, now time.Duration) ([]*pb.OutcomeRow, []dispatch.Aside) {
-	rm.mu.Lock()
-	rows := rm.ended
-	rm.ended = nil
-	seen := make(map[*shard]map[string]dispatch.Seen, len(rm.shards))
-	for _, sh := range rm.shards {
-		seen[sh] = nil
+// flushOutcomes returns and resets the outcomes of all instances. If the control plane is
+// disconnected, it also ejects outliers.
+func (rt *router) flushOutcomes(disconnected bool, now time.Duration) ([]*pb.InstanceOutcomes, []dispatch.Ejection) {
+	rt.mu.Lock()
+	rows := rt.finalOutcomes
+	rt.finalOutcomes = nil
+	byShard := make(map[*shard]map[string]dispatch.Results, len(rt.shards))
+	for _, sh := range rt.shards {
+		byShard[sh] = nil
 	}
-	for id, m := range rm.members {
-		r := m.seen.take(id)
+	for id, m := range rt.backends {
+		r := m.outcomes.flush(id)
 		if r == nil {
 			continue
 		}
 		rows = append(rows, r)
-		if seen[m.shard] == nil {
-			seen[m.shard] = map[string]dispatch.Seen{}
+		if byShard[m.shard] == nil {
+			byShard[m.shard] = map[string]dispatch.Results{}
 		}
-		seen[m.shard][id] = dispatch.Seen{OK: r.GetOk(), Failed: r.GetFailed()}
+		byShard[m.shard][id] = dispatch.Results{OK: r.GetOk(), Failed: r.GetFailed()}
 	}
-	rm.mu.Unlock()
-	var aside []dispatch.Aside
-	for sh, of := range seen {
+	rt.mu.Unlock()
+	var ejections []dispatch.Ejection
+	for sh, results := range byShard {
 		sh.mu.Lock()
-		out, cs := sh.q.Judge(of, alone, now)
-		sh.obey(cs, nil)
+		out, cs := sh.q.EvaluateOutliers(results, disconnected, now)
+		sh.execute(cs, nil)
 		sh.mu.Unlock()
-		aside = append(aside, out...)
+		ejections = append(ejections, out...)
 	}
-	return rows, aside
+	return rows, ejections
 }

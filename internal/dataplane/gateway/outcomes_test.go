@@ -26,8 +26,8 @@ type witness struct {
 	pb.UnimplementedEvidenceServiceServer
 	mu      sync.Mutex
 	numbers []uint64
-	sums    map[string]*pb.OutcomeRow // :: instance → sums
-	zones   map[string]bool           // that were named
+	sums    map[string]*pb.InstanceOutcomes // :: instance → sums
+	zones   map[string]bool                 // that were named
 }
 
 func (w *witness) ReportOutcomes(s pb.EvidenceService_ReportOutcomesServer) error {
@@ -37,11 +37,11 @@ func (w *witness) ReportOutcomes(s pb.EvidenceService_ReportOutcomesServer) erro
 			return err
 		}
 		w.mu.Lock()
-		w.numbers = append(w.numbers, m.GetNumber())
+		w.numbers = append(w.numbers, m.GetSequence())
 		w.zones[m.GetZone()] = true
 		for _, r := range m.GetRows() {
 			if w.sums[r.GetInstance()] == nil {
-				w.sums[r.GetInstance()] = &pb.OutcomeRow{}
+				w.sums[r.GetInstance()] = &pb.InstanceOutcomes{}
 			}
 			x := w.sums[r.GetInstance()]
 			x.Ok, x.Failed, x.Refused = x.Ok+r.GetOk(), x.Failed+r.GetFailed(), x.Refused+r.GetRefused()
@@ -60,7 +60,7 @@ func (w *witness) saw(instance string) [3]uint32 {
 	return [3]uint32{x.GetOk(), x.GetFailed(), x.GetRefused()}
 }
 
-// gaveUp is how many callers gave up on an instance that answered nobody.
+// recordAbandoned is how many callers gave up on an instance that answered nobody.
 func (w *witness) gaveUp(instance string) uint32 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -77,7 +77,7 @@ func (w *witness) carried(instance string) uint64 {
 // reports has the gateway report to a witness, at an address of its own.
 func (r *rig) reports(control func(address string) string) *witness {
 	r.t.Helper()
-	w := &witness{sums: map[string]*pb.OutcomeRow{}, zones: map[string]bool{}}
+	w := &witness{sums: map[string]*pb.InstanceOutcomes{}, zones: map[string]bool{}}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		r.t.Fatal(err)
@@ -88,11 +88,11 @@ func (r *rig) reports(control func(address string) string) *witness {
 	go func() { served <- grpctest.Serve(s, l) }()
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	to := gateway.Reports{
-		Control: func() string { return control(l.Addr().String()) },
-		Dial:    []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
-		Alone:   func() bool { return control("") == "" },
-		Zone:    "north",
+	to := gateway.ReportConfig{
+		Server:       func() string { return control(l.Addr().String()) },
+		Dial:         []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
+		Disconnected: func() bool { return control("") == "" },
+		Zone:         "north",
 	}
 	go func() { ended <- r.g.Report(ctx, to) }()
 	r.t.Cleanup(func() {
@@ -164,7 +164,7 @@ func TestTheBytesOfWhatWasAskedAndAnsweredAreReported(t *testing.T) {
 func TestARefusedConnectionIsReportedAsSuch(t *testing.T) {
 	r := newRig(t)
 	w := r.reports(followed)
-	address := porttest.Dead(t).Address()
+	address := porttest.Refusing(t).Address()
 	h := r.host("h1")
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: address}, 1)
 	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))}, 1)

@@ -7,8 +7,8 @@ import (
 
 func TestABodyHasToComeAtARateAfterAFirstTimeout(t *testing.T) {
 	type read struct {
-		n    int
-		took time.Duration
+		n       int
+		elapsed time.Duration
 	}
 	for name, c := range map[string]struct {
 		reads []read
@@ -21,9 +21,9 @@ func TestABodyHasToComeAtARateAfterAFirstTimeout(t *testing.T) {
 		"what came fast may pause no longer":        {[]read{{1 << 30, time.Second}}, 20 * time.Second},
 		"half the rate is too slow in the long run": {[]read{{10_000, 40 * time.Second}}, 0},
 	} {
-		p := pace{timeout: 20 * time.Second}
+		p := uploadTimer{timeout: 20 * time.Second}
 		for _, r := range c.reads {
-			p.took(r.n, r.took)
+			p.record(r.n, r.elapsed)
 		}
 		if got := p.next(); got != c.want {
 			t.Errorf("%s: %s, want %s", name, got, c.want)

@@ -9,7 +9,7 @@ import (
 // UseRepeatablePicks sends each group's first request to the instance with the lowest ID, and
 // makes later picks follow a fixed seed. Call it before Run.
 func (g *Gateway) UseRepeatablePicks() {
-	g.room.newQueue = func() *dispatch.Queue {
+	g.router.newQueue = func() *dispatch.Queue {
 		q := dispatch.NewQueue()
 		q.SetRandom(&firstThenSeeded{})
 		return q

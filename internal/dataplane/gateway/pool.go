@@ -11,37 +11,37 @@ import (
 	"time"
 )
 
-var errInstanceGone = errors.New("the instance is gone")
+var errInstanceGone = errors.New("the instance has exited")
 
-// pool holds the connections to one instance. They belong to its identity and
-// close with it.
+// pool manages the connections to one instance. They are never reused for another instance at the
+// same address.
 type pool struct {
 	address string
-	ctx     context.Context // ends with the instance
+	ctx     context.Context // canceled by close
 	cancel  context.CancelFunc
-	// heard counts the reads that brought something; joined are connections that
-	// were joined to a caller's, where nobody looks at what comes.
-	heard  atomic.Uint64
-	joined atomic.Int32
+	// reads counts reads that returned data. tunnels counts upgraded connections, whose reads are not
+	// observed.
+	reads   atomic.Uint64
+	tunnels atomic.Int32
 
 	mu      sync.Mutex
-	idle    []*conn
-	live    map[*conn]struct{}
+	idle    []*upstreamConn
+	live    map[*upstreamConn]struct{}
 	dialing int
 	closed  bool
-	empty   chan struct{} // closed when it is closed and no connection is left
+	empty   chan struct{} // closed once the pool and all its connections are closed
 }
 
 func newPool(address string) *pool {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &pool{
 		address: address, ctx: ctx, cancel: cancel,
-		live: map[*conn]struct{}{}, empty: make(chan struct{}),
+		live: map[*upstreamConn]struct{}{}, empty: make(chan struct{}),
 	}
 }
 
 // get returns a connection that is idle and alive, or dials one.
-func (p *pool) get(e *ending, by time.Time) (*conn, error) {
+func (p *pool) get(e *canceler, deadline time.Time) (*upstreamConn, error) {
 	p.mu.Lock()
 	for n := len(p.idle); n > 0 && !p.closed; n = len(p.idle) {
 		c := p.idle[n-1]
@@ -62,13 +62,13 @@ func (p *pool) get(e *ending, by time.Time) (*conn, error) {
 	}
 	p.dialing++
 	p.mu.Unlock()
-	return p.dial(e, by)
+	return p.dial(e, deadline)
 }
 
-func (p *pool) dial(e *ending, by time.Time) (*conn, error) {
-	ctx, cancel := context.WithDeadline(p.ctx, by)
+func (p *pool) dial(e *canceler, deadline time.Time) (*upstreamConn, error) {
+	ctx, cancel := context.WithDeadline(p.ctx, deadline)
 	defer cancel()
-	if !e.guard(closing(cancel)) {
+	if !e.closeOnCancel(closerFunc(cancel)) {
 		cancel()
 	}
 	defer e.release()
@@ -81,7 +81,7 @@ func (p *pool) dial(e *ending, by time.Time) (*conn, error) {
 		p.doneLocked()
 		return nil, err
 	}
-	c, err := newConn(nc.(*net.TCPConn), p)
+	c, err := newUpstreamConn(nc.(*net.TCPConn), p)
 	if err == nil && p.closed {
 		err = errInstanceGone
 	}
@@ -94,8 +94,8 @@ func (p *pool) dial(e *ending, by time.Time) (*conn, error) {
 	return c, nil
 }
 
-// put keeps a connection whose exchange is complete.
-func (p *pool) put(c *conn) {
+// put returns a reusable connection to the pool.
+func (p *pool) put(c *upstreamConn) {
 	c.idleSince = time.Now()
 	p.mu.Lock()
 	if !p.closed && len(p.idle) < maxIdleConns {
@@ -107,7 +107,7 @@ func (p *pool) put(c *conn) {
 	c.Close()
 }
 
-func (p *pool) forget(c *conn) {
+func (p *pool) remove(c *upstreamConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.live, c)
@@ -124,7 +124,7 @@ func (p *pool) doneLocked() {
 	}
 }
 
-// closeIdle closes what has been idle for longer than d.
+// closeIdle closes connections that have been idle for at least d.
 func (p *pool) closeIdle(d time.Duration) {
 	now := time.Now()
 	p.mu.Lock()
@@ -132,7 +132,7 @@ func (p *pool) closeIdle(d time.Duration) {
 	for n < len(p.idle) && now.Sub(p.idle[n].idleSince) >= d {
 		n++
 	}
-	old := append([]*conn(nil), p.idle[:n]...)
+	old := append([]*upstreamConn(nil), p.idle[:n]...)
 	p.idle = append(p.idle[:0], p.idle[n:]...)
 	p.mu.Unlock()
 	for _, c := range old {
@@ -140,7 +140,7 @@ func (p *pool) closeIdle(d time.Duration) {
 	}
 }
 
-// close ends every connection, also those in use. Done is closed when none is left.
+// close closes all connections, including those in use. done is closed when none remain.
 func (p *pool) close() (done <-chan struct{}) {
 	p.mu.Lock()
 	p.closed = true

@@ -7,8 +7,8 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-// thisProcess is told to hosts, so that one on this machine sees for sure when
-// it has ended; nil where it cannot be told.
+// thisProcess identifies the gateway process, so that a host on the same machine can reliably detect
+// its exit. It returns nil if /proc is unavailable.
 func thisProcess() *pb.GatewayProcess {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {

@@ -148,8 +148,8 @@ func TestAGroupThatNobodyPollsIsAnswered504AtTheDeadline(t *testing.T) {
 	began := time.Now()
 	resp, body := r.get("hello.localhost", "/")
 	wantAnswer(t, resp, body, 504, "deadline", "service hello, group hello-00001", "no instance was free within 50ms")
-	if took := time.Since(began); took < 50*time.Millisecond {
-		t.Errorf("answered after %s, before the deadline", took)
+	if elapsed := time.Since(began); elapsed < 50*time.Millisecond {
+		t.Errorf("answered after %s, before the deadline", elapsed)
 	}
 }
 
@@ -166,8 +166,8 @@ func TestTimeInTheQueueCountsTowardTheFirstByte(t *testing.T) {
 		if got := <-answer; !strings.HasPrefix(got, "504 ") {
 			t.Errorf("response = %q, want 504", got)
 		}
-		if took := time.Since(began); took < limit {
-			t.Errorf("timed out after %s, before the deadline", took)
+		if elapsed := time.Since(began); elapsed < limit {
+			t.Errorf("timed out after %s, before the deadline", elapsed)
 		}
 		if len(g.in) == 0 {
 			return false

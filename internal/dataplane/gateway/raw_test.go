@@ -130,20 +130,20 @@ func (l countingListener) Accept() (net.Conn, error) {
 
 // What docs/adr/0009-who-watches-a-caller.md relies on, without the gateway.
 func TestTheServerOfThisGoReadsAheadByOneByteOnceAndTakesNothingForGood(t *testing.T) {
-	const why = "this Go's server does not watch callers as caller.Read relies on: read docs/adr/0009-who-watches-a-caller.md"
+	const reason = "this Go's server does not watch callers as caller.Read relies on: read docs/adr/0009-who-watches-a-caller.md"
 	for name, body := range map[string]string{"without a body": "", "with a body": "abc"} {
 		t.Run(name, func(t *testing.T) {
 			var ones atomic.Int64
 			s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 				if _, err := io.Copy(io.Discard, q.Body); err != nil {
-					t.Errorf("%s: the body: %v", why, err)
+					t.Errorf("%s: the body: %v", reason, err)
 				}
-				until(t, why, func() bool { return ones.Load() > 0 })
+				until(t, reason, func() bool { return ones.Load() > 0 })
 				ctx, cancel := context.WithTimeout(q.Context(), 50*time.Millisecond)
 				defer cancel()
 				<-ctx.Done()
 				if q.Context().Err() != nil {
-					t.Errorf("%s: it takes nothing for the caller's end", why)
+					t.Errorf("%s: it takes nothing for the caller's end", reason)
 				}
 			}))
 			s.Listener = countingListener{s.Listener, &ones}
@@ -153,11 +153,11 @@ func TestTheServerOfThisGoReadsAheadByOneByteOnceAndTakesNothingForGood(t *testi
 				ones.Store(0)
 				resp, err := s.Client().Post(s.URL, "text/plain", strings.NewReader(body))
 				if err != nil {
-					t.Fatalf("%s: request %d: %v", why, i, err)
+					t.Fatalf("%s: request %d: %v", reason, i, err)
 				}
 				resp.Body.Close()
 				if n := ones.Load(); n != 1 {
-					t.Errorf("%s: it read ahead %d times by one byte in request %d", why, n, i)
+					t.Errorf("%s: it read ahead %d times by one byte in request %d", reason, n, i)
 				}
 			}
 		})

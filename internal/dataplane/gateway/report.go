@@ -12,41 +12,38 @@ import (
 )
 
 const (
-	reportEvery = time.Second
-	// batchesHeld wait for a control that does not take them; more are dropped,
-	// since what is old says little.
-	batchesHeld = 3
-	// maxRows of a batch.
-	maxRows = 20_000
+	reportInterval = time.Second
+	// maxPendingBatches limits unsent batches. More are dropped, since old outcomes have little value.
+	maxPendingBatches = 3
+	maxBatchRows      = 20_000
 )
 
-// Reports says where outcomes are told.
-type Reports struct {
-	// Control is the address of the control that is followed; empty is none.
-	Control func() string
-	// Dial has the credentials for it.
+// ReportConfig configures [Gateway.Report].
+type ReportConfig struct {
+	// Server returns the address of the current control-plane server, or "" if there is none.
+	Server func() string
+	// Dial contains the dial options, including credentials.
 	Dial []grpc.DialOption
-	// Alone says that no control has been heard for a while, so that what views
-	// say of instances is old: those that fail are set aside. Nil never says so.
-	Alone func() bool
-	// Zone that the gateway stands in; empty is not said.
+	// Disconnected, if set, reports whether the control plane has been unreachable long enough for
+	// views to be stale. This enables local outlier ejection.
+	Disconnected func() bool
+	// Zone is the gateway's zone, if known.
 	Zone string
 }
 
-func (r *Reports) alone() bool { return r.Alone != nil && r.Alone() }
+func (r *ReportConfig) disconnected() bool { return r.Disconnected != nil && r.Disconnected() }
 
-// Report tells control once a second what became of the requests to each
-// instance, until ctx ends. What control does not take is dropped and counted;
-// no request waits for any of it.
-func (g *Gateway) Report(ctx context.Context, to Reports) error {
-	batches := make(chan *pb.ReportOutcomesRequest, batchesHeld)
+// Report sends request outcomes to the control plane every second until ctx is done. It never blocks
+// requests: outcomes that cannot be sent are dropped and counted.
+func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
+	batches := make(chan *pb.ReportOutcomesRequest, maxPendingBatches)
 	sent := make(chan struct{})
 	go func() {
 		defer close(sent)
-		g.send(ctx, to, batches)
+		g.sendReports(ctx, cfg, batches)
 	}()
 	defer func() { <-sent }()
-	tick := time.NewTicker(reportEvery)
+	tick := time.NewTicker(reportInterval)
 	defer tick.Stop()
 	for number := uint64(1); ; {
 		select {
@@ -54,15 +51,15 @@ func (g *Gateway) Report(ctx context.Context, to Reports) error {
 			return nil
 		case <-tick.C:
 		}
-		rows, aside := g.room.outcomes(to.alone(), time.Since(g.start))
-		for _, a := range aside {
-			g.metrics.aside.Inc()
-			g.log.Warn("an instance fails and its siblings do not, and no control is heard: it is set aside", "instance", a.Instance, "for", a.For)
+		rows, ejections := g.router.flushOutcomes(cfg.disconnected(), time.Since(g.start))
+		for _, a := range ejections {
+			g.metrics.ejections.Inc()
+			g.log.Warn("ejected a failing instance locally while the control plane is unreachable", "instance", a.Instance, "duration", a.Duration)
 		}
 		for len(rows) > 0 {
-			n := min(len(rows), maxRows)
+			n := min(len(rows), maxBatchRows)
 			select {
-			case batches <- &pb.ReportOutcomesRequest{Number: number, Rows: rows[:n], Zone: to.Zone}:
+			case batches <- &pb.ReportOutcomesRequest{Sequence: number, Rows: rows[:n], Zone: cfg.Zone}:
 			default:
 				g.metrics.dropped.Add(float64(n))
 			}
@@ -71,9 +68,9 @@ func (g *Gateway) Report(ctx context.Context, to Reports) error {
 	}
 }
 
-// send carries batches to whichever control is followed.
-func (g *Gateway) send(ctx context.Context, to Reports, batches <-chan *pb.ReportOutcomesRequest) {
-	var s *reporting
+// sendReports sends batches to the current control-plane server.
+func (g *Gateway) sendReports(ctx context.Context, cfg ReportConfig, batches <-chan *pb.ReportOutcomesRequest) {
+	var s *reportStream
 	defer func() { s.close() }()
 	for {
 		var b *pb.ReportOutcomesRequest
@@ -82,52 +79,52 @@ func (g *Gateway) send(ctx context.Context, to Reports, batches <-chan *pb.Repor
 			return
 		case b = <-batches:
 		}
-		address := to.Control()
+		address := cfg.Server()
 		if s != nil && s.address != address {
 			s.close()
 			s = nil
 		}
 		var err error
 		if s == nil && address != "" {
-			s, err = report(ctx, address, to.Dial)
+			s, err = openReportStream(ctx, address, cfg.Dial)
 		}
 		if s != nil {
 			err = s.stream.Send(b)
 		}
 		if s == nil || err != nil {
 			g.metrics.dropped.Add(float64(len(b.GetRows())))
-			g.log.Debug("outcomes are dropped", "control", address, "error", err)
+			g.log.Debug("cannot send request outcomes; dropping the batch", "server", address, "error", err)
 			s.close()
 			s = nil
 		}
 	}
 }
 
-// reporting is a stream to one control.
-type reporting struct {
+// reportStream is an outcome stream to one server.
+type reportStream struct {
 	address string
 	conn    *grpc.ClientConn
 	stream  pb.EvidenceService_ReportOutcomesClient
 	cancel  context.CancelFunc
 }
 
-func report(ctx context.Context, address string, dial []grpc.DialOption) (*reporting, error) {
+func openReportStream(ctx context.Context, address string, dial []grpc.DialOption) (*reportStream, error) {
 	conn, err := grpc.NewClient(reconnect.DialTarget(address), dial...)
 	if err != nil {
-		return nil, fmt.Errorf("cannot dial control %s: %w", address, err)
+		return nil, fmt.Errorf("cannot connect to the control plane at %s: %w", address, err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	s := &reporting{address: address, conn: conn, cancel: cancel}
+	s := &reportStream{address: address, conn: conn, cancel: cancel}
 	if s.stream, err = pb.NewEvidenceServiceClient(conn).ReportOutcomes(ctx); err != nil {
 		s.close()
-		return nil, fmt.Errorf("cannot report to control %s: %w", address, err)
+		return nil, fmt.Errorf("cannot open an outcome stream to %s: %w", address, err)
 	}
 	return s, nil
 }
 
-func (s *reporting) close() {
+func (s *reportStream) close() {
 	if s != nil {
 		s.cancel()
-		_ = s.conn.Close() // it fails only where it was closed before
+		_ = s.conn.Close() // fails only if already closed
 	}
 }

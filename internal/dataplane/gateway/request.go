@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// prepare looks at what will be sent. False means that the request was answered.
+// prepare validates the request and sets up its ID and body. It returns false after sending an error
+// response.
 func (x *exchange) prepare() bool {
 	r := x.r
 	if r.Method == http.MethodConnect {
@@ -22,14 +23,14 @@ func (x *exchange) prepare() bool {
 	}
 	for _, v := range r.Header["Connection"] {
 		if hasToken(v, "upgrade") && r.ContentLength == 0 {
-			x.upgrade = offered(r.Header["Upgrade"])
+			x.upgrade = upgradeProtocols(r.Header["Upgrade"])
 		}
 	}
-	return x.prepareBody(x.expects())
+	return x.prepareBody(x.expectsContinue())
 }
 
-// expects says that the caller waits to be asked for its body.
-func (x *exchange) expects() bool {
+// expectsContinue reports whether the client waits for 100 Continue before sending its body.
+func (x *exchange) expectsContinue() bool {
 	return x.r.ContentLength != 0 && strings.EqualFold(x.r.Header.Get("Expect"), "100-continue")
 }
 
@@ -39,26 +40,25 @@ func newID() string {
 	return hex.EncodeToString(b[:])
 }
 
-// writeHead writes the head of the request into the connection's buffer, which
-// may spill to the instance.
-func (x *exchange) writeHead(c *conn) {
+// writeHead writes the request line and headers to c's buffer, which may flush.
+func (x *exchange) writeHead(c *upstreamConn) {
 	r, w := x.r, c.bw
 	w.WriteString(r.Method)
 	w.WriteByte(' ')
 	if strings.HasPrefix(r.RequestURI, "/") || r.RequestURI == "*" {
 		w.WriteString(r.RequestURI)
-	} else { // the absolute form, which is for proxies
+	} else { // convert absolute form to origin form
 		w.WriteString(r.URL.RequestURI())
 	}
 	w.WriteString(" HTTP/1.1\r\n")
 	writeField(w, "Host", r.Host)
-	drop := listed(r.Header["Connection"])
+	drop := connectionHeaders(r.Header["Connection"])
 	for k, vs := range r.Header {
 		switch k {
 		case "X-Forwarded-For", "X-Request-Id", "Content-Length":
 			continue
 		}
-		if hopByHop(k) || drop[k] && !ours(k) {
+		if hopByHop(k) || drop[k] && !isGatewayHeader(k) {
 			continue
 		}
 		for _, v := range vs {
@@ -70,9 +70,9 @@ func (x *exchange) writeHead(c *conn) {
 	w.WriteString("\r\n")
 }
 
-// ours says that a field is this gateway's to give an instance, so that no
-// caller can have it left out by declaring it a field of one hop.
-func ours(key string) bool {
+// isGatewayHeader reports whether the gateway always sends the field, even if the client lists it as
+// hop-by-hop.
+func isGatewayHeader(key string) bool {
 	switch key {
 	case "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Request-Id":
 		return true
@@ -80,7 +80,7 @@ func ours(key string) bool {
 	return false
 }
 
-func (x *exchange) writeForwarded(c *conn) {
+func (x *exchange) writeForwarded(c *upstreamConn) {
 	r, w := x.r, c.bw
 	ip := r.RemoteAddr
 	if i := strings.LastIndexByte(ip, ':'); i >= 0 {
@@ -108,8 +108,8 @@ func (x *exchange) writeForwarded(c *conn) {
 	writeField(w, "X-Request-Id", x.id)
 }
 
-// writeFraming says how the body ends, and what else is meant for the next hop.
-func (x *exchange) writeFraming(c *conn) {
+// writeFraming writes the body framing and hop-by-hop headers.
+func (x *exchange) writeFraming(c *upstreamConn) {
 	r, w := x.r, c.bw
 	switch {
 	case x.body.size < 0:
@@ -135,7 +135,7 @@ func (x *exchange) writeFraming(c *conn) {
 	}
 }
 
-// idempotent says that the request may be executed twice.
+// idempotent reports whether the request is safe to execute twice.
 func (x *exchange) idempotent() bool {
 	switch x.r.Method {
 	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodPut, http.MethodDelete:
@@ -144,4 +144,4 @@ func (x *exchange) idempotent() bool {
 	return x.svc.limits.Idempotent
 }
 
-func (x *exchange) remaining() time.Duration { return time.Until(x.by) }
+func (x *exchange) remaining() time.Duration { return time.Until(x.deadline) }

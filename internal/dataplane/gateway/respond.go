@@ -6,22 +6,22 @@ import (
 	"strings"
 )
 
-// inform forwards an informational response, such as 103 Early Hints.
-func (x *exchange) inform(h head) {
+// forward1xx forwards an informational response, such as 103 Early Hints.
+func (x *exchange) forward1xx(h head) {
 	if !x.r.ProtoAtLeast(1, 1) {
-		return // it would be taken for the final one
+		return // an HTTP/1.0 client would treat it as final
 	}
-	x.informed = true
+	x.sent1xx = true
 	to := x.w.Header()
 	x.copyHeader(to, h.header)
 	x.w.WriteHeader(h.status)
 	clear(to)
 }
 
-// copyHeader forwards what is not meant for this hop alone, and not what only a
-// gateway says: no instance may pass for one.
+// copyHeader copies end-to-end headers. It drops Fairlead- headers so that an instance cannot
+// impersonate the gateway.
 func (x *exchange) copyHeader(to, from http.Header) {
-	drop := listed(from["Connection"])
+	drop := connectionHeaders(from["Connection"])
 	for k, vs := range from {
 		if !hopByHop(k) && !drop[k] && !strings.HasPrefix(k, "Fairlead-") {
 			to[k] = vs
@@ -29,33 +29,32 @@ func (x *exchange) copyHeader(to, from http.Header) {
 	}
 }
 
-// respond forwards a response to its end. What fails once it has begun cuts the
-// caller off, so that half an answer is never taken for a whole one. An error
-// means that it has not.
+// respond forwards the response. It returns an error only if nothing was forwarded. Later failures
+// abort the client connection, so that a truncated response cannot appear complete.
 func (a *attempt) respond(f framing) error {
 	var err error
 	if f.chunked {
-		err = a.chunks()
+		err = a.copyChunked()
 	} else {
-		a.begin()
+		a.writeHeader()
 		err = a.copyBody(f)
 	}
-	// A connection that a caller's hanging up may close is no longer ours.
-	if a.reuse = f.keep && err == nil && a.c.br.Buffered() == 0; !a.x.end.release() {
+	// Do not reuse a connection that a cancellation may be closing.
+	if a.reuse = f.keepAlive && err == nil && a.c.br.Buffered() == 0; !a.x.canceler.release() {
 		a.reuse = false
 	}
 	if err != nil && a.x.forwarded {
-		if !a.untaken {
-			a.count(err) // half an answer is a failure of who cut it off
+		if !a.clientWriteFailed {
+			a.recordOutcome(err) // the instance truncated the response
 		}
-		a.x.caller.torn.Store(!f.none && (f.chunked || f.length < 0) && !a.x.r.ProtoAtLeast(1, 1))
+		a.x.client.truncated.Store(!f.noBody && (f.chunked || f.length < 0) && !a.x.r.ProtoAtLeast(1, 1))
 		panic(http.ErrAbortHandler)
 	}
 	return err
 }
 
-// begin forwards the head of the response, once.
-func (a *attempt) begin() {
+// writeHeader forwards the response head. Later calls do nothing.
+func (a *attempt) writeHeader() {
 	x, h := a.x, a.head
 	if x.forwarded {
 		return
@@ -63,32 +62,32 @@ func (a *attempt) begin() {
 	x.forwarded, x.status = true, h.status
 	to := x.w.Header()
 	x.copyHeader(to, h.header)
-	a.mark(to)
+	a.addGatewayHeaders(to)
 	if _, ok := to["Content-Type"]; !ok {
-		to["Content-Type"] = nil // not to be guessed
+		to["Content-Type"] = nil // disable content sniffing
 	}
-	if a.declares {
+	if a.hasTrailers {
 		to["Trailer"] = h.header["Trailer"]
 	}
 	x.w.WriteHeader(h.status)
 }
 
-// mark names the request, and what the lease was: revision and table.
-func (a *attempt) mark(to http.Header) {
+// addGatewayHeaders sets the request ID, revision and route table version.
+func (a *attempt) addGatewayHeaders(to http.Header) {
 	x := a.x
-	v := [3]string{x.id, a.m.inst.Revision, x.ticket.rules.Text}
+	v := [3]string{x.id, a.backend.inst.Revision, x.ticket.rules.Text}
 	to["X-Request-Id"] = v[0:1:1]
-	if !x.g.cfg.HideLease {
+	if !x.g.cfg.HideRouteHeaders {
 		to["Fairlead-Revision"] = v[1:2:2]
 		to["Fairlead-Table"] = v[2:3:3]
 	}
 }
 
-// copyBody forwards the body. Before it waits for more it sends on what came.
+// copyBody forwards a body that is not chunked, flushing before each blocking read.
 func (a *attempt) copyBody(f framing) error {
 	c := a.c
 	switch {
-	case f.none || f.length == 0:
+	case f.noBody || f.length == 0:
 		return nil
 	case f.length < 0:
 		return a.stream(c.br)
@@ -109,11 +108,11 @@ func (a *attempt) copyBody(f framing) error {
 	if f.length == 0 {
 		return nil
 	}
-	return a.length(f.length)
+	return a.copyN(f.length)
 }
 
-// length forwards exactly n bytes.
-func (a *attempt) length(n int64) error {
+// copyN forwards exactly n bytes.
+func (a *attempt) copyN(n int64) error {
 	src := io.LimitedReader{R: a.c.br, N: n}
 	if err := a.stream(&src); err != nil {
 		return err
@@ -124,17 +123,17 @@ func (a *attempt) length(n int64) error {
 	return nil
 }
 
-// write hands a part of the answer to the caller.
+// write sends response data to the client.
 func (a *attempt) write(p []byte) error {
 	_, err := a.x.w.Write(p)
-	a.untaken = a.untaken || err != nil
+	a.clientWriteFailed = a.clientWriteFailed || err != nil
 	return err
 }
 
 // stream forwards until the end of src.
 func (a *attempt) stream(src io.Reader) error {
-	buf := copies.Get().(*[]byte)
-	defer copies.Put(buf)
+	buf := copyBuffers.Get().(*[]byte)
+	defer copyBuffers.Put(buf)
 	for {
 		if a.c.br.Buffered() == 0 {
 			a.flush()

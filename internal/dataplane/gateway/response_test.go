@@ -226,7 +226,7 @@ func TestTrailersThatWereNotDeclaredFollowAShortBodyToo(t *testing.T) {
 func TestAnInstanceCannotPassForAGateway(t *testing.T) {
 	for name, hide := range map[string]bool{"leases shown": false, "leases hidden": true} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, func(c *gateway.Config) { c.HideLease = hide })
+			r := newRig(t, func(c *gateway.Config) { c.HideRouteHeaders = hide })
 			r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 				for _, k := range []string{"Fairlead-Error", "Fairlead-Revision", "Fairlead-Table"} {
 					w.Header().Set(k, "forged")

@@ -108,7 +108,7 @@ func newRig(t testing.TB, change ...func(*gateway.Config)) *rig {
 	t.Cleanup(func() { goleak.VerifyNone(t, leaks) })
 	r := &rig{t: t, tables: &tables{}, dir: t.TempDir(), reg: prometheus.NewRegistry(), logs: &logBuffer{}}
 	cfg := gateway.Config{
-		Name: "g1", Session: "s1", Public: "127.0.0.1:0", Poll: "127.0.0.1:0", Dir: r.dir,
+		Name: "g1", Session: "s1", Public: "127.0.0.1:0", HostListen: "127.0.0.1:0", Dir: r.dir,
 		Tables: r.tables, Metrics: r.reg, Drain: 2 * time.Second,
 		Logger: slog.New(slog.NewTextHandler(r.logs, nil)),
 	}
@@ -272,7 +272,7 @@ func (r *rig) waiting(n int) {
 // leases waits until so many leases are held.
 func (r *rig) leases(n int) {
 	r.t.Helper()
-	until(r.t, fmt.Sprintf("%d leases are held", n), func() bool { return r.metric("fairlead_gateway_leases") == float64(n) })
+	until(r.t, fmt.Sprintf("%d leases are held", n), func() bool { return r.metric("fairlead_gateway_permits") == float64(n) })
 }
 
 func wantAnswer(t testing.TB, resp *http.Response, body string, status int, code string, says ...string) {

@@ -76,7 +76,7 @@ func TestAnInstanceOfAnotherLifeOfARevisionsNameAnswersNobody(t *testing.T) {
 	r := newRig(t)
 	h := r.host("h1")
 	ro := route("hello", 1)
-	ro.Splits[0].Minted = []string{"new"}
+	ro.Splits[0].RevisionUIDs = []string{"new"}
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Minted: "old", Address: r.backend(answerWith("old"))}, 100)
 	h.offer(instance{ID: "c", Service: "hello", Revision: "hello-00001", Address: r.backend(answerWith("no UID"))}, 100)
 	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Minted: "new", Address: r.backend(answerWith("new"))}, 1)
@@ -87,7 +87,7 @@ func TestAnInstanceOfAnotherLifeOfARevisionsNameAnswersNobody(t *testing.T) {
 			t.Fatalf("answered %d %q, want the new life", resp.StatusCode, body)
 		}
 	}
-	ro.Splits[0].Minted = nil // the revision record is unreadable
+	ro.Splits[0].RevisionUIDs = nil // the revision record is unreadable
 	r.tables.publish(2, ro)
 	h.gone("b")
 	h.gone("c")

@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// offered are the protocols that an instance may be asked to change to. HTTP/2
-// is spoken with neither side, so that nobody is asked for it.
-func offered(upgrade []string) string {
+// upgradeProtocols returns the Upgrade header to forward. It drops h2c because the gateway does not
+// support HTTP/2.
+func upgradeProtocols(upgrade []string) string {
 	var out []string
 	for part := range strings.SplitSeq(strings.Join(upgrade, ","), ",") {
 		if p := textproto.TrimString(part); p != "" && !strings.EqualFold(p, "h2c") {
@@ -22,8 +22,9 @@ func offered(upgrade []string) string {
 	return strings.Join(out, ", ")
 }
 
-// mayBecome says that a response names a protocol, and none but what was asked for.
-func (x *exchange) mayBecome(upgrade []string) bool {
+// validUpgrade reports whether a response's Upgrade header is non-empty and lists only requested
+// protocols.
+func (x *exchange) validUpgrade(upgrade []string) bool {
 	named := false
 	for part := range strings.SplitSeq(strings.Join(upgrade, ","), ",") {
 		p := textproto.TrimString(part)
@@ -38,44 +39,44 @@ func (x *exchange) mayBecome(upgrade []string) bool {
 	return named
 }
 
-// switchProtocols forwards a 101 and joins the two connections. The lease lasts
-// until both directions have ended.
+// switchProtocols forwards a 101 response and tunnels between the connections. The permit is held
+// until both directions close.
 func (a *attempt) switchProtocols(h head) error {
 	x, c := a.x, a.c
-	if to := h.header["Upgrade"]; !x.mayBecome(to) {
-		return fmt.Errorf("%w: it switched to %q, and %q was asked for", errMalformed, strings.Join(to, ", "), x.upgrade)
+	if to := h.header["Upgrade"]; !x.validUpgrade(to) {
+		return fmt.Errorf("%w: switched to protocol %q, but the client requested %q", errMalformed, strings.Join(to, ", "), x.upgrade)
 	}
 	hj, ok := x.w.(http.Hijacker)
-	if !ok || !x.end.release() {
+	if !ok || !x.canceler.release() {
 		return errInstanceGone
 	}
-	x.leave() // nobody watches from here on
+	x.stopWatching()
 	_, rw, err := hj.Hijack()
 	if err != nil {
-		return fmt.Errorf("cannot take over the caller's connection: %w", err)
+		return fmt.Errorf("cannot hijack client connection: %w", err)
 	}
-	caller, err := x.caller.take()
+	client, err := x.client.hijack()
 	if err != nil {
-		return nil // the caller is gone
+		return nil // the client disconnected
 	}
-	defer caller.Close()
-	if !x.g.upgrades.add(caller) {
+	defer client.Close()
+	if !x.g.upgrades.add(client) {
 		return nil
 	}
-	defer x.g.upgrades.remove(caller)
-	// What was due was the first byte; from here on both ends take their time.
-	instance, err := c.tcp.plain()
+	defer x.g.upgrades.remove(client)
+	// Tunnels have no deadlines.
+	instance, err := c.tcp.unwrap()
 	if err != nil {
 		return nil
 	}
 	x.forwarded, x.status = true, h.status
 	to := http.Header{}
 	x.copyHeader(to, h.header)
-	a.mark(to)
+	a.addGatewayHeaders(to)
 	rw.WriteString("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\n")
 	writeField(rw.Writer, "Upgrade", strings.Join(h.header["Upgrade"], ", "))
 	if err := to.Write(rw); err != nil {
-		return nil // the caller is gone
+		return nil // the client disconnected
 	}
 	rw.WriteString("\r\n")
 	if n := c.br.Buffered(); n > 0 {
@@ -91,37 +92,37 @@ func (a *attempt) switchProtocols(h head) error {
 			return nil
 		}
 	}
-	x.g.splice(caller, instance, c)
+	x.g.splice(client, instance, c)
 	return nil
 }
 
-// splice copies both ways until both directions have ended, or one has and the
-// other is idle too long after it.
-func (g *Gateway) splice(caller, instance *net.TCPConn, c *conn) {
-	c.pool.joined.Add(1)
+// splice copies in both directions until both have closed, or until upgradeLinger after the first one
+// closes.
+func (g *Gateway) splice(client, instance *net.TCPConn, c *upstreamConn) {
+	c.pool.tunnels.Add(1)
 	defer func() {
-		c.pool.heard.Add(1) // who knows
-		c.pool.joined.Add(-1)
+		c.pool.reads.Add(1) // tunnel reads are not counted, so assume activity
+		c.pool.tunnels.Add(-1)
 	}()
-	ended := make(chan struct{}, 2)
-	for _, d := range [2]struct{ to, from *net.TCPConn }{{instance, caller}, {caller, instance}} {
+	done := make(chan struct{}, 2)
+	for _, d := range [2]struct{ to, from *net.TCPConn }{{instance, client}, {client, instance}} {
 		go func() {
-			// An error ends the direction as its end does; there is nobody to tell.
+			// An error is treated like EOF.
 			_, _ = io.Copy(d.to, d.from)
 			_ = d.to.CloseWrite()
-			ended <- struct{}{}
+			done <- struct{}{}
 		}()
 	}
-	<-ended
+	<-done
 	linger := time.NewTimer(upgradeLinger)
 	defer linger.Stop()
 	select {
-	case <-ended:
-		caller.Close()
+	case <-done:
+		client.Close()
 		c.Close()
 	case <-linger.C:
-		caller.Close()
+		client.Close()
 		c.Close()
-		<-ended
+		<-done
 	}
 }

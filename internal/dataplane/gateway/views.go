@@ -9,26 +9,25 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// see has a service's instances chosen by a view: when it returns, no lease is
-// granted by an earlier one. What the table does not allow is not leased,
-// whatever the view says.
-func (rm *room) see(v *view.Service) {
-	rm.mu.Lock()
-	defer rm.mu.Unlock()
-	rm.views[v.Name] = v
-	for k, sh := range rm.shards {
+// applyView updates a service's instance weights. Once it returns, no request is dispatched under an
+// older view.
+func (rt *router) applyView(v *view.Service) {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	rt.views[v.Name] = v
+	for k, sh := range rt.shards {
 		if k.Service == v.Name {
 			sh.view.Store(v)
 			sh.mu.Lock()
-			sh.obey(sh.q.Consider(dispatch.StandingsOf(v, k.Group, rm.zone)), nil)
+			sh.execute(sh.q.SetStatuses(dispatch.EndpointStatuses(v, k.Group, rt.zone)), nil)
 			sh.mu.Unlock()
 		}
 	}
 }
 
-// wantLocked has the views of a table's services held.
-func (rm *room) wantLocked(ix *index) {
-	if rm.holder == nil {
+// subscribeLocked subscribes to the views of the routed services and drops all other views.
+func (rt *router) subscribeLocked(ix *index) {
+	if rt.viewSource == nil {
 		return
 	}
 	names := make([]string, 0, len(ix.services))
@@ -38,36 +37,36 @@ func (rm *room) wantLocked(ix *index) {
 		}
 	}
 	slices.Sort(names)
-	if rm.wanted != nil && slices.Equal(names, rm.wanted) {
+	if rt.subscribed != nil && slices.Equal(names, rt.subscribed) {
 		return
 	}
-	rm.wanted = names
-	rm.holder.Want(names)
-	for name := range rm.views {
+	rt.subscribed = names
+	rt.viewSource.SetSubscriptions(names)
+	for name := range rt.views {
 		if _, found := slices.BinarySearch(names, name); !found {
-			delete(rm.views, name)
+			delete(rt.views, name)
 		}
 	}
 }
 
-// relent has requests that have waited for long answered by whoever can.
-func (rm *room) relent(now time.Duration) {
-	rm.mu.Lock()
-	shards := slices.Collect(maps.Values(rm.shards))
-	rm.mu.Unlock()
+// failOpen calls [dispatch.Queue.FailOpen] on every queue.
+func (rt *router) failOpen(now time.Duration) {
+	rt.mu.Lock()
+	shards := slices.Collect(maps.Values(rt.shards))
+	rt.mu.Unlock()
 	for _, sh := range shards {
 		sh.mu.Lock()
-		sh.obey(sh.q.Relent(now), nil)
+		sh.execute(sh.q.FailOpen(now), nil)
 		sh.mu.Unlock()
 	}
 }
 
-// inForce are the views that instances are chosen by, by name and version alone.
-func (rm *room) inForce() []view.Service {
-	rm.mu.Lock()
-	defer rm.mu.Unlock()
-	out := make([]view.Service, 0, len(rm.views))
-	for _, v := range rm.views {
+// viewVersions returns the views in use, with only Name and Version set.
+func (rt *router) viewVersions() []view.Service {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	out := make([]view.Service, 0, len(rt.views))
+	for _, v := range rt.views {
 		out = append(out, view.Service{Name: v.Name, Version: v.Version})
 	}
 	return out

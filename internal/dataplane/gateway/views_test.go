@@ -23,7 +23,7 @@ type views struct {
 	f      func(*view.Service)
 }
 
-func (v *views) Want(services []string) {
+func (v *views) SetSubscriptions(services []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.wanted = append(v.wanted, services)
@@ -160,7 +160,7 @@ func TestTheViewsOfTheServicesInTheTableAreWanted(t *testing.T) {
 	held := &views{}
 	r := newRig(t, func(c *gateway.Config) { c.Views = held })
 	r.tables.publish(1, route("a", 1), routetable.Route{Service: "gone", Deleted: true})
-	until(t, "the first table is in force", func() bool { return r.g.Serves().Counter == 1 })
+	until(t, "the first table is in force", func() bool { return r.g.TableVersion().Counter == 1 })
 	r.tables.publish(2, route("a", 1), route("b", 1))
 	r.tables.publish(3, route("a", 2), route("b", 1))
 	r.tables.publish(4, route("b", 1))
@@ -182,8 +182,8 @@ func TestWhoIsOutAnswersAfterASecondWhileNoHostHasToldOfOneInRotation(t *testing
 	if got := r.answers(1); got["a"] != 1 {
 		t.Errorf("answered by %v", got)
 	}
-	if took := time.Since(began); took < dispatch.Patience {
-		t.Errorf("answered by who is out after %s, want not before %s", took, dispatch.Patience)
+	if elapsed := time.Since(began); elapsed < dispatch.FailOpenDelay {
+		t.Errorf("answered by who is out after %s, want not before %s", elapsed, dispatch.FailOpenDelay)
 	}
 }
 

@@ -9,17 +9,17 @@ import (
 
 // A Sink receives one reporter's batches.
 type Sink interface {
-	// Weighed records the size in bytes of a report and of the requests that it covers.
-	Weighed(report, calls uint64)
-	From(outcome.Caller)
-	// Take returns false if this server is not accepting reports.
-	Take(number uint64, rows []outcome.Observation) bool
+	// AddWireBytes records the size in bytes of a report and of the requests that it covers.
+	AddWireBytes(report, calls uint64)
+	SetCaller(outcome.Caller)
+	// Submit processes a batch. It returns false if this server is not accepting reports.
+	Submit(number uint64, rows []outcome.Observation) bool
 }
 
 // A MergedSink receives one relay's batches. Its methods are as in [Sink].
 type MergedSink interface {
-	Weighed(report, calls uint64)
-	Take(outcome.MergedSecond) bool
+	AddWireBytes(report, calls uint64)
+	Submit(outcome.MergedBatch) bool
 }
 
 // maxRowBytes limits the traffic that one row can claim.
@@ -29,22 +29,22 @@ const maxRowBytes = 1 << 40
 func Handler(s Sink) func(*pb.ReportOutcomesRequest) bool {
 	return func(m *pb.ReportOutcomesRequest) bool {
 		rows, calls := DecodeRows(m.GetRows())
-		s.Weighed(uint64(proto.Size(m)), calls)
-		s.From(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
-		return s.Take(m.GetNumber(), rows)
+		s.AddWireBytes(uint64(proto.Size(m)), calls)
+		s.SetCaller(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
+		return s.Submit(m.GetSequence(), rows)
 	}
 }
 
 // MergedHandler returns a function for [Config.Merged] that decodes batches into s.
 func MergedHandler(s MergedSink) func(*pb.ReportMergedRequest) bool {
 	return func(m *pb.ReportMergedRequest) bool {
-		s.Weighed(m.GetBytes(), min(m.GetCalls(), maxRowBytes*uint64(len(m.GetRows()))))
-		return s.Take(decodeMerged(m))
+		s.AddWireBytes(m.GetBytes(), min(m.GetTrafficBytes(), maxRowBytes*uint64(len(m.GetRows()))))
+		return s.Submit(decodeMerged(m))
 	}
 }
 
 // DecodeRows converts a reporter's rows, and sums the bytes of the requests that they cover.
-func DecodeRows(rows []*pb.OutcomeRow) (out []outcome.Observation, bytes uint64) {
+func DecodeRows(rows []*pb.InstanceOutcomes) (out []outcome.Observation, bytes uint64) {
 	out = make([]outcome.Observation, len(rows))
 	timings := make([]outcome.Timing, len(rows))
 	for i, r := range rows {
@@ -59,38 +59,38 @@ func DecodeRows(rows []*pb.OutcomeRow) (out []outcome.Observation, bytes uint64)
 }
 
 // EncodeMerged converts a relay's batch to protobuf.
-func EncodeMerged(s outcome.MergedSecond) *pb.ReportMergedRequest {
+func EncodeMerged(s outcome.MergedBatch) *pb.ReportMergedRequest {
 	m := &pb.ReportMergedRequest{
-		Number: s.Number, Reporters: uint32(s.Reports), Callers: s.Callers, Groups: toGroups(s.Groups),
+		Sequence: s.Number, Reporters: uint32(s.Reports), Callers: s.Callers, Groups: toGroups(s.Groups),
 	}
 	for _, x := range s.Rows {
-		row := &pb.MergedRow{
+		row := &pb.MergedOutcomes{
 			Instance: x.Instance, Total: toPart(outcome.Part{Outcomes: x.Outcomes}),
 			Zones: toParts(x.Zones), Revisions: toParts(x.Revisions),
 			Requests: x.Stats.Requests, Errors: x.Stats.Errors,
 			BusyMicros: x.Stats.BusyMicros, Latency: x.Stats.Latency,
 		}
 		if len(x.Zones)+len(x.Revisions) > 0 {
-			row.Well = toPart(outcome.Part{Outcomes: x.Well})
+			row.HealthyCallers = toPart(outcome.Part{Outcomes: x.Healthy})
 		}
 		m.Rows = append(m.Rows, row)
 	}
 	return m
 }
 
-func decodeMerged(m *pb.ReportMergedRequest) outcome.MergedSecond {
+func decodeMerged(m *pb.ReportMergedRequest) outcome.MergedBatch {
 	rows := make([]outcome.Merged, len(m.GetRows()))
 	for i, r := range m.GetRows() {
 		x := &rows[i]
-		x.Instance, x.Outcomes = r.GetInstance(), part(r.GetTotal()).Outcomes
-		x.Zones, x.Revisions = parts(r.GetZones()), parts(r.GetRevisions())
-		x.Well = part(r.GetWell()).Outcomes
+		x.Instance, x.Outcomes = r.GetInstance(), fromPart(r.GetTotal()).Outcomes
+		x.Zones, x.Revisions = fromParts(r.GetZones()), fromParts(r.GetRevisions())
+		x.Healthy = fromPart(r.GetHealthyCallers()).Outcomes
 		x.Stats.Requests, x.Stats.Errors = r.GetRequests(), r.GetErrors()
 		x.Stats.BusyMicros, x.Stats.Latency = r.GetBusyMicros(), r.GetLatency()
 	}
-	return outcome.MergedSecond{
-		Number: m.GetNumber(), Reports: int(m.GetReporters()), Callers: m.GetCallers(),
-		Groups: groups(m.GetGroups()), Rows: rows,
+	return outcome.MergedBatch{
+		Number: m.GetSequence(), Reports: int(m.GetReporters()), Callers: m.GetCallers(),
+		Groups: fromGroups(m.GetGroups()), Rows: rows,
 	}
 }
 
@@ -104,23 +104,23 @@ func toParts(all []outcome.Part) (out []*pb.MergedPart) {
 func toPart(p outcome.Part) *pb.MergedPart {
 	return &pb.MergedPart{
 		Caller: uint32(p.Caller), Ok: p.OK, Failed: p.Failed, Compared: p.Compared, Expected: p.Expected,
-		Reporters: uint64(p.Reporters), Hurt: uint64(p.Hurt), Refusing: uint64(p.Refusing),
+		Reporters: uint64(p.Reporters), FailingReporters: uint64(p.Failing), RefusedReporters: uint64(p.Refused),
 		Sources: toSources(p.Sources),
 	}
 }
 
-func parts(all []*pb.MergedPart) (out []outcome.Part) {
+func fromParts(all []*pb.MergedPart) (out []outcome.Part) {
 	for _, m := range all {
-		out = append(out, part(m))
+		out = append(out, fromPart(m))
 	}
 	return out
 }
 
-func part(m *pb.MergedPart) outcome.Part {
+func fromPart(m *pb.MergedPart) outcome.Part {
 	return outcome.Part{Caller: int(m.GetCaller()), Outcomes: outcome.Outcomes{
 		OK: m.GetOk(), Failed: m.GetFailed(), Compared: m.GetCompared(), Expected: m.GetExpected(),
-		Reporters: outcome.Sketch(m.GetReporters()), Hurt: outcome.Sketch(m.GetHurt()), Refusing: outcome.Sketch(m.GetRefusing()),
-		Sources: sources(m.GetSources()),
+		Reporters: outcome.Sketch(m.GetReporters()), Failing: outcome.Sketch(m.GetFailingReporters()), Refused: outcome.Sketch(m.GetRefusedReporters()),
+		Sources: fromSources(m.GetSources()),
 	}}
 }
 
@@ -134,7 +134,7 @@ func toGroups(all []outcome.Group) (out []*pb.MergedGroup) {
 	return out
 }
 
-func groups(all []*pb.MergedGroup) (out []outcome.Group) {
+func fromGroups(all []*pb.MergedGroup) (out []outcome.Group) {
 	for _, m := range all {
 		out = append(out, outcome.Group{
 			Service: m.GetService(), Revision: m.GetRevision(), Caller: int(m.GetCaller()), Results: m.GetResults(), Failed: m.GetFailed(),
@@ -154,7 +154,7 @@ func toSources(all outcome.Sources) (out []*pb.FailureSource) {
 	return out
 }
 
-func sources(all []*pb.FailureSource) (out outcome.Sources) {
+func fromSources(all []*pb.FailureSource) (out outcome.Sources) {
 	for _, m := range all {
 		out = append(out, outcome.Source{Identity: m.GetIdentity(), Sample: outcome.Sample{
 			Results: m.GetResults(), Failed: m.GetFailed(),

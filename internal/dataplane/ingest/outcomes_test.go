@@ -9,23 +9,23 @@ import (
 )
 
 func TestWhatCallersOfEachZoneSawComesAcrossTheWire(t *testing.T) {
-	some := outcome.Outcomes{OK: 5, Failed: 3, Compared: 8, Expected: 3000, Reporters: 3, Hurt: 3, Refusing: 1}
+	some := outcome.Outcomes{OK: 5, Failed: 3, Compared: 8, Expected: 3000, Reporters: 3, Failing: 3, Refused: 1}
 	some.Sources = outcome.Sources{{Identity: "service/web", Sample: some.Sample()}}
 	groups := []outcome.Group{{Service: "s", Revision: true, Caller: 3, Results: 9, Failed: 2, Reporters: 7, Failing: 1}, {Service: "s"}}
 	stats := outcome.Stats{Requests: 900, Errors: 3, Timing: outcome.Timing{BusyMicros: 7, Latency: outcome.Histogram{99}}}
-	for name, apart := range map[string]outcome.Apart{
+	for name, apart := range map[string]outcome.Partition{
 		"nothing is told apart": {},
 		"two zones and others": {
 			Zones:     []outcome.Part{{Caller: 1, Outcomes: some}, {Outcomes: outcome.Outcomes{Failed: 1, Reporters: 4}}},
-			Revisions: []outcome.Part{{Caller: 2, Outcomes: some}}, Well: outcome.Outcomes{OK: 1, Compared: 1, Expected: 1000, Reporters: 4},
+			Revisions: []outcome.Part{{Caller: 2, Outcomes: some}}, Healthy: outcome.Outcomes{OK: 1, Compared: 1, Expected: 1000, Reporters: 4},
 		},
 	} {
-		sent := outcome.MergedSecond{
+		sent := outcome.MergedBatch{
 			Number: 4, Reports: 2, Callers: []string{"a"}, Groups: groups,
-			Rows: []outcome.Merged{{Instance: "i", Outcomes: some, Apart: apart, Stats: stats}},
+			Rows: []outcome.Merged{{Instance: "i", Outcomes: some, Partition: apart, Stats: stats}},
 		}
 		m := EncodeMerged(sent)
-		if row := m.GetRows()[0]; name == "nothing is told apart" && row.GetWell() != nil {
+		if row := m.GetRows()[0]; name == "nothing is told apart" && row.GetHealthyCallers() != nil {
 			t.Errorf("it costs %v", row)
 		}
 		if d := cmp.Diff(sent, decodeMerged(m)); d != "" {

@@ -15,67 +15,65 @@ import (
 )
 
 const (
-	beatEvery = time.Second
-	// mute is for how long a prober may say nothing before its stream is ended:
-	// it beats each second.
-	mute = 5 * time.Second
+	heartbeatInterval = time.Second
+	// proberTimeout closes the stream of a prober that stops sending its once-a-second heartbeats.
+	proberTimeout = 5 * time.Second
 )
 
-// Probing joins a server to those who say what is to be looked at.
-type Probing struct {
-	// Admit says whether a prober may be led; hello holds the highest epoch that
-	// it was led by. What it returns is told to the prober.
+// ProbeConfig connects the server to the probe scheduler.
+type ProbeConfig struct {
+	// Admit checks a connecting prober, whose hello carries the highest epoch that it has seen. An
+	// error is returned to the prober.
 	Admit func(ctx context.Context, hello *pb.ProberHello) error
-	// Begin begins the stream of a prober.
-	Begin func(hello *pb.ProberHello) (Prober, error)
+	// Open starts the session of an admitted prober.
+	Open func(hello *pb.ProberHello) (Prober, error)
 }
 
-// Prober is one prober's stream as the plane sees it. Its methods may be called
-// by several at once.
+// Prober is the scheduler's session with one prober. It is safe for concurrent use.
 type Prober interface {
-	// News is what is to be told now, in order; none is nothing.
-	News() []*pb.ProbeResponse
-	// Wake holds one when there may be news.
+	// Updates returns the pending messages for the prober, in order.
+	Updates() []*pb.ProbeResponse
+	// Wake receives a value when updates may be pending.
 	Wake() <-chan struct{}
-	// Take takes a batch in; false says that the stream has ended.
-	Take(looks *pb.ProbeLooks) bool
-	// Beat notes that the prober was heard.
-	Beat()
-	// Done is closed when the stream is to end.
+	// Receive processes probe results. It returns false if the session is closed.
+	Receive(batch *pb.ProbeBatch) bool
+	// Heartbeat records that the prober is alive.
+	Heartbeat()
+	// Done is closed when the stream should be closed.
 	Done() <-chan struct{}
 	Close()
 }
 
 type probeStream = grpc.BidiStreamingServer[pb.ProbeRequest, pb.ProbeResponse]
 
-type probers struct {
+type probeServer struct {
 	pb.UnimplementedProbeServiceServer
 	peerName func(ctx context.Context) (string, error)
-	cfg      Probing
+	cfg      ProbeConfig
 }
 
-// Probe serves one prober's stream. It has one sender, so that a prober that
-// stalls delays only itself.
-func (s *probers) Probe(st probeStream) error {
-	hello, err := s.hello(st)
+// Probe serves one prober's stream. Each stream has its own sender, so a stalled prober does not
+// delay others.
+func (s *probeServer) Probe(st probeStream) error {
+	hello, err := s.readHello(st)
 	if err != nil {
 		return err
 	}
 	if err := s.cfg.Admit(st.Context(), hello); err != nil {
 		return status.Error(codes.Unavailable, err.Error())
 	}
-	p, err := s.cfg.Begin(hello)
+	p, err := s.cfg.Open(hello)
 	if err != nil {
 		return status.Error(codes.Unavailable, err.Error())
 	}
 	defer p.Close()
-	received, heard := make(chan error, 1), make(chan struct{}, 1)
-	go func() { received <- receive(st, p, heard) }() // ends with the stream, which ends when this handler returns
-	return send(st, p, received, heard)
+	received, activity := make(chan error, 1), make(chan struct{}, 1)
+	go func() { received <- receive(st, p, activity) }() // exits once this handler returns
+	return send(st, p, received, activity)
 }
 
-// hello reads who comes, and holds it against the peer's identity.
-func (s *probers) hello(st probeStream) (*pb.ProberHello, error) {
+// readHello reads the first message and checks its name against the peer's identity.
+func (s *probeServer) readHello(st probeStream) (*pb.ProberHello, error) {
 	peer, err := s.peerName(st.Context())
 	if err != nil {
 		return nil, status.Error(codes.Unauthenticated, err.Error())
@@ -87,37 +85,35 @@ func (s *probers) hello(st probeStream) (*pb.ProberHello, error) {
 	hello := m.GetHello()
 	switch {
 	case hello == nil:
-		return nil, status.Error(codes.InvalidArgument, "cannot begin without a hello")
+		return nil, status.Error(codes.InvalidArgument, "the first message on a probe stream must be a hello")
 	case hello.GetName() != peer:
-		return nil, status.Errorf(codes.PermissionDenied, "cannot speak as prober %q: the identity is %q", hello.GetName(), peer)
+		return nil, status.Errorf(codes.PermissionDenied, "cannot connect as prober %q: authenticated as %q", hello.GetName(), peer)
 	}
 	return hello, nil
 }
 
-func send(st probeStream, p Prober, received <-chan error, heard <-chan struct{}) error {
-	beat := time.NewTicker(beatEvery)
-	defer beat.Stop()
-	silent := time.NewTimer(mute)
-	defer silent.Stop()
+func send(st probeStream, p Prober, received <-chan error, activity <-chan struct{}) error {
+	heartbeat := time.NewTicker(heartbeatInterval)
+	defer heartbeat.Stop()
+	timeout := time.NewTimer(proberTimeout)
+	defer timeout.Stop()
 	for {
-		var news []*pb.ProbeResponse
-		// There is something to tell, the second is over, the prober was heard,
-		// or not for too long, or went away, or the stream is to end.
+		var updates []*pb.ProbeResponse
 		select {
 		case <-p.Wake():
-			news = p.News()
-		case <-beat.C:
-			news = []*pb.ProbeResponse{{Message: &pb.ProbeResponse_Beat{Beat: &pb.ProberBeat{}}}}
-		case <-heard:
-			silent.Reset(mute)
-		case <-silent.C:
-			return status.Errorf(codes.Unavailable, "nothing was heard for %s", mute)
+			updates = p.Updates()
+		case <-heartbeat.C:
+			updates = []*pb.ProbeResponse{{Message: &pb.ProbeResponse_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}}}
+		case <-activity:
+			timeout.Reset(proberTimeout)
+		case <-timeout.C:
+			return status.Errorf(codes.Unavailable, "no heartbeat from the prober for %s", proberTimeout)
 		case err := <-received:
 			return err
 		case <-p.Done():
-			return status.Error(codes.Unavailable, "this control leads no more, or another stream of this prober took its place")
+			return status.Error(codes.Unavailable, "probe stream closed: this replica lost leadership or the prober reconnected")
 		}
-		for _, m := range news {
+		for _, m := range updates {
 			if err := st.Send(m); err != nil {
 				return err
 			}
@@ -125,7 +121,7 @@ func send(st probeStream, p Prober, received <-chan error, heard <-chan struct{}
 	}
 }
 
-func receive(st probeStream, p Prober, heard chan<- struct{}) error {
+func receive(st probeStream, p Prober, activity chan<- struct{}) error {
 	for {
 		m, err := st.Recv()
 		if errors.Is(err, io.EOF) {
@@ -135,13 +131,13 @@ func receive(st probeStream, p Prober, heard chan<- struct{}) error {
 			return err
 		}
 		switch {
-		case m.GetLooks() != nil:
-			if !p.Take(m.GetLooks()) {
-				return status.Error(codes.Unavailable, "this control takes no looks any more")
+		case m.GetBatch() != nil:
+			if !p.Receive(m.GetBatch()) {
+				return status.Error(codes.Unavailable, "this replica no longer accepts probe results")
 			}
-		case m.GetBeat() != nil:
-			p.Beat()
+		case m.GetHeartbeat() != nil:
+			p.Heartbeat()
 		}
-		notify.Signal(heard)
+		notify.Signal(activity)
 	}
 }

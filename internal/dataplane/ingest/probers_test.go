@@ -57,20 +57,20 @@ type plane struct {
 	full       bool // it takes no more
 }
 
-func (p *plane) News() []*pb.ProbeResponse {
+func (p *plane) Updates() []*pb.ProbeResponse {
 	return []*pb.ProbeResponse{{Message: &pb.ProbeResponse_Assignment{Assignment: &pb.ProbeAssignment{Full: true, Version: 3}}}}
 }
 func (p *plane) Wake() <-chan struct{} { return p.wake }
 func (p *plane) Done() <-chan struct{} { return p.done }
 
-func (p *plane) Take(m *pb.ProbeLooks) bool {
+func (p *plane) Receive(m *pb.ProbeBatch) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.taken = append(p.taken, m.GetNumber())
+	p.taken = append(p.taken, m.GetSequence())
 	return !p.full
 }
 
-func (p *plane) Beat() {
+func (p *plane) Heartbeat() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.beats++
@@ -89,9 +89,9 @@ func inStream(t *testing.T, admit error, f func(l *line, p *plane, ended <-chan 
 		p := &plane{wake: make(chan struct{}, 1), done: make(chan struct{})}
 		ctx, cancel := context.WithCancel(t.Context())
 		l := &line{ctx: ctx, up: make(chan *pb.ProbeRequest), down: make(chan *pb.ProbeResponse, 100)}
-		s := &probers{peerName: func(context.Context) (string, error) { return "p", nil }, cfg: Probing{
+		s := &probeServer{peerName: func(context.Context) (string, error) { return "p", nil }, cfg: ProbeConfig{
 			Admit: func(context.Context, *pb.ProberHello) error { return admit },
-			Begin: func(*pb.ProberHello) (Prober, error) { return p, nil },
+			Open:  func(*pb.ProberHello) (Prober, error) { return p, nil },
 		}}
 		ended := make(chan error, 1)
 		go func() { ended <- s.Probe(l); cancel() }() // gRPC ends a stream's context when its handler returns
@@ -115,7 +115,7 @@ func TestAProberCannotSpeakUnderAnothersName(t *testing.T) {
 		})
 	}
 	inStream(t, nil, func(l *line, _ *plane, ended <-chan error) {
-		l.up <- &pb.ProbeRequest{Message: &pb.ProbeRequest_Looks{Looks: &pb.ProbeLooks{}}}
+		l.up <- &pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: &pb.ProbeBatch{}}}
 		if err := <-ended; status.Code(err) != codes.InvalidArgument {
 			t.Errorf("who says no name is told %v", err)
 		}
@@ -149,19 +149,19 @@ func TestAProberIsToldWhatIsNewAndHeardUntilItFallsSilent(t *testing.T) {
 		}
 		for i := range uint64(8) { // it beats each second, longer than silence may last
 			time.Sleep(time.Second)
-			if m := <-l.down; m.GetBeat() == nil {
+			if m := <-l.down; m.GetHeartbeat() == nil {
 				t.Fatalf("told %v", m)
 			}
-			l.up <- &pb.ProbeRequest{Message: &pb.ProbeRequest_Beat{Beat: &pb.ProberBeat{}}}
-			l.up <- &pb.ProbeRequest{Message: &pb.ProbeRequest_Looks{Looks: &pb.ProbeLooks{Number: i + 1}}}
+			l.up <- &pb.ProbeRequest{Message: &pb.ProbeRequest_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}}
+			l.up <- &pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: &pb.ProbeBatch{Sequence: i + 1}}}
 		}
 		synctest.Wait()
 		if p.beats != 8 || len(p.taken) != 8 {
 			t.Errorf("%d beats and %d batches were taken", p.beats, len(p.taken))
 		}
-		silent := time.Now()
-		if err := <-ended; status.Code(err) != codes.Unavailable || time.Since(silent) != mute || !p.closed {
-			t.Errorf("after %s of silence: %v", time.Since(silent), err)
+		timeout := time.Now()
+		if err := <-ended; status.Code(err) != codes.Unavailable || time.Since(timeout) != proberTimeout || !p.closed {
+			t.Errorf("after %s of silence: %v", time.Since(timeout), err)
 		}
 	})
 }
@@ -170,7 +170,7 @@ func TestAProberThatSaysHelloAndNothingMoreIsLetGo(t *testing.T) {
 	inStream(t, nil, func(l *line, p *plane, ended <-chan error) {
 		l.up <- hello("p")
 		began := time.Now()
-		if err := <-ended; status.Code(err) != codes.Unavailable || time.Since(began) != mute || !p.closed {
+		if err := <-ended; status.Code(err) != codes.Unavailable || time.Since(began) != proberTimeout || !p.closed {
 			t.Errorf("after %s: %v", time.Since(began), err)
 		}
 	})
@@ -187,7 +187,7 @@ func TestAStreamEndsWithItsProberAndWithAControlThatTakesNoMore(t *testing.T) {
 	inStream(t, nil, func(l *line, p *plane, ended <-chan error) {
 		p.full = true
 		l.up <- hello("p")
-		l.up <- &pb.ProbeRequest{Message: &pb.ProbeRequest_Looks{Looks: &pb.ProbeLooks{Number: 1}}}
+		l.up <- &pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: &pb.ProbeBatch{Sequence: 1}}}
 		if err := <-ended; status.Code(err) != codes.Unavailable || !p.closed {
 			t.Errorf("ended with %v", err)
 		}

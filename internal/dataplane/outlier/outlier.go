@@ -1,4 +1,4 @@
-// Package outlier holds the statistics that gateways and resolvers share for local ejection.
+// Package outlier provides the statistics that gateways and resolvers share for local ejection.
 // The control plane's verdicts are computed in package eligibility.
 package outlier
 

@@ -57,15 +57,15 @@ func TestRetryTimesAreReadFromAStatusHoweverItIsWrapped(t *testing.T) {
 
 func TestManyThatAreAskedToWaitDoNotComeBackTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
+		start := time.Now()
 		seconds := map[int]int{}
 		for i := range 1000 {
 			l := Loop{Jitter: func() float64 { return float64(i) / 1000 }}
-			seconds[int(l.pause(0, 20*time.Second, false)/time.Second)]++
+			seconds[int(l.backoff(0, 20*time.Second, false)/time.Second)]++
 		}
 		for s, n := range seconds {
 			if s < 20 || s > 21 || n > 510 {
-				t.Errorf("%d come back in the second %d: %v since %s", n, s, seconds, began)
+				t.Errorf("%d come back in the second %d: %v since %s", n, s, seconds, start)
 			}
 		}
 	})

@@ -27,8 +27,7 @@ func DialTarget(address string) string {
 	return "passthrough:///" + address
 }
 
-// IsSecure says that the transport to p has privacy and integrity, which the
-// plane's mutual TLS gives.
+// IsSecure reports whether the connection to p provides privacy and integrity, as mutual TLS does.
 func IsSecure(p *peer.Peer) bool {
 	info, ok := p.AuthInfo.(interface {
 		GetCommonAuthInfo() credentials.CommonAuthInfo

@@ -19,35 +19,32 @@ const (
 	backoffCap  = time.Second
 	// attemptsToCap is the attempt at which the backoff reaches backoffCap.
 	attemptsToCap = 5
-	// StableAfter is how long a stream must have lasted to begin the back-off anew.
+	// StableAfter is how long a stream must last to reset the backoff.
 	StableAfter = 5 * time.Second
 )
 
-// ErrStop ends Run: the plane took the goodbye.
-var ErrStop = errors.New("goodbye was said")
+// ErrStop is returned by a session to stop Run after the client has deregistered.
+var ErrStop = errors.New("client deregistered")
 
-// Rejection is a control that is not to be followed now.
+// Rejection is the error for a stream that the server rejected or redirected.
 type Rejection struct {
 	Reason, Leader string
-	RetryAfter     time.Duration // to stay away at least; zero is for the client to say
-	Alternatives   []string      // where to go instead; none says nothing
+	RetryAfter     time.Duration // minimum wait; zero leaves it to the client
+	Alternatives   []string      // other servers to try, if any
 }
 
-func (r Rejection) Error() string { return "refused: " + r.Reason }
+func (r Rejection) Error() string { return "rejected by the server: " + r.Reason }
 
-// Loop has one control after the other followed, with full jitter between two
-// attempts.
+// Loop connects to servers in turn, with exponential backoff and full jitter.
 type Loop struct {
-	// Addresses to follow, in order of preference. They may change.
+	// Addresses returns the current servers in order of preference.
 	Addresses  func() []string
 	Jitter     func() float64
-	MaxBackoff time.Duration // of the back-off; zero is backoffCap
-	// Spread is over how long attempts are spread at least, however soon the
-	// back-off would have them; nil is not at all.
+	MaxBackoff time.Duration // zero means backoffCap
+	// Spread, if set, returns the minimum jitter range for reconnecting.
 	Spread func() time.Duration
-	// Session follows one until the stream ends. It says whether anything was
-	// taken; ErrStop ends the loop.
-	Session      func(ctx context.Context, address string) (took bool, err error)
+	// Session runs one stream and reports whether it applied any update. ErrStop stops the loop.
+	Session      func(ctx context.Context, address string) (applied bool, err error)
 	OnDisconnect func(ctx context.Context, address string, err error)
 }
 
@@ -60,8 +57,8 @@ func (l Loop) Run(ctx context.Context) {
 		if hint != "" {
 			address, hint = hint, ""
 		}
-		began := time.Now()
-		took, err := l.Session(ctx, address)
+		start := time.Now()
+		applied, err := l.Session(ctx, address)
 		if errors.Is(err, ErrStop) {
 			return
 		}
@@ -70,52 +67,49 @@ func (l Loop) Run(ctx context.Context) {
 		if errors.As(err, &r) && r.Leader != "" && r.Leader != address {
 			hint = r.Leader
 		}
-		if took || time.Since(began) > StableAfter {
+		if applied || time.Since(start) > StableAfter {
 			attempt = 0
 		}
 		delay := max(retryAfter(err), r.RetryAfter)
 		switch {
 		case len(r.Alternatives) > 0:
-			next = -1 // the most preferred of them
+			next = -1 // restart at the preferred address
 		case delay > 0:
-			hint = address // it has a time of its own there
+			hint = address // the retry time applies to this server
 			// The leader expects a deferred client back soon, even if this server fails meanwhile.
 			attempt = min(attempt, attemptsToCap)
 		}
-		retry.Sleep(ctx, l.pause(attempt, delay, len(r.Alternatives) > 0))
+		retry.Sleep(ctx, l.backoff(attempt, delay, len(r.Alternatives) > 0))
 		attempt++
 	}
 }
 
-// pause is at least as long as the other end asks for, and beyond that between
-// nothing and the back-off of this attempt. Whose stream ends without a word is
-// one of many: their return is spread as they were told to. Who is sent elsewhere
-// or asked to wait was given a time of its own, which a tenth more spreads a
-// little further, for a plane that gives all the same.
-func (l Loop) pause(attempt int, least time.Duration, sent bool) time.Duration {
+// backoff returns minDelay plus jitter. After an unexpected disconnection many clients reconnect
+// together, so the jitter spans at least Spread. A redirected or deferred client is already scheduled
+// and needs less: a tenth of minDelay, in case the server gave every client the same delay.
+func (l Loop) backoff(attempt int, minDelay time.Duration, redirected bool) time.Duration {
 	limit := min(cmp.Or(l.MaxBackoff, backoffCap), backoffBase<<min(attempt, 10))
-	if least > 0 || sent {
-		limit = max(min(limit, backoffCap), least/10)
+	if minDelay > 0 || redirected {
+		limit = max(min(limit, backoffCap), minDelay/10)
 	} else if l.Spread != nil {
 		limit = max(limit, l.Spread())
 	}
-	return least + time.Duration(l.Jitter()*float64(limit))
+	return minDelay + time.Duration(l.Jitter()*float64(limit))
 }
 
-// MaxRetryAfter bounds what the other end may ask for.
+// MaxRetryAfter caps the retry delay that a server can request.
 const MaxRetryAfter = 5 * time.Minute
 
-// retryAfter is how long the other end asks to be left alone, by the RetryInfo of
-// its status; zero where it does not say.
-func retryAfter(err error) (least time.Duration) {
+// retryAfter returns the delay in the error's gRPC RetryInfo, or zero.
+func retryAfter(err error) (minDelay time.Duration) {
 	s, ok := status.FromError(err)
 	if !ok || err == nil {
 		return 0
 	}
 	for _, d := range s.Details() {
 		if info, ok := d.(*errdetails.RetryInfo); ok {
-			least = min(max(0, info.GetRetryDelay().AsDuration()), MaxRetryAfter)
+			minDelay = min(max(0, info.GetRetryDelay().AsDuration()), MaxRetryAfter)
 		}
 	}
-	return least
+	return minDelay
 }

@@ -35,7 +35,7 @@ func comeBack(n int, spread, up time.Duration, ask func(now time.Duration) (bool
 	l := Loop{Jitter: r.Float64, Spread: func() time.Duration { return spread }}
 	c := make(crowd, n)
 	for i := range c {
-		c[i] = returning{at: l.pause(0, 0, false)}
+		c[i] = returning{at: l.backoff(0, 0, false)}
 	}
 	crowds.Init(&c)
 	told := map[int]int{} // :: attempts → how many needed them
@@ -55,7 +55,7 @@ func comeBack(n int, spread, up time.Duration, ask func(now time.Duration) (bool
 		if retry > 0 {
 			refused = max(refused, x.attempt)
 		}
-		x.at += l.pause(x.attempt, retry, false)
+		x.at += l.backoff(x.attempt, retry, false)
 		crowds.Fix(&c, 0)
 	}
 	return in, refused
@@ -75,7 +75,7 @@ func most(at []time.Duration, span time.Duration) (n int) {
 func TestSixtyThousandSubscribersThatReconnectAfterARestartAreLetInByFivePercentInTenSeconds(t *testing.T) {
 	const n = 60_000
 	g := doorway.New(doorway.Floor(0).Share(n, 1)) // the population was remembered
-	in, refused := comeBack(n, doorway.Window, 0, func(now time.Duration) (bool, time.Duration) { return g.Ask(now, doorway.Rest) })
+	in, refused := comeBack(n, doorway.Window, 0, func(now time.Duration) (bool, time.Duration) { return g.Admit(now, doorway.LowPriority) })
 	last, explained := in[n-1], doorway.Window*n/time.Duration(g.Limit())
 	t.Logf("the last is back after %s, where the cap explains %s; refused %d times at most", last, explained, refused)
 	if got := most(in, doorway.Window); got > n/20 {
@@ -88,7 +88,7 @@ func TestSixtyThousandSubscribersThatReconnectAfterARestartAreLetInByFivePercent
 
 func TestThreeSubscribersAreBackAtOnce(t *testing.T) {
 	g := doorway.New(doorway.Floor(0).Share(3, 1))
-	in, _ := comeBack(3, 3*time.Millisecond, 0, func(now time.Duration) (bool, time.Duration) { return g.Ask(now, doorway.Rest) })
+	in, _ := comeBack(3, 3*time.Millisecond, 0, func(now time.Duration) (bool, time.Duration) { return g.Admit(now, doorway.LowPriority) })
 	if in[2] > backoffBase {
 		t.Errorf("the last is back after %s", in[2])
 	}

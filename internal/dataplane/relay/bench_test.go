@@ -63,8 +63,8 @@ func subscribed(b *testing.B, n int, register func(*grpc.Server), settled func()
 		}
 		e := &pb.SubscriptionEdit{}
 		for k := range 10 {
-			held := published(first, fmt.Sprintf("s%03d", (i*10+k)%450), 1, 20)
-			e.Add = append(e.Add, &pb.Subscription{Service: held.Name, Held: wire.HeldProto(held.Version, viewdiff.DigestOf(held).String())})
+			active := published(first, fmt.Sprintf("s%03d", (i*10+k)%450), 1, 20)
+			e.Add = append(e.Add, &pb.Subscription{Service: active.Name, Cached: wire.SnapshotRefProto(active.Version, viewdiff.DigestOf(active).String())})
 		}
 		r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}})
 		open[i] = r
@@ -87,7 +87,7 @@ func BenchmarkMemory(b *testing.B) {
 		for i := range 450 {
 			s.Views.Publish(published(first, fmt.Sprintf("s%03d", i), 1, 20), viewdiff.Adds)
 		}
-		all := subscribed(b, n, func(g *grpc.Server) { s.Register(g) }, func() bool { return s.Connected() == n && len(s.Inspector.Holders("s000")) > 0 })
+		all := subscribed(b, n, func(g *grpc.Server) { s.Register(g) }, func() bool { return s.Connected() == n && len(s.Inspector.ServiceSubscribers("s000")) > 0 })
 		b.ReportMetric((all-own)/n, "B/subscriber")
 		b.ReportMetric(own/n, "B/transport")
 	}

@@ -57,12 +57,12 @@ func TestTwoThousandSubscribersReconnectForReal(t *testing.T) {
 	clock := fast(times)
 	s := viewstream.New(viewstream.Config{Peer: who, Clock: clock, Floor: 50})
 	s.Views.Begin(first)
-	held := published(first, "a", 1, 20)
-	s.Views.Publish(held, viewdiff.Adds)
-	s.Admission.Remember(n, nil)
+	active := published(first, "a", 1, 20)
+	s.Views.Publish(active, viewdiff.Adds)
+	s.Admission.Restore(n, nil)
 	at, _ := listening(t, "", func(g *grpc.Server) { s.Register(g) })
 	conns := connections(t, n/100, at, "caller")
-	limit := s.Admission.Doors().Share
+	limit := s.Admission.Params().Share
 	if limit != n/20 {
 		t.Fatalf("%d are admitted in ten seconds", limit)
 	}
@@ -80,7 +80,7 @@ func TestTwoThousandSubscribersReconnectForReal(t *testing.T) {
 				m, err := r.next()
 				if err == nil && m.GetWelcome() != nil {
 					back.Add(1)
-					r.holding(held)
+					r.holding(active)
 					return
 				}
 				refused.Add(1)
@@ -154,7 +154,7 @@ func TestANewLeaderWithNothingChangedCostsUnder100BytesASubscriber(t *testing.T)
 	}
 	x.add("payments")
 	got := x.change()
-	held, err := viewdiff.Apply(nil, got)
+	active, err := viewdiff.Apply(nil, got)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,10 +163,10 @@ func TestANewLeaderWithNothingChangedCostsUnder100BytesASubscriber(t *testing.T)
 	c.Views.Publish(published(led, "payments", 7, 300), viewdiff.Adds)
 	next := x.change()
 	bytes := w.in.Load() - before
-	if next.To.Epoch != led.Number || next.Full() || len(next.Put)+len(next.Gone) > 0 {
+	if next.To.Epoch != led.Number || next.Full() || len(next.Put)+len(next.Removed) > 0 {
 		t.Errorf("it is sent %+v", next)
 	}
-	if after, err := viewdiff.Apply(held, next); err != nil || viewdiff.DigestOf(after) != viewdiff.DigestOf(held) {
+	if after, err := viewdiff.Apply(active, next); err != nil || viewdiff.DigestOf(after) != viewdiff.DigestOf(active) {
 		t.Errorf("it does not lead there: %v", err)
 	}
 	t.Logf("%d bytes", bytes)

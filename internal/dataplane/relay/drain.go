@@ -12,41 +12,39 @@ import (
 )
 
 const (
-	// gone is how long the last goodbyes may take to arrive.
-	gone = 2 * time.Second
-	// atOnce is over how long subscribers are said goodbye to at least.
-	atOnce = time.Second
+	// drainGrace is how long Drain waits for the last streams to close.
+	drainGrace   = 2 * time.Second
+	minDrainTime = time.Second
 )
 
-// Drain sends every subscriber elsewhere, no faster than the other doors admit
-// them, within the time that ctx leaves. Nobody else is served here from then on.
+// Drain stops accepting subscribers and redirects the connected ones, at a rate that the other
+// servers can admit, within ctx's deadline.
 func (r *Relay) Drain(ctx context.Context) {
 	r.mu.Lock()
 	r.draining = true
 	r.mu.Unlock()
-	notify.Signal(r.say) // control names this relay to nobody any more
-	d := r.server.Admission.Doors()
+	notify.Signal(r.sendReady) // so that the control plane stops advertising this relay
+	d := r.server.Admission.Params()
 	others := slices.DeleteFunc(slices.Clone(d.Relays), func(a string) bool { return a == r.cfg.Address })
 	n := r.server.Connected()
-	over := drainTime(n, d.Share, len(others), left(ctx))
-	r.cfg.Log.Info("subscribers are sent elsewhere", "subscribers", n, "over", over, "others", others)
-	r.server.Drain(ctx, over, others)
-	for end := time.Now().Add(gone); !r.server.Left() && time.Now().Before(end); {
+	period := drainTime(n, d.Share, len(others), timeLeft(ctx))
+	r.cfg.Log.Info("draining subscribers", "subscribers", n, "period", period, "alternatives", others)
+	r.server.Drain(ctx, period, others)
+	for end := time.Now().Add(drainGrace); !r.server.Drained() && time.Now().Before(end); {
 		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// drainTime is over how long so many go. The other doors, at least one, can let
-// them in as they come: at half of what these let in at most, where there is so
-// much time, since who finds a door full waits without a stream.
+// drainTime returns the period over which to redirect n subscribers. If time allows, it uses half of
+// the other servers' admission rate, because a rejected subscriber has no stream while it waits.
 func drainTime(n, share, others int, within time.Duration) time.Duration {
-	each := cmp.Or(share, admission.DefaultFloor) * max(1, others)
-	least := time.Duration(n) * admission.Window / time.Duration(each)
-	return max(atOnce, least, min(2*least, within))
+	rate := cmp.Or(share, admission.DefaultFloor) * max(1, others)
+	shortest := time.Duration(n) * admission.Window / time.Duration(rate)
+	return max(minDrainTime, shortest, min(2*shortest, within))
 }
 
-// left is how much time a context leaves.
-func left(ctx context.Context) time.Duration {
+// timeLeft returns the time until ctx's deadline, or the maximum duration if it has none.
+func timeLeft(ctx context.Context) time.Duration {
 	if end, bounded := ctx.Deadline(); bounded {
 		return time.Until(end)
 	}

@@ -27,7 +27,7 @@ func TestRelay_PreservesRegionAndUnrecognizedFields(t *testing.T) {
 		t.Helper()
 		x := calling(t, "x", dir, viewclient.RelaysNever, address)
 		defer x.stop()
-		x.Want([]string{"a"})
+		x.SetSubscriptions([]string{"a"})
 		until(t, stage, func() bool { return x.View("a") != nil && x.View("a").Version == v.Version })
 		if got := wire.ChangeProto(viewdiff.NewChange(nil, x.View("a")), first); !proto.Equal(got, want) {
 			t.Errorf("%s: got %v, want %v", stage, got, want)
@@ -62,7 +62,7 @@ func TestRelay_CoalescedChangeKeepsRemovalReasons(t *testing.T) {
 	c.Views.Publish(base, viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
-	x.Want([]string{"a"})
+	x.SetSubscriptions([]string{"a"})
 	until(t, "the first view", func() bool { return x.holds("a", first, 1) })
 
 	want := []view.Removal{{ID: "a0001", Reason: view.RemovedBySource}, {ID: "a0002", Reason: view.RemovedByPlan}}
@@ -72,7 +72,7 @@ func TestRelay_CoalescedChangeKeepsRemovalReasons(t *testing.T) {
 	c.Views.Publish(three, viewdiff.Withdraws)
 	until(t, "the last view", func() bool { return x.holds("a", first, 3) })
 	for _, address := range []string{c.address, r.address} {
-		if got := rawly(t, address, "y", base, three.Version).Gone; !slices.Equal(got, want) {
+		if got := rawly(t, address, "y", base, three.Version).Removed; !slices.Equal(got, want) {
 			t.Errorf("removals = %v, want %v", got, want)
 		}
 	}

@@ -18,12 +18,12 @@ func TestGateway_LeavesRelayWhenControlReturns(t *testing.T) {
 		network := &wires{at: map[string]*bufconn.Listener{}, floor: 50}
 		c := network.controlling(t, "control", first)
 		r := network.relaying(t, "relay", t.TempDir(), c.address)
-		until(t, "control knows the relay", func() bool { return len(c.Admission.Doors().Relays) == 1 })
+		until(t, "control knows the relay", func() bool { return len(c.Admission.Params().Relays) == 1 })
 
 		var leader atomic.Value
 		leader.Store("")
 		gateway, err := viewclient.Open(viewclient.Config{
-			Name: "gw", Folder: t.TempDir(), Controls: []string{c.address},
+			Name: "gw", Dir: t.TempDir(), Servers: []string{c.address},
 			Relays: viewclient.RelaysLast, Leader: func() string { return leader.Load().(string) },
 			Dial: network.dial("gateway", "gw"), Authenticated: func(*peer.Peer) bool { return true },
 		})

@@ -41,8 +41,8 @@ func (refused) RecvMsg(any) error { return status.Error(codes.PermissionDenied, 
 func TestAControlThatTakesNoReportsIsHeardWhyAndNoStreamIsLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var said bytes.Buffer
-		f := newFan(slog.New(slog.NewTextHandler(&said, &slog.HandlerOptions{Level: slog.LevelDebug})))
-		f.see(&view.Service{Name: "s", Endpoints: []view.Endpoint{{ID: "i"}}})
+		f := newAggregator(slog.New(slog.NewTextHandler(&said, &slog.HandlerOptions{Level: slog.LevelDebug})))
+		f.indexView(&view.Service{Name: "s", Endpoints: []view.Endpoint{{ID: "i"}}})
 		take := f.reporter("caller/c", authz.Caller{Role: "caller", Name: "c"})
 		ctx, cancel := context.WithCancel(t.Context())
 		conn := &refusing{}
@@ -52,9 +52,9 @@ func TestAControlThatTakesNoReportsIsHeardWhyAndNoStreamIsLeft(t *testing.T) {
 			f.send(ctx, conn)
 		}()
 		for n := range uint64(5) {
-			time.Sleep(sealEvery / 2)
-			take(&pb.ReportOutcomesRequest{Number: n + 1, Rows: []*pb.OutcomeRow{{Instance: "i", Ok: 1}}})
-			time.Sleep(sealEvery / 2)
+			time.Sleep(flushInterval / 2)
+			take(&pb.ReportOutcomesRequest{Sequence: n + 1, Rows: []*pb.InstanceOutcomes{{Instance: "i", Ok: 1}}})
+			time.Sleep(flushInterval / 2)
 		}
 		synctest.Wait()
 		open := 0

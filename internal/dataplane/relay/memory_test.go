@@ -14,14 +14,14 @@ import (
 
 func TestMemoryIsTheSameBeforeAndAfterTenThousandReconnections(t *testing.T) {
 	c := controlling(t, "", first)
-	held := published(first, "a", 1, 50)
-	c.Views.Publish(held, viewdiff.Adds)
+	active := published(first, "a", 1, 50)
+	c.Views.Publish(active, viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	warm := calling(t, "warm", t.TempDir(), 0, r.address)
-	warm.Want([]string{"a"})
+	warm.SetSubscriptions([]string{"a"})
 	until(t, "a view", func() bool { return warm.holds("a", first, 1) })
-	c.Admission.Remember(40_000_000, nil) // whose share is no hindrance here
-	until(t, "it is told its share", func() bool { return r.Server().Admission.Doors().Share > 100_000 })
+	c.Admission.Restore(40_000_000, nil) // whose share is no hindrance here
+	until(t, "it is told its share", func() bool { return r.Server().Admission.Params().Share > 100_000 })
 	conns := connections(t, 4, r.address, "caller")
 	reconnect := func(n int) {
 		var all sync.WaitGroup

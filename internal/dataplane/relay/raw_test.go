@@ -19,7 +19,7 @@ type stream struct {
 	pb.SubscriptionService_SubscribeClient
 	welcome *pb.SubscribeWelcome
 	epoch   view.Epoch
-	refusal *pb.FollowRefusal
+	refusal *pb.StreamRejection
 	batch   []*pb.ViewChange // received, but not yet returned by next
 }
 
@@ -64,7 +64,7 @@ func (r *stream) add(names ...string) {
 
 func (r *stream) holding(s *view.Service) {
 	r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{
-		Add: []*pb.Subscription{{Service: s.Name, Held: wire.HeldProto(s.Version, viewdiff.DigestOf(s).String())}},
+		Add: []*pb.Subscription{{Service: s.Name, Cached: wire.SnapshotRefProto(s.Version, viewdiff.DigestOf(s).String())}},
 	}}})
 }
 
@@ -82,7 +82,7 @@ func (r *stream) next() (*pb.SubscribeResponse, error) {
 			return nil, err
 		}
 		switch x := m.GetMessage().(type) {
-		case *pb.SubscribeResponse_Beat, *pb.SubscribeResponse_Doors:
+		case *pb.SubscribeResponse_Heartbeat, *pb.SubscribeResponse_Admission:
 			continue
 		case *pb.SubscribeResponse_Changes:
 			r.batch = x.Changes.GetChanges()
@@ -92,8 +92,8 @@ func (r *stream) next() (*pb.SubscribeResponse, error) {
 			if r.welcome, r.epoch = x.Welcome, wire.Epoch(x.Welcome.GetEpoch()); r.epoch.Incarnation == "" {
 				r.epoch.Incarnation = was
 			}
-		case *pb.SubscribeResponse_Refusal:
-			r.refusal = x.Refusal
+		case *pb.SubscribeResponse_Rejection:
+			r.refusal = x.Rejection
 		}
 		return m, nil
 	}
@@ -119,11 +119,11 @@ func (r *stream) change() viewdiff.Change {
 }
 
 // rawly subscribes once with what is held, and returns the change to a version.
-func rawly(t testing.TB, at, name string, held *view.Service, want view.Version) viewdiff.Change {
+func rawly(t testing.TB, at, name string, active *view.Service, want view.Version) viewdiff.Change {
 	t.Helper()
 	for end := time.Now().Add(patience); time.Now().Before(end); {
 		r := streaming(t, at, "caller", name, nil)
-		r.holding(held)
+		r.holding(active)
 		if c := r.change(); c.To == want {
 			return c
 		}

@@ -44,7 +44,7 @@ func newRegion(t *testing.T, floor, relays, clients int) *region {
 
 func (r *region) addClient(t *testing.T) {
 	c := r.net.calling(t, fmt.Sprint("c", len(r.clients)), "/dev/null/no-cache", viewclient.RelaysFirst, "control")
-	c.Want([]string{"a"})
+	c.SetSubscriptions([]string{"a"})
 	r.clients = append(r.clients, c)
 }
 
@@ -77,7 +77,7 @@ func (r *region) withdraw(t *testing.T, e view.Epoch) time.Duration {
 	t.Helper()
 	r.control.Views.Publish(published(e, "a", 2, 1), viewdiff.Withdraws)
 	began, lastStale := time.Now(), time.Now()
-	for !r.control.Acks.MayPick("a", []string{"a0001"}).Nobody() {
+	for !r.control.Acks.StaleCallers("a", []string{"a0001"}).Empty() {
 		if r.stale(e, 2) > 0 {
 			lastStale = time.Now()
 		}
@@ -111,7 +111,7 @@ func TestReconnect_ClientsOfDeadRelayCountAsStale(t *testing.T) {
 		}
 		r.withdraw(t, first)
 		report, _ := r.control.Acks.Propagation("a")
-		if p := report.Promises[0]; !p.Missed() || p.Due < 60 {
+		if p := report.Objectives[0]; !p.Missed() || p.Due < 60 {
 			t.Errorf("%d of %d acknowledgements were in time, want a missed objective over all clients", p.InTime, p.Due)
 		}
 	})
@@ -135,8 +135,8 @@ func TestReconnect_NewLeaderWaitsForPreviousSubscribers(t *testing.T) {
 			population, sessions := r.control.Admission.Population(), r.control.Acks.SessionCounts()
 			r.control.stop()
 			r.control = r.net.controlling(t, "control", second)
-			r.control.Admission.Remember(population, sessions)
-			if p := r.control.Acks.MayPick("other", []string{"x"}); !p.Nobody() {
+			r.control.Admission.Restore(population, sessions)
+			if p := r.control.Acks.StaleCallers("other", []string{"x"}); !p.Empty() {
 				t.Errorf("a service without subscribers waits for %s", p.Text())
 			}
 			r.withdraw(t, second)
@@ -152,9 +152,9 @@ func TestReconnect_CrashedClientCountsUntilItsDeadline(t *testing.T) {
 			r.control.Views.Publish(published(first, "a", 2, 1), viewdiff.Withdraws)
 			for _, want := range []int{1, 0} {
 				time.Sleep(10 * time.Second)
-				missed := r.control.Acks.Missed()
+				missed := r.control.Acks.MissedObjectives()
 				report, _ := r.control.Acks.Propagation("a")
-				p := r.control.Acks.MayPick("a", []string{"a0001"})
+				p := r.control.Acks.StaleCallers("a", []string{"a0001"})
 				if report.Disconnected != want || p.Callers != want || len(missed) != want {
 					t.Errorf("at %s: %d disconnected, %d awaited, alerts %q; want %d of each",
 						address, report.Disconnected, p.Callers, missed, want)
@@ -169,7 +169,7 @@ func TestReconnect_FinishedWaveDoesNotProlongLaterDeadlines(t *testing.T) {
 		r := newRegion(t, 15, 2, 60)
 		r.relays[0].stop()
 		r.withdraw(t, first)
-		r.control.Acks.Missed() // called by every discovery tick
+		r.control.Acks.MissedObjectives() // called by every discovery tick
 		r.crashClient(t, "control")
 		if report, _ := r.control.Acks.Propagation("a"); report.Disconnected != 1 || report.ExpectedWithin > 30*time.Second {
 			t.Errorf("%d clients are awaited for %s, want 1 for at most 30s", report.Disconnected, report.ExpectedWithin)
@@ -184,9 +184,9 @@ func TestReconnect_DeferredClientsCountUntilAdmitted(t *testing.T) {
 		population, sessions := r.control.Admission.Population(), r.control.Acks.SessionCounts()
 		r.control.stop()
 		r.control = r.net.controlling(t, "control", second)
-		r.control.Admission.Remember(population, sessions)
+		r.control.Admission.Restore(population, sessions)
 		for i := range 60 {
-			r.net.calling(t, fmt.Sprint("new", i), "/dev/null/no-cache", viewclient.RelaysFirst, "control").Want([]string{"b"})
+			r.net.calling(t, fmt.Sprint("new", i), "/dev/null/no-cache", viewclient.RelaysFirst, "control").SetSubscriptions([]string{"b"})
 		}
 		r.withdraw(t, second)
 	})
@@ -201,8 +201,8 @@ func TestReconnect_OverdueClientCountsAgainWhileAdmissionIsDeferred(t *testing.T
 			expect := func(after time.Duration, want int) {
 				t.Helper()
 				time.Sleep(after)
-				r.control.Acks.Missed() // called by every discovery tick
-				if got := r.control.Acks.MayPick("a", []string{"a0001"}).Callers; got != want {
+				r.control.Acks.MissedObjectives() // called by every discovery tick
+				if got := r.control.Acks.StaleCallers("a", []string{"a0001"}).Callers; got != want {
 					t.Errorf("at %s: %d clients are awaited, want %d", address, got, want)
 				}
 			}

@@ -1,9 +1,6 @@
-// Package relay is the role that serves views to many on behalf of control, and
-// merges what these saw of instances. It holds views as any client does, on disk
-// too, and passes them on as they came: versions, epochs, incarnations and
-// markers unchanged, so that a subscriber hops between relays and control
-// without a whole view. It decides nothing about instances or views; whom it
-// lets in, and how fast, control's share says. Read [Relay] first.
+// Package relay fans views out to subscribers on behalf of the control plane, and aggregates their
+// outcome reports. A relay caches views on disk and forwards them unchanged, so subscribers can move
+// between servers without fetching full views. The control plane sets its admission rate.
 package relay
 
 import (
@@ -31,28 +28,26 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
-// Config joins a relay to its process. Name, Folder, Controls and Peer are
-// required.
+// Config configures a Relay. Name, Dir, Servers and Peer are required.
 type Config struct {
 	Name, Session, Library string
-	// Address at which subscribers reach it, as control is to tell them.
+	// Address is the address that the control plane advertises to subscribers.
 	Address string
-	// Folder of its own, in which views are kept.
-	Folder string
-	// Controls to follow, and the credentials for them.
-	Controls []string
-	Dial     []grpc.DialOption
-	// Authenticated is viewclient.Config's.
+	// Dir is the relay's private cache directory.
+	Dir string
+	// Servers lists the control-plane addresses, and Dial supplies the credentials.
+	Servers []string
+	Dial    []grpc.DialOption
+	// Authenticated is passed to [viewclient.Config].
 	Authenticated func(*peer.Peer) bool
-	// Peer says who is at the other end of a stream, by its certificate.
+	// Peer returns the identity in a stream's client certificate.
 	Peer func(ctx context.Context) (role, name string, err error)
-	// Reporter says who reports, by what control tells reporters apart; nil is role
-	// and name.
+	// Reporter returns the ID by which the control plane distinguishes reporters. The default is
+	// "role/name".
 	Reporter func(ctx context.Context) (string, error)
-	// Refused is views.Config's.
-	Refused func(err error)
-	// Linger is for how long the view of a service is held that nobody
-	// subscribes to any more; zero means an hour.
+	// OnDenied is passed to [viewstream.Config].
+	OnDenied func(err error)
+	// Linger is how long a view stays cached after its last subscriber leaves. The default is one hour.
 	Linger time.Duration
 	// Clock must be monotonic; nil means time.Now.
 	Clock func() time.Time
@@ -60,47 +55,46 @@ type Config struct {
 	Log *slog.Logger
 }
 
-// MostServices that a relay holds for its subscribers together.
-const MostServices = 20_000
+// MaxServices limits the services that a relay caches.
+const MaxServices = 20_000
 
-// Relay is one relay. Open makes it from what is on its disk, Register puts its
-// services on a gRPC server, and Run follows control.
+// Relay serves cached views to subscribers. Call Register to expose it and Run to keep it up to date.
 type Relay struct {
-	cfg    Config
-	server *viewstream.Server
-	held   *viewclient.Client
-	fan    *fan
-	say    chan struct{} // holds one: there may be something to tell control
-	want   chan struct{} // holds one: subscribers may want something else
-	age    atomic.Int64  // of what is held, as subscribers are told
+	cfg       Config
+	server    *viewstream.Server
+	client    *viewclient.Client
+	outcomes  *aggregator
+	sendReady chan struct{} // signaled when Next may have a message
+	resync    chan struct{} // signaled when subscriptions may have changed
+	age       atomic.Int64  // cache age sent to subscribers, as a time.Duration
 
-	told    state     // to control, on this stream; of who says it
-	tallied time.Time // when it was told last how far subscribers are
+	reported  reportedState // used only by Next
+	lastTally time.Time
 
-	mu       sync.Mutex           // no call of the server is made while it is held
-	wanted   map[string]time.Time // :: service → when somebody wanted it last
-	left     map[string]bool      // :: service → it is among them, nobody wants it any more and there was no view of it
-	rosters  []*pb.RosterWanted   // to be answered
-	draining bool
+	mu        sync.Mutex           // must not be held while calling server
+	lastUsed  map[string]time.Time // when each service last had a subscriber
+	abandoned map[string]bool      // services in lastUsed with no subscriber and no view
+	rosters   []*pb.RosterRequest  // pending requests
+	draining  bool
 }
 
-// Open loads what is on disk, and serves it from the beginning: an outage that
-// a relay is started in is one more in which its subscribers are served.
+// Open returns a Relay that serves its persisted views immediately, even during a control-plane
+// outage.
 func Open(cfg Config) (*Relay, error) {
-	if cfg.Name == "" || cfg.Folder == "" || len(cfg.Controls) == 0 || cfg.Peer == nil {
-		return nil, errors.New("cannot open a relay: it needs a name, a folder, an address of a control, and a way to tell who subscribes")
+	if cfg.Name == "" || cfg.Dir == "" || len(cfg.Servers) == 0 || cfg.Peer == nil {
+		return nil, errors.New("cannot open a relay: Name, Dir, Servers and Peer are required")
 	}
-	cfg.fill()
-	r := &Relay{cfg: cfg, say: make(chan struct{}, 1), want: make(chan struct{}, 1), wanted: map[string]time.Time{}, left: map[string]bool{}}
-	r.fan = newFan(cfg.Log)
+	cfg.setDefaults()
+	r := &Relay{cfg: cfg, sendReady: make(chan struct{}, 1), resync: make(chan struct{}, 1), lastUsed: map[string]time.Time{}, abandoned: map[string]bool{}}
+	r.outcomes = newAggregator(cfg.Log)
 	r.server = viewstream.New(viewstream.Config{
-		Peer: cfg.Peer, Has: r.has, Left: r.leave, Refused: cfg.Refused, Clock: cfg.Clock, Log: cfg.Log, Relay: true,
+		Peer: cfg.Peer, Reserve: r.reserve, Release: r.release, OnDenied: cfg.OnDenied, Clock: cfg.Clock, Log: cfg.Log, Relay: true,
 		Age: func() time.Duration { return time.Duration(r.age.Load()) },
 	})
 	var err error
-	r.held, err = viewclient.Open(viewclient.Config{
-		Name: cfg.Name, Session: cfg.Session, Library: cfg.Library, Folder: filepath.Join(cfg.Folder, "views"), Controls: cfg.Controls,
-		Dial: cfg.Dial, Authenticated: cfg.Authenticated, Clock: cfg.Clock, Log: cfg.Log, Passer: r,
+	r.client, err = viewclient.Open(viewclient.Config{
+		Name: cfg.Name, Session: cfg.Session, Library: cfg.Library, Dir: filepath.Join(cfg.Dir, "views"), Servers: cfg.Servers,
+		Dial: cfg.Dial, Authenticated: cfg.Authenticated, Clock: cfg.Clock, Log: cfg.Log, Forwarder: r,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("cannot open a relay: %w", err)
@@ -109,7 +103,7 @@ func Open(cfg Config) (*Relay, error) {
 	return r, nil
 }
 
-func (c *Config) fill() {
+func (c *Config) setDefaults() {
 	c.Linger = cmp.Or(c.Linger, time.Hour)
 	if c.Reporter == nil {
 		peer := c.Peer
@@ -124,173 +118,171 @@ func (c *Config) fill() {
 	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 }
 
-// restore serves what is on disk.
+// restore publishes the persisted views.
 func (r *Relay) restore() {
-	r.server.Admission.SetDoors(r.loadDoors())
-	e := r.held.Epoch()
-	if e.Zero() {
+	r.server.Admission.SetParams(r.loadAdmission())
+	e := r.client.Epoch()
+	if e.IsZero() {
 		return
 	}
-	r.Welcomed(e, r.held.Region())
+	r.OnWelcome(e, r.client.Region())
 	now := r.cfg.Clock()
-	for _, v := range r.held.Status().Views {
-		r.wanted[v.Service] = now
-		if told := r.held.Told(v.Service); told != nil {
-			r.publish(told, viewdiff.Adds)
+	for _, v := range r.client.Status().Views {
+		r.lastUsed[v.Service] = now
+		if received := r.client.Received(v.Service); received != nil {
+			r.publish(received, viewdiff.Adds)
 		}
 	}
-	notify.Signal(r.want)
+	notify.Signal(r.resync)
 	r.tick()
 }
 
-// Register puts the relay's services on a gRPC server.
+// Register registers the relay's gRPC services with s.
 func (r *Relay) Register(s grpc.ServiceRegistrar) {
 	r.server.Register(s)
 	ingest.New(ingest.Config{Reporter: r.reporter}).Register(s)
 }
 
-// reporter begins the stream of one, who is known as control would know him.
+// reporter authenticates an outcome stream and returns its handler.
 func (r *Relay) reporter(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
-	who, err := r.cfg.Reporter(ctx)
+	id, err := r.cfg.Reporter(ctx)
 	if err != nil {
 		return nil, err
 	}
 	role, name, err := r.cfg.Peer(ctx)
-	return r.fan.reporter(who, authz.Caller{Role: role, Name: name}), err
+	return r.outcomes.reporter(id, authz.Caller{Role: role, Name: name}), err
 }
 
-// Connected says whether a control is followed.
-func (r *Relay) Connected() bool { return r.held.Connected() }
+// Connected reports whether the relay is connected to the control plane.
+func (r *Relay) Connected() bool { return r.client.Connected() }
 
-// Serves says whether there is anything to serve: views from disk, or a control
-// that was heard.
-func (r *Relay) Serves() bool { return !r.held.Epoch().Zero() }
+// CanServe reports whether the relay has state from disk or from the control plane.
+func (r *Relay) CanServe() bool { return !r.client.Epoch().IsZero() }
 
-// Held are the views that it holds, and how they stand.
-func (r *Relay) Held() viewclient.Status { return r.held.Status() }
+// CacheStatus returns the status of the cached views and the upstream connection.
+func (r *Relay) CacheStatus() viewclient.Status { return r.client.Status() }
 
-// Server has the subscribers.
+// Server returns the server that subscribers connect to.
 func (r *Relay) Server() *viewstream.Server { return r.server }
 
 const (
-	ticks   = 200 * time.Millisecond
-	lingers = time.Minute // between two looks at what is wanted no more
+	tickInterval  = 200 * time.Millisecond
+	evictInterval = time.Minute
 )
 
-// Run follows control until ctx ends.
+// Run keeps the relay's views up to date until ctx is done.
 func (r *Relay) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
-	running.Go(func() { r.keepTime(ctx) })
-	return r.held.Run(ctx)
+	running.Go(func() { r.maintain(ctx) })
+	return r.client.Run(ctx)
 }
 
-func (r *Relay) keepTime(ctx context.Context) {
-	tick := time.NewTicker(ticks)
+func (r *Relay) maintain(ctx context.Context) {
+	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
-	linger := time.NewTicker(lingers)
+	linger := time.NewTicker(evictInterval)
 	defer linger.Stop()
 	for {
-		select { // the end, something is wanted, or it is time to look
+		select {
 		case <-ctx.Done():
 			return
-		case <-r.want:
-			r.follow()
+		case <-r.resync:
+			r.syncSubscriptions()
 		case <-tick.C:
 			r.tick()
 		case <-linger.C:
-			r.drop()
+			r.evictIdle()
 		}
 	}
 }
 
-// tick notes how old what is held is, and has control told what changed.
+// tick updates the cache age and triggers a report to the control plane.
 func (r *Relay) tick() {
-	r.age.Store(int64(r.held.Age()))
-	notify.Signal(r.say)
+	r.age.Store(int64(r.client.Age()))
+	notify.Signal(r.sendReady)
 }
 
-// has is asked before a service is subscribed to, and has it held.
-func (r *Relay) has(service string) error {
+// reserve requests an upstream subscription to a service, unless the relay is full.
+func (r *Relay) reserve(service string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	_, held := r.wanted[service]
-	if held = held && !r.left[service]; !held && len(r.wanted)-len(r.left) >= MostServices {
-		return errors.New("this relay holds as many services as it can")
+	_, active := r.lastUsed[service]
+	if active = active && !r.abandoned[service]; !active && len(r.lastUsed)-len(r.abandoned) >= MaxServices {
+		return errors.New("the relay has reached its limit on cached services")
 	}
-	delete(r.left, service)
-	if r.wanted[service] = r.cfg.Clock(); !held {
-		notify.Signal(r.want)
+	delete(r.abandoned, service)
+	if r.lastUsed[service] = r.cfg.Clock(); !active {
+		notify.Signal(r.resync)
 	}
 	return nil
 }
 
-// leave makes room at once where the last subscriber of a service has left that
-// there is no view of: names that nobody serves fill no relay.
-func (r *Relay) leave(service string) {
+// release immediately frees the reservation of a service with no view and no subscribers, so that
+// unknown names cannot fill the relay.
+func (r *Relay) release(service string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.wanted[service], r.left[service] = r.cfg.Clock(), true
-	notify.Signal(r.want)
+	r.lastUsed[service], r.abandoned[service] = r.cfg.Clock(), true
+	notify.Signal(r.resync)
 }
 
-// follow has the views held that subscribers want, and names given up that were
-// left without one.
-func (r *Relay) follow() {
-	r.giveUp()
-	now, wanted := r.cfg.Clock(), r.server.Wanted()
+// syncSubscriptions subscribes upstream to the services in use and drops abandoned ones.
+func (r *Relay) syncSubscriptions() {
+	r.dropAbandoned()
+	now, wanted := r.cfg.Clock(), r.server.SubscribedServices()
 	r.mu.Lock()
 	for _, s := range wanted {
-		if !r.left[s] { // just now
-			r.wanted[s] = now
+		if !r.abandoned[s] { // it may have just been abandoned
+			r.lastUsed[s] = now
 		}
 	}
-	all := make([]string, 0, len(r.wanted))
-	for s := range r.wanted {
-		if !r.left[s] {
+	all := make([]string, 0, len(r.lastUsed))
+	for s := range r.lastUsed {
+		if !r.abandoned[s] {
 			all = append(all, s)
 		}
 	}
 	r.mu.Unlock()
-	r.held.Add(all...)
+	r.client.Subscribe(all...)
 }
 
-func (r *Relay) giveUp() {
+func (r *Relay) dropAbandoned() {
 	r.mu.Lock()
-	left := slices.Collect(maps.Keys(r.left))
+	left := slices.Collect(maps.Keys(r.abandoned))
 	r.mu.Unlock()
 	if len(left) == 0 {
 		return
 	}
-	bare := r.held.DropBare(left...)
+	unresolved := r.client.UnsubscribeUnresolved(left...)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, s := range bare {
-		if r.left[s] { // nobody has come for it meanwhile
-			delete(r.wanted, s)
+	for _, s := range unresolved {
+		if r.abandoned[s] { // still has no subscriber
+			delete(r.lastUsed, s)
 		}
 	}
 	for _, s := range left {
-		delete(r.left, s) // its view came after all, and lingers as others do
+		delete(r.abandoned, s) // if a view arrived after all, Linger applies
 	}
 }
 
-// drop gives up the views that nobody wanted for long.
-func (r *Relay) drop() {
-	r.follow()
+// evictIdle drops views that have had no subscriber for Linger.
+func (r *Relay) evictIdle() {
+	r.syncSubscriptions()
 	now := r.cfg.Clock()
 	var gone []string
 	r.mu.Lock()
-	for s, at := range r.wanted {
+	for s, at := range r.lastUsed {
 		if now.Sub(at) > r.cfg.Linger {
-			delete(r.wanted, s)
+			delete(r.lastUsed, s)
 			gone = append(gone, s)
 		}
 	}
 	r.mu.Unlock()
-	r.held.Drop(gone...)
+	r.client.Unsubscribe(gone...)
 	for _, s := range gone {
 		r.server.Views.Forget(s)
-		r.fan.forget(s)
+		r.outcomes.forget(s)
 	}
 }

@@ -45,7 +45,7 @@ func published(e view.Epoch, service string, counter uint64, endpoints int) *vie
 	for i := range endpoints {
 		s.Endpoints = append(s.Endpoints, view.Endpoint{ID: fmt.Sprintf("%s%04d", service, i), Address: "127.0.0.1:1", Weight: 1000, Verdict: view.Eligible})
 	}
-	s.Marks = []view.ZoneMark{{Group: service + "-00001", Counted: endpoints, In: endpoints}}
+	s.Zones = []view.ZoneStatus{{Group: service + "-00001", Counted: endpoints, InRotation: endpoints}}
 	return s
 }
 
@@ -164,7 +164,7 @@ func (w *wires) relaying(t testing.TB, address, folder string, controls ...strin
 	r := &running{address: address, folder: folder}
 	var err error
 	r.Relay, err = relay.Open(relay.Config{
-		Name: name, Session: fmt.Sprint(relays.Add(1)), Library: "test", Address: address, Folder: folder, Controls: controls, Dial: w.dial("relay", name), Peer: who,
+		Name: name, Session: fmt.Sprint(relays.Add(1)), Library: "test", Address: address, Dir: folder, Servers: controls, Dial: w.dial("relay", name), Peer: who,
 		Authenticated: func(*peer.Peer) bool { return true },
 	})
 	if err != nil {
@@ -191,15 +191,15 @@ type caller struct {
 	stop func()
 }
 
-func calling(t testing.TB, name, folder string, relays viewclient.Relays, at ...string) *caller {
+func calling(t testing.TB, name, folder string, relays viewclient.RelayPolicy, at ...string) *caller {
 	t.Helper()
 	return machine.calling(t, name, folder, relays, at...)
 }
 
-func (w *wires) calling(t testing.TB, name, folder string, relays viewclient.Relays, at ...string) *caller {
+func (w *wires) calling(t testing.TB, name, folder string, relays viewclient.RelayPolicy, at ...string) *caller {
 	t.Helper()
 	h, err := viewclient.Open(viewclient.Config{
-		Name: name, Folder: folder, Controls: at, Relays: relays, Dial: w.dial("caller", name), Authenticated: func(*peer.Peer) bool { return true },
+		Name: name, Dir: folder, Servers: at, Relays: relays, Dial: w.dial("caller", name), Authenticated: func(*peer.Peer) bool { return true },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -240,7 +240,7 @@ func TestARelayPassesViewsOnAsTheyCame(t *testing.T) {
 	c.Views.Publish(published(first, "a", 7, 3), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
-	x.Want([]string{"a", "b"})
+	x.SetSubscriptions([]string{"a", "b"})
 	until(t, "a view by the relay", func() bool { return x.holds("a", first, 7) })
 	if got, want := viewdiff.DigestOf(x.View("a")), viewdiff.DigestOf(published(first, "a", 7, 3)); got != want {
 		t.Error("its content is another")
@@ -255,7 +255,7 @@ func TestARelayPassesViewsOnAsTheyCame(t *testing.T) {
 		t.Errorf("a view that the new leader has not published yet is %s", x.View("b").Version)
 	}
 	y := calling(t, "y", t.TempDir(), viewclient.RelaysNever, r.address)
-	y.Want([]string{"b"})
+	y.SetSubscriptions([]string{"b"})
 	until(t, "a view of an earlier leader by the relay", func() bool { return y.holds("b", first, 9) })
 }
 
@@ -265,10 +265,10 @@ func TestARelayThatStartsInAnOutageServesFromDiskAndSaysHowOldItIs(t *testing.T)
 	c.Views.Publish(published(first, "a", 7, 3), viewdiff.Adds)
 	r := relaying(t, folder, c.address)
 	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
-	x.Want([]string{"a"})
+	x.SetSubscriptions([]string{"a"})
 	until(t, "a view, on the relay's disk too", func() bool {
-		held := r.Held().Views
-		return x.holds("a", first, 7) && len(held) == 1 && held[0].Keeps == held[0].Version
+		active := r.CacheStatus().Views
+		return x.holds("a", first, 7) && len(active) == 1 && active[0].PersistedVersion == active[0].Version
 	})
 	if age := x.Status().Age; age > 10*time.Second {
 		t.Errorf("while control is heard what is held is %s old", age)
@@ -277,7 +277,7 @@ func TestARelayThatStartsInAnOutageServesFromDiskAndSaysHowOldItIs(t *testing.T)
 	r.stop()
 	again := relayingAt(t, r.address, folder, c.address)
 	y := calling(t, "y", t.TempDir(), viewclient.RelaysNever, again.address)
-	y.Want([]string{"a"})
+	y.SetSubscriptions([]string{"a"})
 	until(t, "a view from the relay's disk", func() bool { return y.holds("a", first, 7) })
 	until(t, "it says how old it is", func() bool { return y.Status().Connected && y.Status().Age > time.Second })
 	c = controlling(t, c.address, second)
@@ -290,32 +290,32 @@ func TestASubscriberHopsBetweenRelaysAndControlWithoutAWholeView(t *testing.T) {
 	c.Views.Publish(published(first, "a", 1, 200), viewdiff.Adds)
 	one, two := relaying(t, t.TempDir(), c.address), relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, c.address)
-	x.Want([]string{"a"})
+	x.SetSubscriptions([]string{"a"})
 	until(t, "a view", func() bool { return x.holds("a", first, 1) })
 	x.stop()
 	warm := []*caller{}
 	for _, r := range []*running{one, two} {
 		w := calling(t, "warm at "+r.address, t.TempDir(), viewclient.RelaysNever, r.address)
-		w.Want([]string{"a"})
+		w.SetSubscriptions([]string{"a"})
 		warm = append(warm, w)
 		until(t, "each relay holds it", func() bool { return w.holds("a", first, 1) })
 	}
-	held := published(first, "a", 1, 200)
+	active := published(first, "a", 1, 200)
 	for i, at := range []string{one.address, two.address, c.address, one.address} {
 		next := published(first, "a", uint64(i+2), 201+i)
 		c.Views.Publish(next, viewdiff.Adds)
 		for _, w := range warm { // a relay that was late would have passed one over
 			until(t, "each relay holds the next", func() bool { return w.holds("a", first, next.Version.Counter) })
 		}
-		got := rawly(t, at, "hopper", held, next.Version)
+		got := rawly(t, at, "hopper", active, next.Version)
 		if got.Full() || len(got.Put) != 1 {
 			t.Fatalf("at hop %d it is sent %d endpoints, whole: %v", i, len(got.Put), got.Full())
 		}
-		after, err := viewdiff.Apply(held, got)
+		after, err := viewdiff.Apply(active, got)
 		if err != nil {
 			t.Fatal(err)
 		}
-		held = after
+		active = after
 	}
 }
 
@@ -324,7 +324,7 @@ func TestWhatCallersSawIsMergedAndTold(t *testing.T) {
 	c.Views.Publish(published(first, "a", 1, 2), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
-	x.Want([]string{"a"})
+	x.SetSubscriptions([]string{"a"})
 	until(t, "a view", func() bool { return x.holds("a", first, 1) })
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -339,15 +339,15 @@ func TestWhatCallersSawIsMergedAndTold(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.Send(&pb.ReportOutcomesRequest{Number: 1, Zone: "z", Revision: fmt.Sprint("shop-0000", i%2), Rows: []*pb.OutcomeRow{{Instance: "a0000", Ok: 1, Failed: 1000}, {Instance: "a0001", Ok: 3}, {Instance: "nobody's", Ok: 3}}}); err != nil {
+		if err := s.Send(&pb.ReportOutcomesRequest{Sequence: 1, Zone: "z", Revision: fmt.Sprint("shop-0000", i%2), Rows: []*pb.InstanceOutcomes{{Instance: "a0000", Ok: 1, Failed: 1000}, {Instance: "a0001", Ok: 3}, {Instance: "nobody's", Ok: 3}}}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	failed, ok, rows, named := uint32(0), uint32(0), 0, map[string]bool{}
-	for told := 0; told < reporters; {
+	for received := 0; received < reporters; {
 		select {
 		case m := <-c.merged:
-			told += int(m.GetReporters())
+			received += int(m.GetReporters())
 			for _, row := range m.GetRows() {
 				for _, p := range append(row.GetZones(), row.GetRevisions()...) {
 					named[m.GetCallers()[p.GetCaller()-1]] = true

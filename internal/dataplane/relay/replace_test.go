@@ -86,11 +86,11 @@ func testReplacement(t *testing.T) {
 	for i := range 3 {
 		all = append(all, by.relaying(t, fmt.Sprint("relay-", i), t.TempDir(), c.address))
 	}
-	until(t, "control knows the relays", func() bool { return len(c.Admission.Doors().Relays) == len(all) })
+	until(t, "control knows the relays", func() bool { return len(c.Admission.Params().Relays) == len(all) })
 	var callers []*watched
 	for i := range n { // in memory alone: disks know no virtual time
 		x := by.calling(t, fmt.Sprint("c", i), "/dev/null/is no folder", viewclient.RelaysFirst, c.address)
-		x.Want([]string{"a"})
+		x.SetSubscriptions([]string{"a"})
 		callers = append(callers, &watched{c: x, holds: 1})
 	}
 	until(t, "all callers are at relays", func() bool {
@@ -128,7 +128,7 @@ func testReplacement(t *testing.T) {
 		took := time.Since(began)
 		r.stop()
 		all[i] = by.relaying(t, r.address, r.folder, c.address)
-		until(t, "the relay is back", func() bool { return len(c.Admission.Doors().Relays) == len(all) })
+		until(t, "the relay is back", func() bool { return len(c.Admission.Params().Relays) == len(all) })
 		until(t, "all callers have streams", func() bool {
 			return !slices.ContainsFunc(callers, func(x *watched) bool { return !x.c.Connected() })
 		})
@@ -154,7 +154,7 @@ func TestARelayServesThoseWhoBehaveWhateverOthersDo(t *testing.T) {
 	c.Views.Publish(published(first, "a", 1, 3), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	good := calling(t, "good", t.TempDir(), viewclient.RelaysNever, r.address)
-	good.Want([]string{"a"})
+	good.SetSubscriptions([]string{"a"})
 	until(t, "a view", func() bool { return good.holds("a", first, 1) })
 	stalled := streaming(t, r.address, "caller", "stalled", nil) // reads nothing any more
 	stalled.add("a")
@@ -173,9 +173,9 @@ func TestARelayServesThoseWhoBehaveWhateverOthersDo(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		refused += len(m.GetRefused().GetServices())
+		refused += len(m.GetRejected().GetServices())
 	}
-	liar := streaming(t, r.address, "caller", "liar", &pb.SubscribeHello{Name: "liar", HoldsNothing: true})
+	liar := streaming(t, r.address, "caller", "liar", &pb.SubscribeHello{Name: "liar", CacheEmpty: true})
 	liar.holding(published(first, "a", 9, 7))
 	for {
 		if _, err := liar.next(); err != nil {

@@ -12,7 +12,7 @@ import (
 )
 
 // ask subscribes, and returns the refusal of the last; nil is its view.
-func (r *stream) ask(names ...string) *pb.RefusedRoute {
+func (r *stream) ask(names ...string) *pb.ServiceRejection {
 	r.t.Helper()
 	r.add(names...)
 	last := names[len(names)-1]
@@ -24,7 +24,7 @@ func (r *stream) ask(names ...string) *pb.RefusedRoute {
 		if m.GetChange().GetService() == last {
 			return nil
 		}
-		for _, no := range m.GetRefused().GetServices() {
+		for _, no := range m.GetRejected().GetServices() {
 			if no.GetService() == last {
 				return no
 			}
@@ -47,7 +47,7 @@ func serving(t *testing.T) (*control, *running) {
 	c.Views.Publish(published(first, "a", 1, 1), viewdiff.Adds)
 	r := relaying(t, t.TempDir(), c.address)
 	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
-	x.Want([]string{"a"})
+	x.SetSubscriptions([]string{"a"})
 	until(t, "a view", func() bool { return x.holds("a", first, 1) })
 	return c, r
 }
@@ -55,8 +55,8 @@ func serving(t *testing.T) (*control, *running) {
 func TestNamesThatNobodyServesFillNoRelay(t *testing.T) {
 	c, r := serving(t)
 	greedy := streaming(t, r.address, "caller", "greedy", nil)
-	for round := range relay.MostServices/viewstream.MostServices + 1 {
-		names := unserved(viewstream.MostServices-1, fmt.Sprint(round))
+	for round := range relay.MaxServices/viewstream.MaxServices + 1 {
+		names := unserved(viewstream.MaxServices-1, fmt.Sprint(round))
 		if no := greedy.ask(names...); no != nil {
 			t.Fatalf("in round %d: %v", round, no)
 		}
@@ -66,16 +66,16 @@ func TestNamesThatNobodyServesFillNoRelay(t *testing.T) {
 	if no := streaming(t, r.address, "caller", "other", nil).ask("b"); no != nil {
 		t.Errorf("another is told %v", no)
 	}
-	until(t, "the names are forgotten", func() bool { return len(r.Held().Views) == 2 })
+	until(t, "the names are forgotten", func() bool { return len(r.CacheStatus().Views) == 2 })
 }
 
 func TestARelayThatIsFullSaysWhenToAskAgainAndHasRoomWhenSomebodyHasLeft(t *testing.T) {
 	c, r := serving(t)
 	c.Views.Publish(published(first, "b", 2, 1), viewdiff.Adds)
 	var crowd []*stream
-	for i := range relay.MostServices/viewstream.MostServices + 1 {
+	for i := range relay.MaxServices/viewstream.MaxServices + 1 {
 		s := streaming(t, r.address, "caller", fmt.Sprint("c", i), nil)
-		if no := s.ask(unserved(viewstream.MostServices-1, fmt.Sprint(i))...); no != nil {
+		if no := s.ask(unserved(viewstream.MaxServices-1, fmt.Sprint(i))...); no != nil {
 			t.Fatalf("what is held already is refused: %v", no)
 		}
 		crowd = append(crowd, s)

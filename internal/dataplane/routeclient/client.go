@@ -30,100 +30,96 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Config says what to hold, where, and from whom. Name, Path and at
-// least one of Controls are required.
+// Config configures a Client. Name, Path and Servers are required.
 type Config struct {
-	// Name that the follower is known by; its credentials must say the same.
+	// Name is the gateway's name, which must match its certificate.
 	Name string
 	// Session identifies this process; empty means a random one.
 	Session string
-	// PollAddress is where hosts dial it; PublicAddress is where requests come.
-	PollAddress, PublicAddress string
-	// Library and version of the follower, shown by the plane.
+	// HostAddress accepts connections from hosts, and PublicAddress accepts user requests.
+	HostAddress, PublicAddress string
+	// Library is the client software and version, for status output.
 	Library string
-	// Path of the file that the table is kept in. Nobody else may write it.
+	// Path is the route table's cache file, which no other process may write.
 	Path string
-	// Controls are the addresses to follow, tried in turn.
-	Controls []string
-	// Dial has the credentials for them.
+	// Servers lists the control-plane addresses, which are tried in turn.
+	Servers []string
+	// Dial must include transport credentials.
 	Dial []grpc.DialOption
-	// Polled, when set, says which hosts poll the follower, in a stable order:
-	// told with each beat.
-	Polled func() []string
-	// Waiting, when set, says how many requests wait at the follower, by
-	// service: told with each beat.
+	// ConnectedHosts, if set, returns the gateway's hosts in a stable order, for heartbeats.
+	ConnectedHosts func() []string
+	// Waiting, if set, returns the number of queued requests per service, for heartbeats.
 	Waiting func() map[string]int
-	// Refuse says why an entry cannot be served; nil means view.Route.Check.
-	Refuse func(routetable.Route) error
-	// Authenticated says whether the control at the other end proved that it
-	// is of the plane; nil asks that the transport is private and has integrity.
+	// Validate rejects routes that cannot be served. The default is routetable.Route.Validate.
+	Validate func(routetable.Route) error
+	// Authenticated reports whether the server is trusted. The default is reconnect.IsSecure.
 	Authenticated func(*peer.Peer) bool
-	// Jitter returns a number in [0,1); nil means a random one.
+	// Jitter returns a number in [0,1). The default is random.
 	Jitter func() float64
 	// Log may be nil.
 	Log *slog.Logger
 }
 
-// Client holds the route table: in memory, on disk, and up to date.
+// Client receives the route table from the control plane and caches it.
 type Client struct {
-	cfg      Config
-	table    atomic.Pointer[routetable.Table]
-	dirty    chan struct{} // something is to be kept
-	ack      chan struct{} // something is to be acknowledged
-	goodbyes chan *goodbye
-	running  atomic.Bool
+	cfg        Config
+	table      atomic.Pointer[routetable.Table]
+	dirty      chan struct{} // requests a write to disk
+	ack        chan struct{} // requests an acknowledgement
+	deregister chan *deregistration
+	running    atomic.Bool
 
-	mu        sync.Mutex
-	held      *routetable.Held
-	applied   *routetable.Held // all OnChange hooks have returned
-	kept      *routetable.Held // on disk
-	keepErr   error
-	writes    int // files written whole
-	attempted notify.Broadcast
-	changed   notify.Broadcast
-	hooks     []*func(*routetable.Table) // of OnChange
-	askFull   bool                       // what is held fits no delta
-	show      string                     // incarnation whose epoch hello shows; empty means the last heard
-	connected string                     // the control that is followed; empty means none
-	heard     time.Time
-	away      logthrottle.Outage
-	fromDisk  *routetable.Table // told by the file, not by a control
-	notes     []string
+	mu               sync.Mutex
+	cache            *routetable.Cache
+	applied          *routetable.Cache // all OnChange hooks have returned
+	persisted        *routetable.Cache
+	persistErr       error
+	writes           int // successful writes
+	attempted        notify.Broadcast
+	changed          notify.Broadcast
+	hooks            []*func(*routetable.Table) // registered by OnChange
+	needFull         bool                       // a delta did not match the cached table
+	helloIncarnation string                     // selects the epoch sent in hello; empty means the latest
+	connected        string                     // the server's address; empty while disconnected
+	lastSeen         time.Time
+	outageLog        logthrottle.Throttle
+	fromDisk         *routetable.Table // the table loaded by Open
+	warnings         []string
 }
 
-// Open loads what is on disk; nothing is dialled before Run. A file that
-// cannot be read is set aside and said in Status: the error is about cfg alone.
+// Open loads the persisted table without connecting. It fails only if cfg is invalid. A corrupt file
+// is renamed and reported in Status.
 func Open(cfg Config) (*Client, error) {
-	if cfg.Name == "" || cfg.Path == "" || len(cfg.Controls) == 0 {
-		return nil, errors.New("cannot open a holder: a name, a path and an address of a control are needed")
+	if cfg.Name == "" || cfg.Path == "" || len(cfg.Servers) == 0 {
+		return nil, errors.New("cannot open the route client: Name, Path and Servers are required")
 	}
-	cfg.fill()
-	h := &Client{
-		cfg: cfg, dirty: make(chan struct{}, 1), ack: make(chan struct{}, 1), goodbyes: make(chan *goodbye),
+	cfg.setDefaults()
+	c := &Client{
+		cfg: cfg, dirty: make(chan struct{}, 1), ack: make(chan struct{}, 1), deregister: make(chan *deregistration),
 	}
 	if err := os.MkdirAll(filepath.Dir(cfg.Path), 0o700); err != nil {
-		h.noteLocked("cannot make the folder of the table: " + err.Error())
+		c.warnLocked("cannot create the route cache directory: " + err.Error())
 	}
 	var snapshot routetable.Snapshot
 	loaded := tableFile.Load(cfg.Path, &snapshot)
 	for _, n := range loaded.Warnings {
-		h.noteLocked(n)
+		c.warnLocked(n)
 	}
 	if loaded.Found {
 		for i, r := range snapshot.Routes {
 			snapshot.Routes[i] = wire.ReparseRoute(r)
 		}
-		h.held = routetable.Restore(snapshot, cfg.Refuse)
-		h.kept, h.heard, h.fromDisk = h.held, loaded.ModTime, h.held.Told()
-		h.table.Store(h.held.Serving())
+		c.cache = routetable.Restore(snapshot, cfg.Validate)
+		c.persisted, c.lastSeen, c.fromDisk = c.cache, loaded.ModTime, c.cache.Received()
+		c.table.Store(c.cache.Serving())
 	}
-	return h, nil
+	return c, nil
 }
 
-func (c *Config) fill() {
+func (c *Config) setDefaults() {
 	c.Session = cmp.Or(c.Session, rand.Text())
-	if c.Refuse == nil {
-		c.Refuse = routetable.Route.Check
+	if c.Validate == nil {
+		c.Validate = routetable.Route.Validate
 	}
 	if c.Authenticated == nil {
 		c.Authenticated = reconnect.IsSecure
@@ -134,151 +130,150 @@ func (c *Config) fill() {
 	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 }
 
-// Table is the table in force; nil when none was ever held. It never waits.
-func (h *Client) Table() *routetable.Table { return h.table.Load() }
+// Table returns the active table, or nil if there is none. It does not block.
+func (c *Client) Table() *routetable.Table { return c.table.Load() }
 
-// Changed is closed at the next change of Table or of Status, ages apart.
-func (h *Client) Changed() <-chan struct{} { return h.changed.Wait() }
+// Changed returns a channel that is closed when Table or Status, except Age, next changes.
+func (c *Client) Changed() <-chan struct{} { return c.changed.Wait() }
 
-// Run follows the plane and keeps what it says, until ctx ends or a goodbye was
-// taken; both give nil. It can be called once.
-func (h *Client) Run(ctx context.Context) error {
-	if !h.running.CompareAndSwap(false, true) {
-		return errors.New("cannot run a holder twice")
+// Run receives and persists tables until ctx is done or Deregister succeeds, and then returns nil. It
+// can be called only once.
+func (c *Client) Run(ctx context.Context) error {
+	if !c.running.CompareAndSwap(false, true) {
+		return errors.New("the route client was already started")
 	}
-	h.apply(h.snapshot())
-	keeping, stop := context.WithCancel(context.WithoutCancel(ctx))
-	var keeper sync.WaitGroup
-	keeper.Go(func() { cachefile.FlushLoop(keeping, h.dirty, h.keep) })
-	h.followLoop(ctx)
+	c.activate(c.snapshot())
+	flushCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
+	var flusher sync.WaitGroup
+	flusher.Go(func() { cachefile.FlushLoop(flushCtx, c.dirty, c.persist) })
+	c.connectLoop(ctx)
 	stop()
-	keeper.Wait()
+	flusher.Wait()
 	return nil
 }
 
-func (h *Client) snapshot() *routetable.Held {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.held
+func (c *Client) snapshot() *routetable.Cache {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.cache
 }
 
-// OnChange has f called with each later table, in order, one at a time, before
-// it is acknowledged as served. cancel ends the calls, but for one under way.
-// Run begins by calling it with the table from disk, if it was registered by then.
-func (h *Client) OnChange(f func(*routetable.Table)) (cancel func()) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+// OnChange calls f sequentially with each new table, before the table is acknowledged. If f is
+// registered before Run, it first receives the persisted table. cancel does not wait for a call in
+// progress.
+func (c *Client) OnChange(f func(*routetable.Table)) (cancel func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	hook := &f
-	h.hooks = append(slices.Clone(h.hooks), hook)
+	c.hooks = append(slices.Clone(c.hooks), hook)
 	return func() {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.hooks = slices.DeleteFunc(slices.Clone(h.hooks), func(other *func(*routetable.Table)) bool { return other == hook })
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.hooks = slices.DeleteFunc(slices.Clone(c.hooks), func(other *func(*routetable.Table)) bool { return other == hook })
 	}
 }
 
-// apply puts a held state into force: in memory first, so that whoever begins
-// to listen meanwhile reads it; then those who listen; then it is acknowledged.
-func (h *Client) apply(held *routetable.Held) {
-	t := held.Serving()
-	h.table.Store(t)
-	h.mu.Lock()
-	hooks, fresh := h.hooks, h.applied.Serving() != t
-	h.changed.Notify()
-	h.mu.Unlock()
+// activate stores the table, runs the hooks and then acknowledges it. Storing comes first so that
+// code registering a hook concurrently can read the table.
+func (c *Client) activate(cache *routetable.Cache) {
+	t := cache.Serving()
+	c.table.Store(t)
+	c.mu.Lock()
+	hooks, fresh := c.hooks, c.applied.Serving() != t
+	c.changed.Notify()
+	c.mu.Unlock()
 	for _, f := range hooks {
 		if fresh {
 			(*f)(t)
 		}
 	}
-	h.mu.Lock()
-	h.applied = held
-	h.changed.Notify()
-	h.mu.Unlock()
-	notify.Signal(h.dirty)
-	notify.Signal(h.ack)
+	c.mu.Lock()
+	c.applied = cache
+	c.changed.Notify()
+	c.mu.Unlock()
+	notify.Signal(c.dirty)
+	notify.Signal(c.ack)
 }
 
-// followLoop follows one control after the other until ctx ends or goodbye was
-// said.
-func (h *Client) followLoop(ctx context.Context) {
-	l := reconnect.Loop{Addresses: func() []string { return h.cfg.Controls }, Jitter: h.cfg.Jitter, Session: h.session, OnDisconnect: h.left}
+// connectLoop reconnects until ctx is done or the gateway deregisters.
+func (c *Client) connectLoop(ctx context.Context) {
+	l := reconnect.Loop{Addresses: func() []string { return c.cfg.Servers }, Jitter: c.cfg.Jitter, Session: c.session, OnDisconnect: c.onDisconnect}
 	l.Run(ctx)
 }
 
-// left says why a control is followed no more, and remembers what the next
-// hello must say differently.
-func (h *Client) left(ctx context.Context, address string, err error) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.connected != "" {
-		h.connected = ""
-		h.changed.Notify()
+// onDisconnect logs why a stream closed, and requests a full table next time if a delta did not
+// apply.
+func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.connected != "" {
+		c.connected = ""
+		c.changed.Notify()
 	}
 	if ctx.Err() != nil {
 		return
 	}
-	if now := time.Now(); h.away.Failed(now) {
-		h.cfg.Log.Info("not connected to a control", "control", address, "error", err, "for", h.away.For(now).Round(time.Second))
+	if now := time.Now(); c.outageLog.Failed(now) {
+		c.cfg.Log.Info("route stream is disconnected", "server", address, "error", err, "downtime", c.outageLog.Downtime(now).Round(time.Second))
 	}
 	if errors.Is(err, viewdiff.ErrBase) || errors.Is(err, viewdiff.ErrDigest) {
-		h.askFull = true
+		c.needFull = true
 	}
 	for _, rule := range []error{
-		viewdiff.ErrBase, viewdiff.ErrDigest, viewdiff.ErrMalformed, fence.ErrOlderEpoch, fence.ErrLeft,
-		fence.ErrOlderVersion, fence.ErrRivalEpoch, fence.ErrUnauthenticated,
+		viewdiff.ErrBase, viewdiff.ErrDigest, viewdiff.ErrMalformed, fence.ErrOlderEpoch, fence.ErrFormerIncarnation,
+		fence.ErrOlderVersion, fence.ErrEpochConflict, fence.ErrUnauthenticated,
 	} {
 		if errors.Is(err, rule) {
-			h.noteLocked(fmt.Sprintf("control %s: %v", address, err))
+			c.warnLocked(fmt.Sprintf("rejected a route update from %s: %v", address, err))
 		}
 	}
 }
 
-// heed checks the epoch of a control that welcomes this follower.
-func (h *Client) heed(ctx context.Context, e view.Epoch, rules routetable.Rules) error {
-	h.mu.Lock()
-	before := h.held
-	next, taken, err := before.Heed(e, rules)
-	h.show = ""
+// observeEpoch checks the server's epoch against the fence, and waits for a new one to be persisted.
+func (c *Client) observeEpoch(ctx context.Context, e view.Epoch, opts routetable.ApplyOptions) error {
+	c.mu.Lock()
+	before := c.cache
+	next, result, err := before.ObserveEpoch(e, opts)
+	c.helloIncarnation = ""
 	if err != nil {
-		h.show = e.Incarnation
-		h.mu.Unlock()
+		c.helloIncarnation = e.Incarnation
+		c.mu.Unlock()
 		return err
 	}
-	h.held = next
-	if h.applied == before {
-		h.applied = next
+	c.cache = next
+	if c.applied == before {
+		c.applied = next
 	}
-	h.report(taken, e)
-	h.mu.Unlock()
+	c.warnResultLocked(result, e)
+	c.mu.Unlock()
 	if next != before {
-		h.awaitKept(ctx, next)
+		c.awaitPersisted(ctx, next)
 	}
 	return nil
 }
 
-// take puts a delta into force.
-func (h *Client) take(d routetable.Delta, rules routetable.Rules) error {
-	h.mu.Lock()
-	next, taken, err := h.held.Take(d, rules)
+// applyDelta updates the cache and activates the resulting table.
+func (c *Client) applyDelta(d routetable.Delta, opts routetable.ApplyOptions) error {
+	c.mu.Lock()
+	next, result, err := c.cache.Apply(d, opts)
 	if err != nil {
-		h.mu.Unlock()
+		c.mu.Unlock()
 		return err
 	}
-	h.held, h.askFull = next, false
-	h.report(taken, d.Epoch)
-	h.mu.Unlock()
-	h.apply(next)
+	c.cache, c.needFull = next, false
+	c.warnResultLocked(result, d.Epoch)
+	c.mu.Unlock()
+	c.activate(next)
 	return nil
 }
 
-// report says what a person should know; the lock is held.
-func (h *Client) report(taken routetable.Taken, e view.Epoch) {
-	if taken.Foreign {
-		h.noteLocked(fmt.Sprintf("another incarnation of the plane is followed: %s", e))
+// warnResultLocked warns about a new incarnation or orphaned routes.
+func (c *Client) warnResultLocked(result routetable.ApplyResult, e view.Epoch) {
+	if result.NewIncarnation {
+		c.warnLocked(fmt.Sprintf("the control plane has a new store incarnation (epoch %s)", e))
 	}
-	if n := len(taken.Orphaned); n > 0 {
-		some := taken.Orphaned[:min(n, 10)]
-		h.noteLocked(fmt.Sprintf("%d services are absent without a tombstone and stay served: %v", n, slices.Clone(some)))
+	if n := len(result.Orphaned); n > 0 {
+		some := result.Orphaned[:min(n, 10)]
+		c.warnLocked(fmt.Sprintf("still serving %d services that are missing from the route table but were not deleted: %v", n, slices.Clone(some)))
 	}
 }

@@ -27,21 +27,21 @@ const nobody = "127.0.0.1:1"
 func TestTheTableIsServedFromDiskBeforeAnyConnection(t *testing.T) {
 	path := file(t)
 	one := seed(t, path)
-	h := open(t, config(path, nobody))
-	if revision(h.Table(), "a") != "a-1" {
-		t.Fatalf("serves %+v", h.Table().Routes())
+	c := open(t, config(path, nobody))
+	if revision(c.Table(), "a") != "a-1" {
+		t.Fatalf("serves %+v", c.Table().Routes())
 	}
-	s := h.Status()
-	if s.Version != one.Version || s.Keeps != one.Version || s.Source != cachefile.SourceDisk || s.Connected || s.Age <= 0 || s.Epoch != leader {
+	s := c.Status()
+	if s.Version != one.Version || s.PersistedVersion != one.Version || s.Source != cachefile.SourceDisk || s.Connected || s.Age <= 0 || s.Epoch != leader {
 		t.Errorf("status: %+v", s)
 	}
 }
 
 func TestWithoutAFileAndAControlNothingIsHeldAndNothingFails(t *testing.T) {
-	h := open(t, config(file(t), nobody))
-	stop := run(t, h)
-	if h.Table() != nil || h.Status().Source != cachefile.SourceNone {
-		t.Errorf("holds %+v", h.Status())
+	c := open(t, config(file(t), nobody))
+	stop := run(t, c)
+	if c.Table() != nil || c.Status().Source != cachefile.SourceNone {
+		t.Errorf("holds %+v", c.Status())
 	}
 	stop()
 }
@@ -63,7 +63,7 @@ func TestTheTableFromDiskIsAppliedBeforeAControlIsDialled(t *testing.T) {
 	if strings.Join(applied, " ") != "a-1 a-2" {
 		t.Errorf("applied %v", applied)
 	}
-	if g := c.last.Load().(routing.GatewayState); g.Serves.Counter != 1 || g.Keeps.Counter != 1 || g.Epoch != leader {
+	if g := c.last.Load().(routing.GatewayState); g.Serving.Counter != 1 || g.Persisted.Counter != 1 || g.Epoch != leader {
 		t.Errorf("said of itself: %+v", g)
 	}
 }
@@ -81,11 +81,11 @@ func TestServesIsAcknowledgedOnlyAfterOnApplyReturned(t *testing.T) {
 	one := table(leader, 1, "a-1")
 	c.Offer(one)
 	<-entered
-	if g := c.States()[0]; !g.Serves.Zero() || !g.Keeps.Zero() {
+	if g := c.States()[0]; !g.Serving.IsZero() || !g.Persisted.IsZero() {
 		t.Errorf("acknowledged before it is in force: %+v", g)
 	}
 	close(release)
-	awaitState(t, c, func(g routing.GatewayState) bool { return g.Serves == one.Version && g.Keeps == one.Version })
+	awaitState(t, c, func(g routing.GatewayState) bool { return g.Serving == one.Version && g.Persisted == one.Version })
 }
 
 func TestWhoListensIsCalledBeforeATableIsAcknowledged(t *testing.T) {
@@ -107,16 +107,16 @@ func TestWhoListensIsCalledBeforeATableIsAcknowledged(t *testing.T) {
 	two, three := table(leader, 2, "a-2", "b-1"), table(leader, 3, "a-3", "b-1")
 	c.Offer(two)
 	until(t, h, "it is held", func(s routeclient.Status) bool { return s.Version == two.Version })
-	if g := c.States()[0]; g.Serves == two.Version {
+	if g := c.States()[0]; g.Serving == two.Version {
 		t.Errorf("acknowledged before it was heard: %+v", g)
 	}
 	if got := <-heard; got != "a-2" {
 		t.Errorf("heard %q", got)
 	}
-	awaitState(t, c, func(g routing.GatewayState) bool { return g.Serves == two.Version })
+	awaitState(t, c, func(g routing.GatewayState) bool { return g.Serving == two.Version })
 	cancel()
 	c.Offer(three)
-	awaitState(t, c, func(g routing.GatewayState) bool { return g.Serves == three.Version })
+	awaitState(t, c, func(g routing.GatewayState) bool { return g.Serving == three.Version })
 }
 
 func awaitState(t *testing.T, c *control, ok func(routing.GatewayState) bool) {
@@ -161,7 +161,7 @@ func TestAControlThatAnswersNothingIsLeftForAnother(t *testing.T) {
 	c := serve(t, "", admitAll)
 	h := open(t, config(file(t), mute.Addr().String(), c.address))
 	run(t, h)
-	until(t, h, "the other is followed", func(s routeclient.Status) bool { return s.Control == c.address })
+	until(t, h, "the other is followed", func(s routeclient.Status) bool { return s.Server == c.address })
 }
 
 func TestAControlThatLivesMayTakeItsTimeToAdmit(t *testing.T) {
@@ -182,9 +182,9 @@ func TestAControlThatLivesMayTakeItsTimeToAdmit(t *testing.T) {
 func TestARefusalLeadsToTheLeaderThatItNames(t *testing.T) {
 	lead := serve(t, "", admitAll)
 	other := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return view.Epoch{}, standby(lead.address) })
-	h := open(t, config(file(t), other.address))
-	run(t, h)
-	until(t, h, "the leader is followed", func(s routeclient.Status) bool { return s.Control == lead.address })
+	c := open(t, config(file(t), other.address))
+	run(t, c)
+	until(t, c, "the leader is followed", func(s routeclient.Status) bool { return s.Server == lead.address })
 }
 
 type standby string
@@ -202,8 +202,8 @@ func TestAnotherIncarnationIsRefusedOverAStreamThatProvesNothing(t *testing.T) {
 	cfg.Authenticated = nil // the default asks for a transport with integrity
 	h := open(t, cfg)
 	run(t, h)
-	s := until(t, h, "it is said", func(s routeclient.Status) bool { return len(s.Notes) > 0 })
-	if revision(h.Table(), "a") != "a-1" || !strings.Contains(s.Notes[0], "authenticated") {
+	s := until(t, h, "it is said", func(s routeclient.Status) bool { return len(s.Warnings) > 0 })
+	if revision(h.Table(), "a") != "a-1" || !strings.Contains(s.Warnings[0], "authenticated") {
 		t.Errorf("status: %+v", s)
 	}
 }
@@ -218,19 +218,21 @@ func TestAnotherIncarnationIsFollowedAndSaid(t *testing.T) {
 	h := open(t, config(path, c.address))
 	run(t, h)
 	s := until(t, h, "it is kept", kept(two.Version))
-	if len(s.Notes) != 2 || !strings.Contains(s.Notes[0], "another incarnation") || !strings.Contains(s.Notes[1], "absent without a tombstone") {
-		t.Errorf("notes: %q", s.Notes)
+	if len(s.Warnings) != 2 || !strings.Contains(s.Warnings[0], "another incarnation") || !strings.Contains(s.Warnings[1], "absent without a tombstone") {
+		t.Errorf("notes: %q", s.Warnings)
 	}
 	if revision(h.Table(), "a") != "a-2" || revision(h.Table(), "b") != "b-1" || strings.Join(s.Orphaned, " ") != "b" {
 		t.Errorf("serves %+v, orphans %v", h.Table().Routes(), s.Orphaned)
 	}
-	awaitState(t, c, func(g routing.GatewayState) bool { return strings.HasPrefix(g.Refused["b"], routetable.ReasonOrphaned) })
+	awaitState(t, c, func(g routing.GatewayState) bool {
+		return strings.HasPrefix(g.Rejected["b"], routetable.ReasonOrphaned)
+	})
 }
 
 func TestObjectionsAreToldAgainToAControlThatHasJustStarted(t *testing.T) {
 	c := serve(t, "", admitAll)
 	cfg := config(file(t), c.address)
-	cfg.Refuse = func(r routetable.Route) error {
+	cfg.Validate = func(r routetable.Route) error {
 		if r.Service == "a" {
 			return errors.New("not today")
 		}
@@ -243,7 +245,7 @@ func TestObjectionsAreToldAgainToAControlThatHasJustStarted(t *testing.T) {
 	until(t, h, "it is kept", kept(one.Version))
 	c.stop()
 	c = serve(t, c.address, admitAll)
-	awaitState(t, c, func(g routing.GatewayState) bool { return g.Refused["a"] == "not today" && g.Serves == one.Version })
+	awaitState(t, c, func(g routing.GatewayState) bool { return g.Rejected["a"] == "not today" && g.Serving == one.Version })
 }
 
 func TestADeltaThatDoesNotFitIsAnsweredByAskingForAllOfIt(t *testing.T) {
@@ -280,7 +282,7 @@ func TestAnOlderEpochIsRefusedAfterARestartAndShownTheHigherOne(t *testing.T) {
 	old.Offer(table(leader, 99, "a-99"))
 	h = open(t, config(path, old.address))
 	run(t, h)
-	s := until(t, h, "it is said", func(s routeclient.Status) bool { return len(s.Notes) > 0 })
+	s := until(t, h, "it is said", func(s routeclient.Status) bool { return len(s.Warnings) > 0 })
 	if h.Table() != nil || s.Epoch != higher {
 		t.Errorf("obeyed: %+v", s)
 	}
@@ -349,10 +351,10 @@ func TestABurstOfDeltasNeedsFewWritesAndKeepsNamesWhatIsOnDisk(t *testing.T) {
 	until(t, h, "it is connected", func(s routeclient.Status) bool { return s.Connected })
 	for i := range uint64(300) {
 		c.Offer(table(leader, i+1, "a-1"))
-		if g := c.States()[0]; !g.Keeps.Zero() && i%10 == 0 {
+		if g := c.States()[0]; !g.Persisted.IsZero() && i%10 == 0 {
 			onDisk := open(t, config(path, nobody)).Status().Version
-			if onDisk.Against(g.Keeps) == view.Older {
-				t.Fatalf("acknowledged as kept %s, on disk is %s", g.Keeps, onDisk)
+			if onDisk.Compare(g.Persisted) == view.Older {
+				t.Fatalf("acknowledged as kept %s, on disk is %s", g.Persisted, onDisk)
 			}
 		}
 	}
@@ -363,10 +365,10 @@ func TestABurstOfDeltasNeedsFewWritesAndKeepsNamesWhatIsOnDisk(t *testing.T) {
 }
 
 func TestAHolderRunsOnce(t *testing.T) {
-	h := open(t, config(file(t), nobody))
-	stop := run(t, h)
+	c := open(t, config(file(t), nobody))
+	stop := run(t, c)
 	stop()
-	if err := h.Run(t.Context()); err == nil {
+	if err := c.Run(t.Context()); err == nil {
 		t.Error("ran twice")
 	}
 }
@@ -375,7 +377,7 @@ func TestAConfigurationWithoutWhatIsNeededIsRefused(t *testing.T) {
 	for name, edit := range map[string]func(*routeclient.Config){
 		"name":     func(c *routeclient.Config) { c.Name = "" },
 		"path":     func(c *routeclient.Config) { c.Path = "" },
-		"controls": func(c *routeclient.Config) { c.Controls = nil },
+		"controls": func(c *routeclient.Config) { c.Servers = nil },
 	} {
 		cfg := config(file(t), nobody)
 		edit(&cfg)
@@ -386,11 +388,11 @@ func TestAConfigurationWithoutWhatIsNeededIsRefused(t *testing.T) {
 }
 
 func TestAGoodbyeWithoutAControlSaysSo(t *testing.T) {
-	h := open(t, config(file(t), nobody))
-	run(t, h)
+	c := open(t, config(file(t), nobody))
+	run(t, c)
 	ctx, cancel := contextFor(50 * time.Millisecond)
 	defer cancel()
-	if err := h.Goodbye(ctx); err == nil || !strings.Contains(err.Error(), "no control is connected") {
+	if err := c.Deregister(ctx); err == nil || !strings.Contains(err.Error(), "no control is connected") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -21,18 +21,18 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func someHeld(t testing.TB, counter uint64) *routetable.Held {
+func someHeld(t testing.TB, counter uint64) *routetable.Cache {
 	t.Helper()
 	e := view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}
 	table := routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: counter}, e, []routetable.Route{
 		{Service: "a", Sequence: counter, Hosts: []string{"a.localhost"}},
 		{Service: "b", Sequence: 1, Deleted: true},
 	})
-	h, _, err := (*routetable.Held)(nil).Take(table.Whole(), routetable.Rules{})
+	c, _, err := (*routetable.Cache)(nil).Apply(table.FullDelta(), routetable.ApplyOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return h
+	return c
 }
 
 // The file of a table, as these tests use it.
@@ -55,9 +55,9 @@ func load(path string) (got struct {
 	return got
 }
 
-func content(t testing.TB, h *routetable.Held) []byte {
+func content(t testing.TB, c *routetable.Cache) []byte {
 	t.Helper()
-	b, err := encode(h.Snapshot())
+	b, err := encode(c.Snapshot())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,12 +66,12 @@ func content(t testing.TB, h *routetable.Held) []byte {
 
 func TestAFileIsReadAsItWasWritten(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "routes")
-	h := someHeld(t, 7)
-	if err := replace(path, content(t, h)); err != nil {
+	c := someHeld(t, 7)
+	if err := replace(path, content(t, c)); err != nil {
 		t.Fatal(err)
 	}
 	got := load(path)
-	if diff := cmp.Diff(h.Snapshot(), got.snapshot); diff != "" || !got.Found || len(got.Warnings) != 0 {
+	if diff := cmp.Diff(c.Snapshot(), got.snapshot); diff != "" || !got.Found || len(got.Warnings) != 0 {
 		t.Errorf("found %v, notes %q:\n%s", got.Found, got.Warnings, diff)
 	}
 }
@@ -98,11 +98,11 @@ func TestAFileThatCannotBeReadIsSetAsideAndSaidAndNeverFatal(t *testing.T) {
 			if err := os.WriteFile(path, c.content, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			h, err := Open(Config{Name: "g", Path: path, Controls: []string{"127.0.0.1:1"}})
+			h, err := Open(Config{Name: "g", Path: path, Servers: []string{"127.0.0.1:1"}})
 			if err != nil {
 				t.Fatal(err)
 			}
-			notes := h.Status().Notes
+			notes := h.Status().Warnings
 			if h.Table() != nil || len(notes) != 1 || !strings.Contains(notes[0], "set aside as routes"+c.suffix) {
 				t.Errorf("holds %v, notes %q", h.Table(), notes)
 			}
@@ -134,43 +134,43 @@ func TestWhatIsSetAsideIsBounded(t *testing.T) {
 
 func TestAFileThatIsNoFileIsSaidAndNeverFatal(t *testing.T) {
 	path := t.TempDir() // a folder
-	h, err := Open(Config{Name: "g", Path: path, Controls: []string{"127.0.0.1:1"}})
+	c, err := Open(Config{Name: "g", Path: path, Servers: []string{"127.0.0.1:1"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if notes := h.Status().Notes; len(notes) != 1 {
+	if notes := c.Status().Warnings; len(notes) != 1 {
 		t.Errorf("notes: %q", notes)
 	}
 }
 
 func TestAFullDiskLeavesTheFormerFileAndIsTriedAgain(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "routes")
-	h, err := Open(Config{Name: "g", Path: path, Controls: []string{"127.0.0.1:1"}})
+	c, err := Open(Config{Name: "g", Path: path, Servers: []string{"127.0.0.1:1"}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	one, two := someHeld(t, 1), someHeld(t, 2)
-	h.held = one
-	if !h.keep() {
-		t.Fatal(h.keepErr)
+	c.cache = one
+	if !c.persist() {
+		t.Fatal(c.persistErr)
 	}
-	h.held = two
+	c.cache = two
 	if err := os.Symlink("/dev/full", path+".tmp"); err != nil { // writing to it gives ENOSPC
 		t.Fatal(err)
 	}
-	if h.keep() {
+	if c.persist() {
 		t.Fatal("kept on a full disk")
 	}
-	if s := h.Status(); s.Keeps.Counter != 1 || !strings.Contains(s.KeepError, "no space left") || s.Version.Counter != 2 {
+	if s := c.Status(); s.PersistedVersion.Counter != 1 || !strings.Contains(s.PersistError, "no space left") || s.Version.Counter != 2 {
 		t.Errorf("status: %+v", s)
 	}
 	if got := load(path); got.snapshot.Version.Counter != 1 {
 		t.Errorf("on disk is %s", got.snapshot.Version)
 	}
-	if !h.keep() { // what was begun was removed: there is room again
-		t.Fatal(h.keepErr)
+	if !c.persist() { // what was begun was removed: there is room again
+		t.Fatal(c.persistErr)
 	}
-	if s := h.Status(); s.Keeps.Counter != 2 || s.KeepError != "" {
+	if s := c.Status(); s.PersistedVersion.Counter != 2 || s.PersistError != "" {
 		t.Errorf("status: %+v", s)
 	}
 }
@@ -195,11 +195,11 @@ func write(path string, count uint64) {
 		for j := range routes {
 			routes[j] = routetable.Route{Service: string(rune('a'+j%26)) + strings.Repeat("x", j), Sequence: i}
 		}
-		h, _, err := (*routetable.Held)(nil).Take(routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: i}, e, routes).Whole(), routetable.Rules{})
+		c, _, err := (*routetable.Cache)(nil).Apply(routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: i}, e, routes).FullDelta(), routetable.ApplyOptions{})
 		if err != nil {
 			panic(err)
 		}
-		b, err := encode(h.Snapshot())
+		b, err := encode(c.Snapshot())
 		if err != nil {
 			panic(err)
 		}
@@ -246,11 +246,11 @@ func FuzzFile(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, err := encode(routetable.Restore(s, routetable.Route.Check).Snapshot())
+		duplicate, err := encode(routetable.Restore(s, routetable.Route.Validate).Snapshot())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := decode(again); err != nil {
+		if _, err := decode(duplicate); err != nil {
 			t.Fatalf("cannot read what was written: %v", err)
 		}
 	})
@@ -264,12 +264,12 @@ func FuzzContent(f *testing.F) {
 		if err != nil {
 			return
 		}
-		h := routetable.Restore(s, routetable.Route.Check)
-		back := routetable.Restore(h.Snapshot(), routetable.Route.Check)
-		if diff := cmp.Diff(h.Serving().Routes(), back.Serving().Routes()); diff != "" {
+		c := routetable.Restore(s, routetable.Route.Validate)
+		back := routetable.Restore(c.Snapshot(), routetable.Route.Validate)
+		if diff := cmp.Diff(c.Serving().Routes(), back.Serving().Routes()); diff != "" {
 			t.Fatalf("served otherwise after it was kept:\n%s", diff)
 		}
-		h.Objections()
-		h.Orphaned()
+		c.NackReasons()
+		c.Orphaned()
 	})
 }

@@ -1,8 +1,8 @@
 package routeclient
 
 // Writes counts the files that were written whole.
-func (h *Client) Writes() int {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.writes
+func (c *Client) Writes() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.writes
 }

@@ -27,21 +27,21 @@ type scripted struct {
 	in  []byte
 }
 
-func (s *scripted) Context() context.Context     { return s.ctx }
-func (s *scripted) Header() (metadata.MD, error) { return nil, nil }
-func (s *scripted) Send(*pb.FollowRequest) error { return nil }
-func (s *scripted) Recv() (*pb.FollowResponse, error) {
+func (s *scripted) Context() context.Context          { return s.ctx }
+func (s *scripted) Header() (metadata.MD, error)      { return nil, nil }
+func (s *scripted) Send(*pb.WatchRoutesRequest) error { return nil }
+func (s *scripted) Recv() (*pb.WatchRoutesResponse, error) {
 	if len(s.in) < 2 {
 		return nil, io.EOF
 	}
 	n := min(int(binary.BigEndian.Uint16(s.in)), len(s.in)-2)
-	m := &pb.FollowResponse{}
+	m := &pb.WatchRoutesResponse{}
 	err := proto.Unmarshal(s.in[2:2+n], m)
 	s.in = s.in[2+n:]
 	return m, err
 }
 
-func said(f *testing.F, messages ...*pb.FollowResponse) []byte {
+func said(f *testing.F, messages ...*pb.WatchRoutesResponse) []byte {
 	var out []byte
 	for _, m := range messages {
 		b, err := proto.Marshal(m)
@@ -60,41 +60,41 @@ func FuzzWhatAControlSays(f *testing.F) {
 	next := func(counter uint64, routes ...routetable.Route) *routetable.Table {
 		return routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: counter}, e, routes)
 	}
-	welcome := &pb.FollowResponse{Message: &pb.FollowResponse_Welcome{Welcome: &pb.FollowWelcome{Epoch: wire.EpochProto(e)}}}
-	routes := func(d routetable.Delta) *pb.FollowResponse {
-		return &pb.FollowResponse{Message: &pb.FollowResponse_Routes{Routes: wire.DeltaProto(d)}}
+	welcome := &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Welcome{Welcome: &pb.RouteWelcome{Epoch: wire.EpochProto(e)}}}
+	routes := func(d routetable.Delta) *pb.WatchRoutesResponse {
+		return &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Routes{Routes: wire.DeltaProto(d)}}
 	}
-	held := someHeld(f, 7)
-	f.Add(said(f, welcome, routes(next(8).Whole())), true)
-	f.Add(said(f, welcome, routes(next(9, routetable.Route{Service: "a", Sequence: 9, Hosts: []string{"A"}}).DeltaFrom(held.Told()))), true)
+	cache := someHeld(f, 7)
+	f.Add(said(f, welcome, routes(next(8).FullDelta())), true)
+	f.Add(said(f, welcome, routes(next(9, routetable.Route{Service: "a", Sequence: 9, Hosts: []string{"A"}}).DeltaFrom(cache.Received()))), true)
 	f.Add(said(f, welcome, welcome), false)
-	f.Add(said(f, routes(next(8).Whole())), false)
-	f.Add(said(f, &pb.FollowResponse{Message: &pb.FollowResponse_Refusal{Refusal: &pb.FollowRefusal{Leader: "x"}}}), false)
-	f.Add(said(f, &pb.FollowResponse{}, welcome, &pb.FollowResponse{Message: &pb.FollowResponse_Routes{}}), true)
+	f.Add(said(f, routes(next(8).FullDelta())), false)
+	f.Add(said(f, &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Rejection{Rejection: &pb.StreamRejection{Leader: "x"}}}), false)
+	f.Add(said(f, &pb.WatchRoutesResponse{}, welcome, &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Routes{}}), true)
 	f.Fuzz(func(t *testing.T, in []byte, authenticated bool) {
-		h, err := Open(Config{
-			Name: "g", Path: filepath.Join(t.TempDir(), "routes"), Controls: []string{"127.0.0.1:1"},
+		c, err := Open(Config{
+			Name: "g", Path: filepath.Join(t.TempDir(), "routes"), Servers: []string{"127.0.0.1:1"},
 			Authenticated: func(*peer.Peer) bool { return authenticated },
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		h.held, h.keepErr = held, io.ErrShortWrite // a disk that refuses is not waited for
-		h.table.Store(held.Serving())
+		c.cache, c.persistErr = cache, io.ErrShortWrite // a disk that refuses is not waited for
+		c.table.Store(cache.Serving())
 		ctx := peer.NewContext(t.Context(), &peer.Peer{})
-		s := &session{h: h, stream: &scripted{ctx: ctx, in: in}, watch: time.NewTimer(time.Hour), welcome: make(chan struct{})}
+		s := &session{client: c, stream: &scripted{ctx: ctx, in: in}, idleTimer: time.NewTimer(time.Hour), welcome: make(chan struct{})}
 		if err := s.receive(ctx); err == nil {
 			t.Fatal("a stream ended without a reason")
 		}
-		told := h.held.Told()
-		if told.Version.Against(held.Told().Version) == view.Older {
+		told := c.cache.Received()
+		if told.Version.Compare(cache.Received().Version) == view.Older {
 			t.Fatalf("fell to %s", told.Version)
 		}
-		if _, ok := h.Table().Route("a"); !ok {
-			t.Fatalf("service a went unnamed: %+v", h.Table().Routes())
+		if _, ok := c.Table().Route("a"); !ok {
+			t.Fatalf("service a went unnamed: %+v", c.Table().Routes())
 		}
-		h.hello()
-		h.acknowledgement()
-		h.Status()
+		c.hello()
+		c.acknowledgement()
+		c.Status()
 	})
 }

@@ -65,8 +65,8 @@ func serve(t *testing.T, address string, admit func(routing.GatewayState) (view.
 			c.hellos.Add(1)
 			return admit(g)
 		},
-		Goodbye:  func(context.Context, string) error { return nil },
-		PeerName: func(ctx context.Context) (string, error) { return nameOf(ctx) },
+		Deregister: func(context.Context, string) error { return nil },
+		PeerName:   func(ctx context.Context) (string, error) { return nameOf(ctx) },
 	})
 	g := grpc.NewServer()
 	c.Register(g)
@@ -104,7 +104,7 @@ func (named) RequireTransportSecurity() bool { return false }
 
 func config(path string, controls ...string) routeclient.Config {
 	return routeclient.Config{
-		Name: "g", Path: path, Controls: controls,
+		Name: "g", Path: path, Servers: controls,
 		Dial: []grpc.DialOption{
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithPerRPCCredentials(named("g")),
@@ -117,22 +117,22 @@ func file(t *testing.T) string { return filepath.Join(t.TempDir(), "gateway", "r
 
 func open(t *testing.T, cfg routeclient.Config, hooks ...func(*routetable.Table)) *routeclient.Client {
 	t.Helper()
-	h, err := routeclient.Open(cfg)
+	c, err := routeclient.Open(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, f := range hooks {
-		h.OnChange(f)
+		c.OnChange(f)
 	}
-	return h
+	return c
 }
 
 // run runs h until the returned function or the end of the test.
-func run(t *testing.T, h *routeclient.Client) (stop func()) {
+func run(t *testing.T, c *routeclient.Client) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- h.Run(ctx) }()
+	go func() { done <- c.Run(ctx) }()
 	var stopped atomic.Bool
 	stop = func() {
 		cancel()
@@ -147,25 +147,25 @@ func run(t *testing.T, h *routeclient.Client) (stop func()) {
 }
 
 // until waits until the status is as it must be.
-func until(t *testing.T, h *routeclient.Client, what string, ok func(routeclient.Status) bool) routeclient.Status {
+func until(t *testing.T, c *routeclient.Client, what string, ok func(routeclient.Status) bool) routeclient.Status {
 	t.Helper()
 	deadline := time.NewTimer(patience)
 	defer deadline.Stop()
 	for {
-		changed := h.Changed()
-		if s := h.Status(); ok(s) {
+		changed := c.Changed()
+		if s := c.Status(); ok(s) {
 			return s
 		}
 		select {
 		case <-changed:
 		case <-deadline.C:
-			t.Fatalf("waited in vain until %s: %+v", what, h.Status())
+			t.Fatalf("waited in vain until %s: %+v", what, c.Status())
 		}
 	}
 }
 
 func kept(v view.Version) func(routeclient.Status) bool {
-	return func(s routeclient.Status) bool { return s.Version == v && s.Keeps == v }
+	return func(s routeclient.Status) bool { return s.Version == v && s.PersistedVersion == v }
 }
 
 func revision(t *routetable.Table, service string) string {

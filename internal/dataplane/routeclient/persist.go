@@ -12,47 +12,47 @@ import (
 // epochWait limits how long applying a table waits for its new epoch to be persisted.
 const epochWait = time.Second
 
-var tableFile = cachefile.Format{Magic: "fairlead-table", Description: "the table", Version: 1}
+var tableFile = cachefile.Format{Magic: "fairlead-table", Description: "the route table", Version: 1}
 
-// keep writes what is held, where it is not kept yet, and says whether it is.
-func (h *Client) keep() bool {
-	h.mu.Lock()
-	held, kept := h.held, h.kept
-	h.mu.Unlock()
-	if held == kept {
+// persist writes the cache if it has changed, and reports whether the file is up to date.
+func (c *Client) persist() bool {
+	c.mu.Lock()
+	cache, persisted := c.cache, c.persisted
+	c.mu.Unlock()
+	if cache == persisted {
 		return true
 	}
-	err := tableFile.Save(h.cfg.Path, held.Snapshot())
-	h.keptNow(held, err)
+	err := tableFile.Save(c.cfg.Path, cache.Snapshot())
+	c.recordPersist(cache, err)
 	return err == nil
 }
 
-func (h *Client) keptNow(held *routetable.Held, err error) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (c *Client) recordPersist(cache *routetable.Cache, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	if err == nil {
-		h.kept = held
-		h.writes++
+		c.persisted = cache
+		c.writes++
 	}
-	if err != nil && (h.keepErr == nil || h.keepErr.Error() != err.Error()) {
-		h.noteLocked(err.Error())
+	if err != nil && (c.persistErr == nil || c.persistErr.Error() != err.Error()) {
+		c.warnLocked(err.Error())
 	}
-	h.keepErr = err
-	h.attempted.Notify()
-	h.changed.Notify()
-	notify.Signal(h.ack)
+	c.persistErr = err
+	c.attempted.Notify()
+	c.changed.Notify()
+	notify.Signal(c.ack)
 }
 
-// awaitKept waits until held or something later is on disk, or the disk has
-// refused, or for epochWait: a disk that hangs must not keep tables out.
-func (h *Client) awaitKept(ctx context.Context, held *routetable.Held) {
-	notify.Signal(h.dirty)
+// awaitPersisted waits until cache is on disk or a write fails. It gives up after epochWait, so that
+// a hung disk cannot block route updates.
+func (c *Client) awaitPersisted(ctx context.Context, cache *routetable.Cache) {
+	notify.Signal(c.dirty)
 	timer := time.NewTimer(epochWait)
 	defer timer.Stop()
 	for {
-		h.mu.Lock()
-		done, attempted := h.kept == held || h.keepErr != nil, h.attempted.Wait()
-		h.mu.Unlock()
+		c.mu.Lock()
+		done, attempted := c.persisted == cache || c.persistErr != nil, c.attempted.Wait()
+		c.mu.Unlock()
 		if done {
 			return
 		}

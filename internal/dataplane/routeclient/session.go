@@ -21,53 +21,52 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
-// goodbye asks the running session to end the membership.
-type goodbye struct{ done chan error }
+// deregistration is a Deregister request to the running session.
+type deregistration struct{ done chan error }
 
-// Goodbye ends the membership: this follower serves no more. It waits until
-// the plane has taken it, and Run then ends. The error says why it was not taken.
-func (h *Client) Goodbye(ctx context.Context) error {
-	g := &goodbye{done: make(chan error, 1)}
+// Deregister removes a gateway that has stopped serving from the cluster. It waits for the control
+// plane to confirm, after which Run returns.
+func (c *Client) Deregister(ctx context.Context) error {
+	g := &deregistration{done: make(chan error, 1)}
 	select {
-	case h.goodbyes <- g:
+	case c.deregister <- g:
 	case <-ctx.Done():
-		return fmt.Errorf("cannot say goodbye, no control is connected: %w", ctx.Err())
+		return fmt.Errorf("cannot deregister the gateway: not connected to the control plane: %w", ctx.Err())
 	}
 	select {
 	case err := <-g.done:
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("cannot tell whether goodbye was taken: %w", ctx.Err())
+		return fmt.Errorf("the control plane did not confirm the gateway's deregistration: %w", ctx.Err())
 	}
 }
 
-// session is one stream to one control. Two goroutines share it: one receives
-// and obeys, the other sends.
+// session is one stream to a server, shared by a receiving and a sending goroutine.
 type session struct {
-	h       *Client
-	address string
-	stream  pb.ViewService_FollowClient
-	watch   *time.Timer // ends the stream when nothing is heard
-	rules   routetable.Rules
-	took    bool
-	welcome chan struct{} // closed when the control has welcomed this follower
-	leaving *goodbye      // written by the sender before it says goodbye, read after it has ended
+	client    *Client
+	address   string
+	stream    pb.RouteService_WatchRoutesClient
+	idleTimer *time.Timer // cancels an idle stream
+	opts      routetable.ApplyOptions
+	applied   bool
+	welcome   chan struct{}   // closed when the server accepts the stream
+	leaving   *deregistration // written by the sender; read after it exits
 }
 
-// session follows one control until the stream ends. It says whether a table was taken.
-func (h *Client) session(ctx context.Context, address string) (took bool, err error) {
+// session runs one stream until it closes, and reports whether a table was applied.
+func (c *Client) session(ctx context.Context, address string) (applied bool, err error) {
 	options := append([]grpc.DialOption{
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(reconnect.MaxMessageSize)),
-	}, h.cfg.Dial...)
+	}, c.cfg.Dial...)
 	conn, err := grpc.NewClient(reconnect.DialTarget(address), options...)
 	if err != nil {
-		return false, fmt.Errorf("cannot dial control %s: %w", address, err)
+		return false, fmt.Errorf("cannot connect to the control plane at %s: %w", address, err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	s := &session{h: h, address: address, welcome: make(chan struct{}), watch: time.AfterFunc(reconnect.IdleTimeout, cancel)}
-	defer s.watch.Stop()
+	s := &session{client: c, address: address, welcome: make(chan struct{}), idleTimer: time.AfterFunc(reconnect.IdleTimeout, cancel)}
+	defer s.idleTimer.Stop()
 	sent := make(chan struct{})
-	if s.stream, err = pb.NewViewServiceClient(conn).Follow(ctx); err == nil {
+	if s.stream, err = pb.NewRouteServiceClient(conn).WatchRoutes(ctx); err == nil {
 		go func() {
 			defer close(sent)
 			defer cancel()
@@ -79,11 +78,11 @@ func (h *Client) session(ctx context.Context, address string) (took bool, err er
 	}
 	cancel()
 	<-sent
-	return s.took, errors.Join(s.farewell(err), conn.Close())
+	return s.applied, errors.Join(s.finishDeregister(err), conn.Close())
 }
 
-// farewell answers who asked for a goodbye.
-func (s *session) farewell(err error) error {
+// finishDeregister passes the stream's result to a pending Deregister call.
+func (s *session) finishDeregister(err error) error {
 	if s.leaving == nil {
 		return err
 	}
@@ -91,32 +90,32 @@ func (s *session) farewell(err error) error {
 		s.leaving.done <- nil
 		return reconnect.ErrStop
 	}
-	s.leaving.done <- fmt.Errorf("cannot say goodbye: %w", err)
+	s.leaving.done <- fmt.Errorf("cannot deregister the gateway: %w", err)
 	return err
 }
 
-// send says hello, then acknowledges and beats. An error is seen by who receives.
+// send sends hello, then acknowledgements and heartbeats. The receiver reports stream errors.
 func (s *session) send(ctx context.Context) {
-	if s.stream.Send(s.h.hello()) != nil {
+	if s.stream.Send(s.client.hello()) != nil {
 		return
 	}
-	beat := time.NewTicker(reconnect.HeartbeatInterval)
-	defer beat.Stop()
-	var goodbyes chan *goodbye // nil until welcomed
+	heartbeat := time.NewTicker(reconnect.HeartbeatInterval)
+	defer heartbeat.Stop()
+	var goodbyes chan *deregistration // nil until welcomed
 	welcome := s.welcome
 	for {
-		var m *pb.FollowRequest
+		var m *pb.WatchRoutesRequest
 		select {
 		case <-welcome:
-			welcome, goodbyes = nil, s.h.goodbyes
+			welcome, goodbyes = nil, s.client.deregister
 			continue
-		case <-s.h.ack:
-			m = s.h.acknowledgement()
-		case <-beat.C:
-			m = s.h.beat()
+		case <-s.client.ack:
+			m = s.client.acknowledgement()
+		case <-heartbeat.C:
+			m = s.client.heartbeat()
 		case g := <-goodbyes:
 			s.leaving, goodbyes = g, nil
-			m = &pb.FollowRequest{Message: &pb.FollowRequest_Goodbye{Goodbye: &pb.FollowGoodbye{}}}
+			m = &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Goodbye{Goodbye: &pb.RouteGoodbye{}}}
 		case <-ctx.Done():
 			return
 		}
@@ -130,131 +129,131 @@ func (s *session) receive(ctx context.Context) error {
 	if _, err := s.stream.Header(); err != nil {
 		return err
 	}
-	s.watch.Reset(reconnect.AdmissionTimeout)
+	s.idleTimer.Reset(reconnect.AdmissionTimeout)
 	welcomed := false
 	for {
 		m, err := s.stream.Recv()
 		if err != nil {
 			return err
 		}
-		s.watch.Reset(reconnect.IdleTimeout)
-		s.h.hear()
+		s.idleTimer.Reset(reconnect.IdleTimeout)
+		s.client.markSeen()
 		switch m := m.GetMessage().(type) {
-		case *pb.FollowResponse_Welcome:
-			if err := s.welcomed(ctx, m.Welcome, welcomed); err != nil {
+		case *pb.WatchRoutesResponse_Welcome:
+			if err := s.handleWelcome(ctx, m.Welcome, welcomed); err != nil {
 				return err
 			}
 			welcomed = true
-		case *pb.FollowResponse_Routes:
+		case *pb.WatchRoutesResponse_Routes:
 			if !welcomed {
-				return errors.New("a table came before the welcome")
+				return errors.New("protocol error: received routes before the welcome message")
 			}
-			if err := s.routes(ctx, m.Routes); err != nil {
+			if err := s.handleRoutes(ctx, m.Routes); err != nil {
 				return err
 			}
-		case *pb.FollowResponse_Refusal:
-			return reconnect.Rejection{Reason: m.Refusal.GetReason(), Leader: m.Refusal.GetLeader()}
+		case *pb.WatchRoutesResponse_Rejection:
+			return reconnect.Rejection{Reason: m.Rejection.GetReason(), Leader: m.Rejection.GetLeader()}
 		}
 	}
 }
 
-func (s *session) welcomed(ctx context.Context, w *pb.FollowWelcome, again bool) error {
-	if again {
-		return errors.New("welcome was said twice")
+func (s *session) handleWelcome(ctx context.Context, w *pb.RouteWelcome, duplicate bool) error {
+	if duplicate {
+		return errors.New("protocol error: duplicate welcome message")
 	}
 	p, ok := peer.FromContext(s.stream.Context())
-	s.rules = routetable.Rules{Authenticated: ok && s.h.cfg.Authenticated(p), Refuse: s.h.cfg.Refuse}
-	if err := s.h.heed(ctx, wire.Epoch(w.GetEpoch()), s.rules); err != nil {
+	s.opts = routetable.ApplyOptions{Authenticated: ok && s.client.cfg.Authenticated(p), Validate: s.client.cfg.Validate}
+	if err := s.client.observeEpoch(ctx, wire.Epoch(w.GetEpoch()), s.opts); err != nil {
 		return err
 	}
-	s.h.arrived(s.address)
+	s.client.onConnect(s.address)
 	close(s.welcome)
-	notify.Signal(s.h.ack) // objections and the disk's state are not in hello
+	notify.Signal(s.client.ack) // hello does not carry NACKs or persistence errors
 	return nil
 }
 
-func (s *session) routes(ctx context.Context, p *pb.RouteDelta) error {
+func (s *session) handleRoutes(ctx context.Context, p *pb.RouteDelta) error {
 	d, err := wire.Delta(p)
 	if err != nil {
 		return fmt.Errorf("%w: %w", viewdiff.ErrDigest, err)
 	}
-	if err := s.h.heed(ctx, d.Epoch, s.rules); err != nil {
+	if err := s.client.observeEpoch(ctx, d.Epoch, s.opts); err != nil {
 		return err
 	}
-	if err := s.h.take(d, s.rules); err != nil {
+	if err := s.client.applyDelta(d, s.opts); err != nil {
 		return err
 	}
-	s.took = true
-	s.watch.Reset(reconnect.IdleTimeout) // applying may have taken long
+	s.applied = true
+	s.idleTimer.Reset(reconnect.IdleTimeout) // applying may have taken long
 	return nil
 }
 
-func (h *Client) hear() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.heard = time.Now()
+func (c *Client) markSeen() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.lastSeen = time.Now()
 }
 
-func (h *Client) arrived(address string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.connected = address
-	h.cfg.Log.Info("a control is followed", "control", address, "away", h.away.Back(time.Now()).Round(time.Millisecond))
-	h.changed.Notify()
+func (c *Client) onConnect(address string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.connected = address
+	c.cfg.Log.Info("route stream connected", "server", address, "downtime", c.outageLog.Recovered(time.Now()).Round(time.Millisecond))
+	c.changed.Notify()
 }
 
-// hello says who follows and what is held. A digest is left out to ask for a full table.
-func (h *Client) hello() *pb.FollowRequest {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	m := &pb.FollowHello{
-		Name: h.cfg.Name, Session: h.cfg.Session,
-		PollAddress: h.cfg.PollAddress, PublicAddress: h.cfg.PublicAddress, Library: h.cfg.Library,
-		Serves: heldProto(h.applied), Keeps: heldProto(h.kept), Epoch: wire.EpochProto(h.held.Epoch()),
+// hello returns the stream's first message. Omitting the digest requests a full table.
+func (c *Client) hello() *pb.WatchRoutesRequest {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m := &pb.RouteHello{
+		Name: c.cfg.Name, Session: c.cfg.Session,
+		CreditAddress: c.cfg.HostAddress, PublicAddress: c.cfg.PublicAddress, Library: c.cfg.Library,
+		Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), Epoch: wire.EpochProto(c.cache.Epoch()),
 	}
-	if h.show != "" {
-		m.Epoch = wire.EpochProto(h.held.EpochOf(h.show))
+	if c.helloIncarnation != "" {
+		m.Epoch = wire.EpochProto(c.cache.EpochOf(c.helloIncarnation))
 	}
-	if h.askFull && m.Serves != nil {
-		m.Serves.Digest = ""
+	if c.needFull && m.Serving != nil {
+		m.Serving.Digest = ""
 	}
-	return &pb.FollowRequest{Message: &pb.FollowRequest_Hello{Hello: m}}
+	return &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Hello{Hello: m}}
 }
 
-func (h *Client) beat() *pb.FollowRequest {
-	b := &pb.FollowBeat{}
-	if h.cfg.Polled != nil {
-		b.Hosts = h.cfg.Polled()
+func (c *Client) heartbeat() *pb.WatchRoutesRequest {
+	b := &pb.Heartbeat{}
+	if c.cfg.ConnectedHosts != nil {
+		b.Hosts = c.cfg.ConnectedHosts()
 	}
-	if h.cfg.Waiting != nil {
-		waiting := h.cfg.Waiting()
+	if c.cfg.Waiting != nil {
+		waiting := c.cfg.Waiting()
 		for _, service := range slices.Sorted(maps.Keys(waiting)) {
 			b.Waiting = append(b.Waiting, &pb.WaitingRequests{Service: service, Requests: int32(min(waiting[service], math.MaxInt32))})
 		}
 	}
-	return &pb.FollowRequest{Message: &pb.FollowRequest_Beat{Beat: b}}
+	return &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Heartbeat{Heartbeat: b}}
 }
 
-func heldProto(h *routetable.Held) *pb.Held {
-	t := h.Told()
+func cachedVersionProto(c *routetable.Cache) *pb.SnapshotRef {
+	t := c.Received()
 	if t == nil {
 		return nil
 	}
-	return wire.HeldProto(t.Version, t.Digest.String())
+	return wire.SnapshotRefProto(t.Version, t.Digest.String())
 }
 
-func (h *Client) acknowledgement() *pb.FollowRequest {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	m := &pb.FollowAck{Serves: heldProto(h.applied), Keeps: heldProto(h.kept)}
-	objections, orphaned := h.applied.Objections(), h.applied.Orphaned()
-	for _, service := range slices.Sorted(maps.Keys(objections)) {
-		m.Refused = append(m.Refused, &pb.RefusedRoute{
-			Service: service, Reason: objections[service], Orphaned: slices.Contains(orphaned, service),
+func (c *Client) acknowledgement() *pb.WatchRoutesRequest {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m := &pb.RouteAck{Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted)}
+	nacks, orphaned := c.applied.NackReasons(), c.applied.Orphaned()
+	for _, service := range slices.Sorted(maps.Keys(nacks)) {
+		m.Rejected = append(m.Rejected, &pb.ServiceRejection{
+			Service: service, Reason: nacks[service], Orphaned: slices.Contains(orphaned, service),
 		})
 	}
-	if h.keepErr != nil {
-		m.KeepError = h.keepErr.Error()
+	if c.persistErr != nil {
+		m.PersistError = c.persistErr.Error()
 	}
-	return &pb.FollowRequest{Message: &pb.FollowRequest_Ack{Ack: m}}
+	return &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Ack{Ack: m}}
 }

@@ -7,69 +7,68 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Status says what is held, how old it is, and what is wrong with it.
+// Status describes the cached route table and the connection.
 type Status struct {
-	// Version and Digest of the table as the plane told it; zero when none is held.
+	// Version and Digest identify the last table received. They are zero if there is none.
 	Version view.Version
 	Digest  string
-	// Keeps is the version on disk, and KeepError why it is not the same.
-	Keeps     view.Version
-	KeepError string
-	// Epoch is the highest of the incarnation that was heard last.
+	// PersistedVersion is the version on disk. PersistError is set if the last write failed.
+	PersistedVersion view.Version
+	PersistError     string
+	// Epoch is the highest epoch of the most recently seen incarnation.
 	Epoch view.Epoch
-	// Source of the table in force.
+	// Source is one of the cachefile.Source constants.
 	Source string
-	// Connected to Control, which has welcomed this follower.
+	// Connected reports whether Server has accepted the stream.
 	Connected bool
-	Control   string
-	// Age is how long ago a control was last heard; before any was, how long
-	// ago the file was written. Zero when there is neither.
+	Server    string
+	// Age is the time since the last server message or, before the first, since the file was written.
+	// It is zero if there is neither.
 	Age time.Duration
-	// Objections say by service where what is served is not what was told.
-	Objections map[string]string
-	// Orphaned services are served though the table in force names them no more.
+	// NackReasons explains, per service, why the served route differs from the one received.
+	NackReasons map[string]string
+	// Orphaned lists services that are still served although the latest table omits them.
 	Orphaned []string
-	// Notes are what a person should know, the latest last.
-	Notes []string
+	// Warnings lists recent messages for the operator, oldest first.
+	Warnings []string
 }
 
-// maxNotes bounds Status.Notes.
-const maxNotes = 16
+const maxWarnings = 16
 
-// Status says how the holder stands now.
-func (h *Client) Status() Status {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+// Status returns the client's current status.
+func (c *Client) Status() Status {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	s := Status{
-		Connected: h.connected != "", Control: h.connected,
-		Epoch: h.held.Epoch(), Objections: h.held.Objections(), Orphaned: h.held.Orphaned(),
-		Notes: append([]string(nil), h.notes...),
+		Connected: c.connected != "", Server: c.connected,
+		Epoch: c.cache.Epoch(), NackReasons: c.cache.NackReasons(), Orphaned: c.cache.Orphaned(),
+		Warnings: append([]string(nil), c.warnings...),
 	}
-	if t := h.held.Told(); t != nil {
+	if t := c.cache.Received(); t != nil {
 		s.Version, s.Digest, s.Source = t.Version, t.Digest.String(), cachefile.SourceStream
-		if t == h.fromDisk {
+		if t == c.fromDisk {
 			s.Source = cachefile.SourceDisk
 		}
 	}
-	if t := h.kept.Told(); t != nil {
-		s.Keeps = t.Version
+	if t := c.persisted.Received(); t != nil {
+		s.PersistedVersion = t.Version
 	}
-	if h.keepErr != nil {
-		s.KeepError = h.keepErr.Error()
+	if c.persistErr != nil {
+		s.PersistError = c.persistErr.Error()
 	}
-	if !h.heard.IsZero() {
-		s.Age = max(0, time.Since(h.heard))
+	if !c.lastSeen.IsZero() {
+		s.Age = max(0, time.Since(c.lastSeen))
 	}
 	return s
 }
 
-// noteLocked is for a person: said in Status and in the log.
-func (h *Client) noteLocked(text string) {
-	if n := len(h.notes); n > 0 && h.notes[n-1] == text {
+// warnLocked logs a warning and adds it to Status, unless it repeats the previous one.
+func (c *Client) warnLocked(text string) {
+	if n := len(c.warnings); n > 0 && c.warnings[n-1] == text {
 		return
 	}
-	h.cfg.Log.Warn(text, "follower", h.cfg.Name)
-	h.notes = append(h.notes, text)
-	h.notes = h.notes[max(0, len(h.notes)-maxNotes):]
-	h.changed.Notify()
+	c.cfg.Log.Warn(text, "gateway", c.cfg.Name)
+	c.warnings = append(c.warnings, text)
+	c.warnings = c.warnings[max(0, len(c.warnings)-maxWarnings):]
+	c.changed.Notify()
 }

@@ -22,22 +22,22 @@ type scripted struct {
 	in  []byte
 }
 
-func (s *scripted) Context() context.Context      { return s.ctx }
-func (s *scripted) SendHeader(metadata.MD) error  { return nil }
-func (s *scripted) Send(*pb.FollowResponse) error { return nil }
-func (s *scripted) SendMsg(any) error             { return nil }
-func (s *scripted) Recv() (*pb.FollowRequest, error) {
+func (s *scripted) Context() context.Context           { return s.ctx }
+func (s *scripted) SendHeader(metadata.MD) error       { return nil }
+func (s *scripted) Send(*pb.WatchRoutesResponse) error { return nil }
+func (s *scripted) SendMsg(any) error                  { return nil }
+func (s *scripted) Recv() (*pb.WatchRoutesRequest, error) {
 	if len(s.in) < 2 {
 		return nil, io.EOF
 	}
 	n := min(int(binary.BigEndian.Uint16(s.in)), len(s.in)-2)
-	m := &pb.FollowRequest{}
+	m := &pb.WatchRoutesRequest{}
 	err := proto.Unmarshal(s.in[2:2+n], m)
 	s.in = s.in[2+n:]
 	return m, err
 }
 
-func script(f *testing.F, messages ...*pb.FollowRequest) []byte {
+func script(f *testing.F, messages ...*pb.WatchRoutesRequest) []byte {
 	var out []byte
 	for _, m := range messages {
 		b, err := proto.Marshal(m)
@@ -52,19 +52,19 @@ func script(f *testing.F, messages ...*pb.FollowRequest) []byte {
 // FuzzWhatAGatewaySays checks that nothing a gateway says harms the server or
 // makes it known under a name that is not its own.
 func FuzzWhatAGatewaySays(f *testing.F) {
-	hello := &pb.FollowRequest{Message: &pb.FollowRequest_Hello{Hello: &pb.FollowHello{Name: "g", Session: "s"}}}
-	held := &pb.Held{Version: &pb.Version{Incarnation: "i", Epoch: 1, Counter: 2}, Digest: "x"}
+	hello := &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Hello{Hello: &pb.RouteHello{Name: "g", Session: "s"}}}
+	cached := &pb.SnapshotRef{Version: &pb.Version{Incarnation: "i", Epoch: 1, Counter: 2}, Digest: "x"}
 	f.Add(script(f, hello))
-	f.Add(script(f, hello, &pb.FollowRequest{Message: &pb.FollowRequest_Ack{Ack: &pb.FollowAck{
-		Serves: held, Keeps: held, Refused: []*pb.RefusedRoute{{Service: "a", Reason: "b"}}, KeepError: "full",
+	f.Add(script(f, hello, &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Ack{Ack: &pb.RouteAck{
+		Serving: cached, Persisted: cached, Rejected: []*pb.ServiceRejection{{Service: "a", Reason: "b"}}, PersistError: "full",
 	}}}))
-	f.Add(script(f, hello, &pb.FollowRequest{Message: &pb.FollowRequest_Goodbye{}}))
-	f.Add(script(f, hello, &pb.FollowRequest{}, hello))
+	f.Add(script(f, hello, &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Goodbye{}}))
+	f.Add(script(f, hello, &pb.WatchRoutesRequest{}, hello))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		s := routestream.New(routestream.Config{Admit: admitAll, PeerName: nameInMetadata})
 		ctx, cancel := context.WithCancel(metadata.NewIncomingContext(t.Context(), metadata.Pairs("name", "g")))
 		defer cancel()
-		if err := s.Follow(&scripted{ctx: ctx, in: in}); err == nil && len(in) < 2 {
+		if err := s.WatchRoutes(&scripted{ctx: ctx, in: in}); err == nil && len(in) < 2 {
 			// An end before hello is an end like any other.
 			return
 		}

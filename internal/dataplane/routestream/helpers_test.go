@@ -49,7 +49,7 @@ func nameInMetadata(ctx context.Context) (string, error) {
 }
 
 // serve runs a server on loopback and returns a client of it.
-func serve(t testing.TB, cfg routestream.Config) (*routestream.Server, pb.ViewServiceClient) {
+func serve(t testing.TB, cfg routestream.Config) (*routestream.Server, pb.RouteServiceClient) {
 	t.Helper()
 	if cfg.Admit == nil {
 		cfg.Admit = admitAll
@@ -77,32 +77,32 @@ func serve(t testing.TB, cfg routestream.Config) (*routestream.Server, pb.ViewSe
 			t.Error(err)
 		}
 	})
-	return s, pb.NewViewServiceClient(conn)
+	return s, pb.NewRouteServiceClient(conn)
 }
 
 // raw is a follower without rules, driven by a test.
 type raw struct {
 	t testing.TB
-	pb.ViewService_FollowClient
+	pb.RouteService_WatchRoutesClient
 }
 
-func follow(t testing.TB, c pb.ViewServiceClient, name string, hello *pb.FollowHello) raw {
+func follow(t testing.TB, c pb.RouteServiceClient, name string, hello *pb.RouteHello) raw {
 	t.Helper()
 	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(context.Background(), "name", name))
 	t.Cleanup(cancel)
-	f, err := c.Follow(ctx)
+	f, err := c.WatchRoutes(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if hello == nil {
-		hello = &pb.FollowHello{Name: name, Session: "s1"}
+		hello = &pb.RouteHello{Name: name, Session: "s1"}
 	}
 	r := raw{t, f}
-	r.say(&pb.FollowRequest{Message: &pb.FollowRequest_Hello{Hello: hello}})
+	r.say(&pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Hello{Hello: hello}})
 	return r
 }
 
-func (r raw) say(m *pb.FollowRequest) {
+func (r raw) say(m *pb.WatchRoutesRequest) {
 	r.t.Helper()
 	if err := r.Send(m); err != nil {
 		r.t.Fatal(err)
@@ -111,19 +111,19 @@ func (r raw) say(m *pb.FollowRequest) {
 
 func (r raw) ack(t *routetable.Table) {
 	r.t.Helper()
-	h := wire.HeldProto(t.Version, t.Digest.String())
-	r.say(&pb.FollowRequest{Message: &pb.FollowRequest_Ack{Ack: &pb.FollowAck{Serves: h, Keeps: h}}})
+	h := wire.SnapshotRefProto(t.Version, t.Digest.String())
+	r.say(&pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Ack{Ack: &pb.RouteAck{Serving: h, Persisted: h}}})
 }
 
 // next is the next message that is no beat.
-func (r raw) next() *pb.FollowResponse {
+func (r raw) next() *pb.WatchRoutesResponse {
 	r.t.Helper()
 	for {
 		m, err := r.Recv()
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		if m.GetBeat() == nil {
+		if m.GetHeartbeat() == nil {
 			return m
 		}
 	}
@@ -151,7 +151,7 @@ func (r raw) delta() routetable.Delta {
 // ended reads until the stream ends, and returns why.
 func (r raw) ended() error {
 	r.t.Helper()
-	deadline := time.AfterFunc(gatewaytest.Patience, func() { r.t.Error("the stream did not end") })
+	deadline := time.AfterFunc(gatewaytest.Timeout, func() { r.t.Error("the stream did not end") })
 	defer deadline.Stop()
 	for {
 		if _, err := r.Recv(); err != nil {

@@ -9,20 +9,20 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// replace makes f the only stream of its gateway; an older one is ended.
-func (s *Server) replace(f *follower) {
+// replace makes f the gateway's only stream, aborting any earlier one.
+func (s *Server) replace(f *gatewayStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if old := s.streams[f.name]; old != nil {
-		s.cfg.Log.Info("a gateway follows anew", "gateway", f.name)
-		old.end(&pb.FollowRefusal{Reason: "another stream of this gateway replaced this one"})
+		s.cfg.Log.Info("gateway reconnected; replacing its route stream", "gateway", f.name)
+		old.abort(&pb.StreamRejection{Reason: "replaced by a newer stream from the same gateway"})
 	}
 	s.streams[f.name] = f
 }
 
-// enter makes an admitted gateway known. It is false when f was replaced or
-// dismissed meanwhile.
-func (s *Server) enter(f *follower, g routing.GatewayState, e view.Epoch) bool {
+// addMember records an admitted gateway. It returns false if f was replaced or aborted during
+// admission.
+func (s *Server) addMember(f *gatewayStream, g routing.GatewayState, e view.Epoch) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.streams[f.name] != f || f.ctx.Err() != nil {
@@ -31,14 +31,14 @@ func (s *Server) enter(f *follower, g routing.GatewayState, e view.Epoch) bool {
 	if old := s.members[f.name]; old != nil {
 		g.Sent, g.Drifts = old.state.Sent, old.state.Drifts
 	}
-	s.compareLocked(&g, false)
-	s.members[f.name] = &member{state: g, stream: f, heard: s.cfg.Clock()}
-	s.cfg.Log.Info("a gateway follows", "gateway", g.Name, "session", g.Session, "serves", g.Serves, "keeps", g.Keeps, "epoch", e)
+	s.checkDriftLocked(&g, false)
+	s.members[f.name] = &member{state: g, stream: f, lastSeen: s.cfg.Clock()}
+	s.cfg.Log.Info("gateway connected", "gateway", g.Name, "session", g.Session, "serving", g.Serving, "persisted", g.Persisted, "epoch", e)
 	s.changed.Notify()
 	return true
 }
 
-func (s *Server) leave(f *follower) {
+func (s *Server) disconnect(f *gatewayStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.streams[f.name] == f {
@@ -46,13 +46,13 @@ func (s *Server) leave(f *follower) {
 	}
 	if m := s.members[f.name]; m != nil && m.stream == f && m.state.Connected {
 		m.state.Connected = false
-		s.cfg.Log.Info("a gateway is no longer connected", "gateway", f.name)
+		s.cfg.Log.Info("gateway disconnected", "gateway", f.name)
 		s.changed.Notify()
 	}
 }
 
-// forget ends the membership of a gateway that said goodbye.
-func (s *Server) forget(f *follower) {
+// removeMember removes a gateway that has deregistered.
+func (s *Server) removeMember(f *gatewayStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if m := s.members[f.name]; m != nil && m.stream == f {
@@ -61,16 +61,16 @@ func (s *Server) forget(f *follower) {
 	}
 }
 
-// hear notes that something came; a stream that was replaced speaks for nobody.
-func (s *Server) hear(f *follower) {
+// markSeen updates the gateway's last-seen time, unless f has been replaced.
+func (s *Server) markSeen(f *gatewayStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if m := s.members[f.name]; m != nil && m.stream == f {
-		m.heard = s.cfg.Clock()
+		m.lastSeen = s.cfg.Clock()
 	}
 }
 
-func (s *Server) acknowledge(f *follower, a *pb.FollowAck, e view.Epoch) {
+func (s *Server) acknowledge(f *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.members[f.name]
@@ -78,30 +78,30 @@ func (s *Server) acknowledge(f *follower, a *pb.FollowAck, e view.Epoch) {
 		return
 	}
 	g := &m.state
-	was := g.Drifted
-	g.Serves, g.ServesDigest = wire.Version(a.GetServes().GetVersion()), a.GetServes().GetDigest()
-	s.compareLocked(g, was)
-	g.Keeps = wire.Version(a.GetKeeps().GetVersion())
-	g.KeepError = a.GetKeepError()
-	g.Refused, g.Orphaned = nil, nil
-	for _, r := range a.GetRefused() {
-		if g.Refused == nil {
-			g.Refused = map[string]string{}
+	wasDrifted := g.Drifted
+	g.Serving, g.ServingDigest = wire.Version(a.GetServing().GetVersion()), a.GetServing().GetDigest()
+	s.checkDriftLocked(g, wasDrifted)
+	g.Persisted = wire.Version(a.GetPersisted().GetVersion())
+	g.PersistError = a.GetPersistError()
+	g.Rejected, g.Orphaned = nil, nil
+	for _, r := range a.GetRejected() {
+		if g.Rejected == nil {
+			g.Rejected = map[string]string{}
 		}
-		g.Refused[r.GetService()] = r.GetReason()
+		g.Rejected[r.GetService()] = r.GetReason()
 		if r.GetOrphaned() {
 			g.Orphaned = append(g.Orphaned, r.GetService())
 		}
 	}
-	if g.Keeps.Incarnation == e.Incarnation && g.Keeps.Epoch == e.Number {
+	if g.Persisted.Incarnation == e.Incarnation && g.Persisted.Epoch == e.Number {
 		g.Epoch = e
 	}
 	s.changed.Notify()
 }
 
-// beat takes which hosts poll the gateway, and what waits there. Queues grow and
-// shrink: who cares about them looks.
-func (s *Server) beat(f *follower, b *pb.FollowBeat) {
+// handleHeartbeat records the gateway's connected hosts and queue lengths. Queue lengths change
+// constantly, so they do not trigger Changed.
+func (s *Server) handleHeartbeat(f *gatewayStream, b *pb.Heartbeat) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.members[f.name]
@@ -115,36 +115,35 @@ func (s *Server) beat(f *follower, b *pb.FollowBeat) {
 		}
 		m.state.Waiting[w.GetService()] += int(w.GetRequests())
 	}
-	if hosts := b.GetHosts(); !slices.Equal(m.state.Polled, hosts) {
-		m.state.Polled = slices.Clone(hosts)
+	if hosts := b.GetHosts(); !slices.Equal(m.state.ConnectedHosts, hosts) {
+		m.state.ConnectedHosts = slices.Clone(hosts)
 		s.changed.Notify()
 	}
 }
 
-// compareLocked holds what a gateway says that it serves against what was
-// offered under that number. One that asks for everything, as what it holds fits
-// no delta, has found so itself.
-func (s *Server) compareLocked(g *routing.GatewayState, was bool) {
+// checkDriftLocked compares the gateway's digest with that of the table offered at the same version.
+// An empty digest means that the gateway detected a mismatch itself.
+func (s *Server) checkDriftLocked(g *routing.GatewayState, wasDrifted bool) {
 	g.Drifted = false
-	if s.newest == nil || g.Serves.Zero() || g.Serves.Incarnation != s.newest.Version.Incarnation {
+	if s.newest == nil || g.Serving.IsZero() || g.Serving.Incarnation != s.newest.Version.Incarnation {
 		return
 	}
-	if g.ServesDigest == "" {
+	if g.ServingDigest == "" {
 		g.Drifted = true
 	}
 	for _, t := range s.recent {
-		if t.Version == g.Serves {
-			g.Drifted = t.Digest.String() != g.ServesDigest
+		if t.Version == g.Serving {
+			g.Drifted = t.Digest.String() != g.ServingDigest
 		}
 	}
-	if g.Drifted && !was {
+	if g.Drifted && !wasDrifted {
 		g.Drifts++
-		s.cfg.Log.Warn("a gateway serves other routes than were offered under the number of its table", "gateway", g.Name, "table", g.Serves)
+		s.cfg.Log.Warn("gateway's routes differ from the published table of the same version", "gateway", g.Name, "table", g.Serving)
 	}
 }
 
-// drifted says that the follower needs everything anew.
-func (s *Server) drifted(f *follower) bool {
+// drifted reports whether the gateway needs a full table.
+func (s *Server) drifted(f *gatewayStream) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.members[f.name]

@@ -12,20 +12,19 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// send welcomes the gateway, then sends one coalesced delta whenever it can,
-// from what it sent last to the newest.
-func (f *follower) send(epoch view.Epoch, held *pb.Held) error {
-	welcome := &pb.FollowWelcome{Epoch: wire.EpochProto(epoch)}
-	if err := f.stream.Send(&pb.FollowResponse{Message: &pb.FollowResponse_Welcome{Welcome: welcome}}); err != nil {
+// send sends the welcome message, then heartbeats and coalesced deltas up to the newest table.
+func (f *gatewayStream) send(epoch view.Epoch, cached *pb.SnapshotRef) error {
+	welcome := &pb.RouteWelcome{Epoch: wire.EpochProto(epoch)}
+	if err := f.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Welcome{Welcome: welcome}}); err != nil {
 		return err
 	}
-	beat := time.NewTicker(f.s.cfg.Beat)
-	defer beat.Stop()
+	heartbeat := time.NewTicker(f.s.cfg.HeartbeatInterval)
+	defer heartbeat.Stop()
 	var last *routetable.Table
 	for {
 		t, offered := f.s.next(f)
 		if t != nil && t != last {
-			m, err := f.s.frame(f, last, held, t)
+			m, err := f.s.frame(f, last, cached, t)
 			if err != nil {
 				return err
 			}
@@ -37,28 +36,28 @@ func (f *follower) send(epoch view.Epoch, held *pb.Held) error {
 		}
 		select {
 		case <-offered:
-		case <-beat.C:
-			if err := f.stream.Send(&pb.FollowResponse{Message: &pb.FollowResponse_Beat{Beat: &pb.FollowBeat{}}}); err != nil {
+		case <-heartbeat.C:
+			if err := f.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Heartbeat{Heartbeat: &pb.Heartbeat{}}}); err != nil {
 				return err
 			}
 		case <-f.ctx.Done():
-			return f.lastWord()
+			return f.sendRejection()
 		}
 	}
 }
 
-// lastWord tells a follower that was ended from here why.
-func (f *follower) lastWord() error {
+// sendRejection sends the reason for an abort, if the stream is still open.
+func (f *gatewayStream) sendRejection() error {
 	f.once.Do(func() {})
-	if f.refusal == nil || f.stream.Context().Err() != nil {
+	if f.rejection == nil || f.stream.Context().Err() != nil {
 		return f.ctx.Err()
 	}
-	return f.stream.Send(&pb.FollowResponse{Message: &pb.FollowResponse_Refusal{Refusal: f.refusal}})
+	return f.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Rejection{Rejection: f.rejection}})
 }
 
-// next is the newest table, recorded as sent before it is: what is sent may
-// arrive although sending it fails. The channel is closed at the next Offer.
-func (s *Server) next(f *follower) (*routetable.Table, <-chan struct{}) {
+// next returns the newest table and a channel that the next Offer closes. It records the table as
+// sent in advance, because a message can arrive even if Send fails.
+func (s *Server) next(f *gatewayStream) (*routetable.Table, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if m := s.members[f.name]; s.newest != nil && m != nil && m.stream == f {
@@ -67,32 +66,31 @@ func (s *Server) next(f *follower) (*routetable.Table, <-chan struct{}) {
 	return s.newest, s.offered.Wait()
 }
 
-// frameKey names a delta: from a table that is known by its digest, or (by an
-// empty one) by sequence, or (by a zero base) from nothing.
+// frameKey identifies a delta. An empty digest means a delta by sequence number, and a zero base
+// means a full table.
 type frameKey struct {
 	base   view.Version
 	digest string
 	to     view.Version
 }
 
-// frame is one delta, encoded once for all who need it.
+// frame is a delta that is encoded once and shared between streams.
 type frame struct {
 	once sync.Once
 	msg  grpc.PreparedMsg
 	err  error
 }
 
-// frame returns the encoded delta to t for a follower: from the table that was
-// last sent to it, or else from what it said that it holds. Where it holds
-// something else than that, it is sent everything.
-func (s *Server) frame(f *follower, last *routetable.Table, held *pb.Held, t *routetable.Table) (*grpc.PreparedMsg, error) {
+// frame returns the encoded delta to t from the last table sent, or else from the gateway's cached
+// version. A drifted gateway gets the full table.
+func (s *Server) frame(f *gatewayStream, last *routetable.Table, cached *pb.SnapshotRef, t *routetable.Table) (*grpc.PreparedMsg, error) {
 	switch {
 	case s.drifted(f):
-		last, held = nil, nil
+		last, cached = nil, nil
 	case last == nil:
-		last = s.retained(held, t)
+		last = s.findBase(cached, t)
 	}
-	key, delta := choose(last, held, t)
+	key, delta := chooseDelta(last, cached, t)
 	s.mu.Lock()
 	fr := s.frames[key]
 	if fr == nil {
@@ -101,31 +99,31 @@ func (s *Server) frame(f *follower, last *routetable.Table, held *pb.Held, t *ro
 	}
 	s.mu.Unlock()
 	fr.once.Do(func() {
-		m := &pb.FollowResponse{Message: &pb.FollowResponse_Routes{Routes: wire.DeltaProto(delta())}}
+		m := &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Routes{Routes: wire.DeltaProto(delta())}}
 		fr.err = fr.msg.Encode(f.stream, m)
 	})
 	return &fr.msg, fr.err
 }
 
-// choose picks the delta that costs least and is sure to fit; what only may
-// fit is checked by the follower's digest, and it then asks for all.
-func choose(last *routetable.Table, held *pb.Held, t *routetable.Table) (frameKey, func() routetable.Delta) {
-	v := wire.Version(held.GetVersion())
+// chooseDelta selects the cheapest usable delta. If one based only on sequence numbers does not
+// match, the gateway's digest check fails and it requests a full table.
+func chooseDelta(last *routetable.Table, cached *pb.SnapshotRef, t *routetable.Table) (frameKey, func() routetable.Delta) {
+	v := wire.Version(cached.GetVersion())
 	switch {
-	case last != nil && last.Version.Against(t.Version) != view.Foreign:
+	case last != nil && last.Version.Compare(t.Version) != view.Incomparable:
 		return frameKey{last.Version, last.Digest.String(), t.Version}, func() routetable.Delta { return t.DeltaFrom(last) }
-	case last != nil || v.Zero() || v == t.Version || held.GetDigest() == "":
-		return frameKey{to: t.Version}, t.Whole
+	case last != nil || v.IsZero() || v == t.Version || cached.GetDigest() == "":
+		return frameKey{to: t.Version}, t.FullDelta
 	}
 	d := t.Delta(v, true)
 	return frameKey{base: d.Base, to: t.Version}, func() routetable.Delta { return d }
 }
 
-// retained finds the table that a follower says it holds; nil when it is not
-// at hand. Who holds the content of t itself needs only the new number.
-func (s *Server) retained(held *pb.Held, t *routetable.Table) *routetable.Table {
-	v, digest := wire.Version(held.GetVersion()), held.GetDigest()
-	if v.Zero() || digest == "" || v.Against(t.Version) == view.Foreign || v.Against(t.Version) == view.Newer {
+// findBase returns the table that a gateway has cached, or nil if it is not retained. A gateway with
+// the same content as t needs only the new version.
+func (s *Server) findBase(cached *pb.SnapshotRef, t *routetable.Table) *routetable.Table {
+	v, digest := wire.Version(cached.GetVersion()), cached.GetDigest()
+	if v.IsZero() || digest == "" || v.Compare(t.Version) == view.Incomparable || v.Compare(t.Version) == view.Newer {
 		return nil
 	}
 	if digest == t.Digest.String() {

@@ -1,8 +1,6 @@
-// Package routestream is the server's side of the view stream: it sends the newest
-// route table to every gateway that follows, each from the version it holds,
-// and knows what each serves and keeps. It decides nothing about who may be
-// sent a table: Admit says so before anything is sent. A stalled follower has a
-// sender of its own and delays no other. Read [Server] first.
+// Package routestream streams the route table to gateways as deltas, and tracks the version that each
+// serves and has persisted. Every stream has its own sender, so a stalled gateway does not delay
+// others.
 package routestream
 
 import (
@@ -25,74 +23,69 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Config joins a Server to the control role. Functions are called from many
-// goroutines at once.
+// Config configures a Server. Its functions must be safe for concurrent use.
 type Config struct {
-	// Admit enters a gateway into the membership and returns the leader's
-	// epoch; nothing is sent before it has returned. An error refuses the
-	// gateway with its text; where it has a method Leader() string, that
-	// address is told too.
+	// Admit registers a gateway and returns the leader's epoch. No table is sent before it returns. An
+	// error rejects the gateway, and redirects it if the error has a Leader() string method.
 	Admit func(ctx context.Context, g routing.GatewayState) (view.Epoch, error)
-	// Goodbye ends a membership, durably. An error is told to the gateway,
-	// which stays a member.
-	Goodbye func(ctx context.Context, name string) error
-	// PeerName says who is at the other end of a stream. What a gateway says of itself must equal it.
+	// Deregister durably removes a gateway. On error, the gateway is notified and stays registered.
+	Deregister func(ctx context.Context, name string) error
+	// PeerName returns the stream's authenticated name, which the hello message must match.
 	PeerName func(ctx context.Context) (string, error)
 	// Clock must be monotonic; nil means time.Now.
 	Clock func() time.Time
-	// Beat is sent after so long without anything else; zero means 1 s.
-	Beat time.Duration
+	// HeartbeatInterval defaults to 1s.
+	HeartbeatInterval time.Duration
 	// Log may be nil.
 	Log *slog.Logger
 }
 
-// Server serves ViewService. It is a control's port to gateways.
+// Server serves route streams to gateways.
 type Server struct {
-	pb.UnimplementedViewServiceServer
+	pb.UnimplementedRouteServiceServer
 	cfg Config
 
 	mu      sync.Mutex
 	newest  *routetable.Table
-	recent  []*routetable.Table // offered lately, the newest is last
+	recent  []*routetable.Table // oldest first
 	offered notify.Broadcast    // on each Offer
 	frames  map[frameKey]*frame
-	streams map[string]*follower // :: gateway name → its only stream, admitted or not yet
-	members map[string]*member   // :: gateway name → what is known of it
-	changed notify.Broadcast     // on each change of States
-	stands  bool                 // by, since Dismiss: what is offered is not sent
+	streams map[string]*gatewayStream // keyed by gateway name; includes streams awaiting admission
+	members map[string]*member        // keyed by gateway name
+	changed notify.Broadcast          // on each change of States
+	standby bool                      // between StepDown and Lead
 }
 
-// member is one gateway that was admitted.
+// member is an admitted gateway.
 type member struct {
-	state  routing.GatewayState
-	stream *follower // that it was admitted on last; says nothing about whether it is open
-	heard  time.Time
+	state    routing.GatewayState
+	stream   *gatewayStream // the last admitted stream, which may be closed
+	lastSeen time.Time
 }
 
-// maxRecent bounds the tables that a reconnecting gateway may be behind by and
-// still get an exact delta. They share what did not change.
+// maxRecent limits the tables retained as delta bases for reconnecting gateways. They share unchanged
+// routes.
 const maxRecent = 64
 
-// New makes a Server; Register puts it on a gRPC server.
+// New returns a Server with no table.
 func New(cfg Config) *Server {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
-	cfg.Beat = cmp.Or(cfg.Beat, time.Second)
+	cfg.HeartbeatInterval = cmp.Or(cfg.HeartbeatInterval, time.Second)
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	return &Server{
 		cfg:     cfg,
 		frames:  map[frameKey]*frame{},
-		streams: map[string]*follower{},
+		streams: map[string]*gatewayStream{},
 		members: map[string]*member{},
 	}
 }
 
-// Register puts the service on a gRPC server.
-func (s *Server) Register(r grpc.ServiceRegistrar) { pb.RegisterViewServiceServer(r, s) }
+// Register registers the gRPC service with r.
+func (s *Server) Register(r grpc.ServiceRegistrar) { pb.RegisterRouteServiceServer(r, s) }
 
-// ServerOptions find half-open connections: a peer that does not answer is
-// given up after about 15 s.
+// ServerOptions returns keepalive settings that close half-open connections after about 15s.
 func ServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
@@ -100,25 +93,23 @@ func ServerOptions() []grpc.ServerOption {
 	}
 }
 
-// Offer makes t the table that is sent to every gateway that follows, now and
-// when it connects. It does not wait for them. What is lower than was offered
-// before, within one incarnation, is ignored, and so is everything between
-// Dismiss and Lead. Who serves other content under t's number is sent t whole,
-// also when t is offered again.
+// Offer publishes t to current and future gateways without waiting for them. It ignores older
+// versions of the same incarnation, and all tables between StepDown and Lead. Drifted gateways
+// receive t in full, even if it was offered before.
 func (s *Server) Offer(t *routetable.Table) {
 	if t == nil {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stands {
+	if s.standby {
 		return
 	}
-	if s.newest != nil && t.Version.Against(s.newest.Version) == view.Older {
-		s.cfg.Log.Warn("a lower table was offered", "offered", t.Version, "newest", s.newest.Version)
+	if s.newest != nil && t.Version.Compare(s.newest.Version) == view.Older {
+		s.cfg.Log.Warn("ignoring an outdated route table", "offered", t.Version, "newest", s.newest.Version)
 		return
 	}
-	t = shared(s.newest, t)
+	t = shareUnchanged(s.newest, t)
 	if n := len(s.recent); n > 0 && s.recent[n-1].Version == t.Version {
 		s.recent = s.recent[:n-1] // offered again
 	}
@@ -131,13 +122,13 @@ func (s *Server) Offer(t *routetable.Table) {
 	s.offered.Notify()
 }
 
-// shared is t, sharing with last what did not change.
-func shared(last, t *routetable.Table) *routetable.Table {
+// shareUnchanged returns an equivalent of t that shares unchanged routes with last.
+func shareUnchanged(last, t *routetable.Table) *routetable.Table {
 	if last == nil {
 		return t
 	}
 	out, err := last.Apply(t.DeltaFrom(last))
-	if err != nil { // the delta was made from last: it fits
+	if err != nil { // unreachable: the delta is based on last
 		return t
 	}
 	out.Floor = t.Floor
@@ -153,27 +144,26 @@ func (s *Server) States() []routing.GatewayState {
 	out := make([]routing.GatewayState, 0, len(s.members))
 	for _, m := range s.members {
 		g := m.state
-		g.Refused = maps.Clone(g.Refused)
-		g.Silent = now.Sub(m.heard)
+		g.Rejected = maps.Clone(g.Rejected)
+		g.SinceLastSeen = now.Sub(m.lastSeen)
 		out = append(out, g)
 	}
 	slices.SortFunc(out, func(a, b routing.GatewayState) int { return strings.Compare(a.Name, b.Name) })
 	return out
 }
 
-// Changed is closed at the next change of States. Silence that grows is no
-// change: who cares about it looks again when it is due.
+// Changed returns a channel that is closed when States next changes. SinceLastSeen and Waiting do not
+// trigger it.
 func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }
 
-// Dismiss ends every stream with a refusal, as a leader does that stands down,
-// and forgets every gateway and table: what another leader sends is not known
-// here. Gateways that come again are asked for by Admit.
-func (s *Server) Dismiss(reason, leader string) {
+// StepDown redirects all streams to leader and discards all gateway and table state, which another
+// leader will make obsolete. Gateways that reconnect go through Admit again.
+func (s *Server) StepDown(reason, leader string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.stands = true
+	s.standby = true
 	for _, f := range s.streams {
-		f.end(&pb.FollowRefusal{Reason: reason, Leader: leader})
+		f.abort(&pb.StreamRejection{Reason: reason, Leader: leader})
 	}
 	s.newest, s.recent = nil, nil
 	clear(s.frames)
@@ -181,9 +171,9 @@ func (s *Server) Dismiss(reason, leader string) {
 	s.changed.Notify()
 }
 
-// Lead takes offers again after a Dismiss.
+// Lead resumes accepting tables after StepDown.
 func (s *Server) Lead() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.stands = false
+	s.standby = false
 }

@@ -23,8 +23,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func hello(name string, t *routetable.Table, digest string) *pb.FollowHello {
-	return &pb.FollowHello{Name: name, Session: "s1", Serves: wire.HeldProto(t.Version, digest)}
+func hello(name string, t *routetable.Table, digest string) *pb.RouteHello {
+	return &pb.RouteHello{Name: name, Session: "s1", Serving: wire.SnapshotRefProto(t.Version, digest)}
 }
 
 func TestTheLeadersEpochComesBeforeAnyTable(t *testing.T) {
@@ -42,7 +42,7 @@ func TestTheLeadersEpochComesBeforeAnyTable(t *testing.T) {
 func TestAGatewayMayNotFollowUnderAnotherName(t *testing.T) {
 	s, c := serve(t, routestream.Config{})
 	s.Offer(table(1, "a-1"))
-	f := follow(t, c, "g", &pb.FollowHello{Name: "h"})
+	f := follow(t, c, "g", &pb.RouteHello{Name: "h"})
 	if err := f.ended(); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("got %v", err)
 	}
@@ -53,18 +53,18 @@ func TestAGatewayMayNotFollowUnderAnotherName(t *testing.T) {
 
 func TestHelloIsSaidFirstAndOnce(t *testing.T) {
 	_, c := serve(t, routestream.Config{})
-	mute, err := c.Follow(metadata.AppendToOutgoingContext(t.Context(), "name", "g"))
+	mute, err := c.WatchRoutes(metadata.AppendToOutgoingContext(t.Context(), "name", "g"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	f := raw{t, mute}
-	f.say(&pb.FollowRequest{Message: &pb.FollowRequest_Beat{Beat: &pb.FollowBeat{}}})
+	f.say(&pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Heartbeat{Heartbeat: &pb.Heartbeat{}}})
 	if err := f.ended(); status.Code(err) != codes.InvalidArgument {
 		t.Errorf("no hello: %v", err)
 	}
 	f = follow(t, c, "g", nil)
 	f.welcome()
-	f.say(&pb.FollowRequest{Message: &pb.FollowRequest_Hello{Hello: &pb.FollowHello{Name: "g"}}})
+	f.say(&pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Hello{Hello: &pb.RouteHello{Name: "g"}}})
 	if err := f.ended(); status.Code(err) != codes.InvalidArgument {
 		t.Errorf("hello twice: %v", err)
 	}
@@ -72,13 +72,13 @@ func TestHelloIsSaidFirstAndOnce(t *testing.T) {
 
 func TestWhoIsCurrentIsSentOnlyTheNewNumber(t *testing.T) {
 	s, c := serve(t, routestream.Config{})
-	held := routetable.NewTable(view.Version{Incarnation: "i", Epoch: 0, Counter: 1}, view.Epoch{Incarnation: "i"}, table(1, "a-1").Routes())
+	cached := routetable.NewTable(view.Version{Incarnation: "i", Epoch: 0, Counter: 1}, view.Epoch{Incarnation: "i"}, table(1, "a-1").Routes())
 	s.Offer(table(5, "a-1"))
-	newest := routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: 6}, leader, held.Routes())
+	newest := routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: 6}, leader, cached.Routes())
 	s.Offer(newest)
-	f := follow(t, c, "g", hello("g", held, held.Digest.String()))
+	f := follow(t, c, "g", hello("g", cached, cached.Digest.String()))
 	f.welcome()
-	if d := f.delta(); d.Base != held.Version || d.To != newest.Version || len(d.Changed)+len(d.Dropped) != 0 {
+	if d := f.delta(); d.Base != cached.Version || d.To != newest.Version || len(d.Changed)+len(d.Dropped) != 0 {
 		t.Errorf("sent %+v", d)
 	}
 }
@@ -157,7 +157,7 @@ func TestASecondStreamOfAGatewayReplacesTheFirst(t *testing.T) {
 	first := follow(t, c, "g", nil)
 	first.welcome()
 	first.delta()
-	second := follow(t, c, "g", &pb.FollowHello{Name: "g", Session: "s2"})
+	second := follow(t, c, "g", &pb.RouteHello{Name: "g", Session: "s2"})
 	second.welcome()
 	if err := first.ended(); status.Code(err) != codes.Aborted {
 		t.Errorf("the first ended by %v", err)
@@ -165,7 +165,7 @@ func TestASecondStreamOfAGatewayReplacesTheFirst(t *testing.T) {
 	second.delta()
 	second.ack(one)
 	gatewaytest.Await(t, s, "the second is the one that counts", func(m map[string]routing.GatewayState) bool {
-		return m["g"].Session == "s2" && m["g"].Connected && m["g"].Serves == one.Version
+		return m["g"].Session == "s2" && m["g"].Connected && m["g"].Serving == one.Version
 	})
 }
 
@@ -176,7 +176,7 @@ func TestAStalledStreamIsReplacedToo(t *testing.T) {
 	for i := range uint64(100) { // more than its window, unread
 		s.Offer(table(i+1, fmt.Sprintf("a-%d-%s", i, strings.Repeat("x", 32<<10))))
 	}
-	second := follow(t, c, "g", &pb.FollowHello{Name: "g", Session: "s2"})
+	second := follow(t, c, "g", &pb.RouteHello{Name: "g", Session: "s2"})
 	second.welcome()
 	if d := second.delta(); d.To.Counter != 100 {
 		t.Errorf("sent %s", d.To)
@@ -188,7 +188,7 @@ func TestARefusalNamesTheLeader(t *testing.T) {
 		return view.Epoch{}, standby{}
 	}})
 	m := follow(t, c, "g", nil).next()
-	if r := m.GetRefusal(); r.GetReason() != "another leads" || r.GetLeader() != "10.0.0.7:7700" {
+	if r := m.GetRejection(); r.GetReason() != "another leads" || r.GetLeader() != "10.0.0.7:7700" {
 		t.Errorf("got %v", m)
 	}
 }
@@ -204,8 +204,8 @@ func TestALeaderThatStandsDownEndsEveryStreamAndForgets(t *testing.T) {
 	f := follow(t, c, "g", nil)
 	f.welcome()
 	f.delta()
-	s.Dismiss("another leads", "10.0.0.7:7700")
-	if r := f.next().GetRefusal(); r.GetLeader() != "10.0.0.7:7700" {
+	s.StepDown("another leads", "10.0.0.7:7700")
+	if r := f.next().GetRejection(); r.GetLeader() != "10.0.0.7:7700" {
 		t.Errorf("got %v", r)
 	}
 	f.ended()
@@ -225,7 +225,7 @@ func TestALeaderThatStandsDownEndsEveryStreamAndForgets(t *testing.T) {
 func TestAGatewayAdmittedWhileTheLeaderStandsDownIsNotEntered(t *testing.T) {
 	var s *routestream.Server
 	s, c := serve(t, routestream.Config{Admit: func(context.Context, routing.GatewayState) (view.Epoch, error) {
-		s.Dismiss("another leads", "")
+		s.StepDown("another leads", "")
 		return leader, nil
 	}})
 	follow(t, c, "g", nil).ended()
@@ -235,10 +235,10 @@ func TestAGatewayAdmittedWhileTheLeaderStandsDownIsNotEntered(t *testing.T) {
 }
 
 func TestAGoodbyeThatIsNotRecordedEndsNothing(t *testing.T) {
-	s, c := serve(t, routestream.Config{Goodbye: func(context.Context, string) error { return errors.New("no store") }})
+	s, c := serve(t, routestream.Config{Deregister: func(context.Context, string) error { return errors.New("no store") }})
 	f := follow(t, c, "g", nil)
 	f.welcome()
-	f.say(&pb.FollowRequest{Message: &pb.FollowRequest_Goodbye{Goodbye: &pb.FollowGoodbye{}}})
+	f.say(&pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Goodbye{Goodbye: &pb.RouteGoodbye{}}})
 	if err := f.ended(); status.Code(err) != codes.Unavailable {
 		t.Errorf("got %v", err)
 	}
@@ -271,11 +271,11 @@ func TestASilentGatewayStaysKnownAndItsSilenceGrowsUntilItIsHeard(t *testing.T) 
 	f := follow(t, c, "g", nil)
 	f.welcome()
 	at.add(time.Hour)
-	if g := s.States()[0]; !g.Connected || g.Silent != time.Hour {
+	if g := s.States()[0]; !g.Connected || g.SinceLastSeen != time.Hour {
 		t.Errorf("silent: %+v", g)
 	}
-	f.say(&pb.FollowRequest{Message: &pb.FollowRequest_Beat{Beat: &pb.FollowBeat{}}})
-	gatewaytest.Await(t, s, "g was heard", func(m map[string]routing.GatewayState) bool { return m["g"].Silent == 0 })
+	f.say(&pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Heartbeat{Heartbeat: &pb.Heartbeat{}}})
+	gatewaytest.Await(t, s, "g was heard", func(m map[string]routing.GatewayState) bool { return m["g"].SinceLastSeen == 0 })
 }
 
 func TestTheHostsThatPollAGatewayAreKnownByItsBeats(t *testing.T) {
@@ -283,8 +283,8 @@ func TestTheHostsThatPollAGatewayAreKnownByItsBeats(t *testing.T) {
 	f := follow(t, c, "g", nil)
 	f.welcome()
 	for _, hosts := range [][]string{{"a", "b"}, {"b"}, nil} {
-		f.say(&pb.FollowRequest{Message: &pb.FollowRequest_Beat{Beat: &pb.FollowBeat{Hosts: hosts}}})
-		gatewaytest.Await(t, s, "its hosts are known", func(m map[string]routing.GatewayState) bool { return slices.Equal(m["g"].Polled, hosts) })
+		f.say(&pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Heartbeat{Heartbeat: &pb.Heartbeat{Hosts: hosts}}})
+		gatewaytest.Await(t, s, "its hosts are known", func(m map[string]routing.GatewayState) bool { return slices.Equal(m["g"].ConnectedHosts, hosts) })
 	}
 }
 
@@ -295,11 +295,11 @@ func TestWhatWaitsAtAGatewayIsKnownByItsBeatsAndWakesNobody(t *testing.T) {
 	gatewaytest.Await(t, s, "it is known", func(m map[string]routing.GatewayState) bool { return m["g"].Connected })
 	changed := s.Changed()
 	for _, n := range []int32{3, 5, 0} {
-		b := &pb.FollowBeat{}
+		b := &pb.Heartbeat{}
 		if n > 0 {
 			b.Waiting = []*pb.WaitingRequests{{Service: "a", Requests: n}}
 		}
-		f.say(&pb.FollowRequest{Message: &pb.FollowRequest_Beat{Beat: b}})
+		f.say(&pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Heartbeat{Heartbeat: b}})
 		known := func() bool { return s.States()[0].Waiting["a"] == int(n) } // which nothing signals
 		for end := time.Now().Add(20 * time.Second); !known(); time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
@@ -315,11 +315,11 @@ func TestWhatWaitsAtAGatewayIsKnownByItsBeatsAndWakesNobody(t *testing.T) {
 }
 
 func TestABeatComesWhereNothingElseDoes(t *testing.T) {
-	_, c := serve(t, routestream.Config{Beat: 10 * time.Millisecond})
+	_, c := serve(t, routestream.Config{HeartbeatInterval: 10 * time.Millisecond})
 	f := follow(t, c, "g", nil)
 	f.welcome()
 	for range 3 {
-		if m, err := f.Recv(); err != nil || m.GetBeat() == nil {
+		if m, err := f.Recv(); err != nil || m.GetHeartbeat() == nil {
 			t.Fatalf("got %v, %v", m, err)
 		}
 	}
@@ -332,7 +332,7 @@ func TestWhatWasSentIsKnownBeforeItIsAcknowledged(t *testing.T) {
 	f := follow(t, c, "g", nil)
 	f.welcome()
 	f.delta()
-	if g := s.States()[0]; g.Sent != one.Version || !g.Serves.Zero() {
+	if g := s.States()[0]; g.Sent != one.Version || !g.Serving.IsZero() {
 		t.Errorf("state: %+v", g)
 	}
 }
@@ -348,10 +348,10 @@ func TestAnAcknowledgementWakesWhoWaits(t *testing.T) {
 	f.ack(one)
 	select {
 	case <-changed:
-	case <-time.After(gatewaytest.Patience):
+	case <-time.After(gatewaytest.Timeout):
 		t.Fatal("nobody was woken")
 	}
-	if g := s.States()[0]; g.Serves != one.Version || g.Keeps != one.Version || g.Epoch != leader || g.ServesDigest != one.Digest.String() {
+	if g := s.States()[0]; g.Serving != one.Version || g.Persisted != one.Version || g.Epoch != leader || g.ServingDigest != one.Digest.String() {
 		t.Errorf("state: %+v", g)
 	}
 }

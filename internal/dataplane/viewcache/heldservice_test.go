@@ -40,11 +40,11 @@ func (p *plane) view(in, out int) *view.Service {
 }
 
 // told takes one view after the other, each as the change from the one before.
-func told(t *testing.T, h *HeldService, now time.Duration, views ...*view.Service) *HeldService {
+func told(t *testing.T, h *Entry, now time.Duration, views ...*view.Service) *Entry {
 	t.Helper()
 	for _, s := range views {
 		var err error
-		if h, err = h.Take(viewdiff.NewChange(h.Told(), s), now); err != nil {
+		if h, err = h.Apply(viewdiff.NewChange(h.Received(), s), now); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -54,29 +54,29 @@ func told(t *testing.T, h *HeldService, now time.Duration, views ...*view.Servic
 func TestAnEmptyViewEmptiesNothingWithoutThePlanesWord(t *testing.T) {
 	p := newPlane("i", 1)
 	h := told(t, nil, 0, p.view(4, 0), p.view(0, 0))
-	if n := h.Serving().InRotation(); n != 4 || h.Objection() == "" {
-		t.Errorf("%d in rotation, objection %q", n, h.Objection())
+	if n := h.Serving().InRotation(); n != 4 || h.NackReason() == "" {
+		t.Errorf("%d in rotation, objection %q", n, h.NackReason())
 	}
-	if h.Serving().Version != h.Told().Version {
-		t.Errorf("it serves under %s what it was told under %s", h.Serving().Version, h.Told().Version)
+	if h.Serving().Version != h.Received().Version {
+		t.Errorf("it serves under %s what it was told under %s", h.Serving().Version, h.Received().Version)
 	}
 	for name, say := range map[string]func(*view.Service){"deleted": func(s *view.Service) { s.Deleted = true }, "scaled to zero": func(s *view.Service) { s.Empty = true }} {
 		s := p.view(0, 0)
 		say(s)
-		if h := told(t, h, 0, s); h.Serving().InRotation() != 0 || h.Objection() != "" {
-			t.Errorf("%s: %d in rotation, objection %q", name, h.Serving().InRotation(), h.Objection())
+		if h := told(t, h, 0, s); h.Serving().InRotation() != 0 || h.NackReason() != "" {
+			t.Errorf("%s: %d in rotation, objection %q", name, h.Serving().InRotation(), h.NackReason())
 		}
 	}
-	if h := told(t, h, 0, p.view(3, 0)); h.Serving().InRotation() != 3 || h.Objection() != "" {
-		t.Errorf("a full view after it: %d in rotation, objection %q", h.Serving().InRotation(), h.Objection())
+	if h := told(t, h, 0, p.view(3, 0)); h.Serving().InRotation() != 3 || h.NackReason() != "" {
+		t.Errorf("a full view after it: %d in rotation, objection %q", h.Serving().InRotation(), h.NackReason())
 	}
 }
 
 func TestHealthTakesAtMostHalfWithinTenMinutes(t *testing.T) {
 	p := newPlane("i", 1)
 	h := told(t, nil, 0, p.view(100, 0), p.view(10, 90))
-	if n := h.Serving().InRotation(); n != 50 || !strings.Contains(h.Objection(), "40 of these stay") {
-		t.Errorf("90 of 100 at once: %d in rotation, objection %q", n, h.Objection())
+	if n := h.Serving().InRotation(); n != 50 || !strings.Contains(h.NackReason(), "40 of these stay") {
+		t.Errorf("90 of 100 at once: %d in rotation, objection %q", n, h.NackReason())
 	}
 	h = told(t, nil, 0, p.view(100, 0))
 	for i := 1; i <= 10; i++ {
@@ -90,24 +90,24 @@ func TestHealthTakesAtMostHalfWithinTenMinutes(t *testing.T) {
 		t.Errorf("within ten minutes: %d in rotation", n)
 	}
 	h = told(t, h, 11*time.Minute, p.view(30, 70))
-	if n := h.Serving().InRotation(); n != 30 || h.Objection() != "" {
-		t.Errorf("50 were held for ten minutes, 30 are told: %d in rotation, objection %q", n, h.Objection())
+	if n := h.Serving().InRotation(); n != 30 || h.NackReason() != "" {
+		t.Errorf("50 were held for ten minutes, 30 are told: %d in rotation, objection %q", n, h.NackReason())
 	}
 	h = told(t, h, 12*time.Minute, p.view(100, 0))
-	if n := h.Serving().InRotation(); n != 100 || h.Objection() != "" {
-		t.Errorf("all are back: %d in rotation, objection %q", n, h.Objection())
+	if n := h.Serving().InRotation(); n != 100 || h.NackReason() != "" {
+		t.Errorf("all are back: %d in rotation, objection %q", n, h.NackReason())
 	}
 }
 
 func TestWhatIsGoneWithAnExplanationLeavesAtOnceAndCountsNoMore(t *testing.T) {
 	p := newPlane("i", 1)
 	h := told(t, nil, 0, p.view(100, 0), p.view(10, 0))
-	if n := h.Serving().InRotation(); n != 10 || h.Objection() != "" {
-		t.Fatalf("90 of 100 ended: %d in rotation, objection %q", n, h.Objection())
+	if n := h.Serving().InRotation(); n != 10 || h.NackReason() != "" {
+		t.Fatalf("90 of 100 ended: %d in rotation, objection %q", n, h.NackReason())
 	}
 	h = told(t, h, time.Second, p.view(5, 5))
-	if n := h.Serving().InRotation(); n != 5 || h.Objection() != "" {
-		t.Errorf("half of the rest is out: %d in rotation, objection %q", n, h.Objection())
+	if n := h.Serving().InRotation(); n != 5 || h.NackReason() != "" {
+		t.Errorf("half of the rest is out: %d in rotation, objection %q", n, h.NackReason())
 	}
 	h = told(t, h, time.Second, p.view(2, 8))
 	if n := h.Serving().InRotation(); n != 5 {
@@ -118,16 +118,16 @@ func TestWhatIsGoneWithAnExplanationLeavesAtOnceAndCountsNoMore(t *testing.T) {
 func TestAnotherIncarnationExplainsNothingByAbsence(t *testing.T) {
 	p, other := newPlane("i", 7), newPlane("j", 1)
 	h := told(t, nil, 0, p.view(10, 0), other.view(2, 0))
-	if n := h.Serving().InRotation(); n != 5 || h.Told().Version.Incarnation != "j" {
-		t.Fatalf("a restored store knows 2 of 10: %d in rotation under %s", n, h.Told().Version)
+	if n := h.Serving().InRotation(); n != 5 || h.Received().Version.Incarnation != "j" {
+		t.Fatalf("a restored store knows 2 of 10: %d in rotation under %s", n, h.Received().Version)
 	}
 	h = told(t, h, time.Second, other.view(3, 0))
 	if n := h.Serving().InRotation(); n != 5 {
 		t.Errorf("its next view knows 3: %d in rotation", n)
 	}
 	h = told(t, h, time.Second, other.view(10, 0))
-	if n := h.Serving().InRotation(); n != 10 || h.Objection() != "" {
-		t.Errorf("it knows all again: %d in rotation, objection %q", n, h.Objection())
+	if n := h.Serving().InRotation(); n != 10 || h.NackReason() != "" {
+		t.Errorf("it knows all again: %d in rotation, objection %q", n, h.NackReason())
 	}
 }
 
@@ -136,23 +136,23 @@ func TestAnIncarnationThatWasLeftIsFollowedAgainOnlyUnderALeaderThatTookOfficeSi
 	var m fence.Marks
 	for _, e := range []view.Epoch{{Incarnation: "i", Number: 6, Nonce: "n"}, old, {Incarnation: "j", Number: 1, Nonce: "n"}} {
 		var err error
-		if m, _, err = m.Heed(e, true); err != nil {
+		if m, _, err = m.ObserveEpoch(e, true); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, stale := range []view.Epoch{old, {Incarnation: "i", Number: 6, Nonce: "n"}, {Incarnation: "i", Number: 7, Nonce: "another"}} {
-		if after, _, err := m.Heed(stale, true); err == nil || after.Last() != m.Last() {
+		if after, _, err := m.ObserveEpoch(stale, true); err == nil || after.Last() != m.Last() {
 			t.Errorf("the epoch %s is followed again", stale)
 		}
 	}
-	if _, _, err := m.Heed(old, true); !errors.Is(err, fence.ErrLeft) || !strings.Contains(err.Error(), "start its control anew") {
+	if _, _, err := m.ObserveEpoch(old, true); !errors.Is(err, fence.ErrFormerIncarnation) || !strings.Contains(err.Error(), "start its control anew") {
 		t.Errorf("the refusal does not say the way out: %v", err)
 	}
-	after, foreign, err := m.Heed(view.Epoch{Incarnation: "i", Number: 8, Nonce: "n"}, true)
+	after, foreign, err := m.ObserveEpoch(view.Epoch{Incarnation: "i", Number: 8, Nonce: "n"}, true)
 	if err != nil || !foreign || after.Last().Number != 8 {
 		t.Errorf("one that took office since: %v, reported: %v", err, foreign)
 	}
-	if _, _, err := after.Heed(view.Epoch{Incarnation: "j", Number: 1, Nonce: "n"}, true); !errors.Is(err, fence.ErrLeft) {
+	if _, _, err := after.ObserveEpoch(view.Epoch{Incarnation: "j", Number: 1, Nonce: "n"}, true); !errors.Is(err, fence.ErrFormerIncarnation) {
 		t.Errorf("and the other one is left: %v", err)
 	}
 }
@@ -161,20 +161,20 @@ func TestAServicesVersionNeverFallsWithinAnIncarnation(t *testing.T) {
 	p, other := newPlane("i", 7), newPlane("j", 1)
 	old := p.view(1, 0)
 	h := told(t, nil, 0, old, p.view(3, 0))
-	if _, err := h.Take(viewdiff.NewChange(nil, old), 0); !errors.Is(err, fence.ErrOlderVersion) {
+	if _, err := h.Apply(viewdiff.NewChange(nil, old), 0); !errors.Is(err, fence.ErrOlderVersion) {
 		t.Errorf("a replay: %v", err)
 	}
 	h = told(t, h, 0, other.view(3, 0))
-	if _, err := h.Take(viewdiff.NewChange(nil, old), 0); !errors.Is(err, fence.ErrOlderVersion) {
+	if _, err := h.Apply(viewdiff.NewChange(nil, old), 0); !errors.Is(err, fence.ErrOlderVersion) {
 		t.Errorf("a replay after another incarnation: %v", err)
 	}
-	c := viewdiff.NewChange(h.Told(), other.view(4, 0))
+	c := viewdiff.NewChange(h.Received(), other.view(4, 0))
 	c.Digest[0]++
-	if next, err := h.Take(c, 0); !errors.Is(err, viewdiff.ErrDigest) || next != h {
+	if next, err := h.Apply(c, 0); !errors.Is(err, viewdiff.ErrDigest) || next != h {
 		t.Errorf("a wrong digest: %v", err)
 	}
 	c.Epoch.Number++
-	if _, err := h.Take(c, 0); !errors.Is(err, viewdiff.ErrMalformed) {
+	if _, err := h.Apply(c, 0); !errors.Is(err, viewdiff.ErrMalformed) {
 		t.Errorf("a version of another epoch than its own: %v", err)
 	}
 }
@@ -187,7 +187,7 @@ func TestAnotherRegionsViewIsNotTaken(t *testing.T) {
 	}
 	h := told(t, nil, 0, p.view(3, 0), in("eu", p.view(3, 0))) // a region may get a name
 	for name, s := range map[string]*view.Service{"of the same incarnation": in("us", p.view(9, 0)), "of its own": in("us", other.view(9, 0)), "without a name": other.view(9, 0)} {
-		if next, err := h.Take(viewdiff.NewChange(nil, s), 0); !errors.Is(err, fence.ErrOtherRegion) || next != h {
+		if next, err := h.Apply(viewdiff.NewChange(nil, s), 0); !errors.Is(err, fence.ErrOtherRegion) || next != h {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -198,7 +198,7 @@ func TestAnotherRegionsViewIsNotTaken(t *testing.T) {
 }
 
 // restarted is what a client holds that wrote h down and was started anew.
-func restarted(t interface{ Fatal(...any) }, h *HeldService, now time.Duration) *HeldService {
+func restarted(t interface{ Fatal(...any) }, h *Entry, now time.Duration) *Entry {
 	b, err := json.Marshal(h.Snapshot())
 	if err != nil {
 		t.Fatal(err)
@@ -212,9 +212,9 @@ func restarted(t interface{ Fatal(...any) }, h *HeldService, now time.Duration) 
 
 func TestNeitherARestartNorAnEmptyViewLetsHealthTakeMore(t *testing.T) {
 	p := newPlane("i", 1)
-	for name, between := range map[string]func(*HeldService) *HeldService{
-		"a restart":     func(h *HeldService) *HeldService { return restarted(t, h, 0) },
-		"an empty view": func(h *HeldService) *HeldService { return told(t, h, 0, p.view(0, 0)) },
+	for name, between := range map[string]func(*Entry) *Entry{
+		"a restart":     func(h *Entry) *Entry { return restarted(t, h, 0) },
+		"an empty view": func(h *Entry) *Entry { return told(t, h, 0, p.view(0, 0)) },
 	} {
 		h := told(t, nil, 0, p.view(100, 0), p.view(10, 90))
 		for i := range 5 {
@@ -231,7 +231,7 @@ func TestWhatWasHeldIsRestoredWithWhatWasKept(t *testing.T) {
 	p := newPlane("i", 1)
 	h := told(t, nil, 0, p.view(10, 0), p.view(1, 9))
 	r := restarted(t, h, 0)
-	if viewdiff.DigestOf(r.Serving()) != viewdiff.DigestOf(h.Serving()) || viewdiff.DigestOf(r.Told()) != viewdiff.DigestOf(h.Told()) || r.Objection() != h.Objection() {
+	if viewdiff.DigestOf(r.Serving()) != viewdiff.DigestOf(h.Serving()) || viewdiff.DigestOf(r.Received()) != viewdiff.DigestOf(h.Received()) || r.NackReason() != h.NackReason() {
 		t.Errorf("restored %+v, held %+v", r.Serving(), h.Serving())
 	}
 	if r = told(t, r, time.Hour, p.view(0, 10)); r.Serving().InRotation() != 3 {
@@ -243,7 +243,7 @@ func TestWhatWasHeldIsRestoredWithWhatWasKept(t *testing.T) {
 func TestAClientsGuardsHoldForAnyPlane(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newPlane("i", 1)
-		var h *HeldService
+		var h *Entry
 		now := time.Duration(0)
 		for range rapid.IntRange(1, 12).Draw(t, "views") {
 			now += time.Duration(rapid.IntRange(0, 400).Draw(t, "seconds")) * time.Second
@@ -254,25 +254,25 @@ func TestAClientsGuardsHoldForAnyPlane(t *testing.T) {
 			if h != nil && rapid.IntRange(0, 3).Draw(t, "restart") == 0 {
 				h = restarted(t, h, now)
 			}
-			was := h.Serving()
-			next, err := h.Take(viewdiff.NewChange(h.Told(), s), now)
+			old := h.Serving()
+			next, err := h.Apply(viewdiff.NewChange(h.Received(), s), now)
 			if err != nil {
 				t.Fatal(err)
 			}
 			gone := 0
-			for _, e := range endpointsOf(was) {
-				if _, listed := next.Serving().Endpoint(e.ID); e.In() && !listed {
+			for _, e := range endpointsOf(old) {
+				if _, listed := next.Serving().Endpoint(e.ID); e.InRotation() && !listed {
 					gone++
 				}
 			}
-			if floor := (was.InRotation() - gone) / 2; len(s.Endpoints) > 0 && next.Serving().InRotation() < floor {
-				t.Fatalf("%d were in rotation, %d ended, and %d are left", was.InRotation(), gone, next.Serving().InRotation())
+			if floor := (old.InRotation() - gone) / 2; len(s.Endpoints) > 0 && next.Serving().InRotation() < floor {
+				t.Fatalf("%d were in rotation, %d ended, and %d are left", old.InRotation(), gone, next.Serving().InRotation())
 			}
-			if len(s.Endpoints) == 0 && next.Serving().InRotation() != was.InRotation() {
-				t.Fatalf("an empty view left %d of %d", next.Serving().InRotation(), was.InRotation())
+			if len(s.Endpoints) == 0 && next.Serving().InRotation() != old.InRotation() {
+				t.Fatalf("an empty view left %d of %d", next.Serving().InRotation(), old.InRotation())
 			}
-			if (next.Objection() == "") != (viewdiff.DigestOf(next.Serving()) == viewdiff.DigestOf(next.Told())) {
-				t.Fatalf("the objection is %q", next.Objection())
+			if (next.NackReason() == "") != (viewdiff.DigestOf(next.Serving()) == viewdiff.DigestOf(next.Received())) {
+				t.Fatalf("the objection is %q", next.NackReason())
 			}
 			h = next
 		}
@@ -293,12 +293,12 @@ func TestOfAServiceWhatIsAcknowledgedIsWhatWasToldAndTheNextChangeAppliesToIt(t 
 	if h.Serving().InRotation() == sent.InRotation() {
 		t.Fatal("nothing is kept")
 	}
-	if h.Told().Version != sent.Version || viewdiff.DigestOf(h.Told()) != viewdiff.DigestOf(sent) {
-		t.Errorf("acknowledged is %s %s, the plane sent %s %s", h.Told().Version, viewdiff.DigestOf(h.Told()), sent.Version, viewdiff.DigestOf(sent))
+	if h.Received().Version != sent.Version || viewdiff.DigestOf(h.Received()) != viewdiff.DigestOf(sent) {
+		t.Errorf("acknowledged is %s %s, the plane sent %s %s", h.Received().Version, viewdiff.DigestOf(h.Received()), sent.Version, viewdiff.DigestOf(sent))
 	}
 	next := p.view(11, 89)
-	h, err := h.Take(viewdiff.NewChange(sent, next), time.Second)
-	if err != nil || viewdiff.DigestOf(h.Told()) != viewdiff.DigestOf(next) {
+	h, err := h.Apply(viewdiff.NewChange(sent, next), time.Second)
+	if err != nil || viewdiff.DigestOf(h.Received()) != viewdiff.DigestOf(next) {
 		t.Errorf("the next change: %v", err)
 	}
 }

@@ -29,64 +29,60 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Config says whose views to hold, where, and from whom. Name, Folder and
-// at least one of Controls are required.
+// Config configures a Client. Name, Dir and Servers are required.
 type Config struct {
-	// Name that the subscriber is known by; its credentials must say the same.
+	// Name is the subscriber's name, which must match its certificate.
 	Name string
 	// Session identifies this process; empty means a random one.
 	Session string
-	// Library and version of the subscriber, shown by the plane.
+	// Library is the client software and version, for status output.
 	Library string
-	// Folder that the views are kept in, a file each. Nobody else may write there.
-	Folder string
-	// Controls are the addresses to subscribe at, tried in turn.
-	Controls []string
-	// Relays says whether the relays that the plane names are subscribed at too.
-	Relays Relays
+	// Dir is the cache directory, with one file per view. No other process may write to it.
+	Dir string
+	// Servers lists the control-plane addresses, which are tried in turn.
+	Servers []string
+	// Relays controls the use of relays that the control plane advertises.
+	Relays RelayPolicy
 	// Leader, if set, returns the address of the control-plane leader while the application is
 	// connected to it, and otherwise "". The subscription then moves from a relay to that address.
 	Leader func() string
-	// Passer passes views on; nil for everyone but a relay.
-	Passer Passer
-	// Dial has the credentials for them.
+	// Forwarder is set only by relays.
+	Forwarder Forwarder
+	// Dial must include transport credentials.
 	Dial []grpc.DialOption
-	// Authenticated says whether the control at the other end proved that it
-	// is of the plane; nil asks that the transport is private and has integrity.
+	// Authenticated reports whether the server is trusted. The default is reconnect.IsSecure.
 	Authenticated func(*peer.Peer) bool
-	// Calls are how many were made since the start, how many of them failed at an
-	// instance, and how many had nowhere to go; nil is not known. It says what
-	// became of them while no plane was heard.
+	// Calls, if set, returns cumulative call counts, from which the impact of an outage is reported on
+	// reconnection.
 	Calls func() (all, failed, unroutable uint64)
-	// Jitter returns a number in [0,1); nil means a random one.
+	// Jitter returns a number in [0,1). The default is random.
 	Jitter func() float64
 	// Clock must be monotonic; nil means time.Now.
 	Clock func() time.Time
 	// Log may be nil.
 	Log *slog.Logger
 
-	// NameFunc that is known only later; nil is Name.
+	// NameFunc, if set, overrides Name on each connection.
 	NameFunc func() string
-	// OnConnect runs on the connection to a control that has welcomed this
-	// subscriber, until its stream ends; nil is nothing.
+	// OnConnect, if set, runs once a server accepts the stream. It must return when its context is
+	// done.
 	OnConnect func(context.Context, grpc.ClientConnInterface)
-	// Connect to a control, and say when it has taken the connection; nil dials by
-	// Dial.
-	Connect func(address string, taken func()) (Conn, error)
-	// MaxBackoff bounds the back-off between two connections; zero means backoffCap.
+	// Connect, if set, replaces the default dialer. It calls onAccept once the transport is connected.
+	Connect func(address string, onAccept func()) (Conn, error)
+	// MaxBackoff caps the reconnect backoff. The default is 1s.
 	MaxBackoff time.Duration
-	// OnEvent is told of what happens; nil tells nobody.
+	// OnEvent, if set, is called with each event.
 	OnEvent func(Event)
 }
 
-// Client holds the views of the services that are wanted: in memory, on disk,
-// and up to date. Read [viewcache.HeldService] for what it takes and what not.
+// Client keeps the views of subscribed services up to date in memory and on disk. See
+// [viewcache.Entry] for the safeguards on updates.
 type Client struct {
-	cfg   Config
-	began time.Time
-	dirty chan struct{} // something is to be kept
-	edit  chan struct{} // what is wanted changed
-	ack   chan struct{} // something is to be acknowledged
+	cfg       Config
+	startedAt time.Time
+	dirty     chan struct{} // requests a write to disk
+	edit      chan struct{} // signaled when subscriptions change
+	ack       chan struct{} // requests an acknowledgement
 
 	// Panics records the panics recovered in the client and its callbacks.
 	Panics panics.Recorder
@@ -94,63 +90,62 @@ type Client struct {
 	servers serverList
 	conn    connection
 	running atomic.Bool
-	lock    folderLock // the keeper's own
+	lock    dirLock // used only by the flush goroutine
 
 	// Watch carries the guarded views. A view is acknowledged once all consumers have processed it.
 	// Views cached on disk appear after Load or LoadAll.
 	Watch    viewwatch.Watch
 	delivery sync.Mutex // orders updates to Watch; taken before mu
 
-	mu        sync.Mutex
-	wanted    map[string]bool // nil: nobody said yet
-	held      map[string]*holding
-	marks     upstreamMarks
-	keptMarks int             // of marks, how many heeds are on disk
-	heeds     int             // how often marks changed
-	gone      map[string]bool // :: service → its file is to be removed
-	keepErr   error
-	refusals  uint64 // views that were not taken
-	changed   notify.Broadcast
-	notes     []string
+	mu                sync.Mutex
+	desired           map[string]bool // nil until subscriptions are first set
+	entries           map[string]*serviceEntry
+	marks             upstreamMarks
+	persistedMarksGen int             // the marksGen that is on disk
+	marksGen          int             // incremented when marks changes
+	pendingDelete     map[string]bool // services whose files must be deleted
+	persistErr        error
+	rejectedViews     uint64
+	changed           notify.Broadcast
+	warnings          []string
 }
 
-// holding is what is held of one service.
-type holding struct {
-	asleep   *dormant // on disk, and not yet asked for: all below are nil; see wakeLocked
-	held     *viewcache.HeldService
-	kept     *viewcache.HeldService // on disk
-	applied  *viewcache.HeldService // who listens was told
-	acked    *viewcache.HeldService // on the present stream
-	fromDisk *viewcache.HeldService
-	refused  string // why the plane does not give its view
-	crowded  bool   // it is refused for want of room alone
+// serviceEntry tracks the delivery, acknowledgement and persistence of one service's view.
+type serviceEntry struct {
+	undecoded     *lazyView // if set, the entries below are nil; see decodeLocked
+	current       *viewcache.Entry
+	persisted     *viewcache.Entry
+	applied       *viewcache.Entry // processed by all consumers
+	acked         *viewcache.Entry // on the current stream
+	fromDisk      *viewcache.Entry
+	rejectReason  string // set if the server rejected the subscription
+	limitExceeded bool   // the rejection was caused by a capacity limit
 }
 
-// Open looks at what is on disk; nothing is dialled before Run. Files are
-// checked whole, and views worked out of them when they are asked for. A file that
-// cannot be read is set aside and said in Status: the error is about cfg alone.
+// Open loads the cache without connecting. Checksums are verified immediately, and views are decoded
+// on first use. It fails only if cfg is invalid. Corrupt files are renamed and reported in Status.
 func Open(cfg Config) (*Client, error) {
-	if cfg.Name == "" || cfg.Folder == "" || len(cfg.Controls) == 0 {
-		return nil, errors.New("cannot open views: a name, a folder and an address of a control are needed")
+	if cfg.Name == "" || cfg.Dir == "" || len(cfg.Servers) == 0 {
+		return nil, errors.New("cannot open the view client: Name, Dir and Servers are required")
 	}
-	cfg.fill()
+	cfg.setDefaults()
 	h := &Client{
-		cfg: cfg, began: cfg.Clock(), dirty: make(chan struct{}, 1), edit: make(chan struct{}, 1), ack: make(chan struct{}, 1),
-		held: map[string]*holding{}, gone: map[string]bool{},
+		cfg: cfg, startedAt: cfg.Clock(), dirty: make(chan struct{}, 1), edit: make(chan struct{}, 1), ack: make(chan struct{}, 1),
+		entries: map[string]*serviceEntry{}, pendingDelete: map[string]bool{},
 	}
 	h.servers = serverList{cfg: &h.cfg, dirty: h.dirty, failed: map[string]bool{}}
 	h.conn = connection{cfg: &h.cfg, changed: &h.changed}
-	if err := os.MkdirAll(cfg.Folder, 0o700); err != nil {
-		h.noteLocked("cannot make the folder of the views: " + err.Error())
+	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
+		h.warnLocked("cannot create the view cache directory: " + err.Error())
 	}
 	h.load()
 	return h, nil
 }
 
-func (c *Config) fill() {
+func (c *Config) setDefaults() {
 	c.Session = cmp.Or(c.Session, rand.Text())
-	if c.Passer != nil {
-		c.OnConnect = c.Passer.Beside
+	if c.Forwarder != nil {
+		c.OnConnect = c.Forwarder.OnConnect
 	}
 	if c.Authenticated == nil {
 		c.Authenticated = reconnect.IsSecure
@@ -173,37 +168,35 @@ func (c *Config) fill() {
 	}
 }
 
-// View to pick a service's instances by; nil where none is held. It never waits
-// for the plane.
+// View returns the cached view to route by, or nil. It never waits for the control plane.
 func (h *Client) View(service string) *view.Service {
-	_, held := h.newest(service)
-	return held.Serving()
+	_, cached := h.newest(service)
+	return cached.Serving()
 }
 
-// Has says whether something is held of a service.
+// Has reports whether the service has a cached view.
 func (h *Client) Has(service string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	x := h.held[service]
-	return x != nil && !x.bare()
+	x := h.entries[service]
+	return x != nil && !x.empty()
 }
 
-// bare says that nothing is held.
-func (x *holding) bare() bool { return x.held == nil && x.asleep == nil }
+func (x *serviceEntry) empty() bool { return x.current == nil && x.undecoded == nil }
 
-// Want says which services' views are to be held; those of others are dropped,
-// from disk too. Until it was called, what is on disk is held.
-func (h *Client) Want(services []string) {
+// SetSubscriptions replaces the subscriptions and deletes all other views from memory and disk. Until
+// it is called, all persisted views are retained.
+func (h *Client) SetSubscriptions(services []string) {
 	var dropped []string
 	defer func() { h.Load(dropped...) }() // after unlocking
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	wanted := make(map[string]bool, len(services))
+	desired := make(map[string]bool, len(services))
 	for _, s := range services {
-		wanted[s] = true
+		desired[s] = true
 	}
-	for s := range h.held {
-		if !wanted[s] {
+	for s := range h.entries {
+		if !desired[s] {
 			dropped = append(dropped, s)
 			h.dropLocked(s)
 		}
@@ -211,15 +204,15 @@ func (h *Client) Want(services []string) {
 	h.addLocked(services)
 }
 
-// Add has more services' views held.
-func (h *Client) Add(services ...string) {
+// Subscribe adds subscriptions.
+func (h *Client) Subscribe(services ...string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.addLocked(services)
 }
 
-// Drop has services' views held no more; they are removed from disk too.
-func (h *Client) Drop(services ...string) {
+// Unsubscribe removes subscriptions and deletes their views from memory and disk.
+func (h *Client) Unsubscribe(services ...string) {
 	defer h.Load(services...) // after unlocking
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -230,13 +223,12 @@ func (h *Client) Drop(services ...string) {
 	notify.Signal(h.dirty)
 }
 
-// DropBare drops those of the services of which there is no view, and returns
-// them.
-func (h *Client) DropBare(services ...string) (dropped []string) {
+// UnsubscribeUnresolved unsubscribes from the given services that have no view, and returns them.
+func (h *Client) UnsubscribeUnresolved(services ...string) (dropped []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range services {
-		if x := h.held[s]; x == nil || x.bare() {
+		if x := h.entries[s]; x == nil || x.empty() {
 			h.dropLocked(s)
 			dropped = append(dropped, s)
 		}
@@ -247,13 +239,13 @@ func (h *Client) DropBare(services ...string) (dropped []string) {
 }
 
 func (h *Client) addLocked(services []string) {
-	if h.wanted == nil {
-		h.wanted = make(map[string]bool, len(services))
+	if h.desired == nil {
+		h.desired = make(map[string]bool, len(services))
 	}
 	for _, s := range services {
-		if h.wanted[s] = true; h.held[s] == nil {
-			h.held[s] = &holding{}
-			delete(h.gone, s)
+		if h.desired[s] = true; h.entries[s] == nil {
+			h.entries[s] = &serviceEntry{}
+			delete(h.pendingDelete, s)
 		}
 	}
 	notify.Signal(h.edit)
@@ -261,9 +253,9 @@ func (h *Client) addLocked(services []string) {
 }
 
 func (h *Client) dropLocked(service string) {
-	if delete(h.wanted, service); h.held[service] != nil {
-		delete(h.held, service)
-		h.gone[service] = true
+	if delete(h.desired, service); h.entries[service] != nil {
+		delete(h.entries, service)
+		h.pendingDelete[service] = true
 	}
 }
 
@@ -281,7 +273,7 @@ func (h *Client) OnChange(f func(*view.Service)) (cancel func()) {
 // LoadAll calls Load for every cached service.
 func (h *Client) LoadAll() {
 	h.mu.Lock()
-	services := slices.Sorted(maps.Keys(h.held))
+	services := slices.Sorted(maps.Keys(h.entries))
 	h.mu.Unlock()
 	h.Load(services...)
 }
@@ -296,110 +288,108 @@ func (h *Client) Load(services ...string) {
 func (h *Client) deliver(service string, kind viewdiff.ChangeKind) {
 	h.delivery.Lock()
 	defer h.delivery.Unlock()
-	x, held := h.newest(service)
-	if held == nil {
+	x, cached := h.newest(service)
+	if cached == nil {
 		h.Watch.Forget(service)
 		return
 	}
 	// A slow consumer delays neither persistence nor callers that wait for a first view.
 	notify.Signal(h.dirty)
 	defer h.changed.Notify()
-	h.Watch.Deliver(held.Serving(), kind, func() {
+	h.Watch.Deliver(cached.Serving(), kind, func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		x.applied = held
+		x.applied = cached
 		h.changed.Notify()
 		notify.Signal(h.ack)
 	})
 }
 
 // newest returns a service's cache entry and its current view, decoding it on first use.
-func (h *Client) newest(service string) (*holding, *viewcache.HeldService) {
+func (h *Client) newest(service string) (*serviceEntry, *viewcache.Entry) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	x := h.held[service]
+	x := h.entries[service]
 	if x == nil {
 		return nil, nil
 	}
-	h.wakeLocked(service, x)
-	return x, x.held
+	h.decodeLocked(service, x)
+	return x, x.current
 }
 
-// Run subscribes and keeps what comes, until ctx ends. It cannot be called twice
-// at a time.
+// Run receives and persists views until ctx is done. Calls must not overlap.
 func (h *Client) Run(ctx context.Context) error {
 	if !h.running.CompareAndSwap(false, true) {
-		return errors.New("cannot run views twice")
+		return errors.New("the view client is already running")
 	}
-	keeping, stop := context.WithCancel(context.WithoutCancel(ctx))
-	var keeper sync.WaitGroup
-	defer func() { // where what was handed to us panics too: it is called again then
+	flushCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
+	var flusher sync.WaitGroup
+	defer func() { // deferred so that Run can be restarted after a callback panics
 		stop()
-		keeper.Wait()
+		flusher.Wait()
 		h.lock.release()
 		h.running.Store(false)
 	}()
-	keeper.Go(func() {
-		h.Panics.Restart(keeping, "keeping views", func() { cachefile.FlushLoop(keeping, h.dirty, h.keep) })
+	flusher.Go(func() {
+		h.Panics.Restart(flushCtx, "persisting views", func() { cachefile.FlushLoop(flushCtx, h.dirty, h.persist) })
 	})
-	l := reconnect.Loop{Addresses: h.servers.addresses, Jitter: h.cfg.Jitter, MaxBackoff: h.cfg.MaxBackoff, Session: h.caught, OnDisconnect: h.left, Spread: h.servers.spread}
+	l := reconnect.Loop{Addresses: h.servers.addresses, Jitter: h.cfg.Jitter, MaxBackoff: h.cfg.MaxBackoff, Session: h.safeSession, OnDisconnect: h.onDisconnect, Spread: h.servers.spread}
 	l.Run(ctx)
 	return nil
 }
 
-// heed checks the epoch that a leader shows, and keeps it.
-func (h *Client) heed(e view.Epoch, region string, authenticated bool) error {
+// observeEpoch checks the server's epoch against the fence and records it.
+func (h *Client) observeEpoch(e view.Epoch, region string, authenticated bool) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	marks, foreign, err := h.marks.Heed(e, authenticated)
+	marks, foreign, err := h.marks.ObserveEpoch(e, authenticated)
 	if err != nil {
 		return err
 	}
 	if foreign {
-		h.noteLocked("views of another incarnation of the plane are followed: " + e.String())
+		h.warnLocked("the control plane has a new store incarnation: epoch " + e.String())
 	}
 	if h.marks.Last() != e {
-		h.heeds++
+		h.marksGen++
 		notify.Signal(h.dirty)
 	}
 	h.marks = upstreamMarks{marks, region}
 	return nil
 }
 
-// take puts a change into force. Of a service that is wanted no more nothing
-// is taken.
-func (h *Client) take(c viewdiff.Change) error {
-	told, err := h.hold(c)
-	if told == nil {
+// apply caches a change and delivers the new view. It ignores services that are no longer subscribed.
+func (h *Client) apply(c viewdiff.Change) error {
+	received, err := h.updateCache(c)
+	if received == nil {
 		return err
 	}
-	if h.cfg.Passer != nil {
-		h.cfg.Passer.Told(told, c)
+	if h.cfg.Forwarder != nil {
+		h.cfg.Forwarder.OnView(received, c)
 	}
-	h.deliver(c.Service, c.Nature)
+	h.deliver(c.Service, c.Kind)
 	return nil
 }
 
-// hold is the view as it was told; nil where nothing was taken.
-func (h *Client) hold(c viewdiff.Change) (told *view.Service, err error) {
+// updateCache applies c and returns the received view, or nil if c was not applied.
+func (h *Client) updateCache(c viewdiff.Change) (received *view.Service, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	x := h.held[c.Service]
+	x := h.entries[c.Service]
 	if x == nil {
 		return nil, nil
 	}
-	h.wakeLocked(c.Service, x)
-	next, err := x.held.Take(c, h.cfg.Clock().Sub(h.began))
+	h.decodeLocked(c.Service, x)
+	next, err := x.current.Apply(c, h.cfg.Clock().Sub(h.startedAt))
 	if err != nil {
-		h.refusals++
-		h.cfg.OnEvent(Event{Kind: ViewRefused, Service: c.Service, Version: c.To, Why: err.Error()})
+		h.rejectedViews++
+		h.cfg.OnEvent(Event{Kind: ViewRejected, Service: c.Service, Version: c.To, Reason: err.Error()})
 		return nil, err
 	}
-	h.cfg.OnEvent(Event{Kind: ViewTaken, Service: c.Service, Version: c.To})
-	if text := next.Objection(); text != "" && text != x.held.Objection() {
-		h.noteLocked("the view of " + c.Service + " is not picked by as it was sent: " + text)
-		h.cfg.OnEvent(Event{Kind: ViewGuarded, Service: c.Service, Version: c.To, Why: text})
+	h.cfg.OnEvent(Event{Kind: ViewApplied, Service: c.Service, Version: c.To})
+	if text := next.NackReason(); text != "" && text != x.current.NackReason() {
+		h.warnLocked("the view of " + c.Service + " was only partially applied: " + text)
+		h.cfg.OnEvent(Event{Kind: ViewGuarded, Service: c.Service, Version: c.To, Reason: text})
 	}
-	x.held, x.refused, x.crowded = next, "", false
-	return next.Told(), nil
+	x.current, x.rejectReason, x.limitExceeded = next, "", false
+	return next.Received(), nil
 }

@@ -74,9 +74,9 @@ func seen(e view.Epoch, service string, counter uint64, in, out int) *view.Servi
 	return s
 }
 
-func viewsConfig(folder string, controls ...string) viewclient.Config {
+func viewsConfig(dir string, controls ...string) viewclient.Config {
 	return viewclient.Config{
-		Name: "g", Folder: folder, Controls: controls,
+		Name: "g", Dir: dir, Servers: controls,
 		Dial: []grpc.DialOption{
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithPerRPCCredentials(named("g")),
@@ -125,7 +125,7 @@ func untilViews(t *testing.T, h *viewclient.Client, want ...string) {
 			if s != nil {
 				text += fmt.Sprintf(" %d/%d %d of %d %s", v.Version.Epoch, v.Version.Counter, s.InRotation(), len(s.Endpoints), v.Source)
 			}
-			if v.Keeps == v.Version && s != nil {
+			if v.PersistedVersion == v.Version && s != nil {
 				text += " kept"
 			}
 			got = append(got, text)
@@ -142,27 +142,27 @@ func untilViews(t *testing.T, h *viewclient.Client, want ...string) {
 }
 
 func TestTheViewsOfWhatIsWantedAreHeldKeptAndAcknowledged(t *testing.T) {
-	folder := t.TempDir()
+	dir := t.TempDir()
 	p := publishing(t, "", leader)
 	p.Views.Publish(seen(leader, "a", 1, 3, 0), viewdiff.Adds)
 	p.Views.Publish(seen(leader, "b", 2, 1, 0), viewdiff.Adds)
-	h := openViews(t, viewsConfig(folder, p.address))
+	h := openViews(t, viewsConfig(dir, p.address))
 	runViews(t, h)
-	h.Want([]string{"a", "c"})
+	h.SetSubscriptions([]string{"a", "c"})
 	untilViews(t, h, "a 1/1 3 of 3 stream kept", "c")
 	p.Views.Publish(seen(leader, "a", 3, 2, 1), viewdiff.Withdraws)
 	p.Views.Publish(seen(leader, "c", 4, 1, 0), viewdiff.Adds)
 	untilViews(t, h, "a 1/3 2 of 3 stream kept", "c 1/4 1 of 1 stream kept")
-	h.Want([]string{"b", "c"})
+	h.SetSubscriptions([]string{"b", "c"})
 	untilViews(t, h, "b 1/2 1 of 1 stream kept", "c 1/4 1 of 1 stream kept")
 	deadline := time.Now().Add(patience)
-	for _, err := os.Stat(filepath.Join(folder, "a.view")); !os.IsNotExist(err); _, err = os.Stat(filepath.Join(folder, "a.view")) {
+	for _, err := os.Stat(filepath.Join(dir, "a.view")); !os.IsNotExist(err); _, err = os.Stat(filepath.Join(dir, "a.view")) {
 		if time.Now().After(deadline) {
 			t.Fatalf("the file of what is wanted no more: %v", err)
 		}
 		time.Sleep(time.Millisecond)
 	}
-	if len(p.Inspector.Holders("a")) != 0 {
+	if len(p.Inspector.ServiceSubscribers("a")) != 0 {
 		t.Error("what is wanted no more is subscribed to")
 	}
 }
@@ -171,22 +171,22 @@ func TestAViewIsAcknowledgedOnlyOnceWhoPicksByItWasTold(t *testing.T) {
 	p := publishing(t, "", leader)
 	p.Views.Publish(seen(leader, "a", 1, 3, 0), viewdiff.Adds)
 	h := openViews(t, viewsConfig(t.TempDir(), p.address))
-	told, goOn := make(chan uint64), make(chan struct{})
+	received, goOn := make(chan uint64), make(chan struct{})
 	defer h.OnChange(func(s *view.Service) {
-		told <- s.Version.Counter
+		received <- s.Version.Counter
 		<-goOn
 	})()
 	runViews(t, h)
-	h.Want([]string{"a"})
-	if n := <-told; n != 1 {
+	h.SetSubscriptions([]string{"a"})
+	if n := <-received; n != 1 {
 		t.Fatalf("told of %d", n)
 	}
-	if got := p.Inspector.Holders("a"); len(got) != 1 || !got[0].Version.Zero() {
+	if got := p.Inspector.ServiceSubscribers("a"); len(got) != 1 || !got[0].Version.IsZero() {
 		t.Errorf("while it is told: %+v", got)
 	}
 	goOn <- struct{}{}
 	deadline := time.Now().Add(patience)
-	for got := p.Inspector.Holders("a"); len(got) != 1 || !got[0].Current; got = p.Inspector.Holders("a") {
+	for got := p.Inspector.ServiceSubscribers("a"); len(got) != 1 || !got[0].Current; got = p.Inspector.ServiceSubscribers("a") {
 		if time.Now().After(deadline) {
 			t.Fatalf("never acknowledged: %+v", got)
 		}
@@ -195,17 +195,17 @@ func TestAViewIsAcknowledgedOnlyOnceWhoPicksByItWasTold(t *testing.T) {
 }
 
 func TestViewsAreHeldFromDiskBeforeAnyConnection(t *testing.T) {
-	folder := t.TempDir()
+	dir := t.TempDir()
 	p := publishing(t, "", leader)
 	p.Views.Publish(seen(leader, "a", 1, 2, 1), viewdiff.Adds)
-	h := openViews(t, viewsConfig(folder, p.address))
+	h := openViews(t, viewsConfig(dir, p.address))
 	stop := runViews(t, h)
-	h.Want([]string{"a"})
+	h.SetSubscriptions([]string{"a"})
 	untilViews(t, h, "a 1/1 2 of 3 stream kept")
 	stop()
 	p.stop()
 
-	h = openViews(t, viewsConfig(folder, p.address))
+	h = openViews(t, viewsConfig(dir, p.address))
 	untilViews(t, h, "a 1/1 2 of 3 disk kept")
 	var got []string
 	defer h.OnChange(func(s *view.Service) { got = append(got, s.Version.String()) })()
@@ -213,7 +213,7 @@ func TestViewsAreHeldFromDiskBeforeAnyConnection(t *testing.T) {
 		t.Errorf("who listens is told %v", got)
 	}
 	runViews(t, h)
-	h.Want([]string{"a"})
+	h.SetSubscriptions([]string{"a"})
 
 	next := view.Epoch{Incarnation: "i", Number: 2, Nonce: "m"}
 	q := publishing(t, p.address, next)
@@ -222,13 +222,13 @@ func TestViewsAreHeldFromDiskBeforeAnyConnection(t *testing.T) {
 }
 
 func TestALeaderThatWasSucceededIsNotFollowedAfterARestartEither(t *testing.T) {
-	folder := t.TempDir()
+	dir := t.TempDir()
 	next := view.Epoch{Incarnation: "i", Number: 2, Nonce: "m"}
 	p := publishing(t, "", next)
 	p.Views.Publish(seen(next, "a", 1, 3, 0), viewdiff.Adds)
-	h := openViews(t, viewsConfig(folder, p.address))
+	h := openViews(t, viewsConfig(dir, p.address))
 	stop := runViews(t, h)
-	h.Want([]string{"a"})
+	h.SetSubscriptions([]string{"a"})
 	untilViews(t, h, "a 2/1 3 of 3 stream kept")
 	stop()
 	p.stop()
@@ -236,32 +236,32 @@ func TestALeaderThatWasSucceededIsNotFollowedAfterARestartEither(t *testing.T) {
 	old := publishing(t, p.address, leader)
 	old.Views.Publish(seen(leader, "a", 9, 1, 0), viewdiff.Adds)
 	old.Views.Publish(seen(leader, "b", 10, 1, 0), viewdiff.Adds)
-	h = openViews(t, viewsConfig(folder, old.address))
+	h = openViews(t, viewsConfig(dir, old.address))
 	runViews(t, h)
-	h.Want([]string{"a", "b"})
+	h.SetSubscriptions([]string{"a", "b"})
 	deadline := time.NewTimer(patience)
 	defer deadline.Stop()
-	for changed := h.Changed(); !slices.ContainsFunc(h.Status().Notes, func(n string) bool { return strings.Contains(n, fence.ErrOlderEpoch.Error()) }); changed = h.Changed() {
+	for changed := h.Changed(); !slices.ContainsFunc(h.Status().Warnings, func(n string) bool { return strings.Contains(n, fence.ErrOlderEpoch.Error()) }); changed = h.Changed() {
 		select {
 		case <-changed:
 		case <-deadline.C:
-			t.Fatalf("it is not said: %q", h.Status().Notes)
+			t.Fatalf("it is not said: %q", h.Status().Warnings)
 		}
 	}
 	untilViews(t, h, "a 2/1 3 of 3 disk kept", "b")
 }
 
 func TestAViewsFileThatCannotBeReadIsSetAsideAndTheOthersAreHeld(t *testing.T) {
-	folder := t.TempDir()
+	dir := t.TempDir()
 	p := publishing(t, "", leader)
 	p.Views.Publish(seen(leader, "a", 1, 3, 0), viewdiff.Adds)
 	p.Views.Publish(seen(leader, "b/../c", 2, 1, 0), viewdiff.Adds)
-	h := openViews(t, viewsConfig(folder, p.address))
+	h := openViews(t, viewsConfig(dir, p.address))
 	stop := runViews(t, h)
-	h.Want([]string{"a", "b/../c"})
+	h.SetSubscriptions([]string{"a", "b/../c"})
 	untilViews(t, h, "a 1/1 3 of 3 stream kept", "b/../c 1/2 1 of 1 stream kept")
 	stop()
-	path := filepath.Join(folder, "a.view")
+	path := filepath.Join(dir, "a.view")
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -270,13 +270,13 @@ func TestAViewsFileThatCannotBeReadIsSetAsideAndTheOthersAreHeld(t *testing.T) {
 	if err := os.WriteFile(path, b, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h = openViews(t, viewsConfig(folder, p.address))
+	h = openViews(t, viewsConfig(dir, p.address))
 	untilViews(t, h, "b/../c 1/2 1 of 1 disk kept")
-	if notes := h.Status().Notes; len(notes) != 1 || !strings.Contains(notes[0], "set aside as a.view.unreadable-1") {
+	if notes := h.Status().Warnings; len(notes) != 1 || !strings.Contains(notes[0], "set aside as a.view.unreadable-1") {
 		t.Errorf("notes: %q", notes)
 	}
 	runViews(t, h)
-	h.Want([]string{"a", "b/../c"})
+	h.SetSubscriptions([]string{"a", "b/../c"})
 	untilViews(t, h, "a 1/1 3 of 3 stream kept", "b/../c 1/2 1 of 1 disk kept")
 }
 
@@ -286,7 +286,7 @@ func TestWhatDoesNotFitIsAskedForWholeOnTheSameStream(t *testing.T) {
 	p.Views.Publish(one, viewdiff.Adds)
 	h := openViews(t, viewsConfig(t.TempDir(), p.address))
 	runViews(t, h)
-	h.Want([]string{"a"})
+	h.SetSubscriptions([]string{"a"})
 	untilViews(t, h, "a 1/1 3 of 3 stream kept")
 	two := seen(leader, "a", 2, 4, 0)
 	one.Endpoints[0].Zone = "of a plane that changed what it had published"

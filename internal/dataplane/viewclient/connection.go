@@ -18,9 +18,9 @@ type connection struct {
 
 	mu        sync.Mutex
 	connected string    // the server's address; empty while disconnected
-	heard     time.Time // last contact with the control plane, directly or through a relay
-	away      logthrottle.Outage
-	lost      *lost         // nil unless an accepted stream has ended
+	lastSeen  time.Time // last contact with the control plane, directly or through a relay
+	outageLog logthrottle.Throttle
+	outage    *outageStart  // nil unless an accepted stream has ended
 	shed      time.Duration // as last announced by the server
 }
 
@@ -28,36 +28,36 @@ type connection struct {
 func (c *connection) status() Status {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s := Status{Connected: c.connected != "", Control: c.connected, Shed: c.shed}
-	if !c.heard.IsZero() {
-		s.Age = max(0, c.cfg.Clock().Sub(c.heard))
+	s := Status{Connected: c.connected != "", Server: c.connected, Shed: c.shed}
+	if !c.lastSeen.IsZero() {
+		s.Age = max(0, c.cfg.Clock().Sub(c.lastSeen))
 	}
 	return s
 }
 
-// lost is when a stream ended, and how many calls had been made.
-type lost struct {
+// outageStart records the time and call counts at a disconnection.
+type outageStart struct {
 	at                      time.Time
 	all, failed, unroutable uint64
 }
 
-// whileAway says what became of calls since the last stream ended; nil is not known.
-func (c *connection) whileAway() *pb.AwayReport {
+// outageReport returns the call counts since the last disconnection, or nil if they are unknown.
+func (c *connection) outageReport() *pb.OutageReport {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.lost == nil {
+	if c.outage == nil {
 		return nil
 	}
-	out := &pb.AwayReport{AwayMs: uint64(max(0, c.cfg.Clock().Sub(c.lost.at).Milliseconds()))}
+	out := &pb.OutageReport{DurationMs: uint64(max(0, c.cfg.Clock().Sub(c.outage.at).Milliseconds()))}
 	if c.cfg.Calls == nil {
 		return nil
 	}
 	all, failed, unroutable := c.cfg.Calls()
-	out.Calls, out.Failed, out.Unroutable = all-c.lost.all, failed-c.lost.failed, unroutable-c.lost.unroutable
+	out.Calls, out.Failed, out.Unroutable = all-c.outage.all, failed-c.outage.failed, unroutable-c.outage.unroutable
 	return out
 }
 
-func (c *connection) sheds(window time.Duration) {
+func (c *connection) setShedWindow(window time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.shed != window {
@@ -66,38 +66,38 @@ func (c *connection) sheds(window time.Duration) {
 	}
 }
 
-// hear notes that a control was heard, so long ago.
-func (c *connection) hear(ago time.Duration) {
+// markSeen records contact with the control plane. ago is nonzero if a relay reports stale views.
+func (c *connection) markSeen(ago time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.heard = c.cfg.Clock().Add(-max(0, ago))
+	c.lastSeen = c.cfg.Clock().Add(-max(0, ago))
 }
 
-func (c *connection) arrived(address string) {
+func (c *connection) onConnect(address string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.connected, c.lost = address, nil
-	c.cfg.OnEvent(Event{Kind: Connected, Plane: address})
-	c.cfg.Log.Info("views are followed", "control", address, "away", c.away.Back(c.cfg.Clock()).Round(time.Millisecond))
+	c.connected, c.outage = address, nil
+	c.cfg.OnEvent(Event{Kind: Connected, Server: address})
+	c.cfg.Log.Info("view stream connected", "server", address, "downtime", c.outageLog.Recovered(c.cfg.Clock()).Round(time.Millisecond))
 	c.changed.Notify()
 }
 
-func (c *connection) left(ctx context.Context, address string, err error) {
+func (c *connection) onDisconnect(ctx context.Context, address string, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.connected != "" {
 		c.connected = ""
-		c.lost = &lost{at: c.cfg.Clock()}
+		c.outage = &outageStart{at: c.cfg.Clock()}
 		if c.cfg.Calls != nil {
-			c.lost.all, c.lost.failed, c.lost.unroutable = c.cfg.Calls()
+			c.outage.all, c.outage.failed, c.outage.unroutable = c.cfg.Calls()
 		}
 		c.changed.Notify()
-		c.cfg.OnEvent(Event{Kind: Disconnected, Plane: address, Why: fmt.Sprint(err)})
+		c.cfg.OnEvent(Event{Kind: Disconnected, Server: address, Reason: fmt.Sprint(err)})
 	}
 	if ctx.Err() != nil {
 		return
 	}
-	if now := c.cfg.Clock(); c.away.Failed(now) {
-		c.cfg.Log.Info("views are not followed", "control", address, "error", err, "for", c.away.For(now).Round(time.Second))
+	if now := c.cfg.Clock(); c.outageLog.Failed(now) {
+		c.cfg.Log.Info("view stream is disconnected", "server", address, "error", err, "downtime", c.outageLog.Downtime(now).Round(time.Second))
 	}
 }

@@ -14,34 +14,34 @@ import (
 )
 
 func TestAStartWorksOutNoViewThatNobodyAskedFor(t *testing.T) {
-	folder := t.TempDir()
+	dir := t.TempDir()
 	services := []string{"a", "b"}
-	fillDisk(t, folder, services, 100)
-	h := openFilled(t, folder)
+	fillDisk(t, dir, services, 100)
+	h := openFilled(t, dir)
 	for _, s := range h.Status().Views {
-		if s.Source != cachefile.SourceDisk || s.Version.Zero() || s.Version != s.Keeps {
+		if s.Source != cachefile.SourceDisk || s.Version.IsZero() || s.Version != s.PersistedVersion {
 			t.Errorf("status of what is on disk: %+v", s)
 		}
 	}
-	if h.hello().HoldsNothing || h.held["a"].asleep == nil || h.held["b"].asleep == nil {
+	if h.hello().CacheEmpty || h.entries["a"].undecoded == nil || h.entries["b"].undecoded == nil {
 		t.Error("it was worked out before somebody asked")
 	}
 	if v := h.View("a"); v == nil || len(v.Endpoints) != 100 {
 		t.Errorf("the view of a is %+v", v)
 	}
-	if h.held["a"].asleep != nil || h.held["b"].asleep == nil {
+	if h.entries["a"].undecoded != nil || h.entries["b"].undecoded == nil {
 		t.Error("another view was worked out than the one asked for")
 	}
-	if s := h.Status().Views; s[0].Source != cachefile.SourceDisk || s[0].Version != s[0].Keeps {
+	if s := h.Status().Views; s[0].Source != cachefile.SourceDisk || s[0].Version != s[0].PersistedVersion {
 		t.Errorf("status once it is worked out: %+v", s[0])
 	}
 }
 
 // Its checksum agrees: a defect wrote it.
 func TestAViewWhoseEndpointsCannotBeReadIsSetAsideAndSaidWhenItIsAskedFor(t *testing.T) {
-	folder := t.TempDir()
-	fillDisk(t, folder, []string{"a", "b"}, 3)
-	path := filepath.Join(folder, "fairlead", "views", "a.view")
+	dir := t.TempDir()
+	fillDisk(t, dir, []string{"a", "b"}, 3)
+	path := filepath.Join(dir, "fairlead", "views", "a.view")
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -51,11 +51,11 @@ func TestAViewWhoseEndpointsCannotBeReadIsSetAsideAndSaidWhenItIsAskedFor(t *tes
 	if err := os.WriteFile(path, viewFile.Frame([]byte(body[:n+int(length)]+"\xff\xff")), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h := openFilled(t, folder)
+	h := openFilled(t, dir)
 	if v := h.View("a"); v != nil {
 		t.Errorf("it is picked by: %+v", v)
 	}
-	if notes := fmt.Sprint(h.Status().Notes); !strings.Contains(notes, "of a: cannot read the view") || !strings.Contains(notes, "set aside as a.view.unreadable-1") {
+	if notes := fmt.Sprint(h.Status().Warnings); !strings.Contains(notes, "of a: cannot read the view") || !strings.Contains(notes, "set aside as a.view.unreadable-1") {
 		t.Errorf("notes: %s", notes)
 	}
 	if h.View("b") == nil {
@@ -63,9 +63,9 @@ func TestAViewWhoseEndpointsCannotBeReadIsSetAsideAndSaidWhenItIsAskedFor(t *tes
 	}
 }
 
-func openFilled(t *testing.T, folder string) *Client {
+func openFilled(t *testing.T, dir string) *Client {
 	t.Helper()
-	h, err := Open(Config{Name: "bench", Folder: filepath.Join(folder, "fairlead", "views"), Controls: []string{"127.0.0.1:1"}})
+	h, err := Open(Config{Name: "bench", Dir: filepath.Join(dir, "fairlead", "views"), Servers: []string{"127.0.0.1:1"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,11 +75,11 @@ func openFilled(t *testing.T, folder string) *Client {
 // fillDisk leaves views as a resolver keeps them.
 func fillDisk(t testing.TB, dir string, services []string, endpoints int) {
 	t.Helper()
-	h, err := Open(Config{Name: "bench", Folder: filepath.Join(dir, "fairlead", "views"), Controls: []string{"127.0.0.1:1"}})
+	h, err := Open(Config{Name: "bench", Dir: filepath.Join(dir, "fairlead", "views"), Servers: []string{"127.0.0.1:1"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.Add(services...)
+	h.Subscribe(services...)
 	e := view.Epoch{Incarnation: "01JDXH3W8PZ6QK2M4N5R7S9TVW", Number: 1, Nonce: "n"}
 	for i, service := range services {
 		v := view.Service{Name: service, Epoch: e, Version: view.Version{Incarnation: e.Incarnation, Epoch: 1, Counter: uint64(i + 1)}}
@@ -89,7 +89,7 @@ func fillDisk(t testing.TB, dir string, services []string, endpoints int) {
 				Zone: fmt.Sprintf("zone-%d", k%3), Weight: 1000, Verdict: view.Eligible,
 			})
 		}
-		if err := h.take(viewdiff.NewChange(nil, &v)); err != nil {
+		if err := h.apply(viewdiff.NewChange(nil, &v)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -97,7 +97,7 @@ func fillDisk(t testing.TB, dir string, services []string, endpoints int) {
 		t.Fatal(err)
 	}
 	h.lock.release()
-	if files, err := os.ReadDir(h.cfg.Folder); err != nil || len(files) < len(services) {
+	if files, err := os.ReadDir(h.cfg.Dir); err != nil || len(files) < len(services) {
 		t.Fatalf("%d files are on disk: %v", len(files), err)
 	}
 }

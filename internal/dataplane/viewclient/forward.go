@@ -10,43 +10,42 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Passer is who passes views on: a relay. Its methods are called by one
-// goroutine at a time each; they do not wait.
-type Passer interface {
-	// Welcomed is called with the epoch of the views that follow.
-	Welcomed(e view.Epoch, region string)
-	// Told is called with each view as it was told, before it is acknowledged.
-	Told(v *view.Service, c viewdiff.Change)
-	// Heard is called with each message.
-	Heard(m *pb.SubscribeResponse)
-	// Ready is signalled when Next may have something.
+// Forwarder connects a relay to its upstream stream. No method is called concurrently with itself,
+// and only OnConnect may block.
+type Forwarder interface {
+	// OnWelcome is called with the epoch of subsequent views.
+	OnWelcome(e view.Epoch, region string)
+	// OnView is called with each view as received, before it is acknowledged.
+	OnView(v *view.Service, c viewdiff.Change)
+	// OnMessage is called with every message from the server.
+	OnMessage(m *pb.SubscribeResponse)
+	// Ready returns a channel that is signaled when Next may have a message.
 	Ready() <-chan struct{}
-	// Next is what is said next; nil is nothing. First says that the stream is new.
+	// Next returns the next message to send, or nil. first is true on a new stream.
 	Next(first bool) *pb.SubscribeRequest
-	// Beside is called on each connection to a control that has welcomed, and
-	// returns when ctx ends.
-	Beside(ctx context.Context, conn grpc.ClientConnInterface)
+	// OnConnect runs once a server accepts the stream, and must return when ctx is done.
+	OnConnect(ctx context.Context, conn grpc.ClientConnInterface)
 }
 
-// passing is a Passer that may be nil.
-type passing struct{ p Passer }
+// optionalForwarder wraps a Forwarder that may be nil.
+type optionalForwarder struct{ p Forwarder }
 
-func (x passing) next(first bool) *pb.SubscribeRequest {
+func (x optionalForwarder) next(first bool) *pb.SubscribeRequest {
 	if x.p == nil {
 		return nil
 	}
 	return x.p.Next(first)
 }
 
-func (x passing) ready() <-chan struct{} {
+func (x optionalForwarder) ready() <-chan struct{} {
 	if x.p == nil {
 		return nil
 	}
 	return x.p.Ready()
 }
 
-func (x passing) heard(m *pb.SubscribeResponse) {
+func (x optionalForwarder) onMessage(m *pb.SubscribeResponse) {
 	if x.p != nil {
-		x.p.Heard(m)
+		x.p.OnMessage(m)
 	}
 }

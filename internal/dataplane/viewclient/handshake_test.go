@@ -24,7 +24,7 @@ import (
 func identified(t *testing.T) (control, caller credentials.TransportCredentials) {
 	t.Helper()
 	dir := t.TempDir()
-	a, err := identity.OpenAuthority(filepath.Join(dir, "authority"), identity.AuthorityOptions{})
+	a, err := identity.OpenCA(filepath.Join(dir, "authority"), identity.CAOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -91,7 +91,7 @@ func TestInAStormOfReconnectionsOverTLSWhoWaitsToBeGreetedDoesNotDialAgain(t *te
 	dir := t.TempDir()
 	for i := range n {
 		h, err := viewclient.Open(viewclient.Config{
-			Name: "x", Folder: filepath.Join(dir, fmt.Sprint(i)), Controls: []string{address}, Dial: []grpc.DialOption{grpc.WithTransportCredentials(caller)},
+			Name: "x", Dir: filepath.Join(dir, fmt.Sprint(i)), Servers: []string{address}, Dial: []grpc.DialOption{grpc.WithTransportCredentials(caller)},
 		})
 		if err != nil {
 			t.Fatal(err)

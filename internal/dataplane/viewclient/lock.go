@@ -9,37 +9,36 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// folderLock has one process at a time write a folder. It is taken when something
-// is first written, and given up when its holder ends, however that ends. Reading
-// needs none: files are replaced whole.
-type folderLock struct{ file *os.File }
+// dirLock gives one process write access to a directory. It is acquired on the first write and
+// released even if the process crashes. Readers need no lock, because files are replaced atomically.
+type dirLock struct{ file *os.File }
 
 const lockName = "lock"
 
-// errShared is no reason to stop: what is held is in memory.
-var errShared = errors.New("another process keeps views there: give each process a folder of its own")
+// errDirInUse is not fatal: views are still cached in memory.
+var errDirInUse = errors.New("the directory is locked by another process; give each process its own")
 
-func (l *folderLock) take(folder string) error {
+func (l *dirLock) acquire(dir string) error {
 	if l.file != nil {
 		return nil
 	}
-	f, err := os.OpenFile(filepath.Join(folder, lockName), os.O_RDWR|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(filepath.Join(dir, lockName), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return fmt.Errorf("cannot keep views: %w", err)
+		return fmt.Errorf("cannot persist views: %w", err)
 	}
 	if err := fsutil.TryLock(f); err != nil {
 		if errors.Is(err, fsutil.ErrLocked) {
-			err = errShared
+			err = errDirInUse
 		}
-		return fmt.Errorf("cannot keep views in %s: %w", folder, errors.Join(err, f.Close()))
+		return fmt.Errorf("cannot persist views in %s: %w", dir, errors.Join(err, f.Close()))
 	}
 	l.file = f
 	return nil
 }
 
-func (l *folderLock) release() {
+func (l *dirLock) release() {
 	if l.file != nil {
-		_ = l.file.Close() // its lock goes with it
+		_ = l.file.Close() // closing releases the lock
 		l.file = nil
 	}
 }

@@ -22,13 +22,13 @@ import (
 const (
 	viewSuffix = ".view"
 	marksName  = "marks"
-	doorsName  = "relays"
+	relaysName = "relays"
 )
 
 var (
-	doorsFile = cachefile.Format{Magic: "fairlead-doors", Description: "the relays", Version: 1}
-	marksFile = cachefile.Format{Magic: "fairlead-marks", Description: "the marks", Version: 2}
-	viewFile  = cachefile.Format{
+	relaysFile = cachefile.Format{Magic: "fairlead-relays", Description: "the relay list", Version: 1}
+	marksFile  = cachefile.Format{Magic: "fairlead-marks", Description: "the epoch high-water marks", Version: 2}
+	viewFile   = cachefile.Format{
 		Magic: "fairlead-view", Description: "the view", Version: 3, Marshal: marshalView, Unmarshal: unmarshalView,
 	}
 )
@@ -44,45 +44,45 @@ func viewPath(dir, service string) string {
 	return filepath.Join(dir, url.PathEscape(service)+viewSuffix)
 }
 
-// load reads all that is on disk.
+// load reads all cache files.
 func (h *Client) load() {
-	entries, err := os.ReadDir(h.cfg.Folder)
+	entries, err := os.ReadDir(h.cfg.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		h.noteLocked("cannot read the folder of the views: " + err.Error())
+		h.warnLocked("cannot read the view cache directory: " + err.Error())
 	}
 	var services []string
 	for _, e := range entries {
-		name, is := strings.CutSuffix(e.Name(), viewSuffix)
-		if service, err := url.PathUnescape(name); is && err == nil {
+		name, ok := strings.CutSuffix(e.Name(), viewSuffix)
+		if service, err := url.PathUnescape(name); ok && err == nil {
 			services = append(services, service)
 		}
 	}
-	for i, f := range readViews(h.cfg.Folder, services) {
-		h.loaded(services[i], f)
+	for i, f := range readViews(h.cfg.Dir, services) {
+		h.addLoaded(services[i], f)
 	}
-	got := marksFile.Load(filepath.Join(h.cfg.Folder, marksName), &h.marks)
-	notes := append(got.Warnings, doorsFile.Load(filepath.Join(h.cfg.Folder, doorsName), &h.servers.doors).Warnings...)
+	got := marksFile.Load(filepath.Join(h.cfg.Dir, marksName), &h.marks)
+	notes := append(got.Warnings, relaysFile.Load(filepath.Join(h.cfg.Dir, relaysName), &h.servers.announced).Warnings...)
 	for _, n := range notes {
-		h.noteLocked(n)
+		h.warnLocked(n)
 	}
-	h.servers.keptDoors = h.servers.doors
+	h.servers.persisted = h.servers.announced
 }
 
-// onDisk is what the file of a view says.
-type onDisk struct {
+// loadedView is the result of reading one view file.
+type loadedView struct {
 	cachefile.LoadResult
-	dormant
+	lazyView
 }
 
 // readViews reads cache files in parallel.
-func readViews(dir string, services []string) []onDisk {
-	out := make([]onDisk, len(services))
+func readViews(dir string, services []string) []loadedView {
+	out := make([]loadedView, len(services))
 	var next atomic.Int64
 	var readers sync.WaitGroup
 	for range min(runtime.GOMAXPROCS(0), len(services)) {
 		readers.Go(func() {
 			for i := next.Add(1) - 1; i < int64(len(services)); i = next.Add(1) - 1 {
-				out[i].LoadResult = viewFile.Load(viewPath(dir, services[i]), &out[i].dormant)
+				out[i].LoadResult = viewFile.Load(viewPath(dir, services[i]), &out[i].lazyView)
 			}
 		})
 	}
@@ -90,120 +90,120 @@ func readViews(dir string, services []string) []onDisk {
 	return out
 }
 
-func (h *Client) loaded(service string, f onDisk) {
+func (h *Client) addLoaded(service string, f loadedView) {
 	for _, n := range f.Warnings {
-		h.noteLocked("of " + service + ": " + n)
+		h.warnLocked("service " + service + ": " + n)
 	}
 	if !f.Found {
 		return
 	}
-	if f.Told.Name != service || f.Told.Version.Zero() {
-		h.noteLocked(cachefile.MoveCorrupt(viewPath(h.cfg.Folder, service), fmt.Errorf("the view of %q is in the file of %q", f.Told.Name, service)))
+	if f.Received.Name != service || f.Received.Version.IsZero() {
+		h.warnLocked(cachefile.MoveCorrupt(viewPath(h.cfg.Dir, service), fmt.Errorf("found the view of %q in the cache file for %q", f.Received.Name, service)))
 		return
 	}
-	h.held[service] = &holding{asleep: &f.dormant}
-	if f.ModTime.After(h.conn.heard) {
-		h.conn.heard = f.ModTime
+	h.entries[service] = &serviceEntry{undecoded: &f.lazyView}
+	if f.ModTime.After(h.conn.lastSeen) {
+		h.conn.lastSeen = f.ModTime
 	}
 }
 
-// wakeLocked has a view that is on disk held, if that was still to be done.
-func (h *Client) wakeLocked(service string, x *holding) {
-	d := x.asleep
+// decodeLocked decodes a persisted view on first use.
+func (h *Client) decodeLocked(service string, x *serviceEntry) {
+	d := x.undecoded
 	if d == nil {
 		return
 	}
-	x.asleep = nil
-	if err := d.wake(); err != nil {
-		h.noteLocked("of " + service + ": " + cachefile.MoveCorrupt(viewPath(h.cfg.Folder, service), fmt.Errorf("cannot read the view: %w", err)))
+	x.undecoded = nil
+	if err := d.decode(); err != nil {
+		h.warnLocked("service " + service + ": " + cachefile.MoveCorrupt(viewPath(h.cfg.Dir, service), fmt.Errorf("cannot read the view: %w", err)))
 		return
 	}
-	x.held = viewcache.RestoreService(d.ServiceSnapshot, 0) // it is held since the start of this process
-	x.kept, x.fromDisk = x.held, x.held
+	x.current = viewcache.RestoreService(d.ServiceSnapshot, 0) // 0 is the client's start time
+	x.persisted, x.fromDisk = x.current, x.current
 }
 
-// keep writes every file that is not as what is held.
-func (h *Client) keep() bool {
+// persist writes all pending changes and reports whether it succeeded.
+func (h *Client) persist() bool {
 	err := h.write()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if err != nil && (h.keepErr == nil || h.keepErr.Error() != err.Error()) {
-		h.noteLocked(err.Error())
+	if err != nil && (h.persistErr == nil || h.persistErr.Error() != err.Error()) {
+		h.warnLocked(err.Error())
 	}
-	h.keepErr = err
+	h.persistErr = err
 	h.changed.Notify()
 	return err == nil
 }
 
 func (h *Client) write() error {
-	if err := h.lock.take(h.cfg.Folder); err != nil {
+	if err := h.lock.acquire(h.cfg.Dir); err != nil {
 		return err
 	}
 	var errs []error
-	for service, held := range h.unkept() {
-		err := viewFile.Save(viewPath(h.cfg.Folder, service), held.Snapshot())
+	for service, cached := range h.unpersisted() {
+		err := viewFile.Save(viewPath(h.cfg.Dir, service), cached.Snapshot())
 		if err == nil {
-			h.keptView(service, held)
+			h.markPersisted(service, cached)
 		}
 		errs = append(errs, err)
 	}
-	errs = append(errs, h.keepMarks(), h.servers.keepDoors(), h.removeGone())
+	errs = append(errs, h.persistMarks(), h.servers.persist(), h.deleteDropped())
 	return errors.Join(errs...)
 }
 
-func (h *Client) unkept() map[string]*viewcache.HeldService {
+func (h *Client) unpersisted() map[string]*viewcache.Entry {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	out := map[string]*viewcache.HeldService{} // :: service → what is to be written
-	for service, x := range h.held {
-		if x.held != nil && x.held != x.kept {
-			out[service] = x.held
+	out := map[string]*viewcache.Entry{} // keyed by service
+	for service, x := range h.entries {
+		if x.current != nil && x.current != x.persisted {
+			out[service] = x.current
 		}
 	}
 	return out
 }
 
-func (h *Client) keptView(service string, held *viewcache.HeldService) {
+func (h *Client) markPersisted(service string, cached *viewcache.Entry) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if x := h.held[service]; x != nil {
-		x.kept = held
+	if x := h.entries[service]; x != nil {
+		x.persisted = cached
 	} else {
-		h.gone[service] = true // it is wanted no more, and was written meanwhile
+		h.pendingDelete[service] = true // unsubscribed during the write
 	}
 }
 
-func (h *Client) keepMarks() error {
+func (h *Client) persistMarks() error {
 	h.mu.Lock()
-	marks, heeds, kept := h.marks, h.heeds, h.keptMarks
+	marks, gen, persisted := h.marks, h.marksGen, h.persistedMarksGen
 	h.mu.Unlock()
-	if heeds == kept {
+	if gen == persisted {
 		return nil
 	}
-	err := marksFile.Save(filepath.Join(h.cfg.Folder, marksName), marks)
+	err := marksFile.Save(filepath.Join(h.cfg.Dir, marksName), marks)
 	if err == nil {
 		h.mu.Lock()
-		h.keptMarks = heeds
+		h.persistedMarksGen = gen
 		h.mu.Unlock()
 	}
 	return err
 }
 
-func (h *Client) removeGone() error {
+func (h *Client) deleteDropped() error {
 	h.mu.Lock()
-	services := slices.Collect(maps.Keys(h.gone))
+	services := slices.Collect(maps.Keys(h.pendingDelete))
 	h.mu.Unlock()
 	var errs []error
 	for _, s := range services {
-		if err := os.Remove(viewPath(h.cfg.Folder, s)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Remove(viewPath(h.cfg.Dir, s)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			errs = append(errs, fmt.Errorf("cannot remove the view of %s: %w", s, err))
 			continue
 		}
 		h.mu.Lock()
-		if x := h.held[s]; x != nil {
-			x.kept = nil // it is wanted again, and was removed just now
+		if x := h.entries[s]; x != nil {
+			x.persisted = nil // resubscribed during the removal, so rewrite the file
 		}
-		delete(h.gone, s)
+		delete(h.pendingDelete, s)
 		h.mu.Unlock()
 	}
 	return errors.Join(errs...)

@@ -12,37 +12,37 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
-// Relays says whether the relays that the plane names are subscribed at.
-type Relays int
+// RelayPolicy determines when a client connects to relays.
+type RelayPolicy int
 
 const (
-	// RelaysNever: at controls only.
-	RelaysNever Relays = iota
-	// RelaysFirst: at relays, and at a control where none can be reached.
+	// RelaysNever connects only to the control plane.
+	RelaysNever RelayPolicy = iota
+	// RelaysFirst prefers relays and falls back to the control plane.
 	RelaysFirst
-	// RelaysLast: at a relay where no control can be reached.
+	// RelaysLast prefers the control plane and falls back to relays.
 	RelaysLast
 )
 
-// doors are where one may subscribe beside Controls.
-type doors struct {
+// relayList holds the relay addresses and reconnect jitter that the server announced.
+type relayList struct {
 	Relays []string      `json:"relays,omitempty"`
 	Spread time.Duration `json:"spread,omitempty"`
 }
 
 const (
-	mostRelays    = 1000
-	longestSpread = time.Minute
+	maxRelays = 1000
+	maxSpread = time.Minute
 )
 
 // serverList chooses the servers to connect to, and persists the relays that they announce.
 type serverList struct {
 	cfg   *Config
-	dirty chan struct{} // requests a call to keepDoors
+	dirty chan struct{} // requests a call to persist
 
-	mu               sync.Mutex
-	doors, keptDoors doors
-	failed           map[string]bool // addresses that have failed since the last connection
+	mu                   sync.Mutex
+	announced, persisted relayList
+	failed               map[string]bool // addresses that have failed since the last connection
 }
 
 // record notes whether a connection attempt to address was accepted.
@@ -58,36 +58,36 @@ func (l *serverList) record(address string, accepted bool) {
 func (l *serverList) relaysFailed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	untried := slices.ContainsFunc(l.doors.Relays, func(relay string) bool { return !l.failed[relay] })
-	return l.cfg.Relays == RelaysNever || len(l.doors.Relays) > 0 && !untried
+	untried := slices.ContainsFunc(l.announced.Relays, func(relay string) bool { return !l.failed[relay] })
+	return l.cfg.Relays == RelaysNever || len(l.announced.Relays) > 0 && !untried
 }
 
-// toldOf keeps where one may subscribe; none says nothing.
-func (l *serverList) toldOf(p *pb.Doors) {
+// update records the announced relays and jitter. p may be nil.
+func (l *serverList) update(p *pb.AdmissionParams) {
 	if p == nil {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.doors.Spread = min(max(0, p.GetSpread().AsDuration()), longestSpread)
-	l.relaysLocked(p.GetRelays())
+	l.announced.Spread = min(max(0, p.GetSpread().AsDuration()), maxSpread)
+	l.setRelaysLocked(p.GetRelays())
 }
 
-func (l *serverList) relaysLocked(relays []string) {
-	if relays = relays[:min(len(relays), mostRelays)]; len(relays) > 0 {
-		l.doors.Relays = slices.Clone(relays)
+func (l *serverList) setRelaysLocked(relays []string) {
+	if relays = relays[:min(len(relays), maxRelays)]; len(relays) > 0 {
+		l.announced.Relays = slices.Clone(relays)
 	}
 	notify.Signal(l.dirty)
 }
 
-// sentAway is the refusal that the plane says, and keeps where to go instead.
-func (l *serverList) sentAway(p *pb.FollowRefusal) error {
+// handleRejection records any alternative servers and returns the rejection as an error.
+func (l *serverList) handleRejection(p *pb.StreamRejection) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.relaysLocked(p.GetOthers())
+	l.setRelaysLocked(p.GetAlternatives())
 	r := reconnect.Rejection{Reason: p.GetReason(), Leader: p.GetLeader(), RetryAfter: min(max(0, p.GetRetry().AsDuration()), reconnect.MaxRetryAfter)}
 	if l.cfg.Relays != RelaysNever {
-		r.Alternatives = p.GetOthers()
+		r.Alternatives = p.GetAlternatives()
 	}
 	return r
 }
@@ -98,7 +98,7 @@ func (l *serverList) redirectToLeader(address string) error {
 		return nil
 	}
 	l.mu.Lock()
-	isRelay := slices.Contains(l.doors.Relays, address)
+	isRelay := slices.Contains(l.announced.Relays, address)
 	l.mu.Unlock()
 	if !isRelay {
 		return nil
@@ -109,52 +109,52 @@ func (l *serverList) redirectToLeader(address string) error {
 	return nil
 }
 
-// addresses to subscribe at, in order. Relays are ordered by a hash of this
-// subscriber and each of them, so that subscribers are shared out among them.
+// addresses returns the servers in order of preference. Rendezvous hashing spreads subscribers across
+// the relays.
 func (l *serverList) addresses() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	relays := l.orderedLocked()
 	switch l.cfg.Relays {
 	case RelaysFirst:
-		return append(relays, l.cfg.Controls...)
+		return append(relays, l.cfg.Servers...)
 	case RelaysLast:
-		return append(slices.Clone(l.cfg.Controls), relays...)
+		return append(slices.Clone(l.cfg.Servers), relays...)
 	}
-	return l.cfg.Controls
+	return l.cfg.Servers
 }
 
 func (l *serverList) orderedLocked() []string {
 	weight := func(relay string) uint64 {
 		x := fnv.New64a()
-		_, _ = x.Write([]byte(l.cfg.Name + "\x00" + l.cfg.Session + "\x00" + relay)) // it never fails
+		_, _ = x.Write([]byte(l.cfg.Name + "\x00" + l.cfg.Session + "\x00" + relay)) // hash writes cannot fail
 		n := x.Sum64()
 		n ^= n >> 33
 		n *= 0xff51afd7ed558ccd
 		return n ^ n>>33
 	}
-	out := slices.Clone(l.doors.Relays)
+	out := slices.Clone(l.announced.Relays)
 	slices.SortFunc(out, func(a, b string) int { return cmp.Compare(weight(a), weight(b)) })
-	return slices.DeleteFunc(out, func(a string) bool { return slices.Contains(l.cfg.Controls, a) })
+	return slices.DeleteFunc(out, func(a string) bool { return slices.Contains(l.cfg.Servers, a) })
 }
 
 func (l *serverList) spread() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.doors.Spread
+	return l.announced.Spread
 }
 
-func (l *serverList) keepDoors() error {
+func (l *serverList) persist() error {
 	l.mu.Lock()
-	now, kept := l.doors, l.keptDoors
+	now, persisted := l.announced, l.persisted
 	l.mu.Unlock()
-	if now.Spread == kept.Spread && slices.Equal(now.Relays, kept.Relays) {
+	if now.Spread == persisted.Spread && slices.Equal(now.Relays, persisted.Relays) {
 		return nil
 	}
-	err := doorsFile.Save(l.cfg.Folder+"/"+doorsName, now)
+	err := relaysFile.Save(l.cfg.Dir+"/"+relaysName, now)
 	if err == nil {
 		l.mu.Lock()
-		l.keptDoors = now
+		l.persisted = now
 		l.mu.Unlock()
 	}
 	return err

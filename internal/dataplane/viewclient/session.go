@@ -24,47 +24,45 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// longestBeat is how rarely the plane may say that it lives.
-const longestBeat = time.Minute
+// maxHeartbeatInterval caps the interval that a server can announce.
+const maxHeartbeatInterval = time.Minute
 
 // closeTimeout limits how long shutdown waits for the server to confirm the end of the stream.
 const closeTimeout = 3 * time.Second
 
-// viewSession is one stream to one control. Two goroutines share it: one
-// receives and obeys, the other sends.
+// viewSession is one stream to a server, shared by a receiving and a sending goroutine.
 type viewSession struct {
-	h       *Client
-	address string
-	stream  pb.SubscriptionService_SubscribeClient
-	watch   *time.Timer                // ends the stream when nothing is heard
-	epoch   atomic.Pointer[view.Epoch] // of the last welcome
-	region  string
-	ready   chan struct{}      // closed when the control has welcomed this subscriber
-	every   chan time.Duration // how often a beat is expected from here
-	again   chan []string      // services whose whole views are to be asked for
-	named   map[string]bool    // :: service → subscribed to; the sender's own
-	quiet   time.Duration      // after which the stream is given up; the receiver's own
-	closing <-chan struct{}    // closed when the subscriber shuts down
-	took    bool
+	client      *Client
+	address     string
+	stream      pb.SubscriptionService_SubscribeClient
+	idleTimer   *time.Timer                // cancels an idle stream
+	epoch       atomic.Pointer[view.Epoch] // from the last welcome message
+	region      string
+	ready       chan struct{}      // closed when the server accepts the stream
+	interval    chan time.Duration // passes the heartbeat interval to the sender
+	resync      chan []string      // services that need a full view
+	subscribed  map[string]bool    // used only by the sender
+	idleTimeout time.Duration      // used only by the receiver
+	closing     <-chan struct{}    // closed when the subscriber shuts down
+	applied     bool
 }
 
-// caught is session, whose panics end the stream and nothing else.
-func (h *Client) caught(ctx context.Context, address string) (took bool, err error) {
-	if h.Panics.Catch("following "+address, func() { took, err = h.session(ctx, address) }) {
-		return false, errors.New("the stream was left for a defect of this program: " + h.Panics.Last())
+// safeSession calls session and converts a panic to an error.
+func (h *Client) safeSession(ctx context.Context, address string) (applied bool, err error) {
+	if h.Panics.Catch("receiving from "+address, func() { applied, err = h.session(ctx, address) }) {
+		return false, errors.New("view stream closed after a panic: " + h.Panics.Last())
 	}
-	return took, err
+	return applied, err
 }
 
-// session subscribes at one control until the stream ends. It says whether a
-// view was taken.
-func (h *Client) session(parent context.Context, address string) (took bool, err error) {
+// session runs one stream until it closes, and reports whether a view was applied.
+func (h *Client) session(parent context.Context, address string) (applied bool, err error) {
 	// The stream outlives parent briefly, so that it can be closed cleanly.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(parent))
 	defer cancel()
 	s := &viewSession{
-		h: h, address: address, watch: time.AfterFunc(reconnect.IdleTimeout, cancel), ready: make(chan struct{}), every: make(chan time.Duration, 1),
-		again: make(chan []string), named: map[string]bool{}, quiet: reconnect.IdleTimeout, closing: parent.Done(),
+		client: h, address: address, idleTimer: time.AfterFunc(reconnect.IdleTimeout, cancel), ready: make(chan struct{}), interval: make(chan time.Duration, 1),
+		resync: make(chan []string), subscribed: map[string]bool{}, idleTimeout: reconnect.IdleTimeout, closing: parent.Done(),
 	}
 	defer context.AfterFunc(parent, func() {
 		select {
@@ -74,10 +72,10 @@ func (h *Client) session(parent context.Context, address string) (took bool, err
 			cancel()
 		}
 	})()
-	defer s.watch.Stop()
-	conn, err := h.cfg.Connect(address, func() { s.watch.Reset(reconnect.AdmissionTimeout) })
+	defer s.idleTimer.Stop()
+	conn, err := h.cfg.Connect(address, func() { s.idleTimer.Reset(reconnect.AdmissionTimeout) })
 	if err != nil {
-		return false, fmt.Errorf("cannot dial control %s: %w", address, err)
+		return false, fmt.Errorf("cannot connect to %s: %w", address, err)
 	}
 	sent := make(chan struct{})
 	defer func() {
@@ -95,25 +93,24 @@ func (h *Client) session(parent context.Context, address string) (took bool, err
 		h.Panics.Catch("sending to "+address, func() { s.send(ctx, conn) })
 	}()
 	err = s.receive(ctx)
-	return s.took, err
+	return s.applied, err
 }
 
-// Conn is a connection to a control.
+// Conn is a connection to the control plane or a relay.
 type Conn interface {
 	grpc.ClientConnInterface
 	Close() error
 }
 
-// dial calls taken once the other end has taken the connection, before they greet
-// each other. Who is one of thousands that come back waits for that: to give up
-// and dial again would only make them more.
-func (c *Config) dial(address string, taken func()) (Conn, error) {
+// dial creates a connection that calls onAccept before the TLS handshake. The session then extends
+// its timeout, because redialing during a reconnect storm would only add load.
+func (c *Config) dial(address string, onAccept func()) (Conn, error) {
 	options := []grpc.DialOption{grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(reconnect.MaxMessageSize))}
-	if !proxied(address) { // by grpc-go itself, which does not say when
+	if !proxied(address) { // a custom dialer would bypass grpc-go's proxy support
 		options = append(options, grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 			conn, err := connect(ctx, address)
 			if err == nil {
-				taken()
+				onAccept()
 			}
 			return conn, err
 		}))
@@ -121,7 +118,7 @@ func (c *Config) dial(address string, taken func()) (Conn, error) {
 	return grpc.NewClient(reconnect.DialTarget(address), append(options, c.Dial...)...)
 }
 
-// connect as grpc-go does where it is not told how.
+// connect dials a TCP or Unix address like grpc-go's default dialer.
 func connect(ctx context.Context, address string) (net.Conn, error) {
 	network := "tcp"
 	if path, unix := strings.CutPrefix(address, "unix:"); unix {
@@ -130,63 +127,63 @@ func connect(ctx context.Context, address string) (net.Conn, error) {
 	return new(net.Dialer).DialContext(ctx, network, address)
 }
 
-// proxied says whether the environment names a proxy for an address.
+// proxied reports whether the environment configures a proxy for address.
 func proxied(address string) bool {
 	host := address[strings.LastIndex(address, "/")+1:]
 	proxy, err := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: host}})
 	return proxy != nil || err != nil
 }
 
-// send says hello, then what is wanted, what is applied, and that it lives. An
-// error is seen by who receives.
+// send sends hello, then subscription changes, acknowledgements and heartbeats. The receiver reports
+// stream errors.
 func (s *viewSession) send(ctx context.Context, conn Conn) {
-	hello := s.h.hello()
+	hello := s.client.hello()
 	if s.stream.Send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: hello}}) != nil {
 		return
 	}
-	beat := time.NewTicker(reconnect.HeartbeatInterval)
-	defer beat.Stop()
+	heartbeat := time.NewTicker(reconnect.HeartbeatInterval)
+	defer heartbeat.Stop()
 	select {
 	case <-s.ready:
 	case <-ctx.Done():
 		return
 	}
-	if f := s.h.cfg.OnConnect; f != nil {
-		beside := make(chan struct{})
-		defer func() { <-beside }()
+	if f := s.client.cfg.OnConnect; f != nil {
+		done := make(chan struct{})
+		defer func() { <-done }()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		go func() {
-			defer close(beside)
-			s.h.Panics.Catch("on the connection to "+s.address, func() { f(ctx, conn) })
+			defer close(done)
+			s.client.Panics.Catch("running OnConnect for "+s.address, func() { f(ctx, conn) })
 		}()
 	}
-	s.h.forgetAcks()
-	m := s.h.edits(s.named)
-	passer := passing{s.h.cfg.Passer}
+	s.client.resetAcks()
+	m := s.client.pendingEdits(s.subscribed)
+	forwarder := optionalForwarder{s.client.cfg.Forwarder}
 	if m == nil {
-		m = passer.next(true)
+		m = forwarder.next(true)
 	} else if s.stream.Send(m) == nil {
-		m = passer.next(true)
+		m = forwarder.next(true)
 	}
 	for {
 		if m != nil && s.stream.Send(m) != nil {
 			return
 		}
-		select { // each leaves something to say, but the end
-		case <-s.h.edit:
-			m = s.h.edits(s.named)
-		case <-s.h.ack:
-			m = s.h.acks(*s.epoch.Load())
-		case <-passer.ready():
-			m = passer.next(false)
-		case services := <-s.again:
-			m = s.whole(services)
-		case every := <-s.every:
-			beat.Reset(every)
+		select {
+		case <-s.client.edit:
+			m = s.client.pendingEdits(s.subscribed)
+		case <-s.client.ack:
+			m = s.client.pendingAcks(*s.epoch.Load())
+		case <-forwarder.ready():
+			m = forwarder.next(false)
+		case services := <-s.resync:
+			m = s.fullViewRequest(services)
+		case interval := <-s.interval:
+			heartbeat.Reset(interval)
 			m = nil
-		case <-beat.C:
-			m = &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Beat{Beat: &pb.FollowBeat{}}}
+		case <-heartbeat.C:
+			m = &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Heartbeat{Heartbeat: &pb.Heartbeat{}}}
 		case <-s.closing:
 			// After a half-close, planned stops do not wait for this subscriber to reconnect.
 			if s.stream.CloseSend() == nil {
@@ -203,12 +200,12 @@ func (s *viewSession) receive(ctx context.Context) error {
 	if _, err := s.stream.Header(); err != nil {
 		return err
 	}
-	s.watch.Reset(reconnect.AdmissionTimeout)
-	began := time.Now()
+	s.idleTimer.Reset(reconnect.AdmissionTimeout)
+	start := time.Now()
 	for welcomed := false; ; {
 		// Stay long enough to receive the relay's views, in case the leader rejects the stream.
-		if time.Since(began) > reconnect.StableAfter {
-			if err := s.h.servers.redirectToLeader(s.address); err != nil {
+		if time.Since(start) > reconnect.StableAfter {
+			if err := s.client.servers.redirectToLeader(s.address); err != nil {
 				return err
 			}
 		}
@@ -216,29 +213,29 @@ func (s *viewSession) receive(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if b := m.GetBeat(); b != nil {
-			s.quiet = s.beat(b)
+		if b := m.GetHeartbeat(); b != nil {
+			s.idleTimeout = s.handleHeartbeat(b)
 		}
-		s.watch.Reset(s.quiet)
-		s.h.conn.hear(m.GetBeat().GetAge().AsDuration() + m.GetWelcome().GetAge().AsDuration())
-		passing{s.h.cfg.Passer}.heard(m)
+		s.idleTimer.Reset(s.idleTimeout)
+		s.client.conn.markSeen(m.GetHeartbeat().GetAge().AsDuration() + m.GetWelcome().GetAge().AsDuration())
+		optionalForwarder{s.client.cfg.Forwarder}.onMessage(m)
 		switch m := m.GetMessage().(type) {
 		case *pb.SubscribeResponse_Welcome:
-			if err := s.welcomed(m.Welcome, welcomed); err != nil {
+			if err := s.handleWelcome(m.Welcome, welcomed); err != nil {
 				return err
 			}
 			welcomed = true
-		case *pb.SubscribeResponse_Doors:
-			s.h.servers.toldOf(m.Doors)
+		case *pb.SubscribeResponse_Admission:
+			s.client.servers.update(m.Admission)
 		case *pb.SubscribeResponse_Change:
-			err = s.changes(ctx, welcomed, m.Change)
+			err = s.applyChanges(ctx, welcomed, m.Change)
 		case *pb.SubscribeResponse_Changes:
-			err = s.changes(ctx, welcomed, m.Changes.GetChanges()...)
-		case *pb.SubscribeResponse_Refused:
-			s.h.refused(m.Refused.GetServices())
-			s.askLater(ctx, m.Refused.GetServices())
-		case *pb.SubscribeResponse_Refusal:
-			return s.h.servers.sentAway(m.Refusal)
+			err = s.applyChanges(ctx, welcomed, m.Changes.GetChanges()...)
+		case *pb.SubscribeResponse_Rejected:
+			s.client.recordRejections(m.Rejected.GetServices())
+			s.retryLater(ctx, m.Rejected.GetServices())
+		case *pb.SubscribeResponse_Rejection:
+			return s.client.servers.handleRejection(m.Rejection)
 		}
 		if err != nil {
 			return err
@@ -246,107 +243,104 @@ func (s *viewSession) receive(ctx context.Context) error {
 	}
 }
 
-// beat says when the next one comes, and after what silence the stream is given
-// up.
-func (s *viewSession) beat(b *pb.FollowBeat) (quiet time.Duration) {
-	s.h.conn.sheds(time.Duration(b.GetShedMs()) * time.Millisecond)
-	next := max(reconnect.HeartbeatInterval, min(time.Duration(b.GetNextMs())*time.Millisecond, longestBeat))
+// handleHeartbeat adopts the server's heartbeat interval and returns the new idle timeout.
+func (s *viewSession) handleHeartbeat(b *pb.Heartbeat) (idleTimeout time.Duration) {
+	s.client.conn.setShedWindow(time.Duration(b.GetShedMs()) * time.Millisecond)
+	next := max(reconnect.HeartbeatInterval, min(time.Duration(b.GetNextMs())*time.Millisecond, maxHeartbeatInterval))
 	select {
-	case <-s.every: // it was not heeded yet
+	case <-s.interval: // replace an unread value
 	default:
 	}
-	s.every <- next
+	s.interval <- next
 	return max(reconnect.IdleTimeout, 3*next)
 }
 
-// welcomed takes a welcome. A later one of a stream has a later epoch: another
-// leader is followed by who is at the other end.
-func (s *viewSession) welcomed(w *pb.SubscribeWelcome, again bool) error {
+// handleWelcome adopts the server's epoch. A relay repeats the welcome message when the leader
+// changes.
+func (s *viewSession) handleWelcome(w *pb.SubscribeWelcome, repeated bool) error {
 	p, ok := peer.FromContext(s.stream.Context())
 	e := wire.Epoch(w.GetEpoch())
-	if again && e.Incarnation == "" {
+	if repeated && e.Incarnation == "" {
 		e.Incarnation, w.Region = s.epoch.Load().Incarnation, s.region
 	}
-	if err := s.h.heed(e, w.GetRegion(), ok && s.h.cfg.Authenticated(p)); err != nil {
+	if err := s.client.observeEpoch(e, w.GetRegion(), ok && s.client.cfg.Authenticated(p)); err != nil {
 		return err
 	}
 	s.epoch.Store(&e)
 	s.region = w.GetRegion()
-	if s.h.cfg.Passer != nil {
-		s.h.cfg.Passer.Welcomed(e, s.region)
+	if s.client.cfg.Forwarder != nil {
+		s.client.cfg.Forwarder.OnWelcome(e, s.region)
 	}
-	s.h.servers.toldOf(w.GetDoors())
-	if again {
+	s.client.servers.update(w.GetAdmission())
+	if repeated {
 		return nil
 	}
-	s.h.conn.arrived(s.address)
+	s.client.conn.onConnect(s.address)
 	close(s.ready)
 	return nil
 }
 
-// changes takes views, each by itself.
-func (s *viewSession) changes(ctx context.Context, welcomed bool, all ...*pb.ViewChange) error {
+func (s *viewSession) applyChanges(ctx context.Context, welcomed bool, all ...*pb.ViewChange) error {
 	if !welcomed {
-		return errors.New("a view came before the welcome")
+		return errors.New("protocol error: received a view before the welcome message")
 	}
 	for _, c := range all {
-		if err := s.change(ctx, c); err != nil {
+		if err := s.applyChange(ctx, c); err != nil {
 			return err
 		}
-		s.watch.Reset(s.quiet) // applying may have taken long
+		s.idleTimer.Reset(s.idleTimeout) // applying may have taken long
 	}
 	return nil
 }
 
-// change takes one view. One that does not fit what is held is asked for whole.
-func (s *viewSession) change(ctx context.Context, p *pb.ViewChange) error {
+// applyChange applies one update, and requests the full view if a delta does not match the cache.
+func (s *viewSession) applyChange(ctx context.Context, p *pb.ViewChange) error {
 	c, err := wire.Change(p, s.region, *s.epoch.Load())
 	if err == nil {
-		err = s.h.take(c)
+		err = s.client.apply(c)
 	}
 	switch {
 	case err == nil:
-		s.took = true
+		s.applied = true
 		return nil
 	case c.Full() || !errors.Is(err, viewdiff.ErrBase) && !errors.Is(err, viewdiff.ErrDigest):
 		return err
 	}
-	s.ask(ctx, c.Service)
+	s.requestFull(ctx, c.Service)
 	return nil
 }
 
-// ask has whole views asked for.
-func (s *viewSession) ask(ctx context.Context, services ...string) {
+// requestFull makes the sender request full views.
+func (s *viewSession) requestFull(ctx context.Context, services ...string) {
 	select {
-	case s.again <- services:
+	case s.resync <- services:
 	case <-ctx.Done():
 	}
 }
 
-// askLater has what there was no room for asked for again, when there may be
-// some. Whoever is refused at once comes back over twice that time.
-func (s *viewSession) askLater(ctx context.Context, refused []*pb.RefusedRoute) {
+// retryLater resubscribes to services rejected by a capacity limit, after one to two times the
+// server's retry delay.
+func (s *viewSession) retryLater(ctx context.Context, refused []*pb.ServiceRejection) {
 	var services []string
 	var retry time.Duration
 	for _, r := range refused {
-		if crowded(r) {
+		if isLimitExceeded(r) {
 			services, retry = append(services, r.GetService()), max(retry, min(r.GetRetry().AsDuration(), reconnect.MaxRetryAfter))
 		}
 	}
 	if len(services) > 0 {
-		time.AfterFunc(retry+time.Duration(s.h.cfg.Jitter()*float64(retry)), func() { s.ask(ctx, services...) })
+		time.AfterFunc(retry+time.Duration(s.client.cfg.Jitter()*float64(retry)), func() { s.requestFull(ctx, services...) })
 	}
 }
 
-// crowded says that there is no room for a service, whatever its policy.
-func crowded(r *pb.RefusedRoute) bool { return r.GetRetry().AsDuration() > 0 }
+// isLimitExceeded reports whether a rejection was caused by capacity rather than policy.
+func isLimitExceeded(r *pb.ServiceRejection) bool { return r.GetRetry().AsDuration() > 0 }
 
-// whole asks for the whole views of services, of those that are still wanted;
-// nil where none is.
-func (s *viewSession) whole(services []string) *pb.SubscribeRequest {
+// fullViewRequest returns a request for the services that are still subscribed, or nil.
+func (s *viewSession) fullViewRequest(services []string) *pb.SubscribeRequest {
 	e := &pb.SubscriptionEdit{}
 	for _, service := range services {
-		if s.named[service] {
+		if s.subscribed[service] {
 			e.Add = append(e.Add, &pb.Subscription{Service: service})
 		}
 	}
@@ -356,34 +350,34 @@ func (s *viewSession) whole(services []string) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}}
 }
 
-// edits says what is wanted otherwise than the stream knows; nil is nothing.
-func (h *Client) edits(named map[string]bool) *pb.SubscribeRequest {
+// pendingEdits updates subscribed to the desired set and returns the difference, or nil.
+func (h *Client) pendingEdits(subscribed map[string]bool) *pb.SubscribeRequest {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.wanted == nil {
+	if h.desired == nil {
 		return nil
 	}
 	e := &pb.SubscriptionEdit{}
-	for service := range named {
-		if !h.wanted[service] {
-			delete(named, service)
+	for service := range subscribed {
+		if !h.desired[service] {
+			delete(subscribed, service)
 			e.Drop = append(e.Drop, service)
 		}
 	}
-	for service := range h.wanted {
-		if named[service] {
+	for service := range h.desired {
+		if subscribed[service] {
 			continue
 		}
-		named[service] = true
+		subscribed[service] = true
 		sub := &pb.Subscription{Service: service}
-		x := h.held[service]
-		h.wakeLocked(service, x)
+		x := h.entries[service]
+		h.decodeLocked(service, x)
 		// The server counts this version as acknowledged. If a consumer is behind, name its version
 		// instead, without a digest so that the server sends a full view.
-		if t := x.held.Told(); t != nil && (x.held == x.applied || x.held == x.fromDisk) {
-			sub.Held = wire.HeldProto(t.Version, viewdiff.DigestOf(t).String())
-		} else if t := x.applied.Told(); t != nil {
-			sub.Held = wire.HeldProto(t.Version, "")
+		if t := x.current.Received(); t != nil && (x.current == x.applied || x.current == x.fromDisk) {
+			sub.Cached = wire.SnapshotRefProto(t.Version, viewdiff.DigestOf(t).String())
+		} else if t := x.applied.Received(); t != nil {
+			sub.Cached = wire.SnapshotRefProto(t.Version, "")
 		}
 		e.Add = append(e.Add, sub)
 	}
@@ -395,29 +389,29 @@ func (h *Client) edits(named map[string]bool) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}}
 }
 
-// forgetAcks: a new stream has heard of none.
-func (h *Client) forgetAcks() {
+// resetAcks schedules all views to be acknowledged again on a new stream.
+func (h *Client) resetAcks() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, x := range h.held {
+	for _, x := range h.entries {
 		x.acked = nil
 	}
 	notify.Signal(h.ack)
 }
 
-// acks says what came into force since it was said last; nil is nothing.
-func (h *Client) acks(e view.Epoch) *pb.SubscribeRequest {
+// pendingAcks returns the acknowledgements that have not been sent, or nil.
+func (h *Client) pendingAcks(e view.Epoch) *pb.SubscribeRequest {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	m := &pb.ViewsApplied{}
-	for service, x := range h.held {
-		t := x.applied.Told()
+	for service, x := range h.entries {
+		t := x.applied.Received()
 		if t == nil || x.applied == x.acked || t.Version.Incarnation != e.Incarnation {
 			continue
 		}
 		x.acked = x.applied
 		m.Views = append(m.Views, &pb.AppliedView{
-			Service: service, Epoch: t.Version.Epoch, Counter: t.Version.Counter, Objection: x.applied.Objection(),
+			Service: service, Epoch: t.Version.Epoch, Counter: t.Version.Counter, NackReason: x.applied.NackReason(),
 		})
 	}
 	if len(m.Views) == 0 {
@@ -426,39 +420,39 @@ func (h *Client) acks(e view.Epoch) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: m}}
 }
 
-func (h *Client) refused(services []*pb.RefusedRoute) {
+func (h *Client) recordRejections(services []*pb.ServiceRejection) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, r := range services {
-		if x := h.held[r.GetService()]; x != nil && (x.refused != r.GetReason() || x.crowded != crowded(r)) {
-			x.refused, x.crowded = r.GetReason(), crowded(r)
-			h.cfg.OnEvent(Event{Kind: SubscriptionRefused, Service: r.GetService(), Why: r.GetReason()})
-			h.noteLocked("the view of " + r.GetService() + " is refused: " + r.GetReason())
+		if x := h.entries[r.GetService()]; x != nil && (x.rejectReason != r.GetReason() || x.limitExceeded != isLimitExceeded(r)) {
+			x.rejectReason, x.limitExceeded = r.GetReason(), isLimitExceeded(r)
+			h.cfg.OnEvent(Event{Kind: SubscriptionRejected, Service: r.GetService(), Reason: r.GetReason()})
+			h.warnLocked("the subscription to " + r.GetService() + " was rejected: " + r.GetReason())
 		}
 	}
 }
 
-// left records the end of a stream, and warns if the server violated the protocol.
-func (h *Client) left(ctx context.Context, address string, err error) {
+// onDisconnect records the end of a stream, and warns if the server violated the protocol.
+func (h *Client) onDisconnect(ctx context.Context, address string, err error) {
 	h.servers.record(address, h.Connected())
-	if h.conn.left(ctx, address, err); ctx.Err() != nil {
+	if h.conn.onDisconnect(ctx, address, err); ctx.Err() != nil {
 		return
 	}
-	for _, rule := range []error{fence.ErrOlderEpoch, fence.ErrLeft, fence.ErrRivalEpoch, fence.ErrUnauthenticated, viewdiff.ErrMalformed, fence.ErrOlderVersion, viewdiff.ErrDigest, fence.ErrOtherRegion} {
+	for _, rule := range []error{fence.ErrOlderEpoch, fence.ErrFormerIncarnation, fence.ErrEpochConflict, fence.ErrUnauthenticated, viewdiff.ErrMalformed, fence.ErrOlderVersion, viewdiff.ErrDigest, fence.ErrOtherRegion} {
 		if errors.Is(err, rule) {
 			h.Warn(err.Error())
 		}
 	}
 }
 
-// hello says who subscribes, and how urgent it is.
+// hello returns the stream's first message, which determines its admission priority.
 func (h *Client) hello() *pb.SubscribeHello {
-	away := h.conn.whileAway()
+	outage := h.conn.outageReport()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	m := &pb.SubscribeHello{Away: away, Name: h.cfg.NameFunc(), Session: h.cfg.Session, Library: h.cfg.Library, HoldsNothing: true, RelaysFailed: h.servers.relaysFailed()}
-	for _, x := range h.held {
-		m.HoldsNothing = m.HoldsNothing && x.bare()
+	m := &pb.SubscribeHello{Outage: outage, Name: h.cfg.NameFunc(), Session: h.cfg.Session, Library: h.cfg.Library, CacheEmpty: true, RelaysFailed: h.servers.relaysFailed()}
+	for _, x := range h.entries {
+		m.CacheEmpty = m.CacheEmpty && x.empty()
 	}
 	return m
 }

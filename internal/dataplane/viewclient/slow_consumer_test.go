@@ -14,7 +14,7 @@ func takeVersion(t *testing.T, h *Client, counter uint64) {
 		Name: "s", Epoch: view.Epoch{Incarnation: "i", Number: 1},
 		Version: view.Version{Incarnation: "i", Epoch: 1, Counter: counter},
 	}
-	if err := h.take(viewdiff.NewChange(nil, v)); err != nil {
+	if err := h.apply(viewdiff.NewChange(nil, v)); err != nil {
 		t.Fatal(err)
 	}
 	synctest.Wait()
@@ -23,7 +23,7 @@ func takeVersion(t *testing.T, h *Client, counter uint64) {
 // openWithSlowConsumer returns a client whose consumer finishes one view per call of step.
 func openWithSlowConsumer(t *testing.T) (h *Client, step func()) {
 	h = openFilled(t, t.TempDir())
-	h.Add("s")
+	h.Subscribe("s")
 	proceed := make(chan struct{})
 	t.Cleanup(h.OnChange(func(*view.Service) { <-proceed }))
 	t.Cleanup(func() { close(proceed) })
@@ -38,7 +38,7 @@ func TestSlowConsumer_ResubscribingClaimsOnlyProcessedViews(t *testing.T) {
 		h, step := openWithSlowConsumer(t)
 		expect := func(counter uint64, digest bool) {
 			t.Helper()
-			got := h.edits(map[string]bool{}).GetEdit().GetAdd()[0].GetHeld()
+			got := h.pendingEdits(map[string]bool{}).GetEdit().GetAdd()[0].GetCached()
 			if got.GetVersion().GetCounter() != counter || (got.GetDigest() != "") != digest {
 				t.Errorf("claimed %v, want version %d (with digest: %t)", got, counter, digest)
 			}

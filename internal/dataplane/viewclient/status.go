@@ -9,126 +9,123 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Status says what is held, how old it is, and what is wrong with it.
+// Status describes the cached views and the connection.
 type Status struct {
-	// Connected to Control, which has welcomed this subscriber.
+	// Connected reports whether Server has accepted the stream.
 	Connected bool
-	Control   string
-	// Age is how long ago a control was last heard; before any was, how long
-	// ago the newest file was written. Zero when there is neither.
+	Server    string
+	// Age is the time since the last contact with the control plane or, before the first, since the
+	// newest file was written. It is zero if there is neither.
 	Age time.Duration
-	// Views by service.
+	// Views is sorted by service.
 	Views []ViewStatus
-	// Refusals counts views that were not taken: lower ones, and such as did not fit.
-	Refusals uint64
-	// Shed is how long what takes no traffic from trouble waits at the plane, where
-	// that is longer than it should; zero is not.
+	// RejectedViews counts updates that were outdated or inconsistent with the cache.
+	RejectedViews uint64
+	// Shed is the delay that an overloaded server applies to non-urgent changes, or zero.
 	Shed time.Duration
-	// KeepError says why what is held is not on disk; empty where it is.
-	KeepError string
-	// Notes are what a person should know, the latest last.
-	Notes []string
+	// PersistError is set if the last write failed.
+	PersistError string
+	// Warnings lists recent messages for the operator, oldest first.
+	Warnings []string
 }
 
-// ViewStatus is one service's view.
+// ViewStatus describes the cached view of one service.
 type ViewStatus struct {
 	Service string
-	// Version as the plane told it, and the one on disk; zero is none.
-	Version, Keeps view.Version
-	// Source is SourceDisk or SourceStream; SourceNone where nothing is held.
+	// Version is the version received, and PersistedVersion the one on disk. Each is zero if there is
+	// none.
+	Version, PersistedVersion view.Version
+	// Source is one of the cachefile.Source constants.
 	Source string
-	// Objection says why what is picked by is not what was told.
-	Objection string
-	// Refused says why the plane does not give it.
-	Refused string
-	// Crowded says that it is refused for want of room alone, and not by the
-	// service's policy: it is asked for again by itself.
-	Crowded bool
+	// NackReason explains why the view in use differs from the one received, if it does.
+	NackReason string
+	// RejectReason is set if the server rejected the subscription.
+	RejectReason string
+	// LimitExceeded means that a capacity limit caused the rejection, and the client will retry.
+	LimitExceeded bool
 }
 
-// Status says how the holder stands now.
+// Status returns the client's current status.
 func (h *Client) Status() Status {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s := h.conn.status()
-	s.Notes, s.Refusals = slices.Clone(h.notes), h.refusals
-	if h.keepErr != nil {
-		s.KeepError = h.keepErr.Error()
+	s.Warnings, s.RejectedViews = slices.Clone(h.warnings), h.rejectedViews
+	if h.persistErr != nil {
+		s.PersistError = h.persistErr.Error()
 	}
-	for service, x := range h.held {
+	for service, x := range h.entries {
 		s.Views = append(s.Views, x.status(service))
 	}
 	slices.SortFunc(s.Views, func(a, b ViewStatus) int { return cmp.Compare(a.Service, b.Service) })
 	return s
 }
 
-// ServiceStatus is how one service's view stands, and how old what is known is.
+// ServiceStatus returns the status of one view and of the connection.
 func (h *Client) ServiceStatus(service string) (v ViewStatus, age time.Duration, connected bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if x := h.held[service]; x != nil {
+	if x := h.entries[service]; x != nil {
 		v = x.status(service)
 	}
 	s := h.conn.status()
 	return v, s.Age, s.Connected
 }
 
-func (x *holding) status(service string) ViewStatus {
-	v := ViewStatus{Service: service, Objection: x.held.Objection(), Refused: x.refused, Crowded: x.crowded}
-	if d := x.asleep; d != nil {
-		v.Version, v.Keeps, v.Source, v.Objection = d.Told.Version, d.Told.Version, cachefile.SourceDisk, d.Objection
+func (x *serviceEntry) status(service string) ViewStatus {
+	v := ViewStatus{Service: service, NackReason: x.current.NackReason(), RejectReason: x.rejectReason, LimitExceeded: x.limitExceeded}
+	if d := x.undecoded; d != nil {
+		v.Version, v.PersistedVersion, v.Source, v.NackReason = d.Received.Version, d.Received.Version, cachefile.SourceDisk, d.NackReason
 		return v
 	}
-	if t := x.held.Told(); t != nil {
+	if t := x.current.Received(); t != nil {
 		v.Version, v.Source = t.Version, cachefile.SourceStream
-		if x.held == x.fromDisk {
+		if x.current == x.fromDisk {
 			v.Source = cachefile.SourceDisk
 		}
 	}
-	if t := x.kept.Told(); t != nil {
-		v.Keeps = t.Version
+	if t := x.persisted.Received(); t != nil {
+		v.PersistedVersion = t.Version
 	}
 	return v
 }
 
-// Warn is noteLocked.
+// Warn logs a warning and adds it to Status, unless it repeats the previous one.
 func (h *Client) Warn(text string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.noteLocked(text)
+	h.warnLocked(text)
 }
 
-// Changed is closed at the next change of Status, ages apart.
+// Changed returns a channel that is closed when Status, except Age, next changes.
 func (h *Client) Changed() <-chan struct{} { return h.changed.Wait() }
 
-// noteLocked is for a person: said in Status and in the log.
-func (h *Client) noteLocked(text string) {
-	if n := len(h.notes); n > 0 && h.notes[n-1] == text {
+func (h *Client) warnLocked(text string) {
+	if n := len(h.warnings); n > 0 && h.warnings[n-1] == text {
 		return
 	}
 	h.cfg.Log.Warn(text, "subscriber", h.cfg.Name)
-	h.notes = append(h.notes, text)
-	h.notes = h.notes[max(0, len(h.notes)-maxNotes):]
+	h.warnings = append(h.warnings, text)
+	h.warnings = h.warnings[max(0, len(h.warnings)-maxWarnings):]
 	h.changed.Notify()
 }
 
-// maxNotes limits Status.Notes.
-const maxNotes = 16
+const maxWarnings = 16
 
 // Kinds of [Event].
 const (
-	Connected           = "connected"
-	Disconnected        = "disconnected"
-	ViewTaken           = "view taken"
-	ViewRefused         = "view refused"
-	ViewGuarded         = "view guarded"
-	SubscriptionRefused = "subscription refused"
+	Connected            = "connected"
+	Disconnected         = "disconnected"
+	ViewApplied          = "view applied"
+	ViewRejected         = "view rejected"
+	ViewGuarded          = "view guarded"
+	SubscriptionRejected = "subscription rejected"
 )
 
 // Event reports a change of the connection or of a subscription.
 type Event struct {
-	Kind, Service, Plane, Why string
-	Version                   view.Version
+	Kind, Service, Server, Reason string
+	Version                       view.Version
 }
 
 // Epoch returns the epoch last received, or the one on disk after a restart.
@@ -145,16 +142,16 @@ func (h *Client) Region() string {
 	return h.marks.Region
 }
 
-// Told is a service's view as the plane sent it; nil where none is held.
-func (h *Client) Told(service string) *view.Service {
-	_, held := h.newest(service)
-	return held.Told()
+// Received returns a service's view as the server sent it, or nil.
+func (h *Client) Received(service string) *view.Service {
+	_, cached := h.newest(service)
+	return cached.Received()
 }
 
-// Connected says whether a control, or a relay, has welcomed this subscriber.
+// Connected reports whether the control plane or a relay has accepted the stream.
 func (h *Client) Connected() bool { return h.conn.status().Connected }
 
-// Age is how long ago a control was heard; zero while one is followed.
+// Age returns the time since the last contact with the control plane, or zero while connected.
 func (h *Client) Age() time.Duration {
 	if s := h.conn.status(); !s.Connected {
 		return s.Age

@@ -19,8 +19,8 @@ import (
 // can read fields that the writer did not recognize.
 func marshalView(x any) ([]byte, error) {
 	s := x.(viewcache.ServiceSnapshot)
-	v := s.Told
-	s.Told = view.Service{Name: v.Name, Version: v.Version, Epoch: v.Epoch}
+	v := s.Received
+	s.Received = view.Service{Name: v.Name, Version: v.Version, Epoch: v.Epoch}
 	header, err := json.Marshal(s)
 	if err != nil {
 		return nil, err
@@ -29,9 +29,9 @@ func marshalView(x any) ([]byte, error) {
 	return proto.MarshalOptions{}.MarshalAppend(b, wire.ChangeProto(viewdiff.NewChange(nil, &v), v.Epoch))
 }
 
-// dormant is a view file of which only the header is decoded. The rest is decoded on first use,
+// lazyView is a view file of which only the header is decoded. The rest is decoded on first use,
 // because a starting client may load hundreds of files before its first request.
-type dormant struct {
+type lazyView struct {
 	viewcache.ServiceSnapshot
 	content []byte
 }
@@ -41,18 +41,18 @@ func unmarshalView(body []byte, into any) error {
 	if n <= 0 || length > uint64(len(body)-n) {
 		return errors.New("the header is truncated")
 	}
-	d := into.(*dormant)
+	d := into.(*lazyView)
 	d.content = body[n+int(length):]
 	return json.Unmarshal(body[n:n+int(length)], &d.ServiceSnapshot)
 }
 
-// wake decodes the view and verifies its digest.
-func (d *dormant) wake() error {
+// decode decodes the view and verifies its digest.
+func (d *lazyView) decode() error {
 	var p pb.ViewChange
 	if err := proto.Unmarshal(d.content, &p); err != nil {
 		return err
 	}
-	c, err := wire.Change(&p, d.Told.Version.Region, d.Told.Epoch)
+	c, err := wire.Change(&p, d.Received.Version.Region, d.Received.Epoch)
 	if err != nil {
 		return err
 	}
@@ -60,6 +60,6 @@ func (d *dormant) wake() error {
 	if err != nil {
 		return err
 	}
-	d.Told = *v
+	d.Received = *v
 	return nil
 }

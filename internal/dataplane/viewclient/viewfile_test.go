@@ -20,9 +20,9 @@ import (
 func whole(t testing.TB) viewcache.ServiceSnapshot {
 	t.Helper()
 	var s viewcache.ServiceSnapshot
-	s.Told.Endpoints = make([]view.Endpoint, 2)
-	for i := range s.Told.Endpoints {
-		v := reflect.ValueOf(&s.Told.Endpoints[i]).Elem()
+	s.Received.Endpoints = make([]view.Endpoint, 2)
+	for i := range s.Received.Endpoints {
+		v := reflect.ValueOf(&s.Received.Endpoints[i]).Elem()
 		for f := range v.NumField() {
 			switch x := v.Field(f); x.Kind() {
 			case reflect.String:
@@ -35,14 +35,14 @@ func whole(t testing.TB) viewcache.ServiceSnapshot {
 				t.Fatalf("the field %s is of a kind that the file does not know", v.Type().Field(f).Name)
 			}
 		}
-		s.Told.Endpoints[i].Verdict, s.Told.Endpoints[i].Unrecognized = view.Degraded, "\xa8\x06\x01"
+		s.Received.Endpoints[i].Verdict, s.Received.Endpoints[i].Unrecognized = view.Degraded, "\xa8\x06\x01"
 	}
-	s.Told.Epoch = view.Epoch{Incarnation: "i", Number: 1}
-	s.Told.Name, s.Told.Version = "a/b", view.Version{Region: "r", Incarnation: "i", Epoch: 1, Counter: 2}
-	s.Told.Marks = []view.ZoneMark{{Group: "g", DegradedConfidence: true, Counted: 3, In: 1}}
-	s.Kept = []view.Endpoint{{ID: "kept", Weight: 1000}}
-	s.Objection, s.Tops = "because", []view.Version{s.Told.Version}
-	viewdiff.Seal(&s.Told, nil)
+	s.Received.Epoch = view.Epoch{Incarnation: "i", Number: 1}
+	s.Received.Name, s.Received.Version = "a/b", view.Version{Region: "r", Incarnation: "i", Epoch: 1, Counter: 2}
+	s.Received.Zones = []view.ZoneStatus{{Group: "g", DegradedConfidence: true, Counted: 3, InRotation: 1}}
+	s.Retained = []view.Endpoint{{ID: "kept", Weight: 1000}}
+	s.NackReason, s.HighWater = "because", []view.Version{s.Received.Version}
+	viewdiff.Seal(&s.Received, nil)
 	return s
 }
 
@@ -52,35 +52,35 @@ func TestAViewsFileSaysEveryFieldOfAnEndpoint(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var got dormant
-	if err := errors.Join(viewFile.Decode(b, &got), got.wake()); err != nil {
+	var got lazyView
+	if err := errors.Join(viewFile.Decode(b, &got), got.decode()); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(want, got.ServiceSnapshot); diff != "" {
 		t.Error(diff)
 	}
-	if len(want.Told.Endpoints) != 2 {
+	if len(want.Received.Endpoints) != 2 {
 		t.Error("what was written was changed")
 	}
 }
 
 func TestViewFile_EarlierFormatIsSetAside(t *testing.T) {
-	folder := t.TempDir()
+	dir := t.TempDir()
 	want := whole(t)
-	want.Told.Name = "a"
+	want.Received.Name = "a"
 	b, err := cachefile.Format{Magic: viewFile.Magic, Description: viewFile.Description, Version: 1}.Encode(want)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(folder, "a.view"), b, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "a.view"), b, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h, err := Open(Config{Name: "g", Folder: folder, Controls: []string{"127.0.0.1:1"}})
+	h, err := Open(Config{Name: "g", Dir: dir, Servers: []string{"127.0.0.1:1"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if v := h.View("a"); v != nil || len(h.Status().Notes) == 0 {
-		t.Errorf("holds %+v, notes %q", v, h.Status().Notes)
+	if v := h.View("a"); v != nil || len(h.Status().Warnings) == 0 {
+		t.Errorf("holds %+v, notes %q", v, h.Status().Warnings)
 	}
 }
 
@@ -95,20 +95,20 @@ func FuzzAViewsBody(f *testing.F) {
 	f.Add(b[:len(b)-1])
 	f.Add([]byte{2, '{', '}', 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f})
 	f.Fuzz(func(t *testing.T, body []byte) {
-		var s dormant
-		if unmarshalView(body, &s) != nil || s.wake() != nil {
+		var s lazyView
+		if unmarshalView(body, &s) != nil || s.decode() != nil {
 			return
 		}
 		b, err := marshalView(s.ServiceSnapshot)
 		if err != nil {
 			t.Fatal(err)
 		}
-		var again dormant
-		if err := errors.Join(unmarshalView(b, &again), again.wake()); err != nil {
+		var repeated lazyView
+		if err := errors.Join(unmarshalView(b, &repeated), repeated.decode()); err != nil {
 			t.Fatal(err)
 		}
-		if len(again.Told.Endpoints) != len(s.Told.Endpoints) {
-			t.Fatalf("%d endpoints became %d", len(s.Told.Endpoints), len(again.Told.Endpoints))
+		if len(repeated.Received.Endpoints) != len(s.Received.Endpoints) {
+			t.Fatalf("%d endpoints became %d", len(s.Received.Endpoints), len(repeated.Received.Endpoints))
 		}
 	})
 }

@@ -52,29 +52,29 @@ func TestAWithdrawalIsMeasuredByAcknowledgementsAndWhoIsBehindIsNamed(t *testing
 	quick, slow := subscribe(t, c, "quick", nil).welcome().holding(one), subscribe(t, c, "slow", nil).welcome().holding(one)
 	eventually(t, "both hold it", func() bool { r, _ := s.Acks.Propagation("a"); return r.Callers == 2 })
 	s.Views.Publish(two, viewdiff.Withdraws)
-	if n := quick.change().Nature; n != viewdiff.Withdraws {
+	if n := quick.change().Kind; n != viewdiff.Withdraws {
 		t.Errorf("the change is said to be of nature %d", n)
 	}
 	clock.move(300 * time.Millisecond)
 	quick.applied(two, "")
 	eventually(t, "it is acknowledged", func() bool { return acknowledged(s, slo.Withdrawal) == 1 })
-	if m := s.Acks.Missed(); len(m) != 0 {
+	if m := s.Acks.MissedObjectives(); len(m) != 0 {
 		t.Errorf("missed too early: %v", m)
 	}
 	clock.move(6 * time.Second)
-	if m := s.Acks.Missed()["a"]; !strings.Contains(m, "1 of 2 acknowledgements by callers came within 5s, promised are 99%; 1 behind: gateway/slow (6s)") {
+	if m := s.Acks.MissedObjectives()["a"]; !strings.Contains(m, "1 of 2 acknowledgements by callers came within 5s, promised are 99%; 1 behind: gateway/slow (6s)") {
 		t.Errorf("it says %q", m)
 	}
-	h := s.Inspector.Holding(t.Context(), "a", 0)
+	h := s.Inspector.Subscriptions(t.Context(), "a", 0)
 	if len(h.Rows) != 2 || h.Rows[0].Name != "slow" || h.Rows[0].Behind < 6*time.Second || h.Rows[0].Library != "test 1" || !h.Rows[1].Current || h.Rows[1].Behind != 0 {
 		t.Errorf("who holds it: %+v", h.Rows)
 	}
-	if len(h.Versions) != 2 || h.Versions[0].Version != two.Version || h.Versions[0].Behind != 0 || h.Versions[1].Holders != 1 || h.Versions[1].Behind < 6*time.Second {
+	if len(h.Versions) != 2 || h.Versions[0].Version != two.Version || h.Versions[0].Behind != 0 || h.Versions[1].Subscribers != 1 || h.Versions[1].Behind < 6*time.Second {
 		t.Errorf("versions: %+v", h.Versions)
 	}
 	slow.applied(two, "")
 	eventually(t, "it is acknowledged late", func() bool { return acknowledged(s, slo.Withdrawal) == 2 })
-	if m := s.Acks.Missed()["a"]; !strings.Contains(m, "nobody is behind now") {
+	if m := s.Acks.MissedObjectives()["a"]; !strings.Contains(m, "nobody is behind now") {
 		t.Errorf("afterwards: %q", m)
 	}
 }
@@ -110,17 +110,17 @@ func TestARelaySpeaksForItsSubscribersAndNobodyElseDoes(t *testing.T) {
 			if err != nil {
 				return
 			}
-			if w := m.GetRosterWanted(); w != nil {
-				_ = r.Send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Roster{Roster: &pb.Roster{Ask: w.GetAsk(), Service: w.GetService(), More: 399, Entries: []*pb.RosterEntry{
+			if w := m.GetRosterRequest(); w != nil {
+				_ = r.Send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Roster{Roster: &pb.Roster{RequestId: w.GetRequestId(), Service: w.GetService(), Omitted: 399, Entries: []*pb.RosterEntry{
 					{Role: "service", Name: "web", Epoch: 1, Counter: 1, BehindMs: 70, Connected: true},
 				}}}})
 				return
 			}
 		}
 	}()
-	h := s.Inspector.Holding(context.Background(), "a", 0)
+	h := s.Inspector.Subscriptions(context.Background(), "a", 0)
 	<-answer
-	if h.Callers != 400 || len(h.Rows) != 1 || h.Rows[0].Via != "relay-1" || h.Rows[0].Version != one.Version || h.Rows[0].Current || h.More != 399 || len(h.Unheard) != 0 {
+	if h.Callers != 400 || len(h.Rows) != 1 || h.Rows[0].Via != "relay-1" || h.Rows[0].Version != one.Version || h.Rows[0].Current || h.Omitted != 399 || len(h.UnreachableRelays) != 0 {
 		t.Errorf("who holds it: %+v", h)
 	}
 
@@ -147,7 +147,7 @@ func TestATallyIsWhatAServerSaysOfItsOwnSubscribers(t *testing.T) {
 	if len(got.GetVersions()) != 2 || got.GetVersions()[0].GetCounter() != 2 || got.GetVersions()[1].GetSubscribers() != 1 {
 		t.Errorf("got %v", got)
 	}
-	if all := s.Inspector.Roster(&pb.RosterWanted{Ask: 7, Service: "a", Most: 2}); all.GetAsk() != 7 || len(all.GetEntries()) != 2 || all.GetMore() != 1 || all.GetEntries()[0].GetBehindMs() == 0 && all.GetEntries()[1].GetBehindMs() == 0 {
+	if all := s.Inspector.Roster(&pb.RosterRequest{RequestId: 7, Service: "a", Limit: 2}); all.GetRequestId() != 7 || len(all.GetEntries()) != 2 || all.GetOmitted() != 1 || all.GetEntries()[0].GetBehindMs() == 0 && all.GetEntries()[1].GetBehindMs() == 0 {
 		t.Errorf("the roster is %v", all)
 	}
 }

@@ -17,33 +17,33 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
-// Doors are where one may subscribe, and how many there are known to be who do.
-type Doors struct {
-	// Relays that serve now, by address.
+// AdmissionParams holds a region's relay list and admission limits.
+type AdmissionParams struct {
+	// Relays lists the addresses of the available relays.
 	Relays []string
-	// Population is how many subscribers there are known to be in the region.
+	// Population is the estimated number of subscribers in the region.
 	Population int
-	// Share is how many one door admits in ten seconds.
+	// Share is the number of subscribers that each server admits per admission.Window.
 	Share int
 	// Floor is the minimum admission rate of the region.
 	Floor admission.Floor
 }
 
-// Equal says whether nothing is to be told anew.
-func (d Doors) Equal(o Doors) bool {
+// Equal reports whether d and o are the same.
+func (d AdmissionParams) Equal(o AdmissionParams) bool {
 	return d.Population == o.Population && d.Share == o.Share && d.Floor == o.Floor && slices.Equal(d.Relays, o.Relays)
 }
 
 // spread is the reconnect jitter: the time the region needs to admit one server's subscribers.
 // It is capped at one window, beyond which servers assign retry times.
-func (d Doors) spread() time.Duration {
+func (d AdmissionParams) spread() time.Duration {
 	perServer := d.Population / max(1, len(d.Relays))
 	return min(admission.Window, admission.TimeToAdmit(perServer, d.Floor.Limit(d.Population)))
 }
 
-func (d Doors) proto(role string) *pb.Doors {
-	out := &pb.Doors{Relays: d.Relays}
-	if !roleFirst(role) {
+func (d AdmissionParams) proto(role string) *pb.AdmissionParams {
+	out := &pb.AdmissionParams{Relays: d.Relays}
+	if !isPriorityRole(role) {
 		out.Spread = durationpb.New(d.spread())
 	}
 	if role == acks.RoleRelay {
@@ -67,149 +67,146 @@ type Admission struct {
 	sentSpread time.Duration // the jitter last sent to all subscribers
 }
 
-// gate lets subscribers in. It has a lock of its own: who is refused waits for
-// nobody.
+// gate has its own lock, so that rejections do not contend with open streams.
 type gate struct {
 	sync.Mutex
-	rule        *admission.Gate // nil lets everyone in
-	in, refused [2]uint64       // by class
+	limiter            *admission.Gate // nil means unlimited
+	admitted, rejected [2]uint64       // by class
 }
 
-// SetDoors says what is told of doors, where it is not counted here: a relay is
-// told it. Its share is kept from now on.
-func (a *Admission) SetDoors(d Doors) {
+// SetParams applies the parameters that a relay received from the leader.
+func (a *Admission) SetParams(d AdmissionParams) {
 	a.index.mu.Lock()
 	defer a.index.mu.Unlock()
-	a.doorsLocked(d)
+	a.setParamsLocked(d)
 }
 
-// Doors is what is told of them.
-func (a *Admission) Doors() Doors {
+// Params returns the current parameters.
+func (a *Admission) Params() AdmissionParams {
 	a.index.mu.Lock()
 	defer a.index.mu.Unlock()
-	return a.index.doors
+	return a.index.params
 }
 
-// Remember restores the previous leader's [Admission.Population] and [acks.Tracker.SessionCounts].
-func (a *Admission) Remember(population int, sessions map[string]int) {
+// Restore restores the previous leader's [Admission.Population] and [acks.Tracker.SessionCounts].
+func (a *Admission) Restore(population int, sessions map[string]int) {
 	a.index.mu.Lock()
 	defer a.index.mu.Unlock()
-	a.population = admission.Remembered(population, a.acks.Now())
-	a.countLocked()
-	a.acks.Inherit(a.population.Known(), sessions)
+	a.population = admission.RestorePopulation(population, a.acks.Now())
+	a.recomputeLocked()
+	a.acks.Inherit(a.population.Size(), sessions)
 }
 
-// Counts are how many were let in and how many were told to come back, by
-// class.
-func (a *Admission) Counts() (in, refused [2]uint64) {
+// Counts returns the number of admitted and rejected streams, indexed by admission.Class.
+func (a *Admission) Counts() (admitted, rejected [2]uint64) {
 	a.gate.Lock()
 	defer a.gate.Unlock()
-	return a.gate.in, a.gate.refused
+	return a.gate.admitted, a.gate.rejected
 }
 
 // minBroadcastSpread is the jitter below which changes are not worth a message to every subscriber.
 const minBroadcastSpread = 250 * time.Millisecond
 
-func (a *Admission) doorsLocked(d Doors) {
+func (a *Admission) setParamsLocked(d AdmissionParams) {
 	a.gate.Lock()
-	if a.gate.rule != nil && d.Share > 0 {
-		a.gate.rule.SetLimit(d.Share)
+	if a.gate.limiter != nil && d.Share > 0 {
+		a.gate.limiter.SetLimit(d.Share)
 	}
 	a.gate.Unlock()
-	if d.Equal(a.index.doors) {
+	if d.Equal(a.index.params) {
 		return
 	}
 	// Compare with the last broadcast, so that gradual growth also reaches early subscribers.
 	spread := max(d.spread(), minBroadcastSpread)
-	all := !slices.Equal(d.Relays, a.index.doors.Relays) || spread > 2*a.sentSpread || 2*spread < a.sentSpread
+	all := !slices.Equal(d.Relays, a.index.params.Relays) || spread > 2*a.sentSpread || 2*spread < a.sentSpread
 	if all {
 		a.sentSpread = spread
 	}
-	a.index.doors = d
+	a.index.params = d
 	a.acks.SetReadmission(d.Share*max(1, len(d.Relays)-1), d.spread()) // assume one relay is down
 	for _, sub := range a.index.subscribers {
 		if sub.open && (all || sub.IsRelay()) {
-			sub.doors = true
-			sub.stir()
+			sub.paramsChanged = true
+			sub.wakeSender()
 		}
 	}
 }
 
-// countLocked works out the doors from who is connected, where that is for this
-// server to do.
-func (a *Admission) countLocked() {
+// recomputeLocked derives the parameters from the connected subscribers and relays. It does nothing
+// on a relay.
+func (a *Admission) recomputeLocked() {
 	if a.atRelay {
 		return
 	}
-	d := Doors{Floor: a.floor}
-	doors := 1
+	d := AdmissionParams{Floor: a.floor}
+	servers := 1
 	for _, sub := range a.relays {
-		if doors++; sub.state.GetAddress() != "" {
+		if servers++; sub.state.GetAddress() != "" {
 			d.Relays = append(d.Relays, sub.state.GetAddress())
 		}
 	}
 	slices.Sort(d.Relays)
-	a.population.See(a.acks.Now(), a.connectedLocked())
-	d.Population = a.population.Known()
-	if grown := d.Population - a.index.doors.Population; grown >= 0 && grown < a.index.doors.Population/20 {
-		d.Population = a.index.doors.Population // a small change is not told each time
+	a.population.Observe(a.acks.Now(), a.connectedLocked())
+	d.Population = a.population.Size()
+	if grown := d.Population - a.index.params.Population; grown >= 0 && grown < a.index.params.Population/20 {
+		d.Population = a.index.params.Population // do not broadcast small increases
 	}
-	d.Share = d.Floor.Share(d.Population, doors)
-	a.doorsLocked(d)
+	d.Share = d.Floor.Share(d.Population, servers)
+	a.setParamsLocked(d)
 }
 
-// connectedLocked is how many subscribers there are, at relays in their place.
+// connectedLocked counts direct subscribers and those of relays, but not the relays themselves.
 func (a *Admission) connectedLocked() int {
 	n := a.index.open - a.index.relaysOpen
 	for _, sub := range a.relays {
-		n += int(min(sub.state.GetSubscribers(), mostAtRelay))
+		n += int(min(sub.state.GetSubscribers(), maxRelaySubscribers))
 	}
 	return n
 }
 
-// Population is how many subscribers there are known to be.
+// Population returns the estimated number of subscribers in the region.
 func (a *Admission) Population() int {
 	a.index.mu.Lock()
 	defer a.index.mu.Unlock()
-	a.countLocked()
-	return a.population.Known()
+	a.recomputeLocked()
+	return a.population.Size()
 }
 
-// stateLocked takes what a relay says of itself.
-func (a *Admission) stateLocked(sub *subscriber, m *pb.RelayState) {
+// setRelayStateLocked records a relay's address and subscriber count.
+func (a *Admission) setRelayStateLocked(sub *subscriber, m *pb.RelayState) {
 	sub.state = m
 	a.relays[sub.Name] = sub
-	a.countLocked()
+	a.recomputeLocked()
 }
 
-// roleFirst says who is let in first, by certificate.
-func roleFirst(role string) bool {
+// isPriorityRole reports whether a role is always admitted with high priority.
+func isPriorityRole(role string) bool {
 	return role == "gateway" || role == "host" || role == acks.RoleRelay
 }
 
-// admit lets a subscriber in, or says when it is to come back. It comes before
-// anything that costs.
+// admit returns nil or a ResourceExhausted status with a retry delay. Call it before any expensive
+// work.
 func (a *Admission) admit(role string, hello *pb.SubscribeHello) error {
-	c := admission.Rest
-	if roleFirst(role) || hello.GetHoldsNothing() {
-		c = admission.First
+	c := admission.LowPriority
+	if isPriorityRole(role) || hello.GetCacheEmpty() {
+		c = admission.HighPriority
 	}
 	a.gate.Lock()
 	defer a.gate.Unlock()
-	if a.gate.rule == nil {
+	if a.gate.limiter == nil {
 		return nil
 	}
-	in, retry := a.gate.rule.Ask(a.acks.Now(), c)
-	if in {
-		a.gate.in[c]++
+	admitted, retry := a.gate.limiter.Admit(a.acks.Now(), c)
+	if admitted {
+		a.gate.admitted[c]++
 		return nil
 	}
-	a.gate.refused[c]++
-	if role == acks.RoleRelay || c == admission.Rest { // it, or its subscribers, may be using cached views
+	a.gate.rejected[c]++
+	if role == acks.RoleRelay || c == admission.LowPriority { // it, or its subscribers, may be using cached views
 		// Clients add up to a tenth as jitter, and may then have to find another server.
 		a.acks.Defer(retry + retry/10 + routing.Grace + admission.Window)
 	}
-	st := status.Newf(codes.ResourceExhausted, "more subscribers come at once than %d in %s: come back after %s", a.gate.rule.Limit(), admission.Window, retry.Round(time.Millisecond))
+	st := status.Newf(codes.ResourceExhausted, "too many subscribers are connecting (limit %d per %s); retry after %s", a.gate.limiter.Limit(), admission.Window, retry.Round(time.Millisecond))
 	with, err := st.WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(retry)})
 	if err != nil {
 		return st.Err()
@@ -217,6 +214,6 @@ func (a *Admission) admit(role string, hello *pb.SubscribeHello) error {
 	return with.Err()
 }
 
-func (d Doors) String() string {
-	return fmt.Sprintf("%d relays, %d subscribers known, %d admitted in %s", len(d.Relays), d.Population, d.Share, admission.Window)
+func (d AdmissionParams) String() string {
+	return fmt.Sprintf("%d relays, %d subscribers, %d admissions per %s", len(d.Relays), d.Population, d.Share, admission.Window)
 }

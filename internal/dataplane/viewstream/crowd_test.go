@@ -54,8 +54,8 @@ func TestManyTakeAndAcknowledgeWhileViewsArePublishedAndLookedAt(t *testing.T) {
 	t.Cleanup(followers.Wait) // once their streams have ended, which are cleanups of later
 	c := dial()
 	for i := range subscribers {
-		who := fmt.Sprintf("caller/c%02d", i)
-		r := subscribe(t, c, who, nil).welcome().add(name(0), name(1), name(2), name(3))
+		identity := fmt.Sprintf("caller/c%02d", i)
+		r := subscribe(t, c, identity, nil).welcome().add(name(0), name(1), name(2), name(3))
 		followers.Go(r.follow)
 	}
 	eventually(t, "everyone owes what is published from now on", func() bool {
@@ -67,18 +67,18 @@ func TestManyTakeAndAcknowledgeWhileViewsArePublishedAndLookedAt(t *testing.T) {
 		return true
 	})
 	looks := []func(string){
-		func(string) { s.Inspector.Tallies() }, func(of string) { s.Acks.MayPick(of, []string{"i0002"}) }, func(of string) { s.Acks.Propagation(of) },
-		func(of string) { s.Inspector.Holding(context.Background(), of, 0) }, func(string) { s.Acks.Load() }, func(string) { s.Inspector.Subscribers() },
-		func(string) { s.Acks.Missed() }, func(string) { s.Acks.Propagations() }, func(string) { s.Acks.Collector().Collect(make(chan prometheus.Metric, 100)) },
+		func(string) { s.Inspector.Tallies() }, func(service string) { s.Acks.StaleCallers(service, []string{"i0002"}) }, func(service string) { s.Acks.Propagation(service) },
+		func(service string) { s.Inspector.Subscriptions(context.Background(), service, 0) }, func(string) { s.Acks.Load() }, func(string) { s.Inspector.Subscribers() },
+		func(string) { s.Acks.MissedObjectives() }, func(string) { s.Acks.Propagations() }, func(string) { s.Acks.Collector().Collect(make(chan prometheus.Metric, 100)) },
 	}
 	last := uint64(services)
 	for n := range rounds {
 		last++
-		nature := viewdiff.Adds
+		kind := viewdiff.Adds
 		if n%2 == 0 {
-			nature = viewdiff.Withdraws
+			kind = viewdiff.Withdraws
 		}
-		s.Views.Publish(published(first, name(n), last, 2+n%3), nature)
+		s.Views.Publish(published(first, name(n), last, 2+n%3), kind)
 		looks[n%len(looks)](name(n))
 	}
 	eventually(t, "everyone has acknowledged the newest", func() bool {

@@ -55,9 +55,9 @@ func script(f *testing.F, messages ...*pb.SubscribeRequest) []byte {
 // view that was never published for held.
 func FuzzWhatASubscriberSays(f *testing.F) {
 	hello := &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: &pb.SubscribeHello{Name: "g", Session: "s"}}}
-	held := &pb.Held{Version: &pb.Version{Incarnation: first.Incarnation, Epoch: 1, Counter: 2}, Digest: "x"}
+	held := &pb.SnapshotRef{Version: &pb.Version{Incarnation: first.Incarnation, Epoch: 1, Counter: 2}, Digest: "x"}
 	edit := &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{
-		Add: []*pb.Subscription{{Service: "a", Held: held}, {}}, Drop: []string{"a", "b"},
+		Add: []*pb.Subscription{{Service: "a", Cached: held}, {}}, Drop: []string{"a", "b"},
 	}}}
 	applied := &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: &pb.ViewsApplied{Views: []*pb.AppliedView{{Service: "a", Epoch: 9, Counter: 1 << 60}, {}}}}}
 	f.Add(script(f, hello))
@@ -79,7 +79,7 @@ func FuzzWhatASubscriberSays(f *testing.F) {
 				t.Fatalf("known after the stream: %+v", x)
 			}
 		}
-		for _, h := range s.Inspector.Holders("a") {
+		for _, h := range s.Inspector.ServiceSubscribers("a") {
 			if h.Current {
 				t.Fatalf("it is taken to hold what was never sent to it: %+v", h)
 			}

@@ -38,7 +38,7 @@ func published(e view.Epoch, service string, counter uint64, endpoints int) *vie
 	for i := range endpoints {
 		s.Endpoints = append(s.Endpoints, view.Endpoint{ID: fmt.Sprintf("i%04d", i), Address: "127.0.0.1:1", Weight: 1000, Verdict: view.Eligible})
 	}
-	s.Marks = []view.ZoneMark{{Group: service + "-00001", Counted: endpoints, In: endpoints}}
+	s.Zones = []view.ZoneStatus{{Group: service + "-00001", Counted: endpoints, InRotation: endpoints}}
 	return s
 }
 
@@ -144,14 +144,14 @@ func (r *raw) add(services ...string) *raw {
 // holding names a service of which a view is held.
 func (r *raw) holding(s *view.Service) *raw {
 	r.t.Helper()
-	r.edit(&pb.SubscriptionEdit{Add: []*pb.Subscription{{Service: s.Name, Held: wire.HeldProto(s.Version, viewdiff.DigestOf(s).String())}}})
+	r.edit(&pb.SubscriptionEdit{Add: []*pb.Subscription{{Service: s.Name, Cached: wire.SnapshotRefProto(s.Version, viewdiff.DigestOf(s).String())}}})
 	return r
 }
 
 func (r *raw) applied(s *view.Service, objection string) {
 	r.t.Helper()
 	r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: &pb.ViewsApplied{Views: []*pb.AppliedView{
-		{Service: s.Name, Epoch: s.Version.Epoch, Counter: s.Version.Counter, Objection: objection},
+		{Service: s.Name, Epoch: s.Version.Epoch, Counter: s.Version.Counter, NackReason: objection},
 	}}}})
 }
 
@@ -163,7 +163,7 @@ func (r *raw) next() *pb.SubscribeResponse {
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		if m.GetBeat() == nil {
+		if m.GetHeartbeat() == nil {
 			return m
 		}
 	}
@@ -200,7 +200,7 @@ func (r *raw) change() viewdiff.Change {
 }
 
 // ended reads until the stream ends, and returns the refusal and why.
-func (r *raw) ended() (refusal *pb.FollowRefusal, err error) {
+func (r *raw) ended() (refusal *pb.StreamRejection, err error) {
 	r.t.Helper()
 	deadline := time.AfterFunc(patience, func() { r.t.Error("the stream did not end") })
 	defer deadline.Stop()
@@ -209,8 +209,8 @@ func (r *raw) ended() (refusal *pb.FollowRefusal, err error) {
 		if err != nil {
 			return refusal, err
 		}
-		if m.GetRefusal() != nil {
-			refusal = m.GetRefusal()
+		if m.GetRejection() != nil {
+			refusal = m.GetRejection()
 		}
 	}
 }
@@ -229,7 +229,7 @@ func eventually(t testing.TB, what string, ok func() bool) {
 // holders as one line, e.g. "a 1/3 current, b 1/2".
 func holders(s *viewstream.Server, service string) string {
 	var out []string
-	for _, h := range s.Inspector.Holders(service) {
+	for _, h := range s.Inspector.ServiceSubscribers(service) {
 		text := fmt.Sprintf("%s %d/%d", h.Name, h.Version.Epoch, h.Version.Counter)
 		if h.Current {
 			text += " current"
@@ -237,8 +237,8 @@ func holders(s *viewstream.Server, service string) string {
 		if !h.Connected {
 			text += " away"
 		}
-		if h.Objection != "" {
-			text += " but " + h.Objection
+		if h.NackReason != "" {
+			text += " but " + h.NackReason
 		}
 		out = append(out, text)
 	}

@@ -19,7 +19,7 @@ import (
 
 // holder is a client by the rules of package view, as package resolver is one.
 type holder struct {
-	held  *viewcache.HeldService
+	held  *viewcache.Entry
 	marks fence.Marks
 	disk  *viewcache.ServiceSnapshot
 	kept  fence.Marks
@@ -27,7 +27,7 @@ type holder struct {
 }
 
 func (h *holder) version() view.Version {
-	if t := h.held.Told(); t != nil {
+	if t := h.held.Received(); t != nil {
 		return t.Version
 	}
 	return view.Version{}
@@ -43,7 +43,7 @@ type door struct {
 // subscribe has the holder take what a door sends, over the wire, and reports
 // whether the door was welcome.
 func (h *holder) subscribe(t *rapid.T, d *door, at time.Duration) bool {
-	marks, _, err := h.marks.Heed(d.s.index.epoch, true)
+	marks, _, err := h.marks.ObserveEpoch(d.s.index.epoch, true)
 	if h.left(d.s.index.epoch) && err == nil {
 		t.Fatalf("a leader of the epoch %s is followed again, whose incarnation was left for %s", d.s.index.epoch, h.marks.Last())
 	}
@@ -52,21 +52,21 @@ func (h *holder) subscribe(t *rapid.T, d *door, at time.Duration) bool {
 	}
 	h.marks = marks
 	before := view.Version{}
-	if v := h.held.Told(); v != nil {
+	if v := h.held.Received(); v != nil {
 		before = v.Version
 	}
 	held := &view.Service{Name: "a"}
-	if v := h.held.Told(); v != nil {
+	if v := h.held.Received(); v != nil {
 		held = v
 	}
 	sub := entered(d.s, "x", held)
 	for f := d.s.take(sub); f != nil; f = d.s.take(sub) {
-		p := wire.ChangeProto(viewdiff.NewChange(f.base, f.to), f.under)
+		p := wire.ChangeProto(viewdiff.NewChange(f.base, f.to), f.epoch)
 		c, err := wire.Change(p, "", d.s.index.epoch)
 		if err != nil {
 			t.Fatal(err)
 		}
-		next, err := h.held.Take(c, at)
+		next, err := h.held.Apply(c, at)
 		if errors.Is(err, fence.ErrOlderVersion) && before.Incarnation != c.To.Incarnation {
 			break // a door of an incarnation that it held once, and knows more of
 		}
@@ -75,9 +75,9 @@ func (h *holder) subscribe(t *rapid.T, d *door, at time.Duration) bool {
 		}
 		h.held = next
 	}
-	d.s.leave(sub)
-	if v := h.held.Told(); v != nil {
-		if top := h.tops[v.Version.Incarnation]; !top.Zero() && v.Version.Against(top) == view.Older {
+	d.s.disconnect(sub)
+	if v := h.held.Received(); v != nil {
+		if top := h.tops[v.Version.Incarnation]; !top.IsZero() && v.Version.Compare(top) == view.Older {
 			t.Fatalf("the version fell from %s to %s", top, v.Version)
 		}
 		h.tops[v.Version.Incarnation] = v.Version
@@ -110,7 +110,7 @@ func (h *holder) restart(at time.Duration) {
 		h.held = viewcache.RestoreService(*h.disk, at)
 	}
 	h.tops = map[string]view.Version{}
-	if v := h.version(); !v.Zero() {
+	if v := h.version(); !v.IsZero() {
 		h.tops[v.Incarnation] = v
 	}
 }
@@ -121,7 +121,7 @@ func (d *door) follow(t *rapid.T, c *door, at time.Duration) {
 		return
 	}
 	d.s.Views.Begin(c.s.index.epoch)
-	if v := d.as.held.Told(); v != nil && v.Epoch.Incarnation == c.s.index.epoch.Incarnation {
+	if v := d.as.held.Received(); v != nil && v.Epoch.Incarnation == c.s.index.epoch.Incarnation {
 		d.s.Views.Publish(v, viewdiff.Adds)
 	}
 }
@@ -166,7 +166,7 @@ func TestNoClientEverSeesAVersionFall(t *testing.T) {
 			case 4, 5: // a relay follows a control, which may not be the one that leads
 				relays[rapid.IntRange(0, 1).Draw(t, "relay")].follow(t, rapid.SampledFrom(controls).Draw(t, "control"), now)
 			case 6, 7:
-				if d := relays[rapid.IntRange(0, 1).Draw(t, "relay")]; d.s.leads {
+				if d := relays[rapid.IntRange(0, 1).Draw(t, "relay")]; d.s.serving {
 					client.subscribe(t, d, now)
 				}
 			case 8:
@@ -193,7 +193,7 @@ func TestAClientThatAlternatesBetweenAFreshAndAStaleRelayKeepsTheFreshViewAndIsS
 			if f := s.take(sub); f != nil {
 				t.Fatalf("it is sent version %s", f.to.Version)
 			}
-			s.leave(sub)
+			s.disconnect(sub)
 		}
 	}
 	later := published("a", 10, 5)
@@ -209,17 +209,17 @@ func TestWhoSaysThatItHoldsNothingAndNamesAViewIsLetGo(t *testing.T) {
 	s.Views.Begin(epoch)
 	one := published("a", 1, 3)
 	s.Views.Publish(one, viewdiff.Adds)
-	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: "caller", Name: "liar"}, wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() {}}
-	s.enter(sub, &pb.SubscribeHello{Name: "liar", HoldsNothing: true})
+	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: "caller", Name: "liar"}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() {}}
+	s.addSubscriber(sub, &pb.SubscribeHello{Name: "liar", CacheEmpty: true})
 	names := func() error {
-		return s.obey(sub, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{
-			Add: []*pb.Subscription{{Service: "a", Held: wire.HeldProto(one.Version, viewdiff.DigestOf(one).String())}},
+		return s.handleRequest(sub, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{
+			Add: []*pb.Subscription{{Service: "a", Cached: wire.SnapshotRefProto(one.Version, viewdiff.DigestOf(one).String())}},
 		}}})
 	}
 	if err := names(); err == nil {
 		t.Error("it is served")
 	}
-	if err := s.obey(sub, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{Add: []*pb.Subscription{{Service: "a"}}}}}); err != nil {
+	if err := s.handleRequest(sub, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{Add: []*pb.Subscription{{Service: "a"}}}}}); err != nil {
 		t.Fatal(err)
 	}
 	s.take(sub)
@@ -231,9 +231,9 @@ func TestWhoSaysThatItHoldsNothingAndNamesAViewIsLetGo(t *testing.T) {
 func TestCallersAreSentToRelaysUnlessTheseFailed(t *testing.T) {
 	s := New(Config{})
 	s.Views.Begin(epoch)
-	relay := &subscriber{s: s, Subscriber: acks.Subscriber{Role: acks.RoleRelay, Name: "r"}, wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() {}}
-	s.enter(relay, &pb.SubscribeHello{Name: "r"})
-	if err := s.obey(relay, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: &pb.RelayState{Address: "r:7710", Subscribers: 70_000}}}); err != nil {
+	relay := &subscriber{s: s, Subscriber: acks.Subscriber{Role: acks.RoleRelay, Name: "r"}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() {}}
+	s.addSubscriber(relay, &pb.SubscribeHello{Name: "r"})
+	if err := s.handleRequest(relay, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: &pb.RelayState{Address: "r:7710", Subscribers: 70_000}}}); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
@@ -242,18 +242,18 @@ func TestCallersAreSentToRelaysUnlessTheseFailed(t *testing.T) {
 		away   bool
 	}{{"caller", false, true}, {"service", false, true}, {"agent", false, true}, {"caller", true, false}, {"gateway", false, false}, {acks.RoleRelay, false, false}} {
 		sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: c.role}, cancel: func() {}}
-		if away := s.turnAway(sub, &pb.SubscribeHello{RelaysFailed: c.failed}); away != c.away || away && (len(sub.refusal.GetOthers()) != 1 || sub.refusal.GetOthers()[0] != "r:7710") {
-			t.Errorf("a %s whose relays failed (%v) is sent away: %v, to %v", c.role, c.failed, away, sub.refusal.GetOthers())
+		if away := s.redirect(sub, &pb.SubscribeHello{RelaysFailed: c.failed}); away != c.away || away && (len(sub.rejection.GetAlternatives()) != 1 || sub.rejection.GetAlternatives()[0] != "r:7710") {
+			t.Errorf("a %s whose relays failed (%v) is sent away: %v, to %v", c.role, c.failed, away, sub.rejection.GetAlternatives())
 		}
 	}
-	if d := s.Admission.Doors(); d.Share != 70_000/20/2 || d.spread() != 10*time.Second {
+	if d := s.Admission.Params(); d.Share != 70_000/20/2 || d.spread() != 10*time.Second {
 		t.Errorf("two doors of %d subscribers: %s", s.Admission.Population(), d)
 	}
-	s.leave(relay)
-	if sub := (&subscriber{s: s, Subscriber: acks.Subscriber{Role: "caller"}, cancel: func() {}}); s.turnAway(sub, &pb.SubscribeHello{}) {
+	s.disconnect(relay)
+	if sub := (&subscriber{s: s, Subscriber: acks.Subscriber{Role: "caller"}, cancel: func() {}}); s.redirect(sub, &pb.SubscribeHello{}) {
 		t.Error("callers are sent to a relay that has left")
 	}
-	if err := s.obey(entered(s, "g"), &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: &pb.RelayState{}}}); err == nil {
+	if err := s.handleRequest(entered(s, "g"), &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: &pb.RelayState{}}}); err == nil {
 		t.Error("who is no relay says that it serves others")
 	}
 }

@@ -19,12 +19,12 @@ type index struct {
 	// Sent to each stream in its welcome.
 	epoch  view.Epoch
 	region string
-	doors  Doors
+	params AdmissionParams
 
 	topics      map[string]*topic      // by service
 	subscribers map[string]*subscriber // the latest stream by key, open or not
-	gone        map[string][]string    // keys of closed streams, by identity
-	forgot      time.Time              // when closed streams were last pruned
+	closed      map[string][]string    // keys of closed streams, by identity
+	prunedAt    time.Time              // when closed streams were last pruned
 	open        int                    // number of open streams
 	relaysOpen  int                    // number of open streams from relays
 }
@@ -32,7 +32,7 @@ type index struct {
 func (ix *index) topicLocked(service string) *topic {
 	t := ix.topics[service]
 	if t == nil {
-		t = &topic{name: service, frames: map[frameKey]*frame{}, barred: map[*subscriber]struct{}{}}
+		t = &topic{name: service, frames: map[frameKey]*frame{}, denied: map[*subscriber]struct{}{}}
 		ix.topics[service] = t
 	}
 	return t
@@ -40,49 +40,48 @@ func (ix *index) topicLocked(service string) *topic {
 
 // dropLocked forgets a topic that has neither a view nor subscribers.
 func (ix *index) dropLocked(service string, t *topic) (gone bool) {
-	if gone = t.newest == nil && t.holders.count == 0; gone {
+	if gone = t.newest == nil && t.subscriptions.count == 0; gone {
 		delete(ix.topics, service)
 	}
 	return gone
 }
 
-// replaceLocked enters a subscriber in the place of those of its name that left:
-// whoever starts again and again under new sessions is remembered once.
+// replaceLocked adds sub and discards closed streams of the same identity, so that a restarting
+// process is listed once.
 func (ix *index) replaceLocked(sub *subscriber) {
-	for _, key := range ix.gone[sub.Identity()] {
+	for _, key := range ix.closed[sub.Identity()] {
 		ix.eraseLocked(key)
 	}
-	delete(ix.gone, sub.Identity())
+	delete(ix.closed, sub.Identity())
 	ix.subscribers[sub.key()] = sub
 }
 
-// eraseLocked forgets one that left, unless it came back.
+// eraseLocked removes a subscriber unless it has reconnected.
 func (ix *index) eraseLocked(key string) {
 	if sub := ix.subscribers[key]; sub != nil && !sub.open {
 		delete(ix.subscribers, key)
 	}
 }
 
-// remembered is for how long it is known what a subscriber held that left.
-const remembered = time.Hour
+// closedRetention is how long a disconnected subscriber stays in status output.
+const closedRetention = time.Hour
 
-// forgetEvery is how often those are looked for that left long ago: many come at
-// once.
-const forgetEvery = time.Minute
+// pruneInterval limits how often closed streams are scanned, because connections arrive in bursts.
+const pruneInterval = time.Minute
 
-func (ix *index) forgetLocked(now time.Time) {
-	if now.Sub(ix.forgot) < forgetEvery {
+func (ix *index) pruneLocked(now time.Time) {
+	if now.Sub(ix.prunedAt) < pruneInterval {
 		return
 	}
-	ix.forgot = now
+	ix.prunedAt = now
 	for key, sub := range ix.subscribers {
-		if !sub.open && now.Sub(sub.heard) > remembered {
+		if !sub.open && now.Sub(sub.lastSeen) > closedRetention {
 			ix.eraseLocked(key)
 		}
 	}
-	for who, keys := range ix.gone {
-		if ix.gone[who] = slices.DeleteFunc(keys, func(key string) bool { return ix.subscribers[key] == nil }); len(ix.gone[who]) == 0 {
-			delete(ix.gone, who)
+	for identity, keys := range ix.closed {
+		if ix.closed[identity] = slices.DeleteFunc(keys, func(key string) bool { return ix.subscribers[key] == nil }); len(ix.closed[identity]) == 0 {
+			delete(ix.closed, identity)
 		}
 	}
 }

@@ -19,12 +19,11 @@ type Inspector struct {
 	clock func() time.Time
 
 	// Guarded by index.mu.
-	asks  map[uint64]*ask // unanswered roster requests, by number
-	asked uint64
+	queries     map[uint64]*rosterQuery // unanswered roster requests, by number
+	lastQueryID uint64
 }
 
-// Subscribers are those that are connected, and those that were within an
-// hour, by role and name.
+// Subscribers returns the subscribers connected now or within the last hour, sorted by role and name.
 func (in *Inspector) Subscribers() []routing.Subscriber {
 	in.index.mu.Lock()
 	defer in.index.mu.Unlock()
@@ -33,11 +32,11 @@ func (in *Inspector) Subscribers() []routing.Subscriber {
 	for _, sub := range in.index.subscribers {
 		x := routing.Subscriber{
 			Role: sub.Role, Name: sub.Name, Session: sub.hello.GetSession(), Library: sub.hello.GetLibrary(),
-			Connected: sub.open, Silent: now.Sub(sub.heard), Views: len(sub.holds),
+			Connected: sub.open, SinceLastSeen: now.Sub(sub.lastSeen), Views: len(sub.subscriptions),
 		}
-		x.Away = awayOf(sub.hello.GetAway())
-		for name, h := range sub.holds {
-			if h.barred {
+		x.Outage = outageFromProto(sub.hello.GetOutage())
+		for name, h := range sub.subscriptions {
+			if h.denied {
 				x.Views--
 				continue
 			}
@@ -53,72 +52,70 @@ func (in *Inspector) Subscribers() []routing.Subscriber {
 	return out
 }
 
-func awayOf(a *pb.AwayReport) *routing.Away {
+func outageFromProto(a *pb.OutageReport) *routing.OutageReport {
 	if a == nil {
 		return nil
 	}
-	return &routing.Away{For: millis(a.GetAwayMs()), Calls: a.GetCalls(), Failed: a.GetFailed(), Unroutable: a.GetUnroutable()}
+	return &routing.OutageReport{Duration: millis(a.GetDurationMs()), Calls: a.GetCalls(), Failed: a.GetFailed(), Unroutable: a.GetUnroutable()}
 }
 
-// Published is the version of a service's newest view; zero is none.
-func (in *Inspector) Published(of string) view.Version {
-	if v, _ := in.Newest(of); v != nil {
+// Published returns the version of a service's newest view, or zero.
+func (in *Inspector) Published(service string) view.Version {
+	if v, _ := in.Newest(service); v != nil {
 		return v.Version
 	}
 	return view.Version{}
 }
 
-// Newest is a service's newest view, and since when it is; nil is none. It is
-// not to be changed.
-func (in *Inspector) Newest(of string) (v *view.Service, age time.Duration) {
+// Newest returns a service's newest view and its age, or nil. The view must not be modified.
+func (in *Inspector) Newest(service string) (v *view.Service, age time.Duration) {
 	in.index.mu.Lock()
 	defer in.index.mu.Unlock()
-	if t := in.index.topics[of]; t != nil && t.newest != nil {
-		return t.newest, in.acks.Now() - t.at
+	if t := in.index.topics[service]; t != nil && t.newest != nil {
+		return t.newest, in.acks.Now() - t.publishedAt
 	}
 	return nil, 0
 }
 
-// Holders of a service's view, by role and name.
-func (in *Inspector) Holders(of string) []routing.ViewHolder {
+// ServiceSubscribers returns this server's subscriptions to a service, sorted by role and name.
+func (in *Inspector) ServiceSubscribers(service string) []routing.Subscription {
 	in.index.mu.Lock()
 	defer in.index.mu.Unlock()
-	t := in.index.topics[of]
-	var out []routing.ViewHolder
+	t := in.index.topics[service]
+	var out []routing.Subscription
 	for _, sub := range in.index.subscribers {
-		h := sub.holds[of]
-		if h == nil || h.barred && in.refusedLocked(sub, t, h) == 0 {
+		h := sub.subscriptions[service]
+		if h == nil || h.denied && in.deniedForLocked(sub, t, h) == 0 {
 			continue
 		}
-		out = append(out, routing.ViewHolder{
-			Refused: in.refusedLocked(sub, t, h),
-			Role:    sub.Role, Name: sub.Name, Connected: sub.open, Version: h.progress.Applied(), Objection: h.objection,
+		out = append(out, routing.Subscription{
+			DeniedFor: in.deniedForLocked(sub, t, h),
+			Role:      sub.Role, Name: sub.Name, Connected: sub.open, Version: h.progress.Applied(), NackReason: h.nackReason,
 			Current: t != nil && t.newest != nil && t.newest.Version == h.progress.Applied(),
 		})
 	}
-	slices.SortFunc(out, func(a, b routing.ViewHolder) int {
+	slices.SortFunc(out, func(a, b routing.Subscription) int {
 		return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name))
 	})
 	return out
 }
 
-// refusedLocked is for how long a subscriber has been refused that may pick by
-// what it held before; zero is one that is not, or holds nothing. One that left is
-// asked for by the policy of now.
-func (in *Inspector) refusedLocked(sub *subscriber, t *topic, h *holding) time.Duration {
-	if !h.barred || h.progress.Applied().Zero() || !sub.open && (t == nil || t.newest == nil || authz.Check(sub.caller(), t.newest.Name, t.newest.Callers) == nil) {
+// deniedForLocked returns how long a subscriber with a cached view has been denied, or zero.
+// Disconnected subscribers are checked against the current policy.
+func (in *Inspector) deniedForLocked(sub *subscriber, t *topic, h *subscription) time.Duration {
+	if !h.denied || h.progress.Applied().IsZero() || !sub.open && (t == nil || t.newest == nil || authz.Check(sub.caller(), t.newest.Name, t.newest.Callers) == nil) {
 		return 0
 	}
-	return max(in.acks.Now()-h.since, 1)
+	return max(in.acks.Now()-h.deniedAt, 1)
 }
 
-// Refused are how many callers the policy of a service refuses that may pick by
-// the view that they held before, here and at relays.
-func (in *Inspector) Refused(of string) int {
+// DeniedCount returns the number of denied subscribers, including those of relays, that may still use
+// a cached view.
+func (in *Inspector) DeniedCount(service string) int {
 	in.index.mu.RLock()
 	defer in.index.mu.RUnlock()
-	if t := in.index.topics[of]; t != nil {
-		return t.refusedLocked(of)
+	if t := in.index.topics[service]; t != nil {
+		return t.deniedCountLocked(service)
 	}
 	return 0
 }

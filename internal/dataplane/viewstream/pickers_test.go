@@ -11,7 +11,7 @@ import (
 )
 
 // mayPick the last of three instances, or who.
-func mayPick(s *viewstream.Server) string { return s.Acks.MayPick("a", []string{"i0002"}).Text() }
+func mayPick(s *viewstream.Server) string { return s.Acks.StaleCallers("a", []string{"i0002"}).Text() }
 
 func TestWhoHasNotAcknowledgedThatAnInstanceLeftMayPickItForFifteenSeconds(t *testing.T) {
 	clock := newHand()
@@ -27,7 +27,7 @@ func TestWhoHasNotAcknowledgedThatAnInstanceLeftMayPickItForFifteenSeconds(t *te
 		t.Errorf("before: %s", got)
 	}
 	s.Views.Publish(two, viewdiff.Removes)
-	if p := s.Acks.MayPick("a", []string{"i0002"}); p.Callers != 2 || p.For != routing.Grace {
+	if p := s.Acks.StaleCallers("a", []string{"i0002"}); p.Callers != 2 || p.Remaining != routing.Grace {
 		t.Errorf("published: %+v", p)
 	}
 	web.applied(two, "")
@@ -114,18 +114,18 @@ func TestARelayAndWhomItServesMayPickAsItsSumsSay(t *testing.T) {
 func TestUnderANewLeaderThoseWhoAreNotBackYetAreWaitedFor(t *testing.T) {
 	clock := newHand()
 	s, dial := serve(t, viewstream.Config{Clock: clock.now})
-	s.Admission.Remember(2, map[string]int{"a": 2})
+	s.Admission.Restore(2, map[string]int{"a": 2})
 	s.Views.Begin(second)
 	current := published(second, "a", 1, 2)
 	s.Views.Publish(current, viewdiff.Adds)
 	subscribe(t, dial(), "caller/new", nil).welcome().add("a").applied(current, "")
 	subscribe(t, dial(), "caller/old", nil).welcome().holding(published(first, "a", 1, 3)).applied(current, "")
 	eventually(t, "both acknowledge", func() bool { return holders(s, "a") == "new 2/1 current, old 2/1 current" })
-	p := s.Acks.MayPick("a", []string{"i0002"})
+	p := s.Acks.StaleCallers("a", []string{"i0002"})
 	if p.Callers != 1 {
 		t.Errorf("waiting for %s, want the one subscriber that has not returned", p.Text())
 	}
-	clock.move(p.For)
+	clock.move(p.Remaining)
 	if got := mayPick(s); got != "nobody" {
 		t.Errorf("when the time has passed: %s", got)
 	}

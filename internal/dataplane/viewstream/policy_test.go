@@ -22,18 +22,18 @@ func closed(service string, counter uint64, allowed ...string) *view.Service {
 }
 
 // refusal is the next message, which refuses one service.
-func (r *raw) refusal() *pb.RefusedRoute {
+func (r *raw) refusal() *pb.ServiceRejection {
 	r.t.Helper()
 	m := r.next()
-	if len(m.GetRefused().GetServices()) != 1 {
+	if len(m.GetRejected().GetServices()) != 1 {
 		r.t.Fatalf("got %v, want one refusal", m)
 	}
-	return m.GetRefused().GetServices()[0]
+	return m.GetRejected().GetServices()[0]
 }
 
 func TestOneSubscriptionIsRefusedByPolicyAndTheOthersAreServed(t *testing.T) {
-	var refused atomic.Int32
-	s, dial := serve(t, viewstream.Config{Refused: func(error) { refused.Add(1) }})
+	var rejected atomic.Int32
+	s, dial := serve(t, viewstream.Config{OnDenied: func(error) { rejected.Add(1) }})
 	s.Views.Begin(first)
 	s.Views.Publish(closed("payments", 1, "service/web", "caller/batch"), viewdiff.Adds)
 	s.Views.Publish(published(first, "open", 2, 1), viewdiff.Adds)
@@ -50,8 +50,8 @@ func TestOneSubscriptionIsRefusedByPolicyAndTheOthersAreServed(t *testing.T) {
 			t.Errorf("%s is sent %s, which allows %v", name, c.Service, c.Attributes.Callers)
 		}
 	}
-	if got := holders(s, "payments"); refused.Load() != 1 || strings.Contains(got, "other") {
-		t.Errorf("%d refusals were counted; held by %s", refused.Load(), got)
+	if got := holders(s, "payments"); rejected.Load() != 1 || strings.Contains(got, "other") {
+		t.Errorf("%d refusals were counted; held by %s", rejected.Load(), got)
 	}
 }
 
@@ -107,8 +107,8 @@ func TestTheInstancesOfAServiceShareItsIdentityAndEachKeepsItsStream(t *testing.
 
 // refusedRows are those of the table that a policy refuses, with their words.
 func refusedRows(s *viewstream.Server, service string) (out []string) {
-	for _, r := range s.Inspector.Holding(context.Background(), service, 0).Rows {
-		if words, until := r.Stands(); r.Refused > 0 {
+	for _, r := range s.Inspector.Subscriptions(context.Background(), service, 0).Rows {
+		if words, until := r.Describe(); r.DeniedFor > 0 {
 			out = append(out, r.Role+"/"+r.Name+" via "+r.Via+": "+words+until)
 		}
 	}
@@ -137,20 +137,20 @@ func TestACallerThatANewPolicyRefusesStaysInTheTableAsRefusedWhileItIsKnownToLiv
 	if got := refusedRows(s, "payments"); len(got) != 1 || got[0] != "caller/batch via : "+words+"; no stop waits for it" {
 		t.Errorf("the table says %q", got)
 	}
-	if h := s.Inspector.Holding(context.Background(), "payments", 0); h.Callers != 0 || h.Refused != 1 || s.Inspector.Refused("payments") != 1 {
-		t.Errorf("counted are %d, and %d refused", h.Callers, h.Refused)
+	if h := s.Inspector.Subscriptions(context.Background(), "payments", 0); h.Callers != 0 || h.Denied != 1 || s.Inspector.DeniedCount("payments") != 1 {
+		t.Errorf("counted are %d, and %d refused", h.Callers, h.Denied)
 	}
 
 	// An instance leaves by plan. To wait for who will acknowledge nothing buys nothing.
 	s.Views.Publish(closed("payments", 3, "service/web"), viewdiff.Removes)
-	if got := s.Acks.MayPick("payments", []string{"i0002"}).Text(); got != "nobody" {
+	if got := s.Acks.StaleCallers("payments", []string{"i0002"}).Text(); got != "nobody" {
 		t.Errorf("a stop waits for %s", got)
 	}
 
 	if err := batch.CloseSend(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "it left", func() bool { return s.Inspector.Refused("payments") == 0 })
+	eventually(t, "it left", func() bool { return s.Inspector.DeniedCount("payments") == 0 })
 	clock.move(time.Minute)
 	if got := refusedRows(s, "payments"); len(got) != 1 || !strings.Contains(got[0], "(left 2m45s ago)") {
 		t.Errorf("of one that left: %q", got)
@@ -172,19 +172,19 @@ func TestARelayTellsWhomAPolicyRefusesAmongItsSubscribers(t *testing.T) {
 	s.Views.Begin(first)
 	s.Views.Publish(closed("payments", 2, "service/web"), viewdiff.Adds)
 	relay := subscribe(t, dial(), "relay-1", nil).welcome().holding(closed("payments", 2, "service/web"))
-	relay.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.ServiceTally{{Service: "payments", Refused: 3}}}}})
-	eventually(t, "they are counted", func() bool { return s.Inspector.Refused("payments") == 3 })
+	relay.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: &pb.RelayTally{Services: []*pb.ServiceTally{{Service: "payments", Denied: 3}}}}})
+	eventually(t, "they are counted", func() bool { return s.Inspector.DeniedCount("payments") == 3 })
 	rows := make(chan []string)
 	go func() { rows <- refusedRows(s, "payments") }()
-	wanted := relay.next().GetRosterWanted()
-	relay.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Roster{Roster: &pb.Roster{Ask: wanted.GetAsk(), Service: "payments", Entries: []*pb.RosterEntry{
-		{Role: "caller", Name: "batch", Epoch: 1, Counter: 1, Connected: true, BehindMs: 5000, RefusedMs: 4000},
+	request := relay.next().GetRosterRequest()
+	relay.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Roster{Roster: &pb.Roster{RequestId: request.GetRequestId(), Service: "payments", Entries: []*pb.RosterEntry{
+		{Role: "caller", Name: "batch", Epoch: 1, Counter: 1, Connected: true, BehindMs: 5000, DeniedMs: 4000},
 	}}}})
 	if got := <-rows; len(got) != 1 || !strings.HasPrefix(got[0], "caller/batch via relay-1: refused by policy for 4s, may still pick by view ") {
 		t.Errorf("the table says %q", got)
 	}
 	// And it tells so itself.
-	if own := s.Inspector.Tallies()[0]; own.GetRefused() != 3 || own.GetSubscribers() != 0 {
+	if own := s.Inspector.Tallies()[0]; own.GetDenied() != 3 || own.GetSubscribers() != 0 {
 		t.Errorf("it tells %v", own)
 	}
 }

@@ -25,7 +25,7 @@ func TestSecondOutput_DelaysPlannedStops(t *testing.T) {
 			clock, views := newHand(), &viewwatch.Watch{}
 			tracker := acks.New(views, acks.Config{Clock: clock.now})
 			_, dial := serve(t, viewstream.Config{Views: views, Acks: tracker, Clock: clock.now})
-			pickers := func() routing.Pickers { return tracker.MayPick("a", []string{"i0002"}) }
+			pickers := func() routing.StaleCallers { return tracker.StaleCallers("a", []string{"i0002"}) }
 			with, without := published(first, "a", 1, 3), published(first, "a", 2, 2)
 			views.Begin(first)
 			views.Publish(with, viewdiff.Adds)
@@ -49,7 +49,7 @@ func TestSecondOutput_DelaysPlannedStops(t *testing.T) {
 			web.applied(without, "")
 			eventually(t, "the stream acknowledges", func() bool { return pickers().Callers == 1 })
 			clock.move(routing.Grace)
-			if p := pickers(); !slices.Equal(p.Named, []string{"sink/lb"}) || p.For != delay {
+			if p := pickers(); !slices.Equal(p.Names, []string{"sink/lb"}) || p.Remaining != delay {
 				t.Fatalf("after the grace period: %+v, want the sink for %s", p, delay)
 			}
 
@@ -60,7 +60,7 @@ func TestSecondOutput_DelaysPlannedStops(t *testing.T) {
 			} else {
 				clock.move(delay)
 			}
-			eventually(t, "the instance may stop", func() bool { return pickers().Nobody() })
+			eventually(t, "the instance may stop", func() bool { return pickers().Empty() })
 			if r, _ := tracker.Propagation("a"); r.Latency[slo.Removal].Count() != want {
 				t.Errorf("measured %d acknowledgements, want %d", r.Latency[slo.Removal].Count(), want)
 			}

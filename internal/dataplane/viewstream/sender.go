@@ -25,39 +25,39 @@ type sender struct {
 	delays    delays
 }
 
-// queueLocked has a service looked at by its subscriber's sender, which is to be
-// stirred where it says so.
-func (h *holding) queueLocked(urgent bool, now time.Duration) bool {
-	if h.hurries || h.waits && !urgent {
+// queueLocked queues the subscription for sending, and reports whether the caller must wake the
+// sender.
+func (h *subscription) queueLocked(urgent bool, now time.Duration) bool {
+	if h.urgent || h.queued && !urgent {
 		return false
 	}
 	sub := h.sub
-	if sub.welcomed && sub.stirred == 0 && sub.sending.Load() == 0 && !sub.waitsLocked() {
-		sub.stirred = now
+	if sub.welcomed && sub.queuedAt == 0 && sub.sending.Load() == 0 && !sub.hasQueuedLocked() {
+		sub.queuedAt = now
 	}
-	if h.waits = true; urgent {
-		h.hurries = true
-		sub.urgent = append(sub.urgent, h) // its place in rest is passed over
+	if h.queued = true; urgent {
+		h.urgent = true
+		sub.urgent = append(sub.urgent, h) // any entry in deferred is skipped
 	} else {
-		sub.rest = append(sub.rest, h)
+		sub.deferred = append(sub.deferred, h)
 	}
 	return true
 }
 
-func (sub *subscriber) stir() { notify.Signal(sub.wake) }
+func (sub *subscriber) wakeSender() { notify.Signal(sub.wake) }
 
-// send welcomes the subscriber, then sends what there is whenever it can.
+// send sends the welcome message, then queued messages and heartbeats until the stream closes.
 func (sub *subscriber) send() error {
-	if sub.ctx.Err() != nil { // refused before it was welcome
-		return sub.lastWord()
+	if sub.ctx.Err() != nil { // rejected before the welcome message
+		return sub.sendRejection()
 	}
-	defer context.AfterFunc(sub.ctx, sub.stir)()
-	var beats atomic.Bool
-	beat := time.AfterFunc(sub.s.cfg.Beat, func() {
-		beats.Store(true)
-		sub.stir()
+	defer context.AfterFunc(sub.ctx, sub.wakeSender)()
+	var heartbeatDue atomic.Bool
+	heartbeat := time.AfterFunc(sub.s.cfg.HeartbeatInterval, func() {
+		heartbeatDue.Store(true)
+		sub.wakeSender()
 	})
-	defer beat.Stop()
+	defer heartbeat.Stop()
 	for {
 		more, err := sub.sendNext()
 		if err != nil {
@@ -66,41 +66,41 @@ func (sub *subscriber) send() error {
 		if more {
 			continue
 		}
-		<-sub.wake // there may be something to send, it is time for a beat, or the end
+		<-sub.wake // a queued message, a due heartbeat or cancellation
 		if sub.ctx.Err() != nil {
-			return sub.lastWord()
+			return sub.sendRejection()
 		}
-		if beats.Swap(false) {
-			m, next := sub.s.sender.beat()
-			if err := sub.stream.Send(&pb.SubscribeResponse{Message: &pb.SubscribeResponse_Beat{Beat: m}}); err != nil {
+		if heartbeatDue.Swap(false) {
+			m, next := sub.s.sender.nextHeartbeat()
+			if err := sub.stream.Send(&pb.SubscribeResponse{Message: &pb.SubscribeResponse_Heartbeat{Heartbeat: m}}); err != nil {
 				return err
 			}
-			beat.Reset(next)
+			heartbeat.Reset(next)
 		}
 	}
 }
 
 const (
-	// beatsPerSecond of all streams together; and no stream is longer without.
-	beatsPerSecond = 1000
-	longestBeat    = 30 * time.Second
+	// heartbeatsPerSecond is the target rate across all streams, subject to maxHeartbeatInterval.
+	heartbeatsPerSecond  = 1000
+	maxHeartbeatInterval = 30 * time.Second
 )
 
-// beat is what a subscriber is told when there is nothing else, and when next.
-func (s *sender) beat() (m *pb.FollowBeat, next time.Duration) {
+// nextHeartbeat returns a heartbeat and the delay until the following one.
+func (s *sender) nextHeartbeat() (m *pb.Heartbeat, next time.Duration) {
 	s.index.mu.RLock()
 	defer s.index.mu.RUnlock()
-	shed, _ := s.acks.Sheds()
+	shed, _ := s.acks.ShedDelay()
 	next = s.heartbeat
-	m = &pb.FollowBeat{ShedMs: uint32(shed.Milliseconds()), Age: s.age()}
-	next = min(max(next, time.Duration(s.index.open)*time.Second/beatsPerSecond), max(next, longestBeat))
+	m = &pb.Heartbeat{ShedMs: uint32(shed.Milliseconds()), Age: s.age()}
+	next = min(max(next, time.Duration(s.index.open)*time.Second/heartbeatsPerSecond), max(next, maxHeartbeatInterval))
 	m.NextMs = uint32(next.Milliseconds())
 	return m, next
 }
 
-// newsLocked is what goes before views: the welcome, again under each epoch, and
-// what changed of the doors; nil is nothing.
-func (s *sender) newsLocked(sub *subscriber) *pb.SubscribeResponse {
+// sessionUpdateLocked returns a welcome message for a new stream or epoch, updated admission
+// parameters, or nil.
+func (s *sender) sessionUpdateLocked(sub *subscriber) *pb.SubscribeResponse {
 	switch {
 	case !sub.open:
 		return nil
@@ -110,18 +110,18 @@ func (s *sender) newsLocked(sub *subscriber) *pb.SubscribeResponse {
 			Epoch: &pb.Epoch{Number: s.index.epoch.Number, Nonce: s.index.epoch.Nonce},
 		}}}
 	case !sub.welcomed || sub.epoch != s.index.epoch:
-		sub.welcomed, sub.doors, sub.epoch = true, false, s.index.epoch
+		sub.welcomed, sub.paramsChanged, sub.epoch = true, false, s.index.epoch
 		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Welcome{Welcome: &pb.SubscribeWelcome{
-			Epoch: wire.EpochProto(s.index.epoch), Region: s.index.region, Age: s.age(), Doors: s.index.doors.proto(sub.Role),
+			Epoch: wire.EpochProto(s.index.epoch), Region: s.index.region, Age: s.age(), Admission: s.index.params.proto(sub.Role),
 		}}}
-	case sub.doors:
-		sub.doors = false
-		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Doors{Doors: s.index.doors.proto(sub.Role)}}
+	case sub.paramsChanged:
+		sub.paramsChanged = false
+		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Admission{Admission: s.index.params.proto(sub.Role)}}
 	}
 	return nil
 }
 
-// age of what is sent; nil where it comes from here.
+// age returns the age of a disconnected relay's views, and otherwise nil.
 func (s *sender) age() *durationpb.Duration {
 	if s.viewAge == nil {
 		return nil
@@ -132,22 +132,22 @@ func (s *sender) age() *durationpb.Duration {
 	return nil
 }
 
-// lastWord tells a subscriber that was ended from here why.
-func (sub *subscriber) lastWord() error {
+// sendRejection sends the reason for an abort, if the stream is still open.
+func (sub *subscriber) sendRejection() error {
 	sub.once.Do(func() {})
-	if sub.refusal == nil || sub.stream.Context().Err() != nil {
+	if sub.rejection == nil || sub.stream.Context().Err() != nil {
 		return sub.ctx.Err()
 	}
-	return sub.stream.Send(&pb.SubscribeResponse{Message: &pb.SubscribeResponse_Refusal{Refusal: sub.refusal}})
+	return sub.stream.Send(&pb.SubscribeResponse{Message: &pb.SubscribeResponse_Rejection{Rejection: sub.rejection}})
 }
 
-// sendNext sends one message, if there is one, and says whether there are more.
+// sendNext sends at most one message and reports whether more may be queued.
 func (sub *subscriber) sendNext() (more bool, err error) {
 	if sub.ctx.Err() != nil {
 		return false, nil
 	}
-	var room [mostTogether]*frame
-	frames, other, more := sub.s.sender.next(sub, room[:0])
+	var buf [maxBatchChanges]*frame
+	frames, other, more := sub.s.sender.next(sub, buf[:0])
 	switch {
 	case other != nil:
 		return more, sub.stream.Send(other)
@@ -167,80 +167,77 @@ func (sub *subscriber) sendChanges(frames []*frame) error {
 		}
 		return sub.stream.SendMsg(m)
 	}
-	m, err := together(frames)
+	m, err := batchMessage(frames)
 	if err != nil {
 		return err
 	}
 	return sub.stream.Send(m)
 }
 
-// refusedAtOnce bounds one message.
-const refusedAtOnce = 2000
+const maxRejectionsPerMessage = 2000
 
-// next is what there is to send: answers to what it asked, or changes, which are
-// put into room; and whether there may be more.
-func (s *sender) next(sub *subscriber, room []*frame) (frames []*frame, other *pb.SubscribeResponse, more bool) {
-	frames, more, only := s.nextChanges(sub, room)
+// next returns either a control message or changes appended to buf, and whether more may be queued.
+func (s *sender) next(sub *subscriber, buf []*frame) (frames []*frame, other *pb.SubscribeResponse, more bool) {
+	frames, more, only := s.nextChanges(sub, buf)
 	if only {
 		return frames, nil, more
 	}
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
-	if other = s.otherLocked(sub); other != nil {
+	if other = s.nextControlMessageLocked(sub); other != nil {
 		return nil, other, true
 	}
-	frames = s.takeAllLocked(sub, room)
-	return frames, nil, sub.waitsLocked()
+	frames = s.takeAllLocked(sub, buf)
+	return frames, nil, sub.hasQueuedLocked()
 }
 
-// nextChanges is next where there is nothing but changes.
-func (s *sender) nextChanges(sub *subscriber, room []*frame) (frames []*frame, more, only bool) {
+// nextChanges is the read-locked fast path of next. only is false if a control message is pending.
+func (s *sender) nextChanges(sub *subscriber, buf []*frame) (frames []*frame, more, only bool) {
 	s.index.mu.RLock()
 	defer s.index.mu.RUnlock()
-	if sub.open && (!sub.welcomed || sub.epoch != s.index.epoch || sub.doors) || len(sub.refused)+len(sub.asks) > 0 {
+	if sub.open && (!sub.welcomed || sub.epoch != s.index.epoch || sub.paramsChanged) || len(sub.rejected)+len(sub.rosterRequests) > 0 {
 		return nil, false, false
 	}
-	return s.takeAllLocked(sub, room), sub.waitsLocked(), true
+	return s.takeAllLocked(sub, buf), sub.hasQueuedLocked(), true
 }
 
-// takeAllLocked is take for all services that one message may tell of.
-func (s *sender) takeAllLocked(sub *subscriber, room []*frame) []*frame {
-	for entire := 0; len(room) < mostTogether && entire < mostEntire; {
+// takeAllLocked appends one batch of changes to buf.
+func (s *sender) takeAllLocked(sub *subscriber, buf []*frame) []*frame {
+	for endpoints := 0; len(buf) < maxBatchChanges && endpoints < maxBatchEndpoints; {
 		f := s.takeLocked(sub)
 		if f == nil {
 			break
 		}
-		if room = append(room, f); f.base == nil {
-			entire += len(f.to.Endpoints)
+		if buf = append(buf, f); f.base == nil {
+			endpoints += len(f.to.Endpoints)
 		}
 	}
-	return room
+	return buf
 }
 
-// otherLocked is what goes before changes; nil is nothing.
-func (s *sender) otherLocked(sub *subscriber) *pb.SubscribeResponse {
-	if m := s.newsLocked(sub); m != nil {
+// nextControlMessageLocked returns a message that must precede any changes, or nil.
+func (s *sender) nextControlMessageLocked(sub *subscriber) *pb.SubscribeResponse {
+	if m := s.sessionUpdateLocked(sub); m != nil {
 		return m
 	}
-	if refused := sub.takeRefused(); refused != nil {
-		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Refused{Refused: &pb.SubscriptionsRefused{Services: refused}}}
+	if rejected := sub.takeRejectedLocked(); rejected != nil {
+		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Rejected{Rejected: &pb.SubscriptionsRejected{Services: rejected}}}
 	}
-	if len(sub.asks) > 0 {
-		wanted := sub.asks[0]
-		sub.asks = sub.asks[1:]
-		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_RosterWanted{RosterWanted: wanted}}
+	if len(sub.rosterRequests) > 0 {
+		request := sub.rosterRequests[0]
+		sub.rosterRequests = sub.rosterRequests[1:]
+		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_RosterRequest{RosterRequest: request}}
 	}
 	return nil
 }
 
-// takeRefused is called with the lock held.
-func (sub *subscriber) takeRefused() []*pb.RefusedRoute {
-	n := min(len(sub.refused), refusedAtOnce)
+func (sub *subscriber) takeRejectedLocked() []*pb.ServiceRejection {
+	n := min(len(sub.rejected), maxRejectionsPerMessage)
 	if n == 0 {
 		return nil
 	}
-	out := sub.refused[:n:n]
-	sub.refused = sub.refused[n:]
+	out := sub.rejected[:n:n]
+	sub.rejected = sub.rejected[n:]
 	return out
 }
 
@@ -248,34 +245,34 @@ func (sub *subscriber) takeRefused() []*pb.RefusedRoute {
 // nil if there is none.
 func (s *sender) takeLocked(sub *subscriber) *frame {
 	now := s.acks.Now()
-	if sub.stirred > 0 {
+	if sub.queuedAt > 0 {
 		s.delays.Lock()
-		s.delays.Add(now-sub.stirred, 1)
+		s.delays.Add(now-sub.queuedAt, 1)
 		s.delays.Unlock()
-		sub.stirred = 0
+		sub.queuedAt = 0
 	}
-	for sub.open && sub.epoch == s.index.epoch { // otherwise it is to be welcomed anew first
+	for sub.open && sub.epoch == s.index.epoch { // a new epoch needs a welcome message first
 		h, urgent := sub.popLocked()
 		if h == nil {
 			return nil
 		}
-		if h.dropped || h.hurries && !urgent { // no longer wanted, or sent as urgent
+		if h.dropped || h.urgent && !urgent { // unsubscribed, or also queued as urgent
 			continue
 		}
 		t := h.topic
-		h.waits, h.hurries = false, false
-		if t.newest == nil || h.barred || h.version == t.newest.Version && h.digest == t.digest {
+		h.queued, h.urgent = false, false
+		if t.newest == nil || h.denied || h.version == t.newest.Version && h.digest == t.digest {
 			continue
 		}
 		base := h.sent
 		if base == nil {
 			base = t.base(h.version, h.digest)
 		}
-		if h.version.Against(t.newest.Version) == view.Newer {
-			continue // it holds a later one, which it will not give up
+		if h.version.Compare(t.newest.Version) == view.Newer {
+			continue // the subscriber would reject an older view
 		}
 		f := t.frame(base, h.digest, s.index.epoch)
-		sub.claims = false
+		sub.claimsEmptyCache = false
 		h.sent, h.version, h.digest = t.newest, t.newest.Version, t.digest
 		sub.sending.Store(int64(max(now, 1)))
 		return f
@@ -283,27 +280,26 @@ func (s *sender) takeLocked(sub *subscriber) *frame {
 	return nil
 }
 
-// waitsLocked says that there may be a change to send.
-func (sub *subscriber) waitsLocked() bool { return len(sub.urgent)+len(sub.rest) > 0 }
+func (sub *subscriber) hasQueuedLocked() bool { return len(sub.urgent)+len(sub.deferred) > 0 }
 
-// popLocked is what to look at next; nil is nothing.
-func (sub *subscriber) popLocked() (h *holding, urgent bool) {
+// popLocked dequeues a subscription, urgent ones first, or returns nil.
+func (sub *subscriber) popLocked() (h *subscription, urgent bool) {
 	switch {
 	case len(sub.urgent) > 0:
 		h, sub.urgent = sub.urgent[0], sub.urgent[1:]
 		return h, true
-	case len(sub.rest) > 0:
-		h, sub.rest = sub.rest[0], sub.rest[1:]
+	case len(sub.deferred) > 0:
+		h, sub.deferred = sub.deferred[0], sub.deferred[1:]
 	}
 	return h, false
 }
 
-// load is what there was to send since it was asked last.
+// load returns the send backlog since the previous call.
 func (s *sender) load() slo.Load {
 	s.index.mu.RLock()
 	defer s.index.mu.RUnlock()
 	now := s.acks.Now()
-	out := slo.Load{Subscribers: s.index.open, Delay: s.delays.most()}
+	out := slo.Load{Subscribers: s.index.open, SendDelay: s.delays.takeP90()}
 	for _, sub := range s.index.subscribers {
 		if since := time.Duration(sub.sending.Load()); sub.open && since > 0 && now-since > time.Second {
 			out.Stuck++
@@ -317,8 +313,8 @@ type delays struct {
 	slo.Histogram
 }
 
-// most is what nine in ten waited less than, since it was asked last.
-func (d *delays) most() time.Duration {
+// takeP90 returns the 90th percentile delay and resets the histogram.
+func (d *delays) takeP90() time.Duration {
 	d.Lock()
 	defer d.Unlock()
 	within, over := d.Quantile(0.9)

@@ -1,9 +1,6 @@
-// Package viewstream is the server's side of the stream of service views: it sends
-// each subscriber the views of the services that it names, each as one change
-// from the version that it holds, and knows what each picks by. What is
-// published is handed to it; it decides nothing. A stalled subscriber has a
-// sender of its own, which takes the newest whenever it can send, and delays no
-// other. Read [Server] first.
+// Package viewstream streams service views to subscribers as deltas, and records their
+// acknowledgements. Every stream has its own sender, which skips to the newest view, so a stalled
+// subscriber does not delay others.
 package viewstream
 
 import (
@@ -27,52 +24,46 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Config joins a Server to its process. Functions are called from many
-// goroutines at once.
+// Config configures a Server. Its functions must be safe for concurrent use.
 type Config struct {
 	// Views supplies the views, and Acks must be attached to it. If both are nil, the server is the
 	// only output and creates its own.
 	Views *viewwatch.Watch
 	Acks  *acks.Tracker
-	// Peer says who is at the other end of a stream, by its certificate. What a
-	// subscriber says of itself must equal it.
+	// Peer returns the identity in a stream's client certificate, which the hello message must match.
 	Peer func(ctx context.Context) (role, name string, err error)
-	// Refused is told of each subscription that a service's policy forbids; nil
-	// need not know.
-	Refused func(err error)
-	// Leader is the address of another control that leads, for who is refused
-	// here; nil, or an empty one, knows of none.
+	// OnDenied, if set, is called for each subscription that a caller policy denies.
+	OnDenied func(err error)
+	// Leader, if set, returns the leader's address for redirects, or "" if it is unknown.
 	Leader func() string
 	// Clock must be monotonic; nil means time.Now.
 	Clock func() time.Time
-	// Relay says that what is published here comes from elsewhere: doors and
-	// population are told and not counted, and views may be of earlier epochs.
+	// Relay is set on relays, which receive their admission parameters from the leader and may serve
+	// views from earlier epochs.
 	Relay bool
-	// Age is how long ago the control was heard that what is sent comes from;
-	// nil means that it is this one.
+	// Age returns the time since a relay's last contact with the control plane. It is nil on the
+	// leader.
 	Age func() time.Duration
-	// Has says why there is no room for a service here; nil has room for every one.
-	// It is called with each subscription, and calls nothing of the server.
-	Has func(service string) error
-	// Left is told of each service that Has had room for, when its last subscriber
-	// has left and there is no view of it; nil need not know. It calls nothing of the
-	// server.
-	Left func(service string)
+	// Reserve, if set, is called for each subscription, and returns an error if there is no capacity
+	// for the service. It must not call the Server.
+	Reserve func(service string) error
+	// Release, if set, is called when a reserved service with no view loses its last subscriber. It
+	// must not call the Server.
+	Release func(service string)
 	// Floor is the minimum admission rate of the region. Relays receive it from the leader.
 	Floor admission.Floor
-	// Unlimited lets everyone in at once, however many come.
+	// Unlimited disables admission rate limiting.
 	Unlimited bool
-	// Beat is how often one is sent; zero means 1 s. Where there are many
-	// subscribers, they are sent one less often.
-	Beat time.Duration
+	// HeartbeatInterval defaults to 1s. It is lengthened when there are many subscribers.
+	HeartbeatInterval time.Duration
 	// Log may be nil.
 	Log *slog.Logger
 }
 
-// MostServices that one subscriber may hold; a relay holds those of many.
+// Limits on the subscriptions of one client and of one relay.
 const (
-	MostServices = 2000
-	mostOfARelay = 20_000
+	MaxServices      = 2000
+	maxRelayServices = 20_000
 )
 
 // Server serves SubscriptionService while the view watch is between Begin and End. It manages the
@@ -90,17 +81,17 @@ type Server struct {
 	sender *sender
 
 	// Guarded by index.mu.
-	leads   bool
-	leaving *leaving // set by Drain
+	serving  bool
+	draining *drainState // set by Drain
 }
 
-// New makes a Server; Register puts it on a gRPC server.
+// New returns a Server that is attached to cfg.Views.
 func New(cfg Config) *Server {
-	if cfg.Refused == nil {
-		cfg.Refused = func(error) {}
+	if cfg.OnDenied == nil {
+		cfg.OnDenied = func(error) {}
 	}
-	if cfg.Left == nil {
-		cfg.Left = func(string) {}
+	if cfg.Release == nil {
+		cfg.Release = func(string) {}
 	}
 	if cfg.Leader == nil {
 		cfg.Leader = func() string { return "" }
@@ -108,21 +99,21 @@ func New(cfg Config) *Server {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
-	cfg.Beat = cmp.Or(cfg.Beat, time.Second)
+	cfg.HeartbeatInterval = cmp.Or(cfg.HeartbeatInterval, time.Second)
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	if cfg.Views == nil {
 		cfg.Views = &viewwatch.Watch{AllowEarlierEpochs: cfg.Relay, Log: cfg.Log}
 		cfg.Acks = acks.New(cfg.Views, acks.Config{Clock: cfg.Clock, Relay: cfg.Relay})
 	}
-	ix := &index{topics: map[string]*topic{}, subscribers: map[string]*subscriber{}, gone: map[string][]string{}}
+	ix := &index{topics: map[string]*topic{}, subscribers: map[string]*subscriber{}, closed: map[string][]string{}}
 	s := &Server{
 		cfg: cfg, index: ix, Views: cfg.Views, Acks: cfg.Acks,
 		Admission: &Admission{index: ix, acks: cfg.Acks, atRelay: cfg.Relay, floor: cfg.Floor, relays: map[string]*subscriber{}},
-		Inspector: &Inspector{index: ix, acks: cfg.Acks, clock: cfg.Clock, asks: map[uint64]*ask{}},
-		sender:    &sender{index: ix, acks: cfg.Acks, heartbeat: cfg.Beat, viewAge: cfg.Age},
+		Inspector: &Inspector{index: ix, acks: cfg.Acks, clock: cfg.Clock, queries: map[uint64]*rosterQuery{}},
+		sender:    &sender{index: ix, acks: cfg.Acks, heartbeat: cfg.HeartbeatInterval, viewAge: cfg.Age},
 	}
 	if !cfg.Unlimited {
-		s.Admission.gate.rule = admission.New(cfg.Floor.Limit(0))
+		s.Admission.gate.limiter = admission.New(cfg.Floor.Limit(0))
 	}
 	cfg.Acks.AddOutput(s.sender.load)
 	// The server coalesces changes per stream and never waits for one, so it needs no queue.
@@ -140,10 +131,10 @@ func (s *Server) Collector() prometheus.Collector {
 	})
 }
 
-// Register puts the service on a gRPC server.
+// Register registers the gRPC service with r.
 func (s *Server) Register(r grpc.ServiceRegistrar) { pb.RegisterSubscriptionServiceServer(r, s) }
 
-// SetRegion says of which region the views are that follow.
+// SetRegion sets the region of subsequent views.
 func (s *Server) SetRegion(region string) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
@@ -157,37 +148,37 @@ func (s *Server) begin(e view.Epoch) {
 	for _, t := range s.index.topics {
 		clear(t.frames)
 	}
-	s.leads, s.index.epoch = true, e
+	s.serving, s.index.epoch = true, e
 	for _, sub := range s.index.subscribers {
-		sub.stir()
+		sub.wakeSender()
 	}
 }
 
 // broadcast queues v for its subscribers and wakes their streams.
-func (s *Server) broadcast(v *view.Service, nature viewdiff.ChangeKind) {
-	for _, sub := range s.publish(v, viewdiff.DigestOf(v), nature) { // without the lock, which all who are woken take
-		sub.stir()
+func (s *Server) broadcast(v *view.Service, kind viewdiff.ChangeKind) {
+	for _, sub := range s.publish(v, viewdiff.DigestOf(v), kind) { // wake senders after unlocking, because they need the lock
+		sub.wakeSender()
 	}
 }
 
-// publish returns who has something to send now.
-func (s *Server) publish(v *view.Service, digest viewdiff.Digest, nature viewdiff.ChangeKind) (stirred []*subscriber) {
+// publish queues v and returns the subscribers to wake.
+func (s *Server) publish(v *view.Service, digest viewdiff.Digest, kind viewdiff.ChangeKind) (toWake []*subscriber) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
 	t := s.index.topicLocked(v.Name)
-	admits := t.newest == nil || !slices.Equal(t.newest.Callers, v.Callers)
+	policyChanged := t.newest == nil || !slices.Equal(t.newest.Callers, v.Callers)
 	now := s.Acks.Now()
-	t.publish(v, digest, nature, now)
-	if admits {
-		s.admitLocked(t)
+	t.publish(v, digest, kind, now)
+	if policyChanged {
+		s.reauthorizeLocked(t)
 	}
-	stirred = make([]*subscriber, 0, t.holders.count)
-	for h := range t.holders.all() {
-		if h.queueLocked(nature.Urgent(), now) {
-			stirred = append(stirred, h.sub)
+	toWake = make([]*subscriber, 0, t.subscriptions.count)
+	for h := range t.subscriptions.all() {
+		if h.queueLocked(kind.Urgent(), now) {
+			toWake = append(toWake, h.sub)
 		}
 	}
-	return stirred
+	return toWake
 }
 
 // forget drops a service's views, and with them its caller policy. Subscribers keep their copies.
@@ -197,75 +188,73 @@ func (s *Server) forget(service string) {
 	t := s.index.topicLocked(service)
 	t.newest, t.recent = nil, nil
 	clear(t.frames)
-	for sub := range t.barred {
-		s.letInLocked(sub, t, sub.holds[service])
+	for sub := range t.denied {
+		s.allowLocked(sub, t, sub.subscriptions[service])
 	}
 	s.index.dropLocked(service, t)
 }
 
-// end ends every stream with a refusal, and forgets everything: what another
-// leader publishes is not known here.
+// end redirects all streams and discards all state, which another leader will make obsolete.
 func (s *Server) end() {
 	leader := s.cfg.Leader()
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
-	s.leads = false
+	s.serving = false
 	for _, sub := range s.index.subscribers {
-		sub.end(&pb.FollowRefusal{Reason: "no views are published here any more", Leader: leader})
-		sub.open = false // nothing is left of what it would release
+		sub.abort(&pb.StreamRejection{Reason: "this server has stopped publishing views", Leader: leader})
+		sub.open = false // its state is released below
 	}
 	clear(s.Admission.relays)
 	s.index.open, s.index.relaysOpen = 0, 0
 	for _, t := range s.index.topics {
-		for h := range t.holders.all() {
+		for h := range t.subscriptions.all() {
 			s.Acks.Leave(&h.progress, false) // it may have joined after the tracker ended
 		}
 	}
 	clear(s.index.topics)
 	clear(s.index.subscribers)
-	clear(s.index.gone)
+	clear(s.index.closed)
 }
 
-// turnAway ends a stream of one who is not served here. It comes before
-// admission: who is sent elsewhere takes nobody's place.
-func (s *Server) turnAway(sub *subscriber, hello *pb.SubscribeHello) bool {
+// redirect aborts a stream that belongs on another server, and reports whether it did. It runs before
+// admission, so that redirects do not count towards the limit.
+func (s *Server) redirect(sub *subscriber, hello *pb.SubscribeHello) bool {
 	leader := s.cfg.Leader()
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
 	sub.hello = hello
-	r := s.elsewhereLocked(sub, leader)
+	r := s.redirectionLocked(sub, leader)
 	if r != nil {
-		sub.end(r)
+		sub.abort(r)
 	}
 	return r != nil
 }
 
-// elsewhereLocked says where one is served who is not served here: nobody is
-// where no views are published, and callers are not while relays serve, unless
-// these were tried.
-func (s *Server) elsewhereLocked(sub *subscriber, leader string) *pb.FollowRefusal {
+// redirectionLocked returns a rejection if this server is not serving, or if the client should try a
+// relay first. Otherwise it returns nil.
+func (s *Server) redirectionLocked(sub *subscriber, leader string) *pb.StreamRejection {
 	switch {
-	case !s.leads && s.cfg.Relay:
-		return &pb.FollowRefusal{Reason: "no views are held here: this relay has not heard control yet"}
-	case !s.leads:
-		return &pb.FollowRefusal{Reason: "no views are published here: this control does not lead, or has only just begun to", Leader: leader}
-	case s.leaving != nil:
-		return &pb.FollowRefusal{Reason: "this relay is about to end", Others: s.leaving.others}
-	case s.cfg.Relay || roleFirst(sub.Role) || sub.hello.GetRelaysFailed() || len(s.index.doors.Relays) == 0:
+	case !s.serving && s.cfg.Relay:
+		return &pb.StreamRejection{Reason: "this relay has no views because it has not reached the control plane yet"}
+	case !s.serving:
+		return &pb.StreamRejection{Reason: "this replica is not the leader, or is still starting", Leader: leader}
+	case s.draining != nil:
+		return &pb.StreamRejection{Reason: "this relay is shutting down", Alternatives: s.draining.others}
+	case s.cfg.Relay || isPriorityRole(sub.Role) || sub.hello.GetRelaysFailed() || len(s.index.params.Relays) == 0:
 		return nil
 	}
-	return &pb.FollowRefusal{Reason: "subscribe at a relay", Others: s.index.doors.Relays}
+	return &pb.StreamRejection{Reason: "redirected to a relay", Alternatives: s.index.params.Relays}
 }
 
-// leaving is what is told to who subscribes where nobody is served any more.
-type leaving struct{ others []string }
+// drainState holds the addresses that a draining server redirects to.
+type drainState struct{ others []string }
 
-// Drain ends every stream with a goodbye that names others, one after the other
-// in an order of chance, over a time; who comes meanwhile is sent there at once.
-// When ctx ends the rest is told at once, and to come back over what was left.
-func (s *Server) Drain(ctx context.Context, over time.Duration, others []string) {
+// Drain redirects all streams to others, in random order over period. New streams are redirected
+// immediately. If ctx is done early, the remaining streams close at once, with retry delays that
+// preserve the schedule.
+func (s *Server) Drain(ctx context.Context, period time.Duration, others []string) {
 	s.index.mu.Lock()
-	s.leaving = &leaving{others: others}
+	s.draining = &drainState{others: others}
 	var all []*subscriber
 	for _, sub := range s.index.subscribers {
 		if sub.open {
@@ -275,39 +264,39 @@ func (s *Server) Drain(ctx context.Context, over time.Duration, others []string)
 	s.index.mu.Unlock()
 	slices.SortFunc(all, func(a, b *subscriber) int { return cmp.Compare(a.Name, b.Name) })
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
-	began := s.Acks.Now()
+	start := s.Acks.Now()
 	for i, sub := range all {
-		due := began + over*time.Duration(i)/time.Duration(len(all))
+		due := start + period*time.Duration(i)/time.Duration(len(all))
 		retry.Sleep(ctx, due-s.Acks.Now())
-		r := &pb.FollowRefusal{Reason: "this relay is about to end", Others: others}
+		r := &pb.StreamRejection{Reason: "this relay is shutting down", Alternatives: others}
 		if wait := due - s.Acks.Now(); wait > 0 {
 			r.Retry = durationpb.New(wait)
 		}
-		sub.end(r)
+		sub.abort(r)
 	}
 }
 
-// Left says whether every stream has ended.
-func (s *Server) Left() bool {
+// Drained reports whether all streams have closed.
+func (s *Server) Drained() bool {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
 	return s.index.open == 0
 }
 
-// Wanted are the services that somebody subscribes to.
-func (s *Server) Wanted() []string {
+// SubscribedServices returns the services that have a subscriber.
+func (s *Server) SubscribedServices() []string {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
 	var out []string
 	for name, t := range s.index.topics {
-		if t.holders.count > 0 {
+		if t.subscriptions.count > 0 {
 			out = append(out, name)
 		}
 	}
 	return out
 }
 
-// Connected is how many subscribers are connected here, relays apart.
+// Connected returns the number of directly connected subscribers, excluding relays.
 func (s *Server) Connected() int {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()

@@ -28,14 +28,14 @@ func published(service string, counter uint64, endpoints int) *view.Service {
 
 // entered is a subscriber without a stream.
 func entered(s *Server, name string, holds ...*view.Service) *subscriber {
-	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: "gateway", Name: name}, wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() {}}
-	s.enter(sub, &pb.SubscribeHello{Name: name})
+	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: "gateway", Name: name}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() {}}
+	s.addSubscriber(sub, &pb.SubscribeHello{Name: name})
 	for _, v := range holds {
-		held := &pb.Subscription{Service: v.Name, Held: wire.HeldProto(v.Version, viewdiff.DigestOf(v).String())}
-		if v.Version.Zero() {
-			held.Held = nil
+		held := &pb.Subscription{Service: v.Name, Cached: wire.SnapshotRefProto(v.Version, viewdiff.DigestOf(v).String())}
+		if v.Version.IsZero() {
+			held.Cached = nil
 		}
-		if err := s.obey(sub, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{Add: []*pb.Subscription{held}}}}); err != nil {
+		if err := s.handleRequest(sub, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{Add: []*pb.Subscription{held}}}}); err != nil {
 			panic(err)
 		}
 	}
@@ -85,8 +85,8 @@ func TestWhatIsUrgentGoesBeforeWhatWaits(t *testing.T) {
 
 // takeAll is what one message would have.
 func (s *Server) takeAll(sub *subscriber) []*frame {
-	var room [mostTogether]*frame
-	frames, _, _ := s.sender.next(sub, room[:0])
+	var buf [maxBatchChanges]*frame
+	frames, _, _ := s.sender.next(sub, buf[:0])
 	return frames
 }
 
@@ -102,7 +102,7 @@ func TestOneMessageHasWhatIsUrgentFirstAndIsEncodedOncePerChange(t *testing.T) {
 	s.Views.Publish(published("c", 3, 3), viewdiff.Withdraws)
 	s.Views.Publish(published("b", 4, 4), viewdiff.Withdraws)
 	mine, others := s.takeAll(x), s.takeAll(y)
-	m, err := together(mine)
+	m, err := batchMessage(mine)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,7 +110,7 @@ func TestOneMessageHasWhatIsUrgentFirstAndIsEncodedOncePerChange(t *testing.T) {
 	for _, f := range mine {
 		parts[f] = &f.part[0]
 	}
-	if _, err := together(others); err != nil {
+	if _, err := batchMessage(others); err != nil {
 		t.Fatal(err)
 	}
 	for _, f := range others {
@@ -141,13 +141,13 @@ func TestOneMessageHasWhatIsUrgentFirstAndIsEncodedOncePerChange(t *testing.T) {
 func TestOneMessageIsBounded(t *testing.T) {
 	s := New(Config{})
 	s.Views.Begin(epoch)
-	for _, c := range []struct{ services, endpoints, together int }{{3, 10, 3}, {40, 10, mostTogether}, {40, mostEntire / 4, 4}, {40, 2 * mostEntire, 1}} {
+	for _, c := range []struct{ services, endpoints, together int }{{3, 10, 3}, {40, 10, maxBatchChanges}, {40, maxBatchEndpoints / 4, 4}, {40, 2 * maxBatchEndpoints, 1}} {
 		x := entered(s, "x")
 		s.sender.next(x, nil)
 		for i := range c.services {
 			v := published(fmt.Sprint(c, i), 1, c.endpoints)
 			s.Views.Publish(v, viewdiff.Adds)
-			if err := s.obey(x, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{Add: []*pb.Subscription{{Service: v.Name}}}}}); err != nil {
+			if err := s.handleRequest(x, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{Add: []*pb.Subscription{{Service: v.Name}}}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -170,7 +170,7 @@ func TestKeptViewsAreBounded(t *testing.T) {
 		t.Errorf("%d of the small service and %d of the large one are kept", small, large)
 	}
 	x := entered(s, "x", &view.Service{Name: "nobody publishes it"})
-	s.leave(x)
+	s.disconnect(x)
 	s.Views.Forget("small")
 	s.Views.Forget("large")
 	if len(s.index.topics) != 0 {
@@ -183,8 +183,8 @@ func TestWhoDoesNotTakeItsAnswersIsLetGo(t *testing.T) {
 	s.Views.Begin(epoch)
 	x := entered(s, "x")
 	var err error
-	for n := 0; err == nil && n < 2*mostWaiting; n++ {
-		err = s.obey(x, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{Drop: []string{"a"}, Add: []*pb.Subscription{{Service: "a"}}}}})
+	for n := 0; err == nil && n < 2*maxQueued; n++ {
+		err = s.handleRequest(x, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{Drop: []string{"a"}, Add: []*pb.Subscription{{Service: "a"}}}}})
 	}
 	if err == nil {
 		t.Error("what waits has no bound")
@@ -196,8 +196,8 @@ func TestTheProcessesOfOneServiceHoldViewsBesideEachOtherAndEachIsOneSubscriber(
 	s.Views.Begin(epoch)
 	enter := func(role, session string) (sub *subscriber, ended *bool) {
 		ended = new(bool)
-		sub = &subscriber{s: s, Subscriber: acks.Subscriber{Role: role, Name: "web"}, wake: make(chan struct{}, 1), holds: map[string]*holding{}, cancel: func() { *ended = true }}
-		s.enter(sub, &pb.SubscribeHello{Name: "web", Session: session})
+		sub = &subscriber{s: s, Subscriber: acks.Subscriber{Role: role, Name: "web"}, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}, cancel: func() { *ended = true }}
+		s.addSubscriber(sub, &pb.SubscribeHello{Name: "web", Session: session})
 		return sub, ended
 	}
 	one, oneEnded := enter("service", "1")
@@ -208,10 +208,10 @@ func TestTheProcessesOfOneServiceHoldViewsBesideEachOtherAndEachIsOneSubscriber(
 	if _, _ = enter("service", "1"); !*oneEnded || len(s.Inspector.Subscribers()) != 2 {
 		t.Errorf("the same process again: ended %v, %d subscribers", *oneEnded, len(s.Inspector.Subscribers()))
 	}
-	s.leave(one) // the stream that was replaced
+	s.disconnect(one) // the stream that was replaced
 	for n := range 100 {
 		sub, _ := enter("service", fmt.Sprintf("restarted-%d", n))
-		s.leave(sub)
+		s.disconnect(sub)
 	}
 	if n := len(s.Inspector.Subscribers()); n > 3 {
 		t.Errorf("%d are remembered of one that starts again and again", n)
@@ -228,9 +228,9 @@ func TestBeatsAreFewerWhereThereAreManySubscribers(t *testing.T) {
 	for _, c := range []struct {
 		open int
 		next time.Duration
-	}{{2, time.Second}, {1000, time.Second}, {7000, 7 * time.Second}, {60_000, longestBeat}} {
+	}{{2, time.Second}, {1000, time.Second}, {7000, 7 * time.Second}, {60_000, maxHeartbeatInterval}} {
 		s.index.open = c.open
-		if m, next := s.sender.beat(); next != c.next || m.GetNextMs() != uint32(c.next.Milliseconds()) {
+		if m, next := s.sender.nextHeartbeat(); next != c.next || m.GetNextMs() != uint32(c.next.Milliseconds()) {
 			t.Errorf("of %d: the next comes after %s, and %d ms are told", c.open, next, m.GetNextMs())
 		}
 	}
@@ -247,9 +247,9 @@ func TestWhoCameTogetherIsToldTogetherAndWhoLeftIsNotTold(t *testing.T) {
 	for _, sub := range all {
 		s.take(sub)
 	}
-	s.leave(all[0])
-	s.leave(all[3])
-	s.leave(all[5])
+	s.disconnect(all[0])
+	s.disconnect(all[3])
+	s.disconnect(all[5])
 	all = append(all, entered(s, "6", &view.Service{Name: "a"}))
 	s.take(all[6])
 	two := published("a", 2, 4)
@@ -276,12 +276,12 @@ func TestWhoTakesAChangeOrAcknowledgesOneWaitsForNobodyWhoDoesSo(t *testing.T) {
 		if got := len(s.takeAll(x)); got != 1 {
 			done <- fmt.Errorf("%d changes were taken", got)
 		}
-		done <- s.obey(x, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: &pb.ViewsApplied{Views: []*pb.AppliedView{{Service: "a", Epoch: 1, Counter: 1}}}}})
+		done <- s.handleRequest(x, &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: &pb.ViewsApplied{Views: []*pb.AppliedView{{Service: "a", Epoch: 1, Counter: 1}}}}})
 	}()
 	select {
 	case err := <-done:
-		if err != nil || x.holds["a"].progress.Applied().Counter != 1 {
-			t.Errorf("version %s is acknowledged: %v", x.holds["a"].progress.Applied(), err)
+		if err != nil || x.subscriptions["a"].progress.Applied().Counter != 1 {
+			t.Errorf("version %s is acknowledged: %v", x.subscriptions["a"].progress.Applied(), err)
 		}
 	case <-time.After(20 * time.Second):
 		t.Error("it waits")

@@ -23,104 +23,102 @@ import (
 )
 
 const (
-	// helloTimeout bounds how long a stream may stay without its first message.
+	// helloTimeout limits the wait for a stream's first message.
 	helloTimeout = 15 * time.Second
-	// stuckTimeout is how long a sender is waited for when its stream is over;
-	// one that is stuck in a stalled stream is let go by returning.
+	// stuckTimeout limits the wait for the sender to exit. Returning from the handler unblocks a
+	// stalled one.
 	stuckTimeout = 200 * time.Millisecond
-	// mostWaiting services and refusals wait to be told; who asks for more
-	// without taking any is let go.
-	mostWaiting = 20_000
+	// maxQueued limits a stream's unsent views and rejections. A subscriber that exceeds it is
+	// disconnected.
+	maxQueued = 20_000
 )
 
-// subscriber is one stream. Its handler waits for the end; a reader obeys what
-// the subscriber says, and a sender sends, and nobody else does once it runs.
-// What it holds is guarded by the server's lock.
+// subscriber is one stream, shared by the handler, a reader and a sender goroutine. Once the sender
+// starts, only it may send. Mutable state is guarded by index.mu.
 type subscriber struct {
 	acks.Subscriber
 	s      *Server
 	stream pb.SubscriptionService_SubscribeServer
-	ctx    context.Context // ends with the stream, or when it is ended from here
+	ctx    context.Context // canceled when the stream closes or is aborted
 	cancel context.CancelFunc
-	wake   chan struct{} // holds one: there is something to send
+	wake   chan struct{} // wakes the sender
 
-	hello   *pb.SubscribeHello
-	epoch   view.Epoch // of the welcome
-	open    bool       // from enter until it leaves or is replaced
-	left    bool
-	heard   time.Time
-	holds   map[string]*holding // :: service → what is held of it
-	urgent  []*holding          // services of which there may be something to send
-	rest    []*holding
-	refused []*pb.RefusedRoute
+	hello         *pb.SubscribeHello
+	epoch         view.Epoch // from the last welcome message
+	open          bool       // admitted and not yet disconnected
+	left          bool
+	lastSeen      time.Time
+	subscriptions map[string]*subscription // keyed by service
+	urgent        []*subscription          // urgent and deferred are the send queues
+	deferred      []*subscription
+	rejected      []*pb.ServiceRejection
 
-	welcomed bool               // under epoch
-	doors    bool               // what changed of them is to be told
-	claims   bool               // it said that it holds nothing, and was sent nothing yet
-	state    *pb.RelayState     // of a relay; nil until it is said
-	asks     []*pb.RosterWanted // of a relay
-	stirred  time.Duration      // when it was given something while it had nothing to send; 0 is not
-	sending  atomic.Int64       // since when it sends a view, as a time.Duration; 0 is not
+	welcomed         bool                // a welcome message was sent
+	paramsChanged    bool                // admission parameters must be resent
+	claimsEmptyCache bool                // from hello; cleared when the first view is sent
+	state            *pb.RelayState      // relays only; nil until reported
+	rosterRequests   []*pb.RosterRequest // relays only
+	queuedAt         time.Duration       // when work was queued for an idle sender, or 0
+	sending          atomic.Int64        // start of the current send as a time.Duration, or 0
 
 	closing atomic.Bool // it half-closed the stream and will not reconnect
 
-	once    sync.Once
-	refusal *pb.FollowRefusal // why it was ended from here, written before cancel
+	once      sync.Once
+	rejection *pb.StreamRejection // set by abort before cancel
 }
 
-// holding is what a subscriber holds of one service.
-type holding struct {
+// subscription is one subscriber's state for one service.
+type subscription struct {
 	sub   *subscriber
 	topic *topic
 
-	listed        bool // among the topic's holders, between these two
-	before, after *holding
-	dropped       bool // no longer wanted
+	listed     bool // linked into topic.subscriptions
+	prev, next *subscription
+	dropped    bool // unsubscribed
 
-	refusedAtRelay int32 // for a relay: its subscribers that the service's policy refuses
+	deniedAtRelay int32 // for a relay: its subscribers that the caller policy denies
 
-	version view.Version // as it said, or as was sent since
+	version view.Version // last sent, or else reported by the subscriber
 	digest  viewdiff.Digest
-	sent    *view.Service // nil: what it holds is only known by what it said
-	waits   bool          // in urgent or rest
-	hurries bool          // in urgent
+	sent    *view.Service // nil until a view is sent
+	queued  bool          // in either send queue
+	urgent  bool          // in the urgent queue
 
-	barred bool          // by the service's policy: nothing is sent, and nothing owed
-	since  time.Duration // that it is; it may pick by what it applied still
+	denied   bool          // by the caller policy; no views are sent or awaited
+	deniedAt time.Duration // the subscriber may still use its cached view
 
-	progress  acks.Subscription
-	objection string
+	progress   acks.Subscription
+	nackReason string
 }
 
-// Subscribe serves one subscriber until either side ends it.
+// Subscribe serves one subscriber until either side closes the stream.
 func (s *Server) Subscribe(stream pb.SubscriptionService_SubscribeServer) error {
 	role, name, err := s.cfg.Peer(stream.Context())
 	if err != nil {
-		return status.Errorf(codes.Unauthenticated, "cannot tell who subscribes: %v", err)
+		return status.Errorf(codes.Unauthenticated, "cannot authenticate the subscriber: %v", err)
 	}
-	if err := stream.SendHeader(nil); err != nil { // says that this control lives
+	if err := stream.SendHeader(nil); err != nil { // shows the client that the server is reachable
 		return err
 	}
-	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: role, Name: name}, stream: stream, wake: make(chan struct{}, 1), holds: map[string]*holding{}}
+	sub := &subscriber{s: s, Subscriber: acks.Subscriber{Role: role, Name: name}, stream: stream, wake: make(chan struct{}, 1), subscriptions: map[string]*subscription{}}
 	sub.ctx, sub.cancel = context.WithCancel(stream.Context())
 	defer sub.cancel()
-	defer s.leave(sub)
+	defer s.disconnect(sub)
 	greeted, read := make(chan struct{}), make(chan error, 1)
 	go func() { read <- sub.read(greeted) }()
 	timer := time.NewTimer(helloTimeout)
 	defer timer.Stop()
-	select { // it says hello, says something else, or says nothing
+	select {
 	case <-greeted:
 	case err := <-read:
-		return sub.over(err)
+		return sub.finalStatus(err)
 	case <-timer.C:
-		return status.Errorf(codes.DeadlineExceeded, "no hello within %s", helloTimeout)
+		return status.Errorf(codes.DeadlineExceeded, "no hello message received within %s", helloTimeout)
 	}
 	return sub.serve(read)
 }
 
-// serve waits for the end: the subscriber leaves, the stream breaks, or it is
-// ended from here.
+// serve runs the sender until the stream closes, fails or is aborted.
 func (sub *subscriber) serve(read <-chan error) error {
 	sent := make(chan error, 1)
 	go func() { sent <- sub.send() }()
@@ -128,7 +126,7 @@ func (sub *subscriber) serve(read <-chan error) error {
 	select {
 	case err = <-read:
 	case err = <-sent:
-		return sub.over(err)
+		return sub.finalStatus(err)
 	case <-sub.ctx.Done():
 	}
 	sub.cancel()
@@ -138,10 +136,10 @@ func (sub *subscriber) serve(read <-chan error) error {
 	case <-sent:
 	case <-timer.C:
 	}
-	return sub.over(err)
+	return sub.finalStatus(err)
 }
 
-// read obeys until the stream ends. Greeted is closed once hello was taken.
+// read handles requests until the stream closes. It closes greeted after processing hello.
 func (sub *subscriber) read(greeted chan<- struct{}) error {
 	first, err := sub.stream.Recv()
 	if err != nil {
@@ -152,13 +150,13 @@ func (sub *subscriber) read(greeted chan<- struct{}) error {
 	case hello == nil:
 		return status.Error(codes.InvalidArgument, "the first message must be hello")
 	case hello.GetName() != sub.Name:
-		return status.Errorf(codes.PermissionDenied, "%q may not subscribe as %q", sub.Name, hello.GetName())
+		return status.Errorf(codes.PermissionDenied, "the certificate is for %q, but the hello message names %q", sub.Name, hello.GetName())
 	}
-	if !sub.s.turnAway(sub, hello) {
+	if !sub.s.redirect(sub, hello) {
 		if err := sub.s.Admission.admit(sub.Role, hello); err != nil {
 			return err
 		}
-		sub.s.enter(sub, hello)
+		sub.s.addSubscriber(sub, hello)
 	}
 	close(greeted)
 	for {
@@ -167,67 +165,66 @@ func (sub *subscriber) read(greeted chan<- struct{}) error {
 			sub.closing.Store(errors.Is(err, io.EOF))
 			return err
 		}
-		if err := sub.s.obey(sub, m); err != nil {
+		if err := sub.s.handleRequest(sub, m); err != nil {
 			return err
 		}
 	}
 }
 
-// over is what the subscriber is told when its stream is over.
-func (sub *subscriber) over(err error) error {
-	sub.once.Do(func() {}) // from here on the refusal does not change
+// finalStatus returns the gRPC status with which the stream closes.
+func (sub *subscriber) finalStatus(err error) error {
+	sub.once.Do(func() {}) // prevents later writes to rejection
 	switch {
-	case sub.refusal != nil:
-		return status.Error(codes.Aborted, sub.refusal.GetReason())
+	case sub.rejection != nil:
+		return status.Error(codes.Aborted, sub.rejection.GetReason())
 	case errors.Is(err, io.EOF):
 		return nil
 	case err != nil && status.Code(err) != codes.Unknown:
 		return err
 	}
-	return status.Error(codes.Canceled, "the stream ended")
+	return status.Error(codes.Canceled, "stream closed")
 }
 
-// end ends the stream from here; it does not wait. The refusal is sent by
-// whoever sends, where that is not stuck.
-func (sub *subscriber) end(r *pb.FollowRefusal) {
+// abort cancels the stream without waiting. The sender delivers r unless it is stalled.
+func (sub *subscriber) abort(r *pb.StreamRejection) {
 	sub.once.Do(func() {
-		sub.refusal = r
+		sub.rejection = r
 		sub.cancel()
 	})
 }
 
-// enter makes a stream its subscriber's only one, or ends it where no views are
-// published.
-func (s *Server) enter(sub *subscriber, hello *pb.SubscribeHello) {
+// addSubscriber registers an admitted stream in place of any earlier one, unless it must now be
+// redirected.
+func (s *Server) addSubscriber(sub *subscriber, hello *pb.SubscribeHello) {
 	leader := s.cfg.Leader()
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
 	now := s.cfg.Clock()
-	sub.hello, sub.heard, sub.epoch = hello, now, s.index.epoch
-	if sub.left { // it said hello too late
+	sub.hello, sub.lastSeen, sub.epoch = hello, now, s.index.epoch
+	if sub.left { // the handler has already returned
 		return
 	}
-	if r := s.elsewhereLocked(sub, leader); r != nil {
-		sub.end(r)
+	if r := s.redirectionLocked(sub, leader); r != nil {
+		sub.abort(r)
 		return
 	}
 	if old := s.index.subscribers[sub.key()]; old != nil {
-		old.end(&pb.FollowRefusal{Reason: "another stream of this subscriber replaced this one"})
+		old.abort(&pb.StreamRejection{Reason: "replaced by a newer stream from the same subscriber"})
 	}
-	s.index.forgetLocked(now)
+	s.index.pruneLocked(now)
 	s.index.replaceLocked(sub)
 	sub.Session = sessionID(sub.key())
-	sub.open, sub.claims = true, hello.GetHoldsNothing()
+	sub.open, sub.claimsEmptyCache = true, hello.GetCacheEmpty()
 	s.index.open++
 	if sub.IsRelay() {
 		s.index.relaysOpen++
 	}
-	s.Admission.countLocked()
-	s.cfg.Log.Info("a subscriber is connected", "role", sub.Role, "name", sub.Name, "library", hello.GetLibrary())
+	s.Admission.recomputeLocked()
+	s.cfg.Log.Info("subscriber connected", "role", sub.Role, "name", sub.Name, "library", hello.GetLibrary())
 }
 
-// key tells subscribers apart. Each gateway and relay has a name of its own; of a
-// caller or a service there may be many processes under one.
+// key identifies the subscriber's process. Gateways and relays have unique names, while other
+// identities can be shared by many processes.
 func (sub *subscriber) key() string {
 	switch sub.Role {
 	case "gateway", "relay":
@@ -236,23 +233,23 @@ func (sub *subscriber) key() string {
 	return sub.Identity() + "/" + sub.hello.GetSession()
 }
 
-// leave keeps what is known of a subscriber, for people.
-func (s *Server) leave(sub *subscriber) {
+// disconnect releases a stream and retains its record for status output.
+func (s *Server) disconnect(sub *subscriber) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
 	if sub.left = true; sub.open {
 		s.releaseLocked(sub)
-		s.index.gone[sub.Identity()] = append(s.index.gone[sub.Identity()], sub.key())
-		s.cfg.Log.Info("a subscriber is no longer connected", "role", sub.Role, "name", sub.Name)
+		s.index.closed[sub.Identity()] = append(s.index.closed[sub.Identity()], sub.key())
+		s.cfg.Log.Info("subscriber disconnected", "role", sub.Role, "name", sub.Name)
 	}
 }
 
-// releaseLocked has nothing more sent to a subscriber.
+// releaseLocked marks a stream as closed and detaches its subscriptions.
 func (s *Server) releaseLocked(sub *subscriber) {
-	sub.open, sub.urgent, sub.rest, sub.refused, sub.asks = false, nil, nil, nil, nil
-	sub.stirred = 0
+	sub.open, sub.urgent, sub.deferred, sub.rejected, sub.rosterRequests = false, nil, nil, nil, nil
+	sub.queuedAt = 0
 	if sub.IsRelay() {
-		s.Acks.ExpectReconnect(&sub.Subscriber, int(min(sub.state.GetSubscribers(), mostAtRelay)))
+		s.Acks.ExpectReconnect(&sub.Subscriber, int(min(sub.state.GetSubscribers(), maxRelaySubscribers)))
 	} else if !sub.closing.Load() {
 		s.Acks.ExpectReconnect(&sub.Subscriber, 1)
 	}
@@ -263,29 +260,29 @@ func (s *Server) releaseLocked(sub *subscriber) {
 	if s.Admission.relays[sub.Name] == sub {
 		delete(s.Admission.relays, sub.Name)
 	}
-	s.Admission.countLocked()
-	s.Inspector.unaskLocked(sub)
-	for name, h := range sub.holds {
+	s.Admission.recomputeLocked()
+	s.Inspector.abandonQueriesLocked(sub)
+	for name, h := range sub.subscriptions {
 		h.sent = nil
 		s.unlistLocked(name, h)
 	}
 }
 
-// unlistLocked has nothing more sent of a service.
-func (s *Server) unlistLocked(service string, h *holding) {
+// unlistLocked detaches a subscription from its topic and the tracker.
+func (s *Server) unlistLocked(service string, h *subscription) {
 	t := h.topic
-	s.Acks.Leave(&h.progress, !h.version.Zero())
-	t.holders.remove(h)
-	delete(t.barred, h.sub)
+	s.Acks.Leave(&h.progress, !h.version.IsZero())
+	t.subscriptions.remove(h)
+	delete(t.denied, h.sub)
 	if s.index.topics[service] == t && s.index.dropLocked(service, t) {
-		s.cfg.Left(service)
+		s.cfg.Release(service)
 	}
 }
 
-// obey takes in one message of a stream that is open.
-func (s *Server) obey(sub *subscriber, m *pb.SubscribeRequest) error {
-	if m.GetApplied() != nil || m.GetBeat() != nil {
-		s.hear(sub, m.GetApplied().GetViews())
+// handleRequest processes one message after hello.
+func (s *Server) handleRequest(sub *subscriber, m *pb.SubscribeRequest) error {
+	if m.GetApplied() != nil || m.GetHeartbeat() != nil {
+		s.handleAcks(sub, m.GetApplied().GetViews())
 		return nil
 	}
 	s.index.mu.Lock()
@@ -293,7 +290,7 @@ func (s *Server) obey(sub *subscriber, m *pb.SubscribeRequest) error {
 	if !sub.open {
 		return nil
 	}
-	sub.heard = s.cfg.Clock()
+	sub.lastSeen = s.cfg.Clock()
 	if !sub.IsRelay() && (m.GetTally() != nil || m.GetRelay() != nil || m.GetRoster() != nil) {
 		return status.Errorf(codes.PermissionDenied, "%s is not a relay and cannot report for other subscribers", sub.Identity())
 	}
@@ -303,23 +300,23 @@ func (s *Server) obey(sub *subscriber, m *pb.SubscribeRequest) error {
 	case *pb.SubscribeRequest_Tally:
 		sub.applyTallyLocked(s.Acks, m.Tally)
 	case *pb.SubscribeRequest_Relay:
-		s.Admission.stateLocked(sub, m.Relay)
+		s.Admission.setRelayStateLocked(sub, m.Relay)
 	case *pb.SubscribeRequest_Roster:
-		s.Inspector.rosterLocked(sub, m.Roster)
+		s.Inspector.handleRosterLocked(sub, m.Roster)
 	case *pb.SubscribeRequest_Hello:
-		return status.Error(codes.InvalidArgument, "hello is said once")
+		return status.Error(codes.InvalidArgument, "duplicate hello message")
 	}
 	return nil
 }
 
-// hear takes in that a subscriber lives, and what it picks by now.
-func (s *Server) hear(sub *subscriber, applied []*pb.AppliedView) {
+// handleAcks updates the last-seen time and records acknowledgements.
+func (s *Server) handleAcks(sub *subscriber, applied []*pb.AppliedView) {
 	s.index.mu.RLock()
 	defer s.index.mu.RUnlock()
 	if !sub.open {
 		return
 	}
-	sub.heard = s.cfg.Clock()
+	sub.lastSeen = s.cfg.Clock()
 	for _, a := range applied {
 		s.appliedLocked(sub, a)
 	}
@@ -327,49 +324,50 @@ func (s *Server) hear(sub *subscriber, applied []*pb.AppliedView) {
 
 func (s *Server) editLocked(sub *subscriber, e *pb.SubscriptionEdit) error {
 	for _, name := range e.GetDrop() {
-		if h := sub.holds[name]; h != nil {
+		if h := sub.subscriptions[name]; h != nil {
 			s.unlistLocked(name, h)
 			h.dropped = true
-			delete(sub.holds, name)
+			delete(sub.subscriptions, name)
 		}
 	}
 	for _, a := range e.GetAdd() {
-		if sub.claims && a.GetHeld() != nil {
-			return status.Errorf(codes.InvalidArgument, "it said that it holds nothing, and names a view of %s that it holds", a.GetService())
+		if sub.claimsEmptyCache && a.GetCached() != nil {
+			return status.Errorf(codes.InvalidArgument, "the subscriber reported an empty cache but has a cached view of %s", a.GetService())
 		}
-		if no := s.mayLocked(sub, a.GetService()); no != nil {
-			sub.refused = append(sub.refused, no)
+		if rejection := s.checkSubscriptionLocked(sub, a.GetService()); rejection != nil {
+			sub.rejected = append(sub.rejected, rejection)
 			continue
 		}
 		s.addLocked(sub, a)
 	}
-	if len(sub.refused)+len(sub.rest) > mostWaiting {
-		return status.Errorf(codes.ResourceExhausted, "more than %d answers wait to be taken", mostWaiting)
+	if len(sub.rejected)+len(sub.deferred) > maxQueued {
+		return status.Errorf(codes.ResourceExhausted, "the subscriber is not reading: more than %d responses are queued", maxQueued)
 	}
-	if len(sub.refused) > 0 {
-		sub.stir()
+	if len(sub.rejected) > 0 {
+		sub.wakeSender()
 	}
 	return nil
 }
 
-// roomAgain is after how long one asks again for what there was no room for.
-const roomAgain = 10 * time.Second
+// limitRetryAfter is the retry delay for a subscription rejected by a capacity limit.
+const limitRetryAfter = 10 * time.Second
 
-// mayLocked says why a service cannot be had; nil where it can.
-func (s *Server) mayLocked(sub *subscriber, service string) *pb.RefusedRoute {
-	full := func(why string) *pb.RefusedRoute {
-		return &pb.RefusedRoute{Service: service, Reason: why, Retry: durationpb.New(roomAgain)}
+// checkSubscriptionLocked returns a rejection if the name is invalid or a limit is reached, and
+// otherwise nil.
+func (s *Server) checkSubscriptionLocked(sub *subscriber, service string) *pb.ServiceRejection {
+	full := func(reason string) *pb.ServiceRejection {
+		return &pb.ServiceRejection{Service: service, Reason: reason, Retry: durationpb.New(limitRetryAfter)}
 	}
 	switch {
 	case service == "":
-		return &pb.RefusedRoute{Reason: "it has no name"}
+		return &pb.ServiceRejection{Reason: "the service name is empty"}
 	case validate.Identifier(service) != nil:
-		return &pb.RefusedRoute{Reason: "the service name is too long or not printable"}
-	case sub.holds[service] == nil && len(sub.holds) >= MostServices && (!sub.IsRelay() || len(sub.holds) >= mostOfARelay):
-		return full("a subscriber holds at most 2,000 services")
+		return &pb.ServiceRejection{Reason: "the service name is too long or not printable"}
+	case sub.subscriptions[service] == nil && len(sub.subscriptions) >= MaxServices && (!sub.IsRelay() || len(sub.subscriptions) >= maxRelayServices):
+		return full("the limit of 2,000 services per subscriber is reached")
 	}
-	if s.cfg.Has != nil {
-		if err := s.cfg.Has(service); err != nil {
+	if s.cfg.Reserve != nil {
+		if err := s.cfg.Reserve(service); err != nil {
 			return full(err.Error())
 		}
 	}
@@ -378,42 +376,42 @@ func (s *Server) mayLocked(sub *subscriber, service string) *pb.RefusedRoute {
 
 func (s *Server) addLocked(sub *subscriber, a *pb.Subscription) {
 	t := s.index.topicLocked(a.GetService())
-	h := sub.holds[a.GetService()]
+	h := sub.subscriptions[a.GetService()]
 	if h == nil {
-		h = &holding{sub: sub, topic: t}
-		sub.holds[a.GetService()] = h
+		h = &subscription{sub: sub, topic: t}
+		sub.subscriptions[a.GetService()] = h
 	}
-	h.version, h.sent, h.objection, h.barred = wire.Version(a.GetHeld().GetVersion()), nil, "", false
+	h.version, h.sent, h.nackReason, h.denied = wire.Version(a.GetCached().GetVersion()), nil, "", false
 	var err error
-	if h.digest, err = viewdiff.ParseDigest(a.GetHeld().GetDigest()); err != nil || h.version.Incarnation != s.index.epoch.Incarnation {
-		h.version = view.Version{} // it holds something that is not known here
+	if h.digest, err = viewdiff.ParseDigest(a.GetCached().GetDigest()); err != nil || h.version.Incarnation != s.index.epoch.Incarnation {
+		h.version = view.Version{} // unusable as a delta base
 	}
-	if !s.admittedLocked(sub, t, a.GetService()) {
+	if !s.authorizeLocked(sub, t, a.GetService()) {
 		s.Acks.Ack(&h.progress, h.version) // not joined, so this only records the version
 		return
 	}
 	s.Acks.Join(&h.progress, &sub.Subscriber, t.name, h.version)
-	t.holders.add(h)
+	t.subscriptions.add(h)
 	if h.queueLocked(false, s.Acks.Now()) {
-		sub.stir()
+		sub.wakeSender()
 	}
 }
 
 func (s *Server) appliedLocked(sub *subscriber, a *pb.AppliedView) {
-	h := sub.holds[a.GetService()]
+	h := sub.subscriptions[a.GetService()]
 	if h == nil || h.topic.newest == nil {
 		return
 	}
 	t := h.topic
 	v := view.Version{Region: s.index.region, Incarnation: sub.epoch.Incarnation, Epoch: a.GetEpoch(), Counter: a.GetCounter()}
-	if v.Against(t.newest.Version) == view.Newer || h.barred && v.Against(h.version) == view.Newer {
+	if v.Compare(t.newest.Version) == view.Newer || h.denied && v.Compare(h.version) == view.Newer {
 		return
 	}
-	if h.barred { // outside the tracker, and read by topic.refusedLocked
+	if h.denied { // outside the tracker, and read by topic.deniedCountLocked
 		t.mu.Lock()
 		defer t.mu.Unlock()
 	}
-	h.objection = a.GetObjection()
+	h.nackReason = a.GetNackReason()
 	s.Acks.Ack(&h.progress, v)
 }
 

@@ -8,8 +8,8 @@ import (
 
 // Limits on a relay's tally of one service.
 const (
-	mostVersions = 64
-	mostAtRelay  = 1 << 24 // subscribers
+	maxTallyVersions    = 64
+	maxRelaySubscribers = 1 << 24 // subscribers
 )
 
 // applyTallyLocked passes a relay's report on its subscribers to the tracker.
@@ -19,19 +19,19 @@ func (sub *subscriber) applyTallyLocked(tracker *acks.Tracker, m *pb.RelayTally)
 	}
 	reports := map[*acks.Subscription]acks.Report{}
 	for _, x := range m.GetServices() {
-		if h := sub.holds[x.GetService()]; h != nil { // a relay is never barred
-			h.refusedAtRelay = int32(min(x.GetRefused(), mostAtRelay))
-			reports[&h.progress] = acks.Report{Tally: tallyOf(x), Joined: x.GetJoined(), Closed: x.GetClosed(), Lost: x.GetLost()}
+		if h := sub.subscriptions[x.GetService()]; h != nil { // relays are never denied
+			h.deniedAtRelay = int32(min(x.GetDenied(), maxRelaySubscribers))
+			reports[&h.progress] = acks.Report{Tally: tallyFromProto(x), Joined: x.GetJoined(), Closed: x.GetClosed(), Lost: x.GetLost()}
 		}
 	}
 	tracker.ApplyReports(reports)
 }
 
-func tallyOf(x *pb.ServiceTally) acks.Tally {
-	left := int(min(x.GetSubscribers(), mostAtRelay))
+func tallyFromProto(x *pb.ServiceTally) acks.Tally {
+	left := int(min(x.GetSubscribers(), maxRelaySubscribers))
 	out := acks.Tally{Subscribers: left, Versions: map[slo.Number]int{}}
-	for _, v := range x.GetVersions()[:min(len(x.GetVersions()), mostVersions)] {
-		n := min(int(min(v.GetSubscribers(), mostAtRelay)), left)
+	for _, v := range x.GetVersions()[:min(len(x.GetVersions()), maxTallyVersions)] {
+		n := min(int(min(v.GetSubscribers(), maxRelaySubscribers)), left)
 		left -= n
 		out.Versions[slo.Number{Epoch: v.GetEpoch(), Counter: v.GetCounter()}] += n
 	}
@@ -42,11 +42,11 @@ func tallyOf(x *pb.ServiceTally) acks.Tally {
 func (in *Inspector) Tallies() (out []*pb.ServiceTally) {
 	for _, r := range in.acks.TakeReports() {
 		m := &pb.ServiceTally{
-			Service: r.Service, Subscribers: uint32(r.Subscribers), Refused: uint32(in.Refused(r.Service)),
+			Service: r.Service, Subscribers: uint32(r.Subscribers), Denied: uint32(in.DeniedCount(r.Service)),
 			Joined: r.Joined, Closed: r.Closed, Lost: r.Lost,
 		}
 		for i, n := range r.NewestFirst() {
-			if i < mostVersions {
+			if i < maxTallyVersions {
 				m.Versions = append(m.Versions, &pb.VersionTally{Epoch: n.Epoch, Counter: n.Counter})
 			}
 			m.Versions[len(m.Versions)-1].Subscribers += uint32(r.Versions[n])

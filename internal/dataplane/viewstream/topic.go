@@ -9,39 +9,38 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// topic is one service's views: the newest, and earlier ones that subscribers
-// may come back with.
+// topic holds a service's subscriptions, its newest view, and recent views that serve as delta bases.
 type topic struct {
-	// mu guards frames and the versions of barred subscribers while index.mu is held for reading.
+	// mu guards frames and the versions of denied subscribers while index.mu is held for reading.
 	mu sync.Mutex
 
-	name    string
-	newest  *view.Service
-	digest  viewdiff.Digest // of newest
-	at      time.Duration   // when newest was published
-	recent  []retained      // the newest is last
-	frames  map[frameKey]*frame
-	holders holders
-	barred  map[*subscriber]struct{} // that hold nothing, by its policy
+	name          string
+	newest        *view.Service
+	digest        viewdiff.Digest // of newest
+	publishedAt   time.Duration
+	recent        []retained // the newest is last
+	frames        map[frameKey]*frame
+	subscriptions subscriptionList
+	denied        map[*subscriber]struct{} // denied by the caller policy
 }
 
 type retained struct {
 	view   *view.Service
 	digest viewdiff.Digest
-	nature viewdiff.ChangeKind // of the way from the one before
+	kind   viewdiff.ChangeKind // relative to the previous view
 }
 
-func (t *topic) publish(v *view.Service, digest viewdiff.Digest, nature viewdiff.ChangeKind, now time.Duration) {
-	t.newest, t.digest, t.at = v, digest, now
-	t.recent = viewwatch.TrimHistory(append(t.recent, retained{v, digest, nature}),
+func (t *topic) publish(v *view.Service, digest viewdiff.Digest, kind viewdiff.ChangeKind, now time.Duration) {
+	t.newest, t.digest, t.publishedAt = v, digest, now
+	t.recent = viewwatch.TrimHistory(append(t.recent, retained{v, digest, kind}),
 		func(r retained) *view.Service { return r.view })
 	clear(t.frames)
 }
 
-// base is the view that a subscriber says it holds; nil where its content is
-// not at hand. Who holds the content of the newest needs only the new number.
+// base returns the view that a subscriber has cached, or nil if it is not retained. A subscriber with
+// the newest content needs only the new version.
 func (t *topic) base(v view.Version, digest viewdiff.Digest) *view.Service {
-	if v.Zero() || v.Against(t.newest.Version) == view.Foreign || v.Against(t.newest.Version) == view.Newer {
+	if v.IsZero() || v.Compare(t.newest.Version) == view.Incomparable || v.Compare(t.newest.Version) == view.Newer {
 		return nil
 	}
 	if digest == t.digest {
@@ -57,8 +56,8 @@ func (t *topic) base(v view.Version, digest viewdiff.Digest) *view.Service {
 	return nil
 }
 
-// frame is the change from a view that is at hand, or from nothing.
-func (t *topic) frame(base *view.Service, digest viewdiff.Digest, under view.Epoch) *frame {
+// frame returns the shared change from base to the newest view. A nil base gives the full view.
+func (t *topic) frame(base *view.Service, digest viewdiff.Digest, epoch view.Epoch) *frame {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	key := frameKey{}
@@ -67,8 +66,8 @@ func (t *topic) frame(base *view.Service, digest viewdiff.Digest, under view.Epo
 	}
 	f := t.frames[key]
 	if f == nil {
-		f = &frame{base: base, to: t.newest, under: under}
-		f.nature, f.removed = t.since(base)
+		f = &frame{base: base, to: t.newest, epoch: epoch}
+		f.kind, f.removed = t.since(base)
 		t.frames[key] = f
 	}
 	return f
@@ -80,11 +79,11 @@ func (t *topic) since(base *view.Service) (kind viewdiff.ChangeKind, removed []v
 		return viewdiff.Adds, nil
 	}
 	i := len(t.recent)
-	for i > 0 && t.recent[i-1].view.Version.Against(base.Version) == view.Newer {
+	for i > 0 && t.recent[i-1].view.Version.Compare(base.Version) == view.Newer {
 		i--
 	}
 	for _, r := range t.recent[i:] {
-		kind |= r.nature
+		kind |= r.kind
 		removed = append(removed, r.view.Removed...)
 	}
 	return kind, removed

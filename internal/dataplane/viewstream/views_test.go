@@ -29,7 +29,7 @@ func TestASubscriberIsSentTheServicesThatItNamesWhileItNamesThem(t *testing.T) {
 		t.Errorf("of one that was published later: %+v", c)
 	}
 	r.edit(&pb.SubscriptionEdit{Drop: []string{"a"}})
-	eventually(t, "it is dropped", func() bool { return len(s.Inspector.Holders("a")) == 0 })
+	eventually(t, "it is dropped", func() bool { return len(s.Inspector.ServiceSubscribers("a")) == 0 })
 	s.Views.Publish(published(first, "a", 4, 2), viewdiff.Adds)
 	s.Views.Publish(published(first, "b", 5, 2), viewdiff.Adds)
 	if c := r.change(); c.Service != "b" || len(c.Put) != 1 {
@@ -65,8 +65,8 @@ func TestWhoIsBehindIsSentOneChangeFromTheVersionThatItHolds(t *testing.T) {
 			if after, err := viewdiff.Apply(c.held, got); err != nil || viewdiff.DigestOf(after) != viewdiff.DigestOf(three) || after.Version != three.Version {
 				t.Errorf("it does not lead to the newest: %v", err)
 			}
-			if !c.full && len(got.Put)+len(got.Gone) != 1 {
-				t.Errorf("it holds %d and %d endpoints; one is new", len(got.Put), len(got.Gone))
+			if !c.full && len(got.Put)+len(got.Removed) != 1 {
+				t.Errorf("it holds %d and %d endpoints; one is new", len(got.Put), len(got.Removed))
 			}
 		})
 	}
@@ -121,7 +121,7 @@ func TestNamesThatNobodySubscribesToAnyMoreTakeNoRoom(t *testing.T) {
 	r := subscribe(t, dial(), "g", nil).welcome()
 	for round := range 10 {
 		var names []string
-		for i := range viewstream.MostServices - 1 {
+		for i := range viewstream.MaxServices - 1 {
 			names = append(names, fmt.Sprint("s", round, "-", i))
 		}
 		r.add(names...).add("a").change()
@@ -141,14 +141,14 @@ func TestMoreServicesThanOneMayHoldAreRefusedByName(t *testing.T) {
 		names = append(names, fmt.Sprintf("s%05d", i))
 	}
 	r := subscribe(t, dial(), "g", nil).welcome().add(names...)
-	refused := map[string]string{} // :: service → why
-	for len(refused) < 8001 {
-		for _, x := range r.next().GetRefused().GetServices() {
-			refused[x.GetService()] = x.GetReason()
+	rejected := map[string]string{} // :: service → why
+	for len(rejected) < 8001 {
+		for _, x := range r.next().GetRejected().GetServices() {
+			rejected[x.GetService()] = x.GetReason()
 		}
 	}
-	if refused[""] != "it has no name" || !strings.Contains(refused["s09999"], "at most 2,000") || refused["s01999"] != "" {
-		t.Errorf("refused %d: %q, %q, %q", len(refused), refused[""], refused["s09999"], refused["s01999"])
+	if rejected[""] != "it has no name" || !strings.Contains(rejected["s09999"], "at most 2,000") || rejected["s01999"] != "" {
+		t.Errorf("refused %d: %q, %q, %q", len(rejected), rejected[""], rejected["s09999"], rejected["s01999"])
 	}
 	s.Views.Publish(published(first, "s02000", 1, 1), viewdiff.Adds)
 	s.Views.Publish(published(first, "s01999", 2, 1), viewdiff.Adds)
@@ -203,7 +203,7 @@ func TestWhatASubscriberPicksByIsKnownByItsWord(t *testing.T) {
 	eventually(t, "it acknowledges", func() bool { return holders(s, "a") == "g 2/1 current" })
 	r.applied(published(second, "a", 7, 3), "")
 	r.add("b")
-	eventually(t, "what it says of the future was heard", func() bool { return len(s.Inspector.Holders("b")) == 1 })
+	eventually(t, "what it says of the future was heard", func() bool { return len(s.Inspector.ServiceSubscribers("b")) == 1 })
 	two := published(second, "a", 2, 3)
 	two.Endpoints[0].Weight = 0
 	s.Views.Publish(two, viewdiff.Withdraws)
@@ -251,12 +251,14 @@ func TestASubscriberHasOneStreamAndSpeaksForItself(t *testing.T) {
 		t.Errorf("under another name: %v", err)
 	}
 	old := subscribe(t, dial(), "g", nil).welcome().add("a")
-	eventually(t, "the first holds", func() bool { return len(s.Inspector.Holders("a")) == 1 })
+	eventually(t, "the first holds", func() bool { return len(s.Inspector.ServiceSubscribers("a")) == 1 })
 	subscribe(t, dial(), "g", nil).welcome().add("b")
 	if refusal, _ := old.ended(); !strings.Contains(refusal.GetReason(), "replaced") {
 		t.Errorf("the first is told %v", refusal)
 	}
-	eventually(t, "only the second is known", func() bool { return len(s.Inspector.Holders("a")) == 0 && len(s.Inspector.Holders("b")) == 1 })
+	eventually(t, "only the second is known", func() bool {
+		return len(s.Inspector.ServiceSubscribers("a")) == 0 && len(s.Inspector.ServiceSubscribers("b")) == 1
+	})
 	mute := subscribe(t, dial(), "g", nil).welcome()
 	mute.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: &pb.SubscribeHello{Name: "g"}}})
 	if _, err := mute.ended(); status.Code(err) != codes.InvalidArgument {

@@ -53,8 +53,8 @@ func (s *Store) Check(ctx context.Context, digest string) error {
 	}
 	_, err := s.Bucket.Stat(ctx, BlobName(digest))
 	if errors.Is(err, bucket.ErrNotFound) {
-		return errcode.New(errcode.Invalid, "upload the file first: `fairlead deploy` does",
-			"artifact %s is not stored", digest)
+		return errcode.New(errcode.Invalid, "use `fairlead deploy` to upload the file",
+			"artifact %s has not been uploaded", digest)
 	}
 	return err
 }
@@ -81,14 +81,14 @@ func (s *Store) Put(ctx context.Context, digest string, size int64, content io.R
 		return err
 	}
 	if size < 0 || size > s.MaxSize {
-		return errcode.New(errcode.Invalid, "", "a file of %d bytes cannot be taken: at most %d are", size, s.MaxSize)
+		return errcode.New(errcode.Invalid, "", "invalid artifact size: %d bytes (maximum %d)", size, s.MaxSize)
 	}
 	s.requested.Store(digest, s.Now())
-	in := &verifier{content: content, digest: digest, left: size, sum: sha256.New()}
+	in := &verifier{content: content, digest: digest, remaining: size, sum: sha256.New()}
 	_, err := s.Bucket.Put(ctx, BlobName(digest), in, true)
 	if err != nil {
 		// An HTTP/1.1 client may never read a response that precedes the end of its request.
-		_, _ = io.CopyN(io.Discard, content, in.left+1)
+		_, _ = io.CopyN(io.Discard, content, in.remaining+1)
 	}
 	if errors.Is(err, bucket.ErrExists) {
 		return nil
@@ -99,26 +99,26 @@ func (s *Store) Put(ctx context.Context, digest string, size int64, content io.R
 // verifier returns an error instead of io.EOF on a size or digest mismatch, which makes the bucket
 // discard the upload.
 type verifier struct {
-	content io.Reader
-	digest  string
-	left    int64 // bytes still expected
-	sum     hash.Hash
+	content   io.Reader
+	digest    string
+	remaining int64 // bytes still expected
+	sum       hash.Hash
 }
 
 func (v *verifier) Read(p []byte) (int, error) {
-	const hint = "the file changed while it was sent: deploy again when it is whole"
+	const hint = "the file may have changed during the upload; deploy again once it is fully written"
 	n, err := v.content.Read(p)
 	v.sum.Write(p[:n])
-	switch v.left -= int64(n); {
-	case v.left < 0:
-		return 0, errcode.New(errcode.Invalid, hint, "more bytes came than were promised")
+	switch v.remaining -= int64(n); {
+	case v.remaining < 0:
+		return 0, errcode.New(errcode.Invalid, hint, "the upload is larger than its declared size")
 	case err != io.EOF:
 		return n, err
-	case v.left > 0:
-		return 0, errcode.New(errcode.Invalid, hint, "%d bytes fewer came than were promised", v.left)
+	case v.remaining > 0:
+		return 0, errcode.New(errcode.Invalid, hint, "the upload is %d bytes smaller than its declared size", v.remaining)
 	}
 	if got := "sha256:" + hex.EncodeToString(v.sum.Sum(nil)); got != v.digest {
-		return 0, errcode.New(errcode.Invalid, hint, "the bytes that came have the digest %s, not %s", got, v.digest)
+		return 0, errcode.New(errcode.Invalid, hint, "the upload has digest %s, expected %s", got, v.digest)
 	}
 	return n, io.EOF
 }

@@ -12,33 +12,30 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Bounds of one collection of artifacts.
+// Garbage collection limits. Grace is how long an unreferenced artifact is normally retained.
 const (
 	Grace = 10 * time.Minute
-	// namingGrace is the time between an upload and the document that names it,
-	// in which an artifact is kept whatever room it takes.
-	namingGrace   = time.Minute
-	collectAtOnce = 100
+	// minGrace applies even above MaxTotal, so that a new upload survives until a deploy refers to it.
+	minGrace     = time.Minute
+	maxDeletions = 100
 )
 
-// Collection says what a collection of artifacts did.
-type Collection struct {
+// CollectResult summarizes one garbage collection run.
+type CollectResult struct {
 	Deleted int   // artifacts
 	Freed   int64 // bytes
-	Early   int   // of Deleted, before their grace had passed: there was too much
-	Stored  int64 // bytes that are left
+	Early   int   // artifacts deleted within their grace period because of MaxTotal
+	Stored  int64 // bytes remaining
 }
 
-// Collect deletes artifacts that neither a desired document nor a
-// revision names, and that were neither stored nor asked for within the grace;
-// and, oldest first, also younger ones while all together take more than
-// MaxTotal. It deletes a hundred at most. A document that cannot be read may
-// name any of them, so then none is deleted.
-func (s *Store) Collect(ctx context.Context, grace time.Duration) (Collection, error) {
+// Collect deletes up to maxDeletions unreferenced artifacts that were not uploaded or requested
+// within grace. While the total size exceeds MaxTotal, it also deletes newer unreferenced ones,
+// oldest first. It deletes nothing if a record that could refer to an artifact is unreadable.
+func (s *Store) Collect(ctx context.Context, grace time.Duration) (CollectResult, error) {
 	s.collecting.Lock()
 	defer s.collecting.Unlock()
-	var c Collection
-	named, err := s.namedArtifacts(ctx)
+	var c CollectResult
+	referenced, err := s.referencedDigests(ctx)
 	if err != nil {
 		return c, err
 	}
@@ -53,39 +50,39 @@ func (s *Store) Collect(ctx context.Context, grace time.Duration) (Collection, e
 	for _, b := range blobs {
 		digest := strings.TrimPrefix(b.Name, artifactPrefix)
 		full := s.MaxTotal > 0 && c.Stored > s.MaxTotal
-		aged := s.unusedFor(b, digest, grace)
-		if c.Deleted == collectAtOnce || named[digest] || !aged && !(full && s.unusedFor(b, digest, namingGrace)) {
+		expired := s.unusedFor(b, digest, grace)
+		if c.Deleted == maxDeletions || referenced[digest] || !expired && !(full && s.unusedFor(b, digest, minGrace)) {
 			continue
 		}
 		if err := s.Bucket.Delete(ctx, b.Name); err != nil {
 			return c, fmt.Errorf("cannot delete artifact %s: %w", digest, err)
 		}
 		c.Deleted, c.Freed, c.Stored = c.Deleted+1, c.Freed+b.Size, c.Stored-b.Size
-		if !aged {
+		if !expired {
 			c.Early++
 		}
 	}
 	return c, nil
 }
 
-// namedArtifacts :: digest → some document names it.
-func (s *Store) namedArtifacts(ctx context.Context) (map[string]bool, error) {
-	named := map[string]bool{}
+// referencedDigests returns the artifacts used by any desired state or revision.
+func (s *Store) referencedDigests(ctx context.Context) (map[string]bool, error) {
+	referenced := map[string]bool{}
 	desired, err := records.ListStrict[service.Desired](ctx, s.Records, service.KindDesired)
 	if err != nil {
 		return nil, err
 	}
 	for _, d := range desired {
-		named[d.Template.Artifact] = true
+		referenced[d.Template.Artifact] = true
 	}
 	revisions, err := records.ListStrict[service.Revision](ctx, s.Records, service.KindRevision)
 	if err != nil {
 		return nil, err
 	}
 	for _, r := range revisions {
-		named[r.Template.Artifact] = true
+		referenced[r.Template.Artifact] = true
 	}
-	return named, nil
+	return referenced, nil
 }
 
 // unusedFor reports whether the artifact was neither stored nor requested within d.

@@ -19,11 +19,11 @@ type Collector struct {
 func NewCollector(s *Store, r *prometheus.Registry, log *slog.Logger) Collector {
 	m := Collector{
 		store: s, log: log,
-		stored: prometheus.NewGauge(prometheus.GaugeOpts{Namespace: "fairlead", Subsystem: "control", Name: "artifacts_bytes", Help: "Room that artifacts took after the last collection."}),
+		stored: prometheus.NewGauge(prometheus.GaugeOpts{Namespace: "fairlead", Subsystem: "control", Name: "artifacts_bytes", Help: "Total size of stored artifacts after the last garbage collection."}),
 		deleted: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "fairlead", Subsystem: "control", Name: "artifacts_collected_total",
-			Help: "Artifacts deleted that nothing named: as their grace had passed (age), or before, as there were too many (size).",
-		}, []string{"why"}),
+			Help: "Unreferenced artifacts deleted, by reason: grace period expired (age) or storage limit exceeded (size).",
+		}, []string{"reason"}),
 	}
 	r.MustRegister(m.stored, m.deleted)
 	return m
@@ -31,18 +31,18 @@ func NewCollector(s *Store, r *prometheus.Registry, log *slog.Logger) Collector 
 
 // Collect deletes unreferenced artifacts, and warns if the rest exceed the size limit.
 func (c Collector) Collect(ctx context.Context) {
-	did, err := c.store.Collect(ctx, Grace)
-	c.deleted.WithLabelValues("age").Add(float64(did.Deleted - did.Early))
-	c.deleted.WithLabelValues("size").Add(float64(did.Early))
+	result, err := c.store.Collect(ctx, Grace)
+	c.deleted.WithLabelValues("age").Add(float64(result.Deleted - result.Early))
+	c.deleted.WithLabelValues("size").Add(float64(result.Early))
 	if err != nil {
-		c.log.Warn("cannot collect artifacts", "error", err)
+		c.log.Warn("cannot delete unreferenced artifacts", "error", err)
 		return
 	}
-	c.stored.Set(float64(did.Stored))
-	if did.Deleted > 0 {
-		c.log.Info("artifacts collected", "count", did.Deleted, "early", did.Early, "bytes", did.Freed, "left", did.Stored)
+	c.stored.Set(float64(result.Stored))
+	if result.Deleted > 0 {
+		c.log.Info("deleted unreferenced artifacts", "count", result.Deleted, "early", result.Early, "bytes", result.Freed, "remaining_bytes", result.Stored)
 	}
-	if limit := c.store.MaxTotal; limit > 0 && did.Stored > limit {
-		c.log.Warn("artifacts take more room than they are to have: kept revisions name them, or they were stored just now", "bytes", did.Stored, "limit", limit)
+	if limit := c.store.MaxTotal; limit > 0 && result.Stored > limit {
+		c.log.Warn("artifact storage exceeds its limit; the remaining artifacts are in use or recently uploaded", "bytes", result.Stored, "limit", limit)
 	}
 }

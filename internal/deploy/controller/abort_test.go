@@ -17,9 +17,9 @@ func TestAbortEndsAScaleAndTheNumberThatWasReachedIsKept(t *testing.T) {
 		r.serves(10*time.Second, "hello", "hello-00001")
 		stop := r.watched("hello", "g1")
 		first := r.live("hello-00001")[0].ID
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
 		r.write("hello", func(d *service.Desired) { d.Instances = 3 })
-		r.within(5*time.Second, "it waits for what was added", func() bool { return r.saga("hello", service.WorkScale).At() == "ready" })
+		r.within(5*time.Second, "it waits for what was added", func() bool { return r.saga("hello", service.WorkScale).CurrentStep() == "ready" })
 		if err := r.abort("hello"); err != nil {
 			t.Fatal(err)
 		}
@@ -49,9 +49,9 @@ func TestAbortEndsARestartAndItIsNotTriedAgain(t *testing.T) {
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.serves(10*time.Second, "hello", "hello-00001")
 		stop := r.watched("hello", "g1")
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
-		r.write("hello", func(d *service.Desired) { d.Round++ })
-		r.within(5*time.Second, "it replaces the first", func() bool { return r.saga("hello", service.WorkRestart).At() == "replace" })
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
+		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
+		r.within(5*time.Second, "it replaces the first", func() bool { return r.saga("hello", service.WorkRestart).CurrentStep() == "replace" })
 		time.Sleep(time.Second)
 		if err := r.abort("hello"); err != nil {
 			t.Fatal(err)

@@ -20,7 +20,7 @@ import (
 
 // absence is such a region, with all of it under way.
 func absence(r *rig) {
-	r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 		if runs(a, "broken") {
 			return hostError
 		}
@@ -32,7 +32,7 @@ func absence(r *rig) {
 	}
 	r.deploy("warm", "two")
 	r.serves(20*time.Second, "warm", "warm-00002")
-	r.gateways.Gateway("g2").Cut()
+	r.gateways.Gateway("g2").Partition()
 	r.deploy("lagging", "two")
 	r.within(20*time.Second, "it is deployed without g2", func() bool { return r.catalog("lagging").Latest == "lagging-00002" })
 	r.write("failing", func(d *service.Desired) {
@@ -40,11 +40,11 @@ func absence(r *rig) {
 	})
 	r.within(20*time.Second, "the attempt failed", func() bool { return r.deploySaga("failing").State == saga.Waiting })
 	r.deploy("paused", "two")
-	r.within(20*time.Second, "it waits for readiness", func() bool { return r.deploySaga("paused").At() == "ready" })
+	r.within(20*time.Second, "it waits for readiness", func() bool { return r.deploySaga("paused").CurrentStep() == "ready" })
 	r.verb("paused", service.Pause)
-	r.within(20*time.Second, "it is held before its routes", func() bool { return r.deploySaga("paused").At() == "routes" })
+	r.within(20*time.Second, "it is held before its routes", func() bool { return r.deploySaga("paused").CurrentStep() == "routes" })
 	r.deploy("deploying", "two")
-	r.within(20*time.Second, "it waits for readiness", func() bool { return r.deploySaga("deploying").At() == "ready" })
+	r.within(20*time.Second, "it waits for readiness", func() bool { return r.deploySaga("deploying").CurrentStep() == "ready" })
 	r.delete("deleted")
 }
 

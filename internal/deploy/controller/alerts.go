@@ -32,12 +32,12 @@ const (
 	ReasonNeedsOperator        alert.Reason = "NeedsOperator"
 )
 
-// Alerts returns the active installation-wide alerts, sorted by message.
-func (c *Control) Alerts() []alert.Alert {
+// Alerts returns the active cluster-wide alerts, sorted by message.
+func (c *Controller) Alerts() []alert.Alert {
 	out := c.restoreAlert.list()
 	if t := c.current(); t != nil {
 		out = slices.Concat(out, t.members.alerts.list(), t.recovery.alerts.list(), t.hostMonitor.alerts.list())
-		for host, message := range t.cluster.world().PoorHosts() {
+		for host, message := range t.cluster.world().UnhealthyHosts() {
 			out = append(out, alert.Alert{Reason: ReasonHostUnhealthy, Message: message, Details: details{"host": host}})
 		}
 	}
@@ -46,7 +46,7 @@ func (c *Control) Alerts() []alert.Alert {
 }
 
 // ServiceAlerts returns the active alerts of one service.
-func (c *Control) ServiceAlerts(name string) []alert.Alert {
+func (c *Controller) ServiceAlerts(name string) []alert.Alert {
 	if message := c.NeedsOperator(name); message != "" {
 		return []alert.Alert{{Reason: ReasonNeedsOperator, Message: message, Details: details{"service": name}}}
 	}
@@ -118,7 +118,7 @@ func (s *alertSet) list() []alert.Alert {
 func gatewayAlerts(m *mirror, w *service.World) (out []alert.Alert) {
 	orphans := map[string][]string{} // gateways by service
 	for _, g := range w.Gateways {
-		if g.Behind() {
+		if g.Stale() {
 			out = append(out, newAlert(ReasonGatewayUnreachable, details{"gateway": g.Name},
 				"Gateway $gateway is unreachable, so instances that it may route to keep running. "+
 					"Restart it, or run `fairlead gateways retire $gateway`."))
@@ -126,7 +126,7 @@ func gatewayAlerts(m *mirror, w *service.World) (out []alert.Alert) {
 		if g.State == nil {
 			continue
 		}
-		if err := g.State.KeepError; err != "" {
+		if err := g.State.PersistError; err != "" {
 			out = append(out, newAlert(ReasonGatewayPersistFailed, details{"gateway": g.Name, "error": err},
 				"Gateway $gateway cannot save its routes: $error. Instances in its last saved routes "+
 					"keep running. Check its data directory."))
@@ -137,8 +137,8 @@ func gatewayAlerts(m *mirror, w *service.World) (out []alert.Alert) {
 				"Gateway $gateway has routes that differ from the published ones (occurrence $count). "+
 					"No instances are stopped until it has reloaded the route table."))
 		}
-		for name := range g.State.Refused {
-			if g.Orphans(name) && !m.snapshot(name).Desired.Exists() {
+		for name := range g.State.Rejected {
+			if g.HasOrphanedRoute(name) && !m.snapshot(name).Desired.Exists() {
 				orphans[name] = append(orphans[name], g.Name)
 			}
 		}
@@ -158,18 +158,18 @@ func hostAlerts(m *mirror, w *service.World, termAge time.Duration) (out []alert
 	for _, name := range m.hostNames() {
 		absent := termAge
 		if h, seen := w.Hosts[name]; seen {
-			absent = min(absent, h.Silent)
+			absent = min(absent, h.SinceLastSeen)
 		}
 		if w.Revoked[name] && !w.IsRetired(name) {
 			out = append(out, newAlert(ReasonHostRevoked, details{"host": name}, service.RevokedHostAdvice(name)))
-		} else if absent >= reportWait && w.HostUnreachable(name) {
+		} else if absent >= reportTimeout && w.HostUnreachable(name) {
 			unreachable++
 			out = append(out, newAlert(ReasonHostUnreachable, details{"host": name},
 				"Host $host is unreachable. Restart it, or run `fairlead hosts retire $host`."))
 		}
 	}
-	for name := range w.Polls {
-		if g := w.CutOff(name); g != "" && termAge >= reportWait {
+	for name := range w.GatewayByHost {
+		if g := w.ReachableOnlyVia(name); g != "" && termAge >= reportTimeout {
 			out = append(out, newAlert(ReasonHostPartitioned, details{"host": name, "gateway": g},
 				"Host $host is connected to gateway $gateway but not to the control plane. Its instances "+
 					"keep serving, but cannot be stopped or replaced. Check its network."))
@@ -179,12 +179,12 @@ func hostAlerts(m *mirror, w *service.World, termAge time.Duration) (out []alert
 }
 
 func recordAlerts(m *mirror) (out []alert.Alert) {
-	for k, problem := range m.oddRecords() {
+	for k, problem := range m.corruptRecords() {
 		out = append(out, newAlert(ReasonUnreadableRecord, details{"record": k.String(), "error": problem},
 			"Store record $record cannot be read: $error."))
 	}
 	for _, s := range m.all() {
-		if message := s.UnreadRoutes(); message != "" {
+		if message := s.CorruptRoutesMessage(); message != "" {
 			d := details{"record": key(service.KindRoutes, s.Service).String(), "service": s.Service}
 			out = append(out, alert.Alert{Reason: ReasonUnreadableRecord, Message: message, Details: d})
 		}

@@ -80,7 +80,7 @@ func (h rejectingHosts) States() []workload.HostState {
 	for k, s := range states {
 		states[k].Instances = nil
 		for _, i := range s.Instances {
-			if i.Minted == "old" {
+			if i.RevisionUID == "old" {
 				states[k].Rejected = append(states[k].Rejected, i)
 			} else {
 				states[k].Instances = append(states[k].Instances, i)
@@ -92,7 +92,7 @@ func (h rejectingHosts) States() []workload.HostState {
 
 func TestRejectedInstance_RaisesAlertAndIsStopped(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		old := service.Revision{Name: "hello-00001", Service: "hello", Minted: "old"}
+		old := service.Revision{Name: "hello-00001", Service: "hello", UID: "old"}
 		old.Template.Command = []string{"zero"}
 		epoch := view.Epoch{Incarnation: "lost", Number: 1, Nonce: "n"}
 		if err := r.hosts.Assign(r.t.Context(), epoch, "a", old.Assignment("hello-00001.0", 0)); err != nil {

@@ -72,8 +72,8 @@ func steadyTerm(tb testing.TB, n int) *term {
 		}
 		d := service.Desired{Service: name, Generation: 1, Template: template, Instances: 1}
 		cat := service.Catalog{
-			Service: name, ObservedGeneration: 1, LastRevision: 1, Latest: rev.Name, Hosts: d.HostsOf(),
-			Traffic: []service.CatalogPart{{Revision: rev.Name, Percent: 100, Group: rev.Name}},
+			Service: name, ObservedGeneration: 1, LastRevision: 1, Latest: rev.Name, Hosts: d.AllHostNames(),
+			Traffic: []service.TrafficShare{{Revision: rev.Name, Percent: 100, Group: rev.Name}},
 		}
 		s := &service.Snapshot{Service: name, Revisions: []service.Doc[service.Revision]{{Value: rev, Version: 1}}}
 		add(service.KindDesired, name, d)
@@ -81,7 +81,7 @@ func steadyTerm(tb testing.TB, n int) *term {
 		add(service.KindCatalog, name, cat)
 		add(service.KindRoutes, name, service.Routes{Service: name, Plan: s.PlanRoutes(cat.Traffic, cat.Hosts)})
 		for k := range 20 {
-			id := saga.Identity{Owner: name, Kind: service.WorkCollect, Subject: rev.Name, Minted: fmt.Sprint(k)}
+			id := saga.Identity{Owner: name, Kind: service.WorkCollect, Subject: rev.Name, UID: fmt.Sprint(k)}
 			add(service.KindSaga, id.String(), saga.Record{ID: id.String(), Kind: id.Kind, Owner: name, State: saga.Done})
 		}
 		for k := range 100 {
@@ -92,8 +92,8 @@ func steadyTerm(tb testing.TB, n int) *term {
 	for i := range 3 {
 		g := fmt.Sprintf("g%d", i)
 		v := view.Version{Incarnation: c.cfg.Store.Incarnation(), Epoch: 1, Counter: uint64(len(docs))}
-		add(service.KindGateway, g, service.Gateway{Name: g, Serves: v, Keeps: v})
-		w.gateways = append(w.gateways, routing.GatewayState{Name: g, Connected: true, Serves: v, Keeps: v})
+		add(service.KindGateway, g, service.Gateway{Name: g, Serving: v, Persisted: v})
+		w.gateways = append(w.gateways, routing.GatewayState{Name: g, Connected: true, Serving: v, Persisted: v})
 	}
 	t.mirror.load(docs, uint64(len(docs)))
 	return t
@@ -105,8 +105,8 @@ func BenchmarkPass(b *testing.B) {
 			t := steadyTerm(b, n)
 			b.ReportAllocs()
 			for b.Loop() {
-				t.reconciler.forget()
-				t.reconciler.pass(b.Context(), t.reconciler.everything())
+				t.reconciler.prune()
+				t.reconciler.pass(b.Context(), t.reconciler.allServices())
 			}
 			if len(t.reconciler.workers) > 0 {
 				b.Fatalf("%d services had work", len(t.reconciler.workers))
@@ -132,11 +132,11 @@ func TestAPassOverUnchangedServicesTakesNoWorkAndGrowsNoFasterThanTheirNumber(t 
 	few, many := steadyTerm(t, 100), steadyTerm(t, 1000)
 	// Allocations stand in for work, because they do not depend on machine speed.
 	allocs := func(of *term) float64 {
-		return testing.AllocsPerRun(3, func() { of.reconciler.pass(t.Context(), of.reconciler.everything()) })
+		return testing.AllocsPerRun(3, func() { of.reconciler.pass(t.Context(), of.reconciler.allServices()) })
 	}
 	small, large := allocs(few), allocs(many)
-	if len(many.reconciler.workers) != 0 || len(many.reconciler.needs) != 0 {
-		t.Errorf("%d services have work, %d need an operator", len(many.reconciler.workers), len(many.reconciler.needs))
+	if len(many.reconciler.workers) != 0 || len(many.reconciler.problems) != 0 {
+		t.Errorf("%d services have work, %d need an operator", len(many.reconciler.workers), len(many.reconciler.problems))
 	}
 	if large > 12*small {
 		t.Errorf("a pass allocates %.0f times for 100 services and %.0f times for 1,000", small, large)
@@ -144,7 +144,7 @@ func TestAPassOverUnchangedServicesTakesNoWorkAndGrowsNoFasterThanTheirNumber(t 
 }
 
 // idleTerm returns a term whose mirror follows the store, but whose controller does not run.
-func idleTerm(tb testing.TB, c *Control) *term {
+func idleTerm(tb testing.TB, c *Controller) *term {
 	started, task := make(chan struct{}), c.Task()
 	task.Run = func(context.Context, *leader.Term) { close(started) }
 	var running sync.WaitGroup

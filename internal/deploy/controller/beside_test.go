@@ -19,9 +19,9 @@ func TestWhatRunsBesideTheWorkersWritesOnlyWhileItsControlLeads(t *testing.T) {
 		l := <-leads
 		synctest.Wait()
 		write := func(body string) error {
-			return l.Commit(t.Context(), []store.Write{{Key: store.Key{Kind: "transition", Name: "x"}, Any: true, Body: []byte(body)}})
+			return l.Commit(t.Context(), []store.Write{{Key: store.Key{Kind: "transition", Name: "x"}, Unconditional: true, Body: []byte(body)}})
 		}
-		if err := write("1"); err != nil || l.Epoch() != first.Epoch() || l.Epoch().Zero() {
+		if err := write("1"); err != nil || l.Epoch() != first.Epoch() || l.Epoch().IsZero() {
 			t.Fatalf("a leader cannot write: %v", err)
 		}
 		first.stop()

@@ -24,8 +24,8 @@ func called(t *testing.T, n int, f func(r *rig, c *running, p *pickers)) {
 
 // waits says for whom a stop waits; empty: none does.
 func waits(c *running) string {
-	if all := c.Stops("hello"); len(all) > 0 {
-		return all[0].For.Text()
+	if all := c.PendingStops("hello"); len(all) > 0 {
+		return all[0].Callers.Text()
 	}
 	return ""
 }
@@ -45,7 +45,7 @@ func TestARevisionThatIsRoutedNoMoreIsNotStoppedBeforeCallersHaveAcknowledgedItO
 	called(t, 1, func(r *rig, c *running, p *pickers) {
 		r.deploy("hello", "two")
 		r.serves(30*time.Second, "hello", "hello-00002")
-		began := time.Now()
+		start := time.Now()
 		time.Sleep(12 * time.Second) // the collector waits for 10
 		// The service's worker is free for other work meanwhile.
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
@@ -55,7 +55,7 @@ func TestARevisionThatIsRoutedNoMoreIsNotStoppedBeforeCallersHaveAcknowledgedItO
 			t.Fatal("it is stopped, and a caller may pick it")
 		}
 		r.within(30*time.Second, "it is stopped when the callers' time has passed", func() bool { return r.runningOf("hello-00001") == 0 })
-		if took := time.Since(began); took > 45*time.Second {
+		if took := time.Since(start); took > 45*time.Second {
 			t.Errorf("that took %s", took)
 		}
 	})
@@ -76,7 +76,7 @@ func TestARestartInItsSlotEndsTheOldProcessOnlyOnceCallersHaveAcknowledged(t *te
 		lives := func(id string) bool {
 			return slices.ContainsFunc(r.live("hello-00001"), func(i workload.Instance) bool { return i.ID == id })
 		}
-		r.write("hello", func(d *service.Desired) { d.Round++ })
+		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
 		r.within(10*time.Second, "a stop waits for the caller", func() bool { return waits(c) == web })
 		if n := len(r.live("hello-00001")); n != 3 {
 			t.Errorf("%d run beside the new one", n)
@@ -87,19 +87,19 @@ func TestARestartInItsSlotEndsTheOldProcessOnlyOnceCallersHaveAcknowledged(t *te
 		}
 		p.let(true)
 		r.within(15*time.Second, "both are replaced once they have", func() bool {
-			return r.catalog("hello").Round == 1 && len(r.live("hello-00001")) == 2 && !lives(old[0].ID) && !lives(old[1].ID)
+			return r.catalog("hello").RestartGeneration == 1 && len(r.live("hello-00001")) == 2 && !lives(old[0].ID) && !lives(old[1].ID)
 		})
 		if got := waits(c); got != "" {
 			t.Errorf("a stop still waits for %s", got)
 		}
 		p.let(false)
 		old = r.live("hello-00001")
-		r.write("hello", func(d *service.Desired) { d.Round++ })
+		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
 		time.Sleep(17 * time.Second)
 		if !lives(old[0].ID) || !lives(old[1].ID) {
 			t.Fatal("an old process was ended before the callers' time had passed")
 		}
-		r.within(time.Minute, "both are replaced when it has", func() bool { return r.catalog("hello").Round == 2 && len(r.live("hello-00001")) == 2 })
+		r.within(time.Minute, "both are replaced when it has", func() bool { return r.catalog("hello").RestartGeneration == 2 && len(r.live("hello-00001")) == 2 })
 	})
 }
 

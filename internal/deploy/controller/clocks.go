@@ -9,69 +9,68 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
-// clocks hold since when the leader has seen things, by its own monotonic
-// clock. A new term begins them again.
+// clocks tracks how long conditions have lasted, on the leader's monotonic clock. All timers restart
+// with each term.
 type clocks struct {
 	mu           sync.Mutex
-	waiting      map[string]waited    // :: saga identity → its wait
-	unreferenced map[string]time.Time // :: revision → since when nothing refers to it
-	ends         map[string]ends      // :: service.StrayKey of a slot → what the history tells of it
-	polls        map[string]polled    // :: host name → who last said that it polls
+	waiting      map[string]retryTimer     // by saga ID
+	unreferenced map[string]time.Time      // when each revision became unused
+	exits        map[string]exitCount      // by service.SlotKey
+	contacts     map[string]gatewayContact // by host
 }
 
-// polled is the last word of a gateway that a host polls it.
-type polled struct {
+// gatewayContact is the last report from a gateway that a host is connected to it.
+type gatewayContact struct {
 	gateway string
 	at      time.Time
 }
 
-// ends of a slot's processes that happened by themselves.
-type ends struct {
-	told int
-	at   time.Time // of the last telling; zero means none
+// exitCount tracks how many of a slot's unexpected exits have been recorded as events.
+type exitCount struct {
+	recorded int
+	at       time.Time // time of the last event, if any
 }
 
-type waited struct {
-	attempt int32
-	undo    bool      // what it did is to be undone
-	wanted  int32     // generation under which that was tried last
-	retryAt time.Time // as recorded: another one is another wait
-	until   time.Time
+type retryTimer struct {
+	attempt    int32
+	undo       bool      // the saga is compensating
+	generation int32     // generation at the last undo attempt
+	retryAt    time.Time // from the record; a change restarts the timer
+	until      time.Time
 }
 
 func newClocks() clocks {
-	return clocks{waiting: map[string]waited{}, unreferenced: map[string]time.Time{}, ends: map[string]ends{}, polls: map[string]polled{}}
+	return clocks{waiting: map[string]retryTimer{}, unreferenced: map[string]time.Time{}, exits: map[string]exitCount{}, contacts: map[string]gatewayContact{}}
 }
 
-// due says that a saga has waited its back-off since the leader first saw it wait.
-// An undo stands in the way of what is asked for: each generation has it tried
-// again once without waiting.
+// due reports whether the saga's backoff has elapsed since this leader first saw it waiting. A failed
+// undo blocks new requests, so each new generation retries it once immediately.
 func (c *clocks) due(r saga.Record, generation int32) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	w, ok := c.waiting[r.ID]
 	if !ok || w.attempt != r.Attempt || !w.retryAt.Equal(r.RetryAt) {
 		if !w.undo {
-			w.wanted = generation
+			w.generation = generation
 		}
-		w = waited{attempt: r.Attempt, undo: r.State == saga.Compensating, wanted: w.wanted, retryAt: r.RetryAt, until: time.Now().Add(r.Backoff)}
+		w = retryTimer{attempt: r.Attempt, undo: r.State == saga.Compensating, generation: w.generation, retryAt: r.RetryAt, until: time.Now().Add(r.Backoff)}
 	}
-	if w.undo && generation > w.wanted {
-		w.wanted, w.until = generation, time.Now()
+	if w.undo && generation > w.generation {
+		w.generation, w.until = generation, time.Now()
 	}
 	c.waiting[r.ID] = w
 	return !time.Now().Before(w.until)
 }
 
-// until is when a saga that waits is due, as due has seen it; zero where it has not.
-func (c *clocks) until(id string) time.Time {
+// retryTime returns when a waiting saga is due, or zero if it has no timer.
+func (c *clocks) retryTime(id string) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.waiting[id].until
 }
 
-// hurry ends the waits of what is to be undone.
-func (c *clocks) hurry() {
+// retryUndosNow skips the remaining backoff of all compensating sagas.
+func (c *clocks) retryUndosNow() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for id, w := range c.waiting {
@@ -93,82 +92,80 @@ func (c *clocks) unreferencedFor(revision string) time.Duration {
 	return time.Since(since)
 }
 
-// Strays and what is warm are kept under names that no revision can have.
+// Key prefixes in clocks.unreferenced. The space prevents collisions with revision names.
 const (
 	strayPrefix = "stray "
 	warmPrefix  = "warm "
 )
 
-// strayFor is for how long nobody has been seen to ask for a life of a slot.
-// One that somebody asks for again begins anew by forgetting, see forget.
+// strayFor returns how long the slot has been running unassigned.
 func (c *clocks) strayFor(key string) time.Duration {
 	return c.unreferencedFor(strayPrefix + key)
 }
 
-// warmFor is for how long a revision has been seen to be kept warm.
+// warmFor returns how long the revision has been kept warm.
 func (c *clocks) warmFor(revision string) time.Duration {
 	return c.unreferencedFor(warmPrefix + revision)
 }
 
-// untold says how many of all the ends in a slot are to be told of now. What a
-// leader finds when it begins was told by the one before.
-func (c *clocks) untold(key string, all int, begins bool) int {
+// newExits returns how many of a slot's exits are due for an event. Exits found at the start of a
+// term are assumed to have been recorded by the previous leader.
+func (c *clocks) newExits(key string, all int, newTerm bool) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e, known := c.ends[key]
+	e, known := c.exits[key]
 	switch {
-	case !known && begins:
-		c.ends[key] = ends{told: all}
+	case !known && newTerm:
+		c.exits[key] = exitCount{recorded: all}
 		return 0
-	case all < e.told: // counted anew, as for another round
-		e = ends{at: e.at}
-		c.ends[key] = e
+	case all < e.recorded: // the count was reset, e.g. by a restart command
+		e = exitCount{at: e.at}
+		c.exits[key] = e
 	}
-	if !e.at.IsZero() && time.Since(e.at) < service.EndsEvery {
+	if !e.at.IsZero() && time.Since(e.at) < service.ExitEventInterval {
 		return 0
 	}
-	return all - e.told
+	return all - e.recorded
 }
 
-func (c *clocks) tell(key string, all int) {
+func (c *clocks) markExitsRecorded(key string, all int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.ends[key] = ends{told: all, at: time.Now()}
+	c.exits[key] = exitCount{recorded: all, at: time.Now()}
 }
 
-// polling says which hosts poll a gateway, by the word of those that are heard.
-// A word stands for pollsFor, so that a gateway that starts anew, or follows
-// anew, takes nothing back before its hosts have found it again.
-func (c *clocks) polling(gateways []service.KnownGateway) map[string]string {
+// gatewaysByHost maps each host to a gateway that it is connected to. Reports remain valid for
+// gatewayContactTTL, which gives hosts time to reconnect to a restarted gateway.
+func (c *clocks) gatewaysByHost(gateways []service.KnownGateway) map[string]string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	for host, gateway := range service.Polls(gateways) {
-		c.polls[host] = polled{gateway: gateway, at: now}
+	for host, gateway := range service.GatewaysByHost(gateways) {
+		c.contacts[host] = gatewayContact{gateway: gateway, at: now}
 	}
 	out := map[string]string{}
-	for host, p := range c.polls {
-		if now.Sub(p.at) < pollsFor {
+	for host, p := range c.contacts {
+		if now.Sub(p.at) < gatewayContactTTL {
 			out[host] = p.gateway
 		} else {
-			delete(c.polls, host)
+			delete(c.contacts, host)
 		}
 	}
 	return out
 }
 
-// see ends what a snapshot says has ended.
-func (c *clocks) see(s *service.Snapshot) {
+// observe clears the timers whose conditions no longer apply in s.
+func (c *clocks) observe(s *service.Snapshot) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range s.Revisions {
 		for _, slot := range r.Value.Slots {
-			delete(c.unreferenced, strayPrefix+service.StrayKey(slot.ID, r.Value.Minted))
+			delete(c.unreferenced, strayPrefix+service.SlotKey(slot.ID, r.Value.UID))
 		}
 		if s.Catalog.Value.Warm != r.Value.Name {
 			delete(c.unreferenced, warmPrefix+r.Value.Name)
 		}
-		if s.KeptBy(r.Value) != "" || r.Value.State == service.RevisionRetired && len(r.Value.Slots)+len(r.Value.Leaving) == 0 {
+		if s.RetentionReason(r.Value) != "" || r.Value.State == service.RevisionRetired && len(r.Value.Slots)+len(r.Value.Leaving) == 0 {
 			delete(c.unreferenced, r.Value.Name)
 		}
 	}
@@ -179,24 +176,24 @@ func (c *clocks) see(s *service.Snapshot) {
 	}
 }
 
-// forget ends the clocks of revisions and sagas that are no more.
-func (c *clocks) forget(revision, record func(name string) bool) {
+// prune deletes the timers of revisions and sagas that no longer exist.
+func (c *clocks) prune(revision, record func(name string) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for name := range c.unreferenced {
 		slot, stray := strings.CutPrefix(name, strayPrefix)
-		if stray { // long enough for its host to have ended it, after which nobody asks
-			if time.Since(c.unreferenced[name]) > absenceRule {
+		if stray { // expire by age; the host has stopped the process by then
+			if time.Since(c.unreferenced[name]) > absenceTimeout {
 				delete(c.unreferenced, strayPrefix+slot)
 			}
 		} else if !revision(strings.TrimPrefix(name, warmPrefix)) {
 			delete(c.unreferenced, name)
 		}
 	}
-	for k := range c.ends {
+	for k := range c.exits {
 		slot, _, _ := strings.Cut(k, " ")
 		if !revision(slot[:max(strings.LastIndexByte(slot, '.'), 0)]) {
-			delete(c.ends, k)
+			delete(c.exits, k)
 		}
 	}
 	for id := range c.waiting {

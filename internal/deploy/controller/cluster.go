@@ -14,26 +14,26 @@ import (
 
 // cluster combines the stored membership with the live state of hosts, gateways and discovery.
 type cluster struct {
-	lead     *leader.Term
-	mirror   *mirror
-	clocks   *clocks
-	hosts    Hosts
-	gateways Gateways
-	callers  Callers
-	verdicts Verdicts
-	warm     time.Duration
+	lead           *leader.Term
+	mirror         *mirror
+	clocks         *clocks
+	hosts          Hosts
+	gateways       Gateways
+	callers        Callers
+	verdicts       Verdicts
+	rollbackWindow time.Duration
 
-	began time.Time // start of the term
+	termStart time.Time
 }
 
-// world is what is seen beside the store now.
+// world returns the current runtime state of the cluster.
 func (c *cluster) world() *service.World {
-	sequence := c.mirror.reached()
+	sequence := c.mirror.lastSequence()
 	w := &service.World{
 		Hosts:       map[string]workload.HostState{},
 		Instances:   map[string][]workload.Instance{},
-		Of:          map[string][]workload.Instance{},
-		Gone:        map[string]bool{},
+		ByService:   map[string][]workload.Instance{},
+		Expired:     map[string]bool{},
 		Load:        map[string]int{},
 		Gateways:    c.knownGateways(),
 		Incarnation: c.lead.Epoch().Incarnation,
@@ -41,39 +41,41 @@ func (c *cluster) world() *service.World {
 		Due: func(r saga.Record) bool {
 			return c.clocks.due(r, c.mirror.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)
 		},
-		Parked:       parked,
+		Parked:       parkedReason,
 		Unreferenced: c.clocks.unreferencedFor,
 		Stray:        c.clocks.strayFor,
 		Retired:      c.mirror.retired,
 		Revoked:      c.mirror.copyRevokedHosts(),
 		MayPick:      c.callers.MayPick,
 		Draining:     c.mirror.draining(),
-		Ends:         func(key string, all int) int { return c.clocks.untold(key, all, time.Since(c.began) < reportWait) },
-		Cooled:       func(revision string) bool { return c.clocks.warmFor(revision) >= c.warm },
+		NewExits: func(key string, all int) int {
+			return c.clocks.newExits(key, all, time.Since(c.termStart) < reportTimeout)
+		},
+		WarmExpired: func(revision string) bool { return c.clocks.warmFor(revision) >= c.rollbackWindow },
 	}
-	w.Out = func(service, instance string) bool {
-		v := c.verdicts.Of(service, instance)
-		return v.Before && !v.Ready
+	w.Ejected = func(service, instance string) bool {
+		v := c.verdicts.Lookup(service, instance)
+		return v.WasReady && !v.Ready
 	}
-	w.Doubts = func(service, instance string) bool {
-		v := c.verdicts.Of(service, instance)
-		return !v.Ready || v.Unseen
+	w.Unverified = func(service, instance string) bool {
+		v := c.verdicts.Lookup(service, instance)
+		return !v.Ready || v.NoEvidence
 	}
-	poor := sync.OnceValue(w.PoorHosts)
-	w.Poor = func(host string) string { return poor()[host] }
-	w.Polls = c.clocks.polling(w.Gateways)
-	if leading := time.Since(c.began); leading >= hostGone {
+	unhealthy := sync.OnceValue(w.UnhealthyHosts)
+	w.UnhealthyReason = func(host string) string { return unhealthy()[host] }
+	w.GatewayByHost = c.clocks.gatewaysByHost(w.Gateways)
+	if termAge := time.Since(c.termStart); termAge >= hostLeaseTTL {
 		for _, name := range c.mirror.hostNames() {
-			w.Gone[name] = w.Polls[name] == "" // unless it was heard
+			w.Expired[name] = w.GatewayByHost[name] == "" // overwritten below for hosts seen in this term
 		}
 	}
 	for _, h := range c.hosts.States() {
 		w.Hosts[h.Name] = h
-		w.Gone[h.Name] = min(h.Silent, time.Since(c.began)) >= hostGone && w.Polls[h.Name] == ""
+		w.Expired[h.Name] = min(h.SinceLastSeen, time.Since(c.termStart)) >= hostLeaseTTL && w.GatewayByHost[h.Name] == ""
 		w.Load[h.Name] = len(h.Instances)
 		for _, i := range h.Instances {
 			w.Instances[i.Slot] = append(w.Instances[i.Slot], i)
-			w.Of[i.Service] = append(w.Of[i.Service], i)
+			w.ByService[i.Service] = append(w.ByService[i.Service], i)
 		}
 	}
 	w.ExpireRevokedHosts()
@@ -87,12 +89,12 @@ func (c *cluster) knownGateways() []service.KnownGateway {
 	for i, d := range docs {
 		members[i] = d.Value
 	}
-	return service.Known(members, c.gateways.States(), time.Since(c.began))
+	return service.KnownGateways(members, c.gateways.States(), time.Since(c.termStart))
 }
 
 // unreportedHosts returns the hosts, known to the store or to a gateway, whose instances are unknown.
 func (c *cluster) unreportedHosts(w *service.World) []string {
-	names := slices.AppendSeq(c.mirror.hostNames(), maps.Keys(w.Polls))
+	names := slices.AppendSeq(c.mirror.hostNames(), maps.Keys(w.GatewayByHost))
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool {
 		return w.Hosts[name].Reported || w.Hosts[name].Left || w.IsRetired(name)

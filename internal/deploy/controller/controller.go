@@ -22,58 +22,58 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Config of a Control. Store, Hosts and Gateways are required.
+// Config configures a Controller. Store, Hosts and Gateways are required.
 type Config struct {
 	Store    store.Store
 	Hosts    Hosts
 	Gateways Gateways
-	// Callers pick instances by views; nil means that nobody does.
+	// Callers tracks the clients that route by views. If nil, the controller waits only for gateways.
 	Callers Callers
-	// Verdicts of instances, which new ones wait for; nil is none.
+	// Verdicts gates the readiness of new instances. If nil, every live instance is eligible.
 	Verdicts Verdicts
-	// Dwell is how long an instance must be live without a break to be ready; zero means 3 s.
-	Dwell time.Duration
-	// Warm is for how long the revision that led the traffic before is kept
-	// running, so that going back is one write; zero means 10 min, negative none.
-	Warm time.Duration
-	// DigestKey keys the digests of templates; empty means the store's incarnation.
+	// MinReady is how long an instance must be continuously live to be ready. The default is 3s.
+	MinReady time.Duration
+	// RollbackWindow is how long the previous primary revision keeps running for a fast rollback. The
+	// default is 10m; a negative value disables it.
+	RollbackWindow time.Duration
+	// DigestKey is the HMAC key for template digests. It defaults to the store's incarnation.
 	DigestKey string
-	// SetGateways is given the known gateways, and the epoch that they are known
-	// under, whenever either changes; hosts dial them. It must not block. Nil is nobody.
+	// SetGateways, if set, is called when the epoch or the list of gateways that hosts must dial
+	// changes. It must not block.
 	SetGateways func(view.Epoch, []service.Gateway)
-	// Logger; nil discards.
+	// Logger is optional.
 	Logger *slog.Logger
-	// Metrics registry; nil registers nowhere.
+	// Metrics is optional.
 	Metrics *prometheus.Registry
-	// Rand is the source of random parts of identities; nil means crypto/rand.
+	// Rand supplies the randomness for IDs. It defaults to crypto/rand.
 	Rand io.Reader
 }
 
-// Intervals that are the same everywhere.
+// Intervals, timeouts and limits.
 const (
-	passEvery     = 2 * time.Second
-	memberEvery   = time.Second
-	recordEvery   = 10 * time.Second
-	commandWait   = 15 * time.Second
-	prepareWait   = 2 * time.Minute
-	publishWait   = 30 * time.Second
-	absenceRule   = time.Hour
-	hostGone      = 30 * time.Second
-	pollsFor      = 10 * time.Second
-	hostPatience  = 10 * time.Second
-	reportWait    = 5 * time.Second
-	doubtFor      = 5 * time.Second
-	defaultDwell  = 3 * time.Second
-	defaultWarm   = 10 * time.Minute
-	settleEvery   = 100 * time.Millisecond
-	firstPause    = time.Second
-	longestPause  = 30 * time.Second
-	eraseAtOnce   = 100
-	retryOfUnsure = 100 * time.Millisecond
+	resyncInterval        = 2 * time.Second
+	memberCheckInterval   = time.Second
+	ackPersistInterval    = 10 * time.Second
+	commandTimeout        = 15 * time.Second
+	prepareTimeout        = 2 * time.Minute
+	publishTimeout        = 30 * time.Second
+	absenceTimeout        = time.Hour
+	hostLeaseTTL          = 30 * time.Second
+	gatewayContactTTL     = 10 * time.Second
+	hostRetryTimeout      = 10 * time.Second
+	reportTimeout         = 5 * time.Second
+	routeVerifyTimeout    = 5 * time.Second
+	defaultMinReady       = 3 * time.Second
+	defaultRollbackWindow = 10 * time.Minute
+	pollInterval          = 100 * time.Millisecond
+	initialBackoff        = time.Second
+	maxBackoff            = 30 * time.Second
+	maxBatchSize          = 100
+	hostRetryDelay        = 100 * time.Millisecond
 )
 
-// Control is the deploy controller. It works while its replica is the leader; see [Control.Task].
-type Control struct {
+// Controller reconciles deployments while its replica is the leader; see [Controller.Task].
+type Controller struct {
 	cfg     Config
 	elector *leader.Elector
 	metrics *metrics
@@ -84,11 +84,11 @@ type Control struct {
 }
 
 // New returns a controller whose Task must be run by elector.
-func New(elector *leader.Elector, cfg Config) *Control {
-	cfg.Dwell = cmp.Or(cfg.Dwell, defaultDwell)
-	cfg.Warm = cmp.Or(cfg.Warm, defaultWarm)
-	cfg.Verdicts = cmp.Or[Verdicts](cfg.Verdicts, trusting{})
-	cfg.Callers = cmp.Or[Callers](cfg.Callers, nobodyCalls{})
+func New(elector *leader.Elector, cfg Config) *Controller {
+	cfg.MinReady = cmp.Or(cfg.MinReady, defaultMinReady)
+	cfg.RollbackWindow = cmp.Or(cfg.RollbackWindow, defaultRollbackWindow)
+	cfg.Verdicts = cmp.Or[Verdicts](cfg.Verdicts, noopVerdicts{})
+	cfg.Callers = cmp.Or[Callers](cfg.Callers, noopCallers{})
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Rand = cmp.Or(cfg.Rand, rand.Reader)
 	if cfg.DigestKey == "" {
@@ -97,7 +97,7 @@ func New(elector *leader.Elector, cfg Config) *Control {
 	if cfg.SetGateways == nil {
 		cfg.SetGateways = func(view.Epoch, []service.Gateway) {}
 	}
-	return &Control{
+	return &Controller{
 		cfg: cfg, elector: elector, metrics: newMetrics(cfg.Metrics),
 		ids:          &idGenerator{rand: cfg.Rand, entropy: ulid.Monotonic(cfg.Rand, 0)},
 		restoreAlert: &alertSet{log: cfg.Logger},
@@ -105,7 +105,7 @@ func New(elector *leader.Elector, cfg Config) *Control {
 }
 
 // Task returns the leader task that runs the controller.
-func (c *Control) Task() leader.Task {
+func (c *Controller) Task() leader.Task {
 	return leader.Task{
 		Index: func(lead *leader.Term) watchcache.Index {
 			t := c.newTerm(lead)
@@ -117,7 +117,7 @@ func (c *Control) Task() leader.Task {
 }
 
 // current returns the running term, or nil if this replica is not leading.
-func (c *Control) current() *term {
+func (c *Controller) current() *term {
 	if t := c.latest.Load(); t != nil && t.lead == c.elector.Term() {
 		return t
 	}
@@ -125,7 +125,7 @@ func (c *Control) current() *term {
 }
 
 // awaitTerm is like current, but waits briefly during start-up and fails instead of returning nil.
-func (c *Control) awaitTerm(ctx context.Context) (*term, error) {
+func (c *Controller) awaitTerm(ctx context.Context) (*term, error) {
 	c.elector.AwaitTerm(ctx)
 	if t := c.current(); t != nil {
 		return t, nil
@@ -133,60 +133,58 @@ func (c *Control) awaitTerm(ctx context.Context) (*term, error) {
 	return nil, cmp.Or(ctx.Err(), c.elector.NotLeading())
 }
 
-// NeedsOperator says what only a person can settle about the service; empty when nothing.
-func (c *Control) NeedsOperator(name string) string {
+// NeedsOperator describes a problem with the service that requires manual action, or returns "".
+func (c *Controller) NeedsOperator(name string) string {
 	if t := c.current(); t != nil {
 		return t.reconciler.needsOperator(name)
 	}
 	return ""
 }
 
-// RetryAt is when a saga that waits is tried again, by this leader's own clock;
-// zero where it knows of no wait.
-func (c *Control) RetryAt(id string) time.Time {
+// RetryAt returns when this leader will retry the saga, or zero if no retry is scheduled.
+func (c *Controller) RetryAt(id string) time.Time {
 	if t := c.current(); t != nil {
-		return t.clocks.until(id)
+		return t.clocks.retryTime(id)
 	}
 	return time.Time{}
 }
 
 // AssessHosts sets the placement inputs of w that depend on the leader's clocks and verdicts. It
 // does nothing on a standby.
-func (c *Control) AssessHosts(w *service.World) {
+func (c *Controller) AssessHosts(w *service.World) {
 	if t := c.current(); t != nil {
 		own := t.cluster.world()
-		w.Gone, w.Load, w.Poor = own.Gone, own.Load, own.Poor
+		w.Expired, w.Load, w.UnhealthyReason = own.Expired, own.Load, own.UnhealthyReason
 	}
 }
 
-// Stops of a service that wait until callers have acknowledged that instances
-// leave; none where this control does not lead.
-func (c *Control) Stops(name string) []service.StopWait {
+// PendingStops returns the service's stops that are waiting for callers to acknowledge a withdrawal.
+// It returns nil on a standby.
+func (c *Controller) PendingStops(name string) []service.PendingStop {
 	if t := c.current(); t != nil {
-		return t.stops.of(name)
+		return t.stops.list(name)
 	}
 	return nil
 }
 
-// Standings is the one table of who may route by what, of every service of the
-// store and of those named beside them; hold says who holds a service's view. Nil
-// is not known: this control does not lead.
-func (c *Control) Standings(beside []string, hold func(service string) routing.Holding) []routing.Standing {
+// RoutingStatuses returns the routing status of every stored service and of the extra ones, sorted by
+// name. subscribers looks up a service's view subscribers. It returns nil on a standby.
+func (c *Controller) RoutingStatuses(extra []string, subscribers func(service string) routing.Subscriptions) []routing.Status {
 	t := c.current()
 	if t == nil {
 		return nil
 	}
 	all := map[string]*service.Snapshot{}
-	for _, name := range beside {
+	for _, name := range extra {
 		all[name] = &service.Snapshot{Service: name}
 	}
 	for _, s := range t.mirror.all() {
 		all[s.Service] = s
 	}
 	w := t.cluster.world()
-	out := make([]routing.Standing, 0, len(all))
+	out := make([]routing.Status, 0, len(all))
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		out = append(out, all[name].Standing(w, hold(name)))
+		out = append(out, all[name].RoutingStatus(w, subscribers(name)))
 	}
 	return out
 }

@@ -26,7 +26,7 @@ func TestExclusive_DeployEndsWhenThePreviousRevisionAlsoCrashes(t *testing.T) {
 				r.swap("hello", "one")
 				r.serves(10*time.Second, "hello", "hello-00001")
 				defer r.oneAtATime("hello")()
-				r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return crashes })
+				r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return crashes })
 				r.swap("hello", "two")
 				r.awaitFailure(8*time.Second, service.WorkDeploy, saga.Failed, service.FailureCrashLoop)
 				if want == "hello-00001" { // the cause goes away

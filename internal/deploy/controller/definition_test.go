@@ -16,7 +16,7 @@ func TestEachKindOfSagaSaysHowItsStepsAreUndoneOrWhyNot(t *testing.T) {
 		if !ok || d.Kind != kind {
 			t.Fatalf("%s is not defined", kind)
 		}
-		if err := d.Check(); err != nil {
+		if err := d.Validate(); err != nil {
 			t.Errorf("%s: %v", kind, err)
 		}
 	}

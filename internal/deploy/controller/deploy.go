@@ -14,53 +14,52 @@ import (
 
 // deploySaga creates a revision, starts its instances and routes traffic to it.
 type deploySaga struct {
-	op          *operation
-	readiness   *readiness
-	publisher   *publisher
-	stopper     *stopper
-	starter     *starter
-	handover    *handover
-	provisioner *provisioner
-	dwell       time.Duration
-	warm        time.Duration
+	op             *operation
+	readiness      *readiness
+	publisher      *publisher
+	stopper        *stopper
+	starter        *starter
+	handover       *handover
+	provisioner    *provisioner
+	minReady       time.Duration
+	rollbackWindow time.Duration
 }
 
 func (ds *deploySaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkDeploy, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "queue", Do: ds.queue, NoUndo: "a revision's record is kept for a retry, and collected later"},
-			{Name: "install", Do: ds.install, Stands: ds.installed, Undo: ds.stopRevision},
-			{Name: "instances", Do: ds.instances, Stands: ds.instancesStand, NoUndo: "the undo of install stops what was placed"},
-			{Name: "ready", Do: ds.ready, Stands: ds.stillReady, NoUndo: "it only looks"},
-			{Name: "routes", Do: ds.routes, Stands: ds.routesStand, Undo: ds.unpublish},
-			{Name: "finalize", Do: ds.finalize, NoUndo: "it is one commit: done, or not done"},
+			{Name: "queue", Do: ds.createRevision, NoUndo: "the revision is retained for a retry and collected later"},
+			{Name: "install", Do: ds.install, Verify: ds.verifyInstalled, Undo: ds.stopRevision},
+			{Name: "instances", Do: ds.startInstances, Verify: ds.verifyInstances, NoUndo: "undoing install stops the instances"},
+			{Name: "ready", Do: ds.awaitReady, Verify: ds.verifyReady, NoUndo: "read-only"},
+			{Name: "routes", Do: ds.publishRoutes, Verify: ds.verifyRoutes, Undo: ds.unpublish},
+			{Name: "finalize", Do: ds.finalize, NoUndo: "single atomic commit"},
 		},
-		Resume:   ds.resumeDeploy,
-		Ending:   ds.endDeploy,
-		Terminal: service.IsReleaseFailure,
+		Resume:    ds.resumeDeploy,
+		OnFailure: ds.recordFailure,
+		Terminal:  service.IsReleaseFailure,
 	}
 }
 
-// queue mints the revision: its name, which is that of its request group, its
-// number, and its identity in this life.
-func (ds *deploySaga) queue(_ context.Context, r *saga.Run) error {
+// createRevision stages the new revision's record and reserves its number in the catalog.
+func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	d := s.Desired.Value
 	rev := service.Revision{
-		Name: r.Record.Subject, Service: s.Service, Number: s.NextRevision(ds.op.world()), Digest: s.Intent, Force: d.Force,
-		State: service.RevisionPending, Minted: ds.op.minted, CreatedAt: time.Now(), Generation: d.Generation,
-		Template: d.Template, Round: d.Round,
+		Name: r.Record.Subject, Service: s.Service, Number: s.NextRevision(ds.op.world()), Digest: s.DesiredDigest, Force: d.Force,
+		State: service.RevisionPending, UID: ds.op.uid, CreatedAt: time.Now(), Generation: d.Generation,
+		Template: d.Template, RestartGeneration: d.RestartGeneration,
 	}
-	r.Text("revision %s for generation %d", rev.Name, d.Generation)
+	r.SetText("revision %s for generation %d", rev.Name, d.Generation)
 	if old := ds.op.subject(r); old.Exists() {
 		if r.Version() == 0 {
-			return fmt.Errorf("revision %s exists already", old.Value.Name)
+			return fmt.Errorf("revision %s already exists", old.Value.Name)
 		}
 		return nil
 	}
 	if rev.Name != service.RevisionName(s.Service, rev.Number) {
-		return fmt.Errorf("revision %s is not the next of %s any more", rev.Name, s.Service)
+		return fmt.Errorf("%s is no longer the next revision of service %s", rev.Name, s.Service)
 	}
 	c := s.Catalog
 	c.Value.Service, c.Value.LastRevision = s.Service, rev.Number
@@ -71,41 +70,39 @@ func (ds *deploySaga) queue(_ context.Context, r *saga.Run) error {
 	return nil
 }
 
-// install places the revision's instances, and has each host check that it can
-// run them.
+// install places the revision's slots and has each host check that it can run the program.
 func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 	rev := ds.op.subject(r)
 	parts, _, err := desiredRoutes(ds.op.snapshot(), rev.Value.Name)
 	if err == nil {
-		err = ds.handover.mayRun(rev.Value.Name, parts)
+		err = ds.handover.checkConflicts(rev.Value.Name, parts)
 	}
 	if err != nil {
 		return err
 	}
-	placed, err := ds.prepareSomewhere(ctx, r, rev.Value)
+	placed, err := ds.placeAndPrepare(ctx, r, rev.Value)
 	if err != nil {
 		return err
 	}
-	r.Text("%s", spread(placed.Slots))
+	r.SetText("%s", placementText(placed.Slots))
 	if !slices.Equal(placed.Slots, rev.Value.Slots) || len(placed.Leaving) != len(rev.Value.Leaving) {
 		r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
 	}
 	return nil
 }
 
-// prepareSomewhere places the revision's instances on hosts that can run them.
-// Where a host does not say for long whether it can, another one is asked, for
-// as long as the attempt lasts.
-func (ds *deploySaga) prepareSomewhere(ctx context.Context, r *saga.Run, rev service.Revision) (service.Revision, error) {
+// placeAndPrepare places the slots and prepares their hosts. If a host is full or unresponsive, it
+// repeats the placement until the ready timeout expires.
+func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev service.Revision) (service.Revision, error) {
 	for {
 		limit := rev.Template.ReadyDeadline() - time.Since(ds.op.started)
 		n := ds.op.snapshot().Desired.Value.Instances
 		var placed service.Revision
 		err := ds.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
-			w := ds.starter.withRefusals(ds.op.world())
+			w := ds.starter.excludeFullHosts(ds.op.world())
 			var err error
-			placed, err = leaveLost(rev, w).Yield(n, w).Grow(n, w)
-			return err == nil, 0, other(err, service.ErrNoHost)
+			placed, err = evictDisconnected(rev, w).ShrinkEjectedFirst(n, w).Grow(n, w)
+			return err == nil, 0, ignoreError(err, service.ErrNoHost)
 		})
 		if errors.Is(err, errDeadline) {
 			return placed, service.ErrNoHost
@@ -119,23 +116,23 @@ func (ds *deploySaga) prepareSomewhere(ctx context.Context, r *saga.Run, rev ser
 		if cause := r.Interrupted(); cause != nil {
 			return placed, cause
 		}
-		if !unsure(err) && !ds.starter.refused(placed) || time.Since(ds.op.started) >= rev.Template.ReadyDeadline() {
+		if !isRetryable(err) && !ds.starter.usesFullHost(placed) || time.Since(ds.op.started) >= rev.Template.ReadyDeadline() {
 			return placed, err
 		}
 	}
 }
 
-// other is err unless it is the expected one.
-func other(err, expected error) error {
+// ignoreError returns nil if err matches expected, and err otherwise.
+func ignoreError(err, expected error) error {
 	if errors.Is(err, expected) {
 		return nil
 	}
 	return err
 }
 
-// leaveLost moves slots on hosts that are not connected to Leaving: nothing
-// waits for them, and their host is told to stop them when it returns.
-func leaveLost(rev service.Revision, w *service.World) service.Revision {
+// evictDisconnected moves slots on disconnected hosts to Leaving, so that the rollout does not wait
+// for them. They are stopped when the host reconnects.
+func evictDisconnected(rev service.Revision, w *service.World) service.Revision {
 	slots := rev.Slots
 	rev.Slots, rev.Leaving = nil, slices.Clone(rev.Leaving)
 	for _, s := range slots {
@@ -148,7 +145,7 @@ func leaveLost(rev service.Revision, w *service.World) service.Revision {
 	return rev
 }
 
-func spread(slots []service.Slot) string {
+func placementText(slots []service.Slot) string {
 	hosts := map[string]bool{}
 	for _, s := range slots {
 		hosts[s.Host] = true
@@ -163,7 +160,7 @@ func plural(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-func (ds *deploySaga) installed(_ context.Context, r *saga.Run) (bool, error) {
+func (ds *deploySaga) verifyInstalled(_ context.Context, r *saga.Run) (bool, error) {
 	rev, w := ds.op.subject(r), ds.op.world()
 	if len(rev.Value.Slots) != ds.op.snapshot().Desired.Value.Instances {
 		return false, nil
@@ -171,83 +168,82 @@ func (ds *deploySaga) installed(_ context.Context, r *saga.Run) (bool, error) {
 	return !slices.ContainsFunc(rev.Value.Slots, func(s service.Slot) bool { return !w.Hosts[s.Host].Connected }), nil
 }
 
-func (ds *deploySaga) instances(ctx context.Context, r *saga.Run) error {
+func (ds *deploySaga) startInstances(ctx context.Context, r *saga.Run) error {
 	rev := ds.op.subject(r).Value
 	if ds.op.exclusive(rev.Name) {
 		_, plan, err := desiredRoutes(ds.op.snapshot(), rev.Name)
 		if err != nil {
 			return err
 		}
-		if err := ds.handover.giveWay(ctx, r, rev.Name, plan); err != nil {
+		if err := ds.handover.stopOldRevisions(ctx, r, rev.Name, plan); err != nil {
 			return err
 		}
 	}
-	r.Text("%s", spread(rev.Slots))
+	r.SetText("%s", placementText(rev.Slots))
 	return ds.starter.assign(ctx, r, rev, rev.Slots)
 }
 
-func (ds *deploySaga) instancesStand(_ context.Context, r *saga.Run) (bool, error) {
-	if ds.op.exclusive(r.Record.Subject) && len(ds.stopper.others(r.Record.Subject)) > 0 {
+func (ds *deploySaga) verifyInstances(_ context.Context, r *saga.Run) (bool, error) {
+	if ds.op.exclusive(r.Record.Subject) && len(ds.stopper.otherRevisions(r.Record.Subject)) > 0 {
 		return false, nil
 	}
-	return len(ds.op.subject(r).Value.Lost(ds.op.world())) == 0, nil
+	return len(ds.op.subject(r).Value.MissingSlots(ds.op.world())) == 0, nil
 }
 
-func (ds *deploySaga) ready(ctx context.Context, r *saga.Run) error {
+func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
 	rev := ds.op.subject(r).Value
 	// The release gets its full timeout, however long the platform took to place it.
 	limit := rev.Template.ReadyDeadline()
-	if err := ds.readiness.awaitReady(ctx, r, rev.Slots, ds.readiness.judged(rev, rev.Round, false), limit); err != nil {
+	if err := ds.readiness.awaitReady(ctx, r, rev.Slots, ds.readiness.tracker(rev, rev.RestartGeneration, false), limit); err != nil {
 		return err
 	}
-	r.Text("%s live for %s and eligible", plural(len(rev.Slots), "instance"), ds.dwell)
+	r.SetText("%s ready (healthy and live for %s)", plural(len(rev.Slots), "instance"), ds.minReady)
 	return nil
 }
 
-func (ds *deploySaga) stillReady(_ context.Context, r *saga.Run) (bool, error) {
+func (ds *deploySaga) verifyReady(_ context.Context, r *saga.Run) (bool, error) {
 	rev := ds.op.subject(r).Value
-	n, _ := ds.readiness.judged(rev, rev.Round, false).ready(rev.Slots, ds.op.world())
+	n, _ := ds.readiness.tracker(rev, rev.RestartGeneration, false).countReady(rev.Slots, ds.op.world())
 	return n == len(rev.Slots), nil
 }
 
-// desiredRoutes is what the catalog is to say once the run's revision is the latest,
-// and the route that says the same to gateways.
-func desiredRoutes(s *service.Snapshot, latest string) ([]service.CatalogPart, routetable.Route, error) {
-	parts, err := s.Parts(latest)
+// desiredRoutes returns the traffic shares and the matching route that apply once latest is the
+// latest revision.
+func desiredRoutes(s *service.Snapshot, latest string) ([]service.TrafficShare, routetable.Route, error) {
+	parts, err := s.DesiredShares(latest)
 	if err != nil {
 		return nil, routetable.Route{}, err
 	}
-	return parts, s.PlanRoutes(parts, s.Asks(latest).HostsOf()), nil
+	return parts, s.PlanRoutes(parts, s.DesiredFor(latest).AllHostNames()), nil
 }
 
-// routes publishes the plan that finalize will record, and waits for the gateways
-// and for the view.
-func (ds *deploySaga) routes(ctx context.Context, r *saga.Run) error {
+// publishRoutes publishes the new routes and waits until the gateways and the view reflect them.
+func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	parts, plan, err := desiredRoutes(s, r.Record.Subject)
 	if err != nil {
 		return err
 	}
-	others := slices.DeleteFunc(slices.Clone(parts), func(p service.CatalogPart) bool { return p.Revision == r.Record.Subject })
-	if _, err := ds.provisioner.capacityFor(ctx, r, others); err != nil {
+	others := slices.DeleteFunc(slices.Clone(parts), func(p service.TrafficShare) bool { return p.Revision == r.Record.Subject })
+	if _, err := ds.provisioner.ensureCapacity(ctx, r, others); err != nil {
 		return err
 	}
 	if err := ds.publisher.publish(ctx, r, plan); err != nil {
 		return err
 	}
-	settlement, err := ds.publisher.announce(ctx, r)
+	acks, err := ds.publisher.awaitPropagation(ctx, r)
 	if err != nil {
 		return err
 	}
 	text := service.PlanText(plan)
 	if pinned := s.Desired.Value.Pinned(); pinned != "" {
-		text += fmt.Sprintf("; traffic is pinned (%s), so %s gets 0%%: move it by fairlead traffic", pinned, r.Record.Subject)
+		text += fmt.Sprintf("; traffic is pinned (%s), so %s gets 0%% until you run `fairlead traffic`", pinned, r.Record.Subject)
 	}
-	r.Text("%s; %s", text, settlement.Text())
+	r.SetText("%s; %s", text, acks.Text())
 	return nil
 }
 
-func (ds *deploySaga) routesStand(_ context.Context, r *saga.Run) (bool, error) {
+func (ds *deploySaga) verifyRoutes(_ context.Context, r *saga.Run) (bool, error) {
 	s := ds.op.snapshot()
 	_, plan, err := desiredRoutes(s, r.Record.Subject)
 	if err != nil {
@@ -256,8 +252,8 @@ func (ds *deploySaga) routesStand(_ context.Context, r *saga.Run) (bool, error) 
 	return s.Routes.Exists() && routetable.SamePlan(s.Routes.Value.Plan, plan), nil
 }
 
-// finalize records what is published. Where something else is published by
-// now, what is about to be recorded is published first.
+// finalize records the new revision and its traffic in the catalog. If the published routes no longer
+// match, it republishes them first.
 func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	parts, plan, err := desiredRoutes(s, r.Record.Subject)
@@ -268,29 +264,29 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 		if err := ds.publisher.publish(ctx, r, plan); err != nil {
 			return err
 		}
-		if _, err := ds.publisher.announce(ctx, r); err != nil {
+		if _, err := ds.publisher.awaitPropagation(ctx, r); err != nil {
 			return err
 		}
 		s = ds.op.snapshot()
 	}
 	rev, c := s.Revision(r.Record.Subject), s.Catalog
 	rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionServing, "", ""
-	c.Value = s.Record(parts, rev.Value.Name, time.Now(), ds.warm)
-	c.Value.Hosts = s.Desired.Value.HostsOf()
+	c.Value = s.UpdatedCatalog(parts, rev.Value.Name, time.Now(), ds.rollbackWindow)
+	c.Value.Hosts = s.Desired.Value.AllHostNames()
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
 	c.Value.Instances = len(rev.Value.Slots)
-	c.Value.Round = max(c.Value.Round, rev.Value.Round)
+	c.Value.RestartGeneration = max(c.Value.RestartGeneration, rev.Value.RestartGeneration)
 	reportServing(r, c.Value)
 	r.Stage(putRevision(rev), putCatalog(c), checkDoc(service.KindRoutes, ds.op.service, s.Routes))
 	return nil
 }
 
-// resumeDeploy re-establishes the handover: hosts are given the time to report,
-// and slots that they have lost are assigned again.
+// resumeDeploy marks the revision as pending again, waits for its hosts to report, and reassigns
+// missing slots.
 func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 	rev := ds.op.subject(r)
 	if !rev.Exists() {
-		return fmt.Errorf("revision %s is not there any more", r.Record.Subject)
+		return fmt.Errorf("revision %s no longer exists", r.Record.Subject)
 	}
 	if rev.Value.State != service.RevisionPending && rev.Value.State != service.RevisionServing {
 		rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionPending, "", ""
@@ -302,42 +298,41 @@ func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 		return err
 	}
 	if ds.op.exclusive(r.Record.Subject) {
-		return nil // its steps say when it may be started
+		return nil // only the handover may start an exclusive revision
 	}
 	rev = ds.op.subject(r)
-	if lost := rev.Value.Lost(ds.op.world()); len(lost) > 0 {
+	if lost := rev.Value.MissingSlots(ds.op.world()); len(lost) > 0 {
 		return ds.starter.assign(ctx, r, rev.Value, lost)
 	}
 	return nil
 }
 
-// unpublish puts back what the catalog asks for, if the revision is routed and
-// the catalog does not know it. What a leader before put back may not have been
-// acknowledged yet: the attempt has not ended before it is.
+// unpublish restores the catalog's routes after a failed deploy. If a previous leader already
+// restored them, it still waits for the gateways to acknowledge.
 func (ds *deploySaga) unpublish(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	reason := "the deploy of " + r.Record.Subject + " failed"
 	if ds.op.exclusive(r.Record.Subject) {
-		return ds.handover.giveBack(ctx, r, reason)
+		return ds.handover.revert(ctx, r, reason)
 	}
-	if s.Routes.Exists() && s.Routes.Value.Saga != r.Record.ID && !service.Names(s.Routes.Value.Plan, r.Record.Subject) {
-		if _, reached := s.MayRoute(ds.op.world()).Revision(r.Record.Subject); reached {
-			return ds.publisher.confirm(ctx)
+	if s.Routes.Exists() && s.Routes.Value.Saga != r.Record.ID && !service.RoutesTo(s.Routes.Value.Plan, r.Record.Subject) {
+		if _, reached := s.Reachability(ds.op.world()).Revision(r.Record.Subject); reached {
+			return ds.publisher.awaitReachableAcks(ctx)
 		}
 		return nil
 	}
-	return ds.publisher.putBack(ctx, reason)
+	return ds.publisher.revert(ctx, reason)
 }
 
-// stopRevision stops what was placed, unless some gateway may still route
-// there: then it runs on, and the collector takes it when none may.
+// stopRevision stops the failed revision's instances. If a gateway may still route to them, they keep
+// running and are collected later.
 func (ds *deploySaga) stopRevision(ctx context.Context, r *saga.Run) error {
-	return ds.stopper.stopUnrouted(ctx, nil, r.Record.Subject, "its deploy failed")
+	return ds.stopper.stopUnrouted(ctx, nil, r.Record.Subject, "deploy failed")
 }
 
-// endDeploy says what became of the revision. One that a later intent took the
-// place of did not fail: it is retired, once nothing of it runs.
-func (ds *deploySaga) endDeploy(r *saga.Run, end saga.State) {
+// recordFailure marks the revision as failed, or as retired if its deploy was superseded and it has
+// no slots left.
+func (ds *deploySaga) recordFailure(r *saga.Run, end saga.State) {
 	rev := ds.op.subject(r)
 	if !rev.Exists() || ds.op.snapshot().Catalog.Value.Referenced(rev.Value.Name) {
 		return

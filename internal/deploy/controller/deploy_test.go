@@ -13,14 +13,14 @@ import (
 func TestADeployServesAfterThreeSecondsOfReadiness(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		r.start(options{})
-		began := time.Now()
+		start := time.Now()
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
-		if took := time.Since(began); took < 3*time.Second || took > 3300*time.Millisecond {
+		if took := time.Since(start); took < 3*time.Second || took > 3300*time.Millisecond {
 			t.Errorf("it took %s", took)
 		}
 		s := r.deploySaga("hello")
-		if s.State != saga.Done || s.At() != "" {
+		if s.State != saga.Done || s.CurrentStep() != "" {
 			t.Errorf("the saga is %+v", s)
 		}
 		if c := r.catalog("hello"); c.ObservedGeneration != 1 || c.LastRevision != 1 || c.Hosts[0] != "hello.localhost" {
@@ -58,7 +58,7 @@ func TestASecondDeployHandsOverWithoutAMomentUnanswered(t *testing.T) {
 
 func TestAReleaseThatExitsSoonAfterItsStartIsNeverPromoted(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			if runs(a, "two") {
 				return hosttest.Behaviour{ExitAfter: 1500 * time.Millisecond, ExitStatus: "exit status 3"}
 			}
@@ -98,7 +98,7 @@ func TestAReleaseThatExitsSoonAfterItsStartIsNeverPromoted(t *testing.T) {
 
 func TestADeployThatNeverListensSaysWhatItListensOn(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{WrongPort: 9999} })
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{WrongPort: 9999} })
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.within(70*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Failed })
@@ -110,8 +110,8 @@ func TestADeployThatNeverListensSaysWhatItListensOn(t *testing.T) {
 
 func TestACommandThatDoesNotExistFailsAtInstall(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour {
-			return hosttest.Behaviour{Refuse: "command nosuch is not found"}
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+			return hosttest.Behaviour{RejectReason: "command nosuch is not found"}
 		})
 		r.start(options{})
 		r.deploy("hello", "nosuch")
@@ -142,10 +142,10 @@ func TestWhereNoKnownGatewayIsHeardTheRoutesStepFailsAtItsDeadlineAndNamesThem(t
 		r.serves(10*time.Second, "hello", "hello-00001")
 		one, two := r.watched("hello", "g1"), r.watched("hello", "g2")
 		for _, g := range []string{"g1", "g2"} {
-			r.gateways.Gateway(g).Cut()
+			r.gateways.Gateway(g).Partition()
 		}
 		r.deploy("hello", "two")
-		r.within(20*time.Second, "it is published", func() bool { return r.deploySaga("hello").At() == "routes" })
+		r.within(20*time.Second, "it is published", func() bool { return r.deploySaga("hello").CurrentStep() == "routes" })
 		published := time.Now()
 		r.within(40*time.Second, "it fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
 		if took := time.Since(published); took < 25*time.Second {
@@ -165,7 +165,7 @@ func TestWhereNoKnownGatewayIsHeardTheRoutesStepFailsAtItsDeadlineAndNamesThem(t
 
 func TestARefusedRouteFailsTheStepAndNamesIt(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		r.gateways.Gateway("g1").Refuse("hello", "no such thing")
+		r.gateways.Gateway("g1").Reject("hello", "no such thing")
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.within(10*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").FailedStep == "routes" })
@@ -177,12 +177,12 @@ func TestARefusedRouteFailsTheStepAndNamesIt(t *testing.T) {
 
 func TestALaterIntentEndsAnAttemptWithinASecond(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "one")}
 		})
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.within(5*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").At() == "ready" })
+		r.within(5*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.deploy("hello", "two")
 		r.within(time.Second, "the first is superseded", func() bool {
 			for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
@@ -202,12 +202,12 @@ func TestALaterIntentEndsAnAttemptWithinASecond(t *testing.T) {
 
 func TestARevisionThatALaterIntentTookThePlaceOfIsRetiredAndDidNotFail(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "one")}
 		})
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.within(5*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").At() == "ready" })
+		r.within(5*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.deploy("hello", "two")
 		r.within(time.Second, "the first has ended", func() bool {
 			rev := r.revision("hello-00001")

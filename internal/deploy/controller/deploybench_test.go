@@ -23,7 +23,7 @@ import (
 // BenchmarkDeployOverSQLite measures what a deploy takes beside its dwell: the
 // controller and real commits; hosts and gateways answer at once.
 func BenchmarkDeployOverSQLite(b *testing.B) {
-	const dwell = 10 * time.Millisecond
+	const minReady = 10 * time.Millisecond
 	s, err := sqlite.Open(sqlite.Options{Path: filepath.Join(b.TempDir(), "store.db")})
 	if err != nil {
 		b.Fatal(err)
@@ -31,16 +31,16 @@ func BenchmarkDeployOverSQLite(b *testing.B) {
 	defer s.Close()
 	gateways := gatewaytest.NewSim("g1")
 	defer gateways.Close()
-	var c *controller.Control
+	var c *controller.Controller
 	made := make(chan struct{})
-	port := gateways.Attach(gatewaytest.PortConfig{Admit: func(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
+	port := gateways.Attach(gatewaytest.PublisherConfig{Admit: func(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 		<-made
 		return c.AdmitGateway(ctx, g)
 	}})
 	defer port.Close()
 	elector := leader.New(leader.Config{Store: s, LockIsLease: true})
 	c = controller.New(elector, controller.Config{
-		Store: s, Hosts: hosttest.NewSim(workload.Host{Name: "a", Zone: "z"}), Gateways: port, Dwell: dwell,
+		Store: s, Hosts: hosttest.NewSim(workload.Host{Name: "a", Zone: "z"}), Gateways: port, MinReady: minReady,
 	})
 	close(made)
 	ctx, cancel := context.WithCancel(b.Context())
@@ -78,7 +78,7 @@ func BenchmarkDeployOverSQLite(b *testing.B) {
 		version = res.Sequence
 		commits += served(b, w, generation)
 	}
-	b.ReportMetric(float64(b.Elapsed()-time.Duration(b.N)*dwell)/float64(b.N)/1e6, "ms-beside-dwell/op")
+	b.ReportMetric(float64(b.Elapsed()-time.Duration(b.N)*minReady)/float64(b.N)/1e6, "ms-beside-dwell/op")
 	b.ReportMetric(float64(commits)/float64(b.N), "commits/op")
 }
 

@@ -114,7 +114,7 @@ type tickFleet struct {
 	wg      sync.WaitGroup
 	lead    *leader.Term
 	state   State
-	plane   *engine.Plane
+	plane   *engine.Engine
 	metrics *prometheus.Registry
 	clock   *time.Ticker
 
@@ -152,7 +152,7 @@ func newTickFleet(tb testing.TB, st store.Store, services, instances int) *tickF
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	publisher := viewstream.New(viewstream.Config{Log: log})
 	f.plane = engine.New(engine.Config{
-		Store: st, Bucket: blobs, Sources: func(engine.Lead) []source.Source {
+		Store: st, Bucket: blobs, Sources: func(engine.Leader) []source.Source {
 			return []source.Source{hostsource.Source{Hosts: hosts.Snapshots()}}
 		}, Views: publisher.Views, Acks: publisher.Acks,
 		Logger: log, Metrics: f.metrics,
@@ -217,7 +217,7 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 		add(service.KindRevision, rev.Name, rev)
 		add(service.KindRoutes, name, service.Routes{Service: name, Plan: route})
 		add(engine.KindContract, name, engine.DefaultContract())
-		add(engine.KindGovernance, name, policy.DefaultPolicy())
+		add(engine.KindPolicy, name, policy.DefaultPolicy())
 	}
 	return writes
 }
@@ -234,14 +234,14 @@ func (f *tickFleet) startMirror(st store.Store, records []store.Write) {
 // runSecond sends one second's heartbeats and outcomes, and waits until that second has passed.
 func (f *tickFleet) runSecond() {
 	f.seconds++
-	heartbeat := &pb.AttachRequest{Message: &pb.AttachRequest_Beat{Beat: &pb.HostBeat{}}}
+	heartbeat := &pb.AttachRequest{Message: &pb.AttachRequest_Heartbeat{Heartbeat: &pb.HostHeartbeat{}}}
 	for _, h := range f.hosts {
 		h.in <- heartbeat
 	}
 	for _, c := range f.clients {
-		c.reporter.Take(f.seconds, c.outcomes)
+		c.reporter.Submit(f.seconds, c.outcomes)
 	}
-	f.must(f.lead.Commit(f.tb.Context(), []store.Write{{Key: key(leader.Kind, "beat"), Any: true, Body: []byte("{}")}}))
+	f.must(f.lead.Commit(f.tb.Context(), []store.Write{{Key: key(leader.Kind, "heartbeat"), Unconditional: true, Body: []byte("{}")}}))
 	if f.seconds%15 == 0 {
 		_, err := f.metrics.Gather()
 		f.must(err)
@@ -261,7 +261,7 @@ func (f *tickFleet) replaceInstance() {
 	f.instances[i] = next
 	f.clients[i%len(f.clients)].outcomes[i/len(f.clients)].Instance = id
 	f.hosts[i/instancesPerHost].report(&pb.HostReport{
-		Instances: []*pb.InstanceReport{next}, Gone: []string{old.GetId()},
+		Instances: []*pb.InstanceReport{next}, Removed: []string{old.GetId()},
 	})
 }
 
@@ -314,14 +314,14 @@ func runTickProber(s *scheduler.ProberStream) {
 			return cmp.Compare(x.handle, h)
 		})
 	}
-	var results []scheduler.ProbeLook
+	var results []scheduler.ProbeResult
 	clock := time.NewTicker(time.Second)
 	for second := uint32(1); ; {
 		select {
 		case <-s.Done():
 			return
 		case <-s.Wake():
-			news := s.News()
+			news := s.NextUpdate()
 			for _, x := range news.Targets {
 				i, found := find(x.Handle)
 				if !found {
@@ -337,10 +337,10 @@ func runTickProber(s *scheduler.ProberStream) {
 			results = results[:0]
 			for _, x := range targets {
 				if (x.handle+second)%x.seconds == 0 {
-					results = append(results, scheduler.ProbeLook{Instance: x.handle})
+					results = append(results, scheduler.ProbeResult{Instance: x.handle})
 				}
 			}
-			s.Take(uint64(second), results)
+			s.Submit(uint64(second), results)
 			second++
 		}
 	}

@@ -36,7 +36,7 @@ func TestACrashOfAServingInstanceIsAnEventAndItsRepeatsAreOneAMinute(t *testing.
 			t.Errorf("told is %q", text)
 		}
 
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ExitAfter: time.Second, ExitStatus: "exit status 9"}
 		})
 		r.hosts.Kill(r.live("hello-00001")[0].ID)
@@ -49,7 +49,7 @@ func TestACrashOfAServingInstanceIsAnEventAndItsRepeatsAreOneAMinute(t *testing.
 			t.Errorf("told last is %q", last)
 		}
 
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		time.Sleep(2 * time.Minute)
 		before := len(r.ends("hello"))
 		first.stop()
@@ -66,7 +66,7 @@ func TestAnInstanceThatIsReplacedOrStoppedDidNotEndByItself(t *testing.T) {
 		r.start(options{})
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.write("hello", func(d *service.Desired) { d.Round++ })
+		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
 		time.Sleep(time.Minute)
 		r.write("hello", func(d *service.Desired) { d.Instances = 1 })
 		time.Sleep(time.Minute)

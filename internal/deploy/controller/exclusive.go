@@ -22,29 +22,30 @@ type handover struct {
 	starter   *starter
 }
 
-// mayRun refuses a revision that was to run beside another, where that cannot be.
-func (h *handover) mayRun(name string, parts []service.CatalogPart) error {
-	lead := service.Lead(h.op.snapshot().Catalog.Value.Traffic)
-	if lead == "" || lead == name || !h.op.exclusive(name) {
+// checkConflicts fails if the traffic shares require another revision to keep running during an
+// exclusive handover.
+func (h *handover) checkConflicts(name string, parts []service.TrafficShare) error {
+	primary := service.Primary(h.op.snapshot().Catalog.Value.Traffic)
+	if primary == "" || primary == name || !h.op.exclusive(name) {
 		return nil
 	}
 	for _, p := range parts {
 		if p.Revision != name && (p.Percent > 0 || p.Tag != "") {
 			return failure(service.FailureTrafficConflict,
-				"%s cannot run beside %s, as the handover is exclusive. Run `%s`, or `fairlead abort %s`",
+				"%s and %s cannot run at the same time because the handover is exclusive. Run `%s`, or `fairlead abort %s`",
 				name, p.Revision, h.op.snapshot().Desired.Value.UnpinCommand(), h.op.service)
 		}
 	}
 	return nil
 }
 
-// giveWay stops whatever runs beside the named revision, under a hold of the
-// plan that leads to it.
-func (h *handover) giveWay(ctx context.Context, r *saga.Run, name string, plan routetable.Route) error {
-	if len(h.stopper.others(name)) == 0 {
+// stopOldRevisions makes gateways queue requests for plan, then stops all revisions except the named
+// one.
+func (h *handover) stopOldRevisions(ctx context.Context, r *saga.Run, name string, plan routetable.Route) error {
+	if len(h.stopper.otherRevisions(name)) == 0 {
 		return nil
 	}
-	r.Effect(service.EffectHold, time.Now().Add(h.stopper.stopWithin(name)).UTC().Format(time.RFC3339))
+	r.SetEffect(service.EffectQueueUntil, time.Now().Add(h.stopper.stopTimeout(name)).UTC().Format(time.RFC3339))
 	if err := h.queueRequests(ctx, r, name, plan); err != nil {
 		return err
 	}
@@ -57,55 +58,53 @@ func (h *handover) queueRequests(ctx context.Context, r *saga.Run, keep string, 
 	if err := h.stopper.awaitAllReports(ctx, r); err != nil {
 		return err
 	}
-	if behind := h.publisher.behind(); len(behind) > 0 {
-		return fmt.Errorf("the exclusive handover does not begin while gateway %s is behind: it may still route to what has to stop", strings.Join(behind, ", "))
+	if stale := h.publisher.staleGateways(); len(stale) > 0 {
+		return fmt.Errorf("cannot start the exclusive handover: gateway %s is unreachable and may still route to the old instances", strings.Join(stale, ", "))
 	}
-	if err := h.stopper.stoppable(keep); err != nil {
+	if err := h.stopper.checkStoppable(keep); err != nil {
 		return err
 	}
-	if err := h.publisher.publish(ctx, r, service.Held(plan)); err != nil {
+	if err := h.publisher.publish(ctx, r, service.WithQueueing(plan)); err != nil {
 		return err
 	}
-	settlement, err := h.publisher.settle(ctx, r)
+	acks, err := h.publisher.awaitAcks(ctx, r)
 	if err != nil {
 		return err
 	}
-	if len(settlement.Behind) > 0 {
-		return fmt.Errorf("the exclusive handover does not go on while gateway %s is behind: it may still route to what has to stop", strings.Join(settlement.Behind, ", "))
+	if len(acks.Stale) > 0 {
+		return fmt.Errorf("cannot continue the exclusive handover: gateway %s is unreachable and may still route to the old instances", strings.Join(acks.Stale, ", "))
 	}
 	return nil
 }
 
-// giveBack undoes an exclusive handover by looking: where what the catalog
-// names does not run any more, requests are held, what was started beside is
-// stopped, and what the catalog names is started again, ready and allowed. Where
-// that does not answer any more and a later intent asks for something else,
-// requests stay held for what that brings.
-func (h *handover) giveBack(ctx context.Context, r *saga.Run, reason string) error {
+// revert undoes an exclusive handover. If the primary revision was stopped, it queues requests, stops
+// the new revision, restarts the primary and restores its routes. If the primary does not become
+// ready and a newer request has superseded the saga, requests stay queued for that rollout.
+func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error {
 	s := h.op.snapshot()
-	lead := service.Lead(s.Catalog.Value.Traffic)
+	primary := service.Primary(s.Catalog.Value.Traffic)
 	if s.Desired.Value.Deleted {
 		return nil // the deletion withdraws the routes and stops everything
 	}
-	if lead == "" {
-		return h.publisher.putBack(ctx, reason)
+	if primary == "" {
+		return h.publisher.revert(ctx, reason)
 	}
 	// Nothing was stopped if the routes are unchanged or the serving revision still runs.
 	changed := !routetable.SamePlan(s.Routes.Value.Plan, s.CatalogRoutes())
-	if changed && !h.readiness.bears(service.CatalogPart{Revision: lead, Percent: 100}) {
-		placed, err := h.startLead(ctx, lead, reason)
+	if changed && !h.readiness.hasCapacity(service.TrafficShare{Revision: primary, Percent: 100}) {
+		placed, err := h.restartPrimary(ctx, primary, reason)
 		if err != nil {
 			return err
 		}
-		err = h.readiness.awaitReady(ctx, nil, placed.Slots, h.readiness.puttingBack(placed), placed.Template.ReadyDeadline()+putBackPatience)
-		if s := h.op.snapshot(); err != nil && ctx.Err() == nil && s.AbortedBy(r.Record) == "" && s.Superseded(r.Record) != "" {
-			h.op.log.Warn("what served before does not answer; requests wait for what is asked for now", "revision", lead, "why", err)
+		err = h.readiness.awaitReady(ctx, nil, placed.Slots, h.readiness.revertTracker(placed), placed.Template.ReadyDeadline()+revertVerdictTimeout)
+		if s := h.op.snapshot(); err != nil && ctx.Err() == nil && s.AbortReason(r.Record) == "" && s.SupersededReason(r.Record) != "" {
+			h.op.log.Warn("previous revision did not become ready; requests stay queued for the next rollout", "revision", primary, "error", err)
 			return nil
 		}
 		if f, ok := errors.AsType[*saga.Failure](err); ok && service.IsReleaseFailure(f.Code) {
 			// Retrying the compensation would only block a fix. The hosts keep restarting the
 			// revision, and route repair releases the queued requests once it is live.
-			note := fmt.Sprintf("; the previous revision %s failed to restart (%s)", lead, f.Code)
+			note := fmt.Sprintf("; the previous revision %s failed to restart (%s)", primary, f.Code)
 			r.Record.Error = strings.TrimSuffix(r.Record.Error, note) + note
 			return nil
 		}
@@ -113,27 +112,27 @@ func (h *handover) giveBack(ctx context.Context, r *saga.Run, reason string) err
 			return err
 		}
 	}
-	return h.publisher.putBack(ctx, reason)
+	return h.publisher.revert(ctx, reason)
 }
 
-// startLead has the revision started again, alone, with requests held.
-func (h *handover) startLead(ctx context.Context, lead, reason string) (service.Revision, error) {
+// restartPrimary queues requests, stops all other revisions and starts the primary one.
+func (h *handover) restartPrimary(ctx context.Context, primary, reason string) (service.Revision, error) {
 	var none service.Revision
 	s := h.op.snapshot()
-	if hold := service.Held(s.CatalogRoutes()); !routetable.SamePlan(s.Routes.Value.Plan, hold) {
-		if _, err := h.op.apply(ctx, essential{}, h.publisher.routesWrite(s, hold, "", reason), checkDoc(service.KindCatalog, h.op.service, s.Catalog)); err != nil {
-			return none, fmt.Errorf("cannot hold requests: %w", err)
+	if queued := service.WithQueueing(s.CatalogRoutes()); !routetable.SamePlan(s.Routes.Value.Plan, queued) {
+		if _, err := h.op.apply(ctx, essential{}, h.publisher.routesWrite(s, queued, "", reason), checkDoc(service.KindCatalog, h.op.service, s.Catalog)); err != nil {
+			return none, fmt.Errorf("cannot make gateways queue requests: %w", err)
 		}
 	}
-	if err := h.publisher.confirm(ctx); err != nil {
+	if err := h.publisher.awaitReachableAcks(ctx); err != nil {
 		return none, err
 	}
-	if err := h.stopper.stopOthers(ctx, nil, lead); err != nil {
+	if err := h.stopper.stopOthers(ctx, nil, primary); err != nil {
 		return none, err
 	}
 	s = h.op.snapshot()
-	rev, n := s.Revision(lead), s.Stands().Instances
-	placed, err := leaveLost(rev.Value, h.op.world()).Yield(n, h.op.world()).Grow(n, h.op.world())
+	rev, n := s.Revision(primary), s.EffectiveDesired().Instances
+	placed, err := evictDisconnected(rev.Value, h.op.world()).ShrinkEjectedFirst(n, h.op.world()).Grow(n, h.op.world())
 	if err != nil {
 		return none, err
 	}

@@ -26,7 +26,7 @@ func (r *rig) scaleTo(name string, n int) {
 
 // startExclusive deploys n slow-draining instances of the exclusive service "solo".
 func (r *rig) startExclusive(n int) *running {
-	r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 		return hosttest.Behaviour{ReadyAfter: time.Second, DrainFor: 8 * time.Second}
 	})
 	c := r.start(options{})
@@ -45,7 +45,7 @@ func (r *rig) forbidOverlap(n int) (stop func()) {
 	return r.follow(func() {
 		all := r.hosts.Running()
 		mixed := slices.ContainsFunc(all, func(i workload.Instance) bool {
-			return i.Revision != all[0].Revision || i.Round != all[0].Round
+			return i.Revision != all[0].Revision || i.RestartGeneration != all[0].RestartGeneration
 		})
 		if (mixed || len(all) > n) && !r.t.Failed() {
 			r.t.Errorf("old and new processes overlap: %+v", all)
@@ -101,7 +101,7 @@ func TestExclusive_OperationsNeverOverlapProcesses(t *testing.T) {
 		},
 		"lost host is retired": func(r *rig, c *running, host string, _ int) {
 			loseHost(r, c, host)
-			r.hosts.Lose(host)
+			r.hosts.PowerOff(host)
 			if err := c.RetireHost(r.t.Context(), host); err != nil {
 				r.t.Error(err)
 			}

@@ -26,37 +26,37 @@ type executor struct {
 }
 
 // newExecutor wires the components of one operation on the named service.
-func (c *Control) newExecutor(t *term, name string, work service.Work) *executor {
+func (c *Controller) newExecutor(t *term, name string, work service.Work) *executor {
 	cfg := &c.cfg
 	op := &operation{
 		mirror: t.mirror, writer: t.writer, cluster: t.cluster, hosts: cfg.Hosts,
 		gateways: cfg.Gateways, callers: cfg.Callers, verdicts: cfg.Verdicts, log: cfg.Logger,
 		service: name, started: time.Now(),
-		frees: work.Kind == service.WorkDelete || work.Kind == service.WorkCollect,
+		freesSpace: work.Kind == service.WorkDelete || work.Kind == service.WorkCollect,
 	}
 	journal := &journal{op: op, lead: t.lead, store: cfg.Store}
-	readiness := &readiness{op: op, verdicts: cfg.Verdicts, dwell: cfg.Dwell}
+	readiness := &readiness{op: op, verdicts: cfg.Verdicts, minReady: cfg.MinReady}
 	publisher := &publisher{op: op, lead: t.lead, callers: cfg.Callers}
 	stopper := &stopper{
 		op: op, lead: t.lead, mirror: t.mirror, stops: &t.stops, hosts: cfg.Hosts, callers: cfg.Callers,
 		metrics: c.metrics,
 	}
-	starter := &starter{op: op, lead: t.lead, stopper: stopper, hosts: cfg.Hosts, dwell: cfg.Dwell}
+	starter := &starter{op: op, lead: t.lead, stopper: stopper, hosts: cfg.Hosts, minReady: cfg.MinReady}
 	handover := &handover{
 		op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
 	}
 	provisioner := &provisioner{op: op, readiness: readiness, starter: starter, handover: handover}
 	deploy := &deploySaga{
 		op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
-		handover: handover, provisioner: provisioner, dwell: cfg.Dwell, warm: cfg.Warm,
+		handover: handover, provisioner: provisioner, minReady: cfg.MinReady, rollbackWindow: cfg.RollbackWindow,
 	}
 	traffic := &trafficSaga{
 		op: op, readiness: readiness, publisher: publisher, handover: handover,
-		provisioner: provisioner, warm: cfg.Warm,
+		provisioner: provisioner, rollbackWindow: cfg.RollbackWindow,
 	}
 	scale := &scaleSaga{
 		op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
-		handover: handover, dwell: cfg.Dwell,
+		handover: handover, minReady: cfg.MinReady,
 	}
 	restart := &restartSaga{
 		op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
@@ -76,9 +76,9 @@ func (c *Control) newExecutor(t *term, name string, work service.Work) *executor
 	}
 }
 
-// do does one piece of work.
-func (e *executor) do(ctx context.Context, s *service.Snapshot, work service.Work) error {
-	e.op.log.Debug("works", "service", s.Service, "work", work.Kind, "revision", work.Revision, "reason", work.Reason)
+// execute performs one unit of planned work.
+func (e *executor) execute(ctx context.Context, s *service.Snapshot, work service.Work) error {
+	e.op.log.Debug("starting work", "service", s.Service, "work", work.Kind, "revision", work.Revision, "reason", work.Reason)
 	switch work.Kind {
 	case service.WorkRoutes:
 		return e.repair.repairRoutes(ctx, work)
@@ -86,26 +86,26 @@ func (e *executor) do(ctx context.Context, s *service.Snapshot, work service.Wor
 		return e.repair.repairSlots(ctx, work)
 	case service.WorkObserve:
 		return e.housekeeper.observe(ctx)
-	case service.WorkCool:
-		return e.housekeeper.cool(ctx)
+	case service.WorkExpireWarm:
+		return e.housekeeper.expireWarm(ctx)
 	case service.WorkTrim:
 		return e.housekeeper.trim(ctx)
 	case service.WorkClaims:
-		return e.housekeeper.freeClaims(ctx)
+		return e.housekeeper.releaseClaims(ctx)
 	case service.WorkAdopt:
 		return e.housekeeper.adopt(ctx, work)
-	case service.WorkRewarm:
-		return e.repair.rewarm(ctx, work)
-	case service.WorkNeeds:
-		return e.housekeeper.noteNeeds(ctx, work)
-	case service.WorkEnds:
-		return e.housekeeper.tellEnds(ctx)
+	case service.WorkMoveWarm:
+		return e.repair.moveWarm(ctx, work)
+	case service.WorkNeedsOperator:
+		return e.housekeeper.recordNeedsOperator(ctx, work)
+	case service.WorkRecordExits:
+		return e.housekeeper.recordExits(ctx)
 	case service.WorkStrays:
 		return e.repair.stopStrays(ctx, work)
 	case service.WorkDropRoutes:
 		return e.housekeeper.dropRoutes(ctx)
 	}
-	return e.drive(ctx, s, work)
+	return e.runSaga(ctx, s, work)
 }
 
 // definition returns the saga of the given kind. A zero executor suffices for inspecting it.
@@ -127,22 +127,22 @@ func (e *executor) definition(kind string) (saga.Definition, bool) {
 	return saga.Definition{}, false
 }
 
-// drive mints or resumes a saga and takes it as far as it gets.
-func (e *executor) drive(ctx context.Context, s *service.Snapshot, work service.Work) error {
+// runSaga creates or resumes a saga and runs it until it finishes, pauses or fails.
+func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work service.Work) error {
 	d, ok := e.definition(work.Kind)
 	if !ok {
-		return fmt.Errorf("saga %s is of kind %q, which this program does not know", work.Saga.ID, work.Kind)
+		return fmt.Errorf("saga %s has unsupported kind %q", work.Saga.ID, work.Kind)
 	}
 	rec := work.Saga
 	if work.Version == 0 {
-		e.op.minted = e.ids.mint()
-		rec = d.New(saga.Identity{Owner: s.Service, Kind: work.Kind, Subject: work.Revision, Minted: e.op.minted}, s.Desired.Value.Generation)
-	} else if rec.State == saga.Waiting && s.Desired.Value.Generation > rec.Generation && s.Superseded(rec) == "" && s.AbortedBy(rec) == "" {
-		rec.Generation, rec.Backoff = s.Desired.Value.Generation, 0 // back-off belongs to a generation
+		e.op.uid = e.ids.next()
+		rec = d.New(saga.Identity{Owner: s.Service, Kind: work.Kind, Subject: work.Revision, UID: e.op.uid}, s.Desired.Value.Generation)
+	} else if rec.State == saga.Waiting && s.Desired.Value.Generation > rec.Generation && s.SupersededReason(rec) == "" && s.AbortReason(rec) == "" {
+		rec.Generation, rec.Backoff = s.Desired.Value.Generation, 0 // a new generation resets the backoff
 	}
 	engine := saga.Engine{
 		Journal: e.journal, Now: time.Now, Interrupt: e.interrupt,
-		Hold: func(r saga.Record) string { return e.op.snapshot().HeldAt(r) },
+		PauseReason: func(r saga.Record) string { return e.op.snapshot().PauseReason(r) },
 	}
 	end, err := engine.Drive(ctx, d, rec, work.Version)
 	if ctx.Err() != nil {
@@ -155,28 +155,28 @@ func (e *executor) drive(ctx context.Context, s *service.Snapshot, work service.
 	return err
 }
 
-// interrupt says that a person has ended it, or that a later intent has won.
+// interrupt returns an error if the saga was aborted or superseded.
 func (e *executor) interrupt(r saga.Record) error {
-	if why := e.op.snapshot().AbortedBy(r); why != "" {
-		return fmt.Errorf("%w: %s", saga.ErrAborted, why)
+	if reason := e.op.snapshot().AbortReason(r); reason != "" {
+		return fmt.Errorf("%w: %s", saga.ErrAborted, reason)
 	}
-	if why := e.op.snapshot().Superseded(r); why != "" {
-		return fmt.Errorf("%w: %s", saga.ErrSuperseded, why)
+	if reason := e.op.snapshot().SupersededReason(r); reason != "" {
+		return fmt.Errorf("%w: %s", saga.ErrSuperseded, reason)
 	}
 	return nil
 }
 
-// parked says why this program cannot drive a saga; empty when it can.
-func parked(r saga.Record) string {
+// parkedReason returns why this build cannot run the saga, or "" if it can.
+func parkedReason(r saga.Record) string {
 	d, ok := new(executor).definition(r.Kind)
 	if !ok {
-		return fmt.Sprintf("saga %s is of kind %q, which this program does not know: it is for a newer one", r.ID, r.Kind)
+		return fmt.Sprintf("operation %s has unsupported kind %q; upgrade the control plane to resume it", r.ID, r.Kind)
 	}
 	if r.State == saga.Parked {
-		return fmt.Sprintf("saga %s is parked: %s", r.ID, r.Error)
+		return fmt.Sprintf("operation %s cannot be resumed: %s", r.ID, r.Error)
 	}
 	if err := d.Accepts(r); err != nil {
-		return err.Error() + "; run a program that knows it, or remove the record"
+		return err.Error() + "; run a version of Fairlead that supports it, or remove the record from the store"
 	}
 	return ""
 }

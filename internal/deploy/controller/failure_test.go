@@ -17,7 +17,7 @@ var hostError = hosttest.Behaviour{NeverListens: true, ExitAfter: time.Milliseco
 
 // breakRelease applies b to one release and makes all others healthy.
 func (r *rig) breakRelease(release string, b hosttest.Behaviour) {
-	r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 		if runs(a, release) {
 			return b
 		}
@@ -58,7 +58,7 @@ func TestDeploy_ReleaseFailureIsNotRetried(t *testing.T) {
 	}{
 		service.FailureCrashLoop:   {crashes, 5 * time.Second},
 		service.FailureNotReady:    {hosttest.Behaviour{NeverListens: true}, 15 * time.Second},
-		service.FailureCannotStart: {hosttest.Behaviour{Refuse: "no such command"}, time.Second},
+		service.FailureCannotStart: {hosttest.Behaviour{RejectReason: "no such command"}, time.Second},
 	} {
 		t.Run(string(code), func(t *testing.T) {
 			inRegion(t, 1, func(r *rig) {
@@ -95,7 +95,7 @@ func TestDeploy_FailedReleaseSurvivesRestartsAndEdits(t *testing.T) {
 			func() { r.verb("hello", service.Resume) },
 			func() { r.traffic("hello", service.Target{Percent: 100, Tag: "stable"}) },
 			func() { r.scaleTo("hello", 1) },
-		}, slices.Repeat([]func(){func() { r.restart("hello") }}, service.KeptSagas+10)...)
+		}, slices.Repeat([]func(){func() { r.restart("hello") }}, service.MaxFinishedSagas+10)...)
 		for _, edit := range edits {
 			edit()
 			r.leads(time.Minute, "hello", "hello-00001")

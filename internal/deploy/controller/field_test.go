@@ -16,7 +16,7 @@ import (
 
 func TestTwentyCrashingGenerationsLeaveABoundedNumberOfProcessesAndRevisions(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			if runs(a, "good") {
 				return hosttest.Behaviour{}
 			}
@@ -44,7 +44,7 @@ func TestTwentyCrashingGenerationsLeaveABoundedNumberOfProcessesAndRevisions(t *
 			}
 			return left <= 2 && len(r.hosts.Running()) <= 2
 		})
-		if n := len(list[service.Revision](r, service.KindRevision, "hello")); n > service.KeptRevisions+7 {
+		if n := len(list[service.Revision](r, service.KindRevision, "hello")); n > service.MaxRetiredRevisions+7 {
 			t.Errorf("%d revisions", n)
 		}
 		stop()
@@ -83,7 +83,7 @@ func TestAnInstanceKilledInMidDeployIsReplacedByOneOfItsOwnRevision(t *testing.T
 		r.serves(10*time.Second, "hello", "hello-00001")
 		stop := r.watched("hello", "g1")
 		r.deploy("hello", "two")
-		r.within(5*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").At() == "ready" })
+		r.within(5*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.hosts.Kill(r.live("hello-00001")[0].ID)
 		r.within(time.Second, "the first has two again", func() bool { return len(r.live("hello-00001")) == 2 })
 		if len(r.live("hello-00002")) != 2 || r.catalog("hello").Latest != "hello-00001" {
@@ -116,10 +116,10 @@ func TestTheBackOffOfAFailedTeardownNeverTouchesTheNextLife(t *testing.T) {
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.gateways.Gateway("g1").FailKeeping(errors.New("no space left"))
+		r.gateways.Gateway("g1").FailPersist(errors.New("no space left"))
 		r.delete("hello")
 		r.within(2*time.Minute, "the teardown failed and waits", func() bool { return r.saga("hello", service.WorkDelete).State == saga.Waiting })
-		r.gateways.Gateway("g1").FailKeeping(nil)
+		r.gateways.Gateway("g1").FailPersist(nil)
 		r.deploy("hello", "two")
 		r.within(2*time.Minute, "the next life serves", func() bool { return r.catalog("hello").ObservedGeneration == 3 && r.disagreement("hello") == "" })
 		latest := r.catalog("hello").Latest
@@ -140,7 +140,7 @@ func apart(r *rig) {
 	r.serves(10*time.Second, "hello", "hello-00001")
 	r.deploy("hello", "two")
 	r.serves(10*time.Second, "hello", "hello-00002")
-	r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 		return hosttest.Behaviour{NeverListens: runs(a, "one")}
 	})
 	r.hosts.Kill(r.live("hello-00001")[0].ID)
@@ -168,7 +168,7 @@ func TestWhereTheCatalogsRevisionDoesNotAnswerWhatAnswersIsKeptAndAnOperatorName
 		if route, _ := r.gateways.Gateway("g1").Table().Route("hello"); route.Splits[0].Revision != "hello-00002" || len(r.live("hello-00002")) != 1 {
 			t.Error("what answers was not kept")
 		}
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		stop()
 	})
 }

@@ -80,7 +80,7 @@ func TestRevisionsThatShareAGroupHandOverByOneVersionOfTheTable(t *testing.T) {
 		if s := plans[0].Plan.Splits; len(s) != 1 || s[0].Group != "hello.workers" || fmt.Sprint(s[0].Allowed) != "[hello-00002]" || s[0].Hold {
 			t.Errorf("the right was moved by %+v", s)
 		}
-		if a := r.revision("hello-00001").GroupOf(); a != r.revision("hello-00002").GroupOf() {
+		if a := r.revision("hello-00001").RequestGroup(); a != r.revision("hello-00002").RequestGroup() {
 			t.Errorf("the groups differ: %s", a)
 		}
 	})
@@ -100,7 +100,7 @@ func TestOneGroupNeverHasTwoRevisionsThatAreBothRoutedTo(t *testing.T) {
 		r.within(5*time.Second, "it is named", func() bool {
 			return strings.Contains(c.NeedsOperator("hello"), "share the request group hello.workers")
 		})
-		if why := r.disagreement("hello"); why != "" || service.Lead(r.catalog("hello").Traffic) != "hello-00002" {
+		if why := r.disagreement("hello"); why != "" || service.Primary(r.catalog("hello").Traffic) != "hello-00002" {
 			t.Errorf("%s: %+v", why, r.catalog("hello"))
 		}
 		stop()
@@ -112,7 +112,7 @@ func TestAnExclusiveHandoverHoldsStopsTheOldAndOnlyThenStartsTheNew(t *testing.T
 		r.start(options{warm: time.Hour})
 		r.swap("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{DrainFor: 2 * time.Second}
 		})
 		alone := r.oneAtATime("hello")
@@ -153,7 +153,7 @@ func TestAnExclusiveHandoverThatFailsStartsTheOldOneAgain(t *testing.T) {
 		r.serves(10*time.Second, "hello", "hello-00001")
 		alone := r.oneAtATime("hello")
 		r.swap("hello", "two")
-		r.within(30*time.Second, "the new one is tried", func() bool { return r.deploySaga("hello").At() == "ready" })
+		r.within(30*time.Second, "the new one is tried", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.within(time.Minute, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Failed })
 		if s := r.deploySaga("hello"); s.FailedStep != "ready" {
 			t.Errorf("%+v", s)
@@ -167,7 +167,7 @@ func TestAnExclusiveHandoverThatFailsStartsTheOldOneAgain(t *testing.T) {
 		if route, _ := r.gateways.Gateway("g1").Table().Route("hello"); route.Splits[0].Hold {
 			t.Error("requests are held still")
 		}
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		r.retry("hello")
 		r.serves(2*time.Minute, "hello", "hello-00003")
 		alone()
@@ -180,7 +180,7 @@ func TestAnExclusiveHandoverDoesNotBeginWhileAGatewayIsBehindAndNamesIt(t *testi
 		r.swap("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
 		alone, one, two := r.oneAtATime("hello"), r.watched("hello", "g1"), r.watched("hello", "g2")
-		r.gateways.Gateway("g2").Cut()
+		r.gateways.Gateway("g2").Partition()
 		time.Sleep(6 * time.Second)
 		first := r.live("hello-00001")[0].ID
 		r.swap("hello", "two")
@@ -226,7 +226,7 @@ func TestAnExclusiveHandoverDoesNotBeginWhileAHostThatMayRunTheOldOneIsAwayAndNa
 		}
 		alone()
 		one()
-		r.hosts.Lose(away)
+		r.hosts.PowerOff(away)
 		if err := c.RetireHost(r.t.Context(), away); err != nil {
 			t.Fatal(err)
 		}
@@ -257,7 +257,7 @@ func TestAPauseNeverKeepsRequestsWaitingInAnExclusiveHandover(t *testing.T) {
 		r.swap("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
 		r.swap("hello", "two")
-		r.within(10*time.Second, "the old one has given way", func() bool { return r.deploySaga("hello").At() == "ready" })
+		r.within(10*time.Second, "the old one has given way", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.verb("hello", service.Pause)
 		r.leads(10*time.Second, "hello", "hello-00002")
 	})
@@ -270,7 +270,7 @@ func TestADeletionAmidAnExclusiveHandoverLeavesNothing(t *testing.T) {
 		r.serves(10*time.Second, "hello", "hello-00001")
 		alone := r.oneAtATime("hello")
 		r.swap("hello", "two")
-		r.within(10*time.Second, "the old one has given way", func() bool { return r.deploySaga("hello").At() == "ready" })
+		r.within(10*time.Second, "the old one has given way", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.delete("hello")
 		r.within(2*time.Minute, "nothing is left", func() bool { return r.remains("hello") == 0 && len(r.hosts.Running()) == 0 })
 		alone()

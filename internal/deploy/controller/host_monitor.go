@@ -23,22 +23,21 @@ type hostMonitor struct {
 	log     *slog.Logger
 }
 
-// watchHosts notices at once which hosts leave, have left or take no more
-// instances, so that what they run need not wait for the next whole pass; and
-// it lets those end that leave, once nothing keeps them.
+// watchHosts triggers reconciliation as soon as a host shuts down or stops accepting instances, and
+// releases hosts that are ready to exit.
 func (m *hostMonitor) watchHosts(ctx context.Context) {
 	seen := ""
 	for ctx.Err() == nil {
 		changed := m.hosts.Changed()
 		states := m.hosts.States()
-		if now := whatHostsTake(states); now != seen {
+		if now := schedulingFingerprint(states); now != seen {
 			seen = now
-			m.mirror.markAll()
+			m.mirror.markAllDirty()
 			m.mirror.wakeReconciler()
 		}
-		m.letGo(ctx, states)
-		retry.Sleep(ctx, settleEvery) // reports come in many small pieces
-		waits, cancel := context.WithTimeout(ctx, memberEvery)
+		m.releaseHosts(ctx, states)
+		retry.Sleep(ctx, pollInterval) // coalesce bursts of reports
+		waits, cancel := context.WithTimeout(ctx, memberCheckInterval)
 		select {
 		case <-changed:
 		case <-waits.Done():
@@ -47,45 +46,46 @@ func (m *hostMonitor) watchHosts(ctx context.Context) {
 	}
 }
 
-// whatHostsTake tells apart what hosts say of what they take.
-func whatHostsTake(states []workload.HostState) string {
+// schedulingFingerprint returns a string that changes when a host starts or stops accepting
+// instances.
+func schedulingFingerprint(states []workload.HostState) string {
 	var b strings.Builder
 	for _, h := range states {
-		if h.Leaving || h.Left || h.Refuses != "" {
-			fmt.Fprintf(&b, "%s %v %v %v\n", h.Name, h.Leaving, h.Left, h.Refuses != "")
+		if h.Leaving || h.Left || h.UnschedulableReason != "" {
+			fmt.Fprintf(&b, "%s %v %v %v\n", h.Name, h.Leaving, h.Left, h.UnschedulableReason != "")
 		}
 	}
 	return b.String()
 }
 
-// letGo lets hosts end that leave and run nothing any more, or whose
-// instances nothing else can take.
-func (m *hostMonitor) letGo(ctx context.Context, states []workload.HostState) {
+// releaseHosts lets hosts that are shutting down exit once they are empty, or if no other host can
+// take their instances.
+func (m *hostMonitor) releaseHosts(ctx context.Context, states []workload.HostState) {
 	for _, h := range states {
 		if !h.Leaving || !h.Connected {
 			continue
 		}
-		r, may := m.mayLeave(h)
-		if !may {
+		r, ok := m.canRelease(h)
+		if !ok {
 			continue
 		}
-		limited, cancel := context.WithTimeout(ctx, reportWait)
+		limited, cancel := context.WithTimeout(ctx, reportTimeout)
 		err := m.hosts.Release(limited, m.lead.Epoch(), h.Name, r)
 		cancel()
 		if err != nil && ctx.Err() == nil {
-			m.log.Warn("cannot let a host end that leaves", "host", h.Name, "error", err)
+			m.log.Warn("cannot release a host that is shutting down", "host", h.Name, "error", err)
 		}
 	}
 }
 
-// mayLeave says whether a host that leaves may end, and why.
-func (m *hostMonitor) mayLeave(h workload.HostState) (service.Release, bool) {
+// canRelease reports whether a host that is shutting down may exit, and returns the command to send.
+func (m *hostMonitor) canRelease(h workload.HostState) (service.Release, bool) {
 	if !h.Reported {
 		return service.Release{}, false
 	}
 	running := 0
 	for _, i := range h.Instances {
-		if !ended(i) {
+		if !hasExited(i) {
 			running++
 		}
 	}
@@ -93,17 +93,17 @@ func (m *hostMonitor) mayLeave(h workload.HostState) (service.Release, bool) {
 	if slots == 0 && running == 0 {
 		return service.Release{Empty: true}, true
 	}
-	if err := m.cluster.world().Room(); err != nil && slots > 0 {
+	if err := m.cluster.world().CheckCapacity(); err != nil && slots > 0 {
 		return service.Release{Reason: err.Error()}, true
 	}
 	return service.Release{}, false
 }
 
-// watchRejected raises an alert for instances without a valid assignment token, and stops them by
-// the rules for strays. Honest hosts have such instances after the authority was replaced. This
-// runs outside the workers, so that forged reports cannot delay a service's operations.
+// watchRejected raises an alert for instances without a valid assignment token, and stops them by the
+// rules for strays. Honest hosts have such instances after the CA was replaced. This runs outside the
+// workers, so that forged reports cannot delay a service's operations.
 func (m *hostMonitor) watchRejected(ctx context.Context) {
-	for retry.Sleep(ctx, reportWait) {
+	for retry.Sleep(ctx, reportTimeout) {
 		var alerts []alert.Alert
 		rejected := map[string][]workload.Instance{}
 		for _, h := range m.hosts.States() {
@@ -111,7 +111,7 @@ func (m *hostMonitor) watchRejected(ctx context.Context) {
 				continue
 			}
 			alerts = append(alerts, newAlert(ReasonInvalidAssignment, details{"host": h.Name},
-				"Ignoring instances without a valid assignment on host $host. The control log has the reason."))
+				"Ignoring instances without a valid assignment on host $host. See the control plane's log for the reason."))
 			for _, i := range h.Rejected {
 				rejected[i.Service] = append(rejected[i.Service], i)
 			}
@@ -124,16 +124,16 @@ func (m *hostMonitor) watchRejected(ctx context.Context) {
 }
 
 func (m *hostMonitor) stopRejected(ctx context.Context, byService map[string][]workload.Instance) {
-	ctx, cancel := context.WithTimeout(ctx, reportWait)
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	w := m.cluster.world()
-	w.Of = byService
+	w.ByService = byService
 	var strays []workload.Instance
 	for name := range byService {
 		strays = append(strays, m.mirror.snapshot(name).Strays(w)...)
 	}
-	err := each(strays, func(i workload.Instance) error {
-		stop := service.Stop{Slot: i.Slot, Minted: i.Minted, Reason: "no valid assignment"}
+	err := forEachParallel(strays, func(i workload.Instance) error {
+		stop := service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no valid assignment"}
 		return m.hosts.Stop(ctx, m.lead.Epoch(), i.Host, stop)
 	})
 	if err != nil {

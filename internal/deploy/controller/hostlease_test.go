@@ -28,7 +28,7 @@ func TestAHostThatIsCutOffFromControlAloneKeepsWhatItRuns(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		c := r.start(options{})
 		g := r.gateways.Gateway("g1")
-		g.Polled("a", "b")
+		g.SetConnectedHosts("a", "b")
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.serves(10*time.Second, "hello", "hello-00001")
 		before := r.processesOf("hello")
@@ -44,9 +44,9 @@ func TestAHostThatIsCutOffFromControlAloneKeepsWhatItRuns(t *testing.T) {
 		if !cutOff() {
 			t.Errorf("it is not said: %q", c.Alerts())
 		}
-		g.Polled() // it starts anew, and its hosts find it again
+		g.SetConnectedHosts() // it starts anew, and its hosts find it again
 		time.Sleep(3 * time.Second)
-		g.Polled("a", "b")
+		g.SetConnectedHosts("a", "b")
 		time.Sleep(2 * time.Minute)
 		if now := r.processesOf("hello"); !slices.Equal(now, before) {
 			t.Errorf("what ran changed from %q to %q when the gateway started anew", before, now)
@@ -71,14 +71,14 @@ func TestAHostThatIsCutOffFromControlAloneKeepsWhatItRuns(t *testing.T) {
 func TestAHostThatNoGatewayHearsEitherIsReplacedWhenItsLeaseEnds(t *testing.T) {
 	inRegion(t, 2, func(r *rig) {
 		r.start(options{})
-		r.gateways.Gateway("g1").Polled("a", "b")
-		r.gateways.Gateway("g2").Polled("a", "b")
+		r.gateways.Gateway("g1").SetConnectedHosts("a", "b")
+		r.gateways.Gateway("g2").SetConnectedHosts("a", "b")
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.serves(10*time.Second, "hello", "hello-00001")
 
-		r.hosts.Lose("b")
-		r.gateways.Gateway("g1").Polled("a")
-		r.gateways.Gateway("g2").Cut() // what it said last is no word of today
+		r.hosts.PowerOff("b")
+		r.gateways.Gateway("g1").SetConnectedHosts("a")
+		r.gateways.Gateway("g2").Partition() // what it said last is no word of today
 		time.Sleep(28 * time.Second)
 		if n := len(r.processesOf("hello")); n != 1 {
 			t.Errorf("%d run before the lease has ended", n)
@@ -92,7 +92,7 @@ func TestAHostThatNoGatewayHearsEitherIsReplacedWhenItsLeaseEnds(t *testing.T) {
 func TestWhatCannotRunBesideAnotherWaitsForAHostThatOnlyAGatewayHears(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		first := r.start(options{})
-		r.gateways.Gateway("g1").Polled("a", "b")
+		r.gateways.Gateway("g1").SetConnectedHosts("a", "b")
 		r.write("hello", func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive })
 		r.serves(10*time.Second, "hello", "hello-00001")
 		at := r.live("hello-00001")[0].Host
@@ -123,13 +123,13 @@ func TestAHostThatAGatewayHearsIsNotRetired(t *testing.T) {
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
 		r.admit(c, "b")
-		r.gateways.Gateway("g1").Polled("b")
+		r.gateways.Gateway("g1").SetConnectedHosts("b")
 		r.hosts.Disconnect("b")
 		time.Sleep(time.Minute)
 		if err := c.RetireHost(r.t.Context(), "b"); !errors.Is(err, errcode.Unavailable) || !strings.Contains(err.Error(), "polls gateway g1") {
 			t.Errorf("got %v", err)
 		}
-		r.gateways.Gateway("g1").Polled()
+		r.gateways.Gateway("g1").SetConnectedHosts()
 		time.Sleep(time.Minute)
 		if err := c.RetireHost(r.t.Context(), "b"); err != nil {
 			t.Errorf("got %v", err)
@@ -146,8 +146,8 @@ func TestAssessHosts_ReportsLoadAndExpiredHosts(t *testing.T) {
 		time.Sleep(time.Minute)
 		var w service.World
 		c.AssessHosts(&w)
-		if w.Gone["a"] || !w.Gone["b"] || w.Load["a"] == 0 || w.Poor("a") != "" {
-			t.Errorf("gone = %v, load = %v, poor = %q", w.Gone, w.Load, w.Poor("a"))
+		if w.Expired["a"] || !w.Expired["b"] || w.Load["a"] == 0 || w.UnhealthyReason("a") != "" {
+			t.Errorf("gone = %v, load = %v, poor = %q", w.Expired, w.Load, w.UnhealthyReason("a"))
 		}
 	})
 }

@@ -16,7 +16,7 @@ type housekeeper struct {
 	clocks *clocks
 }
 
-// observe notes a generation that is met.
+// observe records that the current generation is applied.
 func (h *housekeeper) observe(ctx context.Context) error {
 	s := h.op.snapshot()
 	c := s.Catalog
@@ -25,21 +25,20 @@ func (h *housekeeper) observe(ctx context.Context) error {
 	return err
 }
 
-// noteNeeds writes down what only a person can settle, so that it outlives this
-// leader, or that it is settled.
-func (h *housekeeper) noteNeeds(ctx context.Context, work service.Work) error {
+// recordNeedsOperator stores or clears the NeedsOperator message in the catalog, so that it survives
+// a change of leader.
+func (h *housekeeper) recordNeedsOperator(ctx context.Context, work service.Work) error {
 	c := h.op.snapshot().Catalog
-	a := alert.New(ReasonNeedsOperator, "needs an operator: {cause}", work.NeedsOperator)
+	a := alert.New(ReasonNeedsOperator, "manual action required: {cause}", work.NeedsOperator)
 	if work.NeedsOperator == "" {
-		a = alert.New("NeedsOperatorResolved", "needs no operator any more; settled is: {cause}", c.Value.NeedsOperator)
+		a = alert.New("NeedsOperatorResolved", "resolved: {cause}", c.Value.NeedsOperator)
 	}
 	c.Value.NeedsOperator = work.NeedsOperator
-	_, err := h.op.apply(ctx, putCatalog(c), h.op.note("needs-operator", a))
+	_, err := h.op.apply(ctx, putCatalog(c), h.op.serviceEvent("needs-operator", a))
 	return err
 }
 
-// adopt notes at a saga that waits that a later generation has come, which
-// changes nothing for it: not its back-off either.
+// adopt moves a waiting saga to the current generation without resetting its backoff.
 func (h *housekeeper) adopt(ctx context.Context, work service.Work) error {
 	r := work.Saga
 	r.Generation = h.op.snapshot().Desired.Value.Generation
@@ -47,64 +46,64 @@ func (h *housekeeper) adopt(ctx context.Context, work service.Work) error {
 	return err
 }
 
-// cool ends the window in which the earlier revision is kept warm.
-func (h *housekeeper) cool(ctx context.Context) error {
+// expireWarm stops keeping the previous revision warm, so that it can be collected.
+func (h *housekeeper) expireWarm(ctx context.Context) error {
 	c := h.op.snapshot().Catalog
 	c.Value.Warm, c.Value.WarmUntil = "", time.Time{}
 	_, err := h.op.apply(ctx, putCatalog(c))
 	return err
 }
 
-// trim erases history beyond its bounds.
+// trim deletes one batch of history beyond the retention limits.
 func (h *housekeeper) trim(ctx context.Context) error {
 	e := h.op.snapshot().Excess()
-	var gone []any
+	var deletes []any
 	for _, d := range e.Revisions {
-		gone = append(gone, drop(key(service.KindRevision, d.Value.Name), d.Version))
+		deletes = append(deletes, drop(key(service.KindRevision, d.Value.Name), d.Version))
 	}
 	for _, d := range e.Sagas {
-		gone = append(gone, drop(key(service.KindSaga, d.Value.ID), d.Version))
+		deletes = append(deletes, drop(key(service.KindSaga, d.Value.ID), d.Version))
 	}
 	for _, d := range e.Events {
-		gone = append(gone, drop(key(event.KindEvent, d.Value), d.Version))
+		deletes = append(deletes, drop(key(event.KindEvent, d.Value), d.Version))
 	}
-	_, err := h.op.apply(ctx, gone[:min(len(gone), eraseAtOnce)]...)
+	_, err := h.op.apply(ctx, deletes[:min(len(deletes), maxBatchSize)]...)
 	return err
 }
 
-// freeClaims sets host names free that lead here no more.
-func (h *housekeeper) freeClaims(ctx context.Context) error {
+// releaseClaims releases the host names that the service no longer uses.
+func (h *housekeeper) releaseClaims(ctx context.Context) error {
 	s := h.op.snapshot()
 	staged := []any{checkDoc(service.KindDesired, h.op.service, s.Desired), checkDoc(service.KindRoutes, h.op.service, s.Routes)}
-	for _, c := range s.FreeClaims() {
+	for _, c := range s.UnusedClaims() {
 		staged = append(staged, drop(key(service.KindHostName, c.Value), c.Version))
 	}
 	_, err := h.op.apply(ctx, staged...)
 	return err
 }
 
-// dropRoutes removes the withdrawn routes of a service that is gone.
+// dropRoutes removes the route tombstone of a deleted service.
 func (h *housekeeper) dropRoutes(ctx context.Context) error {
 	s := h.op.snapshot()
 	_, err := h.op.apply(ctx, drop(key(service.KindRoutes, h.op.service), s.Routes.Version), checkDoc(service.KindDesired, h.op.service, s.Desired))
 	return err
 }
 
-// tellEnds tells the history of processes that ended by themselves. What cannot
-// be written is lost: nothing else of the service is to wait for it.
-func (h *housekeeper) tellEnds(ctx context.Context) error {
+// recordExits adds events for unexpected process exits. If the write fails, the events are dropped so
+// that they do not block other work.
+func (h *housekeeper) recordExits(ctx context.Context) error {
 	s := h.op.snapshot()
-	list := s.Ends(h.op.world())
+	list := s.UnrecordedExits(h.op.world())
 	var staged []any
 	for _, e := range list {
 		staged = append(staged, h.op.event(saga.Record{Generation: s.Desired.Value.Generation, Subject: e.Revision.Name}, "instance",
 			alert.Alert{Reason: "InstanceExited", Message: e.Text(), Details: details{"slot": e.Slot.ID, "host": e.Slot.Host}}))
 	}
 	if _, err := h.op.apply(ctx, staged...); err != nil {
-		h.op.log.Warn("cannot tell the history of what ended", "service", h.op.service, "error", err)
+		h.op.log.Warn("cannot record instance exit events", "service", h.op.service, "error", err)
 	}
 	for _, e := range list {
-		h.clocks.tell(service.StrayKey(e.Slot.ID, e.Revision.Minted), e.All)
+		h.clocks.markExitsRecorded(service.SlotKey(e.Slot.ID, e.Revision.UID), e.Total)
 	}
 	return nil
 }

@@ -23,15 +23,14 @@ type journal struct {
 	store store.Store
 }
 
-// Save implements saga.Journal.
 func (j *journal) Save(ctx context.Context, r saga.Record, version uint64, staged []any) (uint64, error) {
 	before := j.op.snapshot().Saga(r.ID)
-	for _, a := range told(before.Value, r) {
+	for _, a := range progressEvents(before.Value, r) {
 		staged = append(staged, j.op.event(r, "step", a))
 	}
 	k := key(service.KindSaga, r.ID)
 	if r.Kind == service.WorkDelete && r.State == saga.Done {
-		staged = append(staged, drop(k, version)) // nothing of the service is left, not even this
+		staged = append(staged, drop(k, version)) // a finished deletion removes its own record
 	} else {
 		staged = append(staged, put(k, version, r))
 	}
@@ -43,12 +42,11 @@ func (j *journal) Save(ctx context.Context, r saga.Record, version uint64, stage
 		})
 	}
 	if r.State != saga.Running && r.State != saga.Done {
-		staged = append(staged, essential{}) // how an attempt ended, and that it is being undone
+		staged = append(staged, essential{}) // failures must be recorded even when disk space is low
 	}
 	return j.op.apply(ctx, staged...)
 }
 
-// Load implements saga.Journal.
 func (j *journal) Load(ctx context.Context, id string) (saga.Record, uint64, error) {
 	var r saga.Record
 	d, err := j.store.Get(ctx, key(service.KindSaga, id))
@@ -64,27 +62,27 @@ func (j *journal) Load(ctx context.Context, id string) (saga.Record, uint64, err
 	return r, d.Version, j.lead.Wait(ctx, d.Version)
 }
 
-// told are the lines of history that lead from one state of a record to the next.
-func told(before, after saga.Record) (out alert.List) {
+// progressEvents returns the events that describe the change from before to after.
+func progressEvents(before, after saga.Record) (out alert.List) {
 	for i, s := range after.Steps {
 		if s.State == "done" && (i >= len(before.Steps) || before.Steps[i].State != "done") {
 			out.Add("StepDone", "{kind} {step}: {result}", after.Kind, s.Name, s.Text)
 			maps.Copy(out[len(out)-1].Details, s.Details)
 		}
 	}
-	if after.Held != "" && after.Held != before.Held {
-		out.Add("OperationPaused", "{kind}: {cause}", after.Kind, after.Held)
+	if after.PauseReason != "" && after.PauseReason != before.PauseReason {
+		out.Add("OperationPaused", "{kind}: {cause}", after.Kind, after.PauseReason)
 	}
 	if before.State == after.State {
 		return out
 	}
 	switch after.State {
 	case saga.Compensating:
-		out.Add("StepFailed", "{kind} failed at {step}: {error}", after.Kind, after.FailedStep, after.Error)
+		out.Add("StepFailed", "{kind} failed at step {step}: {error}", after.Kind, after.FailedStep, after.Error)
 	case saga.Waiting:
-		out.Add("RetryScheduled", "{kind} waits {backoff} for its next attempt", after.Kind, after.Backoff)
+		out.Add("RetryScheduled", "{kind} will be retried in {backoff}", after.Kind, after.Backoff)
 	case saga.Superseded, saga.Failed:
-		out.Add("OperationEnded", "{kind} ended: {error}", after.Kind, after.Error)
+		out.Add("OperationEnded", "{kind} did not complete: {error}", after.Kind, after.Error)
 	}
 	return out
 }

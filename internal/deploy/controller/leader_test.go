@@ -31,7 +31,7 @@ func (a *asleep) Apply(ctx context.Context, ap store.Apply) (store.Result, error
 	a.mu.Lock()
 	sleeps := a.sleeps
 	a.mu.Unlock()
-	if sleeps && writes(leader.Kind, "beat")(ap) {
+	if sleeps && writes(leader.Kind, "heartbeat")(ap) {
 		return store.Result{}, nil
 	}
 	res, err := a.Store.Apply(ctx, ap)
@@ -84,7 +84,7 @@ func TestALeaderThatEndsInOrderHandsTheLeadOverWithinAboutASecond(t *testing.T) 
 		r.serves(10*time.Second, "hello", "hello-00001")
 		b := r.start(options{standby: true})
 		r.deploy("hello", "two")
-		r.within(10*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").At() == "ready" })
+		r.within(10*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		a.stop()
 		r.within(1200*time.Millisecond, "the second leads", b.Leading)
 		if b.Epoch().Number != 2 {
@@ -142,7 +142,7 @@ func TestALeaderThatSleptAndWasSucceededIsNotObeyed(t *testing.T) {
 		r.deploy("hello", "two")
 		r.serves(10*time.Second, "hello", "hello-00002")
 		e := a.Epoch()
-		if e.Zero() {
+		if e.IsZero() {
 			e = view.Epoch{Incarnation: r.store.Incarnation(), Number: 1}
 		}
 		for _, slot := range []string{"hello-00001.0", "hello-00002.0"} {
@@ -192,8 +192,8 @@ func TestALeaderShownAHigherEpochAlarmsAndTakesTheNextAbove(t *testing.T) {
 		a := r.start(options{})
 		r.within(time.Second, "it leads", a.Leading)
 		r.deploy("hello", "one")
-		kept := view.Epoch{Incarnation: r.store.Incarnation(), Number: 7, Nonce: "another"}
-		e, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, kept)
+		peerEpoch := view.Epoch{Incarnation: r.store.Incarnation(), Number: 7, Nonce: "another"}
+		e, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, peerEpoch)
 		if err != nil || e.Number != 8 {
 			t.Fatalf("AdmitHost: %v, %v", e, err)
 		}
@@ -221,7 +221,7 @@ func TestWhoDoesNotLeadAdmitsNobody(t *testing.T) {
 	s := r0(t)
 	e := leader.New(leader.Config{Store: s})
 	c := controller.New(e, controller.Config{Store: s})
-	if e.Leading() || !e.Epoch().Zero() || c.NeedsOperator("x") != "" {
+	if e.Leading() || !e.Epoch().IsZero() || c.NeedsOperator("x") != "" {
 		t.Error("it leads")
 	}
 	if _, err := c.AdmitGateway(t.Context(), routing.GatewayState{Name: "g"}); err == nil {
@@ -230,7 +230,7 @@ func TestWhoDoesNotLeadAdmitsNobody(t *testing.T) {
 	if _, err := c.AdmitHost(t.Context(), workload.Host{Name: "h"}, view.Epoch{}); err == nil {
 		t.Error("a host was admitted")
 	}
-	if c.GatewayGoodbye(t.Context(), "g") == nil || c.RetireGateway(t.Context(), "g") == nil {
+	if c.DeregisterGateway(t.Context(), "g") == nil || c.RetireGateway(t.Context(), "g") == nil {
 		t.Error("a membership was ended")
 	}
 }

@@ -37,7 +37,7 @@ const atOnce = 10 * time.Second
 
 func TestAHostThatLeavesIsLetGoWhenOthersServeWhatItRanAndCapacityComesFirst(t *testing.T) {
 	inRegion(t, 2, func(r *rig) {
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: time.Second, DrainFor: 2 * time.Second}
 		})
 		r.start(options{})
@@ -54,7 +54,7 @@ func TestAHostThatLeavesIsLetGoWhenOthersServeWhatItRanAndCapacityComesFirst(t *
 		if n := least(); n < 2 {
 			t.Errorf("of two instances %d were live meanwhile", n)
 		}
-		if torn := r.hosts.Torn(); len(torn) > 0 {
+		if torn := r.hosts.KilledOnRelease(); len(torn) > 0 {
 			t.Errorf("it was taken to be empty while %v drained", torn)
 		}
 		if a, b := r.liveOn("a", "hello-00001"), r.liveOn("a", "other-00001"); a != 2 || b != 3 {
@@ -83,13 +83,13 @@ func TestAHostThatLeavesWhereNoOtherCanTakeWhatItRunsIsToldSoAndDoesNotWait(t *t
 		r.start(options{})
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.hosts.Fill("a", "its disk is full")
+		r.hosts.SetUnschedulable("a", "its disk is full")
 		r.hosts.Leave("b")
 		r.within(3*time.Second, "it is let go", func() bool { return r.released("b") == "release" })
 		if n := len(r.revision("hello-00001").Slots); n != 2 {
 			t.Errorf("%d slots are recorded", n)
 		}
-		r.hosts.Fill("a", "")
+		r.hosts.SetUnschedulable("a", "")
 		r.within(atOnce, "what it left behind is served by the other", func() bool { return r.liveOn("a", "hello-00001") == 2 })
 	})
 }
@@ -99,11 +99,11 @@ func TestWhatAHostLeftBehindIsPlacedElsewhereAtOnceAndNotWhenItsLeaseEnds(t *tes
 		c := r.start(options{})
 		r.within(time.Second, "it leads", c.Leading)
 		r.admit(c, "b")
-		r.gateways.Gateway("g1").Polled("a", "b") // whose last word is that the host polls it
+		r.gateways.Gateway("g1").SetConnectedHosts("a", "b") // whose last word is that the host polls it
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.serves(10*time.Second, "hello", "hello-00001")
 		r.hosts.Leave("b")
-		r.hosts.EndLeaving("b")
+		r.hosts.FinishLeaving("b")
 		r.within(atOnce, "both are live on the other", func() bool { return r.liveOn("a", "hello-00001") == 2 })
 		time.Sleep(3 * time.Second)
 		if said := c.Alerts(); slices.ContainsFunc(said, func(a alert.Alert) bool { return a.Details["host"] == "b" }) {
@@ -132,7 +132,7 @@ func TestWhatIsKeptWarmLeavesAHostThatDrains(t *testing.T) {
 
 func TestWhatCannotRunBesideAnotherLeavesAHostUnderAHoldAndStopsFirst(t *testing.T) {
 	inRegion(t, 2, func(r *rig) {
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: time.Second, DrainFor: 2 * time.Second}
 		})
 		r.start(options{})
@@ -188,7 +188,7 @@ func (r *rig) follow(f func()) (stop func()) {
 func TestALeaderThatIsNewFinishesWhatLeavesAHost(t *testing.T) {
 	for _, wait := range []time.Duration{0, time.Second, 3 * time.Second, 4100 * time.Millisecond, 5 * time.Second} {
 		inRegion(t, 1, func(r *rig) {
-			r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour {
+			r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 				return hosttest.Behaviour{ReadyAfter: time.Second, DrainFor: 2 * time.Second}
 			})
 			c := r.start(options{})
@@ -256,7 +256,7 @@ func TestWhereNothingElseCanTakeThemInstancesStayOnAHostThatDrains(t *testing.T)
 		r.admit(c, "a")
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.hosts.Fill("b", "its disk is full")
+		r.hosts.SetUnschedulable("b", "its disk is full")
 		before := r.processesOf("hello")
 		if err := c.DrainHost(r.t.Context(), "a", true); err != nil {
 			t.Fatal(err)
@@ -273,7 +273,7 @@ func TestWhereNothingElseCanTakeThemInstancesStayOnAHostThatDrains(t *testing.T)
 			s := r.saga("hello", service.WorkScale)
 			return strings.Contains(s.Error, "host a: it is drained; host b: its disk is full")
 		})
-		r.hosts.Fill("b", "")
+		r.hosts.SetUnschedulable("b", "")
 		r.within(time.Minute, "they move once there is room", func() bool { return r.liveOn("b", "hello-00001") == 3 && r.liveOn("a", "hello-00001") == 0 })
 	})
 }
@@ -281,19 +281,19 @@ func TestWhereNothingElseCanTakeThemInstancesStayOnAHostThatDrains(t *testing.T)
 func TestNothingIsPlacedOnAHostWhoseDiskIsFullAndADeployThatOnlyHasSuchFailsWithTheReason(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		r.start(options{})
-		r.hosts.Fill("b", "its disk is full")
+		r.hosts.SetUnschedulable("b", "its disk is full")
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.serves(10*time.Second, "hello", "hello-00001")
 		if n := r.liveOn("a", "hello-00001"); n != 2 {
 			t.Errorf("%d are on the host that has room", n)
 		}
-		r.hosts.Fill("a", "its disk is full, too")
+		r.hosts.SetUnschedulable("a", "its disk is full, too")
 		r.deploy("hello", "two")
 		r.within(5*time.Second, "the deploy fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
 		if s := r.deploySaga("hello"); s.FailedStep != "install" || !strings.Contains(s.Error, "host a: its disk is full, too; host b: its disk is full") {
 			t.Errorf("it says %q at %s", s.Error, s.FailedStep)
 		}
-		r.hosts.Fill("b", "")
+		r.hosts.SetUnschedulable("b", "")
 		r.within(time.Minute, "it goes on once one has room", func() bool { return r.liveOn("b", "hello-00002") == 2 })
 	})
 }
@@ -301,9 +301,9 @@ func TestNothingIsPlacedOnAHostWhoseDiskIsFullAndADeployThatOnlyHasSuchFailsWith
 func TestAHostThatHasNoRoomForWhatIsToBeInstalledIsPassedOver(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		r.start(options{})
-		r.hosts.Behave(func(host string, _ service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
 			if host == "a" {
-				return hosttest.Behaviour{Refuse: "no space left on device", RefuseCode: errcode.Exhausted}
+				return hosttest.Behaviour{RejectReason: "no space left on device", RejectCode: errcode.Exhausted}
 			}
 			return hosttest.Behaviour{}
 		})
@@ -323,7 +323,7 @@ func TestWhatWasPlacedAnewOnAHostThatIsLostTooIsPlacedOnceMore(t *testing.T) {
 		r.admit(c, "b")
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.hosts.Behave(func(host string, _ service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: host == "a"}
 		})
 		if err := c.DrainHost(r.t.Context(), "b", true); err != nil {
@@ -342,14 +342,14 @@ func TestWhatWasPlacedAnewOnAHostThatIsLostTooIsPlacedOnceMore(t *testing.T) {
 		if err := c.DrainHost(r.t.Context(), "b", false); err != nil {
 			t.Fatal(err)
 		}
-		r.hosts.Lose("a")
+		r.hosts.PowerOff("a")
 		r.within(3*time.Minute, "all are on the one that is left", func() bool { return r.liveOn("b", "hello-00001") == 2 && len(r.revision("hello-00001").Slots) == 2 })
 	})
 }
 
 func TestARestartPlacesWhatHasGatheredAnewAndCapacityComesFirst(t *testing.T) {
 	inRegion(t, 2, func(r *rig) {
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: time.Second, DrainFor: 2 * time.Second}
 		})
 		r.start(options{})
@@ -363,7 +363,7 @@ func TestARestartPlacesWhatHasGatheredAnewAndCapacityComesFirst(t *testing.T) {
 			t.Errorf("something was moved by nobody's wish: %q became %q", before, now)
 		}
 		least := r.fewest("hello-00001")
-		r.write("hello", func(d *service.Desired) { d.Round++ })
+		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
 		r.within(2*time.Minute, "the restart is done", func() bool { return r.catalog("hello").ObservedGeneration == 2 })
 		if a, b := r.liveOn("a", "hello-00001"), r.liveOn("b", "hello-00001"); a != 2 || b != 2 {
 			t.Errorf("%d and %d are live", a, b)
@@ -376,7 +376,7 @@ func TestARestartPlacesWhatHasGatheredAnewAndCapacityComesFirst(t *testing.T) {
 				t.Errorf("%s was not replaced", i.ID)
 			}
 		}
-		if rev := r.revision("hello-00001"); len(rev.Slots) != 4 || len(rev.Leaving) != 0 || rev.Round != 1 {
+		if rev := r.revision("hello-00001"); len(rev.Slots) != 4 || len(rev.Leaving) != 0 || rev.RestartGeneration != 1 {
 			t.Errorf("it ends as %+v", rev)
 		}
 	})

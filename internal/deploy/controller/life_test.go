@@ -62,7 +62,7 @@ func TestARestartReplacesSlotBySlot(t *testing.T) {
 			before[i.ID] = true
 		}
 		stop := r.watched("hello", "g1")
-		r.write("hello", func(d *service.Desired) { d.Round++ })
+		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
 		old := func() (n int) {
 			for _, i := range r.live("hello-00001") {
 				if before[i.ID] {
@@ -73,7 +73,7 @@ func TestARestartReplacesSlotBySlot(t *testing.T) {
 		}
 		r.within(6*time.Second, "one slot is replaced before the others", func() bool { return old() == 2 })
 		r.within(60*time.Second, "all are replaced", func() bool {
-			return old() == 0 && len(r.live("hello-00001")) == 3 && r.catalog("hello").ObservedGeneration == 2 && r.revision("hello-00001").Round == 1
+			return old() == 0 && len(r.live("hello-00001")) == 3 && r.catalog("hello").ObservedGeneration == 2 && r.revision("hello-00001").RestartGeneration == 1
 		})
 		stop()
 		if n := len(list[service.Revision](r, service.KindRevision, "hello")); n != 1 {
@@ -132,10 +132,10 @@ func TestADeletedServiceIsGoneAndMadeAgainWithEveryStepRun(t *testing.T) {
 		if route, ok := r.gateways.Gateway("g1").Table().Route("hello"); ok && !route.Deleted {
 			t.Errorf("the gateway still routes it: %+v", route)
 		}
-		began := time.Now()
+		start := time.Now()
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
-		if took := time.Since(began); took < 3*time.Second {
+		if took := time.Since(start); took < 3*time.Second {
 			t.Errorf("the second life took %s: steps were skipped", took)
 		}
 		if s := r.deploySaga("hello"); s.ID == first || s.State != saga.Done {
@@ -169,7 +169,7 @@ func TestADeletionWaitsForAGatewayThatKeepsTheRoutesOnItsDisk(t *testing.T) {
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.gateways.Gateway("g2").FailKeeping(fmt.Errorf("no space left"))
+		r.gateways.Gateway("g2").FailPersist(fmt.Errorf("no space left"))
 		r.delete("hello")
 		time.Sleep(2 * time.Minute)
 		if len(r.live("hello-00001")) != 1 || r.remains("hello") == 0 {
@@ -182,7 +182,7 @@ func TestADeletionWaitsForAGatewayThatKeepsTheRoutesOnItsDisk(t *testing.T) {
 		if !waiting {
 			t.Error("the deletion does not name the gateway")
 		}
-		r.gateways.Gateway("g2").FailKeeping(nil)
+		r.gateways.Gateway("g2").FailPersist(nil)
 		r.deploy("other", "one") // the next table is kept
 		r.within(10*time.Minute, "nothing is left, not even its routes", func() bool {
 			_, ok := get[service.Routes](r, service.KindRoutes, "hello")

@@ -13,7 +13,7 @@ import (
 
 // ofLife are the running processes of one life of a revision's name.
 func (r *rig) ofLife(minted string) []workload.Instance {
-	return slices.DeleteFunc(r.hosts.Running(), func(i workload.Instance) bool { return i.Minted != minted })
+	return slices.DeleteFunc(r.hosts.Running(), func(i workload.Instance) bool { return i.RevisionUID != minted })
 }
 
 // answersNobody fails the test when, until the returned function is called,
@@ -25,7 +25,7 @@ func (r *rig) answersNobody(service, gateway, minted string) (stop func()) {
 		for {
 			route, _ := r.gateways.Gateway(gateway).Table().Route(service)
 			for _, i := range r.ofLife(minted) {
-				if slices.ContainsFunc(route.Splits, func(s routetable.Split) bool { return !s.Hold && s.Allows(i.Revision, i.Minted) }) {
+				if slices.ContainsFunc(route.Splits, func(s routetable.Split) bool { return !s.Hold && s.Allows(i.Revision, i.RevisionUID) }) {
 					r.t.Errorf("%s of the earlier life is leased to at %s", i.Slot, time.Now().Format(time.StampMilli))
 					return
 				}
@@ -50,7 +50,7 @@ func (r *rig) madeAgain(away ...string) (old string) {
 	first := r.start(options{})
 	r.write("hello", func(d *service.Desired) { d.Template.Command, d.Instances = []string{"one"}, 2 })
 	r.serves(10*time.Second, "hello", "hello-00001")
-	old = r.revision("hello-00001").Minted
+	old = r.revision("hello-00001").UID
 	for _, h := range away {
 		r.hosts.Disconnect(h)
 	}
@@ -65,7 +65,7 @@ func (r *rig) madeAgain(away ...string) (old string) {
 	r.write("hello", func(d *service.Desired) { d.Template.Command, d.Instances = []string{"two"}, 2 })
 	r.within(20*time.Second, "the name is given again", func() bool {
 		rev, found := get[service.Revision](r, service.KindRevision, "hello-00001")
-		return found && rev.Minted != old
+		return found && rev.UID != old
 	})
 	if len(r.ofLife(old)) == 0 {
 		r.t.Fatal("nothing of the earlier life runs any more")
@@ -77,7 +77,7 @@ func (r *rig) newLifeAlone(old string) {
 	r.t.Helper()
 	r.serves(20*time.Second, "hello", "hello-00001") // by the first attempt
 	r.within(3*time.Minute, "what the earlier life left is stopped", func() bool { return len(r.ofLife(old)) == 0 })
-	minted := r.revision("hello-00001").Minted
+	minted := r.revision("hello-00001").UID
 	r.within(time.Minute, "the new life runs", func() bool { return len(r.ofLife(minted)) == 2 })
 	if route, _ := r.gateways.Gateway("g1").Table().Route("hello"); len(route.Splits) != 1 || !route.Splits[0].Allows("hello-00001", minted) {
 		r.t.Errorf("the gateway does not lease to the new life: %+v", route)
@@ -112,7 +112,7 @@ func TestADeployNeverTakesTheProcessesOfAnEarlierLifeForItsOwn(t *testing.T) {
 // has been assigned: it is nobody's, and its stop is no stop of the slot.
 func TestTheStopOfAStrayNeverEndsThePresentLifeOfItsSlot(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			if runs(a, "one") {
 				return hosttest.Behaviour{DrainFor: 10 * time.Minute}
 			}
@@ -123,7 +123,7 @@ func TestTheStopOfAStrayNeverEndsThePresentLifeOfItsSlot(t *testing.T) {
 			d.Template.Command, d.Template.Drain, d.Instances = []string{"one"}, 10*time.Minute, 2
 		})
 		r.serves(10*time.Second, "hello", "hello-00001")
-		old := r.revision("hello-00001").Minted
+		old := r.revision("hello-00001").UID
 		r.hosts.Disconnect("a")
 		r.hosts.Disconnect("b")
 		time.Sleep(time.Second)
@@ -134,11 +134,11 @@ func TestTheStopOfAStrayNeverEndsThePresentLifeOfItsSlot(t *testing.T) {
 		r.hosts.Forget("b")
 		c := r.start(options{})
 		r.write("hello", func(d *service.Desired) { d.Template.Command, d.Instances = []string{"two"}, 2 })
-		r.within(20*time.Second, "the name is given again", func() bool { return r.revision("hello-00001").Minted != "" })
+		r.within(20*time.Second, "the name is given again", func() bool { return r.revision("hello-00001").UID != "" })
 		r.hosts.Connect("a")
 		r.hosts.Connect("b")
 		r.serves(20*time.Second, "hello", "hello-00001")
-		present := r.revision("hello-00001").Minted
+		present := r.revision("hello-00001").UID
 		before := r.ofLife(present)
 		if present == old || len(before) != 2 || len(r.ofLife(old)) == 0 {
 			t.Fatalf("of the present life run %d, of the earlier %d", len(before), len(r.ofLife(old)))
@@ -160,7 +160,7 @@ func TestTheStopOfAStrayNeverEndsThePresentLifeOfItsSlot(t *testing.T) {
 
 func TestAnExclusiveRevisionWaitsForTheProcessesOfAnEarlierLifeOfItsOwnName(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		r.hosts.Behave(func(host string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(host string, a service.Assignment) hosttest.Behaviour {
 			if host == "b" && a.Slot == "" { // it prepares slowly
 				return hosttest.Behaviour{CommandDelay: 5 * time.Second}
 			}
@@ -171,7 +171,7 @@ func TestAnExclusiveRevisionWaitsForTheProcessesOfAnEarlierLifeOfItsOwnName(t *t
 			d.Template.Command, d.Template.Handover = []string{"one"}, service.HandoverExclusive
 		})
 		r.serves(10*time.Second, "hello", "hello-00001")
-		old := r.revision("hello-00001").Minted
+		old := r.revision("hello-00001").UID
 		r.hosts.Disconnect("a")
 		time.Sleep(time.Second)
 		r.delete("hello")
@@ -182,12 +182,12 @@ func TestAnExclusiveRevisionWaitsForTheProcessesOfAnEarlierLifeOfItsOwnName(t *t
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Template.Handover = []string{"two"}, service.HandoverExclusive
 		})
-		r.within(4*time.Second, "it is being prepared", func() bool { return r.deploySaga("hello").At() == "install" })
+		r.within(4*time.Second, "it is being prepared", func() bool { return r.deploySaga("hello").CurrentStep() == "install" })
 		r.hosts.Connect("a")
 		if len(r.ofLife(old)) != 1 {
 			t.Fatal("nothing of the earlier life runs any more")
 		}
-		present := r.revision("hello-00001").Minted
+		present := r.revision("hello-00001").UID
 		r.within(10*time.Minute, "the present life runs, and never beside the earlier", func() bool {
 			if len(r.ofLife(old)) > 0 && len(r.ofLife(present)) > 0 {
 				t.Error("both lives run")

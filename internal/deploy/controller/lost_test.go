@@ -23,7 +23,7 @@ func (r *rig) held(name, gateway string) bool {
 // The old one was told to end, and its host is lost before it has.
 func TestExclusive_HandoverWaitsUntilTheLostHostIsRetired(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{DrainFor: 25 * time.Second}
 		})
 		c := r.start(options{})
@@ -35,10 +35,10 @@ func TestExclusive_HandoverWaitsUntilTheLostHostIsRetired(t *testing.T) {
 		r.within(time.Second, "requests are held", func() bool { return r.held("hello", "g1") })
 		held := time.Now()
 		routes, _ := get[service.Routes](r, service.KindRoutes, "hello")
-		if until, err := time.Parse(time.RFC3339, r.deploySaga("hello").Effects[service.EffectHold]); err != nil || until.Before(held.Add(30*time.Second)) || time.Since(routes.At) > time.Second {
+		if until, err := time.Parse(time.RFC3339, r.deploySaga("hello").Effects[service.EffectQueueUntil]); err != nil || until.Before(held.Add(30*time.Second)) || time.Since(routes.At) > time.Second {
 			t.Errorf("held since %s until %s: %v", routes.At, until, err)
 		}
-		r.hosts.Lose(at)
+		r.hosts.PowerOff(at)
 		r.within(45*time.Second, "the handover fails", func() bool { return r.deploySaga("hello").Code == service.FailureHostUnreachable })
 		if took := time.Since(held); took < 29*time.Second {
 			t.Errorf("its host was given up after %s", took)
@@ -65,7 +65,7 @@ func TestAnExclusiveHandoverIsUndoneAtOnceWhenTheLostHostOfTheNewOneIsRetired(t 
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Template.ReadyTimeout = []string{"two"}, 10*time.Minute
 		})
-		r.within(30*time.Second, "the new one is started", func() bool { return len(r.processesOf("hello")) == 1 && r.deploySaga("hello").At() == "ready" })
+		r.within(30*time.Second, "the new one is started", func() bool { return len(r.processesOf("hello")) == 1 && r.deploySaga("hello").CurrentStep() == "ready" })
 		at := r.revision("hello-00002").Slots[0].Host
 		r.admit(c, at)
 		r.hosts.Disconnect(at)
@@ -78,7 +78,7 @@ func TestAnExclusiveHandoverIsUndoneAtOnceWhenTheLostHostOfTheNewOneIsRetired(t 
 			t.Errorf("%s, waits %s", s.State, s.Backoff)
 		}
 		alone()
-		r.hosts.Lose(at) // the process is gone with its machine
+		r.hosts.PowerOff(at) // the process is gone with its machine
 		if err := c.RetireHost(r.t.Context(), at); err != nil {
 			t.Fatal(err)
 		}
@@ -117,9 +117,9 @@ func TestTheAlarmOfAStoreOlderThanTheWorldEndsWhenEveryGatewayFollowsAndTheHisto
 		c := r.start(options{})
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.gateways.Gateway("g2").Cut()
-		kept := view.Epoch{Incarnation: r.store.Incarnation(), Number: 7, Nonce: "another"}
-		if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, kept); err != nil {
+		r.gateways.Gateway("g2").Partition()
+		peerEpoch := view.Epoch{Incarnation: r.store.Incarnation(), Number: 7, Nonce: "another"}
+		if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, peerEpoch); err != nil {
 			t.Fatal(err)
 		}
 		older := func() bool { return c.hasAlert(controller.ReasonStoreRestored) }

@@ -39,10 +39,10 @@ type membership struct {
 	lost    map[string]bool          // hosts that were lost at the last check
 }
 
-// AdmitGateway enters a gateway into the membership, with what it says that it
-// serves and keeps. Nothing may be sent to it before this has returned the
-// epoch. It fails as fault.Unavailable where this control does not lead.
-func (c *Control) AdmitGateway(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
+// AdmitGateway registers a gateway with its route table versions and returns the leader's epoch. No
+// routes may be sent to the gateway before it returns. It fails with errcode.Unavailable on a
+// standby.
+func (c *Controller) AdmitGateway(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
 		return view.Epoch{}, err
@@ -51,12 +51,12 @@ func (c *Control) AdmitGateway(ctx context.Context, g routing.GatewayState) (vie
 }
 
 func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
-	if err := m.recovery.heed(ctx, "gateway "+g.Name, g.Epoch); err != nil {
+	if err := m.recovery.observeEpoch(ctx, "gateway "+g.Name, g.Epoch); err != nil {
 		return view.Epoch{}, err
 	}
-	m.recovery.heedTable(g)
+	m.recovery.observeTable(g)
 	// An earlier leader can only have published a later commit if the store has lost it.
-	if v := g.Serves; v.Incarnation == m.lead.Epoch().Incarnation && v.Epoch < m.lead.FirstEpoch && v.Counter >= m.lead.FirstCommit {
+	if v := g.Serving; v.Incarnation == m.lead.Epoch().Incarnation && v.Epoch < m.lead.FirstEpoch && v.Counter >= m.lead.FirstCommit {
 		if err := m.recovery.withholdRestoredRoutes(ctx, m.mirror.all()...); err != nil {
 			return view.Epoch{}, err
 		}
@@ -64,11 +64,11 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 	for {
 		old := m.mirror.member(g.Name)
 		next := service.Gateway{
-			Name: g.Name, Session: g.Session, Poll: g.Poll, Public: g.Public,
-			Serves: g.Serves, Keeps: g.Keeps, Entered: old.Value.Entered,
+			Name: g.Name, Session: g.Session, HostAddress: g.HostAddress, Public: g.PublicAddress,
+			Serving: g.Serving, Persisted: g.Persisted, Joined: old.Value.Joined,
 		}
-		if next.Entered.IsZero() {
-			next.Entered = time.Now()
+		if next.Joined.IsZero() {
+			next.Joined = time.Now()
 		}
 		if old.Version != 0 && next == old.Value {
 			return m.lead.Epoch(), nil
@@ -78,19 +78,19 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 			return m.lead.Epoch(), nil
 		}
 		if !errors.Is(err, saga.ErrStale) {
-			return view.Epoch{}, fmt.Errorf("cannot enter gateway %s: %w", g.Name, err)
+			return view.Epoch{}, fmt.Errorf("cannot register gateway %s: %w", g.Name, err)
 		}
 	}
 }
 
-// AdmitHost enters a host into the membership; kept is the highest epoch that
-// it has kept.
-func (c *Control) AdmitHost(ctx context.Context, h workload.Host, kept view.Epoch) (view.Epoch, error) {
+// AdmitHost registers a host and returns the leader's epoch. peerEpoch is the highest epoch that the
+// host has persisted.
+func (c *Controller) AdmitHost(ctx context.Context, h workload.Host, peerEpoch view.Epoch) (view.Epoch, error) {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
 		return view.Epoch{}, err
 	}
-	if err := t.recovery.heed(ctx, "host "+h.Name, kept); err != nil {
+	if err := t.recovery.observeEpoch(ctx, "host "+h.Name, peerEpoch); err != nil {
 		return view.Epoch{}, err
 	}
 	if err := t.members.checkAddress(t.mirror.host(h.Name).Value, h); err != nil {
@@ -100,8 +100,8 @@ func (c *Control) AdmitHost(ctx context.Context, h workload.Host, kept view.Epoc
 	for {
 		old := t.mirror.host(h.Name)
 		h.Draining = old.Value.Draining
-		if h.Entered = old.Value.Entered; h.Entered.IsZero() {
-			h.Entered = time.Now()
+		if h.Joined = old.Value.Joined; h.Joined.IsZero() {
+			h.Joined = time.Now()
 		}
 		if old.Version != 0 && h == old.Value {
 			return t.lead.Epoch(), nil
@@ -111,73 +111,74 @@ func (c *Control) AdmitHost(ctx context.Context, h workload.Host, kept view.Epoc
 			return t.lead.Epoch(), nil
 		}
 		if !errors.Is(err, saga.ErrStale) {
-			return view.Epoch{}, fmt.Errorf("cannot enter host %s: %w", h.Name, err)
+			return view.Epoch{}, fmt.Errorf("cannot register host %s: %w", h.Name, err)
 		}
 	}
 }
 
-// AdmitProber says whether a prober may be led; kept is the highest epoch that
-// it was led by. An error means that it may not, and says why.
-func (c *Control) AdmitProber(ctx context.Context, name string, kept view.Epoch) error {
+// AdmitProber returns an error if this replica cannot accept the prober. peerEpoch is the highest
+// epoch that the prober has seen.
+func (c *Controller) AdmitProber(ctx context.Context, name string, peerEpoch view.Epoch) error {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
 		return err
 	}
-	return t.recovery.heed(ctx, "prober "+name, kept)
+	return t.recovery.observeEpoch(ctx, "prober "+name, peerEpoch)
 }
 
-// noteLost has what waits to be undone tried at once when a host that was lost
-// is heard again, or retired: that may be what it waits for.
-func (m *membership) noteLost() {
-	w, now := m.cluster.world(), map[string]bool{} // :: host name → lost, and not given up
-	for name := range w.Gone {
-		if now[name] = w.Gone[name] && !w.IsRetired(name); now[name] && !m.lost[name] && !w.Hosts[name].Left && !w.Revoked[name] {
-			m.log.Warn("a host is lost: what it ran is placed elsewhere where that can be; if it will not come back: fairlead hosts retire "+name, "host", name, "silent", hostGone)
+// trackLostHosts logs newly lost hosts. When one reconnects or is retired, failed undos are retried
+// immediately, since they may have been waiting for it.
+func (m *membership) trackLostHosts() {
+	w, now := m.cluster.world(), map[string]bool{} // true for hosts that are lost and not retired
+	for name := range w.Expired {
+		if now[name] = w.Expired[name] && !w.IsRetired(name); now[name] && !m.lost[name] && !w.Hosts[name].Left && !w.Revoked[name] {
+			m.log.Warn("host lost; replacing its instances where possible. If it will not return, run: fairlead hosts retire "+name, "host", name, "unreachable_for", hostLeaseTTL)
 		}
 	}
 	for name := range m.lost {
 		if m.lost[name] && !now[name] {
-			m.clocks.hurry()
+			m.clocks.retryUndosNow()
 		}
 	}
 	m.lost = now
 }
 
-// GatewayGoodbye ends the membership of a gateway that serves no more.
-func (c *Control) GatewayGoodbye(ctx context.Context, name string) error {
+// DeregisterGateway removes a gateway that has shut down cleanly.
+func (c *Controller) DeregisterGateway(ctx context.Context, name string) error {
 	if t := c.current(); t != nil {
-		return t.members.dismiss(ctx, name, "said goodbye")
+		return t.members.removeGateway(ctx, name, "shut down")
 	}
 	return c.elector.NotLeading()
 }
 
-// RetireGateway ends the membership of a gateway on a person's word that it
-// routes no more. It fails as fault.NotFound for one that is not known, and as
-// fault.Conflict for one that is heard: it would route on, by a table that
-// nobody heeds. The given writes are committed atomically with the retirement.
-func (c *Control) RetireGateway(ctx context.Context, name string, with ...store.Write) error {
+// RetireGateway removes a gateway that an operator has confirmed to be stopped. It fails with
+// errcode.NotFound for an unknown gateway, and with errcode.Conflict for a reachable one, whose
+// routes would otherwise go untracked. The given writes are committed atomically with the retirement.
+func (c *Controller) RetireGateway(ctx context.Context, name string, with ...store.Write) error {
 	t := c.current()
 	if t == nil {
 		return c.elector.NotLeading()
 	}
 	if t.mirror.member(name).Version == 0 {
-		return errcode.New(errcode.NotFound, "list the known ones by: fairlead gateways", "there is no gateway %q", name)
+		return errcode.New(errcode.NotFound, "to list gateways, run: fairlead gateways", "gateway %q not found", name)
 	}
-	if slices.ContainsFunc(c.cfg.Gateways.States(), func(s routing.GatewayState) bool { return s.Name == name && heard(s) }) {
-		return errcode.New(errcode.Conflict, "end its process first (fairlead gateway)", "gateway %s is connected and routes requests", name)
+	if slices.ContainsFunc(c.cfg.Gateways.States(), func(s routing.GatewayState) bool { return s.Name == name && gatewayReachable(s) }) {
+		return errcode.New(errcode.Conflict, "stop its `fairlead gateway` process first", "cannot retire gateway %s: it is connected and routing requests", name)
 	}
-	return t.members.dismiss(ctx, name, "was retired", with...)
+	return t.members.removeGateway(ctx, name, "retired", with...)
 }
 
-func heard(s routing.GatewayState) bool { return s.Connected && s.Silent < workload.BehindAfter }
+func gatewayReachable(s routing.GatewayState) bool {
+	return s.Connected && s.SinceLastSeen < workload.UnreachableAfter
+}
 
-// enterAgain makes a gateway a member anew that was given up while it was not
-// heard, and that goes on by the connection that it had: it routes. One that
-// says goodbye is shown for a moment still, so it has to be there at two looks.
-func (m *membership) enterAgain(ctx context.Context) {
+// readmitGateways registers gateways that were removed while unreachable and then resumed on their
+// old connection. A gateway must be present in two consecutive checks, because one that deregisters
+// remains visible briefly.
+func (m *membership) readmitGateways(ctx context.Context) {
 	seen := map[string]bool{}
 	for _, s := range m.gateways.States() {
-		if ctx.Err() != nil || !heard(s) || m.mirror.member(s.Name).Version != 0 {
+		if ctx.Err() != nil || !gatewayReachable(s) || m.mirror.member(s.Name).Version != 0 {
 			continue
 		}
 		if !m.unknown[s.Name] {
@@ -185,15 +186,15 @@ func (m *membership) enterAgain(ctx context.Context) {
 			continue
 		}
 		if _, err := m.admitGateway(ctx, s); err != nil && ctx.Err() == nil {
-			m.log.Warn("cannot make a gateway a member again", "gateway", s.Name, "error", err)
+			m.log.Warn("cannot re-register gateway", "gateway", s.Name, "error", err)
 		} else {
-			m.log.Info("a gateway that had been given up is a member again", "gateway", s.Name)
+			m.log.Info("re-registered a removed gateway that is reachable again", "gateway", s.Name)
 		}
 	}
 	m.unknown = seen
 }
 
-func (m *membership) dismiss(ctx context.Context, name, why string, with ...store.Write) error {
+func (m *membership) removeGateway(ctx context.Context, name, reason string, with ...store.Write) error {
 	for {
 		old := m.mirror.member(name)
 		if old.Version == 0 {
@@ -201,62 +202,62 @@ func (m *membership) dismiss(ctx context.Context, name, why string, with ...stor
 		}
 		_, err := m.writer.apply(ctx, drop(key(service.KindGateway, name), old.Version), with)
 		if err == nil {
-			m.log.Info("a gateway left", "gateway", name, "why", why)
+			m.log.Info("gateway removed", "gateway", name, "reason", reason)
 			m.alerts.resolveGateway(name)
 			return nil
 		}
 		if !errors.Is(err, saga.ErrStale) {
-			return fmt.Errorf("cannot end the membership of gateway %s: %w", name, err)
+			return fmt.Errorf("cannot remove gateway %s: %w", name, err)
 		}
 	}
 }
 
-// watchMembers applies the rule of absence, and records what gateways
-// acknowledge, late.
+// watchMembers runs the periodic membership, alert and restore checks until ctx is done.
 func (m *membership) watchMembers(ctx context.Context) {
 	last, recorded := time.Now(), time.Now()
 	for ctx.Err() == nil {
-		retry.Sleep(ctx, memberEvery)
+		retry.Sleep(ctx, memberCheckInterval)
 		now := time.Now()
-		m.ageAbsent(ctx, now.Sub(last))
-		m.recovery.heedGateways(ctx)
-		m.enterAgain(ctx)
-		m.noteLost()
+		m.expireGateways(ctx, now.Sub(last))
+		m.recovery.observeGatewayEpochs(ctx)
+		m.readmitGateways(ctx)
+		m.trackLostHosts()
 		m.updateAlerts()
 		m.recovery.releaseRestoredRoutes(ctx)
-		m.recovery.settleStore(ctx)
+		m.recovery.resolveRestoreAlert(ctx)
 		last = now
-		if now.Sub(recorded) >= recordEvery {
-			m.recordHeld(ctx)
+		if now.Sub(recorded) >= ackPersistInterval {
+			m.persistAcks(ctx)
 			recorded = now
 		}
 	}
 }
 
-// ageAbsent counts absence of a gateway only while more than half of the
-// others are heard: silence of all is charged to this end of the line.
-func (m *membership) ageAbsent(ctx context.Context, passed time.Duration) {
+// expireGateways removes gateways that have been unreachable for absenceTimeout. Time counts only
+// while most other gateways are reachable, since otherwise the leader may be the one that is
+// partitioned.
+func (m *membership) expireGateways(ctx context.Context, passed time.Duration) {
 	known := m.cluster.knownGateways()
-	heard := 0
+	reachable := 0
 	for _, g := range known {
-		if !g.Behind() {
-			heard++
+		if !g.Stale() {
+			reachable++
 		}
 	}
 	for _, g := range known {
 		switch {
-		case !g.Behind():
+		case !g.Stale():
 			delete(m.absent, g.Name)
 			continue
-		case 2*heard > len(known)-1:
+		case 2*reachable > len(known)-1:
 			m.absent[g.Name] += passed
 		}
-		if m.absent[g.Name] < absenceRule {
+		if m.absent[g.Name] < absenceTimeout {
 			continue
 		}
-		if err := m.dismiss(ctx, g.Name, "has been absent for an hour while others were heard"); err != nil {
+		if err := m.removeGateway(ctx, g.Name, "unreachable for an hour while other gateways were reachable"); err != nil {
 			if ctx.Err() == nil {
-				m.log.Warn("cannot end a membership", "error", err)
+				m.log.Warn("cannot remove unreachable gateway", "error", err)
 			}
 			continue
 		}
@@ -264,20 +265,20 @@ func (m *membership) ageAbsent(ctx context.Context, passed time.Duration) {
 	}
 }
 
-// recordHeld writes down what gateways have acknowledged since.
-func (m *membership) recordHeld(ctx context.Context) {
+// persistAcks stores the route table versions that gateways have acknowledged.
+func (m *membership) persistAcks(ctx context.Context) {
 	for _, g := range m.cluster.knownGateways() {
 		old := m.mirror.member(g.Name)
-		if g.State == nil || old.Version == 0 || g.State.Serves.Zero() {
+		if g.State == nil || old.Version == 0 || g.State.Serving.IsZero() {
 			continue
 		}
 		next := old.Value
-		next.Serves, next.Keeps = g.State.Serves, g.State.Keeps
+		next.Serving, next.Persisted = g.State.Serving, g.State.Persisted
 		if next == old.Value {
 			continue
 		}
 		if _, err := m.writer.apply(ctx, put(key(service.KindGateway, g.Name), old.Version, next)); err != nil && ctx.Err() == nil {
-			m.log.Warn("cannot record what a gateway holds", "gateway", g.Name, "error", err)
+			m.log.Warn("cannot store the gateway's acknowledged route table version", "gateway", g.Name, "error", err)
 		}
 	}
 }
@@ -294,7 +295,7 @@ func (m *membership) checkAddress(recorded, h workload.Host) error {
 
 func (m *membership) updateAlerts() {
 	w := m.cluster.world()
-	hosts, unreachable := hostAlerts(m.mirror, w, time.Since(m.cluster.began))
+	hosts, unreachable := hostAlerts(m.mirror, w, time.Since(m.cluster.termStart))
 	m.alerts.replace(slices.Concat(hosts, gatewayAlerts(m.mirror, w), recordAlerts(m.mirror))...)
 	m.metrics.unreachableHosts.Set(float64(unreachable))
 }

@@ -6,17 +6,17 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// metrics of the control role. They work without a registry.
+// metrics holds the controller's metrics. They can be used without a registry.
 type metrics struct {
-	pass     prometheus.Histogram
-	services prometheus.Gauge
-	workers  prometheus.Gauge
-	failed   prometheus.Gauge
-	needs    prometheus.Gauge
-	withheld prometheus.Gauge
-	leads    prometheus.Gauge
-	sagas    *prometheus.CounterVec
-	repairs  *prometheus.CounterVec
+	pass          prometheus.Histogram
+	services      prometheus.Gauge
+	workers       prometheus.Gauge
+	failed        prometheus.Gauge
+	needsOperator prometheus.Gauge
+	withheld      prometheus.Gauge
+	isLeader      prometheus.Gauge
+	sagas         *prometheus.CounterVec
+	repairs       *prometheus.CounterVec
 
 	failures         *prometheus.CounterVec
 	failedReleases   prometheus.Gauge
@@ -33,43 +33,43 @@ func newMetrics(r *prometheus.Registry) *metrics {
 	m := &metrics{
 		pass: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Namespace: "fairlead", Subsystem: "control", Name: "pass_seconds",
-			Help: "Time of one reconcile pass.", Buckets: prometheus.ExponentialBuckets(0.0001, 4, 8),
+			Help: "Duration of a reconciliation pass.", Buckets: prometheus.ExponentialBuckets(0.0001, 4, 8),
 		}),
-		services: gauge("services", "Services looked at by the last whole pass."),
-		workers:  gauge("workers", "Services with work in hand."),
-		failed:   gauge("failing_services", "Services whose work failed and waits to be tried again."),
-		needs:    gauge("needs_operator_services", "Services in a state that only a person can settle."),
-		withheld: gauge("restoring_services", "Services whose restored routes are withheld until their revisions are ready."),
-		leads:    gauge("leading", "1 while this control leads."),
-		sagas:    counter("saga_attempts_total", "Attempts by the state that they ended in.", "kind", "state"),
-		repairs:  counter("repairs_total", "Differences between records and world that were repaired.", "what"),
+		services:      gauge("services", "Services examined by the last reconciliation pass."),
+		workers:       gauge("workers", "Services with an operation in progress."),
+		failed:        gauge("failing_services", "Services waiting for a retry after a reconciliation error."),
+		needsOperator: gauge("needs_operator_services", "Services that require manual action."),
+		withheld:      gauge("restoring_services", "Services whose restored routes are withheld until their revisions are ready."),
+		isLeader:      gauge("leading", "1 if this replica is the leader, 0 otherwise."),
+		sagas:         counter("saga_attempts_total", "Saga attempts by kind and resulting state.", "kind", "state"),
+		repairs:       counter("repairs_total", "Repairs of drift between stored and actual state, by kind.", "kind"),
 
 		failures:         counter("operation_failures_total", "Failed attempts by operation and reason code.", "kind", "reason"),
 		failedReleases:   gauge("failed_releases", "Services with a failed release that is not retried automatically."),
 		unreachableHosts: gauge("unreachable_hosts", "Hosts that are unreachable and not retired."),
 	}
 	if r != nil {
-		r.MustRegister(m.pass, m.services, m.workers, m.failed, m.needs, m.withheld, m.leads, m.sagas, m.repairs)
+		r.MustRegister(m.pass, m.services, m.workers, m.failed, m.needsOperator, m.withheld, m.isLeader, m.sagas, m.repairs)
 		r.MustRegister(m.failures, m.failedReleases, m.unreachableHosts)
 	}
 	return m
 }
 
-func (m *metrics) leading(yes bool) {
-	m.leads.Set(0)
+func (m *metrics) setLeader(yes bool) {
+	m.isLeader.Set(0)
 	m.failedReleases.Set(0)
 	m.unreachableHosts.Set(0)
 	if yes {
-		m.leads.Set(1)
+		m.isLeader.Set(1)
 	}
 }
 
-func (m *metrics) passed(took time.Duration, services int) {
+func (m *metrics) observePass(took time.Duration, services int) {
 	m.pass.Observe(took.Seconds())
 	m.services.Set(float64(services))
 }
 
-func (m *metrics) failing(failed, needs int) {
+func (m *metrics) setFailing(failed, needs int) {
 	m.failed.Set(float64(failed))
-	m.needs.Set(float64(needs))
+	m.needsOperator.Set(float64(needs))
 }

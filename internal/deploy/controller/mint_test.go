@@ -22,7 +22,7 @@ func TestManyIdentitiesThatAreMintedInOneInstantDiffer(t *testing.T) {
 		for i := range minted {
 			minters.Go(func() {
 				for n := range each {
-					minted[i][n] = c.ids.mint()
+					minted[i][n] = c.ids.next()
 				}
 			})
 		}

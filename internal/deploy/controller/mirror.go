@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// mirror holds every document of the store, read, as of one sequence: a prefix
-// of the store's history, never a mixture. It is fed by load and absorb.
+// mirror is a decoded in-memory copy of the store, always consistent at a single sequence. It is
+// updated by load and apply.
 type mirror struct {
 	digestKey string
 
@@ -22,16 +22,16 @@ type mirror struct {
 	sequence uint64
 	// routesAt is the sequence of the last commit that changed a routes record or revoked a slot.
 	routesAt uint64
-	services map[string]*service.Snapshot            // :: service name → snapshot; replaced, never edited
+	services map[string]*service.Snapshot            // snapshots are replaced, never modified
 	revoked  map[string][]routetable.SlotRange       // by service; part of the route table
-	gateways map[string]service.Doc[service.Gateway] // :: gateway name → member
-	hosts    map[string]service.Doc[workload.Host]   // :: host name → member
-	claims   map[string]string                       // :: host name claimed → service name
-	odd      map[store.Key]string                    // :: record that is no service's and cannot be read → problem
-	dirty    map[string]bool                         // :: service name → changed since last taken
+	gateways map[string]service.Doc[service.Gateway] // by name
+	hosts    map[string]service.Doc[workload.Host]   // by name
+	claims   map[string]string                       // owning service by DNS name
+	corrupt  map[store.Key]string                    // decode errors of records that belong to no service
+	dirty    map[string]bool                         // services changed since the last takeDirty
 	rerouted notify.Broadcast                        // notified when routesAt changes
 	wake     chan struct{}                           // signals the reconciler to take the dirty services
-	waiting  map[string]chan struct{}                // :: service name → closed by its next change
+	waiting  map[string]chan struct{}                // by service; closed on its next change
 
 	revokedHosts map[string]bool // only grows (ADR 0030)
 	evicted      map[string]bool // by service; see State.Evicted
@@ -46,7 +46,7 @@ func newMirror(digestKey string) *mirror {
 		gateways:  map[string]service.Doc[service.Gateway]{},
 		hosts:     map[string]service.Doc[workload.Host]{},
 		claims:    map[string]string{},
-		odd:       map[store.Key]string{},
+		corrupt:   map[store.Key]string{},
 		dirty:     map[string]bool{},
 		waiting:   map[string]chan struct{}{},
 
@@ -55,17 +55,17 @@ func newMirror(digestKey string) *mirror {
 	}
 }
 
-// load makes documents, true at sequence, all that the mirror holds.
+// load replaces the mirror's contents with a listing taken at sequence.
 func (m *mirror) load(documents []store.Document, sequence uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for name := range m.services {
-		m.touchedLocked(name)
+		m.markChangedLocked(name)
 	}
 	before := m.services
 	m.services = map[string]*service.Snapshot{}
 	m.gateways, m.hosts = map[string]service.Doc[service.Gateway]{}, map[string]service.Doc[workload.Host]{}
-	m.claims, m.odd = map[string]string{}, map[store.Key]string{}
+	m.claims, m.corrupt = map[string]string{}, map[store.Key]string{}
 	e := m.editLocked(before)
 	for _, d := range documents {
 		e.put(d)
@@ -76,11 +76,11 @@ func (m *mirror) load(documents []store.Document, sequence uint64) {
 	m.updateRevokedLocked(e.edited)
 	m.routesAt = sequence
 	m.rerouted.Notify()
-	m.doneLocked(e)
+	m.commitLocked(e)
 }
 
-// absorb takes the next commit. It reports whether routes, members or hosts changed.
-func (m *mirror) absorb(c store.Commit) (routes, members, hosts bool) {
+// apply applies the next commit and reports whether routes, gateways or hosts changed.
+func (m *mirror) apply(c store.Commit) (routes, members, hosts bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	e := m.editLocked(m.services)
@@ -103,20 +103,20 @@ func (m *mirror) absorb(c store.Commit) (routes, members, hosts bool) {
 		m.routesAt = c.Sequence
 		m.rerouted.Notify()
 	}
-	m.doneLocked(e)
+	m.commitLocked(e)
 	return routes, members, hosts
 }
 
-func (m *mirror) doneLocked(e *edit) {
+func (m *mirror) commitLocked(e *edit) {
 	for name, s := range e.edited {
 		if m.services[name] = s; s.Empty() {
 			delete(m.services, name)
 		}
-		m.touchedLocked(name)
+		m.markChangedLocked(name)
 	}
 }
 
-func (m *mirror) touchedLocked(name string) {
+func (m *mirror) markChangedLocked(name string) {
 	m.dirty[name] = true
 	if ch, ok := m.waiting[name]; ok {
 		close(ch)
@@ -124,7 +124,7 @@ func (m *mirror) touchedLocked(name string) {
 	}
 }
 
-// snapshot of one service; never nil.
+// snapshot returns a service's records. It never returns nil.
 func (m *mirror) snapshot(name string) *service.Snapshot {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -134,7 +134,7 @@ func (m *mirror) snapshot(name string) *service.Snapshot {
 	return &service.Snapshot{Service: name}
 }
 
-// serviceChanged is closed by the next change of the service's records.
+// serviceChanged returns a channel that is closed when the service's records next change.
 func (m *mirror) serviceChanged(name string) <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -146,7 +146,7 @@ func (m *mirror) serviceChanged(name string) <-chan struct{} {
 	return ch
 }
 
-// all returns every snapshot, in no order.
+// all returns every snapshot, in unspecified order.
 func (m *mirror) all() []*service.Snapshot {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -169,7 +169,7 @@ func (m *mirror) takeDirty() []*service.Snapshot {
 	return out
 }
 
-// members of the gateways, by name.
+// members returns the registered gateways, sorted by name.
 func (m *mirror) members() []service.Doc[service.Gateway] {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -190,11 +190,11 @@ func (m *mirror) host(name string) service.Doc[workload.Host] {
 	return m.hosts[name]
 }
 
-// draining are the hosts on which a person wants nothing to run; nil is none.
+// draining returns the set of hosts that an operator is draining.
 func (m *mirror) draining() map[string]bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	var out map[string]bool // :: host name → it drains
+	var out map[string]bool
 	for name, h := range m.hosts {
 		if h.Value.Draining && !h.Value.Retired {
 			if out == nil {
@@ -208,11 +208,11 @@ func (m *mirror) draining() map[string]bool {
 
 func (m *mirror) retired(host string) bool { return m.host(host).Value.Retired }
 
-// oddRecords are records that are no service's and cannot be read, with why.
-func (m *mirror) oddRecords() map[store.Key]string {
+// corruptRecords returns the decode errors of records that belong to no service.
+func (m *mirror) corruptRecords() map[store.Key]string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return maps.Clone(m.odd)
+	return maps.Clone(m.corrupt)
 }
 
 func (m *mirror) hostNames() []string {
@@ -221,12 +221,10 @@ func (m *mirror) hostNames() []string {
 	return slices.Collect(maps.Keys(m.hosts))
 }
 
-// fold gives every published route, and the sequence of the last change of any.
-// Where a routes record cannot be read, what was read of it last stands in its
-// place, else what the catalog asks for: a service does not vanish from the tables
-// by a bad record. Where neither says anything, as before a first deploy has ended,
-// the route is not known, which is not that there is none: it is in no table.
-func (m *mirror) fold() ([]routetable.Route, uint64) {
+// publishedRoutes returns all published routes and the sequence of their last change. A corrupt
+// routes record is replaced by its fallback, so that the service stays in the route table. Without a
+// fallback the route is unknown, and is omitted rather than marked as deleted.
+func (m *mirror) publishedRoutes() ([]routetable.Route, uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	out := make([]routetable.Route, 0, len(m.services))
@@ -245,15 +243,14 @@ func publishedRoute(s *service.Snapshot) (routetable.Route, bool) {
 		r.Sequence = s.Routes.Version
 		return r, !s.Routes.Value.Withheld
 	}
-	r, known := s.StandInRoutes()
-	r.Sequence = brokenRoutes(s)
+	r, known := s.FallbackRoutes()
+	r.Sequence = corruptRoutesVersion(s)
 	return r, known
 }
 
-// brokenRoutes is the version of a routes record that cannot be read; zero
-// when there is none.
-func brokenRoutes(s *service.Snapshot) uint64 {
-	for _, b := range s.Broken {
+// corruptRoutesVersion returns the version of the routes record if it is corrupt, or zero.
+func corruptRoutesVersion(s *service.Snapshot) uint64 {
+	for _, b := range s.Corrupt {
 		if b.Kind == service.KindRoutes {
 			return b.Version
 		}
@@ -261,8 +258,8 @@ func brokenRoutes(s *service.Snapshot) uint64 {
 	return 0
 }
 
-// markAll has every service looked at again.
-func (m *mirror) markAll() {
+// markAllDirty queues every service for reconciliation.
+func (m *mirror) markAllDirty() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for name := range m.services {
@@ -270,7 +267,7 @@ func (m *mirror) markAll() {
 	}
 }
 
-// slotsOn counts the slots, leaving ones too, that revisions have on a host.
+// slotsOn counts the slots on a host, including leaving ones.
 func (m *mirror) slotsOn(host string) int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -287,15 +284,15 @@ func (m *mirror) slotsOn(host string) int {
 	return n
 }
 
-// mark has the service looked at again.
-func (m *mirror) mark(name string) {
+// markDirty queues the service for reconciliation.
+func (m *mirror) markDirty(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.dirty[name] = true
 }
 
-// reached returns the sequence of the last commit in the mirror.
-func (m *mirror) reached() uint64 {
+// lastSequence returns the sequence of the last commit in the mirror.
+func (m *mirror) lastSequence() uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.sequence

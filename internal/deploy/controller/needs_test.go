@@ -57,8 +57,8 @@ func TestNeedsOperatorIsRecordedSurvivesALeaderAndEndsWhenTheOperatorHasActed(t 
 		}
 		a.stop()
 		// Of the next leader's hosts one is silent: it cannot tell who answers.
-		r.hosts.Hush("a")
-		r.hosts.Hush("b")
+		r.hosts.Stall("a")
+		r.hosts.Stall("b")
 		reg := prometheus.NewRegistry()
 		b := r.start(options{warm: time.Hour, edit: func(c *controller.Config) { c.Metrics = reg }})
 		r.within(5*time.Second, "it leads", b.Leading)
@@ -85,7 +85,7 @@ func TestNeedsOperatorEndsByItselfWhenItsCauseIsGone(t *testing.T) {
 		r.start(options{warm: time.Hour})
 		apart(r)
 		r.within(10*time.Second, "it is recorded", func() bool { return needsWhatToDo(r) })
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		for _, i := range r.hosts.Running() {
 			if i.Revision == "hello-00001" {
 				r.hosts.Kill(i.ID)

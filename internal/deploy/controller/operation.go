@@ -25,26 +25,25 @@ type operation struct {
 	verdicts Verdicts
 	log      *slog.Logger
 
-	service string
-	started time.Time
-	minted  string // unique part of a new saga's ID
-	frees   bool   // the work frees disk space, so its writes may use the store's reserve
+	service    string
+	started    time.Time
+	uid        string // unique part of a new saga's ID
+	freesSpace bool   // the work frees disk space, so its writes may use the store's reserve
 }
 
 func (o *operation) world() *service.World { return o.cluster.world() }
 
-// errDeadline ends a wait whose condition did not come true in time.
-var errDeadline = errors.New("deadline passed")
+// errDeadline is returned by await when the condition is not met in time.
+var errDeadline = errors.New("timed out")
 
-// condition is looked at whenever something may have changed. It says whether
-// it holds, and, where it can tell, after how long to look again.
-type condition func() (holds bool, again time.Duration, err error)
+// condition reports whether a wait is over. It is evaluated on every relevant change; a positive
+// recheck also requests an evaluation after that delay.
+type condition func() (done bool, recheck time.Duration, err error)
 
-// await waits until the condition holds, or returns errDeadline, the
-// condition's error, why the run is interrupted, or ctx's error. A nil run is
-// not interrupted: what puts things back is not ended by a later intent.
-func (o *operation) await(ctx context.Context, r *saga.Run, limit time.Duration, holds condition) error {
-	end := time.Now().Add(limit)
+// await blocks until cond is met. It fails if limit elapses (errDeadline), cond fails, r is
+// interrupted or ctx is done. Undo steps pass a nil r, so that a newer request cannot interrupt them.
+func (o *operation) await(ctx context.Context, r *saga.Run, limit time.Duration, cond condition) error {
+	deadline := time.Now().Add(limit)
 	for {
 		hosts, gateways, verdicts := o.hosts.Changed(), o.gateways.Changed(), o.verdicts.Changed()
 		views, records := o.callers.Changed(), o.mirror.serviceChanged(o.service)
@@ -56,20 +55,18 @@ func (o *operation) await(ctx context.Context, r *saga.Run, limit time.Duration,
 				return err
 			}
 		}
-		ok, again, err := holds()
+		ok, recheck, err := cond()
 		if ok || err != nil {
 			return err
 		}
-		left := time.Until(end)
+		left := time.Until(deadline)
 		if left <= 0 {
 			return errDeadline
 		}
-		if again <= 0 || again > settleEvery*5 {
-			again = settleEvery * 5
+		if recheck <= 0 || recheck > pollInterval*5 {
+			recheck = pollInterval * 5
 		}
-		timer := time.NewTimer(min(again, left))
-		// One of: a host or gateway said something, a verdict, a view or the
-		// service's records changed, it is time to look again, the term ended.
+		timer := time.NewTimer(min(recheck, left))
 		select {
 		case <-hosts:
 		case <-gateways:
@@ -83,12 +80,12 @@ func (o *operation) await(ctx context.Context, r *saga.Run, limit time.Duration,
 	}
 }
 
-// snapshot of the service as the mirror has it now.
+// snapshot returns the service's current records.
 func (o *operation) snapshot() *service.Snapshot { return o.mirror.snapshot(o.service) }
 
-// apply writes for the service, outside of a saga's record.
+// apply commits writes without saving a saga record.
 func (o *operation) apply(ctx context.Context, staged ...any) (uint64, error) {
-	if o.frees {
+	if o.freesSpace {
 		staged = append(staged, essential{})
 	}
 	return o.writer.apply(ctx, staged...)
@@ -98,27 +95,26 @@ func (o *operation) event(r saga.Record, kind string, a alert.Alert) store.Write
 	return o.writer.event(o.service, r, kind, a)
 }
 
-func (o *operation) note(kind string, a alert.Alert) store.Write {
-	return o.writer.note(o.service, kind, a)
+func (o *operation) serviceEvent(kind string, a alert.Alert) store.Write {
+	return o.writer.serviceEvent(o.service, kind, a)
 }
 
-// subject is the revision that the run is about.
+// subject returns the revision that the run operates on.
 func (o *operation) subject(r *saga.Run) service.Doc[service.Revision] {
 	return o.snapshot().Revision(r.Record.Subject)
 }
 
-// exclusive says that the revision, or what serves by the catalog, cannot run
-// beside another.
+// exclusive reports whether the named revision or the primary one requires an exclusive handover.
 func (o *operation) exclusive(name string) bool {
 	s := o.snapshot()
-	lead := service.Lead(s.Catalog.Value.Traffic)
-	return s.Revision(name).Value.Exclusive() || s.Revision(lead).Value.Exclusive()
+	primary := service.Primary(s.Catalog.Value.Traffic)
+	return s.Revision(name).Value.Exclusive() || s.Revision(primary).Value.Exclusive()
 }
 
-// awaitReports gives the hosts of slots some time to report after the lead
-// changed. One that does not is not waited for any longer.
+// awaitReports gives the slots' hosts time to report after a change of leader. A timeout is not an
+// error.
 func (o *operation) awaitReports(ctx context.Context, r *saga.Run, slots []service.Slot) error {
-	limit := reportWait - time.Since(o.cluster.began)
+	limit := reportTimeout - time.Since(o.cluster.termStart)
 	err := o.await(ctx, r, max(limit, 0), func() (bool, time.Duration, error) {
 		w := o.world()
 		return !slices.ContainsFunc(slots, func(s service.Slot) bool {
@@ -126,16 +122,16 @@ func (o *operation) awaitReports(ctx context.Context, r *saga.Run, slots []servi
 			return !h.Connected || !h.Reported
 		}), 0, nil
 	})
-	return other(err, errDeadline)
+	return ignoreError(err, errDeadline)
 }
 
 // awaitFirstReports waits briefly for hosts that have just connected. Until a host reports, its
 // unassigned slots cannot be distinguished from running ones.
 func (o *operation) awaitFirstReports(ctx context.Context, r *saga.Run, slots []service.Slot) error {
-	err := o.await(ctx, r, reportWait, func() (bool, time.Duration, error) {
+	err := o.await(ctx, r, reportTimeout, func() (bool, time.Duration, error) {
 		hosts := o.world().Hosts
 		pending := func(s service.Slot) bool { return hosts[s.Host].Connected && !hosts[s.Host].Reported }
 		return !slices.ContainsFunc(slots, pending), 0, nil
 	})
-	return other(err, errDeadline)
+	return ignoreError(err, errDeadline)
 }

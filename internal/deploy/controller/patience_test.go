@@ -15,14 +15,14 @@ func silentInInstall(r *rig) {
 	r.start(options{})
 	r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 	r.serves(10*time.Second, "hello", "hello-00001")
-	r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 		if a.Slot == "" && runs(a, "two") {
 			return hosttest.Behaviour{CommandDelay: time.Second}
 		}
 		return hosttest.Behaviour{}
 	})
 	r.deploy("hello", "two")
-	r.within(5*time.Second, "it installs", func() bool { return r.deploySaga("hello").At() == "install" })
+	r.within(5*time.Second, "it installs", func() bool { return r.deploySaga("hello").CurrentStep() == "install" })
 	time.Sleep(300 * time.Millisecond)
 	r.hosts.Crash("a")
 }
@@ -39,8 +39,8 @@ func TestAHostThatIsSilentForSomeSecondsFailsNoDeploy(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		silentInInstall(r)
 		time.Sleep(3 * time.Second)
-		if s := r.deploySaga("hello"); s.State != saga.Running || s.At() != "install" {
-			t.Fatalf("it did not wait for the host: %s at %s, %s", s.State, s.At(), s.Error)
+		if s := r.deploySaga("hello"); s.State != saga.Running || s.CurrentStep() != "install" {
+			t.Fatalf("it did not wait for the host: %s at %s, %s", s.State, s.CurrentStep(), s.Error)
 		}
 		r.hosts.Connect("a")
 		r.doneAtFirst(10*time.Second, "hello-00002")
@@ -65,14 +65,14 @@ func TestAHostThatStaysSilentInInstallIsReplacedWithinTheAttempt(t *testing.T) {
 func TestAnAssignmentThatMayHaveBeenDoneIsAskedForAgain(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		r.start(options{})
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			if a.Slot != "" {
 				return hosttest.Behaviour{CommandDelay: time.Second}
 			}
 			return hosttest.Behaviour{}
 		})
 		r.deploy("hello", "one")
-		r.within(5*time.Second, "it is assigned", func() bool { return r.deploySaga("hello").At() == "instances" })
+		r.within(5*time.Second, "it is assigned", func() bool { return r.deploySaga("hello").CurrentStep() == "instances" })
 		time.Sleep(300 * time.Millisecond)
 		r.hosts.Crash("a")
 		time.Sleep(3 * time.Second)
@@ -86,14 +86,14 @@ func TestALaterIntentEndsAnAttemptThatWaitsForAHostsAnswer(t *testing.T) {
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			if a.Slot == "" && runs(a, "two") {
 				return hosttest.Behaviour{CommandDelay: time.Minute}
 			}
 			return hosttest.Behaviour{}
 		})
 		r.deploy("hello", "two")
-		r.within(5*time.Second, "it installs", func() bool { return r.deploySaga("hello").At() == "install" })
+		r.within(5*time.Second, "it installs", func() bool { return r.deploySaga("hello").CurrentStep() == "install" })
 		time.Sleep(time.Second)
 		r.deploy("hello", "three")
 		r.within(time.Second, "the older attempt has ended", func() bool {
@@ -120,7 +120,7 @@ func TestDeploy_ScaleDoesNotShortenTheBackoff(t *testing.T) {
 		r.within(20*time.Second, "it waits", func() bool { return r.deploySaga("hello").State == saga.Waiting })
 		failed := r.deploySaga("hello")
 		r.write("hello", func(d *service.Desired) {
-			d.Instances, d.Asked = 2, d.Generation-1 // as a scale does
+			d.Instances, d.RequestedGeneration = 2, d.Generation-1 // as a scale does
 		})
 		r.within(10*time.Second, "what serves is scaled", func() bool { return len(r.live("hello-00001")) == 2 })
 		time.Sleep(10 * time.Second)

@@ -17,28 +17,28 @@ type provisioner struct {
 	handover  *handover
 }
 
-// capacityFor starts what of the parts cannot take its share, and waits until
-// it can.
-func (pr *provisioner) capacityFor(ctx context.Context, r *saga.Run, parts []service.CatalogPart) (started int, err error) {
+// ensureCapacity starts the revisions that lack the instances for their traffic share, and waits
+// until they are ready.
+func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, parts []service.TrafficShare) (started int, err error) {
 	for _, p := range parts {
-		if pr.readiness.bears(p) {
+		if pr.readiness.hasCapacity(p) {
 			continue
 		}
-		if err := pr.startAgain(ctx, r, p.Revision); err != nil {
-			return started, fmt.Errorf("no traffic is moved to %s: %w", p.Revision, err)
+		if err := pr.restartRevision(ctx, r, p.Revision); err != nil {
+			return started, fmt.Errorf("cannot move traffic to %s: %w", p.Revision, err)
 		}
 		started++
 	}
 	return started, nil
 }
 
-func (pr *provisioner) startAgain(ctx context.Context, r *saga.Run, name string) error {
+func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name string) error {
 	s := pr.op.snapshot()
-	rev, n := s.Revision(name), s.Stands().Instances
+	rev, n := s.Revision(name), s.EffectiveDesired().Instances
 	if !rev.Exists() {
-		return fmt.Errorf("revision %s is not there", name)
+		return fmt.Errorf("revision %s does not exist", name)
 	}
-	placed, err := leaveLost(rev.Value, pr.op.world()).Yield(n, pr.op.world()).Grow(n, pr.op.world())
+	placed, err := evictDisconnected(rev.Value, pr.op.world()).ShrinkEjectedFirst(n, pr.op.world()).Grow(n, pr.op.world())
 	if err != nil {
 		return err
 	}
@@ -46,31 +46,31 @@ func (pr *provisioner) startAgain(ctx context.Context, r *saga.Run, name string)
 	placed = placed.ReplaceSlots(placed.CrashingSlots(pr.op.world()))
 	if err := pr.starter.prepare(ctx, r, placed); err != nil {
 		if f := (*saga.Failure)(nil); errors.As(err, &f) && r.Version() == 0 {
-			return errors.Join(err, r.Checkpoint(ctx)) // the failure needs a record to end in
+			return errors.Join(err, r.Checkpoint(ctx)) // save the saga, so that the failure can be recorded
 		}
 		return err
 	}
 	if pr.op.exclusive(name) {
-		parts, plan, err := desiredRoutes(s, s.LatestAfter())
+		parts, plan, err := desiredRoutes(s, s.TargetLatest())
 		if err == nil {
-			err = pr.handover.mayRun(name, parts)
+			err = pr.handover.checkConflicts(name, parts)
 		}
 		if err != nil {
 			return err
 		}
-		if err := pr.handover.giveWay(ctx, r, name, plan); err != nil {
+		if err := pr.handover.stopOldRevisions(ctx, r, name, plan); err != nil {
 			return err
 		}
 		rev = pr.op.snapshot().Revision(name)
 	}
 	placed.State, placed.Reason = service.RevisionServing, ""
 	r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
-	r.Text("%s of %s", spread(placed.Slots), name)
+	r.SetText("%s for %s", placementText(placed.Slots), name)
 	if err := r.Checkpoint(ctx); err != nil {
 		return err
 	}
 	if err := pr.starter.assign(ctx, r, placed, placed.Slots); err != nil {
 		return err
 	}
-	return pr.readiness.awaitReady(ctx, r, placed.Slots, pr.readiness.judged(placed, 0, true), placed.Template.ReadyDeadline())
+	return pr.readiness.awaitReady(ctx, r, placed.Slots, pr.readiness.tracker(placed, 0, true), placed.Template.ReadyDeadline())
 }

@@ -24,29 +24,28 @@ type publisher struct {
 	callers Callers
 }
 
-// routesWrite puts plan in force, bound to what is published now.
+// routesWrite returns a write that publishes plan, conditional on the current routes version.
 func (p *publisher) routesWrite(s *service.Snapshot, plan routetable.Route, sagaID, reason string) store.Write {
 	version := s.Routes.Version
 	if !s.Routes.Exists() {
-		version = brokenRoutes(s)
+		version = corruptRoutesVersion(s)
 	}
 	next := s.Publish(plan, sagaID, reason, p.op.world())
 	next.At = time.Now()
 	return put(key(service.KindRoutes, s.Service), version, next)
 }
 
-// publish puts plan in force as an effect of the run, unless this saga has
-// done so already and it stands. The record of the effect and the routes are
-// one commit. A group that no live instance polls is not published, except held.
+// publish commits plan atomically with the saga's record, unless it is already published. It fails if
+// plan would dispatch requests to a revision with no live instance.
 func (p *publisher) publish(ctx context.Context, r *saga.Run, plan routetable.Route) error {
 	s := p.op.snapshot()
 	if s.Routes.Exists() && !s.Routes.Value.Withheld && routetable.SamePlan(s.Routes.Value.Plan, plan) {
 		return nil
 	}
-	if rev := s.Unpolled(plan, p.op.world()); rev != "" {
-		return fmt.Errorf("cannot publish the routes: no instance of %s is live any more", rev)
+	if rev := s.UnavailableRevision(plan, p.op.world()); rev != "" {
+		return fmt.Errorf("cannot publish the routes: %s has no live instances", rev)
 	}
-	r.Effect("published", service.PlanText(plan))
+	r.SetEffect("published", service.PlanText(plan))
 	r.Stage(
 		p.routesWrite(s, plan, r.Record.ID, r.Record.Kind+" of generation "+fmt.Sprint(r.Record.Generation)),
 		p.op.event(r.Record, "routes", routesPublished(plan)),
@@ -57,105 +56,103 @@ func (p *publisher) publish(ctx context.Context, r *saga.Run, plan routetable.Ro
 	return nil
 }
 
-// settle waits until every known gateway has acknowledged the routes in force,
-// or is behind, and at least one has acknowledged. A nil run is not interrupted.
-func (p *publisher) settle(ctx context.Context, r *saga.Run) (service.Settlement, error) {
-	var last service.Settlement
-	err := p.op.await(ctx, r, publishWait, func() (bool, time.Duration, error) {
-		last = service.Settled(p.op.cluster.knownGateways(), p.inForce(), p.op.service)
-		if len(last.Refused) > 0 {
-			return false, 0, fmt.Errorf("the route is refused: %s", refusals(last.Refused))
+// awaitAcks waits until every gateway that is not stale, and at least one, has acknowledged the
+// current routes. A nil r makes the wait uninterruptible.
+func (p *publisher) awaitAcks(ctx context.Context, r *saga.Run) (service.AckStatus, error) {
+	var last service.AckStatus
+	err := p.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
+		last = service.CheckAcks(p.op.cluster.knownGateways(), p.currentVersion(), p.op.service)
+		if len(last.Rejected) > 0 {
+			return false, 0, fmt.Errorf("the routes were rejected by %s", formatRejections(last.Rejected))
 		}
-		return last.Done, settleEvery, nil
+		return last.Done, pollInterval, nil
 	})
 	if errors.Is(err, errDeadline) {
 		if len(last.Acknowledged)+len(last.Waiting) == 0 {
-			if len(last.Behind) == 0 {
-				return last, fmt.Errorf("no gateway is known: the routes were not acknowledged within %s", publishWait)
+			if len(last.Stale) == 0 {
+				return last, fmt.Errorf("the routes were not acknowledged within %s: no gateways are registered; start one with `fairlead gateway`", publishTimeout)
 			}
-			return last, fmt.Errorf("no gateway is heard (%s): the routes were not acknowledged within %s", strings.Join(last.Behind, ", "), publishWait)
+			return last, fmt.Errorf("all gateways are unreachable (%s), so the routes were not acknowledged within %s; run `fairlead gateways`", strings.Join(last.Stale, ", "), publishTimeout)
 		}
-		return last, fmt.Errorf("the routes were not acknowledged within %s: %s", publishWait, last.Text())
+		return last, fmt.Errorf("timed out after %s waiting for gateways to apply the routes: %s", publishTimeout, last.Text())
 	}
 	return last, err
 }
 
-// announce settles, and waits until callers who pick by views are sent to what
-// the routes name: who comes after that is told of it.
-func (p *publisher) announce(ctx context.Context, r *saga.Run) (service.Settlement, error) {
-	settlement, err := p.settle(ctx, r)
+// awaitPropagation waits until the gateways have acknowledged the current routes and the published
+// view reflects them.
+func (p *publisher) awaitPropagation(ctx context.Context, r *saga.Run) (service.AckStatus, error) {
+	acks, err := p.awaitAcks(ctx, r)
 	if err != nil {
-		return settlement, err
+		return acks, err
 	}
-	why := ""
-	err = p.op.await(ctx, r, publishWait, func() (bool, time.Duration, error) {
-		var follows bool
-		why, follows = p.callers.Follows(p.op.service, p.op.snapshot().Routes.Version)
-		return follows, settleEvery, nil
+	reason := ""
+	err = p.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
+		var ok bool
+		reason, ok = p.callers.ViewReflects(p.op.service, p.op.snapshot().Routes.Version)
+		return ok, pollInterval, nil
 	})
 	if errors.Is(err, errDeadline) {
-		return settlement, fmt.Errorf("the view that holds what the routes name was not published within %s: %s", publishWait, why)
+		return acks, fmt.Errorf("the service's view was not updated with the new routes within %s: %s", publishTimeout, reason)
 	}
-	return settlement, err
+	return acks, err
 }
 
-func refusals(m map[string]string) string {
+func formatRejections(m map[string]string) string {
 	var out []string
-	for gateway, why := range m {
-		out = append(out, "gateway "+gateway+": "+why)
+	for gateway, reason := range m {
+		out = append(out, "gateway "+gateway+": "+reason)
 	}
 	slices.Sort(out)
 	return strings.Join(out, "; ")
 }
 
-// putBack publishes what the catalog asks for, where something else is
-// published, and waits until the gateways have it. It is asked for after
-// failures, so it looks, and is not interrupted.
-func (p *publisher) putBack(ctx context.Context, reason string) error {
+// revert republishes the catalog's routes if they differ from the current ones, and waits for the
+// gateways. It runs after failures, so newer requests do not interrupt it.
+func (p *publisher) revert(ctx context.Context, reason string) error {
 	s := p.op.snapshot()
 	want := s.CatalogRoutes()
 	published := s.Routes.Value.Plan
 	if !s.Routes.Exists() {
-		if brokenRoutes(s) == 0 && len(want.Splits) == 0 {
+		if corruptRoutesVersion(s) == 0 && len(want.Splits) == 0 {
 			return nil // nothing was ever published
 		}
 	} else if routetable.SamePlan(published, want) {
-		return p.confirm(ctx)
+		return p.awaitReachableAcks(ctx)
 	}
 	staged := []any{essential{}, p.routesWrite(s, want, "", reason)}
 	if s.Catalog.Exists() {
 		staged = append(staged, checkDoc(service.KindCatalog, p.op.service, s.Catalog))
 	}
 	if _, err := p.op.apply(ctx, staged...); err != nil {
-		return fmt.Errorf("cannot publish the earlier routes again: %w", err)
+		return fmt.Errorf("cannot restore the previous routes: %w", err)
 	}
-	return p.confirm(ctx)
+	return p.awaitReachableAcks(ctx)
 }
 
-// confirm waits until no gateway that is heard may hold other routes than
-// those in force. Where none is heard there is nobody to wait for; what it may
-// still route to is kept by who asks before a stop.
-func (p *publisher) confirm(ctx context.Context) error {
-	var last service.Settlement
-	err := p.op.await(ctx, nil, publishWait, func() (bool, time.Duration, error) {
-		last = service.Settled(p.op.cluster.knownGateways(), p.inForce(), p.op.service)
-		return len(last.Waiting) == 0, settleEvery, nil
+// awaitReachableAcks waits until every gateway that is not stale has acknowledged the current routes.
+// It succeeds if there are none, because the stopper separately protects instances that stale
+// gateways may use.
+func (p *publisher) awaitReachableAcks(ctx context.Context) error {
+	var last service.AckStatus
+	err := p.op.await(ctx, nil, publishTimeout, func() (bool, time.Duration, error) {
+		last = service.CheckAcks(p.op.cluster.knownGateways(), p.currentVersion(), p.op.service)
+		return len(last.Waiting) == 0, pollInterval, nil
 	})
 	if errors.Is(err, errDeadline) {
-		return fmt.Errorf("the earlier routes were not acknowledged within %s: %s", publishWait, last.Text())
+		return fmt.Errorf("timed out after %s waiting for gateways to apply the routes: %s", publishTimeout, last.Text())
 	}
 	return err
 }
 
-// inForce is the table version from which on the service's routes are those
-// of its record now.
-func (p *publisher) inForce() view.Version {
+// currentVersion returns the first route table version that contains the service's current routes.
+func (p *publisher) currentVersion() view.Version {
 	e := p.lead.Epoch()
 	return view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.op.snapshot().Routes.Version}
 }
 
-// endHold publishes the catalog's routes again where this run holds requests.
-func (p *publisher) endHold(ctx context.Context, r *saga.Run) error {
+// stopQueueing republishes the catalog's routes if this run made gateways queue requests.
+func (p *publisher) stopQueueing(ctx context.Context, r *saga.Run) error {
 	s := p.op.snapshot()
 	want := s.CatalogRoutes()
 	if s.Routes.Value.Saga != r.Record.ID || routetable.SamePlan(s.Routes.Value.Plan, want) {
@@ -164,15 +161,14 @@ func (p *publisher) endHold(ctx context.Context, r *saga.Run) error {
 	if err := p.publish(ctx, r, want); err != nil {
 		return err
 	}
-	_, err := p.settle(ctx, r)
+	_, err := p.awaitAcks(ctx, r)
 	return err
 }
 
-// behind names the gateways that are.
-func (p *publisher) behind() []string {
+func (p *publisher) staleGateways() []string {
 	var out []string
 	for _, g := range p.op.cluster.knownGateways() {
-		if g.Behind() {
+		if g.Stale() {
 			out = append(out, g.Name)
 		}
 	}
@@ -187,7 +183,7 @@ func routesPublished(plan routetable.Route) alert.Alert {
 			routed = append(routed, s.Revision)
 		}
 	}
-	a := alert.New("RoutesPublished", "published: {routes}", service.PlanText(plan))
+	a := alert.New("RoutesPublished", "routes published: {routes}", service.PlanText(plan))
 	a.Details["routed"] = strings.Join(routed, ", ")
 	return a
 }

@@ -18,27 +18,26 @@ import (
 type readiness struct {
 	op       *operation
 	verdicts Verdicts
-	dwell    time.Duration
+	minReady time.Duration
 }
 
-// watch follows whether slots are ready: live for the dwell without a break and
-// without a restart. Nothing is latched: what was ready and is not live any
-// more begins anew.
-type watch struct {
-	dwell time.Duration
-	rev   service.Revision // whose processes count
-	round int32
-	since map[string]livesSince // :: slot → since when its instance has been live
-	// lines :: slot → the last output that was told of a process in it: one that
-	// fails again and again is mostly seen between two of its ends, with none.
+// readyTracker tracks which slots are ready, meaning that one process has been continuously live for
+// minReady. A slot that stops being live starts over.
+type readyTracker struct {
+	minReady          time.Duration
+	rev               service.Revision
+	restartGeneration int32
+	since             map[string]liveInstance // by slot
+	// lines holds each slot's last reported output. It is retained because a crash-looping process is
+	// usually observed between exits, with no output.
 	lines map[string][]string
-	// believed is what an instance waits for besides; nil is nothing.
-	believed func(instance string) (ok bool, why string)
-	// patience is after how long beyond the dwell an instance is ready whatever is
-	// believed of it; zero waits for ever.
-	patience time.Duration
-	why      map[string]string // :: slot → why its instance is not believed
-	// unevaluated reports whether discovery has no verdict for the instance. It is set with believed.
+	// eligible is an optional additional readiness check.
+	eligible func(instance string) (ok bool, reason string)
+	// verdictTimeout is how long after minReady an instance counts as ready even if it is ineligible.
+	// Zero means never.
+	verdictTimeout time.Duration
+	reasons        map[string]string // why each slot's instance is ineligible
+	// unevaluated reports whether discovery has no verdict for the instance. It is set with eligible.
 	unevaluated func(instance string) bool
 	// unreachable holds the hosts that were unreachable at any time during the wait.
 	unreachable map[string]bool
@@ -48,119 +47,117 @@ type watch struct {
 	exitedAt map[string]time.Time
 }
 
-type livesSince struct {
+type liveInstance struct {
 	id    string
 	since time.Time
 }
 
-func newWatch(dwell time.Duration, rev service.Revision, round int32) *watch {
-	return &watch{
-		dwell: dwell, rev: rev, round: round,
-		since: map[string]livesSince{}, lines: map[string][]string{}, unreachable: map[string]bool{},
+func newReadyTracker(minReady time.Duration, rev service.Revision, restartGen int32) *readyTracker {
+	return &readyTracker{
+		minReady: minReady, rev: rev, restartGeneration: restartGen,
+		since: map[string]liveInstance{}, lines: map[string][]string{}, unreachable: map[string]bool{},
 		firstRestarts: map[string]int{}, exitedAt: map[string]time.Time{},
 	}
 }
 
-// judged is a watch that waits for each instance's verdict too: to be ready,
-// or, once, to have been. What moves traffic to who is there waits for none: it
-// takes the best that there is.
-func (rd *readiness) judged(rev service.Revision, round int32, once bool) *watch {
-	w := newWatch(rd.dwell, rev, round)
-	w.why = map[string]string{}
+// tracker returns a readyTracker that also requires a ready verdict. With acceptWasReady, an earlier
+// ready verdict suffices.
+func (rd *readiness) tracker(rev service.Revision, restartGen int32, acceptWasReady bool) *readyTracker {
+	w := newReadyTracker(rd.minReady, rev, restartGen)
+	w.reasons = map[string]string{}
 	w.unevaluated = func(instance string) bool {
-		v := rd.verdicts.Of(rev.Service, instance)
-		return !v.Ready && v.Unseen
+		v := rd.verdicts.Lookup(rev.Service, instance)
+		return !v.Ready && v.NoEvidence
 	}
-	w.believed = func(instance string) (bool, string) {
-		v := rd.verdicts.Of(rev.Service, instance)
-		return v.Ready || once && v.Before, v.Why
+	w.eligible = func(instance string) (bool, string) {
+		v := rd.verdicts.Lookup(rev.Service, instance)
+		return v.Ready || acceptWasReady && v.WasReady, v.Reason
 	}
 	return w
 }
 
-// putBackPatience is how long what is started again after a failure waits for its
-// verdict: requests are held meanwhile.
-const putBackPatience = 15 * time.Second
+// revertVerdictTimeout limits the wait for a verdict when a failed handover is reverted, because
+// requests are queued meanwhile.
+const revertVerdictTimeout = 15 * time.Second
 
-// putting back waits for verdicts as a deploy does, but not for long: then the
-// best that there is answers.
-func (rd *readiness) puttingBack(rev service.Revision) *watch {
-	w := rd.judged(rev, 0, false)
-	w.patience = putBackPatience
+// revertTracker returns a tracker that stops waiting for verdicts after revertVerdictTimeout.
+func (rd *readiness) revertTracker(rev service.Revision) *readyTracker {
+	w := rd.tracker(rev, 0, false)
+	w.verdictTimeout = revertVerdictTimeout
 	return w
 }
 
-// ready says how many of the slots are, and when the next may be.
-func (w *watch) ready(slots []service.Slot, world *service.World) (n int, again time.Duration) {
+// countReady returns the number of ready slots and the time until another may become ready.
+func (w *readyTracker) countReady(slots []service.Slot, world *service.World) (n int, recheck time.Duration) {
 	for _, s := range slots {
 		if i, ok := newest(w.rev.Processes(s.ID, world)); ok && len(i.LastLines) > 0 {
 			w.lines[s.ID] = i.LastLines
 		}
-		if !world.Hosts[s.Host].Heard() {
+		if !world.Hosts[s.Host].Reachable() {
 			w.unreachable[s.Host] = true
 		}
-		live, ok := liveIn(w.rev.Processes(s.ID, world), s.Host, w.round)
-		if h := world.Hosts[s.Host]; !ok || !h.Heard() {
+		live, ok := findLive(w.rev.Processes(s.ID, world), s.Host, w.restartGeneration)
+		if h := world.Hosts[s.Host]; !ok || !h.Reachable() {
 			delete(w.since, s.ID)
 			continue
 		}
 		seen, known := w.since[s.ID]
 		if !known || seen.id != live.ID {
-			seen = livesSince{id: live.ID, since: time.Now().Add(-live.LiveFor)}
+			seen = liveInstance{id: live.ID, since: time.Now().Add(-live.LiveFor)}
 			w.since[s.ID] = seen
 		}
-		left := w.dwell - max(time.Since(seen.since), live.LiveFor)
+		left := w.minReady - max(time.Since(seen.since), live.LiveFor)
 		if left <= 0 {
-			if left += w.patience; w.believes(s, live) || w.patience > 0 && left <= 0 {
+			if left += w.verdictTimeout; w.checkEligible(s, live) || w.verdictTimeout > 0 && left <= 0 {
 				n++
 				continue
 			}
 		}
-		if left > 0 && (again == 0 || left < again) {
-			again = left
+		if left > 0 && (recheck == 0 || left < recheck) {
+			recheck = left
 		}
 	}
-	return n, again
+	return n, recheck
 }
 
-func (w *watch) believes(s service.Slot, i workload.Instance) bool {
-	if w.believed == nil {
+func (w *readyTracker) checkEligible(s service.Slot, i workload.Instance) bool {
+	if w.eligible == nil {
 		return true
 	}
-	ok, why := w.believed(i.ID)
-	w.why[s.ID] = why
+	ok, reason := w.eligible(i.ID)
+	w.reasons[s.ID] = reason
 	if ok {
-		delete(w.why, s.ID)
+		delete(w.reasons, s.ID)
 	}
 	return ok
 }
 
-// liveIn is the slot's live instance of the round or a later one.
-func liveIn(list []workload.Instance, host string, round int32) (workload.Instance, bool) {
+// findLive returns a live instance on host with at least the given restart generation.
+func findLive(list []workload.Instance, host string, restartGen int32) (workload.Instance, bool) {
 	for _, i := range list {
-		if i.State == workload.InstanceLive && i.Host == host && i.Round >= round {
+		if i.State == workload.InstanceLive && i.Host == host && i.RestartGeneration >= restartGen {
 			return i, true
 		}
 	}
 	return workload.Instance{}, false
 }
 
-// awaitReady waits until every slot is ready, or says why one is not.
-func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot, w *watch, limit time.Duration) error {
+// awaitReady waits until every slot is ready, or returns an error that explains why one is not.
+func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot, w *readyTracker, limit time.Duration) error {
 	var world *service.World
 	err := rd.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
 		world = rd.op.world()
-		n, again := w.ready(slots, world)
+		n, recheck := w.countReady(slots, world)
 		if n == len(slots) {
 			return true, 0, nil
 		}
-		return false, again, w.fatal(slots, world)
+		return false, recheck, w.fatal(slots, world)
 	})
 	if !errors.Is(err, errDeadline) {
 		return err
 	}
-	n, _ := w.ready(slots, world)
-	return w.notReady(slots, world, fmt.Sprintf("%d of %d instances stayed live for %s within %s", n, len(slots), w.dwell, limit.Round(time.Second)))
+	n, _ := w.countReady(slots, world)
+	return w.notReady(slots, world, fmt.Sprintf("%d of %d instances became ready within %[4]s (each must stay live for %[3]s)", n, len(slots), w.minReady, limit.Round(time.Second)))
 }
 
 func failure(code saga.Code, format string, args ...any) *saga.Failure {
@@ -175,11 +172,11 @@ const maxRestarts = 3
 const crashLoopDelay = 3 * time.Second
 
 // fatal returns a failure if waiting longer is pointless: a host is lost or an instance keeps exiting.
-func (w *watch) fatal(slots []service.Slot, world *service.World) error {
+func (w *readyTracker) fatal(slots []service.Slot, world *service.World) error {
 	for _, s := range slots {
 		var f *saga.Failure
 		if world.Lost(s.Host) {
-			f = failure(service.FailureHostUnreachable, "host %s of slot %s is lost", s.Host, s.ID)
+			f = failure(service.FailureHostUnreachable, "lost contact with host %s, which runs slot %s", s.Host, s.ID)
 		} else {
 			f = w.crashLoop(s, world)
 		}
@@ -191,8 +188,8 @@ func (w *watch) fatal(slots []service.Slot, world *service.World) error {
 	return nil
 }
 
-func (w *watch) crashLoop(s service.Slot, world *service.World) *saga.Failure {
-	replaced := func(i workload.Instance) bool { return i.Round < w.round }
+func (w *readyTracker) crashLoop(s service.Slot, world *service.World) *saga.Failure {
+	replaced := func(i workload.Instance) bool { return i.RestartGeneration < w.restartGeneration }
 	i, ok := newest(slices.DeleteFunc(slices.Clone(w.rev.Processes(s.ID, world)), replaced))
 	if !ok {
 		return nil
@@ -202,7 +199,7 @@ func (w *watch) crashLoop(s service.Slot, world *service.World) *saga.Failure {
 	} else if _, seen := w.firstRestarts[s.ID]; !seen {
 		w.firstRestarts[s.ID] = i.Restarts
 	}
-	exits, last := i.Restarts-w.firstRestarts[s.ID], i.Before
+	exits, last := i.Restarts-w.firstRestarts[s.ID], i.PreviousExit
 	if i.State == workload.InstanceExited {
 		exits, last = exits+1, i.Detail
 		if at, seen := w.exitedAt[i.ID]; !seen {
@@ -220,7 +217,7 @@ func (w *watch) crashLoop(s service.Slot, world *service.World) *saga.Failure {
 
 // notReady classifies a missed ready timeout. A release failure in any slot takes precedence over
 // platform failures in others.
-func (w *watch) notReady(slots []service.Slot, world *service.World, reason string) error {
+func (w *readyTracker) notReady(slots []service.Slot, world *service.World, reason string) error {
 	var first *saga.Failure
 	for _, s := range slots {
 		f := w.slotNotReady(s, world, reason)
@@ -240,17 +237,17 @@ func (w *watch) notReady(slots []service.Slot, world *service.World, reason stri
 }
 
 // slotNotReady returns why the slot is not ready, or nil if it is.
-func (w *watch) slotNotReady(s service.Slot, world *service.World, reason string) *saga.Failure {
+func (w *readyTracker) slotNotReady(s service.Slot, world *service.World, reason string) *saga.Failure {
 	code := service.FailureNotReady
-	if seen, ok := w.since[s.ID]; ok && time.Since(seen.since) >= w.dwell {
-		if w.why[s.ID] == "" {
+	if seen, ok := w.since[s.ID]; ok && time.Since(seen.since) >= w.minReady {
+		if w.reasons[s.ID] == "" {
 			return nil
 		}
 		if w.unevaluated(seen.id) {
 			code = saga.CodePlatformError
 		}
-		return failure(code, "%s and became eligible: instance %s in slot %s on host %s is live, and %s",
-			reason, seen.id, s.ID, s.Host, w.why[s.ID])
+		return failure(code, "%s: instance %s in slot %s on host %s is live but not eligible for traffic: %s",
+			reason, seen.id, s.ID, s.Host, w.reasons[s.ID])
 	}
 	i, ok := newest(w.rev.Processes(s.ID, world))
 	if !ok {
@@ -259,10 +256,10 @@ func (w *watch) slotNotReady(s service.Slot, world *service.World, reason string
 	if i.HostError {
 		code = service.FailureHostError
 	}
-	return failure(code, "%s: %s", reason, describe(s, i))
+	return failure(code, "%s: %s", reason, describeInstance(s, i))
 }
 
-// newest is the instance that says most: the last process of the slot.
+// newest returns the slot's most recently started process.
 func newest(list []workload.Instance) (workload.Instance, bool) {
 	if len(list) == 0 {
 		return workload.Instance{}, false
@@ -270,7 +267,7 @@ func newest(list []workload.Instance) (workload.Instance, bool) {
 	return slices.MaxFunc(list, func(a, b workload.Instance) int { return a.Restarts - b.Restarts }), true
 }
 
-func describe(s service.Slot, i workload.Instance) string {
+func describeInstance(s service.Slot, i workload.Instance) string {
 	text := fmt.Sprintf("instance %s in slot %s on host %s is %s", i.ID, s.ID, s.Host, i.State)
 	if i.Restarts > 0 {
 		text += fmt.Sprintf(" after %d restarts", i.Restarts)
@@ -284,21 +281,21 @@ func describe(s service.Slot, i workload.Instance) string {
 	return text
 }
 
-// bears says that the part's revision can take its share. One that serves by
-// the catalog is scaled and repaired on its own account: a live instance will do.
-func (rd *readiness) bears(p service.CatalogPart) bool {
+// hasCapacity reports whether p's revision can take its traffic share. For a revision that already
+// serves, one live instance suffices, because scaling and repair handle the rest.
+func (rd *readiness) hasCapacity(p service.TrafficShare) bool {
 	s, w := rd.op.snapshot(), rd.op.world()
-	n := s.Stands().Instances
+	n := s.EffectiveDesired().Instances
 	if n == 0 || p.Percent == 0 && p.Tag == "" {
 		return true
 	}
 	rev := s.Revision(p.Revision).Value
 	if s.Catalog.Value.Serves(p.Revision) {
 		n = 1
-		if len(rev.OnCutOff(w)) > 0 {
+		if len(rev.SlotsOnPartitionedHosts(w)) > 0 {
 			return true
 		}
 	}
-	live, _ := newWatch(0, rev, 0).ready(rev.Slots, w)
+	live, _ := newReadyTracker(0, rev, 0).countReady(rev.Slots, w)
 	return live >= n
 }

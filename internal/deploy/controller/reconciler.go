@@ -27,37 +27,35 @@ type reconciler struct {
 	metrics     *metrics
 	log         *slog.Logger
 
-	mu      sync.Mutex // guards the maps, which are keyed by service
-	workers map[string]bool
-	needs   map[string]string // problems that need an operator
-	pauses  map[string]held
+	mu       sync.Mutex // guards the maps, which are keyed by service
+	workers  map[string]bool
+	problems map[string]string // problems that need an operator
+	backoffs map[string]serviceBackoff
 }
 
-// held is a service left alone after a failure that no saga's record speaks of.
-type held struct {
+// serviceBackoff delays a service's work after a failure that no saga recorded.
+type serviceBackoff struct {
 	until   time.Time
-	pause   time.Duration
-	desired uint64 // version of the desired document then: another one ends the pause
-	failure string // reported at the end of each pass; empty for a mere pause
+	delay   time.Duration
+	desired uint64 // version of the desired state; a change cancels the backoff
+	failure string // logged after each full pass; empty if the work merely repeated
 }
 
-// reconcile runs passes: over what has changed at once, over everything every
-// few seconds.
+// reconcile processes changed services immediately, and all services every resyncInterval.
 func (r *reconciler) reconcile(ctx context.Context) {
-	tick := time.NewTicker(passEvery)
+	tick := time.NewTicker(resyncInterval)
 	defer tick.Stop()
 	r.pass(ctx, r.mirror.all())
 	for {
-		// One of: something changed, the time for a whole pass came, the term ended.
 		select {
 		case <-r.mirror.wake:
 			r.pass(ctx, r.mirror.takeDirty())
 		case <-tick.C:
-			r.forget()
+			r.prune()
 			r.feed.repairDrift(ctx)
-			r.pass(ctx, r.everything())
-			r.feed.settled()
-			r.report()
+			r.pass(ctx, r.allServices())
+			r.feed.retryDeferredOffer()
+			r.reportFailures()
 			r.countFailedReleases()
 		case <-ctx.Done():
 			return
@@ -65,29 +63,29 @@ func (r *reconciler) reconcile(ctx context.Context) {
 	}
 }
 
-// pass plans each service that no worker has, and starts a worker where there
-// is work. What fails for one service is kept for the report, and delays no other.
+// pass plans each idle service and starts a worker for those with work. A failure in one service does
+// not delay the others.
 func (r *reconciler) pass(ctx context.Context, services []*service.Snapshot) {
 	if len(services) == 0 {
 		return
 	}
-	began := time.Now()
+	start := time.Now()
 	w := r.cluster.world()
 	for _, s := range services {
-		if !r.free(s) {
+		if !r.canStartWorker(s) {
 			continue
 		}
 		if work := r.plan(s, w); work.Kind != service.WorkNone {
-			r.work(ctx, s.Service)
+			r.startWorker(ctx, s.Service)
 		}
 	}
-	r.metrics.passed(time.Since(began), len(services))
+	r.metrics.observePass(time.Since(start), len(services))
 }
 
-// everything is each service of the store, and each of which a host runs something.
-func (r *reconciler) everything() []*service.Snapshot {
+// allServices returns the services that are in the store or have a process on any host.
+func (r *reconciler) allServices() []*service.Snapshot {
 	list := r.mirror.all()
-	known := make(map[string]bool, len(list)) // :: service name → in the list
+	known := make(map[string]bool, len(list))
 	for _, s := range list {
 		known[s.Service] = true
 	}
@@ -102,36 +100,36 @@ func (r *reconciler) everything() []*service.Snapshot {
 	return list
 }
 
-// free says that no worker has the service, and that it is not left alone.
-func (r *reconciler) free(s *service.Snapshot) bool {
+// canStartWorker reports whether the service has no worker and is not backing off.
+func (r *reconciler) canStartWorker(s *service.Snapshot) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.workers[s.Service] {
 		return false
 	}
-	p, ok := r.pauses[s.Service]
+	p, ok := r.backoffs[s.Service]
 	return !ok || !time.Now().Before(p.until) || p.desired != s.Desired.Version
 }
 
-// plan decides what is next for a service, and notes what needs a person.
+// plan returns the service's next work and tracks problems that need an operator.
 func (r *reconciler) plan(s *service.Snapshot, w *service.World) service.Work {
-	r.clocks.see(s)
+	r.clocks.observe(s)
 	work := service.Plan(s, w)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if old := r.needs[s.Service]; old != work.NeedsOperator {
+	if old := r.problems[s.Service]; old != work.NeedsOperator {
 		if work.NeedsOperator == "" {
-			delete(r.needs, s.Service)
+			delete(r.problems, s.Service)
 		} else {
-			r.needs[s.Service] = work.NeedsOperator
-			r.log.Error("needs an operator", "service", s.Service, "what", work.NeedsOperator)
+			r.problems[s.Service] = work.NeedsOperator
+			r.log.Error("service requires manual action", "service", s.Service, "problem", work.NeedsOperator)
 		}
 	}
 	return work
 }
 
-// work starts the service's one worker.
-func (r *reconciler) work(ctx context.Context, name string) {
+// startWorker starts the service's worker unless it is already running.
+func (r *reconciler) startWorker(ctx context.Context, name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.workers[name] || ctx.Err() != nil {
@@ -140,79 +138,80 @@ func (r *reconciler) work(ctx context.Context, name string) {
 	r.workers[name] = true
 	r.metrics.workers.Inc()
 	r.running.Go(func() {
-		seen := r.attend(ctx, name)
+		seen := r.runWorker(ctx, name)
 		r.metrics.workers.Dec()
 		r.mu.Lock()
 		delete(r.workers, name)
 		r.mu.Unlock()
-		if s := r.mirror.snapshot(name); s != seen { // it changed since the worker's last look
-			r.mirror.mark(name)
+		if s := r.mirror.snapshot(name); s != seen { // changed since the worker last planned
+			r.mirror.markDirty(name)
 			r.mirror.wakeReconciler()
 		}
 	})
 }
 
-// attend does the service's work until there is none, or until some fails. It
-// returns the snapshot that it looked at last.
-func (r *reconciler) attend(ctx context.Context, name string) *service.Snapshot {
+// runWorker executes the service's work until none is left or some fails. It returns the last
+// snapshot that it planned from.
+func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapshot {
 	var last service.Work
 	for {
 		s := r.mirror.snapshot(name)
 		work := r.plan(s, r.cluster.world())
 		if work.Kind == service.WorkNone || ctx.Err() != nil {
-			r.resolve(name)
+			r.resetBackoff(name)
 			return s
 		}
-		if same(work, last) {
-			r.pause(s, "")
+		if sameWork(work, last) {
+			r.backOff(s, "")
 			return s
 		}
 		last = work
-		if err := r.newExecutor(name, work).do(ctx, s, work); err != nil {
+		if err := r.newExecutor(name, work).execute(ctx, s, work); err != nil {
 			if ctx.Err() == nil && !errors.Is(err, leader.ErrDeposed) {
-				r.pause(r.mirror.snapshot(name), fmt.Sprintf("%s: %v", work.Kind, err))
-				r.log.Warn("work failed", "service", name, "work", work.Kind, "error", err)
+				r.backOff(r.mirror.snapshot(name), fmt.Sprintf("%s: %v", work.Kind, err))
+				r.log.Warn("operation failed", "service", name, "work", work.Kind, "error", err)
 			}
 			return s
 		}
 	}
 }
 
-// same says that what was just done is to be done again: it is left to a later pass.
-func same(a, b service.Work) bool {
+// sameWork reports whether a and b are the same work. Repeated work is left to a later pass to avoid
+// a busy loop.
+func sameWork(a, b service.Work) bool {
 	return a.Kind == b.Kind && a.Saga.ID == b.Saga.ID && a.Revision == b.Revision && a.Version == b.Version
 }
 
-func (r *reconciler) pause(s *service.Snapshot, failure string) {
+func (r *reconciler) backOff(s *service.Snapshot, failure string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	p := r.pauses[s.Service]
-	p.pause = retry.Double(p.pause, firstPause, longestPause)
+	p := r.backoffs[s.Service]
+	p.delay = retry.Double(p.delay, initialBackoff, maxBackoff)
 	if failure == "" {
-		p.pause = firstPause
+		p.delay = initialBackoff
 	}
-	p.until, p.desired, p.failure = time.Now().Add(p.pause), s.Desired.Version, failure
-	r.pauses[s.Service] = p
+	p.until, p.desired, p.failure = time.Now().Add(p.delay), s.Desired.Version, failure
+	r.backoffs[s.Service] = p
 }
 
-func (r *reconciler) resolve(name string) {
+func (r *reconciler) resetBackoff(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.pauses, name)
+	delete(r.backoffs, name)
 }
 
-// report says, at the end of a pass, what failed.
-func (r *reconciler) report() {
+// reportFailures logs the services that are backing off after an error and updates the metrics.
+func (r *reconciler) reportFailures() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	failures := 0
-	for name, p := range r.pauses {
+	for name, p := range r.backoffs {
 		if p.failure != "" {
 			failures++
-			r.log.Warn("a service could not be brought to what is wanted", "service", name, "error", p.failure, "again", max(time.Until(p.until), 0).Round(time.Second))
+			r.log.Warn("cannot reconcile service", "service", name, "error", p.failure, "retry_in", max(time.Until(p.until), 0).Round(time.Second))
 		}
 	}
-	r.metrics.failing(failures, len(r.needs))
+	r.metrics.setFailing(failures, len(r.problems))
 }
 
 func (r *reconciler) countFailedReleases() {
@@ -225,9 +224,9 @@ func (r *reconciler) countFailedReleases() {
 	r.metrics.failedReleases.Set(float64(n))
 }
 
-// forget drops what is known of services, revisions and sagas that are gone.
-func (r *reconciler) forget() {
-	r.clocks.forget(
+// prune drops the state of deleted services, revisions and sagas.
+func (r *reconciler) prune() {
+	r.clocks.prune(
 		func(revision string) bool {
 			return r.mirror.snapshot(state.OwnerOf(key(service.KindRevision, revision))).Revision(revision).Exists()
 		},
@@ -235,14 +234,14 @@ func (r *reconciler) forget() {
 	)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for name := range r.needs {
+	for name := range r.problems {
 		if r.mirror.snapshot(name).Empty() {
-			delete(r.needs, name)
+			delete(r.problems, name)
 		}
 	}
-	for name := range r.pauses {
+	for name := range r.backoffs {
 		if r.mirror.snapshot(name).Empty() {
-			delete(r.pauses, name)
+			delete(r.backoffs, name)
 		}
 	}
 }
@@ -250,5 +249,5 @@ func (r *reconciler) forget() {
 func (r *reconciler) needsOperator(name string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.needs[name]
+	return r.problems[name]
 }

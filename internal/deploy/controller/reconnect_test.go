@@ -12,12 +12,12 @@ import (
 // disconnectedCaller is always expected to reconnect, and never does.
 type disconnectedCaller struct{ pickers }
 
-func (d *disconnectedCaller) MayPick(name string, instances []string) routing.Pickers {
+func (d *disconnectedCaller) MayPick(name string, instances []string) routing.StaleCallers {
 	d.Withdraw(name, instances)
-	if p := d.pickers.MayPick(name, instances); !p.Nobody() {
+	if p := d.pickers.MayPick(name, instances); !p.Empty() {
 		return p
 	}
-	return routing.Pickers{Callers: 1, For: time.Minute, Extended: true}
+	return routing.StaleCallers{Callers: 1, Remaining: time.Minute, Extended: true}
 }
 
 func withDisconnectedCaller(t *testing.T, edit func(*service.Desired), f func(*rig)) {
@@ -31,12 +31,12 @@ func withDisconnectedCaller(t *testing.T, edit func(*service.Desired), f func(*r
 
 func TestStop_ExtendedOncePerOperation(t *testing.T) {
 	withDisconnectedCaller(t, func(d *service.Desired) { d.Instances = 3 }, func(r *rig) {
-		r.write("hello", func(d *service.Desired) { d.Round++ })
+		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
 		time.Sleep(routing.Grace + routing.MaxExtension)
 		if n := r.runningOf("hello-00001"); n != 4 {
 			r.t.Fatalf("%d instances are running, want the 3 old ones and one replacement", n)
 		}
-		r.within(time.Minute, "the other slots restart without an extension", func() bool { return r.catalog("hello").Round == 1 })
+		r.within(time.Minute, "the other slots restart without an extension", func() bool { return r.catalog("hello").RestartGeneration == 1 })
 	})
 }
 

@@ -22,13 +22,13 @@ type repairer struct {
 	metrics   *metrics
 }
 
-// repairRoutes publishes again what the catalog says.
+// repairRoutes republishes the catalog's routes.
 func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
 	s := rp.op.snapshot()
 	_, err := rp.op.apply(ctx,
 		rp.publisher.routesWrite(s, s.RepairedRoutes(rp.op.world()), "", work.Reason),
 		checkDoc(service.KindCatalog, rp.op.service, s.Catalog),
-		rp.op.note("repair", alert.New("RoutesRepaired", "{cause}: published again", work.Reason)),
+		rp.op.serviceEvent("repair", alert.New("RoutesRepaired", "republished the routes because {cause}", work.Reason)),
 	)
 	if err == nil {
 		rp.metrics.repairs.WithLabelValues("routes").Inc()
@@ -36,10 +36,11 @@ func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
 	return err
 }
 
-// repairSlots assigns again what hosts have lost, and gives them a moment to say so.
+// repairSlots reassigns slots that are missing on their hosts, and waits briefly for the hosts to
+// report them.
 func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	exclusive := rp.op.snapshot().Revision(work.Revision).Value.Exclusive()
-	if wait := reportWait - time.Since(rp.op.cluster.began); exclusive && wait > 0 {
+	if wait := reportTimeout - time.Since(rp.op.cluster.termStart); exclusive && wait > 0 {
 		retry.Sleep(ctx, wait) // gateways and hosts that have yet to connect may reveal a restore
 	}
 	if s := rp.op.snapshot(); len(s.Unrecorded(rp.op.world())) > 0 {
@@ -51,60 +52,59 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	if exclusive && rp.op.snapshot().Routes.Value.Withheld {
 		return nil // planned again when the routes are published
 	}
-	lost := rev.Lost(rp.op.world())
+	lost := rev.MissingSlots(rp.op.world())
 	if err := rp.reassign(ctx, rev, lost, work.Reason); err != nil {
 		return err
 	}
 	rp.metrics.repairs.WithLabelValues("slots").Add(float64(len(lost)))
-	if _, err := rp.op.apply(ctx, rp.op.note("repair", alert.New("SlotsReassigned", "{cause}: assigned again", work.Reason))); err != nil {
+	if _, err := rp.op.apply(ctx, rp.op.serviceEvent("repair", alert.New("SlotsReassigned", "reassigned missing slots because {cause}", work.Reason))); err != nil {
 		return err
 	}
-	err := rp.op.await(ctx, nil, reportWait, func() (bool, time.Duration, error) {
+	err := rp.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
 		w := rp.op.world()
 		return !slices.ContainsFunc(lost, func(s service.Slot) bool { return len(rev.Processes(s.ID, w)) == 0 }), 0, nil
 	})
-	return other(err, errDeadline)
+	return ignoreError(err, errDeadline)
 }
 
 // reassign starts lost slots again. If another revision of an exclusive service is running, as
 // after a store restore, this takes a full handover.
 func (rp *repairer) reassign(ctx context.Context, rev service.Revision, lost []service.Slot, reason string) error {
-	if !rp.op.exclusive(rev.Name) || len(rp.op.snapshot().Beside(rev.Name, rp.op.world())) == 0 {
+	if !rp.op.exclusive(rev.Name) || len(rp.op.snapshot().OtherProcesses(rev.Name, rp.op.world())) == 0 {
 		return rp.starter.assign(ctx, nil, rev, lost)
 	}
-	if err := rp.stopper.stoppable(rev.Name); err != nil {
+	if err := rp.stopper.checkStoppable(rev.Name); err != nil {
 		return err
 	}
-	_, err := rp.handover.startLead(ctx, rev.Name, reason)
+	_, err := rp.handover.restartPrimary(ctx, rev.Name, reason)
 	return err
 }
 
-// rewarm places slots of the warm revision elsewhere whose host is gone or
-// drains. What was placed is then lost, and assigned by the next look; who rolls
-// back waits for what is not live yet.
-func (rp *repairer) rewarm(ctx context.Context, work service.Work) error {
+// moveWarm replaces the warm revision's slots on lost or draining hosts. The next slot repair starts
+// them, and a rollback waits until they are live.
+func (rp *repairer) moveWarm(ctx context.Context, work service.Work) error {
 	s := rp.op.snapshot()
 	rev := s.Revision(work.Revision)
-	placed, err := s.Rewarmed(rp.op.world())
+	placed, err := s.RelocateWarm(rp.op.world())
 	if err != nil {
 		return err
 	}
 	rev.Value = placed
-	if _, err := rp.op.apply(ctx, putRevision(rev), checkDoc(service.KindCatalog, rp.op.service, s.Catalog), rp.op.note("repair", alert.New("SlotsMoved", "{cause}: placed elsewhere", work.Reason))); err != nil {
+	if _, err := rp.op.apply(ctx, putRevision(rev), checkDoc(service.KindCatalog, rp.op.service, s.Catalog), rp.op.serviceEvent("repair", alert.New("SlotsMoved", "{cause}; moved to another host", work.Reason))); err != nil {
 		return err
 	}
 	rp.metrics.repairs.WithLabelValues("warm").Inc()
 	return nil
 }
 
-// stopStrays stops processes that no record asks for, and waits for their end.
+// stopStrays stops processes that have no assignment and waits briefly for them to exit.
 func (rp *repairer) stopStrays(ctx context.Context, work service.Work) error {
-	ctx, cancel := context.WithTimeout(ctx, commandWait+withdrawWait+routing.MaxExtension)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout+withdrawTimeout+routing.MaxExtension)
 	defer cancel()
-	if err := rp.stopper.endStrays(ctx); err != nil {
+	if err := rp.stopper.stopStrays(ctx); err != nil {
 		return err
 	}
-	rp.op.log.Warn("stopped what nobody asked for", "service", rp.op.service, "reason", work.Reason)
-	err := rp.op.await(ctx, nil, reportWait, func() (bool, time.Duration, error) { return len(rp.op.snapshot().Strays(rp.op.world())) == 0, 0, nil })
-	return other(err, errDeadline)
+	rp.op.log.Warn("stopped unassigned instances", "service", rp.op.service, "reason", work.Reason)
+	err := rp.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) { return len(rp.op.snapshot().Strays(rp.op.world())) == 0, 0, nil })
+	return ignoreError(err, errDeadline)
 }

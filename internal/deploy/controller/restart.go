@@ -26,91 +26,91 @@ func (rs *restartSaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkRestart, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "replace", Do: rs.replace, NoUndo: "a new process of the same revision is as good as the old"},
-			{Name: "record", Do: rs.recordRound, NoUndo: "it is one commit"},
+			{Name: "replace", Do: rs.replace, NoUndo: "the new processes run the same revision"},
+			{Name: "record", Do: rs.recordGeneration, NoUndo: "single atomic commit"},
 		},
 	}
 }
 
 func (rs *restartSaga) replace(ctx context.Context, r *saga.Run) error {
-	if r.Version() == 0 { // it is long, and who looks must see what is in progress
+	if r.Version() == 0 { // save the saga first, so that status shows this long step
 		if err := r.Checkpoint(ctx); err != nil {
 			return err
 		}
 	}
 	s := rs.op.snapshot()
-	round, n := s.Desired.Value.Round, 0
+	restartGen, n := s.Desired.Value.RestartGeneration, 0
 	for _, rev := range s.Serving() {
 		if rev.Value.Exclusive() {
-			if err := rs.restartExclusive(ctx, r, rev, round); err != nil {
+			if err := rs.restartExclusive(ctx, r, rev, restartGen); err != nil {
 				return err
 			}
 			n += len(rev.Value.Slots)
 			continue
 		}
-		if err := rs.spreadOut(ctx, r, rev.Value.Name, round); err != nil {
-			return fmt.Errorf("%s was not spread over the hosts: %w", rev.Value.Name, err)
+		if err := rs.rebalance(ctx, r, rev.Value.Name, restartGen); err != nil {
+			return fmt.Errorf("cannot rebalance %s across hosts: %w", rev.Value.Name, err)
 		}
 		rev = rs.op.snapshot().Revision(rev.Value.Name)
-		rev.Value.Round = round
+		rev.Value.RestartGeneration = restartGen
 		for left := rev.Value.Slots; len(left) > 0; n++ {
 			left = rev.Value.WorstFirst(left, rs.op.world())
 			if err := rs.replaceSlot(ctx, r, rev.Value, left[0]); err != nil {
-				return fmt.Errorf("slot %s was not replaced: %w", left[0].ID, err)
+				return fmt.Errorf("cannot restart slot %s: %w", left[0].ID, err)
 			}
 			left = left[1:]
 		}
 	}
-	r.Text("%s replaced, round %d", plural(n, "instance"), round)
+	r.SetText("%s replaced (restart generation %d)", plural(n, "instance"), restartGen)
 	return nil
 }
 
-// spreadOut has slots that gathered on a host move to where the spreading rule
-// places them, one after the other, each new one ready before the old is withdrawn.
-func (rs *restartSaga) spreadOut(ctx context.Context, r *saga.Run, name string, round int32) error {
+// rebalance moves unevenly placed slots to other hosts, one at a time. Each new instance is ready
+// before the old one is withdrawn.
+func (rs *restartSaga) rebalance(ctx context.Context, r *saga.Run, name string, restartGen int32) error {
 	for range rs.op.snapshot().Revision(name).Value.Slots {
 		rev, w := rs.op.snapshot().Revision(name), rs.op.world()
-		moves := rev.Value.Gathered(w)
+		moves := rev.Value.SlotsToRebalance(w)
 		if len(moves) == 0 {
 			return nil
 		}
-		if err := rs.moveSlot(ctx, r, rev, moves[0], round); err != nil {
+		if err := rs.moveSlot(ctx, r, rev, moves[0], restartGen); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], old service.Slot, round int32) error {
-	is := func(s service.Slot) bool { return s.ID == old.ID }
-	less := rev.Value
-	less.Slots = slices.DeleteFunc(slices.Clone(less.Slots), is)
-	placed, err := less.Grow(len(rev.Value.Slots), rs.op.world())
+func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], old service.Slot, restartGen int32) error {
+	isOld := func(s service.Slot) bool { return s.ID == old.ID }
+	shrunk := rev.Value
+	shrunk.Slots = slices.DeleteFunc(slices.Clone(shrunk.Slots), isOld)
+	placed, err := shrunk.Grow(len(rev.Value.Slots), rs.op.world())
 	if err != nil {
 		return err
 	}
-	taken := placed.Slots[len(placed.Slots)-1]
+	added := placed.Slots[len(placed.Slots)-1]
 	placed.Slots = append(placed.Slots, old)
 	r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
 	if err := r.Checkpoint(ctx); err != nil {
 		return err
 	}
-	placed.Round = round
-	if err := rs.starter.assign(ctx, r, placed, []service.Slot{taken}); err != nil {
+	placed.RestartGeneration = restartGen
+	if err := rs.starter.assign(ctx, r, placed, []service.Slot{added}); err != nil {
 		return err
 	}
-	if err := rs.readiness.awaitReady(ctx, r, []service.Slot{taken}, rs.readiness.judged(placed, round, true), placed.Template.ReadyDeadline()); err != nil {
+	if err := rs.readiness.awaitReady(ctx, r, []service.Slot{added}, rs.readiness.tracker(placed, restartGen, true), placed.Template.ReadyDeadline()); err != nil {
 		return err
 	}
 	rev = rs.op.snapshot().Revision(placed.Name)
-	rev.Value.Slots = slices.DeleteFunc(slices.Clone(rev.Value.Slots), is)
+	rev.Value.Slots = slices.DeleteFunc(slices.Clone(rev.Value.Slots), isOld)
 	rev.Value.Leaving = append(slices.Clone(rev.Value.Leaving), old)
 	r.Stage(putRevision(rev))
 	if err := r.Checkpoint(ctx); err != nil {
 		return err
 	}
 	rev = rs.op.snapshot().Revision(placed.Name)
-	left, err := rs.stopper.stopWithdrawn(ctx, r, rev.Value, "it moves to host "+taken.Host)
+	left, err := rs.stopper.withdrawAndStop(ctx, r, rev.Value, "moved to host "+added.Host)
 	if err != nil {
 		return err
 	}
@@ -121,30 +121,30 @@ func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Do
 
 func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service.Revision, slot service.Slot) error {
 	one := []service.Slot{slot}
-	w := rs.readiness.judged(rev, rev.Round, true)
-	if n, _ := w.ready(one, rs.op.world()); n == 1 && rs.alone(rev, slot) {
+	w := rs.readiness.tracker(rev, rev.RestartGeneration, true)
+	if n, _ := w.countReady(one, rs.op.world()); n == 1 && rs.atMostOneLive(rev, slot) {
 		return nil
 	}
-	// Its host has the old process beside the new one until it is told otherwise:
-	// it knows not who picks it still, however long nobody is heard who does.
-	if err := rs.starter.assignFor(ctx, r, rev, one, untilTold); err != nil {
+	// The host cannot know which callers still use the old process, so make it run both until the
+	// second assignment below.
+	if err := rs.starter.assignWithMinReady(ctx, r, rev, one, indefinitely); err != nil {
 		return err
 	}
 	if err := rs.readiness.awaitReady(ctx, r, one, w, rev.Template.ReadyDeadline()); err != nil {
 		return err
 	}
-	if err := rs.stopper.leaveCallers(ctx, r, earlier(rev, slot, rs.op.world()), "its slot is restarted"); err != nil {
+	if err := rs.stopper.withdraw(ctx, r, outdatedProcesses(rev, slot, rs.op.world()), "restart requested"); err != nil {
 		return err
 	}
 	if err := rs.starter.assign(ctx, r, rev, one); err != nil {
 		return err
 	}
-	err := rs.op.await(ctx, r, rev.Template.ReadyDeadline(), func() (bool, time.Duration, error) { return rs.alone(rev, slot), 0, nil })
-	return other(err, errDeadline) // the old one drains on; its host ends it
+	err := rs.op.await(ctx, r, rev.Template.ReadyDeadline(), func() (bool, time.Duration, error) { return rs.atMostOneLive(rev, slot), 0, nil })
+	return ignoreError(err, errDeadline) // the host stops the old process once it has drained
 }
 
-// alone says that only one process of the slot takes requests.
-func (rs *restartSaga) alone(rev service.Revision, slot service.Slot) bool {
+// atMostOneLive reports whether the slot's old and new processes no longer overlap.
+func (rs *restartSaga) atMostOneLive(rev service.Revision, slot service.Slot) bool {
 	n := 0
 	for _, i := range rev.Processes(slot.ID, rs.op.world()) {
 		if i.State == workload.InstanceLive {
@@ -156,11 +156,11 @@ func (rs *restartSaga) alone(rev service.Revision, slot service.Slot) bool {
 
 // restartExclusive stops all processes of the revision, then starts new ones on the same hosts.
 // The restart generation is recorded with the new slots, so repair completes an interrupted restart.
-func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], round int32) error {
-	if rev.Value.Round < round {
+func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], restartGen int32) error {
+	if rev.Value.RestartGeneration < restartGen {
 		catalog := rs.op.snapshot().Catalog
 		rev.Value = rev.Value.ReplaceSlots(rev.Value.Slots)
-		rev.Value.Round, catalog.Value.Round = round, round
+		rev.Value.RestartGeneration, catalog.Value.RestartGeneration = restartGen, restartGen
 		if err := rs.handover.swapSlots(ctx, r, rev, putCatalog(catalog)); err != nil {
 			return err
 		}
@@ -169,33 +169,33 @@ func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev se
 	if err := rs.starter.assign(ctx, r, next, next.Slots); err != nil {
 		return err
 	}
-	if err := rs.readiness.awaitReady(ctx, r, next.Slots, rs.readiness.judged(next, round, true), next.Template.ReadyDeadline()); err != nil {
+	if err := rs.readiness.awaitReady(ctx, r, next.Slots, rs.readiness.tracker(next, restartGen, true), next.Template.ReadyDeadline()); err != nil {
 		return err
 	}
-	return rs.publisher.endHold(ctx, r)
+	return rs.publisher.stopQueueing(ctx, r)
 }
 
-func (rs *restartSaga) recordRound(_ context.Context, r *saga.Run) error {
+func (rs *restartSaga) recordGeneration(_ context.Context, r *saga.Run) error {
 	s := rs.op.snapshot()
 	c := s.Catalog
 	for _, rev := range s.Serving() {
-		if rev.Value.Round < s.Desired.Value.Round {
-			rev.Value.Round = s.Desired.Value.Round
+		if rev.Value.RestartGeneration < s.Desired.Value.RestartGeneration {
+			rev.Value.RestartGeneration = s.Desired.Value.RestartGeneration
 			r.Stage(putRevision(rev))
 		}
 	}
-	c.Value.Round = s.Desired.Value.Round
+	c.Value.RestartGeneration = s.Desired.Value.RestartGeneration
 	r.Stage(putCatalog(c), checkDoc(service.KindDesired, rs.op.service, s.Desired))
-	r.Text("round %d", c.Value.Round)
+	r.SetText("restart generation %d", c.Value.RestartGeneration)
 	return nil
 }
 
-// untilTold is a dwell that no process reaches.
-const untilTold = 100 * 365 * 24 * time.Hour
+// indefinitely is a MinReady value that keeps the old process running until the slot is reassigned.
+const indefinitely = 100 * 365 * 24 * time.Hour
 
-// earlier are the processes of a slot that are of a round before its revision's.
-func earlier(rev service.Revision, slot service.Slot, w *service.World) []workload.Instance {
+// outdatedProcesses returns the slot's processes from before the revision's restart generation.
+func outdatedProcesses(rev service.Revision, slot service.Slot, w *service.World) []workload.Instance {
 	return slices.DeleteFunc(slices.Clone(rev.Processes(slot.ID, w)), func(i workload.Instance) bool {
-		return i.Round >= rev.Round || i.Host != slot.Host
+		return i.RestartGeneration >= rev.RestartGeneration || i.Host != slot.Host
 	})
 }

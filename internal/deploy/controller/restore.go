@@ -28,7 +28,7 @@ type recovery struct {
 	feed         *routeFeed
 	gateways     Gateways
 	verdicts     Verdicts
-	dwell        time.Duration
+	minReady     time.Duration
 	alerts       *alertSet
 	restoreAlert *alertSet
 	metrics      *metrics
@@ -41,7 +41,7 @@ type recovery struct {
 func (r *recovery) withholdRestoredRoutes(ctx context.Context, services ...*service.Snapshot) error {
 	w := r.cluster.world()
 	progress := r.restoreProgress(w)
-	for batch := range slices.Chunk(services, eraseAtOnce) {
+	for batch := range slices.Chunk(services, maxBatchSize) {
 		err := saga.ErrStale
 		for errors.Is(err, saga.ErrStale) {
 			err = r.withholdBatch(ctx, batch, w, progress)
@@ -89,7 +89,7 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 	for _, s := range withheld {
 		if s.RestorePending(w, progress) {
 			pending = append(pending, s.Service)
-			if s.Revision(service.Lead(s.Catalog.Value.Traffic)).Value.Exclusive() && len(progress.Unreported) > 0 {
+			if s.Revision(service.Primary(s.Catalog.Value.Traffic)).Value.Exclusive() && len(progress.Unreported) > 0 {
 				d["host"] = progress.Unreported[0]
 				blocked = " Exclusive services cannot start: " + unreportedText(progress.Unreported[0]) + "."
 			}
@@ -99,7 +99,7 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 		routes.Withheld, routes.At = false, time.Now()
 		_, err := r.writer.apply(ctx,
 			put(key(service.KindRoutes, s.Service), s.Routes.Version, routes),
-			r.writer.note(s.Service, "repair", alert.New("RoutesRestored", "published the restored routes: {routes}", service.PlanText(routes.Plan))),
+			r.writer.serviceEvent(s.Service, "repair", alert.New("RoutesRestored", "published the restored routes: {routes}", service.PlanText(routes.Plan))),
 		)
 		if err != nil && ctx.Err() == nil {
 			r.log.Warn("cannot publish restored routes", "service", s.Service, "error", err)
@@ -125,7 +125,7 @@ func (r *recovery) recordHosts(ctx context.Context, names []string) {
 		if r.mirror.host(name).Version != 0 {
 			continue
 		}
-		host := workload.Host{Name: name, Entered: time.Now()}
+		host := workload.Host{Name: name, Joined: time.Now()}
 		_, err := r.writer.apply(ctx, put(key(service.KindHost, name), 0, host), essential{})
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
 			r.log.Warn("cannot record a host that joined after the backup", "host", name, "error", err)
@@ -134,94 +134,93 @@ func (r *recovery) recordHosts(ctx context.Context, names []string) {
 }
 
 func (r *recovery) restoreProgress(w *service.World) service.RestoreProgress {
-	elapsed := time.Since(r.cluster.began)
-	awaited := func(host string) bool { return !w.Hosts[host].Reported && !w.Gone[host] && !w.IsRetired(host) }
+	elapsed := time.Since(r.cluster.termStart)
+	awaited := func(host string) bool { return !w.Hosts[host].Reported && !w.Expired[host] && !w.IsRetired(host) }
 	return service.RestoreProgress{
 		Elapsed:    elapsed,
 		Unreported: r.cluster.unreportedHosts(w),
 		// Hosts that joined after the backup are not in the store, so allow them time to connect.
-		HostsReported: elapsed >= reportWait && !slices.ContainsFunc(r.mirror.hostNames(), awaited),
+		HostsReported: elapsed >= reportTimeout && !slices.ContainsFunc(r.mirror.hostNames(), awaited),
 		Ready: func(i workload.Instance) bool {
-			return i.State == workload.InstanceLive && i.LiveFor >= r.dwell &&
-				r.verdicts.Of(i.Service, i.ID).Ready
+			return i.State == workload.InstanceLive && i.LiveFor >= r.minReady &&
+				r.verdicts.Lookup(i.Service, i.ID).Ready
 		},
 	}
 }
 
-// heed takes the next epoch above one that somebody has kept: a store that is
-// older than the world must not lead it with a number from its past.
-func (r *recovery) heed(ctx context.Context, who string, kept view.Epoch) error {
-	order := kept.Against(r.lead.Epoch())
-	if kept.Zero() || order != view.Newer && order != view.Rival {
+// observeEpoch handles a peer whose epoch is newer than or conflicts with the leader's, which
+// indicates a restored store. It raises the leader's epoch above the peer's, so that no epoch is
+// reused.
+func (r *recovery) observeEpoch(ctx context.Context, peer string, peerEpoch view.Epoch) error {
+	order := peerEpoch.Compare(r.lead.Epoch())
+	if peerEpoch.IsZero() || order != view.Newer && order != view.Conflicting {
 		return nil
 	}
-	if kept.Number > r.lead.FirstEpoch+maxEpochGap {
+	if peerEpoch.Number > r.lead.FirstEpoch+maxEpochGap {
 		return errcode.New(errcode.Invalid, "move its data directory away and join again, or revoke it",
 			"%s reports epoch %d, more than %d above this leader's initial epoch %d",
-			who, kept.Number, maxEpochGap, r.lead.FirstEpoch)
+			peer, peerEpoch.Number, maxEpochGap, r.lead.FirstEpoch)
 	}
 	r.restoreAlert.replace(newAlert(ReasonStoreRestored,
-		details{"peer": who, "peer_epoch": fmt.Sprint(kept.Number), "epoch": fmt.Sprint(r.lead.Epoch().Number)},
+		details{"peer": peer, "peer_epoch": fmt.Sprint(peerEpoch.Number), "epoch": fmt.Sprint(r.lead.Epoch().Number)},
 		"The store appears to be restored from a backup: $peer has seen epoch $peer_epoch, but the store "+
 			"was at epoch $epoch. Recent changes may be lost. Run `fairlead get`."))
 	if err := r.withholdRestoredRoutes(ctx, r.mirror.all()...); err != nil {
 		return err
 	}
-	if err := r.lead.RaiseEpoch(ctx, kept.Number); err != nil {
-		return fmt.Errorf("cannot take an epoch above %d: %w", kept.Number, err)
+	if err := r.lead.RaiseEpoch(ctx, peerEpoch.Number); err != nil {
+		return fmt.Errorf("cannot raise the epoch above %d: %w", peerEpoch.Number, err)
 	}
 	r.feed.offer()
-	r.feed.tellHosts()
+	r.feed.notifyHosts()
 	return nil
 }
 
-// heedTable says so where a gateway serves a table of this store from beyond
-// its newest commit: the store was put back from a copy. What it has lost is
-// not to be had again, so a person has to look.
-func (r *recovery) heedTable(g routing.GatewayState) {
-	at := r.mirror.reached()
-	if g.Serves.Incarnation != r.lead.Epoch().Incarnation || g.Serves.Counter <= at {
+// observeTable raises an alert if a gateway's route table is ahead of the store, which means that the
+// store was restored and later changes are lost.
+func (r *recovery) observeTable(g routing.GatewayState) {
+	at := r.mirror.lastSequence()
+	if g.Serving.Incarnation != r.lead.Epoch().Incarnation || g.Serving.Counter <= at {
 		return
 	}
 	r.restoreAlert.replace(newAlert(ReasonStoreRestored,
-		details{"peer": "gateway " + g.Name, "peer_commit": fmt.Sprint(g.Serves.Counter), "commit": fmt.Sprint(at)},
+		details{"peer": "gateway " + g.Name, "peer_commit": fmt.Sprint(g.Serving.Counter), "commit": fmt.Sprint(at)},
 		"The store appears to be restored from a backup: $peer has routes from commit $peer_commit, but the "+
 			"store is at commit $commit. Later changes are lost. Run `fairlead get`."))
 }
 
-// heedGateways looks at the epochs that gateways have said to keep.
-func (r *recovery) heedGateways(ctx context.Context) {
+// observeGatewayEpochs calls observeEpoch for every gateway.
+func (r *recovery) observeGatewayEpochs(ctx context.Context) {
 	for _, g := range r.gateways.States() {
-		if err := r.heed(ctx, "gateway "+g.Name, g.Epoch); err != nil && ctx.Err() == nil {
-			r.log.Warn("cannot heed an epoch", "gateway", g.Name, "error", err)
+		if err := r.observeEpoch(ctx, "gateway "+g.Name, g.Epoch); err != nil && ctx.Err() == nil {
+			r.log.Warn("cannot advance past the gateway's epoch", "gateway", g.Name, "error", err)
 		}
 	}
 }
 
-// settleStore ends the alarm that the store is older than the world, once every
-// known gateway is heard, serves a table of this term, and holds none that this
-// store never published; and tells the history of every service of it.
-func (r *recovery) settleStore(ctx context.Context) {
+// resolveRestoreAlert clears the StoreRestored alert once every gateway is reachable, serves a table
+// of this epoch and has no unknown table. It first adds an event to each service.
+func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 	active := r.restoreAlert.list()
-	if len(active) == 0 || time.Since(r.cluster.began) < reportWait {
+	if len(active) == 0 || time.Since(r.cluster.termStart) < reportTimeout {
 		return
 	}
 	w, e := r.cluster.world(), r.lead.Epoch()
 	if slices.ContainsFunc(w.Gateways, func(g service.KnownGateway) bool {
-		return !g.Heard() || g.State.Serves.Epoch != e.Number || g.HoldsUnknown(w)
+		return !g.Reachable() || g.State.Serving.Epoch != e.Number || g.HasUnknownTable(w)
 	}) {
 		return
 	}
 	var staged []any
 	for _, s := range r.mirror.all() {
 		if s.Desired.Exists() {
-			staged = append(staged, r.writer.note(s.Service, "store", alert.New(ReasonStoreRestored, "All gateways are in sync again. {cause}", active[0].Message)))
+			staged = append(staged, r.writer.serviceEvent(s.Service, "store", alert.New(ReasonStoreRestored, "All gateways are in sync again. {cause}", active[0].Message)))
 		}
 	}
-	for part := range slices.Chunk(staged, eraseAtOnce) {
+	for part := range slices.Chunk(staged, maxBatchSize) {
 		if _, err := r.writer.apply(ctx, part...); err != nil {
 			if ctx.Err() == nil {
-				r.log.Warn("cannot tell the history that the store was older than the world", "error", err)
+				r.log.Warn("cannot record store restore events", "error", err)
 			}
 			return
 		}

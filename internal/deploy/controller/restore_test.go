@@ -36,18 +36,18 @@ type cachingClient struct {
 
 func (c *cachingClient) Publish(v *view.Service, _ viewdiff.ChangeKind) { c.cached.Store(v) }
 
-func (c *cachingClient) MayPick(string, []string) routing.Pickers {
+func (c *cachingClient) StaleCallers(string, []string) routing.StaleCallers {
 	if c.unacknowledged.Load() {
-		return routing.Pickers{Callers: 1}
+		return routing.StaleCallers{Callers: 1}
 	}
-	return routing.Pickers{}
+	return routing.StaleCallers{}
 }
 
-type discoveryVerdicts struct{ *engine.Plane }
+type discoveryVerdicts struct{ *engine.Engine }
 
-func (v discoveryVerdicts) Of(service, instance string) controller.Verdict {
+func (v discoveryVerdicts) Lookup(service, instance string) controller.Verdict {
 	r := v.Readiness(service, instance)
-	return controller.Verdict{Ready: r.Ready, Before: r.Before, Unseen: r.Unseen, Why: r.Why}
+	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Reason: r.Reason}
 }
 
 // restoreRig runs the controller with the real discovery engine.
@@ -65,9 +65,9 @@ func (r *restoreRig) startControl() {
 	}
 	r.unheard("a")
 	r.unheard("b")
-	var d *engine.Plane
+	var d *engine.Engine
 	r.control = r.start(options{edit: func(c *controller.Config) {
-		d = engine.New(engine.Config{Store: c.Store, Bucket: bucket, Sources: func(engine.Lead) []source.Source {
+		d = engine.New(engine.Config{Store: c.Store, Bucket: bucket, Sources: func(engine.Leader) []source.Source {
 			return []source.Source{hostsource.Source{Hosts: r.hosts}}
 		}, Views: r.client, Acks: r.client})
 		c.Verdicts, c.Callers = discoveryVerdicts{d}, d
@@ -95,7 +95,7 @@ func (r *restoreRig) backup() *memory.Backend {
 		must(err)
 		a := store.Apply{ID: fmt.Sprint("backup-", commit.Sequence)}
 		for _, c := range commit.Changes {
-			a.Writes = append(a.Writes, store.Write{Key: c.Key, Any: true, Body: c.Body, Delete: c.Deleted})
+			a.Writes = append(a.Writes, store.Write{Key: c.Key, Unconditional: true, Body: c.Body, Delete: c.Deleted})
 		}
 		_, err = disk.Open().Apply(ctx, a)
 		must(err)
@@ -123,7 +123,7 @@ func afterRestore(t *testing.T, exclusive bool, restored hosttest.Behaviour, f f
 		r.awaitStopped("hello-00001")
 		r.control.stop()
 		r.disk, r.store = backup, backup.Open()
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			if runs(a, "one") {
 				return restored
 			}
@@ -179,8 +179,8 @@ func TestRestore_RunningInstancesServeUntilRestoredRevisionIsReady(t *testing.T)
 
 func TestRestore_DisconnectedGatewaysKeepTheirInstances(t *testing.T) {
 	afterRestore(t, false, hosttest.Behaviour{ReadyAfter: 10 * time.Second}, func(r *restoreRig) {
-		r.gateways.Gateway("g1").Cut()
-		r.gateways.Gateway("g2").Cut()
+		r.gateways.Gateway("g1").Partition()
+		r.gateways.Gateway("g2").Partition()
 		r.startControl()
 		r.assertServedFor(2 * time.Minute)
 		r.gateways.Gateway("g1").Heal()
@@ -239,12 +239,12 @@ func afterRestoreWithAbsentHost(t *testing.T, seenByGateway bool, f func(*restor
 		r.control.stop()
 		r.unheard("b")
 		if seenByGateway {
-			r.gateways.Gateway("g1").Polled("a", "b")
+			r.gateways.Gateway("g1").SetConnectedHosts("a", "b")
 		}
 		r.disk, r.store = backup, backup.Open()
 		r.control = r.start(options{})
 		time.Sleep(3 * time.Second)
-		r.gateways.Gateway("g1").Polled("a")
+		r.gateways.Gateway("g1").SetConnectedHosts("a")
 		f(r)
 	})
 }

@@ -14,13 +14,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// RetireHost ends the membership of a host on a person's word that it will not
-// come back: what it ran is placed elsewhere, and nothing waits for it any more.
-// It fails as fault.NotFound for one that is not known, as fault.Conflict for
-// one that is connected, and as fault.Unavailable while what it ran may serve
-// still. The given writes are committed atomically with the retirement.
-// A revoked host gets no traffic, so it can be retired at once.
-func (c *Control) RetireHost(ctx context.Context, name string, with ...store.Write) error {
+// RetireHost records an operator's confirmation that a host will not return. Its instances are
+// replaced, and operations stop waiting for it. The given writes are committed atomically with the
+// retirement.
+//
+// It fails with errcode.NotFound for an unknown host, errcode.Conflict for a connected one, and
+// errcode.Unavailable while its instances may still be serving. A revoked host gets no traffic, so it
+// can be retired immediately.
+func (c *Controller) RetireHost(ctx context.Context, name string, with ...store.Write) error {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
 		return err
@@ -34,16 +35,16 @@ func (c *Control) RetireHost(ctx context.Context, name string, with ...store.Wri
 	for {
 		old := t.mirror.host(name)
 		if old.Version == 0 || old.Value.Retired {
-			return errcode.New(errcode.NotFound, "list the known ones by: fairlead hosts", "there is no host %q", name)
+			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead hosts", "host %q not found", name)
 		}
-		if err := t.members.mayRetire(name); err != nil && !revoked {
+		if err := t.members.checkRetirable(name); err != nil && !revoked {
 			return err
 		}
 		next := old.Value
 		next.Retired, next.Draining = true, false
 		_, err := t.writer.apply(ctx, put(key(service.KindHost, name), old.Version, next), with)
 		if err == nil {
-			c.cfg.Logger.Info("a host was retired", "host", name)
+			c.cfg.Logger.Info("host retired", "host", name)
 			return nil
 		}
 		if !errors.Is(err, saga.ErrStale) {
@@ -52,11 +53,9 @@ func (c *Control) RetireHost(ctx context.Context, name string, with ...store.Wri
 	}
 }
 
-// DrainHost says by a person's word whether anything is to run on a host:
-// where not, nothing is placed there, and what runs is served elsewhere. It is
-// done already where the host is as it says, and fails as fault.NotFound for one
-// that is not known.
-func (c *Control) DrainHost(ctx context.Context, name string, drain bool) error {
+// DrainHost starts or cancels a drain. A draining host gets no new instances, and its existing ones
+// move to other hosts. DrainHost is idempotent and fails with errcode.NotFound for an unknown host.
+func (c *Controller) DrainHost(ctx context.Context, name string, drain bool) error {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
 		return err
@@ -64,7 +63,7 @@ func (c *Control) DrainHost(ctx context.Context, name string, drain bool) error 
 	for {
 		old := t.mirror.host(name)
 		if old.Version == 0 || old.Value.Retired {
-			return errcode.New(errcode.NotFound, "list the known ones by: fairlead hosts", "there is no host %q", name)
+			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead hosts", "host %q not found", name)
 		}
 		if old.Value.Draining == drain {
 			return nil
@@ -73,40 +72,40 @@ func (c *Control) DrainHost(ctx context.Context, name string, drain bool) error 
 		next.Draining = drain
 		_, err := t.writer.apply(ctx, put(key(service.KindHost, name), old.Version, next))
 		if err == nil {
-			c.cfg.Logger.Info("a host is to be drained, or not any more", "host", name, "drain", drain)
+			c.cfg.Logger.Info("host drain state changed", "host", name, "drain", drain)
 			return nil
 		}
 		if !errors.Is(err, saga.ErrStale) {
-			return fmt.Errorf("cannot record that host %s is to be drained: %w", name, err)
+			return fmt.Errorf("cannot change the drain state of host %s: %w", name, err)
 		}
 	}
 }
 
-// mayRetire refuses a host that is there, and one whose instances may serve: a
-// gateway uses them until its connections to them fail.
-func (m *membership) mayRetire(name string) error {
-	silent := time.Since(m.cluster.began)
+// checkRetirable returns an error if the host is connected or its instances may still be serving.
+// Gateways keep using instances until their connections fail.
+func (m *membership) checkRetirable(name string) error {
+	absent := time.Since(m.cluster.termStart)
 	for _, h := range m.hosts.States() {
 		if h.Name != name {
 			continue
 		}
 		if h.Connected {
-			return errcode.New(errcode.Conflict, "end its process first (fairlead host); what it runs is then placed elsewhere",
-				"host %s is connected and runs %s", name, plural(len(slices.DeleteFunc(slices.Clone(h.Instances), ended)), "instance"))
+			return errcode.New(errcode.Conflict, "stop its `fairlead host` process first; its instances then move to other hosts",
+				"cannot retire host %s: it is connected and runs %s", name, plural(len(slices.DeleteFunc(slices.Clone(h.Instances), hasExited)), "instance"))
 		}
 		if h.Left {
 			return nil
 		}
-		silent = min(h.Silent, silent)
+		absent = min(h.SinceLastSeen, absent)
 	}
-	if left := hostGone - silent; left > 0 {
-		return errcode.New(errcode.Unavailable, fmt.Sprintf("run it again in %s", left.Round(time.Second)),
-			"host %s has not been away for %s yet: what it ran may still serve", name, hostGone)
+	if left := hostLeaseTTL - absent; left > 0 {
+		return errcode.New(errcode.Unavailable, fmt.Sprintf("try again in %s", left.Round(time.Second)),
+			"cannot retire host %s yet: it has been unreachable for less than %s, so its instances may still be serving", name, hostLeaseTTL)
 	}
-	if g := m.clocks.polling(m.cluster.knownGateways())[name]; g != "" {
-		return errcode.New(errcode.Unavailable, "end its process first (fairlead host)", "host %s polls gateway %s: what it runs serves", name, g)
+	if g := m.clocks.gatewaysByHost(m.cluster.knownGateways())[name]; g != "" {
+		return errcode.New(errcode.Unavailable, "stop its `fairlead host` process first", "cannot retire host %s: it is still serving requests through gateway %s", name, g)
 	}
 	return nil
 }
 
-func ended(i workload.Instance) bool { return i.State == workload.InstanceExited }
+func hasExited(i workload.Instance) bool { return i.State == workload.InstanceExited }

@@ -45,8 +45,8 @@ type rig struct {
 // running is one controller.
 type running struct {
 	*leader.Elector
-	*controller.Control
-	port   *gatewaytest.SimPort
+	*controller.Controller
+	port   *gatewaytest.SimPublisher
 	store  store.Store
 	cancel context.CancelFunc
 	done   chan struct{}
@@ -103,17 +103,17 @@ func (r *rig) start(o options) *running {
 	c.store = s
 	made := make(chan struct{})
 	defer close(made)
-	c.port = r.gateways.Attach(gatewaytest.PortConfig{
+	c.port = r.gateways.Attach(gatewaytest.PublisherConfig{
 		Admit: func(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 			<-made
 			return c.AdmitGateway(ctx, g)
 		},
-		Goodbye: func(ctx context.Context, name string) error { return c.GatewayGoodbye(ctx, name) },
+		Goodbye: func(ctx context.Context, name string) error { return c.DeregisterGateway(ctx, name) },
 	})
 	cfg := controller.Config{
 		Store: s, Hosts: &mortalHosts{r.hosts, c.dead}, Gateways: c.port,
-		Logger: testLog(r.t),
-		Warm:   cmp.Or(o.warm, -1),
+		Logger:         testLog(r.t),
+		RollbackWindow: cmp.Or(o.warm, -1),
 	}
 	if o.edit != nil {
 		o.edit(&cfg)
@@ -123,7 +123,7 @@ func (r *rig) start(o options) *running {
 		o.elect(&election)
 	}
 	c.Elector = leader.New(election)
-	c.Control = controller.New(c.Elector, cfg)
+	c.Controller = controller.New(c.Elector, cfg)
 	tasks := []leader.Task{c.Task()}
 	if o.peer != nil {
 		tasks = append(tasks, leader.Task{Run: func(ctx context.Context, t *leader.Term) { o.peer(ctx, t, c.State()) }})
@@ -204,7 +204,7 @@ func (r *rig) write(name string, edit func(d *service.Desired)) service.Desired 
 		d.Deleted = false
 	}
 	d.Generation++
-	d.Asked = 0
+	d.RequestedGeneration = 0
 	edit(&d)
 	r.put(store.Key{Kind: service.KindDesired, Name: name}, doc.Version, d)
 	return d
@@ -388,9 +388,9 @@ func (r *rig) watched(name, gateway string) (stop func()) {
 	done, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
-		began, step := time.Now(), 10*time.Millisecond
+		start, step := time.Now(), 10*time.Millisecond
 		for {
-			if time.Since(began) > 20*time.Second {
+			if time.Since(start) > 20*time.Second {
 				step = 250 * time.Millisecond
 			}
 			if !r.answered(name, gateway) {
@@ -442,5 +442,5 @@ func (c *running) hasAlert(reason alert.Reason, details ...string) bool {
 
 func (r *rig) stopCommand(slot string) service.Stop {
 	revision, _, _ := strings.Cut(slot, ".")
-	return service.Stop{Slot: slot, Minted: r.revision(revision).Minted}
+	return service.Stop{Slot: slot, RevisionUID: r.revision(revision).UID}
 }

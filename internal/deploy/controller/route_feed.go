@@ -30,115 +30,113 @@ type routeFeed struct {
 
 	drifts map[string]drift // by gateway; used only by repairDrift
 
-	mu      sync.Mutex
-	offered uint64     // sequence of the last table offered
-	folded  view.Epoch // epoch of that table
-	doubt   time.Time  // when the store was listed; zero once its routes are checked
+	mu              sync.Mutex
+	offered         uint64     // sequence of the last table offered
+	offeredEpoch    view.Epoch // epoch of that table
+	unverifiedSince time.Time  // when the store was listed; zero once its routes are checked
 }
 
-// drift is what a pass has noted of a gateway that served other routes than
-// were offered under the number of its table: a file that was edited, a memory
-// that failed. What of the table differs is not known, so it concerns all.
+// drift tracks a gateway whose routes differed from the published table of the same version, for
+// example because its cache file was edited. Any service may be affected.
 type drift struct {
-	seen int       // of service.GatewayState.Drifts
-	told time.Time // when histories were told last
+	seen      int // last value of GatewayState.Drifts
+	lastEvent time.Time
 }
 
-// driftTold bounds how often one gateway writes into the histories of all.
-const driftTold = time.Minute
+// driftEventInterval limits how often one gateway's drift adds an event to every service.
+const driftEventInterval = time.Minute
 
-// repairDrift compares what gateways serve with what was offered to them, and
-// has the whole table sent again to those where it differs.
+// repairDrift resends the full route table to gateways that have drifted from it.
 func (f *routeFeed) repairDrift(ctx context.Context) {
-	again := false
+	drifted := false
 	for _, g := range f.gateways.States() {
-		again = again || g.Drifted
+		drifted = drifted || g.Drifted
 		d := f.drifts[g.Name]
 		if g.Drifts > d.seen {
 			f.metrics.repairs.WithLabelValues("gateway").Add(float64(g.Drifts - d.seen))
-			f.log.Error("a gateway served other routes than were published; it is sent the whole table", "gateway", g.Name, "table", g.Serves)
-			if time.Since(d.told) >= driftTold {
-				d.told = time.Now()
-				f.running.Go(func() { f.tellDrift(ctx, g.Name) })
+			f.log.Error("gateway routes differ from the published table; resending the full table", "gateway", g.Name, "table", g.Serving)
+			if time.Since(d.lastEvent) >= driftEventInterval {
+				d.lastEvent = time.Now()
+				f.running.Go(func() { f.recordDrift(ctx, g.Name) })
 			}
 		}
 		d.seen = g.Drifts
 		f.drifts[g.Name] = d
 	}
-	if again {
-		f.offerAgain()
+	if drifted {
+		f.resend()
 	}
 }
 
-// tellDrift writes it into the history of each service that is routed.
-func (f *routeFeed) tellDrift(ctx context.Context, gateway string) {
-	a := alert.New(ReasonGatewayRouteDrift, "gateway {gateway} served other routes than were published under the number of its table: the whole table was sent to it anew", gateway)
+// recordDrift adds a drift event to every routed service.
+func (f *routeFeed) recordDrift(ctx context.Context, gateway string) {
+	a := alert.New(ReasonGatewayRouteDrift, "the routes on gateway {gateway} differed from the published table; resent the full table", gateway)
 	for _, s := range f.mirror.all() {
 		if !s.Routes.Exists() || !s.Desired.Exists() {
 			continue
 		}
-		_, err := f.writer.apply(ctx, f.writer.note(s.Service, "repair", a), checkDoc(service.KindDesired, s.Service, s.Desired))
+		_, err := f.writer.apply(ctx, f.writer.serviceEvent(s.Service, "repair", a), checkDoc(service.KindDesired, s.Service, s.Desired))
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
-			f.log.Warn("cannot write into a history", "service", s.Service, "error", err)
+			f.log.Warn("cannot record route drift event", "service", s.Service, "error", err)
 		}
 	}
 }
 
-// offer folds the published routes into a table and offers it to the gateways.
-// What was listed may have been edited, or be damaged, where nobody saw it: where
-// it differs from the catalog nothing is offered until the passes have decided,
-// for doubtFor at most, and gateways go on by the tables that they hold.
+// offer builds the route table and offers it to the gateways. Routes that were just loaded from the
+// store may have been edited or corrupted. If they differ from the catalog, the offer is deferred
+// until reconciliation resolves the difference or routeVerifyTimeout elapses. Gateways use their
+// cached tables meanwhile.
 func (f *routeFeed) offer() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !f.doubt.IsZero() && time.Since(f.doubt) < doubtFor && f.inDoubt() {
+	if !f.unverifiedSince.IsZero() && time.Since(f.unverifiedSince) < routeVerifyTimeout && f.anyUnverified() {
 		return
 	}
-	f.doubt = time.Time{}
-	routes, at := f.mirror.fold()
+	f.unverifiedSince = time.Time{}
+	routes, at := f.mirror.publishedRoutes()
 	e := f.lead.Epoch()
-	if at == f.offered && e == f.folded {
+	if at == f.offered && e == f.offeredEpoch {
 		return
 	}
-	f.offered, f.folded = at, e
+	f.offered, f.offeredEpoch = at, e
 	v := view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: at}
 	f.gateways.Offer(routetable.NewTable(v, e, routes))
 }
 
-// distrust makes offer check the routes against the catalog first. It is called after a listing.
-func (f *routeFeed) distrust() {
+// markUnverified makes offer check the routes against the catalog first. It is called after a listing.
+func (f *routeFeed) markUnverified() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.doubt = time.Now()
+	f.unverifiedSince = time.Now()
 }
 
-// inDoubt says that the routes of some service are.
-func (f *routeFeed) inDoubt() bool {
+// anyUnverified reports whether any service's routes have an unresolved mismatch with its catalog.
+func (f *routeFeed) anyUnverified() bool {
 	w := f.cluster.world()
-	return slices.ContainsFunc(f.mirror.all(), func(s *service.Snapshot) bool { return s.RoutesInDoubt(w) })
+	return slices.ContainsFunc(f.mirror.all(), func(s *service.Snapshot) bool { return s.RoutesUnverified(w) })
 }
 
-// settled offers what was in doubt, where the passes have decided.
-func (f *routeFeed) settled() {
+// retryDeferredOffer calls offer if a table is waiting for verification.
+func (f *routeFeed) retryDeferredOffer() {
 	f.mu.Lock()
-	doubt := !f.doubt.IsZero()
+	deferred := !f.unverifiedSince.IsZero()
 	f.mu.Unlock()
-	if doubt {
+	if deferred {
 		f.offer()
 	}
 }
 
-// offerAgain offers what is in force once more.
-func (f *routeFeed) offerAgain() {
+// resend offers the current table even if it is unchanged.
+func (f *routeFeed) resend() {
 	f.mu.Lock()
-	f.offered, f.folded = 0, view.Epoch{}
+	f.offered, f.offeredEpoch = 0, view.Epoch{}
 	f.mu.Unlock()
 	f.offer()
 }
 
-// tellHosts names every known gateway to the hosts.
-func (f *routeFeed) tellHosts() {
-	f.mu.Lock() // the list that is read last is told last
+// notifyHosts sends the list of registered gateways to the hosts.
+func (f *routeFeed) notifyHosts() {
+	f.mu.Lock() // prevents an older list from overwriting a newer one
 	defer f.mu.Unlock()
 	var list []service.Gateway
 	for _, g := range f.mirror.members() {

@@ -22,8 +22,8 @@ func (r *rig) route(name, revision string) {
 	}
 	var routes service.Routes
 	decode(r.t, doc, &routes)
-	minted := r.revision(revision).Minted
-	routes.Plan.Splits = []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}, Minted: []string{minted}}}
+	minted := r.revision(revision).UID
+	routes.Plan.Splits = []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}, RevisionUIDs: []string{minted}}}
 	r.put(store.Key{Kind: service.KindRoutes, Name: name}, doc.Version, routes)
 }
 
@@ -32,7 +32,7 @@ func (r *rig) route(name, revision string) {
 func (r *rig) recordedUnpublished(name string) {
 	c, p := r.catalog(name), service.Routes{}
 	p, _ = get[service.Routes](r, service.KindRoutes, name)
-	if len(p.Plan.Splits) == 0 || p.Plan.Splits[0].Revision != service.Lead(c.Traffic) {
+	if len(p.Plan.Splits) == 0 || p.Plan.Splits[0].Revision != service.Primary(c.Traffic) {
 		r.t.Errorf("the catalog is written (%s) while published is %s", c.Serving(), service.PlanText(p.Plan))
 	}
 }
@@ -136,7 +136,7 @@ func TestAResumedDeployAssignsAgainWhatItsHostLost(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		a := r.start(options{})
 		r.deploy("hello", "one")
-		r.within(2*time.Second, "it is started", func() bool { return r.deploySaga("hello").At() == "ready" })
+		r.within(2*time.Second, "it is started", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		e := a.Epoch()
 		a.stop()
 		r.loseSlot(e, "a", "hello-00001.0")
@@ -200,10 +200,10 @@ func TestAServiceThatIsNeverReadyDelaysNoOther(t *testing.T) {
 		neverTwo(r)
 		r.start(options{})
 		r.deploy("bad", "two")
-		r.within(2*time.Second, "it is waited for", func() bool { return r.deploySaga("bad").At() == "ready" })
+		r.within(2*time.Second, "it is waited for", func() bool { return r.deploySaga("bad").CurrentStep() == "ready" })
 		r.deploy("good", "one")
 		r.serves(10*time.Second, "good", "good-00001")
-		if s := r.deploySaga("bad"); s.At() != "ready" || s.State != saga.Running {
+		if s := r.deploySaga("bad"); s.CurrentStep() != "ready" || s.State != saga.Running {
 			t.Errorf("the other one is not in its wait: %+v", s)
 		}
 	})
@@ -214,12 +214,12 @@ func TestAScaleGoesOnOnlyOnceWhatWasAddedIsReady(t *testing.T) {
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: 2 * time.Second}
 		})
 		r.write("hello", func(d *service.Desired) { d.Instances = 3 })
 		r.within(20*time.Second, "it waits no more", func() bool {
-			at := r.saga("hello", service.WorkScale).At()
+			at := r.saga("hello", service.WorkScale).CurrentStep()
 			return at != "place" && at != "ready"
 		})
 		for _, i := range r.live("hello-00001") {

@@ -32,7 +32,7 @@ func TestWhatIsAskedBesideAReleaseComesWithItAndIsGoneWithIt(t *testing.T) {
 		d.Traffic, d.Instances, d.HostNames = nil, 1, []string{"new.example"}
 	}
 	begin := func(r *rig) {
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "broken")}
 		})
 		r.start(options{warm: time.Hour})
@@ -68,7 +68,7 @@ func TestWhatIsAskedBesideAReleaseComesWithItAndIsGoneWithIt(t *testing.T) {
 			}
 			time.Sleep(time.Minute)
 			untouched(r, "aborted")
-			if d := r.desired("hello"); !slices.Equal(d.Traffic, canary) || d.Instances != 3 || !slices.Equal(d.HostNames, []string{"old.example"}) || d.Before != nil {
+			if d := r.desired("hello"); !slices.Equal(d.Traffic, canary) || d.Instances != 3 || !slices.Equal(d.HostNames, []string{"old.example"}) || d.PreviousSettings != nil {
 				t.Errorf("what is asked for is %+v", d)
 			}
 			stop()
@@ -120,13 +120,13 @@ func TestAnUndoThatWaitsIsTriedAtOnceForALaterIntent(t *testing.T) {
 		r.serves(10*time.Second, "hello", "hello-00001")
 		alone := r.oneAtATime("hello")
 		// Only a platform failure makes the compensation back off.
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hostError })
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hostError })
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Template.ReadyTimeout = []string{"two"}, 5*time.Second
 		})
 		r.within(5*time.Minute, "neither starts", func() bool { return r.deploySaga("hello").Effects["undo"] != "" })
 		r.within(time.Hour, "its waits have become long", func() bool { return r.deploySaga("hello").Backoff > 5*time.Minute })
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		r.deploy("hello", "three")
 		r.serves(time.Minute, "hello", "hello-00003")
 		alone()
@@ -139,17 +139,17 @@ func TestWhatServesIsLookedAfterWhileADeployIsPaused(t *testing.T) {
 		r.write("hello", func(d *service.Desired) { d.Template.Command, d.Instances = []string{"one"}, 2 })
 		r.serves(10*time.Second, "hello", "hello-00001")
 		r.edit("hello", "two", func(*service.Desired) {})
-		r.within(10*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").At() == "ready" })
+		r.within(10*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.verb("hello", service.Pause)
-		r.within(10*time.Second, "it holds", func() bool { return r.deploySaga("hello").Held != "" })
+		r.within(10*time.Second, "it holds", func() bool { return r.deploySaga("hello").PauseReason != "" })
 		stop := r.watched("hello", "g1")
-		r.hosts.Lose(r.revision("hello-00001").Slots[0].Host)
+		r.hosts.PowerOff(r.revision("hello-00001").Slots[0].Host)
 		r.within(2*time.Minute, "what its host took along is started elsewhere", func() bool { return len(r.live("hello-00001")) == 2 })
 		r.route("hello", "hello-00002")
 		r.within(time.Minute, "routes that somebody damaged are repaired", func() bool { return r.disagreement("hello") == "" })
 		r.verb("hello", func(d service.Desired) (service.Desired, error) { return d.Scale(3, service.Author{}) })
 		r.within(time.Minute, "a scale is done", func() bool { return len(r.live("hello-00001")) == 3 })
-		if s := r.deploySaga("hello"); s.At() != "routes" || s.Held == "" {
+		if s := r.deploySaga("hello"); s.CurrentStep() != "routes" || s.PauseReason == "" {
 			t.Errorf("the deploy went on: %+v", s)
 		}
 		stop()
@@ -189,7 +189,7 @@ func TestHistoryStaysBoundedWhereEachDeployIsOvertakenByTheNext(t *testing.T) {
 			time.Sleep(700 * time.Millisecond)
 			most = max(most, len(list[event.Event](r, event.KindEvent, "hello")))
 		}
-		if most > service.KeptEvents+200 {
+		if most > service.MaxEvents+200 {
 			t.Errorf("there were %d lines of history", most)
 		}
 	})

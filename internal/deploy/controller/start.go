@@ -18,66 +18,65 @@ import (
 
 // starter sends hosts the commands that prepare and start instances.
 type starter struct {
-	op      *operation
-	lead    *leader.Term
-	stopper *stopper
-	hosts   Hosts
-	dwell   time.Duration
+	op       *operation
+	lead     *leader.Term
+	stopper  *stopper
+	hosts    Hosts
+	minReady time.Duration
 
 	mu        sync.Mutex
 	fullHosts map[string]string // the errors of hosts that are out of disk space
 }
 
-// ask gives a host a command. Where it cannot be said whether the host did it,
-// the host is waited for, for a while, and asked again: commands are
-// idempotent, and the later answer settles it. A nil run asks once.
-func (st *starter) ask(ctx context.Context, r *saga.Run, host string, wait time.Duration, command func(context.Context) error) error {
-	var end time.Time // of the patience with the host
+// send runs an idempotent command on a host. After a retryable error, it waits up to hostRetryTimeout
+// for the host to be reachable and tries again. If r is nil, it tries once.
+func (st *starter) send(ctx context.Context, r *saga.Run, host string, wait time.Duration, command func(context.Context) error) error {
+	var deadline time.Time
 	for {
-		err := st.askOnce(ctx, r, wait, command)
-		if r == nil || !unsure(err) || ctx.Err() != nil {
+		err := st.sendOnce(ctx, r, wait, command)
+		if r == nil || !isRetryable(err) || ctx.Err() != nil {
 			return err
 		}
-		if end.IsZero() {
-			end = time.Now().Add(hostPatience)
+		if deadline.IsZero() {
+			deadline = time.Now().Add(hostRetryTimeout)
 		}
-		retry.Sleep(ctx, retryOfUnsure)
-		heard := st.op.await(ctx, r, time.Until(end), func() (bool, time.Duration, error) { return st.op.world().Hosts[host].Heard(), 0, nil })
-		if errors.Is(heard, errDeadline) {
+		retry.Sleep(ctx, hostRetryDelay)
+		waitErr := st.op.await(ctx, r, time.Until(deadline), func() (bool, time.Duration, error) { return st.op.world().Hosts[host].Reachable(), 0, nil })
+		if errors.Is(waitErr, errDeadline) {
 			return err
 		}
-		if heard != nil {
-			return heard
+		if waitErr != nil {
+			return waitErr
 		}
 	}
 }
 
-// askOnce gives up the wait for the answer as soon as the run is interrupted.
-func (st *starter) askOnce(ctx context.Context, r *saga.Run, wait time.Duration, command func(context.Context) error) error {
-	once, cancel := context.WithTimeout(ctx, wait)
+// sendOnce runs the command with a timeout, and cancels it if the run is interrupted.
+func (st *starter) sendOnce(ctx context.Context, r *saga.Run, wait time.Duration, command func(context.Context) error) error {
+	callCtx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	if r == nil {
-		return command(once)
+		return command(callCtx)
 	}
 	var interrupted error
-	ended := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		defer close(ended)
+		defer close(done)
 		never := func() (bool, time.Duration, error) { return false, 0, nil }
-		if interrupted = st.op.await(once, r, wait, never); once.Err() != nil || errors.Is(interrupted, errDeadline) {
+		if interrupted = st.op.await(callCtx, r, wait, never); callCtx.Err() != nil || errors.Is(interrupted, errDeadline) {
 			interrupted = nil
 		}
 		if interrupted != nil {
 			cancel()
 		}
 	}()
-	err := command(once)
+	err := command(callCtx)
 	cancel()
-	<-ended
+	<-done
 	return cmp.Or(interrupted, err)
 }
 
-// prepare has every host of the slots fetch and check what is to run there.
+// prepare has each of the revision's hosts fetch the artifact and check the command.
 func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revision) error {
 	var hosts []string
 	for _, s := range rev.Slots {
@@ -85,61 +84,61 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 			hosts = append(hosts, s.Host)
 		}
 	}
-	return each(hosts, func(host string) error {
-		err := st.ask(ctx, r, host, prepareWait, func(ctx context.Context) error {
+	return forEachParallel(hosts, func(host string) error {
+		err := st.send(ctx, r, host, prepareTimeout, func(ctx context.Context) error {
 			return st.hosts.Prepare(ctx, st.lead.Epoch(), host, rev.Name, rev.Template)
 		})
 		if errors.Is(err, errcode.Invalid) {
-			return failure(service.FailureCannotStart, "host %s cannot run it: %v", host, err)
+			return failure(service.FailureCannotStart, "cannot start the program on host %s: %v", host, err)
 		}
 		if errors.Is(err, errcode.Exhausted) {
-			st.refuses(host, err)
+			st.markFull(host, err)
 		}
 		if err != nil {
-			return fmt.Errorf("host %s cannot run it: %w", host, err)
+			return fmt.Errorf("cannot prepare the revision on host %s: %w", host, err)
 		}
 		return nil
 	})
 }
 
-// assign asks for the slots to be kept running, by the revision's round.
+// assign makes hosts run the slots at the revision's restart generation.
 func (st *starter) assign(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot) error {
-	return st.assignFor(ctx, r, rev, slots, st.dwell)
+	return st.assignWithMinReady(ctx, r, rev, slots, st.minReady)
 }
 
-// assignFor is assign; a process of an earlier round stays until the new one has
-// been live for so long.
-func (st *starter) assignFor(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, dwell time.Duration) error {
+// assignWithMinReady is like assign, but sets how long a new process must be live before the host
+// withdraws the one it replaces.
+func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration) error {
 	if len(slots) > 0 && st.op.exclusive(rev.Name) {
 		if err := st.stopper.stopPredecessors(ctx, r, rev); err != nil {
 			return err
 		}
 	}
-	return each(slots, func(s service.Slot) error {
-		err := st.ask(ctx, r, s.Host, commandWait, func(ctx context.Context) error {
-			return st.hosts.Assign(ctx, st.lead.Epoch(), s.Host, rev.Assignment(s.ID, dwell))
+	return forEachParallel(slots, func(s service.Slot) error {
+		err := st.send(ctx, r, s.Host, commandTimeout, func(ctx context.Context) error {
+			return st.hosts.Assign(ctx, st.lead.Epoch(), s.Host, rev.Assignment(s.ID, minReady))
 		})
 		if err != nil {
-			return fmt.Errorf("host %s did not take slot %s: %w", s.Host, s.ID, err)
+			return fmt.Errorf("cannot assign slot %[2]s to host %[1]s: %[3]w", s.Host, s.ID, err)
 		}
 		return nil
 	})
 }
 
-// withRefusals has hosts take no instance that refused one for want of room.
-func (st *starter) withRefusals(w *service.World) *service.World {
+// excludeFullHosts modifies w so that placement skips the hosts passed to markFull.
+func (st *starter) excludeFullHosts(w *service.World) *service.World {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	for name, why := range st.fullHosts {
+	for name, reason := range st.fullHosts {
 		h := w.Hosts[name]
-		h.Refuses = cmp.Or(h.Refuses, why)
+		h.UnschedulableReason = cmp.Or(h.UnschedulableReason, reason)
 		w.Hosts[name] = h
 	}
 	return w
 }
 
-// refuses notes that a host has no room.
-func (st *starter) refuses(host string, err error) {
+// markFull records that a host is out of disk space.
+func (st *starter) markFull(host string, err error) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if st.fullHosts == nil {
@@ -148,15 +147,15 @@ func (st *starter) refuses(host string, err error) {
 	st.fullHosts[host] = err.Error()
 }
 
-// refused says that a host of one of the slots has no room, so that another is to be tried.
-func (st *starter) refused(rev service.Revision) bool {
+// usesFullHost reports whether any of the revision's slots is on a host that is out of disk space.
+func (st *starter) usesFullHost(rev service.Revision) bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return slices.ContainsFunc(rev.Slots, func(s service.Slot) bool { return st.fullHosts[s.Host] != "" })
 }
 
-// each calls f for every item at once, and joins the errors in the items' order.
-func each[T any](items []T, f func(T) error) error {
+// forEachParallel calls f concurrently for every item and joins the errors in item order.
+func forEachParallel[T any](items []T, f func(T) error) error {
 	errs := make([]error, len(items))
 	var wait sync.WaitGroup
 	for i, item := range items {
@@ -166,7 +165,7 @@ func each[T any](items []T, f func(T) error) error {
 	return errors.Join(errs...)
 }
 
-// unsure says that the host may answer otherwise when it is asked again.
-func unsure(err error) bool {
+// isRetryable reports whether a failed host command may succeed if it is sent again.
+func isRetryable(err error) bool {
 	return errors.Is(err, errcode.Unknown) || errors.Is(err, errcode.Unavailable)
 }

@@ -8,25 +8,25 @@ import (
 type State struct{ m *mirror }
 
 // State returns the current term's state. Call it only from a task of the controller's elector.
-func (c *Control) State() State { return State{c.latest.Load().mirror} }
+func (c *Controller) State() State { return State{c.latest.Load().mirror} }
 
 // Routes returns the published routes and the sequence of their last change.
-func (s State) Routes() ([]routetable.Route, uint64) { return s.m.fold() }
+func (s State) Routes() ([]routetable.Route, uint64) { return s.m.publishedRoutes() }
 
 // RoutesChanged returns a channel that is closed when Routes next changes.
 func (s State) RoutesChanged() <-chan struct{} { return s.m.rerouted.Wait() }
 
-// Knows reports whether any record of the service exists.
-func (s State) Knows(service string) bool { return !s.m.snapshot(service).Empty() }
+// HasService reports whether any record of the service exists.
+func (s State) HasService(service string) bool { return !s.m.snapshot(service).Empty() }
 
-// Lives reports whether the service exists and is not being deleted.
-func (s State) Lives(service string) bool {
+// IsActive reports whether the service exists and is not being deleted.
+func (s State) IsActive(service string) bool {
 	d := s.m.snapshot(service).Desired
 	return d.Exists() && !d.Value.Deleted
 }
 
-// Leaving returns the service's slots that are recorded as about to stop.
-func (s State) Leaving(service string) (slots []string) {
+// StoppingSlots returns the service's slots that are recorded as about to stop.
+func (s State) StoppingSlots(service string) (slots []string) {
 	for _, r := range s.m.snapshot(service).Revisions {
 		for _, slot := range r.Value.Leaving {
 			slots = append(slots, slot.ID)

@@ -21,7 +21,7 @@ type stopper struct {
 	op      *operation
 	lead    *leader.Term
 	mirror  *mirror
-	stops   *stops
+	stops   *pendingStops
 	hosts   Hosts
 	callers Callers
 	metrics *metrics
@@ -30,32 +30,30 @@ type stopper struct {
 }
 
 const (
-	// withdrawWait is how long a stop waits at most: the view without what is to
-	// stop may be published late, and callers have their time from then on, which
-	// [Callers] knows.
-	withdrawWait = slo.Longest + routing.Grace
-	withdrawLook = 50 * time.Millisecond
-	manyCallers  = 2000 // of whom all are looked at each time
+	// withdrawTimeout limits how long a stop waits for callers: the longest delay in publishing the
+	// view, plus the callers' grace period.
+	withdrawTimeout      = slo.MaxBatchWindow + routing.Grace
+	withdrawPollInterval = 50 * time.Millisecond
+	manyCallers          = 2000 // above this, poll less often, because each poll scans all callers
 )
 
-// stopWithdrawn is stopLeaving once callers pick none of what is to stop, or have
-// had their time. A nil run is not interrupted meanwhile.
-func (st *stopper) stopWithdrawn(ctx context.Context, r *saga.Run, rev service.Revision, reason string) (service.Revision, error) {
+// withdrawAndStop withdraws the revision's leaving slots from the view, then stops them. A nil r
+// makes the wait uninterruptible.
+func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service.Revision, reason string) (service.Revision, error) {
 	world := st.op.world()
 	var all []workload.Instance
 	for _, s := range rev.Leaving {
 		all = append(all, slices.DeleteFunc(slices.Clone(rev.Processes(s.ID, world)), func(i workload.Instance) bool { return i.Host != s.Host })...)
 	}
-	if err := st.leaveCallers(ctx, r, all, reason); err != nil {
+	if err := st.withdraw(ctx, r, all, reason); err != nil {
 		return rev, err
 	}
 	return st.stopLeaving(ctx, rev, reason)
 }
 
-// leaveCallers has instances that are to stop leave the views, and waits until no
-// caller may pick one of them any more, for as long as callers have for that: one
-// that never acknowledges must not hold a stop for ever.
-func (st *stopper) leaveCallers(ctx context.Context, r *saga.Run, all []workload.Instance, reason string) error {
+// withdraw removes instances from the view and waits until no caller may pick them. A timeout is only
+// logged, so that an unresponsive caller cannot block a stop forever.
+func (st *stopper) withdraw(ctx context.Context, r *saga.Run, all []workload.Instance, reason string) error {
 	var ids []string
 	for _, i := range all {
 		if i.State != workload.InstanceExited {
@@ -65,10 +63,10 @@ func (st *stopper) leaveCallers(ctx context.Context, r *saga.Run, all []workload
 	if len(ids) == 0 {
 		return nil
 	}
-	stop := service.StopWait{Instances: ids, Reason: reason, Until: time.Now().Add(withdrawWait)}
-	defer st.stops.end(st.op.service, ids[0])
+	stop := service.PendingStop{Instances: ids, Reason: reason, Until: time.Now().Add(withdrawTimeout)}
+	defer st.stops.remove(st.op.service, ids[0])
 	allowed := routing.MaxExtension - st.extended
-	if st.op.snapshot().Routes.Value.Held() {
+	if st.op.snapshot().Routes.Value.Queueing() {
 		allowed = 0 // gateways are queueing requests, so waiting would prolong an outage
 	}
 	var extendedAt time.Time // when this stop began to use the extension
@@ -77,68 +75,66 @@ func (st *stopper) leaveCallers(ctx context.Context, r *saga.Run, all []workload
 			st.extended = min(st.extended+time.Since(extendedAt), routing.MaxExtension)
 		}
 	}()
-	deadline := time.Now().Add(withdrawWait)
-	var next time.Time // look: much else wakes this wait
-	err := st.op.await(ctx, r, withdrawWait+allowed, func() (bool, time.Duration, error) {
+	deadline := time.Now().Add(withdrawTimeout)
+	var next time.Time // rate-limits polling, since many other changes wake this wait
+	err := st.op.await(ctx, r, withdrawTimeout+allowed, func() (bool, time.Duration, error) {
 		if left := time.Until(next); left > 0 {
 			return false, left, nil
 		}
-		st.callers.Withdraw(st.op.service, ids) // again, as a plane that has not begun does not hear it
-		stop.For = st.callers.MayPick(st.op.service, ids)
-		if stop.For.Nobody() {
+		st.callers.Withdraw(st.op.service, ids) // repeated in case discovery had not started yet
+		stop.Callers = st.callers.MayPick(st.op.service, ids)
+		if stop.Callers.Empty() {
 			return true, 0, nil
 		}
-		if stop.For.Extended && extendedAt.IsZero() {
+		if stop.Callers.Extended && extendedAt.IsZero() {
 			extendedAt = time.Now()
 			deadline = extendedAt.Add(allowed)
 		}
 		if !time.Now().Before(deadline) {
 			return false, 0, errDeadline
 		}
-		if stop.For.Why == "" && stop.For.For > 0 {
-			stop.Until = time.Now().Add(min(stop.For.For, routing.Grace+allowed))
+		if stop.Callers.Reason == "" && stop.Callers.Remaining > 0 {
+			stop.Until = time.Now().Add(min(stop.Callers.Remaining, routing.Grace+allowed))
 		}
-		if stop.For.Extended && stop.Until.After(deadline) {
+		if stop.Callers.Extended && stop.Until.After(deadline) {
 			stop.Until = deadline
 		}
 		st.stops.set(st.op.service, stop)
-		look := withdrawLook
-		if stop.For.Among > manyCallers {
-			look *= 5
+		interval := withdrawPollInterval
+		if stop.Callers.Scanned > manyCallers {
+			interval *= 5
 		}
-		next = time.Now().Add(look)
-		return false, look, nil
+		next = time.Now().Add(interval)
+		return false, interval, nil
 	})
 	if !errors.Is(err, errDeadline) {
 		return err
 	}
-	st.op.log.Warn("instances are stopped though not every caller has acknowledged that they leave", "service", st.op.service, "instances", len(ids), "behind", stop.For.Text())
+	st.op.log.Warn("stopping instances although some callers have not acknowledged their removal", "service", st.op.service, "instances", len(ids), "waiting_for", stop.Callers.Text())
 	return nil
 }
 
-// stopLeaving tells the hosts of the revision's leaving slots to stop them, and
-// returns the revision without those that are stopped for sure. A host that
-// cannot be reached keeps its slots in Leaving, for a later pass; it is an
-// error only where it was heard just now. Nobody waits for one that was retired:
-// should it return, what it runs is found to be nobody's.
+// stopLeaving stops the revision's leaving slots and returns the revision without those that hosts
+// confirmed. Slots on disconnected hosts remain for a later pass, without an error. Slots on retired
+// hosts are dropped; if the host returns, they are stopped as strays.
 func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason string) (service.Revision, error) {
-	ctx, cancel := context.WithTimeout(ctx, commandWait)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	world := st.op.world()
 	var mu sync.Mutex
 	var stopped []string
-	err := each(rev.Leaving, func(s service.Slot) error {
+	err := forEachParallel(rev.Leaving, func(s service.Slot) error {
 		connected := world.Hosts[s.Host].Connected
 		if !connected && !world.IsRetired(s.Host) {
 			return nil
 		}
 		if connected {
 			err := st.hosts.Stop(ctx, st.lead.Epoch(), s.Host, service.Stop{
-				Slot: s.ID, Minted: rev.Minted, Drain: rev.Template.DrainTime(), Reason: reason,
+				Slot: s.ID, RevisionUID: rev.UID, Drain: rev.Template.DrainTime(), Reason: reason,
 				KeepLogs: st.op.snapshot().RolloutIncomplete(rev),
 			})
 			if err != nil {
-				return fmt.Errorf("host %s did not take the stop of slot %s: %w", s.Host, s.ID, err)
+				return fmt.Errorf("cannot stop slot %[2]s on host %[1]s: %[3]w", s.Host, s.ID, err)
 			}
 		}
 		mu.Lock()
@@ -147,14 +143,13 @@ func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason
 		return nil
 	})
 	for _, id := range stopped {
-		rev = rev.Forget(id)
+		rev = rev.RemoveLeaving(id)
 	}
 	return rev, err
 }
 
-// stopUnrouted stops every slot of a revision that neither the catalog refers
-// to nor any gateway may route to, once callers pick none of them. It is no
-// error that it may not.
+// stopUnrouted withdraws and stops all of a revision's slots. It does nothing if the catalog
+// references the revision or a gateway may route to it.
 func (st *stopper) stopUnrouted(ctx context.Context, r *saga.Run, name, reason string) error {
 	s := st.op.snapshot()
 	rev := s.Revision(name)
@@ -164,8 +159,8 @@ func (st *stopper) stopUnrouted(ctx context.Context, r *saga.Run, name, reason s
 	if err := st.op.awaitReports(ctx, nil, rev.Value.Slots); err != nil {
 		return err
 	}
-	if why, reached := s.MayRoute(st.op.world()).Revision(name); reached {
-		st.op.log.Info("a revision is kept running", "revision", name, "why", why)
+	if blocker, reached := s.Reachability(st.op.world()).Revision(name); reached {
+		st.op.log.Info("not stopping a revision that may still receive requests", "revision", name, "reason", blocker)
 		return nil
 	}
 	rev.Value = rev.Value.Shrink(0)
@@ -173,7 +168,7 @@ func (st *stopper) stopUnrouted(ctx context.Context, r *saga.Run, name, reason s
 	if _, err := st.op.apply(ctx, bound...); err != nil {
 		return err
 	}
-	left, err := st.stopWithdrawn(ctx, r, st.op.snapshot().Revision(name).Value, reason)
+	left, err := st.withdrawAndStop(ctx, r, st.op.snapshot().Revision(name).Value, reason)
 	rev = st.op.snapshot().Revision(name)
 	if len(left.Leaving) != len(rev.Value.Leaving) {
 		rev.Value = left
@@ -184,16 +179,16 @@ func (st *stopper) stopUnrouted(ctx context.Context, r *saga.Run, name, reason s
 	return err
 }
 
-// stopForGood waits until no gateway may route to the revision, then stops it.
-func (st *stopper) stopForGood(ctx context.Context, r *saga.Run, name, reason string) error {
-	why := ""
-	err := st.op.await(ctx, r, publishWait, func() (bool, time.Duration, error) {
+// stopWhenUnrouted waits until no gateway may route to the revision, then stops it.
+func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, name, reason string) error {
+	blocker := ""
+	err := st.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
 		var reached bool
-		why, reached = st.op.snapshot().MayRoute(st.op.world()).Revision(name)
-		return !reached, settleEvery, nil
+		blocker, reached = st.op.snapshot().Reachability(st.op.world()).Revision(name)
+		return !reached, pollInterval, nil
 	})
 	if errors.Is(err, errDeadline) {
-		return fmt.Errorf("%s is not stopped: %s", name, why)
+		return fmt.Errorf("cannot stop %s: %s", name, blocker)
 	}
 	if err != nil {
 		return err
@@ -211,13 +206,13 @@ func (st *stopper) stopForGood(ctx context.Context, r *saga.Run, name, reason st
 		}
 	}
 	rev = st.op.snapshot().Revision(name)
-	left, err := st.stopWithdrawn(ctx, r, rev.Value, reason)
+	left, err := st.withdrawAndStop(ctx, r, rev.Value, reason)
 	if err != nil {
 		return err
 	}
 	rev.Value = left
 	if r != nil && r.Record.Kind == service.WorkDelete { // a handover needs the stop confirmed
-		rev.Value = st.withoutGone(left)
+		rev.Value = st.dropExpiredSlots(left)
 	}
 	if _, err := st.op.apply(ctx, putRevision(rev)); err != nil {
 		return err
@@ -228,39 +223,38 @@ func (st *stopper) stopForGood(ctx context.Context, r *saga.Run, name, reason st
 	return nil
 }
 
-// withoutGone forgets slots on hosts whose own lease has ended: when such a
-// host returns, what it still runs is found to be nobody's, and stopped.
-func (st *stopper) withoutGone(rev service.Revision) service.Revision {
+// dropExpiredSlots removes leaving slots on hosts whose lease has expired. If such a host returns,
+// its processes are stopped as strays.
+func (st *stopper) dropExpiredSlots(rev service.Revision) service.Revision {
 	hosts := st.op.world().Hosts
 	rev.Leaving = slices.DeleteFunc(slices.Clone(rev.Leaving), func(s service.Slot) bool {
 		h, known := hosts[s.Host]
 		if !known {
-			return time.Since(st.op.cluster.began) >= hostGone
+			return time.Since(st.op.cluster.termStart) >= hostLeaseTTL
 		}
-		return !h.Connected && h.Silent >= hostGone
+		return !h.Connected && h.SinceLastSeen >= hostLeaseTTL
 	})
 	return rev
 }
 
-// endStrays tells hosts to end processes that no record asks for, once callers
-// pick none of them.
-func (st *stopper) endStrays(ctx context.Context) error {
+// stopStrays withdraws and stops processes that have no assignment.
+func (st *stopper) stopStrays(ctx context.Context) error {
 	strays := st.op.snapshot().Strays(st.op.world())
-	if err := st.leaveCallers(ctx, nil, strays, "nobody asked for it"); err != nil {
+	if err := st.withdraw(ctx, nil, strays, "no assignment"); err != nil {
 		return err
 	}
-	err := each(strays, func(i workload.Instance) error {
-		return st.hosts.Stop(ctx, st.lead.Epoch(), i.Host, service.Stop{Slot: i.Slot, Minted: i.Minted, Reason: "nobody asked for it"})
+	err := forEachParallel(strays, func(i workload.Instance) error {
+		return st.hosts.Stop(ctx, st.lead.Epoch(), i.Host, service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no assignment"})
 	})
 	if err != nil {
-		return fmt.Errorf("cannot stop what nobody asked for: %w", err)
+		return fmt.Errorf("cannot stop unassigned instances: %w", err)
 	}
 	st.metrics.repairs.WithLabelValues("strays").Add(float64(len(strays)))
 	return nil
 }
 
-// others are the revisions beside the named one that may run.
-func (st *stopper) others(name string) []string {
+// otherRevisions returns the revisions that may be running, except the named one.
+func (st *stopper) otherRevisions(name string) []string {
 	s := st.op.snapshot()
 	var out []string
 	for _, r := range s.Revisions {
@@ -268,16 +262,17 @@ func (st *stopper) others(name string) []string {
 			out = append(out, r.Value.Name)
 		}
 	}
-	for _, p := range s.Beside(name, st.op.world()) {
-		if !slices.Contains(out, p.Of) {
-			out = append(out, p.Of)
+	for _, p := range s.OtherProcesses(name, st.op.world()) {
+		if !slices.Contains(out, p.RevisionLabel) {
+			out = append(out, p.RevisionLabel)
 		}
 	}
 	return out
 }
 
-// stoppable refuses to hold requests for the end of what cannot be told to end.
-func (st *stopper) stoppable(name string) error {
+// checkStoppable fails if a slot that the handover must stop is on an unreachable host, so that
+// requests are not queued in vain.
+func (st *stopper) checkStoppable(name string) error {
 	w := st.op.world()
 	var slots []service.Slot
 	for _, rev := range st.op.snapshot().Revisions {
@@ -286,14 +281,14 @@ func (st *stopper) stoppable(name string) error {
 			slots = append(slots, rev.Value.Slots...)
 		}
 	}
-	for _, p := range st.op.snapshot().Beside(name, w) {
+	for _, p := range st.op.snapshot().OtherProcesses(name, w) {
 		slots = append(slots, service.Slot{ID: p.Slot, Host: p.Host})
 	}
 	for _, s := range slots {
-		if gateway := w.CutOff(s.Host); gateway != "" {
-			return fmt.Errorf("the exclusive handover does not begin while host %s is not heard and polls gateway %s: it runs slot %s", s.Host, gateway, s.ID)
+		if gateway := w.ReachableOnlyVia(s.Host); gateway != "" {
+			return fmt.Errorf("cannot start the exclusive handover: host %s is unreachable from the control plane but still connected to gateway %s, so slot %s cannot be stopped", s.Host, gateway, s.ID)
 		}
-		if !w.Hosts[s.Host].Heard() && !w.IsRetired(s.Host) {
+		if !w.Hosts[s.Host].Reachable() && !w.IsRetired(s.Host) {
 			return stopUnconfirmed(s.Host, s.ID)
 		}
 	}
@@ -330,7 +325,7 @@ func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev servic
 			continue
 		}
 		var err error
-		if old.Value, err = st.stopWithdrawn(ctx, r, old.Value, "replaced"); err != nil {
+		if old.Value, err = st.withdrawAndStop(ctx, r, old.Value, "replaced"); err != nil {
 			return err
 		}
 		if left := old.Value.Leaving; len(left) > 0 {
@@ -345,7 +340,7 @@ func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev servic
 
 // awaitExit waits for rev's predecessors to exit, and stops those that belong to no slot.
 func (st *stopper) awaitExit(ctx context.Context, r *saga.Run, rev service.Revision) error {
-	limit := st.stopWithin("")
+	limit := st.stopTimeout("")
 	var left []workload.Instance
 	var lastStop time.Time
 	err := st.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
@@ -354,42 +349,42 @@ func (st *stopper) awaitExit(ctx context.Context, r *saga.Run, rev service.Revis
 			return true, 0, nil
 		}
 		for _, p := range left {
-			if w.Gone[p.Host] {
+			if w.Expired[p.Host] {
 				return false, 0, stopUnconfirmed(p.Host, p.Slot)
 			}
 		}
-		if time.Since(lastStop) < reportWait {
+		if time.Since(lastStop) < reportTimeout {
 			return false, 0, nil
 		}
 		lastStop = time.Now()
-		return false, 0, st.endStrays(ctx)
+		return false, 0, st.stopStrays(ctx)
 	})
 	if errors.Is(err, errDeadline) {
-		return fmt.Errorf("slot %s on host %s has not stopped within %s", left[0].Slot, left[0].Host, limit)
+		return fmt.Errorf("slot %s on host %s did not stop within %s", left[0].Slot, left[0].Host, limit)
 	}
 	return err
 }
 
-// stopWithin is how long what runs beside the named revision is given to end.
-// What no slot asks for counts as nobody's only after a while.
-func (st *stopper) stopWithin(name string) time.Duration {
-	limit := commandWait
-	for _, other := range st.others(name) {
+// stopTimeout returns how long to wait for all revisions except the named one to exit. It includes
+// the delay before strays are stopped.
+func (st *stopper) stopTimeout(name string) time.Duration {
+	limit := commandTimeout
+	for _, other := range st.otherRevisions(name) {
 		if rev := st.op.snapshot().Revision(other); rev.Exists() {
-			limit = max(limit, rev.Value.Template.DrainTime()+commandWait)
+			limit = max(limit, rev.Value.Template.DrainTime()+commandTimeout)
 		}
 	}
 	return limit + service.StrayAfter
 }
 
-// stopOthers stops what runs beside the named revision, once no gateway may
-// route there, and waits for the end of its processes.
+// stopOthers stops all revisions except the named one once no gateway may route to them, and waits
+// for their processes to exit.
 func (st *stopper) stopOthers(ctx context.Context, r *saga.Run, name string) error {
-	for _, other := range st.others(name) {
+	for _, other := range st.otherRevisions(name) {
 		if !st.op.snapshot().Revision(other).Exists() {
 			continue
 		}
-		if err := st.stopForGood(ctx, r, other, "it gives way to "+name); err != nil {
+		if err := st.stopWhenUnrouted(ctx, r, other, "replaced by "+name); err != nil {
 			return err
 		}
 	}

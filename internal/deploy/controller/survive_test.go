@@ -14,7 +14,7 @@ import (
 )
 
 func neverTwo(r *rig) {
-	r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 		return hosttest.Behaviour{NeverListens: runs(a, "two")}
 	})
 }
@@ -59,7 +59,7 @@ func TestAFailedDeployKeepsRunningWhatACutOffGatewayRoutesTo(t *testing.T) {
 		p.hook = func(n int, _ store.Apply) {
 			if n == 6 && !cut { // the routes are acknowledged: the next write is the catalog's
 				cut = true
-				r.gateways.Gateway("g2").Cut()
+				r.gateways.Gateway("g2").Partition()
 			}
 		}
 		r.killable(p)
@@ -149,7 +149,7 @@ func TestADeletionEndsADeployInFlight(t *testing.T) {
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
 		r.deploy("hello", "two")
-		r.within(10*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").At() == "ready" })
+		r.within(10*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.delete("hello")
 		r.within(time.Minute, "nothing is left", func() bool {
 			n := 0
@@ -163,18 +163,18 @@ func TestADeletionEndsADeployInFlight(t *testing.T) {
 
 func TestTwoServicesInMidDeployAreEachFinishedAfterADeath(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: 2 * time.Second}
 		})
 		p := &pointStore{}
 		r.killable(p)
 		r.gateways.Gateway("g1").Lag(5 * time.Second)
 		r.deploy("s0", "r0")
-		r.within(20*time.Second, "one of them is at its routes", func() bool { return r.deploySaga("s0").At() == "routes" })
+		r.within(20*time.Second, "one of them is at its routes", func() bool { return r.deploySaga("s0").CurrentStep() == "routes" })
 		r.deploy("s1", "r1")
-		r.within(time.Second, "the other is not ready", func() bool { return r.deploySaga("s1").At() == "ready" })
+		r.within(time.Second, "the other is not ready", func() bool { return r.deploySaga("s1").CurrentStep() == "ready" })
 		p.die()
-		if a, b := r.deploySaga("s0").At(), r.deploySaga("s1").At(); a != "routes" || b != "ready" {
+		if a, b := r.deploySaga("s0").CurrentStep(), r.deploySaga("s1").CurrentStep(); a != "routes" || b != "ready" {
 			t.Fatalf("they are at %s and %s", a, b)
 		}
 		<-r.runs[0].done

@@ -23,41 +23,41 @@ type teardownSaga struct {
 }
 
 func (t *teardownSaga) definition() saga.Definition {
-	const forward = "a deletion is only taken forward"
+	const forward = "a deletion is never rolled back"
 	return saga.Definition{
 		Kind: service.WorkDelete, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "withdraw", Do: t.withdraw, Stands: t.withdrawn, NoUndo: forward},
-			{Name: "stop", Do: t.stopAll, Stands: t.allStopped, NoUndo: forward},
+			{Name: "withdraw", Do: t.withdraw, Verify: t.withdrawn, NoUndo: forward},
+			{Name: "stop", Do: t.stopAll, Verify: t.allStopped, NoUndo: forward},
 			{Name: "erase", Do: t.erase, NoUndo: forward},
-			{Name: "forget", Do: t.forgetService, NoUndo: forward},
+			{Name: "forget", Do: t.removeTombstone, NoUndo: forward},
 		},
 	}
 }
 
 func (t *teardownSaga) withdraw(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
-	orphaned := slices.ContainsFunc(t.op.cluster.knownGateways(), func(g service.KnownGateway) bool { return g.Orphans(t.op.service) })
-	if !s.Routes.Exists() && brokenRoutes(s) == 0 && !orphaned {
-		r.Text("nothing was published")
+	orphaned := slices.ContainsFunc(t.op.cluster.knownGateways(), func(g service.KnownGateway) bool { return g.HasOrphanedRoute(t.op.service) })
+	if !s.Routes.Exists() && corruptRoutesVersion(s) == 0 && !orphaned {
+		r.SetText("no routes to withdraw")
 		return nil
 	}
 	if err := t.publisher.publish(ctx, r, routetable.Route{Service: t.op.service, Deleted: true}); err != nil {
 		return err
 	}
-	if err := t.publisher.confirm(ctx); err != nil {
+	if err := t.publisher.awaitReachableAcks(ctx); err != nil {
 		return err
 	}
-	r.Text("routes withdrawn; %s", service.Settled(t.op.cluster.knownGateways(), t.publisher.inForce(), t.op.service).Text())
+	r.SetText("routes withdrawn; %s", service.CheckAcks(t.op.cluster.knownGateways(), t.publisher.currentVersion(), t.op.service).Text())
 	return nil
 }
 
 func (t *teardownSaga) withdrawn(context.Context, *saga.Run) (bool, error) {
 	s := t.op.snapshot()
-	return brokenRoutes(s) == 0 && (!s.Routes.Exists() || s.Routes.Value.Plan.Deleted), nil
+	return corruptRoutesVersion(s) == 0 && (!s.Routes.Exists() || s.Routes.Value.Plan.Deleted), nil
 }
 
-// stopAll stops every slot of every revision, and waits for the processes' end.
+// stopAll stops every slot of every revision and waits for the processes to exit.
 func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 	drain, n := time.Duration(0), 0
 	for _, doc := range t.op.snapshot().Revisions {
@@ -67,13 +67,13 @@ func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 		}
 		drain = max(drain, rev.Template.DrainTime())
 		n += len(rev.Slots)
-		if err := t.stopper.stopForGood(ctx, r, rev.Name, "the service is deleted"); err != nil {
+		if err := t.stopper.stopWhenUnrouted(ctx, r, rev.Name, "service deleted"); err != nil {
 			return err
 		}
 	}
-	err := t.op.await(ctx, r, drain+commandWait, func() (bool, time.Duration, error) { return !t.anyProcess(), 0, nil })
-	r.Text("%s stopped", plural(n, "instance"))
-	return other(err, errDeadline) // its host has the stop on disk
+	err := t.op.await(ctx, r, drain+commandTimeout, func() (bool, time.Duration, error) { return !t.anyProcess(), 0, nil })
+	r.SetText("%s stopped", plural(n, "instance"))
+	return ignoreError(err, errDeadline) // the hosts have persisted the stop commands
 }
 
 func (t *teardownSaga) anyProcess() bool {
@@ -93,26 +93,26 @@ func (t *teardownSaga) allStopped(context.Context, *saga.Run) (bool, error) {
 	}), nil
 }
 
-// erase removes history, sagas, revisions and at last the catalog, in parts.
+// erase deletes the events, sagas, revisions and finally the catalog, in batches.
 func (t *teardownSaga) erase(ctx context.Context, r *saga.Run) error {
 	n := 0
 	for {
-		gone := t.remains(r.Record.ID)
-		if len(gone) == 0 {
+		deletes := t.pendingDeletes(r.Record.ID)
+		if len(deletes) == 0 {
 			break
 		}
-		n += min(len(gone), eraseAtOnce)
-		if _, err := t.op.apply(ctx, gone[:min(len(gone), eraseAtOnce)]...); err != nil {
+		n += min(len(deletes), maxBatchSize)
+		if _, err := t.op.apply(ctx, deletes[:min(len(deletes), maxBatchSize)]...); err != nil {
 			return err
 		}
 	}
-	r.Text("%s erased", plural(n, "record"))
+	r.SetText("%s deleted", plural(n, "record"))
 	return nil
 }
 
-// remains are the deletions of what is left of the service, but for the
-// desired document, the claims of its host names, and the saga in hand.
-func (t *teardownSaga) remains(self string) []any {
+// pendingDeletes returns the writes that delete the service's events, revisions, catalog, and all
+// sagas except self.
+func (t *teardownSaga) pendingDeletes(self string) []any {
 	s := t.op.snapshot()
 	var out []any
 	for _, e := range s.Events {
@@ -132,12 +132,12 @@ func (t *teardownSaga) remains(self string) []any {
 	return out
 }
 
-// forgetService removes the tombstone that it reads, at that version, with the
-// claims of host names. A newer document stays, with its claims.
-func (t *teardownSaga) forgetService(_ context.Context, r *saga.Run) error {
+// removeTombstone deletes the tombstone, conditional on its version, and the host name claims. If the
+// service was deployed again, it leaves both in place.
+func (t *teardownSaga) removeTombstone(_ context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
 	if s.Desired.Exists() && !s.Desired.Value.Deleted {
-		r.Text("generation %d came meanwhile and stays", s.Desired.Value.Generation)
+		r.SetText("keeping generation %d, which was deployed during the deletion", s.Desired.Value.Generation)
 		return nil
 	}
 	if s.Desired.Exists() {

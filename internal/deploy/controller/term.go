@@ -24,14 +24,14 @@ type term struct {
 	reconciler  *reconciler
 	metrics     *metrics
 	clocks      clocks
-	stops       stops
+	stops       pendingStops
 	running     sync.WaitGroup
 	pending     storeChanges // since the last call to Updated
 }
 
 type storeChanges struct{ listed, routes, gateways, hosts bool }
 
-func (c *Control) newTerm(lead *leader.Term) *term {
+func (c *Controller) newTerm(lead *leader.Term) *term {
 	cfg := &c.cfg
 	t := &term{lead: lead, mirror: newMirror(cfg.DigestKey), metrics: c.metrics, clocks: newClocks()}
 	newAlertSet := func() *alertSet { return &alertSet{log: cfg.Logger, done: lead.Done()} }
@@ -39,7 +39,7 @@ func (c *Control) newTerm(lead *leader.Term) *term {
 	t.writer = &writer{lead: lead, mirror: t.mirror, ids: c.ids}
 	t.cluster = &cluster{
 		lead: t.lead, mirror: t.mirror, clocks: &t.clocks, hosts: cfg.Hosts, gateways: cfg.Gateways,
-		callers: cfg.Callers, verdicts: cfg.Verdicts, warm: cfg.Warm, began: time.Now(),
+		callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, termStart: time.Now(),
 	}
 	t.feed = &routeFeed{
 		lead: t.lead, mirror: t.mirror, writer: t.writer, cluster: t.cluster, gateways: cfg.Gateways,
@@ -48,7 +48,7 @@ func (c *Control) newTerm(lead *leader.Term) *term {
 	}
 	t.recovery = &recovery{
 		lead: t.lead, mirror: t.mirror, writer: t.writer, cluster: t.cluster, feed: t.feed,
-		gateways: cfg.Gateways, verdicts: cfg.Verdicts, dwell: cfg.Dwell, alerts: newAlertSet(),
+		gateways: cfg.Gateways, verdicts: cfg.Verdicts, minReady: cfg.MinReady, alerts: newAlertSet(),
 		restoreAlert: c.restoreAlert, metrics: c.metrics, log: cfg.Logger,
 	}
 	t.members = &membership{
@@ -63,46 +63,43 @@ func (c *Control) newTerm(lead *leader.Term) *term {
 	t.reconciler = &reconciler{
 		mirror: t.mirror, clocks: &t.clocks, cluster: t.cluster, feed: t.feed, hosts: cfg.Hosts,
 		newExecutor: newExecutor, running: &t.running, metrics: c.metrics, log: cfg.Logger,
-		workers: map[string]bool{}, needs: map[string]string{}, pauses: map[string]held{},
+		workers: map[string]bool{}, problems: map[string]string{}, backoffs: map[string]serviceBackoff{},
 	}
 	return t
 }
 
 func (t *term) run(ctx context.Context) {
-	t.metrics.leading(true)
+	t.metrics.setLeader(true)
 	t.running.Go(func() { t.members.watchMembers(ctx) })
 	t.running.Go(func() { t.hostMonitor.watchHosts(ctx) })
 	t.running.Go(func() { t.hostMonitor.watchRejected(ctx) })
 	t.running.Go(func() { t.reconciler.reconcile(ctx) })
 	<-ctx.Done()
-	t.metrics.leading(false)
+	t.metrics.setLeader(false)
 	t.running.Wait()
 }
 
-// Load implements watchcache.Index.
 func (t *term) Load(documents []store.Document, sequence uint64) {
 	t.mirror.load(documents, sequence)
 	t.pending = storeChanges{listed: true, routes: true, gateways: true}
 }
 
-// Apply implements watchcache.Index.
 func (t *term) Apply(commit store.Commit) {
-	t.pending.routes, t.pending.gateways, t.pending.hosts = t.mirror.absorb(commit)
+	t.pending.routes, t.pending.gateways, t.pending.hosts = t.mirror.apply(commit)
 }
 
-// Updated implements watchcache.Index.
 func (t *term) Updated() {
 	if t.pending.listed {
-		t.feed.distrust()
+		t.feed.markUnverified()
 	}
 	if t.pending.hosts {
-		t.mirror.markAll()
+		t.mirror.markAllDirty()
 	}
 	if t.pending.routes {
 		t.feed.offer()
 	}
 	if t.pending.gateways {
-		t.feed.tellHosts()
+		t.feed.notifyHosts()
 	}
 	t.pending = storeChanges{}
 	t.mirror.wakeReconciler()

@@ -15,97 +15,97 @@ import (
 // trafficSaga moves traffic or host names between revisions. If they are all running, its first
 // write publishes the routes.
 type trafficSaga struct {
-	op          *operation
-	readiness   *readiness
-	publisher   *publisher
-	handover    *handover
-	provisioner *provisioner
-	warm        time.Duration
+	op             *operation
+	readiness      *readiness
+	publisher      *publisher
+	handover       *handover
+	provisioner    *provisioner
+	rollbackWindow time.Duration
 }
 
 func (t *trafficSaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkTraffic, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "capacity", Do: t.capacity, Stands: t.capacityStands, Quiet: true, NoUndo: "what runs and is not referred to is collected"},
-			{Name: "publish", Do: t.publishTraffic, Stands: t.trafficStands, Undo: t.restoreTraffic},
-			{Name: "record", Do: t.recordTraffic, NoUndo: "it is one commit"},
+			{Name: "capacity", Do: t.ensureCapacity, Verify: t.verifyCapacity, DeferSave: true, NoUndo: "unused revisions are collected later"},
+			{Name: "publish", Do: t.publishTraffic, Verify: t.verifyRoutes, Undo: t.restoreTraffic},
+			{Name: "record", Do: t.recordTraffic, NoUndo: "single atomic commit"},
 		},
 		Terminal: service.IsReleaseFailure,
 	}
 }
 
-// capacity has what traffic is to be moved to running and ready: a revision
-// that was scaled down, stopped or retired is started again.
-func (t *trafficSaga) capacity(ctx context.Context, r *saga.Run) error {
+// ensureCapacity restarts target revisions that were scaled down, stopped or retired, and waits until
+// they are ready.
+func (t *trafficSaga) ensureCapacity(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
-	parts, _, err := desiredRoutes(s, s.LatestAfter())
+	parts, _, err := desiredRoutes(s, s.TargetLatest())
 	if err != nil {
 		return err
 	}
-	r.Effect(service.EffectWanted, s.WantedTraffic())
-	started, err := t.provisioner.capacityFor(ctx, r, parts)
+	r.SetEffect(service.EffectDesiredTraffic, s.DesiredTrafficKey())
+	started, err := t.provisioner.ensureCapacity(ctx, r, parts)
 	if err != nil {
 		return err
 	}
 	if started == 0 {
-		r.Text("everything runs")
+		r.SetText("all target revisions are running")
 		return nil
 	}
-	r.Text("%s started again", plural(started, "revision"))
+	r.SetText("%s restarted", plural(started, "revision"))
 	return nil
 }
 
-func (t *trafficSaga) capacityStands(context.Context, *saga.Run) (bool, error) {
+func (t *trafficSaga) verifyCapacity(context.Context, *saga.Run) (bool, error) {
 	s := t.op.snapshot()
-	parts, _, err := desiredRoutes(s, s.LatestAfter())
-	return err == nil && !slices.ContainsFunc(parts, func(p service.CatalogPart) bool { return !t.readiness.bears(p) }), err
+	parts, _, err := desiredRoutes(s, s.TargetLatest())
+	return err == nil && !slices.ContainsFunc(parts, func(p service.TrafficShare) bool { return !t.readiness.hasCapacity(p) }), err
 }
 
 func (t *trafficSaga) publishTraffic(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
-	_, plan, err := desiredRoutes(s, s.LatestAfter())
+	_, plan, err := desiredRoutes(s, s.TargetLatest())
 	if err != nil {
 		return err
 	}
 	if err := t.publisher.publish(ctx, r, plan); err != nil {
 		return err
 	}
-	settlement, err := t.publisher.announce(ctx, r)
+	acks, err := t.publisher.awaitPropagation(ctx, r)
 	if err != nil {
 		return err
 	}
-	r.Text("%s; %s", service.PlanText(plan), settlement.Text())
+	r.SetText("%s; %s", service.PlanText(plan), acks.Text())
 	return nil
 }
 
-func (t *trafficSaga) trafficStands(_ context.Context, _ *saga.Run) (bool, error) {
+func (t *trafficSaga) verifyRoutes(_ context.Context, _ *saga.Run) (bool, error) {
 	s := t.op.snapshot()
-	_, plan, err := desiredRoutes(s, s.LatestAfter())
+	_, plan, err := desiredRoutes(s, s.TargetLatest())
 	return err == nil && routetable.SamePlan(s.Routes.Value.Plan, plan), err
 }
 
 func (t *trafficSaga) restoreTraffic(ctx context.Context, r *saga.Run) error {
-	const reason = "the change of traffic failed"
-	if r.Record.Effects[service.EffectHold] != "" || t.op.exclusive(service.Lead(t.op.snapshot().Catalog.Value.Traffic)) {
-		return t.handover.giveBack(ctx, r, reason)
+	const reason = "the traffic change failed"
+	if r.Record.Effects[service.EffectQueueUntil] != "" || t.op.exclusive(service.Primary(t.op.snapshot().Catalog.Value.Traffic)) {
+		return t.handover.revert(ctx, r, reason)
 	}
-	return t.publisher.putBack(ctx, reason)
+	return t.publisher.revert(ctx, reason)
 }
 
 func (t *trafficSaga) recordTraffic(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
-	latest := s.LatestAfter()
+	latest := s.TargetLatest()
 	parts, plan, err := desiredRoutes(s, latest)
 	if err != nil {
 		return err
 	}
 	if !routetable.SamePlan(s.Routes.Value.Plan, plan) {
-		return fmt.Errorf("%w: other traffic is published than is to be recorded", saga.ErrSuperseded)
+		return fmt.Errorf("%w: the published routes no longer match the desired traffic", saga.ErrSuperseded)
 	}
 	c := s.Catalog
-	c.Value = s.Record(parts, latest, time.Now(), t.warm)
-	c.Value.Hosts = s.Asks(latest).HostsOf()
+	c.Value = s.UpdatedCatalog(parts, latest, time.Now(), t.rollbackWindow)
+	c.Value.Hosts = s.DesiredFor(latest).AllHostNames()
 	r.Stage(putCatalog(c), checkDoc(service.KindRoutes, t.op.service, s.Routes), checkDoc(service.KindDesired, t.op.service, s.Desired))
 	reportServing(r, c.Value)
 	return nil
@@ -119,6 +119,6 @@ func reportServing(r *saga.Run, c service.Catalog) {
 			serving = append(serving, p.Revision)
 		}
 	}
-	r.Text("%s", c.Serving())
+	r.SetText("%s", c.Serving())
 	r.SetDetails(details{"serving": strings.Join(serving, ", ")})
 }

@@ -87,8 +87,8 @@ func TestAnEpochTakenAboveIsToldWithTheGateways(t *testing.T) {
 		var a told
 		c := r.start(a.options(""))
 		r.within(5*time.Second, "it leads", c.Leading)
-		kept := view.Epoch{Incarnation: r.store.Incarnation(), Number: 40, Nonce: "of another"}
-		if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: "z"}, kept); err != nil {
+		peerEpoch := view.Epoch{Incarnation: r.store.Incarnation(), Number: 40, Nonce: "of another"}
+		if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: "z"}, peerEpoch); err != nil {
 			t.Fatal(err)
 		}
 		r.within(time.Second, "it is told", func() bool { return slices.Contains(a.all(), "epoch 41, gateways 1") })

@@ -25,7 +25,7 @@ func (r *rig) unpolled(name string) string {
 
 // slowly has each process that starts from now on take its time.
 func (r *rig) slowly() {
-	r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 		return hosttest.Behaviour{ReadyAfter: 20 * time.Second}
 	})
 }
@@ -71,7 +71,7 @@ func TestADeployIsNotPublishedWhenWhatWasReadyHasEnded(t *testing.T) {
 				}
 				var rec saga.Record
 				decode(r.t, store.Document{Body: w.Body}, &rec)
-				if rec.At() == "routes" && rec.Attempt == 1 && rec.Subject == "hello-00002" && rec.State == saga.Running {
+				if rec.CurrentStep() == "routes" && rec.Attempt == 1 && rec.Subject == "hello-00002" && rec.State == saga.Running {
 					r.slowly()
 					for _, i := range r.live("hello-00002") {
 						r.hosts.Kill(i.ID)

@@ -33,12 +33,12 @@ func (u *unread) document(kind string, v any) store.Document {
 func (u *unread) commit(kind string, v any) {
 	u.t.Helper()
 	d := u.document(kind, v)
-	u.absorb(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: d}}})
+	u.apply(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: d}}})
 }
 
 // folded says what the table holds of the service.
 func (u *unread) folded() string {
-	for _, r := range first(u.fold()) {
+	for _, r := range first(u.publishedRoutes()) {
 		if r.Service == "hello" {
 			return service.PlanText(r)
 		}
@@ -68,10 +68,10 @@ func TestRoutesThatCannotBeReadInAFirstDeployAreUnknownAndNotEmpty(t *testing.T)
 		t.Errorf("torn again, it is taken for %s", got)
 	}
 	s := u.snapshot("hello")
-	if why, reached := s.MayRoute(&service.World{}).Revision("hello-00001"); !reached {
+	if why, reached := s.Reachability(&service.World{}).Revision("hello-00001"); !reached {
 		t.Errorf("what stands may be stopped: %s", why)
 	}
-	if said := s.UnreadRoutes(); !strings.Contains(said, "routes of hello (version 5) cannot be read") || !strings.Contains(said, "100% to hello-00001") {
+	if said := s.CorruptRoutesMessage(); !strings.Contains(said, "routes of hello (version 5) cannot be read") || !strings.Contains(said, "100% to hello-00001") {
 		t.Errorf("it is said: %s", said)
 	}
 
@@ -84,21 +84,21 @@ func TestRoutesThatCannotBeReadInAFirstDeployAreUnknownAndNotEmpty(t *testing.T)
 	}
 	next := &unread{t: t, mirror: newMirror(""), at: u.at}
 	next.load(all, u.at)
-	if got := next.folded(); got != "unknown" || !next.snapshot("hello").RoutesInDoubt(&service.World{}) {
+	if got := next.folded(); got != "unknown" || !next.snapshot("hello").RoutesUnverified(&service.World{}) {
 		t.Errorf("a new leader takes it for %s", got)
 	}
-	if said := next.snapshot("hello").UnreadRoutes(); !strings.Contains(said, "cached routes") {
+	if said := next.snapshot("hello").CorruptRoutesMessage(); !strings.Contains(said, "cached routes") {
 		t.Errorf("it is said: %s", said)
 	}
 	// What the catalog holds is known.
-	next.commit(service.KindCatalog, service.Catalog{Service: "hello", Latest: "hello-00001", Traffic: []service.CatalogPart{{Revision: "hello-00001", Percent: 100}}})
+	next.commit(service.KindCatalog, service.Catalog{Service: "hello", Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
 	if got := next.folded(); got != "100% to hello-00001" {
 		t.Errorf("with a catalog it is taken for %s", got)
 	}
 	// A removal is no torn record: nothing stands in for it.
 	u.at++
-	u.absorb(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: store.Document{Key: store.Key{Kind: service.KindRoutes, Name: "hello"}}, Deleted: true}}})
-	if got := u.folded(); got != "unknown" || u.snapshot("hello").UnreadRoutes() != "" {
+	u.apply(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: store.Document{Key: store.Key{Kind: service.KindRoutes, Name: "hello"}}, Deleted: true}}})
+	if got := u.folded(); got != "unknown" || u.snapshot("hello").CorruptRoutesMessage() != "" {
 		t.Errorf("removed, it is taken for %s", got)
 	}
 }

@@ -72,7 +72,7 @@ func (r *rig) saga(name, kind string) saga.Record {
 func (r *rig) leads(d time.Duration, name, revision string) {
 	r.t.Helper()
 	r.within(d, revision+" leads "+name, func() bool {
-		return service.Lead(r.catalog(name).Traffic) == revision && r.disagreement(name) == "" && r.catalog(name).ObservedGeneration == r.desired(name).Generation
+		return service.Primary(r.catalog(name).Traffic) == revision && r.disagreement(name) == "" && r.catalog(name).ObservedGeneration == r.desired(name).Generation
 	})
 }
 
@@ -105,13 +105,13 @@ func TestARollbackToAWarmRevisionIsOneWriteBeforeTheGatewaysHaveIt(t *testing.T)
 				published = n - before
 			}
 		}
-		began := time.Now()
+		start := time.Now()
 		choice, err := r.rollback("hello", "")
 		if err != nil || choice.Revision != "hello-00001" || !choice.Warm || !strings.Contains(choice.Reason, "before hello-00002") {
 			t.Fatalf("%+v, %v", choice, err)
 		}
 		r.leads(time.Second, "hello", "hello-00001")
-		if took := time.Since(began); took > 500*time.Millisecond || published != 1 {
+		if took := time.Since(start); took > 500*time.Millisecond || published != 1 {
 			t.Errorf("it took %s, and published by write %d", took, published)
 		}
 		if cat := r.catalog("hello"); cat.Latest != "hello-00001" || cat.Warm != "hello-00002" || r.desired("hello").Template.Command[0] != "one" {
@@ -184,7 +184,7 @@ func TestARevisionThatCannotBeStartedAgainGetsNoTraffic(t *testing.T) {
 		r.deploy("hello", "two")
 		r.serves(10*time.Second, "hello", "hello-00002")
 		r.within(time.Minute, "the first is retired", func() bool { return r.revision("hello-00001").State == service.RevisionRetired })
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "one")}
 		})
 		stop := r.watched("hello", "g1")
@@ -195,7 +195,7 @@ func TestARevisionThatCannotBeStartedAgainGetsNoTraffic(t *testing.T) {
 		if s := r.saga("hello", service.WorkTraffic); s.FailedStep != "capacity" || !strings.Contains(s.Error, "no traffic is moved to hello-00001") || s.Code != service.FailureNotReady {
 			t.Errorf("the saga does not say why: %+v", s)
 		}
-		if why := r.disagreement("hello"); why != "" || service.Lead(r.catalog("hello").Traffic) != "hello-00002" {
+		if why := r.disagreement("hello"); why != "" || service.Primary(r.catalog("hello").Traffic) != "hello-00002" {
 			t.Errorf("after the failure: %s", why)
 		}
 		if err := r.abort("hello"); err != nil {
@@ -228,7 +228,7 @@ func TestARollbackWhoseRecordFailsIsTakenBackAndTheServingRevisionOutlivesTheCol
 			t.Fatalf("it did not fail after publication: %+v", s)
 		}
 		for range 12 {
-			if why := r.disagreement("hello"); why != "" || service.Lead(r.catalog("hello").Traffic) != "hello-00002" {
+			if why := r.disagreement("hello"); why != "" || service.Primary(r.catalog("hello").Traffic) != "hello-00002" {
 				t.Fatalf("after the failure: %s", why)
 			}
 			time.Sleep(time.Second)
@@ -247,7 +247,7 @@ func TestAbortEndsADeployAtItsNextWaitAndItIsNotTriedAgain(t *testing.T) {
 		refused(t, r.abort("hello"), "nothing to abort")
 		stop := r.watched("hello", "g1")
 		r.deploy("hello", "two")
-		r.within(10*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").At() == "ready" })
+		r.within(10*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		if err := r.abort("hello"); err != nil {
 			t.Fatal(err)
 		}
@@ -266,7 +266,7 @@ func TestAbortEndsADeployAtItsNextWaitAndItIsNotTriedAgain(t *testing.T) {
 		}
 		stop()
 		// Asked for again, it is a new attempt of a new revision.
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		r.write("hello", func(d *service.Desired) { d.Template.Command, d.Aborted = []string{"two"}, 0 })
 		r.serves(10*time.Second, "hello", "hello-00003")
 	})
@@ -296,22 +296,22 @@ func TestAPausedDeployHoldsAtItsNextStepSaysSoAndGoesOnWhenResumed(t *testing.T)
 		r.serves(10*time.Second, "hello", "hello-00001")
 		stop := r.watched("hello", "g1")
 		r.deploy("hello", "two")
-		r.within(10*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").At() == "ready" })
+		r.within(10*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.verb("hello", service.Pause)
 		r.within(10*time.Second, "it holds", func() bool {
 			s := r.deploySaga("hello")
-			return s.State == saga.Running && s.At() == "routes" && strings.Contains(s.Held, "paused before routes")
+			return s.State == saga.Running && s.CurrentStep() == "routes" && strings.Contains(s.PauseReason, "paused before routes")
 		})
 		time.Sleep(10 * time.Minute)
 		c.stop() // a controller that starts anew holds it too
 		r.start(options{})
 		time.Sleep(time.Minute)
-		if s := r.deploySaga("hello"); s.At() != "routes" || service.Lead(r.catalog("hello").Traffic) != "hello-00001" || len(r.live("hello-00002")) != 1 {
+		if s := r.deploySaga("hello"); s.CurrentStep() != "routes" || service.Primary(r.catalog("hello").Traffic) != "hello-00001" || len(r.live("hello-00002")) != 1 {
 			t.Errorf("it went on: %+v", s)
 		}
 		r.verb("hello", service.Resume)
 		r.leads(5*time.Second, "hello", "hello-00002")
-		if s := r.deploySaga("hello"); s.Held != "" || s.Attempt != 1 {
+		if s := r.deploySaga("hello"); s.PauseReason != "" || s.Attempt != 1 {
 			t.Errorf("%+v", s)
 		}
 		stop()
@@ -341,7 +341,7 @@ func TestARollbackDuringTheBackOffWinsAndADeployAfterItEndsAtZeroAndSaysSo(t *te
 		if s := r.deploySaga("hello"); !strings.Contains(s.Steps[4].Text, "gets 0%") || !strings.Contains(s.Steps[4].Text, "fairlead traffic") {
 			t.Errorf("the routes step says %q", s.Steps[4].Text)
 		}
-		if why := r.disagreement("hello"); why != "" || service.Lead(r.catalog("hello").Traffic) != "hello-00001" {
+		if why := r.disagreement("hello"); why != "" || service.Primary(r.catalog("hello").Traffic) != "hello-00001" {
 			t.Errorf("%s: %+v", why, r.catalog("hello"))
 		}
 		r.traffic("hello", service.Target{Percent: 100})
@@ -436,7 +436,7 @@ func TestAScaleOrAPauseDuringAChangeOfTrafficDoesNotTakeItBack(t *testing.T) {
 		if _, err := r.rollback("hello", ""); err != nil {
 			t.Fatal(err)
 		}
-		r.within(time.Second, "it waits for the gateway", func() bool { return r.saga("hello", service.WorkTraffic).At() == "publish" })
+		r.within(time.Second, "it waits for the gateway", func() bool { return r.saga("hello", service.WorkTraffic).CurrentStep() == "publish" })
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.verb("hello", service.Pause)
 		r.leads(30*time.Second, "hello", "hello-00001")
@@ -455,7 +455,7 @@ func TestALaterRollbackWinsOverAChangeOfTrafficThatWaits(t *testing.T) {
 			r.serves(10*time.Second, "hello", service.RevisionName("hello", int32(i+1)))
 		}
 		r.within(time.Minute, "the others are retired", func() bool { return len(r.hosts.Running()) == 1 })
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "two")}
 		})
 		stop := r.watched("hello", "g1")
@@ -463,7 +463,7 @@ func TestALaterRollbackWinsOverAChangeOfTrafficThatWaits(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.within(5*time.Second, "it waits for capacity", func() bool {
-			return r.saga("hello", service.WorkTraffic).At() == "capacity" && len(r.hosts.Running()) == 2
+			return r.saga("hello", service.WorkTraffic).CurrentStep() == "capacity" && len(r.hosts.Running()) == 2
 		})
 		if _, err := r.rollback("hello", "hello-00001"); err != nil {
 			t.Fatal(err)

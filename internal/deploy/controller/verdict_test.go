@@ -24,7 +24,7 @@ func newOpinions() *opinions {
 	return &opinions{against: map[string]controller.Verdict{}, changed: make(chan struct{})}
 }
 
-func (o *opinions) Of(svc, instance string) controller.Verdict {
+func (o *opinions) Lookup(svc, instance string) controller.Verdict {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, about := range []string{instance, svc} {
@@ -32,7 +32,7 @@ func (o *opinions) Of(svc, instance string) controller.Verdict {
 			return v
 		}
 	}
-	return controller.Verdict{Ready: true, Before: true}
+	return controller.Verdict{Ready: true, WasReady: true}
 }
 
 func (o *opinions) Changed() <-chan struct{} {
@@ -58,7 +58,7 @@ func (r *rig) judged(warm time.Duration) *opinions {
 func TestADeployWaitsForTheVerdictAndSaysWhatItSays(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		o := r.judged(0)
-		o.say("hello", controller.Verdict{Why: "ineligible: its probes fail"})
+		o.say("hello", controller.Verdict{Reason: "ineligible: its probes fail"})
 		r.deploy("hello", "one")
 		time.Sleep(20 * time.Second)
 		if n := len(r.live("hello-00001")); n != 1 || r.catalog("hello").Latest != "" {
@@ -66,7 +66,7 @@ func TestADeployWaitsForTheVerdictAndSaysWhatItSays(t *testing.T) {
 		}
 		o.say("hello", controller.Verdict{Ready: true})
 		r.serves(time.Second, "hello", "hello-00001")
-		o.say("hello", controller.Verdict{Why: "ineligible: its probes fail"})
+		o.say("hello", controller.Verdict{Reason: "ineligible: its probes fail"})
 		r.deploy("hello", "two")
 		r.within(90*time.Second, "the deploy fails", func() bool { s := r.deploySaga("hello"); return s.State == saga.Failed || s.State == saga.Waiting })
 		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "is live, and ineligible: its probes fail") {
@@ -84,8 +84,8 @@ func TestAScaleUpWaitsForWhoIsNewAndNotForWhoIsIll(t *testing.T) {
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
 		ill := r.live("hello-00001")[0]
-		o.say(ill.ID, controller.Verdict{Before: true, Why: "ineligible: a third of its requests fails"})
-		o.say("hello", controller.Verdict{Why: "unknown: it has only started"})
+		o.say(ill.ID, controller.Verdict{WasReady: true, Reason: "ineligible: a third of its requests fails"})
+		o.say("hello", controller.Verdict{Reason: "unknown: it has only started"})
 		r.write("hello", func(d *service.Desired) { d.Instances = 3 })
 		r.within(10*time.Second, "they run", func() bool { return len(r.live("hello-00001")) == 3 })
 		time.Sleep(10 * time.Second)
@@ -104,7 +104,7 @@ func TestARollbackToWhoIsWarmWaitsForNoVerdict(t *testing.T) {
 		r.serves(10*time.Second, "hello", "hello-00001")
 		r.deploy("hello", "two")
 		r.serves(10*time.Second, "hello", "hello-00002")
-		o.say("hello", controller.Verdict{Why: "unknown: nobody sees it"})
+		o.say("hello", controller.Verdict{Reason: "unknown: nobody sees it"})
 		if _, err := r.rollback("hello", ""); err != nil {
 			t.Fatal(err)
 		}
@@ -120,7 +120,7 @@ func TestAScaleDownStopsFirstWhoIsOutOfRotationByItsVerdict(t *testing.T) {
 		r.within(60*time.Second, "three serve", func() bool { return len(r.live("hello-00001")) == 3 })
 		time.Sleep(10 * time.Second)
 		ill := r.live("hello-00001")[0]
-		o.say(ill.ID, controller.Verdict{Before: true, Why: "ineligible: a third of its requests fails"})
+		o.say(ill.ID, controller.Verdict{WasReady: true, Reason: "ineligible: a third of its requests fails"})
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.within(60*time.Second, "two are left", func() bool { return len(r.live("hello-00001")) == 2 })
 		for _, i := range r.live("hello-00001") {
@@ -141,10 +141,10 @@ func TestARestartBeginsWithWhoIsOutOfRotationAndEndsWithWhoDoesWell(t *testing.T
 		for _, i := range r.live("hello-00001") {
 			before[i.Slot] = i.ID
 		}
-		o.say(before["hello-00001.2"], controller.Verdict{Before: true, Why: "ineligible: a third of its requests fails"})
-		o.say(before["hello-00001.1"], controller.Verdict{Ready: true, Before: true, Unseen: true})
+		o.say(before["hello-00001.2"], controller.Verdict{WasReady: true, Reason: "ineligible: a third of its requests fails"})
+		o.say(before["hello-00001.1"], controller.Verdict{Ready: true, WasReady: true, NoEvidence: true})
 		var order []string
-		r.write("hello", func(d *service.Desired) { d.Round++ })
+		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
 		r.within(2*time.Minute, "all are replaced", func() bool {
 			for _, i := range r.live("hello-00001") {
 				if i.ID != before[i.Slot] && !slices.Contains(order, i.Slot) {
@@ -169,8 +169,8 @@ func TestWhatIsStartedAgainAfterAFailureWaitsForItsVerdictAndNotForEver(t *testi
 				r.serves(10*time.Second, "hello", "hello-00001")
 				first := r.live("hello-00001")[0].ID
 				r.swap("hello", "two")
-				r.within(30*time.Second, "the new one is tried", func() bool { return r.deploySaga("hello").At() == "ready" })
-				o.say("hello", controller.Verdict{Why: "unknown: it has only started"})
+				r.within(30*time.Second, "the new one is tried", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
+				o.say("hello", controller.Verdict{Reason: "unknown: it has only started"})
 				r.within(time.Minute, "the old one runs again", func() bool {
 					live := r.live("hello-00001")
 					return len(live) == 1 && live[0].ID != first

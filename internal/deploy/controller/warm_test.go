@@ -31,18 +31,18 @@ func (r *rig) liveOn(host, revision string) int {
 func TestAWarmRevisionThatLosesAHostIsMadeWholeSoThatARollbackIsStillOneWrite(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		warmOnBoth(r, 10*time.Minute)
-		r.hosts.Lose("b")
+		r.hosts.PowerOff("b")
 		r.within(time.Minute, "both are whole on the other host", func() bool {
 			return r.liveOn("a", "hello-00001") == 2 && r.liveOn("a", "hello-00002") == 2
 		})
 		time.Sleep(10 * time.Second)
 		stop := r.watched("hello", "g1")
-		began := time.Now()
+		start := time.Now()
 		if choice, err := r.rollback("hello", ""); err != nil || choice.Revision != "hello-00001" || !choice.Warm {
 			t.Fatalf("%+v, %v", choice, err)
 		}
 		r.leads(time.Second, "hello", "hello-00001")
-		if took := time.Since(began); took > 500*time.Millisecond {
+		if took := time.Since(start); took > 500*time.Millisecond {
 			t.Errorf("it took %s", took)
 		}
 		stop()
@@ -65,7 +65,7 @@ func TestWhatIsWarmNoMoreIsNotRepaired(t *testing.T) {
 	inRegion(t, 1, func(r *rig) {
 		warmOnBoth(r, 2*time.Minute)
 		time.Sleep(70 * time.Second)
-		r.hosts.Lose("b") // it is gone after 30 s, when the window has passed
+		r.hosts.PowerOff("b") // it is gone after 30 s, when the window has passed
 		time.Sleep(5 * time.Minute)
 		if n := r.liveOn("a", "hello-00001"); n != 0 || r.revision("hello-00001").State != service.RevisionRetired {
 			t.Errorf("%d of it are live", n)

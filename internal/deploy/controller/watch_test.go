@@ -12,16 +12,16 @@ import (
 
 func TestTheLastOutputOfAProcessThatFailsAgainAndAgainIsNotForgottenWhileTheNextOneRuns(t *testing.T) {
 	slots := []service.Slot{{ID: "s.0", Host: "a"}}
-	w := newWatch(defaultDwell, service.Revision{}, 0)
+	w := newReadyTracker(defaultMinReady, service.Revision{}, 0)
 	seen := func(state workload.InstanceState, lines ...string) *service.World {
 		return &service.World{
 			Hosts:     map[string]workload.HostState{"a": {Connected: true}},
 			Instances: map[string][]workload.Instance{"s.0": {{ID: "i", Slot: "s.0", Host: "a", State: state, LastLines: lines}}},
 		}
 	}
-	w.ready(slots, seen(workload.InstanceExited, "it gives up"))
+	w.countReady(slots, seen(workload.InstanceExited, "it gives up"))
 	live := seen(workload.InstanceLive)
-	w.ready(slots, live)
+	w.countReady(slots, live)
 	var f *saga.Failure
 	if err := w.notReady(slots, live, "not ready"); !errors.As(err, &f) || !slices.Equal(f.LastLines, []string{"it gives up"}) {
 		t.Errorf("%+v", f)

@@ -20,7 +20,7 @@ type pickers struct {
 	away bool // no view is published
 }
 
-func (p *pickers) Follows(string, uint64) (string, bool) {
+func (p *pickers) ViewReflects(string, uint64) (string, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return "the discovery plane has not begun yet", !p.away
@@ -39,17 +39,17 @@ func (p *pickers) Withdraw(_ string, instances []string) {
 	}
 }
 
-func (p *pickers) MayPick(_ string, instances []string) (out routing.Pickers) {
+func (p *pickers) MayPick(_ string, instances []string) (out routing.StaleCallers) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	told, leaves := p.told[instances[0]]
 	switch published := time.Since(told) - p.late; {
 	case p.done:
 	case !leaves || published < 0:
-		out.Why = "the view, which names it still"
+		out.Reason = "the view, which names it still"
 	case published < routing.Grace:
 		out.Add(1, func() string { return "service/web" })
-		out.For = routing.Grace - published
+		out.Remaining = routing.Grace - published
 	}
 	return out
 }
@@ -93,20 +93,20 @@ func TestAStopIsWithdrawnFirstAndWaitsForCallersForFifteenSecondsAtMost(t *testi
 
 func TestCallersHaveTheirTimeFromThePublicationOfTheViewHoweverLateThatIs(t *testing.T) {
 	called(t, 3, func(r *rig, c *running, p *pickers) {
-		p.publishAfter(slo.Longest) // as where there is more to send than can be sent
+		p.publishAfter(slo.MaxBatchWindow) // as where there is more to send than can be sent
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.within(time.Second, "its stop waits for the view", func() bool { return waits(c) != "" })
-		time.Sleep(slo.Longest + 14*time.Second)
+		time.Sleep(slo.MaxBatchWindow + 14*time.Second)
 		if n := len(r.live("hello-00001")); n != 3 {
 			t.Fatalf("%d run before the time of callers has passed since the view without it was published", n)
 		}
-		if got := c.Stops("hello"); len(got) != 1 || time.Until(got[0].Until) > time.Second {
+		if got := c.PendingStops("hello"); len(got) != 1 || time.Until(got[0].Until) > time.Second {
 			t.Errorf("it is said to wait as %+v", got)
 		}
 		r.within(4*time.Second, "it is stopped when that has passed", func() bool { return len(r.live("hello-00001")) == 2 })
 		p.publishAfter(time.Hour)
 		r.write("hello", func(d *service.Desired) { d.Instances = 1 })
-		r.within(slo.Longest+20*time.Second, "it is stopped though no view is published", func() bool { return len(r.live("hello-00001")) == 1 })
+		r.within(slo.MaxBatchWindow+20*time.Second, "it is stopped though no view is published", func() bool { return len(r.live("hello-00001")) == 1 })
 	})
 }
 

@@ -29,7 +29,7 @@ func TestCollectionNeverTakesWhatALaggingGatewayMayStillRouteTo(t *testing.T) {
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.gateways.Gateway("g2").Cut()
+		r.gateways.Gateway("g2").Partition()
 		one, two := r.watched("hello", "g1"), r.watched("hello", "g2")
 		r.deploy("hello", "two")
 		r.within(10*time.Second, "the deploy ends without the gateway that is cut off", func() bool {
@@ -58,7 +58,7 @@ func TestAGatewayAbsentForAnHourIsForgottenWhileMostOthersAreHeard(t *testing.T)
 		}
 		r.within(5*time.Second, "all are known", func() bool { return known("g1") && known("g2") && known("g3") })
 		for _, g := range []string{"g1", "g2", "g3"} {
-			r.gateways.Gateway(g).Cut()
+			r.gateways.Gateway(g).Partition()
 		}
 		time.Sleep(3 * time.Hour)
 		if !known("g1") || !known("g2") || !known("g3") {
@@ -140,7 +140,7 @@ func TestAGatewayThatWasRetiredWhileItSleptIsAMemberAgainWhenItWakes(t *testing.
 		c := r.start(options{})
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.gateways.Gateway("g2").Cut()
+		r.gateways.Gateway("g2").Partition()
 		time.Sleep(6 * time.Second)
 		if err := c.RetireGateway(r.t.Context(), "g2"); err != nil {
 			t.Fatal(err)
@@ -149,7 +149,7 @@ func TestAGatewayThatWasRetiredWhileItSleptIsAMemberAgainWhenItWakes(t *testing.
 		if _, ok := get[service.Gateway](r, service.KindGateway, "g2"); ok {
 			t.Error("it is a member again before it was heard")
 		}
-		r.gateways.Gateway("g2").Wake()
+		r.gateways.Gateway("g2").Resume()
 		r.within(10*time.Second, "it is a member again", func() bool {
 			_, ok := get[service.Gateway](r, service.KindGateway, "g2")
 			return ok
@@ -169,7 +169,7 @@ func TestARevisionStaysWhileAGatewayKeepsItsRoutesOnDiskOnly(t *testing.T) {
 		c := r.start(options{})
 		r.deploy("hello", "one")
 		r.serves(10*time.Second, "hello", "hello-00001")
-		r.gateways.Gateway("g1").FailKeeping(fmt.Errorf("no space left"))
+		r.gateways.Gateway("g1").FailPersist(fmt.Errorf("no space left"))
 		r.deploy("hello", "two")
 		r.serves(10*time.Second, "hello", "hello-00002")
 		time.Sleep(10 * time.Minute)
@@ -181,7 +181,7 @@ func TestARevisionStaysWhileAGatewayKeepsItsRoutesOnDiskOnly(t *testing.T) {
 		}
 		r.gateways.Gateway("g1").Restart()
 		r.within(5*time.Second, "it answers from its disk", func() bool { return r.answered("hello", "g1") })
-		r.gateways.Gateway("g1").FailKeeping(nil)
+		r.gateways.Gateway("g1").FailPersist(nil)
 		r.deploy("hello", "three")
 		r.serves(10*time.Second, "hello", "hello-00003")
 		r.within(time.Minute, "both are collected", func() bool {
@@ -322,9 +322,9 @@ func TestOneServiceThatCannotBeRepairedDelaysNoOther(t *testing.T) {
 		}
 		e := a.Epoch()
 		a.stop()
-		r.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			if a.Service == "s0" {
-				return hosttest.Behaviour{Refuse: "not here"}
+				return hosttest.Behaviour{RejectReason: "not here"}
 			}
 			return hosttest.Behaviour{}
 		})
@@ -336,7 +336,7 @@ func TestOneServiceThatCannotBeRepairedDelaysNoOther(t *testing.T) {
 		for i := 1; i < 5; i++ {
 			r.serves(10*time.Second, fmt.Sprintf("s%d", i), fmt.Sprintf("s%d-00001", i))
 		}
-		r.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		r.serves(40*time.Second, "s0", "s0-00001")
 	})
 }

@@ -47,7 +47,7 @@ func (w *writer) apply(ctx context.Context, staged ...any) (uint64, error) {
 	}
 	sequence, err := w.lead.Apply(ctx, a)
 	if conflict := store.AsConflict(err); conflict != nil {
-		return 0, cmp.Or(w.lead.Wait(ctx, conflict.Stands.Version), fmt.Errorf("%w: %w", saga.ErrStale, err))
+		return 0, cmp.Or(w.lead.Wait(ctx, conflict.Current.Version), fmt.Errorf("%w: %w", saga.ErrStale, err))
 	}
 	if err != nil {
 		return 0, err
@@ -57,25 +57,26 @@ func (w *writer) apply(ctx context.Context, staged ...any) (uint64, error) {
 
 // event returns a write that adds an event of saga r to the named service's history.
 func (w *writer) event(name string, r saga.Record, kind string, a alert.Alert) store.Write {
-	return put(key(event.KindEvent, name+"."+w.ids.mint()), 0, event.Event{
+	return put(key(event.KindEvent, name+"."+w.ids.next()), 0, event.Event{
 		Service: name, At: time.Now(), Generation: r.Generation,
 		Revision: r.Subject, Attempt: r.Attempt, Kind: kind,
 	}.With(a))
 }
 
-// note is like event, for events that do not belong to a saga.
-func (w *writer) note(name, kind string, a alert.Alert) store.Write {
+// serviceEvent is like event, for events that do not belong to a saga.
+func (w *writer) serviceEvent(name, kind string, a alert.Alert) store.Write {
 	return w.event(name, saga.Record{Generation: w.mirror.snapshot(name).Desired.Value.Generation}, kind, a)
 }
 
-// essential marks a batch that brings the system back to safety.
+// essential marks a commit that is needed for recovery and may use the store's reserved disk space.
 type essential struct{}
 
-// put writes v over what stood at version; zero means that nothing stood.
+// put returns a write of v that is conditional on version. Zero requires that the record does not
+// exist.
 func put(key store.Key, version uint64, v any) store.Write {
 	b, err := json.Marshal(v)
-	if err != nil { // our records hold nothing that JSON cannot say
-		panic("control: cannot encode " + key.String() + ": " + err.Error())
+	if err != nil { // all record types are encodable
+		panic("controller: cannot encode " + key.String() + ": " + err.Error())
 	}
 	return store.Write{Key: key, Expect: version, Body: b}
 }
@@ -94,7 +95,7 @@ func putCatalog(d service.Doc[service.Catalog]) store.Write {
 	return put(key(service.KindCatalog, d.Value.Service), d.Version, d.Value)
 }
 
-// checkDoc binds an Apply to what was read and is not written.
+// checkDoc returns a precondition that d is unchanged in the store.
 func checkDoc[T any](kind, name string, d service.Doc[T]) store.Check {
 	return store.Check{Key: key(kind, name), Version: d.Version}
 }
@@ -105,8 +106,8 @@ type idGenerator struct {
 	rand, entropy io.Reader
 }
 
-// mint returns an identity: an instant plus random, in order within this process.
-func (g *idGenerator) mint() string {
+// next returns a new ULID.
+func (g *idGenerator) next() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	id, err := ulid.New(ulid.Timestamp(time.Now()), g.entropy)
@@ -114,8 +115,8 @@ func (g *idGenerator) mint() string {
 		g.entropy = ulid.Monotonic(g.rand, 0)
 		id, err = ulid.New(ulid.Timestamp(time.Now()), g.entropy)
 	}
-	if err != nil { // the source of randomness is broken: nothing can be told apart any more
-		panic("control: cannot mint an identity: " + err.Error())
+	if err != nil { // unique IDs are impossible without randomness
+		panic("controller: cannot generate an ID: " + err.Error())
 	}
 	return id.String()
 }

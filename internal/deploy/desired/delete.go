@@ -19,10 +19,10 @@ func (w *Writer) Delete(ctx context.Context, r Request) (int32, error) {
 	d, _, err := w.State.Desired(ctx, r.Service)
 	if gateway := w.State.OrphanGateway(r.Service); errors.Is(err, errcode.NotFound) && gateway != "" {
 		d = service.Desired{Service: r.Service, Generation: 1, Deleted: true, By: r.Author.By, At: r.Author.At}
-		if err := d.Check(); err != nil {
+		if err := d.Validate(); err != nil {
 			return 0, err
 		}
-		verb := fmt.Sprintf("delete of what only gateway %s remembers", gateway)
+		verb := fmt.Sprintf("deletion of the orphaned route on gateway %s", gateway)
 		return d.Generation, w.commit(ctx, &change{next: d, verb: verb})
 	}
 	if err != nil || d.Deleted {
@@ -45,10 +45,10 @@ func (w *Writer) DeleteRevision(ctx context.Context, r Request, revision string)
 		}
 		rev := s.Revision(revision)
 		if !rev.Exists() {
-			return errcode.New(errcode.NotFound, "list them by: fairlead rollout history "+r.Service, "there is no revision %q of service %s", revision, r.Service)
+			return errcode.New(errcode.NotFound, "to list revisions: fairlead rollout history "+r.Service, "service %[2]s has no revision %[1]q", revision, r.Service)
 		}
-		if why, hint := keptFor(s, world, rev.Value); why != "" {
-			return errcode.New(errcode.Conflict, hint, "revision %s is not deleted: %s", rev.Value.Name, why)
+		if reason, hint := retentionReason(s, world, rev.Value); reason != "" {
+			return errcode.New(errcode.Conflict, hint, "cannot delete revision %s: %s", rev.Value.Name, reason)
 		}
 		var tx records.Tx
 		tx.Check(service.KindDesired, s.Service, s.Desired.Version)
@@ -57,43 +57,42 @@ func (w *Writer) DeleteRevision(ctx context.Context, r Request, revision string)
 		tx.Delete(service.KindRevision, revision, rev.Version)
 		addEvent(&tx, event.Event{
 			Service: s.Service, At: r.Author.At, Generation: s.Desired.Value.Generation, Revision: revision,
-		}.With(alert.New("RevisionDeleted", "the record of {revision} deleted by {by}", revision, cmp.Or(r.Author.By, "somebody"))))
+		}.With(alert.New("RevisionDeleted", "revision {revision} deleted by {by}", revision, cmp.Or(r.Author.By, "unknown"))))
 		return tx.Commit(ctx, w.Store)
 	})
 }
 
-// keptFor says why the revision's record is needed, and what to do; an empty
-// why says that it is not.
-func keptFor(s *service.Snapshot, w *service.World, r service.Revision) (why, hint string) {
-	traffic := fmt.Sprintf("move it first: fairlead traffic %s REVISION=PERCENT", s.Service)
+// retentionReason returns why a revision cannot be deleted, with a hint, or "" if it can be.
+func retentionReason(s *service.Snapshot, w *service.World, r service.Revision) (reason, hint string) {
+	traffic := fmt.Sprintf("move its traffic first: fairlead traffic %s REVISION=PERCENT", s.Service)
 	for _, p := range s.Catalog.Value.Traffic {
 		if p.Revision == r.Name && p.Percent > 0 {
-			return fmt.Sprintf("%d%% of the traffic goes to it", p.Percent), traffic
+			return fmt.Sprintf("it receives %d%% of the traffic", p.Percent), traffic
 		}
 		if p.Revision == r.Name && p.Tag != "" {
-			return "tag " + p.Tag + " leads to it", fmt.Sprintf("remove the tag first: fairlead traffic %s --tag %s-", s.Service, p.Tag)
+			return "tag " + p.Tag + " points to it", fmt.Sprintf("remove the tag first: fairlead traffic %s --tag %s-", s.Service, p.Tag)
 		}
 	}
 	if s.Catalog.Value.Latest == r.Name {
-		return "it is the latest revision", "deploy another first"
+		return "it is the latest revision", "deploy a new revision first"
 	}
-	if s.Desired.Value.Names(r.Name) {
-		return "traffic is asked to go to it", traffic
+	if s.Desired.Value.TargetsRevision(r.Name) {
+		return "the desired traffic split includes it", traffic
 	}
-	wait := fmt.Sprintf("`fairlead explain %s` says until when", s.Service)
-	if kept := s.KeptBy(r); kept != "" {
-		return kept, wait
+	wait := fmt.Sprintf("run `fairlead explain %s` to see how long it is retained", s.Service)
+	if inUse := s.RetentionReason(r); inUse != "" {
+		return inUse, wait
 	}
-	if reached, ok := s.MayRoute(w).Revision(r.Name); ok {
+	if reached, ok := s.Reachability(w).Revision(r.Name); ok {
 		return reached, wait
 	}
 	switch {
 	case len(r.Slots)+len(r.Leaving) > 0:
 		return "its instances have not been stopped yet", wait
-	case s.Desired.Value.Force == r.Force && s.Intent == r.Digest:
-		return "it is what is asked for today, and its record keeps it from being tried again", "deploy something else first"
+	case s.Desired.Value.Force == r.Force && s.DesiredDigest == r.Digest:
+		return "it matches the desired state and would be deployed again", "deploy a different revision first"
 	case r.Number > s.Catalog.Value.LastRevision:
-		return "its number would be given to another", wait
+		return "its revision number would be reused", wait
 	}
 	return "", ""
 }

@@ -43,11 +43,11 @@ func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Re
 }
 
 func (w *Writer) deploy(ctx context.Context, r Request, d Deployment) (Result, error) {
-	c, err := w.expected(ctx, r.Service, r.Expected)
+	c, err := w.startChange(ctx, r.Service, r.Expected)
 	if err != nil {
 		return Result{}, err
 	}
-	today, _, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, r.Service)
+	catalog, _, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, r.Service)
 	if err != nil {
 		return Result{}, err
 	}
@@ -56,58 +56,58 @@ func (w *Writer) deploy(ctx context.Context, r Request, d Deployment) (Result, e
 		return Result{}, err
 	}
 	c.verb = "deploy"
-	if c.next, err = service.Deploy(c.old, r.Service, d.DeployEdit, today, revisions); err != nil {
+	if c.next, err = service.Deploy(c.old, r.Service, d.DeployEdit, catalog, revisions); err != nil {
 		return Result{}, err
 	}
 	if err := setTraffic(&c.next, d, revisions); err != nil {
 		return Result{}, err
 	}
-	if err := c.next.CheckExclusive(today, revisions); err != nil {
+	if err := c.next.CheckExclusive(catalog, revisions); err != nil {
 		return Result{}, err
 	}
 	if err := w.Artifacts.Check(ctx, c.next.Template.Artifact); err != nil {
 		return Result{}, err
 	}
-	if service.Met(c.old, c.next, today, revisions) {
-		return Result{Generation: c.old.Generation, Unchanged: true, Message: unchanged(*c.old, today)}, nil
+	if service.UpToDate(c.old, c.next, catalog, revisions) {
+		return Result{Generation: c.old.Generation, Unchanged: true, Message: unchangedMessage(*c.old, catalog)}, nil
 	}
 	if err := w.commit(ctx, &c); err != nil {
 		return Result{}, err
 	}
-	return Result{Generation: c.next.Generation, Message: strings.Join(append(notice(c.next), w.State.MissingMembers(ctx)...), "\n")}, nil
+	return Result{Generation: c.next.Generation, Message: strings.Join(append(deployNotes(c.next), w.State.MissingMembers(ctx)...), "\n")}, nil
 }
 
-// expected reads the document and holds it against what the caller read.
-func (w *Writer) expected(ctx context.Context, name string, generation int32) (change, error) {
+// startChange reads a service's desired state, and returns a conflict unless it has the expected
+// generation.
+func (w *Writer) startChange(ctx context.Context, name string, generation int32) (change, error) {
 	old, version, found, err := records.Get[service.Desired](ctx, w.Store, service.KindDesired, name)
 	if err != nil {
 		return change{}, err
 	}
-	hint := fmt.Sprintf("look at `fairlead get %s` and run it again", name)
+	hint := fmt.Sprintf("check `fairlead get %s`, then retry", name)
 	switch {
 	case !found && generation != 0:
-		return change{}, raceLost(name, store.Document{})
+		return change{}, conflictError(name, store.Document{})
 	case !found:
 		return change{}, nil
 	case generation == 0 && old.Deleted, generation == old.Generation:
 		return change{old: &old, version: version}, nil
 	}
-	return change{}, generationStands(old, hint)
+	return change{}, generationConflict(old, hint)
 }
 
-// setTraffic makes next's traffic what the request asks for, whole. A request
-// that does not say leaves it.
+// setTraffic replaces next's traffic split if the deployment specifies one.
 func setTraffic(next *service.Desired, d Deployment, revisions []service.Revision) error {
 	if !d.SetTraffic {
 		return nil
 	}
 	if d.NoTraffic || d.Tag != "" {
-		return errcode.New(errcode.Invalid, "say all of it in the traffic", "traffic is asked for whole, and a tag or no traffic beside it")
+		return errcode.New(errcode.Invalid, "set tags and percentages in the traffic split instead", "a traffic split cannot be combined with --tag or --no-traffic")
 	}
-	parts := slices.DeleteFunc(slices.Clone(d.Traffic), func(t service.Target) bool { return t.Percent == 0 && t.Tag == "" && !latest(t) })
+	parts := slices.DeleteFunc(slices.Clone(d.Traffic), func(t service.Target) bool { return t.Percent == 0 && t.Tag == "" && !targetsLatest(t) })
 	next.Traffic = nil
-	if len(parts) == 1 && latest(parts[0]) && parts[0].Percent == 100 && parts[0].Tag == "" {
-		return nil // which is what no traffic at all says
+	if len(parts) == 1 && targetsLatest(parts[0]) && parts[0].Percent == 100 && parts[0].Tag == "" {
+		return nil // an empty split means 100% to the latest revision
 	}
 	set, err := service.SetTraffic(*next, parts, nil, revisions)
 	if err != nil {
@@ -117,24 +117,26 @@ func setTraffic(next *service.Desired, d Deployment, revisions []service.Revisio
 	return nil
 }
 
-func latest(t service.Target) bool { return t.Revision == "" || t.Revision == service.LatestRevision }
+func targetsLatest(t service.Target) bool {
+	return t.Revision == "" || t.Revision == service.LatestRevision
+}
 
-func unchanged(d service.Desired, today service.Catalog) string {
-	text := fmt.Sprintf("%s is what is asked for already: nothing was changed (--force makes a new revision)", today.Latest)
+func unchangedMessage(d service.Desired, catalog service.Catalog) string {
+	text := fmt.Sprintf("%s is already up to date; nothing was changed (use --force to create a new revision)", catalog.Latest)
 	if d.Template.Dir != "" {
-		text += fmt.Sprintf("; the content of %s is no part of a revision: when it changed, --force deploys it", d.Template.Dir)
+		text += fmt.Sprintf("; changes to files in %s are not detected and need --force", d.Template.Dir)
 	}
 	return text
 }
 
-// notice is what the caller should know of what was accepted.
-func notice(d service.Desired) []string {
+// deployNotes returns notes for the user about an accepted deployment.
+func deployNotes(d service.Desired) []string {
 	var notes []string
-	if at := d.Pinned(); at != "" {
-		notes = append(notes, "traffic stays where it is ("+at+"): the new revision gets 0%")
+	if pinned := d.Pinned(); pinned != "" {
+		notes = append(notes, "traffic is pinned ("+pinned+"), so the new revision gets 0%")
 	}
 	if d.Template.Dir != "" {
-		notes = append(notes, "the content of "+d.Template.Dir+" is used in place and is no part of the revision: when it changes, --force deploys it")
+		notes = append(notes, "files in "+d.Template.Dir+" are used in place and are not part of the revision; after changing them, deploy with --force")
 	}
 	return notes
 }

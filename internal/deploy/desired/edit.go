@@ -33,7 +33,7 @@ func (w *Writer) Restart(ctx context.Context, r Request) (int32, error) {
 func (w *Writer) SetTraffic(ctx context.Context, r Request, split []service.Target, tags map[string]string) (int32, error) {
 	return w.editRollout(ctx, r, "traffic", func(c *change, s rolloutState) (service.Desired, error) {
 		next, err := service.SetTraffic(*c.old, slices.Clone(split), tags, s.revisions)
-		c.verb += " " + wantedText(next)
+		c.verb += " " + formatTraffic(next)
 		return next, err
 	})
 }
@@ -84,8 +84,8 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 			return next, err
 		}
 		if o.ExpectedRevision != "" && choice.Revision != o.ExpectedRevision {
-			return next, errcode.New(errcode.Conflict, "run it again",
-				"a rollback of %s goes to %s by now, not to %s: nothing was changed",
+			return next, errcode.New(errcode.Conflict, "run the rollback again",
+				"the rollback target of %s is now %s instead of %s; nothing was changed",
 				r.Service, choice.Revision, o.ExpectedRevision)
 		}
 		for _, rev := range s.revisions {
@@ -98,7 +98,7 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 		}
 		c.verb += " to " + choice.Revision + " (" + choice.Reason + ")"
 		next = service.Rollback(*c.old, s.catalog, choice, s.revisions)
-		return next, next.Check()
+		return next, next.Validate()
 	})
 	return generation, choice, err
 }
@@ -112,9 +112,9 @@ func (w *Writer) edit(ctx context.Context, r Request, verb string, derive func(*
 		case err != nil:
 			return 0, err
 		case old.Deleted:
-			return 0, errcode.New(errcode.Conflict, "deploy it again to have it back", "service %s is being deleted", r.Service)
+			return 0, errcode.New(errcode.Conflict, "run `fairlead deploy` to recreate it", "service %s is being deleted", r.Service)
 		case r.Expected != 0 && r.Expected != old.Generation:
-			return 0, generationStands(old, fmt.Sprintf("look at `fairlead status %s` and run it again", r.Service))
+			return 0, generationConflict(old, fmt.Sprintf("check `fairlead status %s`, then retry", r.Service))
 		}
 		c := &change{old: &old, version: version, verb: verb}
 		if c.next, err = derive(c); err != nil || c.next.Generation == old.Generation {
@@ -155,8 +155,8 @@ func (w *Writer) editRollout(ctx context.Context, r Request, verb string, derive
 	})
 }
 
-// wantedText says in words where traffic is asked to go.
-func wantedText(d service.Desired) string {
+// formatTraffic formats the desired traffic split for the event log.
+func formatTraffic(d service.Desired) string {
 	if len(d.Traffic) == 0 {
 		return "to the latest revision"
 	}

@@ -74,10 +74,10 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	}
 	addEvent(&c.Tx, event.Event{
 		Service: name, At: c.next.At, Generation: c.next.Generation,
-	}.With(alert.New(reason, "{change} asked for by {by}", c.verb, cmp.Or(c.next.By, "somebody"))))
+	}.With(alert.New(reason, "{change} requested by {by}", c.verb, cmp.Or(c.next.By, "unknown"))))
 	err := c.Commit(ctx, w.Store)
-	if lost := store.AsConflict(err); lost != nil && lost.Key == c.Writes[0].Key {
-		return raceLost(name, lost.Stands)
+	if conflict := store.AsConflict(err); conflict != nil && conflict.Key == c.Writes[0].Key {
+		return conflictError(name, conflict.Current)
 	}
 	return err
 }
@@ -96,7 +96,7 @@ func (w *Writer) claimHostName(ctx context.Context, c *change, host string) erro
 		return err
 	case !found:
 	case claim.Service != c.next.Service:
-		if err := w.ownerGone(ctx, claim.Service, host, &c.Tx); err != nil {
+		if err := w.checkOwnerDeleted(ctx, claim.Service, host, &c.Tx); err != nil {
 			return err
 		}
 	case c.old != nil && !c.old.Deleted && slices.Contains(c.old.HostNames, host):
@@ -107,36 +107,37 @@ func (w *Writer) claimHostName(ctx context.Context, c *change, host string) erro
 	return nil
 }
 
-// raceLost tells the loser of a race what stands.
-func raceLost(name string, stands store.Document) error {
-	hint := fmt.Sprintf("look at `fairlead get %s` and run it again", name)
+// conflictError describes the concurrent change that made a write fail.
+func conflictError(name string, current store.Document) error {
+	hint := fmt.Sprintf("check `fairlead get %s`, then retry", name)
 	var d service.Desired
-	if stands.Version == 0 {
-		return errcode.New(errcode.Conflict, hint, "service %s was deleted meanwhile; nothing was changed", name)
+	if current.Version == 0 {
+		return errcode.New(errcode.Conflict, hint, "service %s was deleted by another request; nothing was changed", name)
 	}
-	if err := json.Unmarshal(stands.Body, &d); err != nil {
-		return errcode.New(errcode.Conflict, hint, "service %s was changed meanwhile; nothing was changed here", name)
+	if err := json.Unmarshal(current.Body, &d); err != nil {
+		return errcode.New(errcode.Conflict, hint, "service %s was modified by another request; this change was not applied", name)
 	}
-	return generationStands(d, hint)
+	return generationConflict(d, hint)
 }
 
-func generationStands(d service.Desired, hint string) error {
-	return errcode.New(errcode.Conflict, hint, "generation %d of %s stands, written by %s: nothing was changed", d.Generation, d.Service, cmp.Or(d.By, "somebody"))
+func generationConflict(d service.Desired, hint string) error {
+	return errcode.New(errcode.Conflict, hint, "service %[2]s is now at generation %[1]d, written by %[3]s; this change was not applied", d.Generation, d.Service, cmp.Or(d.By, "unknown"))
 }
 
-// ownerGone refuses a host name that leads to another service that there is.
-func (w *Writer) ownerGone(ctx context.Context, owner, host string, tx *records.Tx) error {
-	d, _, alive, err := records.Get[service.Desired](ctx, w.Store, service.KindDesired, owner)
+// checkOwnerDeleted returns an error if the service that claimed a host name still exists. Otherwise
+// it makes tx conditional on that service's absence.
+func (w *Writer) checkOwnerDeleted(ctx context.Context, owner, host string, tx *records.Tx) error {
+	d, _, exists, err := records.Get[service.Desired](ctx, w.Store, service.KindDesired, owner)
 	switch {
 	case err != nil:
 		return err
-	case !alive:
+	case !exists:
 		tx.Check(service.KindDesired, owner, 0)
 		return nil
 	case d.Deleted || !slices.Contains(d.HostNames, host):
-		return errcode.New(errcode.Unavailable, "run it again in a moment", "host name %s is being taken from service %s, and still leads there", host, owner)
+		return errcode.New(errcode.Unavailable, "retry in a few seconds", "host name %s is still being released by service %s", host, owner)
 	}
-	return errcode.New(errcode.Invalid, "choose another, or deploy "+owner+" without it first", "host name %s leads to service %s already", host, owner)
+	return errcode.New(errcode.Invalid, "choose another host name, or remove it from service "+owner+" first", "host name %s is already used by service %s", host, owner)
 }
 
 // retry repeats a read and its conditional write while the store reports a conflict.
@@ -144,7 +145,7 @@ func retry(once func() error) error {
 	var err error
 	for range maxAttempts {
 		err = once()
-		if lost := store.AsConflict(err); lost == nil {
+		if conflict := store.AsConflict(err); conflict == nil {
 			return err
 		}
 	}

@@ -20,7 +20,7 @@ func (e *explainer) actions() (out alert.List) {
 			out = append(out, rev.Value.SpreadWarnings(e.w)...)
 		}
 	}
-	r, busy := e.current()
+	r, busy := e.currentSaga()
 	switch {
 	case d.Paused:
 		out.Add("Paused", "The rollout is paused. Run `fairlead rollout resume {service}` or `fairlead abort {service}`.", name)
@@ -36,21 +36,21 @@ func (e *explainer) actions() (out alert.List) {
 		out.Add("NotReady", "The instances did not become ready. Run `fairlead logs {service}`.", name)
 	}
 	for _, g := range e.w.Gateways {
-		hasCredits := slices.ContainsFunc(e.missing, func(m service.Missing) bool { return m.Gateway == g.Name && !m.Heard })
-		if g.Behind() && (hasCredits || g.Silent >= retireAfter) {
+		hasCredits := slices.ContainsFunc(e.missing, func(m service.StrandedCredits) bool { return m.Gateway == g.Name && !m.Reachable })
+		if g.Stale() && (hasCredits || g.SinceLastSeen >= retireAfter) {
 			out.Add("RetireGateway", "If gateway {gateway} will not return, run `fairlead gateways retire {gateway}`.", g.Name)
 		}
 	}
 	if d.Pinned() != "" && !d.Deleted {
 		out.Add("TrafficPinned", "Traffic is pinned ({traffic}), so new revisions get none. "+
-			"To unpin: `fairlead traffic {service} LATEST=100`.", targets(d.Traffic), name)
+			"To unpin: `fairlead traffic {service} LATEST=100`.", formatTargets(d.Traffic), name)
 	}
 	return out
 }
 
 func (e *explainer) orphans() (out alert.List) {
 	for _, g := range e.w.Gateways {
-		if g.Orphans(e.s.Service) && !e.s.Routes.Value.Withheld {
+		if g.HasOrphanedRoute(e.s.Service) && !e.s.Routes.Value.Withheld {
 			out.Add("OrphanedService", "The store has no route for {service}, but gateway {gateway} serves it. "+
 				"Deploy it again, or run `fairlead delete {service}`.", e.s.Service, g.Name)
 		}

@@ -13,13 +13,13 @@ import (
 
 // next describes the controller's next action.
 func (e *explainer) next() alert.Alert {
-	r, busy := e.current()
+	r, busy := e.currentSaga()
 	switch {
-	case e.work.Kind != service.WorkNone && e.work.Kind != service.WorkNeeds:
+	case e.work.Kind != service.WorkNone && e.work.Kind != service.WorkNeedsOperator:
 		return alert.New("NextOperation", "Next: {kind}, because {cause}.", e.work.Kind, e.work.Reason)
 	case busy && r.State == saga.Waiting:
 		return alert.New("NextRetry", "Next: retry {kind} at {retry_at}.", r.Kind, r.RetryAt)
-	case busy && r.Held != "":
+	case busy && r.PauseReason != "":
 		return alert.New("AwaitingResume", "Next: wait for the rollout to be resumed.")
 	case e.s.Routes.Value.Withheld:
 		return alert.New("AwaitingRestore", "Next: publish the restored routes when their instances are ready.")
@@ -52,14 +52,14 @@ func (e *explainer) differences() (out alert.List) {
 
 func (e *explainer) unreachableHosts() (out alert.List) {
 	count := map[string]int{}
-	for _, i := range e.w.Of[e.s.Service] {
-		if h := e.w.Hosts[i.Host]; !h.Heard() && !e.w.Revoked[i.Host] && i.State != workload.InstanceExited {
+	for _, i := range e.w.ByService[e.s.Service] {
+		if h := e.w.Hosts[i.Host]; !h.Reachable() && !e.w.Revoked[i.Host] && i.State != workload.InstanceExited {
 			count[i.Host]++
 		}
 	}
 	for _, host := range slices.Sorted(maps.Keys(count)) {
 		a := alert.New("HostUnreachable", "Host {host} is unreachable, so the state of its instances ({instances}) may be outdated.", host, count[host])
-		out = append(out, lastSeen(a, e.w.Hosts[host].Silent))
+		out = append(out, lastSeen(a, e.w.Hosts[host].SinceLastSeen))
 	}
 	return out
 }
@@ -72,7 +72,7 @@ func (e *explainer) routeDifferences() (out alert.List) {
 	differ := func(reason alert.Reason, effect string) {
 		out.Add(reason, "The routes ({routes}) differ from the catalog ({catalog}). "+effect, service.PlanText(published), service.PlanText(want))
 	}
-	switch r, busy := e.current(); {
+	switch r, busy := e.currentSaga(); {
 	case e.s.Routes.Value.Withheld:
 		out.Add("RestorePending", "The restored routes ({routes}) are not ready. Clients keep using the running instances. "+
 			"If this lasts, check `fairlead logs {service}` or deploy again.", service.PlanText(published), e.s.Service)
@@ -94,7 +94,7 @@ func (e *explainer) routeDifferences() (out alert.List) {
 func (e *explainer) gatewayDifferences(g service.KnownGateway) (out alert.List) {
 	switch {
 	case e.s.Routes.Value.Withheld:
-	case g.Orphans(e.s.Service):
+	case g.HasOrphanedRoute(e.s.Service):
 		out.Add("OrphanedRoute", "Gateway {gateway} keeps its route until the service is deployed or deleted.", g.Name)
 	case !e.s.Routes.Exists():
 	case g.State != nil && g.State.Drifted:
@@ -103,25 +103,25 @@ func (e *explainer) gatewayDifferences(g service.KnownGateway) (out alert.List) 
 	case !e.upToDate(g):
 		out.Add("GatewayOutdated", "Gateway {gateway} has not applied the published routes ({routes}). "+
 			"Instances that it may route to keep running.", g.Name, service.PlanText(e.s.Routes.Value.Plan))
-	case g.Behind():
+	case g.Stale():
 		out = append(out, unreachable(g))
 	}
 	return out
 }
 
 func (e *explainer) slotDifferences(r service.Revision) (out alert.List) {
-	draining := slices.IndexFunc(r.Slots, func(s service.Slot) bool { return e.w.Drains(s.Host) != "" && !e.w.Hosts[s.Host].Left })
+	draining := slices.IndexFunc(r.Slots, func(s service.Slot) bool { return e.w.DrainReason(s.Host) != "" && !e.w.Hosts[s.Host].Left })
 	revoked := slices.IndexFunc(r.Slots, func(s service.Slot) bool { return e.w.Revoked[s.Host] && !e.w.IsRetired(s.Host) })
 	hostLost := func(s service.Slot) bool { return e.w.HostUnreachable(s.Host) || e.w.IsRetired(s.Host) }
 	short := func(reason alert.Reason, template string, values ...any) {
-		out = append(out, e.liveCount(reason, r).And(" "+template, values...))
+		out = append(out, e.liveCountAlert(reason, r).And(" "+template, values...))
 	}
-	switch gone, lost := r.OnGone(e.w), r.Lost(e.w); {
-	case draining >= 0 && e.w.Room() != nil:
-		short("DrainBlocked", "Cannot move instances off host {host}: {error}.", r.Slots[draining].Host, e.w.Room())
+	switch gone, lost := r.SlotsOnLostHosts(e.w), r.MissingSlots(e.w); {
+	case draining >= 0 && e.w.CheckCapacity() != nil:
+		short("DrainBlocked", "Cannot move instances off host {host}: {error}.", r.Slots[draining].Host, e.w.CheckCapacity())
 	case draining >= 0:
 		short("HostDraining", "Instances on host {host} stop when their replacements are live.", r.Slots[draining].Host)
-	case e.live(r) == len(r.Slots):
+	case e.countLive(r) == len(r.Slots):
 	case !e.s.Catalog.Value.Serves(r.Name):
 		if slices.ContainsFunc(e.open, func(o saga.Record) bool { return o.Subject == r.Name }) {
 			short("InstancesStarting", "It receives no traffic until all are live.")

@@ -18,7 +18,7 @@ type Facts struct {
 	World         *service.World // its functions may be nil
 	Health        service.Health
 	Leading       bool // whether hosts and gateways report to this replica
-	Stops         []service.StopWait
+	Stops         []service.PendingStop
 	ServiceAlerts alert.List // most severe first
 	DeniedClients alert.List
 	Findings      alert.List // health findings and cluster alerts
@@ -59,9 +59,9 @@ type explainer struct {
 	s       *service.Snapshot
 	w       *service.World
 	work    service.Work // the controller's next action
-	reach   service.Reach
+	reach   service.Reachability
 	open    []saga.Record
-	missing []service.Missing
+	missing []service.StrandedCredits
 }
 
 func newExplainer(f Facts) *explainer {
@@ -75,9 +75,9 @@ func newExplainer(f Facts) *explainer {
 		return ""
 	}
 	w.Unreferenced = func(string) time.Duration { return 0 }
-	w.Cooled = func(string) bool { return false }
+	w.WarmExpired = func(string) bool { return false }
 	w.Stray = func(string) time.Duration { return 0 }
-	w.Ends = func(string, int) int { return 0 }
+	w.NewExits = func(string, int) int { return 0 }
 	e := &explainer{Facts: f, s: f.Snapshot, w: &w}
 	for _, r := range e.s.Sagas {
 		if r.Value.Open() {
@@ -88,16 +88,16 @@ func newExplainer(f Facts) *explainer {
 	for i, r := range e.s.Revisions {
 		revisions[i] = r.Value
 	}
-	e.missing = service.MissingCredits(w.Of[e.s.Service], revisions, e.w)
-	e.work, e.reach = service.Plan(e.s, e.w), e.s.MayRoute(e.w)
-	if why := e.work.NeedsOperator; why != "" && len(e.ServiceAlerts) == 0 {
-		e.ServiceAlerts = alert.List{alert.New("NeedsOperator", "{cause}", why)}
+	e.missing = service.FindStrandedCredits(w.ByService[e.s.Service], revisions, e.w)
+	e.work, e.reach = service.Plan(e.s, e.w), e.s.Reachability(e.w)
+	if cause := e.work.NeedsOperator; cause != "" && len(e.ServiceAlerts) == 0 {
+		e.ServiceAlerts = alert.List{alert.New("NeedsOperator", "{cause}", cause)}
 	}
 	return e
 }
 
-// current returns the open saga, ignoring garbage collection.
-func (e *explainer) current() (saga.Record, bool) {
+// currentSaga returns the open saga, ignoring garbage collection.
+func (e *explainer) currentSaga() (saga.Record, bool) {
 	i := slices.IndexFunc(e.open, func(r saga.Record) bool { return r.Kind != service.WorkCollect })
 	if i < 0 {
 		return saga.Record{}, false
@@ -107,9 +107,9 @@ func (e *explainer) current() (saga.Record, bool) {
 
 // summary returns the most severe condition.
 func (e *explainer) summary() alert.Alert {
-	r, busy := e.current()
+	r, busy := e.currentSaga()
 	failed, blocked := e.s.FailedRelease()
-	behind := slices.IndexFunc(e.w.Gateways, service.KnownGateway.Behind)
+	behind := slices.IndexFunc(e.w.Gateways, service.KnownGateway.Stale)
 	a := alert.New("InSync", "In sync.")
 	switch {
 	case len(e.ServiceAlerts) > 0:
@@ -120,7 +120,7 @@ func (e *explainer) summary() alert.Alert {
 		return alert.New("Deleting", "The service is being deleted.")
 	case e.s.Routes.Value.Withheld:
 		return alert.New("Restoring", "Restoring from a backup. Gateways and clients use cached routes and views.")
-	case e.s.Routes.Value.Held():
+	case e.s.Routes.Value.Queueing():
 		return e.queue()[0].And(" {cause}", e.queueCauses()[0].Message)
 	case busy:
 		a = sagaState(r)

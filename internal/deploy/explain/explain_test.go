@@ -38,8 +38,8 @@ func says(t *testing.T, r Report, title string, wants ...string) {
 // settled are facts in which all agree.
 func settled() Facts {
 	f := facts()
-	f.Snapshot.Desired.Value.Generation, f.Snapshot.Intent = 1, "digest of one"
-	f.Snapshot.Revisions, f.World.Of = f.Snapshot.Revisions[:1], map[string][]workload.Instance{}
+	f.Snapshot.Desired.Value.Generation, f.Snapshot.DesiredDigest = 1, "digest of one"
+	f.Snapshot.Revisions, f.World.ByService = f.Snapshot.Revisions[:1], map[string][]workload.Instance{}
 	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceLive, Pid: 4711})
 	return f
 }
@@ -58,7 +58,7 @@ func TestRoutesThatDifferFromTheCatalogAreLostOrKeptByWhatAnswers(t *testing.T) 
 	says(t, Explain(f), "differences", "RoutesRepairPending", "NextOperation kind=repair-routes")
 
 	f = facts()
-	f.Snapshot.Desired.Value.Generation, f.Snapshot.Intent = 1, "digest of one"
+	f.Snapshot.Desired.Value.Generation, f.Snapshot.DesiredDigest = 1, "digest of one"
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 25, Value: service.Routes{Service: "shop", Plan: plan(2)}}
 	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceExited})
 	r := Explain(f)
@@ -72,7 +72,7 @@ func TestRoutesThatDifferFromTheCatalogAreLostOrKeptByWhatAnswers(t *testing.T) 
 func TestAServiceThatOnlyAGatewayRemembersIsExplained(t *testing.T) {
 	f := facts()
 	f.Snapshot = &service.Snapshot{Service: "shop"}
-	f.World.Gateways[0].State.Refused = map[string]string{"shop": routetable.ReasonOrphaned + "absent without a tombstone"}
+	f.World.Gateways[0].State.Rejected = map[string]string{"shop": routetable.ReasonOrphaned + "absent without a tombstone"}
 	f.World.Gateways[0].State.Orphaned = []string{"shop"}
 	r := Explain(f)
 	if r.Summary.Reason != "OrphanedService" {
@@ -88,8 +88,8 @@ func TestWhatIsPausedPinnedRefusedOrWarmSaysWhatToDo(t *testing.T) {
 	says(t, Explain(f), "actions", "Paused")
 
 	f = settled()
-	f.Snapshot.Intent, f.Snapshot.Desired.Value.Instances = "digest of another", 1
-	f.Snapshot.Desired.Value.Before = &service.Setting{Instances: 3, Traffic: []service.Target{{Revision: "shop-00001", Percent: 90}, {Percent: 10}}}
+	f.Snapshot.DesiredDigest, f.Snapshot.Desired.Value.Instances = "digest of another", 1
+	f.Snapshot.Desired.Value.PreviousSettings = &service.Settings{Instances: 3, Traffic: []service.Target{{Revision: "shop-00001", Percent: 90}, {Percent: 10}}}
 	says(t, Explain(f), "desired", "PreviousSettings instances=3")
 
 	f = settled()
@@ -98,7 +98,7 @@ func TestWhatIsPausedPinnedRefusedOrWarmSaysWhatToDo(t *testing.T) {
 	says(t, Explain(f), "desired", "DesiredTraffic traffic=shop-00001=100")
 
 	f = settled()
-	f.World.Gateways[0].State.Refused = map[string]string{"shop": "group is not known"}
+	f.World.Gateways[0].State.Rejected = map[string]string{"shop": "group is not known"}
 	says(t, Explain(f), "gateways", "GatewayRejectedRoute gateway=gw-1")
 	says(t, Explain(f), "actions", "NeedsOperator")
 
@@ -110,7 +110,7 @@ func TestWhatIsPausedPinnedRefusedOrWarmSaysWhatToDo(t *testing.T) {
 func TestARecordThatCannotBeReadIsNamed(t *testing.T) {
 	f := facts()
 	f.Snapshot.Catalog = service.Doc[service.Catalog]{}
-	f.Snapshot.Broken = []service.Broken{{Kind: service.KindCatalog, Name: "shop", Version: 12, Problem: "unexpected end"}}
+	f.Snapshot.Corrupt = []service.CorruptRecord{{Kind: service.KindCatalog, Name: "shop", Version: 12, Problem: "unexpected end"}}
 	r := Explain(f)
 	says(t, r, "catalog", "UnreadableRecord version=12")
 	says(t, r, "actions", "NeedsOperator")

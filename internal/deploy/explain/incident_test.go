@@ -37,18 +37,18 @@ func facts() Facts {
 		}},
 		Catalog: service.Doc[service.Catalog]{Version: 12, Value: service.Catalog{
 			Service: "shop", ObservedGeneration: 1, LastRevision: 2, Latest: "shop-00001", Hosts: []string{"shop.localhost"},
-			Traffic: []service.CatalogPart{{Revision: "shop-00001", Percent: 100, Group: "shop-00001"}},
+			Traffic: []service.TrafficShare{{Revision: "shop-00001", Percent: 100, Group: "shop-00001"}},
 		}},
 		Routes: service.Doc[service.Routes]{Version: 11, Value: service.Routes{Service: "shop", Plan: plan(1), Reason: "deploy of shop-00001"}},
 		Revisions: []service.Doc[service.Revision]{
 			{Version: 12, Value: revision(1, service.RevisionServing)}, {Version: 21, Value: revision(2, service.RevisionPending)},
 		},
-		Intent: "digest of two",
+		DesiredDigest: "digest of two",
 	}
 	w := &service.World{
 		Hosts:       map[string]workload.HostState{"h1": {Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true}},
 		Instances:   map[string][]workload.Instance{},
-		Of:          map[string][]workload.Instance{},
+		ByService:   map[string][]workload.Instance{},
 		Incarnation: incarnation, Sequence: 40,
 	}
 	f := Facts{Snapshot: s, World: w, Leading: true, Now: now}
@@ -86,8 +86,8 @@ func version(counter uint64) view.Version {
 
 // gateway serves and keeps the table of that number.
 func (f *Facts) gateway(name string, table uint64, silent time.Duration) {
-	g := service.KnownGateway{Gateway: service.Gateway{Name: name, Serves: version(table), Keeps: version(table)}, Silent: silent}
-	g.State = &routing.GatewayState{Name: name, Connected: silent < workload.BehindAfter, Silent: silent, Serves: g.Serves, Keeps: g.Keeps}
+	g := service.KnownGateway{Gateway: service.Gateway{Name: name, Serving: version(table), Persisted: version(table)}, SinceLastSeen: silent}
+	g.State = &routing.GatewayState{Name: name, Connected: silent < workload.UnreachableAfter, SinceLastSeen: silent, Serving: g.Serving, Persisted: g.Persisted}
 	for i := range f.World.Gateways {
 		if f.World.Gateways[i].Name == name {
 			f.World.Gateways[i] = g
@@ -102,7 +102,7 @@ func (f *Facts) runs(n int32, i workload.Instance) {
 	i.Service, i.Revision, i.Host, i.Zone = "shop", service.RevisionName("shop", n), "h1", "a"
 	i.Slot = workload.SlotID(i.Revision, 0)
 	f.World.Instances[i.Slot] = []workload.Instance{i}
-	f.World.Of["shop"] = append(f.World.Of["shop"], i)
+	f.World.ByService["shop"] = append(f.World.ByService["shop"], i)
 }
 
 // deploy of the second revision, its steps done up to the one named, which is
@@ -194,8 +194,8 @@ func TestAGatewayCutOffDuringADeploy(t *testing.T) {
 	f.gateway("gw-2", 25, 130*time.Second)
 	f.Snapshot.Catalog.Value = service.Catalog{
 		Service: "shop", ObservedGeneration: 2, LastRevision: 2, Latest: "shop-00002", Hosts: []string{"shop.localhost"},
-		Traffic: []service.CatalogPart{{Revision: "shop-00002", Percent: 100, Group: "shop-00002"}},
-		Earlier: []service.EarlierTraffic{{Revision: "shop-00001", Ended: now.Add(-2 * time.Minute)}},
+		Traffic: []service.TrafficShare{{Revision: "shop-00002", Percent: 100, Group: "shop-00002"}},
+		Earlier: []service.PastPrimary{{Revision: "shop-00001", Ended: now.Add(-2 * time.Minute)}},
 	}
 	f.Snapshot.Revisions[1].Value.State = service.RevisionServing
 	f.deploy(saga.Record{State: saga.Done, Attempt: 1, Ended: now.Add(-2 * time.Minute)}, "", "")
@@ -206,7 +206,7 @@ func TestAGatewayCutOffDuringADeploy(t *testing.T) {
 // serves on, and the deploy waits for its third attempt.
 func TestAReleaseThatNeverBecomesReady(t *testing.T) {
 	f := facts()
-	f.World.Of = map[string][]workload.Instance{}
+	f.World.ByService = map[string][]workload.Instance{}
 	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceLive, Pid: 4711})
 	f.runs(2, workload.Instance{ID: "i9", State: workload.InstanceExited, Restarts: 6, ExitStatus: "exit status 3", Detail: "no database"})
 	f.deploy(saga.Record{
@@ -221,20 +221,20 @@ func TestAReleaseThatNeverBecomesReady(t *testing.T) {
 func TestAnExclusiveHandoverHoldsRequests(t *testing.T) {
 	f := facts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{
-		Service: "shop", Plan: service.Held(plan(2)), Reason: "deploy of generation 2", At: now.Add(-20 * time.Second),
+		Service: "shop", Plan: service.WithQueueing(plan(2)), Reason: "deploy of generation 2", At: now.Add(-20 * time.Second),
 	}}
 	f.Snapshot.Revisions[0].Value.Slots, f.Snapshot.Revisions[1].Value.Slots = nil, nil
-	f.World.Instances, f.World.Of = map[string][]workload.Instance{}, map[string][]workload.Instance{}
+	f.World.Instances, f.World.ByService = map[string][]workload.Instance{}, map[string][]workload.Instance{}
 	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceDraining, Pid: 4711})
 	f.World.Gateways[0].State.Waiting = map[string]int{"shop": 10, "other": 3}
 	f.World.Gateways[1].State.Waiting = map[string]int{"shop": 4}
 	f.deploy(saga.Record{State: saga.Running, Attempt: 1, Effects: map[string]string{
-		"published": "held: 100% to shop-00002", service.EffectHold: now.Add(85 * time.Second).Format(time.RFC3339),
+		"published": "queueing 100% to shop-00002", service.EffectQueueUntil: now.Add(85 * time.Second).Format(time.RFC3339),
 	}}, "instances", "running")
 	golden(t, "exclusive-handover-holds", Explain(f))
 
 	h := f.World.Hosts["h1"]
-	h.Silent = 20 * time.Second
+	h.SinceLastSeen = 20 * time.Second
 	f.World.Hosts["h1"] = h
 	f.gateway("gw-2", 25, 130*time.Second)
 	r := Explain(f)
@@ -248,8 +248,8 @@ func TestAnExclusiveHandoverHoldsRequests(t *testing.T) {
 	says(t, Explain(f), "routes", "AwaitingReady revision=shop-00002")
 
 	f = facts()
-	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{Service: "shop", Plan: service.Held(plan(2)), At: now}}
-	f.World.Instances, f.World.Of = map[string][]workload.Instance{}, map[string][]workload.Instance{}
+	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{Service: "shop", Plan: service.WithQueueing(plan(2)), At: now}}
+	f.World.Instances, f.World.ByService = map[string][]workload.Instance{}, map[string][]workload.Instance{}
 	f.runs(2, workload.Instance{ID: "i2", State: workload.InstanceStarting, Pid: 4712})
 	says(t, Explain(f), "routes", "AwaitingStart slot=shop-00002.0")
 	f.Snapshot.Revisions[1].Value.Slots[0].Host = "h2" // where it is moved to
@@ -260,7 +260,7 @@ func TestAnExclusiveHandoverHoldsRequests(t *testing.T) {
 func TestAHostThatIsNotHeardIsADifference(t *testing.T) {
 	f := settled()
 	h := f.World.Hosts["h1"]
-	h.Connected, h.Silent = false, 16*time.Second
+	h.Connected, h.SinceLastSeen = false, 16*time.Second
 	f.World.Hosts["h1"] = h
 	r := Explain(f)
 	says(t, r, "differences", "HostUnreachable host=h1 instances=1 last_seen=16s")
@@ -273,7 +273,7 @@ func TestAHostThatIsNotHeardIsADifference(t *testing.T) {
 func TestADeadGatewayHasCredits(t *testing.T) {
 	f := settled()
 	f.gateway("gw-2", 30, 12*time.Second)
-	f.World.Of["shop"][0].Away = map[string]int{"gw-2": 33}
+	f.World.ByService["shop"][0].UnavailableCredits = map[string]int{"gw-2": 33}
 	r := Explain(f)
 	says(t, r, "gateways", "CreditsUnavailable credits=33 total=100")
 	says(t, r, "actions", "RetireGateway gateway=gw-2")

@@ -13,13 +13,13 @@ import (
 
 // queue describes the requests that gateways queue during an exclusive handover.
 func (e *explainer) queue() (out alert.List) {
-	if !e.s.Routes.Value.Held() {
+	if !e.s.Routes.Value.Queueing() {
 		return nil
 	}
 	total, counts := 0, []string{}
 	for _, g := range e.w.Gateways {
 		count := "unknown"
-		if g.Heard() {
+		if g.Reachable() {
 			total += g.State.Waiting[e.s.Service]
 			count = strconv.Itoa(g.State.Waiting[e.s.Service])
 		}
@@ -30,20 +30,20 @@ func (e *explainer) queue() (out alert.List) {
 }
 
 func (e *explainer) queueCauses() (out alert.List) {
-	to := service.Lead(e.s.Catalog.Value.Traffic)
+	to := service.Primary(e.s.Catalog.Value.Traffic)
 	if splits := e.s.Routes.Value.Plan.Splits; len(splits) > 0 {
 		to = slices.MaxFunc(splits, func(a, b routetable.Split) int { return a.Percent - b.Percent }).Revision
 	}
 	r := e.s.Revision(to).Value
-	op, _ := e.current()
-	deadline, err := time.Parse(time.RFC3339, op.Effects[service.EffectHold])
-	for _, p := range append(e.s.Beside(to, e.w), e.moved(r)...) {
+	op, _ := e.currentSaga()
+	deadline, err := time.Parse(time.RFC3339, op.Effects[service.EffectQueueUntil])
+	for _, p := range append(e.s.OtherProcesses(to, e.w), e.movedProcesses(r)...) {
 		a := alert.New("AwaitingExit", "Waiting for slot {slot} ({state}) on host {host} to exit.", p.Slot, p.State, p.Host)
 		switch h := e.w.Hosts[p.Host]; {
 		case e.w.Revoked[p.Host]:
 			a = a.And(" " + service.RevokedHostAdvice("{host}"))
-		case !h.Heard():
-			a = lastSeen(a, h.Silent).And(" If the host will not return, run `fairlead hosts retire {host}`.")
+		case !h.Reachable():
+			a = lastSeen(a, h.SinceLastSeen).And(" If the host will not return, run `fairlead hosts retire {host}`.")
 		case err == nil && !deadline.Before(e.Now):
 			a = a.And(" Otherwise the handover rolls back at {deadline}.", deadline)
 		}
@@ -54,8 +54,8 @@ func (e *explainer) queueCauses() (out alert.List) {
 	}
 	for _, slot := range r.Slots {
 		live := slices.ContainsFunc(r.Processes(slot.ID, e.w), func(i workload.Instance) bool { return i.State == workload.InstanceLive })
-		if h := e.w.Hosts[slot.Host]; !h.Heard() {
-			out = append(out, lastSeen(alert.New("AwaitingHost", "Waiting for slot {slot} on unreachable host {host}.", slot.ID, slot.Host), h.Silent))
+		if h := e.w.Hosts[slot.Host]; !h.Reachable() {
+			out = append(out, lastSeen(alert.New("AwaitingHost", "Waiting for slot {slot} on unreachable host {host}.", slot.ID, slot.Host), h.SinceLastSeen))
 		} else if !live {
 			out.Add("AwaitingStart", "Waiting for slot {slot} on host {host} to start.", slot.ID, slot.Host)
 		}
@@ -66,13 +66,13 @@ func (e *explainer) queueCauses() (out alert.List) {
 	return out
 }
 
-// moved returns the revision's processes in slots that it no longer has.
-func (e *explainer) moved(r service.Revision) []service.Process {
+// movedProcesses returns the revision's processes in slots that it no longer has.
+func (e *explainer) movedProcesses(r service.Revision) []service.Process {
 	var out []service.Process
-	for _, i := range e.w.Of[e.s.Service] {
-		is := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
-		if r.Owns(i) && i.State != workload.InstanceExited && !e.w.IsRetired(i.Host) && !slices.ContainsFunc(r.Slots, is) {
-			out = append(out, service.Process{Instance: i, Of: r.Name})
+	for _, i := range e.w.ByService[e.s.Service] {
+		matches := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
+		if r.Owns(i) && i.State != workload.InstanceExited && !e.w.IsRetired(i.Host) && !slices.ContainsFunc(r.Slots, matches) {
+			out = append(out, service.Process{Instance: i, RevisionLabel: r.Name})
 		}
 	}
 	return out

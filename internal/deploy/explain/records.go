@@ -23,10 +23,10 @@ func (e *explainer) desired() (out alert.List) {
 	}
 	out.Add("DesiredState", "Generation {generation}, by {by} at {at}: {instances} x `{command}`.",
 		d.Generation, by, d.At, d.Instances, strings.Join(d.Template.Command, " "))
-	out.Add("DesiredTraffic", "Traffic: {traffic}.", targets(d.Traffic))
-	if now := e.s.Stands(); now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
+	out.Add("DesiredTraffic", "Traffic: {traffic}.", formatTargets(d.Traffic))
+	if now := e.s.EffectiveDesired(); now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
 		out.Add("PreviousSettings", "Until this is deployed: instances {instances}; traffic {traffic}; host names {host_names}.",
-			now.Instances, targets(now.Traffic), now.HostsOf())
+			now.Instances, formatTargets(now.Traffic), now.AllHostNames())
 	}
 	if d.Aborted > 0 {
 		out.Add("Aborted", "Rollouts up to generation {generation} are aborted.", d.Aborted)
@@ -38,7 +38,7 @@ func (e *explainer) desired() (out alert.List) {
 }
 
 func (e *explainer) unreadable(kind string) (out alert.List) {
-	for _, b := range e.s.Broken {
+	for _, b := range e.s.Corrupt {
 		if b.Kind == kind {
 			out.Add("UnreadableRecord", "Cannot read {kind} {name} (version {version}): {error}.", kind, b.Name, b.Version, b.Problem)
 		}
@@ -46,7 +46,7 @@ func (e *explainer) unreadable(kind string) (out alert.List) {
 	return out
 }
 
-func targets(all []service.Target) string {
+func formatTargets(all []service.Target) string {
 	var parts []string
 	for _, t := range all {
 		text := fmt.Sprintf("%s=%d", cmp.Or(t.Revision, service.LatestRevision), t.Percent)
@@ -67,7 +67,7 @@ func (e *explainer) traffic() string {
 	if len(all) == 0 {
 		return "none"
 	}
-	return targets(all)
+	return formatTargets(all)
 }
 
 // sagas describes the failed release and open sagas, or else the last saga that ended.
@@ -90,7 +90,7 @@ func (e *explainer) sagas() (out alert.List) {
 	}
 	for _, s := range e.Stops {
 		out.Add("StopPending", "Stopping {instances} ({cause}) waits for {clients}, until {until} at the latest.",
-			s.Instances, s.Reason, s.For.Text(), s.Until)
+			s.Instances, s.Reason, s.Callers.Text(), s.Until)
 	}
 	return out
 }
@@ -117,8 +117,8 @@ func sagaState(r saga.Record) alert.Alert {
 			And(" (generation {generation}, attempt {attempt}) ", r.Generation, r.Attempt).And(template, values...)
 	}
 	switch {
-	case r.Held != "":
-		return state("OperationPaused", "is on hold: {cause}.", r.Held)
+	case r.PauseReason != "":
+		return state("OperationPaused", "is on hold: {cause}.", r.PauseReason)
 	case r.State == saga.Failed:
 		return state("OperationFailed", "failed at step {step} ({code}) and will not be retried.", r.FailedStep, r.Code)
 	case r.State == saga.Waiting:
@@ -130,7 +130,7 @@ func sagaState(r saga.Record) alert.Alert {
 	case !r.Open():
 		return state("OperationEnded", "ended at {at}: {state}.", r.Ended, r.State)
 	}
-	return state("OperationRunning", "is at step {step}.", cmp.Or(r.At(), "end"))
+	return state("OperationRunning", "is at step {step}.", cmp.Or(r.CurrentStep(), "end"))
 }
 
 func (e *explainer) catalog() (out alert.List) {

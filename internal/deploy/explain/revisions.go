@@ -24,21 +24,21 @@ func (e *explainer) retention(r service.Revision) (out alert.List) {
 		add("Referenced", "is retained while it is tagged or the latest revision.")
 	case c.Warm == r.Name:
 		add("Warm", "is kept warm for a fast rollback until {until}.", c.WarmUntil)
-	case e.s.KeptBy(r) != "":
-		add("InRollout", "is retained because {cause}.", e.s.KeptBy(r))
+	case e.s.RetentionReason(r) != "":
+		add("InRollout", "is retained because {cause}.", e.s.RetentionReason(r))
 	}
-	published := service.Names(e.s.Routes.Value.Plan, r.Name)
-	if why, reached := e.reach.Revision(r.Name); reached && (!published || e.reach.All || len(out) == 0) {
-		add("Routable", "is retained until all gateways have applied and saved routes without it: {cause}.", why)
+	published := service.RoutesTo(e.s.Routes.Value.Plan, r.Name)
+	if cause, reached := e.reach.Revision(r.Name); reached && (!published || e.reach.All || len(out) == 0) {
+		add("Routable", "is retained until all gateways have applied and saved routes without it: {cause}.", cause)
 	}
-	if p := e.reach.Callers(r.Name); !p.Nobody() && !published {
+	if p := e.reach.Callers(r.Name); !p.Empty() && !published {
 		add("InClientViews", "may still be used by {clients}.", p.Text())
-		out[len(out)-1] = out[len(out)-1].AndIf(p.For > 0, " The wait ends within {timeout}.", p.For)
+		out[len(out)-1] = out[len(out)-1].AndIf(p.Remaining > 0, " The wait ends within {timeout}.", p.Remaining)
 	}
 	switch {
 	case len(out) > 0:
 	case r.State == service.RevisionRetired && len(r.Slots)+len(r.Leaving) == 0:
-		add("Retired", "has no instances. The newest {limit} retired revisions are retained.", service.KeptRevisions)
+		add("Retired", "has no instances. The newest {limit} retired revisions are retained.", service.MaxRetiredRevisions)
 	default:
 		add("Unreferenced", "will be retired after {grace} without references.", service.CollectAfter)
 	}

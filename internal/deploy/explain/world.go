@@ -28,38 +28,38 @@ func (e *explainer) gateways() (out alert.List) {
 	}
 	for _, m := range e.missing {
 		out.Add("CreditsUnavailable", "Gateway {gateway} holds {credits} of {total} credits but is disconnected from the hosts. "+
-			"Other gateways cannot use them.", m.Gateway, m.Credits, m.Of)
+			"Other gateways cannot use them.", m.Gateway, m.Credits, m.Total)
 	}
 	return out
 }
 
 func (e *explainer) gateway(g service.KnownGateway) (out alert.List) {
-	active, saved := tables(g)
+	active, saved := tableVersions(g)
 	if g.State == nil {
 		out.Add("GatewayLastRoutes", "{gateway} last reported {routes} (table {table}).", g.Name, e.routesAt(active), active.Counter)
 	} else {
 		out.Add("GatewayRoutes", "{gateway} serves {routes} (table {table}).", g.Name, e.routesAt(active), active.Counter)
-		if why := g.State.Refused[e.s.Service]; why != "" {
-			out.Add("GatewayRejectedRoute", "{gateway} rejected the published route: {error}.", g.Name, why)
+		if cause := g.State.Rejected[e.s.Service]; cause != "" {
+			out.Add("GatewayRejectedRoute", "{gateway} rejected the published route: {error}.", g.Name, cause)
 		}
 		if g.State.Drifts > 0 {
 			out.Add("GatewayResynced", "{gateway} was sent the full table after its routes drifted (occurrences: {count}).", g.Name, g.State.Drifts)
 		}
-		if g.State.KeepError != "" {
-			out.Add("GatewayPersistFailed", "{gateway} cannot save its routes: {error}.", g.Name, g.State.KeepError)
+		if g.State.PersistError != "" {
+			out.Add("GatewayPersistFailed", "{gateway} cannot save its routes: {error}.", g.Name, g.State.PersistError)
 		}
 	}
 	if saved != active {
 		out.Add("GatewaySavedRoutes", "{gateway} has {routes} on disk (table {table}).", g.Name, e.routesAt(saved), saved.Counter)
 	}
-	if g.Behind() {
+	if g.Stale() {
 		out = append(out, unreachable(g))
 	}
 	return out
 }
 
 func unreachable(g service.KnownGateway) alert.Alert {
-	return lastSeen(alert.New("GatewayUnreachable", "Gateway {gateway} is unreachable; rollouts do not wait for it.", g.Name), g.Silent)
+	return lastSeen(alert.New("GatewayUnreachable", "Gateway {gateway} is unreachable; rollouts do not wait for it.", g.Name), g.SinceLastSeen)
 }
 
 // lastSeen adds the time since the last contact, unless this leader has had none.
@@ -67,18 +67,18 @@ func lastSeen(a alert.Alert, age time.Duration) alert.Alert {
 	return a.AndIf(age != math.MaxInt64, " Last seen {last_seen} ago.", age)
 }
 
-// tables returns the route table versions that the gateway last reported.
-func tables(g service.KnownGateway) (active, saved view.Version) {
+// tableVersions returns the route table versions that the gateway last reported.
+func tableVersions(g service.KnownGateway) (active, saved view.Version) {
 	if g.State != nil {
-		return g.State.Serves, g.State.Keeps
+		return g.State.Serving, g.State.Persisted
 	}
-	return g.Serves, g.Keeps
+	return g.Serving, g.Persisted
 }
 
 // routesAt formats the service's routes in the given table version.
 func (e *explainer) routesAt(v view.Version) string {
 	switch {
-	case v.Zero():
+	case v.IsZero():
 		return "no routes"
 	case e.s.Routes.Value.Withheld:
 		return "routes from before the restore"
@@ -101,7 +101,7 @@ func (e *explainer) processes() (out alert.List) {
 		r := doc.Value
 		for i, slot := range slices.Concat(r.Slots, r.Leaving) {
 			if i == 0 {
-				out = append(out, e.liveCount("RevisionInstances", r))
+				out = append(out, e.liveCountAlert("RevisionInstances", r))
 			}
 			out = append(out, e.slot(r, slot, i >= len(r.Slots))...)
 		}
@@ -112,8 +112,8 @@ func (e *explainer) processes() (out alert.List) {
 	return out
 }
 
-func (e *explainer) liveCount(reason alert.Reason, r service.Revision) alert.Alert {
-	return alert.New(reason, "{revision}: {live}/{desired} instances live.", r.Name, e.live(r), len(r.Slots))
+func (e *explainer) liveCountAlert(reason alert.Reason, r service.Revision) alert.Alert {
+	return alert.New(reason, "{revision}: {live}/{desired} instances live.", r.Name, e.countLive(r), len(r.Slots))
 }
 
 func (e *explainer) slot(r service.Revision, slot service.Slot, leaving bool) (out alert.List) {
@@ -127,7 +127,7 @@ func (e *explainer) slot(r service.Revision, slot service.Slot, leaving bool) (o
 			AndIf(i.Restarts > 0, ", restarts {restarts}", i.Restarts).
 			AndIf(i.Detail != "" && i.Detail != i.ExitStatus, ", {detail}", i.Detail).
 			AndIf(i.ExitStatus != "", " ({exit_status})", i.ExitStatus).
-			AndIf(!h.Heard(), "; last reported {last_state} {last_seen} ago", i.State, h.Silent))
+			AndIf(!h.Reachable(), "; last reported {last_state} {last_seen} ago", i.State, h.SinceLastSeen))
 	}
 	switch {
 	case len(out) > 0:
@@ -139,12 +139,12 @@ func (e *explainer) slot(r service.Revision, slot service.Slot, leaving bool) (o
 }
 
 func (e *explainer) upToDate(g service.KnownGateway) bool {
-	serves, _ := tables(g)
+	serves, _ := tableVersions(g)
 	return serves.Incarnation == e.w.Incarnation && serves.Counter >= e.s.Routes.Version && serves.Counter <= e.w.Sequence &&
-		(g.State == nil || g.State.Refused[e.s.Service] == "" && !g.State.Drifted)
+		(g.State == nil || g.State.Rejected[e.s.Service] == "" && !g.State.Drifted)
 }
 
-func (e *explainer) live(r service.Revision) int {
+func (e *explainer) countLive(r service.Revision) int {
 	n := 0
 	for _, slot := range r.Slots {
 		if r.SlotHealth(slot, e.w, nil) == service.InstanceHealthy {
@@ -156,11 +156,11 @@ func (e *explainer) live(r service.Revision) int {
 
 func (e *explainer) strays() []workload.Instance {
 	var out []workload.Instance
-	for _, i := range e.w.Of[e.s.Service] {
+	for _, i := range e.w.ByService[e.s.Service] {
 		r := e.s.Revision(i.Revision).Value
-		is := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
-		asked := r.Owns(i) && (slices.ContainsFunc(r.Slots, is) || slices.ContainsFunc(r.Leaving, is))
-		if i.State != workload.InstanceExited && !asked {
+		matches := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
+		assigned := r.Owns(i) && (slices.ContainsFunc(r.Slots, matches) || slices.ContainsFunc(r.Leaving, matches))
+		if i.State != workload.InstanceExited && !assigned {
 			out = append(out, i)
 		}
 	}

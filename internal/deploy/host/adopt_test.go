@@ -31,9 +31,9 @@ func TestAProcessThatHasTheNumberOfAnInstanceIsNotTakenForIt(t *testing.T) {
 			if err := other.Start(); err != nil {
 				t.Fatal(err)
 			}
-			ended := make(chan struct{})
-			go func() { _ = other.Wait(); close(ended) }()
-			t.Cleanup(func() { _ = other.Process.Kill(); <-ended })
+			gone := make(chan struct{})
+			go func() { _ = other.Wait(); close(gone) }()
+			t.Cleanup(func() { _ = other.Process.Kill(); <-gone })
 
 			file := filepath.Join(dir, "instances", was.GetId()+".json")
 			b, err := os.ReadFile(file)
@@ -62,7 +62,7 @@ func TestAProcessThatHasTheNumberOfAnInstanceIsNotTakenForIt(t *testing.T) {
 				}
 			}
 			select {
-			case <-ended:
+			case <-gone:
 				t.Error("it was ended")
 			default:
 			}

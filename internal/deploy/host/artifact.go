@@ -19,25 +19,25 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// artifacts holds executable copies by digest. A copy exists whole or not at all.
-type artifacts struct {
-	dir   string
-	fetch func(ctx context.Context, digest string, to io.Writer) error
-	once  singleflight.Group
+// artifactCache stores downloaded executables by digest. Files are written atomically.
+type artifactCache struct {
+	dir       string
+	fetch     func(ctx context.Context, digest string, to io.Writer) error
+	downloads singleflight.Group
 }
 
-// checkDigest accepts "sha256:" and 64 hexadecimal digits, which may become a file's name.
+// checkDigest requires "sha256:" and 64 lower-case hex digits, which are safe to use as a file name.
 func checkDigest(digest string) error {
 	text, ok := strings.CutPrefix(digest, "sha256:")
 	b, err := hex.DecodeString(text)
 	if !ok || err != nil || len(b) != sha256.Size || strings.ToLower(text) != text {
-		return errcode.New(errcode.Invalid, "", "cannot use artifact %q: it is no sha256 digest", digest)
+		return errcode.New(errcode.Invalid, "", "invalid artifact %q: not a sha256 digest", digest)
 	}
 	return nil
 }
 
-// get gives the path of the copy, fetched when it is not here.
-func (a *artifacts) get(ctx context.Context, digest string) (string, error) {
+// get returns the path of an artifact, downloading it if necessary.
+func (a *artifactCache) get(ctx context.Context, digest string) (string, error) {
 	if err := checkDigest(digest); err != nil {
 		return "", err
 	}
@@ -46,13 +46,13 @@ func (a *artifacts) get(ctx context.Context, digest string) (string, error) {
 	if err := os.Chtimes(path, now, now); err == nil {
 		return path, nil
 	}
-	_, err, _ := a.once.Do(digest, func() (any, error) { return nil, a.bring(ctx, digest, path) })
+	_, err, _ := a.downloads.Do(digest, func() (any, error) { return nil, a.download(ctx, digest, path) })
 	return path, err
 }
 
-func (a *artifacts) bring(ctx context.Context, digest, path string) error {
+func (a *artifactCache) download(ctx context.Context, digest, path string) error {
 	if _, err := os.Stat(path); err == nil {
-		return nil // another caller has just brought it
+		return nil // downloaded by a concurrent call
 	}
 	return fsutil.Write(path, func(f *os.File) error {
 		sum := sha256.New()
@@ -60,14 +60,14 @@ func (a *artifacts) bring(ctx context.Context, digest, path string) error {
 			return fmt.Errorf("cannot fetch artifact %s: %w", digest, err)
 		}
 		if got := "sha256:" + hex.EncodeToString(sum.Sum(nil)); got != digest {
-			return errcode.New(errcode.Unavailable, "", "artifact %s was received with digest %s", digest, got)
+			return errcode.New(errcode.Unavailable, "", "download of artifact %s is corrupt: got digest %s", digest, got)
 		}
 		return f.Chmod(0o755)
 	})
 }
 
-// collect removes what is not in use and was not used since before.
-func (a *artifacts) collect(inUse map[string]bool, before time.Time) error {
+// collect deletes artifacts that are not in use and were last used before the given time.
+func (a *artifactCache) collect(inUse map[string]bool, before time.Time) error {
 	entries, err := os.ReadDir(a.dir)
 	if err != nil {
 		return fsutil.IgnoreNotExist(err)
@@ -83,7 +83,7 @@ func (a *artifacts) collect(inUse map[string]bool, before time.Time) error {
 	return errors.Join(errs...)
 }
 
-// copyForUser puts an artifact where another user can run it.
+// copyForUser copies an artifact to an instance's directory, where another user can execute it.
 func copyForUser(path, base string) (string, error) {
 	to := filepath.Join(base, "program")
 	if err := statedir.CopyFile(path, to, 0); err != nil {

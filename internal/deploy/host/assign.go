@@ -11,21 +11,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// stripe orders what is written of one slot.
-func (sv *supervisor) stripe(slot string) *sync.Mutex {
-	return &sv.stripes[maphash.String(sv.seed, slot)%uint64(len(sv.stripes))]
+// recordLock returns the lock that serializes writes to a slot's record.
+func (sv *supervisor) recordLock(slot string) *sync.Mutex {
+	return &sv.recordLocks[maphash.String(sv.seed, slot)%uint64(len(sv.recordLocks))]
 }
 
-// assign puts a slot on disk and has it kept running.
+// assign persists an assignment and starts or updates its slot.
 func (sv *supervisor) assign(a service.Assignment) error {
 	if !statedir.SafeName.MatchString(a.Slot) || a.Service == "" || a.Revision == "" {
-		return errcode.New(errcode.Invalid, "", "cannot assign slot %q of revision %q: a name is missing or unsafe", a.Slot, a.Revision)
+		return errcode.New(errcode.Invalid, "", "cannot assign slot %q of revision %q: missing or invalid slot, service or revision name", a.Slot, a.Revision)
 	}
-	lock := sv.stripe(a.Slot)
+	lock := sv.recordLock(a.Slot)
 	lock.Lock()
 	defer lock.Unlock()
-	next, stands, err := sv.nextRecord(a)
-	if err != nil || stands {
+	next, unchanged, err := sv.nextRecord(a)
+	if err != nil || unchanged {
 		return err
 	}
 	if err := sv.dir.Write(slotFile(a.Slot), next); err != nil {
@@ -38,7 +38,7 @@ func (sv *supervisor) assign(a service.Assignment) error {
 		s = newSlot(next)
 		sv.slots[a.Slot] = s
 		if sv.running && !sv.closing {
-			sv.keepers.Go(func() { sv.keep(s) })
+			sv.slotWorkers.Go(func() { sv.supervise(s) })
 		}
 		return nil
 	}
@@ -50,48 +50,48 @@ func (sv *supervisor) assign(a service.Assignment) error {
 	for _, in := range s.instances {
 		sv.renewTokenLocked(in, next.Assignment)
 	}
-	s.stir()
+	s.notify()
 	return nil
 }
 
-// nextRecord is what a slot's record becomes; stands says that it is so already,
-// which a lower round is too. Rounds of another life of the slot's name say
-// nothing: its processes are replaced.
-func (sv *supervisor) nextRecord(a service.Assignment) (next slotRecord, stands bool, err error) {
+// nextRecord returns the slot's record after applying a, or reports that it is unchanged. An
+// assignment with an older restart generation can only update the token. One with a different
+// revision UID always replaces the record.
+func (sv *supervisor) nextRecord(a service.Assignment) (next slotRecord, unchanged bool, err error) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	if sv.closing {
-		return next, false, errcode.New(errcode.Unavailable, "", "host %q shuts down", sv.cfg.Name)
+		return next, false, errcode.New(errcode.Unavailable, "", "host %q is shutting down", sv.cfg.Name)
 	}
 	next = slotRecord{Assignment: a}
 	s := sv.slots[a.Slot]
-	if s == nil || s.rec.Stop != nil || !sameLife(a, s.rec.Assignment) {
+	if s == nil || s.rec.Stop != nil || !sameRevisionUID(a, s.rec.Assignment) {
 		return next, false, nil
 	}
-	if a.Round < s.rec.Assignment.Round && a.Token != s.rec.Assignment.Token {
+	if a.RestartGeneration < s.rec.Assignment.RestartGeneration && a.Token != s.rec.Assignment.Token {
 		next = s.rec
 		next.Assignment.Token = a.Token
 		return next, false, nil
 	}
-	if a.Round < s.rec.Assignment.Round || equalAssignments(a, s.rec.Assignment) {
+	if a.RestartGeneration < s.rec.Assignment.RestartGeneration || equalAssignments(a, s.rec.Assignment) {
 		return next, true, nil
 	}
 	next.Port = s.rec.Port
-	if a.Round == s.rec.Assignment.Round {
+	if a.RestartGeneration == s.rec.Assignment.RestartGeneration {
 		next.Restarts = s.rec.Restarts
 	}
 	return next, false, nil
 }
 
-// stop puts the end of a slot on disk. Of an unknown slot it is done already,
-// as it is of one that another life of its name has.
+// stop persists a request to stop a slot. It does nothing if the slot is unknown or has a different
+// revision UID.
 func (sv *supervisor) stop(st service.Stop) error {
-	lock := sv.stripe(st.Slot)
+	lock := sv.recordLock(st.Slot)
 	lock.Lock()
 	defer lock.Unlock()
 	sv.mu.Lock()
 	s := sv.slots[st.Slot]
-	if s == nil || s.rec.Stop != nil || st.Minted != s.rec.Assignment.Minted {
+	if s == nil || s.rec.Stop != nil || st.RevisionUID != s.rec.Assignment.RevisionUID {
 		sv.mu.Unlock()
 		return nil
 	}
@@ -104,19 +104,20 @@ func (sv *supervisor) stop(st service.Stop) error {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	s.rec.Stop = &st
-	s.stir()
+	s.notify()
 	return nil
 }
 
-// sameLife says that two assignments of a slot are of one life of its name.
-func sameLife(a, b service.Assignment) bool { return a.Minted == b.Minted }
+// sameRevisionUID reports whether two assignments are for the same revision. Names are not enough,
+// because a recreated service reuses them.
+func sameRevisionUID(a, b service.Assignment) bool { return a.RevisionUID == b.RevisionUID }
 
 func equalAssignments(a, b service.Assignment) bool {
-	return reflect.DeepEqual(normal(a), normal(b))
+	return reflect.DeepEqual(normalizeAssignment(a), normalizeAssignment(b))
 }
 
-// normal gives empty lists and maps one form: on disk and on the wire they are left out.
-func normal(a service.Assignment) service.Assignment {
+// normalizeAssignment replaces empty slices and maps with nil, as serialization does.
+func normalizeAssignment(a service.Assignment) service.Assignment {
 	if len(a.Template.Command) == 0 {
 		a.Template.Command = nil
 	}

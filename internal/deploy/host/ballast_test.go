@@ -41,8 +41,8 @@ func TestOnAFullDiskInstancesAreStillRestartedAndStopped(t *testing.T) {
 	if err := h.Health(); !errors.Is(err, errcode.Exhausted) {
 		t.Errorf("the host says of a full disk: %v", err)
 	}
-	if why := h.Refuses(); !strings.Contains(why, "full") {
-		t.Errorf("on a full disk control is told %q", why)
+	if reason := h.Refuses(); !strings.Contains(reason, "full") {
+		t.Errorf("on a full disk control is told %q", reason)
 	}
 	if err := r.Stop(service.Stop{Slot: first.GetSlot()}); err != nil {
 		t.Fatal(err)
@@ -50,7 +50,7 @@ func TestOnAFullDiskInstancesAreStillRestartedAndStopped(t *testing.T) {
 	until(t, "no instance", func() bool { return len(r.Reports()) == 0 })
 	makeRoom()
 	until(t, "its room is taken again", func() bool { return h.Health() == nil && h.Ballast() >= 1<<20 })
-	if why := h.Refuses(); why != "" {
-		t.Errorf("with room control is told %q", why)
+	if reason := h.Refuses(); reason != "" {
+		t.Errorf("with room control is told %q", reason)
 	}
 }

@@ -26,14 +26,14 @@ import (
 // controlClient keeps a session with the control-plane leader, and passes the commands that the
 // fence accepts to the host's other components.
 type controlClient struct {
-	cfg       Config
-	log       *slog.Logger
-	ctx       context.Context
-	session   string // identifies this host process
-	dir       *statedir.Dir
-	fence     storedFence
-	leader    atomic.Pointer[grpc.ClientConn] // nil between sessions
-	departure departure
+	cfg      Config
+	log      *slog.Logger
+	ctx      context.Context
+	session  string // identifies this host process
+	dir      *statedir.Dir
+	fence    storedFence
+	leader   atomic.Pointer[grpc.ClientConn] // nil between sessions
+	shutdown shutdownState
 
 	slots       slotManager
 	prepare     func(context.Context, service.Template) error
@@ -59,28 +59,28 @@ func (c *controlClient) applyGateways(m *pb.GatewayList) error {
 	}
 	addresses := map[string]string{}
 	for _, g := range m.GetGateways() {
-		addresses[g.GetName()] = g.GetPollAddress()
+		addresses[g.GetName()] = g.GetCreditAddress()
 	}
 	return c.setGateways(addresses)
 }
 
-// attach keeps a stream to control as long as the host lives. A lost control
-// plane changes nothing for what runs.
-func (c *controlClient) attach() {
-	defer close(c.departure.detached)
-	away := logthrottle.Outage{After: logthrottle.Moment}
-	for turn := 0; c.ctx.Err() == nil && !isClosed(c.departure.stopped) && len(c.cfg.Control) > 0; turn++ {
-		addr := c.cfg.Control[turn%len(c.cfg.Control)]
-		err := c.attachTo(addr, &away)
-		if c.ctx.Err() != nil || isClosed(c.departure.stopped) {
+// run maintains a session with the control plane until the host stops. Losing the session does not
+// affect instances.
+func (c *controlClient) run() {
+	defer close(c.shutdown.detached)
+	outage := logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}
+	for attempt := 0; c.ctx.Err() == nil && !isClosed(c.shutdown.stopped) && len(c.cfg.Control) > 0; attempt++ {
+		addr := c.cfg.Control[attempt%len(c.cfg.Control)]
+		err := c.runSession(addr, &outage)
+		if c.ctx.Err() != nil || isClosed(c.shutdown.stopped) {
 			return
 		}
-		if now := time.Now(); away.Failed(now) {
-			c.log.Warn("no stream to control; what runs goes on", "address", addr, "error", err, "for", away.For(now).Round(time.Second))
+		if now := time.Now(); outage.Failed(now) {
+			c.log.Warn("control plane is unreachable; instances keep running", "address", addr, "error", err, "for", outage.Downtime(now).Round(time.Second))
 		}
 		wait := retry.FullJitter(c.cfg.Timing.Redial)
-		if turn%len(c.cfg.Control) != len(c.cfg.Control)-1 {
-			wait = 0 // the next address may lead
+		if attempt%len(c.cfg.Control) != len(c.cfg.Control)-1 {
+			wait = 0 // the next address may be the leader
 		}
 		if !retry.Sleep(c.ctx, wait) {
 			return
@@ -88,63 +88,63 @@ func (c *controlClient) attach() {
 	}
 }
 
-// attachTo runs one stream to its end.
-func (c *controlClient) attachTo(addr string, away *logthrottle.Outage) error {
+// runSession connects to addr and serves the session until it closes.
+func (c *controlClient) runSession(addr string, outage *logthrottle.Throttle) error {
 	conn, err := grpc.NewClient(addr, c.cfg.DialControl...)
 	if err != nil {
-		return fmt.Errorf("cannot dial control: %w", err)
+		return fmt.Errorf("cannot connect to the control plane: %w", err)
 	}
 	defer conn.Close()
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
 	stream, err := pb.NewHostControlServiceClient(conn).Attach(ctx)
 	if err != nil {
-		return fmt.Errorf("cannot attach to control: %w", err)
+		return fmt.Errorf("cannot open a stream to the control plane: %w", err)
 	}
-	deaf := time.AfterFunc(deafAfter, cancel)
-	defer deaf.Stop()
-	if err := c.greet(stream); err != nil {
+	idleTimer := time.AfterFunc(sessionIdleTimeout, cancel)
+	defer idleTimer.Stop()
+	if err := c.handshake(stream); err != nil {
 		return err
 	}
 	c.leader.Store(conn)
 	defer c.leader.CompareAndSwap(conn, nil)
-	s := &session{client: c, conn: conn, ctx: ctx, cancel: cancel, stream: stream, lanes: map[string][]*pb.HostCommand{}}
+	s := &session{client: c, conn: conn, ctx: ctx, cancel: cancel, stream: stream, queues: map[string][]*pb.HostCommand{}}
 	defer s.work.Wait()
 	defer cancel()
-	c.log.Info("attached to control", "address", addr, "away", away.Back(time.Now()).Round(time.Millisecond))
-	s.work.Go(s.report)
-	return s.receive(deaf)
+	c.log.Info("connected to the control plane", "address", addr, "disconnected_for", outage.Recovered(time.Now()).Round(time.Millisecond))
+	s.work.Go(s.sendLoop)
+	return s.receive(idleTimer)
 }
 
-// greet says who this is, and takes the leader's epoch, or the refusal.
-func (c *controlClient) greet(stream controlStream) error {
+// handshake identifies the host and checks the leader's epoch against the fence.
+func (c *controlClient) handshake(stream controlStream) error {
 	err := stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: &pb.HostHello{
-		Name: c.cfg.Name, Zone: c.cfg.Zone, Session: c.session, Epoch: wire.EpochProto(c.fence.kept()),
-		RunsAsRoot: os.Geteuid() == 0, Library: c.cfg.Library, Leaving: isClosed(c.departure.leaves), Room: c.room(),
+		Name: c.cfg.Name, Zone: c.cfg.Zone, Session: c.session, Epoch: wire.EpochProto(c.fence.current()),
+		RunsAsRoot: os.Geteuid() == 0, Library: c.cfg.Version, Leaving: isClosed(c.shutdown.leaving), Capacity: c.capacity(),
 		Ip: c.cfg.Advertise.String(),
 	}}})
 	if err != nil && !errors.Is(err, io.EOF) {
-		return fmt.Errorf("cannot greet control: %w", err)
+		return fmt.Errorf("cannot send the handshake to the control plane: %w", err)
 	}
 	m, err := stream.Recv()
 	if err != nil {
-		return fmt.Errorf("control gave no welcome: %w", err)
+		return fmt.Errorf("no handshake response from the control plane: %w", err)
 	}
-	if r := m.GetRefusal(); r != nil {
-		return fmt.Errorf("control refuses this host: %s", r.GetReason())
+	if r := m.GetRejection(); r != nil {
+		return fmt.Errorf("the control plane rejected this host: %s", r.GetReason())
 	}
 	if m.GetWelcome() == nil {
-		return errors.New("control gave no welcome")
+		return errors.New("unexpected handshake response from the control plane")
 	}
 	c.setRelays(m.GetWelcome().GetRelays())
 	if err := c.fence.admit(wire.Epoch(m.GetWelcome().GetEpoch())); err != nil {
-		return fmt.Errorf("cannot follow this leader: %w", err)
+		return fmt.Errorf("cannot accept the leader's epoch: %w", err)
 	}
 	return nil
 }
 
-// obey does one command. Nil means that it is on disk.
-func (c *controlClient) obey(ctx context.Context, cmd *pb.HostCommand) error {
+// execute runs a command. If it returns nil, any change to stored state is durable.
+func (c *controlClient) execute(ctx context.Context, cmd *pb.HostCommand) error {
 	if err := c.fence.admit(wire.Epoch(cmd.GetEpoch())); err != nil {
 		return err
 	}
@@ -152,25 +152,25 @@ func (c *controlClient) obey(ctx context.Context, cmd *pb.HostCommand) error {
 	case cmd.GetPrepare() != nil:
 		return c.prepare(ctx, servicepb.Template(cmd.GetPrepare().GetTemplate()))
 	case cmd.GetAssign() != nil:
-		return c.slots.assign(assignmentOf(cmd.GetAssign()))
+		return c.slots.assign(assignmentFromProto(cmd.GetAssign()))
 	case cmd.GetStop() != nil:
 		s := cmd.GetStop()
 		return c.slots.stop(service.Stop{
-			Slot: s.GetSlot(), Minted: s.GetMinted(), Drain: s.GetDrain().AsDuration(), Reason: s.GetReason(),
+			Slot: s.GetSlot(), RevisionUID: s.GetRevisionUid(), Drain: s.GetDrain().AsDuration(), Reason: s.GetReason(),
 			KeepLogs: s.GetKeepLogs(),
 		})
 	case cmd.GetRelease() != nil:
 		c.release(service.Release{Empty: cmd.GetRelease().GetEmpty(), Reason: cmd.GetRelease().GetReason()})
 		return nil
 	default:
-		return errcode.New(errcode.Invalid, "", "cannot obey a command of an unknown kind")
+		return errcode.New(errcode.Invalid, "", "unknown host command type")
 	}
 }
 
-func assignmentOf(a *pb.AssignCommand) service.Assignment {
+func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
 	return service.Assignment{
-		Slot: a.GetSlot(), Service: a.GetService(), Revision: a.GetRevision(), Minted: a.GetMinted(), Group: a.GetGroup(),
-		Template: servicepb.Template(a.GetTemplate()), Round: a.GetRound(), Dwell: a.GetDwell().AsDuration(),
+		Slot: a.GetSlot(), Service: a.GetService(), Revision: a.GetRevision(), RevisionUID: a.GetRevisionUid(), Group: a.GetGroup(),
+		Template: servicepb.Template(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
 		Token: a.GetAssignmentToken(),
 	}
 }
@@ -179,7 +179,7 @@ func assignmentOf(a *pb.AssignCommand) service.Assignment {
 func (c *controlClient) fetchArtifact(ctx context.Context, digest string, to io.Writer) error {
 	conn := c.leader.Load()
 	if conn == nil {
-		return errcode.New(errcode.Unavailable, "", "control is not connected")
+		return errcode.New(errcode.Unavailable, "", "the host is not connected to the control plane")
 	}
 	stream, err := pb.NewHostControlServiceClient(conn).FetchArtifact(ctx, &pb.FetchArtifactRequest{Digest: digest})
 	if err != nil {
@@ -199,25 +199,25 @@ func (c *controlClient) fetchArtifact(ctx context.Context, digest string, to io.
 	}
 }
 
-// leastRoom on the disk of its folder, in bytes, with which a host takes more instances.
-const leastRoom = 16 << 20
+// minFreeBytes is the free disk space that a host needs to accept new instances.
+const minFreeBytes = 16 << 20
 
-// room is what the host can take, as it is told to control.
-func (c *controlClient) room() *pb.HostRoom {
+// capacity returns the host's free disk space and any reason why it cannot accept new instances.
+func (c *controlClient) capacity() *pb.HostCapacity {
 	if err := c.dir.Health(); err != nil {
-		return &pb.HostRoom{Refuses: err.Error()}
+		return &pb.HostCapacity{UnschedulableReason: err.Error()}
 	}
 	dir, err := os.Open(c.dir.Root)
 	if err != nil {
-		return &pb.HostRoom{Refuses: fmt.Sprintf("its folder cannot be opened: %v", err)}
+		return &pb.HostCapacity{UnschedulableReason: fmt.Sprintf("cannot open the state directory: %v", err)}
 	}
 	defer dir.Close()
 	free, err := c.dir.Ballast.FreeSpace(dir)
 	switch {
 	case err != nil:
-		return &pb.HostRoom{} // nothing is known, and nothing is refused for that
-	case free < leastRoom:
-		return &pb.HostRoom{FreeBytes: max(free, 1), Refuses: fmt.Sprintf("its disk is full: %d KiB are left of the %d that it keeps free (%s)", free>>10, leastRoom>>10, c.dir.Root)}
+		return &pb.HostCapacity{} // unknown free space does not block placement
+	case free < minFreeBytes:
+		return &pb.HostCapacity{FreeBytes: max(free, 1), UnschedulableReason: fmt.Sprintf("the disk is full: %d KiB free, %d KiB required (%s)", free>>10, minFreeBytes>>10, c.dir.Root)}
 	}
-	return &pb.HostRoom{FreeBytes: free}
+	return &pb.HostCapacity{FreeBytes: free}
 }

@@ -2,9 +2,8 @@ package host
 
 import "strings"
 
-// expand replaces $(VAR) as Kubernetes does in a container's command: from
-// env, unknown names left as they are, and $$ standing for a single $, so that
-// $$(VAR) is the text $(VAR).
+// expand replaces $(VAR) with values from env, following the Kubernetes rules for container commands:
+// unknown variables are left unchanged, and $$ is a literal $.
 func expand(s string, env map[string]string) string {
 	if !strings.Contains(s, "$") {
 		return s
@@ -22,7 +21,7 @@ func expand(s string, env map[string]string) string {
 	return out.String()
 }
 
-// expandAt reads what follows a $ and says how much of it was used.
+// expandAt expands the text after a $ and returns the result and the number of bytes consumed.
 func expandAt(rest string, env map[string]string) (string, int) {
 	switch rest[0] {
 	case '$':

@@ -37,9 +37,9 @@ func (h *Host) TakeGateways(l *pb.GatewayList) error {
 // Obey obeys commands as those of one stream are, and gives what is said, in order.
 func (h *Host) Obey(commands ...*pb.HostCommand) []*pb.AttachRequest {
 	said := &hearer{}
-	s := &session{client: h.control, ctx: h.ctx, cancel: func() {}, stream: said, lanes: map[string][]*pb.HostCommand{}}
+	s := &session{client: h.control, ctx: h.ctx, cancel: func() {}, stream: said, queues: map[string][]*pb.HostCommand{}}
 	for _, c := range commands {
-		s.serve(laneOf(c), c)
+		s.runQueue(queueKey(c), c)
 	}
 	return said.all
 }
@@ -55,7 +55,7 @@ func (l *hearer) Send(m *pb.AttachRequest) error {
 }
 
 func (h *Host) Held(instance string) int {
-	n, _ := h.credits.Held(instance)
+	n, _ := h.credits.Outstanding(instance)
 	return n
 }
 
@@ -70,18 +70,18 @@ func (h *Host) PortHeld(port int) bool {
 }
 
 // OnDisk is what a host's folder records of its processes, oldest first.
-func OnDisk(dir string) []record {
-	all, _, err := statedir.ReadAll[record](&statedir.Dir{Root: dir, Log: slog.New(slog.DiscardHandler)}, dirInstances)
+func OnDisk(dir string) []instanceRecord {
+	all, _, err := statedir.ReadAll[instanceRecord](&statedir.Dir{Root: dir, Log: slog.New(slog.DiscardHandler)}, dirInstances)
 	if err != nil {
 		return nil
 	}
-	var out []record
+	var out []instanceRecord
 	for _, r := range all {
 		if r.Pid != 0 {
 			out = append(out, r)
 		}
 	}
-	slices.SortFunc(out, func(a, b record) int { return strings.Compare(a.ID, b.ID) })
+	slices.SortFunc(out, func(a, b instanceRecord) int { return strings.Compare(a.ID, b.ID) })
 	return out
 }
 
@@ -111,18 +111,18 @@ func Zombies(parent int) []int {
 
 // Backoffs are the waits before the processes that follow upon those that were
 // live for so long, one after the other, by the timing that a host has by default.
-func Backoffs(lived ...time.Duration) []time.Duration {
+func Backoffs(liveFor ...time.Duration) []time.Duration {
 	s, t := newSlot(slotRecord{}), Timing{}.withDefaults()
 	var out []time.Duration
-	for _, l := range lived {
-		s.failedLocked(l, t)
+	for _, l := range liveFor {
+		s.recordFailureLocked(l, t)
 		out = append(out, s.backoff)
 	}
 	return out
 }
 
 // Refuses is why the host takes no more instances, as control is told.
-func (h *Host) Refuses() string { return h.control.room().GetRefuses() }
+func (h *Host) Refuses() string { return h.control.capacity().GetUnschedulableReason() }
 
 func (h *Host) Marker() string { return h.launcher.marker }
 
@@ -192,7 +192,7 @@ func StartOf(pid int) uint64 {
 	return p.Start
 }
 
-func (h *Host) Logs(o *pb.LogOrder) ([]*pb.LogLine, error) {
+func (h *Host) Logs(o *pb.LogRequest) ([]*pb.LogLine, error) {
 	var sink logSink
 	err := h.control.logs.Send(h.ctx, &sink, o)
 	return sink.lines, cmp.Or(err, sink.err)

@@ -11,22 +11,22 @@ func TestLogs_FailedRevisionRemainsReadableAfterHostRestart(t *testing.T) {
 	dir := t.TempDir()
 	r := startIn(t, dir, nil)
 	a := assignment(service.Template{Command: []string{"sh", "-c", "echo boom; exit 1"}})
-	a.Minted = "uid1"
+	a.RevisionUID = "uid1"
 	if err := r.Assign(a); err != nil {
 		t.Fatal(err)
 	}
 	r.await(t, "a restart", func(i *pb.InstanceReport) bool { return i.GetRestarts() > 0 })
-	if err := r.Stop(service.Stop{Slot: a.Slot, Minted: a.Minted, KeepLogs: true}); err != nil {
+	if err := r.Stop(service.Stop{Slot: a.Slot, RevisionUID: a.RevisionUID, KeepLogs: true}); err != nil {
 		t.Fatal(err)
 	}
 	until(t, "the slot is empty", func() bool { return len(r.Reports()) == 0 })
 	r.end(t)
 	r = startIn(t, dir, nil)
-	lines, err := r.Logs(&pb.LogOrder{Service: a.Service, Retained: []string{"uid1"}})
+	lines, err := r.Logs(&pb.LogRequest{Service: a.Service, Retained: []string{"uid1"}})
 	if err != nil || len(lines) == 0 || string(lines[0].GetText()) != "boom" {
 		t.Errorf("logs = %v, %v; want boom", lines, err)
 	}
-	lines, err = r.Logs(&pb.LogOrder{Service: a.Service, Retained: []string{"uid2"}})
+	lines, err = r.Logs(&pb.LogRequest{Service: a.Service, Retained: []string{"uid2"}})
 	if err != nil || len(lines) > 0 {
 		t.Errorf("logs of a recreated service = %v, %v; want none", lines, err)
 	}

@@ -10,42 +10,41 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// fenceMemory bounds how many earlier incarnations are remembered.
-const fenceMemory = 16
+const maxEarlierIncarnations = 16
 
-// Fence decides which leader may command. It is a value: Judge returns the
-// fence to be kept on disk before the command is obeyed.
+// Fence rejects commands from superseded leaders. It is immutable: Evaluate returns the updated
+// fence, which must be persisted before the command runs.
 type Fence struct {
-	// Kept is the epoch in force; zero means that none was seen yet.
-	Kept view.Epoch `json:"kept"`
-	// Earlier holds the highest epoch of each incarnation before this one,
-	// newest first, so that none of their sleeping leaders is obeyed either.
+	// Current is the last accepted epoch, or zero if there is none.
+	Current view.Epoch `json:"current"`
+	// Earlier has the highest epoch of each previous store incarnation, newest first, so that their
+	// stale leaders are also rejected.
 	Earlier []view.Epoch `json:"earlier,omitempty"`
 }
 
-// Verdict says what accepting an epoch changes.
-type Verdict struct {
-	Fence   Fence
-	Changed bool // the fence must be written before the command is obeyed
-	Foreign bool // another incarnation took over: worth a line in the log
+// FenceResult is the result of accepting an epoch.
+type FenceResult struct {
+	Fence          Fence
+	Changed        bool // Fence must be persisted before the command runs
+	NewIncarnation bool // the epoch is from a different store incarnation
 }
 
-// Judge accepts e or says why not. An older epoch is refused as
-// [fault.Superseded], the same number under another nonce as [fault.Conflict].
-func (f Fence) Judge(e view.Epoch) (Verdict, error) {
+// Evaluate accepts or rejects an epoch. It returns [errcode.Superseded] for an older epoch, and
+// [errcode.Conflict] for one with the same number but a different nonce.
+func (f Fence) Evaluate(e view.Epoch) (FenceResult, error) {
 	if e.Incarnation == "" {
-		return Verdict{}, errcode.New(errcode.Invalid, "", "cannot obey a command without an epoch")
+		return FenceResult{}, errcode.New(errcode.Invalid, "", "the command has no leader epoch")
 	}
-	if err := refuse(e, f.highest(e.Incarnation)); err != nil {
-		return Verdict{}, err
+	if err := checkEpoch(e, f.highest(e.Incarnation)); err != nil {
+		return FenceResult{}, err
 	}
-	if e == f.Kept {
-		return Verdict{Fence: f}, nil
+	if e == f.Current {
+		return FenceResult{Fence: f}, nil
 	}
-	v := Verdict{Fence: Fence{Kept: e}, Changed: true}
-	v.Foreign = !f.Kept.Zero() && f.Kept.Incarnation != e.Incarnation
-	for _, old := range append([]view.Epoch{f.Kept}, f.Earlier...) {
-		if !old.Zero() && old.Incarnation != e.Incarnation && len(v.Fence.Earlier) < fenceMemory {
+	v := FenceResult{Fence: Fence{Current: e}, Changed: true}
+	v.NewIncarnation = !f.Current.IsZero() && f.Current.Incarnation != e.Incarnation
+	for _, old := range append([]view.Epoch{f.Current}, f.Earlier...) {
+		if !old.IsZero() && old.Incarnation != e.Incarnation && len(v.Fence.Earlier) < maxEarlierIncarnations {
 			v.Fence.Earlier = append(v.Fence.Earlier, old)
 		}
 	}
@@ -53,8 +52,8 @@ func (f Fence) Judge(e view.Epoch) (Verdict, error) {
 }
 
 func (f Fence) highest(incarnation string) view.Epoch {
-	if f.Kept.Incarnation == incarnation {
-		return f.Kept
+	if f.Current.Incarnation == incarnation {
+		return f.Current
 	}
 	if i := slices.IndexFunc(f.Earlier, func(e view.Epoch) bool { return e.Incarnation == incarnation }); i >= 0 {
 		return f.Earlier[i]
@@ -62,31 +61,30 @@ func (f Fence) highest(incarnation string) view.Epoch {
 	return view.Epoch{}
 }
 
-func refuse(e, kept view.Epoch) error {
-	switch e.Against(kept) {
+func checkEpoch(e, highest view.Epoch) error {
+	switch e.Compare(highest) {
 	case view.Older:
-		return errcode.New(errcode.Superseded, "", "epoch %s is older than %s, which is kept", e, kept)
-	case view.Rival:
-		return errcode.New(errcode.Conflict, "", "epoch %s is a rival of %s, which is kept: two leaders of one number", e, kept)
+		return errcode.New(errcode.Superseded, "", "leader epoch %s is older than the accepted epoch %s", e, highest)
+	case view.Conflicting:
+		return errcode.New(errcode.Conflict, "", "leader epoch %s conflicts with the accepted epoch %s: two leaders have the same epoch number", e, highest)
 	default:
 		return nil
 	}
 }
 
-// loadFence reads the fence. It is kept twice, each copy with a checksum: a
-// flipped byte must neither let a leader in that was deposed nor keep the
-// present one out. One damaged copy is put aside and the other believed; of two
-// of one incarnation the higher is. Without a whole copy nobody can be judged.
+// loadFence reads the fence. It is stored as two checksummed copies, so that corruption neither
+// admits a stale leader nor locks out the current one. The newer valid copy is used. If both are
+// corrupt, an operator must intervene.
 func loadFence(f *statedir.Dir) (Fence, error) {
 	copies, err := statedir.ReadTwice[Fence](f, fileFence)
 	switch {
 	case errors.Is(err, statedir.ErrCorrupt):
 		return Fence{}, errcode.New(errcode.NeedsOperator,
-			"the epochs that this host obeyed are unknown: remove both files to obey the present leader",
-			"cannot trust this host's folder: both %s and %s are damaged: %w", f.Path(fileFence), f.Path(statedir.CopyOf(fileFence)), err)
+			"delete both files to make the host accept the current leader",
+			"cannot load the last accepted leader epoch: both %s and %s are corrupt: %w", f.Path(fileFence), f.Path(statedir.BackupName(fileFence)), err)
 	case err != nil || len(copies) == 0:
 		return Fence{}, err
-	case len(copies) == 2 && copies[1].Kept.Against(copies[0].Kept) == view.Newer:
+	case len(copies) == 2 && copies[1].Current.Compare(copies[0].Current) == view.Newer:
 		return copies[1], nil
 	default:
 		return copies[0], nil
@@ -100,26 +98,26 @@ type storedFence struct {
 	fence Fence
 }
 
-// admit judges an epoch; one that is accepted is on disk when it returns nil.
+// admit returns nil once the epoch has been accepted and persisted.
 func (f *storedFence) admit(e view.Epoch) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	v, err := f.fence.Judge(e)
+	v, err := f.fence.Evaluate(e)
 	if err != nil || !v.Changed {
 		return err
 	}
 	if err := f.dir.WriteTwice(fileFence, v.Fence); err != nil {
 		return err
 	}
-	if v.Foreign {
-		f.dir.Log.Warn("another incarnation of the store leads from now on", "before", f.fence.Kept.String(), "now", e.String())
+	if v.NewIncarnation {
+		f.dir.Log.Warn("accepted a leader from a different store incarnation", "old_epoch", f.fence.Current.String(), "new_epoch", e.String())
 	}
 	f.fence = v.Fence
 	return nil
 }
 
-func (f *storedFence) kept() view.Epoch {
+func (f *storedFence) current() view.Epoch {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.fence.Kept
+	return f.fence.Current
 }

@@ -31,14 +31,14 @@ func TestALeaderThatSleptIsNotObeyed(t *testing.T) {
 		{at("a", 6, "u"), nil, true}, // the earlier store was put back and leads
 		{at("b", 1, "q"), errcode.Superseded, false},
 	} {
-		v, err := f.Judge(c.e)
+		v, err := f.Evaluate(c.e)
 		if !errors.Is(err, c.refused) || (err == nil) != (c.refused == nil) {
 			t.Fatalf("step %d, %v: %v, want %v", i, c.e, err, c.refused)
 		}
 		if err != nil {
 			continue
 		}
-		if v.Foreign != c.foreign || v.Changed != (c.e != f.Kept) || v.Fence.Kept != c.e {
+		if v.NewIncarnation != c.foreign || v.Changed != (c.e != f.Current) || v.Fence.Current != c.e {
 			t.Fatalf("step %d, %v: %+v", i, c.e, v)
 		}
 		f = v.Fence

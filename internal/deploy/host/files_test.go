@@ -53,19 +53,19 @@ func TestWhatAKilledHostHadBegunToWriteIsRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Close()
-	var begun []string
+	var started []string
 	for _, d := range []string{"", dirSlots, dirInstances, dirArtifacts} {
 		name := filepath.Join(dir, d, ".new-123456")
 		if err := os.WriteFile(name, []byte("half"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		begun = append(begun, name)
+		started = append(started, name)
 	}
 	if f, err = openStateDir(dir, slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	for _, name := range begun {
+	for _, name := range started {
 		if _, err := os.Stat(name); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("%s is still there: %v", name, err)
 		}
@@ -84,8 +84,8 @@ func TestARecordThatCannotBeReadStopsNothingElse(t *testing.T) {
 	if err := os.WriteFile(f.Path(slotFile("bad.0")), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	got, damaged, err := statedir.ReadAll[slotRecord](f, dirSlots)
-	if err != nil || !damaged["bad.0"] || len(got) != 1 || got["good.0"].Restarts != 3 {
+	got, corrupt, err := statedir.ReadAll[slotRecord](f, dirSlots)
+	if err != nil || !corrupt["bad.0"] || len(got) != 1 || got["good.0"].Restarts != 3 {
 		t.Errorf("read %v, %v", got, err)
 	}
 	if _, err := os.Stat(f.Path(slotFile("bad.0")) + ".bad"); err != nil {
@@ -102,7 +102,7 @@ func TestAnArtifactIsFetchedOnceAndRunsFromItsCopy(t *testing.T) {
 	content := []byte("#!/bin/sh\n")
 	var mu sync.Mutex
 	fetched := 0
-	a := &artifacts{dir: t.TempDir(), fetch: func(_ context.Context, _ string, to io.Writer) error {
+	a := &artifactCache{dir: t.TempDir(), fetch: func(_ context.Context, _ string, to io.Writer) error {
 		mu.Lock()
 		defer mu.Unlock()
 		fetched++
@@ -129,7 +129,7 @@ func TestAnArtifactIsFetchedOnceAndRunsFromItsCopy(t *testing.T) {
 }
 
 func TestAnArtifactOfAnotherDigestIsRefusedAndNotKept(t *testing.T) {
-	a := &artifacts{dir: t.TempDir(), fetch: func(_ context.Context, _ string, to io.Writer) error {
+	a := &artifactCache{dir: t.TempDir(), fetch: func(_ context.Context, _ string, to io.Writer) error {
 		_, err := to.Write([]byte("something else"))
 		return err
 	}}
@@ -145,7 +145,7 @@ func TestAnArtifactOfAnotherDigestIsRefusedAndNotKept(t *testing.T) {
 }
 
 func TestArtifactsInUseAreKeptAndOthersCollected(t *testing.T) {
-	a := &artifacts{dir: t.TempDir()}
+	a := &artifactCache{dir: t.TempDir()}
 	for _, name := range []string{"used", "unused"} {
 		if err := os.WriteFile(filepath.Join(a.dir, name), nil, 0o755); err != nil {
 			t.Fatal(err)

@@ -43,7 +43,7 @@ func FuzzWhatAControlSaysToAHost(f *testing.F) {
 			if c.GetPrepare() != nil {
 				return // it would look for artifacts at a control that is not there
 			}
-			err := h.control.obey(t.Context(), c)
+			err := h.control.execute(t.Context(), c)
 			if e := c.GetEpoch(); e.GetIncarnation() == "i" {
 				if err == nil && e.GetNumber() < highest {
 					t.Fatalf("a command of epoch %d was obeyed after one of %d", e.GetNumber(), highest)

@@ -21,7 +21,7 @@ import (
 // gateway is the other end of poll streams, on a real socket. It answers as a
 // gateway without requests does, but for what the test takes on itself.
 type gateway struct {
-	pb.UnimplementedPollServiceServer
+	pb.UnimplementedCreditServiceServer
 	name   string
 	addr   string
 	serve  *grpc.Server
@@ -33,7 +33,7 @@ type gateway struct {
 	holds   map[string]int // :: instance → credits
 	busy    map[string]int // :: instance → credits in use by leases
 	said    []string       // what the host said, in order
-	stream  grpc.BidiStreamingServer[pb.PollRequest, pb.PollResponse]
+	stream  grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse]
 	mute    bool          // acknowledges nothing
 	stall   chan struct{} // when set, nothing is read until it is closed
 }
@@ -53,7 +53,7 @@ func (g *gateway) listen(t *testing.T, addr string) {
 		t.Fatal(err)
 	}
 	g.addr, g.serve, g.served = l.Addr().String(), grpc.NewServer(), make(chan error, 1)
-	pb.RegisterPollServiceServer(g.serve, g)
+	pb.RegisterCreditServiceServer(g.serve, g)
 	go func() { g.served <- grpctest.Serve(g.serve, l) }()
 }
 
@@ -68,19 +68,19 @@ func (g *gateway) stop(t *testing.T) {
 	}
 }
 
-func (g *gateway) Poll(st grpc.BidiStreamingServer[pb.PollRequest, pb.PollResponse]) error {
+func (g *gateway) Exchange(st grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse]) error {
 	if _, err := st.Recv(); err != nil {
 		return err
 	}
 	g.mu.Lock()
-	w := &pb.PollWelcome{Gateway: g.name, Session: g.session, Process: g.process}
+	w := &pb.CreditWelcome{Gateway: g.name, Session: g.session, Process: g.process}
 	for id, n := range g.holds {
-		w.Holdings = append(w.Holdings, &pb.Holding{Instance: id, Credits: int32(n)})
+		w.Balances = append(w.Balances, &pb.CreditBalance{Instance: id, Credits: int32(n)})
 	}
 	g.stream = st
 	stall := g.stall
 	g.mu.Unlock()
-	if err := st.Send(&pb.PollResponse{Message: &pb.PollResponse_Welcome{Welcome: w}}); err != nil {
+	if err := st.Send(&pb.ExchangeResponse{Message: &pb.ExchangeResponse_Welcome{Welcome: w}}); err != nil {
 		return err
 	}
 	if stall != nil {
@@ -97,7 +97,7 @@ func (g *gateway) Poll(st grpc.BidiStreamingServer[pb.PollRequest, pb.PollRespon
 	}
 }
 
-func (g *gateway) take(m *pb.PollRequest) error {
+func (g *gateway) take(m *pb.ExchangeRequest) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
@@ -110,11 +110,11 @@ func (g *gateway) take(m *pb.PollRequest) error {
 			return nil
 		}
 		return g.withdrawLocked(m.GetTerminating().GetInstance())
-	case m.GetGone() != nil:
+	case m.GetExited() != nil:
 		g.said = append(g.said, "gone")
-		delete(g.holds, m.GetGone().GetInstance())
+		delete(g.holds, m.GetExited().GetInstance())
 		if !g.mute {
-			return g.sendLocked(&pb.PollResponse{Message: &pb.PollResponse_Ended{Ended: &pb.Ended{Instance: m.GetGone().GetInstance()}}})
+			return g.sendLocked(&pb.ExchangeResponse{Message: &pb.ExchangeResponse_ExitAck{ExitAck: &pb.ExitAck{Instance: m.GetExited().GetInstance()}}})
 		}
 	case m.GetRecall() != nil:
 		id := m.GetRecall().GetInstance()
@@ -126,7 +126,7 @@ func (g *gateway) take(m *pb.PollRequest) error {
 }
 
 func (g *gateway) withdrawLocked(id string) error {
-	if err := g.sendLocked(&pb.PollResponse{Message: &pb.PollResponse_Withdrawn{Withdrawn: &pb.Withdrawn{Instance: id}}}); err != nil {
+	if err := g.sendLocked(&pb.ExchangeResponse{Message: &pb.ExchangeResponse_Withdrawn{Withdrawn: &pb.WithdrawalAck{Instance: id}}}); err != nil {
 		return err
 	}
 	return g.returnLocked(id, g.holds[id]-g.busy[id])
@@ -137,12 +137,12 @@ func (g *gateway) returnLocked(id string, n int) error {
 		return nil
 	}
 	g.holds[id] -= n
-	return g.sendLocked(&pb.PollResponse{Message: &pb.PollResponse_Returned{Returned: &pb.Return{Instance: id, Credits: int32(n)}}})
+	return g.sendLocked(&pb.ExchangeResponse{Message: &pb.ExchangeResponse_Returned{Returned: &pb.CreditReturn{Instance: id, Credits: int32(n)}}})
 }
 
-func (g *gateway) sendLocked(m *pb.PollResponse) error { return g.stream.Send(m) }
+func (g *gateway) sendLocked(m *pb.ExchangeResponse) error { return g.stream.Send(m) }
 
-func (g *gateway) send(t *testing.T, m *pb.PollResponse) {
+func (g *gateway) send(t *testing.T, m *pb.ExchangeResponse) {
 	t.Helper()
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -167,7 +167,7 @@ func (r *room) know(t *testing.T, gs ...*gateway) {
 	t.Helper()
 	list := &pb.GatewayList{Epoch: &pb.Epoch{Incarnation: "world", Number: 1, Nonce: "n"}}
 	for _, g := range gs {
-		list.Gateways = append(list.Gateways, &pb.GatewayAddress{Name: g.name, PollAddress: g.addr})
+		list.Gateways = append(list.Gateways, &pb.GatewayAddress{Name: g.name, CreditAddress: g.addr})
 	}
 	if err := r.TakeGateways(list); err != nil {
 		t.Fatal(err)
@@ -198,7 +198,7 @@ func TestOneGatewayGetsAllAndASecondItsShare(t *testing.T) {
 	until(t, "one has all", func() bool { return one.owns(id) == 10 && one.heard("synced") })
 	r.know(t, one, two)
 	until(t, "both have half", func() bool { return one.owns(id) == 5 && two.owns(id) == 5 })
-	two.send(t, &pb.PollResponse{Message: &pb.PollResponse_Demand{Demand: &pb.Demand{Group: "hello-00001", Waiting: 3}}})
+	two.send(t, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Demand{Demand: &pb.Demand{Group: "hello-00001", Waiting: 3}}})
 	until(t, "idle credits follow the queue", func() bool { return two.owns(id) >= 8 })
 	r.know(t, two)
 	until(t, "a retired gateway's credits are given on", func() bool { return two.owns(id) == 10 })
@@ -244,37 +244,37 @@ func TestADrainTimeThatPassesEndsALease(t *testing.T) {
 	g.mu.Lock()
 	g.busy[in.GetId()] = 1
 	g.mu.Unlock()
-	begun := time.Now()
+	started := time.Now()
 	if err := r.Stop(service.Stop{Slot: in.GetSlot(), Drain: 300 * time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	until(t, "its end", func() bool { return len(r.Reports()) == 0 })
-	if took := time.Since(begun); took < 300*time.Millisecond {
+	if took := time.Since(started); took < 300*time.Millisecond {
 		t.Errorf("ended after %v with a lease held", took)
 	}
 }
 
 func TestAWithdrawalThatIsNotAcknowledgedWaitsItsTime(t *testing.T) {
 	g := startGateway(t, "one")
-	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.Withdraw = 400 * time.Millisecond })
+	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.WithdrawTimeout = 400 * time.Millisecond })
 	g.mute = true
 	r.know(t, g)
 	r.assign(t, tenAtOnce())
 	in := r.awaitLive(t)
 	until(t, "credits", func() bool { return g.owns(in.GetId()) == 10 })
-	begun := time.Now()
+	started := time.Now()
 	if err := r.Stop(service.Stop{Slot: in.GetSlot(), Drain: time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	until(t, "its end", func() bool { return len(r.Reports()) == 0 })
-	if took := time.Since(begun); took < 400*time.Millisecond {
+	if took := time.Since(started); took < 400*time.Millisecond {
 		t.Errorf("stopped after %v, though the gateway may still route to it", took)
 	}
 }
 
 func TestAPortIsHeldUntilEveryKnownGatewayAcknowledgedTheEnd(t *testing.T) {
 	quiet, quick := startGateway(t, "quiet"), startGateway(t, "quick")
-	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.Withdraw = 300 * time.Millisecond })
+	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.WithdrawTimeout = 300 * time.Millisecond })
 	r.know(t, quiet, quick)
 	r.assign(t, tenAtOnce())
 	in := r.awaitLive(t)
@@ -341,7 +341,7 @@ func TestARefusedGatewayIsGrantedAgainOnlyAfterALook(t *testing.T) {
 	g.holds[in.GetId()] = 0
 	g.mu.Unlock()
 	refused := time.Now()
-	g.send(t, &pb.PollResponse{Message: &pb.PollResponse_Refused{Refused: &pb.Refused{Instance: in.GetId(), Credits: 10, Reason: "connection refused"}}})
+	g.send(t, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Refused{Refused: &pb.ConnectionRefused{Instance: in.GetId(), Credits: 10, Reason: "connection refused"}}})
 	until(t, "credits again", func() bool { return g.owns(in.GetId()) == 10 })
 	if took := time.Since(refused); took < 100*time.Millisecond {
 		t.Errorf("granted again after %v, before the next look", took)

@@ -70,7 +70,7 @@ func keepOpen(t *testing.T, address string) net.Conn {
 
 func awayOf(in *pb.InstanceReport) map[string]int {
 	out := map[string]int{}
-	for _, a := range in.GetAway() {
+	for _, a := range in.GetStrandedCredits() {
 		out[a.GetGateway()] = int(a.GetCredits())
 	}
 	return out
@@ -85,7 +85,7 @@ func TestTheCreditsOfAGatewayWhoseProcessHasEndedReturnOnceItsConnectionsAreClos
 		c.Logger = slog.New(slog.NewTextHandler(&postponed, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	})
 	r.know(t, one, two)
-	tmpl := hosttest.TemplateOf(hosttest.Keeps)
+	tmpl := hosttest.TemplateOf(hosttest.BlocksRequests)
 	tmpl.Concurrency = 10
 	r.assign(t, tmpl)
 	in := r.awaitLive(t)
@@ -95,7 +95,7 @@ func TestTheCreditsOfAGatewayWhoseProcessHasEndedReturnOnceItsConnectionsAreClos
 
 	one.stop(t) // silence: the process may lease
 	r.await(t, "report of what is missing", func(in *pb.InstanceReport) bool { return awayOf(in)["one"] == 5 })
-	two.send(t, &pb.PollResponse{Message: &pb.PollResponse_Demand{Demand: &pb.Demand{Group: "hello-00001", Waiting: 9}}})
+	two.send(t, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Demand{Demand: &pb.Demand{Group: "hello-00001", Waiting: 9}}})
 	if r.Held(id) != 10 || two.owns(id) != 5 {
 		t.Fatalf("%d are held, of which two has %d, though one lives", r.Held(id), two.owns(id))
 	}
@@ -112,7 +112,7 @@ func TestTheCreditsOfAGatewayWhoseProcessHasEndedReturnOnceItsConnectionsAreClos
 	}
 	get(t, in.GetAddress(), "/release")
 	until(t, "two has all", func() bool { return two.owns(id) == 10 })
-	r.await(t, "report of nothing missing", func(in *pb.InstanceReport) bool { return len(in.GetAway()) == 0 })
+	r.await(t, "report of nothing missing", func(in *pb.InstanceReport) bool { return len(in.GetStrandedCredits()) == 0 })
 }
 
 func TestAProcessOfAnotherMachineOrNamespaceIsNotTakenForAGateways(t *testing.T) {

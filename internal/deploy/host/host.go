@@ -35,7 +35,7 @@ type Host struct {
 	launcher     *launcher
 	credits      *credits.Broker
 	control      *controlClient
-	damagedSlots map[string]bool // slots whose records were corrupt at startup
+	corruptSlots map[string]bool // slots whose records were corrupt at startup
 
 	ctx     context.Context // outlives Run's context, because draining needs the streams
 	cancel  context.CancelFunc
@@ -64,45 +64,45 @@ func New(cfg Config) (*Host, error) {
 
 func (h *Host) assemble(cfg Config) error {
 	registry := &ports.Registry{
-		Dir: cfg.PortDir, Holder: cfg.Dir, First: cfg.PortFirst, Last: cfg.PortLast,
-		Now: cfg.Now, ReuseDelay: cfg.Timing.PortRest,
+		Dir: cfg.PortDir, Owner: cfg.Dir, First: cfg.PortFirst, Last: cfg.PortLast,
+		Now: cfg.Now, ReuseDelay: cfg.Timing.PortReuseDelay,
 	}
 	boot, bootErr := process.BootID()
 	marker, markerErr := loadMarker(h.dir)
 	fence, fenceErr := loadFence(h.dir)
-	slots, damaged, err := statedir.ReadAll[slotRecord](h.dir, dirSlots)
+	slots, corrupt, err := statedir.ReadAll[slotRecord](h.dir, dirSlots)
 	if err := cmp.Or(bootErr, markerErr, registry.Init(), fenceErr, err); err != nil {
 		return err
 	}
 	cfg.UserDir = cmp.Or(cfg.UserDir, "/var/tmp/fairlead-"+marker)
 	session := newID(cfg.Now())
 
-	l := &launcher{cfg: cfg, dir: h.dir, marker: marker, relays: &relayList{dir: h.dir, servers: cfg.Plane}}
+	l := &launcher{cfg: cfg, dir: h.dir, marker: marker, relays: &relayList{dir: h.dir, servers: cfg.ViewServers}}
 	l.relays.load()
 	sv := &supervisor{
 		cfg: cfg, log: h.log, dir: h.dir, ports: registry, launcher: l, boot: boot, ctx: h.ctx,
 		seed: maphash.MakeSeed(), slots: map[string]*slot{}, instances: map[string]*instance{},
-		outgoing: newOutgoing(),
+		pending: newPendingReport(),
 	}
 	for name, r := range slots {
 		sv.slots[name] = newSlot(r)
 	}
 	sv.credits, err = credits.Open(h.ctx, credits.Config{
-		Hello: &pb.PollHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
+		Hello: &pb.CreditHello{Host: cfg.Name, Zone: cfg.Zone, Session: session},
 		Dial:  cfg.DialGateway, Redial: cfg.Timing.Redial, Dir: h.dir, Now: cfg.Now,
 		ReleasePort: registry.Release, OnChange: sv.reportAll,
 	})
 	if err != nil {
 		return err
 	}
-	h.supervisor, h.launcher, h.credits, h.damagedSlots = sv, l, sv.credits, damaged
+	h.supervisor, h.launcher, h.credits, h.corruptSlots = sv, l, sv.credits, corrupt
 	h.control = &controlClient{
 		cfg: cfg, log: h.log, ctx: h.ctx, session: session, dir: h.dir,
-		fence: storedFence{dir: h.dir, fence: fence}, departure: newDeparture(),
+		fence: storedFence{dir: h.dir, fence: fence}, shutdown: newShutdownState(),
 		slots: sv, prepare: l.prepare, setGateways: h.credits.SetGateways, setRelays: l.relays.update,
 		logs: logs.Sender{Current: sv.logSources, Retained: logs.Retained(h.dir.Path(dirFailedLogs))},
 	}
-	l.artifacts = &artifacts{dir: h.dir.Path(dirArtifacts), fetch: h.control.fetchArtifact}
+	l.artifacts = &artifactCache{dir: h.dir.Path(dirArtifacts), fetch: h.control.fetchArtifact}
 	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Log: h.log}
 	l.selfReports, err = selfreport.Open(h.dir, sv, cfg.Metrics) // last, because it opens a listener
 	return err
@@ -124,12 +124,12 @@ func (h *Host) Run(ctx context.Context) error {
 	defer h.supervisor.workers.Wait()
 	defer h.workers.Wait()
 	defer h.cancel()
-	if err := h.supervisor.adopt(h.damagedSlots); err != nil {
+	if err := h.supervisor.adopt(h.corruptSlots); err != nil {
 		return err
 	}
 	h.credits.Start()
 	h.supervisor.startSlots()
-	h.workers.Go(h.control.attach)
+	h.workers.Go(h.control.run)
 	h.workers.Go(func() { h.launcher.selfReports.Serve(h.ctx) })
 	h.startMaintenance()
 	<-ctx.Done()
@@ -137,17 +137,17 @@ func (h *Host) Run(ctx context.Context) error {
 		h.control.leave()
 		h.supervisor.shutDown()
 		h.flushExits()
-		h.control.tellStopped()
+		h.control.reportStopped()
 	}
 	h.cancel()
-	h.supervisor.keepers.Wait()
+	h.supervisor.slotWorkers.Wait()
 	return h.credits.SaveExits()
 }
 
 // flushExits waits briefly for connected peers to learn that the instances have exited. Other peers
 // learn it when the host next starts.
 func (h *Host) flushExits() {
-	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(gather) {
+	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(reportBatchDelay) {
 		if _, awaited := h.credits.PendingExits(); !awaited && (!h.Connected() || h.supervisor.removalsReported()) {
 			return
 		}
@@ -163,23 +163,23 @@ func (h *Host) startMaintenance() {
 		})
 	}
 	timing := h.cfg.Timing
-	every(timing.Look, h.supervisor.trackDescendants)
+	every(timing.CheckInterval, h.supervisor.trackDescendants)
 	every(diskCheckInterval, func() {
 		for _, in := range h.supervisor.runningInstances() {
 			if err := in.output.Rotate(); err != nil {
-				h.log.Error("output is not rotated", "instance", in.rec.ID, "error", err)
+				h.log.Error("cannot rotate an instance's log", "instance", in.rec.ID, "error", err)
 			}
 		}
 		h.dir.Ballast.Refill()
 	})
-	every(min(time.Minute, timing.KeepArtifact), func() {
+	every(min(time.Minute, timing.ArtifactRetention), func() {
 		_, digests := h.supervisor.inUse()
-		if err := h.launcher.artifacts.collect(digests, time.Now().Add(-timing.KeepArtifact)); err != nil {
-			h.log.Error("cannot collect artifacts", "error", err)
+		if err := h.launcher.artifacts.collect(digests, time.Now().Add(-timing.ArtifactRetention)); err != nil {
+			h.log.Error("cannot delete unused artifacts", "error", err)
 		}
 	})
 	if h.launcher.certs.Enabled() {
-		every(timing.Identities, func() {
+		every(timing.CertCheckInterval, func() {
 			services, _ := h.supervisor.inUse()
 			h.launcher.certs.Refresh(h.ctx, services)
 		})

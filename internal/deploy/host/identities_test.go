@@ -21,7 +21,7 @@ import (
 // issuer is control, as far as identities go.
 type issuer struct {
 	mu        sync.Mutex
-	authority *identity.Authority
+	authority *identity.CA
 	away      bool
 	asked     int
 }
@@ -33,11 +33,11 @@ func (i *issuer) issue(_ context.Context, service string, csr []byte) (cert, bun
 	if i.away {
 		return nil, nil, errors.New("control is away")
 	}
-	cert, err = i.authority.Sign(csr, identity.ID{TrustDomain: i.authority.TrustDomain(), Role: identity.Service, Name: service}, identity.HeldBy("alpha"))
+	cert, err = i.authority.Sign(csr, identity.ID{TrustDomain: i.authority.TrustDomain(), Role: identity.Service, Name: service}, identity.ForHost("alpha"))
 	return cert, i.authority.Bundle(), err
 }
 
-func (i *issuer) set(away bool, a *identity.Authority) {
+func (i *issuer) set(away bool, a *identity.CA) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.away, i.authority = away, a
@@ -49,9 +49,9 @@ func (i *issuer) bundle() ([]byte, error) {
 	return i.authority.Bundle(), nil
 }
 
-func newAuthority(t *testing.T, life time.Duration) *identity.Authority {
+func newAuthority(t *testing.T, life time.Duration) *identity.CA {
 	t.Helper()
-	a, err := identity.OpenAuthority(filepath.Join(t.TempDir(), "authority"), identity.AuthorityOptions{Lifetime: life})
+	a, err := identity.OpenCA(filepath.Join(t.TempDir(), "authority"), identity.CAOptions{Lifetime: life})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -60,12 +60,12 @@ func newAuthority(t *testing.T, life time.Duration) *identity.Authority {
 }
 
 // lentTo is the identity that an instance finds in its environment.
-func (r *room) lentTo(t *testing.T, in *pb.InstanceReport) *credential.Folder {
+func (r *room) lentTo(t *testing.T, in *pb.InstanceReport) *credential.Dir {
 	t.Helper()
 	for _, line := range strings.Split(get(t, in.GetAddress(), "/"), "\n") {
 		if dir, ok := strings.CutPrefix(line, "FAIRLEAD_IDENTITY="); ok {
 			f, err := credential.Open(dir)
-			if err != nil && !errors.Is(err, credential.ErrNone) {
+			if err != nil && !errors.Is(err, credential.ErrNotFound) {
 				t.Fatal(err)
 			}
 			return f
@@ -79,11 +79,11 @@ func TestInstancesRunWithoutAnIdentityUntilOneIsIssuedAndHaveItFromTheHostsDiskA
 	control := &issuer{away: true, authority: newAuthority(t, 0)}
 	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) {
 		c.Identities = certs.Issuer{Issue: control.issue, Bundle: control.bundle}
-		c.Plane, c.Zone, c.Timing.Identities = []string{"a:1", "b:2"}, "north", 10*time.Millisecond
+		c.ViewServers, c.Zone, c.Timing.CertCheckInterval = []string{"a:1", "b:2"}, "north", 10*time.Millisecond
 	})
 	r.assign(t, hosttest.TemplateOf(hosttest.Env))
 	in := r.awaitLive(t)
-	if env := get(t, in.GetAddress(), "/"); !strings.Contains(env, "FAIRLEAD_PLANE=a:1,b:2\n") || !strings.Contains(env, "FAIRLEAD_ZONE=north\n") {
+	if env := get(t, in.GetAddress(), "/"); !strings.Contains(env, "FAIRLEAD_SERVERS=a:1,b:2\n") || !strings.Contains(env, "FAIRLEAD_ZONE=north\n") {
 		t.Errorf("its environment is %s", env)
 	}
 	f := r.lentTo(t, in)
@@ -111,7 +111,7 @@ func TestAHostReplacesWhatIsDueOrOfAnotherAuthorityInEveryInstance(t *testing.T)
 	control := &issuer{authority: newAuthority(t, 3*time.Minute)} // due from the start: a certificate begins five minutes early
 	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) {
 		c.Identities = certs.Issuer{Issue: control.issue, Bundle: control.bundle}
-		c.Timing.Identities = 10 * time.Millisecond
+		c.Timing.CertCheckInterval = 10 * time.Millisecond
 	})
 	r.assign(t, hosttest.TemplateOf(hosttest.Env))
 	f := r.lentTo(t, r.awaitLive(t))

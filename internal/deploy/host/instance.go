@@ -13,108 +13,104 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
-// instance is one process, from before its start until it is forgotten:
+// instance tracks one process from launch until cleanup. Its state transitions are:
 //
 //	starting ⇄ live → draining → exited
-//	starting or live → exited           by itself
+//	starting or live → exited (unexpected exit)
 //
-// One that was live and listens no longer is starting again, and draining once
-// it has been deaf for too long.
-//
-// Fields below mu of the supervisor are read and written under it; the others do not
-// change once the instance is known.
+// A live instance that stops listening returns to starting, and is drained after NotListeningTimeout.
 type instance struct {
-	rec     record
+	rec     instanceRecord
 	addr    netip.AddrPort
 	output  *logs.File
 	adopted bool
 	proc    *process.Tree // nil if it never started
-	poke    chan struct{}
-	gone    chan struct{} // closed when the process and its whole session have ended
+	recheck chan struct{}
+	done    chan struct{} // closed when the process and its descendants have exited
 
 	renewedToken atomic.Pointer[string] // replaces the token in rec
 
-	// Under supervisor.mu:
-	state  workload.InstanceState
-	status string // how it ended
-	before string // how the process before it in its slot ended; empty when there was none
-	// linesBefore are the last ones that it said.
-	linesBefore []string
-	detail      string
-	lastLines   []string
-	word        workload.Word // what it says about itself
-	liveSince   time.Time     // zero means not live
-	lived       time.Duration // how long it was live the last time
-	heard       time.Time     // when it was last seen to listen at its address
-	deaf        bool          // it no longer listens, and is to be replaced
-	hostError   bool          // the host, rather than the release, caused the launch to fail
-	wasLive     bool
-	retiring    bool
-	retired     uint64 // in which order it was withdrawn; 0 is not yet
+	// The fields below are guarded by supervisor.mu. Those above are set before the instance is shared.
+	state        workload.InstanceState
+	exitStatus   string
+	previousExit string // how the slot's previous process failed, if it did
+	// previousLines is the end of the previous process's log.
+	previousLines []string
+	detail        string
+	lastLines     []string
+	selfReport    workload.SelfReport
+	liveSince     time.Time     // zero means not live
+	lastLiveFor   time.Duration // length of the last live period
+	lastListening time.Time     // when it was last seen listening on addr
+	listenerLost  bool          // it stopped listening and must be replaced
+	hostError     bool          // the host, rather than the release, caused the launch to fail
+	wasLive       bool
+	retiring      bool
+	retireSeq     uint64 // order of withdrawal; 0 if not withdrawn
 }
 
 func (in *instance) slot() string { return in.rec.Assignment.Slot }
 
-func (in *instance) runs() bool { return in.state != workload.InstanceExited }
+func (in *instance) running() bool { return in.state != workload.InstanceExited }
 
-// tend starts what an instance needs as long as it runs: one goroutine waits
-// for its end, one looks whether it is live.
-func (sv *supervisor) tend(in *instance) {
+// monitor registers a running instance with the credit broker, and starts the goroutines that wait
+// for its exit and check its readiness.
+func (sv *supervisor) monitor(in *instance) {
 	sv.credits.Add(credits.Instance{
-		ID: in.rec.ID, Assignment: in.rec.Assignment, Addr: in.addr, Drain: drainOf(in),
-		Token: in.token, Recheck: func() { notify.Signal(in.poke) },
+		ID: in.rec.ID, Assignment: in.rec.Assignment, Addr: in.addr, Drain: drainTimeout(in),
+		Token: in.token, Recheck: func() { notify.Signal(in.recheck) },
 	}, in.wasLive)
-	sv.workers.Go(func() { sv.awaitEnd(in) })
-	sv.workers.Go(func() { sv.look(in) })
+	sv.workers.Go(func() { sv.awaitExit(in) })
+	sv.workers.Go(func() { sv.runReadinessChecks(in) })
 }
 
-// awaitEnd waits for the process to end, ends what is left of its session, and
-// says how it ended. When the host closes first, the process is left alone.
-func (sv *supervisor) awaitEnd(in *instance) {
+// awaitExit waits for the main process to exit, kills its descendants and records the exit. If the
+// host stops first, the process is left running.
+func (sv *supervisor) awaitExit(in *instance) {
 	if !in.proc.Wait(sv.ctx) {
 		return
 	}
 	sv.mu.Lock()
 	expected := in.retiring
 	sv.mu.Unlock()
-	var left string
+	var daemonized string
 	if !expected {
-		left = in.proc.Daemonized()
+		daemonized = in.proc.Daemonized()
 	}
-	status, err := in.proc.Reap(sv.cfg.Timing.Kill)
+	status, err := in.proc.Reap(sv.cfg.Timing.KillTimeout)
 	if err != nil {
-		sv.log.Error("processes of an ended instance are left", "instance", in.rec.ID, "error", err)
+		sv.log.Error("cannot kill the remaining processes of an exited instance", "instance", in.rec.ID, "error", err)
 	}
-	sv.exited(in, status, left)
+	sv.handleExit(in, status, daemonized)
 }
 
-// exited notes the end, tells gateways and leader, and has the slot go on.
-func (sv *supervisor) exited(in *instance, status, left string) {
+// handleExit records an exit and notifies the gateways, the leader and the slot.
+func (sv *supervisor) handleExit(in *instance, status, daemonized string) {
 	lines := in.output.LastLines(20)
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	in.state, in.status, in.lastLines = workload.InstanceExited, status, lines
+	in.state, in.exitStatus, in.lastLines = workload.InstanceExited, status, lines
 	switch {
-	case left != "":
-		in.detail = left
-	case !in.deaf: // the reason of a deaf one's end is why it was ended
+	case daemonized != "":
+		in.detail = daemonized
+	case !in.listenerLost: // otherwise, keep the reason why the host stopped it
 		in.detail = status
 	}
-	lived := in.liveFor()
+	liveFor := in.liveFor()
 	in.liveSince = time.Time{}
 	sv.credits.Exited(in.rec.ID, in.rec.Port, in.wasLive)
-	close(in.gone)
-	sv.outgoing.touchLocked(in)
+	close(in.done)
+	sv.pending.markChangedLocked(in)
 	if s := sv.slots[in.slot()]; s != nil {
 		if sv.ctx.Err() == nil {
 			s.reservePortLocked(in)
 		}
-		s.endedLocked(in, lived, sv.cfg.Timing)
+		s.recordExitLocked(in, liveFor, sv.cfg.Timing)
 	}
-	sv.log.Info("instance ended", "instance", in.rec.ID, "slot", in.slot(), "status", status, "live_for", lived)
+	sv.log.Info("instance exited", "instance", in.rec.ID, "slot", in.slot(), "status", status, "live_for", liveFor)
 }
 
-// liveFor is without a break, until now.
+// liveFor returns how long the instance has been continuously live.
 func (in *instance) liveFor() time.Duration {
 	if in.liveSince.IsZero() {
 		return 0
@@ -122,21 +118,21 @@ func (in *instance) liveFor() time.Duration {
 	return time.Since(in.liveSince)
 }
 
-// clean removes what is kept of an ended instance. Its record goes last, after
-// its ending is on disk: until then a restart finds it again.
-func (sv *supervisor) clean(in *instance) {
+// removeInstanceFiles deletes an exited instance's files. The record is deleted last, after the exit
+// is persisted, so that a restarted host can finish the cleanup.
+func (sv *supervisor) removeInstanceFiles(in *instance) {
 	if err := sv.credits.SaveExits(); err != nil {
-		sv.log.Error("cannot keep the end of an instance", "instance", in.rec.ID, "error", err)
+		sv.log.Error("cannot save an instance's exit", "instance", in.rec.ID, "error", err)
 		return
 	}
 	if err := in.output.Remove(); err != nil {
-		sv.log.Error("cannot remove an instance's output", "instance", in.rec.ID, "error", err)
+		sv.log.Error("cannot remove an instance's log", "instance", in.rec.ID, "error", err)
 	}
-	if err := removeTree(in.rec.Folder); err != nil {
-		sv.log.Error("cannot remove an instance's folder", "instance", in.rec.ID, "error", err)
+	if err := removeTree(in.rec.Dir); err != nil {
+		sv.log.Error("cannot remove an instance's directory", "instance", in.rec.ID, "error", err)
 	}
 	if err := sv.dir.Remove(instanceFile(in.rec.ID)); err != nil {
-		sv.log.Error("cannot forget an instance", "instance", in.rec.ID, "error", err)
+		sv.log.Error("cannot remove an instance's record", "instance", in.rec.ID, "error", err)
 	}
 }
 
@@ -149,18 +145,18 @@ func (in *instance) token() string {
 }
 
 // renewTokenLocked gives a running instance the token of its slot's latest assignment. The token
-// changes when the host's address or the authority does.
+// changes when the host's address or the CA does.
 func (sv *supervisor) renewTokenLocked(in *instance, a service.Assignment) {
-	if a.Token != in.token() && sameLife(a, in.rec.Assignment) {
+	if a.Token != in.token() && sameRevisionUID(a, in.rec.Assignment) {
 		in.renewedToken.Store(&a.Token)
-		sv.outgoing.touchLocked(in)
+		sv.pending.markChangedLocked(in)
 	}
 }
 
 func (in *instance) logSource() logs.Source {
 	a := &in.rec.Assignment
 	return logs.Source{
-		ID: in.rec.ID, Service: a.Service, Revision: a.Revision, RevisionUID: a.Minted,
+		ID: in.rec.ID, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
 		Token: in.token(), File: in.output,
 	}
 }

@@ -24,18 +24,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// Names of the variables that find a process again.
+// Environment variables set for instances. Recovery also reads them to rebuild lost records.
 const (
-	envService  = "FAIRLEAD_SERVICE"
-	envRevision = "FAIRLEAD_REVISION"
-	envMinted   = "FAIRLEAD_MINTED"
-	envSlot     = "FAIRLEAD_SLOT"
-	envRound    = "FAIRLEAD_ROUND"
-	envToken    = "FAIRLEAD_ASSIGNMENT" // not a secret: it is valid only with the host's key
-	envPort     = "PORT"
-	envIdentity = "FAIRLEAD_IDENTITY" // directory with the service's certificate
-	envPlane    = "FAIRLEAD_PLANE"    // addresses that serve views
-	envZone     = "FAIRLEAD_ZONE"
+	envService           = "FAIRLEAD_SERVICE"
+	envRevision          = "FAIRLEAD_REVISION"
+	envRevisionUID       = "FAIRLEAD_REVISION_UID"
+	envSlot              = "FAIRLEAD_SLOT"
+	envRestartGeneration = "FAIRLEAD_RESTART_GENERATION"
+	envToken             = "FAIRLEAD_ASSIGNMENT" // not a secret: it is valid only with the host's key
+	envPort              = "PORT"
+	envIdentity          = "FAIRLEAD_IDENTITY" // directory with the service's certificate
+	envServers           = "FAIRLEAD_SERVERS"  // addresses that serve views
+	envZone              = "FAIRLEAD_ZONE"
 )
 
 // launcher prepares an instance's files and environment, starts its process, and removes the files
@@ -44,7 +44,7 @@ type launcher struct {
 	cfg         Config
 	dir         *statedir.Dir
 	marker      string // see loadMarker
-	artifacts   *artifacts
+	artifacts   *artifactCache
 	certs       *certs.Manager
 	selfReports *selfreport.Server
 	relays      *relayList
@@ -60,12 +60,12 @@ func (l *launcher) prepare(ctx context.Context, t service.Template) error {
 	}
 	_, err := l.artifacts.get(ctx, t.Artifact)
 	if statedir.IsDiskFull(err) {
-		return errcode.New(errcode.Exhausted, "make room on the disk of "+l.dir.Root, "cannot install %s: the disk is full: %w", t.Artifact, err)
+		return errcode.New(errcode.Exhausted, "free up disk space for "+l.dir.Root, "cannot install %s: the disk is full: %w", t.Artifact, err)
 	}
 	return err
 }
 
-// checkTemplate says why a template cannot be run here. It fetches nothing.
+// checkTemplate returns an error if this host cannot run the template. It downloads nothing.
 func (l *launcher) checkTemplate(t service.Template) error {
 	if len(t.Command) == 0 {
 		return errcode.New(errcode.Invalid, "", "cannot run an empty command")
@@ -77,7 +77,7 @@ func (l *launcher) checkTemplate(t service.Template) error {
 	}
 	if t.Dir != "" {
 		if st, err := os.Stat(t.Dir); err != nil || !st.IsDir() || !filepath.IsAbs(t.Dir) {
-			return errcode.New(errcode.Invalid, "", "cannot run in %s: there is no such folder on host %q", t.Dir, l.cfg.Name)
+			return errcode.New(errcode.Invalid, "", "working directory %s does not exist on host %q", t.Dir, l.cfg.Name)
 		}
 	}
 	if _, err := process.LookupUser(t.User); err != nil {
@@ -86,24 +86,24 @@ func (l *launcher) checkTemplate(t service.Template) error {
 	if t.Artifact != "" {
 		return checkDigest(t.Artifact)
 	}
-	// A relative command without a folder of its own runs in an empty one.
+	// Without a configured working directory, the instance runs in an empty one.
 	dir := cmp.Or(t.Dir, l.dir.Path(dirWork))
 	_, err := process.FindCommand(t.Command[0], dir, cmp.Or(t.Env["PATH"], l.cfg.Path))
 	return err
 }
 
-func (l *launcher) newInstance(r record) *instance {
+func (l *launcher) newInstance(r instanceRecord) *instance {
 	return &instance{
 		rec: r, addr: netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port)),
-		output: &logs.File{Path: l.dir.Path(dirLogs, r.ID+".log"), MaxSize: l.cfg.LogMax},
-		poke:   make(chan struct{}, 1), gone: make(chan struct{}),
+		output:  &logs.File{Path: l.dir.Path(dirLogs, r.ID+".log"), MaxSize: l.cfg.MaxLogSize},
+		recheck: make(chan struct{}, 1), done: make(chan struct{}),
 		state: workload.InstanceStarting,
 	}
 }
 
-// folderFor names an instance's folder: below the host's own, or, for another
-// user, where that one can reach it without passing the host's.
-func (l *launcher) folderFor(id string, user *process.User) (string, error) {
+// instanceDir returns the path of an instance's directory: under the state directory, or under
+// UserDir if the instance runs as another user.
+func (l *launcher) instanceDir(id string, user *process.User) (string, error) {
 	if user == nil {
 		return l.dir.Path(dirWork, id), nil
 	}
@@ -115,7 +115,7 @@ func (l *launcher) folderFor(id string, user *process.User) (string, error) {
 
 func (l *launcher) start(ctx context.Context, in *instance, user *process.User) error {
 	t := in.rec.Assignment.Template
-	f, err := process.MakeDirs(in.rec.Folder, user)
+	f, err := process.MakeDirs(in.rec.Dir, user)
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (l *launcher) start(ctx context.Context, in *instance, user *process.User) 
 	}
 	spec.Env = l.environment(in.rec, home, f.Temp)
 	spec.Args = expandAll(t.Command, spec.Env)
-	if spec.Path, err = l.programFor(ctx, in.rec, spec); err != nil {
+	if spec.Path, err = l.executablePath(ctx, in.rec, spec); err != nil {
 		return err
 	}
 	if spec.Output, err = in.output.Open(); err != nil {
@@ -145,14 +145,14 @@ func (l *launcher) start(ctx context.Context, in *instance, user *process.User) 
 	in.rec.Pid, in.rec.Start = in.proc.ID()
 	if err := l.dir.Write(instanceFile(in.rec.ID), in.rec); err != nil {
 		killErr := in.proc.Kill() // an unrecorded process must not keep running
-		_, reapErr := in.proc.Reap(l.cfg.Timing.Kill)
+		_, reapErr := in.proc.Reap(l.cfg.Timing.KillTimeout)
 		return errors.Join(err, killErr, reapErr)
 	}
 	return nil
 }
 
-// programFor is the file to run: the artifact's copy, or the command found.
-func (l *launcher) programFor(ctx context.Context, r record, spec process.Spec) (string, error) {
+// executablePath returns the file to execute: the artifact if there is one, or else the command.
+func (l *launcher) executablePath(ctx context.Context, r instanceRecord, spec process.Spec) (string, error) {
 	t := r.Assignment.Template
 	if t.Artifact == "" {
 		return process.FindCommand(spec.Args[0], spec.Dir, spec.Env["PATH"])
@@ -163,12 +163,12 @@ func (l *launcher) programFor(ctx context.Context, r record, spec process.Spec) 
 	if err != nil || spec.User == nil {
 		return path, err
 	}
-	return copyForUser(path, r.Folder)
+	return copyForUser(path, r.Dir)
 }
 
-// environment of an instance: the clean base, what was declared, and what the
-// host says, which no declaration replaces.
-func (l *launcher) environment(r record, home, tmp string) map[string]string {
+// environment returns an instance's environment. The template can override defaults such as PATH, but
+// not PORT or the FAIRLEAD variables that the host sets.
+func (l *launcher) environment(r instanceRecord, home, tmp string) map[string]string {
 	env := map[string]string{"PATH": l.cfg.Path, "HOME": home, "TMPDIR": tmp, "LANG": "C.UTF-8"}
 	if lang := os.Getenv("LANG"); lang != "" {
 		env["LANG"] = lang
@@ -176,22 +176,22 @@ func (l *launcher) environment(r record, home, tmp string) map[string]string {
 	a := r.Assignment
 	maps.Copy(env, a.Template.Env)
 	maps.Copy(env, map[string]string{
-		envPort:             strconv.Itoa(r.Port),
-		envService:          a.Service,
-		envRevision:         a.Revision,
-		envMinted:           a.Minted,
-		envSlot:             a.Slot,
-		envRound:            strconv.Itoa(int(a.Round)),
-		envToken:            a.Token,
-		process.EnvInstance: r.ID,
-		process.EnvHost:     l.marker,
+		envPort:              strconv.Itoa(r.Port),
+		envService:           a.Service,
+		envRevision:          a.Revision,
+		envRevisionUID:       a.RevisionUID,
+		envSlot:              a.Slot,
+		envRestartGeneration: strconv.Itoa(int(a.RestartGeneration)),
+		envToken:             a.Token,
+		process.EnvInstance:  r.ID,
+		process.EnvHost:      l.marker,
 	})
 	env[envZone] = l.cfg.Zone
 	if l.certs.Enabled() {
 		env[envIdentity] = r.certRecipient().CertDir()
 	}
-	if plane := l.relays.plane(r.ID); len(plane) > 0 {
-		env[envPlane] = strings.Join(plane, ",")
+	if servers := l.relays.viewServers(r.ID); len(servers) > 0 {
+		env[envServers] = strings.Join(servers, ",")
 	}
 	if url := l.selfReports.URL(); url != "" {
 		env[selfreport.EnvURL], env[selfreport.EnvToken] = url, l.selfReports.Token(r.ID)
@@ -199,8 +199,8 @@ func (l *launcher) environment(r record, home, tmp string) map[string]string {
 	return env
 }
 
-// sweep removes folders and outputs of instances that are not known.
-func (l *launcher) sweep(known map[string]bool) error {
+// removeOrphanedFiles deletes the directories and logs of instances that are not in known.
+func (l *launcher) removeOrphanedFiles(known map[string]bool) error {
 	var errs []error
 	for _, dir := range []string{l.dir.Path(dirWork), l.dir.Path(dirLogs), l.cfg.UserDir} {
 		entries, err := os.ReadDir(dir)
@@ -219,12 +219,12 @@ func (l *launcher) sweep(known map[string]bool) error {
 		}
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("cannot sweep the host's folder: %w", err)
+		return fmt.Errorf("cannot remove the files of old instances: %w", err)
 	}
 	return nil
 }
 
-// removeTree removes a folder, read-only ones inside it included.
+// removeTree is like os.RemoveAll, but also removes read-only directories.
 func removeTree(dir string) error {
 	if dir == "" {
 		return nil
@@ -237,7 +237,7 @@ func removeTree(dir string) error {
 		if err == nil && d.IsDir() {
 			return os.Chmod(path, 0o700)
 		}
-		return nil // what cannot be read is reported by the removal
+		return nil // RemoveAll reports unreadable entries
 	})
 	return errors.Join(werr, os.RemoveAll(dir))
 }

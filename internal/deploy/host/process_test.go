@@ -19,7 +19,7 @@ import (
 )
 
 func TestStartup_DoesNotWaitForThePeriodicCheck(t *testing.T) {
-	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.Look = time.Hour })
+	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.CheckInterval = time.Hour })
 	r.assign(t, hosttest.TemplateOf(hosttest.Prints))
 	r.awaitLive(t)
 }
@@ -70,9 +70,9 @@ func TestADeclaredFolderIsUsedInPlaceAndLeftThere(t *testing.T) {
 
 func TestAProgramThatListensElsewhereIsToldSo(t *testing.T) {
 	for program, want := range map[hosttest.Program]string{
-		hosttest.Loopback6: "only; bind to 0.0.0.0 or 127.0.0.1",
-		hosttest.OwnAddr:   "listens on 127.0.0.2:",
-		hosttest.WrongPort: "not on its PORT",
+		hosttest.Loopback6:     "only; bind to 0.0.0.0 or 127.0.0.1",
+		hosttest.OtherLoopback: "listens on 127.0.0.2:",
+		hosttest.WrongPort:     "not on its PORT",
 	} {
 		t.Run(string(program), func(t *testing.T) {
 			r := start(t)
@@ -128,14 +128,14 @@ func TestAProgramThatLeavesItsSessionIsRefusedByName(t *testing.T) {
 
 func TestAProgramThatIgnoresSIGTERMIsKilled(t *testing.T) {
 	r := start(t)
-	r.assign(t, hosttest.TemplateOf(hosttest.Stubborn))
+	r.assign(t, hosttest.TemplateOf(hosttest.IgnoresSIGTERM))
 	in := r.awaitLive(t)
-	begun := time.Now()
+	started := time.Now()
 	if err := r.Stop(service.Stop{Slot: in.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	until(t, "no instance", func() bool { return len(r.Reports()) == 0 })
-	if took := time.Since(begun); took < 500*time.Millisecond {
+	if took := time.Since(started); took < 500*time.Millisecond {
 		t.Errorf("killed after %v, before its time", took)
 	}
 	if left := append(host.Carriers(in.GetId()), host.Zombies(os.Getpid())...); len(left) != 0 {
@@ -207,8 +207,8 @@ func TestManySlotsStartAtOnce(t *testing.T) {
 }
 
 func TestOutputOfAFloodStaysBounded(t *testing.T) {
-	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.LogMax = 64 << 10 })
-	r.assign(t, hosttest.TemplateOf(hosttest.Floods))
+	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.MaxLogSize = 64 << 10 })
+	r.assign(t, hosttest.TemplateOf(hosttest.FloodsLog))
 	in := r.awaitLive(t)
 	older := filepath.Join(r.dir, "logs", in.GetId()+".log.1")
 	until(t, "a rotation", func() bool { _, err := os.Stat(older); return err == nil })
@@ -306,8 +306,8 @@ func answers(address string) bool {
 }
 
 func TestAnInstanceThatNoLongerListensIsSaidToAndReplaced(t *testing.T) {
-	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.DeafFor = 3 * time.Second })
-	tmpl := hosttest.TemplateOf(hosttest.Deafens)
+	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.NotListeningTimeout = 3 * time.Second })
+	tmpl := hosttest.TemplateOf(hosttest.ClosesListener)
 	tmpl.Drain = 100 * time.Millisecond
 	r.assign(t, tmpl)
 	first := r.awaitLive(t)
@@ -345,8 +345,8 @@ func TestAStoppedProcessIsNotLiveThoughItsPortTakesConnectionsAndGoesOnAsItWas(t
 }
 
 func TestAReadyPathThatFailsForLongReplacesNothing(t *testing.T) {
-	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.DeafFor = time.Millisecond })
-	tmpl := hosttest.TemplateOf(hosttest.Wavers)
+	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.NotListeningTimeout = time.Millisecond })
+	tmpl := hosttest.TemplateOf(hosttest.FlapsReadiness)
 	tmpl.ReadyPath = "/ready"
 	r.assign(t, tmpl)
 	first := r.awaitLive(t)

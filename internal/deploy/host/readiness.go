@@ -14,11 +14,11 @@ import (
 )
 
 const (
-	lookFirst    = 10 * time.Millisecond  // after a start, growing
-	lookMost     = 250 * time.Millisecond // while it is not live
-	lookThorough = time.Second            // between looks at all that its session listens on
-	lookTimeout  = time.Second            // of a ready path
-	shownLines   = 8
+	initialCheckInterval     = 10 * time.Millisecond  // increases after each failed check
+	maxStartingCheckInterval = 250 * time.Millisecond // applies while the instance is not live
+	deepCheckInterval        = time.Second            // see process.Tree.Inspect
+	readyPathTimeout         = time.Second
+	reportedLogLines         = 8
 )
 
 // checkResult is the result of one readiness check.
@@ -28,37 +28,37 @@ type checkResult struct {
 	lines []string // the end of the instance's output, if it was read
 }
 
-// look looks at an instance, again and again, until it has ended.
-func (sv *supervisor) look(in *instance) {
-	wait, thorough := lookFirst, time.Now().Add(lookThorough/2)
-	for turn := false; ; {
-		deep := time.Now().After(thorough)
+// runReadinessChecks checks an instance periodically until it exits or the host stops.
+func (sv *supervisor) runReadinessChecks(in *instance) {
+	wait, nextDeep := initialCheckInterval, time.Now().Add(deepCheckInterval/2)
+	for scheduled := false; ; {
+		deep := time.Now().After(nextDeep)
 		if deep {
-			thorough = time.Now().Add(lookThorough)
+			nextDeep = time.Now().Add(deepCheckInterval)
 		}
 		sv.mu.Lock()
 		live := in.state == workload.InstanceLive
 		sv.mu.Unlock()
-		live = sv.saw(in, in.check(sv.ctx, deep, live), turn)
-		wait = min(wait*5/4, lookMost)
+		live = sv.applyCheck(in, in.check(sv.ctx, deep, live), scheduled)
+		wait = min(wait*5/4, maxStartingCheckInterval)
 		if live {
-			wait = sv.cfg.Timing.Look
+			wait = sv.cfg.Timing.CheckInterval
 		}
-		again := time.NewTimer(wait)
+		timer := time.NewTimer(wait)
 		select {
-		case <-in.gone:
+		case <-in.done:
 		case <-sv.ctx.Done():
-		case <-in.poke:
-			turn = false
-		case <-again.C:
-			turn = true
+		case <-in.recheck:
+			scheduled = false
+		case <-timer.C:
+			scheduled = true
 		}
-		again.Stop()
-		if sv.ctx.Err() != nil || isClosed(in.gone) {
+		timer.Stop()
+		if sv.ctx.Err() != nil || isClosed(in.done) {
 			return
 		}
 		if live {
-			wait = lookFirst
+			wait = initialCheckInterval
 		}
 	}
 }
@@ -76,72 +76,72 @@ func isClosed(c <-chan struct{}) bool {
 func (in *instance) check(ctx context.Context, deep, wasLive bool) checkResult {
 	r := checkResult{SocketState: in.proc.Inspect(in.addr, deep || wasLive)}
 	if !r.Listening() && deep {
-		r.lines = in.output.LastLines(shownLines)
+		r.lines = in.output.LastLines(reportedLogLines)
 	}
 	r.live = r.Listening() && !r.Stopped
 	if path := in.rec.Assignment.Template.ReadyPath; r.live && path != "" {
-		if r.Detail = ready(ctx, in.addr, path); r.Detail != "" {
-			r.live, r.lines = false, in.output.LastLines(shownLines)
+		if r.Detail = checkReadyPath(ctx, in.addr, path); r.Detail != "" {
+			r.live, r.lines = false, in.output.LastLines(reportedLogLines)
 		}
 	}
 	return r
 }
 
-// ready asks the ready path, and says why the answer is not one of a ready
-// instance; empty means that it is.
-func ready(ctx context.Context, addr netip.AddrPort, path string) string {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+// checkReadyPath requests the ready path. It returns "" for a 2xx or 3xx response, and otherwise
+// describes the failure.
+func checkReadyPath(ctx context.Context, addr netip.AddrPort, path string) string {
+	ctx, cancel := context.WithTimeout(ctx, readyPathTimeout)
 	defer cancel()
 	if len(path) == 0 || path[0] != '/' {
 		path = "/" + path
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr.String()+path, nil)
 	if err != nil {
-		return fmt.Sprintf("ready path %s cannot be asked: %v", path, err)
+		return fmt.Sprintf("invalid ready path %s: %v", path, err)
 	}
 	req.Header.Set("User-Agent", "fairlead-host")
-	once := &http.Transport{DisableKeepAlives: true}
-	resp, err := once.RoundTrip(req)
+	transport := &http.Transport{DisableKeepAlives: true}
+	resp, err := transport.RoundTrip(req)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Sprintf("ready path %s does not answer within %s", path, lookTimeout)
+		return fmt.Sprintf("ready path %s timed out after %s", path, readyPathTimeout)
 	}
 	if err != nil {
-		return fmt.Sprintf("ready path %s does not answer: %v", path, err)
+		return fmt.Sprintf("request to ready path %s failed: %v", path, err)
 	}
 	resp.Body.Close()
 	if resp.StatusCode < 200 || resp.StatusCode > 399 {
-		return fmt.Sprintf("ready path %s answers %s", path, resp.Status)
+		return fmt.Sprintf("ready path %s returned %s", path, resp.Status)
 	}
 	return ""
 }
 
-// saw applies what a look saw. Only a look at its turn ends the doubt of a
-// gateway that was refused, so that a refusal cannot chase its own tail.
-func (sv *supervisor) saw(in *instance, s checkResult, turn bool) (live bool) {
+// applyCheck updates the instance's state from a readiness check. Only a scheduled check resumes
+// credit grants after a refused connection, to avoid a tight loop of grants, failures and rechecks.
+func (sv *supervisor) applyCheck(in *instance, s checkResult, scheduled bool) (live bool) {
 	if s.live && !in.rec.Offered {
 		in.rec.Offered = true // recorded before any gateway can hold credits
 		if err := sv.dir.Write(instanceFile(in.rec.ID), in.rec); err != nil {
-			sv.log.Error("cannot record an offer", "instance", in.rec.ID, "error", err)
+			sv.log.Error("cannot record that an instance was offered to gateways", "instance", in.rec.ID, "error", err)
 		}
 	}
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	was := in.state
+	old := in.state
 	switch {
-	case in.retiring || !in.runs():
-		return true // at ease: nothing depends on it any more
-	case s.live && was != workload.InstanceLive:
+	case in.retiring || !in.running():
+		return true // the result no longer matters, so use the slow interval
+	case s.live && old != workload.InstanceLive:
 		in.state, in.detail, in.lastLines, in.liveSince = workload.InstanceLive, "", nil, time.Now()
 		in.wasLive = true
 		sv.credits.Offer(in.rec.ID)
-	case s.live && turn:
+	case s.live && scheduled:
 		sv.credits.Confirm(in.rec.ID)
-	case !s.live && was == workload.InstanceLive:
-		in.lived = in.liveFor()
+	case !s.live && old == workload.InstanceLive:
+		in.lastLiveFor = in.liveFor()
 		in.state, in.liveSince = workload.InstanceStarting, time.Time{}
 	}
-	s = in.listenLocked(s, sv.cfg.Timing.DeafFor)
-	changed := in.state != was || in.deaf
+	s = in.trackListenerLocked(s, sv.cfg.Timing.NotListeningTimeout)
+	changed := in.state != old || in.listenerLost
 	if !s.live && s.Detail != "" && s.Detail != in.detail {
 		in.detail, changed = s.Detail, true
 	}
@@ -149,28 +149,28 @@ func (sv *supervisor) saw(in *instance, s checkResult, turn bool) (live bool) {
 		in.lastLines, changed = s.lines, true
 	}
 	if changed {
-		sv.outgoing.touchLocked(in)
+		sv.pending.markChangedLocked(in)
 		if slot := sv.slots[in.slot()]; slot != nil {
-			slot.stir()
+			slot.notify()
 		}
 	}
 	return s.live
 }
 
-// listenLocked notes whether an instance that was live still listens; its
-// deafness ends in its replacement. A ready path that fails is no deafness: what
-// it depends on may be down for all, and a new process would not help.
-func (in *instance) listenLocked(s checkResult, deafFor time.Duration) checkResult {
+// trackListenerLocked marks a previously live instance for replacement once it has not listened for
+// timeout. A failing ready path does not count: a shared dependency may be down, and restarting would
+// not help.
+func (in *instance) trackListenerLocked(s checkResult, timeout time.Duration) checkResult {
 	switch {
 	case s.Listening():
-		in.heard, in.deaf = time.Now(), false
+		in.lastListening, in.listenerLost = time.Now(), false
 	case in.wasLive && !s.Unknown:
-		silence := time.Since(in.heard)
-		detail := fmt.Sprintf("no longer listens on its PORT %d (it did until %.0f s ago)", in.rec.Port, silence.Seconds())
+		elapsed := time.Since(in.lastListening)
+		detail := fmt.Sprintf("no longer listens on its PORT %d (last seen listening %.0fs ago)", in.rec.Port, elapsed.Seconds())
 		if s.Detail != "" && s.Detail != process.NotListening(in.rec.Port) {
 			detail += "; " + s.Detail
 		}
-		s.Detail, in.deaf = detail, silence >= deafFor
+		s.Detail, in.listenerLost = detail, elapsed >= timeout
 	}
 	return s
 }

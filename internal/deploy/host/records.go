@@ -34,44 +34,44 @@ func openStateDir(root string, log *slog.Logger) (*statedir.Dir, error) {
 	return statedir.Open(root, log, dirSlots, dirInstances, dirLogs, dirWork, dirArtifacts)
 }
 
-// slotRecord is what a host was last asked for one slot.
+// slotRecord is the persisted desired state of a slot.
 type slotRecord struct {
 	Assignment service.Assignment `json:"assignment"`
-	Stop       *service.Stop      `json:"stop,omitempty"` // set: the slot is to end
-	// Restarts counts its earlier processes under this assignment.
+	Stop       *service.Stop      `json:"stop,omitempty"` // non-nil if the slot is stopping
+	// Restarts counts the slot's earlier processes under this assignment.
 	Restarts int `json:"restarts"`
 	// Port is the port of the slot's latest process, which the next process reuses.
 	Port int `json:"port,omitempty"`
 }
 
-// Check refuses a record that says nothing of the slot that it is named after.
+// Check returns an error if the record does not match its file name.
 func (r slotRecord) Check(name string) error {
 	if r.Assignment.Slot != name {
-		return fmt.Errorf("it is of slot %q", r.Assignment.Slot)
+		return fmt.Errorf("record belongs to another slot, %q", r.Assignment.Slot)
 	}
 	return nil
 }
 
-// record is one process. It is written before the process is made, then again
-// with Pid: where a host dies in between, the identity in the environment of
-// the process finds it.
-type record struct {
+// instanceRecord is the persisted state of an instance. It is written before the process starts, and
+// again with the PID. If the host crashes in between, it finds the process by the instance ID in its
+// environment.
+type instanceRecord struct {
 	ID         string             `json:"id"`
-	Assignment service.Assignment `json:"assignment"` // as of its start
+	Assignment service.Assignment `json:"assignment"` // at the time of launch
 	Restarts   int                `json:"restarts"`
 	Port       int                `json:"port"`
-	Folder     string             `json:"folder,omitempty"` // of its own, removed with it
-	// Offered says that gateways were told of it.
+	Dir        string             `json:"dir,omitempty"` // deleted with the instance
+	// Offered is true if gateways may know about the instance.
 	Offered bool   `json:"offered,omitempty"`
 	Boot    string `json:"boot"`
 	Pid     int    `json:"pid,omitempty"`
 	Start   uint64 `json:"start,omitempty"`
 }
 
-// Check refuses a record that is of no slot or of another instance.
-func (r record) Check(name string) error {
+// Check returns an error if the record does not match its file name or has an invalid slot.
+func (r instanceRecord) Check(name string) error {
 	if r.ID != name || !statedir.SafeName.MatchString(r.Assignment.Slot) {
-		return fmt.Errorf("it is of instance %q, slot %q", r.ID, r.Assignment.Slot)
+		return fmt.Errorf("record has unexpected instance ID %q or invalid slot %q", r.ID, r.Assignment.Slot)
 	}
 	return nil
 }
@@ -114,6 +114,6 @@ func exists(path string) bool {
 
 func newID(now time.Time) string { return ulid.MustNew(ulid.Timestamp(now), rand.Reader).String() }
 
-func (r *record) certRecipient() certs.Instance {
-	return certs.Instance{ID: r.ID, Service: r.Assignment.Service, Dir: r.Folder, User: r.Assignment.Template.User}
+func (r *instanceRecord) certRecipient() certs.Instance {
+	return certs.Instance{ID: r.ID, Service: r.Assignment.Service, Dir: r.Dir, User: r.Assignment.Template.User}
 }

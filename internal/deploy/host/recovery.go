@@ -20,11 +20,11 @@ type recovery struct {
 	log           *slog.Logger
 	dir           *statedir.Dir
 	boot, userDir string
-	records       map[string]record        // intact records by instance ID
-	leaders       map[string]process.Found // main processes by instance ID
+	records       map[string]instanceRecord // intact records by instance ID
+	leaders       map[string]process.Found  // main processes by instance ID
 	slots         map[string]*slot
-	damagedSlots  map[string]bool
-	adoptLocked   func(record) (in *instance, running bool)
+	corruptSlots  map[string]bool
+	adoptLocked   func(instanceRecord) (in *instance, running bool)
 }
 
 // findMainProcesses returns the oldest session leader of each instance of this host. A main process
@@ -41,17 +41,16 @@ func findMainProcesses(marker string) (map[string]process.Found, error) {
 	return leaders, err
 }
 
-// rebuildSlotsLocked makes again the slots whose records are damaged: from a
-// whole record of an instance in it, or else from its process: that of the
-// highest round, of two lives of its name of the one that began last. A running
-// process whose own record is whole keeps its slot though that one's is lost.
+// rebuildSlotsLocked recreates corrupt slot records from their instances' records or processes. It
+// also recreates the missing slot of a running instance with a valid record. The instance with the
+// highest restart generation wins or, if revision UIDs differ, the one that started last.
 func (rc *recovery) rebuildSlotsLocked() {
-	found := map[string]slotRecord{} // :: slot → its record
-	started := map[string]uint64{}   // :: slot → start of the process that told of it
-	offer := func(r record) {
-		was, ok := found[r.Assignment.Slot]
-		newer := r.Assignment.Round > was.Assignment.Round
-		if ok && !sameLife(r.Assignment, was.Assignment) {
+	found := map[string]slotRecord{} // keyed by slot
+	started := map[string]uint64{}   // start time of the process behind each found record
+	consider := func(r instanceRecord) {
+		best, ok := found[r.Assignment.Slot]
+		newer := r.Assignment.RestartGeneration > best.Assignment.RestartGeneration
+		if ok && !sameRevisionUID(r.Assignment, best.Assignment) {
 			newer = r.Start > started[r.Assignment.Slot]
 		}
 		if !ok || newer {
@@ -61,14 +60,14 @@ func (rc *recovery) rebuildSlotsLocked() {
 	}
 	for id, r := range rc.records {
 		_, running := rc.leaders[id]
-		if rc.damagedSlots[r.Assignment.Slot] || running {
-			offer(r)
+		if rc.corruptSlots[r.Assignment.Slot] || running {
+			consider(r)
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(rc.leaders)) {
-		if slot := rc.leaders[id].Env[envSlot]; rc.damagedSlots[slot] && rc.records[id].ID == "" {
-			if r, err := rc.recordOf(id, rc.leaders[id]); err == nil {
-				offer(r)
+		if slot := rc.leaders[id].Env[envSlot]; rc.corruptSlots[slot] && rc.records[id].ID == "" {
+			if r, err := rc.rebuildRecord(id, rc.leaders[id]); err == nil {
+				consider(r)
 			}
 		}
 	}
@@ -76,31 +75,30 @@ func (rc *recovery) rebuildSlotsLocked() {
 		if rc.slots[name] != nil {
 			continue
 		}
-		rc.log.Warn("a slot is rebuilt from what runs in it", "slot", name, "revision", r.Assignment.Revision)
+		rc.log.Warn("rebuilt a slot's record from its instances", "slot", name, "revision", r.Assignment.Revision)
 		if err := rc.dir.Write(slotFile(name), r); err != nil {
-			rc.log.Error("a rebuilt slot is not recorded", "slot", name, "error", err)
+			rc.log.Error("cannot save a rebuilt slot record", "slot", name, "error", err)
 		}
 		rc.slots[name] = newSlot(r)
 	}
 }
 
-// adoptCarriersLocked takes over processes that no whole record knows, each
-// into its slot while that is assigned and has room for it, otherwise into a
-// slot of its own that is being stopped: withdrawn, drained, then ended.
-func (rc *recovery) adoptCarriersLocked() (rebuilt, lost []*instance) {
+// adoptUnrecordedLocked adopts processes that have no complete record. A process joins its slot if
+// that is still assigned and not full. Otherwise it gets a temporary slot that drains and stops it.
+func (rc *recovery) adoptUnrecordedLocked() (rebuilt, lost []*instance) {
 	for _, id := range slices.Sorted(maps.Keys(rc.leaders)) {
 		if rc.records[id].Pid != 0 {
-			continue // adopted, or left over from a first process that is known to have ended
+			continue // already adopted, or its main process has exited
 		}
 		p := rc.leaders[id]
-		r, err := rc.recordOf(id, p)
+		r, err := rc.rebuildRecord(id, p)
 		s := rc.slots[r.Assignment.Slot]
 		belongs := err == nil && s != nil && len(s.instances) < 2 && s.rec.Assignment.Revision == r.Assignment.Revision &&
-			sameLife(r.Assignment, s.rec.Assignment)
+			sameRevisionUID(r.Assignment, s.rec.Assignment)
 		if !belongs {
-			rc.log.Warn("a stray process is withdrawn and drained", "pid", p.PID, "program", p.Name, "instance", id, "slot", r.Assignment.Slot, "error", err)
+			rc.log.Warn("stopping a process that belongs to no slot", "pid", p.PID, "program", p.Name, "instance", id, "slot", r.Assignment.Slot, "error", err)
 			r.Assignment.Slot = "stray-" + id
-			s = newSlot(slotRecord{Assignment: r.Assignment, Stop: &service.Stop{Slot: r.Assignment.Slot, Reason: "it belongs to no slot"}})
+			s = newSlot(slotRecord{Assignment: r.Assignment, Stop: &service.Stop{Slot: r.Assignment.Slot, Reason: "the process belongs to no slot"}})
 			rc.slots[s.id()] = s
 		}
 		switch in, running := rc.adoptLocked(r); {
@@ -113,46 +111,43 @@ func (rc *recovery) adoptCarriersLocked() (rebuilt, lost []*instance) {
 	return rebuilt, lost
 }
 
-// keepRebuilt puts the records of instances on disk that were damaged. A stray
-// is recorded nowhere: until it has ended it is found as it was this time, as
-// is one whose record cannot be written.
-func (rc *recovery) keepRebuilt(list []*instance) {
+// saveRebuilt persists rebuilt instance records. Errors are only logged, because the next startup can
+// rebuild them again.
+func (rc *recovery) saveRebuilt(list []*instance) {
 	for _, in := range list {
 		if err := rc.dir.Write(instanceFile(in.rec.ID), in.rec); err != nil {
-			rc.log.Error("a rebuilt instance is not recorded", "instance", in.rec.ID, "error", err)
+			rc.log.Error("cannot save a rebuilt instance record", "instance", in.rec.ID, "error", err)
 		}
 	}
 }
 
-// recordOf is what the environment of a process says of its instance. Gateways
-// may have been told of it. Its request group and limits are those of its
-// revision as another record has them; when none does, the group that a
-// revision has by default is assumed until control assigns. The error says what cannot be known; the record
-// holds the rest.
-func (rc *recovery) recordOf(id string, p process.Found) (record, error) {
-	r := record{ID: id, Boot: rc.boot, Pid: p.PID, Start: p.Start, Offered: true, Folder: rc.folderOf(id)}
-	if whole, ok := rc.records[id]; ok {
-		whole.Pid, whole.Start = p.PID, p.Start
-		return whole, nil
+// rebuildRecord reconstructs an instance's record from its environment, assuming that it was offered
+// to gateways. The request group and template are copied from another record of the revision, or else
+// inferred until the next assignment. On error, it returns a partial record.
+func (rc *recovery) rebuildRecord(id string, p process.Found) (instanceRecord, error) {
+	r := instanceRecord{ID: id, Boot: rc.boot, Pid: p.PID, Start: p.Start, Offered: true, Dir: rc.findInstanceDir(id)}
+	if stored, ok := rc.records[id]; ok {
+		stored.Pid, stored.Start = p.PID, p.Start
+		return stored, nil
 	}
 	env := p.Env
 	r.Port, _ = strconv.Atoi(env[envPort])
-	round, _ := strconv.ParseInt(env[envRound], 10, 32)
+	generation, _ := strconv.ParseInt(env[envRestartGeneration], 10, 32)
 	r.Assignment = service.Assignment{
-		Slot: env[envSlot], Service: env[envService], Revision: env[envRevision], Minted: env[envMinted], Group: env[envRevision], Round: int32(round),
+		Slot: env[envSlot], Service: env[envService], Revision: env[envRevision], RevisionUID: env[envRevisionUID], Group: env[envRevision], RestartGeneration: int32(generation),
 		Token: env[envToken],
 	}
 	a := &r.Assignment
 	if !statedir.SafeName.MatchString(a.Slot) || a.Service == "" || a.Revision == "" || r.Port <= 0 || r.Port > 65535 {
 		if r.Port <= 0 || r.Port > 65535 {
-			r.Port, r.Offered = 0, false // no gateway can know it
+			r.Port, r.Offered = 0, false // it cannot have been offered without a port
 		}
-		return r, fmt.Errorf("its environment does not name its slot, service, revision and port")
+		return r, fmt.Errorf("the process environment lacks a valid slot, service, revision or port")
 	}
-	if known, ok := rc.assignmentOfRevision(*a); ok {
-		a.Group, a.Template, a.Dwell = known.Group, known.Template, known.Dwell
+	if known, ok := rc.findAssignment(*a); ok {
+		a.Group, a.Template, a.MinReady = known.Group, known.Template, known.MinReady
 	} else {
-		a.Template = templateOf(p, r)
+		a.Template = inferTemplate(p, r)
 	}
 	if s := rc.slots[a.Slot]; s != nil {
 		r.Restarts = s.rec.Restarts
@@ -160,47 +155,46 @@ func (rc *recovery) recordOf(id string, p process.Found) (record, error) {
 	return r, nil
 }
 
-// assignmentOfRevision finds a whole assignment of the same revision: its own
-// slot's, or another's, which differs in slot and round only.
-func (rc *recovery) assignmentOfRevision(a service.Assignment) (service.Assignment, bool) {
-	if s := rc.slots[a.Slot]; s != nil && s.rec.Assignment.Revision == a.Revision && sameLife(a, s.rec.Assignment) {
+// findAssignment returns a stored assignment of a's revision, preferring that of the same slot.
+func (rc *recovery) findAssignment(a service.Assignment) (service.Assignment, bool) {
+	if s := rc.slots[a.Slot]; s != nil && s.rec.Assignment.Revision == a.Revision && sameRevisionUID(a, s.rec.Assignment) {
 		return s.rec.Assignment, true
 	}
 	for _, s := range rc.slots {
-		if o := s.rec.Assignment; o.Service == a.Service && o.Revision == a.Revision && sameLife(a, o) {
+		if o := s.rec.Assignment; o.Service == a.Service && o.Revision == a.Revision && sameRevisionUID(a, o) {
 			return o, true
 		}
 	}
 	for _, r := range rc.records {
-		if o := r.Assignment; o.Service == a.Service && o.Revision == a.Revision && sameLife(a, o) {
+		if o := r.Assignment; o.Service == a.Service && o.Revision == a.Revision && sameRevisionUID(a, o) {
 			return o, true
 		}
 	}
 	return service.Assignment{}, false
 }
 
-// templateOf makes a template of what runs, when no record of its revision is
-// whole: it starts the same program again until control assigns anew.
-func templateOf(p process.Found, r record) service.Template {
+// inferTemplate derives a template from a running process, so that the host can restart it until the
+// control plane resends the assignment.
+func inferTemplate(p process.Found, r instanceRecord) service.Template {
 	t := service.Template{Env: map[string]string{}}
 	args, dir := p.Command()
 	for _, arg := range args {
 		t.Command = append(t.Command, strings.ReplaceAll(strings.ReplaceAll(arg, "$", "$$"), strconv.Itoa(r.Port), "$(PORT)"))
 	}
-	reserved := []string{envPort, envService, envRevision, envMinted, envSlot, envRound, envToken, process.EnvInstance, process.EnvHost, "HOME", "TMPDIR", "PATH", "LANG"}
+	reserved := []string{envPort, envService, envRevision, envRevisionUID, envSlot, envRestartGeneration, envToken, process.EnvInstance, process.EnvHost, "HOME", "TMPDIR", "PATH", "LANG"}
 	for k, v := range p.Env {
 		if !slices.Contains(reserved, k) {
 			t.Env[k] = v
 		}
 	}
-	if dir != filepath.Join(r.Folder, "dir") {
+	if dir != filepath.Join(r.Dir, "dir") {
 		t.Dir = dir
 	}
 	return t
 }
 
-// folderOf finds the folder that an instance was given; empty when it is not there.
-func (rc *recovery) folderOf(id string) string {
+// findInstanceDir returns an instance's directory, or "" if it does not exist.
+func (rc *recovery) findInstanceDir(id string) string {
 	for _, dir := range []string{rc.dir.Path(dirWork, id), filepath.Join(rc.userDir, id)} {
 		if exists(dir) {
 			return dir

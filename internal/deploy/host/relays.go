@@ -15,20 +15,18 @@ type relayList struct {
 	relays  atomic.Pointer[[]string] // nil until known
 }
 
-// knownRelays is the record of them.
-type knownRelays struct {
+type relaysRecord struct {
 	Relays []string `json:"relays"`
 }
 
-// mostRelays that an instance is told of.
-const mostRelays = 8
+// maxRelays limits the number of relay addresses passed to an instance.
+const maxRelays = 8
 
-// plane is where an instance holds its views from: relays first, as control
-// named them last, in an order of each instance's own, so that those who start
-// together are shared out; and controls, for when no relay answers. An instance
-// that never ran needs no control for it.
-func (l *relayList) plane(instance string) []string {
-	if len(l.servers) == 0 { // they are told of nothing
+// viewServers returns the addresses from which an instance fetches views. Relays come first, shuffled
+// per instance to spread the load, followed by control-plane replicas as a fallback. New instances
+// can therefore get views during a control-plane outage.
+func (l *relayList) viewServers(instance string) []string {
+	if len(l.servers) == 0 {
 		return nil
 	}
 	var relays []string
@@ -36,41 +34,41 @@ func (l *relayList) plane(instance string) []string {
 		relays = slices.Clone(*known)
 	}
 	slices.SortFunc(relays, func(a, b string) int {
-		if place(instance, a) < place(instance, b) {
+		if relayRank(instance, a) < relayRank(instance, b) {
 			return -1
 		}
 		return 1
 	})
 	relays = slices.DeleteFunc(relays, func(a string) bool { return slices.Contains(l.servers, a) })
-	return append(relays[:min(len(relays), mostRelays)], l.servers...)
+	return append(relays[:min(len(relays), maxRelays)], l.servers...)
 }
 
-func place(instance, relay string) uint64 {
+func relayRank(instance, relay string) uint64 {
 	x := fnv.New64a()
-	_, _ = x.Write([]byte(instance + "\x00" + relay)) // it never fails
+	_, _ = x.Write([]byte(instance + "\x00" + relay)) // never fails
 	return x.Sum64() * 0x9e3779b97f4a7c15
 }
 
-// load reads those that were told before; without them controls suffice.
+// load reads the persisted relay list. A failure is not fatal: instances use the control plane.
 func (l *relayList) load() {
-	copies, err := statedir.ReadTwice[knownRelays](l.dir, fileRelays)
+	copies, err := statedir.ReadTwice[relaysRecord](l.dir, fileRelays)
 	switch {
 	case err != nil:
-		l.dir.Log.Warn("the relays are not known until control tells", "record", l.dir.Path(fileRelays), "error", err)
+		l.dir.Log.Warn("cannot read the cached relay list; waiting for the control plane to resend it", "record", l.dir.Path(fileRelays), "error", err)
 	case len(copies) > 0:
 		l.relays.Store(&copies[0].Relays)
 	}
 }
 
-// update keeps what control says; none says nothing: control has just
-// started, and they have not found it yet.
+// update stores a new relay list. An empty list is ignored, because relays may not yet have
+// reconnected to a restarted control plane.
 func (l *relayList) update(relays []string) {
 	slices.Sort(relays)
 	if known := l.relays.Load(); len(relays) == 0 || known != nil && slices.Equal(*known, relays) {
 		return
 	}
 	l.relays.Store(&relays)
-	if err := l.dir.WriteTwice(fileRelays, knownRelays{relays}); err != nil {
-		l.dir.Log.Warn("the relays are not on disk: what starts while control is away is told of controls alone", "error", err)
+	if err := l.dir.WriteTwice(fileRelays, relaysRecord{relays}); err != nil {
+		l.dir.Log.Warn("cannot save the relay list; it will be lost if the host restarts", "error", err)
 	}
 }

@@ -13,79 +13,77 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
-// outgoing is what the leader has not been told yet: instances that changed
-// and those that are gone. What changes twice is told once.
-type outgoing struct {
-	dirty map[string]bool // :: instance
-	gone  map[string]bool // :: instance
-	some  chan struct{}
+// pendingReport tracks the instances that changed or were removed since the last report to the
+// leader.
+type pendingReport struct {
+	dirty   map[string]bool // instance IDs
+	removed map[string]bool // instance IDs
+	ready   chan struct{}
 }
 
-func newOutgoing() outgoing {
-	return outgoing{dirty: map[string]bool{}, gone: map[string]bool{}, some: make(chan struct{}, 1)}
+func newPendingReport() pendingReport {
+	return pendingReport{dirty: map[string]bool{}, removed: map[string]bool{}, ready: make(chan struct{}, 1)}
 }
 
-// touchLocked has the leader told of an instance.
-func (o *outgoing) touchLocked(in *instance) {
+func (o *pendingReport) markChangedLocked(in *instance) {
 	o.dirty[in.rec.ID] = true
-	notify.Signal(o.some)
+	notify.Signal(o.ready)
 }
 
-// goneLocked has the leader told that an instance is forgotten.
-func (o *outgoing) goneLocked(in *instance) {
+func (o *pendingReport) markRemovedLocked(in *instance) {
 	delete(o.dirty, in.rec.ID)
-	o.gone[in.rec.ID] = true
-	notify.Signal(o.some)
+	o.removed[in.rec.ID] = true
+	notify.Signal(o.ready)
 }
 
-// fullReport is all that there is; what was waiting to be told is part of it.
+// fullReport returns all slots and instances, and clears the pending changes.
 func (sv *supervisor) fullReport() *pb.HostReport {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	clear(sv.outgoing.dirty)
-	clear(sv.outgoing.gone)
+	clear(sv.pending.dirty)
+	clear(sv.pending.removed)
 	r := &pb.HostReport{Full: true, Slots: slices.Sorted(maps.Keys(sv.slots))}
 	for _, id := range slices.Sorted(maps.Keys(sv.instances)) {
-		r.Instances = append(r.Instances, reportOf(sv.instances[id], sv.credits.Unavailable(id)))
+		r.Instances = append(r.Instances, instanceReport(sv.instances[id], sv.credits.Unavailable(id)))
 	}
 	return r
 }
 
-// nextReport is what changed since the last one; nil when nothing did.
+// nextReport returns the changes since the last report, or nil if there are none.
 func (sv *supervisor) nextReport() *pb.HostReport {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	if len(sv.outgoing.dirty)+len(sv.outgoing.gone) == 0 {
+	if len(sv.pending.dirty)+len(sv.pending.removed) == 0 {
 		return nil
 	}
-	r := &pb.HostReport{Gone: slices.Sorted(maps.Keys(sv.outgoing.gone))}
-	for _, id := range slices.Sorted(maps.Keys(sv.outgoing.dirty)) {
+	r := &pb.HostReport{Removed: slices.Sorted(maps.Keys(sv.pending.removed))}
+	for _, id := range slices.Sorted(maps.Keys(sv.pending.dirty)) {
 		if in := sv.instances[id]; in != nil {
-			r.Instances = append(r.Instances, reportOf(in, sv.credits.Unavailable(id)))
+			r.Instances = append(r.Instances, instanceReport(in, sv.credits.Unavailable(id)))
 		}
 	}
-	clear(sv.outgoing.dirty)
-	clear(sv.outgoing.gone)
+	clear(sv.pending.dirty)
+	clear(sv.pending.removed)
 	return r
 }
 
-func reportOf(in *instance, away map[string]int) *pb.InstanceReport {
+func instanceReport(in *instance, unavailable map[string]int) *pb.InstanceReport {
 	a := in.rec.Assignment
 	r := &pb.InstanceReport{
-		Id: in.rec.ID, Slot: a.Slot, Service: a.Service, Revision: a.Revision, Minted: a.Minted, State: string(in.state),
-		Pid: int32(in.rec.Pid), Restarts: int32(in.rec.Restarts), Round: a.Round,
-		Detail: in.detail, ExitStatus: in.status, Adopted: in.adopted, HostError: in.hostError,
+		Id: in.rec.ID, Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, State: string(in.state),
+		Pid: int32(in.rec.Pid), Restarts: int32(in.rec.Restarts), RestartGeneration: a.RestartGeneration,
+		Detail: in.detail, ExitStatus: in.exitStatus, Adopted: in.adopted, HostError: in.hostError,
 	}
-	for _, gateway := range slices.Sorted(maps.Keys(away)) {
-		r.Away = append(r.Away, &pb.CreditsAway{Gateway: gateway, Credits: int32(away[gateway])})
+	for _, gateway := range slices.Sorted(maps.Keys(unavailable)) {
+		r.StrandedCredits = append(r.StrandedCredits, &pb.StrandedCredits{Gateway: gateway, Credits: int32(unavailable[gateway])})
 	}
 	r.AssignmentToken = in.token()
-	r.Word = wire.WordProto(in.word)
-	if in.before != "" {
-		r.Before = service.EndText(in.before, in.linesBefore)
+	r.SelfReport = wire.SelfReportProto(in.selfReport)
+	if in.previousExit != "" {
+		r.PreviousExit = service.ExitText(in.previousExit, in.previousLines)
 	}
-	if in.runs() {
-		r.Detail = service.DetailAfter(in.detail, in.before)
+	if in.running() {
+		r.Detail = service.DetailWithPreviousExit(in.detail, in.previousExit)
 	}
 	if in.rec.Port != 0 {
 		r.Address = in.addr.String()
@@ -98,15 +96,15 @@ func reportOf(in *instance, away map[string]int) *pb.InstanceReport {
 	return r
 }
 
-func (sv *supervisor) reportPending() <-chan struct{} { return sv.outgoing.some }
+func (sv *supervisor) reportPending() <-chan struct{} { return sv.pending.ready }
 
 // reportAll includes every running instance in the next report.
 func (sv *supervisor) reportAll() {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	for _, in := range sv.instances {
-		if in.runs() {
-			sv.outgoing.touchLocked(in)
+		if in.running() {
+			sv.pending.markChangedLocked(in)
 		}
 	}
 }
@@ -115,30 +113,28 @@ func (sv *supervisor) reportAll() {
 func (sv *supervisor) removalsReported() bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	return len(sv.outgoing.gone) == 0
+	return len(sv.pending.removed) == 0
 }
 
-// SelfReport implements [selfreport.Instances].
-func (sv *supervisor) SelfReport(id string) workload.Word {
+func (sv *supervisor) SelfReport(id string) workload.SelfReport {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	if in := sv.instances[id]; in != nil {
-		return in.word
+		return in.selfReport
 	}
-	return workload.Word{}
+	return workload.SelfReport{}
 }
 
-// SetSelfReport implements [selfreport.Instances].
-func (sv *supervisor) SetSelfReport(id string, word workload.Word) bool {
+func (sv *supervisor) SetSelfReport(id string, report workload.SelfReport) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	in := sv.instances[id]
 	if in == nil {
 		return false
 	}
-	if !in.word.Equal(word) {
-		in.word = word
-		sv.outgoing.touchLocked(in)
+	if !in.selfReport.Equal(report) {
+		in.selfReport = report
+		sv.pending.markChangedLocked(in)
 	}
 	return true
 }

@@ -7,65 +7,64 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
-// beginRetireLocked withdraws an instance: no credit is granted any more, and
-// every gateway is told.
-func (sv *supervisor) beginRetireLocked(in *instance, drain time.Duration) {
+// withdrawLocked marks an instance as draining and asks all gateways to stop using it.
+func (sv *supervisor) withdrawLocked(in *instance, drain time.Duration) {
 	in.retiring, in.state = true, workload.InstanceDraining
-	sv.retired++
-	in.retired = sv.retired
-	if !in.deaf {
+	sv.retireSeq++
+	in.retireSeq = sv.retireSeq
+	if !in.listenerLost {
 		in.detail = ""
 	}
 	in.liveSince = time.Time{}
 	sv.credits.Withdraw(in.rec.ID, drain)
-	sv.outgoing.touchLocked(in)
+	sv.pending.markChangedLocked(in)
 }
 
-// retire ends an instance in the order that loses no request: withdrawn at
-// every gateway, drained, terminated, killed.
-func (sv *supervisor) retire(in *instance, drain time.Duration, why string) {
-	begun := time.Now()
-	sv.log.Info("instance is withdrawn", "instance", in.rec.ID, "slot", in.slot(), "drain", drain, "why", why)
-	if !sv.credits.AwaitWithdrawn(in.rec.ID, sv.cfg.Timing.Withdraw) {
-		sv.log.Warn("not every gateway acknowledged a withdrawal", "instance", in.rec.ID, "waited", time.Since(begun))
+// retire stops a withdrawn instance gracefully. It waits for gateways to acknowledge the withdrawal
+// and for requests to finish, then sends SIGTERM and, if necessary, SIGKILL.
+func (sv *supervisor) retire(in *instance, drain time.Duration, reason string) {
+	started := time.Now()
+	sv.log.Info("draining instance", "instance", in.rec.ID, "slot", in.slot(), "drain", drain, "reason", reason)
+	if !sv.credits.AwaitWithdrawn(in.rec.ID, sv.cfg.Timing.WithdrawTimeout) {
+		sv.log.Warn("timed out waiting for gateways to acknowledge an instance's withdrawal", "instance", in.rec.ID, "waited", time.Since(started))
 	}
-	if !sv.drained(in, begun.Add(drain)) {
-		sv.log.Warn("drain time has passed with leases held", "instance", in.rec.ID, "drain", drain)
+	if !sv.awaitDrained(in, started.Add(drain)) {
+		sv.log.Warn("drain timed out; requests may still be in flight", "instance", in.rec.ID, "drain", drain)
 	}
 	if sv.ctx.Err() != nil {
-		return // the host lets go; the next one retires it again
+		return // the next host process resumes the stop
 	}
 	sv.trackDescendants()
-	if err := in.proc.Terminate(); err != nil && !isClosed(in.gone) {
+	if err := in.proc.Terminate(); err != nil && !isClosed(in.done) {
 		sv.log.Error("cannot terminate an instance", "instance", in.rec.ID, "error", err)
 	}
 	select {
-	case <-in.gone:
+	case <-in.done:
 	case <-sv.ctx.Done():
-	case <-time.After(sv.cfg.Timing.Kill):
+	case <-time.After(sv.cfg.Timing.KillTimeout):
 	}
-	if isClosed(in.gone) || sv.ctx.Err() != nil {
+	if isClosed(in.done) || sv.ctx.Err() != nil {
 		return
 	}
-	if err := in.proc.Kill(); err != nil && !isClosed(in.gone) {
+	if err := in.proc.Kill(); err != nil && !isClosed(in.done) {
 		sv.log.Error("cannot kill an instance", "instance", in.rec.ID, "error", err)
 	}
 }
 
-// drained waits until all credits are back, or those that are not belong to
-// gateways whose streams are down and who have no connection to the instance:
-// a dead gateway holds no lease.
-func (sv *supervisor) drained(in *instance, deadline time.Time) bool {
+// awaitDrained waits until the instance's credits are returned, and returns false at the deadline. It
+// stops waiting early if only disconnected gateways own credits and the instance has no connections,
+// or if too many revisions are draining.
+func (sv *supervisor) awaitDrained(in *instance, deadline time.Time) bool {
 	for {
-		if sv.credits.AwaitDrained(in.rec.ID, min(sv.cfg.Timing.Look, time.Until(deadline))) {
+		if sv.credits.AwaitDrained(in.rec.ID, min(sv.cfg.Timing.CheckInterval, time.Until(deadline))) {
 			return true
 		}
-		if _, connected := sv.credits.Held(in.rec.ID); !connected && !process.HasConnection(in.addr) {
-			sv.log.Info("silent gateways hold credits but no connection", "instance", in.rec.ID)
+		if _, connected := sv.credits.Outstanding(in.rec.ID); !connected && !process.HasConnection(in.addr) {
+			sv.log.Info("instance has no open connections; not waiting for credits from disconnected gateways", "instance", in.rec.ID)
 			return true
 		}
-		if sv.crowdedOut(in) {
-			sv.log.Warn("drains no longer, since later revisions drain as well", "instance", in.rec.ID, "revisions", maxDrained)
+		if sv.exceedsDrainLimit(in) {
+			sv.log.Warn("stopping an instance early because too many newer revisions are draining", "instance", in.rec.ID, "revisions", maxDrainingRevisions)
 			return true
 		}
 		if !time.Now().Before(deadline) {
@@ -74,23 +73,23 @@ func (sv *supervisor) drained(in *instance, deadline time.Time) bool {
 	}
 }
 
-// maxDrained revisions of a service live on for what is open, such as upgraded
-// connections, until their drain time has passed; of more the oldest ends.
-const maxDrained = 5
+// maxDrainingRevisions limits how many revisions of a service can drain at once, for example because
+// of WebSocket connections. Beyond the limit, the oldest is stopped.
+const maxDrainingRevisions = 5
 
-// crowdedOut reports whether as many revisions as may live on were withdrawn
-// after the instance's own.
-func (sv *supervisor) crowdedOut(in *instance) bool {
+// exceedsDrainLimit reports whether at least maxDrainingRevisions other revisions of the service were
+// withdrawn after the instance and are still draining.
+func (sv *supervisor) exceedsDrainLimit(in *instance) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	later := map[string]bool{} // :: revision that drains, and was withdrawn later
+	later := map[string]bool{} // revision names
 	for _, s := range sv.slots {
 		for _, other := range s.instances {
-			of := other.rec.Assignment
-			if of.Service == in.rec.Assignment.Service && of.Revision != in.rec.Assignment.Revision && other.retired > in.retired && !isClosed(other.gone) {
-				later[of.Revision] = true
+			a := other.rec.Assignment
+			if a.Service == in.rec.Assignment.Service && a.Revision != in.rec.Assignment.Revision && other.retireSeq > in.retireSeq && !isClosed(other.done) {
+				later[a.Revision] = true
 			}
 		}
 	}
-	return len(later) >= maxDrained
+	return len(later) >= maxDrainingRevisions
 }

@@ -14,17 +14,17 @@ import (
 )
 
 const (
-	beatEvery = time.Second
-	// deafAfter is how long control may say nothing, beats included, before the
-	// stream is taken for dead.
-	deafAfter = 5 * time.Second
-	// gather is how long a report waits for further changes.
-	gather = 5 * time.Millisecond
+	heartbeatInterval = time.Second
+	// sessionIdleTimeout is how long a session stays open without a message or heartbeat from the
+	// leader.
+	sessionIdleTimeout = 5 * time.Second
+	// reportBatchDelay is how long changes accumulate between reports.
+	reportBatchDelay = 5 * time.Millisecond
 )
 
 type controlStream = grpc.BidiStreamingClient[pb.AttachRequest, pb.AttachResponse]
 
-// session is one stream to control.
+// session is one stream to the control-plane leader.
 type session struct {
 	client      *controlClient
 	conn        *grpc.ClientConn
@@ -34,12 +34,12 @@ type session struct {
 	logRequests sync.Map // cancel functions by request ID
 	work        sync.WaitGroup
 
-	sendMu sync.Mutex
-	tellMu sync.Mutex // what is told is told in order
-	told   bool       // the full report was sent
+	sendMu   sync.Mutex
+	reportMu sync.Mutex // keeps reports in order
+	sentFull bool
 
-	lanesMu sync.Mutex
-	lanes   map[string][]*pb.HostCommand // :: lane → waiting; present while one is being obeyed
+	queuesMu sync.Mutex
+	queues   map[string][]*pb.HostCommand // by queueKey; a key is present while its worker runs
 }
 
 func (s *session) send(m *pb.AttachRequest) error {
@@ -48,16 +48,16 @@ func (s *session) send(m *pb.AttachRequest) error {
 	return s.stream.Send(m)
 }
 
-// tell reports what is not told yet: all of it first, then changes. It says
-// whether there was any.
-func (s *session) tell() (told bool, err error) {
-	s.tellMu.Lock()
-	defer s.tellMu.Unlock()
+// flushReport sends a full report on the first call and any changes on later calls. It reports
+// whether there was anything to send.
+func (s *session) flushReport() (sent bool, err error) {
+	s.reportMu.Lock()
+	defer s.reportMu.Unlock()
 	r := s.client.slots.fullReport
-	if s.told {
+	if s.sentFull {
 		r = s.client.slots.nextReport
 	}
-	s.told = true
+	s.sentFull = true
 	m := r()
 	if m == nil {
 		return false, nil
@@ -65,32 +65,30 @@ func (s *session) tell() (told bool, err error) {
 	return true, s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Report{Report: m}})
 }
 
-// report tells all once, then changes as they come, beats each second, and says
-// goodbye. The goodbye is the last word: control ends the stream by it.
-func (s *session) report() {
+// sendLoop sends reports, heartbeats and shutdown notices. After the final notice, it waits for the
+// control plane to close the stream.
+func (s *session) sendLoop() {
 	defer s.cancel()
-	beat := time.NewTicker(beatEvery)
-	defer beat.Stop()
-	leaves := s.client.departure.leaves
+	heartbeat := time.NewTicker(heartbeatInterval)
+	defer heartbeat.Stop()
+	shuttingDown := s.client.shutdown.leaving
 	for {
-		if told, err := s.tell(); err != nil || told && !retry.Sleep(s.ctx, gather) {
-			return // the receiver says why
+		if sent, err := s.flushReport(); err != nil || sent && !retry.Sleep(s.ctx, reportBatchDelay) {
+			return // receive returns the stream's error
 		}
-		// Something changed, the second is over, the host leaves, it has stopped
-		// all, or the stream ended.
 		select {
 		case <-s.client.slots.reportPending():
-		case <-beat.C:
-			if s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Beat{Beat: &pb.HostBeat{Room: s.client.room()}}}) != nil {
+		case <-heartbeat.C:
+			if s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Heartbeat{Heartbeat: &pb.HostHeartbeat{Capacity: s.client.capacity()}}}) != nil {
 				return
 			}
-		case <-leaves:
-			leaves = nil
-			if s.send(leaving(false)) != nil {
+		case <-shuttingDown:
+			shuttingDown = nil
+			if s.send(leavingMessage(false)) != nil {
 				return
 			}
-		case <-s.client.departure.stopped:
-			if s.send(leaving(true)) == nil {
+		case <-s.client.shutdown.stopped:
+			if s.send(leavingMessage(true)) == nil {
 				<-s.ctx.Done()
 			}
 			return
@@ -100,78 +98,78 @@ func (s *session) report() {
 	}
 }
 
-func leaving(stopped bool) *pb.AttachRequest {
+func leavingMessage(stopped bool) *pb.AttachRequest {
 	return &pb.AttachRequest{Message: &pb.AttachRequest_Leaving{Leaving: &pb.HostLeaving{Stopped: stopped}}}
 }
 
-func (s *session) receive(deaf *time.Timer) error {
+func (s *session) receive(idleTimer *time.Timer) error {
 	for {
 		m, err := s.stream.Recv()
 		if err != nil {
-			return fmt.Errorf("the stream to control ended: %w", err)
+			return fmt.Errorf("stream to the control plane closed: %w", err)
 		}
-		deaf.Reset(deafAfter)
+		idleTimer.Reset(sessionIdleTimeout)
 		switch {
 		case m.GetCommand() != nil:
-			s.enter(m.GetCommand())
+			s.enqueue(m.GetCommand())
 		case m.GetGateways() != nil:
 			if err := s.client.applyGateways(m.GetGateways()); err != nil {
 				return err
 			}
-		case m.GetBeat() != nil:
-			s.client.setRelays(m.GetBeat().GetRelays())
+		case m.GetHeartbeat() != nil:
+			s.client.setRelays(m.GetHeartbeat().GetRelays())
 		case m.GetLog() != nil:
 			s.handleLogRequest(m.GetLog())
-		case m.GetRefusal() != nil:
-			return fmt.Errorf("control ends the stream: %s", m.GetRefusal().GetReason())
+		case m.GetRejection() != nil:
+			return fmt.Errorf("the control plane closed the stream: %s", m.GetRejection().GetReason())
 		}
 	}
 }
 
-// enter has a command obeyed after those before it of the same slot, beside all others.
-func (s *session) enter(c *pb.HostCommand) {
-	lane := laneOf(c)
-	s.lanesMu.Lock()
-	defer s.lanesMu.Unlock()
-	waiting, busy := s.lanes[lane]
+// enqueue schedules a command. Commands for the same slot run in order; others run concurrently.
+func (s *session) enqueue(c *pb.HostCommand) {
+	key := queueKey(c)
+	s.queuesMu.Lock()
+	defer s.queuesMu.Unlock()
+	waiting, busy := s.queues[key]
 	if busy {
-		s.lanes[lane] = append(waiting, c)
+		s.queues[key] = append(waiting, c)
 		return
 	}
-	s.lanes[lane] = nil
-	s.work.Go(func() { s.serve(lane, c) })
+	s.queues[key] = nil
+	s.work.Go(func() { s.runQueue(key, c) })
 }
 
-func (s *session) serve(lane string, c *pb.HostCommand) {
+func (s *session) runQueue(key string, c *pb.HostCommand) {
 	for c != nil {
-		err := s.client.obey(s.ctx, c)
+		err := s.client.execute(s.ctx, c)
 		res := &pb.CommandResult{Id: c.GetId()}
 		if err != nil {
 			res.Error, res.Code = err.Error(), string(errcode.CodeOf(err))
-			s.client.log.Warn("a command is refused", "lane", lane, "error", err)
+			s.client.log.Warn("cannot execute a control-plane command", "target", key, "error", err)
 		}
-		// Who learns that a stop is accepted knows what the slot ran until then.
-		if _, err := s.tell(); err != nil || s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Result{Result: res}}) != nil {
+		// Report first, so that the leader knows a slot's instances by the time its stop is acknowledged.
+		if _, err := s.flushReport(); err != nil || s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Result{Result: res}}) != nil {
 			s.cancel()
 		}
-		c = s.next(lane)
+		c = s.dequeue(key)
 	}
 }
 
-func (s *session) next(lane string) *pb.HostCommand {
-	s.lanesMu.Lock()
-	defer s.lanesMu.Unlock()
-	waiting := s.lanes[lane]
+func (s *session) dequeue(key string) *pb.HostCommand {
+	s.queuesMu.Lock()
+	defer s.queuesMu.Unlock()
+	waiting := s.queues[key]
 	if len(waiting) == 0 {
-		delete(s.lanes, lane)
+		delete(s.queues, key)
 		return nil
 	}
-	s.lanes[lane] = waiting[1:]
+	s.queues[key] = waiting[1:]
 	return waiting[0]
 }
 
-// laneOf names what commands are obeyed in order: those of one slot.
-func laneOf(c *pb.HostCommand) string {
+// queueKey returns a key shared by commands that must run in order.
+func queueKey(c *pb.HostCommand) string {
 	switch {
 	case c.GetAssign() != nil:
 		return "slot " + c.GetAssign().GetSlot()
@@ -185,7 +183,7 @@ func laneOf(c *pb.HostCommand) string {
 }
 
 // handleLogRequest starts answering a request, or cancels the one that has the same ID.
-func (s *session) handleLogRequest(o *pb.LogOrder) {
+func (s *session) handleLogRequest(o *pb.LogRequest) {
 	if cancel, ok := s.logRequests.Load(o.GetId()); ok {
 		cancel.(context.CancelFunc)()
 		return

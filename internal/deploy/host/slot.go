@@ -15,16 +15,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// slot is one place for an instance. Its goroutine does one thing at a time;
-// all fields are under supervisor.mu.
+// slot is an assignment to keep one instance running, across restarts. One goroutine supervises each
+// slot. All fields are guarded by supervisor.mu.
 type slot struct {
 	rec  slotRecord
 	wake chan struct{}
-	// instances, oldest first: at most two that run, and at most one that
-	// ended, which is shown until the next one starts.
+	// instances is ordered oldest first. At most two are running. At most one has exited, and is
+	// reported until its successor starts.
 	instances []*instance
-	backoff   time.Duration // of the next start; zero means none
-	notBefore time.Time     // of the next start
+	backoff   time.Duration // current restart delay
+	notBefore time.Time     // earliest time of the next start
 	// releasePort ends the reservation of the slot's port between two processes. It may be nil.
 	releasePort func()
 }
@@ -33,114 +33,116 @@ func (s *slot) id() string { return s.rec.Assignment.Slot }
 
 func newSlot(r slotRecord) *slot { return &slot{rec: r, wake: make(chan struct{}, 1)} }
 
-func (s *slot) stir() { notify.Signal(s.wake) }
+func (s *slot) notify() { notify.Signal(s.wake) }
 
-// endedLocked counts an instance that ended by itself, and sets the back-off.
-func (s *slot) endedLocked(in *instance, lived time.Duration, t Timing) {
-	defer s.stir()
-	if in.retiring || in.rec.Assignment.Round < s.rec.Assignment.Round || !sameLife(in.rec.Assignment, s.rec.Assignment) {
+// recordExitLocked wakes the slot, and counts a failure if its current instance exited unexpectedly.
+func (s *slot) recordExitLocked(in *instance, liveFor time.Duration, t Timing) {
+	defer s.notify()
+	if in.retiring || in.rec.Assignment.RestartGeneration < s.rec.Assignment.RestartGeneration || !sameRevisionUID(in.rec.Assignment, s.rec.Assignment) {
 		return
 	}
-	s.failedLocked(lived, t)
+	s.recordFailureLocked(liveFor, t)
 }
 
-// failedLocked counts a process that is to be followed by another.
-func (s *slot) failedLocked(lived time.Duration, t Timing) {
+// recordFailureLocked counts a restart and schedules it with backoff.
+func (s *slot) recordFailureLocked(liveFor time.Duration, t Timing) {
 	s.rec.Restarts++
-	if lived >= t.BackoffReset {
+	if liveFor >= t.BackoffReset {
 		s.backoff = 0
 	}
-	s.backoff = retry.Double(s.backoff, t.BackoffFirst, t.BackoffMost)
+	s.backoff = retry.Double(s.backoff, t.InitialBackoff, t.MaxBackoff)
 	s.notBefore = time.Now().Add(s.backoff)
 }
 
-// deed is what a slot is to do next.
-type deed struct {
-	start  bool
-	retire *instance
-	drain  time.Duration
-	why    string
-	forget *instance     // ended and no longer of interest
-	end    bool          // the slot is empty and to be erased
-	wait   time.Duration // until it is to be asked again; zero means until it is woken
+// slotAction is the next step in supervising a slot.
+type slotAction struct {
+	start      bool
+	retire     *instance
+	drain      time.Duration
+	reason     string
+	remove     *instance     // an exited instance to clean up
+	deleteSlot bool          // the slot is stopped and empty
+	wait       time.Duration // time until the next evaluation; zero waits for notify
 }
 
-// nextLocked decides. Closing means that the host shuts down: all is retired,
-// nothing is started, and the slot stays assigned.
-func (s *slot) nextLocked(closing bool, now time.Time) deed {
+// nextActionLocked returns the slot's next action. If closing is set, the host is shutting down: all
+// instances are stopped, but the slot stays assigned.
+func (s *slot) nextActionLocked(closing bool, now time.Time) slotAction {
 	if closing || s.rec.Stop != nil {
-		return s.emptyLocked(closing)
+		return s.stopActionLocked(closing)
 	}
 	var current, old *instance
 	running := 0
 	exclusive := s.rec.Assignment.Template.Handover == service.HandoverExclusive
 	for _, in := range s.instances {
-		if !in.runs() {
+		if !in.running() {
 			continue
 		}
 		running++
-		other := !sameLife(in.rec.Assignment, s.rec.Assignment)
+		other := !sameRevisionUID(in.rec.Assignment, s.rec.Assignment)
 		switch {
 		case in.retiring:
 		case other:
-			return deed{retire: in, drain: drainOf(in), why: "it is of an earlier life of its slot's name"}
-		case in.rec.Assignment.Round == s.rec.Assignment.Round:
+			return slotAction{retire: in, drain: drainTimeout(in), reason: "the slot was reassigned to a different revision UID"}
+		case in.rec.Assignment.RestartGeneration == s.rec.Assignment.RestartGeneration:
 			current = in
 		default:
 			old = in
 		}
 	}
 	switch {
-	case current != nil && current.deaf:
-		return deed{retire: current, drain: drainOf(current), why: current.detail}
+	case current != nil && current.listenerLost:
+		return slotAction{retire: current, drain: drainTimeout(current), reason: current.detail}
 	case exclusive && old != nil:
-		return deed{retire: old, drain: drainOf(old), why: "replaced"}
+		return slotAction{retire: old, drain: drainTimeout(old), reason: "replaced"}
 	case exclusive && current == nil && running > 0:
-		return deed{} // until they have ended
+		return slotAction{} // wait for the old processes to exit
 	case current == nil && running < 2:
 		if wait := s.notBefore.Sub(now); wait > 0 {
-			return deed{wait: wait}
+			return slotAction{wait: wait}
 		}
-		return deed{start: true}
+		return slotAction{start: true}
 	case current != nil && current.state == workload.InstanceLive && old != nil:
-		if wait := s.rec.Assignment.Dwell - current.liveFor(); wait > 0 {
-			return deed{wait: wait}
+		if wait := s.rec.Assignment.MinReady - current.liveFor(); wait > 0 {
+			return slotAction{wait: wait}
 		}
-		return deed{retire: old, drain: drainOf(old), why: "replaced"}
+		return slotAction{retire: old, drain: drainTimeout(old), reason: "replaced"}
 	}
-	return s.tidyLocked(current)
+	return s.cleanupActionLocked(current)
 }
 
-// tidyLocked forgets what ended once something else is shown in its place.
-func (s *slot) tidyLocked(current *instance) deed {
+// cleanupActionLocked selects an exited instance for removal if it was retired or has a successor.
+func (s *slot) cleanupActionLocked(current *instance) slotAction {
 	for _, in := range s.instances {
-		if !in.runs() && (in.retiring || current != nil) {
-			return deed{forget: in}
+		if !in.running() && (in.retiring || current != nil) {
+			return slotAction{remove: in}
 		}
 	}
-	return deed{}
+	return slotAction{}
 }
 
-func (s *slot) emptyLocked(closing bool) deed {
+func (s *slot) stopActionLocked(closing bool) slotAction {
 	for _, in := range s.instances {
 		switch {
-		case !in.runs():
-			return deed{forget: in}
+		case !in.running():
+			return slotAction{remove: in}
 		case !in.retiring && closing:
-			return deed{retire: in, drain: drainOf(in), why: "the host shuts down"}
+			return slotAction{retire: in, drain: drainTimeout(in), reason: "the host is shutting down"}
 		case !in.retiring:
-			return deed{retire: in, drain: drainOrDefault(s.rec.Stop.Drain), why: s.rec.Stop.Reason}
+			return slotAction{retire: in, drain: drainOrDefault(s.rec.Stop.Drain), reason: s.rec.Stop.Reason}
 		}
 	}
-	return deed{end: len(s.instances) == 0}
+	return slotAction{deleteSlot: len(s.instances) == 0}
 }
 
-func drainOf(in *instance) time.Duration { return drainOrDefault(in.rec.Assignment.Template.Drain) }
+func drainTimeout(in *instance) time.Duration {
+	return drainOrDefault(in.rec.Assignment.Template.Drain)
+}
 
 func drainOrDefault(d time.Duration) time.Duration { return cmp.Or(max(d, 0), 30*time.Second) }
 
-// keep runs a slot until it is erased or the host has closed.
-func (sv *supervisor) keep(s *slot) {
+// supervise runs a slot's actions until the slot is deleted or the host stops.
+func (sv *supervisor) supervise(s *slot) {
 	defer func() {
 		sv.mu.Lock()
 		defer sv.mu.Unlock()
@@ -148,14 +150,14 @@ func (sv *supervisor) keep(s *slot) {
 	}()
 	for {
 		sv.mu.Lock()
-		d := s.nextLocked(sv.closing, time.Now())
+		d := s.nextActionLocked(sv.closing, time.Now())
 		if d.retire != nil {
-			sv.beginRetireLocked(d.retire, d.drain)
-			if d.retire.deaf {
-				s.failedLocked(d.retire.lived, sv.cfg.Timing)
+			sv.withdrawLocked(d.retire, d.drain)
+			if d.retire.listenerLost {
+				s.recordFailureLocked(d.retire.lastLiveFor, sv.cfg.Timing)
 			}
 		}
-		if d.end && !sv.closing {
+		if d.deleteSlot && !sv.closing {
 			delete(sv.slots, s.id())
 		}
 		sv.mu.Unlock()
@@ -163,21 +165,20 @@ func (sv *supervisor) keep(s *slot) {
 		case d.start:
 			sv.start(s)
 		case d.retire != nil:
-			sv.workers.Go(func() { sv.retire(d.retire, d.drain, d.why) })
-		case d.forget != nil:
-			sv.forget(s, d.forget)
-		case d.end:
-			sv.erase(s)
+			sv.workers.Go(func() { sv.retire(d.retire, d.drain, d.reason) })
+		case d.remove != nil:
+			sv.removeInstance(s, d.remove)
+		case d.deleteSlot:
+			sv.removeSlotRecord(s)
 			return
-		case !s.pause(sv.ctx, d.wait):
+		case !s.wait(sv.ctx, d.wait):
 			return
 		}
 	}
 }
 
-// pause waits until the slot is woken, the time has passed or the host closes;
-// false means the last.
-func (s *slot) pause(ctx context.Context, d time.Duration) bool {
+// wait blocks until the slot is notified or d, if positive, elapses. It returns false if ctx is done.
+func (s *slot) wait(ctx context.Context, d time.Duration) bool {
 	var after <-chan time.Time
 	if d > 0 {
 		after = time.After(d)
@@ -191,8 +192,9 @@ func (s *slot) pause(ctx context.Context, d time.Duration) bool {
 	return true
 }
 
-// forget drops an ended instance and all that is kept of it.
-func (sv *supervisor) forget(s *slot, in *instance) {
+// removeInstance removes an exited instance and its files, retaining its log if the stop requested
+// that.
+func (sv *supervisor) removeInstance(s *slot, in *instance) {
 	sv.mu.Lock()
 	keepLogs := s.rec.Stop != nil && s.rec.Stop.KeepLogs
 	sv.mu.Unlock()
@@ -204,25 +206,25 @@ func (sv *supervisor) forget(s *slot, in *instance) {
 	sv.mu.Lock()
 	s.instances = slices.DeleteFunc(s.instances, func(o *instance) bool { return o == in })
 	delete(sv.instances, in.rec.ID)
-	sv.outgoing.goneLocked(in)
+	sv.pending.markRemovedLocked(in)
 	sv.mu.Unlock()
-	sv.clean(in)
+	sv.removeInstanceFiles(in)
 }
 
-// erase removes the record of an emptied slot, unless it was assigned again
-// meanwhile, or the host shuts down and is to run it again at its next start.
-func (sv *supervisor) erase(s *slot) {
-	lock := sv.stripe(s.id())
+// removeSlotRecord deletes an empty slot's record, unless the slot has been reassigned or the host is
+// shutting down and needs the record at its next start.
+func (sv *supervisor) removeSlotRecord(s *slot) {
+	lock := sv.recordLock(s.id())
 	lock.Lock()
 	defer lock.Unlock()
 	sv.mu.Lock()
-	again := sv.slots[s.id()] != nil || sv.closing
+	needed := sv.slots[s.id()] != nil || sv.closing
 	sv.mu.Unlock()
-	if again {
+	if needed {
 		return
 	}
-	// What was put aside of it goes too: it would stand for a slot that may still be assigned.
+	// Also delete any corrupt copy, which would make recovery treat the slot as still assigned.
 	if err := errors.Join(sv.dir.Remove(slotFile(s.id())), sv.dir.Remove(slotFile(s.id())+statedir.CorruptExt)); err != nil {
-		sv.log.Error("cannot forget a slot", "slot", s.id(), "error", err)
+		sv.log.Error("cannot remove a slot's record", "slot", s.id(), "error", err)
 	}
 }

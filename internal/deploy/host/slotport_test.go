@@ -30,11 +30,11 @@ func (r *room) awaitSuccessor(t *testing.T, previous *pb.InstanceReport) *pb.Ins
 func TestSlot_KeepsItsPort(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "host")
 	quick := func(c *host.Config) {
-		c.Timing.BackoffFirst, c.Timing.DeafFor = time.Millisecond, time.Millisecond
-		c.Timing.Look = 20 * time.Millisecond
+		c.Timing.InitialBackoff, c.Timing.NotListeningTimeout = time.Millisecond, time.Millisecond
+		c.Timing.CheckInterval = 20 * time.Millisecond
 	}
 	r := startIn(t, dir, quick)
-	r.assign(t, hosttest.TemplateOf(hosttest.Deafens))
+	r.assign(t, hosttest.TemplateOf(hosttest.ClosesListener))
 	current := r.awaitLive(t)
 	check := func(after string) {
 		t.Helper()
@@ -75,7 +75,7 @@ func TestSlot_GetsNewPortWhenItsPortIsTaken(t *testing.T) {
 
 func TestSlot_PortIsReservedDuringBackoff(t *testing.T) {
 	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) {
-		c.Timing.BackoffFirst, c.Timing.BackoffMost = time.Hour, time.Hour
+		c.Timing.InitialBackoff, c.Timing.MaxBackoff = time.Hour, time.Hour
 	})
 	r.assign(t, hosttest.TemplateOf(hosttest.Prints))
 	in := r.awaitLive(t)

@@ -13,21 +13,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// start makes the next process of a slot. What fails is shown as an instance
-// that exited, and tried again after the back-off.
+// start launches a slot's next process. A failed launch is reported as an exited instance and retried
+// with backoff.
 func (sv *supervisor) start(s *slot) {
 	sv.mu.Lock()
-	id := workload.InstanceID(newID(sv.cfg.Now()), sv.cfg.Name, s.id(), s.rec.Assignment.Minted)
-	r := record{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: sv.boot}
-	before := lastEnded(s)
+	id := workload.InstanceID(newID(sv.cfg.Now()), sv.cfg.Name, s.id(), s.rec.Assignment.RevisionUID)
+	r := instanceRecord{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: sv.boot}
+	previous := lastFailed(s)
 	sv.mu.Unlock()
 	in, err := sv.launch(s, r)
 	if statedir.IsDiskFull(err) {
-		sv.dir.Ballast.Shrink(err) // for the next try
+		sv.dir.Ballast.Shrink(err) // free space for the next attempt
 	}
-	if err == nil && before != nil {
-		if err := in.output.Inherit(before.output, before.detail); err != nil {
-			sv.log.Warn("the output of the process before is lost", "slot", s.id(), "error", err)
+	if err == nil && previous != nil {
+		if err := in.output.Inherit(previous.output, previous.detail); err != nil {
+			sv.log.Warn("cannot preserve the previous process's log", "slot", s.id(), "error", err)
 		}
 	}
 	sv.mu.Lock()
@@ -35,38 +35,38 @@ func (sv *supervisor) start(s *slot) {
 	sv.instances[r.ID] = in
 	s.instances = append(s.instances, in)
 	sv.renewTokenLocked(in, s.rec.Assignment)
-	sv.outgoing.touchLocked(in)
+	sv.pending.markChangedLocked(in)
 	if err != nil {
 		sv.log.Error("cannot start an instance", "slot", s.id(), "error", err)
 		in.state, in.detail = workload.InstanceExited, err.Error()
 		in.hostError = !errors.Is(err, errcode.Invalid) || process.IsResourceShortage(err)
-		close(in.gone)
+		close(in.done)
 		sv.credits.Exited(r.ID, in.rec.Port, false)
-		s.endedLocked(in, 0, sv.cfg.Timing)
+		s.recordExitLocked(in, 0, sv.cfg.Timing)
 		return
 	}
 	in.detail = process.NotListening(in.rec.Port)
-	if before != nil {
-		in.lastLines, in.before, in.linesBefore = before.lastLines, before.detail, before.lastLines
+	if previous != nil {
+		in.lastLines, in.previousExit, in.previousLines = previous.lastLines, previous.detail, previous.lastLines
 	}
 	sv.log.Info("instance started", "instance", r.ID, "slot", s.id(), "revision", r.Assignment.Revision, "pid", in.rec.Pid, "port", in.rec.Port)
-	sv.tend(in)
+	sv.monitor(in)
 }
 
-// lastEnded is the slot's process whose end the next one tells of; one of
-// another life of the slot's name is none of its business.
-func lastEnded(s *slot) *instance {
+// lastFailed returns the latest instance of the slot's revision that crashed or stopped listening, or
+// nil if there is none.
+func lastFailed(s *slot) *instance {
 	for _, in := range slices.Backward(s.instances) {
-		if (in.deaf || !in.runs() && !in.retiring) && sameLife(in.rec.Assignment, s.rec.Assignment) {
+		if (in.listenerLost || !in.running() && !in.retiring) && sameRevisionUID(in.rec.Assignment, s.rec.Assignment) {
 			return in
 		}
 	}
 	return nil
 }
 
-// launch does all that precedes a process, and makes it. The instance is
-// returned in any case; only without an error does it run.
-func (sv *supervisor) launch(s *slot, r record) (*instance, error) {
+// launch allocates a port, records the instance and starts its process. It returns an instance even
+// on error, so that the failure can be reported.
+func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
 	t := r.Assignment.Template
 	failed := func(err error) (*instance, error) { return sv.launcher.newInstance(r), err }
 	if err := sv.launcher.checkTemplate(t); err != nil {
@@ -79,7 +79,7 @@ func (sv *supervisor) launch(s *slot, r record) (*instance, error) {
 	if r.Port, err = sv.portFor(s, r); err != nil {
 		return failed(err)
 	}
-	if r.Folder, err = sv.launcher.folderFor(r.ID, user); err != nil {
+	if r.Dir, err = sv.launcher.instanceDir(r.ID, user); err != nil {
 		return failed(err)
 	}
 	if err := sv.dir.Write(instanceFile(r.ID), r); err != nil {
@@ -92,12 +92,12 @@ func (sv *supervisor) launch(s *slot, r record) (*instance, error) {
 // portFor claims the port for a slot's next process. A slot keeps its port, so that cached views
 // stay usable while the control plane is down. It gets a new port only if the old one is in use,
 // either by the process that is being replaced or by another program.
-func (sv *supervisor) portFor(s *slot, r record) (int, error) {
+func (sv *supervisor) portFor(s *slot, r instanceRecord) (int, error) {
 	sv.mu.Lock()
 	s.releaseReservationLocked()
 	previous := s.rec.Port
 	overlaps := slices.ContainsFunc(s.instances, func(in *instance) bool {
-		return in.runs() && !in.deaf && in.rec.Port == previous
+		return in.running() && !in.listenerLost && in.rec.Port == previous
 	})
 	sv.mu.Unlock()
 	if previous != 0 && !overlaps {
@@ -117,11 +117,11 @@ func (sv *supervisor) portFor(s *slot, r record) (int, error) {
 
 // savePort records the slot's port, unless the slot now belongs to another revision.
 func (sv *supervisor) savePort(s *slot, a service.Assignment, port int) error {
-	lock := sv.stripe(a.Slot)
+	lock := sv.recordLock(a.Slot)
 	lock.Lock()
 	defer lock.Unlock()
 	sv.mu.Lock()
-	if sameLife(a, s.rec.Assignment) {
+	if sameRevisionUID(a, s.rec.Assignment) {
 		s.rec.Port = port
 	}
 	rec := s.rec

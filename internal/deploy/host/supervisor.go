@@ -27,19 +27,19 @@ type supervisor struct {
 	credits  *credits.Broker
 	boot     string
 
-	ctx     context.Context // cancelling it stops supervision and leaves the processes running
-	keepers sync.WaitGroup  // one goroutine per slot
-	workers sync.WaitGroup  // goroutines of instances
+	ctx         context.Context // cancelling it stops supervision and leaves the processes running
+	slotWorkers sync.WaitGroup  // one goroutine per slot
+	workers     sync.WaitGroup  // goroutines of instances
 
-	stripes [64]sync.Mutex // order the writes of each slot's record; taken before mu
-	seed    maphash.Seed
+	recordLocks [64]sync.Mutex // order the writes of each slot's record; taken before mu
+	seed        maphash.Seed
 
 	mu               sync.Mutex
 	running, closing bool
 	slots            map[string]*slot
 	instances        map[string]*instance
-	retired          uint64 // number of instances withdrawn so far
-	outgoing         outgoing
+	retireSeq        uint64 // number of instances withdrawn so far
+	pending          pendingReport
 }
 
 // startSlots begins supervising the stored slots, and any that are assigned later.
@@ -48,26 +48,26 @@ func (sv *supervisor) startSlots() {
 	defer sv.mu.Unlock()
 	sv.running = true
 	for _, s := range sv.slots {
-		sv.keepers.Go(func() { sv.keep(s) })
+		sv.slotWorkers.Go(func() { sv.supervise(s) })
 	}
 }
 
-// shutDown retires every instance. Streams go on meanwhile, since gateways are
-// to acknowledge.
+// shutDown drains and stops all instances. Gateway streams must stay open until it returns, to
+// receive acknowledgements.
 func (sv *supervisor) shutDown() {
 	sv.mu.Lock()
 	sv.closing = true
 	for _, s := range sv.slots {
-		s.stir()
+		s.notify()
 	}
 	sv.mu.Unlock()
-	sv.keepers.Wait()
+	sv.slotWorkers.Wait()
 }
 
 func (sv *supervisor) runningInstances() []*instance {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	return slices.DeleteFunc(slices.Collect(maps.Values(sv.instances)), func(in *instance) bool { return !in.runs() })
+	return slices.DeleteFunc(slices.Collect(maps.Values(sv.instances)), func(in *instance) bool { return !in.running() })
 }
 
 func (sv *supervisor) trackDescendants() {
@@ -103,7 +103,7 @@ func (sv *supervisor) inUse() (services map[string][]certs.Instance, artifacts m
 	for _, in := range sv.instances {
 		a := &in.rec.Assignment
 		artifacts[a.Template.Artifact] = true
-		if in.runs() {
+		if in.running() {
 			services[a.Service] = append(services[a.Service], in.rec.certRecipient())
 		}
 	}

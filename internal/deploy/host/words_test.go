@@ -83,8 +83,8 @@ func TestAnInstanceSpeaksForItselfAndForNobodyElse(t *testing.T) {
 	if status, text := v.say(t, "PUT", `{"ready":false,"dependencies":{"database":{"degraded":0.625,"detail":"slow"},"cache":{"degraded":0}}}`); status != http.StatusNoContent {
 		t.Fatalf("its word is answered by %d %s", status, text)
 	}
-	word := r.await(t, "its word in the report", func(in *pb.InstanceReport) bool { return in.GetWord() != nil }).GetWord()
-	if fmt.Sprint(word.GetUnready(), word.GetDraining(), word.GetDependencies()) != fmt.Sprint(true, false, []*pb.DependencyWord{
+	word := r.await(t, "its word in the report", func(in *pb.InstanceReport) bool { return in.GetSelfReport() != nil }).GetSelfReport()
+	if fmt.Sprint(word.GetUnready(), word.GetDraining(), word.GetDependencies()) != fmt.Sprint(true, false, []*pb.DependencyReport{
 		{Name: "cache"}, {Name: "database", Degraded: 625, Detail: "slow"},
 	}) {
 		t.Errorf("the report has %v", word)
@@ -102,7 +102,7 @@ func TestAnInstanceSpeaksForItselfAndForNobodyElse(t *testing.T) {
 		{forged, `{"ready":true}`, 401, "unknown-token"},
 		{voice{v.url, in.GetId() + "." + strings.Repeat("0", 32)}, `{"ready":true}`, 401, "unknown-token"},
 		{voice{v.url, ""}, `{"ready":true}`, 401, "unknown-token"},
-		{v, `{"instance":"01ABC","ready":true}`, 403, "not-itself"},
+		{v, `{"instance":"01ABC","ready":true}`, 403, "identity-mismatch"},
 		{v, `{"dependencies":{"database":{"degraded":1.5}}}`, 400, "out-of-range"},
 		{v, `{"dependencies":{"":{"degraded":1}}}`, 400, "out-of-range"},
 		{v, `{"dependencys":{}}`, 400, "out-of-range"},
@@ -115,13 +115,13 @@ func TestAnInstanceSpeaksForItselfAndForNobodyElse(t *testing.T) {
 			t.Errorf("%.60s: answered by %d %s, want %d; counted %v", c.body, status, text, c.status, discarded(t, reg))
 		}
 	}
-	if r.awaitLive(t).GetWord().String() != word.String() {
+	if r.awaitLive(t).GetSelfReport().String() != word.String() {
 		t.Error("what was refused changed its word")
 	}
 	if status, _ := v.say(t, "PUT", `{"instance":"`+in.GetId()+`"}`); status != http.StatusNoContent {
 		t.Errorf("it may name itself: %d", status)
 	}
-	r.await(t, "its word taken back", func(in *pb.InstanceReport) bool { return in.GetWord() == nil })
+	r.await(t, "its word taken back", func(in *pb.InstanceReport) bool { return in.GetSelfReport() == nil })
 	if err := r.Stop(service.Stop{Slot: in.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
@@ -143,5 +143,5 @@ func TestAnInstanceSpeaksOnToAHostThatWasRestarted(t *testing.T) {
 	if status, text := v.say(t, "PUT", `{"draining":true}`); status != http.StatusNoContent {
 		t.Fatalf("after the restart its word is answered by %d %s", status, text)
 	}
-	second.await(t, "its word in the report", func(in *pb.InstanceReport) bool { return in.GetWord().GetDraining() })
+	second.await(t, "its word in the report", func(in *pb.InstanceReport) bool { return in.GetSelfReport().GetDraining() })
 }

@@ -29,7 +29,7 @@ const hostArg = "host-test-host"
 
 func TestMain(m *testing.M) {
 	hosttest.Main()
-	reaper.Tests()
+	reaper.Start()
 	if len(os.Args) == 3 && os.Args[1] == hostArg {
 		fmt.Fprintln(os.Stderr, runChild(os.Args[2]))
 		os.Exit(1)
@@ -52,7 +52,7 @@ func config(dir string) host.Config {
 	return host.Config{
 		Name: "alpha", Dir: dir, PortDir: filepath.Join(filepath.Dir(dir), "ports"),
 		DialControl: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
-		Timing:      host.Timing{Redial: 50 * time.Millisecond, Kill: 500 * time.Millisecond},
+		Timing:      host.Timing{Redial: 50 * time.Millisecond, KillTimeout: 500 * time.Millisecond},
 	}
 }
 

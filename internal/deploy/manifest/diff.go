@@ -14,7 +14,7 @@ import (
 )
 
 // Redacted replaces the values of environment variables in output.
-const Redacted = "(hidden: --show-env shows it)"
+const Redacted = "(hidden; use --show-env)"
 
 // Difference is a field that a deploy request would change. An empty value means unset.
 type Difference struct {
@@ -40,7 +40,7 @@ func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool)
 			continue
 		}
 		if !showEnv && strings.HasPrefix(field, "env ") {
-			from, to = zero(Redacted, from == ""), zero(Redacted, to == "")
+			from, to = emptyIf(Redacted, from == ""), emptyIf(Redacted, to == "")
 		}
 		out = append(out, Difference{req.GetService(), field, from, to})
 	}
@@ -87,22 +87,24 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"user", t.GetUser()},
 		{"instances", fmt.Sprint(s.GetInstances())},
 		{"host names", strings.Join(s.GetHostNames(), " ")},
-		{"traffic", targets(s.GetTraffic())},
+		{"traffic", trafficText(s.GetTraffic())},
 		{"request group", t.GetGroup()},
 		{"handover", t.GetHandover()},
-		{"idempotent", zero("every method", !t.GetIdempotent())},
+		{"idempotent", emptyIf("every method", !t.GetIdempotent())},
 		{"ready path", t.GetReadyPath()},
-		{"concurrency", zero(fmt.Sprint(t.GetConcurrency()), t.GetConcurrency() == 0)},
-		{"request timeout", limit(t.GetRequestTimeout())},
-		{"drain", limit(t.GetDrain())},
-		{"ready timeout", limit(t.GetReadyTimeout())},
+		{"concurrency", emptyIf(fmt.Sprint(t.GetConcurrency()), t.GetConcurrency() == 0)},
+		{"request timeout", durationText(t.GetRequestTimeout())},
+		{"drain", durationText(t.GetDrain())},
+		{"ready timeout", durationText(t.GetReadyTimeout())},
 	}
 }
 
-func limit(d *durationpb.Duration) string { return zero(d.AsDuration().String(), d.AsDuration() == 0) }
+func durationText(d *durationpb.Duration) string {
+	return emptyIf(d.AsDuration().String(), d.AsDuration() == 0)
+}
 
-func zero(s string, isZero bool) string {
-	if isZero {
+func emptyIf(s string, cond bool) string {
+	if cond {
 		return ""
 	}
 	return s
@@ -120,7 +122,7 @@ func envText(env map[string]string) string {
 	return strings.Join(out, " ")
 }
 
-func targets(all []*fairleadv1.TrafficTarget) string {
+func trafficText(all []*fairleadv1.TrafficTarget) string {
 	var out []string
 	for _, t := range all {
 		text := fmt.Sprintf("%s %d%%", cmp.Or(t.GetRevision(), "latest"), t.GetPercent())
@@ -132,7 +134,7 @@ func targets(all []*fairleadv1.TrafficTarget) string {
 	return strings.Join(out, ", ")
 }
 
-// ShellQuote is a command as a shell takes it.
+// ShellQuote joins a command's arguments, quoting them for a POSIX shell where necessary.
 func ShellQuote(command []string) string {
 	out := make([]string, len(command))
 	for i, w := range command {

@@ -66,9 +66,9 @@ type trafficSpec struct {
 	Tag            string `json:"tag"`
 }
 
-// fairleadSpec is what the field's standard has no word for.
+// fairleadSpec contains the settings that have no Knative equivalent.
 type fairleadSpec struct {
-	Instances    int      `json:"instances"` // zero leaves the number
+	Instances    int      `json:"instances"` // zero keeps the current count
 	HostNames    []string `json:"hostNames"`
 	User         string   `json:"user"`
 	Drain        duration `json:"drain"`
@@ -78,52 +78,52 @@ type fairleadSpec struct {
 	Idempotent   bool     `json:"idempotent"`
 }
 
-// duration is text such as "30s".
+// duration is a time.Duration encoded as a string such as "30s".
 type duration time.Duration
 
-// UnmarshalJSON takes a string only: a bare number has no unit.
+// UnmarshalJSON rejects bare numbers, which have no unit.
 func (d *duration) UnmarshalJSON(b []byte) error {
 	var text string
 	if err := json.Unmarshal(b, &text); err != nil {
-		return fmt.Errorf("a duration is text with a unit, e.g. 30s, not %s", b)
+		return fmt.Errorf("invalid duration %s: use a string with a unit, such as 30s", b)
 	}
 	v, err := time.ParseDuration(text)
 	if err != nil {
-		return fmt.Errorf("%q is not a duration: say e.g. 30s", text)
+		return fmt.Errorf("invalid duration %q: use a number with a unit, such as 30s", text)
 	}
 	*d = duration(v)
 	return nil
 }
 
-// apiVersions that a document may name.
+// apiVersions returns the supported apiVersion values.
 func apiVersions() []string { return []string{"fairlead.dev/v1", "serving.knative.dev/v1"} }
 
 // Parse parses and validates one or more YAML documents. It fails if any of them is invalid.
 func Parse(text []byte) ([]Service, error) {
 	var out []Service
-	names := map[string]bool{} // :: service name → read already
-	for i, part := range parts(text) {
-		d, empty, err := oneDocument(part)
+	names := map[string]bool{}
+	for i, part := range splitYAML(text) {
+		d, empty, err := parseOne(part)
 		if empty {
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("document %d: %w", i+1, err)
+			return nil, fmt.Errorf("manifest %d: %w", i+1, err)
 		}
 		if names[d.Metadata.Name] {
-			return nil, errcode.New(errcode.Invalid, "say each service once", "document %d: service %s is described twice", i+1, d.Metadata.Name)
+			return nil, errcode.New(errcode.Invalid, "define each service only once", "manifest %d: duplicate service %s", i+1, d.Metadata.Name)
 		}
 		names[d.Metadata.Name] = true
 		out = append(out, d)
 	}
 	if len(out) == 0 {
-		return nil, errcode.New(errcode.Invalid, "", "there is no document to read")
+		return nil, errcode.New(errcode.Invalid, "", "the input contains no manifests")
 	}
 	return out, nil
 }
 
-// parts splits at the lines that separate documents.
-func parts(text []byte) [][]byte {
+// splitYAML splits a YAML stream at its "---" separators.
+func splitYAML(text []byte) [][]byte {
 	var out [][]byte
 	var part []byte
 	for line := range bytes.Lines(text) {
@@ -137,55 +137,55 @@ func parts(text []byte) [][]byte {
 	return append(out, part)
 }
 
-func oneDocument(text []byte) (d Service, empty bool, err error) {
+func parseOne(text []byte) (d Service, empty bool, err error) {
 	raw, err := yaml.YAMLToJSONStrict(text)
 	if err != nil {
-		return d, false, errcode.New(errcode.Invalid, "", "it is not YAML that can be read: %w", err)
+		return d, false, errcode.New(errcode.Invalid, "", "invalid YAML: %w", err)
 	}
 	if bytes.Equal(bytes.TrimSpace(raw), []byte("null")) {
 		return d, true, nil
 	}
 	var tree any
 	if err := json.Unmarshal(raw, &tree); err != nil {
-		return d, false, errcode.New(errcode.Invalid, "", "it is not YAML that can be read: %w", err)
+		return d, false, errcode.New(errcode.Invalid, "", "invalid YAML: %w", err)
 	}
 	if bad := unknownFields("", tree, reflect.TypeFor[Service]()); len(bad) > 0 {
-		return d, false, errcode.New(errcode.Invalid, "docs/reference/manifest.md lists the fields that there are; remove what is not meant for Fairlead", "unknown field %s", strings.Join(bad, ", "))
+		return d, false, errcode.New(errcode.Invalid, "see docs/reference/manifest.md for the supported fields", "unknown field %s", strings.Join(bad, ", "))
 	}
 	if err := json.Unmarshal(raw, &d); err != nil {
-		return d, false, mistyped(err)
+		return d, false, decodeError(err)
 	}
-	return d, false, d.check()
+	return d, false, d.validate()
 }
 
-func mistyped(err error) error {
-	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+func decodeError(err error) error {
+	if typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		hint := ""
-		if wrong.Type.Kind() == reflect.String {
-			hint = "put it into quotes"
+		if typeErr.Type.Kind() == reflect.String {
+			hint = "put the value in quotes"
 		}
-		what := "field " + wrong.Field
-		if wrong.Field == "" {
-			what = "a document"
+		subject := "field " + typeErr.Field
+		if typeErr.Field == "" {
+			subject = "the manifest"
 		}
-		return errcode.New(errcode.Invalid, hint, "%s takes the form of a %s, not of: %s", what, kindOf(wrong.Type), wrong.Value)
+		return errcode.New(errcode.Invalid, hint, "%s must be a %s, got %s", subject, yamlTypeName(typeErr.Type), typeErr.Value)
 	}
 	return errcode.New(errcode.Invalid, "", "%w", err)
 }
 
-func kindOf(t reflect.Type) string {
+func yamlTypeName(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.Slice:
 		return "list"
 	case reflect.Struct:
-		return "block"
+		return "mapping"
 	case reflect.Int:
 		return "number"
 	}
 	return t.Kind().String()
 }
 
-// unknownFields are the paths in tree that t has no field for, in order.
+// unknownFields returns the sorted paths in tree that have no corresponding field in t.
 func unknownFields(path string, tree any, t reflect.Type) []string {
 	var out []string
 	switch v := tree.(type) {
@@ -197,24 +197,24 @@ func unknownFields(path string, tree any, t reflect.Type) []string {
 		}
 	case map[string]any:
 		if t.Kind() != reflect.Struct {
-			return nil // of another type altogether: said when it is decoded
+			return nil // decoding reports the type mismatch
 		}
-		fields := fieldsOf(t)
+		fields := fieldTypes(t)
 		for _, name := range slices.Sorted(maps.Keys(v)) {
-			at := strings.TrimPrefix(path+"."+name, ".")
+			fieldPath := strings.TrimPrefix(path+"."+name, ".")
 			field, known := fields[name]
 			if !known {
-				out = append(out, at)
+				out = append(out, fieldPath)
 				continue
 			}
-			out = append(out, unknownFields(at, v[name], field)...)
+			out = append(out, unknownFields(fieldPath, v[name], field)...)
 		}
 	}
 	return out
 }
 
-// fieldsOf :: name in a document → its type
-func fieldsOf(t reflect.Type) map[string]reflect.Type {
+// fieldTypes returns the types of t's fields, keyed by JSON name.
+func fieldTypes(t reflect.Type) map[string]reflect.Type {
 	out := map[string]reflect.Type{}
 	for f := range t.Fields() {
 		out[f.Tag.Get("json")] = f.Type
@@ -222,28 +222,27 @@ func fieldsOf(t reflect.Type) map[string]reflect.Type {
 	return out
 }
 
-// check refuses what the words cannot mean; what the service may not be is
-// refused by the rules of every deploy.
-func (d Service) check() error {
+// validate checks the manifest's structure. The settings are validated later, as for any deploy.
+func (d Service) validate() error {
 	versions := apiVersions()
 	if d.APIVersion != versions[0] && d.APIVersion != versions[1] {
-		return errcode.New(errcode.Invalid, "say apiVersion: "+versions[0], "apiVersion %q is not known", d.APIVersion)
+		return errcode.New(errcode.Invalid, "use apiVersion: "+versions[0], "unsupported apiVersion %q", d.APIVersion)
 	}
 	if d.Kind != "Service" {
-		return errcode.New(errcode.Invalid, "say kind: Service", "kind %q is not known", d.Kind)
+		return errcode.New(errcode.Invalid, "use kind: Service", "unsupported kind %q", d.Kind)
 	}
 	if err := naming.CheckServiceName(d.Metadata.Name); err != nil {
 		return err
 	}
 	if n := len(d.Spec.Template.Spec.Containers); n != 1 {
-		return errcode.New(errcode.Invalid, "describe one program in spec.template.spec.containers", "service %s has %d containers, and takes one", d.Metadata.Name, n)
+		return errcode.New(errcode.Invalid, "list exactly one entry in spec.template.spec.containers", "service %s has %d containers, expected 1", d.Metadata.Name, n)
 	}
 	if d.Fairlead.Instances < 0 {
-		return errcode.New(errcode.Invalid, "leave it out to keep the number", "%d instances cannot be run", d.Fairlead.Instances)
+		return errcode.New(errcode.Invalid, "set fairlead.instances to 1 or more, or omit it to keep the current count", "invalid instance count %d", d.Fairlead.Instances)
 	}
 	for _, t := range d.Spec.Traffic {
 		if t.LatestRevision == (t.RevisionName != "") {
-			return errcode.New(errcode.Invalid, "", "each entry of spec.traffic takes either latestRevision: true or a revisionName")
+			return errcode.New(errcode.Invalid, "", "each spec.traffic entry must set exactly one of latestRevision: true and revisionName")
 		}
 	}
 	return nil

@@ -18,7 +18,7 @@ func (d Service) Command() []string {
 	return slices.Concat(c.Command, c.Args)
 }
 
-// template says all of it: what the document leaves out has its default.
+// template builds the revision template. Omitted fields get their defaults, not the deployed values.
 func (d Service) template(artifact string) (service.Template, error) {
 	spec := d.Spec.Template.Spec
 	c := spec.Containers[0]
@@ -32,15 +32,15 @@ func (d Service) template(artifact string) (service.Template, error) {
 		t.Command[0], t.Artifact = filepath.Base(t.Command[0]), artifact
 	}
 	for _, e := range c.Env {
-		if _, twice := t.Env[e.Name]; twice {
-			return t, errcode.New(errcode.Invalid, "", "environment variable %s of service %s is given twice", e.Name, d.Metadata.Name)
+		if _, dup := t.Env[e.Name]; dup {
+			return t, errcode.New(errcode.Invalid, "", "duplicate environment variable %s in service %s", e.Name, d.Metadata.Name)
 		}
 		if t.Env == nil {
-			t.Env = map[string]string{} // :: name → value
+			t.Env = map[string]string{}
 		}
 		t.Env[e.Name] = e.Value
 	}
-	return t, t.Check()
+	return t, t.Validate()
 }
 
 // Request returns the request that applies the manifest; the caller sets its ExpectedGeneration.
@@ -52,16 +52,16 @@ func (d Service) Request(artifact string) (*fairleadv1.DeployRequest, error) {
 		return nil, err
 	}
 	req := &fairleadv1.DeployRequest{
-		Service: d.Metadata.Name, Template: servicepb.TemplateProto(t), Instances: wire.Int32(d.Fairlead.Instances),
+		Service: d.Metadata.Name, Template: servicepb.TemplateProto(t), Instances: wire.ClampInt32(d.Fairlead.Instances),
 		HostNames: d.Fairlead.HostNames, SetTraffic: len(d.Spec.Traffic) > 0,
 	}
 	for _, t := range d.Spec.Traffic {
 		req.Traffic = append(req.Traffic, &fairleadv1.TrafficTarget{
-			Revision: t.RevisionName, Percent: wire.Int32(t.Percent), Tag: t.Tag,
+			Revision: t.RevisionName, Percent: wire.ClampInt32(t.Percent), Tag: t.Tag,
 		})
 	}
 	return req, nil
 }
 
 // seconds converts n without overflow. Validation rejects values that are out of range.
-func seconds(n int) time.Duration { return time.Duration(wire.Int32(n)) * time.Second }
+func seconds(n int) time.Duration { return time.Duration(wire.ClampInt32(n)) * time.Second }

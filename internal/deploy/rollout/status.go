@@ -25,7 +25,7 @@ func CurrentStep(r saga.Record) string {
 	if r.FailedStep != "" && r.State != saga.Running && r.State != saga.Done {
 		return r.FailedStep
 	}
-	return r.At()
+	return r.CurrentStep()
 }
 
 // State summarizes a service's latest change.
@@ -53,8 +53,7 @@ func State(d service.Desired, c service.Catalog, sagas []saga.Record) string {
 	return "complete"
 }
 
-// newer says that a tells more of its service's present than b: of one
-// generation, what is open does.
+// newer reports whether a is more current than b. Within a generation, open sagas take precedence.
 func newer(a, b saga.Record) bool {
 	switch {
 	case a.Generation != b.Generation:

@@ -26,77 +26,77 @@ type Progress struct {
 	Revision string
 	Attempt  int32
 	Steps    []saga.Step // those that changed since the previous update
-	End      *End        // set in the last update
+	Result   *Result     // set in the last update
 }
 
 // Watch calls send as the controller records progress, until the change ends. It starts with an
 // empty update to confirm the watch, unless the service is already deleted.
 func Watch(ctx context.Context, st store.Store, retries RetrySchedule, t Target, send func(Progress) error) error {
 	if t.Generation < 1 {
-		return errcode.New(errcode.Invalid, "give the generation that the change returned", "generation %d cannot be watched", t.Generation)
+		return errcode.New(errcode.Invalid, "use the generation returned by the request that made the change", "invalid generation %d: must be at least 1", t.Generation)
 	}
 	d, _, found, err := records.Get[service.Desired](ctx, st, service.KindDesired, t.Service)
 	switch {
 	case err != nil:
 		return err
 	case !found:
-		return send(Progress{End: &End{Outcome: "deleted", Reason: t.Service + " is gone", Deleted: true}})
+		return send(Progress{Result: &Result{Outcome: "deleted", Reason: t.Service + " has been deleted", Deleted: true}})
 	case d.Generation < t.Generation:
-		return errcode.New(errcode.NotFound, "", "generation %d of %s was never written: %d stands", t.Generation, d.Service, d.Generation)
+		return errcode.New(errcode.NotFound, "", "generation %d of %s does not exist; the latest is %d", t.Generation, d.Service, d.Generation)
 	}
 	if err := send(Progress{}); err != nil {
 		return err
 	}
-	f := &follower{
+	f := &watcher{
 		store: st, retries: retries, service: t.Service, generation: t.Generation, kind: t.Kind,
-		told: map[string]saga.Step{},
+		sent: map[string]saga.Step{},
 	}
 	return f.run(ctx, send)
 }
 
-// follower holds what is known of one generation.
-type follower struct {
+// watcher tracks the rollout of one generation of a service.
+type watcher struct {
 	store      store.Store
 	retries    RetrySchedule
 	service    string
 	generation int32
-	// kind of change that is waited for; empty means all. See earlier.
+	// kind is the kind of change to wait for. Empty means all.
 	kind string
 
-	desired held[service.Desired]
-	catalog held[service.Catalog]
-	sagas   map[string]held[saga.Record] // :: saga identity → record
+	desired versioned[service.Desired]
+	catalog versioned[service.Catalog]
+	sagas   map[string]versioned[saga.Record] // keyed by saga ID
 	// lastFailed is the newest failed saga up to the watched generation.
 	lastFailed saga.Record
-	// told :: saga, attempt and step → what was last told of it
-	told map[string]saga.Step
+	// sent has the last reported state of each step, keyed by saga, attempt and step name.
+	sent map[string]saga.Step
 }
 
-// held is a document at the version it was read; the zero value is none.
-type held[T any] struct {
+// versioned is a record with its store version. The zero value is a missing record.
+type versioned[T any] struct {
 	value   T
 	version uint64
 	exists  bool
 }
 
-// run lists and then follows; a watcher that fell behind lists again.
-func (f *follower) run(ctx context.Context, send func(Progress) error) error {
+// run reads a snapshot and then watches the store. It starts over if the watch falls behind.
+func (f *watcher) run(ctx context.Context, send func(Progress) error) error {
 	for {
 		from, err := f.snapshot(ctx)
 		if err != nil {
 			return err
 		}
-		if ended, err := f.tell(send); ended || err != nil {
+		if finished, err := f.sendProgress(send); finished || err != nil {
 			return err
 		}
-		ended, err := f.follow(ctx, from, send)
-		if ended || !errors.Is(err, store.ErrTooOld) {
+		finished, err := f.watchCommits(ctx, from, send)
+		if finished || !errors.Is(err, store.ErrTooOld) {
 			return err
 		}
 	}
 }
 
-func (f *follower) follow(ctx context.Context, from uint64, send func(Progress) error) (bool, error) {
+func (f *watcher) watchCommits(ctx context.Context, from uint64, send func(Progress) error) (bool, error) {
 	w, err := f.store.Watch(ctx, from)
 	if err != nil {
 		return false, err
@@ -107,19 +107,18 @@ func (f *follower) follow(ctx context.Context, from uint64, send func(Progress) 
 		if err != nil {
 			return false, err
 		}
-		if !f.take(c) {
+		if !f.applyCommit(c) {
 			continue
 		}
-		if ended, err := f.tell(send); ended || err != nil {
-			return ended, err
+		if finished, err := f.sendProgress(send); finished || err != nil {
+			return finished, err
 		}
 	}
 }
 
-// snapshot reads all that counts, as of one sequence, and returns it: nothing
-// that changed since is missed. A catalog that is newer than the sagas would say
-// that something is done before its last steps were told.
-func (f *follower) snapshot(ctx context.Context) (uint64, error) {
+// snapshot reads the service's records at one store sequence, which it returns. They must be
+// consistent: a catalog newer than the sagas would report completion before the last steps.
+func (f *watcher) snapshot(ctx context.Context) (uint64, error) {
 	for {
 		sequence, err := f.read(ctx)
 		if err != nil || f.desired.version <= sequence && f.catalog.version <= sequence {
@@ -128,16 +127,16 @@ func (f *follower) snapshot(ctx context.Context) (uint64, error) {
 	}
 }
 
-// read returns the sequence at which the sagas are true; the other documents
-// are as of then or later.
-func (f *follower) read(ctx context.Context) (uint64, error) {
+// read loads the records and returns the sequence at which it listed the sagas. The other records may
+// be newer.
+func (f *watcher) read(ctx context.Context) (uint64, error) {
 	docs, seq, err := f.store.List(ctx, store.Query{Kind: service.KindSaga, Prefix: f.service + "."})
 	if err != nil {
 		return 0, err
 	}
-	f.sagas = map[string]held[saga.Record]{}
+	f.sagas = map[string]versioned[saga.Record]{}
 	for _, d := range docs {
-		f.takeSaga(d)
+		f.applySaga(d)
 	}
 	if f.desired.value, f.desired.version, f.desired.exists, err = records.Get[service.Desired](ctx, f.store, service.KindDesired, f.service); err != nil {
 		return 0, err
@@ -146,48 +145,48 @@ func (f *follower) read(ctx context.Context) (uint64, error) {
 	return seq, err
 }
 
-// take applies a commit and says whether it was of interest.
-func (f *follower) take(c store.Commit) bool {
-	taken := false
+// applyCommit applies a store commit and reports whether it changed any watched record.
+func (f *watcher) applyCommit(c store.Commit) bool {
+	changed := false
 	for _, ch := range c.Changes {
 		switch {
 		case ch.Kind == service.KindDesired && ch.Name == f.service:
-			taken = renew(&f.desired, ch, c.Sequence) || taken
+			changed = applyChange(&f.desired, ch, c.Sequence) || changed
 		case ch.Kind == service.KindCatalog && ch.Name == f.service:
-			taken = renew(&f.catalog, ch, c.Sequence) || taken
+			changed = applyChange(&f.catalog, ch, c.Sequence) || changed
 		case ch.Kind == service.KindSaga && ch.Deleted:
-			// How it ended was told when it was written; its erasure tells
-			// nothing but of a deletion, which ends by it.
+			// A saga's result is reported before its record is removed. The exception is a delete saga,
+			// which completes by being removed.
 			if f.sagas[ch.Name].value.Kind == service.WorkDelete {
 				delete(f.sagas, ch.Name)
-				taken = true
+				changed = true
 			}
 		case ch.Kind == service.KindSaga:
-			taken = f.takeSaga(ch.Document) || taken
+			changed = f.applySaga(ch.Document) || changed
 		}
 	}
-	return taken
+	return changed
 }
 
-// renew takes a newer state of a document. One that cannot be read is left as
-// it was: the control role makes it visible.
-func renew[T any](h *held[T], ch store.Change, sequence uint64) bool {
+// applyChange updates h from a newer change and reports whether it did. It ignores corrupt records,
+// which the controller reports.
+func applyChange[T any](h *versioned[T], ch store.Change, sequence uint64) bool {
 	if sequence <= h.version {
 		return false
 	}
 	if ch.Deleted {
-		*h = held[T]{version: sequence}
+		*h = versioned[T]{version: sequence}
 		return true
 	}
 	var v T
 	if err := json.Unmarshal(ch.Body, &v); err != nil {
 		return false
 	}
-	*h = held[T]{value: v, version: sequence, exists: true}
+	*h = versioned[T]{value: v, version: sequence, exists: true}
 	return true
 }
 
-func (f *follower) takeSaga(d store.Document) (taken bool) {
+func (f *watcher) applySaga(d store.Document) (changed bool) {
 	if saga.OwnerOf(d.Name) != f.service {
 		return false
 	}
@@ -196,35 +195,35 @@ func (f *follower) takeSaga(d store.Document) (taken bool) {
 		return false
 	}
 	if r.State == saga.Failed && f.lastFailed.Generation < r.Generation && r.Generation <= f.generation {
-		f.lastFailed, taken = r, true
+		f.lastFailed, changed = r, true
 	}
 	known := f.sagas[d.Name]
 	if r.Owner != f.service || r.Kind == service.WorkCollect || known.version >= d.Version {
 		return false
 	}
-	if of := r.Generation == f.generation || f.earlier(r, known.exists); !of {
-		return taken
+	if relevant := r.Generation == f.generation || f.affectsSaga(r, known.exists); !relevant {
+		return changed
 	}
-	f.sagas[d.Name] = held[saga.Record]{value: r, version: d.Version, exists: true}
+	f.sagas[d.Name] = versioned[saga.Record]{value: r, version: d.Version, exists: true}
 	return true
 }
 
-// Kinds of change that act on what an earlier generation began.
+// Kinds of change that act on a rollout started by an earlier generation.
 const (
 	kindPause  = "pause"
 	kindResume = "resume"
 	kindAbort  = "abort"
 )
 
-// onEarlier says that the change acts on what is in progress already.
-func (f *follower) onEarlier() bool {
+// controlsRollout reports whether the watched change is a pause, resume or abort.
+func (f *watcher) controlsRollout() bool {
 	return f.kind == kindPause || f.kind == kindResume || f.kind == kindAbort
 }
 
-// earlier says that an earlier generation's saga is what the change acts on: one
-// that is open, or was when it was first seen.
-func (f *follower) earlier(r saga.Record, known bool) bool {
-	if !f.onEarlier() || r.Generation > f.generation || !known && !r.Open() {
+// affectsSaga reports whether the watched pause, resume or abort applies to r. The saga must have
+// been open when first seen.
+func (f *watcher) affectsSaga(r saga.Record, known bool) bool {
+	if !f.controlsRollout() || r.Generation > f.generation || !known && !r.Open() {
 		return false
 	}
 	switch r.Kind {
@@ -236,57 +235,56 @@ func (f *follower) earlier(r saga.Record, known bool) bool {
 	return false
 }
 
-// current is the newest saga of the generation, of the kind that is waited for
-// if there is one. Another one is given where nothing serves: then the kind
-// cannot be had before that one succeeds.
-func (f *follower) current() (saga.Record, bool) {
-	var newest, wanted held[saga.Record]
+// currentSaga returns the newest saga of the watched kind. If there is none and the service has no
+// traffic yet, it returns the newest of any kind, which must succeed first.
+func (f *watcher) currentSaga() (saga.Record, bool) {
+	var newest, matching versioned[saga.Record]
 	for _, h := range f.sagas {
 		if !newest.exists || h.value.Started.After(newest.value.Started) {
 			newest = h
 		}
-		if h.value.Kind == f.kind && (!wanted.exists || h.value.Started.After(wanted.value.Started)) {
-			wanted = h
+		if h.value.Kind == f.kind && (!matching.exists || h.value.Started.After(matching.value.Started)) {
+			matching = h
 		}
 	}
-	if f.kind == "" || f.onEarlier() || !wanted.exists && len(f.catalog.value.Traffic) == 0 {
+	if f.kind == "" || f.controlsRollout() || !matching.exists && len(f.catalog.value.Traffic) == 0 {
 		return newest.value, newest.exists
 	}
-	return wanted.value, wanted.exists
+	return matching.value, matching.exists
 }
 
-// tell sends what is new, and says whether that was the end.
-func (f *follower) tell(send func(Progress) error) (bool, error) {
-	r, known := f.current()
-	msg := Progress{Revision: r.Subject, Attempt: r.Attempt, End: f.end(r, known)}
+// sendProgress sends any new progress and reports whether the change has finished.
+func (f *watcher) sendProgress(send func(Progress) error) (bool, error) {
+	r, known := f.currentSaga()
+	msg := Progress{Revision: r.Subject, Attempt: r.Attempt, Result: f.result(r, known)}
 	if known {
-		msg.Steps = f.steps(r)
+		msg.Steps = f.changedSteps(r)
 	}
-	if len(msg.Steps) == 0 && msg.End == nil {
+	if len(msg.Steps) == 0 && msg.Result == nil {
 		return false, nil
 	}
-	return msg.End != nil, send(msg)
+	return msg.Result != nil, send(msg)
 }
 
-// steps are those whose state or text has not been told yet, in their order.
-func (f *follower) steps(r saga.Record) []saga.Step {
+// changedSteps returns the steps whose state or text changed since the last call, in order.
+func (f *watcher) changedSteps(r saga.Record) []saga.Step {
 	var out []saga.Step
 	for _, s := range r.Steps {
 		key := fmt.Sprintf("%s/%d/%s", r.ID, r.Attempt, s.Name)
-		told := f.told[key]
-		if s.State == "" || told.State == s.State && told.Text == s.Text {
+		sent := f.sent[key]
+		if s.State == "" || sent.State == s.State && sent.Text == s.Text {
 			continue
 		}
-		f.told[key] = s
+		f.sent[key] = s
 		if s.State == "failed" && r.Kind == service.WorkDelete {
-			s.State, s.Text = "waiting", s.Text+"; it goes on by itself"
+			s.State, s.Text = "waiting", s.Text+"; retrying automatically"
 		}
 		out = append(out, s)
 	}
-	if r.Held != "" && r.Open() {
-		held := saga.Step{Name: r.At(), State: "held", Text: r.Held}
-		if key := r.ID + "/held"; f.told[key].Text != held.Text {
-			f.told[key] = held
+	if r.PauseReason != "" && r.Open() {
+		held := saga.Step{Name: r.CurrentStep(), State: "paused", Text: r.PauseReason}
+		if key := r.ID + "/held"; f.sent[key].Text != held.Text {
+			f.sent[key] = held
 			out = append(out, held)
 		}
 	}

@@ -19,7 +19,7 @@ func TestAWatcherThatFellBehindListsAgain(t *testing.T) {
 	put := func(kind, name string, value any) {
 		var tx records.Tx
 		tx.Put(kind, name, 0, value)
-		tx.Writes[0].Any = true
+		tx.Writes[0].Unconditional = true
 		if err := tx.Commit(t.Context(), st); err != nil {
 			t.Fatal(err)
 		}
@@ -31,7 +31,7 @@ func TestAWatcherThatFellBehindListsAgain(t *testing.T) {
 		}
 	}
 	put(service.KindDesired, "hello", service.Desired{Service: "hello", Generation: 1})
-	f := &follower{store: st, service: "hello", generation: 1, told: map[string]saga.Step{}}
+	f := &watcher{store: st, service: "hello", generation: 1, sent: map[string]saga.Step{}}
 	from, err := f.snapshot(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -42,16 +42,16 @@ func TestAWatcherThatFellBehindListsAgain(t *testing.T) {
 	var got []Progress
 	send := func(m Progress) error {
 		got = append(got, m)
-		if m.End == nil {
+		if m.Result == nil {
 			put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1})
 			put(service.KindSaga, "hello.s1", record(saga.Done, "done"))
 		}
 		return nil
 	}
-	if _, err := f.follow(t.Context(), from, send); !errors.Is(err, store.ErrTooOld) {
+	if _, err := f.watchCommits(t.Context(), from, send); !errors.Is(err, store.ErrTooOld) {
 		t.Fatalf("got %v", err)
 	}
-	if err := f.run(t.Context(), send); err != nil || len(got) != 2 || got[1].End.Outcome != "done" {
+	if err := f.run(t.Context(), send); err != nil || len(got) != 2 || got[1].Result.Outcome != "done" {
 		t.Errorf("got %v, %v", got, err)
 	}
 }

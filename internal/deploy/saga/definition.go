@@ -6,57 +6,53 @@ import (
 	"fmt"
 )
 
-// Definition is what a kind of saga does, in order. It is immutable.
+// Definition lists the steps of one kind of saga. It is immutable.
 type Definition struct {
 	Kind string
-	// Version rises when the meaning of a record changes. Records of other versions are parked.
+	// Version is incremented when the meaning of a record changes. Records of other versions are
+	// parked.
 	Version int
 	Steps   []StepDefinition
-	// Resume re-establishes what a resume stands on, before anything is looked
-	// at: it is called once when a record that has begun is driven again.
+	// Resume, if set, restores the saga's preconditions. It is called once each time a stored record is
+	// resumed, before any step is verified.
 	Resume func(ctx context.Context, r *Run) error
-	// Ending stages what belongs with the end of an attempt, in the state that
-	// it ends in (Waiting, Superseded or Failed). A saga that is done stages
-	// it with its last step. Nil stages nothing.
-	Ending func(r *Run, s State)
+	// OnFailure, if set, stages writes to commit when an attempt finishes in state s, which is Waiting,
+	// Superseded or Failed. A successful saga stages its writes in its last step.
+	OnFailure func(r *Run, s State)
 	// Terminal reports whether a failure with this code ends the saga instead of being retried.
 	// If it is nil, every failure is retried.
 	Terminal func(Code) bool
 }
 
-// StepDefinition says how one step is done, looked at again, and undone.
+// StepDefinition specifies how to run, verify and undo one step.
 type StepDefinition struct {
 	Name string
-	// Do brings the step's effect about. It may be called again after it was
-	// done, or half done, and then does it once.
+	// Do runs the step. It must be idempotent, because it may be called again after partial or full
+	// completion.
 	Do func(ctx context.Context, r *Run) error
-	// Stands looks at the world: whether the effect is there now. Before a
-	// resume, a done step whose effect does not stand is done again, with all
-	// after it. Nil takes the record's word.
-	Stands func(ctx context.Context, r *Run) (bool, error)
-	// Undo looks at the world and takes back what the saga did there, and no
-	// more. It is called whatever the record says of the step, and may be
-	// called again after it was done.
+	// Verify reports whether a completed step's effect is still in place. If not, a resumed saga
+	// repeats that step and all later ones. If Verify is nil, the record is trusted.
+	Verify func(ctx context.Context, r *Run) (bool, error)
+	// Undo inspects the actual state and reverts only what the saga changed. It is called regardless of
+	// the step's recorded state and must be idempotent.
 	Undo func(ctx context.Context, r *Run) error
-	// Quiet steps are done again in no time: the completion of one that stages
-	// nothing is recorded with the next save.
-	Quiet bool
-	// NoUndo says why there is nothing to undo. Exactly one of Undo and NoUndo is set.
+	// DeferSave marks a step that is cheap to repeat. If it stages nothing, its completion is recorded
+	// with the next save.
+	DeferSave bool
+	// NoUndo documents why the step needs no Undo. Exactly one of the two is set.
 	NoUndo string
 }
 
-// Errors that say what became of a run.
 var (
-	// ErrStale: what a completion staged was bound to something that has
-	// changed since, and nothing was written. A Journal's error wraps it once
-	// the change can be seen, and the step is done again.
-	ErrStale = errors.New("something it was bound to has changed")
-	// ErrParked: the record is of an unknown kind, or of another version of
-	// its definition. Nothing was done.
+	// ErrStale indicates that a save wrote nothing because one of its preconditions failed. A Journal
+	// wraps it once the conflicting change is visible, and the step is retried.
+	ErrStale = errors.New("a record was modified concurrently")
+	// ErrParked indicates that this build cannot run the record, because its kind or definition version
+	// is unsupported. Nothing was changed.
 	ErrParked = errors.New("parked")
-	// ErrSuperseded: a later intent won. An Interrupt's error wraps it.
+	// ErrSuperseded is wrapped by Engine.Interrupt when a newer request replaces the saga.
 	ErrSuperseded = errors.New("superseded")
-	// ErrAborted: a person ended it. An Interrupt's error wraps it.
+	// ErrAborted is wrapped by Engine.Interrupt when an operator aborts the saga.
 	ErrAborted = errors.New("aborted")
 )
 
@@ -66,7 +62,7 @@ type Code string
 // CodePlatformError is recorded for an error that has no code of its own.
 const CodePlatformError Code = "PlatformError"
 
-// Failure is a step's error with what a person needs to see beside it.
+// Failure is a step error with a reason code and the last output lines of the failed process.
 type Failure struct {
 	Code      Code
 	Reason    string
@@ -75,7 +71,7 @@ type Failure struct {
 
 func (f *Failure) Error() string { return f.Reason }
 
-// New returns the record of a saga that has not begun.
+// New returns the initial record of a saga.
 func (d Definition) New(id Identity, generation int32) Record {
 	r := Record{
 		ID: id.String(), Kind: d.Kind, Definition: d.Version, Owner: id.Owner, Subject: id.Subject,
@@ -94,24 +90,24 @@ func (d Definition) Accepts(r Record) error {
 			ErrParked, r.ID, r.Kind, r.Definition, d.Kind, d.Version)
 	}
 	if len(r.Steps) != len(d.Steps) {
-		return fmt.Errorf("%w: saga %s has %d steps, its definition %d", ErrParked, r.ID, len(r.Steps), len(d.Steps))
+		return fmt.Errorf("%w: saga %s has %d steps, but its definition has %d", ErrParked, r.ID, len(r.Steps), len(d.Steps))
 	}
 	for i, s := range r.Steps {
 		if s.Name != d.Steps[i].Name {
-			return fmt.Errorf("%w: step %q of saga %s is not known", ErrParked, s.Name, r.ID)
+			return fmt.Errorf("%w: unknown step %q in saga %s", ErrParked, s.Name, r.ID)
 		}
 	}
 	return nil
 }
 
-// Check says what a definition lacks. Owners call it in a test.
-func (d Definition) Check() error {
+// Validate returns an error if the definition is incomplete. It is meant for tests.
+func (d Definition) Validate() error {
 	if d.Kind == "" || d.Version < 1 || len(d.Steps) == 0 {
-		return errors.New("a definition needs a kind, a version and steps")
+		return errors.New("saga definition requires a kind, a version and at least one step")
 	}
 	for _, s := range d.Steps {
 		if s.Name == "" || s.Do == nil || (s.Undo == nil) == (s.NoUndo == "") {
-			return fmt.Errorf("step %q of %s needs a name, a Do, and either an Undo or a reason why there is none", s.Name, d.Kind)
+			return fmt.Errorf("step %q of saga %s requires Name, Do and exactly one of Undo and NoUndo", s.Name, d.Kind)
 		}
 	}
 	return nil

@@ -7,46 +7,42 @@ import (
 	"time"
 )
 
-// Journal keeps records. Its methods are called by one goroutine per saga.
+// Journal stores saga records. Its methods are called by one goroutine per saga.
 type Journal interface {
-	// Save makes r and what is staged with it durable in one, bound to the
-	// version that was read (zero: the record must not exist), and returns
-	// the version that now stands.
+	// Save atomically commits r and the staged writes if the stored record has the given version, and
+	// returns the new version. Version zero requires that the record does not exist.
 	Save(ctx context.Context, r Record, version uint64, staged []any) (uint64, error)
-	// Load returns what stands; version zero when nothing does.
+	// Load returns the stored record and its version, which is zero if the record does not exist.
 	Load(ctx context.Context, id string) (Record, uint64, error)
 }
 
-// Engine drives sagas. Its fields are set once.
+// Engine runs sagas. Its fields must not change after first use.
 type Engine struct {
 	Journal Journal
-	// Now is shown in records and measures what steps took.
+	// Now supplies the time for timestamps and step durations.
 	Now func() time.Time
-	// Interrupt returns why a run is to end at its next wait, or nil; nil never does.
+	// Interrupt, if set, returns an error to cancel the run at its next wait.
 	Interrupt func(Record) error
-	// Hold says why a run is to stop before the step that it is at, or nothing;
-	// nil never does. The first step of a new saga is never held.
-	Hold func(Record) string
-	// First and Max bound the wait after a failed attempt, which doubles.
-	// Zero means 30 s and 10 min.
-	First, Max time.Duration
+	// PauseReason, if set, returns a non-empty reason to pause the run before its current step. The
+	// first step of a new saga is never paused.
+	PauseReason func(Record) string
+	// InitialBackoff and MaxBackoff bound the retry delay, which doubles after each failed attempt.
+	// They default to 30s and 10m.
+	InitialBackoff, MaxBackoff time.Duration
 }
 
-// Drive takes the record as far as it gets: to its end, or to a failed attempt
-// that waits. Version is that of rec in the journal, zero for a new saga. It
-// returns the record as it now stands, and:
+// Drive runs a saga until it finishes, pauses or fails an attempt, and returns the updated record.
+// version is rec's version in the journal, or zero for a new saga. The error is:
 //
-//   - nil when the saga is done, waits, or ended otherwise: its State says
-//     which; or when a person holds it: it is Running, and its Held says so;
-//   - an error wrapping ErrParked when it cannot be driven by this program;
-//   - ctx's error when the run was cut: nothing is undone, and a later Drive resumes;
-//   - any other error when what became of it could not be recorded, or when its
-//     compensation could not be completed (State is Compensating).
+//   - nil if the saga finished or awaits a retry (see State), or is paused (see PauseReason);
+//   - ErrParked, wrapped, if this build cannot run the saga;
+//   - ctx's error if ctx is done; nothing is undone, and a later call resumes the saga;
+//   - another error if the result could not be saved or the undo failed (State is Compensating).
 func (e *Engine) Drive(ctx context.Context, d Definition, rec Record, version uint64) (Record, error) {
 	if err := d.Accepts(rec); err != nil {
 		return rec, err
 	}
-	// A copy: the record that was given may be what others look at.
+	// Clone the record, because the caller's copy may be shared.
 	r := &Run{Record: rec.clone(), version: version, engine: e}
 	switch rec.State {
 	case Running, Waiting:
@@ -60,7 +56,7 @@ func (e *Engine) Drive(ctx context.Context, d Definition, rec Record, version ui
 }
 
 func (e *Engine) attempt(ctx context.Context, d Definition, r *Run) (Record, error) {
-	// What is to end is not resumed first: its world is only looked at to undo it.
+	// An interrupted saga is undone without being resumed.
 	if err := r.Interrupted(); err != nil {
 		return e.fail(ctx, d, r, err)
 	}
@@ -75,43 +71,42 @@ func (e *Engine) attempt(ctx context.Context, d Definition, r *Run) (Record, err
 		if r.Record.Steps[r.step].State == stepDone {
 			continue
 		}
-		if held, err := e.held(ctx, r); held || err != nil {
+		if paused, err := e.checkPaused(ctx, r); paused || err != nil {
 			return r.Record, err
 		}
-		if err := e.do(ctx, d, r); err != nil {
+		if err := e.runStep(ctx, d, r); err != nil {
 			return e.fail(ctx, d, r, err)
 		}
 	}
 	return r.Record, nil
 }
 
-// held says that the run stops here, and has the record say why.
-func (e *Engine) held(ctx context.Context, r *Run) (bool, error) {
-	if e.Hold == nil || r.version == 0 || r.Interrupted() != nil {
+// checkPaused reports whether the run must pause before the current step, and saves the reason.
+func (e *Engine) checkPaused(ctx context.Context, r *Run) (bool, error) {
+	if e.PauseReason == nil || r.version == 0 || r.Interrupted() != nil {
 		return false, nil
 	}
-	why := e.Hold(r.Record)
-	said := r.Record.Held
-	r.Record.Held = why
-	if why == "" || why == said {
-		return why != "", nil
+	reason := e.PauseReason(r.Record)
+	recorded := r.Record.PauseReason
+	r.Record.PauseReason = reason
+	if reason == "" || reason == recorded {
+		return reason != "", nil
 	}
 	if err := e.save(ctx, r); err != nil {
-		return true, fmt.Errorf("cannot record that saga %s is held: %w", r.Record.ID, err)
+		return true, fmt.Errorf("cannot record that saga %s is paused: %w", r.Record.ID, err)
 	}
 	return true, nil
 }
 
-// triesOfStale is how often a step is done whose completion was bound to what
-// changes meanwhile.
-const triesOfStale = 5
+// maxStaleAttempts limits how often a step runs while it keeps failing with ErrStale.
+const maxStaleAttempts = 5
 
-// do runs the step in hand and records its completion, in one with the
-// beginning of the next.
-func (e *Engine) do(ctx context.Context, d Definition, r *Run) error {
+// runStep runs the current step, then records its completion and the start of the next step in one
+// commit.
+func (e *Engine) runStep(ctx context.Context, d Definition, r *Run) error {
 	var err error
-	for range triesOfStale {
-		if err = e.once(ctx, d, r); !errors.Is(err, ErrStale) {
+	for range maxStaleAttempts {
+		if err = e.runStepOnce(ctx, d, r); !errors.Is(err, ErrStale) {
 			return err
 		}
 		r.staged = nil
@@ -119,11 +114,11 @@ func (e *Engine) do(ctx context.Context, d Definition, r *Run) error {
 	return err
 }
 
-func (e *Engine) once(ctx context.Context, d Definition, r *Run) error {
+func (e *Engine) runStepOnce(ctx context.Context, d Definition, r *Run) error {
 	if err := r.Interrupted(); err != nil {
 		return err
 	}
-	e.begin(&r.Record.Steps[r.step])
+	e.startStep(&r.Record.Steps[r.step])
 	if err := d.Steps[r.step].Do(ctx, r); err != nil {
 		return err
 	}
@@ -131,8 +126,8 @@ func (e *Engine) once(ctx context.Context, d Definition, r *Run) error {
 		return err
 	}
 	before := r.Record.clone()
-	r.complete(e)
-	if d.Steps[r.step].Quiet && len(r.staged) == 0 && r.Record.State == Running {
+	r.completeStep(e)
+	if d.Steps[r.step].DeferSave && len(r.staged) == 0 && r.Record.State == Running {
 		return nil
 	}
 	if err := e.save(ctx, r); err != nil {
@@ -142,13 +137,13 @@ func (e *Engine) once(ctx context.Context, d Definition, r *Run) error {
 	return nil
 }
 
-// complete marks the step in hand done, and begins the next or ends the saga.
-func (r *Run) complete(e *Engine) {
+// completeStep marks the current step as done, then starts the next step or finishes the saga.
+func (r *Run) completeStep(e *Engine) {
 	rec, now := &r.Record, e.Now()
 	s := &rec.Steps[r.step]
-	s.State, s.Took = stepDone, now.Sub(s.Began)
+	s.State, s.Took = stepDone, now.Sub(s.Started)
 	if r.step+1 < len(rec.Steps) {
-		e.begin(&rec.Steps[r.step+1])
+		e.startStep(&rec.Steps[r.step+1])
 		return
 	}
 	rec.State, rec.Ended = Done, now
@@ -156,17 +151,16 @@ func (r *Run) complete(e *Engine) {
 	rec.RetryAt, rec.Backoff = time.Time{}, 0
 }
 
-func (e *Engine) begin(s *Step) {
-	if s.State != stepRunning || s.Began.IsZero() {
-		*s = Step{Name: s.Name, State: stepRunning, Began: e.Now()}
+func (e *Engine) startStep(s *Step) {
+	if s.State != stepRunning || s.Started.IsZero() {
+		*s = Step{Name: s.Name, State: stepRunning, Started: e.Now()}
 	}
 }
 
-// resume brings a record that has begun to where it can go on: done steps
-// whose effects no longer stand are done again, with all after them.
+// resume prepares a stored record to continue. A waiting saga starts a new attempt.
 func (e *Engine) resume(ctx context.Context, d Definition, r *Run) error {
-	fresh := r.Record.State == Waiting
-	if fresh {
+	newAttempt := r.Record.State == Waiting
+	if newAttempt {
 		r.Record.State = Running
 		r.Record.Attempt++
 		r.Record.RetryAt = time.Time{}
@@ -177,40 +171,41 @@ func (e *Engine) resume(ctx context.Context, d Definition, r *Run) error {
 			return err
 		}
 	}
-	back, err := e.rewind(ctx, d, r)
+	rewound, err := e.rewind(ctx, d, r)
 	if err != nil {
 		return err
 	}
-	if !fresh && !back {
+	if !newAttempt && !rewound {
 		return nil
 	}
-	if i := r.next(); i < len(r.Record.Steps) {
-		e.begin(&r.Record.Steps[i])
+	if i := r.nextStep(); i < len(r.Record.Steps) {
+		e.startStep(&r.Record.Steps[i])
 	}
 	return e.save(ctx, r)
 }
 
-// rewind takes back the record of steps whose effects do not stand.
+// rewind resets the first completed step that fails verification, and all later steps. It reports
+// whether there was such a step.
 func (e *Engine) rewind(ctx context.Context, d Definition, r *Run) (bool, error) {
-	n := r.next()
+	n := r.nextStep()
 	for i := range n {
-		look := d.Steps[i].Stands
-		if look == nil {
+		verify := d.Steps[i].Verify
+		if verify == nil {
 			continue
 		}
 		r.step = i
-		stands, err := look(ctx, r)
+		ok, err := verify(ctx, r)
 		if err != nil {
-			return false, fmt.Errorf("cannot look at step %s again: %w", d.Steps[i].Name, err)
+			return false, fmt.Errorf("cannot verify step %s: %w", d.Steps[i].Name, err)
 		}
-		if !stands {
+		if !ok {
 			for j := i; j < len(r.Record.Steps); j++ {
 				r.Record.Steps[j] = Step{Name: d.Steps[j].Name}
 			}
 			return true, nil
 		}
 	}
-	// What failed last time begins anew.
+	// Reset the step that failed in the previous attempt.
 	for j := n; j < len(r.Record.Steps); j++ {
 		if r.Record.Steps[j].State == stepFailed {
 			r.Record.Steps[j] = Step{Name: d.Steps[j].Name}
@@ -219,8 +214,8 @@ func (e *Engine) rewind(ctx context.Context, d Definition, r *Run) (bool, error)
 	return false, nil
 }
 
-// next is the index of the first step that is not done.
-func (r *Run) next() int {
+// nextStep returns the index of the first step that is not done.
+func (r *Run) nextStep() int {
 	for i, s := range r.Record.Steps {
 		if s.State != stepDone {
 			return i
@@ -229,7 +224,7 @@ func (r *Run) next() int {
 	return len(r.Record.Steps)
 }
 
-// save makes the record durable with what is staged.
+// save commits the record together with the staged writes.
 func (e *Engine) save(ctx context.Context, r *Run) error {
 	v, err := e.Journal.Save(ctx, r.Record.clone(), r.version, r.staged)
 	if err != nil {

@@ -31,7 +31,7 @@ func (w *world) step(name string) StepDefinition {
 			return err
 		}
 		w.stands[name] = true
-		r.Text("did %s", name)
+		r.SetText("did %s", name)
 		r.Stage("with " + name)
 		return nil
 	}
@@ -46,7 +46,7 @@ func (w *world) step(name string) StepDefinition {
 			}
 			return once(ctx, r)
 		},
-		Stands: func(context.Context, *Run) (bool, error) { return w.stands[name], nil },
+		Verify: func(context.Context, *Run) (bool, error) { return w.stands[name], nil },
 		Undo: func(context.Context, *Run) error {
 			w.log = append(w.log, "undo "+name)
 			if err := w.fail["undo "+name]; err != nil {
@@ -117,7 +117,7 @@ func engine(j *journal) *Engine {
 }
 
 func newRecord(d Definition) Record {
-	return d.New(Identity{Owner: "hello", Kind: "test", Subject: "hello-00001", Minted: "01"}, 1)
+	return d.New(Identity{Owner: "hello", Kind: "test", Subject: "hello-00001", UID: "01"}, 1)
 }
 
 func drive(t *testing.T, e *Engine, d Definition, r Record, version uint64) Record {
@@ -147,7 +147,7 @@ func TestEachStepIsRecordedBeforeTheNextBegins(t *testing.T) {
 		}
 	}
 	r := drive(t, engine(j), d, newRecord(d), 0)
-	if r.State != Done || j.record.State != Done || r.At() != "" || r.Ended.IsZero() {
+	if r.State != Done || j.record.State != Done || r.CurrentStep() != "" || r.Ended.IsZero() {
 		t.Errorf("the record is %+v", r)
 	}
 	if j.saves != 3 || !slices.Equal(j.staged, []string{"with a", "with b", "with c"}) {
@@ -174,7 +174,7 @@ func TestAKilledRunResumesAtTheFirstStepThatIsNotDone(t *testing.T) {
 	if _, err := engine(j).Drive(ctx, d, newRecord(d), 0); !errors.Is(err, context.Canceled) {
 		t.Fatalf("Drive: %v", err)
 	}
-	if j.record.At() != "b" || j.record.State != Running {
+	if j.record.CurrentStep() != "b" || j.record.State != Running {
 		t.Fatalf("the record is %+v", j.record)
 	}
 	w.log, w.stopAt = nil, ""
@@ -204,7 +204,7 @@ func TestAFailedAttemptIsUndoneAndWaitsLongerEachTime(t *testing.T) {
 	w, j := newWorld(), &journal{}
 	d := w.definition()
 	var ended []State
-	d.Ending = func(r *Run, s State) { ended = append(ended, s); r.Stage("ending") }
+	d.OnFailure = func(r *Run, s State) { ended = append(ended, s); r.Stage("ending") }
 	e := engine(j)
 	r := newRecord(d)
 	for attempt, wait := range []time.Duration{30 * time.Second, time.Minute, 2 * time.Minute, 4 * time.Minute, 8 * time.Minute, 10 * time.Minute, 10 * time.Minute} {
@@ -272,7 +272,7 @@ func TestALaterIntentEndsTheSagaAndUndoesIt(t *testing.T) {
 				r = drive(t, e, d, r, 0)
 			}
 			e.Interrupt = func(r Record) error {
-				if at == "before c" && r.At() != "c" {
+				if at == "before c" && r.CurrentStep() != "c" {
 					return nil
 				}
 				return fmt.Errorf("%w: generation 2", ErrSuperseded)
@@ -352,31 +352,31 @@ func TestAStaleCompletionIsDoneAgain(t *testing.T) {
 }
 
 func TestIdentitiesOfOneInstantDiffer(t *testing.T) {
-	a := Identity{Owner: "hello", Kind: "deploy", Subject: "hello-00001", Minted: "01A"}
+	a := Identity{Owner: "hello", Kind: "deploy", Subject: "hello-00001", UID: "01A"}
 	b := a
-	b.Minted = "01B"
+	b.UID = "01B"
 	if a.String() == b.String() || OwnerOf(a.String()) != "hello" {
 		t.Errorf("%s, %s", a, b)
 	}
-	if got := (Identity{Owner: "o", Kind: "delete", Minted: "x"}).String(); got != "o.delete.-.x" {
+	if got := (Identity{Owner: "o", Kind: "delete", UID: "x"}).String(); got != "o.delete.-.x" {
 		t.Error(got)
 	}
 }
 
 func TestADefinitionSaysHowEachStepIsUndoneOrWhyNot(t *testing.T) {
 	d := newWorld().definition()
-	if err := d.Check(); err != nil {
+	if err := d.Validate(); err != nil {
 		t.Error(err)
 	}
 	d.Steps[1].Undo = nil
-	if d.Check() == nil {
+	if d.Validate() == nil {
 		t.Error("a step without an undo and a reason is accepted")
 	}
 	d.Steps[1].NoUndo = "it only looks"
-	if err := d.Check(); err != nil {
+	if err := d.Validate(); err != nil {
 		t.Error(err)
 	}
-	if (Definition{Kind: "x"}).Check() == nil {
+	if (Definition{Kind: "x"}).Validate() == nil {
 		t.Error("a definition without steps is accepted")
 	}
 }
@@ -388,7 +388,7 @@ func TestTheRecordThatWasGivenIsNotChanged(t *testing.T) {
 	given.Effects = map[string]string{"x": "y"}
 	w.fail["do c"] = errors.New("broke")
 	drive(t, engine(j), d, given, 0)
-	if given.Steps[0].State != "" || len(given.Effects) != 1 || given.At() != "a" {
+	if given.Steps[0].State != "" || len(given.Effects) != 1 || given.CurrentStep() != "a" {
 		t.Errorf("it is %+v", given)
 	}
 }
@@ -398,14 +398,14 @@ func TestASagaThatIsHeldStopsBeforeItsNextStepSaysSoAndGoesOn(t *testing.T) {
 	d := w.definition()
 	e := engine(j)
 	hold := "a person holds it"
-	e.Hold = func(r Record) string {
-		if r.At() == "b" {
+	e.PauseReason = func(r Record) string {
+		if r.CurrentStep() == "b" {
 			return hold
 		}
 		return ""
 	}
 	r := drive(t, e, d, newRecord(d), 0)
-	if r.State != Running || r.At() != "b" || j.record.Held != hold || !slices.Equal(w.log, []string{"do a"}) {
+	if r.State != Running || r.CurrentStep() != "b" || j.record.PauseReason != hold || !slices.Equal(w.log, []string{"do a"}) {
 		t.Fatalf("%+v, did %q", j.record, w.log)
 	}
 	saves := j.saves
@@ -413,7 +413,7 @@ func TestASagaThatIsHeldStopsBeforeItsNextStepSaysSoAndGoesOn(t *testing.T) {
 		t.Error("that it is held was recorded again")
 	}
 	hold = ""
-	if r := drive(t, e, d, j.record, j.version); r.State != Done || r.Held != "" || r.Attempt != 1 {
+	if r := drive(t, e, d, j.record, j.version); r.State != Done || r.PauseReason != "" || r.Attempt != 1 {
 		t.Errorf("%+v", r)
 	}
 }
@@ -423,7 +423,7 @@ func TestWhatIsHeldIsEndedByAnAbort(t *testing.T) {
 	d := w.definition()
 	e := engine(j)
 	var abort error
-	e.Hold = func(r Record) string { return "held" }
+	e.PauseReason = func(r Record) string { return "held" }
 	e.Interrupt = func(Record) error { return abort }
 	drive(t, e, d, newRecord(d), 0)
 	abort = fmt.Errorf("%w: by a person", ErrAborted)
@@ -436,7 +436,7 @@ func TestAQuietStepIsRecordedWithTheNextSaveAndDoneAgainWhereThatWasLost(t *test
 	w, j := newWorld(), &journal{}
 	d := w.definition()
 	looked := 0
-	d.Steps[0] = StepDefinition{Name: "a", Quiet: true, NoUndo: "it looks", Do: func(context.Context, *Run) error { looked++; return nil }}
+	d.Steps[0] = StepDefinition{Name: "a", DeferSave: true, NoUndo: "it looks", Do: func(context.Context, *Run) error { looked++; return nil }}
 	j.errAt, j.err = 1, errors.New("the store failed")
 	e := engine(j)
 	if _, err := e.Drive(t.Context(), d, newRecord(d), 0); err == nil || looked != 1 || j.record.ID != "" {

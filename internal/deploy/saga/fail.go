@@ -8,54 +8,52 @@ import (
 	"time"
 )
 
-// States of a step.
+// Values of Step.State.
 const (
 	stepRunning = "running"
 	stepDone    = "done"
 	stepFailed  = "failed"
 )
 
-// Bounds of the wait between attempts, where an engine does not set its own.
+// Default bounds of the delay between attempts.
 const (
-	DefaultFirst = 30 * time.Second
-	DefaultMax   = 10 * time.Minute
+	DefaultInitialBackoff = 30 * time.Second
+	DefaultMaxBackoff     = 10 * time.Minute
 )
 
-// fail ends an attempt: recorded, then undone by looking at the world, whether
-// or not the record could be written.
+// fail records a failed attempt and undoes it. The undo runs even if the record cannot be saved.
 func (e *Engine) fail(ctx context.Context, d Definition, r *Run, cause error) (Record, error) {
-	r.staged = nil // it belonged to a completion that did not come
+	r.staged = nil // discard the failed step's writes
 	if ctx.Err() != nil {
 		return r.Record, ctx.Err()
 	}
 	if r.version == 0 {
 		return r.Record, cause
 	}
-	if stands, over, err := e.overtaken(ctx, r); err == nil && over {
-		return stands, fmt.Errorf("saga %s was written by another: %w", r.Record.ID, cause)
+	if stored, changed, err := e.reload(ctx, r); err == nil && changed {
+		return stored, fmt.Errorf("saga %s was modified by another writer: %w", r.Record.ID, cause)
 	}
-	r.describe(cause)
+	r.recordFailure(cause)
 	r.Record.State = Compensating
-	saved := e.save(ctx, r)
-	return e.compensate(ctx, d, r, cause, saved)
+	saveErr := e.save(ctx, r)
+	return e.compensate(ctx, d, r, cause, saveErr)
 }
 
-// overtaken looks whether the journal holds something else than what this run
-// last saved: then what stands there counts, and nothing is undone on the word
-// of this run.
-func (e *Engine) overtaken(ctx context.Context, r *Run) (Record, bool, error) {
-	stands, version, err := e.Journal.Load(ctx, r.Record.ID)
+// reload returns the stored record and reports whether it changed since this run last saved it. If
+// so, the stored record takes precedence and this run must not undo anything.
+func (e *Engine) reload(ctx context.Context, r *Run) (Record, bool, error) {
+	stored, version, err := e.Journal.Load(ctx, r.Record.ID)
 	if err != nil {
 		return Record{}, false, err
 	}
-	return stands, version != r.version, nil
+	return stored, version != r.version, nil
 }
 
-// describe writes down why the attempt failed.
-func (r *Run) describe(cause error) {
+// recordFailure copies the cause of a failed attempt into the record.
+func (r *Run) recordFailure(cause error) {
 	rec := &r.Record
-	rec.Error, rec.FailedStep, rec.LastLines = cause.Error(), rec.At(), nil
-	if i := r.next(); i < len(rec.Steps) {
+	rec.Error, rec.FailedStep, rec.LastLines = cause.Error(), rec.CurrentStep(), nil
+	if i := r.nextStep(); i < len(rec.Steps) {
 		rec.Steps[i].State, rec.Steps[i].Text = stepFailed, rec.Error
 	}
 	var f *Failure
@@ -69,23 +67,23 @@ func (r *Run) describe(cause error) {
 	}
 }
 
-// compensate undoes, last step first, by looking. The first undo that fails
-// ends it: what comes before it stays as it is.
-func (e *Engine) compensate(ctx context.Context, d Definition, r *Run, cause, saved error) (Record, error) {
+// compensate undoes the steps in reverse order and saves the result. It stops at the first undo that
+// fails.
+func (e *Engine) compensate(ctx context.Context, d Definition, r *Run, cause, saveErr error) (Record, error) {
 	if i := r.Interrupted(); i != nil {
-		cause = i // a later intent won meanwhile
+		cause = i // superseded or aborted since the failure
 		r.Record.Error = i.Error()
 	}
-	undone := e.undo(ctx, d, r)
+	undoErr := e.undo(ctx, d, r)
 	if ctx.Err() != nil {
 		return r.Record, ctx.Err()
 	}
-	r.settle(e, d, cause, undone)
+	r.finishAttempt(e, d, cause, undoErr)
 	if err := e.save(ctx, r); err != nil {
-		return r.Record, fmt.Errorf("cannot record how saga %s ended: %w", r.Record.ID, errors.Join(err, saved, cause))
+		return r.Record, fmt.Errorf("cannot record the result of saga %s: %w", r.Record.ID, errors.Join(err, saveErr, cause))
 	}
-	if undone != nil {
-		return r.Record, fmt.Errorf("cannot undo what saga %s did: %w", r.Record.ID, undone)
+	if undoErr != nil {
+		return r.Record, fmt.Errorf("cleanup of saga %s failed: %w", r.Record.ID, undoErr)
 	}
 	return r.Record, nil
 }
@@ -98,21 +96,21 @@ func (e *Engine) undo(ctx context.Context, d Definition, r *Run) error {
 		}
 		r.step = i
 		if err := s.Undo(ctx, r); err != nil {
-			return fmt.Errorf("cannot undo %s: %w", s.Name, err)
+			return fmt.Errorf("cannot undo step %s: %w", s.Name, err)
 		}
 	}
 	return nil
 }
 
-// settle decides the state that the attempt ends in.
-func (r *Run) settle(e *Engine, d Definition, cause, undone error) {
+// finishAttempt sets the record's state after compensation.
+func (r *Run) finishAttempt(e *Engine, d Definition, cause, undoErr error) {
 	rec := &r.Record
 	now := e.Now()
 	switch {
-	case undone != nil:
+	case undoErr != nil:
 		rec.State = Compensating
-		rec.Effects = withEffect(rec.Effects, "undo", undone.Error())
-		r.wait(e, now)
+		rec.Effects = withEffect(rec.Effects, "undo", undoErr.Error())
+		r.scheduleRetry(e, now)
 		return
 	case errors.Is(cause, ErrSuperseded):
 		rec.State, rec.Ended = Superseded, now
@@ -122,22 +120,22 @@ func (r *Run) settle(e *Engine, d Definition, cause, undone error) {
 		rec.State, rec.Ended = Failed, now
 	default:
 		rec.State = Waiting
-		r.wait(e, now)
+		r.scheduleRetry(e, now)
 	}
 	delete(rec.Effects, "undo")
 	if rec.State != Waiting {
 		rec.RetryAt, rec.Backoff = time.Time{}, 0
 	}
-	if d.Ending != nil {
-		d.Ending(r, rec.State)
+	if d.OnFailure != nil {
+		d.OnFailure(r, rec.State)
 	}
 }
 
-func (r *Run) wait(e *Engine, now time.Time) {
-	first, most := e.First, e.Max
-	first = cmp.Or(first, DefaultFirst)
-	most = cmp.Or(most, DefaultMax)
-	next := min(2*r.Record.Backoff, most)
+func (r *Run) scheduleRetry(e *Engine, now time.Time) {
+	first, limit := e.InitialBackoff, e.MaxBackoff
+	first = cmp.Or(first, DefaultInitialBackoff)
+	limit = cmp.Or(limit, DefaultMaxBackoff)
+	next := min(2*r.Record.Backoff, limit)
 	r.Record.Backoff = max(next, first)
 	r.Record.RetryAt = now.Add(r.Record.Backoff)
 }

@@ -5,23 +5,20 @@ import (
 	"strings"
 )
 
-// Identity of one saga: whose it is, what it is about, and when it was minted,
-// an instant plus a random part, so that a name used again in another life
-// never meets the record of the first.
+// Identity identifies a saga. UID keeps it unique even if an owner or subject name is reused.
 type Identity struct {
-	Owner   string // without dots, e.g. a service
+	Owner   string // e.g. a service; must not contain dots
 	Kind    string
-	Subject string // e.g. a revision; empty when it is about the owner
-	Minted  string // a ULID
+	Subject string // e.g. a revision; optional
+	UID     string // a ULID
 }
 
-// String is OWNER.KIND.SUBJECT.MINTED, with "-" for an empty subject.
+// String returns OWNER.KIND.SUBJECT.UID, with "-" for an empty subject.
 func (i Identity) String() string {
-	return i.Owner + "." + i.Kind + "." + cmp.Or(i.Subject, "-") + "." + i.Minted
+	return i.Owner + "." + i.Kind + "." + cmp.Or(i.Subject, "-") + "." + i.UID
 }
 
-// OwnerOf reads the owner from an identity, so that even a record that cannot
-// be read has one.
+// OwnerOf returns the owner part of a saga ID, which is available even if the record is corrupt.
 func OwnerOf(id string) string {
 	owner, _, _ := strings.Cut(id, ".")
 	return owner

@@ -1,7 +1,6 @@
-// Package saga runs durable, step-wise operations: each step's completion is
-// recorded before the next begins, a killed run resumes where the record says,
-// and a failed attempt is compensated by looking at the world, never by step
-// number. It knows nothing of services. Read [Record] first.
+// Package saga runs durable multi-step operations. Each step's completion is recorded before the next
+// step starts, so a run can resume after a crash. A failed attempt is undone by inspecting the actual
+// state, because a step may have taken effect without being recorded.
 package saga
 
 import (
@@ -10,33 +9,34 @@ import (
 	"time"
 )
 
-// State is what a saga is doing.
+// State is a saga's lifecycle state.
 //
 //	running ──► done
-//	   │ ▲
-//	   ▼ │ RetryAt
-//	 waiting ──► ended (superseded, aborted, or a terminal failure)
-//	   │
-//	   └──────► parked (needs-operator: unreadable, newer, or an undo that failed)
+//	 ▲  │
+//	 │  ▼
+//	 │ compensating ──► failed, superseded
+//	 │  │
+//	 │  ▼
+//	waiting
 type State string
 
 const (
 	Running      State = "running"
 	Compensating State = "compensating"
-	Waiting      State = "waiting" // an attempt failed; tried again at RetryAt
+	Waiting      State = "waiting" // an attempt failed; retried at RetryAt
 	Done         State = "done"
-	Failed       State = "failed"     // ended without its effect; not tried again
-	Superseded   State = "superseded" // a later intent won
+	Failed       State = "failed"     // aborted or failed permanently
+	Superseded   State = "superseded" // replaced by a newer request
 	Parked       State = "parked"     // needs an operator
 )
 
-// Record is the durable state of one saga. It says how far a resume has got,
-// not that the effects of its done steps still stand.
+// Record is the durable state of a saga. It tracks progress, but does not guarantee that the effects
+// of completed steps are still in place.
 type Record struct {
-	// ID is derived from the owner, the subject and the instant it was minted.
+	// ID is the string form of the saga's [Identity].
 	ID   string `json:"id"`
-	Kind string `json:"kind"` // deploy, scale, restart, delete, collect
-	// Definition is the version of the kind's definition that wrote it.
+	Kind string `json:"kind"` // e.g. deploy or scale
+	// Definition is the Definition.Version that wrote the record.
 	Definition int    `json:"definition"`
 	Owner      string `json:"owner"`             // the service
 	Subject    string `json:"subject,omitempty"` // the revision
@@ -45,38 +45,38 @@ type Record struct {
 	Attempt int32  `json:"attempt"`
 	State   State  `json:"state"`
 	Steps   []Step `json:"steps"`
-	// Error, Reason for people, of the last failed attempt.
+	// Error describes why the last attempt failed.
 	Error string `json:"error,omitempty"`
 	// Code classifies Error.
 	Code Code `json:"code,omitempty"`
-	// FailedStep of the last failed attempt.
+	// FailedStep is the step at which the last attempt failed.
 	FailedStep string   `json:"failedStep,omitempty"`
 	LastLines  []string `json:"lastLines,omitempty"`
-	// RetryAt is shown; the wait itself runs on the leader's monotonic clock.
+	// RetryAt is for display only; the delay is measured on the leader's monotonic clock.
 	RetryAt time.Time     `json:"retryAt,omitzero"`
 	Backoff time.Duration `json:"backoff,omitempty"`
-	// Held says that a person holds it before its next step; empty means not.
-	Held string `json:"held,omitempty"`
-	// Effects that this attempt caused, by name, e.g. "published" → plan's saga mark.
+	// PauseReason is non-empty while an operator has paused the saga.
+	PauseReason string `json:"pauseReason,omitempty"`
+	// Effects records this attempt's side effects by name, such as the routes that it published.
 	Effects map[string]string `json:"effects,omitempty"`
 	Started time.Time         `json:"started"`
 	Ended   time.Time         `json:"ended,omitzero"`
 }
 
-// Step is one step's record.
+// Step is the recorded progress of one step.
 type Step struct {
 	Name string `json:"name"`
-	// State is "" (not begun), running, done or failed.
+	// State is "running", "done", "failed", or empty if the step has not started.
 	State string `json:"state,omitempty"`
-	// Text says what happened, for people, e.g. "2 instances on 2 hosts".
-	Text  string        `json:"text,omitempty"`
-	Began time.Time     `json:"began,omitzero"`
-	Took  time.Duration `json:"took,omitempty"`
+	// Text is a human-readable result, such as "2 instances on 2 hosts".
+	Text    string        `json:"text,omitempty"`
+	Started time.Time     `json:"started,omitzero"`
+	Took    time.Duration `json:"took,omitempty"`
 	// Details holds machine-readable results. Clones share the map, so it is never modified.
 	Details map[string]string `json:"details,omitempty"`
 }
 
-// Open says that the saga has not ended.
+// Open reports whether the saga is unfinished.
 func (r Record) Open() bool {
 	switch r.State {
 	case Done, Failed, Superseded:
@@ -85,8 +85,8 @@ func (r Record) Open() bool {
 	return true
 }
 
-// At returns the first step that is not done, or "" when all are.
-func (r Record) At() string {
+// CurrentStep returns the name of the first step that is not done, or "" if all are.
+func (r Record) CurrentStep() string {
 	for _, s := range r.Steps {
 		if s.State != "done" {
 			return s.Name
@@ -95,7 +95,7 @@ func (r Record) At() string {
 	return ""
 }
 
-// clone shares nothing with r that a run changes.
+// clone returns a copy that a run can modify without affecting r.
 func (r Record) clone() Record {
 	r.Steps = slices.Clone(r.Steps)
 	r.LastLines = slices.Clone(r.LastLines)

@@ -24,7 +24,7 @@ func (s *Snapshot) RevokedSlots(
 ) (revoked []routetable.SlotRange, evicted bool) {
 	for _, doc := range s.Revisions {
 		r := doc.Value
-		if !Names(route, r.Name) {
+		if !RoutesTo(route, r.Name) {
 			continue
 		}
 		bounds := []int{r.NextIndex}

@@ -7,38 +7,38 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
-// Missing are credits of live instances that a gateway has which their hosts do
-// not hear: nobody else can use them until it is heard, starts anew, is seen to
-// have ended, or is retired.
-type Missing struct {
+// StrandedCredits counts the credits granted to a gateway that hosts can no longer reach. Other
+// gateways cannot use them until that gateway reconnects, restarts, is known to have exited, or is
+// retired.
+type StrandedCredits struct {
 	Gateway string
-	// Credits that it has, of all that the live instances have.
-	Credits, Of int
-	// Heard by control, though not by those hosts.
-	Heard bool
+	// Credits is the number stranded, out of the Total of all live instances.
+	Credits, Total int
+	// Reachable is true if the control plane can still reach the gateway.
+	Reachable bool
 }
 
-// MissingCredits of the instances, by gateway, in order.
-func MissingCredits(instances []workload.Instance, revisions []Revision, w *World) []Missing {
-	by, of := map[string]int{}, 0 // :: gateway name → credits
+// FindStrandedCredits returns the instances' stranded credits, sorted by gateway.
+func FindStrandedCredits(instances []workload.Instance, revisions []Revision, w *World) []StrandedCredits {
+	byGateway, total := map[string]int{}, 0
 	for _, i := range instances {
-		if i.State != workload.InstanceLive || !w.Hosts[i.Host].Heard() {
+		if i.State != workload.InstanceLive || !w.Hosts[i.Host].Reachable() {
 			continue
 		}
 		at := slices.IndexFunc(revisions, func(r Revision) bool { return r.Owns(i) })
 		if at < 0 {
 			continue
 		}
-		of += revisions[at].Template.AtOnce()
-		for gateway, n := range i.Away {
-			by[gateway] += n
+		total += revisions[at].Template.MaxConcurrency()
+		for gateway, n := range i.UnavailableCredits {
+			byGateway[gateway] += n
 		}
 	}
-	var out []Missing
-	for gateway, n := range by {
-		heard := slices.ContainsFunc(w.Gateways, func(g KnownGateway) bool { return g.Name == gateway && g.Heard() })
-		out = append(out, Missing{Gateway: gateway, Credits: n, Of: of, Heard: heard})
+	var out []StrandedCredits
+	for gateway, n := range byGateway {
+		reachable := slices.ContainsFunc(w.Gateways, func(g KnownGateway) bool { return g.Name == gateway && g.Reachable() })
+		out = append(out, StrandedCredits{Gateway: gateway, Credits: n, Total: total, Reachable: reachable})
 	}
-	slices.SortFunc(out, func(a, b Missing) int { return cmp.Compare(a.Gateway, b.Gateway) })
+	slices.SortFunc(out, func(a, b StrandedCredits) int { return cmp.Compare(a.Gateway, b.Gateway) })
 	return out
 }

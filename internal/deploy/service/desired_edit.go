@@ -10,42 +10,42 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// Author says who wrote a generation, and when. It decides nothing.
+// Author records who created a generation and when. It is for display only.
 type Author struct {
 	By string
 	At time.Time
 }
 
-// DeployEdit is what a deploy asks for, whole: the caller has merged its flags
-// with what stood (see [DeployFlags]).
+// DeployEdit is a complete deploy request, already merged with the current settings; see
+// [DeployFlags].
 type DeployEdit struct {
 	Template Template
-	// Instances; zero keeps the number, or means 1 for a new service.
+	// Instances is the instance count. Zero keeps the current count, or means 1 for a new service.
 	Instances int
 	HostNames []string
-	// NoTraffic pins traffic to what the catalog says today; the new revision gets 0%.
+	// NoTraffic pins traffic to the serving revisions, so the new revision gets 0%.
 	NoTraffic bool
-	// Tag for the new revision; empty gives it none.
+	// Tag is an optional tag for the new revision.
 	Tag string
-	// Force, when not empty, makes a new revision even of an unchanged template.
+	// Force, if set to a new value, creates a revision even if the template is unchanged.
 	Force string
 	Author
 }
 
-// Deploy returns the next generation of old. A nil old, or a tombstone, makes
-// the service anew. Today and revs are what is true of it. It returns an
-// [*InputError] for what cannot be accepted.
-func Deploy(old *Desired, name string, e DeployEdit, today Catalog, revs []Revision) (Desired, error) {
+// Deploy applies e to old and returns the next generation. If old is nil or a tombstone, it creates
+// the service. catalog and revs are the service's current records. Invalid requests return an input
+// error.
+func Deploy(old *Desired, name string, e DeployEdit, catalog Catalog, revs []Revision) (Desired, error) {
 	next := Desired{Service: name, Generation: 1, Instances: 1}
 	if old != nil {
 		if next.Generation = old.Generation + 1; !old.Deleted {
-			next = old.LastSuccessful(today, revs).next(e.Author)
-			next.Before = old.standing(today, revs)
+			next = old.LastSuccessful(catalog, revs).next(e.Author)
+			next.PreviousSettings = old.servingSettings(catalog, revs)
 		}
-		next.Round = old.Round
+		next.RestartGeneration = old.RestartGeneration
 	}
 	next.By, next.At = e.By, e.At
-	next.Paused, next.Aborted = false, 0 // they belong to what was asked for before
+	next.Paused, next.Aborted = false, 0 // these applied to the previous rollout
 	next.Template = e.Template.clone()
 	if e.Instances != 0 {
 		next.Instances = e.Instances
@@ -57,14 +57,14 @@ func Deploy(old *Desired, name string, e DeployEdit, today Catalog, revs []Revis
 	if next.HostNames, err = normalizeHostNames(name, e.HostNames); err != nil {
 		return Desired{}, err
 	}
-	if err := next.setTraffic(e, today); err != nil {
+	if err := next.setTraffic(e, catalog); err != nil {
 		return Desired{}, err
 	}
-	return next, next.Check()
+	return next, next.Validate()
 }
 
-// normalizeHostNames leaves out repetitions and the name that every service
-// has, and orders what is left, so that one set is one list.
+// normalizeHostNames returns the names in canonical form, sorted, without duplicates and without the
+// service's default host name.
 func normalizeHostNames(service string, names []string) ([]string, error) {
 	var out []string
 	for _, h := range names {
@@ -80,15 +80,15 @@ func normalizeHostNames(service string, names []string) ([]string, error) {
 	return slices.Compact(out), nil
 }
 
-// setTraffic edits what NoTraffic and Tag name, and keeps the rest.
-func (d *Desired) setTraffic(e DeployEdit, today Catalog) error {
+// setTraffic applies e.NoTraffic and e.Tag to the traffic targets.
+func (d *Desired) setTraffic(e DeployEdit, catalog Catalog) error {
 	if e.NoTraffic && e.Template.Handover == HandoverExclusive {
-		return naming.Invalidf("deploy it with traffic", "a revision without traffic cannot run beside the one that serves: its handover is %s", HandoverExclusive)
+		return naming.Invalidf("deploy without --no-traffic", "cannot deploy without traffic: an %s handover stops the serving revision", HandoverExclusive)
 	}
 	if e.NoTraffic {
-		pinned := pin(today)
+		pinned := pinnedTargets(catalog)
 		if len(pinned) == 0 {
-			return naming.Invalidf("deploy it without --no-traffic first", "nothing of service %s serves yet: there is no traffic to keep where it is", d.Service)
+			return naming.Invalidf("deploy it without --no-traffic first", "cannot use --no-traffic: service %s has no serving revision yet", d.Service)
 		}
 		d.Traffic = pinned
 	}
@@ -105,8 +105,9 @@ func (d *Desired) setTraffic(e DeployEdit, today Catalog) error {
 	return nil
 }
 
-// pin names the revisions that the catalog sends traffic to, with their tags.
-func pin(c Catalog) []Target {
+// pinnedTargets returns targets that pin the catalog's current traffic and tags by revision name, or
+// nil if no revision has traffic.
+func pinnedTargets(c Catalog) []Target {
 	var out []Target
 	sum := 0
 	for _, p := range c.Traffic {
@@ -121,60 +122,60 @@ func pin(c Catalog) []Target {
 	return out
 }
 
-// tagLatest moves the tag to the latest revision, whose share stays what it is.
+// tagLatest moves the tag to the latest revision without changing its traffic share.
 func (d *Desired) tagLatest(tag string) {
 	if len(d.Traffic) == 0 {
 		d.Traffic = []Target{{Percent: 100, Tag: tag}}
 		return
 	}
-	kept, done := d.Traffic[:0:0], false
+	targets, done := d.Traffic[:0:0], false
 	for _, t := range d.Traffic {
 		switch {
 		case t.Revision == "" && !done:
 			t.Tag, done = tag, true
 		case t.Tag == tag:
 			if t.Tag = ""; t.Percent == 0 {
-				continue // only its tag led to it
+				continue // the target existed only for this tag
 			}
 		}
-		kept = append(kept, t)
+		targets = append(targets, t)
 	}
 	if !done {
-		kept = append(kept, Target{Tag: tag})
+		targets = append(targets, Target{Tag: tag})
 	}
-	d.Traffic = kept
+	d.Traffic = targets
 }
 
 // Scale returns the next generation of d with n instances.
 func (d Desired) Scale(n int, a Author) (Desired, error) {
-	next := d.beside(a)
+	next := d.nextInRelease(a)
 	next.Instances = n
-	if d.Before != nil {
-		before := *d.Before
-		before.Instances, next.Before = n, &before
+	if d.PreviousSettings != nil {
+		before := *d.PreviousSettings
+		before.Instances, next.PreviousSettings = n, &before
 	}
-	return next, next.Check()
+	return next, next.Validate()
 }
 
 // Restart returns the next generation of d, in which every instance is replaced.
 func (d Desired) Restart(a Author) Desired {
-	next := d.beside(a)
-	next.Round++
+	next := d.nextInRelease(a)
+	next.RestartGeneration++
 	return next
 }
 
-// Delete returns d's tombstone. It keeps what the service was, for people.
+// Delete returns d's tombstone, which retains the settings for display.
 func (d Desired) Delete(a Author) Desired {
 	next := d.next(a)
 	next.Deleted = true
 	return next
 }
 
-// next is a copy of d, one generation on.
+// next returns a copy of d with the generation incremented.
 func (d Desired) next(a Author) Desired {
 	n := d
 	n.Generation++
-	n.Asked = 0
+	n.RequestedGeneration = 0
 	n.By, n.At = a.By, a.At
 	n.Template = d.Template.clone()
 	n.HostNames = slices.Clone(d.HostNames)
@@ -182,39 +183,39 @@ func (d Desired) next(a Author) Desired {
 	return n
 }
 
-// beside is next for a change that asks for nothing that a deploy waits for.
-func (d Desired) beside(a Author) Desired {
+// nextInRelease is like next, for changes such as scaling that do not request a new rollout.
+func (d Desired) nextInRelease(a Author) Desired {
 	n := d.next(a)
-	n.Asked = d.AskedAt()
+	n.RequestedGeneration = d.RequestedAt()
 	return n
 }
 
-// AskedAt is the generation that asked last for what is to run.
-func (d Desired) AskedAt() int32 { return cmp.Or(d.Asked, d.Generation) }
+// RequestedAt returns the generation of the last deploy, rollback, retry or abort.
+func (d Desired) RequestedAt() int32 { return cmp.Or(d.RequestedGeneration, d.Generation) }
 
 func (t Template) clone() Template {
 	t.Command = slices.Clone(t.Command)
 	t.Env = maps.Clone(t.Env)
 	if len(t.Env) == 0 {
-		t.Env = nil // an empty environment and none are one intent
+		t.Env = nil // empty and nil must compare equal
 	}
 	return t
 }
 
-// Pinned says in words where traffic stays when the latest revision gets none
-// of it; empty when it gets some.
+// Pinned describes the pinned traffic, such as "100% web-00001". It returns "" if any traffic follows
+// the latest revision.
 func (d Desired) Pinned() string {
 	if len(d.Traffic) == 0 {
 		return ""
 	}
-	var stays []string
+	var shares []string
 	for _, t := range d.Traffic {
 		if t.Revision == "" && t.Percent > 0 {
 			return ""
 		}
 		if t.Percent > 0 {
-			stays = append(stays, percentText(t.Percent)+" "+t.Revision)
+			shares = append(shares, percentText(t.Percent)+" "+t.Revision)
 		}
 	}
-	return strings.Join(stays, ", ")
+	return strings.Join(shares, ", ")
 }

@@ -8,17 +8,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// DeployFlags are the flags that a person gave; nil means not given, which
-// keeps what stands.
+// DeployFlags holds the flags of a deploy command. A nil field keeps the current value.
 type DeployFlags struct {
-	// Command and the Artifact of its first word go together; an empty
-	// Command keeps both.
+	// Command and Artifact are replaced together. An empty Command keeps both.
 	Command  []string
 	Artifact string
 	// Env entries are K=V, which adds or replaces, and K-, which removes.
 	Env            []string
 	Dir            *string
-	HostNames      []string // replace the list; one empty name empties it
+	HostNames      []string // replaces the list; a single empty name clears it
 	ReadyPath      *string
 	User           *string
 	Concurrency    *int
@@ -27,8 +25,8 @@ type DeployFlags struct {
 	ReadyTimeout   *time.Duration
 }
 
-// Merge returns the template and host names that result. A nil base, or a
-// tombstone, is a new service.
+// Merge applies the flags to base and returns the resulting template and host names. For a new
+// service, base is nil or a tombstone.
 func (f DeployFlags) Merge(base *Desired) (Template, []string, error) {
 	var t Template
 	var hosts []string
@@ -66,19 +64,19 @@ func (f DeployFlags) mergeEnv(t *Template) error {
 		if !assigned {
 			removed, ok := strings.CutSuffix(e, "-")
 			if !ok {
-				return naming.Invalidf("say "+name+"=VALUE to set it, "+name+"- to remove it", "--env %q sets and removes nothing", e)
+				return naming.Invalidf("use "+name+"=VALUE to set the variable, or "+name+"- to remove it", "invalid --env value %q", e)
 			}
 			delete(t.Env, removed)
 			continue
 		}
 		if name == "" {
-			return naming.Invalidf("say NAME="+value, "an environment variable needs a name: --env %q has none", e)
+			return naming.Invalidf("use NAME="+value, "invalid --env value %q: the variable name is empty", e)
 		}
 		if err := CheckEnvName(name); err != nil {
 			return err
 		}
 		if t.Env == nil {
-			t.Env = map[string]string{} // :: name → value
+			t.Env = map[string]string{}
 		}
 		t.Env[name] = value
 	}

@@ -104,7 +104,7 @@ func TestWhatCannotRunIsRefusedWithItsReason(t *testing.T) {
 	} {
 		tmpl := good()
 		c.edit(&tmpl)
-		err := tmpl.Check()
+		err := tmpl.Validate()
 		if c.want == "" {
 			if err != nil {
 				t.Errorf("%s: refused: %v", name, err)
@@ -161,7 +161,7 @@ func TestHostNamesThatAreGivenReplaceTheList(t *testing.T) {
 }
 
 func TestNothingOfADeletedServiceIsKept(t *testing.T) {
-	base := &Desired{Service: "hello", Generation: 4, Deleted: true, Instances: 5, Round: 2, Template: good(), Traffic: []Target{{Revision: "hello-00001", Percent: 100}}}
+	base := &Desired{Service: "hello", Generation: 4, Deleted: true, Instances: 5, RestartGeneration: 2, Template: good(), Traffic: []Target{{Revision: "hello-00001", Percent: 100}}}
 	tmpl, _, err := DeployFlags{}.Merge(base)
 	if err != nil || len(tmpl.Command) != 0 {
 		t.Fatalf("merged %+v, %v", tmpl, err)
@@ -170,7 +170,7 @@ func TestNothingOfADeletedServiceIsKept(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := Desired{Service: "hello", Generation: 5, Instances: 1, Round: 2, Template: good()}
+	want := Desired{Service: "hello", Generation: 5, Instances: 1, RestartGeneration: 2, Template: good()}
 	if d := cmp.Diff(want, next); d != "" {
 		t.Error(d)
 	}
@@ -184,13 +184,13 @@ func TestEnvSaysWhatToWrite(t *testing.T) {
 	}
 }
 
-func split(parts ...CatalogPart) Catalog { return Catalog{Service: "hello", Traffic: parts} }
+func split(parts ...TrafficShare) Catalog { return Catalog{Service: "hello", Traffic: parts} }
 
 func TestDeployEditsTrafficOnlyWhereAFlagNamesIt(t *testing.T) {
-	one := CatalogPart{Revision: "hello-00001", Percent: 100}
+	one := TrafficShare{Revision: "hello-00001", Percent: 100}
 	for name, c := range map[string]struct {
 		old     []Target
-		today   Catalog
+		catalog Catalog
 		edit    DeployEdit
 		want    []Target
 		refused string
@@ -201,20 +201,20 @@ func TestDeployEditsTrafficOnlyWhereAFlagNamesIt(t *testing.T) {
 			want: []Target{{Revision: "hello-00001", Percent: 100}, {}},
 		},
 		"no traffic": {
-			today: split(one), edit: DeployEdit{NoTraffic: true},
+			catalog: split(one), edit: DeployEdit{NoTraffic: true},
 			want: []Target{{Revision: "hello-00001", Percent: 100}, {}},
 		},
 		"no traffic with a tag": {
-			today: split(one), edit: DeployEdit{NoTraffic: true, Tag: "blue"},
+			catalog: split(one), edit: DeployEdit{NoTraffic: true, Tag: "blue"},
 			want: []Target{{Revision: "hello-00001", Percent: 100}, {Tag: "blue"}},
 		},
 		"no traffic where nothing serves": {edit: DeployEdit{NoTraffic: true}, refused: "nothing of service hello serves"},
 		"an earlier tag stays on its revision": {
-			today: split(one, CatalogPart{Revision: "hello-00002", Tag: "blue"}), edit: DeployEdit{NoTraffic: true, Tag: "green"},
+			catalog: split(one, TrafficShare{Revision: "hello-00002", Tag: "blue"}), edit: DeployEdit{NoTraffic: true, Tag: "green"},
 			want: []Target{{Revision: "hello-00001", Percent: 100}, {Revision: "hello-00002", Tag: "blue"}, {Tag: "green"}},
 		},
 		"a tag moves": {
-			today: split(one, CatalogPart{Revision: "hello-00002", Tag: "blue"}), edit: DeployEdit{NoTraffic: true, Tag: "blue"},
+			catalog: split(one, TrafficShare{Revision: "hello-00002", Tag: "blue"}), edit: DeployEdit{NoTraffic: true, Tag: "blue"},
 			want: []Target{{Revision: "hello-00001", Percent: 100}, {Tag: "blue"}},
 		},
 		"a tag alone": {edit: DeployEdit{Tag: "blue"}, want: []Target{{Percent: 100, Tag: "blue"}}},
@@ -227,7 +227,7 @@ func TestDeployEditsTrafficOnlyWhereAFlagNamesIt(t *testing.T) {
 	} {
 		c.edit.Template = good()
 		old := &Desired{Service: "hello", Generation: 3, Instances: 1, Template: good(), Traffic: c.old}
-		next, err := Deploy(old, "hello", c.edit, c.today, nil)
+		next, err := Deploy(old, "hello", c.edit, c.catalog, nil)
 		if c.refused != "" {
 			if err == nil || !strings.Contains(err.Error(), c.refused) {
 				t.Errorf("%s: got %v, want a refusal that says %q", name, err, c.refused)
@@ -258,7 +258,7 @@ func TestEveryEditIsTheNextGenerationAndLeavesTheOldAlone(t *testing.T) {
 			t.Errorf("scaled to %d", n)
 		}
 	}
-	if r := old.Restart(at); r.Round != 1 || r.Generation != 8 {
+	if r := old.Restart(at); r.RestartGeneration != 1 || r.Generation != 8 {
 		t.Errorf("restarted as %+v", r)
 	}
 	if d := old.Delete(at); !d.Deleted || d.Generation != 8 {
@@ -305,12 +305,12 @@ func TestTheDigestDoesNotDependOnTheOrderOfTheEnvironment(t *testing.T) {
 func TestAnIntentIsMetWhenAllTrafficGoesToItsTemplate(t *testing.T) {
 	base := Desired{Service: "hello", Generation: 3, Instances: 1, Template: good()}
 	revisions := []Revision{{Name: "hello-00001", Template: Template{Command: []string{"other"}}}, {Name: "hello-00002", Template: good()}}
-	served := Catalog{Service: "hello", ObservedGeneration: 3, Latest: "hello-00002", Traffic: []CatalogPart{{Revision: "hello-00002", Percent: 100}}}
+	served := Catalog{Service: "hello", ObservedGeneration: 3, Latest: "hello-00002", Traffic: []TrafficShare{{Revision: "hello-00002", Percent: 100}}}
 	for name, c := range map[string]struct {
-		edit  func(*DeployEdit)
-		today func(*Catalog)
-		old   func(*Desired)
-		want  bool
+		edit    func(*DeployEdit)
+		catalog func(*Catalog)
+		old     func(*Desired)
+		want    bool
 	}{
 		"the same":              {want: true},
 		"forced":                {edit: func(e *DeployEdit) { e.Force = "x" }},
@@ -318,31 +318,31 @@ func TestAnIntentIsMetWhenAllTrafficGoesToItsTemplate(t *testing.T) {
 		"another host name":     {edit: func(e *DeployEdit) { e.HostNames = []string{"a.example"} }},
 		"its own host name":     {edit: func(e *DeployEdit) { e.HostNames = []string{"Hello.localhost"} }, want: true},
 		"another template":      {edit: func(e *DeployEdit) { e.Template.ReadyPath = "/" }},
-		"not applied yet":       {today: func(c *Catalog) { c.ObservedGeneration = 2 }},
-		"needs an operator":     {today: func(c *Catalog) { c.NeedsOperator = "why" }},
-		"traffic on another":    {today: func(c *Catalog) { c.Traffic[0].Revision = "hello-00001" }},
-		"nothing serves":        {today: func(c *Catalog) { c.Traffic = nil }},
+		"not applied yet":       {catalog: func(c *Catalog) { c.ObservedGeneration = 2 }},
+		"needs an operator":     {catalog: func(c *Catalog) { c.NeedsOperator = "why" }},
+		"traffic on another":    {catalog: func(c *Catalog) { c.Traffic[0].Revision = "hello-00001" }},
+		"nothing serves":        {catalog: func(c *Catalog) { c.Traffic = nil }},
 		"deleted":               {old: func(d *Desired) { d.Deleted = true }},
 		"pinned, latest met":    {old: func(d *Desired) { d.Traffic = []Target{{Revision: "hello-00001", Percent: 100}, {}} }, want: true},
 		"a different pin asked": {edit: func(e *DeployEdit) { e.NoTraffic = true }},
 	} {
-		old, today, edit := base, served, DeployEdit{Template: good()}
-		today.Traffic = append([]CatalogPart(nil), served.Traffic...)
+		old, catalog, edit := base, served, DeployEdit{Template: good()}
+		catalog.Traffic = append([]TrafficShare(nil), served.Traffic...)
 		if c.edit != nil {
 			c.edit(&edit)
 		}
-		if c.today != nil {
-			c.today(&today)
+		if c.catalog != nil {
+			c.catalog(&catalog)
 		}
 		if c.old != nil {
 			c.old(&old)
 		}
-		next, err := Deploy(&old, "hello", edit, today, revisions)
+		next, err := Deploy(&old, "hello", edit, catalog, revisions)
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		if got := Met(&old, next, today, revisions); got != c.want {
+		if got := UpToDate(&old, next, catalog, revisions); got != c.want {
 			t.Errorf("%s: met is %v", name, got)
 		}
 	}
@@ -351,8 +351,8 @@ func TestAnIntentIsMetWhenAllTrafficGoesToItsTemplate(t *testing.T) {
 func TestWhatServesIsSaidInASentence(t *testing.T) {
 	for want, c := range map[string]Catalog{
 		"nothing serves hello":                           split(),
-		"hello-00001 serves all traffic":                 split(CatalogPart{Revision: "hello-00001", Percent: 100}, CatalogPart{Revision: "hello-00002", Tag: "x"}),
-		"hello-00001 serves 90%, hello-00002 serves 10%": split(CatalogPart{Revision: "hello-00001", Percent: 90}, CatalogPart{Revision: "hello-00002", Percent: 10}),
+		"hello-00001 serves all traffic":                 split(TrafficShare{Revision: "hello-00001", Percent: 100}, TrafficShare{Revision: "hello-00002", Tag: "x"}),
+		"hello-00001 serves 90%, hello-00002 serves 10%": split(TrafficShare{Revision: "hello-00001", Percent: 90}, TrafficShare{Revision: "hello-00002", Percent: 10}),
 	} {
 		if got := c.Serving(); got != want {
 			t.Errorf("got %q, want %q", got, want)

@@ -11,92 +11,89 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
-// ErrNoRoom says that hosts are connected and none of them takes an instance.
-var ErrNoRoom = errors.New("no host takes an instance")
+// ErrNoCapacity indicates that hosts are connected, but none accepts new instances.
+var ErrNoCapacity = errors.New("no host can accept new instances")
 
-// Drains says why nothing is placed on the host and what it runs is moved to
-// others; empty when it is not so.
-func (w *World) Drains(host string) string {
+// DrainReason returns why instances must move off the host, or "" if it is not draining.
+func (w *World) DrainReason(host string) string {
 	switch {
 	case w.Hosts[host].Leaving:
-		return "its process ends"
+		return "shutting down"
 	case w.Draining[host]:
-		return "it is drained"
+		return "drain requested"
 	}
 	return ""
 }
 
-// TakesNone says why a host that is heard gets no instance; empty when it may.
-func (w *World) TakesNone(host string) string {
-	if why := w.Drains(host); why != "" {
-		return why
+// UnschedulableReason returns why a reachable host cannot accept new instances, or "" if it can.
+func (w *World) UnschedulableReason(host string) string {
+	if reason := w.DrainReason(host); reason != "" {
+		return reason
 	}
-	return w.Hosts[host].Refuses
+	return w.Hosts[host].UnschedulableReason
 }
 
-// noHost says why no host takes an instance: [ErrNoHost], which may pass by
-// itself, or [ErrNoRoom] with what each host says.
-func (w *World) noHost() error {
-	var why []string
+// placementError returns [ErrNoHost], which may be transient, or [ErrNoCapacity] with each host's
+// reason.
+func (w *World) placementError() error {
+	var reason []string
 	for _, name := range slices.Sorted(maps.Keys(w.Hosts)) {
-		if h := w.Hosts[name]; h.Heard() && !h.Leaving {
-			why = append(why, fmt.Sprintf("host %s: %s", name, w.TakesNone(name)))
+		if h := w.Hosts[name]; h.Reachable() && !h.Leaving {
+			reason = append(reason, fmt.Sprintf("host %s: %s", name, w.UnschedulableReason(name)))
 		}
 	}
-	if len(why) == 0 {
+	if len(reason) == 0 {
 		return ErrNoHost
 	}
-	return fmt.Errorf("%w: %s", ErrNoRoom, strings.Join(why, "; "))
+	return fmt.Errorf("%w: %s", ErrNoCapacity, strings.Join(reason, "; "))
 }
 
-// Room is nil when some host takes an instance, or says why none does.
-func (w *World) Room() error {
+// CheckCapacity returns an error if no host accepts new instances.
+func (w *World) CheckCapacity() error {
 	_, err := pickHost(nil, w)
 	return err
 }
 
-// OnDraining are slots on hosts that drain, where another host takes instances.
-// An exclusive revision only leaves a host that can confirm the stop.
-func (r Revision) OnDraining(w *World) []Slot {
+// SlotsOnDrainingHosts returns the slots to move off draining hosts, or nil if no other host has
+// capacity. An exclusive revision only leaves a host that can confirm the stop.
+func (r Revision) SlotsOnDrainingHosts(w *World) []Slot {
 	var out []Slot
 	for _, s := range r.Slots {
-		if w.Drains(s.Host) != "" && !w.Lost(s.Host) && (!r.Exclusive() || w.Hosts[s.Host].Heard()) {
+		if w.DrainReason(s.Host) != "" && !w.Lost(s.Host) && (!r.Exclusive() || w.Hosts[s.Host].Reachable()) {
 			out = append(out, s)
 		}
 	}
-	if len(out) == 0 || w.Room() != nil {
+	if len(out) == 0 || w.CheckCapacity() != nil {
 		return nil
 	}
 	return out
 }
 
-// without are the revision's slots but for these.
-func (r Revision) without(slots []Slot) []Slot {
+func (r Revision) slotsExcept(slots []Slot) []Slot {
 	if len(slots) == 0 {
 		return r.Slots
 	}
 	return slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool { return slices.Contains(slots, s) })
 }
 
-// Staying are the slots that the revision is to have once what drains has left.
-func (r Revision) Staying(w *World) []Slot { return r.without(r.OnDraining(w)) }
+// RetainedSlots returns the slots that remain once draining hosts are emptied.
+func (r Revision) RetainedSlots(w *World) []Slot { return r.slotsExcept(r.SlotsOnDrainingHosts(w)) }
 
-// Resize gives the revision n slots to stay. What is on hosts that are gone
-// leaves; what is on hosts that drain remains beside them until [Revision.Shed],
-// because capacity comes first.
+// Resize returns the revision with n retained slots. Slots on lost hosts move to Leaving. To preserve
+// capacity, slots on draining hosts remain in addition until [Revision.EvictDraining].
 func (r Revision) Resize(n int, w *World) (Revision, error) {
-	r = r.LeaveGone(w)
-	drains := r.OnDraining(w)
-	r.Slots = r.without(drains)
-	r, err := r.Yield(n, w).Grow(n, w)
+	r = r.EvictLost(w)
+	drains := r.SlotsOnDrainingHosts(w)
+	r.Slots = r.slotsExcept(drains)
+	r, err := r.ShrinkEjectedFirst(n, w).Grow(n, w)
 	r.Slots = append(r.Slots, drains...)
 	return r, err
 }
 
-// Shed moves slots on hosts that drain to Leaving, as long as n others stay.
-func (r Revision) Shed(n int, w *World) Revision {
-	drains := r.OnDraining(w)
-	if stay := r.without(drains); len(stay) >= n {
+// EvictDraining moves slots on draining hosts to Leaving, provided that at least n others remain.
+func (r Revision) EvictDraining(n int, w *World) Revision {
+	drains := r.SlotsOnDrainingHosts(w)
+	if stay := r.slotsExcept(drains); len(stay) >= n {
 		r.Slots, r.Leaving = stay, append(slices.Clone(r.Leaving), drains...)
 	}
 	return r
@@ -104,11 +101,11 @@ func (r Revision) Shed(n int, w *World) Revision {
 
 // DrainStatus reports the progress of a drain, or the zero value if the host is not draining.
 func (w *World) DrainStatus(host string) alert.Alert {
-	why := w.Drains(host)
-	if why == "" {
+	reason := w.DrainReason(host)
+	if reason == "" {
 		return alert.Alert{}
 	}
-	running := map[string]int{} // :: service name → its processes
+	running := map[string]int{} // process count by service
 	n := 0
 	for _, i := range w.Hosts[host].Instances {
 		if i.State != workload.InstanceExited {
@@ -117,14 +114,14 @@ func (w *World) DrainStatus(host string) alert.Alert {
 		}
 	}
 	if n == 0 {
-		return alert.New("HostDrained", "No instances remain ({cause}).", why)
+		return alert.New("HostDrained", "No instances remain ({cause}).", reason)
 	}
-	var of []string
+	var counts []string
 	for _, name := range slices.Sorted(maps.Keys(running)) {
-		of = append(of, fmt.Sprintf("%s=%d", name, running[name]))
+		counts = append(counts, fmt.Sprintf("%s=%d", name, running[name]))
 	}
-	if err := w.Room(); err != nil {
-		return alert.New("DrainBlocked", "Cannot move instances {instances} ({cause}): {error}.", of, why, err)
+	if err := w.CheckCapacity(); err != nil {
+		return alert.New("DrainBlocked", "Cannot move instances {instances} ({cause}): {error}.", counts, reason, err)
 	}
-	return alert.New("HostDraining", "Moving instances {instances} ({cause}).", of, why)
+	return alert.New("HostDraining", "Moving instances {instances} ({cause}).", counts, reason)
 }

@@ -12,15 +12,15 @@ import (
 // displaced reports whether r must stay stopped because another revision has the traffic and one
 // of the two is exclusive.
 func (s *Snapshot) displaced(r Revision) bool {
-	lead := Lead(s.Catalog.Value.Traffic)
-	return lead != "" && lead != r.Name && (r.Exclusive() || s.Revision(lead).Value.Exclusive())
+	primary := Primary(s.Catalog.Value.Traffic)
+	return primary != "" && primary != r.Name && (r.Exclusive() || s.Revision(primary).Value.Exclusive())
 }
 
 // Predecessors returns the processes that must exit before a process of the exclusive revision r
 // starts: every process of the service outside r's current slots. Processes on retired hosts are
 // assumed to have exited.
 func (r Revision) Predecessors(w *World) []workload.Instance {
-	return slices.DeleteFunc(slices.Clone(w.Of[r.Service]), func(i workload.Instance) bool {
+	return slices.DeleteFunc(slices.Clone(w.ByService[r.Service]), func(i workload.Instance) bool {
 		current := r.Owns(i) && slices.ContainsFunc(r.Slots, func(s Slot) bool {
 			return s.ID == i.Slot && s.Host == i.Host
 		})
@@ -34,10 +34,10 @@ const exclusiveStrayAfter = 2 * time.Second
 
 // strayDelay returns how long a process may run without a slot before it is stopped.
 func (f strayFinder) strayDelay(i workload.Instance) time.Duration {
-	switch lead := f.s.Revision(Lead(f.s.Catalog.Value.Traffic)).Value; {
-	case f.s.startBlocked(lead, f.w):
+	switch primary := f.s.Revision(Primary(f.s.Catalog.Value.Traffic)).Value; {
+	case f.s.startBlocked(primary, f.w):
 		return 0 // requests are queued until the strays have stopped
-	case lead.Exclusive() && i.State != workload.InstanceDraining:
+	case primary.Exclusive() && i.State != workload.InstanceDraining:
 		return exclusiveStrayAfter
 	}
 	return StrayAfter
@@ -55,15 +55,15 @@ func (r Revision) ReplaceSlots(old []Slot) Revision {
 	return r
 }
 
-// CheckExclusive refuses a deploy whose exclusive handover would have to stop a revision that
-// traffic or a tag is pinned to.
+// CheckExclusive rejects a deploy whose exclusive handover would have to stop a revision that traffic
+// or a tag is pinned to.
 func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {
-	lead, _ := find(revs, Lead(c.Traffic))
-	if !d.awaits(c, revs) || d.Template.Handover != HandoverExclusive && !lead.Exclusive() {
+	primary, _ := findRevision(revs, Primary(c.Traffic))
+	if !d.rolloutPending(c, revs) || d.Template.Handover != HandoverExclusive && !primary.Exclusive() {
 		return nil
 	}
 	for _, t := range d.Traffic {
-		r, pinned := find(revs, t.Revision)
+		r, pinned := findRevision(revs, t.Revision)
 		rollback := d.pinnedTo(r.Name) && r.Force == d.Force && r.Template.equal(d.Template)
 		if pinned && !rollback && (t.Percent > 0 || t.Tag != "") {
 			return naming.Invalidf("run `"+d.UnpinCommand()+"`, then deploy again without pinning traffic",
@@ -87,7 +87,7 @@ func (d Desired) UnpinCommand() string {
 
 // planLostExclusive raises an alert for an exclusive instance that cannot be replaced safely.
 func (p planner) planLostExclusive() Work {
-	r := p.s.Revision(Lead(p.s.Catalog.Value.Traffic)).Value
+	r := p.s.Revision(Primary(p.s.Catalog.Value.Traffic)).Value
 	if !r.Exclusive() {
 		return Work{}
 	}
@@ -97,7 +97,7 @@ func (p planner) planLostExclusive() Work {
 				"the exclusive instance %s may still run, so it is not replaced: %s",
 				slot.ID, RevokedHostAdvice(slot.Host))}
 		}
-		if p.w.Gone[slot.Host] && !p.w.IsRetired(slot.Host) {
+		if p.w.Expired[slot.Host] && !p.w.IsRetired(slot.Host) {
 			return Work{NeedsOperator: fmt.Sprintf(
 				"host %s is unreachable and may still run the exclusive instance %s, so it is not "+
 					"replaced. Restore the host, or shut it down and run `fairlead hosts retire %[1]s`",

@@ -37,7 +37,7 @@ func FailedReleaseHint(service string) string {
 // failedSinceRequest reports whether r ended in a release failure after the last deploy, rollback,
 // retry or abort.
 func (d Desired) failedSinceRequest(r saga.Record) bool {
-	return r.State == saga.Failed && IsReleaseFailure(r.Code) && r.Generation >= d.AskedAt()
+	return r.State == saga.Failed && IsReleaseFailure(r.Code) && r.Generation >= d.RequestedAt()
 }
 
 // BlockedBy reports whether r is a failed release that the operator has not yet retried, replaced
@@ -83,7 +83,7 @@ func (p planner) trafficFailed() bool {
 // RolloutIncomplete reports whether r was started by a deploy or traffic change that has not succeeded.
 func (s *Snapshot) RolloutIncomplete(r Revision) bool {
 	return r.State == RevisionPending || r.State == RevisionFailed ||
-		s.Desired.Value.Names(r.Name) && !s.Catalog.Value.KeepsRunning(r.Name)
+		s.Desired.Value.TargetsRevision(r.Name) && !s.Catalog.Value.KeepsRunning(r.Name)
 }
 
 // CrashingSlots returns the slots of r that have been restarted and have no live process.
@@ -98,7 +98,7 @@ func (r Revision) CrashingSlots(w *World) []Slot {
 // Retry requests a failed deploy or traffic change again. After a platform failure it skips the
 // remaining backoff.
 func Retry(d Desired, sagas []saga.Record) (Desired, error) {
-	if err := d.stands(); err != nil {
+	if err := d.checkExists(); err != nil {
 		return Desired{}, err
 	}
 	if !slices.ContainsFunc(sagas, func(r saga.Record) bool {
@@ -117,11 +117,11 @@ func Retry(d Desired, sagas []saga.Record) (Desired, error) {
 // LastSuccessful returns d without the changes of a deploy or rollback that has not succeeded. A
 // new deploy inherits from it. If no deploy has succeeded yet, it returns d.
 func (d Desired) LastSuccessful(c Catalog, revs []Revision) Desired {
-	if !d.awaits(c, revs) {
+	if !d.rolloutPending(c, revs) {
 		return d
 	}
-	latest, _ := find(revs, c.Latest)
-	d = d.with(d.Before)
-	d.Template, d.Force, d.Before = latest.Template.clone(), latest.Force, nil
+	latest, _ := findRevision(revs, c.Latest)
+	d = d.withSettings(d.PreviousSettings)
+	d.Template, d.Force, d.PreviousSettings = latest.Template.clone(), latest.Force, nil
 	return d
 }

@@ -112,7 +112,7 @@ func DeployedHealth(c Catalog, revisions []Revision, w *World, verdicts map[stri
 		h.NoneEligible = h.NoneEligible && v != InstanceHealthy
 	}
 	for _, r := range revisions {
-		hasTraffic := func(p CatalogPart) bool { return p.Revision == r.Name && p.Percent > 0 }
+		hasTraffic := func(p TrafficShare) bool { return p.Revision == r.Name && p.Percent > 0 }
 		if !slices.ContainsFunc(c.Traffic, hasTraffic) {
 			continue
 		}
@@ -156,7 +156,7 @@ func (r Revision) SlotHealth(slot Slot, w *World, verdicts map[string]InstanceHe
 // control plane nor a gateway.
 func (w *World) HostUnreachable(host string) bool {
 	h := w.Hosts[host]
-	return !h.Heard() && !h.Left && !w.IsRetired(host) && !w.Revoked[host] && w.CutOff(host) == ""
+	return !h.Reachable() && !h.Left && !w.IsRetired(host) && !w.Revoked[host] && w.ReachableOnlyVia(host) == ""
 }
 
 // States that ProcessState returns in place of a host's outdated report.

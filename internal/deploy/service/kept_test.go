@@ -22,8 +22,8 @@ func TestWhatIsAskedForTodayIsKept(t *testing.T) {
 			wantTwo(s)
 		}
 		second(s, RevisionFailed, c.deploy)
-		if why := s.KeptBy(s.Revisions[1].Value); (why != "") != c.kept {
-			t.Errorf("%s: it is kept: %q", name, why)
+		if reason := s.RetentionReason(s.Revisions[1].Value); (reason != "") != c.kept {
+			t.Errorf("%s: it is kept: %q", name, reason)
 		}
 	}
 }

@@ -28,9 +28,9 @@ func judgedWorld(text string) *World {
 		}
 		w.Hosts[host] = h
 	}
-	w.Out = func(_, instance string) bool { return out[instance] }
-	poor := w.PoorHosts()
-	w.Poor = func(host string) string { return poor[host] }
+	w.Ejected = func(_, instance string) bool { return out[instance] }
+	poor := w.UnhealthyHosts()
+	w.UnhealthyReason = func(host string) string { return poor[host] }
 	return w
 }
 
@@ -59,7 +59,7 @@ func TestWhoIsOutOfRotationIsTheFirstToBeStopped(t *testing.T) {
 		{"a:s+ b:s+ c:s+", 2, "0 1"}, // as ever
 	} {
 		w := judgedWorld(x.world)
-		r := w.revision("s").Yield(x.n, w)
+		r := w.revision("s").ShrinkEjectedFirst(x.n, w)
 		var left []string
 		for _, s := range r.Slots {
 			left = append(left, strings.TrimPrefix(s.ID, "s-00001."))
@@ -68,7 +68,7 @@ func TestWhoIsOutOfRotationIsTheFirstToBeStopped(t *testing.T) {
 			t.Errorf("%s to %d: left %s, want %s", x.world, x.n, got, x.left)
 		}
 	}
-	if r := judgedWorld("a:s- b:s+").revision("s").Yield(1, &World{}); len(r.Slots) != 1 {
+	if r := judgedWorld("a:s- b:s+").revision("s").ShrinkEjectedFirst(1, &World{}); len(r.Slots) != 1 {
 		t.Errorf("without verdicts %d slots are left", len(r.Slots))
 	}
 }
@@ -81,7 +81,7 @@ func TestARestartBeginsWithWhoIsOutAndEndsWithWhoDoesWell(t *testing.T) {
 		{"a:s+ b:s+ c:s+", "", "0 1 2"},
 	} {
 		w := judgedWorld(x.world)
-		w.Doubts = func(_, instance string) bool { return slices.Contains(strings.Fields(x.doubted), instance) }
+		w.Unverified = func(_, instance string) bool { return slices.Contains(strings.Fields(x.doubted), instance) }
 		r := w.revision("s")
 		var got []string
 		for _, s := range r.WorstFirst(r.Slots, w) {
@@ -113,10 +113,10 @@ func TestAHostWhoseInstancesAreAllOutWhileSiblingsElsewhereServeIsAvoidedAndThat
 	} {
 		w := judgedWorld(x.world)
 		var poor []string
-		for host, why := range w.PoorHosts() {
+		for host, reason := range w.UnhealthyHosts() {
 			poor = append(poor, host)
-			if !strings.Contains(why, "(0/2)") || !strings.Contains(why, "(s, t)") {
-				t.Errorf("it is said: %s", why)
+			if !strings.Contains(reason, "(0/2)") || !strings.Contains(reason, "(s, t)") {
+				t.Errorf("it is said: %s", reason)
 			}
 		}
 		if got := strings.Join(poor, " "); got != x.poor {

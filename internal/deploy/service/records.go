@@ -1,8 +1,7 @@
-// Package service is the pure core of the services layer: the records that
-// describe what someone wants, what was made of it, what is published and what
-// is true, and the rules that compare them. It has no clock, no I/O and no
-// goroutine. Read [Desired], [Revision], [Routes] and [Catalog] first: each
-// record has one job, and none is asked to do another's.
+// Package service defines the records of a deployed service and the rules that reconcile them.
+// [Desired] is the requested state, [Revision] a release and its placement, [Routes] the published
+// routing, and [Catalog] the last successfully applied state. [Plan] compares them to choose the next
+// action. The package uses no clock, I/O or goroutines.
 package service
 
 import (
@@ -14,248 +13,241 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Kinds of documents in the store, each named by what Name holds.
+// Kinds of store documents. Each comment gives the document's name.
 const (
 	KindDesired    = "desired"    // service name
 	KindRevision   = "revision"   // revision name
-	KindSaga       = "saga"       // saga identity
+	KindSaga       = "saga"       // saga ID
 	KindRoutes     = "routes"     // service name
 	KindCatalog    = "catalog"    // service name
-	KindHostName   = "hostname"   // a host name: claimed by one service
-	KindGateway    = "gateway"    // gateway name: membership, entered before its first table is sent
-	KindHost       = "host"       // host name: membership
-	KindDrill      = "drill"      // ULID: what was exercised, and its verdict
-	KindToken      = "token"      // join token id
+	KindHostName   = "hostname"   // DNS name claimed by a service
+	KindGateway    = "gateway"    // gateway name
+	KindHost       = "host"       // host name
+	KindDrill      = "drill"      // ULID of the drill
+	KindToken      = "token"      // join token ID
 	KindIdentity   = "identity"   // ROLE.NAME of an identity that joined or was issued
-	KindRevoked    = "revoked"    // ROLE.NAME of an identity that is refused
-	KindPopulation = "population" // "subscribers": how many there are known to be
+	KindRevoked    = "revoked"    // ROLE.NAME of a revoked identity
+	KindPopulation = "population" // "subscribers"; stores the subscriber count
 )
 
-// Desired says what someone wants. It changes at any moment; Generation rises
-// with every change. It may be a tombstone.
+// Desired is the requested state of a service. Every change increments Generation.
 type Desired struct {
 	Service    string `json:"service"`
 	Generation int32  `json:"generation"`
-	// Deleted makes it a tombstone: tear the service down, then remove this
-	// document bound to the tombstone's version.
+	// Deleted marks a tombstone. The controller tears down the service, then deletes this record if its
+	// version is unchanged.
 	Deleted   bool     `json:"deleted,omitempty"`
 	Template  Template `json:"template"`
 	Instances int      `json:"instances"`
-	// HostNames declared beside NAME.localhost.
+	// HostNames lists the service's DNS names in addition to NAME.localhost.
 	HostNames []string `json:"hostNames,omitempty"`
-	// Traffic is where requests shall go. Empty means all to the latest revision.
+	// Traffic is the requested split. If empty, the latest revision gets all traffic.
 	Traffic []Target `json:"traffic,omitempty"`
-	// Round rises when a restart of every instance is asked for.
-	Round int32 `json:"round,omitempty"`
-	// Force, when it changes, makes a new revision of an unchanged template.
+	// RestartGeneration is incremented to restart every instance.
+	RestartGeneration int32 `json:"restartGeneration,omitempty"`
+	// Force is changed to create a new revision from an unchanged template.
 	Force string `json:"force,omitempty"`
-	// Paused has a deployment hold before its next step.
+	// Paused suspends the rollout before its next step.
 	Paused bool `json:"paused,omitempty"`
-	// Aborted is the generation up to which attempts were ended by a person:
-	// they are undone and not tried again. Zero means none.
+	// Aborted is the last generation that an operator aborted, or zero. Attempts up to that generation
+	// are undone and not retried.
 	Aborted int32 `json:"aborted,omitempty"`
-	// Asked is the generation that asked last for what is to run; a scale, a
-	// restart or a change of traffic since then asks for nothing of it again.
-	// Zero means this generation.
-	Asked int32 `json:"asked,omitempty"`
+	// RequestedGeneration is the generation of the last deploy, rollback, retry or abort. Scaling,
+	// restarts and traffic changes do not advance it. Zero means the current generation.
+	RequestedGeneration int32 `json:"requestedGeneration,omitempty"`
 	// TrafficGeneration is the generation of the last traffic command.
 	TrafficGeneration int32 `json:"trafficGeneration,omitempty"`
-	// Before is what was asked beside what runs before the deploy that this
-	// document asks for: it holds for what serves until that deploy has ended,
-	// and again once it is aborted. Nil means the same as with it.
-	Before *Setting `json:"before,omitempty"`
-	// By and At say who wrote this generation and when (shown, never decided by).
+	// PreviousSettings holds the settings from before the requested deploy. They apply until it
+	// finishes and are restored if it is aborted. Nil means that they are unchanged.
+	PreviousSettings *Settings `json:"previousSettings,omitempty"`
+	// By and At are the author and time of this generation, for display only.
 	By string    `json:"by,omitempty"`
 	At time.Time `json:"at"`
 }
 
-// Target is a wanted share of traffic: a named revision, or the latest one.
+// Target is a requested traffic share for a named revision or the latest one.
 type Target struct {
 	Revision string `json:"revision,omitempty"` // empty means the latest
 	Percent  int    `json:"percent"`
 	Tag      string `json:"tag,omitempty"`
 }
 
-// Template is what a revision is made of. Its digest names the intent, so it
-// holds neither instances, hosts, tags nor traffic.
+// Template specifies how a revision's instances run. It excludes the instance count, host names, tags
+// and traffic, so changing those does not create a revision.
 type Template struct {
 	// Command is the program and its arguments as given; $(VAR) is expanded by the host.
 	Command []string `json:"command"`
 	// Artifact is the digest ("sha256:…") of the file that Command[0] named, when it was a local file.
 	Artifact string            `json:"artifact,omitempty"`
 	Env      map[string]string `json:"env,omitempty"`
-	// Dir is used in place as the working directory; empty means an empty folder of the instance's own.
+	// Dir is the working directory. By default each instance gets its own empty directory.
 	Dir string `json:"dir,omitempty"`
-	// ReadyPath, when set, must answer 2xx or 3xx for an instance to be live.
+	// ReadyPath, if set, must return 2xx or 3xx before an instance is live.
 	ReadyPath string `json:"readyPath,omitempty"`
-	// User that the instance runs as; empty means the host's own.
+	// User is the account that instances run as. It defaults to that of the host process.
 	User string `json:"user,omitempty"`
-	// Concurrency is how many requests an instance takes at once; zero means [DefaultConcurrency].
+	// Concurrency limits concurrent requests per instance. Zero means [DefaultConcurrency].
 	Concurrency    int           `json:"concurrency,omitempty"`
 	RequestTimeout time.Duration `json:"requestTimeout,omitempty"` // zero means 60 s
 	Drain          time.Duration `json:"drain,omitempty"`          // zero means 30 s
 	ReadyTimeout   time.Duration `json:"readyTimeout,omitempty"`   // zero means 60 s
 	// Group is a shared request group; empty means the revision's own.
 	Group string `json:"group,omitempty"`
-	// Handover is "" (beside each other) or "exclusive".
+	// Handover is [HandoverExclusive], or empty if revisions may overlap.
 	Handover   string `json:"handover,omitempty"`
 	Idempotent bool   `json:"idempotent,omitempty"`
 }
 
-// DefaultConcurrency of an instance.
+// DefaultConcurrency is the default limit on concurrent requests per instance.
 const DefaultConcurrency = 100
 
-// HandoverExclusive is the Handover of a service that cannot bear two revisions
-// running at once.
+// HandoverExclusive is the handover mode in which the old revision stops before the new one starts.
 const HandoverExclusive = "exclusive"
 
-// RevisionState is what a revision is for, as the catalog sees it.
+// RevisionState is a revision's lifecycle state.
 type RevisionState string
 
 const (
-	RevisionPending RevisionState = "pending" // its deploy has not ended
-	RevisionServing RevisionState = "serving" // named by the catalog, or was until just now
+	RevisionPending RevisionState = "pending" // being deployed
+	RevisionServing RevisionState = "serving" // deployed and not yet collected
 	RevisionRetired RevisionState = "retired" // stopped and collected
 	RevisionFailed  RevisionState = "failed"  // its last attempt failed
 )
 
-// Revision is immutable but for its State. Named SERVICE-00001 and so on.
+// Revision is one release of a service, named like web-00001. Its identity and template are
+// immutable; its state and placement change.
 type Revision struct {
 	Name    string        `json:"name"`
 	Service string        `json:"service"`
 	Number  int32         `json:"number"`
-	Digest  string        `json:"digest"` // of Template (keyed), names the intent
+	Digest  string        `json:"digest"` // keyed digest of Template
 	Force   string        `json:"force,omitempty"`
 	State   RevisionState `json:"state"`
-	// Minted identifies this life of the name: instant plus random (a ULID).
-	Minted    string    `json:"minted"`
+	// UID is a ULID that distinguishes revisions that reuse a name.
+	UID       string    `json:"uid"`
 	CreatedAt time.Time `json:"createdAt"`
-	// Generation that asked for it first.
+	// Generation is the generation of the desired state that created the revision.
 	Generation int32    `json:"generation"`
 	Template   Template `json:"template"`
-	// Slots placed for it: the record of which host runs what. A scale edits it.
+	// Slots assigns the revision's instances to hosts.
 	Slots []Slot `json:"slots,omitempty"`
-	// Leaving are slots that are to stop: recorded before the stop is sent, and
-	// kept until their host has it on its disk.
+	// Leaving lists the slots to stop. A slot is added before the stop command is sent and removed once
+	// its host has persisted the command.
 	Leaving []Slot `json:"leaving,omitempty"`
 	// AwaitingReplacement lists the IDs of leaving slots that may still receive requests, because
 	// the remaining slots are not ready yet.
 	AwaitingReplacement []string `json:"awaitingReplacement,omitempty"`
-	// NextIndex is that of the next slot; an index is never used again.
+	// NextIndex is the index of the next slot. Indexes are never reused.
 	NextIndex int `json:"nextIndex,omitempty"`
-	// Round is the restart round that its slots run.
-	Round int32 `json:"round,omitempty"`
-	// Reason says why it is in its state, for people.
+	// RestartGeneration is the restart generation that the slots run.
+	RestartGeneration int32 `json:"restartGeneration,omitempty"`
+	// Reason is a human-readable explanation of State.
 	Reason string `json:"reason,omitempty"`
 	// Code is the reason code of its failed deploy, if any.
 	Code string `json:"code,omitempty"`
 }
 
-// Slot is one place for an instance: "REVISION.INDEX" on a host. A restart is a
-// new instance identity in the same slot.
+// Slot is the placement of one instance on a host. Its ID is "REVISION.INDEX". A restarted process
+// keeps its slot but gets a new instance ID.
 type Slot struct {
 	ID   string `json:"id"`
 	Host string `json:"host"`
 	Zone string `json:"zone"`
 }
 
-// Routes is what has been published for one service.
+// Routes is the published routing of a service.
 type Routes struct {
 	Service string `json:"service"`
-	// Plan in force; its view.Route.Sequence is the document's version in the
-	// store and not kept inside.
+	// Plan is the current route. Its Sequence is not stored; it is the record's version.
 	Plan routetable.Route `json:"plan"`
-	// Earlier plans that some known gateway may still route by, newest first,
-	// each with the sequence at which it was published. Pruned only when every
-	// known gateway serves and keeps a later one.
+	// Earlier lists the previous plans that a gateway may still use, newest first. A plan is pruned
+	// once every known gateway serves and has persisted a later one.
 	Earlier []PublishedPlan `json:"earlier,omitempty"`
 	// Withheld keeps Plan out of route tables and views after the store was restored from a
 	// backup. Clients use their cached routes and views until Plan's revisions are ready.
 	Withheld bool `json:"withheld,omitempty"`
-	// Saga that published it, and why.
+	// Saga is the ID of the saga that published Plan, if any.
 	Saga   string `json:"saga,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// At is when it was published (shown, never decided by).
+	// At is the publication time, for display only.
 	At time.Time `json:"at,omitzero"`
 }
 
-// Held says that the plan in force holds requests: they wait for what is to answer.
-func (r Routes) Held() bool {
+// Queueing reports whether the current plan makes gateways queue requests.
+func (r Routes) Queueing() bool {
 	return slices.ContainsFunc(r.Plan.Splits, func(p routetable.Split) bool { return p.Hold })
 }
 
-// PublishedPlan is a plan that was in force from Sequence on.
+// PublishedPlan is a route and the store sequence at which it took effect.
 type PublishedPlan struct {
 	Sequence uint64           `json:"sequence"`
 	Plan     routetable.Route `json:"plan"`
 }
 
-// Catalog is what the rest of the system treats as true about one service.
+// Catalog is the authoritative record of a service's last successfully applied state.
 type Catalog struct {
 	Service string `json:"service"`
-	// ObservedGeneration is the newest generation of the desired document that was applied.
+	// ObservedGeneration is the last generation of the desired state that was applied.
 	ObservedGeneration int32 `json:"observedGeneration"`
-	// LastRevision is the highest revision number minted in this life of the service.
+	// LastRevision is the highest revision number allocated since the service was created.
 	LastRevision int32 `json:"lastRevision"`
 	// Latest is the newest revision that finished its deploy.
-	Latest  string        `json:"latest,omitempty"`
-	Traffic []CatalogPart `json:"traffic,omitempty"`
-	Hosts   []string      `json:"hosts,omitempty"` // host names that lead here
-	Round   int32         `json:"round,omitempty"`
-	// Instances that each serving revision had when it was last at the number
-	// wanted; zero where none is recorded.
+	Latest            string         `json:"latest,omitempty"`
+	Traffic           []TrafficShare `json:"traffic,omitempty"`
+	Hosts             []string       `json:"hosts,omitempty"` // DNS names routed to the service
+	RestartGeneration int32          `json:"restartGeneration,omitempty"`
+	// Instances is the instance count per serving revision after the last successful deploy or scale,
+	// or zero if unknown.
 	Instances int `json:"instances,omitempty"`
-	// NeedsOperator names a state that only a person can settle; empty means none.
+	// NeedsOperator describes a problem that requires manual action, if any.
 	NeedsOperator string `json:"needsOperator,omitempty"`
-	// Earlier are the revisions that led the traffic before, newest first, each
-	// until when (shown, never decided by).
-	Earlier []EarlierTraffic `json:"earlier,omitempty"`
-	// Warm is the revision that led the traffic just before: it is kept running
-	// for a window, by the leader's own clock, so that going back is one write.
-	// WarmUntil is shown.
+	// Earlier lists the former primary revisions, newest first.
+	Earlier []PastPrimary `json:"earlier,omitempty"`
+	// Warm is the previous primary revision while it is kept running for a fast rollback. WarmUntil is
+	// for display only; the leader's own clock determines the expiry.
 	Warm      string    `json:"warm,omitempty"`
 	WarmUntil time.Time `json:"warmUntil,omitzero"`
 }
 
-// EarlierTraffic is one revision that led the traffic until an instant.
-type EarlierTraffic struct {
+// PastPrimary is a revision that had the largest traffic share until Ended. The time is for display
+// only.
+type PastPrimary struct {
 	Revision string    `json:"revision"`
 	Ended    time.Time `json:"ended"`
 }
 
-// CatalogPart is one share of the traffic that the catalog records.
-type CatalogPart struct {
+// TrafficShare is one revision's share of the traffic in the catalog.
+type TrafficShare struct {
 	Revision string `json:"revision"`
 	Percent  int    `json:"percent"`
 	Tag      string `json:"tag,omitempty"`
 	Group    string `json:"group"`
 }
 
-// HostClaim says which service a host name leads to. It is written with the
-// desired document that declares the name, and erased when no route leads there.
+// HostClaim reserves a DNS name for a service. It is written with the desired state that declares the
+// name, and deleted once no route uses it.
 type HostClaim struct {
 	Service string `json:"service"`
 }
 
-// Gateway is one known gateway: entered before its first table is sent, and
-// kept until it says goodbye, is retired, or has been absent for an hour while
-// more than half of the others were heard.
+// Gateway is a gateway's membership record. It is written before the gateway gets its first route
+// table. It is deleted when the gateway shuts down cleanly, is retired, or has been unreachable for
+// an hour while most other gateways were reachable.
 type Gateway struct {
 	Name    string `json:"name"`
-	Session string `json:"session"` // of its process
-	// Poll is the address that hosts dial.
-	Poll string `json:"poll"`
-	// Public is the address that requests come to, for URLs.
+	Session string `json:"session"` // identifies the gateway process
+	// HostAddress is the address that hosts dial.
+	HostAddress string `json:"hostAddress"`
+	// Public is the address that accepts requests. It is used in service URLs.
 	Public string `json:"public"`
-	// Serves and Keeps are the oldest versions that it may still route by: what
-	// it last acknowledged as served, and as kept on disk. Recorded late, they
-	// only keep more alive.
-	Serves  view.Version `json:"serves"`
-	Keeps   view.Version `json:"keeps"`
-	Entered time.Time    `json:"entered"`
+	// Serving and Persisted are the last route table versions that the gateway acknowledged as active
+	// and as saved to disk. They may lag, which only delays stopping instances.
+	Serving   view.Version `json:"serving"`
+	Persisted view.Version `json:"persisted"`
+	Joined    time.Time    `json:"joined"`
 }
 
-// HostsOf are all host names that lead to the service, its own first.
-func (d Desired) HostsOf() []string {
+// AllHostNames returns the service's default host name followed by the declared ones.
+func (d Desired) AllHostNames() []string {
 	return append([]string{naming.LocalHost(d.Service)}, d.HostNames...)
 }

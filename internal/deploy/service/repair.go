@@ -12,14 +12,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
-// planRepairRoutes compares what is published with the catalog. With nothing
-// in flight the catalog wins if its revisions answer, or if nothing does.
+// planRepairRoutes compares the published routes with the catalog. The catalog takes precedence
+// unless only the published routes have live instances.
 func (p planner) planRepairRoutes() Work {
 	want, published := p.s.CatalogRoutes(), p.s.Routes.Value.Plan
 	switch (routeCheck{p.s, p.w}).compareRoutes() {
-	case routesKept:
-		return Work{NeedsOperator: p.apart(published, want)}
-	case routesUnknown: // both stay as they are
+	case routesKeepPublished:
+		return Work{NeedsOperator: p.mismatchMessage(published, want)}
+	case routesUnknown: // change nothing until the hosts report
 		return Work{NeedsOperator: p.s.Catalog.Value.NeedsOperator}
 	case routesDiffer:
 		return Work{Kind: WorkRoutes, Reason: fmt.Sprintf("the routes (%s) differ from the catalog (%s)", PlanText(published), PlanText(want))}
@@ -27,12 +27,12 @@ func (p planner) planRepairRoutes() Work {
 	return Work{}
 }
 
-// What comes of comparing the published routes with the catalog.
+// Results of compareRoutes.
 const (
-	routesAgree   = iota
-	routesKept    // they differ, and what is published answers: that is kept
-	routesUnknown // they differ, and it is not known yet which of the two answers
-	routesDiffer  // they differ, and the catalog wins
+	routesAgree         = iota
+	routesKeepPublished // mismatch; only the published routes can serve
+	routesUnknown       // mismatch; not yet known which can serve
+	routesDiffer        // mismatch; republish from the catalog
 )
 
 // routeCheck compares the published routes with the catalog and the live instances.
@@ -50,29 +50,28 @@ func (c routeCheck) compareRoutes() int {
 	if c.s.Routes.Exists() && routetable.SamePlan(published, want) {
 		return routesAgree
 	}
-	if len(want.Splits) == 0 && (!c.s.Routes.Exists() || len(published.Splits) == 0) && !c.s.brokenRoutes() {
-		return routesAgree // nothing was ever put into the catalog, and nothing is published
+	if len(want.Splits) == 0 && (!c.s.Routes.Exists() || len(published.Splits) == 0) && !c.s.routesCorrupt() {
+		return routesAgree // never deployed
 	}
-	switch answers := c.answers(want); {
-	case !answers && c.answers(published) && !c.unheard(want):
-		return routesKept
-	case !answers && (c.answers(published) || c.unheard(published)):
+	switch canServe := c.canServe(want); {
+	case !canServe && c.canServe(published) && !c.awaitingReports(want):
+		return routesKeepPublished
+	case !canServe && (c.canServe(published) || c.awaitingReports(published)):
 		return routesUnknown
 	}
 	if c.s.Routes.Exists() && routetable.SamePlan(published, c.s.RepairedRoutes(c.w)) {
-		return routesAgree // held until something polls
+		return routesAgree // requests are queued until an instance is live
 	}
 	return routesDiffer
 }
 
-// RoutesInDoubt says that what is published differs from what the catalog says,
-// with nothing in flight that would account for it, and that no pass has settled
-// which of the two is obeyed.
-func (s *Snapshot) RoutesInDoubt(w *World) bool {
-	if !s.Desired.Exists() || s.Desired.Value.Deleted || s.unreadable() != "" {
+// RoutesUnverified reports whether the published routes differ from the catalog, no running saga
+// accounts for the difference, and reconciliation has not resolved it yet.
+func (s *Snapshot) RoutesUnverified(w *World) bool {
+	if !s.Desired.Exists() || s.Desired.Value.Deleted || s.corruptRecordMessage() != "" {
 		return false
 	}
-	if _, known := s.StandInRoutes(); s.brokenRoutes() && !known {
+	if _, known := s.FallbackRoutes(); s.routesCorrupt() && !known {
 		return true
 	}
 	inFlight := func(d Doc[saga.Record]) bool {
@@ -85,77 +84,74 @@ func (s *Snapshot) RoutesInDoubt(w *World) bool {
 	return c == routesUnknown || c == routesDiffer
 }
 
-// RepairedRoutes are the catalog's: held where a group of them has no live
-// instance that could answer from it.
+// RepairedRoutes returns the catalog's routes, set to queue requests if one of their revisions has no
+// live instance.
 func (s *Snapshot) RepairedRoutes(w *World) routetable.Route {
 	want := s.CatalogRoutes()
-	if s.Unpolled(want, w) != "" {
-		return Held(want)
+	if s.UnavailableRevision(want, w) != "" {
+		return WithQueueing(want)
 	}
 	return want
 }
 
-// Unpolled names a revision that the route leads to, not held, and of which no
-// instance is live; empty when there is none. Where no instance is wanted,
-// none is missed.
-func (s *Snapshot) Unpolled(r routetable.Route, w *World) string {
+// UnavailableRevision returns a revision that r dispatches to but that has no live instance. It
+// returns "" if there is none or if no instances are desired.
+func (s *Snapshot) UnavailableRevision(r routetable.Route, w *World) string {
 	if r.Deleted || s.Desired.Value.Instances == 0 {
 		return ""
 	}
 	for _, split := range r.Splits {
 		rev := s.Revision(split.Revision).Value
-		// What is not heard of may live, and then its callers are not to wait.
-		if !split.Hold && !rev.live(w) && len(rev.OnCutOff(w)) == 0 && !rev.unheard(w) {
+		// Instances in an unknown state may be serving, so do not queue their requests.
+		if !split.Hold && !rev.hasLiveInstance(w) && len(rev.SlotsOnPartitionedHosts(w)) == 0 && !rev.awaitingReports(w) {
 			return split.Revision
 		}
 	}
 	return ""
 }
 
-// apart says that the catalog is not obeyed, and what a person can do.
-func (p planner) apart(published, want routetable.Route) string {
+// mismatchMessage explains why the published routes override the catalog, and how to resolve it.
+func (p planner) mismatchMessage(published, want routetable.Route) string {
 	move := "fairlead traffic " + p.s.Service
 	for _, split := range published.Splits {
 		if split.Percent > 0 {
 			move += fmt.Sprintf(" %s=%d", split.Revision, split.Percent)
 		}
 	}
-	return fmt.Sprintf("the routes (%s) differ from the catalog (%s), whose revision does not answer; what answers is kept: have it recorded (%s), deploy another release, or bring the catalog's revision back",
+	return fmt.Sprintf("the routes (%s) differ from the catalog (%s) and were left unchanged because the catalog's revision has no live instances. Run `%s` to accept these routes, deploy a new release, or fix that revision",
 		PlanText(published), PlanText(want), move)
 }
 
-// unheard says that a revision with a share of the route may answer for all
-// that is known: a host of it has not reported, and is not gone.
-func (c routeCheck) unheard(r routetable.Route) bool {
+// awaitingReports reports whether any revision with traffic in r is waiting for a host report.
+func (c routeCheck) awaitingReports(r routetable.Route) bool {
 	return slices.ContainsFunc(r.Splits, func(split routetable.Split) bool {
-		return split.Percent > 0 && c.s.Revision(split.Revision).Value.unheard(c.w)
+		return split.Percent > 0 && c.s.Revision(split.Revision).Value.awaitingReports(c.w)
 	})
 }
 
-// unheard says that a host which has not reported, and is not gone, may run it.
-func (r Revision) unheard(w *World) bool {
-	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return !w.Hosts[s.Host].Reported && !w.Gone[s.Host] })
+// awaitingReports reports whether the revision has a slot on a host that has neither reported nor
+// expired.
+func (r Revision) awaitingReports(w *World) bool {
+	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return !w.Hosts[s.Host].Reported && !w.Expired[s.Host] })
 }
 
-// planRefused names a gateway that does not serve what is published: it says
-// so itself, and nothing that could be published again would change it.
-func (p planner) planRefused() Work {
+// planRejectedRoute raises an alert if a gateway rejected the route. Republishing would not help.
+func (p planner) planRejectedRoute() Work {
 	for _, g := range p.w.Gateways {
-		if g.State == nil || g.State.Refused[p.s.Service] == "" || g.Orphans(p.s.Service) {
+		if g.State == nil || g.State.Rejected[p.s.Service] == "" || g.HasOrphanedRoute(p.s.Service) {
 			continue
 		}
-		return Work{NeedsOperator: fmt.Sprintf("gateway %s refuses the published route (%s) and serves what it held before: %s; correct what it names, and deploy again",
-			g.Name, PlanText(p.s.Routes.Value.Plan), g.State.Refused[p.s.Service])}
+		return Work{NeedsOperator: fmt.Sprintf("gateway %s rejected the published route (%s) and still uses the previous one: %s; fix the error and deploy again",
+			g.Name, PlanText(p.s.Routes.Value.Plan), g.State.Rejected[p.s.Service])}
 	}
 	return Work{}
 }
 
-// StandInRoutes is what stands in the place of a routes record that cannot be
-// read: what was read of it last, else what the catalog asks for. False: neither
-// is known, or the record can be read.
-func (s *Snapshot) StandInRoutes() (r routetable.Route, known bool) {
+// FallbackRoutes returns a substitute for a corrupt routes record: the last valid plan, or else the
+// catalog's routes. known is false if the record is intact or there is no substitute.
+func (s *Snapshot) FallbackRoutes() (r routetable.Route, known bool) {
 	switch {
-	case !s.brokenRoutes():
+	case !s.routesCorrupt():
 		return routetable.Route{}, false
 	case s.LastRoutes != nil:
 		return *s.LastRoutes, true
@@ -164,42 +160,41 @@ func (s *Snapshot) StandInRoutes() (r routetable.Route, known bool) {
 	return r, s.Catalog.Exists() && len(r.Splits) > 0
 }
 
-// UnreadRoutes says that the routes record cannot be read, and what stands in its
-// place; empty: it can.
-func (s *Snapshot) UnreadRoutes() string {
-	for _, b := range s.Broken {
+// CorruptRoutesMessage describes a corrupt routes record and its fallback, or returns "".
+func (s *Snapshot) CorruptRoutesMessage() string {
+	for _, b := range s.Corrupt {
 		if b.Kind != KindRoutes {
 			continue
 		}
-		stands := "Clients use cached routes and views"
-		if r, known := s.StandInRoutes(); known {
-			stands = "Routing " + PlanText(r)
+		fallback := "Clients use cached routes and views"
+		if r, known := s.FallbackRoutes(); known {
+			fallback = "Routing " + PlanText(r)
 		}
 		return fmt.Sprintf("The routes of %s (version %d) cannot be read: %s. %s until they are republished.",
-			s.Service, b.Version, b.Problem, stands)
+			s.Service, b.Version, b.Problem, fallback)
 	}
 	return ""
 }
 
-func (s *Snapshot) brokenRoutes() bool {
-	return slices.ContainsFunc(s.Broken, func(b Broken) bool { return b.Kind == KindRoutes })
+func (s *Snapshot) routesCorrupt() bool {
+	return slices.ContainsFunc(s.Corrupt, func(b CorruptRecord) bool { return b.Kind == KindRoutes })
 }
 
-// answers says that every revision with a share of the route has a live instance.
-func (c routeCheck) answers(r routetable.Route) bool {
+// canServe reports whether r has traffic and every revision with a share has a live instance.
+func (c routeCheck) canServe(r routetable.Route) bool {
 	any := false
 	for _, split := range r.Splits {
 		if split.Percent == 0 {
 			continue
 		}
-		if any = c.s.Revision(split.Revision).Value.live(c.w); !any {
+		if any = c.s.Revision(split.Revision).Value.hasLiveInstance(c.w); !any {
 			return false
 		}
 	}
 	return any
 }
 
-func (r Revision) live(w *World) bool {
+func (r Revision) hasLiveInstance(w *World) bool {
 	for _, slot := range r.Slots {
 		if slices.ContainsFunc(r.Processes(slot.ID, w), func(i workload.Instance) bool { return i.State == workload.InstanceLive }) {
 			return true
@@ -208,8 +203,7 @@ func (r Revision) live(w *World) bool {
 	return false
 }
 
-// planRepairSlots finds slots that their host lost, of serving revisions and
-// of the one that is kept warm.
+// planRepairSlots finds slots of serving or warm revisions that are missing on their hosts.
 func (p planner) planRepairSlots() Work {
 	for _, r := range p.s.Revisions {
 		if !p.s.Catalog.Value.KeepsRunning(r.Value.Name) || p.s.displaced(r.Value) {
@@ -218,18 +212,18 @@ func (p planner) planRepairSlots() Work {
 		if p.s.startBlocked(r.Value, p.w) {
 			continue
 		}
-		if lost := r.Value.Lost(p.w); len(lost) > 0 {
-			return Work{Kind: WorkSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("host %s has no instance of slot %s", lost[0].Host, lost[0].ID)}
+		if lost := r.Value.MissingSlots(p.w); len(lost) > 0 {
+			return Work{Kind: WorkSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("host %s reports no instance in slot %s", lost[0].Host, lost[0].ID)}
 		}
 	}
 	return Work{}
 }
 
-// Lost are the revision's slots of which their host reports nothing of its own;
-// on a host that drains none is missed where another can take it.
-func (r Revision) Lost(w *World) []Slot {
+// MissingSlots returns the slots for which a connected host reports no process of this revision. It
+// ignores slots that are moving off draining hosts.
+func (r Revision) MissingSlots(w *World) []Slot {
 	var out []Slot
-	for _, slot := range r.Staying(w) {
+	for _, slot := range r.RetainedSlots(w) {
 		h := w.Hosts[slot.Host]
 		if h.Connected && h.Reported && len(r.Processes(slot.ID, w)) == 0 {
 			out = append(out, slot)
@@ -238,15 +232,14 @@ func (r Revision) Lost(w *World) []Slot {
 	return out
 }
 
-// planInTurn begins what is asked for, once what nothing refers to any more is
-// stopped and history is erased, where that has fallen behind: however fast
-// someone deploys, what runs for nobody and what is kept stay bounded.
-func (p planner) planInTurn() Work {
+// planDeployAfterCleanup plans a deploy, but runs overdue cleanup first, so that frequent deploys
+// cannot accumulate unused revisions and history without bound.
+func (p planner) planDeployAfterCleanup() Work {
 	work := p.planDeploy()
 	if work.Kind == WorkNone {
 		return work
 	}
-	if all := p.collectable(mostOverdue + 1); len(all) > mostOverdue {
+	if all := p.collectable(maxCollectBacklog + 1); len(all) > maxCollectBacklog {
 		return all[0]
 	}
 	if trim := p.planTrim(); trim.Kind != WorkNone {
@@ -255,8 +248,7 @@ func (p planner) planInTurn() Work {
 	return work
 }
 
-// planCollect finds a revision that nothing refers to any more: by the
-// catalog for a while, by a saga, by what is asked for today, or by a gateway.
+// planCollect finds a revision that the catalog, sagas, desired state and gateways no longer use.
 func (p planner) planCollect() Work {
 	for _, work := range p.collectable(1) {
 		return work
@@ -264,69 +256,68 @@ func (p planner) planCollect() Work {
 	return Work{}
 }
 
-// collectable is what can go, at most so many.
-func (p planner) collectable(most int) (all []Work) {
-	var reach *Reach
+// collectable returns collection work for up to limit revisions.
+func (p planner) collectable(limit int) (all []Work) {
+	var reach *Reachability
 	for _, doc := range p.s.Revisions {
-		if len(all) == most {
+		if len(all) == limit {
 			break
 		}
 		r := doc.Value
 		if p.s.Catalog.Value.KeepsRunning(r.Name) {
 			if !p.anyOpen() && stoppable(r.Leaving, p.w) {
-				all = append(all, Work{Kind: WorkCollect, Revision: r.Name, Reason: "slots that left it still run"})
+				all = append(all, Work{Kind: WorkCollect, Revision: r.Name, Reason: "removed slots are still running"})
 			}
 			continue
 		}
 		done := r.State == RevisionRetired && len(r.Slots)+len(r.Leaving) == 0
-		if done || p.s.KeptBy(r) != "" || p.w.Unreferenced(r.Name) < CollectAfter {
+		if done || p.s.RetentionReason(r) != "" || p.w.Unreferenced(r.Name) < CollectAfter {
 			continue
 		}
 		if (r.State == RevisionRetired || p.s.IsFailedRelease(r.Name)) && !stoppable(r.Leaving, p.w) && len(r.Slots) == 0 {
-			continue // its host is away
+			continue // its hosts are disconnected
 		}
 		if reach == nil {
-			m := p.s.MayRoute(p.w)
+			m := p.s.Reachability(p.w)
 			reach = &m
 		}
 		if _, reached := reach.Revision(r.Name); reached {
 			continue
 		}
 		callers, limit := reach.Callers(r.Name), CollectAfter+routing.Grace
-		if callers.Why == "" { // the view is published, so callers expire by their own deadlines
+		if callers.Reason == "" { // the view is published, so clients expire by their own deadlines
 			limit = routing.Grace + routing.MaxExtension
 		}
-		if !callers.Nobody() && p.w.Unreferenced(r.Name) < limit {
-			continue // the service's worker does not wait for them meanwhile
+		if !callers.Empty() && p.w.Unreferenced(r.Name) < limit {
+			continue // avoid blocking the service's worker on these clients
 		}
-		all = append(all, Work{Kind: WorkCollect, Revision: r.Name, Reason: "nothing has referred to it for " + CollectAfter.String()})
+		all = append(all, Work{Kind: WorkCollect, Revision: r.Name, Reason: "the revision has been unused for " + CollectAfter.String()})
 	}
 	return all
 }
 
-// stoppable says that a host of one of the slots can be told to stop it, or
-// will never be.
+// stoppable reports whether any of the slots is on a connected or retired host.
 func stoppable(slots []Slot, w *World) bool {
 	return slices.ContainsFunc(slots, func(s Slot) bool { return w.Hosts[s.Host].Connected || w.IsRetired(s.Host) })
 }
 
-// KeptBy says why a revision that the catalog does not refer to is kept, the
-// gateways aside; empty when nothing keeps it.
-func (s *Snapshot) KeptBy(r Revision) string {
+// RetentionReason returns why the revision must not be collected, or "". It does not consider
+// gateways' cached routes.
+func (s *Snapshot) RetentionReason(r Revision) string {
 	if s.Catalog.Value.Referenced(r.Name) {
-		return "the catalog refers to it"
+		return "it is the latest revision or a traffic target"
 	}
 	if s.Catalog.Value.Warm == r.Name {
-		return "it led the traffic just before and is kept warm until " + s.Catalog.Value.WarmUntil.UTC().Format(time.DateTime)
+		return "it is kept warm for rollback until " + s.Catalog.Value.WarmUntil.UTC().Format(time.DateTime)
 	}
 	for _, doc := range s.Sagas {
 		if doc.Value.Subject == r.Name && doc.Value.Open() && doc.Value.Kind == WorkDeploy {
-			return "its deploy has not ended"
+			return "its deploy is in progress"
 		}
 		if doc.Value.Subject == r.Name && doc.Value.Open() && doc.Value.Kind == WorkCollect {
-			return "it is being collected"
+			return "it is being cleaned up"
 		}
-		if doc.Value.Kind == WorkTraffic && doc.Value.Open() && s.Desired.Value.Names(r.Name) {
+		if doc.Value.Kind == WorkTraffic && doc.Value.Open() && s.Desired.Value.TargetsRevision(r.Name) {
 			return "traffic is being moved to it"
 		}
 	}
@@ -334,51 +325,50 @@ func (s *Snapshot) KeptBy(r Revision) string {
 		return "it is the failed release"
 	}
 	pending := r.State == RevisionPending || r.State == RevisionFailed
-	if pending && s.wants(r) && r.Number == s.Catalog.Value.LastRevision && s.Superseding(r) == "" {
-		return "it is what is asked for today"
+	if pending && s.matchesDesired(r) && r.Number == s.Catalog.Value.LastRevision && s.AbandonedReason(r) == "" {
+		return "it is the desired release"
 	}
 	return ""
 }
 
-// Superseding says that the revision's deploy ended because a later intent won,
-// or because a person ended it.
-func (s *Snapshot) Superseding(r Revision) string {
+// AbandonedReason returns the error of the revision's superseded, aborted or permanently failed
+// deploy, or "".
+func (s *Snapshot) AbandonedReason(r Revision) string {
 	for _, doc := range s.Sagas {
 		ended := doc.Value.State == saga.Superseded || doc.Value.State == saga.Failed
 		if doc.Value.Subject == r.Name && doc.Value.Kind == WorkDeploy && ended {
-			return cmp.Or(doc.Value.Error, "its deploy ended")
+			return cmp.Or(doc.Value.Error, "its deploy did not finish")
 		}
 	}
 	return ""
 }
 
-// planStrays finds processes that no record asks for: of a host that was away
-// while its slots were given up.
+// planStrays finds processes that have no slot, typically because their host was disconnected when
+// the slot was removed.
 func (p planner) planStrays() Work {
 	if strays := p.s.Strays(p.w); len(strays) > 0 {
-		return Work{Kind: WorkStrays, Reason: fmt.Sprintf("nobody asked for slot %s on host %s", strays[0].Slot, strays[0].Host)}
+		return Work{Kind: WorkStrays, Reason: fmt.Sprintf("slot %s is running on host %s without an assignment", strays[0].Slot, strays[0].Host)}
 	}
 	return Work{}
 }
 
-// Strays are running processes whose slot no revision has, seen for a while,
-// and which no gateway may route to.
+// Strays returns the running processes that have had no slot for a grace period and are safe to stop.
 func (s *Snapshot) Strays(w *World) []workload.Instance {
 	if s.Routes.Value.Withheld {
 		return nil
 	}
 	var out []workload.Instance
-	var reach *Reach
-	for _, i := range w.Of[s.Service] {
-		if i.State == workload.InstanceExited || !w.Hosts[i.Host].Connected || (strayFinder{s, w}).asksFor(i) || w.Stray(StrayKey(i.Slot, i.Minted)) < (strayFinder{s, w}).strayDelay(i) {
+	var reach *Reachability
+	for _, i := range w.ByService[s.Service] {
+		if i.State == workload.InstanceExited || !w.Hosts[i.Host].Connected || (strayFinder{s, w}).hasSlot(i) || w.Stray(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, w}).strayDelay(i) {
 			continue
 		}
 		if reach == nil {
-			m := s.MayRoute(w)
+			m := s.Reachability(w)
 			reach = &m
 		}
-		// Another slot of a revision that is routed may go; a revision that is
-		// nobody's may not while some gateway may route to it.
+		// A surplus slot of a routed revision can stop. A process of an unrecorded revision must keep
+		// running while a gateway may route to it.
 		if _, reached := reach.Process(i); reached && (reach.All || !s.Revision(i.Revision).Value.Owns(i)) {
 			continue
 		}
@@ -387,8 +377,8 @@ func (s *Snapshot) Strays(w *World) []workload.Instance {
 	return out
 }
 
-// StrayKey tells the lives of a slot's name apart.
-func StrayKey(slot, minted string) string { return slot + " " + minted }
+// SlotKey returns a key for a slot that is unique even if the revision's name is reused.
+func SlotKey(slot, uid string) string { return slot + " " + uid }
 
 // strayFinder identifies running instances that the service's records do not account for.
 type strayFinder struct {
@@ -396,26 +386,26 @@ type strayFinder struct {
 	w *World
 }
 
-func (f strayFinder) asksFor(i workload.Instance) bool {
+func (f strayFinder) hasSlot(i workload.Instance) bool {
 	r := f.s.Revision(i.Revision).Value
 	if !r.Owns(i) {
 		return false
 	}
-	is := func(slot Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host }
-	return slices.ContainsFunc(r.Slots, is) || slices.ContainsFunc(r.Leaving, is)
+	matches := func(slot Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host }
+	return slices.ContainsFunc(r.Slots, matches) || slices.ContainsFunc(r.Leaving, matches)
 }
 
-// planClaims finds host names that are claimed and lead here no more.
+// planClaims finds claims on host names that the service no longer uses.
 func (p planner) planClaims() Work {
-	if len(p.s.FreeClaims()) == 0 {
+	if len(p.s.UnusedClaims()) == 0 {
 		return Work{}
 	}
-	return Work{Kind: WorkClaims, Reason: "host names that lead here no more are set free"}
+	return Work{Kind: WorkClaims, Reason: "unused host names can be released"}
 }
 
-// FreeClaims are claims of names that are neither wanted, nor in the catalog,
-// nor published.
-func (s *Snapshot) FreeClaims() []Doc[string] {
+// UnusedClaims returns the claims on host names that are absent from the desired state, the catalog
+// and the published routes.
+func (s *Snapshot) UnusedClaims() []Doc[string] {
 	var out []Doc[string]
 	for _, c := range s.Claims {
 		if !slices.Contains(s.Desired.Value.HostNames, c.Value) && !slices.Contains(s.Catalog.Value.Hosts, c.Value) &&

@@ -18,8 +18,8 @@ func (s *Snapshot) Unrecorded(w *World) []workload.Instance {
 
 // unroutedInstances returns the running instances outside the slots that the stored routes lead to.
 func (f strayFinder) unroutedInstances() (out []workload.Instance) {
-	for _, i := range f.w.Of[f.s.Service] {
-		routed := Names(f.s.Routes.Value.Plan, i.Revision) && f.asksFor(i)
+	for _, i := range f.w.ByService[f.s.Service] {
+		routed := RoutesTo(f.s.Routes.Value.Plan, i.Revision) && f.hasSlot(i)
 		if !routed && i.State != workload.InstanceExited && !f.w.IsRetired(i.Host) {
 			out = append(out, i)
 		}
@@ -68,8 +68,8 @@ func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
 // may lead to any running revision. It only delays stops and is never published.
 func (h routeHistory) cachedPlan() routetable.Route {
 	plan := routetable.Route{Service: h.s.Service}
-	for _, i := range h.w.Of[h.s.Service] {
-		if !Names(plan, i.Revision) {
+	for _, i := range h.w.ByService[h.s.Service] {
+		if !RoutesTo(plan, i.Revision) {
 			plan.Splits = append(plan.Splits, routetable.Split{Revision: i.Revision, Allowed: []string{i.Revision}})
 		}
 	}
@@ -79,5 +79,5 @@ func (h routeHistory) cachedPlan() routetable.Route {
 // startBlocked reports whether restarting the lost slots of an exclusive revision could overlap
 // with a revision that was deployed after the backup.
 func (s *Snapshot) startBlocked(r Revision, w *World) bool {
-	return r.Exclusive() && len(r.Lost(w)) > 0 && (s.Routes.Value.Withheld || len(s.Unrecorded(w)) > 0)
+	return r.Exclusive() && len(r.MissingSlots(w)) > 0 && (s.Routes.Value.Withheld || len(s.Unrecorded(w)) > 0)
 }

@@ -2,11 +2,11 @@ package service
 
 import "fmt"
 
-// ExpireRevokedHosts ends the leases of revoked hosts, which cannot reconnect. Call it while
-// building the World, after Hosts and Gone are filled.
+// ExpireRevokedHosts expires the leases of revoked hosts, which cannot reconnect. Call it while
+// building the World, after Hosts and Expired are filled.
 func (w *World) ExpireRevokedHosts() {
 	for name := range w.Revoked {
-		w.Gone[name] = true
+		w.Expired[name] = true
 		if h, seen := w.Hosts[name]; seen {
 			h.Connected = false // its stream may not be closed yet
 			w.Hosts[name] = h

@@ -21,13 +21,13 @@ func at(epoch, counter uint64) view.Version {
 }
 
 // member is a gateway that serves and keeps tables of these counters.
-func member(name string, serves, keeps uint64) KnownGateway {
+func member(name string, serves, persisted uint64) KnownGateway {
 	g := KnownGateway{Gateway: Gateway{Name: name}, State: &routing.GatewayState{Name: name, Connected: true}}
 	if serves > 0 {
-		g.State.Serves = at(1, serves)
+		g.State.Serving = at(1, serves)
 	}
-	if keeps > 0 {
-		g.State.Keeps = at(1, keeps)
+	if persisted > 0 {
+		g.State.Persisted = at(1, persisted)
 	}
 	return g
 }
@@ -41,11 +41,11 @@ func steady() *Snapshot {
 	t := Template{Command: []string{"run"}}
 	d := Desired{Service: "s", Generation: 1, Template: t, Instances: 1}
 	s := &Snapshot{
-		Service: "s", Intent: t.Digest("k"),
+		Service: "s", DesiredDigest: t.Digest("k"),
 		Desired: Doc[Desired]{Value: d, Version: 1},
 		Catalog: Doc[Catalog]{Value: Catalog{
-			Service: "s", ObservedGeneration: 1, LastRevision: 1, Latest: "s-00001", Hosts: d.HostsOf(),
-			Traffic: []CatalogPart{{Revision: "s-00001", Percent: 100, Group: "s-00001"}},
+			Service: "s", ObservedGeneration: 1, LastRevision: 1, Latest: "s-00001", Hosts: d.AllHostNames(),
+			Traffic: []TrafficShare{{Revision: "s-00001", Percent: 100, Group: "s-00001"}},
 		}, Version: 9},
 		Revisions: []Doc[Revision]{{Value: Revision{
 			Name: "s-00001", Service: "s", Number: 1, Digest: t.Digest("k"), State: RevisionServing, Template: t, NextIndex: 1,
@@ -59,25 +59,25 @@ func steady() *Snapshot {
 func calm(s *Snapshot) *World {
 	w := &World{
 		Hosts:     map[string]workload.HostState{"a": {Host: workload.Host{Name: "a", Zone: "z1"}, Connected: true, Reported: true}, "b": {Host: workload.Host{Name: "b", Zone: "z2"}, Connected: true, Reported: true}},
-		Instances: map[string][]workload.Instance{}, Of: map[string][]workload.Instance{}, Gone: map[string]bool{}, Load: map[string]int{},
+		Instances: map[string][]workload.Instance{}, ByService: map[string][]workload.Instance{}, Expired: map[string]bool{}, Load: map[string]int{},
 		Gateways: []KnownGateway{member("g1", 8, 8)}, Incarnation: "i", Sequence: 100,
 		Due: func(saga.Record) bool { return false }, Parked: func(saga.Record) string { return "" },
-		Unreferenced: func(string) time.Duration { return time.Hour }, Stray: func(string) time.Duration { return time.Hour }, Ends: func(_ string, all int) int { return all }, Cooled: func(string) bool { return false },
+		Unreferenced: func(string) time.Duration { return time.Hour }, Stray: func(string) time.Duration { return time.Hour }, NewExits: func(_ string, all int) int { return all }, WarmExpired: func(string) bool { return false },
 	}
 	for _, r := range s.Revisions {
 		for _, slot := range r.Value.Slots {
 			i := workload.Instance{ID: "i" + slot.ID, Slot: slot.ID, Service: "s", Revision: r.Value.Name, Host: slot.Host, State: workload.InstanceLive}
 			w.Instances[slot.ID] = append(w.Instances[slot.ID], i)
-			w.Of["s"] = append(w.Of["s"], i)
+			w.ByService["s"] = append(w.ByService["s"], i)
 		}
 	}
 	return w
 }
 
 // alive gives the first revision and its route the identity of a life.
-func alive(s *Snapshot, w *World, minted string) {
-	w.Instances["s-00001.0"][0].Minted, w.Of["s"][0].Minted = minted, minted
-	s.Revisions[0].Value.Minted = minted
+func alive(s *Snapshot, w *World, uid string) {
+	w.Instances["s-00001.0"][0].RevisionUID, w.ByService["s"][0].RevisionUID = uid, uid
+	s.Revisions[0].Value.UID = uid
 	s.Routes.Value.Plan = s.CatalogRoutes()
 }
 
@@ -106,7 +106,7 @@ func unreferenced(s *Snapshot, n int) {
 // wantTwo has the desired document ask for the second revision's template.
 func wantTwo(s *Snapshot) {
 	s.Desired.Value.Generation, s.Desired.Value.Template = 2, Template{Command: []string{"two"}}
-	s.Intent = s.Desired.Value.Template.Digest("k")
+	s.DesiredDigest = s.Desired.Value.Template.Digest("k")
 }
 
 func TestPlanDecidesWhatIsNext(t *testing.T) {
@@ -118,12 +118,12 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 	}{
 		"nothing": {edit: func(*Snapshot, *World) {}},
 		"a new service": {edit: func(s *Snapshot, w *World) {
-			*s = Snapshot{Service: "s", Desired: s.Desired, Intent: s.Intent}
-			w.Of = nil
+			*s = Snapshot{Service: "s", Desired: s.Desired, DesiredDigest: s.DesiredDigest}
+			w.ByService = nil
 		}, kind: WorkDeploy, revision: "s-00001"},
 		"a new service, while processes of an earlier life run": {edit: func(s *Snapshot, w *World) {
-			*s = Snapshot{Service: "s", Desired: s.Desired, Intent: s.Intent}
-			w.Of = map[string][]workload.Instance{"s": {{Service: "s", Revision: "s-00007"}, {Service: "s", Revision: "s-x"}}}
+			*s = Snapshot{Service: "s", Desired: s.Desired, DesiredDigest: s.DesiredDigest}
+			w.ByService = map[string][]workload.Instance{"s": {{Service: "s", Revision: "s-00007"}, {Service: "s", Revision: "s-x"}}}
 		}, kind: WorkDeploy, revision: "s-00008"},
 		"another template": {edit: func(s *Snapshot, _ *World) { wantTwo(s) }, kind: WorkDeploy, revision: "s-00002"},
 		"the same by force": {edit: func(s *Snapshot, _ *World) {
@@ -153,7 +153,7 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 		}, kind: WorkDeploy, revision: "s-00002"},
 		"a waiting deploy beside which something else is asked for waits on": {edit: func(s *Snapshot, _ *World) {
 			wantTwo(s)
-			s.Desired.Value.Generation, s.Desired.Value.Asked = 3, 2
+			s.Desired.Value.Generation, s.Desired.Value.RequestedGeneration = 3, 2
 			second(s, RevisionFailed, saga.Waiting)
 		}, kind: WorkAdopt, revision: "s-00002"},
 		"a waiting deploy that nobody wants any more is ended": {edit: func(s *Snapshot, _ *World) {
@@ -189,7 +189,7 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 		"a rollback is met by the revision that traffic is pinned to": {edit: func(s *Snapshot, _ *World) {
 			second(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Latest = "s-00002"
-			s.Catalog.Value.Traffic = []CatalogPart{{Revision: "s-00002", Percent: 100, Group: "s-00002"}}
+			s.Catalog.Value.Traffic = []TrafficShare{{Revision: "s-00002", Percent: 100, Group: "s-00002"}}
 			s.Desired.Value.Generation, s.Desired.Value.Traffic = 3, []Target{{Revision: "s-00001", Percent: 100}}
 		}, kind: WorkTraffic},
 		"what is kept warm is not collected": {edit: func(s *Snapshot, w *World) {
@@ -198,16 +198,16 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 			w.Instances["s-00002.0"] = []workload.Instance{{Slot: "s-00002.0", Host: "b", State: workload.InstanceLive}}
 		}},
 		"a process of what serves that ended by itself": {edit: func(_ *Snapshot, w *World) {
-			w.Of["s"][0].Restarts, w.Instances["s-00001.0"][0].Restarts = 1, 1
-		}, kind: WorkEnds, revision: "s-00001"},
+			w.ByService["s"][0].Restarts, w.Instances["s-00001.0"][0].Restarts = 1, 1
+		}, kind: WorkRecordExits, revision: "s-00001"},
 		"a process that ended under an earlier round, or elsewhere": {edit: func(_ *Snapshot, w *World) {
 			w.Instances["s-00001.0"] = append(w.Instances["s-00001.0"],
 				workload.Instance{Slot: "s-00001.0", Revision: "s-00001", Host: "b", Restarts: 7, State: workload.InstanceLive})
-			w.Instances["s-00001.0"][0].Round = 1
+			w.Instances["s-00001.0"][0].RestartGeneration = 1
 			w.Instances["s-00001.0"] = append(w.Instances["s-00001.0"],
 				workload.Instance{Slot: "s-00001.0", Revision: "s-00001", Host: "a", Restarts: 3, State: workload.InstanceExited})
-			w.Of["s"] = w.Instances["s-00001.0"][:1:1]
-			w.Of["s"] = append(w.Of["s"], w.Instances["s-00001.0"][2])
+			w.ByService["s"] = w.Instances["s-00001.0"][:1:1]
+			w.ByService["s"] = append(w.ByService["s"], w.Instances["s-00001.0"][2])
 		}},
 		"a slot of what is kept warm that its host lost": {edit: func(s *Snapshot, w *World) {
 			second(s, RevisionServing, saga.Done)
@@ -216,14 +216,14 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 		"a host of what is kept warm is gone": {edit: func(s *Snapshot, w *World) {
 			second(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
-			w.Gone["b"], w.Hosts["b"] = true, workload.HostState{}
-		}, kind: WorkRewarm, revision: "s-00002"},
+			w.Expired["b"], w.Hosts["b"] = true, workload.HostState{}
+		}, kind: WorkMoveWarm, revision: "s-00002"},
 		"what was kept warm for the window is let go": {edit: func(s *Snapshot, w *World) {
 			second(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
-			w.Cooled = func(string) bool { return true }
+			w.WarmExpired = func(string) bool { return true }
 			w.Instances["s-00002.0"] = []workload.Instance{{Slot: "s-00002.0", Host: "b", State: workload.InstanceLive}}
-		}, kind: WorkCool, revision: "s-00002"},
+		}, kind: WorkExpireWarm, revision: "s-00002"},
 		"A, B, A makes a third": {edit: func(s *Snapshot, _ *World) {
 			s.Desired.Value.Generation = 3
 			second(s, RevisionServing, saga.Done)
@@ -234,19 +234,19 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 			second(s, RevisionPending, saga.Compensating)
 			s.Sagas[0].Value.RetryAt, s.Sagas[0].Value.Effects = time.Unix(1, 0), map[string]string{"undo": "no gateway answers"}
 			s.Desired.Value.Instances = 5
-		}, kind: WorkNeeds, needs: "no gateway answers"},
+		}, kind: WorkNeedsOperator, needs: "no gateway answers"},
 		"a tombstone comes before what is in flight": {edit: func(s *Snapshot, _ *World) {
 			second(s, RevisionPending, saga.Running)
 			s.Desired.Value.Generation, s.Desired.Value.Deleted = 3, true
 		}, kind: WorkDelete},
 		"other host names":    {edit: func(s *Snapshot, _ *World) { s.Desired.Value.HostNames = []string{"x.example"} }, kind: WorkTraffic},
 		"more instances":      {edit: func(s *Snapshot, _ *World) { s.Desired.Value.Instances = 3 }, kind: WorkScale},
-		"a host that is gone": {edit: func(s *Snapshot, w *World) { w.Gone["a"] = true }, kind: WorkScale},
-		"a restart":           {edit: func(s *Snapshot, _ *World) { s.Desired.Value.Round = 1 }, kind: WorkRestart},
+		"a host that is gone": {edit: func(s *Snapshot, w *World) { w.Expired["a"] = true }, kind: WorkScale},
+		"a restart":           {edit: func(s *Snapshot, _ *World) { s.Desired.Value.RestartGeneration = 1 }, kind: WorkRestart},
 		"a met generation":    {edit: func(s *Snapshot, _ *World) { s.Desired.Value.Generation = 2 }, kind: WorkObserve},
 		"traffic to what is not there": {edit: func(s *Snapshot, _ *World) {
 			s.Desired.Value.Traffic = []Target{{Revision: "s-00007", Percent: 100}}
-		}, kind: WorkNeeds, needs: "s-00007"},
+		}, kind: WorkNeedsOperator, needs: "s-00007"},
 		"routes that drifted":  {edit: func(s *Snapshot, _ *World) { s.Routes.Value.Plan = to("s-00009") }, kind: WorkRoutes},
 		"routes that vanished": {edit: func(s *Snapshot, _ *World) { s.Routes = Doc[Routes]{} }, kind: WorkRoutes},
 		"drifted routes that answer where the catalog's do not": {edit: func(s *Snapshot, w *World) {
@@ -254,7 +254,7 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 			w.Instances["s-00002.0"] = []workload.Instance{{Slot: "s-00002.0", State: workload.InstanceLive}}
 			w.Instances["s-00001.0"] = []workload.Instance{{Slot: "s-00001.0", State: workload.InstanceStarting}}
 			s.Routes.Value.Plan = to("s-00002")
-		}, kind: WorkNeeds, needs: "what answers is kept"},
+		}, kind: WorkNeedsOperator, needs: "what answers is kept"},
 		"drifted routes that answer where a host of the catalog's is yet to report": {edit: func(s *Snapshot, w *World) {
 			second(s, RevisionServing, saga.Done)
 			w.Instances["s-00002.0"] = []workload.Instance{{Slot: "s-00002.0", State: workload.InstanceLive}}
@@ -273,10 +273,10 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 			second(s, RevisionServing, saga.Done)
 			clear(w.Instances)
 			clear(w.Hosts)
-			w.Gone = map[string]bool{"a": true, "b": true}
+			w.Expired = map[string]bool{"a": true, "b": true}
 			s.Routes.Value.Plan = to("s-00002")
 		}, kind: WorkRoutes},
-		"what needed a person is settled": {edit: func(s *Snapshot, w *World) { s.Catalog.Value.NeedsOperator = "x" }, kind: WorkNeeds},
+		"what needed a person is settled": {edit: func(s *Snapshot, w *World) { s.Catalog.Value.NeedsOperator = "x" }, kind: WorkNeedsOperator},
 		"what needs a person is noted once": {edit: func(s *Snapshot, w *World) {
 			s.Desired.Value.Traffic = []Target{{Revision: "s-00007", Percent: 100}}
 			s.Catalog.Value.NeedsOperator = "traffic is wanted at revision s-00007, which is not there"
@@ -320,24 +320,24 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 			second(s, RevisionFailed, saga.Waiting)
 		}},
 		"a process that nobody asked for": {edit: func(s *Snapshot, w *World) {
-			w.Of["s"] = append(w.Of["s"], workload.Instance{Slot: "s-00001.7", Revision: "s-00001", Host: "b", State: workload.InstanceLive})
+			w.ByService["s"] = append(w.ByService["s"], workload.Instance{Slot: "s-00001.7", Revision: "s-00001", Host: "b", State: workload.InstanceLive})
 		}, kind: WorkStrays},
 		"a process of an earlier life of a slot's name": {edit: func(s *Snapshot, w *World) {
 			alive(s, w, "new")
-			w.Of["s"] = append(w.Of["s"], workload.Instance{Slot: "s-00001.0", Revision: "s-00001", Minted: "old", Host: "a", State: workload.InstanceLive})
+			w.ByService["s"] = append(w.ByService["s"], workload.Instance{Slot: "s-00001.0", Revision: "s-00001", RevisionUID: "old", Host: "a", State: workload.InstanceLive})
 		}, kind: WorkStrays},
 		"a process of an earlier life that a gateway may still route to": {edit: func(s *Snapshot, w *World) {
 			alive(s, w, "new")
-			w.Of["s"] = append(w.Of["s"], workload.Instance{Slot: "s-00001.0", Revision: "s-00001", Minted: "old", Host: "a", State: workload.InstanceLive})
+			w.ByService["s"] = append(w.ByService["s"], workload.Instance{Slot: "s-00001.0", Revision: "s-00001", RevisionUID: "old", Host: "a", State: workload.InstanceLive})
 			was := to("s-00001")
-			was.Splits[0].Minted = []string{"old"}
+			was.Splits[0].RevisionUIDs = []string{"old"}
 			s.Routes.Value.Earlier = []PublishedPlan{{Sequence: 5, Plan: was}}
 			w.Gateways = []KnownGateway{member("g1", 8, 7)}
 		}},
 		"a process with the revision's UID": {edit: func(s *Snapshot, w *World) { alive(s, w, "new") }},
 		"a slot in which only an earlier life of its name runs": {edit: func(s *Snapshot, w *World) {
 			alive(s, w, "new")
-			w.Instances["s-00001.0"][0].Minted = "old"
+			w.Instances["s-00001.0"][0].RevisionUID = "old"
 		}, kind: WorkSlots, revision: "s-00001"},
 		"routes that name no life": {edit: func(s *Snapshot, w *World) {
 			was := s.Routes.Value.Plan
@@ -345,26 +345,26 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 			s.Routes.Value.Plan = was
 		}, kind: WorkRoutes},
 		"a process of a revision that only a gateway knows": {edit: func(s *Snapshot, w *World) {
-			w.Of["s"] = append(w.Of["s"], workload.Instance{Slot: "s-00009.0", Revision: "s-00009", Host: "b", State: workload.InstanceLive})
+			w.ByService["s"] = append(w.ByService["s"], workload.Instance{Slot: "s-00009.0", Revision: "s-00009", Host: "b", State: workload.InstanceLive})
 			w.Gateways = []KnownGateway{member("g1", 200, 200)}
 		}},
 		"a free host name": {edit: func(s *Snapshot, _ *World) { s.Claims = []Doc[string]{{Value: "x.example", Version: 3}} }, kind: WorkClaims},
 		"an unreadable saga": {edit: func(s *Snapshot, _ *World) {
-			s.Broken = []Broken{{Kind: KindSaga, Name: "s.deploy.x.y", Problem: "bad"}}
+			s.Corrupt = []CorruptRecord{{Kind: KindSaga, Name: "s.deploy.x.y", Problem: "bad"}}
 			wantTwo(s)
-		}, kind: WorkNeeds, needs: "s.deploy.x.y"},
+		}, kind: WorkNeedsOperator, needs: "s.deploy.x.y"},
 		"a saga of a newer program": {edit: func(s *Snapshot, w *World) {
 			wantTwo(s)
 			second(s, RevisionPending, saga.Running)
 			w.Parked = func(saga.Record) string { return "version 9" }
-		}, kind: WorkNeeds, needs: "version 9"},
+		}, kind: WorkNeedsOperator, needs: "version 9"},
 		"withdrawn routes that all have kept": {edit: func(s *Snapshot, _ *World) {
 			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Plan: routetable.Route{Service: "s", Deleted: true}}, Version: 8}}
 		}, kind: WorkDropRoutes},
 		"withdrawn routes that one has not kept": {edit: func(s *Snapshot, w *World) {
 			*s = Snapshot{Service: "s", Routes: Doc[Routes]{Value: Routes{Plan: routetable.Route{Service: "s", Deleted: true}}, Version: 8}}
 			w.Gateways = append(w.Gateways, member("g2", 8, 7))
-			w.Of = nil
+			w.ByService = nil
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -384,12 +384,12 @@ func TestPlanDecidesWhatIsNext(t *testing.T) {
 
 func TestSettledAsksEachKnownGatewayAnew(t *testing.T) {
 	behind := member("b", 3, 3)
-	behind.Silent = workload.BehindAfter
-	unheard := KnownGateway{Gateway: Gateway{Name: "u", Serves: at(1, 9), Keeps: at(1, 9)}, Silent: time.Second}
+	behind.SinceLastSeen = workload.UnreachableAfter
+	unheard := KnownGateway{Gateway: Gateway{Name: "u", Serving: at(1, 9), Persisted: at(1, 9)}, SinceLastSeen: time.Second}
 	foreign := member("f", 9, 9)
-	foreign.State.Serves.Incarnation = "another"
+	foreign.State.Serving.Incarnation = "another"
 	refusing := member("r", 9, 9)
-	refusing.State.Refused = map[string]string{"s": "bad"}
+	refusing.State.Rejected = map[string]string{"s": "bad"}
 	for name, c := range map[string]struct {
 		gateways []KnownGateway
 		done     bool
@@ -404,15 +404,15 @@ func TestSettledAsksEachKnownGatewayAnew(t *testing.T) {
 		"another incarnation":    {[]KnownGateway{member("a", 5, 5), foreign}, false, "waiting for f"},
 		"refused":                {[]KnownGateway{refusing}, true, "acknowledged by 1"},
 	} {
-		got := Settled(c.gateways, at(1, 5), "s")
-		if got.Done != c.done || !strings.Contains(got.Text(), c.text) || (name == "refused") != (got.Refused["r"] == "bad") {
+		got := CheckAcks(c.gateways, at(1, 5), "s")
+		if got.Done != c.done || !strings.Contains(got.Text(), c.text) || (name == "refused") != (got.Rejected["r"] == "bad") {
 			t.Errorf("%s: %+v, %s", name, got, got.Text())
 		}
 	}
-	if Settled([]KnownGateway{member("a", 5, 5)}, at(2, 5), "s").Done {
+	if CheckAcks([]KnownGateway{member("a", 5, 5)}, at(2, 5), "s").Done {
 		t.Error("a table of an earlier epoch counts")
 	}
-	if !Settled([]KnownGateway{member("a", 5, 5)}, at(0, 50), "s").Done {
+	if !CheckAcks([]KnownGateway{member("a", 5, 5)}, at(0, 50), "s").Done {
 		t.Error("a table of a later epoch does not count")
 	}
 }
@@ -421,7 +421,7 @@ func TestMayRouteByCoversEveryTableThatAGatewayMayHold(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		// A history of publications at rising sequences, through Publish, while
 		// gateways acknowledge at random, serve and keep apart.
-		type truth struct{ serves, keeps int } // indices into plans that the gateway really holds
+		type truth struct{ serves, persisted int } // indices into plans that the gateway really holds
 		var plans []routetable.Route
 		var since []uint64
 		gateways := make([]truth, rapid.IntRange(1, 3).Draw(t, "gateways"))
@@ -432,10 +432,10 @@ func TestMayRouteByCoversEveryTableThatAGatewayMayHold(t *testing.T) {
 			for k, g := range gateways {
 				m := member(fmt.Sprintf("g%d", k), 0, 0)
 				if g.serves > 0 {
-					m.State.Serves = at(1, since[g.serves-1]+uint64(rapid.IntRange(0, 1).Draw(t, "later")))
+					m.State.Serving = at(1, since[g.serves-1]+uint64(rapid.IntRange(0, 1).Draw(t, "later")))
 				}
-				if g.keeps > 0 {
-					m.State.Keeps = at(1, since[g.keeps-1])
+				if g.persisted > 0 {
+					m.State.Persisted = at(1, since[g.persisted-1])
 				}
 				w.Gateways = append(w.Gateways, m)
 			}
@@ -452,13 +452,13 @@ func TestMayRouteByCoversEveryTableThatAGatewayMayHold(t *testing.T) {
 			g := &gateways[rapid.IntRange(0, len(gateways)-1).Draw(t, "gateway")]
 			g.serves = rapid.IntRange(max(g.serves, 1), len(plans)).Draw(t, "serves")
 			if rapid.Bool().Draw(t, "kept") {
-				g.keeps = rapid.IntRange(max(g.keeps, 1), g.serves).Draw(t, "keeps")
+				g.persisted = rapid.IntRange(max(g.persisted, 1), g.serves).Draw(t, "keeps")
 			}
 		}
-		reach := s.MayRoute(world())
+		reach := s.Reachability(world())
 		must := []routetable.Route{s.Routes.Value.Plan}
 		for _, g := range gateways {
-			for _, i := range []int{g.serves, g.keeps} {
+			for _, i := range []int{g.serves, g.persisted} {
 				if i > 0 {
 					must = append(must, plans[i-1])
 				}
@@ -471,7 +471,7 @@ func TestMayRouteByCoversEveryTableThatAGatewayMayHold(t *testing.T) {
 		}
 		// And nothing is held for ever: once all have the newest, only it is reached.
 		for k := range gateways {
-			gateways[k] = truth{serves: len(plans), keeps: len(plans)}
+			gateways[k] = truth{serves: len(plans), persisted: len(plans)}
 		}
 		next := s.Publish(s.Routes.Value.Plan, "", "", world())
 		if len(next.Earlier) != 1 {
@@ -483,10 +483,10 @@ func TestMayRouteByCoversEveryTableThatAGatewayMayHold(t *testing.T) {
 func TestATableThatThisStoreNeverPublishedReachesEverything(t *testing.T) {
 	s := steady()
 	for name, g := range map[string]KnownGateway{
-		"another incarnation": {Gateway: Gateway{Name: "g", Serves: view.Version{Incarnation: "other", Epoch: 1, Counter: 1}}},
-		"a later time":        {Gateway: Gateway{Name: "g", Keeps: at(1, 101), Serves: at(1, 8)}},
+		"another incarnation": {Gateway: Gateway{Name: "g", Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 1}}},
+		"a later time":        {Gateway: Gateway{Name: "g", Persisted: at(1, 101), Serving: at(1, 8)}},
 	} {
-		if _, reached := s.MayRoute(&World{Incarnation: "i", Sequence: 100, Gateways: []KnownGateway{g}}).Revision("s-00077"); !reached {
+		if _, reached := s.Reachability(&World{Incarnation: "i", Sequence: 100, Gateways: []KnownGateway{g}}).Revision("s-00077"); !reached {
 			t.Errorf("%s: not reached", name)
 		}
 	}
@@ -505,7 +505,7 @@ func TestPlacementSpreadsOverZonesThenHostsAndStays(t *testing.T) {
 		if err != nil || len(r.Slots) != n || r.NextIndex != n {
 			t.Fatalf("Grow: %v, %+v", err, r)
 		}
-		zones, hosts := count(r.Slots)
+		zones, hosts := countSlots(r.Slots)
 		inZone := map[string]bool{}
 		for _, h := range w.Hosts {
 			if h.Connected {
@@ -558,12 +558,12 @@ func TestPartsResolveTheLatest(t *testing.T) {
 		"a split":            {[]Target{{Revision: "s-00001", Percent: 90}, {Percent: 10}}, "[{s-00001 90  s-00001} {s-00002 10  s-00002}]", false},
 	} {
 		s.Desired.Value.Traffic = c.traffic
-		parts, err := s.Parts("s-00002")
+		parts, err := s.DesiredShares("s-00002")
 		if fmt.Sprint(parts) != c.want || (err != nil) != c.fails {
 			t.Errorf("%s: %v, %v", name, parts, err)
 		}
 		if err == nil {
-			if err := s.PlanRoutes(parts, s.Desired.Value.HostsOf()).Check(); err != nil {
+			if err := s.PlanRoutes(parts, s.Desired.Value.AllHostNames()).Validate(); err != nil {
 				t.Errorf("%s: the route cannot be routed by: %v", name, err)
 			}
 		}

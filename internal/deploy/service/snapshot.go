@@ -13,122 +13,119 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
-// Doc is a record at the version that was read. Version zero: there is none.
+// Doc is a record and its version in the store. Version is zero if the record does not exist.
 type Doc[T any] struct {
 	Value   T
 	Version uint64
 }
 
-// Exists says that the record is there.
+// Exists reports whether the record is in the store.
 func (d Doc[T]) Exists() bool { return d.Version != 0 }
 
-// Broken is a record that cannot be read.
-type Broken struct {
+// CorruptRecord describes a store record that cannot be decoded.
+type CorruptRecord struct {
 	Kind, Name string
 	Version    uint64
 	Problem    string
 }
 
-// Snapshot is everything that the store says of one service, as of one
-// sequence. It is immutable; its slices are shared.
+// Snapshot holds all records of one service at a single store sequence. It is immutable, and its
+// slices are shared.
 type Snapshot struct {
 	Service   string
 	Desired   Doc[Desired]
 	Catalog   Doc[Catalog]
 	Routes    Doc[Routes]
-	Revisions []Doc[Revision]    // by number
-	Sagas     []Doc[saga.Record] // by identity
+	Revisions []Doc[Revision]    // sorted by number
+	Sagas     []Doc[saga.Record] // sorted by ID
 	Events    []Doc[string]      // names of event records, oldest first
-	Claims    []Doc[string]      // host names claimed, in order
-	Broken    []Broken
-	// LastRoutes is the plan that was read last of a routes record that cannot be
-	// read any more; nil is none, or that it can.
+	Claims    []Doc[string]      // claimed host names, sorted
+	Corrupt   []CorruptRecord
+	// LastRoutes is the last valid plan, if known, while the routes record is corrupt.
 	LastRoutes *routetable.Route
-	// Intent is the digest of Desired.Template.
-	Intent string
+	// DesiredDigest is the digest of Desired.Template.
+	DesiredDigest string
 }
 
-// World is what the leader sees beside the store. It is immutable.
+// World is the runtime state of the cluster as observed by the leader. It is immutable.
 type World struct {
-	// Hosts :: name → host as seen now
+	// Hosts is keyed by host name.
 	Hosts map[string]workload.HostState
-	// Instances :: slot → its processes as reported
+	// Instances holds the reported processes, keyed by slot.
 	Instances map[string][]workload.Instance
-	// Of :: service → its processes as reported
-	Of map[string][]workload.Instance
-	// Gone :: host name → not heard for as long as its own lease lasts, and no
-	// gateway that is heard says that it polls
-	Gone map[string]bool
-	// Polls :: host name → a gateway that is heard and says that the host polls it
-	Polls map[string]string
-	// Retired says that a person retired a host; nil says it of none.
+	// ByService holds the same processes, keyed by service.
+	ByService map[string][]workload.Instance
+	// Expired is true for hosts whose lease has expired and that no reachable gateway is in contact
+	// with.
+	Expired map[string]bool
+	// GatewayByHost maps a host to a reachable gateway that it is connected to.
+	GatewayByHost map[string]string
+	// Retired reports whether an operator retired the host. It may be nil.
 	Retired func(host string) bool
 	// Revoked is the set of hosts whose identity is revoked. Their processes may still run.
 	Revoked map[string]bool
-	// Draining :: host name → a person wants nothing to run there
+	// Draining is the set of hosts that an operator is draining.
 	Draining map[string]bool
-	// Load :: host name → slots with a process
+	// Load is the number of processes on each host.
 	Load map[string]int
-	// Gateways known to the store, by name.
+	// Gateways lists the registered gateways, sorted by name.
 	Gateways []KnownGateway
-	// MayPick are the callers who may still pick one of a service's instances by the
-	// views that they hold; nil says that there are none.
-	MayPick func(service string, instances []string) routing.Pickers
-	// Incarnation and Sequence of the store.
+	// MayPick returns the clients whose cached views may still include any of the instances. It may be
+	// nil.
+	MayPick func(service string, instances []string) routing.StaleCallers
+	// Incarnation and Sequence identify the store and its last commit.
 	Incarnation string
 	Sequence    uint64
-	// Due says that a waiting saga's time has come, by the leader's clock.
+	// Due reports whether a saga's retry delay has elapsed on the leader's clock.
 	Due func(rec saga.Record) bool
-	// Parked says why this program cannot drive an open saga; empty when it can.
+	// Parked returns why this build cannot run an open saga, or "" if it can.
 	Parked func(rec saga.Record) string
-	// Unreferenced says for how long the leader has seen that nothing refers to a revision.
+	// Unreferenced returns how long the leader has observed the revision to be unused.
 	Unreferenced func(revision string) time.Duration
-	// Cooled says that the window has passed in which a revision is kept warm.
-	Cooled func(revision string) bool
-	// Ends says how many processes of a slot's life have ended by themselves
-	// that the history does not tell of and is to tell of now, of all that did.
-	Ends func(key string, all int) int
-	// Stray says for how long the leader has seen that nobody asked for what
-	// StrayKey names.
+	// WarmExpired reports whether the revision's rollback window has elapsed.
+	WarmExpired func(revision string) bool
+	// NewExits takes a [SlotKey] and the slot's total number of unexpected exits, and returns how many
+	// are due for an event.
+	NewExits func(key string, all int) int
+	// Stray returns how long the leader has observed the slot with this [SlotKey] running unassigned.
 	Stray func(key string) time.Duration
-	// Out says that an instance was in rotation and is out by its verdict; nil
-	// says it of none.
-	Out func(service, instance string) bool
-	// Doubts says that an instance is not seen to do well: nobody sees it, or it is
-	// not in rotation; nil says it of none.
-	Doubts func(service, instance string) bool
-	// Poor says why a host is avoided; empty, or nil, is that it is not.
-	Poor func(host string) string
+	// Ejected reports whether an instance was in rotation and has been ejected. It may be nil.
+	Ejected func(service, instance string) bool
+	// Unverified reports whether an instance is out of rotation or lacks health evidence. It may be
+	// nil.
+	Unverified func(service, instance string) bool
+	// UnhealthyReason returns why placement avoids the host, or "". It may be nil.
+	UnhealthyReason func(host string) string
 }
 
-// KnownGateway is one gateway of the membership, with what is seen of it now.
+// KnownGateway is a registered gateway and its current state.
 type KnownGateway struct {
 	Gateway
-	// State as reported since the leader started; nil when nothing was.
+	// State is nil if the gateway has not reported to this leader.
 	State *routing.GatewayState
-	// Silent is how long the leader has heard nothing, by its own clock.
-	Silent time.Duration
+	// SinceLastSeen is the time since the last contact, on the leader's clock.
+	SinceLastSeen time.Duration
 }
 
-// Known joins the membership with what is seen. Leading is for how long the
-// leader has been able to hear. States are those of ports, in any order.
-func Known(members []Gateway, states []routing.GatewayState, leading time.Duration) []KnownGateway {
-	byName := make(map[string]*routing.GatewayState, len(states)) // :: gateway name → state
+// KnownGateways joins membership records with reported states, which may be in any order. termAge is
+// the time since the leader was elected and caps SinceLastSeen.
+func KnownGateways(members []Gateway, states []routing.GatewayState, termAge time.Duration) []KnownGateway {
+	byName := make(map[string]*routing.GatewayState, len(states))
 	for i := range states {
 		byName[states[i].Name] = &states[i]
 	}
 	out := make([]KnownGateway, 0, len(members))
 	for _, m := range members {
-		k := KnownGateway{Gateway: m, State: byName[m.Name], Silent: leading}
+		k := KnownGateway{Gateway: m, State: byName[m.Name], SinceLastSeen: termAge}
 		if k.State != nil {
-			k.Silent = min(k.State.Silent, leading)
+			k.SinceLastSeen = min(k.State.SinceLastSeen, termAge)
 		}
 		out = append(out, k)
 	}
 	return out
 }
 
-// Revision returns the named one, or a Doc that does not exist.
+// Revision returns the named revision, or the zero Doc.
 func (s *Snapshot) Revision(name string) Doc[Revision] {
 	for _, r := range s.Revisions {
 		if r.Value.Name == name {
@@ -138,7 +135,7 @@ func (s *Snapshot) Revision(name string) Doc[Revision] {
 	return Doc[Revision]{}
 }
 
-// Saga returns the one with the identity, or a Doc that does not exist.
+// Saga returns the saga with the given ID, or the zero Doc.
 func (s *Snapshot) Saga(id string) Doc[saga.Record] {
 	for _, r := range s.Sagas {
 		if r.Value.ID == id {
@@ -148,22 +145,22 @@ func (s *Snapshot) Saga(id string) Doc[saga.Record] {
 	return Doc[saga.Record]{}
 }
 
-// NextRevision is the number of the next revision. It passes over the names of
-// what still runs, also out of an earlier life of the service or of the store:
-// an old process must not be taken for a new revision's.
+// NextRevision returns the next revision number. It skips numbers used by running processes,
+// including those of a deleted service or replaced store, so that they are not mistaken for the new
+// revision.
 func (s *Snapshot) NextRevision(w *World) int32 {
 	n := s.Catalog.Value.LastRevision
 	for _, r := range s.Revisions {
 		n = max(n, r.Value.Number)
 	}
-	for _, i := range w.Of[s.Service] {
-		n = max(n, numberOf(s.Service, i.Revision))
+	for _, i := range w.ByService[s.Service] {
+		n = max(n, revisionNumber(s.Service, i.Revision))
 	}
 	// Rejected reports are untrusted, so they cannot raise the number; only their names are skipped.
 	taken := map[int32]bool{}
 	for _, h := range w.Hosts {
 		for _, i := range h.Rejected {
-			taken[numberOf(s.Service, i.Revision)] = true
+			taken[revisionNumber(s.Service, i.Revision)] = true
 		}
 	}
 	for taken[n+1] {
@@ -172,23 +169,24 @@ func (s *Snapshot) NextRevision(w *World) int32 {
 	return n + 1
 }
 
-// numberOf is the number in a revision's name; zero when it is not of the service.
-func numberOf(service, revision string) int32 {
+// revisionNumber parses the number from a revision name. It returns zero if the name does not belong
+// to the service.
+func revisionNumber(service, revision string) int32 {
 	digits, ok := strings.CutPrefix(revision, service+"-")
-	n, err := strconv.ParseInt(digits, 10, 31) // of which there is a next one
+	n, err := strconv.ParseInt(digits, 10, 31) // 31 bits, so that n+1 cannot overflow
 	if !ok || err != nil || n < 0 || RevisionName(service, int32(n)) != revision {
 		return 0
 	}
 	return int32(n)
 }
 
-// Empty says that the store holds nothing of the service.
+// Empty reports whether the service has no records.
 func (s *Snapshot) Empty() bool {
 	return !s.Desired.Exists() && !s.Catalog.Exists() && !s.Routes.Exists() &&
-		len(s.Revisions)+len(s.Sagas)+len(s.Events)+len(s.Claims)+len(s.Broken) == 0
+		len(s.Revisions)+len(s.Sagas)+len(s.Events)+len(s.Claims)+len(s.Corrupt) == 0
 }
 
-// Referenced says that the catalog refers to the revision.
+// Referenced reports whether the revision is the latest one or a traffic target.
 func (c Catalog) Referenced(revision string) bool {
 	if c.Latest == revision {
 		return true
@@ -201,51 +199,48 @@ func (c Catalog) Referenced(revision string) bool {
 	return false
 }
 
-// KeepsRunning says that the catalog wants the revision's instances to run: it
-// refers to it, or keeps it warm for a rollback.
+// KeepsRunning reports whether the revision is referenced or kept warm for a rollback.
 func (c Catalog) KeepsRunning(revision string) bool {
 	return c.Referenced(revision) || revision != "" && c.Warm == revision
 }
 
-// RevisionName is SERVICE-00001 and so on.
+// RevisionName returns a name such as web-00001.
 func RevisionName(service string, number int32) string {
 	return fmt.Sprintf("%s-%05d", service, number)
 }
 
-// GroupOf is the request group that the revision's instances poll: its own, or
-// one that revisions of its service share. Both are named after their owner, so
-// that no two services ever have one group.
-func (r Revision) GroupOf() string {
+// RequestGroup returns the revision's own request group, or the shared one named in its template.
+// Both start with the service name, so services never share a group.
+func (r Revision) RequestGroup() string {
 	if r.Template.Group != "" {
 		return r.Service + "." + r.Template.Group
 	}
 	return r.Name
 }
 
-// Assignment of one of the revision's slots.
-func (r Revision) Assignment(slot string, dwell time.Duration) Assignment {
+// Assignment returns the command that makes a host run the given slot.
+func (r Revision) Assignment(slot string, minReady time.Duration) Assignment {
 	return Assignment{
-		Slot: slot, Service: r.Service, Revision: r.Name, Minted: r.Minted, Group: r.GroupOf(),
-		Template: r.Template, Round: r.Round, Dwell: dwell,
+		Slot: slot, Service: r.Service, Revision: r.Name, RevisionUID: r.UID, Group: r.RequestGroup(),
+		Template: r.Template, RestartGeneration: r.RestartGeneration, MinReady: minReady,
 	}
 }
 
-// Owns says that a process was started for the revision, in this life of its name.
+// Owns reports whether the process has this revision's name and UID.
 func (r Revision) Owns(i workload.Instance) bool {
-	return i.Revision == r.Name && i.Minted == r.Minted
+	return i.Revision == r.Name && i.RevisionUID == r.UID
 }
 
-// Processes in one of the revision's slots, as reported. Those of another life
-// of its name are none of its own.
+// Processes returns the reported processes in a slot that have this revision's UID.
 func (r Revision) Processes(slot string, w *World) []workload.Instance {
-	other := func(i workload.Instance) bool { return i.Minted != r.Minted }
+	other := func(i workload.Instance) bool { return i.RevisionUID != r.UID }
 	if list := w.Instances[slot]; !slices.ContainsFunc(list, other) {
-		return list // as ever, and cheaply
+		return list // fast path
 	}
 	return slices.DeleteFunc(slices.Clone(w.Instances[slot]), other)
 }
 
-// ReadyDeadline is how long an attempt may take to be ready.
+// ReadyDeadline returns ReadyTimeout or its default.
 func (t Template) ReadyDeadline() time.Duration {
 	if t.ReadyTimeout > 0 {
 		return t.ReadyTimeout
@@ -253,15 +248,15 @@ func (t Template) ReadyDeadline() time.Duration {
 	return time.Minute
 }
 
-// AtOnce is how many requests an instance takes at once.
-func (t Template) AtOnce() int {
+// MaxConcurrency returns Concurrency or its default.
+func (t Template) MaxConcurrency() int {
 	if t.Concurrency > 0 {
 		return t.Concurrency
 	}
 	return DefaultConcurrency
 }
 
-// DrainTime is how long what was leased may go on.
+// DrainTime returns how long in-flight requests may run after an instance is withdrawn.
 func (t Template) DrainTime() time.Duration {
 	if t.Drain > 0 {
 		return t.Drain

@@ -5,35 +5,36 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
-// Gathered are slots that the spreading rule would place on other hosts, were
-// they placed anew: what an outage leaves behind. It is nil where some host of
-// the revision is not heard, and for what cannot run beside another.
-func (r Revision) Gathered(w *World) []Slot {
+// SlotsToRebalance returns the slots whose move would spread the revision more evenly, for example
+// after an outage. It returns nil if the revision is exclusive or any of its hosts is unreachable or
+// draining.
+func (r Revision) SlotsToRebalance(w *World) []Slot {
 	if r.Exclusive() {
 		return nil
 	}
 	for _, s := range r.Slots {
-		if !w.Hosts[s.Host].Heard() || w.Drains(s.Host) != "" {
+		if !w.Hosts[s.Host].Reachable() || w.DrainReason(s.Host) != "" {
 			return nil
 		}
 	}
 	var moves []Slot
 	for range r.Slots {
-		less := r.Shrink(len(r.Slots) - 1)
-		from := less.Leaving[len(less.Leaving)-1]
-		to, err := pickHost(less.Slots, w)
-		if err != nil || !r.evener(from, to) {
+		shrunk := r.Shrink(len(r.Slots) - 1)
+		from := shrunk.Leaving[len(shrunk.Leaving)-1]
+		to, err := pickHost(shrunk.Slots, w)
+		if err != nil || !r.improvesSpread(from, to) {
 			break
 		}
 		moves = append(moves, from)
-		r.Slots = append(less.Slots, Slot{ID: from.ID, Host: to.Name, Zone: to.Zone})
+		r.Slots = append(shrunk.Slots, Slot{ID: from.ID, Host: to.Name, Zone: to.Zone})
 	}
 	return moves
 }
 
-// evener says that a slot's move makes zones, or hosts of one zone, more even.
-func (r Revision) evener(from Slot, to workload.Host) bool {
-	zones, hosts := count(r.Slots)
+// improvesSpread reports whether moving the slot reduces the imbalance between zones, or between
+// hosts in one zone.
+func (r Revision) improvesSpread(from Slot, to workload.Host) bool {
+	zones, hosts := countSlots(r.Slots)
 	if from.Zone != to.Zone {
 		return zones[from.Zone]-zones[to.Zone] >= 2
 	}
@@ -42,13 +43,13 @@ func (r Revision) evener(from Slot, to workload.Host) bool {
 
 // SpreadWarnings reports whether the revision's slots could be spread over more hosts.
 func (r Revision) SpreadWarnings(w *World) alert.List {
-	moves := r.Gathered(w)
+	moves := r.SlotsToRebalance(w)
 	if len(moves) == 0 {
 		return nil
 	}
-	_, hosts := count(r.Slots)
+	_, hosts := countSlots(r.Slots)
 	rest := r
-	rest.Slots = r.without(moves[:1])
+	rest.Slots = r.slotsExcept(moves[:1])
 	to, err := pickHost(rest.Slots, w)
 	if err != nil {
 		return nil

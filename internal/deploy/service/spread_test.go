@@ -35,7 +35,7 @@ func TestWhatTheSpreadingRuleWouldPlaceElsewhereHasGathered(t *testing.T) {
 			r.Slots = append(r.Slots, Slot{ID: fmt.Sprintf("hello-00001.%d", i), Host: h, Zone: h[:1]})
 		}
 		var from []string
-		for _, s := range r.Gathered(w) {
+		for _, s := range r.SlotsToRebalance(w) {
 			from = append(from, s.Host)
 		}
 		if got := strings.Join(from, " "); got != c.moves {
@@ -54,7 +54,7 @@ func TestWhatHasGatheredIsSaidWithWhatToDo(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 	full := w.Hosts["b"]
-	full.Refuses = "its disk is full"
+	full.UnschedulableReason = "its disk is full"
 	w.Hosts["b"] = full
 	if got := r.SpreadWarnings(w); got != nil {
 		t.Errorf("where no host has room: %q", got)

@@ -9,117 +9,117 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// Parts resolves what someone wants into what the catalog records, were latest
-// the latest revision. It returns an error for a revision that is not there,
-// except latest itself. One that was retired is there: it is started again
-// before traffic is sent to it.
-func (s *Snapshot) Parts(latest string) ([]CatalogPart, error) {
-	wanted := s.Asks(latest).Traffic
-	if len(wanted) == 0 {
-		wanted = []Target{{Percent: 100}}
+// DesiredShares resolves the desired traffic targets, treating latest as the latest revision. Every
+// other target must exist. Retired revisions are allowed, because they are restarted before they get
+// traffic.
+func (s *Snapshot) DesiredShares(latest string) ([]TrafficShare, error) {
+	targets := s.DesiredFor(latest).Traffic
+	if len(targets) == 0 {
+		targets = []Target{{Percent: 100}}
 	}
-	var parts []CatalogPart
-	for _, t := range wanted {
+	var parts []TrafficShare
+	for _, t := range targets {
 		name := cmp.Or(t.Revision, latest)
 		if name == "" {
-			continue // the latest of none
+			continue // no revision exists yet
 		}
 		r := s.Revision(name)
 		if name != latest && !r.Exists() {
-			return nil, fmt.Errorf("traffic is wanted at revision %s, which is not there", name)
+			return nil, fmt.Errorf("cannot send traffic to revision %s: it does not exist", name)
 		}
 		group := name
 		if r.Exists() {
-			group = r.Value.GroupOf()
+			group = r.Value.RequestGroup()
 		}
-		parts = addPart(parts, CatalogPart{Revision: name, Percent: t.Percent, Tag: t.Tag, Group: group})
+		parts = addShare(parts, TrafficShare{Revision: name, Percent: t.Percent, Tag: t.Tag, Group: group})
 	}
-	return parts, oneOfEachGroup(parts)
+	return parts, checkGroupConflicts(parts)
 }
 
-// oneOfEachGroup refuses two revisions that were to answer from one shared
-// group: what waits there does not say which of them it is for.
-func oneOfEachGroup(parts []CatalogPart) error {
-	of := map[string]string{} // :: group → revision that answers from it
+// checkGroupConflicts rejects routing to two revisions in one request group, because queued requests
+// do not identify a revision.
+func checkGroupConflicts(parts []TrafficShare) error {
+	revisionByGroup := map[string]string{}
 	for _, p := range parts {
 		if p.Percent == 0 && p.Tag == "" {
 			continue
 		}
-		if other, taken := of[p.Group]; taken && other != p.Revision {
-			return fmt.Errorf("traffic is wanted at revisions %s and %s, which share the request group %s", other, p.Revision, p.Group)
+		if other, taken := revisionByGroup[p.Group]; taken && other != p.Revision {
+			return fmt.Errorf("cannot split traffic between revisions %s and %s: they share request group %s", other, p.Revision, p.Group)
 		}
-		of[p.Group] = p.Revision
+		revisionByGroup[p.Group] = p.Revision
 	}
 	return nil
 }
 
-// LatestAfter is the latest revision once what is asked for today serves,
-// where no deploy is needed for it: that of the catalog, or the one to which
-// traffic is pinned together with its configuration.
-func (s *Snapshot) LatestAfter() string {
+// TargetLatest returns the revision that becomes the latest without a deploy: the target of a
+// requested rollback, or else the catalog's latest.
+func (s *Snapshot) TargetLatest() string {
 	latest := s.Catalog.Value.Latest
-	if r := s.Revision(latest); r.Exists() && s.wants(r.Value) {
+	if r := s.Revision(latest); r.Exists() && s.matchesDesired(r.Value) {
 		return latest
 	}
 	for _, t := range s.Desired.Value.Traffic {
-		if r := s.Revision(t.Revision); t.Percent == 100 && r.Exists() && s.wants(r.Value) && r.Value.State != RevisionPending {
+		if r := s.Revision(t.Revision); t.Percent == 100 && r.Exists() && s.matchesDesired(r.Value) && r.Value.State != RevisionPending {
 			return t.Revision
 		}
 	}
 	return latest
 }
 
-// EffectWanted notes in a traffic saga what it was asked for, see WantedTraffic.
-const EffectWanted = "wanted"
+// EffectDesiredTraffic names the saga effect that stores the [Snapshot.DesiredTrafficKey] of a
+// traffic change.
+const EffectDesiredTraffic = "desired traffic"
 
-// WantedTraffic tells apart what is wanted of traffic and host names today.
-func (s *Snapshot) WantedTraffic() string {
-	parts, err := s.Parts(s.LatestAfter())
+// DesiredTrafficKey returns a string that changes whenever the desired traffic or host names do.
+func (s *Snapshot) DesiredTrafficKey() string {
+	parts, err := s.DesiredShares(s.TargetLatest())
 	if err != nil {
 		return err.Error()
 	}
-	return fmt.Sprint(parts, s.Stands().HostsOf())
+	return fmt.Sprint(parts, s.EffectiveDesired().AllHostNames())
 }
 
-// Record is the catalog once traffic goes to parts, with latest the latest
-// revision. What led the traffic before is noted, and kept warm from when it has
-// no share any more, unless it cannot run beside another.
-func (s *Snapshot) Record(parts []CatalogPart, latest string, now time.Time, warm time.Duration) Catalog {
+// UpdatedCatalog returns the catalog with the given traffic and latest revision. A replaced primary
+// revision is added to the history. Once it has no traffic it is kept warm, unless the handover is
+// exclusive.
+func (s *Snapshot) UpdatedCatalog(parts []TrafficShare, latest string, now time.Time, warm time.Duration) Catalog {
 	c := s.Catalog.Value
-	before, after := Lead(c.Traffic), Lead(parts)
+	before, after := Primary(c.Traffic), Primary(parts)
 	served := c.Serves
 	c.Traffic, c.Latest = parts, latest
 	if before != "" && before != after {
-		c.Earlier = append([]EarlierTraffic{{Revision: before, Ended: now}}, c.Earlier...)
-		c.Earlier = c.Earlier[:min(len(c.Earlier), KeptRevisions)]
+		c.Earlier = append([]PastPrimary{{Revision: before, Ended: now}}, c.Earlier...)
+		c.Earlier = c.Earlier[:min(len(c.Earlier), MaxRetiredRevisions)]
 		c.Warm, c.WarmUntil = "", time.Time{}
 	}
 	if c.Serves(c.Warm) {
 		c.Warm, c.WarmUntil = "", time.Time{}
 	}
-	left := slices.IndexFunc(c.Earlier, func(e EarlierTraffic) bool { return served(e.Revision) && !c.Serves(e.Revision) })
+	left := slices.IndexFunc(c.Earlier, func(e PastPrimary) bool { return served(e.Revision) && !c.Serves(e.Revision) })
 	if warm > 0 && left >= 0 && !s.Revision(c.Earlier[left].Revision).Value.Exclusive() && !s.Revision(after).Value.Exclusive() {
 		c.Warm, c.WarmUntil = c.Earlier[left].Revision, now.Add(warm)
 	}
 	return c
 }
 
-// Lead is the revision with the greatest share; empty when none has any.
-func Lead(parts []CatalogPart) string {
-	lead, most := "", 0
+// Primary returns the revision with the largest traffic share, or "" if none has traffic.
+func Primary(parts []TrafficShare) string {
+	primary, highest := "", 0
 	for _, p := range parts {
-		if p.Percent > most {
-			lead, most = p.Revision, p.Percent
+		if p.Percent > highest {
+			primary, highest = p.Revision, p.Percent
 		}
 	}
-	return lead
+	return primary
 }
 
-// Exclusive says that the revision cannot run beside another of its service.
+// Exclusive reports whether the revision must not run at the same time as another revision of its
+// service.
 func (r Revision) Exclusive() bool { return r.Template.Handover == HandoverExclusive }
 
-// addPart makes one part of two that differ in nothing but their share.
-func addPart(parts []CatalogPart, p CatalogPart) []CatalogPart {
+// addShare appends p, or merges it into a share with the same revision and a compatible tag.
+func addShare(parts []TrafficShare, p TrafficShare) []TrafficShare {
 	for i, o := range parts {
 		if o.Revision == p.Revision && (o.Tag == p.Tag || o.Tag == "" || p.Tag == "") {
 			parts[i].Percent += p.Percent
@@ -130,39 +130,39 @@ func addPart(parts []CatalogPart, p CatalogPart) []CatalogPart {
 	return append(parts, p)
 }
 
-// PlanRoutes is the route that a catalog's traffic and host names ask for.
-// Revisions are looked up for their limits.
-func (s *Snapshot) PlanRoutes(parts []CatalogPart, hosts []string) routetable.Route {
+// PlanRoutes builds the route for the given traffic and host names, using the primary revision's
+// limits.
+func (s *Snapshot) PlanRoutes(parts []TrafficShare, hosts []string) routetable.Route {
 	r := routetable.Route{Service: s.Service, Hosts: slices.Clone(hosts)}
-	lead := CatalogPart{Percent: -1}
+	primary := TrafficShare{Percent: -1}
 	for _, p := range parts {
-		if p.Percent > lead.Percent {
-			lead = p
+		if p.Percent > primary.Percent {
+			primary = p
 		}
 		if p.Percent == 0 && p.Tag == "" {
-			continue // nothing leads there
+			continue
 		}
 		split := routetable.Split{Revision: p.Revision, Percent: p.Percent, Group: p.Group, Allowed: []string{p.Revision}, Tag: p.Tag}
-		if minted := s.Revision(p.Revision).Value.Minted; minted != "" {
-			split.Minted = []string{minted}
+		if uid := s.Revision(p.Revision).Value.UID; uid != "" {
+			split.RevisionUIDs = []string{uid}
 		}
 		r.Splits = append(r.Splits, split)
 	}
-	if t := s.Revision(lead.Revision).Value.Template; lead.Percent >= 0 {
+	if t := s.Revision(primary.Revision).Value.Template; primary.Percent >= 0 {
 		r.Limits = routetable.Limits{FirstByte: t.RequestTimeout, Drain: t.Drain, Idempotent: t.Idempotent}
 	}
 	return r
 }
 
-// CatalogRoutes is the route that the catalog asks for today.
+// CatalogRoutes returns the route that corresponds to the catalog.
 func (s *Snapshot) CatalogRoutes() routetable.Route {
 	c := s.Catalog.Value
 	return s.PlanRoutes(c.Traffic, c.Hosts)
 }
 
-// Held is the route with every group held: what comes waits, and no revision
-// is leased to.
-func Held(r routetable.Route) routetable.Route {
+// WithQueueing returns a copy of r that makes gateways queue all requests instead of dispatching
+// them.
+func WithQueueing(r routetable.Route) routetable.Route {
 	r.Splits = slices.Clone(r.Splits)
 	for i := range r.Splits {
 		r.Splits[i].Hold = true
@@ -170,8 +170,8 @@ func Held(r routetable.Route) routetable.Route {
 	return r
 }
 
-// Names says that the route leads to the revision, by percent or by tag.
-func Names(r routetable.Route, revision string) bool {
+// RoutesTo reports whether r refers to the revision by percentage or by tag.
+func RoutesTo(r routetable.Route, revision string) bool {
 	if r.Deleted {
 		return false
 	}
@@ -180,7 +180,7 @@ func Names(r routetable.Route, revision string) bool {
 	})
 }
 
-// PlanText says a route in words.
+// PlanText describes a route, such as "90% to web-00001, 10% to web-00002".
 func PlanText(r routetable.Route) string {
 	switch {
 	case r.Deleted:
@@ -194,7 +194,7 @@ func PlanText(r routetable.Route) string {
 			s += ", "
 		}
 		if p.Hold {
-			s += "held: "
+			s += "queueing "
 		}
 		s += percentText(p.Percent) + " to " + p.Revision
 		if p.Tag != "" {

@@ -7,7 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 )
 
-// Excess is the history beyond its bounds, oldest first.
+// Excess lists the records beyond the retention limits, oldest first.
 type Excess struct {
 	Revisions []Doc[Revision]
 	Sagas     []Doc[saga.Record]
@@ -15,21 +15,21 @@ type Excess struct {
 }
 
 func (p planner) planTrim() Work {
-	if len(p.s.Revisions) <= KeptRevisions && len(p.s.Sagas) <= KeptSagas+1 && len(p.s.Events) <= KeptEvents {
-		return Work{} // as ever, and cheaply
+	if len(p.s.Revisions) <= MaxRetiredRevisions && len(p.s.Sagas) <= MaxFinishedSagas+1 && len(p.s.Events) <= MaxEvents {
+		return Work{} // fast path
 	}
 	e := p.s.Excess()
-	if len(e.Revisions) <= slackOfHistory && len(e.Sagas) <= slackOfHistory && len(e.Events) <= slackOfEvents {
+	if len(e.Revisions) <= historySlack && len(e.Sagas) <= historySlack && len(e.Events) <= eventSlack {
 		return Work{}
 	}
-	return Work{Kind: WorkTrim, Reason: "there is more history than is kept"}
+	return Work{Kind: WorkTrim, Reason: "history exceeds the retention limits"}
 }
 
-// Excess finds retired revisions, ended sagas and events beyond what is kept.
+// Excess returns the retired revisions, finished sagas and events beyond the retention limits.
 func (s *Snapshot) Excess() Excess {
 	var e Excess
 	for _, r := range s.Revisions {
-		if r.Value.State == RevisionRetired && len(r.Value.Slots)+len(r.Value.Leaving) == 0 && !s.Desired.Value.Names(r.Value.Name) {
+		if r.Value.State == RevisionRetired && len(r.Value.Slots)+len(r.Value.Leaving) == 0 && !s.Desired.Value.TargetsRevision(r.Value.Name) {
 			e.Revisions = append(e.Revisions, r)
 		}
 	}
@@ -43,13 +43,13 @@ func (s *Snapshot) Excess() Excess {
 	slices.SortStableFunc(e.Sagas, func(a, b Doc[saga.Record]) int {
 		return cmp.Or(a.Value.Ended.Compare(b.Value.Ended), cmp.Compare(a.Value.ID, b.Value.ID))
 	})
-	e.Revisions = beyond(e.Revisions, KeptRevisions)
-	e.Sagas = beyond(e.Sagas, KeptSagas)
-	e.Events = beyond(s.Events, KeptEvents)
+	e.Revisions = allButLast(e.Revisions, MaxRetiredRevisions)
+	e.Sagas = allButLast(e.Sagas, MaxFinishedSagas)
+	e.Events = allButLast(s.Events, MaxEvents)
 	return e
 }
 
-// newestDeploy is the one that status shows: never trimmed.
+// newestDeploy returns the ID of the last deploy saga. Status shows it, so it is never trimmed.
 func (s *Snapshot) newestDeploy() string {
 	id, started := "", int64(0)
 	for _, r := range s.Sagas {
@@ -60,6 +60,6 @@ func (s *Snapshot) newestDeploy() string {
 	return id
 }
 
-func beyond[T any](list []T, keep int) []T {
+func allButLast[T any](list []T, keep int) []T {
 	return list[:max(0, len(list)-keep)]
 }

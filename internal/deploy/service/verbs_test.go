@@ -25,8 +25,8 @@ func three() (Desired, Catalog, []Revision) {
 	}
 	d := Desired{Service: "s", Generation: 7, Instances: 1, Template: template(3)}
 	c := Catalog{
-		Service: "s", Latest: "s-00003", LastRevision: 5, Traffic: []CatalogPart{{Revision: "s-00003", Percent: 100}},
-		Earlier: []EarlierTraffic{{Revision: "s-00002", Ended: time.Unix(60, 0)}, {Revision: "s-00001", Ended: time.Unix(30, 0)}},
+		Service: "s", Latest: "s-00003", LastRevision: 5, Traffic: []TrafficShare{{Revision: "s-00003", Percent: 100}},
+		Earlier: []PastPrimary{{Revision: "s-00002", Ended: time.Unix(60, 0)}, {Revision: "s-00001", Ended: time.Unix(30, 0)}},
 	}
 	return d, c, revs
 }
@@ -97,37 +97,37 @@ func TestARollbackGoesToWhatServedBeforeAndSaysWhy(t *testing.T) {
 		edit    func(c *Catalog, revs []Revision)
 		to      string
 		want    string
-		why     string
+		reason  string
 		warm    bool
 		refused string
 	}{
-		"the one before":         {want: "s-00002", why: "before s-00003", warm: true},
-		"one that was collected": {edit: func(c *Catalog, _ []Revision) { c.Earlier = c.Earlier[1:] }, want: "s-00001", why: "before s-00003"},
+		"the one before":         {want: "s-00002", reason: "before s-00003", warm: true},
+		"one that was collected": {edit: func(c *Catalog, _ []Revision) { c.Earlier = c.Earlier[1:] }, want: "s-00001", reason: "before s-00003"},
 		"a canary": {edit: func(c *Catalog, _ []Revision) {
-			c.Traffic = []CatalogPart{{Revision: "s-00002", Percent: 90}, {Revision: "s-00003", Percent: 10}}
-		}, want: "s-00002", why: "it serves 90% beside s-00003", warm: true},
+			c.Traffic = []TrafficShare{{Revision: "s-00002", Percent: 90}, {Revision: "s-00003", Percent: 10}}
+		}, want: "s-00002", reason: "it serves 90% beside s-00003", warm: true},
 		"a canary that never led, beside what followed the one before": {edit: func(c *Catalog, _ []Revision) {
-			c.Traffic = []CatalogPart{{Revision: "s-00002", Percent: 90}, {Revision: "s-00003", Percent: 10}}
-			c.Earlier = []EarlierTraffic{{Revision: "s-00001"}}
+			c.Traffic = []TrafficShare{{Revision: "s-00002", Percent: 90}, {Revision: "s-00003", Percent: 10}}
+			c.Earlier = []PastPrimary{{Revision: "s-00001"}}
 		}, want: "s-00002", warm: true},
 		"the first canary of all": {edit: func(c *Catalog, _ []Revision) {
-			c.Traffic = []CatalogPart{{Revision: "s-00002", Percent: 90}, {Revision: "s-00003", Percent: 10}}
+			c.Traffic = []TrafficShare{{Revision: "s-00002", Percent: 90}, {Revision: "s-00003", Percent: 10}}
 			c.Earlier = nil
 		}, want: "s-00002", warm: true},
 		"one that runs with fewer instances than are wanted now": {edit: func(_ *Catalog, revs []Revision) { revs[1].Slots = nil }, want: "s-00002"},
 		"a rollback of a rollback goes on": {edit: func(c *Catalog, _ []Revision) {
 			c.Traffic[0].Revision = "s-00002"
-			c.Earlier = append([]EarlierTraffic{{Revision: "s-00003"}}, c.Earlier...)
+			c.Earlier = append([]PastPrimary{{Revision: "s-00003"}}, c.Earlier...)
 		}, want: "s-00001"},
 		"and never forward": {edit: func(c *Catalog, _ []Revision) {
 			c.Traffic[0].Revision = "s-00001"
-			c.Earlier = append([]EarlierTraffic{{Revision: "s-00003"}}, c.Earlier...)
+			c.Earlier = append([]PastPrimary{{Revision: "s-00003"}}, c.Earlier...)
 		}, refused: "nothing to go back to"},
 		"past one that failed meanwhile":       {edit: func(_ *Catalog, revs []Revision) { revs[1].State = RevisionFailed }, want: "s-00001"},
 		"nothing serves":                       {edit: func(c *Catalog, _ []Revision) { c.Traffic = nil }, refused: "nothing serves s yet"},
 		"the first revision":                   {edit: func(c *Catalog, _ []Revision) { c.Earlier = nil }, refused: "nothing to go back to"},
-		"one that is named":                    {to: "s-00001", want: "s-00001", why: "it was named"},
-		"one that failed, by its name only":    {to: "s-00004", want: "s-00004", why: "although its deploy failed"},
+		"one that is named":                    {to: "s-00001", want: "s-00001", reason: "it was named"},
+		"one that failed, by its name only":    {to: "s-00004", want: "s-00004", reason: "although its deploy failed"},
 		"one that is not ready":                {to: "s-00005", refused: "not ready yet"},
 		"one that is not there":                {to: "s-00009", refused: `no revision "s-00009"`},
 		"the serving one, which is not pinned": {to: "s-00003", want: "s-00003", warm: true},
@@ -139,13 +139,13 @@ func TestARollbackGoesToWhatServedBeforeAndSaysWhy(t *testing.T) {
 			}
 			got, err := ChooseRollback(d, cat, revs, c.to)
 			if c.refused != "" {
-				if why := refusal(err); !strings.Contains(why, c.refused) {
-					t.Errorf("refused with %q, want %q", why, c.refused)
+				if reason := refusal(err); !strings.Contains(reason, c.refused) {
+					t.Errorf("refused with %q, want %q", reason, c.refused)
 				}
 				return
 			}
-			if err != nil || got.Revision != c.want || got.Warm != c.warm || !strings.Contains(got.Reason, c.why) || got.Reason == "" {
-				t.Errorf("%+v, %v; want %s because %q", got, err, c.want, c.why)
+			if err != nil || got.Revision != c.want || got.Warm != c.warm || !strings.Contains(got.Reason, c.reason) || got.Reason == "" {
+				t.Errorf("%+v, %v; want %s because %q", got, err, c.want, c.reason)
 			}
 		})
 	}
@@ -249,11 +249,11 @@ func TestAScaleARestartAndAChangeOfTrafficDoNotAskAgainForWhatRuns(t *testing.T)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if moved.Generation != 7 || moved.AskedAt() != 4 {
-		t.Errorf("generation %d asked at %d", moved.Generation, moved.AskedAt())
+	if moved.Generation != 7 || moved.RequestedAt() != 4 {
+		t.Errorf("generation %d asked at %d", moved.Generation, moved.RequestedAt())
 	}
 	again, err := Deploy(&moved, "s", DeployEdit{Template: d.Template}, Catalog{}, nil)
-	if err != nil || again.AskedAt() != 8 {
-		t.Errorf("a deploy asks at %d, %v", again.AskedAt(), err)
+	if err != nil || again.RequestedAt() != 8 {
+		t.Errorf("a deploy asks at %d, %v", again.RequestedAt(), err)
 	}
 }

@@ -6,54 +6,53 @@ import (
 	"slices"
 )
 
-// planCool ends the window of the warm revision, by the leader's clock.
-func (p planner) planCool() Work {
+// planExpireWarm releases the warm revision once its rollback window has elapsed.
+func (p planner) planExpireWarm() Work {
 	c := p.s.Catalog.Value
-	if c.Warm == "" || !p.w.Cooled(c.Warm) {
+	if c.Warm == "" || !p.w.WarmExpired(c.Warm) {
 		return Work{}
 	}
-	return Work{Kind: WorkCool, Revision: c.Warm, Reason: "the window for going back to " + c.Warm + " has passed"}
+	return Work{Kind: WorkExpireWarm, Revision: c.Warm, Reason: "the fast rollback window for " + c.Warm + " has expired"}
 }
 
-// planRewarm keeps what a rollback needs for as long as the window lasts.
-func (p planner) planRewarm() Work {
-	r := p.s.warm()
-	gone := r.OnGone(p.w)
+// planMoveWarm moves the warm revision off lost or draining hosts, so that a rollback stays fast.
+func (p planner) planMoveWarm() Work {
+	r := p.s.warmRevision()
+	gone := r.SlotsOnLostHosts(p.w)
 	if len(gone) == 0 {
-		gone = p.s.unrouted(r, r.OnDraining(p.w), p.w)
+		gone = p.s.unrouted(r, r.SlotsOnDrainingHosts(p.w), p.w)
 	}
 	if len(gone) == 0 || p.anyOpen() {
 		return Work{}
 	}
-	why := cmp.Or(p.w.Drains(gone[0].Host), "it is gone")
-	return Work{Kind: WorkRewarm, Revision: r.Name, Reason: fmt.Sprintf("slot %s, which is kept warm, leaves host %s: %s", gone[0].ID, gone[0].Host, why)}
+	reason := cmp.Or(p.w.DrainReason(gone[0].Host), "host lost")
+	return Work{Kind: WorkMoveWarm, Revision: r.Name, Reason: fmt.Sprintf("slot %s, kept warm for rollback, must move off host %s (%s)", gone[0].ID, gone[0].Host, reason)}
 }
 
-// unrouted are the slots, unless some gateway may still route to their revision.
+// unrouted returns slots, or nil if a gateway may still route to r.
 func (s *Snapshot) unrouted(r Revision, slots []Slot, w *World) []Slot {
 	if len(slots) == 0 {
 		return nil
 	}
-	if _, reached := s.MayRoute(w).Revision(r.Name); reached {
+	if _, reached := s.Reachability(w).Revision(r.Name); reached {
 		return nil
 	}
 	return slots
 }
 
-// Rewarmed is the warm revision with as many slots as before: none of them on
-// a host that is gone, nor on one that drains unless it may be routed to.
-func (s *Snapshot) Rewarmed(w *World) (Revision, error) {
-	r := s.warm()
+// RelocateWarm returns the warm revision with its slots on lost hosts replaced. Slots on draining
+// hosts are replaced too, unless a gateway may route to them.
+func (s *Snapshot) RelocateWarm(w *World) (Revision, error) {
+	r := s.warmRevision()
 	n := len(r.Slots)
-	r = r.LeaveGone(w)
-	drains := s.unrouted(r, r.OnDraining(w), w)
-	r.Slots, r.Leaving = r.without(drains), append(slices.Clone(r.Leaving), drains...)
+	r = r.EvictLost(w)
+	drains := s.unrouted(r, r.SlotsOnDrainingHosts(w), w)
+	r.Slots, r.Leaving = r.slotsExcept(drains), append(slices.Clone(r.Leaving), drains...)
 	return r.Grow(n, w)
 }
 
-// warm is the revision that is kept running for a rollback; the zero one where
-// there is none.
-func (s *Snapshot) warm() Revision {
+// warmRevision returns the revision kept running for a rollback, or the zero value.
+func (s *Snapshot) warmRevision() Revision {
 	if s.Catalog.Value.Warm == "" {
 		return Revision{}
 	}

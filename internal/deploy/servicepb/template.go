@@ -7,21 +7,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
-// TemplateProto makes the wire form.
+// TemplateProto converts a template to its protobuf form.
 func TemplateProto(t service.Template) *pb.Template {
 	return &pb.Template{
 		Command: t.Command, Artifact: t.Artifact, Env: t.Env, Dir: t.Dir,
-		ReadyPath: t.ReadyPath, User: t.User, Concurrency: wire.Int32(t.Concurrency),
+		ReadyPath: t.ReadyPath, User: t.User, Concurrency: wire.ClampInt32(t.Concurrency),
 		RequestTimeout: wire.DurationProto(t.RequestTimeout), Drain: wire.DurationProto(t.Drain),
 		ReadyTimeout: wire.DurationProto(t.ReadyTimeout),
 		Group:        t.Group, Handover: t.Handover, Idempotent: t.Idempotent,
 	}
 }
 
-// Template reads the wire form; absent is the zero template.
+// Template converts a template from its protobuf form. A nil message yields the zero value.
 func Template(p *pb.Template) service.Template {
 	t := service.Template{
-		Command: wire.List(p.GetCommand()), Artifact: p.GetArtifact(), Dir: p.GetDir(),
+		Command: wire.NilIfEmpty(p.GetCommand()), Artifact: p.GetArtifact(), Dir: p.GetDir(),
 		ReadyPath: p.GetReadyPath(), User: p.GetUser(), Concurrency: int(p.GetConcurrency()),
 		RequestTimeout: p.GetRequestTimeout().AsDuration(), Drain: p.GetDrain().AsDuration(),
 		ReadyTimeout: p.GetReadyTimeout().AsDuration(),

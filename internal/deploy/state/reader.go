@@ -19,27 +19,28 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Hosts tells what runs.
-type Hosts interface {
-	// States is every host since the leader started, with its instances.
+// HostLister lists hosts and the instances that they report.
+type HostLister interface {
+	// States returns every host seen since the leader started.
 	States() []workload.HostState
 }
 
-// Gateways tells who routes by what.
-type Gateways interface {
+// GatewayLister lists gateways and the route table versions that they report.
+type GatewayLister interface {
 	States() []routing.GatewayState
 }
 
 // Reader combines stored records with the latest reports from hosts and gateways.
 type Reader struct {
-	Store    store.Store
-	Hosts    Hosts
-	Gateways Gateways
-	Refusals *identity.Refusals
-	// AssessHosts sets Gone, Load and Poor to the values that the controller uses for placement.
+	Store       store.Store
+	Hosts       HostLister
+	Gateways    GatewayLister
+	Revocations *identity.RevocationList
+	// AssessHosts fills in the host availability, load and health that the controller uses for
+	// placement.
 	AssessHosts func(*service.World)
 	// MayPick returns the callers that may still pick one of the instances.
-	MayPick func(service string, instances []string) routing.Pickers
+	MayPick func(service string, instances []string) routing.StaleCallers
 }
 
 // Desired returns a service's desired state, which may be a tombstone, and its version.
@@ -81,7 +82,7 @@ func (rd *Reader) CheckAssigned(ctx context.Context, host, name string) error {
 			return nil
 		}
 	}
-	return errcode.New(errcode.Forbidden, "", "host %s was assigned no instance of service %q", host, name)
+	return errcode.New(errcode.Forbidden, "", "host %s has no assigned instance of service %q", host, name)
 }
 
 // OrphanGateway returns a gateway that serves the service by a route missing from the store, or ""
@@ -98,12 +99,12 @@ func (rd *Reader) OrphanGateway(name string) string {
 // NotFound returns the error for a service that is not deployed, with the most useful hint.
 func (rd *Reader) NotFound(ctx context.Context, name string) error {
 	if gateway := rd.OrphanGateway(name); gateway != "" {
-		return errcode.New(errcode.NotFound, fmt.Sprintf("deploy it to take it up, or end it: fairlead delete %s; `fairlead explain %s` says more", name, name),
-			"service %q is not in this store, and gateway %s serves it by a route from before", name, gateway)
+		return errcode.New(errcode.NotFound, fmt.Sprintf("deploy it again or run `fairlead delete %s`; for details, run `fairlead explain %s`", name, name),
+			"service %q is not in the store, but gateway %s still serves it from a cached route", name, gateway)
 	}
 	if owner, _ := ownership.Owner(ctx, rd.Store, name); owner != "" && owner != ownership.Host {
-		return errcode.New(errcode.NotFound, fmt.Sprintf("`fairlead instances %s` and `fairlead resolve %s` show it, `fairlead explain %s/INSTANCE` says more", name, name, name),
-			"service %q is not deployed here: its instances are registered by lease, or declared as a third party's", name)
+		return errcode.New(errcode.NotFound, fmt.Sprintf("use `fairlead instances %s`, `fairlead resolve %s` or `fairlead explain %s/INSTANCE`", name, name, name),
+			"service %q is not deployed by Fairlead: its instances come from leases or static endpoints", name)
 	}
 	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindDesired})
 	if err != nil {
@@ -113,29 +114,28 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 	for _, d := range docs {
 		names = append(names, d.Name)
 	}
-	hint := "`fairlead deploy` makes one"
-	if near := nearest(name, names); near != "" {
+	hint := "run `fairlead deploy` to create it"
+	if near := closestName(name, names); near != "" {
 		hint = "did you mean " + near + "?"
 	} else if len(names) > 0 {
-		hint = "`fairlead get` lists the services"
+		hint = "run `fairlead get` to list services"
 	}
-	return errcode.New(errcode.NotFound, hint, "there is no service %q", name)
+	return errcode.New(errcode.NotFound, hint, "service %q not found", name)
 }
 
-// nearest is the name that differs from the one given by least, and by no more
-// than a typing error or two; empty when none does.
-func nearest(name string, names []string) string {
-	best, least := "", 1+max(1, min(3, len(name)/3))
+// closestName returns the most similar of names, or "" if none is close enough to suggest a typo.
+func closestName(name string, names []string) string {
+	best, bestDistance := "", 1+max(1, min(3, len(name)/3))
 	for _, n := range names {
-		if d := distance(name, n); d < least {
-			best, least = n, d
+		if d := editDistance(name, n); d < bestDistance {
+			best, bestDistance = n, d
 		}
 	}
 	return best
 }
 
-// distance counts the letters to add, drop or change.
-func distance(a, b string) int {
+// editDistance returns the Levenshtein distance between a and b.
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j
@@ -167,9 +167,9 @@ func (rd *Reader) SelectLogs(ctx context.Context, d service.Desired, q *service.
 	}
 	// Without a filter, earlier failures are omitted: only the requested revisions are relevant.
 	for i, r := range revisions {
-		requested := i == len(revisions)-1 && r.State != service.RevisionRetired || d.Names(r.Name)
+		requested := i == len(revisions)-1 && r.State != service.RevisionRetired || d.TargetsRevision(r.Name)
 		if requested || q.Revision != "" || q.Instance != "" {
-			q.Retained = append(q.Retained, r.Minted)
+			q.Retained = append(q.Retained, r.UID)
 		}
 	}
 	return nil
@@ -187,17 +187,17 @@ type Service struct {
 // Services returns all deployed services by name.
 func (rd *Reader) Services(ctx context.Context) (map[string]*Service, error) {
 	all := map[string]*Service{}
-	of := func(name string) *Service { return cmp.Or(all[name], &Service{}) }
+	lookup := func(name string) *Service { return cmp.Or(all[name], &Service{}) }
 	return all, cmp.Or(
 		each(ctx, rd.Store, service.KindDesired, func(d service.Desired) { all[d.Service] = &Service{Desired: d} }),
-		each(ctx, rd.Store, service.KindCatalog, func(c service.Catalog) { of(c.Service).Catalog = c }),
-		each(ctx, rd.Store, service.KindRoutes, func(r service.Routes) { of(r.Service).Routes = r }),
+		each(ctx, rd.Store, service.KindCatalog, func(c service.Catalog) { lookup(c.Service).Catalog = c }),
+		each(ctx, rd.Store, service.KindRoutes, func(r service.Routes) { lookup(r.Service).Routes = r }),
 		each(ctx, rd.Store, service.KindRevision, func(r service.Revision) {
-			s := of(r.Service)
+			s := lookup(r.Service)
 			s.Revisions = append(s.Revisions, r)
 		}),
 		each(ctx, rd.Store, service.KindSaga, func(r saga.Record) {
-			s := of(r.Owner)
+			s := lookup(r.Owner)
 			s.Sagas = append(s.Sagas, r)
 		}),
 	)

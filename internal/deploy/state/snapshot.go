@@ -38,7 +38,7 @@ func (rd *Reader) Snapshot(ctx context.Context, name string) (*service.Snapshot,
 				}
 			}
 		}
-		w, err := rd.readWorld(ctx, &s.Broken)
+		w, err := rd.readWorld(ctx, &s.Corrupt)
 		if err != nil || w.Sequence == first || attempt == 3 {
 			return s, w, err
 		}
@@ -66,19 +66,19 @@ func OwnerOf(k store.Key) string {
 func Decode(s *service.Snapshot, d store.Document, digestKey string) {
 	switch d.Kind {
 	case service.KindDesired:
-		if v, ok := decode[service.Desired](d, &s.Broken); ok {
-			s.Desired, s.Intent = v, v.Value.Template.Digest(digestKey)
+		if v, ok := decode[service.Desired](d, &s.Corrupt); ok {
+			s.Desired, s.DesiredDigest = v, v.Value.Template.Digest(digestKey)
 		}
 	case service.KindCatalog:
-		s.Catalog, _ = decode[service.Catalog](d, &s.Broken)
+		s.Catalog, _ = decode[service.Catalog](d, &s.Corrupt)
 	case service.KindRoutes:
-		s.Routes, _ = decode[service.Routes](d, &s.Broken)
+		s.Routes, _ = decode[service.Routes](d, &s.Corrupt)
 	case service.KindRevision:
-		if v, ok := decode[service.Revision](d, &s.Broken); ok {
+		if v, ok := decode[service.Revision](d, &s.Corrupt); ok {
 			s.Revisions = insert(s.Revisions, v, func(r service.Revision) int32 { return r.Number })
 		}
 	case service.KindSaga:
-		if v, ok := decode[saga.Record](d, &s.Broken); ok {
+		if v, ok := decode[saga.Record](d, &s.Corrupt); ok {
 			s.Sagas = insert(s.Sagas, v, func(r saga.Record) string { return r.ID })
 		}
 	case event.KindEvent:
@@ -88,11 +88,11 @@ func Decode(s *service.Snapshot, d store.Document, digestKey string) {
 	}
 }
 
-func decode[T any](d store.Document, broken *[]service.Broken) (service.Doc[T], bool) {
+func decode[T any](d store.Document, broken *[]service.CorruptRecord) (service.Doc[T], bool) {
 	doc := service.Doc[T]{Version: d.Version}
 	if err := json.Unmarshal(d.Body, &doc.Value); err != nil {
 		*broken = append(*broken,
-			service.Broken{Kind: d.Kind, Name: d.Name, Version: d.Version, Problem: err.Error()})
+			service.CorruptRecord{Kind: d.Kind, Name: d.Name, Version: d.Version, Problem: err.Error()})
 		return service.Doc[T]{}, false
 	}
 	return doc, true

@@ -18,10 +18,10 @@ import (
 
 // World returns the stored hosts and gateways with their latest reports.
 func (rd *Reader) World(ctx context.Context) (*service.World, error) {
-	return rd.readWorld(ctx, new([]service.Broken))
+	return rd.readWorld(ctx, new([]service.CorruptRecord))
 }
 
-func (rd *Reader) readWorld(ctx context.Context, broken *[]service.Broken) (*service.World, error) {
+func (rd *Reader) readWorld(ctx context.Context, broken *[]service.CorruptRecord) (*service.World, error) {
 	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindGateway})
 	if err != nil {
 		return nil, err
@@ -44,22 +44,22 @@ func (rd *Reader) readWorld(ctx context.Context, broken *[]service.Broken) (*ser
 		}
 	}
 	w := rd.hostsWorld(hosts)
-	w.Gateways = service.Known(gateways, rd.Gateways.States(), math.MaxInt64)
+	w.Gateways = service.KnownGateways(gateways, rd.Gateways.States(), math.MaxInt64)
 	w.Incarnation, w.Sequence = rd.Store.Incarnation(), sequence
-	w.Polls, w.MayPick = service.Polls(w.Gateways), rd.MayPick
+	w.GatewayByHost, w.MayPick = service.GatewaysByHost(w.Gateways), rd.MayPick
 	return w, nil
 }
 
 // hostsWorld returns a World in which only the host fields are set.
 func (rd *Reader) hostsWorld(known []workload.Host) *service.World {
 	w := &service.World{
-		Hosts: map[string]workload.HostState{}, Instances: map[string][]workload.Instance{}, Of: map[string][]workload.Instance{},
-		Draining: map[string]bool{}, Revoked: map[string]bool{}, Gone: map[string]bool{},
+		Hosts: map[string]workload.HostState{}, Instances: map[string][]workload.Instance{}, ByService: map[string][]workload.Instance{},
+		Draining: map[string]bool{}, Revoked: map[string]bool{}, Expired: map[string]bool{},
 	}
-	retired := map[string]bool{} // :: host name → a person ended its membership
+	retired := map[string]bool{} // keyed by host name
 	for _, h := range known {
 		retired[h.Name] = h.Retired
-		if rd.Refusals.Refused(identity.ID{Role: identity.Host, Name: h.Name}) {
+		if rd.Revocations.Contains(identity.ID{Role: identity.Host, Name: h.Name}) {
 			w.Revoked[h.Name] = true
 		}
 		w.Draining[h.Name] = h.Draining && !h.Retired
@@ -70,7 +70,7 @@ func (rd *Reader) hostsWorld(known []workload.Host) *service.World {
 		for _, i := range h.Instances {
 			i.Host, i.Zone = cmp.Or(i.Host, h.Name), cmp.Or(i.Zone, h.Zone)
 			w.Instances[i.Slot] = append(w.Instances[i.Slot], i)
-			w.Of[i.Service] = append(w.Of[i.Service], i)
+			w.ByService[i.Service] = append(w.ByService[i.Service], i)
 		}
 	}
 	rd.AssessHosts(w)
@@ -86,13 +86,13 @@ func (rd *Reader) ActiveHosts(ctx context.Context) ([]workload.Host, error) {
 
 // MissingMembers returns warnings if no host or no gateway is connected. It ignores store errors.
 func (rd *Reader) MissingMembers(ctx context.Context) []string {
-	hosts := map[string]sight{} // :: host name → as last heard
+	hosts := map[string]memberStatus{}
 	for _, h := range rd.Hosts.States() {
-		hosts[h.Name] = sight{h.Connected, h.Silent}
+		hosts[h.Name] = memberStatus{h.Connected, h.SinceLastSeen}
 	}
-	gateways := map[string]sight{} // :: gateway name → as last heard
+	gateways := map[string]memberStatus{}
 	for _, g := range rd.Gateways.States() {
-		gateways[g.Name] = sight{g.Connected, g.Silent}
+		gateways[g.Name] = memberStatus{g.Connected, g.SinceLastSeen}
 	}
 	var out []string
 	if known, err := rd.ActiveHosts(ctx); err == nil {
@@ -100,40 +100,40 @@ func (rd *Reader) MissingMembers(ctx context.Context) []string {
 		for _, h := range known {
 			names = append(names, h.Name)
 		}
-		out = append(out, nobody("host", "nothing can be started", names, hosts)...)
+		out = append(out, warnIfNoneConnected("host", "instances cannot start", names, hosts)...)
 	}
 	if known, err := records.List[service.Gateway](ctx, rd.Store, service.KindGateway, ""); err == nil {
 		names := make([]string, 0, len(known))
 		for _, g := range known {
 			names = append(names, g.Name)
 		}
-		out = append(out, nobody("gateway", "no traffic can be moved", names, gateways)...)
+		out = append(out, warnIfNoneConnected("gateway", "traffic cannot be routed", names, gateways)...)
 	}
 	return out
 }
 
-// sight is one member as it was last heard.
-type sight struct {
-	connected bool
-	silent    time.Duration
+// memberStatus is the connection status of a host or gateway.
+type memberStatus struct {
+	connected     bool
+	sinceLastSeen time.Duration
 }
 
-// nobody says that none of a role is connected; nothing where one is.
-func nobody(role, effect string, names []string, heard map[string]sight) []string {
-	for _, s := range heard {
+// warnIfNoneConnected returns a warning if no member with the role is connected, or else nil.
+func warnIfNoneConnected(role, effect string, names []string, statuses map[string]memberStatus) []string {
+	for _, s := range statuses {
 		if s.connected {
 			return nil
 		}
 	}
 	if len(names) == 0 {
-		return []string{fmt.Sprintf("no %s is known, so %s until one joins: fairlead token create --role %s", role, effect, role)}
+		return []string{fmt.Sprintf("no %s has joined, so %s; to add one: fairlead token create --role %s", role, effect, role)}
 	}
 	for i, n := range names {
-		if s, ok := heard[n]; ok {
-			names[i] = fmt.Sprintf("%s was last heard %s ago", n, s.silent.Round(time.Second))
+		if s, ok := statuses[n]; ok {
+			names[i] = fmt.Sprintf("%s was last seen %s ago", n, s.sinceLastSeen.Round(time.Second))
 		} else {
-			names[i] = n + " was not heard since control started"
+			names[i] = n + " has not connected since the control plane started"
 		}
 	}
-	return []string{fmt.Sprintf("no %s is connected, so %s until one is: %s", role, effect, strings.Join(names, ", "))}
+	return []string{fmt.Sprintf("no %s is connected, so %s: %s", role, effect, strings.Join(names, ", "))}
 }

@@ -18,7 +18,7 @@ import (
 func TestAnAmendedViewIsTheOneThatWouldHaveBeenAssembled(t *testing.T) {
 	amended := 0
 	rapid.Check(t, func(t *rapid.T) {
-		policy := GuardPolicy{Mode: rapid.SampledFrom([]GuardMode{ServeAll, HoldForPerson, Honour}).Draw(t, "mode")}
+		policy := GuardPolicy{Mode: rapid.SampledFrom([]GuardMode{ServeAll, HoldForOperator, Honour}).Draw(t, "mode")}
 		r := route("r")
 		if rapid.Bool().Draw(t, "two sets") {
 			r.Splits = append(r.Splits, routetable.Split{Group: "s", Revision: "s", Allowed: []string{"s"}, Tag: "s"})
@@ -52,7 +52,7 @@ func TestAnAmendedViewIsTheOneThatWouldHaveBeenAssembled(t *testing.T) {
 			if d := cmp.Diff(whole.Assemble(r, members), got, cmpopts.IgnoreUnexported(Assembly{})); d != "" {
 				t.Fatalf("assembled and amended (%t):\n%s", ok, d)
 			}
-			short, long := got.From(before), viewdiff.Between(before, &got.View)
+			short, long := got.DiffFrom(before), viewdiff.Between(before, &got.View)
 			if !reflect.DeepEqual(short, long) {
 				t.Fatalf("amended (%t): diff = %v, want %v", ok, short, long)
 			}
@@ -92,7 +92,7 @@ func TestAnAmendedViewLeavesThePublishedOneAsItIs(t *testing.T) {
 	kept := viewdiff.DigestOf(&before)
 	members[2].Verdict, members[2].Weight = view.Ineligible, 0
 	after, ok := a.Amend(members, []int32{2})
-	if !ok || after.View.Endpoints[2].In() || after.View.Marks[0].In != 3 {
+	if !ok || after.View.Endpoints[2].InRotation() || after.View.Zones[0].InRotation != 3 {
 		t.Fatalf("amended %t: %+v", ok, after.View)
 	}
 	if viewdiff.DigestOf(&before) != kept {
@@ -104,11 +104,11 @@ func TestAChangeThatIsOutOfOrderIsRefused(t *testing.T) {
 	for name, c := range map[string]viewdiff.Change{
 		"put":   {Put: []view.Endpoint{{ID: "b"}, {ID: "a"}}},
 		"twice": {Put: []view.Endpoint{{ID: "a"}, {ID: "a"}}},
-		"gone":  {Gone: []view.Removal{{ID: "b"}, {ID: "a"}}},
+		"gone":  {Removed: []view.Removal{{ID: "b"}, {ID: "a"}}},
 	} {
 		c.Service = "s"
-		made := view.Service{Name: "s", Endpoints: c.Put}
-		c.Digest = viewdiff.DigestOf(&made)
+		next := view.Service{Name: "s", Endpoints: c.Put}
+		c.Digest = viewdiff.DigestOf(&next)
 		if _, err := viewdiff.Apply(nil, c); !errors.Is(err, viewdiff.ErrMalformed) {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -11,16 +11,14 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Member is an instance as the plane knows it: the registry's row, and what
-// eligibility makes of it.
+// Member combines an instance's registry state with its verdict.
 type Member struct {
-	view.Endpoint // Weight is by evidence alone: the ramp comes here
-	// Ramp is the share of the weight that its slow start leaves it, in
-	// thousandths; Settled says that it is past it.
+	view.Endpoint // Weight does not include slow start
+	// Ramp is the slow start multiplier in thousandths. Settled is true once slow start has finished.
 	Ramp    int
 	Settled bool
-	// EverReady, Terminating and Removed (by its authority) are facts of the
-	// registry. Only who was once ready and is meant to stay is counted.
+	// These fields come from the registry. The guard counts only members that have been ready and are
+	// neither terminating nor removed by their source.
 	EverReady, Terminating, Removed bool
 	// Overridden is set if an operator has taken the instance out of rotation.
 	Overridden bool
@@ -40,76 +38,74 @@ func (m *Member) endpoint(weight int) view.Endpoint {
 
 func (m *Member) counted() bool { return m.EverReady && !m.Terminating && !m.Removed }
 
-// Assembly is a view in the making, and what it is made from.
+// Assembly is an unpublished view and the conditions found while building it.
 type Assembly struct {
 	View view.Service
-	// Alarms in words, for the plane and not for callers.
-	Tripped, Untripped []view.ZoneMark
-	// Lost says that no counted instance of the service is in rotation by its
-	// verdict, and none left by plan: the gravest alarm.
-	Lost bool
+	// Tripped and Untripped list the guards that changed state. They are not published.
+	Tripped, Untripped []view.ZoneStatus
+	// NoneHealthy is true if the service has counted instances and all are ineligible.
+	NoneHealthy bool
 
-	amended []view.Endpoint // of the view before; nil where all was assembled
-	places  []int32         // of endpoints that may be otherwise than there
+	base           []view.Endpoint // endpoints of the previous view; nil after a full assembly
+	changedIndexes []int32         // endpoints that may differ from base
 }
 
-// Assembler makes the views of one service, one after the other. It remembers
-// the guard's state, and how the last view was made.
+// Assembler builds the successive views of one service and tracks its fraction guards.
 type Assembler struct {
 	Policy GuardPolicy
-	last   map[place]memory // :: set and zone → what it was like
-	made   *arrangement     // of the last view; nil where that cannot be amended
+	last   map[poolKey]guardState
+	layout *layout // nil if the last view cannot be amended
 }
 
-// place is a set in a zone; small zones share the one without a name.
-type place struct{ group, zone string }
+// poolKey identifies a pool. Small zones share the pool with an empty zone name.
+type poolKey struct{ group, zone string }
 
-// Assemble makes the view of what a route names out of the service's members,
-// which come by ID. Version, epoch and sum are the publisher's to set.
+// Assemble builds the view for a route from members sorted by ID. The publisher sets its version,
+// epoch and digest.
 func (a *Assembler) Assemble(r routetable.Route, members []Member) Assembly {
 	out := Assembly{View: view.Service{Name: r.Service, Deleted: r.Deleted}}
-	weights := make([]int, len(members)) // :: member → weight in the view, or absent
+	weights := make([]int, len(members)) // per member: published weight, or absent
 	for i := range weights {
 		weights[i] = absent
 	}
-	now := map[place]memory{}
+	states := map[poolKey]guardState{}
 	counted, in := 0, 0
-	made := begin(len(members))
-	for _, set := range sets(r) {
-		made.settled = append(made.settled, 0)
-		mine := of(members, set.allowed)
-		settled := slices.ContainsFunc(mine, func(i int32) bool { m := &members[i]; return m.counted() && m.Verdict.In() && m.Settled })
-		for _, g := range zones(set.group, members, mine) {
-			mark := a.judge(&g, members, &out, now)
+	next := newLayout(len(members))
+	for _, set := range routableSets(r) {
+		next.settled = append(next.settled, 0)
+		indexes := membersOf(members, set.allowed)
+		settled := slices.ContainsFunc(indexes, func(i int32) bool { m := &members[i]; return m.counted() && m.Verdict.InRotation() && m.Settled })
+		for _, g := range poolByZone(set.group, members, indexes) {
+			mark := a.applyGuard(&g, members, &out, states)
 			for _, i := range g.members {
-				if weights[i] == absent && members[i].withdrawn() {
+				if weights[i] == absent && members[i].ejected() {
 					weights[i] = 0
 				}
 			}
 			for _, i := range g.served {
 				weights[i] = members[i].weight(settled, mark.DegradedConfidence)
 			}
-			counted, in = counted+mark.Counted, in+mark.In
-			out.View.Marks = append(out.View.Marks, mark)
-			made.note(&g, mark, members, now[g.place].tripped)
+			counted, in = counted+mark.Counted, in+mark.InRotation
+			out.View.Zones = append(out.View.Zones, mark)
+			next.addPool(&g, mark, members, states[g.poolKey].tripped)
 		}
 	}
-	a.last = now
-	out.Lost = counted > 0 && in == 0
+	a.last = states
+	out.NoneHealthy = counted > 0 && in == 0
 	out.View.Empty = len(r.Splits) == 0 && !r.Deleted
-	out.View.Endpoints = made.endpoints(members, weights)
-	slices.SortFunc(out.View.Marks, func(x, y view.ZoneMark) int {
+	out.View.Endpoints = next.endpoints(members, weights)
+	slices.SortFunc(out.View.Zones, func(x, y view.ZoneStatus) int {
 		return cmp.Or(cmp.Compare(x.Group, y.Group), cmp.Compare(x.Zone, y.Zone))
 	})
 	v := out.View
-	a.made = made.keep(&v)
+	a.layout = next.setView(&v)
 	return out
 }
 
-// absent is the weight of what is not in a view at all.
+// absent is the weight or index of a member that is not in the view.
 const absent = -1
 
-func (r *arrangement) endpoints(members []Member, weights []int) []view.Endpoint {
+func (r *layout) endpoints(members []Member, weights []int) []view.Endpoint {
 	n := 0
 	for _, w := range weights {
 		if w != absent {
@@ -119,20 +115,20 @@ func (r *arrangement) endpoints(members []Member, weights []int) []view.Endpoint
 	out := make([]view.Endpoint, 0, n)
 	for i, w := range weights {
 		if w != absent {
-			r.at[i], out = int32(len(out)), append(out, members[i].endpoint(w))
+			r.endpointIndex[i], out = int32(len(out)), append(out, members[i].endpoint(w))
 		}
 	}
 	return out
 }
 
-// weight that callers see; never 0.
-func (m *Member) weight(settled, disregarded bool) int {
+// weight returns the published weight of a member in rotation, which is never 0.
+func (m *Member) weight(settled, ignoreHealth bool) int {
 	w := m.Weight
-	if w == 0 { // nobody judged it yet, which says nothing about it
+	if w == 0 { // not evaluated yet, which does not imply unhealthy
 		w = view.FullWeight
 	}
 	switch {
-	case disregarded:
+	case ignoreHealth:
 		return view.FullWeight
 	case settled:
 		return max(w*m.Ramp/1000, 1)
@@ -140,21 +136,20 @@ func (m *Member) weight(settled, disregarded bool) int {
 	return w
 }
 
-// withdrawn says that the verdict alone keeps the member out: it is there, and
-// meant to stay.
-func (m *Member) withdrawn() bool { return !m.Verdict.In() && !m.Terminating && !m.Removed }
+// ejected reports whether only its verdict keeps the member out of rotation.
+func (m *Member) ejected() bool { return !m.Verdict.InRotation() && !m.Terminating && !m.Removed }
 
-// set is a routable set: a request group and who may answer from it.
-type set struct {
+// routableSet is a request group and the revisions that may serve it.
+type routableSet struct {
 	group   string
 	allowed []string
 }
 
-func sets(r routetable.Route) (all []set) {
+func routableSets(r routetable.Route) (all []routableSet) {
 	for _, s := range r.Splits {
-		i := slices.IndexFunc(all, func(x set) bool { return x.group == s.Group })
+		i := slices.IndexFunc(all, func(x routableSet) bool { return x.group == s.Group })
 		if i < 0 {
-			all = append(all, set{s.Group, s.Allowed})
+			all = append(all, routableSet{s.Group, s.Allowed})
 			continue
 		}
 		all[i].allowed = slices.Concat(all[i].allowed, s.Allowed)
@@ -162,50 +157,51 @@ func sets(r routetable.Route) (all []set) {
 	return all
 }
 
-// of are the members of a set, by index.
-func of(members []Member, revisions []string) []int32 {
-	mine := make([]int32, 0, len(members))
+// membersOf returns the indexes of the members that run one of the revisions.
+func membersOf(members []Member, revisions []string) []int32 {
+	indexes := make([]int32, 0, len(members))
 	for i := range members {
 		if slices.Contains(revisions, members[i].Revision) {
-			mine = append(mine, int32(i))
+			indexes = append(indexes, int32(i))
 		}
 	}
-	return mine
+	return indexes
 }
 
-// gathering is the members of a set in one zone, or in several small ones.
-type gathering struct {
-	place
+// pool holds a routable set's members in one zone, or in several small zones. Each pool has its own
+// fraction guard.
+type pool struct {
+	poolKey
 	members []int32
 	counted int
 	served  []int32
 }
 
-// zones gathers a set's members by zone; zones with few counted instances are
-// pooled, since a share of one or two says nothing.
-func zones(group string, members []Member, mine []int32) (all []gathering) {
-	for _, i := range mine {
+// poolByZone groups a set's members by zone. Small zones are merged, because a fraction of one or two
+// instances is not meaningful.
+func poolByZone(group string, members []Member, indexes []int32) (all []pool) {
+	for _, i := range indexes {
 		m := &members[i]
-		at := slices.IndexFunc(all, func(g gathering) bool { return g.zone == m.Zone })
+		at := slices.IndexFunc(all, func(g pool) bool { return g.zone == m.Zone })
 		if at < 0 {
 			at = len(all)
-			all = append(all, gathering{place: place{group, m.Zone}})
+			all = append(all, pool{poolKey: poolKey{group, m.Zone}})
 		}
 		all[at].members = append(all[at].members, i)
 		if m.counted() {
 			all[at].counted++
 		}
 	}
-	pool := gathering{place: place{group: group}}
-	all = slices.DeleteFunc(all, func(g gathering) bool {
-		small := g.counted < pooledBelow
+	shared := pool{poolKey: poolKey{group: group}}
+	all = slices.DeleteFunc(all, func(g pool) bool {
+		small := g.counted < minZoneSize
 		if small {
-			pool.members = append(pool.members, g.members...)
+			shared.members = append(shared.members, g.members...)
 		}
 		return small
 	})
-	if len(pool.members) > 0 {
-		all = append(all, pool)
+	if len(shared.members) > 0 {
+		all = append(all, shared)
 	}
 	return all
 }
@@ -224,14 +220,14 @@ func (a *Assembler) Floor() view.GuardFloor {
 	return view.GuardFloor(a.Policy.Fraction)
 }
 
-// From is the way to the assembled view. Where that was amended from the one at
-// hand only what was amended is looked at.
-func (a *Assembly) From(from *view.Service) viewdiff.Diff {
-	if from == nil || a.amended == nil || !same(from.Endpoints, a.amended) {
+// DiffFrom returns the difference from an earlier view. If the assembly was amended from that view,
+// only the amended endpoints are compared.
+func (a *Assembly) DiffFrom(from *view.Service) viewdiff.Diff {
+	if from == nil || a.base == nil || !sameSlice(from.Endpoints, a.base) {
 		return viewdiff.Between(from, &a.View)
 	}
-	return viewdiff.BetweenAt(from, &a.View, a.places)
+	return viewdiff.BetweenAt(from, &a.View, a.changedIndexes)
 }
 
-// same says that both are one array.
-func same(a, b []view.Endpoint) bool { return len(a) == len(b) && len(a) > 0 && &a[0] == &b[0] }
+// sameSlice reports whether a and b are the same non-empty slice.
+func sameSlice(a, b []view.Endpoint) bool { return len(a) == len(b) && len(a) > 0 && &a[0] == &b[0] }

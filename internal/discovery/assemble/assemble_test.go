@@ -39,7 +39,7 @@ func sick(members []Member, n int) []Member {
 }
 
 func marked(s view.Service) (zones []string) {
-	for _, m := range s.Marks {
+	for _, m := range s.Zones {
 		if m.DegradedConfidence {
 			zones = append(zones, m.Group+"/"+m.Zone)
 		}
@@ -131,14 +131,14 @@ func TestATripEndsWithAMarginAndByARealScaleDown(t *testing.T) {
 }
 
 func TestTheGuardHasThreeModes(t *testing.T) {
-	hold := Assembler{Policy: GuardPolicy{Mode: HoldForPerson}}
+	hold := Assembler{Policy: GuardPolicy{Mode: HoldForOperator}}
 	hold.Assemble(route("r"), sick(fleet("r", "a", 10), 2))
 	if out := hold.Assemble(route("r"), sick(fleet("r", "a", 10), 7)); out.View.InRotation() != 8 {
 		t.Errorf("hold: %d endpoints; want the 8 that were in rotation before", out.View.InRotation())
 	}
 	honour := Assembler{Policy: GuardPolicy{Mode: Honour}}
-	if out := honour.Assemble(route("r"), sick(fleet("r", "a", 10), 10)); out.View.InRotation() != 0 || len(out.Tripped) != 1 || !out.Lost {
-		t.Errorf("honour: %d endpoints, %d trips, lost %v; want none, one, true", out.View.InRotation(), len(out.Tripped), out.Lost)
+	if out := honour.Assemble(route("r"), sick(fleet("r", "a", 10), 10)); out.View.InRotation() != 0 || len(out.Tripped) != 1 || !out.NoneHealthy {
+		t.Errorf("honour: %d endpoints, %d trips, lost %v; want none, one, true", out.View.InRotation(), len(out.Tripped), out.NoneHealthy)
 	}
 }
 
@@ -175,12 +175,12 @@ func TestASetInWhichAllAreNewHasItsWholeCapacity(t *testing.T) {
 
 func TestTheLastInstanceLostUnplannedIsTheGravestAlarm(t *testing.T) {
 	a := Assembler{}
-	if out := a.Assemble(route("r"), sick(fleet("r", "a", 1), 1)); !out.Lost {
+	if out := a.Assemble(route("r"), sick(fleet("r", "a", 1), 1)); !out.NoneHealthy {
 		t.Error("the last one is hung, and nothing is said")
 	}
 	gone := fleet("r", "a", 1)
 	gone[0].Terminating = true
-	if out := a.Assemble(route("r"), gone); out.Lost {
+	if out := a.Assemble(route("r"), gone); out.NoneHealthy {
 		t.Error("it leaves by plan")
 	}
 }
@@ -196,7 +196,7 @@ func TestADeltaLeadsToTheSameContent(t *testing.T) {
 				}
 			}
 			if rapid.Bool().Draw(t, "marked") {
-				s.Marks = []view.ZoneMark{{Group: "r", Counted: rapid.IntRange(1, 2).Draw(t, "counted")}}
+				s.Zones = []view.ZoneStatus{{Group: "r", Counted: rapid.IntRange(1, 2).Draw(t, "counted")}}
 			}
 			views = append(views, s)
 		}
@@ -217,23 +217,23 @@ func TestADeltaLeadsToTheSameContent(t *testing.T) {
 func TestEveryFieldIsPartOfAViewsDigest(t *testing.T) {
 	full := view.Service{
 		Name: "s", Endpoints: []view.Endpoint{{ID: "i", Revision: "r", Address: "a", Zone: "z", Weight: 1, Verdict: view.Eligible}},
-		Marks: []view.ZoneMark{{Group: "g", Zone: "z", Counted: 1, In: 1}},
+		Zones: []view.ZoneStatus{{Group: "g", Zone: "z", Counted: 1, InRotation: 1}},
 	}
 	seen := map[viewdiff.Digest]string{viewdiff.DigestOf(&full): "unchanged"}
-	for name, change := range map[string]func(*view.Service, *view.Endpoint, *view.ZoneMark){
-		"name": func(s *view.Service, _ *view.Endpoint, _ *view.ZoneMark) { s.Name = "t" }, "deleted": func(s *view.Service, _ *view.Endpoint, _ *view.ZoneMark) { s.Deleted = true },
-		"empty": func(s *view.Service, _ *view.Endpoint, _ *view.ZoneMark) { s.Empty = true }, "id": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneMark) { e.ID = "x" },
-		"revision": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneMark) { e.Revision = "x" }, "address": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneMark) { e.Address = "x" },
-		"zone": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneMark) { e.Zone = "x" }, "weight": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneMark) { e.Weight = 2 },
-		"verdict": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneMark) { e.Verdict = view.Unknown }, "health": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneMark) { e.HealthUnknown = true },
-		"a name moved into the next field": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneMark) { e.ID, e.Revision = "ir", "" },
-		"group":                            func(_ *view.Service, _ *view.Endpoint, m *view.ZoneMark) { m.Group = "x" }, "mark's zone": func(_ *view.Service, _ *view.Endpoint, m *view.ZoneMark) { m.Zone = "x" },
-		"counted": func(_ *view.Service, _ *view.Endpoint, m *view.ZoneMark) { m.Counted = 2 }, "in": func(_ *view.Service, _ *view.Endpoint, m *view.ZoneMark) { m.In = 2 },
-		"mark": func(_ *view.Service, _ *view.Endpoint, m *view.ZoneMark) { m.DegradedConfidence = true },
+	for name, change := range map[string]func(*view.Service, *view.Endpoint, *view.ZoneStatus){
+		"name": func(s *view.Service, _ *view.Endpoint, _ *view.ZoneStatus) { s.Name = "t" }, "deleted": func(s *view.Service, _ *view.Endpoint, _ *view.ZoneStatus) { s.Deleted = true },
+		"empty": func(s *view.Service, _ *view.Endpoint, _ *view.ZoneStatus) { s.Empty = true }, "id": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneStatus) { e.ID = "x" },
+		"revision": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneStatus) { e.Revision = "x" }, "address": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneStatus) { e.Address = "x" },
+		"zone": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneStatus) { e.Zone = "x" }, "weight": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneStatus) { e.Weight = 2 },
+		"verdict": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneStatus) { e.Verdict = view.Unknown }, "health": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneStatus) { e.HealthUnknown = true },
+		"a name moved into the next field": func(_ *view.Service, e *view.Endpoint, _ *view.ZoneStatus) { e.ID, e.Revision = "ir", "" },
+		"group":                            func(_ *view.Service, _ *view.Endpoint, m *view.ZoneStatus) { m.Group = "x" }, "mark's zone": func(_ *view.Service, _ *view.Endpoint, m *view.ZoneStatus) { m.Zone = "x" },
+		"counted": func(_ *view.Service, _ *view.Endpoint, m *view.ZoneStatus) { m.Counted = 2 }, "in": func(_ *view.Service, _ *view.Endpoint, m *view.ZoneStatus) { m.InRotation = 2 },
+		"mark": func(_ *view.Service, _ *view.Endpoint, m *view.ZoneStatus) { m.DegradedConfidence = true },
 	} {
 		s := full
-		s.Endpoints, s.Marks = slices.Clone(full.Endpoints), slices.Clone(full.Marks)
-		change(&s, &s.Endpoints[0], &s.Marks[0])
+		s.Endpoints, s.Zones = slices.Clone(full.Endpoints), slices.Clone(full.Zones)
+		change(&s, &s.Endpoints[0], &s.Zones[0])
 		if other, same := seen[viewdiff.DigestOf(&s)]; same {
 			t.Errorf("the digest does not tell %q from %q", name, other)
 		}
@@ -246,13 +246,13 @@ func TestEveryFieldIsPartOfAViewsDigest(t *testing.T) {
 }
 
 func TestMarksThatDidNotChangeAreNotSentAgain(t *testing.T) {
-	marks := []view.ZoneMark{{Group: "r", Counted: 2, In: 2}}
-	before := &view.Service{Name: "s", Version: view.Version{Incarnation: "i", Counter: 1}, Marks: marks}
-	after := &view.Service{Name: "s", Version: view.Version{Incarnation: "i", Counter: 2}, Marks: slices.Clone(marks)}
-	if c := viewdiff.NewChange(before, after); len(c.Marks) != 0 || !c.SameMarks {
+	marks := []view.ZoneStatus{{Group: "r", Counted: 2, InRotation: 2}}
+	before := &view.Service{Name: "s", Version: view.Version{Incarnation: "i", Counter: 1}, Zones: marks}
+	after := &view.Service{Name: "s", Version: view.Version{Incarnation: "i", Counter: 2}, Zones: slices.Clone(marks)}
+	if c := viewdiff.NewChange(before, after); len(c.Zones) != 0 || !c.SameZones {
 		t.Errorf("the change holds %+v", c)
 	}
-	if c := viewdiff.NewChange(nil, after); len(c.Marks) != 1 || c.SameMarks {
+	if c := viewdiff.NewChange(nil, after); len(c.Zones) != 1 || c.SameZones {
 		t.Errorf("the whole view holds %+v", c)
 	}
 }
@@ -265,7 +265,7 @@ func TestWhatHealthKeepsOutIsListedWithoutWeightAndWhatEndedIsNot(t *testing.T) 
 	members[2].Verdict, members[2].Weight, members[2].Terminating = view.Ineligible, 0, true
 	members[3].Verdict, members[3].EverReady = view.Unknown, false
 	s := a.Assemble(route("r"), members).View
-	if e, listed := s.Endpoint(members[0].ID); !listed || e.In() || e.Verdict != view.Ineligible {
+	if e, listed := s.Endpoint(members[0].ID); !listed || e.InRotation() || e.Verdict != view.Ineligible {
 		t.Errorf("what health keeps out is %+v, listed %v", e, listed)
 	}
 	for _, m := range members[1:4] {
@@ -290,7 +290,7 @@ func TestTroubleIsUrgentAndARemovalByPlanNeverPassesAnAddition(t *testing.T) {
 	if !urgent {
 		t.Fatal("nothing is urgent")
 	}
-	if e, listed := at.Endpoint(members[0].ID); e.In() || !listed {
+	if e, listed := at.Endpoint(members[0].ID); e.InRotation() || !listed {
 		t.Error("the hung one is still in rotation, or is not said to be out")
 	}
 	if _, in := at.Endpoint(members[1].ID); !in {
@@ -322,7 +322,7 @@ func urgentOf(published, target *view.Service, planned viewdiff.Planned) (*view.
 }
 
 func TestAPersonDecidesAboutAGuardThatHoldsAndIsAskedAgainAtTheNextTrip(t *testing.T) {
-	a := Assembler{Policy: GuardPolicy{Mode: HoldForPerson}}
+	a := Assembler{Policy: GuardPolicy{Mode: HoldForOperator}}
 	a.Assemble(route("r"), sick(fleet("r", "a", 10), 2))
 	if a.Decide("r", "a", Accepted) {
 		t.Error("a decision is taken where nothing waits")
@@ -335,34 +335,34 @@ func TestAPersonDecidesAboutAGuardThatHoldsAndIsAskedAgainAtTheNextTrip(t *testi
 	if got := served(7); got != 8 {
 		t.Errorf("held: %d are served", got)
 	}
-	g := a.Guarded()
-	if len(g) != 1 || g[0].In != 3 || g[0].Counted != 10 || g[0].Served != 8 || g[0].Decision != Undecided || len(g[0].Kept) != 8 || !g[0].DegradedConfidence {
+	g := a.TrippedGuards()
+	if len(g) != 1 || g[0].InRotation != 3 || g[0].Counted != 10 || g[0].Served != 8 || g[0].Decision != Undecided || len(g[0].Retained) != 8 || !g[0].DegradedConfidence {
 		t.Errorf("what waits is %+v", g)
 	}
-	if !a.Decide("r", "a", Declined) || served(8) != 8 || a.Guarded()[0].Decision != Declined {
-		t.Errorf("declined: %+v", a.Guarded())
+	if !a.Decide("r", "a", Declined) || served(8) != 8 || a.TrippedGuards()[0].Decision != Declined {
+		t.Errorf("declined: %+v", a.TrippedGuards())
 	}
 	if !a.Decide("r", "a", Accepted) || served(8) != 2 {
-		t.Errorf("accepted: %+v", a.Guarded())
+		t.Errorf("accepted: %+v", a.TrippedGuards())
 	}
 	out := a.Assemble(route("r"), sick(fleet("r", "a", 10), 8))
 	if len(marked(out.View)) != 0 {
 		t.Error("health is followed, and the zone is marked as if it were not")
 	}
-	if served(0) != 10 || len(a.Guarded()) != 0 {
-		t.Errorf("the trip is not over: %+v", a.Guarded())
+	if served(0) != 10 || len(a.TrippedGuards()) != 0 {
+		t.Errorf("the trip is not over: %+v", a.TrippedGuards())
 	}
-	if served(9) != 10 || a.Guarded()[0].Decision != Undecided {
-		t.Errorf("the decision about the trip before is in force: %+v", a.Guarded())
+	if served(9) != 10 || a.TrippedGuards()[0].Decision != Undecided {
+		t.Errorf("the decision about the trip before is in force: %+v", a.TrippedGuards())
 	}
 }
 
 func TestAGuardThatHoldsAndDoesNotKnowWhoWasInRotationWithdrawsNobody(t *testing.T) {
-	a := Assembler{Policy: GuardPolicy{Mode: HoldForPerson}}
+	a := Assembler{Policy: GuardPolicy{Mode: HoldForOperator}}
 	if out := a.Assemble(route("r"), sick(fleet("r", "a", 10), 7)); out.View.InRotation() != 10 {
 		t.Errorf("%d are served", out.View.InRotation())
 	}
-	b, told := Assembler{Policy: GuardPolicy{Mode: HoldForPerson}}, Guarded{ZoneMark: view.ZoneMark{Group: "r", Zone: "a"}, Kept: []string{"r-a-0000", "r-a-0009"}}
+	b, told := Assembler{Policy: GuardPolicy{Mode: HoldForOperator}}, TrippedGuard{ZoneStatus: view.ZoneStatus{Group: "r", Zone: "a"}, Retained: []string{"r-a-0000", "r-a-0009"}}
 	b.Restore(told)
 	if out := b.Assemble(route("r"), sick(fleet("r", "a", 10), 9)); out.View.InRotation() != 2 || len(out.Tripped) != 0 {
 		t.Errorf("restored: %d are served, %d trips", out.View.InRotation(), len(out.Tripped))
@@ -377,11 +377,11 @@ func TestAGuardThatHoldsAndDoesNotKnowWhoWasInRotationWithdrawsNobody(t *testing
 // The zones of a guard that holds grow and shrink around the three below which
 // they are pooled.
 func TestWhatAPersonAcceptedGoesWithAZoneIntoThePoolOfSmallOnesAndOut(t *testing.T) {
-	a := Assembler{Policy: GuardPolicy{Mode: HoldForPerson}}
-	see := func(inB, outB, inC int) (served int, g []Guarded) {
+	a := Assembler{Policy: GuardPolicy{Mode: HoldForOperator}}
+	see := func(inB, outB, inC int) (served int, g []TrippedGuard) {
 		members := append(sick(fleet("r", "b", inB+outB), outB), fleet("r", "c", inC)...)
 		out := a.Assemble(route("r"), append(fleet("r", "a", 5), members...))
-		return out.View.InRotation() - 5, a.Guarded()
+		return out.View.InRotation() - 5, a.TrippedGuards()
 	}
 	see(3, 0, 2)
 	if served, g := see(1, 2, 2); served != 5 || len(g) != 1 || g[0].Zone != "b" || !a.Decide("r", "b", Accepted) {
@@ -405,7 +405,7 @@ func TestWhatAPersonAcceptedGoesWithAZoneIntoThePoolOfSmallOnesAndOut(t *testing
 }
 
 func TestWhatAPersonAcceptedCoversNoOtherZoneOfThePoolAndOutlivesTheLeader(t *testing.T) {
-	a := Assembler{Policy: GuardPolicy{Mode: HoldForPerson}}
+	a := Assembler{Policy: GuardPolicy{Mode: HoldForOperator}}
 	members := func(sickB, sickC int) []Member {
 		return append(sick(fleet("r", "b", 2), sickB), sick(fleet("r", "c", 2), sickC)...)
 	}
@@ -414,18 +414,18 @@ func TestWhatAPersonAcceptedCoversNoOtherZoneOfThePoolAndOutlivesTheLeader(t *te
 	a.Decide("r", "b", Accepted)
 	a.Assemble(route("r"), append(sick(fleet("r", "b", 3), 2), fleet("r", "c", 2)...))
 	a.Assemble(route("r"), members(2, 1)) // c's has failed meanwhile: b's stay out, c's stays in
-	if g := a.Guarded(); len(g) != 1 || g[0].Decision != Undecided || g[0].Served != 2 {
+	if g := a.TrippedGuards(); len(g) != 1 || g[0].Decision != Undecided || g[0].Served != 2 {
 		t.Errorf("one that nobody decided about: %+v", g)
 	}
-	b := Assembler{Policy: GuardPolicy{Mode: HoldForPerson}}
-	for _, g := range a.Guarded() {
+	b := Assembler{Policy: GuardPolicy{Mode: HoldForOperator}}
+	for _, g := range a.TrippedGuards() {
 		b.Restore(g)
 	}
 	if out := b.Assemble(route("r"), members(2, 1)); out.View.InRotation() != 2 {
 		t.Errorf("by another leader %d are served", out.View.InRotation())
 	}
-	c := Assembler{Policy: GuardPolicy{Mode: HoldForPerson}} // one that takes over while the pool is accepted
-	c.Restore(Guarded{ZoneMark: view.ZoneMark{Group: "r"}, Decision: Accepted, Kept: []string{"r-c-0000", "r-c-0001"}, Covers: []string{"r-b-0000", "r-b-0001"}})
+	c := Assembler{Policy: GuardPolicy{Mode: HoldForOperator}} // one that takes over while the pool is accepted
+	c.Restore(TrippedGuard{ZoneStatus: view.ZoneStatus{Group: "r"}, Decision: Accepted, Retained: []string{"r-c-0000", "r-c-0001"}, Covers: []string{"r-b-0000", "r-b-0001"}})
 	if out := c.Assemble(route("r"), members(2, 0)); out.View.InRotation() != 2 {
 		t.Errorf("restored as accepted: %d are served", out.View.InRotation())
 	}
@@ -445,7 +445,7 @@ func TestServedInOneGroupWinsOverOutInAnother(t *testing.T) {
 			t.Fatalf("%s: health is disregarded in %v", name, got)
 		}
 		for _, m := range members {
-			if e, listed := out.View.Endpoint(m.ID); !listed || !e.In() {
+			if e, listed := out.View.Endpoint(m.ID); !listed || !e.InRotation() {
 				t.Errorf("%s: %s is served in one group, and out of the view: %+v", name, m.ID, e)
 			}
 		}
@@ -457,10 +457,10 @@ func TestADeadCanaryIsServedInItsOwnGroupAloneMarkedAndTouchesNoOther(t *testing
 	r := routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "canary", Percent: 5, Group: "canary", Allowed: []string{"canary"}}, {Revision: "main", Percent: 95, Group: "main", Allowed: []string{"main"}}}}
 	a := Assembler{}
 	out := a.Assemble(r, members)
-	if got := marked(out.View); len(got) != 1 || got[0] != "canary/" || out.Lost {
-		t.Errorf("marked are %v, lost %v", got, out.Lost)
+	if got := marked(out.View); len(got) != 1 || got[0] != "canary/" || out.NoneHealthy {
+		t.Errorf("marked are %v, lost %v", got, out.NoneHealthy)
 	}
-	if e, _ := out.View.Endpoint(members[0].ID); !e.In() || e.Verdict != view.Ineligible {
+	if e, _ := out.View.Endpoint(members[0].ID); !e.InRotation() || e.Verdict != view.Ineligible {
 		t.Errorf("the canary is %+v", e)
 	}
 	out = a.Assemble(r, append(sick(fleet("canary", "a", 4), 1), fleet("main", "a", 10)...))

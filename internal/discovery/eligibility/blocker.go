@@ -19,24 +19,24 @@ const (
 )
 
 // blocker returns the first rule that prevents ejection by outcomes.
-func (l *look) blocker(c *Terms) Blocker {
-	enough := l.sufficient || l.accumulated
+func (a *assessment) blocker(c *Params) Blocker {
+	enough := a.enoughTraffic || a.accumulated
 	switch {
-	case min(l.failed, l.failedLately) < c.OutByOutcomes:
+	case min(a.errorRate, a.recentErrorRate) < c.ErrorRateThreshold:
 		return BelowThreshold
-	case l.compared && l.worse < c.Worse:
+	case a.compared && a.excessRate < c.OutlierMargin:
 		return PeersFailToo
-	case l.callersSilent || !enough:
+	case a.outcomesStale || !enough:
 		return TooFewResults
-	case !l.compared:
+	case !a.compared:
 		return NoPeers
-	case !l.significant:
+	case !a.significant:
 		return NotSignificant
-	case !l.corroborated && !l.probesAgree(c):
+	case !a.corroborated && !a.probesAgree(c):
 		return SingleWorkload
-	case !l.quorum:
+	case !a.quorum:
 		return FewReporters
-	case !c.callersDecide() && !l.probesAgree(c):
+	case !c.outcomesCanEject() && !a.probesAgree(c):
 		return ProbesRequired
 	}
 	return NotBlocked
@@ -46,27 +46,27 @@ func (l *look) blocker(c *Terms) Blocker {
 const minReportedRate = 50
 
 // Blocker returns the rule that keeps the instance in rotation although its requests fail.
-func (s *State) Blocker(c *Terms, now int64) Blocker {
-	l := s.look(c, now)
-	if !s.Verdict.in(s.Rule) || l.callersSilent || l.failed < minReportedRate {
+func (s *State) Blocker(c *Params, now int64) Blocker {
+	a := s.assess(c, now)
+	if !s.Verdict.inRotation(s.Rule) || a.outcomesStale || a.errorRate < minReportedRate {
 		return NotBlocked
 	}
-	return l.blocker(c)
+	return a.blocker(c)
 }
 
-func (b Blocker) describe(c *Terms, l *look) string {
+func (b Blocker) describe(c *Params, a *assessment) string {
 	var reason string
 	switch b {
 	case NotBlocked:
 		return ""
 	case BelowThreshold:
-		reason = "ejection needs a sustained " + percent(c.OutByOutcomes)
+		reason = "ejection needs a sustained " + percent(c.ErrorRateThreshold)
 	case TooFewResults:
 		reason = "there are too few results so far"
 	case NoPeers:
 		reason = "no other instance has results to compare with"
 	case PeersFailToo:
-		reason = percent(l.siblings) + " fail on the other instances too"
+		reason = percent(a.peerErrorRate) + " fail on the other instances too"
 	case NotSignificant:
 		reason = "the difference from the other instances could still be chance"
 	case SingleWorkload:
@@ -74,7 +74,7 @@ func (b Blocker) describe(c *Terms, l *look) string {
 	case FewReporters:
 		reason = "fewer than a quarter of the reporters are affected"
 	case ProbesRequired:
-		reason = "the health contract requires failing probes too (leastByOutcomes)"
+		reason = "the health contract requires failing probes too (minWeightOnErrors)"
 	}
-	return fmt.Sprintf("not ejected (%s): %s of requests fail, but %s", b, percent(l.failed), reason)
+	return fmt.Sprintf("not ejected (%s): %s of requests fail, but %s", b, percent(a.errorRate), reason)
 }

@@ -1,16 +1,16 @@
 package eligibility
 
-// Confidence is how much evidence a verdict rests on.
+// Confidence describes how much evidence supports a verdict.
 type Confidence struct {
-	// Heard are the classes of the profile that are not silent.
-	Heard Profile
-	// Age of the newest sample of any, in ticks; negative where there never was one.
+	// Fresh lists the profile's signals that are not stale.
+	Fresh Profile
+	// Age is the age of the newest sample in ticks, or negative if there is none.
 	Age int64
 }
 
-// Confidence is how much evidence there is at now. It decides nothing.
-func (s *State) Confidence(c *Terms, now int64) Confidence {
-	l, p := s.look(c, now), c.Profile
+// Confidence returns the available evidence at tick now. It does not affect the verdict.
+func (s *State) Confidence(c *Params, now int64) Confidence {
+	a, p := s.assess(c, now), c.Profile
 	last := int64(0)
 	for _, x := range []struct {
 		declared bool
@@ -20,30 +20,30 @@ func (s *State) Confidence(c *Terms, now int64) Confidence {
 			last = max(last, x.at)
 		}
 	}
-	out := Confidence{Heard: Profile{Probe: p.Probe && !l.probesSilent, Self: p.Self && !l.selfSilent, Outcomes: p.Outcomes && !l.callersSilent}, Age: -1}
+	out := Confidence{Fresh: Profile{Probe: p.Probe && !a.probesStale, Self: p.Self && !a.selfStale, Outcomes: p.Outcomes && !a.outcomesStale}, Age: -1}
 	if last != 0 {
 		out.Age = max(now-last, 0)
 	}
 	return out
 }
 
-// Ever are the classes of which anything ever came.
-func (s *State) Ever() Profile {
-	return Profile{Probe: s.Probes.Last != 0 || s.Probes.Waiting != 0, Self: s.Self.At != 0, Outcomes: s.Outcomes.Last != 0}
+// ReceivedSignals returns the signals for which a sample has ever arrived.
+func (s *State) ReceivedSignals() Profile {
+	return Profile{Probe: s.Probes.Last != 0 || s.Probes.LastSuspect != 0, Self: s.Self.At != 0, Outcomes: s.Outcomes.Last != 0}
 }
 
-// With are the classes of both.
+// With returns the union of p and o.
 func (p Profile) With(o Profile) Profile {
 	return Profile{Probe: p.Probe || o.Probe, Self: p.Self || o.Self, Outcomes: p.Outcomes || o.Outcomes}
 }
 
-// Without are the classes of p that the other lacks.
+// Without returns the signals that are in p but not in o.
 func (p Profile) Without(o Profile) Profile {
 	return Profile{Probe: p.Probe && !o.Probe, Self: p.Self && !o.Self, Outcomes: p.Outcomes && !o.Outcomes}
 }
 
-// Classes of the profile, by the names that explanations have for them.
-func (p Profile) Classes() (out []string) {
+// Signals returns the names of the profile's signals, as shown in explanations.
+func (p Profile) Signals() (out []string) {
 	for _, x := range []struct {
 		has  bool
 		name string

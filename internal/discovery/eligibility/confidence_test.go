@@ -8,7 +8,7 @@ import (
 
 func TestConfidenceCountsTheClassesThatAreNotSilentAndTellsTheAgeOfTheNewestSample(t *testing.T) {
 	c := Default()
-	all := Evidence{Probes: []Probe{{Prober: 1}}, Self: &Self{Ready: true}, Outcomes: []outcome.Outcomes{{OK: 9, Reporters: 1}}}
+	all := Evidence{Probes: []Probe{{Prober: 1}}, Self: &SelfReport{Ready: true}, Outcomes: []outcome.Outcomes{{OK: 9, Reporters: 1}}}
 	quiet := Evidence{Probes: []Probe{{Prober: 1}}}
 	for _, x := range []struct {
 		name    string
@@ -18,17 +18,17 @@ func TestConfidenceCountsTheClassesThatAreNotSilentAndTellsTheAgeOfTheNewestSamp
 		want    Confidence
 	}{
 		{"nobody looked yet", c.Profile, nil, 100, Confidence{Age: -1}},
-		{"all are heard", c.Profile, []Evidence{all}, 103, Confidence{Heard: c.Profile, Age: 3}},
-		{"probers alone go on", c.Profile, []Evidence{all, 30: quiet}, 132, Confidence{Heard: Profile{Probe: true}, Age: 2}},
+		{"all are heard", c.Profile, []Evidence{all}, 103, Confidence{Fresh: c.Profile, Age: 3}},
+		{"probers alone go on", c.Profile, []Evidence{all, 30: quiet}, 132, Confidence{Fresh: Profile{Probe: true}, Age: 2}},
 		{"all fell silent", c.Profile, []Evidence{all}, 140, Confidence{Age: 40}},
-		{"what the profile does not name counts for nothing", Profile{Outcomes: true}, []Evidence{all, 5: quiet}, 105, Confidence{Heard: Profile{Outcomes: true}, Age: 5}},
+		{"what the profile does not name counts for nothing", Profile{Outcomes: true}, []Evidence{all, 5: quiet}, 105, Confidence{Fresh: Profile{Outcomes: true}, Age: 5}},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			c := c
 			c.Profile = x.profile
-			terms, s := Prepare(c), &State{Born: 100}
+			terms, s := Prepare(c), &State{RegisteredAt: 100}
 			for i, e := range x.seen {
-				s.Fold(terms, e, Facts{}, 100+int64(i))
+				s.Advance(terms, e, Facts{}, 100+int64(i))
 			}
 			if got := s.Confidence(terms, x.now); got != x.want {
 				t.Errorf("it is %+v, want %+v", got, x.want)

@@ -7,212 +7,210 @@ import (
 	"strings"
 )
 
-// Authority is how far a dependency may lower the verdict of who depends.
-type Authority string
+// DependencyEffect specifies how a degraded dependency affects the instance that reports it.
+type DependencyEffect string
 
 const (
-	Informational Authority = "informational" // shown, nothing else
-	Weight        Authority = "weight"        // lowers the weight; the default
-	Unready       Authority = "unready"       // takes out of rotation; never for a shared dependency
+	Informational DependencyEffect = "informational" // displayed only
+	Weight        DependencyEffect = "weight"        // lowers the weight; the default
+	Unready       DependencyEffect = "unready"       // ejects the instance; not allowed for a shared dependency
 )
 
-// Dependency is one that a workload reports on by name.
+// Dependency declares a dependency whose health the workload includes in its self-reports.
 type Dependency struct {
-	Name      string    `json:"name"`
-	Authority Authority `json:"authority,omitempty"` // empty means weight
-	Shared    *bool     `json:"shared,omitempty"`    // nil means shared: the safe reading
+	Name   string           `json:"name"`
+	Effect DependencyEffect `json:"effect,omitempty"` // empty means weight
+	Shared *bool            `json:"shared,omitempty"` // nil means true, the safe default
 }
 
 func (d Dependency) shared() bool { return d.Shared == nil || *d.Shared }
 
-// Profile says which signals a service's runtime can supply.
+// Profile lists the health signals that a service's runtime can supply.
 type Profile struct {
 	Probe    bool `json:"probe"`
 	Self     bool `json:"self"`
 	Outcomes bool `json:"outcomes"`
 }
 
-// ProbeCheck says how probers look at an instance.
+// ProbeCheck specifies how an instance is probed.
 type ProbeCheck struct {
 	Kind string `json:"kind"`           // tcp, http or grpc
-	Path string `json:"path,omitempty"` // of an HTTP look; the service of a gRPC look
+	Path string `json:"path,omitempty"` // HTTP path or gRPC service name
 }
 
-// Contract is how the health of a service's instances is read. Seconds and
-// thousandths are whole numbers. [Default] gives every field with its reason.
+// Contract is a service's health contract: the thresholds that turn evidence into verdicts. See
+// [Default] for the default values.
 type Contract struct {
 	Profile Profile `json:"profile"`
-	// Look says how probers look; nil is by the service's ready path, or by a
-	// connection where it has none.
-	Look *ProbeCheck `json:"check,omitempty"`
+	// Check specifies the probe. If nil, probers request the service's readiness path, or open a TCP
+	// connection if it has none.
+	Check *ProbeCheck `json:"check,omitempty"`
 
-	ProbeInterval int `json:"probeInterval"` // seconds between one prober's looks
-	HalfLife      int `json:"halfLife"`      // seconds in which a sample loses half of its say
+	ProbeInterval int `json:"probeInterval"` // seconds between probes by one prober
+	HalfLife      int `json:"halfLife"`      // seconds in which a sample's weight halves
 
-	OutByProbes   Permille `json:"outByProbes"`
-	OutByOutcomes Permille `json:"outByOutcomes"`
-	DegradeAt     Permille `json:"degradeAt"` // by outcomes
-	// LeastByProbes and LeastByOutcomes are how much of its weight an instance keeps
-	// while that class alone speaks against it, and the other does not agree. 0: the
-	// class may put it out by itself.
-	LeastByProbes   Permille `json:"leastByProbes"`
-	LeastByOutcomes Permille `json:"leastByOutcomes"`
-	In              Permille `json:"in"` // below it, for ReturnAfter, an instance comes back
-	// Worse is by how much an instance must fare worse than its siblings
-	// under the same reporters before its callers may put it out.
-	Worse Permille `json:"worse"`
+	ProbeFailureThreshold Permille `json:"probeFailureThreshold"`
+	ErrorRateThreshold    Permille `json:"errorRateThreshold"`
+	DegradedThreshold     Permille `json:"degradedThreshold"` // request failure rate that lowers the weight
+	// The minimum weights apply while only one of probes and outcomes is failing. Zero lets that signal
+	// eject the instance without confirmation by the other.
+	MinWeightOnProbeFailure Permille `json:"minWeightOnProbeFailure"`
+	MinWeightOnErrors       Permille `json:"minWeightOnErrors"`
+	RecoveryThreshold       Permille `json:"recoveryThreshold"` // failure rate below which an instance recovers
+	// OutlierMargin is the margin by which an instance's request failure rate must exceed that of its peers,
+	// for the same reporters, before it is ejected.
+	OutlierMargin Permille `json:"outlierMargin"`
 
-	ReturnAfter int    `json:"returnAfter"` // seconds
-	Sufficient  uint32 `json:"sufficient"`  // results in ten seconds from which outcomes decide
-	SilentAfter int    `json:"silentAfter"` // seconds without a sample from which a class is silent
-	// SilenceFails takes a silent instance out: for a service that would
-	// rather serve nothing than serve by something dead.
-	SilenceFails bool `json:"silenceFails,omitempty"`
+	RecoveryPeriod   int    `json:"recoveryPeriod"`   // seconds
+	MinRequestVolume uint32 `json:"minRequestVolume"` // results per 10 s needed to decide on outcomes alone
+	StaleAfter       int    `json:"staleAfter"`       // seconds without a sample until a signal is stale
+	// FailWhenStale ejects an instance when all its signals are stale. It suits services that prefer
+	// unavailability to routing to a dead instance.
+	FailWhenStale bool `json:"failWhenStale,omitempty"`
 
 	Ramp int `json:"ramp"` // seconds to full weight: 0, or at least 60
-	// Steps of the ramp, as the service's policy has them: the share of its
-	// weight that an instance has in each, the last is whole. Nil are the
-	// platform's. They are no part of a contract that is written.
+	// Steps lists the weight at each ramp step, ending with 1000. It comes from the service's policy
+	// and is not stored with the contract. Nil selects the default steps.
 	Steps        []Permille   `json:"-"`
 	Dependencies []Dependency `json:"dependencies,omitempty"`
 }
 
-// Default is the contract of a service that declares none.
+// Default returns the contract for services that do not declare one.
 func Default() Contract {
 	return Contract{
-		Profile:       Profile{Probe: true, Self: true, Outcomes: true},
-		ProbeInterval: 5,
-		HalfLife:      5,
-		OutByProbes:   500, // two rounds of looks after a perfect history
-		OutByOutcomes: 240, // half of the requests failing pass it in five seconds; a quarter never does
-		DegradeAt:     150, // well above what a fleet in good health fails by itself
-		In:            100,
-		Worse:         100,
-		ReturnAfter:   30,
-		Sufficient:    50,
-		SilentAfter:   25, // above the ten seconds that a clean run is told in, twice
-		Ramp:          60,
+		Profile:               Profile{Probe: true, Self: true, Outcomes: true},
+		ProbeInterval:         5,
+		HalfLife:              5,
+		ProbeFailureThreshold: 500, // two failed probe rounds after a perfect history
+		ErrorRateThreshold:    240, // reached in five seconds if half of the requests fail
+		DegradedThreshold:     150, // well above a healthy fleet's background error rate
+		RecoveryThreshold:     100,
+		OutlierMargin:         100,
+		RecoveryPeriod:        30,
+		MinRequestVolume:      50,
+		StaleAfter:            25, // more than two 10 s batches of successful results
+		Ramp:                  60,
 	}
 }
 
-// Bounds of the platform: a contract may be stricter with itself, not with the
-// guarantees that others rest on.
+// Limits on contracts, which protect the platform's detection and stability guarantees.
 const (
-	maxDamping     = 5 // seconds that damping may add to a total failure's detection
-	minReturnAfter = 10
-	minRamp        = 60
-	maxProbe       = 10 // seconds: the budget of detection
-	minSufficient  = 10
-	minSilentAfter = 21 // a clean run is told once in ten seconds; one row may be lost
+	maxDamping         = 5 // seconds that damping may add to a total failure's detection
+	minRecoveryPeriod  = 10
+	minRamp            = 60
+	maxProbeInterval   = 10 // seconds; the detection time objective
+	requestVolumeFloor = 10
+	minStaleAfter      = 21 // seconds; tolerates the loss of one 10 s batch
 )
 
-// Check says what is wrong with the contract, all of it, and what to do.
-func (c Contract) Check() error {
-	var all []error
-	wrong := func(bad bool, format string, a ...any) {
+// Validate returns an error that lists every problem with the contract.
+func (c Contract) Validate() error {
+	var errs []error
+	rejectIf := func(bad bool, format string, a ...any) {
 		if bad {
-			all = append(all, fmt.Errorf(format, a...))
+			errs = append(errs, fmt.Errorf(format, a...))
 		}
 	}
-	wrong(!c.Profile.Probe && !c.Profile.Self && !c.Profile.Outcomes, "profile: no signal at all: declare at least outcomes")
-	wrong(c.ProbeInterval < 1 || c.ProbeInterval > maxProbe, "probeInterval is %d s: use 1 to %d", c.ProbeInterval, maxProbe)
-	wrong(c.HalfLife < 1 || c.HalfLife > 60, "halfLife is %d s: use 1 to 60", c.HalfLife)
-	wrong(c.OutByProbes < 1 || c.OutByProbes >= 1000, "outByProbes is %d thousandths: use 1 to 999", c.OutByProbes)
-	wrong(c.OutByOutcomes < 1 || c.OutByOutcomes >= 1000, "outByOutcomes is %d thousandths: use 1 to 999", c.OutByOutcomes)
-	wrong(c.In >= c.DegradeAt, "in (%d) is not below degradeAt (%d): an instance would come and go on one figure", c.In, c.DegradeAt)
-	wrong(c.In >= c.OutByProbes, "in (%d) is not below outByProbes (%d): an instance would come and go on one figure", c.In, c.OutByProbes)
-	wrong(c.DegradeAt > c.OutByOutcomes, "degradeAt (%d) is above outByOutcomes (%d)", c.DegradeAt, c.OutByOutcomes)
-	wrong(c.Worse < 50, "worse is %d thousandths: below 50 a shared fault could put instances out one by one", c.Worse)
-	wrong(c.ReturnAfter < minReturnAfter, "returnAfter is %d s: coming back takes longer than leaving, use %d or more", c.ReturnAfter, minReturnAfter)
-	wrong(c.Sufficient < minSufficient, "sufficient is %d results: below %d chance decides", c.Sufficient, minSufficient)
-	wrong(c.SilentAfter < minSilentAfter || c.SilentAfter < 3*c.ProbeInterval, "silentAfter is %d s: use at least %d, and three probe intervals", c.SilentAfter, minSilentAfter)
-	wrong(c.Ramp != 0 && c.Ramp < minRamp, "ramp is %d s: use 0 for none, or %d and more", c.Ramp, minRamp)
-	all = append(all, c.checkLeast()...)
-	all = append(all, c.checkLook()...)
-	all = append(all, c.checkDependencies()...)
-	if len(all) == 0 {
-		if d := c.Damping(); d.Probes > maxDamping && c.Profile.Probe && c.probesDecide() || d.Outcomes > maxDamping && c.Profile.Outcomes && c.callersDecide() {
-			wrong(true, "a total failure would be damped by %d s by probes and %d s by outcomes: at most %d: shorten halfLife or lower the thresholds", d.Probes, d.Outcomes, maxDamping)
+	rejectIf(!c.Profile.Probe && !c.Profile.Self && !c.Profile.Outcomes, "profile has no signals: enable at least one of probe, self and outcomes")
+	rejectIf(c.ProbeInterval < 1 || c.ProbeInterval > maxProbeInterval, "probeInterval is %d s: must be between 1 and %d", c.ProbeInterval, maxProbeInterval)
+	rejectIf(c.HalfLife < 1 || c.HalfLife > 60, "halfLife is %d s: must be between 1 and 60", c.HalfLife)
+	rejectIf(c.ProbeFailureThreshold < 1 || c.ProbeFailureThreshold >= 1000, "probeFailureThreshold is %g: must be between 0.001 and 0.999", c.ProbeFailureThreshold.fraction())
+	rejectIf(c.ErrorRateThreshold < 1 || c.ErrorRateThreshold >= 1000, "errorRateThreshold is %g: must be between 0.001 and 0.999", c.ErrorRateThreshold.fraction())
+	rejectIf(c.RecoveryThreshold >= c.DegradedThreshold, "recoveryThreshold (%g) must be below degradedThreshold (%g) to prevent flapping", c.RecoveryThreshold.fraction(), c.DegradedThreshold.fraction())
+	rejectIf(c.RecoveryThreshold >= c.ProbeFailureThreshold, "recoveryThreshold (%g) must be below probeFailureThreshold (%g) to prevent flapping", c.RecoveryThreshold.fraction(), c.ProbeFailureThreshold.fraction())
+	rejectIf(c.DegradedThreshold > c.ErrorRateThreshold, "degradedThreshold (%g) must not exceed errorRateThreshold (%g)", c.DegradedThreshold.fraction(), c.ErrorRateThreshold.fraction())
+	rejectIf(c.OutlierMargin < 50, "outlierMargin is %g: must be at least 0.05, or a shared failure could eject instances one by one", c.OutlierMargin.fraction())
+	rejectIf(c.RecoveryPeriod < minRecoveryPeriod, "recoveryPeriod is %d s: must be at least %d so that recovery is slower than ejection", c.RecoveryPeriod, minRecoveryPeriod)
+	rejectIf(c.MinRequestVolume < requestVolumeFloor, "minRequestVolume is %d: must be at least %d so that random errors do not eject instances", c.MinRequestVolume, requestVolumeFloor)
+	rejectIf(c.StaleAfter < minStaleAfter || c.StaleAfter < 3*c.ProbeInterval, "staleAfter is %d s: must be at least %d and at least three times probeInterval", c.StaleAfter, minStaleAfter)
+	rejectIf(c.Ramp != 0 && c.Ramp < minRamp, "ramp is %d s: must be 0 (disabled) or at least %d", c.Ramp, minRamp)
+	errs = append(errs, c.validateMinWeights()...)
+	errs = append(errs, c.validateCheck()...)
+	errs = append(errs, c.validateDependencies()...)
+	if len(errs) == 0 {
+		if d := c.Damping(); d.Probes > maxDamping && c.Profile.Probe && c.probesCanEject() || d.Outcomes > maxDamping && c.Profile.Outcomes && c.outcomesCanEject() {
+			rejectIf(true, "detection of a total failure would be delayed by %d s for probes and %d s for outcomes (limit %d s): shorten halfLife or lower the failure thresholds", d.Probes, d.Outcomes, maxDamping)
 		}
 	}
-	return errors.Join(all...)
+	return errors.Join(errs...)
 }
 
-// probesDecide reports whether failing looks put an instance out by themselves: also
-// where there is no other class that could agree.
-func (c *Contract) probesDecide() bool { return c.LeastByProbes == 0 || !c.Profile.Outcomes }
+// probesCanEject reports whether failing probes eject an instance without confirmation by outcomes.
+func (c *Contract) probesCanEject() bool {
+	return c.MinWeightOnProbeFailure == 0 || !c.Profile.Outcomes
+}
 
-// callersDecide reports the same of callers.
-func (c *Contract) callersDecide() bool { return c.LeastByOutcomes == 0 || !c.Profile.Probe }
+// outcomesCanEject reports whether failing requests eject an instance without confirmation by probes.
+func (c *Contract) outcomesCanEject() bool { return c.MinWeightOnErrors == 0 || !c.Profile.Probe }
 
-// checkLeast has one class decide alone at least: each misses faults that the other
-// sees.
-func (c Contract) checkLeast() (all []error) {
+// validateMinWeights requires that at least one signal can eject without the other, because each
+// misses failures that the other detects.
+func (c Contract) validateMinWeights() (errs []error) {
 	for _, x := range []struct {
-		name  string
-		least Permille
-	}{{"leastByProbes", c.LeastByProbes}, {"leastByOutcomes", c.LeastByOutcomes}} {
-		if x.least > 0 && x.least < leastWeight {
-			all = append(all, fmt.Errorf("%s is %d thousandths: use %d to 1000, since evidence leaves no less of a weight, or 0 to have the class decide by itself", x.name, x.least, leastWeight))
+		name   string
+		weight Permille
+	}{{"minWeightOnProbeFailure", c.MinWeightOnProbeFailure}, {"minWeightOnErrors", c.MinWeightOnErrors}} {
+		if x.weight > 0 && x.weight < minWeight {
+			errs = append(errs, fmt.Errorf("%s is %g: must be between %g and 1, or 0 to let this signal eject instances without confirmation", x.name, x.weight.fraction(), Permille(minWeight).fraction()))
 		}
-		if x.least > 0 && !(c.Profile.Probe && c.Profile.Outcomes) {
-			all = append(all, fmt.Errorf("%s: the profile names no other class that could agree, so that this one decides by itself: drop it, or name both probe and outcomes", x.name))
+		if x.weight > 0 && !(c.Profile.Probe && c.Profile.Outcomes) {
+			errs = append(errs, fmt.Errorf("%s requires both probe and outcomes in the profile: enable both or remove the field", x.name))
 		}
 	}
-	if c.LeastByProbes > 0 && c.LeastByOutcomes > 0 {
-		all = append(all, errors.New("leastByProbes and leastByOutcomes: one class must be able to put an instance out by itself, or what only callers see, and what happens while nobody calls, would stay for ever: leave one of them 0"))
+	if c.MinWeightOnProbeFailure > 0 && c.MinWeightOnErrors > 0 {
+		errs = append(errs, errors.New("minWeightOnProbeFailure and minWeightOnErrors cannot both be set, because a failure that only one signal detects would never eject an instance: set one to 0"))
 	}
-	return all
+	return errs
 }
 
-func (c Contract) checkLook() (all []error) {
-	if c.Look == nil {
+func (c Contract) validateCheck() (errs []error) {
+	if c.Check == nil {
 		return nil
 	}
-	switch c.Look.Kind {
+	switch c.Check.Kind {
 	case "http":
-		if p := strings.TrimPrefix(c.Look.Path, "/"); !isPath("/" + p) {
-			all = append(all, fmt.Errorf("check: %q is no path that can be asked for, so every look would fail: give one as in a request, e.g. /healthz", c.Look.Path))
+		if p := strings.TrimPrefix(c.Check.Path, "/"); !isPath("/" + p) {
+			errs = append(errs, fmt.Errorf("check: invalid HTTP path %q: use a path such as /healthz", c.Check.Path))
 		}
 	case "grpc":
 	case "tcp":
-		if c.Look.Path != "" {
-			all = append(all, fmt.Errorf("check: a tcp look has no path, %q is given: use kind http, or drop it", c.Look.Path))
+		if c.Check.Path != "" {
+			errs = append(errs, fmt.Errorf("check: path %q is not allowed with kind tcp: use kind http or remove the path", c.Check.Path))
 		}
 	default:
-		all = append(all, fmt.Errorf("check: kind %q: use tcp, http or grpc", c.Look.Kind))
+		errs = append(errs, fmt.Errorf("check: unknown kind %q: use tcp, http or grpc", c.Check.Kind))
 	}
 	if !c.Profile.Probe {
-		all = append(all, errors.New("check: it says how probers look, but the profile has no probes: add probe to the profile, or drop it"))
+		errs = append(errs, errors.New("check requires probe in the profile: enable probe or remove check"))
 	}
-	return all
+	return errs
 }
 
-// isPath reports whether a request can be made for p.
+// isPath reports whether p is a valid HTTP request path.
 func isPath(p string) bool {
 	_, err := url.ParseRequestURI(p)
 	return err == nil && !strings.ContainsAny(p, " #\t\r\n")
 }
 
-func (c Contract) checkDependencies() (all []error) {
-	seen := map[string]bool{} // :: dependency → named
+func (c Contract) validateDependencies() (errs []error) {
+	seen := map[string]bool{}
 	for _, d := range c.Dependencies {
-		switch d.Authority {
+		switch d.Effect {
 		case "", Informational, Weight:
 		case Unready:
 			if d.shared() {
-				all = append(all, fmt.Errorf("dependency %q may not make its users unready: it is shared, so all would leave together; say shared: false if each instance has its own, or use authority: weight", d.Name))
+				errs = append(errs, fmt.Errorf("shared dependency %q cannot have effect: unready, because its failure would eject every instance: use effect: weight, or set shared: false if each instance has its own", d.Name))
 			}
 		default:
-			all = append(all, fmt.Errorf("dependency %q has authority %q: use informational, weight or unready", d.Name, d.Authority))
+			errs = append(errs, fmt.Errorf("dependency %q has unknown effect %q: use informational, weight or unready", d.Name, d.Effect))
 		}
 		if d.Name == "" || seen[d.Name] {
-			all = append(all, fmt.Errorf("dependency %q is named twice, or not at all", d.Name))
+			errs = append(errs, fmt.Errorf("dependency name %q is empty or duplicated", d.Name))
 		}
 		seen[d.Name] = true
 	}
 	if len(c.Dependencies) > 0 && !c.Profile.Self {
-		all = append(all, errors.New("dependencies are declared, but the profile says that the workload reports nothing about itself: add self to the profile, or drop them"))
+		errs = append(errs, errors.New("dependencies require self in the profile: enable self or remove the dependencies"))
 	}
-	return all
+	return errs
 }

@@ -6,61 +6,58 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// Damped is how many seconds damping adds between the first bad sample and the
-// verdict; Never where the failures do not suffice at all.
-type Damped struct{ Probes, Outcomes int }
+// DampingDelay is the number of seconds from the first failed sample to ejection, for each signal.
+type DampingDelay struct{ Probes, Outcomes int }
 
-// Never is a time that does not come.
+// Never is the delay for a failure rate that is too low to cause an ejection.
 const Never = 1 << 30
 
-// Damping is what the contract adds to the detection of a total failure after
-// a perfect history.
-func (c Contract) Damping() Damped { return c.DampingAt(1000) }
+// Damping returns the delay in detecting a total failure after a perfect history.
+func (c Contract) Damping() DampingDelay { return c.DampingAt(1000) }
 
-// DampingAt is the same where only a share of what is asked fails.
-func (c Contract) DampingAt(fails Permille) Damped {
+// DampingAt returns the delay in detecting the given failure rate after a perfect history.
+func (c Contract) DampingAt(failRate Permille) DampingDelay {
 	t := Prepare(c)
-	return Damped{Probes: t.byProbes(fails), Outcomes: t.byOutcomes(fails)}
+	return DampingDelay{Probes: t.probeDelay(failRate), Outcomes: t.outcomeDelay(failRate)}
 }
 
-// horizon is after how many seconds a score has all but settled.
+// horizon is the simulated time in seconds, long enough for decayed rates to converge.
 const horizon = 600
 
-// byProbes folds rounds of looks by two probers. Failures of a share are laid
-// out evenly, the first of them first.
-func (c *Terms) byProbes(fails Permille) int {
+// probeDelay simulates two probers. The first round fails and later failures are evenly spaced.
+func (c *Params) probeDelay(failRate Permille) int {
 	s := State{}
 	for i := range int64(horizon) {
-		s.Probes.see(c, Probe{Prober: uint32(i%2) + 1, Count: 1}, i*int64(max(c.ProbeInterval, 1))/2+1)
+		s.Probes.observe(c, Probe{Prober: uint32(i%2) + 1, Count: 1}, i*int64(max(c.ProbeInterval, 1))/2+1)
 	}
-	start, owed := s.Probes.At+1, 0
+	start, carry := s.Probes.At+1, 0
 	for round := int64(0); round*int64(c.ProbeInterval) < horizon; round++ {
 		now := start + round*int64(c.ProbeInterval)
 		for prober := range uint32(2) {
 			result := Good
-			if owed += int(fails); owed >= 1000 || round == 0 {
-				owed, result = owed-1000, Failed
+			if carry += int(failRate); carry >= 1000 || round == 0 {
+				carry, result = carry-1000, Failed
 			}
-			s.Probes.see(c, Probe{Prober: prober + 1, Result: result}, now)
+			s.Probes.observe(c, Probe{Prober: prober + 1, Result: result}, now)
 		}
-		if l := s.look(c, now); l.bad > c.OutByProbes {
+		if a := s.assess(c, now); a.probeFailureRate > c.ProbeFailureThreshold {
 			return int(now - start)
 		}
 	}
 	return Never
 }
 
-// byOutcomes folds a busy instance's results, second by second.
-func (c *Terms) byOutcomes(fails Permille) int {
+// outcomeDelay simulates the request results of a busy instance.
+func (c *Params) outcomeDelay(failRate Permille) int {
 	const rate = 1000
 	s := State{}
 	for i := range int64(horizon) {
-		s.Outcomes.see(c, outcome.Outcomes{OK: rate, Compared: rate, Reporters: 3}, i+1)
+		s.Outcomes.observe(c, outcome.Outcomes{OK: rate, Compared: rate, Reporters: 3}, i+1)
 	}
 	for i := range int64(horizon) {
-		now, bad := horizon+i+1, uint32(fails)*rate/1000
-		s.Outcomes.see(c, outcome.Outcomes{OK: rate - bad, Failed: bad, Compared: rate, PeerResults: rate, Reporters: 3, Hurt: 3}, now)
-		if l := s.look(c, now); slices.Contains([]Blocker{NotBlocked, ProbesRequired}, l.blocker(c)) {
+		now, bad := horizon+i+1, uint32(failRate)*rate/1000
+		s.Outcomes.observe(c, outcome.Outcomes{OK: rate - bad, Failed: bad, Compared: rate, PeerResults: rate, Reporters: 3, Failing: 3}, now)
+		if a := s.assess(c, now); slices.Contains([]Blocker{NotBlocked, ProbesRequired}, a.blocker(c)) {
 			return int(i) + 1
 		}
 	}

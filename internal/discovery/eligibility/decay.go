@@ -6,19 +6,18 @@ import (
 	"strconv"
 )
 
-// sum is a decayed count in 1/65536. It is an integer so that it is the same
-// on every machine.
+// sum is a decayed count in units of 1/65536. Fixed-point arithmetic gives the same result on every
+// machine.
 type sum uint64
 
 const one sum = 1 << 16
 
-// decay is what a count loses in a second: a factor in 1/2^32.
+// decay is a per-second decay factor in units of 1/2^32.
 type decay uint64
 
-// halving gives the factor that halves in so many seconds: the greatest whose
-// power is no more than a half. It is searched rather than computed, since
-// floating point may differ between machines.
-func halving(seconds int) decay {
+// decayForHalfLife returns the largest factor that at least halves a count in the given time. It uses
+// binary search because floating-point results can differ between machines.
+func decayForHalfLife(seconds int) decay {
 	low, high := decay(0), decay(1)<<32-1
 	for low < high {
 		mid := (low + high + 1) / 2
@@ -31,7 +30,7 @@ func halving(seconds int) decay {
 	return low
 }
 
-// power is the factor over so many seconds.
+// power returns the total decay over the given number of seconds.
 func (d decay) power(seconds int) decay {
 	out := decay(1) << 32
 	for base := d; seconds > 0; seconds >>= 1 {
@@ -48,55 +47,55 @@ func (d decay) times(o decay) decay {
 	return decay(hi<<32 | lo>>32)
 }
 
-// after is what is left of s after so many seconds.
+// after returns s decayed by the given number of seconds.
 func (d decay) after(s sum, seconds int64) sum {
 	switch {
 	case s == 0 || seconds <= 0:
 		return s
-	case seconds > 1<<12: // nothing that is counted here survives so many
+	case seconds > 1<<12: // every count has decayed to zero by then
 		return 0
 	}
 	hi, lo := bits.Mul64(uint64(s), uint64(d.power(int(seconds))))
 	return sum(hi<<32 | lo>>32)
 }
 
-// spread is what n results are worth now that came evenly over the span of
-// seconds that ends now: clean running is sealed as one row for ten seconds,
-// and must not weigh more than the same results told one by one.
+// spread returns the decayed value of n results that arrived evenly over the last span seconds, so
+// that a batch weighs no more than the same results reported every second.
 func (d decay) spread(n sum, span int) sum {
 	if span <= 1 {
 		return n
 	}
-	var worth uint64
+	var total uint64
 	at := decay(1) << 32
 	for range span {
-		worth += uint64(at)
+		total += uint64(at)
 		at = at.times(d)
 	}
-	hi, lo := bits.Mul64(uint64(n), worth/uint64(span))
+	hi, lo := bits.Mul64(uint64(n), total/uint64(span))
 	return sum(hi<<32 | lo>>32)
 }
 
-// Permille is a share or a weight in thousandths. In JSON it is a number
-// between 0 and 1.
+// Permille is a rate or weight in thousandths. In JSON it is a number between 0 and 1.
 type Permille uint16
 
-// MarshalJSON writes thousandths as a decimal number.
+func (p Permille) fraction() float64 { return float64(p) / 1000 }
+
+// MarshalJSON encodes p as a number between 0 and 1.
 func (p Permille) MarshalJSON() ([]byte, error) {
-	return []byte(strconv.FormatFloat(float64(p)/1000, 'g', -1, 64)), nil
+	return []byte(strconv.FormatFloat(p.fraction(), 'g', -1, 64)), nil
 }
 
 // UnmarshalJSON reads a number between 0 and 1.
 func (p *Permille) UnmarshalJSON(text []byte) error {
 	x, err := strconv.ParseFloat(string(text), 64)
 	if err != nil || !(x >= 0 && x <= 1) {
-		return fmt.Errorf("%s is no share: use a number between 0 and 1", text)
+		return fmt.Errorf("invalid fraction %s: must be a number between 0 and 1", text)
 	}
 	*p = Permille(x*1000 + 0.5)
 	return nil
 }
 
-// share is part of whole in thousandths, 0 where there is no whole.
+// share returns part/whole, or 0 if whole is 0.
 func share(part, whole sum) Permille {
 	if whole == 0 {
 		return 0

@@ -1,22 +1,14 @@
-// Package eligibility decides whether an instance can serve, and says why. It
-// is a fold over sealed ticks of evidence: no clock, no I/O, no goroutine, and
-// only integers, so that the same start and the same ticks give the same
-// verdict on every machine. Read [State] first, then [State.Judge], whose list
-// of rules is the specification; testdata holds scenarios as text.
+// Package eligibility decides whether an instance should receive traffic, and explains the decision.
 //
-//	           first good look                  a rule against it
-//	starting ──────────────────► in rotation ────────────────────► out
-//	(unknown)                    eligible, degraded,               ineligible
-//	                             unknown (nobody sees it)             │
-//	                                  ▲        clean for long enough, │
-//	                                  └──── a trial where outcomes ◄──┘
-//	                                        had put it out
+// [State.Advance] applies one tick (one second) of evidence from three signals: probes, self-reports
+// and request outcomes. The package uses no clock, I/O or goroutines and decides with integer
+// arithmetic, so replaying the same ticks gives the same verdicts on every machine. The scripts in
+// testdata are example scenarios.
 //
-// Coming back always takes longer than leaving. More than four changes by
-// evidence in ten minutes are a quarantine.
+// An instance enters rotation with its first successful probe and leaves when an ejection rule
+// applies. It returns after a recovery period, which is followed by a half-open trial if request
+// failures ejected it. More than four such changes in ten minutes put it in quarantine.
 //
-// What it never does: compare instances. That a failure is the caller's or
-// everyone's is said by the evidence itself, which carries how many failures
-// the same reporters would expect of the siblings ([Outcomes.Expected]). The
-// fraction guard comes after, in the view.
+// Each instance is evaluated independently: the failure rate of its peers arrives as part of its
+// evidence ([outcome.Outcomes.Expected]). The fraction guard is applied later, during view assembly.
 package eligibility

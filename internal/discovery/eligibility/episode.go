@@ -30,7 +30,7 @@ const (
 
 // extend returns the episode after one more row, or nil if the instance does not stand out.
 // The receiver may be nil.
-func (e *Episode) extend(c *Terms, x *outcome.Outcomes, now int64) *Episode {
+func (e *Episode) extend(c *Params, x *outcome.Outcomes, now int64) *Episode {
 	if e == nil && x.Failed == 0 {
 		return nil
 	}
@@ -44,7 +44,7 @@ func (e *Episode) extend(c *Terms, x *outcome.Outcomes, now int64) *Episode {
 	next.Sample = next.Plus(x.Sample())
 	next.PeerResults += uint64(x.PeerResults)
 	next.PeerFailed += uint64(x.PeerFailed)
-	if failureRate(next.Sample) < max(c.In, next.baseline(next.Sample)+c.Worse/2) {
+	if failureRate(next.Sample) < max(c.RecoveryThreshold, next.baseline(next.Sample)+c.OutlierMargin/2) {
 		return nil
 	}
 	next.Sources = next.Sources.Merge(x.Sources)
@@ -87,13 +87,13 @@ func (e *Episode) exceedsBaseline(s outcome.Sample, z uint64) bool {
 
 // corroborated reports whether the evidence holds without the workload identity that reported the
 // most failures. Counting reporters would not do: any stray error would confirm a false report.
-func (e *Episode) corroborated(c *Terms, z uint64) bool {
+func (e *Episode) corroborated(c *Params, z uint64) bool {
 	i := slices.IndexFunc(e.Sources, func(s outcome.Source) bool { return !s.IsGateway() })
 	if i < 0 {
 		return true
 	}
 	rest := e.Minus(e.Sources[i].Sample)
-	return failureRate(rest) >= c.In && e.exceedsBaseline(rest, z)
+	return failureRate(rest) >= c.RecoveryThreshold && e.exceedsBaseline(rest, z)
 }
 
 func (e *Episode) sources() outcome.Sources {

@@ -2,67 +2,64 @@ package eligibility
 
 import "github.com/fairlead-platform/fairlead/internal/model/outcome"
 
-// Result is what a prober saw.
+// Result is the result of a probe.
 type Result uint8
 
-// A probe that was not run is no result at all: it is silence.
+// Probe results. A probe that did not run has no result.
 const (
 	Good Result = iota
 	Failed
 	TimedOut
-	Refused // nothing listens, or the listener is not the instance
+	Refused // the port is closed or belongs to another process
 )
 
 var results = [...]string{"good", "failed", "timed out", "refused"}
 
 func (r Result) String() string { return results[min(int(r), len(results)-1)] }
 
-// Probe is one prober's look at one instance, or a clean run of looks.
+// Probe is one probe result, or a batch of successes, from one prober for one instance.
 type Probe struct {
-	Prober uint32 // its handle in the registry
+	Prober uint32 // registry handle
 	Result Result
-	Count  uint16 // looks; more than one only where all were good
-	// Suspect is set where its prober sees most of its targets fail: what it
-	// says against an instance waits for another class or prober.
+	Count  uint16 // number of probes; above 1 only for successes
+	// Suspect is set if most of the prober's targets are failing. Its failures then need confirmation
+	// by another prober or signal.
 	Suspect bool
 }
 
-// Self is what a workload says about itself. It can only lower a verdict.
-type Self struct {
+// SelfReport is a workload's report of its own health. It can only lower a verdict.
+type SelfReport struct {
 	Ready    bool
 	Draining bool
-	// Dependencies in the order of the contract's, each by how far it is
-	// degraded, 0 to 1000.
+	// Dependencies is the degradation of each dependency, in contract order.
 	Dependencies []Permille
 }
 
-// Charged is what is left out of [Outcomes]: callers of one zone, or of one
-// revision, fail wherever they call, and others do well at the same instances,
-// so that it says nothing about this one.
-type Charged struct {
-	Revision        bool   // Caller is one; else it is a zone
-	Caller          string // or several, by commas
+// CallerFault counts results that are excluded from an instance's outcomes because the callers are at
+// fault: one zone or revision fails on all instances while other callers succeed.
+type CallerFault struct {
+	Revision        bool   // whether Caller names a revision rather than a zone
+	Caller          string // comma-separated if there are several
 	Results, Failed uint32
 }
 
-// Evidence is all that one sealed tick holds about one instance.
+// Evidence is the input for one instance from one sealed tick.
 type Evidence struct {
 	Probes []Probe
-	Self   *Self
-	// Outcomes of the second, after those of the clean running before it where
-	// that was held back.
+	Self   *SelfReport
+	// Outcomes lists any batched earlier successes, followed by this tick's results.
 	Outcomes []outcome.Outcomes
-	// Charged is what callers saw that counts for nothing; nil is nothing.
-	Charged *Charged
+	// CallerFault is nil unless results were excluded.
+	CallerFault *CallerFault
 }
 
-// Facts are what the registry knows of an instance; they are no evidence.
+// Facts is the registry's state for an instance. It takes precedence over evidence.
 type Facts struct {
-	Terminating bool // asked to stop: it leaves by plan, whatever its health
-	Gone        bool // its authority says that the process ended
-	LeaseEnded  bool // nobody renewed it, and no authority knows it
-	HeldOut     bool // a person holds it out
+	Terminating     bool // a planned stop was requested
+	Exited          bool // the source reports that the process exited
+	LeaseExpired    bool // the lease expired and no source lists the instance
+	OperatorEjected bool // an operator removed the instance from rotation
 }
 
-// out reports whether one of them puts the instance out, whatever its evidence.
-func (f Facts) out() bool { return f.Gone || f.LeaseEnded || f.HeldOut }
+// ejects reports whether the facts eject the instance regardless of evidence.
+func (f Facts) ejects() bool { return f.Exited || f.LeaseExpired || f.OperatorEjected }

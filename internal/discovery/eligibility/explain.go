@@ -2,21 +2,21 @@ package eligibility
 
 import "fmt"
 
-// Account is a verdict as a person reads it.
-type Account struct {
+// Explanation describes a verdict to an operator.
+type Explanation struct {
 	Verdict Verdict
 	Rule    Rule
-	Why     string   // the rule in a sentence, with its figures
-	Classes []string // what each class says, one line each: probes, self, outcomes
+	Reason  string   // the rule's description, with numbers
+	Signals []string // one line each for probes, self-reports and outcomes
 	Next    string   // what would change the verdict
-	Blocker Blocker  // the rule that prevents an ejection, if any; Why describes it
+	Blocker Blocker  // the rule that prevents an ejection, if any; Reason describes it
 	Ramp    string   // the progress of the weight ramp, if only the ramp is pending
 	Summary Summary
 }
 
 // Summary holds the numbers behind a verdict.
 type Summary struct {
-	// Seconds since the last sample of each class, or -1 if there is none.
+	// Seconds since the last sample of each signal, or -1 if there is none.
 	ProbeAge, SelfAge, OutcomeAge     int64
 	ProbeFailures, Errors, PeerErrors Permille
 	SelfReady                         bool
@@ -24,7 +24,7 @@ type Summary struct {
 	Reporters, FailingReporters       int
 }
 
-func (s *State) summary(l *look, now int64) Summary {
+func (s *State) summary(a *assessment, now int64) Summary {
 	age := func(at int64) int64 {
 		if at == 0 {
 			return -1
@@ -33,61 +33,61 @@ func (s *State) summary(l *look, now int64) Summary {
 	}
 	out := Summary{
 		ProbeAge: age(s.Probes.Last), SelfAge: age(s.Self.At), OutcomeAge: age(s.Outcomes.Last),
-		ProbeFailures: l.bad, Errors: l.failed, PeerErrors: l.siblings, SelfReady: s.Self.Ready,
-		Requests: uint64(l.count), Reporters: l.reporters.Count(), FailingReporters: l.hurt.Count(),
+		ProbeFailures: a.probeFailureRate, Errors: a.errorRate, PeerErrors: a.peerErrorRate, SelfReady: s.Self.Ready,
+		Requests: uint64(a.count), Reporters: a.reporters.Count(), FailingReporters: a.failingReporters.Count(),
 	}
-	if l.accumulated {
+	if a.accumulated {
 		out.Requests = s.Outcomes.Episode.Results
 	}
 	return out
 }
 
-// Explain says why the state is what it is at now.
-func (s *State) Explain(c *Terms, now int64) Account {
-	l := s.look(c, now)
-	why, blocker := s.why(c, &l, now), s.Blocker(c, now)
+// Explain returns the explanation of the current verdict at tick now.
+func (s *State) Explain(c *Params, now int64) Explanation {
+	a := s.assess(c, now)
+	reason, blocker := s.describeRule(c, &a, now), s.Blocker(c, now)
 	switch {
 	case blocker != NotBlocked && s.Rule == Serving:
-		why = blocker.describe(c, &l)
+		reason = blocker.describe(c, &a)
 	case blocker != NotBlocked:
-		why += "; " + blocker.describe(c, &l)
+		reason += "; " + blocker.describe(c, &a)
 	}
 	switch {
-	case s.Rule == RefusedToCallers:
-		why += s.Outcomes.RefusalSources.Attribution()
-	case blocker != NotBlocked || s.removedByCallers() || s.Rule == FailingProbes:
-		why += s.Outcomes.Episode.sources().Attribution()
+	case s.Rule == ClientConnectionRefused:
+		reason += s.Outcomes.RefusalSources.Attribution()
+	case blocker != NotBlocked || s.ejectedByOutcomes() || s.Rule == FailingProbes:
+		reason += s.Outcomes.Episode.sources().Attribution()
 	}
-	a := Account{
+	out := Explanation{
 		Verdict: s.Verdict, Rule: s.Rule, Blocker: blocker,
-		Why:     why,
-		Classes: []string{s.probesSay(c, &l, now), s.selfSays(c, &l, now), s.callersSay(c, &l, now)},
-		Summary: s.summary(&l, now),
+		Reason:  reason,
+		Signals: []string{s.describeProbes(c, &a, now), s.describeSelfReport(c, &a, now), s.describeOutcomes(c, &a, now)},
+		Summary: s.summary(&a, now),
 	}
-	a.Next = s.next(c, &a, now)
-	return a
+	out.Next = s.next(c, &out, now)
+	return out
 }
 
-func (s *State) why(c *Terms, l *look, now int64) string {
+func (s *State) describeRule(c *Params, a *assessment, now int64) string {
 	switch s.Rule {
-	case FailingCallers, FailingSome:
-		return fmt.Sprintf("%s: %s of the results failed, %s are expected by its siblings", s.Rule.Says(), percent(l.failed), percent(l.siblings))
-	case FailingProbes, Disagree, ProbesAlone:
-		return fmt.Sprintf("%s: %s of the looks fail, above %s is out", s.Rule.Says(), percent(l.bad), percent(c.OutByProbes))
+	case FailingRequests, ElevatedErrors:
+		return fmt.Sprintf("%s (%s here, %s elsewhere)", s.Rule.Description(), percent(a.errorRate), percent(a.peerErrorRate))
+	case FailingProbes, ProbesOverruled, FailingProbesOnly:
+		return fmt.Sprintf("%s (%s of probes failed, threshold %s)", s.Rule.Description(), percent(a.probeFailureRate), percent(c.ProbeFailureThreshold))
 	case Quarantined:
-		return fmt.Sprintf("%s: more than %d changes in %d minutes; held out for another %d s", s.Rule.Says(), flapsKept-1, FlapWindow/60, max(s.Quarantine.Until-now, 0))
-	case Dependent:
-		if i := int(s.Self.WorstName); i < len(c.Dependencies) {
-			return fmt.Sprintf("it reports that %s is degraded by %s; that lowers its weight and no more", c.Dependencies[i].Name, percent(s.Self.Worst))
+		return fmt.Sprintf("%s (more than %d changes in %d minutes); quarantine ends in %d s", s.Rule.Description(), flapLimit-1, FlapWindow/60, max(s.Quarantine.Until-now, 0))
+	case DependencyDegraded:
+		if i := int(s.Self.WorstIndex); i < len(c.Dependencies) {
+			return fmt.Sprintf("weight reduced because the instance reports dependency %s as %s degraded", c.Dependencies[i].Name, percent(s.Self.Worst))
 		}
-	case RefusedToProbers, ProbersDiffer:
-		return s.Rule.Says() + ": " + s.looks(c, now)
+	case ProbeConnectionRefused, ProbersDisagree:
+		return s.Rule.Description() + ": " + s.describeLastProbes(c, now)
 	}
-	return s.Rule.Says()
+	return s.Rule.Description()
 }
 
-// looks says what each prober saw last.
-func (s *State) looks(c *Terms, now int64) (line string) {
+// describeLastProbes lists each prober's latest result.
+func (s *State) describeLastProbes(c *Params, now int64) (line string) {
 	for _, x := range s.Probes.Slots {
 		if x.At == 0 {
 			continue
@@ -95,106 +95,105 @@ func (s *State) looks(c *Terms, now int64) (line string) {
 		if line != "" {
 			line += "; "
 		}
-		line += fmt.Sprintf("%s: %s %d s ago", c.name(x.Prober), x.Result, now-x.At)
+		line += fmt.Sprintf("%s: %s %d s ago", c.proberName(x.Prober), x.Result, now-x.At)
 	}
 	return line
 }
 
-func (s *State) probesSay(c *Terms, l *look, now int64) string {
+func (s *State) describeProbes(c *Params, a *assessment, now int64) string {
 	switch {
 	case !c.Profile.Probe:
-		return "probes: its profile has none"
-	case s.Probes.Last == 0 && s.Probes.Waiting == 0:
+		return "probes: disabled in the health profile"
+	case s.Probes.Last == 0 && s.Probes.LastSuspect == 0:
 		return "probes: none yet"
-	case s.Probes.Waiting == now || s.Probes.Waiting > s.Probes.Last:
-		return "probes: fail, by a prober that sees most of its targets fail; waits for another's word"
-	case l.probesSilent:
-		return fmt.Sprintf("probes: silent for %d s", now-s.Probes.Last)
+	case s.Probes.LastSuspect == now || s.Probes.LastSuspect > s.Probes.Last:
+		return "probes: failing, but so are most of this prober's targets; waiting for confirmation by another prober or by requests"
+	case a.probesStale:
+		return fmt.Sprintf("probes: stale, last result %d s ago", now-s.Probes.Last)
 	}
-	line := fmt.Sprintf("probes: %s of the looks fail; %s", percent(l.bad), s.looks(c, now))
-	if c.Profile.Outcomes && !l.sufficient && !l.accumulated {
-		line += "; single-class evidence, since callers are too few to decide"
+	line := fmt.Sprintf("probes: %s failed; %s", percent(a.probeFailureRate), s.describeLastProbes(c, now))
+	if c.Profile.Outcomes && !a.enoughTraffic && !a.accumulated {
+		line += "; too few requests to confirm the probe results"
 	}
 	return line
 }
 
-// name is the prober's, for people.
-func (c *Terms) name(prober uint32) string {
-	if c.Name != nil {
-		if name := c.Name(prober); name != "" {
+func (c *Params) proberName(prober uint32) string {
+	if c.ProberName != nil {
+		if name := c.ProberName(prober); name != "" {
 			return name
 		}
 	}
 	return fmt.Sprintf("prober %d", prober)
 }
 
-// Enough reports whether the instance's callers are enough to decide by
-// themselves at now: then probers only confirm.
-func (s *State) Enough(c *Terms, now int64) bool {
+// HasEnoughTraffic reports whether there are enough request results at tick now to decide without
+// probes.
+func (s *State) HasEnoughTraffic(c *Params, now int64) bool {
 	if !c.Profile.Outcomes {
 		return false
 	}
-	l := s.look(c, now)
-	return l.sufficient
+	a := s.assess(c, now)
+	return a.enoughTraffic
 }
 
-func (s *State) selfSays(c *Terms, l *look, now int64) string {
+func (s *State) describeSelfReport(c *Params, a *assessment, now int64) string {
 	switch {
 	case !c.Profile.Self:
-		return "self: its profile has none"
+		return "self: disabled in the health profile"
 	case s.Self.At == 0:
-		return "self: nothing yet"
-	case l.selfSilent:
-		return fmt.Sprintf("self: silent for %d s", now-s.Self.At)
+		return "self: no report yet"
+	case a.selfStale:
+		return fmt.Sprintf("self: stale, last report %d s ago", now-s.Self.At)
 	case s.Self.Draining:
 		return "self: draining"
 	case !s.Self.Ready:
 		return "self: not ready"
-	case s.Self.Worst > 0 && int(s.Self.WorstName) < len(c.Dependencies):
-		return fmt.Sprintf("self: ready; %s degraded by %s", c.Dependencies[s.Self.WorstName].Name, percent(s.Self.Worst))
+	case s.Self.Worst > 0 && int(s.Self.WorstIndex) < len(c.Dependencies):
+		return fmt.Sprintf("self: ready; dependency %s is %s degraded", c.Dependencies[s.Self.WorstIndex].Name, percent(s.Self.Worst))
 	}
 	return "self: ready"
 }
 
-func (s *State) callersSay(c *Terms, l *look, now int64) string {
+func (s *State) describeOutcomes(c *Params, a *assessment, now int64) string {
 	switch {
 	case !c.Profile.Outcomes:
-		return "outcomes: its profile has none"
+		return "outcomes: disabled in the health profile"
 	case s.Outcomes.Last == 0:
-		return "outcomes: none yet" + s.Outcomes.chargedSays(now)
-	case l.callersSilent:
-		return fmt.Sprintf("outcomes: silent for %d s", now-s.Outcomes.Last) + s.Outcomes.chargedSays(now)
+		return "outcomes: none yet" + s.Outcomes.describeCallerFault(now)
+	case a.outcomesStale:
+		return fmt.Sprintf("outcomes: stale, last result %d s ago", now-s.Outcomes.Last) + s.Outcomes.describeCallerFault(now)
 	}
-	line := fmt.Sprintf("outcomes: %s of about %d results failed", percent(l.failed), s.summary(l, now).Requests)
-	if l.compared {
-		line += fmt.Sprintf(", %s expected by its siblings", percent(l.siblings))
+	line := fmt.Sprintf("outcomes: %s of about %d requests failed", percent(a.errorRate), s.summary(a, now).Requests)
+	if a.compared {
+		line += fmt.Sprintf(" (%s on the other instances)", percent(a.peerErrorRate))
 	} else {
-		line += ", with no siblings to compare"
+		line += " (no other instance to compare with)"
 	}
-	line += fmt.Sprintf("; %d of %d reporters fare worse here", l.hurt.Count(), l.reporters.Count())
-	if n := l.unanswered; n > 0 {
-		line += fmt.Sprintf("; it gave no answer to %d callers, who gave up after seconds in which it sent nobody a byte and its siblings answered", n)
+	line += fmt.Sprintf("; %d of %d reporters see more failures on this instance", a.failingReporters.Count(), a.reporters.Count())
+	if n := a.unanswered; n > 0 {
+		line += fmt.Sprintf("; %d requests were abandoned because this instance sent no data for seconds while others responded", n)
 	}
-	if l.compared && l.sufficient && l.failed >= c.OutByOutcomes && l.worse < c.Worse {
-		line += "; its siblings fare no better, so nothing is held against it: look at what all of them share, or its callers do"
+	if a.compared && a.enoughTraffic && a.errorRate >= c.ErrorRateThreshold && a.excessRate < c.OutlierMargin {
+		line += "; the other instances fail at a similar rate: check the release, shared dependencies and clients"
 	}
-	if !l.sufficient && !l.accumulated {
-		line += fmt.Sprintf("; too few to decide (%d needed)", c.Sufficient)
+	if !a.enoughTraffic && !a.accumulated {
+		line += fmt.Sprintf("; too few requests to decide (%d needed)", c.MinRequestVolume)
 	}
-	return line + s.Outcomes.chargedSays(now)
+	return line + s.Outcomes.describeCallerFault(now)
 }
 
-// chargedSays whose results were left out a moment ago, if anybody's were.
-func (o *Called) chargedSays(now int64) string {
-	x := o.Charged
+// describeCallerFault describes recently excluded results, or returns "" if there are none.
+func (o *OutcomeState) describeCallerFault(now int64) string {
+	x := o.CallerFault
 	if x == nil || now-x.At > window {
 		return ""
 	}
-	return fmt.Sprintf("; callers of %s fail everywhere, others do not: charged to them, %d of %d results failed in their last second here", x.Name(), x.Failed, x.Results)
+	return fmt.Sprintf("; ignoring callers in %s, which fail on all instances while other callers succeed (%d of their last %d requests to this instance failed)", x.Name(), x.Failed, x.Results)
 }
 
-// Name is who they are, for people.
-func (x Charged) Name() string {
+// Name returns the display name of the callers, such as "zone a".
+func (x CallerFault) Name() string {
 	if x.Revision {
 		return "revision " + x.Caller
 	}
@@ -202,50 +201,51 @@ func (x Charged) Name() string {
 }
 
 // next describes what would change the verdict, and sets a.Ramp if that is the ramp.
-func (s *State) next(c *Terms, a *Account, now int64) string {
+func (s *State) next(c *Params, out *Explanation, now int64) string {
 	switch {
-	case s.Rule == Gone:
-		return "nothing: a new process is a new instance"
-	case s.Rule == LeaseEnded:
-		return "a renewal of its lease" + s.Before.then() +
-			"; it is removed if its port refuses connections"
-	case s.Rule == HeldOut:
-		return "the end of the hold" + s.Before.then()
+	case s.Rule == Exited:
+		return "none: a restarted process registers as a new instance"
+	case s.Rule == LeaseExpired:
+		return "returns when its lease is renewed" + s.Saved.remainingCondition() +
+			"; is deregistered if its port refuses connections"
+	case s.Rule == OperatorEjected:
+		return "returns when the operator's override expires or is removed" + s.Saved.remainingCondition()
 	case s.Rule == Starting:
-		return "a first good look; its profile: " + c.Profile.String()
-	case s.Verdict == Ineligible && s.CleanSince == 0:
-		return fmt.Sprintf("%d s in which nothing speaks against it", c.ReturnAfter)
+		return "enters rotation after its first successful health check; enabled signals: " + c.Profile.String()
+	case s.Verdict == Ineligible && s.HealthySince == 0:
+		return fmt.Sprintf("returns to rotation after %d s without failures", c.RecoveryPeriod)
 	case s.Verdict == Ineligible:
-		return fmt.Sprintf("another %d s in which nothing speaks against it", max(s.CleanSince+int64(c.ReturnAfter), s.Quarantine.Until)-now)
-	case s.Rule == Trial:
-		return fmt.Sprintf("%d successful requests (%d so far) without failing more than its peers, "+
+		return fmt.Sprintf("returns to rotation after another %d s without failures", max(s.HealthySince+int64(c.RecoveryPeriod), s.Quarantine.Until)-now)
+	case s.Rule == HalfOpen:
+		return fmt.Sprintf("recovers after %d successful requests (%d so far) without failing more than its peers, "+
 			"or %d s without requests to the service", trialSuccesses, s.TrialOK, s.trialIdleWait())
 	case s.Verdict == Unknown:
-		return "any sample of any class"
-	case !s.Settled(c):
-		a.Ramp = fmt.Sprintf("it has %s of its weight, step %d of %d", percent(s.Ramped(c)), s.Step+1, len(c.steps))
-		return "time: " + a.Ramp
+		return "is reevaluated on the next probe, self-report or request result"
+	case !s.RampDone(c):
+		out.Ramp = fmt.Sprintf("at %s of full weight, step %d of %d", percent(s.RampWeight(c)), s.Step+1, len(c.steps))
+		return "ramping up: " + out.Ramp
 	}
-	line := fmt.Sprintf("out above %s of the looks failing, or %s of its callers' results, %s more than at its siblings",
-		percent(c.OutByProbes), percent(c.OutByOutcomes), percent(c.Worse))
-	if !c.probesDecide() || !c.callersDecide() {
-		line += "; by its contract " + map[bool]string{true: "callers", false: "probers"}[c.callersDecide()] + " must agree"
+	line := fmt.Sprintf("is ejected if over %s of probes fail, or if %s of requests fail and that is %s above the other instances",
+		percent(c.ProbeFailureThreshold), percent(c.ErrorRateThreshold), percent(c.OutlierMargin))
+	if !c.probesCanEject() || !c.outcomesCanEject() {
+		line += "; the health contract requires failing " + map[bool]string{true: "requests", false: "probes"}[c.outcomesCanEject()] + " for any ejection"
 	}
 	return line
 }
 
-// then is what follows once the fact that holds an instance out is over.
-func (b Stand) then() string {
+// remainingCondition describes what else the instance needs in order to return once no fact ejects
+// it.
+func (b Decision) remainingCondition() string {
 	switch {
 	case b.Rule == Starting:
-		return ", and then a first good look"
+		return " and it passes its first health check"
 	case b.Verdict == Ineligible:
-		return fmt.Sprintf(", and then what it was out for before (%s: %s)", b.Rule, b.Rule.Says())
+		return fmt.Sprintf(" and it recovers from its earlier ejection (%s: %s)", b.Rule, b.Rule.Description())
 	}
 	return ""
 }
 
-// String names the signals of a profile.
+// String lists the profile's signals.
 func (p Profile) String() string {
 	line := ""
 	for _, x := range []struct {
@@ -265,7 +265,6 @@ func (p Profile) String() string {
 	return line
 }
 
-// percent shows thousandths.
 func percent(p Permille) string {
 	if p%10 == 0 {
 		return fmt.Sprintf("%d%%", p/10)

@@ -23,7 +23,7 @@ func draw(t *rapid.T) Evidence {
 		})
 	}
 	if rapid.Bool().Draw(t, "self") {
-		e.Self = &Self{Ready: rapid.Bool().Draw(t, "ready"), Draining: rapid.Uint8Range(0, 9).Draw(t, "draining") == 0}
+		e.Self = &SelfReport{Ready: rapid.Bool().Draw(t, "ready"), Draining: rapid.Uint8Range(0, 9).Draw(t, "draining") == 0}
 		for range rapid.IntRange(0, 4).Draw(t, "dependencies") {
 			e.Self.Dependencies = append(e.Self.Dependencies, Permille(rapid.Uint16().Draw(t, "degraded")))
 		}
@@ -33,7 +33,7 @@ func draw(t *rapid.T) Evidence {
 		sketch := rapid.OneOf(rapid.Uint64Range(0, 7), rapid.Uint64())
 		e.Outcomes = []outcome.Outcomes{{
 			Span: rapid.Uint8().Draw(t, "span"), OK: count.Draw(t, "ok"), Failed: count.Draw(t, "failed"), Compared: count.Draw(t, "compared"),
-			Expected: rapid.Uint64().Draw(t, "expected"), Reporters: outcome.Sketch(sketch.Draw(t, "reporters")), Hurt: outcome.Sketch(sketch.Draw(t, "hurt")), Refusing: outcome.Sketch(sketch.Draw(t, "refusing")),
+			Expected: rapid.Uint64().Draw(t, "expected"), Reporters: outcome.Sketch(sketch.Draw(t, "reporters")), Failing: outcome.Sketch(sketch.Draw(t, "hurt")), Refused: outcome.Sketch(sketch.Draw(t, "refusing")),
 			PeerResults: count.Draw(t, "peer results"), PeerFailed: count.Draw(t, "peer failures"),
 		}}
 		identity := rapid.SampledFrom([]string{"gateway/g", "service/a", "service/b"}).Draw(t, "source")
@@ -46,9 +46,9 @@ func drawFacts(t *rapid.T) Facts {
 	f := Facts{}
 	switch rapid.IntRange(0, 30).Draw(t, "fact") {
 	case 0:
-		f.LeaseEnded = true
+		f.LeaseExpired = true
 	case 1:
-		f.HeldOut = true
+		f.OperatorEjected = true
 	}
 	return f
 }
@@ -61,20 +61,20 @@ type moment struct {
 }
 
 // fold folds the moment.
-func (m *moment) fold(s *State, c *Terms, now int64) (changed bool, due int64) {
+func (m *moment) fold(s *State, c *Params, now int64) (changed bool, due int64) {
 	if m.begins {
-		c.Began = now
+		c.LeaderSince = now
 	}
-	_, changed, due = s.Fold(c, m.e, m.f, now)
+	_, changed, due = s.Advance(c, m.e, m.f, now)
 	return changed, due
 }
 
-func drawLife(t *rapid.T) (*Terms, []moment) {
+func drawLife(t *rapid.T) (*Params, []moment) {
 	c := Default()
 	c.Ramp = rapid.SampledFrom([]int{0, 60, 120}).Draw(t, "ramp")
-	c.SilenceFails = rapid.IntRange(0, 4).Draw(t, "silence fails") == 0
+	c.FailWhenStale = rapid.IntRange(0, 4).Draw(t, "silence fails") == 0
 	c.Profile = rapid.SampledFrom([]Profile{{true, true, true}, {true, false, true}, {false, false, true}, {false, true, true}, {true, false, false}}).Draw(t, "profile")
-	c.Dependencies = []Dependency{{Name: "db"}, {Name: "cache", Authority: Unready, Shared: new(bool)}}
+	c.Dependencies = []Dependency{{Name: "db"}, {Name: "cache", Effect: Unready, Shared: new(bool)}}
 	life, f := []moment{}, Facts{}
 	for range rapid.IntRange(1, 40).Draw(t, "moments") {
 		m := moment{f: f, e: draw(t)}
@@ -99,7 +99,7 @@ func invariant(t *rapid.T, s *State) {
 		t.Fatalf("%s by %s without weight: evidence never leaves an instance in rotation with nothing", s.Verdict, s.Rule)
 	case s.Ready && s.Rule == Starting:
 		t.Fatal("once ready, and starting")
-	case s.Outcomes.Bad > s.Outcomes.Results:
+	case s.Outcomes.Failed > s.Outcomes.Results:
 		t.Fatal("more failures than results")
 	}
 }
@@ -107,7 +107,7 @@ func invariant(t *rapid.T, s *State) {
 func TestNoEvidenceHoweverHostileBreaksTheFold(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c, life := drawLife(t)
-		s := State{Born: 1}
+		s := State{RegisteredAt: 1}
 		for i, m := range life {
 			m.fold(&s, c, int64(i)+1)
 			invariant(t, &s)
@@ -119,7 +119,7 @@ func TestNoEvidenceHoweverHostileBreaksTheFold(t *testing.T) {
 func TestJudgedOnlyWhenDueTheVerdictsAreTheSame(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c, life := drawLife(t)
-		dense, sparse, due := State{Born: 1}, State{Born: 1}, int64(math.MaxInt64)
+		dense, sparse, due := State{RegisteredAt: 1}, State{RegisteredAt: 1}, int64(math.MaxInt64)
 		for i, m := range life {
 			now := int64(i) + 1
 			m.fold(&dense, c, now)
@@ -137,8 +137,8 @@ func TestJudgedOnlyWhenDueTheVerdictsAreTheSame(t *testing.T) {
 func TestSilenceTakesNobodyOutWhateverWasHeardBefore(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c, life := drawLife(t)
-		c.SilenceFails = false
-		s := State{Born: 1}
+		c.FailWhenStale = false
+		s := State{RegisteredAt: 1}
 		for i, m := range life {
 			was := s
 			m.fold(&s, c, int64(i)+1)
@@ -152,10 +152,10 @@ func TestSilenceTakesNobodyOutWhateverWasHeardBefore(t *testing.T) {
 func TestARebuildFromARecordedTransitionEqualsTheLiveState(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c, life := drawLife(t)
-		live, recorded, at, began := State{Born: 1}, []byte(nil), 0, int64(0)
+		live, recorded, at, began := State{RegisteredAt: 1}, []byte(nil), 0, int64(0)
 		for i, m := range life {
 			if changed, _ := m.fold(&live, c, int64(i)+1); changed {
-				began = c.Began
+				began = c.LeaderSince
 				var err error
 				if recorded, err = json.Marshal(live); err != nil {
 					t.Fatal(err)
@@ -170,7 +170,7 @@ func TestARebuildFromARecordedTransitionEqualsTheLiveState(t *testing.T) {
 		if err := json.Unmarshal(recorded, &rebuilt); err != nil {
 			t.Fatal(err)
 		}
-		c.Began = began
+		c.LeaderSince = began
 		for i := at; i < len(life); i++ {
 			life[i].fold(&rebuilt, c, int64(i)+1)
 		}
@@ -189,8 +189,8 @@ func TestComingBackTakesLongerThanLeaving(t *testing.T) {
 	if half := c.DampingAt(500).Outcomes; half > maxDamping {
 		t.Errorf("with half of the requests failing, leaving is damped by %d s by outcomes: at most %d", half, maxDamping)
 	}
-	if c.ReturnAfter <= max(d.Probes, d.Outcomes) {
-		t.Errorf("back after %d s", c.ReturnAfter)
+	if c.RecoveryPeriod <= max(d.Probes, d.Outcomes) {
+		t.Errorf("back after %d s", c.RecoveryPeriod)
 	}
 }
 
@@ -213,7 +213,7 @@ func TestTheDampingTableOfTheDefaultContract(t *testing.T) {
 
 func TestHalvingHalves(t *testing.T) {
 	for seconds := 1; seconds <= 60; seconds++ {
-		d := halving(seconds)
+		d := decayForHalfLife(seconds)
 		if left := d.after(1000*one, int64(seconds)); left > 500*one || left < 499*one {
 			t.Errorf("after a half-life of %d s, %d of 1000 are left", seconds, left/one)
 		}
@@ -222,11 +222,11 @@ func TestHalvingHalves(t *testing.T) {
 
 func TestACleanRunToldAtOnceWeighsAsMuchAsToldSecondBySecond(t *testing.T) {
 	c := Prepare(Default())
-	one, ten := Called{}, Called{}
+	one, ten := OutcomeState{}, OutcomeState{}
 	for now := int64(1); now <= 100; now++ {
-		one.see(c, outcome.Outcomes{OK: 20, Span: 1}, now)
+		one.observe(c, outcome.Outcomes{OK: 20, Span: 1}, now)
 		if now%10 == 0 {
-			ten.see(c, outcome.Outcomes{OK: 200, Span: 10}, now)
+			ten.observe(c, outcome.Outcomes{OK: 200, Span: 10}, now)
 		}
 	}
 	if a, b := one.Results>>16, ten.Results>>16; a-b > a/100 {
@@ -235,12 +235,12 @@ func TestACleanRunToldAtOnceWeighsAsMuchAsToldSecondBySecond(t *testing.T) {
 }
 
 func BenchmarkFold(b *testing.B) {
-	c, s, now := Prepare(Default()), State{Born: 1}, int64(0)
-	e := Evidence{Outcomes: []outcome.Outcomes{{OK: 100, Failed: 1, Compared: 101, Expected: 1010, Reporters: 7, Hurt: 1}}}
+	c, s, now := Prepare(Default()), State{RegisteredAt: 1}, int64(0)
+	e := Evidence{Outcomes: []outcome.Outcomes{{OK: 100, Failed: 1, Compared: 101, Expected: 1010, Reporters: 7, Failing: 1}}}
 	b.ReportAllocs()
 	for b.Loop() {
 		now++
-		s.Fold(c, e, Facts{}, now)
+		s.Advance(c, e, Facts{}, now)
 	}
 }
 
@@ -259,7 +259,7 @@ func (c Contract) DampingTable() string {
 	}
 	for _, share := range []Permille{1000, 750, 500, 400, 300, 250, 200, 100, 50} {
 		d := c.DampingAt(share)
-		fmt.Fprintf(&b, "%-8s %-10s %s\n", fmt.Sprintf("%d%%", share/10), show(d.Probes, c.probesDecide()), show(d.Outcomes, c.callersDecide()))
+		fmt.Fprintf(&b, "%-8s %-10s %s\n", fmt.Sprintf("%d%%", share/10), show(d.Probes, c.probesCanEject()), show(d.Outcomes, c.outcomesCanEject()))
 	}
 	return b.String()
 }

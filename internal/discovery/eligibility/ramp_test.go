@@ -10,18 +10,18 @@ import (
 // that the ramp leaves the instance after each second.
 func rampOf(c Contract, seconds int64, result func(now int64) Result, calls func(now int64) outcome.Outcomes) (shares []Permille, s State) {
 	terms := Prepare(c)
-	s.Born = 1
+	s.RegisteredAt = 1
 	for now := int64(1); now <= seconds; now++ {
 		e := Evidence{}
 		if now%5 == 1 {
 			e.Probes = []Probe{{Prober: 1, Result: result(now), Count: 1}, {Prober: 2, Result: result(now), Count: 1}}
-			e.Self = &Self{Ready: true}
+			e.Self = &SelfReport{Ready: true}
 		}
 		if o := calls(now); o.OK+o.Failed > 0 {
 			e.Outcomes = []outcome.Outcomes{o}
 		}
-		s.Fold(terms, e, Facts{}, now)
-		shares = append(shares, s.Ramped(terms))
+		s.Advance(terms, e, Facts{}, now)
+		shares = append(shares, s.RampWeight(terms))
 	}
 	return shares, s
 }
@@ -37,7 +37,7 @@ func TestANewInstanceRampsInStepsOverItsMinute(t *testing.T) {
 			t.Errorf("after %d s it has %s of its weight, want %s", at, percent(got), percent(want))
 		}
 	}
-	if !s.Settled(Prepare(Default())) {
+	if !s.RampDone(Prepare(Default())) {
 		t.Error("it is not past its ramp")
 	}
 }
@@ -69,7 +69,7 @@ func TestAServiceWithoutARampHasItsWholeWeightAtOnce(t *testing.T) {
 }
 
 func TestOneRequestAMinuteDoesNotStarveARamp(t *testing.T) {
-	for name, o := range map[string]outcome.Outcomes{"that succeeds": {Span: 1, OK: 1, Reporters: 1}, "that fails": {Span: 1, Failed: 1, Reporters: 1, Hurt: 1}} {
+	for name, o := range map[string]outcome.Outcomes{"that succeeds": {Span: 1, OK: 1, Reporters: 1}, "that fails": {Span: 1, Failed: 1, Reporters: 1, Failing: 1}} {
 		shares, _ := rampOf(Default(), 70, always, func(now int64) outcome.Outcomes {
 			if now%60 == 30 {
 				return o
@@ -86,8 +86,8 @@ func TestMoreStepsSendNobodyBackWhoIsPastTheRamp(t *testing.T) {
 	_, s := rampOf(Default(), 70, always, nobodyCalls)
 	c := Default()
 	c.Steps = []Permille{10, 20, 30, 40, 50, 60, 70, 80, 90, 1000}
-	if terms := Prepare(c); !s.Settled(terms) || s.Ramped(terms) != 1000 {
-		t.Errorf("it has %s of its weight", percent(s.Ramped(terms)))
+	if terms := Prepare(c); !s.RampDone(terms) || s.RampWeight(terms) != 1000 {
+		t.Errorf("it has %s of its weight", percent(s.RampWeight(terms)))
 	}
 }
 
@@ -110,12 +110,12 @@ func TestAnUnknownInstanceWhoseLeaseEndedAndWhomNoAuthorityKnowsIsOut(t *testing
 	terms := Prepare(Default())
 	_, s := rampOf(Default(), 60, always, nobodyCalls)
 	for now := int64(61); now <= 120; now++ {
-		s.Fold(terms, Evidence{}, Facts{}, now)
+		s.Advance(terms, Evidence{}, Facts{}, now)
 	}
-	if s.Verdict != Unknown || s.Rule != Unseen {
+	if s.Verdict != Unknown || s.Rule != NoRecentEvidence {
 		t.Fatalf("silent for a minute it is %s by %s", s.Verdict, s.Rule)
 	}
-	if ch, _, _ := s.Fold(terms, Evidence{}, Facts{LeaseEnded: true}, 121); ch.To != Ineligible || ch.Rule != LeaseEnded {
+	if ch, _, _ := s.Advance(terms, Evidence{}, Facts{LeaseExpired: true}, 121); ch.To != Ineligible || ch.Rule != LeaseExpired {
 		t.Errorf("its lease ended, and it is %s by %s", ch.To, ch.Rule)
 	}
 }

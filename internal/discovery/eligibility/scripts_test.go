@@ -74,7 +74,7 @@ func parseScript(t *testing.T, text string) *script {
 			t.Fatalf("input line %d: %q: %v", i+1, line, err)
 		}
 	}
-	if err := s.contract.Check(); err != nil {
+	if err := s.contract.Validate(); err != nil {
 		t.Fatalf("the script's contract: %v", err)
 	}
 	return s
@@ -135,7 +135,7 @@ func (s *script) what(e *Evidence, at int64, words []string) error {
 		}
 		e.Probes = append(e.Probes, p)
 	case "self":
-		e.Self = &Self{Ready: words[1] != "unready", Draining: words[1] == "draining"}
+		e.Self = &SelfReport{Ready: words[1] != "unready", Draining: words[1] == "draining"}
 		for _, w := range words[2:] {
 			n, err := strconv.Atoi(w)
 			if err != nil {
@@ -151,11 +151,11 @@ func (s *script) what(e *Evidence, at int64, words []string) error {
 		f := Facts{}
 		switch words[1] {
 		case "gone":
-			f.Gone = true
-		case "lease-ended":
-			f.LeaseEnded = true
-		case "held-out":
-			f.HeldOut = true
+			f.Exited = true
+		case "lease-expired":
+			f.LeaseExpired = true
+		case "operator-ejected":
+			f.OperatorEjected = true
 		case "none":
 		default:
 			return fmt.Errorf("no fact %q", words[1])
@@ -179,7 +179,7 @@ func (s *script) what(e *Evidence, at int64, words []string) error {
 // The reporters are workloads unless the line has the word gateway.
 func calls(e *Evidence, words []string) error {
 	o, role := &outcome.Outcomes{Span: 1}, "service/w"
-	reporters, hurt, refused, sib, alone := 3, 0, 0, 0, false
+	reporters, failing, refused, sib, alone := 3, 0, 0, 0, false
 	for _, w := range words {
 		k, v, _ := strings.Cut(w, "=")
 		n := 0
@@ -199,7 +199,7 @@ func calls(e *Evidence, words []string) error {
 		case "of":
 			reporters = n
 		case "hurt":
-			hurt = n
+			failing = n
 		case "refused":
 			refused = n
 		case "sib":
@@ -220,14 +220,14 @@ func calls(e *Evidence, words []string) error {
 		}
 		return s
 	}
-	o.Reporters, o.Hurt, o.Refusing = first(reporters), first(hurt), first(refused)
+	o.Reporters, o.Failing, o.Refused = first(reporters), first(failing), first(refused)
 	if !alone {
 		o.Compared = o.OK + o.Failed
 		o.Expected = uint64(o.Compared) * uint64(sib) * 10
 		o.PeerResults, o.PeerFailed = 100*o.Compared, uint32(sib)*o.Compared
 	}
-	for i := range hurt { // the failures are divided evenly
-		n := (uint64(o.Failed) + uint64(i)) / uint64(hurt)
+	for i := range failing { // the failures are divided evenly
+		n := (uint64(o.Failed) + uint64(i)) / uint64(failing)
 		o.Sources = o.Sources.Merge(outcome.Sources{{Identity: fmt.Sprint(role, i+1), Sample: outcome.Sample{Results: n, Failed: n}}})
 	}
 	e.Outcomes = append(e.Outcomes, *o)
@@ -236,7 +236,7 @@ func calls(e *Evidence, words []string) error {
 
 // charged reads zone=NAME or revision=NAME, failed=N and of=N.
 func charged(e *Evidence, words []string) error {
-	x := Charged{}
+	x := CallerFault{}
 	for _, w := range words {
 		k, v, _ := strings.Cut(w, "=")
 		n, err := strconv.Atoi(v)
@@ -254,7 +254,7 @@ func charged(e *Evidence, words []string) error {
 			return err
 		}
 	}
-	e.Charged = &x
+	e.CallerFault = &x
 	return nil
 }
 
@@ -269,18 +269,18 @@ func (s *script) terms(words []string) error {
 		switch k {
 		case "ramp":
 			s.contract.Ramp = n
-		case "least-by-probes":
-			s.contract.LeastByProbes = Permille(n)
-		case "least-by-outcomes":
-			s.contract.LeastByOutcomes = Permille(n)
-		case "silence-fails":
-			s.contract.SilenceFails = n == 1
+		case "min-weight-on-probe-failure":
+			s.contract.MinWeightOnProbeFailure = Permille(n)
+		case "min-weight-on-errors":
+			s.contract.MinWeightOnErrors = Permille(n)
+		case "fail-when-stale":
+			s.contract.FailWhenStale = n == 1
 		case "profile":
 			s.contract.Profile = Profile{Probe: strings.Contains(v, "probe"), Self: strings.Contains(v, "self"), Outcomes: strings.Contains(v, "outcomes")}
 		case "dependency":
 			name, authority, _ := strings.Cut(v, ":")
-			d := Dependency{Name: name, Authority: Authority(authority)}
-			if d.Authority == Unready {
+			d := Dependency{Name: name, Effect: DependencyEffect(authority)}
+			if d.Effect == Unready {
 				d.Shared = &no
 			}
 			s.contract.Dependencies = append(s.contract.Dependencies, d)
@@ -304,7 +304,7 @@ func (s *script) runSparse() string {
 
 func (s *script) fold(judged func(now, due int64) bool) string {
 	var b strings.Builder
-	c, state, facts, due := Prepare(s.contract), State{Born: 1}, Facts{}, int64(math.MaxInt64)
+	c, state, facts, due := Prepare(s.contract), State{RegisteredAt: 1}, Facts{}, int64(math.MaxInt64)
 	for now := int64(1); now <= s.end; now++ {
 		if s.lost[now] {
 			continue
@@ -313,7 +313,7 @@ func (s *script) fold(judged func(now, due int64) bool) string {
 			facts = f
 		}
 		if s.begins[now] {
-			c.Began = now
+			c.LeaderSince = now
 		}
 		if judged(now, due) {
 			e := Evidence{}
@@ -322,7 +322,7 @@ func (s *script) fold(judged func(now, due int64) bool) string {
 			}
 			var ch Change
 			var changed bool
-			if ch, changed, due = state.Fold(c, e, facts, now); changed {
+			if ch, changed, due = state.Advance(c, e, facts, now); changed {
 				b.WriteString(state.line(c, ch, now))
 			}
 		}
@@ -333,18 +333,18 @@ func (s *script) fold(judged func(now, due int64) bool) string {
 	return b.String()
 }
 
-func (s *State) line(c *Terms, ch Change, now int64) string {
-	line := fmt.Sprintf("%4d  %-10s %-20s weight %4d", now, s.Verdict, s.Rule, int(s.Weight)*int(s.Ramped(c))/1000)
+func (s *State) line(c *Params, ch Change, now int64) string {
+	line := fmt.Sprintf("%4d  %-10s %-25s weight %4d", now, s.Verdict, s.Rule, int(s.Weight)*int(s.RampWeight(c))/1000)
 	if ch.Quarantined {
 		line += fmt.Sprintf("  quarantined until %d", s.Quarantine.Until)
 	}
 	return line + "\n"
 }
 
-func (s *State) told(c *Terms, now int64) string {
+func (s *State) told(c *Params, now int64) string {
 	a := s.Explain(c, now)
-	line := fmt.Sprintf("      %s: %s\n", a.Verdict, a.Why)
-	for _, x := range a.Classes {
+	line := fmt.Sprintf("      %s: %s\n", a.Verdict, a.Reason)
+	for _, x := range a.Signals {
 		line += "        " + x + "\n"
 	}
 	return line + "        would change it: " + a.Next + "\n"

@@ -2,125 +2,123 @@ package eligibility
 
 import "github.com/fairlead-platform/fairlead/internal/model/outcome"
 
-// State is all that is remembered of one instance between ticks. Its zero
-// value with Born set is an instance that was just entered. It is plain data:
-// the record of a transition carries it, and a rebuild starts from it.
+// State is the evaluation state of one instance. For a new instance, set only RegisteredAt. State is
+// plain data: it is stored with each transition, and rebuilds start from it. All times are ticks.
 type State struct {
-	Born   int64 // the tick at which it was entered
-	Judged int64 // the last tick that was folded
+	RegisteredAt int64
+	EvaluatedAt  int64
 
 	Verdict Verdict
 	Rule    Rule
-	Weight  Permille // by evidence, before the ramp
-	Ready   bool     // it was in rotation at least once: a registry fact, kept for ever
-	Step    uint8    // of the ramp
-	Before  Stand    // how it stood when a fact put it out; it goes on from there
-	Since   int64    // the tick of the last change of verdict or rule
+	Weight  Permille // before the ramp is applied
+	Ready   bool     // has been in rotation at least once; never reset
+	Step    uint8    // current ramp step
+	Saved   Decision // restored once no fact ejects the instance
+	Since   int64    // last change of verdict or rule
 
 	Probes   Probes
 	Self     SelfState
-	Outcomes Called
+	Outcomes OutcomeState
 
-	CleanSince int64 // out of rotation: from when nothing speaks against it; 0 is never
-	TrialSince int64 // when its trial began; 0 is none
-	StepSince  int64 // of the ramp
+	HealthySince int64 // start of the recovery period, or 0
+	TrialSince   int64 // start of the half-open trial, or 0
+	StepSince    int64 // start of the current ramp step
 
 	NeedsTrial bool   `json:",omitempty"` // ejected by outcomes, and no trial has passed since
 	TrialOK    uint32 `json:",omitempty"` // successes in the latest trial, up to trialSuccesses
 
-	Flaps      [flapsKept]int64 // ticks of the last changes by evidence, the oldest first
+	Flaps      [flapLimit]int64 // latest evidence-based rotation changes, oldest first
 	Quarantine Quarantine
 }
 
-// Stand is a verdict and the rule behind it.
-type Stand struct {
+// Decision is a verdict and the rule that produced it.
+type Decision struct {
 	Verdict Verdict
 	Rule    Rule
 }
 
-// Probes is what probers saw.
+// Probes aggregates an instance's probe results.
 type Probes struct {
-	Looks, Bad sum // decayed to At
-	At         int64
-	Last       int64 // tick of the last sample that counts
-	Slots      [2]Slot
-	Refused    int64 // tick since which the port counts as closed; 0 is not
-	Waiting    int64 // tick of the last word against it by a suspect prober
+	Total, Failed sum // decayed to At
+	At            int64
+	Last          int64 // tick of the last counted result
+	Slots         [2]Slot
+	Refused       int64 // tick since which the port is considered closed, or 0
+	LastSuspect   int64 // tick of the last failure from a suspect prober
 }
 
-// Slot is one of the two probers that look at an instance.
+// Slot is the latest result from one of an instance's two probers.
 type Slot struct {
 	Prober   uint32
 	Result   Result
-	At       int64 // 0 is nobody
-	Refusals uint8 // in a row
+	At       int64 // 0 if the slot is unused
+	Refusals uint8 // consecutive
 }
 
-// SelfState is what the workload said last.
+// SelfState is the workload's latest self-report.
 type SelfState struct {
 	Ready, Draining bool
-	Worst           Permille // of the dependencies with authority over the weight
-	WorstName       uint8    // which, in the contract's order
-	Down            bool     // a dependency with authority over readiness is down
-	At              int64    // 0 is never
+	Worst           Permille // highest degradation of a dependency that affects the weight
+	WorstIndex      uint8    // that dependency's index in the contract
+	Down            bool     // a dependency that affects readiness is down
+	At              int64    // 0 if there has been no report
 }
 
-// Called is what callers saw.
-type Called struct {
-	Results, Bad sum // decayed to At
-	Compared     sum
-	Expected     sum
-	At           int64
-	Last         int64 // tick of the last row
-	LastBad      int64 // tick of the last row with failures
-	Refused      int64 // tick since which several callers are refused; 0 is not
-	Shut         int64 // tick of the last row in which a caller was refused
-	Well         int64 // tick of the last row by which enough called and nearly all succeeded; 0 is never, or that they fail
+// OutcomeState aggregates an instance's request results.
+type OutcomeState struct {
+	Results, Failed sum // decayed to At
+	Compared        sum
+	Expected        sum
+	At              int64
+	Last            int64 // tick of the last row
+	LastFailure     int64 // tick of the last row with failures
+	Refused         int64 // tick since which several clients are refused, or 0
+	LastRefusal     int64 // tick of the last row with a refused connection
+	LastHealthy     int64 // last tick with enough traffic and a low error rate; 0 if none, or if failing since
 
 	// Two windows of ten seconds, that of At and the one before.
-	Count, Unanswered         [2]uint32
-	Reporters, Hurt, Refusing [2]outcome.Sketch
+	Count, Unanswered            [2]uint32
+	Reporters, Failing, Refusing [2]outcome.Sketch
 
 	Episode        *Episode        `json:",omitempty"` // nil unless the instance fails more than its peers
 	RefusalSources outcome.Sources `json:",omitempty"` // of the latest rows with refused connections
 
-	Charged *LastCharged `json:",omitempty"` // it is never changed; nil is never
+	CallerFault *LastCallerFault `json:",omitempty"` // immutable; nil if results were never excluded
 }
 
-// LastCharged is what was left out last, and at which tick.
-type LastCharged struct {
-	Charged
+// LastCallerFault is the most recent [CallerFault] and its tick.
+type LastCallerFault struct {
+	CallerFault
 	At int64
 }
 
 const window = 10 // seconds
 
-// see folds one tick's evidence into what is remembered. Nothing is decided
-// here. A class that the profile does not name is not seen: that it came is a
-// finding of the ingest's.
-func (s *State) see(c *Terms, e Evidence, now int64) {
+// observe records one tick of evidence without changing the verdict. It ignores signals that are not
+// in the profile; ingestion reports those.
+func (s *State) observe(c *Params, e Evidence, now int64) {
 	for _, p := range e.Probes {
 		if c.Profile.Probe {
-			s.Probes.see(c, p, now)
+			s.Probes.observe(c, p, now)
 		}
 	}
 	if e.Self != nil && c.Profile.Self {
-		s.Self.see(c, *e.Self, now)
+		s.Self.observe(c, *e.Self, now)
 	}
 	for _, o := range e.Outcomes {
 		if c.Profile.Outcomes {
-			s.Outcomes.see(c, o, now)
+			s.Outcomes.observe(c, o, now)
 			if s.TrialSince != 0 {
 				s.TrialOK += min(o.OK, trialSuccesses-s.TrialOK)
 			}
 		}
 	}
-	if e.Charged != nil && c.Profile.Outcomes {
-		s.Outcomes.Charged = &LastCharged{*e.Charged, now}
+	if e.CallerFault != nil && c.Profile.Outcomes {
+		s.Outcomes.CallerFault = &LastCallerFault{*e.CallerFault, now}
 	}
 }
 
-func (p *Probes) see(c *Terms, x Probe, now int64) {
+func (p *Probes) observe(c *Params, x Probe, now int64) {
 	slot := p.slot(x.Prober, now, c)
 	slot.At, slot.Result = now, x.Result
 	if x.Result == Refused {
@@ -129,15 +127,15 @@ func (p *Probes) see(c *Terms, x Probe, now int64) {
 		slot.Refusals = 0
 	}
 	if x.Result != Good && x.Suspect {
-		p.Waiting = now
+		p.LastSuspect = now
 		return
 	}
-	p.Looks, p.Bad = c.decay.after(p.Looks, now-p.At), c.decay.after(p.Bad, now-p.At)
+	p.Total, p.Failed = c.decay.after(p.Total, now-p.At), c.decay.after(p.Failed, now-p.At)
 	p.At, p.Last = now, now
 	n := sum(min(max(x.Count, 1), window)) * one
-	p.Looks += n
+	p.Total += n
 	if x.Result != Good {
-		p.Bad += n
+		p.Failed += n
 	}
 	if x.Result != Refused {
 		p.Refused = 0
@@ -146,8 +144,8 @@ func (p *Probes) see(c *Terms, x Probe, now int64) {
 	}
 }
 
-// slot is where the prober's last look is kept: its own, or the older one.
-func (p *Probes) slot(prober uint32, now int64, c *Terms) *Slot {
+// slot returns the prober's slot, replacing the older one if the prober has none.
+func (p *Probes) slot(prober uint32, now int64, c *Params) *Slot {
 	for i := range p.Slots {
 		if p.Slots[i].At != 0 && p.Slots[i].Prober == prober {
 			return &p.Slots[i]
@@ -161,135 +159,131 @@ func (p *Probes) slot(prober uint32, now int64, c *Terms) *Slot {
 	return old
 }
 
-// closed reports whether the port refuses: both probers were refused at their
-// last look, or the only one there is was refused twice.
-func (p *Probes) closed(c *Terms, now int64) bool {
-	looking, refused, twice := 0, 0, false
+// closed reports whether both probers were refused on their last probe, or the only prober was
+// refused twice.
+func (p *Probes) closed(c *Params, now int64) bool {
+	active, refused, twice := 0, 0, false
 	for _, s := range p.Slots {
 		if s.At == 0 || now-s.At > 3*int64(c.ProbeInterval) {
 			continue
 		}
-		looking++
+		active++
 		if s.Result == Refused {
 			refused++
 			twice = twice || s.Refusals >= 2
 		}
 	}
-	return refused == 2 || looking == 1 && twice
+	return refused == 2 || active == 1 && twice
 }
 
-func (s *SelfState) see(c *Terms, x Self, now int64) {
+func (s *SelfState) observe(c *Params, x SelfReport, now int64) {
 	*s = SelfState{Ready: x.Ready, Draining: x.Draining, At: now}
 	for i, d := range c.Dependencies {
 		if i >= len(x.Dependencies) {
 			break
 		}
-		worse := min(x.Dependencies[i], 1000)
-		switch d.Authority {
+		degradation := min(x.Dependencies[i], 1000)
+		switch d.Effect {
 		case Unready:
-			s.Down = s.Down || worse >= 1000
+			s.Down = s.Down || degradation >= 1000
 		case Weight, "":
-			if worse > s.Worst {
-				s.Worst, s.WorstName = worse, uint8(i)
+			if degradation > s.Worst {
+				s.Worst, s.WorstIndex = degradation, uint8(i)
 			}
 		}
 	}
 }
 
-func (o *Called) see(c *Terms, x outcome.Outcomes, now int64) {
-	x = bounded(x)
-	o.turn(now)
+func (o *OutcomeState) observe(c *Params, x outcome.Outcomes, now int64) {
+	x = clampCounts(x)
+	o.rotate(now)
 	if now-o.Last > maxEpisodeGap {
 		o.Episode = nil
 	}
 	o.Episode = o.Episode.extend(c, &x, now)
-	past := now - o.At
-	for _, d := range []*sum{&o.Results, &o.Bad, &o.Compared, &o.Expected} {
-		*d = c.decay.after(*d, past)
+	elapsed := now - o.At
+	for _, d := range []*sum{&o.Results, &o.Failed, &o.Compared, &o.Expected} {
+		*d = c.decay.after(*d, elapsed)
 	}
-	if o.At = now; x.OK+x.Failed > 0 { // that nobody called is no word of theirs
+	if o.At = now; x.OK+x.Failed > 0 { // an empty row does not refresh the signal
 		o.Last = now
 	}
 	span := int(min(max(x.Span, 1), window))
 	o.Results += c.decay.spread(sum(x.OK+x.Failed)*one, span)
-	o.Bad += c.decay.spread(sum(x.Failed)*one, span)
+	o.Failed += c.decay.spread(sum(x.Failed)*one, span)
 	o.Compared += c.decay.spread(sum(x.Compared)*one, span)
 	o.Expected += c.decay.spread(sum(x.Expected)*one/1000, span)
 	o.Count[0] += x.OK + x.Failed
 	o.Unanswered[0] += min(x.Unanswered, x.Failed)
 	o.Reporters[0] |= x.Reporters
-	o.Hurt[0] |= x.Hurt
-	o.Refusing[0] |= x.Refusing
+	o.Failing[0] |= x.Failing
+	o.Refusing[0] |= x.Refused
 	if x.Failed > 0 {
-		o.LastBad = now
+		o.LastFailure = now
 	}
-	if x.Refusing != 0 {
-		if now-o.Shut > 2*window {
+	if x.Refused != 0 {
+		if now-o.LastRefusal > 2*window {
 			o.RefusalSources = nil
 		}
-		o.Shut, o.RefusalSources = now, o.RefusalSources.Merge(x.Sources)
+		o.LastRefusal, o.RefusalSources = now, o.RefusalSources.Merge(x.Sources)
 	}
 	switch {
-	case share(o.Bad, o.Results) >= c.DegradeAt:
-		o.Well = 0
-	case o.Count[0]+o.Count[1] >= c.Sufficient:
-		o.Well = now
+	case share(o.Failed, o.Results) >= c.DegradedThreshold:
+		o.LastHealthy = 0
+	case o.Count[0]+o.Count[1] >= c.MinRequestVolume:
+		o.LastHealthy = now
 	}
 	switch {
 	case x.OK > 0:
 		o.Refused = 0
-		if now > o.Shut+1 { // what went well before a refusal may be told with it, or a second later
+		if now > o.LastRefusal+1 { // successes from before a refusal can arrive up to a second after it
 			o.Refusing = [2]outcome.Sketch{}
 		}
-	case o.Refused == 0 && several(o.Refusing[0]|o.Refusing[1], x.Reporters):
+	case o.Refused == 0 && isQuorum(o.Refusing[0]|o.Refusing[1], x.Reporters):
 		o.Refused = now
 	}
 }
 
-// turn moves on to the window of now.
-func (o *Called) turn(now int64) {
+// rotate advances to the window that contains now.
+func (o *OutcomeState) rotate(now int64) {
 	switch now/window - o.At/window {
 	case 0:
 		return
 	case 1:
-		o.Count[1], o.Unanswered[1], o.Reporters[1], o.Hurt[1], o.Refusing[1] = o.Count[0], o.Unanswered[0], o.Reporters[0], o.Hurt[0], o.Refusing[0]
+		o.Count[1], o.Unanswered[1], o.Reporters[1], o.Failing[1], o.Refusing[1] = o.Count[0], o.Unanswered[0], o.Reporters[0], o.Failing[0], o.Refusing[0]
 	default:
-		o.Count[1], o.Unanswered[1], o.Reporters[1], o.Hurt[1], o.Refusing[1] = 0, 0, 0, 0, 0
+		o.Count[1], o.Unanswered[1], o.Reporters[1], o.Failing[1], o.Refusing[1] = 0, 0, 0, 0, 0
 	}
-	o.Count[0], o.Unanswered[0], o.Reporters[0], o.Hurt[0], o.Refusing[0] = 0, 0, 0, 0, 0
+	o.Count[0], o.Unanswered[0], o.Reporters[0], o.Failing[0], o.Refusing[0] = 0, 0, 0, 0, 0
 }
 
-// recent is what the current window and the one before hold at a tick, without
-// moving on.
-func (o *Called) recent(at int64) (count, unanswered uint32, reporters, hurt outcome.Sketch) {
+// recent returns the totals of the current and previous windows at the given tick, without rotating.
+func (o *OutcomeState) recent(at int64) (count, unanswered uint32, reporters, failing outcome.Sketch) {
 	switch at/window - o.At/window {
 	case 0:
-		return o.Count[0] + o.Count[1], o.Unanswered[0] + o.Unanswered[1], o.Reporters[0] | o.Reporters[1], o.Hurt[0] | o.Hurt[1]
+		return o.Count[0] + o.Count[1], o.Unanswered[0] + o.Unanswered[1], o.Reporters[0] | o.Reporters[1], o.Failing[0] | o.Failing[1]
 	case 1:
-		return o.Count[0], o.Unanswered[0], o.Reporters[0], o.Hurt[0]
+		return o.Count[0], o.Unanswered[0], o.Reporters[0], o.Failing[0]
 	}
 	return 0, 0, 0, 0
 }
 
-// several reports whether enough of the reporters say so: two at least, and a
-// quarter of them.
-func several(some, all outcome.Sketch) bool {
+// isQuorum reports whether some contains at least two reporters and a quarter of all.
+func isQuorum(some, all outcome.Sketch) bool {
 	n := some.Count()
 	return n >= 2 && 4*n >= all.Count()
 }
 
-// forget drops what callers saw: a trial judges by what it sees itself.
-func (o *Called) forget(now int64) { *o = Called{At: now} }
+func (o *OutcomeState) reset(now int64) { *o = OutcomeState{At: now} }
 
-// bounded is the row with counts that no honest second exceeds, so that their
-// sums cannot overflow.
-func bounded(x outcome.Outcomes) outcome.Outcomes {
-	const most = 1 << 24
-	x.OK, x.Failed = min(x.OK, most), min(x.Failed, most)
+// clampCounts limits implausible counts so that sums cannot overflow.
+func clampCounts(x outcome.Outcomes) outcome.Outcomes {
+	const limit = 1 << 24
+	x.OK, x.Failed = min(x.OK, limit), min(x.Failed, limit)
 	x.Compared = min(x.Compared, x.OK+x.Failed)
 	x.Expected = min(x.Expected, uint64(x.Compared)*1000)
 	if x.Failed == 0 {
-		x.Hurt, x.Refusing = 0, 0
+		x.Failing, x.Refused = 0, 0
 	}
 	return x
 }

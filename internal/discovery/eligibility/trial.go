@@ -14,13 +14,13 @@ const (
 
 // trialPassed reports whether the instance has served enough requests without failing more than
 // its peers, or its service has no traffic to test it with.
-func (s *State) trialPassed(c *Terms, now int64) bool {
+func (s *State) trialPassed(c *Params, now int64) bool {
 	return s.TrialOK >= trialSuccesses && s.Outcomes.Episode == nil || now >= s.trialIdleAt(c)
 }
 
 // trialIdleAt returns the tick at which the trial passes if the service gets no more requests.
-func (s *State) trialIdleAt(c *Terms) int64 {
-	return max(s.TrialSince, s.Outcomes.Last, c.LastTraffic, c.Began) + s.trialIdleWait()
+func (s *State) trialIdleAt(c *Params) int64 {
+	return max(s.TrialSince, s.Outcomes.Last, c.LastTraffic, c.LeaderSince) + s.trialIdleWait()
 }
 
 // trialIdleWait is longer for a trial with failures, so that a short pause does not excuse them.

@@ -2,11 +2,11 @@ package eligibility
 
 import "fmt"
 
-// Verdict is what is believed of an instance.
+// Verdict is the assessed health of an instance.
 type Verdict uint8
 
-// Unknown is the zero value: nobody sees the instance, which says nothing
-// about it. It stays in rotation if it was ever ready.
+// Verdicts. Unknown means that there is no recent evidence; such an instance stays in rotation if it
+// was ever ready.
 const (
 	Unknown Verdict = iota
 	Eligible
@@ -18,8 +18,8 @@ var verdicts = [...]string{"unknown", "eligible", "degraded", "ineligible"}
 
 func (v Verdict) String() string { return verdicts[min(int(v), len(verdicts)-1)] }
 
-// in reports whether an instance of the verdict is in rotation: what starts never was.
-func (v Verdict) in(by Rule) bool { return v != Ineligible && by != Starting }
+// inRotation reports whether an instance with this verdict and rule receives traffic.
+func (v Verdict) inRotation(rule Rule) bool { return v != Ineligible && rule != Starting }
 
 // MarshalText writes the verdict's name.
 func (v Verdict) MarshalText() ([]byte, error) { return []byte(v.String()), nil }
@@ -32,72 +32,71 @@ func (v *Verdict) UnmarshalText(text []byte) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%q is no verdict", text)
+	return fmt.Errorf("unknown verdict %q", text)
 }
 
-// Rule is the rule that decided a verdict. Its name is part of history and of
-// every explanation, so a name once given is kept.
+// Rule identifies the reason for a verdict. Rule names are persisted and shown to users, so they must
+// remain stable.
 type Rule uint8
 
 const (
 	Starting Rule = iota
 	Serving
-	Disagree
-	ProbersDiffer
-	Unseen
-	FailingSome
-	Dependent
-	Trial
-	ProbesAlone
-	Gone
-	LeaseEnded
-	HeldOut
-	RefusedToProbers
-	RefusedToCallers
-	SaysDraining
-	SaysUnready
+	ProbesOverruled
+	ProbersDisagree
+	NoRecentEvidence
+	ElevatedErrors
+	DependencyDegraded
+	HalfOpen
+	FailingProbesOnly
+	Exited
+	LeaseExpired
+	OperatorEjected
+	ProbeConnectionRefused
+	ClientConnectionRefused
+	SelfReportedDraining
+	SelfReportedUnready
 	DependencyDown
-	FailingCallers
+	FailingRequests
 	FailingProbes
-	SilentAndFailing
-	SilenceForbidden
+	FailingWithoutProbes
+	FailWhenStale
 	Quarantined
 )
 
-// rules describes each: what it is called, what it says, and whether a change
-// by it is a change by evidence, which counts towards a quarantine.
+// rules gives each rule's name and description, and whether it is based on evidence. Only
+// evidence-based changes count towards quarantine.
 var rules = [...]struct {
-	name, says string
-	evidence   bool
+	name, description string
+	evidence          bool
 }{
-	Starting:         {"starting", "it was not seen to be ready yet", false},
-	Serving:          {"serving", "nothing speaks against it", true},
-	Disagree:         {"classes-disagree", "probes fail, but enough of its callers' requests succeed: callers are believed", true},
-	ProbersDiffer:    {"probers-differ", "one prober's looks fail, another's do not: the way from the first may be what fails", true},
-	Unseen:           {"unseen", "every class of evidence is silent, which says nothing about the instance", true},
-	FailingSome:      {"failing-some", "its callers fail more often here than at its siblings", true},
-	Dependent:        {"dependency", "it reports that a dependency is degraded", true},
-	Trial:            {"trial", "it is tried with little traffic, since out of rotation nobody calls it", true},
-	ProbesAlone:      {"probes-alone", "most of the probers' looks fail, which by its contract puts it out only where callers agree", true},
-	Gone:             {"gone", "its authority says that the process ended", false},
-	LeaseEnded:       {"lease-ended", "its lease ended, and no authority knows it", false},
-	HeldOut:          {"held-out", "a person holds it out", false},
-	RefusedToProbers: {"refused-to-probers", "its port refused the probers' connections", true},
-	RefusedToCallers: {"refused-to-callers", "its port refused several callers' connections", true},
-	SaysDraining:     {"says-draining", "it says that it is draining", true},
-	SaysUnready:      {"says-unready", "it says that it is not ready", true},
-	DependencyDown:   {"dependency-down", "a dependency of its own, which none of its siblings share, is down", true},
-	FailingCallers:   {"failing-callers", "its callers fail here, and not at its siblings", true},
-	FailingProbes:    {"failing-probes", "most of the probers' looks fail", true},
-	SilentAndFailing: {"silent-and-failing", "one class fell silent, and another, with little to go by, fails", true},
-	SilenceForbidden: {"silence-forbidden", "every class is silent, and its contract takes that for failure", true},
-	Quarantined:      {"quarantined", "it came and went too often", true},
+	Starting:                {"starting", "the instance has not become ready yet", false},
+	Serving:                 {"serving", "no health problems detected", true},
+	ProbesOverruled:         {"probes-overruled", "probes are failing, but the instance stays in rotation because client requests succeed", true},
+	ProbersDisagree:         {"probers-disagree", "probes fail from one prober and succeed from another, which suggests a network problem", true},
+	NoRecentEvidence:        {"no-recent-evidence", "health is unknown: no recent probes, self-reports or request results", true},
+	ElevatedErrors:          {"elevated-errors", "weight reduced because requests fail more often than on the other instances", true},
+	DependencyDegraded:      {"dependency-degraded", "weight reduced because the instance reports a degraded dependency", true},
+	HalfOpen:                {"half-open", "the instance receives limited traffic to test whether it has recovered", true},
+	FailingProbesOnly:       {"failing-probes-only", "probes are failing, but the health contract allows ejection only if requests fail too", true},
+	Exited:                  {"exited", "the instance's process has exited", false},
+	LeaseExpired:            {"lease-expired", "the instance's registration lease expired", false},
+	OperatorEjected:         {"operator-ejected", "an operator removed the instance from rotation", false},
+	ProbeConnectionRefused:  {"probe-connection-refused", "the instance's port refused connections from probers", true},
+	ClientConnectionRefused: {"client-connection-refused", "the instance's port refused connections from several clients", true},
+	SelfReportedDraining:    {"self-reported-draining", "the instance reports that it is draining", true},
+	SelfReportedUnready:     {"self-reported-unready", "the instance reports that it is not ready", true},
+	DependencyDown:          {"dependency-down", "the instance reports that a required dependency is down", true},
+	FailingRequests:         {"failing-requests", "requests fail more often than on the other instances", true},
+	FailingProbes:           {"failing-probes", "health probes are failing", true},
+	FailingWithoutProbes:    {"failing-without-probes", "requests are failing, and probe results are missing or unreliable", true},
+	FailWhenStale:           {"fail-when-stale", "no recent probes, self-reports or request results, and the health contract sets failWhenStale", true},
+	Quarantined:             {"quarantined", "the instance is flapping in and out of rotation", true},
 }
 
 func (r Rule) String() string { return rules[min(int(r), len(rules)-1)].name }
 
-// MarshalText writes the rule's name, so that what is recorded does not depend
-// on how many rules there were.
+// MarshalText writes the rule's name, so that stored records do not depend on the numbering.
 func (r Rule) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 
 // UnmarshalText reads a rule's name.
@@ -108,23 +107,24 @@ func (r *Rule) UnmarshalText(text []byte) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%q is no rule", text)
+	return fmt.Errorf("unknown eligibility rule %q", text)
 }
 
-// Says is the rule in a sentence.
-func (r Rule) Says() string { return rules[min(int(r), len(rules)-1)].says }
+// Description returns a one-line explanation of the rule for users.
+func (r Rule) Description() string { return rules[min(int(r), len(rules)-1)].description }
 
-// byItself reports whether the rule rests on the instance's own word.
-func (r Rule) byItself() bool {
-	return r == SaysDraining || r == SaysUnready || r == DependencyDown
+func (r Rule) isSelfReported() bool {
+	return r == SelfReportedDraining || r == SelfReportedUnready || r == DependencyDown
 }
 
-// isFact reports whether the rule rests on a fact of the registry or a person's word.
-func (r Rule) isFact() bool { return r == Gone || r == LeaseEnded || r == HeldOut }
+// isFact reports whether the rule is based on [Facts].
+func (r Rule) isFact() bool { return r == Exited || r == LeaseExpired || r == OperatorEjected }
 
-// Hard reports whether the rule rests on evidence that no damping waits for.
-func (r Rule) Hard() bool { return r == RefusedToProbers || r == RefusedToCallers }
+// IsHardFailure reports whether the rule ejects immediately, without damping.
+func (r Rule) IsHardFailure() bool {
+	return r == ProbeConnectionRefused || r == ClientConnectionRefused
+}
 
-// ByEvidence reports whether the rule rests on evidence, rather than on a fact
-// of the registry or a person's word.
-func (r Rule) ByEvidence() bool { return rules[min(int(r), len(rules)-1)].evidence }
+// IsEvidenceBased reports whether the rule is based on health signals rather than registry state or
+// an override.
+func (r Rule) IsEvidenceBased() bool { return rules[min(int(r), len(rules)-1)].evidence }

@@ -30,14 +30,14 @@ func (l *leading) alarmed(t *testing.T) string {
 		}
 	}
 	reg := prometheus.NewRegistry()
-	reg.MustRegister(newRuntimeCollector(l.Plane))
+	reg.MustRegister(newStateCollector(l.Engine))
 	families, err := reg.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
 	shown := 0
 	for _, f := range families {
-		if f.GetName() == "fairlead_discovery_alarms" {
+		if f.GetName() == "fairlead_discovery_alerts" {
 			shown = len(f.GetMetric())
 		}
 	}
@@ -110,7 +110,7 @@ func TestLostObservationIsAnAlarmAndNobodyLeaves(t *testing.T) {
 		if got := l.alarmed(t); got != "HealthUnknown" {
 			t.Errorf("alarms are %q", got)
 		}
-		r.expect(l, "i1 unknown unseen, i2 unknown unseen, i3 unknown unseen")
+		r.expect(l, "i1 unknown no-recent-evidence, i2 unknown no-recent-evidence, i3 unknown no-recent-evidence")
 		r.hosts.edit(func() { r.hosts.silent = 0 })
 		time.Sleep(15 * time.Second) // what is as before is told once in ten
 		if got := l.alarmed(t); got != "" {
@@ -167,7 +167,7 @@ func TestAZoneOfCallersThatFailsEverywhereIsAnAlarmAndNobodyLeaves(t *testing.T)
 		callers := map[string]*Reporter{}
 		for _, zone := range []string{"a", "b", "c"} {
 			callers[zone] = l.Reporter("caller/" + zone)
-			callers[zone].From(outcome.Caller{Zone: zone, Revision: "shop-00001"})
+			callers[zone].SetCaller(outcome.Caller{Zone: zone, Revision: "shop-00001"})
 		}
 		number := uint64(0)
 		seconds := func(n int, bad string) {
@@ -182,7 +182,7 @@ func TestAZoneOfCallersThatFailsEverywhereIsAnAlarmAndNobodyLeaves(t *testing.T)
 						}
 						seen = append(seen, o)
 					}
-					c.Take(number, seen)
+					c.Submit(number, seen)
 				}
 				time.Sleep(time.Second)
 			}

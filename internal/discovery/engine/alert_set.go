@@ -45,8 +45,8 @@ func (s *alertSet) resolve(service string, reason alert.Reason) {
 	}
 }
 
-// of returns the alerts of a service, most severe first.
-func (s *alertSet) of(service string) (out []alert.Alert) {
+// forService returns the alerts of a service, most severe first.
+func (s *alertSet) forService(service string) (out []alert.Alert) {
 	for _, reason := range serviceReasons {
 		if a, ok := s.active[alertKey{service, reason}]; ok {
 			out = append(out, a)

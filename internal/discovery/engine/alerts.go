@@ -47,7 +47,7 @@ const (
 
 // checkView updates the alerts that follow from a newly assembled view.
 func (s *alertSet) checkView(name string, lost bool, guards []GuardState, eval *evaluate.Evaluator) {
-	unknown, total := eval.Unseen(name)
+	unknown, total := eval.StaleCounts(name)
 	if lost {
 		registered := 0
 		for _, n := range eval.Counts(name) {
@@ -77,7 +77,7 @@ func guardAlert(name string, guards []GuardState) alert.Alert {
 	var groups []string
 	effect := "Unhealthy instances receive no traffic, so the others may be overloaded."
 	for _, g := range guards {
-		text := fmt.Sprintf("%d/%d of %s in %s", g.In, g.Counted, g.Group, cmp.Or(g.Zone, "small zones"))
+		text := fmt.Sprintf("%d/%d of %s in %s", g.InRotation, g.Counted, g.Group, cmp.Or(g.Zone, "small zones"))
 		if g.Decision != assemble.Undecided {
 			text += fmt.Sprintf(", removal %s by %s", g.Decision, cmp.Or(g.By, "an operator"))
 		}
@@ -88,7 +88,7 @@ func guardAlert(name string, guards []GuardState) alert.Alert {
 	}
 	effect += " Run `fairlead instances {service}`."
 	undecided := func(g GuardState) bool { return g.Decision == assemble.Undecided }
-	if guards[0].Mode == assemble.HoldForPerson && slices.ContainsFunc(guards, undecided) {
+	if guards[0].Mode == assemble.HoldForOperator && slices.ContainsFunc(guards, undecided) {
 		effect = "Run `fairlead health guard accept {service}` to remove the unhealthy ones from " +
 			"rotation, or `fairlead health guard decline {service}` to keep them."
 	}
@@ -98,13 +98,13 @@ func guardAlert(name string, guards []GuardState) alert.Alert {
 
 // checkAlerts updates the alerts that follow from a tick's listings and request outcomes.
 func (t *term) checkAlerts() {
-	held, clients := t.inventory.Held(), map[string][]string{}
-	for _, c := range t.ingest.Charges() {
-		group := eligibility.Charged{Revision: c.Revision, Caller: c.Caller}
+	unconfirmed, clients := t.inventory.PendingRemovals(), map[string][]string{}
+	for _, c := range t.ingest.Attributions() {
+		group := eligibility.CallerFault{Revision: c.Revision, Caller: c.Caller}
 		clients[c.Service] = append(clients[c.Service], group.Name())
 	}
 	for name := range t.services {
-		if h, ok := held[name]; ok {
+		if h, ok := unconfirmed[name]; ok {
 			t.alerts.raise(name, newAlert(ReasonRemovalUnconfirmed,
 				"{missing} of {total} instances are no longer listed by {scopes}. They stay registered "+
 					"until a second listing confirms this. Run `fairlead source diff`.",
@@ -122,9 +122,9 @@ func (t *term) checkAlerts() {
 	}
 }
 
-// propagation updates the alerts about clients that acknowledge withdrawals late.
-func (t *term) propagation() {
-	missed := t.p.cfg.Acks.Missed()
+// checkPropagation updates the alerts about clients that acknowledge withdrawals late.
+func (t *term) checkPropagation() {
+	missed := t.engine.cfg.Acks.MissedObjectives()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for name := range t.services {
@@ -137,24 +137,24 @@ func (t *term) propagation() {
 	}
 }
 
-// event stores an event, unless the service is being deleted.
-func (t *term) event(name string, a alert.Alert) {
-	if t.lead.Lives(name) {
-		e := event.Event{Service: name, At: t.p.cfg.Now().UTC(), Kind: "alarm"}.With(a)
+// recordEvent stores an event, unless the service is being deleted.
+func (t *term) recordEvent(name string, a alert.Alert) {
+	if t.leader.IsActive(name) {
+		e := event.Event{Service: name, At: t.engine.cfg.Now().UTC(), Kind: "alert"}.With(a)
 		key := store.Key{Kind: event.KindEvent, Name: name + "." + ulid.Make().String()}
-		t.records.Post(store.Write{Key: key, Any: true, Body: encode(e)})
+		t.records.Post(store.Write{Key: key, Unconditional: true, Body: encode(e)})
 	}
 }
 
 // ServiceAlerts returns the active alerts of a service, most severe first.
-func (p *Plane) ServiceAlerts(name string) (out []alert.Alert) {
-	p.locked(func(t *term) { out = t.alerts.of(name) })
+func (e *Engine) ServiceAlerts(name string) (out []alert.Alert) {
+	e.withTerm(func(t *term) { out = t.alerts.forService(name) })
 	return out
 }
 
 // Alerts returns the active alerts about discovery as a whole.
-func (p *Plane) Alerts() (out []alert.Alert) {
-	p.locked(func(t *term) {
+func (e *Engine) Alerts() (out []alert.Alert) {
+	e.withTerm(func(t *term) {
 		out = t.proberAlerts()
 		if d, err := t.archiver.Outage(); d >= time.Minute {
 			out = append(out, newAlert(ReasonBucketUnavailable,
@@ -164,10 +164,10 @@ func (p *Plane) Alerts() (out []alert.Alert) {
 				"duration", d.Round(time.Second), "error", err, "transitions", t.records.Stored(),
 				"pending", t.archiver.Evidence.Pending(), "dropped", t.archiver.Evidence.Dropped()))
 		}
-		if cause, sheds := t.publisher.tempo.Sheds(); sheds {
+		if cause, shedding := t.publisher.pacer.Shedding(); shedding {
 			out = append(out, newAlert(ReasonViewUpdatesDelayed,
 				"Additions and planned removals are delayed by up to {delay}: {cause}.",
-				"delay", t.publisher.tempo.Window(), "cause", cause))
+				"delay", t.publisher.pacer.Window(), "cause", cause))
 		}
 	})
 	return out
@@ -181,14 +181,14 @@ func (t *term) proberAlerts() (out []alert.Alert) {
 		switch {
 		case t.probes.AllUnreachable():
 			names = append(names, p.Name)
-		case p.Gone:
+		case p.Unreachable:
 			out = append(out, newAlert(ReasonProberUnreachable,
 				"Prober {prober} in zone {zone} has been unreachable for {duration}."+next,
-				"prober", p.Name, "zone", p.Zone, "duration", p.Silent.Round(time.Second)))
-		case !p.Suspect.IsZero():
+				"prober", p.Name, "zone", p.Zone, "duration", p.SinceLastSeen.Round(time.Second)))
+		case !p.SuspectSince.IsZero():
 			out = append(out, newAlert(ReasonProberSuspect,
 				"Prober {prober} in zone {zone} may be faulty: {cause}."+next,
-				"prober", p.Name, "zone", p.Zone, "cause", p.Why))
+				"prober", p.Name, "zone", p.Zone, "cause", p.SuspectReason))
 		}
 	}
 	if len(names) > 0 {

@@ -16,13 +16,13 @@ func BenchmarkOutcomesByIdentity(b *testing.B) {
 	st := memory.Open(memory.Options{})
 	defer st.Close()
 	p := New(Config{Store: st, Bucket: &blobs{held: map[string][]byte{}}, Sources: onlyHosts(&hosts{changed: make(chan struct{})})})
-	t := p.begin(b.Context(), &lead{store: st, number: 1})
-	p.set(t)
+	t := p.startTerm(b.Context(), &lead{store: st, number: 1})
+	p.setTerm(t)
 	ids := make([]string, instances)
 	for i := range ids {
 		ids[i] = fmt.Sprintf("01M8N67BYMY78NVWWS0%07d", i)
 		x, _ := t.reg.Put(registry.Instance{ID: ids[i], Service: fmt.Sprint("s", i%450), Address: "127.0.0.1:1", Listening: true})
-		t.enter(x)
+		t.updateInstance(x)
 	}
 	reporters := make([]*Reporter, instances)
 	seen := make([][]outcome.Observation, len(reporters))
@@ -36,7 +36,7 @@ func BenchmarkOutcomesByIdentity(b *testing.B) {
 	report := func() {
 		i := n % len(reporters)
 		n++
-		reporters[i].Take(uint64(n), seen[i])
+		reporters[i].Submit(uint64(n), seen[i])
 		if i == len(reporters)-1 {
 			t.ingest.Seal()
 		}

@@ -27,16 +27,16 @@ func TestABucketThatStaysAwayIsAnAlarmThatSaysWhatItCostsAndWhatToDoUntilItIsBac
 		if len(a) != 1 || a[0].Reason != ReasonBucketUnavailable || !strings.HasPrefix(a[0].Details["duration"], "2m") || a[0].Details["dropped"] != "0" || !strings.Contains(a[0].Details["error"], errBroken.Error()) {
 			t.Errorf("alarms are %q", a)
 		}
-		if away := r.metric("fairlead_discovery_bucket_away_seconds"); away < 120 {
+		if away := r.metric("fairlead_discovery_bucket_unavailable_seconds"); away < 120 {
 			t.Errorf("the metric says %g s", away)
 		}
-		if n := r.metric("fairlead_discovery_unsealed_ticks"); n < 120 {
+		if n := r.metric("fairlead_discovery_unarchived_ticks"); n < 120 {
 			t.Errorf("%g seconds are said to wait", n)
 		}
 		r.bucket.breaks(false)
 		time.Sleep(31 * time.Second)
 		synctest.Wait()
-		if a := l.Alerts(); len(a) != 0 || r.metric("fairlead_discovery_bucket_away_seconds") != 0 {
+		if a := l.Alerts(); len(a) != 0 || r.metric("fairlead_discovery_bucket_unavailable_seconds") != 0 {
 			t.Errorf("it is back: %q", a)
 		}
 	})
@@ -50,7 +50,7 @@ func TestABucketThatNeverAnswersDelaysNeitherTheStartNorTheEndOfATermAndIsAnAlar
 		l.stop()
 		defer r.bucket.sticks()()
 		l = r.begin()
-		time.Sleep(answerWait)
+		time.Sleep(bucketResponseTimeout)
 		synctest.Wait()
 		r.expect(l, "i1 eligible serving, i2 eligible serving")
 		time.Sleep(2 * time.Minute)

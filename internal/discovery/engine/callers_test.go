@@ -30,11 +30,11 @@ func TestTheCallersThatAPolicyAllowsAreInTheViewAndReportsOfOthersAreDiscardedAn
 		if v := l.View("s"); !slices.Equal(v.Callers, p.AllowedCallers) || v.Version == before {
 			t.Errorf("the view allows %v at %s, after %s", v.Callers, v.Version, before)
 		}
-		discarded := func() uint64 { return l.current().ingest.Discarded()[outcome.NotAllowed] }
+		discarded := func() uint64 { return l.currentTerm().ingest.Discarded()[outcome.NotAllowed] }
 		seen := []outcome.Observation{{Instance: "i1", Failed: 3}, {Instance: "i2", OK: 3}}
 		for identity, allowed := range map[string]bool{"service/web": true, "agent/m1": true, "gateway/gw": true, "relay/r1": true, "caller/batch": false, "service/job": false} {
 			was := discarded()
-			if !l.Reporter(identity).Take(1, seen) {
+			if !l.Reporter(identity).Submit(1, seen) {
 				t.Fatalf("nothing of %s was taken", identity)
 			}
 			if got := discarded() - was; allowed && got != 0 || !allowed && got != 2 {
@@ -90,11 +90,11 @@ func TestAStreamIsTakenByWhatItNamesWhateverItNamedTheSecondBefore(t *testing.T)
 			for _, id := range names {
 				seen = append(seen, outcome.Observation{Instance: id, OK: 1})
 			}
-			if !c.Take(uint64(second+1), seen) {
+			if !c.Submit(uint64(second+1), seen) {
 				t.Fatal("nothing was taken")
 			}
 			for i, id := range names {
-				if want, _ := l.current().reg.Handle(id); c.rows[i].Instance != want {
+				if want, _ := l.currentTerm().reg.Handle(id); c.rows[i].Instance != want {
 					t.Errorf("second %d: %s is taken for number %d, and is %d", second, id, c.rows[i].Instance, want)
 				}
 			}

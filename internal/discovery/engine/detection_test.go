@@ -58,9 +58,9 @@ func TestHowLongDetectionTakesIsMeasuredFromTheFirstBadSampleToTheVerdictAndTheV
 		one.refused("i1")
 		time.Sleep(300 * time.Millisecond)
 		two.refused("i1")
-		time.Sleep(window)
+		time.Sleep(urgentWindow)
 		synctest.Wait()
-		if n, sum := r.detected("hard", "verdict"); n != 1 || sum < 0.3 || sum > 0.3+window.Seconds() {
+		if n, sum := r.detected("hard", "verdict"); n != 1 || sum < 0.3 || sum > 0.3+urgentWindow.Seconds() {
 			t.Errorf("hard, to the verdict: %d in %g s", n, sum)
 		}
 		if n, sum := r.detected("hard", "published"); n != 1 || sum > 0.06 {

@@ -30,14 +30,14 @@ func TestAVerdictFollowsWhatTheHostSays(t *testing.T) {
 		r.hosts.set("i2", workload.InstanceDraining)
 		r.hosts.set("i3", workload.InstanceLive)
 		time.Sleep(2 * time.Second)
-		r.expect(l, "i1 ineligible says-unready, i2 ineligible says-draining, i3 eligible serving")
+		r.expect(l, "i1 ineligible self-reported-unready, i2 ineligible self-reported-draining, i3 eligible serving")
 		r.hosts.set("i2", workload.InstanceExited)
 		time.Sleep(2 * time.Second)
-		r.expect(l, "i1 ineligible says-unready, i2 ineligible gone, i3 eligible serving")
+		r.expect(l, "i1 ineligible self-reported-unready, i2 ineligible exited, i3 eligible serving")
 		r.hosts.edit(func() { r.hosts.all = r.hosts.all[2:] }) // i1 and i2 are no longer listed
 		time.Sleep(30 * time.Second)
 		r.expect(l, "i3 eligible serving")
-		if v := l.View("s"); len(v.Endpoints) != 1 || v.Version.Zero() {
+		if v := l.View("s"); len(v.Endpoints) != 1 || v.Version.IsZero() {
 			t.Errorf("the view is %+v", v)
 		}
 	})
@@ -55,11 +55,11 @@ func TestEveryTransitionIsRecordedWithItsEvidenceBeforeItIsPublished(t *testing.
 		var got []string
 		for _, x := range r.history() {
 			got = append(got, x.From.String()+" "+x.To.String()+" "+x.Rule.String())
-			if x.Late || x.Why == "" || len(x.Classes) != 3 || x.Next == "" || x.State.Judged != x.Tick || x.Row.ID != "i1" || x.At.IsZero() {
+			if x.Late || x.Reason == "" || len(x.Classes) != 3 || x.Next == "" || x.State.EvaluatedAt != x.Tick || x.Row.ID != "i1" || x.At.IsZero() {
 				t.Errorf("the record is %+v", x)
 			}
 		}
-		if d := cmp.Diff([]string{"unknown eligible serving", "eligible ineligible says-unready"}, got); d != "" {
+		if d := cmp.Diff([]string{"unknown eligible serving", "eligible ineligible self-reported-unready"}, got); d != "" {
 			t.Error(d)
 		}
 	})
@@ -67,8 +67,8 @@ func TestEveryTransitionIsRecordedWithItsEvidenceBeforeItIsPublished(t *testing.
 
 // standings are what is computed, without the rows, and without what a new term finds
 // only once what is to come had its time.
-func (l *leading) standings() (out []Standing) {
-	all, _ := l.Standings("s")
+func (l *leading) standings() (out []InstanceStatus) {
+	all, _ := l.InstanceStatuses("s")
 	for _, s := range all {
 		s.Instance = registry.Instance{ID: s.ID, Handle: s.Handle, EverReady: s.EverReady}
 		s.Findings = nil
@@ -98,7 +98,7 @@ func TestARebuiltPlaneEqualsTheOneBefore(t *testing.T) {
 		}
 		r.hosts.edit(func() { r.hosts.silent = 0 })
 		time.Sleep(3 * time.Second)
-		r.expect(second, "i1 eligible serving, i2 ineligible says-unready, i3 ineligible says-unready, i4 eligible serving")
+		r.expect(second, "i1 eligible serving, i2 ineligible self-reported-unready, i3 ineligible self-reported-unready, i4 eligible serving")
 		for _, x := range r.history()[len(history):] {
 			if x.Instance != "i3" { // which was not heard of in time by the first
 				t.Errorf("a change of leaders changed a verdict: %+v", x)
@@ -120,7 +120,7 @@ func TestWithItsEvidenceLostTheRecordedVerdictsStand(t *testing.T) {
 		second := r.begin()
 		defer second.stop()
 		synctest.Wait()
-		r.expect(second, "i1 eligible serving, i2 ineligible says-unready")
+		r.expect(second, "i1 eligible serving, i2 ineligible self-reported-unready")
 		if n := len(r.bucket.names()); n != 0 {
 			t.Errorf("%d segments were written to a bucket out of reach", n)
 		}
@@ -142,7 +142,7 @@ func TestADeposedPlaneWritesNothing(t *testing.T) {
 		r.hosts.set("i1", workload.InstanceStarting)
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
-		r.expect(first, "i1 ineligible says-unready")
+		r.expect(first, "i1 ineligible self-reported-unready")
 		first.stop()
 		if first.lead.refused == 0 {
 			t.Fatal("the deposed plane wrote nothing because it did not try")
@@ -175,7 +175,7 @@ func TestEvidenceIsKeptEveryThirtySeconds(t *testing.T) {
 // forbidding is a contract that takes silence for failure.
 func forbidding() eligibility.Contract {
 	c := DefaultContract()
-	c.SilenceFails = true
+	c.FailWhenStale = true
 	return c
 }
 
@@ -185,7 +185,7 @@ func (r *rig) declare(c eligibility.Contract) {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	w := store.Write{Key: store.Key{Kind: KindContract, Name: "s"}, Any: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: KindContract, Name: "s"}, Unconditional: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Apply{ID: "contract", Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -202,10 +202,10 @@ func TestNothingIsWithdrawnOnSilenceBeforeAWholeIntervalWasSeen(t *testing.T) {
 		first.stop()
 		second := r.begin()
 		defer second.stop()
-		time.Sleep(time.Duration(forbidding().SilentAfter-2) * time.Second)
+		time.Sleep(time.Duration(forbidding().StaleAfter-2) * time.Second)
 		r.expect(second, "i1 eligible serving, i2 eligible serving")
 		time.Sleep(10 * time.Second)
-		r.expect(second, "i1 ineligible silence-forbidden, i2 ineligible silence-forbidden")
+		r.expect(second, "i1 ineligible fail-when-stale, i2 ineligible fail-when-stale")
 	})
 }
 
@@ -220,8 +220,8 @@ func TestAContractIsInForceASecondAfterItWasDeclared(t *testing.T) {
 		r.declare(c)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
-		all, _ := l.Standings("s")
-		if got := all[0].Account.Classes[1]; got != "self: its profile has none" {
+		all, _ := l.InstanceStatuses("s")
+		if got := all[0].Explanation.Signals[1]; got != "self: its profile has none" {
 			t.Errorf("self says %q", got)
 		}
 		if v := l.View("s"); !v.Endpoints[0].HealthUnknown {
@@ -240,7 +240,7 @@ func TestASlowStoreDelaysNoViewAndTheRecordSaysSo(t *testing.T) {
 		r.hosts.set("i1", workload.InstanceStarting)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
-		if e, _ := l.View("s").Endpoint("i1"); e.Verdict != view.Ineligible && len(l.View("s").Marks) == 0 {
+		if e, _ := l.View("s").Endpoint("i1"); e.Verdict != view.Ineligible && len(l.View("s").Zones) == 0 {
 			t.Errorf("the view waits for the store: %+v", l.View("s"))
 		}
 		if n := len(r.history()); n != 1 {
@@ -268,16 +268,16 @@ func TestStandings_IncludeRequestStatsAndEvidence(t *testing.T) {
 		defer l.stop()
 		time.Sleep(10*time.Second + 300*time.Millisecond)
 		timing := &outcome.Timing{BusyMicros: 500, Latency: outcome.Histogram{9*32 + 2}}
-		l.Reporter("gateway/a").Take(1, []outcome.Observation{{Instance: "i1", OK: 9, Failed: 1, Timing: timing}})
+		l.Reporter("gateway/a").Submit(1, []outcome.Observation{{Instance: "i1", OK: 9, Failed: 1, Timing: timing}})
 		time.Sleep(time.Second)
-		all, _ := l.Standings("s")
+		all, _ := l.InstanceStatuses("s")
 		if len(all) != 1 {
 			t.Fatalf("got %d instances, want 1", len(all))
 		}
 		if s := all[0].Stats; s.Requests != 10 || s.Errors != 1 || s.BusyMicros != 500 || !slices.Equal(s.Latency, timing.Latency) {
 			t.Errorf("stats = %+v", s)
 		}
-		if s := all[0].Account.Summary; s.Requests != 10 || s.Errors != 100 || s.Reporters != 1 || s.OutcomeAge != 0 {
+		if s := all[0].Explanation.Summary; s.Requests != 10 || s.Errors != 100 || s.Reporters != 1 || s.OutcomeAge != 0 {
 			t.Errorf("summary = %+v", s)
 		}
 	})

@@ -49,7 +49,7 @@ func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
 					successes = append(successes, outcome.Observation{Instance: id, OK: 5})
 				}
 				reporter := l.Reporter("gateway/1")
-				var client *viewcache.HeldService
+				var client *viewcache.Entry
 				for round := range uint64(15) {
 					if l.View("m") != nil { // a service without instances is eventually forgotten
 						client = syncClient(t, l, "m", client)
@@ -58,7 +58,7 @@ func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
 						t.Fatalf("after %d s the client has %d endpoints, want %d", 10*round, got, tc.want)
 					}
 					if tc.clientsReach {
-						reporter.Take(round+1, successes)
+						reporter.Submit(round+1, successes)
 					}
 					l.renewing(t, ids[:tc.renewed], 10*time.Second)
 				}

@@ -32,7 +32,7 @@ func TestAServiceAllOfWhoseInstancesFailTheirCallersIsAnAlarmAndNobodyLeaves(t *
 					}
 					seen = append(seen, o)
 				}
-				c.Take(number, seen)
+				c.Submit(number, seen)
 				time.Sleep(time.Second)
 			}
 		}
@@ -61,18 +61,18 @@ func TestAServiceAllOfWhoseInstancesFailTheirCallersIsAnAlarmAndNobodyLeaves(t *
 }
 
 func TestTheAlarmOfAQuietServiceThatFailedIsOverAndForgotten(t *testing.T) {
-	f := fares{results: 1000, failed: 1000}
-	for range faresBad {
-		f.turn()
+	f := errorRate{results: 1000, failed: 1000}
+	for range errorRateAlertTicks {
+		f.advance()
 		f.results, f.failed = f.results+100, f.failed+100
 	}
-	if !f.alarmed {
+	if !f.alerting {
 		t.Fatal("there is no alarm")
 	}
 	for range 100 {
-		f.turn()
+		f.advance()
 	}
-	if f.alarmed || f.results >= 1 {
+	if f.alerting || f.results >= 1 {
 		t.Errorf("it is %+v", f)
 	}
 }
@@ -85,7 +85,7 @@ func TestAServiceThatIsGoneIsForgottenAndHasNoAlarm(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		c := l.Reporter("gateway/g")
 		for number := range uint64(20) {
-			c.Take(number+1, []outcome.Observation{{Instance: "i1", Failed: 10}, {Instance: "i2", Failed: 10}, {Instance: "i3", Failed: 10}})
+			c.Submit(number+1, []outcome.Observation{{Instance: "i1", Failed: 10}, {Instance: "i2", Failed: 10}, {Instance: "i3", Failed: 10}})
 			time.Sleep(time.Second)
 		}
 		r.hosts.edit(func() { r.hosts.all = nil })

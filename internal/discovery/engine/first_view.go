@@ -13,12 +13,12 @@ func (t *term) deferFirstView(name string) bool {
 		return false
 	}
 	if !t.services.get(name).routed {
-		return t.lead.Knows(name) // the controller has no route yet, or withholds it
+		return t.leader.HasService(name) // the controller has no route yet, or withholds it
 	}
-	if time.Since(t.publisher.began) >= confirmTimeout {
+	if time.Since(t.publisher.startedAt) >= confirmTimeout {
 		return false
 	}
-	if t.lead.Evicted(name) && len(t.reg.Of(name)) == 0 {
+	if t.leader.Evicted(name) && len(t.reg.ByService(name)) == 0 {
 		return true // a host may yet report replacements that the store lacks
 	}
 	return t.inventory.Unconfirmed(name)

@@ -78,7 +78,7 @@ func (f *fleet) look(name, zone string) {
 	ctx, end := context.WithCancel(f.t.Context())
 	e := &eye{end: end, done: make(chan struct{})}
 	e.Role = prober.NewRole(prober.RoleConfig{
-		Name: name, Zone: zone, Control: []string{"control"}, Dial: f.net.dialer(name),
+		Name: name, Zone: zone, Servers: []string{"control"}, Dial: f.net.dialer(name),
 		Connect: func(ctx context.Context, _ string) (prober.Stream, error) {
 			f.net.mu.Lock()
 			plane, cut := f.leader, f.net.muted[name]
@@ -140,17 +140,17 @@ func (p *pipe) Send(m *pb.ProbeRequest) error {
 		return nil
 	}
 	switch {
-	case m.GetBeat() != nil:
-		p.s.Beat()
-	case m.GetLooks() != nil:
-		var looks []scheduler.ProbeLook
-		for _, l := range m.GetLooks().GetLooks() {
-			looks = append(looks, scheduler.ProbeLook{
+	case m.GetHeartbeat() != nil:
+		p.s.Heartbeat()
+	case m.GetBatch() != nil:
+		var looks []scheduler.ProbeResult
+		for _, l := range m.GetBatch().GetSamples() {
+			looks = append(looks, scheduler.ProbeResult{
 				Instance: l.GetInstance(), Result: eligibility.Result(l.GetResult() - 1), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
 				Bytes: int(l.GetBytes()), Detail: l.GetDetail(),
 			})
 		}
-		if !p.s.Take(m.GetLooks().GetNumber(), looks) {
+		if !p.s.Submit(m.GetBatch().GetSequence(), looks) {
 			return io.EOF
 		}
 	}
@@ -173,7 +173,7 @@ func (p *pipe) Recv() (*pb.ProbeResponse, error) {
 		case <-p.s.Done():
 			return nil, errors.New("the stream is ended")
 		case <-beat.C:
-			p.rest = append(p.rest, &pb.ProbeResponse{Message: &pb.ProbeResponse_Beat{Beat: &pb.ProberBeat{}}})
+			p.rest = append(p.rest, &pb.ProbeResponse{Message: &pb.ProbeResponse_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}})
 		case <-p.s.Wake():
 			p.take()
 		}
@@ -181,19 +181,19 @@ func (p *pipe) Recv() (*pb.ProbeResponse, error) {
 }
 
 func (p *pipe) take() {
-	n := p.s.News()
+	n := p.s.NextUpdate()
 	if n.Assignment {
 		a := &pb.ProbeAssignment{Epoch: wire.EpochProto(n.Epoch), Version: n.Version, Full: n.Full, Dropped: n.Dropped}
 		for _, t := range n.Targets {
 			a.Targets = append(a.Targets, &pb.ProbeTarget{
-				Instance: t.Handle, Id: t.ID, Address: t.Address, Interval: durationpb.New(t.Interval), Alone: t.Alone,
+				Instance: t.Handle, Id: t.ID, Address: t.Address, Interval: durationpb.New(t.Interval), SoleProber: t.SoleProber,
 				Check: &pb.ProbeCheck{Kind: t.Check.Kind, Path: t.Check.Path},
 			})
 		}
 		p.rest = append(p.rest, &pb.ProbeResponse{Message: &pb.ProbeResponse_Assignment{Assignment: a}})
 	}
-	if len(n.Now) > 0 {
-		p.rest = append(p.rest, &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: n.Now}}})
+	if len(n.ProbeNow) > 0 {
+		p.rest = append(p.rest, &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: n.ProbeNow}}})
 	}
 }
 
@@ -241,9 +241,9 @@ func (n *network) dialer(name string) prober.Dial {
 		case way == "refuses" || port == "closed" || port == "":
 			return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
 		}
-		here, there := net.Pipe()
+		samePool, there := net.Pipe()
 		go answer(there, port)
-		return here, nil
+		return samePool, nil
 	}
 }
 
@@ -337,7 +337,7 @@ func (l *logged) has(text string) bool {
 // counts of the service's instances by verdict.
 func (f *fleet) counts() map[view.Verdict]int {
 	out := map[view.Verdict]int{}
-	all, _ := f.leader.Standings("s")
+	all, _ := f.leader.InstanceStatuses("s")
 	for _, s := range all {
 		out[s.Verdict]++
 	}
@@ -348,7 +348,7 @@ func (f *fleet) counts() map[view.Verdict]int {
 func (f *fleet) withdrawn() (out []string) {
 	for _, x := range f.history() {
 		if x.To == eligibility.Ineligible {
-			out = append(out, fmt.Sprintf("%s by %s at %d: %s", x.Instance, x.Rule, x.Tick, x.Why))
+			out = append(out, fmt.Sprintf("%s by %s at %d: %s", x.Instance, x.Rule, x.Tick, x.Reason))
 		}
 	}
 	return out
@@ -365,7 +365,7 @@ func (f *fleet) nobodyLeft() {
 func (f *fleet) suspects() (names []string) {
 	all, _, _ := f.leader.Probers()
 	for _, p := range all {
-		if !p.Suspect.IsZero() {
+		if !p.SuspectSince.IsZero() {
 			names = append(names, p.Name)
 		}
 	}
@@ -373,14 +373,14 @@ func (f *fleet) suspects() (names []string) {
 }
 
 // standing of one instance.
-func (f *fleet) standing(id string) Standing {
+func (f *fleet) standing(id string) InstanceStatus {
 	f.t.Helper()
-	all, _ := f.leader.Standings("s")
+	all, _ := f.leader.InstanceStatuses("s")
 	for _, s := range all {
 		if s.ID == id {
 			return s
 		}
 	}
 	f.t.Fatalf("nothing is known of %s", id)
-	return Standing{}
+	return InstanceStatus{}
 }

@@ -47,7 +47,7 @@ func to(revision string) routetable.Route {
 }
 
 // routed is a plane under a lead whose routes the test sets, with nothing routed.
-func (r *rig) routed(views output) (*Plane, *router, func()) {
+func (r *rig) routed(views output) (*Engine, *router, func()) {
 	first := r.begin() // for its lead alone
 	first.stop()
 	l := &router{lead: first.lead, changed: make(chan struct{}), at: 1}
@@ -55,7 +55,7 @@ func (r *rig) routed(views output) (*Plane, *router, func()) {
 	return p, l, end
 }
 
-func (r *rig) run(l Lead, views output) (*Plane, func()) {
+func (r *rig) run(l Leader, views output) (*Engine, func()) {
 	ctx, cancel := context.WithCancel(r.t.Context())
 	p, done := New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: views, Acks: views}), make(chan struct{})
 	go func() {
@@ -78,17 +78,17 @@ func TestWhoSubscribesAtAnyMomentOfAFirstDeployIsNeverToldThatTheServiceIsEmpty(
 		if c.versions != 0 {
 			t.Fatalf("before it is routed a view is published: %+v", c.last)
 		}
-		if why, follows := p.Follows("s", 2); follows || why == "" {
-			t.Errorf("it follows what it has not seen: %q", why)
+		if reason, follows := p.ViewReflects("s", 2); follows || reason == "" {
+			t.Errorf("it follows what it has not seen: %q", reason)
 		}
 		l.turn(to("s-00001"))
-		time.Sleep(2 * window)
+		time.Sleep(2 * urgentWindow)
 		synctest.Wait()
 		if got := fmt.Sprint(c.picks()); got != "[i1]" || c.versions != 1 || c.last.Empty {
 			t.Errorf("callers pick among %s by %+v", got, c.last)
 		}
-		if why, follows := p.Follows("s", 2); !follows {
-			t.Errorf("its view does not follow: %s", why)
+		if reason, follows := p.ViewReflects("s", 2); !follows {
+			t.Errorf("its view does not follow: %s", reason)
 		}
 	})
 }
@@ -119,23 +119,23 @@ func TestRoutesThatTurnAreInTheViewAtOnceUnlessThereIsMoreToSendThanCanBeSent(t 
 		l.turn(to("s-00001"))
 		time.Sleep(5*time.Second + 100*time.Millisecond)
 		l.turn(to("s-00002"))
-		time.Sleep(2 * window)
+		time.Sleep(2 * urgentWindow)
 		synctest.Wait()
-		if _, follows := p.Follows("s", 3); !follows || fmt.Sprint(c.picks()) != "[j1]" {
+		if _, follows := p.ViewReflects("s", 3); !follows || fmt.Sprint(c.picks()) != "[j1]" {
 			t.Errorf("callers pick among %s", c.picks())
 		}
 		c.saturate(true)
 		time.Sleep(20 * time.Second)
 		l.turn(to("s-00001"))
-		time.Sleep(2 * window)
+		time.Sleep(2 * urgentWindow)
 		synctest.Wait()
-		if why, follows := p.Follows("s", 4); follows || fmt.Sprint(c.picks()) != "[j1]" {
-			t.Errorf("callers pick among %s: %s", c.picks(), why)
+		if reason, follows := p.ViewReflects("s", 4); follows || fmt.Sprint(c.picks()) != "[j1]" {
+			t.Errorf("callers pick among %s: %s", c.picks(), reason)
 		}
 		time.Sleep(30 * time.Second)
 		synctest.Wait()
-		if why, follows := p.Follows("s", 4); !follows || fmt.Sprint(c.picks()) != "[i1]" {
-			t.Errorf("callers pick among %s: %s", c.picks(), why)
+		if reason, follows := p.ViewReflects("s", 4); !follows || fmt.Sprint(c.picks()) != "[i1]" {
+			t.Errorf("callers pick among %s: %s", c.picks(), reason)
 		}
 	})
 }
@@ -150,7 +150,7 @@ func TestAViewFollowsARouteAtOnceAndOneMoreWithinTheWindowIsGathered(t *testing.
 		follows := func(commit uint64) bool {
 			time.Sleep(routeWindow / 4)
 			synctest.Wait()
-			_, follows := p.Follows("s", commit)
+			_, follows := p.ViewReflects("s", commit)
 			return follows
 		}
 		woken := p.Changed()
@@ -186,7 +186,7 @@ func TestANewLeaderPublishesThatAllThatThereIsLeavesByPlan(t *testing.T) {
 		defer l.stop()
 		synctest.Wait()
 		l.Withdraw("s", []string{"i1"})
-		time.Sleep(2 * window)
+		time.Sleep(2 * urgentWindow)
 		synctest.Wait()
 		if e, named := c.last.Endpoint("i1"); named || c.last.Version.Epoch != 2 || c.last.Empty {
 			t.Errorf("the view is %+v, with %+v", c.last, e)

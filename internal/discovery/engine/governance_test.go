@@ -22,7 +22,7 @@ func (r *rig) decide(p policy.Policy) {
 		r.t.Fatal(err)
 	}
 	r.applied++
-	w := store.Write{Key: store.Key{Kind: KindGovernance, Name: "s"}, Any: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: KindPolicy, Name: "s"}, Unconditional: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("policy ", r.applied), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -39,7 +39,7 @@ func TestAPolicyIsInForceASecondAfterItWasDeclared(t *testing.T) {
 		}
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		if v := l.View("s"); v.InRotation() != 4 || !v.Disregarded("s-00001", "z") {
+		if v := l.View("s"); v.InRotation() != 4 || !v.HealthIgnored("s-00001", "z") {
 			t.Fatalf("by the default the guard returns all: %+v", v)
 		}
 		p := policy.DefaultPolicy()
@@ -47,7 +47,7 @@ func TestAPolicyIsInForceASecondAfterItWasDeclared(t *testing.T) {
 		r.decide(p)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
-		if v := l.View("s"); v.InRotation() != 1 || v.Disregarded("s-00001", "z") {
+		if v := l.View("s"); v.InRotation() != 1 || v.HealthIgnored("s-00001", "z") {
 			t.Errorf("a quarter is more than the fraction that is declared now: %+v", v)
 		}
 		p.Guard = policy.Guard{Fraction: 0.5, Mode: assemble.Honour}
@@ -108,7 +108,7 @@ func TestAPolicyThatCannotBeReadLeavesTheOneInForce(t *testing.T) {
 		r.decide(p)
 		time.Sleep(3 * time.Second)
 		r.applied++
-		w := store.Write{Key: store.Key{Kind: KindGovernance, Name: "s"}, Any: true, Body: []byte(`{"zonePolicy": "near"}`)}
+		w := store.Write{Key: store.Key{Kind: KindPolicy, Name: "s"}, Unconditional: true, Body: []byte(`{"zonePolicy": "near"}`)}
 		if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("policy ", r.applied), Writes: []store.Write{w}}); err != nil {
 			t.Fatal(err)
 		}
@@ -146,8 +146,8 @@ func TestAnInstanceOfASetThatIsAllNewIsToldToHaveItsWholeWeightAndWhy(t *testing
 				}
 				time.Sleep(20 * time.Second)
 				synctest.Wait()
-				all, _ := l.Standings("s")
-				if got := fmt.Sprintf("%d: %s", all[1].Served, all[1].Account.Next); got != c.want {
+				all, _ := l.InstanceStatuses("s")
+				if got := fmt.Sprintf("%d: %s", all[1].PublishedWeight, all[1].Explanation.Next); got != c.want {
 					t.Errorf("it is told:\n%s", got)
 				}
 			})

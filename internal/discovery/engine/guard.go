@@ -19,34 +19,34 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// GuardState is one request group in one zone, or in several small ones, whose
-// fraction guard has tripped.
+// GuardState describes a tripped fraction guard for one request group in a zone or a pool of small
+// zones.
 type GuardState struct {
-	assemble.Guarded
+	assemble.TrippedGuard
 	Mode  assemble.GuardMode
-	Since time.Time // shown, never decided by
-	By    string    // who decided
+	Since time.Time // for display only
+	By    string    // the operator who decided
 }
 
-// GuardDecision is a person's, about trips that wait for one: of one group and
-// zone, or of all where they are empty.
+// GuardDecision is an operator's decision on guards tripped in hold mode. An empty Group or Zone
+// matches all.
 type GuardDecision struct {
 	Group, Zone string
 	Decision    assemble.Decision
 	By          string
 }
 
-// trip is one that lasts, as the store keeps it where a person decides: so that
-// who was in rotation before it, and what was decided, outlive a leader.
+// trip is an active guard trip. In hold mode it is stored, so that the retained instances and the
+// operator's decision survive a leader change.
 type trip struct {
 	Group    string            `json:"group"`
 	Zone     string            `json:"zone,omitempty"`
 	Since    time.Time         `json:"since"`
-	Kept     []string          `json:"kept"`
+	Retained []string          `json:"retained"`
 	Decision assemble.Decision `json:"decision,omitempty"`
 	By       string            `json:"by,omitempty"`
 	Covers   []string          `json:"covers,omitempty"`
-	pending  bool              // the decision is recorded, and not in force yet
+	pending  bool              // the decision is recorded but not applied yet
 }
 
 type tripDoc struct {
@@ -68,21 +68,21 @@ type serviceTrips struct {
 	stored string // the document last queued for the store, or empty
 }
 
-// states are a service's tripped guards.
+// states returns a service's tripped guards.
 func (gt *guardTracker) states(name string) (out []GuardState) {
 	mode := cmp.Or(gt.policy(name).Guard.Mode, assemble.ServeAll)
-	for _, g := range gt.eval.Guarded(name) {
-		s := GuardState{Guarded: g, Mode: mode}
+	for _, g := range gt.eval.TrippedGuards(name) {
+		s := GuardState{TrippedGuard: g, Mode: mode}
 		for _, x := range gt.services[name].trips {
-			here := x.Group == g.Group && x.Zone == g.Zone
-			if here && x.pending {
+			samePool := x.Group == g.Group && x.Zone == g.Zone
+			if samePool && x.pending {
 				s.Decision = x.Decision
 			}
-			if here {
+			if samePool {
 				s.Since = x.Since
 			}
-			if x.Group == g.Group && (here || s.By == "") && s.Decision != assemble.Undecided && x.Decision == s.Decision {
-				s.By = x.By // of a decision that came along with a zone, who took it there
+			if x.Group == g.Group && (samePool || s.By == "") && s.Decision != assemble.Undecided && x.Decision == s.Decision {
+				s.By = x.By // the decision may have been inherited from another zone
 			}
 		}
 		out = append(out, s)
@@ -90,12 +90,11 @@ func (gt *guardTracker) states(name string) (out []GuardState) {
 	return out
 }
 
-// update keeps since when each guard of a service has tripped, and records
-// it where a person decides.
+// update syncs a service's trips with the evaluator, timestamps new ones, and returns their states.
 func (gt *guardTracker) update(name string) []GuardState {
-	was := gt.services[name].trips
+	old := gt.services[name].trips
 	states := gt.states(name)
-	if len(was) == 0 && len(states) == 0 {
+	if len(old) == 0 && len(states) == 0 {
 		return nil
 	}
 	var trips []trip
@@ -104,8 +103,8 @@ func (gt *guardTracker) update(name string) []GuardState {
 			states[i].Since = gt.now().UTC()
 		}
 		s = states[i]
-		pending := slices.ContainsFunc(was, func(x trip) bool { return x.pending && x.Group == s.Group && x.Zone == s.Zone })
-		trips = append(trips, trip{Group: s.Group, Zone: s.Zone, Since: s.Since, Kept: s.Kept, Decision: s.Decision, By: s.By, Covers: s.Covers, pending: pending})
+		pending := slices.ContainsFunc(old, func(x trip) bool { return x.pending && x.Group == s.Group && x.Zone == s.Zone })
+		trips = append(trips, trip{Group: s.Group, Zone: s.Zone, Since: s.Since, Retained: s.Retained, Decision: s.Decision, By: s.By, Covers: s.Covers, pending: pending})
 	}
 	gt.set(name, trips)
 	return states
@@ -115,47 +114,46 @@ func (gt *guardTracker) update(name string) []GuardState {
 func (gt *guardTracker) set(name string, trips []trip) {
 	key := store.Key{Kind: KindGuard, Name: name}
 	stored := ""
-	if len(trips) > 0 && gt.policy(name).Guard.Mode == assemble.HoldForPerson {
+	if len(trips) > 0 && gt.policy(name).Guard.Mode == assemble.HoldForOperator {
 		stored = string(encode(tripDoc{trips}))
 	}
 	switch stored {
 	case gt.services[name].stored:
 	case "":
-		gt.records.Post(erase(key))
+		gt.records.Post(deleteWrite(key))
 	default:
-		gt.records.Post(store.Write{Key: key, Any: true, Body: []byte(stored)})
+		gt.records.Post(store.Write{Key: key, Unconditional: true, Body: []byte(stored)})
 	}
 	if gt.services[name] = (serviceTrips{trips, stored}); len(trips) == 0 {
 		delete(gt.services, name)
 	}
 }
 
-// restore has the guards of services remember what an earlier leader
-// recorded.
+// restore loads the trips that an earlier leader stored.
 func (gt *guardTracker) restore(docs []store.Document) {
 	for _, d := range docs {
 		var x tripDoc
 		if err := json.Unmarshal(d.Body, &x); err != nil {
-			gt.log.Warn("trips of a guard cannot be read: nobody is withdrawn for that", "record", d.Key, "error", err)
+			gt.log.Warn("skipping a corrupt fraction guard record; no instances are removed as a result", "record", d.Key, "error", err)
 			continue
 		}
 		gt.services[d.Name] = serviceTrips{x.Trips, string(d.Body)}
 		for _, p := range x.Trips {
-			gt.eval.Restore(d.Name, assemble.Guarded{ZoneMark: view.ZoneMark{Group: p.Group, Zone: p.Zone}, Kept: p.Kept, Decision: p.Decision, Covers: p.Covers})
+			gt.eval.Restore(d.Name, assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: p.Group, Zone: p.Zone}, Retained: p.Retained, Decision: p.Decision, Covers: p.Covers})
 		}
 	}
 }
 
-// recordDecision has it written, with the history of the service.
+// recordDecision queues a decision and its audit record for writing, and returns the affected guards.
 func (gt *guardTracker) recordDecision(name string, d GuardDecision) (decided []GuardState, err error) {
-	if mode := gt.policy(name).Guard.Mode; mode != assemble.HoldForPerson {
-		return nil, errcode.New(errcode.Invalid, "a policy with guard.mode hold has a person decide: fairlead policy set "+name+" -f FILE", "nothing waits for a person: the guard of service %s is in mode %s", name, cmp.Or(mode, assemble.ServeAll))
+	if mode := gt.policy(name).Guard.Mode; mode != assemble.HoldForOperator {
+		return nil, errcode.New(errcode.Invalid, "to require approval, set guard.mode to hold: fairlead policy set "+name+" -f FILE", "no decision is needed: the fraction guard of service %s is in mode %s", name, cmp.Or(mode, assemble.ServeAll))
 	}
 	var trips []trip
 	var changes []history.FieldChange
 	for _, x := range gt.services[name].trips {
-		s := GuardState{Guarded: assemble.Guarded{ZoneMark: view.ZoneMark{Group: x.Group, Zone: x.Zone}}}
-		if d.about(s) {
+		s := GuardState{TrippedGuard: assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: x.Group, Zone: x.Zone}}}
+		if d.matches(s) {
 			changes = append(changes, history.FieldChange{Field: x.Group + "/" + x.Zone, Old: string(x.Decision), New: string(d.Decision)})
 			x.Decision, x.By, x.Covers, x.pending = d.Decision, d.By, nil, true
 			decided = append(decided, s)
@@ -163,30 +161,28 @@ func (gt *guardTracker) recordDecision(name string, d GuardDecision) (decided []
 		trips = append(trips, x)
 	}
 	if len(decided) == 0 {
-		return nil, errcode.New(errcode.NotFound, "`fairlead instances "+name+"` shows what waits", "no guard of service %s has tripped there", name)
+		return nil, errcode.New(errcode.NotFound, "run `fairlead instances "+name+"` to list tripped guards", "service %s has no tripped fraction guard that matches the group and zone", name)
 	}
 	gt.set(name, trips)
-	change := history.Policy{Service: name, At: gt.now().UTC(), By: d.By, What: "guard", Changes: changes}
-	gt.records.Post(store.Write{Key: store.Key{Kind: history.KindPolicy, Name: name + "." + ulid.Make().String()}, Any: true, Body: encode(change)})
+	change := history.PolicyChange{Service: name, At: gt.now().UTC(), By: d.By, Kind: "guard", Changes: changes}
+	gt.records.Post(store.Write{Key: store.Key{Kind: history.KindPolicyChange, Name: name + "." + ulid.Make().String()}, Unconditional: true, Body: encode(change)})
 	return decided, nil
 }
 
-// Guards of a service that have tripped.
-func (p *Plane) Guards(name string) (out []GuardState) {
-	p.locked(func(t *term) { out = t.guards.states(name) })
+// Guards returns a service's tripped fraction guards.
+func (e *Engine) Guards(name string) (out []GuardState) {
+	e.withTerm(func(t *term) { out = t.guards.states(name) })
 	return out
 }
 
-// decideWait is how long a decision waits to be on disk.
-const decideWait = 5 * time.Second
+const decisionWriteTimeout = 5 * time.Second
 
-// Decide takes a person's decision about trips that wait for one. It is on disk
-// before it is in force, unless the store does not answer: then the error says
-// that it is in force only.
-func (p *Plane) Decide(ctx context.Context, name string, d GuardDecision) ([]GuardState, error) {
-	t := p.current()
+// DecideGuard stores and then applies an operator's decision on tripped guards. If the write times out, it
+// applies the decision anyway and returns an error.
+func (e *Engine) DecideGuard(ctx context.Context, name string, d GuardDecision) ([]GuardState, error) {
+	t := e.currentTerm()
 	if t == nil {
-		return nil, errcode.New(errcode.Unavailable, "ask again in a few seconds", "nothing is decided yet: this control has only just begun to observe")
+		return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "cannot apply the decision: discovery is still starting")
 	}
 	t.mu.Lock()
 	decided, err := t.guards.recordDecision(name, d)
@@ -194,13 +190,13 @@ func (p *Plane) Decide(ctx context.Context, name string, d GuardDecision) ([]Gua
 	if err != nil {
 		return nil, err
 	}
-	if written, some := t.records.Queue(nil); some {
-		ctx, cancel := context.WithTimeout(ctx, decideWait)
+	if written, queued := t.records.Queue(nil); queued {
+		ctx, cancel := context.WithTimeout(ctx, decisionWriteTimeout)
 		defer cancel()
-		select { // on disk, or too late
+		select {
 		case <-written:
 		case <-ctx.Done():
-			err = errcode.New(errcode.Unavailable, "look whether the store answers; `fairlead health history "+name+"` shows the decision once it is recorded", "the decision about service %s is in force, and not on disk yet", name)
+			err = errcode.New(errcode.Unavailable, "check that the store is reachable; `fairlead health history "+name+"` shows the decision once it is recorded", "the decision for service %s was applied but is not stored yet", name)
 		}
 	}
 	t.mu.Lock()
@@ -211,16 +207,16 @@ func (p *Plane) Decide(ctx context.Context, name string, d GuardDecision) ([]Gua
 	for i := range t.guards.services[name].trips {
 		t.guards.services[name].trips[i].pending = false
 	}
-	t.hurry()
+	t.requestFlush()
 	var out []GuardState
 	for _, s := range t.guards.states(name) {
-		if d.about(s) {
+		if d.matches(s) {
 			out = append(out, s)
 		}
 	}
 	return out, err
 }
 
-func (d GuardDecision) about(s GuardState) bool {
+func (d GuardDecision) matches(s GuardState) bool {
 	return (d.Group == "" || d.Group == s.Group) && (d.Zone == "" || d.Zone == s.Zone)
 }

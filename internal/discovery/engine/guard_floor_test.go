@@ -15,13 +15,13 @@ import (
 )
 
 // syncClient sends the service's published view to a client in its wire format.
-func syncClient(t *testing.T, l *leading, name string, client *viewcache.HeldService) *viewcache.HeldService {
+func syncClient(t *testing.T, l *leading, name string, client *viewcache.Entry) *viewcache.Entry {
 	t.Helper()
 	synctest.Wait()
 	v := l.View(name)
-	change, err := wire.Change(wire.ChangeProto(viewdiff.NewChange(client.Told(), v), v.Epoch), "", v.Epoch)
+	change, err := wire.Change(wire.ChangeProto(viewdiff.NewChange(client.Received(), v), v.Epoch), "", v.Epoch)
 	if err == nil {
-		client, err = client.Take(change, 0)
+		client, err = client.Apply(change, 0)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -39,8 +39,8 @@ func TestGuard_ClientsFollowPolicy(t *testing.T) {
 		"honour":        {assemble.Honour, 0.5, assemble.Undecided, 6, 0},
 		"serve all":     {assemble.ServeAll, 0.5, assemble.Undecided, 6, 6},
 		"low fraction":  {assemble.ServeAll, 0.2, assemble.Undecided, 4, 2},
-		"hold declined": {assemble.HoldForPerson, 0.5, assemble.Declined, 5, 6},
-		"hold accepted": {assemble.HoldForPerson, 0.5, assemble.Accepted, 5, 1},
+		"hold declined": {assemble.HoldForOperator, 0.5, assemble.Declined, 5, 6},
+		"hold accepted": {assemble.HoldForOperator, 0.5, assemble.Accepted, 5, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inRegion(t, func(r *rig) {
@@ -57,7 +57,7 @@ func TestGuard_ClientsFollowPolicy(t *testing.T) {
 				}
 				time.Sleep(3 * time.Second)
 				if tc.decision != assemble.Undecided {
-					if _, err := l.Decide(r.t.Context(), "s", GuardDecision{Decision: tc.decision}); err != nil {
+					if _, err := l.DecideGuard(r.t.Context(), "s", GuardDecision{Decision: tc.decision}); err != nil {
 						r.t.Fatal(err)
 					}
 					time.Sleep(3 * time.Second)

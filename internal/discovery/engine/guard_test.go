@@ -20,12 +20,12 @@ import (
 func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing.T) {
 	inRegion(t, func(r *rig) {
 		p := policy.DefaultPolicy()
-		p.Guard.Mode = assemble.HoldForPerson
+		p.Guard.Mode = assemble.HoldForOperator
 		r.decide(p)
 		r.hosts.run(4)
 		first := r.begin()
 		time.Sleep(3 * time.Second)
-		if _, err := first.Decide(context.Background(), "s", GuardDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.NotFound {
+		if _, err := first.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.NotFound {
 			t.Errorf("a decision where nothing waits: %v", err)
 		}
 		r.hosts.set("i1", workload.InstanceStarting)
@@ -49,11 +49,11 @@ func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing
 		if in(second) != 3 {
 			t.Errorf("%d are served by another leader", in(second))
 		}
-		got, err := second.Decide(context.Background(), "s", GuardDecision{Decision: assemble.Accepted, By: "ann"})
+		got, err := second.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Accepted, By: "ann"})
 		if err != nil || len(got) != 1 || got[0].Decision != assemble.Accepted || got[0].By != "ann" {
 			t.Fatalf("decided %+v, %v", got, err)
 		}
-		time.Sleep(window)
+		time.Sleep(urgentWindow)
 		synctest.Wait()
 		if in(second) != 1 {
 			t.Errorf("%d are served after health was accepted", in(second))
@@ -81,7 +81,7 @@ func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing
 func TestWhatAPersonDecidedAboutAGuardIsInTheHistory(t *testing.T) {
 	inRegion(t, func(r *rig) {
 		p := policy.DefaultPolicy()
-		p.Guard.Mode = assemble.HoldForPerson
+		p.Guard.Mode = assemble.HoldForOperator
 		r.decide(p)
 		r.hosts.run(3)
 		l := r.begin()
@@ -90,15 +90,15 @@ func TestWhatAPersonDecidedAboutAGuardIsInTheHistory(t *testing.T) {
 		r.hosts.set("i1", workload.InstanceStarting)
 		r.hosts.set("i2", workload.InstanceStarting)
 		time.Sleep(3 * time.Second)
-		if _, err := l.Decide(context.Background(), "s", GuardDecision{Decision: assemble.Declined, By: "ann"}); err != nil {
+		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Declined, By: "ann"}); err != nil {
 			t.Fatal(err)
 		}
-		docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindPolicy})
+		docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindPolicyChange})
 		if err != nil || len(docs) != 1 {
 			t.Fatalf("%d changes, %v", len(docs), err)
 		}
-		var c history.Policy
-		if err := json.Unmarshal(docs[0].Body, &c); err != nil || c.What != "guard" || c.By != "ann" || !slices.Equal(c.Changes, []history.FieldChange{{Field: "s-00001/z", New: "declined"}}) {
+		var c history.PolicyChange
+		if err := json.Unmarshal(docs[0].Body, &c); err != nil || c.Kind != "guard" || c.By != "ann" || !slices.Equal(c.Changes, []history.FieldChange{{Field: "s-00001/z", New: "declined"}}) {
 			t.Errorf("the change is %+v, %v", c, err)
 		}
 	})
@@ -110,7 +110,7 @@ func TestADecisionAboutAGuardThatHoldsNothingIsRefused(t *testing.T) {
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		if _, err := l.Decide(context.Background(), "s", GuardDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "mode serve-all") {
+		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "mode serve-all") {
 			t.Errorf("got %v", err)
 		}
 	})

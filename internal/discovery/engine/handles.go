@@ -37,7 +37,7 @@ func (h *handles) reserve(ctx context.Context, term Term, next uint32) error {
 		return nil
 	}
 	want := handles{next + handleBlock}
-	err := term.Commit(ctx, []store.Write{{Key: handlesKey, Any: true, Body: encode(want)}})
+	err := term.Commit(ctx, []store.Write{{Key: handlesKey, Unconditional: true, Body: encode(want)}})
 	if err == nil {
 		*h = want
 	}

@@ -29,25 +29,25 @@ func (r *rig) watcher(l *leading, name string) *watcher {
 
 // says tells one result of every target, but for some.
 func (w *watcher) says(all eligibility.Result, but map[string]eligibility.Result) {
-	for _, x := range w.s.News().Targets {
+	for _, x := range w.s.NextUpdate().Targets {
 		w.targets[x.ID] = x.Handle
 	}
-	var looks []scheduler.ProbeLook
+	var looks []scheduler.ProbeResult
 	for id, h := range w.targets {
-		result, is := but[id]
-		if !is {
+		result, ok := but[id]
+		if !ok {
 			result = all
 		}
-		looks = append(looks, scheduler.ProbeLook{Instance: h, Result: result})
+		looks = append(looks, scheduler.ProbeResult{Instance: h, Result: result})
 	}
 	w.number++
-	w.s.Take(w.number, looks)
+	w.s.Submit(w.number, looks)
 }
 
 // refused tells one look.
 func (w *watcher) refused(id string) {
 	w.number++
-	w.s.Take(w.number, []scheduler.ProbeLook{{Instance: w.targets[id], Result: eligibility.Refused}})
+	w.s.Submit(w.number, []scheduler.ProbeResult{{Instance: w.targets[id], Result: eligibility.Refused}})
 }
 
 func TestAClosedPortLeavesTheViewWithinTheWindowOfTheSecondRefusalAndAfterItsRecord(t *testing.T) {
@@ -69,14 +69,14 @@ func TestAClosedPortLeavesTheViewWithinTheWindowOfTheSecondRefusalAndAfterItsRec
 		one.refused("i1")
 		time.Sleep(100 * time.Millisecond)
 		synctest.Wait()
-		if e, _ := l.View("s").Endpoint("i1"); !e.In() {
+		if e, _ := l.View("s").Endpoint("i1"); !e.InRotation() {
 			t.Fatal("one prober of two is believed")
 		}
 		two.refused("i1")
-		time.Sleep(window)
+		time.Sleep(urgentWindow)
 		synctest.Wait()
-		if e, _ := l.View("s").Endpoint("i1"); e.In() {
-			t.Errorf("%s after the second refusal it is %+v", window, e)
+		if e, _ := l.View("s").Endpoint("i1"); e.InRotation() {
+			t.Errorf("%s after the second refusal it is %+v", urgentWindow, e)
 		}
 		f.mu.Lock()
 		lines := len(f.lines)
@@ -101,11 +101,11 @@ func TestWhatTwoCallersAreRefusedLeavesTheViewWithinTheWindow(t *testing.T) {
 		time.Sleep(10*time.Second + 300*time.Millisecond)
 		a, b := l.Reporter("gateway/a"), l.Reporter("gateway/b")
 		seen := []outcome.Observation{{Instance: "i1", Failed: 1, Refused: 1}, {Instance: "i2", OK: 3}, {Instance: "i3", OK: 3}}
-		a.Take(1, seen)
-		b.Take(1, seen)
-		time.Sleep(window)
+		a.Submit(1, seen)
+		b.Submit(1, seen)
+		time.Sleep(urgentWindow)
 		synctest.Wait()
-		if e, _ := l.View("s").Endpoint("i1"); e.In() {
+		if e, _ := l.View("s").Endpoint("i1"); e.InRotation() {
 			t.Errorf("it is %+v: %s", e, l.verdicts())
 		}
 	})
@@ -117,9 +117,9 @@ func TestALeaderThatEndsRightAfterAnEarlyVerdictIsFollowedByOneOfTheSameVerdict(
 		first := r.begin()
 		time.Sleep(10*time.Second + 300*time.Millisecond)
 		seen := []outcome.Observation{{Instance: "i1", Failed: 1, Refused: 1}, {Instance: "i2", OK: 3}, {Instance: "i3", OK: 3}}
-		first.Reporter("gateway/a").Take(1, seen)
-		first.Reporter("gateway/b").Take(1, seen)
-		time.Sleep(window)
+		first.Reporter("gateway/a").Submit(1, seen)
+		first.Reporter("gateway/b").Submit(1, seen)
+		time.Sleep(urgentWindow)
 		synctest.Wait()
 		before := first.verdicts()
 		first.stop() // its second was never sealed
@@ -130,7 +130,7 @@ func TestALeaderThatEndsRightAfterAnEarlyVerdictIsFollowedByOneOfTheSameVerdict(
 		for range 5 {
 			time.Sleep(time.Second)
 			synctest.Wait()
-			if e, _ := second.View("s").Endpoint("i1"); e.In() {
+			if e, _ := second.View("s").Endpoint("i1"); e.InRotation() {
 				t.Fatalf("it came back: %s", second.verdicts())
 			}
 		}
@@ -148,7 +148,7 @@ func TestABusyPortThatRefusesTwoGatewaysIsOutOnceNobodyGetsThrough(t *testing.T)
 			second := func(i1 ...outcome.Observation) {
 				number++
 				for _, g := range gateways {
-					g.Take(number, append(i1, outcome.Observation{Instance: "i2", OK: 20}, outcome.Observation{Instance: "i3", OK: 20}, outcome.Observation{Instance: "i4", OK: 20}))
+					g.Submit(number, append(i1, outcome.Observation{Instance: "i2", OK: 20}, outcome.Observation{Instance: "i3", OK: 20}, outcome.Observation{Instance: "i4", OK: 20}))
 				}
 				time.Sleep(time.Second)
 			}
@@ -165,7 +165,7 @@ func TestABusyPortThatRefusesTwoGatewaysIsOutOnceNobodyGetsThrough(t *testing.T)
 				}
 			}
 			synctest.Wait()
-			if e, _ := l.View("s").Endpoint("i1"); e.In() == closed {
+			if e, _ := l.View("s").Endpoint("i1"); e.InRotation() == closed {
 				t.Errorf("closed %v: two seconds later %s", closed, l.verdicts())
 			}
 		})

@@ -11,11 +11,11 @@ import (
 
 // newArchiver connects the archiver to the term.
 func (t *term) newArchiver() *history.Archiver {
-	cfg := t.p.cfg
+	cfg := t.engine.cfg
 	return &history.Archiver{
 		Store: cfg.Store, Archive: history.NewArchive(cfg.Bucket), Writer: t.records,
-		Evidence: evidence.NewKeeper(cfg.Bucket, t.lead.Epoch().Incarnation),
-		Log:      t.log, Epoch: t.lead.Epoch, Now: cfg.Now, Orphans: t.orphans,
+		Evidence: evidence.NewArchive(cfg.Bucket, t.leader.Epoch().Incarnation),
+		Log:      t.log, Epoch: t.leader.Epoch, Now: cfg.Now, Orphans: t.orphans,
 		Tick: func() int64 {
 			t.mu.Lock()
 			defer t.mu.Unlock()
@@ -30,7 +30,7 @@ func (t *term) newArchiver() *history.Archiver {
 	}
 }
 
-// orphans implements history.Archiver.Orphans.
+// orphans returns the writes that delete the settings of services that no longer exist, by service.
 func (t *term) orphans(names []string) map[string][]store.Write {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -38,13 +38,15 @@ func (t *term) orphans(names []string) map[string][]store.Write {
 	names = slices.AppendSeq(names, maps.Keys(t.settings.policies))
 	out := map[string][]store.Write{}
 	for _, name := range names {
-		if !t.lead.Knows(name) && len(t.reg.Of(name)) == 0 {
-			for _, kind := range []string{KindContract, KindGovernance} {
-				out[name] = append(out[name], erase(store.Key{Kind: kind, Name: name}))
+		if !t.leader.HasService(name) && len(t.reg.ByService(name)) == 0 {
+			for _, kind := range []string{KindContract, KindPolicy} {
+				out[name] = append(out[name], deleteWrite(store.Key{Kind: kind, Name: name}))
 			}
 		}
 	}
 	return out
 }
 
-func erase(k store.Key) store.Write { return store.Write{Key: k, Any: true, Delete: true} }
+func deleteWrite(k store.Key) store.Write {
+	return store.Write{Key: k, Unconditional: true, Delete: true}
+}

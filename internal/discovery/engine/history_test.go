@@ -47,25 +47,25 @@ func TestHistoryIsBoundedAndErasedFromTheStoreOnlyAfterItIsSealed(t *testing.T) 
 		defer l.stop()
 		time.Sleep(2 * time.Second)
 		r.bucket.breaks(true)
-		r.replaced(history.KeptTransitions/2 + 30)
-		kept := len(r.history())
-		if kept < history.KeptTransitions+history.SlackTransitions {
-			t.Fatalf("%d transitions are in the store while the bucket is out of reach", kept)
+		r.replaced(history.MaxStoredTransitions/2 + 30)
+		retained := len(r.history())
+		if retained < history.MaxStoredTransitions+history.SlackTransitions {
+			t.Fatalf("%d transitions are in the store while the bucket is out of reach", retained)
 		}
-		if got := l.current().records.Stored(); got != kept {
-			t.Errorf("%d are said to be in the store, %d are", got, kept)
+		if got := l.currentTerm().records.Stored(); got != retained {
+			t.Errorf("%d are said to be in the store, %d are", got, retained)
 		}
 		r.bucket.breaks(false)
 		r.replaced(10)
 		h := r.history()
-		if len(h) > history.KeptTransitions+history.SlackTransitions || len(h) < history.KeptTransitions {
+		if len(h) > history.MaxStoredTransitions+history.SlackTransitions || len(h) < history.MaxStoredTransitions {
 			t.Errorf("%d transitions are in the store after they could be sealed", len(h))
 		}
 		if h[0].Instance != "i1" {
 			t.Errorf("the only record of i1 is gone; the oldest is of %s", h[0].Instance)
 		}
-		if n := len(r.whole()); n < kept+20 {
-			t.Errorf("%d transitions are left of %d and 20 more", n, kept)
+		if n := len(r.whole()); n < retained+20 {
+			t.Errorf("%d transitions are left of %d and 20 more", n, retained)
 		}
 		parts, err := r.bucket.List(context.Background(), history.ArchivePrefix)
 		if err != nil || len(parts) == 0 {
@@ -87,12 +87,12 @@ func TestHistoryThatWasSealedAndNotYetErasedIsReadOnce(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		r.replaced(5)
 		all := r.history()
-		var docs []history.Sealed
+		var docs []history.ArchivedDocument
 		for _, x := range all {
-			docs = append(docs, history.Sealed{Kind: history.KindTransition, Name: x.Key().Name, At: x.At, Body: encode(x)})
+			docs = append(docs, history.ArchivedDocument{Kind: history.KindTransition, Name: x.Key().Name, At: x.At, Body: encode(x)})
 		}
 		for range 2 { // and so is a part that was sealed again
-			if err := history.NewArchive(r.bucket).Seal(context.Background(), "s", docs, time.Now()); err != nil {
+			if err := history.NewArchive(r.bucket).Write(context.Background(), "s", docs, time.Now()); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -111,7 +111,7 @@ func TestTheHistoryOfAServiceOutlivesIt(t *testing.T) {
 		r.hosts.run(2)
 		l := r.begin()
 		defer l.stop()
-		r.putPolicy(history.Policy{Service: "s", At: time.Now(), What: "contract"})
+		r.putPolicy(history.PolicyChange{Service: "s", At: time.Now(), Kind: "contract"})
 		time.Sleep(3 * time.Second)
 		r.hosts.edit(func() { r.hosts.all = nil })
 		time.Sleep(15 * time.Second)
@@ -120,7 +120,7 @@ func TestTheHistoryOfAServiceOutlivesIt(t *testing.T) {
 		l.lead.mu.Lock()
 		l.lead.deleted = true
 		l.lead.mu.Unlock()
-		time.Sleep(3 * history.CollectEvery * history.SealEvery)
+		time.Sleep(3 * history.CollectEvery * history.ArchiveInterval)
 		synctest.Wait()
 		if n := len(r.history()); n != 0 {
 			t.Errorf("%d transitions are left in the store", n)
@@ -129,9 +129,9 @@ func TestTheHistoryOfAServiceOutlivesIt(t *testing.T) {
 			t.Errorf("the sealed history differs:\n%s", d)
 		}
 		policies := 0
-		err := history.NewArchive(r.bucket).Read(context.Background(), "s", func(docs []history.Sealed) bool {
+		err := history.NewArchive(r.bucket).Read(context.Background(), "s", func(docs []history.ArchivedDocument) bool {
 			for _, d := range docs {
-				if d.Kind == history.KindPolicy {
+				if d.Kind == history.KindPolicyChange {
 					policies++
 				}
 			}
@@ -143,13 +143,13 @@ func TestTheHistoryOfAServiceOutlivesIt(t *testing.T) {
 	})
 }
 
-func (r *rig) putPolicy(p history.Policy) {
+func (r *rig) putPolicy(p history.PolicyChange) {
 	r.t.Helper()
 	body, err := json.Marshal(p)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	w := store.Write{Key: store.Key{Kind: history.KindPolicy, Name: "s.1"}, Any: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: history.KindPolicyChange, Name: "s.1"}, Unconditional: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Apply{ID: "policy", Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -245,7 +245,7 @@ func (r *rig) eraseAll(kinds ...string) {
 			r.t.Fatal(err)
 		}
 		for i, d := range docs {
-			if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint(kind, i), Writes: []store.Write{erase(d.Key)}}); err != nil {
+			if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint(kind, i), Writes: []store.Write{deleteWrite(d.Key)}}); err != nil {
 				r.t.Fatal(err)
 			}
 		}
@@ -271,7 +271,7 @@ func TestAHandleIsNeverUsedAgainThoughAllTracesOfItAreGone(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		second.peek(func(x *term) {
-			for _, row := range x.reg.Of("s") {
+			for _, row := range x.reg.ByService("s") {
 				if row.Handle < top {
 					t.Errorf("%s has handle %d, which was given away before", row.ID, row.Handle)
 				}
@@ -299,9 +299,9 @@ func TestABucketThatHangsWhileAServiceIsBuriedDelaysNoVerdict(t *testing.T) {
 			return n
 		}
 		before := sealed()
-		time.Sleep(3 * history.CollectEvery * history.SealEvery)
-		if n := sealed() - before; n != 3*history.CollectEvery*uint64(history.SealEvery/time.Second) {
-			t.Errorf("%d seconds were taken in, of %s", n, 3*history.CollectEvery*history.SealEvery)
+		time.Sleep(3 * history.CollectEvery * history.ArchiveInterval)
+		if n := sealed() - before; n != 3*history.CollectEvery*uint64(history.ArchiveInterval/time.Second) {
+			t.Errorf("%d seconds were taken in, of %s", n, 3*history.CollectEvery*history.ArchiveInterval)
 		}
 	})
 }

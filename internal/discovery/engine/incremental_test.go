@@ -134,13 +134,13 @@ func (c *churn) change(random *rand.Rand) {
 		case 2:
 			i.State = workload.InstanceExited
 		case 3:
-			i.Word.Unready = !i.Word.Unready
+			i.SelfReport.Unready = !i.SelfReport.Unready
 		case 4:
-			i.Word.Dependencies = []workload.DependencyWord{{Name: "db", Degraded: random.IntN(1000)}}
+			i.SelfReport.Dependencies = []workload.DependencyReport{{Name: "db", Degraded: random.IntN(1000)}}
 		case 5:
 			i.Address = fmt.Sprint("127.0.0.1:", 2+random.IntN(1000))
 		case 6:
-			h.Silent = time.Minute - h.Silent
+			h.SinceLastSeen = time.Minute - h.SinceLastSeen
 		case 7:
 			withdrawn = []string{i.ID}
 		}
@@ -153,13 +153,13 @@ func (c *churn) run(ticks int) {
 		time.Sleep(time.Second)
 		synctest.Wait()
 		for s, received := range c.probers {
-			s.Beat()
+			s.Heartbeat()
 			select {
 			case <-s.Wake():
 			default:
 				continue
 			}
-			news := s.News()
+			news := s.NextUpdate()
 			for _, x := range news.Targets {
 				received[x.Handle] = x
 			}
@@ -171,7 +171,7 @@ func (c *churn) run(ticks int) {
 }
 
 func (c *churn) rows() (rows []registry.Instance) {
-	c.leader.peek(func(t *term) { rows = t.reg.Of("s") })
+	c.leader.peek(func(t *term) { rows = t.reg.ByService("s") })
 	return slices.DeleteFunc(rows, func(x registry.Instance) bool { return x.Gone })
 }
 
@@ -212,7 +212,7 @@ func (c *churn) checkAssignment() {
 					ids = append(ids, row.ID)
 					want[row.Handle] = scheduler.ProbeTarget{
 						Handle: row.Handle, ID: row.ID, Address: row.Address,
-						Check: x.Check, Interval: x.Interval, Alone: len(probers) == 1,
+						Check: x.Check, Interval: x.Interval, SoleProber: len(probers) == 1,
 					}
 				}
 			}

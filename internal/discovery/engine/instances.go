@@ -13,37 +13,37 @@ import (
 func (t *term) newInventory(sources []source.Source, handles map[string]uint32) *inventory.Inventory {
 	return inventory.New(inventory.Config{
 		Lock: &t.mu, Sources: sources, Registry: t.reg, Eval: t.eval, Ingest: t.ingest,
-		Deployments: t.lead, Log: t.log, Contract: t.settings.effective, Wake: t.hurry,
+		Deployments: t.leader, Log: t.log, Contract: t.settings.effective, Wake: t.requestFlush,
 		Route:    func(name string) routetable.Route { return t.services.get(name).route },
 		Persist:  t.records.Persist,
-		OnChange: t.enter, OnRemove: t.remove, OnUnready: t.detection.sample,
+		OnChange: t.updateInstance, OnRemove: t.removeInstance, OnUnready: t.detection.recordFailure,
 	}, handles)
 }
 
-// enter passes a new or changed instance to the other components.
-func (t *term) enter(x registry.Instance) {
+// updateInstance passes a new or changed instance to the other components.
+func (t *term) updateInstance(x registry.Instance) {
 	if t.services[x.Service] == nil {
-		t.contract(x.Service)
+		t.applySettings(x.Service)
 	}
-	t.eval.Enter(x, nil)
-	t.know(x)
+	t.eval.SetInstance(x, nil)
+	t.trackInstance(x)
 	t.records.Stage(x)
 }
 
-func (t *term) remove(x registry.Instance) {
-	t.records.Unstage(x.ID)
-	t.eval.Leave(x.Handle)
-	t.ingest.Forget(x.Handle)
+func (t *term) removeInstance(x registry.Instance) {
+	t.records.StageDelete(x.ID)
+	t.eval.RemoveInstance(x.Handle)
+	t.ingest.RemoveInstance(x.Handle)
 	t.probes.Remove(x.ID)
 }
 
-// takeEnded evaluates the instances that have exited since the last tick.
-func (t *term) takeEnded() (out []history.Record) {
-	at := t.p.cfg.Now().UTC()
+// evaluateExited evaluates the instances that have exited since the last tick.
+func (t *term) evaluateExited() (out []history.Record) {
+	at := t.engine.cfg.Now().UTC()
 	for _, row := range t.inventory.Exited() {
-		if x, evaluated := t.eval.End(row); evaluated {
+		if x, evaluated := t.eval.ApplyExit(row); evaluated {
 			row, _ = t.reg.Put(row)
-			t.know(row)
+			t.trackInstance(row)
 			t.records.Stage(row)
 			out = append(out, t.record(x, at)...)
 		}
@@ -51,13 +51,13 @@ func (t *term) takeEnded() (out []history.Record) {
 	return out
 }
 
-// Runtime compares the sources with the registry. It returns false if this server is not the leader.
-func (p *Plane) Runtime() ([]inventory.SourceState, []inventory.Difference, bool) {
-	return p.compareSources(false)
+// DiffSources compares the sources with the registry. It returns false if this server is not the leader.
+func (e *Engine) DiffSources() ([]inventory.SourceState, []inventory.Difference, bool) {
+	return e.compareSources(false)
 }
 
-func (p *Plane) compareSources(useCache bool) ([]inventory.SourceState, []inventory.Difference, bool) {
-	t := p.current()
+func (e *Engine) compareSources(useCache bool) ([]inventory.SourceState, []inventory.Difference, bool) {
+	t := e.currentTerm()
 	if t == nil {
 		return nil, nil, false
 	}
@@ -68,16 +68,16 @@ func (p *Plane) compareSources(useCache bool) ([]inventory.SourceState, []invent
 	return states, differences, true
 }
 
-// know has a row known by those who look, and by those who take looks in.
-func (t *term) know(x registry.Instance) {
+// trackInstance registers an instance with the probe scheduler and the evidence ingest.
+func (t *term) trackInstance(x registry.Instance) {
 	t.probes.Track(x, t.settings.effective(x.Service))
-	t.meet(x)
+	t.registerWithIngest(x)
 }
 
-func (t *term) meet(x registry.Instance) {
+func (t *term) registerWithIngest(x registry.Instance) {
 	c := t.settings.effective(x.Service)
 	in := evidence.Instance{Handle: x.Handle, ID: x.ID, Service: x.Service, Profile: c.Profile}
 	target := t.probes.Target(x.ID)
-	in.Probers, in.Before = target.Probers, target.Previous
-	t.ingest.Know(in)
+	in.Probers, in.PreviousProbers = target.Probers, target.Previous
+	t.ingest.SetInstance(in)
 }

@@ -2,8 +2,8 @@ package engine
 
 // Store kinds of discovery.
 const (
-	KindContract   = "contract"   // service name: its health contract
-	KindGovernance = "governance" // service name: its policy
-	KindGuard      = "guard"      // service name: trips of its guard that a person decides
-	KindHandles    = "handles"    // "instances": the first handle that was never given away
+	KindContract = "contract" // health contract, keyed by service
+	KindPolicy   = "policy"   // policy, keyed by service
+	KindGuard    = "guard"    // guard trips in hold mode, keyed by service
+	KindHandles  = "handles"  // the instance handle reservation
 )

@@ -28,7 +28,7 @@ const ann = "spiffe://fairlead/operator/ann"
 func (l *leading) register(t *testing.T, n int) (ids []string) {
 	t.Helper()
 	for i := range n {
-		id, err := l.Register(context.Background(), lease.Registration{Service: "m", Address: fmt.Sprintf("10.0.0.%d:80", i+1), Zone: "z", By: ann})
+		id, err := l.Register(context.Background(), lease.Registration{Service: "m", Address: fmt.Sprintf("10.0.0.%d:80", i+1), Zone: "z", Registrant: ann})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -42,7 +42,7 @@ func (l *leading) renewing(t *testing.T, ids []string, d time.Duration) {
 	t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Second) {
 		for _, id := range ids {
-			if err := l.Renew(ann, id, workload.Word{}); err != nil {
+			if err := l.Renew(ann, id, workload.SelfReport{}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -52,7 +52,7 @@ func (l *leading) renewing(t *testing.T, ids []string, d time.Duration) {
 
 // of shows a service's instances in the order of their registration.
 func (l *leading) of(name string) string {
-	all, _ := l.Standings(name)
+	all, _ := l.InstanceStatuses(name)
 	var out []string
 	for _, s := range all {
 		out = append(out, fmt.Sprint(s.Verdict, " ", s.Rule))
@@ -77,13 +77,13 @@ func TestALeasedInstanceServesWhileItIsRenewedAndIsOutAndThenGoneWhenNot(t *test
 			t.Errorf("the view is %+v", v)
 		}
 		l.renewing(t, ids[:2], 40*time.Second)
-		if got := l.of("m"); got != "eligible serving, eligible serving, ineligible lease-ended" {
+		if got := l.of("m"); got != "eligible serving, eligible serving, ineligible lease-expired" {
 			t.Errorf("40 s after its last renewal: %s", got)
 		}
 		if v := l.View("m"); v.Endpoints[1].Weight == 0 || v.Endpoints[2].Weight != 0 {
 			t.Errorf("the view is %+v", v)
 		}
-		if err := l.Renew(ann, ids[2], workload.Word{}); err != nil { // late, and not too late
+		if err := l.Renew(ann, ids[2], workload.SelfReport{}); err != nil { // late, and not too late
 			t.Fatal(err)
 		}
 		l.renewing(t, ids, 20*time.Second)
@@ -94,7 +94,7 @@ func TestALeasedInstanceServesWhileItIsRenewedAndIsOutAndThenGoneWhenNot(t *test
 		if got := l.of("m"); got != "eligible serving, eligible serving" {
 			t.Errorf("long after: %s", got)
 		}
-		if err := l.Renew(ann, ids[2], workload.Word{}); errcode.CodeOf(err) != errcode.NotFound {
+		if err := l.Renew(ann, ids[2], workload.SelfReport{}); errcode.CodeOf(err) != errcode.NotFound {
 			t.Errorf("a renewal of one that is gone: %v", err)
 		}
 	})
@@ -118,7 +118,7 @@ func TestAfterAnInterruptionOfOursEachLeaseHasItsFullTermAnew(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
-		if got := second.of("m"); got != "ineligible lease-ended, ineligible lease-ended, ineligible lease-ended" {
+		if got := second.of("m"); got != "ineligible lease-expired, ineligible lease-expired, ineligible lease-expired" {
 			t.Errorf("after it: %s", got)
 		}
 	})
@@ -133,10 +133,10 @@ func TestManyLeasesThatEndTogetherAreHealthAndEmptyNothing(t *testing.T) {
 		l.renewing(t, ids, time.Minute)
 		l.renewing(t, ids[:1], (lease.TTLTicks+lease.GraceTicks+60)*time.Second)
 		v := l.View("m")
-		if len(v.Endpoints) != 10 || !v.Marks[0].DegradedConfidence {
-			t.Errorf("%d of 10 are served; marks %+v", len(v.Endpoints), v.Marks)
+		if len(v.Endpoints) != 10 || !v.Zones[0].DegradedConfidence {
+			t.Errorf("%d of 10 are served; marks %+v", len(v.Endpoints), v.Zones)
 		}
-		if got := l.of("m"); strings.Count(got, "ineligible lease-ended") != 9 {
+		if got := l.of("m"); strings.Count(got, "ineligible lease-expired") != 9 {
 			t.Errorf("verdicts are not what they are: %s", got)
 		}
 	})
@@ -154,7 +154,7 @@ func TestADeregisteredInstanceLeavesByPlan(t *testing.T) {
 		}
 		time.Sleep(1500 * time.Millisecond)
 		synctest.Wait()
-		if v := l.View("m"); len(v.Endpoints) != 1 || v.Marks[0].DegradedConfidence {
+		if v := l.View("m"); len(v.Endpoints) != 1 || v.Zones[0].DegradedConfidence {
 			t.Errorf("the view is %+v", v)
 		}
 		time.Sleep(10 * time.Second)
@@ -175,16 +175,16 @@ func TestALeaseIsRenewedByWhomRegisteredItOnly(t *testing.T) {
 		time.Sleep(time.Second)
 		ids := l.register(t, 1)
 		const eve = "spiffe://fairlead/operator/eve"
-		if err := l.Renew(eve, ids[0], workload.Word{Unready: true}); errcode.CodeOf(err) != errcode.Forbidden {
+		if err := l.Renew(eve, ids[0], workload.SelfReport{Unready: true}); errcode.CodeOf(err) != errcode.Forbidden {
 			t.Errorf("another's renewal: %v", err)
 		}
 		if err := l.Deregister(eve, ids[0]); errcode.CodeOf(err) != errcode.Forbidden {
 			t.Errorf("another's deregistration: %v", err)
 		}
-		if n := l.current().ingest.Discarded()[evidence.NotItself]; n != 2 {
+		if n := l.currentTerm().ingest.Discarded()[evidence.IdentityMismatch]; n != 2 {
 			t.Errorf("%d are counted, want 2", n)
 		}
-		if err := l.Renew(ann, ids[0], workload.Word{Unready: true}); err != nil {
+		if err := l.Renew(ann, ids[0], workload.SelfReport{Unready: true}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(3 * time.Second)
@@ -199,7 +199,7 @@ func TestWhatASourceWatchesIsNotRegisteredAndTheSourceIsNamed(t *testing.T) {
 	inRegion(t, func(r *rig) {
 		r.hosts.run(1)
 		var tx records.Tx
-		for name, owner := range map[string]string{"s": ownership.Host, "pay": ownership.External} {
+		for name, owner := range map[string]string{"s": ownership.Host, "pay": ownership.Static} {
 			tx.Put(ownership.Kind, name, 0, ownership.Record{Service: name, Source: owner})
 		}
 		if err := tx.Commit(context.Background(), r.store); err != nil {
@@ -214,13 +214,13 @@ func TestWhatASourceWatchesIsNotRegisteredAndTheSourceIsNamed(t *testing.T) {
 			{"m", "127.0.0.1:1", "source host"}, // the address of an instance of it
 			{"pay", "10.0.0.1:80", "source external"},
 		} {
-			_, err := l.Register(context.Background(), lease.Registration{Service: c.service, Address: c.address, By: ann})
+			_, err := l.Register(context.Background(), lease.Registration{Service: c.service, Address: c.address, Registrant: ann})
 			if errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), c.source) {
 				t.Errorf("%s at %s: %v", c.service, c.address, err)
 			}
 		}
 		l.register(t, 1)
-		if _, err := l.Register(context.Background(), lease.Registration{Service: "m", Address: "10.0.0.1:80", By: ann}); errcode.CodeOf(err) != errcode.Exists {
+		if _, err := l.Register(context.Background(), lease.Registration{Service: "m", Address: "10.0.0.1:80", Registrant: ann}); errcode.CodeOf(err) != errcode.Exists {
 			t.Errorf("the same address twice: %v", err)
 		}
 	})
@@ -233,7 +233,7 @@ func (r *rig) declareExternal(name string, endpoints ...static.Endpoint) {
 		r.t.Fatal(err)
 	}
 	r.applied++
-	w := store.Write{Key: store.Key{Kind: static.Kind, Name: name}, Any: true, Body: body}
+	w := store.Write{Key: store.Key{Kind: static.Kind, Name: name}, Unconditional: true, Body: body}
 	if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("external", r.applied), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -258,11 +258,11 @@ func TestAThirdPartysEndpointsAreServedWithHealthUnknownAndLeaveByOutcomesAlone(
 		for n := range uint64(30) {
 			time.Sleep(time.Second)
 			for _, c := range callers {
-				c.Take(n+1, []outcome.Observation{{Instance: "e1", OK: 10, Failed: 10}, {Instance: "e2", OK: 20}, {Instance: "e3", OK: 20}})
+				c.Submit(n+1, []outcome.Observation{{Instance: "e1", OK: 10, Failed: 10}, {Instance: "e2", OK: 20}, {Instance: "e3", OK: 20}})
 			}
 		}
 		synctest.Wait()
-		if got := l.of("pay"); got != "ineligible failing-callers, eligible serving, eligible serving" {
+		if got := l.of("pay"); got != "ineligible failing-requests, eligible serving, eligible serving" {
 			t.Errorf("under calls they are %s", got)
 		}
 		r.declareExternal("pay", static.Endpoint{ID: "e2", Address: "b.example:443"})
@@ -286,7 +286,7 @@ func TestARenewedLeaseHasAnInstanceGoOnFromWhereItStood(t *testing.T) {
 		renew := func(ids []string, seconds int) {
 			for range seconds {
 				for _, id := range ids {
-					if err := l.Renew(ann, id, workload.Word{}); err != nil {
+					if err := l.Renew(ann, id, workload.SelfReport{}); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -295,19 +295,19 @@ func TestARenewedLeaseHasAnInstanceGoOnFromWhereItStood(t *testing.T) {
 			synctest.Wait()
 		}
 		renew(ids, 5)
-		if err := l.Renew(ann, ids[0], workload.Word{Unready: true}); err != nil {
+		if err := l.Renew(ann, ids[0], workload.SelfReport{Unready: true}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * time.Second)
 		renew(ids[2:], lease.TTLTicks+5)
-		if got := l.of("m"); got != "ineligible lease-ended, ineligible lease-ended, eligible serving" {
+		if got := l.of("m"); got != "ineligible lease-expired, ineligible lease-expired, eligible serving" {
 			t.Fatalf("they are %s", got)
 		}
 		renew(ids, 10)
-		if got := l.of("m"); got != "ineligible says-unready, eligible serving, eligible serving" {
+		if got := l.of("m"); got != "ineligible self-reported-unready, eligible serving, eligible serving" {
 			t.Errorf("renewed they are %s", got)
 		}
-		renew(ids, DefaultContract().ReturnAfter)
+		renew(ids, DefaultContract().RecoveryPeriod)
 		if got := l.of("m"); got != "eligible serving, eligible serving, eligible serving" {
 			t.Errorf("after its time they are %s", got)
 		}

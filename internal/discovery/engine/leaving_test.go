@@ -18,11 +18,11 @@ func TestAnInstanceThatIsToStopLeavesTheViewsBeforeItsHostIsTold(t *testing.T) {
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(5*time.Second + 300*time.Millisecond)
-		if may := l.MayPick("s", []string{"i1"}); may.Why == "" {
+		if may := l.MayPick("s", []string{"i1"}); may.Reason == "" {
 			t.Errorf("before it was said to leave: %s", may.Text())
 		}
 		l.Withdraw("s", []string{"i1", "unknown"})
-		time.Sleep(2 * window) // it is not left to the next second
+		time.Sleep(2 * urgentWindow) // it is not left to the next second
 		synctest.Wait()
 		if got := fmt.Sprint(c.picks()); got != "[i2 i3]" {
 			t.Errorf("callers pick among %s", got)
@@ -33,7 +33,7 @@ func TestAnInstanceThatIsToStopLeavesTheViewsBeforeItsHostIsTold(t *testing.T) {
 		c.mu.Lock()
 		c.lacks = nil
 		c.mu.Unlock()
-		if may := l.MayPick("s", []string{"i1"}); !may.Nobody() {
+		if may := l.MayPick("s", []string{"i1"}); !may.Empty() {
 			t.Errorf("once callers have acknowledged it: %s", may.Text())
 		}
 		if l.ServiceAlerts("s") != nil {
@@ -93,7 +93,7 @@ func TestWhatEndsIsOutOfTheViewAtOnceAndWhatEndsWithinTheWindowAfterItTogether(t
 			time.Sleep(time.Millisecond)
 			expect("within the window", "[i2 i3 i4]")
 		}
-		time.Sleep(window)
+		time.Sleep(urgentWindow)
 		expect("after it", "[i4]")
 	})
 }

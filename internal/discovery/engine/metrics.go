@@ -19,29 +19,29 @@ const (
 const metricPrefix = "fairlead_discovery_"
 
 // scrapeTerm reads metrics from the current term. It reports nothing between terms.
-func scrapeTerm(p *Plane, scrape func(*term, telemetry.Samples)) func(telemetry.Samples) {
+func scrapeTerm(e *Engine, scrape func(*term, telemetry.Samples)) func(telemetry.Samples) {
 	return func(out telemetry.Samples) {
-		if t := p.current(); t != nil {
+		if t := e.currentTerm(); t != nil {
 			scrape(t, out)
 		}
 	}
 }
 
-func newCollector(p *Plane) prometheus.Collector {
+func newCollector(e *Engine) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: metricPrefix}
-	instancesDesc := c.Desc("instances", "Instances by the verdict on them.", "service", "verdict")
-	misfitsDesc := c.Desc("profile_misfits", "1 for each class of evidence by which a service's capability profile does not fit what comes: it is named and never came, or comes and is not named.", "service", "class")
+	instancesDesc := c.Desc("instances", "Instances by verdict.", "service", "verdict")
+	mismatchesDesc := c.Desc("profile_mismatches", "1 for each evidence class that a service's capability profile declares but was never received, or that is received but not declared.", "service", "class")
 	blockedDesc := c.Desc("blocked_ejections", "Instances with failing requests that a rule keeps in rotation.", "service", "rule")
-	discardedDesc := c.Desc("discarded_evidence_total", "Evidence that was not counted, by reason, since this control leads.", "reason")
-	crowdedDesc := c.Desc("crowded_callers_total", "How often callers of a zone or a revision were not told apart because there were too many names, since this control leads.")
-	suspectsDesc := c.Desc("suspect_probers", "Probers that see most of their targets fail.")
-	sealedDesc := c.Desc("sealed_ticks_total", "Seconds of evidence that were sealed since this control leads.")
-	droppedDesc := c.Desc("dropped_ticks_total", "Sealed seconds that were given up because the bucket was out of reach.")
-	lateDesc := c.Desc("late_transitions_total", "Transitions that were in force before they were recorded.")
-	shedsDesc := c.Desc("shed_episodes_total", "How often additions and planned removals began to wait longer than they should, since this control leads.")
-	waitsDesc := c.Desc("rest_oldest_seconds", "How long the oldest change that takes no traffic from trouble waits to be published.")
-	lostDesc := c.Desc("lost_transitions_total", "Transitions that were never recorded because the store did not answer.")
-	c.Scrape = scrapeTerm(p, func(t *term, out telemetry.Samples) {
+	discardedDesc := c.Desc("discarded_evidence_total", "Evidence discarded in this leadership term, by reason.", "reason")
+	overflowDesc := c.Desc("caller_overflows_total", "Times that callers were not tracked by zone or revision because of the cardinality limit, in this leadership term.")
+	suspectsDesc := c.Desc("suspect_probers", "Probers for which most targets are failing.")
+	sealedDesc := c.Desc("sealed_ticks_total", "One-second evidence ticks completed in this leadership term.")
+	droppedDesc := c.Desc("dropped_ticks_total", "Evidence ticks dropped because the bucket was unavailable.")
+	lateDesc := c.Desc("late_transitions_total", "Verdict transitions that took effect before they were stored.")
+	shedsDesc := c.Desc("shed_episodes_total", "Times that overload started to delay additions and planned removals, in this leadership term.")
+	deferredDesc := c.Desc("oldest_deferred_change_seconds", "Age of the oldest non-urgent view change that is waiting to be published.")
+	lostDesc := c.Desc("lost_transitions_total", "Verdict transitions dropped because the store was unavailable.")
+	c.Scrape = scrapeTerm(e, func(t *term, out telemetry.Samples) {
 		t.mu.Lock()
 		for name := range t.services {
 			counts := t.eval.Counts(name)
@@ -51,12 +51,12 @@ func newCollector(p *Plane) prometheus.Collector {
 			for rule, n := range t.eval.BlockedEjections(name) {
 				out.Gauge(blockedDesc, float64(n), name, string(rule))
 			}
-			misfits, _ := t.misfits(name)
-			for _, m := range misfits {
-				out.Gauge(misfitsDesc, 1, name, m.Class)
+			mismatches, _ := t.profileMismatches(name)
+			for _, m := range mismatches {
+				out.Gauge(mismatchesDesc, 1, name, m.Class)
 			}
 		}
-		sealed, sheds, oldest := t.sealed, t.publisher.tempo.Episodes(), t.publisher.rest.Oldest(time.Since(t.publisher.began))
+		sealed, shedding, oldest := t.sealed, t.publisher.pacer.Episodes(), t.publisher.pending.Oldest(time.Since(t.publisher.startedAt))
 		t.mu.Unlock()
 		for reason, n := range t.ingest.Discarded() {
 			out.Counter(discardedDesc, n, string(reason))
@@ -66,21 +66,21 @@ func newCollector(p *Plane) prometheus.Collector {
 		out.Counter(droppedDesc, t.archiver.Evidence.Dropped())
 		out.Counter(lateDesc, late)
 		out.Counter(lostDesc, lost)
-		out.Counter(shedsDesc, sheds)
-		out.Counter(crowdedDesc, t.ingest.Crowded())
-		out.Gauge(waitsDesc, oldest.Seconds())
-		out.Gauge(suspectsDesc, float64(len(t.ingest.Suspects())))
+		out.Counter(shedsDesc, shedding)
+		out.Counter(overflowDesc, t.ingest.LabelOverflows())
+		out.Gauge(deferredDesc, oldest.Seconds())
+		out.Gauge(suspectsDesc, float64(len(t.ingest.SuspectProbers())))
 	})
 	return c
 }
 
-func newProberCollector(p *Plane) prometheus.Collector {
+func newProberCollector(e *Engine) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: metricPrefix}
-	probersDesc := c.Desc("probers", "Probers that are known, by what is to be thought of them: heard, silent or suspect.", "zone", "state")
-	targetsDesc := c.Desc("probe_targets", "Instances that are looked at.")
-	unlookedDesc := c.Desc("unwatched_instances", "Instances that nobody has room to look at.")
-	wireDesc := c.Desc("wire_bytes_total", "Bytes on the wire since this control leads, by what for: probes, reports of outcomes, and the calls that were reported.", "class")
-	c.Scrape = scrapeTerm(p, func(t *term, out telemetry.Samples) {
+	probersDesc := c.Desc("probers", "Known probers by state: reachable, unreachable or suspect.", "zone", "state")
+	targetsDesc := c.Desc("probe_targets", "Instances assigned to a prober.")
+	unassignedDesc := c.Desc("unprobed_instances", "Instances not probed because all probers are at capacity.")
+	wireDesc := c.Desc("wire_bytes_total", "Network bytes in this leadership term, by class: probes, outcome reports, and the reported calls.", "class")
+	c.Scrape = scrapeTerm(e, func(t *term, out telemetry.Samples) {
 		bytes := t.ingest.Bytes()
 		for _, class := range []string{scheduler.WireClass, outcomeBytes, callBytes} {
 			out.Counter(wireDesc, bytes[class], class)
@@ -88,14 +88,14 @@ func newProberCollector(p *Plane) prometheus.Collector {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		type kind struct{ zone, state string }
-		count := map[kind]int{} // :: kind → probers
+		count := map[kind]int{}
 		probers, unassigned := t.probes.Probers()
 		for _, m := range probers {
-			state := "heard"
+			state := "reachable"
 			switch {
-			case m.Gone:
-				state = "silent"
-			case !m.Suspect.IsZero():
+			case m.Unreachable:
+				state = "unreachable"
+			case !m.SuspectSince.IsZero():
 				state = "suspect"
 			}
 			count[kind{m.Zone, state}]++
@@ -104,50 +104,50 @@ func newProberCollector(p *Plane) prometheus.Collector {
 			out.Gauge(probersDesc, float64(n), k.zone, k.state)
 		}
 		out.Gauge(targetsDesc, float64(t.probes.Probed()))
-		out.Gauge(unlookedDesc, float64(unassigned))
+		out.Gauge(unassignedDesc, float64(unassigned))
 	})
 	return c
 }
 
-func newRuntimeCollector(p *Plane) prometheus.Collector {
+func newStateCollector(e *Engine) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: metricPrefix}
-	lagDesc := c.Desc("source_lag_seconds", "How old the last word of an authority on instances is; none where it was not heard since this control leads.", "source", "name")
-	differencesDesc := c.Desc("runtime_differences", "Rows in which an authority and the registry do not say the same.", "source", "name")
-	heldDesc := c.Desc("held_drops_total", "Instances that an authority dropped and that were held, since this control leads.")
-	changesDesc := c.Desc("changes", "Changes between in and out of rotation by evidence, in the last ten minutes.", "service")
-	unsealedDesc := c.Desc("unsealed_transitions", "Recorded transitions that are in the store, and not sealed into the bucket.")
-	awayDesc := c.Desc("bucket_away_seconds", "For how long the bucket has taken neither evidence nor history; 0 while it takes them.")
-	unkeptDesc := c.Desc("unsealed_ticks", "Sealed seconds of evidence that are not in the bucket yet.")
-	alarmsDesc := c.Desc("alarms", "1 for each alarm of a service that is in force.", "service", "alarm")
-	quarantinedDesc := c.Desc("quarantined_instances", "Instances that are held out because they came and went too often.", "service")
-	c.Scrape = scrapeTerm(p, func(t *term, out telemetry.Samples) {
-		sources, differences, _ := p.compareSources(true)
-		type authority struct{ source, name string }
-		count := map[authority]int{} // :: authority → rows that differ
+	lagDesc := c.Desc("source_lag_seconds", "Age of a source's latest instance listing. Absent if the source has not reported in this leadership term.", "source", "name")
+	differencesDesc := c.Desc("source_differences", "Differences between a source's instances and the registry.", "source", "name")
+	unconfirmedDesc := c.Desc("unconfirmed_removals_total", "Instance removals that required confirmation by a second listing, in this leadership term.")
+	changesDesc := c.Desc("changes", "Ejections and recoveries caused by evidence in the last ten minutes.", "service")
+	unarchivedDesc := c.Desc("unarchived_transitions", "Verdict transitions in the store that are not archived to the bucket yet.")
+	unavailableDesc := c.Desc("bucket_unavailable_seconds", "How long writes to the bucket have been failing, or 0.")
+	pendingTicksDesc := c.Desc("unarchived_ticks", "Evidence ticks not written to the bucket yet.")
+	alertsDesc := c.Desc("alerts", "1 for each active alert of a service.", "service", "alert")
+	quarantinedDesc := c.Desc("quarantined_instances", "Instances quarantined for flapping.", "service")
+	c.Scrape = scrapeTerm(e, func(t *term, out telemetry.Samples) {
+		sources, differences, _ := e.compareSources(true)
+		type scope struct{ source, name string }
+		count := map[scope]int{}
 		for _, d := range differences {
-			count[authority{string(d.Source), d.Name}]++
+			count[scope{string(d.Source), d.Name}]++
 		}
 		for _, s := range sources {
-			if s.Heard {
+			if s.Reported {
 				out.Gauge(lagDesc, s.Lag.Seconds(), string(s.Source), s.Name)
 			}
-			out.Gauge(differencesDesc, float64(count[authority{string(s.Source), s.Name}]), string(s.Source), s.Name)
+			out.Gauge(differencesDesc, float64(count[scope{string(s.Source), s.Name}]), string(s.Source), s.Name)
 		}
-		out.Gauge(unsealedDesc, float64(t.records.Stored()))
-		out.Gauge(unkeptDesc, float64(t.archiver.Evidence.Pending()))
+		out.Gauge(unarchivedDesc, float64(t.records.Stored()))
+		out.Gauge(pendingTicksDesc, float64(t.archiver.Evidence.Pending()))
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		outage, _ := t.archiver.Outage()
-		out.Gauge(awayDesc, outage.Seconds())
+		out.Gauge(unavailableDesc, outage.Seconds())
 		for name := range t.services {
 			changes, quarantined := t.eval.Flapping(name)
-			for _, a := range t.alerts.of(name) {
-				out.Gauge(alarmsDesc, 1, name, string(a.Reason))
+			for _, a := range t.alerts.forService(name) {
+				out.Gauge(alertsDesc, 1, name, string(a.Reason))
 			}
 			out.Gauge(changesDesc, float64(changes), name)
 			out.Gauge(quarantinedDesc, float64(quarantined), name)
 		}
-		out.Counter(heldDesc, t.inventory.HeldTotal())
+		out.Counter(unconfirmedDesc, t.inventory.UnconfirmedTotal())
 	})
 	return c
 }

@@ -13,7 +13,7 @@ import (
 
 // unfit are the classes by which the profile does not fit, as the metric shows them,
 // and what is said of the first instance's.
-func (r *rig) unfit(l *leading) (classes, said string) {
+func (r *rig) unfit(l *leading) (classes, selfReports string) {
 	r.t.Helper()
 	synctest.Wait()
 	families, err := r.gathered.Gather()
@@ -23,15 +23,15 @@ func (r *rig) unfit(l *leading) (classes, said string) {
 	var out []string
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
-			if f.GetName() == "fairlead_discovery_profile_misfits" {
+			if f.GetName() == "fairlead_discovery_profile_mismatches" {
 				out = append(out, fmt.Sprint(m.GetLabel()[1].GetValue(), " ", m.GetLabel()[0].GetValue()))
 			}
 		}
 	}
-	if n := len(l.Misfits("s")); n != len(out) {
+	if n := len(l.CapabilityMismatches("s")); n != len(out) {
 		r.t.Errorf("%d misfits are told, and the metric shows %d", n, len(out))
 	}
-	all, _ := l.Standings("s")
+	all, _ := l.InstanceStatuses("s")
 	return strings.Join(out, ", "), strings.Join(all[0].Findings, "\n")
 }
 
@@ -62,12 +62,12 @@ func TestAProfileThatDoesNotFitWhatComesIsAFindingThatSaysWhatToDoAndAMetric(t *
 				caller := l.Reporter("caller/a")
 				for n := range 40 {
 					if c.called {
-						caller.Take(uint64(n+1), []outcome.Observation{{Instance: "i1", OK: 3}, {Instance: "i2", OK: 3}})
+						caller.Submit(uint64(n+1), []outcome.Observation{{Instance: "i1", OK: 3}, {Instance: "i2", OK: 3}})
 					}
 					time.Sleep(time.Second)
 				}
-				if classes, said := r.unfit(l); classes != c.classes || !strings.Contains(said, c.says) || c.says == "" && said != "" {
-					t.Errorf("it does not fit by %q, and says %q; want %q and %q", classes, said, c.classes, c.says)
+				if classes, selfReports := r.unfit(l); classes != c.classes || !strings.Contains(selfReports, c.says) || c.says == "" && selfReports != "" {
+					t.Errorf("it does not fit by %q, and says %q; want %q and %q", classes, selfReports, c.classes, c.says)
 				}
 			})
 		})
@@ -80,9 +80,9 @@ func TestAProfileIsNoMisfitBeforeWhatItNamesHadTimeToCome(t *testing.T) {
 		r.hosts.run(1)
 		l := r.begin()
 		defer l.stop()
-		time.Sleep(time.Duration(c.SilentAfter-5) * time.Second)
-		if classes, said := r.unfit(l); classes != "" || said != "" {
-			t.Errorf("%q, %q", classes, said)
+		time.Sleep(time.Duration(c.StaleAfter-5) * time.Second)
+		if classes, selfReports := r.unfit(l); classes != "" || selfReports != "" {
+			t.Errorf("%q, %q", classes, selfReports)
 		}
 	})
 }

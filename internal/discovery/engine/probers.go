@@ -10,47 +10,47 @@ import (
 // newScheduler connects the probe scheduler to the term.
 func (t *term) newScheduler(stored []store.Document) *scheduler.Scheduler {
 	return scheduler.New(scheduler.Config{
-		Lock: &t.mu, Eval: t.eval, Ingest: t.ingest, Log: t.log, Now: t.p.cfg.Now,
-		Epoch: t.lead.Epoch, Commit: t.lead.Commit, ReadyPath: t.lead.ReadyPath,
+		Lock: &t.mu, Eval: t.eval, Ingest: t.ingest, Log: t.log, Now: t.engine.cfg.Now,
+		Epoch: t.leader.Epoch, Commit: t.leader.Commit, ReadyPath: t.leader.ReadyPath,
 		OnAvailability: func() {
 			for name := range t.services {
 				t.reconfigure(name)
 			}
 		},
-		OnFailure: t.detection.sample, OnRefused: t.hurry,
+		OnFailure: t.detection.recordFailure, OnRefused: t.requestFlush,
 		OnAssigned: func(id string) {
 			if x, known := t.reg.Get(id); known {
-				t.meet(x)
+				t.registerWithIngest(x)
 			}
 		},
 	}, stored)
 }
 
 // Prober opens the stream of a prober, given the name in its identity.
-func (p *Plane) Prober(name, zone string) (s *scheduler.ProberStream, err error) {
-	p.locked(func(t *term) { s = t.probes.Connect(name, zone) })
+func (e *Engine) Prober(name, zone string) (s *scheduler.ProberStream, err error) {
+	e.withTerm(func(t *term) { s = t.probes.Connect(name, zone) })
 	if s == nil {
-		return nil, ErrNotObserving
+		return nil, ErrNotLeader
 	}
 	return s, nil
 }
 
 // Probers returns the probers, sorted by name, and the number of instances left without one.
-func (p *Plane) Probers() (all []scheduler.ProberState, unassigned int, leading bool) {
-	leading = p.locked(func(t *term) { all, unassigned = t.probes.Probers() })
+func (e *Engine) Probers() (all []scheduler.ProberState, unassigned int, leading bool) {
+	leading = e.withTerm(func(t *term) { all, unassigned = t.probes.Probers() })
 	return all, unassigned, leading
 }
 
-// ErrNotObserving says that this control does not observe now: another leads.
-var ErrNotObserving = errors.New("this control does not lead, or has only just begun to")
+// ErrNotLeader is returned while the engine has no active term.
+var ErrNotLeader = errors.New("this replica is not the leader or is still starting")
 
-// tellProbes adds to what is said of an instance who looks at it.
-func (t *term) tellProbes(id, service string, classes []string) []string {
+// describeProbes adds the prober assignment to the evidence lines of an instance.
+func (t *term) describeProbes(id, service string, classes []string) []string {
 	if !t.settings.declared(service).Profile.Probe || len(classes) == 0 {
 		return classes
 	}
 	if !t.settings.effective(service).Profile.Probe {
-		classes[0] = "probes: there is no prober"
+		classes[0] = "probes: no prober is running"
 		return classes
 	}
 	return append(classes, t.probes.Describe(id))

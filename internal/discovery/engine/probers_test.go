@@ -114,7 +114,7 @@ func TestWithTheWholeIngestDownNobodyIsWithdrawn(t *testing.T) {
 		}
 		f.zones.edit(func(hosts []workload.HostState) {
 			for i := range hosts {
-				hosts[i].Silent = time.Minute
+				hosts[i].SinceLastSeen = time.Minute
 			}
 		})
 		f.after(2 * time.Minute)
@@ -183,7 +183,7 @@ func TestProbersOfFewTargetsBehindAClosedWayRemoveNobodyWhoseCallersSuffice(t *t
 					}
 					seen = append(seen, o)
 				}
-				r.Take(second, seen)
+				r.Submit(second, seen)
 				f.after(time.Second)
 			}
 		}
@@ -192,8 +192,8 @@ func TestProbersOfFewTargetsBehindAClosedWayRemoveNobodyWhoseCallersSuffice(t *t
 		calls(60)
 		f.nobodyLeft()
 		for _, x := range []string{"b1", "b2", "b3"} {
-			if s := f.standing(x); s.Verdict != view.Eligible || s.Rule != eligibility.Disagree {
-				f.t.Errorf("%s is %v by %v:\n%s", x, s.Verdict, s.Rule, strings.Join(s.Account.Classes, "\n"))
+			if s := f.standing(x); s.Verdict != view.Eligible || s.Rule != eligibility.ProbesOverruled {
+				f.t.Errorf("%s is %v by %v:\n%s", x, s.Verdict, s.Rule, strings.Join(s.Explanation.Signals, "\n"))
 			}
 		}
 		if got := f.suspects(); len(got) != 0 {
@@ -209,10 +209,10 @@ func TestWithoutEnoughCallersProbersOfFewTargetsPutThemOutWhateverTheHostSaysAnd
 		f.after(10 * time.Second)
 		for _, x := range []string{"b1", "b2", "b3"} {
 			s := f.standing(x)
-			if s.Rule != eligibility.RefusedToProbers || !slices.Contains(s.Account.Classes, "self: ready") {
-				f.t.Errorf("%s is %v by %v:\n%s", x, s.Verdict, s.Rule, strings.Join(s.Account.Classes, "\n"))
+			if s.Rule != eligibility.ProbeConnectionRefused || !slices.Contains(s.Explanation.Signals, "self: ready") {
+				f.t.Errorf("%s is %v by %v:\n%s", x, s.Verdict, s.Rule, strings.Join(s.Explanation.Signals, "\n"))
 			}
-			if e, _ := f.leader.View("s").Endpoint(x); !e.In() {
+			if e, _ := f.leader.View("s").Endpoint(x); !e.InRotation() {
 				f.t.Errorf("the guard leaves %+v out, with nobody left in its zone", e)
 			}
 		}
@@ -232,13 +232,13 @@ func TestAProbersLookAtWhatIsNotItsOwnIsDiscardedAndCounted(t *testing.T) {
 		f.after(2 * time.Second)
 		victim := f.standing("a1")
 		for number := range uint64(20) {
-			if !s.Take(number+1, []scheduler.ProbeLook{{Instance: victim.Handle, Result: eligibility.Refused}}) {
+			if !s.Submit(number+1, []scheduler.ProbeResult{{Instance: victim.Handle, Result: eligibility.Refused}}) {
 				t.Fatal("the stream has ended")
 			}
-			s.Take(number+1, []scheduler.ProbeLook{{Instance: victim.Handle, Result: eligibility.Refused}}) // again
+			s.Submit(number+1, []scheduler.ProbeResult{{Instance: victim.Handle, Result: eligibility.Refused}}) // again
 			f.after(time.Second)
 		}
-		got := f.leader.current().ingest.Discarded()
+		got := f.leader.currentTerm().ingest.Discarded()
 		if got[evidence.NotAssigned] != 20 || got[outcome.Repeated] != 20 {
 			t.Errorf("of 20 looks, told twice, are discarded %v", got)
 		}
@@ -256,7 +256,7 @@ func TestAClosedPortIsOutWithinOneIntervalUndamped(t *testing.T) {
 					x := instanceOf("a", i)
 					f.net.set(x.Address, "closed")
 					closed := time.Now()
-					for f.standing(x.ID).Rule != eligibility.RefusedToProbers {
+					for f.standing(x.ID).Rule != eligibility.ProbeConnectionRefused {
 						f.after(100 * time.Millisecond)
 						if time.Since(closed) > 6*time.Second { // the interval, and the second that is sealed
 							t.Fatalf("%s is %v by %v after %s", x.ID, f.standing(x.ID).Verdict, f.standing(x.ID).Rule, time.Since(closed))
@@ -277,7 +277,7 @@ func (f *fleet) calls(r *Reporter, number *uint64, perSecond uint32, seconds int
 	f.t.Helper()
 	for range seconds {
 		var seen []outcome.Observation
-		all, _ := f.leader.Standings("s")
+		all, _ := f.leader.InstanceStatuses("s")
 		for _, x := range all {
 			f.net.mu.Lock()
 			closed, told := f.net.ports[x.Address] == "closed", f.net.ports["told "+x.Address] != ""
@@ -291,7 +291,7 @@ func (f *fleet) calls(r *Reporter, number *uint64, perSecond uint32, seconds int
 			}
 		}
 		*number++
-		r.Take(*number, seen)
+		r.Submit(*number, seen)
 		for range 10 {
 			f.after(100 * time.Millisecond)
 			if until != nil && until() {
@@ -314,9 +314,9 @@ func TestAClosedPortIsOutWithinTenSecondsWhereCallersSufficeAndProbersOnlyConfir
 			x := instanceOf("a", i)
 			f.net.set(x.Address, "closed")
 			closed := time.Now()
-			f.calls(r, &number, 20, 11, func() bool { return f.standing(x.ID).Rule == eligibility.RefusedToProbers })
+			f.calls(r, &number, 20, 11, func() bool { return f.standing(x.ID).Rule == eligibility.ProbeConnectionRefused })
 			if took := time.Since(closed); took > 10*time.Second {
-				t.Errorf("%s is %v by %v after %s:\n%s", x.ID, f.standing(x.ID).Verdict, f.standing(x.ID).Rule, took, strings.Join(f.standing(x.ID).Account.Classes, "\n"))
+				t.Errorf("%s is %v by %v after %s:\n%s", x.ID, f.standing(x.ID).Verdict, f.standing(x.ID).Rule, took, strings.Join(f.standing(x.ID).Explanation.Signals, "\n"))
 			}
 		}
 	})
@@ -332,10 +332,10 @@ func TestProbesThatFailWhileEnoughCallsSucceedRemoveNobodyAndItIsSaid(t *testing
 		f.calls(r, &number, 20, 60, nil)
 		f.nobodyLeft()
 		s := f.standing("a1")
-		if s.Verdict != view.Eligible || s.Rule != eligibility.Disagree || !strings.Contains(s.Account.Why, "callers are believed: 99") {
-			t.Errorf("it is %v by %v: %s", s.Verdict, s.Rule, s.Account.Why)
+		if s.Verdict != view.Eligible || s.Rule != eligibility.ProbesOverruled || !strings.Contains(s.Explanation.Reason, "callers are believed: 99") {
+			t.Errorf("it is %v by %v: %s", s.Verdict, s.Rule, s.Explanation.Reason)
 		}
-		if all := strings.Join(s.Account.Classes, "\n"); !strings.Contains(all, "p-a1: failed") || !strings.Contains(all, "failed: it answered 503 Service Unavailable") || !strings.Contains(all, "by http /ready") {
+		if all := strings.Join(s.Explanation.Signals, "\n"); !strings.Contains(all, "p-a1: failed") || !strings.Contains(all, "failed: it answered 503 Service Unavailable") || !strings.Contains(all, "by http /ready") {
 			t.Errorf("the classes say\n%s", all)
 		}
 	})
@@ -345,18 +345,18 @@ func TestAQuietServiceIsDecidedByProbesAndTheEvidenceIsShownAsOfOneClass(t *test
 	inFleet(t, []string{"a"}, 3, 2, func(f *fleet) {
 		f.leader.lead.setReady("/ready")
 		f.after(20 * time.Second)
-		if all := strings.Join(f.standing("a1").Account.Classes, "\n"); !strings.Contains(all, "p-a2: good") || !strings.Contains(all, "single-class evidence") {
+		if all := strings.Join(f.standing("a1").Explanation.Signals, "\n"); !strings.Contains(all, "p-a2: good") || !strings.Contains(all, "single-class evidence") {
 			t.Errorf("the classes say\n%s", all)
 		}
 		f.net.set(instanceOf("a", 0).Address, "hangs")
-		began := time.Now()
+		start := time.Now()
 		for f.standing("a1").Rule != eligibility.FailingProbes {
 			f.after(100 * time.Millisecond)
-			if time.Since(began) > 15*time.Second { // ten to see it, five of damping
+			if time.Since(start) > 15*time.Second { // ten to see it, five of damping
 				t.Fatalf("it is %v by %v", f.standing("a1").Verdict, f.standing("a1").Rule)
 			}
 		}
-		if all := strings.Join(f.standing("a1").Account.Classes, "\n"); !strings.Contains(all, "timed out") {
+		if all := strings.Join(f.standing("a1").Explanation.Signals, "\n"); !strings.Contains(all, "timed out") {
 			t.Errorf("the classes say\n%s", all)
 		}
 		if c := f.counts(); c[view.Eligible] != 2 {
@@ -383,7 +383,7 @@ func TestAZoneWithOneProberLooksTwiceAndOneWithNoneBorrows(t *testing.T) {
 		f.look("p-b2", "b")
 		f.after(10 * time.Second)
 		for id, want := range map[string]string{"a1": "probed by p-a1 (alone); each 5s by tcp", "b1": "probed by p-b1, p-b2; each 5s by tcp", "c1": "probed by p-a1 (borrowed from zone a); each 5s by tcp"} {
-			if classes := f.standing(id).Account.Classes; classes[len(classes)-1] != want {
+			if classes := f.standing(id).Explanation.Signals; classes[len(classes)-1] != want {
 				t.Errorf("of %s it is said %q, want %q", id, classes[len(classes)-1], want)
 			}
 		}
@@ -391,12 +391,12 @@ func TestAZoneWithOneProberLooksTwiceAndOneWithNoneBorrows(t *testing.T) {
 			t.Errorf("the verdicts are %v", c)
 		}
 		all, _, _ := f.leader.Probers()
-		if len(all) != 3 || all[0].Targets != 6 || all[0].Borrowed != 3 || all[1].Targets != 3 || all[1].Borrowed != 0 {
+		if len(all) != 3 || all[0].Targets != 6 || all[0].CrossZone != 3 || all[1].Targets != 3 || all[1].CrossZone != 0 {
 			t.Errorf("the probers are %+v", all)
 		}
 		f.net.set(instanceOf("c", 0).Address, "closed")
 		f.after(6 * time.Second)
-		if s := f.standing("c1"); s.Rule != eligibility.RefusedToProbers {
+		if s := f.standing("c1"); s.Rule != eligibility.ProbeConnectionRefused {
 			t.Errorf("a port that closed is %v by %v", s.Verdict, s.Rule)
 		}
 	})
@@ -408,12 +408,12 @@ func TestWithoutAnyProberTheHostsWordSuffices(t *testing.T) {
 		if c := f.counts(); c[view.Eligible] != 6 {
 			t.Errorf("the verdicts are %v", c)
 		}
-		if got := f.standing("a1").Account.Classes[0]; got != "probes: there is no prober" {
+		if got := f.standing("a1").Explanation.Signals[0]; got != "probes: there is no prober" {
 			t.Errorf("it is said %q", got)
 		}
 		f.look("p-a1", "a")
 		f.after(8 * time.Second)
-		if got := f.standing("c1").Account.Classes[0]; !strings.Contains(got, "p-a1: good") {
+		if got := f.standing("c1").Explanation.Signals[0]; !strings.Contains(got, "p-a1: good") {
 			t.Errorf("a prober has joined, and it is said %q", got)
 		}
 		if c := f.counts(); c[view.Eligible] != 6 {
@@ -421,7 +421,7 @@ func TestWithoutAnyProberTheHostsWordSuffices(t *testing.T) {
 		}
 		f.kill("p-a1")
 		f.after(scheduler.ForgetAfter + time.Minute)
-		if got := f.standing("c1").Account.Classes[0]; got != "probes: there is no prober" {
+		if got := f.standing("c1").Explanation.Signals[0]; got != "probes: there is no prober" {
 			t.Errorf("it was away for an hour, and it is said %q", got)
 		}
 		f.nobodyLeft()
@@ -473,7 +473,7 @@ func TestAProberThatIsGoneIsReplacedAndItsSilenceIsItsOwn(t *testing.T) {
 		if back, _ := f.recorded(); cmp.Diff(before, back) != "" {
 			t.Errorf("it is back, and who looks at what is not as before:\n%s", cmp.Diff(before, back))
 		}
-		if got := f.leader.current().ingest.Discarded(); got[evidence.NotAssigned] != 0 {
+		if got := f.leader.currentTerm().ingest.Discarded(); got[evidence.NotAssigned] != 0 {
 			t.Errorf("looks were discarded: %v", got)
 		}
 	})
@@ -499,12 +499,12 @@ func TestANewLeaderGoesOnWithTheAssignmentThatIsRecorded(t *testing.T) {
 		if d := cmp.Diff(before, after); d != "" || again != version {
 			t.Errorf("version %d became %d:\n%s", version, again, d)
 		}
-		if got := f.leader.current().ingest.Discarded(); len(got) != 0 {
+		if got := f.leader.currentTerm().ingest.Discarded(); len(got) != 0 {
 			t.Errorf("discarded are %v", got)
 		}
 		all, _, _ := f.leader.Probers()
 		for _, p := range all {
-			if !p.Connected || p.Targets != 4 || p.Looked.IsZero() {
+			if !p.Connected || p.Targets != 4 || p.LastProbe.IsZero() {
 				t.Errorf("under the new leader a prober is %+v", p)
 			}
 		}
@@ -540,19 +540,19 @@ func TestThePrecedingAssignmentIsAcceptedForAnIntervalAndNoLonger(t *testing.T) 
 	inFleet(t, []string{"a"}, 3, 2, func(f *fleet) {
 		f.after(20 * time.Second)
 		handle := f.standing("a1").Handle
-		in := f.leader.current().ingest
+		in := f.leader.currentTerm().ingest
 		// Better placed probers come until the first looks at a1 no more.
 		first := f.target("a1").Probers[0]
 		for i := 0; slices.Contains(f.target("a1").Probers, first); i++ {
 			f.look(fmt.Sprintf("p-x%d", i), "a")
 			f.after(time.Second)
 		}
-		in.Probes(first, []evidence.Look{{Instance: handle}})
+		in.AddProbes(first, []evidence.ProbeResult{{Instance: handle}})
 		if n := in.Discarded()[evidence.NotAssigned]; n != 0 {
 			t.Errorf("a look of the preceding assignment was discarded")
 		}
 		f.after((scheduler.HandoverTicks + 2) * time.Second)
-		in.Probes(first, []evidence.Look{{Instance: handle}})
+		in.AddProbes(first, []evidence.ProbeResult{{Instance: handle}})
 		if n := in.Discarded()[evidence.NotAssigned]; n != 1 {
 			t.Errorf("an interval later it is not: %d discarded", n)
 		}
@@ -617,7 +617,7 @@ func TestTheIntervalIsShortUntilTheFirstVerdictAndLongWhereCallersSuffice(t *tes
 
 // target as the plane has it now; zero where it has none.
 func (f *fleet) target(id string) (x scheduler.Target) {
-	f.leader.locked(func(t *term) {
+	f.leader.withTerm(func(t *term) {
 		x = t.probes.Target(id)
 		x.Results = slices.Clone(x.Results)
 	})
@@ -643,10 +643,10 @@ func TestAnInstanceThatIsStoppedIsLookedAtNoMore(t *testing.T) {
 		if got, _ := f.recorded(); got["p-a1"] != "a2" || got["p-a2"] != "a2" {
 			t.Errorf("looked at is %v", got)
 		}
-		if s := f.standing("a1"); s.Rule != eligibility.SaysDraining {
+		if s := f.standing("a1"); s.Rule != eligibility.SelfReportedDraining {
 			t.Errorf("it is %v by %v", s.Verdict, s.Rule)
 		}
-		if got := f.leader.current().ingest.Discarded(); len(got) != 0 {
+		if got := f.leader.currentTerm().ingest.Discarded(); len(got) != 0 {
 			t.Errorf("discarded are %v", got)
 		}
 	})
@@ -658,13 +658,13 @@ func TestProbesTakeLessThanHalfAPercentOfBytesWhereCallersSuffice(t *testing.T) 
 		busy := func(seconds int) { // 20 calls of a kilobyte each second at each instance
 			for range seconds {
 				f.calls(r, &number, 20, 1, nil)
-				r.Weighed(300, 6*20*1000)
+				r.AddWireBytes(300, 6*20*1000)
 			}
 		}
 		busy(30)
-		before := f.leader.current().ingest.Bytes()
+		before := f.leader.currentTerm().ingest.Bytes()
 		busy(200)
-		after := f.leader.current().ingest.Bytes()
+		after := f.leader.currentTerm().ingest.Bytes()
 		probes, calls := after[scheduler.WireClass]-before[scheduler.WireClass], after[callBytes]-before[callBytes]
 		if probes == 0 || 1000*probes >= 5*calls {
 			t.Errorf("%d bytes of looks beside %d of calls are %.2f%%", probes, calls, 100*float64(probes)/float64(calls))
@@ -701,7 +701,7 @@ func TestMetricsSayWhoLooksWhoIsSilentAndWhoIsSuspect(t *testing.T) {
 		got := f.metrics()
 		for name, want := range map[string]float64{
 			"probers silent a": 1, "probers heard a": 1, "probers suspect b": 1, "probers heard b": 1, "suspect_probers": 1,
-			"probe_targets": 12, "unwatched_instances": 0, "instances s eligible": 12,
+			"probe_targets": 12, "unprobed_instances": 0, "instances s eligible": 12,
 		} {
 			if got[name] != want {
 				t.Errorf("%s is %v, want %v", name, got[name], want)
@@ -722,14 +722,14 @@ func TestADeclaredCheckIsWhatProbersDo(t *testing.T) {
 			t.Fatalf("by the ready path the verdicts are %v", c)
 		}
 		c := DefaultContract()
-		c.Look = &eligibility.ProbeCheck{Kind: "http", Path: "health"}
+		c.Check = &eligibility.ProbeCheck{Kind: "http", Path: "health"}
 		f.declare(c)
 		f.after(20 * time.Second)
 		if s := f.standing("a1"); s.Rule != eligibility.FailingProbes {
-			t.Errorf("by the path that its contract declares it is %v by %v: %q", s.Verdict, s.Rule, s.Account.Classes)
+			t.Errorf("by the path that its contract declares it is %v by %v: %q", s.Verdict, s.Rule, s.Explanation.Signals)
 		}
-		if s := f.standing("a2"); s.Verdict != view.Eligible || !strings.Contains(strings.Join(s.Account.Classes, "\n"), "each 5s by http health") {
-			t.Errorf("its sibling is %v: %q", s.Verdict, s.Account.Classes)
+		if s := f.standing("a2"); s.Verdict != view.Eligible || !strings.Contains(strings.Join(s.Explanation.Signals, "\n"), "each 5s by http health") {
+			t.Errorf("its sibling is %v: %q", s.Verdict, s.Explanation.Signals)
 		}
 	})
 }
@@ -769,10 +769,10 @@ func TestALaterStreamOfAProberTakesThePlaceOfTheEarlier(t *testing.T) {
 			t.Error("both are open")
 		}
 		earlier.Close() // which does not end the later one
-		if earlier.Take(1, nil) || !later.Take(1, nil) {
+		if earlier.Submit(1, nil) || !later.Submit(1, nil) {
 			t.Error("looks are taken in by the wrong stream")
 		}
-		if n := later.News(); !n.Full || !n.Assignment {
+		if n := later.NextUpdate(); !n.Full || !n.Assignment {
 			t.Errorf("it begins with %+v", n)
 		}
 	})

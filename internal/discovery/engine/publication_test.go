@@ -39,10 +39,10 @@ func (f *follower) Forget(service string) { f.note("forget %s", service) }
 func (f *follower) End()                  { f.note("end") }
 
 // Load is none, and nothing is shed.
-func (f *follower) MayPick(string, []string) routing.Pickers { return routing.Pickers{} }
+func (f *follower) StaleCallers(string, []string) routing.StaleCallers { return routing.StaleCallers{} }
 
-func (f *follower) Load() slo.Load             { return slo.Load{} }
-func (f *follower) Shed(time.Duration, string) {}
+func (f *follower) Load() slo.Load                    { return slo.Load{} }
+func (f *follower) SetShedding(time.Duration, string) {}
 
 func (f *follower) say(missed map[string]string) {
 	f.mu.Lock()
@@ -50,8 +50,8 @@ func (f *follower) say(missed map[string]string) {
 	f.missed = missed
 }
 
-// Missed is what a test says that callers were told too late.
-func (f *follower) Missed() map[string]string {
+// MissedObjectives is what a test says that callers were told too late.
+func (f *follower) MissedObjectives() map[string]string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.missed
@@ -68,7 +68,7 @@ func (f *follower) Publish(v *view.Service, nature viewdiff.ChangeKind) {
 			recorded = ", after its record"
 		}
 	}
-	f.note("%s of %d, %d/%d urgent %v%s", strings.Join(ids, " "), v.Marks[0].Counted, v.Version.Epoch, v.Version.Counter, nature.Urgent(), recorded)
+	f.note("%s of %d, %d/%d urgent %v%s", strings.Join(ids, " "), v.Zones[0].Counted, v.Version.Epoch, v.Version.Counter, nature.Urgent(), recorded)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.last = v
@@ -100,12 +100,12 @@ func TestAProcessThatEndedLeavesItsViewBetweenTwoSecondsOnceThatIsRecorded(t *te
 		time.Sleep(3*time.Second + 300*time.Millisecond)
 		r.expectPublished(f, "begin 1; i1 i2 i3 i4 of 4, 1/1 urgent false")
 		r.hosts.set("i1", workload.InstanceExited)
-		time.Sleep(2 * window)
+		time.Sleep(2 * urgentWindow)
 		r.expectPublished(f, "i2 i3 i4 of 4, 1/2 urgent true, after its record")
 		time.Sleep(time.Second) // the rest: that it counts no more
 		r.expectPublished(f, "i2 i3 i4 of 3, 1/3 urgent false, after its record")
 		for _, x := range r.history() {
-			if x.Instance == "i1" && x.To.String() == "ineligible" && (x.Rule.String() != "gone" || x.Late || x.State.Judged != x.Tick) {
+			if x.Instance == "i1" && x.To.String() == "ineligible" && (x.Rule.String() != "exited" || x.Late || x.State.EvaluatedAt != x.Tick) {
 				t.Errorf("the record is %+v", x)
 			}
 		}

@@ -12,113 +12,110 @@ import (
 
 // viewPublisher decides when changed views are published, and delays non-urgent ones under load.
 type viewPublisher struct {
-	mu        sync.Locker // the term's
-	views     Publisher
-	shed      func(window time.Duration, why string)
-	eval      *evaluate.Evaluator
-	services  serviceMap
-	log       *slog.Logger
-	deferred  func(service string) bool // reports whether the first view must wait
-	onPublish func(service string, p evaluate.Published)
+	mu             sync.Locker // the term's
+	views          Publisher
+	shed           func(window time.Duration, reason string)
+	eval           *evaluate.Evaluator
+	services       serviceMap
+	log            *slog.Logger
+	deferFirstView func(service string) bool // reports whether the first view must wait
+	onPublish      func(service string, p evaluate.Published)
 
-	began    time.Time
-	rest     slo.Rest // services with delayed changes
-	tempo    slo.Pace
-	routesAt uint64 // sequence of the routes in the evaluator
-	followed uint64 // routesAt as of the last publication
+	startedAt         time.Time
+	pending           slo.Deferred // services with delayed changes
+	pacer             slo.Pacer
+	routesAt          uint64 // sequence of the routes in the evaluator
+	publishedRoutesAt uint64 // routesAt as of the last publication
 }
 
-// publish hands over the views of what changed: what takes traffic from trouble
-// at once, and the rest at a second's turn, once it has waited for the window.
-// What a service's routes turn to is not waited with, unless there is more to
-// send than can be sent: somebody waits for it. True says that a view follows
-// routes now that it did not follow.
-func (vp *viewPublisher) publish(turn bool) (followed bool) {
+// publish publishes the changed views. Urgent changes are sent immediately, and deferred ones on the
+// tick at which they are due. Route changes are deferred only under overload, because rollouts wait
+// for them. It reports whether a route change reached the views.
+func (vp *viewPublisher) publish(onTick bool) (routesApplied bool) {
 	vp.mu.Lock()
 	defer vp.mu.Unlock()
-	followed, vp.followed = vp.followed != vp.routesAt, vp.routesAt
-	now, window := time.Since(vp.began), vp.tempo.Window()
+	routesApplied, vp.publishedRoutesAt = vp.publishedRoutesAt != vp.routesAt, vp.routesAt
+	now, window := time.Since(vp.startedAt), vp.pacer.Window()
 	due := func(name string) bool {
-		return turn && vp.rest.Due(name, now, window) || vp.services.get(name).routePending && !vp.eval.Sheds
+		return onTick && vp.pending.Due(name, now, window) || vp.services.get(name).routePending && !vp.eval.Shedding
 	}
-	for _, name := range vp.rest.Waiting() {
+	for _, name := range vp.pending.Waiting() {
 		if due(name) {
 			vp.eval.Touch(name)
 		}
 	}
 	for _, name := range vp.eval.Touched() {
-		if vp.deferred(name) {
+		if vp.deferFirstView(name) {
 			vp.eval.Touch(name) // retry at the next publication
 			continue
 		}
 		p := vp.eval.Publish(name, due(name))
 		if p.Changed {
-			vp.views.Publish(p.View, p.Nature)
+			vp.views.Publish(p.View, p.Kind)
 		}
-		if p.Rest {
-			vp.rest.Wait(name, now)
+		if p.Deferred {
+			vp.pending.Add(name, now)
 		} else {
-			vp.rest.Done(name)
-			followed = followed || vp.services.get(name).routePending
+			vp.pending.Done(name)
+			routesApplied = routesApplied || vp.services.get(name).routePending
 			vp.services.get(name).routePending = false
 		}
 		vp.onPublish(name, p)
 	}
-	return followed
+	return routesApplied
 }
 
-// regulate has the rest wait longer where there is more to send than can be
-// sent, and says so.
-func (vp *viewPublisher) regulate(load slo.Load) {
+// adjustWindow adapts the batch window to the load and announces any shedding.
+func (vp *viewPublisher) adjustWindow(load slo.Load) {
 	vp.mu.Lock()
-	_, before := vp.tempo.Sheds()
-	vp.tempo.Step(load)
-	why, sheds := vp.tempo.Sheds()
-	window := vp.tempo.Window()
-	vp.eval.Sheds = sheds
+	_, before := vp.pacer.Shedding()
+	vp.pacer.Step(load)
+	reason, shedding := vp.pacer.Shedding()
+	window := vp.pacer.Window()
+	vp.eval.Shedding = shedding
 	vp.mu.Unlock()
 	switch {
-	case sheds && !before:
-		vp.log.Warn("additions and planned removals wait: there is more to send than can be sent", "why", why)
-	case before && !sheds:
-		vp.log.Info("additions and planned removals wait no longer than they should")
+	case shedding && !before:
+		vp.log.Warn("view publisher is overloaded; delaying additions and planned removals", "reason", reason)
+	case before && !shedding:
+		vp.log.Info("view publisher has recovered; updates are no longer delayed")
 	}
-	if !sheds {
+	if !shedding {
 		window = 0
 	}
-	if sheds || before {
-		vp.shed(window, why)
+	if shedding || before {
+		vp.shed(window, reason)
 	}
 }
 
-// Follows says that the published view of a service holds what its routes name,
-// as they are by a commit of the store or a later one; or why not yet.
-func (p *Plane) Follows(service string, commit uint64) (why string, follows bool) {
-	t := p.current()
+// ViewReflects reports whether a service's published view reflects its routes as of the given store
+// commit or later, and gives the reason if not.
+func (e *Engine) ViewReflects(service string, commit uint64) (reason string, ok bool) {
+	t := e.currentTerm()
 	if t == nil {
-		return "the discovery plane has not begun yet", false
+		return "discovery is still starting", false
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	_, shed := t.publisher.tempo.Sheds()
+	_, shed := t.publisher.pacer.Shedding()
 	switch {
 	case t.publisher.routesAt < commit:
-		return "the discovery plane has not seen the routes yet", false
+		return "discovery has not received the routes yet", false
 	case t.eval.View(service) == nil:
-		return "no instance is known that the routes name", false
+		return "no instance of the routed revisions is registered", false
 	case t.services.get(service).routePending && shed:
-		return "there is more to send than can be sent, and additions wait", false
+		return "the view publisher is overloaded and is delaying additions", false
 	case t.services.get(service).routePending:
-		return "it is about to be published", false
+		return "the view is about to be published", false
 	}
 	return "", true
 }
 
-// Withdraw takes instances for terminating from now on: they leave the views at
-// once, unless there is more to send than can be sent. Their host is told to
-// stop them once callers have acknowledged it. Said again, it holds for longer.
-func (p *Plane) Withdraw(service string, instances []string) {
-	t := p.current()
+// Withdraw marks instances as terminating, which removes them from the view immediately unless the
+// publisher is overloaded. The controller stops them after callers acknowledge that view. Calling it
+// again extends the withdrawal.
+func (e *Engine) Withdraw(service string, instances []string) {
+	t := e.currentTerm()
 	if t == nil {
 		return
 	}
@@ -127,16 +124,15 @@ func (p *Plane) Withdraw(service string, instances []string) {
 	for _, id := range instances {
 		if t.inventory.Withdraw(service, id) {
 			t.services.get(service).routePending = true
-			t.hurry()
+			t.requestFlush()
 		}
 	}
 }
 
-// MayPick are the callers who may still pick one of the instances by the views
-// that they hold.
-func (p *Plane) MayPick(service string, instances []string) routing.Pickers {
-	if p.current() == nil { // and nobody is sent anything
-		return routing.Pickers{Why: "the discovery plane, which has not begun yet"}
+// StaleCallers returns the callers whose cached views may still route to one of the instances.
+func (e *Engine) MayPick(service string, instances []string) routing.StaleCallers {
+	if e.currentTerm() == nil { // no views are being sent
+		return routing.StaleCallers{Reason: "discovery, which is still starting"}
 	}
-	return p.cfg.Acks.MayPick(service, instances)
+	return e.cfg.Acks.StaleCallers(service, instances)
 }

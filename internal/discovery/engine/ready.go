@@ -5,39 +5,39 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Readiness says whether an instance may be routed to by its service's contract.
+// Readiness describes whether an instance may receive traffic under its health contract.
 type Readiness struct {
 	Ready bool
-	// Before says that it was once in rotation.
-	Before bool
-	// Unseen says that nobody sees how it does.
-	Unseen bool
-	Why    string // it is not ready, or not known to be
+	// EverReady is true if the instance has been in rotation.
+	EverReady bool
+	// HealthUnknown is true if there is no recent evidence.
+	HealthUnknown bool
+	Reason        string // set unless Ready
 }
 
-// Readiness of an instance. One that nobody sees any more, but that was in
-// rotation, stays ready.
-func (p *Plane) Readiness(service, instance string) Readiness {
-	t := p.current()
+// Readiness returns an instance's readiness. An instance in rotation stays ready if its evidence
+// stops arriving.
+func (e *Engine) Readiness(service, instance string) Readiness {
+	t := e.currentTerm()
 	if t == nil {
-		return Readiness{Unseen: true, Why: "the discovery plane has only begun, and says nothing of any instance yet"}
+		return Readiness{HealthUnknown: true, Reason: "discovery is still starting"}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	row, known := t.reg.Get(instance)
 	if !known || row.Service != service {
-		return Readiness{Unseen: true, Why: "the discovery plane does not know it yet"}
+		return Readiness{HealthUnknown: true, Reason: "the instance is not registered yet"}
 	}
-	s, is := t.eval.Standing(row.Handle)
+	s, ok := t.eval.Status(row.Handle)
 	switch {
-	case !is:
-		return Readiness{Unseen: true, Why: "the discovery plane has not looked at it yet"}
-	case s.Verdict.In() && s.Rule != eligibility.Starting:
-		return Readiness{Ready: true, Before: s.EverReady, Unseen: s.Verdict == view.Unknown}
+	case !ok:
+		return Readiness{HealthUnknown: true, Reason: "the instance's health has not been evaluated yet"}
+	case s.Verdict.InRotation() && s.Rule != eligibility.Starting:
+		return Readiness{Ready: true, EverReady: s.EverReady, HealthUnknown: s.Verdict == view.Unknown}
 	}
-	return Readiness{Before: s.EverReady, Why: string(s.Verdict) + ": " + s.Account.Why}
+	return Readiness{EverReady: s.EverReady, Reason: string(s.Verdict) + ": " + s.Explanation.Reason}
 }
 
-// Changed is closed at the next change of a verdict, when a view follows routes
-// that it did not follow, and when this control begins or ends to lead.
-func (p *Plane) Changed() <-chan struct{} { return p.changed.Wait() }
+// Changed returns a channel that is closed at the next verdict change, published route change or
+// leadership change.
+func (e *Engine) Changed() <-chan struct{} { return e.changed.Wait() }

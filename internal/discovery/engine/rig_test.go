@@ -66,7 +66,7 @@ func inRegion(t *testing.T, f func(r *rig)) {
 
 // leading is one term.
 type leading struct {
-	*Plane
+	*Engine
 	*lease.Source
 	lead *lead
 	end  context.CancelFunc
@@ -79,7 +79,7 @@ type leading struct {
 func (r *rig) begin() *leading {
 	r.t.Helper()
 	r.epoch++
-	w := store.Write{Key: epochKey, Any: true, Body: fmt.Appendf(nil, "%d", r.epoch)}
+	w := store.Write{Key: epochKey, Unconditional: true, Body: fmt.Appendf(nil, "%d", r.epoch)}
 	res, err := r.store.Apply(r.t.Context(), store.Apply{ID: fmt.Sprint("epoch ", r.epoch), Writes: []store.Write{w}})
 	if err != nil {
 		r.t.Fatal(err)
@@ -88,17 +88,17 @@ func (r *rig) begin() *leading {
 	r.gathered = prometheus.NewRegistry()
 	leases := lease.New(lease.Config{CheckPort: r.checkPort, Logger: r.logger, Metrics: r.gathered})
 	hosts := host.Source{Hosts: r.source()}
-	sources := func(l Lead) []source.Source {
+	sources := func(l Leader) []source.Source {
 		return []source.Source{hosts, leases, static.Source{Store: r.store, Sequence: l.Sequence}}
 	}
 	l := &leading{
-		Plane:  New(Config{Store: r.store, Bucket: r.bucket, Sources: sources, Logger: r.logger, Metrics: r.gathered, Views: r.views, Acks: r.views, Now: r.now}),
+		Engine: New(Config{Store: r.store, Bucket: r.bucket, Sources: sources, Logger: r.logger, Metrics: r.gathered, Views: r.views, Acks: r.views, Now: r.now}),
 		Source: leases,
 		lead:   &lead{store: r.store, number: r.epoch, version: res.Sequence, leaving: r.leaving, retired: r.retired}, end: end, done: make(chan struct{}),
 	}
 	go func() {
 		defer close(l.done)
-		l.Plane.Run(ctx, l.lead, l.lead)
+		l.Engine.Run(ctx, l.lead, l.lead)
 	}()
 	return l
 }
@@ -112,7 +112,7 @@ func (r *rig) source() host.Lister {
 
 // peek looks at what a term holds.
 func (l *leading) peek(f func(t *term)) {
-	t := l.current()
+	t := l.currentTerm()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	f(t)
@@ -198,15 +198,15 @@ func (l *lead) Sequence(...string) uint64 {
 	return at
 }
 
-func (l *lead) Knows(name string) bool {
+func (l *lead) HasService(name string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return name == "s" && !l.deleted
 }
 
-func (l *lead) Lives(name string) bool { return l.Knows(name) }
+func (l *lead) IsActive(name string) bool { return l.HasService(name) }
 
-func (l *lead) Leaving(string) []string { return l.leaving }
+func (l *lead) StoppingSlots(string) []string { return l.leaving }
 
 func (l *lead) Excluded(string) bool { return l.retired }
 
@@ -246,7 +246,7 @@ func (h *hosts) States() []workload.HostState {
 	if h.away {
 		return nil
 	}
-	return []workload.HostState{{Host: workload.Host{Name: "a", Zone: "z"}, Connected: h.silent == 0, Reported: true, Silent: h.silent, Instances: slices.Clone(h.all), Answers: h.answers, Ended: h.ended, Left: h.left}}
+	return []workload.HostState{{Host: workload.Host{Name: "a", Zone: "z"}, Connected: h.silent == 0, Reported: true, SinceLastSeen: h.silent, Instances: slices.Clone(h.all), FullReports: h.answers, RecentlyExited: h.ended, Left: h.left}}
 }
 
 func (h *hosts) Changed() <-chan struct{} {
@@ -288,7 +288,7 @@ func (h *hosts) set(id string, s workload.InstanceState) {
 
 // verdicts as one line, e.g. "i1 eligible serving, i2 …".
 func (l *leading) verdicts() string {
-	all, _ := l.Standings("s")
+	all, _ := l.InstanceStatuses("s")
 	var out []string
 	for _, s := range all {
 		out = append(out, fmt.Sprintf("%s %s %s", s.ID, s.Verdict, s.Rule))
@@ -417,8 +417,8 @@ func (b *blobs) Delete(_ context.Context, name string) error {
 	return b.use(func() error { delete(b.held, name); return nil })
 }
 
-func onlyHosts(h host.Lister) func(Lead) []source.Source {
-	return func(Lead) []source.Source { return []source.Source{host.Source{Hosts: h}} }
+func onlyHosts(h host.Lister) func(Leader) []source.Source {
+	return func(Leader) []source.Source { return []source.Source{host.Source{Hosts: h}} }
 }
 
 type output interface {

@@ -64,13 +64,13 @@ func TestAnInstanceThatItsHostStandsByNotListingGoesAfterTenSeconds(t *testing.T
 }
 
 func TestAnInstanceWhoseEndItsHostExplainsGoesAtOnce(t *testing.T) {
-	for why, edit := range map[string]func(h *hosts){
+	for reason, edit := range map[string]func(h *hosts){
 		"its end was told":                  func(h *hosts) { h.all, h.ended = nil, []string{"i0", "i1"} },
 		"another process runs in the slot":  func(h *hosts) { h.all[0].ID = "i2" },
 		"the host left with nothing behind": func(h *hosts) { h.all, h.left = nil, true },
 		"it was to stop":                    func(h *hosts) { h.all[0].State = workload.InstanceDraining },
 	} {
-		t.Run(why, func(t *testing.T) {
+		t.Run(reason, func(t *testing.T) {
 			inRegion(t, func(r *rig) {
 				r.hosts.run(1)
 				l := r.begin()

@@ -20,13 +20,13 @@ import (
 // differences as one line each, e.g. "a i1 held".
 func (l *leading) differences() string {
 	synctest.Wait()
-	sources, differences, observing := l.Runtime()
+	sources, differences, observing := l.DiffSources()
 	var out []string
 	for _, s := range sources {
-		out = append(out, fmt.Sprintf("%s %s: %d listed, %d registered, answers %t", s.Source, s.Name, s.Listed, s.Registered, s.Answers()))
+		out = append(out, fmt.Sprintf("%s %s: %d listed, %d registered, answers %t", s.Source, s.Name, s.Listed, s.Registered, s.Current()))
 	}
 	for _, d := range differences {
-		out = append(out, fmt.Sprintf("%s %s %s: %s %s", d.Name, d.Instance, d.What, d.Authority, d.Registry))
+		out = append(out, fmt.Sprintf("%s %s %s: %s %s", d.Name, d.Instance, d.Kind, d.SourceValue, d.RegistryValue))
 	}
 	if !observing {
 		out = append(out, "not observing")
@@ -66,8 +66,8 @@ a i9 unregistered: live -`)
 		time.Sleep(time.Second)
 		expect("host a: 1 listed, 3 registered, answers true\na i4 held: - registered\na i9 held: - registered")
 		l.peek(func(x *term) {
-			if x.inventory.HeldTotal() != 2 {
-				t.Errorf("%d held drops are counted, want 2", x.inventory.HeldTotal())
+			if x.inventory.UnconfirmedTotal() != 2 {
+				t.Errorf("%d held drops are counted, want 2", x.inventory.UnconfirmedTotal())
 			}
 		})
 		r.hosts.edit(func() { r.hosts.silent = inventory.DefaultMaxLag })
@@ -110,7 +110,7 @@ func TestFlapsShowWhoWasQuarantinedAndTheChangesThatEarnedIt(t *testing.T) {
 			t.Fatalf("quarantines are %+v", all)
 		}
 		var rules []string
-		for _, x := range all[0].EarnedBy {
+		for _, x := range all[0].Causes {
 			rules = append(rules, x.From.String()+" → "+x.To.String())
 		}
 		if d := cmp.Diff("eligible → ineligible, ineligible → eligible, eligible → ineligible, ineligible → eligible, eligible → ineligible", strings.Join(rules, ", ")); d != "" {
@@ -129,7 +129,7 @@ func TestFlapsShowWhoWasQuarantinedAndTheChangesThatEarnedIt(t *testing.T) {
 		}
 		synctest.Wait()
 		all = history.Quarantines(r.history())
-		if len(all) != 2 || all[0].Seconds != 120 || len(all[0].EarnedBy) != 5 || !all[0].At.After(all[1].At) { // the count starts anew
+		if len(all) != 2 || all[0].Seconds != 120 || len(all[0].Causes) != 5 || !all[0].At.After(all[1].At) { // the count starts anew
 			t.Errorf("after another: %+v", all)
 		}
 	})
@@ -144,7 +144,7 @@ func TestLagDifferencesAndFlapsAreMetrics(t *testing.T) {
 		synctest.Wait()
 		r.hosts.edit(func() { r.hosts.all = r.hosts.all[:1]; r.hosts.silent = 2 * time.Second })
 		reg := prometheus.NewRegistry()
-		reg.MustRegister(newRuntimeCollector(l.Plane))
+		reg.MustRegister(newStateCollector(l.Engine))
 		families, err := reg.Gather()
 		if err != nil {
 			t.Fatal(err)
@@ -155,7 +155,7 @@ func TestLagDifferencesAndFlapsAreMetrics(t *testing.T) {
 				got[strings.TrimPrefix(f.GetName(), "fairlead_discovery_")] = m.GetGauge().GetValue() + m.GetCounter().GetValue()
 			}
 		}
-		want := map[string]float64{"source_lag_seconds": 2, "runtime_differences": 3, "held_drops_total": 0, "changes": 0, "quarantined_instances": 0, "unsealed_transitions": 4, "unsealed_ticks": 3, "bucket_away_seconds": 0}
+		want := map[string]float64{"source_lag_seconds": 2, "source_differences": 3, "unconfirmed_removals_total": 0, "changes": 0, "quarantined_instances": 0, "unarchived_transitions": 4, "unarchived_ticks": 3, "bucket_unavailable_seconds": 0}
 		if d := cmp.Diff(want, got); d != "" {
 			t.Error(d)
 		}
@@ -169,11 +169,11 @@ func TestLeasesAreComparedWithTheirRenewalsAndDeclarationsWithTheirRows(t *testi
 		l := r.begin()
 		defer l.stop()
 		time.Sleep(2500 * time.Millisecond) // no tick is at one instant with what follows
-		one, err := l.Register(t.Context(), lease.Registration{Service: "lamp", Address: "10.0.0.1:80", By: "caller/x"})
+		one, err := l.Register(t.Context(), lease.Registration{Service: "lamp", Address: "10.0.0.1:80", Registrant: "caller/x"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		two, err := l.Register(t.Context(), lease.Registration{Service: "lamp", Address: "10.0.0.2:80", By: "caller/x"})
+		two, err := l.Register(t.Context(), lease.Registration{Service: "lamp", Address: "10.0.0.2:80", Registrant: "caller/x"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -184,14 +184,14 @@ func TestLeasesAreComparedWithTheirRenewalsAndDeclarationsWithTheirRows(t *testi
 				t.Error(d)
 			}
 		}
-		expect("lease caller/x: 2 listed, 2 registered, answers true\nexternal pay: 2 listed, 2 registered, answers true")
+		expect("lease caller/x: 2 listed, 2 registered, answers true\nstatic pay: 2 listed, 2 registered, answers true")
 		for range 4 {
 			time.Sleep(10 * time.Second)
-			if err := l.Renew("caller/x", one, workload.Word{}); err != nil {
+			if err := l.Renew("caller/x", one, workload.SelfReport{}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		expect("lease caller/x: 1 listed, 2 registered, answers true\nexternal pay: 2 listed, 2 registered, answers true\ncaller/x " + two + " lapsed: renewed 41s ago registered")
+		expect("lease caller/x: 1 listed, 2 registered, answers true\nstatic pay: 2 listed, 2 registered, answers true\ncaller/x " + two + " expired: renewed 41s ago registered")
 		time.Sleep(31 * time.Second)
 		if got := l.differences(); !strings.HasPrefix(got, "lease caller/x: 0 listed, 2 registered, answers false\n") {
 			t.Errorf("nobody renews any more:\n%s", got)

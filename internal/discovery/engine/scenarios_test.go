@@ -39,18 +39,18 @@ func TestTheInstancesOfAHostThatIsGoneLeaveOnlyWhenProbersOrCallersAgree(t *test
 		}
 		look(10, map[string]eligibility.Result{"i1": eligibility.Refused})
 		synctest.Wait()
-		if e, _ := l.View("s").Endpoint("i1"); e.In() || l.View("s").InRotation() != 5 {
+		if e, _ := l.View("s").Endpoint("i1"); e.InRotation() || l.View("s").InRotation() != 5 {
 			t.Errorf("probers are refused by i1: %s", l.verdicts())
 		}
 		a, b := l.Reporter("gateway/a"), l.Reporter("gateway/b")
 		for n := range uint64(3) {
 			seen := []outcome.Observation{{Instance: "i2", Failed: 1, Refused: 1}, {Instance: "i3", OK: 20}, {Instance: "i4", OK: 20}}
-			a.Take(n+1, seen)
-			b.Take(n+1, seen)
+			a.Submit(n+1, seen)
+			b.Submit(n+1, seen)
 			look(1, nil)
 		}
 		synctest.Wait()
-		if e, _ := l.View("s").Endpoint("i2"); e.In() {
+		if e, _ := l.View("s").Endpoint("i2"); e.InRotation() {
 			t.Errorf("callers are refused by i2: %s", l.verdicts())
 		}
 	})
@@ -69,7 +69,7 @@ func TestWithTheLastMinuteOfEvidenceDamagedTheRecordedVerdictsStand(t *testing.T
 		second := r.begin()
 		defer second.stop()
 		synctest.Wait()
-		r.expect(second, "i1 eligible serving, i2 ineligible says-unready")
+		r.expect(second, "i1 eligible serving, i2 ineligible self-reported-unready")
 	})
 }
 
@@ -89,7 +89,7 @@ func TestVersionsAndTicksNeverFallAcrossRestartsEpochsAndSetBackClocks(t *testin
 			f.mu.Lock()
 			v := f.last.Version
 			f.mu.Unlock()
-			if last.Incarnation != "" && v.Against(last) != view.Newer {
+			if last.Incarnation != "" && v.Compare(last) != view.Newer {
 				t.Errorf("after %s comes %s, with the clock set back by %s", last, v, back)
 			}
 			last = v
@@ -132,7 +132,7 @@ func TestWhileControlIsAwayForTenMinutesNoLeasedInstanceIsLost(t *testing.T) {
 func TestManyDecisionsAtOnceAreEachOfTheirOwnTrip(t *testing.T) {
 	inRegion(t, func(r *rig) {
 		p := policy.DefaultPolicy()
-		p.Guard.Mode = assemble.HoldForPerson
+		p.Guard.Mode = assemble.HoldForOperator
 		r.decide(p)
 		r.hosts.run(4)
 		l := r.begin()
@@ -142,10 +142,10 @@ func TestManyDecisionsAtOnceAreEachOfTheirOwnTrip(t *testing.T) {
 			r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceStarting)
 		}
 		time.Sleep(3 * time.Second)
-		if _, err := l.Decide(context.Background(), "s", GuardDecision{Zone: "elsewhere", Decision: assemble.Accepted}); err == nil {
+		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Zone: "elsewhere", Decision: assemble.Accepted}); err == nil {
 			t.Error("a decision about a zone in which nothing waits is taken")
 		}
-		if _, err := l.Decide(context.Background(), "s", GuardDecision{Group: "s-00001", Zone: "z", Decision: assemble.Declined}); err != nil {
+		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Group: "s-00001", Zone: "z", Decision: assemble.Declined}); err != nil {
 			t.Error(err)
 		}
 	})
@@ -172,7 +172,7 @@ func TestANewLeaderWhoseHostsAreSlowToAnswerPublishesWhatWasThere(t *testing.T) 
 				t.Fatalf("the hosts have not answered yet, and the view is %+v", v)
 			}
 		}
-		if v := second.View("s"); v.Version.Against(before.Version) != view.Newer {
+		if v := second.View("s"); v.Version.Compare(before.Version) != view.Newer {
 			t.Errorf("%s comes after %s", v.Version, before.Version)
 		}
 		f.mu.Lock()

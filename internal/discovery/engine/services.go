@@ -13,7 +13,7 @@ type serviceState struct {
 	routed       bool     // the controller publishes a route
 	routePending bool     // the view does not reflect the latest route or planned stop yet
 	revisions    []string // in the view of a service without a deployment
-	errors       fares
+	errors       errorRate
 }
 
 type serviceMap map[string]*serviceState
@@ -26,8 +26,8 @@ func (m serviceMap) get(name string) *serviceState {
 	return &serviceState{}
 }
 
-// contract puts a service's contract in force.
-func (t *term) contract(name string) {
+// applySettings passes a service's contract and policy to the evaluator.
+func (t *term) applySettings(name string) {
 	t.services[name] = t.services.get(name)
 	t.eval.SetService(name, t.settings.effective(name), t.settings.policy(name).Guard.Policy())
 	t.eval.SetAttributes(name, t.settings.policy(name).Attributes())
@@ -35,34 +35,34 @@ func (t *term) contract(name string) {
 
 // reconfigure applies changed settings to a service and its instances.
 func (t *term) reconfigure(name string) {
-	t.contract(name)
-	for _, x := range t.reg.Of(name) {
-		t.know(x)
+	t.applySettings(name)
+	for _, x := range t.reg.ByService(name) {
+		t.trackInstance(x)
 		t.inventory.Invalidate(x) // self-reports depend on the contract
 	}
 }
 
-// routes tells the evaluator what is published.
-func (t *term) routes() {
-	if e := t.lead.Epoch(); e != t.eval.Epoch {
-		t.p.cfg.Views.Begin(e)
-		for _, v := range t.eval.Lead(e) {
-			t.p.cfg.Views.Publish(v, viewdiff.Adds)
+// syncRoutes passes the current epoch and published routes to the evaluator.
+func (t *term) syncRoutes() {
+	if e := t.leader.Epoch(); e != t.eval.Epoch {
+		t.engine.cfg.Views.Begin(e)
+		for _, v := range t.eval.SetEpoch(e) {
+			t.engine.cfg.Views.Publish(v, viewdiff.Adds)
 		}
 	}
-	all, at := t.lead.Routes()
+	all, at := t.leader.Routes()
 	if at == t.publisher.routesAt {
 		return
 	}
 	t.publisher.routesAt = at
-	routed := map[string]bool{} // :: service → has a route
+	routed := map[string]bool{} // by service
 	for _, r := range all {
 		if routed[r.Service] = true; t.services[r.Service] == nil {
-			t.contract(r.Service)
+			t.applySettings(r.Service)
 		}
-		t.eval.SetEvicted(r.Service, t.lead.Evicted(r.Service))
+		t.eval.SetEvicted(r.Service, t.leader.Evicted(r.Service))
 		s := t.services[r.Service]
-		if was := s.route; s.routed && routetable.SamePlan(was, r) && slices.Equal(was.Revoked, r.Revoked) {
+		if old := s.route; s.routed && routetable.SamePlan(old, r) && slices.Equal(old.Revoked, r.Revoked) {
 			continue
 		}
 		s.route, s.routed, s.routePending = r, true, true
@@ -77,24 +77,24 @@ func (t *term) routes() {
 	t.forgetServices()
 }
 
-// forgetServices drops services that have neither a route nor an instance. The last
-// instance may be gone long after the route, and of some there never was one.
+// forgetServices drops services that have neither a route nor an instance. Instances can outlive the
+// route, and some services never have one.
 func (t *term) forgetServices() {
 	for name, s := range t.services {
-		if !s.routed && len(t.reg.Of(name)) == 0 {
-			t.eval.Forget(name)
-			t.p.cfg.Views.Forget(name)
+		if !s.routed && len(t.reg.ByService(name)) == 0 {
+			t.eval.RemoveService(name)
+			t.engine.cfg.Views.Forget(name)
 			delete(t.services, name)
 			t.alerts.forget(name)
-			t.publisher.rest.Done(name)
+			t.publisher.pending.Done(name)
 			t.detection.forget(name)
 			t.guards.set(name, nil)
 		}
 	}
 }
 
-// unrouted gives each service without a deployment a route to all its revisions.
-func (t *term) unrouted() {
+// routeUndeployed gives each service without a deployment a route to all its revisions.
+func (t *term) routeUndeployed() {
 	for name, revisions := range t.inventory.Undeployed() {
 		if s := t.services[name]; s != nil && !slices.Equal(s.revisions, revisions) {
 			s.revisions = revisions

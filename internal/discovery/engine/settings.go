@@ -24,16 +24,16 @@ type settings struct {
 // readSettings reloads the settings if they have changed. It returns false if the store fails.
 // Only the tick loop writes settings, so it can read them without the lock.
 func (t *term) readSettings(ctx context.Context) bool {
-	old, at := t.settings, t.lead.Sequence(KindContract, KindGovernance)
+	old, at := t.settings, t.leader.Sequence(KindContract, KindPolicy)
 	if at == old.readAt && at != 0 {
 		return true
 	}
-	contracts, ok := readDeclared(ctx, t.p.cfg, KindContract, DefaultContract, nil)
+	contracts, ok := readDeclared(ctx, t.engine.cfg, KindContract, DefaultContract, nil)
 	if !ok {
 		return false
 	}
 	// An invalid policy must not fall back to the default, which allows every caller.
-	policies, ok := readDeclared(ctx, t.p.cfg, KindGovernance, policy.DefaultPolicy, old.policies)
+	policies, ok := readDeclared(ctx, t.engine.cfg, KindPolicy, policy.DefaultPolicy, old.policies)
 	if !ok {
 		return false
 	}
@@ -51,7 +51,7 @@ func (t *term) readSettings(ctx context.Context) bool {
 
 // readDeclared decodes the documents of a kind over their defaults. An invalid document is replaced
 // by its entry in fallback, if there is one.
-func readDeclared[T interface{ Check() error }](
+func readDeclared[T interface{ Validate() error }](
 	ctx context.Context, cfg Config, kind string, defaults func() T, fallback map[string]T,
 ) (map[string]T, bool) {
 	docs, _, err := cfg.Store.List(ctx, store.Query{Kind: kind})
@@ -64,7 +64,7 @@ func readDeclared[T interface{ Check() error }](
 		x := defaults()
 		err := json.Unmarshal(d.Body, &x)
 		if err == nil {
-			err = x.Check()
+			err = x.Validate()
 		}
 		if err == nil {
 			out[d.Name] = x
@@ -105,7 +105,7 @@ func (s *settings) effective(name string) eligibility.Contract {
 // adjust applies the policy's ramp, and relies on self-reports if there is no prober.
 func (s *settings) adjust(name string, c eligibility.Contract) eligibility.Contract {
 	if c.Profile.Self && !s.canProbe() {
-		c.Profile.Probe, c.Look = false, nil
+		c.Profile.Probe, c.Check = false, nil
 	}
 	if r := s.policy(name).Ramp; r != nil {
 		c.Ramp, c.Steps = r.Seconds, nil
@@ -116,17 +116,17 @@ func (s *settings) adjust(name string, c eligibility.Contract) eligibility.Contr
 	return c
 }
 
-// Policy is what governs a service now. False says that nothing is known: this
-// control does not lead, or has only just begun to.
-func (p *Plane) Policy(name string) (out policy.Policy, leading bool) {
-	leading = p.locked(func(t *term) { out = t.settings.policy(name) })
+// Policy returns a service's current policy. It returns false if this replica is not the leader or is
+// still rebuilding.
+func (e *Engine) Policy(name string) (out policy.Policy, leading bool) {
+	leading = e.withTerm(func(t *term) { out = t.settings.policy(name) })
 	return out, leading
 }
 
 func encode(x any) []byte {
 	b, err := json.Marshal(x)
-	if err != nil { // it holds nothing that JSON cannot say
-		panic("discovery: cannot encode what governs a service: " + err.Error())
+	if err != nil { // unreachable: all stored types are encodable
+		panic("discovery: cannot encode a store document: " + err.Error())
 	}
 	return b
 }

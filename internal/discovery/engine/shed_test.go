@@ -27,7 +27,7 @@ type caller struct {
 	mu       sync.Mutex
 	load     slo.Load
 	lacks    []string
-	held     *viewcache.HeldService
+	held     *viewcache.Entry
 	last     *view.Service
 	versions int
 	shed     time.Duration
@@ -41,17 +41,17 @@ func newCaller(t *testing.T) *caller {
 	return &caller{t: t, began: time.Now(), outAt: map[string]time.Duration{}, inAt: map[string]time.Duration{}}
 }
 
-func (c *caller) Begin(view.Epoch)          {}
-func (c *caller) Forget(string)             {}
-func (c *caller) End()                      {}
-func (c *caller) Missed() map[string]string { return nil }
+func (c *caller) Begin(view.Epoch)                    {}
+func (c *caller) Forget(string)                       {}
+func (c *caller) End()                                {}
+func (c *caller) MissedObjectives() map[string]string { return nil }
 
-func (c *caller) MayPick(_ string, instances []string) (p routing.Pickers) {
+func (c *caller) StaleCallers(_ string, instances []string) (p routing.StaleCallers) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, id := range instances {
-		if e, _ := c.last.Endpoint(id); e.In() {
-			p.Why = "the view, which names it still"
+		if e, _ := c.last.Endpoint(id); e.InRotation() {
+			p.Reason = "the view, which names it still"
 		}
 	}
 	for _, who := range c.lacks {
@@ -70,11 +70,11 @@ func (c *caller) saturate(yes bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.load = (slo.Load{}); yes {
-		c.load.Delay = time.Second
+		c.load.SendDelay = time.Second
 	}
 }
 
-func (c *caller) Shed(window time.Duration, _ string) {
+func (c *caller) SetShedding(window time.Duration, _ string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.shed, c.longest = window, max(c.longest, window)
@@ -84,7 +84,7 @@ func (c *caller) Publish(v *view.Service, _ viewdiff.ChangeKind) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	change := viewdiff.NewChange(c.last, v)
-	next, err := c.held.Take(change, time.Since(c.began))
+	next, err := c.held.Apply(change, time.Since(c.began))
 	if err != nil {
 		c.t.Errorf("a view is refused: %v", err)
 		return
@@ -96,12 +96,12 @@ func (c *caller) Publish(v *view.Service, _ viewdiff.ChangeKind) {
 	}
 	now := time.Since(c.began)
 	for id := range c.inAt {
-		if e, _ := v.Endpoint(id); !e.In() && c.outAt[id] == 0 {
+		if e, _ := v.Endpoint(id); !e.InRotation() && c.outAt[id] == 0 {
 			c.outAt[id] = now
 		}
 	}
 	for _, e := range v.Endpoints {
-		if e.In() && c.inAt[e.ID] == 0 {
+		if e.InRotation() && c.inAt[e.ID] == 0 {
 			c.inAt[e.ID] = now
 		}
 	}
@@ -116,7 +116,7 @@ func (c *caller) picks() (ids []string) {
 		return nil
 	}
 	for _, e := range v.Endpoints {
-		if e.In() {
+		if e.InRotation() {
 			ids = append(ids, e.ID)
 		}
 	}
@@ -158,7 +158,7 @@ func TestInABurstWithdrawalsKeepTheirBudgetAndTheRestIsShedDeclaredAndArrives(t 
 		if c.versions-calm > 40 {
 			t.Errorf("%d versions were published in a burst of 400 changes that may wait, and 10 that may not", c.versions-calm)
 		}
-		if c.longest != slo.Longest || c.shed != slo.Longest || c.marked == 0 {
+		if c.longest != slo.MaxBatchWindow || c.shed != slo.MaxBatchWindow || c.marked == 0 {
 			t.Errorf("%s are declared, at most %s, and in %d views", c.shed, c.longest, c.marked)
 		}
 		if alarms := l.Alerts(); len(alarms) == 0 {
@@ -174,7 +174,7 @@ func TestInABurstWithdrawalsKeepTheirBudgetAndTheRestIsShedDeclaredAndArrives(t 
 		}
 		for id, at := range cameAt {
 			// It is judged at the turn of a second, and then waits.
-			if late := c.inAt[id] - at; c.inAt[id] == 0 || late > slo.Longest+2*time.Second {
+			if late := c.inAt[id] - at; c.inAt[id] == 0 || late > slo.MaxBatchWindow+2*time.Second {
 				t.Errorf("%s came into the view %s after it was live", id, late)
 			}
 		}

@@ -19,7 +19,7 @@ func (f *fleet) deaf() {
 	}
 	f.zones.edit(func(hosts []workload.HostState) {
 		for i := range hosts {
-			hosts[i].Silent = time.Minute
+			hosts[i].SinceLastSeen = time.Minute
 		}
 	})
 }
@@ -65,12 +65,12 @@ func TestWithTheLastMinuteLostTheRecordedVerdictsStandUntilFreshEvidenceMovesThe
 		defer second.stop()
 		for range 24 {
 			time.Sleep(time.Second)
-			r.expect(second, "i1 eligible serving, i2 ineligible says-unready")
+			r.expect(second, "i1 eligible serving, i2 ineligible self-reported-unready")
 		}
 		time.Sleep(5 * time.Second) // a whole interval in which nobody was heard
-		r.expect(second, "i1 unknown unseen, i2 ineligible says-unready")
+		r.expect(second, "i1 unknown no-recent-evidence, i2 ineligible self-reported-unready")
 		r.hosts.edit(func() { r.hosts.silent = 0 })
 		time.Sleep(2 * time.Second)
-		r.expect(second, "i1 eligible serving, i2 ineligible says-unready")
+		r.expect(second, "i1 eligible serving, i2 ineligible self-reported-unready")
 	})
 }

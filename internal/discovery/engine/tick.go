@@ -12,43 +12,43 @@ import (
 
 const sweepEvery = 60 // ticks
 
-// second is one turn of the plane.
-func (t *term) second(ctx context.Context) {
-	began := time.Now()
-	// 1. What people declared, and what is published.
+// tick runs the once-per-second discovery cycle.
+func (t *term) tick(ctx context.Context) {
+	start := time.Now()
+	// 1. Load settings and routes.
 	t.readSettings(ctx)
 	t.inventory.Refresh(true)
 	t.mu.Lock()
-	t.routes()
-	// 2. What is there, and what is said of it; then the second is over.
+	t.syncRoutes()
+	// 2. Update the instances and seal this second's evidence.
 	t.inventory.Tick()
-	t.unrouted()
+	t.routeUndeployed()
 	t.probes.CheckProbers()
 	tick := t.ingest.Seal()
 	t.checkAlerts()
-	t.failing(tick)
+	t.checkErrorRates(tick)
 	t.sealed++
-	t.sealedAt = t.p.cfg.Now()
-	full := t.archiver.Evidence.Add(tick, t.named)
-	// 3. The verdicts.
-	transitions := t.fold(tick)
+	t.sealedAt = t.engine.cfg.Now()
+	full := t.archiver.Evidence.Add(tick, t.lookupHandle)
+	// 3. Compute verdicts.
+	transitions := t.evaluateTick(tick)
 	t.probes.Tick(tick)
 	t.mu.Unlock()
 	if full {
 		notify.Signal(t.flush)
 	}
-	// 4. On disk before it is published, unless the store takes too long.
-	took := time.Since(began)
+	// 4. Store transitions before publishing them, unless the store is slow.
+	took := time.Since(start)
 	t.records.Put(ctx, transitions)
-	began = time.Now()
-	followed := t.publisher.publish(true)
-	took += time.Since(began)
-	load := t.p.cfg.Acks.Load()
-	load.Turn = took
-	t.publisher.regulate(load)
-	t.propagation()
-	if followed || len(transitions) > 0 {
-		t.p.changed.Notify()
+	start = time.Now()
+	routesApplied := t.publisher.publish(true)
+	took += time.Since(start)
+	load := t.engine.cfg.Acks.Load()
+	load.TickDuration = took
+	t.publisher.adjustWindow(load)
+	t.checkPropagation()
+	if routesApplied || len(transitions) > 0 {
+		t.engine.changed.Notify()
 	}
 	if tick.Number%sweepEvery == 0 {
 		t.mu.Lock()
@@ -56,22 +56,21 @@ func (t *term) second(ctx context.Context) {
 		t.detection.sweep(time.Now())
 		next := t.reg.Next()
 		t.mu.Unlock()
-		if err := t.handles.reserve(ctx, t.lead, next); err != nil {
+		if err := t.handles.reserve(ctx, t.leader, next); err != nil {
 			t.log.Warn("cannot reserve instance handles", "error", err)
 		}
 	}
 }
 
-func (t *term) fold(tick evidence.Tick) (out []history.Record) {
-	at := t.p.cfg.Now().UTC()
-	for _, x := range t.eval.Fold(tick) {
+func (t *term) evaluateTick(tick evidence.Tick) (out []history.Record) {
+	at := t.engine.cfg.Now().UTC()
+	for _, x := range t.eval.Advance(tick) {
 		out = append(out, t.record(x, at)...)
 	}
 	return out
 }
 
-// record makes the record of a transition; none where the instance is not known
-// any more.
+// record returns the history record of a transition, or none if the instance is no longer registered.
 func (t *term) record(x evaluate.Transition, at time.Time) []history.Record {
 	row, known := t.reg.Get(x.Instance)
 	if !known {
@@ -82,44 +81,42 @@ func (t *term) record(x evaluate.Transition, at time.Time) []history.Record {
 		t.reg.Put(row)
 		t.records.Stage(row)
 	}
-	t.detection.verdict(x.Service, x.Handle, x.Change, time.Now())
+	t.detection.recordVerdict(x.Service, x.Handle, x.Change, time.Now())
 	r := history.NewRecord(x, row, at)
-	t.log.Info("verdict", "service", x.Service, "instance", x.Instance, "from", x.From, "to", x.To, "rule", x.Rule, "why", r.Why)
+	t.log.Info("instance verdict changed", "service", x.Service, "instance", x.Instance, "from", x.From, "to", x.To, "rule", x.Rule, "reason", r.Reason)
 	return []history.Record{r}
 }
 
-// between is what is not left to the next second: instances that ended by the
-// word of who ran them, which no evidence says more about, instances whose
-// port is closed, and routes that are others.
-func (t *term) between(ctx context.Context) {
+// flushUrgent publishes the changes that cannot wait for the next tick: exited instances, refused
+// connections and new routes.
+func (t *term) flushUrgent(ctx context.Context) {
 	t.inventory.Refresh(false)
 	t.mu.Lock()
-	t.routes()
-	left := append(t.takeEnded(), t.takeRefused()...)
+	t.syncRoutes()
+	ejected := append(t.evaluateExited(), t.evaluateRefused()...)
 	t.mu.Unlock()
-	if len(left) > 0 {
-		t.records.Put(ctx, left)
+	if len(ejected) > 0 {
+		t.records.Put(ctx, ejected)
 	}
-	if followed := t.publisher.publish(false); followed || len(left) > 0 {
-		t.p.changed.Notify()
+	if routesApplied := t.publisher.publish(false); routesApplied || len(ejected) > 0 {
+		t.engine.changed.Notify()
 	}
 }
 
-// takeRefused folds what was heard of instances in this second that puts them
-// out by hard evidence.
-func (t *term) takeRefused() (out []history.Record) {
-	at := t.p.cfg.Now().UTC()
+// evaluateRefused applies the current tick's hard failures early if they eject an instance.
+func (t *term) evaluateRefused() (out []history.Record) {
+	at := t.engine.cfg.Now().UTC()
 	t.ingest.SealEarly(func(r evidence.TickRow) bool {
-		x, left := t.eval.Early(r)
-		if left {
+		x, ejected := t.eval.ApplyEarly(r)
+		if ejected {
 			out = append(out, t.record(x, at)...)
 		}
-		return left
+		return ejected
 	})
 	return out
 }
 
-func (t *term) named(handle uint32) (evidence.Named, bool) {
+func (t *term) lookupHandle(handle uint32) (evidence.InstanceRef, bool) {
 	x, ok := t.reg.ByHandle(handle)
-	return evidence.Named{Handle: x.Handle, ID: x.ID, Service: x.Service}, ok
+	return evidence.InstanceRef{Handle: x.Handle, ID: x.ID, Service: x.Service}, ok
 }

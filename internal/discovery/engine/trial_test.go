@@ -25,7 +25,7 @@ func (l *leading) callers(n int, failing map[string]uint32) {
 	for range n {
 		time.Sleep(time.Second)
 		l.number++
-		all, _ := l.Standings("s")
+		all, _ := l.InstanceStatuses("s")
 		for _, r := range reporters {
 			var seen []outcome.Observation
 			for _, s := range all {
@@ -33,7 +33,7 @@ func (l *leading) callers(n int, failing map[string]uint32) {
 					seen = append(seen, outcome.Observation{Instance: s.ID, OK: per - failing[s.ID], Failed: failing[s.ID]})
 				}
 			}
-			r.Take(l.number, seen)
+			r.Submit(l.number, seen)
 		}
 	}
 }
@@ -61,9 +61,9 @@ func (r *rig) troubled(f func(l *leading)) {
 	f(l)
 }
 
-func (l *leading) try(t *testing.T, c eligibility.Contract, since time.Duration) Trial {
+func (l *leading) try(t *testing.T, c eligibility.Contract, since time.Duration) ReplayResult {
 	t.Helper()
-	out, err := l.Try(context.Background(), "s", c, since)
+	out, err := l.ReplayContract(context.Background(), "s", c, since)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,7 +78,7 @@ func TestTheContractInForceReproducesTheDecisionsThatWereTaken(t *testing.T) {
 				if got.Recorded == 0 || got.Reproduced != got.Recorded || got.Lost != 0 {
 					t.Errorf("over %s: %d of %d recorded changes are reproduced, %d of %d s lost", since, got.Reproduced, got.Recorded, got.Lost, got.Seconds)
 				}
-				if got.Condemned() || len(got.Spared) != 0 {
+				if got.HasRegressions() || len(got.AvoidedRemovals) != 0 {
 					t.Errorf("over %s the contract in force is condemned: %+v", since, got)
 				}
 			}
@@ -87,7 +87,7 @@ func TestTheContractInForceReproducesTheDecisionsThatWereTaken(t *testing.T) {
 			for _, x := range got.Removals {
 				removed = append(removed, x.Instance+" "+x.Rule.String())
 			}
-			if fmt.Sprint(removed) != "[i1 failing-callers i2 says-unready]" {
+			if fmt.Sprint(removed) != "[i1 failing-requests i2 self-reported-unready]" {
 				t.Errorf("removed are %v", removed)
 			}
 			for _, x := range got.Removals { // dated as it happened
@@ -108,7 +108,7 @@ func TestATrialBeginsWithWhatWasRecordedBeforeItsWindow(t *testing.T) {
 		defer l.stop()
 		time.Sleep(10 * time.Second)
 		r.hosts.set("i2", workload.InstanceStarting) // for longer than what a trial folds before its window
-		time.Sleep((settling + 100) * time.Second)
+		time.Sleep((warmupTicks + 100) * time.Second)
 		r.hosts.set("i2", workload.InstanceLive)
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
@@ -123,9 +123,9 @@ func TestAContractThatIsWrongOnPurposeIsCondemnedByWhomItWouldHaveRemoved(t *tes
 	inRegion(t, func(r *rig) {
 		r.troubled(func(l *leading) {
 			c := DefaultContract()
-			c.OutByOutcomes, c.DegradeAt, c.In, c.Worse = 60, 60, 50, 50 // i3 fails a seventh
+			c.ErrorRateThreshold, c.DegradedThreshold, c.RecoveryThreshold, c.OutlierMargin = 60, 60, 50, 50 // i3 fails a seventh
 			got := l.try(t, c, time.Hour)
-			if !got.Condemned() {
+			if !got.HasRegressions() {
 				t.Fatalf("it is not condemned: %+v", got)
 			}
 			var i3 *Removal
@@ -134,13 +134,13 @@ func TestAContractThatIsWrongOnPurposeIsCondemnedByWhomItWouldHaveRemoved(t *tes
 					i3 = &got.Removals[i]
 				}
 			}
-			if i3 == nil || i3.AlsoInForce || i3.Rule != eligibility.FailingCallers || i3.Why == "" || i3.At.IsZero() {
+			if i3 == nil || i3.AlsoCurrent || i3.Rule != eligibility.FailingRequests || i3.Reason == "" || i3.At.IsZero() {
 				t.Errorf("who would have been removed, when and by which rule is not said: %+v", got.Removals)
 			}
 			lenient := DefaultContract()
-			lenient.OutByOutcomes, lenient.DegradeAt = 999, 900
-			if got := l.try(t, lenient, time.Hour); got.Condemned() || len(got.Spared) != 1 || got.Spared[0].Instance != "i1" {
-				t.Errorf("a lenient contract: condemned %t, spared %+v", got.Condemned(), got.Spared)
+			lenient.ErrorRateThreshold, lenient.DegradedThreshold = 999, 900
+			if got := l.try(t, lenient, time.Hour); got.HasRegressions() || len(got.AvoidedRemovals) != 1 || got.AvoidedRemovals[0].Instance != "i1" {
+				t.Errorf("a lenient contract: condemned %t, spared %+v", got.HasRegressions(), got.AvoidedRemovals)
 			}
 		})
 	})
@@ -156,10 +156,10 @@ func TestAContractUnderWhichTheGuardWouldHaveTrippedIsCondemned(t *testing.T) {
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
 		got := l.try(t, forbidding(), time.Hour)
-		if !got.Condemned() || len(got.Trips) != 1 || got.Trips[0].Counted != 4 || got.Trips[0].In >= 2 || got.Trips[0].AlsoInForce {
+		if !got.HasRegressions() || len(got.Trips) != 1 || got.Trips[0].Counted != 4 || got.Trips[0].InRotation >= 2 || got.Trips[0].AlsoCurrent {
 			t.Errorf("the guard's trips are %+v", got.Trips)
 		}
-		if got := l.try(t, DefaultContract(), time.Hour); got.Condemned() || len(got.Trips) != 0 {
+		if got := l.try(t, DefaultContract(), time.Hour); got.HasRegressions() || len(got.Trips) != 0 {
 			t.Errorf("under the contract in force it trips: %+v", got.Trips)
 		}
 	})
@@ -169,7 +169,7 @@ func TestWhatIsLostOfTheEvidenceIsSaidInATrial(t *testing.T) {
 	inRegion(t, func(r *rig) {
 		r.troubled(func(l *leading) {
 			r.bucket.breaks(true)
-			if _, err := l.Try(context.Background(), "s", DefaultContract(), time.Hour); err != nil {
+			if _, err := l.ReplayContract(context.Background(), "s", DefaultContract(), time.Hour); err != nil {
 				t.Fatalf("what waits to be written is evidence too: %v", err)
 			}
 			r.bucket.breaks(false)
@@ -179,8 +179,8 @@ func TestWhatIsLostOfTheEvidenceIsSaidInATrial(t *testing.T) {
 			}
 			if got := l.try(t, DefaultContract(), time.Hour); got.Lost != 30 {
 				t.Errorf("%d seconds are said to be lost, want 30", got.Lost)
-			} else if why := got.Inconclusive(); why != "" {
-				t.Errorf("30 of %d s are lost, and it says that %s", got.Seconds, why)
+			} else if reason := got.Inconclusive(); reason != "" {
+				t.Errorf("30 of %d s are lost, and it says that %s", got.Seconds, reason)
 			}
 			whole := l.try(t, DefaultContract(), time.Hour)
 			for _, name := range names[:len(names)-1] { // the first too, with which the window would begin
@@ -197,13 +197,13 @@ func TestWhatIsLostOfTheEvidenceIsSaidInATrial(t *testing.T) {
 }
 
 // replaces has a contract in force in place of another, as the API writes it.
-func (r *rig) replaces(was, is eligibility.Contract) {
+func (r *rig) replaces(was, ok eligibility.Contract) {
 	r.t.Helper()
 	r.applied++
-	change := history.Policy{Service: "s", At: time.Now(), What: "contract", Before: encode(was)}
+	change := history.PolicyChange{Service: "s", At: time.Now(), Kind: "contract", Before: encode(was)}
 	_, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("contract ", r.applied), Writes: []store.Write{
-		{Key: store.Key{Kind: KindContract, Name: "s"}, Any: true, Body: encode(is)},
-		{Key: store.Key{Kind: history.KindPolicy, Name: fmt.Sprint("s.", r.applied)}, Any: true, Body: encode(change)},
+		{Key: store.Key{Kind: KindContract, Name: "s"}, Unconditional: true, Body: encode(ok)},
+		{Key: store.Key{Kind: history.KindPolicyChange, Name: fmt.Sprint("s.", r.applied)}, Unconditional: true, Body: encode(change)},
 	}})
 	if err != nil {
 		r.t.Fatal(err)
@@ -219,11 +219,11 @@ func TestATrialAcrossAChangeOfContractReproducesTheDecisionsOfEach(t *testing.T)
 		l.callers(60, map[string]uint32{"i1": 4}) // a fifth: degraded, and never out
 		time.Sleep(500 * time.Millisecond)
 		lower := DefaultContract()
-		lower.OutByOutcomes, lower.DegradeAt = 150, 120
+		lower.ErrorRateThreshold, lower.DegradedThreshold = 150, 120
 		r.replaces(DefaultContract(), lower)
 		l.callers(60, map[string]uint32{"i1": 4}) // and now it is out
 		middle := lower
-		middle.ReturnAfter = 20
+		middle.RecoveryPeriod = 20
 		r.replaces(lower, middle)
 		l.callers(60, nil)
 		synctest.Wait()
@@ -241,8 +241,8 @@ func TestATrialAcrossAChangeOfContractReproducesTheDecisionsOfEach(t *testing.T)
 			t.Errorf("%d of %d recorded changes are reproduced", got.Reproduced, got.Recorded)
 		}
 		mild := l.try(t, DefaultContract(), time.Hour)
-		if mild.Reproduced != mild.Recorded || len(mild.Removals) != 0 || len(mild.Spared) != out {
-			t.Errorf("by the contract of before: %d of %d reproduced, removals %v, spared %v", mild.Reproduced, mild.Recorded, mild.Removals, mild.Spared)
+		if mild.Reproduced != mild.Recorded || len(mild.Removals) != 0 || len(mild.AvoidedRemovals) != out {
+			t.Errorf("by the contract of before: %d of %d reproduced, removals %v, spared %v", mild.Reproduced, mild.Recorded, mild.Removals, mild.AvoidedRemovals)
 		}
 	})
 }
@@ -265,9 +265,9 @@ func TestATrialSaysWhoWouldHaveStayedIfCallersDidNotDecideAlone(t *testing.T) {
 		calls(20, map[string]uint32{"i1": 10})
 		synctest.Wait()
 		c := DefaultContract()
-		c.LeastByOutcomes = 500
+		c.MinWeightOnErrors = 500
 		got := l.try(t, c, time.Hour)
-		if len(got.Removals) != 0 || len(got.Spared) != 1 || got.Spared[0].Instance != "i1" {
+		if len(got.Removals) != 0 || len(got.AvoidedRemovals) != 1 || got.AvoidedRemovals[0].Instance != "i1" {
 			t.Errorf("the trial is %+v", got)
 		}
 	})

@@ -18,7 +18,7 @@ func (h *hosts) says(id, dependency string, degraded int) {
 	h.edit(func() {
 		for i := range h.all {
 			if h.all[i].ID == id {
-				h.all[i].Word = workload.Word{Dependencies: []workload.DependencyWord{{Name: dependency, Degraded: degraded, Detail: "slow"}}}
+				h.all[i].SelfReport = workload.SelfReport{Dependencies: []workload.DependencyReport{{Name: dependency, Degraded: degraded, Detail: "slow"}}}
 			}
 		}
 	})
@@ -34,9 +34,9 @@ func TestADependencyLowersItsUsersOnlyAsFarAsItsDeclaredAuthority(t *testing.T) 
 	inRegion(t, func(r *rig) {
 		own := false
 		r.declare(depending(
-			eligibility.Dependency{Name: "cache", Authority: eligibility.Informational},
+			eligibility.Dependency{Name: "cache", Effect: eligibility.Informational},
 			eligibility.Dependency{Name: "database"},
-			eligibility.Dependency{Name: "disk", Authority: eligibility.Unready, Shared: &own},
+			eligibility.Dependency{Name: "disk", Effect: eligibility.Unready, Shared: &own},
 		))
 		r.hosts.run(5)
 		l := r.begin()
@@ -47,12 +47,12 @@ func TestADependencyLowersItsUsersOnlyAsFarAsItsDeclaredAuthority(t *testing.T) 
 		r.hosts.says("i3", "disk", 1000)
 		r.hosts.says("i4", "moon", 1000)
 		time.Sleep(2 * time.Second)
-		r.expect(l, "i1 degraded dependency, i2 eligible serving, i3 ineligible dependency-down, i4 eligible serving, i5 eligible serving")
-		all, _ := l.Standings("s")
+		r.expect(l, "i1 degraded dependency-degraded, i2 eligible serving, i3 ineligible dependency-down, i4 eligible serving, i5 eligible serving")
+		all, _ := l.InstanceStatuses("s")
 		var weights []int
-		var said []string
+		var selfReports []string
 		for _, s := range all {
-			weights, said = append(weights, s.Weight), append(said, s.Said...)
+			weights, selfReports = append(weights, s.Weight), append(selfReports, s.SelfReports...)
 		}
 		if d := cmp.Diff([]int{400, 1000, 0, 1000, 1000}, weights); d != "" {
 			t.Error(d)
@@ -63,7 +63,7 @@ func TestADependencyLowersItsUsersOnlyAsFarAsItsDeclaredAuthority(t *testing.T) 
 			"self: disk degraded by 100.0% (slow); authority unready",
 			"self: moon degraded by 100.0% (slow); not declared in the contract, so it counts for nothing",
 		}
-		if d := cmp.Diff(want, said); d != "" {
+		if d := cmp.Diff(want, selfReports); d != "" {
 			t.Error(d)
 		}
 	})
@@ -79,16 +79,16 @@ func TestWhyAHostDoesNotSeeAnInstanceLiveIsToldWithItsVerdict(t *testing.T) {
 			r.hosts.all[0].State, r.hosts.all[0].Detail = workload.InstanceStarting, "its process 7 is stopped"
 		})
 		time.Sleep(2 * time.Second)
-		r.expect(l, "i1 ineligible says-unready, i2 eligible serving")
-		all, _ := l.Standings("s")
-		if d := cmp.Diff([]string{"self: its host says: its process 7 is stopped"}, all[0].Said); d != "" {
+		r.expect(l, "i1 ineligible self-reported-unready, i2 eligible serving")
+		all, _ := l.InstanceStatuses("s")
+		if d := cmp.Diff([]string{"self: its host says: its process 7 is stopped"}, all[0].SelfReports); d != "" {
 			t.Error(d)
 		}
 		r.hosts.edit(func() { r.hosts.all[0].State = workload.InstanceLive })
 		time.Sleep(40 * time.Second)
 		r.expect(l, "i1 eligible serving, i2 eligible serving")
-		if all, _ := l.Standings("s"); len(all[0].Said) != 0 {
-			t.Errorf("it is live, and %v", all[0].Said)
+		if all, _ := l.InstanceStatuses("s"); len(all[0].SelfReports) != 0 {
+			t.Errorf("it is live, and %v", all[0].SelfReports)
 		}
 	})
 }
@@ -104,7 +104,7 @@ func TestADatabaseThatFaltersForAllLowersEachAndRemovesNobody(t *testing.T) {
 			r.hosts.says(id, "database", 1000)
 		}
 		time.Sleep(time.Minute)
-		r.expect(l, "i1 degraded dependency, i2 degraded dependency, i3 degraded dependency")
+		r.expect(l, "i1 degraded dependency-degraded, i2 degraded dependency-degraded, i3 degraded dependency-degraded")
 		if v := l.View("s"); len(v.Endpoints) != 3 {
 			t.Errorf("the view is %+v", v)
 		}
@@ -118,14 +118,14 @@ func TestAWorkloadTakesItselfOutAndComesBackByItsWord(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		r.hosts.edit(func() {
-			r.hosts.all[0].Word = workload.Word{Unready: true}
-			r.hosts.all[1].Word = workload.Word{Draining: true}
+			r.hosts.all[0].SelfReport = workload.SelfReport{Unready: true}
+			r.hosts.all[1].SelfReport = workload.SelfReport{Draining: true}
 		})
 		time.Sleep(2 * time.Second)
-		r.expect(l, "i1 ineligible says-unready, i2 ineligible says-draining")
-		r.hosts.edit(func() { r.hosts.all[0].Word = workload.Word{} })
+		r.expect(l, "i1 ineligible self-reported-unready, i2 ineligible self-reported-draining")
+		r.hosts.edit(func() { r.hosts.all[0].SelfReport = workload.SelfReport{} })
 		time.Sleep(40 * time.Second)
-		r.expect(l, "i1 eligible serving, i2 ineligible says-draining")
+		r.expect(l, "i1 eligible serving, i2 ineligible self-reported-draining")
 	})
 }
 
@@ -153,10 +153,10 @@ func TestAHostSpeaksForItsOwnInstancesOnly(t *testing.T) {
 		defer l.stop()
 		time.Sleep(30 * time.Second)
 		r.expect(l, "i1 eligible serving, i2 eligible serving")
-		if n := l.current().ingest.Discarded()[evidence.NotItself]; n < 20 {
+		if n := l.currentTerm().ingest.Discarded()[evidence.IdentityMismatch]; n < 20 {
 			t.Errorf("%d words of another host are counted", n)
 		}
-		all, _ := l.Standings("s")
+		all, _ := l.InstanceStatuses("s")
 		if all[0].Host != "a" || all[0].Address != "127.0.0.1:1" || all[0].Terminating {
 			t.Errorf("another host moved it: %+v", all[0].Instance)
 		}
@@ -178,7 +178,7 @@ func TestATrialReadsDependenciesByTheirNames(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		synctest.Wait()
 		unready := func(name string) eligibility.Contract {
-			return depending(eligibility.Dependency{Name: name, Authority: eligibility.Unready, Shared: &own})
+			return depending(eligibility.Dependency{Name: name, Effect: eligibility.Unready, Shared: &own})
 		}
 		if got := l.try(t, unready("database"), time.Hour); len(got.Removals) != 1 || got.Removals[0].Instance != "i1" {
 			t.Errorf("with authority over readiness %+v would have been removed", got.Removals)

@@ -83,14 +83,14 @@ func empty() *Evaluator {
 func estate(instances int) *Evaluator {
 	e := empty()
 	for _, row := range rowsOf(instances) {
-		e.Enter(row, nil)
+		e.SetInstance(row, nil)
 	}
 	for n := int64(1); n <= 3; n++ {
 		t := tickOf(n, instances, 1, 1, 0)
 		for i := range t.Rows {
 			t.Rows[i].Probes = []eligibility.Probe{{Prober: 1, Result: eligibility.Good, Count: 1}, {Prober: 2, Result: eligibility.Good, Count: 1}}
 		}
-		e.Fold(t)
+		e.Advance(t)
 	}
 	e.publish()
 	return e
@@ -103,7 +103,7 @@ func tickOf(n int64, instances, first, step int, degraded eligibility.Permille) 
 	for h := first; h <= instances; h += step {
 		t.Rows = append(t.Rows, evidence.TickRow{Instance: uint32(h), Evidence: eligibility.Evidence{
 			Outcomes: []outcome.Outcomes{{OK: 99, Failed: 1, Compared: 100, Expected: 1000, Reporters: 0xffff, Span: 1}},
-			Self:     &eligibility.Self{Ready: true, Dependencies: []eligibility.Permille{degraded}},
+			Self:     &eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{degraded}},
 		}})
 	}
 	return t
@@ -145,7 +145,7 @@ func passes(b *testing.B, step int) {
 				b.StopTimer()
 				t := clean(tickOf(e.Now()+1, n, 1+(round-1)/2%step, step, eligibility.Permille(round%2)*500), n)
 				b.StartTimer()
-				e.Fold(t)
+				e.Advance(t)
 				moved += e.publish()
 			}
 			if moved == 0 {
@@ -171,15 +171,15 @@ func BenchmarkOneFails(b *testing.B) {
 			for b.Loop() {
 				h++
 				b.StopTimer()
-				e.Fold(clean(evidence.Tick{Number: e.Now() + 1}, n)) // nobody else is silent
+				e.Advance(clean(evidence.Tick{Number: e.Now() + 1}, n)) // nobody else is silent
 				e.publish()
 				b.StartTimer()
-				row := evidence.TickRow{Instance: h, Evidence: eligibility.Evidence{Outcomes: []outcome.Outcomes{{Failed: 2, Compared: 2, Reporters: 3, Hurt: 3, Refusing: 3, Span: 1}}}}
-				t, left := e.Early(row)
+				row := evidence.TickRow{Instance: h, Evidence: eligibility.Evidence{Outcomes: []outcome.Outcomes{{Failed: 2, Compared: 2, Reporters: 3, Failing: 3, Refused: 3, Span: 1}}}}
+				t, left := e.ApplyEarly(row)
 				if !left {
 					b.Fatalf("it is in rotation: %+v", t.Change)
 				}
-				if p := e.Publish(t.Service, false); !p.Changed || !p.Nature.Urgent() {
+				if p := e.Publish(t.Service, false); !p.Changed || !p.Kind.Urgent() {
 					b.Fatal("no view is published")
 				}
 			}
@@ -196,10 +196,12 @@ func BenchmarkRebuild(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
-			k := evidence.NewKeeper(store, "i")
+			k := evidence.NewArchive(store, "i")
 			for t := int64(1); t <= 600; t++ { // a clean run is one row in ten seconds
 				tick := tickOf(t, n, 1+int(t%10), 10, 0)
-				if k.Add(tick, func(h uint32) (evidence.Named, bool) { return evidence.Named{Handle: h, ID: fmt.Sprint(h)}, true }) {
+				if k.Add(tick, func(h uint32) (evidence.InstanceRef, bool) {
+					return evidence.InstanceRef{Handle: h, ID: fmt.Sprint(h)}, true
+				}) {
 					if err := k.Flush(b.Context()); err != nil {
 						b.Fatal(err)
 					}
@@ -207,7 +209,7 @@ func BenchmarkRebuild(b *testing.B) {
 			}
 			rows, recorded := rowsOf(n), map[uint32]*eligibility.State{}
 			for _, r := range rows {
-				recorded[r.Handle] = &eligibility.State{Born: 1, Judged: 1, Verdict: eligibility.Eligible, Weight: 1000, Ready: true}
+				recorded[r.Handle] = &eligibility.State{RegisteredAt: 1, EvaluatedAt: 1, Verdict: eligibility.Eligible, Weight: 1000, Ready: true}
 			}
 			for b.Loop() {
 				kept, err := k.Load(b.Context(), 0)

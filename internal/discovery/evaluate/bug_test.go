@@ -13,7 +13,7 @@ import (
 
 // reaches has a caller take a view over a real stream, and waits until it has
 // said that it did.
-func reaches(t *testing.T, p *resolvertest.Plane, r *resolver.Resolver, taken func() bool, v *view.Service) {
+func reaches(t *testing.T, p *resolvertest.Server, r *resolver.Resolver, taken func() bool, v *view.Service) {
 	t.Helper()
 	p.Publish(*v)
 	deadline := time.After(30 * time.Second)
@@ -73,8 +73,8 @@ func TestABugThatMarksEverythingIneligibleStopsAtThePlanesGuardAndWithoutThatAtT
 	}
 
 	for range 30 {
-		for _, x := range p.reg.Of("s") {
-			p.ingest.Self(x.Handle, x.Handle, eligibility.Self{})
+		for _, x := range p.reg.ByService("s") {
+			p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{})
 		}
 		p.run(1, good)
 	}
@@ -88,8 +88,8 @@ func TestABugThatMarksEverythingIneligibleStopsAtThePlanesGuardAndWithoutThatAtT
 	if ineligible != n*len(zones) {
 		t.Fatalf("the bug marks %d of %d: %+v", ineligible, n*len(zones), guarded)
 	}
-	if guarded.InRotation() < n*len(zones)/2 || len(guarded.Marks) != len(zones) || !guarded.Marks[0].DegradedConfidence {
-		t.Errorf("the plane's guard leaves %d in rotation, and says %+v", guarded.InRotation(), guarded.Marks)
+	if guarded.InRotation() < n*len(zones)/2 || len(guarded.Zones) != len(zones) || !guarded.Zones[0].DegradedConfidence {
+		t.Errorf("the plane's guard leaves %d in rotation, and says %+v", guarded.InRotation(), guarded.Zones)
 	}
 	at := version()
 	reaches(t, plane, r, func() bool { return version() > at }, guarded)
@@ -98,7 +98,7 @@ func TestABugThatMarksEverythingIneligibleStopsAtThePlanesGuardAndWithoutThatAtT
 	}
 
 	unguarded := *guarded
-	unguarded.Marks, unguarded.Sum, unguarded.Endpoints = nil, viewdiff.Digest{}, nil
+	unguarded.Zones, unguarded.Sum, unguarded.Endpoints = nil, viewdiff.Digest{}, nil
 	for _, e := range guarded.Endpoints {
 		e.Weight = 0
 		unguarded.Endpoints = append(unguarded.Endpoints, e)
@@ -106,7 +106,7 @@ func TestABugThatMarksEverythingIneligibleStopsAtThePlanesGuardAndWithoutThatAtT
 	at = version()
 	reaches(t, plane, r, func() bool { return version() > at }, &unguarded)
 	resolution, err := r.Resolve("s")
-	if err != nil || resolution.Objection == "" {
+	if err != nil || resolution.NackReason == "" {
 		t.Errorf("the caller says nothing of its own guard: %+v, %v", resolution, err)
 	}
 	if of := picksOf(t, r); len(of) < n*len(zones)/2 {

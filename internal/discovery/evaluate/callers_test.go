@@ -55,7 +55,7 @@ func (c *crowd) call(n int, fails func(outcome.Caller, registry.Instance) bool) 
 		}
 		c.number++
 		in := map[string][]registry.Instance{} // :: zone → in rotation
-		for _, x := range c.Standings("s") {
+		for _, x := range c.Statuses("s") {
 			if x.Verdict != view.Ineligible {
 				in[x.Zone] = append(in[x.Zone], x.Instance)
 			}
@@ -73,7 +73,7 @@ func (c *crowd) call(n int, fails func(outcome.Caller, registry.Instance) bool) 
 				}
 				b.Rows = append(b.Rows, row)
 			}
-			c.ingest.Outcomes(who.Reporter, b)
+			c.ingest.AddOutcomes(who.Reporter, b)
 		}
 		c.second()
 	}
@@ -91,15 +91,15 @@ func TestOneCallerZoneThatFailsEverywhereIsChargedToThoseCallers(t *testing.T) {
 	p.everWithdrawn(t)
 	for _, tr := range p.history {
 		if tr.From != eligibility.Unknown {
-			t.Errorf("%s became %s: %s", tr.Instance, tr.To, tr.Account().Why)
+			t.Errorf("%s became %s: %s", tr.Instance, tr.To, tr.Explain().Reason)
 		}
 	}
-	if charges := p.ingest.Charges(); len(charges) != 1 || charges[0].Caller != "b" || charges[0].Revision {
+	if charges := p.ingest.Attributions(); len(charges) != 1 || charges[0].Caller != "b" || charges[0].Revision {
 		t.Fatalf("charged are %+v", charges)
 	}
 	told := 0
-	for _, x := range p.Standings("s") {
-		for _, line := range x.Account.Classes {
+	for _, x := range p.Statuses("s") {
+		for _, line := range x.Explanation.Signals {
 			if strings.Contains(line, "callers of zone b fail everywhere, others do not: charged to them") {
 				told++
 			}
@@ -109,7 +109,7 @@ func TestOneCallerZoneThatFailsEverywhereIsChargedToThoseCallers(t *testing.T) {
 		t.Errorf("%d of 12 instances are explained by it", told)
 	}
 	c.call(30, func(outcome.Caller, registry.Instance) bool { return false })
-	if charges := p.ingest.Charges(); len(charges) != 0 {
+	if charges := p.ingest.Attributions(); len(charges) != 0 {
 		t.Errorf("they do well again, and charged are %+v", charges)
 	}
 }
@@ -120,7 +120,7 @@ func TestOneCallerRevisionThatFailsEverywhereIsChargedToThoseCallers(t *testing.
 	c.call(60, func(outcome.Caller, registry.Instance) bool { return false })
 	c.call(60, func(from outcome.Caller, _ registry.Instance) bool { return from.Revision == "shop-00002" })
 	p.everWithdrawn(t)
-	if charges := p.ingest.Charges(); len(charges) != 1 || charges[0].Caller != "shop-00002" || !charges[0].Revision {
+	if charges := p.ingest.Attributions(); len(charges) != 1 || charges[0].Caller != "shop-00002" || !charges[0].Revision {
 		t.Fatalf("charged are %+v", charges)
 	}
 }
@@ -136,7 +136,7 @@ func TestWhatFailsForAllCallersOrAtOneInstanceIsChargedToNoZone(t *testing.T) {
 		c := newCrowd(p, 48, "a", "b", "c")
 		c.call(60, func(outcome.Caller, registry.Instance) bool { return false })
 		c.call(20, fails)
-		if charges := p.ingest.Charges(); len(charges) != 0 {
+		if charges := p.ingest.Attributions(); len(charges) != 0 {
 			t.Errorf("%s: charged are %+v", name, charges)
 		}
 		if out := p.out(); name == "one instance" && len(out) != 1 {
@@ -160,12 +160,12 @@ func TestAZoneOfCallersThatIsRefusedEverywhereTakesNobodyOutBeforeItsSecondIsOve
 					continue
 				}
 				b := evidence.Batch{Number: c.number, Caller: who.from}
-				x := p.reg.Of("s")[(r+int(c.number))%12]
+				x := p.reg.ByService("s")[(r+int(c.number))%12]
 				b.Rows = []outcome.Row{{Instance: x.Handle, OK: 1}}
 				if zone == "b" {
 					b.Rows[0] = outcome.Row{Instance: x.Handle, Failed: 1, Refused: 1}
 				}
-				c.ingest.Outcomes(who.Reporter, b)
+				c.ingest.AddOutcomes(who.Reporter, b)
 			}
 			if left := p.early(); len(left) != 0 {
 				t.Fatalf("left early: %+v", left)
@@ -174,7 +174,7 @@ func TestAZoneOfCallersThatIsRefusedEverywhereTakesNobodyOutBeforeItsSecondIsOve
 		p.second()
 	}
 	p.everWithdrawn(t)
-	if charges := p.ingest.Charges(); len(charges) != 1 || charges[0].Caller != "b" {
+	if charges := p.ingest.Attributions(); len(charges) != 1 || charges[0].Caller != "b" {
 		t.Errorf("charged are %+v", charges)
 	}
 }
@@ -186,15 +186,15 @@ func TestWhatIsChargedToCallersIsFoldedFromSealedTicksToTheBit(t *testing.T) {
 	c.call(40, ofZone("b"))
 	again := newPlane(4, "a", "b", "c")
 	for _, tick := range stored(t, p.ticks) {
-		again.history = append(again.history, again.Fold(tick)...)
+		again.history = append(again.history, again.Advance(tick)...)
 	}
 	charged := 0
-	for _, row := range p.reg.Of("s") {
+	for _, row := range p.reg.ByService("s") {
 		live := p.instances.Get(row.Handle).state
 		if d := cmp.Diff(live, again.instances.Get(row.Handle).state); d != "" {
 			t.Errorf("(-as it was, +from what is kept):\n%s", d)
 		}
-		if live.Outcomes.Charged != nil {
+		if live.Outcomes.CallerFault != nil {
 			charged++
 		}
 	}

@@ -10,14 +10,14 @@ func TestWhoRunsWellIsJudgedByItsEvidenceAloneAndNotWhenAWindowEnds(t *testing.T
 	const n = 1000
 	e := estate(n)
 	for range 60 { // beyond the looks of the first seconds
-		e.Fold(clean(evidence.Tick{Number: e.Now() + 1}, n))
+		e.Advance(clean(evidence.Tick{Number: e.Now() + 1}, n))
 	}
 	for range 20 {
 		tick := clean(evidence.Tick{Number: e.Now() + 1}, n)
-		e.Fold(tick)
+		e.Advance(tick)
 		judged := 0
 		for h := range uint32(n) {
-			if e.instances.Get(h+1).state.Judged == tick.Number {
+			if e.instances.Get(h+1).state.EvaluatedAt == tick.Number {
 				judged++
 			}
 		}
@@ -31,7 +31,7 @@ func TestWhoIsDueIsListedOnceHoweverMuchEvidencePutsItOff(t *testing.T) {
 	const n = 100
 	e := estate(n)
 	for range 100 {
-		e.Fold(tickOf(e.Now()+1, n, 1, 1, 0)) // of each, every second
+		e.Advance(tickOf(e.Now()+1, n, 1, 1, 0)) // of each, every second
 	}
 	listed := 0
 	for _, handles := range e.due {

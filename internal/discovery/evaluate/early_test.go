@@ -15,7 +15,7 @@ import (
 // closed has both probers refused by one instance.
 func (p *plane) closed(h uint32) {
 	for prober := range uint32(2) {
-		p.ingest.Probes(prober+1, []evidence.Look{{Instance: h, Result: eligibility.Refused}})
+		p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: h, Result: eligibility.Refused}})
 	}
 }
 
@@ -23,15 +23,15 @@ func TestAClosedPortIsOutBeforeItsSecondIsOverAndTheRestOfTheSecondWaits(t *test
 	p := newPlane(4, "a")
 	p.run(60, good)
 	before := p.published(t)
-	x, slow := p.reg.Of("s")[0], p.reg.Of("s")[1]
+	x, slow := p.reg.ByService("s")[0], p.reg.ByService("s")[1]
 	p.closed(x.Handle)
-	p.ingest.Probes(1, []evidence.Look{{Instance: slow.Handle, Result: eligibility.Refused}})
+	p.ingest.AddProbes(1, []evidence.ProbeResult{{Instance: slow.Handle, Result: eligibility.Refused}})
 	left := p.early()
-	if len(left) != 1 || left[0].Instance != x.ID || left[0].Rule != eligibility.RefusedToProbers || left[0].Tick != p.Now()+1 {
+	if len(left) != 1 || left[0].Instance != x.ID || left[0].Rule != eligibility.ProbeConnectionRefused || left[0].Tick != p.Now()+1 {
 		t.Fatalf("left are %+v", left)
 	}
 	out := p.Publish("s", false)
-	if e, listed := out.View.Endpoint(x.ID); !out.Changed || !listed || e.In() || out.View.InRotation() != 3 {
+	if e, listed := out.View.Endpoint(x.ID); !out.Changed || !listed || e.InRotation() || out.View.InRotation() != 3 {
 		t.Errorf("the view between is %+v after %s", out.View, before.Version)
 	}
 	if again := p.early(); len(again) != 0 {
@@ -47,11 +47,11 @@ func TestAClosedPortIsOutBeforeItsSecondIsOverAndTheRestOfTheSecondWaits(t *test
 func TestOneProbersRefusalOfTwoTakesNobodyOutEarly(t *testing.T) {
 	p := newPlane(4, "a")
 	p.run(60, good)
-	p.ingest.Probes(1, []evidence.Look{{Instance: 1, Result: eligibility.Refused}})
+	p.ingest.AddProbes(1, []evidence.ProbeResult{{Instance: 1, Result: eligibility.Refused}})
 	if left := p.early(); len(left) != 0 {
 		t.Errorf("left are %+v", left)
 	}
-	p.ingest.Probes(2, []evidence.Look{{Instance: 1, Result: eligibility.Refused}})
+	p.ingest.AddProbes(2, []evidence.ProbeResult{{Instance: 1, Result: eligibility.Refused}})
 	if left := p.early(); len(left) != 1 {
 		t.Errorf("with the other's in the same second: left are %+v", left)
 	}
@@ -62,14 +62,14 @@ func TestTwoReportersRefusalsTakeAnInstanceOutBeforeTheSecondIsOver(t *testing.T
 	p.run(60, good)
 	report := func(name string) {
 		rows := []outcome.Row{{Instance: 1, Failed: 1, Refused: 1}, {Instance: 2, OK: 5}, {Instance: 3, OK: 5}}
-		p.ingest.Outcomes(evidence.NewReporter(name), evidence.Batch{Number: 1, Rows: rows})
+		p.ingest.AddOutcomes(evidence.NewReporter(name), evidence.Batch{Number: 1, Rows: rows})
 	}
 	report("gateway/x")
 	if left := p.early(); len(left) != 0 {
 		t.Errorf("by one reporter of those who call: left are %+v", left)
 	}
 	report("gateway/y")
-	if left := p.early(); len(left) != 1 || left[0].Rule != eligibility.RefusedToCallers {
+	if left := p.early(); len(left) != 1 || left[0].Rule != eligibility.ClientConnectionRefused {
 		t.Errorf("by two: left are %+v", left)
 	}
 }
@@ -80,21 +80,21 @@ func TestWhatIsHardOfASecondGivesTheSameStatesEarlyOrWithTheWholeSecond(t *testi
 		p := newPlane(3, "a")
 		shake(t, p)
 		for _, tr := range p.history {
-			if tr.Rule.Hard() {
+			if tr.Rule.IsHardFailure() {
 				early++
 			}
 		}
 		whole := New(p.Version, p.Epoch, 0)
 		whole.SetService("s", contract, assemble.GuardPolicy{})
-		for _, row := range p.reg.Of("s") {
+		for _, row := range p.reg.ByService("s") {
 			row.EverReady = false
-			whole.Enter(row, nil)
+			whole.SetInstance(row, nil)
 		}
 		var history []Transition
 		for _, tick := range p.ticks {
-			history = append(history, whole.Fold(tick)...)
+			history = append(history, whole.Advance(tick)...)
 		}
-		for _, row := range p.reg.Of("s") {
+		for _, row := range p.reg.ByService("s") {
 			if d := cmp.Diff(p.instances.Get(row.Handle).state, whole.instances.Get(row.Handle).state); d != "" {
 				t.Fatal(d)
 			}

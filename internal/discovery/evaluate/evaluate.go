@@ -1,10 +1,9 @@
-// Package evaluate drives eligibility and views: it folds sealed ticks into
-// every instance that they speak of or that is due, keeps what is published of
-// each service, and says what changed. Read [Evaluator] first.
+// Package evaluate applies ticks of evidence to all instances and builds each service's view from the
+// resulting verdicts.
 //
-// It is incremental: a tick costs by what it holds, not by the size of the
-// estate. It has no clock and no I/O: whoever drives it hands it the ticks,
-// commits the transitions that it returns, and then publishes the views.
+// Evaluation is incremental: a tick visits only instances that have new evidence or a timer due. The
+// package has no clock or I/O. The caller supplies ticks, commits the returned transitions and then
+// publishes the views.
 package evaluate
 
 import (
@@ -20,40 +19,39 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Evaluator holds what is computed of every instance and service. Nothing of
-// it is stored; it is rebuilt from the registry, the recorded transitions and
-// the ticks after them.
+// Evaluator maintains the verdicts and views of all services in memory. [Rebuild] restores it from
+// the registry, the recorded transitions and later ticks.
 type Evaluator struct {
-	Version view.Version // region, incarnation and epoch of the views; the counter is theirs
+	Version view.Version // region, incarnation and epoch for new views; Counter is unused
 	Epoch   view.Epoch
-	// Prober names probers in accounts, by their handles; nil says the number.
+	// Prober returns a prober's name for explanations. If nil, the handle is shown.
 	Prober func(handle uint32) string
-	// Sheds says that the rest waits longer than it should: views from which
-	// something is held back say so.
-	Sheds bool
+	// Shedding is set while deferred changes are delayed longer than normal. Views that omit changes
+	// are then flagged.
+	Shedding bool
 
-	instances evidence.ByHandle[instance] // what is computed of each instance
-	services  map[string]*service         // :: service name → its terms and its view
-	due       map[int64][]uint32          // :: tick → handles of those that may have to be judged then
-	now       int64
-	began     int64           // the tick with which the present leader began
-	counter   uint64          // of the last view that was published, of any service: none is used again
-	touched   map[string]bool // :: service name → its view may have changed
-	moves     int             // transitions of the last tick
+	instances       evidence.HandleMap[instance]
+	services        map[string]*service // keyed by name
+	due             map[int64][]uint32  // handles to evaluate, keyed by tick
+	now             int64
+	leaderSince     int64           // the current leader's first tick
+	counter         uint64          // last view version, shared by all services so that none is reused
+	touched         map[string]bool // services whose view may have changed
+	lastTransitions int             // number of transitions in the previous tick
 }
 
 type instance struct {
-	of     *service
-	row    registry.Instance
-	held   bool  // out by a person's hand
-	stale  bool  // its member must be made again
-	at     int32 // of the service's members
-	state  eligibility.State
-	due    int64 // the tick at which it must be judged; 0 is not known
-	listed int64 // the tick in whose list it is; one that is past is none
+	service    *service
+	row        registry.Instance
+	overridden bool  // ejected by an operator
+	stale      bool  // its member is out of date
+	index      int32 // in service.members
+	state      eligibility.State
+	due        int64 // next evaluation tick, or 0
+	listed     int64 // its key in Evaluator.due; not listed if in the past
 }
 
-// New makes an evaluator that has folded everything up to the tick now.
+// New returns an empty Evaluator whose next tick is now+1.
 func New(v view.Version, e view.Epoch, now int64) *Evaluator {
 	return &Evaluator{
 		Version: v, Epoch: e, now: now,
@@ -61,7 +59,7 @@ func New(v view.Version, e view.Epoch, now int64) *Evaluator {
 	}
 }
 
-// Now is the last tick that was folded.
+// Now returns the number of the last tick applied.
 func (e *Evaluator) Now() int64 { return e.now }
 
 // Transition is a change of one instance's verdict, or of the rule behind it.
@@ -70,40 +68,39 @@ type Transition struct {
 	Handle            uint32
 	Tick              int64
 	eligibility.Change
-	// State is what was remembered at the moment: a rebuild starts from it.
+	// State is the state after the change. Rebuilds start from it.
 	State eligibility.State
-	// Ready says that the instance was in rotation for the first time.
-	Ready bool
-	terms *eligibility.Terms
+	// Ready reports whether the instance entered rotation for the first time.
+	Ready  bool
+	params *eligibility.Params
 }
 
-// Account says why, in words. They are made when they are asked for: a change
-// of a whole region must not wait for its prose.
-func (t *Transition) Account() eligibility.Account { return t.State.Explain(t.terms, t.Tick) }
+// Explain describes the transition. The text is built on demand so that formatting does not delay
+// mass changes.
+func (t *Transition) Explain() eligibility.Explanation { return t.State.Explain(t.params, t.Tick) }
 
-// SetService sets by which contract and guard a service's instances are read.
-// Everything of it is judged again at the next tick.
+// SetService sets a service's health contract and guard policy. Its instances are reevaluated at the
+// next tick.
 func (e *Evaluator) SetService(name string, c eligibility.Contract, g assemble.GuardPolicy) {
 	s := e.service(name)
-	if s.profiled == 0 || s.terms.Profile != c.Profile {
-		s.profiled = e.now
+	if s.profileSince == 0 || s.params.Profile != c.Profile {
+		s.profileSince = e.now
 	}
-	lastTraffic := s.terms.LastTraffic
-	s.terms, s.assembler.Policy = eligibility.Prepare(c), g
-	s.terms.Name, s.terms.Began, s.terms.LastTraffic = e.Prober, e.began, lastTraffic
+	lastTraffic := s.params.LastTraffic
+	s.params, s.assembler.Policy = eligibility.Prepare(c), g
+	s.params.ProberName, s.params.LeaderSince, s.params.LastTraffic = e.Prober, e.leaderSince, lastTraffic
 	for _, x := range s.instances {
 		e.schedule(x.row.Handle, x, e.now+1)
 	}
-	s.moved = true
+	s.needsRebuild = true
 	e.touched[name] = true
 }
 
-// SetRoute sets which revisions a service's view holds. Before it was called
-// nothing is published of the service: that it is routed nowhere yet says not
-// that it has no instances by intent.
+// SetRoute sets the revisions included in a service's view. No view is published before the first
+// call, because an unknown route must not look like an intentionally empty service.
 func (e *Evaluator) SetRoute(r routetable.Route) {
 	s := e.service(r.Service)
-	s.route, s.routed, s.rerouted, s.tags, s.shares = r, true, true, r.Tags(), r.Shares()
+	s.route, s.routed, s.routeChanged, s.tags, s.shares = r, true, true, r.Tags(), r.Shares()
 	e.touched[r.Service] = true
 }
 
@@ -114,7 +111,7 @@ func (e *Evaluator) SetAttributes(name string, a view.Attributes) {
 	e.touched[name] = true
 }
 
-// Callers that a service's policy allows; none is everyone.
+// Callers returns the callers that a service's policy allows. An empty list allows all.
 func (e *Evaluator) Callers(name string) []string {
 	if s := e.services[name]; s != nil {
 		return s.declared.Callers
@@ -122,8 +119,8 @@ func (e *Evaluator) Callers(name string) []string {
 	return nil
 }
 
-// Forget drops a service that is gone, with its view.
-func (e *Evaluator) Forget(name string) {
+// RemoveService deletes a service with its instances and view.
+func (e *Evaluator) RemoveService(name string) {
 	if s := e.services[name]; s != nil {
 		for _, x := range s.instances {
 			e.instances.Set(x.row.Handle, nil)
@@ -136,99 +133,97 @@ func (e *Evaluator) Forget(name string) {
 func (e *Evaluator) service(name string) *service {
 	s := e.services[name]
 	if s == nil {
-		s = &service{name: name, region: e.Version.Region, terms: eligibility.Prepare(eligibility.Default())}
+		s = &service{name: name, region: e.Version.Region, params: eligibility.Prepare(eligibility.Default())}
 		s.route.Service = name
 		e.services[name] = s
 	}
 	return s
 }
 
-// Enter sets an instance's row. One that is new starts from the state of its
-// last recorded transition, where there is one.
-func (e *Evaluator) Enter(row registry.Instance, recorded *eligibility.State) {
+// SetInstance adds or updates an instance. A new instance starts from recorded, if that is not nil.
+func (e *Evaluator) SetInstance(row registry.Instance, recorded *eligibility.State) {
 	x := e.instances.Get(row.Handle)
 	s := e.service(row.Service)
 	if x == nil {
-		x = &instance{of: s, state: eligibility.State{Born: e.now + 1, Ready: row.EverReady}}
+		x = &instance{service: s, state: eligibility.State{RegisteredAt: e.now + 1, Ready: row.EverReady}}
 		if recorded != nil {
 			x.state = *recorded
 		}
 		e.instances.Set(row.Handle, x)
-		s.instances, s.moved = append(s.instances, x), true
+		s.instances, s.needsRebuild = append(s.instances, x), true
 	}
 	row.EverReady = row.EverReady || x.state.Ready
 	// Thousands of rows share these few strings.
 	row.Service, row.Revision, row.Host, row.Zone = s.name, unique.Make(row.Revision).Value(), unique.Make(row.Host).Value(), unique.Make(row.Zone).Value()
-	s.moved = s.moved || row.Revision != x.row.Revision || row.Zone != x.row.Zone
+	s.needsRebuild = s.needsRebuild || row.Revision != x.row.Revision || row.Zone != x.row.Zone
 	x.row = row
 	s.removalConfirmed = false
-	s.mark(x)
+	s.invalidate(x)
 	e.schedule(row.Handle, x, e.now+1)
 	e.touched[row.Service] = true
 }
 
-// End judges an instance whose authority saw its process end, between two
-// ticks: that is a fact and no evidence, so nothing of a tick is anticipated.
-// False: its verdict changed with the last tick, and the next will judge it.
-func (e *Evaluator) End(row registry.Instance) (t Transition, judged bool) {
+// ApplyExit ejects an exited instance without waiting for the next tick, since that needs no
+// evidence. It returns false if the instance is unknown, has not exited, or already had a transition
+// in the last tick.
+func (e *Evaluator) ApplyExit(row registry.Instance) (t Transition, ok bool) {
 	x := e.instances.Get(row.Handle)
 	if x == nil || !row.Gone || x.state.Since >= e.now {
 		return Transition{}, false
 	}
-	e.Enter(row, nil)
-	s := x.of
-	ch, _, due := x.state.Judge(s.terms, x.facts(), e.now)
+	e.SetInstance(row, nil)
+	s := x.service
+	ch, _, due := x.state.Evaluate(s.params, x.facts(), e.now)
 	e.schedule(row.Handle, x, due)
 	return Transition{
-		Service: s.name, Instance: x.row.ID, Handle: row.Handle, Tick: e.now, Change: ch, State: x.state, terms: s.terms,
+		Service: s.name, Instance: x.row.ID, Handle: row.Handle, Tick: e.now, Change: ch, State: x.state, params: s.params,
 	}, true
 }
 
-// Early folds what the next tick holds about one instance before that tick is
-// whole, if that puts the instance out by hard evidence; otherwise nothing is
-// changed. The tick must hold the same row in the end: it is passed over then.
-func (e *Evaluator) Early(r evidence.TickRow) (t Transition, left bool) {
+// ApplyEarly applies a row of the next tick now if it ejects the instance for a hard failure, and
+// otherwise changes nothing. The sealed tick must contain the same row, which is then skipped.
+func (e *Evaluator) ApplyEarly(r evidence.TickRow) (t Transition, ejected bool) {
 	x := e.instances.Get(r.Instance)
-	if x == nil || x.state.Judged > e.now || x.state.Verdict == eligibility.Ineligible || x.state.Rule == eligibility.Starting {
+	if x == nil || x.state.EvaluatedAt > e.now || x.state.Verdict == eligibility.Ineligible || x.state.Rule == eligibility.Starting {
 		return t, false
 	}
-	s, next := x.of, x.state
-	ch, _, due := next.Fold(s.terms, r.Evidence, x.facts(), e.now+1)
-	if ch.To != eligibility.Ineligible || !ch.Rule.Hard() && !ch.Quarantined {
+	s, next := x.service, x.state
+	ch, _, due := next.Advance(s.params, r.Evidence, x.facts(), e.now+1)
+	if ch.To != eligibility.Ineligible || !ch.Rule.IsHardFailure() && !ch.Quarantined {
 		return t, false
 	}
 	x.state = next
 	e.schedule(r.Instance, x, due)
-	s.mark(x)
+	s.invalidate(x)
 	e.touched[s.name] = true
 	return Transition{
-		Service: s.name, Instance: x.row.ID, Handle: r.Instance, Tick: e.now + 1, Change: ch, State: x.state, terms: s.terms,
+		Service: s.name, Instance: x.row.ID, Handle: r.Instance, Tick: e.now + 1, Change: ch, State: x.state, params: s.params,
 	}, true
 }
 
-// Touch has a service among those whose views may have changed.
+// Touch marks a service's view as possibly changed.
 func (e *Evaluator) Touch(name string) { e.touched[name] = true }
 
-// Leave drops an instance: its process ended, and nobody asks about it.
-func (e *Evaluator) Leave(handle uint32) {
+// RemoveInstance deletes an instance.
+func (e *Evaluator) RemoveInstance(handle uint32) {
 	x := e.instances.Get(handle)
 	if x == nil {
 		return
 	}
 	e.instances.Set(handle, nil)
-	s := x.of
-	s.instances, s.moved = slices.DeleteFunc(s.instances, func(y *instance) bool { return x == y }), true
+	s := x.service
+	s.instances, s.needsRebuild = slices.DeleteFunc(s.instances, func(y *instance) bool { return x == y }), true
 	e.touched[s.name] = true
 }
 
-// Footing says what an instance's verdict rests on: nothing yet, or callers that
-// are enough to decide by themselves.
-func (e *Evaluator) Footing(handle uint32) (starting, enough bool) {
+// ProbeHints reports whether an instance is still starting, and whether it has enough traffic to be
+// evaluated without probes.
+func (e *Evaluator) ProbeHints(handle uint32) (starting, enoughTraffic bool) {
 	x := e.instances.Get(handle)
 	if x == nil {
 		return false, false
 	}
-	return x.state.Rule == eligibility.Starting, x.state.Enough(x.of.terms, e.now)
+	return x.state.Rule == eligibility.Starting, x.state.HasEnoughTraffic(x.service.params, e.now)
 }
 
 // PortEvidence returns [eligibility.State.PortEvidence] for an instance.
@@ -246,22 +241,21 @@ func (e *Evaluator) ConfirmRemoval(name string) { e.service(name).removalConfirm
 // ServiceOf returns the name of an instance's service, and whether the instance is known.
 func (e *Evaluator) ServiceOf(handle uint32) (string, bool) {
 	if x := e.instances.Get(handle); x != nil {
-		return x.of.name, true
+		return x.service.name, true
 	}
 	return "", false
 }
 
-// HoldOut has a person keep an instance out, or no longer.
-func (e *Evaluator) HoldOut(handle uint32, out bool) {
-	if x := e.instances.Get(handle); x != nil && x.held != out {
-		x.held = out
+// SetOperatorEjected sets or clears an operator's override that keeps an instance out of rotation.
+func (e *Evaluator) SetOperatorEjected(handle uint32, ejected bool) {
+	if x := e.instances.Get(handle); x != nil && x.overridden != ejected {
+		x.overridden = ejected
 		e.schedule(handle, x, e.now+1)
 	}
 }
 
-// schedule has an instance judged at a tick. One that is listed for an earlier
-// tick stays there, and is moved on when that comes: evidence puts most off again
-// and again.
+// schedule sets an instance's next evaluation tick. An earlier entry in e.due is left in place and
+// moved when reached, because new evidence postpones most evaluations repeatedly.
 func (e *Evaluator) schedule(handle uint32, x *instance, at int64) {
 	if x.due = at; x.listed <= e.now || at < x.listed {
 		x.listed = at
@@ -269,28 +263,27 @@ func (e *Evaluator) schedule(handle uint32, x *instance, at int64) {
 	}
 }
 
-// Fold folds the next tick. Ticks come in order; one that was folded already
-// is passed over. What it returns is to be committed before views are
-// published.
-func (e *Evaluator) Fold(t evidence.Tick) (out []Transition) {
+// Advance applies the next tick, ignoring ticks that were already applied. The caller must commit the
+// returned transitions before publishing views.
+func (e *Evaluator) Advance(t evidence.Tick) (out []Transition) {
 	if t.Number <= e.now {
 		return nil
 	}
-	if t.Begins || t.Number > e.now+1 { // what is lost is no silence
-		e.begin(t.Number)
+	if t.NewLeader || t.Number > e.now+1 { // lost ticks must not make signals stale
+		e.setLeaderSince(t.Number)
 	}
 	e.now = t.Number
-	if e.moves > 0 { // or they are copied again and again as they become more
-		out = make([]Transition, 0, min(e.moves, mostReady))
+	if e.lastTransitions > 0 { // avoid repeated growth during mass changes
+		out = make([]Transition, 0, min(e.lastTransitions, maxPreallocated))
 	}
-	defer func() { e.moves = len(out) }()
+	defer func() { e.lastTransitions = len(out) }()
 	for i := range t.Rows {
 		h := t.Rows[i].Instance
 		if x := e.instances.Get(h); x != nil {
-			if terms := x.of.terms; terms.Profile.Outcomes && len(t.Rows[i].Outcomes) > 0 {
-				terms.LastTraffic = t.Number
+			if params := x.service.params; params.Profile.Outcomes && len(t.Rows[i].Outcomes) > 0 {
+				params.LastTraffic = t.Number
 			}
-			out = e.judge(h, x, t.Rows[i].Evidence, out)
+			out = e.evaluate(h, x, t.Rows[i].Evidence, out)
 		}
 	}
 	handles := e.due[t.Number]
@@ -299,9 +292,9 @@ func (e *Evaluator) Fold(t evidence.Tick) (out []Transition) {
 	for _, h := range handles {
 		x := e.instances.Get(h)
 		switch {
-		case x == nil || x.listed != t.Number: // it is gone, or listed elsewhere
-		case x.due == t.Number: // and no row had it judged
-			out = e.judge(h, x, eligibility.Evidence{}, out)
+		case x == nil || x.listed != t.Number: // removed or rescheduled
+		case x.due == t.Number: // not already evaluated above
+			out = e.evaluate(h, x, eligibility.Evidence{}, out)
 		case x.due > t.Number:
 			e.schedule(h, x, x.due)
 		}
@@ -309,59 +302,58 @@ func (e *Evaluator) Fold(t evidence.Tick) (out []Transition) {
 	return out
 }
 
-// begin notes that a new leader listens from a tick on.
-func (e *Evaluator) begin(at int64) {
-	e.began = at
+// setLeaderSince records the tick at which evidence collection restarted.
+func (e *Evaluator) setLeaderSince(at int64) {
+	e.leaderSince = at
 	for _, s := range e.services {
-		s.terms.Began = at
+		s.params.LeaderSince = at
 	}
 }
 
-// mostReady transitions are made room for, where the last tick had some.
-const mostReady = 1000
+// maxPreallocated limits the initial capacity of a tick's transition list.
+const maxPreallocated = 1000
 
-// far is where what is due is not worth a place in the list: evidence will
-// have come before.
-const far = 4 * 3600
+// scheduleHorizon is how many ticks ahead evaluations are scheduled. New evidence supersedes later
+// ones.
+const scheduleHorizon = 4 * 3600
 
-func (e *Evaluator) judge(h uint32, x *instance, ev eligibility.Evidence, out []Transition) []Transition {
-	if x.state.Judged >= e.now { // a rebuild begins before this one's last transition, or it was judged early
+func (e *Evaluator) evaluate(h uint32, x *instance, ev eligibility.Evidence, out []Transition) []Transition {
+	if x.state.EvaluatedAt >= e.now { // already covered by a recorded transition or ApplyEarly
 		if x.due <= e.now {
-			e.schedule(h, x, x.state.Judged+1)
+			e.schedule(h, x, x.state.EvaluatedAt+1)
 		}
 		return out
 	}
-	s := x.of
+	s := x.service
 	wasReady := x.state.Ready
-	ch, changed, due := x.state.Fold(s.terms, ev, x.facts(), e.now)
+	ch, changed, due := x.state.Advance(s.params, ev, x.facts(), e.now)
 	if x.due <= e.now {
 		x.due = 0
 	}
-	if due <= e.now+far {
+	if due <= e.now+scheduleHorizon {
 		e.schedule(h, x, max(due, e.now+1))
 	}
 	if !changed {
 		return out
 	}
-	s.mark(x)
+	s.invalidate(x)
 	e.touched[s.name] = true
 	if ch.From == ch.To && ch.FromRule == ch.Rule && !ch.Quarantined {
-		return out // a weight or a step of the ramp: seen in the view, and no transition
+		return out // weight changes affect the view but are not transitions
 	}
 	ready := !wasReady && x.state.Ready
 	x.row.EverReady = x.row.EverReady || ready
 	return append(out, Transition{
 		Service: s.name, Instance: x.row.ID, Handle: h, Tick: e.now, Change: ch,
-		State: x.state, Ready: ready, terms: s.terms,
+		State: x.state, Ready: ready, params: s.params,
 	})
 }
 
 func (x *instance) facts() eligibility.Facts {
-	return eligibility.Facts{Terminating: x.row.Terminating, Gone: x.row.Gone, LeaseEnded: x.row.Expired, HeldOut: x.held}
+	return eligibility.Facts{Terminating: x.row.Terminating, Exited: x.row.Gone, LeaseExpired: x.row.Expired, OperatorEjected: x.overridden}
 }
 
-// Touched are the services whose views may have changed since they were taken
-// last, sorted.
+// Touched returns the sorted names of the services whose views may have changed since the last call.
 func (e *Evaluator) Touched() []string {
 	names := slices.Sorted(maps.Keys(e.touched))
 	clear(e.touched)

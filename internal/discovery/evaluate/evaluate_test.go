@@ -47,8 +47,8 @@ func newPlane(n int, zones ...string) *plane {
 
 func (p *plane) enter(row registry.Instance) registry.Instance {
 	row, _ = p.reg.Put(row)
-	p.Enter(row, nil)
-	p.ingest.Know(evidence.Instance{Handle: row.Handle, ID: row.ID, Service: row.Service, Profile: contract.Profile, Probers: []uint32{1, 2}})
+	p.SetInstance(row, nil)
+	p.ingest.SetInstance(evidence.Instance{Handle: row.Handle, ID: row.ID, Service: row.Service, Profile: contract.Profile, Probers: []uint32{1, 2}})
 	return row
 }
 
@@ -56,16 +56,16 @@ func (p *plane) enter(row registry.Instance) registry.Instance {
 func (p *plane) second() []Transition {
 	t := p.ingest.Seal()
 	p.ticks = append(p.ticks, t)
-	ts := p.Fold(t)
+	ts := p.Advance(t)
 	p.history = append(p.history, ts...)
 	return ts
 }
 
 // looks has both probers look at every instance once, with one result.
 func (p *plane) looks(r func(registry.Instance) eligibility.Result) {
-	for _, x := range p.reg.Of("s") {
+	for _, x := range p.reg.ByService("s") {
 		for prober := range uint32(2) {
-			p.ingest.Probes(prober+1, []evidence.Look{{Instance: x.Handle, Result: r(x)}})
+			p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: x.Handle, Result: r(x)}})
 		}
 	}
 }
@@ -73,7 +73,7 @@ func (p *plane) looks(r func(registry.Instance) eligibility.Result) {
 // early folds what is hard of a second before its end.
 func (p *plane) early() (left []Transition) {
 	p.ingest.SealEarly(func(r evidence.TickRow) bool {
-		t, is := p.Early(r)
+		t, is := p.ApplyEarly(r)
 		if is {
 			left = append(left, t)
 		}
@@ -132,7 +132,7 @@ func TestEveryProberCutOffFromAFleetInThreeZonesWithdrawsNobody(t *testing.T) {
 				t.Errorf("%d unknown; want all 30 that were lost from sight", n)
 			}
 			if x.then != nil {
-				if s := p.ingest.Suspects(); len(s) != 2 {
+				if s := p.ingest.SuspectProbers(); len(s) != 2 {
 					t.Errorf("suspect probers: %v; want both", s)
 				}
 			}
@@ -151,15 +151,15 @@ func TestAClosedPortIsWithdrawnAndItsReturnIsSlower(t *testing.T) {
 		return eligibility.Good
 	}
 	p.run(5, closed)
-	if e, _ := p.published(t).Endpoint("a-000"); e.In() {
+	if e, _ := p.published(t).Endpoint("a-000"); e.InRotation() {
 		t.Error("its port is closed, and it is in the view after an interval")
 	}
 	p.run(20, good)
-	if e, _ := p.published(t).Endpoint("a-000"); e.In() {
+	if e, _ := p.published(t).Endpoint("a-000"); e.InRotation() {
 		t.Error("it came back within 20 s")
 	}
 	p.run(30, good)
-	if e, _ := p.published(t).Endpoint("a-000"); !e.In() {
+	if e, _ := p.published(t).Endpoint("a-000"); !e.InRotation() {
 		t.Error("it did not come back")
 	}
 }
@@ -168,13 +168,13 @@ func TestAServiceThatIsMadeAgainIsNumberedOn(t *testing.T) {
 	p := newPlane(2, "a")
 	p.run(60, good)
 	last := p.published(t).Version
-	p.Forget("s")
+	p.RemoveService("s")
 	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
 	if nothing := p.Publish("s", true); nothing.View != nil {
 		t.Errorf("nothing is known of it, and this is published: %+v", nothing.View)
 	}
 	p.enter(registry.Instance{ID: "b-000", Service: "s", Revision: "r", Zone: "a", Address: "127.0.0.1:9", Source: registry.Host, EverReady: true})
-	if again := p.Publish("s", true); !again.Changed || again.View.Version.Against(last) != view.Newer {
+	if again := p.Publish("s", true); !again.Changed || again.View.Version.Compare(last) != view.Newer {
 		t.Errorf("it was %s before it was made again, and is %s", last, again.View.Version)
 	}
 }
@@ -191,16 +191,16 @@ func TestUrgentChangesGoFirstAndTheRestWithinTheNextPublication(t *testing.T) {
 		return eligibility.Good
 	})
 	out := p.Publish("s", false)
-	if !out.Changed || !out.Rest || out.View.Version.Counter != before.Version.Counter+1 {
+	if !out.Changed || !out.Deferred || out.View.Version.Counter != before.Version.Counter+1 {
 		t.Fatalf("got %+v", out)
 	}
-	if e, _ := out.View.Endpoint("a-000"); e.In() {
+	if e, _ := out.View.Endpoint("a-000"); e.InRotation() {
 		t.Error("the closed one is in the urgent version")
 	}
-	if e, _ := out.View.Endpoint("a-900"); e.In() {
+	if e, _ := out.View.Endpoint("a-900"); e.InRotation() {
 		t.Error("an addition was urgent")
 	}
-	if e, _ := p.published(t).Endpoint("a-900"); !e.In() {
+	if e, _ := p.published(t).Endpoint("a-900"); !e.InRotation() {
 		t.Error("the addition did not follow")
 	}
 }
@@ -232,18 +232,18 @@ func TestADeployedInstanceIsReadyOnceAndItsTransitionSaysSo(t *testing.T) {
 // shake is a history of looks, results and words, at random.
 func shake(t *rapid.T, p *plane) {
 	reporters := []*evidence.Reporter{evidence.NewReporter("x"), evidence.NewReporter("y"), evidence.NewReporter("z")}
-	rows := p.reg.Of("s")
+	rows := p.reg.ByService("s")
 	for i := range rapid.IntRange(1, 60).Draw(t, "seconds") {
 		for range rapid.IntRange(0, 4).Draw(t, "events") {
 			x := rows[rapid.IntRange(0, len(rows)-1).Draw(t, "instance")]
 			switch rapid.IntRange(0, 4).Draw(t, "class") {
 			case 0:
-				p.ingest.Probes(rapid.Uint32Range(1, 2).Draw(t, "prober"), []evidence.Look{{Instance: x.Handle, Result: eligibility.Result(rapid.Uint8Range(0, 3).Draw(t, "result"))}})
+				p.ingest.AddProbes(rapid.Uint32Range(1, 2).Draw(t, "prober"), []evidence.ProbeResult{{Instance: x.Handle, Result: eligibility.Result(rapid.Uint8Range(0, 3).Draw(t, "result"))}})
 			case 1:
 				r := reporters[rapid.IntRange(0, 2).Draw(t, "reporter")]
 				failed := rapid.Uint32Range(0, 30).Draw(t, "failed")
 				row := outcome.Row{Instance: x.Handle, OK: rapid.Uint32Range(0, 30).Draw(t, "ok"), Failed: failed, Refused: rapid.Uint32Range(0, failed).Draw(t, "refused")}
-				p.ingest.Outcomes(r, evidence.Batch{
+				p.ingest.AddOutcomes(r, evidence.Batch{
 					Number: uint64(i*10 + rapid.IntRange(1, 9).Draw(t, "number")), Rows: []outcome.Row{row},
 					Caller: outcome.Caller{Zone: rapid.SampledFrom([]string{"", "a", "b"}).Draw(t, "zone"), Revision: rapid.SampledFrom([]string{"", "v1", "v2"}).Draw(t, "revision")},
 				})
@@ -251,11 +251,11 @@ func shake(t *rapid.T, p *plane) {
 				p.early()
 			case 4: // its port is closed, which does not wait for the end of the second
 				for prober := range uint32(2) {
-					p.ingest.Probes(prober+1, []evidence.Look{{Instance: x.Handle, Result: eligibility.Refused}})
+					p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: x.Handle, Result: eligibility.Refused}})
 				}
 				p.early()
 			case 2:
-				p.ingest.Self(x.Handle, x.Handle, eligibility.Self{Ready: rapid.Bool().Draw(t, "ready")})
+				p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: rapid.Bool().Draw(t, "ready")})
 			}
 		}
 		p.second()
@@ -274,10 +274,10 @@ func TestTheEvaluatorKilledAtAnyPointIsRebuiltWithTheSameVerdicts(t *testing.T) 
 		}
 		rebuilt := New(p.Version, p.Epoch, 0)
 		rebuilt.SetService("s", contract, assemble.GuardPolicy{})
-		Rebuild(rebuilt, p.reg.Of("s"), last, p.ticks)
-		for _, live := range p.Standings("s") {
-			for _, again := range rebuilt.Standings("s") {
-				if live.ID == again.ID && (live.Verdict != again.Verdict || live.Rule != again.Rule || live.Weight != again.Weight || live.Account.Why != again.Account.Why) {
+		Rebuild(rebuilt, p.reg.ByService("s"), last, p.ticks)
+		for _, live := range p.Statuses("s") {
+			for _, again := range rebuilt.Statuses("s") {
+				if live.ID == again.ID && (live.Verdict != again.Verdict || live.Rule != again.Rule || live.Weight != again.Weight || live.Explanation.Reason != again.Explanation.Reason) {
 					t.Fatalf("%s: live and rebuilt differ:\n%s", live.ID, cmp.Diff(live, again))
 				}
 			}
@@ -290,14 +290,14 @@ func TestTwoEvaluatorsOnTheSameTicksAgreeToTheBit(t *testing.T) {
 		p := newPlane(3, "a")
 		shake(t, p)
 		other := New(p.Version, p.Epoch, 0)
-		rows := p.reg.Of("s")
+		rows := p.reg.ByService("s")
 		for i := range rows { // entered in another order
 			rows[len(rows)-1-i].EverReady = false
-			other.Enter(rows[len(rows)-1-i], nil)
+			other.SetInstance(rows[len(rows)-1-i], nil)
 		}
 		other.SetService("s", contract, assemble.GuardPolicy{})
 		for _, tick := range p.ticks {
-			other.Fold(tick)
+			other.Advance(tick)
 		}
 		for _, row := range rows {
 			if d := cmp.Diff(p.instances.Get(row.Handle).state, other.instances.Get(row.Handle).state); d != "" {

@@ -15,8 +15,8 @@ func TestOutliers_HistoryNamesReporters(t *testing.T) {
 		simClient{"service/unaffected", 4, failFirst(0, 0, 0)})
 	s.advance(30)
 	last := s.history[len(s.history)-1]
-	why := last.Account().Why
-	if last.Rule != eligibility.FailingCallers || !strings.HasSuffix(why, "service/cart, agent/m1") {
+	why := last.Explain().Reason
+	if last.Rule != eligibility.FailingRequests || !strings.HasSuffix(why, "service/cart, agent/m1") {
 		t.Errorf("last transition is %s: %s", last.Rule, why)
 	}
 }
@@ -34,9 +34,9 @@ func TestOutliers_ExplainNamesBlocker(t *testing.T) {
 	} {
 		s := newSimulation(t.Name(), c.size, c.client)
 		s.advance(20)
-		got := s.Standings("s")[0].Account
-		if got.Blocker != want || !strings.Contains(got.Why, string(want)) || s.BlockedEjections("s")[want] == 0 {
-			t.Errorf("blocker is %q (%s), want %q", got.Blocker, got.Why, want)
+		got := s.Statuses("s")[0].Explanation
+		if got.Blocker != want || !strings.Contains(got.Reason, string(want)) || s.BlockedEjections("s")[want] == 0 {
+			t.Errorf("blocker is %q (%s), want %q", got.Blocker, got.Reason, want)
 		}
 	}
 }
@@ -45,9 +45,9 @@ func TestOutliers_ProbesConfirmOneWorkload(t *testing.T) {
 	s := newSimulation(t.Name(), 4, simClient{"service/w", 80, failFirst(1, 1, 0)})
 	s.advance(21)
 	// One prober is not enough by itself while the other succeeds.
-	s.ingest.Probes(1, []evidence.Look{{Instance: 1, Result: eligibility.Failed}, {Instance: 1, Result: eligibility.Failed}})
+	s.ingest.AddProbes(1, []evidence.ProbeResult{{Instance: 1, Result: eligibility.Failed}, {Instance: 1, Result: eligibility.Failed}})
 	s.advance(2)
-	if got := s.Standings("s")[0].Rule; got != eligibility.FailingCallers {
+	if got := s.Statuses("s")[0].Rule; got != eligibility.FailingRequests {
 		t.Errorf("rule is %s", got)
 	}
 }

@@ -41,12 +41,12 @@ func TestTheHardAndTheSoftPathLeaveTheSameHistoryFlapsAndGuard(t *testing.T) {
 		for _, tr := range p.history {
 			if tr.From != tr.To {
 				l.changes++
-				if a := tr.Account(); a.Why == "" || len(a.Classes) != 3 || a.Next == "" {
+				if a := tr.Explain(); a.Reason == "" || len(a.Signals) != 3 || a.Next == "" {
 					t.Errorf("a change by %s tells %+v", tr.Rule, a)
 				}
 			}
 		}
-		for _, s := range p.Standings("s") {
+		for _, s := range p.Statuses("s") {
 			l.flaps += s.Flaps
 		}
 		return l

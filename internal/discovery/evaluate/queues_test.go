@@ -21,7 +21,7 @@ func TestWhatWaitsNeverOvertakesAndIsNeverOvertakenByWhatItMustFollow(t *testing
 		p.run(60, good)
 		held := p.Publish("s", true).View
 		rows := map[string]registry.Instance{}
-		for _, x := range p.reg.Of("s") {
+		for _, x := range p.reg.ByService("s") {
 			rows[x.ID] = x
 		}
 		added := []string{}                 // in rotation by verdict and not yet in the view, in order
@@ -32,23 +32,23 @@ func TestWhatWaitsNeverOvertakesAndIsNeverOvertakenByWhatItMustFollow(t *testing
 			if !out.Changed {
 				return
 			}
-			if out.View.Version.Against(before.Version) != view.Newer {
+			if out.View.Version.Compare(before.Version) != view.Newer {
 				t.Fatalf("%s follows %s", out.View.Version, before.Version)
 			}
 			held = out.View
-			if out.Rest {
+			if out.Deferred {
 				for _, e := range held.Endpoints {
-					if was, there := before.Endpoint(e.ID); e.In() && (!there || !was.In()) && !tripped(before, held) {
+					if was, there := before.Endpoint(e.ID); e.InRotation() && (!there || !was.InRotation()) && !tripped(before, held) {
 						t.Fatalf("%s came with what is urgent", e.ID)
 					}
 				}
 			}
 			for id, first := range mustFollow {
-				if e, _ := held.Endpoint(id); e.In() {
+				if e, _ := held.Endpoint(id); e.InRotation() {
 					continue
 				}
 				for _, a := range first {
-					if e, _ := held.Endpoint(a); !e.In() && !rows[a].Gone && !rows[a].Terminating {
+					if e, _ := held.Endpoint(a); !e.InRotation() && !rows[a].Gone && !rows[a].Terminating {
 						t.Fatalf("%s left by plan before %s came", id, a)
 					}
 				}
@@ -56,7 +56,7 @@ func TestWhatWaitsNeverOvertakesAndIsNeverOvertakenByWhatItMustFollow(t *testing
 			}
 			if !all {
 				for _, e := range held.Endpoints {
-					if rows[e.ID].Gone && e.In() {
+					if rows[e.ID].Gone && e.InRotation() {
 						t.Fatalf("%s has ended and is sent to", e.ID)
 					}
 				}
@@ -65,7 +65,7 @@ func TestWhatWaitsNeverOvertakesAndIsNeverOvertakenByWhatItMustFollow(t *testing
 		put := func(x registry.Instance) {
 			rows[x.ID] = x
 			if x.Gone {
-				if _, judged := p.End(x); judged {
+				if _, judged := p.ApplyExit(x); judged {
 					p.reg.Put(x)
 					return
 				}
@@ -74,7 +74,7 @@ func TestWhatWaitsNeverOvertakesAndIsNeverOvertakenByWhatItMustFollow(t *testing
 		}
 		for step := range rapid.IntRange(1, 40).Draw(t, "steps") {
 			ids := []string{}
-			for _, x := range p.reg.Of("s") {
+			for _, x := range p.reg.ByService("s") {
 				if !rows[x.ID].Gone {
 					ids = append(ids, x.ID)
 				}
@@ -95,7 +95,7 @@ func TestWhatWaitsNeverOvertakesAndIsNeverOvertakenByWhatItMustFollow(t *testing
 				x := rows[rapid.SampledFrom(ids).Draw(t, "who")]
 				if what == "leave" {
 					x.Terminating = true
-					if e, _ := held.Endpoint(x.ID); e.In() {
+					if e, _ := held.Endpoint(x.ID); e.InRotation() {
 						mustFollow[x.ID] = append([]string{}, added...)
 					}
 				} else {
@@ -116,10 +116,10 @@ func TestWhatWaitsNeverOvertakesAndIsNeverOvertakenByWhatItMustFollow(t *testing
 
 // tripped reports whether the guard returned a whole set between two views.
 func tripped(before, after *view.Service) bool {
-	for _, m := range after.Marks {
+	for _, m := range after.Zones {
 		if m.DegradedConfidence {
 			return true
 		}
 	}
-	return len(before.Marks) != len(after.Marks)
+	return len(before.Zones) != len(after.Zones)
 }

@@ -13,7 +13,7 @@ import (
 func startTrial(t *testing.T) *simulation {
 	t.Helper()
 	s := newSimulation(t.Name(), 4, simClient{"gateway/g", 10, failFirst(1, 1, 0)})
-	s.awaitRule(t, eligibility.Trial, 120)
+	s.awaitRule(t, eligibility.HalfOpen, 120)
 	return s
 }
 
@@ -29,7 +29,7 @@ func (s *simulation) awaitRule(t *testing.T, want eligibility.Rule, seconds int)
 
 func TestReadmission_FailingTrialEndsQuickly(t *testing.T) {
 	s := startTrial(t)
-	s.awaitRule(t, eligibility.FailingCallers, 20)
+	s.awaitRule(t, eligibility.FailingRequests, 20)
 }
 
 func TestReadmission_NeedsSuccessesUntilServiceIsIdle(t *testing.T) {
@@ -37,10 +37,10 @@ func TestReadmission_NeedsSuccessesUntilServiceIsIdle(t *testing.T) {
 	s.clients[0].rate = 0
 	for range 20 {
 		peerOnly := []outcome.Row{{Instance: 2, OK: 1}}
-		s.ingest.Outcomes(s.reporters[0], evidence.Batch{Number: uint64(s.elapsed + 1), Rows: peerOnly})
+		s.ingest.AddOutcomes(s.reporters[0], evidence.Batch{Number: uint64(s.elapsed + 1), Rows: peerOnly})
 		s.advance(30)
 	}
-	s.awaitRule(t, eligibility.Trial, 0)
+	s.awaitRule(t, eligibility.HalfOpen, 0)
 	s.awaitRule(t, eligibility.Serving, 60)
 }
 
@@ -62,5 +62,5 @@ func TestReadmission_FailedProbesDoNotCancelTrial(t *testing.T) {
 	})
 	s.awaitRule(t, eligibility.FailingProbes, 0)
 	s.clients[0].rate = 0
-	s.awaitRule(t, eligibility.Trial, 120)
+	s.awaitRule(t, eligibility.HalfOpen, 120)
 }

@@ -15,12 +15,12 @@ func TestPublish_RemovalReasonsAndAttributes(t *testing.T) {
 	p := newPlane(10, "a")
 	p.run(60, good)
 	before := p.Publish("s", true).View
-	rows := p.reg.Of("s")
+	rows := p.reg.ByService("s")
 	slices.SortFunc(rows, func(a, b registry.Instance) int { return strings.Compare(a.ID, b.ID) })
 	rows[0].Gone, rows[1].Terminating = true, true
-	p.End(rows[0])
-	p.Enter(rows[1], nil)
-	p.HoldOut(rows[2].Handle, true)
+	p.ApplyExit(rows[0])
+	p.SetInstance(rows[1], nil)
+	p.SetOperatorEjected(rows[2].Handle, true)
 	p.SetAttributes("s", view.Attributes{Protocol: view.GRPC, Labels: map[string]string{"a": "b"}})
 	for range 10 {
 		p.looks(func(x registry.Instance) eligibility.Result {

@@ -49,7 +49,7 @@ func (c *callers) call(n, per int, share func(caller int, x registry.Instance) i
 				}
 				b.Rows = append(b.Rows, outcome.Row{Instance: x.Handle, OK: uint32(per - failed), Failed: uint32(failed)})
 			}
-			c.ingest.Outcomes(reporter, b)
+			c.ingest.AddOutcomes(reporter, b)
 		}
 		c.second()
 	}
@@ -57,7 +57,7 @@ func (c *callers) call(n, per int, share func(caller int, x registry.Instance) i
 
 // in are the instances that are called: out of rotation nobody is.
 func (c *callers) in() (rows []registry.Instance) {
-	for _, x := range c.Standings("s") {
+	for _, x := range c.Statuses("s") {
 		if x.Verdict != view.Ineligible {
 			rows = append(rows, x.Instance)
 		}
@@ -69,7 +69,7 @@ func none(int, registry.Instance) int { return 0 }
 
 // out names who was withdrawn.
 func (p *plane) out() (ids []string) {
-	for _, x := range p.Standings("s") {
+	for _, x := range p.Statuses("s") {
 		if x.Verdict == view.Ineligible {
 			ids = append(ids, x.ID)
 		}
@@ -81,7 +81,7 @@ func (p *plane) everWithdrawn(t *testing.T) {
 	t.Helper()
 	for _, tr := range p.history {
 		if tr.To == eligibility.Ineligible {
-			t.Errorf("%s was withdrawn at %d: %s", tr.Instance, tr.Tick, tr.Account().Why)
+			t.Errorf("%s was withdrawn at %d: %s", tr.Instance, tr.Tick, tr.Explain().Reason)
 		}
 	}
 }
@@ -103,7 +103,7 @@ func TestAGreyFailureIsDegradedThenOutByOutcomesAlone(t *testing.T) {
 				if tr.Instance == "a-001" {
 					seen = append(seen, tr.To)
 				} else if tr.To != eligibility.Eligible {
-					t.Errorf("%s became %s: %s", tr.Instance, tr.To, tr.Account().Why)
+					t.Errorf("%s became %s: %s", tr.Instance, tr.To, tr.Explain().Reason)
 				}
 			}
 			if len(seen) != 3 || seen[1] != eligibility.Degraded || seen[2] != eligibility.Ineligible {
@@ -122,7 +122,7 @@ func TestAnErrorRateEverywhereFlapsNobody(t *testing.T) {
 		p.everWithdrawn(t)
 		for _, tr := range p.history {
 			if tr.From != eligibility.Unknown {
-				t.Errorf("%d%% everywhere: %s became %s: %s", share, tr.Instance, tr.To, tr.Account().Why)
+				t.Errorf("%d%% everywhere: %s became %s: %s", share, tr.Instance, tr.To, tr.Explain().Reason)
 			}
 		}
 	}
@@ -134,7 +134,7 @@ func TestACallerThatSendsTenThousandTimesAsManyFailuresRemovesNobody(t *testing.
 	c.call(30, 1, none)
 	liar := evidence.NewReporter("liar")
 	for i := range uint64(60) {
-		p.ingest.Outcomes(liar, evidence.Batch{Number: i + 1, Rows: []outcome.Row{{Instance: 1, Failed: 200_000}, {Instance: 2, OK: 10}, {Instance: 3, OK: 10}}})
+		p.ingest.AddOutcomes(liar, evidence.Batch{Number: i + 1, Rows: []outcome.Row{{Instance: 1, Failed: 200_000}, {Instance: 2, OK: 10}, {Instance: 3, OK: 10}}})
 		c.call(1, 1, none)
 	}
 	p.everWithdrawn(t)
@@ -170,13 +170,13 @@ func TestABadHealthCheckForTheWholeFleetTripsTheGuardInEachZoneAndDrainsNobody(t
 	p := newPlane(4, "a", "b", "c")
 	p.run(60, good)
 	p.published(t)
-	for _, x := range p.reg.Of("s") { // each says of itself that it is not ready
-		p.ingest.Self(x.Handle, x.Handle, eligibility.Self{})
+	for _, x := range p.reg.ByService("s") { // each says of itself that it is not ready
+		p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{})
 	}
 	p.second()
 	out := p.Publish("s", false)
-	if !out.Changed || len(out.Tripped) != 3 || out.View.InRotation() != 12 || !out.Lost {
-		t.Errorf("%d trips, %d endpoints, lost %v; want three, twelve, true", len(out.Tripped), out.View.InRotation(), out.Lost)
+	if !out.Changed || len(out.Tripped) != 3 || out.View.InRotation() != 12 || !out.NoneHealthy {
+		t.Errorf("%d trips, %d endpoints, lost %v; want three, twelve, true", len(out.Tripped), out.View.InRotation(), out.NoneHealthy)
 	}
 	for _, e := range out.View.Endpoints {
 		if e.Verdict != view.Ineligible {
@@ -192,8 +192,8 @@ func TestAllOscillateTheGuardComesAfterQuarantineAndNothingIsDrained(t *testing.
 	for range 12 {
 		for _, ready := range []bool{false, true} {
 			for i := range 50 {
-				for _, x := range p.reg.Of("s") {
-					p.ingest.Self(x.Handle, x.Handle, eligibility.Self{Ready: ready})
+				for _, x := range p.reg.ByService("s") {
+					p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: ready})
 				}
 				if i%5 == 0 {
 					p.looks(good)
@@ -237,8 +237,8 @@ func TestAServiceOfOneInstanceIsServedThroughTheGuardAndTheAlarmIsTheGravest(t *
 	p.published(t)
 	p.run(10, func(registry.Instance) eligibility.Result { return eligibility.Refused })
 	out := p.Publish("s", true)
-	if out.View.InRotation() != 1 || !out.View.Marks[0].DegradedConfidence || !out.Lost {
-		t.Errorf("got %+v, lost %v", out.View, out.Lost)
+	if out.View.InRotation() != 1 || !out.View.Zones[0].DegradedConfidence || !out.NoneHealthy {
+		t.Errorf("got %+v, lost %v", out.View, out.NoneHealthy)
 	}
 }
 
@@ -248,9 +248,9 @@ func TestAThirdPartyEndpointLeavesByOutcomesAloneAndStaysWithoutTraffic(t *testi
 	only.Profile = eligibility.Profile{Outcomes: true}
 	p.SetService("s", only, assemble.GuardPolicy{})
 	for i := range 3 {
-		row, _ := p.reg.Put(registry.Instance{ID: fmt.Sprint("api-", i), Service: "s", Revision: "r", Address: "https://api.example", Source: registry.External, EverReady: true})
-		p.Enter(row, nil)
-		p.ingest.Know(evidence.Instance{Handle: row.Handle, ID: row.ID, Service: "s", Profile: only.Profile})
+		row, _ := p.reg.Put(registry.Instance{ID: fmt.Sprint("api-", i), Service: "s", Revision: "r", Address: "https://api.example", Source: registry.Static, EverReady: true})
+		p.SetInstance(row, nil)
+		p.ingest.SetInstance(evidence.Instance{Handle: row.Handle, ID: row.ID, Service: "s", Profile: only.Profile})
 	}
 	p.run(300, nil)
 	v := p.published(t)
@@ -276,8 +276,8 @@ func TestASharedDatabaseThatFaltersLowersWeightsAndNobodyLeaves(t *testing.T) {
 	p.SetService("s", with, assemble.GuardPolicy{})
 	p.run(60, good)
 	for range 60 {
-		for _, x := range p.reg.Of("s") {
-			p.ingest.Self(x.Handle, x.Handle, eligibility.Self{Ready: true, Dependencies: []eligibility.Permille{1000}})
+		for _, x := range p.reg.ByService("s") {
+			p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{1000}})
 		}
 		p.run(1, good)
 	}
@@ -292,12 +292,12 @@ func TestASharedDatabaseThatFaltersLowersWeightsAndNobodyLeaves(t *testing.T) {
 func TestAMisdeclaredDependencyCannotDrainTheService(t *testing.T) {
 	p := newPlane(3, "a", "b")
 	no, with := false, contract
-	with.Dependencies = []eligibility.Dependency{{Name: "db", Authority: eligibility.Unready, Shared: &no}}
+	with.Dependencies = []eligibility.Dependency{{Name: "db", Effect: eligibility.Unready, Shared: &no}}
 	p.SetService("s", with, assemble.GuardPolicy{})
 	p.run(60, good)
 	p.published(t)
-	for _, x := range p.reg.Of("s") {
-		p.ingest.Self(x.Handle, x.Handle, eligibility.Self{Ready: true, Dependencies: []eligibility.Permille{1000}})
+	for _, x := range p.reg.ByService("s") {
+		p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{1000}})
 	}
 	p.second()
 	if n := p.published(t).InRotation(); n != 6 {
@@ -309,12 +309,12 @@ func TestAnAuthorityThatAnswersWithAnEmptyListTakesNobodyAndARealScaleDownDoes(t
 	p := newPlane(5, "a")
 	p.run(60, good)
 	list := func(rows []registry.Instance, explained bool) {
-		out := p.reg.Sync(registry.Listing{Source: registry.Host, Rows: rows}, func(registry.Instance) bool { return explained })
-		for _, x := range append(append(out.Changed, out.Gone...), out.Held...) {
-			p.Enter(x, nil)
+		out := p.reg.Sync(registry.Listing{Source: registry.Host, Instances: rows}, func(registry.Instance) bool { return explained })
+		for _, x := range append(append(out.Changed, out.Gone...), out.Unconfirmed...) {
+			p.SetInstance(x, nil)
 		}
 	}
-	all := p.reg.Of("s")
+	all := p.reg.ByService("s")
 	list(nil, false)
 	p.run(5, good)
 	if n := p.published(t).InRotation(); n != 5 {

@@ -25,14 +25,14 @@ func TestSharesOfTheRouteAreInTheViewAndGoNotBeforeTheEndpointsThatTheyAreOf(t *
 	p.enter(registry.Instance{ID: "z-new", Service: "s", Revision: "new", Zone: "a", Address: "127.0.0.1:2", Source: registry.Host, EverReady: true})
 	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{split("r", 50), split("new", 50)}})
 	p.run(6, good)
-	ended := p.reg.Of("s")[0]
+	ended := p.reg.ByService("s")[0]
 	ended.Gone = true
-	if _, judged := p.End(ended); !judged {
+	if _, judged := p.ApplyExit(ended); !judged {
 		t.Fatal("its end is not judged")
 	}
 	p.reg.Put(ended)
 	urgent := p.Publish("s", false)
-	if e, _ := urgent.View.Endpoint(ended.ID); e.In() || !urgent.Rest {
+	if e, _ := urgent.View.Endpoint(ended.ID); e.InRotation() || !urgent.Deferred {
 		t.Fatalf("the ended one stays, or nothing waits: %+v", urgent.View)
 	}
 	if _, there := urgent.View.Endpoint("z-new"); there || !reflect.DeepEqual(urgent.View.Shares, first.Shares) {

@@ -62,28 +62,28 @@ func (s *simulation) advance(seconds int) {
 		cumulative, total := make([]int, s.size), 0
 		for i := range cumulative {
 			x := s.instances.Get(uint32(i + 1))
-			total += int(x.state.Weight) * int(x.state.Ramped(x.of.terms))
+			total += int(x.state.Weight) * int(x.state.RampWeight(x.service.params))
 			cumulative[i] = total
 		}
 		for client := range s.clients {
 			s.send(client, cumulative)
 		}
 		s.elapsed++
-		for _, tr := range s.Fold(s.ingest.Seal()) {
+		for _, tr := range s.Advance(s.ingest.Seal()) {
 			s.history = append(s.history, tr)
 			i := int(tr.Handle) - 1
 			if tr.To == eligibility.Ineligible && s.ejected[i] == 0 {
 				s.ejected[i] = s.elapsed
 			}
 			switch {
-			case tr.Rule == eligibility.Trial:
+			case tr.Rule == eligibility.HalfOpen:
 				s.trialStart[i] = s.elapsed
-			case tr.FromRule == eligibility.Trial && tr.To == eligibility.Ineligible:
+			case tr.FromRule == eligibility.HalfOpen && tr.To == eligibility.Ineligible:
 				s.failedTrials = append(s.failedTrials, s.elapsed-s.trialStart[i])
-			case tr.FromRule == eligibility.Trial:
+			case tr.FromRule == eligibility.HalfOpen:
 				s.passedTrials++
 			}
-			if tr.Rule == eligibility.FailingSome {
+			if tr.Rule == eligibility.ElevatedErrors {
 				s.degraded[i] = true
 			}
 		}
@@ -107,7 +107,7 @@ func (s *simulation) send(client int, cumulative []int) {
 		}
 	}
 	rows = slices.DeleteFunc(rows, func(r outcome.Row) bool { return r.Instance == 0 })
-	s.ingest.Outcomes(s.reporters[client], evidence.Batch{Number: uint64(s.elapsed + 1), Rows: rows})
+	s.ingest.AddOutcomes(s.reporters[client], evidence.Batch{Number: uint64(s.elapsed + 1), Rows: rows})
 }
 
 // failFirst makes the first k instances fail with probability p from the second onset on.

@@ -34,7 +34,7 @@ func TestATagThatMovesReachesTheViewThoughNoInstanceChanges(t *testing.T) {
 	before := publish()
 	p.SetRoute(route("canary"))
 	after := publish()
-	if got := after.Tagged("canary"); len(got) != 1 || got[0] != "new" {
+	if got := after.TaggedRevisions("canary"); len(got) != 1 || got[0] != "new" {
 		t.Errorf("the view says of the tag %v", got)
 	}
 	if after.Version == before.Version || after.Sum == before.Sum {
@@ -55,7 +55,7 @@ func TestATagThatMovesReachesTheViewThoughNoInstanceChanges(t *testing.T) {
 		t.Error("it is told twice")
 	}
 	p.SetRoute(route(""))
-	if got := publish().Tagged("canary"); got != nil {
+	if got := publish().TaggedRevisions("canary"); got != nil {
 		t.Errorf("the tag is gone, and names %v", got)
 	}
 }

@@ -13,22 +13,22 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Published is what became of a service's view.
+// Published is the result of [Evaluator.Publish].
 type Published struct {
 	View *view.Service
-	// Changed says that it is a new version.
+	// Changed reports whether View is a new version.
 	Changed bool
-	// Nature is what the new version does.
-	Nature viewdiff.ChangeKind
-	// Rest says that a part of the change was left for later: call again with
-	// all within a second.
-	Rest bool
+	// Kind classifies the change.
+	Kind viewdiff.ChangeKind
+	// Deferred reports that non-urgent changes were left out. Call Publish with all set within a
+	// second.
+	Deferred bool
 	assemble.Assembly
 }
 
-// Publish brings a service's view up to date: all of it, or only what takes
-// traffic away from trouble. All of it goes too once something has ended that
-// was to leave by plan, and waited: what came before its end must not follow it.
+// Publish updates a service's view. Unless all is set, it includes only urgent changes, which move
+// traffic away from failures. It also includes everything if an instance exited while its planned
+// removal was deferred, so that changes are not reordered.
 func (e *Evaluator) Publish(name string, all bool) Published {
 	s := e.services[name]
 	if s == nil {
@@ -43,49 +43,49 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 	}
 	attributes := s.attributes()
 	sameAttributes := viewdiff.EqualAttributes(&target.Attributes, &attributes)
-	way := out.Assembly.From(s.published)
-	way.Seal()
+	diff := out.Assembly.DiffFrom(s.published)
+	diff.Seal()
 	switch {
 	case s.published != nil && s.published.Sum == target.Sum && sameAttributes:
-		s.waiting = nil
-		if out.View = s.published; out.View.Shed { // what waited is no more
+		s.deferred = nil
+		if out.View = s.published; out.View.Shed { // the deferred changes no longer apply
 			e.issue(s, target)
-			out.View, out.Changed, out.Nature = target, true, viewdiff.Adds
+			out.View, out.Changed, out.Kind = target, true, viewdiff.Adds
 		}
 		return out
-	case s.published == nil && len(target.Endpoints) == 0 && !target.Deleted && (!target.Empty || !s.routed) && !s.leaving():
-		return out // nothing is known yet, which is no view
+	case s.published == nil && len(target.Endpoints) == 0 && !target.Deleted && (!target.Empty || !s.routed) && !s.allTerminating():
+		return out // no instances known yet; do not publish an empty view
 	}
 	if s.published != nil {
-		left := way.Removed()
-		if !all && !s.overtaken(left) {
-			trouble := way.Urgent(s.planned)
-			urgent := trouble.View()
+		removed := diff.Removed()
+		if !all && !s.exitedBeforeRemoval(removed) {
+			urgentDiff := diff.Urgent(s.planned)
+			urgent := urgentDiff.View()
 			viewdiff.Seal(urgent, s.published)
-			if out.Rest = urgent.Sum != target.Sum && (urgent.InRotation() > 0 || target.InRotation() == 0) ||
-				urgent.Sum == target.Sum && !sameAttributes; out.Rest {
-				s.wait(left)
+			if out.Deferred = urgent.Sum != target.Sum && (urgent.InRotation() > 0 || target.InRotation() == 0) ||
+				urgent.Sum == target.Sum && !sameAttributes; out.Deferred {
+				s.deferRemovals(removed)
 			}
 			switch {
-			case urgent.Sum != target.Sum && !out.Rest: // nobody is left to call: who comes is waited for
-			case !trouble.Any():
+			case urgent.Sum != target.Sum && !out.Deferred: // urgent changes alone would leave no endpoint; publish everything
+			case !urgentDiff.Any():
 				out.View = s.published
 				return out
 			default:
-				target, way = urgent, viewdiff.Between(s.published, urgent)
+				target, diff = urgent, viewdiff.Between(s.published, urgent)
 			}
-			target.Shed = out.Rest && e.Sheds
+			target.Shed = out.Deferred && e.Shedding
 		}
 	}
-	target.Removed = s.removals(way.Removed())
-	if !out.Rest {
-		s.waiting = nil
+	target.Removed = s.removals(diff.Removed())
+	if !out.Deferred {
+		s.deferred = nil
 	}
-	if out.Rest { // the endpoints that the new shares are of may be among what waits
+	if out.Deferred { // the new shares may refer to deferred endpoints
 		attributes.Shares = s.published.Shares
 	}
 	viewdiff.SetAttributes(target, attributes)
-	out.Nature = way.Kind(s.planned)
+	out.Kind = diff.Kind(s.planned)
 	e.issue(s, target)
 	out.View, out.Changed = target, true
 	return out
@@ -96,7 +96,7 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 // previous endpoints would keep calling that host.
 func (e *Evaluator) SetEvicted(name string, evicted bool) {
 	if s := e.services[name]; s != nil && s.evicted != evicted {
-		s.evicted, s.rerouted = evicted, true
+		s.evicted, s.routeChanged = evicted, true
 		e.Touch(name)
 	}
 }
@@ -112,7 +112,7 @@ func (s *service) attributes() view.Attributes {
 func (s *service) removals(removed []view.Endpoint) (out []view.Removal) {
 	for _, e := range removed {
 		reason := view.RemovedBySource
-		if s.waiting[e.ID] || s.planned(e.ID) {
+		if s.deferred[e.ID] || s.planned(e.ID) {
 			reason = view.RemovedByPlan
 		}
 		out = append(out, view.Removal{ID: e.ID, Reason: reason})
@@ -120,7 +120,7 @@ func (s *service) removals(removed []view.Endpoint) (out []view.Removal) {
 	return out
 }
 
-// issue gives a view the next number.
+// issue assigns v the next version and makes it the published view.
 func (e *Evaluator) issue(s *service, v *view.Service) {
 	v.Version, v.Epoch = e.Version, e.Epoch
 	e.counter++
@@ -128,9 +128,9 @@ func (e *Evaluator) issue(s *service, v *view.Service) {
 	s.published = v
 }
 
-// Lead numbers views under another epoch from now on. It returns what was
-// published before, numbered anew, by service.
-func (e *Evaluator) Lead(epoch view.Epoch) (again []*view.Service) {
+// SetEpoch switches to a new epoch. It returns the published views with new versions, sorted by
+// service.
+func (e *Evaluator) SetEpoch(epoch view.Epoch) (reissued []*view.Service) {
 	if epoch == e.Epoch {
 		return nil
 	}
@@ -143,50 +143,48 @@ func (e *Evaluator) Lead(epoch view.Epoch) (again []*view.Service) {
 		v := *s.published
 		v.Removed = nil
 		e.issue(s, &v)
-		again = append(again, &v)
+		reissued = append(reissued, &v)
 	}
-	return again
+	return reissued
 }
 
-// leaving reports whether all that there is leaves by plan: that is known, and who
-// follows from an earlier time must be able to acknowledge it.
-func (s *service) leaving() bool {
+// allTerminating reports whether all remaining instances are stopping as planned. A view is then
+// published even if empty, so that clients with an older one can acknowledge the removals.
+func (s *service) allTerminating() bool {
 	return s.routed && slices.ContainsFunc(s.instances, func(x *instance) bool { return x.row.Terminating && !x.row.Gone }) &&
 		!slices.ContainsFunc(s.instances, func(x *instance) bool { return !x.row.Terminating && !x.row.Gone })
 }
 
-// planned reports whether an instance leaves by plan. The members are those of
-// the view in the making.
+// planned reports whether an instance's removal is planned. s.instances must be sorted.
 func (s *service) planned(id string) bool {
 	i, found := slices.BinarySearchFunc(s.instances, id, func(x *instance, id string) int { return cmp.Compare(x.row.ID, id) })
 	if !found {
-		return false // its authority saw it end
+		return false // removed by its source
 	}
 	row := &s.instances[i].row
 	return row.Terminating || !s.routes(row.Revision)
 }
 
-// wait notes what leaves by plan and is in the published view still.
-func (s *service) wait(left []view.Endpoint) {
-	for _, e := range left {
-		if e.In() && s.planned(e.ID) && !s.ended(e.ID) {
-			if s.waiting == nil {
-				s.waiting = map[string]bool{}
+// deferRemovals records the planned removals that are not published yet.
+func (s *service) deferRemovals(removed []view.Endpoint) {
+	for _, e := range removed {
+		if e.InRotation() && s.planned(e.ID) && !s.exited(e.ID) {
+			if s.deferred == nil {
+				s.deferred = map[string]bool{}
 			}
-			s.waiting[e.ID] = true
+			s.deferred[e.ID] = true
 		}
 	}
 }
 
-// overtaken reports whether something ended that was to leave by plan, and is
-// in the published view still.
-func (s *service) overtaken(left []view.Endpoint) bool {
-	return slices.ContainsFunc(left, func(e view.Endpoint) bool {
-		return e.In() && s.ended(e.ID) && (s.waiting[e.ID] || s.planned(e.ID))
+// exitedBeforeRemoval reports whether an instance exited before its planned removal was published.
+func (s *service) exitedBeforeRemoval(removed []view.Endpoint) bool {
+	return slices.ContainsFunc(removed, func(e view.Endpoint) bool {
+		return e.InRotation() && s.exited(e.ID) && (s.deferred[e.ID] || s.planned(e.ID))
 	})
 }
 
-func (s *service) ended(id string) bool {
+func (s *service) exited(id string) bool {
 	i, found := slices.BinarySearchFunc(s.instances, id, func(x *instance, id string) int { return cmp.Compare(x.row.ID, id) })
 	return !found || s.instances[i].row.Gone
 }
@@ -195,69 +193,68 @@ func (s *service) routes(revision string) bool {
 	return slices.ContainsFunc(s.route.Splits, func(p routetable.Split) bool { return slices.Contains(p.Allowed, revision) })
 }
 
-// service is a service's instances, and what is made of them. Members stand
-// beside the instances, so that a view is made without a look at each of these.
+// service contains a service's instances and view state. members caches the assembler's input, so
+// that building a view need not visit every instance.
 type service struct {
-	name      string
-	terms     *eligibility.Terms
-	profiled  int64 // the tick from which its profile is what it is
-	assembler assemble.Assembler
-	route     routetable.Route
-	routed    bool            // the route was set: it is the plane's word
-	declared  view.Attributes // from the policy
-	region    string
-	tags      []view.Tag
-	shares    []view.Share
-	instances []*instance       // by identity, once gathered
-	members   []assemble.Member // likewise
-	moved     bool              // instances came or left, or all are read otherwise
-	rerouted  bool              // the route is another
-	stale     []*instance       // whose members must be made again
-	published *view.Service
-	waiting   map[string]bool // :: instance → it leaves by plan, and its removal waits
+	name         string
+	params       *eligibility.Params
+	profileSince int64 // tick of the last profile change
+	assembler    assemble.Assembler
+	route        routetable.Route
+	routed       bool            // SetRoute has been called
+	declared     view.Attributes // from the policy
+	region       string
+	tags         []view.Tag
+	shares       []view.Share
+	instances    []*instance       // sorted by ID in refreshMembers
+	members      []assemble.Member // parallel to instances
+	needsRebuild bool              // the set of instances or the contract changed
+	routeChanged bool
+	stale        []*instance // instances whose member is out of date
+	published    *view.Service
+	deferred     map[string]bool // IDs of instances whose planned removal is deferred
 
 	removalConfirmed bool // see Evaluator.ConfirmRemoval
 	evicted          bool // see Evaluator.SetEvicted
 }
 
-// mark has an instance's member made again.
-func (s *service) mark(x *instance) {
-	if !x.stale && !s.moved {
+// invalidate marks an instance's member as out of date.
+func (s *service) invalidate(x *instance) {
+	if !x.stale && !s.needsRebuild {
 		x.stale, s.stale = true, append(s.stale, x)
 	}
 }
 
-// assemble makes the view of the service as it stands: by what changed, where
-// that is enough.
+// assemble builds the service's view, incrementally if possible.
 func (s *service) assemble() assemble.Assembly {
-	whole := s.moved || s.rerouted
-	changed := s.gather()
-	if !whole {
+	full := s.needsRebuild || s.routeChanged
+	changed := s.refreshMembers()
+	if !full {
 		if a, ok := s.assembler.Amend(s.members, changed); ok {
 			return a
 		}
 	}
-	s.rerouted = false
+	s.routeChanged = false
 	return s.assembler.Assemble(s.route, s.members)
 }
 
-// gather brings the members up to date, by identity, and says which are otherwise.
-func (s *service) gather() (changed []int32) {
-	if s.moved {
+// refreshMembers updates members and returns the changed indexes, or nil after a full rebuild.
+func (s *service) refreshMembers() (changed []int32) {
+	if s.needsRebuild {
 		slices.SortFunc(s.instances, func(a, b *instance) int { return cmp.Compare(a.row.ID, b.row.ID) })
 		s.members = slices.Grow(s.members[:0], len(s.instances))[:len(s.instances)]
 		for i, x := range s.instances {
-			x.at = int32(i)
+			x.index = int32(i)
 			s.members[i] = s.member(x)
 		}
 	}
 	for _, x := range s.stale {
-		if x.stale = false; !s.moved {
-			s.members[x.at] = s.member(x)
-			changed = append(changed, x.at)
+		if x.stale = false; !s.needsRebuild {
+			s.members[x.index] = s.member(x)
+			changed = append(changed, x.index)
 		}
 	}
-	s.moved, s.stale = false, s.stale[:0]
+	s.needsRebuild, s.stale = false, s.stale[:0]
 	return changed
 }
 
@@ -266,10 +263,10 @@ func (s *service) member(x *instance) assemble.Member {
 		Endpoint: view.Endpoint{
 			ID: x.row.ID, Revision: x.row.Revision, Address: x.row.Address, Region: s.region, Zone: x.row.Zone,
 			Weight: int(x.state.Weight), Verdict: verdicts[x.state.Verdict],
-			HealthUnknown: !s.terms.Profile.Probe && !s.terms.Profile.Self,
+			HealthUnknown: !s.params.Profile.Probe && !s.params.Profile.Self,
 		},
-		Ramp: int(x.state.Ramped(s.terms)), Settled: x.state.Settled(s.terms),
-		EverReady: x.row.EverReady, Terminating: x.row.Terminating, Removed: x.row.Gone, Overridden: x.held,
+		Ramp: int(x.state.RampWeight(s.params)), Settled: x.state.RampDone(s.params),
+		EverReady: x.row.EverReady, Terminating: x.row.Terminating, Removed: x.row.Gone, Overridden: x.overridden,
 	}
 }
 
@@ -278,66 +275,65 @@ var verdicts = [...]view.Verdict{
 	eligibility.Degraded: view.Degraded, eligibility.Ineligible: view.Ineligible,
 }
 
-// Standing is one instance as a person asks for it.
-type Standing struct {
+// InstanceStatus is an instance's health as shown to operators.
+type InstanceStatus struct {
 	registry.Instance
-	Verdict view.Verdict
-	Rule    eligibility.Rule
-	Since   int64               // tick
-	Weight  int                 // thousandths, before the ramp
-	Ramp    int                 // thousandths
-	Account eligibility.Account // why
-	Flaps   int                 // changes by evidence in the last ten minutes
-	// Confidence is how much evidence there is.
-	Confidence eligibility.Confidence
-	Until      int64 // tick at which a quarantine ends; 0 is none
+	Verdict          view.Verdict
+	Rule             eligibility.Rule
+	Since            int64 // tick
+	Weight           int   // thousandths, before the ramp
+	Ramp             int   // thousandths
+	Explanation      eligibility.Explanation
+	Flaps            int // evidence-based rotation changes in the last ten minutes
+	Confidence       eligibility.Confidence
+	QuarantinedUntil int64 // tick; 0 if not quarantined
 }
 
-// Standings are a service's instances, by identity.
-func (e *Evaluator) Standings(name string) []Standing {
+// Statuses returns the status of a service's instances, sorted by ID.
+func (e *Evaluator) Statuses(name string) []InstanceStatus {
 	s := e.services[name]
 	if s == nil {
 		return nil
 	}
-	out := make([]Standing, 0, len(s.instances))
+	out := make([]InstanceStatus, 0, len(s.instances))
 	for _, x := range s.instances {
-		out = append(out, e.standing(s, x))
+		out = append(out, e.status(s, x))
 	}
-	slices.SortFunc(out, func(a, b Standing) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(out, func(a, b InstanceStatus) int { return cmp.Compare(a.ID, b.ID) })
 	return out
 }
 
-// Standing is how one instance stands. False: there is none of that handle.
-func (e *Evaluator) Standing(handle uint32) (Standing, bool) {
+// Status returns an instance's status, and whether the instance exists.
+func (e *Evaluator) Status(handle uint32) (InstanceStatus, bool) {
 	x := e.instances.Get(handle)
 	if x == nil {
-		return Standing{}, false
+		return InstanceStatus{}, false
 	}
-	return e.standing(x.of, x), true
+	return e.status(x.service, x), true
 }
 
-func (e *Evaluator) standing(s *service, x *instance) Standing {
-	st := Standing{
+func (e *Evaluator) status(s *service, x *instance) InstanceStatus {
+	st := InstanceStatus{
 		Instance: x.row, Verdict: verdicts[x.state.Verdict], Rule: x.state.Rule, Since: x.state.Since,
-		Weight: int(x.state.Weight), Ramp: int(x.state.Ramped(s.terms)), Account: x.state.Explain(s.terms, e.now), Flaps: x.state.FlapsWithin(e.now),
-		Confidence: x.state.Confidence(s.terms, e.now),
+		Weight: int(x.state.Weight), Ramp: int(x.state.RampWeight(s.params)), Explanation: x.state.Explain(s.params, e.now), Flaps: x.state.RecentFlaps(e.now),
+		Confidence: x.state.Confidence(s.params, e.now),
 	}
 	if x.state.Quarantine.Until > e.now {
-		st.Until = x.state.Quarantine.Until
+		st.QuarantinedUntil = x.state.Quarantine.Until
 	}
 	return st
 }
 
-// Guarded are the places of a service whose guard has tripped.
-func (e *Evaluator) Guarded(name string) []assemble.Guarded {
+// TrippedGuards returns the groups and zones of a service in which the fraction guard has tripped.
+func (e *Evaluator) TrippedGuards(name string) []assemble.TrippedGuard {
 	if s := e.services[name]; s != nil {
-		return s.assembler.Guarded()
+		return s.assembler.TrippedGuards()
 	}
 	return nil
 }
 
-// Decide takes a person's decision about a trip that waits for one. False:
-// there is no such trip.
+// Decide applies an operator's decision to a tripped guard. It returns false if no such guard is
+// waiting for one.
 func (e *Evaluator) Decide(name, group, zone string, d assemble.Decision) bool {
 	s := e.services[name]
 	if s == nil || !s.assembler.Decide(group, zone, d) {
@@ -347,10 +343,12 @@ func (e *Evaluator) Decide(name, group, zone string, d assemble.Decision) bool {
 	return true
 }
 
-// Restore has a service's guard remember a trip of before.
-func (e *Evaluator) Restore(name string, g assemble.Guarded) { e.service(name).assembler.Restore(g) }
+// Restore restores the persisted state of a tripped guard.
+func (e *Evaluator) Restore(name string, g assemble.TrippedGuard) {
+	e.service(name).assembler.Restore(g)
+}
 
-// Counts of a service's instances by verdict: :: verdict → instances.
+// Counts returns the number of a service's instances with each verdict.
 func (e *Evaluator) Counts(name string) map[view.Verdict]int {
 	out := map[view.Verdict]int{}
 	if s := e.services[name]; s != nil {
@@ -366,7 +364,7 @@ func (e *Evaluator) BlockedEjections(name string) map[eligibility.Blocker]int {
 	out := map[eligibility.Blocker]int{}
 	if s := e.services[name]; s != nil {
 		for _, x := range s.instances {
-			if b := x.state.Blocker(s.terms, e.now); b != eligibility.NotBlocked {
+			if b := x.state.Blocker(s.params, e.now); b != eligibility.NotBlocked {
 				out[b]++
 			}
 		}
@@ -374,45 +372,44 @@ func (e *Evaluator) BlockedEjections(name string) map[eligibility.Blocker]int {
 	return out
 }
 
-// Unseen is how many of a service's instances in rotation nobody sees any more,
-// and how many are in rotation.
-func (e *Evaluator) Unseen(name string) (unseen, in int) {
+// StaleCounts returns how many of a service's instances in rotation lack recent evidence, and the
+// total in rotation.
+func (e *Evaluator) StaleCounts(name string) (stale, inRotation int) {
 	if s := e.services[name]; s != nil {
 		for _, x := range s.instances {
 			if x.row.Gone || x.row.Terminating || !x.row.EverReady || x.state.Verdict == eligibility.Ineligible {
 				continue
 			}
-			in++
-			if x.state.Rule == eligibility.Unseen {
-				unseen++
+			inRotation++
+			if x.state.Rule == eligibility.NoRecentEvidence {
+				stale++
 			}
 		}
 	}
-	return unseen, in
+	return stale, inRotation
 }
 
-// Ever are the classes of evidence that ever came of a service. False: none of its
-// instances has listened, under the profile in force, for as long as a class may
-// take to come.
-func (e *Evaluator) Ever(name string) (p eligibility.Profile, long bool) {
+// ReceivedSignals returns the signals ever received for a service's instances. conclusive reports
+// whether an instance has run under the current profile long enough for all signals to arrive.
+func (e *Evaluator) ReceivedSignals(name string) (p eligibility.Profile, conclusive bool) {
 	s := e.services[name]
 	if s == nil {
 		return p, false
 	}
 	for _, x := range s.instances {
-		p = p.With(x.state.Ever())
-		from := max(x.state.Born, s.profiled)
-		long = long || x.row.Listening && !x.row.Terminating && !x.row.Gone && e.now-from > int64(s.terms.SilentAfter)
+		p = p.With(x.state.ReceivedSignals())
+		from := max(x.state.RegisteredAt, s.profileSince)
+		conclusive = conclusive || x.row.Listening && !x.row.Terminating && !x.row.Gone && e.now-from > int64(s.params.StaleAfter)
 	}
-	return p, long
+	return p, conclusive
 }
 
-// Flapping is how often a service's instances came and went by evidence in the
-// last ten minutes, and how many are in quarantine.
+// Flapping returns a service's number of evidence-based rotation changes in the last ten minutes, and
+// its number of quarantined instances.
 func (e *Evaluator) Flapping(name string) (changes, quarantined int) {
 	if s := e.services[name]; s != nil {
 		for _, x := range s.instances {
-			changes += x.state.FlapsWithin(e.now)
+			changes += x.state.RecentFlaps(e.now)
 			if x.state.Quarantine.Until > e.now {
 				quarantined++
 			}
@@ -421,7 +418,7 @@ func (e *Evaluator) Flapping(name string) (changes, quarantined int) {
 	return changes, quarantined
 }
 
-// View is what is published of a service; nil is nothing yet.
+// View returns a service's published view, or nil.
 func (e *Evaluator) View(name string) *view.Service {
 	if s := e.services[name]; s != nil {
 		return s.published

@@ -8,15 +8,15 @@ import (
 
 func TestAnInstanceIsFoundByItsHandleAndPagesWithoutOneAreDropped(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var b ByHandle[open]
-		want := map[uint32]*open{}
+		var b HandleMap[entry]
+		want := map[uint32]*entry{}
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			h := rapid.SampledFrom([]uint32{0, 1, 1023, 1024, 5000, 100_000}).Draw(t, "handle")
 			if rapid.Bool().Draw(t, "leaves") {
 				delete(want, h)
 				b.Set(h, nil)
 			} else {
-				want[h] = &open{}
+				want[h] = &entry{}
 				b.Set(h, want[h])
 			}
 			for _, h := range []uint32{0, 1, 1023, 1024, 5000, 100_000, 1 << 30} {

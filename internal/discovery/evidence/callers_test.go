@@ -29,7 +29,7 @@ func zones(in *Ingest, instances uint32, from, n int, bad string, names ...strin
 				}
 				b.Rows = append(b.Rows, row)
 			}
-			in.Outcomes(reporters[zone], b)
+			in.AddOutcomes(reporters[zone], b)
 		}
 		ticks = append(ticks, in.Seal())
 	}
@@ -42,17 +42,17 @@ func TestWhatACallerZoneThatFailsEverywhereSawIsLeftOutAndSaidApart(t *testing.T
 	for _, tick := range zones(in, 5, 11, 3, "b", "a", "b", "c") {
 		for h := range uint32(5) {
 			e, _ := tick.row(h + 1)
-			if d := cmp.Diff(&eligibility.Charged{Caller: "b", Results: 3, Failed: 3}, e.Charged); d != "" {
+			if d := cmp.Diff(&eligibility.CallerFault{Caller: "b", Results: 3, Failed: 3}, e.CallerFault); d != "" {
 				t.Errorf("tick %d: %s", tick.Number, d)
 			}
 			for _, o := range e.Outcomes {
-				if o.Failed != 0 || o.Expected != 0 || o.Hurt != 0 || o.Compared != o.OK {
+				if o.Failed != 0 || o.Expected != 0 || o.Failing != 0 || o.Compared != o.OK {
 					t.Errorf("tick %d: what is left of it is %+v", tick.Number, o)
 				}
 			}
 		}
 	}
-	if d := cmp.Diff([]Charge{{Service: "s", Caller: "b", Since: 11}}, in.Charges()); d != "" {
+	if d := cmp.Diff([]Attribution{{Service: "s", Caller: "b", Since: 11}}, in.Attributions()); d != "" {
 		t.Error(d)
 	}
 }
@@ -62,28 +62,28 @@ func TestThousandsOfCallersZonesAreBoundedAndCounted(t *testing.T) {
 	r := NewReporter("another")
 	for i := range 4 * outcome.MaxBatches {
 		for k := range 1000 {
-			in.Outcomes(NewReporter("liar"), Batch{Number: 1, Caller: outcome.Caller{Zone: fmt.Sprint("zone", i, k), Revision: fmt.Sprint("revision", k)}, Rows: []outcome.Row{{Instance: 1, OK: 1, Failed: 1, Refused: 0}, {Instance: 2, OK: 1, Failed: 1, Refused: 0}}})
+			in.AddOutcomes(NewReporter("liar"), Batch{Number: 1, Caller: outcome.Caller{Zone: fmt.Sprint("zone", i, k), Revision: fmt.Sprint("revision", k)}, Rows: []outcome.Row{{Instance: 1, OK: 1, Failed: 1, Refused: 0}, {Instance: 2, OK: 1, Failed: 1, Refused: 0}}})
 		}
 		for h := range uint32(2) {
 			o := in.instances.Get(h + 1)
 			for k := range outcome.Dimensions {
-				if n := len(o.parts[k]); n != outcome.MostCallers+1 {
+				if n := len(o.parts[k]); n != outcome.MaxLabels+1 {
 					t.Fatalf("of an instance %d parts are kept", n)
 				}
 			}
 		}
 		in.Seal()
 		for k := range outcome.Dimensions {
-			if n := len(in.services["s"].groups[k]); n > outcome.MostCallers {
+			if n := len(in.services["s"].groups[k]); n > outcome.MaxLabels {
 				t.Fatalf("of a service %d groups of callers are kept", n)
 			}
 		}
 	}
-	if n := in.Crowded(); n < 10_000 {
+	if n := in.LabelOverflows(); n < 10_000 {
 		t.Errorf("callers were not told apart %d times", n)
 	}
-	for i, name := range []string{strings.Repeat("x", outcome.MaxName+1), "a\nb", "\xff"} {
-		in.Outcomes(r, Batch{Number: uint64(i + 1), Caller: outcome.Caller{Zone: name}, Rows: []outcome.Row{{Instance: 1, OK: 1, Failed: 0, Refused: 0}}})
+	for i, name := range []string{strings.Repeat("x", outcome.MaxLabelLength+1), "a\nb", "\xff"} {
+		in.AddOutcomes(r, Batch{Number: uint64(i + 1), Caller: outcome.Caller{Zone: name}, Rows: []outcome.Row{{Instance: 1, OK: 1, Failed: 0, Refused: 0}}})
 	}
 	if n := in.Discarded()[outcome.Misnamed]; n != 3 {
 		t.Errorf("%d names that cannot be one are counted", n)
@@ -117,7 +117,7 @@ func TestSegment_RoundTripsUnansweredRequests(t *testing.T) {
 	r := NewReporter("gateway/g1")
 	var ticks []Tick
 	for n := range uint64(12) {
-		in.Outcomes(r, Batch{Number: n + 1, Rows: []outcome.Row{{Instance: 1, OK: 2, Failed: 3, Unanswered: 2}, {Instance: 2, OK: 9}}})
+		in.AddOutcomes(r, Batch{Number: n + 1, Rows: []outcome.Row{{Instance: 1, OK: 2, Failed: 3, Unanswered: 2}, {Instance: 2, OK: 9}}})
 		ticks = append(ticks, in.Seal())
 	}
 	if o := ticks[0].Rows[0].Outcomes[0]; o.Failed != 3 || o.Unanswered != 2 {
@@ -146,19 +146,19 @@ func TestPartsOfARelaysRowThatAreNotTheWholeOfItAreDiscarded(t *testing.T) {
 		"more":            {part(1, x), part(2, x)},
 		"wrapped around":  {part(1, outcome.Outcomes{OK: 1<<32 - 1, Failed: 1, Reporters: one}), part(2, outcome.Outcomes{OK: 3, Reporters: one})},
 		"other reporters": {part(1, outcome.Outcomes{OK: 2, Failed: 1, Reporters: one << 1})},
-		"too many":        append(make([]outcome.Part, outcome.MostCallers+1), part(1, x)),
+		"too many":        append(make([]outcome.Part, outcome.MaxLabels+1), part(1, x)),
 		"none by zones":   nil,
 	}
 	for name, parts := range cases {
 		in := fleet(1)
-		apart := outcome.Apart{Zones: parts, Revisions: []outcome.Part{part(1, x)}}
-		in.Merged(&Relay{}, MergedBatch{Number: 1, Reports: 2, Callers: []string{"a", "b"}, Rows: []MergedRow{{Instance: 1, Outcomes: x, Apart: apart}}})
+		apart := outcome.Partition{Zones: parts, Revisions: []outcome.Part{part(1, x)}}
+		in.AddMerged(&Relay{}, MergedBatch{Number: 1, Reports: 2, Callers: []string{"a", "b"}, Rows: []MergedRow{{Instance: 1, Outcomes: x, Partition: apart}}})
 		if rows := in.Seal().Rows; len(rows) > 0 || in.Discarded()[outcome.OutOfRange] != 1 {
 			t.Errorf("%s: %+v is sealed, discarded %v", name, rows, in.Discarded())
 		}
 	}
 	in := fleet(1) // a name that is none, and one that is not there
-	in.Merged(&Relay{}, MergedBatch{Number: 1, Reports: 2, Callers: []string{"a\x00"}, Rows: []MergedRow{{Instance: 1, Outcomes: x, Apart: outcome.Apart{Zones: []outcome.Part{part(1, x)}, Revisions: []outcome.Part{part(77, x)}}}}})
+	in.AddMerged(&Relay{}, MergedBatch{Number: 1, Reports: 2, Callers: []string{"a\x00"}, Rows: []MergedRow{{Instance: 1, Outcomes: x, Partition: outcome.Partition{Zones: []outcome.Part{part(1, x)}, Revisions: []outcome.Part{part(77, x)}}}}})
 	if e, ok := in.Seal().row(1); !ok || e.Outcomes[0].Failed != 1 || in.Discarded()[outcome.Misnamed] != 1 {
 		t.Errorf("sealed is %+v, discarded %v", e, in.Discarded())
 	}
@@ -173,7 +173,7 @@ func FuzzCallers(f *testing.F) {
 		in := fleet(4)
 		for number := uint64(1); len(text) >= 4; text, number = text[4:], number+1 {
 			c := outcome.Caller{Zone: fmt.Sprint(stem, text[0]%16), Revision: stem + string(text[:1])}
-			in.Outcomes(NewReporter(string(text[1:2])), Batch{Number: number, Caller: c, Rows: []outcome.Row{
+			in.AddOutcomes(NewReporter(string(text[1:2])), Batch{Number: number, Caller: c, Rows: []outcome.Row{
 				{Instance: uint32(text[2]%4) + 1, OK: uint32(text[3] & 7), Failed: uint32(text[3] >> 3), Refused: 0}, {Instance: uint32(text[3]%4) + 1, OK: 0, Failed: uint32(text[1] & 7), Refused: 0},
 			}})
 			sums := map[uint32]outcome.Outcomes{}
@@ -181,7 +181,7 @@ func FuzzCallers(f *testing.F) {
 				o := in.instances.Get(h)
 				sums[h] = outcome.Total(o.row, &o.parts)
 				byRevisions := outcome.Total(o.row, &[outcome.Dimensions]outcome.Breakdown{o.parts[outcome.ByRevision]})
-				if !cmp.Equal(sums[h], byRevisions) || len(o.parts[outcome.ByZone]) > outcome.MostCallers+1 || len(o.parts[outcome.ByRevision]) > outcome.MostCallers+1 {
+				if !cmp.Equal(sums[h], byRevisions) || len(o.parts[outcome.ByZone]) > outcome.MaxLabels+1 || len(o.parts[outcome.ByRevision]) > outcome.MaxLabels+1 {
 					t.Fatalf("by %d zones it is %+v, by %d revisions %+v", len(o.parts[outcome.ByZone]), sums[h], len(o.parts[outcome.ByRevision]), byRevisions)
 				}
 			}
@@ -189,7 +189,7 @@ func FuzzCallers(f *testing.F) {
 				continue
 			}
 			for _, row := range in.Seal().Rows {
-				if c := row.Charged; c != nil {
+				if c := row.CallerFault; c != nil {
 					if c.Failed == 0 || c.Results < c.Failed || c.Failed > sums[row.Instance].Failed || c.Caller == "" {
 						t.Fatalf("charged of %+v is %+v", sums[row.Instance], c)
 					}

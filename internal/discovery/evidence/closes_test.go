@@ -18,9 +18,9 @@ func TestTheSecondsAfterARefusalAreToldAsTheyAre(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			in, r := fleet(2), NewReporter("r")
-			in.Outcomes(r, Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 7, Failed: 1, Refused: 1}, {Instance: 2, OK: 7}}})
+			in.AddOutcomes(r, Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 7, Failed: 1, Refused: 1}, {Instance: 2, OK: 7}}})
 			in.Seal()
-			in.Outcomes(r, Batch{Number: 2, Rows: x.after})
+			in.AddOutcomes(r, Batch{Number: 2, Rows: x.after})
 			e, told := in.Seal().row(1)
 			if told != x.told || told && (len(e.Outcomes) != 1 || e.Outcomes[0].OK != x.ok || e.Outcomes[0].Failed != 0 || e.Outcomes[0].Span != 1) {
 				t.Errorf("told %v: %+v", told, e.Outcomes)

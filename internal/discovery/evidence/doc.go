@@ -1,16 +1,11 @@
-// Package evidence takes in what witnesses say of instances and seals it into
-// ticks of a second, which eligibility folds. Read [Ingest] first, then [Tick].
+// Package evidence collects probe results, self-reports and request outcomes, seals them into
+// immutable one-second ticks for package eligibility, and archives the ticks in a bucket.
 //
-// Three classes come in, and are never merged: probes, the workload's own word,
-// and what callers saw. Each is attributed to an identity; what is not one's
-// own to give is discarded and counted by reason, never weighted down.
+// The three signals are kept separate. Invalid or unauthorized reports are discarded and counted by
+// reason. Each reporter's results are capped, compared with its results at the instance's peers and
+// summed on arrival, so memory grows with instances plus reporters rather than their product.
 //
-// Its state grows with instances plus reporters, never with their product: a
-// reporter's results are capped, compared with what the same reporter saw of
-// the siblings, and added up at once. A sealed tick never changes, and what
-// comes late counts where it came. Ticks are sparse: exact where anything
-// failed, one row in ten seconds for clean running.
-//
-// It decides nothing about instances, and has no clock: whoever drives it says
-// when a second is over.
+// Ticks are sparse: failures and changes are sealed every second, and successes in ten-second
+// batches. Late reports count in the tick in which they arrive. The package has no clock; the caller
+// closes each tick with [Ingest.Seal].
 package evidence

@@ -11,9 +11,11 @@ import (
 
 func TestARowThatIsSealedEarlyIsOfItsSecondAndWhatComesAfterIsOfTheNext(t *testing.T) {
 	in := fleet(3)
-	refuse := func(prober, h uint32) { in.Probes(prober, []Look{{Instance: h, Result: eligibility.Refused}}) }
+	refuse := func(prober, h uint32) {
+		in.AddProbes(prober, []ProbeResult{{Instance: h, Result: eligibility.Refused}})
+	}
 	x := NewReporter("x")
-	in.Outcomes(x, Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 2, Failed: 3}, {Instance: 2, OK: 5}}})
+	in.AddOutcomes(x, Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 2, Failed: 3}, {Instance: 2, OK: 5}}})
 	refuse(1, 1)
 	refuse(1, 3)
 	var sealed []TickRow
@@ -26,7 +28,7 @@ func TestARowThatIsSealedEarlyIsOfItsSecondAndWhatComesAfterIsOfTheNext(t *testi
 	if len(sealed) != 1 || len(sealed[0].Probes) != 1 || sealed[0].Outcomes[0].Failed != 3 {
 		t.Fatalf("sealed early: %+v", sealed)
 	}
-	in.Outcomes(x, Batch{Number: 2, Rows: []outcome.Row{{Instance: 1, Failed: 4}, {Instance: 2, OK: 5}}})
+	in.AddOutcomes(x, Batch{Number: 2, Rows: []outcome.Row{{Instance: 1, Failed: 4}, {Instance: 2, OK: 5}}})
 	refuse(2, 1)
 	in.SealEarly(func(r TickRow) bool { t.Errorf("a row of a second is sealed twice: %+v", r); return true })
 	first, next := in.Seal(), in.Seal()
@@ -51,7 +53,7 @@ func TestARowThatIsSealedEarlyIsOfItsSecondAndWhatComesAfterIsOfTheNext(t *testi
 
 func TestAnInstanceThatIsForgottenIsNotSealedEarly(t *testing.T) {
 	in := fleet(2)
-	in.Probes(1, []Look{{Instance: 1, Result: eligibility.Refused}})
-	in.Forget(1)
+	in.AddProbes(1, []ProbeResult{{Instance: 1, Result: eligibility.Refused}})
+	in.RemoveInstance(1)
 	in.SealEarly(func(r TickRow) bool { t.Errorf("sealed: %+v", r); return true })
 }

@@ -16,7 +16,7 @@ import (
 func fleet(n int) *Ingest {
 	in := New(0, 5)
 	for h := range uint32(n) {
-		in.Know(Instance{Handle: h + 1, ID: fmt.Sprintf("i%d", h+1), Service: "s", Profile: eligibility.Profile{Probe: true, Self: true, Outcomes: true}, Probers: []uint32{1, 2}})
+		in.SetInstance(Instance{Handle: h + 1, ID: fmt.Sprintf("i%d", h+1), Service: "s", Profile: eligibility.Profile{Probe: true, Self: true, Outcomes: true}, Probers: []uint32{1, 2}})
 	}
 	return in
 }
@@ -34,39 +34,39 @@ func (t Tick) row(h uint32) (eligibility.Evidence, bool) {
 func TestAReportersVolumeBuysNoWeight(t *testing.T) {
 	in := fleet(2)
 	loud := NewReporter("loud")
-	in.Outcomes(loud, Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10_000}, {Instance: 2, OK: 10}}})
+	in.AddOutcomes(loud, Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10_000}, {Instance: 2, OK: 10}}})
 	for i := range 5 {
-		in.Outcomes(NewReporter(fmt.Sprint("quiet", i)), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 4}, {Instance: 2, OK: 4}}})
+		in.AddOutcomes(NewReporter(fmt.Sprint("quiet", i)), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 4}, {Instance: 2, OK: 4}}})
 	}
 	e, ok := in.Seal().row(1)
 	if !ok || len(e.Outcomes) != 1 {
 		t.Fatalf("got %+v", e)
 	}
 	o := e.Outcomes[0]
-	if o.Failed != outcome.Cap || o.OK != 20 || o.Reporters.Count() != 6 || o.Hurt.Count() != 1 {
-		t.Errorf("%d failed, %d ok, %d reporters, %d of them hurt; want %d, 20, 6, 1", o.Failed, o.OK, o.Reporters.Count(), o.Hurt.Count(), outcome.Cap)
+	if o.Failed != outcome.Cap || o.OK != 20 || o.Reporters.Count() != 6 || o.Failing.Count() != 1 {
+		t.Errorf("%d failed, %d ok, %d reporters, %d of them hurt; want %d, 20, 6, 1", o.Failed, o.OK, o.Reporters.Count(), o.Failing.Count(), outcome.Cap)
 	}
 }
 
 func TestAReporterThatFailsEverywhereExpectsItsFailures(t *testing.T) {
 	in := fleet(3)
-	in.Outcomes(NewReporter("broken"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10}, {Instance: 2, Failed: 10}, {Instance: 3, Failed: 10}}})
+	in.AddOutcomes(NewReporter("broken"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10}, {Instance: 2, Failed: 10}, {Instance: 3, Failed: 10}}})
 	e, _ := in.Seal().row(2)
 	o := e.Outcomes[0]
-	if o.Expected != uint64(o.Failed)*1000 || o.Hurt.Count() != 0 {
-		t.Errorf("of %d failures %d thousandths are expected, %d are hurt; want all of them, and nobody", o.Failed, o.Expected, o.Hurt.Count())
+	if o.Expected != uint64(o.Failed)*1000 || o.Failing.Count() != 0 {
+		t.Errorf("of %d failures %d thousandths are expected, %d are hurt; want all of them, and nobody", o.Failed, o.Expected, o.Failing.Count())
 	}
 }
 
 func TestWhoCalledNoSiblingIsComparedWithWhatAllSawOfThemInTheSameSecond(t *testing.T) {
 	in := fleet(3)
-	in.Outcomes(NewReporter("one call at a time"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10}}})
-	in.Outcomes(NewReporter("another"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 2, OK: 3, Failed: 1}}})
+	in.AddOutcomes(NewReporter("one call at a time"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10}}})
+	in.AddOutcomes(NewReporter("another"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 2, OK: 3, Failed: 1}}})
 	e, _ := in.Seal().row(1)
-	if o := e.Outcomes[0]; o.Compared != 10 || o.Expected != 10*250 || o.Hurt.Count() != 1 {
+	if o := e.Outcomes[0]; o.Compared != 10 || o.Expected != 10*250 || o.Failing.Count() != 1 {
 		t.Errorf("got %+v; want a quarter of ten expected", o)
 	}
-	in.Outcomes(NewReporter("the only one"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 1}}})
+	in.AddOutcomes(NewReporter("the only one"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 1}}})
 	e, _ = in.Seal().row(1)
 	if o := e.Outcomes[0]; o.Compared != 0 {
 		t.Errorf("nobody called a sibling, and %d are compared", o.Compared)
@@ -75,17 +75,17 @@ func TestWhoCalledNoSiblingIsComparedWithWhatAllSawOfThemInTheSameSecond(t *test
 
 func TestWhatCannotBeAttributedIsDiscardedAndCounted(t *testing.T) {
 	in := fleet(2)
-	in.Know(Instance{Handle: 3, ID: "external", Service: "x", Profile: eligibility.Profile{Outcomes: true}, Probers: []uint32{1}})
+	in.SetInstance(Instance{Handle: 3, ID: "external", Service: "x", Profile: eligibility.Profile{Outcomes: true}, Probers: []uint32{1}})
 	r := NewReporter("r")
-	in.Outcomes(r, Batch{Number: 5, Rows: []outcome.Row{{Instance: 99, OK: 1}, {Instance: 1, OK: 1 << 31}, {Instance: 1, OK: 1, Refused: 4}}})
-	in.Outcomes(r, Batch{Number: 5, Rows: []outcome.Row{{Instance: 1, OK: 1}}})
-	in.Outcomes(r, Batch{Number: 6, Rows: make([]outcome.Row, outcome.MaxRows+1)})
-	in.Probes(3, []Look{{Instance: 1}})
-	in.Probes(1, []Look{{Instance: 3}, {Instance: 1, Result: 77}})
-	in.Self(1, 2, eligibility.Self{})
-	in.Self(2, 2, eligibility.Self{Dependencies: []eligibility.Permille{2000}})
-	in.Self(3, 3, eligibility.Self{})
-	want := map[outcome.Reason]uint64{outcome.UnknownInstance: 1, outcome.OutOfRange: 4, outcome.Repeated: 1, outcome.TooLarge: outcome.MaxRows + 1, NotAssigned: 1, outcome.Undeclared: 2, NotItself: 1}
+	in.AddOutcomes(r, Batch{Number: 5, Rows: []outcome.Row{{Instance: 99, OK: 1}, {Instance: 1, OK: 1 << 31}, {Instance: 1, OK: 1, Refused: 4}}})
+	in.AddOutcomes(r, Batch{Number: 5, Rows: []outcome.Row{{Instance: 1, OK: 1}}})
+	in.AddOutcomes(r, Batch{Number: 6, Rows: make([]outcome.Row, outcome.MaxRows+1)})
+	in.AddProbes(3, []ProbeResult{{Instance: 1}})
+	in.AddProbes(1, []ProbeResult{{Instance: 3}, {Instance: 1, Result: 77}})
+	in.AddSelfReport(1, 2, eligibility.SelfReport{})
+	in.AddSelfReport(2, 2, eligibility.SelfReport{Dependencies: []eligibility.Permille{2000}})
+	in.AddSelfReport(3, 3, eligibility.SelfReport{})
+	want := map[outcome.Reason]uint64{outcome.UnknownInstance: 1, outcome.OutOfRange: 4, outcome.Repeated: 1, outcome.TooLarge: outcome.MaxRows + 1, NotAssigned: 1, outcome.Undeclared: 2, IdentityMismatch: 1}
 	if d := cmp.Diff(want, in.Discarded()); d != "" {
 		t.Errorf("discarded: %s", d)
 	}
@@ -97,18 +97,18 @@ func TestWhatCannotBeAttributedIsDiscardedAndCounted(t *testing.T) {
 func TestAClassThatAProfileDoesNotNameIsToldOfItsServiceWhileItComes(t *testing.T) {
 	in := New(0, 5)
 	for h, service := range []string{"s", "s", "x"} {
-		in.Know(Instance{Handle: uint32(h + 1), Service: service, Profile: eligibility.Profile{Probe: true}})
+		in.SetInstance(Instance{Handle: uint32(h + 1), Service: service, Profile: eligibility.Profile{Probe: true}})
 	}
-	in.Outcomes(NewReporter("r"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 1}}})
+	in.AddOutcomes(NewReporter("r"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 1}}})
 	in.Seal()
-	in.Self(2, 2, eligibility.Self{Ready: true})
+	in.AddSelfReport(2, 2, eligibility.SelfReport{Ready: true})
 	if got := in.Undeclared("s", 5); got != (eligibility.Profile{Self: true, Outcomes: true}) {
 		t.Errorf("told are %v", got)
 	}
 	if got := in.Undeclared("x", 5); got != (eligibility.Profile{}) {
 		t.Errorf("of another service %v", got)
 	}
-	in.Merged(&Relay{}, MergedBatch{Number: 1, Reports: 1, Rows: []MergedRow{{Instance: 3}}})
+	in.AddMerged(&Relay{}, MergedBatch{Number: 1, Reports: 1, Rows: []MergedRow{{Instance: 3}}})
 	if got := in.Undeclared("x", 5); got != (eligibility.Profile{Outcomes: true}) {
 		t.Errorf("by a relay %v", got)
 	}
@@ -122,8 +122,8 @@ func TestAClassThatAProfileDoesNotNameIsToldOfItsServiceWhileItComes(t *testing.
 
 func TestThePrecedingAssignmentIsAccepted(t *testing.T) {
 	in := fleet(1)
-	in.Know(Instance{Handle: 1, Service: "s", Profile: eligibility.Profile{Probe: true}, Probers: []uint32{2}, Before: []uint32{1}})
-	in.Probes(1, []Look{{Instance: 1, Result: eligibility.Failed}})
+	in.SetInstance(Instance{Handle: 1, Service: "s", Profile: eligibility.Profile{Probe: true}, Probers: []uint32{2}, PreviousProbers: []uint32{1}})
+	in.AddProbes(1, []ProbeResult{{Instance: 1, Result: eligibility.Failed}})
 	if e, ok := in.Seal().row(1); !ok || len(e.Probes) != 1 {
 		t.Errorf("got %+v", e)
 	}
@@ -134,7 +134,7 @@ func TestTicksAreExactWhereAnythingFailedAndOneRowInTenSecondsOtherwise(t *testi
 	r := NewReporter("r")
 	rows, results := 0, uint32(0)
 	for i := range 40 {
-		in.Outcomes(r, Batch{Number: uint64(i + 1), Rows: []outcome.Row{{Instance: 1, OK: 10}}})
+		in.AddOutcomes(r, Batch{Number: uint64(i + 1), Rows: []outcome.Row{{Instance: 1, OK: 10}}})
 		if e, ok := in.Seal().row(1); ok {
 			rows++
 			results += e.Outcomes[0].OK
@@ -144,7 +144,7 @@ func TestTicksAreExactWhereAnythingFailedAndOneRowInTenSecondsOtherwise(t *testi
 		t.Errorf("40 clean seconds of 10 results: %d rows with %d results", rows, results)
 	}
 	for i := range 3 {
-		in.Outcomes(r, Batch{Number: uint64(i + 50), Rows: []outcome.Row{{Instance: 1, OK: 9, Failed: 1}}})
+		in.AddOutcomes(r, Batch{Number: uint64(i + 50), Rows: []outcome.Row{{Instance: 1, OK: 9, Failed: 1}}})
 		e, ok := in.Seal().row(1)
 		last := len(e.Outcomes) - 1
 		if !ok || e.Outcomes[last].Failed != 1 || e.Outcomes[last].Span != 1 {
@@ -155,12 +155,12 @@ func TestTicksAreExactWhereAnythingFailedAndOneRowInTenSecondsOtherwise(t *testi
 
 func TestASuspectProbersNegativesAreMarkedInTheSameTick(t *testing.T) {
 	in := fleet(10)
-	looks := []Look{}
+	looks := []ProbeResult{}
 	for h := range uint32(10) {
-		looks = append(looks, Look{Instance: h + 1, Result: eligibility.Refused})
+		looks = append(looks, ProbeResult{Instance: h + 1, Result: eligibility.Refused})
 	}
-	in.Probes(1, looks)
-	in.Probes(2, []Look{{Instance: 1}})
+	in.AddProbes(1, looks)
+	in.AddProbes(2, []ProbeResult{{Instance: 1}})
 	for _, r := range in.Seal().Rows {
 		for _, p := range r.Probes {
 			if p.Suspect != (p.Prober == 1) {
@@ -168,15 +168,15 @@ func TestASuspectProbersNegativesAreMarkedInTheSameTick(t *testing.T) {
 			}
 		}
 	}
-	if s := in.Suspects(); len(s) != 1 || s[0] != 1 {
+	if s := in.SuspectProbers(); len(s) != 1 || s[0] != 1 {
 		t.Errorf("suspects: %v", s)
 	}
 }
 
 func TestForgottenInstancesAreNotSealed(t *testing.T) {
 	in := fleet(1)
-	in.Probes(1, []Look{{Instance: 1, Result: eligibility.Failed}})
-	in.Forget(1)
+	in.AddProbes(1, []ProbeResult{{Instance: 1, Result: eligibility.Failed}})
+	in.RemoveInstance(1)
 	if tick := in.Seal(); len(tick.Rows) != 0 {
 		t.Errorf("got %+v", tick)
 	}
@@ -184,12 +184,12 @@ func TestForgottenInstancesAreNotSealed(t *testing.T) {
 
 func sample() *Segment {
 	in := fleet(3)
-	s := &Segment{Incarnation: "i", Instances: []Named{{1, "i1", "s"}, {2, "i2", "s"}, {3, "i3", "s"}}}
+	s := &Segment{Incarnation: "i", Instances: []InstanceRef{{1, "i1", "s"}, {2, "i2", "s"}, {3, "i3", "s"}}}
 	r := NewReporter("r")
 	for i := range 30 {
-		in.Outcomes(r, Batch{Number: uint64(i + 1), Rows: []outcome.Row{{Instance: 1, OK: 9, Failed: uint32(i % 2), Refused: uint32(i % 2)}, {Instance: 2, OK: 3}}})
-		in.Probes(1, []Look{{Instance: uint32(i%3 + 1), Result: eligibility.Result(i % 4)}})
-		in.Self(3, 3, eligibility.Self{Ready: i%5 > 0, Dependencies: []eligibility.Permille{eligibility.Permille(i)}})
+		in.AddOutcomes(r, Batch{Number: uint64(i + 1), Rows: []outcome.Row{{Instance: 1, OK: 9, Failed: uint32(i % 2), Refused: uint32(i % 2)}, {Instance: 2, OK: 3}}})
+		in.AddProbes(1, []ProbeResult{{Instance: uint32(i%3 + 1), Result: eligibility.Result(i % 4)}})
+		in.AddSelfReport(3, 3, eligibility.SelfReport{Ready: i%5 > 0, Dependencies: []eligibility.Permille{eligibility.Permille(i)}})
 		s.Ticks = append(s.Ticks, in.Seal())
 	}
 	return s
@@ -251,7 +251,7 @@ func benchOutcomes(b *testing.B, instances int) {
 	timing := &outcome.Timing{BusyMicros: 9000, Latency: outcome.Histogram{5*32 + 6, 3*32 + 7, 32 + 12}}
 	in := New(0, 5)
 	for h := range uint32(instances) {
-		in.Know(Instance{Handle: h + 1, Service: fmt.Sprint(h % 450), Profile: eligibility.Profile{Outcomes: true}})
+		in.SetInstance(Instance{Handle: h + 1, Service: fmt.Sprint(h % 450), Profile: eligibility.Profile{Outcomes: true}})
 	}
 	reporters := make([]*Reporter, instances)
 	rows := make([]outcome.Row, instances*perBatch)
@@ -269,7 +269,7 @@ func benchOutcomes(b *testing.B, instances int) {
 	report := func() {
 		i := n % len(reporters)
 		n++
-		in.Outcomes(reporters[i], Batch{Number: uint64(n), Caller: from[i%len(from)], Rows: rows[i*perBatch : (i+1)*perBatch]})
+		in.AddOutcomes(reporters[i], Batch{Number: uint64(n), Caller: from[i%len(from)], Rows: rows[i*perBatch : (i+1)*perBatch]})
 		if i == len(reporters)-1 {
 			in.Seal()
 		}

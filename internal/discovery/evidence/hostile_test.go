@@ -20,7 +20,7 @@ func FuzzReports(f *testing.F) {
 				Failed: binary.LittleEndian.Uint32(text[5:]), Refused: binary.LittleEndian.Uint32(text[9:]),
 			})
 		}
-		in.Outcomes(r, b)
+		in.AddOutcomes(r, b)
 		for _, row := range in.Seal().Rows {
 			for _, o := range row.Outcomes {
 				if o.OK+o.Failed > outcome.Cap*uint32(len(b.Rows)) || o.Compared > o.OK+o.Failed || o.Expected > 1000*uint64(o.Compared) || o.Reporters.Count() != 1 {

@@ -7,122 +7,119 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// cleanRun is how many seconds of clean running are sealed as one row.
-const cleanRun = 10
+// successBatchTicks is the number of failure-free seconds that are sealed as one row.
+const successBatchTicks = 10
 
-// Instance is what the ingest knows of one: which service it belongs to, and
-// who may look at it.
+// Instance describes an instance for which evidence is accepted.
 type Instance struct {
 	Handle  uint32
 	ID      string
 	Service string
 	Profile eligibility.Profile
-	// Probers that are assigned to it, by handle, and those that were until
-	// the assignment before.
-	Probers, Before []uint32
+	// The handles of the currently and previously assigned probers.
+	Probers, PreviousProbers []uint32
 }
 
-// Ingest takes evidence in. All its methods may be called by several at once.
+// Ingest accumulates evidence and seals it into ticks. It is safe for concurrent use.
 type Ingest struct {
-	mu        sync.Mutex
-	instances ByHandle[open]      // the open row of each instance
-	services  map[string]*service // :: name → service, while it has instances
-	refused   []*open             // rows with a refusal in them that [Ingest.SealEarly] did not look at
-	early     []TickRow           // rows of this second that are sealed already
-	watches   map[uint32]*eligibility.Watch
-	speakers  outcome.Identities
-	interval  int // seconds between one prober's looks
-	tick      int64
-	first     int64   // tick
-	batches   uint64  // of outcomes, two passes each
-	lastRows  int     // number of rows in the previous tick
-	found     []found // of the batch in hand; kept to be used again
-	crowded   uint64
-	discarded map[outcome.Reason]uint64
-	bytes     map[string]uint64 // :: class → bytes as they came
+	mu             sync.Mutex
+	instances      HandleMap[entry]
+	services       map[string]*service // keyed by name; only services with instances
+	refused        []*entry            // entries with refusals that SealEarly has not checked
+	early          []TickRow           // rows of this tick sealed by SealEarly
+	proberHealth   map[uint32]*eligibility.ProberHealth
+	identities     outcome.Identities
+	interval       int // probe interval in seconds
+	tick           int64
+	first          int64         // first tick
+	batches        uint64        // pass counter; two passes per outcome batch
+	lastRows       int           // number of rows in the previous tick
+	resolved       []resolvedRow // scratch space for the current batch
+	labelOverflows uint64
+	discarded      map[outcome.Reason]uint64
+	bytes          map[string]uint64 // bytes received, by signal
 }
 
-// open is an instance's row of the second that is not sealed yet, and the clean
-// running before it.
-type open struct {
+// entry is an instance's unsealed evidence: the current tick and any batched successes.
+type entry struct {
 	// Fields are ordered by how often they are used, so that a tick reads few cache lines.
-	pass    uint64 // over a batch of outcomes that named it last
-	service *service
-	early   int64 // the last tick that was sealed early: what comes then is of the next
-	self    *eligibility.Self
-	out     *eligibility.Charged // what is left out of row, as it is sealed
-	cleanAt int64                // the tick from which clean running is held back; 0 is none
-	closes  int64                // up to this tick seconds are told as they are: a caller was refused, and others were not
-	heard   bool                 // its profile has outcomes
-	dirty   bool
-	refused bool // it is among those with a refusal
+	pass           uint64 // last pass over a batch that included the instance
+	service        *service
+	early          int64 // last tick sealed early; later evidence goes to the next tick
+	self           *eligibility.SelfReport
+	callerFault    *eligibility.CallerFault // results excluded from row
+	batchStart     int64                    // first tick of the batched successes, or 0
+	unbatchedUntil int64                    // last tick without batching, after a mix of refusals and successes
+	hasOutcomes    bool                     // copy of Profile.Outcomes
+	dirty          bool
+	refused        bool // listed in Ingest.refused
 
 	// Either flag seals the row in this tick. They are set on arrival so that Seal need not read
 	// routine probe results and self-reports.
 	probeChanged bool // a probe failed, or is a prober's first success
-	selfChanged  bool // self differs from selfTold
+	selfChanged  bool // self differs from sealedSelf
 
-	row     outcome.Outcomes                      // of this second, but for parts
-	stats   outcome.Accumulator                   // since the last sealed row
-	parts   [outcome.Dimensions]outcome.Breakdown // of those most of whose results failed: each all that they saw
-	counted outcome.Counts                        // the service's total when this instance last had results
-	clean   outcome.Outcomes                      // of the clean seconds before it
+	row       outcome.Outcomes                      // this tick, excluding parts
+	stats     outcome.Accumulator                   // since the last sealed row
+	parts     [outcome.Dimensions]outcome.Breakdown // results from failing reporters
+	counted   outcome.Counts                        // the service's total when this instance last had results
+	successes outcome.Outcomes                      // batched from earlier ticks
 
 	Instance
-	recent   []sealedStats  // oldest first
-	voices   *outcome.Quota // nil until an identity of several streams calls it
-	probes   []eligibility.Probe
-	well     []uint32 // probers whose last look that was sealed was good
-	selfTold eligibility.Self
-	selfAt   int64
+	recent     []sealedStats  // oldest first
+	quota      *outcome.Quota // nil until needed for an identity with several streams
+	probes     []eligibility.Probe
+	passing    []uint32 // probers whose last sealed result was a success
+	sealedSelf eligibility.SelfReport
+	selfAt     int64
 
-	// Initial storage for probes, well and Probers, which saves three cache misses per probe result.
-	probesBuf           [4]eligibility.Probe
-	wellBuf, probersBuf [2]uint32
+	// Initial storage for probes, passing and Probers, which saves three cache misses per probe result.
+	probesBuf              [4]eligibility.Probe
+	passingBuf, probersBuf [2]uint32
 }
 
-// service numbers the services, so that a reporter's sums need no strings.
+// service is the per-service ingestion state.
 type service struct {
-	name      string
-	instances int
-	now       outcome.Counts               // of the second that is not sealed yet, by all reporters
-	total     outcome.Counts               // all sealed results
-	groups    [outcome.Dimensions][]*group // of its callers, in the last seconds
-	unnamed   [outcome.Dimensions]int64    // when one of no name called last
-	called    int64                        // the last tick in which callers are told apart
-	last      int64                        // the last tick in which anybody called it
+	name          string
+	instances     int
+	current       outcome.Counts                     // all results of the current tick
+	total         outcome.Counts                     // all sealed results
+	groups        [outcome.Dimensions][]*callerGroup // recently active callers
+	lastUnlabeled [outcome.Dimensions]int64          // last tick with an unlabeled caller
+	lastLabeled   int64                              // last tick with a labeled caller
+	last          int64                              // last tick with any results
 
-	dirty []*open // instances with unsealed evidence
-	free  []*open // unused entries
+	dirty []*entry // instances with unsealed evidence
+	free  []*entry // unused entries
 
-	undeclared struct{ self, outcomes int64 } // the last tick in which each came, and the profile did not name it
+	undeclared struct{ self, outcomes int64 } // last tick with a signal that is not in the profile
 }
 
-// New makes an ingest whose next tick is the one after last.
+// New returns an Ingest whose first tick is last+1. probeInterval is in seconds.
 func New(last int64, probeInterval int) *Ingest {
 	return &Ingest{
-		services: map[string]*service{}, watches: map[uint32]*eligibility.Watch{}, speakers: outcome.Identities{}, interval: probeInterval, tick: last + 1, first: last + 1,
+		services: map[string]*service{}, proberHealth: map[uint32]*eligibility.ProberHealth{}, identities: outcome.Identities{}, interval: probeInterval, tick: last + 1, first: last + 1,
 		discarded: map[outcome.Reason]uint64{}, bytes: map[string]uint64{},
 	}
 }
 
-// Know enters an instance, or what is new about it.
-func (in *Ingest) Know(x Instance) {
+// SetInstance adds or updates an instance.
+func (in *Ingest) SetInstance(x Instance) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	o := in.instances.Get(x.Handle)
 	if o == nil {
-		o = in.service(x.Service).allocate()
+		o = in.retainService(x.Service).allocate()
 		o.counted = o.service.total
 		in.instances.Set(x.Handle, o)
-		o.probes, o.well = o.probesBuf[:0], o.wellBuf[:0]
+		o.probes, o.passing = o.probesBuf[:0], o.passingBuf[:0]
 	}
-	o.Instance, o.heard = x, x.Profile.Outcomes
+	o.Instance, o.hasOutcomes = x, x.Profile.Outcomes
 	o.Probers = append(o.probersBuf[:0], x.Probers...)
 }
 
-// service of the name, with one more instance.
-func (in *Ingest) service(name string) *service {
+// retainService returns the named service, creating it if needed, and increments its instance count.
+func (in *Ingest) retainService(name string) *service {
 	s := in.services[name]
 	if s == nil {
 		s = &service{name: name}
@@ -137,25 +134,25 @@ const maxBlock = 64
 
 // allocate returns an empty entry. Entries are allocated in blocks because a service's instances
 // are reported and sealed together, which is faster when they are adjacent in memory.
-func (s *service) allocate() *open {
+func (s *service) allocate() *entry {
 	if len(s.free) == 0 {
-		block := make([]open, min(s.instances, maxBlock))
+		block := make([]entry, min(s.instances, maxBlock))
 		for i := range block {
 			s.free = append(s.free, &block[i])
 		}
 	}
 	o := s.free[0]
-	s.free, *o = s.free[1:], open{service: s}
+	s.free, *o = s.free[1:], entry{service: s}
 	return o
 }
 
-// Forget drops an instance. What is said about it from then on is discarded.
-func (in *Ingest) Forget(handle uint32) {
+// RemoveInstance deletes an instance. Later reports about it are discarded.
+func (in *Ingest) RemoveInstance(handle uint32) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if o := in.instances.Get(handle); o != nil {
 		o.Handle = 0 // the next Seal drops its evidence and frees the entry
-		in.touch(o)
+		in.markDirty(o)
 		in.instances.Set(handle, nil)
 		if o.service.instances--; o.service.instances == 0 {
 			delete(in.services, o.service.name)
@@ -163,7 +160,7 @@ func (in *Ingest) Forget(handle uint32) {
 	}
 }
 
-func (in *Ingest) touch(o *open) {
+func (in *Ingest) markDirty(o *entry) {
 	if !o.dirty {
 		o.dirty = true
 		o.service.dirty = append(o.service.dirty, o)

@@ -13,19 +13,19 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 )
 
-func kept(t *testing.T) (*Keeper, *dir.Bucket) {
+func kept(t *testing.T) (*Archive, *dir.Bucket) {
 	t.Helper()
 	b, err := dir.Open(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	return NewKeeper(b, "i"), b
+	return NewArchive(b, "i"), b
 }
 
-func name(h uint32) (Named, bool) { return Named{Handle: h, ID: "x", Service: "s"}, true }
+func name(h uint32) (InstanceRef, bool) { return InstanceRef{Handle: h, ID: "x", Service: "s"}, true }
 
 // fill adds the sample's ticks again and again, flushing as it is told.
-func fill(t *testing.T, k *Keeper, times int) (all []Tick) {
+func fill(t *testing.T, k *Archive, times int) (all []Tick) {
 	t.Helper()
 	number := int64(0)
 	for range times {

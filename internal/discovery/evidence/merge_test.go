@@ -21,7 +21,7 @@ func services(n int, names ...string) (in *Ingest, handles map[string]uint32, of
 			h++
 			id := fmt.Sprint(s, i)
 			handles[id], of[id] = h, s
-			in.Know(Instance{Handle: h, ID: id, Service: s, Profile: eligibility.Profile{Outcomes: s != "silent"}})
+			in.SetInstance(Instance{Handle: h, ID: id, Service: s, Profile: eligibility.Profile{Outcomes: s != "silent"}})
 		}
 	}
 	return in, handles, of
@@ -37,9 +37,9 @@ func forward(in *Ingest, r *Relay, m *outcome.Merger, number uint64, handles map
 	second := m.Seal()
 	b := MergedBatch{Number: number, Reports: uint32(second.Reports), Callers: second.Callers, Groups: second.Groups}
 	for _, x := range second.Rows {
-		b.Rows = append(b.Rows, MergedRow{handles[x.Instance], x.Outcomes, x.Apart, x.Stats})
+		b.Rows = append(b.Rows, MergedRow{handles[x.Instance], x.Outcomes, x.Partition, x.Stats})
 	}
-	in.Merged(r, b)
+	in.AddMerged(r, b)
 }
 
 func TestWhatRelaysMergeIsSealedAsIfTheirReportersHadToldItThemselves(t *testing.T) {
@@ -70,7 +70,7 @@ func TestWhatRelaysMergeIsSealedAsIfTheirReportersHadToldItThemselves(t *testing
 					told[who], tellers[who] = NewReporter(name), outcome.NewStream(name)
 				}
 				from := outcome.Caller{Zone: rapid.SampledFrom(zones).Draw(t, "zone"), Revision: rapid.SampledFrom(revisions).Draw(t, "revision")}
-				tellers[who].From(from)
+				tellers[who].SetCaller(from)
 				b, seen := Batch{Number: second + 1, Caller: from}, []outcome.Observation(nil)
 				for range rapid.IntRange(0, 8).Draw(t, "rows") {
 					s := outcome.Observation{Instance: rapid.SampledFrom(ids).Draw(t, "id"), OK: count.Draw(t, "ok"), Failed: count.Draw(t, "failed"), Refused: rapid.Uint32Range(0, 2).Draw(t, "refused")}
@@ -81,8 +81,8 @@ func TestWhatRelaysMergeIsSealedAsIfTheirReportersHadToldItThemselves(t *testing
 					seen = append(seen, s)
 					b.Rows = append(b.Rows, outcome.Row{Instance: handles[s.Instance], OK: s.OK, Failed: s.Failed, Refused: s.Refused, Timing: s.Timing})
 				}
-				direct.Outcomes(told[who], b)
-				mergers[who%relays].Take(tellers[who], b.Number, seen)
+				direct.AddOutcomes(told[who], b)
+				mergers[who%relays].Add(tellers[who], b.Number, seen)
 			}
 			for i, m := range mergers {
 				forward(merged, streams[i], m, second+1, handles)
@@ -103,15 +103,15 @@ func TestAtARelayAReportersVolumeBuysNoWeight(t *testing.T) {
 		same[i] = outcome.Observation{Instance: "a0", Failed: 10_000}
 	}
 	for n := range uint64(100) { // and batch after batch
-		m.Take(loud, n+1, same)
+		m.Add(loud, n+1, same)
 	}
 	for i := range 5 {
-		m.Take(outcome.NewStream(fmt.Sprint("quiet", i)), 1, []outcome.Observation{{Instance: "a0", OK: 4}, {Instance: "a1", OK: 4}})
+		m.Add(outcome.NewStream(fmt.Sprint("quiet", i)), 1, []outcome.Observation{{Instance: "a0", OK: 4}, {Instance: "a1", OK: 4}})
 	}
 	forward(in, &Relay{}, m, 1, handles)
 	e, _ := in.Seal().row(handles["a0"])
-	if o := e.Outcomes[0]; o.Failed > outcome.MaxBatches*outcome.Cap || o.OK != 20 || o.Reporters.Count() != 6 || o.Hurt.Count() != 1 {
-		t.Errorf("%d failed, %d ok, %d reporters, %d hurt", o.Failed, o.OK, o.Reporters.Count(), o.Hurt.Count())
+	if o := e.Outcomes[0]; o.Failed > outcome.MaxBatches*outcome.Cap || o.OK != 20 || o.Reporters.Count() != 6 || o.Failing.Count() != 1 {
+		t.Errorf("%d failed, %d ok, %d reporters, %d hurt", o.Failed, o.OK, o.Reporters.Count(), o.Failing.Count())
 	}
 	if m.Discarded()[outcome.TooMany] < 99*500 {
 		t.Errorf("discarded: %v", m.Discarded())
@@ -126,13 +126,13 @@ func TestManyRowsOrBatchesOfOneSecondBuyNoWeight(t *testing.T) {
 		same[i] = outcome.Row{Instance: 1, Failed: 10_000}
 	}
 	for n := range uint64(100) {
-		in.Outcomes(loud, Batch{Number: n + 1, Rows: same})
+		in.AddOutcomes(loud, Batch{Number: n + 1, Rows: same})
 	}
 	e, _ := in.Seal().row(1)
 	if o := e.Outcomes[0]; o.Failed > outcome.MaxBatches*outcome.Cap {
 		t.Errorf("%d failures of one reporter count in a second", o.Failed)
 	}
-	in.Outcomes(loud, Batch{Number: 101, Rows: same})
+	in.AddOutcomes(loud, Batch{Number: 101, Rows: same})
 	if e, _ := in.Seal().row(1); e.Outcomes[0].Failed != outcome.Cap {
 		t.Errorf("in the next second %d count", e.Outcomes[0].Failed)
 	}
@@ -147,28 +147,28 @@ func TestWhatARelaysReportersCannotHaveSaidIsDiscarded(t *testing.T) {
 		"more reporters than reports":           {OK: 3, Reporters: 0b111},
 		"more compared than seen":               {OK: 1, Reporters: one, Compared: 2},
 		"more expected than compared":           {OK: 1, Reporters: one, Compared: 1, Expected: 1001},
-		"hurt without reporting":                {Failed: 1, Reporters: one, Hurt: one << 1},
-		"refused without reporting":             {Failed: 1, Reporters: one, Refusing: one << 1},
-		"hurt without a failure":                {OK: 1, Reporters: one, Hurt: one},
+		"hurt without reporting":                {Failed: 1, Reporters: one, Failing: one << 1},
+		"refused without reporting":             {Failed: 1, Reporters: one, Refused: one << 1},
+		"hurt without a failure":                {OK: 1, Reporters: one, Failing: one},
 		"sums that would wrap around to little": {OK: 1<<32 - 1, Failed: 2, Reporters: one},
 	} {
 		in := fleet(1)
-		in.Merged(&Relay{}, MergedBatch{Number: 1, Reports: 2, Rows: []MergedRow{{Instance: 1, Outcomes: x}}})
+		in.AddMerged(&Relay{}, MergedBatch{Number: 1, Reports: 2, Rows: []MergedRow{{Instance: 1, Outcomes: x}}})
 		if rows := in.Seal().Rows; len(rows) > 0 || in.Discarded()[outcome.OutOfRange] != 1 {
 			t.Errorf("%s: %+v is sealed, discarded %v", name, rows, in.Discarded())
 		}
 	}
 	lying := fleet(1)
-	lying.Merged(&Relay{}, MergedBatch{Number: 1, Reports: 1<<32 - 1, Rows: []MergedRow{{Instance: 1, Outcomes: outcome.Outcomes{OK: 1<<32 - 1, Failed: 7, Reporters: one}}}})
+	lying.AddMerged(&Relay{}, MergedBatch{Number: 1, Reports: 1<<32 - 1, Rows: []MergedRow{{Instance: 1, Outcomes: outcome.Outcomes{OK: 1<<32 - 1, Failed: 7, Reporters: one}}}})
 	if rows := lying.Seal().Rows; len(rows) > 0 || lying.Discarded()[outcome.OutOfRange] != 1 {
 		t.Errorf("of more reporters than there can be: %+v is sealed, discarded %v", rows, lying.Discarded())
 	}
 	in, r := fleet(1), &Relay{}
-	good := []MergedRow{{Instance: 1, Outcomes: outcome.Outcomes{Failed: 1, Reporters: one, Hurt: one}}, {Instance: 9, Outcomes: outcome.Outcomes{OK: 1, Reporters: one}}}
-	in.Merged(r, MergedBatch{Number: 7, Reports: 1, Rows: good})
-	in.Merged(r, MergedBatch{Number: 7, Reports: 1, Rows: good})
-	in.Merged(r, MergedBatch{Number: 8, Reports: 1, Rows: make([]MergedRow, outcome.MaxMerged+1)})
-	if d := in.Discarded(); d[outcome.UnknownInstance] != 1 || d[outcome.Repeated] != 2 || d[outcome.TooLarge] != outcome.MaxMerged+1 {
+	good := []MergedRow{{Instance: 1, Outcomes: outcome.Outcomes{Failed: 1, Reporters: one, Failing: one}}, {Instance: 9, Outcomes: outcome.Outcomes{OK: 1, Reporters: one}}}
+	in.AddMerged(r, MergedBatch{Number: 7, Reports: 1, Rows: good})
+	in.AddMerged(r, MergedBatch{Number: 7, Reports: 1, Rows: good})
+	in.AddMerged(r, MergedBatch{Number: 8, Reports: 1, Rows: make([]MergedRow, outcome.MaxMergedRows+1)})
+	if d := in.Discarded(); d[outcome.UnknownInstance] != 1 || d[outcome.Repeated] != 2 || d[outcome.TooLarge] != outcome.MaxMergedRows+1 {
 		t.Errorf("discarded: %v", d)
 	}
 	if e, ok := in.Seal().row(1); !ok || e.Outcomes[0].Failed != 1 {
@@ -198,9 +198,9 @@ func TestWhatIsChargedToCallersIsTheSameThroughRelays(t *testing.T) {
 				seen = append(seen, s)
 				b.Rows = append(b.Rows, outcome.Row{Instance: handles[id], OK: s.OK, Failed: s.Failed, Refused: s.Refused})
 			}
-			tellers[who].From(from)
-			direct.Outcomes(told[who], b)
-			mergers[i%2].Take(tellers[who], second, seen)
+			tellers[who].SetCaller(from)
+			direct.AddOutcomes(told[who], b)
+			mergers[i%2].Add(tellers[who], second, seen)
 		}
 		for i, m := range mergers {
 			forward(merged, streams[i], m, second, handles)
@@ -210,7 +210,7 @@ func TestWhatIsChargedToCallersIsTheSameThroughRelays(t *testing.T) {
 			t.Fatalf("second %d (-from the reporters, +from relays):\n%s", second, d)
 		}
 		for _, row := range want.Rows {
-			if row.Charged != nil {
+			if row.CallerFault != nil {
 				charged++
 			}
 		}

@@ -2,46 +2,45 @@ package evidence
 
 import "github.com/fairlead-platform/fairlead/internal/model/outcome"
 
-// Relay is one relay's stream. It belongs to one goroutine at a time.
+// Relay is the state of one relay's stream. It is not safe for concurrent use.
 type Relay struct{ last uint64 }
 
-// MergedRow is what a relay's reporters saw of one instance, by its handle.
+// MergedRow is an [outcome.Merged] with the instance ID resolved to a handle.
 type MergedRow struct {
 	Instance uint32
 	outcome.Outcomes
-	outcome.Apart
+	outcome.Partition
 	Stats outcome.Stats
 }
 
-// MergedBatch is a relay's second, by handles.
+// MergedBatch is an [outcome.MergedBatch] with instance IDs resolved to handles.
 type MergedBatch struct {
 	Number  uint64
-	Reports uint32 // what so many could not have said is discarded
+	Reports uint32 // number of reports merged; bounds the plausible counts
 	Callers []string
 	Groups  []outcome.Group
 	Rows    []MergedRow
 }
 
-// mostMerged reporters of a relay in a second are believed: what each may say of
-// an instance adds up to less than a row holds.
-const mostMerged = 1 << 20
+// maxMergedReports limits a batch's claimed report count so that row totals cannot overflow.
+const maxMergedReports = 1 << 20
 
-// Merged takes a relay's second in.
-func (in *Ingest) Merged(r *Relay, b MergedBatch) {
+// AddMerged records a relay's batch.
+func (in *Ingest) AddMerged(r *Relay, b MergedBatch) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	switch {
-	case len(b.Rows) > outcome.MaxMerged || len(b.Groups) > outcome.MaxMerged || len(b.Callers) > outcome.MaxCallers:
+	case len(b.Rows) > outcome.MaxMergedRows || len(b.Groups) > outcome.MaxMergedRows || len(b.Callers) > outcome.MaxCallers:
 		in.discarded[outcome.TooLarge] += uint64(len(b.Rows))
 		return
 	case b.Number <= r.last:
 		in.discarded[outcome.Repeated] += uint64(len(b.Rows))
 		return
 	}
-	r.last, b.Reports = b.Number, min(b.Reports, mostMerged)
-	names := in.names(b.Callers)
+	r.last, b.Reports = b.Number, min(b.Reports, maxMergedReports)
+	names := in.parseLabels(b.Callers)
 	for i := range b.Groups {
-		in.told(&b.Groups[i], b.Reports, names)
+		in.addGroup(&b.Groups[i], b.Reports, names)
 	}
 	for i := range b.Rows {
 		x := &b.Rows[i].Outcomes
@@ -52,28 +51,28 @@ func (in *Ingest) Merged(r *Relay, b MergedBatch) {
 		case !o.Profile.Outcomes:
 			in.discarded[outcome.Undeclared]++
 			o.service.undeclared.outcomes = in.tick
-		case !outcome.Plausible(x, b.Reports) || !b.Rows[i].Apart.SumsTo(x):
+		case !outcome.Plausible(x, b.Reports) || !b.Rows[i].Partition.SumsTo(x):
 			in.discarded[outcome.OutOfRange]++
 		default:
 			o.stats.Add(&b.Rows[i].Stats)
 			if x.OK+x.Failed == 0 {
 				continue
 			}
-			in.touch(o)
-			o.merge(x, &b.Rows[i].Apart, names)
-			if x.Refusing != 0 {
-				in.refusal(o)
+			in.markDirty(o)
+			o.merge(x, &b.Rows[i].Partition, names)
+			if x.Refused != 0 {
+				in.markRefused(o)
 			}
 			if o.early != in.tick {
-				o.service.now.Results += uint64(x.OK + x.Failed)
-				o.service.now.Failed += uint64(x.Failed)
+				o.service.current.Results += uint64(x.OK + x.Failed)
+				o.service.current.Failed += uint64(x.Failed)
 			}
 		}
 	}
 }
 
-// names of a relay's second, by their places.
-func (in *Ingest) names(texts []string) []outcome.Label {
+// parseLabels returns a batch's labels, indexed from 1.
+func (in *Ingest) parseLabels(texts []string) []outcome.Label {
 	out := make([]outcome.Label, len(texts)+1)
 	for i, text := range texts {
 		ok := false
@@ -84,16 +83,15 @@ func (in *Ingest) names(texts []string) []outcome.Label {
 	return out
 }
 
-// told takes in what a relay's reporters of one name saw of a service in all. What
-// so many could not have said is discarded.
-func (in *Ingest) told(g *outcome.Group, reports uint32, names []outcome.Label) {
+// addGroup records a relay's totals for one caller group, unless they are implausible.
+func (in *Ingest) addGroup(g *outcome.Group, reports uint32, names []outcome.Label) {
 	t := outcome.Tally{Results: g.Results, Failed: g.Failed, Reporters: g.Reporters, Failing: g.Failing}
 	if g.Caller > 0 && g.Caller < len(names) {
 		t.Caller = names[g.Caller]
 	}
 	s := in.services[g.Service]
 	switch {
-	case s == nil: // its instances are gone
+	case s == nil: // the service has no instances
 		return
 	case g.Failed > g.Results, g.Results > outcome.Cap*outcome.MaxRows*uint64(reports), g.Failing&^g.Reporters != 0, uint64(g.Reporters.Count()) > uint64(reports):
 		in.discarded[outcome.OutOfRange]++
@@ -103,18 +101,18 @@ func (in *Ingest) told(g *outcome.Group, reports uint32, names []outcome.Label) 
 	if g.Revision {
 		k = outcome.ByRevision
 	}
-	in.tell(s, k, t)
+	in.addTally(s, k, t)
 }
 
-// merge puts what a relay's reporters saw to what others saw.
-func (o *open) merge(x *outcome.Outcomes, apart *outcome.Apart, names []outcome.Label) {
-	if len(apart.Zones) == 0 {
+// merge adds a relay's row to the entry.
+func (o *entry) merge(x *outcome.Outcomes, partition *outcome.Partition, names []outcome.Label) {
+	if len(partition.Zones) == 0 {
 		outcome.Join(&o.row, *x)
 		return
 	}
-	outcome.Join(&o.row, apart.Well)
-	for k, told := range [outcome.Dimensions][]outcome.Part{apart.Zones, apart.Revisions} {
-		for _, p := range told {
+	outcome.Join(&o.row, partition.Healthy)
+	for k, parts := range [outcome.Dimensions][]outcome.Part{partition.Zones, partition.Revisions} {
+		for _, p := range parts {
 			c := outcome.Label{}
 			if p.Caller > 0 && p.Caller < len(names) {
 				c = names[p.Caller]

@@ -9,7 +9,7 @@ const maxPeerRatio = 4
 // countPeers records in the open row what the other instances served since this instance last had
 // results. At low traffic, two instances are rarely called in the same second. The service's total
 // must already include the open second.
-func (o *open) countPeers() {
+func (o *entry) countPeers() {
 	var own outcome.Counts
 	if own.AddRow(o.row); own.Results == 0 {
 		return

@@ -8,35 +8,35 @@ import (
 
 // Reasons that apply only to probes and self-reports.
 const (
-	NotAssigned outcome.Reason = "not-assigned" // a prober about a target that is not its own
-	NotItself   outcome.Reason = "not-itself"   // a workload about another than itself
-	TooOld      outcome.Reason = "too-old"      // a look that says how something was, not how it is
+	NotAssigned      outcome.Reason = "not-assigned"      // the prober is not assigned to the instance
+	IdentityMismatch outcome.Reason = "identity-mismatch" // a self-report about another instance
+	TooOld           outcome.Reason = "too-old"           // the probe result is stale
 )
 
-// Discarded says how much was discarded, by reason.
+// Discarded returns the number of discarded rows by reason.
 func (in *Ingest) Discarded() map[outcome.Reason]uint64 {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	return maps.Clone(in.discarded)
 }
 
-// Discard counts what never came as far as a batch.
-func (in *Ingest) Discard(why outcome.Reason, n int) {
+// Discard counts n rows that the caller rejected before ingestion.
+func (in *Ingest) Discard(reason outcome.Reason, n int) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.discarded[why] += uint64(max(n, 0))
+	in.discarded[reason] += uint64(max(n, 0))
 }
 
-// Bytes says how many bytes of each class came in, as [Ingest.Weighed] was told.
+// Bytes returns the totals passed to [Ingest.RecordBytes], by signal.
 func (in *Ingest) Bytes() map[string]uint64 {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	return maps.Clone(in.bytes)
 }
 
-// Weighed notes what a class cost on the wire.
-func (in *Ingest) Weighed(class string, bytes uint64) {
+// RecordBytes adds to the number of bytes received for a signal.
+func (in *Ingest) RecordBytes(signal string, bytes uint64) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.bytes[class] += bytes
+	in.bytes[signal] += bytes
 }

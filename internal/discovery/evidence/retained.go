@@ -7,20 +7,18 @@ import (
 	"slices"
 )
 
-// Of gives what is kept of one service's instances after the tick since: the
-// segments that were written, and what waits to be. It holds one segment at a
-// time. What cannot be read is passed over, and said in the error beside what
-// could.
-func (k *Keeper) Of(ctx context.Context, since int64, service string) (Kept, error) {
-	out := Kept{Names: map[uint32]Named{}}
-	waiting, names := k.waiting()
+// LoadService returns one service's evidence after tick since, including pending ticks. It decodes
+// one segment at a time. If some are unreadable, it returns the rest along with an error.
+func (k *Archive) LoadService(ctx context.Context, since int64, service string) (Retained, error) {
+	out := Retained{Names: map[uint32]InstanceRef{}}
+	waiting, names := k.snapshotPending()
 	list, err := k.bucket.List(ctx, k.prefix)
 	if err != nil {
-		err = fmt.Errorf("cannot list kept evidence: %w", err)
+		err = fmt.Errorf("cannot list evidence segments: %w", err)
 	}
-	all := []error{err}
+	errs := []error{err}
 	for _, info := range list {
-		_, last, ok := span(info.Name, k.prefix)
+		_, last, ok := parseSegmentName(info.Name, k.prefix)
 		if !ok || last <= since {
 			continue
 		}
@@ -29,38 +27,38 @@ func (k *Keeper) Of(ctx context.Context, since int64, service string) (Kept, err
 			return out, ctx.Err()
 		}
 		if err != nil {
-			all = append(all, err)
+			errs = append(errs, err)
 			continue
 		}
-		out.take(s.Ticks, s.Instances, since, service)
+		out.appendTicks(s.Ticks, s.Instances, since, service)
 	}
-	out.take(waiting, names, max(since, out.Last), service)
-	return out, errors.Join(all...)
+	out.appendTicks(waiting, names, max(since, out.Last), service)
+	return out, errors.Join(errs...)
 }
 
-// waiting is what is sealed and not written yet.
-func (k *Keeper) waiting() (ticks []Tick, names []Named) {
+// snapshotPending returns a copy of the unwritten ticks and their instances.
+func (k *Archive) snapshotPending() (ticks []Tick, names []InstanceRef) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return slices.Clone(k.pending), k.namedIn(k.pending)
+	return slices.Clone(k.pending), k.instancesIn(k.pending)
 }
 
-// take adds the service's rows of ticks after since. A tick without any is
-// kept too: that nothing was said is evidence.
-func (o *Kept) take(ticks []Tick, names []Named, since int64, service string) {
-	mine := map[uint32]bool{} // :: handle → is one of the service's
+// appendTicks adds the service's rows from the ticks after since. It keeps empty ticks, because they
+// differ from lost ones.
+func (o *Retained) appendTicks(ticks []Tick, names []InstanceRef, since int64, service string) {
+	inService := map[uint32]bool{}
 	for _, n := range names {
 		if n.Service == service {
-			mine[n.Handle], o.Names[n.Handle] = true, n
+			inService[n.Handle], o.Names[n.Handle] = true, n
 		}
 	}
 	for _, t := range ticks {
 		if t.Number <= since {
 			continue
 		}
-		own := Tick{Number: t.Number, Begins: t.Begins}
+		own := Tick{Number: t.Number, NewLeader: t.NewLeader}
 		for _, r := range t.Rows {
-			if mine[r.Instance] {
+			if inService[r.Instance] {
 				own.Rows = append(own.Rows, r)
 			}
 		}

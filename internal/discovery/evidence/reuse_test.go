@@ -10,17 +10,17 @@ import (
 func TestIngest_NewInstanceInheritsNoEvidence(t *testing.T) {
 	in, r := New(0, 10), NewReporter("gateway/g")
 	x := Instance{Handle: 1, Service: "s", Profile: eligibility.Default().Profile}
-	in.Know(x) // keeps the service alive
-	entries := map[*open]bool{}
+	in.SetInstance(x) // keeps the service alive
+	entries := map[*entry]bool{}
 	for x.Handle = 2; x.Handle < 20; x.Handle++ {
-		in.Know(x)
+		in.SetInstance(x)
 		entries[in.instances.Get(x.Handle)] = true
-		in.Self(x.Handle, x.Handle, eligibility.Self{Ready: true})
+		in.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: true})
 		if rows := in.Seal().Rows; len(rows) != 1 || rows[0].Self == nil || rows[0].Outcomes != nil {
 			t.Fatalf("instance %d: got %+v, want only its self-report", x.Handle, rows)
 		}
-		in.Outcomes(r, Batch{Number: uint64(x.Handle), Rows: []outcome.Row{{Instance: x.Handle, Failed: 5}}})
-		in.Forget(x.Handle)
+		in.AddOutcomes(r, Batch{Number: uint64(x.Handle), Rows: []outcome.Row{{Instance: x.Handle, Failed: 5}}})
+		in.RemoveInstance(x.Handle)
 	}
 	if len(entries) > 4 {
 		t.Errorf("%d entries were allocated for one instance at a time", len(entries))

@@ -14,47 +14,45 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// Segment is a run of sealed ticks as it is kept: a line of JSON that says what
-// follows, then the ticks, compressed and checksummed by zstd. It names its
-// instances, so that it can be read with nothing else at hand.
+// Segment is a self-contained sequence of ticks. It is stored as a JSON header line followed by the
+// ticks, compressed and checksummed with zstd.
 type Segment struct {
 	Incarnation string
-	Instances   []Named
+	Instances   []InstanceRef
 	Ticks       []Tick
 }
 
-// Named says which instance a handle means within a segment.
-type Named struct {
+// InstanceRef maps a handle in a segment to its instance.
+type InstanceRef struct {
 	Handle  uint32 `json:"handle"`
 	ID      string `json:"id"`
 	Service string `json:"service"`
 }
 
-// head is the first line of a segment.
-type head struct {
-	Format      string  `json:"format"`
-	Incarnation string  `json:"incarnation"`
-	First       int64   `json:"first"`
-	Last        int64   `json:"last"`
-	Instances   []Named `json:"instances"`
+// segmentHeader is the first line of a segment.
+type segmentHeader struct {
+	Format      string        `json:"format"`
+	Incarnation string        `json:"incarnation"`
+	First       int64         `json:"first"`
+	Last        int64         `json:"last"`
+	Instances   []InstanceRef `json:"instances"`
 }
 
 const (
 	format      = "fairlead evidence 5"
-	maxSegment  = 256 << 20 // bytes, unpacked
+	maxSegment  = 256 << 20 // uncompressed bytes
 	maxHeadLine = 64 << 20
 )
 
-// ErrSegment wraps what is wrong with a segment that cannot be read: torn, not
-// ours, or of a newer program.
-var ErrSegment = errors.New("the segment cannot be read")
+// ErrSegment indicates a segment that is truncated, corrupt or in an unsupported format.
+var ErrSegment = errors.New("invalid evidence segment")
 
-// Encode writes the segment. There must be a tick.
+// Encode writes the segment, which must have at least one tick.
 func (s *Segment) Encode(w io.Writer) error {
 	if len(s.Ticks) == 0 {
 		return errors.New("cannot encode a segment without ticks")
 	}
-	h, err := json.Marshal(head{format, s.Incarnation, s.Ticks[0].Number, s.Ticks[len(s.Ticks)-1].Number, s.Instances})
+	h, err := json.Marshal(segmentHeader{format, s.Incarnation, s.Ticks[0].Number, s.Ticks[len(s.Ticks)-1].Number, s.Instances})
 	if err != nil {
 		return fmt.Errorf("cannot encode a segment: %w", err)
 	}
@@ -78,17 +76,16 @@ func (s *Segment) Encode(w io.Writer) error {
 	return nil
 }
 
-// Decode reads a segment. The error wraps ErrSegment where the content is at
-// fault.
+// Decode reads a segment. The error wraps [ErrSegment] if the content is invalid.
 func Decode(r io.Reader) (*Segment, error) {
 	all, err := io.ReadAll(io.LimitReader(r, maxSegment))
 	if err != nil {
 		return nil, fmt.Errorf("cannot read a segment: %w", err)
 	}
 	line, packed, ok := bytes.Cut(all, []byte{'\n'})
-	var h head
+	var h segmentHeader
 	if !ok || len(line) > maxHeadLine || json.Unmarshal(line, &h) != nil || h.Format != format {
-		return nil, fmt.Errorf("%w: its first line is not that of a %q", ErrSegment, format)
+		return nil, fmt.Errorf("%w: missing or unsupported header, expected format %q", ErrSegment, format)
 	}
 	z, err := zstd.NewReader(bytes.NewReader(packed), zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxSegment))
 	if err != nil {
@@ -104,17 +101,17 @@ func Decode(r io.Reader) (*Segment, error) {
 	for len(d.b) > 0 {
 		s.Ticks = append(s.Ticks, d.tick())
 		if d.bad {
-			return nil, fmt.Errorf("%w: its ticks end in the middle of one", ErrSegment)
+			return nil, fmt.Errorf("%w: truncated tick data", ErrSegment)
 		}
 	}
 	if len(s.Ticks) == 0 || s.Ticks[0].Number != h.First || s.Ticks[len(s.Ticks)-1].Number != h.Last {
-		return nil, fmt.Errorf("%w: it does not hold the ticks %d to %d that it names", ErrSegment, h.First, h.Last)
+		return nil, fmt.Errorf("%w: contents do not match the header's tick range %d to %d", ErrSegment, h.First, h.Last)
 	}
 	return s, nil
 }
 
 func appendTick(b []byte, t Tick) []byte {
-	b = append(binary.AppendVarint(b, t.Number), flag(t.Begins))
+	b = append(binary.AppendVarint(b, t.Number), flag(t.NewLeader))
 	b = binary.AppendUvarint(b, uint64(len(t.Rows)))
 	for _, r := range t.Rows {
 		b = binary.AppendUvarint(b, uint64(r.Instance))
@@ -136,13 +133,13 @@ func appendTick(b []byte, t Tick) []byte {
 		for _, o := range r.Outcomes {
 			b = append(b, o.Span)
 			b = appendNumbers(b, uint64(o.OK), uint64(o.Failed), uint64(o.Compared), o.Expected)
-			for _, s := range []outcome.Sketch{o.Reporters, o.Hurt, o.Refusing} {
+			for _, s := range []outcome.Sketch{o.Reporters, o.Failing, o.Refused} {
 				b = binary.LittleEndian.AppendUint64(b, uint64(s))
 			}
 			b = appendNumbers(b, o.Unanswered, o.PeerResults, o.PeerFailed)
 			b = appendSources(b, o.Sources)
 		}
-		b = appendCharged(b, r.Charged)
+		b = appendCallerFault(b, r.CallerFault)
 		b = append(b, flag(r.Stats != nil))
 		if s := r.Stats; s != nil {
 			b = appendNumbers(b, uint64(s.Requests), uint64(s.Errors), s.BusyMicros, uint64(len(s.Latency)))
@@ -169,7 +166,7 @@ func appendSources(b []byte, sources outcome.Sources) []byte {
 	return b
 }
 
-func appendCharged(b []byte, c *eligibility.Charged) []byte {
+func appendCallerFault(b []byte, c *eligibility.CallerFault) []byte {
 	if b = append(b, flag(c != nil)); c == nil {
 		return b
 	}
@@ -187,7 +184,7 @@ func flag(on bool) byte {
 	return 0
 }
 
-// decoder reads what appendTick wrote; once bad, it gives zeros.
+// decoder reads the output of appendTick. After an error it sets bad and returns zeros.
 type decoder struct {
 	b   []byte
 	bad bool
@@ -213,7 +210,7 @@ func (d *decoder) bytes(n int) []byte {
 	return out
 }
 
-// count is a length; each of its items takes a byte at least.
+// count reads a list length, which cannot exceed the number of remaining bytes.
 func (d *decoder) count() int {
 	n := d.number()
 	if n > uint64(len(d.b)) {
@@ -230,7 +227,7 @@ func (d *decoder) tick() (t Tick) {
 		return t
 	}
 	d.b, t.Number = d.b[size:], number
-	t.Begins = d.bytes(1)[0] == 1
+	t.NewLeader = d.bytes(1)[0] == 1
 	for range d.count() {
 		t.Rows = append(t.Rows, d.row())
 		if d.bad {
@@ -251,7 +248,7 @@ func (d *decoder) row() TickRow {
 	}
 	if d.bytes(1)[0] == 1 {
 		two := d.bytes(2)
-		r.Self = &eligibility.Self{Ready: two[0] == 1, Draining: two[1] == 1}
+		r.Self = &eligibility.SelfReport{Ready: two[0] == 1, Draining: two[1] == 1}
 		for range d.count() {
 			r.Self.Dependencies = append(r.Self.Dependencies, eligibility.Permille(d.number()))
 		}
@@ -259,7 +256,7 @@ func (d *decoder) row() TickRow {
 	for range d.count() {
 		o := outcome.Outcomes{Span: d.bytes(1)[0]}
 		o.OK, o.Failed, o.Compared, o.Expected = uint32(d.number()), uint32(d.number()), uint32(d.number()), d.number()
-		for _, s := range []*outcome.Sketch{&o.Reporters, &o.Hurt, &o.Refusing} {
+		for _, s := range []*outcome.Sketch{&o.Reporters, &o.Failing, &o.Refused} {
 			*s = outcome.Sketch(binary.LittleEndian.Uint64(d.bytes(8)))
 		}
 		o.Unanswered, o.PeerResults, o.PeerFailed = uint32(d.number()), uint32(d.number()), uint32(d.number())
@@ -271,8 +268,8 @@ func (d *decoder) row() TickRow {
 		r.Outcomes = append(r.Outcomes, o)
 	}
 	if d.bytes(1)[0] == 1 {
-		r.Charged = &eligibility.Charged{Revision: d.bytes(1)[0] == 1, Caller: string(d.bytes(d.count()))}
-		r.Charged.Results, r.Charged.Failed = uint32(d.number()), uint32(d.number())
+		r.CallerFault = &eligibility.CallerFault{Revision: d.bytes(1)[0] == 1, Caller: string(d.bytes(d.count()))}
+		r.CallerFault.Results, r.CallerFault.Failed = uint32(d.number()), uint32(d.number())
 	}
 	if d.bytes(1)[0] == 1 {
 		r.Stats = &outcome.Stats{Requests: uint32(d.number()), Errors: uint32(d.number())}

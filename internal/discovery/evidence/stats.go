@@ -15,7 +15,7 @@ type sealedStats struct {
 }
 
 // sealStats returns the statistics collected since the previous call, or nil if there are none.
-func (o *open) sealStats(now int64) *outcome.Stats {
+func (o *entry) sealStats(now int64) *outcome.Stats {
 	if o.stats.Empty() {
 		return nil
 	}
@@ -26,7 +26,7 @@ func (o *open) sealStats(now int64) *outcome.Stats {
 	return &stats
 }
 
-func (o *open) expireStats(now int64) {
+func (o *entry) expireStats(now int64) {
 	o.recent = slices.DeleteFunc(o.recent, func(s sealedStats) bool { return now-s.tick >= statsWindow })
 }
 

@@ -16,7 +16,7 @@ func TestSegment_DistinguishesErrorRatesThatAreCappedAlike(t *testing.T) {
 		timing := outcome.Timing{BusyMicros: 77, Latency: outcome.Histogram{900*32 + uint64(failed/2)}}
 		in, _, _ := services(1, "a")
 		row := outcome.Row{Instance: 1, OK: 1000 - failed, Failed: failed, Timing: &timing}
-		in.Outcomes(NewReporter("gateway/g"), Batch{Number: 1, Rows: []outcome.Row{row}})
+		in.AddOutcomes(NewReporter("gateway/g"), Batch{Number: 1, Rows: []outcome.Row{row}})
 		var b bytes.Buffer
 		if err := (&Segment{Ticks: []Tick{in.Seal()}}).Encode(&b); err != nil {
 			t.Fatal(err)
@@ -53,13 +53,13 @@ func TestStats_CountEachRequestOnceAndExpire(t *testing.T) {
 		}
 		for range 50 { // streams that share one identity's quota
 			row := outcome.Row{Instance: 1, OK: 100 - refused, Failed: refused, Refused: refused}
-			in.Outcomes(NewReporter("service/web"), Batch{Number: 1, Rows: []outcome.Row{row}})
+			in.AddOutcomes(NewReporter("service/web"), Batch{Number: 1, Rows: []outcome.Row{row}})
 			in.SealEarly(func(TickRow) bool { return second%2 == 0 })
 		}
 		seal()
 	}
 	recent := in.RecentStats(1).Requests
-	for range statsWindow + cleanRun {
+	for range statsWindow + successBatchTicks {
 		seal()
 	}
 	if left := in.RecentStats(1).Requests; recent != 100_000 || stored != recent || left != 0 {

@@ -2,9 +2,8 @@ package evidence
 
 import "github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 
-// Undeclared are the classes that came of a service in the last ticks, and that its
-// profile does not name. Probes are none of them: nobody is told to look at what is
-// not to be probed.
+// Undeclared returns the signals received for a service within the given number of ticks that are not
+// in its profile. This never includes probes, which run only if declared.
 func (in *Ingest) Undeclared(name string, ticks int) (p eligibility.Profile) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -12,6 +11,6 @@ func (in *Ingest) Undeclared(name string, ticks int) (p eligibility.Profile) {
 	if s == nil {
 		return p
 	}
-	lately := func(at int64) bool { return at != 0 && in.tick-at <= int64(ticks) }
-	return eligibility.Profile{Self: lately(s.undeclared.self), Outcomes: lately(s.undeclared.outcomes)}
+	recent := func(at int64) bool { return at != 0 && in.tick-at <= int64(ticks) }
+	return eligibility.Profile{Self: recent(s.undeclared.self), Outcomes: recent(s.undeclared.outcomes)}
 }

@@ -36,14 +36,14 @@ func (c *crowd) tell(seen func(stream int) []outcome.Observation) (out outcome.O
 	c.second++
 	take := func(r *Reporter, seen []outcome.Observation) {
 		if c.merger != nil {
-			c.merger.Take(&r.Stream, c.second, seen)
+			c.merger.Add(&r.Stream, c.second, seen)
 			return
 		}
 		b := Batch{Number: c.second}
 		for _, s := range seen {
 			b.Rows = append(b.Rows, outcome.Row{Instance: c.handles[s.Instance], OK: s.OK, Failed: s.Failed, Refused: s.Refused})
 		}
-		c.in.Outcomes(r, b)
+		c.in.AddOutcomes(r, b)
 	}
 	for i, r := range c.told {
 		take(r, seen(i))
@@ -75,8 +75,8 @@ func TestTheStreamsOfOneIdentityWeighTogetherAsMuchAsOne(t *testing.T) {
 				if n := all.OK + all.Failed; n < 9*outcome.Cap || n > 10*outcome.Cap || 5*all.Failed < n || 7*all.Failed > 2*n {
 					t.Errorf("in ten seconds %d results count, of which %d failed; want about %d, and a quarter of them", n, all.Failed, 10*outcome.Cap)
 				}
-				if all.Reporters.Count() != 1 || all.Hurt.Count() != 1 {
-					t.Errorf("they are %d reporters, of whom %d fare worse; want one", all.Reporters.Count(), all.Hurt.Count())
+				if all.Reporters.Count() != 1 || all.Failing.Count() != 1 {
+					t.Errorf("they are %d reporters, of whom %d fare worse; want one", all.Reporters.Count(), all.Failing.Count())
 				}
 			})
 		}
@@ -131,7 +131,7 @@ func TestARefusalOfOneOfManyStreamsCountsAtOnce(t *testing.T) {
 			}
 			return []outcome.Observation{{Instance: "a1", OK: 100}}
 		})
-		if o.Refusing.Count() != 1 || o.Failed != 1 {
+		if o.Refused.Count() != 1 || o.Failed != 1 {
 			t.Errorf("by a relay %v: %+v", relayed, o)
 		}
 	}

@@ -19,48 +19,47 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 )
 
-// RetentionYears is for how many years sealed history is kept.
+// RetentionYears is how long archived history is retained.
 const RetentionYears = 5
 
 const (
 	ArchivePrefix = "history/"
 	archiveFormat = "fairlead-history-1"
-	maxArchived   = 256 << 20 // bytes of one part, unpacked
+	maxPartBytes  = 256 << 20 // uncompressed
 )
 
-// Archive is the history that was sealed into the bucket: parts of one service
-// each, which are never changed, and not deleted before the day in their names.
+// Archive stores history in the bucket as immutable parts. Each part belongs to one service and is
+// retained until the date in its name.
 type Archive struct{ bucket bucket.Bucket }
 
-// NewArchive is the archive in a bucket.
+// NewArchive returns the archive in b.
 func NewArchive(b bucket.Bucket) Archive { return Archive{b} }
 
-// Sealed is one document of the store as it was sealed.
-type Sealed struct {
+// ArchivedDocument is a copy of a store document in the archive.
+type ArchivedDocument struct {
 	Kind        string          `json:"kind"`
 	Name        string          `json:"name"`
-	Incarnation string          `json:"incarnation"` // of the store that had it
+	Incarnation string          `json:"incarnation"` // of the original store
 	At          time.Time       `json:"at"`
 	Body        json.RawMessage `json:"body"`
 }
 
-// archiveHead is the first line of a part, which says what it is.
-type archiveHead struct {
+// archiveHeader is the first line of a part.
+type archiveHeader struct {
 	Format  string    `json:"format"`
 	Service string    `json:"service"`
 	Lines   int       `json:"lines"`
 	From    time.Time `json:"from"`
 	To      time.Time `json:"to"`
-	Until   time.Time `json:"until"` // it is kept
+	Until   time.Time `json:"until"` // end of retention
 }
 
-// Seal writes documents of one service as a part, in the order of their
-// instants. When it returns nil they are on disk. The same documents again are
-// the same part.
-func (a Archive) Seal(ctx context.Context, name string, docs []Sealed, now time.Time) error {
+// Write durably stores a service's documents as one part, sorted by time. Writing the same documents
+// again yields the same part.
+func (a Archive) Write(ctx context.Context, name string, docs []ArchivedDocument, now time.Time) error {
 	docs = slices.Clone(docs)
-	slices.SortStableFunc(docs, func(x, y Sealed) int { return cmp.Or(x.At.Compare(y.At), cmp.Compare(x.Name, y.Name)) })
-	h := archiveHead{
+	slices.SortStableFunc(docs, func(x, y ArchivedDocument) int { return cmp.Or(x.At.Compare(y.At), cmp.Compare(x.Name, y.Name)) })
+	h := archiveHeader{
 		Format: archiveFormat, Service: name, Lines: len(docs), From: docs[0].At, To: docs[len(docs)-1].At, Until: now.AddDate(RetentionYears, 0, 0),
 	}
 	var lines bytes.Buffer
@@ -70,22 +69,21 @@ func (a Archive) Seal(ctx context.Context, name string, docs []Sealed, now time.
 			return fmt.Errorf("cannot encode history: %w", err)
 		}
 	}
-	body, err := packed(h, lines.Bytes())
+	body, err := encodePart(h, lines.Bytes())
 	if err != nil {
 		return err
 	}
 	sum := sha256.Sum256(lines.Bytes())
 	part := fmt.Sprintf("%s%s/%012d-%012d-%s", ArchivePrefix, name, h.From.Unix(), h.To.Unix(), hex.EncodeToString(sum[:8]))
-	_, err = a.bucket.Put(ctx, bucket.Retained(part, h.Until), bytes.NewReader(body), true)
+	_, err = a.bucket.Put(ctx, bucket.WithRetention(part, h.Until), bytes.NewReader(body), true)
 	if err != nil && !errors.Is(err, bucket.ErrExists) {
-		return fmt.Errorf("cannot seal history: %w", err)
+		return fmt.Errorf("cannot archive history: %w", err)
 	}
 	return nil
 }
 
-// packed is a line that says what it is, and the rest compressed, with a
-// checksum.
-func packed(h archiveHead, lines []byte) ([]byte, error) {
+// encodePart returns a JSON header line followed by the compressed, checksummed lines.
+func encodePart(h archiveHeader, lines []byte) ([]byte, error) {
 	head, err := json.Marshal(h)
 	if err != nil {
 		return nil, fmt.Errorf("cannot encode history: %w", err)
@@ -97,18 +95,17 @@ func packed(h archiveHead, lines []byte) ([]byte, error) {
 	return z.EncodeAll(lines, append(head, '\n')), z.Close()
 }
 
-// Read visits a service's sealed documents, the newest part first, until visit
-// says that it is enough or there are no more. What cannot be read is passed
-// over, and said in the error.
-func (a Archive) Read(ctx context.Context, name string, visit func([]Sealed) (more bool)) error {
+// Read calls visit for each of a service's parts, newest first, until it returns false. Unreadable
+// parts are skipped and reported in the error.
+func (a Archive) Read(ctx context.Context, name string, visit func([]ArchivedDocument) (more bool)) error {
 	list, err := a.bucket.List(ctx, ArchivePrefix+name+"/")
 	if err != nil {
-		return fmt.Errorf("cannot list sealed history: %w", err)
+		return fmt.Errorf("cannot list archived history: %w", err)
 	}
-	slices.SortFunc(list, func(x, y bucket.Info) int { return cmp.Compare(newest(y.Name), newest(x.Name)) })
+	slices.SortFunc(list, func(x, y bucket.Info) int { return cmp.Compare(partEndTime(y.Name), partEndTime(x.Name)) })
 	var all []error
 	for _, info := range list {
-		docs, err := a.part(ctx, info.Name)
+		docs, err := a.readPart(ctx, info.Name)
 		if err != nil {
 			all = append(all, err)
 			continue
@@ -120,17 +117,16 @@ func (a Archive) Read(ctx context.Context, name string, visit func([]Sealed) (mo
 	return errors.Join(all...)
 }
 
-// Transitions adds a service's sealed transitions to those of the store, in the
-// order of their ticks, reading older and older parts while more says so of
-// what there is.
+// Transitions merges a service's archived transitions into all and sorts them by time. It reads older
+// parts as long as more returns true for the records so far.
 func (a Archive) Transitions(ctx context.Context, name string, all []Record, more func([]Record) bool) ([]Record, error) {
-	seen := make(map[string]bool, len(all)) // :: name of a record → is there
+	seen := make(map[string]bool, len(all)) // by record name
 	for _, r := range all {
 		seen[r.Key().Name] = true
 	}
 	var err error
 	if more(all) {
-		err = a.Read(ctx, name, func(docs []Sealed) bool {
+		err = a.Read(ctx, name, func(docs []ArchivedDocument) bool {
 			for _, d := range docs {
 				var r Record
 				if d.Kind == KindTransition && json.Unmarshal(d.Body, &r) == nil && !seen[d.Name] {
@@ -144,55 +140,55 @@ func (a Archive) Transitions(ctx context.Context, name string, all []Record, mor
 	return all, err
 }
 
-// newest is the instant of the newest document of a part, as its name says it.
-func newest(name string) string {
+// partEndTime returns the suffix of a part's name that starts with the time of its newest document.
+func partEndTime(name string) string {
 	_, span, _ := strings.Cut(strings.TrimPrefix(name, ArchivePrefix), "/")
 	_, to, _ := strings.Cut(span, "-")
 	return to
 }
 
-func (a Archive) part(ctx context.Context, name string) (docs []Sealed, err error) {
+func (a Archive) readPart(ctx context.Context, name string) (docs []ArchivedDocument, err error) {
 	r, _, err := a.bucket.Open(ctx, name)
 	if err != nil {
-		return nil, fmt.Errorf("cannot read sealed history %s: %w", name, err)
+		return nil, fmt.Errorf("cannot read archived history %s: %w", name, err)
 	}
 	defer r.Close()
-	all, err := io.ReadAll(io.LimitReader(r, maxArchived))
+	all, err := io.ReadAll(io.LimitReader(r, maxPartBytes))
 	if err != nil {
-		return nil, fmt.Errorf("cannot read sealed history %s: %w", name, err)
+		return nil, fmt.Errorf("cannot read archived history %s: %w", name, err)
 	}
 	line, rest, _ := bytes.Cut(all, []byte{'\n'})
-	var h archiveHead
+	var h archiveHeader
 	if err := json.Unmarshal(line, &h); err != nil || h.Format != archiveFormat {
-		return nil, fmt.Errorf("cannot read sealed history %s: its first line is not that of a %s", name, archiveFormat)
+		return nil, fmt.Errorf("cannot read archived history %s: missing %s header", name, archiveFormat)
 	}
-	z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxArchived))
+	z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxPartBytes))
 	if err != nil {
-		return nil, fmt.Errorf("cannot read sealed history %s: %w", name, err)
+		return nil, fmt.Errorf("cannot read archived history %s: %w", name, err)
 	}
 	defer z.Close()
 	lines, err := z.DecodeAll(rest, nil)
 	if err != nil {
-		return nil, fmt.Errorf("cannot read sealed history %s: %w", name, err)
+		return nil, fmt.Errorf("cannot read archived history %s: %w", name, err)
 	}
 	for dec := json.NewDecoder(bytes.NewReader(lines)); dec.More(); {
-		var d Sealed
+		var d ArchivedDocument
 		if err := dec.Decode(&d); err != nil {
-			return nil, fmt.Errorf("cannot read sealed history %s: %w", name, err)
+			return nil, fmt.Errorf("cannot read archived history %s: %w", name, err)
 		}
 		docs = append(docs, d)
 	}
 	if len(docs) != h.Lines {
-		return nil, fmt.Errorf("cannot read sealed history %s: it has %d lines of %d", name, len(docs), h.Lines)
+		return nil, fmt.Errorf("cannot read archived history %s: found %d records, expected %d", name, len(docs), h.Lines)
 	}
 	return docs, nil
 }
 
-// Trim deletes parts whose day has passed.
+// Trim deletes the parts whose retention has expired.
 func (a Archive) Trim(ctx context.Context, now time.Time) error {
 	list, err := a.bucket.List(ctx, ArchivePrefix)
 	if err != nil {
-		return fmt.Errorf("cannot list sealed history: %w", err)
+		return fmt.Errorf("cannot list archived history: %w", err)
 	}
 	for _, info := range list {
 		if until, retained := bucket.RetainedUntil(info.Name); retained && now.After(until) {

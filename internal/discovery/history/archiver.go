@@ -16,22 +16,22 @@ import (
 )
 
 const (
-	SealEvery    = 20 * time.Second
-	CollectEvery = 3 // rounds
-	// What is older than SealAfter is sealed, together with all that is older
-	// than SealWith, so that a quiet service has few parts. In ticks.
-	SealAfter = 24 * 3600
-	SealWith  = 12 * 3600
-	// KeptPolicies of a service stay in the store, at least while it is there.
-	KeptPolicies = 50
-	trimHistory  = 6 * time.Hour
+	ArchiveInterval = 20 * time.Second
+	CollectEvery    = 3 // rounds
+	// Once a record is older than ArchiveAfterTicks, all records older than ArchiveMinAgeTicks are
+	// archived with it, so that a quiet service has few parts.
+	ArchiveAfterTicks  = 24 * 3600
+	ArchiveMinAgeTicks = 12 * 3600
+	// MaxStoredPolicyChanges is the number of policy changes per service that stay in the store.
+	MaxStoredPolicyChanges = 50
+	archiveTrimInterval    = 6 * time.Hour
 )
 
 // Retention of evidence in the bucket.
 const (
-	trimEvery = 600           // ticks
-	keptFor   = 7 * 24 * 3600 // ticks
-	keptBytes = 1 << 30
+	trimEvery              = 600           // ticks
+	evidenceRetentionTicks = 7 * 24 * 3600 // ticks
+	maxEvidenceBytes       = 1 << 30
 )
 
 // Archiver moves old records and evidence to the bucket outside the tick, so that a slow bucket
@@ -40,7 +40,7 @@ type Archiver struct {
 	Store      store.Store
 	Archive    Archive
 	Writer     *Writer
-	Evidence   *evidence.Keeper
+	Evidence   *evidence.Archive
 	Log        *slog.Logger
 	Epoch      func() view.Epoch
 	Now        func() time.Time
@@ -65,8 +65,8 @@ func (a *Archiver) Outage() (time.Duration, error) {
 	return time.Since(a.failingSince), a.failure
 }
 
-// toBucket tracks the result of a write. A write that hangs counts as failing from its start.
-func (a *Archiver) toBucket(write func() error) error {
+// trackWrite tracks the result of a write. A write that hangs counts as failing from its start.
+func (a *Archiver) trackWrite(write func() error) error {
 	a.mu.Lock()
 	if a.failingSince.IsZero() {
 		a.failingSince, a.failure = time.Now(), errors.New("no response")
@@ -89,7 +89,7 @@ func (a *Archiver) collect(ctx context.Context, before map[string][]store.Write)
 		if before[name] == nil {
 			continue
 		}
-		err := a.bury(ctx, name)
+		err := a.archiveAll(ctx, name)
 		if err == nil {
 			err = a.Writer.commit(ctx, deletes)
 		}
@@ -103,53 +103,53 @@ func (a *Archiver) collect(ctx context.Context, before map[string][]store.Write)
 // RunRecords archives old records until ctx ends. A record is deleted from the store only after it
 // is in the bucket.
 func (a *Archiver) RunRecords(ctx context.Context) {
-	tick := time.NewTicker(SealEvery)
+	tick := time.NewTicker(ArchiveInterval)
 	defer tick.Stop()
 	var trimmed time.Time
 	var unknown map[string][]store.Write
 	for round := 1; ; round++ {
-		select { // the end of the term, or time for a round
+		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
 		}
-		err := a.sealRound(ctx)
+		err := a.archiveRound(ctx)
 		if round%CollectEvery == 0 {
 			unknown = a.collect(ctx, unknown)
 		}
-		if now := a.Now(); now.Sub(trimmed) >= trimHistory {
+		if now := a.Now(); now.Sub(trimmed) >= archiveTrimInterval {
 			trimmed = now
 			err = errors.Join(err, a.Archive.Trim(ctx, now))
 		}
 		if err != nil && ctx.Err() == nil {
-			a.Log.Warn("history stays in the store for now", "error", err)
+			a.Log.Warn("cannot archive history; it remains in the store", "error", err)
 		}
 	}
 }
 
-func (a *Archiver) sealRound(ctx context.Context) error {
+func (a *Archiver) archiveRound(ctx context.Context) error {
 	now := a.Tick()
 	var all []error
 	for _, name := range a.Writer.services() {
-		if over := a.Writer.beyond(name, now, a.Registered); len(over) > 0 {
-			all = append(all, a.seal(ctx, name, over))
+		if excess := a.Writer.archivable(name, now, a.Registered); len(excess) > 0 {
+			all = append(all, a.archive(ctx, name, excess))
 		}
 	}
-	policies, err := a.policies(ctx)
+	policies, err := a.policyChanges(ctx)
 	all = append(all, err)
 	for name, keys := range policies {
-		if n := len(keys) - KeptPolicies; n > 0 {
-			all = append(all, a.seal(ctx, name, keys[:n]))
+		if n := len(keys) - MaxStoredPolicyChanges; n > 0 {
+			all = append(all, a.archive(ctx, name, keys[:n]))
 		}
 	}
 	return errors.Join(all...)
 }
 
-// policies are the recorded changes of policies: :: service → records, oldest first.
-func (a *Archiver) policies(ctx context.Context) (map[string][]entry, error) {
-	docs, _, err := a.Store.List(ctx, store.Query{Kind: KindPolicy})
+// policyChanges returns the stored policy changes by service, oldest first.
+func (a *Archiver) policyChanges(ctx context.Context) (map[string][]entry, error) {
+	docs, _, err := a.Store.List(ctx, store.Query{Kind: KindPolicyChange})
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the recorded policies: %w", err)
+		return nil, fmt.Errorf("cannot read policy changes: %w", err)
 	}
 	out := map[string][]entry{}
 	for _, d := range docs {
@@ -159,9 +159,9 @@ func (a *Archiver) policies(ctx context.Context) (map[string][]entry, error) {
 	return out, nil
 }
 
-// seal writes records of one service into the archive, and then erases them.
-func (a *Archiver) seal(ctx context.Context, name string, all []entry) error {
-	docs := make([]Sealed, 0, len(all))
+// archive copies a service's records to the bucket and then deletes them from the store.
+func (a *Archiver) archive(ctx context.Context, name string, all []entry) error {
+	docs := make([]ArchivedDocument, 0, len(all))
 	writes := make([]store.Write, 0, len(all))
 	for _, e := range all {
 		d, err := a.Store.Get(ctx, e.key)
@@ -175,39 +175,39 @@ func (a *Archiver) seal(ctx context.Context, name string, all []entry) error {
 			At time.Time `json:"at"`
 		}
 		if json.Unmarshal(d.Body, &dated) != nil || !json.Valid(d.Body) {
-			continue // what cannot be read is left where a person can look at it
+			continue // leave corrupt records for an operator to inspect
 		}
-		docs = append(docs, Sealed{Kind: d.Kind, Name: d.Name, Incarnation: a.Epoch().Incarnation, At: dated.At, Body: d.Body})
+		docs = append(docs, ArchivedDocument{Kind: d.Kind, Name: d.Name, Incarnation: a.Epoch().Incarnation, At: dated.At, Body: d.Body})
 		writes = append(writes, store.Write{Key: d.Key, Expect: d.Version, Delete: true})
 	}
 	if len(docs) == 0 {
-		a.Writer.gone(all)
+		a.Writer.markDeleted(all)
 		return nil
 	}
-	if err := a.Writer.commit(ctx, nil); err != nil { // another's to seal
+	if err := a.Writer.commit(ctx, nil); err != nil { // verifies leadership
 		return err
 	}
-	if err := a.toBucket(func() error { return a.Archive.Seal(ctx, name, docs, a.Now()) }); err != nil {
+	if err := a.trackWrite(func() error { return a.Archive.Write(ctx, name, docs, a.Now()) }); err != nil {
 		return err
 	}
 	if err := a.Writer.commit(ctx, writes); err != nil {
-		return fmt.Errorf("cannot erase what was sealed: %w", err)
+		return fmt.Errorf("cannot delete archived records from the store: %w", err)
 	}
-	a.Writer.gone(all)
+	a.Writer.markDeleted(all)
 	return nil
 }
 
-// bury seals what a service that is no more left behind.
-func (a *Archiver) bury(ctx context.Context, name string) error {
-	all := a.Writer.of(name)
-	policies, err := a.policies(ctx)
+// archiveAll archives every record of a deleted service.
+func (a *Archiver) archiveAll(ctx context.Context, name string) error {
+	all := a.Writer.entries(name)
+	policies, err := a.policyChanges(ctx)
 	if err != nil {
 		return err
 	}
 	all = append(all, policies[name]...)
 	for len(all) > 0 {
-		n := min(len(all), mostWrites)
-		if err := a.seal(ctx, name, all[:n]); err != nil {
+		n := min(len(all), maxWritesPerCommit)
+		if err := a.archive(ctx, name, all[:n]); err != nil {
 			return err
 		}
 		all = all[n:]
@@ -218,32 +218,32 @@ func (a *Archiver) bury(ctx context.Context, name string) error {
 // RunEvidence writes a segment on each signal from full and when ctx ends, and trims old segments.
 func (a *Archiver) RunEvidence(ctx context.Context, full <-chan struct{}) {
 	for written := 0; ; written++ {
-		select { // the end of the term, or a full segment
+		select {
 		case <-ctx.Done():
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), FinalWriteTimeout)
 			defer cancel()
-			a.write(last)
+			a.flushEvidence(last)
 			return
 		case <-full:
 		}
-		a.write(ctx)
+		a.flushEvidence(ctx)
 		if written%(trimEvery/evidence.FlushEvery) == 0 {
 			now := a.Tick()
-			if err := a.Evidence.Trim(ctx, now-keptFor, keptBytes); err != nil && ctx.Err() == nil {
-				a.Log.Warn("cannot trim kept evidence", "error", err)
+			if err := a.Evidence.Trim(ctx, now-evidenceRetentionTicks, maxEvidenceBytes); err != nil && ctx.Err() == nil {
+				a.Log.Warn("cannot delete old evidence", "error", err)
 			}
 		}
 	}
 }
 
-// write writes a segment, if this control leads still: another's is not to be
-// written over.
-func (a *Archiver) write(ctx context.Context) {
+// flushEvidence writes a segment. It verifies leadership first, to avoid overwriting a successor's
+// segment.
+func (a *Archiver) flushEvidence(ctx context.Context) {
 	err := a.Writer.commit(ctx, nil)
 	if err == nil {
-		err = a.toBucket(func() error { return a.Evidence.Flush(ctx) })
+		err = a.trackWrite(func() error { return a.Evidence.Flush(ctx) })
 	}
 	if err != nil {
-		a.Log.Warn("evidence is not kept yet", "error", err)
+		a.Log.Warn("cannot write evidence to the bucket", "error", err)
 	}
 }

@@ -28,15 +28,15 @@ func TestABucketThatHangsKeepsABoundedNumberOfCallsHoweverOftenItIsAsked(t *test
 	synctest.Test(t, func(t *testing.T) {
 		h := &hanging{freed: make(chan struct{})}
 		b := BoundedBucket(h)
-		for range 10 * mostCalls {
+		for range 10 * maxBucketCalls {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			if _, err := b.List(ctx, ""); !errors.Is(err, context.DeadlineExceeded) {
 				t.Fatalf("it answered: %v", err)
 			}
 			cancel()
 		}
-		if n := h.asked.Load(); n != mostCalls {
-			t.Errorf("%d calls hang, at most %d may", n, mostCalls)
+		if n := h.asked.Load(); n != maxBucketCalls {
+			t.Errorf("%d calls hang, at most %d may", n, maxBucketCalls)
 		}
 		close(h.freed)
 		synctest.Wait()

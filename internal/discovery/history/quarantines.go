@@ -7,30 +7,28 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 )
 
-// Quarantine is one stay out of rotation that an instance earned.
+// Quarantine is a period for which a flapping instance was kept out of rotation.
 type Quarantine struct {
-	Record // the change that began it
-	// Seconds that it was to last.
+	Record // the transition that started it
+	// Seconds is the planned duration.
 	Seconds int64
-	// EarnedBy are the changes that were one too many, the oldest first; the
-	// last is the one that began it.
-	EarnedBy []Record
+	// Causes lists the transitions that led to it, oldest first and ending with Record.
+	Causes []Record
 }
 
-// Quarantines finds, among a service's transitions, who was quarantined and
-// what earned it; the newest first.
+// Quarantines returns the quarantines found in a service's transitions, newest first.
 func Quarantines(all []Record) (out []Quarantine) {
 	all = slices.Clone(all)
 	slices.SortStableFunc(all, func(a, b Record) int { return cmp.Compare(a.Tick, b.Tick) })
-	moves := map[string][]Record{} // :: instance → its moves in and out by evidence since the last quarantine
+	moves := map[string][]Record{} // flaps since the last quarantine, by instance ID
 	for _, r := range all {
 		switch {
 		case r.Quarantined:
-			earned := append(moves[r.Instance], r)
-			earned = slices.DeleteFunc(earned, func(x Record) bool { return r.Tick-x.Tick >= eligibility.FlapWindow })
-			out = append(out, Quarantine{Record: r, Seconds: r.State.Quarantine.Until - r.Tick, EarnedBy: earned})
-			delete(moves, r.Instance) // the count starts anew
-		case r.flap():
+			causes := append(moves[r.Instance], r)
+			causes = slices.DeleteFunc(causes, func(x Record) bool { return r.Tick-x.Tick >= eligibility.FlapWindow })
+			out = append(out, Quarantine{Record: r, Seconds: r.State.Quarantine.Until - r.Tick, Causes: causes})
+			delete(moves, r.Instance)
+		case r.isFlap():
 			moves[r.Instance] = append(moves[r.Instance], r)
 		}
 	}
@@ -38,8 +36,8 @@ func Quarantines(all []Record) (out []Quarantine) {
 	return out
 }
 
-// flap reports whether the transition is a move in or out by evidence.
-func (r Record) flap() bool {
+// isFlap reports whether r is an ejection or recovery caused by evidence.
+func (r Record) isFlap() bool {
 	out := (r.From == eligibility.Ineligible) != (r.To == eligibility.Ineligible)
-	return out && r.FromRule != eligibility.Starting && r.FromRule.ByEvidence() && r.Rule.ByEvidence()
+	return out && r.FromRule != eligibility.Starting && r.FromRule.IsEvidenceBased() && r.Rule.IsEvidenceBased()
 }

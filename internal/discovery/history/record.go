@@ -11,12 +11,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Record is one transition as the store keeps it: what a person reads of it,
-// and the state that a rebuild starts from.
+// Record is a stored verdict transition. It includes an explanation for operators and the state from
+// which a new leader rebuilds.
 type Record struct {
 	Service  string    `json:"service"`
 	Instance string    `json:"instance"`
-	At       time.Time `json:"at"` // shown, never decided by
+	At       time.Time `json:"at"` // for display only
 	Tick     int64     `json:"tick"`
 
 	From     eligibility.Verdict  `json:"from"`
@@ -24,15 +24,14 @@ type Record struct {
 	To       eligibility.Verdict  `json:"to"`
 	Rule     eligibility.Rule     `json:"rule"`
 	Weight   eligibility.Permille `json:"weight"`
-	// Quarantined says that this change began a quarantine.
+	// Quarantined is true if the transition started a quarantine.
 	Quarantined bool `json:"quarantined,omitempty"`
 
-	Why     string   `json:"why"`
-	Classes []string `json:"classes"` // what each class of evidence said
-	Next    string   `json:"next"`    // what would change it
+	Reason  string   `json:"reason"`
+	Classes []string `json:"classes"` // summary of each evidence class
+	Next    string   `json:"next"`    // the condition for the next transition
 
-	// Late says that it was in force before it was recorded: the store had not
-	// answered in time.
+	// Late is true if the transition took effect before it was stored, because the store was slow.
 	Late bool `json:"late,omitempty"`
 
 	Row   registry.Instance `json:"row"`
@@ -41,47 +40,46 @@ type Record struct {
 
 // NewRecord returns the record of a transition.
 func NewRecord(t evaluate.Transition, row registry.Instance, at time.Time) Record {
-	why := t.Account()
+	explanation := t.Explain()
 	return Record{
 		Service: t.Service, Instance: t.Instance, At: at, Tick: t.Tick,
 		From: t.From, FromRule: t.FromRule, To: t.To, Rule: t.Rule, Weight: t.Weight, Quarantined: t.Quarantined,
-		Why: why.Why, Classes: why.Classes, Next: why.Next,
+		Reason: explanation.Reason, Classes: explanation.Signals, Next: explanation.Next,
 		Row: row, State: t.State,
 	}
 }
 
-// Key is in the order of ticks within a service; an instance has one change in
-// a tick at most.
+// Key returns the record's store key. Keys sort by tick within a service, and are unique because an
+// instance has at most one transition per tick.
 func (r Record) Key() store.Key {
 	return store.Key{Kind: KindTransition, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Row.Handle)}
 }
 
-// write may be repeated: the record says the same each time.
+// write returns an idempotent write of r.
 func (r Record) write() store.Write {
 	b, err := json.Marshal(r)
-	if err != nil { // it holds nothing that JSON cannot say
+	if err != nil { // unreachable
 		panic("discovery: cannot encode a transition: " + err.Error())
 	}
-	return store.Write{Key: r.Key(), Any: true, Body: b}
+	return store.Write{Key: r.Key(), Unconditional: true, Body: b}
 }
 
-// Policy is a change of what governs a service's health, as it is recorded with
-// the change.
-type Policy struct {
+// PolicyChange is the audit record of a contract change, policy change or guard decision.
+type PolicyChange struct {
 	Service string        `json:"service"`
 	At      time.Time     `json:"at"`
 	By      string        `json:"by,omitempty"`
-	What    string        `json:"what"` // contract or policy
+	Kind    string        `json:"kind"` // "contract", "policy" or "guard"
 	Changes []FieldChange `json:"changes"`
-	// Before is the contract that was in force until then, as it was declared.
+	// Before is the previously declared contract, if Kind is "contract".
 	Before json.RawMessage `json:"before,omitempty"`
 }
 
 // Store kinds of this package.
 const (
-	KindTransition = "transition" // a Record, keyed by SERVICE.TICK.HANDLE
-	KindPolicy     = "policy"     // a Policy, keyed by SERVICE.ULID
-	KindInstance   = "instance"   // a registry.Instance, keyed by ID
+	KindTransition   = "transition"   // a Record, keyed by SERVICE.TICK.HANDLE
+	KindPolicyChange = "policychange" // a PolicyChange, keyed by SERVICE.ULID
+	KindInstance     = "instance"     // a registry.Instance, keyed by ID
 )
 
 // FieldChange is a changed setting. An empty value means unset.

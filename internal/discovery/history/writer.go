@@ -20,17 +20,17 @@ import (
 )
 
 const (
-	// commitWait is how long a transition may keep a view waiting; one that
-	// takes longer is in force first and marked as recorded late.
+	// commitWait limits how long storing a transition may delay a view. After that, the transition
+	// takes effect and is marked Late.
 	commitWait = 50 * time.Millisecond
-	// KeptTransitions of a service, beside the last one of each instance that
-	// there is: a rebuild starts from it.
-	KeptTransitions  = 500
-	SlackTransitions = 50
-	// mostWaiting transitions wait for a store that does not answer.
-	mostWaiting       = 10_000
+	// MaxStoredTransitions is the number of transitions per service that stay in the store, in addition
+	// to each registered instance's last one, which a rebuild needs.
+	MaxStoredTransitions = 500
+	SlackTransitions     = 50
+	// maxPendingRecords limits the queue while the store is unavailable.
+	maxPendingRecords = 10_000
 	retryAfter        = time.Second
-	FinalWriteTimeout = time.Second // for what waits when the term ends
+	FinalWriteTimeout = time.Second // for flushing at the end of a term
 )
 
 // Writer stores transitions in order, together with changed instances. It is safe for concurrent use.
@@ -39,30 +39,30 @@ type Writer struct {
 	names  *ownership.Tracker
 	log    *slog.Logger
 
-	mu       sync.Mutex
-	waiting  []*waiting
-	rows     map[string]rowWrite          // :: instance → its row as it is to be written
-	sent     map[string]rowWrite          // :: instance → its row as it was sent
-	posts    []store.Write                // to be written beside them
-	posting  int                          // of posts, at its front
-	staged   bool                         // a row changed since put was last called
-	known    map[string]registry.Instance // :: instance → its row as it is, or is to be, on disk
-	writing  int                          // of waiting, at its front
-	written  chan struct{}                // closed when nothing waits
-	wake     chan struct{}                // holds one
-	kept     map[string][]entry           // :: service → its records, oldest first
-	last     map[string]map[string]lastly // :: service → instance → its last record
-	dropped  uint64
-	lateness uint64
+	mu        sync.Mutex
+	pending   []*pendingRecord
+	rows      map[string]instanceWrite         // pending, by instance ID
+	sent      map[string]instanceWrite         // in flight, by instance ID
+	posts     []store.Write                    // other pending writes
+	posting   int                              // length of the in-flight prefix of posts
+	staged    bool                             // a write was added since the last Queue
+	known     map[string]registry.Instance     // stored or staged values, by instance ID
+	writing   int                              // length of the in-flight prefix of pending
+	written   chan struct{}                    // closed when nothing is pending
+	wake      chan struct{}                    // capacity 1
+	stored    map[string][]entry               // by service, oldest first
+	last      map[string]map[string]lastChange // by service, then by instance ID
+	dropped   uint64
+	lateCount uint64
 }
 
-type waiting struct {
+type pendingRecord struct {
 	Record
-	saidLate bool // as it was sent
+	sentAsLate bool // value of Late in the last write
 }
 
-// lastly is when an instance's verdict or rule changed last.
-type lastly struct {
+// lastChange identifies an instance's latest stored transition.
+type lastChange struct {
 	tick int64
 	at   time.Time
 	name string // of the record
@@ -80,54 +80,54 @@ func NewWriter(st store.Store, commit func(context.Context, []store.Write) error
 	names := ownership.NewTracker(st, commit)
 	r := &Writer{
 		names: names, commit: names.Commit, log: log, wake: make(chan struct{}, 1), written: make(chan struct{}),
-		kept: map[string][]entry{}, last: map[string]map[string]lastly{}, rows: map[string]rowWrite{},
+		stored: map[string][]entry{}, last: map[string]map[string]lastChange{}, rows: map[string]instanceWrite{},
 		known: map[string]registry.Instance{},
 	}
 	close(r.written)
 	return r
 }
 
-// note enters a record that the store has.
-func (r *Writer) note(x Record) {
+// index adds a stored record to the in-memory indexes.
+func (r *Writer) index(x Record) {
 	e := entry{x.Key(), x.Instance, x.Tick}
-	list := r.kept[x.Service]
+	list := r.stored[x.Service]
 	if i, found := slices.BinarySearchFunc(list, e, func(a, b entry) int { return strings.Compare(a.key.Name, b.key.Name) }); !found {
-		r.kept[x.Service] = slices.Insert(list, i, e)
+		r.stored[x.Service] = slices.Insert(list, i, e)
 	}
 	if r.last[x.Service] == nil {
-		r.last[x.Service] = map[string]lastly{}
+		r.last[x.Service] = map[string]lastChange{}
 	}
 	if old := r.last[x.Service][x.Instance]; old.tick <= x.Tick {
-		r.last[x.Service][x.Instance] = lastly{x.Tick, x.At, e.key.Name}
+		r.last[x.Service][x.Instance] = lastChange{x.Tick, x.At, e.key.Name}
 	}
 }
 
-// ChangedAt is when the instance's verdict or rule changed last.
+// ChangedAt returns the time of an instance's last verdict or rule change.
 func (r *Writer) ChangedAt(service, instance string) time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.last[service][instance].at
 }
 
-// Put has transitions recorded, and the rows that were staged, and waits for
-// that, though not for long.
+// Put queues transitions and staged writes, and waits up to commitWait for them to be stored.
 func (r *Writer) Put(ctx context.Context, all []Record) {
-	written, some := r.Queue(all)
-	if !some {
+	written, queued := r.Queue(all)
+	if !queued {
 		return
 	}
 	timer := time.NewTimer(commitWait)
 	defer timer.Stop()
-	select { // on disk, or too late
+	select {
 	case <-written:
 	case <-timer.C:
-		r.late()
+		r.markLate()
 	case <-ctx.Done():
 	}
 }
 
-// Queue reports nothing where nothing is new: what waits from before waits on.
-func (r *Writer) Queue(all []Record) (written <-chan struct{}, some bool) {
+// Queue starts writing transitions and staged writes, and returns a channel that is closed when all
+// are stored. It returns false if nothing is new, even if earlier writes are pending.
+func (r *Writer) Queue(all []Record) (written <-chan struct{}, queued bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(all) == 0 && !r.staged {
@@ -137,35 +137,35 @@ func (r *Writer) Queue(all []Record) (written <-chan struct{}, some bool) {
 	select {
 	case <-r.written:
 		r.written = make(chan struct{})
-	default: // something waits from before
+	default: // earlier writes are pending
 	}
 	for _, x := range all {
-		r.waiting = append(r.waiting, &waiting{Record: x})
+		r.pending = append(r.pending, &pendingRecord{Record: x})
 	}
-	if over := len(r.waiting) - mostWaiting; over > 0 && over <= len(r.waiting)-r.writing {
-		r.waiting = slices.Delete(r.waiting, r.writing, r.writing+over)
-		r.dropped += uint64(over)
+	if excess := len(r.pending) - maxPendingRecords; excess > 0 && excess <= len(r.pending)-r.writing {
+		r.pending = slices.Delete(r.pending, r.writing, r.writing+excess)
+		r.dropped += uint64(excess)
 	}
 	notify.Signal(r.wake)
 	return r.written, true
 }
 
-// late marks everything that waits: it is in force, and not on disk.
-func (r *Writer) late() {
+// markLate marks all pending transitions as having taken effect before being stored.
+func (r *Writer) markLate() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, w := range r.waiting {
+	for _, w := range r.pending {
 		if !w.Late {
 			w.Late = true
-			r.lateness++
+			r.lateCount++
 		}
 	}
 }
 
-// Run writes until ctx ends, and then once more what waits.
+// Run stores queued writes until ctx is done, and then makes one final attempt.
 func (r *Writer) Run(ctx context.Context) {
 	for {
-		select { // the end, or something to write
+		select {
 		case <-ctx.Done():
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), FinalWriteTimeout)
 			defer cancel()
@@ -178,37 +178,36 @@ func (r *Writer) Run(ctx context.Context) {
 	}
 }
 
-// write writes what waits. It reports whether something waits still.
+// write commits one batch and reports whether more writes are pending.
 func (r *Writer) write(ctx context.Context) (more bool) {
-	writes := r.take()
+	writes := r.nextBatch()
 	if len(writes) == 0 {
-		return r.settle(true)
+		return r.finishBatch(true)
 	}
 	err := r.commit(ctx, writes)
 	if err != nil && ctx.Err() == nil {
-		r.log.Warn("transitions and rows are not recorded yet", "writes", len(writes), "error", err)
-		r.late()
+		r.log.Warn("cannot store verdict transitions and instances; retrying", "writes", len(writes), "error", err)
+		r.markLate()
 		retry.Sleep(ctx, retryAfter)
 	}
-	return r.settle(err == nil)
+	return r.finishBatch(err == nil)
 }
 
-// most writes of one commit.
-const mostWrites = 500
+const maxWritesPerCommit = 500
 
-func (r *Writer) take() (writes []store.Write) {
+func (r *Writer) nextBatch() (writes []store.Write) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.writing = min(len(r.waiting), mostWrites)
-	for _, w := range r.waiting[:r.writing] {
-		w.saidLate = w.Late
+	r.writing = min(len(r.pending), maxWritesPerCommit)
+	for _, w := range r.pending[:r.writing] {
+		w.sentAsLate = w.Late
 		writes = append(writes, w.write())
 	}
-	r.posting = min(len(r.posts), mostWrites-len(writes))
+	r.posting = min(len(r.posts), maxWritesPerCommit-len(writes))
 	writes = append(writes, r.posts[:r.posting]...)
-	r.sent = map[string]rowWrite{}
+	r.sent = map[string]instanceWrite{}
 	for id, w := range r.rows {
-		if len(writes) == mostWrites {
+		if len(writes) == maxWritesPerCommit {
 			break
 		}
 		writes, r.sent[id] = append(writes, w.write(id)), w
@@ -216,30 +215,30 @@ func (r *Writer) take() (writes []store.Write) {
 	return writes
 }
 
-func (r *Writer) settle(done bool) (more bool) {
+func (r *Writer) finishBatch(done bool) (more bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if done {
-		again := r.waiting[:0:0]
-		for _, w := range r.waiting[:r.writing] {
-			r.note(w.Record)
-			if w.Late != w.saidLate {
-				again = append(again, w)
+		rewrite := r.pending[:0:0]
+		for _, w := range r.pending[:r.writing] {
+			r.index(w.Record)
+			if w.Late != w.sentAsLate {
+				rewrite = append(rewrite, w)
 			}
 		}
-		r.waiting = append(again, r.waiting[r.writing:]...)
+		r.pending = append(rewrite, r.pending[r.writing:]...)
 		r.posts = r.posts[r.posting:]
 		for id, w := range r.sent {
-			if r.rows[id] == w { // it did not change meanwhile
+			if r.rows[id] == w { // unchanged during the commit
 				delete(r.rows, id)
 			}
 		}
 	}
 	r.writing, r.posting = 0, 0
-	left := len(r.waiting) + len(r.rows) + len(r.posts)
+	left := len(r.pending) + len(r.rows) + len(r.posts)
 	if left == 0 && done {
 		select {
-		case <-r.written: // said already
+		case <-r.written: // already closed
 		default:
 			close(r.written)
 		}
@@ -247,16 +246,16 @@ func (r *Writer) settle(done bool) (more bool) {
 	return left > 0
 }
 
-func (r *Writer) forget(over []entry) {
-	gone := map[string]bool{} // :: name of a record
-	for _, e := range over {
+func (r *Writer) forget(excess []entry) {
+	gone := map[string]bool{} // by record name
+	for _, e := range excess {
 		gone[e.key.Name] = true
 	}
-	for name, list := range r.kept {
+	for name, list := range r.stored {
 		if len(gone) == 0 {
 			return
 		}
-		r.kept[name] = slices.DeleteFunc(list, func(e entry) bool { return gone[e.key.Name] })
+		r.stored[name] = slices.DeleteFunc(list, func(e entry) bool { return gone[e.key.Name] })
 		for instance, x := range r.last[name] {
 			if gone[x.name] {
 				delete(r.last[name], instance)
@@ -265,127 +264,126 @@ func (r *Writer) forget(over []entry) {
 	}
 }
 
-// services that have records.
+// services returns the names of the services that have records.
 func (r *Writer) services() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Collect(maps.Keys(r.kept))
+	return slices.Collect(maps.Keys(r.stored))
 }
 
 // Counts returns the numbers of transitions that were stored late or never.
 func (r *Writer) Counts() (late, dropped uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.lateness, r.dropped
+	return r.lateCount, r.dropped
 }
 
-// mostPosts wait for a store that does not answer.
-const mostPosts = 1000
+// maxPendingPosts limits the writes queued by Post while the store is unavailable.
+const maxPendingPosts = 1000
 
-// Post has something written with the next transitions.
+// Post adds a write to the next batch.
 func (r *Writer) Post(w store.Write) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.posts, r.staged = append(r.posts, w), true
-	if over := len(r.posts) - mostPosts; over > 0 && r.posting == 0 {
-		r.posts = slices.Delete(r.posts, 0, over)
+	if excess := len(r.posts) - maxPendingPosts; excess > 0 && r.posting == 0 {
+		r.posts = slices.Delete(r.posts, 0, excess)
 	}
 }
 
-// rowWrite is what is to become of an instance's row in the store.
-type rowWrite struct {
-	row    registry.Instance
-	erased bool
+// instanceWrite is a pending update or deletion of a stored instance.
+type instanceWrite struct {
+	row     registry.Instance
+	deleted bool
 }
 
-// write may be repeated: it says the same each time.
-func (w rowWrite) write(id string) store.Write {
+// write returns the corresponding idempotent store write.
+func (w instanceWrite) write(id string) store.Write {
 	key := store.Key{Kind: KindInstance, Name: id}
-	if w.erased {
-		return store.Write{Key: key, Any: true, Delete: true}
+	if w.deleted {
+		return store.Write{Key: key, Unconditional: true, Delete: true}
 	}
 	b, err := json.Marshal(w.row)
-	if err != nil { // it holds nothing that JSON cannot say
-		panic("discovery: cannot encode a row: " + err.Error())
+	if err != nil { // unreachable
+		panic("discovery: cannot encode an instance: " + err.Error())
 	}
-	return store.Write{Key: key, Any: true, Body: b}
+	return store.Write{Key: key, Unconditional: true, Body: b}
 }
 
-// lasting is the row without what its authority says anew at each listing.
-func lasting(x registry.Instance) registry.Instance {
+// persistentFields returns x without the fields that every listing refreshes.
+func persistentFields(x registry.Instance) registry.Instance {
 	x.Listening, x.Expired, x.Missing = false, false, 0
 	return x
 }
 
-// Stage has a row written with the next transitions, if it is not on disk as it
-// is.
+// Stage adds an instance to the next batch if it differs from the stored one.
 func (r *Writer) Stage(x registry.Instance) {
-	x = lasting(x)
+	x = persistentFields(x)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if was, known := r.known[x.ID]; known && was == x {
+	if old, known := r.known[x.ID]; known && old == x {
 		return
 	}
-	r.known[x.ID], r.rows[x.ID], r.staged = x, rowWrite{row: x}, true
+	r.known[x.ID], r.rows[x.ID], r.staged = x, instanceWrite{row: x}, true
 }
 
-// Unstage has a row erased with the next transitions.
-func (r *Writer) Unstage(id string) {
+// StageDelete adds the deletion of an instance to the next batch.
+func (r *Writer) StageDelete(id string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.known, id)
-	r.rows[id], r.staged = rowWrite{erased: true}, true
+	r.rows[id], r.staged = instanceWrite{deleted: true}, true
 }
 
-// beyond are the service's records that are too many for the store, or too old:
-// all but the last of each instance that there is, from which a rebuild starts.
-func (r *Writer) beyond(service string, now int64, living func(id string) bool) (over []entry) {
-	list := r.of(service)
-	last := map[string]string{} // :: instance → name of its last record
+// archivable returns a service's records that exceed the count or age limit. It excludes each
+// registered instance's last record, which a rebuild needs.
+func (r *Writer) archivable(service string, now int64, registered func(id string) bool) (excess []entry) {
+	list := r.entries(service)
+	last := map[string]string{} // record name by instance ID
 	for _, e := range list {
 		last[e.instance] = e.key.Name
 	}
 	n, old := 0, false
-	if len(list) > KeptTransitions+SlackTransitions {
-		n = len(list) - KeptTransitions
+	if len(list) > MaxStoredTransitions+SlackTransitions {
+		n = len(list) - MaxStoredTransitions
 	}
 	for i, e := range list {
-		spare := last[e.instance] == e.key.Name && living(e.instance)
-		if !spare && (i < n || now-e.tick > SealWith) {
-			over, old = append(over, e), old || now-e.tick > SealAfter
+		needed := last[e.instance] == e.key.Name && registered(e.instance)
+		if !needed && (i < n || now-e.tick > ArchiveMinAgeTicks) {
+			excess, old = append(excess, e), old || now-e.tick > ArchiveAfterTicks
 		}
 	}
 	if n == 0 && !old {
 		return nil
 	}
-	return over[:min(len(over), mostWrites)]
+	return excess[:min(len(excess), maxWritesPerCommit)]
 }
 
-// of are the service's records in the store, oldest first.
-func (r *Writer) of(service string) []entry {
+// entries returns a service's stored records, oldest first.
+func (r *Writer) entries(service string) []entry {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append([]entry(nil), r.kept[service]...)
+	return append([]entry(nil), r.stored[service]...)
 }
 
-// gone notes that records were erased.
-func (r *Writer) gone(all []entry) {
+// markDeleted removes deleted records from the indexes.
+func (r *Writer) markDeleted(all []entry) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.forget(all)
-	for name, list := range r.kept {
+	for name, list := range r.stored {
 		if len(list) == 0 {
-			delete(r.kept, name)
+			delete(r.stored, name)
 			delete(r.last, name)
 		}
 	}
 }
 
-// Stored is how many transitions the store holds.
+// Stored returns the number of transitions in the store.
 func (r *Writer) Stored() (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, list := range r.kept {
+	for _, list := range r.stored {
 		n += len(list)
 	}
 	return n
@@ -394,9 +392,9 @@ func (r *Writer) Stored() (n int) {
 // Persist stores an instance synchronously. Its source owns the service name until the last such
 // instance is deleted.
 func (r *Writer) Persist(ctx context.Context, x registry.Instance) error {
-	err := r.names.Create(ctx, ownerOf(x), rowWrite{row: lasting(x)}.write(x.ID))
+	err := r.names.Create(ctx, ownerOf(x), instanceWrite{row: persistentFields(x)}.write(x.ID))
 	if err != nil {
-		r.Unstage(x.ID) // it may have been stored despite the error
+		r.StageDelete(x.ID) // it may have been stored despite the error
 	}
 	return err
 }
@@ -417,7 +415,7 @@ func (r *Writer) Adopt(source registry.Source, rows map[string]registry.Instance
 			// Deleting a placeholder releases the name unless an instance is created first.
 			id := "placeholder." + d.Name
 			r.names.Track(owner, store.Key{Kind: KindInstance, Name: id})
-			r.Unstage(id)
+			r.StageDelete(id)
 		}
 	}
 }
@@ -436,7 +434,7 @@ func (r *Writer) Load(transitions, instances []store.Document) (map[string]Recor
 			r.log.Warn("skipping a corrupt transition", "record", d.Key, "error", err)
 			continue
 		}
-		r.note(x)
+		r.index(x)
 		if last[x.Instance].Tick <= x.Tick {
 			last[x.Instance] = x
 		}

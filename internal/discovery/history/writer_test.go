@@ -9,20 +9,20 @@ import (
 )
 
 func TestOldHistoryIsSealedThoughItIsLittle(t *testing.T) {
-	r, living := NewWriter(nil, nil, nil), func(id string) bool { return id == "lives" }
-	for tick, id := range map[int64]string{10: "lives", 20: "gone", 30: "gone", SealWith + 100: "gone"} {
-		r.note(Record{Service: "s", Instance: id, Tick: tick, Row: registry.Instance{Handle: 1}})
+	r, registered := NewWriter(nil, nil, nil), func(id string) bool { return id == "lives" }
+	for tick, id := range map[int64]string{10: "lives", 20: "gone", 30: "gone", ArchiveMinAgeTicks + 100: "gone"} {
+		r.index(Record{Service: "s", Instance: id, Tick: tick, Row: registry.Instance{Handle: 1}})
 	}
 	names := func(now int64) (out []int64) {
-		for _, e := range r.beyond("s", now, living) {
+		for _, e := range r.archivable("s", now, registered) {
 			out = append(out, e.tick)
 		}
 		return out
 	}
-	if got := names(SealAfter + 20); got != nil {
+	if got := names(ArchiveAfterTicks + 20); got != nil {
 		t.Errorf("before it is old %v is sealed", got)
 	}
-	if d := cmp.Diff([]int64{20, 30}, names(SealAfter+21)); d != "" { // and neither the last of one that lives, nor what is young
+	if d := cmp.Diff([]int64{20, 30}, names(ArchiveAfterTicks+21)); d != "" { // and neither the last of one that lives, nor what is young
 		t.Error(d)
 	}
 }

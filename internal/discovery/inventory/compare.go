@@ -20,28 +20,28 @@ type SourceState struct {
 	Source             registry.Source
 	Name               string // of the scope
 	Listed, Registered int
-	Heard              bool          // whether the scope has been reported in this term
+	Reported           bool          // whether the scope has been reported in this term
 	Lag, MaxLag        time.Duration // the age of its data, and the source's limit
 }
 
-// Answers reports whether the scope's data is current.
-func (s SourceState) Answers() bool { return s.Heard && s.Lag < cmp.Or(s.MaxLag, DefaultMaxLag) }
+// Current reports whether the scope's data is current.
+func (s SourceState) Current() bool { return s.Reported && s.Lag < cmp.Or(s.MaxLag, DefaultMaxLag) }
 
-// Values of Difference.What. Any other value is the name of a field.
+// Values of Difference.Kind. Any other value is the name of a field.
 const (
-	Unregistered = "unregistered" // listed but not registered
-	Missing      = "missing"      // registered but not listed
-	HeldDrop     = "held"         // missing, and the removal awaits confirmation
-	Lapsed       = "lapsed"       // registered but not renewed in time
+	Unregistered       = "unregistered" // listed but not registered
+	Missing            = "missing"      // registered but not listed
+	UnconfirmedRemoval = "unconfirmed"  // missing, and the removal awaits confirmation
+	Expired            = "expired"      // registered but not renewed in time
 )
 
 // Difference is a disagreement between a source and the registry about an instance.
 type Difference struct {
-	Source              registry.Source
-	Name                string // of the scope
-	Service, Instance   string
-	What                string
-	Authority, Registry string // the values in the source and in the registry
+	Source                     registry.Source
+	Name                       string // of the scope
+	Service, Instance          string
+	Kind                       string
+	SourceValue, RegistryValue string // the values in the source and in the registry
 }
 
 // Compare compares every scope with the registry. With useCache, it skips scopes known to match.
@@ -69,7 +69,7 @@ func (in *Inventory) Compare(useCache bool) (states []SourceState, differences [
 }
 
 func (in *Inventory) compareListing(sc *scope, useCache bool, state *SourceState) []Difference {
-	state.Heard, state.Lag = !sc.listing.Partial, sc.listing.Age
+	state.Reported, state.Lag = !sc.listing.Partial, sc.listing.Age
 	if !sc.failingSince.IsZero() {
 		state.Lag += time.Since(sc.failingSince)
 	}
@@ -85,12 +85,12 @@ func (in *Inventory) compareListing(sc *scope, useCache bool, state *SourceState
 }
 
 func (in *Inventory) compareRenewals(rows []registry.Instance, state *SourceState) (out []Difference) {
-	state.Heard, state.Lag = true, math.MaxInt64
+	state.Reported, state.Lag = true, math.MaxInt64
 	for _, x := range rows {
 		age := time.Duration(max(in.cfg.Eval.Now()-in.state(x.ID).renewedAt, 0)) * time.Second
 		state.Lag = min(state.Lag, age)
 		if x.Expired {
-			out = append(out, differ(x, Lapsed, fmt.Sprintf("renewed %s ago", age), "registered"))
+			out = append(out, newDifference(x, Expired, fmt.Sprintf("renewed %s ago", age), "registered"))
 		}
 	}
 	state.Listed = len(rows) - len(out)
@@ -105,16 +105,16 @@ func (in *Inventory) differences(sc *scope) (out []Difference) {
 		if x, known := in.reg.Get(i.ID); known {
 			out = append(out, compareFields(want, x)...)
 		} else if !i.Gone {
-			out = append(out, differ(want, Unregistered, cmp.Or(string(i.Readiness.State), i.Address), "-"))
+			out = append(out, newDifference(want, Unregistered, cmp.Or(string(i.Readiness.State), i.Address), "-"))
 		}
 	}
 	for _, x := range in.running(sc.scopeID) {
 		switch {
 		case listed[x.ID]:
 		case x.Missing > 0:
-			out = append(out, differ(x, HeldDrop, "-", "registered"))
+			out = append(out, newDifference(x, UnconfirmedRemoval, "-", "registered"))
 		default:
-			out = append(out, differ(x, Missing, "-", "registered"))
+			out = append(out, newDifference(x, Missing, "-", "registered"))
 		}
 	}
 	slices.SortStableFunc(out, func(a, b Difference) int {
@@ -123,8 +123,8 @@ func (in *Inventory) differences(sc *scope) (out []Difference) {
 	return out
 }
 
-func differ(x registry.Instance, what, listed, registered string) Difference {
-	return Difference{x.Source, x.Scope, x.Service, x.ID, what, listed, registered}
+func newDifference(x registry.Instance, kind, listed, registered string) Difference {
+	return Difference{x.Source, x.Scope, x.Service, x.ID, kind, listed, registered}
 }
 
 func compareFields(want, got registry.Instance) (out []Difference) {
@@ -142,7 +142,7 @@ func compareFields(want, got registry.Instance) (out []Difference) {
 		{"gone", strconv.FormatBool(want.Gone), strconv.FormatBool(got.Gone)},
 	} {
 		if f.want != f.got {
-			out = append(out, differ(want, f.name, f.want, f.got))
+			out = append(out, newDifference(want, f.name, f.want, f.got))
 		}
 	}
 	return out

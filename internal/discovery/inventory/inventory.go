@@ -27,8 +27,8 @@ const (
 
 // Deployments is the controller's state, as it concerns sources with the Deployed trait.
 type Deployments interface {
-	Knows(service string) bool
-	Leaving(service string) (slots []string)
+	HasService(service string) bool
+	StoppingSlots(service string) (slots []string)
 	Excluded(scope string) bool
 }
 
@@ -55,13 +55,13 @@ type Config struct {
 // Inventory holds the sources' reports for one leadership term. Callers must hold Config.Lock,
 // except for Start and Refresh.
 type Inventory struct {
-	cfg       Config
-	reg       *registry.Registry
-	sinks     []*sink
-	instances map[string]*instanceState // by ID
-	withdrawn map[string]int64          // tick of each planned stop in effect, by instance ID
-	holding   map[string]bool           // services that may have unconfirmed removals
-	heldTotal uint64
+	cfg                 Config
+	reg                 *registry.Registry
+	sinks               []*sink
+	instances           map[string]*instanceState // by ID
+	withdrawn           map[string]int64          // tick of each planned stop in effect, by instance ID
+	withPendingRemovals map[string]bool           // services that may have unconfirmed removals
+	unconfirmedTotal    uint64
 }
 
 // instanceState is what the inventory knows about an instance beyond its registry entry.
@@ -77,7 +77,7 @@ type instanceState struct {
 func New(cfg Config, handles map[string]uint32) *Inventory {
 	in := &Inventory{
 		cfg: cfg, reg: cfg.Registry, instances: map[string]*instanceState{},
-		withdrawn: map[string]int64{}, holding: map[string]bool{},
+		withdrawn: map[string]int64{}, withPendingRemovals: map[string]bool{},
 	}
 	for id, handle := range handles {
 		in.state(id).handle = handle
@@ -112,7 +112,7 @@ func (in *Inventory) sinkOf(x registry.Instance) *sink {
 func (in *Inventory) Restore(x registry.Instance, tick int64) registry.Instance {
 	state, deployed := in.state(x.ID), in.sinkOf(x).traits.Deployed
 	state.renewedAt, state.unconfirmed = tick+1, deployed
-	if deployed && slices.Contains(in.cfg.Deployments.Leaving(x.Service), x.Slot) {
+	if deployed && slices.Contains(in.cfg.Deployments.StoppingSlots(x.Service), x.Slot) {
 		x.Terminating, in.withdrawn[x.ID] = true, tick
 	}
 	in.reg.Put(x)
@@ -150,10 +150,10 @@ func (in *Inventory) Refresh(tick bool) {
 func (in *Inventory) Tick() {
 	now := in.cfg.Eval.Now() + 1
 	for _, s := range in.sinks {
-		in.endExcluded(s)
+		in.markExcludedGone(s)
 		for _, sc := range s.scopes {
 			if sc.synced != nil {
-				in.cfg.Ingest.SelfReports(sc.synced.ready)
+				in.cfg.Ingest.AddSelfReports(sc.synced.ready)
 				in.reportAll(sc, sc.synced.unready)
 			}
 		}
@@ -172,7 +172,7 @@ func (in *Inventory) Tick() {
 	in.removeGone(now)
 }
 
-func (in *Inventory) endExcluded(s *sink) {
+func (in *Inventory) markExcludedGone(s *sink) {
 	for name := range in.reg.Scopes(s.name) {
 		if !s.excluded(name) {
 			continue
@@ -248,7 +248,7 @@ func (in *Inventory) Withdraw(service, id string) bool {
 
 // ApplyRoute withdraws the instances that a new route revokes, even if their scope is unreachable.
 func (in *Inventory) ApplyRoute(route routetable.Route) {
-	for _, x := range in.reg.Of(route.Service) {
+	for _, x := range in.reg.ByService(route.Service) {
 		in.Invalidate(x)
 		if route.Revokes(x.Slot) {
 			in.terminate(x)
@@ -267,7 +267,7 @@ func (in *Inventory) terminate(x registry.Instance) bool {
 
 // Unconfirmed reports whether a service has stored instances that have not been listed in this term.
 func (in *Inventory) Unconfirmed(service string) bool {
-	return slices.ContainsFunc(in.reg.Of(service), func(x registry.Instance) bool {
+	return slices.ContainsFunc(in.reg.ByService(service), func(x registry.Instance) bool {
 		return !x.Gone && in.state(x.ID).unconfirmed
 	})
 }
@@ -275,7 +275,7 @@ func (in *Inventory) Unconfirmed(service string) bool {
 // OutcomesOnly reports whether all instances of a service come from a source with that trait.
 func (in *Inventory) OutcomesOnly(service string) bool {
 	return slices.ContainsFunc(in.sinks, func(s *sink) bool {
-		return s.traits.OutcomesOnly && in.reg.Only(service, s.name)
+		return s.traits.OutcomesOnly && in.reg.AllFromSource(service, s.name)
 	})
 }
 
@@ -286,8 +286,8 @@ func (in *Inventory) Undeployed() map[string][]string {
 		if s.traits.Deployed {
 			continue
 		}
-		for _, name := range slices.DeleteFunc(in.reg.ServicesFrom(s.name), in.cfg.Deployments.Knows) {
-			for _, x := range in.reg.Of(name) {
+		for _, name := range slices.DeleteFunc(in.reg.ServicesFrom(s.name), in.cfg.Deployments.HasService) {
+			for _, x := range in.reg.ByService(name) {
 				if i, found := slices.BinarySearch(out[name], x.Revision); !found && x.Source == s.name {
 					out[name] = slices.Insert(out[name], i, x.Revision)
 				}

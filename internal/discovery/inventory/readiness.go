@@ -29,21 +29,21 @@ func (in *Inventory) report(from scopeID, id string, r source.Readiness) {
 		return
 	}
 	if !from.owns(x) {
-		in.cfg.Ingest.Discard(evidence.NotItself, 1)
+		in.cfg.Ingest.Discard(evidence.IdentityMismatch, 1)
 		return
 	}
 	self := in.evidence(x.Service, r)
 	if x.EverReady && (!self.Ready || self.Draining) {
 		in.cfg.OnUnready(x.Handle, time.Now())
 	}
-	in.cfg.Ingest.Self(x.Handle, x.Handle, self)
+	in.cfg.Ingest.AddSelfReport(x.Handle, x.Handle, self)
 	state := in.state(id)
 	state.readiness, state.renewedAt = r, in.cfg.Eval.Now()
 }
 
 // evidence converts a report. It ignores dependencies that the contract does not declare.
-func (in *Inventory) evidence(service string, r source.Readiness) eligibility.Self {
-	s := eligibility.Self{
+func (in *Inventory) evidence(service string, r source.Readiness) eligibility.SelfReport {
+	s := eligibility.SelfReport{
 		Ready:    r.State != workload.InstanceStarting && !r.SelfReport.Unready,
 		Draining: r.State == workload.InstanceDraining || r.SelfReport.Draining,
 	}

@@ -81,9 +81,9 @@ func (in *Inventory) accepts(id scopeID, i source.Instance) bool {
 // apply updates the registry from a scope's listing and submits its readiness evidence.
 func (in *Inventory) apply(sc *scope, now int64) {
 	l := registry.Listing{Source: sc.source, Scope: sc.name}
-	l.Again = sc.countedAt != 0 && sc.serial == sc.listing.Serial &&
+	l.Repeated = sc.countedAt != 0 && sc.serial == sc.listing.Serial &&
 		(!sc.listing.Watching || now-sc.countedAt < source.ConfirmTicks)
-	if !l.Again {
+	if !l.Repeated {
 		sc.serial, sc.countedAt = sc.listing.Serial, now
 	}
 	for _, i := range sc.instances() {
@@ -91,11 +91,11 @@ func (in *Inventory) apply(sc *scope, now int64) {
 			continue
 		}
 		_, known := in.reg.Get(i.ID)
-		if !known && sc.deployed && slices.Contains(in.cfg.Deployments.Leaving(i.Service), i.Slot) {
+		if !known && sc.deployed && slices.Contains(in.cfg.Deployments.StoppingSlots(i.Service), i.Slot) {
 			in.withdrawn[i.ID] = now // a stop command may already be in flight
 		}
 		in.state(i.ID).unconfirmed = false
-		l.Rows = append(l.Rows, in.entry(sc.scopeID, sc.deployed, i))
+		l.Instances = append(l.Instances, in.entry(sc.scopeID, sc.deployed, i))
 	}
 	result := in.reg.Sync(l, func(x registry.Instance) bool {
 		return x.Terminating || in.state(x.ID).unconfirmed ||
@@ -104,9 +104,9 @@ func (in *Inventory) apply(sc *scope, now int64) {
 	for _, x := range append(result.Changed, result.Gone...) {
 		in.put(x)
 	}
-	for _, x := range result.Held {
-		in.heldTotal++
-		in.holding[x.Service] = true
+	for _, x := range result.Unconfirmed {
+		in.unconfirmedTotal++
+		in.withPendingRemovals[x.Service] = true
 		in.cfg.Log.Warn("instance is no longer listed; keeping it until a second listing confirms",
 			"source", sc.source, "scope", sc.name, "service", x.Service, "instance", x.ID)
 	}
@@ -139,25 +139,25 @@ func revoked(route routetable.Route, i source.Instance) bool {
 	})
 }
 
-// Held describes the unconfirmed removals of a service.
-type Held struct {
+// PendingRemovals describes the unconfirmed removals of a service.
+type PendingRemovals struct {
 	Missing, Total int
 	Scopes         []string // each as "SOURCE SCOPE", sorted
 }
 
-// Held returns the unconfirmed removals by service.
-func (in *Inventory) Held() map[string]Held {
-	out := map[string]Held{}
-	for name := range in.holding {
-		var h Held
-		for _, x := range slices.DeleteFunc(in.reg.Of(name), isGone) {
+// PendingRemovals returns the unconfirmed removals by service.
+func (in *Inventory) PendingRemovals() map[string]PendingRemovals {
+	out := map[string]PendingRemovals{}
+	for name := range in.withPendingRemovals {
+		var h PendingRemovals
+		for _, x := range slices.DeleteFunc(in.reg.ByService(name), isGone) {
 			if h.Total++; x.Missing > 0 {
 				h.Missing++
 				h.Scopes = append(h.Scopes, string(x.Source)+" "+x.Scope)
 			}
 		}
 		if h.Missing == 0 {
-			delete(in.holding, name)
+			delete(in.withPendingRemovals, name)
 			continue
 		}
 		slices.Sort(h.Scopes)
@@ -167,5 +167,5 @@ func (in *Inventory) Held() map[string]Held {
 	return out
 }
 
-// HeldTotal returns the number of removals that have needed confirmation in this term.
-func (in *Inventory) HeldTotal() uint64 { return in.heldTotal }
+// UnconfirmedTotal returns the number of removals that have needed confirmation in this term.
+func (in *Inventory) UnconfirmedTotal() uint64 { return in.unconfirmedTotal }

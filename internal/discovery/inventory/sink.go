@@ -39,7 +39,7 @@ func (s *sink) Start(refresh func(tick bool)) {
 
 func (s *sink) Wake() { s.in.cfg.Wake() }
 
-func (s *sink) CountUnauthorized() { s.in.cfg.Ingest.Discard(evidence.NotItself, 1) }
+func (s *sink) CountUnauthorized() { s.in.cfg.Ingest.Discard(evidence.IdentityMismatch, 1) }
 
 func (s *sink) Instances() (out []registry.Instance) {
 	defer s.lock().Unlock()

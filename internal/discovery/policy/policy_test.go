@@ -9,8 +9,8 @@ import (
 )
 
 func TestAPolicyThatIsWrongIsRefusedWithWhatToSay(t *testing.T) {
-	if p := DefaultPolicy(); p.Check() != nil || p.Dangers() != nil {
-		t.Fatalf("the default: %v, %v", p.Check(), p.Dangers())
+	if p := DefaultPolicy(); p.Validate() != nil || p.Risks() != nil {
+		t.Fatalf("the default: %v, %v", p.Validate(), p.Risks())
 	}
 	for _, x := range []struct {
 		name string
@@ -35,14 +35,14 @@ func TestAPolicyThatIsWrongIsRefusedWithWhatToSay(t *testing.T) {
 		t.Run(x.name, func(t *testing.T) {
 			p := DefaultPolicy()
 			x.edit(&p)
-			if err := p.Check(); err == nil || !strings.Contains(err.Error(), x.says) {
+			if err := p.Validate(); err == nil || !strings.Contains(err.Error(), x.says) {
 				t.Errorf("got %v, want it to say %q", err, x.says)
 			}
 		})
 	}
 	p := DefaultPolicy()
 	p.AllowedCallers, p.Ramp = []string{"service/web", "caller/batch.1", "gateway/*", "agent/*/job"}, &Ramp{Steps: []float64{0.1, 1}}
-	if err := p.Check(); err != nil {
+	if err := p.Validate(); err != nil {
 		t.Errorf("refused: %v", err)
 	}
 }
@@ -54,12 +54,12 @@ func TestWhatAPolicyGivesUpIsSaid(t *testing.T) {
 	}{
 		{Guard{0.5, assemble.Honour}, "followed to an empty set"},
 		{Guard{0.1, assemble.ServeAll}, "hardly anything is left"},
-		{Guard{0.95, assemble.HoldForPerson}, "a single instance that hangs"},
+		{Guard{0.95, assemble.HoldForOperator}, "a single instance that hangs"},
 	} {
 		p := DefaultPolicy()
 		p.Guard = x.guard
-		if d := strings.Join(p.Dangers(), "\n"); p.Check() != nil || !strings.Contains(d, x.says) {
-			t.Errorf("%+v: %q, %v", x.guard, d, p.Check())
+		if d := strings.Join(p.Risks(), "\n"); p.Validate() != nil || !strings.Contains(d, x.says) {
+			t.Errorf("%+v: %q, %v", x.guard, d, p.Validate())
 		}
 	}
 }
@@ -80,7 +80,7 @@ func TestCheck_ProtocolAndLabels(t *testing.T) {
 	} {
 		p := DefaultPolicy()
 		p.Protocol, p.Labels = c.protocol, map[string]string{c.key: c.value}
-		if err := p.Check(); (err == nil) != c.valid {
+		if err := p.Validate(); (err == nil) != c.valid {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}

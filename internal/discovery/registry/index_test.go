@@ -23,13 +23,13 @@ func TestRegistry_IndexesEqualRebuild(t *testing.T) {
 			}
 		}
 		rebuilt := New(0)
-		for _, x := range r.rows {
+		for _, x := range r.instances {
 			rebuilt.Put(*x)
 		}
 		query := func(r *Registry) []any {
 			return []any{
 				r.Gone(), slices.Sorted(r.Scopes(Host)), r.Services(), r.ServicesFrom(Lease),
-				r.Of("a"), r.InScope(Host, "a"), r.Only("a", Lease),
+				r.ByService("a"), r.InScope(Host, "a"), r.AllFromSource("a", Lease),
 			}
 		}
 		if got, want := query(r), query(rebuilt); !reflect.DeepEqual(got, want) {

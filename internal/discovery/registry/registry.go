@@ -1,13 +1,8 @@
-// Package registry holds which instances exist, by the word of the authorities
-// that run them, and the facts of each that evidence does not change. Read
-// [Registry] first.
+// Package registry indexes the instances that sources report, independently of their health. It has
+// no clock, I/O or goroutines.
 //
-// An instance's identity is one process's, and never used again. No single
-// answer empties a service: a source that cannot be reached says nothing, and
-// one that suddenly lists far less than before is held, instance by instance,
-// until something else confirms it.
-//
-// It has no clock, no I/O and no goroutine.
+// An instance ID identifies one process and is never reused. No single listing can empty a service:
+// an unreachable source changes nothing, and unexplained mass removals wait for confirmation.
 package registry
 
 import (
@@ -16,19 +11,19 @@ import (
 	"slices"
 )
 
-// Source is the authority that says that an instance exists.
+// Source names the system that reports an instance.
 type Source string
 
 const (
-	Host     Source = "host"     // our own hosts
-	Lease    Source = "lease"    // registered by itself, and renewed
-	External Source = "external" // declared by a person
+	Host   Source = "host"   // runs on a Fairlead host
+	Lease  Source = "lease"  // self-registered with a renewable lease
+	Static Source = "static" // declared by an operator
 )
 
-// Instance is a row: what exists, where, and what of it never changes.
+// Instance is the identity, location and lifecycle state of a registered instance.
 type Instance struct {
 	ID       string `json:"id"`
-	Handle   uint32 `json:"handle"` // its number in evidence; never used again within an incarnation
+	Handle   uint32 `json:"handle"` // identifies the instance in evidence; never reused within an incarnation
 	Service  string `json:"service"`
 	Revision string `json:"revision,omitempty"`
 	Slot     string `json:"slot,omitempty"`
@@ -41,58 +36,56 @@ type Instance struct {
 	Scope string `json:"scope,omitempty"`
 	// Expired means that it was not renewed in time.
 	Expired bool `json:"expired,omitempty"`
-	// Listening says that its authority sees it serve; Terminating that it
-	// was asked to stop.
+	// Listening is true if the source reports that the instance is serving, and Terminating if it was
+	// asked to stop.
 	Listening   bool `json:"listening,omitempty"`
 	Terminating bool `json:"terminating,omitempty"`
-	// EverReady is written once, when it first comes into rotation.
+	// EverReady is set permanently when the instance first enters rotation.
 	EverReady bool `json:"everReady,omitempty"`
-	// Gone says that its authority saw the process end.
+	// Gone is true if the process has exited or its removal is confirmed.
 	Gone bool `json:"gone,omitempty"`
-	// Missing says that its authority no longer lists it, which is held until
-	// something else confirms it. Listings are counted.
+	// Missing counts the listings that omitted the instance while its removal awaits confirmation.
 	Missing int `json:"missing,omitempty"`
 }
 
 // Registry holds all instances. It is indexed so that the cost of a query depends on the size of
 // its result.
 type Registry struct {
-	rows     map[string]*Instance // by ID
-	handles  map[uint32]*Instance
-	gone     map[string]*Instance // instances with Gone set, by ID
-	services index
-	scopes   map[Source]index // by source, then by scope
-	sources  map[Source]index // by source, then by service
-	next     uint32
+	instances map[string]*Instance // by ID
+	handles   map[uint32]*Instance
+	gone      map[string]*Instance // instances with Gone set, by ID
+	services  index
+	scopes    map[Source]index // by source, then by scope
+	sources   map[Source]index // by source, then by service
+	next      uint32
 }
 
-// New makes a registry whose first handle is the one after last.
+// New returns an empty Registry whose first handle is last+1.
 func New(last uint32) *Registry {
 	return &Registry{
-		rows: map[string]*Instance{}, handles: map[uint32]*Instance{}, gone: map[string]*Instance{},
+		instances: map[string]*Instance{}, handles: map[uint32]*Instance{}, gone: map[string]*Instance{},
 		services: index{}, scopes: map[Source]index{}, sources: map[Source]index{},
 		next: last + 1,
 	}
 }
 
-// Handle of an instance, and its service; 0 is nobody's. It is for who asks about
-// thousands at once, of whom a whole row is not needed.
+// Handle returns an instance's handle and service, or 0 if it is unknown. It is cheaper than Get.
 func (r *Registry) Handle(id string) (handle uint32, service string) {
-	if x := r.rows[id]; x != nil {
+	if x := r.instances[id]; x != nil {
 		return x.Handle, x.Service
 	}
 	return 0, ""
 }
 
-// Get finds a row by the instance's identity.
+// Get returns the instance with the given ID.
 func (r *Registry) Get(id string) (Instance, bool) {
-	if x := r.rows[id]; x != nil {
+	if x := r.instances[id]; x != nil {
 		return *x, true
 	}
 	return Instance{}, false
 }
 
-// ByHandle finds a row by its number in evidence.
+// ByHandle returns the instance with the given handle.
 func (r *Registry) ByHandle(h uint32) (Instance, bool) {
 	if x := r.handles[h]; x != nil {
 		return *x, true
@@ -100,8 +93,8 @@ func (r *Registry) ByHandle(h uint32) (Instance, bool) {
 	return Instance{}, false
 }
 
-// Of are a service's rows, by identity.
-func (r *Registry) Of(service string) []Instance { return sortedCopy(r.services[service]) }
+// ByService returns a service's instances, sorted by ID.
+func (r *Registry) ByService(service string) []Instance { return sortedCopy(r.services[service]) }
 
 // InScope returns the instances of one scope of a source, sorted by ID.
 func (r *Registry) InScope(source Source, scope string) []Instance {
@@ -109,16 +102,16 @@ func (r *Registry) InScope(source Source, scope string) []Instance {
 }
 
 // All iterates over the instances, which must not be modified.
-func (r *Registry) All() iter.Seq[*Instance] { return maps.Values(r.rows) }
+func (r *Registry) All() iter.Seq[*Instance] { return maps.Values(r.instances) }
 
-// Gone returns the instances that have ended but are not removed yet, sorted by ID.
+// Gone returns the instances that have exited but are not removed yet, sorted by ID.
 func (r *Registry) Gone() []Instance { return sortedCopy(r.gone) }
 
 // Scopes iterates over the scopes of a source that have instances.
 func (r *Registry) Scopes(source Source) iter.Seq[string] { return maps.Keys(r.scopes[source]) }
 
-// Only reports whether a service has instances and all of them come from the source.
-func (r *Registry) Only(service string, source Source) bool {
+// AllFromSource reports whether a service has instances and all of them come from the source.
+func (r *Registry) AllFromSource(service string, source Source) bool {
 	n := len(r.sources[source][service])
 	return n > 0 && n == len(r.services[service])
 }
@@ -128,24 +121,23 @@ func (r *Registry) ServicesFrom(source Source) []string {
 	return slices.Sorted(maps.Keys(r.sources[source]))
 }
 
-// Services names every service that has rows, sorted.
+// Services returns the sorted names of the services that have instances.
 func (r *Registry) Services() []string { return slices.Sorted(maps.Keys(r.services)) }
 
-// Next is the handle that the next new row is given.
+// Next returns the handle that the next new instance will get.
 func (r *Registry) Next() uint32 { return r.next }
 
-// Len is the number of rows.
-func (r *Registry) Len() int { return len(r.rows) }
+// Len returns the number of instances.
+func (r *Registry) Len() int { return len(r.instances) }
 
-// Put enters a row, or replaces one of the same identity. A row keeps its
-// handle, and that it was ever ready; a row that never had a handle is given
-// one. It reports whether anything changed.
+// Put adds or replaces an instance, and returns the stored value and whether it changed. An existing
+// instance keeps its Handle and EverReady. A new one is assigned a handle if it has none.
 func (r *Registry) Put(x Instance) (Instance, bool) {
-	was := r.rows[x.ID]
+	old := r.instances[x.ID]
 	switch {
-	case was != nil:
-		x.Handle, x.EverReady = was.Handle, x.EverReady || was.EverReady
-		if *was == x {
+	case old != nil:
+		x.Handle, x.EverReady = old.Handle, x.EverReady || old.EverReady
+		if *old == x {
 			return x, false
 		}
 		r.Remove(x.ID)
@@ -159,7 +151,7 @@ func (r *Registry) Put(x Instance) (Instance, bool) {
 }
 
 func (r *Registry) insert(x Instance) {
-	r.rows[x.ID], r.handles[x.Handle] = &x, &x
+	r.instances[x.ID], r.handles[x.Handle] = &x, &x
 	r.services.add(x.Service, &x)
 	if r.sources[x.Source] == nil {
 		r.sources[x.Source], r.scopes[x.Source] = index{}, index{}
@@ -171,13 +163,13 @@ func (r *Registry) insert(x Instance) {
 	}
 }
 
-// Remove forgets a row. Its identity and its handle are not used again.
+// Remove deletes an instance. Its handle is not reused.
 func (r *Registry) Remove(id string) {
-	x := r.rows[id]
+	x := r.instances[id]
 	if x == nil {
 		return
 	}
-	delete(r.rows, id)
+	delete(r.instances, id)
 	delete(r.handles, x.Handle)
 	delete(r.gone, id)
 	r.services.remove(x.Service, id)

@@ -2,39 +2,36 @@ package registry
 
 import "slices"
 
-// Listing is one answer of a source about all that it is the authority of: a
-// host about its processes, a lease service about its leases.
+// Listing holds all instances in one scope of a source, such as the processes on a host.
 type Listing struct {
 	Source Source
 	Scope  string
-	// Again says that it is an answer that was taken before: what it lacks is
-	// missing from no more answers than then.
-	Again bool
-	Rows  []Instance
+	// Repeated marks a listing that was already applied, and so cannot confirm a removal.
+	Repeated  bool
+	Instances []Instance
 }
 
-// Synced is what a listing changed.
-type Synced struct {
-	Changed []Instance // new, or otherwise
-	Gone    []Instance // the authority saw them end, or a drop was confirmed
-	Held    []Instance // no longer listed, and held: too much at once for one answer
+// SyncResult describes the effects of a listing.
+type SyncResult struct {
+	Changed     []Instance // added or modified
+	Gone        []Instance // removed by this listing
+	Unconfirmed []Instance // omitted, but retained until another listing confirms it
 }
 
-// heldShare of a service's instances may vanish from one answer without being
-// held, in thousandths: the guard's share.
-const heldShare = 500
+// maxUnexplainedShare is the share of a service's instances, in thousandths, that one listing may
+// remove without confirmation. It matches the default guard fraction.
+const maxUnexplainedShare = 500
 
-// confirmed is the number of listings without an instance after which its
-// absence counts.
-const confirmed = 2
+// listingsToConfirm is the number of listings that must omit an instance to confirm its removal.
+const listingsToConfirm = 2
 
-// Sync takes a listing. Explained says whether what is missing is meant to be: its
-// authority told that it ended, or a stop was asked for. Who is the only one of
-// its service there is no less than many: one answer without it is held too.
-func (r *Registry) Sync(l Listing, explained func(Instance) bool) Synced {
-	var out Synced
-	listed := make(map[string]bool, len(l.Rows))
-	for _, x := range l.Rows {
+// Sync applies a listing. explained reports whether an omission is expected, because the instance
+// exited or was asked to stop. Unexplained omissions above maxUnexplainedShare need confirmation,
+// even for a service with a single instance in the scope.
+func (r *Registry) Sync(l Listing, explained func(Instance) bool) SyncResult {
+	var out SyncResult
+	listed := make(map[string]bool, len(l.Instances))
+	for _, x := range l.Instances {
 		x.Source, x.Scope, listed[x.ID] = l.Source, l.Scope, true
 		if row, changed := r.Put(x); changed {
 			out.Changed = append(out.Changed, row)
@@ -48,13 +45,13 @@ func (r *Registry) Sync(l Listing, explained func(Instance) bool) Synced {
 			}
 		}
 		unexplained := slices.DeleteFunc(slices.Clone(missing), explained)
-		hold := len(unexplained)*1000 > heldShare*len(group)
+		hold := len(unexplained)*1000 > maxUnexplainedShare*len(group)
 		for _, x := range missing {
-			r.absent(x, hold && !explained(x), l.Again, &out)
+			r.markMissing(x, hold && !explained(x), l.Repeated, &out)
 		}
 	}
 	slices.SortFunc(out.Gone, compareID)
-	slices.SortFunc(out.Held, compareID)
+	slices.SortFunc(out.Unconfirmed, compareID)
 	return out
 }
 
@@ -69,15 +66,15 @@ func (r *Registry) covered(l Listing) map[string][]*Instance {
 	return out
 }
 
-// absent notes that an instance was not listed: it is gone, or held.
-func (r *Registry) absent(x Instance, hold, again bool, out *Synced) {
-	if hold && again && x.Missing > 0 {
+// markMissing marks an omitted instance as gone or, if hold is set, as awaiting confirmation.
+func (r *Registry) markMissing(x Instance, hold, repeated bool, out *SyncResult) {
+	if hold && repeated && x.Missing > 0 {
 		return
 	}
 	x.Missing++
-	if hold && x.Missing < confirmed {
+	if hold && x.Missing < listingsToConfirm {
 		r.Put(x)
-		out.Held = append(out.Held, x)
+		out.Unconfirmed = append(out.Unconfirmed, x)
 		return
 	}
 	x.Gone, x.Missing = true, 0

@@ -27,8 +27,8 @@ import (
 
 // Hints for invalid settings.
 const (
-	ContractHint = "docs/reference/health-contract.md gives each field with its reason"
-	PolicyHint   = "docs/reference/service-policy.md gives each field with its reason"
+	ContractHint = "see docs/reference/health-contract.md for the fields"
+	PolicyHint   = "see docs/reference/service-policy.md for the fields"
 )
 
 // Store reads and writes settings.
@@ -54,42 +54,42 @@ func (s *Store) Contract(ctx context.Context, name string) (c eligibility.Contra
 
 // Policy returns a service's policy, or the default if none is declared.
 func (s *Store) Policy(ctx context.Context, name string) (p policy.Policy, declared bool, err error) {
-	if p, _, declared, err = records.Get[policy.Policy](ctx, s.Records, engine.KindGovernance, name); !declared {
+	if p, _, declared, err = records.Get[policy.Policy](ctx, s.Records, engine.KindPolicy, name); !declared {
 		p = policy.DefaultPolicy()
 	}
 	return p, declared, err
 }
 
-// SetContract validates, stores and returns a contract. External services supply only outcomes,
-// which is their profile unless hasProfile is set.
+// SetContract validates, stores and returns a contract. Static services supply only outcomes, which
+// is their profile unless hasProfile is set.
 func (s *Store) SetContract(ctx context.Context, r Request, c eligibility.Contract, hasProfile bool) (eligibility.Contract, error) {
 	owner, err := ownership.Owner(ctx, s.Records, r.Service)
 	if err != nil {
 		return c, err
 	}
-	if owner == ownership.External {
+	if owner == ownership.Static {
 		if !hasProfile {
 			c.Profile = eligibility.Profile{Outcomes: true}
 		} else if c.Profile.Probe || c.Profile.Self {
-			err = errors.New("profile: the service is somebody else's: outcomes are all that is to be had of it")
+			err = errors.New("profile: a static service supports only outcomes, not probes or self-reports")
 		}
 	}
-	if err := cmp.Or(err, c.Check()); err != nil {
-		return c, errcode.New(errcode.Invalid, ContractHint, "the contract is refused: %w", err)
+	if err := cmp.Or(err, c.Validate()); err != nil {
+		return c, errcode.New(errcode.Invalid, ContractHint, "invalid health contract: %w", err)
 	}
 	return c, replace(ctx, s.Records, r, engine.KindContract, "contract", eligibility.Default(), c)
 }
 
 // SetPolicy validates and stores a policy. A dangerous policy requires force.
 func (s *Store) SetPolicy(ctx context.Context, r Request, p policy.Policy, force bool) error {
-	if err := p.Check(); err != nil {
-		return errcode.New(errcode.Invalid, PolicyHint, "the policy is refused: %w", err)
+	if err := p.Validate(); err != nil {
+		return errcode.New(errcode.Invalid, PolicyHint, "invalid policy: %w", err)
 	}
-	if d := p.Dangers(); len(d) > 0 && !force {
-		return errcode.New(errcode.Invalid, "--force takes it all the same; "+PolicyHint,
-			"the policy is refused: %s", strings.Join(d, "\n"))
+	if d := p.Risks(); len(d) > 0 && !force {
+		return errcode.New(errcode.Invalid, "use --force to apply it anyway; "+PolicyHint,
+			"unsafe policy: %s", strings.Join(d, "\n"))
 	}
-	return replace(ctx, s.Records, r, engine.KindGovernance, "policy", policy.DefaultPolicy(), p)
+	return replace(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), p)
 }
 
 // replace commits a setting together with a record of the change. It overwrites a corrupt setting.
@@ -102,7 +102,7 @@ func replace[T any](ctx context.Context, st store.Store, r Request, kind, label 
 	if !declared {
 		old = defaults
 	}
-	change := history.Policy{Service: r.Service, At: time.Now().UTC(), By: r.By, What: label}
+	change := history.PolicyChange{Service: r.Service, At: time.Now().UTC(), By: r.By, Kind: label}
 	if change.Changes, err = fieldChanges(old, next); err != nil {
 		return err
 	}
@@ -113,49 +113,49 @@ func replace[T any](ctx context.Context, st store.Store, r Request, kind, label 
 	}
 	tx := records.Tx{Apply: store.Apply{Checks: []store.Check{r.Precondition}}}
 	tx.Put(kind, r.Service, version, next)
-	tx.Writes[0].Any = corrupt
-	tx.Put(history.KindPolicy, r.Service+"."+ulid.Make().String(), 0, change)
+	tx.Writes[0].Unconditional = corrupt
+	tx.Put(history.KindPolicyChange, r.Service+"."+ulid.Make().String(), 0, change)
 	return tx.Commit(ctx, st)
 }
 
 // Changes returns the latest contract and policy changes from the store and the archive, oldest
 // first.
-func (s *Store) Changes(ctx context.Context, name string, limit int) ([]history.Policy, error) {
-	all, err := records.List[history.Policy](ctx, s.Records, history.KindPolicy, name+".")
+func (s *Store) Changes(ctx context.Context, name string, limit int) ([]history.PolicyChange, error) {
+	all, err := records.List[history.PolicyChange](ctx, s.Records, history.KindPolicyChange, name+".")
 	if err != nil {
 		return nil, err
 	}
-	if len(all) == 0 || len(all) >= history.KeptPolicies { // else none were sealed
-		// What cannot be read is said beside the transitions, which are in the same parts.
-		_ = history.NewArchive(s.Bucket).Read(ctx, name, func(docs []history.Sealed) bool {
+	if len(all) == 0 || len(all) >= history.MaxStoredPolicyChanges { // otherwise none were archived
+		// Unreadable parts are reported by the query for transitions, which reads the same parts.
+		_ = history.NewArchive(s.Bucket).Read(ctx, name, func(docs []history.ArchivedDocument) bool {
 			for _, d := range docs {
-				var p history.Policy
-				if d.Kind == history.KindPolicy && json.Unmarshal(d.Body, &p) == nil {
+				var p history.PolicyChange
+				if d.Kind == history.KindPolicyChange && json.Unmarshal(d.Body, &p) == nil {
 					all = append(all, p)
 				}
 			}
 			return len(all) < limit
 		})
 	}
-	slices.SortStableFunc(all, func(x, y history.Policy) int { return x.At.Compare(y.At) })
+	slices.SortStableFunc(all, func(x, y history.PolicyChange) int { return x.At.Compare(y.At) })
 	return all[max(0, len(all)-limit):], nil
 }
 
-func fieldChanges(was, is any) ([]history.FieldChange, error) {
-	fields := func(c any) (out map[string]json.RawMessage, err error) { // :: field → as JSON
+func fieldChanges(old, next any) ([]history.FieldChange, error) {
+	fields := func(c any) (out map[string]json.RawMessage, err error) {
 		raw, err := json.Marshal(c)
 		if err == nil {
 			err = json.Unmarshal(raw, &out)
 		}
 		return out, err
 	}
-	before, err := fields(was)
+	before, err := fields(old)
 	if err != nil {
-		return nil, fmt.Errorf("cannot compare what governs a service: %w", err)
+		return nil, fmt.Errorf("cannot encode the old settings: %w", err)
 	}
-	after, err := fields(is)
+	after, err := fields(next)
 	if err != nil {
-		return nil, fmt.Errorf("cannot compare what governs a service: %w", err)
+		return nil, fmt.Errorf("cannot encode the new settings: %w", err)
 	}
 	both := maps.Clone(before)
 	maps.Copy(both, after)

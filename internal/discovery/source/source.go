@@ -85,7 +85,7 @@ type Instance struct {
 // Readiness is health evidence. It affects eligibility and never removes an instance.
 type Readiness struct {
 	State      workload.InstanceState
-	SelfReport workload.Word
+	SelfReport workload.SelfReport
 	Detail     string // why a starting instance is not ready
 }
 
@@ -108,7 +108,7 @@ type Listing struct {
 	Partial bool
 	// Serial differs for each independent read. Repeating a listing does not confirm a removal.
 	Serial uint64
-	// Watching means that the source would learn of any change, so a listing that stands for
+	// Watching means that the source would learn of any change, so a listing that is unchanged for
 	// ConfirmTicks confirms itself.
 	Watching bool
 	// Explains reports whether the source knows why an instance is omitted. It may be nil, and

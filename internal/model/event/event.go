@@ -7,7 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-// Event is one line of a service's history.
+// Event is an entry in a service's event log.
 type Event struct {
 	Service    string            `json:"service"`
 	At         time.Time         `json:"at"`

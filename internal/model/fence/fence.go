@@ -10,31 +10,30 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Why a client does not take what it was sent.
+// Errors with which a client rejects an update.
 var (
-	ErrOlderEpoch      = errors.New("its leader was succeeded")
-	ErrRivalEpoch      = errors.New("two leaders have one epoch")
-	ErrLeft            = errors.New("its incarnation was left")
-	ErrOlderVersion    = errors.New("a newer version is held")
-	ErrUnauthenticated = errors.New("another incarnation is taken over an authenticated stream only")
-	ErrOtherRegion     = errors.New("it is of another region than what is held")
+	ErrOlderEpoch        = errors.New("the sender was replaced by a newer leader")
+	ErrEpochConflict     = errors.New("two leaders claim the same epoch")
+	ErrFormerIncarnation = errors.New("the client has switched to another incarnation")
+	ErrOlderVersion      = errors.New("a newer version is already cached")
+	ErrUnauthenticated   = errors.New("switching incarnations requires an authenticated stream")
+	ErrOtherRegion       = errors.New("the update's region differs from that of the cached views")
 )
 
-// Mark is the highest that was taken of one incarnation.
+// Mark is a high-water mark: the highest epoch and version accepted from one incarnation.
 type Mark struct {
 	Epoch view.Epoch `json:"epoch"`
-	// Version of the route table; zero where no table was taken.
+	// Version is the route table version, or zero if no table was applied.
 	Version view.Version `json:"version"`
 }
 
-// Marks are what a client remembers of the leaders that it heard: the highest
-// of each incarnation, the one heard last is last. They are immutable.
+// Marks is an immutable list of high-water marks, one per incarnation, most recently seen last.
 type Marks []Mark
 
 // MaxMarks bounds how many incarnations are remembered.
 const MaxMarks = 8
 
-// Last is the highest epoch of the incarnation that was heard last.
+// Last returns the highest epoch of the most recently seen incarnation.
 func (m Marks) Last() view.Epoch {
 	if len(m) == 0 {
 		return view.Epoch{}
@@ -42,54 +41,54 @@ func (m Marks) Last() view.Epoch {
 	return m[len(m)-1].Epoch
 }
 
-// Heed checks an epoch that a leader shows before it sends anything, and keeps
-// it where it is the highest. Foreign says that the incarnation is another than
-// the one heard last. The error wraps ErrOlderEpoch, ErrRivalEpoch,
-// ErrLeft, ErrUnauthenticated or ErrMalformed; m stands then.
-func (m Marks) Heed(e view.Epoch, authenticated bool) (next Marks, foreign bool, err error) {
+// ObserveEpoch checks and records the epoch that a leader announces. foreign is true if the
+// incarnation changed. An error wraps ErrOlderEpoch, ErrEpochConflict, ErrFormerIncarnation,
+// ErrUnauthenticated or ErrMalformed, and m is returned unchanged.
+func (m Marks) ObserveEpoch(e view.Epoch, authenticated bool) (next Marks, foreign bool, err error) {
 	if e.Incarnation == "" {
-		return m, false, fmt.Errorf("cannot follow a leader without incarnation: %w", viewdiff.ErrMalformed)
+		return m, false, fmt.Errorf("cannot accept a leader epoch without an incarnation: %w", viewdiff.ErrMalformed)
 	}
 	foreign, err = m.Check(e, authenticated)
 	if err != nil {
 		return m, false, err
 	}
 	mark := Mark{Epoch: e}
-	if old := m.Of(e.Incarnation); old != nil {
+	if old := m.Find(e.Incarnation); old != nil {
 		mark.Version = old.Version
 	}
 	return m.With(mark), foreign, nil
 }
 
-// Check says whether e's leader may be obeyed, and whether its incarnation is
-// another than the one heard last.
+// Check returns an error if updates from epoch e must be rejected. foreign is true if its incarnation
+// differs from the last one seen.
 func (m Marks) Check(e view.Epoch, authenticated bool) (foreign bool, err error) {
 	last := m.Last()
-	if last.Zero() {
+	if last.IsZero() {
 		return false, nil
 	}
 	foreign = e.Incarnation != last.Incarnation
 	if foreign && !authenticated {
-		return false, fmt.Errorf("cannot follow the epoch %s: %w", e, ErrUnauthenticated)
+		return false, fmt.Errorf("cannot accept leader epoch %s: %w", e, ErrUnauthenticated)
 	}
-	held := m.Of(e.Incarnation)
-	if held == nil {
+	highest := m.Find(e.Incarnation)
+	if highest == nil {
 		return foreign, nil
 	}
-	switch e.Against(held.Epoch) {
+	switch e.Compare(highest.Epoch) {
 	case view.Older:
-		return false, fmt.Errorf("cannot follow the epoch %s: %w (%s)", e, ErrOlderEpoch, held.Epoch)
-	case view.Rival:
-		return false, fmt.Errorf("cannot follow the epoch %s: %w (%s)", e, ErrRivalEpoch, held.Epoch)
+		return false, fmt.Errorf("cannot accept leader epoch %s: %w (%s)", e, ErrOlderEpoch, highest.Epoch)
+	case view.Conflicting:
+		return false, fmt.Errorf("cannot accept leader epoch %s: %w (%s)", e, ErrEpochConflict, highest.Epoch)
 	case view.Same:
 		if foreign {
-			return false, fmt.Errorf("cannot follow the epoch %s: %w for %s: only a leader that took office since is followed there (to return to it, start its control anew)", e, ErrLeft, last)
+			return false, fmt.Errorf("cannot accept leader epoch %s: %w (%s); to switch back, restart the earlier control plane so that it gets a new epoch", e, ErrFormerIncarnation, last)
 		}
 	}
 	return foreign, nil
 }
 
-func (m Marks) Of(incarnation string) *Mark {
+// Find returns the mark of an incarnation, or nil.
+func (m Marks) Find(incarnation string) *Mark {
 	for i := range m {
 		if m[i].Epoch.Incarnation == incarnation {
 			return &m[i]
@@ -98,7 +97,7 @@ func (m Marks) Of(incarnation string) *Mark {
 	return nil
 }
 
-// With is m with one more, as the last.
+// With returns a copy of m that ends with mark, replacing any mark of the same incarnation.
 func (m Marks) With(mark Mark) Marks {
 	var out Marks
 	for _, old := range m {

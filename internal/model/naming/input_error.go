@@ -2,8 +2,7 @@ package naming
 
 import "fmt"
 
-// InputError says that what someone wants cannot be accepted, and what to do.
-// Refused input changes nothing.
+// InputError describes invalid user input and how to correct it. The rejected request has no effect.
 type InputError struct {
 	Problem string // e.g. `service name "Hello" is not a DNS label`
 	Hint    string // what to do instead; may be empty
@@ -11,7 +10,7 @@ type InputError struct {
 
 func (e *InputError) Error() string { return e.Problem }
 
-// Invalidf makes an InputError; hint may be empty.
+// Invalidf returns an InputError. The hint may be empty.
 func Invalidf(hint, format string, args ...any) error {
 	return &InputError{Problem: fmt.Sprintf(format, args...), Hint: hint}
 }

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Bounds of names, in bytes. A service's name leaves room for what is made
-// of it: a revision's "-00001" and a tag's "TAG---" within a DNS label's 63.
+// Length limits in bytes, and fixed parts of host names. MaxServiceName leaves space in a DNS label
+// for a revision suffix ("-00001") or a tag prefix ("TAG---").
 const (
 	MaxServiceName = 49
 	MaxLabel       = 63
@@ -17,38 +17,38 @@ const (
 	LocalDomain    = "localhost"
 )
 
-// CheckServiceName says why name cannot be a service's, or nil.
+// CheckServiceName returns an error if name is not a valid service name.
 func CheckServiceName(name string) error {
 	const hint = "use 1 to 49 lower-case letters, digits and single dashes, beginning and ending with a letter or digit, e.g. hello or web-shop"
 	switch {
 	case name == "":
-		return Invalidf(hint, "a service needs a name")
+		return Invalidf(hint, "a service name is required")
 	case len(name) > MaxServiceName:
-		return Invalidf(hint, "service name %q is too long: it has %d characters, at most %d are allowed", name, len(name), MaxServiceName)
+		return Invalidf(hint, "service name %q is too long: %d characters (maximum %d)", name, len(name), MaxServiceName)
 	case !IsLabel(name):
 		return Invalidf(hint, "service name %q is not a DNS label", name)
 	case strings.Contains(name, TagSeparator):
-		return Invalidf(hint, "service name %q contains %q, which separates a tag from a name", name, TagSeparator)
+		return Invalidf(hint, "service name %q must not contain the tag separator %q", name, TagSeparator)
 	}
 	return nil
 }
 
-// CheckTag says why tag cannot be one of the service's tags, or nil.
+// CheckTag returns an error if tag is not a valid tag for the service.
 func CheckTag(service, tag string) error {
-	room := MaxLabel - len(service) - len(TagSeparator)
-	hint := fmt.Sprintf("use up to %d lower-case letters, digits and single dashes, e.g. blue", room)
+	maxLength := MaxLabel - len(service) - len(TagSeparator)
+	hint := fmt.Sprintf("use up to %d lower-case letters, digits and single dashes, e.g. blue", maxLength)
 	switch {
 	case !IsLabel(tag):
 		return Invalidf(hint, "tag %q is not a DNS label", tag)
 	case strings.Contains(tag, TagSeparator):
-		return Invalidf(hint, "tag %q contains %q, which separates a tag from a name", tag, TagSeparator)
-	case len(tag) > room:
+		return Invalidf(hint, "tag %q must not contain the tag separator %q", tag, TagSeparator)
+	case len(tag) > maxLength:
 		return Invalidf(hint, "tag %q is too long: %s would not fit into a DNS label", tag, tag+TagSeparator+service)
 	}
 	return nil
 }
 
-// IsLabel says whether s is a DNS label in lower case.
+// IsLabel reports whether s is a lower-case DNS label.
 func IsLabel(s string) bool {
 	if s == "" || len(s) > MaxLabel || s[0] == '-' || s[len(s)-1] == '-' {
 		return false
@@ -62,34 +62,34 @@ func IsLabel(s string) bool {
 	return true
 }
 
-// NormalizeHostName returns name in lower case without a final dot, or why it
-// cannot lead to the service.
+// NormalizeHostName returns name in lower case without a trailing dot. It returns an error if the
+// name is invalid, or is reserved for a tag or another service.
 func NormalizeHostName(service, name string) (string, error) {
-	const hint = "give a plain DNS name without scheme, port or path, e.g. shop.example.com"
+	const hint = "use a DNS name without a scheme, port or path, e.g. shop.example.com"
 	n := strings.TrimSuffix(strings.ToLower(name), ".")
 	if n == "" || len(n) > maxHostName {
 		return "", Invalidf(hint, "host name %q is not a DNS name", name)
 	}
 	if _, err := netip.ParseAddr(n); err == nil {
-		return "", Invalidf(hint, "host name %q is an address, not a name", name)
+		return "", Invalidf(hint, "host name %q must be a DNS name, not an IP address", name)
 	}
 	labels := strings.Split(n, ".")
 	for _, l := range labels {
 		if !IsLabel(l) {
-			return "", Invalidf(hint, "host name %q is not a DNS name: %q is no label of one", name, l)
+			return "", Invalidf(hint, "host name %q is not a DNS name: invalid label %q", name, l)
 		}
 	}
 	if owner := localOwner(labels); owner != "" && owner != service {
-		return "", Invalidf("every service has NAME."+LocalDomain+" of its own: give the name of another domain",
-			"host name %q belongs to the service named %s", name, owner)
+		return "", Invalidf("NAME."+LocalDomain+" is reserved for service NAME; use another domain",
+			"host name %q is reserved for service %s", name, owner)
 	}
 	if strings.Contains(labels[0], TagSeparator) {
-		return "", Invalidf("give the revision a tag instead: --tag", "host name %q is that of a tag", name)
+		return "", Invalidf("use --tag to give a revision its own host name", "host name %q has the form TAG---NAME, which is reserved for tags", name)
 	}
 	return n, nil
 }
 
-// localOwner is the service whose NAME.localhost a name is or lies under.
+// localOwner returns the service that owns a name under .localhost, or "" for other domains.
 func localOwner(labels []string) string {
 	n := len(labels)
 	if n < 2 || labels[n-1] != LocalDomain {
@@ -102,11 +102,10 @@ func localOwner(labels []string) string {
 	return labels[n-2]
 }
 
-// LocalHost is the host name that every service has.
+// LocalHost returns a service's default host name, NAME.localhost.
 func LocalHost(service string) string { return service + "." + LocalDomain }
 
-// URL is where a host name is reached by a gateway that listens on port; a
-// zero port is left out.
+// URL returns the HTTP URL for a host name and gateway port. Ports 0 and 80 are omitted.
 func URL(host string, port uint16) string {
 	if port == 0 || port == 80 {
 		return "http://" + host + "/"

@@ -8,10 +8,10 @@ import (
 	"unique"
 )
 
-// Caller says where a reporter's calls come from. Empty is not said.
+// Caller is a reporter's own zone and revision. Empty fields are unknown.
 type Caller struct{ Zone, Revision string }
 
-// Dimension is by what callers are told apart.
+// Dimension is an attribute by which callers are grouped.
 type Dimension int
 
 const (
@@ -21,74 +21,75 @@ const (
 )
 
 const (
-	// MostCallers of a kind are told apart at an instance, and at a service.
-	MostCallers = 8
-	// MaxName is how long the name of a zone or a revision may be, in bytes.
-	MaxName = 64
+	// MaxLabels limits the distinct labels tracked per dimension, for an instance or a service.
+	MaxLabels = 8
+	// MaxLabelLength limits a zone or revision name, in bytes.
+	MaxLabelLength = 64
 )
 
-// Label is the name of a zone or a revision; zero is no name.
+// Label is an interned zone or revision name. The zero value means unlabeled.
 type Label = unique.Handle[string]
 
-// before orders names by a hash that is the same on every machine.
-func before(a, b Label) bool {
+// labelLess orders labels by a hash that is the same on every machine.
+func labelLess(a, b Label) bool {
 	x, y := reporterHash(a.Value()), reporterHash(b.Value())
 	return x < y || x == y && a.Value() < b.Value()
 }
 
-// ParseLabel makes a name of what somebody sent; false: it cannot be one.
+// ParseLabel converts untrusted text to a label and reports whether it is valid.
 func ParseLabel(text string) (n Label, ok bool) {
 	switch {
 	case text == "":
 		return n, true
-	case len(text) > MaxName || !utf8.ValidString(text) || strings.ContainsFunc(text, unicode.IsControl):
+	case len(text) > MaxLabelLength || !utf8.ValidString(text) || strings.ContainsFunc(text, unicode.IsControl):
 		return n, false
 	}
 	return unique.Make(text), true
 }
 
-// origin is a reporter's caller, as it said it last.
+// origin caches the parsed labels of a reporter's latest [Caller].
 type origin struct {
-	said     Caller
-	names    [Dimensions]Label
-	misnamed uint64 // how many of the names cannot be one
+	caller  Caller
+	labels  [Dimensions]Label
+	invalid uint64 // number of invalid labels
 }
 
-func (o *origin) say(c Caller) {
-	if o.said == c {
+func (o *origin) set(c Caller) {
+	if o.caller == c {
 		return
 	}
-	*o = origin{said: Caller{strings.Clone(c.Zone), strings.Clone(c.Revision)}}
+	*o = origin{caller: Caller{strings.Clone(c.Zone), strings.Clone(c.Revision)}}
 	for k, text := range [Dimensions]string{c.Zone, c.Revision} {
 		ok := false
-		if o.names[k], ok = ParseLabel(text); !ok {
-			o.misnamed++
+		if o.labels[k], ok = ParseLabel(text); !ok {
+			o.invalid++
 		}
 	}
 }
 
-// named says that the caller said something of itself.
-func (o *origin) named() bool { return o.names != [Dimensions]Label{} }
+// labeled reports whether the reporter has a zone or a revision.
+func (o *origin) labeled() bool { return o.labels != [Dimensions]Label{} }
 
-// CallerOutcomes is what callers of one name saw of an instance in a second.
+// CallerOutcomes is one second of an instance's results from callers with the same label.
 type CallerOutcomes struct {
-	Caller Label // zero: of no name, and those for whom there is no place
+	Caller Label // zero for unlabeled callers and labels beyond the limit
 	Outcomes
 }
 
-// Breakdown of a row are what those saw most of whose results of the service failed in
-// the second, by who they are: what the others saw is never to be told apart. At
-// most MostCallers have names: those that come first in the order of names, and
-// nothing that they saw was ever put elsewhere. So it is the same in whatever
-// order, and by whatever relays, it is put together.
+// Breakdown groups by label an instance's results from failing reporters: those for which at least
+// half of the second's requests to the service failed.
+//
+// Only the first [MaxLabels] labels in hash order get their own entry, and each such entry is
+// complete. The result therefore does not depend on the order of reports or on the relays that merged
+// them.
 type Breakdown []CallerOutcomes
 
-// Add puts what callers of one name saw to it.
+// Add adds x under label c.
 func (ps *Breakdown) Add(c Label, x Outcomes) {
 	at := ps.find(c)
-	if at < 0 && c != (Label{}) && ps.named() == MostCallers {
+	if at < 0 && c != (Label{}) && ps.numLabels() == MaxLabels {
 		last := ps.last()
-		if before(c, (*ps)[last].Caller) {
+		if labelLess(c, (*ps)[last].Caller) {
 			out := (*ps)[last]
 			(*ps)[last] = CallerOutcomes{Caller: c}
 			ps.Add(Label{}, out.Outcomes)
@@ -113,38 +114,39 @@ func (ps *Breakdown) find(c Label) int {
 	return -1
 }
 
-// named is how many have a name.
-func (ps *Breakdown) named() int {
-	if len(*ps) < MostCallers || ps.find(Label{}) < 0 {
+// numLabels returns the number of labeled entries. Below the limit it may count the unlabeled entry
+// too.
+func (ps *Breakdown) numLabels() int {
+	if len(*ps) < MaxLabels || ps.find(Label{}) < 0 {
 		return len(*ps)
 	}
 	return len(*ps) - 1
 }
 
-// last is the one whose name comes last.
+// last returns the index of the label that sorts last.
 func (ps *Breakdown) last() (at int) {
 	at = -1
 	for i := range *ps {
-		if c := (*ps)[i].Caller; c != (Label{}) && (at < 0 || before((*ps)[at].Caller, c)) {
+		if c := (*ps)[i].Caller; c != (Label{}) && (at < 0 || labelLess((*ps)[at].Caller, c)) {
 			at = i
 		}
 	}
 	return at
 }
 
-// Total is a row with its parts.
-func Total(row Outcomes, apart *[Dimensions]Breakdown) Outcomes {
-	for i := range apart[ByZone] { // by revision they are the same
-		Join(&row, apart[ByZone][i].Outcomes)
+// Total returns the sum of row and its breakdown.
+func Total(row Outcomes, breakdown *[Dimensions]Breakdown) Outcomes {
+	for i := range breakdown[ByZone] { // both dimensions have the same total
+		Join(&row, breakdown[ByZone][i].Outcomes)
 	}
 	return row
 }
 
-// Tally is what callers of one name saw of a service in a second, in all.
+// Tally sums one second of a service's results from callers with the same label.
 type Tally struct {
 	Caller             Label
 	Results, Failed    uint64
-	Reporters, Failing Sketch // all, and those most of whose results failed
+	Reporters, Failing Sketch // Failing: reporters with at least 50% errors
 }
 
 func (t *Tally) Add(o *Tally) {
@@ -152,26 +154,26 @@ func (t *Tally) Add(o *Tally) {
 	t.Reporters, t.Failing = t.Reporters|o.Reporters, t.Failing|o.Failing
 }
 
-// FindOrInsert finds the one of a name among at most MostCallers, and makes it where
-// there is a place: as with parts, those have one whose names come first. It is
-// negative where there is none; crowded says that somebody has none.
-func FindOrInsert[T any](all *[]T, c Label, name func(T) Label, made func() T) (at int, crowded bool) {
+// FindOrInsert returns the index of the entry for label c, creating it if needed. As in [Breakdown],
+// only the first [MaxLabels] labels in hash order are kept. overflow reports that a label was
+// dropped; the index is -1 if that label is c.
+func FindOrInsert[T any](all *[]T, c Label, name func(T) Label, create func() T) (at int, overflow bool) {
 	if at = slices.IndexFunc(*all, func(x T) bool { return name(x) == c }); at >= 0 {
 		return at, false
 	}
-	if len(*all) < MostCallers {
-		*all = append(*all, made())
+	if len(*all) < MaxLabels {
+		*all = append(*all, create())
 		return len(*all) - 1, false
 	}
 	last := 0
 	for i := range *all {
-		if before(name((*all)[last]), name((*all)[i])) {
+		if labelLess(name((*all)[last]), name((*all)[i])) {
 			last = i
 		}
 	}
-	if !before(c, name((*all)[last])) {
+	if !labelLess(c, name((*all)[last])) {
 		return -1, true
 	}
-	(*all)[last] = made()
+	(*all)[last] = create()
 	return last, true
 }

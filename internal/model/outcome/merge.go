@@ -6,105 +6,102 @@ import (
 	"slices"
 )
 
-// Observation is what one reporter saw of one instance in one second, by the
-// instance's identity: a relay knows no handles.
+// Observation is one reporter's results for one instance in one second. Unlike [Row] it uses the
+// instance ID, because relays do not know registry handles.
 type Observation struct {
 	Instance                        string
 	OK, Failed, Refused, Unanswered uint32  // Failed includes Refused and Unanswered
 	Timing                          *Timing // nil if not measured
 }
 
-// Merged is what all reporters of one relay saw of one instance in one second.
+// Merged is one second of an instance's results from all reporters of a relay.
 type Merged struct {
 	Instance string
 	Outcomes
-	Apart
+	Partition
 	Stats Stats
 }
 
-// Apart is what those saw of an instance most of whose results of its service
-// failed, by who called: each all that they saw. Well is what the others saw. It
-// is empty where there are no such.
-type Apart struct {
+// Partition splits a merged row into the results of failing reporters, grouped once by zone and once
+// by revision, and those of healthy reporters. It is empty if no reporter is failing.
+type Partition struct {
 	Zones, Revisions []Part
-	Well             Outcomes
+	Healthy          Outcomes
 }
 
-// Part is what callers of one name saw: the place of the name in a second's
-// names, from 1; 0 is of no name, and of those for whom there was no place.
+// Part is a [CallerOutcomes] whose label is a 1-based index into [MergedBatch.Callers], or 0 if
+// unlabeled.
 type Part struct {
 	Caller int
 	Outcomes
 }
 
-// Group is what callers of one name, of a zone or of a revision, saw of a service
-// in all. Caller is as in a part; 0 says only that some of no name called.
+// Group is a service's [Tally] for one zone or revision. Caller is as in [Part]; a group with Caller
+// 0 only indicates that there were unlabeled callers.
 type Group struct {
 	Service            string
 	Revision           bool
 	Caller             int
 	Results, Failed    uint64
-	Reporters, Failing Sketch // all, and those most of whose results failed
+	Reporters, Failing Sketch // Failing: reporters with at least 50% errors
 }
 
-// MergedSecond is a relay's second.
-type MergedSecond struct {
+// MergedBatch is one second of a relay's merged reports.
+type MergedBatch struct {
 	Number  uint64   // increases on a stream; set by the sender
-	Rows    []Merged // in the order in which instances were told of first
-	Groups  []Group  // by service
-	Callers []string // names that parts and groups speak of
-	Reports int      // how many there were
+	Rows    []Merged // in order of first report
+	Groups  []Group  // sorted by service
+	Callers []string // labels that parts and groups refer to
+	Reports int      // number of reports merged
 }
 
-// MaxCallers names of a relay's second; those beyond are told as of no name.
+// MaxCallers limits the labels in a [MergedBatch]. Further callers are sent as unlabeled.
 const MaxCallers = 10_000
 
-// Merger does at a relay what the server does with each reporter's second, so that
-// what control adds up from relays is what it would have added up from their
-// reporters. Its state grows with instances, and ends with each second. It
-// belongs to one goroutine at a time.
+// Merger combines reports at a relay by the same rules as the server, so that the totals do not
+// depend on the path. Its memory use is proportional to the number of instances. It is not safe for
+// concurrent use.
 type Merger struct {
-	// Service that an instance is of, by the views that the relay holds.
+	// Service returns an instance's service according to the relay's cached views.
 	Service func(instance string) (service string, known bool)
 
-	rows      map[string]*merging // :: instance → what was seen of it
-	order     []*merging
-	second    int64
-	reports   int
-	passes    uint64
-	discarded map[Reason]uint64
-	batch     map[string]Counts               // :: service → of the batch in hand
-	tallies   map[string]*[Dimensions][]Tally // :: service → of its callers in the second
-	unnamed   map[string]*[Dimensions]bool    // :: service → some of no name called
-	speakers  Identities
-	voices    map[string]*Quota // :: instance → what identities of several streams say of it
+	rows       map[string]*pendingRow // keyed by instance ID
+	order      []*pendingRow
+	second     int64
+	reports    int
+	passes     uint64
+	discarded  map[Reason]uint64
+	batch      map[string]Counts               // the current report's totals, keyed by service
+	tallies    map[string]*[Dimensions][]Tally // keyed by service
+	unlabeled  map[string]*[Dimensions]bool    // services with unlabeled callers
+	identities Identities
+	quotas     map[string]*Quota // keyed by instance ID
 }
 
-// merging is an instance's open second.
-type merging struct {
+// pendingRow accumulates an instance's results for the current second.
+type pendingRow struct {
 	Merged
 	stats Accumulator
 	parts [Dimensions]Breakdown
-	pass  uint64 // over a batch that named it last
+	pass  uint64 // last pass over a report that included the instance
 }
 
-// NewMerger makes one that has seen nothing.
+// NewMerger returns an empty Merger.
 func NewMerger(service func(instance string) (string, bool)) *Merger {
-	return &Merger{Service: service, rows: map[string]*merging{}, discarded: map[Reason]uint64{}, batch: map[string]Counts{}, tallies: map[string]*[Dimensions][]Tally{}, unnamed: map[string]*[Dimensions]bool{}, speakers: Identities{}, voices: map[string]*Quota{}}
+	return &Merger{Service: service, rows: map[string]*pendingRow{}, discarded: map[Reason]uint64{}, batch: map[string]Counts{}, tallies: map[string]*[Dimensions][]Tally{}, unlabeled: map[string]*[Dimensions]bool{}, identities: Identities{}, quotas: map[string]*Quota{}}
 }
 
-// Take takes a reporter's second in. Rows that cannot be attributed are
-// discarded one by one; the rest counts.
-func (m *Merger) Take(t *Stream, number uint64, seen []Observation) {
-	if !t.Admit(number, len(seen), m.second, m.discarded) {
+// Add merges one report. Invalid rows and rows for unknown instances are discarded individually.
+func (m *Merger) Add(t *Stream, number uint64, rows []Observation) {
+	if !t.Admit(number, len(rows), m.second, m.discarded) {
 		return
 	}
 	m.reports++
-	shared := m.speakers.Shared(t, m.second)
+	shared := m.identities.Shared(t, m.second)
 	clear(m.batch)
 	m.passes += 2
-	for i := range seen { // first what the reporter saw in all, for comparison
-		if service, row, ok := m.row(&seen[i]); ok && m.once(seen[i].Instance, m.passes) {
+	for i := range rows { // first pass: per-service totals for the peer comparison
+		if service, row, ok := m.row(&rows[i]); ok && m.firstInPass(rows[i].Instance, m.passes) {
 			n, failed := row.Capped()
 			f := m.batch[service]
 			m.batch[service] = Counts{f.Results + uint64(n), f.Failed + uint64(failed)}
@@ -113,18 +110,18 @@ func (m *Merger) Take(t *Stream, number uint64, seen []Observation) {
 	for service, f := range m.batch {
 		for k := range Dimensions {
 			if f.Results > 0 {
-				m.tell(service, k, t.Tally(k, f))
+				m.addTally(service, k, t.Tally(k, f))
 			}
 		}
 	}
-	for i := range seen {
-		switch service, row, ok := m.row(&seen[i]); {
+	for i := range rows {
+		switch service, row, ok := m.row(&rows[i]); {
 		case !ok:
-			m.discarded[m.why(&row)]++
-		case !m.once(seen[i].Instance, m.passes+1):
+			m.discarded[m.discardReason(&row)]++
+		case !m.firstInPass(rows[i].Instance, m.passes+1):
 			m.discarded[TooMany]++
 		default:
-			m.add(t, shared, seen[i].Instance, m.batch[service], row)
+			m.add(t, shared, rows[i].Instance, m.batch[service], row)
 		}
 	}
 }
@@ -135,19 +132,19 @@ func (m *Merger) row(s *Observation) (service string, row Row, ok bool) {
 	return service, row, ok && row.Valid()
 }
 
-func (m *Merger) why(row *Row) Reason {
+func (m *Merger) discardReason(row *Row) Reason {
 	if row.Valid() {
 		return UnknownInstance
 	}
 	return OutOfRange
 }
 
-// once says whether this is the first row about the instance in a pass over a
-// batch. It makes the instance's open second.
-func (m *Merger) once(instance string, pass uint64) bool {
+// firstInPass reports whether this is the instance's first row in the given pass. It creates the
+// pending row if needed.
+func (m *Merger) firstInPass(instance string, pass uint64) bool {
 	x := m.rows[instance]
 	if x == nil {
-		x = &merging{Merged: Merged{Instance: instance}}
+		x = &pendingRow{Merged: Merged{Instance: instance}}
 		m.rows[instance] = x
 		m.order = append(m.order, x)
 	}
@@ -165,23 +162,23 @@ func (m *Merger) add(t *Stream, shared bool, instance string, all Counts, row Ro
 	o.stats.AddRow(&row)
 	x := t.Compare(all, n, failed, row.Refused > 0)
 	if shared {
-		if m.voices[instance] == nil {
-			m.voices[instance] = &Quota{}
+		if m.quotas[instance] == nil {
+			m.quotas[instance] = &Quota{}
 		}
-		x = m.voices[instance].Scale(x, m.second)
+		x = m.quotas[instance].Scale(x, m.second)
 	}
 	if x.OK+x.Failed > 0 {
 		t.Record(&o.Outcomes, &o.parts, all, x)
 	}
 }
 
-// tell notes what callers of one name saw of a service, in all.
-func (m *Merger) tell(service string, k Dimension, t Tally) {
+// addTally adds a reporter's totals to its zone or revision.
+func (m *Merger) addTally(service string, k Dimension, t Tally) {
 	if t.Caller == (Label{}) {
-		if m.unnamed[service] == nil {
-			m.unnamed[service] = &[Dimensions]bool{}
+		if m.unlabeled[service] == nil {
+			m.unlabeled[service] = &[Dimensions]bool{}
 		}
-		m.unnamed[service][k] = true
+		m.unlabeled[service][k] = true
 		return
 	}
 	if m.tallies[service] == nil {
@@ -193,29 +190,29 @@ func (m *Merger) tell(service string, k Dimension, t Tally) {
 	}
 }
 
-// Seal ends the second: what was seen in it.
-func (m *Merger) Seal() MergedSecond {
-	out := MergedSecond{Reports: m.reports}
-	places := map[Label]int{} // :: name → its place in Callers, from 1
+// Seal returns the current second's batch and starts the next.
+func (m *Merger) Seal() MergedBatch {
+	out := MergedBatch{Reports: m.reports}
+	indexes := map[Label]int{} // 1-based index into Callers
 	for _, x := range m.order {
-		well := x.Outcomes
-		x.Outcomes, x.Stats = Total(well, &x.parts), x.stats.Stats()
+		healthy := x.Outcomes
+		x.Outcomes, x.Stats = Total(healthy, &x.parts), x.stats.Stats()
 		if x.Stats.Requests == 0 {
 			continue
 		}
 		if len(x.parts[ByZone]) > 0 {
-			x.Apart = Apart{out.told(x.parts[ByZone], places), out.told(x.parts[ByRevision], places), well}
+			x.Partition = Partition{out.encodeParts(x.parts[ByZone], indexes), out.encodeParts(x.parts[ByRevision], indexes), healthy}
 		}
 		out.Rows = append(out.Rows, x.Merged)
 	}
 	for service, all := range m.tallies {
 		for k := range Dimensions {
 			for _, t := range all[k] {
-				out.Groups = append(out.Groups, Group{service, k == ByRevision, out.place(t.Caller, places), t.Results, t.Failed, t.Reporters, t.Failing})
+				out.Groups = append(out.Groups, Group{service, k == ByRevision, out.labelIndex(t.Caller, indexes), t.Results, t.Failed, t.Reporters, t.Failing})
 			}
 		}
 	}
-	for service, some := range m.unnamed {
+	for service, some := range m.unlabeled {
 		for k := range Dimensions {
 			if some[k] && m.tallies[service] != nil {
 				out.Groups = append(out.Groups, Group{Service: service, Revision: k == ByRevision})
@@ -223,32 +220,32 @@ func (m *Merger) Seal() MergedSecond {
 		}
 	}
 	slices.SortStableFunc(out.Groups, func(a, b Group) int { return cmp.Compare(a.Service, b.Service) })
-	m.rows, m.order, m.reports = map[string]*merging{}, nil, 0
+	m.rows, m.order, m.reports = map[string]*pendingRow{}, nil, 0
 	clear(m.tallies)
-	clear(m.unnamed)
-	m.speakers.Expire(m.second)
-	maps.DeleteFunc(m.voices, func(_ string, v *Quota) bool { return m.second-v.tick > forgetEvery })
+	clear(m.unlabeled)
+	m.identities.Expire(m.second)
+	maps.DeleteFunc(m.quotas, func(_ string, v *Quota) bool { return m.second-v.tick > expiryInterval })
 	m.second++
 	return out
 }
 
-// place of a name, from 1; 0 is none.
-func (s *MergedSecond) place(c Label, places map[Label]int) int {
-	at, known := places[c]
+// labelIndex returns the 1-based index of c in Callers, adding it if there is space, or 0.
+func (s *MergedBatch) labelIndex(c Label, indexes map[Label]int) int {
+	at, known := indexes[c]
 	if !known && c != (Label{}) && len(s.Callers) < MaxCallers {
 		s.Callers = append(s.Callers, c.Value())
 		at = len(s.Callers)
-		places[c] = at
+		indexes[c] = at
 	}
 	return at
 }
 
-func (s *MergedSecond) told(ps Breakdown, places map[Label]int) (out []Part) {
+func (s *MergedBatch) encodeParts(ps Breakdown, indexes map[Label]int) (out []Part) {
 	for _, p := range ps {
-		out = append(out, Part{s.place(p.Caller, places), p.Outcomes})
+		out = append(out, Part{s.labelIndex(p.Caller, indexes), p.Outcomes})
 	}
 	return out
 }
 
-// Discarded says how much was discarded, by reason.
+// Discarded returns the number of discarded rows by reason.
 func (m *Merger) Discarded() map[Reason]uint64 { return m.discarded }

@@ -2,30 +2,27 @@ package outcome
 
 import "math/bits"
 
-// Outcomes are what callers saw of one instance in Span seconds. Each
-// reporter's results are capped before they are added, so volume buys no
-// weight.
+// Outcomes sums the request results for one instance over Span seconds. Each reporter's results are
+// capped first, so that a high-volume reporter cannot dominate.
 type Outcomes struct {
 	Span   uint8 // seconds that the row covers, at most 10; above one only without failures
 	OK     uint32
 	Failed uint32
-	// Unanswered of the failed: their callers gave up, while the instance sent
-	// nobody a byte and its siblings answered. It is told to people; what decides is
-	// that they failed.
+	// Unanswered counts the failures in which the client gave up on an unresponsive instance. It is
+	// used only in explanations.
 	Unanswered uint32
-	// Compared of the results came from reporters that also called siblings;
-	// Expected, in thousandths, are the failures that the same reporters
-	// would have had if this instance were as its siblings are. A reporter
-	// that fails everywhere expects all of its failures, and so charges
-	// himself; a fault that all share is expected of all.
+	// Compared counts the results from reporters that also called the instance's peers. Expected is how
+	// many of those would have failed at the same reporters' peer failure rate, in thousandths.
+	// Failures caused by a faulty reporter or a shared outage are thus expected, and do not count
+	// against the instance.
 	Compared uint32
 	Expected uint64
 	Reporters,
-	// Hurt are the reporters that fared clearly worse here than elsewhere, or
-	// failed here and called no sibling.
-	Hurt,
-	// Refusing are the reporters whose connection was refused.
-	Refusing Sketch
+	// Failing contains the reporters with clearly more failures here than on peers, or with failures
+	// and no peer results.
+	Failing,
+	// Refused contains the reporters whose connection was refused.
+	Refused Sketch
 	// PeerResults and PeerFailed count results at the service's other instances since this
 	// instance's previous results. They are set when the row is sealed.
 	PeerResults, PeerFailed uint32
@@ -33,14 +30,13 @@ type Outcomes struct {
 	Sources Sources
 }
 
-// Sketch is a set of reporters, each by one bit of 64: it tells none from one
-// from several, and gives an estimate beyond.
+// Sketch is an approximate set of reporters, each hashed to one of 64 bits.
 type Sketch uint64
 
-// With adds a reporter by a hash of its identity.
+// With returns s with the reporter that has the given identity hash added.
 func (s Sketch) With(hash uint64) Sketch { return s | 1<<(hash%64) }
 
-// Count is how many are in it, by the bits set: exact for few, low for many.
+// Count estimates the size of the set. Hash collisions make it too low for large sets.
 func (s Sketch) Count() int { return bits.OnesCount64(uint64(s)) }
 
 // Sample returns the row's counts.
@@ -48,39 +44,37 @@ func (x Outcomes) Sample() Sample {
 	return Sample{uint64(x.OK) + uint64(x.Failed), uint64(x.Failed), uint64(x.Compared), x.Expected}
 }
 
-// Bounds on what one witness may say in one batch.
+// Limits on one reporter's batch.
 const (
-	// Cap is how many of a reporter's results about one instance count in a
-	// second: volume buys no weight beyond it.
+	// Cap is the number of results that count per reporter, instance and second.
 	Cap = 20
-	// MaxCount is the most results of a row that can be honest.
+	// MaxCount is the largest plausible count in a row.
 	MaxCount = 1 << 20
-	// MaxRows of a batch; a longer one is refused whole.
+	// MaxRows limits the rows in a batch. A larger batch is rejected entirely.
 	MaxRows = 20_000
-	// hurtBy is by how much a reporter must fare worse at an instance than at
-	// its siblings to be counted among the hurt, in thousandths.
-	hurtBy = 100
+	// failingMargin is the excess failure rate over the peers, in thousandths, above which a reporter
+	// is added to [Outcomes.Failing].
+	failingMargin = 100
 )
 
-// Row is what one reporter saw of one instance in one second.
+// Row is one reporter's results for one instance in one second.
 type Row struct {
-	Instance uint32 // its handle
+	Instance uint32 // registry handle
 	OK       uint32
-	Failed   uint32 // refused ones included
+	Failed   uint32 // includes Refused and Unanswered
 	Refused  uint32
-	// Unanswered are those whose callers gave up on an instance that sent nobody a
-	// byte meanwhile; failed ones too.
+	// Unanswered counts requests that clients abandoned while the instance was unresponsive.
 	Unanswered uint32
 	Timing     *Timing // nil if not measured
 }
 
-// fare is how many results there were of a service's instances.
+// Counts totals request results across a service's instances.
 type Counts struct{ Results, Failed uint64 }
 
-// fails says that most of the results failed.
-func (f Counts) fails() bool { return f.Results > 0 && 2*f.Failed >= f.Results }
+// mostlyFailed reports whether at least half of the results are failures.
+func (f Counts) mostlyFailed() bool { return f.Results > 0 && 2*f.Failed >= f.Results }
 
-// AddRow puts a row of outcomes to it.
+// AddRow adds the row's results to f.
 func (f *Counts) AddRow(row Outcomes) {
 	f.Results, f.Failed = f.Results+uint64(row.OK+row.Failed), f.Failed+uint64(row.Failed)
 }
@@ -89,22 +83,22 @@ func (f *Counts) Sub(x Counts) { f.Results, f.Failed = f.Results-x.Results, f.Fa
 
 func (f *Counts) Add(x Counts) { f.Results, f.Failed = f.Results+x.Results, f.Failed+x.Failed }
 
-// Valid says whether the counts can be true.
+// Valid reports whether the counts are consistent and plausible.
 func (row *Row) Valid() bool {
 	return row.OK <= MaxCount && row.Failed <= MaxCount && row.Refused <= row.Failed && row.Unanswered <= row.Failed
 }
 
-// Capped is what of a row counts.
+// Capped returns the row's results and failures, scaled down to at most [Cap] results.
 func (row *Row) Capped() (n, failed uint32) {
 	n, failed = row.OK+row.Failed, row.Failed
 	if n > Cap {
-		failed = (failed*Cap + n - 1) / n // a failure among many is still one
+		failed = (failed*Cap + n - 1) / n // round up so that a rare failure is not lost
 		n = Cap
 	}
 	return n, failed
 }
 
-// Join puts what was seen to what others saw in the same second.
+// Join adds x to other outcomes of the same instance and second.
 func Join(to *Outcomes, x Outcomes) {
 	to.OK += x.OK
 	to.Failed += x.Failed
@@ -112,7 +106,7 @@ func Join(to *Outcomes, x Outcomes) {
 	to.Compared += x.Compared
 	to.Expected += x.Expected
 	to.Reporters |= x.Reporters
-	to.Hurt |= x.Hurt
-	to.Refusing |= x.Refusing
+	to.Failing |= x.Failing
+	to.Refused |= x.Refused
 	to.Sources = to.Sources.Merge(x.Sources)
 }

@@ -6,18 +6,17 @@ import (
 	"math/bits"
 )
 
-// Identities are the identities that report. The processes of one caller share
-// theirs, each with a stream of its own: together they weigh as much as one stream
-// may. It grows with identities.
-type Identities map[uint64]speaker // :: hash of the identity → who spoke by it
+// Identities detects identities that report over several streams, such as the processes of one
+// caller. Those streams share one reporter's [Quota].
+type Identities map[uint64]identityState // keyed by identity hash
 
-type speaker struct {
-	stream *Stream // the last that spoke
-	at     int64   // the tick in which it did
-	shared int64   // the last tick in which another one had spoken just before; 0 is never
+type identityState struct {
+	stream *Stream // most recent stream
+	at     int64   // tick of its last report
+	shared int64   // last tick with reports from several streams, or 0
 }
 
-// Shared notes that a stream speaks, and reports whether others do by its identity.
+// Shared records a report on t, and reports whether other streams recently used the same identity.
 func (s Identities) Shared(t *Stream, now int64) bool {
 	x := s[t.hash]
 	if x.stream != nil && x.stream != t && now-x.at <= 1 {
@@ -28,65 +27,63 @@ func (s Identities) Shared(t *Stream, now int64) bool {
 	return x.shared != 0 && now-x.shared <= 1
 }
 
-// forgetEvery so many ticks it is looked who speaks no more.
-const forgetEvery = 64
+// expiryInterval is the number of ticks between sweeps for inactive entries.
+const expiryInterval = 64
 
 func (s Identities) Expire(now int64) {
-	if now%forgetEvery == 0 {
-		maps.DeleteFunc(s, func(_ uint64, x speaker) bool { return now-x.at > 1 })
+	if now%expiryInterval == 0 {
+		maps.DeleteFunc(s, func(_ uint64, x identityState) bool { return now-x.at > 1 })
 	}
 }
 
-// Quota are what identities of several streams say of one instance in a second.
-// They are told apart by their bits in a sketch, so that it is as much however
-// many there are: those of one bit share what one may say.
+// Quota enforces [Cap] for one instance across streams that share an identity. It has a fixed size:
+// identities that hash to the same [Sketch] bit share a limit.
 type Quota struct {
-	tick int64
-	of   [64]voice
+	tick  int64
+	usage [64]quotaUsage
 }
 
-type voice struct {
-	before, now uint16 // results that were told in the second before, and in this one
-	ok, failed  uint16 // parts of a result, in 1/65536, that are still to count
-	refused     bool   // a refusal of this second counted
+type quotaUsage struct {
+	prev, cur  uint16 // results in the previous and current second
+	ok, failed uint16 // fractional results carried over, in 1/65536
+	refused    bool   // a refusal has been counted this second
 }
 
-// Scale leaves of what one stream saw its part of what all streams of its identity
-// may say: each has the same say, whoever speaks first. Of so little that it is no
-// whole result the rest counts with what comes next; a refusal counts at once.
+// Scale reduces one stream's results to its proportional share of the identity's limit. Fractions
+// carry over to the next report, but each second's first refusal counts immediately.
 func (v *Quota) Scale(x Outcomes, now int64) Outcomes {
-	v.turn(now)
+	v.rotate(now)
 	n := x.OK + x.Failed
-	one := &v.of[bits.TrailingZeros64(uint64(x.Reporters))]
-	one.now = uint16(min(uint32(one.now)+n, math.MaxUint16))
-	part := Cap << 16 / max(uint32(one.before), uint32(one.now), Cap)
-	ok, failed := uint32(one.ok)+x.OK*part, uint32(one.failed)+x.Failed*part
-	one.ok, one.failed = uint16(ok), uint16(failed)
+	u := &v.usage[bits.TrailingZeros64(uint64(x.Reporters))]
+	u.cur = uint16(min(uint32(u.cur)+n, math.MaxUint16))
+	part := Cap << 16 / max(uint32(u.prev), uint32(u.cur), Cap)
+	ok, failed := uint32(u.ok)+x.OK*part, uint32(u.failed)+x.Failed*part
+	u.ok, u.failed = uint16(ok), uint16(failed)
 	x.OK, x.Failed = ok>>16, failed>>16
-	if x.Refusing != 0 && !one.refused {
-		x.Failed, one.refused = max(x.Failed, 1), true
+	if x.Refused != 0 && !u.refused {
+		x.Failed, u.refused = max(x.Failed, 1), true
 	}
 	if x.Compared > 0 {
 		x.Compared, x.Expected = x.OK+x.Failed, x.Expected/uint64(n)*uint64(x.OK+x.Failed)
 	}
 	x.Unanswered = min(x.Unanswered, x.Failed)
 	if x.Failed == 0 {
-		x.Hurt, x.Refusing = 0, 0
+		x.Failing, x.Refused = 0, 0
 	}
 	return x
 }
 
-func (v *Quota) turn(now int64) {
+func (v *Quota) rotate(now int64) {
 	if v.tick == now {
 		return
 	}
-	lately := now == v.tick+1
-	for i := range v.of {
-		x := &v.of[i]
-		if x.before = x.now; !lately {
-			x.before = 0
+	consecutive := now == v.tick+1
+	for i := range v.usage {
+		x := &v.usage[i]
+		if x.prev = x.cur; !consecutive {
+			x.prev = 0
 		}
-		x.now, x.refused = 0, false
+		x.cur, x.refused = 0, false
 	}
 	v.tick = now
 }

@@ -5,14 +5,14 @@ type Stream struct {
 	identity string
 	hash     uint64
 	last     uint64
-	taken    batches
+	limiter  batchLimiter
 	from     origin
 }
 
-// From says where the reporter's calls come from, from its next second on.
-func (t *Stream) From(c Caller) { t.from.say(c) }
+// SetCaller sets the reporter's zone and revision for subsequent batches.
+func (t *Stream) SetCaller(c Caller) { t.from.set(c) }
 
-// NewStream makes the state of a reporter.
+// NewStream returns the state for a new connection with the given identity.
 func NewStream(identity string) *Stream {
 	return &Stream{identity: identity, hash: reporterHash(identity)}
 }
@@ -29,38 +29,36 @@ func (t *Stream) Admit(number uint64, rows int, now int64, discarded map[Reason]
 		return false
 	}
 	t.last = number
-	if !t.taken.more(now) {
+	if !t.limiter.allow(now) {
 		discarded[TooMany] += uint64(rows)
 		return false
 	}
-	if t.from.misnamed > 0 {
-		discarded[Misnamed] += t.from.misnamed
+	if t.from.invalid > 0 {
+		discarded[Misnamed] += t.from.invalid
 	}
 	return true
 }
 
-// batches counts a reporter's batches of a second: many of them buy no more
-// weight than many results do.
-type batches struct {
+// batchLimiter limits a reporter's batches per tick, so that extra batches cannot bypass [Cap].
+type batchLimiter struct {
 	tick  int64
 	count int
 }
 
-// MaxBatches of a reporter count in a second: two of its own seconds may come
-// within one of ours, each longer than a batch.
+// MaxBatches limits a reporter's batches per tick. It allows for two reporting intervals that arrive
+// in one tick, each split into two batches.
 const MaxBatches = 4
 
-// more says whether one more counts in the second.
-func (b *batches) more(tick int64) bool {
+// allow counts a batch and reports whether it is within the limit.
+func (b *batchLimiter) allow(tick int64) bool {
 	if b.tick != tick {
-		*b = batches{tick: tick}
+		*b = batchLimiter{tick: tick}
 	}
 	b.count++
 	return b.count <= MaxBatches
 }
 
-// reporterHash makes the bit of a reporter the same on every machine: sealed
-// rows are compared between them.
+// reporterHash is a fixed FNV-1a hash, so that sketches from different machines can be combined.
 func reporterHash(identity string) uint64 {
 	const prime = 1099511628211
 	h := uint64(14695981039346656037)
@@ -77,42 +75,42 @@ func (t *Stream) Compare(all Counts, n, failed uint32, refused bool) (x Outcomes
 	reporter := t.hash
 	x.OK, x.Failed, x.Reporters = n-failed, failed, x.Reporters.With(reporter)
 	if refused {
-		x.Refusing = x.Refusing.With(reporter)
+		x.Refused = x.Refused.With(reporter)
 	}
 	others := all.Results - uint64(n)
 	if others == 0 {
 		if failed > 0 {
-			x.Hurt = x.Hurt.With(reporter)
+			x.Failing = x.Failing.With(reporter)
 		}
 		return x
 	}
 	rate := (all.Failed - uint64(failed)) * 1000 / others
 	x.Compared, x.Expected = n, uint64(n)*rate
-	if uint64(failed)*1000 > uint64(n)*(rate+hurtBy) {
-		x.Hurt = x.Hurt.With(reporter)
+	if uint64(failed)*1000 > uint64(n)*(rate+failingMargin) {
+		x.Failing = x.Failing.With(reporter)
 	}
 	return x
 }
 
 // Record adds x to row, or to the per-caller breakdown if most of the reporter's requests to the
 // service failed. It names the reporter as the source of any failures.
-func (t *Stream) Record(row *Outcomes, apart *[Dimensions]Breakdown, all Counts, x Outcomes) {
+func (t *Stream) Record(row *Outcomes, breakdown *[Dimensions]Breakdown, all Counts, x Outcomes) {
 	if x.Failed > 0 {
 		x.Sources = Sources{{Identity: t.identity, Sample: x.Sample()}}
 	}
-	if !t.from.named() || !all.fails() {
+	if !t.from.labeled() || !all.mostlyFailed() {
 		Join(row, x)
 		return
 	}
 	for k := range Dimensions {
-		apart[k].Add(t.from.names[k], x)
+		breakdown[k].Add(t.from.labels[k], x)
 	}
 }
 
 // Tally returns the reporter's totals for a service, labeled with its zone or revision.
 func (t *Stream) Tally(k Dimension, f Counts) Tally {
-	out := Tally{Caller: t.from.names[k], Results: f.Results, Failed: f.Failed, Reporters: Sketch(0).With(t.hash)}
-	if f.fails() {
+	out := Tally{Caller: t.from.labels[k], Results: f.Results, Failed: f.Failed, Reporters: Sketch(0).With(t.hash)}
+	if f.mostlyFailed() {
 		out.Failing = out.Reporters
 	}
 	return out

@@ -1,24 +1,23 @@
 package outcome
 
-// MaxMerged rows of a relay's batch; a longer one is refused whole.
-const MaxMerged = 100_000
+// MaxMergedRows limits the rows in a relay's batch. A larger batch is rejected entirely.
+const MaxMergedRows = 100_000
 
-// SumsTo says whether the parts, if there are any, are all of the row: by zones
-// and by revisions.
-func (a *Apart) SumsTo(x *Outcomes) bool {
+// SumsTo reports whether the partition is empty or adds up to x in both dimensions.
+func (a *Partition) SumsTo(x *Outcomes) bool {
 	if len(a.Zones)+len(a.Revisions) == 0 {
 		return true
 	}
-	return a.wholly(x, a.Zones) && a.wholly(x, a.Revisions)
+	return a.partsSumTo(x, a.Zones) && a.partsSumTo(x, a.Revisions)
 }
 
-func (a *Apart) wholly(x *Outcomes, told []Part) bool {
-	if len(told) == 0 || len(told) > MostCallers+1 || !validSources(&a.Well) {
+func (a *Partition) partsSumTo(x *Outcomes, parts []Part) bool {
+	if len(parts) == 0 || len(parts) > MaxLabels+1 || !validSources(&a.Healthy) {
 		return false
 	}
-	sum := a.Well
+	sum := a.Healthy
 	ok, failed, compared, expected := uint64(sum.OK), uint64(sum.Failed), uint64(sum.Compared), min(sum.Expected, x.Expected+1)
-	for _, p := range told {
+	for _, p := range parts {
 		if !validSources(&p.Outcomes) {
 			return false
 		}
@@ -26,15 +25,15 @@ func (a *Apart) wholly(x *Outcomes, told []Part) bool {
 		Join(&sum, p.Outcomes)
 	}
 	return ok == uint64(x.OK) && failed == uint64(x.Failed) && compared == uint64(x.Compared) && expected == x.Expected &&
-		sum.Reporters == x.Reporters && sum.Hurt == x.Hurt && sum.Refusing == x.Refusing
+		sum.Reporters == x.Reporters && sum.Failing == x.Failing && sum.Refused == x.Refused
 }
 
-// Plausible says whether so many reports, each capped, can say it.
+// Plausible reports whether x could be the sum of the given number of capped reports.
 func Plausible(x *Outcomes, reports uint32) bool {
 	all := uint64(x.OK) + uint64(x.Failed)
 	return all <= Cap*uint64(reports) && uint64(x.Reporters.Count()) <= uint64(reports) && (all == 0) == (x.Reporters == 0) &&
 		uint64(x.Compared) <= all && x.Expected <= uint64(x.Compared)*1000 &&
-		x.Hurt&^x.Reporters == 0 && x.Refusing&^x.Reporters == 0 && (x.Failed > 0 || x.Hurt|x.Refusing == 0) &&
+		x.Failing&^x.Reporters == 0 && x.Refused&^x.Reporters == 0 && (x.Failed > 0 || x.Failing|x.Refused == 0) &&
 		validSources(x)
 }
 
@@ -58,12 +57,12 @@ type Reason string
 
 // Reasons for discarding a report. Each is a metric label.
 const (
-	UnknownInstance Reason = "unknown-instance" // no such handle: gone, or never was
-	OutOfRange      Reason = "out-of-range"     // a count or a value that cannot be honest
-	Repeated        Reason = "repeated"         // a batch that was taken already
-	TooLarge        Reason = "too-large"        // more rows than a batch may have
-	TooMany         Reason = "too-many"         // more of one witness about one instance in a second than it can have seen
-	NotAllowed      Reason = "not-allowed"      // an outcome by whom the service's policy does not allow
-	Misnamed        Reason = "misnamed-caller"  // a zone or a revision of a caller that cannot be one: what he saw counts, as of no zone or revision
-	Undeclared      Reason = "undeclared"       // a class that the service's profile does not name
+	UnknownInstance Reason = "unknown-instance" // the instance is not registered
+	OutOfRange      Reason = "out-of-range"     // an impossible count or value
+	Repeated        Reason = "repeated"         // duplicate batch
+	TooLarge        Reason = "too-large"        // the batch has too many rows
+	TooMany         Reason = "too-many"         // the reporter exceeded a per-second limit
+	NotAllowed      Reason = "not-allowed"      // the service's policy does not allow the caller
+	Misnamed        Reason = "misnamed-caller"  // invalid zone or revision; the results count as unlabeled
+	Undeclared      Reason = "undeclared"       // the signal is not in the service's profile
 )

@@ -6,31 +6,30 @@ import (
 	"strings"
 )
 
-// Check says why a route cannot be routed by; nil when it can. It is what a
-// client gives to [Rules.Refuse], alone or with more of its own.
-func (r Route) Check() error {
+// Validate returns an error if the route is invalid. It is suitable for [ApplyOptions.Validate].
+func (r Route) Validate() error {
 	for _, h := range r.Hosts {
 		if h == "" || h != strings.ToLower(h) || strings.ContainsAny(h, ":/ ") {
-			return fmt.Errorf("host name %q is not a lower-case name without a port", h)
+			return fmt.Errorf("host name %q must be lower case and have no port", h)
 		}
 	}
 	if len(r.Splits) == 0 {
 		return nil
 	}
 	sum := 0
-	tags := map[string]bool{} // :: tag → taken
+	tags := map[string]bool{}
 	for _, s := range r.Splits {
 		if err := s.check(); err != nil {
 			return err
 		}
 		if s.Tag != "" && tags[s.Tag] {
-			return fmt.Errorf("the tag %q names two splits", s.Tag)
+			return fmt.Errorf("tag %q is used by more than one traffic split", s.Tag)
 		}
 		tags[s.Tag] = true
 		sum += s.Percent
 	}
-	if sum != 100 && sum != 0 { // at 0 all are reached by their tags only
-		return fmt.Errorf("the percents add up to %d, not 100", sum)
+	if sum != 100 && sum != 0 { // 0 means that the splits are reachable only by tag
+		return fmt.Errorf("traffic percentages add up to %d, not 100", sum)
 	}
 	return r.Limits.check()
 }
@@ -38,18 +37,18 @@ func (r Route) Check() error {
 func (s Split) check() error {
 	switch {
 	case s.Percent < 0 || s.Percent > 100:
-		return fmt.Errorf("a split of %d percent", s.Percent)
+		return fmt.Errorf("traffic percentage %d is not between 0 and 100", s.Percent)
 	case s.Group == "":
-		return fmt.Errorf("the split of revision %q names no request group", s.Revision)
+		return fmt.Errorf("traffic split for revision %q has no request group", s.Revision)
 	case len(s.Allowed) == 0:
-		return fmt.Errorf("the split of revision %q allows no revision to answer", s.Revision)
+		return fmt.Errorf("traffic split for revision %q has no allowed revisions", s.Revision)
 	}
 	return nil
 }
 
 func (l Limits) check() error {
 	if l.MaxWaiting < 0 || l.FirstByte < 0 || l.Drain < 0 {
-		return errors.New("a limit is negative")
+		return errors.New("route limits must not be negative")
 	}
 	return nil
 }

@@ -8,29 +8,29 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Delta leads from one version of the table to another.
+// Delta updates a route table from one version to another.
 type Delta struct {
-	// Base is the version that the delta starts from; zero means from nothing (a full table).
+	// Base is the version that the delta applies to, or zero for a full table.
 	Base view.Version
 	To   view.Version
-	// Epoch of the sender.
+	// Epoch is the sender's epoch.
 	Epoch view.Epoch
-	// Changed routes, tombstones included.
+	// Changed includes tombstones.
 	Changed []Route
-	// Dropped services: whose tombstones every known gateway has kept.
+	// Dropped lists the services whose tombstones every known gateway has persisted.
 	Dropped []string
-	// Digest of the table that results.
+	// Digest is the digest of the resulting table.
 	Digest viewdiff.Digest
 }
 
-// Full says that the delta replaces all that is held.
-func (d Delta) Full() bool { return d.Base.Zero() }
+// Full reports whether the delta replaces the whole table.
+func (d Delta) Full() bool { return d.Base.IsZero() }
 
-// Apply makes the table that d leads to; t stays as it is, and may be nil.
-// The error is ErrBase or ErrDigest, wrapped: ask for a full table then.
+// Apply returns the result of applying d. t may be nil and is not modified. An error wraps ErrBase or
+// ErrDigest, after which the client should request a full table.
 func (t *Table) Apply(d Delta) (*Table, error) {
 	if !d.Full() && (t == nil || d.Base != t.Version) {
-		return nil, fmt.Errorf("cannot apply the table %s: %w", d.To, viewdiff.ErrBase)
+		return nil, fmt.Errorf("cannot apply route table %s: %w", d.To, viewdiff.ErrBase)
 	}
 	from := t
 	if d.Full() {
@@ -39,8 +39,8 @@ func (t *Table) Apply(d Delta) (*Table, error) {
 	b := edit(from)
 	for _, r := range d.Changed {
 		e := &entry{route: r, digest: DigestOf(r)}
-		if held := t.entry(r.Service); held != nil && held.digest == e.digest {
-			e = held // shared, so that a later comparison is quick
+		if existing := t.entry(r.Service); existing != nil && existing.digest == e.digest {
+			e = existing // sharing speeds up later comparisons
 		}
 		b.put(e)
 	}
@@ -48,22 +48,21 @@ func (t *Table) Apply(d Delta) (*Table, error) {
 		b.drop(s)
 	}
 	if b.t.Digest != d.Digest {
-		return nil, fmt.Errorf("cannot apply the table %s: %w", d.To, viewdiff.ErrDigest)
+		return nil, fmt.Errorf("cannot apply route table %s: %w", d.To, viewdiff.ErrDigest)
 	}
-	return b.done(d.To, d.Epoch), nil
+	return b.build(d.To, d.Epoch), nil
 }
 
-// Delta leads from a version that a client says it holds to t, by the routes'
-// sequences: everything written after the base, tombstones included. It is a
-// full table where base is not known to be a table of this plane's, is zero,
-// foreign or ahead, or lies below the floor of dropped tombstones.
+// Delta returns the routes and tombstones written after base. known reports whether this control
+// plane published base. The result is a full table if base is unknown, zero, from another
+// incarnation, newer than t or below t.Floor.
 func (t *Table) Delta(base view.Version, known bool) Delta {
-	order := base.Against(t.Version)
-	if !known || base.Zero() || order == view.Foreign || order == view.Newer ||
+	order := base.Compare(t.Version)
+	if !known || base.IsZero() || order == view.Incomparable || order == view.Newer ||
 		base.Counter < t.Floor || base.Counter > t.Version.Counter {
-		return t.Whole()
+		return t.FullDelta()
 	}
-	d := t.to(base)
+	d := t.emptyDelta(base)
 	for _, r := range t.Routes() {
 		// Revocations change without a new sequence.
 		if r.Sequence > base.Counter || len(r.Revoked) > 0 {
@@ -73,27 +72,26 @@ func (t *Table) Delta(base view.Version, known bool) Delta {
 	return d
 }
 
-// Whole is the full table as a delta from nothing.
-func (t *Table) Whole() Delta {
-	d := t.to(view.Version{})
+// FullDelta returns the whole table as a delta.
+func (t *Table) FullDelta() Delta {
+	d := t.emptyDelta(view.Version{})
 	d.Changed = t.Routes()
 	return d
 }
 
-// DeltaFrom leads from old, whose content is at hand, to t. It is exact: what
-// t lacks is in Dropped. A nil or foreign old gives the full table.
+// DeltaFrom returns the exact delta from old to t, including dropped services. It returns a full
+// table if old is nil or from another incarnation.
 func (t *Table) DeltaFrom(old *Table) Delta {
-	if old == nil || old.Version.Zero() || old.Version.Against(t.Version) == view.Foreign {
-		return t.Whole()
+	if old == nil || old.Version.IsZero() || old.Version.Compare(t.Version) == view.Incomparable {
+		return t.FullDelta()
 	}
-	d := t.to(old.Version)
+	d := t.emptyDelta(old.Version)
 	d.Changed, d.Dropped = t.Diff(old)
 	return d
 }
 
-// Diff compares by content, whatever the versions say: the routes of t that
-// old has not or has otherwise, and the services of old that t has not; both
-// ordered by service. Either may be nil. What two tables share costs nothing.
+// Diff compares content, ignoring versions. It returns the routes added or modified since old and the
+// services dropped, both sorted by service. Either table may be nil. Shared shards are skipped.
 func (t *Table) Diff(old *Table) (changed []Route, dropped []string) {
 	if t == nil {
 		t = &Table{}
@@ -109,7 +107,7 @@ func (t *Table) Diff(old *Table) (changed []Route, dropped []string) {
 			continue
 		}
 		for name, e := range t.shards[i].all() {
-			if held := old.shards[i].get(name); held == nil || held.digest != e.digest {
+			if existing := old.shards[i].get(name); existing == nil || existing.digest != e.digest {
 				changed = append(changed, e.route)
 			}
 		}
@@ -124,6 +122,6 @@ func (t *Table) Diff(old *Table) (changed []Route, dropped []string) {
 	return changed, dropped
 }
 
-func (t *Table) to(base view.Version) Delta {
+func (t *Table) emptyDelta(base view.Version) Delta {
 	return Delta{Base: base, To: t.Version, Epoch: t.Epoch, Digest: t.Digest}
 }

@@ -11,19 +11,19 @@ import (
 )
 
 func TestAnEpochStandsToTheHeldOne(t *testing.T) {
-	held := view.Epoch{Incarnation: "i", Number: 5, Nonce: "n"}
+	existing := view.Epoch{Incarnation: "i", Number: 5, Nonce: "n"}
 	for name, c := range map[string]struct {
 		e    view.Epoch
 		want view.Order
 	}{
-		"same":    {held, view.Same},
+		"same":    {existing, view.Same},
 		"older":   {view.Epoch{Incarnation: "i", Number: 4, Nonce: "z"}, view.Older},
 		"newer":   {view.Epoch{Incarnation: "i", Number: 6, Nonce: "a"}, view.Newer},
-		"rival":   {view.Epoch{Incarnation: "i", Number: 5, Nonce: "m"}, view.Rival},
-		"foreign": {view.Epoch{Incarnation: "j", Number: 9, Nonce: "n"}, view.Foreign},
+		"rival":   {view.Epoch{Incarnation: "i", Number: 5, Nonce: "m"}, view.Conflicting},
+		"foreign": {view.Epoch{Incarnation: "j", Number: 9, Nonce: "n"}, view.Incomparable},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := c.e.Against(held); got != c.want {
+			if got := c.e.Compare(existing); got != c.want {
 				t.Errorf("got %d, want %d", got, c.want)
 			}
 		})
@@ -31,37 +31,37 @@ func TestAnEpochStandsToTheHeldOne(t *testing.T) {
 }
 
 func TestTheHighestEpochIsKeptAndSurvivesARestart(t *testing.T) {
-	var h *routetable.Held
+	var h *routetable.Cache
 	var err error
 	for _, n := range []uint64{3, 5} {
-		if h, _, err = h.Heed(view.Epoch{Incarnation: "i", Number: n, Nonce: "n"}, authenticated); err != nil {
+		if h, _, err = h.ObserveEpoch(view.Epoch{Incarnation: "i", Number: n, Nonce: "n"}, authenticated); err != nil {
 			t.Fatal(err)
 		}
 	}
 	back := routetable.Restore(h.Snapshot(), nil)
-	if back.Epoch().Number != 5 || back.EpochOf("i").Number != 5 || !back.EpochOf("j").Zero() {
+	if back.Epoch().Number != 5 || back.EpochOf("i").Number != 5 || !back.EpochOf("j").IsZero() {
 		t.Errorf("after a restart: %s", back.Epoch())
 	}
-	if _, _, err := back.Heed(view.Epoch{Incarnation: "i", Number: 4, Nonce: "n"}, authenticated); !errors.Is(err, fence.ErrOlderEpoch) {
+	if _, _, err := back.ObserveEpoch(view.Epoch{Incarnation: "i", Number: 4, Nonce: "n"}, authenticated); !errors.Is(err, fence.ErrOlderEpoch) {
 		t.Errorf("got %v", err)
 	}
 }
 
 func TestALeaderWithoutAnIncarnationIsNotFollowed(t *testing.T) {
-	var h *routetable.Held
-	if _, _, err := h.Heed(view.Epoch{}, authenticated); !errors.Is(err, viewdiff.ErrMalformed) {
+	var h *routetable.Cache
+	if _, _, err := h.ObserveEpoch(view.Epoch{}, authenticated); !errors.Is(err, viewdiff.ErrMalformed) {
 		t.Errorf("got %v", err)
 	}
 }
 
 func TestWhatWasHeededBeforeIsHeededWithoutAChange(t *testing.T) {
-	var h *routetable.Held
+	var h *routetable.Cache
 	e := view.Epoch{Incarnation: "i", Number: 3, Nonce: "n"}
-	h, _, err := h.Heed(e, authenticated)
+	h, _, err := h.ObserveEpoch(e, authenticated)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if again, _, err := h.Heed(e, authenticated); err != nil || again != h {
+	if again, _, err := h.ObserveEpoch(e, authenticated); err != nil || again != h {
 		t.Errorf("held anew: %v", err)
 	}
 }

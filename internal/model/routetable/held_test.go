@@ -20,8 +20,8 @@ func TestALowerVersionIsRefused(t *testing.T) {
 	w.set(route("a", 1))
 	old := w.table()
 	w.set(route("a", 2))
-	h, _ := take(t, nil, w.table().Whole(), authenticated)
-	refuses(t, h, old.Whole(), authenticated, fence.ErrOlderVersion)
+	h, _ := take(t, nil, w.table().FullDelta(), authenticated)
+	refuses(t, h, old.FullDelta(), authenticated, fence.ErrOlderVersion)
 	served(t, h, "a", 2)
 }
 
@@ -30,10 +30,10 @@ func TestAnOlderEpochIsRefused(t *testing.T) {
 	w.set(route("a", 1))
 	old := *w
 	w.epoch = view.Epoch{Incarnation: "i", Number: 2, Nonce: "n2"}
-	h, _ := take(t, nil, w.table().Whole(), authenticated)
+	h, _ := take(t, nil, w.table().FullDelta(), authenticated)
 	old.counter = 99
-	refuses(t, h, old.table().Whole(), authenticated, fence.ErrOlderEpoch)
-	if _, _, err := h.Heed(old.epoch, authenticated); !errors.Is(err, fence.ErrOlderEpoch) {
+	refuses(t, h, old.table().FullDelta(), authenticated, fence.ErrOlderEpoch)
+	if _, _, err := h.ObserveEpoch(old.epoch, authenticated); !errors.Is(err, fence.ErrOlderEpoch) {
 		t.Errorf("heeded a leader that was succeeded: %v", err)
 	}
 }
@@ -41,39 +41,39 @@ func TestAnOlderEpochIsRefused(t *testing.T) {
 func TestALeaderThatSleptIsRefusedBeforeItsSuccessorSendsATable(t *testing.T) {
 	w := newWorld("i")
 	w.set(route("a", 1))
-	h, _ := take(t, nil, w.table().Whole(), authenticated)
-	h, _, err := h.Heed(view.Epoch{Incarnation: "i", Number: 2, Nonce: "n2"}, authenticated)
+	h, _ := take(t, nil, w.table().FullDelta(), authenticated)
+	h, _, err := h.ObserveEpoch(view.Epoch{Incarnation: "i", Number: 2, Nonce: "n2"}, authenticated)
 	if err != nil {
 		t.Fatal(err)
 	}
 	w.set(route("a", 2))
-	refuses(t, h, w.table().Whole(), authenticated, fence.ErrOlderEpoch)
+	refuses(t, h, w.table().FullDelta(), authenticated, fence.ErrOlderEpoch)
 	served(t, h, "a", 1)
 }
 
 func TestTwoLeadersOfOneNumberAreTold(t *testing.T) {
 	w := newWorld("i")
 	w.set(route("a", 1))
-	h, _ := take(t, nil, w.table().Whole(), authenticated)
+	h, _ := take(t, nil, w.table().FullDelta(), authenticated)
 	w.epoch.Nonce = "another"
 	w.set(route("a", 2))
-	refuses(t, h, w.table().Whole(), authenticated, fence.ErrRivalEpoch)
+	refuses(t, h, w.table().FullDelta(), authenticated, fence.ErrEpochConflict)
 	w.epoch.Number++ // the leader that was shown ours takes the next above
-	h, _ = take(t, h, w.table().Whole(), authenticated)
+	h, _ = take(t, h, w.table().FullDelta(), authenticated)
 	served(t, h, "a", 2)
 }
 
 func TestAnotherIncarnationIsTakenOnlyOverAnAuthenticatedStreamAndIsReported(t *testing.T) {
 	w, other := newWorld("i"), newWorld("j")
 	w.set(route("a", 1))
-	h, first := take(t, nil, w.table().Whole(), routetable.Rules{})
-	if first.Foreign {
+	h, first := take(t, nil, w.table().FullDelta(), routetable.ApplyOptions{})
+	if first.NewIncarnation {
 		t.Error("the first incarnation of all was reported as another")
 	}
 	other.set(route("a", 7))
-	refuses(t, h, other.table().Whole(), routetable.Rules{}, fence.ErrUnauthenticated)
-	h, taken := take(t, h, other.table().Whole(), authenticated)
-	if !taken.Foreign {
+	refuses(t, h, other.table().FullDelta(), routetable.ApplyOptions{}, fence.ErrUnauthenticated)
+	h, taken := take(t, h, other.table().FullDelta(), authenticated)
+	if !taken.NewIncarnation {
 		t.Error("another incarnation was not reported")
 	}
 	served(t, h, "a", 7)
@@ -84,14 +84,14 @@ func TestALeaderOfAnEarlierIncarnationIsRefusedWhenItWasSucceededThere(t *testin
 	w.set(route("a", 1))
 	stale := w.table()
 	w.epoch = view.Epoch{Incarnation: "i", Number: 2, Nonce: "n2"}
-	h, _ := take(t, nil, w.table().Whole(), authenticated)
+	h, _ := take(t, nil, w.table().FullDelta(), authenticated)
 	other.set(route("a", 2))
-	h, _ = take(t, h, other.table().Whole(), authenticated)
-	refuses(t, h, stale.Whole(), authenticated, fence.ErrOlderEpoch)
-	refuses(t, h, w.table().Whole(), authenticated, fence.ErrLeft)
+	h, _ = take(t, h, other.table().FullDelta(), authenticated)
+	refuses(t, h, stale.FullDelta(), authenticated, fence.ErrOlderEpoch)
+	refuses(t, h, w.table().FullDelta(), authenticated, fence.ErrFormerIncarnation)
 	w.epoch = view.Epoch{Incarnation: "i", Number: 3, Nonce: "n3"} // it was started anew
-	h, taken := take(t, h, w.table().Whole(), authenticated)
-	if !taken.Foreign {
+	h, taken := take(t, h, w.table().FullDelta(), authenticated)
+	if !taken.NewIncarnation {
 		t.Error("the return of the earlier incarnation was not reported")
 	}
 	served(t, h, "a", 1)
@@ -102,18 +102,18 @@ func TestAnEmptyTableDoesNotEmptyAGateway(t *testing.T) {
 		w, empty := newWorld("i"), newWorld(incarnation)
 		w.set(route("a", 1))
 		w.set(route("b", 1))
-		h, _ := take(t, nil, w.table().Whole(), authenticated)
+		h, _ := take(t, nil, w.table().FullDelta(), authenticated)
 		empty.counter = 10
-		h, taken := take(t, h, empty.table().Whole(), authenticated)
+		h, taken := take(t, h, empty.table().FullDelta(), authenticated)
 		if diff := cmp.Diff([]string{"a", "b"}, taken.Orphaned); diff != "" {
 			t.Errorf("orphans of %s:\n%s", incarnation, diff)
 		}
 		served(t, h, "a", 1)
 		served(t, h, "b", 1)
-		if h.Told().Len() != 0 || h.Told().Digest != empty.table().Digest {
+		if h.Received().Len() != 0 || h.Received().Digest != empty.table().Digest {
 			t.Errorf("what was told is not acknowledged as told")
 		}
-		if why := h.Objections()["a"]; !strings.HasPrefix(why, routetable.ReasonOrphaned) {
+		if why := h.NackReasons()["a"]; !strings.HasPrefix(why, routetable.ReasonOrphaned) {
 			t.Errorf("the orphan is not reported: %q", why)
 		}
 	}
@@ -124,9 +124,9 @@ func TestAnOrphanIsServedUntilThePlaneNamesItsService(t *testing.T) {
 	w.set(route("a", 1))
 	w.set(route("b", 1))
 	w.set(route("c", 1))
-	h, _ := take(t, nil, w.table().Whole(), authenticated)
+	h, _ := take(t, nil, w.table().FullDelta(), authenticated)
 	other.set(route("new", 1))
-	h, _ = take(t, h, other.table().Whole(), authenticated)
+	h, _ = take(t, h, other.table().FullDelta(), authenticated)
 	sent := other.table()
 	other.set(route("a", 2))
 	other.remove("b")
@@ -147,7 +147,7 @@ func TestADroppedTombstoneLeavesNoOrphanAndADroppedLiveEntryDoes(t *testing.T) {
 	w.set(route("b", 1))
 	w.remove("a")
 	sent := w.table()
-	h, _ := take(t, nil, sent.Whole(), authenticated)
+	h, _ := take(t, nil, sent.FullDelta(), authenticated)
 	w.collect("a")
 	w.collect("b")
 	h, taken := take(t, h, w.table().DeltaFrom(sent), authenticated)
@@ -163,20 +163,20 @@ func TestADroppedTombstoneLeavesNoOrphanAndADroppedLiveEntryDoes(t *testing.T) {
 func TestAServiceScaledToZeroExplainsItself(t *testing.T) {
 	w := newWorld("i")
 	w.set(route("a", 1))
-	h, _ := take(t, nil, w.table().Whole(), authenticated)
+	h, _ := take(t, nil, w.table().FullDelta(), authenticated)
 	w.set(routetable.Route{Service: "a", Hosts: []string{"a.localhost"}})
-	h, taken := take(t, h, w.table().Whole(), authenticated)
+	h, taken := take(t, h, w.table().FullDelta(), authenticated)
 	if r, _ := h.Serving().Route("a"); len(r.Splits) != 0 || len(taken.Orphaned) != 0 {
 		t.Errorf("still served: %+v %v", r, taken)
 	}
 }
 
 func TestARefusedEntryLeavesTheHeldOneAndTheRestIsApplied(t *testing.T) {
-	rules := routetable.Rules{Refuse: routetable.Route.Check}
+	rules := routetable.ApplyOptions{Validate: routetable.Route.Validate}
 	w := newWorld("i")
 	w.set(route("a", 1))
 	w.set(route("b", 1))
-	h, _ := take(t, nil, w.table().Whole(), rules)
+	h, _ := take(t, nil, w.table().FullDelta(), rules)
 	sent := w.table()
 	bad := route("a", 2)
 	bad.Splits[0].Percent = 70
@@ -185,17 +185,17 @@ func TestARefusedEntryLeavesTheHeldOneAndTheRestIsApplied(t *testing.T) {
 	h, _ = take(t, h, w.table().DeltaFrom(sent), rules)
 	served(t, h, "a", 1)
 	served(t, h, "b", 2)
-	if h.Told().Digest != w.table().Digest {
+	if h.Received().Digest != w.table().Digest {
 		t.Error("the acknowledged digest is not the plane's")
 	}
-	if why := h.Objections(); len(why) != 1 || !strings.Contains(why["a"], "70") {
+	if why := h.NackReasons(); len(why) != 1 || !strings.Contains(why["a"], "70") {
 		t.Errorf("objections: %v", why)
 	}
 	sent = w.table()
 	w.set(route("a", 3))
 	h, _ = take(t, h, w.table().DeltaFrom(sent), rules)
 	served(t, h, "a", 3)
-	if why := h.Objections(); why != nil {
+	if why := h.NackReasons(); why != nil {
 		t.Errorf("objections after a good entry: %v", why)
 	}
 }
@@ -205,11 +205,11 @@ func TestAKeptEntryYieldsItsHostNamesToWhomThePlaneGivesThem(t *testing.T) {
 	a := route("a", 1)
 	a.Hosts = append(a.Hosts, "shop.example")
 	w.set(a)
-	h, _ := take(t, nil, w.table().Whole(), authenticated)
+	h, _ := take(t, nil, w.table().FullDelta(), authenticated)
 	b := route("b", 1)
 	b.Hosts = append(b.Hosts, "shop.example")
 	other.set(b)
-	h, _ = take(t, h, other.table().Whole(), authenticated)
+	h, _ = take(t, h, other.table().FullDelta(), authenticated)
 	r, _ := h.Serving().Route("a")
 	if diff := cmp.Diff([]string{"a.localhost"}, r.Hosts); diff != "" {
 		t.Errorf("the orphan's host names:\n%s", diff)
@@ -218,7 +218,7 @@ func TestAKeptEntryYieldsItsHostNamesToWhomThePlaneGivesThem(t *testing.T) {
 
 func TestATableThatContradictsItselfIsRefused(t *testing.T) {
 	w := newWorld("i")
-	d := w.table().Whole()
+	d := w.table().FullDelta()
 	d.To.Epoch = 7
 	refuses(t, nil, d, authenticated, viewdiff.ErrMalformed)
 	refuses(t, nil, routetable.Delta{}, authenticated, viewdiff.ErrMalformed)
@@ -228,8 +228,8 @@ func TestAFullTableOfTheHeldVersionRepairsWhatIsHeld(t *testing.T) {
 	w := newWorld("i")
 	w.set(route("a", 1))
 	wrong := routetable.NewTable(w.table().Version, w.epoch, []routetable.Route{route("a", 9)})
-	h, _ := take(t, nil, wrong.Whole(), authenticated)
-	h, _ = take(t, h, w.table().Whole(), authenticated)
+	h, _ := take(t, nil, wrong.FullDelta(), authenticated)
+	h, _ = take(t, h, w.table().FullDelta(), authenticated)
 	served(t, h, "a", 1)
 }
 
@@ -238,7 +238,7 @@ func TestVersionsNeverFall(t *testing.T) {
 		w := newWorld("i")
 		w.set(route("a", 1))
 		var past []routetable.Delta
-		var h *routetable.Held
+		var h *routetable.Cache
 		last := w.table()
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			step(t, w)
@@ -246,12 +246,12 @@ func TestVersionsNeverFall(t *testing.T) {
 				w.epoch.Number++
 			}
 			now := w.table()
-			past = append(past, now.Whole(), now.DeltaFrom(last), now.Delta(last.Version, true))
+			past = append(past, now.FullDelta(), now.DeltaFrom(last), now.Delta(last.Version, true))
 			last = now
 			d := rapid.SampledFrom(past).Draw(t, "delivered")
-			next, _, err := h.Take(d, routetable.Rules{Authenticated: rapid.Bool().Draw(t, "authenticated")})
-			if err == nil && h != nil && next.Told().Version.Against(h.Told().Version) == view.Older {
-				t.Fatalf("fell from %s to %s", h.Told().Version, next.Told().Version)
+			next, _, err := h.Apply(d, routetable.ApplyOptions{Authenticated: rapid.Bool().Draw(t, "authenticated")})
+			if err == nil && h != nil && next.Received().Version.Compare(h.Received().Version) == view.Older {
+				t.Fatalf("fell from %s to %s", h.Received().Version, next.Received().Version)
 			}
 			if err != nil && next != h {
 				t.Fatal("a refused table changed what is held")
@@ -264,7 +264,7 @@ func TestVersionsNeverFall(t *testing.T) {
 // What is served is what is told, but for the services that are objected to;
 // and no live entry ever ends without being named.
 func TestWhatIsServedIsToldAndObjectionsTogether(t *testing.T) {
-	refuse := func(r routetable.Route) error {
+	validate := func(r routetable.Route) error {
 		if strings.HasSuffix(r.Splits[0].Revision, "5") {
 			return errors.New("a five")
 		}
@@ -272,9 +272,9 @@ func TestWhatIsServedIsToldAndObjectionsTogether(t *testing.T) {
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld("i")
-		var h *routetable.Held
+		var h *routetable.Cache
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
-			sent := h.Told()
+			sent := h.Received()
 			switch rapid.IntRange(0, 12).Draw(t, "kind") {
 			case 0:
 				w = newWorld(rapid.SampledFrom([]string{"j", "k", "l"}).Draw(t, "incarnation") + w.epoch.Incarnation)
@@ -285,24 +285,24 @@ func TestWhatIsServedIsToldAndObjectionsTogether(t *testing.T) {
 			}
 			before := h
 			var err error
-			if h, _, err = h.Take(w.table().DeltaFrom(sent), routetable.Rules{Authenticated: true, Refuse: refuse}); err != nil {
+			if h, _, err = h.Apply(w.table().DeltaFrom(sent), routetable.ApplyOptions{Authenticated: true, Validate: validate}); err != nil {
 				t.Fatal(err)
 			}
 			agrees(t, h, w.table())
 			endsNamed(t, before, h)
 			if rapid.IntRange(0, 4).Draw(t, "restart") == 0 {
-				h = restarted(t, h, refuse)
+				h = restarted(t, h, validate)
 				agrees(t, h, w.table())
 			}
 		}
 	})
 }
 
-func agrees(t *rapid.T, h *routetable.Held, plane *routetable.Table) {
-	if h.Told().Digest != plane.Digest || h.Serving().Version != plane.Version {
-		t.Fatalf("told %s %s, want %s %s", h.Told().Version, h.Told().Digest, plane.Version, plane.Digest)
+func agrees(t *rapid.T, h *routetable.Cache, plane *routetable.Table) {
+	if h.Received().Digest != plane.Digest || h.Serving().Version != plane.Version {
+		t.Fatalf("told %s %s, want %s %s", h.Received().Version, h.Received().Digest, plane.Version, plane.Digest)
 	}
-	objections := h.Objections()
+	objections := h.NackReasons()
 	for _, r := range plane.Routes() {
 		got, ok := h.Serving().Route(r.Service)
 		if _, objected := objections[r.Service]; !objected && (!ok || !cmp.Equal(got, r)) {
@@ -310,14 +310,14 @@ func agrees(t *rapid.T, h *routetable.Held, plane *routetable.Table) {
 		}
 	}
 	for _, r := range h.Serving().Routes() {
-		_, told := plane.Route(r.Service)
-		if _, objected := objections[r.Service]; !told && !objected {
+		_, received := plane.Route(r.Service)
+		if _, objected := objections[r.Service]; !received && !objected {
 			t.Fatalf("service %s is served, not told, and not reported", r.Service)
 		}
 	}
 }
 
-func endsNamed(t *rapid.T, before, after *routetable.Held) {
+func endsNamed(t *rapid.T, before, after *routetable.Cache) {
 	for _, r := range before.Serving().Routes() {
 		if _, ok := after.Serving().Route(r.Service); !ok && !r.Deleted {
 			t.Fatalf("the live entry of %s went unnamed", r.Service)
@@ -325,7 +325,7 @@ func endsNamed(t *rapid.T, before, after *routetable.Held) {
 	}
 }
 
-func restarted(t *rapid.T, h *routetable.Held, refuse func(routetable.Route) error) *routetable.Held {
+func restarted(t *rapid.T, h *routetable.Cache, validate func(routetable.Route) error) *routetable.Cache {
 	b, err := json.Marshal(h.Snapshot())
 	if err != nil {
 		t.Fatal(err)
@@ -334,11 +334,11 @@ func restarted(t *rapid.T, h *routetable.Held, refuse func(routetable.Route) err
 	if err := json.Unmarshal(b, &s); err != nil {
 		t.Fatal(err)
 	}
-	back := routetable.Restore(s, refuse)
+	back := routetable.Restore(s, validate)
 	if diff := cmp.Diff(h.Serving().Routes(), back.Serving().Routes()); diff != "" {
 		t.Fatalf("served after a restart:\n%s", diff)
 	}
-	if diff := cmp.Diff(h.Objections(), back.Objections()); diff != "" {
+	if diff := cmp.Diff(h.NackReasons(), back.NackReasons()); diff != "" {
 		t.Fatalf("objections after a restart:\n%s", diff)
 	}
 	if back.Epoch() != h.Epoch() {
@@ -351,26 +351,26 @@ func TestWhatIsAcknowledgedIsWhatWasToldAlsoWhereAnEntryIsNotServed(t *testing.T
 	w := newWorld("i")
 	w.set(route("a", 1))
 	w.set(route("b", 1))
-	refuse := routetable.Rules{Authenticated: true, Refuse: func(r routetable.Route) error {
+	validate := routetable.ApplyOptions{Authenticated: true, Validate: func(r routetable.Route) error {
 		if r.Splits[0].Revision == "a-00002" {
 			return errors.New("it cannot be served")
 		}
 		return nil
 	}}
-	h, _ := take(t, nil, w.table().Whole(), refuse)
+	h, _ := take(t, nil, w.table().FullDelta(), validate)
 	sent := w.table()
 	w.set(route("a", 2))
-	h, _ = take(t, h, w.table().DeltaFrom(sent), refuse)
+	h, _ = take(t, h, w.table().DeltaFrom(sent), validate)
 	served(t, h, "a", 1)
-	if h.Told().Version != w.table().Version || h.Told().Digest != w.table().Digest {
-		t.Errorf("acknowledged are %s %s, the plane sent %s %s", h.Told().Version, h.Told().Digest, w.table().Version, w.table().Digest)
+	if h.Received().Version != w.table().Version || h.Received().Digest != w.table().Digest {
+		t.Errorf("acknowledged are %s %s, the plane sent %s %s", h.Received().Version, h.Received().Digest, w.table().Version, w.table().Digest)
 	}
-	if h.Serving().Digest == h.Told().Digest {
+	if h.Serving().Digest == h.Received().Digest {
 		t.Error("what is served has the digest of what was told")
 	}
 	sent = w.table()
 	w.set(route("b", 2))
-	h, _ = take(t, h, w.table().DeltaFrom(sent), refuse) // it applies to what was told
+	h, _ = take(t, h, w.table().DeltaFrom(sent), validate) // it applies to what was told
 	served(t, h, "a", 1)
 	served(t, h, "b", 2)
 }

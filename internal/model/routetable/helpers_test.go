@@ -57,20 +57,20 @@ func route(service string, n int) routetable.Route {
 	}
 }
 
-var authenticated = routetable.Rules{Authenticated: true}
+var authenticated = routetable.ApplyOptions{Authenticated: true}
 
-func take(t *testing.T, h *routetable.Held, d routetable.Delta, r routetable.Rules) (*routetable.Held, routetable.Taken) {
+func take(t *testing.T, h *routetable.Cache, d routetable.Delta, r routetable.ApplyOptions) (*routetable.Cache, routetable.ApplyResult) {
 	t.Helper()
-	next, taken, err := h.Take(d, r)
+	next, taken, err := h.Apply(d, r)
 	if err != nil {
 		t.Fatalf("cannot take %s: %v", d.To, err)
 	}
 	return next, taken
 }
 
-func refuses(t *testing.T, h *routetable.Held, d routetable.Delta, r routetable.Rules, want error) {
+func refuses(t *testing.T, h *routetable.Cache, d routetable.Delta, r routetable.ApplyOptions, want error) {
 	t.Helper()
-	next, _, err := h.Take(d, r)
+	next, _, err := h.Apply(d, r)
 	if !errors.Is(err, want) {
 		t.Fatalf("took %s: %v, want %v", d.To, err, want)
 	}
@@ -80,7 +80,7 @@ func refuses(t *testing.T, h *routetable.Held, d routetable.Delta, r routetable.
 }
 
 // served fails unless service leads to the n-th revision.
-func served(t *testing.T, h *routetable.Held, service string, n int) {
+func served(t *testing.T, h *routetable.Cache, service string, n int) {
 	t.Helper()
 	r, ok := h.Serving().Route(service)
 	if !ok || len(r.Splits) != 1 || r.Splits[0].Revision != fmt.Sprintf("%s-%05d", service, n) {

@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// SamePlan compares two routes, their sequences aside.
+// SamePlan reports whether two routes are equal, ignoring sequences and revoked slots.
 func SamePlan(a, b Route) bool {
 	return a.Service == b.Service && a.Deleted == b.Deleted && a.Limits == b.Limits &&
 		slices.Equal(a.Hosts, b.Hosts) && slices.EqualFunc(a.Splits, b.Splits, sameSplit)
@@ -20,7 +20,7 @@ func SamePlan(a, b Route) bool {
 
 func sameSplit(a, b Split) bool {
 	return a.Revision == b.Revision && a.Percent == b.Percent && a.Group == b.Group && a.Tag == b.Tag &&
-		a.Hold == b.Hold && slices.Equal(a.Allowed, b.Allowed) && slices.Equal(a.Minted, b.Minted)
+		a.Hold == b.Hold && slices.Equal(a.Allowed, b.Allowed) && slices.Equal(a.RevisionUIDs, b.RevisionUIDs)
 }
 
 // DigestOf returns the digest of one route. The field numbers are those of common.proto.
@@ -30,7 +30,7 @@ func DigestOf(r Route) viewdiff.Digest {
 		Text(1, r.Service).Int(2, int64(r.Sequence)).Bool(3, r.Deleted).List(4, r.Hosts)
 	for _, s := range r.Splits {
 		m = m.Nested(5, buf.Text(1, s.Revision).Int(2, int64(s.Percent)).Text(3, s.Group).
-			List(4, s.Allowed).Text(5, s.Tag).Bool(6, s.Hold).List(7, s.Minted).Raw(s.Unrecognized))
+			List(4, s.Allowed).Text(5, s.Tag).Bool(6, s.Hold).List(7, s.RevisionUIDs).Raw(s.Unrecognized))
 	}
 	if l := r.Limits; l != (Limits{}) {
 		m = m.Nested(6, buf.Int(1, int64(l.MaxWaiting)).Duration(2, l.FirstByte).Duration(3, l.Drain).
@@ -42,20 +42,18 @@ func DigestOf(r Route) viewdiff.Digest {
 	return viewdiff.Hash(m.Raw(r.Unrecognized))
 }
 
-// Route is one service's entry of the route table: the document that was
-// published for it. A gateway's table is the fold of all routes.
+// Route is one service's entry in the route table.
 type Route struct {
 	Service string `json:"service"`
-	// Revision of the document: the store's sequence of the commit that wrote
-	// it. It rises with every change of this service's route.
+	// Sequence is the store sequence of the commit that wrote the route. It increases with every
+	// change.
 	Sequence uint64 `json:"sequence"`
-	// Deleted marks a tombstone: the service is gone, and says so.
+	// Deleted marks the tombstone of a deleted service.
 	Deleted bool `json:"deleted,omitempty"`
-	// Hosts are the host names, lower case, without port, that lead here.
+	// Hosts lists the service's host names, in lower case and without ports.
 	Hosts []string `json:"hosts,omitempty"`
-	// Splits divide the traffic; percents add up to 100, or to 0 (all are
-	// reached by their tags only), or there are none: the service exists and
-	// has no traffic (answered 503).
+	// Splits divides the traffic. Percentages add up to 100, or to 0 if the splits are reachable only
+	// by tag. Without splits, requests receive a 503.
 	Splits []Split `json:"splits,omitempty"`
 	Limits Limits  `json:"limits"`
 	// Revoked lists the slots of the routed revisions that must no longer receive requests.
@@ -66,45 +64,42 @@ type Route struct {
 // Split sends a share of a service's requests to a request group.
 type Split struct {
 	Revision string `json:"revision"`
-	// Percent, 0 to 100. A split of 0 is reached by its tag only.
+	// Percent is 0 to 100. A split with 0 is reachable only by tag.
 	Percent int `json:"percent"`
 	// Group is the request group (queue) that the requests wait in.
 	Group string `json:"group"`
-	// Allowed are the revisions whose instances may lease from the group
-	// under this table. Never empty.
+	// Allowed lists the revisions whose instances may serve the group. It is never empty.
 	Allowed []string `json:"allowed"`
-	// Minted holds the UID of each revision in Allowed, because names are reused when a service
+	// RevisionUIDs holds the UID of each revision in Allowed, because names are reused when a service
 	// is recreated. It is empty if there is no readable revision record; the name then suffices.
-	Minted []string `json:"minted,omitempty"`
-	// Tag, when set, makes TAG---HOST lead to this split alone.
+	RevisionUIDs []string `json:"revisionUIDs,omitempty"`
+	// Tag, if set, routes requests for TAG---HOST to this split.
 	Tag string `json:"tag,omitempty"`
-	// Hold lets nobody lease from the group, Allowed or not: requests wait
-	// while one revision gives way to another that cannot run beside it.
+	// Hold queues all requests, regardless of Allowed, during a handover between revisions that cannot
+	// run concurrently.
 	Hold         bool           `json:"hold,omitempty"`
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
-// Allows says that an instance of a revision, of one life of its name, may
-// lease from the group, holds aside.
-func (s Split) Allows(revision, minted string) bool {
+// Allows reports whether the revision with the given name and UID may serve the group, ignoring Hold.
+func (s Split) Allows(revision, uid string) bool {
 	for i, name := range s.Allowed {
-		if name == revision && (i >= len(s.Minted) || s.Minted[i] == minted) {
+		if name == revision && (i >= len(s.RevisionUIDs) || s.RevisionUIDs[i] == uid) {
 			return true
 		}
 	}
 	return false
 }
 
-// Limits bound what waits and how long. Zero fields mean the defaults.
+// Limits bounds a route's queue length and timeouts. Zero fields select the defaults.
 type Limits struct {
-	// MaxWaiting requests per group; zero means 1,000.
+	// MaxWaiting limits the queued requests per group. The default is 1,000.
 	MaxWaiting int `json:"maxWaiting,omitempty"`
-	// FirstByte is the time to the first byte of a response, time in the queue
-	// included; zero means 60 s.
+	// FirstByte limits the time to the first response byte, including queueing. The default is 60s.
 	FirstByte time.Duration `json:"firstByte,omitempty"`
-	// Drain is how long what was leased before a handover may go on; zero means 30 s.
+	// Drain is how long requests dispatched before a handover may continue. The default is 30s.
 	Drain time.Duration `json:"drain,omitempty"`
-	// Idempotent declares every method of the service safe to send again.
+	// Idempotent declares all of the service's requests safe to retry.
 	Idempotent   bool           `json:"idempotent,omitempty"`
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
@@ -116,7 +111,7 @@ const (
 	DefaultDrain      = 30 * time.Second
 )
 
-// Shares of the route, in its order; nil where it leads nowhere.
+// Shares returns the traffic share of each split, in order, or nil if there are none.
 func (r Route) Shares() (shares []view.Share) {
 	for _, s := range r.Splits {
 		shares = append(shares, view.Share{Percent: s.Percent, Revisions: slices.Sorted(slices.Values(s.Allowed))})
@@ -150,7 +145,7 @@ func (r Route) Revokes(slot string) bool {
 	})
 }
 
-// Tags of the route's splits, by name; nil where there are none.
+// Tags returns the tags of the route's splits sorted by name, or nil if there are none.
 func (r Route) Tags() (tags []view.Tag) {
 	for _, s := range r.Splits {
 		if s.Tag != "" {

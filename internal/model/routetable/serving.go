@@ -8,57 +8,57 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// serving is the table to route by while it is worked out.
-type serving struct {
+// servingBuilder builds the serving table of a Cache.
+type servingBuilder struct {
 	*editor
-	refused  map[string]string       // :: service → reason
-	orphaned map[string]view.Version // :: service → the last version that named it
+	rejected map[string]string       // reason, keyed by service
+	orphaned map[string]view.Version // last version that listed each service
 }
 
-// name takes an entry that the plane names. A refused one leaves what is held.
-func (s *serving) name(e *entry, refuse func(Route) error) {
-	if e == nil { // changed and dropped in one delta: dropped decides
+// add applies a received entry. If it is rejected, the previous route remains.
+func (s *servingBuilder) add(e *entry, validate func(Route) error) {
+	if e == nil { // a drop overrides a change in the same delta
 		return
 	}
 	service := e.route.Service
 	delete(s.orphaned, service)
-	if err := refusal(e.route, refuse); err != nil {
-		if s.refused == nil {
-			s.refused = map[string]string{}
+	if err := validateRoute(e.route, validate); err != nil {
+		if s.rejected == nil {
+			s.rejected = map[string]string{}
 		}
-		s.refused[service] = err.Error()
+		s.rejected[service] = err.Error()
 		return
 	}
-	delete(s.refused, service)
+	delete(s.rejected, service)
 	s.put(e)
 }
 
-func refusal(r Route, refuse func(Route) error) error {
+func validateRoute(r Route, validate func(Route) error) error {
 	switch {
 	case r.Service == "":
-		return errors.New("the entry names no service")
-	case r.Deleted || refuse == nil:
+		return errors.New("route has no service name")
+	case r.Deleted || validate == nil:
 		return nil
 	}
-	return refuse(r)
+	return validate(r)
 }
 
-// forget ends the refusals of services that the told table does not name.
-func (s *serving) forget(told *Table) {
-	maps.DeleteFunc(s.refused, func(service string, _ string) bool { return told.entry(service) == nil })
+// pruneRejections clears the rejections of services that are not in the received table.
+func (s *servingBuilder) pruneRejections(received *Table) {
+	maps.DeleteFunc(s.rejected, func(service string, _ string) bool { return received.entry(service) == nil })
 }
 
-// lose takes services that the plane no longer names: a tombstone goes, what
-// lives becomes an orphan. It returns the new orphans.
-func (s *serving) lose(gone []string, last *Table) []string {
+// dropOrOrphan handles services missing from the received table: tombstones are dropped, and live
+// routes become orphans. It returns the new orphans.
+func (s *servingBuilder) dropOrOrphan(gone []string, last *Table) []string {
 	var orphans []string
 	for _, service := range gone {
-		delete(s.refused, service)
-		held := s.t.entry(service)
-		if held == nil {
+		delete(s.rejected, service)
+		existing := s.t.entry(service)
+		if existing == nil {
 			continue
 		}
-		if held.route.Deleted {
+		if existing.route.Deleted {
 			s.drop(service)
 			continue
 		}
@@ -75,45 +75,45 @@ func (s *serving) lose(gone []string, last *Table) []string {
 	return orphans
 }
 
-// yield takes host names from kept entries where an entry of the plane's now
-// claims them: one host name leads to one service.
-func (s *serving) yield(changed []Route) {
-	if len(s.refused)+len(s.orphaned) == 0 {
+// releaseClaimedHosts removes from retained routes the host names that a changed route claims, so
+// that each name maps to one service.
+func (s *servingBuilder) releaseClaimedHosts(changed []Route) {
+	if len(s.rejected)+len(s.orphaned) == 0 {
 		return
 	}
-	claimed := map[string]string{} // :: host name → service
+	claimed := map[string]string{} // service by host name
 	for _, r := range changed {
-		if _, refused := s.refused[r.Service]; refused {
+		if _, rejected := s.rejected[r.Service]; rejected {
 			continue
 		}
 		for _, h := range r.Hosts {
 			claimed[h] = r.Service
 		}
 	}
-	for service := range s.refused {
-		s.strip(service, claimed)
+	for service := range s.rejected {
+		s.removeHosts(service, claimed)
 	}
 	for service := range s.orphaned {
-		s.strip(service, claimed)
+		s.removeHosts(service, claimed)
 	}
 }
 
-func (s *serving) strip(service string, claimed map[string]string) {
-	held := s.t.entry(service)
-	if held == nil {
+func (s *servingBuilder) removeHosts(service string, claimed map[string]string) {
+	existing := s.t.entry(service)
+	if existing == nil {
 		return
 	}
-	mine := func(h string) bool { by, ok := claimed[h]; return ok && by != service }
-	if !slices.ContainsFunc(held.route.Hosts, mine) {
+	claimedByOther := func(h string) bool { owner, ok := claimed[h]; return ok && owner != service }
+	if !slices.ContainsFunc(existing.route.Hosts, claimedByOther) {
 		return
 	}
-	r := held.route
-	r.Hosts = slices.DeleteFunc(slices.Clone(r.Hosts), mine)
+	r := existing.route
+	r.Hosts = slices.DeleteFunc(slices.Clone(r.Hosts), claimedByOther)
 	s.put(&entry{route: r, digest: DigestOf(r)})
 }
 
-// without lists the services of t that other does not name, ordered.
-func (t *Table) without(other *Table) []string {
+// missingFrom returns the services in t but not in other, sorted.
+func (t *Table) missingFrom(other *Table) []string {
 	if t == nil {
 		return nil
 	}

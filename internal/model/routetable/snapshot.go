@@ -7,73 +7,72 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Snapshot is what a client writes to its disk: all that Held holds.
+// Snapshot is the on-disk form of a Cache.
 type Snapshot struct {
 	Version view.Version `json:"version"`
 	Epoch   view.Epoch   `json:"epoch"`
-	// Routes as they were told.
-	Routes []Route `json:"routes"`
-	// Kept entries are served in place of refused or missing ones.
-	Kept []Kept `json:"kept,omitempty"`
-	// Marks are the highest epochs and versions, the one heard last is last.
+	// Routes holds the routes as received.
+	Routes   []Route         `json:"routes"`
+	Retained []RetainedRoute `json:"retained,omitempty"`
+	// Marks holds the high-water marks, most recently seen last.
 	Marks []fence.Mark `json:"marks"`
 }
 
-// Kept is an entry that is served though the told table has another or none.
-type Kept struct {
+// RetainedRoute is an earlier route that is served in place of a rejected or missing one.
+type RetainedRoute struct {
 	Route Route `json:"route"`
-	// Orphaned is the last version that named it; zero for a refused entry's predecessor.
+	// Orphaned is the last version that listed the route, or zero if its successor was rejected.
 	Orphaned view.Version `json:"orphaned,omitzero"`
 }
 
-// Snapshot makes what Restore reads.
-func (h *Held) Snapshot() Snapshot {
-	if h == nil {
+// Snapshot returns the cache's state for use with Restore.
+func (c *Cache) Snapshot() Snapshot {
+	if c == nil {
 		return Snapshot{}
 	}
-	s := Snapshot{Routes: h.told.Routes(), Marks: h.marks}
-	if h.told != nil {
-		s.Version, s.Epoch = h.told.Version, h.told.Epoch
+	s := Snapshot{Routes: c.received.Routes(), Marks: c.marks}
+	if c.received != nil {
+		s.Version, s.Epoch = c.received.Version, c.received.Epoch
 	}
-	for service := range h.refused {
-		if r, ok := h.serving.Route(service); ok {
-			s.Kept = append(s.Kept, Kept{Route: r})
+	for service := range c.rejected {
+		if r, ok := c.serving.Route(service); ok {
+			s.Retained = append(s.Retained, RetainedRoute{Route: r})
 		}
 	}
-	for service, v := range h.orphaned {
-		if r, ok := h.serving.Route(service); ok {
-			s.Kept = append(s.Kept, Kept{Route: r, Orphaned: v})
+	for service, v := range c.orphaned {
+		if r, ok := c.serving.Route(service); ok {
+			s.Retained = append(s.Retained, RetainedRoute{Route: r, Orphaned: v})
 		}
 	}
-	slices.SortFunc(s.Kept, func(a, b Kept) int { return byService(a.Route, b.Route) })
+	slices.SortFunc(s.Retained, func(a, b RetainedRoute) int { return byService(a.Route, b.Route) })
 	return s
 }
 
-// Restore makes what was held when s was written. Entries are asked about
-// again: what is refused now is not served, whatever it was then.
-func Restore(s Snapshot, refuse func(Route) error) *Held {
-	h := &Held{marks: s.Marks}
-	if s.Version.Zero() {
-		return h
+// Restore rebuilds a Cache from s. It validates every route again and does not serve those that now
+// fail.
+func Restore(s Snapshot, validate func(Route) error) *Cache {
+	c := &Cache{marks: s.Marks}
+	if s.Version.IsZero() {
+		return c
 	}
-	h.told = NewTable(s.Version, s.Epoch, s.Routes)
-	w := serving{editor: edit(nil)}
-	for i := range h.told.shards {
-		for _, e := range h.told.shards[i].all() {
-			w.name(e, refuse)
+	c.received = NewTable(s.Version, s.Epoch, s.Routes)
+	w := servingBuilder{editor: edit(nil)}
+	for i := range c.received.shards {
+		for _, e := range c.received.shards[i].all() {
+			w.add(e, validate)
 		}
 	}
-	for _, k := range s.Kept {
-		w.restore(k, h.told, refuse)
+	for _, k := range s.Retained {
+		w.restore(k, c.received, validate)
 	}
-	h.serving, h.refused, h.orphaned = w.done(s.Version, s.Epoch), w.refused, w.orphaned
-	return h
+	c.serving, c.rejected, c.orphaned = w.build(s.Version, s.Epoch), w.rejected, w.orphaned
+	return c
 }
 
-func (s *serving) restore(k Kept, told *Table, refuse func(Route) error) {
+func (s *servingBuilder) restore(k RetainedRoute, received *Table, validate func(Route) error) {
 	service := k.Route.Service
-	_, replaces := s.refused[service]
-	if (!replaces && told.entry(service) != nil) || refusal(k.Route, refuse) != nil {
+	_, replaces := s.rejected[service]
+	if (!replaces && received.entry(service) != nil) || validateRoute(k.Route, validate) != nil {
 		return
 	}
 	s.put(&entry{route: k.Route, digest: DigestOf(k.Route)})

@@ -11,20 +11,17 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Table is the route table: the fold of all published routes. A Table is
-// immutable once built; Apply makes a new one and shares what did not change.
+// Table is an immutable set of all published routes. Successive tables share unchanged data.
 type Table struct {
 	Version view.Version
-	// Epoch of the leader that sent it; its nonce is kept so that two leaders
-	// of one number are told apart.
+	// Epoch identifies the sending leader. Its nonce distinguishes leaders with the same number.
 	Epoch  view.Epoch
 	Digest viewdiff.Digest
-	// Floor is the counter under which tombstones may be missing: a delta by
-	// sequence from below it would forget that a service ended. Zero means
-	// that none was ever dropped.
+	// Floor is the counter below which tombstones may have been dropped, so that a delta from an older
+	// base could miss a deletion. It is zero if none were dropped.
 	Floor uint64
 
-	shards [shardCount]*shard // nil where empty
+	shards [shardCount]*shard // nil if empty
 	count  int
 }
 
@@ -32,9 +29,9 @@ type Table struct {
 // cost hardly grows with the number of services.
 const shardCount = 256
 
-// shard is never changed once its table is built; tables share it.
+// shard is an immutable partition of the routes, shared between tables.
 type shard struct {
-	entries map[string]*entry // :: service name → route, tombstones included
+	entries map[string]*entry // keyed by service; includes tombstones
 }
 
 func (s *shard) get(service string) *entry {
@@ -51,20 +48,20 @@ func (s *shard) all() map[string]*entry {
 	return s.entries
 }
 
-// entry is shared between tables and never changed.
+// entry is an immutable route and its digest, shared between tables.
 type entry struct {
 	route  Route
 	digest viewdiff.Digest
 }
 
-// NewTable folds routes into a table. A later route of a service replaces an
-// earlier one. The routes' slices must not be changed afterwards.
+// NewTable builds a table from routes. If a service appears twice, the last route wins. The routes'
+// slices must not be modified afterwards.
 func NewTable(v view.Version, e view.Epoch, routes []Route) *Table {
 	b := edit(nil)
 	for _, r := range routes {
 		b.put(&entry{route: r, digest: DigestOf(r)})
 	}
-	return b.done(v, e)
+	return b.build(v, e)
 }
 
 // Route returns one service's route; a tombstone is returned with Deleted set.
@@ -130,8 +127,8 @@ func edit(from *Table) *editor {
 	return b
 }
 
-// own returns the entries of a shard that may be changed.
-func (b *editor) own(i int) map[string]*entry {
+// mutableShard returns the entries of shard i, copying them on first use.
+func (b *editor) mutableShard(i int) map[string]*entry {
 	if !b.owned[i] {
 		b.owned[i] = true
 		entries := maps.Clone(b.t.shards[i].all())
@@ -149,7 +146,7 @@ func (b *editor) put(e *entry) {
 	if old != nil && old.digest == e.digest {
 		return
 	}
-	b.own(i)[e.route.Service] = e
+	b.mutableShard(i)[e.route.Service] = e
 	b.t.Digest = b.t.Digest.Add(e.digest)
 	if old == nil {
 		b.t.count++
@@ -164,12 +161,12 @@ func (b *editor) drop(service string) {
 	if old == nil {
 		return
 	}
-	delete(b.own(i), service)
+	delete(b.mutableShard(i), service)
 	b.t.Digest = b.t.Digest.Sub(old.digest)
 	b.t.count--
 }
 
-func (b *editor) done(v view.Version, e view.Epoch) *Table {
+func (b *editor) build(v view.Version, e view.Epoch) *Table {
 	b.t.Version, b.t.Epoch = v, e
 	return &b.t
 }

@@ -33,7 +33,7 @@ func TestTheFoldOfDeltasEqualsTheFullTable(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld("i")
 		w.set(route("a", 1))
-		held, err := (*routetable.Table)(nil).Apply(w.table().Whole())
+		existing, err := (*routetable.Table)(nil).Apply(w.table().FullDelta())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -47,11 +47,11 @@ func TestTheFoldOfDeltasEqualsTheFullTable(t *testing.T) {
 			if rapid.Bool().Draw(t, "by sequence") {
 				d = now.Delta(sent.Version, true)
 			}
-			if held, err = held.Apply(d); err != nil {
+			if existing, err = existing.Apply(d); err != nil {
 				t.Fatal(err)
 			}
 			sent = now
-			same(t, held, now)
+			same(t, existing, now)
 		}
 	})
 }
@@ -162,13 +162,13 @@ func TestADeltaBySequenceIsFullWhereTheBaseCannotBeTrusted(t *testing.T) {
 func TestWhoIsCurrentIsSentOnlyTheNewNumber(t *testing.T) {
 	w := newWorld("i")
 	w.set(route("a", 1))
-	held := w.table()
+	existing := w.table()
 	w.epoch = view.Epoch{Incarnation: "i", Number: 2, Nonce: "n2"}
-	for name, d := range map[string]routetable.Delta{"by content": w.table().DeltaFrom(held), "by sequence": w.table().Delta(held.Version, true)} {
+	for name, d := range map[string]routetable.Delta{"by content": w.table().DeltaFrom(existing), "by sequence": w.table().Delta(existing.Version, true)} {
 		if d.Full() || len(d.Changed)+len(d.Dropped) != 0 {
 			t.Errorf("%s: sent %+v", name, d)
 		}
-		if got, err := held.Apply(d); err != nil || got.Version != w.table().Version {
+		if got, err := existing.Apply(d); err != nil || got.Version != w.table().Version {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -257,7 +257,7 @@ func TestARouteIsCheckedByName(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := good()
 			c.edit(&r)
-			if err := r.Check(); (err == nil) != c.ok {
+			if err := r.Validate(); (err == nil) != c.ok {
 				t.Errorf("got %v", err)
 			}
 		})
@@ -291,7 +291,7 @@ func BenchmarkTake(b *testing.B) {
 			w.set(route(fmt.Sprintf("service-%d", i), 1))
 		}
 		before := w.table()
-		held, _, err := (*routetable.Held)(nil).Take(before.Whole(), routetable.Rules{})
+		existing, _, err := (*routetable.Cache)(nil).Apply(before.FullDelta(), routetable.ApplyOptions{})
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -300,14 +300,14 @@ func BenchmarkTake(b *testing.B) {
 		b.Run(fmt.Sprintf("one change/services=%d", n), func(b *testing.B) {
 			d := now.DeltaFrom(before)
 			for b.Loop() {
-				if _, _, err := held.Take(d, routetable.Rules{}); err != nil {
+				if _, _, err := existing.Apply(d, routetable.ApplyOptions{}); err != nil {
 					b.Fatal(err)
 				}
 			}
 		})
 		b.Run(fmt.Sprintf("full/services=%d", n), func(b *testing.B) {
 			for b.Loop() {
-				if _, _, err := held.Take(now.Whole(), routetable.Rules{}); err != nil {
+				if _, _, err := existing.Apply(now.FullDelta(), routetable.ApplyOptions{}); err != nil {
 					b.Fatal(err)
 				}
 			}

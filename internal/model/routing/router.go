@@ -6,36 +6,33 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Away is what a caller says of its calls while it heard nobody who serves views.
-type Away struct {
-	For                       time.Duration
+// OutageReport counts the calls that a client made while it could not reach any view server.
+type OutageReport struct {
+	Duration                  time.Duration
 	Calls, Failed, Unroutable uint64
 }
 
-// Router is one of those who may route a service's requests: a gateway, by the
-// route tables that it serves and keeps, or a caller, by the view that it holds.
+// Router is a gateway or caller that may route a service's requests.
 type Router struct {
 	Role, Name string
-	// Via is the relay that it subscribes at; empty is control.
+	// Via is the relay that it subscribes through, or empty for the control plane.
 	Via string
-	// Serves and Keeps are a gateway's tables, in force and on its disk; zero is
-	// not known.
-	Serves, Keeps view.Version
-	// View that it acknowledged last; zero is none.
+	// Serving and Persisted are the versions of a gateway's active and on-disk route tables, or zero if
+	// unknown.
+	Serving, Persisted view.Version
+	// View is the last acknowledged version, or zero.
 	View      view.Version
 	Connected bool
-	// Silent is how long nothing was heard; zero of one that is not connected says
-	// that nothing was since control began to lead.
-	Silent time.Duration
-	State  SyncState
-	// Stands says in words how it stands.
-	Stands string
-	// MayRoute are revisions that it may still route to, beside those of the plan
-	// in force.
+	// SinceLastSeen is zero for a disconnected router that this leader has never seen.
+	SinceLastSeen time.Duration
+	State         SyncState
+	// StatusText describes State for display.
+	StatusText string
+	// MayRoute lists the revisions outside the current traffic plan that it may still route to.
 	MayRoute []string
-	// Away is what a caller said of its calls before it came; nil is nothing.
-	Away *Away
-	// Until says until when it counts as one who may route otherwise than is in
-	// force; empty: it does not.
-	Until string
+	// Outage is the report that a caller sent on reconnecting, or nil.
+	Outage *OutageReport
+	// StaleUntil describes when the control plane will stop waiting for this router. It is empty if
+	// there is no wait.
+	StaleUntil string
 }

@@ -34,9 +34,9 @@ func TestAnInstanceIsOutSinceTheFirstViewAfterTheLastThatNamesIt(t *testing.T) {
 		"named by none that is known":     {[]Published{shown(3), shown(2)}, []string{"a"}, 2},
 		"no view":                         {nil, []string{"a"}, 0},
 	} {
-		since, is := Without(slices.Values(c.views), c.ids)
-		if is != (c.since > 0) || is && since.View.Version.Counter != c.since {
-			t.Errorf("%s: since %+v, %v; expected %d", name, since, is, c.since)
+		since, ok := FirstViewWithout(slices.Values(c.views), c.ids)
+		if ok != (c.since > 0) || ok && since.View.Version.Counter != c.since {
+			t.Errorf("%s: since %+v, %v; expected %d", name, since, ok, c.since)
 		}
 	}
 }
@@ -57,30 +57,30 @@ func TestWhoHoldsTheViewWithoutOrALaterOnePicksNoneOfThem(t *testing.T) {
 		}
 		back := slices.Clone(views)
 		slices.Reverse(back)
-		since, is := Without(slices.Values(back), []string{"a"})
+		since, ok := FirstViewWithout(slices.Values(back), []string{"a"})
 		for _, p := range views {
-			named := names(p.View, []string{"a"})
-			switch later := is && p.At >= since.At; {
+			named := anyInRotation(p.View, []string{"a"})
+			switch later := ok && p.At >= since.At; {
 			case later && named:
 				t.Fatalf("view %d names it, and it is out since %d", p.View.Version.Counter, since.View.Version.Counter)
-			case is && p.At == since.At-time.Second && !named:
+			case ok && p.At == since.At-time.Second && !named:
 				t.Fatalf("it is out since %d, and already by the view before", since.View.Version.Counter)
 			}
 		}
-		if !is && !names(back[0].View, []string{"a"}) {
+		if !ok && !anyInRotation(back[0].View, []string{"a"}) {
 			t.Fatal("the newest does not name it")
 		}
 	})
 }
 
 func TestThoseWhoAreWaitedForAreCountedAndSomeAreNamed(t *testing.T) {
-	var p Pickers
-	if !p.Nobody() || p.Text() != "nobody" {
+	var p StaleCallers
+	if !p.Empty() || p.Text() != "nobody" {
 		t.Errorf("at first %q", p.Text())
 	}
 	p.Add(1, func() string { return "service/web" })
 	p.Add(0, func() string { return "service/none" })
-	if p.Nobody() || p.Text() != "1 caller (service/web)" {
+	if p.Empty() || p.Text() != "1 caller (service/web)" {
 		t.Errorf("then %q", p.Text())
 	}
 	p.Add(40, func() string { return "40 at relay/r1" })
@@ -93,7 +93,7 @@ func TestThoseWhoAreWaitedForAreCountedAndSomeAreNamed(t *testing.T) {
 	if p.Text() != "50 callers (service/web, 40 at relay/r1, caller/x, caller/x, caller/x, …)" {
 		t.Errorf("in the end %q", p.Text())
 	}
-	if p := (Pickers{Why: "the view names it still"}); p.Nobody() || p.Text() != p.Why {
+	if p := (StaleCallers{Reason: "the view names it still"}); p.Empty() || p.Text() != p.Reason {
 		t.Errorf("%q", p.Text())
 	}
 }

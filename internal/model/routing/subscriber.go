@@ -7,149 +7,146 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Stands says how a caller stands to the newest view, and until when it counts as
-// one who may pick by an earlier one; empty: it does not, or not any more.
-func (h ViewHolder) Stands() (words, until string) {
-	if h.Refused > 0 {
-		return h.standsRefused(), ""
+// Describe returns display text for the subscriber's status, and for when the control plane will stop
+// waiting for it. until is empty if there is no wait.
+func (s Subscription) Describe() (status, until string) {
+	if s.DeniedFor > 0 {
+		return s.describeDenied(), ""
 	}
-	switch left := h.Awaited.Round(time.Second); {
-	case !h.Connected && left > 0:
-		return "left", fmt.Sprintf("it is back, or %s have passed", left)
-	case !h.Connected:
-		return "left, and nobody waits for it", ""
+	switch remaining := s.ExpectedWithin.Round(time.Second); {
+	case !s.Connected && remaining > 0:
+		return "disconnected", fmt.Sprintf("it reconnects, or %s have passed", remaining)
+	case !s.Connected:
+		return "disconnected, no longer awaited", ""
 	}
-	words = "behind"
+	status = "behind"
 	switch {
-	case h.Objection != "":
-		words = "picks otherwise: " + h.Objection
-	case h.Current:
+	case s.NackReason != "":
+		status = "view not fully applied: " + s.NackReason
+	case s.Current:
 		return "current", ""
-	case h.Version.Zero():
-		words = "has acknowledged no view yet"
+	case s.Version.IsZero():
+		status = "no view acknowledged yet"
 	}
-	left := (Grace - h.Behind).Round(time.Second)
+	remaining := (Grace - s.Behind).Round(time.Second)
 	switch {
-	case h.Current:
-		return words, ""
-	case left <= 0:
-		return words + ", and nobody waits for it any more", ""
+	case s.Current:
+		return status, ""
+	case remaining <= 0:
+		return status + ", no longer awaited", ""
 	}
-	return words, fmt.Sprintf("it acknowledges the newest view, or %s have passed", left)
+	return status, fmt.Sprintf("it acknowledges the newest view, or %s have passed", remaining)
 }
 
-// standsRefused: nobody waits for it, since it will acknowledge nothing more.
-func (h ViewHolder) standsRefused() string {
+// describeDenied describes a subscriber denied by policy. It is never awaited, because it receives no
+// further views to acknowledge.
+func (s Subscription) describeDenied() string {
 	age := ""
-	if h.Behind > 0 {
-		age = fmt.Sprintf(", %s out of date", h.Behind.Round(time.Second))
+	if s.Behind > 0 {
+		age = fmt.Sprintf(", %s out of date", s.Behind.Round(time.Second))
 	}
-	words := fmt.Sprintf("refused by policy for %s, may still pick by view %s%s", h.Refused.Round(time.Second), h.Version, age)
-	if !h.Connected {
-		words += fmt.Sprintf(" (left %s ago)", h.Silent.Round(time.Second))
+	status := fmt.Sprintf("denied by policy for %s, may still use cached view %s%s", s.DeniedFor.Round(time.Second), s.Version, age)
+	if !s.Connected {
+		status += fmt.Sprintf(" (disconnected %s ago)", s.SinceLastSeen.Round(time.Second))
 	}
-	return words + "; no stop waits for it"
+	return status + "; does not delay stopping instances"
 }
 
-// ViewHolder is who picks by a service's view, as it last said.
-type ViewHolder struct {
+// Subscription is the last reported state of one subscriber to a service's view.
+type Subscription struct {
 	Role, Name string
-	// Via is the relay that it subscribes at; empty is here.
+	// Via is the relay that it subscribes through, or empty for this server.
 	Via       string
 	Library   string
 	Connected bool
 	// Session identifies the process.
 	Session uint64
-	// Awaited is how much longer a disconnected subscriber counts as stale.
-	Awaited time.Duration
-	// Version that it last acknowledged, or said that it holds; zero is none.
+	// ExpectedWithin is how much longer a disconnected subscriber counts as stale.
+	ExpectedWithin time.Duration
+	// Version is the last version acknowledged or reported as cached, or zero.
 	Version view.Version
-	// Current says that this is the newest.
+	// Current is true if Version is the latest.
 	Current bool
-	// Objection says why it picks by something else than was sent.
-	Objection string
-	// Behind is for how long there has been a newer version; zero is current.
-	Behind time.Duration
-	// Silent is how long nothing was heard.
-	Silent time.Duration
-	// Refused is for how long the service's policy has refused it: it is given no
-	// view, and may pick by the one that it holds still. Zero: it does not.
-	Refused time.Duration
-	// Away is what it said of its calls before it came; nil is nothing.
-	Away *Away
+	// NackReason explains why the subscriber did not apply the view as sent.
+	NackReason string
+	// Behind is how long a newer version has existed, or zero.
+	Behind        time.Duration
+	SinceLastSeen time.Duration
+	// DeniedFor is how long the service's policy has denied access, or zero. A denied subscriber
+	// receives no views but may still use its cached one.
+	DeniedFor time.Duration
+	// Outage is the report sent on reconnecting, or nil.
+	Outage *OutageReport
 }
 
-// Holding says who holds a service's view, and at which version.
-type Holding struct {
+// Subscriptions summarizes a service's subscribers and their view versions.
+type Subscriptions struct {
 	Service   string
-	Published view.Version // zero is none
-	// Callers who route by it and are connected, here or at a relay.
+	Published view.Version // zero if there is no view
+	// Callers counts the callers connected directly or through a relay.
 	Callers int
-	// Refused are connected too, and refused by the service's policy.
-	Refused int
-	// Versions that they acknowledged last, the newest first; who acknowledged
-	// none is in none.
-	Versions []VersionHeld
-	// Rows are who they are, those that are behind first; More are left out.
-	Rows []ViewHolder
-	More int
-	// Unheard are relays that did not say who their subscribers are.
-	Unheard []string
+	// Denied counts the connected subscribers that the service's policy denies.
+	Denied int
+	// Versions counts subscribers by last acknowledged version, newest first. It excludes those that
+	// have acknowledged none.
+	Versions []VersionCount
+	// Rows lists the subscribers, stale ones first. Omitted counts the rest.
+	Rows    []Subscription
+	Omitted int
+	// UnreachableRelays did not report their subscribers.
+	UnreachableRelays []string
 }
 
-// VersionHeld is how many hold a version; Behind is for how long there has been
-// a newer one.
-type VersionHeld struct {
-	Version view.Version
-	Holders int
-	Behind  time.Duration
+// VersionCount is the number of subscribers at one version. Behind is how long a newer version has
+// existed.
+type VersionCount struct {
+	Version     view.Version
+	Subscribers int
+	Behind      time.Duration
 }
 
-// Subscriber is who holds views, as it last said.
+// Subscriber is the last reported state of a client across all its subscriptions.
 type Subscriber struct {
 	Role, Name, Session, Library string
 	Connected                    bool
-	// Silent is how long nothing was heard.
-	Silent time.Duration
-	// Views that it holds, and how many of them are not the newest.
+	SinceLastSeen                time.Duration
+	// Views counts its cached views, and Behind the outdated ones.
 	Views, Behind int
-	// Away is what it said of its calls before it came; nil is nothing.
-	Away *Away
+	// Outage is the report sent on reconnecting, or nil.
+	Outage *OutageReport
 }
 
-// GatewayState is one gateway as the leader sees it now.
+// GatewayState is the leader's current record of a gateway.
 type GatewayState struct {
-	Name      string
-	Session   string // of its process: a new one means that it started anew
-	Poll      string // the address that hosts dial
-	Public    string // the address that requests come to
-	Library   string // and version of its program, as it says
-	Connected bool
-	// Silent is how long nothing was heard, by the leader's monotonic clock.
-	Silent time.Duration
-	// Serves and Keeps as last acknowledged, on this connection or an earlier one.
-	Serves view.Version
-	Keeps  view.Version
-	// ServesDigest is the digest of what is served.
-	ServesDigest string
-	// Drifted says that what it serves is not what was offered under the number
-	// of its table: it may route by anything. Drifts counts since the leader
-	// started how often that was found.
+	Name          string
+	Session       string // changes when the process restarts
+	HostAddress   string // dialed by hosts
+	PublicAddress string // receives client requests
+	Library       string // self-reported program name and version
+	Connected     bool
+	// SinceLastSeen is measured on the leader's monotonic clock.
+	SinceLastSeen time.Duration
+	// Serving and Persisted are the table versions last acknowledged on any connection.
+	Serving       view.Version
+	Persisted     view.Version
+	ServingDigest string
+	// Drifted is true if the gateway's table differs from the one published under that version, so its
+	// routes are unknown. Drifts counts occurrences in this leadership term.
 	Drifted bool
 	Drifts  int
-	// Sent is the newest version that was sent to it.
+	// Sent is the latest version sent to the gateway.
 	Sent view.Version
-	// Epoch is the highest that it said it has kept.
+	// Epoch is the highest epoch that the gateway has persisted.
 	Epoch view.Epoch
-	// Refused entries, :: service → reason.
-	Refused map[string]string
-	// Orphaned lists the services in Refused that it still serves although its table omits them.
+	// Rejected holds the reason for each rejected route, keyed by service.
+	Rejected map[string]string
+	// Orphaned lists the services in Rejected that it still serves although its table omits them.
 	Orphaned []string
-	// KeepError says why the served table cannot be kept on its disk; empty when it is.
-	KeepError string
-	// Polled are the hosts whose poll streams to it are open, as it last said.
-	Polled []string
-	// Waiting are requests in its queues, as it last said, :: service → how many.
+	// PersistError is set if the gateway cannot write its table to disk.
+	PersistError string
+	// ConnectedHosts lists the hosts with an open credit stream, as last reported.
+	ConnectedHosts []string
+	// Waiting counts queued requests by service, as last reported.
 	Waiting map[string]int
 }
 
@@ -167,15 +164,15 @@ const (
 )
 
 // State classifies the subscriber.
-func (h ViewHolder) State() SyncState {
+func (s Subscription) State() SyncState {
 	switch {
-	case h.Refused > 0:
+	case s.DeniedFor > 0:
 		return SyncDenied
-	case !h.Connected:
+	case !s.Connected:
 		return SyncDisconnected
-	case h.Objection != "":
+	case s.NackReason != "":
 		return SyncRejected
-	case h.Current:
+	case s.Current:
 		return SyncCurrent
 	}
 	return SyncBehind

@@ -2,13 +2,13 @@ package slo
 
 import "time"
 
-// Bounds of a histogram's buckets; what took longer is in one more.
+// Bounds are the inclusive upper bounds of the histogram buckets. An extra bucket counts overflow.
 var Bounds = [...]time.Duration{
 	10 * time.Millisecond, 25 * time.Millisecond, 50 * time.Millisecond, 100 * time.Millisecond, 250 * time.Millisecond, 500 * time.Millisecond,
 	time.Second, 1500 * time.Millisecond, 2500 * time.Millisecond, 5 * time.Second, 10 * time.Second, 15 * time.Second, 30 * time.Second, time.Minute,
 }
 
-// Histogram counts durations in buckets. It has one size whatever it counted.
+// Histogram counts durations in fixed buckets.
 type Histogram struct {
 	Counts [len(Bounds) + 1]uint64
 	Sum    time.Duration
@@ -24,7 +24,7 @@ func (h *Histogram) Add(d time.Duration, n uint64) {
 	h.Sum += d * time.Duration(n)
 }
 
-// Count is how many were counted.
+// Count returns the number of samples.
 func (h *Histogram) Count() (n uint64) {
 	for _, c := range h.Counts {
 		n += c
@@ -32,7 +32,7 @@ func (h *Histogram) Count() (n uint64) {
 	return n
 }
 
-// Merge adds what another counted.
+// Merge adds the samples of o to h.
 func (h *Histogram) Merge(o *Histogram) {
 	for i, c := range o.Counts {
 		h.Counts[i] += c
@@ -40,9 +40,8 @@ func (h *Histogram) Merge(o *Histogram) {
 	h.Sum += o.Sum
 }
 
-// Quantile is within what time the share of them was: the bound of the bucket,
-// so never too little. Over says that it is beyond the last bound; nothing
-// counted is zero.
+// Quantile returns the upper bound of the bucket that contains the given quantile, or zero if h is
+// empty. over is true if the quantile exceeds the last bound.
 func (h *Histogram) Quantile(share float64) (within time.Duration, over bool) {
 	all := h.Count()
 	if all == 0 {

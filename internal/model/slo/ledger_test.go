@@ -14,19 +14,19 @@ const sec = time.Second
 func number(counter uint64) Number { return Number{Epoch: 1, Counter: counter} }
 
 // kept is how the promise of a kind within a time was kept.
-func kept(t *testing.T, l *Ledger, k Kind, within, now time.Duration) Standing {
+func kept(t *testing.T, l *Tracker, k Kind, within, now time.Duration) Compliance {
 	t.Helper()
-	for _, s := range l.Judge(now) {
+	for _, s := range l.Evaluate(now) {
 		if s.Kind == k && s.Within == within {
 			return s
 		}
 	}
 	t.Fatalf("nothing is promised of a %s within %s", k, within)
-	return Standing{}
+	return Compliance{}
 }
 
 func TestAWithdrawalIsMeasuredByTheAcknowledgementsOfThoseWhoHeldTheViewBefore(t *testing.T) {
-	l := &Ledger{}
+	l := &Tracker{}
 	l.Publish(number(1), viewdiff.Adds, 0, 0)
 	l.Publish(number(2), viewdiff.Withdraws, 3, 10*sec)
 	l.Acknowledge(number(1), number(2), 1, 10*sec+20*time.Millisecond)
@@ -54,7 +54,7 @@ func TestAWithdrawalIsMeasuredByTheAcknowledgementsOfThoseWhoHeldTheViewBefore(t
 }
 
 func TestOneAcknowledgementIsOfAllThatWasPublishedSinceTheLast(t *testing.T) {
-	l := &Ledger{}
+	l := &Tracker{}
 	for n := range uint64(5) {
 		l.Publish(number(n+1), viewdiff.Withdraws|viewdiff.Adds, 1, time.Duration(n)*sec)
 	}
@@ -62,16 +62,16 @@ func TestOneAcknowledgementIsOfAllThatWasPublishedSinceTheLast(t *testing.T) {
 	if w, a := l.Latency[Withdrawal].Count(), l.Latency[Addition].Count(); w != 2 || a != 2 {
 		t.Errorf("%d withdrawals and %d additions were acknowledged, want those of two versions", w, a)
 	}
-	if at, behind := l.Since(number(4)); !behind || at != 4*sec {
+	if at, behind := l.StaleSince(number(4)); !behind || at != 4*sec {
 		t.Errorf("behind since %s, %v", at, behind)
 	}
-	if _, behind := l.Since(number(5)); behind {
+	if _, behind := l.StaleSince(number(5)); behind {
 		t.Error("who holds the newest is behind")
 	}
 }
 
 func TestWhoLeavesOwesNothing(t *testing.T) {
-	l := &Ledger{}
+	l := &Tracker{}
 	l.Publish(number(1), viewdiff.Withdraws, 2, 0)
 	l.Acknowledge(number(0), number(1), 1, sec)
 	l.Leave(number(0))
@@ -81,13 +81,13 @@ func TestWhoLeavesOwesNothing(t *testing.T) {
 }
 
 func TestAMissedBudgetIsForgottenAfterTheWindow(t *testing.T) {
-	l := &Ledger{}
+	l := &Tracker{}
 	l.Publish(number(1), viewdiff.Withdraws, 1, Window)
 	if !kept(t, l, Withdrawal, 5*sec, Window+40*sec).Missed() {
 		t.Fatal("it is not missed")
 	}
 	for at := Window + 41*sec; at < 3*Window+41*sec; at += sec {
-		l.Judge(at)
+		l.Evaluate(at)
 	}
 	if s := kept(t, l, Withdrawal, 5*sec, 3*Window+42*sec); s.Missed() || s.Due != 0 {
 		t.Errorf("after two windows: %+v", s)
@@ -95,7 +95,7 @@ func TestAMissedBudgetIsForgottenAfterTheWindow(t *testing.T) {
 }
 
 func TestSumsOfARelayCountLikeItsSubscribers(t *testing.T) {
-	l := &Ledger{}
+	l := &Tracker{}
 	l.Publish(number(7), viewdiff.Withdraws, 100, 0)
 	none := func(Number) int { return 0 }
 	at := func(n int) func(Number) int {
@@ -106,9 +106,9 @@ func TestSumsOfARelayCountLikeItsSubscribers(t *testing.T) {
 			return 0
 		}
 	}
-	l.Reached(none, at(60), 0, sec)
-	l.Reached(at(60), at(60), 0, 2*sec)
-	l.Reached(at(60), at(90), 10, 3*sec)
+	l.AcknowledgeTotals(none, at(60), 0, sec)
+	l.AcknowledgeTotals(at(60), at(60), 0, 2*sec)
+	l.AcknowledgeTotals(at(60), at(90), 10, 3*sec)
 	if n := l.Latency[Withdrawal].Count(); n != 90 {
 		t.Errorf("%d acknowledged", n)
 	}
@@ -121,7 +121,7 @@ func TestSumsOfARelayCountLikeItsSubscribers(t *testing.T) {
 // not due, and what is kept is bounded.
 func TestALedgerCountsEachAcknowledgementOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		l, now, top, published := &Ledger{}, time.Duration(0), uint64(0), 0
+		l, now, top, published := &Tracker{}, time.Duration(0), uint64(0), 0
 		owes := make([]uint64, rapid.IntRange(1, 5).Draw(t, "callers"))
 		here := make([]bool, len(owes))
 		due := 0
@@ -157,13 +157,13 @@ func TestALedgerCountsEachAcknowledgementOnce(t *testing.T) {
 					here[i], owes[i] = true, top
 				}
 			}
-			for _, s := range l.Judge(now) {
+			for _, s := range l.Evaluate(now) {
 				if s.InTime > s.Due || s.Due > due || s.Due < 0 {
 					t.Fatalf("after %d publications: %+v, at most %d are due", published, s, due)
 				}
 			}
-			if len(l.all) > Kept || l.Latency[Withdrawal].Count() > uint64(due) {
-				t.Fatalf("%d are kept, %d acknowledged of %d", len(l.all), l.Latency[Withdrawal].Count(), due)
+			if len(l.publications) > MaxPublications || l.Latency[Withdrawal].Count() > uint64(due) {
+				t.Fatalf("%d are kept, %d acknowledged of %d", len(l.publications), l.Latency[Withdrawal].Count(), due)
 			}
 		}
 	})

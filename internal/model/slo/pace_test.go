@@ -9,8 +9,8 @@ import (
 )
 
 func TestSaturationLengthensOnlyTheRestAndAtMostTo25Seconds(t *testing.T) {
-	p := &Pace{}
-	busy := Load{Subscribers: 60_000, Delay: time.Second}
+	p := &Pacer{}
+	busy := Load{Subscribers: 60_000, SendDelay: time.Second}
 	var windows []time.Duration
 	for range 7 {
 		p.Step(busy)
@@ -19,15 +19,15 @@ func TestSaturationLengthensOnlyTheRestAndAtMostTo25Seconds(t *testing.T) {
 	if got := fmt.Sprint(windows); got != "[2s 4s 8s 16s 25s 25s 25s]" {
 		t.Errorf("windows under saturation: %s", got)
 	}
-	if why, sheds := p.Sheds(); !sheds || why != "what is to be sent waits 1s for its turn" {
-		t.Errorf("it says %q, %v", why, sheds)
+	if reason, ok := p.Shedding(); !ok || reason != "what is to be sent waits 1s for its turn" {
+		t.Errorf("it says %q, %v", reason, ok)
 	}
 	seconds := 0
-	for ; p.Window() > Steady; seconds++ {
+	for ; p.Window() > MinBatchWindow; seconds++ {
 		p.Step(Load{Subscribers: 60_000})
 	}
-	if _, sheds := p.Sheds(); sheds || seconds != 15 || p.Episodes() != 1 {
-		t.Errorf("after %d calm seconds it sheds: %v, episodes %d", seconds, sheds, p.Episodes())
+	if _, ok := p.Shedding(); ok || seconds != 15 || p.Episodes() != 1 {
+		t.Errorf("after %d calm seconds it sheds: %v, episodes %d", seconds, ok, p.Episodes())
 	}
 }
 
@@ -41,13 +41,13 @@ func TestOneSubscriberThatDoesNotReadIsNoSaturation(t *testing.T) {
 		{Load{Subscribers: 100, Stuck: 24}, false},
 		{Load{Subscribers: 100, Stuck: 25}, true},
 		{Load{Subscribers: 8, Stuck: 8}, true},
-		{Load{Turn: 400 * time.Millisecond}, false},
-		{Load{Turn: 600 * time.Millisecond}, true},
-		{Load{Delay: 250 * time.Millisecond}, false},
-		{Load{Delay: 500 * time.Millisecond}, true},
+		{Load{TickDuration: 400 * time.Millisecond}, false},
+		{Load{TickDuration: 600 * time.Millisecond}, true},
+		{Load{SendDelay: 250 * time.Millisecond}, false},
+		{Load{SendDelay: 500 * time.Millisecond}, true},
 	} {
-		if why := c.load.Saturated(); (why != "") != c.saturated {
-			t.Errorf("%+v: %q", c.load, why)
+		if reason := c.load.SaturationReason(); (reason != "") != c.saturated {
+			t.Errorf("%+v: %q", c.load, reason)
 		}
 	}
 }
@@ -56,22 +56,22 @@ func TestOneSubscriberThatDoesNotReadIsNoSaturation(t *testing.T) {
 // goes; and without load nothing waits beyond the next turn.
 func TestWhatWaitsGoesWithinTheWindow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		p, r := &Pace{}, &Rest{}
+		p, r := &Pacer{}, &Deferred{}
 		since := map[string]time.Duration{}
 		for turn := range 120 {
-			now := time.Duration(turn) * Steady
-			p.Step(Load{Subscribers: 10, Delay: time.Duration(rapid.IntRange(0, 500).Draw(t, "delay")) * time.Millisecond})
+			now := time.Duration(turn) * MinBatchWindow
+			p.Step(Load{Subscribers: 10, SendDelay: time.Duration(rapid.IntRange(0, 500).Draw(t, "delay")) * time.Millisecond})
 			for _, name := range rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b", "c", "d"}), 0, 4).Draw(t, "changed") {
-				if r.Wait(name, now); since[name] == 0 {
+				if r.Add(name, now); since[name] == 0 {
 					since[name] = now
 				}
 			}
 			for _, name := range r.Waiting() {
 				if !r.Due(name, now, p.Window()) {
-					if age := now + Steady - since[name]; age > Longest {
+					if age := now + MinBatchWindow - since[name]; age > MaxBatchWindow {
 						t.Fatalf("%s will have waited %s", name, age)
 					}
-					if _, sheds := p.Sheds(); !sheds {
+					if _, ok := p.Shedding(); !ok {
 						t.Fatalf("%s waits though nothing is shed", name)
 					}
 					continue
@@ -79,7 +79,7 @@ func TestWhatWaitsGoesWithinTheWindow(t *testing.T) {
 				r.Done(name)
 				delete(since, name)
 			}
-			if r.Oldest(now) > Longest {
+			if r.Oldest(now) > MaxBatchWindow {
 				t.Fatalf("something waits for %s", r.Oldest(now))
 			}
 		}

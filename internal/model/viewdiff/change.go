@@ -22,17 +22,17 @@ type Change struct {
 	Base, To             view.Version // Base is zero in a full update
 	Epoch                view.Epoch
 	Deleted, Empty, Shed bool
-	Attributes           *view.Attributes // nil if unchanged
-	Put                  []view.Endpoint  // added or modified, sorted by ID
-	Gone                 []view.Removal   // sorted by ID
-	Marks                []view.ZoneMark  // the complete list, unless SameMarks is set
-	SameMarks            bool
+	Attributes           *view.Attributes  // nil if unchanged
+	Put                  []view.Endpoint   // added or modified, sorted by ID
+	Removed              []view.Removal    // sorted by ID
+	Zones                []view.ZoneStatus // the complete list, unless SameZones is set
+	SameZones            bool
 	Digest               Digest // of the resulting view
-	Nature               ChangeKind
+	Kind                 ChangeKind
 }
 
 // Full reports whether the change replaces the whole view.
-func (c *Change) Full() bool { return c.Base.Zero() }
+func (c *Change) Full() bool { return c.Base.IsZero() }
 
 // NewChange returns the change from old to s, or a full update if old is nil or from another
 // incarnation. If the change coalesces several versions, history holds their removals, oldest
@@ -40,15 +40,15 @@ func (c *Change) Full() bool { return c.Base.Zero() }
 func NewChange(old, s *view.Service, history ...view.Removal) Change {
 	c := Change{
 		Service: s.Name, To: s.Version, Epoch: s.Epoch, Deleted: s.Deleted, Empty: s.Empty,
-		Shed: s.Shed, Attributes: &s.Attributes, Marks: s.Marks, Digest: DigestOf(s),
+		Shed: s.Shed, Attributes: &s.Attributes, Zones: s.Zones, Digest: DigestOf(s),
 	}
-	if old == nil || old.Version.Zero() || old.Version.Against(s.Version) == view.Foreign {
+	if old == nil || old.Version.IsZero() || old.Version.Compare(s.Version) == view.Incomparable {
 		c.Put = s.Endpoints
 		return c
 	}
 	c.Base = old.Version
-	if slices.Equal(old.Marks, s.Marks) {
-		c.Marks, c.SameMarks = nil, true
+	if slices.Equal(old.Zones, s.Zones) {
+		c.Zones, c.SameZones = nil, true
 	}
 	if EqualAttributes(&old.Attributes, &s.Attributes) {
 		c.Attributes = nil
@@ -57,12 +57,12 @@ func NewChange(old, s *view.Service, history ...view.Removal) Change {
 		if after != nil {
 			c.Put = append(c.Put, *after)
 		} else {
-			c.Gone = append(c.Gone, view.Removal{ID: before.ID})
+			c.Removed = append(c.Removed, view.Removal{ID: before.ID})
 		}
 	}
 	for _, r := range slices.Concat(history, s.Removed) {
-		if i, ok := slices.BinarySearchFunc(c.Gone, r, compareRemovals); ok {
-			c.Gone[i] = r
+		if i, ok := slices.BinarySearchFunc(c.Removed, r, compareRemovals); ok {
+			c.Removed[i] = r
 		}
 	}
 	return c
@@ -77,7 +77,7 @@ func Apply(s *view.Service, c Change) (*view.Service, error) {
 	}
 	out := &view.Service{
 		Name: c.Service, Version: c.To, Epoch: c.Epoch, Deleted: c.Deleted, Empty: c.Empty,
-		Shed: c.Shed, Marks: slices.Clone(c.Marks), Removed: c.Gone,
+		Shed: c.Shed, Zones: slices.Clone(c.Zones), Removed: c.Removed,
 	}
 	switch {
 	case !c.sorted():
@@ -87,9 +87,9 @@ func Apply(s *view.Service, c Change) (*view.Service, error) {
 	case s == nil || s.Version != c.Base:
 		return fail(ErrBase)
 	default:
-		out.Endpoints, out.Attributes = Merge(s.Endpoints, c.Put, c.Gone), s.Attributes
-		if c.SameMarks {
-			out.Marks = s.Marks
+		out.Endpoints, out.Attributes = Merge(s.Endpoints, c.Put, c.Removed), s.Attributes
+		if c.SameZones {
+			out.Zones = s.Zones
 		}
 	}
 	if c.Attributes != nil {
@@ -107,21 +107,21 @@ func (c *Change) sorted() bool {
 			return false
 		}
 	}
-	return slices.IsSortedFunc(c.Gone, compareRemovals)
+	return slices.IsSortedFunc(c.Removed, compareRemovals)
 }
 
-// Merge returns base with gone removed and put added or replaced. All three are sorted by ID.
-func Merge(base, put []view.Endpoint, gone []view.Removal) []view.Endpoint {
+// Merge returns base without removed, and with put added or replaced. All three are sorted by ID.
+func Merge(base, put []view.Endpoint, removed []view.Removal) []view.Endpoint {
 	out := make([]view.Endpoint, 0, len(base)+len(put))
 	for i := range base {
 		id := base[i].ID
 		for len(put) > 0 && put[0].ID < id {
 			out, put = append(out, put[0]), put[1:]
 		}
-		for len(gone) > 0 && gone[0].ID < id {
-			gone = gone[1:]
+		for len(removed) > 0 && removed[0].ID < id {
+			removed = removed[1:]
 		}
-		if len(put) > 0 && put[0].ID == id || len(gone) > 0 && gone[0].ID == id {
+		if len(put) > 0 && put[0].ID == id || len(removed) > 0 && removed[0].ID == id {
 			continue
 		}
 		out = append(out, base[i])

@@ -50,7 +50,7 @@ func (d *Diff) Seal() {
 		return
 	}
 	sum := Digest(old.Sum)
-	if s.Name != old.Name || s.Deleted != old.Deleted || s.Empty != old.Empty || !slices.Equal(s.Marks, old.Marks) {
+	if s.Name != old.Name || s.Deleted != old.Deleted || s.Empty != old.Empty || !slices.Equal(s.Zones, old.Zones) {
 		sum = sum.Sub(statusDigest(old)).Add(statusDigest(s))
 	}
 	if !EqualAttributes(&old.Attributes, &s.Attributes) {

@@ -87,9 +87,9 @@ func endpointDigest(e *view.Endpoint) Digest {
 func statusDigest(s *view.Service) Digest {
 	buf := make(canonical.Message, 0, 256)
 	d := Hash(append(buf, 's').Text(1, s.Name).Bool(5, s.Deleted).Bool(6, s.Empty))
-	for _, z := range s.Marks {
+	for _, z := range s.Zones {
 		d = d.Add(Hash(append(buf, 'z').Text(1, z.Group).Text(2, z.Zone).Bool(3, z.DegradedConfidence).
-			Int(4, int64(z.Counted)).Int(5, int64(z.In)).Raw(z.Unrecognized)))
+			Int(4, int64(z.Counted)).Int(5, int64(z.InRotation)).Raw(z.Unrecognized)))
 	}
 	return d
 }

@@ -24,14 +24,14 @@ type Planned func(id string) bool
 
 // Kind classifies the difference.
 func (d *Diff) Kind(planned Planned) (k ChangeKind) {
-	if d.from != nil && newlyTripped(d.from.Marks, d.to.Marks) {
+	if d.from != nil && newlyTripped(d.from.Zones, d.to.Zones) {
 		k = Withdraws
 	}
 	for _, p := range d.pairs {
 		switch {
 		case p.after == nil && planned(p.before.ID):
 			k |= Removes
-		case p.after == nil && !p.before.In(): // it had no traffic
+		case p.after == nil && !p.before.InRotation(): // it had no traffic
 		case p.after == nil || p.before != nil && lowered(p.before, p.after):
 			k |= Withdraws
 		default:
@@ -47,18 +47,18 @@ func (d *Diff) Kind(planned Planned) (k ChangeKind) {
 type UrgentChanges struct {
 	published, target *view.Service
 	lowered           []view.Endpoint // sorted by ID
-	gone              []view.Removal  // sorted by ID
+	removed           []view.Removal  // sorted by ID
 	tripped           bool
 }
 
 // Urgent returns the urgent part of the difference.
 func (d *Diff) Urgent(planned Planned) UrgentChanges {
-	u := UrgentChanges{published: d.from, target: d.to, tripped: newlyTripped(d.from.Marks, d.to.Marks)}
+	u := UrgentChanges{published: d.from, target: d.to, tripped: newlyTripped(d.from.Zones, d.to.Zones)}
 	for _, p := range d.pairs {
 		switch {
 		case p.before == nil:
-		case p.after == nil && p.before.In() && !planned(p.before.ID):
-			u.gone = append(u.gone, view.Removal{ID: p.before.ID})
+		case p.after == nil && p.before.InRotation() && !planned(p.before.ID):
+			u.removed = append(u.removed, view.Removal{ID: p.before.ID})
 		case p.after != nil && lowered(p.before, p.after):
 			u.lowered = append(u.lowered, *p.after)
 		}
@@ -67,7 +67,7 @@ func (d *Diff) Urgent(planned Planned) UrgentChanges {
 }
 
 // Any reports whether there are urgent changes.
-func (u *UrgentChanges) Any() bool { return u.tripped || len(u.gone)+len(u.lowered) > 0 }
+func (u *UrgentChanges) Any() bool { return u.tripped || len(u.removed)+len(u.lowered) > 0 }
 
 // View returns the published view with only the urgent changes applied.
 func (u *UrgentChanges) View() *view.Service {
@@ -75,10 +75,10 @@ func (u *UrgentChanges) View() *view.Service {
 	if !u.Any() {
 		return p
 	}
-	out := &view.Service{Name: u.target.Name, Deleted: p.Deleted, Empty: p.Empty, Attributes: p.Attributes, Marks: p.Marks}
-	out.Endpoints = Merge(p.Endpoints, u.lowered, u.gone)
+	out := &view.Service{Name: u.target.Name, Deleted: p.Deleted, Empty: p.Empty, Attributes: p.Attributes, Zones: p.Zones}
+	out.Endpoints = Merge(p.Endpoints, u.lowered, u.removed)
 	if u.tripped { // include the endpoints that the guard restores
-		out.Endpoints, out.Marks = Merge(out.Endpoints, u.target.Endpoints, nil), u.target.Marks
+		out.Endpoints, out.Zones = Merge(out.Endpoints, u.target.Endpoints, nil), u.target.Zones
 	}
 	return out
 }
@@ -90,9 +90,9 @@ func lowered(before, after *view.Endpoint) bool {
 		(after.Verdict == view.Degraded || after.Verdict != before.Verdict || after.Weight == 0)
 }
 
-func newlyTripped(before, after []view.ZoneMark) bool {
-	return slices.ContainsFunc(after, func(a view.ZoneMark) bool {
-		return a.DegradedConfidence && !slices.ContainsFunc(before, func(b view.ZoneMark) bool {
+func newlyTripped(before, after []view.ZoneStatus) bool {
+	return slices.ContainsFunc(after, func(a view.ZoneStatus) bool {
+		return a.DegradedConfidence && !slices.ContainsFunc(before, func(b view.ZoneStatus) bool {
 			return b.Group == a.Group && b.Zone == a.Zone && b.DegradedConfidence
 		})
 	})

@@ -15,11 +15,11 @@ type Queue struct {
 	in, out *Consumer
 	changed *sync.Cond // on Watch.mu, which guards the fields below
 
-	pending          map[string]change
-	urgent, deferred []string // the keys of pending
-	processed        map[string]update
-	begun, ended     bool // events that are still to be delivered
-	closed           bool
+	pending                  map[string]change
+	urgent, deferred         []string // the keys of pending
+	processed                map[string]update
+	beginPending, endPending bool // events that are still to be delivered
+	closed                   bool
 }
 
 type change struct {
@@ -37,13 +37,13 @@ func (w *Watch) Subscribe(c Consumer) *Queue {
 	}
 	q.in = &Consumer{
 		Begin: func(view.Epoch) {
-			q.begun = true
+			q.beginPending = true
 			q.changed.Broadcast()
 		},
 		Publish: func(v *view.Service, kind viewdiff.ChangeKind) { q.add(v.Name, change{kind: kind}) },
 		Forget:  func(service string) { q.add(service, change{forgotten: true}) },
 		End: func() {
-			q.begun, q.ended, q.urgent, q.deferred = false, true, nil, nil
+			q.beginPending, q.endPending, q.urgent, q.deferred = false, true, nil, nil
 			clear(q.pending)
 			q.changed.Broadcast()
 		},
@@ -73,12 +73,12 @@ func (q *Queue) run() {
 	defer q.watch.mu.Unlock()
 	for !q.closed {
 		switch epoch := q.watch.epoch; {
-		case q.ended:
-			q.ended = false
+		case q.endPending:
+			q.endPending = false
 			clear(q.processed)
 			q.unlocked(q.out.End)
-		case q.begun:
-			q.begun = false
+		case q.beginPending:
+			q.beginPending = false
 			q.unlocked(func() { q.out.Begin(epoch) })
 		case len(q.urgent) > 0:
 			q.processFirst(&q.urgent)

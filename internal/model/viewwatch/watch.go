@@ -64,7 +64,7 @@ func (c Consumer) withDefaults() *Consumer {
 
 func (w *Watch) attachLocked(c *Consumer) {
 	w.consumers = append(w.consumers, c)
-	if !w.epoch.Zero() {
+	if !w.epoch.IsZero() {
 		c.Begin(w.epoch)
 	}
 	for _, u := range w.latest {
@@ -94,11 +94,11 @@ func (w *Watch) Begin(e view.Epoch) {
 func (w *Watch) Publish(v *view.Service, kind viewdiff.ChangeKind) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	earlier := w.AllowEarlierEpochs && v.Epoch.Against(w.epoch) == view.Older
-	if w.epoch.Zero() || v.Epoch != w.epoch && !earlier {
+	earlier := w.AllowEarlierEpochs && v.Epoch.Compare(w.epoch) == view.Older
+	if w.epoch.IsZero() || v.Epoch != w.epoch && !earlier {
 		return
 	}
-	if last := w.latest[v.Name].view; last == nil || v.Version.Against(last.Version) == view.Newer {
+	if last := w.latest[v.Name].view; last == nil || v.Version.Compare(last.Version) == view.Newer {
 		w.deliverLocked(v, kind, nil)
 	} else if w.Log != nil {
 		w.Log.Warn("ignoring an outdated view", "service", v.Name, "version", v.Version, "latest", last.Version)

@@ -7,12 +7,11 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// ResolvedProto is a view as people and programs ask for it; where it comes
-// from, and how old it is, is the answerer's to say.
+// ResolvedProto encodes a view as a ResolveResponse. The caller sets its source and age.
 func ResolvedProto(v *view.Service) *pb.ResolveResponse {
 	m := &pb.ResolveResponse{
 		Service: v.Name, Version: VersionText(v.Version), Incarnation: v.Version.Incarnation,
-		Deleted: v.Deleted, Empty: v.Empty, Marks: convert(v.Marks, markProto), AllowedCallers: v.Callers, AnyZone: v.AnyZone,
+		Deleted: v.Deleted, Empty: v.Empty, Zones: convert(v.Zones, zoneStatusProto), AllowedCallers: v.Callers, AnyZone: v.AnyZone,
 		Shares: convert(v.Shares, shareProto), Tags: convert(v.Tags, tagProto),
 		Protocol: string(v.Protocol), Owner: v.Owner, Labels: v.Labels, Region: v.Version.Region,
 	}
@@ -22,19 +21,18 @@ func ResolvedProto(v *view.Service) *pb.ResolveResponse {
 	return m
 }
 
-// VersionText is a version within its incarnation, for people; empty where
-// there is none.
+// VersionText formats v as EPOCH/COUNTER, or returns "" for the zero version.
 func VersionText(v view.Version) string {
-	if v.Zero() {
+	if v.IsZero() {
 		return ""
 	}
 	return fmt.Sprintf("%d/%d", v.Epoch, v.Counter)
 }
 
-// ResolvedEndpointProto is one endpoint of it.
+// ResolvedEndpointProto encodes an endpoint for the resolve and agent APIs.
 func ResolvedEndpointProto(e *view.Endpoint) *pb.ResolvedEndpoint {
 	return &pb.ResolvedEndpoint{
-		Instance: e.ID, Address: e.Address, Zone: e.Zone, Revision: e.Revision, Weight: count(e.Weight),
+		Instance: e.ID, Address: e.Address, Zone: e.Zone, Revision: e.Revision, Weight: clampUint32(e.Weight),
 		Verdict: string(e.Verdict), HealthUnknown: e.HealthUnknown,
 		Region: e.Region, RemovalReason: e.RemovalReason.String(),
 	}

@@ -1,8 +1,6 @@
-// Package wire carries the core's types over protobuf and back: epochs,
-// versions, routes, deltas and templates. X reads what came, XProto makes what
-// goes; what XProto made, X reads back unchanged, but that empty lists and maps
-// come back nil. It decides nothing: a route that makes no sense is carried,
-// and refused by name by whoever routes by it. Read [Delta] first.
+// Package wire converts model types to and from protobuf. XProto encodes a value and X decodes it. A
+// round trip preserves the value, except that empty slices and maps become nil. Validating routes is
+// left to the receiver.
 package wire
 
 import (
@@ -19,28 +17,28 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// EpochProto makes the wire form; the zero epoch is absent.
+// EpochProto encodes an epoch. It returns nil for the zero epoch.
 func EpochProto(e view.Epoch) *pb.Epoch {
-	if e.Zero() {
+	if e.IsZero() {
 		return nil
 	}
 	return &pb.Epoch{Incarnation: e.Incarnation, Number: e.Number, Nonce: e.Nonce}
 }
 
-// Epoch reads the wire form; absent is the zero epoch.
+// Epoch decodes an epoch. It returns the zero epoch for nil.
 func Epoch(p *pb.Epoch) view.Epoch {
 	return view.Epoch{Incarnation: p.GetIncarnation(), Number: p.GetNumber(), Nonce: p.GetNonce()}
 }
 
-// VersionProto makes the wire form; the zero version is absent.
+// VersionProto encodes a version. It returns nil for the zero version.
 func VersionProto(v view.Version) *pb.Version {
-	if v.Zero() {
+	if v.IsZero() {
 		return nil
 	}
 	return &pb.Version{Region: v.Region, Incarnation: v.Incarnation, Epoch: v.Epoch, Counter: v.Counter}
 }
 
-// Version reads the wire form; absent is the zero version.
+// Version decodes a version. It returns the zero version for nil.
 func Version(p *pb.Version) view.Version {
 	return view.Version{
 		Region: p.GetRegion(), Incarnation: p.GetIncarnation(),
@@ -48,49 +46,48 @@ func Version(p *pb.Version) view.Version {
 	}
 }
 
-// HeldProto names a table by version and digest; a zero version is absent.
-func HeldProto(v view.Version, digest string) *pb.Held {
-	if v.Zero() {
+// SnapshotRefProto encodes a reference to a route table or view. It returns nil for the zero version.
+func SnapshotRefProto(v view.Version, digest string) *pb.SnapshotRef {
+	if v.IsZero() {
 		return nil
 	}
-	return &pb.Held{Version: VersionProto(v), Digest: digest}
+	return &pb.SnapshotRef{Version: VersionProto(v), Digest: digest}
 }
 
-// RouteProto makes the wire form. Numbers beyond 32 bits are cut to the nearest that fits.
+// RouteProto encodes a route, clamping its int fields to 32 bits.
 func RouteProto(r routetable.Route) *pb.Route {
-	p := withRaw(r.Unrecognized, &pb.Route{
+	p := withUnknownFields(r.Unrecognized, &pb.Route{
 		Service: r.Service, Sequence: r.Sequence, Deleted: r.Deleted,
 		Hosts: r.Hosts, Limits: limitsProto(r.Limits),
 	})
 	for _, s := range r.Revoked {
-		p.Revoked = append(p.Revoked, withRaw(s.Unrecognized, &pb.SlotRange{Revision: s.Revision, Start: Int32(s.Start), End: Int32(s.End)}))
+		p.Revoked = append(p.Revoked, withUnknownFields(s.Unrecognized, &pb.SlotRange{Revision: s.Revision, Start: ClampInt32(s.Start), End: ClampInt32(s.End)}))
 	}
 	for _, s := range r.Splits {
-		p.Splits = append(p.Splits, withRaw(s.Unrecognized, &pb.Split{
-			Revision: s.Revision, Percent: Int32(s.Percent), Group: s.Group,
-			Allowed: s.Allowed, Minted: s.Minted, Tag: s.Tag, Hold: s.Hold,
+		p.Splits = append(p.Splits, withUnknownFields(s.Unrecognized, &pb.Split{
+			Revision: s.Revision, Percent: ClampInt32(s.Percent), Group: s.Group,
+			Allowed: s.Allowed, RevisionUids: s.RevisionUIDs, Tag: s.Tag, Hold: s.Hold,
 		}))
 	}
 	return p
 }
 
-// Route reads the wire form. It shares no memory that the caller may change
-// later, as long as the message itself is left alone.
+// Route decodes a route. The result shares slices with p, so p must not be modified afterwards.
 func Route(p *pb.Route) routetable.Route {
 	r := routetable.Route{
 		Service: p.GetService(), Sequence: p.GetSequence(), Deleted: p.GetDeleted(),
-		Hosts: List(p.GetHosts()), Limits: limits(p.GetLimits()), Unrecognized: raw(p),
+		Hosts: NilIfEmpty(p.GetHosts()), Limits: limits(p.GetLimits()), Unrecognized: unknownFields(p),
 	}
 	for _, s := range p.GetRevoked() {
 		r.Revoked = append(r.Revoked, routetable.SlotRange{
-			Revision: s.GetRevision(), Start: int(s.GetStart()), End: int(s.GetEnd()), Unrecognized: raw(s),
+			Revision: s.GetRevision(), Start: int(s.GetStart()), End: int(s.GetEnd()), Unrecognized: unknownFields(s),
 		})
 	}
 	for _, s := range p.GetSplits() {
 		r.Splits = append(r.Splits, routetable.Split{
 			Revision: s.GetRevision(), Percent: int(s.GetPercent()), Group: s.GetGroup(),
-			Allowed: List(s.GetAllowed()), Minted: List(s.GetMinted()), Tag: s.GetTag(), Hold: s.GetHold(),
-			Unrecognized: raw(s),
+			Allowed: NilIfEmpty(s.GetAllowed()), RevisionUIDs: NilIfEmpty(s.GetRevisionUids()), Tag: s.GetTag(), Hold: s.GetHold(),
+			Unrecognized: unknownFields(s),
 		})
 	}
 	return r
@@ -109,8 +106,8 @@ func limitsProto(l routetable.Limits) *pb.Limits {
 	if l == (routetable.Limits{}) {
 		return nil
 	}
-	return withRaw(l.Unrecognized, &pb.Limits{
-		MaxWaiting: Int32(l.MaxWaiting), FirstByte: DurationProto(l.FirstByte),
+	return withUnknownFields(l.Unrecognized, &pb.Limits{
+		MaxWaiting: ClampInt32(l.MaxWaiting), FirstByte: DurationProto(l.FirstByte),
 		Drain: DurationProto(l.Drain), Idempotent: l.Idempotent,
 	})
 }
@@ -118,11 +115,11 @@ func limitsProto(l routetable.Limits) *pb.Limits {
 func limits(p *pb.Limits) routetable.Limits {
 	return routetable.Limits{
 		MaxWaiting: int(p.GetMaxWaiting()), FirstByte: p.GetFirstByte().AsDuration(),
-		Drain: p.GetDrain().AsDuration(), Idempotent: p.GetIdempotent(), Unrecognized: raw(p),
+		Drain: p.GetDrain().AsDuration(), Idempotent: p.GetIdempotent(), Unrecognized: unknownFields(p),
 	}
 }
 
-// DeltaProto makes the wire form.
+// DeltaProto encodes a route table delta.
 func DeltaProto(d routetable.Delta) *pb.RouteDelta {
 	p := &pb.RouteDelta{
 		Base: VersionProto(d.Base), To: VersionProto(d.To), Epoch: EpochProto(d.Epoch),
@@ -135,22 +132,23 @@ func DeltaProto(d routetable.Delta) *pb.RouteDelta {
 	return p
 }
 
-// Delta reads the wire form. The error names the digest when it cannot be read.
+// Delta decodes a route table delta. It returns an error if the digest is malformed.
 func Delta(p *pb.RouteDelta) (routetable.Delta, error) {
 	d := routetable.Delta{
 		Base: Version(p.GetBase()), To: Version(p.GetTo()), Epoch: Epoch(p.GetEpoch()),
-		Dropped: List(p.GetDropped()),
+		Dropped: NilIfEmpty(p.GetDropped()),
 	}
 	for _, r := range p.GetChanged() {
 		d.Changed = append(d.Changed, Route(r))
 	}
 	var err error
 	if d.Digest, err = viewdiff.ParseDigest(p.GetDigest()); err != nil {
-		return routetable.Delta{}, fmt.Errorf("cannot read a delta to %s: %w", d.To, err)
+		return routetable.Delta{}, fmt.Errorf("cannot decode the route update to version %s: %w", d.To, err)
 	}
 	return d, nil
 }
 
+// DurationProto encodes a duration. It returns nil for zero.
 func DurationProto(d time.Duration) *durationpb.Duration {
 	if d == 0 {
 		return nil
@@ -158,9 +156,11 @@ func DurationProto(d time.Duration) *durationpb.Duration {
 	return durationpb.New(d)
 }
 
-func Int32(n int) int32 { return int32(max(math.MinInt32, min(math.MaxInt32, n))) }
+// ClampInt32 returns the int32 nearest to n.
+func ClampInt32(n int) int32 { return int32(max(math.MinInt32, min(math.MaxInt32, n))) }
 
-func List(s []string) []string {
+// NilIfEmpty returns s, or nil if s has no elements.
+func NilIfEmpty(s []string) []string {
 	if len(s) == 0 {
 		return nil
 	}

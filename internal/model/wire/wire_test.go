@@ -56,7 +56,7 @@ func routes() *rapid.Generator[routetable.Route] {
 		for range rapid.IntRange(0, 3).Draw(t, "splits") {
 			r.Splits = append(r.Splits, routetable.Split{
 				Revision: rapid.String().Draw(t, "revision"), Percent: rapid.IntRange(-5, 105).Draw(t, "percent"),
-				Group: rapid.String().Draw(t, "group"), Allowed: names(2).Draw(t, "allowed"), Minted: names(2).Draw(t, "minted"),
+				Group: rapid.String().Draw(t, "group"), Allowed: names(2).Draw(t, "allowed"), RevisionUIDs: names(2).Draw(t, "minted"),
 				Tag: rapid.String().Draw(t, "tag"), Hold: rapid.Bool().Draw(t, "hold"),
 			})
 		}
@@ -103,7 +103,7 @@ func TestAChangeOfAViewComesBackAsItWent(t *testing.T) {
 		}
 		c := viewdiff.Change{
 			Service: text.Draw(t, "service"), Epoch: e, To: v(rapid.Uint64().Draw(t, "to")), Deleted: rapid.Bool().Draw(t, "deleted"), Empty: rapid.Bool().Draw(t, "empty"),
-			Gone: []view.Removal{{ID: text.Draw(t, "gone"), Reason: view.RemovedByPlan}}, SameMarks: rapid.Bool().Draw(t, "same"), Digest: viewdiff.Digest{rapid.Uint64().Draw(t, "d0"), rapid.Uint64().Draw(t, "d1")},
+			Removed: []view.Removal{{ID: text.Draw(t, "gone"), Reason: view.RemovedByPlan}}, SameZones: rapid.Bool().Draw(t, "same"), Digest: viewdiff.Digest{rapid.Uint64().Draw(t, "d0"), rapid.Uint64().Draw(t, "d1")},
 		}
 		if n := rapid.Uint64().Draw(t, "base"); n != 0 {
 			c.Base = v(n)
@@ -117,9 +117,9 @@ func TestAChangeOfAViewComesBackAsItWent(t *testing.T) {
 			})
 		}
 		for range rapid.IntRange(0, 2).Draw(t, "marks") {
-			c.Marks = append(c.Marks, view.ZoneMark{
+			c.Zones = append(c.Zones, view.ZoneStatus{
 				Group: text.Draw(t, "group"), Zone: text.Draw(t, "zone"), DegradedConfidence: rapid.Bool().Draw(t, "marked"),
-				Counted: rapid.IntRange(0, 99).Draw(t, "counted"), In: rapid.IntRange(0, 99).Draw(t, "in"),
+				Counted: rapid.IntRange(0, 99).Draw(t, "counted"), InRotation: rapid.IntRange(0, 99).Draw(t, "in"),
 			})
 		}
 		got, err := wire.Change(over(t, wire.ChangeProto(c, e), new(pb.ViewChange)), "r", e)

@@ -2,21 +2,22 @@ package workload
 
 import "time"
 
-// Heard says that what the host reported can be taken for what is.
-func (h HostState) Heard() bool { return h.Connected && h.Silent < BehindAfter }
+// Reachable reports whether the host is connected and was seen recently enough to trust its reports.
+func (h HostState) Reachable() bool { return h.Connected && h.SinceLastSeen < UnreachableAfter }
 
-// BehindAfter is the silence after which a gateway is behind.
-const BehindAfter = 5 * time.Second
+// UnreachableAfter is how long a host or gateway may send nothing before it is considered
+// unreachable.
+const UnreachableAfter = 5 * time.Second
 
-// Host is one known host.
+// Host is the stored record of a host.
 type Host struct {
-	Name    string    `json:"name"`
-	Zone    string    `json:"zone"`
-	Entered time.Time `json:"entered"`
-	// Retired says that a person ended its membership: nothing waits for it.
-	// The record stays, because slots may name it; attaching again ends it.
+	Name   string    `json:"name"`
+	Zone   string    `json:"zone"`
+	Joined time.Time `json:"joined"`
+	// Retired is set when an operator removes the host, so that operations stop waiting for it. The
+	// record remains because slots may refer to it. Reconnecting clears the flag.
 	Retired bool `json:"retired,omitempty"`
-	// Draining says that a person wants nothing to run there.
+	// Draining is set when an operator has asked to move all instances off the host.
 	Draining bool `json:"draining,omitempty"`
 	// IP is the address of the host's instances.
 	IP string `json:"ip,omitempty"`
@@ -24,29 +25,28 @@ type Host struct {
 	IPConfirmed bool `json:"-"`
 }
 
-// HostState is one host as the leader sees it now.
+// HostState is the leader's current information about a host.
 type HostState struct {
 	Host
 	Connected bool
-	// Silent is how long nothing was heard, by the leader's monotonic clock.
-	Silent time.Duration
-	// Reported says that its instances are known since it connected.
+	// SinceLastSeen is the time since the host's last message, by the leader's monotonic clock.
+	SinceLastSeen time.Duration
+	// Reported is true if the host has listed its instances since it connected.
 	Reported  bool
 	Instances []Instance
 	// Rejected identifies reported instances without a valid assignment. They are not in Instances.
 	Rejected []Instance
-	// Answers is how often it told all that it runs.
-	Answers uint64
-	// Ended are instances of which it told within the last minute that they ended,
-	// and which it lists no more; sorted.
-	Ended []string
-	// Leaving says that its process is ending in order, as it told; it holds
-	// until the host attaches again.
+	// FullReports counts the complete instance lists received from the host.
+	FullReports uint64
+	// RecentlyExited has the sorted IDs of instances that were reported as exited within the last
+	// minute and are no longer in Instances.
+	RecentlyExited []string
+	// Leaving is true from the start of a graceful shutdown until the host reconnects.
 	Leaving bool
-	// Left says that it told at its end that nothing that it ran runs any more.
+	// Left is true if the host confirmed at shutdown that all its instances had stopped.
 	Left bool
-	// Free bytes on the disk of its folder; zero where it has not told.
-	Free int64
-	// Refuses says why it takes no more instances; empty when it does.
-	Refuses string
+	// FreeBytes is the free disk space for the host's directory, or zero if unknown.
+	FreeBytes int64
+	// UnschedulableReason is set if the host does not accept new instances.
+	UnschedulableReason string
 }

@@ -21,50 +21,48 @@ func InstanceID(ulid, host, slot, revisionUID string) string {
 	return ulid[:naming.InstanceIDLength-naming.SlotTagLength] + tag
 }
 
-// InstanceState is what a host knows of one process.
+// InstanceState is the lifecycle state of an instance's process.
 type InstanceState string
 
 const (
 	InstanceStarting InstanceState = "starting"
-	InstanceLive     InstanceState = "live"     // runs, its own socket listens on its port, ready path answers
-	InstanceDraining InstanceState = "draining" // withdrawn; no new leases
+	InstanceLive     InstanceState = "live"     // listens on its port and passes its ready path
+	InstanceDraining InstanceState = "draining" // withdrawn from gateways; gets no new requests
 	InstanceExited   InstanceState = "exited"
 )
 
 // Instance is one process in a slot, as its host last reported it.
 type Instance struct {
-	ID       string `json:"id"` // one process's, never used again
-	Slot     string `json:"slot"`
-	Service  string `json:"service"`
-	Revision string `json:"revision"`
-	// Minted is the UID of the revision that the instance was started for.
-	Minted  string        `json:"minted,omitempty"`
-	Host    string        `json:"host"`
-	Zone    string        `json:"zone"`
-	Address string        `json:"address"` // host:port that it listens on
-	State   InstanceState `json:"state"`
-	Pid     int           `json:"pid"`
+	ID          string        `json:"id"` // unique to this process
+	Slot        string        `json:"slot"`
+	Service     string        `json:"service"`
+	Revision    string        `json:"revision"`
+	RevisionUID string        `json:"revisionUID,omitempty"`
+	Host        string        `json:"host"`
+	Zone        string        `json:"zone"`
+	Address     string        `json:"address"` // host:port that it listens on
+	State       InstanceState `json:"state"`
+	Pid         int           `json:"pid"`
 	// Restarts counts the slot's earlier processes under this assignment.
-	Restarts int   `json:"restarts"`
-	Round    int32 `json:"round"`
-	// LiveFor is how long it has been live without a break, by the host's
-	// monotonic clock, as of the report; zero when not live.
+	Restarts          int   `json:"restarts"`
+	RestartGeneration int32 `json:"restartGeneration"`
+	// LiveFor is how long the instance had been continuously live when reported, by the host's
+	// monotonic clock. It is zero if the instance is not live.
 	LiveFor time.Duration `json:"liveFor"`
-	// Detail is for people: what it listens on instead, how it exited, its last lines.
+	// Detail explains the state for display, for example that the process listens on the wrong port.
 	Detail string `json:"detail,omitempty"`
-	// LastLines of its output, when it is not live.
+	// LastLines is the end of the instance's log. It is empty while the instance is live.
 	LastLines []string `json:"lastLines,omitempty"`
 	// ExitStatus is shown as text: "exit status 3", "signal: killed", "unknown (adopted)".
 	ExitStatus string `json:"exitStatus,omitempty"`
 	Adopted    bool   `json:"adopted,omitempty"`
 	// HostError is set if the host, rather than the release, caused the launch to fail.
 	HostError bool `json:"hostError,omitempty"`
-	// Before says how the process before it in its slot ended by itself, and
-	// its last line; empty when there was none.
-	Before string `json:"before,omitempty"`
-	// Word is what it says about itself.
-	Word Word `json:"word,omitzero"`
-	// Away are its credits that gateways have which its host does not hear,
-	// :: gateway name → credits.
-	Away map[string]int `json:"away,omitempty"`
+	// PreviousExit has the exit status and last log line of the slot's previous process, if that
+	// process failed.
+	PreviousExit string     `json:"previousExit,omitempty"`
+	SelfReport   SelfReport `json:"selfReport,omitzero"`
+	// UnavailableCredits counts the credits owned by gateways that are disconnected from the host,
+	// keyed by gateway name.
+	UnavailableCredits map[string]int `json:"unavailableCredits,omitempty"`
 }

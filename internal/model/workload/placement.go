@@ -53,7 +53,7 @@ func (verify TokenVerifier) Authorize(token string, i Instance) error {
 	if err != nil {
 		return err
 	}
-	if i.Service != p.Service || i.Revision != p.Revision || i.Minted != p.RevisionUID || i.Slot != p.Slot {
+	if i.Service != p.Service || i.Revision != p.Revision || i.RevisionUID != p.RevisionUID || i.Slot != p.Slot {
 		return errors.New("the assignment token is for another slot")
 	}
 	if i.Address == "" && i.State == InstanceExited {
@@ -66,5 +66,5 @@ func (verify TokenVerifier) Authorize(token string, i Instance) error {
 	return nil
 }
 
-// SlotID is REVISION.INDEX.
+// SlotID returns a slot's ID, in the form REVISION.INDEX.
 func SlotID(revision string, index int) string { return fmt.Sprintf("%s.%d", revision, index) }

@@ -8,57 +8,57 @@ import (
 	"strings"
 )
 
-// Word is what a workload says about itself, beside what its host sees of it.
-// It can only lower what is believed. The zero value says nothing.
-type Word struct {
-	Unready      bool             `json:"unready,omitempty"`
-	Draining     bool             `json:"draining,omitempty"`
-	Dependencies []DependencyWord `json:"dependencies,omitempty"` // by name
+// SelfReport is the health that an instance reports about itself. It can lower the instance's
+// eligibility but never raise it. The zero value has no effect.
+type SelfReport struct {
+	Unready      bool               `json:"unready,omitempty"`
+	Draining     bool               `json:"draining,omitempty"`
+	Dependencies []DependencyReport `json:"dependencies,omitempty"` // sorted by name
 }
 
-// DependencyWord is what a workload says of one that it depends on.
-type DependencyWord struct {
+// DependencyReport is the health of one dependency, as reported by an instance.
+type DependencyReport struct {
 	Name     string `json:"name"`
-	Degraded int    `json:"degraded"` // thousandths
+	Degraded int    `json:"degraded"` // from 0 (healthy) to 1000
 	Detail   string `json:"detail,omitempty"`
 }
 
-// Bounds of a word.
+// Limits on a self-report. Lengths are in bytes.
 const (
-	mostDependencies = 64
-	longestName      = 100
-	longestDetail    = 200
+	maxDependencies = 64
+	maxNameLength   = 100
+	maxDetailLength = 200
 )
 
-// Equal reports whether both say the same.
-func (w Word) Equal(x Word) bool {
-	return w.Unready == x.Unready && w.Draining == x.Draining && slices.Equal(w.Dependencies, x.Dependencies)
+// Equal reports whether two self-reports are identical.
+func (r SelfReport) Equal(other SelfReport) bool {
+	return r.Unready == other.Unready && r.Draining == other.Draining && slices.Equal(r.Dependencies, other.Dependencies)
 }
 
-// Check says what cannot be said.
-func (w Word) Check() error {
-	if len(w.Dependencies) > mostDependencies {
-		return fmt.Errorf("%d dependencies are named: at most %d", len(w.Dependencies), mostDependencies)
+// Check returns an error if the self-report is invalid.
+func (r SelfReport) Validate() error {
+	if len(r.Dependencies) > maxDependencies {
+		return fmt.Errorf("too many dependencies: %d (maximum %d)", len(r.Dependencies), maxDependencies)
 	}
-	for i, d := range w.Dependencies {
+	for i, d := range r.Dependencies {
 		switch {
-		case d.Name == "" || len(d.Name) > longestName || strings.ContainsFunc(d.Name, func(r rune) bool { return r < ' ' }):
-			return fmt.Errorf("a dependency's name has 1 to %d bytes, without control characters", longestName)
-		case i > 0 && w.Dependencies[i-1].Name >= d.Name:
-			return fmt.Errorf("dependency %q is named twice, or out of order", d.Name)
+		case d.Name == "" || len(d.Name) > maxNameLength || strings.ContainsFunc(d.Name, func(r rune) bool { return r < ' ' }):
+			return fmt.Errorf("dependency names must be 1 to %d bytes long and contain no control characters", maxNameLength)
+		case i > 0 && r.Dependencies[i-1].Name >= d.Name:
+			return fmt.Errorf("dependency %q is duplicated or not sorted by name", d.Name)
 		case d.Degraded < 0 || d.Degraded > 1000:
-			return fmt.Errorf("dependency %q: degraded is between 0 and 1", d.Name)
-		case len(d.Detail) > longestDetail:
-			return fmt.Errorf("dependency %q: its detail has at most %d bytes", d.Name, longestDetail)
+			return fmt.Errorf("dependency %q: degraded must be between 0 and 1", d.Name)
+		case len(d.Detail) > maxDetailLength:
+			return fmt.Errorf("dependency %q: detail must be at most %d bytes", d.Name, maxDetailLength)
 		}
 	}
 	return nil
 }
 
-// Thousandths of a share between 0 and 1.
-func Thousandths(share float64) (int, error) {
-	if math.IsNaN(share) || share < 0 || share > 1 {
-		return 0, errors.New("a share is a number between 0 and 1")
+// Thousandths converts a fraction between 0 and 1 to an integer between 0 and 1000.
+func Thousandths(fraction float64) (int, error) {
+	if math.IsNaN(fraction) || fraction < 0 || fraction > 1 {
+		return 0, errors.New("value must be between 0 and 1")
 	}
-	return int(math.Round(share * 1000)), nil
+	return int(math.Round(fraction * 1000)), nil
 }

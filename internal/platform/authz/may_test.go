@@ -50,7 +50,7 @@ func TestWhoMayCallAService(t *testing.T) {
 			if (err == nil) != c.may {
 				t.Fatalf("%s among %q: %v", c.caller, c.allowed, err)
 			}
-			var f *authz.Forbidden
+			var f *authz.DeniedError
 			if err != nil && (!errors.As(err, &f) || !strings.Contains(err.Error(), "payments does not allow "+c.caller.String())) {
 				t.Errorf("the refusal does not name both: %v", err)
 			}

@@ -12,8 +12,8 @@ import (
 )
 
 var (
-	// ErrNone reports that no credential has been stored yet.
-	ErrNone = errors.New("no identity found")
+	// ErrNotFound reports that no credential has been stored yet.
+	ErrNotFound = errors.New("no identity found")
 	// ErrInvalid reports a credential whose parts are corrupt or do not belong together.
 	ErrInvalid = errors.New("invalid credential")
 
@@ -60,7 +60,7 @@ func (l Layout) Parse(f Files) (*Credential, error) {
 		}
 	}
 	if !key.Matches(c.Leaf) {
-		return nil, fmt.Errorf("%w: %s was made for another key", errMismatch, l.Cert)
+		return nil, fmt.Errorf("%w: %s was issued for a different key", errMismatch, l.Cert)
 	}
 	for _, root := range c.Bundle {
 		if !root.IsCA { // a leaf among the roots would verify itself

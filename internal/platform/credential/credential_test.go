@@ -17,9 +17,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
-func authority(t *testing.T, opt identity.AuthorityOptions) *identity.Authority {
+func authority(t *testing.T, opt identity.CAOptions) *identity.CA {
 	t.Helper()
-	a, err := identity.OpenAuthority(filepath.Join(t.TempDir(), "authority"), opt)
+	a, err := identity.OpenCA(filepath.Join(t.TempDir(), "authority"), opt)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,12 +27,12 @@ func authority(t *testing.T, opt identity.AuthorityOptions) *identity.Authority 
 	return a
 }
 
-func idOf(a *identity.Authority, role identity.Role, name string) identity.ID {
+func idOf(a *identity.CA, role identity.Role, name string) identity.ID {
 	return identity.ID{TrustDomain: a.TrustDomain(), Role: role, Name: name}
 }
 
 // issued makes files that fit together.
-func issued(t *testing.T, a *identity.Authority, id identity.ID) credential.Files {
+func issued(t *testing.T, a *identity.CA, id identity.ID) credential.Files {
 	t.Helper()
 	key, err := credential.NewKey()
 	if err != nil {
@@ -58,7 +58,7 @@ func written(t *testing.T, w credential.Files) string {
 	return dir
 }
 
-func opened(t *testing.T, dir string) *credential.Folder {
+func opened(t *testing.T, dir string) *credential.Dir {
 	t.Helper()
 	f, err := credential.Open(dir)
 	if err != nil {
@@ -68,7 +68,7 @@ func opened(t *testing.T, dir string) *credential.Folder {
 }
 
 func TestAFolderHoldsAnIdentityForItsOwnerAlone(t *testing.T) {
-	a := authority(t, identity.AuthorityOptions{})
+	a := authority(t, identity.CAOptions{})
 	dir := written(t, issued(t, a, idOf(a, identity.Caller, "batch")))
 	for _, name := range []string{"key.pem", "cert.pem", "bundle.pem"} {
 		info, err := os.Stat(filepath.Join(dir, name))
@@ -92,7 +92,7 @@ func TestAFolderHoldsAnIdentityForItsOwnerAlone(t *testing.T) {
 }
 
 func TestWhatDoesNotFitTogetherIsRefusedAndChangesNothing(t *testing.T) {
-	a, b := authority(t, identity.AuthorityOptions{}), authority(t, identity.AuthorityOptions{})
+	a, b := authority(t, identity.CAOptions{}), authority(t, identity.CAOptions{})
 	good := issued(t, a, idOf(a, identity.Caller, "batch"))
 	other := issued(t, a, idOf(a, identity.Caller, "batch"))
 	dir := written(t, good)
@@ -113,10 +113,10 @@ func TestWhatDoesNotFitTogetherIsRefusedAndChangesNothing(t *testing.T) {
 }
 
 func TestAFolderThatIsFilledOrDamagedLaterIsNoticed(t *testing.T) {
-	a := authority(t, identity.AuthorityOptions{})
+	a := authority(t, identity.CAOptions{})
 	dir := filepath.Join(t.TempDir(), "later")
 	f, err := credential.Open(dir)
-	if !errors.Is(err, credential.ErrNone) || f.ID() != "" {
+	if !errors.Is(err, credential.ErrNotFound) || f.ID() != "" {
 		t.Fatalf("an empty folder is %q: %v", f.ID(), err)
 	}
 	if err := issued(t, a, idOf(a, identity.Service, "web")).Write(dir); err != nil {
@@ -135,7 +135,7 @@ func TestAFolderThatIsFilledOrDamagedLaterIsNoticed(t *testing.T) {
 
 func TestAnIdentityRenewsItselfAtOneThirdAndExpiredToo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := authority(t, identity.AuthorityOptions{})
+		a := authority(t, identity.CAOptions{})
 		id := idOf(a, identity.Caller, "batch")
 		f := opened(t, written(t, issued(t, a, id)))
 		began, renewed := time.Now(), make(chan time.Time, 1)
@@ -179,7 +179,7 @@ func TestAnIdentityRenewsItselfAtOneThirdAndExpiredToo(t *testing.T) {
 }
 
 func TestAnotherIdentityIsNotTakenForARenewal(t *testing.T) {
-	a := authority(t, identity.AuthorityOptions{})
+	a := authority(t, identity.CAOptions{})
 	f := opened(t, written(t, issued(t, a, idOf(a, identity.Caller, "batch"))))
 	err := credential.Renew(t.Context(), f, func(_ context.Context, csr []byte) (cert, bundle []byte, err error) {
 		cert, err = a.Sign(csr, idOf(a, identity.Caller, "other"))
@@ -192,7 +192,7 @@ func TestAnotherIdentityIsNotTakenForARenewal(t *testing.T) {
 
 func TestTheManagedAreLeftToWhoWroteThem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := authority(t, identity.AuthorityOptions{})
+		a := authority(t, identity.CAOptions{})
 		w := issued(t, a, idOf(a, identity.Service, "web"))
 		w.Managed = true
 		f := opened(t, written(t, w))
@@ -208,10 +208,10 @@ func TestTheManagedAreLeftToWhoWroteThem(t *testing.T) {
 // TestOnlyThePlaneOfItsAuthorityIsDialled shakes hands for real, as a role of
 // ours would be dialled.
 func TestOnlyThePlaneOfItsAuthorityIsDialled(t *testing.T) {
-	a, b := authority(t, identity.AuthorityOptions{}), authority(t, identity.AuthorityOptions{})
+	a, b := authority(t, identity.CAOptions{}), authority(t, identity.CAOptions{})
 	f := opened(t, written(t, issued(t, a, idOf(a, identity.Caller, "batch"))))
 	for _, c := range []struct {
-		by    *identity.Authority
+		by    *identity.CA
 		role  identity.Role
 		fails string
 	}{
@@ -231,7 +231,7 @@ func TestOnlyThePlaneOfItsAuthorityIsDialled(t *testing.T) {
 }
 
 // shake dials a server of the role, and says whom it took the dialler for.
-func shake(t *testing.T, a *identity.Authority, role identity.Role, f *credential.Folder) (shown string, err error) {
+func shake(t *testing.T, a *identity.CA, role identity.Role, f *credential.Dir) (shown string, err error) {
 	t.Helper()
 	keys, err := identity.OpenKeystore(t.TempDir())
 	if err != nil {
@@ -259,7 +259,7 @@ func shake(t *testing.T, a *identity.Authority, role identity.Role, f *credentia
 }
 
 func TestAnIdentityThatIsBeingReplacedIsReadOnceItIs(t *testing.T) {
-	a := authority(t, identity.AuthorityOptions{})
+	a := authority(t, identity.CAOptions{})
 	dir := written(t, issued(t, a, idOf(a, identity.Caller, "batch")))
 	next := issued(t, a, idOf(a, identity.Caller, "next"))
 	replace := func(name string, content []byte) error {

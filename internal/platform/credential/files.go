@@ -20,7 +20,7 @@ const (
 
 var callerLayout = Layout{Key: FileKey, Cert: FileCert, Bundle: FileBundle, publicCerts: true}
 
-// Layout names the files in which a credential is stored. If Bundle is empty, the authorities
+// Layout names the files in which a credential is stored. If Bundle is empty, the CA certificates
 // follow the leaf in the Cert file, so both are replaced atomically and are presented to peers.
 type Layout struct {
 	Key, Cert, Bundle string
@@ -38,7 +38,7 @@ type Files struct {
 // Owner identifies a local user.
 type Owner struct{ UID, GID int }
 
-// Read loads and validates the credential in dir. A missing file is reported as ErrNone.
+// Read loads and validates the credential in dir. A missing file is reported as ErrNotFound.
 func (l Layout) Read(dir string) (*Credential, error) {
 	var parts [3][]byte
 	for i, name := range []string{l.Key, l.Cert, l.Bundle} {
@@ -51,7 +51,7 @@ func (l Layout) Read(dir string) (*Credential, error) {
 		}
 		content, err := read(filepath.Join(dir, name))
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("%w: %s is missing", ErrNone, name)
+			return nil, fmt.Errorf("%w: %s is missing", ErrNotFound, name)
 		}
 		if err != nil {
 			return nil, err
@@ -88,7 +88,7 @@ func (l Layout) Write(dir string, f Files) error {
 	if err != nil {
 		return fmt.Errorf("cannot write the identity to %s: %w", dir, err)
 	}
-	contents := [][]byte{[]byte("by the host\n"), f.Key, f.Bundle, f.Cert}
+	contents := [][]byte{[]byte("renewed by the host\n"), f.Key, f.Bundle, f.Cert}
 	for i, name := range []string{FileManaged, l.Key, l.Bundle, l.Cert} {
 		if name == "" || name == FileManaged && !f.Managed {
 			continue

@@ -27,12 +27,12 @@ type Store interface {
 	Install(certPEM, bundlePEM []byte) error
 }
 
-// Call asks the control plane to sign a certificate request.
-type Call func(ctx context.Context, csrPEM []byte) (certPEM, bundlePEM []byte, err error)
+// SignFunc asks the control plane to sign a certificate request.
+type SignFunc func(ctx context.Context, csrPEM []byte) (certPEM, bundlePEM []byte, err error)
 
-// RenewVia returns a Call that tries IdentityService.Renew on each gRPC target in turn. The dial
+// RenewVia returns a SignFunc that tries IdentityService.Renew on each gRPC target in turn. The dial
 // options must present the credential that is being renewed.
-func RenewVia(targets []string, dial ...grpc.DialOption) Call {
+func RenewVia(targets []string, dial ...grpc.DialOption) SignFunc {
 	return func(ctx context.Context, csr []byte) (_, _ []byte, err error) {
 		for _, target := range targets {
 			var conn *grpc.ClientConn
@@ -50,7 +50,7 @@ func RenewVia(targets []string, dial ...grpc.DialOption) Call {
 }
 
 // Renew obtains and installs a new certificate for the store's existing key.
-func Renew(ctx context.Context, s Store, call Call) error {
+func Renew(ctx context.Context, s Store, sign SignFunc) error {
 	c, err := s.Current()
 	if err != nil {
 		return err
@@ -59,7 +59,7 @@ func Renew(ctx context.Context, s Store, call Call) error {
 	if err != nil {
 		return err
 	}
-	cert, bundle, err := call(ctx, csr)
+	cert, bundle, err := sign(ctx, csr)
 	if err == nil {
 		err = s.Install(cert, bundle)
 	}
@@ -78,16 +78,16 @@ type Renewer struct {
 }
 
 // RunWhenIssued waits until the store has a credential, and then calls Run.
-func (r Renewer) RunWhenIssued(ctx context.Context, s Store, call Call) {
+func (r Renewer) RunWhenIssued(ctx context.Context, s Store, sign SignFunc) {
 	for ctx.Err() == nil {
-		_ = r.Run(ctx, s, call) // returns early only if there is no credential yet
+		_ = r.Run(ctx, s, sign) // returns early only if there is no credential yet
 		retry.Sleep(ctx, time.Second)
 	}
 }
 
 // Run renews the credential until ctx is done, retrying with backoff even after it has expired.
 // It fails immediately if the store has no credential.
-func (r Renewer) Run(ctx context.Context, s Store, call Call) error {
+func (r Renewer) Run(ctx context.Context, s Store, sign SignFunc) error {
 	if r.Jitter == nil {
 		r.Jitter = retry.EqualJitter
 	}
@@ -105,7 +105,7 @@ func (r Renewer) Run(ctx context.Context, s Store, call Call) error {
 			retry.Sleep(ctx, wait)
 			continue
 		}
-		if err = r.attempt(ctx, s, call); err == nil {
+		if err = r.attempt(ctx, s, sign); err == nil {
 			backoff.Reset()
 			continue
 		}
@@ -117,10 +117,10 @@ func (r Renewer) Run(ctx context.Context, s Store, call Call) error {
 	return ctx.Err()
 }
 
-func (r Renewer) attempt(ctx context.Context, s Store, call Call) error {
+func (r Renewer) attempt(ctx context.Context, s Store, sign SignFunc) error {
 	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
-	if err := Renew(ctx, s, call); err != nil {
+	if err := Renew(ctx, s, sign); err != nil {
 		return err
 	}
 	c, err := s.Current()

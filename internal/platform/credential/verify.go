@@ -14,8 +14,8 @@ import (
 const Backdate = 5 * time.Minute
 
 var (
-	// ErrForeign reports a certificate from an untrusted authority or another trust domain.
-	ErrForeign = errors.New("signed by another authority")
+	// ErrUntrusted reports a certificate from an untrusted CA or another trust domain.
+	ErrUntrusted = errors.New("signed by a different CA")
 	// ErrWrongRole reports a valid certificate for an identity other than the expected one.
 	ErrWrongRole = errors.New("wrong identity")
 )
@@ -58,7 +58,7 @@ func (v Verifier) VerifyServer(chain []*x509.Certificate, roles ...string) error
 	}
 	leaf := chain[0]
 	if !slices.Contains(roles, subjectOf(leaf).role) {
-		return fmt.Errorf("%w: dialled a %s and reached %s", ErrWrongRole, strings.Join(roles, " or a "), leaf.URIs[0])
+		return fmt.Errorf("%w: expected a server with role %s, got %s", ErrWrongRole, strings.Join(roles, " or "), leaf.URIs[0])
 	}
 	if v.Now.After(leaf.NotAfter) {
 		return &ClockError{leaf, v.Now}
@@ -66,8 +66,8 @@ func (v Verifier) VerifyServer(chain []*x509.Certificate, roles ...string) error
 	return nil
 }
 
-// VerifyChain checks that a trusted authority issued the chain's SPIFFE leaf. The caller checks the
-// leaf's validity period, so that expiry or a wrong clock is not mistaken for a foreign authority.
+// VerifyChain checks that a trusted CA issued the chain's SPIFFE leaf. The caller checks the leaf's
+// validity period, so that expiry or a wrong clock is not mistaken for an untrusted CA.
 func (v Verifier) VerifyChain(chain []*x509.Certificate) error {
 	if len(chain) == 0 {
 		return errors.New("the peer presented no certificate")
@@ -79,7 +79,7 @@ func (v Verifier) VerifyChain(chain []*x509.Certificate) error {
 	}
 	id := leaf.URIs[0]
 	if v.TrustDomain != "" && id.Host != v.TrustDomain {
-		return fmt.Errorf("the certificate of %s is %w: expected trust domain %q", id, ErrForeign, v.TrustDomain)
+		return fmt.Errorf("the certificate of %s is %w: expected trust domain %q", id, ErrUntrusted, v.TrustDomain)
 	}
 	at := v.Now
 	if at.Before(leaf.NotBefore) {
@@ -93,7 +93,7 @@ func (v Verifier) VerifyChain(chain []*x509.Certificate) error {
 		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
 	})
 	if errors.As(err, new(x509.UnknownAuthorityError)) {
-		return fmt.Errorf("the certificate of %s is %w", id, ErrForeign)
+		return fmt.Errorf("the certificate of %s is %w", id, ErrUntrusted)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot verify the certificate of %s: %w", id, err)

@@ -10,7 +10,7 @@ import (
 )
 
 func TestVerifyChain_RejectsLeavesThatAreNotSPIFFEIdentities(t *testing.T) {
-	a := authority(t, identity.AuthorityOptions{})
+	a := authority(t, identity.CAOptions{})
 	c, err := opened(t, written(t, issued(t, a, idOf(a, identity.Caller, "batch")))).Current()
 	if err != nil {
 		t.Fatal(err)

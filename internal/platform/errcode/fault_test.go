@@ -154,7 +154,7 @@ func TestWhatIsNoErrorOfOursGetsACodeToo(t *testing.T) {
 		}
 	}
 	for _, code := range []connect.Code{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 99} {
-		if got := codeOfWire(code); !got.Known() {
+		if got := codeFromWire(code); !got.Known() {
 			t.Errorf("%s is %q", code, got)
 		}
 	}
@@ -202,7 +202,7 @@ func TestADetailThatIsNotOursChangesNothing(t *testing.T) {
 }
 
 func TestAServerThatIsNotThereIsUnavailable(t *testing.T) {
-	address := porttest.Dead(t).Address()
+	address := porttest.Refusing(t).Address()
 	for how, opts := range protocols {
 		if err := call(t, http.DefaultClient, "http://"+address+procedure, opts...); !errors.Is(err, Unavailable) {
 			t.Errorf("%s: %v", how, err)

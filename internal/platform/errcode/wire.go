@@ -11,53 +11,51 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// The exact code and the hint travel as a google.rpc.ErrorInfo detail, which
-// every gRPC and Connect client can read; the status code alone would merge
-// superseded with needs_operator.
+// The code, hint and reason are sent in a google.rpc.ErrorInfo detail, because the RPC status alone
+// cannot distinguish Superseded from NeedsOperator.
 const (
 	detailDomain = "fairlead"
 	detailHint   = "hint"
 	detailReason = "reason"
 )
 
-// ToConnect maps err for a Connect handler. A nil err stays nil.
+// ToConnect converts err to a Connect error. It returns nil if err is nil.
 func ToConnect(err error) *connect.Error {
 	if err == nil {
 		return nil
 	}
-	e := find(err)
+	e := asError(err)
 	out := connect.NewError(wireCode(err, e.Code), errors.New(e.Message))
-	// The detail is a small message of strings: it always marshals.
+	// Marshaling a few strings is not expected to fail.
 	if d, derr := connect.NewErrorDetail(e.info()); derr == nil {
 		out.AddDetail(d)
 	}
 	return out
 }
 
-// FromConnect maps what a Connect client returned back to an error with code
-// and hint. What carries no detail of ours is mapped by its status code. An
-// err that is no Connect error gets the code that [CodeOf] gives it.
+// FromConnect converts an error from a Connect client to an [Error]. Without a Fairlead error detail,
+// the code is derived as by [CodeOf].
 func FromConnect(err error) error {
 	if err == nil {
 		return nil
 	}
-	return find(err)
+	return asError(err)
 }
 
-// ToGRPC maps err to a gRPC status error. A nil err stays nil.
+// ToGRPC converts err to a gRPC status error. It returns nil if err is nil.
 func ToGRPC(err error) error {
 	if err == nil {
 		return nil
 	}
-	e := find(err)
+	e := asError(err)
 	st := status.New(codes.Code(wireCode(err, e.Code)), e.Message)
-	if with, derr := st.WithDetails(e.info()); derr == nil {
-		st = with
+	if detailed, derr := st.WithDetails(e.info()); derr == nil {
+		st = detailed
 	}
 	return st.Err()
 }
 
-// FromGRPC maps what a gRPC client returned back, as [FromConnect] does.
+// FromGRPC is like [FromConnect], for an error from a gRPC client.
 func FromGRPC(err error) error { return FromConnect(err) }
 
 func (e *Error) info() *errdetails.ErrorInfo {
@@ -67,7 +65,7 @@ func (e *Error) info() *errdetails.ErrorInfo {
 	return info
 }
 
-// wireCode is the status of a code. Connect and gRPC share their numbers.
+// wireCode returns the RPC status for c. Connect and gRPC use the same numbers.
 func wireCode(err error, c Code) connect.Code {
 	if c == Timeout && errors.Is(err, context.Canceled) {
 		return connect.CodeCanceled
@@ -100,9 +98,9 @@ func wireCode(err error, c Code) connect.Code {
 	}
 }
 
-// codeOfWire is the way back for an error without a detail of ours. A bare
-// failed precondition is something that the caller must change: invalid.
-func codeOfWire(c connect.Code) Code {
+// codeFromWire maps an RPC status that has no Fairlead error detail. FailedPrecondition becomes
+// Invalid, because retrying the same request will not help.
+func codeFromWire(c connect.Code) Code {
 	switch c {
 	case connect.CodeInvalidArgument, connect.CodeOutOfRange, connect.CodeFailedPrecondition, connect.CodeUnimplemented:
 		return Invalid
@@ -129,10 +127,10 @@ func codeOfWire(c connect.Code) Code {
 	}
 }
 
-// fromWire reads a Connect error or a gRPC status; nil when err is neither.
+// fromWire decodes a Connect error or gRPC status. It returns nil if err is neither.
 func fromWire(err error) *Error {
 	if ce, ok := errors.AsType[*connect.Error](err); ok {
-		out := &Error{Code: codeOfWire(ce.Code()), Message: ce.Message(), cause: wireCause(err, ce.Code())}
+		out := &Error{Code: codeFromWire(ce.Code()), Message: ce.Message(), cause: wireCause(err, ce.Code())}
 		for _, d := range ce.Details() {
 			if v, verr := d.Value(); verr == nil {
 				out.readDetail(v)
@@ -145,7 +143,7 @@ func fromWire(err error) *Error {
 		return nil
 	}
 	code := connect.Code(st.Code())
-	out := &Error{Code: codeOfWire(code), Message: st.Message(), cause: wireCause(err, code)}
+	out := &Error{Code: codeFromWire(code), Message: st.Message(), cause: wireCause(err, code)}
 	for _, d := range st.Details() {
 		out.readDetail(d)
 	}

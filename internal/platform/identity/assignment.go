@@ -11,9 +11,9 @@ import (
 	"strings"
 )
 
-// SignAssignment returns a token that carries payload and the authority's signature. Equal
-// payloads give equal tokens, so repeating an assignment changes nothing.
-func (a *Authority) SignAssignment(payload []byte) (string, error) {
+// SignAssignment returns a token that carries payload and the CA's signature. Equal payloads give
+// equal tokens, so repeating an assignment changes nothing.
+func (a *CA) SignAssignment(payload []byte) (string, error) {
 	encoded := base64.RawURLEncoding.EncodeToString(payload)
 	signature, err := a.key.Private.Sign(nil, assignmentDigest(encoded), crypto.SHA256) // RFC 6979
 	if err != nil {
@@ -22,12 +22,12 @@ func (a *Authority) SignAssignment(payload []byte) (string, error) {
 	return encoded + "." + base64.RawURLEncoding.EncodeToString(signature), nil
 }
 
-// VerifyAssignment returns the payload of a token that this authority signed.
-func (a *Authority) VerifyAssignment(token string) ([]byte, error) {
+// VerifyAssignment returns the payload of a token that this CA signed.
+func (a *CA) VerifyAssignment(token string) ([]byte, error) {
 	return verifyAssignment(token, a.cert)
 }
 
-// VerifyAssignment returns the payload of a token that a trusted authority signed.
+// VerifyAssignment returns the payload of a token that a trusted CA signed.
 func (k *Keystore) VerifyAssignment(token string) ([]byte, error) {
 	m, err := k.Current()
 	if err != nil {
@@ -36,10 +36,10 @@ func (k *Keystore) VerifyAssignment(token string) ([]byte, error) {
 	return verifyAssignment(token, m.Bundle...)
 }
 
-func verifyAssignment(token string, authorities ...*x509.Certificate) ([]byte, error) {
+func verifyAssignment(token string, roots ...*x509.Certificate) ([]byte, error) {
 	payload, encoded, _ := strings.Cut(token, ".")
 	if signature, err := base64.RawURLEncoding.DecodeString(encoded); err == nil {
-		for _, cert := range authorities {
+		for _, cert := range roots {
 			key, ok := cert.PublicKey.(*ecdsa.PublicKey)
 			if ok && ecdsa.VerifyASN1(key, assignmentDigest(payload), signature) {
 				return base64.RawURLEncoding.DecodeString(payload)

@@ -28,7 +28,7 @@ func takeLockAndWait() bool {
 	if dir == "" {
 		return false
 	}
-	a, err := OpenAuthority(dir, AuthorityOptions{})
+	a, err := OpenCA(dir, CAOptions{})
 	fmt.Println("opened:", err)
 	if err == nil {
 		_, err = bufio.NewReader(os.Stdin).ReadString('\n')
@@ -56,13 +56,13 @@ func TestASecondProcessOnTheAuthoritysFolderIsRefused(t *testing.T) {
 	if err != nil || line != "opened: <nil>\n" {
 		t.Fatalf("%q, %v", line, err)
 	}
-	if _, err := OpenAuthority(dir, AuthorityOptions{}); !errors.Is(err, fsutil.ErrLocked) {
+	if _, err := OpenCA(dir, CAOptions{}); !errors.Is(err, fsutil.ErrLocked) {
 		t.Errorf("opened beside another process: %v", err)
 	}
 	if err := errors.Join(in.Close(), cmd.Wait()); err != nil {
 		t.Error(err)
 	}
-	a, err := OpenAuthority(dir, AuthorityOptions{Now: time.Now})
+	a, err := OpenCA(dir, CAOptions{Now: time.Now})
 	if err != nil {
 		t.Fatalf("not opened after the other process ended: %v", err)
 	}
@@ -73,11 +73,11 @@ func TestASecondProcessOnTheAuthoritysFolderIsRefused(t *testing.T) {
 
 func TestProcessesThatShareAFolderHaveOneAuthority(t *testing.T) {
 	dir := t.TempDir()
-	shared := AuthorityOptions{Shared: true}
-	opened := make(chan *Authority, 8)
+	shared := CAOptions{Shared: true}
+	opened := make(chan *CA, 8)
 	for range cap(opened) { // flock tells apart open files, not processes
 		go func() {
-			a, err := OpenAuthority(dir, shared)
+			a, err := OpenCA(dir, shared)
 			if err != nil {
 				t.Error(err)
 			}
@@ -96,14 +96,14 @@ func TestProcessesThatShareAFolderHaveOneAuthority(t *testing.T) {
 	if len(prints) != 1 {
 		t.Errorf("there are %d authorities", len(prints))
 	}
-	if _, err := OpenAuthority(dir, AuthorityOptions{}); !errors.Is(err, fsutil.ErrLocked) {
+	if _, err := OpenCA(dir, CAOptions{}); !errors.Is(err, fsutil.ErrLocked) {
 		t.Errorf("opened alone beside who shares: %v", err)
 	}
 }
 
-func openClose(t *testing.T, dir string, opt AuthorityOptions) (*Authority, error) {
+func openClose(t *testing.T, dir string, opt CAOptions) (*CA, error) {
 	t.Helper()
-	a, err := OpenAuthority(dir, opt)
+	a, err := OpenCA(dir, opt)
 	if err == nil {
 		if cerr := a.Close(); cerr != nil {
 			t.Error(cerr)
@@ -114,27 +114,27 @@ func openClose(t *testing.T, dir string, opt AuthorityOptions) (*Authority, erro
 
 func TestAnAuthorityIsMadeOnceAndIsTheSameAfterwards(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "authority")
-	first := must[*Authority](t)(openClose(t, dir, AuthorityOptions{}))
-	second := must[*Authority](t)(openClose(t, dir, AuthorityOptions{}))
+	first := must[*CA](t)(openClose(t, dir, CAOptions{}))
+	second := must[*CA](t)(openClose(t, dir, CAOptions{}))
 	if first.Fingerprint() != second.Fingerprint() || len(first.Fingerprint()) != 64 || string(first.Bundle()) != string(second.Bundle()) {
 		t.Errorf("%s became %s", first.Fingerprint(), second.Fingerprint())
 	}
 	if years := time.Until(first.cert.NotAfter).Hours() / 24 / 365; years < 9.99 || years > 10.01 {
 		t.Errorf("the authority lasts %.2f years", years)
 	}
-	if _, err := openClose(t, dir, AuthorityOptions{TrustDomain: "other"}); err == nil || !strings.Contains(err.Error(), `not of trust domain "other"`) {
+	if _, err := openClose(t, dir, CAOptions{TrustDomain: "other"}); err == nil || !strings.Contains(err.Error(), `not of trust domain "other"`) {
 		t.Errorf("opened for another trust domain: %v", err)
 	}
 }
 
 func TestAnAuthoritysFilesAreItsOwnersAlone(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "authority")
-	must[*Authority](t)(openClose(t, dir, AuthorityOptions{}))
+	must[*CA](t)(openClose(t, dir, CAOptions{}))
 	checkPrivate(t, dir)
 	if err := os.Chmod(filepath.Join(dir, fileCAKey), 0o640); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := openClose(t, dir, AuthorityOptions{}); err == nil || !strings.Contains(err.Error(), "chmod 600") {
+	if _, err := openClose(t, dir, CAOptions{}); err == nil || !strings.Contains(err.Error(), "chmod 600") {
 		t.Errorf("used a key that others may read: %v", err)
 	}
 }
@@ -162,11 +162,11 @@ func checkPrivate(t *testing.T, dir string) {
 
 func TestACrashWhileTheAuthorityIsMadeLeavesOneThatOpens(t *testing.T) {
 	dir := t.TempDir()
-	first := must[*Authority](t)(openClose(t, dir, AuthorityOptions{}))
+	first := must[*CA](t)(openClose(t, dir, CAOptions{}))
 	if err := os.Remove(filepath.Join(dir, fileCACert)); err != nil { // the key alone was written
 		t.Fatal(err)
 	}
-	second := must[*Authority](t)(openClose(t, dir, AuthorityOptions{}))
+	second := must[*CA](t)(openClose(t, dir, CAOptions{}))
 	if first.Fingerprint() != second.Fingerprint() {
 		t.Error("the authority changed")
 	}
@@ -182,11 +182,11 @@ func TestADamagedAuthoritySaysWhatToDo(t *testing.T) {
 		},
 	} {
 		dir := t.TempDir()
-		must[*Authority](t)(openClose(t, dir, AuthorityOptions{}))
+		must[*CA](t)(openClose(t, dir, CAOptions{}))
 		if err := damage(dir); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := openClose(t, dir, AuthorityOptions{}); err == nil || !strings.Contains(err.Error(), "restore it from a backup") {
+		if _, err := openClose(t, dir, CAOptions{}); err == nil || !strings.Contains(err.Error(), "restore it from a backup") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -230,7 +230,7 @@ func TestACertificateSaysWhatTheSignerDecidedOnly(t *testing.T) {
 func TestAnIdentityEndsNoLaterThanItsAuthority(t *testing.T) {
 	c := newClock()
 	a := newAuthority(t, c.now)
-	c.add(authorityLifetime - 24*time.Hour)
+	c.add(caLifetime - 24*time.Hour)
 	k := newRole(t, a, Host, "h", c.now)
 	if !k.current.Leaf.NotAfter.Equal(a.cert.NotAfter) {
 		t.Errorf("%v, %v", k.current.Leaf.NotAfter, a.cert.NotAfter)

@@ -14,12 +14,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
-// ClientCredentials are a grpc-go client's, for a peer of the expected role.
+// ClientCredentials returns gRPC credentials that accept servers with one of the expected roles.
 func ClientCredentials(k *Keystore, expect ...Role) credentials.TransportCredentials {
 	return credentials.NewTLS(k.ClientTLS(expect...))
 }
 
-// NamedClientCredentials are like [ClientCredentials], and also require the peer's name.
+// NamedClientCredentials is like [ClientCredentials], but also verifies the server's name.
 func NamedClientCredentials(k *Keystore, role Role, name string) credentials.TransportCredentials {
 	cfg := k.ClientTLS(role)
 	cfg.ClientSessionCache = nil // sessions are cached by IP address, which peers may share
@@ -30,42 +30,41 @@ func NamedClientCredentials(k *Keystore, role Role, name string) credentials.Tra
 		}
 		p, err := PeerOf(cs)
 		if err == nil && p.ID.Name != name {
-			return fmt.Errorf("%w: dialled %s %s and reached %s", credential.ErrWrongRole, role, name, p.ID)
+			return fmt.Errorf("%w: expected %s %s, got %s", credential.ErrWrongRole, role, name, p.ID)
 		}
 		return err
 	}
 	return credentials.NewTLS(cfg)
 }
 
-// ServerCredentials are a grpc-go server's on a listener split by [IsRole]: they
-// take connections that are already shaken and whose peer is a role, and
-// refuse all others. A connection is closed when its certificate ends, so
-// that no stream outlives the identity that opened it, and when that is revoked.
-func ServerCredentials(revoked *Refusals) credentials.TransportCredentials {
+// ServerCredentials returns gRPC credentials for a listener that has already completed the TLS
+// handshake. They accept only connections that satisfy [IsRole], and close each one when its
+// certificate expires or is revoked, so that no stream outlives its identity.
+func ServerCredentials(revoked *RevocationList) credentials.TransportCredentials {
 	return serverCreds{revoked: revoked}
 }
 
-// RoleCredentials are a grpc-go server's on a listener of its own, such as a
-// gateway's for hosts: they shake hands themselves, and let in roles only.
+// RoleCredentials is like [ServerCredentials], but also performs the TLS handshake. It is for
+// dedicated listeners, such as the one on which a gateway accepts hosts.
 func (k *Keystore) RoleCredentials(opt ServerOptions) credentials.TransportCredentials {
 	opt.NextProtos = []string{"h2"}
-	return serverCreds{shake: k.ServerTLS(opt), revoked: opt.Revoked}
+	return serverCreds{tlsConfig: k.ServerTLS(opt), revoked: opt.Revoked}
 }
 
 type serverCreds struct {
-	shake   *tls.Config // nil: connections come shaken
-	revoked *Refusals   // nil: nobody
+	tlsConfig *tls.Config     // nil if the listener performs the handshake
+	revoked   *RevocationList // may be nil
 }
 
 func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	now := time.Now
 	conn, ok := raw.(*tls.Conn)
-	if c.shake != nil {
-		conn, ok = tls.Server(raw, c.shake), true
-		now = c.shake.Time
-		// grpc-go bounds the time of a handshake by the connection's deadline.
+	if c.tlsConfig != nil {
+		conn, ok = tls.Server(raw, c.tlsConfig), true
+		now = c.tlsConfig.Time
+		// grpc-go sets a deadline on the connection, which limits the handshake.
 		if err := conn.Handshake(); err != nil {
-			return nil, nil, errors.Join(fmt.Errorf("cannot shake hands: %w", err), raw.Close())
+			return nil, nil, errors.Join(fmt.Errorf("TLS handshake failed: %w", err), raw.Close())
 		}
 	}
 	if !ok || !conn.ConnectionState().HandshakeComplete {
@@ -82,7 +81,7 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		SPIFFEID:       &url.URL{Scheme: "spiffe", Host: p.ID.TrustDomain, Path: "/" + string(p.ID.Role) + "/" + p.ID.Name},
 	}
 	stop := c.revoked.OnRevoke(p, func() { _ = conn.Close() })
-	return closeAt(conn, p.NotAfter.Sub(now()), stop), info, nil
+	return closeAfter(conn, p.NotAfter.Sub(now()), stop), info, nil
 }
 
 // IsRole reports whether [ServerCredentials] accept the connection.
@@ -91,24 +90,24 @@ func IsRole(cs tls.ConnectionState, now time.Time) bool {
 	return err == nil
 }
 
-// rolePeer is the peer where it is a role that may speak gRPC to another, and
-// an error that says why not where it is anything else.
+// rolePeer returns the connection's peer, or an error if the peer may not use the internal gRPC
+// services.
 func rolePeer(cs tls.ConnectionState, now time.Time) (Peer, error) {
 	p, err := PeerAt(cs, now)
 	switch {
 	case err != nil:
 		return Peer{}, err
 	case p.Anonymous(), p.Expired, p.ID.Role == Operator, p.ID.Role == Control:
-		return Peer{}, fmt.Errorf("%w: %s is no role with a valid identity", credential.ErrWrongRole, p)
+		return Peer{}, fmt.Errorf("%w: %s may not use the internal gRPC services", credential.ErrWrongRole, p)
 	case cs.NegotiatedProtocol != "h2":
-		return Peer{}, fmt.Errorf("%s speaks %q, not HTTP/2", p, cs.NegotiatedProtocol)
+		return Peer{}, fmt.Errorf("%s negotiated protocol %q, but HTTP/2 is required", p, cs.NegotiatedProtocol)
 	default:
 		return p, nil
 	}
 }
 
 func (c serverCreds) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("these credentials are a server's")
+	return nil, nil, errors.New("server credentials cannot be used by a client")
 }
 
 func (c serverCreds) Info() credentials.ProtocolInfo {
@@ -119,20 +118,19 @@ func (c serverCreds) Clone() credentials.TransportCredentials { return c }
 
 func (c serverCreds) OverrideServerName(string) error { return nil }
 
-// timedConn closes itself at the end of its peer's identity.
-type timedConn struct {
+// expiringConn closes itself when the peer's certificate expires.
+type expiringConn struct {
 	net.Conn
-	end  *time.Timer
-	drop func() // it from those that a refusal closes
+	timer      *time.Timer
+	unregister func() // removes the revocation callback
 }
 
-func closeAt(conn net.Conn, in time.Duration, drop func()) net.Conn {
-	// A failing Close has nobody to be told to.
-	return &timedConn{conn, time.AfterFunc(in, func() { _ = conn.Close() }), drop}
+func closeAfter(conn net.Conn, d time.Duration, unregister func()) net.Conn {
+	return &expiringConn{conn, time.AfterFunc(d, func() { _ = conn.Close() }), unregister}
 }
 
-func (c *timedConn) Close() error {
-	c.end.Stop()
-	c.drop()
+func (c *expiringConn) Close() error {
+	c.timer.Stop()
+	c.unregister()
 	return c.Conn.Close()
 }

@@ -52,9 +52,9 @@ func must[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-func newAuthority(t *testing.T, now func() time.Time) *Authority {
+func newAuthority(t *testing.T, now func() time.Time) *CA {
 	t.Helper()
-	a := must[*Authority](t)(OpenAuthority(filepath.Join(t.TempDir(), "authority"), AuthorityOptions{Now: now}))
+	a := must[*CA](t)(OpenCA(filepath.Join(t.TempDir(), "authority"), CAOptions{Now: now}))
 	t.Cleanup(func() {
 		if err := a.Close(); err != nil {
 			t.Error(err)
@@ -68,7 +68,7 @@ func newKeystore(t *testing.T, now func() time.Time) *Keystore {
 	return must[*Keystore](t)(OpenKeystore(filepath.Join(t.TempDir(), "keys"), WithClock(now)))
 }
 
-func newRole(t *testing.T, a *Authority, role Role, name string, now func() time.Time) *Keystore {
+func newRole(t *testing.T, a *CA, role Role, name string, now func() time.Time) *Keystore {
 	t.Helper()
 	k := newKeystore(t, now)
 	if err := a.Issue(k, ID{TrustDomain: a.TrustDomain(), Role: role, Name: name}); err != nil {
@@ -79,7 +79,7 @@ func newRole(t *testing.T, a *Authority, role Role, name string, now func() time
 
 // plane is a TLS server with the control plane's identity.
 type plane struct {
-	authority *Authority
+	authority *CA
 	control   *Keystore
 	addr      string
 	serverNow *clock
@@ -158,9 +158,9 @@ func answerOnce(conn net.Conn) error {
 	return errors.Join(err, conn.Close())
 }
 
-func newToken(t *testing.T, a *Authority) Token {
+func newToken(t *testing.T, a *CA) Token {
 	t.Helper()
-	token, _, err := MintToken(Host, "", a.Fingerprint(), time.Now(), 0, rand.Reader)
+	token, _, err := NewToken(Host, "", a.Fingerprint(), time.Now(), 0, rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}

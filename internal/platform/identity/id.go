@@ -12,13 +12,13 @@ import (
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
 )
 
-// DefaultTrustDomain is the trust domain where none is configured.
+// DefaultTrustDomain is used if no trust domain is configured.
 const DefaultTrustDomain = "fairlead"
 
-// Role is what a peer is, the second part of its identity.
+// Role is the kind of a peer, and the first path segment of its SPIFFE ID.
 type Role string
 
-// The closed set of roles.
+// Peer roles.
 const (
 	Control  Role = "control"
 	Relay    Role = "relay"
@@ -26,12 +26,12 @@ const (
 	Host     Role = "host"
 	Prober   Role = "prober"
 	Agent    Role = "agent"
-	Operator Role = "operator" // a person or their tool
-	Caller   Role = "caller"   // who calls services from outside our hosts
-	Service  Role = "service"  // the instances of a service under one of our hosts
+	Operator Role = "operator" // an administrator or administrative tool
+	Caller   Role = "caller"   // a client application that does not run on a Fairlead host
+	Service  Role = "service"  // the instances of a service on one host
 )
 
-// Roles returns the closed set.
+// Roles returns all roles.
 func Roles() []Role {
 	return []Role{Control, Relay, Gateway, Host, Prober, Agent, Operator, Caller, Service}
 }
@@ -43,23 +43,22 @@ func (r Role) Known() bool { return slices.Contains(Roles(), r) }
 type ID struct {
 	TrustDomain string
 	Role        Role
-	// Name is unique within its role. It serves as a folder's name too.
+	// Name is unique within its role. It is also used as a directory name.
 	Name string
 }
 
-// A name begins with a letter or digit, so that it is never "." or "..", nor
-// taken for a flag.
-var nameRule = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,127}$`)
+// Names start with a letter or digit, so they cannot be "." or ".." or look like a flag.
+var namePattern = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,127}$`)
 
-// CheckName says why name cannot be the name of an identity, or nil.
+// CheckName returns an error if name is not a valid identity name.
 func CheckName(name string) error {
-	if !nameRule.MatchString(name) {
-		return fmt.Errorf("name %q is not 1 to 128 letters, digits, dots, dashes and underscores beginning with a letter or digit", name)
+	if !namePattern.MatchString(name) {
+		return fmt.Errorf("name %q must be 1 to 128 letters, digits, dots, dashes or underscores, starting with a letter or digit", name)
 	}
 	return nil
 }
 
-// ParseID reads the form that [ID.String] writes, and nothing else.
+// ParseID parses a SPIFFE ID in the format of [ID.String].
 func ParseID(s string) (ID, error) {
 	sid, err := spiffeid.FromString(s)
 	if err != nil {
@@ -68,7 +67,7 @@ func ParseID(s string) (ID, error) {
 	role, name, ok := strings.Cut(strings.TrimPrefix(sid.Path(), "/"), "/")
 	id := ID{TrustDomain: sid.TrustDomain().Name(), Role: Role(role), Name: name}
 	if !ok {
-		return ID{}, fmt.Errorf("cannot parse identity %q: it is not spiffe://<trust domain>/<role>/<name>", s)
+		return ID{}, fmt.Errorf("cannot parse identity %q: expected spiffe://<trust domain>/<role>/<name>", s)
 	}
 	if err := id.check(); err != nil {
 		return ID{}, fmt.Errorf("cannot parse identity %q: %w", s, err)
@@ -76,12 +75,12 @@ func ParseID(s string) (ID, error) {
 	return id, nil
 }
 
-// String is the SPIFFE ID.
+// String returns the SPIFFE ID.
 func (id ID) String() string {
 	return "spiffe://" + id.TrustDomain + "/" + string(id.Role) + "/" + id.Name
 }
 
-// IsZero says that this is nobody's identity.
+// IsZero reports whether id is empty.
 func (id ID) IsZero() bool { return id == ID{} }
 
 func (id ID) check() error {

@@ -12,17 +12,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// Joining is what a role joins by.
-type Joining struct {
-	Address string // of control, host:port
+// JoinConfig holds the parameters of [Join].
+type JoinConfig struct {
+	Address string // host:port of a control-plane replica
 	Token   string
-	Name    string // may be empty where the token is bound to one
+	Name    string // optional if the token is bound to a name
 }
 
-// Join trades the token for an identity, and installs it in the keystore. It
-// may be repeated by the same keystore and token until the token expires.
-// Errors carry the codes of package fault.
-func Join(ctx context.Context, k *Keystore, j Joining) (err error) {
+// Join exchanges a token for a certificate and installs it in the keystore. It can be retried with
+// the same keystore until the token expires. Errors carry an errcode.Code.
+func Join(ctx context.Context, k *Keystore, j JoinConfig) (err error) {
 	tok, err := ParseToken(j.Token)
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "copy the whole token", err)
@@ -34,12 +33,12 @@ func Join(ctx context.Context, k *Keystore, j Joining) (err error) {
 	creds := credentials.NewTLS(bootstrapTLS(tok, k.now))
 	conn, err := grpc.NewClient("dns:///"+j.Address, grpc.WithTransportCredentials(creds))
 	if err != nil {
-		return errcode.New(errcode.Invalid, "", "cannot join at %s: %w", j.Address, err)
+		return errcode.New(errcode.Invalid, "", "cannot join the cluster at %s: %w", j.Address, err)
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
 	res, err := fairleadv1.NewIdentityServiceClient(conn).Join(ctx, &fairleadv1.JoinRequest{Token: j.Token, Name: j.Name, Role: string(k.role), CsrPem: csr})
 	if err != nil {
-		return fmt.Errorf("cannot join at %s: %w", j.Address, errcode.FromGRPC(err))
+		return fmt.Errorf("cannot join the cluster at %s: %w", j.Address, errcode.FromGRPC(err))
 	}
 	return k.Install(res.GetCertificatePem(), res.GetBundlePem())
 }

@@ -25,7 +25,7 @@ import (
 // issuer is the least control that can serve the identity service.
 type issuer struct {
 	fairleadv1.UnimplementedIdentityServiceServer
-	authority *Authority
+	authority *CA
 	tokens    *tokenMap
 }
 
@@ -94,7 +94,7 @@ func startIssuer(t *testing.T, now func() time.Time) (*issuer, string) {
 
 func (i *issuer) token(t *testing.T, role Role, name string) string {
 	t.Helper()
-	token, rec, err := MintToken(role, name, i.authority.Fingerprint(), time.Now(), 0, rand.Reader)
+	token, rec, err := NewToken(role, name, i.authority.Fingerprint(), time.Now(), 0, rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,11 +110,11 @@ func TestARoleJoinsByTokenOnceAndRenewsItselfFreshOrExpired(t *testing.T) {
 	k := must[*Keystore](t)(OpenKeystore(t.TempDir(), ForRole(Host)))
 	token := i.token(t, Host, "")
 	for range 2 {
-		if err := Join(t.Context(), k, Joining{Address: addr, Token: token, Name: "h"}); err != nil {
+		if err := Join(t.Context(), k, JoinConfig{Address: addr, Token: token, Name: "h"}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	err := Join(t.Context(), newKeystore(t, time.Now), Joining{Address: addr, Token: token, Name: "h"})
+	err := Join(t.Context(), newKeystore(t, time.Now), JoinConfig{Address: addr, Token: token, Name: "h"})
 	if !errors.Is(err, errcode.Unauthenticated) || errcode.HintOf(err) == "" || !strings.Contains(err.Error(), "used already, by spiffe://fairlead/host/h") {
 		t.Errorf("joined twice by one token: %v", err)
 	}
@@ -130,7 +130,7 @@ func TestARoleJoinsByTokenOnceAndRenewsItselfFreshOrExpired(t *testing.T) {
 
 func TestAJoinThatCannotBeSaysWhy(t *testing.T) {
 	i, addr := startIssuer(t, time.Now)
-	elsewhere, _, err := MintToken(Host, "", newAuthority(t, time.Now).Fingerprint(), time.Now(), 0, rand.Reader)
+	elsewhere, _, err := NewToken(Host, "", newAuthority(t, time.Now).Fingerprint(), time.Now(), 0, rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -138,20 +138,20 @@ func TestAJoinThatCannotBeSaysWhy(t *testing.T) {
 	ahead.add(31 * 24 * time.Hour)
 	for name, c := range map[string]struct {
 		k    *Keystore
-		j    Joining
+		j    JoinConfig
 		want string
 	}{
-		"half a token":         {newKeystore(t, time.Now), Joining{addr, "fl1.x", "h"}, "not of the form"},
-		"another installation": {newKeystore(t, time.Now), Joining{addr, elsewhere, "h"}, "the token is of another installation"},
-		"nobody there":         {newKeystore(t, time.Now), Joining{"127.0.0.1:1", i.token(t, Host, ""), "h"}, "connection refused"},
-		"another role":         {must[*Keystore](t)(OpenKeystore(t.TempDir(), ForRole(Host))), Joining{addr, i.token(t, Gateway, ""), "h"}, "the token was for another role"},
-		"a wrong clock":        {newKeystore(t, ahead.now), Joining{addr, i.token(t, Host, ""), "h"}, "this machine's clock is 31 days ahead"},
-		"a name that is none":  {newKeystore(t, time.Now), Joining{addr, i.token(t, Host, ""), "../h"}, "is not 1 to 128 letters"},
+		"half a token":         {newKeystore(t, time.Now), JoinConfig{addr, "fl1.x", "h"}, "not of the form"},
+		"another installation": {newKeystore(t, time.Now), JoinConfig{addr, elsewhere, "h"}, "the token is of another installation"},
+		"nobody there":         {newKeystore(t, time.Now), JoinConfig{"127.0.0.1:1", i.token(t, Host, ""), "h"}, "connection refused"},
+		"another role":         {must[*Keystore](t)(OpenKeystore(t.TempDir(), ForRole(Host))), JoinConfig{addr, i.token(t, Gateway, ""), "h"}, "the token was for another role"},
+		"a wrong clock":        {newKeystore(t, ahead.now), JoinConfig{addr, i.token(t, Host, ""), "h"}, "this machine's clock is 31 days ahead"},
+		"a name that is none":  {newKeystore(t, time.Now), JoinConfig{addr, i.token(t, Host, ""), "../h"}, "is not 1 to 128 letters"},
 	} {
 		if err := Join(t.Context(), c.k, c.j); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", name, err)
 		}
-		if c.k.Have() {
+		if c.k.Joined() {
 			t.Errorf("%s: it has an identity now", name)
 		}
 	}

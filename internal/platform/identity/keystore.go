@@ -21,40 +21,39 @@ const (
 	damagedExt   = ".damaged" // appended to the names of corrupt files
 )
 
-// roleLayout has no separate bundle file, so joining a new authority is atomic.
+// roleLayout has no separate bundle file, so switching to a new CA is atomic.
 var roleLayout = credential.Layout{Key: fileKey, Cert: fileIdentity}
 
-// ErrNotJoined says that the keystore holds no identity yet.
-var ErrNotJoined = errors.New("this role has not joined yet: it has no identity")
+// ErrNotJoined reports that the keystore has no certificate yet.
+var ErrNotJoined = errors.New("this role has not joined the cluster yet")
 
-// KeystoreOption changes how [OpenKeystore] works.
+// KeystoreOption configures [OpenKeystore].
 type KeystoreOption func(*Keystore)
 
-// WithClock sets the clock; time.Now where it is not given.
+// WithClock sets the clock. The default is time.Now.
 func WithClock(now func() time.Time) KeystoreOption {
 	return func(k *Keystore) { k.now = now }
 }
 
-// ForRole makes Install refuse an identity of any other role, such as one that
-// a token of another role brought.
+// ForRole makes Install reject certificates for any other role.
 func ForRole(role Role) KeystoreOption {
 	return func(k *Keystore) { k.role = role }
 }
 
-// PutAside has damaged files put aside, and told of, as if the role had not
-// joined: for one that is given an identity anew without a person.
-func PutAside(tell func(error)) KeystoreOption {
-	return func(k *Keystore) { k.aside = tell }
+// ResetIfCorrupt makes OpenKeystore rename corrupt files, call report and start empty. It is for
+// roles that can obtain a new identity without an operator.
+func ResetIfCorrupt(report func(error)) KeystoreOption {
+	return func(k *Keystore) { k.onCorrupt = report }
 }
 
 // Keystore holds the credential of a joined role. The key is generated once and survives renewals.
 // It is safe for concurrent use; the lock on the role's directory excludes other processes.
 type Keystore struct {
-	dir      string
-	now      func() time.Time
-	role     Role        // empty accepts any
-	aside    func(error) // if nil, corrupt files are an error
-	sessions sessions
+	dir       string
+	now       func() time.Time
+	role      Role        // empty accepts any
+	onCorrupt func(error) // if nil, corrupt files are an error
+	sessions  sessionCache
 
 	mu      sync.Mutex
 	key     credential.Key         // zero until the first NewCSR
@@ -94,19 +93,19 @@ func (k *Keystore) load() error {
 	if k.key, err = credential.ParseKey(content); err != nil {
 		return fmt.Errorf("%w: %s: %w", credential.ErrInvalid, fileKey, err)
 	}
-	if k.current, err = roleLayout.Read(k.dir); errors.Is(err, credential.ErrNone) {
+	if k.current, err = roleLayout.Read(k.dir); errors.Is(err, credential.ErrNotFound) {
 		return nil // an earlier join did not finish
 	}
 	return err
 }
 
-// discardCorrupt renames the keystore's files if PutAside allows it.
+// discardCorrupt renames the keystore's files if ResetIfCorrupt is set.
 func (k *Keystore) discardCorrupt(cause error) (err error) {
-	if k.aside == nil {
+	if k.onCorrupt == nil {
 		return fmt.Errorf("%w: restore it from a backup, or remove %s and %s and join again with a new token",
 			cause, fileKey, fileIdentity)
 	}
-	k.aside(fmt.Errorf("%w: the files in %s were put aside as *%s", cause, k.dir, damagedExt))
+	k.onCorrupt(fmt.Errorf("%w: renamed the identity files in %s to *%s", cause, k.dir, damagedExt))
 	k.key = credential.Key{}
 	for _, name := range []string{fileKey, fileIdentity} {
 		path := filepath.Join(k.dir, name)
@@ -133,8 +132,8 @@ func (k *Keystore) Current() (*credential.Credential, error) {
 	return k.current, nil
 }
 
-// Have reports whether the role has joined.
-func (k *Keystore) Have() bool {
+// Joined reports whether the role has joined.
+func (k *Keystore) Joined() bool {
 	_, err := k.Current()
 	return err == nil
 }
@@ -148,7 +147,7 @@ func (k *Keystore) ID() (ID, error) {
 	return ParseID(c.ID())
 }
 
-// Bundle returns the trusted authorities as PEM.
+// Bundle returns the trusted CA certificates as PEM.
 func (k *Keystore) Bundle() ([]byte, error) {
 	c, err := k.Current()
 	if err != nil {
@@ -182,7 +181,7 @@ func createKey(path string) (credential.Key, error) {
 	return key, nil
 }
 
-// Install stores a certificate and its authorities. It changes nothing unless the certificate is
+// Install stores a certificate and its CA bundle. It changes nothing unless the certificate is
 // currently valid and matches the keystore's key, role and previous identity.
 func (k *Keystore) Install(certPEM, bundlePEM []byte) error {
 	k.mu.Lock()
@@ -204,7 +203,7 @@ func (k *Keystore) Install(certPEM, bundlePEM []byte) error {
 		return err
 	}
 	k.current = c
-	k.sessions.forget() // a resumed session would keep using the old certificate
+	k.sessions.reset() // a resumed session would keep using the old certificate
 	return nil
 }
 

@@ -19,7 +19,7 @@ func TestARoleThatDiedBetweenKeyAndCertificateJoinsAgainByTheSameToken(t *testin
 	var csrs [][]byte
 	for range 2 { // the first life ends after the token was used
 		k := must[*Keystore](t)(OpenKeystore(dir))
-		if k.Have() {
+		if k.Joined() {
 			t.Fatal("it has an identity already")
 		}
 		csrs = append(csrs, must[[]byte](t)(k.NewCSR()))
@@ -34,7 +34,7 @@ func TestARoleThatDiedBetweenKeyAndCertificateJoinsAgainByTheSameToken(t *testin
 		t.Fatal(err)
 	}
 	again := must[*Keystore](t)(OpenKeystore(dir))
-	if id, err := again.ID(); err != nil || id.String() != "spiffe://fairlead/host/h" || !again.Have() {
+	if id, err := again.ID(); err != nil || id.String() != "spiffe://fairlead/host/h" || !again.Joined() {
 		t.Errorf("%v, %v", id, err)
 	}
 	if got := credential.Fingerprint(again.current.Bundle[0]); got != a.Fingerprint() {
@@ -61,7 +61,7 @@ func TestWhatDoesNotFitIsNotInstalledAndChangesNothing(t *testing.T) {
 	a, other := newAuthority(t, time.Now), newAuthority(t, time.Now)
 	k := newRole(t, a, Host, "h", time.Now)
 	before := k.current
-	sign := func(a *Authority, k *Keystore, role Role, name string) []byte {
+	sign := func(a *CA, k *Keystore, role Role, name string) []byte {
 		return must[[]byte](t)(a.Sign(must[[]byte](t)(k.NewCSR()), ID{DefaultTrustDomain, role, name}))
 	}
 	good := sign(a, k, Host, "h")
@@ -104,7 +104,7 @@ func TestAnAuthorityThatWasLostIsReplacedByJoiningAgain(t *testing.T) {
 }
 
 // damages are ways in which a keystore is no longer one.
-func damages(t *testing.T, a *Authority) map[string]func(dir string) error {
+func damages(t *testing.T, a *CA) map[string]func(dir string) error {
 	t.Helper()
 	write := func(name, text string) func(string) error {
 		return func(dir string) error { return os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600) }
@@ -151,15 +151,15 @@ func TestARoleThatIsGivenItsIdentityAnewPutsADamagedOneAside(t *testing.T) {
 			t.Fatal(err)
 		}
 		var told error
-		k, err := OpenKeystore(dir, PutAside(func(err error) { told = err }))
-		if err != nil || told == nil || !strings.Contains(told.Error(), "put aside as *.damaged") || k.Have() {
+		k, err := OpenKeystore(dir, ResetIfCorrupt(func(err error) { told = err }))
+		if err != nil || told == nil || !strings.Contains(told.Error(), "put aside as *.damaged") || k.Joined() {
 			t.Errorf("%s: %v, told %v", name, err, told)
 			continue
 		}
 		if err := a.Issue(k, ID{TrustDomain: a.TrustDomain(), Role: Host, Name: "h"}); err != nil {
 			t.Errorf("%s: it is given no identity: %v", name, err)
 		}
-		if again, err := OpenKeystore(dir); err != nil || !again.Have() {
+		if again, err := OpenKeystore(dir); err != nil || !again.Joined() {
 			t.Errorf("%s: its new identity is not kept: %v", name, err)
 		}
 		if aside, err := filepath.Glob(filepath.Join(dir, "*"+damagedExt)); err != nil || len(aside) == 0 {

@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
-// Files of an operator credential, as curl takes them: --cert, --key, --cacert.
+// File names of an operator credential, suitable for curl's --cert, --key and --cacert.
 const (
 	OperatorCert = "operator.crt"
 	OperatorKey  = "operator.key"
@@ -18,11 +18,10 @@ const (
 
 var operatorLayout = credential.Layout{Key: OperatorKey, Cert: OperatorCert, Bundle: OperatorCA}
 
-// WriteOperatorCredential leaves in dir what a person's tool shows to the API:
-// operator.crt, operator.key and ca.crt, for their owner alone. What is there
-// is kept while it is good: of this authority and name, and before one third of
-// its life. Call it again now and then: it has a lifetime like any identity.
-func WriteOperatorCredential(a *Authority, dir, name string) error {
+// WriteOperatorCredential writes an operator's API credential to dir, readable only by its owner. It
+// does nothing if dir has a credential with the same CA and name that is not yet due for renewal.
+// Call it periodically to renew the credential.
+func WriteOperatorCredential(a *CA, dir, name string) error {
 	id := ID{TrustDomain: a.TrustDomain(), Role: Operator, Name: name}
 	if c, err := operatorLayout.Read(dir); err == nil && c.ID() == id.String() && a.isFresh(c) {
 		return nil
@@ -40,8 +39,8 @@ func OperatorTLS(dir string) (*tls.Config, error) {
 	c, err := operatorLayout.Read(dir)
 	if err == nil {
 		err = checkValidity(c.Leaf, time.Now())
-	} else if errors.Is(err, credential.ErrNone) {
-		err = fmt.Errorf("%w: copy it from the control plane's data directory, or start control to create it", err)
+	} else if errors.Is(err, credential.ErrNotFound) {
+		err = fmt.Errorf("%w: copy it from the control plane's data directory, or start the control plane to create it", err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot use the operator credential in %s: %w", dir, err)

@@ -14,7 +14,7 @@ func TestAnOperatorCredentialIsKeptWhileItIsGood(t *testing.T) {
 	c := newClock()
 	a := newAuthority(t, c.now)
 	dir := filepath.Join(t.TempDir(), "operator")
-	write := func(a *Authority, name string) string {
+	write := func(a *CA, name string) string {
 		t.Helper()
 		if err := WriteOperatorCredential(a, dir, name); err != nil {
 			t.Fatal(err)

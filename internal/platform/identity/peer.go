@@ -8,24 +8,23 @@ import (
 	"time"
 )
 
-// Peer is who is at the other end. The zero Peer is nobody: one who showed no
-// certificate.
+// Peer is the authenticated remote side of a connection. The zero value is an anonymous peer.
 type Peer struct {
 	ID       ID
-	Expired  bool // true, but out of time: it may renew itself and nothing else
+	Expired  bool // the certificate has expired, so the peer may only renew it
 	NotAfter time.Time
-	Serial   string // of its certificate, in hex
-	Local    bool   // reached by a UNIX socket, known by the file's permission
-	HeldBy   string // host whose instances of a service they are; empty for others
+	Serial   string // certificate serial number, in hex
+	Local    bool   // authenticated by the permissions of a Unix socket
+	Host     string // for a service identity, the host to which it was issued
 }
 
-// Anonymous says that the peer showed no identity.
+// Anonymous reports whether the peer presented no identity.
 func (p Peer) Anonymous() bool { return p.ID.IsZero() }
 
 func (p Peer) String() string {
 	switch {
 	case p.Anonymous():
-		return "nobody (no certificate)"
+		return "anonymous client (no certificate)"
 	case p.Expired:
 		return p.ID.String() + " (expired)"
 	default:
@@ -33,18 +32,17 @@ func (p Peer) String() string {
 	}
 }
 
-// LocalOperator is the peer of a UNIX socket: whoever may open the file is an
-// operator. Name is shown in the record of what was done.
+// LocalOperator returns the peer for a Unix socket, on which every client is an operator. The name
+// appears in audit records.
 func LocalOperator(name string) Peer {
 	return Peer{ID: ID{TrustDomain: DefaultTrustDomain, Role: Operator, Name: name}, Local: true}
 }
 
-// PeerOf says who is at the other end of a connection that was shaken with one
-// of this package's configurations, which have verified it. Nobody, for one
-// without a certificate, is the zero Peer and no error.
+// PeerOf returns the peer of a connection, which one of this package's TLS configurations must have
+// verified. It returns the zero Peer if no certificate was presented.
 func PeerOf(cs tls.ConnectionState) (Peer, error) { return PeerAt(cs, time.Now()) }
 
-// PeerAt is [PeerOf] at a given time: a connection can outlive its certificate.
+// PeerAt is like [PeerOf], but evaluates certificate expiry at now.
 func PeerAt(cs tls.ConnectionState, now time.Time) (Peer, error) {
 	if len(cs.PeerCertificates) == 0 {
 		return Peer{}, nil
@@ -54,19 +52,19 @@ func PeerAt(cs tls.ConnectionState, now time.Time) (Peer, error) {
 
 func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 	if len(leaf.URIs) != 1 {
-		return Peer{}, fmt.Errorf("certificate of %q names %d identities, not one", leaf.Subject, len(leaf.URIs))
+		return Peer{}, fmt.Errorf("certificate %q has %d URI SANs, expected 1", leaf.Subject, len(leaf.URIs))
 	}
 	id, err := ParseID(leaf.URIs[0].String())
 	if err != nil {
 		return Peer{}, err
 	}
-	heldBy := ""
+	host := ""
 	if len(leaf.Subject.OrganizationalUnit) == 1 {
-		heldBy = leaf.Subject.OrganizationalUnit[0]
+		host = leaf.Subject.OrganizationalUnit[0]
 	}
 	return Peer{
 		ID:       id,
-		HeldBy:   heldBy,
+		Host:     host,
 		Expired:  now.After(leaf.NotAfter),
 		NotAfter: leaf.NotAfter,
 		Serial:   leaf.SerialNumber.Text(16),
@@ -75,13 +73,12 @@ func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 
 type peerKey struct{}
 
-// ContextWithPeer is how a middleware hands the peer on.
+// ContextWithPeer returns a context that carries p.
 func ContextWithPeer(ctx context.Context, p Peer) context.Context {
 	return context.WithValue(ctx, peerKey{}, p)
 }
 
-// PeerFromContext is the peer that the middleware or interceptor let through.
-// Without one it is nobody.
+// PeerFromContext returns the peer stored in ctx, or an anonymous peer.
 func PeerFromContext(ctx context.Context) Peer {
 	p, ok := ctx.Value(peerKey{}).(Peer)
 	if !ok {

@@ -12,32 +12,29 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
-// TokenStore is where control keeps token records.
+// TokenStore persists join token records.
 type TokenStore interface {
-	// Token returns the record and its version, or an error wrapping
-	// ErrTokenInvalid when there is none of that id.
+	// Token returns the record and its version, or an error wrapping ErrTokenInvalid if it does not
+	// exist.
 	Token(ctx context.Context, id string) (TokenRecord, uint64, error)
-	// UseToken replaces the record bound to the version that was read. It
-	// returns an error wrapping ErrTokenRace, having changed nothing, when
-	// another version stands. Any other error says nothing about what happened.
+	// UseToken replaces the record if it is still at version, and otherwise returns an error wrapping
+	// ErrTokenRace. After any other error, the write may have taken effect.
 	UseToken(ctx context.Context, rec TokenRecord, version uint64) error
 }
 
-// ErrTokenRace is the answer of [TokenStore.UseToken] to the loser of a race.
-var ErrTokenRace = errors.New("token record was changed meanwhile")
+// ErrTokenRace reports a version conflict in [TokenStore.UseToken].
+var ErrTokenRace = errors.New("join token record was modified concurrently")
 
-// JoinRequest is what a joining role sends.
+// JoinRequest asks for a certificate in exchange for a join token.
 type JoinRequest struct {
 	Token string
-	Role  Role   // that the bearer wants to be; empty takes the token's
-	Name  string // may be empty where the token is bound to a name
+	Role  Role   // defaults to the token's role
+	Name  string // optional if the token is bound to a name
 	CSR   []byte // PEM
 }
 
-// Redeem uses a token up and says which identity its bearer may have. Only one
-// key ever gets one: of two bearers at once one wins. The same key may ask
-// again by the same token for the same identity until it expires, since the
-// first answer may have been lost on the way.
+// Redeem marks a token as used and returns the identity to issue. Only one key can redeem a token.
+// That key may repeat the request until the token expires, in case the response was lost.
 func Redeem(ctx context.Context, tokens TokenStore, req JoinRequest, trustDomain string, now time.Time) (ID, error) {
 	tok, err := ParseToken(req.Token)
 	if err != nil {
@@ -48,18 +45,18 @@ func Redeem(ctx context.Context, tokens TokenStore, req JoinRequest, trustDomain
 		return ID{}, err
 	}
 	sum := sha256.Sum256(csr.RawSubjectPublicKeyInfo)
-	use := use{tok: tok, req: req, key: hex.EncodeToString(sum[:]), trustDomain: trustDomain, now: now}
-	// The loser of a race reads again, once: the record is then a used one.
+	r := redemption{tok: tok, req: req, key: hex.EncodeToString(sum[:]), trustDomain: trustDomain, now: now}
+	// One retry is enough: after a conflict, the token is already marked as used.
 	for range 2 {
 		var id ID
-		if id, err = use.once(ctx, tokens); !errors.Is(err, ErrTokenRace) {
+		if id, err = r.attempt(ctx, tokens); !errors.Is(err, ErrTokenRace) {
 			return id, err
 		}
 	}
 	return ID{}, err
 }
 
-type use struct {
+type redemption struct {
 	tok         Token
 	req         JoinRequest
 	key         string
@@ -67,12 +64,12 @@ type use struct {
 	now         time.Time
 }
 
-func (u use) once(ctx context.Context, tokens TokenStore) (ID, error) {
+func (u redemption) attempt(ctx context.Context, tokens TokenStore) (ID, error) {
 	rec, version, err := tokens.Token(ctx, u.tok.ID)
 	if err != nil {
 		return ID{}, err
 	}
-	if err := u.tok.Matches(rec, u.now); err != nil {
+	if err := u.tok.Verify(rec, u.now); err != nil {
 		return ID{}, err
 	}
 	id, err := u.identity(rec)
@@ -83,7 +80,7 @@ func (u use) once(ctx context.Context, tokens TokenStore) (ID, error) {
 		if rec.UsedKey == u.key && rec.UsedBy == id.String() {
 			return id, nil
 		}
-		return ID{}, fmt.Errorf("%w, by %s: create a new one", ErrTokenUsed, rec.UsedBy)
+		return ID{}, fmt.Errorf("%w by %s: run `fairlead token create` for a new one", ErrTokenUsed, rec.UsedBy)
 	}
 	rec.UsedKey, rec.UsedBy = u.key, id.String()
 	if err := tokens.UseToken(ctx, rec, version); err != nil {
@@ -92,13 +89,13 @@ func (u use) once(ctx context.Context, tokens TokenStore) (ID, error) {
 	return id, nil
 }
 
-func (u use) identity(rec TokenRecord) (ID, error) {
+func (u redemption) identity(rec TokenRecord) (ID, error) {
 	if u.req.Role != "" && u.req.Role != rec.Role {
-		return ID{}, fmt.Errorf("%w for role %s: it is for role %s", ErrTokenInvalid, u.req.Role, rec.Role)
+		return ID{}, fmt.Errorf("%w for role %s: it was created for role %s", ErrTokenInvalid, u.req.Role, rec.Role)
 	}
 	name := cmp.Or(u.req.Name, rec.Name)
 	if rec.Name != "" && name != rec.Name {
-		return ID{}, fmt.Errorf("%w for the name %q: it is for %q", ErrTokenInvalid, name, rec.Name)
+		return ID{}, fmt.Errorf("%w for the name %q: it was created for %q", ErrTokenInvalid, name, rec.Name)
 	}
 	id := ID{TrustDomain: u.trustDomain, Role: rec.Role, Name: name}
 	if err := id.check(); err != nil {

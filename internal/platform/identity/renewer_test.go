@@ -12,7 +12,7 @@ import (
 
 // renewal runs a Renewer in virtual time for d, and gives the instants of its
 // calls since its beginning.
-func renewal(t *testing.T, d time.Duration, call func(a *Authority, n int, csr []byte) ([]byte, []byte, error)) (calls []time.Duration, k *Keystore) {
+func renewal(t *testing.T, d time.Duration, call func(a *CA, n int, csr []byte) ([]byte, []byte, error)) (calls []time.Duration, k *Keystore) {
 	t.Helper()
 	a := newAuthority(t, time.Now)
 	k = newRole(t, a, Host, "h", time.Now)
@@ -33,14 +33,14 @@ func renewal(t *testing.T, d time.Duration, call func(a *Authority, n int, csr [
 	return calls, k
 }
 
-func signHost(a *Authority, csr []byte) ([]byte, []byte, error) {
+func signHost(a *CA, csr []byte) ([]byte, []byte, error) {
 	cert, err := a.Sign(csr, ID{DefaultTrustDomain, Host, "h"})
 	return cert, a.Bundle(), err
 }
 
 func TestARenewerRenewsAtOneThirdOfEachLife(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		calls, k := renewal(t, 101*24*time.Hour, func(a *Authority, _ int, csr []byte) ([]byte, []byte, error) { return signHost(a, csr) })
+		calls, k := renewal(t, 101*24*time.Hour, func(a *CA, _ int, csr []byte) ([]byte, []byte, error) { return signHost(a, csr) })
 		if len(calls) != 10 {
 			t.Errorf("%d renewals in 101 days: %v", len(calls), calls)
 		}
@@ -53,7 +53,7 @@ func TestARenewerRenewsAtOneThirdOfEachLife(t *testing.T) {
 func TestARenewerGoesOnTryingWithGrowingWaitsPastTheEndOfTheIdentity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := true
-		calls, k := renewal(t, 45*24*time.Hour, func(a *Authority, n int, csr []byte) ([]byte, []byte, error) {
+		calls, k := renewal(t, 45*24*time.Hour, func(a *CA, n int, csr []byte) ([]byte, []byte, error) {
 			if down = n < 4500; down { // 10 minutes each: past day 40
 				return nil, nil, errors.New("no route to control")
 			}

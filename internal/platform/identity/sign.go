@@ -13,35 +13,34 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
-// SignOption adds to what a certificate says.
-type SignOption func(*signing)
+// SignOption adds attributes to a certificate.
+type SignOption func(*signOptions)
 
-type signing struct {
-	hosts  []string
-	heldBy string
+type signOptions struct {
+	hosts       []string
+	serviceHost string
 }
 
-// HeldBy names the host that holds a service's identity: the instances of a
-// service on one host have one, and are told by it from those on another.
-func HeldBy(host string) SignOption {
-	return func(s *signing) { s.heldBy = host }
+// ForHost records the host to which a service identity is issued, which distinguishes the service's
+// instances on different hosts.
+func ForHost(host string) SignOption {
+	return func(s *signOptions) { s.serviceHost = host }
 }
 
-// WithHosts adds DNS names and IP addresses at which the server can be
-// reached, for clients that check those, such as curl and browsers. Only
-// control's certificate carries any; localhost, 127.0.0.1 and ::1 it always has.
+// WithHosts adds DNS names and IP addresses for clients that verify them, such as curl and browsers.
+// It is valid only for the control plane's certificate, which always includes localhost, 127.0.0.1
+// and ::1.
 func WithHosts(hosts ...string) SignOption {
-	return func(s *signing) { s.hosts = append(s.hosts, hosts...) }
+	return func(s *signOptions) { s.hosts = append(s.hosts, hosts...) }
 }
 
-// Sign gives id a certificate for the key that the request proves to hold.
-// Nothing that the request says about identity is looked at.
-func (a *Authority) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, error) {
+// Sign issues a certificate for id and the request's public key. It ignores any names in the request.
+func (a *CA) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, error) {
 	if err := id.check(); err != nil {
-		return nil, fmt.Errorf("cannot sign: %w", err)
+		return nil, fmt.Errorf("cannot sign certificate: %w", err)
 	}
 	if id.TrustDomain != a.opt.TrustDomain {
-		return nil, fmt.Errorf("cannot sign %s: this is the authority of trust domain %q", id, a.opt.TrustDomain)
+		return nil, fmt.Errorf("cannot sign %s: the CA's trust domain is %q", id, a.opt.TrustDomain)
 	}
 	csr, err := credential.ParseRequest(csrPEM)
 	if err != nil {
@@ -51,7 +50,7 @@ func (a *Authority) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, erro
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign %s: %w", id, err)
 	}
-	// credential.ParseRequest lets no other kind of key through.
+	// credential.ParseRequest accepts only ECDSA keys.
 	cert, err := a.create(template, a.cert, csr.PublicKey.(*ecdsa.PublicKey))
 	if err != nil {
 		return nil, err
@@ -59,10 +58,10 @@ func (a *Authority) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, erro
 	return credential.EncodeCerts(cert), nil
 }
 
-func (a *Authority) template(id ID, opts []SignOption) (*x509.Certificate, error) {
+func (a *CA) template(id ID, opts []SignOption) (*x509.Certificate, error) {
 	now := a.opt.Now()
 	if now.Before(a.cert.NotBefore) || !now.Before(a.cert.NotAfter) {
-		return nil, fmt.Errorf("invalid authority: %w", &credential.ClockError{Cert: a.cert, Now: now})
+		return nil, fmt.Errorf("invalid CA: %w", &credential.ClockError{Cert: a.cert, Now: now})
 	}
 	t := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: string(id.Role) + " " + id.Name},
@@ -74,14 +73,14 @@ func (a *Authority) template(id ID, opts []SignOption) (*x509.Certificate, error
 		BasicConstraintsValid: true,
 	}
 	if len(t.Subject.CommonName) > 64 {
-		t.Subject.CommonName = t.Subject.CommonName[:64] // the bound of X.520
+		t.Subject.CommonName = t.Subject.CommonName[:64] // X.520 limit
 	}
-	var s signing
+	var s signOptions
 	for _, o := range opts {
 		o(&s)
 	}
-	if s.heldBy != "" {
-		t.Subject.OrganizationalUnit = []string{s.heldBy}
+	if s.serviceHost != "" {
+		t.Subject.OrganizationalUnit = []string{s.serviceHost}
 	}
 	return t, addHosts(t, id.Role, s.hosts)
 }
@@ -89,7 +88,7 @@ func (a *Authority) template(id ID, opts []SignOption) (*x509.Certificate, error
 func addHosts(t *x509.Certificate, role Role, hosts []string) error {
 	if role != Control {
 		if len(hosts) > 0 {
-			return fmt.Errorf("only control's certificate carries host names, not %s's", role)
+			return fmt.Errorf("host names are allowed only in control-plane certificates, not for role %s", role)
 		}
 		return nil
 	}
@@ -105,9 +104,9 @@ func addHosts(t *x509.Certificate, role Role, hosts []string) error {
 	return nil
 }
 
-// Issue signs for a keystore of the authority's own process: control itself,
-// and the roles of `up` where they need no token.
-func (a *Authority) Issue(k *Keystore, id ID, opts ...SignOption) error {
+// Issue signs and installs a certificate for a keystore in the CA's own process, without a join
+// token.
+func (a *CA) Issue(k *Keystore, id ID, opts ...SignOption) error {
 	csr, err := k.NewCSR()
 	if err != nil {
 		return err
@@ -120,7 +119,7 @@ func (a *Authority) Issue(k *Keystore, id ID, opts ...SignOption) error {
 }
 
 // NewCredential generates a key and issues a certificate for it.
-func (a *Authority) NewCredential(id ID) (credential.Files, error) {
+func (a *CA) NewCredential(id ID) (credential.Files, error) {
 	key, err := credential.NewKey()
 	if err != nil {
 		return credential.Files{}, err
@@ -133,9 +132,9 @@ func (a *Authority) NewCredential(id ID) (credential.Files, error) {
 	return credential.Files{Key: key.PEM, Cert: cert, Bundle: a.Bundle()}, err
 }
 
-// RefreshControl issues the control plane's own certificate if it is missing, due for renewal or
-// from another authority. host is the name or IP address on which the API listens.
-func (a *Authority) RefreshControl(k *Keystore, host string) error {
+// RefreshControl issues the control plane's own certificate if it is missing, due for renewal or from
+// another CA. host is the name or IP address on which the API listens.
+func (a *CA) RefreshControl(k *Keystore, host string) error {
 	if c, err := k.Current(); err == nil && a.isFresh(c) {
 		return nil
 	}
@@ -145,9 +144,9 @@ func (a *Authority) RefreshControl(k *Keystore, host string) error {
 	return a.Issue(k, ID{TrustDomain: a.TrustDomain(), Role: Control, Name: "control"}, WithHosts(host))
 }
 
-// Issued reports whether c belongs to this authority.
-func (a *Authority) Issued(c *credential.Credential) bool { return a.key.Matches(c.Bundle[0]) }
+// Issued reports whether this CA issued c.
+func (a *CA) Issued(c *credential.Credential) bool { return a.key.Matches(c.Bundle[0]) }
 
-func (a *Authority) isFresh(c *credential.Credential) bool {
+func (a *CA) isFresh(c *credential.Credential) bool {
 	return a.Issued(c) && a.opt.Now().Before(c.RenewAt())
 }

@@ -11,12 +11,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
-// ServerOptions of [Keystore.ServerTLS]. The zero value is good.
+// ServerOptions configures [Keystore.ServerTLS]. All fields are optional.
 type ServerOptions struct {
-	// Revoked are identities whose open connections end; they may shake hands,
-	// and a guard tells them why they get no further. Nil is nobody.
-	Revoked *Refusals
-	// NextProtos in order of preference; h2 and http/1.1 when empty.
+	// Revoked closes the open connections of identities as they are revoked. New handshakes still
+	// succeed, so that rpcauth can report the reason to the peer.
+	Revoked *RevocationList
+	// NextProtos lists ALPN protocols in order of preference. The default is h2 and http/1.1.
 	NextProtos []string
 }
 
@@ -61,10 +61,9 @@ func checkLeaf(leaf *x509.Certificate, now time.Time) error {
 	return err
 }
 
-// ServerTLS asks for a client certificate and lets through: a true identity,
-// an expired one (marked so, see [Peer]), and nobody. It lets nobody do
-// anything: that is package rpcauth's. A renewed or reissued certificate is used from
-// the next handshake on.
+// ServerTLS returns a configuration that accepts clients with a trusted certificate, even if it has
+// expired, and clients with none. Package rpcauth authorizes their calls. A renewed server
+// certificate takes effect at the next handshake.
 func (k *Keystore) ServerTLS(opt ServerOptions) *tls.Config {
 	protos := opt.NextProtos
 	if len(protos) == 0 {
@@ -74,7 +73,7 @@ func (k *Keystore) ServerTLS(opt ServerOptions) *tls.Config {
 		MinVersion: tls.VersionTLS13,
 		Time:       k.now,
 		NextProtos: protos,
-		// Verified below: the standard check refuses what is expired.
+		// Verified below, because standard verification rejects expired certificates.
 		ClientAuth: tls.RequestClientCert,
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 			m, err := k.Current()
@@ -96,9 +95,8 @@ func (k *Keystore) ServerTLS(opt ServerOptions) *tls.Config {
 	})
 }
 
-// bootstrapTLS dials control without a certificate of one's own, and takes it
-// for true when its chain ends in the authority whose fingerprint the token
-// carries.
+// bootstrapTLS returns the client configuration for joining. It presents no certificate, and trusts
+// the CA whose fingerprint is in the token.
 func bootstrapTLS(tok Token, now func() time.Time) *tls.Config {
 	return withLeafCheck(&tls.Config{
 		MinVersion:         tls.VersionTLS13,
@@ -106,24 +104,24 @@ func bootstrapTLS(tok Token, now func() time.Time) *tls.Config {
 		InsecureSkipVerify: true,
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			for _, c := range cs.PeerCertificates {
-				if !c.IsCA || tok.Authority == "" || !strings.HasPrefix(credential.Fingerprint(c), tok.Authority) {
+				if !c.IsCA || tok.CAFingerprint == "" || !strings.HasPrefix(credential.Fingerprint(c), tok.CAFingerprint) {
 					continue
 				}
 				v := credential.Verifier{Roots: []*x509.Certificate{c}, Now: now()}
 				return v.VerifyServer(cs.PeerCertificates, string(Control))
 			}
-			return fmt.Errorf("the server's certificate is %w than the one that the token names: the address is wrong, or the token is of another installation", credential.ErrForeign)
+			return fmt.Errorf("the server's certificate is %w than the join token specifies: the address is wrong, or the token belongs to another cluster", credential.ErrUntrusted)
 		},
 	})
 }
 
-// sessions is a client's cache of TLS sessions that can forget them all.
-type sessions struct {
+// sessionCache is a TLS client session cache that can be cleared.
+type sessionCache struct {
 	mu    sync.Mutex
 	cache tls.ClientSessionCache // nil until used
 }
 
-func (s *sessions) lru() tls.ClientSessionCache {
+func (s *sessionCache) lru() tls.ClientSessionCache {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.cache == nil {
@@ -132,11 +130,11 @@ func (s *sessions) lru() tls.ClientSessionCache {
 	return s.cache
 }
 
-func (s *sessions) Get(key string) (*tls.ClientSessionState, bool) { return s.lru().Get(key) }
+func (s *sessionCache) Get(key string) (*tls.ClientSessionState, bool) { return s.lru().Get(key) }
 
-func (s *sessions) Put(key string, cs *tls.ClientSessionState) { s.lru().Put(key, cs) }
+func (s *sessionCache) Put(key string, cs *tls.ClientSessionState) { s.lru().Put(key, cs) }
 
-func (s *sessions) forget() {
+func (s *sessionCache) reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.cache = nil

@@ -18,7 +18,7 @@ func TestAPeerOfAForeignAuthorityIsRefusedByBothSides(t *testing.T) {
 	p := startPlane(t)
 	other := newAuthority(t, time.Now)
 	stranger := newRole(t, other, Host, "h", time.Now)
-	if err := shakeOnce(p.addr, stranger.ClientTLS(Control)); !errors.Is(err, credential.ErrForeign) {
+	if err := shakeOnce(p.addr, stranger.ClientTLS(Control)); !errors.Is(err, credential.ErrUntrusted) {
 		t.Errorf("the client took a foreign control for its own: %v", err)
 	}
 	careless := stranger.ClientTLS(Control)
@@ -38,7 +38,7 @@ func TestAForeignAuthorityOfTheSameNamesCannotPassByItsOwnRoot(t *testing.T) {
 	}
 	v := credential.Verifier{TrustDomain: DefaultTrustDomain, Roots: p.control.current.Bundle, Now: time.Now()}
 	err := v.VerifyChain(append(stranger.current.Bundle[:0:0], stranger.current.Leaf, stranger.current.Bundle[0]))
-	if !errors.Is(err, credential.ErrForeign) {
+	if !errors.Is(err, credential.ErrUntrusted) {
 		t.Error(err)
 	}
 }
@@ -47,7 +47,7 @@ func TestAPeerOfAnotherTrustDomainIsForeign(t *testing.T) {
 	a := newAuthority(t, time.Now)
 	k := newRole(t, a, Host, "h", time.Now)
 	v := credential.Verifier{TrustDomain: "elsewhere", Roots: k.current.Bundle, Now: time.Now()}
-	if err := v.VerifyChain(append(k.current.Bundle[:0:0], k.current.Leaf)); !errors.Is(err, credential.ErrForeign) {
+	if err := v.VerifyChain(append(k.current.Bundle[:0:0], k.current.Leaf)); !errors.Is(err, credential.ErrUntrusted) {
 		t.Error(err)
 	}
 	if _, err := a.Sign(must[[]byte](t)(k.NewCSR()), ID{"elsewhere", Host, "h"}); err == nil {
@@ -60,10 +60,10 @@ func TestAJoiningRoleTrustsOnlyTheAuthorityOfItsToken(t *testing.T) {
 	if err := shakeOnce(p.addr, bootstrapTLS(newToken(t, p.authority), time.Now)); err != nil {
 		t.Error(err)
 	}
-	if err := shakeOnce(p.addr, bootstrapTLS(newToken(t, newAuthority(t, time.Now)), time.Now)); !errors.Is(err, credential.ErrForeign) {
+	if err := shakeOnce(p.addr, bootstrapTLS(newToken(t, newAuthority(t, time.Now)), time.Now)); !errors.Is(err, credential.ErrUntrusted) {
 		t.Errorf("token of another installation: %v", err)
 	}
-	if err := shakeOnce(p.addr, bootstrapTLS(Token{}, time.Now)); !errors.Is(err, credential.ErrForeign) {
+	if err := shakeOnce(p.addr, bootstrapTLS(Token{}, time.Now)); !errors.Is(err, credential.ErrUntrusted) {
 		t.Errorf("empty token: %v", err)
 	}
 	gateway := newRole(t, p.authority, Gateway, "g", time.Now)

@@ -14,95 +14,93 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
-// DefaultTokenTTL is how long a join token is good for.
+// DefaultTokenTTL is the default lifetime of a join token.
 const DefaultTokenTTL = time.Hour
 
 const (
-	tokenVersion  = "fl1"
-	tokenIDBytes  = 10
-	secretBytes   = 20
-	authorityHex  = 32 // 128 bits of the fingerprint
-	tokenAlphabet = "abcdefghijklmnopqrstuvwxyz234567"
+	tokenVersion      = "fl1"
+	tokenIDBytes      = 10
+	secretBytes       = 20
+	fingerprintHexLen = 32 // 128 bits of the fingerprint
+	tokenAlphabet     = "abcdefghijklmnopqrstuvwxyz234567"
 )
 
-// Errors of a token that a caller may act on.
+// Errors from redeeming a join token.
 var (
 	ErrTokenInvalid = errors.New("join token is not valid")
 	ErrTokenExpired = errors.New("join token has expired")
-	ErrTokenUsed    = errors.New("join token has been used already")
+	ErrTokenUsed    = errors.New("join token has already been used")
 )
 
-// Token is a join token as its bearer holds it. It is a secret.
+// Token is a parsed join token. It contains a secret.
 type Token struct {
-	ID        string
-	secret    string
-	Authority string // the beginning of the authority's fingerprint, in hex
+	ID            string
+	secret        string
+	CAFingerprint string // prefix of the CA's fingerprint, in hex
 }
 
-// TokenRecord is what control keeps of a token: enough to check it, nothing to
-// use it by. It is stored as JSON.
+// TokenRecord is the stored form of a join token. It can verify the token but not reconstruct it.
 type TokenRecord struct {
 	ID         string    `json:"id"`
 	Role       Role      `json:"role"`
-	Name       string    `json:"name,omitempty"` // empty: the bearer chooses
+	Name       string    `json:"name,omitempty"` // if empty, the joining role chooses its name
 	SecretHash string    `json:"secretHash"`     // SHA-256, hex
 	CreatedAt  time.Time `json:"createdAt"`
 	ExpiresAt  time.Time `json:"expiresAt"`
-	// UsedBy is the identity that joined by it, and UsedKey the SHA-256 of
-	// that one's public key; both empty while the token is unused.
+	// UsedBy is the identity that redeemed the token, and UsedKey is the SHA-256 hash of its public
+	// key. Both are empty until the token is used.
 	UsedBy  string `json:"usedBy,omitempty"`
 	UsedKey string `json:"usedKey,omitempty"`
 }
 
-// MintToken makes a token for one joining by one role, and by one name unless
-// name is empty. Fingerprint is the authority's; a ttl of zero is
-// DefaultTokenTTL; rand is crypto/rand's Reader outside of tests.
-func MintToken(role Role, name, fingerprint string, now time.Time, ttl time.Duration, rand io.Reader) (string, TokenRecord, error) {
+// NewToken creates a single-use join token for role, bound to name if that is not empty. fingerprint
+// identifies the CA. A zero ttl means DefaultTokenTTL. Outside tests, rand must be
+// crypto/rand.Reader.
+func NewToken(role Role, name, fingerprint string, now time.Time, ttl time.Duration, rand io.Reader) (string, TokenRecord, error) {
 	if !role.Known() || role == Operator {
-		return "", TokenRecord{}, fmt.Errorf("cannot mint token: role %q cannot join by token", string(role))
+		return "", TokenRecord{}, fmt.Errorf("cannot create join token: role %q cannot join with a token", string(role))
 	}
 	if name != "" {
 		if err := CheckName(name); err != nil {
-			return "", TokenRecord{}, fmt.Errorf("cannot mint token: %w", err)
+			return "", TokenRecord{}, fmt.Errorf("cannot create join token: %w", err)
 		}
 	}
-	if len(fingerprint) < authorityHex {
-		return "", TokenRecord{}, fmt.Errorf("cannot mint token: fingerprint %q is too short", fingerprint)
+	if len(fingerprint) < fingerprintHexLen {
+		return "", TokenRecord{}, fmt.Errorf("cannot create join token: CA fingerprint %q is too short", fingerprint)
 	}
 	random := make([]byte, tokenIDBytes+secretBytes)
 	if _, err := io.ReadFull(rand, random); err != nil {
-		return "", TokenRecord{}, fmt.Errorf("cannot mint token: %w", err)
+		return "", TokenRecord{}, fmt.Errorf("cannot create join token: %w", err)
 	}
 	if ttl <= 0 {
 		ttl = DefaultTokenTTL
 	}
-	t := Token{ID: encode32(random[:tokenIDBytes]), secret: encode32(random[tokenIDBytes:]), Authority: fingerprint[:authorityHex]}
+	t := Token{ID: encodeBase32(random[:tokenIDBytes]), secret: encodeBase32(random[tokenIDBytes:]), CAFingerprint: fingerprint[:fingerprintHexLen]}
 	rec := TokenRecord{ID: t.ID, Role: role, Name: name, SecretHash: t.secretHash(), CreatedAt: now, ExpiresAt: now.Add(ttl)}
 	return t.text(), rec, nil
 }
 
-// ParseToken reads "fl1.<id>.<secret>.<authority>". Its errors do not repeat
-// the token.
+// ParseToken parses "fl1.<id>.<secret>.<CA fingerprint>". Its errors never include the token.
 func ParseToken(s string) (Token, error) {
 	parts := strings.Split(strings.TrimSpace(s), ".")
 	if len(parts) != 4 || parts[0] != tokenVersion {
-		return Token{}, fmt.Errorf("%w: it is not of the form %s.<id>.<secret>.<authority>", ErrTokenInvalid, tokenVersion)
+		return Token{}, fmt.Errorf("%w: expected the format %s.<id>.<secret>.<CA fingerprint>", ErrTokenInvalid, tokenVersion)
 	}
-	t := Token{ID: parts[1], secret: parts[2], Authority: parts[3]}
-	if !is32(t.ID, tokenIDBytes) || !is32(t.secret, secretBytes) || !isHex(t.Authority, authorityHex) {
-		return Token{}, fmt.Errorf("%w: a part of it is missing or was changed", ErrTokenInvalid)
+	t := Token{ID: parts[1], secret: parts[2], CAFingerprint: parts[3]}
+	if !isBase32(t.ID, tokenIDBytes) || !isBase32(t.secret, secretBytes) || !isHex(t.CAFingerprint, fingerprintHexLen) {
+		return Token{}, fmt.Errorf("%w: it is truncated or corrupt", ErrTokenInvalid)
 	}
 	return t, nil
 }
 
-// String hides the secret, so that a token does not enter a log by accident.
-func (t Token) String() string { return tokenVersion + "." + t.ID + ".***." + t.Authority }
+// String returns the token with its secret redacted, so that it is safe to log.
+func (t Token) String() string { return tokenVersion + "." + t.ID + ".***." + t.CAFingerprint }
 
-// GoString hides the secret as String does.
+// GoString redacts the secret, like String.
 func (t Token) GoString() string { return t.String() }
 
 func (t Token) text() string {
-	return strings.Join([]string{tokenVersion, t.ID, t.secret, t.Authority}, ".")
+	return strings.Join([]string{tokenVersion, t.ID, t.secret, t.CAFingerprint}, ".")
 }
 
 func (t Token) secretHash() string {
@@ -110,26 +108,25 @@ func (t Token) secretHash() string {
 	return hex.EncodeToString(sum[:])
 }
 
-// Matches says why the token is not the record's, or not good any more, or
-// nil. Whether it has been used is [Redeem]'s question.
-func (t Token) Matches(rec TokenRecord, now time.Time) error {
+// Verify returns an error if the token does not match rec or has expired. [Redeem] checks for reuse.
+func (t Token) Verify(rec TokenRecord, now time.Time) error {
 	same := subtle.ConstantTimeCompare([]byte(t.secretHash()), []byte(rec.SecretHash))
 	if t.ID != rec.ID || same != 1 {
 		return ErrTokenInvalid
 	}
 	if now.After(rec.ExpiresAt) {
-		return fmt.Errorf("%w %s ago: create a new one", ErrTokenExpired, credential.FormatAge(now.Sub(rec.ExpiresAt)))
+		return fmt.Errorf("%w (%s ago): run `fairlead token create` for a new one", ErrTokenExpired, credential.FormatAge(now.Sub(rec.ExpiresAt)))
 	}
 	return nil
 }
 
-func encode32(b []byte) string {
+func encodeBase32(b []byte) string {
 	return base32.NewEncoding(tokenAlphabet).WithPadding(base32.NoPadding).EncodeToString(b)
 }
 
-func is32(s string, size int) bool {
+func isBase32(s string, size int) bool {
 	b, err := base32.NewEncoding(tokenAlphabet).WithPadding(base32.NoPadding).DecodeString(s)
-	return err == nil && len(b) == size && encode32(b) == s
+	return err == nil && len(b) == size && encodeBase32(b) == s
 }
 
 func isHex(s string, chars int) bool {

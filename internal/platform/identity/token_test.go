@@ -59,7 +59,7 @@ const someFingerprint = "00112233445566778899aabbccddeeff00112233445566778899aab
 
 func mint(t *testing.T, role Role, name string) (string, TokenRecord) {
 	t.Helper()
-	token, rec, err := MintToken(role, name, someFingerprint, time.Now(), 0, rand.Reader)
+	token, rec, err := NewToken(role, name, someFingerprint, time.Now(), 0, rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,7 +175,7 @@ func TestATamperedTokenIsRefused(t *testing.T) {
 				continue
 			}
 			// What the fingerprint protects is the client's view of the server.
-			if tok.Matches(rec, time.Now()) == nil && tok.Authority == someFingerprint[:32] {
+			if tok.Verify(rec, time.Now()) == nil && tok.CAFingerprint == someFingerprint[:32] {
 				t.Errorf("changed at %d and still good: %s", i, changed)
 			}
 		}
@@ -203,14 +203,14 @@ func TestATokenThatCannotBeIsNotMinted(t *testing.T) {
 		role              Role
 		name, fingerprint string
 	}{{"king", "", someFingerprint}, {Operator, "", someFingerprint}, {Host, "../x", someFingerprint}, {Host, "", "00"}} {
-		if _, _, err := MintToken(c.role, c.name, c.fingerprint, time.Now(), 0, rand.Reader); err == nil {
+		if _, _, err := NewToken(c.role, c.name, c.fingerprint, time.Now(), 0, rand.Reader); err == nil {
 			t.Errorf("minted: %+v", c)
 		}
 	}
 }
 
 func FuzzParseToken(f *testing.F) {
-	token, _, err := MintToken(Host, "", someFingerprint, time.Now(), 0, zeroes{})
+	token, _, err := NewToken(Host, "", someFingerprint, time.Now(), 0, zeroes{})
 	if err != nil {
 		f.Fatal(err)
 	}

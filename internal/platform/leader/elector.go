@@ -93,9 +93,9 @@ func (e *Elector) lead(ctx context.Context, t *Term, tasks []Task) error {
 }
 
 func (e *Elector) runTerm(parent context.Context, t *Term, tasks []Task) (err error) {
-	ctx, end := context.WithCancelCause(parent)
-	defer end(nil)
-	t.end, t.done = end, ctx.Done()
+	ctx, cancel := context.WithCancelCause(parent)
+	defer cancel(nil)
+	t.cancel, t.done = cancel, ctx.Done()
 	var indexes []watchcache.Index
 	for _, task := range tasks {
 		if task.Index != nil {
@@ -110,7 +110,7 @@ func (e *Elector) runTerm(parent context.Context, t *Term, tasks []Task) (err er
 	t.cache.Notify()
 	var running sync.WaitGroup
 	running.Go(func() { t.keepAlive(ctx) })
-	running.Go(func() { end(t.cache.Run(ctx)) })
+	running.Go(func() { cancel(t.cache.Run(ctx)) })
 	for _, task := range tasks {
 		running.Go(func() { task.Run(ctx, t) })
 	}

@@ -28,17 +28,17 @@ const (
 // Renewals have their own record, so that they do not conflict with commits that check the epoch.
 var (
 	epochKey     = store.Key{Kind: Kind, Name: "epoch"}
-	heartbeatKey = store.Key{Kind: Kind, Name: "beat"}
+	heartbeatKey = store.Key{Kind: Kind, Name: "heartbeat"}
 )
 
 var errExpired = fmt.Errorf("the lease could not be renewed for %s", leaseDuration)
 
 type epochRecord struct {
-	Number  uint64    `json:"number"`
-	Nonce   string    `json:"nonce"`
-	Holder  string    `json:"holder,omitempty"`
-	Address string    `json:"address,omitempty"`
-	Taken   time.Time `json:"taken"`
+	Number     uint64    `json:"number"`
+	Nonce      string    `json:"nonce"`
+	Holder     string    `json:"holder,omitempty"`
+	Address    string    `json:"address,omitempty"`
+	AcquiredAt time.Time `json:"acquiredAt"`
 }
 
 type heartbeatRecord struct {
@@ -81,18 +81,18 @@ func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 	var last lease
 	var since time.Time // when last was first seen
 	for ; ctx.Err() == nil; retry.Sleep(ctx, pollInterval) {
-		began := time.Now()
+		start := time.Now()
 		l, err := readLease(ctx, e.cfg.Store)
 		if err != nil {
 			return nil, err
 		}
 		if since.IsZero() || l.epochVersion != last.epochVersion || l.heartbeatVersion != last.heartbeatVersion {
-			last, since = l, time.Now() // not began: the renewal may have happened during the read
+			last, since = l, time.Now() // not start: the renewal may have happened during the read
 		}
 		e.mu.Lock()
 		e.other, e.renewedAt = Info{Holder: l.epoch.Holder, Address: l.epoch.Address}, since
 		e.mu.Unlock()
-		if reason := e.reasonToAcquire(l, began.Sub(since)); reason != "" {
+		if reason := e.reasonToAcquire(l, start.Sub(since)); reason != "" {
 			if t, err := e.acquire(ctx, l, reason); store.AsConflict(err) == nil {
 				return t, err
 			}
@@ -132,19 +132,19 @@ func (t *Term) keepAlive(ctx context.Context) {
 		return
 	}
 	for renewed := t.acquired; ctx.Err() == nil; retry.Sleep(ctx, renewInterval) {
-		began := time.Now()
-		left := leaseDuration - began.Sub(renewed)
+		start := time.Now()
+		left := leaseDuration - start.Sub(renewed)
 		if left <= 0 {
-			t.end(errExpired)
+			t.cancel(errExpired)
 			return
 		}
 		attempt, cancel := context.WithTimeout(ctx, left)
 		err := t.heartbeat(attempt, false)
 		cancel()
 		if err == nil {
-			renewed = began
+			renewed = start
 		} else if ctx.Err() == nil {
-			t.cfg.Logger.Warn("cannot renew the lease", "error", err)
+			t.cfg.Logger.Warn("cannot renew the leader lease", "error", err)
 		}
 	}
 }
@@ -156,7 +156,7 @@ func (t *Term) heartbeat(ctx context.Context, released bool) error {
 	if err != nil {
 		return err
 	}
-	writes := []store.Write{{Key: heartbeatKey, Any: true, Body: body}}
+	writes := []store.Write{{Key: heartbeatKey, Unconditional: true, Body: body}}
 	_, err = t.cfg.Store.Apply(ctx, store.Apply{ID: newID(), Checks: []store.Check{fence}, Writes: writes})
 	if conflict := store.AsConflict(err); conflict != nil {
 		return cmp.Or(t.resolveConflict(conflict), err)
@@ -172,7 +172,7 @@ func (t *Term) release(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 	defer cancel()
 	if err := t.heartbeat(ctx, true); err != nil {
-		t.cfg.Logger.Warn("cannot release the lease; it will expire", "error", err)
+		t.cfg.Logger.Warn("cannot release the leader lease; it will expire", "error", err)
 	}
 }
 

@@ -22,7 +22,7 @@ func (e *Elector) Suspend(d time.Duration) error {
 	resumed := make(chan struct{})
 	e.resumed = resumed
 	time.AfterFunc(d, func() { e.resume(resumed) })
-	e.term.end(errSuspended)
+	e.term.cancel(errSuspended)
 	return nil
 }
 
@@ -52,10 +52,10 @@ func (e *Elector) resume(suspension chan struct{}) {
 func (e *Elector) awaitResume(ctx context.Context, t *Term) (*Term, error) {
 	renewed := time.Now()
 	for resumed := e.suspension(); resumed != nil; {
-		if began := time.Now(); !e.cfg.LockIsLease {
+		if start := time.Now(); !e.cfg.LockIsLease {
 			switch err := t.heartbeat(ctx, false); {
 			case err == nil:
-				renewed = began
+				renewed = start
 			case errors.Is(err, ErrDeposed):
 				return nil, err
 			case time.Since(renewed) >= leaseDuration:

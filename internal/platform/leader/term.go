@@ -28,7 +28,7 @@ type Term struct {
 	reason   string    // why the lease was available
 	acquired time.Time // taken before the commit, so that the lease is never overestimated
 	cache    *watchcache.Cache
-	end      context.CancelCauseFunc
+	cancel   context.CancelCauseFunc
 	done     <-chan struct{}
 
 	mu      sync.Mutex
@@ -102,11 +102,11 @@ func (t *Term) resolveConflict(c *store.ConflictError) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var r epochRecord
-	if c.Stands.Version == c.Expected || json.Unmarshal(c.Stands.Body, &r) != nil || !t.nonces[r.Nonce] {
-		t.end(ErrDeposed)
+	if c.Current.Version == c.Expected || json.Unmarshal(c.Current.Body, &r) != nil || !t.nonces[r.Nonce] {
+		t.cancel(ErrDeposed)
 		return ErrDeposed
 	}
-	t.adoptLocked(r, c.Stands.Version)
+	t.adoptLocked(r, c.Current.Version)
 	return nil
 }
 
@@ -127,7 +127,7 @@ func (t *Term) RaiseEpoch(ctx context.Context, above uint64) error {
 }
 
 func (t *Term) writeEpoch(ctx context.Context, above uint64, checks ...store.Check) error {
-	next := epochRecord{Nonce: newID(), Holder: t.cfg.Name, Address: t.cfg.Address, Taken: time.Now()}
+	next := epochRecord{Nonce: newID(), Holder: t.cfg.Name, Address: t.cfg.Address, AcquiredAt: time.Now()}
 	t.mu.Lock()
 	version := t.version
 	next.Number = max(above, t.epoch.Number) + 1

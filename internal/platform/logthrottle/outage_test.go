@@ -7,7 +7,7 @@ import (
 )
 
 func TestAnOutageIsSpokenOfFirstThenAtGrowingIntervalsAndOnceAtItsEnd(t *testing.T) {
-	var o Outage
+	var o Throttle
 	start := time.Now()
 	var spoken []int // seconds
 	for s := range 3600 {
@@ -19,11 +19,11 @@ func TestAnOutageIsSpokenOfFirstThenAtGrowingIntervalsAndOnceAtItsEnd(t *testing
 		t.Errorf("spoken of after %v seconds, not %v", spoken, want)
 	}
 	now := start.Add(time.Hour)
-	if away := o.For(now); away != time.Hour {
-		t.Errorf("away for %s", away)
+	if downtime := o.Downtime(now); downtime != time.Hour {
+		t.Errorf("away for %s", downtime)
 	}
-	if away, again := o.Back(now), o.Back(now); away != time.Hour || again != 0 {
-		t.Errorf("back after %s, and again after %s", away, again)
+	if downtime, again := o.Recovered(now), o.Recovered(now); downtime != time.Hour || again != 0 {
+		t.Errorf("back after %s, and again after %s", downtime, again)
 	}
 	if !o.Failed(now) {
 		t.Error("the next outage is not spoken of")
@@ -31,14 +31,14 @@ func TestAnOutageIsSpokenOfFirstThenAtGrowingIntervalsAndOnceAtItsEnd(t *testing
 }
 
 func TestWhatIsAwayForAMomentIsNotSpokenOf(t *testing.T) {
-	o := Outage{After: Moment}
+	o := Throttle{Grace: ReconnectGrace}
 	start := time.Now()
 	for range 2 {
-		if o.Failed(start) || o.Failed(start.Add(Moment-time.Millisecond)) {
+		if o.Failed(start) || o.Failed(start.Add(ReconnectGrace-time.Millisecond)) {
 			t.Error("a moment is spoken of")
 		}
-		if away := o.Back(start.Add(Moment)); away != Moment {
-			t.Errorf("back after %s", away)
+		if downtime := o.Recovered(start.Add(ReconnectGrace)); downtime != ReconnectGrace {
+			t.Errorf("back after %s", downtime)
 		}
 	}
 	var spoken []int // seconds

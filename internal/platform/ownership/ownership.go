@@ -17,9 +17,9 @@ const Kind = "owner"
 
 // Sources that can own a service name.
 const (
-	Host     = "host"
-	Lease    = "lease"
-	External = "external"
+	Host   = "host"
+	Lease  = "lease"
+	Static = "static"
 )
 
 // ErrTaken means that another source owns the name.
@@ -55,14 +55,14 @@ func Claim(ctx context.Context, st store.Store, service, source string) (store.W
 // Release returns the write that frees the name. The write is unconditional, so the owner must
 // commit it together with a conditional deletion of its last record of the service.
 func Release(service string) store.Write {
-	return store.Write{Key: key(service), Any: true, Delete: true}
+	return store.Write{Key: key(service), Unconditional: true, Delete: true}
 }
 
 func (r Record) hint() string {
 	return "choose another name" + map[string]string{
-		Host:     ", or first run: fairlead delete " + r.Service,
-		External: ", or first run: fairlead source static delete " + r.Service,
-		Lease:    ", or first deregister the service's instances",
+		Host:   ", or first run: fairlead delete " + r.Service,
+		Static: ", or first run: fairlead source static delete " + r.Service,
+		Lease:  ", or first deregister the service's instances",
 	}[r.Source]
 }
 

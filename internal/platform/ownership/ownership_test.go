@@ -53,7 +53,7 @@ func (f *fixture) create(id string) error {
 }
 
 func (f *fixture) remove(id string) {
-	f.must(f.tracker.Commit(f.t.Context(), []store.Write{{Key: instance(id), Any: true, Delete: true}}))
+	f.must(f.tracker.Commit(f.t.Context(), []store.Write{{Key: instance(id), Unconditional: true, Delete: true}}))
 }
 
 func (f *fixture) must(err error) {

@@ -21,12 +21,12 @@ type Recorder struct {
 // Count returns the number of recovered panics.
 func (p *Recorder) Count() uint64 { return p.n.Load() }
 
-// Catch runs f and says whether it panicked.
-func (p *Recorder) Catch(what string, f func()) (caught bool) {
+// Catch runs f and reports whether it panicked. name labels the recorded panic.
+func (p *Recorder) Catch(name string, f func()) (caught bool) {
 	defer func() {
 		if x := recover(); x != nil {
 			p.n.Add(1)
-			p.last.Store(fmt.Sprintf("%s: %v\n%s", what, x, debug.Stack()))
+			p.last.Store(fmt.Sprintf("%s: %v\n%s", name, x, debug.Stack()))
 			caught = true
 		}
 	}()
@@ -34,14 +34,14 @@ func (p *Recorder) Catch(what string, f func()) (caught bool) {
 	return false
 }
 
-// Restart runs f until it returns by itself or ctx ends.
-func (p *Recorder) Restart(ctx context.Context, what string, f func()) {
-	for p.Catch(what, f) && ctx.Err() == nil {
+// Restart runs f, and runs it again after each panic until ctx is done.
+func (p *Recorder) Restart(ctx context.Context, name string, f func()) {
+	for p.Catch(name, f) && ctx.Err() == nil {
 		retry.Sleep(ctx, time.Second)
 	}
 }
 
-// Last of the last one; empty where there was none.
+// Last returns the message and stack of the latest panic, or "" if there was none.
 func (p *Recorder) Last() string {
 	s, _ := p.last.Load().(string)
 	return s

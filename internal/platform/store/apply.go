@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 )
 
-// Limits of an Apply, in bytes. Every engine refuses more, as ErrInvalid.
+// Size limits, in bytes. Exceeding one results in ErrInvalid.
 const (
 	MaxID   = 64
 	MaxKind = 64
@@ -17,14 +17,13 @@ const (
 	MaxBody = 4 << 20
 )
 
-// Digest identifies what an Apply asks for, its ID and Essential aside.
+// Digest is a hash of an Apply's checks and writes.
 type Digest [sha256.Size]byte
 
-// Validate returns an error wrapping ErrInvalid where a breaks a rule that
-// holds for every engine.
+// Validate returns an error wrapping ErrInvalid if a is malformed or exceeds a size limit.
 func (a Apply) Validate() error {
 	if a.ID == "" || len(a.ID) > MaxID || !utf8.ValidString(a.ID) {
-		return fmt.Errorf("%w: its ID must have 1 to %d bytes of UTF-8, not %q", ErrInvalid, MaxID, a.ID)
+		return fmt.Errorf("%w: ID must be 1 to %d bytes of UTF-8, got %q", ErrInvalid, MaxID, a.ID)
 	}
 	if len(a.Checks)+len(a.Writes) == 0 {
 		return fmt.Errorf("%w: %s has neither checks nor writes", ErrInvalid, a.ID)
@@ -34,7 +33,7 @@ func (a Apply) Validate() error {
 			return err
 		}
 	}
-	written := make(map[Key]bool, len(a.Writes)) // :: key → already written by this Apply
+	written := make(map[Key]bool, len(a.Writes))
 	for _, w := range a.Writes {
 		if err := w.validate(); err != nil {
 			return err
@@ -47,22 +46,22 @@ func (a Apply) Validate() error {
 	return nil
 }
 
-// Validate returns an error wrapping ErrInvalid where k names no document.
+// Validate returns an error wrapping ErrInvalid if k is malformed.
 func (k Key) Validate() error {
 	if k.Kind == "" || len(k.Kind) > MaxKind {
-		return fmt.Errorf("%w: a kind must have 1 to %d bytes, not %q", ErrInvalid, MaxKind, k.Kind)
+		return fmt.Errorf("%w: kind must be 1 to %d bytes, got %q", ErrInvalid, MaxKind, k.Kind)
 	}
 	for _, r := range k.Kind {
 		if (r < 'a' || r > 'z') && (r < '0' || r > '9') && r != '-' {
-			return fmt.Errorf("%w: a kind has lower-case letters, digits and dashes only, not %q", ErrInvalid, k.Kind)
+			return fmt.Errorf("%w: kind must contain only lowercase letters, digits and dashes, got %q", ErrInvalid, k.Kind)
 		}
 	}
 	if k.Name == "" || len(k.Name) > MaxName || !utf8.ValidString(k.Name) {
-		return fmt.Errorf("%w: a name must have 1 to %d bytes of UTF-8, not %q", ErrInvalid, MaxName, k.Name)
+		return fmt.Errorf("%w: name must be 1 to %d bytes of UTF-8, got %q", ErrInvalid, MaxName, k.Name)
 	}
 	for _, r := range k.Name {
 		if r < ' ' || r == 0x7f {
-			return fmt.Errorf("%w: a name has no control characters: %q", ErrInvalid, k.Name)
+			return fmt.Errorf("%w: name %q contains control characters", ErrInvalid, k.Name)
 		}
 	}
 	return nil
@@ -76,15 +75,15 @@ func (w Write) validate() error {
 		return nil
 	}
 	if len(w.Body) > MaxBody {
-		return fmt.Errorf("%w: the body of %s has %d bytes, at most %d are kept", ErrInvalid, w.Key, len(w.Body), MaxBody)
+		return fmt.Errorf("%w: the body of %s is %d bytes; the limit is %d", ErrInvalid, w.Key, len(w.Body), MaxBody)
 	}
 	if !utf8.Valid(w.Body) || !json.Valid(w.Body) {
-		return fmt.Errorf("%w: the body of %s is not JSON in UTF-8", ErrInvalid, w.Key)
+		return fmt.Errorf("%w: the body of %s is not valid UTF-8 JSON", ErrInvalid, w.Key)
 	}
 	return nil
 }
 
-// OnlyDeletes says that a removes documents and writes none.
+// OnlyDeletes reports whether a has writes and all of them are deletions.
 func (a Apply) OnlyDeletes() bool {
 	for _, w := range a.Writes {
 		if !w.Delete {
@@ -94,36 +93,34 @@ func (a Apply) OnlyDeletes() bool {
 	return len(a.Writes) > 0
 }
 
-// Judge holds a's checks and writes against what stands, which lookup gives
-// (the zero Document where nothing stands). It returns a *ConflictError for
-// the first that does not hold, lookup's error, or nil: a may be done.
-func (a Apply) Judge(lookup func(Key) (Document, error)) error {
+// CheckVersions compares the versions that a expects with the current documents, and returns a
+// *ConflictError for the first mismatch. lookup must return the zero Document for a missing key.
+func (a Apply) CheckVersions(lookup func(Key) (Document, error)) error {
 	for _, c := range a.Checks {
-		stands, err := lookup(c.Key)
+		current, err := lookup(c.Key)
 		if err != nil {
 			return err
 		}
-		if stands.Version != c.Version {
-			return &ConflictError{Key: c.Key, Expected: c.Version, Stands: stands}
+		if current.Version != c.Version {
+			return &ConflictError{Key: c.Key, Expected: c.Version, Current: current}
 		}
 	}
 	for _, w := range a.Writes {
-		if w.Any {
+		if w.Unconditional {
 			continue
 		}
-		stands, err := lookup(w.Key)
+		current, err := lookup(w.Key)
 		if err != nil {
 			return err
 		}
-		if stands.Version != w.Expect || (w.Delete && stands.Version == 0) {
-			return &ConflictError{Key: w.Key, Expected: w.Expect, Stands: stands}
+		if current.Version != w.Expect || (w.Delete && current.Version == 0) {
+			return &ConflictError{Key: w.Key, Expected: w.Expect, Current: current}
 		}
 	}
 	return nil
 }
 
-// Digest returns the digest by which a repeated Apply is told from another
-// one that was given the same ID.
+// Digest returns a hash that distinguishes a retry of a from a different Apply with the same ID.
 func (a Apply) Digest() Digest {
 	h := sha256.New()
 	putNumber(h, uint64(len(a.Checks)))
@@ -134,7 +131,7 @@ func (a Apply) Digest() Digest {
 	for _, w := range a.Writes {
 		putKey(h, w.Key)
 		putNumber(h, w.Expect)
-		putFlags(h, w.Any, w.Delete)
+		putFlags(h, w.Unconditional, w.Delete)
 		if !w.Delete {
 			putBytes(h, w.Body)
 		}
@@ -142,7 +139,7 @@ func (a Apply) Digest() Digest {
 	return Digest(h.Sum(nil))
 }
 
-// A hash.Hash never returns an error, so the following have none to give.
+// Writes to a hash.Hash never fail.
 
 func putKey(h hash.Hash, k Key) {
 	putBytes(h, []byte(k.Kind))

@@ -1,8 +1,6 @@
-// Package store is the port to the system of record: small JSON documents,
-// compare-and-swap, atomic multi-document Apply, and a Watch that gives whole
-// commits in commit order. It holds no rules of the product and never
-// interprets a body. Read [Store] first; every implementation passes the suite
-// in storetest.
+// Package store defines the interface to the control plane's database: small versioned JSON
+// documents, atomic conditional writes, and ordered watches. The store does not interpret documents.
+// Implementations must pass the storetest suite.
 package store
 
 import (
@@ -26,58 +24,54 @@ type Document struct {
 	// Version is the sequence of the commit that wrote the document. It is
 	// never zero for a document that exists, and never used twice for one key.
 	Version uint64
-	// Body is JSON. Implementations keep it byte for byte.
+	// Body is JSON, which the store preserves byte for byte.
 	Body []byte
 }
 
-// Write is one change within an Apply, bound to the version it read.
+// Write creates, replaces or deletes one document within an Apply.
 type Write struct {
 	Key
-	// Expect is the version that must stand for the write to be done.
-	// Zero means that the document must not exist. Any skips the check.
+	// Expect is the version that the document must have. Zero means that it must not exist.
 	Expect uint64
-	// Any writes (or deletes) whatever stands, existing or not.
-	Any bool
-	// Delete removes the document; Body is then ignored. Deleting a document
-	// that does not exist is a conflict unless Any is set, then it is nothing.
+	// Unconditional ignores Expect.
+	Unconditional bool
+	// Delete removes the document and ignores Body. Deleting a missing document is a conflict, or a
+	// no-op if Unconditional is set.
 	Delete bool
 	Body   []byte
 }
 
-// Check is a condition of an Apply on a document that it does not write.
-// Zero Version means that the document must not exist.
+// Check makes an Apply conditional on the version of a document that it does not write. A zero
+// Version means that the document must not exist.
 type Check struct {
 	Key
 	Version uint64
 }
 
-// Apply is one atomic set of writes.
+// Apply is a set of checks and writes that is committed atomically.
 type Apply struct {
-	// ID identifies the Apply. It is stored with what it writes, so that
-	// a repeated Apply is done once: the second call returns the first one's
-	// result. Required, at most 64 bytes; remembered for at least an hour.
-	// An ID that comes again with other checks or writes is refused (ErrInvalid).
+	// ID is a required idempotency key of at most 64 bytes, retained for at least an hour. Repeating an
+	// Apply returns its original result. Reusing an ID with different checks or writes fails with
+	// ErrInvalid.
 	ID     string
 	Checks []Check
-	// Writes are at most one per key. An Apply without any is a commit
-	// without changes, once its checks hold.
+	// Writes has at most one entry per key. With no writes, passing the checks produces an empty
+	// commit.
 	Writes []Write
-	// Essential lets the Apply use what an engine keeps back for a full disk
-	// (its ballast), as an Apply of deletes alone may anyway. It is for what
-	// brings the system back to safety, e.g. the return to an earlier route,
-	// and changes nothing while there is room.
+	// Essential allows the Apply to use the engine's reserved space when the disk is full, as deletions
+	// always may. Set it for recovery actions, such as restoring a previous route.
 	Essential bool
 }
 
-// Result says what a done Apply did.
+// Result describes a successful Apply.
 type Result struct {
-	// Sequence numbers the commit; every document that it wrote has this Version.
+	// Sequence identifies the commit, and is the new Version of every document that it wrote.
 	Sequence uint64
-	// Repeated says that an earlier call with this ID did the work.
+	// Repeated is true if an earlier call with the same ID made the commit.
 	Repeated bool
 }
 
-// Commit is one whole commit as a watcher sees it.
+// Commit holds the changes made by one Apply, as delivered to watchers.
 type Commit struct {
 	Sequence uint64
 	ApplyID  string
@@ -90,19 +84,17 @@ type Change struct {
 	Deleted  bool // the document was removed by this commit
 }
 
-// Guarantee says what survives, for status pages.
+// Guarantee describes the store's durability, for display.
 type Guarantee struct {
 	Engine      string // "sqlite", "postgres", "memory"
-	Description string // one sentence, e.g. "survives a crash and power loss, not the loss of its disk"
+	Description string // the failures that the data survives, in one sentence
 }
 
 // Store is the system of record. All methods are safe for concurrent use.
 //
-// Apply has three answers: nil error (done, and on disk); a [*ConflictError]
-// (nothing was written; what stands is in it); an error that wraps
-// [ErrUnknown] (the connection died in mid-commit: it may or may not have been
-// done, and repeating the same Apply, same ID, settles it). Any other error
-// means that nothing was written, e.g. one wrapping [ErrFull] or [ErrReadOnly].
+// If Apply returns nil, the commit is durable. An error that wraps [ErrUnknown] means that it may
+// have been committed; repeat it with the same ID to find out. Any other error, such as a
+// [*ConflictError], [ErrFull] or [ErrReadOnly], means that nothing was written.
 type Store interface {
 	// Get returns one document, or an error wrapping ErrNotFound.
 	Get(ctx context.Context, key Key) (Document, error)
@@ -110,59 +102,54 @@ type Store interface {
 	// sequence of the snapshot they were read from. See [Query] for paging.
 	List(ctx context.Context, q Query) ([]Document, uint64, error)
 	Apply(ctx context.Context, a Apply) (Result, error)
-	// Watch starts after sequence from: commits with a greater sequence are
-	// given, each whole, in order, each once. A from below what is kept gives
-	// an error wrapping ErrTooOld: list again, watch from the list's sequence.
-	// A from above the newest sequence gives ErrFuture: the store is older
-	// than the watcher.
+	// Watch delivers each commit after sequence from exactly once, in order. It returns ErrTooOld if
+	// those commits have been pruned; the caller should List and watch from the returned sequence. It
+	// returns ErrFuture if from is greater than the latest sequence.
 	Watch(ctx context.Context, from uint64) (Watcher, error)
-	// Incarnation is a random identity minted when the store was created.
-	// Sequences are compared only within one incarnation.
+	// Incarnation returns a random ID generated when the store was created. Sequences are comparable
+	// only within one incarnation.
 	Incarnation() string
 	Guarantee() Guarantee
-	// Close ends all watchers and releases locks. Calls after it fail with ErrClosed.
+	// Close stops all watchers and releases locks. Later calls fail with ErrClosed.
 	Close() error
 }
 
-// Watcher is one running Watch. It is used by one goroutine at a time.
+// Watcher is a stream of commits. It is not safe for concurrent use.
 type Watcher interface {
-	// Next blocks for the next commit. Its errors are final: ctx's, ErrTooOld
-	// when the watcher fell behind what is kept, ErrClosed after Close of
-	// the watcher or of the store.
+	// Next waits for the next commit. It returns ErrTooOld if that commit has been pruned, and
+	// ErrClosed if the watcher or store is closed. All errors, including ctx's, are permanent.
 	Next(ctx context.Context) (Commit, error)
 	Close()
 }
 
-// Errors that a caller may act on.
+// Errors returned by a Store.
 var (
 	ErrNotFound = errors.New("not found")
-	ErrUnknown  = errors.New("unknown whether it was done")
-	ErrTooOld   = errors.New("older than what is kept")
-	ErrFuture   = errors.New("newer than the store")
+	ErrUnknown  = errors.New("the write may or may not have been committed")
+	ErrTooOld   = errors.New("change history is no longer available")
+	ErrFuture   = errors.New("sequence is ahead of the store")
 	ErrClosed   = errors.New("store is closed")
 	ErrFull     = errors.New("disk is full")
 	ErrReadOnly = errors.New("store is read-only")
 	ErrInvalid  = errors.New("invalid request")
-	// ErrGone: the files that the store has open are no longer those at their
-	// paths, so that what it writes would be lost with the process. It is
-	// final: no Apply is acknowledged any more, watchers end with it, and only
-	// reading what was there goes on. An Apply that was in mid-commit then is
-	// answered by ErrUnknown and ErrGone in one, and so is its repetition:
-	// repeating settles nothing here. On its own it says that nothing was written.
-	ErrGone = errors.New("store's files were removed or replaced")
+	// ErrGone reports that the store's open files were removed or replaced, so further writes would be
+	// lost. It is permanent: Apply and watches fail, but reads continue. An Apply that was committing
+	// at the time fails with both ErrUnknown and ErrGone, which retrying does not resolve. ErrGone
+	// alone means that nothing was written.
+	ErrGone = errors.New("the store's files were removed or replaced")
 )
 
-// ConflictError is the second answer of Apply: nothing was written.
+// ConflictError reports that a document did not have the expected version. Nothing was written.
 type ConflictError struct {
 	Key Key
-	// Expected is the version that the Apply was bound to; zero for absence.
+	// Expected is the version that the Apply required, or zero if it required no document.
 	Expected uint64
-	// Stands is what is there now; its Version is zero when nothing is.
-	Stands Document
+	// Current is the stored document. Its Version is zero if there is none.
+	Current Document
 }
 
 func (e *ConflictError) Error() string {
-	return fmt.Sprintf("conflict on %s: expected version %d, version %d stands", e.Key, e.Expected, e.Stands.Version)
+	return fmt.Sprintf("conflict on %s: expected version %d, found %d", e.Key, e.Expected, e.Current.Version)
 }
 
 // AsConflict returns the conflict in err, or nil.
@@ -173,5 +160,5 @@ func AsConflict(err error) *ConflictError {
 	return nil
 }
 
-// Retention of commits for watchers and of Apply identities.
+// Retention is how long a store retains commits for watchers, and apply IDs for deduplication.
 const Retention = time.Hour

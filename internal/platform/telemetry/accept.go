@@ -12,62 +12,60 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 )
 
-// calm is how long nothing must have failed until all is said to be well: who
-// lacks file descriptors accepts one connection whenever another ends.
-const calm = 10 * time.Second
+// recoveryPeriod is how long Accept must not fail before recovery is logged. One success is not
+// enough: a process that is out of file descriptors accepts a connection whenever another closes.
+const recoveryPeriod = 10 * time.Second
 
 func newAcceptErrors() *prometheus.CounterVec {
 	return prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "fairlead_accept_errors_total", Help: "Times that a listener could not accept a connection, by listener.",
+		Name: "fairlead_accept_errors_total", Help: "Number of failures to accept a connection, by listener.",
 	}, []string{"listener"})
 }
 
-// Watch has what l cannot accept, for want of file descriptors or memory,
-// counted under that name, and logged as a warning at growing intervals: its
-// server waits such errors out and tells nobody. They are passed on.
-func (o *Ops) Watch(l net.Listener, name string) net.Listener {
-	return &watched{Listener: l, log: o.log.With("listener", name), failed: o.accepts.WithLabelValues(name), now: time.Now}
+// InstrumentListener wraps l to count and log its Accept errors, such as running out of file
+// descriptors, which servers retry silently. The errors are still returned.
+func (o *Ops) InstrumentListener(l net.Listener, name string) net.Listener {
+	return &instrumentedListener{Listener: l, log: o.log.With("listener", name), failures: o.acceptErrors.WithLabelValues(name), now: time.Now}
 }
 
-type watched struct {
+type instrumentedListener struct {
 	net.Listener
-	log    *slog.Logger
-	failed prometheus.Counter
-	now    func() time.Time
+	log      *slog.Logger
+	failures prometheus.Counter
+	now      func() time.Time
 
-	mu     sync.Mutex
-	outage logthrottle.Outage
-	last   time.Time // of failures; zero: none since all was well
+	mu          sync.Mutex
+	throttle    logthrottle.Throttle
+	lastFailure time.Time // zero while healthy
 }
 
-// Accept is part of net.Listener.
-func (w *watched) Accept() (net.Conn, error) {
+func (w *instrumentedListener) Accept() (net.Conn, error) {
 	c, err := w.Listener.Accept()
 	switch {
 	case err == nil:
-		w.well()
+		w.recordSuccess()
 	case !errors.Is(err, net.ErrClosed):
-		w.ill(err)
+		w.recordFailure(err)
 	}
 	return c, err
 }
 
-func (w *watched) ill(err error) {
-	w.failed.Inc()
+func (w *instrumentedListener) recordFailure(err error) {
+	w.failures.Inc()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.last = w.now()
-	if w.outage.Failed(w.last) {
-		w.log.Warn("cannot accept connections; they wait, and it is tried again", "error", err, "for", w.outage.For(w.last))
+	w.lastFailure = w.now()
+	if w.throttle.Failed(w.lastFailure) {
+		w.log.Warn("cannot accept connections; retrying", "error", err, "downtime", w.throttle.Downtime(w.lastFailure))
 	}
 }
 
-func (w *watched) well() {
+func (w *instrumentedListener) recordSuccess() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.last.IsZero() || w.now().Sub(w.last) < calm {
+	if w.lastFailure.IsZero() || w.now().Sub(w.lastFailure) < recoveryPeriod {
 		return
 	}
-	w.log.Info("connections are accepted again", "after", w.outage.Back(w.last))
-	w.last = time.Time{}
+	w.log.Info("accepting connections again", "downtime", w.throttle.Recovered(w.lastFailure))
+	w.lastFailure = time.Time{}
 }

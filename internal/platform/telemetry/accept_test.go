@@ -29,7 +29,7 @@ func TestWhatCannotBeAcceptedIsCountedAndToldAtGrowingIntervals(t *testing.T) {
 	var out bytes.Buffer
 	o := NewOps(slog.New(slog.NewTextHandler(&out, nil)))
 	s := &scripted{}
-	w := o.Watch(s, "requests").(*watched)
+	w := o.InstrumentListener(s, "requests").(*instrumentedListener)
 	now := time.Now()
 	w.now = func() time.Time { return now }
 	for range 300 {
@@ -43,7 +43,7 @@ func TestWhatCannotBeAcceptedIsCountedAndToldAtGrowingIntervals(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	now = now.Add(calm)
+	now = now.Add(recoveryPeriod)
 	for range 2 {
 		if _, err := w.Accept(); err != nil {
 			t.Fatal(err)

@@ -8,35 +8,33 @@ import (
 	"time"
 )
 
-type result struct {
-	name   string
-	err    error
-	remark Remark
+type checkResult struct {
+	name string
+	err  error
+	note Note
 }
 
-// Remark is what a check that passed has to say beside: its run returns it as if
-// it were an error.
-type Remark string
+// Note is returned by a readiness check in place of an error, to pass with an informational message.
+type Note string
 
-func (r Remark) Error() string { return string(r) }
+func (r Note) Error() string { return string(r) }
 
-// check is one named condition. A run that hangs is not started a second time:
-// it is waited for, and named, until it returns.
+// check is a named readiness check. At most one run is in progress, so hung runs do not accumulate.
 type check struct {
 	name string
 	run  func() error
 
 	mu      sync.Mutex
-	pending chan struct{} // closed when the run ends; nil when none is under way
+	pending chan struct{} // closed when the current run finishes; nil if idle
 	since   time.Time
-	last    error // of the run that closed pending
+	last    error // result of the last finished run
 }
 
-func (o *Ops) results() []result {
+func (o *Ops) runChecks() []checkResult {
 	o.mu.Lock()
 	checks := slices.Clone(o.checks)
 	o.mu.Unlock()
-	out := make([]result, len(checks))
+	out := make([]checkResult, len(checks))
 	deadline := time.NewTimer(checkTimeout)
 	defer deadline.Stop()
 	expired := false
@@ -52,15 +50,16 @@ func (o *Ops) results() []result {
 				expired = true
 			}
 		}
-		out[i] = result{name: c.name, err: c.outcome(waits[i])}
-		if errors.As(out[i].err, &out[i].remark) {
+		out[i] = checkResult{name: c.name, err: c.outcome(waits[i])}
+		if errors.As(out[i].err, &out[i].note) {
 			out[i].err = nil
 		}
 	}
 	return out
 }
 
-// start begins a run, or joins the one that is under way.
+// start starts a run unless one is in progress, and returns a channel that is closed when it
+// finishes.
 func (c *check) start() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -70,7 +69,7 @@ func (c *check) start() <-chan struct{} {
 	done := make(chan struct{})
 	c.pending, c.since = done, time.Now()
 	go func() {
-		err := c.guarded()
+		err := c.runRecovering()
 		c.mu.Lock()
 		c.last, c.pending = err, nil
 		c.mu.Unlock()
@@ -79,15 +78,15 @@ func (c *check) start() <-chan struct{} {
 	return done
 }
 
-// guarded keeps a panicking check from ending the process that it reports on.
-func (c *check) guarded() (err error) {
+// runRecovering runs the check and converts a panic into an error.
+func (c *check) runRecovering() (err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("the check itself failed: %v", p)
+			err = fmt.Errorf("the readiness check panicked: %v", p)
 		}
 	}()
 	if c.run == nil {
-		return errors.New("the check does nothing")
+		return errors.New("the readiness check has no function")
 	}
 	return c.run()
 }
@@ -101,6 +100,6 @@ func (c *check) outcome(done <-chan struct{}) error {
 	default:
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		return fmt.Errorf("no answer for %s", time.Since(c.since).Round(time.Second))
+		return fmt.Errorf("the readiness check has not finished after %s", time.Since(c.since).Round(time.Second))
 	}
 }

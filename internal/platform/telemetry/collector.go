@@ -17,14 +17,12 @@ func (c *Collector) Desc(name, help string, labels ...string) *prometheus.Desc {
 	return d
 }
 
-// Describe implements prometheus.Collector.
 func (c *Collector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range c.descs {
 		ch <- d
 	}
 }
 
-// Collect implements prometheus.Collector.
 func (c *Collector) Collect(ch chan<- prometheus.Metric) { c.Scrape(ch) }
 
 // Samples receives the values of one scrape.

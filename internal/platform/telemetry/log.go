@@ -1,8 +1,5 @@
-// Package telemetry is how a role shows itself to those who run it: its logs,
-// and a plain HTTP port with /healthz, /readyz, /metrics and, where only this
-// machine can reach it or it is asked for, /debug/pprof/. It judges nothing:
-// what readiness means is the check's, and what is counted is the role's. Read
-// [Ops] first.
+// Package telemetry provides logging, metrics and the HTTP server for /healthz, /readyz, /metrics and
+// /debug/pprof/.
 package telemetry
 
 import (
@@ -11,8 +8,8 @@ import (
 	"log/slog"
 )
 
-// NewLogger writes to w. Format is "text" (when empty) or "json"; level is
-// "debug", "info" (when empty), "warn" or "error". Anything else is an error.
+// NewLogger returns a logger that writes to w. format is "text" (the default) or "json". level is
+// "debug", "info" (the default), "warn" or "error".
 func NewLogger(w io.Writer, format, level string) (*slog.Logger, error) {
 	opts := &slog.HandlerOptions{}
 	if level != "" {

@@ -54,12 +54,12 @@ func TestReadyMeansThatEveryNamedCheckPasses(t *testing.T) {
 		t.Errorf("without checks: %d %q", code, body)
 	}
 	var why error
-	o.Check("store", func() error { return nil })
-	o.Check("leader", func() error { return why })
+	o.AddCheck("store", func() error { return nil })
+	o.AddCheck("leader", func() error { return why })
 	if code, body := get("/readyz"); code != 200 || body != "store: ok\nleader: ok\nready\n" || o.Ready() != nil {
 		t.Errorf("%d %q", code, body)
 	}
-	why = Remark("for the third time")
+	why = Note("for the third time")
 	if code, body := get("/readyz"); code != 200 || body != "store: ok\nleader: ok, for the third time\nready\n" || o.Ready() != nil {
 		t.Errorf("%d %q", code, body)
 	}
@@ -73,7 +73,7 @@ func TestReadyMeansThatEveryNamedCheckPasses(t *testing.T) {
 	if code, body := get("/healthz"); code != 200 || body != "ok\n" {
 		t.Errorf("a process that is not ready is not alive: %d %q", code, body)
 	}
-	o.Check("leader", func() error { return nil })
+	o.AddCheck("leader", func() error { return nil })
 	if code, body := get("/readyz"); code != 200 || strings.Count(body, "leader") != 1 {
 		t.Errorf("replaced: %d %q", code, body)
 	}
@@ -82,8 +82,8 @@ func TestReadyMeansThatEveryNamedCheckPasses(t *testing.T) {
 func TestACheckThatHangsIsNamedAndRunsOnce(t *testing.T) {
 	o, get := start(t)
 	release, began := make(chan struct{}), make(chan struct{}, 10)
-	o.Check("stuck", func() error { began <- struct{}{}; <-release; return nil })
-	o.Check("fine", func() error { return nil })
+	o.AddCheck("stuck", func() error { began <- struct{}{}; <-release; return nil })
+	o.AddCheck("fine", func() error { return nil })
 	for range 2 {
 		if code, body := get("/readyz"); code != 503 || !strings.HasPrefix(body, "stuck: not ready: no answer for ") || !strings.Contains(body, "fine: ok") {
 			t.Errorf("%d %q", code, body)
@@ -100,8 +100,8 @@ func TestACheckThatHangsIsNamedAndRunsOnce(t *testing.T) {
 
 func TestACheckThatPanicsIsNotReady(t *testing.T) {
 	o, get := start(t)
-	o.Check("broken", func() error { panic("boom") })
-	o.Check("nothing", nil)
+	o.AddCheck("broken", func() error { panic("boom") })
+	o.AddCheck("nothing", nil)
 	if code, body := get("/readyz"); code != 503 || !strings.Contains(body, "broken: not ready: the check itself failed: boom") || !strings.Contains(body, "nothing: not ready") {
 		t.Errorf("%d %q", code, body)
 	}
@@ -179,7 +179,7 @@ func TestProfilesAreServedOnLoopbackAndElsewhereOnlyWhenAskedFor(t *testing.T) {
 	} {
 		o := NewOps(nil)
 		if c.asked {
-			o.Profile()
+			o.EnableProfiling()
 		}
 		addr, err := o.Listen(c.listen)
 		if err != nil {

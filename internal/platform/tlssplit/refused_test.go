@@ -22,7 +22,7 @@ func TestAPeerThatGoesAwayInItsHandshakeIsNoWarning(t *testing.T) {
 		var said bytes.Buffer
 		ours, theirs := net.Pipe()
 		s := &split{Splitter: Splitter{Log: slog.New(slog.NewTextHandler(&said, nil))}, ctx: context.Background()}
-		s.refused(&shaking{Conn: ours}, err)
+		s.handshakeFailed(&handshakeConn{Conn: ours}, err)
 		theirs.Close()
 		if strings.Contains(said.String(), "level=WARN") != warns {
 			t.Errorf("%v: it is said %q", err, said.String())

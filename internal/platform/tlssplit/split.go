@@ -24,9 +24,9 @@ type Splitter struct {
 	// Match selects the connections for the first listener.
 	Match func(cs tls.ConnectionState, now time.Time) bool
 
-	Log              *slog.Logger  // of refused handshakes; slog.Default when nil
-	HandshakeTimeout time.Duration // 10 s when zero
-	InFlight         int           // handshakes at once, 512 when zero; more wait, and who says nothing for a second gives way to them
+	Log              *slog.Logger  // for failed handshakes; defaults to slog.Default
+	HandshakeTimeout time.Duration // defaults to 10s
+	MaxHandshakes    int           // limit on concurrent handshakes; defaults to 512
 }
 
 // Split returns two listeners whose connections are *tls.Conn values with a completed handshake.
@@ -36,12 +36,12 @@ func (o Splitter) Split(ln net.Listener, cfg *tls.Config) (matched, others net.L
 	if o.HandshakeTimeout <= 0 {
 		o.HandshakeTimeout = 10 * time.Second
 	}
-	if o.InFlight <= 0 {
-		o.InFlight = 512
+	if o.MaxHandshakes <= 0 {
+		o.MaxHandshakes = 512
 	}
-	s := &split{Splitter: o, ln: ln, cfg: hearing(cfg), slots: make(chan struct{}, o.InFlight), open: 2, failed: make(chan struct{})}
+	s := &split{Splitter: o, ln: ln, cfg: withHelloTracking(cfg), slots: make(chan struct{}, o.MaxHandshakes), open: 2, failed: make(chan struct{})}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.matched, s.others = newHalf(s), newHalf(s)
+	s.matched, s.others = newSubListener(s), newSubListener(s)
 	s.running.Go(s.accept)
 	return s.matched, s.others
 }
@@ -50,52 +50,51 @@ type split struct {
 	Splitter
 	ln              net.Listener
 	cfg             *tls.Config
-	matched, others *half
-	slots           chan struct{} // one is held from accept to delivery
+	matched, others *subListener
+	slots           chan struct{} // semaphore, held from accept to delivery
 
-	ctx     context.Context // ends when both halves are closed
+	ctx     context.Context // canceled when both sublisteners are closed
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	refusals refusalLog
+	limiter logLimiter
 
-	mu     sync.Mutex
-	quiet  []*shaking // those that may not have said hello yet, the oldest first
-	gave   int        // of those, how many gave way since it was said
-	said   time.Time
-	open   int   // halves
-	err    error // why accepting ended; set before failed is closed
-	failed chan struct{}
+	mu        sync.Mutex
+	pending   []*handshakeConn // may not have sent a ClientHello; oldest first
+	evictions int              // evictions since loggedAt
+	loggedAt  time.Time
+	open      int   // number of open sublisteners
+	err       error // the final Accept error; set before failed is closed
+	failed    chan struct{}
 }
 
 func (s *split) accept() {
 	defer close(s.failed)
 	for {
-		if !s.place() {
+		if !s.acquireSlot() {
 			s.err = net.ErrClosed
 			return
 		}
-		conn, err := s.next()
+		conn, err := s.acceptWithRetry()
 		if err != nil {
 			s.err = err
 			return
 		}
-		x := &shaking{Conn: conn, began: time.Now()}
+		x := &handshakeConn{Conn: conn, acceptedAt: time.Now()}
 		s.mu.Lock()
-		s.quiet = append(s.quiet, x)
+		s.pending = append(s.pending, x)
 		s.mu.Unlock()
 		s.running.Go(func() {
 			defer func() { <-s.slots }()
-			defer s.forget(x)
-			s.shake(x)
+			defer s.removePending(x)
+			s.handshake(x)
 		})
 	}
 }
 
-// place waits for a slot; false says that it is over. Slots come free by
-// handshakes that end, or, since connections that say nothing would else keep
-// everybody out, by the oldest of those.
-func (s *split) place() bool {
+// acquireSlot waits for a handshake slot, and returns false if the listener is closed. While waiting
+// it evicts idle connections, which could otherwise block all other clients.
+func (s *split) acquireSlot() bool {
 	for {
 		select {
 		case s.slots <- struct{}{}:
@@ -105,94 +104,95 @@ func (s *split) place() bool {
 		select {
 		case s.slots <- struct{}{}:
 			return true
-		case <-time.After(s.giveWay()):
+		case <-time.After(s.evictIdle()):
 		case <-s.ctx.Done():
 			return false
 		}
 	}
 }
 
-// giveWay closes the oldest connection that has said nothing for so long, and
-// says when to look again.
-func (s *split) giveWay() time.Duration {
+// evictIdle closes the oldest connection that has sent no ClientHello within helloTimeout. It returns
+// the delay until the next check.
+func (s *split) evictIdle() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.quiet = slices.DeleteFunc(s.quiet, func(x *shaking) bool { return x.heard.Load() })
-	if len(s.quiet) == 0 {
-		return mayBeQuiet
+	s.pending = slices.DeleteFunc(s.pending, func(x *handshakeConn) bool { return x.gotHello.Load() })
+	if len(s.pending) == 0 {
+		return helloTimeout
 	}
-	x := s.quiet[0]
-	if left := mayBeQuiet - time.Since(x.began); left > 0 {
+	x := s.pending[0]
+	if left := helloTimeout - time.Since(x.acceptedAt); left > 0 {
 		return left
 	}
-	s.quiet = s.quiet[1:]
-	x.late.Store(true)
-	_ = x.Close() // its handshake ends
-	if s.gave++; time.Since(s.said) > saidAgain {
-		s.Log.Warn("connections that say nothing keep others waiting, and are closed", "closed", s.gave, "last", x.RemoteAddr().String())
-		s.gave, s.said = 0, time.Now()
+	s.pending = s.pending[1:]
+	x.evicted.Store(true)
+	_ = x.Close() // aborts the handshake
+	if s.evictions++; time.Since(s.loggedAt) > evictionLogInterval {
+		s.Log.Warn("too many pending TLS handshakes; closing idle connections", "closed", s.evictions, "last_remote", x.RemoteAddr().String())
+		s.evictions, s.loggedAt = 0, time.Now()
 	}
-	return mayBeQuiet
+	return helloTimeout
 }
 
-func (s *split) forget(x *shaking) {
+func (s *split) removePending(x *handshakeConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.quiet = slices.DeleteFunc(s.quiet, func(y *shaking) bool { return x == y })
+	s.pending = slices.DeleteFunc(s.pending, func(y *handshakeConn) bool { return x == y })
 }
 
 const (
-	// mayBeQuiet is for how long a connection may say nothing where others wait.
-	mayBeQuiet = time.Second
-	saidAgain  = 10 * time.Second
+	// helloTimeout is how long a client may take to send its ClientHello while all slots are in use.
+	helloTimeout        = time.Second
+	evictionLogInterval = 10 * time.Second
 )
 
-// shaking is a connection whose handshake is under way.
-type shaking struct {
+// handshakeConn is a connection with a TLS handshake in progress.
+type handshakeConn struct {
 	net.Conn
-	began time.Time
-	heard atomic.Bool // all of its hello; a part of one is nothing
-	late  atomic.Bool // it gave way
+	acceptedAt time.Time
+	gotHello   atomic.Bool // a complete ClientHello was received
+	evicted    atomic.Bool // closed by evictIdle
 }
 
-// hearing is the configuration, by which a connection is noted whose hello came.
-func hearing(cfg *tls.Config) *tls.Config {
-	before := cfg.GetConfigForClient
+// withHelloTracking returns a copy of cfg that sets gotHello on each connection.
+func withHelloTracking(cfg *tls.Config) *tls.Config {
+	next := cfg.GetConfigForClient
 	cfg = cfg.Clone()
 	cfg.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if x, ok := hello.Conn.(*shaking); ok {
-			x.heard.Store(true)
+		if x, ok := hello.Conn.(*handshakeConn); ok {
+			x.gotHello.Store(true)
 		}
-		if before == nil {
-			return nil, nil // the one in hand
+		if next == nil {
+			return nil, nil // use cfg
 		}
-		return before(hello)
+		return next(hello)
 	}
 	return cfg
 }
 
-// next accepts, and waits out what passes by itself (no file descriptor left).
-func (s *split) next() (net.Conn, error) {
+// acceptWithRetry accepts a connection, retrying temporary errors such as running out of file
+// descriptors.
+func (s *split) acceptWithRetry() (net.Conn, error) {
 	backoff := retry.Backoff{Initial: 5 * time.Millisecond, Max: time.Second}
 	for {
 		conn, err := s.ln.Accept()
-		var passing interface{ Temporary() bool }
-		if err == nil || !errors.As(err, &passing) || !passing.Temporary() {
+		var temp interface{ Temporary() bool }
+		if err == nil || !errors.As(err, &temp) || !temp.Temporary() {
 			return conn, err
 		}
-		s.Log.Debug("cannot accept a connection, waiting", "error", err)
+		s.Log.Debug("cannot accept a connection; retrying", "error", err)
 		if !backoff.Sleep(s.ctx) {
 			return nil, net.ErrClosed
 		}
 	}
 }
 
-func (s *split) shake(raw *shaking) {
+func (s *split) handshake(raw *handshakeConn) {
 	ctx, cancel := context.WithTimeout(s.ctx, s.HandshakeTimeout)
 	defer cancel()
 	conn := tls.Server(raw, s.cfg)
 	if err := conn.HandshakeContext(ctx); err != nil {
-		s.refused(raw, err)
+		s.handshakeFailed(raw, err)
 		return
 	}
 	to := s.others
@@ -209,22 +209,23 @@ func (s *split) now() time.Time {
 	return s.cfg.Time()
 }
 
-// refused closes the connection. The client is told no more than an alert, so
-// the reason is logged here; a peer that just went away is of no interest.
-func (s *split) refused(raw *shaking, err error) {
-	level, unsaid := slog.LevelDebug, 0
-	if s.ctx.Err() == nil && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) && !raw.late.Load() {
-		var say bool
-		if unsaid, say = s.refusals.say(source(raw.RemoteAddr())+" "+err.Error(), time.Now()); say {
+// handshakeFailed closes the connection and logs the cause, because the client receives only a TLS
+// alert. Client disconnects are logged at debug level.
+func (s *split) handshakeFailed(raw *handshakeConn, err error) {
+	level, suppressed := slog.LevelDebug, 0
+	if s.ctx.Err() == nil && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) && !raw.evicted.Load() {
+		var warn bool
+		if suppressed, warn = s.limiter.allow(hostOf(raw.RemoteAddr())+" "+err.Error(), time.Now()); warn {
 			level = slog.LevelWarn
 		}
 	}
-	s.Log.Log(s.ctx, level, "handshake refused", "remote", raw.RemoteAddr().String(), "error", err, "unsaid", unsaid)
-	_ = raw.Close() // nothing is lost with it
+	s.Log.Log(s.ctx, level, "TLS handshake failed", "remote", raw.RemoteAddr().String(), "error", err, "suppressed", suppressed)
+	_ = raw.Close()
 }
 
-// closeHalf ends everything with the second half, and waits for it.
-func (s *split) closeHalf() error {
+// release records that a sublistener was closed. After the second, it closes the underlying listener
+// and waits for all goroutines.
+func (s *split) release() error {
 	s.mu.Lock()
 	s.open--
 	last := s.open == 0
@@ -241,28 +242,28 @@ func (s *split) closeHalf() error {
 	return err
 }
 
-type half struct {
+type subListener struct {
 	split *split
 	conns chan *tls.Conn
 	once  sync.Once
 	done  chan struct{}
 }
 
-func newHalf(s *split) *half {
-	return &half{split: s, conns: make(chan *tls.Conn), done: make(chan struct{})}
+func newSubListener(s *split) *subListener {
+	return &subListener{split: s, conns: make(chan *tls.Conn), done: make(chan struct{})}
 }
 
-func (h *half) deliver(conn *tls.Conn) {
+func (h *subListener) deliver(conn *tls.Conn) {
 	select {
 	case h.conns <- conn:
 	case <-h.done:
-		_ = conn.Close() // the server of this half is gone
+		_ = conn.Close()
 	case <-h.split.ctx.Done():
 		_ = conn.Close()
 	}
 }
 
-func (h *half) Accept() (net.Conn, error) {
+func (h *subListener) Accept() (net.Conn, error) {
 	select {
 	case conn := <-h.conns:
 		return conn, nil
@@ -273,12 +274,12 @@ func (h *half) Accept() (net.Conn, error) {
 	}
 }
 
-func (h *half) Close() (err error) {
+func (h *subListener) Close() (err error) {
 	h.once.Do(func() {
 		close(h.done)
-		err = h.split.closeHalf()
+		err = h.split.release()
 	})
 	return err
 }
 
-func (h *half) Addr() net.Addr { return h.split.ln.Addr() }
+func (h *subListener) Addr() net.Addr { return h.split.ln.Addr() }

@@ -65,7 +65,7 @@ func TestConnectionsThatSayNothingKeepNobodyOut(t *testing.T) {
 	a := newAuthority(t, time.Now)
 	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: time.Hour, InFlight: 2}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
+	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: time.Hour, MaxHandshakes: 2}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
 	closers := []io.Closer{roles, others}
 	for i := range 6 {
 		conn := must[net.Conn](t)(net.Dial("tcp", ln.Addr().String()))
@@ -97,7 +97,7 @@ func TestHandshakesInFlightAreBoundedAndThoseWhoWaitAreServed(t *testing.T) {
 	a := newAuthority(t, time.Now)
 	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
-	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: time.Second, InFlight: 2}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
+	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: time.Second, MaxHandshakes: 2}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
 	closers := []io.Closer{roles, others}
 	for range 5 {
 		closers = append(closers, must[net.Conn](t)(net.Dial("tcp", ln.Addr().String())))
@@ -114,7 +114,7 @@ func TestHandshakesInFlightAreBoundedAndThoseWhoWaitAreServed(t *testing.T) {
 	if err := <-dialled; err != nil {
 		t.Error(err)
 	}
-	if n := cap(roles.(*half).split.slots); n != 2 {
+	if n := cap(roles.(*subListener).split.slots); n != 2 {
 		t.Errorf("%d slots", n)
 	}
 	for _, c := range closers {
@@ -136,9 +136,9 @@ func must[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-func newAuthority(t *testing.T, now func() time.Time) *identity.Authority {
+func newAuthority(t *testing.T, now func() time.Time) *identity.CA {
 	t.Helper()
-	a := must[*identity.Authority](t)(identity.OpenAuthority(filepath.Join(t.TempDir(), "authority"), identity.AuthorityOptions{Now: now}))
+	a := must[*identity.CA](t)(identity.OpenCA(filepath.Join(t.TempDir(), "authority"), identity.CAOptions{Now: now}))
 	t.Cleanup(func() {
 		if err := a.Close(); err != nil {
 			t.Error(err)
@@ -152,7 +152,7 @@ func newKeystore(t *testing.T, now func() time.Time) *identity.Keystore {
 	return must[*identity.Keystore](t)(identity.OpenKeystore(filepath.Join(t.TempDir(), "keys"), identity.WithClock(now)))
 }
 
-func newRole(t *testing.T, a *identity.Authority, role identity.Role, name string, now func() time.Time) *identity.Keystore {
+func newRole(t *testing.T, a *identity.CA, role identity.Role, name string, now func() time.Time) *identity.Keystore {
 	t.Helper()
 	k := newKeystore(t, now)
 	if err := a.Issue(k, identity.ID{TrustDomain: a.TrustDomain(), Role: role, Name: name}); err != nil {

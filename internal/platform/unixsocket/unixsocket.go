@@ -1,5 +1,5 @@
-// Package unixsocket listens on and dials UNIX sockets, including those whose path is longer than
-// the kernel allows.
+// Package unixsocket listens on and dials Unix sockets, including those whose path is longer than the
+// kernel allows.
 package unixsocket
 
 import (
@@ -17,7 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// Dial dials a UNIX socket, by a short way where its path is too long.
+// Dial connects to the Unix socket at path, which may exceed the kernel's length limit.
 func Dial(ctx context.Context, path string) (net.Conn, error) {
 	short, release, err := ShortPath(path)
 	if err != nil {
@@ -30,51 +30,50 @@ func Dial(ctx context.Context, path string) (net.Conn, error) {
 // maxSocketPath is the kernel's limit in bytes.
 const maxSocketPath = 107
 
-// ShortPath returns a path to a UNIX socket that the kernel takes, which
-// ends at 107 bytes: a longer one is reached through its folder's descriptor.
-// The path is good until release.
+// ShortPath returns an equivalent socket path within the kernel's 107-byte limit, using a descriptor
+// of the parent directory if necessary. The result is valid until release is called.
 func ShortPath(path string) (short string, release func(), err error) {
 	if len(path) <= maxSocketPath {
 		return path, func() {}, nil
 	}
 	fd, err := unix.Open(filepath.Dir(path), unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return "", nil, fmt.Errorf("cannot open the folder of socket %s: %w", path, err)
+		return "", nil, fmt.Errorf("cannot open the directory of socket %s: %w", path, err)
 	}
-	release = func() { _ = unix.Close(fd) } // a descriptor that only names a folder
+	release = func() { _ = unix.Close(fd) }
 	return fmt.Sprintf("/proc/self/fd/%d/%s", fd, filepath.Base(path)), release, nil
 }
 
-// CheckUnused refuses a path that is anything but a socket at which nobody
-// listens any more: what is there is removed.
+// CheckUnused returns an error unless path is missing or is a stale socket, which Listen can safely
+// replace.
 func CheckUnused(path string) error {
 	info, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err == nil && info.Mode()&fs.ModeSocket == 0 {
-		err = errors.New("something else is there")
+		err = errors.New("the path exists and is not a socket")
 	}
 	if err != nil {
-		return errcode.New(errcode.Invalid, "name another path by --socket", "cannot listen at %s: %w", path, err)
+		return errcode.New(errcode.Invalid, "choose another path with --socket", "cannot listen on %s: %w", path, err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	conn, err := Dial(ctx, path)
 	if err != nil {
-		return nil // who listened there is gone
+		return nil // stale socket
 	}
-	return errors.Join(errcode.New(errcode.Conflict, "stop that one, or name another path by --socket", "cannot listen at %s: another process listens there", path), conn.Close())
+	return errors.Join(errcode.New(errcode.Conflict, "stop that process, or choose another path with --socket", "cannot listen on %s: the socket is in use by another process", path), conn.Close())
 }
 
-// Listener is a UNIX listener that only its owner may dial.
+// Listener is a Unix socket listener to which only its owner can connect.
 type Listener struct {
 	net.Listener
 	Path string
 }
 
-// Listen takes the place of a dead socket. Who holds the data folder's
-// lock is the only one to have a live one there.
+// Listen creates a socket at path, replacing any existing file. The caller must ensure that the path
+// is unused, by holding the data directory's lock or calling CheckUnused.
 func Listen(path string) (*Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cannot replace socket %s: %w", path, err)
@@ -88,11 +87,11 @@ func Listen(path string) (*Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot listen on socket %s: %w", path, err)
 	}
-	// The short path is gone when it is closed; Close removes the real one.
+	// The short path is invalid by the time Close is called, so Close removes the real path.
 	l.SetUnlinkOnClose(false)
-	// The folder is private (0700) before the socket is made, and stays so.
+	// The directory's 0700 mode protects the socket until Chmod.
 	if err := os.Chmod(path, 0o600); err != nil {
-		return nil, errors.Join(fmt.Errorf("cannot protect socket %s: %w", path, err), l.Close())
+		return nil, errors.Join(fmt.Errorf("cannot set the permissions of socket %s: %w", path, err), l.Close())
 	}
 	return &Listener{Listener: l, Path: path}, nil
 }

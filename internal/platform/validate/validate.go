@@ -37,20 +37,20 @@ var stringRules = map[string]stringRule{
 	"InstanceReport.address":  require(Address),
 	"InstanceOffer.address":   require(Address),
 	"RelayState.address":      listenerAddress,
-	"poll_address":            listenerAddress,
+	"credit_address":          listenerAddress,
 	"public_address":          listenerAddress,
 
 	"ReportOutcomesRequest.zone":     singleLine(maxLabel),
 	"ReportOutcomesRequest.revision": singleLine(maxLabel),
 	"library":                        singleLine(maxIdentifier),
-	"objection":                      singleLine(maxIdentifier),
+	"nack_reason":                    singleLine(maxIdentifier),
 	"token":                          singleLine(maxIdentifier),
 	"assignment_token":               singleLine(maxText),
 	"detail":                         singleLine(maxText),
 	"exit_status":                    singleLine(maxText),
-	"keep_error":                     singleLine(maxText),
+	"persist_error":                  singleLine(maxText),
 	"reason":                         singleLine(maxText),
-	"refuses":                        singleLine(maxText),
+	"unschedulable_reason":           singleLine(maxText),
 	"error":                          multiLine,
 	"last_lines":                     multiLine,
 }
@@ -91,7 +91,7 @@ func truncate(s string, limit int) string {
 
 func unprintable(r rune) bool { return !unicode.IsPrint(r) }
 
-// Request returns a fault.Invalid error if a field of the protobuf message is out of bounds. It
+// Request returns an errcode.Invalid error if a field of the protobuf message is out of bounds. It
 // modifies the message: it shortens informational fields and discards unknown ones.
 func Request(message any) error {
 	m, ok := message.(proto.Message)

@@ -32,8 +32,8 @@ func TestRequest_RejectsFieldsOutOfBounds(t *testing.T) {
 	long := strings.Repeat("x", 10_000)
 	for name, m := range map[string]proto.Message{
 		"nested":       &pb.HostReport{Instances: []*pb.InstanceReport{{}, {Id: long}}},
-		"list element": &pb.HostReport{Gone: []string{"\x1b[2J", "ok"}},
-		"list length":  &pb.HostReport{Gone: make([]string, maxElements+1)},
+		"list element": &pb.HostReport{Removed: []string{"\x1b[2J", "ok"}},
+		"list length":  &pb.HostReport{Removed: make([]string, maxElements+1)},
 		"map key":      &pb.SetTrafficRequest{Tags: map[string]string{long: "a"}},
 		"map value":    &pb.SetTrafficRequest{Tags: map[string]string{"a": long}},
 		"bytes":        &pb.RenewRequest{CsrPem: []byte(long)},
@@ -62,7 +62,7 @@ func TestRequest_AllowsArbitraryCommands(t *testing.T) {
 func BenchmarkRequest_1000Outcomes(b *testing.B) {
 	m := &pb.ReportOutcomesRequest{}
 	for range 1000 {
-		m.Rows = append(m.Rows, &pb.OutcomeRow{Instance: "01ARZ3NDEKTSV4RRFFQ69G5FAV", Ok: 1})
+		m.Rows = append(m.Rows, &pb.InstanceOutcomes{Instance: "01ARZ3NDEKTSV4RRFFQ69G5FAV", Ok: 1})
 	}
 	for b.Loop() {
 		if err := Request(m); err != nil {

@@ -135,9 +135,9 @@ func TestGatewaysAndHostsAreListedHeardOrNot(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.put(service.KindGateway, "gw-a", service.Gateway{Name: "gw-a", Public: "10.0.0.1:80"})
 		w.put(service.KindGateway, "gw-b", service.Gateway{Name: "gw-b"})
-		w.gateways = []routing.GatewayState{{Name: "gw-b", Connected: true, Public: "0.0.0.0:8080", Refused: map[string]string{"hello": "bad"}}}
+		w.gateways = []routing.GatewayState{{Name: "gw-b", Connected: true, PublicAddress: "0.0.0.0:8080", Rejected: map[string]string{"hello": "bad"}}}
 		g, err := w.admin.ListGateways(w.ctx, connect.NewRequest(&fairleadv1.ListGatewaysRequest{}))
-		if err != nil || len(g.Msg.Gateways) != 2 || g.Msg.Gateways[0].Connected || !g.Msg.Gateways[1].Connected || g.Msg.Gateways[1].Refused[0] != "hello: bad" {
+		if err != nil || len(g.Msg.Gateways) != 2 || g.Msg.Gateways[0].Connected || !g.Msg.Gateways[1].Connected || g.Msg.Gateways[1].RejectedRoutes[0] != "hello: bad" {
 			t.Errorf("got %v, %v", g, err)
 		}
 		w.put(service.KindHost, "h1", workload.Host{Name: "h1", Zone: "a"})
@@ -182,7 +182,7 @@ func (w *world) drains(before *fairleadv1.HostStatus) {
 		t.Errorf("where nothing else can take what runs there: %v, %v", d, err)
 	}
 	w.mu.Lock()
-	w.hosts = append(w.hosts, workload.HostState{Host: workload.Host{Name: "h2", Zone: "b"}, Connected: true, Free: 5 << 30})
+	w.hosts = append(w.hosts, workload.HostState{Host: workload.Host{Name: "h2", Zone: "b"}, Connected: true, FreeBytes: 5 << 30})
 	w.mu.Unlock()
 	w.put(service.KindHost, "h2", workload.Host{Name: "h2", Zone: "b"})
 	h, err := w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{}))

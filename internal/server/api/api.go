@@ -35,32 +35,32 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Logs tells what instances wrote.
+// Logs reads the output of instances.
 type Logs interface {
-	// Logs hands lines to emit until they end, or, when followed, until ctx
-	// does. It returns emit's error, or why the lines cannot be had.
+	// Logs passes log lines to emit until none remain or, if q.Follow is set, until ctx is done. It
+	// stops at the first error from emit.
 	Logs(ctx context.Context, q service.LogQuery, emit func([]service.LogLine) error) error
 }
 
-// Leader tells of the control role, and takes what only it may do.
+// Leader provides this replica's leadership status and the leader-only operations.
 type Leader interface {
 	Leading() bool
 	Epoch() view.Epoch
 	// Alerts returns the alerts that concern the whole cluster.
 	Alerts() []alert.Alert
 	ServiceAlerts(service string) []alert.Alert
-	// RetryAt is when a saga that waits is tried again, by the leader's own
-	// clock, which began anew with it; zero where it waits for nothing.
+	// RetryAt returns the time of a saga's next retry, or zero if none is scheduled. Retry timers
+	// restart when the leader changes.
 	RetryAt(saga string) time.Time
-	// AssessHosts sets Gone, Load and Poor to the values that the controller uses for placement.
+	// AssessHosts fills in the host health and load that the controller uses for placement.
 	AssessHosts(*service.World)
-	// Stops of a service that wait for callers.
-	Stops(service string) []service.StopWait
-	// RetireGateway ends the membership of a gateway and commits the writes atomically with that.
-	RetireGateway(ctx context.Context, name string, with ...store.Write) error
-	// RetireHost ends the membership of a host and commits the writes atomically with that.
-	RetireHost(ctx context.Context, name string, with ...store.Write) error
-	// DrainHost says whether anything is to run on a host.
+	// PendingStops returns a service's planned stops that are waiting for client acknowledgements.
+	PendingStops(service string) []service.PendingStop
+	// RetireGateway removes a gateway and commits writes in the same transaction.
+	RetireGateway(ctx context.Context, name string, writes ...store.Write) error
+	// RetireHost removes a host and commits writes in the same transaction.
+	RetireHost(ctx context.Context, name string, writes ...store.Write) error
+	// DrainHost starts or cancels the draining of a host.
 	DrainHost(ctx context.Context, name string, drain bool) error
 }
 
@@ -68,89 +68,84 @@ type Leader interface {
 type Config struct {
 	Store     store.Store
 	Bucket    bucket.Bucket
-	Hosts     state.Hosts
-	Gateways  state.Gateways
+	Hosts     state.HostLister
+	Gateways  state.GatewayLister
 	Logs      Logs
 	Leader    Leader
-	Authority enrollment.Authority
-	// Discovery tells what is believed of instances.
+	CA        enrollment.CA
 	Discovery Discovery
-	// Views tells who picks by which view.
-	Views Views
-	// Refusals is this server's copy of the revocation list. The default is not persisted.
-	Refusals *identity.Refusals
-	// Drills exercises what is claimed; nil makes none.
+	Views     Views
+	// Revocations is this server's copy of the revocation list. The default is not persisted.
+	Revocations *identity.RevocationList
+	// Drills may be nil, which disables drills.
 	Drills Drills
-	// Refused is told of each question that a service's policy forbids; nil
-	// need not know.
-	Refused func(err error)
-	// Runtime compares authorities and registry.
-	Runtime Runtime
-	// Registry takes registrations.
-	Registry Registry
+	// OnDenied, if set, is called for each request that a service's policy denies.
+	OnDenied    func(err error)
+	Diagnostics Diagnostics
+	Registry    Registry
 	// AllowLoopback lets workloads register loopback addresses, which operators always may. Set it
 	// only if the API is unreachable from other machines.
 	AllowLoopback bool
 	// IsOwnAddress reports whether this process listens on an address. It may be nil.
 	IsOwnAddress func(netip.AddrPort) bool
-	// Version of the program, for GetInfo.
+	// Version is the program version that GetInfo reports.
 	Version string
-	// MaxArtifact bounds an uploaded file, in bytes; zero means 4 GiB.
-	MaxArtifact int64
-	// MaxArtifacts is how many bytes all artifacts may take before those that
-	// nothing names are collected early; zero means without a bound.
-	MaxArtifacts int64
-	Log          *slog.Logger // discarded when nil
+	// MaxArtifactSize limits an upload, in bytes. The default is 4 GiB.
+	MaxArtifactSize int64
+	// MaxArtifactsTotal is the total size in bytes above which unreferenced artifacts are deleted
+	// early. Zero means no limit.
+	MaxArtifactsTotal int64
+	Log               *slog.Logger // optional
 }
 
 // principal returns the authenticated name to record as the author of a change.
 func principal(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
 
-// Discovery tells what is believed of instances; *discovery.Plane is one.
+// Discovery provides the health state of the discovery engine.
 type Discovery interface {
-	// Standings are a service's instances; false says that nothing is known yet.
-	Standings(service string) ([]engine.Standing, bool)
-	// Misfits of a service's capability profile: what is found, and what to do.
-	Misfits(service string) []engine.Misfit
-	// Probers are those who look at instances, and how many instances nobody
-	// looks at; false says that nothing is known yet.
-	Probers() (all []scheduler.ProberState, unlooked int, observing bool)
-	// Guards of a service that have tripped.
+	// InstanceStatuses returns a service's instances, or false if there is no health data yet.
+	InstanceStatuses(service string) ([]engine.InstanceStatus, bool)
+	// CapabilityMismatches returns the differences between a service's capability profile and the
+	// evidence received.
+	CapabilityMismatches(service string) []engine.ProfileMismatch
+	// Probers returns all probers and the number of instances without one. observing is false if there
+	// is no health data yet.
+	Probers() (all []scheduler.ProberState, unprobed int, observing bool)
+	// Guards returns a service's tripped fraction guards.
 	Guards(service string) []engine.GuardState
-	// Decide takes a person's decision about a guard that waits for one, of one
-	// group and zone or of all, and says what was decided.
-	Decide(ctx context.Context, service string, d engine.GuardDecision) ([]engine.GuardState, error)
+	// DecideGuard applies an operator's decision to the matching guards that await one, and returns
+	// them.
+	DecideGuard(ctx context.Context, service string, d engine.GuardDecision) ([]engine.GuardState, error)
 }
 
-// Views tells who picks by which view.
+// Views provides the published views and the state of their subscribers.
 type Views interface {
-	// Published is the version of a service's newest view; zero is none.
+	// Published returns the version of a service's latest view, or zero if there is none.
 	Published(service string) view.Version
-	// Newest is a service's newest view, and since when it is; nil is none.
+	// Newest returns a service's latest view and its age, or nil if there is none.
 	Newest(service string) (v *view.Service, age time.Duration)
-	Holders(service string) []routing.ViewHolder
+	ServiceSubscribers(service string) []routing.Subscription
 	Subscribers() []routing.Subscriber
-	// MayPick are the callers who may still pick an instance.
-	MayPick(service string, instances []string) routing.Pickers
-	// Holding says who holds a service's view, relays' subscribers included.
-	Holding(ctx context.Context, service string, most int) routing.Holding
-	// Refused are how many callers its policy refuses that may still pick by the view
-	// that they held before.
-	Refused(service string) int
-	// Propagation says how soon its versions were acknowledged; false: none are
-	// published here.
+	// StaleCallers returns the clients that may still route to any of the instances.
+	StaleCallers(service string, instances []string) routing.StaleCallers
+	// Subscriptions returns up to limit subscribers to a service, including those at relays.
+	Subscriptions(ctx context.Context, service string, limit int) routing.Subscriptions
+	// DeniedCount returns the number of clients that the service's policy denies but that may still use
+	// a cached view.
+	DeniedCount(service string) int
+	// Propagation returns a service's acknowledgement latencies, or false if this replica has published
+	// no view of it.
 	Propagation(service string) (slo.Report, bool)
-	// Sheds says for how long what takes no traffic from trouble waits, where
-	// that is longer than it should, and why.
-	Sheds() (window time.Duration, why string)
+	// ShedDelay returns the delay that load shedding imposes on deferred changes, and its cause. It is
+	// zero when not shedding.
+	ShedDelay() (window time.Duration, reason string)
 }
 
-// Runtime tells what the authorities on instances say beside the registry;
-// *discovery.Plane is one.
-type Runtime interface {
-	Runtime() (sources []inventory.SourceState, differences []inventory.Difference, observing bool)
-	// Try folds a proposed contract over what is retained of a service's evidence.
-	Try(ctx context.Context, service string, c eligibility.Contract, since time.Duration) (engine.Trial, error)
+// Diagnostics compares sources with the registry and replays evidence.
+type Diagnostics interface {
+	DiffSources() (sources []inventory.SourceState, differences []inventory.Difference, observing bool)
+	// ReplayContract evaluates a proposed contract against a service's retained evidence.
+	ReplayContract(ctx context.Context, service string, c eligibility.Contract, since time.Duration) (engine.ReplayResult, error)
 }
 
 // API holds one handler per service, and the components that the daemon also calls directly.
@@ -169,24 +164,24 @@ type API struct {
 
 // New builds the handlers.
 func New(c Config) *API {
-	c.Refusals = cmp.Or(c.Refusals, &identity.Refusals{})
-	if c.Refused == nil {
-		c.Refused = func(error) {}
+	c.Revocations = cmp.Or(c.Revocations, &identity.RevocationList{})
+	if c.OnDenied == nil {
+		c.OnDenied = func(error) {}
 	}
 	a := &API{log: cmp.Or(c.Log, slog.New(slog.DiscardHandler))}
 	reader := &state.Reader{
-		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Refusals: c.Refusals,
-		MayPick: c.Views.MayPick, AssessHosts: c.Leader.AssessHosts,
+		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations,
+		MayPick: c.Views.StaleCallers, AssessHosts: c.Leader.AssessHosts,
 	}
 	a.Artifacts = &artifact.Store{
 		Records: c.Store, Bucket: c.Bucket, Now: time.Now,
-		MaxSize: cmp.Or(c.MaxArtifact, 4<<30), MaxTotal: c.MaxArtifacts,
+		MaxSize: cmp.Or(c.MaxArtifactSize, 4<<30), MaxTotal: c.MaxArtifactsTotal,
 	}
 	a.Enrollment = &enrollment.Service{
-		Store: c.Store, Authority: c.Authority, Refusals: c.Refusals, Now: time.Now, Log: a.log,
+		Store: c.Store, CA: c.CA, Revocations: c.Revocations, Now: time.Now, Log: a.log,
 		CheckAssigned: reader.CheckAssigned,
 		Subscribed: func(role identity.Role, name string) bool {
-			_, ok := subscribers(c.Views, role)[name]
+			_, ok := subscribersByName(c.Views, role)[name]
 			return ok
 		},
 	}
@@ -207,11 +202,11 @@ func New(c Config) *API {
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
 		discovery: c.Discovery, views: c.Views, health: health,
 		settings: &settings.Store{Records: c.Store, Bucket: c.Bucket}, bucket: c.Bucket,
-		runtime: c.Runtime, drills: c.Drills,
+		diagnostics: c.Diagnostics, drills: c.Drills,
 	}
 	a.identity = &identityAPI{enrollment: a.Enrollment}
 	a.Registry = &RegistryAPI{store: c.Store, registry: c.Registry, challenges: challenges}
-	a.Resolver = &ResolveAPI{views: c.Views, health: health, refused: c.Refused}
+	a.Resolver = &ResolveAPI{views: c.Views, health: health, onDenied: c.OnDenied}
 	return a
 }
 
@@ -219,7 +214,7 @@ func New(c Config) *API {
 func (a *API) Handler() http.Handler {
 	mux := http.NewServeMux()
 	opts := []connect.HandlerOption{
-		connect.WithInterceptors(faults{log: a.log}),
+		connect.WithInterceptors(interceptor{log: a.log}),
 		connect.WithReadMaxBytes(8 << 20),
 		connect.WithCodec(strictJSON{"json"}),
 		connect.WithCodec(strictJSON{"json; charset=utf-8"}),
@@ -230,7 +225,7 @@ func (a *API) Handler() http.Handler {
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a.Resolver, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{api: a.identity}, opts...))
-	return onlyMethods(mux)
+	return rejectUnknownMethods(mux)
 }
 
 // IdentityServer returns the identity service for a grpc-go server.

@@ -119,7 +119,7 @@ func TestArtifactsThatNothingNamesAreCollectedAfterAGrace(t *testing.T) {
 		if !w.has(digests[2]) { // asked for just now: somebody is about to name it
 			t.Fatal("it is gone")
 		}
-		if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c != (artifact.Collection{Deleted: 1, Freed: 10, Stored: 30}) || err != nil {
+		if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c != (artifact.CollectResult{Deleted: 1, Freed: 10, Stored: 30}) || err != nil {
 			t.Errorf("%+v, %v", c, err)
 		}
 		for i, want := range []bool{true, true, true, false} {
@@ -157,7 +157,7 @@ func TestArtifactsBeyondTheirBoundAreCollectedOldestFirstAndNeverOneThatARevisio
 		// The oldest is named by a revision, and kept whatever room it takes.
 		w.put(service.KindRevision, "hello-00009", service.Revision{Name: "hello-00009", Service: "hello", State: service.RevisionRetired, Template: service.Template{Artifact: digests[0]}})
 		w.api.Artifacts.MaxTotal = 25
-		collect := func(after time.Duration, want artifact.Collection) {
+		collect := func(after time.Duration, want artifact.CollectResult) {
 			t.Helper()
 			now := time.Now().Add(after)
 			w.api.Artifacts.Now = func() time.Time { return now }
@@ -165,15 +165,15 @@ func TestArtifactsBeyondTheirBoundAreCollectedOldestFirstAndNeverOneThatARevisio
 				t.Errorf("%+v, %v; want %+v", c, err, want)
 			}
 		}
-		collect(10*time.Second, artifact.Collection{Stored: 50}) // a deploy may be about to name them
-		collect(2*time.Minute, artifact.Collection{Deleted: 3, Freed: 30, Early: 3, Stored: 20})
+		collect(10*time.Second, artifact.CollectResult{Stored: 50}) // a deploy may be about to name them
+		collect(2*time.Minute, artifact.CollectResult{Deleted: 3, Freed: 30, Early: 3, Stored: 20})
 		for i, want := range []bool{true, false, false, false, true} {
 			if got := w.has(digests[i]); got != want {
 				t.Errorf("artifact %d is there: %v", i, got)
 			}
 		}
 		w.api.Artifacts.MaxTotal = 5
-		collect(5*time.Minute, artifact.Collection{Deleted: 1, Freed: 10, Early: 1, Stored: 10})
-		collect(8*time.Minute, artifact.Collection{Stored: 10})
+		collect(5*time.Minute, artifact.CollectResult{Deleted: 1, Freed: 10, Early: 1, Stored: 10})
+		collect(8*time.Minute, artifact.CollectResult{Stored: 10})
 	})
 }

@@ -17,23 +17,23 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
-func serviceTo(d service.Desired) *fairleadv1.Service {
+func serviceProto(d service.Desired) *fairleadv1.Service {
 	return &fairleadv1.Service{
-		Service:    d.Service,
-		Generation: d.Generation,
-		Deleted:    d.Deleted,
-		Template:   servicepb.TemplateProto(d.Template),
-		Instances:  int32(d.Instances),
-		HostNames:  d.HostNames,
-		Round:      d.Round,
-		By:         d.By,
-		At:         timestamp(d.At),
-		Paused:     d.Paused,
-		Traffic:    targetsTo(d.Traffic),
+		Service:           d.Service,
+		Generation:        d.Generation,
+		Deleted:           d.Deleted,
+		Template:          servicepb.TemplateProto(d.Template),
+		Instances:         int32(d.Instances),
+		HostNames:         d.HostNames,
+		RestartGeneration: d.RestartGeneration,
+		UpdatedBy:         d.By,
+		UpdatedAt:         timestamp(d.At),
+		Paused:            d.Paused,
+		Traffic:           targetsProto(d.Traffic),
 	}
 }
 
-func targetsTo(all []service.Target) []*fairleadv1.TrafficTarget {
+func targetsProto(all []service.Target) []*fairleadv1.TrafficTarget {
 	var out []*fairleadv1.TrafficTarget
 	for _, t := range all {
 		out = append(out, &fairleadv1.TrafficTarget{Revision: t.Revision, Percent: int32(t.Percent), Tag: t.Tag})
@@ -74,36 +74,36 @@ func respond[T any](m *T, err error) (*connect.Response[T], error) {
 	return connect.NewResponse(m), nil
 }
 
-// viewHolders of a service, and the version that is published.
-func viewHolders(views Views, name string) (published string, out []*fairleadv1.ViewHolder) {
-	for _, h := range views.Holders(name) {
-		out = append(out, &fairleadv1.ViewHolder{
-			Subscriber: h.Role + "/" + h.Name, Version: h.Version.String(), Current: h.Current, Connected: h.Connected, Objection: h.Objection,
-			Refused: wire.DurationProto(h.Refused),
+// viewSubscribers returns a service's published view version and its subscribers.
+func viewSubscribers(views Views, name string) (published string, out []*fairleadv1.ViewSubscriber) {
+	for _, h := range views.ServiceSubscribers(name) {
+		out = append(out, &fairleadv1.ViewSubscriber{
+			Subscriber: h.Role + "/" + h.Name, Version: h.Version.String(), Current: h.Current, Connected: h.Connected, NackReason: h.NackReason,
+			DeniedFor: wire.DurationProto(h.DeniedFor),
 		})
 	}
 	return views.Published(name).String(), out
 }
 
-func stops(leader Leader, name string) (out []*fairleadv1.PendingStop) {
-	for _, w := range leader.Stops(name) {
+func pendingStops(leader Leader, name string) (out []*fairleadv1.PendingStop) {
+	for _, w := range leader.PendingStops(name) {
 		out = append(out, &fairleadv1.PendingStop{
-			Instances: w.Instances, Clients: int32(w.For.Callers), ClientNames: w.For.Named, Deadline: timestamp(w.Until), Message: w.Text(),
+			Instances: w.Instances, Clients: int32(w.Callers.Callers), ClientNames: w.Callers.Names, Deadline: timestamp(w.Until), Message: w.Text(),
 		})
 	}
 	return out
 }
 
-func conditionTo(a alert.Alert) *fairleadv1.Condition {
+func conditionProto(a alert.Alert) *fairleadv1.Condition {
 	if a.Reason == "" {
 		return nil
 	}
 	return &fairleadv1.Condition{Reason: string(a.Reason), Details: a.Details, Since: timestamp(a.Since), Message: a.Message}
 }
 
-func conditionsTo(lists ...[]alert.Alert) (out []*fairleadv1.Condition) {
+func conditionsProto(lists ...[]alert.Alert) (out []*fairleadv1.Condition) {
 	for _, a := range slices.Concat(lists...) {
-		out = append(out, conditionTo(a))
+		out = append(out, conditionProto(a))
 	}
 	return out
 }

@@ -31,7 +31,7 @@ func (w *world) deleteRevision(name string) error {
 
 func TestAServiceThatOnlyAGatewayRemembersIsGivenATombstone(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		w.gateways = []routing.GatewayState{{Name: "gw", Orphaned: []string{"lost"}, Refused: map[string]string{"lost": routetable.ReasonOrphaned + "absent without a tombstone", "bad": "no such group"}}}
+		w.gateways = []routing.GatewayState{{Name: "gw", Orphaned: []string{"lost"}, Rejected: map[string]string{"lost": routetable.ReasonOrphaned + "absent without a tombstone", "bad": "no such group"}}}
 		_, err := w.delete("bad")
 		is(t, err, errcode.NotFound, "there is no service")
 		_, err = w.services.GetStatus(w.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: "lost"}))
@@ -55,42 +55,42 @@ func TestAServiceThatOnlyAGatewayRemembersIsGivenATombstone(t *testing.T) {
 
 func TestARevisionThatSomethingRefersToIsNotDeletedAndItIsSaidWhy(t *testing.T) {
 	for name, c := range map[string]struct {
-		edit func(w *world, c *service.Catalog, r *service.Revision)
-		why  string
+		edit   func(w *world, c *service.Catalog, r *service.Revision)
+		reason string
 	}{
-		"traffic": {why: "90% of the traffic goes to it", edit: func(_ *world, c *service.Catalog, _ *service.Revision) {
-			c.Traffic = []service.CatalogPart{{Revision: "hello-00001", Percent: 90}, {Revision: "hello-00002", Percent: 10}}
+		"traffic": {reason: "90% of the traffic goes to it", edit: func(_ *world, c *service.Catalog, _ *service.Revision) {
+			c.Traffic = []service.TrafficShare{{Revision: "hello-00001", Percent: 90}, {Revision: "hello-00002", Percent: 10}}
 		}},
-		"a tag": {why: "tag old leads to it", edit: func(_ *world, c *service.Catalog, _ *service.Revision) {
-			c.Traffic = append(c.Traffic, service.CatalogPart{Revision: "hello-00001", Tag: "old"})
+		"a tag": {reason: "tag old leads to it", edit: func(_ *world, c *service.Catalog, _ *service.Revision) {
+			c.Traffic = append(c.Traffic, service.TrafficShare{Revision: "hello-00001", Tag: "old"})
 		}},
-		"the latest": {why: "it is the latest", edit: func(_ *world, c *service.Catalog, _ *service.Revision) { c.Latest = "hello-00001" }},
-		"warm":       {why: "kept warm until", edit: func(_ *world, c *service.Catalog, _ *service.Revision) { c.Warm = "hello-00001" }},
-		"instances":  {why: "have not been stopped", edit: func(_ *world, _ *service.Catalog, r *service.Revision) { r.Slots = []service.Slot{{ID: "x"}} }},
-		"its deploy": {why: "its deploy has not ended", edit: func(w *world, _ *service.Catalog, _ *service.Revision) {
+		"the latest": {reason: "it is the latest", edit: func(_ *world, c *service.Catalog, _ *service.Revision) { c.Latest = "hello-00001" }},
+		"warm":       {reason: "kept warm until", edit: func(_ *world, c *service.Catalog, _ *service.Revision) { c.Warm = "hello-00001" }},
+		"instances":  {reason: "have not been stopped", edit: func(_ *world, _ *service.Catalog, r *service.Revision) { r.Slots = []service.Slot{{ID: "x"}} }},
+		"its deploy": {reason: "its deploy has not ended", edit: func(w *world, _ *service.Catalog, _ *service.Revision) {
 			r := record(2, saga.Waiting)
 			r.ID = "hello.deploy.1"
 			w.put(service.KindSaga, r.ID, r)
 		}},
-		"a gateway": {why: "gateway gw may still route to it", edit: func(w *world, _ *service.Catalog, _ *service.Revision) {
+		"a gateway": {reason: "gateway gw may still route to it", edit: func(w *world, _ *service.Catalog, _ *service.Revision) {
 			w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
 			route := func(revision string) routetable.Route {
 				return routetable.Route{Service: "hello", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 			}
 			w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Plan: route("hello-00002"), Earlier: []service.PublishedPlan{{Sequence: 1, Plan: route("hello-00001")}}})
 		}},
-		"a number that would come again": {why: "would be given to another", edit: func(_ *world, c *service.Catalog, _ *service.Revision) { c.LastRevision = 0 }},
+		"a number that would come again": {reason: "would be given to another", edit: func(_ *world, c *service.Catalog, _ *service.Revision) { c.LastRevision = 0 }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			eachStore(t, func(t *testing.T, w *world) {
 				w.twoRevisions()
-				cat := service.Catalog{Service: "hello", LastRevision: 2, Latest: "hello-00002", Traffic: []service.CatalogPart{{Revision: "hello-00002", Percent: 100}}}
+				cat := service.Catalog{Service: "hello", LastRevision: 2, Latest: "hello-00002", Traffic: []service.TrafficShare{{Revision: "hello-00002", Percent: 100}}}
 				r := service.Revision{Name: "hello-00001", Service: "hello", Number: 1, State: service.RevisionRetired}
 				c.edit(w, &cat, &r)
 				w.put(service.KindCatalog, "hello", cat)
 				w.put(service.KindRevision, "hello-00001", r)
 				before := w.everything()
-				is(t, w.deleteRevision("hello-00001"), errcode.Conflict, c.why)
+				is(t, w.deleteRevision("hello-00001"), errcode.Conflict, c.reason)
 				if w.everything() != before {
 					t.Error("what was refused changed something")
 				}

@@ -178,7 +178,7 @@ func TestAnIntentThatIsMetIsSaidAndWritesNothing(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(service.KindRevision, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", Template: service.Template{Command: []string{"python3"}}})
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.CatalogPart{{Revision: "hello-00001", Percent: 100}}})
+		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
 		before := w.everything()
 		r := w.must(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1})
 		if !r.Unchanged || r.Generation != 1 || !strings.Contains(r.Message, "hello-00001") {
@@ -213,7 +213,7 @@ func TestScaleAndRestartAreNewGenerations(t *testing.T) {
 			t.Errorf("got %v", err)
 		}
 		d, _, err := w.api.services.state.Desired(w.ctx, "hello")
-		if err != nil || d.Round != 4 || d.Instances != 4 {
+		if err != nil || d.RestartGeneration != 4 || d.Instances != 4 {
 			t.Errorf("got %+v, %v", d, err)
 		}
 	})
@@ -267,7 +267,7 @@ func TestADeploySaysAtOnceThatNoHostOrGatewayIsThere(t *testing.T) {
 	w.put(service.KindHost, "h1", workload.Host{Name: "h1"})
 	w.put(service.KindHost, "h2", workload.Host{Name: "h2"})
 	w.put(service.KindGateway, "gw-a", service.Gateway{Name: "gw-a"})
-	w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1"}, Silent: 40 * time.Second}}
+	w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1"}, SinceLastSeen: 40 * time.Second}}
 	w.gateways = []routing.GatewayState{{Name: "gw-a", Connected: true}}
 	want := "no host is connected, so nothing can be started until one is: h1 was last heard 40s ago, h2 was not heard since control started"
 	if got := deploy("2", 1); got != want {

@@ -28,74 +28,72 @@ import (
 
 // discoveryAPI implements DiscoveryAPIService.
 type discoveryAPI struct {
-	store     store.Store
-	state     *state.Reader
-	gateways  state.Gateways
-	leader    Leader
-	discovery Discovery
-	views     Views
-	health    *healthReader
-	settings  *settings.Store
-	bucket    bucket.Bucket
-	runtime   Runtime
-	drills    Drills
+	store       store.Store
+	state       *state.Reader
+	gateways    state.GatewayLister
+	leader      Leader
+	discovery   Discovery
+	views       Views
+	health      *healthReader
+	settings    *settings.Store
+	bucket      bucket.Bucket
+	diagnostics Diagnostics
+	drills      Drills
 }
 
-// ListInstances says what is believed of each instance.
 func (a *discoveryAPI) ListInstances(ctx context.Context, req *connect.Request[fairleadv1.ListInstancesRequest]) (*connect.Response[fairleadv1.ListInstancesResponse], error) {
 	name := req.Msg.GetService()
-	if err := a.health.known(ctx, name); err != nil {
+	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
-	all, observing := a.health.standings(name)
+	all, observing := a.health.sortedInstances(name)
 	snapshot, w, err := a.state.Snapshot(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	out := &fairleadv1.ListInstancesResponse{
-		Service: name, Observing: observing, Health: healthTo(a.health.snapshotHealth(snapshot, w)),
+		Service: name, Observing: observing, Health: healthProto(a.health.snapshotHealth(snapshot, w)),
 	}
 	for _, s := range all {
-		out.Instances = append(out.Instances, standingTo(s, w))
+		out.Instances = append(out.Instances, instanceHealthProto(s, w))
 	}
-	out.Guards = guardsTo(a.discovery.Guards(name))
+	out.Guards = guardsProto(a.discovery.Guards(name))
 	return connect.NewResponse(out), nil
 }
 
-func standingTo(s engine.Standing, w *service.World) *fairleadv1.InstanceStanding {
-	return &fairleadv1.InstanceStanding{
+func instanceHealthProto(s engine.InstanceStatus, w *service.World) *fairleadv1.InstanceHealth {
+	return &fairleadv1.InstanceHealth{
 		Id: s.ID, Revision: s.Revision, Slot: s.Slot, Host: s.Host, Zone: s.Zone, Address: s.Address,
-		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.Served) / view.FullWeight,
-		Since: timestamp(s.At), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceTo(s),
+		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.PublishedWeight) / view.FullWeight,
+		Since: timestamp(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),
 		HostUnreachable: s.Host != "" && w.HostUnreachable(s.Host),
 	}
 }
 
-// confidenceTo is nil where no evidence decides.
-func confidenceTo(s engine.Standing) *fairleadv1.Confidence {
-	if !s.Rule.ByEvidence() && s.Rule != eligibility.Starting {
+// confidenceProto returns nil if the verdict is not based on evidence.
+func confidenceProto(s engine.InstanceStatus) *fairleadv1.Confidence {
+	if !s.Rule.IsEvidenceBased() && s.Rule != eligibility.Starting {
 		return nil
 	}
-	c := &fairleadv1.Confidence{Heard: s.Confidence.Heard.Classes(), Declared: int32(len(s.Declared.Classes()))}
+	c := &fairleadv1.Confidence{FreshClasses: s.Confidence.Fresh.Signals(), Declared: int32(len(s.Declared.Signals()))}
 	if s.Confidence.Age >= 0 {
 		c.Age = durationpb.New(time.Duration(s.Confidence.Age) * time.Second)
 	}
 	return c
 }
 
-// ExplainInstance says why an instance's verdict is what it is.
 func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request[fairleadv1.ExplainInstanceRequest]) (*connect.Response[fairleadv1.ExplainInstanceResponse], error) {
 	name, id := req.Msg.GetService(), req.Msg.GetInstance()
-	if err := a.health.known(ctx, name); err != nil {
+	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
-	all, observing := a.health.standings(name)
+	all, observing := a.health.sortedInstances(name)
 	if !observing {
-		return nil, errcode.New(errcode.Unavailable, "ask again in a few seconds", "nothing is known of instances yet: this control has only just begun to observe")
+		return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "instance health is not available yet: the control plane is still starting")
 	}
-	i := slices.IndexFunc(all, func(s engine.Standing) bool { return s.ID == id })
+	i := slices.IndexFunc(all, func(s engine.InstanceStatus) bool { return s.ID == id })
 	if i < 0 {
-		return nil, errcode.New(errcode.NotFound, "`fairlead instances "+name+"` lists them; `fairlead health history "+name+" --instance "+id+"` tells of one that is gone",
+		return nil, errcode.New(errcode.NotFound, "run `fairlead instances "+name+"` to list instances, or `fairlead health history "+name+" --instance "+id+"` for a removed one",
 			"service %s has no instance %q", name, id)
 	}
 	w, err := a.state.World(ctx)
@@ -104,31 +102,30 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request
 	}
 	s := all[i]
 	out := &fairleadv1.ExplainInstanceResponse{
-		Service: name, Instance: standingTo(s, w), Why: s.Account.Why, Evidence: slices.Concat(s.Account.Classes, s.Said, s.Findings), Next: s.Account.Next,
-		RequestStats: requestStatsTo(s.Stats), EvidenceSummary: evidenceTo(s.Account.Summary),
-		EjectionBlocker: string(s.Account.Blocker),
+		Service: name, Instance: instanceHealthProto(s, w), Explanation: s.Explanation.Reason, Evidence: slices.Concat(s.Explanation.Signals, s.SelfReports, s.Findings), Next: s.Explanation.Next,
+		RequestStats: requestStatsProto(s.Stats), EvidenceSummary: evidenceProto(s.Explanation.Summary),
+		EjectionBlocker: string(s.Explanation.Blocker),
 	}
-	out.View, out.ViewHolders = viewHolders(a.views, name)
-	out.Guards = guardsTo(a.discovery.Guards(name))
+	out.View, out.Subscribers = viewSubscribers(a.views, name)
+	out.Guards = guardsProto(a.discovery.Guards(name))
 	return connect.NewResponse(out), nil
 }
 
-// ListTransitions is the history of verdicts and of what governs them, oldest
-// first.
+// ListTransitions returns the history of verdict and settings changes, oldest first.
 func (a *discoveryAPI) ListTransitions(ctx context.Context, req *connect.Request[fairleadv1.ListTransitionsRequest]) (*connect.Response[fairleadv1.ListTransitionsResponse], error) {
 	name, instance := req.Msg.GetService(), req.Msg.GetInstance()
 	limit := cmp.Or(max(int(req.Msg.GetLimit()), 0), 100)
 	other := func(r history.Record) bool { return instance != "" && r.Instance != instance }
-	all, missing, err := a.transitions(ctx, name, func(all []history.Record) bool {
+	all, incomplete, err := a.transitions(ctx, name, func(all []history.Record) bool {
 		return len(slices.DeleteFunc(slices.Clone(all), other)) < limit
 	})
 	if err != nil {
 		return nil, err
 	}
 	all = slices.DeleteFunc(all, other)
-	out := &fairleadv1.ListTransitionsResponse{Missing: missing}
+	out := &fairleadv1.ListTransitionsResponse{IncompleteReason: incomplete}
 	for _, r := range all[max(0, len(all)-limit):] {
-		out.Transitions = append(out.Transitions, transitionTo(r))
+		out.Transitions = append(out.Transitions, transitionProto(r))
 	}
 	if instance == "" {
 		changes, err := a.settings.Changes(ctx, name, limit)
@@ -136,7 +133,7 @@ func (a *discoveryAPI) ListTransitions(ctx context.Context, req *connect.Request
 			return nil, err
 		}
 		for _, c := range changes {
-			p := &fairleadv1.PolicyChange{At: timestamp(c.At), By: c.By, What: c.What}
+			p := &fairleadv1.PolicyChange{At: timestamp(c.At), Author: c.By, Kind: c.Kind}
 			for _, f := range c.Changes {
 				p.Changes = append(p.Changes, &fairleadv1.FieldChange{Field: f.Field, Old: f.Old, New: f.New})
 			}
@@ -146,7 +143,7 @@ func (a *discoveryAPI) ListTransitions(ctx context.Context, req *connect.Request
 	return connect.NewResponse(out), nil
 }
 
-func requestStatsTo(s outcome.Stats) *fairleadv1.RequestStats {
+func requestStatsProto(s outcome.Stats) *fairleadv1.RequestStats {
 	if s.Requests == 0 {
 		return nil
 	}
@@ -158,134 +155,130 @@ func requestStatsTo(s outcome.Stats) *fairleadv1.RequestStats {
 	return m
 }
 
-// DecideGuard takes a person's decision about trips that wait for one.
 func (a *discoveryAPI) DecideGuard(ctx context.Context, req *connect.Request[fairleadv1.DecideGuardRequest]) (*connect.Response[fairleadv1.DecideGuardResponse], error) {
 	m := req.Msg
-	if err := a.health.known(ctx, m.GetService()); err != nil {
+	if err := a.health.checkServiceExists(ctx, m.GetService()); err != nil {
 		return nil, err
 	}
 	d := engine.GuardDecision{Group: m.GetGroup(), Zone: m.GetZone(), Decision: assemble.Declined, By: principal(ctx)}
 	if m.GetAccept() {
 		d.Decision = assemble.Accepted
 	}
-	all, err := a.discovery.Decide(ctx, m.GetService(), d)
+	all, err := a.discovery.DecideGuard(ctx, m.GetService(), d)
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&fairleadv1.DecideGuardResponse{Decided: guardsTo(all)}), nil
+	return connect.NewResponse(&fairleadv1.DecideGuardResponse{Decided: guardsProto(all)}), nil
 }
 
-func guardsTo(all []engine.GuardState) (out []*fairleadv1.GuardState) {
+func guardsProto(all []engine.GuardState) (out []*fairleadv1.GuardState) {
 	for _, g := range all {
 		out = append(out, &fairleadv1.GuardState{
-			Group: g.Group, Zone: g.Zone, Mode: string(g.Mode), Counted: int32(g.Counted), In: int32(g.In), Served: int32(g.Served),
-			Decision: string(g.Decision), By: g.By, Since: timestamp(g.Since),
+			Group: g.Group, Zone: g.Zone, Mode: string(g.Mode), Counted: int32(g.Counted), InRotation: int32(g.InRotation), Served: int32(g.Served),
+			Decision: string(g.Decision), DecidedBy: g.By, Since: timestamp(g.Since),
 		})
 	}
 	return out
 }
 
-// ListProbers says who looks at instances.
 func (a *discoveryAPI) ListProbers(context.Context, *connect.Request[fairleadv1.ListProbersRequest]) (*connect.Response[fairleadv1.ListProbersResponse], error) {
 	out := &fairleadv1.ListProbersResponse{}
-	all, unlooked, observing := a.discovery.Probers()
-	out.Observing, out.Unwatched = observing, int32(unlooked)
+	all, unprobed, observing := a.discovery.Probers()
+	out.Observing, out.Unprobed = observing, int32(unprobed)
 	for _, p := range all {
 		m := &fairleadv1.ProberStatus{
-			Name: p.Name, Zone: p.Zone, Connected: p.Connected, Silent: durationpb.New(p.Silent), Targets: int32(p.Targets), Borrowed: int32(p.Borrowed),
-			Assignment: p.Assignment, Gone: p.Gone, Suspect: !p.Suspect.IsZero(), SuspectSince: timestamp(p.Suspect), Why: p.Why,
+			Name: p.Name, Zone: p.Zone, Connected: p.Connected, LastSeenAge: durationpb.New(p.SinceLastSeen), Targets: int32(p.Targets), CrossZoneTargets: int32(p.CrossZone),
+			Assignment: p.Assignment, Expired: p.Unreachable, Suspect: !p.SuspectSince.IsZero(), SuspectSince: timestamp(p.SuspectSince), SuspectReason: p.SuspectReason,
 		}
-		if !p.Looked.IsZero() {
-			m.Looked = durationpb.New(max(time.Since(p.Looked), 0))
+		if !p.LastProbe.IsZero() {
+			m.LastProbeAge = durationpb.New(max(time.Since(p.LastProbe), 0))
 		}
 		out.Probers = append(out.Probers, m)
 	}
 	return connect.NewResponse(out), nil
 }
 
-// flapsFor is how far back flaps are looked for, at least.
-const flapsFor = 24 * time.Hour
+// flapLookback is the minimum span of history that ListFlaps searches.
+const flapLookback = 24 * time.Hour
 
-// DiffRuntime compares authorities and registry.
 func (a *discoveryAPI) DiffRuntime(context.Context, *connect.Request[fairleadv1.DiffRuntimeRequest]) (*connect.Response[fairleadv1.DiffRuntimeResponse], error) {
 	out := &fairleadv1.DiffRuntimeResponse{}
-	sources, differences, observing := a.runtime.Runtime()
+	sources, differences, observing := a.diagnostics.DiffSources()
 	out.Observing = observing
 	for _, s := range sources {
 		m := &fairleadv1.RuntimeSource{
-			Source: string(s.Source), Name: s.Name, Listed: int32(s.Listed), Registered: int32(s.Registered), Answers: s.Answers(),
+			Source: string(s.Source), Name: s.Name, Listed: int32(s.Listed), Registered: int32(s.Registered), Reachable: s.Current(),
 		}
-		if s.Heard {
+		if s.Reported {
 			m.Lag = durationpb.New(s.Lag)
 		}
 		out.Sources = append(out.Sources, m)
 	}
 	for _, d := range differences {
 		out.Differences = append(out.Differences, &fairleadv1.RuntimeDifference{
-			Source: string(d.Source), Name: d.Name, Service: d.Service, Instance: d.Instance, What: d.What, Authority: d.Authority, Registry: d.Registry,
+			Source: string(d.Source), Name: d.Name, Service: d.Service, Instance: d.Instance, Kind: d.Kind, SourceValue: d.SourceValue, RegistryValue: d.RegistryValue,
 		})
 	}
 	return connect.NewResponse(out), nil
 }
 
-// ListFlaps says who was quarantined and what earned it.
 func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairleadv1.ListFlapsRequest]) (*connect.Response[fairleadv1.ListFlapsResponse], error) {
 	name := req.Msg.GetService()
-	day := time.Now().Add(-flapsFor)
+	cutoff := time.Now().Add(-flapLookback)
 	all, _, err := a.transitions(ctx, name, func(all []history.Record) bool {
-		return len(all) == 0 || slices.MinFunc(all, func(x, y history.Record) int { return x.At.Compare(y.At) }).At.After(day)
+		return len(all) == 0 || slices.MinFunc(all, func(x, y history.Record) int { return x.At.Compare(y.At) }).At.After(cutoff)
 	})
 	if err != nil {
 		return nil, err
 	}
-	standings, observing := a.health.standings(name)
+	instances, observing := a.health.sortedInstances(name)
 	out := &fairleadv1.ListFlapsResponse{Service: name, Observing: observing}
-	until := map[string]int64{} // :: instance → tick at which its quarantine ends
-	for _, s := range standings {
+	until := map[string]int64{} // quarantine expiry tick, keyed by instance ID
+	for _, s := range instances {
 		out.Changes += int32(s.Flaps)
-		until[s.ID] = s.Until
+		until[s.ID] = s.QuarantinedUntil
 	}
 	for _, q := range history.Quarantines(all) {
 		m := &fairleadv1.Quarantine{
-			Instance: q.Instance, At: timestamp(q.At), Length: durationpb.New(time.Duration(q.Seconds) * time.Second),
-			InForce: until[q.Instance] != 0 && until[q.Instance] == q.State.Quarantine.Until,
+			Instance: q.Instance, At: timestamp(q.At), Duration: durationpb.New(time.Duration(q.Seconds) * time.Second),
+			Active: until[q.Instance] != 0 && until[q.Instance] == q.State.Quarantine.Until,
 		}
-		for _, r := range q.EarnedBy {
-			m.EarnedBy = append(m.EarnedBy, transitionTo(r))
+		for _, r := range q.Causes {
+			m.CausedBy = append(m.CausedBy, transitionProto(r))
 		}
 		out.Quarantines = append(out.Quarantines, m)
 	}
 	return connect.NewResponse(out), nil
 }
 
-// transitions of a service, in their order: those of the store, and sealed ones
-// while more says so; of a service that is not known that is said. What is
-// missing says why not all of them could be read.
-func (a *discoveryAPI) transitions(ctx context.Context, name string, more func([]history.Record) bool) (all []history.Record, missing string, err error) {
+// transitions returns a service's transitions in order. It reads the store, then the archive for as
+// long as more returns true. If the archive cannot be read, incomplete gives the reason. An unknown
+// service is an error.
+func (a *discoveryAPI) transitions(ctx context.Context, name string, more func([]history.Record) bool) (all []history.Record, incomplete string, err error) {
 	all, err = records.List[history.Record](ctx, a.store, history.KindTransition, name+".")
 	if err != nil {
 		return nil, "", err
 	}
 	all, err = history.NewArchive(a.bucket).Transitions(ctx, name, all, more)
 	if err != nil {
-		missing = err.Error()
+		incomplete = err.Error()
 	}
 	if len(all) == 0 {
-		if err := a.health.known(ctx, name); err != nil {
+		if err := a.health.checkServiceExists(ctx, name); err != nil {
 			return nil, "", err
 		}
 	}
-	return all, missing, nil
+	return all, incomplete, nil
 }
 
-func transitionTo(r history.Record) *fairleadv1.Transition {
+func transitionProto(r history.Record) *fairleadv1.Transition {
 	return &fairleadv1.Transition{
 		At: timestamp(r.At), Instance: r.Instance, From: r.From.String(), To: r.To.String(), Rule: r.Rule.String(),
-		Weight: float64(r.Weight) / 1000, Why: r.Why, Evidence: r.Classes, Quarantined: r.Quarantined, Late: r.Late,
+		Weight: float64(r.Weight) / 1000, Explanation: r.Reason, Evidence: r.Classes, Quarantined: r.Quarantined, Late: r.Late,
 	}
 }
 
-func evidenceTo(s eligibility.Summary) *fairleadv1.EvidenceSummary {
+func evidenceProto(s eligibility.Summary) *fairleadv1.EvidenceSummary {
 	age := func(seconds int64) *durationpb.Duration {
 		if seconds < 0 {
 			return nil

@@ -15,74 +15,70 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/drill"
 )
 
-// Drills exercises what is claimed of the running system.
+// Drills runs simulated control-plane outages.
 type Drills interface {
-	// Prepare says how many are connected, and who would not route as they should
-	// without control; an error, why none may begin.
-	Prepare(length time.Duration) (parties int, doubts alert.List, err error)
-	// Start keeps control away for so long.
-	Start(ctx context.Context, length time.Duration) error
-	// Last drill of this control, when it began and how long it has taken; nil is none.
+	// Prepare returns the number of connected participants and warnings about those that may misroute.
+	// It returns an error if a drill cannot start.
+	Prepare(duration time.Duration) (participants int, warnings alert.List, err error)
+	// Start suspends the control plane for the given duration.
+	Start(ctx context.Context, duration time.Duration) error
+	// Last returns this replica's latest drill, or nil, with its start time and elapsed time.
 	Last() (last *drill.Drill, at time.Time, elapsed time.Duration)
-	// End the one that keeps control away.
-	End() error
+	// Stop aborts the current outage.
+	Stop() error
 }
 
-func lengthOf(d *durationpb.Duration) time.Duration {
+func drillDuration(d *durationpb.Duration) time.Duration {
 	if d == nil {
-		return drill.Default
+		return drill.DefaultDuration
 	}
 	return d.AsDuration()
 }
 
-// PrepareDrill says what a drill would begin with.
 func (a *discoveryAPI) PrepareDrill(_ context.Context, req *connect.Request[fairleadv1.PrepareDrillRequest]) (*connect.Response[fairleadv1.PrepareDrillResponse], error) {
 	if a.drills == nil {
-		return nil, errcode.New(errcode.Unavailable, "", "no drill can be made here")
+		return nil, errcode.New(errcode.Unavailable, "", "drills are not enabled on this server")
 	}
-	length := lengthOf(req.Msg.GetLength())
-	parties, doubts, err := a.drills.Prepare(length)
+	duration := drillDuration(req.Msg.GetDuration())
+	participants, warnings, err := a.drills.Prepare(duration)
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&fairleadv1.PrepareDrillResponse{Length: durationpb.New(length), Parties: int32(parties), Doubts: conditionsTo(doubts)}), nil
+	return connect.NewResponse(&fairleadv1.PrepareDrillResponse{Duration: durationpb.New(duration), Participants: int32(participants), Warnings: conditionsProto(warnings)}), nil
 }
 
-// StartDrill keeps control away for a while.
 func (a *discoveryAPI) StartDrill(ctx context.Context, req *connect.Request[fairleadv1.StartDrillRequest]) (*connect.Response[fairleadv1.StartDrillResponse], error) {
 	if a.drills == nil {
-		return nil, errcode.New(errcode.Unavailable, "", "no drill can be made here")
+		return nil, errcode.New(errcode.Unavailable, "", "drills are not enabled on this server")
 	}
-	if err := a.drills.Start(ctx, lengthOf(req.Msg.GetLength())); err != nil {
+	if err := a.drills.Start(ctx, drillDuration(req.Msg.GetDuration())); err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&fairleadv1.StartDrillResponse{Drill: a.drill()}), nil
+	return connect.NewResponse(&fairleadv1.StartDrillResponse{Drill: a.lastDrill()}), nil
 }
 
-// GetDrill says how the last one stands.
 func (a *discoveryAPI) GetDrill(context.Context, *connect.Request[fairleadv1.GetDrillRequest]) (*connect.Response[fairleadv1.GetDrillResponse], error) {
-	d := a.drill()
+	d := a.lastDrill()
 	if d == nil {
-		return nil, errcode.New(errcode.NotFound, "start one by: fairlead cluster drill control-plane", "this control has made no drill since it was started")
+		return nil, errcode.New(errcode.NotFound, "to start one, run `fairlead cluster drill control-plane`", "no drill has run since this replica started")
 	}
 	return connect.NewResponse(&fairleadv1.GetDrillResponse{Drill: d}), nil
 }
 
-// EndDrill has control answer again.
-func (a *discoveryAPI) EndDrill(context.Context, *connect.Request[fairleadv1.EndDrillRequest]) (*connect.Response[fairleadv1.EndDrillResponse], error) {
+func (a *discoveryAPI) StopDrill(context.Context, *connect.Request[fairleadv1.StopDrillRequest]) (*connect.Response[fairleadv1.StopDrillResponse], error) {
 	if a.drills == nil {
-		return nil, errcode.New(errcode.NotFound, "", "no drill keeps control away")
+		return nil, errcode.New(errcode.NotFound, "", "no drill outage is in progress")
 	}
-	if err := a.drills.End(); err != nil {
+	if err := a.drills.Stop(); err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&fairleadv1.EndDrillResponse{}), nil
+	return connect.NewResponse(&fairleadv1.StopDrillResponse{}), nil
 }
 
-// mostParties are named in an answer.
-const mostParties = 1000
+// maxDrillEntries limits the participants and routers listed in a response.
+const maxDrillEntries = 1000
 
-func (a *discoveryAPI) drill() *fairleadv1.Drill {
+func (a *discoveryAPI) lastDrill() *fairleadv1.Drill {
 	if a.drills == nil {
 		return nil
 	}
@@ -91,36 +87,36 @@ func (a *discoveryAPI) drill() *fairleadv1.Drill {
 		return nil
 	}
 	out := &fairleadv1.Drill{
-		Id: d.ID, State: string(d.State), At: timestamp(at), Length: durationpb.New(d.Length), Elapsed: durationpb.New(elapsed), Aborted: d.Aborted, Parties: int32(len(d.Parties)), Doubts: conditionsTo(d.Doubts),
+		Id: d.ID, State: string(d.State), At: timestamp(at), Duration: durationpb.New(d.Duration), Elapsed: durationpb.New(elapsed), Aborted: d.Aborted, Participants: int32(len(d.Participants)), Warnings: conditionsProto(d.Warnings),
 	}
-	for _, p := range d.Parties {
-		if p.Back {
-			out.Back++
+	for _, p := range d.Participants {
+		if p.Reconnected {
+			out.Reconnected++
 		}
 	}
-	for _, p := range d.Parties[:min(len(d.Parties), mostParties)] {
-		x := &fairleadv1.DrillParty{Role: p.Role, Name: p.Name, Back: p.Back, StartedAnew: p.Anew, Elsewhere: p.Elsewhere}
-		if p.Back {
-			x.BackAfter = durationpb.New(p.BackAfter)
+	for _, p := range d.Participants[:min(len(d.Participants), maxDrillEntries)] {
+		x := &fairleadv1.DrillParticipant{Role: p.Role, Name: p.Name, Reconnected: p.Reconnected, Restarted: p.Restarted, ViaRelay: p.ViaRelay}
+		if p.Reconnected {
+			x.ReconnectedAfter = durationpb.New(p.ReconnectedAfter)
 		}
-		if p.Said != nil {
-			x.Away, x.Calls, x.Failed, x.Unroutable = durationpb.New(p.Said.Away), p.Said.Calls, p.Said.Failed, p.Said.Unroutable
+		if p.Report != nil {
+			x.DisconnectedFor, x.Calls, x.Failed, x.Unroutable = durationpb.New(p.Report.Disconnected), p.Report.Calls, p.Report.Failed, p.Report.Unroutable
 		}
-		out.Named = append(out.Named, x)
+		out.ParticipantDetails = append(out.ParticipantDetails, x)
 	}
-	slices.SortStableFunc(d.Routers, func(x, y drill.Router) int { return cmp.Compare(len(y.Against), len(x.Against)) })
-	for _, r := range d.Routers[:min(len(d.Routers), mostParties)] {
+	slices.SortStableFunc(d.Routers, func(x, y drill.Router) int { return cmp.Compare(len(y.Violations), len(x.Violations)) })
+	for _, r := range d.Routers[:min(len(d.Routers), maxDrillEntries)] {
 		out.Routers = append(out.Routers, &fairleadv1.DrillRouter{
 			Role: r.Role, Name: r.Name, Before: int32(r.Before), After: int32(r.After), Services: int32(r.Services), Current: int32(r.Current),
-			Serves: r.Serves.String(), Silent: durationpb.New(r.Silent), Against: conditionsTo(r.Against),
+			Serving: r.Serving.String(), LastSeenAge: durationpb.New(r.LastSeenAge), Violations: conditionsProto(r.Violations),
 		})
 	}
-	if d.State == drill.Over {
+	if d.State == drill.Finished {
 		v := d.Verdict()
 		out.Verdict = &fairleadv1.DrillVerdict{
-			Held: v.Held, Against: conditionsTo(v.Against), Notes: conditionsTo(v.Notes), Calls: v.Calls, Failed: v.Failed, Unroutable: v.Unroutable,
-			Oldest: durationpb.New(v.Oldest), Returned: durationpb.New(v.Returned),
-			Asked: int32(v.Asked), Silent: durationpb.New(v.Silent),
+			Passed: v.Passed, Violations: conditionsProto(v.Violations), Notes: conditionsProto(v.Notes), Calls: v.Calls, Failed: v.Failed, Unroutable: v.Unroutable,
+			MaxStaleness: durationpb.New(v.MaxStaleness), RecoveryTime: durationpb.New(v.RecoveryTime),
+			RoutersChecked: int32(v.RoutersChecked), MaxLastSeenAge: durationpb.New(v.MaxLastSeenAge),
 		}
 	}
 	return out

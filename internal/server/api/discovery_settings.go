@@ -18,10 +18,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// GetContract gives the contract in force.
 func (a *discoveryAPI) GetContract(ctx context.Context, req *connect.Request[fairleadv1.GetContractRequest]) (*connect.Response[fairleadv1.GetContractResponse], error) {
 	name := req.Msg.GetService()
-	if err := a.health.known(ctx, name); err != nil {
+	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
 	c, declared, err := a.settings.Contract(ctx, name)
@@ -32,15 +31,14 @@ func (a *discoveryAPI) GetContract(ctx context.Context, req *connect.Request[fai
 	return respond(&fairleadv1.GetContractResponse{Service: name, Contract: out, Declared: declared}, toMessage(c, out))
 }
 
-// SetContract declares a contract, unless it is dangerous.
 func (a *discoveryAPI) SetContract(ctx context.Context, req *connect.Request[fairleadv1.SetContractRequest]) (*connect.Response[fairleadv1.SetContractResponse], error) {
 	r, err := a.settingsRequest(ctx, req.Msg.GetService())
 	if err != nil {
 		return nil, err
 	}
-	c, err := contractOf(req.Msg.GetContract())
+	c, err := contractFromProto(req.Msg.GetContract())
 	if err != nil {
-		return nil, errcode.New(errcode.Invalid, settings.ContractHint, "the contract is refused: %w", err)
+		return nil, errcode.New(errcode.Invalid, settings.ContractHint, "invalid health contract: %w", err)
 	}
 	if c, err = a.settings.SetContract(ctx, r, c, req.Msg.GetContract().GetProfile() != nil); err != nil {
 		return nil, err
@@ -49,9 +47,9 @@ func (a *discoveryAPI) SetContract(ctx context.Context, req *connect.Request[fai
 	return respond(&fairleadv1.SetContractResponse{Contract: out}, toMessage(c, out))
 }
 
-// contractOf is the default with what the message says. A profile is named
-// whole.
-func contractOf(m *fairleadv1.HealthContract) (eligibility.Contract, error) {
+// contractFromProto overlays m on the default contract. A profile in m replaces the default profile
+// entirely.
+func contractFromProto(m *fairleadv1.HealthContract) (eligibility.Contract, error) {
 	c := engine.DefaultContract()
 	if m.GetProfile() != nil {
 		c.Profile = eligibility.Profile{}
@@ -60,10 +58,9 @@ func contractOf(m *fairleadv1.HealthContract) (eligibility.Contract, error) {
 	return c, err
 }
 
-// GetPolicy gives the policy of a service.
 func (a *discoveryAPI) GetPolicy(ctx context.Context, req *connect.Request[fairleadv1.GetPolicyRequest]) (*connect.Response[fairleadv1.GetPolicyResponse], error) {
 	name := req.Msg.GetService()
-	if err := a.health.known(ctx, name); err != nil {
+	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
 	p, declared, err := a.settings.Policy(ctx, name)
@@ -74,7 +71,6 @@ func (a *discoveryAPI) GetPolicy(ctx context.Context, req *connect.Request[fairl
 	return respond(&fairleadv1.GetPolicyResponse{Service: name, Policy: out, Declared: declared}, toMessage(p, out))
 }
 
-// SetPolicy declares a policy, unless it is wrong, or dangerous and not forced.
 func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairleadv1.SetPolicyRequest]) (*connect.Response[fairleadv1.SetPolicyResponse], error) {
 	r, err := a.settingsRequest(ctx, req.Msg.GetService())
 	if err != nil {
@@ -82,7 +78,7 @@ func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairl
 	}
 	p := policy.DefaultPolicy()
 	if err := fromMessage(req.Msg.GetPolicy(), &p); err != nil {
-		return nil, errcode.New(errcode.Invalid, settings.PolicyHint, "the policy is refused: %w", err)
+		return nil, errcode.New(errcode.Invalid, settings.PolicyHint, "invalid policy: %w", err)
 	}
 	if err := a.settings.SetPolicy(ctx, r, p, req.Msg.GetForce()); err != nil {
 		return nil, err
@@ -95,7 +91,7 @@ func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairl
 func (a *discoveryAPI) settingsRequest(ctx context.Context, name string) (settings.Request, error) {
 	desired, version, _, err := records.Get[service.Desired](ctx, a.store, service.KindDesired, name)
 	if err == nil && version == 0 {
-		err = a.health.known(ctx, name)
+		err = a.health.checkServiceExists(ctx, name)
 	}
 	if err == nil && desired.Deleted {
 		err = errcode.New(errcode.Invalid, "", "service %s is being deleted", name)
@@ -105,88 +101,87 @@ func (a *discoveryAPI) settingsRequest(ctx context.Context, name string) (settin
 }
 
 const (
-	testedSince = 6 * time.Hour
-	mostTested  = 7 * 24 * time.Hour // what evidence is kept for
+	defaultReplayWindow = 6 * time.Hour
+	maxReplayWindow     = 7 * 24 * time.Hour // the evidence retention period
 )
 
-// TestContract says what a contract would have done. One that would be refused
-// is tested too: what it would have done is the best reason.
+// TestContract replays retained evidence against a contract. It also accepts unsafe contracts,
+// because the replay shows why they are unsafe.
 func (a *discoveryAPI) TestContract(ctx context.Context, req *connect.Request[fairleadv1.TestContractRequest]) (*connect.Response[fairleadv1.TestContractResponse], error) {
 	name := req.Msg.GetService()
-	if err := a.health.known(ctx, name); err != nil {
+	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return nil, err
 	}
-	c, err := contractOf(req.Msg.GetContract())
+	c, err := contractFromProto(req.Msg.GetContract())
 	if err != nil {
-		return nil, errcode.New(errcode.Invalid, settings.ContractHint, "the contract cannot be read: %w", err)
+		return nil, errcode.New(errcode.Invalid, settings.ContractHint, "invalid health contract: %w", err)
 	}
-	since := testedSince
+	since := defaultReplayWindow
 	if req.Msg.GetSince() != nil {
 		since = req.Msg.GetSince().AsDuration()
 	}
-	if since < time.Second || since > mostTested {
-		return nil, errcode.New(errcode.Invalid, "evidence is kept for 7 days: say between 1s and 168h", "cannot test a contract over %s", since)
+	if since < time.Second || since > maxReplayWindow {
+		return nil, errcode.New(errcode.Invalid, "use a duration between 1s and 168h; evidence is retained for 7 days", "replay window %s is out of range", since)
 	}
-	trial, err := a.runtime.Try(ctx, name, c, since)
+	replay, err := a.diagnostics.ReplayContract(ctx, name, c, since)
 	if err != nil {
 		return nil, err
 	}
-	out := trialTo(trial)
+	out := replayProto(replay)
 	out.Service = name
-	if err := c.Check(); err != nil {
-		out.Dangerous = err.Error()
+	if err := c.Validate(); err != nil {
+		out.UnsafeReason = err.Error()
 	}
 	return connect.NewResponse(out), nil
 }
 
-func trialTo(t engine.Trial) *fairleadv1.TestContractResponse {
+func replayProto(t engine.ReplayResult) *fairleadv1.TestContractResponse {
 	out := &fairleadv1.TestContractResponse{
-		Condemned: t.Condemned(), From: timestamp(t.From), To: timestamp(t.To), Seconds: int32(t.Seconds), LostSeconds: int32(t.Lost),
-		Inconclusive: t.Inconclusive(), Recorded: int32(t.Recorded), Reproduced: int32(t.Reproduced), Removals: removalsTo(t.Removals), Spared: removalsTo(t.Spared),
+		HasRegressions: t.HasRegressions(), From: timestamp(t.From), To: timestamp(t.To), Seconds: int32(t.Seconds), LostSeconds: int32(t.Lost),
+		Inconclusive: t.Inconclusive(), Recorded: int32(t.Recorded), Reproduced: int32(t.Reproduced), Removals: removalsProto(t.Removals), AvoidedRemovals: removalsProto(t.AvoidedRemovals),
 	}
 	for _, x := range t.Trips {
-		out.Trips = append(out.Trips, &fairleadv1.TestedTrip{
-			At: timestamp(x.At), Group: x.Group, Zone: x.Zone, InRotation: int32(x.In), Counted: int32(x.Counted), AlsoInForce: x.AlsoInForce,
+		out.Trips = append(out.Trips, &fairleadv1.ReplayedGuardTrip{
+			At: timestamp(x.At), Group: x.Group, Zone: x.Zone, InRotation: int32(x.InRotation), Counted: int32(x.Counted), AlsoUnderCurrent: x.AlsoCurrent,
 		})
 	}
 	return out
 }
 
-func removalsTo(all []engine.Removal) (out []*fairleadv1.TestedRemoval) {
+func removalsProto(all []engine.Removal) (out []*fairleadv1.ReplayedRemoval) {
 	for _, r := range all {
-		out = append(out, &fairleadv1.TestedRemoval{Instance: r.Instance, At: timestamp(r.At), Rule: r.Rule.String(), Why: r.Why, AlsoInForce: r.AlsoInForce})
+		out = append(out, &fairleadv1.ReplayedRemoval{Instance: r.Instance, At: timestamp(r.At), Rule: r.Rule.String(), Explanation: r.Reason, AlsoUnderCurrent: r.AlsoCurrent})
 	}
 	return out
 }
 
-// SetExternal declares the endpoints of somebody else's service; none takes it
-// back. Endpoints that were declared before keep their identities.
-func (a *discoveryAPI) SetExternal(ctx context.Context, req *connect.Request[fairleadv1.SetExternalRequest]) (*connect.Response[fairleadv1.SetExternalResponse], error) {
+// SetStaticService replaces a static service's endpoints, or deletes the service if there are none.
+// Existing endpoints keep their IDs.
+func (a *discoveryAPI) SetStaticService(ctx context.Context, req *connect.Request[fairleadv1.SetStaticServiceRequest]) (*connect.Response[fairleadv1.SetStaticServiceResponse], error) {
 	var endpoints []static.Endpoint
 	for _, e := range req.Msg.GetEndpoints() {
 		endpoints = append(endpoints, static.Endpoint{Address: e.GetAddress(), Zone: e.GetZone()})
 	}
 	declared, err := static.Declare(ctx, a.store, req.Msg.GetService(), endpoints)
-	return respond(&fairleadv1.SetExternalResponse{External: externalTo(declared)}, err)
+	return respond(&fairleadv1.SetStaticServiceResponse{Service: staticServiceProto(declared)}, err)
 }
 
-// ListExternals returns what is declared, by name.
-func (a *discoveryAPI) ListExternals(ctx context.Context, _ *connect.Request[fairleadv1.ListExternalsRequest]) (*connect.Response[fairleadv1.ListExternalsResponse], error) {
+func (a *discoveryAPI) ListStaticServices(ctx context.Context, _ *connect.Request[fairleadv1.ListStaticServicesRequest]) (*connect.Response[fairleadv1.ListStaticServicesResponse], error) {
 	all, err := records.List[static.Service](ctx, a.store, static.Kind, "")
 	if err != nil {
 		return nil, err
 	}
-	out := &fairleadv1.ListExternalsResponse{}
+	out := &fairleadv1.ListStaticServicesResponse{}
 	for _, x := range all {
-		out.Externals = append(out.Externals, externalTo(x))
+		out.Services = append(out.Services, staticServiceProto(x))
 	}
 	return connect.NewResponse(out), nil
 }
 
-func externalTo(x static.Service) *fairleadv1.External {
-	out := &fairleadv1.External{Service: x.Service}
+func staticServiceProto(x static.Service) *fairleadv1.StaticService {
+	out := &fairleadv1.StaticService{Service: x.Service}
 	for _, e := range x.Endpoints {
-		out.Endpoints = append(out.Endpoints, &fairleadv1.ExternalEndpoint{Address: e.Address, Zone: e.Zone, Id: e.ID})
+		out.Endpoints = append(out.Endpoints, &fairleadv1.StaticEndpoint{Address: e.Address, Zone: e.Zone, Id: e.ID})
 	}
 	return out
 }

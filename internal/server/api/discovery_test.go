@@ -35,8 +35,8 @@ import (
 // believed is what the plane says of the service hello, as a test has it.
 type believed struct {
 	observing bool
-	standings []engine.Standing
-	misfits   []engine.Misfit
+	standings []engine.InstanceStatus
+	misfits   []engine.ProfileMismatch
 	guards    []engine.GuardState
 	probers   []scheduler.ProberState
 	sources   []inventory.SourceState
@@ -44,43 +44,43 @@ type believed struct {
 	decided   engine.GuardDecision
 }
 
-func (b *believed) Standings(name string) ([]engine.Standing, bool) {
+func (b *believed) InstanceStatuses(name string) ([]engine.InstanceStatus, bool) {
 	if name != "hello" {
 		return nil, b.observing
 	}
 	return slices.Clone(b.standings), b.observing
 }
 
-func (b *believed) Probers() ([]scheduler.ProberState, int, bool) { return b.probers, 4, b.observing }
-func (b *believed) Misfits(string) []engine.Misfit                { return b.misfits }
-func (b *believed) Guards(string) []engine.GuardState             { return b.guards }
-func (b *believed) Decide(_ context.Context, _ string, d engine.GuardDecision) ([]engine.GuardState, error) {
+func (b *believed) Probers() ([]scheduler.ProberState, int, bool)        { return b.probers, 4, b.observing }
+func (b *believed) CapabilityMismatches(string) []engine.ProfileMismatch { return b.misfits }
+func (b *believed) Guards(string) []engine.GuardState                    { return b.guards }
+func (b *believed) DecideGuard(_ context.Context, _ string, d engine.GuardDecision) ([]engine.GuardState, error) {
 	b.decided = d
 	return b.guards, nil
 }
 
-func (b *believed) Runtime() ([]inventory.SourceState, []inventory.Difference, bool) {
+func (b *believed) DiffSources() ([]inventory.SourceState, []inventory.Difference, bool) {
 	return b.sources, b.differ, b.observing
 }
 
-func (b *believed) Try(context.Context, string, eligibility.Contract, time.Duration) (engine.Trial, error) {
-	return engine.Trial{}, nil
+func (b *believed) ReplayContract(context.Context, string, eligibility.Contract, time.Duration) (engine.ReplayResult, error) {
+	return engine.ReplayResult{}, nil
 }
 
-func standingOf(id string, v view.Verdict, rule eligibility.Rule, served int) engine.Standing {
-	return engine.Standing{
-		Standing: evaluate.Standing{
+func standingOf(id string, v view.Verdict, rule eligibility.Rule, served int) engine.InstanceStatus {
+	return engine.InstanceStatus{
+		InstanceStatus: evaluate.InstanceStatus{
 			Instance: registry.Instance{ID: id, Service: "hello", Revision: "hello-00001", Slot: "hello-00001.0", Host: "h1", Zone: "a", Address: "127.0.0.1:1"},
 			Verdict:  v, Rule: rule, Flaps: 2,
-			Account: eligibility.Account{Why: "its callers fail here", Classes: []string{"probes: 0%", "outcomes: 40%"}, Next: "30 s in which nothing speaks against it"},
+			Explanation: eligibility.Explanation{Reason: "its callers fail here", Signals: []string{"probes: 0%", "outcomes: 40%"}, Next: "30 s in which nothing speaks against it"},
 		},
-		At: time.Unix(7, 0), Served: served, Said: []string{"self: database degraded by 10%"},
+		ChangedAt: time.Unix(7, 0), PublishedWeight: served, SelfReports: []string{"self: database degraded by 10%"},
 	}
 }
 
 // seeing has the API tell what b says.
 func (w *world) seeing(b *believed) fairleadv1connect.DiscoveryAPIServiceClient {
-	w.configure(func(c *Config) { c.Discovery, c.Runtime = b, b })
+	w.configure(func(c *Config) { c.Discovery, c.Diagnostics = b, b })
 	w.must(&fairleadv1.DeployRequest{Service: "hello"})
 	return fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
 }
@@ -89,9 +89,9 @@ func TestInstancesAreListedWithVerdictRuleWeightAndSinceWhenAndTheGuardsThatTrip
 	eachStore(t, func(t *testing.T, w *world) {
 		b := &believed{
 			observing: true,
-			standings: []engine.Standing{standingOf("i2", view.Ineligible, eligibility.FailingCallers, 0), standingOf("i1", view.Degraded, eligibility.FailingSome, 400)},
+			standings: []engine.InstanceStatus{standingOf("i2", view.Ineligible, eligibility.FailingRequests, 0), standingOf("i1", view.Degraded, eligibility.ElevatedErrors, 400)},
 			guards: []engine.GuardState{{
-				Guarded: assemble.Guarded{ZoneMark: view.ZoneMark{Group: "hello-00001", Zone: "a", Counted: 4, In: 1}, Served: 3}, Mode: assemble.HoldForPerson, Since: time.Unix(9, 0),
+				TrippedGuard: assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: "hello-00001", Zone: "a", Counted: 4, InRotation: 1}, Served: 3}, Mode: assemble.HoldForOperator, Since: time.Unix(9, 0),
 			}},
 		}
 		w.seeing(b)
@@ -103,10 +103,10 @@ func TestInstancesAreListedWithVerdictRuleWeightAndSinceWhenAndTheGuardsThatTrip
 		if len(all) != 2 || all[0].GetId() != "i1" || all[1].GetId() != "i2" {
 			t.Fatalf("listed are %v", all)
 		}
-		if x := all[0]; x.GetVerdict() != "degraded" || x.GetRule() != "failing-some" || x.GetWeight() != 0.4 || x.GetSince().AsTime().Unix() != 7 || x.GetChanges() != 2 || x.GetZone() != "a" {
+		if x := all[0]; x.GetVerdict() != "degraded" || x.GetRule() != "elevated-errors" || x.GetWeight() != 0.4 || x.GetSince().AsTime().Unix() != 7 || x.GetChanges() != 2 || x.GetZone() != "a" {
 			t.Errorf("i1 is %v", x)
 		}
-		if g := r.Msg.GetGuards(); len(g) != 1 || g[0].GetMode() != "hold" || g[0].GetServed() != 3 || g[0].GetIn() != 1 || g[0].GetDecision() != "" || g[0].GetSince().AsTime().Unix() != 9 {
+		if g := r.Msg.GetGuards(); len(g) != 1 || g[0].GetMode() != "hold" || g[0].GetServed() != 3 || g[0].GetInRotation() != 1 || g[0].GetDecision() != "" || g[0].GetSince().AsTime().Unix() != 9 {
 			t.Errorf("guards are %v", g)
 		}
 		if _, err := w.discovery.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "nobody"})); errcode.CodeOf(errcode.FromConnect(err)) != errcode.NotFound {
@@ -117,11 +117,11 @@ func TestInstancesAreListedWithVerdictRuleWeightAndSinceWhenAndTheGuardsThatTrip
 
 func TestConfidenceIsHowManyKindsOfWitnessAreHeardAndHowFreshTheirWordIs(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		var all []engine.Standing
-		for i, rule := range []eligibility.Rule{eligibility.Serving, eligibility.Starting, eligibility.Gone} {
+		var all []engine.InstanceStatus
+		for i, rule := range []eligibility.Rule{eligibility.Serving, eligibility.Starting, eligibility.Exited} {
 			s := standingOf(fmt.Sprint("i", i), view.Eligible, rule, 0)
 			s.Declared = eligibility.Profile{Probe: true, Self: true, Outcomes: true}
-			s.Confidence = eligibility.Confidence{Heard: eligibility.Profile{Probe: true, Self: true}, Age: 4}
+			s.Confidence = eligibility.Confidence{Fresh: eligibility.Profile{Probe: true, Self: true}, Age: 4}
 			if rule == eligibility.Starting {
 				s.Confidence = eligibility.Confidence{Age: -1}
 			}
@@ -133,10 +133,10 @@ func TestConfidenceIsHowManyKindsOfWitnessAreHeardAndHowFreshTheirWordIs(t *test
 			t.Fatal(err)
 		}
 		i := r.Msg.GetInstances()
-		if c := i[0].GetConfidence(); !slices.Equal(c.GetHeard(), []string{"probes", "self"}) || c.GetDeclared() != 3 || c.GetAge().AsDuration() != 4*time.Second {
+		if c := i[0].GetConfidence(); !slices.Equal(c.GetFreshClasses(), []string{"probes", "self"}) || c.GetDeclared() != 3 || c.GetAge().AsDuration() != 4*time.Second {
 			t.Errorf("of one that serves: %v", c)
 		}
-		if c := i[1].GetConfidence(); len(c.GetHeard()) != 0 || c.GetDeclared() != 3 || c.GetAge() != nil {
+		if c := i[1].GetConfidence(); len(c.GetFreshClasses()) != 0 || c.GetDeclared() != 3 || c.GetAge() != nil {
 			t.Errorf("of one that nobody saw yet: %v", c)
 		}
 		if c := i[2].GetConfidence(); c != nil {
@@ -149,7 +149,7 @@ func TestThatAProfileDoesNotFitIsInTheExplanationOfTheServiceAndOfItsInstances(t
 	eachStore(t, func(t *testing.T, w *world) {
 		s := standingOf("i1", view.Eligible, eligibility.Serving, 1000)
 		s.Findings = []string{"the profile names probes"}
-		w.seeing(&believed{observing: true, standings: []engine.Standing{s}, misfits: []engine.Misfit{{Class: "probes", Text: "the profile names probes"}}})
+		w.seeing(&believed{observing: true, standings: []engine.InstanceStatus{s}, misfits: []engine.ProfileMismatch{{Class: "probes", Text: "the profile names probes"}}})
 		w.explains("hello", "actions: CapabilityMismatch")
 		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
 		if err != nil || !slices.Contains(r.Msg.GetEvidence(), "the profile names probes") {
@@ -160,7 +160,7 @@ func TestThatAProfileDoesNotFitIsInTheExplanationOfTheServiceAndOfItsInstances(t
 
 func TestAnExplanationOfAnInstanceHasItsRuleItsEvidenceAndWhatWouldChangeIt(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		b := &believed{standings: []engine.Standing{standingOf("i1", view.Ineligible, eligibility.FailingCallers, 0)}}
+		b := &believed{standings: []engine.InstanceStatus{standingOf("i1", view.Ineligible, eligibility.FailingRequests, 0)}}
 		w.seeing(b)
 		explain := func(id string) (*fairleadv1.ExplainInstanceResponse, error) {
 			r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: id}))
@@ -177,7 +177,7 @@ func TestAnExplanationOfAnInstanceHasItsRuleItsEvidenceAndWhatWouldChangeIt(t *t
 		if err != nil {
 			t.Fatal(err)
 		}
-		if m.GetInstance().GetRule() != "failing-callers" || m.GetWhy() != "its callers fail here" || m.GetNext() != "30 s in which nothing speaks against it" ||
+		if m.GetInstance().GetRule() != "failing-requests" || m.GetExplanation() != "its callers fail here" || m.GetNext() != "30 s in which nothing speaks against it" ||
 			!slices.Equal(m.GetEvidence(), []string{"probes: 0%", "outcomes: 40%", "self: database degraded by 10%"}) {
 			t.Errorf("explained as %v", m)
 		}
@@ -189,7 +189,7 @@ func TestAnExplanationOfAnInstanceHasItsRuleItsEvidenceAndWhatWouldChangeIt(t *t
 
 func TestAGuardIsDecidedInTheNameOfWhoAsks(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		b := &believed{observing: true, guards: []engine.GuardState{{Guarded: assemble.Guarded{ZoneMark: view.ZoneMark{Group: "g", Zone: "a"}, Decision: assemble.Accepted}, By: "ann"}}}
+		b := &believed{observing: true, guards: []engine.GuardState{{TrippedGuard: assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: "g", Zone: "a"}, Decision: assemble.Accepted}, By: "ann"}}}
 		client := w.seeing(b)
 		for accept, want := range map[bool]assemble.Decision{true: assemble.Accepted, false: assemble.Declined} {
 			r, err := client.DecideGuard(w.ctx, connect.NewRequest(&fairleadv1.DecideGuardRequest{Service: "hello", Group: "g", Zone: "a", Accept: accept}))
@@ -199,7 +199,7 @@ func TestAGuardIsDecidedInTheNameOfWhoAsks(t *testing.T) {
 			if b.decided.Decision != want || b.decided.Group != "g" || b.decided.Zone != "a" || !strings.Contains(b.decided.By, "ann") {
 				t.Errorf("decided is %+v", b.decided)
 			}
-			if d := r.Msg.GetDecided(); len(d) != 1 || d[0].GetBy() != "ann" || d[0].GetDecision() != "accepted" {
+			if d := r.Msg.GetDecided(); len(d) != 1 || d[0].GetDecidedBy() != "ann" || d[0].GetDecision() != "accepted" {
 				t.Errorf("told is %v", d)
 			}
 		}
@@ -214,8 +214,8 @@ func TestAGuardIsDecidedInTheNameOfWhoAsks(t *testing.T) {
 func TestProbersAreListedWithTheirSilenceTheirTargetsAndWhyTheyAreDoubted(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		b := &believed{observing: true, probers: []scheduler.ProberState{
-			{Name: "p1", Zone: "a", Connected: true, Targets: 12, Borrowed: 2, Assignment: 5, Looked: time.Now().Add(-time.Minute), Suspect: time.Unix(8, 0), Why: "10 of 12 fail"},
-			{Name: "p2", Zone: "b", Silent: time.Hour, Gone: true},
+			{Name: "p1", Zone: "a", Connected: true, Targets: 12, CrossZone: 2, Assignment: 5, LastProbe: time.Now().Add(-time.Minute), SuspectSince: time.Unix(8, 0), SuspectReason: "10 of 12 fail"},
+			{Name: "p2", Zone: "b", SinceLastSeen: time.Hour, Unreachable: true},
 		}}
 		w.seeing(b)
 		r, err := w.discovery.ListProbers(w.ctx, connect.NewRequest(&fairleadv1.ListProbersRequest{}))
@@ -223,13 +223,13 @@ func TestProbersAreListedWithTheirSilenceTheirTargetsAndWhyTheyAreDoubted(t *tes
 			t.Fatal(err)
 		}
 		all := r.Msg.GetProbers()
-		if len(all) != 2 || !r.Msg.GetObserving() || r.Msg.GetUnwatched() != 4 {
+		if len(all) != 2 || !r.Msg.GetObserving() || r.Msg.GetUnprobed() != 4 {
 			t.Fatalf("told is %v", r.Msg)
 		}
-		if p := all[0]; !p.GetSuspect() || p.GetSuspectSince().AsTime().Unix() != 8 || p.GetWhy() != "10 of 12 fail" || p.GetTargets() != 12 || p.GetBorrowed() != 2 || p.GetLooked().AsDuration() < time.Minute {
+		if p := all[0]; !p.GetSuspect() || p.GetSuspectSince().AsTime().Unix() != 8 || p.GetSuspectReason() != "10 of 12 fail" || p.GetTargets() != 12 || p.GetCrossZoneTargets() != 2 || p.GetLastProbeAge().AsDuration() < time.Minute {
 			t.Errorf("p1 is %v", p)
 		}
-		if p := all[1]; p.GetSuspect() || p.GetLooked() != nil || !p.GetGone() || p.GetSilent().AsDuration() != time.Hour {
+		if p := all[1]; p.GetSuspect() || p.GetLastProbeAge() != nil || !p.GetExpired() || p.GetLastSeenAge().AsDuration() != time.Hour {
 			t.Errorf("p2 is %v", p)
 		}
 	})
@@ -240,9 +240,9 @@ func TestTheDifferenceOfAuthoritiesAndRegistrySaysWhoDoesNotAnswer(t *testing.T)
 		b := &believed{
 			observing: true,
 			sources: []inventory.SourceState{
-				{Source: registry.Host, Name: "h1", Listed: 3, Registered: 4, Heard: true, Lag: 2 * time.Second}, {Source: registry.Host, Name: "h2", Registered: 1},
+				{Source: registry.Host, Name: "h1", Listed: 3, Registered: 4, Reported: true, Lag: 2 * time.Second}, {Source: registry.Host, Name: "h2", Registered: 1},
 			},
-			differ: []inventory.Difference{{Source: registry.Host, Name: "h1", Service: "hello", Instance: "i4", What: inventory.Missing, Authority: "-", Registry: "registered"}},
+			differ: []inventory.Difference{{Source: registry.Host, Name: "h1", Service: "hello", Instance: "i4", Kind: inventory.Missing, SourceValue: "-", RegistryValue: "registered"}},
 		}
 		client := w.seeing(b)
 		r, err := client.DiffRuntime(w.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{}))
@@ -250,13 +250,13 @@ func TestTheDifferenceOfAuthoritiesAndRegistrySaysWhoDoesNotAnswer(t *testing.T)
 			t.Fatal(err)
 		}
 		s := r.Msg.GetSources()
-		if len(s) != 2 || !s[0].GetAnswers() || s[0].GetLag().AsDuration() != 2*time.Second || s[1].GetAnswers() || s[1].GetLag() != nil {
+		if len(s) != 2 || !s[0].GetReachable() || s[0].GetLag().AsDuration() != 2*time.Second || s[1].GetReachable() || s[1].GetLag() != nil {
 			t.Errorf("sources are %v", s)
 		}
-		if d := r.Msg.GetDifferences(); len(d) != 1 || d[0].GetInstance() != "i4" || d[0].GetWhat() != "missing" || d[0].GetRegistry() != "registered" {
+		if d := r.Msg.GetDifferences(); len(d) != 1 || d[0].GetInstance() != "i4" || d[0].GetKind() != "missing" || d[0].GetRegistryValue() != "registered" {
 			t.Errorf("differences are %v", d)
 		}
-		w.configure(func(c *Config) { c.Runtime = notObserving{&believed{}} })
+		w.configure(func(c *Config) { c.Diagnostics = notObserving{&believed{}} })
 		if r, err := client.DiffRuntime(w.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{})); err != nil || r.Msg.GetObserving() {
 			t.Errorf("where nothing is observed: %v, %v", r, err)
 		}
@@ -265,7 +265,7 @@ func TestTheDifferenceOfAuthoritiesAndRegistrySaysWhoDoesNotAnswer(t *testing.T)
 
 func TestStatusShowsTheServicesAlarmsAndOfEachInstanceItsVerdict(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
-		b := &believed{observing: true, standings: []engine.Standing{standingOf("i1", view.Degraded, eligibility.FailingSome, 400)}}
+		b := &believed{observing: true, standings: []engine.InstanceStatus{standingOf("i1", view.Degraded, eligibility.ElevatedErrors, 400)}}
 		w.seeing(b)
 		w.alerts = []alert.Alert{{Reason: "ClientsFailing"}, {Reason: "NeedsOperator"}}
 		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", NeedsOperator: "a person must decide"})
@@ -291,13 +291,13 @@ func TestStatusShowsTheServicesAlarmsAndOfEachInstanceItsVerdict(t *testing.T) {
 func TestFlapsSayWhoIsQuarantinedAndWhatEarnedIt(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		s := standingOf("i1", view.Ineligible, eligibility.Quarantined, 0)
-		s.Until = 160
-		client := w.seeing(&believed{observing: true, standings: []engine.Standing{s}})
+		s.QuarantinedUntil = 160
+		client := w.seeing(&believed{observing: true, standings: []engine.InstanceStatus{s}})
 		at := time.Now().Add(-time.Hour).UTC()
 		for n := range int64(5) {
 			r := history.Record{
 				Service: "hello", Instance: "i1", Tick: 96 + n, At: at.Add(time.Duration(n) * time.Second),
-				From: eligibility.Eligible, To: eligibility.Ineligible, Rule: eligibility.FailingProbes, Why: "most of the looks fail",
+				From: eligibility.Eligible, To: eligibility.Ineligible, Rule: eligibility.FailingProbes, Reason: "most of the looks fail",
 			}
 			if n%2 == 1 {
 				r.From, r.To, r.Rule = eligibility.Ineligible, eligibility.Eligible, eligibility.Serving
@@ -313,7 +313,7 @@ func TestFlapsSayWhoIsQuarantinedAndWhatEarnedIt(t *testing.T) {
 			t.Fatal(err)
 		}
 		q := r.Msg.GetQuarantines()
-		if len(q) != 1 || q[0].GetInstance() != "i1" || !q[0].GetInForce() || len(q[0].GetEarnedBy()) != 5 || r.Msg.GetChanges() != 2 || q[0].GetLength().AsDuration() != time.Minute {
+		if len(q) != 1 || q[0].GetInstance() != "i1" || !q[0].GetActive() || len(q[0].GetCausedBy()) != 5 || r.Msg.GetChanges() != 2 || q[0].GetDuration().AsDuration() != time.Minute {
 			t.Errorf("told is %v", r.Msg)
 		}
 	})
@@ -324,7 +324,7 @@ func TestExplainInstance_ReturnsRequestStats(t *testing.T) {
 		s := standingOf("i1", view.Eligible, eligibility.Serving, 1000)
 		s.Stats = outcome.Stats{Requests: 105, Errors: 5}
 		s.Stats.BusyMicros, s.Stats.Latency = math.MaxUint64, outcome.Histogram{50*32 + 2, 49*32 + 10, 32 + 20}
-		w.seeing(&believed{observing: true, standings: []engine.Standing{s}})
+		w.seeing(&believed{observing: true, standings: []engine.InstanceStatus{s}})
 		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
 		if err != nil {
 			t.Fatal(err)
@@ -340,12 +340,12 @@ func TestExplainInstance_ReturnsRequestStats(t *testing.T) {
 func TestExplainInstance_ReturnsEvidenceSummary(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		s := standingOf("i1", view.Eligible, eligibility.Serving, 1000)
-		s.Account.Blocker = eligibility.PeersFailToo
-		s.Account.Summary = eligibility.Summary{
+		s.Explanation.Blocker = eligibility.PeersFailToo
+		s.Explanation.Summary = eligibility.Summary{
 			ProbeAge: 2, SelfAge: -1, ProbeFailures: 100, Errors: 400, PeerErrors: 250,
 			SelfReady: true, Requests: 50, Reporters: 3, FailingReporters: 2,
 		}
-		w.seeing(&believed{observing: true, standings: []engine.Standing{s}})
+		w.seeing(&believed{observing: true, standings: []engine.InstanceStatus{s}})
 		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
 		if err != nil {
 			t.Fatal(err)

@@ -56,7 +56,7 @@ func TestAnExplanationIsMadeOfTheRecordsAndOfWhatIsSeen(t *testing.T) {
 		w.put(service.KindGateway, "gw-1", service.Gateway{Name: "gw-1"})
 		w.put(service.KindGateway, "gw-2", service.Gateway{Name: "gw-2"})
 		g := w.served("gw-1", table)
-		g.Keeps = g.Serves
+		g.Persisted = g.Serving
 		w.gateways = []routing.GatewayState{g}
 		w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1"}, Connected: true, Reported: true, Instances: []workload.Instance{
 			{ID: "i1", Slot: "hello-00002.0", Service: "hello", Revision: "hello-00002", State: workload.InstanceLive, Pid: 42},
@@ -73,11 +73,11 @@ func TestAnExplanationIsMadeOfTheRecordsAndOfWhatIsSeen(t *testing.T) {
 func TestWhatCannotBeReadOrOnlyAGatewayRemembersIsExplainedAllTheSame(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.twoRevisions()
-		if _, err := w.st.Apply(w.ctx, store.Apply{ID: "broken", Writes: []store.Write{{Key: store.Key{Kind: service.KindCatalog, Name: "hello"}, Any: true, Body: []byte(`{"traffic":7}`)}}}); err != nil {
+		if _, err := w.st.Apply(w.ctx, store.Apply{ID: "broken", Writes: []store.Write{{Key: store.Key{Kind: service.KindCatalog, Name: "hello"}, Unconditional: true, Body: []byte(`{"traffic":7}`)}}}); err != nil {
 			t.Fatal(err)
 		}
 		w.explains("hello", "NeedsOperator", "catalog: UnreadableRecord")
-		w.gateways = []routing.GatewayState{{Name: "gw", Silent: time.Second, Orphaned: []string{"lost"}, Refused: map[string]string{"lost": routetable.ReasonOrphaned + "absent"}}}
+		w.gateways = []routing.GatewayState{{Name: "gw", SinceLastSeen: time.Second, Orphaned: []string{"lost"}, Rejected: map[string]string{"lost": routetable.ReasonOrphaned + "absent"}}}
 		w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
 		w.explains("lost", "OrphanedService map[gateway:gw service:lost]")
 	})

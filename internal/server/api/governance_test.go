@@ -43,7 +43,7 @@ func TestADangerousPolicyIsRefusedWithTheReasonUnlessItIsForcedAndTheHistoryName
 				t.Fatal(err)
 			}
 		}
-		p, _, declared, err := records.Get[policy.Policy](w.ctx, w.st, engine.KindGovernance, "hello")
+		p, _, declared, err := records.Get[policy.Policy](w.ctx, w.st, engine.KindPolicy, "hello")
 		if err != nil || !declared || p.Owner != "greeters" || p.Guard.Mode != "serve-all" || p.Ramp == nil || len(p.AllowedCallers) != 1 {
 			t.Errorf("the record is %+v, %v", p, err)
 		}
@@ -53,7 +53,7 @@ func TestADangerousPolicyIsRefusedWithTheReasonUnlessItIsForcedAndTheHistoryName
 		}
 		var lines []string
 		for _, p := range resp.Msg.GetPolicies() {
-			lines = append(lines, fmt.Sprint(p.GetBy(), " ", p.GetWhat(), " ", strings.Join(fieldChanges(p), "; ")))
+			lines = append(lines, fmt.Sprint(p.GetAuthor(), " ", p.GetKind(), " ", strings.Join(fieldChanges(p), "; ")))
 		}
 		want := `ann policy guard {"fraction":0.5,"mode":"serve-all"} → {"fraction":0.5,"mode":"honour"}
 ann policy allowedCallers none → ["service/web"]; guard {"fraction":0.5,"mode":"honour"} → {"fraction":0.5,"mode":"serve-all"}; owner none → "greeters"; ramp none → {"seconds":0}`

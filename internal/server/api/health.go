@@ -26,7 +26,7 @@ func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes,
 	if !hr.leader.Leading() {
 		return service.Health{}
 	}
-	all, _ := hr.standings(c.Service)
+	all, _ := hr.sortedInstances(c.Service)
 	verdicts := make(map[string]service.InstanceHealth, len(all))
 	for _, s := range all {
 		verdicts[s.ID] = instanceHealth(s)
@@ -36,9 +36,9 @@ func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes,
 	return h
 }
 
-// registeredHealth returns the health of a leased or external service.
+// registeredHealth returns the health of a leased or static service.
 func (hr *healthReader) registeredHealth(name string) service.Health {
-	all, observing := hr.standings(name)
+	all, observing := hr.sortedInstances(name)
 	h := service.Health{Observed: observing}
 	for _, s := range all {
 		if !s.Gone && !s.Terminating {
@@ -60,7 +60,7 @@ func (hr *healthReader) snapshotHealth(s *service.Snapshot, w *service.World) se
 	return hr.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, w)
 }
 
-func instanceHealth(s engine.Standing) service.InstanceHealth {
+func instanceHealth(s engine.InstanceStatus) service.InstanceHealth {
 	switch {
 	case s.Verdict == view.Ineligible:
 		return service.InstanceUnhealthy
@@ -86,7 +86,7 @@ var healthStates = map[service.HealthState]fairleadv1.HealthState{
 	service.HealthDown:     fairleadv1.HealthState_HEALTH_STATE_DOWN,
 }
 
-func healthTo(h service.Health) *fairleadv1.ServiceHealth {
+func healthProto(h service.Health) *fairleadv1.ServiceHealth {
 	state, reason := h.State()
 	return &fairleadv1.ServiceHealth{
 		State: healthStates[state], ReasonCode: string(reason), Desired: int32(h.Desired()),
@@ -95,18 +95,18 @@ func healthTo(h service.Health) *fairleadv1.ServiceHealth {
 	}
 }
 
-// known refuses a service of which neither a document nor an instance is known.
-func (hr *healthReader) known(ctx context.Context, name string) error {
-	if all, _ := hr.standings(name); len(all) > 0 {
+// checkServiceExists returns an error if a service has neither instances nor desired state.
+func (hr *healthReader) checkServiceExists(ctx context.Context, name string) error {
+	if all, _ := hr.sortedInstances(name); len(all) > 0 {
 		return nil
 	}
 	_, _, err := hr.state.Desired(ctx, name)
 	return err
 }
 
-func (hr *healthReader) standings(name string) ([]engine.Standing, bool) {
-	all, observing := hr.discovery.Standings(name)
-	slices.SortFunc(all, func(x, y engine.Standing) int {
+func (hr *healthReader) sortedInstances(name string) ([]engine.InstanceStatus, bool) {
+	all, observing := hr.discovery.InstanceStatuses(name)
+	slices.SortFunc(all, func(x, y engine.InstanceStatus) int {
 		return cmp.Or(cmp.Compare(x.Revision, y.Revision), cmp.Compare(x.Slot, y.Slot), cmp.Compare(x.ID, y.ID))
 	})
 	return all, observing

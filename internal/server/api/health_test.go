@@ -41,12 +41,12 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 			})
 		}, ready, "", 2},
 		"host killed":       {kill, unknown, service.ReasonHostUnreachable, 0},
-		"host frozen":       {func(w *world) { w.hosts[0].Silent = time.Minute }, unknown, service.ReasonHostUnreachable, 0},
+		"host frozen":       {func(w *world) { w.hosts[0].SinceLastSeen = time.Minute }, unknown, service.ReasonHostUnreachable, 0},
 		"control restarted": {func(w *world) { w.hosts = nil }, unknown, service.ReasonHostUnreachable, 0},
 		"machine lost": {func(w *world) {
 			kill(w)
 			w.configure(func(c *Config) {
-				c.Discovery = &believed{observing: true, standings: []engine.Standing{
+				c.Discovery = &believed{observing: true, standings: []engine.InstanceStatus{
 					standingOf("i-a", view.Ineligible, eligibility.FailingProbes, 0),
 					standingOf("i-b", view.Ineligible, eligibility.FailingProbes, 0),
 				}}
@@ -58,8 +58,8 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		}, down, service.ReasonInstancesNotRunning, 0},
 		"host revoked": {func(w *world) {
 			w.put(service.KindHost, "h1", workload.Host{Name: "h1"})
-			w.configure(func(c *Config) { c.Refusals = &identity.Refusals{} })
-			if err := w.config.Refusals.Add([]string{"host/h1"}); err != nil {
+			w.configure(func(c *Config) { c.Revocations = &identity.RevocationList{} })
+			if err := w.config.Revocations.Add([]string{"host/h1"}); err != nil {
 				t.Error(err)
 			}
 		}, down, service.ReasonHostRevoked, 0},
@@ -72,7 +72,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		}, degraded, service.ReasonInstancesNotRunning, 1},
 		"one ineligible": {func(w *world) {
 			w.configure(func(c *Config) {
-				c.Discovery = &believed{observing: true, standings: []engine.Standing{
+				c.Discovery = &believed{observing: true, standings: []engine.InstanceStatus{
 					standingOf("i-a", view.Ineligible, eligibility.FailingProbes, view.FullWeight),
 				}}
 			})
@@ -125,9 +125,9 @@ func TestHealth_ExpiredLeaseKeptByGuardIsUnhealthy(t *testing.T) {
 		w.put(history.KindInstance, "i1", leased("i1", "hello"))
 		w.own("hello", ownership.Lease)
 		w.configure(func(c *Config) {
-			c.Discovery = &believed{observing: true, standings: []engine.Standing{
+			c.Discovery = &believed{observing: true, standings: []engine.InstanceStatus{
 				standingOf("i1", view.Eligible, eligibility.Serving, view.FullWeight),
-				standingOf("i2", view.Ineligible, eligibility.LeaseEnded, view.FullWeight),
+				standingOf("i2", view.Ineligible, eligibility.LeaseExpired, view.FullWeight),
 			}}
 		})
 		if h := w.summary().GetHealth(); h.GetHealthy() != 1 || h.GetUnhealthy() != 1 {

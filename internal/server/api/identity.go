@@ -21,7 +21,6 @@ type identityAPI struct {
 	enrollment *enrollment.Service
 }
 
-// Join trades a token for an identity of the role that it was made for.
 func (a *identityAPI) Join(ctx context.Context, m *fairleadv1.JoinRequest) (*fairleadv1.JoinResponse, error) {
 	cert, err := a.enrollment.Join(ctx, identity.JoinRequest{
 		Token: m.GetToken(), Role: identity.Role(m.GetRole()), Name: m.GetName(), CSR: m.GetCsrPem(),
@@ -29,40 +28,35 @@ func (a *identityAPI) Join(ctx context.Context, m *fairleadv1.JoinRequest) (*fai
 	if err != nil {
 		return nil, err
 	}
-	return &fairleadv1.JoinResponse{CertificatePem: cert, BundlePem: a.enrollment.Authority.Bundle()}, nil
+	return &fairleadv1.JoinResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, nil
 }
 
-// Renew signs anew for the identity that the connection shows, expired or not.
-// That of a service is a host's to hold for as long as it is assigned to it.
 func (a *identityAPI) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*fairleadv1.RenewResponse, error) {
 	cert, err := a.enrollment.Renew(ctx, m.GetCsrPem())
 	if err != nil {
 		return nil, err
 	}
-	return &fairleadv1.RenewResponse{CertificatePem: cert, BundlePem: a.enrollment.Authority.Bundle()}, nil
+	return &fairleadv1.RenewResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, nil
 }
 
-// IssueCaller gives an operator the identity of a caller outside our hosts.
 func (a *identityAPI) IssueCaller(ctx context.Context, m *fairleadv1.IssueCallerRequest) (*fairleadv1.IssueCallerResponse, error) {
-	cert, err := a.enrollment.IssueCaller(ctx, m.GetName(), m.GetCsrPem(), m.GetAgain())
+	cert, err := a.enrollment.IssueCaller(ctx, m.GetName(), m.GetCsrPem(), m.GetReissue())
 	if err != nil {
 		return nil, err
 	}
-	return &fairleadv1.IssueCallerResponse{CertificatePem: cert, BundlePem: a.enrollment.Authority.Bundle()}, nil
+	return &fairleadv1.IssueCallerResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, nil
 }
 
-// IssueService gives a host the identity of a service that it was assigned
-// instances of.
 func (a *identityAPI) IssueService(ctx context.Context, m *fairleadv1.IssueServiceRequest) (*fairleadv1.IssueServiceResponse, error) {
 	cert, err := a.enrollment.IssueService(ctx, m.GetService(), m.GetCsrPem())
 	if err != nil {
 		return nil, err
 	}
-	return &fairleadv1.IssueServiceResponse{CertificatePem: cert, BundlePem: a.enrollment.Authority.Bundle()}, nil
+	return &fairleadv1.IssueServiceResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, nil
 }
 
-// identityConnect serves the identity service to operators, to expired
-// identities and to nobody.
+// identityConnect serves IdentityService over Connect to operators, expired identities and anonymous
+// clients.
 type identityConnect struct {
 	fairleadv1connect.UnimplementedIdentityServiceHandler
 	api *identityAPI
@@ -99,20 +93,19 @@ type identityGRPC struct {
 
 func (i identityGRPC) Join(ctx context.Context, m *fairleadv1.JoinRequest) (*fairleadv1.JoinResponse, error) {
 	resp, err := i.api.Join(ctx, m)
-	return resp, errcode.ToGRPC(Coded(err))
+	return resp, errcode.ToGRPC(WithErrorCode(err))
 }
 
 func (i identityGRPC) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*fairleadv1.RenewResponse, error) {
 	resp, err := i.api.Renew(ctx, m)
-	return resp, errcode.ToGRPC(Coded(err))
+	return resp, errcode.ToGRPC(WithErrorCode(err))
 }
 
 func (i identityGRPC) IssueService(ctx context.Context, m *fairleadv1.IssueServiceRequest) (*fairleadv1.IssueServiceResponse, error) {
 	resp, err := i.api.IssueService(ctx, m)
-	return resp, errcode.ToGRPC(Coded(err))
+	return resp, errcode.ToGRPC(WithErrorCode(err))
 }
 
-// RevokeIdentity refuses an identity from now on.
 func (a *identityAPI) RevokeIdentity(ctx context.Context, m *fairleadv1.RevokeIdentityRequest) (*fairleadv1.RevokeIdentityResponse, error) {
 	subject := m.GetName()
 	if m.GetRole() != "" {
@@ -124,42 +117,42 @@ func (a *identityAPI) RevokeIdentity(ctx context.Context, m *fairleadv1.RevokeId
 
 // ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 func (a *identityAPI) ListIdentities(ctx context.Context) (*fairleadv1.ListIdentitiesResponse, error) {
-	given, refused, err := a.enrollment.List(ctx)
+	issued, revoked, err := a.enrollment.List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	all := map[string]*fairleadv1.GivenIdentity{} // :: ROLE/NAME → it
-	of := func(role identity.Role, name string) *fairleadv1.GivenIdentity {
+	all := map[string]*fairleadv1.IdentityRecord{} // keyed by ROLE/NAME
+	entry := func(role identity.Role, name string) *fairleadv1.IdentityRecord {
 		key := string(role) + "/" + name
 		if all[key] == nil {
-			all[key] = &fairleadv1.GivenIdentity{Role: string(role), Name: name}
+			all[key] = &fairleadv1.IdentityRecord{Role: string(role), Name: name}
 		}
 		return all[key]
 	}
-	for _, g := range given {
-		x := of(g.Role, g.Name)
-		x.Given, x.GivenBy, x.Times = timestamppb.New(g.At), g.By, g.Times
+	for _, g := range issued {
+		x := entry(g.Role, g.Name)
+		x.Issued, x.IssuedBy, x.IssueCount = timestamppb.New(g.At), g.By, g.Count
 	}
-	for _, r := range refused {
-		x := of(r.Role, r.Name)
+	for _, r := range revoked {
+		x := entry(r.Role, r.Name)
 		x.Revoked, x.RevokedBy, x.Reason = timestamppb.New(r.At), r.By, r.Reason
 	}
 	resp := &fairleadv1.ListIdentitiesResponse{}
 	for _, x := range all {
 		resp.Identities = append(resp.Identities, x)
 	}
-	slices.SortFunc(resp.Identities, func(x, y *fairleadv1.GivenIdentity) int {
+	slices.SortFunc(resp.Identities, func(x, y *fairleadv1.IdentityRecord) int {
 		return strings.Compare(x.GetRole()+"/"+x.GetName(), y.GetRole()+"/"+y.GetName())
 	})
 	return resp, nil
 }
 
-// FollowRefusals streams the revocation list to a relay or gateway.
-func (i identityGRPC) FollowRefusals(m *fairleadv1.FollowRefusalsRequest, s grpc.ServerStreamingServer[fairleadv1.FollowRefusalsResponse]) error {
+// WatchRevocations streams the revocation list to a relay or gateway.
+func (i identityGRPC) WatchRevocations(m *fairleadv1.WatchRevocationsRequest, s grpc.ServerStreamingServer[fairleadv1.WatchRevocationsResponse]) error {
 	defer i.api.enrollment.TrackEnforced(identity.PeerFromContext(s.Context()), m.GetEnforced())()
 	for {
-		refused, changed := i.api.enrollment.Refusals.List()
-		if err := s.Send(&fairleadv1.FollowRefusalsResponse{Refused: refused}); err != nil {
+		revoked, changed := i.api.enrollment.Revocations.List()
+		if err := s.Send(&fairleadv1.WatchRevocationsResponse{Revoked: revoked}); err != nil {
 			return err
 		}
 		select {

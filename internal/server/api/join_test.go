@@ -93,7 +93,7 @@ func TestAHostIsGivenTheIdentityOfWhatItWasAssignedAndNothingElse(t *testing.T) 
 		for _, c := range []struct {
 			role          identity.Role
 			name, service string
-			given         bool
+			issued        bool
 		}{
 			{identity.Host, "h1", "web", true},
 			{identity.Host, "h2", "web-api", true},
@@ -110,20 +110,20 @@ func TestAHostIsGivenTheIdentityOfWhatItWasAssignedAndNothingElse(t *testing.T) 
 			peer := identity.Peer{ID: identity.ID{TrustDomain: "fairlead", Role: c.role, Name: c.name}}
 			m, err := w.api.identity.IssueService(identity.ContextWithPeer(w.ctx, peer), &fairleadv1.IssueServiceRequest{Service: c.service, CsrPem: csr})
 			switch {
-			case !c.given && !errors.Is(err, errcode.Forbidden):
+			case !c.issued && !errors.Is(err, errcode.Forbidden):
 				t.Errorf("%s %s for %s: %v", c.role, c.name, c.service, err)
-			case c.given && err != nil:
+			case c.issued && err != nil:
 				t.Errorf("%s %s for %s: %v", c.role, c.name, c.service, err)
-			case c.given:
+			case c.issued:
 				got := peerOfPEM(t, m.GetCertificatePem())
-				if got.ID.String() != "spiffe://fairlead/service/"+c.service || got.HeldBy != c.name {
-					t.Errorf("%s %s for %s is given %s, held by %q", c.role, c.name, c.service, got, got.HeldBy)
+				if got.ID.String() != "spiffe://fairlead/service/"+c.service || got.Host != c.name {
+					t.Errorf("%s %s for %s is given %s, held by %q", c.role, c.name, c.service, got, got.Host)
 				}
 				again, err := w.api.identity.Renew(identity.ContextWithPeer(w.ctx, got), &fairleadv1.RenewRequest{CsrPem: csr})
-				if err != nil || peerOfPEM(t, again.GetCertificatePem()).HeldBy != c.name {
+				if err != nil || peerOfPEM(t, again.GetCertificatePem()).Host != c.name {
 					t.Errorf("renewed it is held by another: %v", err)
 				}
-				if _, err := w.api.identity.Renew(identity.ContextWithPeer(w.ctx, identity.Peer{ID: got.ID, HeldBy: "h3"}), &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Forbidden) {
+				if _, err := w.api.identity.Renew(identity.ContextWithPeer(w.ctx, identity.Peer{ID: got.ID, Host: "h3"}), &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Forbidden) {
 					t.Errorf("%s is renewed on a host that was not assigned it: %v", c.service, err)
 				}
 			}

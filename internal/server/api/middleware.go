@@ -25,10 +25,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
-// onlyMethods answers a path that is no method of the API with the methods that
-// there are.
-func onlyMethods(next http.Handler) http.Handler {
-	known := methods()
+// rejectUnknownMethods responds to unknown paths with a NotFound error that lists the valid ones.
+func rejectUnknownMethods(next http.Handler) http.Handler {
+	known := methodPaths()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if known[r.URL.Path] {
 			next.ServeHTTP(w, r)
@@ -40,16 +39,16 @@ func onlyMethods(next http.Handler) http.Handler {
 				list = append(list, path.Base(p))
 			}
 		}
-		hint := "methods of " + path.Dir(r.URL.Path) + " are " + strings.Join(slices.Sorted(slices.Values(list)), ", ")
+		hint := "the methods of " + path.Dir(r.URL.Path) + " are " + strings.Join(slices.Sorted(slices.Values(list)), ", ")
 		if len(list) == 0 {
-			hint = "paths are " + strings.Join(slices.Sorted(maps.Keys(known)), ", ")
+			hint = "valid paths: " + strings.Join(slices.Sorted(maps.Keys(known)), ", ")
 		}
-		rpcauth.Refuse(w, r, errcode.New(errcode.NotFound, hint, "there is nothing at %q", r.URL.Path))
+		rpcauth.WriteError(w, r, errcode.New(errcode.NotFound, hint, "unknown API path %q", r.URL.Path))
 	})
 }
 
-// methods :: path of a method that Handler serves → true
-func methods() map[string]bool {
+// methodPaths returns the set of paths that Handler serves.
+func methodPaths() map[string]bool {
 	out := map[string]bool{}
 	for _, f := range []protoreflect.FileDescriptor{fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_discovery_proto, fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto, fairleadv1.File_fairlead_v1_identity_proto} {
 		for i := range f.Services().Len() {
@@ -62,8 +61,7 @@ func methods() map[string]bool {
 	return out
 }
 
-// strictJSON is JSON in which a field that is not known is refused by its name:
-// who writes by hand must not believe that a misspelt field was heeded.
+// strictJSON is a JSON codec that rejects unknown fields, so that typos are not silently ignored.
 type strictJSON struct{ name string }
 
 func (c strictJSON) Name() string { return c.name }
@@ -82,7 +80,7 @@ func (c strictJSON) Unmarshal(text []byte, message any) error {
 		return fmt.Errorf("cannot decode into %T", message)
 	}
 	if len(text) == 0 {
-		return errors.New("there is no JSON object: send {} where nothing is to be said")
+		return errors.New("request body is empty; send {} for a request with no fields")
 	}
 	return protojson.Unmarshal(text, m)
 }
@@ -97,65 +95,64 @@ func (s validatedStream) Receive(m any) error {
 	return validate.Request(m)
 }
 
-// faults validates requests and gives every error its code on the wire.
-type faults struct{ log *slog.Logger }
+// interceptor validates requests and converts errors to Connect errors.
+type interceptor struct{ log *slog.Logger }
 
-func (f faults) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+func (f interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		if err := validate.Request(req.Any()); err != nil {
-			return nil, f.onWire(req.Spec().Procedure, err)
+			return nil, f.toConnectError(req.Spec().Procedure, err)
 		}
 		resp, err := next(ctx, req)
 		if err != nil {
-			return nil, f.onWire(req.Spec().Procedure, err)
+			return nil, f.toConnectError(req.Spec().Procedure, err)
 		}
 		return resp, nil
 	}
 }
 
-func (f faults) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+func (f interceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
 		if err := next(ctx, validatedStream{conn}); err != nil {
-			return f.onWire(conn.Spec().Procedure, err)
+			return f.toConnectError(conn.Spec().Procedure, err)
 		}
 		return nil
 	}
 }
 
-func (f faults) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+func (f interceptor) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
 	return next
 }
 
-func (f faults) onWire(procedure string, err error) error {
-	err = Coded(err)
+func (f interceptor) toConnectError(procedure string, err error) error {
+	err = WithErrorCode(err)
 	if errcode.CodeOf(err) == errcode.Internal {
 		f.log.Error("request failed", "procedure", procedure, "error", err)
 	}
 	return errcode.ToConnect(err)
 }
 
-// Coded gives the errors of ports and rules a code of the closed set. What has
-// one keeps it.
-func Coded(err error) error {
-	var own *errcode.Error
+// WithErrorCode assigns an error code to store, bucket and input errors that do not have one.
+func WithErrorCode(err error) error {
+	var coded *errcode.Error
 	var input *naming.InputError
 	switch {
-	case err == nil, errors.As(err, &own):
+	case err == nil, errors.As(err, &coded):
 		return err
 	case errors.As(err, &input):
 		return errcode.Wrap(errcode.Invalid, input.Hint, err)
 	case errors.Is(err, store.ErrNotFound), errors.Is(err, bucket.ErrNotFound):
 		return errcode.Wrap(errcode.NotFound, "", err)
 	case errors.Is(err, store.ErrFull), errors.Is(err, bucket.ErrFull):
-		return errcode.Wrap(errcode.Exhausted, "make room on the disk of the data folder; what is served goes on meanwhile, and a service can still be deleted", err)
-	case errors.Is(err, store.ErrGone): // before ErrUnknown, which it may come with: it will never be known
-		return errcode.Wrap(errcode.Unavailable, "the data folder was removed under control; put it back or start control anew; what is served goes on", err)
+		return errcode.Wrap(errcode.Exhausted, "free up disk space in the data directory; traffic is unaffected, and services can still be deleted", err)
+	case errors.Is(err, store.ErrGone): // checked before ErrUnknown, which it may accompany
+		return errcode.Wrap(errcode.Unavailable, "the data directory was removed while in use; restore it or restart the control plane; traffic is unaffected", err)
 	case errors.Is(err, store.ErrReadOnly), errors.Is(err, store.ErrClosed):
 		return errcode.Wrap(errcode.Unavailable, "", err)
 	case errors.Is(err, store.ErrUnknown):
-		return errcode.Wrap(errcode.Unknown, "look at `fairlead get`, and run it again if it was not done", err)
+		return errcode.Wrap(errcode.Unknown, "run `fairlead get` to check whether the change was applied, and retry if it was not", err)
 	case store.AsConflict(err) != nil:
-		return errcode.Wrap(errcode.Conflict, "run it again", err)
+		return errcode.Wrap(errcode.Conflict, "retry the command", err)
 	}
 	return err
 }

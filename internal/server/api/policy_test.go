@@ -35,7 +35,7 @@ func TestAChangeOfTheContractIsInTheHistoryWithWhatItChanged(t *testing.T) {
 		}
 		var got []string
 		for _, p := range resp.Msg.GetPolicies() {
-			got = append(got, fmt.Sprint(p.GetBy(), " ", p.GetWhat(), " ", fieldChanges(p)))
+			got = append(got, fmt.Sprint(p.GetAuthor(), " ", p.GetKind(), " ", fieldChanges(p)))
 		}
 		if s := strings.Join(got, "\n"); s != "ann contract [ramp 60 → 120]\nann contract [halfLife 5 → 4]" {
 			t.Errorf("the history is\n%s", s)
@@ -46,7 +46,7 @@ func TestAChangeOfTheContractIsInTheHistoryWithWhatItChanged(t *testing.T) {
 func TestHistoryHasWhatIsInTheStoreAndWhatIsSealed(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello"})
-		var docs []history.Sealed
+		var docs []history.ArchivedDocument
 		at := time.Now().Add(-time.Hour)
 		for i := range 10 {
 			r := history.Record{
@@ -59,14 +59,14 @@ func TestHistoryHasWhatIsInTheStoreAndWhatIsSealed(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				docs = append(docs, history.Sealed{Kind: d.Kind, Name: d.Name, At: r.At, Body: d.Body})
+				docs = append(docs, history.ArchivedDocument{Kind: d.Kind, Name: d.Name, At: r.At, Body: d.Body})
 				w.erase(history.KindTransition, name)
 			}
 		}
-		if err := history.NewArchive(w.bucket).Seal(context.Background(), "hello", docs, time.Now()); err != nil {
+		if err := history.NewArchive(w.bucket).Write(context.Background(), "hello", docs, time.Now()); err != nil {
 			t.Fatal(err)
 		}
-		list := func(limit int32, instance string) (names string, missing string) {
+		list := func(limit int32, instance string) (names string, incomplete string) {
 			resp, err := w.discovery.ListTransitions(w.ctx, connect.NewRequest(&fairleadv1.ListTransitionsRequest{Service: "hello", Instance: instance, Limit: limit}))
 			if err != nil {
 				t.Fatal(err)
@@ -74,15 +74,15 @@ func TestHistoryHasWhatIsInTheStoreAndWhatIsSealed(t *testing.T) {
 			for _, x := range resp.Msg.GetTransitions() {
 				names += x.GetInstance()
 			}
-			return names, resp.Msg.GetMissing()
+			return names, resp.Msg.GetIncompleteReason()
 		}
 		for _, c := range []struct {
 			limit    int32
 			instance string
 			want     string
 		}{{0, "", "i0i1i2i3i4i5i6i7i8i9"}, {2, "", "i8i9"}, {5, "", "i5i6i7i8i9"}, {1, "i3", "i3"}} {
-			if got, missing := list(c.limit, c.instance); got != c.want || missing != "" {
-				t.Errorf("limit %d, instance %q: %s %s", c.limit, c.instance, got, missing)
+			if got, incomplete := list(c.limit, c.instance); got != c.want || incomplete != "" {
+				t.Errorf("limit %d, instance %q: %s %s", c.limit, c.instance, got, incomplete)
 			}
 		}
 		w.bucket.mu.Lock()
@@ -90,11 +90,11 @@ func TestHistoryHasWhatIsInTheStoreAndWhatIsSealed(t *testing.T) {
 			w.bucket.held[name] = blob{body: []byte("damaged")}
 		}
 		w.bucket.mu.Unlock()
-		if got, missing := list(0, ""); got != "i7i8i9" || !strings.Contains(missing, "cannot read sealed history") {
-			t.Errorf("with a damaged part: %s %s", got, missing)
+		if got, incomplete := list(0, ""); got != "i7i8i9" || !strings.Contains(incomplete, "cannot read sealed history") {
+			t.Errorf("with a damaged part: %s %s", got, incomplete)
 		}
-		if got, missing := list(2, ""); got != "i8i9" || missing != "" {
-			t.Errorf("what is not needed is not missed: %s %s", got, missing)
+		if got, incomplete := list(2, ""); got != "i8i9" || incomplete != "" {
+			t.Errorf("what is not needed is not missed: %s %s", got, incomplete)
 		}
 	})
 }

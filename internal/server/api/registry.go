@@ -25,27 +25,27 @@ type RegistryAPI struct {
 	challenges *challenge.Verifier
 }
 
-// Registry takes in what nothing else watches; *discovery.Plane is one.
+// Registry manages the leases of self-registered instances.
 type Registry interface {
-	Admits(lease.Registration) error
+	CheckRegistration(lease.Registration) error
 	Register(ctx context.Context, r lease.Registration) (instance string, err error)
-	Renew(by, instance string, w workload.Word) error
-	Deregister(by, instance string) error
+	Renew(registrant, instance string, w workload.SelfReport) error
+	Deregister(registrant, instance string) error
 }
 
-// Register challenges the address, or enters the instance whose address showed
-// what it was asked to.
+// Register issues an address challenge or, if the request includes one, verifies it and registers the
+// instance.
 func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairleadv1.RegisterRequest]) (*connect.Response[fairleadv1.RegisterResponse], error) {
 	m := req.Msg
-	who := identity.PeerFromContext(ctx).ID
-	r := lease.Registration{Service: m.GetService(), Address: m.GetAddress(), Zone: m.GetZone(), Revision: m.GetRevision(), By: who.String(), Of: ownService(who)}
+	caller := identity.PeerFromContext(ctx).ID
+	r := lease.Registration{Service: m.GetService(), Address: m.GetAddress(), Zone: m.GetZone(), Revision: m.GetRevision(), Registrant: caller.String(), AllowedService: allowedService(caller)}
 	if err := naming.CheckServiceName(r.Service); err != nil {
 		return nil, err
 	}
-	if err := a.challenges.CheckAddress(who, r.Address); err != nil {
+	if err := a.challenges.CheckAddress(caller, r.Address); err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "use the HOST:PORT at which clients reach the instance", err)
 	}
-	if err := a.registry.Admits(r); err != nil {
+	if err := a.registry.CheckRegistration(r); err != nil {
 		return nil, err
 	}
 	// Fail before the challenge if the name is taken. The registry commits the actual claim.
@@ -56,7 +56,7 @@ func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairlea
 		token, path, content := a.challenges.Issue(r)
 		return connect.NewResponse(&fairleadv1.RegisterResponse{Challenge: token, Path: path, Content: content}), nil
 	}
-	if err := a.challenges.Verify(ctx, who, m.GetChallenge(), r); err != nil {
+	if err := a.challenges.Verify(ctx, caller, m.GetChallenge(), r); err != nil {
 		return nil, err
 	}
 	id, err := a.registry.Register(ctx, r)
@@ -66,29 +66,28 @@ func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairlea
 	return connect.NewResponse(&fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}), nil
 }
 
-// ownService is the only one that an identity may register instances of; empty
-// is any.
-func ownService(id identity.ID) string {
+// allowedService returns the service for which id may register instances, or "" for any service.
+func allowedService(id identity.ID) string {
 	if id.Role == identity.Operator {
 		return ""
 	}
 	return id.Name
 }
 
-// RenewLease gives a lease its full term anew.
+// RenewLease extends a lease and updates the instance's self-report.
 func (a *RegistryAPI) RenewLease(ctx context.Context, req *connect.Request[fairleadv1.RenewLeaseRequest]) (*connect.Response[fairleadv1.RenewLeaseResponse], error) {
-	who := identity.PeerFromContext(ctx).ID
-	err := a.registry.Renew(who.String(), req.Msg.GetInstance(), wire.Word(req.Msg.GetWord()))
+	caller := identity.PeerFromContext(ctx).ID
+	err := a.registry.Renew(caller.String(), req.Msg.GetInstance(), wire.SelfReport(req.Msg.GetSelfReport()))
 	if err != nil {
 		return nil, err
 	}
 	return connect.NewResponse(&fairleadv1.RenewLeaseResponse{Lease: durationpb.New(lease.TTL)}), nil
 }
 
-// Deregister ends a lease by plan.
+// Deregister releases a lease and removes its instance gracefully.
 func (a *RegistryAPI) Deregister(ctx context.Context, req *connect.Request[fairleadv1.DeregisterRequest]) (*connect.Response[fairleadv1.DeregisterResponse], error) {
-	who := identity.PeerFromContext(ctx).ID
-	if err := a.registry.Deregister(who.String(), req.Msg.GetInstance()); err != nil {
+	caller := identity.PeerFromContext(ctx).ID
+	if err := a.registry.Deregister(caller.String(), req.Msg.GetInstance()); err != nil {
 		return nil, err
 	}
 	return connect.NewResponse(&fairleadv1.DeregisterResponse{}), nil

@@ -27,13 +27,13 @@ import (
 // leases notes what is registered.
 type leases struct{ entered []lease.Registration }
 
-func (l *leases) Admits(lease.Registration) error { return nil }
+func (l *leases) CheckRegistration(lease.Registration) error { return nil }
 func (l *leases) Register(_ context.Context, r lease.Registration) (string, error) {
 	l.entered = append(l.entered, r)
 	return "i1", nil
 }
-func (l *leases) Renew(string, string, workload.Word) error { return nil }
-func (l *leases) Deregister(string, string) error           { return nil }
+func (l *leases) Renew(string, string, workload.SelfReport) error { return nil }
+func (l *leases) Deregister(string, string) error                 { return nil }
 
 func TestAnAddressIsRegisteredOnlyAfterItShowedItsChallenge(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
@@ -96,7 +96,7 @@ func TestAnAddressIsRegisteredOnlyAfterItShowedItsChallenge(t *testing.T) {
 		if err != nil || got.GetInstance() != "i1" || got.GetLease().AsDuration() != lease.TTL {
 			t.Fatalf("the registration is answered by %v, %v", got, err)
 		}
-		if r := l.entered[0]; r.Service != "m" || r.Address != address || r.Zone != "z" || !strings.HasSuffix(r.By, "/operator/ann") {
+		if r := l.entered[0]; r.Service != "m" || r.Address != address || r.Zone != "z" || !strings.HasSuffix(r.Registrant, "/operator/ann") {
 			t.Errorf("registered is %+v", r)
 		}
 		if _, err := ask("m", address, m.GetChallenge()); errcode.CodeOf(err) != errcode.Invalid {
@@ -113,16 +113,16 @@ func TestAnAddressIsRegisteredOnlyAfterItShowedItsChallenge(t *testing.T) {
 func TestAThirdPartysEndpointsAreDeclaredAndKeepTheirIdentities(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		client := fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
-		set := func(name string, addresses ...string) (*fairleadv1.External, error) {
-			req := &fairleadv1.SetExternalRequest{Service: name}
+		set := func(name string, addresses ...string) (*fairleadv1.StaticService, error) {
+			req := &fairleadv1.SetStaticServiceRequest{Service: name}
 			for _, a := range addresses {
-				req.Endpoints = append(req.Endpoints, &fairleadv1.ExternalEndpoint{Address: a})
+				req.Endpoints = append(req.Endpoints, &fairleadv1.StaticEndpoint{Address: a})
 			}
-			resp, err := client.SetExternal(w.ctx, connect.NewRequest(req))
+			resp, err := client.SetStaticService(w.ctx, connect.NewRequest(req))
 			if err != nil {
 				return nil, errcode.FromConnect(err)
 			}
-			return resp.Msg.GetExternal(), nil
+			return resp.Msg.GetService(), nil
 		}
 		first, err := set("pay", "a.example:443", "https://b.example/v1")
 		if err != nil {
@@ -149,7 +149,7 @@ func TestAThirdPartysEndpointsAreDeclaredAndKeepTheirIdentities(t *testing.T) {
 		if _, err := set("pay"); err != nil {
 			t.Fatal(err)
 		}
-		if all, err := client.ListExternals(w.ctx, connect.NewRequest(&fairleadv1.ListExternalsRequest{})); err != nil || len(all.Msg.GetExternals()) != 0 {
+		if all, err := client.ListStaticServices(w.ctx, connect.NewRequest(&fairleadv1.ListStaticServicesRequest{})); err != nil || len(all.Msg.GetServices()) != 0 {
 			t.Errorf("after it was taken back there are %v, %v", all, err)
 		}
 		if _, err := set("pay"); errcode.CodeOf(err) != errcode.NotFound {
@@ -161,7 +161,7 @@ func TestAThirdPartysEndpointsAreDeclaredAndKeepTheirIdentities(t *testing.T) {
 func TestAContractThatDemandsWhatAThirdPartyCannotSupplyIsRefused(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.put(static.Kind, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "a.example:443"}}})
-		w.own("pay", ownership.External)
+		w.own("pay", ownership.Static)
 		w.configure(func(c *Config) { c.Discovery = one{} })
 		set := func(c *fairleadv1.HealthContract) error {
 			_, err := w.discovery.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "pay", Contract: c}))
@@ -180,7 +180,9 @@ func TestAContractThatDemandsWhatAThirdPartyCannotSupplyIsRefused(t *testing.T) 
 // one instance is known of every service.
 type one struct{ Discovery }
 
-func (one) Standings(string) ([]engine.Standing, bool) { return make([]engine.Standing, 1), true }
+func (one) InstanceStatuses(string) ([]engine.InstanceStatus, bool) {
+	return make([]engine.InstanceStatus, 1), true
+}
 
 func TestLeasesAndDeclarationsOfOneServiceRefuseEachOtherFromTheMomentThatTheyAreAnswered(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
@@ -189,7 +191,7 @@ func TestLeasesAndDeclarationsOfOneServiceRefuseEachOtherFromTheMomentThatTheyAr
 		discover := fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
 		registrations := fairleadv1connect.NewRegistryServiceClient(http.DefaultClient, w.url)
 		declare := func(name string) error {
-			_, err := discover.SetExternal(w.ctx, connect.NewRequest(&fairleadv1.SetExternalRequest{Service: name, Endpoints: []*fairleadv1.ExternalEndpoint{{Address: "a.example:443"}}}))
+			_, err := discover.SetStaticService(w.ctx, connect.NewRequest(&fairleadv1.SetStaticServiceRequest{Service: name, Endpoints: []*fairleadv1.StaticEndpoint{{Address: "a.example:443"}}}))
 			return errcode.FromConnect(err)
 		}
 		if err := declare("pay"); err != nil {
@@ -228,7 +230,7 @@ func TestWhatIsLeasedOrDeclaredIsListedWithItsSourceBesideWhatIsDeployed(t *test
 		w.own("batch", ownership.Lease)
 		w.put(history.KindInstance, "i2", leased("i2", "batch"))
 		w.put(static.Kind, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "127.0.0.1:9"}}})
-		w.own("pay", ownership.External)
+		w.own("pay", ownership.Static)
 		r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
 		if err != nil {
 			t.Fatal(err)

@@ -15,22 +15,21 @@ import (
 
 // ResolveAPI implements ResolveService.
 type ResolveAPI struct {
-	views   Views
-	health  *healthReader
-	refused func(error)
+	views    Views
+	health   *healthReader
+	onDenied func(error)
 }
 
-// Resolve shows the view that is published of a service, to those whom its
-// policy allows.
+// Resolve returns a service's published view if its policy allows the caller.
 func (a *ResolveAPI) Resolve(ctx context.Context, req *connect.Request[fairleadv1.ResolveRequest]) (*connect.Response[fairleadv1.ResolveResponse], error) {
 	name := req.Msg.GetService()
-	who := identity.PeerFromContext(ctx).ID
+	caller := identity.PeerFromContext(ctx).ID
 	v, age := a.views.Newest(name)
 	if v == nil {
-		return nil, a.viewless(ctx, name)
+		return nil, a.noViewError(ctx, name)
 	}
-	if err := authz.Check(authz.Caller{Role: string(who.Role), Name: who.Name}, name, v.Callers); err != nil {
-		a.refused(err)
+	if err := authz.Check(authz.Caller{Role: string(caller.Role), Name: caller.Name}, name, v.Callers); err != nil {
+		a.onDenied(err)
 		return nil, errcode.Wrap(errcode.Forbidden, "", err)
 	}
 	m := wire.ResolvedProto(v)
@@ -38,10 +37,10 @@ func (a *ResolveAPI) Resolve(ctx context.Context, req *connect.Request[fairleadv
 	return connect.NewResponse(m), nil
 }
 
-// viewless says why there is no view of a service.
-func (a *ResolveAPI) viewless(ctx context.Context, name string) error {
-	if err := a.health.known(ctx, name); err != nil {
+// noViewError distinguishes an unknown service from one that has no view yet.
+func (a *ResolveAPI) noViewError(ctx context.Context, name string) error {
+	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return err
 	}
-	return errcode.New(errcode.Unavailable, "ask again in a few seconds; `fairlead status "+name+"` says how far it is", "no view of %s is published yet", name)
+	return errcode.New(errcode.Unavailable, "retry in a few seconds, or run `fairlead status "+name+"` to check progress", "the endpoints of %s have not been published yet", name)
 }

@@ -18,10 +18,10 @@ import (
 func TestAStopThatWaitsForCallersNamesThemAndWhenItGoesOn(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello"})
-		stop := service.StopWait{Instances: []string{"i1", "i2"}, Reason: "the service is deleted", Until: time.Date(2026, 1, 2, 12, 3, 10, 0, time.UTC)}
-		stop.For.Add(1, func() string { return "service/payments" })
-		stop.For.Add(2, func() string { return "2 at relay/r1" })
-		w.stops = []service.StopWait{stop}
+		stop := service.PendingStop{Instances: []string{"i1", "i2"}, Reason: "the service is deleted", Until: time.Date(2026, 1, 2, 12, 3, 10, 0, time.UTC)}
+		stop.Callers.Add(1, func() string { return "service/payments" })
+		stop.Callers.Add(2, func() string { return "2 at relay/r1" })
+		w.stops = []service.PendingStop{stop}
 		if got := w.status().Stops; len(got) != 1 || got[0].Clients != 3 || !slices.Equal(got[0].Instances, stop.Instances) || !got[0].Deadline.AsTime().Equal(stop.Until) {
 			t.Errorf("status says %q", got)
 		}

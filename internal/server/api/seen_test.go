@@ -19,7 +19,7 @@ import (
 func (w *world) serves() {
 	w.must(&fairleadv1.DeployRequest{Service: "hello"})
 	w.put(service.KindCatalog, "hello", service.Catalog{
-		Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.CatalogPart{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}},
+		Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}},
 	})
 	w.put(service.KindRevision, "hello-00001", service.Revision{
 		Name: "hello-00001", Service: "hello", State: service.RevisionServing, Template: service.Template{Concurrency: 10},
@@ -32,7 +32,7 @@ func (w *world) serves() {
 
 // runs is host h1 with a live process in each slot.
 func runs(connected bool, silent time.Duration, slots ...string) workload.HostState {
-	h := workload.HostState{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: connected, Silent: silent, Reported: true}
+	h := workload.HostState{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: connected, SinceLastSeen: silent, Reported: true}
 	for _, s := range slots {
 		h.Instances = append(h.Instances, workload.Instance{ID: "i-" + s, Slot: s, Service: "hello", Revision: "hello-00001", State: workload.InstanceLive})
 	}
@@ -62,7 +62,7 @@ func TestAnInstanceOfAHostThatIsNotHeardIsNotShownAsLive(t *testing.T) {
 				t.Errorf("connected %v: %v, %v", away.Connected, i, s)
 			}
 			g := w.served("gw-a", 1)
-			g.Polled = []string{"h1"}
+			g.ConnectedHosts = []string{"h1"}
 			w.gateways = []routing.GatewayState{g}
 			if i, s := w.status().Instances[0], w.summary(); i.State != "live" || !strings.Contains(i.Detail, "which polls gateway gw-a") || s.Health.Healthy != 1 {
 				t.Errorf("connected %v, polling a gateway: %v, %v", away.Connected, i, s)
@@ -90,14 +90,14 @@ func TestAGatewayThatIsNotHeardIsNotCountedAndNamedWithItsSilence(t *testing.T) 
 		w.serves()
 		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello"})
 		dead := w.served("gw-b", seq)
-		dead.Connected, dead.Silent = false, 70*time.Second
+		dead.Connected, dead.SinceLastSeen = false, 70*time.Second
 		w.gateways = []routing.GatewayState{w.served("gw-a", seq), dead}
 		r := w.status().Routes
-		if r.Gateways != 2 || r.Acknowledged != 1 || len(r.Behind) != 0 || len(r.Unheard) != 1 || r.Unheard[0].Name != "gw-b" || r.Unheard[0].Silent.AsDuration() != 70*time.Second {
+		if r.Gateways != 2 || r.Acknowledged != 1 || len(r.Behind) != 0 || len(r.Unreachable) != 1 || r.Unreachable[0].Name != "gw-b" || r.Unreachable[0].LastSeenAge.AsDuration() != 70*time.Second {
 			t.Errorf("got %v", r)
 		}
 		w.gateways = w.gateways[:1] // nothing of it since the leader began
-		if r := w.status().Routes; r.Acknowledged != 1 || !slices.Equal(r.Behind, []string{"gw-b"}) || len(r.Unheard) != 1 || r.Unheard[0].Silent != nil {
+		if r := w.status().Routes; r.Acknowledged != 1 || !slices.Equal(r.Behind, []string{"gw-b"}) || len(r.Unreachable) != 1 || r.Unreachable[0].LastSeenAge != nil {
 			t.Errorf("got %v", r)
 		}
 	})
@@ -110,7 +110,7 @@ func TestStatusSaysThatRequestsAreHeldSinceWhenAndHowManyWait(t *testing.T) {
 		a, b := w.served("gw-a", 1), w.served("gw-b", 1)
 		a.Waiting, b.Waiting = map[string]int{"hello": 3, "other": 9}, map[string]int{"hello": 4}
 		w.gateways = []routing.GatewayState{a, b}
-		if r := w.status().Routes; !r.Held || r.HeldSince.AsTime().Unix() != 7 || r.Waiting != 7 {
+		if r := w.status().Routes; !r.Queuing || r.QueuingSince.AsTime().Unix() != 7 || r.Waiting != 7 {
 			t.Errorf("got %v", r)
 		}
 	})
@@ -120,10 +120,10 @@ func TestMissingCreditsAreNamedWithTheirGateway(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.serves()
 		h := runs(true, 0, "hello-00001.0", "hello-00001.1")
-		h.Instances[0].Away, h.Instances[1].Away = map[string]int{"gw-b": 5}, map[string]int{"gw-b": 4, "gw-a": 1}
+		h.Instances[0].UnavailableCredits, h.Instances[1].UnavailableCredits = map[string]int{"gw-b": 5}, map[string]int{"gw-b": 4, "gw-a": 1}
 		w.hosts, w.gateways = []workload.HostState{h}, []routing.GatewayState{w.served("gw-a", 1)}
-		m := w.status().Missing
-		if len(m) != 2 || m[0].Gateway != "gw-a" || !m[0].Heard || m[0].Credits != 1 || m[1].Gateway != "gw-b" || m[1].Heard || m[1].Credits != 9 || m[1].Of != 20 {
+		m := w.status().MissingCredits
+		if len(m) != 2 || m[0].Gateway != "gw-a" || !m[0].GatewayConnected || m[0].Credits != 1 || m[1].Gateway != "gw-b" || m[1].GatewayConnected || m[1].Credits != 9 || m[1].Total != 20 {
 			t.Errorf("got %v", m)
 		}
 	})

@@ -31,7 +31,7 @@ type serviceAPI struct {
 	state     *state.Reader
 	writer    *desired.Writer
 	artifacts *artifact.Store
-	gateways  state.Gateways
+	gateways  state.GatewayLister
 	logs      Logs
 	leader    Leader
 	discovery Discovery
@@ -39,7 +39,7 @@ type serviceAPI struct {
 	health    *healthReader
 }
 
-// GetService returns the desired document, a tombstone too.
+// GetService returns a service's desired state, even if it is a tombstone.
 func (a *serviceAPI) GetService(ctx context.Context, req *connect.Request[fairleadv1.GetServiceRequest]) (*connect.Response[fairleadv1.GetServiceResponse], error) {
 	d, _, err := a.state.Desired(ctx, req.Msg.GetService())
 	if err != nil {
@@ -53,14 +53,14 @@ func (a *serviceAPI) GetService(ctx context.Context, req *connect.Request[fairle
 	if err != nil {
 		return nil, err
 	}
-	out := &fairleadv1.GetServiceResponse{Service: serviceTo(d)}
-	if base := serviceTo(d.LastSuccessful(catalog, revisions)); !d.Deleted && !proto.Equal(base, out.Service) {
+	out := &fairleadv1.GetServiceResponse{Service: serviceProto(d)}
+	if base := serviceProto(d.LastSuccessful(catalog, revisions)); !d.Deleted && !proto.Equal(base, out.Service) {
 		out.LastSuccessful = base
 	}
 	return connect.NewResponse(out), nil
 }
 
-// ListServices says in a line each how the services do.
+// ListServices summarizes the services of all sources, sorted by name.
 func (a *serviceAPI) ListServices(ctx context.Context, _ *connect.Request[fairleadv1.ListServicesRequest]) (*connect.Response[fairleadv1.ListServicesResponse], error) {
 	deployed, err := a.state.Services(ctx)
 	if err != nil {
@@ -80,13 +80,13 @@ func (a *serviceAPI) ListServices(ctx context.Context, _ *connect.Request[fairle
 			Service: name, Source: ownership.Host, Url: a.url(naming.LocalHost(name)),
 			Generation: s.Desired.Generation, ObservedGeneration: s.Catalog.ObservedGeneration,
 			Rollout: rollout.State(s.Desired, s.Catalog, s.Sagas), Revision: s.Catalog.Latest,
-			Health: healthTo(a.health.deployedHealth(s.Catalog, s.Routes, s.Revisions, w)),
+			Health: healthProto(a.health.deployedHealth(s.Catalog, s.Routes, s.Revisions, w)),
 		})
 	}
 	for _, o := range owners {
 		if o.Source != ownership.Host && deployed[o.Service] == nil {
 			out.Services = append(out.Services, &fairleadv1.ServiceSummary{
-				Service: o.Service, Source: o.Source, Health: healthTo(a.health.registeredHealth(o.Service)),
+				Service: o.Service, Source: o.Source, Health: healthProto(a.health.registeredHealth(o.Service)),
 			})
 		}
 	}
@@ -103,10 +103,10 @@ func (a *serviceAPI) ListRevisions(ctx context.Context, req *connect.Request[fai
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&fairleadv1.ListRevisionsResponse{Revisions: revisionsTo(all)}), nil
+	return connect.NewResponse(&fairleadv1.ListRevisionsResponse{Revisions: revisionsProto(all)}), nil
 }
 
-// ListEvents returns the newest lines of a service's history, oldest first.
+// ListEvents returns a service's most recent events, oldest first.
 func (a *serviceAPI) ListEvents(ctx context.Context, req *connect.Request[fairleadv1.ListEventsRequest]) (*connect.Response[fairleadv1.ListEventsResponse], error) {
 	name := req.Msg.GetService()
 	events, err := records.List[event.Event](ctx, a.store, event.KindEvent, name+".")
@@ -133,13 +133,13 @@ func (a *serviceAPI) ListEvents(ctx context.Context, req *connect.Request[fairle
 	return connect.NewResponse(out), nil
 }
 
-// url is where a host name is reached, by a gateway that is connected if there
-// is one. It has no port where none is known.
+// url returns the URL of a host name, using the port of a gateway, preferably a connected one. It
+// omits the port if no gateway is known.
 func (a *serviceAPI) url(host string) string {
 	address := ""
 	for _, g := range a.gateways.States() {
-		if g.Public != "" && (address == "" || g.Connected) {
-			address = g.Public
+		if g.PublicAddress != "" && (address == "" || g.Connected) {
+			address = g.PublicAddress
 			if g.Connected {
 				break
 			}
@@ -160,8 +160,6 @@ func portOf(address string) uint16 {
 	return uint16(n)
 }
 
-// StreamLogs sends what a service's instances wrote, and, when followed, what
-// they write.
 func (a *serviceAPI) StreamLogs(ctx context.Context, req *connect.Request[fairleadv1.StreamLogsRequest], stream *connect.ServerStream[fairleadv1.StreamLogsResponse]) error {
 	m := req.Msg
 	d, _, err := a.state.Desired(ctx, m.GetService())
@@ -169,7 +167,7 @@ func (a *serviceAPI) StreamLogs(ctx context.Context, req *connect.Request[fairle
 		return err
 	}
 	if m.GetTailLines() < 0 {
-		return errcode.New(errcode.Invalid, "", "%d lines cannot be shown: give a positive number", m.GetTailLines())
+		return errcode.New(errcode.Invalid, "", "invalid number of log lines %d: must not be negative", m.GetTailLines())
 	}
 	q := service.LogQuery{
 		Service: m.GetService(), Revision: m.GetRevision(), Instance: m.GetInstance(),
@@ -178,15 +176,15 @@ func (a *serviceAPI) StreamLogs(ctx context.Context, req *connect.Request[fairle
 	if err := a.state.SelectLogs(ctx, d, &q); err != nil {
 		return err
 	}
-	// Headers leave with the first message: the caller learns that it follows.
+	// Flush the headers, so that the client knows that the stream is open.
 	if err := stream.Send(&fairleadv1.StreamLogsResponse{}); err != nil {
 		return err
 	}
-	// Several hosts may answer at once, and a stream takes one at a time.
-	var one sync.Mutex
+	// Send is not safe for concurrent use.
+	var mu sync.Mutex
 	return a.logs.Logs(ctx, q, func(lines []service.LogLine) error {
-		one.Lock()
-		defer one.Unlock()
+		mu.Lock()
+		defer mu.Unlock()
 		out := &fairleadv1.StreamLogsResponse{}
 		for _, l := range lines {
 			out.Entries = append(out.Entries, &fairleadv1.LogEntry{Instance: l.Instance, Revision: l.Revision, Text: l.Text})

@@ -16,7 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
-// Deploy writes the next generation, bound to the one that the caller read.
+// Deploy writes the next generation, provided that the current one is the one the caller read.
 func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1.DeployRequest]) (*connect.Response[fairleadv1.DeployResponse], error) {
 	m := req.Msg
 	d := desired.Deployment{
@@ -24,7 +24,7 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 			Template: servicepb.Template(m.GetTemplate()), Instances: int(m.GetInstances()),
 			HostNames: m.GetHostNames(), NoTraffic: m.GetNoTraffic(), Tag: m.GetTag(),
 		},
-		SetTraffic: m.GetSetTraffic(), Traffic: targetsOf(m.GetTraffic()),
+		SetTraffic: m.GetSetTraffic(), Traffic: targetsFromProto(m.GetTraffic()),
 	}
 	if m.GetForce() {
 		d.Force = ulid.Make().String()
@@ -45,8 +45,7 @@ func changeRequest(ctx context.Context, m interface{ GetService() string }) desi
 	return r
 }
 
-// WatchDeployment tells the steps of one generation as the store records them,
-// and how it ended. It waits on the store's commits and never polls.
+// WatchDeployment streams the steps and result of one generation as they are committed.
 func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[fairleadv1.WatchDeploymentRequest], stream *connect.ServerStream[fairleadv1.WatchDeploymentResponse]) error {
 	m := req.Msg
 	target := rollout.Target{Service: m.GetService(), Generation: m.GetGeneration(), Kind: m.GetKind()}
@@ -54,45 +53,40 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 		out := &fairleadv1.WatchDeploymentResponse{}
 		for _, s := range p.Steps {
 			out.Steps = append(out.Steps, &fairleadv1.StepProgress{
-				Step: s.Name, State: s.State, Text: s.Text, Took: wire.DurationProto(s.Took),
-				Began: timestamp(s.Began), Attempt: p.Attempt, Revision: p.Revision,
+				Step: s.Name, State: s.State, Text: s.Text, Duration: wire.DurationProto(s.Took),
+				StartedAt: timestamp(s.Started), Attempt: p.Attempt, Revision: p.Revision,
 			})
 		}
-		if e := p.End; e != nil {
-			out.Ended = &fairleadv1.DeploymentEnd{
+		if e := p.Result; e != nil {
+			out.Result = &fairleadv1.DeploymentResult{
 				Outcome: e.Outcome, Revision: e.Revision, Reason: e.Reason, ReasonCode: e.ReasonCode,
-				Hint: e.Hint, Serving: e.Serving, Traffic: trafficTo(e.Traffic), Step: e.Step, LastLines: e.LastLines,
+				Hint: e.Hint, Serving: e.Serving, Traffic: trafficProto(e.Traffic), Step: e.Step, LastLines: e.LastLines,
 				RetryAt: timestamp(e.RetryAt),
 			}
 			if !e.Deleted {
-				out.Ended.Url = a.url(naming.LocalHost(m.GetService()))
+				out.Result.Url = a.url(naming.LocalHost(m.GetService()))
 			}
 		}
 		return stream.Send(out)
 	})
 }
 
-// ScaleService asks for another number of instances.
 func (a *serviceAPI) ScaleService(ctx context.Context, req *connect.Request[fairleadv1.ScaleServiceRequest]) (*connect.Response[fairleadv1.ScaleServiceResponse], error) {
 	generation, err := a.writer.Scale(ctx, changeRequest(ctx, req.Msg), int(req.Msg.GetInstances()))
 	return respond(&fairleadv1.ScaleServiceResponse{Generation: generation}, err)
 }
 
-// RestartService asks for every instance to be replaced.
 func (a *serviceAPI) RestartService(ctx context.Context, req *connect.Request[fairleadv1.RestartServiceRequest]) (*connect.Response[fairleadv1.RestartServiceResponse], error) {
 	generation, err := a.writer.Restart(ctx, changeRequest(ctx, req.Msg))
 	return respond(&fairleadv1.RestartServiceResponse{Generation: generation}, err)
 }
 
-// SetTraffic divides the traffic anew, or moves tags.
 func (a *serviceAPI) SetTraffic(ctx context.Context, req *connect.Request[fairleadv1.SetTrafficRequest]) (*connect.Response[fairleadv1.SetTrafficResponse], error) {
 	generation, err := a.writer.SetTraffic(ctx, changeRequest(ctx, req.Msg),
-		targetsOf(req.Msg.GetTraffic()), req.Msg.GetTags())
+		targetsFromProto(req.Msg.GetTraffic()), req.Msg.GetTags())
 	return respond(&fairleadv1.SetTrafficResponse{Generation: generation}, err)
 }
 
-// RollbackService chooses what served before and, unless it only looks, pins
-// all traffic to it and brings its configuration back.
 func (a *serviceAPI) RollbackService(ctx context.Context, req *connect.Request[fairleadv1.RollbackServiceRequest]) (*connect.Response[fairleadv1.RollbackServiceResponse], error) {
 	m := req.Msg
 	generation, choice, err := a.writer.Rollback(ctx, changeRequest(ctx, m), desired.RollbackOptions{
@@ -103,32 +97,27 @@ func (a *serviceAPI) RollbackService(ctx context.Context, req *connect.Request[f
 	}, err)
 }
 
-// AbortService ends what is in progress.
 func (a *serviceAPI) AbortService(ctx context.Context, req *connect.Request[fairleadv1.AbortServiceRequest]) (*connect.Response[fairleadv1.AbortServiceResponse], error) {
 	generation, err := a.writer.Abort(ctx, changeRequest(ctx, req.Msg))
 	return respond(&fairleadv1.AbortServiceResponse{Generation: generation}, err)
 }
 
-// RetryService runs a failed deploy, rollback or traffic change again.
 func (a *serviceAPI) RetryService(ctx context.Context, req *connect.Request[fairleadv1.RetryServiceRequest]) (*connect.Response[fairleadv1.RetryServiceResponse], error) {
 	generation, err := a.writer.Retry(ctx, changeRequest(ctx, req.Msg))
 	return respond(&fairleadv1.RetryServiceResponse{Generation: generation}, err)
 }
 
-// PauseService has what is in progress hold before its next step.
 func (a *serviceAPI) PauseService(ctx context.Context, req *connect.Request[fairleadv1.PauseServiceRequest]) (*connect.Response[fairleadv1.PauseServiceResponse], error) {
 	generation, err := a.writer.Pause(ctx, changeRequest(ctx, req.Msg))
 	return respond(&fairleadv1.PauseServiceResponse{Generation: generation}, err)
 }
 
-// ResumeService ends a pause.
 func (a *serviceAPI) ResumeService(ctx context.Context, req *connect.Request[fairleadv1.ResumeServiceRequest]) (*connect.Response[fairleadv1.ResumeServiceResponse], error) {
 	generation, err := a.writer.Resume(ctx, changeRequest(ctx, req.Msg))
 	return respond(&fairleadv1.ResumeServiceResponse{Generation: generation}, err)
 }
 
-// targetsOf are the shares asked for; LATEST is the latest revision.
-func targetsOf(all []*fairleadv1.TrafficTarget) []service.Target {
+func targetsFromProto(all []*fairleadv1.TrafficTarget) []service.Target {
 	out := make([]service.Target, 0, len(all))
 	for _, t := range all {
 		out = append(out, service.Target{Revision: t.GetRevision(), Percent: int(t.GetPercent()), Tag: t.GetTag()})
@@ -136,15 +125,15 @@ func targetsOf(all []*fairleadv1.TrafficTarget) []service.Target {
 	return out
 }
 
-// DeleteService writes a tombstone. A service that has one keeps it; one that
-// only a gateway remembers is given one, so that its end is published.
+// DeleteService writes a tombstone unless one exists. A service known only to a gateway also gets
+// one, so that its deletion is published.
 func (a *serviceAPI) DeleteService(ctx context.Context, req *connect.Request[fairleadv1.DeleteServiceRequest]) (*connect.Response[fairleadv1.DeleteServiceResponse], error) {
 	generation, err := a.writer.Delete(ctx, changeRequest(ctx, req.Msg))
 	return respond(&fairleadv1.DeleteServiceResponse{Generation: generation}, err)
 }
 
-// DeleteRevision forgets a revision that runs nowhere and that nothing refers
-// to. It is bound to every record that the judgement was made from.
+// DeleteRevision deletes a revision that has no instances or references. The write is conditional on
+// every record used for that check.
 func (a *serviceAPI) DeleteRevision(ctx context.Context, req *connect.Request[fairleadv1.DeleteRevisionRequest]) (*connect.Response[fairleadv1.DeleteRevisionResponse], error) {
 	err := a.writer.DeleteRevision(ctx, changeRequest(ctx, req.Msg), req.Msg.GetRevision())
 	return respond(&fairleadv1.DeleteRevisionResponse{}, err)

@@ -14,9 +14,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-// ExplainService says what each record and each part of the world says, where
-// they differ, which one wins and why. It explains what cannot be read too, and
-// what only a gateway remembers.
+// ExplainService compares a service's stored and observed state. It also handles corrupt records and
+// services known only to a gateway.
 func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fairleadv1.ExplainServiceRequest]) (*connect.Response[fairleadv1.ExplainServiceResponse], error) {
 	name := req.Msg.GetService()
 	s, w, err := a.state.Snapshot(ctx, name)
@@ -31,20 +30,20 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	}
 	health := a.health.snapshotHealth(s, w)
 	r := explain.Explain(explain.Facts{
-		Snapshot: s, World: w, Health: health, Leading: a.leader.Leading(), Stops: a.leader.Stops(name), Now: time.Now(),
+		Snapshot: s, World: w, Health: health, Leading: a.leader.Leading(), Stops: a.leader.PendingStops(name), Now: time.Now(),
 		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), DeniedClients: a.deniedClients(ctx, name),
 		Findings: slices.Concat(healthAlerts(health), a.findings(name), a.leader.Alerts()),
 	})
-	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionTo(r.Summary), Health: healthTo(health)}
+	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
 	for _, section := range r.Sections {
-		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: section.Title, Lines: conditionsTo(section.Lines)})
+		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: section.Title, Lines: conditionsProto(section.Lines)})
 	}
 	return connect.NewResponse(out), nil
 }
 
-// findings on how a service's instances are seen.
+// findings returns a service's capability mismatches and failing instances.
 func (a *serviceAPI) findings(name string) (lines alert.List) {
-	for _, m := range a.discovery.Misfits(name) {
+	for _, m := range a.discovery.CapabilityMismatches(name) {
 		lines.Add("CapabilityMismatch", "Health profile mismatch ({class}): {cause}", m.Class, m.Text)
 	}
 	return append(lines, a.outlierFindings(name)...)
@@ -52,14 +51,14 @@ func (a *serviceAPI) findings(name string) (lines alert.List) {
 
 // deniedClients lists clients that the policy denies but that still have a view.
 func (a *serviceAPI) deniedClients(ctx context.Context, name string) (out alert.List) {
-	n := int32(a.views.Refused(name))
+	n := int32(a.views.DeniedCount(name))
 	if n == 0 {
 		return nil
 	}
-	for _, r := range a.views.Holding(ctx, name, 0).Rows {
-		if r.Refused > 0 && r.Connected && len(out) < lateNamed {
+	for _, r := range a.views.Subscriptions(ctx, name, 0).Rows {
+		if r.DeniedFor > 0 && r.Connected && len(out) < maxListedClients {
 			out.Add("ClientDenied", "{role}/{name} has been denied by policy for {duration}, but can use its cached view until it exits.",
-				r.Role, r.Name, r.Refused)
+				r.Role, r.Name, r.DeniedFor)
 		}
 	}
 	if more := int(n) - len(out); more > 0 {
@@ -70,13 +69,13 @@ func (a *serviceAPI) deniedClients(ctx context.Context, name string) (out alert.
 
 const maxOutlierFindings = 10
 
-// outlierFindings lists the instances that failed requests ejected, and those whose ejection a rule
+// outlierFindings lists the instances ejected for request errors, and those whose ejection a rule
 // blocks.
 func (a *serviceAPI) outlierFindings(service string) (lines alert.List) {
-	instances, _ := a.discovery.Standings(service)
+	instances, _ := a.discovery.InstanceStatuses(service)
 	for _, x := range instances {
-		if x.Rule == eligibility.FailingCallers || x.Account.Blocker != eligibility.NotBlocked {
-			lines.Add("InstanceFailing", "Instance {instance} is {verdict} ({rule}): {cause}", x.ID, x.Verdict, x.Rule, x.Account.Why)
+		if x.Rule == eligibility.FailingRequests || x.Explanation.Blocker != eligibility.NotBlocked {
+			lines.Add("InstanceFailing", "Instance {instance} is {verdict} ({rule}): {cause}", x.ID, x.Verdict, x.Rule, x.Explanation.Reason)
 		}
 	}
 	if more := len(lines) - maxOutlierFindings; more > 0 {

@@ -22,7 +22,6 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// GetStatus says what is wanted, true, published and running.
 func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairleadv1.GetStatusRequest]) (*connect.Response[fairleadv1.GetStatusResponse], error) {
 	name := req.Msg.GetService()
 	d, _, err := a.state.Desired(ctx, name)
@@ -39,19 +38,19 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		ObservedGeneration: catalog.ObservedGeneration,
 		Url:                a.url(naming.LocalHost(name)),
 		Deleting:           d.Deleted,
-		HostNames:          d.HostsOf(),
+		HostNames:          d.AllHostNames(),
 		Paused:             d.Paused,
-		WantedTraffic:      targetsTo(d.Traffic),
+		DesiredTraffic:     targetsProto(d.Traffic),
 		Pinned:             d.Pinned() != "",
 		Warm:               catalog.Warm,
 		WarmUntil:          timestamp(catalog.WarmUntil),
-		Traffic:            trafficTo(catalog.Traffic),
+		Traffic:            trafficProto(catalog.Traffic),
 	}
 	w, err := a.state.World(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if out.Routes, err = a.routes(ctx, name, w); err != nil {
+	if out.Routes, err = a.routesStatus(ctx, name, w); err != nil {
 		return nil, err
 	}
 	revisions, err := a.state.Revisions(ctx, name)
@@ -63,14 +62,14 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		return nil, err
 	}
 	health := a.health.deployedHealth(catalog, routes, revisions, w)
-	out.Health = healthTo(health)
-	out.Alerts = conditionsTo(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(name, catalog))
-	out.Revisions = revisionsTo(revisions)
+	out.Health = healthProto(health)
+	out.Alerts = conditionsProto(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(name, catalog))
+	out.Revisions = revisionsProto(revisions)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, w)
 	out.Instances = a.instances(name, revisions, w)
-	out.Missing = missingTo(service.MissingCredits(w.Of[name], revisions, w))
-	out.View, out.ViewHolders = viewHolders(a.views, name)
-	out.Stops, out.Refused = stops(a.leader, name), int32(a.views.Refused(name))
+	out.MissingCredits = missingCreditsProto(service.FindStrandedCredits(w.ByService[name], revisions, w))
+	out.View, out.Subscribers = viewSubscribers(a.views, name)
+	out.Stops, out.Denied = pendingStops(a.leader, name), int32(a.views.DeniedCount(name))
 	sagas, err := a.state.Sagas(ctx, name)
 	if err != nil {
 		return nil, err
@@ -78,16 +77,16 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	for i := range sagas {
 		sagas[i].RetryAt = rollout.NextRetry(sagas[i], a.leader)
 	}
-	out.Deployment = deploymentTo(sagas)
+	out.Deployment = deploymentProto(sagas)
 	if i := slices.IndexFunc(sagas, d.BlockedBy); i >= 0 {
-		out.FailedRelease = deploymentTo(sagas[i : i+1])
+		out.FailedRelease = deploymentProto(sagas[i : i+1])
 	}
 	return connect.NewResponse(out), nil
 }
 
-func missingTo(all []service.Missing) (out []*fairleadv1.MissingCredits) {
+func missingCreditsProto(all []service.StrandedCredits) (out []*fairleadv1.MissingCredits) {
 	for _, m := range all {
-		out = append(out, &fairleadv1.MissingCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Of: int32(m.Of), Heard: m.Heard})
+		out = append(out, &fairleadv1.MissingCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable})
 	}
 	return out
 }
@@ -102,7 +101,7 @@ func (a *serviceAPI) serviceAlerts(name string, c service.Catalog) alert.List {
 	return out
 }
 
-func revisionsTo(all []service.Revision) []*fairleadv1.RevisionStatus {
+func revisionsProto(all []service.Revision) []*fairleadv1.RevisionStatus {
 	out := make([]*fairleadv1.RevisionStatus, 0, len(all))
 	for _, r := range all {
 		out = append(out, &fairleadv1.RevisionStatus{
@@ -113,8 +112,8 @@ func revisionsTo(all []service.Revision) []*fairleadv1.RevisionStatus {
 	return out
 }
 
-// deploymentTo tells of the saga that is open, else of the last one.
-func deploymentTo(sagas []saga.Record) *fairleadv1.DeploymentStatus {
+// deploymentProto returns the status of the open saga, or of the latest one if none is open.
+func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	if len(sagas) == 0 {
 		return nil
 	}
@@ -127,7 +126,7 @@ func deploymentTo(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	return &fairleadv1.DeploymentStatus{
 		Revision: r.Subject, Attempt: r.Attempt, State: deploymentState(r.State), Step: rollout.CurrentStep(r),
 		Error: r.Error, RetryAt: timestamp(r.RetryAt), Generation: r.Generation, Kind: r.Kind,
-		Held: r.Held, ReasonCode: string(r.Code),
+		Held: r.PauseReason, ReasonCode: string(r.Code),
 	}
 }
 
@@ -141,19 +140,19 @@ func deploymentState(s saga.State) string {
 	return string(s)
 }
 
-// routes compares what was published with what gateways say that they serve.
-// What one of which nothing is heard acknowledged once counts for nothing.
-func (a *serviceAPI) routes(ctx context.Context, name string, w *service.World) (*fairleadv1.RoutesStatus, error) {
+// routesStatus compares the published routes with those that gateways serve. Acknowledgements from
+// unreachable gateways are not counted.
+func (a *serviceAPI) routesStatus(ctx context.Context, name string, w *service.World) (*fairleadv1.RoutesStatus, error) {
 	doc, version, found, err := records.Get[service.Routes](ctx, a.store, service.KindRoutes, name)
 	if err != nil {
 		return nil, err
 	}
 	out := &fairleadv1.RoutesStatus{Gateways: int32(len(w.Gateways))}
 	for _, g := range w.Gateways {
-		if !g.Heard() {
-			out.Unheard = append(out.Unheard, unheardTo(g))
+		if !g.Reachable() {
+			out.Unreachable = append(out.Unreachable, unreachableGatewayProto(g))
 		}
-		if g.State != nil && g.Heard() {
+		if g.State != nil && g.Reachable() {
 			out.Waiting += int32(g.State.Waiting[name])
 		}
 	}
@@ -165,40 +164,40 @@ func (a *serviceAPI) routes(ctx context.Context, name string, w *service.World) 
 	for _, s := range doc.Plan.Splits {
 		out.Traffic = append(out.Traffic, &fairleadv1.RouteTraffic{Revision: s.Revision, Percent: int32(s.Percent), RequestGroup: s.Group, Tag: s.Tag})
 	}
-	if out.Held = doc.Held(); out.Held {
-		out.HeldSince = timestamp(doc.At)
+	if out.Queuing = doc.Queueing(); out.Queuing {
+		out.QueuingSince = timestamp(doc.At)
 	}
 	for _, g := range w.Gateways {
-		serves := g.Serves
+		serving := g.Serving
 		if g.State != nil {
-			serves = g.State.Serves
+			serving = g.State.Serving
 		}
-		// Within one incarnation the store's sequence alone says what is later.
-		has := serves.Incarnation == v.Incarnation && serves.Counter >= version
+		// Within an incarnation, the store's sequence number alone orders versions.
+		acknowledged := serving.Incarnation == v.Incarnation && serving.Counter >= version
 		switch {
-		case !has:
+		case !acknowledged:
 			out.Behind = append(out.Behind, g.Name)
-		case g.Heard():
+		case g.Reachable():
 			out.Acknowledged++
 		}
 	}
 	return out, nil
 }
 
-func unheardTo(g service.KnownGateway) *fairleadv1.UnheardGateway {
-	out := &fairleadv1.UnheardGateway{Name: g.Name}
-	if g.Silent < math.MaxInt64 {
-		out.Silent = durationpb.New(g.Silent)
+func unreachableGatewayProto(g service.KnownGateway) *fairleadv1.UnreachableGateway {
+	out := &fairleadv1.UnreachableGateway{Name: g.Name}
+	if g.SinceLastSeen < math.MaxInt64 {
+		out.LastSeenAge = durationpb.New(g.SinceLastSeen)
 	}
 	return out
 }
 
-// instances of a service on every host, ordered by slot.
+// instances returns a service's instances on all hosts, sorted by revision and slot.
 func (a *serviceAPI) instances(name string, revisions []service.Revision, w *service.World) []*fairleadv1.InstanceStatus {
 	var out []*fairleadv1.InstanceStatus
-	verdicts := a.eligibility(name)
-	for _, i := range w.Of[name] {
-		s := instanceTo(i, verdicts[i.ID], w)
+	verdicts := a.verdicts(name)
+	for _, i := range w.ByService[name] {
+		s := instanceProto(i, verdicts[i.ID], w)
 		s.SlotState = slotState(i, revisions)
 		out = append(out, s)
 	}
@@ -208,7 +207,7 @@ func (a *serviceAPI) instances(name string, revisions []service.Revision, w *ser
 	return out
 }
 
-func instanceTo(i workload.Instance, verdict string, w *service.World) *fairleadv1.InstanceStatus {
+func instanceProto(i workload.Instance, verdict string, w *service.World) *fairleadv1.InstanceStatus {
 	out := &fairleadv1.InstanceStatus{
 		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(w.ProcessState(i)),
 		Pid: int32(i.Pid), Restarts: int32(i.Restarts), Host: i.Host, Zone: i.Zone,
@@ -216,29 +215,30 @@ func instanceTo(i workload.Instance, verdict string, w *service.World) *fairlead
 		Address:     i.Address, Detail: i.Detail, ExitStatus: i.ExitStatus,
 	}
 	h := w.Hosts[i.Host]
-	if h.Heard() || i.State == workload.InstanceExited {
+	if h.Reachable() || i.State == workload.InstanceExited {
 		return out
 	}
-	why := fmt.Sprintf("%s %s ago, when host %s was last heard", i.State, h.Silent.Round(time.Second), i.Host)
-	if gateway := w.CutOff(i.Host); gateway != "" {
-		why += ", which polls gateway " + gateway
+	reason := fmt.Sprintf("%s %s ago, when host %s was last seen", i.State, h.SinceLastSeen.Round(time.Second), i.Host)
+	if gateway := w.ReachableOnlyVia(i.Host); gateway != "" {
+		reason += "; the host is still connected to gateway " + gateway
 	}
 	if out.Detail != "" {
-		why += "; " + out.Detail
+		reason += "; " + out.Detail
 	}
-	out.Detail = why
+	out.Detail = reason
 	return out
 }
 
-// slotState tells what is to go from what is asked for.
+// slotState returns "leaving" if the instance's slot is due to stop, "stray" if the instance runs
+// without a slot, and "" otherwise.
 func slotState(i workload.Instance, revisions []service.Revision) string {
-	is := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
+	matches := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
 	for _, r := range revisions {
 		switch {
 		case !r.Owns(i):
-		case slices.ContainsFunc(r.Slots, is):
+		case slices.ContainsFunc(r.Slots, matches):
 			return ""
-		case slices.ContainsFunc(r.Leaving, is):
+		case slices.ContainsFunc(r.Leaving, matches):
 			return "leaving"
 		}
 	}
@@ -248,17 +248,17 @@ func slotState(i workload.Instance, revisions []service.Revision) string {
 	return "stray"
 }
 
-// eligibility of each instance of a service, as status shows it: :: instance → verdict.
-func (a *serviceAPI) eligibility(name string) map[string]string {
+// verdicts returns a service's verdicts, keyed by instance ID.
+func (a *serviceAPI) verdicts(name string) map[string]string {
 	out := map[string]string{}
-	all, _ := a.health.standings(name)
+	all, _ := a.health.sortedInstances(name)
 	for _, s := range all {
 		out[s.ID] = string(s.Verdict)
 	}
 	return out
 }
 
-func trafficTo(parts []service.CatalogPart) (out []*fairleadv1.TrafficStatus) {
+func trafficProto(parts []service.TrafficShare) (out []*fairleadv1.TrafficStatus) {
 	for _, p := range parts {
 		out = append(out, &fairleadv1.TrafficStatus{Revision: p.Revision, Percent: int32(p.Percent), Tag: p.Tag})
 	}

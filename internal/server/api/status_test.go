@@ -27,13 +27,13 @@ func (w *world) status() *fairleadv1.GetStatusResponse {
 }
 
 func (w *world) served(name string, sequence uint64) routing.GatewayState {
-	return routing.GatewayState{Name: name, Connected: true, Public: "0.0.0.0:8080", Serves: view.Version{Incarnation: w.st.Incarnation(), Epoch: 2, Counter: sequence}}
+	return routing.GatewayState{Name: name, Connected: true, PublicAddress: "0.0.0.0:8080", Serving: view.Version{Incarnation: w.st.Incarnation(), Epoch: 2, Counter: sequence}}
 }
 
 func TestStatusSaysWhatIsWantedTruePublishedAndRunning(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.CatalogPart{{Revision: "hello-00001", Percent: 100, Tag: "blue", Group: "hello-00001"}}})
+		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100, Tag: "blue", Group: "hello-00001"}}})
 		w.put(service.KindRevision, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", State: service.RevisionServing, Digest: "sha256:x", CreatedAt: time.Unix(7, 0)})
 		w.put(service.KindRevision, "hello-world-00001", service.Revision{Name: "hello-world-00001", Service: "hello-world"})
 		w.put(service.KindSaga, "hello.s1", record(1, saga.Done, step("queue", "done", "")))
@@ -79,7 +79,7 @@ func TestAGatewayOfAnotherIncarnationIsBehind(t *testing.T) {
 		w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
 		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello"})
 		g := w.served("gw", seq+100)
-		g.Serves.Incarnation = "another"
+		g.Serving.Incarnation = "another"
 		w.gateways = []routing.GatewayState{g}
 		if r := w.status().Routes; r.Acknowledged != 0 || len(r.Behind) != 1 {
 			t.Errorf("routes %v", r)
@@ -124,7 +124,7 @@ func TestTheListSaysHowEachServiceDoes(t *testing.T) {
 			{"complete", func() {
 				w.put(service.KindSaga, "hello.s1", record(1, saga.Done))
 				w.put(service.KindCatalog, "hello", service.Catalog{
-					Service: "hello", ObservedGeneration: 1, Traffic: []service.CatalogPart{{Revision: "hello-00002", Percent: 100}},
+					Service: "hello", ObservedGeneration: 1, Traffic: []service.TrafficShare{{Revision: "hello-00002", Percent: 100}},
 				})
 			}},
 			{"deploying", func() {
@@ -134,7 +134,7 @@ func TestTheListSaysHowEachServiceDoes(t *testing.T) {
 			}},
 			{"complete", func() {
 				w.put(service.KindCatalog, "hello", service.Catalog{
-					Service: "hello", ObservedGeneration: 2, Traffic: []service.CatalogPart{{Revision: "hello-00002", Percent: 100}},
+					Service: "hello", ObservedGeneration: 2, Traffic: []service.TrafficShare{{Revision: "hello-00002", Percent: 100}},
 				})
 			}},
 			{"needs-operator", func() {
@@ -153,13 +153,13 @@ func TestTheListCountsNoProcessOfAnEarlierLife(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(service.KindRevision, "hello-00001", service.Revision{
-			Name: "hello-00001", Service: "hello", Number: 1, Minted: "now", Slots: []service.Slot{{ID: "s"}},
+			Name: "hello-00001", Service: "hello", Number: 1, UID: "now", Slots: []service.Slot{{ID: "s"}},
 		})
 		w.put(service.KindCatalog, "hello", service.Catalog{
-			Service: "hello", ObservedGeneration: 1, Traffic: []service.CatalogPart{{Revision: "hello-00001", Percent: 100}},
+			Service: "hello", ObservedGeneration: 1, Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}},
 		})
 		process := func(minted string) workload.Instance {
-			return workload.Instance{Service: "hello", Revision: "hello-00001", Slot: "s", Minted: minted, State: workload.InstanceLive}
+			return workload.Instance{Service: "hello", Revision: "hello-00001", Slot: "s", RevisionUID: minted, State: workload.InstanceLive}
 		}
 		for _, c := range []struct {
 			runs []workload.Instance

@@ -32,14 +32,14 @@ func (w *world) twoRevisions() {
 			Template: service.Template{Command: []string{command}}, Slots: []service.Slot{{ID: name + ".0", Host: "h1"}},
 		})
 	}
-	w.catalog("hello-00002", service.EarlierTraffic{Revision: "hello-00001", Ended: time.Unix(60, 0)})
+	w.catalog("hello-00002", service.PastPrimary{Revision: "hello-00001", Ended: time.Unix(60, 0)})
 }
 
-func (w *world) catalog(latest string, earlier ...service.EarlierTraffic) {
+func (w *world) catalog(latest string, earlier ...service.PastPrimary) {
 	w.t.Helper()
 	w.put(service.KindCatalog, "hello", service.Catalog{
 		Service: "hello", ObservedGeneration: 2, LastRevision: 2, Latest: latest, Earlier: earlier, Warm: "hello-00001", WarmUntil: time.Unix(7000, 0),
-		Traffic: []service.CatalogPart{{Revision: latest, Percent: 100, Group: latest}},
+		Traffic: []service.TrafficShare{{Revision: latest, Percent: 100, Group: latest}},
 	})
 }
 
@@ -66,10 +66,10 @@ func (w *world) history() string {
 }
 
 // is checks the code that a refusal has, and that it says why.
-func is(t *testing.T, err, code error, why string) {
+func is(t *testing.T, err, code error, reason string) {
 	t.Helper()
-	if err = errcode.FromConnect(err); !errors.Is(err, code) || !strings.Contains(fmt.Sprint(err), why) {
-		t.Errorf("refused by %v, want %v with %q", err, code, why)
+	if err = errcode.FromConnect(err); !errors.Is(err, code) || !strings.Contains(fmt.Sprint(err), reason) {
+		t.Errorf("refused by %v, want %v with %q", err, code, reason)
 	}
 }
 
@@ -203,13 +203,13 @@ func TestAPauseEndsWhenItIsHeldAndAResumeWhenItIsDone(t *testing.T) {
 		p := w.watchKind(paused.Msg.Generation, "pause")
 		p.until("ready running")
 		held := record(2, saga.Running, step("ready", "done", ""), step("routes", "", ""))
-		held.Held = "it is paused before routes"
+		held.PauseReason = "it is paused before routes"
 		w.put(service.KindSaga, "hello.s2", held)
 		p.until("")
-		if p.end.Outcome != "done" || p.end.Reason != held.Held {
+		if p.end.Outcome != "done" || p.end.Reason != held.PauseReason {
 			t.Errorf("ended %v", p.end)
 		}
-		if s := w.status(); !s.Paused || s.Deployment.GetHeld() != held.Held {
+		if s := w.status(); !s.Paused || s.Deployment.GetHeld() != held.PauseReason {
 			t.Errorf("status %v", s)
 		}
 		_, err = w.services.PauseService(w.ctx, connect.NewRequest(&fairleadv1.PauseServiceRequest{Service: "hello"}))
@@ -242,7 +242,7 @@ func TestADeployWhileTrafficIsPinnedSaysThatItGotNoneAndHowToMoveIt(t *testing.T
 			t.Errorf("told %q", r.Message)
 		}
 		w.put(service.KindCatalog, "hello", service.Catalog{
-			Service: "hello", ObservedGeneration: 4, Latest: "hello-00003", Traffic: []service.CatalogPart{{Revision: "hello-00002", Percent: 100}},
+			Service: "hello", ObservedGeneration: 4, Latest: "hello-00003", Traffic: []service.TrafficShare{{Revision: "hello-00002", Percent: 100}},
 		})
 		w.put(service.KindSaga, "hello.s4", record(4, saga.Done, step("finalize", "done", "")))
 		p := w.watch(4)
@@ -251,8 +251,8 @@ func TestADeployWhileTrafficIsPinnedSaysThatItGotNoneAndHowToMoveIt(t *testing.T
 		if p.end.Outcome != "done" || p.end.Hint != want {
 			t.Errorf("ended %v", p.end)
 		}
-		if s := w.status(); !s.Pinned || targetsText(s.WantedTraffic) != "hello-00002 100 " {
-			t.Errorf("status says %v, %v", s.Pinned, s.WantedTraffic)
+		if s := w.status(); !s.Pinned || targetsText(s.DesiredTraffic) != "hello-00002 100 " {
+			t.Errorf("status says %v, %v", s.Pinned, s.DesiredTraffic)
 		}
 	})
 }
@@ -285,7 +285,7 @@ func TestADeployThatSaysItsTrafficReplacesItAndOneThatDoesNotLeavesIt(t *testing
 		if got := targetsText(w.wanted().Traffic); got != "hello-00001 90 old, 10 " {
 			t.Errorf("traffic is %s", got)
 		}
-		for why, edit := range map[string]func(*fairleadv1.DeployRequest){
+		for reason, edit := range map[string]func(*fairleadv1.DeployRequest){
 			"a tag or no traffic": func(m *fairleadv1.DeployRequest) { m.Tag = "x" },
 			"90 percent":          func(m *fairleadv1.DeployRequest) { m.Traffic = split[:1] },
 			"no revision": func(m *fairleadv1.DeployRequest) {
@@ -297,7 +297,7 @@ func TestADeployThatSaysItsTrafficReplacesItAndOneThatDoesNotLeavesIt(t *testing
 			bad.SetTraffic, bad.Traffic = true, split
 			edit(bad)
 			_, err := w.deploy(bad)
-			is(t, err, errcode.Invalid, why)
+			is(t, err, errcode.Invalid, reason)
 		}
 		back := m(4)
 		back.SetTraffic, back.Traffic = true, []*fairleadv1.TrafficTarget{{Revision: "LATEST", Percent: 100}, {Revision: "hello-00001"}}

@@ -20,7 +20,7 @@ type progress struct {
 	w      *world
 	stream *connect.ServerStreamForClient[fairleadv1.WatchDeploymentResponse]
 	said   []string
-	end    *fairleadv1.DeploymentEnd
+	end    *fairleadv1.DeploymentResult
 }
 
 func (w *world) watch(generation int32) *progress {
@@ -48,7 +48,7 @@ func (p *progress) until(text string) {
 		for _, s := range p.stream.Msg().Steps {
 			p.said = append(p.said, s.Step+" "+s.State+" "+s.Text)
 		}
-		p.end = p.stream.Msg().Ended
+		p.end = p.stream.Msg().Result
 	}
 }
 
@@ -62,7 +62,7 @@ func TestProgressIsToldStepByStepAndThenTheEnd(t *testing.T) {
 		p.until("queue running")
 		w.put(service.KindSaga, "hello.s1", record(1, saga.Running, step("queue", "done", "group hello-00001"), step("install", "running", "")))
 		p.until("install running")
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.CatalogPart{{Revision: "hello-00001", Percent: 100}}})
+		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
 		w.put(service.KindSaga, "hello.s1", record(1, saga.Done, step("queue", "done", "group hello-00001"), step("install", "done", "")))
 		p.until("")
 		want := "queue running |queue done group hello-00001|install running |install done "
@@ -132,7 +132,7 @@ func TestADeployThatGoesOnUnderALaterGenerationIsFollowedToItsEnd(t *testing.T) 
 			t.Fatal(err)
 		}
 		held := record(1, saga.Running, step("ready", "done", ""), step("routes", "", ""))
-		held.Held = "it is paused before routes"
+		held.PauseReason = "it is paused before routes"
 		w.put(service.KindSaga, "hello.s1", held)
 		p.until("routes held it is paused before routes")
 		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001"})
@@ -268,7 +268,7 @@ func TestTheSagasOfOtherGenerationsAndServicesTellNothing(t *testing.T) {
 func TestWhoWaitsForAScaleIsNotToldOfAnotherAttemptOfAFailedDeploy(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *world) {
 		w.must(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", Traffic: []service.CatalogPart{{Revision: "hello-00001", Percent: 100}}})
+		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
 		w.put(service.KindSaga, "hello.s1", record(1, saga.Waiting, step("ready", "failed", "")))
 		p := w.watchKind(1, "scale")
 		r := record(1, saga.Running, step("place", "done", "3 wanted"))

@@ -71,22 +71,22 @@ type world struct {
 	hosts    []workload.HostState
 	gateways []routing.GatewayState
 	retired  []string
-	stops    []service.StopWait
+	stops    []service.PendingStop
 	retryAt  time.Time
 	alerts   []alert.Alert // of each service
 	lines    []service.LogLine
 }
 
 func newWorld(t *testing.T, st store.Store) *world {
-	authority, err := identity.OpenAuthority(t.TempDir(), identity.AuthorityOptions{})
+	authority, err := identity.OpenCA(t.TempDir(), identity.CAOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	w := &world{t: t, st: st, bucket: &blobs{held: map[string]blob{}}}
 	w.config = Config{
-		Store: st, Bucket: w.bucket, Hosts: hostReader{w}, Gateways: gatewayReader{w}, Logs: w, Leader: w, Authority: authority,
-		MaxArtifact: 1 << 20,
-		Discovery:   &believed{}, Runtime: &believed{}, Views: noViews{},
+		Store: st, Bucket: w.bucket, Hosts: hostReader{w}, Gateways: gatewayReader{w}, Logs: w, Leader: w, CA: authority,
+		MaxArtifactSize: 1 << 20,
+		Discovery:       &believed{}, Diagnostics: &believed{}, Views: noViews{},
 	}
 	w.configure(func(*Config) {})
 	srv := httptest.NewServer(rpcauth.LocalMiddleware("ann", w))
@@ -131,13 +131,13 @@ func (w *world) Logs(_ context.Context, q service.LogQuery, emit func([]service.
 	return emit(w.lines)
 }
 
-func (w *world) AssessHosts(*service.World)         {}
-func (w *world) Leading() bool                      { return true }
-func (w *world) Epoch() view.Epoch                  { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
-func (w *world) RetryAt(string) time.Time           { return w.retryAt }
-func (w *world) Stops(string) []service.StopWait    { return w.stops }
-func (w *world) Alerts() []alert.Alert              { return []alert.Alert{{Reason: "StoreFull"}} }
-func (w *world) ServiceAlerts(string) []alert.Alert { return w.alerts }
+func (w *world) AssessHosts(*service.World)                {}
+func (w *world) Leading() bool                             { return true }
+func (w *world) Epoch() view.Epoch                         { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
+func (w *world) RetryAt(string) time.Time                  { return w.retryAt }
+func (w *world) PendingStops(string) []service.PendingStop { return w.stops }
+func (w *world) Alerts() []alert.Alert                     { return []alert.Alert{{Reason: "StoreFull"}} }
+func (w *world) ServiceAlerts(string) []alert.Alert        { return w.alerts }
 
 func (w *world) RetireGateway(_ context.Context, name string, _ ...store.Write) error {
 	w.retired = append(w.retired, name)
@@ -174,7 +174,7 @@ func (w *world) put(kind, name string, value any) uint64 {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	res, err := w.st.Apply(w.ctx, store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Any: true, Body: body}}})
+	res, err := w.st.Apply(w.ctx, store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Body: body}}})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -183,7 +183,7 @@ func (w *world) put(kind, name string, value any) uint64 {
 
 func (w *world) erase(kind, name string) {
 	w.t.Helper()
-	if _, err := w.st.Apply(w.ctx, store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Any: true, Delete: true}}}); err != nil {
+	if _, err := w.st.Apply(w.ctx, store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Delete: true}}}); err != nil {
 		w.t.Fatal(err)
 	}
 }
@@ -314,19 +314,21 @@ func (w *world) own(name, source string) {
 // notObserving is the discovery engine of a standby.
 type notObserving struct{ *believed }
 
-func (notObserving) Decide(context.Context, string, engine.GuardDecision) ([]engine.GuardState, error) {
+func (notObserving) DecideGuard(context.Context, string, engine.GuardDecision) ([]engine.GuardState, error) {
 	return nil, errcode.New(errcode.Unavailable, "", "not leading")
 }
 
 // noViews has no published views and no subscribers.
 type noViews struct{}
 
-func (noViews) Published(service string) (_ view.Version)                                 { return }
-func (noViews) Newest(service string) (_ *view.Service, _ time.Duration)                  { return }
-func (noViews) Holders(service string) (_ []routing.ViewHolder)                           { return }
-func (noViews) Subscribers() (_ []routing.Subscriber)                                     { return }
-func (noViews) MayPick(service string, instances []string) (_ routing.Pickers)            { return }
-func (noViews) Holding(ctx context.Context, service string, most int) (_ routing.Holding) { return }
-func (noViews) Refused(service string) (_ int)                                            { return }
-func (noViews) Propagation(service string) (_ slo.Report, _ bool)                         { return }
-func (noViews) Sheds() (_ time.Duration, _ string)                                        { return }
+func (noViews) Published(service string) (_ view.Version)                                { return }
+func (noViews) Newest(service string) (_ *view.Service, _ time.Duration)                 { return }
+func (noViews) ServiceSubscribers(service string) (_ []routing.Subscription)             { return }
+func (noViews) Subscribers() (_ []routing.Subscriber)                                    { return }
+func (noViews) StaleCallers(service string, instances []string) (_ routing.StaleCallers) { return }
+func (noViews) Subscriptions(ctx context.Context, service string, limit int) (_ routing.Subscriptions) {
+	return
+}
+func (noViews) DeniedCount(service string) (_ int)                { return }
+func (noViews) Propagation(service string) (_ slo.Report, _ bool) { return }
+func (noViews) ShedDelay() (_ time.Duration, _ string)            { return }

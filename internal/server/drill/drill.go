@@ -1,8 +1,6 @@
-// Package drill exercises on a running system what is claimed of it. A [Drill]
-// knows who was there before control went away, who came back, what each says of
-// the time between, and how the table of who may route by what stands before and
-// after; from that it makes a verdict. It has no clock and ends nothing by itself:
-// a [Runner] drives it.
+// Package drill verifies that a live cluster keeps routing during a simulated control-plane outage. A
+// [Drill] is a state machine that compares connections and routing state before and after the outage.
+// A [Runner] suspends the leader and drives the Drill.
 package drill
 
 import (
@@ -18,282 +16,279 @@ import (
 )
 
 const (
-	// Shortest and Longest that control may be away, and Default where nobody says.
-	Shortest = 5 * time.Second
-	Default  = 30 * time.Second
-	Longest  = time.Hour
-	// returnWithin is how long is waited for those who were there: the silence
-	// after which a stream is given up, and the admission of a fleet.
-	returnWithin = 4 * time.Minute
-	// askEvery is how often the table is looked at, and askMeanwhile while streams
-	// are missing: to ask relays takes its time.
-	askEvery     = 500 * time.Millisecond
-	askMeanwhile = 10 * time.Second
-	// explained is how long a stream may take to come back, beside admission: what
-	// is refused waits up to a second each time, and a silent end is noticed late.
-	explained = 10 * time.Second
+	// MinDuration, DefaultDuration and MaxDuration apply to the simulated outage.
+	MinDuration     = 5 * time.Second
+	DefaultDuration = 30 * time.Second
+	MaxDuration     = time.Hour
+	// recoveryTimeout limits the wait for participants to reconnect. It covers the stream idle timeout
+	// plus the readmission of a whole fleet.
+	recoveryTimeout = 4 * time.Minute
+	// Routing state is checked every checkInterval, or every slowCheckInterval while participants are
+	// missing, because querying relays is slow.
+	checkInterval     = 500 * time.Millisecond
+	slowCheckInterval = 10 * time.Second
+	// reconnectGrace is the time allowed for reconnecting, in addition to admission delay. It covers
+	// retry backoff and late detection of a broken stream.
+	reconnectGrace = 10 * time.Second
 )
 
-// RouteTable stands for a gateway's stream of routes, beside that of its views.
-const RouteTable = "routes"
+// RoleRouteStream is the pseudo-role that distinguishes a gateway's route stream from its view
+// stream.
+const RoleRouteStream = "routes"
 
-// State of a drill.
+// State is the phase of a drill.
 type State string
 
-// States, in order.
+// The phases of a drill, in order.
 const (
-	Outage State = "outage" // control answers no stream
-	Return State = "return" // it does again; those who were there come back, and the table is asked for them
-	Over   State = "over"
+	Outage   State = "outage"   // the control plane is suspended
+	Recovery State = "recovery" // it has resumed, and participants are reconnecting
+	Finished State = "finished"
 )
 
-// Party is one of those who were connected when the drill began.
-type Party struct {
+// Participant is a process that was connected when the drill started.
+type Participant struct {
 	Role, Name string
-	// Back says that it is connected again, so long after control answered again.
-	Back      bool
-	BackAfter time.Duration
-	// Said is what it reports of the time without control; nil is nothing: hosts
-	// and relays route no calls, and who started anew does not know.
-	Said *Said
-	// Session of its process; another one after the drill says that it started anew.
-	Session string
-	Anew    bool
-	// Elsewhere says that it came back by another door: it is in the table, by a relay.
-	Elsewhere bool
+	// Reconnected is set once it connects again, ReconnectedAfter after the control plane resumed.
+	Reconnected      bool
+	ReconnectedAfter time.Duration
+	// Report is nil for hosts and relays, which route no requests, and for restarted processes.
+	Report *Report
+	// Session identifies the process. A different session after the outage indicates a restart.
+	Session   string
+	Restarted bool
+	// ViaRelay is set if it reconnected through a relay.
+	ViaRelay bool
 }
 
-// Said is what a caller says of its calls while it heard nobody.
-type Said struct {
-	Away                      time.Duration
+// Report counts the calls that a client made while it was disconnected.
+type Report struct {
+	Disconnected              time.Duration
 	Calls, Failed, Unroutable uint64
 }
 
-// Seen is somebody who is connected now.
-type Seen struct {
+// Connection describes a currently connected process.
+type Connection struct {
 	Role, Name, Session string
-	Said                *Said
+	Report              *Report
 }
 
-// Drill is one, from its beginning on.
+// Drill tracks one simulated outage. Its methods take the time as a monotonic offset.
 type Drill struct {
-	ID      string
-	Length  time.Duration
-	State   State
-	Parties []Party // by role and name
-	Aborted bool
+	ID           string
+	Duration     time.Duration
+	State        State
+	Participants []Participant // sorted by role and name
+	Aborted      bool
 	// Floor is the configured admission floor, which determines how long reconnecting may take.
 	Floor admission.Floor `json:"-"`
-	// Doubts were named when it began, see [Doubts].
-	Doubts alert.List
-	// Routers are those of the table before, by role and name, as they stood when
-	// they were asked for last.
+	// Warnings is the result of [Warnings] at the start.
+	Warnings alert.List
+	// Routers holds the latest comparison with the baseline, sorted by role and name.
 	Routers []Router
 
-	table                         []routing.Standing // before
-	relayed                       bool               // somebody of it follows a relay
-	short                         alert.List         // what is missing, and of whom it cannot be told
-	began, answered, asked, ended time.Duration
+	baseline                                    []routing.Status // routing state before the outage
+	relayed                                     bool             // at least one router uses a relay
+	violations                                  alert.List       // those not attributable to a single router
+	startedAt, resumedAt, checkedAt, finishedAt time.Duration
 }
 
-// Begin a drill with those who are connected, and the table of who may route by
-// what.
-func Begin(id string, length time.Duration, there []Seen, table []routing.Standing, now time.Duration) *Drill {
-	d := &Drill{ID: id, Length: length, State: Outage, began: now, table: table, Doubts: Doubts(table)}
-	for _, s := range there {
-		d.Parties = append(d.Parties, Party{Role: s.Role, Name: s.Name, Session: s.Session})
+// New returns a drill in the Outage state, with the given connections and routing state as its
+// baseline.
+func New(id string, duration time.Duration, conns []Connection, statuses []routing.Status, now time.Duration) *Drill {
+	d := &Drill{ID: id, Duration: duration, State: Outage, startedAt: now, baseline: statuses, Warnings: Warnings(statuses)}
+	for _, s := range conns {
+		d.Participants = append(d.Participants, Participant{Role: s.Role, Name: s.Name, Session: s.Session})
 	}
-	slices.SortFunc(d.Parties, func(a, b Party) int { return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name)) })
+	slices.SortFunc(d.Participants, func(a, b Participant) int { return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name)) })
 	return d
 }
 
-// Elapsed since it began, until it was over.
+// Elapsed returns how long the drill has run, or its total duration once it has finished.
 func (d *Drill) Elapsed(now time.Duration) time.Duration {
-	if d.State == Over {
-		now = d.ended
+	if d.State == Finished {
+		now = d.finishedAt
 	}
-	return now - d.began
+	return now - d.startedAt
 }
 
-// Due says that control has been away for as long as it was to be.
-func (d *Drill) Due(now time.Duration) bool { return d.State == Outage && now-d.began >= d.Length }
+// OutageExpired reports whether the outage has reached its planned duration.
+func (d *Drill) OutageExpired(now time.Duration) bool {
+	return d.State == Outage && now-d.startedAt >= d.Duration
+}
 
-// Answered says that control answers again.
-func (d *Drill) Answered(now time.Duration) {
+// StartRecovery records that the control plane has resumed.
+func (d *Drill) StartRecovery(now time.Duration) {
 	if d.State == Outage {
-		d.State, d.answered = Return, now
+		d.State, d.resumedAt = Recovery, now
 	}
 }
 
-// See takes in who is connected.
-func (d *Drill) See(now time.Duration, there []Seen) {
-	if d.State != Return {
+// ObserveConnections marks the participants found in conns as reconnected.
+func (d *Drill) ObserveConnections(now time.Duration, conns []Connection) {
+	if d.State != Recovery {
 		return
 	}
-	before := make(map[Seen]bool, len(d.Parties))
-	for _, p := range d.Parties {
-		before[Seen{Role: p.Role, Name: p.Name, Session: p.Session}] = true
+	before := make(map[Connection]bool, len(d.Participants))
+	for _, p := range d.Participants {
+		before[Connection{Role: p.Role, Name: p.Name, Session: p.Session}] = true
 	}
-	same := make(map[Seen]*Said, len(there)) // :: who was there before → what it says
-	fresh := map[[2]string]bool{}            // :: role, name → a process that was not there before
-	for _, s := range there {
-		who := Seen{Role: s.Role, Name: s.Name, Session: s.Session}
-		if before[who] {
-			same[who] = s.Said
+	same := make(map[Connection]*Report, len(conns)) // sessions that predate the outage
+	fresh := map[[2]string]bool{}                    // role and name of new sessions
+	for _, s := range conns {
+		id := Connection{Role: s.Role, Name: s.Name, Session: s.Session}
+		if before[id] {
+			same[id] = s.Report
 		} else {
 			fresh[[2]string{s.Role, s.Name}] = true
 		}
 	}
-	for i := range d.Parties {
-		p := &d.Parties[i]
-		if p.Back {
+	for i := range d.Participants {
+		p := &d.Participants[i]
+		if p.Reconnected {
 			continue
 		}
-		said, here := same[Seen{Role: p.Role, Name: p.Name, Session: p.Session}]
+		report, ok := same[Connection{Role: p.Role, Name: p.Name, Session: p.Session}]
 		switch {
-		case here:
-			p.Said = said
+		case ok:
+			p.Report = report
 		case fresh[[2]string{p.Role, p.Name}]:
-			p.Anew = true
+			p.Restarted = true
 		default:
 			continue
 		}
-		p.Back, p.BackAfter = true, now-d.answered
+		p.Reconnected, p.ReconnectedAfter = true, now-d.resumedAt
 	}
 }
 
-// whole says that everybody is back who was connected.
-func (d *Drill) whole() bool {
-	return !slices.ContainsFunc(d.Parties, func(p Party) bool { return !p.Back })
+func (d *Drill) allReconnected() bool {
+	return !slices.ContainsFunc(d.Participants, func(p Participant) bool { return !p.Reconnected })
 }
 
-// Verdict on the claim that callers keep routing without control.
+// Verdict is the result of a drill.
 type Verdict struct {
-	// Held says that nothing speaks against it.
-	Held bool
-	// Against are the reasons where it was not held.
-	Against alert.List
-	// Notes are what else a person should know.
+	// Passed is set if the drill completed without violations.
+	Passed     bool
+	Violations alert.List
+	// Notes are observations that do not fail the drill.
 	Notes alert.List
-	// Calls that were made without control, those that failed at an instance, and
-	// those that had nowhere to go.
+	// Calls counts the calls made during the outage, Failed those that failed at an instance, and
+	// Unroutable those that had no endpoint.
 	Calls, Failed, Unroutable uint64
-	// Oldest is the longest that somebody routed by what it held.
-	Oldest time.Duration
-	// Returned is how long it took until everybody was back.
-	Returned time.Duration
-	// Asked are those of the table before the drill, gateways and callers by name,
-	// who were asked for after it; Silent is the longest that one was not heard then.
-	Asked  int
-	Silent time.Duration
+	// MaxStaleness is the longest time that a client routed from its cache while disconnected.
+	MaxStaleness time.Duration
+	// RecoveryTime is the time until the last participant reconnected.
+	RecoveryTime time.Duration
+	// RoutersChecked is the number of routers compared with the baseline. MaxLastSeenAge is the largest
+	// LastSeenAge among them.
+	RoutersChecked int
+	MaxLastSeenAge time.Duration
 }
 
-// Verdict of a drill that is over.
+// Verdict evaluates a finished drill.
 func (d *Drill) Verdict() (v Verdict) {
-	var gone, silent, anew, late, before, elsewhere []string
-	may := d.mayTake()
-	for _, p := range d.Parties {
-		who := p.Role + "/" + p.Name
-		if !p.Back {
-			gone = append(gone, who)
+	var missing, unreported, restarted, late, before, viaRelay []string
+	limit := d.reconnectLimit()
+	for _, p := range d.Participants {
+		id := p.Role + "/" + p.Name
+		if !p.Reconnected {
+			missing = append(missing, id)
 			continue
 		}
-		v.Returned = max(v.Returned, p.BackAfter)
-		if p.Anew {
-			anew = append(anew, who)
+		v.RecoveryTime = max(v.RecoveryTime, p.ReconnectedAfter)
+		if p.Restarted {
+			restarted = append(restarted, id)
 		}
-		if p.Elsewhere {
-			elsewhere = append(elsewhere, who)
-		} else if p.BackAfter > may {
-			late = append(late, fmt.Sprintf("%s (%s)", who, p.BackAfter.Round(time.Second)))
+		if p.ViaRelay {
+			viaRelay = append(viaRelay, id)
+		} else if p.ReconnectedAfter > limit {
+			late = append(late, fmt.Sprintf("%s (%s)", id, p.ReconnectedAfter.Round(time.Second)))
 		}
-		if p.Said == nil {
-			if routes(p.Role) {
-				silent = append(silent, who)
+		if p.Report == nil {
+			if sendsRequests(p.Role) {
+				unreported = append(unreported, id)
 			}
 			continue
 		}
-		v.Calls, v.Failed, v.Unroutable = v.Calls+p.Said.Calls, v.Failed+p.Said.Failed, v.Unroutable+p.Said.Unroutable
-		v.Oldest = max(v.Oldest, p.Said.Away)
-		if past := p.Said.Away - p.BackAfter - (d.answered - d.began); past > explained {
-			before = append(before, fmt.Sprintf("%s (%s before)", who, past.Round(time.Second)))
+		v.Calls, v.Failed, v.Unroutable = v.Calls+p.Report.Calls, v.Failed+p.Report.Failed, v.Unroutable+p.Report.Unroutable
+		v.MaxStaleness = max(v.MaxStaleness, p.Report.Disconnected)
+		if past := p.Report.Disconnected - p.ReconnectedAfter - (d.resumedAt - d.startedAt); past > reconnectGrace {
+			before = append(before, fmt.Sprintf("%s (%s before)", id, past.Round(time.Second)))
 		}
-		if p.Said.Unroutable > 0 {
-			v.Against.Add("RequestsUnroutable", "{unroutable} of {total} requests had no route at {client}.", p.Said.Unroutable, p.Said.Calls, who)
+		if p.Report.Unroutable > 0 {
+			v.Violations.Add("RequestsUnroutable", "{unroutable} of {total} requests had no route at {client}.", p.Report.Unroutable, p.Report.Calls, id)
 		}
 	}
-	if len(gone) > 0 {
-		v.Against.Add("NotReconnected", "{count} of {total} clients did not reconnect: {clients}.", len(gone), len(d.Parties), list(gone))
+	if len(missing) > 0 {
+		v.Violations.Add("NotReconnected", "{count} of {total} clients did not reconnect: {clients}.", len(missing), len(d.Participants), formatList(missing))
 	}
-	v.askedOf(d, gone)
-	v.Notes = append(v.Notes, d.Doubts...)
+	v.addRouterResults(d, missing)
+	v.Notes = append(v.Notes, d.Warnings...)
 	if len(late) > 0 {
-		v.Notes.Add("SlowReconnect", "Took longer than {limit} to reconnect: {clients}.", may, list(late))
+		v.Notes.Add("SlowReconnect", "Took longer than {limit} to reconnect: {clients}.", limit, formatList(late))
 	}
 	if len(before) > 0 {
-		v.Notes.Add("StaleBeforeDrill", "Appeared connected but had lost contact before the drill: {clients}.", list(before))
+		v.Notes.Add("StaleBeforeDrill", "Appeared connected but had lost contact before the drill: {clients}.", formatList(before))
 	}
-	if len(elsewhere) > 0 {
-		v.Notes.Add("SwitchedToRelay", "Switched to a relay: {clients}.", list(elsewhere))
+	if len(viaRelay) > 0 {
+		v.Notes.Add("SwitchedToRelay", "Switched to a relay: {clients}.", formatList(viaRelay))
 	}
-	if len(anew) > 0 {
-		v.Notes.Add("Restarted", "Restarted and lost their request counts: {clients}.", list(anew))
+	if len(restarted) > 0 {
+		v.Notes.Add("Restarted", "Restarted and lost their request counts: {clients}.", formatList(restarted))
 	}
-	if len(silent) > 0 {
-		v.Notes.Add("NoRequestCounts", "Reported no request counts: {clients}.", list(silent))
+	if len(unreported) > 0 {
+		v.Notes.Add("NoRequestCounts", "Reported no request counts: {clients}.", formatList(unreported))
 	}
 	if v.Failed > 0 {
 		v.Notes.Add("InstanceErrors", "{count} requests failed at an instance, unrelated to the drill.", v.Failed)
 	}
 	switch {
-	case len(elsewhere) > 0 || d.relayed:
+	case len(viaRelay) > 0 || d.relayed:
 		v.Notes.Add("RelayedNotCounted", "Requests made while connected to a relay are not counted.")
 	case v.Calls == 0:
 		v.Notes.Add("NoRequests", "No requests were made, so the drill tested only reconnection.")
 	}
-	v.Held = len(v.Against) == 0 && !d.Aborted
+	v.Passed = len(v.Violations) == 0 && !d.Aborted
 	if d.Aborted {
-		v.Notes.Add("DrillAborted", "The drill was ended early and is inconclusive.")
+		v.Notes.Add("DrillAborted", "The drill was stopped early and is inconclusive.")
 	}
 	return v
 }
 
-// askedOf says how those of the table stand who were in it before.
-func (v *Verdict) askedOf(d *Drill, gone []string) {
-	v.Asked = len(d.Routers)
-	var against []string
+// addRouterResults adds routing regressions to v, except for routers already reported as missing.
+func (v *Verdict) addRouterResults(d *Drill, missing []string) {
+	v.RoutersChecked = len(d.Routers)
+	var regressed []string
 	for _, r := range d.Routers {
-		v.Silent = max(v.Silent, r.Silent)
-		if len(r.Against) > 0 && !slices.Contains(gone, r.who()) {
-			against = append(against, r.who())
+		v.MaxLastSeenAge = max(v.MaxLastSeenAge, r.LastSeenAge)
+		if len(r.Violations) > 0 && !slices.Contains(missing, r.id()) {
+			regressed = append(regressed, r.id())
 		}
 	}
-	if len(against) > 0 {
-		v.Against.Add("RoutingRegressed", "{count} of {total} clients lost routing state: {clients}.", len(against), len(d.Routers), list(against))
+	if len(regressed) > 0 {
+		v.Violations.Add("RoutingRegressed", "{count} of {total} clients lost routing state: {clients}.", len(regressed), len(d.Routers), formatList(regressed))
 	}
-	v.Against = append(v.Against, d.short...)
-	if len(d.table) == 0 {
+	v.Violations = append(v.Violations, d.violations...)
+	if len(d.baseline) == 0 {
 		v.Notes.Add("NoRouters", "No gateways or clients had routes to compare.")
 	}
 }
 
-// mayTake is how long after control answers again a stream may take to be back:
-// many are let in again one after the other.
-func (d *Drill) mayTake() time.Duration {
-	n := len(d.Parties)
-	return explained + admission.TimeToAdmit(n, d.Floor.Limit(n)).Truncate(time.Second)
+// reconnectLimit returns how long reconnecting is expected to take, given the admission rate.
+func (d *Drill) reconnectLimit() time.Duration {
+	n := len(d.Participants)
+	return reconnectGrace + admission.TimeToAdmit(n, d.Floor.Limit(n)).Truncate(time.Second)
 }
 
-// routes says that who has the role sends calls.
-func routes(role string) bool {
-	return role != "host" && role != "relay" && role != "prober" && role != RouteTable
+func sendsRequests(role string) bool {
+	return role != "host" && role != "relay" && role != "prober" && role != RoleRouteStream
 }
 
-const named = 10
+const maxListed = 10
 
-func list(all []string) string {
-	text := strings.Join(all[:min(len(all), named)], ", ")
-	if more := len(all) - named; more > 0 {
+func formatList(all []string) string {
+	text := strings.Join(all[:min(len(all), maxListed)], ", ")
+	if more := len(all) - maxListed; more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
 	}
 	return text

@@ -11,32 +11,32 @@ import (
 
 const sec = time.Second
 
-func there(names ...string) (all []Seen) {
+func there(names ...string) (all []Connection) {
 	for _, n := range names {
 		role, name, _ := strings.Cut(n, "/")
-		all = append(all, Seen{Role: role, Name: name, Session: "s"})
+		all = append(all, Connection{Role: role, Name: name, Session: "s"})
 	}
 	return all
 }
 
 // done is a drill of a minute after which these are back, a second after control.
-func done(before, after []Seen) *Drill {
-	d := Begin("x", time.Minute, before, nil, 0)
-	d.Answered(time.Minute)
-	d.See(time.Minute+sec, after)
-	d.Ask(time.Minute+sec, nil)
-	d.See(time.Minute+returnWithin, after)
-	d.Ask(time.Minute+returnWithin, nil)
+func done(before, after []Connection) *Drill {
+	d := New("x", time.Minute, before, nil, 0)
+	d.StartRecovery(time.Minute)
+	d.ObserveConnections(time.Minute+sec, after)
+	d.CheckRouting(time.Minute+sec, nil)
+	d.ObserveConnections(time.Minute+recoveryTimeout, after)
+	d.CheckRouting(time.Minute+recoveryTimeout, nil)
 	return d
 }
 
 func TestTheClaimHoldsWhereNoCallHadNowhereToGoAndEverybodyCameBack(t *testing.T) {
 	after := there("gateway/g", "host/h", "service/web")
-	after[0].Said = &Said{Away: 61 * sec, Calls: 5000, Failed: 3}
-	after[2].Said = &Said{Away: 60 * sec, Calls: 70}
+	after[0].Report = &Report{Disconnected: 61 * sec, Calls: 5000, Failed: 3}
+	after[2].Report = &Report{Disconnected: 60 * sec, Calls: 70}
 	d := done(there("gateway/g", "host/h", "service/web"), after)
 	v := d.Verdict()
-	if !v.Held || v.Calls != 5070 || v.Failed != 3 || v.Oldest != 61*sec || v.Returned != sec || d.Elapsed(time.Hour) != 61*sec {
+	if !v.Passed || v.Calls != 5070 || v.Failed != 3 || v.MaxStaleness != 61*sec || v.RecoveryTime != sec || d.Elapsed(time.Hour) != 61*sec {
 		t.Errorf("%+v after %s", v, d.Elapsed(time.Hour))
 	}
 	if codes(v.Notes) != "NoRouters[] InstanceErrors[count:3]" {
@@ -46,9 +46,9 @@ func TestTheClaimHoldsWhereNoCallHadNowhereToGoAndEverybodyCameBack(t *testing.T
 
 func TestTheClaimDoesNotHoldWhereACallHadNowhereToGoOrSomebodyStaysAway(t *testing.T) {
 	after := there("gateway/g")
-	after[0].Said = &Said{Away: 61 * sec, Calls: 5000, Unroutable: 2}
+	after[0].Report = &Report{Disconnected: 61 * sec, Calls: 5000, Unroutable: 2}
 	v := done(there("gateway/g", "gateway/h"), after).Verdict()
-	if v.Held || codes(v.Against) != "RequestsUnroutable[client:gateway/g total:5000 unroutable:2] NotReconnected[clients:gateway/h count:1 total:2]" {
+	if v.Passed || codes(v.Violations) != "RequestsUnroutable[client:gateway/g total:5000 unroutable:2] NotReconnected[clients:gateway/h count:1 total:2]" {
 		t.Errorf("%+v", v)
 	}
 }
@@ -56,11 +56,11 @@ func TestTheClaimDoesNotHoldWhereACallHadNowhereToGoOrSomebodyStaysAway(t *testi
 func TestADrillThatShowsLittleSaysSo(t *testing.T) {
 	after := there("gateway/g", "gateway/old")
 	after[0].Session = "another"
-	d := Begin("x", time.Minute, there("gateway/g", "gateway/old"), nil, 0)
+	d := New("x", time.Minute, there("gateway/g", "gateway/old"), nil, 0)
 	d.Aborted = true
-	d.Answered(10 * sec)
-	d.See(11*sec, after)
-	d.Ask(11*sec, nil)
+	d.StartRecovery(10 * sec)
+	d.ObserveConnections(11*sec, after)
+	d.CheckRouting(11*sec, nil)
 	v := d.Verdict()
 	text := codes(v.Notes)
 	for _, want := range []string{"Restarted[clients:gateway/g]", "NoRequestCounts[clients:gateway/g, gateway/old]", "NoRequests", "DrillAborted"} {
@@ -68,27 +68,27 @@ func TestADrillThatShowsLittleSaysSo(t *testing.T) {
 			t.Errorf("it does not say %q: %s", want, text)
 		}
 	}
-	if v.Held || d.State != Over {
+	if v.Passed || d.State != Finished {
 		t.Errorf("%+v, %s", v, d.State)
 	}
 }
 
 func TestADrillEndsWhenItsTimeHasPassedWhateverElse(t *testing.T) {
-	d := Begin("x", Shortest, there("gateway/g"), nil, 7*sec)
-	if d.Due(11*sec) || !d.Due(12*sec) {
+	d := New("x", MinDuration, there("gateway/g"), nil, 7*sec)
+	if d.OutageExpired(11*sec) || !d.OutageExpired(12*sec) {
 		t.Error("it is due at another time")
 	}
-	d.See(20*sec, there("gateway/g"))
+	d.ObserveConnections(20*sec, there("gateway/g"))
 	if d.State != Outage {
 		t.Error("it is over before control answers")
 	}
-	d.Answered(13 * sec)
-	d.Ask(13*sec+returnWithin-1, nil)
-	if d.State != Return {
+	d.StartRecovery(13 * sec)
+	d.CheckRouting(13*sec+recoveryTimeout-1, nil)
+	if d.State != Recovery {
 		t.Errorf("it is %s", d.State)
 	}
-	d.Ask(13*sec+returnWithin, nil)
-	if d.State != Over || d.Verdict().Held {
+	d.CheckRouting(13*sec+recoveryTimeout, nil)
+	if d.State != Finished || d.Verdict().Passed {
 		t.Errorf("it is %s, %+v", d.State, d.Verdict())
 	}
 }

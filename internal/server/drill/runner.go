@@ -40,192 +40,195 @@ type Config struct {
 	Views    *viewstream.Server
 	Gateways func() []routing.GatewayState
 	Hosts    func() []workload.HostState
-	// Standings reports which routes and views of the given services each client holds.
-	Standings func(services []string, holding func(service string) routing.Holding) []routing.Standing
-	Log       *slog.Logger
+	// RoutingStatus returns the routes and views that each client has of the given services.
+	RoutingStatus func(services []string, subscriptions func(service string) routing.Subscriptions) []routing.Status
+	Log           *slog.Logger
 }
 
-// Runner runs one drill at a time. A drill ends on schedule even if its requester has disconnected.
+// Runner runs one drill at a time. A drill finishes on schedule even if its requester has
+// disconnected.
 type Runner struct {
-	cfg     Config
-	began   time.Time
-	ended   chan struct{} // closed by Close
-	follows sync.WaitGroup
+	cfg       Config
+	createdAt time.Time
+	closed    chan struct{} // closed by Close
+	wg        sync.WaitGroup
 
-	mu      sync.Mutex
-	running bool
-	last    *Drill        // nil before the first drill
-	at      time.Time     // when last began; for display only
-	end     chan struct{} // closed by End
+	mu        sync.Mutex
+	running   bool
+	last      *Drill        // nil before the first drill
+	startedAt time.Time     // of the last drill; for display only
+	abort     chan struct{} // closed by Stop
 }
 
 // NewRunner returns an idle Runner.
 func NewRunner(cfg Config) *Runner {
-	return &Runner{cfg: cfg, began: time.Now(), ended: make(chan struct{})}
+	return &Runner{cfg: cfg, createdAt: time.Now(), closed: make(chan struct{})}
 }
 
 // Close stops monitoring the current drill.
 func (d *Runner) Close() {
-	close(d.ended)
-	d.follows.Wait()
+	close(d.closed)
+	d.wg.Wait()
 }
 
-func (d *Runner) now() time.Duration { return time.Since(d.began) }
+func (d *Runner) now() time.Duration { return time.Since(d.createdAt) }
 
-// there is everybody who is connected.
-func (d *Runner) there() (all []Seen) {
+// connections returns the connected subscribers, gateways and hosts.
+func (d *Runner) connections() (all []Connection) {
 	for _, s := range d.cfg.Views.Inspector.Subscribers() {
 		if s.Connected {
-			x := Seen{Role: s.Role, Name: s.Name, Session: s.Session}
-			if s.Away != nil {
-				x.Said = &Said{Away: s.Away.For, Calls: s.Away.Calls, Failed: s.Away.Failed, Unroutable: s.Away.Unroutable}
+			x := Connection{Role: s.Role, Name: s.Name, Session: s.Session}
+			if s.Outage != nil {
+				x.Report = &Report{Disconnected: s.Outage.Duration, Calls: s.Outage.Calls, Failed: s.Outage.Failed, Unroutable: s.Outage.Unroutable}
 			}
 			all = append(all, x)
 		}
 	}
 	for _, g := range d.cfg.Gateways() {
 		if g.Connected {
-			all = append(all, Seen{Role: RouteTable, Name: g.Name, Session: g.Session})
+			all = append(all, Connection{Role: RoleRouteStream, Name: g.Name, Session: g.Session})
 		}
 	}
 	for _, h := range d.cfg.Hosts() {
 		if h.Connected {
-			all = append(all, Seen{Role: "host", Name: h.Name})
+			all = append(all, Connection{Role: "host", Name: h.Name})
 		}
 	}
 	return all
 }
 
-// tableWithin bounds how long relays are asked who subscribes there.
-const tableWithin = 10 * time.Second
+// routingStatusTimeout limits the time spent querying relays for their subscribers.
+const routingStatusTimeout = 10 * time.Second
 
-// table of who may route by what; nil where this control does not lead.
-func (d *Runner) table() []routing.Standing {
-	ctx, cancel := context.WithTimeout(context.Background(), tableWithin)
+// routingStatus returns the routing state of all published services, or nil on a standby.
+func (d *Runner) routingStatus() []routing.Status {
+	ctx, cancel := context.WithTimeout(context.Background(), routingStatusTimeout)
 	defer cancel()
 	var published []string
 	for _, r := range d.cfg.Views.Acks.Propagations() {
 		published = append(published, r.Service)
 	}
-	return d.cfg.Standings(published, func(of string) routing.Holding { return d.cfg.Views.Inspector.Holding(ctx, of, viewstream.MostRows) })
+	return d.cfg.RoutingStatus(published, func(name string) routing.Subscriptions {
+		return d.cfg.Views.Inspector.Subscriptions(ctx, name, viewstream.MaxRows)
+	})
 }
 
-// may returns why a drill cannot begin now, or nil.
-func (d *Runner) may(length time.Duration) error {
+// checkStart returns an error if a drill cannot start now.
+func (d *Runner) checkStart(duration time.Duration) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.mayLocked(length)
+	return d.checkStartLocked(duration)
 }
 
-func (d *Runner) mayLocked(length time.Duration) error {
+func (d *Runner) checkStartLocked(duration time.Duration) error {
 	switch {
-	case length < Shortest || length > Longest:
-		return errcode.New(errcode.Invalid, fmt.Sprintf("give --for between %s and %s", Shortest, Longest), "a drill of %s is too short or too long", length)
+	case duration < MinDuration || duration > MaxDuration:
+		return errcode.New(errcode.Invalid, fmt.Sprintf("set --for to between %s and %s", MinDuration, MaxDuration), "drill duration %s is out of range", duration)
 	case d.running:
-		return errcode.New(errcode.Conflict, "wait for it, or end it by: fairlead cluster drill end", "a drill is under way")
+		return errcode.New(errcode.Conflict, "wait for it to finish, or run `fairlead cluster drill end`", "a drill is already running")
 	case !d.cfg.Leader.Leading():
-		return errcode.New(errcode.Unavailable, "", "this control does not lead")
+		return errcode.New(errcode.Unavailable, "", "cannot start a drill: this replica is not the leader")
 	}
 	return nil
 }
 
-// Prepare says how many are connected, and who would not route as they should.
-func (d *Runner) Prepare(length time.Duration) (parties int, doubts alert.List, err error) {
-	if err := d.may(length); err != nil {
+// Prepare checks that a drill can start, and returns the number of participants and any [Warnings].
+func (d *Runner) Prepare(duration time.Duration) (participants int, warnings alert.List, err error) {
+	if err := d.checkStart(duration); err != nil {
 		return 0, nil, err
 	}
-	return len(d.there()), Doubts(d.table()), nil
+	return len(d.connections()), Warnings(d.routingStatus()), nil
 }
 
-// Start one.
-func (d *Runner) Start(ctx context.Context, length time.Duration) error {
-	if err := d.may(length); err != nil {
+// Start records a new drill and suspends the leader for the given duration.
+func (d *Runner) Start(ctx context.Context, duration time.Duration) error {
+	if err := d.checkStart(duration); err != nil {
 		return err
 	}
-	table := d.table()
+	statuses := d.routingStatus()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if err := d.mayLocked(length); err != nil { // another began meanwhile
+	if err := d.checkStartLocked(duration); err != nil { // another drill may have started
 		return err
 	}
-	next := Begin(ulid.Make().String(), length, d.there(), table, d.now())
-	next.Floor = d.cfg.Views.Admission.Doors().Floor
+	next := New(ulid.Make().String(), duration, d.connections(), statuses, d.now())
+	next.Floor = d.cfg.Views.Admission.Params().Floor
 	at := time.Now().UTC()
 	if err := d.record(ctx, next, at); err != nil {
-		return fmt.Errorf("cannot record the drill, and it does not begin: %w", err)
+		return fmt.Errorf("cannot record the start of the drill: %w", err)
 	}
-	if err := d.cfg.Leader.Suspend(length); err != nil {
+	if err := d.cfg.Leader.Suspend(duration); err != nil {
 		return err
 	}
-	d.last, d.at, d.running, d.end = next, at, true, make(chan struct{})
-	d.cfg.Log.Warn("a drill has begun: control answers no stream", "for", length, "id", next.ID)
-	d.follows.Go(func() { d.run(next, at, d.end) })
+	d.last, d.startedAt, d.running, d.abort = next, at, true, make(chan struct{})
+	d.cfg.Log.Warn("drill started; control plane suspended", "duration", duration, "id", next.ID)
+	d.wg.Go(func() { d.run(next, at, d.abort) })
 	return nil
 }
 
-// run follows one to its end.
-func (d *Runner) run(last *Drill, at time.Time, early <-chan struct{}) {
+// run monitors a drill until it finishes or the Runner is closed.
+func (d *Runner) run(last *Drill, at time.Time, abort <-chan struct{}) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		select { // somebody ends it, or it is time to look
-		case <-early:
+		select {
+		case <-abort:
 			d.cfg.Leader.Resume()
-			early = nil
+			abort = nil
 		case <-tick.C:
-		case <-d.ended:
+		case <-d.closed:
 			return
 		}
-		if d.look() {
-			d.over(last, at)
+		if d.poll() {
+			d.finish(last, at)
 			return
 		}
 	}
 }
 
-// over tells what came of it.
-func (d *Runner) over(last *Drill, at time.Time) {
+// finish records and logs the result of a drill.
+func (d *Runner) finish(last *Drill, at time.Time) {
 	d.mu.Lock()
 	d.running = false
 	d.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
 	defer cancel()
 	if err := d.record(ctx, last, at); err != nil {
-		d.cfg.Log.Warn("the end of a drill is not recorded", "error", err)
+		d.cfg.Log.Warn("cannot record the drill result", "error", err)
 	}
 	v := last.Verdict()
-	d.cfg.Log.Info("a drill is over", "held", v.Held, "against", v.Against, "calls", v.Calls)
-	d.tell(ctx, last, v)
+	d.cfg.Log.Info("drill finished", "passed", v.Passed, "violations", v.Violations, "calls", v.Calls)
+	d.recordEvents(ctx, last, v)
 }
 
-// look reports that it is over.
-func (d *Runner) look() bool {
-	over, asks := d.see()
-	if !asks {
-		return over
+// poll advances the drill and reports whether it has finished.
+func (d *Runner) poll() bool {
+	finished, checkDue := d.pollConnections()
+	if !checkDue {
+		return finished
 	}
-	table := d.table() // without the lock: relays are asked
+	statuses := d.routingStatus() // queries relays, so it must run without the lock
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.last.Ask(d.now(), table)
-	return d.last.State == Over
+	d.last.CheckRouting(d.now(), statuses)
+	return d.last.State == Finished
 }
 
-// see looks at the streams; asks says that it is time to look at the table.
-func (d *Runner) see() (over, asks bool) {
-	leads := d.cfg.Leader.Leading()
+// pollConnections updates the drill from the current leadership state and connections.
+func (d *Runner) pollConnections() (finished, checkDue bool) {
+	leading := d.cfg.Leader.Leading()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.last.State == Outage && !d.cfg.Leader.Suspended() && leads {
-		d.last.Answered(d.now())
+	if d.last.State == Outage && !d.cfg.Leader.Suspended() && leading {
+		d.last.StartRecovery(d.now())
 	}
-	if d.last.State == Return {
-		d.last.See(d.now(), d.there())
+	if d.last.State == Recovery {
+		d.last.ObserveConnections(d.now(), d.connections())
 	}
-	return d.last.State == Over, d.last.Asks(d.now())
+	return d.last.State == Finished, d.last.RoutingCheckDue(d.now())
 }
 
-// Last drill, by the time that it has taken; nil is none.
+// Last returns a copy of the latest drill, or nil, with its start time and elapsed time.
 func (d *Runner) Last() (last *Drill, at time.Time, elapsed time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -233,41 +236,41 @@ func (d *Runner) Last() (last *Drill, at time.Time, elapsed time.Duration) {
 		return nil, time.Time{}, 0
 	}
 	x := *d.last
-	x.Parties, x.Routers = slices.Clone(d.last.Parties), slices.Clone(d.last.Routers)
-	return &x, d.at, d.last.Elapsed(d.now())
+	x.Participants, x.Routers = slices.Clone(d.last.Participants), slices.Clone(d.last.Routers)
+	return &x, d.startedAt, d.last.Elapsed(d.now())
 }
 
-// End the one that is under way.
-func (d *Runner) End() error {
+// Stop aborts the current outage. The drill continues with its recovery phase.
+func (d *Runner) Stop() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.running || d.last.State != Outage {
-		return errcode.New(errcode.NotFound, "", "no drill keeps control away")
+		return errcode.New(errcode.NotFound, "", "no drill outage is in progress")
 	}
 	if !d.last.Aborted {
 		d.last.Aborted = true
-		close(d.end)
+		close(d.abort)
 	}
 	return nil
 }
 
-// recordedDrill is one as the store keeps it.
-type recordedDrill struct {
-	At      time.Time  `json:"at"`
-	Length  string     `json:"length"`
-	State   State      `json:"state"`
-	Aborted bool       `json:"aborted,omitempty"`
-	Parties int        `json:"parties"`
-	Doubts  alert.List `json:"doubts,omitempty"`
-	Verdict *Verdict   `json:"verdict,omitempty"`
+// drillRecord is the stored form of a drill.
+type drillRecord struct {
+	At           time.Time  `json:"at"`
+	Duration     string     `json:"duration"`
+	State        State      `json:"state"`
+	Aborted      bool       `json:"aborted,omitempty"`
+	Participants int        `json:"participants"`
+	Warnings     alert.List `json:"warnings,omitempty"`
+	Verdict      *Verdict   `json:"verdict,omitempty"`
 }
 
-// keptDrills are recorded; older ones are erased.
-const keptDrills = 20
+// retainedDrills is the number of past drill records to keep.
+const retainedDrills = 20
 
 func (d *Runner) record(ctx context.Context, x *Drill, at time.Time) error {
-	r := recordedDrill{At: at, Length: x.Length.String(), State: x.State, Aborted: x.Aborted, Parties: len(x.Parties), Doubts: x.Doubts}
-	if x.State == Over {
+	r := drillRecord{At: at, Duration: x.Duration.String(), State: x.State, Aborted: x.Aborted, Participants: len(x.Participants), Warnings: x.Warnings}
+	if x.State == Finished {
 		v := x.Verdict()
 		r.Verdict = &v
 	}
@@ -275,23 +278,23 @@ func (d *Runner) record(ctx context.Context, x *Drill, at time.Time) error {
 	if err != nil {
 		return fmt.Errorf("cannot encode a drill: %w", err)
 	}
-	writes := []store.Write{{Key: store.Key{Kind: service.KindDrill, Name: x.ID}, Any: true, Body: body}}
+	writes := []store.Write{{Key: store.Key{Kind: service.KindDrill, Name: x.ID}, Unconditional: true, Body: body}}
 	docs, _, err := d.cfg.Store.List(ctx, store.Query{Kind: service.KindDrill})
 	if err != nil {
 		return err
 	}
-	for i := 0; i < len(docs)-keptDrills; i++ { // in the order of their names, which begin with an instant
-		writes = append(writes, store.Write{Key: docs[i].Key, Any: true, Delete: true})
+	for i := 0; i < len(docs)-retainedDrills; i++ { // names are ULIDs, so the oldest come first
+		writes = append(writes, store.Write{Key: docs[i].Key, Unconditional: true, Delete: true})
 	}
 	_, err = d.cfg.Store.Apply(ctx, store.Apply{ID: ulid.Make().String(), Writes: writes})
 	return err
 }
 
-// tell the history of each service that its callers went without control.
-func (d *Runner) tell(ctx context.Context, x *Drill, v Verdict) {
-	a := alert.New("DrillEnded", "A {length} control-plane drill ended (passed: {passed}). {unroutable} of {total} requests had no route.",
-		x.Length, v.Held, v.Unroutable, v.Calls)
-	for _, violation := range v.Against {
+// recordEvents adds the drill's result to the events of every service.
+func (d *Runner) recordEvents(ctx context.Context, x *Drill, v Verdict) {
+	a := alert.New("DrillEnded", "A {length} control-plane drill finished (passed: {passed}). {unroutable} of {total} requests had no route.",
+		x.Duration, v.Passed, v.Unroutable, v.Calls)
+	for _, violation := range v.Violations {
 		a.Message += " " + violation.Message
 	}
 	docs, _, err := d.cfg.Store.List(ctx, store.Query{Kind: service.KindDesired})
@@ -299,12 +302,12 @@ func (d *Runner) tell(ctx context.Context, x *Drill, v Verdict) {
 	for _, doc := range docs {
 		body, merr := json.Marshal(event.Event{Service: doc.Key.Name, At: time.Now().UTC(), Kind: "drill"}.With(a))
 		err = errors.Join(err, merr)
-		writes = append(writes, store.Write{Key: store.Key{Kind: event.KindEvent, Name: doc.Key.Name + "." + ulid.Make().String()}, Any: true, Body: body})
+		writes = append(writes, store.Write{Key: store.Key{Kind: event.KindEvent, Name: doc.Key.Name + "." + ulid.Make().String()}, Unconditional: true, Body: body})
 	}
 	if err == nil && len(writes) > 0 {
 		_, err = d.cfg.Store.Apply(ctx, store.Apply{ID: ulid.Make().String(), Writes: writes})
 	}
 	if err != nil {
-		d.cfg.Log.Warn("the history of services does not tell of a drill", "error", err)
+		d.cfg.Log.Warn("cannot record drill events", "error", err)
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Authority signs identities; *identity.Authority is one.
-type Authority interface {
+// CA signs identity certificates.
+type CA interface {
 	Sign(csrPEM []byte, id identity.ID, opts ...identity.SignOption) ([]byte, error)
 	Bundle() []byte
 	Fingerprint() string
@@ -27,10 +27,10 @@ type Authority interface {
 // Service issues and revokes identities. Its methods take the acting peer from the context, and
 // return certificates in PEM format.
 type Service struct {
-	Store     store.Store
-	Authority Authority
-	// Refusals is this server's copy of the revocation list.
-	Refusals *identity.Refusals
+	Store store.Store
+	CA    CA
+	// Revocations is this server's copy of the revocation list.
+	Revocations *identity.RevocationList
 	// Subscribed reports whether an identity subscribes to views.
 	Subscribed func(role identity.Role, name string) bool
 	// CheckAssigned returns an error unless the host runs the service.
@@ -48,22 +48,22 @@ func principal(ctx context.Context) string { return identity.PeerFromContext(ctx
 func (s *Service) Renew(ctx context.Context, csr []byte) ([]byte, error) {
 	p := identity.PeerFromContext(ctx)
 	if p.Anonymous() || p.Local {
-		return nil, errcode.New(errcode.Unauthenticated, "join with a token", "nobody's identity cannot be renewed")
+		return nil, errcode.New(errcode.Unauthenticated, "join with a token", "cannot renew an identity without a client certificate")
 	}
 	if p.ID.Role == identity.Control {
-		return nil, errcode.New(errcode.Forbidden, "", "control certificates cannot be renewed remotely")
+		return nil, errcode.New(errcode.Forbidden, "", "control-plane certificates cannot be renewed remotely")
 	}
 	if p.ID.Role == identity.Service {
-		if err := s.CheckAssigned(ctx, p.HeldBy, p.ID.Name); err != nil {
+		if err := s.CheckAssigned(ctx, p.Host, p.ID.Name); err != nil {
 			return nil, err
 		}
 	}
-	cert, err := s.Authority.Sign(csr, p.ID, identity.HeldBy(p.HeldBy))
+	cert, err := s.CA.Sign(csr, p.ID, identity.ForHost(p.Host))
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
-	// This control's list may be a second old.
-	if err := s.notRevoked(ctx, p.ID.Role, p.ID.Name); err != nil {
+	// Check the store, because this replica's revocation list may be a second out of date.
+	if err := s.checkNotRevoked(ctx, p.ID.Role, p.ID.Name); err != nil {
 		return nil, err
 	}
 	return cert, nil
@@ -74,15 +74,15 @@ func (s *Service) IssueCaller(ctx context.Context, name string, csr []byte, reis
 	if err := identity.CheckName(name); err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
-	id := identity.ID{TrustDomain: s.Authority.TrustDomain(), Role: identity.Caller, Name: name}
-	cert, err := s.Authority.Sign(csr, id)
+	id := identity.ID{TrustDomain: s.CA.TrustDomain(), Role: identity.Caller, Name: name}
+	cert, err := s.CA.Sign(csr, id)
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
 	if err := s.claimName(ctx, id, "", reissue); err != nil {
 		return nil, err
 	}
-	s.Log.Info("a caller's identity was issued", "identity", id.String(), "by", principal(ctx))
+	s.Log.Info("caller identity issued", "identity", id.String(), "by", principal(ctx))
 	return cert, nil
 }
 
@@ -90,7 +90,7 @@ func (s *Service) IssueCaller(ctx context.Context, name string, csr []byte, reis
 func (s *Service) IssueService(ctx context.Context, name string, csr []byte) ([]byte, error) {
 	p := identity.PeerFromContext(ctx)
 	if p.ID.Role != identity.Host {
-		return nil, errcode.New(errcode.Forbidden, "", "only a host is given the identity of what it runs")
+		return nil, errcode.New(errcode.Forbidden, "", "only hosts can request service identities")
 	}
 	if err := naming.CheckServiceName(name); err != nil {
 		return nil, err
@@ -98,11 +98,11 @@ func (s *Service) IssueService(ctx context.Context, name string, csr []byte) ([]
 	if err := s.CheckAssigned(ctx, p.ID.Name, name); err != nil {
 		return nil, err
 	}
-	if err := s.notRevoked(ctx, identity.Service, name); err != nil {
+	if err := s.checkNotRevoked(ctx, identity.Service, name); err != nil {
 		return nil, err
 	}
-	id := identity.ID{TrustDomain: s.Authority.TrustDomain(), Role: identity.Service, Name: name}
-	cert, err := s.Authority.Sign(csr, id, identity.HeldBy(p.ID.Name))
+	id := identity.ID{TrustDomain: s.CA.TrustDomain(), Role: identity.Service, Name: name}
+	cert, err := s.CA.Sign(csr, id, identity.ForHost(p.ID.Name))
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
@@ -116,7 +116,7 @@ type Issued struct {
 	At    time.Time     `json:"at"` // most recent issue
 	By    string        `json:"by,omitempty"`
 	Token string        `json:"token,omitempty"` // ID of the join token, if one was used
-	Times uint32        `json:"times"`
+	Count uint32        `json:"count"`
 }
 
 func issuedKey(role identity.Role, name string) store.Key {
@@ -126,7 +126,7 @@ func issuedKey(role identity.Role, name string) store.Key {
 // claimName records an identity before its certificate is returned. Of concurrent claims, one
 // succeeds. A name that is in use needs reissue, unless the same join token is being retried.
 func (s *Service) claimName(ctx context.Context, id identity.ID, token string, reissue bool) error {
-	if err := s.notRevoked(ctx, id.Role, id.Name); err != nil {
+	if err := s.checkNotRevoked(ctx, id.Role, id.Name); err != nil {
 		return err
 	}
 	key := issuedKey(id.Role, id.Name)
@@ -140,13 +140,13 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, token string, r
 		return nameInUse(id.Role, id.Name)
 	case found && !reissue:
 		return errcode.New(errcode.Exists,
-			"renew it where it is: fairlead identity renew FOLDER; give it to another key as well: --again; if the key is lost or stolen: fairlead identity revoke "+id.Name+", and take another name",
-			"the identity of caller %s was given already, on %s by %s", id.Name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), cmp.Or(rec.By, "somebody"))
+			"to renew it, run `fairlead identity renew DIR`; to issue it for another key, add --reissue; if the key is lost or stolen, run `fairlead identity revoke "+id.Name+"` and use a new name",
+			"the identity of caller %s was already issued on %s by %s", id.Name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), cmp.Or(rec.By, "an unknown user"))
 	}
 	var tx records.Tx
 	tx.Check(service.KindRevoked, key.Name, 0)
 	tx.Put(key.Kind, key.Name, version, Issued{
-		Role: id.Role, Name: id.Name, At: s.Now(), By: principal(ctx), Token: token, Times: rec.Times + 1,
+		Role: id.Role, Name: id.Name, At: s.Now(), By: principal(ctx), Token: token, Count: rec.Count + 1,
 	})
 	err = tx.Commit(ctx, s.Store)
 	if store.AsConflict(err) != nil {

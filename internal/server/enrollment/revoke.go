@@ -32,14 +32,14 @@ func revokedKey(role identity.Role, name string) store.Key {
 	return store.Key{Kind: service.KindRevoked, Name: string(role) + "." + name}
 }
 
-// notRevoked says that an identity is refused, where it is.
-func (s *Service) notRevoked(ctx context.Context, role identity.Role, name string) error {
+// checkNotRevoked returns a Forbidden error if the store has a revocation for the identity.
+func (s *Service) checkNotRevoked(ctx context.Context, role identity.Role, name string) error {
 	rec, _, found, err := records.Get[Revocation](ctx, s.Store, service.KindRevoked, revokedKey(role, name).Name)
 	if err != nil || !found {
 		return err
 	}
-	return errcode.New(errcode.Forbidden, "take another name: one that was revoked is never given again",
-		"the identity of %s %s was revoked on %s by %s", role, name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), cmp.Or(rec.By, "somebody"))
+	return errcode.New(errcode.Forbidden, "use a new name; revoked names cannot be reused",
+		"the identity of %s %s was revoked on %s by %s", role, name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), cmp.Or(rec.By, "an unknown user"))
 }
 
 // Revoke permanently revokes the identity named ROLE/NAME.
@@ -49,7 +49,7 @@ func (s *Service) Revoke(ctx context.Context, subject, reason string) (identity.
 	if err != nil {
 		return identity.ID{}, errcode.Wrap(errcode.Invalid, "use ROLE/NAME; `fairlead identity revoke --help` lists the roles", err)
 	}
-	id := identity.ID{TrustDomain: s.Authority.TrustDomain(), Role: role, Name: name}
+	id := identity.ID{TrustDomain: s.CA.TrustDomain(), Role: role, Name: name}
 	reason = strings.ToValidUTF8(reason[:min(len(reason), maxReason)], "")
 	return id, s.RevokeWith(ctx, role, name, reason, func(w ...store.Write) error {
 		tx := records.Tx{Apply: store.Apply{Writes: w, Essential: true}}
@@ -73,12 +73,12 @@ func (s *Service) RevokeWith(
 	if err != nil {
 		return fmt.Errorf("cannot encode a revocation: %w", err)
 	}
-	if err := commit(store.Write{Key: key, Any: true, Body: body}); err != nil {
+	if err := commit(store.Write{Key: key, Unconditional: true, Body: body}); err != nil {
 		return err
 	}
 	subject := string(role) + "/" + name
 	s.Log.Info("identity revoked", "identity", subject, "by", rec.By, "reason", reason)
-	if err := s.Refusals.Add([]string{subject}); err != nil {
+	if err := s.Revocations.Add([]string{subject}); err != nil {
 		s.Log.Warn("cannot save the local copy of the revocation list; will retry", "error", err)
 	}
 	return nil
@@ -90,7 +90,7 @@ var ErrRevocationsNotSaved = errors.New("cannot save revocations")
 // SyncRevocations merges the store's revocations and this server's local copy in both directions.
 // The store lacks some after it has been restored from a backup.
 func (s *Service) SyncRevocations(ctx context.Context) error {
-	local, _ := s.Refusals.List() // before the store, so a concurrent revocation does not look lost
+	local, _ := s.Revocations.List() // before the store, so a concurrent revocation does not look lost
 	docs, _, err := s.Store.List(ctx, store.Query{Kind: service.KindRevoked})
 	if err != nil {
 		return err
@@ -99,12 +99,12 @@ func (s *Service) SyncRevocations(ctx context.Context) error {
 	for _, d := range docs {
 		stored[strings.Replace(d.Name, ".", "/", 1)] = true // the key, in case the body is corrupt
 	}
-	err = s.Refusals.Add(slices.Collect(maps.Keys(stored)))
+	err = s.Revocations.Add(slices.Collect(maps.Keys(stored)))
 	for _, subject := range local {
 		if stored[subject] {
 			continue
 		}
-		_, restoreErr := s.Revoke(ctx, subject, "missing from the store; recovered from control's local copy")
+		_, restoreErr := s.Revoke(ctx, subject, "missing from the store; recovered from the replica's local copy")
 		err = cmp.Or(err, restoreErr)
 	}
 	if err != nil {
@@ -119,20 +119,20 @@ func (s *Service) TrackEnforced(peer identity.Peer, subjects []string) (stop fun
 	return func() { s.enforcers.Delete(&subjects) }
 }
 
-// Alerts reports revocations that a connected gateway or relay enforces and control
-// lacks, which happens when control's whole data directory is restored.
+// Alerts reports revocations that a connected gateway or relay enforces but the control plane lacks,
+// which happens when its whole data directory is restored.
 func (s *Service) Alerts() (alerts alert.List) {
 	const maxListed = 10
 	for subjects, peer := range s.enforcers.Range {
 		var lost []string
 		for _, subject := range *subjects.(*[]string) {
 			role, name, err := identity.ParseRevocable(subject)
-			if err == nil && !s.Refusals.Refused(identity.ID{Role: role, Name: name}) {
+			if err == nil && !s.Revocations.Contains(identity.ID{Role: role, Name: name}) {
 				lost = append(lost, subject)
 			}
 		}
 		if len(lost) > 0 {
-			alerts.Add("RevocationsMissing", "Control lacks {count} of the revocations that {peer} enforces, "+
+			alerts.Add("RevocationsMissing", "The control plane lacks {count} of the revocations that {peer} enforces, "+
 				"probably after a restore: {identities}. Run `fairlead identity revoke` for each.",
 				len(lost), peer, lost[:min(len(lost), maxListed)])
 		}

@@ -24,16 +24,16 @@ const maxTokenTTL = 30 * 24 * time.Hour
 // an unused one, and a zero ttl selects the default.
 func (s *Service) CreateToken(ctx context.Context, role identity.Role, name string, ttl time.Duration) (token string, expires time.Time, err error) {
 	if !slices.Contains([]identity.Role{identity.Host, identity.Gateway, identity.Prober, identity.Relay, identity.Agent, identity.Caller}, role) {
-		return "", expires, errcode.New(errcode.Invalid, "say --role host, gateway, prober, relay, agent or caller", "role %q cannot join by a token", role)
+		return "", expires, errcode.New(errcode.Invalid, "set --role to host, gateway, prober, relay, agent or caller", "cannot create a join token for role %q", role)
 	}
 	if ttl < 0 || ttl > maxTokenTTL {
-		return "", expires, errcode.New(errcode.Invalid, "", "a token cannot be good for %s: give up to %s", ttl, maxTokenTTL)
+		return "", expires, errcode.New(errcode.Invalid, "", "token lifetime %s is out of range: the maximum is %s", ttl, maxTokenTTL)
 	}
-	token, rec, err := identity.MintToken(role, name, s.Authority.Fingerprint(), s.Now(), ttl, rand.Reader)
+	token, rec, err := identity.NewToken(role, name, s.CA.Fingerprint(), s.Now(), ttl, rand.Reader)
 	if err != nil {
 		return "", expires, errcode.Wrap(errcode.Invalid, "", err)
 	}
-	if err := s.notRevoked(ctx, role, name); err != nil {
+	if err := s.checkNotRevoked(ctx, role, name); err != nil {
 		return "", expires, err
 	}
 	var tx records.Tx
@@ -61,12 +61,12 @@ func (s *Service) CollectTokens(ctx context.Context) error {
 func (s *Service) Join(ctx context.Context, req identity.JoinRequest) ([]byte, error) {
 	tok, err := identity.ParseToken(req.Token)
 	if err != nil {
-		return nil, errcode.Wrap(errcode.Unauthenticated, newToken, err)
+		return nil, errcode.Wrap(errcode.Unauthenticated, newTokenHint, err)
 	}
 	tokens := tokenStore{s.Store}
 	rec, _, err := tokens.Token(ctx, tok.ID)
 	if err == nil {
-		err = tok.Matches(rec, s.Now()) // authenticate before revealing which names exist
+		err = tok.Verify(rec, s.Now()) // authenticate before revealing which names exist
 	}
 	if err != nil {
 		return nil, joinError(err)
@@ -75,32 +75,32 @@ func (s *Service) Join(ctx context.Context, req identity.JoinRequest) ([]byte, e
 	if err := identity.CheckName(name); err != nil {
 		return nil, joinError(err)
 	}
-	if err := s.notRevoked(ctx, rec.Role, name); err != nil {
+	if err := s.checkNotRevoked(ctx, rec.Role, name); err != nil {
 		return nil, err
 	}
-	if rec.Name == "" && rec.UsedKey == "" { // one that was used is good for whom it made only
-		if err := s.nameIsFree(ctx, rec.Role, req.Name); err != nil {
+	if rec.Name == "" && rec.UsedKey == "" { // a used token is valid only for the identity that redeemed it
+		if err := s.checkNameUnused(ctx, rec.Role, req.Name); err != nil {
 			return nil, err
 		}
 	}
-	id, err := identity.Redeem(ctx, tokens, req, s.Authority.TrustDomain(), s.Now())
+	id, err := identity.Redeem(ctx, tokens, req, s.CA.TrustDomain(), s.Now())
 	if err != nil {
 		return nil, joinError(err)
 	}
-	cert, err := s.Authority.Sign(req.CSR, id)
+	cert, err := s.CA.Sign(req.CSR, id)
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
 	}
 	if err := s.claimName(ctx, id, tok.ID, rec.Name != ""); err != nil {
 		return nil, err
 	}
-	s.Log.Info("joined by token", "identity", id.String(), "token", tok.ID)
+	s.Log.Info("join token redeemed", "identity", id.String(), "token", tok.ID)
 	return cert, nil
 }
 
-// nameIsFree refuses the name of a known member to the bearer of a token that
-// is not bound to it: whoever holds one could otherwise become any of them.
-func (s *Service) nameIsFree(ctx context.Context, role identity.Role, name string) error {
+// checkNameUnused returns an error if the name is in use. It prevents the bearer of an unnamed token
+// from impersonating an existing member.
+func (s *Service) checkNameUnused(ctx context.Context, role identity.Role, name string) error {
 	// A restored store may lack the record of a join, so members and subscribers count too.
 	if s.Subscribed(role, name) {
 		return nameInUse(role, name)
@@ -126,18 +126,18 @@ var memberKinds = map[identity.Role]string{
 }
 
 func nameInUse(role identity.Role, name string) error {
-	return errcode.New(errcode.Exists, fmt.Sprintf("to let it join again: fairlead token create --role %s --name %s", role, name),
-		"the %s named %q is known already, and the token is not bound to that name", role, name)
+	return errcode.New(errcode.Exists, fmt.Sprintf("to let it rejoin, run `fairlead token create --role %s --name %s`", role, name),
+		"%s %q already exists, and the token was not created for that name", role, name)
 }
 
-const newToken = "make a new one: fairlead token create --role host|gateway|prober|relay|agent|caller"
+const newTokenHint = "create a new token with `fairlead token create --role host|gateway|prober|relay|agent|caller`"
 
 // joinError assigns a code to an error from redeeming a token. Store errors pass through.
 func joinError(err error) error {
 	switch {
 	case errors.Is(err, identity.ErrTokenInvalid), errors.Is(err, identity.ErrTokenExpired),
 		errors.Is(err, identity.ErrTokenUsed):
-		return errcode.Wrap(errcode.Unauthenticated, newToken, err)
+		return errcode.Wrap(errcode.Unauthenticated, newTokenHint, err)
 	case errors.Is(err, errTokenStore), errors.Is(err, identity.ErrTokenRace):
 		return err
 	}
@@ -154,7 +154,7 @@ func (t tokenStore) Token(ctx context.Context, id string) (identity.TokenRecord,
 	if err != nil {
 		err = fmt.Errorf("%w: %w", errTokenStore, err)
 	} else if !found {
-		err = fmt.Errorf("%w: none of that id is known here", identity.ErrTokenInvalid)
+		err = fmt.Errorf("%w: unknown token ID", identity.ErrTokenInvalid)
 	}
 	return rec, version, err
 }

@@ -61,7 +61,7 @@ func TestARefusedHostIsToldWhy(t *testing.T) {
 	p := newPlane(t, nil)
 	p.admit = func(workload.Host, view.Epoch) (view.Epoch, error) { return view.Epoch{}, errors.New("another leads") }
 	_, m, err := p.dial(t, "alpha", "alpha")
-	if err != nil || m.GetRefusal().GetReason() != "another leads" {
+	if err != nil || m.GetRejection().GetReason() != "another leads" {
 		t.Errorf("got %v, %v", m, err)
 	}
 }
@@ -74,10 +74,10 @@ func TestAnUnansweredCommandIsNotTakenForDoneNorForRefused(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	err := p.Stop(ctx, epoch, "alpha", service.Stop{Slot: "x-00001.0"})
-	if !errors.Is(err, hostrpc.ErrUnsure) || !errors.Is(err, errcode.Unknown) || !strings.Contains(err.Error(), `cannot say whether host "alpha" did it`) {
+	if !errors.Is(err, hostrpc.ErrNoResponse) || !errors.Is(err, errcode.Unknown) || !strings.Contains(err.Error(), `cannot say whether host "alpha" did it`) {
 		t.Errorf("got %v", err)
 	}
-	if err := p.Stop(t.Context(), epoch, "beta", service.Stop{}); !errors.Is(err, hostrpc.ErrAbsent) || !errors.Is(err, errcode.Unavailable) {
+	if err := p.Stop(t.Context(), epoch, "beta", service.Stop{}); !errors.Is(err, hostrpc.ErrNotConnected) || !errors.Is(err, errcode.Unavailable) {
 		t.Errorf("a command to nobody: %v", err)
 	}
 }
@@ -85,7 +85,7 @@ func TestAnUnansweredCommandIsNotTakenForDoneNorForRefused(t *testing.T) {
 func TestASilentHostStaysConnectedAndItsSilenceGrows(t *testing.T) {
 	p := newPlane(t, nil)
 	p.dial(t, "alpha", "alpha")
-	st := p.await(t, "a second of silence", func(st workload.HostState) bool { return st.Silent > time.Second })
+	st := p.await(t, "a second of silence", func(st workload.HostState) bool { return st.SinceLastSeen > time.Second })
 	if !st.Connected || st.Reported {
 		t.Errorf("have %+v", st)
 	}
@@ -97,7 +97,7 @@ func TestALaterStreamOfAHostTakesThePlaceOfTheEarlier(t *testing.T) {
 	p.dial(t, "alpha", "alpha")
 	for {
 		m, err := first.Recv()
-		if err != nil || m.GetRefusal() != nil {
+		if err != nil || m.GetRejection() != nil {
 			break
 		}
 	}
@@ -109,7 +109,7 @@ func TestALaterStreamOfAHostTakesThePlaceOfTheEarlier(t *testing.T) {
 func TestADeposedLeaderLetsEveryHostGo(t *testing.T) {
 	p := newPlane(t, nil)
 	p.start(t, "alpha")
-	p.Depose("another leads")
+	p.StepDown("another leads")
 	if len(p.States()) != 0 {
 		t.Errorf("known: %+v", p.States())
 	}
@@ -120,7 +120,7 @@ func TestADeposedLeaderLetsEveryHostGo(t *testing.T) {
 func TestAHostAdmittedWhileTheLeaderIsDeposedIsNotAttached(t *testing.T) {
 	p := newPlane(t, nil)
 	p.admit = func(workload.Host, view.Epoch) (view.Epoch, error) {
-		p.Depose("another leads")
+		p.StepDown("another leads")
 		p.Lead()
 		return epoch, nil
 	}
@@ -128,7 +128,7 @@ func TestAHostAdmittedWhileTheLeaderIsDeposedIsNotAttached(t *testing.T) {
 	if err != nil || m.GetWelcome() == nil {
 		t.Fatalf("got %v, %v", m, err)
 	}
-	if m, err = st.Recv(); err != nil || m.GetRefusal() == nil {
+	if m, err = st.Recv(); err != nil || m.GetRejection() == nil {
 		t.Errorf("got %v, %v", m, err)
 	}
 	if known := p.States(); len(known) != 0 {
@@ -144,7 +144,7 @@ func TestWhoFollowsOutputIsToldThatTheLeaderIsDeposed(t *testing.T) {
 		ended <- p.Logs(t.Context(), service.LogQuery{Service: "hello", Follow: true}, func([]service.LogLine) error { return nil })
 	}()
 	for { // until the order is known, nobody can be told
-		p.Depose("another leads")
+		p.StepDown("another leads")
 		select {
 		case err := <-ended:
 			if !errors.Is(err, errcode.Unavailable) || !strings.Contains(err.Error(), "another leads") {
@@ -280,7 +280,7 @@ func TestAnArtifactIsFetchedFromTheLeaderAndRun(t *testing.T) {
 		t.Errorf("it runs %s, %v", exe, err)
 	}
 	tmpl.Artifact = "sha256:" + strings.Repeat("0", 64)
-	if err := p.Prepare(t.Context(), epoch, "alpha", "hello-00002", tmpl); err == nil || !errors.Is(err, hostrpc.ErrRefused) {
+	if err := p.Prepare(t.Context(), epoch, "alpha", "hello-00002", tmpl); err == nil || !errors.Is(err, hostrpc.ErrRejected) {
 		t.Errorf("a missing artifact: %v", err)
 	}
 }

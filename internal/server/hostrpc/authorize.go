@@ -20,7 +20,7 @@ type Signer interface {
 	VerifyAssignment(token string) ([]byte, error)
 }
 
-// Bounds on what is kept of a host's rejected reports.
+// Limits on the rejected reports retained per host.
 const (
 	maxRejected      = 256
 	maxRejectedBytes = 512
@@ -40,12 +40,12 @@ func (s *Server) assignmentToken(host string, a service.Assignment) (string, err
 	if s.cfg.Signer == nil {
 		return "", nil
 	}
-	c := s.connOf(host)
+	c := s.hostConn(host)
 	if c == nil {
-		return "", unreachable(host, ErrAbsent)
+		return "", unreachableError(host, ErrNotConnected)
 	}
 	payload, err := json.Marshal(workload.Placement{
-		Host: host, IP: c.ip, Service: a.Service, Revision: a.Revision, RevisionUID: a.Minted, Slot: a.Slot,
+		Host: host, IP: c.ip, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Slot: a.Slot,
 	})
 	if err != nil {
 		return "", err
@@ -60,11 +60,11 @@ func (s *Server) verifyReport(c *conn, r *pb.HostReport) []error {
 	if s.cfg.Signer == nil {
 		return errs
 	}
-	if r.GetFull() || len(r.GetGone()) > 0 {
+	if r.GetFull() || len(r.GetRemoved()) > 0 {
 		clear(c.verified)
 	}
 	for i, in := range r.GetInstances() {
-		errs[i] = s.cachingVerifier(c).Authorize(in.GetAssignmentToken(), instanceOf(in, workload.Host{Name: c.name}))
+		errs[i] = s.cachingVerifier(c).Authorize(in.GetAssignmentToken(), instanceFromProto(in, workload.Host{Name: c.name}))
 	}
 	return errs
 }
@@ -84,7 +84,7 @@ func (s *Server) cachingVerifier(c *conn) workload.TokenVerifier {
 
 // acceptLocked reports whether an instance may enter the host's state, given the result of its
 // verification. Rejected instances are kept apart so that the controller can stop them.
-func (s *Server) acceptLocked(a *attached, in workload.Instance, err error) bool {
+func (s *Server) acceptLocked(a *hostEntry, in workload.Instance, err error) bool {
 	if err == nil && s.cfg.Signer != nil && a.slotIsFull(in) {
 		err = errors.New("the slot has too many instances")
 	}
@@ -96,10 +96,10 @@ func (s *Server) acceptLocked(a *attached, in workload.Instance, err error) bool
 	if s.cfg.Rejected != nil {
 		s.cfg.Rejected(in.Host)
 	}
-	size := len(in.ID) + len(in.Service) + len(in.Revision) + len(in.Minted) + len(in.Slot)
+	size := len(in.ID) + len(in.Service) + len(in.Revision) + len(in.RevisionUID) + len(in.Slot)
 	if len(a.rejected) < maxRejected && size <= maxRejectedBytes {
 		a.rejected = append(a.rejected, workload.Instance{
-			ID: in.ID, Host: in.Host, Service: in.Service, Revision: in.Revision, Minted: in.Minted, Slot: in.Slot,
+			ID: in.ID, Host: in.Host, Service: in.Service, Revision: in.Revision, RevisionUID: in.RevisionUID, Slot: in.Slot,
 		})
 		if first {
 			s.log.Warn("instance report rejected", "host", in.Host, "slot", in.Slot, "error", err)
@@ -108,11 +108,11 @@ func (s *Server) acceptLocked(a *attached, in workload.Instance, err error) bool
 	return false
 }
 
-func (a *attached) dropRejected(id string) {
+func (a *hostEntry) dropRejected(id string) {
 	a.rejected = slices.DeleteFunc(a.rejected, func(i workload.Instance) bool { return i.ID == id })
 }
 
-func (a *attached) slotIsFull(in workload.Instance) bool {
+func (a *hostEntry) slotIsFull(in workload.Instance) bool {
 	others := 0
 	for id, t := range a.instances {
 		if id != in.ID && t.Slot == in.Slot && t.State != workload.InstanceExited {
@@ -122,7 +122,7 @@ func (a *attached) slotIsFull(in workload.Instance) bool {
 	return in.State != workload.InstanceExited && others >= workload.MaxProcessesPerSlot
 }
 
-// logFilter removes from one SendLog stream what its host may not claim about the service.
+// logFilter drops the lines and errors of a SendLog stream that the host is not authorized to report.
 type logFilter struct {
 	server   *Server
 	host     string
@@ -135,7 +135,7 @@ func (f *logFilter) apply(name string, m *pb.SendLogRequest) {
 	if signer == nil {
 		return
 	}
-	if m.GetError() != "" && !f.server.runs(f.host, name) {
+	if m.GetError() != "" && !f.server.runsService(f.host, name) {
 		m.Error = "" // an error ends the request for all hosts
 	}
 	m.Lines = slices.DeleteFunc(m.GetLines(), func(l *pb.LogLine) bool {
@@ -148,7 +148,7 @@ func (f *logFilter) apply(name string, m *pb.SendLogRequest) {
 	})
 }
 
-func (s *Server) runs(host, name string) bool {
+func (s *Server) runsService(host, name string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a := s.hosts[host]; a != nil {

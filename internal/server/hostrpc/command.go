@@ -14,9 +14,9 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Prepare has a host fetch the artifact and check that the command can be run.
+// Prepare asks a host to fetch a revision's artifact and check that its command can run.
 func (s *Server) Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error {
-	return s.command(ctx, host, &pb.HostCommand{
+	return s.sendCommand(ctx, host, &pb.HostCommand{
 		Epoch: wire.EpochProto(e),
 		Command: &pb.HostCommand_Prepare{Prepare: &pb.PrepareCommand{
 			Revision: revision, Template: servicepb.TemplateProto(t),
@@ -24,83 +24,82 @@ func (s *Server) Prepare(ctx context.Context, e view.Epoch, host, revision strin
 	})
 }
 
-// Assign asks for a slot to be kept running.
+// Assign asks a host to run and supervise an instance in a slot.
 func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
 	token, err := s.assignmentToken(host, a)
 	if err != nil {
 		return err
 	}
-	return s.command(ctx, host, &pb.HostCommand{
+	return s.sendCommand(ctx, host, &pb.HostCommand{
 		Epoch: wire.EpochProto(e),
 		Command: &pb.HostCommand_Assign{Assign: &pb.AssignCommand{
-			Slot: a.Slot, Service: a.Service, Revision: a.Revision, Minted: a.Minted, Group: a.Group,
-			Template: servicepb.TemplateProto(a.Template), Round: a.Round, Dwell: durationpb.New(a.Dwell),
+			Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
+			Template: servicepb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
 			AssignmentToken: token,
 		}},
 	})
 }
 
-// Stop ends a slot.
+// Stop asks a host to drain and stop a slot.
 func (s *Server) Stop(ctx context.Context, e view.Epoch, host string, st service.Stop) error {
-	return s.command(ctx, host, &pb.HostCommand{
+	return s.sendCommand(ctx, host, &pb.HostCommand{
 		Epoch: wire.EpochProto(e),
 		Command: &pb.HostCommand_Stop{Stop: &pb.StopCommand{
-			Slot: st.Slot, Minted: st.Minted, Drain: durationpb.New(st.Drain), Reason: st.Reason,
+			Slot: st.Slot, RevisionUid: st.RevisionUID, Drain: durationpb.New(st.Drain), Reason: st.Reason,
 			KeepLogs: st.KeepLogs,
 		}},
 	})
 }
 
-// Release lets a host end that leaves.
+// Release allows a host that is shutting down to exit.
 func (s *Server) Release(ctx context.Context, e view.Epoch, host string, r service.Release) error {
-	return s.command(ctx, host, &pb.HostCommand{
+	return s.sendCommand(ctx, host, &pb.HostCommand{
 		Epoch:   wire.EpochProto(e),
 		Command: &pb.HostCommand_Release{Release: &pb.ReleaseCommand{Empty: r.Empty, Reason: r.Reason}},
 	})
 }
 
-// command sends one and waits for its answer.
-func (s *Server) command(ctx context.Context, host string, cmd *pb.HostCommand) error {
-	c := s.connOf(host)
+// sendCommand sends cmd to a host and waits for the result.
+func (s *Server) sendCommand(ctx context.Context, host string, cmd *pb.HostCommand) error {
+	c := s.hostConn(host)
 	if c == nil {
-		return unreachable(host, ErrAbsent)
+		return unreachableError(host, ErrNotConnected)
 	}
 	if err := ctx.Err(); err != nil {
-		return unreachable(host, err)
+		return unreachableError(host, err)
 	}
 	cmd.Id = rand.Text()
-	answer := make(chan *pb.CommandResult, 1)
-	c.pending.Store(cmd.GetId(), pendingCommand{cmd.GetPrepare().GetTemplate().GetArtifact(), answer})
+	result := make(chan *pb.CommandResult, 1)
+	c.pending.Store(cmd.GetId(), pendingCommand{cmd.GetPrepare().GetTemplate().GetArtifact(), result})
 	defer c.pending.Delete(cmd.GetId())
-	if err := c.put(ctx, &pb.AttachResponse{Message: &pb.AttachResponse_Command{Command: cmd}}); err != nil {
+	if err := c.enqueue(ctx, &pb.AttachResponse{Message: &pb.AttachResponse_Command{Command: cmd}}); err != nil {
 		return err
 	}
-	// The host answers, its stream ends, or nobody waits any more.
 	select {
-	case r := <-answer:
-		return outcome(host, r)
-	case <-c.gone:
+	case r := <-result:
+		return resultError(host, r)
+	case <-c.closed:
 	case <-ctx.Done():
 	}
 	select {
-	case r := <-answer:
-		return outcome(host, r)
+	case r := <-result:
+		return resultError(host, r)
 	default:
-		return errcode.New(errcode.Unknown, "", "cannot say whether host %q did it: %w", host, ErrUnsure)
+		return errcode.New(errcode.Unknown, "", "cannot confirm that host %q executed the command: %w", host, ErrNoResponse)
 	}
 }
 
-// pendingCommand is a command that the host has not answered yet.
+// pendingCommand is a command that awaits its result.
 type pendingCommand struct {
 	artifact string                 // digest that the host may fetch in the meantime, if any
-	answer   chan *pb.CommandResult // buffered
+	result   chan *pb.CommandResult // buffered
 }
 
-func unreachable(host string, cause error) error {
+func unreachableError(host string, cause error) error {
 	return errcode.New(errcode.Unavailable, "", "cannot reach host %q: %w", host, cause)
 }
 
-func (s *Server) connOf(host string) *conn {
+func (s *Server) hostConn(host string) *conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a := s.hosts[host]; a != nil {
@@ -109,8 +108,8 @@ func (s *Server) connOf(host string) *conn {
 	return nil
 }
 
-// outcome is nil, or the host's own refusal under its own code.
-func outcome(host string, r *pb.CommandResult) error {
+// resultError converts a failed result to an error with the host's code. It returns nil on success.
+func resultError(host string, r *pb.CommandResult) error {
 	if r.GetError() == "" {
 		return nil
 	}
@@ -118,19 +117,19 @@ func outcome(host string, r *pb.CommandResult) error {
 	if !code.Known() {
 		code = errcode.Internal
 	}
-	return errcode.New(code, "", "host %q: %s: %w", host, r.GetError(), ErrRefused)
+	return errcode.New(code, "", "host %q: %s: %w", host, r.GetError(), ErrRejected)
 }
 
-// SetGateways makes gs the known gateways, told to every host now and when it
-// attaches. A process that leads no more names none.
+// SetGateways sends the gateway list to all current and future hosts. It has no effect after
+// StepDown.
 func (s *Server) SetGateways(e view.Epoch, gs []service.Gateway) {
 	list := &pb.GatewayList{Epoch: wire.EpochProto(e)}
 	for _, g := range gs {
-		list.Gateways = append(list.Gateways, &pb.GatewayAddress{Name: g.Name, PollAddress: g.Poll})
+		list.Gateways = append(list.Gateways, &pb.GatewayAddress{Name: g.Name, CreditAddress: g.HostAddress})
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.deposed != "" {
+	if s.stepDownReason != "" {
 		return
 	}
 	s.gateways = list
@@ -141,8 +140,8 @@ func (s *Server) SetGateways(e view.Epoch, gs []service.Gateway) {
 		select {
 		case a.conn.out <- gatewaysMessage(list):
 		default:
-			// It has taken nothing for long: it gets the list when it attaches anew.
-			a.conn.end("the host does not take what is sent")
+			// The host will get the list when it reconnects.
+			a.conn.close("the host is not reading its stream: send queue is full")
 		}
 	}
 }

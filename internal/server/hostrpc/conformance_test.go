@@ -7,11 +7,11 @@ import (
 )
 
 func TestRealHostsKeepThePromisesOfThePort(t *testing.T) {
-	hosttest.Run(t, func(t *testing.T) hosttest.World {
+	hosttest.Run(t, func(t *testing.T) hosttest.Harness {
 		p := newPlane(t, nil)
 		p.start(t, "alpha")
 		p.start(t, "beta")
-		return hosttest.World{
+		return hosttest.Harness{
 			Hosts: p.Server, Names: []string{"alpha", "beta"}, Epoch: epoch,
 			Template: hosttest.TemplateOf,
 			Crash:    func(h string) { p.crash(t, h) },

@@ -29,11 +29,15 @@ func TestOfAnInstanceThatAHostListsNoMoreItIsKnownWhetherItsEndWasTold(t *testin
 	report(&pb.HostReport{Full: true, Instances: []*pb.InstanceReport{
 		instance("forgotten", workload.InstanceLive), instance("gone", workload.InstanceLive), instance("exited", workload.InstanceExited),
 	}})
-	p.await(t, "the first answer", func(st workload.HostState) bool { return st.Answers == 1 && len(st.Instances) == 3 && st.Ended == nil })
-	report(&pb.HostReport{Gone: []string{"gone"}})
-	p.await(t, "what is gone", func(st workload.HostState) bool { return st.Answers == 1 && slices.Equal(st.Ended, []string{"gone"}) })
+	p.await(t, "the first answer", func(st workload.HostState) bool {
+		return st.FullReports == 1 && len(st.Instances) == 3 && st.RecentlyExited == nil
+	})
+	report(&pb.HostReport{Removed: []string{"gone"}})
+	p.await(t, "what is gone", func(st workload.HostState) bool {
+		return st.FullReports == 1 && slices.Equal(st.RecentlyExited, []string{"gone"})
+	})
 	report(&pb.HostReport{Full: true})
 	p.await(t, "the second answer", func(st workload.HostState) bool {
-		return st.Answers == 2 && len(st.Instances) == 0 && slices.Equal(st.Ended, []string{"exited", "gone"})
+		return st.FullReports == 2 && len(st.Instances) == 0 && slices.Equal(st.RecentlyExited, []string{"exited", "gone"})
 	})
 }

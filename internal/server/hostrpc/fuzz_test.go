@@ -59,7 +59,7 @@ func FuzzWhatAHostSays(f *testing.F) {
 		Id: "i", Slot: "a-00001.0", Service: "a", Revision: "a-00001", State: "live", LiveFor: durationpb.New(-1), Restarts: -1,
 	}}}}}
 	f.Add(script(f, hello))
-	f.Add(script(f, hello, report, &pb.AttachRequest{Message: &pb.AttachRequest_Report{Report: &pb.HostReport{Gone: []string{"i", "j"}}}}))
+	f.Add(script(f, hello, report, &pb.AttachRequest{Message: &pb.AttachRequest_Report{Report: &pb.HostReport{Removed: []string{"i", "j"}}}}))
 	f.Add(script(f, hello, &pb.AttachRequest{Message: &pb.AttachRequest_Result{Result: &pb.CommandResult{Id: "none", Error: "e", Code: "c"}}}))
 	f.Add(script(f, report, hello))
 	f.Add(script(f, hello, &pb.AttachRequest{}, hello))

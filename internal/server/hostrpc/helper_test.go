@@ -38,7 +38,7 @@ var epoch = view.Epoch{Incarnation: "world", Number: 7, Nonce: "leader"}
 
 func TestMain(m *testing.M) {
 	hosttest.Main()
-	reaper.Tests()
+	reaper.Start()
 	if len(os.Args) == 6 && os.Args[1] == hostArg {
 		if err := runHost(os.Args[2], os.Args[3], os.Args[4], os.Args[5]); err != nil {
 			fmt.Fprintln(os.Stderr, err)
@@ -71,7 +71,7 @@ func hostConfig(name, dir, control string) host.Config {
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithPerRPCCredentials(named(name)),
 		},
-		Timing: host.Timing{Redial: 100 * time.Millisecond, Kill: time.Second},
+		Timing: host.Timing{Redial: 100 * time.Millisecond, KillTimeout: time.Second},
 	}
 }
 
@@ -110,10 +110,10 @@ func newPlane(t *testing.T, artifacts map[string][]byte, edits ...func(*hostrpc.
 	p.admit = func(workload.Host, view.Epoch) (view.Epoch, error) { return epoch, nil }
 	cfg := hostrpc.Config{
 		PeerName: peerName, Signer: hostrpc.PlainSigner{},
-		Admit: func(_ context.Context, h workload.Host, kept view.Epoch) (view.Epoch, error) {
+		Admit: func(_ context.Context, h workload.Host, persisted view.Epoch) (view.Epoch, error) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			return p.admit(h, kept)
+			return p.admit(h, persisted)
 		},
 		Artifacts: func(_ context.Context, digest string) (io.ReadCloser, error) {
 			b, ok := artifacts[digest]

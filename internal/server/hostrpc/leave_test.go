@@ -14,7 +14,7 @@ import (
 func (p *plane) running(t *testing.T, leave time.Duration) (end func(), ended <-chan error) {
 	t.Helper()
 	cfg := hostConfig("alpha", p.dir, p.addr)
-	cfg.Leave = leave
+	cfg.LeaveTimeout = leave
 	h, err := host.New(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -29,8 +29,8 @@ func (p *plane) running(t *testing.T, leave time.Duration) (end func(), ended <-
 func TestAHostThatEndsInOrderSaysSoAndEndsWhenItIsLetGo(t *testing.T) {
 	p := newPlane(t, nil)
 	end, ended := p.running(t, time.Hour)
-	st := p.await(t, "what it has free", func(st workload.HostState) bool { return st.Free > 0 })
-	if st.Leaving || st.Left || st.Refuses != "" {
+	st := p.await(t, "what it has free", func(st workload.HostState) bool { return st.FreeBytes > 0 })
+	if st.Leaving || st.Left || st.UnschedulableReason != "" {
 		t.Errorf("a host that runs says %+v", st)
 	}
 	end()

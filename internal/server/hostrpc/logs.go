@@ -14,61 +14,59 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// order is one reader of output and the hosts that answer it.
-type order struct {
-	ctx   context.Context // of the reader
+// logRequest collects log lines from several hosts for one reader.
+type logRequest struct {
+	ctx   context.Context // the reader's context
 	id    string
 	query service.LogQuery
 	lines chan []service.LogLine
-	fail  chan error // has room for one
+	fail  chan error // capacity 1
 
-	mu    sync.Mutex
-	conns map[string]*conn // :: host name → stream that the order went to; until it has answered
-	done  chan struct{}    // closed when every host has answered and none is followed
-	ended sync.Once
+	mu       sync.Mutex
+	conns    map[string]*conn // hosts that have not finished, keyed by name
+	done     chan struct{}    // closed when all hosts have finished, unless following
+	doneOnce sync.Once
 }
 
-// Logs gives the output of a service's instances on all connected hosts
-// until it ends or, when followed, until ctx does. It calls send from one
-// goroutine, with lines in order for each instance.
+// Logs streams a service's logs from all connected hosts until none remain or, if q.Follow is set,
+// until ctx is done. It calls send from one goroutine and preserves each instance's line order.
 func (s *Server) Logs(ctx context.Context, q service.LogQuery, send func([]service.LogLine) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	o := &order{
+	req := &logRequest{
 		ctx: ctx, id: rand.Text(), query: q, lines: make(chan []service.LogLine, 16),
 		fail: make(chan error, 1), conns: map[string]*conn{}, done: make(chan struct{}),
 	}
-	asked := s.begin(o)
+	sent := s.startLogRequest(req)
 	defer func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.orders, o.id)
+		delete(s.logRequests, req.id)
 	}()
-	if !asked && !q.Follow {
-		return errcode.New(errcode.Unavailable, "", "cannot read output of %q: no host is connected", q.Service)
+	if !sent && !q.Follow {
+		return errcode.New(errcode.Unavailable, "", "cannot read the logs of %q: no host is connected", q.Service)
 	}
 	for {
-		// Lines came, a host failed, all have answered, or the reader left.
 		select {
-		case l := <-o.lines:
+		case l := <-req.lines:
 			if err := send(l); err != nil {
 				return err
 			}
-		case err := <-o.fail:
+		case err := <-req.fail:
 			return err
-		case <-o.done:
-			return o.rest(send)
+		case <-req.done:
+			return req.flush(send)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// rest sends what came before the last host was done.
-func (o *order) rest(send func([]service.LogLine) error) error {
+// flush sends the buffered lines.
+func (req *logRequest) flush(send func([]service.LogLine) error) error {
 	for {
 		select {
-		case l := <-o.lines:
+		case l := <-req.lines:
 			if err := send(l); err != nil {
 				return err
 			}
@@ -78,83 +76,82 @@ func (o *order) rest(send func([]service.LogLine) error) error {
 	}
 }
 
-// begin asks the hosts that are connected, and reports whether there were any.
-// None counts as having answered before all were asked.
-func (s *Server) begin(o *order) (asked bool) {
+// startLogRequest sends req to all connected hosts and reports whether there were any. It holds
+// req.mu throughout, so that a fast host cannot complete the request early.
+func (s *Server) startLogRequest(req *logRequest) (sent bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	s.orders[o.id] = o
+	req.mu.Lock()
+	defer req.mu.Unlock()
+	s.logRequests[req.id] = req
 	for _, a := range s.hosts {
 		if a.conn != nil {
-			o.askLocked(a.conn, o.query.Tail)
+			req.sendLocked(a.conn, req.query.Tail)
 		}
 	}
-	return len(o.conns) > 0
+	return len(req.conns) > 0
 }
 
-// askLocked sends the order to a host. A host that takes nothing is left out.
-func (o *order) askLocked(c *conn, tail int) {
-	m := &pb.LogOrder{
-		Id: o.id, Service: o.query.Service, Instance: o.query.Instance, TailLines: int32(tail), Follow: o.query.Follow,
-		Revision: o.query.Revision, Retained: o.query.Retained,
+// sendLocked sends the request to a host, unless its send queue is full.
+func (req *logRequest) sendLocked(c *conn, tail int) {
+	m := &pb.LogRequest{
+		Id: req.id, Service: req.query.Service, Instance: req.query.Instance, TailLines: int32(tail), Follow: req.query.Follow,
+		Revision: req.query.Revision, Retained: req.query.Retained,
 	}
 	select {
 	case c.out <- &pb.AttachResponse{Message: &pb.AttachResponse_Log{Log: m}}:
 	default:
 		return
 	}
-	o.conns[c.name] = c
-	context.AfterFunc(o.ctx, func() { o.cancel(c) })
-	go func() { // ends with the host's stream or the reader
+	req.conns[c.name] = c
+	context.AfterFunc(req.ctx, func() { req.cancel(c) })
+	go func() {
 		select {
-		case <-c.gone:
-			o.left(c)
-		case <-o.ctx.Done():
+		case <-c.closed:
+			req.hostDone(c)
+		case <-req.ctx.Done():
 		}
 	}()
 }
 
-// joinLate asks a host that attaches while the order is followed for what is
-// printed from now on.
-func (o *order) joinLate(c *conn) {
-	if o.query.Follow {
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		o.askLocked(c, -1)
+// addHost extends a follow request to a newly attached host, for new lines only.
+func (req *logRequest) addHost(c *conn) {
+	if req.query.Follow {
+		req.mu.Lock()
+		defer req.mu.Unlock()
+		req.sendLocked(c, -1)
 	}
 }
 
-func (o *order) cancel(c *conn) {
+func (req *logRequest) cancel(c *conn) {
 	select {
-	case c.out <- &pb.AttachResponse{Message: &pb.AttachResponse_Log{Log: &pb.LogOrder{Id: o.id, Cancel: true}}}:
-	case <-c.gone:
-	default: // its next send fails, since the order is gone
+	case c.out <- &pb.AttachResponse{Message: &pb.AttachResponse_Log{Log: &pb.LogRequest{Id: req.id, Cancel: true}}}:
+	case <-c.closed:
+	default: // the host's next send will fail anyway
 	}
 }
 
-// left notes that a host has answered, or went away.
-func (o *order) left(c *conn) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.conns[c.name] != c {
+// hostDone records that a host has sent all its lines or disconnected.
+func (req *logRequest) hostDone(c *conn) {
+	req.mu.Lock()
+	defer req.mu.Unlock()
+	if req.conns[c.name] != c {
 		return
 	}
-	delete(o.conns, c.name)
-	if len(o.conns) == 0 && !o.query.Follow {
-		o.ended.Do(func() { close(o.done) })
+	delete(req.conns, c.name)
+	if len(req.conns) == 0 && !req.query.Follow {
+		req.doneOnce.Do(func() { close(req.done) })
 	}
 }
 
-// SendLog takes one host's answer to an order.
+// SendLog receives one host's response to a log request.
 func (s *Server) SendLog(st grpc.ClientStreamingServer[pb.SendLogRequest, pb.SendLogResponse]) error {
 	peer, err := s.cfg.PeerName(st.Context())
 	if err != nil {
-		return errcode.ToGRPC(errcode.New(errcode.Unauthenticated, "", "cannot tell who sends output: %w", err))
+		return errcode.ToGRPC(errcode.New(errcode.Unauthenticated, "", "cannot authenticate the host: %w", err))
 	}
 	filter := logFilter{server: s, host: peer}
-	var o *order
+	var req *logRequest
 	var c *conn
 	for {
 		m, err := st.Recv()
@@ -164,47 +161,47 @@ func (s *Server) SendLog(st grpc.ClientStreamingServer[pb.SendLogRequest, pb.Sen
 		if err != nil {
 			return err
 		}
-		if o == nil {
-			if o, c = s.orderOf(m.GetId(), peer); o == nil {
-				return errcode.ToGRPC(errcode.New(errcode.NotFound, "", "nobody reads this output"))
+		if req == nil {
+			if req, c = s.findLogRequest(m.GetId(), peer); req == nil {
+				return errcode.ToGRPC(errcode.New(errcode.NotFound, "", "log request not found"))
 			}
-			defer o.left(c)
+			defer req.hostDone(c)
 		}
-		filter.apply(o.query.Service, m)
-		if err := o.take(m); err != nil {
+		filter.apply(req.query.Service, m)
+		if err := req.deliver(m); err != nil {
 			return errcode.ToGRPC(err)
 		}
 	}
 }
 
-// orderOf finds an order that was given to this host.
-func (s *Server) orderOf(id, host string) (*order, *conn) {
+// findLogRequest returns the request with the given ID if it was sent to host, or nil.
+func (s *Server) findLogRequest(id, host string) (*logRequest, *conn) {
 	s.mu.Lock()
-	o := s.orders[id]
+	req := s.logRequests[id]
 	s.mu.Unlock()
-	if o == nil {
+	if req == nil {
 		return nil, nil
 	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if c := o.conns[host]; c != nil {
-		return o, c
+	req.mu.Lock()
+	defer req.mu.Unlock()
+	if c := req.conns[host]; c != nil {
+		return req, c
 	}
 	return nil, nil
 }
 
-// end tells the reader why nothing more comes.
-func (o *order) end(why error) {
+// abort fails the request with err.
+func (req *logRequest) abort(err error) {
 	select {
-	case o.fail <- why:
-	default: // another failure is told already
+	case req.fail <- err:
+	default: // only the first error is reported
 	}
 }
 
-// take hands lines to the reader, at the reader's pace.
-func (o *order) take(m *pb.SendLogRequest) error {
+// deliver passes lines to the reader. It blocks while the reader's buffer is full.
+func (req *logRequest) deliver(m *pb.SendLogRequest) error {
 	if m.GetError() != "" {
-		o.end(errcode.New(errcode.Unavailable, "", "cannot read output: %s", m.GetError()))
+		req.abort(errcode.New(errcode.Unavailable, "", "cannot read logs: %s", m.GetError()))
 	}
 	lines := make([]service.LogLine, 0, len(m.GetLines()))
 	for _, l := range m.GetLines() {
@@ -214,9 +211,9 @@ func (o *order) take(m *pb.SendLogRequest) error {
 		return nil
 	}
 	select {
-	case o.lines <- lines:
+	case req.lines <- lines:
 		return nil
-	case <-o.ctx.Done():
-		return errcode.New(errcode.NotFound, "", "nobody reads this output any more")
+	case <-req.ctx.Done():
+		return errcode.New(errcode.NotFound, "", "log request was canceled")
 	}
 }

@@ -11,111 +11,111 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
-// trust is how long after a host was last heard its instances are taken to be
-// live still: it beats each second.
-const trust = 2 * time.Second
+// livenessGrace is how long a host's instances are assumed to stay live after its last message. Hosts
+// send a heartbeat every second.
+const livenessGrace = 2 * time.Second
 
-// endedFor is for how long it is known of an instance that its host told of its
-// end, once the host speaks of it no more. Who watches looks each second.
-const endedFor = time.Minute
+// exitRetention is how long an exit is remembered after the host stops reporting the instance.
+// Consumers poll every second.
+const exitRetention = time.Minute
 
-// attached is one host that has attached since this process leads.
-type attached struct {
-	host      workload.Host
-	conn      *conn // nil when it is not connected
-	heard     time.Time
-	reported  bool
-	leaving   bool // it said so, on its newest stream
-	left      bool // it said that nothing that it ran runs any more
-	room      *pb.HostRoom
-	answers   uint64
-	instances map[string]told      // :: instance → what was told of it
-	ended     map[string]time.Time // :: instance that is told of no more → when its end was known
-	rejected  []workload.Instance
-	// snapshot caches instances and ended for [Snapshots]. Set it to nil when either changes.
+// hostEntry is the state of a host that attached during the current leadership term.
+type hostEntry struct {
+	host        workload.Host
+	conn        *conn // nil while disconnected
+	lastSeen    time.Time
+	reported    bool
+	leaving     bool // it announced a shutdown on its latest stream
+	left        bool // it reported that all its instances have stopped
+	capacity    *pb.HostCapacity
+	fullReports uint64
+	instances   map[string]reportedInstance // keyed by instance ID
+	exited      map[string]time.Time        // when each exited instance was dropped, keyed by ID
+	rejected    []workload.Instance
+	// snapshot caches instances and exited for [Snapshots]. Set it to nil when either changes.
 	snapshot *snapshot
 }
 
-// told is one instance, and when that was true.
-type told struct {
+// reportedInstance is an instance's state and the time of its report.
+type reportedInstance struct {
 	workload.Instance
 	at time.Time
 }
 
-// join makes the stream the host's only one. Nil means that the leading under
-// which it was admitted has ended meanwhile.
-func (s *Server) join(h workload.Host, hello *pb.HostHello, turn int) *conn {
+// addConn creates a connection for a host, replacing any previous one. It returns nil if the term in
+// which the host was admitted is over.
+func (s *Server) addConn(h workload.Host, hello *pb.HostHello, term int) *conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if turn != s.turn {
+	if term != s.term {
 		return nil
 	}
 	c := newConn(h.Name)
 	c.ip = h.IP
 	a := s.hosts[h.Name]
 	if a == nil {
-		a = &attached{instances: map[string]told{}, ended: map[string]time.Time{}}
+		a = &hostEntry{instances: map[string]reportedInstance{}, exited: map[string]time.Time{}}
 		s.hosts[h.Name] = a
 	}
 	if a.conn != nil {
-		a.conn.end("another stream of this host took its place")
+		a.conn.close("replaced by a newer connection from the same host")
 	}
-	a.host, a.conn, a.heard, a.reported = h, c, s.cfg.Now(), false
-	a.leaving, a.left, a.room = hello.GetLeaving(), false, hello.GetRoom()
+	a.host, a.conn, a.lastSeen, a.reported = h, c, s.cfg.Now(), false
+	a.leaving, a.left, a.capacity = hello.GetLeaving(), false, hello.GetCapacity()
 	if s.gateways != nil {
-		c.out <- gatewaysMessage(s.gateways) // the queue is new: there is room
+		c.out <- gatewaysMessage(s.gateways) // cannot block: the queue is empty
 	}
-	for _, o := range s.orders {
-		o.joinLate(c)
+	for _, o := range s.logRequests {
+		o.addHost(c)
 	}
 	s.changed.Notify()
-	s.log.Info("host is attached", "name", h.Name, "zone", h.Zone)
+	s.log.Info("host connected", "name", h.Name, "zone", h.Zone)
 	return c
 }
 
-func (s *Server) leave(c *conn) {
-	c.end("")
+func (s *Server) removeConn(c *conn) {
+	c.close("")
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a := s.hosts[c.name]; a != nil && a.conn == c {
 		a.conn = nil
 		s.changed.Notify()
-		s.log.Info("host is no longer attached", "name", c.name) // the leader warns once it is lost
+		s.log.Info("host disconnected", "name", c.name) // the controller warns if it stays unreachable
 	}
 }
 
 // updateHost records that a message arrived, with its disk status or departure notice, if any.
-func (s *Server) updateHost(c *conn, room *pb.HostRoom, leaving *pb.HostLeaving) {
+func (s *Server) updateHost(c *conn, capacity *pb.HostCapacity, leaving *pb.HostLeaving) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a := s.hosts[c.name]
 	if a == nil || a.conn != c {
 		return
 	}
-	a.heard = s.cfg.Now()
-	if room == nil && leaving == nil {
+	a.lastSeen = s.cfg.Now()
+	if capacity == nil && leaving == nil {
 		return
 	}
-	if room != nil {
-		changed := room.GetRefuses() != a.room.GetRefuses()
-		if a.room = room; !changed {
+	if capacity != nil {
+		changed := capacity.GetUnschedulableReason() != a.capacity.GetUnschedulableReason()
+		if a.capacity = capacity; !changed {
 			return
 		}
 	}
 	if leaving != nil {
 		a.leaving, a.left = true, leaving.GetStopped()
-		s.log.Info("host leaves", "name", c.name, "stopped", a.left)
+		s.log.Info("host is shutting down", "name", c.name, "stopped", a.left)
 	}
 	if a.left {
 		clear(a.instances)
 		a.snapshot = nil
-		c.end("")
+		c.close("")
 	}
 	s.changed.Notify()
 }
 
-// report takes in what a host says; a full report replaces all.
-func (s *Server) report(c *conn, r *pb.HostReport) {
+// applyReport updates a host's instances. A full report replaces them all.
+func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	errs := s.verifyReport(c, r)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -125,54 +125,53 @@ func (s *Server) report(c *conn, r *pb.HostReport) {
 	}
 	now := s.cfg.Now()
 	a.snapshot = nil
-	maps.DeleteFunc(a.ended, func(_ string, at time.Time) bool { return now.Sub(at) > endedFor })
+	maps.DeleteFunc(a.exited, func(_ string, at time.Time) bool { return now.Sub(at) > exitRetention })
 	if r.GetFull() {
-		a.forget(now)
+		a.clearInstances(now)
 		a.reported, a.rejected = true, nil
-		a.answers++
+		a.fullReports++
 	}
-	for _, id := range r.GetGone() {
+	for _, id := range r.GetRemoved() {
 		delete(a.instances, id)
-		a.ended[id] = now
+		a.exited[id] = now
 		a.dropRejected(id)
 	}
-	// Exits are applied first: they make room for their successors.
+	// Apply exits first, to free their slots for successors.
 	for _, exits := range []bool{true, false} {
 		for i, m := range r.GetInstances() {
-			in := instanceOf(m, a.host)
+			in := instanceFromProto(m, a.host)
 			if (in.State == workload.InstanceExited) == exits && s.acceptLocked(a, in, errs[i]) {
-				delete(a.ended, in.ID)
-				a.instances[in.ID] = told{in, now}
+				delete(a.exited, in.ID)
+				a.instances[in.ID] = reportedInstance{in, now}
 			}
 		}
 	}
 	s.changed.Notify()
 }
 
-// forget drops what was told, before all is told anew; an end that was told stays
-// known.
-func (a *attached) forget(now time.Time) {
+// clearInstances drops all instances before a full report, remembering those that exited.
+func (a *hostEntry) clearInstances(now time.Time) {
 	for id, t := range a.instances {
 		if t.State == workload.InstanceExited {
-			a.ended[id] = now
+			a.exited[id] = now
 		}
 	}
 	clear(a.instances)
 }
 
-func instanceOf(r *pb.InstanceReport, h workload.Host) workload.Instance {
+func instanceFromProto(r *pb.InstanceReport, h workload.Host) workload.Instance {
 	return workload.Instance{
-		ID: r.GetId(), Slot: r.GetSlot(), Service: r.GetService(), Revision: r.GetRevision(), Minted: r.GetMinted(),
+		ID: r.GetId(), Slot: r.GetSlot(), Service: r.GetService(), Revision: r.GetRevision(), RevisionUID: r.GetRevisionUid(),
 		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: workload.InstanceState(r.GetState()),
-		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), Round: r.GetRound(),
+		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
 		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(),
 		HostError:  r.GetHostError(),
-		ExitStatus: r.GetExitStatus(), Adopted: r.GetAdopted(), Before: r.GetBefore(), Word: wire.Word(r.GetWord()), Away: awayOf(r.GetAway()),
+		ExitStatus: r.GetExitStatus(), Adopted: r.GetAdopted(), PreviousExit: r.GetPreviousExit(), SelfReport: wire.SelfReport(r.GetSelfReport()), UnavailableCredits: strandedCredits(r.GetStrandedCredits()),
 	}
 }
 
-// awayOf is nil where none is.
-func awayOf(list []*pb.CreditsAway) map[string]int {
+// strandedCredits sums credits by gateway name. It returns nil for an empty list.
+func strandedCredits(list []*pb.StrandedCredits) map[string]int {
 	var out map[string]int
 	for _, a := range list {
 		if out == nil {
@@ -183,11 +182,11 @@ func awayOf(list []*pb.CreditsAway) map[string]int {
 	return out
 }
 
-// States returns every host that has attached, ordered by name. LiveFor is as
-// of now while the host is heard: whatever ends it is reported at once.
-func (s *Server) States() []workload.HostState { return s.list((*attached).state) }
+// States returns every host that has attached, sorted by name. LiveFor is extrapolated to the present
+// for reachable hosts, because they report exits immediately.
+func (s *Server) States() []workload.HostState { return s.list((*hostEntry).state) }
 
-func (s *Server) list(state func(*attached, time.Time) workload.HostState) []workload.HostState {
+func (s *Server) list(state func(*hostEntry, time.Time) workload.HostState) []workload.HostState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.cfg.Now()
@@ -198,23 +197,23 @@ func (s *Server) list(state func(*attached, time.Time) workload.HostState) []wor
 	return out
 }
 
-// summary returns the host's state without Instances and Ended.
-func (a *attached) summary(now time.Time) workload.HostState {
+// summary returns the host's state without its instance lists.
+func (a *hostEntry) summary(now time.Time) workload.HostState {
 	return workload.HostState{
-		Host: a.host, Connected: a.conn != nil, Silent: now.Sub(a.heard), Reported: a.reported,
-		Leaving: a.leaving, Left: a.left, Free: a.room.GetFreeBytes(), Refuses: a.room.GetRefuses(),
-		Answers: a.answers,
+		Host: a.host, Connected: a.conn != nil, SinceLastSeen: now.Sub(a.lastSeen), Reported: a.reported,
+		Leaving: a.leaving, Left: a.left, FreeBytes: a.capacity.GetFreeBytes(), UnschedulableReason: a.capacity.GetUnschedulableReason(),
+		FullReports: a.fullReports,
 	}
 }
 
-func (a *attached) state(now time.Time) workload.HostState {
+func (a *hostEntry) state(now time.Time) workload.HostState {
 	st := a.summary(now)
 	st.Instances = make([]workload.Instance, 0, len(a.instances))
-	st.Ended = slices.Sorted(maps.Keys(a.ended))
+	st.RecentlyExited = slices.Sorted(maps.Keys(a.exited))
 	st.Rejected = slices.Clone(a.rejected)
 	until := now
-	if !st.Connected || st.Silent > trust {
-		until = a.heard
+	if !st.Connected || st.SinceLastSeen > livenessGrace {
+		until = a.lastSeen
 	}
 	for _, t := range a.instances {
 		in := t.Instance
@@ -227,6 +226,6 @@ func (a *attached) state(now time.Time) workload.HostState {
 	return st
 }
 
-// Changed is closed at the next change of States. Silent and LiveFor grow
-// without one.
+// Changed returns a channel that is closed when States next changes, other than by the passage of
+// time.
 func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }

@@ -20,21 +20,19 @@ import (
 )
 
 const (
-	beatEvery = time.Second
-	// queued messages that wait for one stream's sender.
-	queued = 64
+	heartbeatInterval = time.Second
+	sendQueueSize     = 64
 )
 
 type stream = grpc.BidiStreamingServer[pb.AttachRequest, pb.AttachResponse]
 
-// conn is one stream of one host. It has one sender, so that a host that
-// stalls delays only itself.
+// conn is a host's Attach stream. Each has its own sender, so a stalled host does not delay others.
 type conn struct {
-	name string
-	out  chan *pb.AttachResponse
-	gone chan struct{} // closed when the stream is to end
-	once sync.Once
-	why  string // told to the host before the end; empty means nothing
+	name        string
+	out         chan *pb.AttachResponse
+	closed      chan struct{}
+	once        sync.Once
+	closeReason string // if not empty, sent to the host before closing
 
 	ip       string            // of the host's instances
 	verified map[string][]byte // payloads by token; used only by the receiving goroutine
@@ -44,57 +42,57 @@ type conn struct {
 
 func newConn(name string) *conn {
 	return &conn{
-		name: name, out: make(chan *pb.AttachResponse, queued), gone: make(chan struct{}),
+		name: name, out: make(chan *pb.AttachResponse, sendQueueSize), closed: make(chan struct{}),
 		verified: map[string][]byte{},
 	}
 }
 
-// end has the stream ended with a reason; only the first one counts.
-func (c *conn) end(why string) {
+// close signals the sender to close the stream. Only the first call has an effect.
+func (c *conn) close(reason string) {
 	c.once.Do(func() {
-		c.why = why
-		close(c.gone)
+		c.closeReason = reason
+		close(c.closed)
 	})
 }
 
 // Attach serves one host's stream.
 func (s *Server) Attach(st stream) error {
-	h, hello, err := s.hello(st)
+	h, hello, err := s.receiveHello(st)
 	if err != nil {
 		return err
 	}
-	kept := wire.Epoch(hello.GetEpoch())
-	epoch, turn, err := s.admit(st.Context(), h, kept)
+	persisted := wire.Epoch(hello.GetEpoch())
+	epoch, term, err := s.admit(st.Context(), h, persisted)
 	if err != nil {
 		level := slog.LevelWarn
 		if errors.Is(err, errcode.Unavailable) {
-			level = slog.LevelDebug // this control does not lead: the host asks the next, or again
+			level = slog.LevelDebug // routine on a standby; the host retries
 		}
-		s.log.Log(st.Context(), level, "a host is refused", "name", h.Name, "error", err)
-		return st.Send(refusal(err.Error()))
+		s.log.Log(st.Context(), level, "host rejected", "name", h.Name, "error", err)
+		return st.Send(rejectionMessage(err.Error()))
 	}
 	if err := st.Send(&pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: &pb.HostWelcome{Epoch: wire.EpochProto(epoch), Relays: s.relays()}}}); err != nil {
 		return err
 	}
-	c := s.join(h, hello, turn)
+	c := s.addConn(h, hello, term)
 	if c == nil {
-		return st.Send(refusal("this control leads no more"))
+		return st.Send(rejectionMessage("this replica is no longer the leader"))
 	}
-	defer s.leave(c)
+	defer s.removeConn(c)
 	received := make(chan error, 1)
-	go func() { received <- s.receive(st, c) }() // ends with the stream, which ends when this handler returns
+	go func() { received <- s.receive(st, c) }() // exits when this handler returns
 	return s.send(st, c, received)
 }
 
-func refusal(reason string) *pb.AttachResponse {
-	return &pb.AttachResponse{Message: &pb.AttachResponse_Refusal{Refusal: &pb.HostRefusal{Reason: reason}}}
+func rejectionMessage(reason string) *pb.AttachResponse {
+	return &pb.AttachResponse{Message: &pb.AttachResponse_Rejection{Rejection: &pb.HostRejection{Reason: reason}}}
 }
 
-// hello reads who comes, and holds it against the peer's identity.
-func (s *Server) hello(st stream) (workload.Host, *pb.HostHello, error) {
+// receiveHello reads the host's hello and checks it against the peer's identity.
+func (s *Server) receiveHello(st stream) (workload.Host, *pb.HostHello, error) {
 	peer, err := s.cfg.PeerName(st.Context())
 	if err != nil {
-		return workload.Host{}, nil, errcode.ToGRPC(errcode.New(errcode.Unauthenticated, "", "cannot tell who attaches: %w", err))
+		return workload.Host{}, nil, errcode.ToGRPC(errcode.New(errcode.Unauthenticated, "", "cannot authenticate the host: %w", err))
 	}
 	m, err := st.Recv()
 	if err != nil {
@@ -103,9 +101,9 @@ func (s *Server) hello(st stream) (workload.Host, *pb.HostHello, error) {
 	hello := m.GetHello()
 	switch {
 	case hello == nil:
-		err = errcode.New(errcode.Invalid, "", "cannot attach without a hello")
+		err = errcode.New(errcode.Invalid, "", "cannot attach: the first message must be a hello")
 	case hello.GetName() != peer:
-		err = errcode.New(errcode.Forbidden, "", "cannot attach as host %q: the identity is %q", hello.GetName(), peer)
+		err = errcode.New(errcode.Forbidden, "", "cannot attach as host %q: the certificate is for %q", hello.GetName(), peer)
 	case hello.GetIp() != "" && net.ParseIP(hello.GetIp()) == nil:
 		err = errcode.New(errcode.Invalid, "", "cannot attach: %.64q is not an IP address", hello.GetIp())
 	}
@@ -114,15 +112,15 @@ func (s *Server) hello(st stream) (workload.Host, *pb.HostHello, error) {
 	return h, hello, errcode.ToGRPC(err)
 }
 
-func (s *Server) admit(ctx context.Context, h workload.Host, kept view.Epoch) (view.Epoch, int, error) {
+func (s *Server) admit(ctx context.Context, h workload.Host, persisted view.Epoch) (view.Epoch, int, error) {
 	s.mu.Lock()
-	deposed, turn := s.deposed, s.turn
+	reason, term := s.stepDownReason, s.term
 	s.mu.Unlock()
-	if deposed != "" {
-		return view.Epoch{}, 0, errcode.New(errcode.Unavailable, "", "%s", deposed)
+	if reason != "" {
+		return view.Epoch{}, 0, errcode.New(errcode.Unavailable, "", "%s", reason)
 	}
-	epoch, err := s.cfg.Admit(ctx, h, kept)
-	return epoch, turn, err
+	epoch, err := s.cfg.Admit(ctx, h, persisted)
+	return epoch, term, err
 }
 
 func (s *Server) relays() []string {
@@ -132,26 +130,23 @@ func (s *Server) relays() []string {
 	return s.cfg.Relays()
 }
 
-// send is the stream's one sender. It returns when the receiver has, or when
-// the stream is to end.
+// send writes queued messages and heartbeats until the receiver exits or c is closed.
 func (s *Server) send(st stream, c *conn, received <-chan error) error {
-	beat := time.NewTicker(beatEvery)
-	defer beat.Stop()
+	heartbeat := time.NewTicker(heartbeatInterval)
+	defer heartbeat.Stop()
 	for {
 		var m *pb.AttachResponse
-		// Something to send, the second is over, the host went away, or the
-		// stream is to end.
 		select {
 		case m = <-c.out:
-		case <-beat.C:
-			m = &pb.AttachResponse{Message: &pb.AttachResponse_Beat{Beat: &pb.HostBeat{Relays: s.relays()}}}
+		case <-heartbeat.C:
+			m = &pb.AttachResponse{Message: &pb.AttachResponse_Heartbeat{Heartbeat: &pb.HostHeartbeat{Relays: s.relays()}}}
 		case err := <-received:
 			return err
-		case <-c.gone:
-			if c.why == "" {
+		case <-c.closed:
+			if c.closeReason == "" {
 				return nil
 			}
-			return st.Send(refusal(c.why))
+			return st.Send(rejectionMessage(c.closeReason))
 		}
 		if err := st.Send(m); err != nil {
 			return err
@@ -167,37 +162,37 @@ func (s *Server) receive(st stream, c *conn) error {
 		}
 		switch {
 		case m.GetReport() != nil:
-			s.report(c, m.GetReport())
+			s.applyReport(c, m.GetReport())
 		case m.GetResult() != nil:
 			if p, ok := c.pending.LoadAndDelete(m.GetResult().GetId()); ok {
-				p.(pendingCommand).answer <- m.GetResult()
+				p.(pendingCommand).result <- m.GetResult()
 			}
 		}
-		s.updateHost(c, m.GetBeat().GetRoom(), m.GetLeaving())
+		s.updateHost(c, m.GetHeartbeat().GetCapacity(), m.GetLeaving())
 	}
 }
 
-// put queues a message for the sender; an error means that it was not sent.
-func (c *conn) put(ctx context.Context, m *pb.AttachResponse) error {
+// enqueue queues a message for sending. On error, the message was not sent.
+func (c *conn) enqueue(ctx context.Context, m *pb.AttachResponse) error {
 	select {
-	case <-c.gone:
-		return unreachable(c.name, ErrAbsent)
+	case <-c.closed:
+		return unreachableError(c.name, ErrNotConnected)
 	default:
 	}
 	select {
 	case c.out <- m:
 		return nil
-	case <-c.gone:
-		return unreachable(c.name, ErrAbsent)
+	case <-c.closed:
+		return unreachableError(c.name, ErrNotConnected)
 	case <-ctx.Done():
-		return errcode.New(errcode.Unavailable, "", "cannot reach host %q, which does not take what is sent: %w", c.name, ctx.Err())
+		return errcode.New(errcode.Unavailable, "", "cannot reach host %q: send queue is full: %w", c.name, ctx.Err())
 	}
 }
 
-// FetchArtifact sends an artifact's bytes.
+// FetchArtifact streams an artifact to an authorized host.
 func (s *Server) FetchArtifact(r *pb.FetchArtifactRequest, st grpc.ServerStreamingServer[pb.FetchArtifactResponse]) error {
 	if s.cfg.Artifacts == nil {
-		return errcode.ToGRPC(errcode.New(errcode.NotFound, "", "cannot find artifact %q: there are none", r.GetDigest()))
+		return errcode.ToGRPC(errcode.New(errcode.NotFound, "", "cannot find artifact %q: no artifact store is configured", r.GetDigest()))
 	}
 	if err := s.authorizeArtifact(st.Context(), r.GetDigest()); err != nil {
 		return errcode.ToGRPC(err)
@@ -234,7 +229,7 @@ func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
 	if err != nil {
 		return errcode.Wrap(errcode.Unauthenticated, "", err)
 	}
-	if c := s.connOf(host); c != nil {
+	if c := s.hostConn(host); c != nil {
 		for _, pending := range c.pending.Range {
 			if digest != "" && pending.(pendingCommand).artifact == digest {
 				return nil

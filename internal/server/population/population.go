@@ -64,7 +64,7 @@ func (r Recorder) Run(ctx context.Context, stored Counts) {
 			continue
 		}
 		body, _ := json.Marshal(now) // cannot fail for this type
-		if err := r.Commit(ctx, []store.Write{{Key: key, Any: true, Body: body}}); err != nil {
+		if err := r.Commit(ctx, []store.Write{{Key: key, Unconditional: true, Body: body}}); err != nil {
 			r.Log.Warn("cannot store the subscriber count", "error", err)
 			continue
 		}

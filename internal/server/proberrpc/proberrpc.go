@@ -15,40 +15,39 @@ import (
 // Stream implements ingest.Prober for one connected prober.
 type Stream struct{ *scheduler.ProberStream }
 
-// News returns the messages that are waiting to be sent to the prober.
-func (s Stream) News() (out []*pb.ProbeResponse) {
-	n := s.ProberStream.News()
+// Updates returns the messages that are waiting to be sent to the prober.
+func (s Stream) Updates() (out []*pb.ProbeResponse) {
+	n := s.ProberStream.NextUpdate()
 	if n.Assignment {
 		a := &pb.ProbeAssignment{Epoch: wire.EpochProto(n.Epoch), Version: n.Version, Full: n.Full, Dropped: n.Dropped}
 		for _, t := range n.Targets {
 			a.Targets = append(a.Targets, &pb.ProbeTarget{
-				Instance: t.Handle, Id: t.ID, Address: t.Address, Interval: durationpb.New(t.Interval), Alone: t.Alone,
+				Instance: t.Handle, Id: t.ID, Address: t.Address, Interval: durationpb.New(t.Interval), SoleProber: t.SoleProber,
 				Check: &pb.ProbeCheck{Kind: t.Check.Kind, Path: t.Check.Path},
 			})
 		}
 		out = append(out, &pb.ProbeResponse{Message: &pb.ProbeResponse_Assignment{Assignment: a}})
 	}
-	if len(n.Now) > 0 {
-		out = append(out, &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: n.Now}}})
+	if len(n.ProbeNow) > 0 {
+		out = append(out, &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: n.ProbeNow}}})
 	}
 	return out
 }
 
-// Take passes a batch of probe results to the scheduler.
-func (s Stream) Take(m *pb.ProbeLooks) bool {
-	looks := make([]scheduler.ProbeLook, len(m.GetLooks()))
-	for i, l := range m.GetLooks() {
-		looks[i] = scheduler.ProbeLook{
-			Instance: l.GetInstance(), Result: resultOf(l.GetResult()), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
+// Receive passes a batch of probe results to the scheduler.
+func (s Stream) Receive(m *pb.ProbeBatch) bool {
+	samples := make([]scheduler.ProbeResult, len(m.GetSamples()))
+	for i, l := range m.GetSamples() {
+		samples[i] = scheduler.ProbeResult{
+			Instance: l.GetInstance(), Result: resultFromProto(l.GetResult()), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
 			Bytes: int(l.GetBytes()), Detail: l.GetDetail(),
 		}
 	}
-	return s.ProberStream.Take(m.GetNumber(), looks)
+	return s.ProberStream.Submit(m.GetSequence(), samples)
 }
 
-// resultOf is what a prober says that it saw; what it cannot have seen is out of
-// range, and discarded.
-func resultOf(r pb.ProbeResult) eligibility.Result {
+// resultFromProto maps unknown results to an out-of-range value, which the scheduler discards.
+func resultFromProto(r pb.ProbeResult) eligibility.Result {
 	switch r {
 	case pb.ProbeResult_PROBE_RESULT_GOOD:
 		return eligibility.Good

@@ -27,7 +27,7 @@ func Ensure(ctx context.Context, s store.Store, requested string) (string, error
 		doc.Body, _ = json.Marshal(record{requested}) // cannot fail
 		_, err = s.Apply(ctx, store.Apply{ID: rand.Text(), Writes: []store.Write{{Key: key, Body: doc.Body}}})
 		if conflict := store.AsConflict(err); conflict != nil { // another replica was first
-			doc, err = conflict.Stands, nil
+			doc, err = conflict.Current, nil
 		}
 	}
 	var r record

@@ -30,40 +30,40 @@ type workloadServer struct {
 }
 
 func (r workloadServer) Register(ctx context.Context, m *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
-	return answer(ctx, r.proxy, m, r.registry.Register)
+	return serveOrForward(ctx, r.proxy, m, r.registry.Register)
 }
 
 func (r workloadServer) RenewLease(ctx context.Context, m *fairleadv1.RenewLeaseRequest) (*fairleadv1.RenewLeaseResponse, error) {
-	return answer(ctx, r.proxy, m, r.registry.RenewLease)
+	return serveOrForward(ctx, r.proxy, m, r.registry.RenewLease)
 }
 
 func (r workloadServer) Deregister(ctx context.Context, m *fairleadv1.DeregisterRequest) (*fairleadv1.DeregisterResponse, error) {
-	return answer(ctx, r.proxy, m, r.registry.Deregister)
+	return serveOrForward(ctx, r.proxy, m, r.registry.Deregister)
 }
 
 func (r workloadServer) Resolve(ctx context.Context, m *fairleadv1.ResolveRequest) (*fairleadv1.ResolveResponse, error) {
-	return answer(ctx, r.proxy, m, r.resolver.Resolve)
+	return serveOrForward(ctx, r.proxy, m, r.resolver.Resolve)
 }
 
 type method[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)
 
-// answer asks here, or the leader where this control stands by.
-func answer[Req, Resp any](ctx context.Context, w *Proxy, m *Req, here method[Req, Resp]) (*Resp, error) {
+// serveOrForward calls local on the leader, and forwards the request to the leader on a standby.
+func serveOrForward[Req, Resp any](ctx context.Context, w *Proxy, m *Req, local method[Req, Resp]) (*Resp, error) {
 	req := connect.NewRequest(m)
 	if !w.cfg.IsStandby() {
-		resp, err := here(ctx, req)
+		resp, err := local(ctx, req)
 		if err != nil {
-			return nil, errcode.ToGRPC(api.Coded(err))
+			return nil, errcode.ToGRPC(api.WithErrorCode(err))
 		}
 		return resp.Msg, nil
 	}
 	leader := w.cfg.Leader()
 	if leader.Address == "" {
-		return nil, errcode.ToGRPC(errcode.New(errcode.Unavailable, "ask again in some seconds, or another control", "%s", Describe(leader)))
+		return nil, errcode.ToGRPC(errcode.New(errcode.Unavailable, "retry in a few seconds, or use another replica", "%s", Describe(leader)))
 	}
-	ctx, cancel := context.WithTimeout(ctx, askLeader)
+	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()
-	req.Header().Set(passed, w.cfg.Name)
+	req.Header().Set(forwardedHeader, w.cfg.Name)
 	req.Header().Set(rpcauth.PrincipalHeader, identity.PeerFromContext(ctx).ID.String())
 	procedure, _ := grpc.Method(ctx) // gRPC and Connect use the same paths
 	client := connect.NewClient[Req, Resp](&http.Client{Transport: w.transport}, "https://"+leader.Address+procedure)

@@ -22,7 +22,7 @@ func TestProxy_ForwardsGRPCCallsToTheSameProcedure(t *testing.T) {
 	mux := http.NewServeMux()
 	mux.Handle(procedure, connect.NewUnaryHandler(procedure,
 		func(_ context.Context, r *connect.Request[pb.RegisterRequest]) (*connect.Response[pb.RegisterResponse], error) {
-			return connect.NewResponse(&pb.RegisterResponse{Instance: r.Msg.GetService() + " via " + r.Header().Get(passed)}), nil
+			return connect.NewResponse(&pb.RegisterResponse{Instance: r.Msg.GetService() + " via " + r.Header().Get(forwardedHeader)}), nil
 		}))
 	upstream := httptest.NewTLSServer(mux)
 	defer upstream.Close()

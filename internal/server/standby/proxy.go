@@ -32,22 +32,22 @@ type Config struct {
 // Proxy forwards requests that need the leader's in-memory state, on behalf of the authenticated
 // caller. Requests that need only the store are served locally.
 type Proxy struct {
-	cfg       Config
-	transport *http.Transport
-	refuse    *connect.ErrorWriter
+	cfg         Config
+	transport   *http.Transport
+	errorWriter *connect.ErrorWriter
 }
 
-// passed marks what came by another control, so that none is asked in a circle.
-const passed = "Fairlead-Passed-On"
+// forwardedHeader marks requests forwarded by another replica, to prevent loops.
+const forwardedHeader = "Fairlead-Passed-On"
 
 const (
-	dialLeader = 2 * time.Second
-	askLeader  = 10 * time.Second
+	dialTimeout    = 2 * time.Second
+	forwardTimeout = 10 * time.Second
 )
 
 // NewProxy returns a Proxy that connects on first use.
 func NewProxy(cfg Config) *Proxy {
-	w := &Proxy{cfg: cfg, refuse: connect.NewErrorWriter()}
+	w := &Proxy{cfg: cfg, errorWriter: connect.NewErrorWriter()}
 	w.transport = &http.Transport{DialTLSContext: w.dial, ForceAttemptHTTP2: true, IdleConnTimeout: time.Minute}
 	return w
 }
@@ -55,16 +55,17 @@ func NewProxy(cfg Config) *Proxy {
 // Close closes idle connections to the leader.
 func (w *Proxy) Close() { w.transport.CloseIdleConnections() }
 
-// dial authenticates as control, the only role that may forward another principal's request.
+// dial authenticates with the control role, the only one that may forward another principal's
+// request.
 func (w *Proxy) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	cfg := w.cfg.TLS()
 	cfg.NextProtos = []string{"h2", "http/1.1"}
-	return (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialLeader}, Config: cfg}).DialContext(ctx, network, address)
+	return (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: cfg}).DialContext(ctx, network, address)
 }
 
-// live are the procedures that only the leader can answer, and whether each
-// goes on for as long as the caller wants.
-func live() map[string]bool { // :: procedure → goes on
+// leaderOnlyProcedures returns the procedures that a standby forwards. The value is true for streams,
+// which have no timeout.
+func leaderOnlyProcedures() map[string]bool {
 	return map[string]bool{
 		fairleadv1connect.ServiceAPIServiceGetStatusProcedure:         false,
 		fairleadv1connect.ServiceAPIServiceListServicesProcedure:      false,
@@ -77,7 +78,7 @@ func live() map[string]bool { // :: procedure → goes on
 		fairleadv1connect.DiscoveryAPIServicePrepareDrillProcedure:    false,
 		fairleadv1connect.DiscoveryAPIServiceStartDrillProcedure:      false,
 		fairleadv1connect.DiscoveryAPIServiceGetDrillProcedure:        false,
-		fairleadv1connect.DiscoveryAPIServiceEndDrillProcedure:        false,
+		fairleadv1connect.DiscoveryAPIServiceStopDrillProcedure:       false,
 		fairleadv1connect.DiscoveryAPIServiceListSubscribersProcedure: false,
 		fairleadv1connect.DiscoveryAPIServiceGetPropagationProcedure:  false,
 		fairleadv1connect.DiscoveryAPIServiceListRoutersProcedure:     false,
@@ -103,21 +104,21 @@ func live() map[string]bool { // :: procedure → goes on
 }
 
 // Wrap forwards leader-only procedures while this replica is a standby.
-func (w *Proxy) Wrap(here http.Handler) http.Handler {
-	procedures := live()
+func (w *Proxy) Wrap(local http.Handler) http.Handler {
+	procedures := leaderOnlyProcedures()
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-		goesOn, theirs := procedures[r.URL.Path]
-		if !theirs || !w.cfg.IsStandby() {
-			here.ServeHTTP(rw, r)
+		streaming, leaderOnly := procedures[r.URL.Path]
+		if !leaderOnly || !w.cfg.IsStandby() {
+			local.ServeHTTP(rw, r)
 			return
 		}
 		leader := w.cfg.Leader()
-		if leader.Address == "" || r.Header.Get(passed) != "" {
+		if leader.Address == "" || r.Header.Get(forwardedHeader) != "" {
 			w.fail(rw, r, errors.New(Describe(leader)))
 			return
 		}
-		if !goesOn {
-			ctx, cancel := context.WithTimeout(r.Context(), askLeader)
+		if !streaming {
+			ctx, cancel := context.WithTimeout(r.Context(), forwardTimeout)
 			defer cancel()
 			r = r.WithContext(ctx)
 		}
@@ -129,19 +130,19 @@ func (w *Proxy) proxy(address string) *httputil.ReverseProxy {
 	return &httputil.ReverseProxy{
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "https", Host: address})
-			p.Out.Header.Set(passed, w.cfg.Name)
+			p.Out.Header.Set(forwardedHeader, w.cfg.Name)
 			p.Out.Header.Set(rpcauth.PrincipalHeader, identity.PeerFromContext(p.In.Context()).ID.String())
 		},
 		Transport: w.transport, FlushInterval: -1,
 		ErrorHandler: func(rw http.ResponseWriter, r *http.Request, err error) {
-			w.fail(rw, r, fmt.Errorf("cannot ask the leader at %s: %w", address, err))
+			w.fail(rw, r, fmt.Errorf("cannot reach the leader at %s: %w", address, err))
 		},
 	}
 }
 
-func (w *Proxy) fail(rw http.ResponseWriter, r *http.Request, why error) {
-	err := errcode.New(errcode.Unavailable, "ask again in some seconds, or another control by --api; deploy, get, revisions and events work meanwhile",
-		"what runs is known to the leader only: %w", why)
-	// A caller that has gone is told nothing.
-	_ = w.refuse.Write(rw, r, errcode.ToConnect(err))
+func (w *Proxy) fail(rw http.ResponseWriter, r *http.Request, cause error) {
+	err := errcode.New(errcode.Unavailable, "retry in a few seconds, or select another replica with --api; deploy, get, revisions and events still work",
+		"this request requires the leader: %w", cause)
+	// The write fails only if the client has disconnected.
+	_ = w.errorWriter.Write(rw, r, errcode.ToConnect(err))
 }

@@ -14,31 +14,31 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// heardFor is how old the last renewal of a living leader can be: it renews
-// each second, and is looked at each second.
-const heardFor = 3 * time.Second
+// maxLeaseAge is the lease age at which the leader is presumed down. The lease is renewed and polled
+// every second.
+const maxLeaseAge = 3 * time.Second
 
 // Describe explains, for users, which replica a standby considers the leader.
 func Describe(l leader.Info) string {
 	switch {
 	case l.Holder == "":
-		return "this control stands by, and knows of none that leads"
-	case l.LeaseAge >= heardFor:
-		return fmt.Sprintf("this control stands by: %s at %s led, and has not renewed its lease for %s", l.Holder, l.Address, l.LeaseAge.Round(time.Second))
+		return "this replica is a standby, and no leader is known"
+	case l.LeaseAge >= maxLeaseAge:
+		return fmt.Sprintf("this replica is a standby; the last leader, %s at %s, has not renewed its lease for %s", l.Holder, l.Address, l.LeaseAge.Round(time.Second))
 	}
-	return fmt.Sprintf("this control stands by: %s leads, at %s", l.Holder, l.Address)
+	return fmt.Sprintf("this replica is a standby; the leader is %s at %s", l.Holder, l.Address)
 }
 
 // Ready returns nil if this replica leads, is suspended by a drill, or sees a live leader.
 func Ready(election *leader.Elector) error {
 	other := election.Leader()
 	switch {
-	case election.Leading(), election.Suspended(), other.Holder != "" && other.LeaseAge < heardFor:
+	case election.Leading(), election.Suspended(), other.Holder != "" && other.LeaseAge < maxLeaseAge:
 		return nil
 	case other.Holder != "":
-		return fmt.Errorf("this control does not lead, and %s has not renewed its lease for %s", other.Holder, other.LeaseAge.Round(time.Second))
+		return fmt.Errorf("this replica is a standby, and leader %s has not renewed its lease for %s", other.Holder, other.LeaseAge.Round(time.Second))
 	}
-	return errors.New("this control does not lead, and knows of none that does")
+	return errors.New("this replica is a standby, and no leader is known")
 }
 
 // Gateways lists gateways on any replica.
@@ -63,8 +63,8 @@ func (g Gateways) States() []routing.GatewayState {
 	out := make([]routing.GatewayState, 0, len(docs))
 	for _, d := range docs {
 		var known service.Gateway
-		if json.Unmarshal(d.Body, &known) == nil { // one that cannot be read is the leader's to tell of
-			out = append(out, routing.GatewayState{Name: known.Name, Poll: known.Poll, Public: known.Public, Serves: known.Serves, Keeps: known.Keeps})
+		if json.Unmarshal(d.Body, &known) == nil { // the leader reports corrupt records
+			out = append(out, routing.GatewayState{Name: known.Name, HostAddress: known.HostAddress, PublicAddress: known.Public, Serving: known.Serving, Persisted: known.Persisted})
 		}
 	}
 	return out

@@ -10,22 +10,22 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
 
-// Reader implements the API's view of this replica.
+// Reader provides this replica's leadership status and alerts to the API.
 type Reader struct {
 	*leader.Elector
-	*controller.Control
+	*controller.Controller
 	Store     store.Store
-	Discovery *engine.Plane
+	Discovery *engine.Engine
 }
 
-// ServiceAlerts implements api.Leader.
+// ServiceAlerts returns a service's deployment and discovery alerts.
 func (l Reader) ServiceAlerts(name string) []alert.Alert {
-	return append(l.Control.ServiceAlerts(name), l.Discovery.ServiceAlerts(name)...)
+	return append(l.Controller.ServiceAlerts(name), l.Discovery.ServiceAlerts(name)...)
 }
 
-// Alerts implements api.Leader.
+// Alerts returns the alerts that concern the whole cluster or this replica.
 func (l Reader) Alerts() []alert.Alert {
-	out := alert.List(append(l.Control.Alerts(), l.Discovery.Alerts()...))
+	out := alert.List(append(l.Controller.Alerts(), l.Discovery.Alerts()...))
 	if l.Suspended() {
 		out.Add("DrillRunning", "The control plane is suspended for a drill. To end it, run `fairlead cluster drill end`.")
 	} else if !l.Leading() {

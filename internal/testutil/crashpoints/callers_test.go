@@ -32,7 +32,7 @@ type callers struct {
 type picker struct {
 	name  string
 	after time.Duration // it takes a view so long after its publication
-	held  *viewcache.HeldService
+	held  *viewcache.Entry
 }
 
 func newCallers(w *world) *callers {
@@ -45,15 +45,15 @@ func (c *callers) Withdrawn(instance string) {
 	c.Caller.Withdrawn(instance)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if since, waits := c.asked[instance]; waits && time.Since(since) >= slo.Longest+routing.Grace {
+	if since, waits := c.asked[instance]; waits && time.Since(since) >= slo.MaxBatchWindow+routing.Grace {
 		return
 	}
 	for _, p := range c.all {
 		if p.held == nil {
 			continue
 		}
-		if e, _ := p.held.Told().Endpoint(instance); e.In() {
-			fmt.Fprintf(&c.w.broken, "at %s: instance %s is withdrawn, and caller %s may pick it by the view %s\n", time.Now().Format(time.StampMilli), instance, p.name, p.held.Told().Version)
+		if e, _ := p.held.Received().Endpoint(instance); e.InRotation() {
+			fmt.Fprintf(&c.w.broken, "at %s: instance %s is withdrawn, and caller %s may pick it by the view %s\n", time.Now().Format(time.StampMilli), instance, p.name, p.held.Received().Version)
 		}
 	}
 }
@@ -62,23 +62,23 @@ func (c *callers) Withdrawn(instance string) {
 func (c *callers) take(p *picker, v *view.Service) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if next, err := p.held.Take(viewdiff.NewChange(nil, v), time.Since(c.began)); err == nil {
+	if next, err := p.held.Apply(viewdiff.NewChange(nil, v), time.Since(c.began)); err == nil {
 		p.held = next
 	}
 }
 
 // asking notes since when a stop waits for what no view tells yet.
 type asking struct {
-	*engine.Plane
+	*engine.Engine
 	c *callers
 }
 
-func (a asking) MayPick(service string, instances []string) routing.Pickers {
-	p := a.Plane.MayPick(service, instances)
+func (a asking) MayPick(service string, instances []string) routing.StaleCallers {
+	p := a.Engine.MayPick(service, instances)
 	a.c.mu.Lock()
 	defer a.c.mu.Unlock()
 	for _, id := range instances {
-		if _, waits := a.c.asked[id]; p.Why == "" {
+		if _, waits := a.c.asked[id]; p.Reason == "" {
 			delete(a.c.asked, id)
 		} else if !waits {
 			a.c.asked[id] = time.Now()
@@ -121,7 +121,7 @@ func (b *publisher) Publish(v *view.Service, _ viewdiff.ChangeKind) {
 	}
 }
 
-func (b *publisher) MayPick(_ string, instances []string) (out routing.Pickers) {
+func (b *publisher) StaleCallers(_ string, instances []string) (out routing.StaleCallers) {
 	b.c.mu.Lock()
 	defer b.c.mu.Unlock()
 	newestFirst := func(yield func(routing.Published) bool) {
@@ -131,20 +131,20 @@ func (b *publisher) MayPick(_ string, instances []string) (out routing.Pickers) 
 			}
 		}
 	}
-	since, is := routing.Without(newestFirst, instances)
+	since, is := routing.FirstViewWithout(newestFirst, instances)
 	switch left := since.At + routing.Grace - time.Since(b.c.began); {
 	case time.Since(b.began) < comeWithin:
-		out.Why = "callers that have not come back"
+		out.Reason = "callers that have not come back"
 	case len(b.recent) == 0 && b.c.all[0].held != nil:
-		out.Why = "callers, who hold a view from before any that is published yet"
+		out.Reason = "callers, who hold a view from before any that is published yet"
 	case len(b.recent) == 0:
 	case !is:
-		out.Why = "the view, which names it still"
+		out.Reason = "the view, which names it still"
 	case left <= 0:
 	default:
-		out.For = left
+		out.Remaining = left
 		for _, p := range b.c.all {
-			if told := p.held.Told(); told == nil || told.Version.Against(since.View.Version) == view.Older {
+			if told := p.held.Received(); told == nil || told.Version.Compare(since.View.Version) == view.Older {
 				out.Add(1, func() string { return p.name })
 			}
 		}
@@ -164,6 +164,6 @@ func (b *publisher) Forget(string) {
 	b.recent = nil
 }
 
-func (b *publisher) Load() slo.Load             { return slo.Load{} }
-func (b *publisher) Shed(time.Duration, string) {}
-func (b *publisher) Missed() map[string]string  { return nil }
+func (b *publisher) Load() slo.Load                      { return slo.Load{} }
+func (b *publisher) SetShedding(time.Duration, string)   {}
+func (b *publisher) MissedObjectives() map[string]string { return nil }

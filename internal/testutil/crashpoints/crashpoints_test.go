@@ -59,8 +59,8 @@ func parse(t *testing.T, id string) plan {
 			var point crashpoints.Point
 			lifeAndCall, n, _ := cutLast(at, "#")
 			_, err := fmt.Sscanf(n, "%d", &point.N)
-			life, call, found := strings.Cut(lifeAndCall, ":")
-			if _, bad := fmt.Sscanf(life, "%d", &point.Life); bad != nil || err != nil || !ok || !found {
+			process, call, found := strings.Cut(lifeAndCall, ":")
+			if _, bad := fmt.Sscanf(process, "%d", &point.Process); bad != nil || err != nil || !ok || !found {
 				t.Fatalf("%q is no point and fault", s)
 			}
 			point.Call = call
@@ -72,7 +72,7 @@ func parse(t *testing.T, id string) plan {
 	return plan{}
 }
 
-func cutLast(s, sep string) (before, after string, found bool) {
+func cutLast(s, sep string) (previous, after string, found bool) {
 	i := strings.LastIndex(s, sep)
 	if i < 0 {
 		return s, "", false
@@ -108,14 +108,14 @@ func run(t *testing.T, p plan, open func(t *testing.T) store.Store) (res result)
 		w.unheard = p.unheard()
 		p.op.prepare(w)
 		w.watch(p.op)
-		points.Begin()
+		points.Start()
 		p.op.ask(w)
 		w.holds(p, "it has settled", p.op.then)
 		if p.op.end != nil {
 			p.op.end(w)
 			w.holds(p, "it has ended", p.op.last)
 		}
-		points.End()
+		points.Stop()
 		res = result{seen: points.Seen(), hit: len(points.Hit())}
 	})
 	return res

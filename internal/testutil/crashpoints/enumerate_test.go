@@ -76,7 +76,7 @@ func TestCrashpoints(t *testing.T) {
 			}
 			for _, point := range calm.seen {
 				for _, f := range point.Faults {
-					if o.exclusive && f == crashpoints.Disordered {
+					if o.exclusive && f == crashpoints.Reordered {
 						continue // a host that starts what it was told to stop runs two at once
 					}
 					p := plan{o, []crashpoints.Point{point}, []crashpoints.Fault{f}}
@@ -123,7 +123,7 @@ func single(t *testing.T, p plan, mine func(string) bool, cases *atomic.Int64) {
 			continue
 		}
 		for _, f := range second.Faults {
-			if p.op.exclusive && f == crashpoints.Disordered {
+			if p.op.exclusive && f == crashpoints.Reordered {
 				continue
 			}
 			both := plan{p.op, []crashpoints.Point{p.points[0], second}, []crashpoints.Fault{p.faults[0], f}}

@@ -3,7 +3,7 @@ package crashpoints_test
 import "testing"
 
 func TestAnAttemptHasEndedOnlyOnceWhatALeaderBeforePutBackIsAcknowledged(t *testing.T) {
-	run(t, parse(t, "deploy on a shared group | 0:apply catalog hello+revision hello-00002+saga hello.deploy.hello-00002#2 = error that did not land | 0:apply routes hello#1 = crash after"), inMemory)
+	run(t, parse(t, "deploy on a shared group | 0:apply catalog hello+revision hello-00002+saga hello.deploy.hello-00002#2 = error before | 0:apply routes hello#1 = crash after"), inMemory)
 }
 
 func TestATeardownLeavesNoLineOfHistoryThoughAnAlarmIsOverLate(t *testing.T) {

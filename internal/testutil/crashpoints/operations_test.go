@@ -60,7 +60,7 @@ func cooled(w *world) {
 }
 
 func neverTwo(w *world) {
-	w.hosts.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+	w.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 		return hosttest.Behaviour{ReadyAfter: readyAfter, NeverListens: len(a.Template.Command) > 0 && a.Template.Command[0] == "two"}
 	})
 }
@@ -157,7 +157,7 @@ func operations() []operation {
 			name: "deploy with a gateway cut off", prepare: func(w *world) {
 				plain(w)
 				w.cut = true
-				w.gateways.Gateway("g2").Cut()
+				w.gateways.Gateway("g2").Partition()
 			},
 			ask: release, then: expected{traffic: map[string]int{"two": 100}, instances: 1, revisions: 2, cut: true},
 			end: func(w *world) { w.cut = false; w.gateways.Gateway("g2").Heal() }, last: all("two", 1, 2),
@@ -181,10 +181,10 @@ func operations() []operation {
 			ask: rollback, then: all("one", 1, 2), exclusive: true,
 		},
 		{name: "scale up", prepare: plain, ask: scaled(3), then: all("one", 3, 1), end: scaled(1), last: all("one", 1, 1), judged: true},
-		{name: "restart", prepare: plain, ask: func(w *world) { w.desired(func(d *service.Desired) { d.Round++ }) }, then: all("one", 1, 1), judged: true},
+		{name: "restart", prepare: plain, ask: func(w *world) { w.desired(func(d *service.Desired) { d.RestartGeneration++ }) }, then: all("one", 1, 1), judged: true},
 		{
 			name: "exclusive restart", prepare: begun(exclusively), exclusive: true,
-			ask: func(w *world) { w.desired(func(d *service.Desired) { d.Round++ }) }, then: all("one", 1, 1),
+			ask: func(w *world) { w.desired(func(d *service.Desired) { d.RestartGeneration++ }) }, then: all("one", 1, 1),
 		},
 		{
 			name: "change of host names", prepare: plain,

@@ -38,7 +38,7 @@ func (w *world) routedAlone(stop service.Stop) string {
 	revision, live := "", 0
 	running := w.hosts.Running()
 	for _, i := range running {
-		if i.Slot == stop.Slot && i.Minted == stop.Minted {
+		if i.Slot == stop.Slot && i.RevisionUID == stop.RevisionUID {
 			revision = i.Revision
 		}
 	}
@@ -50,7 +50,7 @@ func (w *world) routedAlone(stop service.Stop) string {
 	if revision == "" || live > 0 {
 		return ""
 	}
-	for _, t := range w.gateways.MayRoute() {
+	for _, t := range w.gateways.PossibleTables() {
 		if r, ok := t.Route(name); ok && routes(r, revision) {
 			return fmt.Sprintf("a gateway may route to %s by table %s, and nothing else of it is live", revision, t.Version)
 		}
@@ -92,7 +92,7 @@ func (w *world) amiss(o operation) string {
 	live, running := map[string]bool{}, map[string]bool{}
 	for _, i := range w.hosts.Running() {
 		live[i.Revision] = live[i.Revision] || i.State == workload.InstanceLive
-		running[fmt.Sprint(i.Revision, " restart ", i.Round)] = true
+		running[fmt.Sprint(i.Revision, " restart ", i.RestartGeneration)] = true
 	}
 	if o.exclusive && len(running) > 1 {
 		return fmt.Sprintf("old and new processes overlap: %v", running)
@@ -175,7 +175,7 @@ func (w *world) disagrees(ctx context.Context) string {
 			return "" // nothing was ever published, or the service is being deleted
 		}
 	}
-	lead := service.Lead(c.Traffic)
+	lead := service.Primary(c.Traffic)
 	if lead == "" || p.Plan.Deleted {
 		return ""
 	}
@@ -228,7 +228,7 @@ func (w *world) wrongRecords(f facts, e expected) string {
 	}
 	for _, s := range f.sagas {
 		if s.Open() {
-			return fmt.Sprintf("saga %s is %s at %s: %s", s.ID, s.State, s.At(), s.Error)
+			return fmt.Sprintf("saga %s is %s at %s: %s", s.ID, s.State, s.CurrentStep(), s.Error)
 		}
 	}
 	if len(f.revisions) > e.revisions {
@@ -237,10 +237,10 @@ func (w *world) wrongRecords(f facts, e expected) string {
 	if failed := slices.ContainsFunc(f.sagas, f.desired.BlockedBy); failed != e.failed {
 		return fmt.Sprintf("failed release = %v", failed)
 	}
-	made := map[string]int{} // :: revision → deploys of it
+	done := map[string]int{} // :: revision → deploys of it
 	for _, s := range f.sagas {
 		if s.Kind == service.WorkDeploy {
-			if made[s.Subject]++; made[s.Subject] > 1 {
+			if done[s.Subject]++; done[s.Subject] > 1 {
 				return "two sagas make " + s.Subject
 			}
 		}

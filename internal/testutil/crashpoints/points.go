@@ -1,10 +1,6 @@
-// Package crashpoints wraps the three ports through which a controller reaches
-// the world, so that every call is a point at which it can be made to die, to
-// fail, or to be late. Points have names that are the same in each run, so that
-// a case can be run again by its name. Production code holds no fault points:
-// nothing but tests imports this package, and the daemon when it is built with
-// the tag crashpoints, for the tests that kill processes (see [Rules]).
-// Read [Points] first.
+// Package crashpoints injects crashes, errors and delays into a controller's calls to the store,
+// hosts and gateways. Each call is a [Point] with a deterministic name, so a failing case can be
+// rerun. Only tests and daemons built with the crashpoints tag (see [Rules]) import this package.
 package crashpoints
 
 import (
@@ -17,133 +13,129 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Fault is what happens at a point.
+// Fault is a kind of injected failure.
 type Fault string
 
 const (
-	// CrashBefore: the controller dies, and the call is not made.
+	// CrashBefore kills the controller before the call.
 	CrashBefore Fault = "crash before"
-	// CrashAfter: the call is made, and the controller dies before its answer.
+	// CrashAfter kills the controller after the call takes effect but before it returns.
 	CrashAfter Fault = "crash after"
-	// NotLanded: an error, and the call was not made.
-	NotLanded Fault = "error that did not land"
-	// Landed: an error, and the call was made.
-	Landed Fault = "error that landed"
-	// Unknown: the store cannot say, and the call was made.
-	Unknown Fault = "unknown that landed"
-	// Twice: the call is made twice.
-	Twice Fault = "done twice"
-	// Late: the call takes effect after every grace has passed. The store's
-	// answer comes then; a host's caller has given up by then. What a host is
-	// told of one slot stays in order, as on a stream.
+	// ErrorBefore returns an error without making the call.
+	ErrorBefore Fault = "error before"
+	// ErrorAfter makes the call and then returns an error.
+	ErrorAfter Fault = "error after"
+	// Unknown makes the call and then returns store.ErrUnknown.
+	Unknown Fault = "unknown outcome"
+	// Twice makes the call twice.
+	Twice Fault = "duplicated"
+	// Late delays the call past all grace periods. Store callers wait for it, while callers of a host
+	// time out. Commands for the same slot stay in order, as on a stream.
 	Late Fault = "late"
-	// Disordered: a host's command is late, and what it is told later of the
-	// same slot overtakes it.
-	Disordered Fault = "late and out of order"
-	// Swapped: a report is seen, and after it the one before it.
+	// Reordered delays a host command and lets later commands for the same slot overtake it.
+	Reordered Fault = "late and out of order"
+	// Swapped delivers a report and then the previous one.
 	Swapped Fault = "out of order"
 )
 
-// Delay of what is Late: longer than the grace of collection, the time of a
-// publication, and a host's own lease.
+// Delay is the duration of a Late fault. It exceeds the garbage collection grace period, the route
+// publication timeout and a host's lease.
 const Delay = 65 * time.Second
 
-// Errors that the wrapped ports give.
+// Errors returned by the wrappers.
 var (
-	ErrDead  = errors.New("the controller is dead")
-	ErrFault = errors.New("it failed, as the case asks for")
+	ErrCrashed  = errors.New("the controller has crashed")
+	ErrInjected = errors.New("injected failure")
 )
 
-// Point is one call: what is called, and the how manieth of its kind in one life
-// of a controller.
+// Point identifies the Nth occurrence of a call within one controller process.
 type Point struct {
-	// Life counts the controllers: 0 is the one that the operation was asked of.
-	Life int
-	Call string
-	N    int
-	// Faults that the call can have.
+	// Process numbers the controller processes. Process 0 received the original request.
+	Process int
+	Call    string
+	N       int
+	// Faults lists the faults that apply to this call.
 	Faults []Fault
 }
 
-// Name is the same in each run that reaches the point.
-func (p Point) Name() string { return fmt.Sprintf("%d:%s#%d", p.Life, p.Call, p.N) }
+// Name returns an identifier that is stable across runs.
+func (p Point) Name() string { return fmt.Sprintf("%d:%s#%d", p.Process, p.Call, p.N) }
 
-// Plan is which faults happen where. Each happens once.
-type Plan map[string]Fault // :: name of a point → fault
+// Plan maps point names to the faults to inject. Each is injected once.
+type Plan map[string]Fault
 
-// Points numbers the calls of the controllers of one world, and has the planned
-// faults happen. Its methods are safe for concurrent use.
+// Points records the calls of successive controller processes and injects the faults in a Plan. It is
+// safe for concurrent use.
 type Points struct {
-	mu    sync.Mutex
-	on    bool
-	plan  Plan
-	life  int
-	count map[string]int // :: call → how often in this life
-	seen  []Point
-	hit   []string
-	over  chan struct{} // closed: what is late comes no more
+	mu      sync.Mutex
+	active  bool
+	plan    Plan
+	process int
+	count   map[string]int // occurrences of each call in the current process
+	seen    []Point
+	hit     []string
+	closed  chan struct{} // closed by Close
 }
 
-// New returns points at which nothing is counted yet.
+// New returns Points that are inactive until Start is called.
 func New(plan Plan) *Points {
-	return &Points{plan: plan, count: map[string]int{}, over: make(chan struct{})}
+	return &Points{plan: plan, count: map[string]int{}, closed: make(chan struct{})}
 }
 
-// Begin has calls counted from now on.
-func (p *Points) Begin() {
+// Start enables recording and fault injection.
+func (p *Points) Start() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.on = true
+	p.active = true
 }
 
-// End has nothing counted, and nothing fail, from now on.
-func (p *Points) End() {
+// Stop disables recording and fault injection.
+func (p *Points) Stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.on = false
+	p.active = false
 }
 
-// Close ends the waits of what is late; it is not made any more.
-func (p *Points) Close() { close(p.over) }
+// Close cancels delayed calls.
+func (p *Points) Close() { close(p.closed) }
 
-// late waits until every grace has passed; false means that the world has ended.
-func (p *Points) late(d time.Duration) bool {
+// sleep waits for d. It returns false if Close is called first.
+func (p *Points) sleep(d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
 		return true
-	case <-p.over:
+	case <-p.closed:
 		return false
 	}
 }
 
-// Seen are the points in the order in which they were first reached.
+// Seen returns the points reached so far, in order.
 func (p *Points) Seen() []Point {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.seen[:len(p.seen):len(p.seen)]
 }
 
-// Hit are the names of the points at which a fault has happened.
+// Hit returns the point name and fault of each injection so far.
 func (p *Points) Hit() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.hit[:len(p.hit):len(p.hit)]
 }
 
-// names an Apply; empty is no point.
-func (p *Points) names(a store.Apply) string { return applied(a) }
+func (p *Points) callName(a store.Apply) string { return applyName(a) }
 
-// reach counts a call, and returns the fault that is to happen; "" is none.
-func (p *Points) reach(life int, call string, faults []Fault) (Fault, time.Duration) {
+// reach records a call and returns its planned fault, if any.
+func (p *Points) reach(process int, call string, faults []Fault) (Fault, time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.on || life != p.life {
+	if !p.active || process != p.process {
 		return "", 0
 	}
 	p.count[call]++
-	at := Point{Life: life, Call: call, N: p.count[call], Faults: faults}
+	at := Point{Process: process, Call: call, N: p.count[call], Faults: faults}
 	p.seen = append(p.seen, at)
 	f, planned := p.plan[at.Name()]
 	if !planned {
@@ -153,82 +145,82 @@ func (p *Points) reach(life int, call string, faults []Fault) (Fault, time.Durat
 	return f, Delay
 }
 
-// next begins the life of another controller.
-func (p *Points) next() int {
+// nextProcess resets the call counts and returns the next process number.
+func (p *Points) nextProcess() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.life++
+	p.process++
 	p.count = map[string]int{}
-	return p.life
+	return p.process
 }
 
-// chooser says what happens at a call.
-type chooser interface {
-	// names an Apply; empty is no point.
-	names(a store.Apply) string
-	// reach returns the fault of a call, and by how much it is late.
-	reach(life int, call string, faults []Fault) (Fault, time.Duration)
-	// late waits; false means that there is nobody to make the call for.
-	late(d time.Duration) bool
+// injector chooses the fault for each call.
+type injector interface {
+	// callName returns the name of an Apply, or "" if it is not an injection point.
+	callName(a store.Apply) string
+	// reach returns the fault for a call, if any, and the delay for a Late fault.
+	reach(process int, call string, faults []Fault) (Fault, time.Duration)
+	// sleep waits for d. It returns false if the delayed call should be dropped.
+	sleep(d time.Duration) bool
 }
 
-// Life is one controller's: its ports refuse everything once it is dead.
-type Life struct {
-	points chooser
-	number int
-	kill   func()
-	// reports: commits of the watch and reports are points too.
-	reports bool
+// Process represents one run of a controller. Its wrappers reject calls after it crashes.
+type Process struct {
+	injector injector
+	number   int
+	kill     func()
+	// faultReports makes watched commits and host and gateway reports injection points too.
+	faultReports bool
 
-	mu   sync.Mutex
-	dead bool
-	last map[string]chan struct{} // :: slot → closed when the newest command for it has been made
+	mu      sync.Mutex
+	crashed bool
+	last    map[string]chan struct{} // by slot; closed when its latest command completes
 }
 
-// turn returns what a command for the slot has to wait for, nil for nothing,
-// and what to call once it was made, or may be overtaken.
-func (l *Life) turn(slot string) (before <-chan struct{}, made func()) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.last == nil {
-		l.last = map[string]chan struct{}{}
+// enqueue orders the commands for a slot. The caller waits for previous, unless it is nil, and calls
+// done to let the next command proceed.
+func (p *Process) enqueue(slot string) (previous <-chan struct{}, done func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.last == nil {
+		p.last = map[string]chan struct{}{}
 	}
-	before = l.last[slot]
+	previous = p.last[slot]
 	ch := make(chan struct{})
-	l.last[slot] = ch
-	return before, sync.OnceFunc(func() { close(ch) })
+	p.last[slot] = ch
+	return previous, sync.OnceFunc(func() { close(ch) })
 }
 
-// Life begins one; kill is called once when it dies, and must not block.
-// The first is number 0.
-func (p *Points) Life(first bool, kill func()) *Life {
+// NewProcess returns the next Process, or process 0 if first is set. kill is called once when it
+// crashes, and must not block.
+func (p *Points) NewProcess(first bool, kill func()) *Process {
 	n := 0
 	if !first {
-		n = p.next()
+		n = p.nextProcess()
 	}
-	return &Life{points: p, number: n, kill: kill, reports: true}
+	return &Process{injector: p, number: n, kill: kill, faultReports: true}
 }
 
-// Dead says that the controller is.
-func (l *Life) Dead() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.dead
+// Crashed reports whether the process has crashed.
+func (p *Process) Crashed() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.crashed
 }
 
-// Die ends it.
-func (l *Life) Die() {
-	l.mu.Lock()
-	was := l.dead
-	l.dead = true
-	l.mu.Unlock()
-	if !was {
-		l.kill()
+// Crash kills the process. Later calls have no effect.
+func (p *Process) Crash() {
+	p.mu.Lock()
+	already := p.crashed
+	p.crashed = true
+	p.mu.Unlock()
+	if !already {
+		p.kill()
 	}
 }
 
-// normal takes out of a name what differs from run to run: the ULIDs.
-func normal(name string) string {
+// stripULIDs removes the ULIDs, which differ between runs, from a dot-separated name.
+func stripULIDs(name string) string {
 	var out []string
 	for _, part := range strings.Split(name, ".") {
 		if len(part) != 26 {

@@ -13,28 +13,27 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// What comes to a controller by itself: the commits of its watch, and what
-// hosts and gateways report. Each commit and each change of a report is a point.
+// Faults for the controller's inputs. Each watched commit and each change in a host or gateway report
+// is an injection point.
 var (
-	watchFaults  = []Fault{NotLanded, Twice, Late}
-	reportFaults = []Fault{NotLanded, Swapped, Late}
+	watchFaults  = []Fault{ErrorBefore, Twice, Late}
+	reportFaults = []Fault{ErrorBefore, Swapped, Late}
 )
 
-// lostFor is for how long a lost report is not shown: its sender says the same
-// again, or something newer.
-const lostFor = 4 * time.Second
+// resendDelay is how long a lost report stays hidden, until its sender would have reported again.
+const resendDelay = 4 * time.Second
 
-// wrappedWatcher delivers commits late, twice, or not at all: then it ends.
+// wrappedWatcher delays or duplicates commits, or fails the watch.
 type wrappedWatcher struct {
 	store.Watcher
-	life  *Life
-	again *store.Commit // to be delivered once more
+	process   *Process
+	duplicate *store.Commit // returned by the next call to Next
 }
 
 func (w *wrappedWatcher) Next(ctx context.Context) (store.Commit, error) {
-	if w.again != nil {
-		c := *w.again
-		w.again = nil
+	if w.duplicate != nil {
+		c := *w.duplicate
+		w.duplicate = nil
 		return c, nil
 	}
 	c, err := w.Watcher.Next(ctx)
@@ -45,105 +44,105 @@ func (w *wrappedWatcher) Next(ctx context.Context) (store.Commit, error) {
 	for _, change := range c.Changes {
 		a.Writes = append(a.Writes, store.Write{Key: change.Key, Delete: change.Deleted})
 	}
-	name := applied(a)
+	name := applyName(a)
 	if name == "" {
 		return c, nil
 	}
-	switch f, delay := w.life.points.reach(w.life.number, "next"+strings.TrimPrefix(name, "apply"), watchFaults); f {
-	case NotLanded:
-		return store.Commit{}, ErrFault
+	switch f, delay := w.process.injector.reach(w.process.number, "next"+strings.TrimPrefix(name, "apply"), watchFaults); f {
+	case ErrorBefore:
+		return store.Commit{}, ErrInjected
 	case Twice:
-		w.again = &c
+		w.duplicate = &c
 	case Late:
-		if !w.life.points.late(delay) {
-			return store.Commit{}, ErrDead
+		if !w.process.injector.sleep(delay) {
+			return store.Commit{}, ErrCrashed
 		}
 	}
 	return c, ctx.Err()
 }
 
-// told is what one host or gateway has reported, as it is shown.
-type told[T any] struct {
-	state T
-	sign  string    // of state
-	at    time.Time // since when state is shown although there is a newer one
-	until time.Time // shown until then
+// visibleReport is the state of one host or gateway as the controller sees it.
+type visibleReport[T any] struct {
+	state       T
+	fingerprint string    // detects changes to state
+	staleSince  time.Time // when a fault started hiding newer reports
+	staleUntil  time.Time // when newer reports become visible again
 }
 
-// reports of hosts, or of gateways.
+// reports injects faults into host or gateway reports.
 type reports[T any] struct {
-	life *Life
-	of   func(T) (name, sign string)
-	age  func(T, time.Duration) T // as it is seen when nothing was heard for so long
+	process  *Process
+	identify func(T) (name, fingerprint string)
+	age      func(T, time.Duration) T // advances a report's time since last seen
 
-	mu   sync.Mutex
-	told map[string]*told[T] // :: name → report
+	mu      sync.Mutex
+	visible map[string]*visibleReport[T] // by host or gateway name
 }
 
-// show returns what is seen of the states: each that changed is a point.
-func (r *reports[T]) show(states []T) []T {
+// filter returns the states that the controller should see. Each changed state is an injection point.
+func (r *reports[T]) filter(states []T) []T {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
 	for i, s := range states {
-		name, sign := r.of(s)
-		t := r.told[name]
+		name, fingerprint := r.identify(s)
+		t := r.visible[name]
 		switch {
 		case t == nil:
-			r.told[name] = &told[T]{state: s, sign: sign}
+			r.visible[name] = &visibleReport[T]{state: s, fingerprint: fingerprint}
 			continue
-		case now.Before(t.until):
-			states[i] = r.age(t.state, now.Sub(t.at))
+		case now.Before(t.staleUntil):
+			states[i] = r.age(t.state, now.Sub(t.staleSince))
 			continue
-		case sign == t.sign:
+		case fingerprint == t.fingerprint:
 			t.state = s
 			continue
 		}
-		before := *t
-		t.state, t.sign = s, sign
-		f, delay := r.life.points.reach(r.life.number, "report of "+name, reportFaults)
+		previous := *t
+		t.state, t.fingerprint = s, fingerprint
+		f, delay := r.process.injector.reach(r.process.number, "report of "+name, reportFaults)
 		switch f {
-		case NotLanded:
-			*t = told[T]{state: before.state, sign: before.sign, at: now, until: now.Add(lostFor)}
+		case ErrorBefore:
+			*t = visibleReport[T]{state: previous.state, fingerprint: previous.fingerprint, staleSince: now, staleUntil: now.Add(resendDelay)}
 		case Late:
-			*t = told[T]{state: before.state, sign: before.sign, at: now, until: now.Add(delay)}
-		case Swapped: // it was shown, then the one before it
-			*t = told[T]{state: before.state, sign: before.sign, at: now, until: now.Add(time.Second)}
+			*t = visibleReport[T]{state: previous.state, fingerprint: previous.fingerprint, staleSince: now, staleUntil: now.Add(delay)}
+		case Swapped: // show the new state now, and then the previous one
+			*t = visibleReport[T]{state: previous.state, fingerprint: previous.fingerprint, staleSince: now, staleUntil: now.Add(time.Second)}
 			continue
 		default:
 			continue
 		}
-		states[i] = r.age(before.state, 0)
+		states[i] = r.age(previous.state, 0)
 	}
 	return states
 }
 
-func newHostReports(l *Life) *reports[workload.HostState] {
+func newHostReports(p *Process) *reports[workload.HostState] {
 	return &reports[workload.HostState]{
-		life: l, told: map[string]*told[workload.HostState]{},
-		of: func(h workload.HostState) (string, string) {
+		process: p, visible: map[string]*visibleReport[workload.HostState]{},
+		identify: func(h workload.HostState) (string, string) {
 			var b strings.Builder
 			for _, i := range h.Instances {
-				fmt.Fprintf(&b, " %s:%s:%d:%d", i.Slot, i.State, i.Round, i.Restarts)
+				fmt.Fprintf(&b, " %s:%s:%d:%d", i.Slot, i.State, i.RestartGeneration, i.Restarts)
 			}
 			return "host " + h.Name, b.String()
 		},
 		age: func(h workload.HostState, d time.Duration) workload.HostState {
-			h.Silent = max(h.Silent, d)
+			h.SinceLastSeen = max(h.SinceLastSeen, d)
 			h.Instances = slices.Clone(h.Instances)
 			return h
 		},
 	}
 }
 
-func newGatewayReports(l *Life) *reports[routing.GatewayState] {
+func newGatewayReports(p *Process) *reports[routing.GatewayState] {
 	return &reports[routing.GatewayState]{
-		life: l, told: map[string]*told[routing.GatewayState]{},
-		of: func(g routing.GatewayState) (string, string) {
-			return "gateway " + g.Name, fmt.Sprint(g.Serves, g.Keeps, g.Refused)
+		process: p, visible: map[string]*visibleReport[routing.GatewayState]{},
+		identify: func(g routing.GatewayState) (string, string) {
+			return "gateway " + g.Name, fmt.Sprint(g.Serving, g.Persisted, g.Rejected)
 		},
 		age: func(g routing.GatewayState, d time.Duration) routing.GatewayState {
-			g.Silent = max(g.Silent, d)
+			g.SinceLastSeen = max(g.SinceLastSeen, d)
 			return g
 		},
 	}

@@ -14,39 +14,38 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Rule is one line of a rules file, in JSON: which call, and what happens at it.
+// Rule injects a fault into matching calls. A rules file contains a JSON array of them.
 type Rule struct {
-	// ID names the rule among all that the file ever has.
+	// ID must be unique among all rules ever written to the file.
 	ID string `json:"id"`
-	// Call is what the call's name has to contain, each of them. An Apply's
-	// name is "apply" and then each write as "KIND NAME", with a minus where it
-	// deletes; an event is followed by its [EventName].
+	// Call lists substrings that must all occur in the call's name. The name of an Apply is "apply"
+	// followed by "KIND NAME" for each write, with a "-" prefix for deletions. An event is followed by
+	// its [EventName].
 	Call  []string `json:"call"`
 	Fault Fault    `json:"fault"`
-	// Always: at each such call while the rule is in the file; else at the
-	// first one only, whichever process makes it.
+	// Always injects the fault into every matching call. Otherwise it is injected once across all
+	// processes.
 	Always bool `json:"always,omitempty"`
-	// Delay of what is late.
+	// Delay is the duration of a Late fault.
 	Delay time.Duration `json:"delay,omitempty"`
 }
 
-// Rules have faults happen in a real process, by a file that is read at each
-// call: its owner replaces it by a rename. What has happened is appended to the
-// file's name with ".hit", a line each, before it happens, so that the process
-// that follows a dead one knows which rules are used up.
+// Rules injects faults into a real process, according to a file that is read on every call and must
+// be replaced atomically. Each injection is first logged to the file's path plus ".hit", so that a
+// restarted process does not repeat it.
 type Rules struct {
 	path string
 	mu   sync.Mutex
 }
 
-// NewRules of the file, which need not be there yet.
+// NewRules returns Rules for the file at path, which need not exist yet.
 func NewRules(path string) *Rules { return &Rules{path: filepath.Clean(path)} }
 
-// Life of the controller that is wrapped; die ends the process, and does not return.
-func (r *Rules) Life(die func()) *Life { return &Life{points: r, kill: die} }
+// NewProcess returns a Process controlled by r. kill must terminate the OS process and not return.
+func (r *Rules) NewProcess(kill func()) *Process { return &Process{injector: r, kill: kill} }
 
-func (r *Rules) names(a store.Apply) string {
-	if applied(a) == "" {
+func (r *Rules) callName(a store.Apply) string {
+	if applyName(a) == "" {
 		return ""
 	}
 	var b strings.Builder
@@ -70,7 +69,7 @@ func (r *Rules) reach(_ int, call string, _ []Fault) (Fault, time.Duration) {
 	defer r.mu.Unlock()
 	rule, ok, err := r.find(call)
 	if err != nil {
-		panic(fmt.Sprintf("crashpoints: %v", err)) // a test's file: nothing that it asks for would happen
+		panic(fmt.Sprintf("crashpoints: %v", err)) // otherwise the test would run without its faults
 	}
 	if !ok {
 		return "", 0
@@ -78,7 +77,7 @@ func (r *Rules) reach(_ int, call string, _ []Fault) (Fault, time.Duration) {
 	return rule.Fault, rule.Delay
 }
 
-// find the first rule for the call that is not used up, and note its use.
+// find returns the first active rule that matches call, and records the hit.
 func (r *Rules) find(call string) (Rule, bool, error) {
 	text, err := os.ReadFile(r.path)
 	if os.IsNotExist(err) || err == nil && len(text) == 0 {
@@ -95,7 +94,7 @@ func (r *Rules) find(call string) (Rule, bool, error) {
 		if !rule.matches(call) {
 			continue
 		}
-		used, err := r.note(rule, call)
+		used, err := r.recordHit(rule, call)
 		if err != nil {
 			return Rule{}, false, err
 		}
@@ -115,19 +114,19 @@ func (r Rule) matches(call string) bool {
 	return len(r.Call) > 0
 }
 
-// note appends to what was hit, and says whether the rule was there before.
-// A rule that is used up is not noted again.
-func (r *Rules) note(rule Rule, call string) (used bool, err error) {
+// recordHit reports whether the rule has been used before. It logs the hit unless the rule is
+// exhausted.
+func (r *Rules) recordHit(rule Rule, call string) (used bool, err error) {
 	f, err := os.OpenFile(r.path+".hit", os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return false, err
 	}
 	defer f.Close()
-	before, err := io.ReadAll(f)
+	previous, err := io.ReadAll(f)
 	if err != nil {
 		return false, err
 	}
-	used = strings.Contains("\n"+string(before), "\n"+rule.ID+" ")
+	used = strings.Contains("\n"+string(previous), "\n"+rule.ID+" ")
 	if used && !rule.Always {
 		return true, nil
 	}
@@ -135,8 +134,7 @@ func (r *Rules) note(rule Rule, call string) (used bool, err error) {
 	return used, err
 }
 
-// late waits as long as the rule says.
-func (r *Rules) late(d time.Duration) bool {
+func (r *Rules) sleep(d time.Duration) bool {
 	time.Sleep(d)
 	return true
 }

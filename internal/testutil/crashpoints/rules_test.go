@@ -25,7 +25,7 @@ func TestARuleIsFollowedOnceAlsoByTheProcessThatFollows(t *testing.T) {
 	}
 	inner, died := memory.Open(memory.Options{}), 0
 	process := func() store.Store {
-		return crashpoints.NewRules(path).Life(func() { died++ }).Store(inner)
+		return crashpoints.NewRules(path).NewProcess(func() { died++ }).Store(inner)
 	}
 	n := 0
 	apply := func(s store.Store) error {
@@ -39,15 +39,15 @@ func TestARuleIsFollowedOnceAlsoByTheProcessThatFollows(t *testing.T) {
 		t.Fatalf("without a file: %v", err)
 	}
 	write(`[{"id":"r1","call":["event hello.","StepDone deploy routes"],"fault":"crash after"},{"id":"r2","call":["StepDone deploy finalize"],"fault":"crash before"}]`)
-	if err := apply(process()); !errors.Is(err, crashpoints.ErrDead) || died != 1 {
+	if err := apply(process()); !errors.Is(err, crashpoints.ErrCrashed) || died != 1 {
 		t.Errorf("it did not die: %v", err)
 	}
 	if err := apply(process()); err != nil || died != 1 {
 		t.Errorf("the process that follows: %v, %d died", err, died)
 	}
-	write(`[{"id":"r3","call":["StepDone deploy routes"],"fault":"error that landed","always":true}]`)
+	write(`[{"id":"r3","call":["StepDone deploy routes"],"fault":"error after","always":true}]`)
 	for range 2 {
-		if err := apply(process()); !errors.Is(err, crashpoints.ErrFault) {
+		if err := apply(process()); !errors.Is(err, crashpoints.ErrInjected) {
 			t.Errorf("always: %v", err)
 		}
 	}

@@ -86,9 +86,9 @@ func (r *record) String() string {
 // living is one controller.
 type living struct {
 	*leader.Elector
-	*controller.Control
-	life   *crashpoints.Life
-	port   *gatewaytest.SimPort
+	*controller.Controller
+	life   *crashpoints.Process
+	port   *gatewaytest.SimPublisher
 	cancel context.CancelFunc
 	done   chan struct{}
 }
@@ -102,17 +102,17 @@ func newWorld(t *testing.T, s store.Store, points *crashpoints.Points, o operati
 	}
 	w.caller = w.gateways.NewCaller(gatewaytest.CallerConfig{
 		Service: name, Wait: time.Second, Exclusive: o.exclusive, Unserved: func() bool { return o.unserved },
-		Wrong: func(what string) { fmt.Fprintf(&w.broken, "at %s: %s\n", time.Now().Format(time.StampMilli), what) },
+		OnViolation: func(what string) { fmt.Fprintf(&w.broken, "at %s: %s\n", time.Now().Format(time.StampMilli), what) },
 	})
 	w.callers = newCallers(w)
-	w.hosts.Poll(w.callers)
-	w.hosts.Behave(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{ReadyAfter: readyAfter} })
+	w.hosts.SetObserver(w.callers)
+	w.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{ReadyAfter: readyAfter} })
 	w.start()
 	return w
 }
 
 func (w *world) end() {
-	w.points.End()
+	w.points.Stop()
 	w.points.Close()
 	close(w.over)
 	w.watching.Wait()
@@ -130,39 +130,39 @@ func (l *living) stop() {
 func (w *world) start() {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	l := &living{cancel: cancel, done: make(chan struct{})}
-	l.life = w.points.Life(w.lives == 0, cancel)
+	l.life = w.points.NewProcess(w.lives == 0, cancel)
 	w.lives++
-	made := make(chan struct{})
-	l.port = w.gateways.Attach(gatewaytest.PortConfig{
+	done := make(chan struct{})
+	l.port = w.gateways.Attach(gatewaytest.PublisherConfig{
 		Admit: func(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
-			<-made
+			<-done
 			return l.AdmitGateway(ctx, g)
 		},
-		Goodbye: func(ctx context.Context, name string) error { return l.GatewayGoodbye(ctx, name) },
+		Goodbye: func(ctx context.Context, name string) error { return l.DeregisterGateway(ctx, name) },
 	})
 	out := io.Writer(w.log)
 	docs, hosts := l.life.Store(&audited{w.store, w}), l.life.Hosts(&guarded{w.hosts, w})
 	cfg := controller.Config{
 		Store: docs, Hosts: hosts, Gateways: l.life.Gateways(l.port),
-		Warm:   warm,
-		Logger: slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelInfo})),
+		RollbackWindow: warm,
+		Logger:         slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelInfo})),
 	}
 	beside := func(context.Context, *leader.Term) {}
 	if w.judged {
 		// What the plane reads is no point; what it writes goes by the controller.
 		views := &publisher{c: w.callers}
-		plane := engine.New(engine.Config{Store: w.store, Bucket: nowhere{}, Sources: func(engine.Lead) []source.Source {
+		plane := engine.New(engine.Config{Store: w.store, Bucket: nowhere{}, Sources: func(engine.Leader) []source.Source {
 			return []source.Source{hostsource.Source{Hosts: hosts}}
 		}, Views: views, Acks: views})
 		cfg.Callers, cfg.Verdicts, beside = asking{plane, w.callers}, believed{plane}, func(ctx context.Context, t *leader.Term) { plane.Run(ctx, t, l.State()) }
 	}
 	peer := func(ctx context.Context, l *leader.Term) {
-		w.hosts.Welcome(l.Epoch())
+		w.hosts.AnnounceLeader(l.Epoch())
 		beside(ctx, l)
 	}
 	l.Elector = leader.New(leader.Config{Store: docs, Name: fmt.Sprintf("c%d", w.lives), LockIsLease: true, Logger: cfg.Logger})
-	l.Control = controller.New(l.Elector, cfg)
-	close(made)
+	l.Controller = controller.New(l.Elector, cfg)
+	close(done)
 	go func() {
 		defer close(l.done)
 		l.Run(ctx, l.Task(), leader.Task{Run: peer})
@@ -171,11 +171,11 @@ func (w *world) start() {
 }
 
 // believed lets a controller see what its discovery plane believes.
-type believed struct{ *engine.Plane }
+type believed struct{ *engine.Engine }
 
-func (b believed) Of(service, instance string) controller.Verdict {
+func (b believed) Lookup(service, instance string) controller.Verdict {
 	r := b.Readiness(service, instance)
-	return controller.Verdict{Ready: r.Ready, Before: r.Before, Why: r.Why}
+	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, Reason: r.Reason}
 }
 
 // nowhere is a bucket out of reach: evidence is lost with its controller.

@@ -10,103 +10,99 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
-// Caller sends requests for one service to every gateway of a Sim. They are
-// leased by the real waiting rooms, with the credits that hosts give, held for
-// some ticks, and answered by the process that was leased. It hears hosts as
-// hosttest.Polls, and keeps what was promised of requests: whatever breaks it
-// is told to Wrong.
+// Caller sends simulated requests for one service to every gateway of a [Sim], using real dispatch
+// queues. Simulated hosts notify it of their instances. It checks routing invariants and reports
+// failures to [CallerConfig.OnViolation].
 type Caller struct {
-	cfg  CallerConfig
-	sim  *Sim
-	from time.Time
+	cfg   CallerConfig
+	sim   *Sim
+	start time.Time
 
 	// Guarded by the Sim's lock.
-	ticks  int64
-	rooms  map[string]*rooms // :: gateway → rooms
-	polled map[string]*polled
-	by     map[string]int // :: revision → requests that it answered
-	apart  int            // whose gateway or instance died
+	ticks     int64
+	routers   map[string]*router // keyed by gateway name
+	instances map[string]*offeredInstance
+	responses map[string]int // keyed by revision
+	lost      int            // requests lost with their gateway or instance
 }
 
-// CallerConfig is whom a Caller calls, and what is promised to it.
+// CallerConfig specifies the service to call and the invariants to check.
 type CallerConfig struct {
 	Service string
-	// Wait bounds the wait for a lease.
+	// Wait is the longest acceptable time in the queue.
 	Wait time.Duration
-	// Exclusive: two revisions never answer at once, and requests may have to
-	// wait longer than Wait while none runs.
+	// Exclusive requires that two revisions never serve at once, and allows requests to exceed Wait.
 	Exclusive bool
-	// Unserved: no route may lead to the service.
+	// Unserved reports whether the service is currently allowed to be unavailable.
 	Unserved func() bool
-	// Wrong is told what breaks a promise, under the Sim's lock.
-	Wrong func(what string)
+	// OnViolation is called for each violated invariant, with the Sim's lock held.
+	OnViolation func(description string)
 }
 
-// What each instance gives to each gateway, and how long a request may wait at
-// all: the time to the first byte of a response.
+// The credits per instance and gateway, and the request deadline.
 const (
 	creditsEach = 8
 	firstByte   = time.Minute
 )
 
-// polled is an instance as its host tells of it.
-type polled struct {
+// offeredInstance is an instance as reported by its host.
+type offeredInstance struct {
 	workload.Instance
 	group     string
 	withdrawn bool
 }
 
-// NewCaller makes the caller of a Sim that has none. It is to be ticked.
+// NewCaller creates the Sim's only Caller. Drive it with [Caller.Tick].
 func (s *Sim) NewCaller(cfg CallerConfig) *Caller {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c := &Caller{cfg: cfg, sim: s, from: time.Now(), rooms: map[string]*rooms{}, polled: map[string]*polled{}, by: map[string]int{}}
+	c := &Caller{cfg: cfg, sim: s, start: time.Now(), routers: map[string]*router{}, instances: map[string]*offeredInstance{}, responses: map[string]int{}}
 	s.caller = c
 	return c
 }
 
-func (c *Caller) now() time.Duration { return time.Since(c.from) }
+func (c *Caller) now() time.Duration { return time.Since(c.start) }
 
-// roomsOf gives the rooms of a running gateway, governed by what it serves.
-func (c *Caller) roomsOf(g *Gateway) *rooms {
-	r := c.rooms[g.name]
+// routerFor returns a running gateway's router, updated to its current table.
+func (c *Caller) routerFor(g *Gateway) *router {
+	r := c.routers[g.name]
 	if r == nil {
-		r = &rooms{c: c, gateway: g.name, queues: map[string]*dispatch.Queue{}}
-		c.rooms[g.name] = r
-		for _, id := range slices.Sorted(maps.Keys(c.polled)) {
-			if p := c.polled[id]; !p.withdrawn {
+		r = &router{c: c, gateway: g.name, queues: map[string]*dispatch.Queue{}}
+		c.routers[g.name] = r
+		for _, id := range slices.Sorted(maps.Keys(c.instances)) {
+			if p := c.instances[id]; !p.withdrawn {
 				r.offer(p)
 			}
 		}
 	}
-	r.govern(g.held.Serving())
+	r.apply(g.cache.Serving())
 	return r
 }
 
-func (r *rooms) offer(p *polled) {
-	_, cs := r.queue(p.group).Offer(p.ID, p.Revision, p.Minted, creditsEach)
-	r.obey(p.group, cs)
+func (r *router) offer(p *offeredInstance) {
+	_, cs := r.queue(p.group).Offer(p.ID, p.Revision, p.RevisionUID, creditsEach)
+	r.execute(p.group, cs)
 }
 
-// governLocked has a gateway's rooms follow the table that it has just taken.
-func (g *Gateway) governLocked() {
+// syncRouterLocked applies the gateway's current table to its queues.
+func (g *Gateway) syncRouterLocked() {
 	if c := g.sim.caller; c != nil && !g.down {
-		c.roomsOf(g)
+		c.routerFor(g)
 	}
 }
 
-// dieLocked ends what a gateway held.
-func (g *Gateway) dieLocked() {
+// dropRequestsLocked discards the gateway's queued and in-flight requests.
+func (g *Gateway) dropRequestsLocked() {
 	if c := g.sim.caller; c != nil {
-		if r := c.rooms[g.name]; r != nil {
-			c.apart += len(r.leased) + len(r.waiting)
-			delete(c.rooms, g.name)
+		if r := c.routers[g.name]; r != nil {
+			c.lost += len(r.inFlight) + len(r.waiting)
+			delete(c.routers, g.name)
 		}
 	}
 }
 
-// Tick answers what is due, and lets a request arrive at each running gateway.
-// Most are held for one tick; one in eight for as many as long says.
+// Tick completes due requests and sends a new one to each running gateway. Every eighth request takes
+// long ticks; the others take one.
 func (c *Caller) Tick(long int64) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
@@ -115,16 +111,16 @@ func (c *Caller) Tick(long int64) {
 		if g.down {
 			continue
 		}
-		r := c.roomsOf(g)
+		r := c.routerFor(g)
 		r.tick()
-		if why := c.overdueLocked(r); why != "" && !c.cfg.Exclusive && !c.unserved() {
-			c.wrong("%s", why)
+		if reason := c.overdueLocked(r); reason != "" && !c.cfg.Exclusive && !c.unserved() {
+			c.violationf("%s", reason)
 		}
-		if g.held.Serving() == nil {
+		if g.cache.Serving() == nil {
 			continue
 		}
 		r.arrivals++
-		a := &ask{number: r.arrivals, until: 1}
+		a := &request{number: r.arrivals, until: 1}
 		if a.number%8 == 0 {
 			a.until = long
 		}
@@ -133,164 +129,165 @@ func (c *Caller) Tick(long int64) {
 	}
 }
 
-// Answered counts the requests that were answered, :: revision → requests.
+// Answered returns the number of completed requests by revision.
 func (c *Caller) Answered() map[string]int {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
-	return maps.Clone(c.by)
+	return maps.Clone(c.responses)
 }
 
-func (c *Caller) wrong(format string, a ...any) {
-	c.cfg.Wrong(fmt.Sprintf(format, a...))
+func (c *Caller) violationf(format string, a ...any) {
+	c.cfg.OnViolation(fmt.Sprintf(format, a...))
 }
 
 func (c *Caller) unserved() bool { return c.cfg.Unserved != nil && c.cfg.Unserved() }
 
-// Overdue says which request waits for longer than it should; empty when none does.
+// Overdue describes a request that has been queued for too long, or returns "".
 func (c *Caller) Overdue() string {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(c.rooms)) {
-		if why := c.overdueLocked(c.rooms[name]); why != "" {
-			return why
+	for _, name := range slices.Sorted(maps.Keys(c.routers)) {
+		if reason := c.overdueLocked(c.routers[name]); reason != "" {
+			return reason
 		}
 	}
 	return ""
 }
 
-func (c *Caller) overdueLocked(r *rooms) string {
+func (c *Caller) overdueLocked(r *router) string {
 	for _, a := range r.waiting { // in order of arrival
-		if a.over || a.in != nil {
+		if a.done || a.in != nil {
 			continue
 		}
 		if waited := c.now() - a.Arrived; waited > c.cfg.Wait {
-			return fmt.Sprintf("a request that came to gateway %s for group %s waits, by now %s", r.gateway, a.group, waited)
+			return fmt.Sprintf("gateway %s: a request for group %s has been queued for %s", r.gateway, a.group, waited)
 		}
 		break
 	}
 	return ""
 }
 
-// granted keeps a lease, after a look at whether it may be.
-func (c *Caller) granted(r *rooms, a *ask, g dispatch.Command) {
+// granted validates and records a permit.
+func (c *Caller) granted(r *router, a *request, g dispatch.Command) {
 	a.in, a.rules, a.until = g.Instance, g.Rules, c.ticks+a.until
-	p := c.polled[a.in.ID]
+	p := c.instances[a.in.ID]
 	if p == nil || p.withdrawn {
-		c.wrong("gateway %s leased a request to instance %s of %s, which was withdrawn", r.gateway, a.in.ID, a.in.Revision)
+		c.violationf("gateway %s dispatched a request to withdrawn instance %s of %s", r.gateway, a.in.ID, a.in.Revision)
 	} else if p.Revision != a.in.Revision {
-		c.wrong("instance %s is of %s, not of %s", a.in.ID, p.Revision, a.in.Revision)
+		c.violationf("instance %s belongs to revision %s, not %s", a.in.ID, p.Revision, a.in.Revision)
 	}
-	if r.by == nil || a.rules.Table != r.by.Version || p != nil && !r.allows(a.group, p.Instance) {
-		c.wrong("gateway %s leased a request of group %s to %s by table %s, which does not allow that", r.gateway, a.group, a.in.Revision, a.rules.Text)
+	if r.table == nil || a.rules.Table != r.table.Version || p != nil && !r.allows(a.group, p.Instance) {
+		c.violationf("gateway %s dispatched a request for group %s to %s, which route table %s does not allow", r.gateway, a.group, a.in.Revision, a.rules.Text)
 	}
 	if c.cfg.Exclusive {
-		for _, other := range c.rooms {
-			for _, b := range other.leased {
-				if !b.over && b.in.Revision != a.in.Revision {
-					c.wrong("gateway %s leased a request to %s while %s still answers one at gateway %s", r.gateway, a.in.Revision, b.in.Revision, other.gateway)
+		for _, other := range c.routers {
+			for _, b := range other.inFlight {
+				if !b.done && b.in.Revision != a.in.Revision {
+					c.violationf("gateway %s dispatched a request to %s while %s is still serving one at gateway %s", r.gateway, a.in.Revision, b.in.Revision, other.gateway)
 					break
 				}
 			}
 		}
 	}
-	r.leased = append(r.leased, a)
+	r.inFlight = append(r.inFlight, a)
 }
 
-// allows reads the table itself, not the rules that were made of it.
-func (r *rooms) allows(group string, i workload.Instance) bool {
-	any := false
+// allows checks the route directly, independently of dispatch.Rules.
+func (r *router) allows(group string, i workload.Instance) bool {
+	found := false
 	for _, s := range r.route.Splits {
 		if s.Group != group {
 			continue
 		}
-		if s.Hold || !s.Allows(i.Revision, i.Minted) {
+		if s.Hold || !s.Allows(i.Revision, i.RevisionUID) {
 			return false
 		}
-		any = true
+		found = true
 	}
-	return any && !r.route.Deleted
+	return found && !r.route.Deleted
 }
 
-func (c *Caller) answered(r *rooms, a *ask) {
-	if p := c.polled[a.in.ID]; p == nil {
-		c.wrong("gateway %s got an answer of instance %s of %s, which has ended", r.gateway, a.in.ID, a.in.Revision)
+func (c *Caller) answered(r *router, a *request) {
+	if p := c.instances[a.in.ID]; p == nil {
+		c.violationf("gateway %s received a response from exited instance %s of %s", r.gateway, a.in.ID, a.in.Revision)
 	}
-	c.by[a.in.Revision]++
+	c.responses[a.in.Revision]++
 }
 
-// rejected: a hold of an exclusive handover may last longer than requests wait.
-func (c *Caller) rejected(r *rooms, a *ask, why dispatch.Reason, free int) {
+// rejected checks that a rejection is legitimate. An exclusive handover may outlast the request
+// deadline.
+func (c *Caller) rejected(r *router, a *request, reason dispatch.Reason, free int) {
 	if free > 0 && !a.late || !c.cfg.Exclusive && !c.unserved() {
-		c.wrong("gateway %s refused a request for %s (%s) while %d credits were free", r.gateway, a.group, why, free)
+		c.violationf("gateway %s rejected a request for %s (%s) while %d credits were free", r.gateway, a.group, reason, free)
 	}
 }
 
-func (c *Caller) unrouted(r *rooms, a *ask) {
-	a.over = true
+func (c *Caller) unrouted(r *router, a *request) {
+	a.done = true
 	if !c.unserved() {
-		c.wrong("gateway %s has no route for a request", r.gateway)
+		c.violationf("gateway %s has no route for a request", r.gateway)
 	}
 }
 
-// Offered is part of hosttest.Polls.
+// Offered adds an instance to every gateway.
 func (c *Caller) Offered(i workload.Instance, group string) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
 	if i.Service != c.cfg.Service {
 		return
 	}
-	p := &polled{Instance: i, group: group}
-	c.polled[i.ID] = p
-	for _, name := range slices.Sorted(maps.Keys(c.rooms)) {
-		c.rooms[name].offer(p)
+	p := &offeredInstance{Instance: i, group: group}
+	c.instances[i.ID] = p
+	for _, name := range slices.Sorted(maps.Keys(c.routers)) {
+		c.routers[name].offer(p)
 	}
 }
 
-// Withdrawn is part of hosttest.Polls.
+// Withdrawn stops dispatching to an instance.
 func (c *Caller) Withdrawn(instance string) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
-	p := c.polled[instance]
+	p := c.instances[instance]
 	if p == nil {
 		return
 	}
 	p.withdrawn = true
-	for _, name := range slices.Sorted(maps.Keys(c.rooms)) {
-		r := c.rooms[name]
-		r.obey(p.group, r.queue(p.group).Terminate(instance))
+	for _, name := range slices.Sorted(maps.Keys(c.routers)) {
+		r := c.routers[name]
+		r.execute(p.group, r.queue(p.group).Terminate(instance))
 	}
 }
 
-// Ended is part of hosttest.Polls. What a process held when somebody ended it
-// before its time to drain had passed is lost.
-func (c *Caller) Ended(instance string, drained time.Duration) {
+// Exited removes an exited instance. In-flight requests are a violation if it was stopped before its
+// drain timeout, indicated by drained >= 0.
+func (c *Caller) Exited(instance string, drained time.Duration) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
-	p := c.polled[instance]
+	p := c.instances[instance]
 	if p == nil {
 		return
 	}
-	delete(c.polled, instance)
-	for _, name := range slices.Sorted(maps.Keys(c.rooms)) {
-		r := c.rooms[name]
-		for _, a := range r.leased {
-			if a.over || a.in.ID != instance {
+	delete(c.instances, instance)
+	for _, name := range slices.Sorted(maps.Keys(c.routers)) {
+		r := c.routers[name]
+		for _, a := range r.inFlight {
+			if a.done || a.in.ID != instance {
 				continue
 			}
-			a.over = true
-			if c.apart++; drained >= 0 {
-				c.wrong("a request at gateway %s is lost: %s of %s was ended %s after it was withdrawn", name, instance, p.Revision, drained)
+			a.done = true
+			if c.lost++; drained >= 0 {
+				c.violationf("gateway %s lost a request: instance %s of %s was stopped %s after it was withdrawn", name, instance, p.Revision, drained)
 			}
 		}
-		r.obey(p.group, r.queue(p.group).Gone(instance))
+		r.execute(p.group, r.queue(p.group).Remove(instance))
 	}
 }
 
-// Busy is part of hosttest.Polls.
+// Busy reports whether the instance has requests in flight.
 func (c *Caller) Busy(instance string) bool {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
-	for _, r := range c.rooms {
+	for _, r := range c.routers {
 		if r.busy(instance) > 0 {
 			return true
 		}

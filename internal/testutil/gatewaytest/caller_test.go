@@ -31,50 +31,50 @@ func TestTheCallerSaysWhichPromiseOfRequestsIsBroken(t *testing.T) {
 	for _, tc := range []struct {
 		name      string
 		exclusive bool
-		do        func(s *gatewaytest.Sim, p *gatewaytest.SimPort, c *calls)
+		do        func(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls)
 		says      string // empty: nothing is wrong
 	}{
-		{"nothing happens", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPort, c *calls) { c.ticks(30) }, ""},
-		{"it is withdrawn and drains", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPort, c *calls) {
+		{"nothing happens", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *calls) { c.ticks(30) }, ""},
+		{"it is withdrawn and drains", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls) {
 			c.ticks(20)
 			c.starts("2", "a-2")
 			p.Offer(table(epoch(1), 2, "a-2"))
 			synctest.Wait()
 			c.Withdrawn("1")
 			c.ticks(15)
-			c.Ended("1", 1500*time.Millisecond)
+			c.Exited("1", 1500*time.Millisecond)
 		}, ""},
-		{"it is ended while it is busy", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPort, c *calls) {
+		{"it is ended while it is busy", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls) {
 			c.ticks(20)
 			c.starts("2", "a-2")
 			p.Offer(table(epoch(1), 2, "a-2"))
 			synctest.Wait()
 			c.Withdrawn("1")
-			c.Ended("1", time.Millisecond)
+			c.Exited("1", time.Millisecond)
 		}, "is lost"},
-		{"it is killed and another answers", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPort, c *calls) {
+		{"it is killed and another answers", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *calls) {
 			c.starts("2", "a-1")
 			c.ticks(20)
-			c.Ended("1", -1)
+			c.Exited("1", -1)
 			c.ticks(20)
 		}, ""},
-		{"nothing answers", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPort, c *calls) {
+		{"nothing answers", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *calls) {
 			c.ticks(5)
 			c.Withdrawn("1")
 			c.ticks(20)
 		}, "waits, by now"},
-		{"the table leads to what does not run", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPort, c *calls) {
+		{"the table leads to what does not run", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls) {
 			p.Offer(table(epoch(1), 2, "a-2"))
 			synctest.Wait()
 			c.ticks(20)
 		}, "waits, by now"},
-		{"two revisions answer beside each other", false, func(s *gatewaytest.Sim, p *gatewaytest.SimPort, c *calls) {
+		{"two revisions answer beside each other", false, func(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls) {
 			handOverOneByOne(s, p, c)
 		}, ""},
-		{"two revisions answer at once under an exclusive handover", true, func(s *gatewaytest.Sim, p *gatewaytest.SimPort, c *calls) {
+		{"two revisions answer at once under an exclusive handover", true, func(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls) {
 			handOverOneByOne(s, p, c)
 		}, "still answers one"},
-		{"a gateway dies", false, func(s *gatewaytest.Sim, _ *gatewaytest.SimPort, c *calls) {
+		{"a gateway dies", false, func(s *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *calls) {
 			c.ticks(20)
 			s.Gateway("g").Restart()
 			c.ticks(20)
@@ -85,9 +85,9 @@ func TestTheCallerSaysWhichPromiseOfRequestsIsBroken(t *testing.T) {
 				c := &calls{}
 				c.Caller = s.NewCaller(gatewaytest.CallerConfig{
 					Service: "a", Wait: time.Second, Exclusive: tc.exclusive,
-					Wrong: func(what string) { c.wrong = append(c.wrong, what) },
+					OnViolation: func(description string) { c.wrong = append(c.wrong, description) },
 				})
-				p := s.Attach(gatewaytest.PortConfig{})
+				p := s.Attach(gatewaytest.PublisherConfig{})
 				c.starts("1", "a-1")
 				p.Offer(table(epoch(1), 1, "a-1"))
 				synctest.Wait()
@@ -105,7 +105,7 @@ func TestTheCallerSaysWhichPromiseOfRequestsIsBroken(t *testing.T) {
 }
 
 // handOverOneByOne has one gateway route to another revision before the other does.
-func handOverOneByOne(s *gatewaytest.Sim, p *gatewaytest.SimPort, c *calls) {
+func handOverOneByOne(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls) {
 	c.starts("2", "a-2")
 	c.ticks(5)
 	s.Gateway("h").Lag(2 * time.Second)

@@ -1,8 +1,6 @@
-// Package gatewaytest holds simulated gateways for harnesses, and the suite
-// that they and the real ones pass. A simulated gateway keeps the client's
-// rules by the same code as a real one (view.Held); only its stream and its
-// disk are made up. It works inside a testing/synctest bubble: it waits on
-// channels and timers only, and holds no lock while it waits. Read [Sim] first.
+// Package gatewaytest provides simulated gateways, and a conformance suite for both simulated and
+// real ones. A simulated gateway uses the real [routetable.Cache] with a fake stream and disk. It
+// works under testing/synctest because it blocks only on channels and timers, with no lock held.
 package gatewaytest
 
 import (
@@ -10,8 +8,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
-// Port is the port to gateways as a controller declares it.
-type Port interface {
+// Publisher is the interface through which a controller sends route tables to gateways.
+type Publisher interface {
 	Offer(t *routetable.Table)
 	States() []routing.GatewayState
 	Changed() <-chan struct{}

@@ -10,188 +10,187 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
-// Gateway is one simulated gateway. Its methods are its knobs.
+// Gateway is a simulated gateway with methods for injecting faults.
 type Gateway struct {
 	sim  *Sim
 	name string
 
 	// Guarded by the Sim's lock.
-	held    *routetable.Held // in memory
-	kept    *routetable.Held // on its disk
-	runs    int              // how often it was started
-	down    bool
-	cut     bool
-	cuts    int // how often it was cut off: each ends its connections
-	lag     time.Duration
-	keepErr error
-	refuse  map[string]string // :: service → reason
-	polled  []string          // hosts that poll it
+	cache       *routetable.Cache // in memory
+	persisted   *routetable.Cache // on the simulated disk
+	starts      int
+	down        bool
+	partitioned bool
+	partitions  int // healed partitions; each forces a reconnect
+	lag         time.Duration
+	persistErr  error
+	rejections  map[string]string // rejection reason by service
+	hosts       []string          // connected hosts
 }
 
-// Name it is known by.
+// Name returns the gateway's name.
 func (g *Gateway) Name() string { return g.name }
 
-// Table is what it routes by now; nil while it is stopped or holds none.
+// Table returns the route table in use, or nil if the gateway is stopped or has none.
 func (g *Gateway) Table() *routetable.Table {
 	g.sim.mu.Lock()
 	defer g.sim.mu.Unlock()
 	if g.down {
 		return nil
 	}
-	return g.held.Serving()
+	return g.cache.Serving()
 }
 
-// Kept is what it would route by after a restart.
-func (g *Gateway) Kept() *routetable.Table {
+// Persisted returns the table that the gateway would use after a restart.
+func (g *Gateway) Persisted() *routetable.Table {
 	g.sim.mu.Lock()
 	defer g.sim.mu.Unlock()
-	return g.kept.Serving()
+	return g.persisted.Serving()
 }
 
-// Lag makes every table take effect, and be acknowledged, only d after it was
-// offered; what was offered meanwhile is coalesced.
+// Lag delays applying and acknowledging each table by d. Tables offered in the meantime are
+// coalesced.
 func (g *Gateway) Lag(d time.Duration) {
 	g.sim.change(func(time.Time) { g.lag = d })
 }
 
-// Cut lets nothing through in either direction, as a network that swallows
-// everything: the connection still seems to be there, and is silent.
-func (g *Gateway) Cut() {
+// Partition drops all traffic in both directions without closing the connection.
+func (g *Gateway) Partition() {
 	g.sim.change(func(now time.Time) {
-		g.sim.quietLocked(g, now)
-		g.cut = true
+		g.sim.markUnreachableLocked(g, now)
+		g.partitioned = true
 	})
 }
 
-// Heal ends Cut; the gateway connects again.
+// Heal undoes Partition and reconnects.
 func (g *Gateway) Heal() {
 	g.sim.change(func(time.Time) {
-		if g.cut {
-			g.cut = false
-			g.cuts++
+		if g.partitioned {
+			g.partitioned = false
+			g.partitions++
 		}
 	})
 }
 
-// Wake ends Cut, and the connection is still that of before.
-func (g *Gateway) Wake() {
+// Resume undoes Partition and keeps the existing connection.
+func (g *Gateway) Resume() {
 	g.sim.change(func(time.Time) {
-		g.cut = false
-		for _, p := range g.sim.ports {
+		g.partitioned = false
+		for _, p := range g.sim.publishers {
 			if st := p.stateLocked(g.name); st != nil {
-				st.quiet = false
+				st.unreachable = false
 			}
 		}
 	})
 }
 
-// Stop kills its process: connections end, what is on its disk stays.
+// Stop kills the gateway, closing its connections and preserving its disk.
 func (g *Gateway) Stop() {
 	g.sim.change(func(now time.Time) {
-		g.sim.quietLocked(g, now)
-		g.down, g.held = true, nil
-		g.dieLocked()
-		for _, p := range g.sim.ports {
+		g.sim.markUnreachableLocked(g, now)
+		g.down, g.cache = true, nil
+		g.dropRequestsLocked()
+		for _, p := range g.sim.publishers {
 			p.disconnectLocked(g.name, now)
 		}
 	})
 }
 
-// Start runs it again, under a new session, by what its disk kept.
+// Start starts a stopped gateway with a new session and its persisted table.
 func (g *Gateway) Start() {
 	g.sim.change(func(time.Time) {
 		if g.down {
 			g.down = false
-			g.runs++
-			g.held = routetable.Restore(g.kept.Snapshot(), g.objectLocked)
-			g.governLocked()
+			g.starts++
+			g.cache = routetable.Restore(g.persisted.Snapshot(), g.validateLocked)
+			g.syncRouterLocked()
 		}
 	})
 }
 
-// Restart is Stop and Start.
+// Restart calls Stop and Start.
 func (g *Gateway) Restart() {
 	g.Stop()
 	g.Start()
 }
 
-// Tamper edits a route on its disk, and what it serves by now where it runs,
-// as an editor that puts the checksums right.
+// Tamper edits a route on disk and in memory, leaving the checksums valid.
 func (g *Gateway) Tamper(service string, edit func(routetable.Route) routetable.Route) {
 	g.sim.change(func(time.Time) {
-		g.kept = g.tamperedLocked(g.kept, service, edit)
+		g.persisted = g.tamperedLocked(g.persisted, service, edit)
 		if !g.down {
-			g.held = g.tamperedLocked(g.held, service, edit)
+			g.cache = g.tamperedLocked(g.cache, service, edit)
 		}
 	})
 }
 
-func (g *Gateway) tamperedLocked(h *routetable.Held, service string, edit func(routetable.Route) routetable.Route) *routetable.Held {
+func (g *Gateway) tamperedLocked(h *routetable.Cache, service string, edit func(routetable.Route) routetable.Route) *routetable.Cache {
 	s := h.Snapshot()
 	for i, r := range s.Routes {
 		if r.Service == service {
 			s.Routes[i] = edit(r)
 		}
 	}
-	return routetable.Restore(s, g.objectLocked)
+	return routetable.Restore(s, g.validateLocked)
 }
 
-// LoseDisk empties its disk; what is in memory stays.
+// LoseDisk erases the disk without affecting memory.
 func (g *Gateway) LoseDisk() {
-	g.sim.change(func(time.Time) { g.kept = nil })
+	g.sim.change(func(time.Time) { g.persisted = nil })
 }
 
-// FailKeeping makes its disk refuse writes; nil ends that, and what is served is kept.
-func (g *Gateway) FailKeeping(err error) {
-	g.sim.change(func(time.Time) { g.keepErr = err })
+// FailPersist makes disk writes fail with err. A nil err restores them and persists the current
+// table.
+func (g *Gateway) FailPersist(err error) {
+	g.sim.change(func(time.Time) { g.persistErr = err })
 }
 
-// Refuse makes it refuse entries of the service from now on; an empty reason ends that.
-func (g *Gateway) Refuse(service, reason string) {
+// Reject makes the gateway reject the service's routes. An empty reason undoes this.
+func (g *Gateway) Reject(service, reason string) {
 	g.sim.change(func(time.Time) {
 		if reason == "" {
-			delete(g.refuse, service)
+			delete(g.rejections, service)
 			return
 		}
-		g.refuse[service] = reason
+		g.rejections[service] = reason
 	})
 }
 
-// Polled makes it say that these hosts poll it, in place of those before.
-func (g *Gateway) Polled(hosts ...string) {
+// SetConnectedHosts sets the hosts that the gateway reports as connected.
+func (g *Gateway) SetConnectedHosts(hosts ...string) {
 	g.sim.change(func(time.Time) {
-		g.polled = hosts
-		if g.cut || g.down {
+		g.hosts = hosts
+		if g.partitioned || g.down {
 			return
 		}
-		for _, p := range g.sim.ports {
+		for _, p := range g.sim.publishers {
 			if s := p.stateLocked(g.name); s != nil && s.Connected {
-				s.Polled = hosts
+				s.ConnectedHosts = hosts
 				p.changedLocked()
 			}
 		}
 	})
 }
 
-// Goodbye ends its membership at every port that it follows, and stops it.
+// Goodbye deregisters the gateway from every publisher and stops it.
 func (g *Gateway) Goodbye(ctx context.Context) error {
 	g.sim.mu.Lock()
-	var ports []*SimPort
-	for _, p := range g.sim.ports {
+	var publishers []*SimPublisher
+	for _, p := range g.sim.publishers {
 		if p.stateLocked(g.name) != nil {
-			ports = append(ports, p)
+			publishers = append(publishers, p)
 		}
 	}
 	g.sim.mu.Unlock()
 	var failed error
-	for _, p := range ports {
+	for _, p := range publishers {
 		if p.cfg.Goodbye != nil {
 			if err := p.cfg.Goodbye(ctx, g.name); err != nil {
-				failed = errors.Join(failed, fmt.Errorf("cannot say goodbye: %w", err))
+				failed = errors.Join(failed, fmt.Errorf("cannot deregister gateway: %w", err))
 				continue
 			}
 		}
-		g.sim.change(func(time.Time) { p.forgetLocked(g.name) })
+		g.sim.change(func(time.Time) { p.removeLocked(g.name) })
 	}
 	if failed != nil {
 		return failed
@@ -200,29 +199,29 @@ func (g *Gateway) Goodbye(ctx context.Context) error {
 	return nil
 }
 
-func (g *Gateway) objectLocked(r routetable.Route) error {
-	if reason, ok := g.refuse[r.Service]; ok {
+func (g *Gateway) validateLocked(r routetable.Route) error {
+	if reason, ok := g.rejections[r.Service]; ok {
 		return errors.New(reason)
 	}
-	return r.Check()
+	return r.Validate()
 }
 
-// helloLocked is what it says of itself.
+// helloLocked returns the state that the gateway reports.
 func (g *Gateway) helloLocked() routing.GatewayState {
 	s := routing.GatewayState{
-		Name: g.name, Session: fmt.Sprintf("%s-%d", g.name, g.runs),
-		Poll: g.name + ":7000", Public: g.name + ":8080",
-		Connected: true, Epoch: g.held.Epoch(), Refused: g.held.Objections(), Polled: g.polled,
-		Orphaned: g.held.Orphaned(),
+		Name: g.name, Session: fmt.Sprintf("%s-%d", g.name, g.starts),
+		HostAddress: g.name + ":7000", PublicAddress: g.name + ":8080",
+		Connected: true, Epoch: g.cache.Epoch(), Rejected: g.cache.NackReasons(), ConnectedHosts: g.hosts,
+		Orphaned: g.cache.Orphaned(),
 	}
-	if t := g.held.Told(); t != nil {
-		s.Serves, s.ServesDigest = t.Version, t.Digest.String()
+	if t := g.cache.Received(); t != nil {
+		s.Serving, s.ServingDigest = t.Version, t.Digest.String()
 	}
-	if t := g.kept.Told(); t != nil {
-		s.Keeps = t.Version
+	if t := g.persisted.Received(); t != nil {
+		s.Persisted = t.Version
 	}
-	if g.keepErr != nil && g.kept != g.held {
-		s.KeepError = g.keepErr.Error()
+	if g.persistErr != nil && g.persisted != g.cache {
+		s.PersistError = g.persistErr.Error()
 	}
 	return s
 }

@@ -10,25 +10,25 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// retry is the time after which a refused gateway connects again.
-const retry = time.Second
+// retryDelay is how long a rejected gateway waits before reconnecting.
+const retryDelay = time.Second
 
-// link is one gateway's connection to one port. Its fields are guarded by the
-// Sim's lock; only its own goroutine changes them.
+// link is a connection between a gateway and a publisher. Its fields are guarded by the Sim's lock
+// and modified only by run.
 type link struct {
 	g *Gateway
-	p *SimPort
+	p *SimPublisher
 
-	admitted  bool
-	runs      int // of the gateway, when it was admitted
-	cuts      int
-	again     time.Time         // when it may connect again
-	due       time.Time         // when the newest table takes effect; zero when none is under way
-	took      *routetable.Table // sent and applied: not sent again unless it is offered again
-	rejected  *routetable.Table // refused by the client's rules, and not tried again
-	said      *routetable.Held  // as last acknowledged
-	saidKept  *routetable.Held
-	saidError error
+	admitted       bool
+	starts         int // the gateway's counters at admission
+	partitions     int
+	retryAt        time.Time
+	due            time.Time         // when the pending table is applied; zero if there is none
+	applied        *routetable.Table // not resent unless offered again
+	rejected       *routetable.Table // not retried
+	acked          *routetable.Cache
+	ackedPersisted *routetable.Cache
+	ackedErr       error
 }
 
 func (l *link) run() {
@@ -38,18 +38,19 @@ func (l *link) run() {
 		wake := s.wake.Wait()
 		wait, admit := l.stepLocked(time.Now())
 		hello := l.g.helloLocked()
-		runs, cuts := l.g.runs, l.g.cuts
+		starts, partitions := l.g.starts, l.g.partitions
 		s.mu.Unlock()
 		if admit {
 			e, err := l.admit(hello)
-			s.change(func(now time.Time) { l.admittedLocked(e, err, hello, runs, cuts, now) })
+			s.change(func(now time.Time) { l.admittedLocked(e, err, hello, starts, partitions, now) })
 			continue
 		}
 		l.sleep(wake, wait)
 	}
 }
 
-// sleep waits for a change, the end of the port, or wait, where that is not negative.
+// sleep blocks until wake fires, the publisher closes or wait elapses. A negative wait means no
+// timeout.
 func (l *link) sleep(wake <-chan struct{}, wait time.Duration) {
 	var timer <-chan time.Time
 	if wait >= 0 {
@@ -71,70 +72,70 @@ func (l *link) admit(hello routing.GatewayState) (view.Epoch, error) {
 	return l.p.cfg.Admit(l.p.ctx, hello)
 }
 
-// admittedLocked takes the answer to hello, unless the gateway was stopped or
-// cut off meanwhile.
-func (l *link) admittedLocked(e view.Epoch, err error, hello routing.GatewayState, runs, cuts int, now time.Time) {
+// admittedLocked handles the result of Admit, unless the gateway has since been stopped or
+// partitioned.
+func (l *link) admittedLocked(e view.Epoch, err error, hello routing.GatewayState, starts, partitions int, now time.Time) {
 	g := l.g
-	if g.down || g.cut || g.runs != runs || g.cuts != cuts || l.p.ctx.Err() != nil {
+	if g.down || g.partitioned || g.starts != starts || g.partitions != partitions || l.p.ctx.Err() != nil {
 		return
 	}
 	if err != nil {
-		l.again = now.Add(retry)
+		l.retryAt = now.Add(retryDelay)
 		return
 	}
-	l.admitted, l.runs, l.cuts = true, runs, cuts
-	l.due, l.took, l.rejected, l.said, l.saidKept, l.saidError = time.Time{}, nil, nil, nil, nil, nil
-	l.p.saidLocked(hello)
+	l.admitted, l.starts, l.partitions = true, starts, partitions
+	l.due, l.applied, l.rejected, l.acked, l.ackedPersisted, l.ackedErr = time.Time{}, nil, nil, nil, nil, nil
+	l.p.updateStateLocked(hello)
 	if l.p.newest != nil {
 		l.p.stateLocked(g.name).Sent = l.p.newest.Version
 	}
-	if e.Zero() {
+	if e.IsZero() {
 		return
 	}
-	held, _, err := g.held.Heed(e, routetable.Rules{Authenticated: true})
+	cache, _, err := g.cache.ObserveEpoch(e, routetable.ApplyOptions{Authenticated: true})
 	if err != nil {
-		l.leaveLocked(now)
+		l.disconnectLocked(now)
 		return
 	}
-	g.held = held
+	g.cache = cache
 }
 
-func (l *link) leaveLocked(now time.Time) {
+func (l *link) disconnectLocked(now time.Time) {
 	l.admitted = false
-	l.again = now.Add(retry)
+	l.retryAt = now.Add(retryDelay)
 	l.p.disconnectLocked(l.g.name, now)
 }
 
-// stepLocked does what can be done now. It says how long to wait for the next
-// step (negative: until something changes), or that Admit is to be asked.
+// stepLocked advances the connection. It returns the time until the next step, negative to wait for a
+// change, and whether Admit must be called.
 func (l *link) stepLocked(now time.Time) (wait time.Duration, admit bool) {
 	g := l.g
-	if g.down || g.cut {
+	if g.down || g.partitioned {
 		return -1, false
 	}
-	if l.admitted && (l.runs != g.runs || l.cuts != g.cuts) {
-		l.admitted, l.again = false, now
+	if l.admitted && (l.starts != g.starts || l.partitions != g.partitions) {
+		l.admitted, l.retryAt = false, now
 	}
 	if !l.admitted {
-		if wait := l.again.Sub(now); wait > 0 {
+		if wait := l.retryAt.Sub(now); wait > 0 {
 			return wait, false
 		}
 		return 0, true
 	}
-	wait = l.takeLocked(now)
+	wait = l.applyLocked(now)
 	if l.admitted {
 		l.ackLocked()
 	}
 	return wait, false
 }
 
-func (l *link) takeLocked(now time.Time) time.Duration {
+func (l *link) applyLocked(now time.Time) time.Duration {
 	g, t := l.g, l.p.newest
 	if t == nil || t == l.rejected {
 		return -1
 	}
-	if told := g.held.Told(); told != nil && told.Version == t.Version && (told.Digest == t.Digest || l.took == t) && g.held.Epoch() == t.Epoch {
-		l.due, l.took = time.Time{}, t
+	if received := g.cache.Received(); received != nil && received.Version == t.Version && (received.Digest == t.Digest || l.applied == t) && g.cache.Epoch() == t.Epoch {
+		l.due, l.applied = time.Time{}, t
 		return -1
 	}
 	if l.due.IsZero() {
@@ -144,29 +145,29 @@ func (l *link) takeLocked(now time.Time) time.Duration {
 		return wait
 	}
 	l.due = time.Time{}
-	held, _, err := g.held.Take(t.DeltaFrom(g.held.Told()), routetable.Rules{Authenticated: true, Refuse: g.objectLocked})
+	cache, _, err := g.cache.Apply(t.DeltaFrom(g.cache.Received()), routetable.ApplyOptions{Authenticated: true, Validate: g.validateLocked})
 	if err != nil {
 		l.rejected = t
-		if errors.Is(err, fence.ErrOlderEpoch) || errors.Is(err, fence.ErrLeft) || errors.Is(err, fence.ErrRivalEpoch) {
-			l.leaveLocked(now)
-			return retry
+		if errors.Is(err, fence.ErrOlderEpoch) || errors.Is(err, fence.ErrFormerIncarnation) || errors.Is(err, fence.ErrEpochConflict) {
+			l.disconnectLocked(now)
+			return retryDelay
 		}
 		return -1
 	}
-	g.held, l.took = held, t
-	g.governLocked()
+	g.cache, l.applied = cache, t
+	g.syncRouterLocked()
 	return -1
 }
 
-// ackLocked keeps what is served, where its disk takes it, and acknowledges.
+// ackLocked persists the current table if possible and acknowledges any change.
 func (l *link) ackLocked() {
 	g := l.g
-	if g.keepErr == nil {
-		g.kept = g.held
+	if g.persistErr == nil {
+		g.persisted = g.cache
 	}
-	if l.said == g.held && l.saidKept == g.kept && l.saidError == g.keepErr {
+	if l.acked == g.cache && l.ackedPersisted == g.persisted && l.ackedErr == g.persistErr {
 		return
 	}
-	l.said, l.saidKept, l.saidError = g.held, g.kept, g.keepErr
-	l.p.saidLocked(g.helloLocked())
+	l.acked, l.ackedPersisted, l.ackedErr = g.cache, g.persisted, g.persistErr
+	l.p.updateStateLocked(g.helloLocked())
 }

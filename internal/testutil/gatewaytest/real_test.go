@@ -61,13 +61,13 @@ type realControl struct {
 	once sync.Once
 }
 
-func (w *realWorld) Control(cfg gatewaytest.PortConfig) gatewaytest.Control {
+func (w *realWorld) Server(cfg gatewaytest.PublisherConfig) gatewaytest.Server {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	c := &realControl{
-		Server: routestream.New(routestream.Config{Admit: cfg.Admit, Goodbye: cfg.Goodbye, PeerName: nameInMetadata}),
+		Server: routestream.New(routestream.Config{Admit: cfg.Admit, Deregister: cfg.Goodbye, PeerName: nameInMetadata}),
 		w:      w, grpc: grpc.NewServer(routestream.ServerOptions()...), done: make(chan error, 1),
 	}
 	c.Register(c.grpc)
@@ -132,14 +132,14 @@ func (w *realWorld) Gateway(name string) gatewaytest.Subject {
 
 func (g *realGateway) Start() {
 	h, err := routeclient.Open(routeclient.Config{
-		Name: g.name, PollAddress: "127.0.0.1:1", PublicAddress: "127.0.0.1:2",
-		Path: filepath.Join(g.dir, "routes"), Controls: []string{g.relay.Address()},
+		Name: g.name, HostAddress: "127.0.0.1:1", PublicAddress: "127.0.0.1:2",
+		Path: filepath.Join(g.dir, "routes"), Servers: []string{g.relay.Address()},
 		Dial: []grpc.DialOption{
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithPerRPCCredentials(named(g.name)),
 		},
 		Authenticated: func(*peer.Peer) bool { return true },
-		Refuse:        g.objection,
+		Validate:      g.objection,
 	})
 	if err != nil {
 		g.w.t.Fatal(err)
@@ -166,10 +166,10 @@ func (g *realGateway) objection(r routetable.Route) error {
 	if reason, ok := g.refuse[r.Service]; ok {
 		return errors.New(reason)
 	}
-	return r.Check()
+	return r.Validate()
 }
 
-func (g *realGateway) Refuse(service, reason string) {
+func (g *realGateway) Reject(service, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if reason == "" {
@@ -180,9 +180,9 @@ func (g *realGateway) Refuse(service, reason string) {
 }
 
 func (g *realGateway) Table() *routetable.Table          { return g.holder.Table() }
-func (g *realGateway) Cut()                              { g.relay.Cut() }
+func (g *realGateway) Partition()                        { g.relay.Cut() }
 func (g *realGateway) Heal()                             { g.relay.Heal() }
-func (g *realGateway) Goodbye(ctx context.Context) error { return g.holder.Goodbye(ctx) }
+func (g *realGateway) Goodbye(ctx context.Context) error { return g.holder.Deregister(ctx) }
 
 // Tamper edits the file as whoever knows its format would.
 func (g *realGateway) Tamper(service string, edit func(routetable.Route) routetable.Route) {
@@ -204,8 +204,8 @@ func (g *realGateway) Tamper(service string, edit func(routetable.Route) routeta
 	g.must(os.WriteFile(path, fmt.Appendf(nil, "%s %s sha256:%x %d\n%s", fields[0], fields[1], sum, len(body), body), 0o600))
 }
 
-// FailKeeping puts a file where the folder was: nothing can be written there.
-func (g *realGateway) FailKeeping(err error) {
+// FailPersist puts a file where the folder was: nothing can be written there.
+func (g *realGateway) FailPersist(err error) {
 	away := g.dir + ".away"
 	if err != nil {
 		g.must(os.Rename(g.dir, away))

@@ -12,21 +12,21 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Sim is a set of simulated gateways that any number of controllers share,
-// each by a port of its own. Every running gateway follows every open port, so
-// that a leader who was succeeded still reaches it, and is refused by its epoch.
+// Sim is a set of simulated gateways shared by any number of controllers. Every running gateway
+// connects to every open publisher, so a deposed leader can still reach it and must be fenced by its
+// epoch.
 type Sim struct {
-	mu       sync.Mutex
-	gateways []*Gateway // ordered by name
-	ports    []*SimPort
-	wake     notify.Broadcast
-	ctx      context.Context
-	cancel   context.CancelFunc
-	links    sync.WaitGroup
-	caller   *Caller // nil: no requests come
+	mu         sync.Mutex
+	gateways   []*Gateway // ordered by name
+	publishers []*SimPublisher
+	wake       notify.Broadcast
+	ctx        context.Context
+	cancel     context.CancelFunc
+	links      sync.WaitGroup
+	caller     *Caller // may be nil
 }
 
-// NewSim makes a set with running gateways of these names. Close ends it.
+// NewSim returns a Sim running gateways with the given names. The caller must close it.
 func NewSim(names ...string) *Sim {
 	s := &Sim{}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -36,7 +36,7 @@ func NewSim(names ...string) *Sim {
 	return s
 }
 
-// Close ends every connection and waits until Admit and Goodbye have returned.
+// Close closes all connections and waits for their goroutines to exit.
 func (s *Sim) Close() {
 	s.cancel()
 	s.links.Wait()
@@ -45,21 +45,21 @@ func (s *Sim) Close() {
 // Add starts one more gateway, with an empty disk.
 func (s *Sim) Add(name string) *Gateway { return s.AddLagging(name, 0) }
 
-// AddLagging adds a gateway that lags from its first table on.
+// AddLagging is like Add, with [Gateway.Lag] set from the start.
 func (s *Sim) AddLagging(name string, lag time.Duration) *Gateway {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g := &Gateway{sim: s, name: name, refuse: map[string]string{}, runs: 1, lag: lag}
+	g := &Gateway{sim: s, name: name, rejections: map[string]string{}, starts: 1, lag: lag}
 	s.gateways = append(s.gateways, g)
 	slices.SortFunc(s.gateways, func(a, b *Gateway) int { return strings.Compare(a.name, b.name) })
-	for _, p := range s.ports {
+	for _, p := range s.publishers {
 		s.connectLocked(g, p)
 	}
 	s.wakeLocked()
 	return g
 }
 
-// Gateway returns the one of this name; nil when there is none.
+// Gateway returns the named gateway, or nil.
 func (s *Sim) Gateway(name string) *Gateway {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,14 +71,13 @@ func (s *Sim) Gateway(name string) *Gateway {
 	return nil
 }
 
-// MayRoute returns every table that some gateway routes by now, or would route
-// by if it were restarted now.
-func (s *Sim) MayRoute() []*routetable.Table {
+// PossibleTables returns every table that a gateway uses now or would use after a restart.
+func (s *Sim) PossibleTables() []*routetable.Table {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var out []*routetable.Table
 	for _, g := range s.gateways {
-		for _, h := range []*routetable.Held{g.held, g.kept} {
+		for _, h := range []*routetable.Cache{g.cache, g.persisted} {
 			if t := h.Serving(); t != nil && !slices.Contains(out, t) {
 				out = append(out, t)
 			}
@@ -87,20 +86,20 @@ func (s *Sim) MayRoute() []*routetable.Table {
 	return out
 }
 
-// Attach opens a port for one controller; every gateway begins to follow it at once.
-func (s *Sim) Attach(cfg PortConfig) *SimPort {
+// Attach creates a publisher for one controller and connects every gateway to it.
+func (s *Sim) Attach(cfg PublisherConfig) *SimPublisher {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p := &SimPort{sim: s, cfg: cfg, offered: map[view.Version]string{}}
+	p := &SimPublisher{sim: s, cfg: cfg, offered: map[view.Version]string{}}
 	p.ctx, p.cancel = context.WithCancel(s.ctx)
-	s.ports = append(s.ports, p)
+	s.publishers = append(s.publishers, p)
 	for _, g := range s.gateways {
 		s.connectLocked(g, p)
 	}
 	return p
 }
 
-func (s *Sim) connectLocked(g *Gateway, p *SimPort) {
+func (s *Sim) connectLocked(g *Gateway, p *SimPublisher) {
 	l := &link{g: g, p: p}
 	p.links = append(p.links, l)
 	slices.SortFunc(p.links, func(a, b *link) int { return strings.Compare(a.g.name, b.g.name) })
@@ -111,7 +110,7 @@ func (s *Sim) wakeLocked() {
 	s.wake.Notify()
 }
 
-// change does f under the lock and wakes every link.
+// change calls f with the lock held and wakes every link.
 func (s *Sim) change(f func(now time.Time)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -43,7 +43,7 @@ func inBubble(t *testing.T, f func(t *testing.T, s *gatewaytest.Sim), names ...s
 	})
 }
 
-func state(t *testing.T, p gatewaytest.Port, name string) routing.GatewayState {
+func state(t *testing.T, p gatewaytest.Publisher, name string) routing.GatewayState {
 	t.Helper()
 	for _, g := range p.States() {
 		if g.Name == name {
@@ -56,7 +56,7 @@ func state(t *testing.T, p gatewaytest.Port, name string) routing.GatewayState {
 
 func TestALaggingGatewayTakesATableLate(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
-		p := s.Attach(gatewaytest.PortConfig{})
+		p := s.Attach(gatewaytest.PublisherConfig{})
 		s.Gateway("g").Lag(3 * time.Second)
 		p.Offer(table(epoch(1), 1, "a-1"))
 		time.Sleep(2 * time.Second)
@@ -65,7 +65,7 @@ func TestALaggingGatewayTakesATableLate(t *testing.T) {
 		if got := s.Gateway("g").Table(); got != nil {
 			t.Fatalf("took %s too early", got.Version)
 		}
-		if !state(t, p, "g").Serves.Zero() {
+		if !state(t, p, "g").Serving.IsZero() {
 			t.Error("acknowledged what it does not serve")
 		}
 		time.Sleep(time.Second)
@@ -78,15 +78,15 @@ func TestALaggingGatewayTakesATableLate(t *testing.T) {
 
 func TestACutOffGatewayGoesOnAndIsSilent(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
-		p := s.Attach(gatewaytest.PortConfig{})
+		p := s.Attach(gatewaytest.PublisherConfig{})
 		p.Offer(table(epoch(1), 1, "a-1"))
 		synctest.Wait()
-		s.Gateway("g").Cut()
+		s.Gateway("g").Partition()
 		p.Offer(table(epoch(1), 2, "a-2"))
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
 		got := state(t, p, "g")
-		if got.Silent != 5*time.Second || got.Serves.Counter != 1 || got.Sent.Counter != 2 {
+		if got.SinceLastSeen != 5*time.Second || got.Serving.Counter != 1 || got.Sent.Counter != 2 {
 			t.Errorf("state while cut off: %+v", got)
 		}
 		if got := revision(s.Gateway("g").Table()); got != "a-1" {
@@ -94,7 +94,7 @@ func TestACutOffGatewayGoesOnAndIsSilent(t *testing.T) {
 		}
 		s.Gateway("g").Heal()
 		synctest.Wait()
-		if got := state(t, p, "g"); got.Silent != 0 || got.Serves.Counter != 2 {
+		if got := state(t, p, "g"); got.SinceLastSeen != 0 || got.Serving.Counter != 2 {
 			t.Errorf("state after healing: %+v", got)
 		}
 	}, "g")
@@ -102,18 +102,18 @@ func TestACutOffGatewayGoesOnAndIsSilent(t *testing.T) {
 
 func TestARestartedGatewayRoutesByWhatItsDiskKept(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
-		p := s.Attach(gatewaytest.PortConfig{})
+		p := s.Attach(gatewaytest.PublisherConfig{})
 		g := s.Gateway("g")
 		p.Offer(table(epoch(1), 1, "a-1"))
 		synctest.Wait()
-		g.FailKeeping(errors.New("no space left"))
+		g.FailPersist(errors.New("no space left"))
 		p.Offer(table(epoch(1), 2, "a-2"))
 		synctest.Wait()
 		got := state(t, p, "g")
-		if got.Serves.Counter != 2 || got.Keeps.Counter != 1 || got.KeepError != "no space left" {
+		if got.Serving.Counter != 2 || got.Persisted.Counter != 1 || got.PersistError != "no space left" {
 			t.Errorf("state with a full disk: %+v", got)
 		}
-		if n := len(s.MayRoute()); n != 2 {
+		if n := len(s.PossibleTables()); n != 2 {
 			t.Errorf("it may route by %d tables, want 2", n)
 		}
 		p.Close()
@@ -122,11 +122,11 @@ func TestARestartedGatewayRoutesByWhatItsDiskKept(t *testing.T) {
 		if got := revision(g.Table()); got != "a-1" {
 			t.Errorf("routes to %q after a restart without a plane", got)
 		}
-		g.FailKeeping(nil)
-		p = s.Attach(gatewaytest.PortConfig{})
+		g.FailPersist(nil)
+		p = s.Attach(gatewaytest.PublisherConfig{})
 		p.Offer(table(epoch(1), 2, "a-2"))
 		synctest.Wait()
-		if got := state(t, p, "g"); got.Keeps.Counter != 2 || got.KeepError != "" || got.Session != "g-2" {
+		if got := state(t, p, "g"); got.Persisted.Counter != 2 || got.PersistError != "" || got.Session != "g-2" {
 			t.Errorf("state after the disk has room: %+v", got)
 		}
 	}, "g")
@@ -135,13 +135,13 @@ func TestARestartedGatewayRoutesByWhatItsDiskKept(t *testing.T) {
 func TestALeaderThatSleptIsNotObeyed(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
 		var shown view.Epoch
-		old := s.Attach(gatewaytest.PortConfig{Admit: func(_ context.Context, g routing.GatewayState) (view.Epoch, error) {
+		old := s.Attach(gatewaytest.PublisherConfig{Admit: func(_ context.Context, g routing.GatewayState) (view.Epoch, error) {
 			shown = g.Epoch
 			return epoch(1), nil
 		}})
 		old.Offer(table(epoch(1), 1, "a-1"))
 		synctest.Wait()
-		next := s.Attach(gatewaytest.PortConfig{})
+		next := s.Attach(gatewaytest.PublisherConfig{})
 		next.Offer(table(epoch(2), 2, "a-2"))
 		synctest.Wait()
 		old.Offer(table(epoch(1), 99, "a-3"))
@@ -149,7 +149,7 @@ func TestALeaderThatSleptIsNotObeyed(t *testing.T) {
 		if got := revision(s.Gateway("g").Table()); got != "a-2" {
 			t.Errorf("routes to %q", got)
 		}
-		if got := state(t, old, "g"); got.Connected || got.Serves.Counter == 99 {
+		if got := state(t, old, "g"); got.Connected || got.Serving.Counter == 99 {
 			t.Errorf("the old leader sees %+v", got)
 		}
 		time.Sleep(2 * time.Second)
@@ -163,7 +163,7 @@ func TestALeaderThatSleptIsNotObeyed(t *testing.T) {
 func TestAGatewayThatIsNotAdmittedIsSentNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
 		var admit atomic.Bool
-		p := s.Attach(gatewaytest.PortConfig{Admit: func(context.Context, routing.GatewayState) (view.Epoch, error) {
+		p := s.Attach(gatewaytest.PublisherConfig{Admit: func(context.Context, routing.GatewayState) (view.Epoch, error) {
 			if !admit.Load() {
 				return view.Epoch{}, errors.New("the store does not answer")
 			}
@@ -187,7 +187,7 @@ func TestAGatewayThatIsNotAdmittedIsSentNothing(t *testing.T) {
 func TestAGoodbyeEndsTheMembership(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
 		var left string
-		p := s.Attach(gatewaytest.PortConfig{Goodbye: func(_ context.Context, name string) error { left = name; return nil }})
+		p := s.Attach(gatewaytest.PublisherConfig{Goodbye: func(_ context.Context, name string) error { left = name; return nil }})
 		p.Offer(table(epoch(1), 1, "a-1"))
 		synctest.Wait()
 		if err := s.Gateway("g").Goodbye(t.Context()); err != nil {
@@ -201,14 +201,14 @@ func TestAGoodbyeEndsTheMembership(t *testing.T) {
 
 func TestARefusedRouteIsNamed(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
-		p := s.Attach(gatewaytest.PortConfig{})
+		p := s.Attach(gatewaytest.PublisherConfig{})
 		p.Offer(table(epoch(1), 1, "a-1"))
 		synctest.Wait()
-		s.Gateway("g").Refuse("a", "not today")
+		s.Gateway("g").Reject("a", "not today")
 		p.Offer(table(epoch(1), 2, "a-2"))
 		synctest.Wait()
 		got := state(t, p, "g")
-		if got.Serves.Counter != 2 || got.Refused["a"] != "not today" || got.ServesDigest != table(epoch(1), 2, "a-2").Digest.String() {
+		if got.Serving.Counter != 2 || got.Rejected["a"] != "not today" || got.ServingDigest != table(epoch(1), 2, "a-2").Digest.String() {
 			t.Errorf("state: %+v", got)
 		}
 		if got := revision(s.Gateway("g").Table()); got != "a-1" {

@@ -10,84 +10,83 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// World is what the suite runs against: gateways, and controls that come and
-// go one after the other, never two at a time.
-type World interface {
-	// Control starts a control that every gateway follows as soon as it can.
-	Control(cfg PortConfig) Control
+// Env creates the gateways and servers under test. At most one server runs at a time.
+type Env interface {
+	// Server starts a route server to which all gateways connect.
+	Server(cfg PublisherConfig) Server
 	// Gateway starts a gateway with an empty disk.
 	Gateway(name string) Subject
-	// Close ends everything that was started.
+	// Close stops all gateways and servers.
 	Close()
 }
 
-// Control is a port that can die.
-type Control interface {
-	Port
+// Server is a [Publisher] that can be shut down.
+type Server interface {
+	Publisher
 	Close()
 }
 
-// Subject is one gateway under test; *Gateway is one.
+// Subject is a gateway under test. See [Gateway] for the meaning of its methods.
 type Subject interface {
 	Table() *routetable.Table
 	Stop()
 	Start()
-	Cut()
+	Partition()
 	Heal()
 	Tamper(service string, edit func(routetable.Route) routetable.Route) // called while it is stopped
-	FailKeeping(err error)                                               // its text need not be the one that is reported
-	Refuse(service, reason string)
+	FailPersist(err error)                                               // the reported error text may differ
+	Reject(service, reason string)
 	Goodbye(ctx context.Context) error
 }
 
-// Patience bounds how long the suite waits for what must come.
-const Patience = 20 * time.Second
+// Timeout limits how long the suite waits for a condition.
+const Timeout = 20 * time.Second
 
-// Run checks that the worlds that open makes keep every promise of a port to gateways.
-func Run(t *testing.T, open func(t *testing.T) World) {
+// Run runs the conformance suite, calling open to create each test's environment.
+func Run(t *testing.T, open func(t *testing.T) Env) {
 	for _, c := range []struct {
 		name string
 		test func(*suite)
 	}{
-		{"ATableOfferedBeforeAGatewayConnectsIsServedAndKept", offeredBefore},
-		{"ATableOfferedWhileAGatewayFollowsIsServedAndKept", offeredWhile},
-		{"NothingIsSentBeforeAdmission", admission},
-		{"TheNewestOfManyOffersIsServed", coalesced},
-		{"AStoppedGatewayStaysKnownAndServesFromItsDiskWhenStarted", restarted},
-		{"ASilentGatewayStaysKnownAndItsSilenceGrows", silent},
-		{"ACutOffGatewayDelaysNoOther", notDelayed},
-		{"ANewLeaderOfTheSameContentIsAcknowledgedByItsOwnVersion", newLeader},
-		{"AnOlderEpochIsNotObeyedAndIsShownTheHigherOne", olderEpoch},
-		{"ATableThatCannotBeKeptIsServedAndSaidNotToBeKept", notKept},
-		{"ARefusedEntryIsNamedAndTheRestIsApplied", refused},
-		{"AnEmptyTableOfAnotherIncarnationEmptiesNothing", emptied},
-		{"OtherContentUnderATablesNumberIsNoticedAndReplaced", tampered},
-		{"AGoodbyeEndsTheMembershipOnceItWasTaken", goodbye},
-		{"WhatIsAcknowledgedAsServedIsWhatIsRoutedBy", acknowledged},
+		{"OfferBeforeConnect", testOfferBeforeConnect},
+		{"OfferAfterConnect", testOfferAfterConnect},
+		{"NothingIsSentBeforeAdmission", testAdmission},
+		{"NewestOfferWins", testNewestOfferWins},
+		{"RestartUsesPersistedTable", testRestart},
+		{"UnreachableGatewayStaysListed", testUnreachable},
+		{"PartitionDoesNotDelayOthers", testPartitionIsolation},
+		{"NewLeaderVersionIsAcknowledged", testNewLeader},
+		{"OlderEpochIsFenced", testOlderEpoch},
+		{"PersistFailureIsReported", testPersistFailure},
+		{"RejectedRouteDoesNotBlockOthers", testRejectedRoute},
+		{"EmptyNewIncarnationKeepsRoutes", testEmptyNewIncarnation},
+		{"TamperedTableIsReplaced", testTamperedTable},
+		{"DeregistrationMustBeRecorded", testDeregistration},
+		{"AcknowledgedTableIsInUse", testAcknowledgement},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := open(t)
 			defer w.Close()
-			c.test(&suite{T: t, World: w})
+			c.test(&suite{T: t, Env: w})
 		})
 	}
 }
 
 type suite struct {
 	*testing.T
-	World
+	Env
 }
 
-// Await waits until the states of a port are as they must be.
-func Await(t *testing.T, p Port, what string, ok func(states map[string]routing.GatewayState) bool) {
+// Await waits until ok accepts the gateway states, keyed by name. It fails the test after [Timeout].
+func Await(t *testing.T, p Publisher, description string, ok func(states map[string]routing.GatewayState) bool) {
 	t.Helper()
-	deadline := time.NewTimer(Patience)
+	deadline := time.NewTimer(Timeout)
 	defer deadline.Stop()
-	look := time.NewTicker(20 * time.Millisecond) // silence that grows is no change
-	defer look.Stop()
+	poll := time.NewTicker(20 * time.Millisecond) // Changed does not fire as SinceLastSeen grows
+	defer poll.Stop()
 	for {
 		changed := p.Changed()
-		states := map[string]routing.GatewayState{} // :: gateway name → state
+		states := map[string]routing.GatewayState{}
 		for _, g := range p.States() {
 			states[g.Name] = g
 		}
@@ -96,30 +95,30 @@ func Await(t *testing.T, p Port, what string, ok func(states map[string]routing.
 		}
 		select {
 		case <-changed:
-		case <-look.C:
+		case <-poll.C:
 		case <-deadline.C:
-			t.Fatalf("waited in vain until %s: %+v", what, p.States())
+			t.Fatalf("timed out waiting until %s: %+v", description, p.States())
 		}
 	}
 }
 
-// settled waits until g serves and keeps v.
-func (s *suite) settled(p Port, g string, v view.Version) {
+// awaitSynced waits until gateway g serves and has persisted version v.
+func (s *suite) awaitSynced(p Publisher, g string, v view.Version) {
 	s.Helper()
-	Await(s.T, p, g+" serves and keeps "+v.String(), func(states map[string]routing.GatewayState) bool {
-		return states[g].Serves == v && states[g].Keeps == v && states[g].Connected
+	Await(s.T, p, g+" serves and has persisted "+v.String(), func(states map[string]routing.GatewayState) bool {
+		return states[g].Serving == v && states[g].Persisted == v && states[g].Connected
 	})
 }
 
-func (s *suite) routes(g Subject, service, revision string) {
+func (s *suite) assertRoute(g Subject, service, revision string) {
 	s.Helper()
 	r, ok := g.Table().Route(service)
 	if !ok || len(r.Splits) != 1 || r.Splits[0].Revision != revision {
-		s.Fatalf("service %s is routed by %+v (%v), want revision %s", service, r, ok, revision)
+		s.Fatalf("service %s has route %+v (found: %v), want revision %s", service, r, ok, revision)
 	}
 }
 
-// leader makes tables of one epoch.
+// leader builds route tables for one epoch.
 type leader view.Epoch
 
 func term(incarnation string, n uint64) leader {
@@ -130,7 +129,7 @@ func (l leader) admit(context.Context, routing.GatewayState) (view.Epoch, error)
 	return view.Epoch(l), nil
 }
 
-// table has each service at a revision: service, revision, service, revision.
+// table builds a route table from alternating service and revision names.
 func (l leader) table(counter uint64, pairs ...string) *routetable.Table {
 	var routes []routetable.Route
 	for i := 0; i < len(pairs); i += 2 {

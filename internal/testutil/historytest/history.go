@@ -1,7 +1,5 @@
-// Package historytest reads a service's history, as it is stored and as
-// `fairlead events` shows it, and refuses an order of events that cannot be.
-// It reads only reasons and details, so that harnesses in virtual time and tests
-// of processes are judged by one automaton. Read [Check] first.
+// Package historytest checks that a service's events are in a valid order. It uses only their
+// structured fields, so simulations and end-to-end tests share one state machine.
 package historytest
 
 import (
@@ -15,86 +13,86 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 )
 
-// Check says of the first event that cannot follow those before it why not.
-// The events are a service's, oldest first. As many as are kept may be the end
-// of a longer history: then nothing is said of what began before it.
+// Check returns an error for the first event that cannot follow its predecessors. events belong to
+// one service, oldest first. If there are service.MaxEvents of them, the history may be truncated,
+// and deploys that started earlier are not checked.
 func Check(events []event.Event) error {
-	h := &history{deploys: map[string]*deploy{}, whole: len(events) < service.KeptEvents}
+	h := &history{deploys: map[string]*deploy{}, complete: len(events) < service.MaxEvents}
 	for i, e := range events {
-		if err := h.take(e); err != nil {
+		if err := h.checkEvent(e); err != nil {
 			return fmt.Errorf("event %d of %d (generation %d, %s, attempt %d, %s: %s): %w", i+1, len(events), e.Generation, e.Revision, e.Attempt, e.Kind, e.Text, err)
 		}
 	}
 	return nil
 }
 
-// Parse reads what `fairlead events NAME -o json` prints.
+// Parse decodes the output of `fairlead events NAME -o json`.
 func Parse(b []byte) ([]event.Event, error) {
 	var list struct{ Events []event.Event }
 	if err := json.Unmarshal(b, &list); err != nil {
-		return nil, fmt.Errorf("cannot read a history: %w", err)
+		return nil, fmt.Errorf("cannot parse events: %w", err)
 	}
 	return list.Events, nil
 }
 
-// steps of a deploy, in order.
+// steps lists the steps of a deploy, in order.
 var steps = [...]string{"queue", "install", "instances", "ready", "routes", "finalize"}
 
 const ready, finalize = 3, 5
 
 type history struct {
-	whole    bool
-	deploys  map[string]*deploy // :: revision → its deploy
-	highest  int                // number of a revision
-	needs    bool               // an operator
-	deleted  int32              // generation of the newest deletion that was asked for
-	routed   []string           // by the newest plan of which the history tells
-	recorded []string           // in the catalog
+	complete      bool
+	deploys       map[string]*deploy // by revision
+	highest       int                // highest revision number so far
+	needsOperator bool
+	deleted       int32    // generation of the latest delete request
+	routed        []string // revisions in the latest published routes
+	recorded      []string // serving revisions in the catalog
 }
 
-// deploy is one revision's.
+// deploy is the progress of one revision's deployment.
 type deploy struct {
-	at         int // the step that is done
-	attempt    int32
-	generation int32
-	failing    bool // failed, and not undone
-	waiting    bool
-	over       string // how it ended
+	step          int // index of the last completed step
+	attempt       int32
+	generation    int32
+	failing       bool // failed and not yet rolled back
+	awaitingRetry bool
+	outcome       string // empty while in progress
 }
 
-func (h *history) take(e event.Event) error {
+func (h *history) checkEvent(e event.Event) error {
 	switch e.Reason {
 	case "DeleteRequested":
 		h.deleted = max(h.deleted, e.Generation)
 	case "RoutesRepaired":
 		h.routed = h.recorded
 	case "NeedsOperator", "NeedsOperatorResolved":
-		return h.needed(e)
+		return h.checkNeedsOperator(e)
 	case "RoutesPublished":
-		return h.published(e)
+		return h.checkRoutes(e)
 	case "StepDone", "StepFailed", "RetryScheduled", "OperationEnded", "OperationPaused":
-		return h.operation(e)
+		return h.checkOperation(e)
 	case "ChangeRequested", "RevisionDeleted", "SlotsReassigned", "SlotsMoved", "RoutesRestored",
 		"StoreRestored", "GatewayRouteDrift", "InstanceExited":
 	// Valid at any time.
 	default:
 		// Discovery alerts have their own reasons and are also valid at any time.
-		if e.Kind != "alarm" || e.Reason == "" {
+		if e.Kind != "alert" || e.Reason == "" {
 			return fmt.Errorf("unknown reason %q", e.Reason)
 		}
 	}
 	return nil
 }
 
-// operation checks an event that reports the progress of an operation.
-func (h *history) operation(e event.Event) error {
+// checkOperation checks an event that reports the progress of an operation.
+func (h *history) checkOperation(e event.Event) error {
 	switch kind := e.Details["kind"]; {
 	case !slices.Contains([]string{"deploy", "traffic", "scale", "restart", "collect", "delete"}, kind):
 		return fmt.Errorf("unknown operation %q", kind)
 	case e.Reason == "StepDone":
-		return h.done(e, kind, e.Details["step"])
+		return h.checkStepDone(e, kind, e.Details["step"])
 	case e.Reason != "OperationPaused":
-		return h.failed(e, kind)
+		return h.checkFailure(e, kind)
 	case kind != "deploy" && kind != "traffic":
 		return fmt.Errorf("a %s operation cannot be paused", kind)
 	}
@@ -110,108 +108,108 @@ func revisions(e event.Event, key string) ([]string, error) {
 	return strings.Fields(strings.ReplaceAll(list, ",", " ")), nil
 }
 
-// needed takes that an operator is needed, or is no more.
-func (h *history) needed(e event.Event) error {
-	ends := e.Reason == "NeedsOperatorResolved"
-	if ends && h.whole && !h.needs {
-		return fmt.Errorf("an operator was not needed")
+// checkNeedsOperator checks an event that raises or resolves the NeedsOperator condition.
+func (h *history) checkNeedsOperator(e event.Event) error {
+	resolved := e.Reason == "NeedsOperatorResolved"
+	if resolved && h.complete && !h.needsOperator {
+		return fmt.Errorf("NeedsOperator was resolved without being raised")
 	}
-	h.needs = !ends
+	h.needsOperator = !resolved
 	return nil
 }
 
-// of gives the deploy that the event is of; nil where it began before the history.
-func (h *history) of(e event.Event) (*deploy, error) {
+// activeDeploy returns the deploy to which e belongs, or nil if it predates a truncated history.
+func (h *history) activeDeploy(e event.Event) (*deploy, error) {
 	d := h.deploys[e.Revision]
 	switch {
-	case d == nil && h.whole:
-		return nil, fmt.Errorf("%s was never minted in this life of the service", e.Revision)
+	case d == nil && h.complete:
+		return nil, fmt.Errorf("revision %s was never created", e.Revision)
 	case d == nil:
 		return nil, nil
-	case d.over != "":
-		return nil, fmt.Errorf("the deploy of %s has ended: %s", e.Revision, d.over)
+	case d.outcome != "":
+		return nil, fmt.Errorf("the deploy of %s has already finished: %s", e.Revision, d.outcome)
 	case e.Attempt < d.attempt:
-		return nil, fmt.Errorf("it is of attempt %d, after one of attempt %d", e.Attempt, d.attempt)
+		return nil, fmt.Errorf("an event from attempt %d follows one from attempt %d", e.Attempt, d.attempt)
 	case e.Generation < d.generation:
-		return nil, fmt.Errorf("it is of generation %d, after one of generation %d", e.Generation, d.generation)
+		return nil, fmt.Errorf("an event from generation %d follows one from generation %d", e.Generation, d.generation)
 	}
 	d.generation = e.Generation
 	return d, nil
 }
 
-// done takes a step that is done.
-func (h *history) done(e event.Event, kind, step string) error {
+func (h *history) checkStepDone(e event.Event, kind, step string) error {
 	switch {
 	case kind == "deploy":
-		return h.deployed(e, slices.Index(steps[:], step))
+		return h.checkDeployStep(e, slices.Index(steps[:], step))
 	case kind == "traffic" && step == "record":
-		return h.record(e)
+		return h.recordCatalog(e)
 	case kind == "collect" && e.Details["collected"] != "":
-		return h.collected(e)
+		return h.checkCollected(e)
 	}
 	return nil
 }
 
-func (h *history) deployed(e event.Event, step int) error {
+func (h *history) checkDeployStep(e event.Event, step int) error {
 	if step == 0 {
-		return h.minted(e)
+		return h.checkNewRevision(e)
 	}
-	d, err := h.of(e)
+	d, err := h.activeDeploy(e)
 	if d == nil {
 		return err
 	}
 	switch {
 	case step < 0:
-		return fmt.Errorf("a deploy has no such step")
+		return fmt.Errorf("unknown deploy step")
 	case d.failing:
-		return fmt.Errorf("a step is done of an attempt that has failed and is not undone")
-	case d.waiting && e.Attempt == d.attempt:
-		return fmt.Errorf("attempt %d goes on after it has failed", d.attempt)
-	case !d.waiting && e.Attempt > d.attempt:
-		return fmt.Errorf("attempt %d begins, and attempt %d has not failed", e.Attempt, d.attempt)
-	case step > d.at+1:
-		return fmt.Errorf("%s is done before %s", steps[step], steps[d.at+1])
+		return fmt.Errorf("a step completed before the failed attempt was rolled back")
+	case d.awaitingRetry && e.Attempt == d.attempt:
+		return fmt.Errorf("attempt %d continued after failing", d.attempt)
+	case !d.awaitingRetry && e.Attempt > d.attempt:
+		return fmt.Errorf("attempt %d started although attempt %d has not failed", e.Attempt, d.attempt)
+	case step > d.step+1:
+		return fmt.Errorf("step %s completed before step %s", steps[step], steps[d.step+1])
 	}
-	d.at, d.attempt, d.waiting = step, e.Attempt, false
+	d.step, d.attempt, d.awaitingRetry = step, e.Attempt, false
 	if step == finalize {
-		d.over = "it is finalized"
-		return h.record(e)
+		d.outcome = "finalized"
+		return h.recordCatalog(e)
 	}
 	return nil
 }
 
-func (h *history) minted(e event.Event) error {
+func (h *history) checkNewRevision(e event.Event) error {
 	n, err := strconv.Atoi(e.Revision[strings.LastIndexByte(e.Revision, '-')+1:])
 	switch {
 	case err != nil:
-		return fmt.Errorf("%q is no revision", e.Revision)
+		return fmt.Errorf("invalid revision name %q", e.Revision)
 	case h.deploys[e.Revision] != nil:
-		return fmt.Errorf("%s is minted twice", e.Revision)
+		return fmt.Errorf("revision %s was created twice", e.Revision)
 	case n <= h.highest:
-		return fmt.Errorf("%s is minted after revision %d", e.Revision, h.highest)
+		return fmt.Errorf("revision %s was created after revision %d", e.Revision, h.highest)
 	case e.Generation <= h.deleted:
-		return fmt.Errorf("generation %d mints a revision, and generation %d has deleted the service", e.Generation, h.deleted)
+		return fmt.Errorf("generation %d created a revision after generation %d deleted the service", e.Generation, h.deleted)
 	}
 	h.highest = n
 	h.deploys[e.Revision] = &deploy{attempt: e.Attempt, generation: e.Generation}
 	return nil
 }
 
-// failed takes how an attempt ended.
-func (h *history) failed(e event.Event, kind string) error {
+// checkFailure checks an event that reports a failed step, a scheduled retry or an abandoned
+// operation.
+func (h *history) checkFailure(e event.Event, kind string) error {
 	if kind == "traffic" && e.Reason != "StepFailed" {
-		h.routed = h.recorded // it is put back
+		h.routed = h.recorded // the routes were rolled back
 	}
 	if kind != "deploy" {
 		return nil
 	}
-	d, err := h.of(e)
+	d, err := h.activeDeploy(e)
 	if d == nil {
 		return err
 	}
-	d.attempt, d.failing, d.waiting = e.Attempt, e.Reason == "StepFailed", e.Reason == "RetryScheduled"
+	d.attempt, d.failing, d.awaitingRetry = e.Attempt, e.Reason == "StepFailed", e.Reason == "RetryScheduled"
 	if e.Reason == "OperationEnded" {
-		d.over = string(e.Reason)
+		d.outcome = string(e.Reason)
 	}
 	if e.Reason != "StepFailed" {
 		h.routed = h.recorded
@@ -219,8 +217,9 @@ func (h *history) failed(e event.Event, kind string) error {
 	return nil
 }
 
-// published takes a plan: it may lead to what is ready, and to what was finalized.
-func (h *history) published(e event.Event) error {
+// checkRoutes checks that published routes point only to finalized revisions, or to the event's own
+// revision once it is ready.
+func (h *history) checkRoutes(e event.Event) error {
 	routed, err := revisions(e, "routed")
 	if err != nil {
 		return err
@@ -229,34 +228,34 @@ func (h *history) published(e event.Event) error {
 	for _, name := range routed {
 		d := h.deploys[name]
 		switch {
-		case d == nil && h.whole:
-			return fmt.Errorf("requests are led to %s, which was never minted in this life of the service", name)
+		case d == nil && h.complete:
+			return fmt.Errorf("traffic is routed to %s, which was never created", name)
 		case d == nil:
-		case name == e.Revision && (d.at < ready || d.failing || d.waiting && e.Attempt == d.attempt):
-			return fmt.Errorf("requests are led to %s, which is not ready", name)
-		case name != e.Revision && d.at < finalize:
-			return fmt.Errorf("requests are led to %s, whose deploy is not finalized", name)
+		case name == e.Revision && (d.step < ready || d.failing || d.awaitingRetry && e.Attempt == d.attempt):
+			return fmt.Errorf("traffic is routed to %s, which is not ready", name)
+		case name != e.Revision && d.step < finalize:
+			return fmt.Errorf("traffic is routed to %s, whose deploy is not finalized", name)
 		}
 	}
 	return nil
 }
 
-func (h *history) record(e event.Event) (err error) {
+func (h *history) recordCatalog(e event.Event) (err error) {
 	h.recorded, err = revisions(e, "serving")
 	h.routed = h.recorded
 	return err
 }
 
-func (h *history) collected(e event.Event) error {
+func (h *history) checkCollected(e event.Event) error {
 	switch d := h.deploys[e.Revision]; {
-	case d == nil && h.whole:
-		return fmt.Errorf("%s was never minted in this life of the service", e.Revision)
-	case d != nil && d.over == "":
-		return fmt.Errorf("%s is collected, and its deploy goes on", e.Revision)
+	case d == nil && h.complete:
+		return fmt.Errorf("revision %s was never created", e.Revision)
+	case d != nil && d.outcome == "":
+		return fmt.Errorf("revision %s was collected during its deploy", e.Revision)
 	case slices.Contains(h.routed, e.Revision):
-		return fmt.Errorf("%s is collected, and requests are led to it", e.Revision)
+		return fmt.Errorf("revision %s was collected while traffic is routed to it", e.Revision)
 	case slices.Contains(h.recorded, e.Revision):
-		return fmt.Errorf("%s is collected, and the catalog has it", e.Revision)
+		return fmt.Errorf("revision %s was collected while the catalog lists it as serving", e.Revision)
 	}
 	return nil
 }

@@ -1,4 +1,3 @@
-// Package hosttest holds what every implementation of the port to hosts must
-// do, and a fleet in memory that does it. Read [Run] for the promises, [Sim]
-// for the fleet. It belongs to tests and harnesses alone.
+// Package hosttest provides a conformance suite for the controller's interface to hosts ([Run]), and
+// an in-memory implementation for tests ([Sim]).
 package hosttest

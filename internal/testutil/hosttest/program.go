@@ -15,28 +15,27 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
-// QuickExit, as GORACE, spares programs built with the race detector the second
-// that they would sleep before they exit.
+// QuickExit is a GORACE value that disables the race detector's one-second sleep at exit.
 const QuickExit = "atexit_sleep_ms=0"
 
-// programArg makes a test binary a program of the suite instead.
+// programArg is the argument that makes a test binary run a Program instead of its tests.
 const programArg = "hosttest-program"
 
-// Programs of the real world beyond those of the suite.
+// Additional programs for tests that run real processes.
 const (
-	Prints    Program = "prints"     // serves, and prints a line at every request
-	Loopback6 Program = "loopback-6" // listens on [::1] only
-	Stubborn  Program = "stubborn"   // serves, and ignores SIGTERM
-	Env       Program = "env"        // serves its environment, ids and working directory
-	Floods    Program = "floods"     // serves, and prints as fast as it can
-	OwnAddr   Program = "other-loop" // listens on 127.0.0.2 only
-	Wavers    Program = "wavers"     // serves, and answers every other question for /ready with 503
-	Deafens   Program = "deafens"    // serves, and closes its listening socket when asked for /close
-	Keeps     Program = "keeps"      // serves, and keeps what asks for /keep open until it is asked for /release
+	Prints         Program = "prints"          // logs each request
+	Loopback6      Program = "loopback-6"      // listens on [::1] only
+	IgnoresSIGTERM Program = "ignores-sigterm" // must be stopped with SIGKILL
+	Env            Program = "env"             // responds with its environment, IDs and directory
+	FloodsLog      Program = "floods"          // writes output as fast as possible
+	OtherLoopback  Program = "other-loop"      // listens on 127.0.0.2 only
+	FlapsReadiness Program = "flaps-readiness" // returns 503 for every second request to /ready
+	ClosesListener Program = "closes-listener" // stops listening after a request to /close
+	BlocksRequests Program = "blocks-requests" // blocks /keep until /release is requested
 )
 
-// Main runs the program that a test binary was started as, and does not return
-// then. A package whose tests run real instances calls it first in TestMain.
+// Main runs a Program and exits if the test binary was started as one, and otherwise returns. Tests
+// that run real instances must call it first in TestMain.
 func Main() {
 	if len(os.Args) < 3 || os.Args[1] != programArg {
 		return
@@ -48,14 +47,14 @@ func Main() {
 	os.Exit(0)
 }
 
-// TemplateOf runs a program by the present test binary.
+// TemplateOf returns a template that runs p using the current test binary.
 func TemplateOf(p Program) service.Template {
 	if p == Missing {
 		return service.Template{Command: []string{"no-such-command-anywhere"}}
 	}
 	self, err := os.Executable()
 	if err != nil {
-		panic(fmt.Sprintf("cannot find the test binary: %v", err)) // of tests only
+		panic(fmt.Sprintf("cannot find the test binary: %v", err))
 	}
 	return service.Template{
 		Command: []string{self, programArg, string(p), "$(PORT)"},
@@ -65,7 +64,7 @@ func TemplateOf(p Program) service.Template {
 
 func runProgram(p Program) error {
 	port := os.Args[3]
-	if p == Stubborn {
+	if p == IgnoresSIGTERM {
 		signal.Ignore(syscall.SIGTERM)
 	}
 	switch p {
@@ -76,14 +75,14 @@ func runProgram(p Program) error {
 		return serve("127.0.0.1:0", "hello")
 	case Loopback6:
 		return serve("[::1]:"+port, "hello")
-	case OwnAddr:
+	case OtherLoopback:
 		return serve("127.0.0.2:"+port, "hello")
 	case Exits:
 		time.AfterFunc(200*time.Millisecond, func() {
 			fmt.Println("these are my last words")
 			os.Exit(3)
 		})
-	case Floods:
+	case FloodsLog:
 		go flood()
 	}
 	return serve("127.0.0.1:"+port, p)
@@ -91,7 +90,7 @@ func runProgram(p Program) error {
 
 func flood() {
 	for i := 0; ; i++ {
-		fmt.Println("line", strconv.Itoa(i), "of a flood that does not end while anybody looks at it")
+		fmt.Println("line", strconv.Itoa(i), "of filler output, written continuously to fill the log")
 	}
 }
 
@@ -100,22 +99,22 @@ func serve(addr string, p Program) error {
 	if err != nil {
 		return err
 	}
-	var asked atomic.Int64
+	var readyChecks atomic.Int64
 	release := make(chan struct{})
 	err = http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.URL.Path == "/unready":
 			http.Error(w, "not yet", http.StatusServiceUnavailable)
-		case p == Wavers && r.URL.Path == "/ready" && asked.Add(1)%2 == 0:
+		case p == FlapsReadiness && r.URL.Path == "/ready" && readyChecks.Add(1)%2 == 0:
 			http.Error(w, "not now", http.StatusServiceUnavailable)
-		case p == Deafens && r.URL.Path == "/close":
+		case p == ClosesListener && r.URL.Path == "/close":
 			l.Close()
 			hello(w)
-		case p == Keeps && r.URL.Path == "/keep":
+		case p == BlocksRequests && r.URL.Path == "/keep":
 			w.WriteHeader(http.StatusOK)
 			_ = http.NewResponseController(w).Flush()
 			<-release
-		case p == Keeps && r.URL.Path == "/release":
+		case p == BlocksRequests && r.URL.Path == "/release":
 			close(release)
 			hello(w)
 		case p == Prints:
@@ -133,7 +132,7 @@ func serve(addr string, p Program) error {
 			hello(w)
 		}
 	}))
-	if p == Deafens {
+	if p == ClosesListener {
 		time.Sleep(time.Hour)
 	}
 	return err

@@ -17,81 +17,80 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Back-off between the processes of one slot, as the real host has it.
+// Restart backoff, matching the real host's defaults.
 const (
-	backoffFirst = 100 * time.Millisecond
-	backoffMost  = 30 * time.Second
+	initialBackoff = 100 * time.Millisecond
+	maxBackoff     = 30 * time.Second
 )
 
-// Behaviour is what a simulated program, and the machine under it, do. The
-// zero Behaviour is ready at once and runs until it is stopped.
+// Behaviour configures a simulated process and its host. With the zero value, the process is ready
+// immediately and runs until it is stopped.
 type Behaviour struct {
 	// ReadyAfter is the time from start to live.
 	ReadyAfter time.Duration
-	// ExitAfter ends each process by itself, this long after its start; zero means never.
+	// ExitAfter is the time from start until the process crashes. Zero means never.
 	ExitAfter time.Duration
-	// ExitStatus shown then; empty means "exit status 1".
+	// ExitStatus is reported after a crash. The default is "exit status 1".
 	ExitStatus string
 	// HostError reports each exit as a launch that failed because of the host.
 	HostError bool
-	// NeverListens keeps it starting for ever.
+	// NeverListens keeps the instance in the starting state.
 	NeverListens bool
-	// WrongPort makes it listen on this port instead of its own; zero means its own.
+	// WrongPort, if nonzero, is used instead of the assigned port.
 	WrongPort int
-	// DrainFor is how long leases are held after a withdrawal, at most the stop's drain.
+	// DrainFor is how long draining takes, limited by the drain timeout.
 	DrainFor time.Duration
-	// CommandDelay is between a command's call and its effect. A call whose
-	// context ends meanwhile fails as unknown, and its effect still lands.
+	// CommandDelay delays each command. If the context is cancelled meanwhile, the call returns
+	// errcode.Unknown but the command still takes effect.
 	CommandDelay time.Duration
-	// Refuse makes the host refuse to prepare or assign, with this reason.
-	Refuse string
-	// RefuseCode of that; empty means fault.Invalid.
-	RefuseCode errcode.Code
+	// RejectReason, if set, makes Prepare and Assign fail with this message.
+	RejectReason string
+	// RejectCode is the code of that error. The default is errcode.Invalid.
+	RejectCode errcode.Code
 }
 
-// Command is one command that a host obeyed or refused, in the order of effect.
+// Command records a command that a simulated host executed or rejected.
 type Command struct {
-	Epoch    view.Epoch
-	Host     string
-	Kind     string // "prepare", "assign" or "stop"
-	Slot     string // of assign and stop
-	Revision string // of prepare and assign
-	Round    int32
-	Err      error // the host's refusal
+	Epoch             view.Epoch
+	Host              string
+	Kind              string // "prepare", "assign" or "stop"
+	Slot              string // set for assign and stop
+	Revision          string // set for prepare and assign
+	RestartGeneration int32
+	Err               error // non-nil if rejected
 }
 
-// Sim is a fleet of hosts in memory. It has no goroutine and no socket, only
-// timers, so it runs inside a testing/synctest bubble; what happens depends on
-// the order of calls and of instants alone. Several controllers may share one.
+// Sim simulates a fleet of hosts deterministically in memory. It uses only timers, so it works in a
+// testing/synctest bubble. Several controllers can share one Sim.
 type Sim struct {
-	mu      sync.Mutex
-	hosts   map[string]*simHost // :: host name → host
-	changed notify.Broadcast
-	behave  func(host string, a service.Assignment) Behaviour
-	minted  int
-	log     []Command
-	polls   Polls
-	torn    []string // instances that ran when their host was let go as an empty one
+	mu              sync.Mutex
+	hosts           map[string]*simHost // keyed by name
+	changed         notify.Broadcast
+	behave          func(host string, a service.Assignment) Behaviour
+	started         int
+	log             []Command
+	observer        InstanceObserver
+	killedOnRelease []string // instance IDs
 }
 
 type simHost struct {
 	workload.Host
-	fence     host.Fence
-	connected bool
-	running   bool // its process; instances live on without it
-	hushed    bool // connected, but nothing passes
-	waiting   []func()
-	heard     time.Time
-	slots     map[string]*simSlot // :: slot → slot
-	shown     []workload.Instance // what was told, frozen when nothing passes
-	knew      bool                // reported since it connected
-	forgotten bool                // not heard since the leader's process started
-	leaving   bool
-	left      bool
-	full      string // why it takes no more instances
+	fence               host.Fence
+	connected           bool
+	running             bool // the host process is up; instances can outlive it
+	stalled             bool // connected, but no messages are delivered
+	waiting             []func()
+	lastSeen            time.Time
+	slots               map[string]*simSlot // keyed by slot ID
+	lastReport          []workload.Instance // used while disconnected or stalled
+	reported            bool                // has sent a report since it connected
+	forgotten           bool                // not seen since the leader started
+	leaving             bool
+	left                bool
+	unschedulableReason string
 }
 
-// NewSim makes a fleet whose hosts are connected and run nothing.
+// NewSim returns a fleet of connected hosts with no instances.
 func NewSim(hosts ...workload.Host) *Sim {
 	s := &Sim{
 		hosts:  map[string]*simHost{},
@@ -99,44 +98,43 @@ func NewSim(hosts ...workload.Host) *Sim {
 	}
 	for _, h := range hosts {
 		s.hosts[h.Name] = &simHost{
-			Host: h, connected: true, running: true, knew: true, heard: time.Now(),
+			Host: h, connected: true, running: true, reported: true, lastSeen: time.Now(),
 			slots: map[string]*simSlot{},
 		}
 	}
 	return s
 }
 
-// Welcome says who leads to the hosts that are connected, as a stream's first
-// message does: from then on they obey no earlier leader.
-func (s *Sim) Welcome(e view.Epoch) {
+// AnnounceLeader simulates a new leader's handshake. Connected hosts then reject earlier epochs.
+func (s *Sim) AnnounceLeader(e view.Epoch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, h := range s.hosts {
 		if !h.connected || !h.running {
 			continue
 		}
-		if v, err := h.fence.Judge(e); err == nil {
+		if v, err := h.fence.Evaluate(e); err == nil {
 			h.fence = v.Fence
 		}
 	}
 }
 
-// Behave sets what programs do from now on; f is asked at each command and at
-// each start of a process, and must not call the Sim.
-func (s *Sim) Behave(f func(host string, a service.Assignment) Behaviour) {
+// SetBehaviour sets the function that is consulted for each command and process start. It must not
+// call the Sim.
+func (s *Sim) SetBehaviour(f func(host string, a service.Assignment) Behaviour) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.behave = f
 }
 
-// Commands returns what took effect or was refused so far.
+// Commands returns the executed and rejected commands in order.
 func (s *Sim) Commands() []Command {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.log)
 }
 
-// States is part of the port.
+// States returns the known hosts, sorted by name.
 func (s *Sim) States() []workload.HostState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -151,29 +149,29 @@ func (s *Sim) States() []workload.HostState {
 }
 
 func (h *simHost) state() workload.HostState {
-	st := workload.HostState{Host: h.Host, Connected: h.connected, Reported: h.knew, Leaving: h.leaving, Left: h.left, Refuses: h.full}
-	if !h.connected || h.hushed {
-		st.Silent = time.Since(h.heard)
-		st.Instances = slices.Clone(h.shown)
+	st := workload.HostState{Host: h.Host, Connected: h.connected, Reported: h.reported, Leaving: h.leaving, Left: h.left, UnschedulableReason: h.unschedulableReason}
+	if !h.connected || h.stalled {
+		st.SinceLastSeen = time.Since(h.lastSeen)
+		st.Instances = slices.Clone(h.lastReport)
 		return st
 	}
 	st.Instances = h.instances()
 	return st
 }
 
-// instances are all of the host's, as of now, ordered by identity.
+// instances returns the host's current instances, sorted by ID.
 func (h *simHost) instances() []workload.Instance {
 	var out []workload.Instance
 	for _, sl := range h.slots {
 		for _, p := range sl.procs {
-			out = append(out, p.now())
+			out = append(out, p.snapshot())
 		}
 	}
 	sortInstances(out)
 	return out
 }
 
-// Changed is part of the port.
+// Changed returns a channel that is closed at the next state change.
 func (s *Sim) Changed() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -184,26 +182,25 @@ func (s *Sim) changedLocked() {
 	s.changed.Notify()
 }
 
-// Prepare is part of the port.
+// Prepare records a prepare command. It starts no process.
 func (s *Sim) Prepare(ctx context.Context, e view.Epoch, hostName, revision string, t service.Template) error {
 	c := Command{Epoch: e, Host: hostName, Kind: "prepare", Revision: revision}
 	return s.do(ctx, c, service.Assignment{Revision: revision, Template: t}, func(*simHost) {})
 }
 
-// Assign is part of the port.
+// Assign starts or updates a slot.
 func (s *Sim) Assign(ctx context.Context, e view.Epoch, hostName string, a service.Assignment) error {
-	c := Command{Epoch: e, Host: hostName, Kind: "assign", Slot: a.Slot, Revision: a.Revision, Round: a.Round}
+	c := Command{Epoch: e, Host: hostName, Kind: "assign", Slot: a.Slot, Revision: a.Revision, RestartGeneration: a.RestartGeneration}
 	return s.do(ctx, c, a, func(h *simHost) { s.assignLocked(h, a) })
 }
 
-// Stop is part of the port.
+// Stop drains and removes a slot.
 func (s *Sim) Stop(ctx context.Context, e view.Epoch, hostName string, st service.Stop) error {
 	c := Command{Epoch: e, Host: hostName, Kind: "stop", Slot: st.Slot}
 	return s.do(ctx, c, service.Assignment{Slot: st.Slot}, func(h *simHost) { s.stopLocked(h, st) })
 }
 
-// Release is part of the port: a host that leaves stops what is left there, and
-// has left once nothing runs.
+// Release lets a leaving host stop its remaining instances and shut down.
 func (s *Sim) Release(ctx context.Context, e view.Epoch, hostName string, r service.Release) error {
 	kind := "release"
 	if r.Empty {
@@ -213,34 +210,34 @@ func (s *Sim) Release(ctx context.Context, e view.Epoch, hostName string, r serv
 		if h.leaving {
 			for _, in := range h.instances() {
 				if r.Empty && in.State != workload.InstanceExited {
-					s.torn = append(s.torn, in.ID)
+					s.killedOnRelease = append(s.killedOnRelease, in.ID)
 				}
 			}
-			s.endLeavingLocked(h)
+			s.finishLeavingLocked(h)
 		}
 	})
 }
 
-// do carries a command to its host and waits for the answer as long as ctx allows.
+// do sends a command and waits for its result until ctx is done.
 func (s *Sim) do(ctx context.Context, c Command, a service.Assignment, effect func(*simHost)) error {
-	answer := make(chan error, 1)
-	if err := s.send(ctx, c, a, func(h *simHost) { answer <- s.obeyLocked(h, c, a, effect) }); err != nil {
+	result := make(chan error, 1)
+	if err := s.send(ctx, c, a, func(h *simHost) { result <- s.executeLocked(h, c, a, effect) }); err != nil {
 		return err
 	}
 	select {
-	case err := <-answer:
+	case err := <-result:
 		return err
 	default:
 	}
 	select {
-	case err := <-answer:
+	case err := <-result:
 		return err
 	case <-ctx.Done():
-		return errcode.New(errcode.Unknown, "", "cannot say whether host %q did it: %w", c.Host, ctx.Err())
+		return errcode.New(errcode.Unknown, "", "result of the command to host %q is unknown: %w", c.Host, ctx.Err())
 	}
 }
 
-// send runs deliver at once, after the command's delay, or when the host can be heard again.
+// send calls deliver after any CommandDelay or, for a stalled host, when it resumes.
 func (s *Sim) send(ctx context.Context, c Command, a service.Assignment, deliver func(*simHost)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -253,7 +250,7 @@ func (s *Sim) send(ctx context.Context, c Command, a service.Assignment, deliver
 	}
 	delay := s.behave(c.Host, a).CommandDelay
 	switch {
-	case h.hushed:
+	case h.stalled:
 		h.waiting = append(h.waiting, func() { deliver(h) })
 	case delay > 0:
 		time.AfterFunc(delay, func() {
@@ -267,22 +264,22 @@ func (s *Sim) send(ctx context.Context, c Command, a service.Assignment, deliver
 	return nil
 }
 
-// obeyLocked judges a command as a real host does, and applies it.
-func (s *Sim) obeyLocked(h *simHost, c Command, a service.Assignment, effect func(*simHost)) error {
+// executeLocked checks a command's epoch as a real host does, and applies the command.
+func (s *Sim) executeLocked(h *simHost, c Command, a service.Assignment, effect func(*simHost)) error {
 	if !h.running {
-		return errcode.New(errcode.Unknown, "", "cannot say whether host %q did it: it went away", h.Name)
+		return errcode.New(errcode.Unknown, "", "result of the command to host %q is unknown: the host stopped", h.Name)
 	}
-	verdict, err := h.fence.Judge(c.Epoch)
+	verdict, err := h.fence.Evaluate(c.Epoch)
 	if err == nil {
 		h.fence = verdict.Fence
-		if b := s.behave(h.Name, a); b.Refuse != "" && (c.Kind == "prepare" || c.Kind == "assign") {
-			err = errcode.New(cmp.Or(b.RefuseCode, errcode.Invalid), "", "%s", b.Refuse)
+		if b := s.behave(h.Name, a); b.RejectReason != "" && (c.Kind == "prepare" || c.Kind == "assign") {
+			err = errcode.New(cmp.Or(b.RejectCode, errcode.Invalid), "", "%s", b.RejectReason)
 		}
 	}
 	c.Err = err
 	s.log = append(s.log, c)
 	if err != nil {
-		return fmt.Errorf("host %q refused: %w", h.Name, err)
+		return fmt.Errorf("host %q rejected the command: %w", h.Name, err)
 	}
 	effect(h)
 	s.changedLocked()

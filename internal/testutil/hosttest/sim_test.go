@@ -21,9 +21,9 @@ func fleet() *hosttest.Sim {
 }
 
 func TestTheSimulatedFleetKeepsThePromisesOfThePort(t *testing.T) {
-	hosttest.Run(t, func(t *testing.T) hosttest.World {
+	hosttest.Run(t, func(t *testing.T) hosttest.Harness {
 		sim := fleet()
-		sim.Behave(func(_ string, a service.Assignment) hosttest.Behaviour {
+		sim.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			if len(a.Template.Command) == 0 {
 				return hosttest.Behaviour{}
 			}
@@ -35,11 +35,11 @@ func TestTheSimulatedFleetKeepsThePromisesOfThePort(t *testing.T) {
 			case hosttest.WrongPort:
 				return hosttest.Behaviour{WrongPort: 8000}
 			case hosttest.Missing:
-				return hosttest.Behaviour{Refuse: "cannot find it"}
+				return hosttest.Behaviour{RejectReason: "cannot find it"}
 			}
 			return hosttest.Behaviour{}
 		})
-		return hosttest.World{
+		return hosttest.Harness{
 			Hosts: sim, Names: []string{"alpha", "beta"}, Epoch: epoch,
 			Template: func(p hosttest.Program) service.Template {
 				return service.Template{Command: []string{string(p)}}
@@ -59,7 +59,7 @@ func assign(t *testing.T, s *hosttest.Sim, slot string) {
 func TestTheSimulationRunsInAVirtualClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := fleet()
-		s.Behave(func(string, service.Assignment) hosttest.Behaviour {
+		s.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: time.Second, ExitAfter: 2500 * time.Millisecond}
 		})
 		assign(t, s, "x-00001.0")
@@ -77,7 +77,7 @@ func TestTheSimulationRunsInAVirtualClock(t *testing.T) {
 func TestAnUnansweredCommandStillLands(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := fleet()
-		s.Behave(func(string, service.Assignment) hosttest.Behaviour {
+		s.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{CommandDelay: time.Second}
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -101,7 +101,7 @@ func TestADisconnectedHostShowsWhatItLastReported(t *testing.T) {
 		s.Kill(s.Running()[0].ID)
 		time.Sleep(3 * time.Second)
 		st := s.States()[0]
-		if st.Connected || st.Silent != 3*time.Second || st.Instances[0].State != workload.InstanceLive {
+		if st.Connected || st.SinceLastSeen != 3*time.Second || st.Instances[0].State != workload.InstanceLive {
 			t.Errorf("have %+v, want the live instance of 3 s ago", st)
 		}
 		s.Connect("alpha")
@@ -115,13 +115,13 @@ func TestALostMachineRunsItsSlotsAgainWhenItReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := fleet()
 		assign(t, s, "x-00001.0")
-		was := s.Running()[0].ID
-		s.Lose("alpha")
+		old := s.Running()[0].ID
+		s.PowerOff("alpha")
 		if n := len(s.Running()); n != 0 {
 			t.Fatalf("%d processes run on a lost machine", n)
 		}
 		s.Connect("alpha")
-		if got := s.Running(); len(got) != 1 || got[0].ID == was {
+		if got := s.Running(); len(got) != 1 || got[0].ID == old {
 			t.Errorf("have %+v, want one new instance", got)
 		}
 	})

@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Hosts is the port under test.
+// Hosts is the interface under test, through which the controller manages hosts.
 type Hosts interface {
 	States() []workload.HostState
 	Changed() <-chan struct{}
@@ -20,77 +20,77 @@ type Hosts interface {
 	Release(ctx context.Context, e view.Epoch, host string, r service.Release) error
 }
 
-// Program is one that every world can run.
+// Program names a test workload. Every Harness must support the following programs.
 type Program string
 
 const (
 	Serves       Program = "serves"        // ready at once, runs until it is stopped
 	Exits        Program = "exits"         // serves, and exits after about 200 ms with status 3
 	NeverListens Program = "never-listens" // runs and opens no socket
-	WrongPort    Program = "wrong-port"    // listens on another port than its own
+	WrongPort    Program = "wrong-port"    // ignores its assigned port
 	Missing      Program = "missing"       // its command does not exist
 )
 
-// World is one implementation with at least two hosts, which run nothing.
-type World struct {
+// Harness provides the implementation under test, with at least two hosts and no instances.
+type Harness struct {
 	Hosts Hosts
-	// Names of the hosts, in order.
+	// Names lists the hosts in sorted order.
 	Names []string
-	// Epoch in force. Its number is at least 2.
+	// Epoch is the current leader's epoch. Its number must be at least 2.
 	Epoch view.Epoch
-	// Template that runs a program.
+	// Template returns a template that runs the program.
 	Template func(Program) service.Template
-	// Crash ends a host's process as kill -9 does; Connect starts it again.
+	// Crash kills a host process, and Connect restarts it.
 	Crash   func(host string)
 	Connect func(host string)
 }
 
-// Run holds an implementation against every promise of the port.
-func Run(t *testing.T, open func(t *testing.T) World) {
-	promises := []struct {
+// Run runs the conformance suite, calling open once per subtest.
+func Run(t *testing.T, open func(t *testing.T) Harness) {
+	tests := []struct {
 		name string
-		hold func(*testing.T, *fixture)
+		run  func(*testing.T, *fixture)
 	}{
-		{"EveryHostIsListedByName", everyHostIsListed},
-		{"AnAssignedSlotBecomesLive", assignedBecomesLive},
-		{"LiveForGrowsWithoutAReport", liveForGrows},
-		{"TheSameAssignmentTwiceIsOneProcess", sameAssignmentTwice},
-		{"AStoppedSlotLeavesTheStates", stoppedLeaves},
-		{"StoppingAnUnknownSlotIsDoneAlready", stopUnknown},
-		{"ASlotCanBeAssignedAgainAfterItsStop", assignAfterStop},
-		{"AnOlderEpochIsRefusedAndChangesNothing", olderRefused},
-		{"ARivalEpochIsRefused", rivalRefused},
-		{"AnotherIncarnationIsAcceptedAndTheOldOneStaysFenced", foreignAccepted},
-		{"AProgramThatExitsIsSeenRestarting", exitsRestarts},
-		{"AProcessStartedAgainSaysHowTheOneBeforeItEnded", restartedSaysBefore},
-		{"AProgramThatNeverListensIsNotLive", neverListens},
-		{"AProgramOnAnotherPortIsToldSo", wrongPort},
-		{"AHigherRoundReplacesTheProcessOnceTheNewOneIsLive", higherRound},
-		{"ExclusiveReplacementStopsTheOldProcessFirst", exclusiveReplacement},
-		{"ALowerRoundChangesNothing", lowerRound},
-		{"AnAssignmentOfAnotherLifeOfASlotsNameReplacesTheProcessAtOnce", anotherLifeReplaces},
-		{"WhatCannotRunBesideAnotherWaitsForTheEndOfAnEarlierLife", exclusiveLifeWaits},
-		{"AStopOfAnotherLifeOfASlotsNameChangesNothing", anotherLifeSpared},
-		{"PrepareRefusesACommandThatDoesNotExist", prepareMissing},
-		{"PrepareRunsNothing", prepareRunsNothing},
-		{"ACommandToAnUnknownHostFails", unknownHost},
-		{"ACommandWithAnEndedContextFails", endedContext},
-		{"ACrashedHostsInstancesLiveOnAndAreAdopted", crashAdopts},
+		{"States_ListsHostsByName", testListsHosts},
+		{"Assign_StartsInstance", testAssignStartsInstance},
+		{"States_LiveForIncreasesBetweenReports", testLiveForIncreases},
+		{"Assign_IsIdempotent", testAssignIsIdempotent},
+		{"Stop_RemovesInstance", testStopRemovesInstance},
+		{"Stop_UnknownSlotSucceeds", testStopUnknownSlot},
+		{"Assign_AfterStop", testAssignAfterStop},
+		{"Fence_RejectsOlderEpoch", testOlderEpochRejected},
+		{"Fence_RejectsConflictingEpoch", testConflictingEpochRejected},
+		{"Fence_AcceptsNewIncarnation", testNewIncarnationAccepted},
+		{"Instance_RestartsAfterExit", testRestartAfterExit},
+		{"Instance_ReportsPreviousExit", testReportsPreviousExit},
+		{"Instance_NotLiveUntilListening", testNotListening},
+		{"Instance_ReportsWrongPort", testWrongPort},
+		{"Restart_WaitsForReplacement", testHigherRestartGeneration},
+		{"Restart_ExclusiveStopsOldProcessFirst", testExclusiveRestart},
+		{"Restart_IgnoresLowerGeneration", testLowerRestartGeneration},
+		{"Assign_NewRevisionUIDReplacesProcess", testNewUIDReplacesProcess},
+		{"Assign_ExclusiveWaitsForOldRevisionUID", testExclusiveNewUIDWaits},
+		{"Stop_IgnoresOtherRevisionUID", testStopIgnoresOtherUID},
+		{"Prepare_RejectsMissingCommand", testPrepareMissingCommand},
+		{"Prepare_StartsNoProcess", testPrepareStartsNothing},
+		{"Assign_UnknownHostFails", testUnknownHost},
+		{"Assign_CancelledContextFails", testCancelledContext},
+		{"Host_AdoptsInstancesAfterCrash", testAdoptionAfterCrash},
 	}
-	for _, p := range promises {
+	for _, p := range tests {
 		t.Run(p.name, func(t *testing.T) {
 			w := open(t)
 			if len(w.Names) < 2 || w.Epoch.Number < 2 {
-				t.Fatalf("world has %d hosts and epoch %v, want two and a number of 2", len(w.Names), w.Epoch)
+				t.Fatalf("harness has %d hosts and epoch %v, want at least 2 hosts and epoch number 2 or higher", len(w.Names), w.Epoch)
 			}
-			p.hold(t, &fixture{World: w, host: w.Names[0]})
+			p.run(t, &fixture{Harness: w, host: w.Names[0]})
 		})
 	}
 }
 
-// fixture is a world and the host that most promises are tried on.
+// fixture is a Harness with a default host for commands.
 type fixture struct {
-	World
+	Harness
 	host string
 }
 
@@ -114,7 +114,7 @@ func (f *fixture) stop(t *testing.T, slot string) {
 	}
 }
 
-// instances of one slot, as the states have them now.
+// instances returns the currently reported instances of a slot.
 func (f *fixture) instances(slot string) []workload.Instance {
 	var out []workload.Instance
 	for _, st := range f.Hosts.States() {
@@ -127,14 +127,14 @@ func (f *fixture) instances(slot string) []workload.Instance {
 	return out
 }
 
-// patience is far above what any promise takes on a loaded machine.
-const patience = 30 * time.Second
+// awaitTimeout is generous, to allow for heavily loaded machines.
+const awaitTimeout = 30 * time.Second
 
-// await returns the slot's instances once they satisfy ok. It looks at every
-// change, and every 20 ms besides, because LiveFor grows without one.
-func (f *fixture) await(t *testing.T, slot, what string, ok func([]workload.Instance) bool) []workload.Instance {
+// await returns the slot's instances once they satisfy ok. It checks after every change and also
+// polls, because LiveFor increases without a notification.
+func (f *fixture) await(t *testing.T, slot, desc string, ok func([]workload.Instance) bool) []workload.Instance {
 	t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(awaitTimeout)
 	for {
 		changed := f.Hosts.Changed()
 		got := f.instances(slot)
@@ -142,14 +142,14 @@ func (f *fixture) await(t *testing.T, slot, what string, ok func([]workload.Inst
 			return got
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("slot %s: no %s within %v, have %+v", slot, what, patience, got)
+			t.Fatalf("slot %s: no %s within %v, have %+v", slot, desc, awaitTimeout, got)
 		}
-		again := time.NewTimer(20 * time.Millisecond)
+		timer := time.NewTimer(20 * time.Millisecond)
 		select {
 		case <-changed:
-		case <-again.C:
+		case <-timer.C:
 		}
-		again.Stop()
+		timer.Stop()
 	}
 }
 

@@ -1,8 +1,6 @@
-// Package porttest gives tests loopback ports that stay what they were given as:
-// [Dead] ones, at which nobody listens, and [Free] ones, at which a process of
-// the test will. A port that was listened at and closed is neither: the kernel
-// gives it to whoever asks next, and on a busy machine that is soon. It belongs
-// to tests and never serves at a port itself.
+// Package porttest reserves loopback ports for tests. [Refusing] returns a port that refuses
+// connections, and [Free] one on which the test can listen. Opening and closing a listener is not
+// enough, because the kernel may immediately reassign its port.
 package porttest
 
 import (
@@ -14,17 +12,17 @@ import (
 	"testing"
 )
 
-// A Port at which connections are refused until somebody listens.
+// Port is a reserved port that refuses connections until Listen is called.
 type Port struct {
-	file    *os.File // a socket that is bound and does not listen
+	file    *os.File // a bound socket that is not listening
 	address string
 }
 
-// Dead is a port of 127.0.0.1 that is refused until the test ends or Listen is
-// called, and that nobody else is given meanwhile.
-func Dead(t testing.TB) *Port {
+// Refusing reserves a port on 127.0.0.1 that refuses connections until Listen is called or the test
+// finishes.
+func Refusing(t testing.TB) *Port {
 	t.Helper()
-	syscall.ForkLock.RLock() // no child may inherit it
+	syscall.ForkLock.RLock() // child processes must not inherit the socket
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
 	if err == nil {
 		syscall.CloseOnExec(fd)
@@ -33,7 +31,7 @@ func Dead(t testing.TB) *Port {
 	if err != nil {
 		t.Fatalf("cannot open a socket: %v", err)
 	}
-	p := &Port{file: os.NewFile(uintptr(fd), "dead port")}
+	p := &Port{file: os.NewFile(uintptr(fd), "reserved port")}
 	t.Cleanup(func() { p.file.Close() })
 	if err := syscall.Bind(fd, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}); err != nil {
 		t.Fatalf("cannot bind a port: %v", err)
@@ -41,60 +39,58 @@ func Dead(t testing.TB) *Port {
 	name, err := syscall.Getsockname(fd)
 	in4, ok := name.(*syscall.SockaddrInet4)
 	if err != nil || !ok {
-		t.Fatalf("cannot learn the port of a socket: %v", err)
+		t.Fatalf("cannot get the socket's port: %v", err)
 	}
-	p.address = at(in4.Port)
+	p.address = loopback(in4.Port)
 	return p
 }
 
-// Address is "127.0.0.1:PORT".
+// Address returns "127.0.0.1:PORT".
 func (p *Port) Address() string { return p.address }
 
-// Listen brings it to life: the listener is the caller's, and the port with it. It
-// may be called once.
+// Listen starts accepting connections on the port. It may be called once, and the caller must close
+// the listener.
 func (p *Port) Listen(t testing.TB) net.Listener {
 	t.Helper()
 	if err := syscall.Listen(int(p.file.Fd()), syscall.SOMAXCONN); err != nil {
-		t.Fatalf("cannot listen at %s: %v", p.address, err)
+		t.Fatalf("cannot listen on %s: %v", p.address, err)
 	}
 	l, err := net.FileListener(p.file)
 	if err != nil {
-		t.Fatalf("cannot listen at %s: %v", p.address, err)
+		t.Fatalf("cannot listen on %s: %v", p.address, err)
 	}
-	if err := p.file.Close(); err != nil { // the listener has a descriptor of its own
+	if err := p.file.Close(); err != nil { // FileListener duplicated the descriptor
 		t.Fatal(err)
 	}
 	return l
 }
 
-// The range of Free: below the ports of instances (20000) and those that the
-// kernel gives out by itself (32768).
-const first, ports = 10000, 9000
+// Free uses ports below the instance range (from 20000) and the ephemeral range (from 32768).
+const firstPort, numPorts = 10000, 9000
 
-var last atomic.Int32
+var portCounter atomic.Int32
 
-// Free is an address of 127.0.0.1 at which a process of the test may listen, as
-// often as it likes until the test ends. Its number is held against all other
-// callers of Free, those of other processes too, by a UDP socket.
+// Free returns a loopback address on which the test can listen repeatedly. A UDP socket reserves the
+// port against other callers of Free, in any process, until the test finishes.
 func Free(t testing.TB) string {
 	t.Helper()
-	for range ports {
-		port := first + (os.Getpid()*37+int(last.Add(1)))%ports
-		held, err := net.ListenPacket("udp4", at(port))
+	for range numPorts {
+		port := firstPort + (os.Getpid()*37+int(portCounter.Add(1)))%numPorts
+		reservation, err := net.ListenPacket("udp4", loopback(port))
 		if err != nil {
-			continue // somebody else's
+			continue // already reserved
 		}
-		l, err := net.Listen("tcp4", at(port))
+		l, err := net.Listen("tcp4", loopback(port))
 		if err != nil {
-			held.Close()
+			reservation.Close()
 			continue
 		}
 		l.Close()
-		t.Cleanup(func() { held.Close() })
-		return at(port)
+		t.Cleanup(func() { reservation.Close() })
+		return loopback(port)
 	}
-	t.Fatalf("there is no free port between %d and %d", first, first+ports-1)
+	t.Fatalf("there is no free port between %d and %d", firstPort, firstPort+numPorts-1)
 	return ""
 }
 
-func at(port int) string { return "127.0.0.1:" + strconv.Itoa(port) }
+func loopback(port int) string { return "127.0.0.1:" + strconv.Itoa(port) }

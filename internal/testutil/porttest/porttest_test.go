@@ -8,7 +8,7 @@ import (
 )
 
 func TestADeadPortIsRefusedUntilSomebodyListensAndIsGivenToNobodyElse(t *testing.T) {
-	p := Dead(t)
+	p := Refusing(t)
 	if _, err := net.Dial("tcp", p.Address()); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Fatalf("not refused: %v", err)
 	}

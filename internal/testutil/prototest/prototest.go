@@ -61,13 +61,13 @@ func Bytes(t testing.TB, m proto.Message) []byte {
 // NewerView returns a full view built with Newer. Its digest is computed from the protobuf
 // library's encoding, independently of package canonical.
 func NewerView(t testing.TB, service string) *pb.ViewChange {
-	e, z, a := Newer(t, &pb.Endpoint{}), Newer(t, &pb.ZoneMark{}), Newer(t, &pb.ViewAttributes{})
+	e, z, a := Newer(t, &pb.Endpoint{}), Newer(t, &pb.ZoneStatus{}), Newer(t, &pb.ViewAttributes{})
 	a.AllowedCallers = []string{"caller/*", "relay/*"}
 	p := &pb.ViewChange{Service: service}
 	var d viewdiff.Digest
 	for prefix, m := range map[byte]proto.Message{'s': p, 'e': e, 'z': z, 'a': a} {
 		d = d.Add(viewdiff.Hash(append([]byte{prefix}, Bytes(t, m)...)))
 	}
-	p.Counter, p.Put, p.Marks, p.Attributes, p.Digest = 1, []*pb.Endpoint{e}, []*pb.ZoneMark{z}, a, d.Bytes()
+	p.Counter, p.Put, p.Zones, p.Attributes, p.Digest = 1, []*pb.Endpoint{e}, []*pb.ZoneStatus{z}, a, d.Bytes()
 	return p
 }

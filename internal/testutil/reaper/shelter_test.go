@@ -9,7 +9,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	Tests()
+	Start()
 	m.Run()
 }
 

@@ -43,11 +43,11 @@ const (
 
 // AgentServiceClient is a client for the fairlead.v1.AgentService service.
 type AgentServiceClient interface {
-	// Pick gives one endpoint for one request.
+	// Pick selects an endpoint for one request.
 	Pick(context.Context, *connect.Request[v1.PickRequest]) (*connect.Response[v1.PickResponse], error)
-	// Report says what became of requests.
+	// Report records the outcomes of requests to picked endpoints.
 	Report(context.Context, *connect.Request[v1.ReportRequest]) (*connect.Response[v1.ReportResponse], error)
-	// GetAgent says how the agent stands.
+	// GetAgent returns the agent's status.
 	GetAgent(context.Context, *connect.Request[v1.GetAgentRequest]) (*connect.Response[v1.GetAgentResponse], error)
 }
 
@@ -107,11 +107,11 @@ func (c *agentServiceClient) GetAgent(ctx context.Context, req *connect.Request[
 
 // AgentServiceHandler is an implementation of the fairlead.v1.AgentService service.
 type AgentServiceHandler interface {
-	// Pick gives one endpoint for one request.
+	// Pick selects an endpoint for one request.
 	Pick(context.Context, *connect.Request[v1.PickRequest]) (*connect.Response[v1.PickResponse], error)
-	// Report says what became of requests.
+	// Report records the outcomes of requests to picked endpoints.
 	Report(context.Context, *connect.Request[v1.ReportRequest]) (*connect.Response[v1.ReportResponse], error)
-	// GetAgent says how the agent stands.
+	// GetAgent returns the agent's status.
 	GetAgent(context.Context, *connect.Request[v1.GetAgentRequest]) (*connect.Response[v1.GetAgentResponse], error)
 }
 

@@ -60,12 +60,12 @@ const (
 	// DiscoveryAPIServiceTestContractProcedure is the fully-qualified name of the DiscoveryAPIService's
 	// TestContract RPC.
 	DiscoveryAPIServiceTestContractProcedure = "/fairlead.v1.DiscoveryAPIService/TestContract"
-	// DiscoveryAPIServiceSetExternalProcedure is the fully-qualified name of the DiscoveryAPIService's
-	// SetExternal RPC.
-	DiscoveryAPIServiceSetExternalProcedure = "/fairlead.v1.DiscoveryAPIService/SetExternal"
-	// DiscoveryAPIServiceListExternalsProcedure is the fully-qualified name of the
-	// DiscoveryAPIService's ListExternals RPC.
-	DiscoveryAPIServiceListExternalsProcedure = "/fairlead.v1.DiscoveryAPIService/ListExternals"
+	// DiscoveryAPIServiceSetStaticServiceProcedure is the fully-qualified name of the
+	// DiscoveryAPIService's SetStaticService RPC.
+	DiscoveryAPIServiceSetStaticServiceProcedure = "/fairlead.v1.DiscoveryAPIService/SetStaticService"
+	// DiscoveryAPIServiceListStaticServicesProcedure is the fully-qualified name of the
+	// DiscoveryAPIService's ListStaticServices RPC.
+	DiscoveryAPIServiceListStaticServicesProcedure = "/fairlead.v1.DiscoveryAPIService/ListStaticServices"
 	// DiscoveryAPIServiceGetPolicyProcedure is the fully-qualified name of the DiscoveryAPIService's
 	// GetPolicy RPC.
 	DiscoveryAPIServiceGetPolicyProcedure = "/fairlead.v1.DiscoveryAPIService/GetPolicy"
@@ -93,65 +93,58 @@ const (
 	// DiscoveryAPIServiceGetDrillProcedure is the fully-qualified name of the DiscoveryAPIService's
 	// GetDrill RPC.
 	DiscoveryAPIServiceGetDrillProcedure = "/fairlead.v1.DiscoveryAPIService/GetDrill"
-	// DiscoveryAPIServiceEndDrillProcedure is the fully-qualified name of the DiscoveryAPIService's
-	// EndDrill RPC.
-	DiscoveryAPIServiceEndDrillProcedure = "/fairlead.v1.DiscoveryAPIService/EndDrill"
+	// DiscoveryAPIServiceStopDrillProcedure is the fully-qualified name of the DiscoveryAPIService's
+	// StopDrill RPC.
+	DiscoveryAPIServiceStopDrillProcedure = "/fairlead.v1.DiscoveryAPIService/StopDrill"
 )
 
 // DiscoveryAPIServiceClient is a client for the fairlead.v1.DiscoveryAPIService service.
 type DiscoveryAPIServiceClient interface {
-	// ListInstances says what is believed of each instance, and since when.
+	// ListInstances returns the verdict of each instance of a service.
 	ListInstances(context.Context, *connect.Request[v1.ListInstancesRequest]) (*connect.Response[v1.ListInstancesResponse], error)
-	// ExplainInstance says why: what each class of evidence says, the rule that
-	// decided, and what would change it.
+	// ExplainInstance returns the evidence and rule behind a verdict, and what would change it.
 	ExplainInstance(context.Context, *connect.Request[v1.ExplainInstanceRequest]) (*connect.Response[v1.ExplainInstanceResponse], error)
-	// ListTransitions is the history of verdicts, oldest first.
+	// ListTransitions returns the history of verdict changes, oldest first.
 	ListTransitions(context.Context, *connect.Request[v1.ListTransitionsRequest]) (*connect.Response[v1.ListTransitionsResponse], error)
-	// GetContract is the contract in force, and whether it was declared.
+	// GetContract returns a service's effective health contract.
 	GetContract(context.Context, *connect.Request[v1.GetContractRequest]) (*connect.Response[v1.GetContractResponse], error)
-	// SetContract declares a health contract; what is left out is as in the
-	// default. A dangerous one is refused with the reason.
+	// SetContract replaces a health contract. Unset fields use the defaults. An unsafe contract is
+	// rejected.
 	SetContract(context.Context, *connect.Request[v1.SetContractRequest]) (*connect.Response[v1.SetContractResponse], error)
-	// ListProbers says who looks at instances, and who of them is silent or suspect.
+	// ListProbers returns the status of every prober.
 	ListProbers(context.Context, *connect.Request[v1.ListProbersRequest]) (*connect.Response[v1.ListProbersResponse], error)
-	// ListFlaps says who came and went too often, with the changes that earned it.
+	// ListFlaps returns the instances quarantined for flapping and the transitions that caused it.
 	ListFlaps(context.Context, *connect.Request[v1.ListFlapsRequest]) (*connect.Response[v1.ListFlapsResponse], error)
-	// DiffRuntime compares, row by row, what the authorities say exists with the
-	// registry.
+	// DiffRuntime compares the instances that each source reports with the registry.
 	DiffRuntime(context.Context, *connect.Request[v1.DiffRuntimeRequest]) (*connect.Response[v1.DiffRuntimeResponse], error)
-	// TestContract says what a proposed contract would have done over the
-	// evidence that is retained. Nothing is changed.
+	// TestContract replays retained evidence against a proposed contract, without applying it.
 	TestContract(context.Context, *connect.Request[v1.TestContractRequest]) (*connect.Response[v1.TestContractResponse], error)
-	// SetExternal declares the endpoints of somebody else's service, all of them;
-	// none takes it back.
-	SetExternal(context.Context, *connect.Request[v1.SetExternalRequest]) (*connect.Response[v1.SetExternalResponse], error)
-	ListExternals(context.Context, *connect.Request[v1.ListExternalsRequest]) (*connect.Response[v1.ListExternalsResponse], error)
-	// GetPolicy gives the policy of a service.
+	// SetStaticService replaces the endpoints of a static service. An empty list deletes the service.
+	SetStaticService(context.Context, *connect.Request[v1.SetStaticServiceRequest]) (*connect.Response[v1.SetStaticServiceResponse], error)
+	ListStaticServices(context.Context, *connect.Request[v1.ListStaticServicesRequest]) (*connect.Response[v1.ListStaticServicesResponse], error)
+	// GetPolicy returns a service's effective policy.
 	GetPolicy(context.Context, *connect.Request[v1.GetPolicyRequest]) (*connect.Response[v1.GetPolicyResponse], error)
-	// SetPolicy declares one, whole: what it leaves out is as in the default. A
-	// dangerous one is refused with the reason, unless it is forced.
+	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
+	// force is set.
 	SetPolicy(context.Context, *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error)
-	// DecideGuard takes a person's decision about trips of a guard in mode hold.
+	// DecideGuard records an operator's decision on fraction guards that tripped in hold mode.
 	DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error)
-	// ListSubscribers says who routes by a service's view, and by which version.
+	// ListSubscribers returns a service's subscribers and the view version that each uses.
 	ListSubscribers(context.Context, *connect.Request[v1.ListSubscribersRequest]) (*connect.Response[v1.ListSubscribersResponse], error)
-	// ListRouters says who may route a service's requests, by which route table or
-	// view, and until when each counts as one who may route otherwise than is in
-	// force: what every stop by plan waits for.
+	// ListRouters returns the gateways and clients that may route a service's requests, and whether
+	// each is up to date. Planned stops wait for those that are not.
 	ListRouters(context.Context, *connect.Request[v1.ListRoutersRequest]) (*connect.Response[v1.ListRoutersResponse], error)
-	// GetPropagation says how soon those who route by a service's view
-	// acknowledged its versions, against what is promised.
+	// GetPropagation returns the acknowledgement latency of a service's views and its SLO status.
 	GetPropagation(context.Context, *connect.Request[v1.GetPropagationRequest]) (*connect.Response[v1.GetPropagationResponse], error)
-	// PrepareDrill says whether a drill may begin, and who would not route as they
-	// should without control. Nothing begins.
+	// PrepareDrill checks whether a drill can start and warns about clients that it could disrupt.
 	PrepareDrill(context.Context, *connect.Request[v1.PrepareDrillRequest]) (*connect.Response[v1.PrepareDrillResponse], error)
-	// StartDrill keeps control away for a while on the running system: it answers
-	// no stream, and leads nothing. It ends by itself.
+	// StartDrill simulates a control-plane outage on the live cluster: the server stops serving
+	// streams and stops leading until the drill expires.
 	StartDrill(context.Context, *connect.Request[v1.StartDrillRequest]) (*connect.Response[v1.StartDrillResponse], error)
-	// GetDrill says how the last one stands.
+	// GetDrill returns the status of the latest drill.
 	GetDrill(context.Context, *connect.Request[v1.GetDrillRequest]) (*connect.Response[v1.GetDrillResponse], error)
-	// EndDrill has control answer again before its time has passed.
-	EndDrill(context.Context, *connect.Request[v1.EndDrillRequest]) (*connect.Response[v1.EndDrillResponse], error)
+	// StopDrill stops the simulated outage early.
+	StopDrill(context.Context, *connect.Request[v1.StopDrillRequest]) (*connect.Response[v1.StopDrillResponse], error)
 }
 
 // NewDiscoveryAPIServiceClient constructs a client for the fairlead.v1.DiscoveryAPIService service.
@@ -219,16 +212,16 @@ func NewDiscoveryAPIServiceClient(httpClient connect.HTTPClient, baseURL string,
 			connect.WithSchema(discoveryAPIServiceMethods.ByName("TestContract")),
 			connect.WithClientOptions(opts...),
 		),
-		setExternal: connect.NewClient[v1.SetExternalRequest, v1.SetExternalResponse](
+		setStaticService: connect.NewClient[v1.SetStaticServiceRequest, v1.SetStaticServiceResponse](
 			httpClient,
-			baseURL+DiscoveryAPIServiceSetExternalProcedure,
-			connect.WithSchema(discoveryAPIServiceMethods.ByName("SetExternal")),
+			baseURL+DiscoveryAPIServiceSetStaticServiceProcedure,
+			connect.WithSchema(discoveryAPIServiceMethods.ByName("SetStaticService")),
 			connect.WithClientOptions(opts...),
 		),
-		listExternals: connect.NewClient[v1.ListExternalsRequest, v1.ListExternalsResponse](
+		listStaticServices: connect.NewClient[v1.ListStaticServicesRequest, v1.ListStaticServicesResponse](
 			httpClient,
-			baseURL+DiscoveryAPIServiceListExternalsProcedure,
-			connect.WithSchema(discoveryAPIServiceMethods.ByName("ListExternals")),
+			baseURL+DiscoveryAPIServiceListStaticServicesProcedure,
+			connect.WithSchema(discoveryAPIServiceMethods.ByName("ListStaticServices")),
 			connect.WithClientOptions(opts...),
 		),
 		getPolicy: connect.NewClient[v1.GetPolicyRequest, v1.GetPolicyResponse](
@@ -285,10 +278,10 @@ func NewDiscoveryAPIServiceClient(httpClient connect.HTTPClient, baseURL string,
 			connect.WithSchema(discoveryAPIServiceMethods.ByName("GetDrill")),
 			connect.WithClientOptions(opts...),
 		),
-		endDrill: connect.NewClient[v1.EndDrillRequest, v1.EndDrillResponse](
+		stopDrill: connect.NewClient[v1.StopDrillRequest, v1.StopDrillResponse](
 			httpClient,
-			baseURL+DiscoveryAPIServiceEndDrillProcedure,
-			connect.WithSchema(discoveryAPIServiceMethods.ByName("EndDrill")),
+			baseURL+DiscoveryAPIServiceStopDrillProcedure,
+			connect.WithSchema(discoveryAPIServiceMethods.ByName("StopDrill")),
 			connect.WithClientOptions(opts...),
 		),
 	}
@@ -296,27 +289,27 @@ func NewDiscoveryAPIServiceClient(httpClient connect.HTTPClient, baseURL string,
 
 // discoveryAPIServiceClient implements DiscoveryAPIServiceClient.
 type discoveryAPIServiceClient struct {
-	listInstances   *connect.Client[v1.ListInstancesRequest, v1.ListInstancesResponse]
-	explainInstance *connect.Client[v1.ExplainInstanceRequest, v1.ExplainInstanceResponse]
-	listTransitions *connect.Client[v1.ListTransitionsRequest, v1.ListTransitionsResponse]
-	getContract     *connect.Client[v1.GetContractRequest, v1.GetContractResponse]
-	setContract     *connect.Client[v1.SetContractRequest, v1.SetContractResponse]
-	listProbers     *connect.Client[v1.ListProbersRequest, v1.ListProbersResponse]
-	listFlaps       *connect.Client[v1.ListFlapsRequest, v1.ListFlapsResponse]
-	diffRuntime     *connect.Client[v1.DiffRuntimeRequest, v1.DiffRuntimeResponse]
-	testContract    *connect.Client[v1.TestContractRequest, v1.TestContractResponse]
-	setExternal     *connect.Client[v1.SetExternalRequest, v1.SetExternalResponse]
-	listExternals   *connect.Client[v1.ListExternalsRequest, v1.ListExternalsResponse]
-	getPolicy       *connect.Client[v1.GetPolicyRequest, v1.GetPolicyResponse]
-	setPolicy       *connect.Client[v1.SetPolicyRequest, v1.SetPolicyResponse]
-	decideGuard     *connect.Client[v1.DecideGuardRequest, v1.DecideGuardResponse]
-	listSubscribers *connect.Client[v1.ListSubscribersRequest, v1.ListSubscribersResponse]
-	listRouters     *connect.Client[v1.ListRoutersRequest, v1.ListRoutersResponse]
-	getPropagation  *connect.Client[v1.GetPropagationRequest, v1.GetPropagationResponse]
-	prepareDrill    *connect.Client[v1.PrepareDrillRequest, v1.PrepareDrillResponse]
-	startDrill      *connect.Client[v1.StartDrillRequest, v1.StartDrillResponse]
-	getDrill        *connect.Client[v1.GetDrillRequest, v1.GetDrillResponse]
-	endDrill        *connect.Client[v1.EndDrillRequest, v1.EndDrillResponse]
+	listInstances      *connect.Client[v1.ListInstancesRequest, v1.ListInstancesResponse]
+	explainInstance    *connect.Client[v1.ExplainInstanceRequest, v1.ExplainInstanceResponse]
+	listTransitions    *connect.Client[v1.ListTransitionsRequest, v1.ListTransitionsResponse]
+	getContract        *connect.Client[v1.GetContractRequest, v1.GetContractResponse]
+	setContract        *connect.Client[v1.SetContractRequest, v1.SetContractResponse]
+	listProbers        *connect.Client[v1.ListProbersRequest, v1.ListProbersResponse]
+	listFlaps          *connect.Client[v1.ListFlapsRequest, v1.ListFlapsResponse]
+	diffRuntime        *connect.Client[v1.DiffRuntimeRequest, v1.DiffRuntimeResponse]
+	testContract       *connect.Client[v1.TestContractRequest, v1.TestContractResponse]
+	setStaticService   *connect.Client[v1.SetStaticServiceRequest, v1.SetStaticServiceResponse]
+	listStaticServices *connect.Client[v1.ListStaticServicesRequest, v1.ListStaticServicesResponse]
+	getPolicy          *connect.Client[v1.GetPolicyRequest, v1.GetPolicyResponse]
+	setPolicy          *connect.Client[v1.SetPolicyRequest, v1.SetPolicyResponse]
+	decideGuard        *connect.Client[v1.DecideGuardRequest, v1.DecideGuardResponse]
+	listSubscribers    *connect.Client[v1.ListSubscribersRequest, v1.ListSubscribersResponse]
+	listRouters        *connect.Client[v1.ListRoutersRequest, v1.ListRoutersResponse]
+	getPropagation     *connect.Client[v1.GetPropagationRequest, v1.GetPropagationResponse]
+	prepareDrill       *connect.Client[v1.PrepareDrillRequest, v1.PrepareDrillResponse]
+	startDrill         *connect.Client[v1.StartDrillRequest, v1.StartDrillResponse]
+	getDrill           *connect.Client[v1.GetDrillRequest, v1.GetDrillResponse]
+	stopDrill          *connect.Client[v1.StopDrillRequest, v1.StopDrillResponse]
 }
 
 // ListInstances calls fairlead.v1.DiscoveryAPIService.ListInstances.
@@ -364,14 +357,14 @@ func (c *discoveryAPIServiceClient) TestContract(ctx context.Context, req *conne
 	return c.testContract.CallUnary(ctx, req)
 }
 
-// SetExternal calls fairlead.v1.DiscoveryAPIService.SetExternal.
-func (c *discoveryAPIServiceClient) SetExternal(ctx context.Context, req *connect.Request[v1.SetExternalRequest]) (*connect.Response[v1.SetExternalResponse], error) {
-	return c.setExternal.CallUnary(ctx, req)
+// SetStaticService calls fairlead.v1.DiscoveryAPIService.SetStaticService.
+func (c *discoveryAPIServiceClient) SetStaticService(ctx context.Context, req *connect.Request[v1.SetStaticServiceRequest]) (*connect.Response[v1.SetStaticServiceResponse], error) {
+	return c.setStaticService.CallUnary(ctx, req)
 }
 
-// ListExternals calls fairlead.v1.DiscoveryAPIService.ListExternals.
-func (c *discoveryAPIServiceClient) ListExternals(ctx context.Context, req *connect.Request[v1.ListExternalsRequest]) (*connect.Response[v1.ListExternalsResponse], error) {
-	return c.listExternals.CallUnary(ctx, req)
+// ListStaticServices calls fairlead.v1.DiscoveryAPIService.ListStaticServices.
+func (c *discoveryAPIServiceClient) ListStaticServices(ctx context.Context, req *connect.Request[v1.ListStaticServicesRequest]) (*connect.Response[v1.ListStaticServicesResponse], error) {
+	return c.listStaticServices.CallUnary(ctx, req)
 }
 
 // GetPolicy calls fairlead.v1.DiscoveryAPIService.GetPolicy.
@@ -419,65 +412,58 @@ func (c *discoveryAPIServiceClient) GetDrill(ctx context.Context, req *connect.R
 	return c.getDrill.CallUnary(ctx, req)
 }
 
-// EndDrill calls fairlead.v1.DiscoveryAPIService.EndDrill.
-func (c *discoveryAPIServiceClient) EndDrill(ctx context.Context, req *connect.Request[v1.EndDrillRequest]) (*connect.Response[v1.EndDrillResponse], error) {
-	return c.endDrill.CallUnary(ctx, req)
+// StopDrill calls fairlead.v1.DiscoveryAPIService.StopDrill.
+func (c *discoveryAPIServiceClient) StopDrill(ctx context.Context, req *connect.Request[v1.StopDrillRequest]) (*connect.Response[v1.StopDrillResponse], error) {
+	return c.stopDrill.CallUnary(ctx, req)
 }
 
 // DiscoveryAPIServiceHandler is an implementation of the fairlead.v1.DiscoveryAPIService service.
 type DiscoveryAPIServiceHandler interface {
-	// ListInstances says what is believed of each instance, and since when.
+	// ListInstances returns the verdict of each instance of a service.
 	ListInstances(context.Context, *connect.Request[v1.ListInstancesRequest]) (*connect.Response[v1.ListInstancesResponse], error)
-	// ExplainInstance says why: what each class of evidence says, the rule that
-	// decided, and what would change it.
+	// ExplainInstance returns the evidence and rule behind a verdict, and what would change it.
 	ExplainInstance(context.Context, *connect.Request[v1.ExplainInstanceRequest]) (*connect.Response[v1.ExplainInstanceResponse], error)
-	// ListTransitions is the history of verdicts, oldest first.
+	// ListTransitions returns the history of verdict changes, oldest first.
 	ListTransitions(context.Context, *connect.Request[v1.ListTransitionsRequest]) (*connect.Response[v1.ListTransitionsResponse], error)
-	// GetContract is the contract in force, and whether it was declared.
+	// GetContract returns a service's effective health contract.
 	GetContract(context.Context, *connect.Request[v1.GetContractRequest]) (*connect.Response[v1.GetContractResponse], error)
-	// SetContract declares a health contract; what is left out is as in the
-	// default. A dangerous one is refused with the reason.
+	// SetContract replaces a health contract. Unset fields use the defaults. An unsafe contract is
+	// rejected.
 	SetContract(context.Context, *connect.Request[v1.SetContractRequest]) (*connect.Response[v1.SetContractResponse], error)
-	// ListProbers says who looks at instances, and who of them is silent or suspect.
+	// ListProbers returns the status of every prober.
 	ListProbers(context.Context, *connect.Request[v1.ListProbersRequest]) (*connect.Response[v1.ListProbersResponse], error)
-	// ListFlaps says who came and went too often, with the changes that earned it.
+	// ListFlaps returns the instances quarantined for flapping and the transitions that caused it.
 	ListFlaps(context.Context, *connect.Request[v1.ListFlapsRequest]) (*connect.Response[v1.ListFlapsResponse], error)
-	// DiffRuntime compares, row by row, what the authorities say exists with the
-	// registry.
+	// DiffRuntime compares the instances that each source reports with the registry.
 	DiffRuntime(context.Context, *connect.Request[v1.DiffRuntimeRequest]) (*connect.Response[v1.DiffRuntimeResponse], error)
-	// TestContract says what a proposed contract would have done over the
-	// evidence that is retained. Nothing is changed.
+	// TestContract replays retained evidence against a proposed contract, without applying it.
 	TestContract(context.Context, *connect.Request[v1.TestContractRequest]) (*connect.Response[v1.TestContractResponse], error)
-	// SetExternal declares the endpoints of somebody else's service, all of them;
-	// none takes it back.
-	SetExternal(context.Context, *connect.Request[v1.SetExternalRequest]) (*connect.Response[v1.SetExternalResponse], error)
-	ListExternals(context.Context, *connect.Request[v1.ListExternalsRequest]) (*connect.Response[v1.ListExternalsResponse], error)
-	// GetPolicy gives the policy of a service.
+	// SetStaticService replaces the endpoints of a static service. An empty list deletes the service.
+	SetStaticService(context.Context, *connect.Request[v1.SetStaticServiceRequest]) (*connect.Response[v1.SetStaticServiceResponse], error)
+	ListStaticServices(context.Context, *connect.Request[v1.ListStaticServicesRequest]) (*connect.Response[v1.ListStaticServicesResponse], error)
+	// GetPolicy returns a service's effective policy.
 	GetPolicy(context.Context, *connect.Request[v1.GetPolicyRequest]) (*connect.Response[v1.GetPolicyResponse], error)
-	// SetPolicy declares one, whole: what it leaves out is as in the default. A
-	// dangerous one is refused with the reason, unless it is forced.
+	// SetPolicy replaces a policy. Unset fields use the defaults. An unsafe policy is rejected unless
+	// force is set.
 	SetPolicy(context.Context, *connect.Request[v1.SetPolicyRequest]) (*connect.Response[v1.SetPolicyResponse], error)
-	// DecideGuard takes a person's decision about trips of a guard in mode hold.
+	// DecideGuard records an operator's decision on fraction guards that tripped in hold mode.
 	DecideGuard(context.Context, *connect.Request[v1.DecideGuardRequest]) (*connect.Response[v1.DecideGuardResponse], error)
-	// ListSubscribers says who routes by a service's view, and by which version.
+	// ListSubscribers returns a service's subscribers and the view version that each uses.
 	ListSubscribers(context.Context, *connect.Request[v1.ListSubscribersRequest]) (*connect.Response[v1.ListSubscribersResponse], error)
-	// ListRouters says who may route a service's requests, by which route table or
-	// view, and until when each counts as one who may route otherwise than is in
-	// force: what every stop by plan waits for.
+	// ListRouters returns the gateways and clients that may route a service's requests, and whether
+	// each is up to date. Planned stops wait for those that are not.
 	ListRouters(context.Context, *connect.Request[v1.ListRoutersRequest]) (*connect.Response[v1.ListRoutersResponse], error)
-	// GetPropagation says how soon those who route by a service's view
-	// acknowledged its versions, against what is promised.
+	// GetPropagation returns the acknowledgement latency of a service's views and its SLO status.
 	GetPropagation(context.Context, *connect.Request[v1.GetPropagationRequest]) (*connect.Response[v1.GetPropagationResponse], error)
-	// PrepareDrill says whether a drill may begin, and who would not route as they
-	// should without control. Nothing begins.
+	// PrepareDrill checks whether a drill can start and warns about clients that it could disrupt.
 	PrepareDrill(context.Context, *connect.Request[v1.PrepareDrillRequest]) (*connect.Response[v1.PrepareDrillResponse], error)
-	// StartDrill keeps control away for a while on the running system: it answers
-	// no stream, and leads nothing. It ends by itself.
+	// StartDrill simulates a control-plane outage on the live cluster: the server stops serving
+	// streams and stops leading until the drill expires.
 	StartDrill(context.Context, *connect.Request[v1.StartDrillRequest]) (*connect.Response[v1.StartDrillResponse], error)
-	// GetDrill says how the last one stands.
+	// GetDrill returns the status of the latest drill.
 	GetDrill(context.Context, *connect.Request[v1.GetDrillRequest]) (*connect.Response[v1.GetDrillResponse], error)
-	// EndDrill has control answer again before its time has passed.
-	EndDrill(context.Context, *connect.Request[v1.EndDrillRequest]) (*connect.Response[v1.EndDrillResponse], error)
+	// StopDrill stops the simulated outage early.
+	StopDrill(context.Context, *connect.Request[v1.StopDrillRequest]) (*connect.Response[v1.StopDrillResponse], error)
 }
 
 // NewDiscoveryAPIServiceHandler builds an HTTP handler from the service implementation. It returns
@@ -541,16 +527,16 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("TestContract")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceSetExternalHandler := connect.NewUnaryHandler(
-		DiscoveryAPIServiceSetExternalProcedure,
-		svc.SetExternal,
-		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetExternal")),
+	discoveryAPIServiceSetStaticServiceHandler := connect.NewUnaryHandler(
+		DiscoveryAPIServiceSetStaticServiceProcedure,
+		svc.SetStaticService,
+		connect.WithSchema(discoveryAPIServiceMethods.ByName("SetStaticService")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceListExternalsHandler := connect.NewUnaryHandler(
-		DiscoveryAPIServiceListExternalsProcedure,
-		svc.ListExternals,
-		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListExternals")),
+	discoveryAPIServiceListStaticServicesHandler := connect.NewUnaryHandler(
+		DiscoveryAPIServiceListStaticServicesProcedure,
+		svc.ListStaticServices,
+		connect.WithSchema(discoveryAPIServiceMethods.ByName("ListStaticServices")),
 		connect.WithHandlerOptions(opts...),
 	)
 	discoveryAPIServiceGetPolicyHandler := connect.NewUnaryHandler(
@@ -607,10 +593,10 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 		connect.WithSchema(discoveryAPIServiceMethods.ByName("GetDrill")),
 		connect.WithHandlerOptions(opts...),
 	)
-	discoveryAPIServiceEndDrillHandler := connect.NewUnaryHandler(
-		DiscoveryAPIServiceEndDrillProcedure,
-		svc.EndDrill,
-		connect.WithSchema(discoveryAPIServiceMethods.ByName("EndDrill")),
+	discoveryAPIServiceStopDrillHandler := connect.NewUnaryHandler(
+		DiscoveryAPIServiceStopDrillProcedure,
+		svc.StopDrill,
+		connect.WithSchema(discoveryAPIServiceMethods.ByName("StopDrill")),
 		connect.WithHandlerOptions(opts...),
 	)
 	return "/fairlead.v1.DiscoveryAPIService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -633,10 +619,10 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 			discoveryAPIServiceDiffRuntimeHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceTestContractProcedure:
 			discoveryAPIServiceTestContractHandler.ServeHTTP(w, r)
-		case DiscoveryAPIServiceSetExternalProcedure:
-			discoveryAPIServiceSetExternalHandler.ServeHTTP(w, r)
-		case DiscoveryAPIServiceListExternalsProcedure:
-			discoveryAPIServiceListExternalsHandler.ServeHTTP(w, r)
+		case DiscoveryAPIServiceSetStaticServiceProcedure:
+			discoveryAPIServiceSetStaticServiceHandler.ServeHTTP(w, r)
+		case DiscoveryAPIServiceListStaticServicesProcedure:
+			discoveryAPIServiceListStaticServicesHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceGetPolicyProcedure:
 			discoveryAPIServiceGetPolicyHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceSetPolicyProcedure:
@@ -655,8 +641,8 @@ func NewDiscoveryAPIServiceHandler(svc DiscoveryAPIServiceHandler, opts ...conne
 			discoveryAPIServiceStartDrillHandler.ServeHTTP(w, r)
 		case DiscoveryAPIServiceGetDrillProcedure:
 			discoveryAPIServiceGetDrillHandler.ServeHTTP(w, r)
-		case DiscoveryAPIServiceEndDrillProcedure:
-			discoveryAPIServiceEndDrillHandler.ServeHTTP(w, r)
+		case DiscoveryAPIServiceStopDrillProcedure:
+			discoveryAPIServiceStopDrillHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -702,12 +688,12 @@ func (UnimplementedDiscoveryAPIServiceHandler) TestContract(context.Context, *co
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.TestContract is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) SetExternal(context.Context, *connect.Request[v1.SetExternalRequest]) (*connect.Response[v1.SetExternalResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetExternal is not implemented"))
+func (UnimplementedDiscoveryAPIServiceHandler) SetStaticService(context.Context, *connect.Request[v1.SetStaticServiceRequest]) (*connect.Response[v1.SetStaticServiceResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.SetStaticService is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) ListExternals(context.Context, *connect.Request[v1.ListExternalsRequest]) (*connect.Response[v1.ListExternalsResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListExternals is not implemented"))
+func (UnimplementedDiscoveryAPIServiceHandler) ListStaticServices(context.Context, *connect.Request[v1.ListStaticServicesRequest]) (*connect.Response[v1.ListStaticServicesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.ListStaticServices is not implemented"))
 }
 
 func (UnimplementedDiscoveryAPIServiceHandler) GetPolicy(context.Context, *connect.Request[v1.GetPolicyRequest]) (*connect.Response[v1.GetPolicyResponse], error) {
@@ -746,6 +732,6 @@ func (UnimplementedDiscoveryAPIServiceHandler) GetDrill(context.Context, *connec
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.GetDrill is not implemented"))
 }
 
-func (UnimplementedDiscoveryAPIServiceHandler) EndDrill(context.Context, *connect.Request[v1.EndDrillRequest]) (*connect.Response[v1.EndDrillResponse], error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.EndDrill is not implemented"))
+func (UnimplementedDiscoveryAPIServiceHandler) StopDrill(context.Context, *connect.Request[v1.StopDrillRequest]) (*connect.Response[v1.StopDrillResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.DiscoveryAPIService.StopDrill is not implemented"))
 }

@@ -47,11 +47,11 @@ const (
 
 // EvidenceServiceClient is a client for the fairlead.v1.EvidenceService service.
 type EvidenceServiceClient interface {
-	// ReportOutcomes is dialled by whoever calls instances, and stays open. Each
-	// message is one second of one reporter, who is known by his certificate.
+	// ReportOutcomes is a long-lived stream on which a client, identified by its certificate, sends
+	// one batch per second.
 	ReportOutcomes(context.Context) *connect.ClientStreamForClient[v1.ReportOutcomesRequest, v1.ReportOutcomesResponse]
-	// ReportMerged is dialled by relays only, and stays open. Each message is one
-	// second of all who report to the relay, by their certificates.
+	// ReportMerged is a long-lived stream on which a relay sends the merged outcomes of its reporters
+	// once per second.
 	ReportMerged(context.Context) *connect.ClientStreamForClient[v1.ReportMergedRequest, v1.ReportMergedResponse]
 }
 
@@ -99,11 +99,11 @@ func (c *evidenceServiceClient) ReportMerged(ctx context.Context) *connect.Clien
 
 // EvidenceServiceHandler is an implementation of the fairlead.v1.EvidenceService service.
 type EvidenceServiceHandler interface {
-	// ReportOutcomes is dialled by whoever calls instances, and stays open. Each
-	// message is one second of one reporter, who is known by his certificate.
+	// ReportOutcomes is a long-lived stream on which a client, identified by its certificate, sends
+	// one batch per second.
 	ReportOutcomes(context.Context, *connect.ClientStream[v1.ReportOutcomesRequest]) (*connect.Response[v1.ReportOutcomesResponse], error)
-	// ReportMerged is dialled by relays only, and stays open. Each message is one
-	// second of all who report to the relay, by their certificates.
+	// ReportMerged is a long-lived stream on which a relay sends the merged outcomes of its reporters
+	// once per second.
 	ReportMerged(context.Context, *connect.ClientStream[v1.ReportMergedRequest]) (*connect.Response[v1.ReportMergedResponse], error)
 }
 
@@ -151,8 +151,8 @@ func (UnimplementedEvidenceServiceHandler) ReportMerged(context.Context, *connec
 
 // ProbeServiceClient is a client for the fairlead.v1.ProbeService service.
 type ProbeServiceClient interface {
-	// Probe: what is to be looked at comes down, looks go up. The first message
-	// up is Hello, the first one down an assignment. Both ends beat each second.
+	// Probe is a long-lived stream of assignments to the prober and results from it. The prober
+	// starts with a hello and the server with an assignment. Both send a heartbeat every second.
 	Probe(context.Context) *connect.BidiStreamForClient[v1.ProbeRequest, v1.ProbeResponse]
 }
 
@@ -188,8 +188,8 @@ func (c *probeServiceClient) Probe(ctx context.Context) *connect.BidiStreamForCl
 
 // ProbeServiceHandler is an implementation of the fairlead.v1.ProbeService service.
 type ProbeServiceHandler interface {
-	// Probe: what is to be looked at comes down, looks go up. The first message
-	// up is Hello, the first one down an assignment. Both ends beat each second.
+	// Probe is a long-lived stream of assignments to the prober and results from it. The prober
+	// starts with a hello and the server with an assignment. Both send a heartbeat every second.
 	Probe(context.Context, *connect.BidiStream[v1.ProbeRequest, v1.ProbeResponse]) error
 }
 

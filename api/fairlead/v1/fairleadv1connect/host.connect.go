@@ -46,11 +46,12 @@ const (
 
 // HostControlServiceClient is a client for the fairlead.v1.HostControlService service.
 type HostControlServiceClient interface {
-	// Attach stays open: commands come down, reports go up. The first message up is Hello.
+	// Attach is a long-lived stream of commands to the host and reports from it. The host starts with
+	// a hello.
 	Attach(context.Context) *connect.BidiStreamForClient[v1.AttachRequest, v1.AttachResponse]
-	// FetchArtifact gives the bytes of an artifact by digest.
+	// FetchArtifact downloads an artifact by digest.
 	FetchArtifact(context.Context, *connect.Request[v1.FetchArtifactRequest]) (*connect.ServerStreamForClient[v1.FetchArtifactResponse], error)
-	// SendLog answers a LogOrder that came down the Attach stream.
+	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(context.Context) *connect.ClientStreamForClient[v1.SendLogRequest, v1.SendLogResponse]
 }
 
@@ -110,11 +111,12 @@ func (c *hostControlServiceClient) SendLog(ctx context.Context) *connect.ClientS
 
 // HostControlServiceHandler is an implementation of the fairlead.v1.HostControlService service.
 type HostControlServiceHandler interface {
-	// Attach stays open: commands come down, reports go up. The first message up is Hello.
+	// Attach is a long-lived stream of commands to the host and reports from it. The host starts with
+	// a hello.
 	Attach(context.Context, *connect.BidiStream[v1.AttachRequest, v1.AttachResponse]) error
-	// FetchArtifact gives the bytes of an artifact by digest.
+	// FetchArtifact downloads an artifact by digest.
 	FetchArtifact(context.Context, *connect.Request[v1.FetchArtifactRequest], *connect.ServerStream[v1.FetchArtifactResponse]) error
-	// SendLog answers a LogOrder that came down the Attach stream.
+	// SendLog uploads the lines requested by a LogRequest on the Attach stream.
 	SendLog(context.Context, *connect.ClientStream[v1.SendLogRequest]) (*connect.Response[v1.SendLogResponse], error)
 }
 

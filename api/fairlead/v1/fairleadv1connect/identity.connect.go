@@ -49,32 +49,30 @@ const (
 	// IdentityServiceListIdentitiesProcedure is the fully-qualified name of the IdentityService's
 	// ListIdentities RPC.
 	IdentityServiceListIdentitiesProcedure = "/fairlead.v1.IdentityService/ListIdentities"
-	// IdentityServiceFollowRefusalsProcedure is the fully-qualified name of the IdentityService's
-	// FollowRefusals RPC.
-	IdentityServiceFollowRefusalsProcedure = "/fairlead.v1.IdentityService/FollowRefusals"
+	// IdentityServiceWatchRevocationsProcedure is the fully-qualified name of the IdentityService's
+	// WatchRevocations RPC.
+	IdentityServiceWatchRevocationsProcedure = "/fairlead.v1.IdentityService/WatchRevocations"
 )
 
 // IdentityServiceClient is a client for the fairlead.v1.IdentityService service.
 type IdentityServiceClient interface {
-	// Join trades a single-use token for an identity. Called without one.
+	// Join exchanges a single-use token for a certificate. It requires no client certificate.
 	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
-	// Renew gives a new certificate for the identity that the caller shows, expired or not.
+	// Renew issues a new certificate for the caller's identity, even if the old one has expired.
 	Renew(context.Context, *connect.Request[v1.RenewRequest]) (*connect.Response[v1.RenewResponse], error)
-	// IssueCaller gives an operator the identity of someone who calls services
-	// from outside our hosts: spiffe://<trust domain>/caller/NAME.
-	// A name that was given already is refused (EXISTS) unless again is set, and
-	// one that was revoked always.
+	// IssueCaller lets an operator obtain spiffe://<trust domain>/caller/NAME for a client that does
+	// not run on a Fairlead host. It rejects revoked names and, unless reissue is set, names already
+	// issued.
 	IssueCaller(context.Context, *connect.Request[v1.IssueCallerRequest]) (*connect.Response[v1.IssueCallerResponse], error)
-	// IssueService gives a host the identity of a service that it was assigned
-	// instances of: spiffe://<trust domain>/service/NAME.
+	// IssueService issues spiffe://<trust domain>/service/NAME to a host that is assigned instances
+	// of the service.
 	IssueService(context.Context, *connect.Request[v1.IssueServiceRequest]) (*connect.Response[v1.IssueServiceResponse], error)
-	// RevokeIdentity puts an identity on the refusal list, for good: nothing is
-	// answered to it from then on, and its connections end.
+	// RevokeIdentity permanently revokes an identity and closes its connections.
 	RevokeIdentity(context.Context, *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(context.Context, *connect.Request[v1.ListIdentitiesRequest]) (*connect.Response[v1.ListIdentitiesResponse], error)
-	// FollowRefusals sends a relay or gateway the whole revocation list, now and on every change.
-	FollowRefusals(context.Context, *connect.Request[v1.FollowRefusalsRequest]) (*connect.ServerStreamForClient[v1.FollowRefusalsResponse], error)
+	// WatchRevocations sends a relay or gateway the whole revocation list, now and on every change.
+	WatchRevocations(context.Context, *connect.Request[v1.WatchRevocationsRequest]) (*connect.ServerStreamForClient[v1.WatchRevocationsResponse], error)
 }
 
 // NewIdentityServiceClient constructs a client for the fairlead.v1.IdentityService service. By
@@ -124,10 +122,10 @@ func NewIdentityServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 			connect.WithSchema(identityServiceMethods.ByName("ListIdentities")),
 			connect.WithClientOptions(opts...),
 		),
-		followRefusals: connect.NewClient[v1.FollowRefusalsRequest, v1.FollowRefusalsResponse](
+		watchRevocations: connect.NewClient[v1.WatchRevocationsRequest, v1.WatchRevocationsResponse](
 			httpClient,
-			baseURL+IdentityServiceFollowRefusalsProcedure,
-			connect.WithSchema(identityServiceMethods.ByName("FollowRefusals")),
+			baseURL+IdentityServiceWatchRevocationsProcedure,
+			connect.WithSchema(identityServiceMethods.ByName("WatchRevocations")),
 			connect.WithClientOptions(opts...),
 		),
 	}
@@ -135,13 +133,13 @@ func NewIdentityServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 
 // identityServiceClient implements IdentityServiceClient.
 type identityServiceClient struct {
-	join           *connect.Client[v1.JoinRequest, v1.JoinResponse]
-	renew          *connect.Client[v1.RenewRequest, v1.RenewResponse]
-	issueCaller    *connect.Client[v1.IssueCallerRequest, v1.IssueCallerResponse]
-	issueService   *connect.Client[v1.IssueServiceRequest, v1.IssueServiceResponse]
-	revokeIdentity *connect.Client[v1.RevokeIdentityRequest, v1.RevokeIdentityResponse]
-	listIdentities *connect.Client[v1.ListIdentitiesRequest, v1.ListIdentitiesResponse]
-	followRefusals *connect.Client[v1.FollowRefusalsRequest, v1.FollowRefusalsResponse]
+	join             *connect.Client[v1.JoinRequest, v1.JoinResponse]
+	renew            *connect.Client[v1.RenewRequest, v1.RenewResponse]
+	issueCaller      *connect.Client[v1.IssueCallerRequest, v1.IssueCallerResponse]
+	issueService     *connect.Client[v1.IssueServiceRequest, v1.IssueServiceResponse]
+	revokeIdentity   *connect.Client[v1.RevokeIdentityRequest, v1.RevokeIdentityResponse]
+	listIdentities   *connect.Client[v1.ListIdentitiesRequest, v1.ListIdentitiesResponse]
+	watchRevocations *connect.Client[v1.WatchRevocationsRequest, v1.WatchRevocationsResponse]
 }
 
 // Join calls fairlead.v1.IdentityService.Join.
@@ -174,32 +172,30 @@ func (c *identityServiceClient) ListIdentities(ctx context.Context, req *connect
 	return c.listIdentities.CallUnary(ctx, req)
 }
 
-// FollowRefusals calls fairlead.v1.IdentityService.FollowRefusals.
-func (c *identityServiceClient) FollowRefusals(ctx context.Context, req *connect.Request[v1.FollowRefusalsRequest]) (*connect.ServerStreamForClient[v1.FollowRefusalsResponse], error) {
-	return c.followRefusals.CallServerStream(ctx, req)
+// WatchRevocations calls fairlead.v1.IdentityService.WatchRevocations.
+func (c *identityServiceClient) WatchRevocations(ctx context.Context, req *connect.Request[v1.WatchRevocationsRequest]) (*connect.ServerStreamForClient[v1.WatchRevocationsResponse], error) {
+	return c.watchRevocations.CallServerStream(ctx, req)
 }
 
 // IdentityServiceHandler is an implementation of the fairlead.v1.IdentityService service.
 type IdentityServiceHandler interface {
-	// Join trades a single-use token for an identity. Called without one.
+	// Join exchanges a single-use token for a certificate. It requires no client certificate.
 	Join(context.Context, *connect.Request[v1.JoinRequest]) (*connect.Response[v1.JoinResponse], error)
-	// Renew gives a new certificate for the identity that the caller shows, expired or not.
+	// Renew issues a new certificate for the caller's identity, even if the old one has expired.
 	Renew(context.Context, *connect.Request[v1.RenewRequest]) (*connect.Response[v1.RenewResponse], error)
-	// IssueCaller gives an operator the identity of someone who calls services
-	// from outside our hosts: spiffe://<trust domain>/caller/NAME.
-	// A name that was given already is refused (EXISTS) unless again is set, and
-	// one that was revoked always.
+	// IssueCaller lets an operator obtain spiffe://<trust domain>/caller/NAME for a client that does
+	// not run on a Fairlead host. It rejects revoked names and, unless reissue is set, names already
+	// issued.
 	IssueCaller(context.Context, *connect.Request[v1.IssueCallerRequest]) (*connect.Response[v1.IssueCallerResponse], error)
-	// IssueService gives a host the identity of a service that it was assigned
-	// instances of: spiffe://<trust domain>/service/NAME.
+	// IssueService issues spiffe://<trust domain>/service/NAME to a host that is assigned instances
+	// of the service.
 	IssueService(context.Context, *connect.Request[v1.IssueServiceRequest]) (*connect.Response[v1.IssueServiceResponse], error)
-	// RevokeIdentity puts an identity on the refusal list, for good: nothing is
-	// answered to it from then on, and its connections end.
+	// RevokeIdentity permanently revokes an identity and closes its connections.
 	RevokeIdentity(context.Context, *connect.Request[v1.RevokeIdentityRequest]) (*connect.Response[v1.RevokeIdentityResponse], error)
 	// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
 	ListIdentities(context.Context, *connect.Request[v1.ListIdentitiesRequest]) (*connect.Response[v1.ListIdentitiesResponse], error)
-	// FollowRefusals sends a relay or gateway the whole revocation list, now and on every change.
-	FollowRefusals(context.Context, *connect.Request[v1.FollowRefusalsRequest], *connect.ServerStream[v1.FollowRefusalsResponse]) error
+	// WatchRevocations sends a relay or gateway the whole revocation list, now and on every change.
+	WatchRevocations(context.Context, *connect.Request[v1.WatchRevocationsRequest], *connect.ServerStream[v1.WatchRevocationsResponse]) error
 }
 
 // NewIdentityServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -245,10 +241,10 @@ func NewIdentityServiceHandler(svc IdentityServiceHandler, opts ...connect.Handl
 		connect.WithSchema(identityServiceMethods.ByName("ListIdentities")),
 		connect.WithHandlerOptions(opts...),
 	)
-	identityServiceFollowRefusalsHandler := connect.NewServerStreamHandler(
-		IdentityServiceFollowRefusalsProcedure,
-		svc.FollowRefusals,
-		connect.WithSchema(identityServiceMethods.ByName("FollowRefusals")),
+	identityServiceWatchRevocationsHandler := connect.NewServerStreamHandler(
+		IdentityServiceWatchRevocationsProcedure,
+		svc.WatchRevocations,
+		connect.WithSchema(identityServiceMethods.ByName("WatchRevocations")),
 		connect.WithHandlerOptions(opts...),
 	)
 	return "/fairlead.v1.IdentityService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -265,8 +261,8 @@ func NewIdentityServiceHandler(svc IdentityServiceHandler, opts ...connect.Handl
 			identityServiceRevokeIdentityHandler.ServeHTTP(w, r)
 		case IdentityServiceListIdentitiesProcedure:
 			identityServiceListIdentitiesHandler.ServeHTTP(w, r)
-		case IdentityServiceFollowRefusalsProcedure:
-			identityServiceFollowRefusalsHandler.ServeHTTP(w, r)
+		case IdentityServiceWatchRevocationsProcedure:
+			identityServiceWatchRevocationsHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -300,6 +296,6 @@ func (UnimplementedIdentityServiceHandler) ListIdentities(context.Context, *conn
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.ListIdentities is not implemented"))
 }
 
-func (UnimplementedIdentityServiceHandler) FollowRefusals(context.Context, *connect.Request[v1.FollowRefusalsRequest], *connect.ServerStream[v1.FollowRefusalsResponse]) error {
-	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.FollowRefusals is not implemented"))
+func (UnimplementedIdentityServiceHandler) WatchRevocations(context.Context, *connect.Request[v1.WatchRevocationsRequest], *connect.ServerStream[v1.WatchRevocationsResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.IdentityService.WatchRevocations is not implemented"))
 }

@@ -125,14 +125,14 @@ const (
 
 // ServiceAPIServiceClient is a client for the fairlead.v1.ServiceAPIService service.
 type ServiceAPIServiceClient interface {
-	// Deploy writes the desired document, bound to the version the caller read.
+	// Deploy updates a service's desired state if its generation is the expected one.
 	Deploy(context.Context, *connect.Request[v1.DeployRequest]) (*connect.Response[v1.DeployResponse], error)
-	// WatchDeployment tells the progress of one generation until it ends.
+	// WatchDeployment streams the progress of one generation until it finishes.
 	WatchDeployment(context.Context, *connect.Request[v1.WatchDeploymentRequest]) (*connect.ServerStreamForClient[v1.WatchDeploymentResponse], error)
-	// GetService returns the desired document.
+	// GetService returns a service's desired state.
 	GetService(context.Context, *connect.Request[v1.GetServiceRequest]) (*connect.Response[v1.GetServiceResponse], error)
 	ListServices(context.Context, *connect.Request[v1.ListServicesRequest]) (*connect.Response[v1.ListServicesResponse], error)
-	// GetStatus says what is wanted, true, published and running.
+	// GetStatus returns a service's rollout, traffic, routes and instances.
 	GetStatus(context.Context, *connect.Request[v1.GetStatusRequest]) (*connect.Response[v1.GetStatusResponse], error)
 	ListRevisions(context.Context, *connect.Request[v1.ListRevisionsRequest]) (*connect.Response[v1.ListRevisionsResponse], error)
 	ScaleService(context.Context, *connect.Request[v1.ScaleServiceRequest]) (*connect.Response[v1.ScaleServiceResponse], error)
@@ -140,25 +140,24 @@ type ServiceAPIServiceClient interface {
 	DeleteService(context.Context, *connect.Request[v1.DeleteServiceRequest]) (*connect.Response[v1.DeleteServiceResponse], error)
 	// SetTraffic divides the traffic among revisions, or moves tags.
 	SetTraffic(context.Context, *connect.Request[v1.SetTrafficRequest]) (*connect.Response[v1.SetTrafficResponse], error)
-	// RollbackService sends all traffic to what served before, with its configuration.
+	// RollbackService restores an earlier revision and its configuration, and sends it all traffic.
 	RollbackService(context.Context, *connect.Request[v1.RollbackServiceRequest]) (*connect.Response[v1.RollbackServiceResponse], error)
-	// AbortService ends what is in progress: it is undone and not tried again.
+	// AbortService cancels and undoes the rollout in progress. It is not retried.
 	AbortService(context.Context, *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error)
 	// RetryService runs a failed deploy, rollback or traffic change again.
 	RetryService(context.Context, *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error)
-	// PauseService has what is in progress hold before its next step.
+	// PauseService pauses the rollout in progress before its next step.
 	PauseService(context.Context, *connect.Request[v1.PauseServiceRequest]) (*connect.Response[v1.PauseServiceResponse], error)
 	ResumeService(context.Context, *connect.Request[v1.ResumeServiceRequest]) (*connect.Response[v1.ResumeServiceResponse], error)
-	// DeleteRevision forgets a revision that runs nowhere and that nothing refers to.
+	// DeleteRevision deletes a revision that has no instances and is not referenced.
 	DeleteRevision(context.Context, *connect.Request[v1.DeleteRevisionRequest]) (*connect.Response[v1.DeleteRevisionResponse], error)
-	// ExplainService says what each record and each part of the world says of a
-	// service, where they differ, which one wins and why.
+	// ExplainService compares a service's stored and observed state and explains any differences.
 	ExplainService(context.Context, *connect.Request[v1.ExplainServiceRequest]) (*connect.Response[v1.ExplainServiceResponse], error)
 	ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error)
 	StreamLogs(context.Context, *connect.Request[v1.StreamLogsRequest]) (*connect.ServerStreamForClient[v1.StreamLogsResponse], error)
-	// UploadArtifact stores a local file; the first message names its digest and size.
+	// UploadArtifact stores a file. The first message carries its digest and size.
 	UploadArtifact(context.Context) *connect.ClientStreamForClient[v1.UploadArtifactRequest, v1.UploadArtifactResponse]
-	// HasArtifact says whether the digest is stored already.
+	// HasArtifact reports whether an artifact is already stored.
 	HasArtifact(context.Context, *connect.Request[v1.HasArtifactRequest]) (*connect.Response[v1.HasArtifactResponse], error)
 }
 
@@ -434,14 +433,14 @@ func (c *serviceAPIServiceClient) HasArtifact(ctx context.Context, req *connect.
 
 // ServiceAPIServiceHandler is an implementation of the fairlead.v1.ServiceAPIService service.
 type ServiceAPIServiceHandler interface {
-	// Deploy writes the desired document, bound to the version the caller read.
+	// Deploy updates a service's desired state if its generation is the expected one.
 	Deploy(context.Context, *connect.Request[v1.DeployRequest]) (*connect.Response[v1.DeployResponse], error)
-	// WatchDeployment tells the progress of one generation until it ends.
+	// WatchDeployment streams the progress of one generation until it finishes.
 	WatchDeployment(context.Context, *connect.Request[v1.WatchDeploymentRequest], *connect.ServerStream[v1.WatchDeploymentResponse]) error
-	// GetService returns the desired document.
+	// GetService returns a service's desired state.
 	GetService(context.Context, *connect.Request[v1.GetServiceRequest]) (*connect.Response[v1.GetServiceResponse], error)
 	ListServices(context.Context, *connect.Request[v1.ListServicesRequest]) (*connect.Response[v1.ListServicesResponse], error)
-	// GetStatus says what is wanted, true, published and running.
+	// GetStatus returns a service's rollout, traffic, routes and instances.
 	GetStatus(context.Context, *connect.Request[v1.GetStatusRequest]) (*connect.Response[v1.GetStatusResponse], error)
 	ListRevisions(context.Context, *connect.Request[v1.ListRevisionsRequest]) (*connect.Response[v1.ListRevisionsResponse], error)
 	ScaleService(context.Context, *connect.Request[v1.ScaleServiceRequest]) (*connect.Response[v1.ScaleServiceResponse], error)
@@ -449,25 +448,24 @@ type ServiceAPIServiceHandler interface {
 	DeleteService(context.Context, *connect.Request[v1.DeleteServiceRequest]) (*connect.Response[v1.DeleteServiceResponse], error)
 	// SetTraffic divides the traffic among revisions, or moves tags.
 	SetTraffic(context.Context, *connect.Request[v1.SetTrafficRequest]) (*connect.Response[v1.SetTrafficResponse], error)
-	// RollbackService sends all traffic to what served before, with its configuration.
+	// RollbackService restores an earlier revision and its configuration, and sends it all traffic.
 	RollbackService(context.Context, *connect.Request[v1.RollbackServiceRequest]) (*connect.Response[v1.RollbackServiceResponse], error)
-	// AbortService ends what is in progress: it is undone and not tried again.
+	// AbortService cancels and undoes the rollout in progress. It is not retried.
 	AbortService(context.Context, *connect.Request[v1.AbortServiceRequest]) (*connect.Response[v1.AbortServiceResponse], error)
 	// RetryService runs a failed deploy, rollback or traffic change again.
 	RetryService(context.Context, *connect.Request[v1.RetryServiceRequest]) (*connect.Response[v1.RetryServiceResponse], error)
-	// PauseService has what is in progress hold before its next step.
+	// PauseService pauses the rollout in progress before its next step.
 	PauseService(context.Context, *connect.Request[v1.PauseServiceRequest]) (*connect.Response[v1.PauseServiceResponse], error)
 	ResumeService(context.Context, *connect.Request[v1.ResumeServiceRequest]) (*connect.Response[v1.ResumeServiceResponse], error)
-	// DeleteRevision forgets a revision that runs nowhere and that nothing refers to.
+	// DeleteRevision deletes a revision that has no instances and is not referenced.
 	DeleteRevision(context.Context, *connect.Request[v1.DeleteRevisionRequest]) (*connect.Response[v1.DeleteRevisionResponse], error)
-	// ExplainService says what each record and each part of the world says of a
-	// service, where they differ, which one wins and why.
+	// ExplainService compares a service's stored and observed state and explains any differences.
 	ExplainService(context.Context, *connect.Request[v1.ExplainServiceRequest]) (*connect.Response[v1.ExplainServiceResponse], error)
 	ListEvents(context.Context, *connect.Request[v1.ListEventsRequest]) (*connect.Response[v1.ListEventsResponse], error)
 	StreamLogs(context.Context, *connect.Request[v1.StreamLogsRequest], *connect.ServerStream[v1.StreamLogsResponse]) error
-	// UploadArtifact stores a local file; the first message names its digest and size.
+	// UploadArtifact stores a file. The first message carries its digest and size.
 	UploadArtifact(context.Context, *connect.ClientStream[v1.UploadArtifactRequest]) (*connect.Response[v1.UploadArtifactResponse], error)
-	// HasArtifact says whether the digest is stored already.
+	// HasArtifact reports whether an artifact is already stored.
 	HasArtifact(context.Context, *connect.Request[v1.HasArtifactRequest]) (*connect.Response[v1.HasArtifactResponse], error)
 }
 
@@ -747,14 +745,12 @@ type AdminAPIServiceClient interface {
 	ListGateways(context.Context, *connect.Request[v1.ListGatewaysRequest]) (*connect.Response[v1.ListGatewaysResponse], error)
 	RetireGateway(context.Context, *connect.Request[v1.RetireGatewayRequest]) (*connect.Response[v1.RetireGatewayResponse], error)
 	ListHosts(context.Context, *connect.Request[v1.ListHostsRequest]) (*connect.Response[v1.ListHostsResponse], error)
-	// RetireHost ends the membership of a host that will not come back; what it
-	// ran is placed elsewhere.
+	// RetireHost permanently removes a host. Its instances are rescheduled.
 	RetireHost(context.Context, *connect.Request[v1.RetireHostRequest]) (*connect.Response[v1.RetireHostResponse], error)
-	// DrainHost has what a host runs served elsewhere and places nothing there,
-	// until UndrainHost.
+	// DrainHost moves a host's instances elsewhere and excludes it from placement until UndrainHost.
 	DrainHost(context.Context, *connect.Request[v1.DrainHostRequest]) (*connect.Response[v1.DrainHostResponse], error)
 	UndrainHost(context.Context, *connect.Request[v1.UndrainHostRequest]) (*connect.Response[v1.UndrainHostResponse], error)
-	// GetInfo says who leads, the epoch, the store's guarantee, addresses, alerts.
+	// GetInfo returns the server's leadership status, store durability and cluster alerts.
 	GetInfo(context.Context, *connect.Request[v1.GetInfoRequest]) (*connect.Response[v1.GetInfoResponse], error)
 }
 
@@ -878,14 +874,12 @@ type AdminAPIServiceHandler interface {
 	ListGateways(context.Context, *connect.Request[v1.ListGatewaysRequest]) (*connect.Response[v1.ListGatewaysResponse], error)
 	RetireGateway(context.Context, *connect.Request[v1.RetireGatewayRequest]) (*connect.Response[v1.RetireGatewayResponse], error)
 	ListHosts(context.Context, *connect.Request[v1.ListHostsRequest]) (*connect.Response[v1.ListHostsResponse], error)
-	// RetireHost ends the membership of a host that will not come back; what it
-	// ran is placed elsewhere.
+	// RetireHost permanently removes a host. Its instances are rescheduled.
 	RetireHost(context.Context, *connect.Request[v1.RetireHostRequest]) (*connect.Response[v1.RetireHostResponse], error)
-	// DrainHost has what a host runs served elsewhere and places nothing there,
-	// until UndrainHost.
+	// DrainHost moves a host's instances elsewhere and excludes it from placement until UndrainHost.
 	DrainHost(context.Context, *connect.Request[v1.DrainHostRequest]) (*connect.Response[v1.DrainHostResponse], error)
 	UndrainHost(context.Context, *connect.Request[v1.UndrainHostRequest]) (*connect.Response[v1.UndrainHostResponse], error)
-	// GetInfo says who leads, the epoch, the store's guarantee, addresses, alerts.
+	// GetInfo returns the server's leadership status, store durability and cluster alerts.
 	GetInfo(context.Context, *connect.Request[v1.GetInfoRequest]) (*connect.Response[v1.GetInfoResponse], error)
 }
 

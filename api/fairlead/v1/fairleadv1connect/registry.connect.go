@@ -46,14 +46,13 @@ const (
 
 // RegistryServiceClient is a client for the fairlead.v1.RegistryService service.
 type RegistryServiceClient interface {
-	// Register enters an instance. Asked without a challenge it answers with one,
-	// which the address must show; asked again with that it sends for it, and
-	// enters the instance.
+	// Register adds an instance in two calls. The first returns a challenge to serve at the
+	// instance's address. The second, with the challenge set, verifies it and registers the instance.
 	Register(context.Context, *connect.Request[v1.RegisterRequest]) (*connect.Response[v1.RegisterResponse], error)
-	// Renew gives the lease its full term anew, with what the instance says of
-	// itself.
+	// RenewLease extends a lease by its full duration and updates the instance's self-report.
 	RenewLease(context.Context, *connect.Request[v1.RenewLeaseRequest]) (*connect.Response[v1.RenewLeaseResponse], error)
-	// Deregister ends the lease by plan: before the process stops accepting.
+	// Deregister removes an instance gracefully. Call it before the process stops accepting
+	// connections.
 	Deregister(context.Context, *connect.Request[v1.DeregisterRequest]) (*connect.Response[v1.DeregisterResponse], error)
 }
 
@@ -113,14 +112,13 @@ func (c *registryServiceClient) Deregister(ctx context.Context, req *connect.Req
 
 // RegistryServiceHandler is an implementation of the fairlead.v1.RegistryService service.
 type RegistryServiceHandler interface {
-	// Register enters an instance. Asked without a challenge it answers with one,
-	// which the address must show; asked again with that it sends for it, and
-	// enters the instance.
+	// Register adds an instance in two calls. The first returns a challenge to serve at the
+	// instance's address. The second, with the challenge set, verifies it and registers the instance.
 	Register(context.Context, *connect.Request[v1.RegisterRequest]) (*connect.Response[v1.RegisterResponse], error)
-	// Renew gives the lease its full term anew, with what the instance says of
-	// itself.
+	// RenewLease extends a lease by its full duration and updates the instance's self-report.
 	RenewLease(context.Context, *connect.Request[v1.RenewLeaseRequest]) (*connect.Response[v1.RenewLeaseResponse], error)
-	// Deregister ends the lease by plan: before the process stops accepting.
+	// Deregister removes an instance gracefully. Call it before the process stops accepting
+	// connections.
 	Deregister(context.Context, *connect.Request[v1.DeregisterRequest]) (*connect.Response[v1.DeregisterResponse], error)
 }
 

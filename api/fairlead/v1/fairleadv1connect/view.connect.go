@@ -21,8 +21,8 @@ import (
 const _ = connect.IsAtLeastVersion1_13_0
 
 const (
-	// ViewServiceName is the fully-qualified name of the ViewService service.
-	ViewServiceName = "fairlead.v1.ViewService"
+	// RouteServiceName is the fully-qualified name of the RouteService service.
+	RouteServiceName = "fairlead.v1.RouteService"
 	// SubscriptionServiceName is the fully-qualified name of the SubscriptionService service.
 	SubscriptionServiceName = "fairlead.v1.SubscriptionService"
 )
@@ -35,89 +35,93 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
-	// ViewServiceFollowProcedure is the fully-qualified name of the ViewService's Follow RPC.
-	ViewServiceFollowProcedure = "/fairlead.v1.ViewService/Follow"
+	// RouteServiceWatchRoutesProcedure is the fully-qualified name of the RouteService's WatchRoutes
+	// RPC.
+	RouteServiceWatchRoutesProcedure = "/fairlead.v1.RouteService/WatchRoutes"
 	// SubscriptionServiceSubscribeProcedure is the fully-qualified name of the SubscriptionService's
 	// Subscribe RPC.
 	SubscriptionServiceSubscribeProcedure = "/fairlead.v1.SubscriptionService/Subscribe"
 )
 
-// ViewServiceClient is a client for the fairlead.v1.ViewService service.
-type ViewServiceClient interface {
-	// Follow is dialled by gateways and stays open. The first message up is Hello.
-	Follow(context.Context) *connect.BidiStreamForClient[v1.FollowRequest, v1.FollowResponse]
+// RouteServiceClient is a client for the fairlead.v1.RouteService service.
+type RouteServiceClient interface {
+	// WatchRoutes is a long-lived stream of route updates and acknowledgements. The gateway starts
+	// with a hello.
+	WatchRoutes(context.Context) *connect.BidiStreamForClient[v1.WatchRoutesRequest, v1.WatchRoutesResponse]
 }
 
-// NewViewServiceClient constructs a client for the fairlead.v1.ViewService service. By default, it
-// uses the Connect protocol with the binary Protobuf Codec, asks for gzipped responses, and sends
-// uncompressed requests. To use the gRPC or gRPC-Web protocols, supply the connect.WithGRPC() or
-// connect.WithGRPCWeb() options.
+// NewRouteServiceClient constructs a client for the fairlead.v1.RouteService service. By default,
+// it uses the Connect protocol with the binary Protobuf Codec, asks for gzipped responses, and
+// sends uncompressed requests. To use the gRPC or gRPC-Web protocols, supply the connect.WithGRPC()
+// or connect.WithGRPCWeb() options.
 //
 // The URL supplied here should be the base URL for the Connect or gRPC server (for example,
 // http://api.acme.com or https://acme.com/grpc).
-func NewViewServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...connect.ClientOption) ViewServiceClient {
+func NewRouteServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...connect.ClientOption) RouteServiceClient {
 	baseURL = strings.TrimRight(baseURL, "/")
-	viewServiceMethods := v1.File_fairlead_v1_view_proto.Services().ByName("ViewService").Methods()
-	return &viewServiceClient{
-		follow: connect.NewClient[v1.FollowRequest, v1.FollowResponse](
+	routeServiceMethods := v1.File_fairlead_v1_view_proto.Services().ByName("RouteService").Methods()
+	return &routeServiceClient{
+		watchRoutes: connect.NewClient[v1.WatchRoutesRequest, v1.WatchRoutesResponse](
 			httpClient,
-			baseURL+ViewServiceFollowProcedure,
-			connect.WithSchema(viewServiceMethods.ByName("Follow")),
+			baseURL+RouteServiceWatchRoutesProcedure,
+			connect.WithSchema(routeServiceMethods.ByName("WatchRoutes")),
 			connect.WithClientOptions(opts...),
 		),
 	}
 }
 
-// viewServiceClient implements ViewServiceClient.
-type viewServiceClient struct {
-	follow *connect.Client[v1.FollowRequest, v1.FollowResponse]
+// routeServiceClient implements RouteServiceClient.
+type routeServiceClient struct {
+	watchRoutes *connect.Client[v1.WatchRoutesRequest, v1.WatchRoutesResponse]
 }
 
-// Follow calls fairlead.v1.ViewService.Follow.
-func (c *viewServiceClient) Follow(ctx context.Context) *connect.BidiStreamForClient[v1.FollowRequest, v1.FollowResponse] {
-	return c.follow.CallBidiStream(ctx)
+// WatchRoutes calls fairlead.v1.RouteService.WatchRoutes.
+func (c *routeServiceClient) WatchRoutes(ctx context.Context) *connect.BidiStreamForClient[v1.WatchRoutesRequest, v1.WatchRoutesResponse] {
+	return c.watchRoutes.CallBidiStream(ctx)
 }
 
-// ViewServiceHandler is an implementation of the fairlead.v1.ViewService service.
-type ViewServiceHandler interface {
-	// Follow is dialled by gateways and stays open. The first message up is Hello.
-	Follow(context.Context, *connect.BidiStream[v1.FollowRequest, v1.FollowResponse]) error
+// RouteServiceHandler is an implementation of the fairlead.v1.RouteService service.
+type RouteServiceHandler interface {
+	// WatchRoutes is a long-lived stream of route updates and acknowledgements. The gateway starts
+	// with a hello.
+	WatchRoutes(context.Context, *connect.BidiStream[v1.WatchRoutesRequest, v1.WatchRoutesResponse]) error
 }
 
-// NewViewServiceHandler builds an HTTP handler from the service implementation. It returns the path
-// on which to mount the handler and the handler itself.
+// NewRouteServiceHandler builds an HTTP handler from the service implementation. It returns the
+// path on which to mount the handler and the handler itself.
 //
 // By default, handlers support the Connect, gRPC, and gRPC-Web protocols with the binary Protobuf
 // and JSON codecs. They also support gzip compression.
-func NewViewServiceHandler(svc ViewServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
-	viewServiceMethods := v1.File_fairlead_v1_view_proto.Services().ByName("ViewService").Methods()
-	viewServiceFollowHandler := connect.NewBidiStreamHandler(
-		ViewServiceFollowProcedure,
-		svc.Follow,
-		connect.WithSchema(viewServiceMethods.ByName("Follow")),
+func NewRouteServiceHandler(svc RouteServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
+	routeServiceMethods := v1.File_fairlead_v1_view_proto.Services().ByName("RouteService").Methods()
+	routeServiceWatchRoutesHandler := connect.NewBidiStreamHandler(
+		RouteServiceWatchRoutesProcedure,
+		svc.WatchRoutes,
+		connect.WithSchema(routeServiceMethods.ByName("WatchRoutes")),
 		connect.WithHandlerOptions(opts...),
 	)
-	return "/fairlead.v1.ViewService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return "/fairlead.v1.RouteService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
-		case ViewServiceFollowProcedure:
-			viewServiceFollowHandler.ServeHTTP(w, r)
+		case RouteServiceWatchRoutesProcedure:
+			routeServiceWatchRoutesHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
 	})
 }
 
-// UnimplementedViewServiceHandler returns CodeUnimplemented from all methods.
-type UnimplementedViewServiceHandler struct{}
+// UnimplementedRouteServiceHandler returns CodeUnimplemented from all methods.
+type UnimplementedRouteServiceHandler struct{}
 
-func (UnimplementedViewServiceHandler) Follow(context.Context, *connect.BidiStream[v1.FollowRequest, v1.FollowResponse]) error {
-	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ViewService.Follow is not implemented"))
+func (UnimplementedRouteServiceHandler) WatchRoutes(context.Context, *connect.BidiStream[v1.WatchRoutesRequest, v1.WatchRoutesResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.RouteService.WatchRoutes is not implemented"))
 }
 
 // SubscriptionServiceClient is a client for the fairlead.v1.SubscriptionService service.
 type SubscriptionServiceClient interface {
-	// Subscribe stays open. The first message up is Hello. A subscriber that shuts down half-closes
-	// the stream. If the stream ends in any other way, the subscriber is expected to reconnect.
+	// Subscribe is a long-lived stream that the subscriber starts with a hello. A subscriber that
+	// shuts down half-closes the stream. If the stream closes in any other way, the subscriber is
+	// expected to reconnect.
 	Subscribe(context.Context) *connect.BidiStreamForClient[v1.SubscribeRequest, v1.SubscribeResponse]
 }
 
@@ -153,8 +157,9 @@ func (c *subscriptionServiceClient) Subscribe(ctx context.Context) *connect.Bidi
 
 // SubscriptionServiceHandler is an implementation of the fairlead.v1.SubscriptionService service.
 type SubscriptionServiceHandler interface {
-	// Subscribe stays open. The first message up is Hello. A subscriber that shuts down half-closes
-	// the stream. If the stream ends in any other way, the subscriber is expected to reconnect.
+	// Subscribe is a long-lived stream that the subscriber starts with a hello. A subscriber that
+	// shuts down half-closes the stream. If the stream closes in any other way, the subscriber is
+	// expected to reconnect.
 	Subscribe(context.Context, *connect.BidiStream[v1.SubscribeRequest, v1.SubscribeResponse]) error
 }
 

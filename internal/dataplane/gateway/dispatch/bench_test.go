@@ -15,7 +15,7 @@ import (
 func benchQueue(instances, credits int) *dispatch.Queue {
 	q := dispatch.NewQueue()
 	q.SetRandom(rand.NewPCG(1, 1))
-	q.Govern(&dispatch.Rules{Table: view.Version{Incarnation: "7f", Counter: 1}, Splits: []routetable.Split{{Allowed: []string{"r"}}}, MaxWaiting: 1000, Open: true})
+	q.SetRules(&dispatch.Rules{Table: view.Version{Incarnation: "7f", Counter: 1}, Splits: []routetable.Split{{Allowed: []string{"r"}}}, MaxWaiting: 1000, Untagged: true})
 	for i := range instances {
 		q.Offer(fmt.Sprintf("i%03d", i), "r", "", credits)
 	}
@@ -42,7 +42,7 @@ func BenchmarkArriveGrantEnd(b *testing.B) {
 						in := q.Arrive(r, 0)[0].Instance
 						mu.Unlock()
 						mu.Lock()
-						q.End(in)
+						q.Release(in)
 						mu.Unlock()
 					}
 				})
@@ -63,7 +63,7 @@ func BenchmarkEndGrantsWhoWaits(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		r := q.End(held)[0].Request
+		r := q.Release(held)[0].Request
 		now++
 		r.Arrived = now
 		q.Arrive(r, now)
@@ -75,11 +75,11 @@ func BenchmarkArriveGrantEndWhileOneRamps(b *testing.B) {
 	for _, n := range []int{3, 100} {
 		b.Run(fmt.Sprintf("instances=%d", n), func(b *testing.B) {
 			q := benchQueue(n, 100)
-			q.Consider(map[string]dispatch.Standing{"i000": {Weight: 100}})
+			q.SetStatuses(map[string]dispatch.EndpointStatus{"i000": {Weight: 100}})
 			r := &dispatch.Request{Deadline: time.Hour}
 			b.ReportAllocs()
 			for b.Loop() {
-				q.End(q.Arrive(r, 0)[0].Instance)
+				q.Release(q.Arrive(r, 0)[0].Instance)
 			}
 		})
 	}

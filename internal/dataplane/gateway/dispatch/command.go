@@ -1,24 +1,23 @@
 package dispatch
 
-// Verb says what a Command asks for.
+// Verb is the action that a Command requests.
 type Verb uint8
 
 const (
-	// Grant leases one credit of Instance to Request, under Rules.
+	// Grant gives Request a permit that uses one credit of Instance.
 	Grant Verb = iota + 1
-	// Reject answers Request without a lease, for Reason.
+	// Reject fails Request for Reason.
 	Reject
-	// Displace hands Request back: the table in force does not lead it to this
-	// group any more. The caller chooses again and calls Rejoin.
+	// Displace returns Request because the route table no longer sends it to this group. The caller
+	// selects another group and calls Rejoin.
 	Displace
 	// Return gives N credits of Instance back to its host.
 	Return
-	// Refuse tells the host that Instance refused a connection, and that N
-	// credits ended with it.
+	// Refuse notifies the host that Instance refused a connection and that N credits were discarded.
 	Refuse
-	// Withdraw acknowledges that Instance gets no lease any more.
+	// Withdraw confirms to the host that Instance gets no new requests.
 	Withdraw
-	// Close ends every connection to Instance, whose process is gone.
+	// Close closes all connections to Instance, whose process has exited.
 	Close
 	// Demand reports that N requests wait in this group and no credit is free.
 	Demand
@@ -28,26 +27,25 @@ func (v Verb) String() string {
 	return [...]string{"none", "grant", "reject", "displace", "return", "refuse", "withdraw", "close", "demand"}[v]
 }
 
-// Reason says why a request got no lease.
+// Reason is the cause of a rejection.
 type Reason uint8
 
 const (
-	// Full: as many wait as may.
+	// Full means that the queue is at its limit.
 	Full Reason = iota + 1
-	// Late: the deadline of the first byte passed in the queue.
-	Late
+	// DeadlineExceeded means that the first-byte deadline passed while the request was queued.
+	DeadlineExceeded
 )
 
 func (r Reason) String() string { return [...]string{"none", "full", "deadline"}[r] }
 
-// Command is one thing that the caller must do. Fields that the verb does not
-// name are zero.
+// Command is an action that the caller must perform. Fields that its verb does not use are zero.
 type Command struct {
 	Verb     Verb
 	Reason   Reason
 	N        int
 	Request  *Request
 	Instance *Instance
-	// Rules are those that a Grant was made under.
+	// Rules are the rules under which a Grant was issued.
 	Rules *Rules
 }

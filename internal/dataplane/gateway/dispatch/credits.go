@@ -1,58 +1,57 @@
 package dispatch
 
-// Register adds a new instance with its slot. It receives no lease before [Queue.Offer].
+// Register adds a new instance with its slot. It receives no requests before [Queue.Offer].
 func (q *Queue) Register(in *Instance) { q.instances[in.ID] = in }
 
-// Offer tells of an instance, which is new, offered again after it refused, or
-// known, and grants it credits. It returns the instance. An instance that is
-// terminating stays so: the credits go back at once.
-func (q *Queue) Offer(id, revision, minted string, grant int) (*Instance, []Command) {
-	q.begin()
+// Offer adds credits to an instance and returns it, creating it or clearing its Refused state as
+// needed. Credits for a terminating instance are returned immediately.
+func (q *Queue) Offer(id, revision, revisionUID string, grant int) (*Instance, []Command) {
+	q.resetCommands()
 	grant = max(0, grant)
 	in := q.instances[id]
 	if in == nil {
-		in = &Instance{ID: id, Revision: revision, Minted: minted}
+		in = &Instance{ID: id, Revision: revision, RevisionUID: revisionUID}
 		q.instances[id] = in
 	}
 	if in.state == Terminating {
 		if grant > 0 {
-			q.do(Command{Verb: Return, Instance: in, N: grant})
+			q.emit(Command{Verb: Return, Instance: in, N: grant})
 		}
-		return in, q.do(Command{Verb: Withdraw, Instance: in})
+		return in, q.emit(Command{Verb: Withdraw, Instance: in})
 	}
 	in.owned += grant
 	in.owed = max(0, in.owed-grant)
-	if in.state == Live && in.open && !q.relented {
+	if in.state == Live && in.selectable && !q.failingOpen {
 		q.free += grant
 	} else {
 		in.state = Live
-		q.reopen()
+		q.updateSelectable()
 	}
-	return in, q.settle()
+	return in, q.dispatch()
 }
 
-// Terminate withdraws an instance: no lease any more, idle credits return at
-// once, and leased ones as they end.
+// Terminate stops dispatching to an instance. Idle credits are returned immediately and the rest as
+// their permits are released.
 func (q *Queue) Terminate(id string) []Command {
-	q.begin()
+	q.resetCommands()
 	in := q.instances[id]
 	if in == nil {
 		return nil
 	}
 	if n := in.idle(); n > 0 {
-		q.do(Command{Verb: Return, Instance: in, N: n})
+		q.emit(Command{Verb: Return, Instance: in, N: n})
 		in.owned -= n
 	}
 	in.state, in.owed = Terminating, 0
-	q.reopen()
-	q.do(Command{Verb: Withdraw, Instance: in})
-	return q.settle()
+	q.updateSelectable()
+	q.emit(Command{Verb: Withdraw, Instance: in})
+	return q.dispatch()
 }
 
-// Recall asks for n credits back: idle ones return at once, others as their
-// leases end. A repeated recall does not add to one that is still open.
+// Recall returns n credits to the host: idle ones immediately and the rest as their permits are
+// released. A repeated recall does not add to a pending one.
 func (q *Queue) Recall(id string, n int) []Command {
-	q.begin()
+	q.resetCommands()
 	in := q.instances[id]
 	if in == nil || in.state != Live || n <= 0 {
 		return nil
@@ -60,20 +59,19 @@ func (q *Queue) Recall(id string, n int) []Command {
 	if give := min(n, in.idle()); give > 0 {
 		in.owned -= give
 		n -= give
-		if in.open {
+		if in.selectable {
 			q.free -= give
 		}
-		q.do(Command{Verb: Return, Instance: in, N: give})
+		q.emit(Command{Verb: Return, Instance: in, N: give})
 	}
 	in.owed = min(max(in.owed, n), in.owned)
-	return q.settle()
+	return q.dispatch()
 }
 
-// Refused says that the instance refused a connection of a lease, which ends
-// here. Its idle credits end with it; those still in use return as they end.
-// It is not used until it is offered again.
+// Refused releases a permit whose connection was refused, and suspends the instance until it is
+// offered again. Idle credits are discarded and the rest are returned as their permits are released.
 func (q *Queue) Refused(in *Instance) []Command {
-	q.begin()
+	q.resetCommands()
 	in.inUse--
 	if in.state == Gone {
 		return nil
@@ -84,22 +82,22 @@ func (q *Queue) Refused(in *Instance) []Command {
 		in.state, in.owed = Refused, 0
 	}
 	if n > 0 {
-		q.do(Command{Verb: Refuse, Instance: in, N: n})
+		q.emit(Command{Verb: Refuse, Instance: in, N: n})
 	}
-	q.reopen()
-	return q.settle()
+	q.updateSelectable()
+	return q.dispatch()
 }
 
-// Gone says that the process ended. Its credits end here, without a return.
-func (q *Queue) Gone(id string) []Command {
-	q.begin()
+// Remove deletes an instance whose process has exited, and discards its credits.
+func (q *Queue) Remove(id string) []Command {
+	q.resetCommands()
 	in := q.instances[id]
 	if in == nil {
 		return nil
 	}
 	in.state, in.owned, in.owed = Gone, 0, 0
 	delete(q.instances, id)
-	q.reopen()
-	q.do(Command{Verb: Close, Instance: in})
-	return q.settle()
+	q.updateSelectable()
+	q.emit(Command{Verb: Close, Instance: in})
+	return q.dispatch()
 }

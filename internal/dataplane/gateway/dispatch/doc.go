@@ -1,6 +1,7 @@
-// Package dispatch is the waiting room of a gateway, as a pure state machine: who
-// waits, which instances may answer, how many credits each has, and who is
-// granted what. It has no clock, goroutine, lock or I/O: every input is a
-// method that returns the commands it caused, and the caller carries them out
-// in order. Read [Queue] first, then testdata/*.txt, which is the specification.
+// Package dispatch queues a gateway's requests and assigns them to instances. Hosts supply credits,
+// each of which allows one concurrent request to an instance. A dispatched request holds a permit,
+// which uses one credit.
+//
+// [Queue] is a state machine with no clock, goroutines, locks or I/O. Its methods return commands
+// that the caller executes in order. The scripts in testdata specify its behavior.
 package dispatch

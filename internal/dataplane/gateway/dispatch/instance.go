@@ -9,54 +9,53 @@ package dispatch
 type State uint8
 
 const (
-	// Live may be leased where its revision is allowed.
+	// Live instances receive requests if their revision is allowed.
 	Live State = iota
-	// Refused refused a connection, and is not used until it is offered again.
+	// Refused instances refused a connection and are unused until offered again.
 	Refused
-	// Terminating was withdrawn, for good.
+	// Terminating instances never receive another request.
 	Terminating
-	// Gone: its process ended; what it still holds ends without a trace.
+	// Gone instances have exited. Their credits are discarded.
 	Gone
 )
 
 func (s State) String() string { return [...]string{"live", "refused", "terminating", "gone"}[s] }
 
-// Instance is one process that may answer. The queue owns it; callers read it.
+// Instance is a process that can serve requests. Only the queue modifies it.
 type Instance struct {
 	ID, Revision string
-	// Minted is which life of the revision's name it is of.
-	Minted string
+	// RevisionUID distinguishes revisions that reuse a name.
+	RevisionUID string
 	// Slot is set by [Queue.Register].
 	Slot string
-	// Owner is the caller's own.
+	// Owner is opaque data for the caller.
 	Owner any
 
 	state State
-	// owned credits, those in use included; inUse counts leases, and exceeds
-	// owned only once the instance is gone.
+	// owned counts credits, including those in use. inUse counts permits, and exceeds owned only in
+	// state Gone.
 	owned, inUse int
-	// owed is what a recall asked for beyond the idle credits: given back as
-	// leases end, before anyone who waits.
+	// owed counts recalled credits that are still in use. Returning them takes priority over queued
+	// requests.
 	owed int
-	// open says that it may be leased: it is live, its revision is allowed, and
-	// its view does not say that it is out, or says so of all.
-	open bool
-	// weight and rank are its standing, as far as it counts.
+	// selectable is set if the instance is live, allowed by the route, and in rotation or failing open.
+	selectable bool
+	// weight and rank are the effective values after local ejection and fail-open.
 	weight int
 	rank   rank
 }
 
-// State of the instance.
+// State returns the instance's lifecycle state.
 func (in *Instance) State() State { return in.state }
 
-// Owned counts its credits here, those in use included.
+// Owned returns the number of credits, including those in use.
 func (in *Instance) Owned() int { return in.owned }
 
-// InUse counts its leases.
+// InUse returns the number of outstanding permits.
 func (in *Instance) InUse() int { return in.inUse }
 
-// Open says that it may be leased.
-func (in *Instance) Open() bool { return in.open }
+// Selectable reports whether the instance may receive requests.
+func (in *Instance) Selectable() bool { return in.selectable }
 
 func (in *Instance) idle() int { return max(0, in.owned-in.inUse) }
 

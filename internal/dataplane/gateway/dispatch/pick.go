@@ -38,16 +38,16 @@ func (q *Queue) pickInRank(r rank, avoid *Instance) *Instance {
 		return nil
 	}
 	reduced := drawn.weight < highest
-	usable := drawn.available(r, avoid) && (!reduced || drawn.inUse < drawn.most())
+	usable := drawn.available(r, avoid) && (!reduced || drawn.inUse < drawn.maxPermits())
 	if usable && (reduced || drawn.inUse == 0) {
 		return drawn
 	}
-	least := q.leastBusy(r, highest, avoid)
-	if least == nil {
+	best := q.leastBusy(r, highest, avoid)
+	if best == nil {
 		return q.leastBusy(r, 0, avoid)
 	}
-	if rec := q.records[least.ID]; rec == nil || rec.rate() < loadBlindRate {
-		return least
+	if rec := q.records[best.ID]; rec == nil || rec.rate() < loadBlindRate {
+		return best
 	}
 	// Fast failures keep an instance idle, so its load would attract the next failure too. Keep
 	// the first draw if possible: a second one would distort the shares.
@@ -60,10 +60,10 @@ func (q *Queue) pickInRank(r rank, avoid *Instance) *Instance {
 // candidate returns a random instance, regardless of load, and the highest weight in the rank.
 func (q *Queue) candidate(r rank) (drawn *Instance, highest int) {
 	if !q.uneven {
-		drawn = q.open[q.randomBelow(uint64(len(q.open)))]
+		drawn = q.selectable[q.randomBelow(uint64(len(q.selectable)))]
 		return drawn, drawn.weight
 	}
-	for _, in := range q.open {
+	for _, in := range q.selectable {
 		if in.rank == r {
 			highest = max(highest, in.weight)
 		}
@@ -75,7 +75,7 @@ func (q *Queue) candidate(r rank) (drawn *Instance, highest int) {
 // random.
 func (q *Queue) leastBusy(r rank, minWeight int, avoid *Instance) *Instance {
 	ties := q.ties[:0]
-	for _, in := range q.open {
+	for _, in := range q.selectable {
 		switch {
 		case !in.available(r, avoid) || in.weight < minWeight:
 		case len(ties) == 0 || in.lessBusy(ties[0]):
@@ -90,16 +90,16 @@ func (q *Queue) leastBusy(r rank, minWeight int, avoid *Instance) *Instance {
 	return ties[q.randomBelow(uint64(len(ties)))]
 }
 
-// draw returns a matching open instance at random, in proportion to its share, or nil.
+// draw returns a random selectable instance that matches, weighted by share, or nil.
 func (q *Queue) draw(matches func(*Instance) bool) *Instance {
 	var total uint64
-	for _, in := range q.open {
+	for _, in := range q.selectable {
 		if matches(in) {
 			total += in.share()
 		}
 	}
 	at := q.randomBelow(max(total, 1))
-	for _, in := range q.open {
+	for _, in := range q.selectable {
 		if !matches(in) {
 			continue
 		}

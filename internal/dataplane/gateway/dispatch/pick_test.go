@@ -14,15 +14,15 @@ func TestPick_PeriodicFailuresAreSpreadEvenly(t *testing.T) {
 	for _, weights := range [][]int{{1000, 1000, 1000, 1000}, {1000, 1000, 1000}, {900, 900, 600}} {
 		for held := range 4 {
 			q := benchQueue(len(weights), 100)
-			standings := map[string]dispatch.Standing{}
+			statuses := map[string]dispatch.EndpointStatus{}
 			for i, w := range weights {
-				standings[fmt.Sprintf("i%03d", i)] = dispatch.Standing{Weight: w}
+				statuses[fmt.Sprintf("i%03d", i)] = dispatch.EndpointStatus{Weight: w}
 			}
-			q.Consider(standings)
+			q.SetStatuses(statuses)
 			requests, failures := map[string]int{}, map[string]int{}
 			var inFlight []*dispatch.Instance
 			for second := range 100 {
-				seen := map[string]dispatch.Seen{}
+				seen := map[string]dispatch.Results{}
 				for i := range 40 {
 					in := q.Arrive(&dispatch.Request{Deadline: time.Hour}, 0)[0].Instance
 					s := seen[in.ID]
@@ -30,17 +30,17 @@ func TestPick_PeriodicFailuresAreSpreadEvenly(t *testing.T) {
 					if i%4 == 3 {
 						s.Failed++
 						failures[in.ID]++
-						q.End(in)
+						q.Release(in)
 					} else {
 						s.OK++
 						inFlight = append(inFlight, in)
 					}
 					if seen[in.ID] = s; len(inFlight) > held {
-						q.End(inFlight[0])
+						q.Release(inFlight[0])
 						inFlight = inFlight[1:]
 					}
 				}
-				q.Judge(seen, false, time.Duration(second)*time.Second)
+				q.EvaluateOutliers(seen, false, time.Duration(second)*time.Second)
 			}
 			for id, n := range requests {
 				if 3*failures[id] > n {
@@ -55,7 +55,7 @@ func TestJudge_RandomUniformFailuresEjectNothing(t *testing.T) {
 	for _, rate := range []int{1, 4, 10, 200} {
 		q, random := fleet(4), rand.New(rand.NewPCG(1, 2))
 		for second := range 20_000 / rate {
-			seen := map[string]dispatch.Seen{}
+			seen := map[string]dispatch.Results{}
 			for range rate {
 				id := fmt.Sprint("i", random.IntN(4))
 				s := seen[id]
@@ -66,7 +66,7 @@ func TestJudge_RandomUniformFailuresEjectNothing(t *testing.T) {
 				}
 				seen[id] = s
 			}
-			if ejected, _ := q.Judge(seen, true, time.Duration(second)*time.Second); len(ejected) > 0 {
+			if ejected, _ := q.EvaluateOutliers(seen, true, time.Duration(second)*time.Second); len(ejected) > 0 {
 				t.Fatalf("%d requests/s: ejected %v after %d s", rate, ejected, second)
 			}
 		}
@@ -78,8 +78,8 @@ func TestPick_FailedInstanceGetsItsShare(t *testing.T) {
 	for _, weight := range []int{100, 500, 1000} {
 		for _, held := range []int{1, 2, 8} {
 			q := benchQueue(4, 100)
-			q.Consider(map[string]dispatch.Standing{"i000": {Weight: weight}})
-			q.Judge(map[string]dispatch.Seen{"i000": {Failed: 20}}, false, 0)
+			q.SetStatuses(map[string]dispatch.EndpointStatus{"i000": {Weight: weight}})
+			q.EvaluateOutliers(map[string]dispatch.Results{"i000": {Failed: 20}}, false, 0)
 			got, want := spread(q, 20_000, held)["i000"], 20_000*weight/(3000+weight)
 			if weight == 1000 && held > 1 {
 				want = min(want, max(got, want/2)) // load may divert requests while it is busy

@@ -47,7 +47,7 @@ func newLedger(t *rapid.T) *ledger {
 // revision, in its life.
 func mayLease(c dispatch.Command) bool {
 	s := c.Rules.Splits[0]
-	return s.Allowed[0] == c.Instance.Revision && s.Minted[0] == c.Instance.Minted
+	return s.Allowed[0] == c.Instance.Revision && s.RevisionUIDs[0] == c.Instance.RevisionUID
 }
 
 // checkGrant holds the promises about one lease.
@@ -79,7 +79,7 @@ func (l *ledger) checkStanding(name string, c dispatch.Command) {
 		return
 	}
 	for _, in := range l.rooms[l.where[name]].Instances() {
-		if in.State() == dispatch.Live && c.Rules.Allows(in.Revision, in.Minted) && !out(in) && in.Owned() > 0 {
+		if in.State() == dispatch.Live && c.Rules.Allows(in.Revision, in.RevisionUID) && !out(in) && in.Owned() > 0 {
 			l.t.Fatalf("%s got %s, which is out, while %s may answer", name, c.Instance.ID, in.ID)
 		}
 	}
@@ -103,9 +103,9 @@ func (l *ledger) newTable() {
 		if rapid.Bool().Draw(l.t, "routed") {
 			route.Splits = append(route.Splits, routetable.Split{
 				Group: g, Percent: rapid.SampledFrom([]int{0, 50, 100}).Draw(l.t, "percent"),
-				Allowed: []string{rapid.SampledFrom(revisions).Draw(l.t, "allowed")},
-				Minted:  []string{rapid.SampledFrom(lives).Draw(l.t, "life")},
-				Tag:     rapid.SampledFrom([]string{"", "t"}).Draw(l.t, "tag"),
+				Allowed:      []string{rapid.SampledFrom(revisions).Draw(l.t, "allowed")},
+				RevisionUIDs: []string{rapid.SampledFrom(lives).Draw(l.t, "life")},
+				Tag:          rapid.SampledFrom([]string{"", "t"}).Draw(l.t, "tag"),
 			})
 		}
 	}

@@ -2,18 +2,16 @@ package dispatch
 
 import "time"
 
-// Request is one request's place. The caller allocates it, may reuse it once
-// it was answered (granted, rejected, displaced or left), and fills the
-// exported fields; the queue links it through the rest.
+// Request is a queue entry. The caller allocates it and sets the exported fields, and may reuse it
+// once it has been granted, rejected, displaced or removed.
 type Request struct {
-	// Arrived and Deadline are by the caller's monotonic clock. Order in the
-	// queue is by Arrived.
+	// Arrived and Deadline use the caller's monotonic clock. The queue is ordered by Arrived.
 	Arrived, Deadline time.Duration
-	// Tag that chose the split; empty when it was chosen by share.
+	// Tag is the tag that selected the split, or empty if it was selected by percentage.
 	Tag string
-	// Avoid is the instance that failed it before: taken only when no other is free.
+	// Avoid is the instance that failed the previous attempt. It is used only if no other is free.
 	Avoid *Instance
-	// Owner is the caller's own.
+	// Owner is opaque data for the caller.
 	Owner any
 
 	waiting    bool
@@ -26,8 +24,7 @@ type fifo struct {
 	n          int
 }
 
-// insert keeps the order of arrival; the newest, which is the usual case, is
-// placed at once.
+// insert adds r in arrival order. The usual case, the newest request, takes constant time.
 func (f *fifo) insert(r *Request) {
 	after := f.tail
 	for after != nil && after.Arrived > r.Arrived {

@@ -7,34 +7,33 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Key names one waiting room. Groups of two services never mix, even when they
-// bear one name.
+// Key identifies a queue. Group names are scoped to their service.
 type Key struct{ Service, Group string }
 
-// Rules are what the table in force says of one group. They are immutable.
+// Rules is the part of the route table that applies to one group. It is immutable.
 type Rules struct {
-	// Table is the version in force; a lease carries it.
+	// Table is the route table version.
 	Table view.Version
-	// Text is Table as it is shown.
+	// Text is Table, formatted for response headers and logs.
 	Text string
-	// Splits that name the group: who may lease is allowed by each of them, and
-	// what waits does not say which split it came by.
+	// Splits lists the splits that use the group. A queued request does not record its split, so an
+	// instance must be allowed by all of them.
 	Splits []routetable.Split
-	// Hold lets nobody lease.
+	// Hold keeps all requests queued.
 	Hold bool
-	// MaxWaiting bounds newcomers; never zero.
+	// MaxWaiting is the queue limit for new requests. It is never zero.
 	MaxWaiting int
-	// Open says that a share of the service's traffic leads here.
-	Open bool
-	// Tags are those that lead here.
+	// Untagged is set if the group receives a percentage of untagged traffic.
+	Untagged bool
+	// Tags lists the tags that route to the group.
 	Tags []string
-	// Revoked slots receive no leases.
+	// Revoked slots receive no requests.
 	Revoked []routetable.SlotRange
 }
 
-// Allows says that instances of a revision, of one life of its name, may lease.
-func (r *Rules) Allows(revision, minted string) bool {
-	return !r.Hold && !slices.ContainsFunc(r.Splits, func(s routetable.Split) bool { return !s.Allows(revision, minted) })
+// Allows reports whether instances of the revision with this name and UID may receive requests.
+func (r *Rules) Allows(revision, revisionUID string) bool {
+	return !r.Hold && !slices.ContainsFunc(r.Splits, func(s routetable.Split) bool { return !s.Allows(revision, revisionUID) })
 }
 
 // allowsName is Allows for an endpoint of a view, which has no revision UID.
@@ -44,21 +43,18 @@ func (r *Rules) allowsName(revision string) bool {
 
 func (r *Rules) revokes(slot string) bool { return routetable.Route{Revoked: r.Revoked}.Revokes(slot) }
 
-// Admits says whether a request that was chosen by tag (empty: by share) may
-// wait here.
+// Admits reports whether a request with the given tag, which may be empty, is routed to this group.
 func (r *Rules) Admits(tag string) bool {
 	if tag == "" {
-		return r.Open
+		return r.Untagged
 	}
 	return slices.Contains(r.Tags, tag)
 }
 
-// RulesOf reads the rules of each group that a route names. A deleted route
-// has none. Where splits that share a group allow different revisions, only
-// those that all of them allow may lease: what waits there does not say which
-// split it came by. A group that any split holds is leased from by nobody.
+// RulesOf returns the rules for each group of a route, keyed by group name. A deleted route has none.
+// If splits share a group, the restrictions of all of them apply.
 func RulesOf(v view.Version, route routetable.Route) map[string]*Rules {
-	out := map[string]*Rules{} // :: group → rules
+	out := map[string]*Rules{}
 	if route.Deleted {
 		return out
 	}
@@ -74,7 +70,7 @@ func RulesOf(v view.Version, route routetable.Route) map[string]*Rules {
 		}
 		r.Splits = append(r.Splits, s)
 		r.Hold = r.Hold || s.Hold
-		r.Open = r.Open || s.Percent > 0
+		r.Untagged = r.Untagged || s.Percent > 0
 		if s.Tag != "" {
 			r.Tags = append(r.Tags, s.Tag)
 		}
@@ -84,12 +80,12 @@ func RulesOf(v view.Version, route routetable.Route) map[string]*Rules {
 
 // Chooser picks a split of one route. It is immutable.
 type Chooser struct {
-	upTo  []uint64       // running sums of the percents
-	total uint64         // of all percents
-	tags  map[string]int // :: tag → index of the split
+	upTo  []uint64 // cumulative percentages
+	total uint64
+	tags  map[string]int // split index by tag
 }
 
-// NewChooser prepares a route's splits.
+// NewChooser returns a Chooser for the given splits.
 func NewChooser(splits []routetable.Split) *Chooser {
 	c := &Chooser{tags: map[string]int{}}
 	for i, s := range splits {
@@ -104,9 +100,8 @@ func NewChooser(splits []routetable.Split) *Chooser {
 	return c
 }
 
-// Choose returns the index of the split that a request goes to: by its tag, or
-// by the draw, which is uniform over all values of 32 bits. It is -1 where
-// nothing leads on.
+// Choose returns the index of the split for a request, or -1 if there is none. Untagged requests are
+// assigned by draw, which must be uniformly random.
 func (c *Chooser) Choose(tag string, draw uint32) int {
 	if tag != "" {
 		if i, ok := c.tags[tag]; ok {

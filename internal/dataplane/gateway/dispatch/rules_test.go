@@ -46,7 +46,7 @@ func TestSplitsThatShareAGroupGiveLeasesOnlyToWhatAllOfThemAllow(t *testing.T) {
 		{Group: "g", Percent: 100, Allowed: []string{"a", "b"}},
 		{Group: "g", Tag: "t", Allowed: []string{"b", "c"}},
 	}})["g"]
-	if r.Allows("a", "") || !r.Allows("b", "") || r.Allows("c", "") || !r.Open || !r.Admits("t") {
+	if r.Allows("a", "") || !r.Allows("b", "") || r.Allows("c", "") || !r.Untagged || !r.Admits("t") {
 		t.Errorf("the rules are %+v", r)
 	}
 	if n := len(dispatch.RulesOf(view.Version{}, routetable.Route{Deleted: true, Splits: []routetable.Split{{Group: "g"}}})); n != 0 {
@@ -56,8 +56,8 @@ func TestSplitsThatShareAGroupGiveLeasesOnlyToWhatAllOfThemAllow(t *testing.T) {
 
 func TestSplitsThatShareAGroupGiveLeasesOnlyToTheLifeThatAllOfThemAllow(t *testing.T) {
 	r := dispatch.RulesOf(view.Version{Incarnation: "7f"}, routetable.Route{Splits: []routetable.Split{
-		{Group: "g", Percent: 100, Allowed: []string{"a", "b"}, Minted: []string{"1", "2"}},
-		{Group: "g", Tag: "t", Allowed: []string{"b", "a"}, Minted: []string{"2"}},
+		{Group: "g", Percent: 100, Allowed: []string{"a", "b"}, RevisionUIDs: []string{"1", "2"}},
+		{Group: "g", Tag: "t", Allowed: []string{"b", "a"}, RevisionUIDs: []string{"2"}},
 	}})["g"]
 	if !r.Allows("b", "2") || r.Allows("b", "1") || r.Allows("b", "") || !r.Allows("a", "1") {
 		t.Errorf("the rules are %+v", r)
@@ -71,12 +71,12 @@ func TestAGroupThatIsHeldIsLeasedFromByNobodyAndWhatComesWaits(t *testing.T) {
 	}}
 	q := dispatch.NewQueue()
 	q.Offer("i", "b", "", 3)
-	q.Govern(dispatch.RulesOf(view.Version{Incarnation: "7f", Counter: 1}, route)["g"])
+	q.SetRules(dispatch.RulesOf(view.Version{Incarnation: "7f", Counter: 1}, route)["g"])
 	if cs := q.Arrive(&dispatch.Request{Deadline: 1}, 0); len(cs) != 1 || cs[0].Verb != dispatch.Demand || q.Waiting() != 1 {
 		t.Fatalf("while held: %+v, %d wait", cs, q.Waiting())
 	}
 	route.Splits[0].Hold = false
-	cs := q.Govern(dispatch.RulesOf(view.Version{Incarnation: "7f", Counter: 2}, route)["g"])
+	cs := q.SetRules(dispatch.RulesOf(view.Version{Incarnation: "7f", Counter: 2}, route)["g"])
 	if len(cs) == 0 || cs[0].Verb != dispatch.Grant || cs[0].Rules.Table.Counter != 2 {
 		t.Errorf("once it is not held any more: %+v", cs)
 	}

@@ -17,7 +17,7 @@ func spread(q *dispatch.Queue, leases, held int) map[string]int {
 	var open []*dispatch.Instance
 	for range leases {
 		if len(open) == held {
-			q.End(open[0])
+			q.Release(open[0])
 			open = open[1:]
 		}
 		in := q.Arrive(&dispatch.Request{Deadline: time.Hour}, 0)[0].Instance
@@ -40,11 +40,11 @@ func TestWeightsSpreadLeasesInProportionHoweverFewAreHeld(t *testing.T) {
 		} {
 			t.Run(fmt.Sprint(held, c.weights), func(t *testing.T) {
 				q := benchQueue(3, 100)
-				standings := map[string]dispatch.Standing{}
+				statuses := map[string]dispatch.EndpointStatus{}
 				for i, w := range c.weights {
-					standings[fmt.Sprintf("i%03d", i)] = dispatch.Standing{Weight: w}
+					statuses[fmt.Sprintf("i%03d", i)] = dispatch.EndpointStatus{Weight: w}
 				}
-				q.Consider(standings)
+				q.SetStatuses(statuses)
 				got := spread(q, 21_000, held)
 				for i, want := range c.want {
 					if n := got[fmt.Sprintf("i%03d", i)] / 10; n < want*9/10-3 || n > want*11/10+3 {
@@ -61,15 +61,15 @@ func TestAViewSaysWhichInstancesOfAGroupAreOutAndWhichAreMarked(t *testing.T) {
 		Name: "s", Endpoints: []view.Endpoint{
 			{ID: "a", Revision: "r1", Zone: "x", Weight: 1000}, {ID: "b", Zone: "y", Weight: 300}, {ID: "c", Zone: "y", Verdict: view.Ineligible},
 		},
-		Marks: []view.ZoneMark{{Group: "g", Zone: "x", DegradedConfidence: true}, {Group: "g", Zone: ""}, {Group: "h", Zone: "", DegradedConfidence: true}},
+		Zones: []view.ZoneStatus{{Group: "g", Zone: "x", DegradedConfidence: true}, {Group: "g", Zone: ""}, {Group: "h", Zone: "", DegradedConfidence: true}},
 	}
-	if got := fmt.Sprint(dispatch.StandingsOf(s, "g", "")); got != "map[a:{1000 r1 true false false} b:{300  false false false} c:{0  false false false}]" {
+	if got := fmt.Sprint(dispatch.EndpointStatuses(s, "g", "")); got != "map[a:{1000 r1 true false false} b:{300  false false false} c:{0  false false false}]" {
 		t.Errorf("g: %s", got)
 	}
-	if got := fmt.Sprint(dispatch.StandingsOf(s, "h", "")); got != "map[a:{1000 r1 true false false} b:{300  true false false} c:{0  false false false}]" {
+	if got := fmt.Sprint(dispatch.EndpointStatuses(s, "h", "")); got != "map[a:{1000 r1 true false false} b:{300  true false false} c:{0  false false false}]" {
 		t.Errorf("h, whose zones are pooled: %s", got)
 	}
-	if dispatch.StandingsOf(nil, "g", "") != nil {
+	if dispatch.EndpointStatuses(nil, "g", "") != nil {
 		t.Error("no view says something")
 	}
 }
@@ -80,7 +80,7 @@ func TestAGatewaysZoneIsPreferredWhereItHasItsShareAndThePolicyDoesNotSayAny(t *
 	}}
 	away := func(zone string) (ids string) {
 		for _, e := range s.Endpoints {
-			if dispatch.StandingsOf(s, "g", zone)[e.ID].Away {
+			if dispatch.EndpointStatuses(s, "g", zone)[e.ID].RemoteZone {
 				ids += e.ID
 			}
 		}
@@ -95,7 +95,7 @@ func TestAGatewaysZoneIsPreferredWhereItHasItsShareAndThePolicyDoesNotSayAny(t *
 	if got := away("x"); got != "" {
 		t.Errorf("from any zone alike, and away are %q", got)
 	}
-	s.AnyZone, s.Marks = false, []view.ZoneMark{{Group: "g", Zone: "x", DegradedConfidence: true}, {Group: "g", Zone: "y"}}
+	s.AnyZone, s.Zones = false, []view.ZoneStatus{{Group: "g", Zone: "x", DegradedConfidence: true}, {Group: "g", Zone: "y"}}
 	if x, y := away("x"), away("y"); x != "" || y != "abd" {
 		t.Errorf("x is marked: away from it are %q, and from y %q", x, y)
 	}
@@ -105,10 +105,10 @@ func TestQueue_FailsOpenOnlyWithGuardFloor(t *testing.T) {
 	for floor, want := range map[view.GuardFloor]bool{0: true, 200: true, view.NoFloor: false} {
 		q := benchQueue(2, 10)
 		v := &view.Service{Attributes: view.Attributes{GuardFloor: floor}, Endpoints: []view.Endpoint{{ID: "i000"}, {ID: "i001"}}}
-		q.Consider(dispatch.StandingsOf(v, "g", ""))
+		q.SetStatuses(dispatch.EndpointStatuses(v, "g", ""))
 		isGrant := func(c dispatch.Command) bool { return c.Verb == dispatch.Grant }
 		got := slices.ContainsFunc(q.Arrive(&dispatch.Request{Deadline: time.Hour}, 0), isGrant) ||
-			slices.ContainsFunc(q.Relent(time.Minute), isGrant)
+			slices.ContainsFunc(q.FailOpen(time.Minute), isGrant)
 		if got != want {
 			t.Errorf("floor %d: dispatched to an ineligible instance = %v, want %v", floor, got, want)
 		}

@@ -29,7 +29,7 @@ type world struct {
 	// displaced choose again once the table is in force in every room.
 	displaced []string
 	onGrant   func(name string, c dispatch.Command) // for properties
-	standings map[string]dispatch.Standing          // :: instance → what the view says
+	standings map[string]dispatch.EndpointStatus    // :: instance → what the view says
 }
 
 func newWorld() *world {
@@ -125,11 +125,11 @@ func (w *world) table(f []string) error {
 		}
 		s := routetable.Split{Percent: percent, Group: name, Tag: p[2]}
 		for _, who := range strings.Split(p[1], ",") {
-			revision, minted, _ := strings.Cut(who, "@")
-			s.Allowed, s.Minted = append(s.Allowed, revision), append(s.Minted, minted)
+			revision, revisionUID, _ := strings.Cut(who, "@")
+			s.Allowed, s.RevisionUIDs = append(s.Allowed, revision), append(s.RevisionUIDs, revisionUID)
 		}
 		if !strings.Contains(p[1], "@") {
-			s.Minted = nil
+			s.RevisionUIDs = nil
 		}
 		route.Splits = append(route.Splits, s)
 	}
@@ -145,12 +145,12 @@ func (w *world) apply(v view.Version, route routetable.Route) {
 	}
 	for _, g := range slices.Sorted(maps.Keys(w.rooms)) {
 		if rules[g] != nil {
-			w.obey(g, w.room(g).Govern(rules[g]))
+			w.obey(g, w.room(g).SetRules(rules[g]))
 		}
 	}
 	for _, g := range slices.Sorted(maps.Keys(w.rooms)) {
 		if rules[g] == nil {
-			w.obey(g, w.room(g).Govern(nil))
+			w.obey(g, w.room(g).SetRules(nil))
 		}
 	}
 	again := w.displaced
@@ -167,8 +167,8 @@ func (w *world) offer(f []string) error {
 		return err
 	}
 	w.group[f[0]] = f[2]
-	revision, minted, _ := strings.Cut(f[1], "@")
-	_, cs := w.room(f[2]).Offer(f[0], revision, minted, n)
+	revision, revisionUID, _ := strings.Cut(f[1], "@")
+	_, cs := w.room(f[2]).Offer(f[0], revision, revisionUID, n)
 	w.obey(f[2], cs)
 	return nil
 }
@@ -226,7 +226,7 @@ func (w *world) end(f []string) error {
 		}
 		delete(w.held, name)
 		g := w.group[in.ID]
-		w.obey(g, w.room(g).End(in))
+		w.obey(g, w.room(g).Release(in))
 	}
 	return nil
 }
@@ -281,19 +281,19 @@ func (w *world) view(f []string) error {
 			return err
 		}
 		if w.standings == nil {
-			w.standings = map[string]dispatch.Standing{}
+			w.standings = map[string]dispatch.EndpointStatus{}
 		}
-		w.standings[id] = dispatch.Standing{Weight: n, Revision: revision, Marked: marked, Away: away}
+		w.standings[id] = dispatch.EndpointStatus{Weight: n, Revision: revision, HealthIgnored: marked, RemoteZone: away}
 	}
 	for _, g := range slices.Sorted(maps.Keys(w.rooms)) {
-		w.obey(g, w.room(g).Consider(w.standings))
+		w.obey(g, w.room(g).SetStatuses(w.standings))
 	}
 	return nil
 }
 
 func (w *world) relent([]string) error {
 	for _, g := range slices.Sorted(maps.Keys(w.rooms)) {
-		w.obey(g, w.room(g).Relent(w.now))
+		w.obey(g, w.room(g).FailOpen(w.now))
 	}
 	return nil
 }
@@ -306,7 +306,7 @@ func (w *world) terminating(f []string) error {
 
 func (w *world) gone(f []string) error {
 	g := w.group[f[0]]
-	w.obey(g, w.room(g).Gone(f[0]))
+	w.obey(g, w.room(g).Remove(f[0]))
 	return nil
 }
 
@@ -330,7 +330,7 @@ func (w *world) draw([]string) error {
 		}
 		w.say("%s: %s; waiting %d, free %d", g, head, q.Waiting(), q.Free())
 		for _, in := range q.Instances() {
-			w.say("  %s %s %-11s %s%s", in.ID, withLife(in.Revision, in.Minted), in.State(),
+			w.say("  %s %s %-11s %s%s", in.ID, withLife(in.Revision, in.RevisionUID), in.State(),
 				strings.Repeat("●", in.InUse()), strings.Repeat("○", max(0, in.Owned()-in.InUse())))
 		}
 	}
@@ -341,22 +341,22 @@ func (w *world) draw([]string) error {
 func allowed(r *dispatch.Rules) string {
 	var out []string
 	for i, name := range r.Splits[0].Allowed {
-		minted := ""
-		if uids := r.Splits[0].Minted; uids != nil {
-			minted = uids[i]
+		revisionUID := ""
+		if uids := r.Splits[0].RevisionUIDs; uids != nil {
+			revisionUID = uids[i]
 		}
-		if r.Allows(name, minted) {
-			out = append(out, withLife(name, minted))
+		if r.Allows(name, revisionUID) {
+			out = append(out, withLife(name, revisionUID))
 		}
 	}
 	return strings.Join(out, ",")
 }
 
-func withLife(name, minted string) string {
-	if minted == "" {
+func withLife(name, revisionUID string) string {
+	if revisionUID == "" {
 		return name
 	}
-	return name + "@" + minted
+	return name + "@" + revisionUID
 }
 
 // firstChoice makes every random choice select the first candidate, which keeps scripts readable.

@@ -23,13 +23,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
 )
 
-// Issuer is where a host has the identities of what it runs from.
+// Issuer provides workload certificates to a host.
 type Issuer struct {
-	// Issue has a request signed for a service that was assigned to this host;
-	// nil gives instances no identity.
+	// Issue signs a certificate request for a service assigned to this host. If nil, instances get no
+	// certificates.
 	Issue func(ctx context.Context, service string, csrPEM []byte) (certPEM, bundlePEM []byte, err error)
-	// Bundle is the authorities that the host itself trusts, in PEM: identities
-	// of others are replaced. Nil does not ask.
+	// Bundle returns the CAs that the host trusts, in PEM. Certificates issued with a different bundle
+	// are replaced. If nil, that check is skipped.
 	Bundle func() ([]byte, error)
 }
 
@@ -56,8 +56,8 @@ type Manager struct {
 	Connected func() bool // reports whether the control plane is reachable
 	Log       *slog.Logger
 
-	mu   sync.Mutex // serializes renewals
-	away logthrottle.Outage
+	mu     sync.Mutex // serializes renewals
+	outage logthrottle.Throttle
 }
 
 func (m *Manager) serviceDir(service string) string { return filepath.Join(m.Dir, service) }
@@ -71,7 +71,7 @@ func (m *Manager) Install(ctx context.Context, in Instance) {
 		m.renew(ctx, in.Service, firstIssueTimeout)
 	}
 	err := m.copyTo(in)
-	if errors.Is(err, credential.ErrNone) { // the instance may watch the empty directory
+	if errors.Is(err, credential.ErrNotFound) { // the instance may watch the empty directory
 		err = os.Mkdir(in.CertDir(), 0o711)
 	}
 	if err != nil {
@@ -99,7 +99,7 @@ func (m *Manager) copyTo(in Instance) error {
 // deletes the certificates of services that are not in the map.
 func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
 	for service, instances := range services {
-		if !m.due(service) || !m.renew(ctx, service, issueTimeout) {
+		if !m.needsRenewal(service) || !m.renew(ctx, service, issueTimeout) {
 			continue
 		}
 		for _, in := range instances {
@@ -118,42 +118,41 @@ func (m *Manager) Refresh(ctx context.Context, services map[string][]Instance) {
 	}
 }
 
-// due: there is none, a third of its life is over, or it is of an authority
-// that is not the host's any more.
-func (m *Manager) due(service string) bool {
+// needsRenewal reports whether the service's certificate is missing, is past a third of its lifetime,
+// or was issued under a different CA bundle.
+func (m *Manager) needsRenewal(service string) bool {
 	f, err := credential.Open(m.serviceDir(service))
-	return err != nil || time.Now().After(f.RenewAt()) || m.foreign(service)
+	return err != nil || time.Now().After(f.RenewAt()) || m.caChanged(service)
 }
 
-func (m *Manager) foreign(service string) bool {
+func (m *Manager) caChanged(service string) bool {
 	if m.Issuer.Bundle == nil {
 		return false
 	}
-	mine, err := m.Issuer.Bundle()
+	trusted, err := m.Issuer.Bundle()
 	if err != nil {
-		return false // the host itself is nobody now
+		return false // the host's own credentials are unavailable
 	}
 	files, err := credential.Load(m.serviceDir(service))
-	return err == nil && !bytes.Equal(bytes.TrimSpace(files.Bundle), bytes.TrimSpace(mine))
+	return err == nil && !bytes.Equal(bytes.TrimSpace(files.Bundle), bytes.TrimSpace(trusted))
 }
 
-// renew has the identity of a service issued, whether or not there is one. It
-// says whether it was.
+// renew requests a certificate if the service still needs one, and reports whether it got one.
 func (m *Manager) renew(ctx context.Context, service string, timeout time.Duration) bool {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.due(service) {
-		return false // another has just been here
+	if !m.needsRenewal(service) {
+		return false // renewed by a concurrent call
 	}
 	err := m.issue(limited, service)
 	switch {
 	case err == nil:
-		m.away.Back(time.Now())
+		m.outage.Recovered(time.Now())
 		return true
-	case ctx.Err() == nil && m.away.Failed(time.Now()):
-		m.Log.Warn("an identity is not to be had; what runs goes on", "service", service, "error", err, "for", m.away.For(time.Now()).Round(time.Second))
+	case ctx.Err() == nil && m.outage.Failed(time.Now()):
+		m.Log.Warn("cannot obtain a workload certificate; instances keep running", "service", service, "error", err, "for", m.outage.Downtime(time.Now()).Round(time.Second))
 	}
 	return false
 }
@@ -171,15 +170,14 @@ func (m *Manager) issue(ctx context.Context, service string) error {
 	if err != nil {
 		return err
 	}
-	// The key is a new one each time, and replaced first: one that does not fit
-	// the certificate beside it is due at once.
+	// The new key is written first. A crash then leaves a mismatched pair, which triggers renewal.
 	return credential.Files{Key: key.PEM, Cert: cert, Bundle: bundle}.Write(m.serviceDir(service))
 }
 
 // RemoteIssuer requests certificates from the first control-plane replica that answers.
-func RemoteIssuer(keys *identity.Keystore, controls []string) Issuer {
+func RemoteIssuer(keys *identity.Keystore, servers []string) Issuer {
 	return Issuer{Bundle: keys.Bundle, Issue: func(ctx context.Context, service string, csr []byte) (cert, bundle []byte, err error) {
-		for _, address := range controls {
+		for _, address := range servers {
 			if cert, bundle, err = issueAt(ctx, keys, address, service, csr); err == nil || errors.Is(err, errcode.Forbidden) {
 				return cert, bundle, err
 			}
@@ -191,7 +189,7 @@ func RemoteIssuer(keys *identity.Keystore, controls []string) Issuer {
 func issueAt(ctx context.Context, keys *identity.Keystore, address, service string, csr []byte) (cert, bundle []byte, err error) {
 	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(identity.ClientCredentials(keys, identity.Control)))
 	if err != nil {
-		return nil, nil, fmt.Errorf("cannot dial control: %w", err)
+		return nil, nil, fmt.Errorf("cannot connect to the control plane: %w", err)
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
 	m, err := pb.NewIdentityServiceClient(conn).IssueService(ctx, &pb.IssueServiceRequest{Service: service, CsrPem: csr})

@@ -6,14 +6,14 @@ import (
 	"slices"
 )
 
-// takers are the connected gateways that may be granted credits, by name.
-func (l *ledger) takers(p *purse) []string {
-	if p.withdrawn || len(p.awaited) > 0 {
+// eligibleGateways returns the sorted names of the gateways that can be granted credits from p.
+func (l *ledger) eligibleGateways(p *pool) []string {
+	if p.withdrawn || len(p.unreported) > 0 {
 		return nil
 	}
 	var out []string
 	for name, g := range l.gateways {
-		if g.connected && !p.doubted[name] {
+		if g.connected && !p.suspended[name] {
 			out = append(out, name)
 		}
 	}
@@ -21,45 +21,44 @@ func (l *ledger) takers(p *purse) []string {
 	return out
 }
 
-func (l *ledger) balanceAll() []move {
-	var out []move
-	for _, instance := range slices.Sorted(maps.Keys(l.purses)) {
-		out = append(out, l.balance(instance, l.purses[instance])...)
+func (l *ledger) balanceAll() []transfer {
+	var out []transfer
+	for _, instance := range slices.Sorted(maps.Keys(l.pools)) {
+		out = append(out, l.balance(instance, l.pools[instance])...)
 	}
 	return out
 }
 
-// balance grants all free credits to those with a queue, first one to each that
-// has none; where nobody has a queue, evenly. Among equals they go to who has
-// gone without for longest.
-func (l *ledger) balance(instance string, p *purse) []move {
-	takers := l.takers(p)
-	if len(takers) == 0 {
+// balance grants all of an instance's free credits. Gateways with queued requests come first, then
+// those with the fewest credits. Ties go to the gateway that least recently returned a credit.
+func (l *ledger) balance(instance string, p *pool) []transfer {
+	eligible := l.eligibleGateways(p)
+	if len(eligible) == 0 {
 		return nil
 	}
-	granted := map[string]int{} // :: gateway → credits
+	granted := map[string]int{} // keyed by gateway
 	for range p.free() {
-		name := slices.MinFunc(takers, func(a, b string) int {
-			return cmp.Or(l.rank(p, a)-l.rank(p, b), cmp.Compare(p.gave[a], p.gave[b]))
+		name := slices.MinFunc(eligible, func(a, b string) int {
+			return cmp.Or(l.rank(p, a)-l.rank(p, b), cmp.Compare(p.lastReturn[a], p.lastReturn[b]))
 		})
 		p.owned[name]++
 		granted[name]++
 	}
-	var out []move
-	for _, name := range takers {
+	var out []transfer
+	for _, name := range eligible {
 		if granted[name] > 0 {
-			out = append(out, move{gateway: name, instance: instance, grant: granted[name]})
+			out = append(out, transfer{gateway: name, instance: instance, grant: granted[name]})
 		}
 	}
 	return out
 }
 
-// rank orders takers: the lowest gets the next free credit.
-func (l *ledger) rank(p *purse, gateway string) int {
-	owned, queue := p.owned[gateway], l.gateways[gateway].waiting[p.group] > 0
+// rank returns a gateway's priority. The lowest value gets the next free credit.
+func (l *ledger) rank(p *pool, gateway string) int {
+	owned, hasQueue := p.owned[gateway], l.gateways[gateway].waiting[p.group] > 0
 	switch {
-	case !queue:
-		return owned + p.size // after all that have a queue
+	case !hasQueue:
+		return owned + p.size // after all gateways with queued requests
 	case owned == 0:
 		return -1
 	default:
@@ -67,83 +66,82 @@ func (l *ledger) rank(p *purse, gateway string) int {
 	}
 }
 
-// even recalls idle credits above an even share from gateways without a queue,
-// after another one came.
-func (l *ledger) even(instance string, p *purse) []move {
-	takers := l.takers(p)
-	if len(takers) < 2 {
+// recallSurplus recalls credits above an even share from gateways with no queued requests. It is
+// called when a gateway connects.
+func (l *ledger) recallSurplus(instance string, p *pool) []transfer {
+	eligible := l.eligibleGateways(p)
+	if len(eligible) < 2 {
 		return nil
 	}
-	share := (p.size + len(takers) - 1) / len(takers)
-	var out []move
-	for _, name := range takers {
-		surplus := p.owned[name] - share - p.asked[name]
+	share := (p.size + len(eligible) - 1) / len(eligible)
+	var out []transfer
+	for _, name := range eligible {
+		surplus := p.owned[name] - share - p.recalled[name]
 		if surplus > 0 && l.gateways[name].waiting[p.group] == 0 {
-			p.asked[name] += surplus
-			out = append(out, move{gateway: name, instance: instance, recall: surplus})
+			p.recalled[name] += surplus
+			out = append(out, transfer{gateway: name, instance: instance, recall: surplus})
 		}
 	}
 	return out
 }
 
-// recallFor asks the other gateways for as many idle credits of the group as
-// wait, at most half of each one's at a time, and the last one too: it comes back
-// as soon as its gateway has a queue. From one that has a queue
-// itself, only what is above its even share, or what gives the asking one its
-// turn.
-func (l *ledger) recallFor(gateway, group string, waiting int, turn bool) []move {
-	var out []move
-	got := 0
-	for _, instance := range slices.Sorted(maps.Keys(l.purses)) {
-		p := l.purses[instance]
-		takers := l.takers(p)
-		if p.group != group || !slices.Contains(takers, gateway) {
+// recallFor recalls up to waiting credits of the request group from other gateways, on behalf of
+// gateway. It normally takes only spare credits. If rotate is set, it also takes single credits from
+// busy gateways, so that none starves.
+func (l *ledger) recallFor(gateway, group string, waiting int, rotate bool) []transfer {
+	var out []transfer
+	recalled := 0
+	for _, instance := range slices.Sorted(maps.Keys(l.pools)) {
+		p := l.pools[instance]
+		eligible := l.eligibleGateways(p)
+		if p.group != group || !slices.Contains(eligible, gateway) {
 			continue
 		}
-		for _, name := range takers {
-			if name == gateway || waiting <= got {
+		for _, name := range eligible {
+			if name == gateway || waiting <= recalled {
 				continue
 			}
-			n := min(l.spare(p, name, len(takers)), waiting-got)
-			if n <= 0 && turn && p.owned[name] > p.asked[name] && l.poorer(gateway, got, name, group) {
+			n := min(l.spareCredits(p, name, len(eligible)), waiting-recalled)
+			if n <= 0 && rotate && p.owned[name] > p.recalled[name] && l.shouldTransfer(gateway, recalled, name, group) {
 				n = 1
 			}
 			if n > 0 {
-				p.asked[name] += n
-				got += n
-				out = append(out, move{gateway: name, instance: instance, recall: n})
+				p.recalled[name] += n
+				recalled += n
+				out = append(out, transfer{gateway: name, instance: instance, recall: n})
 			}
 		}
 	}
 	return out
 }
 
-// spare is what a gateway can do without at once.
-func (l *ledger) spare(p *purse, gateway string, takers int) int {
-	has := p.owned[gateway] - p.asked[gateway]
+// spareCredits returns how many credits can be recalled from a gateway at once: the excess over an
+// even share if it has queued requests, otherwise half of its credits, rounded up.
+func (l *ledger) spareCredits(p *pool, gateway string, eligible int) int {
+	owned := p.owned[gateway] - p.recalled[gateway]
 	if l.gateways[gateway].waiting[p.group] > 0 {
-		return has - (p.size+takers-1)/takers
+		return owned - (p.size+eligible-1)/eligible
 	}
-	return (has + 1) / 2
+	return (owned + 1) / 2
 }
 
-// poorer says that a credit of the group is due to the first gateway, with
-// what it is about to get, rather than to the second: the second has two more,
-// or the only ones where there are not enough for all.
-func (l *ledger) poorer(first string, got int, second, group string) bool {
-	has, other, all, takers := got, 0, 0, 0
-	for _, p := range l.purses {
-		able := len(l.takers(p))
-		if p.group != group || able == 0 {
+// shouldTransfer reports whether fairness requires moving a credit of the group between two gateways,
+// counting those already recalled for the recipient. The donor must have at least two more or, if
+// there are fewer credits than gateways, have some while the recipient has none.
+func (l *ledger) shouldTransfer(to string, recalled int, from, group string) bool {
+	owned, other, all, eligible := recalled, 0, 0, 0
+	for _, p := range l.pools {
+		eligibleCount := len(l.eligibleGateways(p))
+		if p.group != group || eligibleCount == 0 {
 			continue
 		}
-		has += p.owned[first] - p.asked[first]
-		other += p.owned[second] - p.asked[second]
+		owned += p.owned[to] - p.recalled[to]
+		other += p.owned[from] - p.recalled[from]
 		all += p.size
-		takers = max(takers, able)
+		eligible = max(eligible, eligibleCount)
 	}
-	if all < takers {
-		return has <= 0 && other > 0
+	if all < eligible {
+		return owned <= 0 && other > 0
 	}
-	return other-has >= 2
+	return other-owned >= 2
 }

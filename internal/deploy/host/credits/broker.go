@@ -23,7 +23,7 @@ import (
 
 const (
 	fileGateways = "gateways.json"
-	fileEndings  = "endings.json"
+	fileExits    = "exits.json"
 
 	rebalanceInterval = 250 * time.Millisecond
 	welcomeTimeout    = 5 * time.Second
@@ -31,7 +31,7 @@ const (
 
 // Config configures a Broker. All fields are required.
 type Config struct {
-	Hello  *pb.PollHello // identifies the host to gateways
+	Hello  *pb.CreditHello // identifies the host to gateways
 	Dial   func(gateway string) []grpc.DialOption
 	Redial time.Duration // maximum delay before reconnecting
 	Dir    *statedir.Dir
@@ -62,21 +62,21 @@ type instance struct {
 // concurrent use. Add, Offer, Confirm, Withdraw, Exited and Unavailable neither block nor call
 // OnChange, so the caller may hold its own lock.
 type Broker struct {
-	cfg       Config
-	log       *slog.Logger
-	ctx       context.Context
-	workers   sync.WaitGroup
-	stored    map[string]string // gateway addresses by name, as read by Open
-	settle    chan struct{}     // requests a call to settleEndings
-	changed   notify.Broadcast  // wakes await
-	endingsMu sync.Mutex        // orders writes of endings; taken before mu
+	cfg          Config
+	log          *slog.Logger
+	ctx          context.Context
+	workers      sync.WaitGroup
+	stored       map[string]string // gateway addresses by name, as read by Open
+	exitsChanged chan struct{}     // requests a call to releasePorts
+	changed      notify.Broadcast  // wakes await
+	exitsMu      sync.Mutex        // orders writes of exits; acquired before mu
 
 	mu        sync.Mutex
 	ledger    *ledger
 	instances map[string]*instance       // running instances by ID
-	endings   map[string]*ending         // by instance ID
+	exits     map[string]*pendingExit    // by instance ID
 	links     map[string]*link           // by gateway name
-	processes map[string]*process.Handle // of gateways on this machine, by name
+	processes map[string]*process.Handle // local gateway processes, by name
 }
 
 // Open loads the stored gateways and unacknowledged exits. The broker runs until ctx is done.
@@ -86,30 +86,30 @@ func Open(ctx context.Context, cfg Config) (*Broker, error) {
 		return nil, err
 	}
 	b := &Broker{
-		cfg: cfg, log: cfg.Dir.Log, ctx: ctx, stored: stored, settle: make(chan struct{}, 1),
-		ledger: newLedger(), instances: map[string]*instance{}, endings: map[string]*ending{},
+		cfg: cfg, log: cfg.Dir.Log, ctx: ctx, stored: stored, exitsChanged: make(chan struct{}, 1),
+		ledger: newLedger(), instances: map[string]*instance{}, exits: map[string]*pendingExit{},
 		links: map[string]*link{}, processes: map[string]*process.Handle{},
 	}
-	b.ledger.know(slices.Sorted(maps.Keys(stored))) // they may hold credits of adopted instances
-	if err := cfg.Dir.Read(fileEndings, &b.endings); fsutil.IgnoreNotExist(err) != nil {
+	b.ledger.setGateways(slices.Sorted(maps.Keys(stored))) // they may hold credits of adopted instances
+	if err := cfg.Dir.Read(fileExits, &b.exits); fsutil.IgnoreNotExist(err) != nil {
 		b.log.Error("cannot read the exits of earlier instances", "error", err)
-		b.endings = map[string]*ending{}
+		b.exits = map[string]*pendingExit{}
 	}
 	return b, nil
 }
 
-// Start connects to the stored gateways. Add all adopted instances first: gateways are told that
-// any other instance has exited.
+// Start connects to the stored gateways. Add all adopted instances first, because any other instance
+// is reported to gateways as exited.
 func (b *Broker) Start() {
-	b.follow(b.stored)
+	b.applyGateways(b.stored)
 	b.workers.Go(func() {
 		for rebalance := time.Tick(rebalanceInterval); ; {
 			select {
-			case <-b.settle:
-				b.settleEndings()
+			case <-b.exitsChanged:
+				b.releasePorts()
 			case <-rebalance:
 				b.mu.Lock()
-				b.sendLocked(b.ledger.again())
+				b.sendLocked(b.ledger.rebalance())
 				b.mu.Unlock()
 			case <-b.ctx.Done():
 				return
@@ -126,13 +126,13 @@ func (b *Broker) SetGateways(addresses map[string]string) error {
 	if err := b.cfg.Dir.WriteTwice(fileGateways, addresses); err != nil {
 		return err
 	}
-	b.follow(addresses)
+	b.applyGateways(addresses)
 	return nil
 }
 
-// follow makes list the known gateways: credits of one that is no longer known
-// return, and its acknowledgements are waited for no more.
-func (b *Broker) follow(list map[string]string) {
+// applyGateways replaces the set of known gateways. Removed gateways lose their credits and no longer
+// need to acknowledge anything.
+func (b *Broker) applyGateways(list map[string]string) {
 	defer b.notify()
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -143,7 +143,7 @@ func (b *Broker) follow(list map[string]string) {
 			b.ledger.disconnect(name)
 			delete(b.links, name)
 			if !ok {
-				b.letGatewayGoLocked(name)
+				b.unwatchGatewayLocked(name)
 			}
 		}
 	}
@@ -152,20 +152,20 @@ func (b *Broker) follow(list map[string]string) {
 			b.links[name] = b.newLink(name, list[name])
 		}
 	}
-	b.sendLocked(b.ledger.know(slices.Sorted(maps.Keys(list))))
-	for _, e := range b.endings {
+	b.sendLocked(b.ledger.setGateways(slices.Sorted(maps.Keys(list))))
+	for _, e := range b.exits {
 		e.Waiting = slices.DeleteFunc(e.Waiting, func(n string) bool { _, ok := list[n]; return !ok })
 	}
-	notify.Signal(b.settle)
+	notify.Signal(b.exitsChanged)
 }
 
-// sendLocked hands moves of the ledger to the gateways they are for.
-func (b *Broker) sendLocked(moves []move) {
-	for _, m := range moves {
+// sendLocked queues grants and recalls for their gateways.
+func (b *Broker) sendLocked(transfers []transfer) {
+	for _, m := range transfers {
 		l, in := b.links[m.gateway], b.instances[m.instance]
 		switch {
 		case l == nil || in == nil:
-			b.log.Error("credits move where nobody is", "gateway", m.gateway, "instance", m.instance)
+			b.log.Error("cannot transfer credits: unknown gateway or instance", "gateway", m.gateway, "instance", m.instance)
 		case m.grant > 0:
 			l.out.offer(in, m.grant)
 		case m.recall > 0:
@@ -187,7 +187,7 @@ func (b *Broker) Add(in Instance, offered bool) {
 	defer b.mu.Unlock()
 	b.instances[in.ID] = &instance{Instance: in, offered: offered, withdrawn: map[string]bool{}}
 	if offered {
-		b.ledger.open(in.ID, in.Assignment.Group, in.Assignment.Template.AtOnce(), true)
+		b.ledger.addInstance(in.ID, in.Assignment.Group, in.Assignment.Template.MaxConcurrency(), true)
 	}
 }
 
@@ -197,11 +197,11 @@ func (b *Broker) Offer(id string) {
 	defer b.mu.Unlock()
 	if in := b.instances[id]; !in.offered {
 		in.offered = true
-		moves := b.ledger.open(id, in.Assignment.Group, in.Assignment.Template.AtOnce(), false)
+		transfers := b.ledger.addInstance(id, in.Assignment.Group, in.Assignment.Template.MaxConcurrency(), false)
 		for _, l := range b.links {
 			l.out.offer(in, 0)
 		}
-		b.sendLocked(moves)
+		b.sendLocked(transfers)
 	}
 }
 
@@ -209,7 +209,7 @@ func (b *Broker) Offer(id string) {
 func (b *Broker) Confirm(id string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.sendLocked(b.ledger.vouch(id))
+	b.sendLocked(b.ledger.resume(id))
 }
 
 // Withdraw stops granting a running instance's credits and asks all gateways to stop using it.
@@ -227,18 +227,18 @@ func (b *Broker) Withdraw(id string, drain time.Duration) {
 func (b *Broker) Unavailable(id string) map[string]int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.ledger.away(id)
+	return b.ledger.unavailable(id)
 }
 
-// Held returns how many of the instance's credits gateways may hold, and whether any of those
+// Outstanding returns how many of the instance's credits gateways may hold, and whether any of those
 // gateways is connected.
-func (b *Broker) Held(id string) (credits int, connected bool) {
+func (b *Broker) Outstanding(id string) (credits int, connected bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for name, l := range b.links {
-		connected = connected || l.connected && b.ledger.has(name, id)
+		connected = connected || l.connected && b.ledger.mayOwn(name, id)
 	}
-	return b.ledger.held(id), connected
+	return b.ledger.outstanding(id), connected
 }
 
 func (b *Broker) connectedLocked(gateway string) bool {
@@ -250,7 +250,7 @@ func (b *Broker) connectedLocked(gateway string) bool {
 func (b *Broker) AwaitWithdrawn(id string, timeout time.Duration) bool {
 	return b.await(id, timeout, func(in *instance) bool {
 		for name := range b.ledger.gateways {
-			if in.offered && !in.withdrawn[name] && (b.connectedLocked(name) || b.ledger.has(name, id)) {
+			if in.offered && !in.withdrawn[name] && (b.connectedLocked(name) || b.ledger.mayOwn(name, id)) {
 				return false
 			}
 		}
@@ -260,7 +260,7 @@ func (b *Broker) AwaitWithdrawn(id string, timeout time.Duration) bool {
 
 // AwaitDrained waits until all of the instance's credits are returned. It returns false on timeout.
 func (b *Broker) AwaitDrained(id string, timeout time.Duration) bool {
-	return b.await(id, timeout, func(*instance) bool { return b.ledger.held(id) == 0 })
+	return b.await(id, timeout, func(*instance) bool { return b.ledger.outstanding(id) == 0 })
 }
 
 // await returns true once the condition holds, the instance has exited or the broker has stopped.

@@ -8,12 +8,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
-// ending is an instance whose process has ended, as long as some gateway may
-// still have a connection to its port.
-type ending struct {
-	Port  int       `json:"port"`
-	Ended time.Time `json:"ended"`
-	// Waiting are the gateways that have not acknowledged it.
+// pendingExit records an exited instance while a gateway may still have a connection to its port.
+type pendingExit struct {
+	Port   int       `json:"port"`
+	Exited time.Time `json:"exited"`
+	// Waiting lists the gateways that have not acknowledged the exit.
 	Waiting []string `json:"waiting"`
 }
 
@@ -23,20 +22,20 @@ func (b *Broker) Exited(id string, port int, offered bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.instances, id)
-	b.ledger.close(id)
+	b.ledger.removeInstance(id)
 	b.changed.Notify()
 	if port == 0 {
 		return
 	}
-	e := &ending{Port: port, Ended: b.cfg.Now()}
+	e := &pendingExit{Port: port, Exited: b.cfg.Now()}
 	if offered {
 		e.Waiting = slices.Sorted(maps.Keys(b.ledger.gateways))
 		for _, l := range b.links {
-			l.out.end(id)
+			l.out.exited(id)
 		}
 	}
-	b.endings[id] = e
-	notify.Signal(b.settle)
+	b.exits[id] = e
+	notify.Signal(b.exitsChanged)
 }
 
 // PendingExits returns the exited instances whose ports are still allocated, and whether a
@@ -44,7 +43,7 @@ func (b *Broker) Exited(id string, port int, offered bool) {
 func (b *Broker) PendingExits() (ids []string, awaited bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for id, e := range b.endings {
+	for id, e := range b.exits {
 		ids = append(ids, id)
 		awaited = awaited || slices.ContainsFunc(e.Waiting, b.connectedLocked)
 	}
@@ -53,53 +52,52 @@ func (b *Broker) PendingExits() (ids []string, awaited bool) {
 
 // SaveExits writes the pending exits to disk.
 func (b *Broker) SaveExits() error {
-	b.endingsMu.Lock()
-	defer b.endingsMu.Unlock()
+	b.exitsMu.Lock()
+	defer b.exitsMu.Unlock()
 	b.mu.Lock()
-	all := make(map[string]ending, len(b.endings)) // :: instance → ending
-	for id, e := range b.endings {
-		all[id] = ending{e.Port, e.Ended, slices.Clone(e.Waiting)}
+	all := make(map[string]pendingExit, len(b.exits))
+	for id, e := range b.exits {
+		all[id] = pendingExit{e.Port, e.Exited, slices.Clone(e.Waiting)}
 	}
 	b.mu.Unlock()
-	return b.cfg.Dir.Write(fileEndings, all)
+	return b.cfg.Dir.Write(fileExits, all)
 }
 
-// acknowledged notes that a gateway has no connection left to an ended instance.
-func (b *Broker) acknowledged(gateway, instance string) {
+// acknowledgeExit records that a gateway has closed all connections to an exited instance.
+func (b *Broker) acknowledgeExit(gateway, instance string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if e := b.endings[instance]; e != nil {
+	if e := b.exits[instance]; e != nil {
 		e.Waiting = slices.DeleteFunc(e.Waiting, func(n string) bool { return n == gateway })
-		notify.Signal(b.settle)
+		notify.Signal(b.exitsChanged)
 	}
 }
 
-// settleEndings begins the rest of ports whose ends all gateways acknowledged,
-// and puts on disk what is left.
-func (b *Broker) settleEndings() {
+// releasePorts releases the ports of fully acknowledged exits and persists the remaining exits.
+func (b *Broker) releasePorts() {
 	b.mu.Lock()
-	done := map[string]*ending{} // :: instance → ending
+	done := map[string]*pendingExit{} // keyed by instance ID
 	// Successive processes of a slot share a port. It is held until every exit is acknowledged.
 	pending := map[int]bool{}
-	for _, e := range b.endings {
+	for _, e := range b.exits {
 		pending[e.Port] = pending[e.Port] || len(e.Waiting) > 0
 	}
-	for id, e := range b.endings {
+	for id, e := range b.exits {
 		if !pending[e.Port] {
 			done[id] = e
 		}
 	}
 	b.mu.Unlock()
 	for id, e := range done {
-		if err := b.cfg.ReleasePort(e.Port, id, e.Ended); err != nil {
-			b.log.Error("cannot give up a port; it is tried again", "error", err)
+		if err := b.cfg.ReleasePort(e.Port, id, e.Exited); err != nil {
+			b.log.Error("cannot release a port; will retry", "error", err)
 			continue
 		}
 		b.mu.Lock()
-		delete(b.endings, id)
+		delete(b.exits, id)
 		b.mu.Unlock()
 	}
 	if err := b.SaveExits(); err != nil {
-		b.log.Error("cannot keep the ends of instances", "error", err)
+		b.log.Error("cannot save instance exits", "error", err)
 	}
 }

@@ -36,27 +36,27 @@ func scriptOf(f *testing.F, messages ...proto.Message) []byte {
 // FuzzWhatAGatewaySaysToAHost checks that no message of a gateway makes credits:
 // what it says it returns is never more than it held.
 func FuzzWhatAGatewaySaysToAHost(f *testing.F) {
-	f.Add(scriptOf(f, &pb.PollResponse{Message: &pb.PollResponse_Returned{Returned: &pb.Return{Instance: "i", Credits: 5}}}))
-	f.Add(scriptOf(f, &pb.PollResponse{Message: &pb.PollResponse_Returned{Returned: &pb.Return{Instance: "i", Credits: -5}}},
-		&pb.PollResponse{Message: &pb.PollResponse_Refused{Refused: &pb.Refused{Instance: "i", Credits: 9}}}))
-	f.Add(scriptOf(f, &pb.PollResponse{Message: &pb.PollResponse_Demand{Demand: &pb.Demand{Group: "g", Waiting: -1}}},
-		&pb.PollResponse{Message: &pb.PollResponse_Withdrawn{Withdrawn: &pb.Withdrawn{Instance: "i"}}}, &pb.PollResponse{}))
+	f.Add(scriptOf(f, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Returned{Returned: &pb.CreditReturn{Instance: "i", Credits: 5}}}))
+	f.Add(scriptOf(f, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Returned{Returned: &pb.CreditReturn{Instance: "i", Credits: -5}}},
+		&pb.ExchangeResponse{Message: &pb.ExchangeResponse_Refused{Refused: &pb.ConnectionRefused{Instance: "i", Credits: 9}}}))
+	f.Add(scriptOf(f, &pb.ExchangeResponse{Message: &pb.ExchangeResponse_Demand{Demand: &pb.Demand{Group: "g", Waiting: -1}}},
+		&pb.ExchangeResponse{Message: &pb.ExchangeResponse_Withdrawn{Withdrawn: &pb.WithdrawalAck{Instance: "i"}}}, &pb.ExchangeResponse{}))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		const all = 3
 		l := newLedger()
-		l.know([]string{"gw"})
+		l.setGateways([]string{"gw"})
 		l.connect("gw", nil)
-		l.open("i", "g", all, false)
-		each(in, func() *pb.PollResponse { return &pb.PollResponse{} }, func(m *pb.PollResponse) {
+		l.addInstance("i", "g", all, false)
+		each(in, func() *pb.ExchangeResponse { return &pb.ExchangeResponse{} }, func(m *pb.ExchangeResponse) {
 			switch {
 			case m.GetReturned() != nil:
-				l.returned("gw", m.GetReturned().GetInstance(), int(m.GetReturned().GetCredits()))
+				l.returnCredits("gw", m.GetReturned().GetInstance(), int(m.GetReturned().GetCredits()))
 			case m.GetRefused() != nil:
-				l.refuse("gw", m.GetRefused().GetInstance(), int(m.GetRefused().GetCredits()))
+				l.suspend("gw", m.GetRefused().GetInstance(), int(m.GetRefused().GetCredits()))
 			case m.GetDemand() != nil:
-				l.demand("gw", m.GetDemand().GetGroup(), int(m.GetDemand().GetWaiting()))
+				l.setDemand("gw", m.GetDemand().GetGroup(), int(m.GetDemand().GetWaiting()))
 			}
-			if held := l.held("i"); held < 0 || held > all {
+			if held := l.outstanding("i"); held < 0 || held > all {
 				t.Fatalf("%d of %d credits are held after %v", held, all, m)
 			}
 		})

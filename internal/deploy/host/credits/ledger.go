@@ -5,52 +5,49 @@ import (
 	"slices"
 )
 
-// ledger says whom each free slot of each instance belongs to. It is pure: no
-// clock, no stream; every change returns the messages that follow from it. For
-// each instance the credits owned by gateways and the free ones add up to its
-// concurrency, always.
+// ledger tracks which gateway owns each credit. It has no clock or I/O: its methods return the
+// transfers to send. An instance's owned and free credits always add up to its concurrency.
 type ledger struct {
-	purses   map[string]*purse // :: instance → purse
-	gateways map[string]*claim // :: gateway name → claim; known ones only
+	pools    map[string]*pool         // keyed by instance ID
+	gateways map[string]*gatewayState // keyed by name
 }
 
-// purse holds the credits of one instance.
-type purse struct {
+// pool holds the credits of one instance.
+type pool struct {
 	group string
 	size  int
-	owned map[string]int // :: gateway → credits, above zero
-	// awaited gateways have not yet said what they hold of an adopted
-	// instance; until all have, nothing is granted.
-	awaited map[string]bool // :: gateway
-	// doubted gateways were refused a connection; they get nothing until the
-	// instance has been looked at.
-	doubted map[string]bool // :: gateway
-	// asked credits are recalled and not yet returned.
-	asked map[string]int // :: gateway → credits
-	// gave numbers the last return of each gateway: of those who want the same
-	// credit, whoever gave one back last comes last.
-	gave      map[string]uint64 // :: gateway → number
-	returns   uint64
-	withdrawn bool // nothing is granted any more
+	owned map[string]int // positive credit counts, keyed by gateway
+	// unreported is the set of gateways that have yet to report their credits for an adopted instance.
+	// No credits are granted until it is empty.
+	unreported map[string]bool
+	// suspended is the set of gateways whose connections the instance refused. They get no credits
+	// until it passes a readiness check.
+	suspended map[string]bool
+	// recalled counts the credits that each gateway has been asked to return.
+	recalled map[string]int
+	// lastReturn has the sequence number of each gateway's latest return, for breaking ties.
+	lastReturn map[string]uint64
+	returns    uint64
+	withdrawn  bool // no further credits are granted
 }
 
-// claim is what a gateway wants.
-type claim struct {
+// gatewayState is a gateway's connection state and demand.
+type gatewayState struct {
 	connected bool
-	waiting   map[string]int // :: request group → requests that wait; above zero
+	waiting   map[string]int // queued requests by request group; always positive
 }
 
-// move is one message to a gateway: credits granted, or idle ones recalled.
-type move struct {
+// transfer grants credits to a gateway or recalls idle ones from it.
+type transfer struct {
 	gateway, instance string
 	grant, recall     int
 }
 
 func newLedger() *ledger {
-	return &ledger{purses: map[string]*purse{}, gateways: map[string]*claim{}}
+	return &ledger{pools: map[string]*pool{}, gateways: map[string]*gatewayState{}}
 }
 
-func (p *purse) held() int {
+func (p *pool) outstanding() int {
 	sum := 0
 	for _, n := range p.owned {
 		sum += n
@@ -58,9 +55,9 @@ func (p *purse) held() int {
 	return sum
 }
 
-func (p *purse) free() int { return p.size - p.held() }
+func (p *pool) free() int { return p.size - p.outstanding() }
 
-func (p *purse) set(gateway string, n int) {
+func (p *pool) set(gateway string, n int) {
 	if n <= 0 {
 		delete(p.owned, gateway)
 		return
@@ -68,11 +65,11 @@ func (p *purse) set(gateway string, n int) {
 	p.owned[gateway] = n
 }
 
-// know makes names the known gateways. Credits of those that are dropped return.
-func (l *ledger) know(names []string) []move {
+// setGateways replaces the known gateways and redistributes the credits of those removed.
+func (l *ledger) setGateways(names []string) []transfer {
 	for _, name := range names {
 		if l.gateways[name] == nil {
-			l.gateways[name] = &claim{waiting: map[string]int{}}
+			l.gateways[name] = &gatewayState{waiting: map[string]int{}}
 		}
 	}
 	for name := range l.gateways {
@@ -80,73 +77,73 @@ func (l *ledger) know(names []string) []move {
 			continue
 		}
 		delete(l.gateways, name)
-		for _, p := range l.purses {
-			p.forget(name)
+		for _, p := range l.pools {
+			p.removeGateway(name)
 		}
 	}
 	return l.balanceAll()
 }
 
-func (p *purse) forget(gateway string) {
+func (p *pool) removeGateway(gateway string) {
 	delete(p.owned, gateway)
-	delete(p.awaited, gateway)
-	delete(p.doubted, gateway)
-	delete(p.asked, gateway)
-	delete(p.gave, gateway)
+	delete(p.unreported, gateway)
+	delete(p.suspended, gateway)
+	delete(p.recalled, gateway)
+	delete(p.lastReturn, gateway)
 }
 
-// open adds an instance whose credits are free. An adopted one may have
-// credits out with any known gateway: nothing is granted until each has said.
-func (l *ledger) open(instance, group string, size int, adopted bool) []move {
-	p := &purse{
+// addInstance creates an instance's credit pool. Any gateway may own credits of an adopted instance,
+// so none are granted until all gateways have reported.
+func (l *ledger) addInstance(instance, group string, size int, adopted bool) []transfer {
+	p := &pool{
 		group: group, size: max(size, 1), owned: map[string]int{},
-		awaited: map[string]bool{}, doubted: map[string]bool{}, asked: map[string]int{}, gave: map[string]uint64{},
+		unreported: map[string]bool{}, suspended: map[string]bool{}, recalled: map[string]int{}, lastReturn: map[string]uint64{},
 	}
-	l.purses[instance] = p
+	l.pools[instance] = p
 	if adopted {
 		for name := range l.gateways {
-			p.awaited[name] = true
+			p.unreported[name] = true
 		}
 	}
 	return l.balance(instance, p)
 }
 
-// withdraw ends granting; what is owned returns as exchanges end.
+// withdraw stops granting an instance's credits. Gateways return theirs as requests finish.
 func (l *ledger) withdraw(instance string) {
-	if p := l.purses[instance]; p != nil {
+	if p := l.pools[instance]; p != nil {
 		p.withdrawn = true
 	}
 }
 
-func (l *ledger) close(instance string) { delete(l.purses, instance) }
+func (l *ledger) removeInstance(instance string) { delete(l.pools, instance) }
 
-// held is how many of an instance's credits gateways own, or may own: while a
-// gateway has not said, at least one.
-func (l *ledger) held(instance string) int {
-	p := l.purses[instance]
+// outstanding returns how many of an instance's credits gateways own. A gateway that has not reported
+// counts as owning one.
+func (l *ledger) outstanding(instance string) int {
+	p := l.pools[instance]
 	if p == nil {
 		return 0
 	}
-	return p.held() + len(p.awaited)
+	return p.outstanding() + len(p.unreported)
 }
 
-// has says that the gateway owns credits of the instance, or may.
-func (l *ledger) has(gateway, instance string) bool {
-	p := l.purses[instance]
-	return p != nil && (p.owned[gateway] > 0 || p.awaited[gateway])
+// mayOwn reports whether the gateway owns credits of the instance or has yet to report.
+func (l *ledger) mayOwn(gateway, instance string) bool {
+	p := l.pools[instance]
+	return p != nil && (p.owned[gateway] > 0 || p.unreported[gateway])
 }
 
-// away are the credits of an instance that gateways own, or may, whose streams
-// are down, :: gateway → credits; nil where there are none.
-func (l *ledger) away(instance string) map[string]int {
-	p := l.purses[instance]
+// unavailable returns the credits of an instance that disconnected gateways may own, keyed by
+// gateway, or nil if there are none.
+func (l *ledger) unavailable(instance string) map[string]int {
+	p := l.pools[instance]
 	if p == nil {
 		return nil
 	}
 	var out map[string]int
 	for name, g := range l.gateways {
 		n := p.owned[name]
-		if p.awaited[name] {
+		if p.unreported[name] {
 			n = p.free()
 		}
 		if g.connected || n == 0 {
@@ -160,79 +157,79 @@ func (l *ledger) away(instance string) map[string]int {
 	return out
 }
 
-// ended returns what a gateway owned of an instance: its process is no more.
-func (l *ledger) ended(gateway, instance string) []move {
-	p := l.purses[instance]
+// reclaim redistributes an instance's credits that were owned by a gateway whose process exited.
+func (l *ledger) reclaim(gateway, instance string) []transfer {
+	p := l.pools[instance]
 	if p == nil {
 		return nil
 	}
-	p.forget(gateway)
+	p.removeGateway(gateway)
 	return l.balance(instance, p)
 }
 
-// connect takes what a gateway says it holds as the truth, which a new process
-// of it says is nothing. What it claims beyond what can be out is recalled.
-func (l *ledger) connect(gateway string, holdings map[string]int) []move {
+// connect replaces a gateway's balances with those that it reports; a restarted gateway reports none.
+// Credits in excess of an instance's capacity are recalled.
+func (l *ledger) connect(gateway string, holdings map[string]int) []transfer {
 	g := l.gateways[gateway]
 	if g == nil {
 		return nil
 	}
 	g.connected, g.waiting = true, map[string]int{}
-	var out []move
-	for _, instance := range slices.Sorted(maps.Keys(l.purses)) {
-		p := l.purses[instance]
-		p.forget(gateway)
-		said := max(holdings[instance], 0)
-		took := min(said, p.free())
-		p.set(gateway, took)
-		if said > took {
-			out = append(out, move{gateway: gateway, instance: instance, recall: said - took})
+	var out []transfer
+	for _, instance := range slices.Sorted(maps.Keys(l.pools)) {
+		p := l.pools[instance]
+		p.removeGateway(gateway)
+		reported := max(holdings[instance], 0)
+		accepted := min(reported, p.free())
+		p.set(gateway, accepted)
+		if reported > accepted {
+			out = append(out, transfer{gateway: gateway, instance: instance, recall: reported - accepted})
 		}
 		out = append(out, l.balance(instance, p)...)
-		out = append(out, l.even(instance, p)...)
+		out = append(out, l.recallSurplus(instance, p)...)
 	}
 	return out
 }
 
-// disconnect is silence: the gateway goes on with the credits that it has.
+// disconnect clears a gateway's demand. The gateway may still be serving, so it keeps its credits.
 func (l *ledger) disconnect(gateway string) {
 	if g := l.gateways[gateway]; g != nil {
 		g.connected, g.waiting = false, map[string]int{}
 	}
 }
 
-// returned gives credits back; more than are owned are none.
-func (l *ledger) returned(gateway, instance string, n int) []move {
-	p := l.purses[instance]
+// returnCredits redistributes n credits that a gateway returned, up to the number that it owned.
+func (l *ledger) returnCredits(gateway, instance string, n int) []transfer {
+	p := l.pools[instance]
 	if p == nil || n <= 0 || l.gateways[gateway] == nil {
 		return nil
 	}
 	p.set(gateway, p.owned[gateway]-n)
-	p.asked[gateway] = max(p.asked[gateway]-n, 0)
+	p.recalled[gateway] = max(p.recalled[gateway]-n, 0)
 	p.returns++
-	p.gave[gateway] = p.returns
+	p.lastReturn[gateway] = p.returns
 	return l.balance(instance, p)
 }
 
-// refuse ends credits of a gateway whose connection was refused; it gets no
-// new ones until vouch.
-func (l *ledger) refuse(gateway, instance string, n int) []move {
-	p := l.purses[instance]
+// suspend takes back n credits from a gateway whose connection the instance refused. The gateway gets
+// no more until resume is called.
+func (l *ledger) suspend(gateway, instance string, n int) []transfer {
+	p := l.pools[instance]
 	if p == nil || l.gateways[gateway] == nil {
 		return nil
 	}
-	p.doubted[gateway] = true
+	p.suspended[gateway] = true
 	p.set(gateway, p.owned[gateway]-max(n, 0))
 	return l.balance(instance, p)
 }
 
-// vouch says that the instance has been looked at and answers.
-func (l *ledger) vouch(instance string) []move {
-	p := l.purses[instance]
-	if p == nil || len(p.doubted) == 0 {
+// resume lifts all suspensions after the instance has passed a readiness check.
+func (l *ledger) resume(instance string) []transfer {
+	p := l.pools[instance]
+	if p == nil || len(p.suspended) == 0 {
 		return nil
 	}
-	clear(p.doubted)
+	clear(p.suspended)
 	return l.balance(instance, p)
 }
 
@@ -242,8 +239,8 @@ const (
 	maxGroupName    = 256
 )
 
-// demand notes a gateway's queue; zero waiting ends it.
-func (l *ledger) demand(gateway, group string, waiting int) []move {
+// setDemand records how many requests a gateway has queued for a group, and finds credits for them.
+func (l *ledger) setDemand(gateway, group string, waiting int) []transfer {
 	g := l.gateways[gateway]
 	if g == nil || !g.connected {
 		return nil
@@ -260,13 +257,12 @@ func (l *ledger) demand(gateway, group string, waiting int) []move {
 	return append(out, l.recallFor(gateway, group, waiting, false)...)
 }
 
-// again repeats the recalls of demands that stand: what was not idle before
-// may be now, and who has less than another that has a queue too gets its
-// turn. It is called about every quarter of a second.
-func (l *ledger) again() []move {
-	var out []move
-	for _, p := range l.purses {
-		clear(p.asked)
+// rebalance repeats the recalls for all queued requests, because busy credits may have become idle,
+// and rotates credits among busy gateways. It is called every rebalanceInterval.
+func (l *ledger) rebalance() []transfer {
+	var out []transfer
+	for _, p := range l.pools {
+		clear(p.recalled)
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.gateways)) {
 		waiting := l.gateways[name].waiting

@@ -15,35 +15,35 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// link is the poll stream to one gateway, dialled again as long as the gateway
-// is known. A broken stream is silence: the gateway keeps its credits.
+// link maintains the credit stream to one gateway, reconnecting until the gateway is removed. A
+// disconnected gateway keeps its credits.
 type link struct {
 	name, addr string
 	out        *outbox
 	cancel     context.CancelFunc
-	connected  bool // under Broker.mu: welcomed, and the stream is up
-	away       logthrottle.Outage
+	connected  bool // the stream is open and past the handshake; guarded by Broker.mu
+	outage     logthrottle.Throttle
 }
 
-type pollStream = grpc.BidiStreamingClient[pb.PollRequest, pb.PollResponse]
+type creditStream = grpc.BidiStreamingClient[pb.ExchangeRequest, pb.ExchangeResponse]
 
-// newLink starts one. Its cancel ends the goroutine, which waits for no other.
+// newLink starts connecting to a gateway in the background. Call the link's cancel function to stop.
 func (b *Broker) newLink(name, addr string) *link {
 	ctx, cancel := context.WithCancel(b.ctx)
-	l := &link{name: name, addr: addr, out: newOutbox(), cancel: cancel, away: logthrottle.Outage{After: logthrottle.Moment}}
-	b.workers.Go(func() { b.pollOn(ctx, l) })
+	l := &link{name: name, addr: addr, out: newOutbox(), cancel: cancel, outage: logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}}
+	b.workers.Go(func() { b.runLink(ctx, l) })
 	return l
 }
 
-func (b *Broker) pollOn(ctx context.Context, l *link) {
+func (b *Broker) runLink(ctx context.Context, l *link) {
 	defer l.cancel()
 	for ctx.Err() == nil {
-		err := b.poll(ctx, l)
+		err := b.runStream(ctx, l)
 		if ctx.Err() != nil {
 			return
 		}
-		if now := time.Now(); l.away.Failed(now) {
-			b.log.Warn("no stream to a gateway; it keeps its credits", "gateway", l.name, "address", l.addr, "error", err, "for", l.away.For(now).Round(time.Second))
+		if now := time.Now(); l.outage.Failed(now) {
+			b.log.Warn("gateway is unreachable; its credits stay reserved", "gateway", l.name, "address", l.addr, "error", err, "for", l.outage.Downtime(now).Round(time.Second))
 		}
 		if !retry.Sleep(ctx, retry.FullJitter(b.cfg.Redial)) {
 			return
@@ -51,8 +51,8 @@ func (b *Broker) pollOn(ctx context.Context, l *link) {
 	}
 }
 
-// poll runs one stream to its end.
-func (b *Broker) poll(ctx context.Context, l *link) error {
+// runStream connects to a gateway and serves the stream until it closes.
+func (b *Broker) runStream(ctx context.Context, l *link) error {
 	conn, err := grpc.NewClient(l.addr, b.cfg.Dial(l.name)...)
 	if err != nil {
 		return fmt.Errorf("cannot dial gateway %q: %w", l.name, err)
@@ -60,32 +60,32 @@ func (b *Broker) poll(ctx context.Context, l *link) error {
 	defer conn.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := pb.NewPollServiceClient(conn).Poll(ctx)
+	stream, err := pb.NewCreditServiceClient(conn).Exchange(ctx)
 	if err != nil {
-		return fmt.Errorf("cannot poll gateway %q: %w", l.name, err)
+		return fmt.Errorf("cannot open a credit stream to gateway %q: %w", l.name, err)
 	}
-	if err := stream.Send(&pb.PollRequest{Message: &pb.PollRequest_Hello{Hello: b.cfg.Hello}}); err != nil && !errors.Is(err, io.EOF) {
-		return fmt.Errorf("cannot greet gateway %q: %w", l.name, err)
+	if err := stream.Send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Hello{Hello: b.cfg.Hello}}); err != nil && !errors.Is(err, io.EOF) {
+		return fmt.Errorf("cannot send the handshake to gateway %q: %w", l.name, err)
 	}
-	late := time.AfterFunc(welcomeTimeout, cancel)
+	timeout := time.AfterFunc(welcomeTimeout, cancel)
 	first, err := stream.Recv()
-	late.Stop()
+	timeout.Stop()
 	if err != nil {
-		return fmt.Errorf("gateway %q gave no welcome: %w", l.name, err)
+		return fmt.Errorf("no handshake response from gateway %q: %w", l.name, err)
 	}
 	welcome := first.GetWelcome()
 	if welcome == nil || welcome.GetGateway() != l.name {
-		return fmt.Errorf("cannot poll gateway %q: who answers there is %q", l.name, welcome.GetGateway())
+		return fmt.Errorf("expected gateway %q, but the peer identified itself as %q", l.name, welcome.GetGateway())
 	}
 	p := welcome.GetProcess()
 	peer := process.OpenPeer(p.GetBoot(), p.GetNamespace(), int(p.GetPid()))
-	if !b.welcomed(l, welcome, peer) {
+	if !b.handleWelcome(l, welcome, peer) {
 		if peer != nil {
 			peer.Close()
 		}
 		return nil
 	}
-	defer b.silent(l)
+	defer b.handleDisconnect(l)
 	sent := make(chan error, 1)
 	b.workers.Go(func() {
 		sent <- sendAll(ctx, l.out, stream)
@@ -99,12 +99,12 @@ func (b *Broker) poll(ctx context.Context, l *link) error {
 	return err
 }
 
-// sendAll is the one sender of a stream. It beats each second.
-func sendAll(ctx context.Context, out *outbox, stream pollStream) error {
-	beat := time.NewTicker(time.Second)
-	defer beat.Stop()
+// sendAll sends the outbox's messages and a heartbeat every second. It is the stream's only sender.
+func sendAll(ctx context.Context, out *outbox, stream creditStream) error {
+	heartbeat := time.NewTicker(time.Second)
+	defer heartbeat.Stop()
 	for {
-		batch := out.take()
+		batch := out.pop()
 		for _, m := range batch {
 			if err := stream.Send(m); err != nil {
 				return err
@@ -113,11 +113,10 @@ func sendAll(ctx context.Context, out *outbox, stream pollStream) error {
 		if len(batch) > 0 {
 			continue
 		}
-		// Something to tell, the second is over, or the stream ended.
 		select {
-		case <-out.some:
-		case <-beat.C:
-			if err := stream.Send(&pb.PollRequest{Message: &pb.PollRequest_Beat{Beat: &pb.PollBeat{}}}); err != nil {
+		case <-out.ready:
+		case <-heartbeat.C:
+			if err := stream.Send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Heartbeat{Heartbeat: &pb.CreditHeartbeat{}}}); err != nil {
 				return err
 			}
 		case <-ctx.Done():
@@ -126,24 +125,24 @@ func sendAll(ctx context.Context, out *outbox, stream pollStream) error {
 	}
 }
 
-// welcomed takes what the gateway says it holds, and tells it all: instances,
-// withdrawals, ends. From then on its process is waited for, if it could be
-// held. False means that the gateway is no longer known.
-func (b *Broker) welcomed(l *link, w *pb.PollWelcome, peer *process.Handle) bool {
+// handleWelcome records the credits that a newly connected gateway reports, and sends it all offers,
+// withdrawals and exits. If peer is not nil, it watches that process for exit. It returns false if
+// the link has been removed.
+func (b *Broker) handleWelcome(l *link, w *pb.CreditWelcome, peer *process.Handle) bool {
 	defer b.notify()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.links[l.name] != l {
 		return false
 	}
-	holdings := map[string]int{} // :: instance → credits
-	for _, held := range w.GetHoldings() {
-		holdings[held.GetInstance()] += int(held.GetCredits())
+	holdings := map[string]int{} // keyed by instance ID
+	for _, h := range w.GetBalances() {
+		holdings[h.GetInstance()] += int(h.GetCredits())
 	}
 	l.connected = true
 	b.watchGatewayLocked(l.name, peer)
 	l.out.reset(true)
-	moves := b.ledger.connect(l.name, holdings)
+	transfers := b.ledger.connect(l.name, holdings)
 	for _, in := range b.instances {
 		if !in.offered {
 			continue
@@ -156,20 +155,19 @@ func (b *Broker) welcomed(l *link, w *pb.PollWelcome, peer *process.Handle) bool
 	}
 	for id := range holdings {
 		if b.instances[id] == nil {
-			l.out.end(id)
+			l.out.exited(id)
 		}
 	}
-	for id := range b.endings {
-		l.out.end(id)
+	for id := range b.exits {
+		l.out.exited(id)
 	}
-	b.sendLocked(moves)
+	b.sendLocked(transfers)
 	l.out.synced()
-	b.log.Info("gateway is polled", "gateway", l.name, "session", w.GetSession(), "away", l.away.Back(time.Now()).Round(time.Millisecond))
+	b.log.Info("connected to gateway", "gateway", l.name, "session", w.GetSession(), "disconnected_for", l.outage.Recovered(time.Now()).Round(time.Millisecond))
 	return true
 }
 
-// silent notes that the stream ended.
-func (b *Broker) silent(l *link) {
+func (b *Broker) handleDisconnect(l *link) {
 	defer b.notify()
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -180,48 +178,48 @@ func (b *Broker) silent(l *link) {
 	}
 }
 
-func (b *Broker) receive(l *link, stream pollStream) error {
+func (b *Broker) receive(l *link, stream creditStream) error {
 	for {
 		m, err := stream.Recv()
 		if err != nil {
-			return fmt.Errorf("the stream of gateway %q ended: %w", l.name, err)
+			return fmt.Errorf("stream to gateway %q closed: %w", l.name, err)
 		}
-		if e := m.GetEnded(); e != nil {
-			b.acknowledged(l.name, e.GetInstance())
+		if e := m.GetExitAck(); e != nil {
+			b.acknowledgeExit(l.name, e.GetInstance())
 			continue
 		}
-		b.heard(l, m)
+		b.handleMessage(l, m)
 	}
 }
 
-// heard applies one message. One of a stream that was replaced changes nothing.
-func (b *Broker) heard(l *link, m *pb.PollResponse) {
+// handleMessage applies a message from a gateway, unless the link has been replaced.
+func (b *Broker) handleMessage(l *link, m *pb.ExchangeResponse) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.links[l.name] != l {
 		return
 	}
-	var about string
+	var id string
 	switch {
 	case m.GetReturned() != nil:
-		about = m.GetReturned().GetInstance()
-		b.sendLocked(b.ledger.returned(l.name, about, int(m.GetReturned().GetCredits())))
+		id = m.GetReturned().GetInstance()
+		b.sendLocked(b.ledger.returnCredits(l.name, id, int(m.GetReturned().GetCredits())))
 	case m.GetDemand() != nil:
-		b.sendLocked(b.ledger.demand(l.name, m.GetDemand().GetGroup(), int(m.GetDemand().GetWaiting())))
+		b.sendLocked(b.ledger.setDemand(l.name, m.GetDemand().GetGroup(), int(m.GetDemand().GetWaiting())))
 	case m.GetWithdrawn() != nil:
-		about = m.GetWithdrawn().GetInstance()
-		if in := b.instances[about]; in != nil && in.retiring {
+		id = m.GetWithdrawn().GetInstance()
+		if in := b.instances[id]; in != nil && in.retiring {
 			in.withdrawn[l.name] = true
 		}
 	case m.GetRefused() != nil:
-		about = m.GetRefused().GetInstance()
-		b.log.Warn("a gateway was refused a connection", "gateway", l.name, "instance", about, "reason", m.GetRefused().GetReason())
-		b.sendLocked(b.ledger.refuse(l.name, about, int(m.GetRefused().GetCredits())))
-		if in := b.instances[about]; in != nil {
+		id = m.GetRefused().GetInstance()
+		b.log.Warn("instance refused a connection from a gateway", "gateway", l.name, "instance", id, "reason", m.GetRefused().GetReason())
+		b.sendLocked(b.ledger.suspend(l.name, id, int(m.GetRefused().GetCredits())))
+		if in := b.instances[id]; in != nil {
 			in.Recheck()
 		}
 	}
-	if in := b.instances[about]; in != nil && in.retiring {
+	if in := b.instances[id]; in != nil && in.retiring {
 		b.changed.Notify()
 	}
 }

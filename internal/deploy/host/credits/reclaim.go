@@ -10,41 +10,41 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// A gateway that is silent may lease, and have no connection open when one looks:
-// what it owns stays its own. One on this machine tells which process it is, and
-// the host holds that, so that its end is seen for sure. What the process owned
-// returns when the instance has closed what was open to it.
+// A disconnected gateway may still dispatch requests, even if it has no open connection at the
+// moment, so its credits normally cannot be reclaimed. A gateway on the same machine reports its PID,
+// which lets the host observe its exit. Its credits are then reclaimed once each instance has closed
+// the gateway's connections.
 
-// Looks at the connections of instances whose credits a process left.
+// Backoff between checks for connections left by an exited gateway.
 const (
-	reclaimFirst = 50 * time.Millisecond // growing
-	reclaimMost  = 2 * time.Second
+	initialReclaimDelay = 50 * time.Millisecond
+	maxReclaimDelay     = 2 * time.Second
 )
 
-// watchGatewayLocked has a gateway's process waited for, in place of an earlier one.
+// watchGatewayLocked watches a gateway's process for exit, replacing any earlier watch.
 func (b *Broker) watchGatewayLocked(name string, p *process.Handle) {
-	b.letGatewayGoLocked(name)
+	b.unwatchGatewayLocked(name)
 	if p == nil {
 		return
 	}
 	b.processes[name] = p
-	b.workers.Go(func() { b.awaitGateway(name, p) })
+	b.workers.Go(func() { b.reclaimAfterExit(name, p) })
 }
 
-func (b *Broker) letGatewayGoLocked(name string) {
+func (b *Broker) unwatchGatewayLocked(name string) {
 	if old := b.processes[name]; old != nil {
 		old.Close()
 		delete(b.processes, name)
 	}
 }
 
-// awaitGateway returns what a process owned, once it has ended.
-func (b *Broker) awaitGateway(name string, p *process.Handle) {
+// reclaimAfterExit waits for a gateway's process to exit and reclaims its credits.
+func (b *Broker) reclaimAfterExit(name string, p *process.Handle) {
 	if !p.Wait(b.ctx) {
-		return // another one took its place, or the host ends
+		return // the watch was replaced, or the host is stopping
 	}
-	b.log.Warn("the process of a gateway has ended; its credits return", "gateway", name)
-	backoff := retry.Backoff{Initial: reclaimFirst, Max: reclaimMost}
+	b.log.Warn("gateway process exited; reclaiming its credits", "gateway", name)
+	backoff := retry.Backoff{Initial: initialReclaimDelay, Max: maxReclaimDelay}
 	for b.reclaim(name, p) {
 		if !backoff.Sleep(b.ctx) {
 			return
@@ -53,12 +53,11 @@ func (b *Broker) awaitGateway(name string, p *process.Handle) {
 	p.Close()
 }
 
-// reclaim returns what a process that has ended owned of each instance that has
-// closed its end of all connections which were closed from afar. It says whether
-// there is more.
+// reclaim frees an exited gateway's credits for each instance that has no half-closed connections. It
+// reports whether any credits remain to be reclaimed.
 func (b *Broker) reclaim(name string, p *process.Handle) (more bool) {
-	open := map[string]bool{} // :: instance → has such a connection
-	for id, addr := range b.ownedBy(name, p) {
+	open := map[string]bool{} // keyed by instance ID
+	for id, addr := range b.instancesToReclaim(name, p) {
 		open[id] = process.HasHalfClosedConnection(addr)
 	}
 	if slices.Contains(slices.Collect(maps.Values(open)), false) {
@@ -75,14 +74,14 @@ func (b *Broker) reclaim(name string, p *process.Handle) (more bool) {
 			more = true
 			continue
 		}
-		b.sendLocked(b.ledger.ended(name, id))
+		b.sendLocked(b.ledger.reclaim(name, id))
 	}
 	return more
 }
 
-// ownedBy are the addresses of the instances of which a process that has ended
-// owned something, :: instance → address. Its stream says nothing any more.
-func (b *Broker) ownedBy(name string, p *process.Handle) map[string]netip.AddrPort {
+// instancesToReclaim marks an exited gateway as disconnected. It returns the addresses of the
+// instances whose credits the gateway may own, keyed by instance ID.
+func (b *Broker) instancesToReclaim(name string, p *process.Handle) map[string]netip.AddrPort {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.processes[name] != p {
@@ -91,7 +90,7 @@ func (b *Broker) ownedBy(name string, p *process.Handle) map[string]netip.AddrPo
 	b.ledger.disconnect(name)
 	out := map[string]netip.AddrPort{}
 	for id, in := range b.instances {
-		if b.ledger.has(name, id) {
+		if b.ledger.mayOwn(name, id) {
 			out[id] = in.Addr
 		}
 	}

@@ -15,118 +15,114 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// File is one instance's output: a file that the instance appends to, and
-// one older file. It is rotated by copying and truncating, since the instance
-// holds the file open and must not notice.
+// File is an instance's log: the current file and one rotated file. Rotation copies and truncates,
+// because the instance keeps the current file open.
 type File struct {
 	Path    string
 	MaxSize int64
 
-	mu  sync.Mutex
-	gen int   // rotations so far
-	cut int64 // bytes that the last rotation left out of the older file
+	mu      sync.Mutex
+	gen     int   // rotations so far
+	skipped int64 // leading bytes that the last rotation discarded
 }
 
-// mark is a place in a journal. It is good for as long as the journal is.
-type mark struct {
+// position is a read offset in a File. It remains valid across rotations.
+type position struct {
 	gen int
 	off int64
 }
 
-func (j *File) older() string { return j.Path + ".1" }
+func (l *File) rotatedPath() string { return l.Path + ".1" }
 
-// Open gives the file that the process is to hold.
-func (j *File) Open() (*os.File, error) {
-	f, err := os.OpenFile(j.Path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+// Open opens the log for appending, for use as the process's stdout and stderr.
+func (l *File) Open() (*os.File, error) {
+	f, err := os.OpenFile(l.Path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("cannot open the instance's output: %w", err)
+		return nil, fmt.Errorf("cannot open the instance's log: %w", err)
 	}
 	return f, nil
 }
 
-// Rotate keeps the output bounded. What is printed between the end of the copy
-// and the truncation is lost; what was copied is not. On a full disk what was
-// printed is given up instead, since output that grows would take the last room
-// from everything else; the error says so.
-func (j *File) Rotate() error {
-	st, err := os.Stat(j.Path)
-	if err != nil || st.Size() <= j.MaxSize {
+// Rotate rotates the log if it exceeds MaxSize. Output written between the copy and the truncation is
+// lost. If the disk is full, Rotate discards the log to free space and returns an error.
+func (l *File) Rotate() error {
+	st, err := os.Stat(l.Path)
+	if err != nil || st.Size() <= l.MaxSize {
 		return fsutil.IgnoreNotExist(err)
 	}
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	cut := st.Size() - j.MaxSize
-	if err := statedir.CopyFile(j.Path, j.older()+".new", cut); err != nil {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	cut := st.Size() - l.MaxSize
+	if err := statedir.CopyFile(l.Path, l.rotatedPath()+".new", cut); err != nil {
 		if errors.Is(err, syscall.ENOSPC) {
-			return fmt.Errorf("older output was given up, for there is no room for it: %w", errors.Join(err, j.giveUp(st.Size())))
+			return fmt.Errorf("discarded the log because the disk is full: %w", errors.Join(err, l.discard(st.Size())))
 		}
-		return fmt.Errorf("cannot rotate output: %w", err)
+		return fmt.Errorf("cannot rotate the log: %w", err)
 	}
-	if err := os.Rename(j.older()+".new", j.older()); err != nil {
-		return fmt.Errorf("cannot rotate output: %w", err)
+	if err := os.Rename(l.rotatedPath()+".new", l.rotatedPath()); err != nil {
+		return fmt.Errorf("cannot rotate the log: %w", err)
 	}
-	if err := os.Truncate(j.Path, 0); err != nil {
-		return fmt.Errorf("cannot rotate output: %w", err)
+	if err := os.Truncate(l.Path, 0); err != nil {
+		return fmt.Errorf("cannot rotate the log: %w", err)
 	}
-	j.gen++
-	j.cut = cut
+	l.gen++
+	l.skipped = cut
 	return nil
 }
 
-// Inherit makes the output of the process before in the same slot this one's
-// older file, with a last line that says how it ended: who asks what a program
-// said that fails again and again wants to read what it said at its end.
-func (j *File) Inherit(before *File, end string) error {
-	before.mu.Lock()
-	defer before.mu.Unlock()
-	last, _, err := readEnd(before.Path, 1)
+// Inherit appends the exit status to the previous process's log and makes that this log's rotated
+// file, so that the logs of a crash-looping instance show why it failed.
+func (l *File) Inherit(previous *File, exitStatus string) error {
+	previous.mu.Lock()
+	defer previous.mu.Unlock()
+	last, _, err := readEnd(previous.Path, 1)
 	if err != nil {
-		return fmt.Errorf("cannot keep earlier output: %w", err)
+		return fmt.Errorf("cannot read the previous log: %w", err)
 	}
-	line := "[fairlead] the process before ended with: " + end + "\n"
+	line := "[fairlead] previous process exited: " + exitStatus + "\n"
 	if len(last) > 0 && last[0] != '\n' {
 		line = "\n" + line
 	}
-	f, err := before.Open()
+	f, err := previous.Open()
 	if err != nil {
 		return err
 	}
 	_, err = f.WriteString(line)
 	if err = errors.Join(err, f.Close()); err != nil {
-		return fmt.Errorf("cannot keep earlier output: %w", err)
+		return fmt.Errorf("cannot append to the previous log: %w", err)
 	}
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if err := os.Rename(before.Path, j.older()); err != nil {
-		return fmt.Errorf("cannot keep earlier output: %w", err)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := os.Rename(previous.Path, l.rotatedPath()); err != nil {
+		return fmt.Errorf("cannot rename the previous log: %w", err)
 	}
 	return nil
 }
 
-// giveUp drops all output but what comes next. Who reads goes on with that.
-func (j *File) giveUp(size int64) error {
-	err := errors.Join(fsutil.IgnoreNotExist(os.Remove(j.older()+".new")), fsutil.IgnoreNotExist(os.Remove(j.older())), os.Truncate(j.Path, 0))
-	j.gen++
-	j.cut = size
+// discard deletes all existing output. Readers continue with the next output written.
+func (l *File) discard(size int64) error {
+	err := errors.Join(fsutil.IgnoreNotExist(os.Remove(l.rotatedPath()+".new")), fsutil.IgnoreNotExist(os.Remove(l.rotatedPath())), os.Truncate(l.Path, 0))
+	l.gen++
+	l.skipped = size
 	return err
 }
 
-// read gives up to len(buf) bytes from a mark and the mark after them; none
-// when there is nothing new. What a second rotation overtook is passed over.
-func (j *File) read(m mark, buf []byte) (int, mark, error) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if m.gen == j.gen-1 {
-		n, err := readAt(j.older(), max(m.off-j.cut, 0), buf)
+// read reads into buf from m, and returns the byte count and the next position. The count is zero at
+// the end of the log. Output that has been rotated away is skipped.
+func (l *File) read(m position, buf []byte) (int, position, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if m.gen == l.gen-1 {
+		n, err := readAt(l.rotatedPath(), max(m.off-l.skipped, 0), buf)
 		if n > 0 || err != nil {
-			return n, mark{m.gen, max(m.off, j.cut) + int64(n)}, err
+			return n, position{m.gen, max(m.off, l.skipped) + int64(n)}, err
 		}
 	}
-	if m.gen != j.gen {
-		m = mark{gen: j.gen}
+	if m.gen != l.gen {
+		m = position{gen: l.gen}
 	}
-	n, err := readAt(j.Path, m.off, buf)
-	return n, mark{m.gen, m.off + int64(n)}, err
+	n, err := readAt(l.Path, m.off, buf)
+	return n, position{m.gen, m.off + int64(n)}, err
 }
 
 func readAt(path string, off int64, buf []byte) (int, error) {
@@ -142,38 +138,36 @@ func readAt(path string, off int64, buf []byte) (int, error) {
 	return n, err
 }
 
-// tailMost bounds what a tail reads.
-const tailMost = 256 << 10
+const maxTailBytes = 256 << 10
 
-// tail gives the last n whole lines, without their ends, and the mark after
-// them. A last line without an end is left for read.
-func (j *File) tail(n int) ([][]byte, mark, error) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	now, size, err := readEnd(j.Path, tailMost)
+// tail returns the last n complete lines, without newlines, and the position after them.
+func (l *File) tail(n int) ([][]byte, position, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	data, size, err := readEnd(l.Path, maxTailBytes)
 	if err != nil {
-		return nil, mark{}, err
+		return nil, position{}, err
 	}
-	end := bytes.LastIndexByte(now, '\n') + 1
-	m := mark{j.gen, size - int64(len(now)-end)}
-	if bytes.Count(now, []byte{'\n'}) < n && size <= tailMost {
-		before, _, err := readEnd(j.older(), tailMost)
+	end := bytes.LastIndexByte(data, '\n') + 1
+	m := position{l.gen, size - int64(len(data)-end)}
+	if bytes.Count(data, []byte{'\n'}) < n && size <= maxTailBytes {
+		previous, _, err := readEnd(l.rotatedPath(), maxTailBytes)
 		if err != nil {
-			return nil, mark{}, err
+			return nil, position{}, err
 		}
-		now, end = append(before, now...), end+len(before)
+		data, end = append(previous, data...), end+len(previous)
 	}
-	lines := bytes.Split(bytes.TrimSuffix(now[:end], []byte{'\n'}), []byte{'\n'})
+	lines := bytes.Split(bytes.TrimSuffix(data[:end], []byte{'\n'}), []byte{'\n'})
 	if end == 0 || n <= 0 {
 		return nil, m, nil
 	}
 	return lines[max(len(lines)-n, 0):], m, nil
 }
 
-// LastLines is tail for people: at most n lines of at most 400 bytes, the
-// unfinished one included.
-func (j *File) LastLines(n int) []string {
-	b, _, err := readEnd(j.Path, 16<<10)
+// LastLines returns up to n final lines for display, including an unterminated one. Each is truncated
+// to 400 bytes.
+func (l *File) LastLines(n int) []string {
+	b, _, err := readEnd(l.Path, 16<<10)
 	if err != nil || len(b) == 0 {
 		return nil
 	}
@@ -185,7 +179,7 @@ func (j *File) LastLines(n int) []string {
 	return out
 }
 
-func readEnd(path string, most int64) ([]byte, int64, error) {
+func readEnd(path string, limit int64) ([]byte, int64, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, 0, fsutil.IgnoreNotExist(err)
@@ -195,12 +189,12 @@ func readEnd(path string, most int64) ([]byte, int64, error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	off := max(st.Size()-most, 0)
+	off := max(st.Size()-limit, 0)
 	b, err := io.ReadAll(io.NewSectionReader(f, off, st.Size()-off))
 	return b, off + int64(len(b)), err
 }
 
 // Remove deletes the current and the rotated file.
-func (j *File) Remove() error {
-	return errors.Join(fsutil.IgnoreNotExist(os.Remove(j.Path)), fsutil.IgnoreNotExist(os.Remove(j.older())))
+func (l *File) Remove() error {
+	return errors.Join(fsutil.IgnoreNotExist(os.Remove(l.Path)), fsutil.IgnoreNotExist(os.Remove(l.rotatedPath())))
 }

@@ -15,7 +15,7 @@ func TestOutputIsBoundedAndFollowedAcrossRotation(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer out.Close()
-	var m mark
+	var m position
 	var read bytes.Buffer
 	drain := func() {
 		buf := make([]byte, 1000)
@@ -51,7 +51,7 @@ func TestOutputIsBoundedAndFollowedAcrossRotation(t *testing.T) {
 	if !bytes.Equal(read.Bytes(), want.Bytes()) {
 		t.Errorf("a follower read %d bytes of %d", read.Len(), want.Len())
 	}
-	for _, f := range []string{j.Path, j.older()} {
+	for _, f := range []string{j.Path, j.rotatedPath()} {
 		if st, err := os.Stat(f); err != nil || st.Size() > j.MaxSize+1000 {
 			t.Errorf("%s: %v bytes, %v", f, st.Size(), err)
 		}
@@ -64,7 +64,7 @@ func TestOutputIsBoundedAndFollowedAcrossRotation(t *testing.T) {
 
 func TestATailReachesIntoTheOlderFile(t *testing.T) {
 	j := &File{Path: filepath.Join(t.TempDir(), "x.log"), MaxSize: 10}
-	if err := os.WriteFile(j.older(), []byte("one\ntwo\n"), 0o600); err != nil {
+	if err := os.WriteFile(j.rotatedPath(), []byte("one\ntwo\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(j.Path, []byte("three\nunfinished"), 0o600); err != nil {
@@ -106,7 +106,7 @@ func TestAFollowerGoesOnAfterOutputWasGivenUpForRoom(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := j.giveUp(st.Size()); err != nil {
+	if err := j.discard(st.Size()); err != nil {
 		t.Fatal(err)
 	}
 	print("after it\n")
@@ -114,7 +114,7 @@ func TestAFollowerGoesOnAfterOutputWasGivenUpForRoom(t *testing.T) {
 	if n, _, err := j.read(m, buf); err != nil || string(buf[:n]) != "after it\n" {
 		t.Errorf("read %q, %v", buf[:n], err)
 	}
-	if _, err := os.Stat(j.older()); !os.IsNotExist(err) {
+	if _, err := os.Stat(j.rotatedPath()); !os.IsNotExist(err) {
 		t.Errorf("the older file still takes room: %v", err)
 	}
 }
@@ -136,9 +136,9 @@ func TestWhatTheProcessBeforeSaidIsReadBeforeWhatThisOneSays(t *testing.T) {
 		return j
 	}
 	for name, c := range map[string]struct{ before, want string }{
-		"whole lines":           {"FATAL: no database\n", "FATAL: no database|[fairlead] the process before ended with: exit status 3|starting"},
-		"a line without an end": {"FATAL", "FATAL|[fairlead] the process before ended with: exit status 3|starting"},
-		"nothing":               {"", "[fairlead] the process before ended with: exit status 3|starting"},
+		"whole lines":           {"FATAL: no database\n", "FATAL: no database|[fairlead] previous process exited: exit status 3|starting"},
+		"a line without an end": {"FATAL", "FATAL|[fairlead] previous process exited: exit status 3|starting"},
+		"nothing":               {"", "[fairlead] previous process exited: exit status 3|starting"},
 	} {
 		before, now := journalOf("before "+name, c.before), journalOf("now "+name, "starting\n")
 		if err := now.Inherit(before, "exit status 3"); err != nil {

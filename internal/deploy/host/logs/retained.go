@@ -31,7 +31,7 @@ func (dir Retained) tokenPath(instance string) string {
 // Add saves the end of an exited instance's log, which includes that of the process before it.
 func (dir Retained) Add(in Source) error {
 	var text []byte
-	for _, path := range []string{in.File.older(), in.File.Path} {
+	for _, path := range []string{in.File.rotatedPath(), in.File.Path} {
 		part, _, err := readEnd(path, maxRetainedBytes)
 		if err != nil {
 			return err

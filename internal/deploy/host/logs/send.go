@@ -14,10 +14,10 @@ import (
 )
 
 const (
-	followEvery  = 100 * time.Millisecond
-	defaultTail  = 100
-	longestLine  = 64 << 10 // a longer one is sent in parts
-	linesPerSend = 256
+	followInterval = 100 * time.Millisecond
+	defaultTail    = 100
+	maxLineLength  = 64 << 10 // longer lines are split
+	linesPerSend   = 256
 )
 
 // Source is the log of one instance.
@@ -34,30 +34,30 @@ type Sender struct {
 	Retained Retained
 }
 
-// reader is how far an order has read one instance.
+// reader tracks a request's progress through one instance's log.
 type reader struct {
-	in   Source
-	at   mark
-	rest []byte // a line that has not ended
+	in      Source
+	pos     position
+	partial []byte // an unterminated line
 }
 
 // Send answers one request on a new stream. It follows the logs until ctx is done, if requested.
-func (s Sender) Send(ctx context.Context, client pb.HostControlServiceClient, o *pb.LogOrder) error {
+func (s Sender) Send(ctx context.Context, client pb.HostControlServiceClient, req *pb.LogRequest) error {
 	stream, err := client.SendLog(ctx)
 	if err != nil {
 		return err
 	}
-	readers := map[string]*reader{} // :: instance → reader
+	readers := map[string]*reader{} // keyed by instance ID
 	for {
-		lines, err := s.newLines(o, readers)
-		msg := &pb.SendLogRequest{Id: o.GetId()}
+		lines, err := s.newLines(req, readers)
+		msg := &pb.SendLogRequest{Id: req.GetId()}
 		if err != nil {
 			msg.Error = err.Error()
 		}
 		for first := true; first || len(lines) > 0; first = false {
 			n := min(len(lines), linesPerSend)
 			msg.Lines, lines = lines[:n], lines[n:]
-			if n == 0 && msg.Error == "" && o.GetFollow() {
+			if n == 0 && msg.Error == "" && req.GetFollow() {
 				break
 			}
 			if serr := stream.Send(msg); serr != nil {
@@ -65,22 +65,22 @@ func (s Sender) Send(ctx context.Context, client pb.HostControlServiceClient, o 
 				return rerr
 			}
 		}
-		if err != nil || !o.GetFollow() {
+		if err != nil || !req.GetFollow() {
 			_, rerr := stream.CloseAndRecv()
 			return rerr
 		}
-		if !retry.Sleep(ctx, followEvery) {
+		if !retry.Sleep(ctx, followInterval) {
 			return nil
 		}
 	}
 }
 
-// newLines reads what is new of every instance that the order means. An
-// instance that comes later is read from its start, others begin at their tail.
-func (s Sender) newLines(o *pb.LogOrder, readers map[string]*reader) ([]*pb.LogLine, error) {
+// newLines returns the unread lines of all instances that match the request. The first logs found are
+// read from their tail, and logs that appear later from the start.
+func (s Sender) newLines(req *pb.LogRequest, readers map[string]*reader) ([]*pb.LogLine, error) {
 	first := len(readers) == 0
 	var out []*pb.LogLine
-	sources, err := s.logSources(o)
+	sources, err := s.logSources(req)
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +90,7 @@ func (s Sender) newLines(o *pb.LogOrder, readers map[string]*reader) ([]*pb.LogL
 			r = &reader{in: in}
 			readers[in.ID] = r
 			if first {
-				lines, err := r.begin(o)
+				lines, err := r.readTail(req)
 				if err != nil {
 					return nil, err
 				}
@@ -98,7 +98,7 @@ func (s Sender) newLines(o *pb.LogOrder, readers map[string]*reader) ([]*pb.LogL
 			}
 		}
 		r.in = in // the token may have been renewed
-		lines, err := r.more(!o.GetFollow())
+		lines, err := r.readLines(!req.GetFollow())
 		if err != nil {
 			return nil, err
 		}
@@ -108,23 +108,23 @@ func (s Sender) newLines(o *pb.LogOrder, readers map[string]*reader) ([]*pb.LogL
 }
 
 // logSources returns the current and retained instances that match the request, oldest first.
-func (s Sender) logSources(o *pb.LogOrder) ([]Source, error) {
+func (s Sender) logSources(req *pb.LogRequest) ([]Source, error) {
 	all := s.Current()
-	if len(o.GetRetained()) > 0 {
+	if len(req.GetRetained()) > 0 {
 		retained, err := s.Retained.list()
 		if err != nil {
 			return nil, fmt.Errorf("cannot list retained logs: %w", err)
 		}
 		for _, in := range retained {
-			if slices.Contains(o.GetRetained(), in.RevisionUID) {
+			if slices.Contains(req.GetRetained(), in.RevisionUID) {
 				all[in.ID] = in
 			}
 		}
 	}
 	var out []Source
 	for id, in := range all {
-		if in.Service == o.GetService() && (o.GetInstance() == "" || o.GetInstance() == id) &&
-			(o.GetRevision() == "" || o.GetRevision() == in.Revision) {
+		if in.Service == req.GetService() && (req.GetInstance() == "" || req.GetInstance() == id) &&
+			(req.GetRevision() == "" || req.GetRevision() == in.Revision) {
 			out = append(out, in)
 		}
 	}
@@ -132,13 +132,13 @@ func (s Sender) logSources(o *pb.LogOrder) ([]Source, error) {
 	return out, nil
 }
 
-func (r *reader) begin(o *pb.LogOrder) ([]*pb.LogLine, error) {
-	n := cmp.Or(int(o.GetTailLines()), defaultTail)
+func (r *reader) readTail(req *pb.LogRequest) ([]*pb.LogLine, error) {
+	n := cmp.Or(int(req.GetTailLines()), defaultTail)
 	lines, at, err := r.in.File.tail(n)
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the output of instance %s: %w", r.in.ID, err)
+		return nil, fmt.Errorf("cannot read the log of instance %s: %w", r.in.ID, err)
 	}
-	r.at = at
+	r.pos = at
 	var out []*pb.LogLine
 	for _, text := range lines {
 		out = append(out, r.line(text))
@@ -153,34 +153,34 @@ func (r *reader) line(text []byte) *pb.LogLine {
 	}
 }
 
-// more reads whole lines; at the end of what is asked for also one without an end.
-func (r *reader) more(last bool) ([]*pb.LogLine, error) {
+// readLines returns the next complete lines. If flush is set, it includes an unterminated line.
+func (r *reader) readLines(flush bool) ([]*pb.LogLine, error) {
 	var out []*pb.LogLine
 	buf := make([]byte, 64<<10)
-	for range 16 { // others have their turn too
-		n, at, err := r.in.File.read(r.at, buf)
+	for range 16 { // bounded, so that one log cannot starve the others
+		n, at, err := r.in.File.read(r.pos, buf)
 		if err != nil {
-			return nil, fmt.Errorf("cannot read the output of instance %s: %w", r.in.ID, err)
+			return nil, fmt.Errorf("cannot read the log of instance %s: %w", r.in.ID, err)
 		}
 		if n == 0 {
 			break
 		}
-		r.at = at
-		r.rest = append(r.rest, buf[:n]...)
+		r.pos = at
+		r.partial = append(r.partial, buf[:n]...)
 		for {
-			end := bytes.IndexByte(r.rest, '\n')
-			if end < 0 && len(r.rest) < longestLine {
+			end := bytes.IndexByte(r.partial, '\n')
+			if end < 0 && len(r.partial) < maxLineLength {
 				break
 			}
 			if end < 0 {
-				out, r.rest = append(out, r.line(r.rest)), nil
+				out, r.partial = append(out, r.line(r.partial)), nil
 				break
 			}
-			out, r.rest = append(out, r.line(r.rest[:end])), r.rest[end+1:]
+			out, r.partial = append(out, r.line(r.partial[:end])), r.partial[end+1:]
 		}
 	}
-	if last && len(r.rest) > 0 {
-		out, r.rest = append(out, r.line(r.rest)), nil
+	if flush && len(r.partial) > 0 {
+		out, r.partial = append(out, r.line(r.partial)), nil
 	}
 	return out, nil
 }

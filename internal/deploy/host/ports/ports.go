@@ -21,22 +21,20 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// portEntry says who has a port. The file of a port is never removed, and is
-// written only under its own lock, so that two installations cannot both take it.
+// portEntry records the owner of a port. Its file is written only while locked and is never deleted,
+// so two hosts cannot claim the same port.
 type portEntry struct {
-	Holder   string `json:"holder"`   // folder of the host
-	Instance string `json:"instance"` // that has it, or had it last
-	// Until is when a port that was given up may be given away again; zero
-	// means that it is held.
+	Holder   string `json:"holder"`   // the host's state directory
+	Instance string `json:"instance"` // the current or last instance on the port
+	// Until is when a released port can be reused. It is zero while the port is in use.
 	Until time.Time `json:"until"`
 }
 
-// Registry is the machine's registry: one file per port in one folder that all
-// installations and users share, sticky like /tmp itself. Each user writes only
-// entries of its own and passes over those of others.
+// Registry allocates ports using one file per port in a sticky directory, shared by all hosts and
+// users on the machine. Ports whose files belong to another user are skipped.
 type Registry struct {
 	Dir         string
-	Holder      string
+	Owner       string
 	First, Last int
 	Now         func() time.Time
 	ReuseDelay  time.Duration
@@ -47,31 +45,30 @@ func (p *Registry) Init() error {
 	err := os.Mkdir(p.Dir, 0o700)
 	switch {
 	case err == nil:
-		// Mkdir obeys the umask, Chmod does not.
+		// Unlike Mkdir, Chmod ignores the umask.
 		if err := os.Chmod(p.Dir, 0o777|os.ModeSticky); err != nil {
-			return fmt.Errorf("cannot open the machine's port registry: %w", err)
+			return fmt.Errorf("cannot set the permissions of the port registry: %w", err)
 		}
 	case !errors.Is(err, os.ErrExist):
-		return fmt.Errorf("cannot make the machine's port registry: %w", err)
+		return fmt.Errorf("cannot create the port registry: %w", err)
 	}
 	if st, err := os.Lstat(p.Dir); err != nil || !st.IsDir() {
-		return errcode.New(errcode.Invalid, "", "cannot use %s as the machine's port registry: it is not a folder", p.Dir)
+		return errcode.New(errcode.Invalid, "", "cannot use %s as the port registry: not a directory", p.Dir)
 	}
 	return nil
 }
 
-// Claim takes a free port for an instance: one that no installation has, that
-// has rested, and that nothing is bound to.
+// Claim allocates a port that is unclaimed, past its reuse delay and not bound by any process.
 func (p *Registry) Claim(instance string) (int, error) {
 	n := p.Last - p.First + 1
 	start := rand.IntN(n)
 	for i := range n {
 		port := p.First + (start+i)%n
-		if taken, err := p.tryClaim(port, instance); err != nil || taken {
+		if claimed, err := p.tryClaim(port, instance); err != nil || claimed {
 			return port, err
 		}
 	}
-	return 0, errcode.New(errcode.Exhausted, "", "cannot give instance %s a port: all of %d to %d are held or rest", instance, p.First, p.Last)
+	return 0, errcode.New(errcode.Exhausted, "", "cannot allocate a port for instance %s: ports %d-%d are all in use or recently released", instance, p.First, p.Last)
 }
 
 func (p *Registry) tryClaim(port int, instance string) (bool, error) {
@@ -80,11 +77,11 @@ func (p *Registry) tryClaim(port int, instance string) (bool, error) {
 		if !p.isFree(*e) || !canBind(port) {
 			return false
 		}
-		*e, claimed = portEntry{Holder: p.Holder, Instance: instance}, true
+		*e, claimed = portEntry{Holder: p.Owner, Instance: instance}, true
 		return true
 	})
 	if errors.Is(err, os.ErrPermission) || errors.Is(err, fsutil.ErrLocked) || errors.Is(err, unix.ELOOP) {
-		return false, nil // another user's, or being looked at by another host
+		return false, nil // owned by another user, or locked by another host
 	}
 	return claimed, err
 }
@@ -97,11 +94,11 @@ func (p *Registry) isFree(e portEntry) bool {
 		return !p.Now().Before(e.Until)
 	default:
 		_, err := os.Stat(e.Holder)
-		return errors.Is(err, os.ErrNotExist) // its host's folder was deleted
+		return errors.Is(err, os.ErrNotExist) // the owner's state directory was deleted
 	}
 }
 
-// canBind says that nothing on the machine listens on the port, at any address.
+// canBind reports whether the port is free on all local addresses.
 func canBind(port int) bool {
 	l, err := net.Listen("tcp", ":"+strconv.Itoa(port))
 	if err != nil {
@@ -110,25 +107,25 @@ func canBind(port int) bool {
 	return l.Close() == nil
 }
 
-// Release begins the port's rest, reckoned from ended. It changes nothing when
-// the instance no longer has the port.
-func (p *Registry) Release(port int, instance string, ended time.Time) error {
+// Release makes the port available ReuseDelay after the exit time. It does nothing if the instance no
+// longer owns the port.
+func (p *Registry) Release(port int, instance string, exited time.Time) error {
 	err := p.edit(port, func(e *portEntry) bool {
-		if e.Holder != p.Holder || e.Instance != instance || !e.Until.IsZero() {
+		if e.Holder != p.Owner || e.Instance != instance || !e.Until.IsZero() {
 			return false
 		}
-		e.Until = ended.Add(p.ReuseDelay)
+		e.Until = exited.Add(p.ReuseDelay)
 		return true
 	})
 	if err != nil {
-		return fmt.Errorf("cannot give up port %d: %w", port, err)
+		return fmt.Errorf("cannot release port %d: %w", port, err)
 	}
 	return nil
 }
 
-// KeepOnly gives up what this host's folder has in the registry for instances
-// that it does not know: they were being started when it died.
-func (p *Registry) KeepOnly(known map[string]bool) error {
+// ReleaseUnknown releases this host's ports whose instances are not in known. Such claims remain if
+// the host crashes while starting an instance.
+func (p *Registry) ReleaseUnknown(known map[string]bool) error {
 	entries, err := os.ReadDir(p.Dir)
 	if err != nil {
 		return fmt.Errorf("cannot read the machine's port registry: %w", err)
@@ -140,7 +137,7 @@ func (p *Registry) KeepOnly(known map[string]bool) error {
 		}
 		b, err := os.ReadFile(filepath.Join(p.Dir, d.Name()))
 		var e portEntry
-		if err != nil || json.Unmarshal(b, &e) != nil || e.Holder != p.Holder || known[e.Instance] {
+		if err != nil || json.Unmarshal(b, &e) != nil || e.Holder != p.Owner || known[e.Instance] {
 			continue
 		}
 		if err := p.Release(port, e.Instance, p.Now()); err != nil {
@@ -150,7 +147,7 @@ func (p *Registry) KeepOnly(known map[string]bool) error {
 	return nil
 }
 
-// edit changes a port's entry under its lock; change says whether to write.
+// edit locks a port's entry, calls change, and writes the entry if change returns true.
 func (p *Registry) edit(port int, change func(*portEntry) bool) error {
 	name := filepath.Join(p.Dir, strconv.Itoa(port))
 	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o644)
@@ -166,14 +163,14 @@ func (p *Registry) edit(port int, change func(*portEntry) bool) error {
 		return err
 	}
 	var e portEntry
-	_ = json.Unmarshal(b, &e) // an entry torn by a crash is as good as none: the bind check stands
+	_ = json.Unmarshal(b, &e) // treat a corrupt entry as free; the bind check still applies
 	if !change(&e) {
 		return nil
 	}
 	if b, err = json.Marshal(e); err != nil {
 		return err
 	}
-	// In this order an entry is not lost to a full disk: it is overwritten in place.
+	// Overwrite before truncating, so that a full disk cannot lose the entry.
 	if _, err := f.WriteAt(b, 0); err != nil {
 		return err
 	}
@@ -209,7 +206,7 @@ func Reserve(addr netip.AddrPort) (release func(), err error) {
 func (p *Registry) Reclaim(addr netip.AddrPort, instance string) error {
 	var unavailable error
 	transfer := func(e *portEntry) bool {
-		if own := e.Holder == p.Holder && naming.SameSlot(e.Instance, instance); !own && !p.isFree(*e) {
+		if own := e.Holder == p.Owner && naming.SameSlot(e.Instance, instance); !own && !p.isFree(*e) {
 			unavailable = errors.New("the port belongs to another slot")
 			return false
 		}
@@ -218,7 +215,7 @@ func (p *Registry) Reclaim(addr netip.AddrPort, instance string) error {
 			return false
 		}
 		release()
-		*e = portEntry{Holder: p.Holder, Instance: instance}
+		*e = portEntry{Holder: p.Owner, Instance: instance}
 		return true
 	}
 	// The entry is locked briefly while it is released, or inspected by another host.

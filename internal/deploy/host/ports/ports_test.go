@@ -15,7 +15,7 @@ func testPorts(t *testing.T, dir, holder string, first, last int, now func() tim
 	if err := os.MkdirAll(holder, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	p := &Registry{Dir: dir, Holder: holder, First: first, Last: last, Now: now, ReuseDelay: 10 * time.Minute}
+	p := &Registry{Dir: dir, Owner: holder, First: first, Last: last, Now: now, ReuseDelay: 10 * time.Minute}
 	if err := p.Init(); err != nil {
 		t.Fatal(err)
 	}
@@ -28,7 +28,7 @@ func TestTwoInstallationsOnOneMachineNeverPickTheSamePort(t *testing.T) {
 	b := testPorts(t, filepath.Join(dir, "ports"), filepath.Join(dir, "b"), 21000, 21099, time.Now)
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	taken := map[int]string{} // :: port → instance
+	claimed := map[int]string{} // :: port → instance
 	for i := range 40 {
 		for name, p := range map[string]*Registry{"a": a, "b": b} {
 			wg.Go(func() {
@@ -36,16 +36,16 @@ func TestTwoInstallationsOnOneMachineNeverPickTheSamePort(t *testing.T) {
 				port, err := p.Claim(id)
 				mu.Lock()
 				defer mu.Unlock()
-				if err != nil || taken[port] != "" {
-					t.Errorf("%s got %d, which %q has: %v", id, port, taken[port], err)
+				if err != nil || claimed[port] != "" {
+					t.Errorf("%s got %d, which %q has: %v", id, port, claimed[port], err)
 				}
-				taken[port] = id
+				claimed[port] = id
 			})
 		}
 	}
 	wg.Wait()
-	if len(taken) != 80 {
-		t.Errorf("%d ports were given to 80 instances", len(taken))
+	if len(claimed) != 80 {
+		t.Errorf("%d ports were given to 80 instances", len(claimed))
 	}
 }
 
@@ -72,20 +72,20 @@ func TestAPortRestsTenMinutesAfterItsLastHolder(t *testing.T) {
 	if _, err := p.Claim("second"); err == nil {
 		t.Fatal("a held port was given away")
 	}
-	ended := now
+	exited := now
 	now = now.Add(5 * time.Minute)
-	if err := p.Release(port, "first", ended); err != nil {
+	if err := p.Release(port, "first", exited); err != nil {
 		t.Fatal(err)
 	}
-	now = ended.Add(10*time.Minute - time.Second)
+	now = exited.Add(10*time.Minute - time.Second)
 	if _, err := p.Claim("second"); err == nil {
 		t.Fatal("a port was given away before it had rested")
 	}
-	now = ended.Add(10 * time.Minute)
+	now = exited.Add(10 * time.Minute)
 	if _, err := p.Claim("second"); err != nil {
 		t.Errorf("after its rest: %v", err)
 	}
-	if err := p.Release(port, "first", ended); err != nil {
+	if err := p.Release(port, "first", exited); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := p.Claim("third"); err == nil {
@@ -105,7 +105,7 @@ func TestPortsOfADeletedInstallationAndOfForgottenInstancesComeBack(t *testing.T
 	if _, err := a.Claim("forgotten"); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.KeepOnly(map[string]bool{"kept": true}); err != nil {
+	if err := a.ReleaseUnknown(map[string]bool{"kept": true}); err != nil {
 		t.Fatal(err)
 	}
 	now = now.Add(10 * time.Minute)

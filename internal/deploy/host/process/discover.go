@@ -26,7 +26,7 @@ func Discover() ([]Found, error) {
 	all, err := List()
 	var found []Found
 	for _, p := range all {
-		if env := environAll(p.PID); env[EnvHost] != "" && !p.Exited() && p.PID != os.Getpid() {
+		if env := readEnviron(p.PID); env[EnvHost] != "" && !p.Exited() && p.PID != os.Getpid() {
 			found = append(found, Found{p, env, p.session == p.PID})
 		}
 	}

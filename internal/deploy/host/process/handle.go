@@ -10,35 +10,34 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Handle holds one process by pidfd, so that its number cannot come to mean
-// another. Wait ends early when the handle is closed.
+// Handle refers to a process by pidfd, which is safe against PID reuse.
 type Handle struct {
 	pid   int
 	start uint64
 	file  *os.File // the pidfd
 }
 
-// hold takes hold of a process. A start time of zero means whichever has the
-// number now; otherwise a process that began at another time is os.ErrNotExist.
-func hold(pid int, start uint64) (*Handle, error) {
+// openHandle opens a process. If start is nonzero and the process has a different start time or is a
+// zombie, it returns os.ErrNotExist.
+func openHandle(pid int, start uint64) (*Handle, error) {
 	fd, err := unix.PidfdOpen(pid, unix.PIDFD_NONBLOCK)
 	if err != nil {
-		return nil, fmt.Errorf("cannot hold process %d: %w", pid, err)
+		return nil, fmt.Errorf("cannot open process %d: %w", pid, err)
 	}
 	h := &Handle{pid: pid, start: start, file: os.NewFile(uintptr(fd), "pidfd")}
-	p, err := Stat(pid) // after the pidfd: what it shows is what is held, or that has ended
+	p, err := Stat(pid) // after opening the pidfd, to detect PID reuse
 	if err == nil && (start != 0 && p.Start != start || p.Exited() && start != 0) {
 		err = os.ErrNotExist
 	}
 	if err != nil {
 		h.Close()
-		return nil, fmt.Errorf("cannot hold process %d: %w", pid, err)
+		return nil, fmt.Errorf("cannot open process %d: %w", pid, err)
 	}
 	h.start = p.Start
 	return h, nil
 }
 
-// wait returns nil when the process has ended, and an error when the handle was closed.
+// wait blocks until the process exits. It returns an error if the handle is closed first.
 func (h *Handle) wait() error {
 	conn, err := h.file.SyscallConn()
 	if err != nil {
@@ -53,7 +52,7 @@ func readable(fd int) bool {
 	return err == nil && n == 1
 }
 
-// signal sends sig; a process that has ended is no error.
+// signal sends sig. It returns nil if the process has already exited.
 func (h *Handle) signal(sig unix.Signal) error {
 	conn, err := h.file.SyscallConn()
 	if err != nil {
@@ -74,7 +73,7 @@ func (h *Handle) Close() { _ = h.file.Close() } // a pidfd has nothing to flush
 
 // Kill sends SIGKILL unless the PID has been reused, and waits for the exit until the deadline.
 func (p Info) Kill(deadline time.Time) error {
-	h, err := hold(p.PID, p.Start)
+	h, err := openHandle(p.PID, p.Start)
 	if err != nil {
 		return nil // already exited
 	}
@@ -104,6 +103,6 @@ func OpenPeer(bootID, pidNamespace string, pid int) *Handle {
 	if bootErr != nil || err != nil || pid <= 0 || boot != bootID || namespace != pidNamespace {
 		return nil
 	}
-	h, _ := hold(pid, 0) // nil on failure
+	h, _ := openHandle(pid, 0) // nil on failure
 	return h
 }

@@ -17,47 +17,46 @@ type SocketState struct {
 	Unknown bool   // the machine's sockets could not be listed
 	Stopped bool   // the listening process is stopped, although its socket accepts connections
 
-	held *ownSocket
+	socket *ownSocket
 }
 
 // Listening reports whether a process in the instance's session listens on its address.
-func (s SocketState) Listening() bool { return s.held != nil }
+func (s SocketState) Listening() bool { return s.socket != nil }
 
 // Inspect checks whether the instance listens on addr. A deep check costs more, and also finds out
 // what it listens on instead. Calls on one Tree must not overlap.
 func (t *Tree) Inspect(addr netip.AddrPort, deep bool) SocketState {
-	s := SocketState{held: t.socket}
-	if s.held == nil || !s.held.open() {
+	s := SocketState{socket: t.socket}
+	if s.socket == nil || !s.socket.isOpen() {
 		s = t.findSocket(addr, deep)
 	}
-	if t.socket = s.held; s.held == nil {
+	if t.socket = s.socket; s.socket == nil {
 		return s
 	}
-	pid, _ := strconv.Atoi(strings.Split(s.held.link, "/")[2]) // the link is /proc/PID/fd/N
+	pid, _ := strconv.Atoi(strings.Split(s.socket.link, "/")[2]) // the link is /proc/PID/fd/N
 	if p, err := Stat(pid); err != nil || p.State != 'T' && p.State != 't' {
 		t.stoppedChecks = 0
 	} else if t.stoppedChecks++; t.stoppedChecks > 1 { // profilers stop a process briefly
 		s.Stopped = true
-		s.Detail = fmt.Sprintf("its process %d is stopped (SIGSTOP or a debugger) and cannot answer "+
+		s.Detail = fmt.Sprintf("process %d is stopped (SIGSTOP or a debugger) and cannot serve "+
 			"connections; resume it with kill -CONT %[1]d", pid)
 	}
 	return s
 }
 
-// ownSocket is a listening socket that a process of the session holds. As long
-// as the link leads to it, it is open.
+// ownSocket is a listening socket in the instance's session. It is open as long as its /proc/PID/fd
+// link points to the inode.
 type ownSocket struct {
 	link  string
 	inode uint64
 }
 
-func (o *ownSocket) open() bool {
-	inode, ok := socketAt(o.link)
+func (o *ownSocket) isOpen() bool {
+	inode, ok := socketInode(o.link)
 	return ok && inode == o.inode
 }
 
-// findSocket looks for a listening socket of the session at the instance's
-// address.
+// findSocket searches the instance's session for a socket that listens on addr.
 func (t *Tree) findSocket(addr netip.AddrPort, deep bool) SocketState {
 	all, err := machineListeners()
 	if err != nil {
@@ -68,25 +67,25 @@ func (t *Tree) findSocket(addr netip.AddrPort, deep bool) SocketState {
 		return SocketState{}
 	}
 	if !deep {
-		if s := judgeSockets(all, socketsOf(t.leader.pid), addr); s.held != nil {
+		if s := matchSockets(all, openSockets(t.leader.pid), addr); s.socket != nil {
 			return s
 		}
 	}
-	own := map[uint64]string{} // :: inode → link
-	holders, strangers := t.sessionOf(deep)
-	for _, pid := range holders {
-		maps.Copy(own, socketsOf(pid))
+	own := map[uint64]string{} // /proc links, keyed by inode
+	pids, detached := t.sessionMembers(deep)
+	for _, pid := range pids {
+		maps.Copy(own, openSockets(pid))
 	}
-	s := judgeSockets(all, own, addr)
-	if s.held == nil && len(strangers) > 0 {
-		s.Detail = leftDetail(strangers[0])
+	s := matchSockets(all, own, addr)
+	if s.socket == nil && len(detached) > 0 {
+		s.Detail = describeDetached(detached[0])
 	}
 	return s
 }
 
-// sessionOf gives the processes of the instance's session, its leader first,
-// and, on a deep look, those that left it.
-func (t *Tree) sessionOf(deep bool) (pids []int, strangers []Info) {
+// sessionMembers returns the PIDs in the instance's session, leader first. If deep is set, it also
+// returns the descendants that have left the session.
+func (t *Tree) sessionMembers(deep bool) (pids []int, detached []Info) {
 	pids = []int{t.leader.pid}
 	if !deep {
 		all, err := List()
@@ -100,7 +99,7 @@ func (t *Tree) sessionOf(deep bool) (pids []int, strangers []Info) {
 		}
 		return pids, nil
 	}
-	procs, err := t.family().members()
+	procs, err := t.snapshot().members()
 	if err != nil {
 		return pids, nil
 	}
@@ -109,16 +108,16 @@ func (t *Tree) sessionOf(deep bool) (pids []int, strangers []Info) {
 		if p.session == t.leader.pid {
 			pids = append(pids, p.PID)
 		} else {
-			strangers = append(strangers, p)
+			detached = append(detached, p)
 		}
 	}
-	return pids, strangers
+	return pids, detached
 }
 
-// judgeSockets says whether one of the session's own sockets is at its address.
-func judgeSockets(all []listener, own map[uint64]string, want netip.AddrPort) SocketState {
+// matchSockets finds the socket in own that listens on want, or describes the mismatch.
+func matchSockets(all []listener, own map[uint64]string, want netip.AddrPort) SocketState {
 	var addrs []netip.AddrPort
-	held := &ownSocket{}
+	socket := &ownSocket{}
 	for _, l := range all {
 		link, ok := own[l.inode]
 		if !ok {
@@ -126,22 +125,22 @@ func judgeSockets(all []listener, own map[uint64]string, want netip.AddrPort) So
 		}
 		addrs = append(addrs, l.addr)
 		if l.addr.Port() == want.Port() {
-			if r, _ := judgeListeners([]netip.AddrPort{l.addr}, want); r != reachNo || held.link == "" {
-				*held = ownSocket{link, l.inode}
+			if r, _ := matchListeners([]netip.AddrPort{l.addr}, want); r != unreachable || socket.link == "" {
+				*socket = ownSocket{link, l.inode}
 			}
 		}
 	}
-	r, detail := judgeListeners(addrs, want)
-	if r == reachMaybe && !dials(want) {
-		r, detail = reachNo, fmt.Sprintf("listens on [::]:%d for IPv6 only; bind to %s or %s", want.Port(), wildcard(want.Addr()), want.Addr())
+	r, detail := matchListeners(addrs, want)
+	if r == maybeReachable && !canDial(want) {
+		r, detail = unreachable, fmt.Sprintf("listens on [::]:%d for IPv6 only; bind to %s or %s", want.Port(), wildcard(want.Addr()), want.Addr())
 	}
-	if r == reachNo {
+	if r == unreachable {
 		return SocketState{Detail: detail}
 	}
-	return SocketState{held: held}
+	return SocketState{socket: socket}
 }
 
-func dials(a netip.AddrPort) bool {
+func canDial(a netip.AddrPort) bool {
 	c, err := net.DialTimeout("tcp", a.String(), time.Second)
 	if err != nil {
 		return false

@@ -11,15 +11,14 @@ import (
 	"strings"
 )
 
-// listener is one listening TCP socket of the machine.
+// listener is a listening TCP socket.
 type listener struct {
 	addr  netip.AddrPort
 	inode uint64
 }
 
-// parseListeners reads /proc/net/tcp or tcp6. The kernel lists listening
-// sockets first, so it stops at the first one that is not: on a busy gateway
-// the rest is long. Lines that cannot be read are passed over.
+// parseListeners parses /proc/net/tcp or tcp6, skipping malformed lines. The kernel lists listening
+// sockets first, so parsing stops before the potentially long list of connections.
 func parseListeners(r io.Reader) ([]listener, error) {
 	var out []listener
 	lines := bufio.NewScanner(r)
@@ -40,8 +39,8 @@ func parseListeners(r io.Reader) ([]listener, error) {
 	return out, lines.Err()
 }
 
-// parseHexAddr reads "0100007F:1F90": words in the machine's order (little
-// endian), the port in plain hexadecimal.
+// parseHexAddr parses an address such as "0100007F:1F90": an IP address in little-endian 32-bit
+// words, and a hexadecimal port.
 func parseHexAddr(s string) (netip.AddrPort, bool) {
 	host, portText, ok := strings.Cut(s, ":")
 	if !ok {
@@ -59,45 +58,45 @@ func parseHexAddr(s string) (netip.AddrPort, bool) {
 	return netip.AddrPortFrom(addr.Unmap(), uint16(port)), true
 }
 
-// reach is what an instance's own listening sockets say about its address.
-type reach int
+// reachability indicates whether an instance listens on its advertised address.
+type reachability int
 
 const (
-	reachNo    reach = iota // not at its address
-	reachYes                // at its address
-	reachMaybe              // on [::], which may or may not take IPv4: to be dialled
+	unreachable reachability = iota
+	reachable
+	maybeReachable // listens on [::]; only dialing shows whether it accepts IPv4
 )
 
-// judgeListeners compares what a session listens on with the address that
-// gateways are told. The detail is for people, empty when reached.
-func judgeListeners(own []netip.AddrPort, want netip.AddrPort) (reach, string) {
-	var best reach
-	var near, far []string
+// matchListeners compares an instance's listening addresses with its advertised address. If the
+// result is unreachable, it also returns an explanation for display.
+func matchListeners(own []netip.AddrPort, want netip.AddrPort) (reachability, string) {
+	var best reachability
+	var samePort, otherPort []string
 	for _, a := range own {
 		if a.Port() != want.Port() {
-			far = append(far, a.String())
+			otherPort = append(otherPort, a.String())
 			continue
 		}
 		switch {
 		case a.Addr() == want.Addr() || (a.Addr().Is4() && a.Addr().IsUnspecified() && want.Addr().Is4()):
-			return reachYes, ""
+			return reachable, ""
 		case a.Addr().Is6() && a.Addr().IsUnspecified():
 			if want.Addr().Is6() {
-				return reachYes, ""
+				return reachable, ""
 			}
-			best = reachMaybe
+			best = maybeReachable
 		}
-		near = append(near, a.String())
+		samePort = append(samePort, a.String())
 	}
 	switch {
-	case best == reachMaybe:
-		return reachMaybe, ""
-	case len(near) > 0:
-		return reachNo, fmt.Sprintf("listens on %s only; bind to %s or %s", list(near), wildcard(want.Addr()), want.Addr())
-	case len(far) > 0:
-		return reachNo, fmt.Sprintf("listens on %s, not on its PORT %d: let it listen on $PORT, or pass '$(PORT)' in single quotes", list(far), want.Port())
+	case best == maybeReachable:
+		return maybeReachable, ""
+	case len(samePort) > 0:
+		return unreachable, fmt.Sprintf("listens on %s only; bind to %s or %s", joinSorted(samePort), wildcard(want.Addr()), want.Addr())
+	case len(otherPort) > 0:
+		return unreachable, fmt.Sprintf("listens on %s, not on its PORT %d; listen on $PORT, or pass '$(PORT)' in single quotes as an argument", joinSorted(otherPort), want.Port())
 	default:
-		return reachNo, NotListening(int(want.Port()))
+		return unreachable, NotListening(int(want.Port()))
 	}
 }
 
@@ -113,7 +112,7 @@ func wildcard(a netip.Addr) string {
 	return "0.0.0.0"
 }
 
-func list(names []string) string {
+func joinSorted(names []string) string {
 	slices.Sort(names)
 	return strings.Join(slices.Compact(names), ", ")
 }

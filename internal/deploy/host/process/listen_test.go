@@ -10,24 +10,24 @@ import (
 func TestAnInstanceIsToldWhatItListensOnInstead(t *testing.T) {
 	for _, c := range []struct {
 		own    string
-		want   reach
+		want   reachability
 		detail string
 	}{
-		{"127.0.0.1:20001", reachYes, ""},
-		{"0.0.0.0:20001", reachYes, ""},
-		{"0.0.0.0:8000 127.0.0.1:20001", reachYes, ""},
-		{"[::]:20001", reachMaybe, ""},
-		{"[::1]:20001", reachNo, "listens on [::1]:20001 only; bind to 0.0.0.0 or 127.0.0.1"},
-		{"127.0.0.2:20001", reachNo, "listens on 127.0.0.2:20001 only; bind to 0.0.0.0 or 127.0.0.1"},
-		{"127.0.0.1:8000", reachNo, "listens on 127.0.0.1:8000, not on its PORT 20001: let it listen on $PORT, or pass '$(PORT)' in single quotes"},
-		{"0.0.0.0:9000 127.0.0.1:8000", reachNo, "listens on 0.0.0.0:9000, 127.0.0.1:8000, not on its PORT 20001: let it listen on $PORT, or pass '$(PORT)' in single quotes"},
-		{"", reachNo, "does not listen on its PORT 20001 yet"},
+		{"127.0.0.1:20001", reachable, ""},
+		{"0.0.0.0:20001", reachable, ""},
+		{"0.0.0.0:8000 127.0.0.1:20001", reachable, ""},
+		{"[::]:20001", maybeReachable, ""},
+		{"[::1]:20001", unreachable, "listens on [::1]:20001 only; bind to 0.0.0.0 or 127.0.0.1"},
+		{"127.0.0.2:20001", unreachable, "listens on 127.0.0.2:20001 only; bind to 0.0.0.0 or 127.0.0.1"},
+		{"127.0.0.1:8000", unreachable, "listens on 127.0.0.1:8000, not on its PORT 20001: let it listen on $PORT, or pass '$(PORT)' in single quotes"},
+		{"0.0.0.0:9000 127.0.0.1:8000", unreachable, "listens on 0.0.0.0:9000, 127.0.0.1:8000, not on its PORT 20001: let it listen on $PORT, or pass '$(PORT)' in single quotes"},
+		{"", unreachable, "does not listen on its PORT 20001 yet"},
 	} {
 		var own []netip.AddrPort
 		for s := range strings.FieldsSeq(c.own) {
 			own = append(own, netip.MustParseAddrPort(s))
 		}
-		got, detail := judgeListeners(own, netip.MustParseAddrPort("127.0.0.1:20001"))
+		got, detail := matchListeners(own, netip.MustParseAddrPort("127.0.0.1:20001"))
 		if got != c.want || detail != c.detail {
 			t.Errorf("listening on %q: %v %q, want %v %q", c.own, got, detail, c.want, c.detail)
 		}
@@ -113,10 +113,10 @@ func FuzzProcessStateNeverPanics(f *testing.F) {
 func TestAnInstanceIsLiveOnlyByASocketOfItsOwn(t *testing.T) {
 	at := netip.MustParseAddrPort("127.0.0.1:20001")
 	all := []listener{{addr: at, inode: 7}}
-	if s := judgeSockets(all, map[uint64]string{8: "its own"}, at); s.held != nil || !strings.Contains(s.Detail, "does not listen") {
+	if s := matchSockets(all, map[uint64]string{8: "its own"}, at); s.socket != nil || !strings.Contains(s.Detail, "does not listen") {
 		t.Errorf("another's socket: %+v", s)
 	}
-	if s := judgeSockets(all, map[uint64]string{7: "its own"}, at); s.held == nil {
+	if s := matchSockets(all, map[uint64]string{7: "its own"}, at); s.socket == nil {
 		t.Errorf("its own socket: %+v", s)
 	}
 }

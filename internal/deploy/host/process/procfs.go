@@ -11,21 +11,21 @@ import (
 	"strings"
 )
 
-// Info is one process as /proc shows it.
+// Info holds fields of /proc/PID/stat.
 type Info struct {
 	PID     int
 	Name    string
-	State   byte // 'Z' and 'X' have ended
+	State   byte // see proc(5)
 	Parent  int
 	session int
 	Start   uint64 // clock ticks since boot
-	exit    int    // wait status of one that has ended; zero also when it may not be seen
+	exit    int    // wait status after exit; zero if access is denied
 }
 
 // Exited reports whether the process is a zombie or dead.
 func (p Info) Exited() bool { return p.State == 'Z' || p.State == 'X' }
 
-// Stat looks at one process; it is os.ErrNotExist when there is none.
+// Stat returns information about a process, or os.ErrNotExist if it does not exist.
 func Stat(pid int) (Info, error) {
 	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
@@ -39,21 +39,21 @@ func Stat(pid int) (Info, error) {
 func parseStat(s string) (Info, error) {
 	open, end := strings.IndexByte(s, '('), strings.LastIndexByte(s, ')')
 	if open < 0 || end < open {
-		return Info{}, fmt.Errorf("cannot read process state %q: no name", s)
+		return Info{}, fmt.Errorf("cannot parse process status %q: missing command name", s)
 	}
 	pid, err := strconv.Atoi(strings.TrimSpace(s[:open]))
 	if err != nil {
-		return Info{}, fmt.Errorf("cannot read process state %q: %w", s, err)
+		return Info{}, fmt.Errorf("cannot parse process status %q: %w", s, err)
 	}
 	f := strings.Fields(s[end+1:]) // f[0] is the third field
 	if len(f) < 20 {
-		return Info{}, fmt.Errorf("cannot read process state %q: %d fields", s, len(f)+2)
+		return Info{}, fmt.Errorf("cannot parse process status %q: only %d fields", s, len(f)+2)
 	}
 	parent, perr := strconv.Atoi(f[1])
 	session, serr := strconv.Atoi(f[3])
 	start, terr := strconv.ParseUint(f[19], 10, 64)
 	if err := errors.Join(perr, serr, terr); err != nil {
-		return Info{}, fmt.Errorf("cannot read process state %q: %w", s, err)
+		return Info{}, fmt.Errorf("cannot parse process status %q: %w", s, err)
 	}
 	p := Info{PID: pid, Name: s[open+1 : end], State: f[0][0], Parent: parent, session: session, Start: start}
 	if len(f) > 49 {
@@ -62,7 +62,7 @@ func parseStat(s string) (Info, error) {
 	return p, nil
 }
 
-// List lists every process that can be seen. Those that end meanwhile are left out.
+// List returns all visible processes, omitting those that exit during the scan.
 func List() ([]Info, error) {
 	d, err := os.Open("/proc")
 	if err != nil {
@@ -86,8 +86,8 @@ func List() ([]Info, error) {
 	return out, nil
 }
 
-// environAll is the whole environment that a process began with, :: name → value.
-func environAll(pid int) map[string]string {
+// readEnviron returns a process's initial environment, or nil if it is unreadable.
+func readEnviron(pid int) map[string]string {
 	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ")
 	if err != nil {
 		return nil
@@ -101,8 +101,8 @@ func environAll(pid int) map[string]string {
 	return out
 }
 
-// socketsOf gives the sockets that a process holds open, :: inode → link.
-func socketsOf(pid int) map[uint64]string {
+// openSockets returns the /proc/PID/fd paths of a process's sockets, keyed by inode.
+func openSockets(pid int) map[uint64]string {
 	dir := "/proc/" + strconv.Itoa(pid) + "/fd"
 	d, err := os.Open(dir)
 	if err != nil {
@@ -116,14 +116,14 @@ func socketsOf(pid int) map[uint64]string {
 	out := map[uint64]string{}
 	for _, n := range names {
 		link := filepath.Join(dir, n)
-		if inode, ok := socketAt(link); ok {
+		if inode, ok := socketInode(link); ok {
 			out[inode] = link
 		}
 	}
 	return out
 }
 
-func socketAt(link string) (uint64, bool) {
+func socketInode(link string) (uint64, bool) {
 	to, err := os.Readlink(link)
 	if err != nil {
 		return 0, false
@@ -136,7 +136,7 @@ func socketAt(link string) (uint64, bool) {
 	return inode, err == nil
 }
 
-// machineListeners are all listening TCP sockets of the machine.
+// machineListeners returns all listening TCP sockets on the machine.
 func machineListeners() ([]listener, error) {
 	var out []listener
 	for _, name := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
@@ -145,29 +145,30 @@ func machineListeners() ([]listener, error) {
 			continue // a machine without IPv6
 		}
 		if err != nil {
-			return nil, fmt.Errorf("cannot see listening sockets: %w", err)
+			return nil, fmt.Errorf("cannot list listening sockets: %w", err)
 		}
 		l, err := parseListeners(f)
 		f.Close()
 		if err != nil {
-			return nil, fmt.Errorf("cannot see listening sockets in %s: %w", name, err)
+			return nil, fmt.Errorf("cannot read listening sockets from %s: %w", name, err)
 		}
 		out = append(out, l...)
 	}
 	return out, nil
 }
 
-// States of a TCP connection, as the kernel writes them.
+// TCP states in /proc/net/tcp.
 const (
 	established = "01"
-	closeWait   = "08" // closed from afar, and not from here
+	closeWait   = "08" // closed by the peer but not locally
 )
 
-// HasConnection says that a connection to the address is open; also when it cannot tell.
+// HasConnection reports whether the local address has an established connection. It returns true on
+// error.
 func HasConnection(to netip.AddrPort) bool { return anyConnection(to, established) }
 
-// HasHalfClosedConnection says that a connection to the address was closed from afar, and is
-// not closed at the address; also when it cannot tell.
+// HasHalfClosedConnection reports whether the local address has a connection that only the peer has
+// closed. It returns true on error.
 func HasHalfClosedConnection(to netip.AddrPort) bool { return anyConnection(to, closeWait) }
 
 func anyConnection(to netip.AddrPort, state string) bool {
@@ -200,14 +201,14 @@ func hasConnection(table string, to netip.AddrPort, state string) bool {
 func BootID() (string, error) {
 	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return "", fmt.Errorf("cannot read the machine's boot identity: %w", err)
+		return "", fmt.Errorf("cannot read the boot ID: %w", err)
 	}
 	return strings.TrimSpace(string(b)), nil
 }
 
-// carries reports whether a process has the instance's ID in its environment. It runs for every
+// hasInstanceID reports whether a process has the instance's ID in its environment. It runs for every
 // process on the machine, so it avoids parsing the whole environment.
-func carries(p Info, instance string) bool {
+func hasInstanceID(p Info, instance string) bool {
 	b, _ := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/environ") // unreadable means no
 	return strings.Contains("\x00"+string(b), "\x00"+EnvInstance+"="+instance+"\x00")
 }

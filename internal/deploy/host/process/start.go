@@ -14,14 +14,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// Spec is all that is needed to make a process.
+// Spec describes a process to start.
 type Spec struct {
-	Path   string   // of the file to run
-	Args   []string // argv[0] as it was declared
+	Path   string   // the executable
+	Args   []string // includes argv[0], as written in the template
 	Env    map[string]string
 	Dir    string
 	User   *User
-	Output *os.File // both outputs; the process itself holds it open
+	Output *os.File // stdout and stderr
 }
 
 func environ(env map[string]string) []string {
@@ -32,8 +32,8 @@ func environ(env map[string]string) []string {
 	return out
 }
 
-// FindCommand resolves a command as the instance would: with a slash from its
-// folder, otherwise in its PATH. The error tells where it looked.
+// FindCommand returns the path of an executable. A name that contains a slash is resolved against
+// dir; other names are searched for in path.
 func FindCommand(name, dir, path string) (string, error) {
 	if name == "" {
 		return "", errcode.New(errcode.Invalid, "", "cannot run an empty command")
@@ -42,7 +42,7 @@ func FindCommand(name, dir, path string) (string, error) {
 		if !filepath.IsAbs(name) {
 			name = filepath.Join(dir, name)
 		}
-		if err := executable(name); err != nil {
+		if err := checkExecutable(name); err != nil {
 			return "", errcode.New(errcode.Invalid, "", "cannot run %s: %w", name, err)
 		}
 		return name, nil
@@ -50,7 +50,7 @@ func FindCommand(name, dir, path string) (string, error) {
 	var found error
 	for _, d := range filepath.SplitList(path) {
 		file := filepath.Join(d, name)
-		err := executable(file)
+		err := checkExecutable(file)
 		if err == nil && filepath.IsAbs(file) {
 			return file, nil
 		}
@@ -61,57 +61,57 @@ func FindCommand(name, dir, path string) (string, error) {
 	if found != nil {
 		return "", found
 	}
-	return "", errcode.New(errcode.Invalid, "a command with a slash is taken as a file",
-		"cannot find %q: looked in %s", name, strings.Join(filepath.SplitList(path), ", "))
+	return "", errcode.New(errcode.Invalid, "to run a file that is not in PATH, use a path such as ./NAME",
+		"cannot find %q in PATH (%s)", name, strings.Join(filepath.SplitList(path), ", "))
 }
 
-func executable(file string) error {
+func checkExecutable(file string) error {
 	st, err := os.Stat(file)
 	switch {
 	case err != nil:
 		return err
 	case st.IsDir():
-		return fmt.Errorf("it is a folder")
+		return fmt.Errorf("is a directory")
 	case st.Mode()&0o111 == 0:
-		return fmt.Errorf("it is not executable")
+		return fmt.Errorf("file is not executable")
 	default:
 		return nil
 	}
 }
 
-// Dirs of one instance, under one that is removed with it.
+// Dirs holds an instance's private directories, which are deleted with the instance.
 type Dirs struct {
 	base string
-	Work string // empty at its start: where it runs unless its template says otherwise
+	Work string // the default working directory, initially empty
 	Temp string
 }
 
-// MakeDirs makes them, owned by whom the instance runs as. The base stays
-// the host's, and lets its user pass through.
+// MakeDirs creates an instance's directories under base, owned by user. The host owns base itself,
+// which other users can only traverse.
 func MakeDirs(base string, user *User) (Dirs, error) {
 	f := Dirs{base: base, Work: filepath.Join(base, "dir"), Temp: filepath.Join(base, "tmp")}
 	if err := os.Mkdir(f.base, 0o711); err != nil {
-		return f, fmt.Errorf("cannot make the instance's folder: %w", err)
+		return f, fmt.Errorf("cannot create the instance's directory: %w", err)
 	}
 	for _, d := range []string{f.Work, f.Temp} {
 		if err := os.Mkdir(d, 0o700); err != nil {
-			return f, fmt.Errorf("cannot make the instance's folder: %w", err)
+			return f, fmt.Errorf("cannot create the instance's directory: %w", err)
 		}
 		if user == nil {
 			continue
 		}
 		if err := os.Chown(d, int(user.Credential.Uid), int(user.Credential.Gid)); err != nil {
-			return f, fmt.Errorf("cannot give the instance its folder: %w", err)
+			return f, fmt.Errorf("cannot change the owner of the instance's directory: %w", err)
 		}
 	}
 	return f, nil
 }
 
-// spawn makes the process, in a session of its own.
+// spawn starts the process in a new session.
 func spawn(l Spec) (*os.Process, error) {
 	null, err := os.Open(os.DevNull)
 	if err != nil {
-		return nil, fmt.Errorf("cannot start: %w", err)
+		return nil, fmt.Errorf("cannot open the process's standard input: %w", err)
 	}
 	defer null.Close()
 	sys := &syscall.SysProcAttr{Setsid: true}
@@ -119,8 +119,7 @@ func spawn(l Spec) (*os.Process, error) {
 		sys.Credential = l.User.Credential
 	}
 	attr := &os.ProcAttr{Dir: l.Dir, Env: environ(l.Env), Files: []*os.File{null, l.Output, l.Output}, Sys: sys}
-	// A file that was just written is busy as long as another fork of this
-	// process, made meanwhile, has not reached its exec.
+	// Executing a newly written file fails with ETXTBSY while a concurrent fork still has it open.
 	for wait := time.Millisecond; ; wait *= 2 {
 		p, err := os.StartProcess(l.Path, l.Args, attr)
 		if err == nil {

@@ -36,7 +36,7 @@ func Start(instance string, spec Spec) (*Tree, error) {
 	if err != nil {
 		return nil, err
 	}
-	leader, err := hold(child.Pid, 0)
+	leader, err := openHandle(child.Pid, 0)
 	if err != nil {
 		killErr := child.Kill()
 		_, waitErr := child.Wait()
@@ -47,7 +47,7 @@ func Start(instance string, spec Spec) (*Tree, error) {
 
 // Adopt takes over a running main process, given the values that ID returned.
 func Adopt(instance string, pid int, start uint64) (*Tree, error) {
-	leader, err := hold(pid, start)
+	leader, err := openHandle(pid, start)
 	if err != nil {
 		return nil, err
 	}
@@ -71,7 +71,7 @@ func (t *Tree) Wait(ctx context.Context) bool { return t.leader.Wait(ctx) }
 // main process is reaped last, so that its PID cannot become another session's ID in the meantime.
 func (t *Tree) Reap(timeout time.Duration) (status string, err error) {
 	defer t.leader.Close()
-	err = t.family().killAll(timeout)
+	err = t.snapshot().killAll(timeout)
 	if t.child == nil {
 		return "unknown (adopted)", err
 	}
@@ -106,42 +106,41 @@ func TrackDescendants(trees []*Tree) error {
 		return err
 	}
 	for _, t := range trees {
-		t.record(t.family().among(all, nil))
+		t.record(t.snapshot().selectMembers(all, nil))
 	}
 	return nil
 }
 
-func (t *Tree) family() family { return family{t.leader, t.instance, t.Descendants()} }
+func (t *Tree) snapshot() treeSnapshot { return treeSnapshot{t.leader, t.instance, t.Descendants()} }
 
-// family is a snapshot of the facts that identify the processes of a Tree.
-type family struct {
-	leader   *Handle
-	instance string
-	kin      map[int]uint64 // :: pid → start of descendants seen earlier
+// treeSnapshot is a snapshot of the facts that identify the processes of a Tree.
+type treeSnapshot struct {
+	leader      *Handle
+	instance    string
+	descendants map[int]uint64 // start times of recorded descendants, by PID
 }
 
-// members are the running processes of a family besides its leader: those of
-// its session, those that left it but carry its identity or were seen to
-// descend from it, and what descends from any of these.
+// members returns the tree's running processes, except the leader. A process is a member if it is in
+// the session, has the instance ID in its environment, was recorded earlier, or descends from a
+// member.
 //
-// One look that finds none proves nothing: a process that is listed may fork
-// and end before it is read, and its child is not in the list. The next look
-// has that child.
-func (f family) members() (found []Info, err error) {
-	for look := 0; look < 2 && len(found) == 0; look++ {
+// An empty scan is repeated, because it misses the child of a process that forks and exits during the
+// scan.
+func (f treeSnapshot) members() (found []Info, err error) {
+	for scan := 0; scan < 2 && len(found) == 0; scan++ {
 		all, err := List()
 		if err != nil {
 			return nil, err
 		}
-		found = f.among(all, carries)
+		found = f.selectMembers(all, hasInstanceID)
 	}
 	return found, nil
 }
 
-// among finds the members among all processes; carries may be nil, which spares
-// reading every environment.
-func (f family) among(all []Info, carries func(Info, string) bool) []Info {
-	reused := false // the number of an ended, reaped leader belongs to someone else
+// selectMembers returns the processes in all that belong to the tree. If hasID is nil, it skips the
+// costly check of each environment.
+func (f treeSnapshot) selectMembers(all []Info, hasID func(Info, string) bool) []Info {
+	reused := false // whether another process now has the leader's PID
 	children := map[int][]Info{}
 	for _, p := range all {
 		reused = reused || p.PID == f.leader.pid && p.Start != f.leader.start
@@ -168,44 +167,41 @@ func (f family) among(all []Info, carries func(Info, string) bool) []Info {
 		}
 	}
 	for _, p := range all {
-		start, known := f.kin[p.PID]
-		if p.session == f.leader.pid && !reused || known && start == p.Start || carries != nil && !seen[p.PID] && carries(p, f.instance) {
+		start, known := f.descendants[p.PID]
+		if p.session == f.leader.pid && !reused || known && start == p.Start || hasID != nil && !seen[p.PID] && hasID(p, f.instance) {
 			add(p)
 		}
 	}
 	return out
 }
 
-// killAll ends every member with SIGKILL and returns when none is left, or
-// with an error after the given time. It looks again each time: a process may
-// fork while it is being killed.
-func (f family) killAll(most time.Duration) error {
-	deadline := time.Now().Add(most)
-	f.kin = maps.Clone(f.kin)
-	if f.kin == nil {
-		f.kin = map[int]uint64{}
+// killAll sends SIGKILL to all members until none remain or the timeout expires. It rescans after
+// each pass, because a process may fork before it is killed.
+func (f treeSnapshot) killAll(timeout time.Duration) error {
+	deadline := time.Now().Add(timeout)
+	f.descendants = maps.Clone(f.descendants)
+	if f.descendants == nil {
+		f.descendants = map[int]uint64{}
 	}
 	for {
-		left, err := f.members()
-		if err != nil || len(left) == 0 {
+		remaining, err := f.members()
+		if err != nil || len(remaining) == 0 {
 			return err
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("%d processes of instance %s do not end, %d (%s) among them", len(left), f.instance, left[0].PID, left[0].Name)
+			return fmt.Errorf("%d processes of instance %s are still running after SIGKILL, including pid %d (%s)", len(remaining), f.instance, remaining[0].PID, remaining[0].Name)
 		}
-		for _, p := range left {
-			f.kin[p.PID] = p.Start
+		for _, p := range remaining {
+			f.descendants[p.PID] = p.Start
 		}
-		for _, p := range left {
+		for _, p := range remaining {
 			_ = p.Kill(deadline) // the next scan finds survivors
 		}
 	}
 }
 
-// settle is how long processes that are left when the first one ends well are
-// given to show where they go: one that puts itself into the background first
-// forks, and then leaves.
-const settle = 250 * time.Millisecond
+// daemonizeWait is how long Daemonized waits for a forked child to leave the session.
+const daemonizeWait = 250 * time.Millisecond
 
 // Daemonized describes a process that keeps running after the main process exited with status 0,
 // or returns "" if there is none. Call it between Wait and Reap.
@@ -213,11 +209,11 @@ func (t *Tree) Daemonized() string {
 	if p, err := Stat(t.leader.pid); err == nil && p.Start == t.leader.start && p.exit != 0 {
 		return ""
 	}
-	for deadline := time.Now().Add(settle); ; time.Sleep(settle / 50) {
-		procs, _ := t.family().members() // Reap reports a failing scan
+	for deadline := time.Now().Add(daemonizeWait); ; time.Sleep(daemonizeWait / 50) {
+		procs, _ := t.snapshot().members() // Reap reports a failing scan
 		for _, p := range procs {
 			if p.session != t.leader.pid {
-				return leftDetail(p)
+				return describeDetached(p)
 			}
 		}
 		if len(procs) == 0 {
@@ -225,11 +221,11 @@ func (t *Tree) Daemonized() string {
 		}
 		t.record(procs)
 		if time.Now().After(deadline) {
-			return fmt.Sprintf("%s went on (pid %d) when its first process ended: run it in the foreground", procs[0].Name, procs[0].PID)
+			return fmt.Sprintf("%s (pid %d) kept running after the main process exited; run it in the foreground", procs[0].Name, procs[0].PID)
 		}
 	}
 }
 
-func leftDetail(p Info) string {
-	return fmt.Sprintf("%s left its session (pid %d): run it in the foreground", p.Name, p.PID)
+func describeDetached(p Info) string {
+	return fmt.Sprintf("%s (pid %d) detached as a daemon; run it in the foreground", p.Name, p.PID)
 }

@@ -11,15 +11,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// User is whom an instance runs as; nil means as the host itself.
+// User is the account that an instance runs as. A nil *User means the host's own account.
 type User struct {
 	name       string
 	Home       string
 	Credential *syscall.Credential
 }
 
-// LookupUser looks a user up, by name or number, with its supplementary groups.
-// Only root can give an instance another user than its own.
+// LookupUser finds a user and its groups by name or UID. It returns nil for an empty name or the
+// host's own user. Any other user requires the host to run as root.
 func LookupUser(name string) (*User, error) {
 	if name == "" {
 		return nil, nil
@@ -34,8 +34,8 @@ func LookupUser(name string) (*User, error) {
 		return nil, nil
 	}
 	if os.Geteuid() != 0 {
-		return nil, errcode.New(errcode.Invalid, "run the host as root, or leave the user out",
-			"cannot run as user %q: this host does not run as root, so that it cannot change users", name)
+		return nil, errcode.New(errcode.Invalid, "run the host as root, or remove the user setting",
+			"cannot run as user %q: the host is not running as root", name)
 	}
 	groups, err := u.GroupIds()
 	if err != nil {
@@ -56,22 +56,22 @@ func LookupUser(name string) (*User, error) {
 	return &User{name: u.Username, Home: u.HomeDir, Credential: cred}, nil
 }
 
-// MakeUserRoot makes a folder that only root can write and everyone may pass
-// through, and refuses one that somebody else has put there.
+// MakeUserRoot creates the parent directory for instances that run as other users, who can only
+// traverse it. It rejects an existing directory with a different owner.
 func MakeUserRoot(dir string) error {
 	if err := os.Mkdir(dir, 0o711); err != nil && !errors.Is(err, os.ErrExist) {
-		return fmt.Errorf("cannot make a folder for users' instances: %w", err)
+		return fmt.Errorf("cannot create the directory for instance files: %w", err)
 	}
 	st, err := os.Lstat(dir)
 	if err != nil {
-		return fmt.Errorf("cannot make a folder for users' instances: %w", err)
+		return fmt.Errorf("cannot inspect the directory for instance files: %w", err)
 	}
 	sys, ok := st.Sys().(*syscall.Stat_t)
 	if !ok || !st.IsDir() || sys.Uid != uint32(os.Geteuid()) {
-		return fmt.Errorf("cannot use %s for users' instances: it is not a folder of this host's own", dir)
+		return fmt.Errorf("cannot use %s for instance files: not a directory owned by the host's user", dir)
 	}
 	if err := os.Chmod(dir, 0o711); err != nil {
-		return fmt.Errorf("cannot make a folder for users' instances: %w", err)
+		return fmt.Errorf("cannot set the permissions of the directory for instance files: %w", err)
 	}
 	return nil
 }

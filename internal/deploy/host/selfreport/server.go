@@ -35,60 +35,57 @@ const (
 
 // Instances stores the latest self-report of each instance.
 type Instances interface {
-	SelfReport(id string) workload.Word
+	SelfReport(id string) workload.SelfReport
 	// SetSelfReport returns false if the instance does not exist.
-	SetSelfReport(id string, report workload.Word) bool
+	SetSelfReport(id string, report workload.SelfReport) bool
 }
 
 const (
-	fileWords = "words.json"
-	selfPath  = "/v1/self"
-	// mostSaid is the longest word, in bytes.
-	mostSaid = 64 << 10
-	// mostPassedOver of one that is longer, in bytes, so that it can be answered.
-	mostPassedOver = 16 << 20
-	// wordWait bounds one request of an instance.
-	wordWait = 10 * time.Second
+	fileListener = "self-report.json"
+	selfPath     = "/v1/self"
+	maxBodySize  = 64 << 10
+	// maxDiscardSize limits how many bytes of an oversized body are read before responding.
+	maxDiscardSize = 16 << 20
+	requestTimeout = 10 * time.Second
 )
 
-// Reasons for which a word is discarded; each is a label of the metric.
+// Reasons for rejecting a self-report, used as metric label values.
 const (
-	wordOfNobody  = "unknown-token" // of no instance that runs here
-	wordOfAnother = "not-itself"    // an instance about another one
-	wordUnsayable = "out-of-range"  // what cannot be read, or cannot be honest
+	reasonUnknownToken  = "unknown-token"     // the token matches no instance on this host
+	reasonWrongInstance = "identity-mismatch" // the report is about another instance
+	reasonOutOfRange    = "out-of-range"      // the report is malformed or invalid
 )
 
-// Server is where instances speak for themselves: a loopback port, where each is
-// known by a token in its environment and can speak of itself only. Port and
-// key outlive the host's process, as the environments of instances do.
+// Server accepts self-reports on a loopback port. Each instance authenticates with a token from its
+// environment and can report only on itself. The port and signing key are persisted, because
+// instances can outlive the host process.
 type Server struct {
 	instances Instances
 	log       *slog.Logger
-	ln        net.Listener // nil where no port could be had
+	ln        net.Listener // nil if listening failed
 	key       []byte
 	discarded *prometheus.CounterVec
 }
 
-// wordsRecord is what the folder keeps.
-type wordsRecord struct {
+// listenerRecord is the server's persisted port and token signing key.
+type listenerRecord struct {
 	Port int    `json:"port"`
 	Key  string `json:"key"`
 }
 
-// Open listens where it did before. Where that port is taken it listens
-// elsewhere: instances that were started before have only their host's word
-// then.
+// Open listens on the previously used port. If that is unavailable it picks another, and instances
+// that are already running can no longer send self-reports.
 func Open(dir *statedir.Dir, instances Instances, metrics *prometheus.Registry) (*Server, error) {
 	w := &Server{instances: instances, log: dir.Log, discarded: prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "fairlead_host_discarded_words_total", Help: "What instances said that was not theirs to say or could not be read, by reason.",
+		Name: "fairlead_host_discarded_self_reports_total", Help: "Self-reports rejected as invalid or unauthorized, by reason.",
 	}, []string{"reason"})}
-	for _, reason := range []string{wordOfNobody, wordOfAnother, wordUnsayable} {
+	for _, reason := range []string{reasonUnknownToken, reasonWrongInstance, reasonOutOfRange} {
 		w.discarded.WithLabelValues(reason)
 	}
 	if err := w.register(metrics); err != nil {
 		return nil, err
 	}
-	r, err := statedir.ReadOrReset[wordsRecord](dir, fileWords)
+	r, err := statedir.ReadOrReset[listenerRecord](dir, fileListener)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +96,7 @@ func Open(dir *statedir.Dir, instances Instances, metrics *prometheus.Registry) 
 	return w, w.listen(dir, r)
 }
 
-// register has the hosts of one process count together.
+// register registers the server's metric, sharing it with other hosts in the same process.
 func (w *Server) register(r *prometheus.Registry) error {
 	if r == nil {
 		return nil
@@ -116,28 +113,28 @@ func (w *Server) register(r *prometheus.Registry) error {
 	return nil
 }
 
-func (w *Server) listen(dir *statedir.Dir, was wordsRecord) (err error) {
-	w.ln, err = net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(was.Port)))
-	if err != nil && was.Port != 0 {
-		w.log.Warn("the instance API listens elsewhere: instances that run already cannot speak for themselves", "error", err)
+func (w *Server) listen(dir *statedir.Dir, stored listenerRecord) (err error) {
+	w.ln, err = net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(stored.Port)))
+	if err != nil && stored.Port != 0 {
+		w.log.Warn("cannot reuse the self-report API's port; running instances cannot self-report until restarted", "error", err)
 		w.ln, err = net.Listen("tcp", "127.0.0.1:0")
 	}
-	if err != nil { // instances run all the same
-		w.log.Error("there is no instance API", "error", err)
+	if err != nil { // instances can run without the API
+		w.log.Error("cannot start the self-report API", "error", err)
 		w.ln = nil
 		return nil
 	}
-	now := wordsRecord{Port: w.ln.Addr().(*net.TCPAddr).Port, Key: hex.EncodeToString(w.key)}
-	if now == was {
+	current := listenerRecord{Port: w.ln.Addr().(*net.TCPAddr).Port, Key: hex.EncodeToString(w.key)}
+	if current == stored {
 		return nil
 	}
-	if err := dir.WriteTwice(fileWords, now); err != nil {
-		return errors.Join(fmt.Errorf("cannot keep where the instance API listens: %w", err), w.ln.Close())
+	if err := dir.WriteTwice(fileListener, current); err != nil {
+		return errors.Join(fmt.Errorf("cannot save the self-report API's port and key: %w", err), w.ln.Close())
 	}
 	return nil
 }
 
-// URL is where an instance speaks; empty where there is no port.
+// URL returns the API's URL, or "" if the server is not listening.
 func (w *Server) URL() string {
 	if w.ln == nil {
 		return ""
@@ -145,22 +142,21 @@ func (w *Server) URL() string {
 	return "http://" + w.ln.Addr().String() + selfPath
 }
 
-// Token is by which an instance is known. It needs no record: the instance's
-// identity is in it, sealed with the key.
+// Token returns an instance's bearer token: its ID and an HMAC of the ID.
 func (w *Server) Token(id string) string {
 	mac := hmac.New(sha256.New, w.key)
 	mac.Write([]byte(id)) // never fails
 	return id + "." + hex.EncodeToString(mac.Sum(nil)[:16])
 }
 
-// Close gives the port up, where it is not served.
+// Close closes the listener.
 func (w *Server) Close() {
 	if w != nil && w.ln != nil {
-		_ = w.ln.Close() // it may be closed by its server
+		_ = w.ln.Close() // Serve may have closed it already
 	}
 }
 
-// Serve takes what instances say until the host lets go of everything.
+// Serve handles requests until ctx is done.
 func (w *Server) Serve(ctx context.Context) {
 	if w.ln == nil {
 		return
@@ -169,110 +165,110 @@ func (w *Server) Serve(ctx context.Context) {
 	mux.HandleFunc("PUT "+selfPath, w.put)
 	mux.HandleFunc("GET "+selfPath, w.get)
 	srv := &http.Server{
-		Handler: http.TimeoutHandler(mux, wordWait, ""), ReadTimeout: wordWait, WriteTimeout: wordWait + time.Second, MaxHeaderBytes: 16 << 10,
+		Handler: http.TimeoutHandler(mux, requestTimeout, ""), ReadTimeout: requestTimeout, WriteTimeout: requestTimeout + time.Second, MaxHeaderBytes: 16 << 10,
 		ErrorLog: slog.NewLogLogger(w.log.Handler(), slog.LevelDebug),
 	}
 	stop := context.AfterFunc(ctx, func() { _ = srv.Close() })
 	defer stop()
 	if err := srv.Serve(w.ln); err != nil && !errors.Is(err, http.ErrServerClosed) {
-		w.log.Error("the instance API ended", "error", err)
+		w.log.Error("self-report API stopped unexpectedly", "error", err)
 	}
 }
 
-// said is a word as it comes and goes: as JSON, with shares between 0 and 1.
-type said struct {
-	// Instance may be left out: who speaks is known by the token.
+// reportJSON is the wire form of a self-report. Degradation is a fraction between 0 and 1.
+type reportJSON struct {
+	// Instance is optional, because the token identifies the instance.
 	Instance     string                    `json:"instance,omitempty"`
-	Ready        *bool                     `json:"ready,omitempty"` // left out: true
+	Ready        *bool                     `json:"ready,omitempty"` // defaults to true
 	Draining     bool                      `json:"draining"`
-	Dependencies map[string]saidDependency `json:"dependencies,omitempty"` // :: name → how it does
+	Dependencies map[string]dependencyJSON `json:"dependencies,omitempty"` // keyed by name
 }
 
-type saidDependency struct {
+type dependencyJSON struct {
 	Degraded float64 `json:"degraded"`
 	Detail   string  `json:"detail,omitempty"`
 }
 
-// word is what is said, in the core's form.
-func (s said) word() (workload.Word, error) {
-	w := workload.Word{Unready: s.Ready != nil && !*s.Ready, Draining: s.Draining}
+// toSelfReport converts and validates the report.
+func (s reportJSON) toSelfReport() (workload.SelfReport, error) {
+	w := workload.SelfReport{Unready: s.Ready != nil && !*s.Ready, Draining: s.Draining}
 	for _, name := range slices.Sorted(maps.Keys(s.Dependencies)) {
 		degraded, err := workload.Thousandths(s.Dependencies[name].Degraded)
 		if err != nil {
 			return w, fmt.Errorf("dependency %q: %w", name, err)
 		}
-		w.Dependencies = append(w.Dependencies, workload.DependencyWord{Name: name, Degraded: degraded, Detail: s.Dependencies[name].Detail})
+		w.Dependencies = append(w.Dependencies, workload.DependencyReport{Name: name, Degraded: degraded, Detail: s.Dependencies[name].Detail})
 	}
-	return w, w.Check()
+	return w, w.Validate()
 }
 
-// put replaces what the instance says of itself.
+// put replaces the calling instance's self-report.
 func (w *Server) put(rw http.ResponseWriter, r *http.Request) {
-	id, ok := w.who(rw, r)
+	id, ok := w.authenticate(rw, r)
 	if !ok {
 		return
 	}
-	var s said
-	body := &io.LimitedReader{R: r.Body, N: mostSaid}
+	var s reportJSON
+	body := &io.LimitedReader{R: r.Body, N: maxBodySize}
 	dec := json.NewDecoder(body)
 	dec.DisallowUnknownFields()
 	err := dec.Decode(&s)
 	switch {
 	case body.N == 0:
-		err = fmt.Errorf("it is longer than %d KiB", mostSaid>>10)
-		// Who still writes as the connection closes is told of a reset, and not why.
-		_, _ = io.CopyN(io.Discard, r.Body, mostPassedOver)
+		err = fmt.Errorf("request body exceeds %d KiB", maxBodySize>>10)
+		// Drain the body, or a client that is still writing gets a reset instead of the error.
+		_, _ = io.CopyN(io.Discard, r.Body, maxDiscardSize)
 	case err == nil && dec.More():
-		err = errors.New("there is more than one value")
+		err = errors.New("request body contains more than one JSON value")
 	}
-	word := workload.Word{}
+	report := workload.SelfReport{}
 	if err == nil {
-		word, err = s.word()
+		report, err = s.toSelfReport()
 	}
 	switch {
 	case err != nil:
-		w.refuse(rw, wordUnsayable, http.StatusBadRequest, "it cannot be said: "+err.Error())
+		w.reject(rw, reasonOutOfRange, http.StatusBadRequest, "invalid self-report: "+err.Error())
 	case s.Instance != "" && s.Instance != id:
-		w.refuse(rw, wordOfAnother, http.StatusForbidden, fmt.Sprintf("instance %s may speak of itself only", id))
-	case !w.instances.SetSelfReport(id, word):
-		w.refuse(rw, wordOfNobody, http.StatusUnauthorized, "no such instance runs here")
+		w.reject(rw, reasonWrongInstance, http.StatusForbidden, fmt.Sprintf("instance %s cannot report on another instance", id))
+	case !w.instances.SetSelfReport(id, report):
+		w.reject(rw, reasonUnknownToken, http.StatusUnauthorized, "the token's instance is not running on this host")
 	default:
 		rw.WriteHeader(http.StatusNoContent)
 	}
 }
 
-// get tells the instance what it said last.
+// get responds with the calling instance's latest self-report.
 func (w *Server) get(rw http.ResponseWriter, r *http.Request) {
-	id, ok := w.who(rw, r)
+	id, ok := w.authenticate(rw, r)
 	if !ok {
 		return
 	}
-	word := w.instances.SelfReport(id)
-	ready := !word.Unready
-	s := said{Instance: id, Ready: &ready, Draining: word.Draining, Dependencies: map[string]saidDependency{}}
-	for _, d := range word.Dependencies {
-		s.Dependencies[d.Name] = saidDependency{Degraded: float64(d.Degraded) / 1000, Detail: d.Detail}
+	report := w.instances.SelfReport(id)
+	ready := !report.Unready
+	s := reportJSON{Instance: id, Ready: &ready, Draining: report.Draining, Dependencies: map[string]dependencyJSON{}}
+	for _, d := range report.Dependencies {
+		s.Dependencies[d.Name] = dependencyJSON{Degraded: float64(d.Degraded) / 1000, Detail: d.Detail}
 	}
 	rw.Header().Set("Content-Type", "application/json")
 	if err := json.NewEncoder(rw).Encode(s); err != nil {
-		w.log.Debug("an instance went away before it was answered", "instance", id, "error", err)
+		w.log.Debug("cannot write a self-report response", "instance", id, "error", err)
 	}
 }
 
-// who is the instance that speaks, by its token.
-func (w *Server) who(rw http.ResponseWriter, r *http.Request) (id string, ok bool) {
+// authenticate returns the instance ID in the request's token, or responds with 401.
+func (w *Server) authenticate(rw http.ResponseWriter, r *http.Request) (id string, ok bool) {
 	token, bearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	id, _, _ = strings.Cut(token, ".")
 	if !bearer || !hmac.Equal([]byte(token), []byte(w.Token(id))) {
-		w.refuse(rw, wordOfNobody, http.StatusUnauthorized, "say Authorization: Bearer and the value of "+EnvToken)
+		w.reject(rw, reasonUnknownToken, http.StatusUnauthorized, "missing or invalid token; send the header Authorization: Bearer $"+EnvToken)
 		return "", false
 	}
 	return id, true
 }
 
-func (w *Server) refuse(rw http.ResponseWriter, reason string, status int, text string) {
+func (w *Server) reject(rw http.ResponseWriter, reason string, status int, text string) {
 	w.discarded.WithLabelValues(reason).Inc()
 	rw.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	rw.WriteHeader(status)
-	_, _ = io.WriteString(rw, text+"\n") // who went away cannot be told
+	_, _ = io.WriteString(rw, text+"\n") // the client may have disconnected
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// SafeName is what may become a file's name.
+// SafeName matches names that are safe to use as file names.
 var SafeName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,200}$`)
 
 // Dir is a host's locked state directory.
@@ -55,7 +55,7 @@ func Open(root string, log *slog.Logger, subdirs ...string) (*Dir, error) {
 		f.Close()
 		return nil, fmt.Errorf("cannot prepare the host's directory: %w", err)
 	}
-	f.Ballast = &Ballast{path: f.Path("ballast"), log: log, FreeSpace: roomBy}
+	f.Ballast = &Ballast{path: f.Path("ballast"), log: log, FreeSpace: freeSpace}
 	f.Ballast.fillLocked()
 	return f, nil
 }
@@ -68,19 +68,19 @@ func (f *Dir) Path(parts ...string) string {
 	return filepath.Join(append([]string{f.Root}, parts...)...)
 }
 
-// Write replaces a record as a whole; when it returns, the record is on disk.
+// Write atomically and durably replaces a record.
 func (f *Dir) Write(name string, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("cannot write %s: %w", name, err)
 	}
-	if err := f.Ballast.with(func() error { return f.WriteFile(f.Path(name), seal(b)) }); err != nil {
+	if err := f.Ballast.retryWhileFull(func() error { return f.WriteFile(f.Path(name), addChecksum(b)) }); err != nil {
 		return errcode.Wrap(errcode.Exhausted, "", err)
 	}
 	return nil
 }
 
-// Remove erases a record; one that is not there is removed already.
+// Remove deletes a record if it exists.
 func (f *Dir) Remove(name string) error {
 	if err := os.Remove(f.Path(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("cannot remove %s: %w", name, err)

@@ -16,58 +16,56 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// ErrCorrupt says that a record is there and cannot be believed.
-var ErrCorrupt = errors.New("the record is damaged")
+// ErrCorrupt indicates that a record has a bad checksum or cannot be decoded.
+var ErrCorrupt = errors.New("corrupt record")
 
-// CorruptExt ends the name of a damaged record that was put aside.
+// CorruptExt is appended to the file name of a corrupt record.
 const CorruptExt = ".bad"
 
-// sumKey begins the checksum, the last member of every record: a flipped byte
-// may leave JSON that is valid and wrong.
+// Every record ends with a checksum field, because corrupt data can still be valid JSON.
 const (
 	sumKey = `"sum":"`
 	sumLen = 16 // hexadecimal digits
 )
 
-func sumOf(b []byte) string {
+func checksum(b []byte) string {
 	sum := sha256.Sum256(b)
 	return hex.EncodeToString(sum[:])[:sumLen]
 }
 
-// seal adds the checksum to a JSON object.
-func seal(b []byte) []byte {
+// addChecksum adds the checksum to a JSON object.
+func addChecksum(b []byte) []byte {
 	open := bytes.TrimSuffix(b, []byte("}"))
 	out := bytes.Clone(open)
 	if len(open) > 1 {
 		out = append(out, ',')
 	}
-	return append(out, sumKey+sumOf(b)+`"}`...)
+	return append(out, sumKey+checksum(b)+`"}`...)
 }
 
-// unseal verifies and removes the checksum.
-func unseal(b []byte) ([]byte, error) {
+// verifyChecksum verifies and removes the checksum.
+func verifyChecksum(b []byte) ([]byte, error) {
 	at := len(b) - len(sumKey) - sumLen - len(`"}`)
 	if at < 1 || !bytes.HasPrefix(b[at:], []byte(sumKey)) {
 		return nil, errors.New("the checksum is missing")
 	}
 	body := append(bytes.TrimSuffix(bytes.Clone(b[:at]), []byte(",")), '}')
-	if string(b[at:]) != sumKey+sumOf(body)+`"}` {
-		return nil, errors.New("its checksum does not hold")
+	if string(b[at:]) != sumKey+checksum(body)+`"}` {
+		return nil, errors.New("checksum mismatch")
 	}
 	return body, nil
 }
 
-// checked is a record that knows whether it is the one of its name.
-type checked interface{ Check(name string) error }
+// checker is a record that can validate itself against its file name.
+type checker interface{ Check(name string) error }
 
-// Read decodes a record; os.ErrNotExist when there is none, ErrCorrupt when it
-// cannot be believed.
+// Read decodes a record. It returns os.ErrNotExist if the record is missing, or ErrCorrupt.
 func (f *Dir) Read(name string, into any) error {
 	b, err := os.ReadFile(f.Path(name))
 	if err != nil {
 		return fmt.Errorf("cannot read %s: %w", f.Path(name), err)
 	}
-	if b, err = unseal(b); err == nil {
+	if b, err = verifyChecksum(b); err == nil {
 		err = json.Unmarshal(b, into)
 	}
 	if err != nil {
@@ -76,27 +74,26 @@ func (f *Dir) Read(name string, into any) error {
 	return nil
 }
 
-// setAside renames a damaged record, so that people can still look at it.
-func (f *Dir) setAside(name string, why error) error {
-	f.Log.Error("put aside a record that cannot be read", "record", f.Path(name), "now", f.Path(name)+CorruptExt, "error", why)
+// renameCorrupt appends CorruptExt to a record's name, preserving it for inspection.
+func (f *Dir) renameCorrupt(name string, cause error) error {
+	f.Log.Error("renaming an unreadable record", "record", f.Path(name), "renamed_to", f.Path(name)+CorruptExt, "error", cause)
 	if err := os.Rename(f.Path(name), f.Path(name)+CorruptExt); err != nil {
-		return fmt.Errorf("cannot put %s aside: %w", f.Path(name), err)
+		return fmt.Errorf("cannot rename corrupt record %s: %w", f.Path(name), err)
 	}
 	return nil
 }
 
-// ReadAll decodes every record of a kind, :: name → record. One that is
-// damaged is put aside, is logged, and stops nothing else; its name is returned
-// as long as no whole record has taken its place.
-func ReadAll[T checked](f *Dir, kind string) (map[string]T, map[string]bool, error) {
+// ReadAll returns the valid records in a subdirectory, keyed by name, and the names of the corrupt
+// ones. Corrupt records are logged and renamed, and are reported until a valid record replaces them.
+func ReadAll[T checker](f *Dir, kind string) (map[string]T, map[string]bool, error) {
 	entries, err := os.ReadDir(f.Path(kind))
 	if err != nil {
 		return nil, nil, fmt.Errorf("cannot read the host's %s: %w", kind, err)
 	}
-	whole, damaged := map[string]T{}, map[string]bool{}
+	valid, corrupt := map[string]T{}, map[string]bool{}
 	for _, e := range entries {
 		if name, ok := strings.CutSuffix(e.Name(), ".json"+CorruptExt); ok {
-			damaged[name] = true
+			corrupt[name] = true
 		}
 		name, ok := strings.CutSuffix(e.Name(), ".json")
 		if !ok {
@@ -109,64 +106,61 @@ func ReadAll[T checked](f *Dir, kind string) (map[string]T, map[string]bool, err
 			err = v.Check(name)
 		}
 		if err == nil {
-			whole[name] = v
+			valid[name] = v
 			continue
 		}
-		damaged[name] = true
-		if err := f.setAside(file, err); err != nil {
+		corrupt[name] = true
+		if err := f.renameCorrupt(file, err); err != nil {
 			return nil, nil, err
 		}
 	}
-	for name := range whole {
-		delete(damaged, name)
+	for name := range valid {
+		delete(corrupt, name)
 	}
-	return whole, damaged, nil
+	return valid, corrupt, nil
 }
 
-// Records that nothing else could tell are kept twice. The copy is written
-// first, so that, whole, it is never older than the other.
+// BackupName returns the name of a record's second copy.
+func BackupName(name string) string { return name + ".1" }
 
-// CopyOf returns the name of a record's second copy.
-func CopyOf(name string) string { return name + ".1" }
-
-// WriteTwice replaces both copies of a record.
+// WriteTwice stores two copies of a record that cannot be rebuilt from other data. The backup is
+// written first, so it is never older than the primary.
 func (f *Dir) WriteTwice(name string, v any) error {
-	if err := f.Write(CopyOf(name), v); err != nil {
+	if err := f.Write(BackupName(name), v); err != nil {
 		return err
 	}
 	return f.Write(name, v)
 }
 
-// ReadTwice gives the whole copies of a record, the one written first in
-// front; none when there is no file. Where one is damaged or missing it is
-// replaced by the other. When none is whole it is ErrCorrupt, and both stay
-// where they are.
+// ReadTwice returns the valid copies of a record, backup first, or none if it does not exist. A
+// corrupt or missing copy is restored from the other. If no existing copy is valid, it returns
+// ErrCorrupt and leaves the files untouched.
 func ReadTwice[T any](f *Dir, name string) ([]T, error) {
 	var out []T
-	damage := map[string]error{} // :: file → why
-	for _, file := range []string{CopyOf(name), name} {
+	corrupt := map[string]error{} // keyed by file name
+	for _, file := range []string{BackupName(name), name} {
 		var v T
 		err := f.Read(file, &v)
 		switch {
 		case err == nil:
 			out = append(out, v)
 		case errors.Is(err, ErrCorrupt):
-			damage[file] = err
+			corrupt[file] = err
 		case fsutil.IgnoreNotExist(err) != nil:
 			return nil, err
 		}
 	}
 	if len(out) == 0 {
-		return nil, errors.Join(slices.Collect(maps.Values(damage))...)
+		return nil, errors.Join(slices.Collect(maps.Values(corrupt))...)
 	}
-	for file, why := range damage {
-		if err := f.setAside(file, why); err != nil {
+	for file, cause := range corrupt {
+		if err := f.renameCorrupt(file, cause); err != nil {
 			return nil, err
 		}
 	}
 	if len(out) == 1 {
 		if err := f.WriteTwice(name, out[0]); err != nil {
-			f.Log.Error("a record is kept once only", "error", err)
+			f.Log.Error("cannot restore a record's second copy", "error", err)
 		}
 	}
 	return out, nil
@@ -177,8 +171,8 @@ func ReadTwice[T any](f *Dir, name string) ([]T, error) {
 func ReadOrReset[T any](f *Dir, name string) (record T, err error) {
 	copies, err := ReadTwice[T](f, name)
 	if errors.Is(err, ErrCorrupt) {
-		err = errors.Join(fsutil.IgnoreNotExist(f.setAside(CopyOf(name), err)),
-			fsutil.IgnoreNotExist(f.setAside(name, err)))
+		err = errors.Join(fsutil.IgnoreNotExist(f.renameCorrupt(BackupName(name), err)),
+			fsutil.IgnoreNotExist(f.renameCorrupt(name, err)))
 	}
 	if len(copies) > 0 {
 		record = copies[0]

@@ -14,15 +14,15 @@ func FuzzASealedRecordIsReadAsItWasWritten(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		sealed := seal(b)
-		if got, err := unseal(sealed); err != nil || !bytes.Equal(got, b) {
+		sealed := addChecksum(b)
+		if got, err := verifyChecksum(sealed); err != nil || !bytes.Equal(got, b) {
 			t.Fatalf("%s is read as %s, %v", b, got, err)
 		}
 		if at < 0 || at >= len(b)-1 || sealed[at] == with {
 			return
 		}
 		sealed[at] = with // within what the checksum is of
-		if got, err := unseal(sealed); err == nil {
+		if got, err := verifyChecksum(sealed); err == nil {
 			t.Fatalf("%s, damaged, is read as %s", b, got)
 		}
 	})
@@ -30,11 +30,11 @@ func FuzzASealedRecordIsReadAsItWasWritten(f *testing.F) {
 
 func TestAnEmptyRecordIsSealedToo(t *testing.T) {
 	for _, text := range []string{"{}", `{"a":1}`} {
-		if got, err := unseal(seal([]byte(text))); err != nil || string(got) != text {
+		if got, err := verifyChecksum(addChecksum([]byte(text))); err != nil || string(got) != text {
 			t.Errorf("%s is read as %s, %v", text, got, err)
 		}
 	}
-	if got, err := unseal([]byte(`{"a":1}`)); err == nil {
+	if got, err := verifyChecksum([]byte(`{"a":1}`)); err == nil {
 		t.Errorf("a record without a checksum is read as %s, %v", got, err)
 	}
 }

@@ -21,21 +21,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 )
 
-// Kind of a check.
+// Kind is the protocol of a health check.
 type Kind string
 
 const (
-	TCP  Kind = "tcp"  // the connection is accepted; the default
-	HTTP Kind = "http" // a GET is answered with 200 to 399
-	GRPC Kind = "grpc" // the health protocol says SERVING
+	TCP  Kind = "tcp"  // passes if the connection is accepted; the default
+	HTTP Kind = "http" // passes if a GET returns 200 to 399
+	GRPC Kind = "grpc" // passes if the health service returns SERVING
 )
 
-// Check says how to look.
+// Check specifies how to probe a target.
 type Check struct {
 	Kind Kind
-	// Path of an HTTP check, "/" where empty; service of a gRPC check.
+	// Path is the HTTP path (default "/") or the gRPC service name.
 	Path string
-	// Host header of an HTTP check; the address where empty.
+	// Host is the HTTP Host header. The default is the target's address.
 	Host    string
 	Timeout time.Duration // zero means 1 s
 }
@@ -43,80 +43,78 @@ type Check struct {
 // Dial opens a connection, as net.Dialer does.
 type Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
-// look makes one look, over a connection of its own: a kept one would not
-// notice a port that closed.
-func (t *Target) look(ctx context.Context, dial Dial) Look {
+// probe runs one check. It uses a new connection, because an existing one would not detect a closed
+// port.
+func (t *Target) probe(ctx context.Context, dial Dial) Probe {
 	timeout := cmp.Or(t.Check.Timeout, time.Second)
-	began := time.Now()
-	within, cancel := context.WithTimeout(ctx, timeout)
+	start := time.Now()
+	probeCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var err error
-	wire := &weighed{dial: dial}
+	dialer := &countingDialer{dial: dial}
 	switch t.Check.Kind {
 	case HTTP:
-		err = t.byHTTP(within, wire.Dial)
+		err = t.checkHTTP(probeCtx, dialer.Dial)
 	case GRPC:
-		err = t.byGRPC(within, wire.Dial)
+		err = t.checkGRPC(probeCtx, dialer.Dial)
 	default:
-		err = t.byTCP(within, wire.Dial)
+		err = t.checkTCP(probeCtx, dialer.Dial)
 	}
-	l := Look{ID: t.ID, Took: time.Since(began), Bytes: int(wire.bytes.Load())}
-	l.Result, l.Detail = judge(err)
+	l := Probe{ID: t.ID, Duration: time.Since(start), Bytes: int(dialer.bytes.Load())}
+	l.Result, l.Detail = classifyError(err)
 	return l
 }
 
-// weighed counts what goes over the connections that it opens.
-type weighed struct {
+// countingDialer counts the bytes transferred on the connections that it opens.
+type countingDialer struct {
 	dial  Dial
 	bytes atomic.Int64
 }
 
-// connectBytes is about what it takes to open and close a connection: seven
-// packets without anything in them.
+// connectBytes estimates the cost of opening and closing a connection: seven empty packets.
 const connectBytes = 7 * 52
 
-// Dial is a [Dial].
-func (w *weighed) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+func (w *countingDialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	w.bytes.Add(connectBytes)
 	c, err := w.dial(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
-	return &weighedConn{c, w}, nil
+	return &countingConn{c, w}, nil
 }
 
-type weighedConn struct {
+type countingConn struct {
 	net.Conn
-	w *weighed
+	w *countingDialer
 }
 
-func (c *weighedConn) Read(b []byte) (int, error) {
+func (c *countingConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	c.w.bytes.Add(int64(n))
 	return n, err
 }
 
-func (c *weighedConn) Write(b []byte) (int, error) {
+func (c *countingConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	c.w.bytes.Add(int64(n))
 	return n, err
 }
 
-// judge says what an error means. A refusal is certain; all else is a sample.
-func judge(err error) (eligibility.Result, string) {
+// classifyError converts a check's error to a result and a description.
+func classifyError(err error) (eligibility.Result, string) {
 	var timeout net.Error
 	switch {
 	case err == nil:
 		return eligibility.Good, ""
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return eligibility.Refused, "the connection was refused"
+		return eligibility.Refused, "connection refused"
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded), errors.As(err, &timeout) && timeout.Timeout():
-		return eligibility.TimedOut, "no answer in time"
+		return eligibility.TimedOut, "no response before the timeout"
 	}
 	return eligibility.Failed, err.Error()
 }
 
-func (t *Target) byTCP(ctx context.Context, dial Dial) error {
+func (t *Target) checkTCP(ctx context.Context, dial Dial) error {
 	c, err := dial(ctx, "tcp", t.Address)
 	if err != nil {
 		return err
@@ -124,14 +122,13 @@ func (t *Target) byTCP(ctx context.Context, dial Dial) error {
 	return c.Close()
 }
 
-// instanceHeader names the instance that answers, where its program says so: an
-// address may have become another's.
+// instanceHeader optionally identifies the responding instance, which reveals a reused address.
 const instanceHeader = "Fairlead-Instance"
 
-// largest body that is read of an answer; the rest says nothing more.
-const largestBody = 4 << 10
+// maxBodyBytes limits how much of a response body is read.
+const maxBodyBytes = 4 << 10
 
-func (t *Target) byHTTP(ctx context.Context, dial Dial) error {
+func (t *Target) checkHTTP(ctx context.Context, dial Dial) error {
 	path := t.Check.Path
 	if !strings.HasPrefix(path, "/") {
 		path = "/" + path
@@ -149,20 +146,20 @@ func (t *Target) byHTTP(ctx context.Context, dial Dial) error {
 		return err
 	}
 	defer resp.Body.Close()
-	if _, err := io.Copy(io.Discard, io.LimitReader(resp.Body, largestBody)); err != nil {
+	if _, err := io.Copy(io.Discard, io.LimitReader(resp.Body, maxBodyBytes)); err != nil {
 		return err
 	}
 	if resp.StatusCode < 200 || resp.StatusCode > 399 {
-		return fmt.Errorf("it answered %s", resp.Status)
+		return fmt.Errorf("health check returned %s", resp.Status)
 	}
-	if who := resp.Header.Get(instanceHeader); who != "" && t.ID != "" && who != t.ID {
-		return fmt.Errorf("another instance answers there, which says that it is %q", who)
+	if responder := resp.Header.Get(instanceHeader); responder != "" && t.ID != "" && responder != t.ID {
+		return fmt.Errorf("a different instance, %q, responded at this address", responder)
 	}
 	return nil
 }
 
-func (t *Target) byGRPC(ctx context.Context, dial Dial) error {
-	if err := t.byTCP(ctx, dial); err != nil { // the library hides a refusal
+func (t *Target) checkGRPC(ctx context.Context, dial Dial) error {
+	if err := t.checkTCP(ctx, dial); err != nil { // gRPC does not expose ECONNREFUSED
 		return err
 	}
 	c, err := grpc.NewClient("passthrough:///"+t.Address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableServiceConfig(),
@@ -179,7 +176,7 @@ func (t *Target) byGRPC(ctx context.Context, dial Dial) error {
 		return err
 	}
 	if resp.GetStatus() != health.HealthCheckResponse_SERVING {
-		return fmt.Errorf("it says %s", resp.GetStatus())
+		return fmt.Errorf("gRPC health status is %s", resp.GetStatus())
 	}
 	return nil
 }

@@ -14,82 +14,82 @@ import (
 )
 
 const (
-	// gather is how long a batch waits for further looks.
-	gather = 20 * time.Millisecond
-	// mostWaiting looks wait for a stream that stalls; the oldest are dropped.
-	mostWaiting = 20_000
-	mostInBatch = 5_000
-	mostDetail  = 200 // bytes
+	// batchDelay is how long a batch waits for more results.
+	batchDelay = 20 * time.Millisecond
+	// maxQueuedResults limits the queue of a stalled stream. The oldest results are dropped.
+	maxQueuedResults = 20_000
+	maxBatchSize     = 5_000
+	maxDetailBytes   = 200
 )
 
-// outbox holds looks until they are told. Without names it holds none.
+// outbox queues probe results for the control plane. It drops them while disconnected.
 type outbox struct {
-	some chan struct{} // holds one while something waits
+	ready chan struct{} // signals that results are queued
 
 	mu      sync.Mutex
-	handles map[string]uint32 // :: instance → its handle on the stream in force; nil: there is none
-	waiting []waiting
-	dropped uint64 // looks that nobody was told of
+	handles map[string]uint32 // by instance ID; nil while disconnected
+	queue   []queuedResult
+	dropped uint64 // results never sent
 }
 
-type waiting struct {
-	Look
+type queuedResult struct {
+	Probe
 	at time.Time
 }
 
-func newOutbox() *outbox { return &outbox{some: make(chan struct{}, 1)} }
+func newOutbox() *outbox { return &outbox{ready: make(chan struct{}, 1)} }
 
-// name sets by which handles instances are told of. What is not named is
-// dropped: a handle means something on its own stream only.
-func (o *outbox) name(handles map[string]uint32) {
+// setHandles sets the instance handles, which are valid only on the current stream. Results without a
+// handle are dropped.
+func (o *outbox) setHandles(handles map[string]uint32) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if handles == nil {
-		o.dropped += uint64(len(o.waiting))
-		o.waiting = nil
+		o.dropped += uint64(len(o.queue))
+		o.queue = nil
 	}
 	o.handles = handles
 }
 
-func (o *outbox) add(l Look) {
+func (o *outbox) add(l Probe) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.handles == nil {
 		o.dropped++
 		return
 	}
-	if len(o.waiting) >= mostWaiting {
+	if len(o.queue) >= maxQueuedResults {
 		o.dropped++
-		o.waiting = o.waiting[1:]
+		o.queue = o.queue[1:]
 	}
-	o.waiting = append(o.waiting, waiting{l, time.Now()})
-	notify.Signal(o.some)
+	o.queue = append(o.queue, queuedResult{l, time.Now()})
+	notify.Signal(o.ready)
 }
 
-// take gives what is to be told next; nothing where nothing waits.
-func (o *outbox) take() (looks []*pb.ProbeLook) {
+// nextBatch dequeues up to maxBatchSize results.
+func (o *outbox) nextBatch() (batch []*pb.ProbeSample) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	now := time.Now()
-	for len(o.waiting) > 0 && len(looks) < mostInBatch {
-		w := o.waiting[0]
-		o.waiting = o.waiting[1:]
+	for len(o.queue) > 0 && len(batch) < maxBatchSize {
+		w := o.queue[0]
+		o.queue = o.queue[1:]
 		handle, named := o.handles[w.ID]
 		if !named {
 			o.dropped++
 			continue
 		}
-		looks = append(looks, &pb.ProbeLook{
-			Instance: handle, Result: results[w.Result], AgeMs: millis(now.Sub(w.at)), TookMs: millis(w.Took), Bytes: uint32(max(w.Bytes, 0)), Detail: short(w.Detail),
+		batch = append(batch, &pb.ProbeSample{
+			Instance: handle, Result: resultProtos[w.Result], AgeMs: millis(now.Sub(w.at)), DurationMs: millis(w.Duration), Bytes: uint32(max(w.Bytes, 0)), Detail: truncateDetail(w.Detail),
 		})
 	}
-	if len(o.waiting) == 0 {
-		o.waiting = nil
+	if len(o.queue) == 0 {
+		o.queue = nil
 	}
-	return looks
+	return batch
 }
 
-var results = [...]pb.ProbeResult{
+var resultProtos = [...]pb.ProbeResult{
 	eligibility.Good: pb.ProbeResult_PROBE_RESULT_GOOD, eligibility.Failed: pb.ProbeResult_PROBE_RESULT_FAILED,
 	eligibility.TimedOut: pb.ProbeResult_PROBE_RESULT_TIMED_OUT, eligibility.Refused: pb.ProbeResult_PROBE_RESULT_REFUSED,
 }
@@ -98,36 +98,36 @@ func millis(d time.Duration) uint32 {
 	return uint32(min(max(d.Milliseconds(), 0), int64(time.Hour/time.Millisecond)))
 }
 
-// short is a text that is fit for the wire.
-func short(text string) string {
+// truncateDetail returns text as valid UTF-8 of at most maxDetailBytes.
+func truncateDetail(text string) string {
 	text = strings.ToValidUTF8(text, "?")
-	if len(text) <= mostDetail {
+	if len(text) <= maxDetailBytes {
 		return text
 	}
-	at := mostDetail
+	at := maxDetailBytes
 	for !utf8.RuneStart(text[at]) {
 		at--
 	}
 	return text[:at]
 }
 
-func (o *outbox) lost() float64 {
+func (o *outbox) droppedCount() float64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return float64(o.dropped)
 }
 
-type metrics struct{ looks *prometheus.CounterVec }
+type metrics struct{ probes *prometheus.CounterVec }
 
 func newMetrics(name string, in *prometheus.Registry, out *outbox) *metrics {
 	label := prometheus.Labels{"prober": name}
-	m := &metrics{looks: prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "fairlead_prober_looks_total", Help: "Looks that were made, by what was seen.", ConstLabels: label,
+	m := &metrics{probes: prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "fairlead_prober_probes_total", Help: "Probes performed, by result.", ConstLabels: label,
 	}, []string{"result"})}
 	if in != nil {
-		in.MustRegister(m.looks, prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "fairlead_prober_dropped_looks_total", Help: "Looks that no control was told of.", ConstLabels: label,
-		}, out.lost))
+		in.MustRegister(m.probes, prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "fairlead_prober_dropped_results_total", Help: "Probe results dropped without being sent to the control plane.", ConstLabels: label,
+		}, out.droppedCount))
 	}
 	return m
 }

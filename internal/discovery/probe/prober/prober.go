@@ -1,8 +1,6 @@
-// Package prober is the role that looks at instances from outside: by HTTP, TCP
-// or the gRPC health protocol, each target once in an interval, and tells control
-// what it saw. Read [Prober] first, which looks, then [Role], which speaks with
-// control. It decides nothing; a look that was not made is silence, and is never
-// reported as a failure.
+// Package prober periodically checks instances over HTTP, TCP or the gRPC health protocol. [Prober]
+// runs the probes, and [Role] connects it to the control plane, which evaluates the results. A probe
+// that did not run is never reported as a failure.
 package prober
 
 import (
@@ -19,110 +17,108 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// Target is one instance that is to be looked at.
+// Target is an instance to probe.
 type Target struct {
 	ID       string
 	Address  string // host:port
 	Check    Check
 	Interval time.Duration
-	// Alone says that nobody else looks at it: a refusal is looked at twice.
-	Alone bool
+	// SoleProber is true if no other prober has this target. A refused connection is then confirmed by
+	// a second probe.
+	SoleProber bool
 }
 
-// Look is what was seen.
-type Look struct {
-	ID     string // the target's
-	Result eligibility.Result
-	Detail string // for people; empty where all was well
-	Took   time.Duration
-	Bytes  int // on the wire, about
+// Probe is the result of checking a target once.
+type Probe struct {
+	ID       string // of the target
+	Result   eligibility.Result
+	Detail   string // describes a failure
+	Duration time.Duration
+	Bytes    int // approximate network usage
 }
 
-// Config of a prober. Report is called with what was seen, from several
-// goroutines at once.
+// Config configures a Prober. Report receives each result and is called concurrently.
 type Config struct {
-	// Name sets when in an interval this prober looks: two that look at one
-	// target do so at different times.
+	// Name seeds the offsets within each interval, so that probers check a shared target at different
+	// times.
 	Name   string
-	Report func(Look)
-	// AtOnce bounds the looks in flight, but for those around a refusal; zero
-	// means 512: a whole share of targets that hang takes no longer than an
-	// interval.
-	AtOnce int
-	// Dial opens connections to targets; nil means the network's.
+	Report func(Probe)
+	// MaxConcurrent limits the probes in flight, excluding cross-checks. The default of 512 covers a
+	// full assignment of hanging targets in one interval.
+	MaxConcurrent int
+	// Dial connects to targets. The default is a net.Dialer.
 	Dial Dial
 }
 
-// Prober looks at its targets until its context ends.
+// Prober periodically probes a set of targets.
 type Prober struct {
-	cfg    Config
-	mu     sync.Mutex
-	all    map[string]*watched // :: instance → target
-	around time.Time           // when it looked around last
-	wake   chan struct{}
+	cfg            Config
+	mu             sync.Mutex
+	targets        map[string]*targetState // by instance ID
+	lastCrossCheck time.Time
+	wake           chan struct{}
 }
 
-type watched struct {
+type targetState struct {
 	Target
-	next    time.Time
-	placed  bool // it has its place in its interval
-	looking bool
-	gone    bool
+	next      time.Time
+	staggered bool // next includes the target's offset within the interval
+	inFlight  bool
+	removed   bool
 }
 
-// New makes a prober without targets.
+// New returns a Prober with no targets.
 func New(cfg Config) *Prober {
-	cfg.AtOnce = cmp.Or(cfg.AtOnce, 512)
+	cfg.MaxConcurrent = cmp.Or(cfg.MaxConcurrent, 512)
 	if cfg.Dial == nil {
 		cfg.Dial = new(net.Dialer).DialContext
 	}
-	return &Prober{cfg: cfg, all: map[string]*watched{}, wake: make(chan struct{}, 1)}
+	return &Prober{cfg: cfg, targets: map[string]*targetState{}, wake: make(chan struct{}, 1)}
 }
 
-// Assign makes targets all that is looked at. A target that stays keeps its
-// place in the interval, or gets an earlier one where the interval became
-// shorter; a new one has a place of its own, so that a restart is no burst.
+// Assign replaces the set of targets. Existing targets keep their schedule unless a shorter interval
+// brings it forward. New ones are staggered, so that a restart causes no burst.
 func (p *Prober) Assign(targets []Target) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now, old := time.Now(), p.all
-	p.all = make(map[string]*watched, len(targets))
+	now, old := time.Now(), p.targets
+	p.targets = make(map[string]*targetState, len(targets))
 	for _, t := range targets {
 		w := old[t.ID]
 		if w == nil || w.Address != t.Address {
-			w = &watched{next: now.Add(p.place(t))}
+			w = &targetState{next: now.Add(p.offset(t))}
 		} else {
 			delete(old, t.ID)
-			w.placed = w.placed && w.Interval == t.Interval
+			w.staggered = w.staggered && w.Interval == t.Interval
 		}
 		if latest := now.Add(t.Interval); w.next.After(latest) {
 			w.next = latest
 		}
 		w.Target = t
-		p.all[t.ID] = w
+		p.targets[t.ID] = w
 	}
 	for _, w := range old {
-		w.gone = true
+		w.removed = true
 	}
 	p.wakeUp()
 }
 
-// place is the target's in an interval, by its identity and the prober's name.
-func (p *Prober) place(t Target) time.Duration {
+// offset returns a target's offset within its interval, hashed from its ID and the prober's name.
+func (p *Prober) offset(t Target) time.Duration {
 	h := fnv.New64a()
 	h.Write([]byte(p.cfg.Name))
 	h.Write([]byte{0})
 	h.Write([]byte(t.ID))
 	x := h.Sum64()
-	x = (x ^ x>>31) * 0x9e3779b97f4a7c15 // names differ in their last bytes mostly
+	x = (x ^ x>>31) * 0x9e3779b97f4a7c15 // IDs mostly differ only in their last bytes
 	return time.Duration(x>>44) * t.Interval >> 20
 }
 
-// Now has a target looked at at once: another prober was refused.
-func (p *Prober) Now(id string) {
+// ProbeNow probes a target immediately, to confirm a connection refusal that another prober reported.
+func (p *Prober) ProbeNow(id string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if w := p.all[id]; w != nil && !w.looking {
+	if w := p.targets[id]; w != nil && !w.inFlight {
 		w.next = time.Now()
 		p.wakeUp()
 	}
@@ -130,128 +126,125 @@ func (p *Prober) Now(id string) {
 
 func (p *Prober) wakeUp() { notify.Signal(p.wake) }
 
-// Run looks until ctx ends, and returns when no look is in flight.
+// Run probes until ctx is done, and then waits for the probes in flight.
 func (p *Prober) Run(ctx context.Context) {
-	var flying sync.WaitGroup
-	defer flying.Wait()
-	places := make(chan struct{}, p.cfg.AtOnce)
+	var inFlight sync.WaitGroup
+	defer inFlight.Wait()
+	limit := make(chan struct{}, p.cfg.MaxConcurrent)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
-		// Either a target is due, or the targets changed, or it is over.
 		select {
 		case <-ctx.Done():
 			return
 		case <-p.wake:
 		case <-timer.C:
 		}
-		due, next := p.take(time.Now())
+		due, next := p.claimDue(time.Now())
 		for _, w := range due {
 			select {
-			case places <- struct{}{}:
+			case limit <- struct{}{}:
 			case <-ctx.Done():
 				return
 			}
-			flying.Go(func() {
-				defer func() { <-places }()
-				p.look(ctx, w)
+			inFlight.Go(func() {
+				defer func() { <-limit }()
+				p.probe(ctx, w)
 			})
 		}
 		timer.Reset(next)
 	}
 }
 
-// take gives the targets that are due, and how long until the next is.
-func (p *Prober) take(now time.Time) (due []*watched, next time.Duration) {
+// claimDue marks the due targets as in flight and returns them, with the time until the next is due.
+func (p *Prober) claimDue(now time.Time) (due []*targetState, next time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	next = time.Minute
-	for _, w := range p.all {
+	for _, w := range p.targets {
 		switch wait := w.next.Sub(now); {
-		case w.looking:
+		case w.inFlight:
 		case wait <= 0:
-			w.looking = true
+			w.inFlight = true
 			due = append(due, w)
 		default:
 			next = min(next, wait)
 		}
 	}
-	slices.SortFunc(due, func(a, b *watched) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(due, func(a, b *targetState) int { return cmp.Compare(a.ID, b.ID) })
 	return due, next
 }
 
-// look looks once, or twice where a refusal has nobody else to confirm it.
-func (p *Prober) look(ctx context.Context, w *watched) {
+// probe checks a target, reports the result and schedules the next probe.
+func (p *Prober) probe(ctx context.Context, w *targetState) {
 	p.mu.Lock()
 	t := w.Target
 	p.mu.Unlock()
-	l := t.look(ctx, p.cfg.Dial)
+	l := t.probe(ctx, p.cfg.Dial)
 	if l.Result == eligibility.Refused {
-		p.lookAround(ctx, w)
+		p.crossCheck(ctx, w)
 	}
-	p.tell(ctx, w, l)
-	if l.Result == eligibility.Refused && t.Alone && retry.Sleep(ctx, secondLook) {
-		p.tell(ctx, w, t.look(ctx, p.cfg.Dial))
+	p.report(ctx, w, l)
+	if l.Result == eligibility.Refused && t.SoleProber && retry.Sleep(ctx, confirmDelay) {
+		p.report(ctx, w, t.probe(ctx, p.cfg.Dial))
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w.looking = false
+	w.inFlight = false
 	now := time.Now()
 	switch w.next = w.next.Add(w.Interval); {
-	case !w.placed: // from the first look on
-		w.placed, w.next = true, now.Add(p.place(w.Target))
-	case w.next.Before(now): // it was kept waiting: no burst to catch up
+	case !w.staggered:
+		w.staggered, w.next = true, now.Add(p.offset(w.Target))
+	case w.next.Before(now): // running late; do not burst to catch up
 		w.next = now.Add(w.Interval)
 	}
 	p.wakeUp()
 }
 
 const (
-	// secondLook is how long after a refusal the only prober looks again.
-	secondLook = 200 * time.Millisecond
-	// aroundEvery is how often a refusal has the prober look around at most.
-	aroundEvery = 5 * time.Second
-	// aroundMost targets are looked at beside the one that refused: with it
-	// they are enough to tell a prober that is cut off.
-	aroundMost = 4
+	// confirmDelay is how long a sole prober waits before retrying a refused connection.
+	confirmDelay = 200 * time.Millisecond
+	// crossCheckInterval is the minimum time between cross-checks.
+	crossCheckInterval = 5 * time.Second
+	// crossCheckSize is the number of other targets needed to detect that the prober is partitioned.
+	crossCheckSize = 4
 )
 
-// lookAround looks at some other targets, before a refusal is told: where they
-// refuse as well, the way from here is what is closed, and control is to know
-// that no later than the refusal.
-func (p *Prober) lookAround(ctx context.Context, from *watched) {
-	var looking sync.WaitGroup
-	defer looking.Wait()
-	for _, w := range p.others(from) {
-		looking.Go(func() {
+// crossCheck probes a few other targets before a refused connection is reported. If they also refuse,
+// the prober's network is at fault, and the control plane must learn that first.
+func (p *Prober) crossCheck(ctx context.Context, from *targetState) {
+	var probing sync.WaitGroup
+	defer probing.Wait()
+	for _, w := range p.crossCheckTargets(from) {
+		probing.Go(func() {
 			p.mu.Lock()
 			t := w.Target
 			p.mu.Unlock()
-			p.tell(ctx, w, t.look(ctx, p.cfg.Dial))
+			p.report(ctx, w, t.probe(ctx, p.cfg.Dial))
 		})
 	}
 }
 
-func (p *Prober) others(from *watched) (others []*watched) {
+func (p *Prober) crossCheckTargets(from *targetState) (others []*targetState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	if !p.around.IsZero() && now.Sub(p.around) < aroundEvery {
+	if !p.lastCrossCheck.IsZero() && now.Sub(p.lastCrossCheck) < crossCheckInterval {
 		return nil
 	}
-	p.around = now
-	for _, w := range p.all { // in no order: any of them will do
-		if w != from && len(others) < aroundMost {
+	p.lastCrossCheck = now
+	for _, w := range p.targets { // any targets will do
+		if w != from && len(others) < crossCheckSize {
 			others = append(others, w)
 		}
 	}
 	return others
 }
 
-// tell reports a look that was really made, at a target that is still ours.
-func (p *Prober) tell(ctx context.Context, w *watched, l Look) {
+// report delivers a result unless the probe was canceled or its target was unassigned.
+func (p *Prober) report(ctx context.Context, w *targetState, l Probe) {
 	p.mu.Lock()
-	gone := w.gone
+	gone := w.removed
 	p.mu.Unlock()
 	if ctx.Err() == nil && !gone {
 		p.cfg.Report(l)

@@ -23,10 +23,10 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // watching runs a prober, and gives what it sees.
-func watching(t *testing.T, targets ...Target) (*Prober, <-chan Look) {
+func watching(t *testing.T, targets ...Target) (*Prober, <-chan Probe) {
 	t.Helper()
-	seen := make(chan Look, 1000)
-	p := New(Config{Report: func(l Look) { seen <- l }})
+	seen := make(chan Probe, 1000)
+	p := New(Config{Report: func(l Probe) { seen <- l }})
 	ctx, cancel := context.WithCancel(context.Background())
 	var over sync.WaitGroup
 	over.Go(func() { p.Run(ctx) })
@@ -35,14 +35,14 @@ func watching(t *testing.T, targets ...Target) (*Prober, <-chan Look) {
 	return p, seen
 }
 
-func next(t *testing.T, seen <-chan Look) Look {
+func next(t *testing.T, seen <-chan Probe) Probe {
 	t.Helper()
 	select {
 	case l := <-seen:
 		return l
 	case <-time.After(20 * time.Second):
 		t.Fatal("no look in 20 s")
-		return Look{}
+		return Probe{}
 	}
 }
 
@@ -57,18 +57,18 @@ func listener(t *testing.T) net.Listener {
 }
 
 func TestALookThatAnotherInstanceAnswersFails(t *testing.T) {
-	var who string // is set before it is asked
-	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Fairlead-Instance", who) }))
+	var responder string // is set before it is asked
+	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Fairlead-Instance", responder) }))
 	t.Cleanup(web.Close)
 	dial := (&net.Dialer{}).DialContext
 	for _, x := range []struct {
-		who  string
-		want eligibility.Result
+		responder string
+		want      eligibility.Result
 	}{{"i1", eligibility.Good}, {"i2", eligibility.Failed}, {"", eligibility.Good}} {
-		who = x.who
+		responder = x.responder
 		target := Target{ID: "i1", Address: web.Listener.Addr().String(), Check: Check{Kind: HTTP}}
-		if l := target.look(t.Context(), dial); l.Result != x.want {
-			t.Errorf("who answers says that it is %q: %v", x.who, l)
+		if l := target.probe(t.Context(), dial); l.Result != x.want {
+			t.Errorf("who answers says that it is %q: %v", x.responder, l)
 		}
 	}
 }
@@ -103,22 +103,22 @@ func TestEachKindOfLookSaysWhatItSaw(t *testing.T) {
 		want    eligibility.Result
 	}{
 		{"tcp accepted", at, Check{}, eligibility.Good},
-		{"tcp refused", porttest.Dead(t).Address(), Check{}, eligibility.Refused},
+		{"tcp refused", porttest.Refusing(t).Address(), Check{}, eligibility.Refused},
 		{"http well", at, Check{Kind: HTTP}, eligibility.Good},
 		{"http 500", at, Check{Kind: HTTP, Path: "/bad"}, eligibility.Failed},
-		{"http refused", porttest.Dead(t).Address(), Check{Kind: HTTP}, eligibility.Refused},
+		{"http refused", porttest.Refusing(t).Address(), Check{Kind: HTTP}, eligibility.Refused},
 		{"http hangs", at, Check{Kind: HTTP, Path: "/slow", Timeout: 100 * time.Millisecond}, eligibility.TimedOut},
 		{"no http at all", l.Addr().String(), Check{Kind: HTTP}, eligibility.Failed},
 		{"grpc serving", l.Addr().String(), Check{Kind: GRPC}, eligibility.Good},
 		{"grpc not serving", l.Addr().String(), Check{Kind: GRPC, Path: "down"}, eligibility.Failed},
-		{"grpc refused", porttest.Dead(t).Address(), Check{Kind: GRPC}, eligibility.Refused},
+		{"grpc refused", porttest.Refusing(t).Address(), Check{Kind: GRPC}, eligibility.Refused},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			target := Target{Address: x.address, Check: x.check}
 			if target.Check.Timeout == 0 {
 				target.Check.Timeout = 10 * time.Second
 			}
-			if l := target.look(t.Context(), new(net.Dialer).DialContext); l.Result != x.want {
+			if l := target.probe(t.Context(), new(net.Dialer).DialContext); l.Result != x.want {
 				t.Errorf("%s (%s); want %s", l.Result, l.Detail, x.want)
 			} else if least := map[Kind]int{HTTP: connectBytes + 50, GRPC: 2*connectBytes + 100}[x.check.Kind]; x.want == eligibility.Good && (l.Bytes < max(least, connectBytes) || l.Bytes > 3000) {
 				t.Errorf("it took %d bytes", l.Bytes)
@@ -138,8 +138,8 @@ func TestATargetIsLookedAtAgainAndAgain(t *testing.T) {
 }
 
 func TestTheOnlyProberLooksTwiceWhenRefused(t *testing.T) {
-	p, seen := watching(t, Target{ID: "i", Address: porttest.Dead(t).Address(), Interval: time.Hour, Alone: true})
-	p.Now("i")
+	p, seen := watching(t, Target{ID: "i", Address: porttest.Refusing(t).Address(), Interval: time.Hour, SoleProber: true})
+	p.ProbeNow("i")
 	if one, two := next(t, seen), next(t, seen); one.Result != eligibility.Refused || two.Result != eligibility.Refused {
 		t.Errorf("got %+v and %+v", one, two)
 	}
@@ -148,7 +148,7 @@ func TestTheOnlyProberLooksTwiceWhenRefused(t *testing.T) {
 func TestALookIsMadeAtOnceWhenAskedFor(t *testing.T) {
 	l := listener(t)
 	p, seen := watching(t, Target{ID: "i", Address: l.Addr().String(), Interval: time.Hour})
-	p.Now("i")
+	p.ProbeNow("i")
 	next(t, seen)
 }
 

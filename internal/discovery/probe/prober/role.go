@@ -21,33 +21,30 @@ import (
 )
 
 const (
-	beatEvery = time.Second
-	// deafAfter is how long control may say nothing, beats included, before the
-	// stream is taken for dead.
-	deafAfter = 5 * time.Second
-	// redialMost bounds the random wait before control is dialled again.
-	redialMost = time.Second
+	heartbeatInterval = time.Second
+	// receiveTimeout is how long a stream may go without a message or heartbeat before it is closed.
+	receiveTimeout = 5 * time.Second
+	// maxRedialDelay bounds the random delay before reconnecting.
+	maxRedialDelay = time.Second
 )
 
-// Stream to control.
+// Stream is a prober's stream to the control plane.
 type Stream = grpc.BidiStreamingClient[pb.ProbeRequest, pb.ProbeResponse]
 
-// RoleConfig of a prober role. Name, Control and Connect are required.
+// RoleConfig configures a Role. Name, Servers and Connect are required.
 type RoleConfig struct {
 	Name, Zone string
-	Control    []string // addresses; they are tried in turn
-	// Connect opens a stream to the control at an address, until ctx ends. See
-	// [ByGRPC].
+	Servers    []string // control-plane addresses, tried in order
+	// Connect opens a stream that lasts until ctx is done. See [GRPCConnector].
 	Connect func(ctx context.Context, address string) (Stream, error)
-	Library string               // and version of this program, for people
-	Dial    Dial                 // opens connections to targets; nil means the network's
-	Logger  *slog.Logger         // nil discards
-	Metrics *prometheus.Registry // nil registers nowhere
+	Library string               // program name and version, for display
+	Dial    Dial                 // connects to targets; the default is a net.Dialer
+	Logger  *slog.Logger         // optional
+	Metrics *prometheus.Registry // optional
 }
 
-// Role is one prober and its stream to control. Without control it goes on
-// looking at what it was assigned last, and tells nobody: what was not heard is
-// silence, and silence is charged to the prober.
+// Role runs a Prober and its stream to the control plane. While disconnected, it keeps probing its
+// last assignment and drops the results. Missing results do not count against the targets.
 type Role struct {
 	cfg     RoleConfig
 	log     *slog.Logger
@@ -56,14 +53,14 @@ type Role struct {
 	metrics *metrics
 
 	mu sync.Mutex
-	// epoch is the highest that it was led by. It is not kept on disk: a prober
-	// changes nothing, and who does not lead takes no looks.
+	// epoch is the highest leader epoch seen. It need not be persisted, because probes change nothing
+	// and only the leader accepts results.
 	epoch     view.Epoch
-	targets   map[uint32]Target // :: handle on the stream in force → target
+	targets   map[uint32]Target // by handle on the current stream
 	connected bool
 }
 
-// NewRole makes a role that does nothing until it is run.
+// NewRole returns a Role that is idle until Run is called.
 func NewRole(cfg RoleConfig) *Role {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	r := &Role{cfg: cfg, log: cfg.Logger.With("prober", cfg.Name), out: newOutbox(), targets: map[uint32]Target{}}
@@ -72,116 +69,116 @@ func NewRole(cfg RoleConfig) *Role {
 	return r
 }
 
-// Connected says that control is heard.
+// Connected reports whether the prober has an active stream to the control plane.
 func (r *Role) Connected() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.connected
 }
 
-func (r *Role) report(l Look) {
-	r.metrics.looks.WithLabelValues(l.Result.String()).Inc()
+func (r *Role) report(l Probe) {
+	r.metrics.probes.WithLabelValues(l.Result.String()).Inc()
 	r.out.add(l)
 }
 
-// Run looks and tells until ctx ends.
+// Run probes targets and reports the results until ctx is done.
 func (r *Role) Run(ctx context.Context) error {
-	var looking sync.WaitGroup
-	defer looking.Wait()
-	looking.Go(func() { r.prober.Run(ctx) })
-	away := logthrottle.Outage{After: logthrottle.Moment}
-	for turn := 0; ctx.Err() == nil && len(r.cfg.Control) > 0; turn++ {
-		address := r.cfg.Control[turn%len(r.cfg.Control)]
-		err := r.follow(ctx, address, &away)
+	var probing sync.WaitGroup
+	defer probing.Wait()
+	probing.Go(func() { r.prober.Run(ctx) })
+	outage := logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}
+	for attempt := 0; ctx.Err() == nil && len(r.cfg.Servers) > 0; attempt++ {
+		address := r.cfg.Servers[attempt%len(r.cfg.Servers)]
+		err := r.runStream(ctx, address, &outage)
 		if ctx.Err() != nil {
 			return nil
 		}
-		if now := time.Now(); away.Failed(now) {
-			r.log.Warn("no stream to control; looks are made and told to nobody", "address", address, "error", err, "for", away.For(now).Round(time.Second))
+		if now := time.Now(); outage.Failed(now) {
+			r.log.Warn("cannot reach the control plane; dropping probe results", "address", address, "error", err, "for", outage.Downtime(now).Round(time.Second))
 		}
-		if turn%len(r.cfg.Control) == len(r.cfg.Control)-1 { // otherwise the next address may lead
-			retry.Sleep(ctx, retry.FullJitter(redialMost))
+		if attempt%len(r.cfg.Servers) == len(r.cfg.Servers)-1 { // back off only after trying every replica
+			retry.Sleep(ctx, retry.FullJitter(maxRedialDelay))
 		}
 	}
 	return nil
 }
 
-// ByGRPC connects by a connection of the stream's own.
-func ByGRPC(dial []grpc.DialOption) func(context.Context, string) (Stream, error) {
+// GRPCConnector returns a RoleConfig.Connect function that dials a new connection for each stream.
+func GRPCConnector(dial []grpc.DialOption) func(context.Context, string) (Stream, error) {
 	return func(ctx context.Context, address string) (Stream, error) {
 		conn, err := grpc.NewClient(address, dial...)
 		if err != nil {
-			return nil, fmt.Errorf("cannot dial control: %w", err)
+			return nil, fmt.Errorf("cannot dial the control plane: %w", err)
 		}
-		context.AfterFunc(ctx, func() { _ = conn.Close() }) // it fails only where it was closed before
+		context.AfterFunc(ctx, func() { _ = conn.Close() }) // fails only if already closed
 		s, err := pb.NewProbeServiceClient(conn).Probe(ctx)
 		if err != nil {
-			return nil, fmt.Errorf("cannot speak with control: %w", err)
+			return nil, fmt.Errorf("cannot open a probe stream to the control plane: %w", err)
 		}
 		return s, nil
 	}
 }
 
-// follow runs one stream to its end.
-func (r *Role) follow(ctx context.Context, address string, away *logthrottle.Outage) error {
+// runStream connects to a replica and handles its messages until the stream fails.
+func (r *Role) runStream(ctx context.Context, address string, outage *logthrottle.Throttle) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s, err := r.cfg.Connect(ctx, address)
 	if err != nil {
 		return err
 	}
-	deaf := time.AfterFunc(deafAfter, cancel)
-	defer deaf.Stop()
+	timeout := time.AfterFunc(receiveTimeout, cancel)
+	defer timeout.Stop()
 	r.mu.Lock()
-	kept := r.epoch
+	epoch := r.epoch
 	r.mu.Unlock()
-	hello := &pb.ProberHello{Name: r.cfg.Name, Zone: r.cfg.Zone, Epoch: wire.EpochProto(kept), Library: r.cfg.Library}
+	hello := &pb.ProberHello{Name: r.cfg.Name, Zone: r.cfg.Zone, Epoch: wire.EpochProto(epoch), Library: r.cfg.Library}
 	if err := s.Send(&pb.ProbeRequest{Message: &pb.ProbeRequest_Hello{Hello: hello}}); err != nil && !errors.Is(err, io.EOF) {
-		return fmt.Errorf("cannot greet control: %w", err)
+		return fmt.Errorf("cannot send hello to the control plane: %w", err)
 	}
 	var sending sync.WaitGroup
 	defer sending.Wait()
 	defer cancel()
-	defer r.silent()
+	defer r.markDisconnected()
 	for {
 		m, err := s.Recv()
 		if err != nil {
-			return fmt.Errorf("the stream to control ended: %w", err)
+			return fmt.Errorf("cannot receive from the control plane: %w", err)
 		}
-		deaf.Reset(deafAfter)
+		timeout.Reset(receiveTimeout)
 		switch {
 		case m.GetAssignment() != nil:
-			begins := m.GetAssignment().GetFull()
-			if err := r.assigned(m.GetAssignment()); err != nil {
+			first := m.GetAssignment().GetFull()
+			if err := r.applyAssignment(m.GetAssignment()); err != nil {
 				return err
 			}
-			if begins {
-				r.log.Info("control is followed", "address", address, "away", away.Back(time.Now()).Round(time.Millisecond))
+			if first {
+				r.log.Info("connected to the control plane", "address", address, "disconnected_for", outage.Recovered(time.Now()).Round(time.Millisecond))
 				sending.Go(func() {
 					defer cancel()
 					r.send(ctx, s)
 				})
 			}
 		case m.GetNow() != nil:
-			r.now(m.GetNow())
+			r.probeNow(m.GetNow())
 		}
 	}
 }
 
-// assigned takes an assignment, or what changed of it. A full one begins a
-// stream: handles are those of this stream from then on.
-func (r *Role) assigned(a *pb.ProbeAssignment) error {
+// applyAssignment applies a full or incremental assignment. Each stream starts with one full
+// assignment, which replaces all handles.
+func (r *Role) applyAssignment(a *pb.ProbeAssignment) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	epoch := wire.Epoch(a.GetEpoch())
-	switch epoch.Against(r.epoch) {
-	case view.Older, view.Rival:
-		return fmt.Errorf("cannot follow this leader: its epoch is %s, and %s was seen", epoch, r.epoch)
+	switch epoch.Compare(r.epoch) {
+	case view.Older, view.Conflicting:
+		return fmt.Errorf("cannot accept leader epoch %s: a newer or conflicting epoch, %s, was already seen", epoch, r.epoch)
 	}
 	r.epoch = epoch
 	if a.GetFull() {
 		if r.connected {
-			return errors.New("control sends a second full assignment on one stream")
+			return errors.New("the control plane sent a second full assignment on one stream")
 		}
 		r.connected = true
 		clear(r.targets)
@@ -191,62 +188,60 @@ func (r *Role) assigned(a *pb.ProbeAssignment) error {
 	}
 	for _, t := range a.GetTargets() {
 		r.targets[t.GetInstance()] = Target{
-			ID: t.GetId(), Address: t.GetAddress(), Interval: max(t.GetInterval().AsDuration(), leastInterval), Alone: t.GetAlone(),
+			ID: t.GetId(), Address: t.GetAddress(), Interval: max(t.GetInterval().AsDuration(), minInterval), SoleProber: t.GetSoleProber(),
 			Check: Check{Kind: Kind(t.GetCheck().GetKind()), Path: t.GetCheck().GetPath()},
 		}
 	}
 	all := make([]Target, 0, len(r.targets))
-	handles := make(map[string]uint32, len(r.targets)) // :: instance → handle
+	handles := make(map[string]uint32, len(r.targets)) // by instance ID
 	for h, t := range r.targets {
 		all = append(all, t)
 		handles[t.ID] = h
 	}
-	r.out.name(handles)
+	r.out.setHandles(handles)
 	r.prober.Assign(all)
 	return nil
 }
 
-// leastInterval keeps a control that errs from making probers a burden.
-const leastInterval = 100 * time.Millisecond
+// minInterval protects targets from an erroneously short probe interval.
+const minInterval = 100 * time.Millisecond
 
-func (r *Role) now(m *pb.ProbeNow) {
+func (r *Role) probeNow(m *pb.ProbeNow) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, h := range m.GetInstances() {
-		if t, is := r.targets[h]; is {
-			r.prober.Now(t.ID)
+		if t, ok := r.targets[h]; ok {
+			r.prober.ProbeNow(t.ID)
 		}
 	}
 }
 
-// silent notes that the stream ended: what is seen from now on is told to
-// nobody, until another stream says by which names.
-func (r *Role) silent() {
+// markDisconnected drops results until a new stream supplies handles.
+func (r *Role) markDisconnected() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.connected = false
-	r.out.name(nil)
+	r.out.setHandles(nil)
 }
 
-// send is the stream's one sender. It beats each second.
+// send sends results and heartbeats. It is the stream's only sender.
 func (r *Role) send(ctx context.Context, s Stream) {
-	beat := time.NewTicker(beatEvery)
-	defer beat.Stop()
+	heartbeat := time.NewTicker(heartbeatInterval)
+	defer heartbeat.Stop()
 	for number := uint64(1); ; {
-		// Something to tell, the second is over, or the stream ended.
 		select {
 		case <-ctx.Done():
 			return
-		case <-beat.C:
-			if s.Send(&pb.ProbeRequest{Message: &pb.ProbeRequest_Beat{Beat: &pb.ProberBeat{}}}) != nil {
-				return // the receiver says why
+		case <-heartbeat.C:
+			if s.Send(&pb.ProbeRequest{Message: &pb.ProbeRequest_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}}) != nil {
+				return // Recv reports the error
 			}
-		case <-r.out.some:
-			if !retry.Sleep(ctx, gather) {
+		case <-r.out.ready:
+			if !retry.Sleep(ctx, batchDelay) {
 				return
 			}
-			for looks := r.out.take(); len(looks) > 0; looks = r.out.take() {
-				if s.Send(&pb.ProbeRequest{Message: &pb.ProbeRequest_Looks{Looks: &pb.ProbeLooks{Number: number, Looks: looks}}}) != nil {
+			for batch := r.out.nextBatch(); len(batch) > 0; batch = r.out.nextBatch() {
+				if s.Send(&pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: &pb.ProbeBatch{Sequence: number, Samples: batch}}}) != nil {
 					return
 				}
 				number++

@@ -80,7 +80,7 @@ func (s *conversation) looks() (out []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range s.up {
-		for _, l := range m.GetLooks().GetLooks() {
+		for _, l := range m.GetBatch().GetSamples() {
 			out = append(out, fmt.Sprintf("%d %s", l.GetInstance(), strings.ToLower(strings.TrimPrefix(l.GetResult().String(), "PROBE_RESULT_"))))
 		}
 	}
@@ -119,7 +119,7 @@ func inRole(t *testing.T, dial Dial, f func(*Role, *controls)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		c := &controls{refuse: map[string]bool{}}
-		r := NewRole(RoleConfig{Name: "p", Zone: "z", Control: []string{"one", "two"}, Connect: c.connect, Dial: dial})
+		r := NewRole(RoleConfig{Name: "p", Zone: "z", Servers: []string{"one", "two"}, Connect: c.connect, Dial: dial})
 		ctx, cancel := context.WithCancel(t.Context())
 		var over sync.WaitGroup
 		over.Go(func() {
@@ -142,7 +142,7 @@ func TestLooksAreToldByTheNamesOfTheStreamInForce(t *testing.T) {
 		}
 		first.assign(1, true, wanted(7, "x"), wanted(6, "w"))
 		time.Sleep(3 * time.Second)
-		first.down <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Beat{Beat: &pb.ProberBeat{}}}
+		first.down <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}}
 		if got := first.looks(); len(got) < 2 || slices.ContainsFunc(got, func(l string) bool { return l != "7 good" && l != "6 good" }) || !r.Connected() {
 			t.Fatalf("told are %v", got)
 		}
@@ -170,10 +170,10 @@ func TestLooksAreToldByTheNamesOfTheStreamInForce(t *testing.T) {
 func TestAControlThatSaysNothingIsLeftForTheNext(t *testing.T) {
 	inRole(t, open(), func(r *Role, c *controls) {
 		mute := c.opened()[0] // it takes the stream, and no more
-		time.Sleep(deafAfter + 10*time.Millisecond)
+		time.Sleep(receiveTimeout + 10*time.Millisecond)
 		synctest.Wait()
 		if all := c.opened(); mute.ctx.Err() == nil || len(all) != 2 || all[1].address != "two" || r.Connected() {
-			t.Errorf("after %s of silence it has opened %d streams", deafAfter, len(all))
+			t.Errorf("after %s of silence it has opened %d streams", receiveTimeout, len(all))
 		}
 	})
 }
@@ -233,12 +233,12 @@ func TestARefusalIsToldAfterAFewOthersWereLookedAt(t *testing.T) {
 		s.down <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: []uint32{1}}}}
 		time.Sleep(100 * time.Millisecond)
 		got := s.looks()
-		if len(got) != 1+aroundMost || got[aroundMost] != "1 refused" {
+		if len(got) != 1+crossCheckSize || got[crossCheckSize] != "1 refused" {
 			t.Errorf("told are %v, want four others before the first", got)
 		}
 		s.down <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: []uint32{2}}}}
 		time.Sleep(100 * time.Millisecond)
-		if n := len(s.looks()); n != 2+aroundMost {
+		if n := len(s.looks()); n != 2+crossCheckSize {
 			t.Errorf("it looks around at the next refusal as well: %v", s.looks())
 		}
 	})
@@ -246,7 +246,7 @@ func TestARefusalIsToldAfterAFewOthersWereLookedAt(t *testing.T) {
 
 func TestTwoProbersLookAtOneTargetAtDifferentTimes(t *testing.T) {
 	at := func(name string) time.Duration {
-		return New(Config{Name: name}).place(Target{ID: "01M8N67BYMY78NVWWS0HEBJJX3", Interval: 5 * time.Second})
+		return New(Config{Name: name}).offset(Target{ID: "01M8N67BYMY78NVWWS0HEBJJX3", Interval: 5 * time.Second})
 	}
 	seen := map[time.Duration]bool{}
 	for i := range 10 {
@@ -263,20 +263,20 @@ func TestTwoProbersLookAtOneTargetAtDifferentTimes(t *testing.T) {
 
 func TestWhatIsToldIsBoundedAndTheOldestIsDropped(t *testing.T) {
 	o := newOutbox()
-	o.add(Look{ID: "x"}) // nobody listens
-	o.name(map[string]uint32{"x": 1})
-	for i := range mostWaiting + 10 {
-		o.add(Look{ID: "x", Took: time.Duration(i) * time.Millisecond, Result: eligibility.Failed, Detail: strings.Repeat("é", mostDetail)})
+	o.add(Probe{ID: "x"}) // nobody listens
+	o.setHandles(map[string]uint32{"x": 1})
+	for i := range maxQueuedResults + 10 {
+		o.add(Probe{ID: "x", Duration: time.Duration(i) * time.Millisecond, Result: eligibility.Failed, Detail: strings.Repeat("é", maxDetailBytes)})
 	}
-	looks := o.take()
-	if len(looks) != mostInBatch || looks[0].GetTookMs() != 10 || len(looks[0].GetDetail()) != mostDetail {
-		t.Errorf("%d are told, the first took %d ms: %q", len(looks), looks[0].GetTookMs(), looks[0].GetDetail())
+	batch := o.nextBatch()
+	if len(batch) != maxBatchSize || batch[0].GetDurationMs() != 10 || len(batch[0].GetDetail()) != maxDetailBytes {
+		t.Errorf("%d are told, the first took %d ms: %q", len(batch), batch[0].GetDurationMs(), batch[0].GetDetail())
 	}
-	if o.lost() != 11 {
-		t.Errorf("%v are lost", o.lost())
+	if o.droppedCount() != 11 {
+		t.Errorf("%v are lost", o.droppedCount())
 	}
-	o.name(nil)
-	if o.name(map[string]uint32{"x": 1}); len(o.take()) != 0 || o.lost() != 11+mostWaiting-mostInBatch {
-		t.Errorf("what was not told on a stream is told on the next; %v are lost", o.lost())
+	o.setHandles(nil)
+	if o.setHandles(map[string]uint32{"x": 1}); len(o.nextBatch()) != 0 || o.droppedCount() != 11+maxQueuedResults-maxBatchSize {
+		t.Errorf("what was not told on a stream is told on the next; %v are lost", o.droppedCount())
 	}
 }

@@ -10,44 +10,41 @@ import (
 // Node is a prober or a target.
 type Node struct{ ID, Zone string }
 
-// Pick is who looks at a target: two of its zone where there are two, and
-// nobody where no prober has room.
-type Pick struct {
+// Assignment lists the probers of one target: up to two, or none if all are at capacity.
+type Assignment struct {
 	Probers []string
-	// borrowed says that they stand in another zone, since its own has none.
-	borrowed bool
+	// crossZone is true if the probers are outside the target's zone.
+	crossZone bool
 }
 
-func (p Pick) same(q Pick) bool {
-	return p.borrowed == q.borrowed && slices.Equal(p.Probers, q.Probers)
+func (p Assignment) equal(q Assignment) bool {
+	return p.crossZone == q.crossZone && slices.Equal(p.Probers, q.Probers)
 }
 
 const (
-	// lookers of a target where its zone has so many.
-	lookersEach = 2
-	// MaxTargets of one prober: at five seconds each that is 400 looks a second.
+	probersPerTarget = 2
+	// MaxTargets is the capacity of one prober: 400 probes per second at a 5s interval.
 	MaxTargets = 2000
 )
 
-// Assign says who looks at what, by rendezvous hashing: each target ranks the
-// probers of its zone, and takes the first two that have room. Who comes or goes
-// moves its own targets only, and everyone who computes it computes the same. A
-// zone without a prober borrows from the next one that has some, in the order of
-// their names.
-func Assign(lookers []Node, spots []Node, most int) map[string]Pick { // :: instance → pick
-	lookers, spots = slices.Clone(lookers), slices.Clone(spots)
-	slices.SortFunc(lookers, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
-	slices.SortFunc(spots, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) }) // the older ones first: they keep their place
-	zones := map[string][]*ranked{}                                                // :: zone → probers
-	for _, l := range lookers {
-		zones[l.Zone] = append(zones[l.Zone], &ranked{name: l.ID, seed: hash(l.ID), room: most})
+// Assign returns the probers of each target, keyed by target ID. It uses rendezvous hashing: a target
+// gets the two highest-ranked probers in its zone that have capacity. The result is deterministic,
+// and adding or removing a prober moves only that prober's targets. A zone without probers uses the
+// next zone by name.
+func Assign(probers []Node, targets []Node, capacity int) map[string]Assignment {
+	probers, targets = slices.Clone(probers), slices.Clone(targets)
+	slices.SortFunc(probers, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(targets, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) }) // oldest first, so that they keep their probers
+	zones := map[string][]*candidate{}
+	for _, l := range probers {
+		zones[l.Zone] = append(zones[l.Zone], &candidate{name: l.ID, seed: hash(l.ID), capacity: capacity})
 	}
 	names := slices.Sorted(maps.Keys(zones))
-	out := make(map[string]Pick, len(spots))
-	for _, s := range spots {
-		for _, zone := range ring(names, s.Zone) {
+	out := make(map[string]Assignment, len(targets))
+	for _, s := range targets {
+		for _, zone := range rotateFrom(names, s.Zone) {
 			if chosen := choose(zones[zone], hash(s.ID)); len(chosen) > 0 {
-				out[s.ID] = Pick{chosen, zone != s.Zone}
+				out[s.ID] = Assignment{chosen, zone != s.Zone}
 				break
 			}
 		}
@@ -55,39 +52,38 @@ func Assign(lookers []Node, spots []Node, most int) map[string]Pick { // :: inst
 	return out
 }
 
-type ranked struct {
-	name string
-	seed uint64
-	room int
+type candidate struct {
+	name     string
+	seed     uint64
+	capacity int
 }
 
-// ring gives the names from the first that is not before from on, and then the
-// others.
-func ring(names []string, from string) []string {
+// rotateFrom rotates the sorted names to start at the first one that is not less than from.
+func rotateFrom(names []string, from string) []string {
 	at, _ := slices.BinarySearch(names, from)
 	return slices.Concat(names[at:], names[:at])
 }
 
-// choose takes the two with the highest rank that have room.
-func choose(all []*ranked, target uint64) (names []string) {
-	var first, second *ranked
+// choose reserves the two highest-ranked probers that have capacity.
+func choose(all []*candidate, target uint64) (names []string) {
+	var first, second *candidate
 	var high, next uint64
 	for _, r := range all {
 		switch x := mix(r.seed ^ target); {
-		case r.room == 0:
+		case r.capacity == 0:
 		case first == nil || x > high:
 			first, second, high, next = r, first, x, high
 		case second == nil || x > next:
 			second, next = r, x
 		}
 	}
-	for _, r := range []*ranked{first, second} {
+	for _, r := range []*candidate{first, second} {
 		if r != nil {
-			r.room--
+			r.capacity--
 			names = append(names, r.name)
 		}
 	}
-	return names[:min(len(names), lookersEach)]
+	return names[:min(len(names), probersPerTarget)]
 }
 
 func hash(text string) uint64 {
@@ -96,7 +92,7 @@ func hash(text string) uint64 {
 	return mix(h.Sum64())
 }
 
-// mix spreads what differs in a few bits over all of them (splitmix64).
+// mix is the splitmix64 finalizer.
 func mix(x uint64) uint64 {
 	x ^= x >> 30
 	x *= 0xbf58476d1ce4e5b9

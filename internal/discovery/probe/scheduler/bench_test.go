@@ -21,12 +21,12 @@ func BenchmarkProbers(b *testing.B) {
 	for i := range 90 {
 		t.members[fmt.Sprint("p", i)] = &proberMember{ProberRecord: ProberRecord{Name: fmt.Sprint("p", i), Zone: string(rune('a' + i%3))}}
 	}
-	t.count()
-	t.change()
+	t.updateAvailable()
+	t.invalidate()
 	for i := range 60_000 {
 		x := registry.Instance{ID: fmt.Sprintf("01M8N67BYMY78NVWWS0%06d", i), Service: fmt.Sprint("s", i%450), Zone: string(rune('a' + i%3)), Address: "127.0.0.1:1", Listening: true}
 		x.Handle = uint32(i + 1)
-		t.cfg.Eval.Enter(x, nil)
+		t.cfg.Eval.SetInstance(x, nil)
 		t.Track(x, eligibility.Default())
 	}
 	b.Run("computing an assignment", func(b *testing.B) {

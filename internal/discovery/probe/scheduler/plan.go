@@ -10,23 +10,23 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// plan is what an assignment is computed of, and what it comes to.
+// plan holds the inputs and results of one assignment computation.
 type plan struct {
-	lookers []Node
-	spots   []Node
-	records map[string]ProberRecord // :: prober → as it is
-	kept    map[string]bool         // :: prober → the store has its record
-	forgot  []store.Write
+	probers []Node
+	targets []Node
+	records map[string]ProberRecord // current records, by prober name
+	stored  map[string]bool         // whether the record is in the store, by prober name
+	deletes []store.Write
 	version uint64
 
-	before  map[string]Pick // :: instance → as it is
-	picks   map[string]Pick // :: instance → as it is to be
-	moved   []string        // instances that others look at than before
-	changed []ProberRecord
+	before      map[string]Assignment // current, by instance ID
+	assignments map[string]Assignment // new, by instance ID
+	moved       []string              // instances whose probers changed
+	changed     []ProberRecord
 
 	dirty map[string]bool // IDs of targets that changed since the last plan
-	// partial limits spots and picks to the dirty targets. While no prober is at capacity, a
-	// target's probers do not depend on other targets, so the result equals that of a full plan.
+	// partial limits the plan to the dirty targets. While no prober is at capacity, a target's probers
+	// do not depend on other targets, so the result equals that of a full plan.
 	partial   bool
 	saturated bool // a prober is at capacity in the result
 }
@@ -35,7 +35,7 @@ type plan struct {
 // takes effect only after it is stored.
 func (sc *Scheduler) Run(ctx context.Context) {
 	for {
-		select { // the end of the term, or something to compute
+		select {
 		case <-ctx.Done():
 			return
 		case <-sc.wake:
@@ -56,10 +56,10 @@ func (sc *Scheduler) assign(ctx context.Context) (done bool) {
 		sc.abandon(p)
 		return sc.assign(ctx)
 	}
-	for part := range slices.Chunk(p.writes(), mostRecords) {
+	for part := range slices.Chunk(p.writes(), maxRecordsPerCommit) {
 		if err := sc.cfg.Commit(ctx, part); err != nil {
 			if ctx.Err() == nil {
-				sc.cfg.Log.Warn("who looks at what is not recorded yet: the assignment before stands", "error", err)
+				sc.cfg.Log.Warn("cannot store the probe assignment; keeping the previous one", "error", err)
 			}
 			sc.abandon(p)
 			return false
@@ -79,59 +79,58 @@ func (sc *Scheduler) abandon(p *plan) {
 	maps.Copy(sc.dirty, p.dirty)
 }
 
-// mostRecords of one commit; each may be as large as a full share of targets.
-const mostRecords = 50
+// maxRecordsPerCommit is small because each record can list MaxTargets instances.
+const maxRecordsPerCommit = 50
 
-// plan takes what is to be computed; nil is nothing. Where no prober is heard,
-// what is assigned stays so: nobody else could look.
+// plan snapshots the inputs of an assignment. It returns nil if nothing has changed.
 func (sc *Scheduler) plan() *plan {
 	sc.cfg.Lock.Lock()
 	defer sc.cfg.Lock.Unlock()
 	if !sc.stale && len(sc.dirty) == 0 {
 		return nil
 	}
-	out := &plan{records: map[string]ProberRecord{}, kept: map[string]bool{}, version: sc.version + 1, before: sc.picks}
-	for _, m := range sc.sorted() {
+	out := &plan{records: map[string]ProberRecord{}, stored: map[string]bool{}, version: sc.version + 1, before: sc.assignments}
+	for _, m := range sc.sortedMembers() {
 		if m.Handle == 0 {
-			m.Handle = sc.top + 1
-			sc.enter(m)
+			m.Handle = sc.maxHandle + 1
+			sc.addMember(m)
 		}
-		out.records[m.Name], out.kept[m.Name] = m.ProberRecord, m.kept
-		if !m.gone {
-			out.lookers = append(out.lookers, Node{m.Name, m.Zone})
+		out.records[m.Name], out.stored[m.Name] = m.ProberRecord, m.stored
+		if !m.unreachable {
+			out.probers = append(out.probers, Node{m.Name, m.Zone})
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(sc.forgetting)) {
-		out.forgot = append(out.forgot, store.Write{Key: ProberRecord{Name: name}.key(), Any: true, Delete: true})
+	for _, name := range slices.Sorted(maps.Keys(sc.pendingDeletes)) {
+		out.deletes = append(out.deletes, store.Write{Key: ProberRecord{Name: name}.key(), Unconditional: true, Delete: true})
 	}
-	out.partial = !sc.stale && !sc.saturated && len(sc.lookers) > 0 && slices.Equal(sc.lookers, out.lookers)
+	out.partial = !sc.stale && !sc.saturated && len(sc.activeProbers) > 0 && slices.Equal(sc.activeProbers, out.probers)
 	out.dirty, sc.dirty, sc.stale = sc.dirty, map[string]bool{}, false
 	ids := maps.Keys(sc.targets)
 	if out.partial {
 		ids = maps.Keys(out.dirty)
 	}
 	for id := range ids {
-		if x := sc.targets[id]; x != nil && !x.over {
-			out.spots = append(out.spots, Node{x.id, x.zone})
+		if x := sc.targets[id]; x != nil && !x.stopped {
+			out.targets = append(out.targets, Node{x.id, x.zone})
 		}
 	}
 	return out
 }
 
 func (p *plan) compute() {
-	if len(p.lookers) == 0 { // nobody else could look
-		p.picks = p.before
+	if len(p.probers) == 0 { // no prober is reachable, so keep the assignment
+		p.assignments = p.before
 		return
 	}
-	p.picks = Assign(p.lookers, p.spots, MaxTargets)
-	targets := map[string][]string{} // :: prober → instances
-	for id, x := range p.picks {
+	p.assignments = Assign(p.probers, p.targets, MaxTargets)
+	targets := map[string][]string{} // instance IDs by prober name
+	for id, x := range p.assignments {
 		for _, name := range x.Probers {
 			targets[name] = append(targets[name], id)
 		}
 	}
-	for _, s := range p.spots {
-		if was, is := p.before[s.ID]; !is || p.dirty[s.ID] || !was.same(p.picks[s.ID]) {
+	for _, s := range p.targets {
+		if old, ok := p.before[s.ID]; !ok || p.dirty[s.ID] || !old.equal(p.assignments[s.ID]) {
 			p.moved = append(p.moved, s.ID)
 		}
 	}
@@ -151,7 +150,7 @@ func (p *plan) compute() {
 		}
 		slices.Sort(targets[name])
 		p.saturated = p.saturated || len(targets[name]) >= MaxTargets
-		if p.kept[name] && slices.Equal(r.Targets, targets[name]) {
+		if p.stored[name] && slices.Equal(r.Targets, targets[name]) {
 			continue
 		}
 		r.Targets, r.Version = targets[name], p.version
@@ -160,40 +159,40 @@ func (p *plan) compute() {
 }
 
 func (p *plan) writes() []store.Write {
-	writes := p.forgot
+	writes := p.deletes
 	for _, r := range p.changed {
 		writes = append(writes, r.write())
 	}
 	return writes
 }
 
-// install puts an assignment in force that is recorded.
+// install activates a plan that has been stored.
 func (sc *Scheduler) install(p *plan) {
 	if len(p.changed) > 0 {
 		sc.version = p.version
 	}
 	for _, r := range p.changed {
 		if m := sc.members[r.Name]; m != nil {
-			m.Targets, m.Version, m.kept = r.Targets, r.Version, true
+			m.Targets, m.Version, m.stored = r.Targets, r.Version, true
 		}
 	}
-	for _, w := range p.forgot {
-		delete(sc.forgetting, w.Name)
+	for _, w := range p.deletes {
+		delete(sc.pendingDeletes, w.Name)
 	}
-	sc.lookers, sc.saturated = p.lookers, p.saturated
+	sc.activeProbers, sc.saturated = p.probers, p.saturated
 	if p.partial {
 		for id := range p.dirty {
-			delete(sc.picks, id)
+			delete(sc.assignments, id)
 		}
-		maps.Copy(sc.picks, p.picks)
+		maps.Copy(sc.assignments, p.assignments)
 	} else {
-		sc.picks, sc.unlooked = p.picks, len(p.spots)-len(p.picks)
+		sc.assignments, sc.unassigned = p.assignments, len(p.targets)-len(p.assignments)
 	}
 	for _, id := range p.moved {
-		if x := sc.targets[id]; x != nil && !x.over {
-			pick := p.picks[id]
-			x.borrowed = pick.borrowed
-			sc.precede(x, sc.handlesOf(pick.Probers))
+		if x := sc.targets[id]; x != nil && !x.stopped {
+			pick := p.assignments[id]
+			x.crossZone = pick.crossZone
+			sc.reassign(x, sc.handlesOf(pick.Probers))
 		}
 	}
 }

@@ -20,41 +20,39 @@ import (
 )
 
 const (
-	// UnreachableAfter is for how long a prober may say nothing before others look at
-	// its targets: it beats each second.
+	// UnreachableAfter is how long a prober may miss its 1s heartbeats before its targets are
+	// reassigned.
 	UnreachableAfter = 5 * time.Second
-	// overdue is for how long a prober that is well may say nothing.
-	overdue = 2500 * time.Millisecond
-	// ReconnectGrace is how long a new term waits for the probers that were there.
+	// heartbeatOverdue is the longest expected gap between messages from a healthy prober.
+	heartbeatOverdue = 2500 * time.Millisecond
+	// ReconnectGrace is how long a new leader waits for known probers to reconnect.
 	ReconnectGrace = 10 * time.Second
-	// ForgetAfter is when a prober that is away is none any more.
+	// ForgetAfter is how long an unreachable prober stays registered.
 	ForgetAfter = time.Hour
-	// HandoverTicks is for how many ticks the assignment before is accepted.
+	// HandoverTicks is how long results from a target's previous probers are still accepted.
 	HandoverTicks = 10
-	// WatchTicks is the interval in which a prober is to have looked at a target
-	// for its picture to count: the longest that there is.
-	WatchTicks = slowest
+	// WatchTicks is how long a probe result counts as current. It equals the longest probe interval.
+	WatchTicks = maxIntervalSeconds
 )
 
-// ProberRecord is a prober as the store keeps it: who it is, and what it looks
-// at.
+// ProberRecord is the stored identity and assignment of a prober.
 type ProberRecord struct {
 	Name   string `json:"name"`
 	Zone   string `json:"zone"`
-	Handle uint32 `json:"handle"` // its number in evidence; never used again
-	// Version of the assignment that changed this prober's targets last.
+	Handle uint32 `json:"handle"` // identifies the prober in evidence; never reused
+	// Version is the assignment version that last changed Targets.
 	Version uint64   `json:"version"`
-	Targets []string `json:"targets"` // instances, sorted
+	Targets []string `json:"targets"` // sorted instance IDs
 }
 
 func (r ProberRecord) key() store.Key { return store.Key{Kind: KindProber, Name: r.Name} }
 
 func (r ProberRecord) write() store.Write {
 	b, err := json.Marshal(r)
-	if err != nil { // it holds nothing that JSON cannot say
+	if err != nil { // unreachable
 		panic("discovery: cannot encode a prober: " + err.Error())
 	}
-	return store.Write{Key: r.key(), Any: true, Body: b}
+	return store.Write{Key: r.key(), Unconditional: true, Body: b}
 }
 
 // KindProber is the store kind of a ProberRecord, keyed by prober name.
@@ -85,44 +83,44 @@ type Scheduler struct {
 	cfg    Config
 	closed bool
 
-	members map[string]*proberMember // :: prober → member
-	handles map[uint32]*proberMember // :: its handle → member
-	targets map[string]*Target       // :: instance → what is looked at
-	before  map[string]bool          // :: instance whose preceding probers are accepted still
-	// forgetting are probers whose records are to be erased, by name.
-	forgetting map[string]bool
-	version    uint64          // of the newest assignment
-	top        uint32          // the highest handle that was given
-	unlooked   int             // targets that nobody has room for
-	stale      bool            // the whole assignment must be recomputed
-	lost       time.Time       // when one was found gone whose targets are to be looked at by others; zero is none
-	any        bool            // there is a prober that is not away for long
-	picks      map[string]Pick // current assignment by instance; used only by Run
-	wake       chan struct{}   // holds one: it is to be computed
-	blind      bool            // it was said that no prober is heard
+	members    map[string]*proberMember // by name
+	handles    map[uint32]*proberMember // by prober handle
+	targets    map[string]*Target       // by instance ID
+	inHandover map[string]bool          // IDs of targets whose previous probers are still accepted
+	// pendingDeletes names the probers whose records must be deleted.
+	pendingDeletes       map[string]bool
+	version              uint64                // of the newest assignment
+	maxHandle            uint32                // highest prober handle issued
+	unassigned           int                   // targets left without a prober
+	stale                bool                  // the whole assignment must be recomputed
+	reassignPendingSince time.Time             // when a prober became unreachable; zero once reassigned
+	available            bool                  // at least one prober has not expired
+	assignments          map[string]Assignment // current assignment by instance; used only by Run
+	wake                 chan struct{}         // wakes Run
+	allUnreachable       bool
 
-	byHandle  evidence.ByHandle[Target] // the targets, by instance handle
-	starting  map[uint32]bool           // handles of targets that are probed at the quick interval
-	dirty     map[string]bool           // IDs of targets that changed since the last plan
-	lookers   []Node                    // the probers that the current assignment uses
-	saturated bool                      // one of them is at capacity
+	byHandle      evidence.HandleMap[Target] // the targets, by instance handle
+	starting      map[uint32]bool            // handles of targets probed at StartupInterval
+	dirty         map[string]bool            // IDs of targets that changed since the last plan
+	activeProbers []Node                     // the probers that the current assignment uses
+	saturated     bool                       // one of them is at capacity
 }
 
-// proberMember is a prober that is known.
+// proberMember is the state of a registered prober.
 type proberMember struct {
 	ProberRecord
-	kept    bool          // the store has its record
-	stream  *ProberStream // nil while it is not connected
-	heard   time.Time     // when, by this control's clock; its term's begin before that
-	until   time.Time     // it counts as heard until then
-	gone    bool          // silent for too long: others look at its targets
-	lost    bool          // silent for so long that it is none any more
-	looked  time.Time     // when its last look was taken in; zero is never
-	suspect time.Time     // since when it is doubted; zero is not
+	stored       bool          // the record is in the store
+	stream       *ProberStream // nil while disconnected
+	lastSeen     time.Time     // local clock; initially the start of the term
+	deadline     time.Time     // the prober is unreachable after this time
+	unreachable  bool          // its targets go to other probers
+	expired      bool          // unreachable for longer than ForgetAfter
+	lastProbe    time.Time     // zero if no result has arrived
+	suspectSince time.Time     // zero unless suspect
 }
 
-// change has the assignment computed anew.
-func (sc *Scheduler) change() {
+// invalidate schedules a full reassignment.
+func (sc *Scheduler) invalidate() {
 	sc.stale = true
 	sc.wakeAssigner()
 }
@@ -143,13 +141,13 @@ func (sc *Scheduler) ProberName(handle uint32) string {
 	return ""
 }
 
-func (sc *Scheduler) enter(m *proberMember) {
+func (sc *Scheduler) addMember(m *proberMember) {
 	sc.members[m.Name], sc.handles[m.Handle] = m, m
-	sc.top = max(sc.top, m.Handle)
+	sc.maxHandle = max(sc.maxHandle, m.Handle)
 }
 
-// sorted are the members, by name.
-func (sc *Scheduler) sorted() []*proberMember {
+// sortedMembers returns the probers sorted by name.
+func (sc *Scheduler) sortedMembers() []*proberMember {
 	out := slices.Collect(maps.Values(sc.members))
 	slices.SortFunc(out, func(a, b *proberMember) int { return cmp.Compare(a.Name, b.Name) })
 	return out
@@ -161,155 +159,154 @@ func New(cfg Config, docs []store.Document) *Scheduler {
 	now := time.Now()
 	sc := &Scheduler{
 		cfg: cfg, members: map[string]*proberMember{}, handles: map[uint32]*proberMember{},
-		targets: map[string]*Target{}, before: map[string]bool{}, forgetting: map[string]bool{},
+		targets: map[string]*Target{}, inHandover: map[string]bool{}, pendingDeletes: map[string]bool{},
 		wake: make(chan struct{}, 1), starting: map[uint32]bool{}, dirty: map[string]bool{},
 	}
 	for _, d := range docs {
 		var r ProberRecord
 		if err := json.Unmarshal(d.Body, &r); err != nil || r.Name != d.Name || r.Handle == 0 {
-			sc.cfg.Log.Warn("the record of a prober cannot be read and is passed over", "record", d.Key, "error", err)
+			sc.cfg.Log.Warn("skipping a corrupt prober record", "record", d.Key, "error", err)
 			continue
 		}
-		sc.enter(&proberMember{ProberRecord: r, kept: true, heard: now, until: now.Add(ReconnectGrace)})
+		sc.addMember(&proberMember{ProberRecord: r, stored: true, lastSeen: now, deadline: now.Add(ReconnectGrace)})
 		sc.version = max(sc.version, r.Version)
 	}
-	sc.count()
+	sc.updateAvailable()
 	return sc
 }
 
 // CheckProbers updates which probers are unreachable or suspect. It is called in each tick.
 func (sc *Scheduler) CheckProbers() {
 	now := time.Now()
-	heard, waver := 0, false
-	for _, m := range sc.sorted() {
-		switch away := now.After(m.until); {
-		case away && !m.gone:
-			m.gone = true
-			if sc.lost.IsZero() {
-				sc.lost = now
+	reachable, anyOverdue := 0, false
+	for _, m := range sc.sortedMembers() {
+		switch timedOut := now.After(m.deadline); {
+		case timedOut && !m.unreachable:
+			m.unreachable = true
+			if sc.reassignPendingSince.IsZero() {
+				sc.reassignPendingSince = now
 			}
-			sc.cfg.Log.Warn("alarm: a prober is silent; what it looked at is looked at by others", "prober", m.Name, "zone", m.Zone, "for", now.Sub(m.heard).Round(time.Second))
-		case !away && m.gone:
-			m.gone = false
-			sc.change()
-			sc.cfg.Log.Info("a prober is heard again", "prober", m.Name, "zone", m.Zone)
-		case away && !m.lost && now.Sub(m.heard) > ForgetAfter:
+			sc.cfg.Log.Warn("alert: prober is unreachable; reassigning its targets", "prober", m.Name, "zone", m.Zone, "for", now.Sub(m.lastSeen).Round(time.Second))
+		case !timedOut && m.unreachable:
+			m.unreachable = false
+			sc.invalidate()
+			sc.cfg.Log.Info("prober is reachable again", "prober", m.Name, "zone", m.Zone)
+		case timedOut && !m.expired && now.Sub(m.lastSeen) > ForgetAfter:
 			sc.forget(m)
 		}
-		if !m.gone {
-			heard++
-			waver = waver || now.Sub(m.heard) > overdue
+		if !m.unreachable {
+			reachable++
+			anyOverdue = anyOverdue || now.Sub(m.lastSeen) > heartbeatOverdue
 		}
 	}
-	// Where others are about to be gone as well, it is known only then who is
-	// left, and whether anybody is.
-	if !sc.lost.IsZero() && (!waver || now.Sub(sc.lost) > UnreachableAfter) {
-		sc.lost = time.Time{}
-		sc.change()
+	// Delay reassignment while other probers are overdue, since they may be about to fail too.
+	if !sc.reassignPendingSince.IsZero() && (!anyOverdue || now.Sub(sc.reassignPendingSince) > UnreachableAfter) {
+		sc.reassignPendingSince = time.Time{}
+		sc.invalidate()
 	}
-	sc.blindness(heard)
-	sc.suspicion()
+	sc.updateAllUnreachable(reachable)
+	sc.updateSuspects()
 }
 
-// forget drops a prober that has been away for long. The record with the highest
-// handle stays, so that no handle is given twice.
+// forget removes an expired prober. The record with the highest handle is retained, so that handles
+// are not reused.
 func (sc *Scheduler) forget(m *proberMember) {
-	m.lost = true
-	sc.cfg.Log.Info("a prober that was away for long is forgotten", "prober", m.Name, "zone", m.Zone)
-	if m.Handle != sc.top {
+	m.expired = true
+	sc.cfg.Log.Info("removing a prober that has been unreachable for too long", "prober", m.Name, "zone", m.Zone)
+	if m.Handle != sc.maxHandle {
 		delete(sc.members, m.Name)
 		delete(sc.handles, m.Handle)
-		sc.forgetting[m.Name] = true
-		sc.change()
+		sc.pendingDeletes[m.Name] = true
+		sc.invalidate()
 	}
-	if sc.count(); !sc.any {
+	if sc.updateAvailable(); !sc.available {
 		sc.cfg.OnAvailability()
 	}
 }
 
-// count notes whether there is a prober, be it heard or not.
-func (sc *Scheduler) count() {
-	sc.any = false
+// updateAvailable recomputes the result of Available.
+func (sc *Scheduler) updateAvailable() {
+	sc.available = false
 	for _, m := range sc.members {
-		sc.any = sc.any || !m.lost
+		sc.available = sc.available || !m.expired
 	}
 }
 
-// blindness says once that nobody looks any more, and once that somebody does.
-func (sc *Scheduler) blindness(heard int) {
-	switch is := heard == 0 && sc.any; {
-	case is && !sc.blind:
-		sc.blind = true
-		sc.cfg.Log.Error("alarm: observation is lost: no prober is heard; nothing is concluded from that", "probers", slices.Sorted(maps.Keys(sc.members)), "instances", len(sc.targets))
-	case !is && sc.blind:
-		sc.blind = false
-		sc.cfg.Log.Info("a prober is heard again: observation goes on")
+// updateAllUnreachable recomputes the result of AllUnreachable and logs any change.
+func (sc *Scheduler) updateAllUnreachable(reachable int) {
+	switch none := reachable == 0 && sc.available; {
+	case none && !sc.allUnreachable:
+		sc.allUnreachable = true
+		sc.cfg.Log.Error("alert: all probers are unreachable; missing probe results do not eject instances", "probers", slices.Sorted(maps.Keys(sc.members)), "instances", len(sc.targets))
+	case !none && sc.allUnreachable:
+		sc.allUnreachable = false
+		sc.cfg.Log.Info("a prober is reachable again; probing has resumed")
 	}
 }
 
-// suspicion finds who is to be doubted from now on, and who no longer is.
-func (sc *Scheduler) suspicion() {
-	doubted := map[uint32]bool{} // :: prober's handle
-	for _, h := range sc.cfg.Ingest.Suspects() {
-		doubted[h] = true
+// updateSuspects syncs the suspect probers with the ingest and logs changes.
+func (sc *Scheduler) updateSuspects() {
+	suspects := map[uint32]bool{} // by prober handle
+	for _, h := range sc.cfg.Ingest.SuspectProbers() {
+		suspects[h] = true
 	}
-	for _, m := range sc.sorted() {
-		switch is := doubted[m.Handle]; {
-		case is && m.suspect.IsZero():
-			m.suspect = sc.cfg.Now()
-			sc.cfg.Log.Error("alarm: a prober sees most of its targets fail; what it says against them waits for another's word", "prober", m.Name, "zone", m.Zone, "why", sc.why(m))
-		case !is && !m.suspect.IsZero():
-			sc.cfg.Log.Info("a prober is doubted no more", "prober", m.Name, "for", sc.cfg.Now().Sub(m.suspect).Round(time.Second))
-			m.suspect = time.Time{}
+	for _, m := range sc.sortedMembers() {
+		switch suspect := suspects[m.Handle]; {
+		case suspect && m.suspectSince.IsZero():
+			m.suspectSince = sc.cfg.Now()
+			sc.cfg.Log.Error("alert: prober is suspect because most of its probes fail; its failures now require confirmation", "prober", m.Name, "zone", m.Zone, "reason", sc.suspectReason(m))
+		case !suspect && !m.suspectSince.IsZero():
+			sc.cfg.Log.Info("prober is no longer suspect", "prober", m.Name, "for", sc.cfg.Now().Sub(m.suspectSince).Round(time.Second))
+			m.suspectSince = time.Time{}
 		}
 	}
 }
 
-func (sc *Scheduler) why(m *proberMember) string {
-	failed, of := sc.cfg.Ingest.Seen(m.Handle)
-	return fmt.Sprintf("%d of the %d targets that it looked at last failed", failed, of)
+func (sc *Scheduler) suspectReason(m *proberMember) string {
+	failed, total := sc.cfg.Ingest.ProberCounts(m.Handle)
+	return fmt.Sprintf("%d of %d recently probed targets failed", failed, total)
 }
 
-// ProberState is a prober as a person asks for it.
+// ProberState describes a prober for operators.
 type ProberState struct {
-	Name, Zone string
-	Connected  bool
-	Silent     time.Duration
-	Gone       bool // silent for so long that others look at its targets
-	Targets    int
-	Borrowed   int       // of the targets stand in another zone, which has none
-	Assignment uint64    // version of what it looks at
-	Looked     time.Time // zero is never
-	Suspect    time.Time // since when; zero is not
-	Why        string    // it is suspect
+	Name, Zone    string
+	Connected     bool
+	SinceLastSeen time.Duration
+	Unreachable   bool // its targets go to other probers
+	Targets       int
+	CrossZone     int       // number of targets in other zones
+	Assignment    uint64    // assignment version
+	LastProbe     time.Time // zero if no result has arrived
+	SuspectSince  time.Time // zero unless suspect
+	SuspectReason string
 }
 
 // Probers returns the probers, sorted by name, and the number of targets left without one.
 func (sc *Scheduler) Probers() (all []ProberState, unassigned int) {
-	targets, borrowed := map[uint32]int{}, map[uint32]int{} // :: prober's handle → how many
+	targets, crossZone := map[uint32]int{}, map[uint32]int{} // by prober handle
 	for _, x := range sc.targets {
 		for _, h := range x.Probers {
 			targets[h]++
-			if x.borrowed {
-				borrowed[h]++
+			if x.crossZone {
+				crossZone[h]++
 			}
 		}
 	}
-	for _, m := range sc.sorted() {
+	for _, m := range sc.sortedMembers() {
 		s := ProberState{
-			Name: m.Name, Zone: m.Zone, Connected: m.stream != nil, Silent: time.Since(m.heard), Gone: m.gone,
-			Targets: targets[m.Handle], Borrowed: borrowed[m.Handle], Assignment: m.Version, Looked: m.looked, Suspect: m.suspect,
+			Name: m.Name, Zone: m.Zone, Connected: m.stream != nil, SinceLastSeen: time.Since(m.lastSeen), Unreachable: m.unreachable,
+			Targets: targets[m.Handle], CrossZone: crossZone[m.Handle], Assignment: m.Version, LastProbe: m.lastProbe, SuspectSince: m.suspectSince,
 		}
-		if !m.suspect.IsZero() {
-			s.Why = sc.why(m)
+		if !m.suspectSince.IsZero() {
+			s.SuspectReason = sc.suspectReason(m)
 		}
 		all = append(all, s)
 	}
-	return all, sc.unlooked
+	return all, sc.unassigned
 }
 
 // Available reports whether any prober is known, even if it is currently unreachable.
-func (sc *Scheduler) Available() bool { return sc.any }
+func (sc *Scheduler) Available() bool { return sc.available }
 
 // AllUnreachable reports whether there are probers and none of them is reachable.
-func (sc *Scheduler) AllUnreachable() bool { return sc.blind }
+func (sc *Scheduler) AllUnreachable() bool { return sc.allUnreachable }

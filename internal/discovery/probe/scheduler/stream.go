@@ -14,74 +14,74 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// ProberStream is one prober's stream to this control. It ends with the term, or
-// when another stream of the same prober takes its place.
+// ProberStream is the leader's side of a prober's stream. It closes when the term ends or the prober
+// opens another stream.
 type ProberStream struct {
 	sc   *Scheduler
 	m    *proberMember
-	wake chan struct{} // holds one: there may be news
+	wake chan struct{}
 	done chan struct{}
 
-	// The rest is guarded by Config.Lock.
-	ended bool
-	begun bool                   // its first assignment was given
-	sent  map[uint32]ProbeTarget // :: handle → as the prober has it
-	now   []uint32               // to be looked at at once
-	last  uint64                 // number of the last batch
+	// The fields below are guarded by Config.Lock.
+	closed   bool
+	sentFull bool                   // the initial assignment was sent
+	sent     map[uint32]ProbeTarget // by instance handle
+	probeNow []uint32               // handles to probe immediately
+	last     uint64                 // number of the last batch
 
 	pending map[uint32]bool // handles of targets that may differ from sent
 }
 
-// ProbeTarget is what a prober is told of one target.
+// ProbeTarget is a target as sent to a prober.
 type ProbeTarget struct {
-	Handle   uint32
-	ID       string
-	Address  string
-	Check    eligibility.ProbeCheck
-	Interval time.Duration
-	Alone    bool // nobody else looks at it
+	Handle     uint32
+	ID         string
+	Address    string
+	Check      eligibility.ProbeCheck
+	Interval   time.Duration
+	SoleProber bool // no other prober has this target
 }
 
-// ProbeNews is what is new for a prober.
-type ProbeNews struct {
-	// Assignment says that the fields up to Dropped are to be told; Full that
-	// nothing else is assigned.
+// ProberUpdate holds the changes to send to a prober.
+type ProberUpdate struct {
+	// Assignment is true if the fields through Dropped must be sent. Full is true if Targets is the
+	// complete assignment.
 	Assignment, Full bool
 	Epoch            view.Epoch
 	Version          uint64
 	Targets          []ProbeTarget
 	Dropped          []uint32
-	Now              []uint32 // to be looked at at once
+	ProbeNow         []uint32 // handles to probe immediately
 }
 
-// ProbeLook is one look of a prober.
-type ProbeLook struct {
+// ProbeResult is one result reported by a prober.
+type ProbeResult struct {
 	Instance uint32 // handle
 	Result   eligibility.Result
 	Age      time.Duration
-	Bytes    int    // on the wire, about
-	Detail   string // for people
+	Bytes    int    // approximate network usage
+	Detail   string // for display
 }
 
-// Connect opens the stream of a prober and ends its previous one. It returns nil after Close.
+// Connect opens a prober's stream and closes its previous one. It returns nil after Close.
 func (sc *Scheduler) Connect(name, zone string) *ProberStream {
 	if sc.closed {
 		return nil
 	}
 	s := &ProberStream{sc: sc, wake: make(chan struct{}, 1), done: make(chan struct{}), sent: map[uint32]ProbeTarget{}}
-	first := !sc.any
-	delete(sc.forgetting, name)
+	first := !sc.available
+	delete(sc.pendingDeletes, name)
 	m := sc.members[name]
 	if m == nil {
 		m = &proberMember{ProberRecord: ProberRecord{Name: name}}
 		sc.members[name] = m
-		sc.cfg.Log.Info("a prober has joined", "prober", name, "zone", zone)
+		sc.cfg.Log.Info("prober joined", "prober", name, "zone", zone)
 	}
 	if m.stream != nil {
-		m.stream.end()
+		m.stream.closeLocked()
 	}
 	if m.Zone != zone {
-		m.Zone, m.kept = zone, false
+		m.Zone, m.stored = zone, false
 	}
 	s.m, m.stream = m, s
 	s.pending = map[uint32]bool{}
@@ -90,169 +90,168 @@ func (sc *Scheduler) Connect(name, zone string) *ProberStream {
 			s.pending[x.handle] = true
 		}
 	}
-	s.heard()
-	if m.Handle == 0 || !m.kept || m.gone {
-		m.gone, m.lost = false, false
-		sc.change()
+	s.markSeen()
+	if m.Handle == 0 || !m.stored || m.unreachable {
+		m.unreachable, m.expired = false, false
+		sc.invalidate()
 	}
-	if sc.count(); first {
+	if sc.updateAvailable(); first {
 		sc.cfg.OnAvailability()
 	}
 	s.wakeUp()
 	return s
 }
 
-// Close ends all streams and refuses new ones.
+// Close closes all streams and rejects new ones.
 func (sc *Scheduler) Close() {
 	sc.cfg.Lock.Lock()
 	defer sc.cfg.Lock.Unlock()
 	sc.closed = true
 	for _, m := range sc.members {
 		if m.stream != nil {
-			m.stream.end()
+			m.stream.closeLocked()
 		}
 	}
 }
 
-func (s *ProberStream) end() {
-	if s.ended {
+func (s *ProberStream) closeLocked() {
+	if s.closed {
 		return
 	}
-	s.ended = true
+	s.closed = true
 	if s.m.stream == s {
 		s.m.stream = nil
 	}
 	close(s.done)
 }
 
-// Close ends all streams and refuses new ones.
+// Close closes the stream. It is idempotent.
 func (s *ProberStream) Close() {
 	s.sc.cfg.Lock.Lock()
 	defer s.sc.cfg.Lock.Unlock()
-	s.end()
+	s.closeLocked()
 }
 
-// Done is closed when the stream is to end.
+// Done returns a channel that is closed when the stream closes.
 func (s *ProberStream) Done() <-chan struct{} { return s.done }
 
-// Wake holds one when there may be news.
+// Wake returns a channel that signals when NextUpdate may have changes.
 func (s *ProberStream) Wake() <-chan struct{} { return s.wake }
 
 func (s *ProberStream) wakeUp() { notify.Signal(s.wake) }
 
-// Beat notes that the prober was heard.
-func (s *ProberStream) Beat() {
+// Heartbeat records that the prober is reachable.
+func (s *ProberStream) Heartbeat() {
 	s.sc.cfg.Lock.Lock()
 	defer s.sc.cfg.Lock.Unlock()
-	if !s.ended {
-		s.heard()
+	if !s.closed {
+		s.markSeen()
 	}
 }
 
-func (s *ProberStream) heard() {
-	s.m.heard = time.Now()
-	s.m.until = s.m.heard.Add(UnreachableAfter)
+func (s *ProberStream) markSeen() {
+	s.m.lastSeen = time.Now()
+	s.m.deadline = s.m.lastSeen.Add(UnreachableAfter)
 }
 
-// News is what is to be told since it was asked last.
-func (s *ProberStream) News() (n ProbeNews) {
+// NextUpdate returns the changes since the previous call.
+func (s *ProberStream) NextUpdate() (n ProberUpdate) {
 	s.sc.cfg.Lock.Lock()
 	defer s.sc.cfg.Lock.Unlock()
-	if s.ended {
+	if s.closed {
 		return n
 	}
 	for _, handle := range slices.Sorted(maps.Keys(s.pending)) {
 		x := s.sc.byHandle.Get(handle)
-		if x == nil || !x.by(s.m.Handle) {
+		if x == nil || !x.assignedTo(s.m.Handle) {
 			if _, sent := s.sent[handle]; sent {
 				delete(s.sent, handle)
 				n.Dropped = append(n.Dropped, handle)
 			}
 			continue
 		}
-		told := ProbeTarget{Handle: x.handle, ID: x.id, Address: x.address, Check: x.Check, Interval: x.Interval, Alone: len(x.Probers) == 1}
-		if s.sent[x.handle] != told {
-			s.sent[x.handle] = told
-			n.Targets = append(n.Targets, told)
+		target := ProbeTarget{Handle: x.handle, ID: x.id, Address: x.address, Check: x.Check, Interval: x.Interval, SoleProber: len(x.Probers) == 1}
+		if s.sent[x.handle] != target {
+			s.sent[x.handle] = target
+			n.Targets = append(n.Targets, target)
 		}
 	}
 	s.pending = map[uint32]bool{}
-	n.Full, s.begun = !s.begun, true
+	n.Full, s.sentFull = !s.sentFull, true
 	n.Assignment = n.Full || len(n.Targets) > 0 || len(n.Dropped) > 0
 	n.Epoch, n.Version = s.sc.cfg.Epoch(), s.m.Version
-	n.Now, s.now = s.now, nil
+	n.ProbeNow, s.probeNow = s.probeNow, nil
 	return n
 }
 
-// Take takes a batch of looks in. False says that the stream has ended.
-func (s *ProberStream) Take(number uint64, looks []ProbeLook) bool {
+// Submit ingests a batch of probe results. It returns false if the stream is closed.
+func (s *ProberStream) Submit(number uint64, results []ProbeResult) bool {
 	sc := s.sc
 	sc.cfg.Lock.Lock()
 	defer sc.cfg.Lock.Unlock()
-	if s.ended {
+	if s.closed {
 		return false
 	}
-	s.heard()
+	s.markSeen()
 	if number <= s.last {
-		sc.cfg.Ingest.Discard(outcome.Repeated, len(looks))
+		sc.cfg.Ingest.Discard(outcome.Repeated, len(results))
 		return true
 	}
 	s.last = number
 	bytes := uint64(0)
-	batch := make([]evidence.Look, len(looks))
-	for i, l := range looks {
-		batch[i] = evidence.Look{Instance: l.Instance, Result: l.Result, Age: l.Age}
+	batch := make([]evidence.ProbeResult, len(results))
+	for i, l := range results {
+		batch[i] = evidence.ProbeResult{Instance: l.Instance, Result: l.Result, Age: l.Age}
 		bytes += uint64(max(l.Bytes, 0))
 	}
-	sc.cfg.Ingest.Weighed(WireClass, bytes)
-	if s.m.Handle == 0 { // nothing was ever assigned to it
-		sc.cfg.Ingest.Discard(evidence.NotAssigned, len(looks))
+	sc.cfg.Ingest.RecordBytes(WireClass, bytes)
+	if s.m.Handle == 0 { // the prober has never had an assignment
+		sc.cfg.Ingest.Discard(evidence.NotAssigned, len(results))
 		return true
 	}
-	sc.cfg.Ingest.Probes(s.m.Handle, batch)
-	if slices.ContainsFunc(looks, func(l ProbeLook) bool { return l.Result == eligibility.Refused }) {
+	sc.cfg.Ingest.AddProbes(s.m.Handle, batch)
+	if slices.ContainsFunc(results, func(l ProbeResult) bool { return l.Result == eligibility.Refused }) {
 		sc.cfg.OnRefused()
 	}
-	s.m.looked = sc.cfg.Now()
-	for _, l := range looks {
-		if x := sc.byHandle.Get(l.Instance); x != nil && !x.routine(l) && x.by(s.m.Handle) {
+	s.m.lastProbe = sc.cfg.Now()
+	for _, l := range results {
+		if x := sc.byHandle.Get(l.Instance); x != nil && !x.routine(l) && x.assignedTo(s.m.Handle) {
 			if l.Result != eligibility.Good {
 				sc.cfg.OnFailure(l.Instance, time.Now().Add(-max(l.Age, 0)))
 			}
-			sc.saw(x, s.m, l)
+			sc.recordResult(x, s.m, l)
 		}
 	}
 	return true
 }
 
 // routine reports whether a probe result is a plain success with no earlier result to replace.
-func (x *Target) routine(l ProbeLook) bool {
+func (x *Target) routine(l ProbeResult) bool {
 	return l.Result == eligibility.Good && l.Detail == "" && len(x.Results) == 0
 }
 
-// mostDetail is how long a prober's word for people may be, in bytes.
-const mostDetail = 200
+// maxDetailBytes limits the retained length of ProbeResult.Detail.
+const maxDetailBytes = 200
 
-// saw notes a look for people. At a first refusal the others look at once:
-// whether they are refused as well decides between a closed port and a closed
-// way to it.
-func (sc *Scheduler) saw(x *Target, m *proberMember, l ProbeLook) {
+// recordResult saves a result for display. On a newly refused connection it asks the target's other
+// probers to probe immediately, to distinguish a closed port from a network fault.
+func (sc *Scheduler) recordResult(x *Target, m *proberMember, l ProbeResult) {
 	i := slices.IndexFunc(x.Results, func(s LastResult) bool { return s.Prober == m.Handle })
 	if i < 0 {
 		x.Results = append(slices.DeleteFunc(x.Results, func(s LastResult) bool { return !slices.Contains(x.Probers, s.Prober) }), LastResult{Prober: m.Handle})
 		i = len(x.Results) - 1
 	}
-	x.Results[i].Result, x.Results[i].Detail = l.Result, strings.ToValidUTF8(l.Detail[:min(len(l.Detail), mostDetail)], "")
-	was := slices.Contains(x.refused, m.Handle)
-	switch is := l.Result == eligibility.Refused; {
-	case was && !is:
+	x.Results[i].Result, x.Results[i].Detail = l.Result, strings.ToValidUTF8(l.Detail[:min(len(l.Detail), maxDetailBytes)], "")
+	wasRefused := slices.Contains(x.refused, m.Handle)
+	switch refused := l.Result == eligibility.Refused; {
+	case wasRefused && !refused:
 		x.refused = slices.DeleteFunc(x.refused, func(h uint32) bool { return h == m.Handle })
-	case is && !was:
+	case refused && !wasRefused:
 		x.refused = append(x.refused, m.Handle)
 		for _, h := range x.Probers {
 			other := sc.handles[h]
 			if h != m.Handle && !slices.Contains(x.refused, h) && other != nil && other.stream != nil {
-				other.stream.now = append(other.stream.now, x.handle)
+				other.stream.probeNow = append(other.stream.probeNow, x.handle)
 				other.stream.wakeUp()
 			}
 		}
@@ -263,48 +262,48 @@ func (sc *Scheduler) saw(x *Target, m *proberMember, l ProbeLook) {
 func (sc *Scheduler) Describe(id string) string {
 	x := sc.targets[id]
 	switch {
-	case x == nil || x.over:
-		return "probed by nobody: it is looked at from when it first listens until it is asked to stop"
+	case x == nil || x.stopped:
+		return "not probed: the instance is not listening yet, or is stopping"
 	case len(x.Probers) == 0:
-		return "probed by nobody: " + sc.nobody()
+		return "not probed: " + sc.unassignedReason()
 	}
-	var by []string
+	var probers []string
 	for _, h := range x.Probers {
 		if m := sc.handles[h]; m != nil {
-			by = append(by, m.Name+sc.shown(x, m))
+			probers = append(probers, m.Name+sc.describeProber(x, m))
 		}
 	}
-	slices.Sort(by)
-	how := strings.TrimSpace(x.Check.Kind + " " + x.Check.Path)
-	return fmt.Sprintf("probed by %s; each %s by %s", strings.Join(by, ", "), x.Interval, how)
+	slices.Sort(probers)
+	check := strings.TrimSpace(x.Check.Kind + " " + x.Check.Path)
+	return fmt.Sprintf("probed by %s; every %s using %s", strings.Join(probers, ", "), x.Interval, check)
 }
 
-func (sc *Scheduler) nobody() string {
-	if sc.blind {
-		return "no prober is heard"
+func (sc *Scheduler) unassignedReason() string {
+	if sc.allUnreachable {
+		return "no prober is reachable"
 	}
-	return "no prober has room for it, or it was not assigned yet"
+	return "assignment is pending, or all probers are at capacity"
 }
 
-// shown is what is to be known of a prober beside what it looks at.
-func (sc *Scheduler) shown(x *Target, m *proberMember) (text string) {
+// describeProber returns parenthesized notes on one of a target's probers, or "".
+func (sc *Scheduler) describeProber(x *Target, m *proberMember) (text string) {
 	switch {
-	case x.borrowed:
-		text = fmt.Sprintf(" (borrowed from zone %s", m.Zone)
+	case x.crossZone:
+		text = fmt.Sprintf(" (from zone %s", m.Zone)
 	case len(x.Probers) == 1:
-		text = " (alone"
+		text = " (sole prober"
 	}
-	add := func(what string) {
+	add := func(note string) {
 		if text == "" {
-			text = " (" + what
+			text = " (" + note
 		} else {
-			text += ", " + what
+			text += ", " + note
 		}
 	}
-	if m.gone {
-		add(fmt.Sprintf("silent for %s", time.Since(m.heard).Round(time.Second)))
+	if m.unreachable {
+		add(fmt.Sprintf("unreachable for %s", time.Since(m.lastSeen).Round(time.Second)))
 	}
-	if !m.suspect.IsZero() {
+	if !m.suspectSince.IsZero() {
 		add("suspect")
 	}
 	for _, s := range x.Results {

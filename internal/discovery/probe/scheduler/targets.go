@@ -10,17 +10,17 @@ import (
 )
 
 const (
-	// StartupInterval is the interval until the first verdict, but not for ever.
+	// StartupInterval is the probe interval until the first verdict, for at most startupTicks.
 	StartupInterval = 500 * time.Millisecond
-	quickFor        = 60 // ticks
-	// RelaxedSeconds is the interval where callers decide, in seconds: a port that
-	// closes is found, told and sealed within the budget of ten.
+	startupTicks    = 60
+	// RelaxedSeconds caps the relaxed interval used while request outcomes suffice, so that a closed
+	// port is still detected within 10s.
 	RelaxedSeconds = 8
-	// slowest interval that a contract may ask for, in seconds.
-	slowest = 10
+	// maxIntervalSeconds is the longest probe interval that a contract may set.
+	maxIntervalSeconds = 10
 )
 
-// Target is an instance that is looked at, or was until a moment ago.
+// Target is the probe state of an instance.
 type Target struct {
 	id, service, zone string
 	handle            uint32
@@ -28,26 +28,28 @@ type Target struct {
 	Check             eligibility.ProbeCheck
 	Interval          time.Duration
 	declared          int   // the contract's interval in seconds
-	since             int64 // tick at which it became one
+	since             int64 // tick at which probing started
 
-	Probers  []uint32 // handles of who looks at it
-	Previous []uint32 // of who did until the assignment before
-	ends     int64    // tick from which they are no longer accepted
-	borrowed bool
-	over     bool // it is no longer looked at
+	Probers     []uint32 // handles of the assigned probers
+	Previous    []uint32 // handles from the previous assignment
+	handoverEnd int64    // tick from which Previous is no longer accepted
+	crossZone   bool
+	stopped     bool // no longer probed
 
-	refused []uint32     // handles of probers that were refused when they looked last
-	Results []LastResult // what each prober saw last
+	refused []uint32     // handles of probers whose last connection was refused
+	Results []LastResult // one per prober
 }
 
-// LastResult is one prober's last look, for people.
+// LastResult is a prober's latest result for a target, for display.
 type LastResult struct {
 	Prober uint32
 	Result eligibility.Result
 	Detail string
 }
 
-func (x *Target) by(prober uint32) bool { return !x.over && slices.Contains(x.Probers, prober) }
+func (x *Target) assignedTo(prober uint32) bool {
+	return !x.stopped && slices.Contains(x.Probers, prober)
+}
 
 // Track updates the target of an instance, which is probed from when it first listens until it
 // is terminating.
@@ -56,50 +58,50 @@ func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract) {
 	ready := x.Listening || x.EverReady || old != nil
 	switch {
 	case c.Profile.Probe && ready && !x.Gone && !x.Terminating:
-	case old != nil && !old.over:
-		old.over = true
-		sc.precede(old, nil)
+	case old != nil && !old.stopped:
+		old.stopped = true
+		sc.reassign(old, nil)
 		sc.targetChanged(x.ID)
 		return
 	default:
 		return
 	}
-	check := sc.check(x, c)
-	if old != nil && !old.over && old.address == x.Address && old.Check == check {
-		sc.setPace(old, c.ProbeInterval, sc.cfg.Eval.Now())
+	check := sc.checkFor(x, c)
+	if old != nil && !old.stopped && old.address == x.Address && old.Check == check {
+		sc.setInterval(old, c.ProbeInterval, sc.cfg.Eval.Now())
 		return
 	}
 	now := sc.cfg.Eval.Now()
 	next := &Target{id: x.ID, service: x.Service, zone: x.Zone, handle: x.Handle, address: x.Address, Check: check, since: now}
 	if old != nil {
-		next.Probers, next.Previous, next.ends, next.borrowed, next.since = old.Probers, old.Previous, old.ends, old.borrowed, old.since
+		next.Probers, next.Previous, next.handoverEnd, next.crossZone, next.since = old.Probers, old.Previous, old.handoverEnd, old.crossZone, old.since
 	} else {
-		next.Probers, next.borrowed = sc.recorded(x.ID, x.Zone)
+		next.Probers, next.crossZone = sc.storedProbers(x.ID, x.Zone)
 	}
 	sc.targets[x.ID] = next
 	sc.byHandle.Set(x.Handle, next)
-	sc.setPace(next, c.ProbeInterval, now)
+	sc.setInterval(next, c.ProbeInterval, now)
 	sc.targetChanged(x.ID)
 }
 
-// recorded are the handles of who looks at an instance by the records: a new
-// term goes on with what there was.
-func (sc *Scheduler) recorded(instance, zone string) (handles []uint32, borrowed bool) {
+// storedProbers returns an instance's probers according to the stored assignment, from which a new
+// term resumes.
+func (sc *Scheduler) storedProbers(instance, zone string) (handles []uint32, crossZone bool) {
 	for _, m := range sc.members {
 		if _, found := slices.BinarySearch(m.Targets, instance); found {
 			handles = append(handles, m.Handle)
-			borrowed = borrowed || m.Zone != zone
+			crossZone = crossZone || m.Zone != zone
 		}
 	}
 	slices.Sort(handles)
-	return handles, borrowed
+	return handles, crossZone
 }
 
-// check is how an instance is looked at: as declared, or at its ready path, or
-// by a connection.
-func (sc *Scheduler) check(x registry.Instance, c eligibility.Contract) eligibility.ProbeCheck {
-	if c.Look != nil {
-		return *c.Look
+// checkFor returns the contract's check, or else an HTTP check of the readiness path, or else a TCP
+// check.
+func (sc *Scheduler) checkFor(x registry.Instance, c eligibility.Contract) eligibility.ProbeCheck {
+	if c.Check != nil {
+		return *c.Check
 	}
 	if path := sc.cfg.ReadyPath(x.Service, x.Revision); path != "" {
 		return eligibility.ProbeCheck{Kind: "http", Path: path}
@@ -111,33 +113,33 @@ func (sc *Scheduler) check(x registry.Instance, c eligibility.Contract) eligibil
 func (sc *Scheduler) Remove(id string) {
 	if x := sc.targets[id]; x != nil {
 		delete(sc.targets, id)
-		delete(sc.before, id)
+		delete(sc.inHandover, id)
 		delete(sc.starting, x.handle)
 		sc.byHandle.Set(x.handle, nil)
-		sc.tell(x)
+		sc.notifyProbers(x)
 		sc.targetChanged(id)
 	}
 }
 
-// precede sets who looks at a target. Who did until now is accepted for a while.
-func (sc *Scheduler) precede(x *Target, probers []uint32) {
+// reassign sets a target's probers. Results from the previous ones are accepted for HandoverTicks.
+func (sc *Scheduler) reassign(x *Target, probers []uint32) {
 	if slices.Equal(x.Probers, probers) {
 		return
 	}
-	sc.tell(x) // the previous probers
-	x.Previous, x.ends, x.Probers = x.Probers, sc.cfg.Eval.Now()+HandoverTicks, probers
-	sc.tell(x)
+	sc.notifyProbers(x) // the previous probers
+	x.Previous, x.handoverEnd, x.Probers = x.Probers, sc.cfg.Eval.Now()+HandoverTicks, probers
+	sc.notifyProbers(x)
 	x.refused = nil
-	sc.before[x.id] = true
+	sc.inHandover[x.id] = true
 	sc.cfg.OnAssigned(x.id)
 }
 
-// expire ends what is accepted of the assignment before.
-func (sc *Scheduler) expire(now int64) {
-	for id := range sc.before {
-		if x := sc.targets[id]; now >= x.ends {
+// expireHandovers stops accepting results from previous probers whose handover has passed.
+func (sc *Scheduler) expireHandovers(now int64) {
+	for id := range sc.inHandover {
+		if x := sc.targets[id]; now >= x.handoverEnd {
 			x.Previous = nil
-			delete(sc.before, id)
+			delete(sc.inHandover, id)
 			sc.cfg.OnAssigned(x.id)
 		}
 	}
@@ -146,10 +148,10 @@ func (sc *Scheduler) expire(now int64) {
 // Tick expires previous assignments, and updates the intervals of targets that are starting or
 // have new evidence.
 func (sc *Scheduler) Tick(tick evidence.Tick) {
-	sc.expire(tick.Number)
+	sc.expireHandovers(tick.Number)
 	update := func(handle uint32) {
-		if x := sc.byHandle.Get(handle); x != nil && !x.over {
-			sc.setPace(x, x.declared, tick.Number)
+		if x := sc.byHandle.Get(handle); x != nil && !x.stopped {
+			sc.setInterval(x, x.declared, tick.Number)
 		}
 	}
 	for handle := range sc.starting {
@@ -160,21 +162,21 @@ func (sc *Scheduler) Tick(tick evidence.Tick) {
 	}
 }
 
-// setPace sets a target's probe interval: short until the first verdict, long while request
+// setInterval sets a target's probe interval: short until the first verdict, long while request
 // outcomes suffice, and otherwise the contract's interval, which is given in seconds.
-func (sc *Scheduler) setPace(x *Target, interval int, now int64) {
-	starting, enough := sc.cfg.Eval.Footing(x.handle)
-	was := x.Interval
+func (sc *Scheduler) setInterval(x *Target, interval int, now int64) {
+	starting, enough := sc.cfg.Eval.ProbeHints(x.handle)
+	old := x.Interval
 	x.declared = interval
 	switch {
-	case starting && now-x.since < quickFor:
+	case starting && now-x.since < startupTicks:
 		x.Interval = StartupInterval
 	case enough:
 		x.Interval = time.Duration(max(interval, min(2*interval, RelaxedSeconds))) * time.Second
 	default:
 		x.Interval = time.Duration(interval) * time.Second
 	}
-	if x.Interval == was {
+	if x.Interval == old {
 		return
 	}
 	if x.Interval == StartupInterval {
@@ -182,11 +184,11 @@ func (sc *Scheduler) setPace(x *Target, interval int, now int64) {
 	} else {
 		delete(sc.starting, x.handle)
 	}
-	sc.tell(x)
+	sc.notifyProbers(x)
 }
 
-// tell queues an update about a target on the streams of its probers.
-func (sc *Scheduler) tell(x *Target) {
+// notifyProbers queues an update about a target on the streams of its probers.
+func (sc *Scheduler) notifyProbers(x *Target) {
 	for _, h := range x.Probers {
 		if m := sc.handles[h]; m != nil && m.stream != nil {
 			m.stream.pending[x.handle] = true
@@ -206,7 +208,7 @@ func (sc *Scheduler) Target(id string) Target {
 // Probed returns the number of instances that have a prober.
 func (sc *Scheduler) Probed() (n int) {
 	for _, x := range sc.targets {
-		if !x.over && len(x.Probers) > 0 {
+		if !x.stopped && len(x.Probers) > 0 {
 			n++
 		}
 	}

@@ -28,13 +28,10 @@ type Lister interface {
 // Source converts host reports to listings.
 type Source struct{ Hosts Lister }
 
-// Name implements source.Source.
 func (Source) Name() registry.Source { return registry.Host }
 
-// Traits implements source.Source.
 func (Source) Traits() source.Traits { return source.Traits{Deployed: true} }
 
-// Run implements source.Source.
 func (s Source) Run(ctx context.Context, sink source.Sink) {
 	r := &reader{hosts: s.Hosts, sink: sink, reports: map[string]*report{}}
 	changed := s.Hosts.Changed()
@@ -82,8 +79,8 @@ func (r *reader) refresh(bool) {
 		c.raw, c.present = h.Instances, true
 		r.listings = append(r.listings, source.Listing{
 			Scope: h.Name, Instances: c.converted, Partial: !h.Reported,
-			Serial: h.Answers, Watching: h.Connected, Age: h.Silent,
-			ReadinessCurrent: h.Connected && h.Silent <= maxHeartbeatAge,
+			Serial: h.FullReports, Watching: h.Connected, Age: h.SinceLastSeen,
+			ReadinessCurrent: h.Connected && h.SinceLastSeen <= maxHeartbeatAge,
 			Explains:         func(x registry.Instance) bool { return explains(h, x) },
 		})
 	}
@@ -112,8 +109,8 @@ func convert(h *workload.HostState) []source.Instance {
 				Terminating: i.State == workload.InstanceDraining,
 				Gone:        i.State == workload.InstanceExited,
 			},
-			RevisionUID: i.Minted,
-			Readiness:   source.Readiness{State: i.State, SelfReport: i.Word, Detail: i.Detail},
+			RevisionUID: i.RevisionUID,
+			Readiness:   source.Readiness{State: i.State, SelfReport: i.SelfReport, Detail: i.Detail},
 		}
 	}
 	return out
@@ -122,7 +119,7 @@ func convert(h *workload.HostState) []source.Instance {
 // explains reports whether the host reported the instance's exit, shut down with nothing running,
 // or runs another process in the slot.
 func explains(h *workload.HostState, x registry.Instance) bool {
-	_, ended := slices.BinarySearch(h.Ended, x.ID)
+	_, ended := slices.BinarySearch(h.RecentlyExited, x.ID)
 	return ended || h.Left || slices.ContainsFunc(h.Instances, func(i workload.Instance) bool {
 		return x.Slot != "" && i.Slot == x.Slot && i.Service == x.Service &&
 			i.State != workload.InstanceExited

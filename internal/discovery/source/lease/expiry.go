@@ -19,8 +19,8 @@ const (
 	refusalsToRemove  = 2  // consecutive
 )
 
-// age expires leases that were not renewed, and removes them after the grace period.
-func (s *Source) age(tick bool) {
+// expireLeases expires leases that were not renewed, and removes them after the grace period.
+func (s *Source) expireLeases(tick bool) {
 	if !tick {
 		return
 	}

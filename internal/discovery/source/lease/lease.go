@@ -40,8 +40,8 @@ var errNotRunning = errcode.New(errcode.Unavailable, "retry in a few seconds",
 // Registration is a request to register an instance.
 type Registration struct {
 	Service, Address, Zone, Revision string
-	By                               string // the registering identity; only it may renew the lease
-	Of                               string // the only service that the identity may register; empty allows any
+	Registrant                       string // the registering identity; only it may renew the lease
+	AllowedService                   string // the only service that the identity may register; empty allows any
 }
 
 // Config configures a Source. All fields are optional.
@@ -84,13 +84,11 @@ func New(cfg Config) *Source {
 	return s
 }
 
-// Name implements source.Source.
 func (*Source) Name() registry.Source { return registry.Lease }
 
-// Traits implements source.Source.
 func (*Source) Traits() source.Traits { return source.Traits{Renewed: true, MaxLag: TTL + time.Second} }
 
-// Run implements source.Source. Every stored lease starts the term with a full TTL.
+// Run serves leases for one term. Every stored lease starts the term with a full TTL.
 func (s *Source) Run(ctx context.Context, sink source.Sink) {
 	s.mu.Lock()
 	s.sink, s.leases = sink, map[string]*lease{}
@@ -98,7 +96,7 @@ func (s *Source) Run(ctx context.Context, sink source.Sink) {
 		s.leases[x.ID] = &lease{Instance: x, renewed: s.now + 1}
 	}
 	s.mu.Unlock()
-	sink.Start(s.age)
+	sink.Start(s.expireLeases)
 	s.checkPorts(ctx)
 	<-ctx.Done()
 	s.mu.Lock()
@@ -106,8 +104,8 @@ func (s *Source) Run(ctx context.Context, sink source.Sink) {
 	s.sink, s.leases = nil, nil
 }
 
-// Admits returns an error if the identity may not register the service or the address.
-func (s *Source) Admits(r Registration) error {
+// CheckRegistration returns an error if the identity may not register the service or the address.
+func (s *Source) CheckRegistration(r Registration) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.authorize(r); err != nil {
@@ -120,12 +118,12 @@ func (s *Source) authorize(r Registration) error {
 	if s.sink == nil {
 		return errNotRunning
 	}
-	if r.Of == "" || r.Of == r.Service {
+	if r.AllowedService == "" || r.AllowedService == r.Service {
 		return nil
 	}
 	s.sink.CountUnauthorized()
 	return errcode.New(errcode.Forbidden, "use an operator identity to register other services",
-		"%s may register instances of service %s only, not of %s", r.By, r.Of, r.Service)
+		"%s may register instances of service %s only, not of %s", r.Registrant, r.AllowedService, r.Service)
 }
 
 // Register adds an instance whose address has been verified. On success the instance is on disk.
@@ -145,7 +143,7 @@ func (s *Source) Register(ctx context.Context, r Registration) (id string, err e
 	}
 	l.pending = false
 	s.cfg.Logger.Info("registered an instance",
-		"service", l.Service, "instance", l.ID, "address", l.Address, "by", r.By)
+		"service", l.Service, "instance", l.ID, "address", l.Address, "registrant", r.Registrant)
 	return l.ID, nil
 }
 
@@ -156,38 +154,38 @@ func (s *Source) reserve(r Registration) (*lease, source.Sink, error) {
 	if err := s.authorize(r); err != nil {
 		return nil, nil, err
 	}
-	held := 0
+	count := 0
 	for _, l := range s.leases {
 		switch {
 		case l.Service != r.Service:
 		case l.Address == r.Address && !l.Terminating && !l.Expired:
 			return nil, nil, errcode.New(errcode.Exists, "deregister it first, or let its lease expire",
 				"address %s is registered as instance %s of service %s", r.Address, l.ID, r.Service)
-		case l.Scope == r.By:
-			held++
+		case l.Scope == r.Registrant:
+			count++
 		}
 	}
-	if held >= maxLeases {
+	if count >= maxLeases {
 		return nil, nil, errcode.New(errcode.Invalid, "",
-			"%s has reached the limit of %d leases for service %s", r.By, maxLeases, r.Service)
+			"%s has reached the limit of %d leases for service %s", r.Registrant, maxLeases, r.Service)
 	}
 	l := &lease{renewed: s.now, pending: true, Instance: registry.Instance{
 		ID: ulid.Make().String(), Service: r.Service, Revision: r.Revision, Zone: r.Zone,
-		Address: r.Address, Scope: r.By, Listening: true,
+		Address: r.Address, Scope: r.Registrant, Listening: true,
 	}}
 	s.leases[l.ID] = l
 	return l, s.sink, nil
 }
 
 // find returns a lease that belongs to the identity.
-func (s *Source) find(by, id string) (*lease, error) {
+func (s *Source) find(registrant, id string) (*lease, error) {
 	l := s.leases[id]
 	switch {
 	case s.sink == nil:
 		return nil, errNotRunning
 	case l == nil || l.pending:
 		return nil, errcode.New(errcode.NotFound, "register it again", "instance %q has no lease", id)
-	case l.Scope != by:
+	case l.Scope != registrant:
 		s.sink.CountUnauthorized()
 		return nil, errcode.New(errcode.Forbidden, "", "instance %s was registered by another identity", id)
 	}
@@ -195,14 +193,14 @@ func (s *Source) find(by, id string) (*lease, error) {
 }
 
 // Renew restarts a lease's TTL and submits the instance's self-report.
-func (s *Source) Renew(by, id string, report workload.Word) error {
+func (s *Source) Renew(registrant, id string, report workload.SelfReport) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	l, err := s.find(by, id)
+	l, err := s.find(registrant, id)
 	if err != nil {
 		return err
 	}
-	s.sink.Report(by, id, source.Readiness{State: workload.InstanceLive, SelfReport: report})
+	s.sink.Report(registrant, id, source.Readiness{State: workload.InstanceLive, SelfReport: report})
 	l.renewed = s.now
 	if l.Expired {
 		l.Expired, l.refusals = false, 0
@@ -212,10 +210,10 @@ func (s *Source) Renew(by, id string, report workload.Word) error {
 }
 
 // Deregister starts the planned removal of an instance.
-func (s *Source) Deregister(by, id string) error {
+func (s *Source) Deregister(registrant, id string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	l, err := s.find(by, id)
+	l, err := s.find(registrant, id)
 	if err != nil {
 		return err
 	}

@@ -21,14 +21,14 @@ func TestConformance(t *testing.T) {
 				var err error
 				for _, a := range addresses {
 					if ids[a] == "" {
-						if ids[a], err = s.Register(t.Context(), Registration{Service: "web", Address: a, By: "ann"}); err != nil {
+						if ids[a], err = s.Register(t.Context(), Registration{Service: "web", Address: a, Registrant: "ann"}); err != nil {
 							t.Fatal(err)
 						}
 					}
 				}
 				for a, id := range ids {
 					if slices.Contains(addresses, a) {
-						err = s.Renew("ann", id, workload.Word{})
+						err = s.Renew("ann", id, workload.SelfReport{})
 					} else {
 						err = s.Deregister("ann", id)
 						delete(ids, a)
@@ -46,7 +46,7 @@ func TestRegister_FailedWriteLeavesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Config{})
 		l := sourcetest.NewLeader(t, s)
-		r := Registration{Service: "web", Address: "10.0.0.1:80", By: "ann"}
+		r := Registration{Service: "web", Address: "10.0.0.1:80", Registrant: "ann"}
 		canceled, cancel := context.WithCancel(t.Context())
 		cancel()
 		if _, err := s.Register(canceled, r); errcode.CodeOf(err) != errcode.Unavailable {

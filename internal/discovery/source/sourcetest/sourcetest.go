@@ -99,7 +99,7 @@ func (l *Leader) Restart() {
 		OnChange: func(registry.Instance) {}, OnRemove: func(registry.Instance) {},
 		OnUnready: func(uint32, time.Time) {}, Wake: func() {},
 	}, nil)
-	for _, x := range l.reg.Of("web") {
+	for _, x := range l.reg.ByService("web") {
 		l.inventory.Restore(x, 1)
 	}
 	ctx, cancel := context.WithCancel(l.t.Context())
@@ -115,7 +115,7 @@ func (l *Leader) Tick(n int) {
 		l.inventory.Refresh(true)
 		l.mu.Lock()
 		l.inventory.Tick()
-		l.eval.Fold(evidence.Tick{Number: l.eval.Now() + 1})
+		l.eval.Advance(evidence.Tick{Number: l.eval.Now() + 1})
 		if err := l.inventory.Verify(); err != nil {
 			l.t.Error(err)
 		}
@@ -129,7 +129,7 @@ func (l *Leader) Expect(want ...string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var got []string
-	for _, x := range l.reg.Of("web") {
+	for _, x := range l.reg.ByService("web") {
 		if !x.Gone {
 			got = append(got, x.Address)
 		}
@@ -141,6 +141,6 @@ func (l *Leader) Expect(want ...string) {
 
 type noDeployments struct{}
 
-func (noDeployments) Knows(string) bool       { return false }
-func (noDeployments) Leaving(string) []string { return nil }
-func (noDeployments) Excluded(string) bool    { return false }
+func (noDeployments) HasService(string) bool        { return false }
+func (noDeployments) StoppingSlots(string) []string { return nil }
+func (noDeployments) Excluded(string) bool          { return false }

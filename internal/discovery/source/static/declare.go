@@ -16,24 +16,24 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
-// mostEndpoints of one external service.
-const mostEndpoints = 1000
+// maxEndpoints limits the size of a static service.
+const maxEndpoints = 1000
 
-// Declare replaces the endpoints of an external service; an empty list deletes the service.
-// Unchanged endpoints keep their IDs.
+// Declare replaces the endpoints of a static service; an empty list deletes the service. Unchanged
+// endpoints keep their IDs.
 func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpoint) (Service, error) {
 	next := Service{Service: name}
 	if err := naming.CheckServiceName(name); err != nil {
 		return next, err
 	}
-	claim, err := ownership.Claim(ctx, st, name, ownership.External)
+	claim, err := ownership.Claim(ctx, st, name, ownership.Static)
 	if err != nil {
 		return next, err
 	}
-	if n := len(endpoints); n > mostEndpoints {
-		return next, errcode.New(errcode.Invalid, "", "%d endpoints are too many: at most %d", n, mostEndpoints)
+	if n := len(endpoints); n > maxEndpoints {
+		return next, errcode.New(errcode.Invalid, "", "too many endpoints: %d exceeds the limit of %d", n, maxEndpoints)
 	}
-	was, version, found, err := records.Get[Service](ctx, st, Kind, name)
+	old, version, found, err := records.Get[Service](ctx, st, Kind, name)
 	if err != nil {
 		return next, err
 	}
@@ -45,8 +45,8 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 		if slices.ContainsFunc(next.Endpoints, same) {
 			continue
 		}
-		if i := slices.IndexFunc(was.Endpoints, same); i >= 0 {
-			x.ID = was.Endpoints[i].ID
+		if i := slices.IndexFunc(old.Endpoints, same); i >= 0 {
+			x.ID = old.Endpoints[i].ID
 		} else {
 			x.ID = ulid.Make().String()
 		}
@@ -61,7 +61,7 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 		tx.Delete(Kind, name, version)
 		tx.Add(ownership.Release(name))
 	default:
-		return next, errcode.New(errcode.NotFound, "name at least one endpoint to declare it", "external service %s is not declared", name)
+		return next, errcode.New(errcode.NotFound, "specify at least one endpoint to create it", "static service %s does not exist", name)
 	}
 	return next, tx.Commit(ctx, st)
 }
@@ -73,5 +73,5 @@ func checkEndpoint(address string) error {
 	if validate.Address(strings.ToLower(address)) == nil {
 		return nil
 	}
-	return errcode.New(errcode.Invalid, "say HOST:PORT, or a URL with http or https", "%q is no endpoint", address)
+	return errcode.New(errcode.Invalid, "use HOST:PORT, or an http or https URL", "invalid endpoint %q", address)
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // Kind is the store kind of a Service, keyed by service name.
-const Kind = "external"
+const Kind = "static"
 
 // Service is the declaration of a service's endpoints.
 type Service struct {
@@ -35,13 +35,10 @@ type Source struct {
 	Sequence func(kinds ...string) uint64
 }
 
-// Name implements source.Source.
-func (Source) Name() registry.Source { return registry.External }
+func (Source) Name() registry.Source { return registry.Static }
 
-// Traits implements source.Source.
 func (Source) Traits() source.Traits { return source.Traits{OutcomesOnly: true} }
 
-// Run implements source.Source.
 func (s Source) Run(ctx context.Context, sink source.Sink) {
 	var readAt uint64
 	var deleted []string // scopes that the previous tick emptied

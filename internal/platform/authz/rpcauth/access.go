@@ -14,98 +14,95 @@ import (
 // Socket names a kind of listening socket.
 type Socket string
 
-// The sockets between parts.
+// Listening sockets.
 const (
-	SocketControl     Socket = "control"      // API and streams, by TLS
+	SocketControl     Socket = "control"      // the control plane's API and streams, over TLS
 	SocketRelay       Socket = "relay"        // callers dial relays
-	SocketGatewayPoll Socket = "gateway-poll" // hosts dial gateways
-	SocketLocal       Socket = "local"        // the API by a UNIX socket
+	SocketGatewayHost Socket = "gateway-host" // hosts dial gateways
+	SocketLocal       Socket = "local"        // the API, over a Unix socket
 )
 
-// Who is the subject of a rule: a role with a valid identity, or one of the two
-// that are less.
-type Who string
+// Subject is the kind of peer to which a rule applies: a role, Anonymous or Expired.
+type Subject string
 
-// Peers that are no role.
+// Subjects for peers without a valid certificate.
 const (
-	Nobody  Who = "nobody"  // no certificate
-	Expired Who = "expired" // any role's, out of time
+	Anonymous Subject = "anonymous" // no certificate
+	Expired   Subject = "expired"   // an expired certificate of any role
 )
 
 // Rule lets one kind of peer call some procedures on one socket.
 type Rule struct {
-	Who    Who
-	Socket Socket
-	// Procedures are gRPC's full method names without the slash in front;
-	// "Service/*" is all of a service.
+	Subject Subject
+	Socket  Socket
+	// Procedures are full gRPC method names without the leading slash. "Service/*" matches all methods
+	// of a service.
 	Procedures []string
 }
 
 const (
 	procJoin  = "fairlead.v1.IdentityService/Join"
 	procRenew = "fairlead.v1.IdentityService/Renew"
-	// An operator makes callers, a host the identities of what it runs.
+	// Operators request caller identities, and hosts request service identities.
 	procIssueCaller  = "fairlead.v1.IdentityService/IssueCaller"
 	procIssueService = "fairlead.v1.IdentityService/IssueService"
 	procRevoke       = "fairlead.v1.IdentityService/RevokeIdentity"
 	procIdentities   = "fairlead.v1.IdentityService/ListIdentities"
-	procRefusals     = "fairlead.v1.IdentityService/FollowRefusals"
-	// What every caller does: hold views, and report what became of calls.
-	procSubscribe = "fairlead.v1.SubscriptionService/*"
-	procReport    = "fairlead.v1.EvidenceService/ReportOutcomes"
-	procMerged    = "fairlead.v1.EvidenceService/ReportMerged"
-	procRegister  = "fairlead.v1.RegistryService/*"
-	procResolve   = "fairlead.v1.ResolveService/*"
+	procRevocations  = "fairlead.v1.IdentityService/WatchRevocations"
+	procSubscribe    = "fairlead.v1.SubscriptionService/*"
+	procReport       = "fairlead.v1.EvidenceService/ReportOutcomes"
+	procMerged       = "fairlead.v1.EvidenceService/ReportMerged"
+	procRegister     = "fairlead.v1.RegistryService/*"
+	procResolve      = "fairlead.v1.ResolveService/*"
 )
 
-// Rules is the whole table: what is not in it is refused.
+// Rules returns the access table. Any call that it does not list is denied.
 func Rules() []Rule {
 	operatorAPI := []string{"fairlead.v1.ServiceAPIService/*", "fairlead.v1.AdminAPIService/*", "fairlead.v1.DiscoveryAPIService/*", procRegister, procResolve, procIssueCaller, procRevoke, procIdentities}
 	return []Rule{
-		{Nobody, SocketControl, []string{procJoin}},
+		{Anonymous, SocketControl, []string{procJoin}},
 		{Expired, SocketControl, []string{procRenew}},
-		{Who(identity.Host), SocketControl, []string{"fairlead.v1.HostControlService/*", procIssueService, procRenew}},
-		{Who(identity.Gateway), SocketControl, []string{"fairlead.v1.ViewService/*", procSubscribe, procReport, procRefusals, procRenew}},
-		{Who(identity.Relay), SocketControl, []string{procSubscribe, procReport, procMerged, procRefusals, procRenew}},
-		{Who(identity.Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},
-		{Who(identity.Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRenew}},
-		{Who(identity.Caller), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
-		{Who(identity.Service), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
-		{Who(identity.Operator), SocketControl, append([]string{procRenew}, operatorAPI...)},
-		{Who(identity.Operator), SocketLocal, operatorAPI},
-		{Who(identity.Gateway), SocketRelay, []string{procSubscribe, procReport}},
-		{Who(identity.Relay), SocketRelay, []string{procSubscribe, procReport}},
-		{Who(identity.Agent), SocketRelay, []string{procSubscribe, procReport}},
-		{Who(identity.Caller), SocketRelay, []string{procSubscribe, procReport}},
-		{Who(identity.Service), SocketRelay, []string{procSubscribe, procReport}},
-		{Who(identity.Host), SocketGatewayPoll, []string{"fairlead.v1.PollService/*"}},
-		// Control has no permissions of its own; it only forwards requests (see PrincipalHeader).
+		{Subject(identity.Host), SocketControl, []string{"fairlead.v1.HostControlService/*", procIssueService, procRenew}},
+		{Subject(identity.Gateway), SocketControl, []string{"fairlead.v1.RouteService/*", procSubscribe, procReport, procRevocations, procRenew}},
+		{Subject(identity.Relay), SocketControl, []string{procSubscribe, procReport, procMerged, procRevocations, procRenew}},
+		{Subject(identity.Prober), SocketControl, []string{"fairlead.v1.ProbeService/*", procRenew}},
+		{Subject(identity.Agent), SocketControl, []string{procSubscribe, procReport, procResolve, procRenew}},
+		{Subject(identity.Caller), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
+		{Subject(identity.Service), SocketControl, []string{procSubscribe, procReport, procResolve, procRegister, procRenew}},
+		{Subject(identity.Operator), SocketControl, append([]string{procRenew}, operatorAPI...)},
+		{Subject(identity.Operator), SocketLocal, operatorAPI},
+		{Subject(identity.Gateway), SocketRelay, []string{procSubscribe, procReport}},
+		{Subject(identity.Relay), SocketRelay, []string{procSubscribe, procReport}},
+		{Subject(identity.Agent), SocketRelay, []string{procSubscribe, procReport}},
+		{Subject(identity.Caller), SocketRelay, []string{procSubscribe, procReport}},
+		{Subject(identity.Service), SocketRelay, []string{procSubscribe, procReport}},
+		{Subject(identity.Host), SocketGatewayHost, []string{"fairlead.v1.CreditService/*"}},
+		// Replicas have no permissions of their own; they only forward requests (see PrincipalHeader).
 	}
 }
 
-// ErrForbidden is wrapped by every refusal of [May].
+// ErrForbidden is wrapped by every error from [Authorize].
 var ErrForbidden = errors.New("forbidden")
 
-// ForbiddenError says what was refused to whom.
+// ForbiddenError describes a denied call.
 type ForbiddenError struct {
 	Peer      identity.Peer
-	Who       Who
+	Subject   Subject
 	Socket    Socket
 	Procedure string
 }
 
 func (e *ForbiddenError) Error() string {
-	return fmt.Sprintf("forbidden: %s may not call %s on socket %s (known there as %s)", e.Peer, e.Procedure, e.Socket, e.Who)
+	return fmt.Sprintf("forbidden: %s may not call %s on the %s socket (access level: %s)", e.Peer, e.Procedure, e.Socket, e.Subject)
 }
 
-// Unwrap makes errors.Is(err, ErrForbidden) true.
 func (e *ForbiddenError) Unwrap() error { return ErrForbidden }
 
-// Hint says what the refused peer can do, or nothing.
+// Hint returns advice for the denied peer, if there is any.
 func (e *ForbiddenError) Hint() string {
-	switch e.Who {
-	case Nobody:
-		return "show a client certificate: join with a token, or use the operator credential"
+	switch e.Subject {
+	case Anonymous:
+		return "a client certificate is required: join with a token, or use the operator credential"
 	case Expired:
 		return "the identity has expired: renew it, or join again with a new token"
 	default:
@@ -113,46 +110,45 @@ func (e *ForbiddenError) Hint() string {
 	}
 }
 
-// whoIs returns the subject under which the access table lists the peer.
-func whoIs(p identity.Peer) Who {
+// subjectOf returns the subject under which the access table lists the peer.
+func subjectOf(p identity.Peer) Subject {
 	switch {
 	case p.Anonymous():
-		return Nobody
+		return Anonymous
 	case p.Expired:
 		return Expired
 	default:
-		return Who(p.ID.Role)
+		return Subject(p.ID.Role)
 	}
 }
 
-// May says whether the peer may call the procedure (a gRPC full method name,
-// with or without the slash in front) on the socket: nil, or a
-// [*ForbiddenError].
-func May(socket Socket, procedure string, peer identity.Peer) error {
+// Authorize returns a [*ForbiddenError] unless the peer may call the procedure on the socket. The
+// procedure is a full gRPC method name, with or without the leading slash.
+func Authorize(socket Socket, procedure string, peer identity.Peer) error {
 	procedure = strings.TrimPrefix(procedure, "/")
-	who := whoIs(peer)
-	// Only a UNIX socket makes a local peer, and nothing else comes by one.
+	subject := subjectOf(peer)
+	// Local peers are valid only on the Unix socket, which accepts no other peers.
 	if peer.Local == (socket == SocketLocal) {
 		for _, r := range Rules() {
-			if r.Who == who && r.Socket == socket && r.covers(procedure) {
+			if r.Subject == subject && r.Socket == socket && r.covers(procedure) {
 				return nil
 			}
 		}
 	}
-	return &ForbiddenError{Peer: peer, Who: who, Socket: socket, Procedure: procedure}
+	return &ForbiddenError{Peer: peer, Subject: subject, Socket: socket, Procedure: procedure}
 }
 
-// named says whether some rule is about the procedure.
-func named(procedure string) bool {
+// hasRule reports whether any rule covers the procedure.
+func hasRule(procedure string) bool {
 	procedure = strings.TrimPrefix(procedure, "/")
 	return slices.ContainsFunc(Rules(), func(r Rule) bool { return r.covers(procedure) })
 }
 
-// allowedText says in words what a peer may call on a socket.
-func allowedText(socket Socket, who Who) string {
+// allowedPathsHint lists the paths that subject may call on the socket.
+func allowedPathsHint(socket Socket, subject Subject) string {
 	var paths []string
 	for _, r := range Rules() {
-		if r.Who != who || r.Socket != socket {
+		if r.Subject != subject || r.Socket != socket {
 			continue
 		}
 		for _, p := range r.Procedures {
@@ -162,7 +158,7 @@ func allowedText(socket Socket, who Who) string {
 	if len(paths) == 0 {
 		return ""
 	}
-	return "paths are " + strings.Join(paths, " and ")
+	return "available paths are " + strings.Join(paths, " and ")
 }
 
 func (r Rule) covers(procedure string) bool {

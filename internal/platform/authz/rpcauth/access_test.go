@@ -27,7 +27,7 @@ func procedures() map[string][]string {
 	out := map[string][]string{}
 	for _, f := range []protoreflect.FileDescriptor{
 		fairleadv1.File_fairlead_v1_evidence_proto, fairleadv1.File_fairlead_v1_host_proto, fairleadv1.File_fairlead_v1_identity_proto,
-		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_poll_proto,
+		fairleadv1.File_fairlead_v1_operator_proto, fairleadv1.File_fairlead_v1_credit_proto,
 		fairleadv1.File_fairlead_v1_view_proto, fairleadv1.File_fairlead_v1_discovery_proto, fairleadv1.File_fairlead_v1_registry_proto, fairleadv1.File_fairlead_v1_resolve_proto,
 	} {
 		for i := range f.Services().Len() {
@@ -43,38 +43,38 @@ func procedures() map[string][]string {
 
 // allowed is the table of access as a reader would write it down.
 // :: socket, who → services or procedures
-var allowed = map[Socket]map[Who]string{
+var allowed = map[Socket]map[Subject]string{
 	SocketControl: {
-		Nobody:                 "IdentityService/Join",
-		Expired:                "IdentityService/Renew",
-		Who(identity.Control):  "",
-		Who(identity.Relay):    "SubscriptionService EvidenceService/ReportOutcomes EvidenceService/ReportMerged IdentityService/FollowRefusals IdentityService/Renew",
-		Who(identity.Prober):   "ProbeService IdentityService/Renew",
-		Who(identity.Agent):    "SubscriptionService EvidenceService/ReportOutcomes ResolveService IdentityService/Renew",
-		Who(identity.Caller):   "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
-		Who(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
-		Who(identity.Gateway):  "ViewService IdentityService/FollowRefusals SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
-		Who(identity.Host):     "HostControlService IdentityService/IssueService IdentityService/Renew",
-		Who(identity.Operator): "ServiceAPIService AdminAPIService DiscoveryAPIService RegistryService ResolveService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
+		Anonymous:                  "IdentityService/Join",
+		Expired:                    "IdentityService/Renew",
+		Subject(identity.Control):  "",
+		Subject(identity.Relay):    "SubscriptionService EvidenceService/ReportOutcomes EvidenceService/ReportMerged IdentityService/WatchRevocations IdentityService/Renew",
+		Subject(identity.Prober):   "ProbeService IdentityService/Renew",
+		Subject(identity.Agent):    "SubscriptionService EvidenceService/ReportOutcomes ResolveService IdentityService/Renew",
+		Subject(identity.Caller):   "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
+		Subject(identity.Service):  "SubscriptionService EvidenceService/ReportOutcomes ResolveService RegistryService IdentityService/Renew",
+		Subject(identity.Gateway):  "RouteService IdentityService/WatchRevocations SubscriptionService EvidenceService/ReportOutcomes IdentityService/Renew",
+		Subject(identity.Host):     "HostControlService IdentityService/IssueService IdentityService/Renew",
+		Subject(identity.Operator): "ServiceAPIService AdminAPIService DiscoveryAPIService RegistryService ResolveService IdentityService/IssueCaller IdentityService/RevokeIdentity IdentityService/ListIdentities IdentityService/Renew",
 	},
-	SocketGatewayPoll: {
-		Nobody: "", Expired: "", Who(identity.Control): "", Who(identity.Relay): "", Who(identity.Prober): "", Who(identity.Agent): "",
-		Who(identity.Gateway): "", Who(identity.Operator): "", Who(identity.Host): "PollService", Who(identity.Caller): "", Who(identity.Service): "",
+	SocketGatewayHost: {
+		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Relay): "", Subject(identity.Prober): "", Subject(identity.Agent): "",
+		Subject(identity.Gateway): "", Subject(identity.Operator): "", Subject(identity.Host): "CreditService", Subject(identity.Caller): "", Subject(identity.Service): "",
 	},
 	SocketRelay: {
-		Nobody: "", Expired: "", Who(identity.Control): "", Who(identity.Prober): "", Who(identity.Operator): "", Who(identity.Host): "",
-		Who(identity.Gateway): "SubscriptionService EvidenceService/ReportOutcomes",
-		Who(identity.Relay):   "SubscriptionService EvidenceService/ReportOutcomes",
-		Who(identity.Agent):   "SubscriptionService EvidenceService/ReportOutcomes",
-		Who(identity.Caller):  "SubscriptionService EvidenceService/ReportOutcomes",
-		Who(identity.Service): "SubscriptionService EvidenceService/ReportOutcomes",
+		Anonymous: "", Expired: "", Subject(identity.Control): "", Subject(identity.Prober): "", Subject(identity.Operator): "", Subject(identity.Host): "",
+		Subject(identity.Gateway): "SubscriptionService EvidenceService/ReportOutcomes",
+		Subject(identity.Relay):   "SubscriptionService EvidenceService/ReportOutcomes",
+		Subject(identity.Agent):   "SubscriptionService EvidenceService/ReportOutcomes",
+		Subject(identity.Caller):  "SubscriptionService EvidenceService/ReportOutcomes",
+		Subject(identity.Service): "SubscriptionService EvidenceService/ReportOutcomes",
 	},
 }
 
-func isAllowed(socket Socket, who Who, procedure string) bool {
+func isAllowed(socket Socket, subject Subject, procedure string) bool {
 	short := strings.TrimPrefix(procedure, "fairlead.v1.")
 	service, _, _ := strings.Cut(short, "/")
-	for _, f := range strings.Fields(allowed[socket][who]) {
+	for _, f := range strings.Fields(allowed[socket][subject]) {
 		if f == short || f == service {
 			return true
 		}
@@ -82,14 +82,14 @@ func isAllowed(socket Socket, who Who, procedure string) bool {
 	return false
 }
 
-func peerFor(who Who) identity.Peer {
-	switch who {
-	case Nobody:
+func peerFor(subject Subject) identity.Peer {
+	switch subject {
+	case Anonymous:
 		return identity.Peer{}
 	case Expired:
 		return identity.Peer{ID: identity.ID{TrustDomain: identity.DefaultTrustDomain, Role: identity.Host, Name: "x"}, Expired: true}
 	default:
-		return identity.Peer{ID: identity.ID{TrustDomain: identity.DefaultTrustDomain, Role: identity.Role(who), Name: "x"}}
+		return identity.Peer{ID: identity.ID{TrustDomain: identity.DefaultTrustDomain, Role: identity.Role(subject), Name: "x"}}
 	}
 }
 
@@ -98,31 +98,31 @@ func TestEveryRowOfTheTableIsAllowedAndAllElseRefused(t *testing.T) {
 		if len(rows) != len(identity.Roles())+2 {
 			t.Errorf("the test's table has %d rows for %s", len(rows), socket)
 		}
-		for who := range rows {
+		for subject := range rows {
 			for _, methods := range procedures() {
 				for _, procedure := range methods {
-					err := May(socket, "/"+procedure, peerFor(who))
-					checkMay(t, err, isAllowed(socket, who, procedure), who, socket, procedure)
+					err := Authorize(socket, "/"+procedure, peerFor(subject))
+					checkMay(t, err, isAllowed(socket, subject, procedure), subject, socket, procedure)
 				}
 			}
 		}
 	}
 }
 
-func checkMay(t *testing.T, err error, allow bool, who Who, socket Socket, procedure string) {
+func checkMay(t *testing.T, err error, allow bool, subject Subject, socket Socket, procedure string) {
 	t.Helper()
 	if allow {
 		if err != nil {
-			t.Errorf("%s on %s calling %s: %v", who, socket, procedure, err)
+			t.Errorf("%s on %s calling %s: %v", subject, socket, procedure, err)
 		}
 		return
 	}
 	var forbidden *ForbiddenError
 	if !errors.As(err, &forbidden) || !errors.Is(err, ErrForbidden) {
-		t.Errorf("%s on %s calling %s was allowed, or refused oddly: %v", who, socket, procedure, err)
+		t.Errorf("%s on %s calling %s was allowed, or refused oddly: %v", subject, socket, procedure, err)
 		return
 	}
-	for _, part := range []string{string(who), string(socket), procedure} {
+	for _, part := range []string{string(subject), string(socket), procedure} {
 		if !strings.Contains(err.Error(), part) {
 			t.Errorf("refusal %q does not name %q", err, part)
 		}
@@ -147,20 +147,20 @@ func TestEveryProcedureOfTheContractCanBeCalledBySomeone(t *testing.T) {
 	for _, r := range Rules() {
 		for _, p := range r.Procedures {
 			if !known[p] {
-				t.Errorf("rule for %s on %s names %s, which is not in the contract", r.Who, r.Socket, p)
+				t.Errorf("rule for %s on %s names %s, which is not in the contract", r.Subject, r.Socket, p)
 			}
 		}
 	}
 }
 
 func TestAPathThatIsNoProcedureIsRefused(t *testing.T) {
-	p := peerFor(Who(identity.Host))
+	p := peerFor(Subject(identity.Host))
 	for _, path := range []string{
 		"", "/", "//", "/fairlead.v1.HostControlService", "/fairlead.v1.HostControlService/",
 		"/fairlead.v1.HostControlService/a/b", "/fairlead.v1.HostControlService/*/x", "/x/fairlead.v1.HostControlService/Attach",
 		"//fairlead.v1.HostControlService/Attach", "/fairlead.v1.hostcontrolservice/Attach", "/HostControlService/Attach",
 	} {
-		if err := May(SocketControl, path, p); !errors.Is(err, ErrForbidden) {
+		if err := Authorize(SocketControl, path, p); !errors.Is(err, ErrForbidden) {
 			t.Errorf("%q: %v", path, err)
 		}
 	}
@@ -168,8 +168,8 @@ func TestAPathThatIsNoProcedureIsRefused(t *testing.T) {
 
 func TestALocalOperatorIsOneOnTheLocalSocketOnly(t *testing.T) {
 	const api, join = "/fairlead.v1.ServiceAPIService/Deploy", "/" + procJoin
-	local, remote := identity.LocalOperator("root"), peerFor(Who(identity.Operator))
-	if err := May(SocketLocal, api, local); err != nil {
+	local, remote := identity.LocalOperator("root"), peerFor(Subject(identity.Operator))
+	if err := Authorize(SocketLocal, api, local); err != nil {
 		t.Error(err)
 	}
 	for _, c := range []struct {
@@ -177,7 +177,7 @@ func TestALocalOperatorIsOneOnTheLocalSocketOnly(t *testing.T) {
 		procedure string
 		peer      identity.Peer
 	}{{SocketControl, api, local}, {SocketLocal, api, remote}, {SocketLocal, join, local}, {SocketLocal, api, identity.Peer{}}} {
-		if err := May(c.socket, c.procedure, c.peer); !errors.Is(err, ErrForbidden) {
+		if err := Authorize(c.socket, c.procedure, c.peer); !errors.Is(err, ErrForbidden) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
@@ -188,64 +188,64 @@ func TestALocalOperatorIsOneOnTheLocalSocketOnly(t *testing.T) {
 // expired, on the connections that are open and on new ones.
 func TestTheTableHoldsOverRealTLS(t *testing.T) {
 	p := startPlane(t, nil)
-	creds := map[Who]credentials.TransportCredentials{}
+	creds := map[Subject]credentials.TransportCredentials{}
 	for _, role := range identity.Roles() {
-		creds[Who(role)] = identity.ClientCredentials(newRole(t, p.authority, role, "x", time.Now), identity.Control)
+		creds[Subject(role)] = identity.ClientCredentials(newRole(t, p.authority, role, "x", time.Now), identity.Control)
 	}
 	open := dialAll(t, p, creds)
-	for who, conn := range open {
-		callAll(t, conn, who)
+	for subject, conn := range open {
+		callAll(t, conn, subject)
 	}
 	nobody := dialGRPC(t, p.addr, credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}))
-	callAll(t, nobody, Nobody)
+	callAll(t, nobody, Anonymous)
 
 	p.serverNow.add(31 * 24 * time.Hour)
-	for _, conns := range []map[Who]*grpc.ClientConn{open, dialAll(t, p, creds)} {
+	for _, conns := range []map[Subject]*grpc.ClientConn{open, dialAll(t, p, creds)} {
 		for _, conn := range conns {
 			callAll(t, conn, Expired)
 		}
 	}
-	callAll(t, nobody, Nobody)
+	callAll(t, nobody, Anonymous)
 }
 
-func dialAll(t *testing.T, p *plane, creds map[Who]credentials.TransportCredentials) map[Who]*grpc.ClientConn {
+func dialAll(t *testing.T, p *plane, creds map[Subject]credentials.TransportCredentials) map[Subject]*grpc.ClientConn {
 	t.Helper()
-	out := map[Who]*grpc.ClientConn{}
-	for who, c := range creds {
-		out[who] = dialGRPC(t, p.addr, c)
+	out := map[Subject]*grpc.ClientConn{}
+	for subject, c := range creds {
+		out[subject] = dialGRPC(t, p.addr, c)
 	}
 	return out
 }
 
-func callAll(t *testing.T, conn *grpc.ClientConn, who Who) {
+func callAll(t *testing.T, conn *grpc.ClientConn, subject Subject) {
 	t.Helper()
 	for _, methods := range procedures() {
 		for _, procedure := range methods {
 			_, err := callGRPC(t, conn, procedure)
-			checkCall(t, err, isAllowed(SocketControl, who, procedure), who, procedure)
+			checkCall(t, err, isAllowed(SocketControl, subject, procedure), subject, procedure)
 		}
 	}
 }
 
-func checkCall(t *testing.T, err error, allow bool, who Who, procedure string) {
+func checkCall(t *testing.T, err error, allow bool, subject Subject, procedure string) {
 	t.Helper()
 	want := errcode.Forbidden
-	if who == Nobody {
+	if subject == Anonymous {
 		want = errcode.Unauthenticated
 	}
 	if allow {
 		want = ""
 	}
 	if got := errcode.CodeOf(err); got != want {
-		t.Errorf("%s calling %s: %v (code %q, want %q)", who, procedure, err, got, want)
+		t.Errorf("%s calling %s: %v (code %q, want %q)", subject, procedure, err, got, want)
 	}
 }
 
 func TestAGatewaysPollSocketIsForHostsOnly(t *testing.T) {
 	a := newAuthority(t, time.Now)
 	gateway := newRole(t, a, identity.Gateway, "g", time.Now)
-	addr := servePoll(t, gateway, Guard{Socket: SocketGatewayPoll})
-	const poll = "fairlead.v1.PollService/Poll"
+	addr := servePoll(t, gateway, Guard{Socket: SocketGatewayHost})
+	const poll = "fairlead.v1.CreditService/Exchange"
 	for _, role := range identity.Roles() {
 		conn := dialGRPC(t, addr, identity.ClientCredentials(newRole(t, a, role, "x", time.Now), identity.Gateway))
 		got, err := callGRPC(t, conn, poll)
@@ -287,11 +287,11 @@ func TestAStreamEndsWithTheIdentityThatOpenedIt(t *testing.T) {
 	server := newClock()
 	gateway := newRole(t, a, identity.Gateway, "g", server.now)
 	server.add(leafOf(t, host).NotAfter.Sub(server.now()) - time.Second)
-	addr := servePoll(t, gateway, Guard{Socket: SocketGatewayPoll, Now: server.now})
+	addr := servePoll(t, gateway, Guard{Socket: SocketGatewayHost, Now: server.now})
 	conn := dialGRPC(t, addr, identity.ClientCredentials(host, identity.Gateway))
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	stream := must[grpc.ClientStream](t)(conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, "/fairlead.v1.PollService/Poll"))
+	stream := must[grpc.ClientStream](t)(conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, "/fairlead.v1.CreditService/Exchange"))
 	if err := stream.RecvMsg(new(wrapperspb.StringValue)); errcode.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("the stream ended by %v, not by its connection's end", err)
 	}

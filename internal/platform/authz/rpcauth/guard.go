@@ -17,18 +17,17 @@ import (
 
 var errNoTLS = errors.New("the connection does not use TLS")
 
-// Guard asks [May] before every call on one socket, and puts the [Peer] into
-// the context of what it lets through.
+// Guard authorizes every call on one socket and adds the [identity.Peer] to the call's context.
 type Guard struct {
 	Socket Socket
-	// Now is time.Now when nil. A connection can outlive its certificate.
+	// Now defaults to time.Now. Expiry is checked per call, because a connection can outlive its
+	// certificate.
 	Now func() time.Time
 	// Revoked is checked on every call. It may be nil.
-	Revoked *identity.Refusals
+	Revoked *identity.RevocationList
 }
 
-// LocalMiddleware is the guard of a handler on a UNIX socket: its peer is
-// LocalOperator(name).
+// LocalMiddleware guards a handler on a Unix socket, treating every client as the named operator.
 func LocalMiddleware(name string, next http.Handler) http.Handler {
 	guard := Guard{Socket: SocketLocal}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -36,28 +35,28 @@ func LocalMiddleware(name string, next http.Handler) http.Handler {
 	})
 }
 
-// PrincipalHeader carries the SPIFFE ID of the client whose request a standby forwards to the
-// leader. The request is authorized and recorded as that client's. The header is ignored unless
-// the connection is authenticated as control.
+// PrincipalHeader carries the SPIFFE ID of the client whose request a standby forwards to the leader.
+// The request is authorized and recorded as that client's. The header is ignored unless the peer is a
+// control-plane replica.
 const PrincipalHeader = "Fairlead-Principal"
 
-// HTTP guards a handler that is reached by TLS.
+// HTTP guards a handler that is served over TLS.
 func (g Guard) HTTP(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.TLS == nil {
-			Refuse(w, r, errcode.New(errcode.Unauthenticated, "", "this API is served by TLS only"))
+			WriteError(w, r, errcode.New(errcode.Unauthenticated, "", "this API requires TLS"))
 			return
 		}
 		guard := g
 		p, err := identity.PeerAt(*r.TLS, g.now())
-		if principal := r.Header.Get(PrincipalHeader); principal != "" && whoIs(p) == Who(identity.Control) {
+		if principal := r.Header.Get(PrincipalHeader); principal != "" && subjectOf(p) == Subject(identity.Control) {
 			// The standby enforces revocation, because only it knows whether the client used
 			// the local socket, which is exempt.
 			p, guard.Revoked = identity.Peer{}, nil
 			p.ID, err = identity.ParseID(principal)
 		}
 		if err != nil {
-			Refuse(w, r, errcode.Wrap(errcode.Unauthenticated, "", err))
+			WriteError(w, r, errcode.Wrap(errcode.Unauthenticated, "", err))
 			return
 		}
 		guard.serve(w, r, p, next)
@@ -70,18 +69,17 @@ func (g Guard) serve(w http.ResponseWriter, r *http.Request, p identity.Peer, ne
 	stop := g.Revoked.OnRevoke(p, cancel)
 	defer stop()
 	if err := g.check(r.URL.Path, p); err != nil {
-		Refuse(w, r, err)
+		WriteError(w, r, err)
 		return
 	}
 	next.ServeHTTP(w, r.WithContext(identity.ContextWithPeer(ctx, p)))
 }
 
-// Refuse answers a request with an error in the request's own protocol:
-// Connect, gRPC or plain HTTP.
-func Refuse(w http.ResponseWriter, r *http.Request, err error) {
+// WriteError responds with err in the request's protocol: Connect, gRPC or plain HTTP.
+func WriteError(w http.ResponseWriter, r *http.Request, err error) {
 	writer := connect.NewErrorWriter()
 	if writer.IsSupported(r) {
-		// The peer that went away meanwhile cannot be told.
+		// The write fails only if the client has disconnected.
 		_ = writer.Write(w, r, errcode.ToConnect(err))
 		return
 	}
@@ -114,7 +112,7 @@ func (g Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo
 	if err != nil {
 		return errcode.ToGRPC(err)
 	}
-	return handler(srv, &knownStream{ServerStream: ss, ctx: ctx})
+	return handler(srv, &authorizedStream{ServerStream: ss, ctx: ctx})
 }
 
 func (g Guard) admit(ctx context.Context, procedure string) (context.Context, error) {
@@ -140,27 +138,27 @@ func (g Guard) grpcPeer(ctx context.Context) (identity.Peer, error) {
 	return identity.PeerAt(info.State, g.now())
 }
 
-// check gives the refusal its code: who is not known is told so, and who asks
-// for what nobody may call learns what there is.
+// check authorizes a call. It returns Unauthenticated for a denied anonymous peer, NotFound for an
+// unknown procedure, and Forbidden for any other denial.
 func (g Guard) check(procedure string, p identity.Peer) error {
 	for _, id := range p.RevocableIDs() {
-		if g.Revoked.Refused(id) {
+		if g.Revoked.Contains(id) {
 			const hint = "revocation is permanent: use a new name; see `fairlead identity list`"
-			err := errcode.New(errcode.Forbidden, hint, "%w: %s was revoked", identity.ErrRefused, id)
+			err := errcode.New(errcode.Forbidden, hint, "%w: %s", identity.ErrRevoked, id)
 			err.Reason = errcode.ReasonRevoked
 			return err
 		}
 	}
-	err := May(g.Socket, procedure, p)
+	err := Authorize(g.Socket, procedure, p)
 	var forbidden *ForbiddenError
 	if !errors.As(err, &forbidden) {
 		return err
 	}
-	if forbidden.Who == Nobody {
+	if forbidden.Subject == Anonymous {
 		return errcode.Wrap(errcode.Unauthenticated, forbidden.Hint(), err)
 	}
-	if !named(procedure) {
-		return errcode.New(errcode.NotFound, allowedText(g.Socket, forbidden.Who), "there is nothing at %q", procedure)
+	if !hasRule(procedure) {
+		return errcode.New(errcode.NotFound, allowedPathsHint(g.Socket, forbidden.Subject), "unknown API path %q", procedure)
 	}
 	return errcode.Wrap(errcode.Forbidden, forbidden.Hint(), err)
 }
@@ -172,9 +170,9 @@ func (g Guard) now() time.Time {
 	return g.Now()
 }
 
-type knownStream struct {
+type authorizedStream struct {
 	grpc.ServerStream
 	ctx context.Context
 }
 
-func (s *knownStream) Context() context.Context { return s.ctx }
+func (s *authorizedStream) Context() context.Context { return s.ctx }

@@ -28,7 +28,7 @@ func operatorConfig(t *testing.T, p *plane) (dir string, cfg *tls.Config) {
 
 func TestOnePortServesStreamsOfRolesAndTheOperatorAPI(t *testing.T) {
 	p := startPlane(t, nil)
-	const who = "spiffe://fairlead/operator/jane"
+	const subject = "spiffe://fairlead/operator/jane"
 
 	host := dialGRPC(t, p.addr, identity.ClientCredentials(newRole(t, p.authority, identity.Host, "h1", time.Now), identity.Control))
 	for procedure, want := range map[string]string{
@@ -47,18 +47,18 @@ func TestOnePortServesStreamsOfRolesAndTheOperatorAPI(t *testing.T) {
 		"HTTP/1.1": func() (string, error) { return callConnect(t, h1, p.addr, api, connect.WithProtoJSON()) },
 		"HTTP/2.0": func() (string, error) { return callConnect(t, h2, p.addr, api, connect.WithGRPC()) },
 	} {
-		if got, err := call(); err != nil || got != "connect "+name+" "+who {
+		if got, err := call(); err != nil || got != "connect "+name+" "+subject {
 			t.Errorf("operator by %s: %q, %v", name, got, err)
 		}
 	}
 	res := must[*http.Response](t)(h1.Post("https://"+p.addr+"/"+api, "application/json", strings.NewReader(`"x"`)))
 	body := must[[]byte](t)(io.ReadAll(res.Body))
-	if err := res.Body.Close(); err != nil || string(body) != `"connect HTTP/1.1 `+who+`"` {
+	if err := res.Body.Close(); err != nil || string(body) != `"connect HTTP/1.1 `+subject+`"` {
 		t.Errorf("operator by plain JSON: %s, %v", body, err)
 	}
 
 	operator := dialGRPC(t, p.addr, credentials.NewTLS(cfg))
-	if got, err := callGRPC(t, operator, api); err != nil || got != "connect HTTP/2.0 "+who {
+	if got, err := callGRPC(t, operator, api); err != nil || got != "connect HTTP/2.0 "+subject {
 		t.Errorf("operator by grpc-go: %q, %v", got, err)
 	}
 }

@@ -59,9 +59,9 @@ func must[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-func newAuthority(t *testing.T, now func() time.Time) *identity.Authority {
+func newAuthority(t *testing.T, now func() time.Time) *identity.CA {
 	t.Helper()
-	a := must[*identity.Authority](t)(identity.OpenAuthority(filepath.Join(t.TempDir(), "authority"), identity.AuthorityOptions{Now: now}))
+	a := must[*identity.CA](t)(identity.OpenCA(filepath.Join(t.TempDir(), "authority"), identity.CAOptions{Now: now}))
 	t.Cleanup(func() {
 		if err := a.Close(); err != nil {
 			t.Error(err)
@@ -75,7 +75,7 @@ func newKeystore(t *testing.T, now func() time.Time) *identity.Keystore {
 	return must[*identity.Keystore](t)(identity.OpenKeystore(filepath.Join(t.TempDir(), "keys"), identity.WithClock(now)))
 }
 
-func newRole(t *testing.T, a *identity.Authority, role identity.Role, name string, now func() time.Time) *identity.Keystore {
+func newRole(t *testing.T, a *identity.CA, role identity.Role, name string, now func() time.Time) *identity.Keystore {
 	t.Helper()
 	k := newKeystore(t, now)
 	if err := a.Issue(k, identity.ID{TrustDomain: a.TrustDomain(), Role: role, Name: name}); err != nil {
@@ -87,7 +87,7 @@ func newRole(t *testing.T, a *identity.Authority, role identity.Role, name strin
 // plane is a control's socket: the guard over handlers that answer every
 // procedure with who called it by what.
 type plane struct {
-	authority *identity.Authority
+	authority *identity.CA
 	control   *identity.Keystore
 	addr      string
 	serverNow *clock

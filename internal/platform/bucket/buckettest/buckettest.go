@@ -1,5 +1,4 @@
-// Package buckettest is the suite that every implementation of bucket.Bucket
-// passes: one subtest per promise. Read [Run] first.
+// Package buckettest is the conformance suite for implementations of bucket.Bucket.
 package buckettest
 
 import (
@@ -18,22 +17,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 )
 
-// Run runs the suite; open gives each subtest an empty bucket.
+// Run runs the suite. open must return an empty bucket for each subtest.
 func Run(t *testing.T, open func(t *testing.T) bucket.Bucket) {
-	// :: promise → its test
 	for name, test := range map[string]func(*testing.T, bucket.Bucket){
-		"ABlobIsKeptByteForByte":                               testRoundTrip,
-		"WhatDoesNotExistIsNotFound":                           testNotFound,
-		"IfAbsentRefusesANameThatIsTaken":                      testIfAbsent,
-		"OfPutsIfAbsentExactlyOneWins":                         testIfAbsentRace,
-		"APutReplacesWholeAndReadersKeepWhatTheyOpened":        testReplace,
-		"APutThatFailsLeavesWhatWasThere":                      testFailedPut,
-		"AListIsOrderedAndHasThePrefix":                        testList,
-		"ADeletedBlobIsGoneAndDeletingAgainIsNoError":          testDelete,
-		"ARetainedBlobIsNeitherDeletedNorReplacedBeforeItsDay": testRetained,
-		"ABadNameIsRefused":                                    testBadNames,
-		"AReaderSeesOneWholeBlobUnderConcurrentWrites":         testConcurrent,
-		"AnEndedContextDoesNothing":                            testEndedContext,
+		"RoundTrip":                       testRoundTrip,
+		"NotFound":                        testNotFound,
+		"PutIfAbsent_RejectsExistingName": testIfAbsent,
+		"PutIfAbsent_OneWinner":           testIfAbsentRace,
+		"Put_ReplacesAtomically":          testReplace,
+		"Put_FailureChangesNothing":       testFailedPut,
+		"List_OrderAndPrefix":             testList,
+		"Delete_Idempotent":               testDelete,
+		"Retention":                       testRetained,
+		"InvalidNames":                    testBadNames,
+		"ConcurrentReadsAndWrites":        testConcurrent,
+		"CanceledContext":                 testCanceledContext,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, open(t)) })
 	}
@@ -57,11 +55,11 @@ func read(b bucket.Bucket, name string) (string, bucket.Info, error) {
 	return string(content), i, errors.Join(err, r.Close())
 }
 
-func holds(t *testing.T, b bucket.Bucket, name, content string) {
+func wantContent(t *testing.T, b bucket.Bucket, name, content string) {
 	t.Helper()
 	got, _, err := read(b, name)
 	if err != nil || got != content {
-		t.Fatalf("%s holds %.40q (%d bytes), %v; want %.40q", name, got, len(got), err, content)
+		t.Fatalf("blob %s = %.40q (%d bytes), %v; want %.40q", name, got, len(got), err, content)
 	}
 }
 
@@ -77,16 +75,16 @@ func testRoundTrip(t *testing.T, b bucket.Bucket) {
 	for name, content := range map[string]string{"empty": "", "a": "x", "a/b": "y", "a/b/c d/é=+.%2f": "z", "a.": "w", "big": string(big)} {
 		i := put(t, b, name, content)
 		if i.Name != name || i.Size != int64(len(content)) || time.Since(i.Modified).Abs() > time.Hour {
-			t.Fatalf("put %s gave %+v", name, i)
+			t.Fatalf("Put(%s) returned incorrect info %+v", name, i)
 		}
-		holds(t, b, name, content)
+		wantContent(t, b, name, content)
 		_, opened, _ := read(b, name)
 		stat, err := b.Stat(t.Context(), name)
 		if err != nil || stat.Size != i.Size || stat.Name != name || opened.Size != i.Size || opened.Name != name {
-			t.Fatalf("stat %s gave %+v, open %+v, %v", name, stat, opened, err)
+			t.Fatalf("blob %s: info differs from Put: Stat = %+v, Open = %+v, error %v", name, stat, opened, err)
 		}
 	}
-	holds(t, b, "a", "x")
+	wantContent(t, b, "a", "x")
 }
 
 func testNotFound(t *testing.T, b bucket.Bucket) {
@@ -105,44 +103,44 @@ func testIfAbsent(t *testing.T, b bucket.Bucket) {
 	}
 	_, err := b.Put(t.Context(), "a/b", strings.NewReader("second"), true)
 	wantError(t, err, bucket.ErrExists)
-	holds(t, b, "a/b", "first")
+	wantContent(t, b, "a/b", "first")
 }
 
 func testRetained(t *testing.T, b bucket.Bucket) {
-	kept := bucket.Retained("a/b", time.Now())
-	put(t, b, kept, "first")
-	wantError(t, b.Delete(t.Context(), kept), bucket.ErrRetained)
-	_, err := b.Put(t.Context(), kept, strings.NewReader("second"), false)
+	retained := bucket.WithRetention("a/b", time.Now())
+	put(t, b, retained, "first")
+	wantError(t, b.Delete(t.Context(), retained), bucket.ErrRetained)
+	_, err := b.Put(t.Context(), retained, strings.NewReader("second"), false)
 	wantError(t, err, bucket.ErrExists)
-	holds(t, b, kept, "first")
-	over := bucket.Retained("a/b", time.Now().AddDate(0, 0, -1))
-	put(t, b, over, "old")
-	if err := b.Delete(t.Context(), over); err != nil {
-		t.Fatalf("a day after its day it is not deleted: %v", err)
+	wantContent(t, b, retained, "first")
+	expired := bucket.WithRetention("a/b", time.Now().AddDate(0, 0, -1))
+	put(t, b, expired, "old")
+	if err := b.Delete(t.Context(), expired); err != nil {
+		t.Fatalf("Delete after the retention date: %v", err)
 	}
-	_, _, err = read(b, over)
+	_, _, err = read(b, expired)
 	wantError(t, err, bucket.ErrNotFound)
 }
 
 func testIfAbsentRace(t *testing.T, b bucket.Bucket) {
-	var all sync.WaitGroup
-	won := make(chan string, 8)
+	var wg sync.WaitGroup
+	winners := make(chan string, 8)
 	for i := range 8 {
-		all.Go(func() {
+		wg.Go(func() {
 			content := strings.Repeat(fmt.Sprint(i), 100_000)
 			_, err := b.Put(t.Context(), "x/y", strings.NewReader(content), true)
 			if err == nil {
-				won <- content
+				winners <- content
 			} else if !errors.Is(err, bucket.ErrExists) {
 				t.Errorf("got %v, want %v", err, bucket.ErrExists)
 			}
 		})
 	}
-	all.Wait()
-	if len(won) != 1 {
-		t.Fatalf("%d won, want one", len(won))
+	wg.Wait()
+	if len(winners) != 1 {
+		t.Fatalf("%d concurrent puts succeeded, want 1", len(winners))
 	}
-	holds(t, b, "x/y", <-won)
+	wantContent(t, b, "x/y", <-winners)
 }
 
 func testReplace(t *testing.T, b bucket.Bucket) {
@@ -154,27 +152,27 @@ func testReplace(t *testing.T, b bucket.Bucket) {
 	put(t, b, "a", "second one")
 	old, err := io.ReadAll(r)
 	if err := errors.Join(err, r.Close()); err != nil || string(old) != "first" {
-		t.Fatalf("the reader got %q, %v", old, err)
+		t.Fatalf("reader opened before Put got %q, %v; want the old content", old, err)
 	}
-	holds(t, b, "a", "second one")
+	wantContent(t, b, "a", "second one")
 }
 
 func testFailedPut(t *testing.T, b bucket.Bucket) {
 	put(t, b, "a", "first")
-	broken := errors.New("the source broke")
+	errRead := errors.New("injected read error")
 	for _, name := range []string{"a", "new"} {
-		source := io.MultiReader(strings.NewReader(strings.Repeat("x", 1<<20)), iotest.ErrReader(broken))
+		source := io.MultiReader(strings.NewReader(strings.Repeat("x", 1<<20)), iotest.ErrReader(errRead))
 		_, err := b.Put(t.Context(), name, source, false)
-		wantError(t, err, broken)
+		wantError(t, err, errRead)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	source := io.MultiReader(strings.NewReader("x"), readerFunc(func([]byte) (int, error) { cancel(); return 0, nil }))
 	_, err := b.Put(ctx, "new", source, false)
 	wantError(t, err, context.Canceled)
-	holds(t, b, "a", "first")
+	wantContent(t, b, "a", "first")
 	list, err := b.List(t.Context(), "")
 	if err != nil || len(list) != 1 {
-		t.Fatalf("the list is %v, %v", list, err)
+		t.Fatalf("List = %v, %v; want 1 blob", list, err)
 	}
 }
 
@@ -185,7 +183,7 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 func testList(t *testing.T, b bucket.Bucket) {
 	list, err := b.List(t.Context(), "")
 	if err != nil || len(list) != 0 {
-		t.Fatalf("an empty bucket lists %v, %v", list, err)
+		t.Fatalf("List of an empty bucket = %v, %v; want no blobs", list, err)
 	}
 	names := []string{"a", "a-b", "a/b", "a/b/c", "a/bc", "a/d", "ab/c", "b", "é"}
 	for _, n := range slices.Backward(names) {
@@ -203,11 +201,11 @@ func testList(t *testing.T, b bucket.Bucket) {
 		for _, i := range list {
 			got = append(got, i.Name)
 			if i.Size != int64(len(i.Name)) {
-				t.Errorf("%s has size %d", i.Name, i.Size)
+				t.Errorf("List reports blob %s with incorrect size %d", i.Name, i.Size)
 			}
 		}
 		if !slices.Equal(got, want) {
-			t.Errorf("list %q gave %v, want %v", prefix, got, want)
+			t.Errorf("List(%q) = %v, want %v", prefix, got, want)
 		}
 	}
 }
@@ -222,9 +220,9 @@ func testDelete(t *testing.T, b bucket.Bucket) {
 	}
 	_, err := b.Stat(t.Context(), "a/b")
 	wantError(t, err, bucket.ErrNotFound)
-	holds(t, b, "a", "y")
+	wantContent(t, b, "a", "y")
 	put(t, b, "a/b", "again")
-	holds(t, b, "a/b", "again")
+	wantContent(t, b, "a/b", "again")
 }
 
 func testBadNames(t *testing.T, b bucket.Bucket) {
@@ -243,15 +241,15 @@ func testBadNames(t *testing.T, b bucket.Bucket) {
 	longest := strings.Repeat(strings.Repeat("x", bucket.MaxPart)+"/", 2)
 	longest += strings.Repeat("x", bucket.MaxName-len(longest))
 	put(t, b, longest, "x")
-	holds(t, b, longest, "x")
+	wantContent(t, b, longest, "x")
 }
 
 func testConcurrent(t *testing.T, b bucket.Bucket) {
 	content := func(i int) string { return strings.Repeat(string(rune('a'+i)), 50_000+i) }
 	put(t, b, "shared", content(0))
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range 4 {
-		all.Go(func() {
+		wg.Go(func() {
 			for range 10 {
 				if _, err := b.Put(t.Context(), "shared", strings.NewReader(content(i)), false); err != nil {
 					t.Errorf("put: %v", err)
@@ -259,28 +257,28 @@ func testConcurrent(t *testing.T, b bucket.Bucket) {
 				own := fmt.Sprintf("own/%d/x", i)
 				_, err := b.Put(t.Context(), own, strings.NewReader("x"), false)
 				if err = errors.Join(err, b.Delete(t.Context(), own)); err != nil {
-					t.Errorf("own: %v", err)
+					t.Errorf("cannot put and delete an unshared blob: %v", err)
 				}
 			}
 		})
-		all.Go(func() {
+		wg.Go(func() {
 			for range 20 {
 				got, info, err := read(b, "shared")
 				if err != nil || info.Size != int64(len(got)) || got != content(int(got[0]-'a')) {
-					t.Errorf("read %d bytes of %d, %v", len(got), info.Size, err)
+					t.Errorf("inconsistent read: got %d of %d bytes, error %v", len(got), info.Size, err)
 					return
 				}
 				list, err := b.List(t.Context(), "")
 				if err != nil || !slices.ContainsFunc(list, func(i bucket.Info) bool { return i.Name == "shared" }) {
-					t.Errorf("list: %v, %v", list, err)
+					t.Errorf("List = %v, %v; want it to include the shared blob", list, err)
 				}
 			}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 }
 
-func testEndedContext(t *testing.T, b bucket.Bucket) {
+func testCanceledContext(t *testing.T, b bucket.Bucket) {
 	put(t, b, "a", "x")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -291,5 +289,5 @@ func testEndedContext(t *testing.T, b bucket.Bucket) {
 	_, err = b.List(ctx, "")
 	wantError(t, err, context.Canceled)
 	wantError(t, b.Delete(ctx, "a"), context.Canceled)
-	holds(t, b, "a", "x")
+	wantContent(t, b, "a", "x")
 }

@@ -1,6 +1,5 @@
-// Package dir keeps blobs as files of a local folder. A blob is whole or not
-// there: it is written to a temporary file, synced, and then given its name,
-// which is synced too. No name leads out of the folder. Read [Bucket] first.
+// Package dir implements bucket.Bucket in a local directory. Writes are atomic and durable, and no
+// blob name can escape the directory.
 package dir
 
 import (
@@ -22,65 +21,61 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// A blob a/b lies at blobs/+a/=b: folders and files are marked, so that a and
-// a/b can both be blobs. Beside them tmp holds what is being written.
+// Blob a/b is stored at blobs/+a/=b. The prefixes allow both a and a/b to be blobs. Writes in
+// progress are in tmp.
 const (
-	blobsFolder = "blobs"
-	tmpFolder   = "tmp"
-	folderMark  = "+"
-	fileMark    = "="
+	blobsDir   = "blobs"
+	tmpDir     = "tmp"
+	dirPrefix  = "+"
+	filePrefix = "="
 )
 
-// Bucket is a folder of blobs. It is used by one process at a time, which
-// whoever opens it sees to, or by several that all use [OpenShared]. It
-// outlives its folder: one that was removed or replaced is opened again.
+// Bucket stores blobs in a directory, which it reopens if the directory is removed or replaced. The
+// caller must exclude other processes unless all of them use [OpenShared].
 type Bucket struct {
-	// Log is told of a folder that was opened again; nil discards. It is set
-	// before the first call.
+	// Log, if set before first use, receives a warning when a directory is reopened or recreated.
 	Log *slog.Logger
 
-	folder string
-	mu     sync.Mutex // guards root
-	root   *os.Root   // nil after Close
+	dir  string
+	mu   sync.Mutex // guards root
+	root *os.Root   // nil after Close
 }
 
 var _ bucket.Bucket = (*Bucket)(nil)
 
-// Open opens the folder, or makes it (0700), and removes what a process that
-// died in mid-write has left.
-func Open(folder string) (*Bucket, error) {
-	return openAfter(folder, func(fs.FileInfo) bool { return true })
+// Open opens dir, creating it with mode 0700 if necessary, and removes leftover temporary files.
+func Open(dir string) (*Bucket, error) {
+	return openBucket(dir, func(fs.FileInfo) bool { return true })
 }
 
-// leftoverAge is when what a process has not named in the shared folder is
-// taken to be a dead one's.
+// leftoverAge is the age at which a temporary file in a shared directory is considered abandoned.
 const leftoverAge = 24 * time.Hour
 
-// OpenShared is Open for a folder that other processes use too: what they are
-// writing stays.
-func OpenShared(folder string) (*Bucket, error) {
-	return openAfter(folder, isOld)
+// OpenShared is like Open, but preserves recent temporary files, which other processes may be
+// writing.
+func OpenShared(dir string) (*Bucket, error) {
+	return openBucket(dir, isOld)
 }
 
 func isOld(st fs.FileInfo) bool { return time.Since(st.ModTime()) > leftoverAge }
 
-func openAfter(folder string, leftover func(fs.FileInfo) bool) (*Bucket, error) {
-	folder, err := filepath.Abs(folder)
+func openBucket(dir string, leftover func(fs.FileInfo) bool) (*Bucket, error) {
+	dir, err := filepath.Abs(dir)
 	if err != nil {
-		return nil, fmt.Errorf("cannot open the bucket %s: %w", folder, err)
+		return nil, fmt.Errorf("cannot open the bucket %s: %w", dir, err)
 	}
-	root, err := open(folder, leftover)
+	root, err := openRoot(dir, leftover)
 	if err != nil {
-		return nil, fmt.Errorf("cannot open the bucket %s: %w", folder, err)
+		return nil, fmt.Errorf("cannot open the bucket %s: %w", dir, err)
 	}
-	return &Bucket{folder: folder, root: root}, nil
+	return &Bucket{dir: dir, root: root}, nil
 }
 
-func open(folder string, leftover func(fs.FileInfo) bool) (_ *os.Root, err error) {
-	if err := os.MkdirAll(folder, 0o700); err != nil {
-		return nil, classified(err)
+func openRoot(dir string, leftover func(fs.FileInfo) bool) (_ *os.Root, err error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, wrapDiskFull(err)
 	}
-	root, err := os.OpenRoot(folder)
+	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -89,34 +84,34 @@ func open(folder string, leftover func(fs.FileInfo) bool) (_ *os.Root, err error
 			err = errors.Join(err, root.Close())
 		}
 	}()
-	if _, err := makeInner(root); err != nil {
+	if _, err := ensureSubdirs(root); err != nil {
 		return nil, err
 	}
-	if err := clean(root, leftover); err != nil {
+	if err := removeLeftovers(root, leftover); err != nil {
 		return nil, err
 	}
 	return root, fsutil.SyncDirIn(root, ".")
 }
 
-// clean removes what dead processes have left in mid-write.
-func clean(root *os.Root, leftover func(fs.FileInfo) bool) error {
-	entries, err := fs.ReadDir(root.FS(), tmpFolder)
+// removeLeftovers removes the temporary files for which leftover returns true.
+func removeLeftovers(root *os.Root, leftover func(fs.FileInfo) bool) error {
+	entries, err := fs.ReadDir(root.FS(), tmpDir)
 	if err != nil {
 		return err
 	}
 	for _, e := range entries {
 		st, err := e.Info()
 		if err == nil && leftover(st) {
-			err = root.RemoveAll(tmpFolder + "/" + e.Name())
+			err = root.RemoveAll(tmpDir + "/" + e.Name())
 		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) { // its writer was quicker
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // the writer may have just renamed it
 			return err
 		}
 	}
 	return nil
 }
 
-// Close releases the folder. Calls after it fail.
+// Close releases the directory. Later operations fail.
 func (b *Bucket) Close() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -128,90 +123,88 @@ func (b *Bucket) Close() error {
 	return root.Close()
 }
 
-// place returns the file of the named blob.
-func place(name string) string {
+// blobPath returns the file path of a blob, relative to the bucket's root.
+func blobPath(name string) string {
 	parts := strings.Split(name, "/")
 	for i := range parts {
-		parts[i] = folderMark + parts[i]
+		parts[i] = dirPrefix + parts[i]
 	}
 	last := len(parts) - 1
-	parts[last] = fileMark + strings.TrimPrefix(parts[last], folderMark)
-	return blobsFolder + "/" + strings.Join(parts, "/")
+	parts[last] = filePrefix + strings.TrimPrefix(parts[last], dirPrefix)
+	return blobsDir + "/" + strings.Join(parts, "/")
 }
 
-// name is the inverse of place. It reports false for a file that is no blob.
-func name(place string) (string, bool) {
-	folder, file := path.Split(place)
-	file, ok := strings.CutPrefix(file, fileMark)
-	return folderName(folder) + file, ok
+// blobName is the inverse of blobPath. It returns false if the file is not a blob.
+func blobName(filePath string) (string, bool) {
+	dir, file := path.Split(filePath)
+	file, ok := strings.CutPrefix(file, filePrefix)
+	return namePrefix(dir) + file, ok
 }
 
-// folderName is what the names of the blobs in the folder begin with.
-func folderName(folder string) string {
+// namePrefix returns the common name prefix of the blobs in dir.
+func namePrefix(dir string) string {
 	var name strings.Builder
-	for part := range strings.SplitSeq(strings.Trim(folder, "/"), "/") {
-		if part, ok := strings.CutPrefix(part, folderMark); ok {
+	for part := range strings.SplitSeq(strings.Trim(dir, "/"), "/") {
+		if part, ok := strings.CutPrefix(part, dirPrefix); ok {
 			name.WriteString(part + "/")
 		}
 	}
 	return name.String()
 }
 
-func info(name string, st fs.FileInfo) bucket.Info {
+func blobInfo(name string, st fs.FileInfo) bucket.Info {
 	return bucket.Info{Name: name, Size: st.Size(), Modified: st.ModTime()}
 }
 
-// Open implements bucket.Bucket.
 func (b *Bucket) Open(ctx context.Context, name string) (io.ReadCloser, bucket.Info, error) {
-	if err := usable(ctx, name); err != nil {
+	if err := checkRequest(ctx, name); err != nil {
 		return nil, bucket.Info{}, err
 	}
-	root, err := b.current()
+	root, err := b.currentRoot()
 	if err != nil {
 		return nil, bucket.Info{}, fmt.Errorf("cannot open blob %s: %w", name, err)
 	}
-	f, err := root.Open(place(name))
+	f, err := root.Open(blobPath(name))
 	if err != nil {
-		return nil, bucket.Info{}, missing(name, err)
+		return nil, bucket.Info{}, wrapOpenError(name, err)
 	}
 	st, err := f.Stat()
 	if err != nil {
 		return nil, bucket.Info{}, errors.Join(err, f.Close())
 	}
-	return f, info(name, st), nil
+	return f, blobInfo(name, st), nil
 }
 
-// Stat implements bucket.Bucket.
 func (b *Bucket) Stat(ctx context.Context, name string) (bucket.Info, error) {
-	if err := usable(ctx, name); err != nil {
+	if err := checkRequest(ctx, name); err != nil {
 		return bucket.Info{}, err
 	}
-	root, err := b.current()
+	root, err := b.currentRoot()
 	if err != nil {
 		return bucket.Info{}, fmt.Errorf("cannot open blob %s: %w", name, err)
 	}
-	st, err := root.Stat(place(name))
+	st, err := root.Stat(blobPath(name))
 	if err != nil {
-		return bucket.Info{}, missing(name, err)
+		return bucket.Info{}, wrapOpenError(name, err)
 	}
-	return info(name, st), nil
+	return blobInfo(name, st), nil
 }
 
-func usable(ctx context.Context, name string) error {
+func checkRequest(ctx context.Context, name string) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	return bucket.CheckName(name)
 }
 
-func missing(name string, err error) error {
+func wrapOpenError(name string, err error) error {
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return fmt.Errorf("blob %s: %w", name, bucket.ErrNotFound)
 	}
 	return fmt.Errorf("cannot open blob %s: %w", name, err)
 }
 
-func classified(err error) error {
+func wrapDiskFull(err error) error {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return fmt.Errorf("%w: %w", bucket.ErrFull, err)
 	}

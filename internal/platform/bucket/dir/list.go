@@ -13,15 +13,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 )
 
-// List implements bucket.Bucket. It reads only folders that can have blobs
-// with the prefix.
+// List returns the blobs with the prefix. It skips directories that cannot contain a match.
 func (b *Bucket) List(ctx context.Context, prefix string) ([]bucket.Info, error) {
 	l := listing{ctx: ctx, prefix: prefix}
-	start := blobsFolder
+	start := blobsDir
 	for _, part := range parents(prefix) {
-		start = path.Join(start, folderMark+part)
+		start = path.Join(start, dirPrefix+part)
 	}
-	root, err := b.current()
+	root, err := b.currentRoot()
 	if err != nil {
 		return nil, fmt.Errorf("cannot list blobs %q: %w", prefix, err)
 	}
@@ -33,8 +32,7 @@ func (b *Bucket) List(ctx context.Context, prefix string) ([]bucket.Info, error)
 	return l.found, nil
 }
 
-// parents returns the parts of the prefix that are surely folders; none where
-// the prefix is of no name, so that nothing has it.
+// parents returns the directory components of prefix, or nil if they do not form a valid name.
 func parents(prefix string) []string {
 	i := strings.LastIndex(prefix, "/")
 	if i < 0 || bucket.CheckName(prefix[:i]) != nil {
@@ -49,7 +47,7 @@ type listing struct {
 	found  []bucket.Info
 }
 
-func (l *listing) visit(place string, d fs.DirEntry, err error) error {
+func (l *listing) visit(filePath string, d fs.DirEntry, err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -57,23 +55,23 @@ func (l *listing) visit(place string, d fs.DirEntry, err error) error {
 		return err
 	}
 	if d.IsDir() {
-		folder := folderName(place)
-		if !strings.HasPrefix(folder, l.prefix) && !strings.HasPrefix(l.prefix, folder) {
+		dir := namePrefix(filePath)
+		if !strings.HasPrefix(dir, l.prefix) && !strings.HasPrefix(l.prefix, dir) {
 			return fs.SkipDir
 		}
 		return nil
 	}
-	n, ok := name(place)
+	n, ok := blobName(filePath)
 	if !ok || !strings.HasPrefix(n, l.prefix) {
 		return nil
 	}
 	st, err := d.Info()
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // deleted meanwhile
+		return nil // deleted concurrently
 	}
 	if err != nil {
 		return err
 	}
-	l.found = append(l.found, info(n, st))
+	l.found = append(l.found, blobInfo(n, st))
 	return nil
 }

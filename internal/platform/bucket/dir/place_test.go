@@ -15,14 +15,14 @@ func FuzzAPlaceIsWithinTheFolderAndOneNamesAlone(f *testing.F) {
 		if bucket.CheckName(one) != nil || bucket.CheckName(two) != nil {
 			return
 		}
-		p, q := place(one), place(two)
+		p, q := blobPath(one), blobPath(two)
 		if (p == q) != (one == two) {
 			t.Fatalf("%q and %q lie at %q and %q", one, two, p, q)
 		}
 		if strings.HasPrefix(q, p+"/") {
 			t.Fatalf("the file %q of %q would be a folder of %q", p, one, two)
 		}
-		if got, ok := name(p); !ok || got != one {
+		if got, ok := blobName(p); !ok || got != one {
 			t.Fatalf("%q lies at %q, which names %q, %t", one, p, got, ok)
 		}
 		for part := range strings.SplitSeq(p, "/") {

@@ -10,34 +10,32 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// errMoved: what was done was done in a folder that nobody will look into.
-var errMoved = errors.New("the bucket's folder was removed or replaced meanwhile: put it again")
+var errMoved = errors.New("the bucket directory was removed or replaced during the write; try again")
 
-// current returns the folder to work in. Where it was removed or replaced
-// since it was opened, it is opened again, and made where it is missing.
-func (b *Bucket) current() (*os.Root, error) {
+// currentRoot returns the bucket's root, reopening or recreating it if it was replaced or removed.
+func (b *Bucket) currentRoot() (*os.Root, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.root == nil {
 		return nil, fmt.Errorf("the bucket is closed: %w", fs.ErrClosed)
 	}
-	if b.isAt(b.root) {
+	if b.isCurrent(b.root) {
 		return b.root, nil
 	}
-	root, err := open(b.folder, isOld)
+	root, err := openRoot(b.dir, isOld)
 	if err != nil {
-		return nil, fmt.Errorf("the bucket's folder %s was removed or replaced, and cannot be opened again: %w", b.folder, err)
+		return nil, fmt.Errorf("cannot reopen bucket directory %s after it was removed or replaced: %w", b.dir, err)
 	}
-	b.warn("the bucket's folder was removed or replaced: it was opened again, without the blobs that it had")
-	_ = b.root.Close() // it was only read through: its error tells nothing
+	b.warn("reopened the bucket directory after it was removed or replaced; its previous blobs are lost")
+	_ = b.root.Close() // a directory handle has nothing to flush
 	b.root = root
 	return root, nil
 }
 
-// isAt says that root is what lies at the bucket's path, or that this cannot
-// be seen at the moment, e.g. for the rights of a folder above.
-func (b *Bucket) isAt(root *os.Root) bool {
-	got, err := os.Stat(b.folder)
+// isCurrent reports whether root is still the directory at the bucket's path. It assumes so if the
+// path cannot be checked, for example because of a parent's permissions.
+func (b *Bucket) isCurrent(root *os.Root) bool {
+	got, err := os.Stat(b.dir)
 	if err != nil {
 		return !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR)
 	}
@@ -45,51 +43,48 @@ func (b *Bucket) isAt(root *os.Root) bool {
 	return err == nil && os.SameFile(got, want)
 }
 
-// writable is current for one who writes: the folders within are there.
-func (b *Bucket) writable() (*os.Root, error) {
-	root, err := b.current()
+// writableRoot is like currentRoot, but also recreates missing subdirectories.
+func (b *Bucket) writableRoot() (*os.Root, error) {
+	root, err := b.currentRoot()
 	if err != nil {
 		return nil, err
 	}
-	made, err := makeInner(root)
+	created, err := ensureSubdirs(root)
 	if err != nil {
-		return nil, fmt.Errorf("cannot make the folders within %s: %w", b.folder, err)
+		return nil, fmt.Errorf("cannot create subdirectories in %s: %w", b.dir, err)
 	}
-	if made {
-		b.warn("a folder within the bucket's was removed: it was made again")
+	if created {
+		b.warn("recreated a missing subdirectory of the bucket")
 	}
 	return root, nil
 }
 
-func (b *Bucket) warn(what string) {
+func (b *Bucket) warn(msg string) {
 	if b.Log != nil {
-		b.Log.Warn(what, "folder", b.folder)
+		b.Log.Warn(msg, "dir", b.dir)
 	}
 }
 
-// makeInner makes the folders within root that are missing, and says whether
-// there were any.
-func makeInner(root *os.Root) (made bool, err error) {
-	for _, f := range []string{tmpFolder, blobsFolder} {
+// ensureSubdirs creates the missing subdirectories of root and reports whether there were any.
+func ensureSubdirs(root *os.Root) (created bool, err error) {
+	for _, f := range []string{tmpDir, blobsDir} {
 		err := root.Mkdir(f, 0o700)
 		if err != nil && !errors.Is(err, fs.ErrExist) {
-			return made, classified(err)
+			return created, wrapDiskFull(err)
 		}
-		made = made || err == nil
+		created = created || err == nil
 	}
-	if !made {
+	if !created {
 		return false, nil
 	}
 	return true, fsutil.SyncDirIn(root, ".")
 }
 
-// Health returns nil where the bucket can be written: a folder that was
-// removed or replaced is opened again first, as by any other call. Otherwise
-// its error says what happened and what to do. It is cheap, and safe for
-// concurrent use.
+// Health returns an error with repair advice if the bucket's directories cannot be opened or
+// recreated. It is cheap and safe for concurrent use.
 func (b *Bucket) Health() error {
-	if _, err := b.writable(); err != nil {
-		return fmt.Errorf("artifacts cannot be stored: %w; make %s a folder that this user can write: no restart is needed", err, b.folder)
+	if _, err := b.writableRoot(); err != nil {
+		return fmt.Errorf("cannot store artifacts: %w; ensure that %s is a directory writable by this user (no restart is needed)", err, b.dir)
 	}
 	return nil
 }

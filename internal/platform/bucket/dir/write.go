@@ -15,36 +15,35 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// Put implements bucket.Bucket.
 func (b *Bucket) Put(ctx context.Context, name string, r io.Reader, ifAbsent bool) (bucket.Info, error) {
-	if err := usable(ctx, name); err != nil {
+	if err := checkRequest(ctx, name); err != nil {
 		return bucket.Info{}, err
 	}
-	root, err := b.writable()
+	root, err := b.writableRoot()
 	if err != nil {
 		return bucket.Info{}, fmt.Errorf("cannot put blob %s: %w", name, err)
 	}
 	_, retained := bucket.RetainedUntil(name)
 	i, err := writer{root}.put(ctx, name, r, ifAbsent || retained)
-	if !b.isAt(root) && !errors.Is(err, bucket.ErrExists) {
+	if !b.isCurrent(root) && !errors.Is(err, bucket.ErrExists) {
 		err = errMoved
 	}
 	if err != nil {
-		return bucket.Info{}, fmt.Errorf("cannot put blob %s: %w", name, classified(err))
+		return bucket.Info{}, fmt.Errorf("cannot put blob %s: %w", name, wrapDiskFull(err))
 	}
 	return i, nil
 }
 
-// writer writes within one folder.
+// writer writes blobs under one root directory.
 type writer struct{ root *os.Root }
 
 func (w writer) put(ctx context.Context, name string, r io.Reader, ifAbsent bool) (_ bucket.Info, err error) {
-	if ifAbsent { // spares the copying; what decides is the link below
-		if _, err := w.root.Stat(place(name)); err == nil {
+	if ifAbsent { // only an optimization; commit checks atomically
+		if _, err := w.root.Stat(blobPath(name)); err == nil {
 			return bucket.Info{}, bucket.ErrExists
 		}
 	}
-	tmp := path.Join(tmpFolder, rand.Text())
+	tmp := path.Join(tmpDir, rand.Text())
 	f, err := w.root.OpenFile(tmp, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return bucket.Info{}, err
@@ -54,19 +53,19 @@ func (w writer) put(ctx context.Context, name string, r io.Reader, ifAbsent bool
 			err = errors.Join(err, e)
 		}
 	}()
-	st, err := fill(ctx, f, r)
+	st, err := copyAndClose(ctx, f, r)
 	if err != nil {
 		return bucket.Info{}, err
 	}
-	if err := w.name(tmp, place(name), ifAbsent); err != nil {
+	if err := w.commit(tmp, blobPath(name), ifAbsent); err != nil {
 		return bucket.Info{}, err
 	}
-	return info(name, st), nil
+	return blobInfo(name, st), nil
 }
 
-// fill writes, syncs and closes f.
-func fill(ctx context.Context, f *os.File, r io.Reader) (fs.FileInfo, error) {
-	_, err := io.Copy(f, reader{ctx, r})
+// copyAndClose copies r to f, then syncs and closes f.
+func copyAndClose(ctx context.Context, f *os.File, r io.Reader) (fs.FileInfo, error) {
+	_, err := io.Copy(f, contextReader{ctx, r})
 	if err == nil {
 		err = f.Sync()
 	}
@@ -77,29 +76,29 @@ func fill(ctx context.Context, f *os.File, r io.Reader) (fs.FileInfo, error) {
 	return st, nil
 }
 
-// reader ends with its context.
-type reader struct {
+// contextReader fails once its context is done.
+type contextReader struct {
 	ctx context.Context
 	r   io.Reader
 }
 
-func (r reader) Read(p []byte) (int, error) {
+func (r contextReader) Read(p []byte) (int, error) {
 	if err := r.ctx.Err(); err != nil {
 		return 0, err
 	}
 	return r.r.Read(p)
 }
 
-// name gives the temporary file its place, and syncs that.
-func (w writer) name(tmp, place string, ifAbsent bool) error {
-	if err := w.makeFolders(path.Dir(place)); err != nil {
+// commit durably moves the temporary file to its final path.
+func (w writer) commit(tmp, filePath string, ifAbsent bool) error {
+	if err := w.mkdirAll(path.Dir(filePath)); err != nil {
 		return err
 	}
 	var err error
-	if ifAbsent { // a link, unlike a renaming, fails where the name is taken
-		err = w.root.Link(tmp, place)
+	if ifAbsent { // unlike Rename, Link fails if the target exists
+		err = w.root.Link(tmp, filePath)
 	} else {
-		err = w.root.Rename(tmp, place)
+		err = w.root.Rename(tmp, filePath)
 	}
 	if errors.Is(err, fs.ErrExist) {
 		return bucket.ErrExists
@@ -107,42 +106,41 @@ func (w writer) name(tmp, place string, ifAbsent bool) error {
 	if err != nil {
 		return err
 	}
-	return fsutil.SyncDirIn(w.root, path.Dir(place))
+	return fsutil.SyncDirIn(w.root, path.Dir(filePath))
 }
 
-// makeFolders makes the folder and those above it, and syncs their names,
-// also those that another Put made and may not have synced yet.
-func (w writer) makeFolders(folder string) error {
-	if folder == blobsFolder {
+// mkdirAll durably creates dir and its parents. It also syncs existing directories, which a
+// concurrent Put may have created but not yet synced.
+func (w writer) mkdirAll(dir string) error {
+	if dir == blobsDir {
 		return nil
 	}
-	if err := w.makeFolders(path.Dir(folder)); err != nil {
+	if err := w.mkdirAll(path.Dir(dir)); err != nil {
 		return err
 	}
-	if err := w.root.Mkdir(folder, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := w.root.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return fsutil.SyncDirIn(w.root, path.Dir(folder))
+	return fsutil.SyncDirIn(w.root, path.Dir(dir))
 }
 
-// Delete implements bucket.Bucket. Folders stay, though they are empty: a Put
-// may be on its way into them.
+// Delete removes a blob. It leaves empty directories, because a concurrent Put may need them.
 func (b *Bucket) Delete(ctx context.Context, name string) error {
-	if err := usable(ctx, name); err != nil {
+	if err := checkRequest(ctx, name); err != nil {
 		return err
 	}
 	if until, retained := bucket.RetainedUntil(name); retained && time.Now().Before(until) {
 		return fmt.Errorf("cannot delete blob %s: %w", name, bucket.ErrRetained)
 	}
-	root, err := b.current()
+	root, err := b.currentRoot()
 	if err != nil {
 		return fmt.Errorf("cannot delete blob %s: %w", name, err)
 	}
-	err = root.Remove(place(name))
+	err = root.Remove(blobPath(name))
 	if err == nil {
-		err = fsutil.SyncDirIn(root, path.Dir(place(name)))
+		err = fsutil.SyncDirIn(root, path.Dir(blobPath(name)))
 	}
-	if err != nil && !errors.Is(missing(name, err), bucket.ErrNotFound) {
+	if err != nil && !errors.Is(wrapOpenError(name, err), bucket.ErrNotFound) {
 		return fmt.Errorf("cannot delete blob %s: %w", name, err)
 	}
 	return nil

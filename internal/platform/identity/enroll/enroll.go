@@ -1,5 +1,5 @@
 // Package enroll maintains the identity of a gateway, host, relay, prober or agent. It joins the
-// control plane with a token, renews the certificate, and joins again if the authority is replaced.
+// control plane with a token, renews the certificate, and joins again if the CA is replaced.
 package enroll
 
 import (
@@ -37,14 +37,14 @@ type Config struct {
 	Servers []string // control-plane addresses
 
 	// The join token comes from the first of these that is set.
-	Mint      func(context.Context, identity.Role, string) (string, error)
-	TokenFile string // read at every attempt
-	Token     string
+	CreateToken func(context.Context, identity.Role, string) (string, error)
+	TokenFile   string // read at every attempt
+	Token       string
 }
 
 func (c Config) token(ctx context.Context) (string, error) {
-	if c.Mint != nil {
-		return c.Mint(ctx, c.Role, c.Name)
+	if c.CreateToken != nil {
+		return c.CreateToken(ctx, c.Role, c.Name)
 	}
 	if c.TokenFile != "" {
 		content, err := os.ReadFile(c.TokenFile)
@@ -54,7 +54,7 @@ func (c Config) token(ctx context.Context) (string, error) {
 		c.Token = strings.TrimSpace(string(content))
 	}
 	if c.Token == "" {
-		return "", errcode.New(errcode.Invalid, c.hint(), "%s %s has no identity yet, and no token to join with", c.Role, c.Name)
+		return "", errcode.New(errcode.Invalid, c.hint(), "%s %s has not joined the cluster and has no join token", c.Role, c.Name)
 	}
 	return c.Token, nil
 }
@@ -63,7 +63,7 @@ func (c Config) token(ctx context.Context) (string, error) {
 func (c Config) hint() string {
 	create := fmt.Sprintf("run `fairlead token create --role %s --name %s`", c.Role, c.Name)
 	switch {
-	case c.Mint != nil:
+	case c.CreateToken != nil:
 		return "no action is needed: the role joins again automatically"
 	case c.TokenFile != "":
 		return create + " and write the token to " + c.TokenFile
@@ -75,27 +75,27 @@ func (c Config) hint() string {
 type Member struct {
 	Keys *identity.Keystore
 
-	cfg       Config
-	connected func() bool
-	log       *slog.Logger
-	lost      prometheus.Gauge
+	cfg           Config
+	connected     func() bool
+	log           *slog.Logger
+	mismatchGauge prometheus.Gauge
 
 	mu       sync.Mutex
-	mismatch error // set while the control plane uses a different authority
+	mismatch error // set while the control plane uses a different CA
 }
 
 // New returns a Member and registers its metric and readiness check. connected reports whether the
-// role has a connection to the control plane, which proves that both use the same authority.
+// role has a connection to the control plane, which proves that both use the same CA.
 func New(cfg Config, keys *identity.Keystore, connected func() bool, log *slog.Logger, ops *telemetry.Ops) *Member {
 	role := string(cfg.Role)
-	m := &Member{Keys: keys, cfg: cfg, connected: connected, log: log.With("part", "trust", role, cfg.Name)}
-	m.lost = prometheus.NewGauge(prometheus.GaugeOpts{
-		Namespace: "fairlead", Subsystem: "trust", Name: "lost",
+	m := &Member{Keys: keys, cfg: cfg, connected: connected, log: log.With("part", "identity", role, cfg.Name)}
+	m.mismatchGauge = prometheus.NewGauge(prometheus.GaugeOpts{
+		Namespace: "fairlead", Subsystem: "identity", Name: "ca_mismatch",
 		Help:        "1 while the control plane uses a different certificate authority than this role.",
 		ConstLabels: prometheus.Labels{"role": role, "name": cfg.Name},
 	})
-	ops.Registry().MustRegister(m.lost)
-	ops.Check("trust of "+role+" "+cfg.Name, m.ready)
+	ops.Registry().MustRegister(m.mismatchGauge)
+	ops.AddCheck("identity of "+role+" "+cfg.Name, m.ready)
 	return m
 }
 
@@ -111,12 +111,12 @@ func (m *Member) setMismatch(err error) {
 	defer m.mu.Unlock()
 	switch {
 	case err == nil && m.mismatch != nil:
-		m.log.Info("trusted again")
-		m.lost.Set(0)
+		m.log.Info("CA mismatch resolved")
+		m.mismatchGauge.Set(0)
 	case err != nil && (m.mismatch == nil || m.mismatch.Error() != err.Error()):
-		m.log.Error("trust is lost: serving from cached state until this role can join again with a new token",
+		m.log.Error("the control plane uses a different CA; serving from cached state until this role joins again with a new token",
 			"error", err, "hint", m.cfg.hint())
-		m.lost.Set(1)
+		m.mismatchGauge.Set(1)
 	}
 	m.mismatch = err
 }
@@ -133,7 +133,7 @@ func (m *Member) Join(ctx context.Context) error {
 		}
 		if err.Error() != logged {
 			logged = err.Error()
-			m.log.Warn("cannot join yet, will try again", "error", err, "hint", errcode.HintOf(err))
+			m.log.Warn("cannot join the cluster; retrying", "error", err, "hint", errcode.HintOf(err))
 		}
 		if !retry.Sleep(ctx, retryInterval) {
 			return ctx.Err()
@@ -148,21 +148,21 @@ func (m *Member) joinOnce(ctx context.Context) error {
 	}
 	for _, address := range m.cfg.Servers {
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-		err = identity.Join(ctx, m.Keys, identity.Joining{Address: address, Token: token, Name: m.cfg.Name})
+		err = identity.Join(ctx, m.Keys, identity.JoinConfig{Address: address, Token: token, Name: m.cfg.Name})
 		cancel()
 		if err == nil {
-			m.log.Info("joined", "control", address)
+			m.log.Info("joined the cluster", "server", address)
 			return nil
 		}
 	}
 	return err
 }
 
-// Run renews the certificate and watches for a replaced authority until ctx is done.
+// Run renews the certificate and watches for a replaced CA until ctx is done.
 func (m *Member) Run(ctx context.Context) error {
 	renewer := credential.Renewer{
 		OnRenew: func(c *credential.Credential) { m.log.Info("identity renewed", "until", c.Leaf.NotAfter) },
-		OnError: func(err error) { m.log.Warn("cannot renew identity, will try again", "error", err) },
+		OnError: func(err error) { m.log.Warn("cannot renew identity; retrying", "error", err) },
 	}
 	dial := grpc.WithTransportCredentials(identity.ClientCredentials(m.Keys, identity.Control))
 	var renewing sync.WaitGroup
@@ -170,13 +170,13 @@ func (m *Member) Run(ctx context.Context) error {
 	renewing.Go(func() { renewer.RunWhenIssued(ctx, m.Keys, credential.RenewVia(m.cfg.Servers, dial)) })
 	for retry.Sleep(ctx, retryInterval) {
 		if !m.connected() {
-			mismatch := m.checkAuthority(ctx)
+			mismatch := m.checkCA(ctx)
 			if mismatch == nil {
 				continue
 			}
 			m.setMismatch(mismatch)
 			if err := m.joinOnce(ctx); err != nil {
-				m.log.Debug("cannot join again yet", "error", err)
+				m.log.Debug("cannot rejoin the cluster; retrying", "error", err)
 				continue
 			}
 		}
@@ -185,8 +185,8 @@ func (m *Member) Run(ctx context.Context) error {
 	return nil
 }
 
-// checkAuthority returns an error only if the first reachable server uses a different authority.
-func (m *Member) checkAuthority(ctx context.Context) error {
+// checkCA returns an error only if the first reachable server uses a different CA.
+func (m *Member) checkCA(ctx context.Context) error {
 	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: m.Keys.ClientTLS(identity.Control)}
 	for _, address := range m.cfg.Servers {
 		conn, err := dialer.DialContext(ctx, "tcp", address)
@@ -194,8 +194,8 @@ func (m *Member) checkAuthority(ctx context.Context) error {
 			_ = conn.Close() // only the handshake matters
 			return nil
 		}
-		if errors.Is(err, credential.ErrForeign) {
-			return fmt.Errorf("control at %s: %w", address, err)
+		if errors.Is(err, credential.ErrUntrusted) {
+			return fmt.Errorf("control plane at %s: %w", address, err)
 		}
 	}
 	return nil

@@ -19,15 +19,15 @@ import (
 
 var recordKey = store.Key{Kind: leader.Kind, Name: "authority"}
 
-// record identifies the authority to which a store is bound.
+// record identifies the CA to which a store is bound.
 type record struct {
 	Fingerprint string    `json:"fingerprint"`
 	Since       time.Time `json:"since"`
 }
 
-// Open opens the authority in dir, which must be the one recorded in the store. If none is recorded
-// or replace is set, it creates the authority if necessary and records it.
-func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identity.Authority, error) {
+// Open opens the CA in dir, which must be the one recorded in the store. If none is recorded or
+// replace is set, it creates the CA if necessary and records it.
+func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identity.CA, error) {
 	var recorded record
 	doc, err := s.Get(ctx, recordKey)
 	if err == nil {
@@ -37,19 +37,19 @@ func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identi
 		return nil, fmt.Errorf("cannot read %s: %w", recordKey, err)
 	}
 	bound := doc.Version != 0 && !replace
-	exists, err := identity.HasAuthority(dir)
+	exists, err := identity.HasCA(dir)
 	if err != nil {
-		return nil, fmt.Errorf("cannot open the authority: %w", err)
+		return nil, fmt.Errorf("cannot open the CA: %w", err)
 	}
 	if bound && !exists {
-		return nil, recorded.mismatch(dir + " holds no authority")
+		return nil, recorded.mismatch(dir + " contains no CA")
 	}
-	a, err := identity.OpenAuthority(dir, identity.AuthorityOptions{Shared: true})
+	a, err := identity.OpenCA(dir, identity.CAOptions{Shared: true})
 	if err != nil || a.Fingerprint() == recorded.Fingerprint {
 		return a, err
 	}
 	if bound {
-		return nil, errors.Join(recorded.mismatch(dir+" holds another authority"), a.Close())
+		return nil, errors.Join(recorded.mismatch(dir+" contains a different CA"), a.Close())
 	}
 	if err := bind(ctx, s, a.Fingerprint(), doc.Version); err != nil {
 		return nil, errors.Join(err, a.Close())
@@ -57,11 +57,11 @@ func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identi
 	return a, nil
 }
 
-const copyHint = "copy the authority directory from another replica, or point --authority at it"
+const copyHint = "copy the CA directory from another replica, or point --authority at it"
 
 func (r record) mismatch(problem string) error {
 	hint := copyHint + "; if it is lost, use --new-authority and join every role again with a new token"
-	return errcode.New(errcode.Invalid, hint, "%s: the store has used authority %s since %s",
+	return errcode.New(errcode.Invalid, hint, "%s: the store has used CA %s since %s",
 		problem, r.Fingerprint, r.Since.Format(time.RFC3339))
 }
 
@@ -80,13 +80,13 @@ func bind(ctx context.Context, s store.Store, fingerprint string, version uint64
 	}
 	if conflict := store.AsConflict(err); conflict != nil {
 		var other record
-		if json.Unmarshal(conflict.Stands.Body, &other) == nil && other.Fingerprint == fingerprint {
+		if json.Unmarshal(conflict.Current.Body, &other) == nil && other.Fingerprint == fingerprint {
 			return nil
 		}
-		return errcode.New(errcode.Conflict, copyHint, "another replica recorded a different authority first")
+		return errcode.New(errcode.Conflict, copyHint, "another replica recorded a different CA first")
 	}
 	if err != nil {
-		return fmt.Errorf("cannot record the authority: %w", err)
+		return fmt.Errorf("cannot record the CA in the store: %w", err)
 	}
 	return nil
 }

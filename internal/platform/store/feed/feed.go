@@ -33,19 +33,19 @@ type Feed struct {
 	alive   context.Context
 	changed notify.Broadcast
 
-	mu           sync.Mutex
-	base, newest uint64
-	commits      []store.Commit // all commits in (base, newest]
-	bytes        int
-	watchers     context.Context // parent of the watchers started since the last Invalidate
-	endWatchers  context.CancelCauseFunc
+	mu             sync.Mutex
+	base, newest   uint64
+	commits        []store.Commit // all commits in (base, newest]
+	bytes          int
+	watchers       context.Context // parent of the watchers started since the last Invalidate
+	cancelWatchers context.CancelCauseFunc
 }
 
 // New returns a feed for a log that ends at sequence. When ctx is canceled, watchers fail with its
 // cause, or with store.ErrClosed if it has none.
 func New(ctx context.Context, sequence uint64, log Log) *Feed {
 	f := &Feed{log: log, alive: ctx, base: sequence, newest: sequence}
-	f.watchers, f.endWatchers = context.WithCancelCause(ctx)
+	f.watchers, f.cancelWatchers = context.WithCancelCause(ctx)
 	return f
 }
 
@@ -97,8 +97,8 @@ func (f *Feed) Reset(sequence uint64) {
 func (f *Feed) Invalidate(sequence uint64, cause error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.endWatchers(cause)
-	f.watchers, f.endWatchers = context.WithCancelCause(f.alive)
+	f.cancelWatchers(cause)
+	f.watchers, f.cancelWatchers = context.WithCancelCause(f.alive)
 	f.resetLocked(sequence)
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Watch implements store.Store's Watch.
+// Watch returns a watcher for the commits after from. See store.Store.
 func (f *Feed) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	f.mu.Lock()
 	parent := f.watchers // read first, so that a concurrent Invalidate ends this watcher
@@ -18,31 +18,30 @@ func (f *Feed) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	newest, floor, err := f.log.Bounds(ctx) // a List may be ahead of the cache
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("cannot watch from %d: %w", from, err)
+		return nil, fmt.Errorf("cannot watch from sequence %d: %w", from, err)
 	case from < floor:
 		return nil, tooOld(from, floor)
 	case from > newest:
-		return nil, fmt.Errorf("cannot watch from %d: %w, which is at %d", from, store.ErrFuture, newest)
+		return nil, fmt.Errorf("cannot watch from sequence %d: %w (the latest is %d)", from, store.ErrFuture, newest)
 	}
 	w := &watcher{feed: f, from: from}
-	w.alive, w.end = context.WithCancel(parent)
+	w.alive, w.cancel = context.WithCancel(parent)
 	return w, nil
 }
 
 func tooOld(from, floor uint64) error {
-	return fmt.Errorf("cannot watch from %d: %w, which begins after %d", from, store.ErrTooOld, floor)
+	return fmt.Errorf("cannot watch from sequence %d: %w (pruned through %d)", from, store.ErrTooOld, floor)
 }
 
 type watcher struct {
 	feed    *Feed
 	alive   context.Context
-	end     context.CancelFunc
+	cancel  context.CancelFunc
 	from    uint64         // the last sequence delivered
 	pending []store.Commit // read from the log but not yet delivered
 	err     error          // final
 }
 
-// Next implements store.Watcher.
 func (w *watcher) Next(ctx context.Context) (store.Commit, error) {
 	for w.err == nil {
 		c, err := w.step(ctx)
@@ -83,8 +82,8 @@ func (w *watcher) step(ctx context.Context) (c store.Commit, err error) {
 	return c, err
 }
 
-// Close implements store.Watcher. It may be called while Next waits.
-func (w *watcher) Close() { w.end() }
+// Close may be called while Next waits.
+func (w *watcher) Close() { w.cancel() }
 
 // Rows is the result of an SQL query.
 type Rows interface {

@@ -10,9 +10,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Get implements store.Store.
 func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) {
-	if err := s.usable(ctx); err != nil {
+	if err := s.checkOpen(ctx); err != nil {
 		return store.Document{}, err
 	}
 	b := s.backend
@@ -25,12 +24,11 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 	return clone(d), nil
 }
 
-// List implements store.Store.
 func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
 	if err := q.Validate(); err != nil {
 		return nil, 0, err
 	}
-	if err := s.usable(ctx); err != nil {
+	if err := s.checkOpen(ctx); err != nil {
 		return nil, 0, err
 	}
 	b := s.backend
@@ -57,9 +55,9 @@ func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint
 	return list, b.sequence, nil
 }
 
-// Apply implements store.Store. It never answers store.ErrUnknown.
+// Apply commits a. It never returns store.ErrUnknown.
 func (s *Store) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
-	if err := s.usable(ctx); err != nil {
+	if err := s.checkOpen(ctx); err != nil {
 		return store.Result{}, err
 	}
 	if err := a.Validate(); err != nil {
@@ -70,20 +68,20 @@ func (s *Store) Apply(ctx context.Context, a store.Apply) (store.Result, error) 
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.pruneLocked()
-	if earlier, ok := b.identities[a.ID]; ok {
+	if earlier, ok := b.applied[a.ID]; ok {
 		if earlier.digest != digest {
-			return store.Result{}, fmt.Errorf("%w: ID %s was used for other content at sequence %d", store.ErrInvalid, a.ID, earlier.sequence)
+			return store.Result{}, fmt.Errorf("%w: ID %s was already used with different content at sequence %d", store.ErrInvalid, a.ID, earlier.sequence)
 		}
 		return store.Result{Sequence: earlier.sequence, Repeated: true}, nil
 	}
-	if err := a.Judge(b.standsLocked); err != nil {
+	if err := a.CheckVersions(b.lookupLocked); err != nil {
 		return store.Result{}, err
 	}
 	b.commitLocked(a, digest)
 	return store.Result{Sequence: b.sequence}, nil
 }
 
-func (b *Backend) standsLocked(key store.Key) (store.Document, error) {
+func (b *Backend) lookupLocked(key store.Key) (store.Document, error) {
 	return clone(b.documents[key.Kind][key.Name]), nil
 }
 
@@ -97,14 +95,14 @@ func (b *Backend) commitLocked(a store.Apply, digest store.Digest) {
 	}
 	now := b.options.Now()
 	b.log = append(b.log, entry{commit: c, at: now})
-	done := identity{id: a.ID, digest: digest, sequence: b.sequence, at: now}
-	b.identities[a.ID] = done
-	b.ages = append(b.ages, done)
+	record := applyRecord{id: a.ID, digest: digest, sequence: b.sequence, at: now}
+	b.applied[a.ID] = record
+	b.appliedOrder = append(b.appliedOrder, record)
 	b.pruneLocked()
 	b.wake.Notify()
 }
 
-// writeLocked does one write and reports whether it changed anything.
+// writeLocked applies one write and reports whether it changed anything.
 func (b *Backend) writeLocked(w store.Write) (store.Change, bool) {
 	names := b.documents[w.Kind]
 	if w.Delete {
@@ -123,7 +121,7 @@ func (b *Backend) writeLocked(w store.Write) (store.Change, bool) {
 	return store.Change{Document: d}, true
 }
 
-// pruneLocked forgets what is past its retention.
+// pruneLocked drops commits and apply IDs that are past their retention.
 func (b *Backend) pruneLocked() {
 	cutoff := b.options.Now().Add(-b.options.Retention)
 	n := 0
@@ -136,11 +134,11 @@ func (b *Backend) pruneLocked() {
 	b.log = slices.Delete(b.log, 0, n)
 	b.floor += uint64(n)
 	n = 0
-	for n < len(b.ages) && b.ages[n].at.Before(cutoff) {
-		delete(b.identities, b.ages[n].id)
+	for n < len(b.appliedOrder) && b.appliedOrder[n].at.Before(cutoff) {
+		delete(b.applied, b.appliedOrder[n].id)
 		n++
 	}
-	b.ages = slices.Delete(b.ages, 0, n)
+	b.appliedOrder = slices.Delete(b.appliedOrder, 0, n)
 }
 
 func clone(d store.Document) store.Document {

@@ -1,8 +1,6 @@
-// Package memory keeps the documents of a region in memory. It passes the same
-// suite as the engines on disk and is what tests and harnesses run on, in
-// virtual time too: it starts no goroutine and waits on channels only, with no
-// lock held. Read [Backend] first; it is the disk, and a [Store] is one
-// process's handle on it.
+// Package memory implements store.Store in memory, for tests. A [Backend] simulates the database, and
+// a [Store] is one process's connection to it. The package works under testing/synctest: it starts no
+// goroutines and holds no locks while waiting.
 package memory
 
 import (
@@ -17,34 +15,33 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Options of a Backend.
+// Options configures a Backend. All fields are optional.
 type Options struct {
-	// Now is the clock by which commits age; nil is time.Now.
+	// Now is the clock for retention. The default is time.Now.
 	Now func() time.Time
-	// Retention of commits and Apply identities; zero is store.Retention.
+	// Retention is how long commits and apply IDs are retained. The default is store.Retention.
 	Retention time.Duration
-	// KeepCommits bounds the commits kept for watchers, whatever their age;
-	// zero is no bound. Identities are kept for Retention all the same.
+	// KeepCommits, if positive, limits the commits retained for watchers. It does not affect apply IDs.
 	KeepCommits int
-	// Incarnation of the store; empty mints a random one.
+	// Incarnation defaults to a random value.
 	Incarnation string
 }
 
-// Backend holds what a disk would hold. Handles opened on it share all of it.
-// Within a testing/synctest bubble it must be made in the bubble.
+// Backend holds the data shared by all Stores opened on it. With testing/synctest, create it inside
+// the bubble.
 type Backend struct {
 	options Options
 
 	mu sync.Mutex
-	// documents :: kind → name → document as it stands
+	// documents is keyed by kind, then name.
 	documents map[string]map[string]store.Document
 	sequence  uint64
-	// log has the commits floor+1 to sequence, without a gap.
+	// log contains all commits in (floor, sequence].
 	log   []entry
 	floor uint64
-	// identities :: Apply ID → what it did; ages lists them, oldest first.
-	identities map[string]identity
-	ages       []identity
+	// applied is keyed by apply ID. appliedOrder has the same records, oldest first.
+	applied      map[string]applyRecord
+	appliedOrder []applyRecord
 	// wake is notified by each commit.
 	wake notify.Broadcast
 }
@@ -54,7 +51,7 @@ type entry struct {
 	at     time.Time
 }
 
-type identity struct {
+type applyRecord struct {
 	id       string
 	digest   store.Digest
 	sequence uint64
@@ -69,22 +66,22 @@ func New(o Options) *Backend {
 	o.Retention = cmp.Or(o.Retention, store.Retention)
 	if o.Incarnation == "" {
 		var b [16]byte
-		rand.Read(b[:]) // never fails, by its contract
+		rand.Read(b[:]) // never fails
 		o.Incarnation = hex.EncodeToString(b[:])
 	}
 	return &Backend{
-		options:    o,
-		documents:  map[string]map[string]store.Document{},
-		identities: map[string]identity{},
+		options:   o,
+		documents: map[string]map[string]store.Document{},
+		applied:   map[string]applyRecord{},
 	}
 }
 
-// Open returns a handle. Closing it ends its watchers and no other handle.
+// Open returns a new handle. Closing it stops its watchers and does not affect other handles.
 func (b *Backend) Open() *Store {
 	return &Store{backend: b, done: make(chan struct{})}
 }
 
-// Open returns a handle on a new Backend of its own.
+// Open returns a handle on a new Backend.
 func Open(o Options) *Store { return New(o).Open() }
 
 // Store is one handle on a Backend.
@@ -96,22 +93,19 @@ type Store struct {
 
 var _ store.Store = (*Store)(nil)
 
-// Incarnation implements store.Store.
 func (s *Store) Incarnation() string { return s.backend.options.Incarnation }
 
-// Guarantee implements store.Store.
 func (s *Store) Guarantee() store.Guarantee {
-	return store.Guarantee{Engine: "memory", Description: "survives nothing: it ends with its process"}
+	return store.Guarantee{Engine: "memory", Description: "not durable: all data is lost when the process exits"}
 }
 
-// Close implements store.Store.
 func (s *Store) Close() error {
 	s.once.Do(func() { close(s.done) })
 	return nil
 }
 
-// usable returns why a call cannot be answered, or nil.
-func (s *Store) usable(ctx context.Context) error {
+// checkOpen returns an error if the store is closed or ctx is done.
+func (s *Store) checkOpen(ctx context.Context) error {
 	select {
 	case <-s.done:
 		return store.ErrClosed

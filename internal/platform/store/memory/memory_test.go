@@ -27,7 +27,7 @@ func TestMemoryIsAStore(t *testing.T) {
 				}
 				return b.Open()
 			},
-			Second: func(testing.TB) (store.Store, error) { return b.Open(), nil },
+			OpenSecond: func(testing.TB) (store.Store, error) { return b.Open(), nil },
 		}
 	})
 }

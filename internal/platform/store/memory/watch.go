@@ -9,9 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Watch implements store.Store.
 func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
-	if err := s.usable(ctx); err != nil {
+	if err := s.checkOpen(ctx); err != nil {
 		return nil, err
 	}
 	b := s.backend
@@ -22,27 +21,26 @@ func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 		return nil, b.tooOldLocked(from)
 	}
 	if from > b.sequence {
-		return nil, fmt.Errorf("cannot watch from %d: %w, which is at %d", from, store.ErrFuture, b.sequence)
+		return nil, fmt.Errorf("cannot watch from sequence %d: %w (the latest is %d)", from, store.ErrFuture, b.sequence)
 	}
 	return &watcher{store: s, from: from, done: make(chan struct{})}, nil
 }
 
 func (b *Backend) tooOldLocked(from uint64) error {
-	return fmt.Errorf("cannot watch from %d: %w, which begins after %d", from, store.ErrTooOld, b.floor)
+	return fmt.Errorf("cannot watch from sequence %d: %w (pruned through %d)", from, store.ErrTooOld, b.floor)
 }
 
 type watcher struct {
 	store *Store
-	from  uint64 // the last sequence given
-	err   error  // the final error, once there is one
+	from  uint64 // the last sequence delivered
+	err   error  // once set, returned by every call to Next
 	once  sync.Once
 	done  chan struct{} // closed by Close
 }
 
-// Next implements store.Watcher.
 func (w *watcher) Next(ctx context.Context) (store.Commit, error) {
 	for w.err == nil {
-		c, wake, err := w.take(ctx)
+		c, wake, err := w.poll(ctx)
 		if err != nil {
 			w.err = err
 			break
@@ -51,8 +49,7 @@ func (w *watcher) Next(ctx context.Context) (store.Commit, error) {
 			w.from = c.Sequence
 			return c, nil
 		}
-		// One of: a commit, the end of the watcher, of the store, of ctx.
-		// Which it was is looked up by the next take.
+		// The next poll determines which of these happened.
 		select {
 		case <-wake:
 		case <-w.done:
@@ -63,14 +60,14 @@ func (w *watcher) Next(ctx context.Context) (store.Commit, error) {
 	return store.Commit{}, w.err
 }
 
-// take returns the next commit, or the channel to wait on, or the final error.
-func (w *watcher) take(ctx context.Context) (store.Commit, <-chan struct{}, error) {
+// poll returns the next commit, or a channel to wait on if there is none yet.
+func (w *watcher) poll(ctx context.Context) (store.Commit, <-chan struct{}, error) {
 	select {
 	case <-w.done:
 		return store.Commit{}, nil, store.ErrClosed
 	default:
 	}
-	if err := w.store.usable(ctx); err != nil {
+	if err := w.store.checkOpen(ctx); err != nil {
 		return store.Commit{}, nil, err
 	}
 	b := w.store.backend
@@ -90,5 +87,5 @@ func (w *watcher) take(ctx context.Context) (store.Commit, <-chan struct{}, erro
 	return c, nil, nil
 }
 
-// Close implements store.Watcher. It may be called while Next waits.
+// Close may be called while Next waits.
 func (w *watcher) Close() { w.once.Do(func() { close(w.done) }) }

@@ -15,7 +15,7 @@ import (
 
 // benchWrite writes a document of 400 bytes, one of a thousand.
 func benchWrite(n int64) store.Apply {
-	w := store.Write{Key: store.Key{Kind: "thing", Name: fmt.Sprint(n % 1000)}, Any: true, Body: fmt.Appendf(nil, `{"n":%d,"x":%q}`, n, strings.Repeat("x", 380))}
+	w := store.Write{Key: store.Key{Kind: "thing", Name: fmt.Sprint(n % 1000)}, Unconditional: true, Body: fmt.Appendf(nil, `{"n":%d,"x":%q}`, n, strings.Repeat("x", 380))}
 	return store.Apply{ID: fmt.Sprintf("bench-%012d", n), Writes: []store.Write{w}}
 }
 
@@ -79,11 +79,11 @@ func BenchmarkWakeUp(b *testing.B) {
 // filled is a store with 10,000 documents of 400 bytes.
 func filled(b *testing.B) *Store {
 	s := mustOpen(b, fresh(b))
-	for group := range 10 {
-		a := store.Apply{ID: fmt.Sprint("fill-", group)}
+	for batch := range 10 {
+		a := store.Apply{ID: fmt.Sprint("fill-", batch)}
 		for i := range 1000 {
 			w := benchWrite(int64(i)).Writes[0]
-			w.Name = fmt.Sprintf("%d-%d", group, i)
+			w.Name = fmt.Sprintf("%d-%d", batch, i)
 			a.Writes = append(a.Writes, w)
 		}
 		if _, err := s.Apply(b.Context(), a); err != nil {

@@ -17,22 +17,22 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// oldestServer is the oldest version that is supported, as the server counts.
-const oldestServer = 130000
+// minServerVersion is the oldest supported server_version_num.
+const minServerVersion = 130000
 
-func parse(o Options) (*pgxpool.Config, error) {
+func parseConfig(o Options) (*pgxpool.Config, error) {
 	if o.URL == "" {
-		return nil, errors.New("no database is named")
+		return nil, errors.New("no database URL is configured")
 	}
 	if !regexp.MustCompile(`^[a-z_][a-z0-9_]{0,39}$`).MatchString(o.Schema) {
-		return nil, fmt.Errorf("a schema's name has up to 40 lower-case letters, digits and underscores, and does not begin with a digit, not %q", o.Schema)
+		return nil, fmt.Errorf("schema name %q must be at most 40 lowercase letters, digits or underscores, and must not start with a digit", o.Schema)
 	}
 	p, err := pgxpool.ParseConfig(o.URL)
 	if err != nil {
 		return nil, err
 	}
 	c := p.ConnConfig
-	c.ConnectTimeout = o.limits.connect
+	c.ConnectTimeout = o.timeouts.connect
 	p.MaxConns, p.MinConns, p.MinIdleConns = poolSize, 0, 0
 	if _, set := c.RuntimeParams["application_name"]; !set {
 		c.RuntimeParams["application_name"] = "fairlead"
@@ -46,10 +46,9 @@ func parse(o Options) (*pgxpool.Config, error) {
 	return p, nil
 }
 
-// connect returns a session that is ready: it acknowledges what is on disk
-// only, is bounded in what it waits for, and its database is the one that was opened.
+// connect opens a dedicated connection and prepares its session.
 func (s *Store) connect(ctx context.Context) (*pgx.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.options.limits.connect)
+	ctx, cancel := context.WithTimeout(ctx, s.options.timeouts.connect)
 	defer cancel()
 	c := s.config.ConnConfig.Copy()
 	c.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
@@ -57,7 +56,7 @@ func (s *Store) connect(ctx context.Context) (*pgx.Conn, error) {
 			s.warned.Store(true)
 		}
 	}
-	forbidCancel := onlyWhileConnecting(&c.Config)
+	forbidCancel := restrictDialing(&c.Config)
 	conn, err := pgx.ConnectConfig(ctx, c)
 	if err != nil {
 		return nil, err
@@ -69,34 +68,35 @@ func (s *Store) connect(ctx context.Context) (*pgx.Conn, error) {
 	return conn, nil
 }
 
-// onlyWhileConnecting makes c dial until the function it returns is called.
-// The driver dials once more for a session that it gives up, to cancel what
-// runs there: that could end a COMMIT's wait for its standby.
-func onlyWhileConnecting(c *pgconn.Config) (forbid func()) {
+// restrictDialing returns a function that disables further dialing with c. When the driver abandons a
+// connection it dials again to cancel the running query, which could interrupt a COMMIT that is
+// waiting for its synchronous standby.
+func restrictDialing(c *pgconn.Config) (forbid func()) {
 	var forbidden atomic.Bool
 	dial := c.DialFunc
 	c.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
 		if forbidden.Load() {
-			return nil, errors.New("what this session runs is not to be cancelled")
+			return nil, errors.New("query cancellation is disabled for this connection")
 		}
 		return dial(ctx, network, address)
 	}
 	return func() { forbidden.Store(true) }
 }
 
-// newPool returns the pool for reads. It connects when it is first needed.
+// newPool returns the connection pool for reads, which connects lazily.
 func (s *Store) newPool(ctx context.Context) (*pgxpool.Pool, error) {
 	c := s.config.Copy()
 	c.AfterConnect = s.prepareSession
 	return pgxpool.NewWithConfig(ctx, c)
 }
 
-// prepareSession sets what every session of ours relies on, and verifies it.
+// prepareSession enables timeouts and synchronous commits, and verifies that the connection reaches
+// the database that was originally opened.
 func (s *Store) prepareSession(ctx context.Context, conn *pgx.Conn) error {
-	if err := s.set(ctx, conn); err != nil {
+	if err := s.configureSession(ctx, conn); err != nil {
 		return fmt.Errorf("cannot prepare the session: %w", err)
 	}
-	if err := s.observe(ctx, conn); err != nil {
+	if err := s.checkSettings(ctx, conn); err != nil {
 		return err
 	}
 	if s.incarnation == "" {
@@ -106,21 +106,20 @@ func (s *Store) prepareSession(ctx context.Context, conn *pgx.Conn) error {
 	if err != nil {
 		return err
 	}
-	return s.recognise(h)
+	return s.checkHead(h)
 }
 
-// set sets the session's bounds and plans. A writer that froze within its transaction
-// would keep every other one waiting for ever: the server ends it.
-func (s *Store) set(ctx context.Context, conn *pgx.Conn) error {
-	l := s.options.limits
+// configureSession sets durability, timeout and planner options. The timeouts let the server abort a
+// frozen writer, which would otherwise block all others indefinitely.
+func (s *Store) configureSession(ctx context.Context, conn *pgx.Conn) error {
+	l := s.options.timeouts
 	settings := [][2]string{
 		{"lock_timeout", milliseconds(l.lock)},
 		{"idle_in_transaction_session_timeout", milliseconds(l.idle)},
 		{"tcp_keepalives_idle", "10"},
 		{"tcp_keepalives_interval", "5"},
 		{"tcp_keepalives_count", "3"},
-		// Every query has an index. A plan that was made while the tables were
-		// small, and kept, must not read them whole when they have grown.
+		// Every query has an index. Prevent full scans in plans cached while the tables were small.
 		{"enable_seqscan", "off"},
 		{"enable_hashjoin", "off"},
 		{"enable_mergejoin", "off"},
@@ -139,7 +138,7 @@ func (s *Store) set(ctx context.Context, conn *pgx.Conn) error {
 
 func milliseconds(d time.Duration) string { return fmt.Sprintf("%dms", max(d.Milliseconds(), 1)) }
 
-// serverVersion returns e.g. 150018; zero where the server does not say.
+// serverVersion returns a number such as 150018, or zero if the version is unknown.
 func serverVersion(conn *pgx.Conn) int {
 	var major, minor int
 	if n, _ := fmt.Sscanf(conn.PgConn().ParameterStatus("server_version"), "%d.%d", &major, &minor); n < 1 {
@@ -148,8 +147,8 @@ func serverVersion(conn *pgx.Conn) int {
 	return major*10000 + minor
 }
 
-// observe verifies the session and notes which guarantee is in force.
-func (s *Store) observe(ctx context.Context, conn *pgx.Conn) error {
+// checkSettings verifies the server's settings and records the resulting durability guarantee.
+func (s *Store) checkSettings(ctx context.Context, conn *pgx.Conn) error {
 	var commit, standbys, fsync, encoding, number string
 	err := conn.QueryRow(ctx, `SELECT current_setting('synchronous_commit'), current_setting('synchronous_standby_names'),
 		current_setting('fsync'), current_setting('server_encoding'), current_setting('server_version_num')`).Scan(&commit, &standbys, &fsync, &encoding, &number)
@@ -160,37 +159,37 @@ func (s *Store) observe(ctx context.Context, conn *pgx.Conn) error {
 	switch {
 	case err != nil:
 		return fmt.Errorf("cannot read the server's version: %w", err)
-	case version < oldestServer:
-		return fmt.Errorf("the server has version %d.%d: PostgreSQL 13 or newer is needed", version/10000, version%10000)
+	case version < minServerVersion:
+		return fmt.Errorf("PostgreSQL 13 or newer is required, but the server runs %d.%d", version/10000, version%10000)
 	case encoding != "UTF8":
-		return fmt.Errorf("the database has the encoding %s: create one with ENCODING 'UTF8'", encoding)
+		return fmt.Errorf("database encoding %s is not supported: create a database with ENCODING 'UTF8'", encoding)
 	case commit != "on" && commit != "remote_apply":
-		return fmt.Errorf("the session acknowledges what is not on disk: synchronous_commit is %s and could not be set to on", commit)
+		return fmt.Errorf("commits would not be durable: synchronous_commit is %s and cannot be set to on", commit)
 	}
-	s.guarantee.Store(&store.Guarantee{Engine: "postgres", Description: guaranteed(standbys, fsync)})
+	s.guarantee.Store(&store.Guarantee{Engine: "postgres", Description: describeDurability(standbys, fsync)})
 	return nil
 }
 
-func guaranteed(standbys, fsync string) string {
+func describeDurability(standbys, fsync string) string {
 	switch {
 	case fsync == "off":
 		return "does not survive power loss: the server runs with fsync=off"
 	case standbys != "":
 		return fmt.Sprintf("survives a crash, power loss and the loss of the server's disk: each commit waits for a synchronous standby (%s)", standbys)
 	}
-	return "survives a crash and power loss, not the loss of the server's disk: no synchronous standby is in force"
+	return "survives a crash and power loss, but not the loss of the server's disk: no synchronous standby is configured"
 }
 
-// closeNow ends a session without waiting for the server.
+// closeNow closes a connection without waiting for the server.
 func closeNow(conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	err := conn.Close(ctx)
-	sever(conn)
+	closeSocket(conn)
 	<-conn.PgConn().CleanupDone()
 	return err
 }
 
-// sever closes the socket. A wait on it ends; the server is told nothing. Its
-// error tells nothing either: most often, that it is closed already.
-func sever(conn *pgx.Conn) { _ = conn.PgConn().Conn().Close() }
+// closeSocket closes the underlying socket, which unblocks pending I/O without sending a cancel
+// request. The socket may already be closed.
+func closeSocket(conn *pgx.Conn) { _ = conn.PgConn().Conn().Close() }

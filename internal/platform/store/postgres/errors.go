@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// SQLSTATE codes that mean something to a caller.
+// SQLSTATE codes.
 const (
 	codeDiskFull  = "53100"
 	codeReadOnly  = "25006"
@@ -20,50 +20,50 @@ const (
 	codeLocked    = "55P03"
 )
 
-func code(err error) string {
+func sqlState(err error) string {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return e.Code
 	}
 	return ""
 }
 
-// classified wraps err in the port's error for a server that has no room or
-// takes no writes, and says what a lock that was not had means.
-func classified(err error) error {
-	switch code(err) {
+// classifyError wraps err with store.ErrFull, store.ErrReadOnly or an explanation of a lock timeout,
+// where applicable.
+func classifyError(err error) error {
+	switch sqlState(err) {
 	case codeDiskFull:
-		return fmt.Errorf("%w: make room on the server's disk: %w", store.ErrFull, err)
+		return fmt.Errorf("%w: free disk space on the PostgreSQL server: %w", store.ErrFull, err)
 	case codeReadOnly:
-		return fmt.Errorf("%w: the server takes no writes, as a standby or by its settings: %w", store.ErrReadOnly, err)
+		return fmt.Errorf("%w: the PostgreSQL server is a standby or is configured as read-only: %w", store.ErrReadOnly, err)
 	case codeForbidden:
-		return fmt.Errorf("%w: the server's role may not write: %w", store.ErrReadOnly, err)
+		return fmt.Errorf("%w: the PostgreSQL user lacks write permission: %w", store.ErrReadOnly, err)
 	case codeLocked:
-		return fmt.Errorf("another process holds the writers' lock: %w", err)
+		return fmt.Errorf("another process holds the store's write lock: %w", err)
 	}
 	return err
 }
 
-// isContent says that the server refused what an Apply holds, e.g. a body
-// nested more deeply than it reads.
-func isContent(err error) bool {
-	class := code(err)
-	return refused(err) && (strings.HasPrefix(class, "22") || strings.HasPrefix(class, "54"))
+// isDataError reports whether the server rejected the content of an Apply, such as JSON that is
+// nested too deeply.
+func isDataError(err error) bool {
+	class := sqlState(err)
+	return isRejected(err) && (strings.HasPrefix(class, "22") || strings.HasPrefix(class, "54"))
 }
 
-// mayBeStale says that a read failed by its connection, so that another
-// connection may do better.
-func mayBeStale(err error) bool {
+// isConnError reports whether a read may have failed because of its connection, so that a new
+// connection could succeed.
+func isConnError(err error) bool {
 	for _, known := range []error{pgx.ErrNoRows, store.ErrTooOld, dataformat.ErrIncompatible} {
 		if errors.Is(err, known) {
 			return false
 		}
 	}
-	return !refused(err)
+	return !isRejected(err)
 }
 
-// refused says that the server answered with an error and goes on: what was
-// asked for was undone by it.
-func refused(err error) bool {
+// isRejected reports whether the server returned a non-fatal error, which means that the statement
+// had no effect and the connection is still usable.
+func isRejected(err error) bool {
 	var e *pgconn.PgError
 	return errors.As(err, &e) && e.SeverityUnlocalized == "ERROR"
 }

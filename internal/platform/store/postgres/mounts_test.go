@@ -43,7 +43,7 @@ func inPrivateMounts(t *testing.T, body func(t *testing.T)) {
 func TestOnAFullDiskNothingIsWrittenAndTheErrorSaysSo(t *testing.T) {
 	inPrivateMounts(t, func(t *testing.T) {
 		server := postgrestest.Start(t)
-		disk := filepath.Join(server.Folder, "disk")
+		disk := filepath.Join(server.Dir, "disk")
 		if err := os.Mkdir(disk, 0o777); err != nil {
 			t.Fatal(err)
 		}

@@ -82,7 +82,7 @@ func isDone(t *testing.T, c <-chan applied) store.Result {
 // skipped: this is what the lock is for.
 func TestWithoutTheLockAWatcherSkipsACommitThatComesLate(t *testing.T) {
 	o := fresh(t)
-	o.faults.unlocked = true
+	o.faults.skipLock = true
 	slow, fast, reader := openLate(t, o), mustOpen(t, o), mustOpen(t, o)
 	w := watching(t, reader, 0)
 	first := applying(within(t), slow, writing("late"))
@@ -123,7 +123,7 @@ func TestAWatcherNeverSkipsACommitThatComesLate(t *testing.T) {
 
 func TestAWriterThatFreezesInItsTransactionDoesNotStopTheOthers(t *testing.T) {
 	o := fresh(t)
-	o.limits.idle = 200 * time.Millisecond
+	o.timeouts.idle = 200 * time.Millisecond
 	frozen, other := openLate(t, o), mustOpen(t, o)
 	first := applying(within(t), frozen, writing("frozen"))
 	<-frozen.resting
@@ -141,9 +141,9 @@ func TestAWriterThatFreezesInItsTransactionDoesNotStopTheOthers(t *testing.T) {
 
 func TestALostWakeUpIsMadeUpForByThePoll(t *testing.T) {
 	o := fresh(t)
-	o.limits.poll = 20 * time.Millisecond
+	o.timeouts.poll = 20 * time.Millisecond
 	reader := mustOpen(t, o)
-	o.faults.mute = true
+	o.faults.skipNotify = true
 	writer := mustOpen(t, o)
 	w := watching(t, reader, 0)
 	for i := range 5 {
@@ -157,7 +157,7 @@ func TestALostWakeUpIsMadeUpForByThePoll(t *testing.T) {
 
 // follower folds all that it sees, and remembers each Apply.
 type follower struct {
-	fold *storetest.Fold
+	fold *storetest.Mirror
 	seen map[string]uint64 // :: Apply ID → sequence
 }
 
@@ -204,7 +204,7 @@ func sameDocuments(t *testing.T, got map[store.Key]store.Document, list []store.
 // nothing may be left lying until the next poll.
 func TestWatchersOfTwoStoresThatWriteAtOnceNeverWaitForThePoll(t *testing.T) {
 	o := fresh(t)
-	o.limits.poll = time.Hour
+	o.timeouts.poll = time.Hour
 	stores := []*Store{mustOpen(t, o), mustOpen(t, o)}
 	for round := range 100 {
 		_, from, err := stores[0].List(within(t), store.Query{Kind: "none"})

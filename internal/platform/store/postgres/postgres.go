@@ -1,15 +1,10 @@
-// Package postgres keeps the documents of a region in one schema of a
-// PostgreSQL database (13 or newer), which several processes may share. What
-// Apply acknowledged is on the server's disk, and on a synchronous standby
-// where the server has one. An operator may read it with psql: table documents
-// has what stands, commits and changes what was done in the last hour. It
-// needs sessions of its own: a pooler that shares sessions between
-// transactions cannot pass LISTEN.
+// Package postgres implements store.Store in one schema of a PostgreSQL 13+ database, which several
+// processes may share. Acknowledged writes are on the server's disk, and on its synchronous standby
+// if it has one. The documents table has the current state; commits and changes have the last hour of
+// history. Transaction-mode poolers are unsupported because the store uses LISTEN.
 //
-// Read [Store] first, then group.go: one goroutine writes, and groups what
-// waits into one transaction, under a lock that puts the sequence of commits
-// into the order in which they become visible. follow.go brings the commits of
-// every process to the watchers.
+// One goroutine batches pending writes into transactions, under an advisory lock that makes commits
+// visible in sequence order. Another delivers the commits of all processes to watchers.
 package postgres
 
 import (
@@ -29,45 +24,41 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
 
-// Options of Open.
+// Options configures Open. Only URL is required.
 type Options struct {
-	// URL of the database, or a connection string, as libpq knows them.
-	// Where it names several hosts, the primary among them is used.
+	// URL is a libpq URL or connection string. If it lists several hosts, the primary is used.
 	URL string
-	// Schema that holds the tables; it is made where it is missing. Empty is
-	// "fairlead". One database may hold several stores in schemas of their own.
+	// Schema contains the store's tables and is created if necessary. The default is "fairlead".
 	Schema string
-	// Retention of commits and Apply identities; zero is store.Retention.
+	// Retention is how long commits and apply IDs are retained. The default is store.Retention.
 	Retention time.Duration
-	// LogRows bounds the changes kept for watchers, whatever their age; zero
-	// is 500,000. Identities are kept for Retention all the same.
+	// LogRows limits the changes retained for watchers, but not apply IDs. The default is 500,000.
 	LogRows int64
-	// Now is the clock by which commits age; nil is the server's own, which
-	// all processes share.
+	// Now is the clock for retention. The default is the server's clock, which all processes share.
 	Now func() time.Time
-	// Log is told of lost connections, and of their return; nil discards.
+	// Log receives connection failures and recoveries.
 	Log *slog.Logger
 
-	limits limits // zero fields are the defaults
-	faults faults
+	timeouts timeouts
+	faults   faults
 }
 
-// limits are bounds of time; tests make them shorter.
-type limits struct {
-	connect time.Duration // for a connection to be ready; zero is 5 s
-	read    time.Duration // for one read; zero is 30 s
-	lock    time.Duration // for the writers' lock; zero is 10 s
-	idle    time.Duration // after which the server ends the transaction of a writer that says nothing; zero is 5 s
-	commit  time.Duration // for the writes and the COMMIT of one group; zero is 15 s
-	settle  time.Duration // for the look-up of a commit whose answer was lost; zero is 15 s
-	poll    time.Duration // between reads of the log without a wake-up; zero is 5 s
+// timeouts can be shortened by tests. Zero fields get default values.
+type timeouts struct {
+	connect time.Duration // opening and preparing a connection
+	read    time.Duration // one read
+	lock    time.Duration // acquiring the write lock
+	idle    time.Duration // inactivity after which the server aborts a transaction
+	commit  time.Duration // writing and committing one batch
+	resolve time.Duration // looking up an in-doubt commit
+	poll    time.Duration // interval between log reads without a notification
 }
 
-// faults are what tests do to a store; nothing else sets them.
+// faults configures fault injection in tests.
 type faults struct {
-	unlocked     bool   // the sequence is taken without the lock
-	mute         bool   // nobody is woken
-	beforeWrites func() // called once the sequence is taken
+	skipLock     bool   // allocate sequences without the write lock
+	skipNotify   bool   // send no commit notifications
+	beforeWrites func() // called after sequences are allocated
 }
 
 func (o Options) withDefaults() Options {
@@ -75,14 +66,14 @@ func (o Options) withDefaults() Options {
 	o.Retention = cmp.Or(o.Retention, store.Retention)
 	o.LogRows = cmp.Or(o.LogRows, 500_000)
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
-	o.limits = o.limits.withDefaults()
+	o.timeouts = o.timeouts.withDefaults()
 	return o
 }
 
-func (l limits) withDefaults() limits {
+func (l timeouts) withDefaults() timeouts {
 	defaults := map[*time.Duration]time.Duration{
 		&l.connect: 5 * time.Second, &l.read: 30 * time.Second, &l.lock: 10 * time.Second, &l.idle: 5 * time.Second,
-		&l.commit: 15 * time.Second, &l.settle: 15 * time.Second, &l.poll: 5 * time.Second,
+		&l.commit: 15 * time.Second, &l.resolve: 15 * time.Second, &l.poll: 5 * time.Second,
 	}
 	for field, value := range defaults {
 		if *field == 0 {
@@ -92,51 +83,51 @@ func (l limits) withDefaults() limits {
 	return l
 }
 
-// poolSize is the number of connections that serve Get, List and watchers who
-// are far behind. One more writes, and one more listens.
+// poolSize is the number of connections for Get, List and lagging watchers. The writer and the log
+// tailer each have one more.
 const poolSize = 4
 
-// Store is an open database.
+// Store is a store.Store backed by PostgreSQL.
 type Store struct {
 	options     Options
 	config      *pgxpool.Config
 	queries     queries
-	incarnation string // empty until the schema was read
+	incarnation string // empty until the schema has been read
 	pool        *pgxpool.Pool
 	queue       *queue.Queue
 	feed        *feed.Feed
 	guarantee   atomic.Pointer[store.Guarantee]
-	warned      atomic.Bool // the server warned of something while the writer committed
+	warned      atomic.Bool // the server sent a warning during the current commit
 
-	writer writer // used by the writing goroutine, after Open
+	writer writer // owned by the writer goroutine after Open
 
-	closing sync.Once
-	alive   context.Context // ends when Close begins
-	end     context.CancelFunc
-	running sync.WaitGroup // the writing and the following goroutine
+	closeOnce sync.Once
+	alive     context.Context // canceled by Close
+	cancel    context.CancelFunc
+	running   sync.WaitGroup // runWriter and tailLog
 }
 
 var _ store.Store = (*Store)(nil)
 
-// Open opens the store in the database, or makes it. Its errors wrap
-// dataformat.ErrIncompatible (nothing was changed), ErrReadOnly or ErrFull where they apply.
+// Open opens or creates the store. Where applicable, errors wrap store.ErrReadOnly, store.ErrFull or
+// dataformat.ErrIncompatible. An incompatible store is not modified.
 func Open(ctx context.Context, o Options) (*Store, error) {
 	o = o.withDefaults()
-	config, err := parse(o)
+	config, err := parseConfig(o)
 	if err != nil {
 		return nil, fmt.Errorf("cannot open the store: %w", err)
 	}
-	s := &Store{options: o, config: config, queries: queriesFor(o.Schema), queue: queue.New("was on its way to the server")}
-	s.alive, s.end = context.WithCancel(context.Background())
+	s := &Store{options: o, config: config, queries: queriesFor(o.Schema), queue: queue.New("the PostgreSQL server")}
+	s.alive, s.cancel = context.WithCancel(context.Background())
 	if err := s.start(ctx); err != nil {
-		s.end()
-		return nil, fmt.Errorf("cannot open the store %s: %w", s.place(), classified(err))
+		s.cancel()
+		return nil, fmt.Errorf("cannot open the store %s: %w", s.location(), classifyError(err))
 	}
 	return s, nil
 }
 
-// place says which store this is, without its password.
-func (s *Store) place() string {
+// location identifies the store in messages, without credentials.
+func (s *Store) location() string {
 	c := s.config.ConnConfig
 	return fmt.Sprintf("%s:%d/%s, schema %s", c.Host, c.Port, c.Database, s.options.Schema)
 }
@@ -156,22 +147,20 @@ func (s *Store) start(ctx context.Context) error {
 		return errors.Join(err, closeNow(conn))
 	}
 	s.writer = newWriter(conn)
-	s.running.Go(s.write)
-	s.running.Go(s.follow)
+	s.running.Go(s.runWriter)
+	s.running.Go(s.tailLog)
 	return nil
 }
 
-// Incarnation implements store.Store.
 func (s *Store) Incarnation() string { return s.incarnation }
 
-// Guarantee implements store.Store. It is as of the last connection, or of
-// the last look at the log, whichever is newer.
+// Guarantee returns the durability implied by the server's settings when they were last checked.
 func (s *Store) Guarantee() store.Guarantee { return *s.guarantee.Load() }
 
-// Close implements store.Store. What the writer has begun is finished first.
+// Close waits for any commit in progress and closes all connections.
 func (s *Store) Close() error {
-	s.closing.Do(func() {
-		s.end()
+	s.closeOnce.Do(func() {
+		s.cancel()
 		s.queue.Close()
 		s.running.Wait()
 		s.pool.Close()

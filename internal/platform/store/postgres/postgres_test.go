@@ -146,8 +146,8 @@ func TestPostgreSQLIsAStore(t *testing.T) {
 				o.Now = so.Now
 				return mustOpen(t, o)
 			},
-			Second: func(testing.TB) (store.Store, error) { return Open(context.Background(), o) },
-			Shared: true,
+			OpenSecond: func(testing.TB) (store.Store, error) { return Open(context.Background(), o) },
+			Shared:     true,
 		}
 	})
 }

@@ -23,7 +23,7 @@ func TestWritersInTwoProcessesOfWhichOneIsKilledLoseAndDoubleNothing(t *testing.
 	followers := make([]*follower, 3)
 	stores := make([]*Store, len(followers))
 	for i := range followers {
-		followers[i] = &follower{fold: storetest.NewFold(), seen: map[string]uint64{}}
+		followers[i] = &follower{fold: storetest.NewMirror(), seen: map[string]uint64{}}
 		stores[i] = mustOpen(t, o)
 		following.Go(func() {
 			if err := followers[i].follow(within(t), stores[i], last.Load); err != nil {

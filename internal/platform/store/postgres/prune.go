@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// pruneLimit bounds the commits, and the changes, that one transaction prunes.
+	// pruneLimit is the maximum number of commits or changes selected for pruning per transaction.
 	pruneLimit = 4096
-	// pruneFraction of the retention passes between two prunings.
+	// pruneFraction is the number of prunings per retention period.
 	pruneFraction = 64
 )
 
@@ -22,31 +22,30 @@ func (s *Store) now() time.Time {
 	return time.Now()
 }
 
-// pruneIfDue forgets a portion of what is past its retention, between two
-// groups. Of several processes whoever comes first does it. It says whether
-// there is more to do.
+// pruneIfDue prunes part of the log if pruning is due, and reports whether more remains.
 func (s *Store) pruneIfDue() bool {
 	now := s.now()
-	if s.writer.conn == nil || s.isClosed() || now.Sub(s.writer.pruned) < s.options.Retention/pruneFraction {
+	if s.writer.conn == nil || s.isClosed() || now.Sub(s.writer.prunedAt) < s.options.Retention/pruneFraction {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(s.alive, s.options.limits.commit)
+	ctx, cancel := context.WithTimeout(s.alive, s.options.timeouts.commit)
 	defer cancel()
 	more, err := s.prune(ctx)
 	if err != nil {
-		s.abort(!refused(err))
-		if !s.isClosed() && code(err) != codeReadOnly {
-			s.options.Log.Warn("the store's log could not be pruned", "store", s.place(), "error", err)
+		s.abort(!isRejected(err))
+		if !s.isClosed() && sqlState(err) != codeReadOnly {
+			s.options.Log.Warn("cannot prune the store's commit log", "store", s.location(), "error", err)
 		}
 	}
 	more = more && err == nil
 	if !more {
-		s.writer.pruned = now
+		s.writer.prunedAt = now
 	}
 	return more
 }
 
-// prune says whether there is more to do.
+// prune deletes expired and excess log entries, unless another process is doing so. It reports
+// whether more remain.
 func (s *Store) prune(ctx context.Context) (more bool, _ error) {
 	q, conn := &s.queries, s.writer.conn
 	var at *time.Time
@@ -54,36 +53,36 @@ func (s *Store) prune(ctx context.Context) (more bool, _ error) {
 		now := s.options.Now()
 		at = &now
 	}
-	var mine bool
-	var expired, past, excess int64
+	var locked bool
+	var expired, expiredCount, excess int64
 	var b pgx.Batch
 	b.Queue(q.begin)
-	b.Queue(q.tryLock, q.pruneKey).QueryRow(func(row pgx.Row) error { return row.Scan(&mine) })
-	b.Queue(q.expired, at, s.options.Retention, pruneLimit).QueryRow(func(row pgx.Row) error { return row.Scan(&expired, &past) })
+	b.Queue(q.tryLock, q.pruneKey).QueryRow(func(row pgx.Row) error { return row.Scan(&locked) })
+	b.Queue(q.expired, at, s.options.Retention, pruneLimit).QueryRow(func(row pgx.Row) error { return row.Scan(&expired, &expiredCount) })
 	b.Queue(q.excess, s.options.LogRows, pruneLimit).QueryRow(func(row pgx.Row) error { return row.Scan(&excess) })
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
 		return false, err
 	}
 	upto := max(expired, excess)
-	if !mine || upto == 0 {
+	if !locked || upto == 0 {
 		s.abort(false)
 		return false, nil
 	}
-	return past == pruneLimit || excess > expired, s.forget(ctx, expired, upto)
+	return expiredCount == pruneLimit || excess > expired, s.deleteLog(ctx, expired, upto)
 }
 
-// forget forgets the identities up to one sequence and the changes up to another.
-func (s *Store) forget(ctx context.Context, identities, changes int64) error {
+// deleteLog deletes commits and changes up to the given sequences, and commits the transaction.
+func (s *Store) deleteLog(ctx context.Context, commitsUpTo, changesUpTo int64) error {
 	q, conn := &s.queries, s.writer.conn
-	if _, err := conn.Exec(ctx, q.pruneCommits, identities); err != nil {
+	if _, err := conn.Exec(ctx, q.pruneCommits, commitsUpTo); err != nil {
 		return err
 	}
-	tag, err := conn.Exec(ctx, q.pruneChanges, changes)
+	tag, err := conn.Exec(ctx, q.pruneChanges, changesUpTo)
 	if err != nil {
 		return err
 	}
 	var b pgx.Batch
-	b.Queue(q.raise, changes, tag.RowsAffected())
+	b.Queue(q.raiseFloor, changesUpTo, tag.RowsAffected())
 	b.Queue("COMMIT").Exec(func(tag pgconn.CommandTag) error {
 		if tag.String() != "COMMIT" {
 			return errRolledBack

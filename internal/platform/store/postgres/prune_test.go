@@ -85,7 +85,7 @@ func TestWhatIsPastItsRetentionIsForgottenInPortionsByWhoeverWrites(t *testing.T
 func TestAWatcherFarBehindReadsTheServerInPortions(t *testing.T) {
 	o := fresh(t)
 	s := mustOpen(t, o)
-	const n = 3 * readCommits
+	const n = 3 * maxReadCommits
 	for i := range n {
 		isDone(t, applying(within(t), s, writing(fmt.Sprintf("a%03d", i))))
 	}

@@ -16,20 +16,20 @@ type querier interface {
 	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
 }
 
-// reading runs one read on the pool. Connections that died while they lay idle
-// are found out only by use: then it is tried once more, on a new one.
-func (s *Store) reading(ctx context.Context, read func(context.Context) error) error {
+// runRead calls read with a timeout. It retries once after a connection error, because broken idle
+// connections are detected only when used.
+func (s *Store) runRead(ctx context.Context, read func(context.Context) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	if s.isClosed() {
 		return store.ErrClosed
 	}
-	bounded, cancel := context.WithTimeout(ctx, s.options.limits.read)
+	bounded, cancel := context.WithTimeout(ctx, s.options.timeouts.read)
 	defer cancel()
 	defer context.AfterFunc(s.alive, cancel)()
 	err := read(bounded)
-	if err != nil && mayBeStale(err) && bounded.Err() == nil {
+	if err != nil && isConnError(err) && bounded.Err() == nil {
 		s.pool.Reset()
 		err = read(bounded)
 	}
@@ -44,13 +44,12 @@ func (s *Store) reading(ctx context.Context, read func(context.Context) error) e
 	return err
 }
 
-// Get implements store.Store.
 func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) {
 	d := store.Document{Key: key}
-	if key.Validate() != nil { // e.g. a NUL, which no query may carry
+	if key.Validate() != nil { // the key may contain NUL, which PostgreSQL rejects
 		return store.Document{}, fmt.Errorf("%s: %w", key, store.ErrNotFound)
 	}
-	err := s.reading(ctx, func(ctx context.Context) error {
+	err := s.runRead(ctx, func(ctx context.Context) error {
 		return s.pool.QueryRow(ctx, s.queries.get, key.Kind, key.Name).Scan(&d.Version, &d.Body)
 	})
 	if errors.Is(err, pgx.ErrNoRows) {
@@ -62,14 +61,13 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 	return d, nil
 }
 
-// List implements store.Store.
 func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
 	if err := q.Validate(); err != nil {
 		return nil, 0, err
 	}
 	var list []store.Document
 	var sequence uint64
-	err := s.reading(ctx, func(ctx context.Context) (err error) {
+	err := s.runRead(ctx, func(ctx context.Context) (err error) {
 		list, sequence, err = s.list(ctx, q)
 		return err
 	})
@@ -91,7 +89,7 @@ func (s *Store) list(ctx context.Context, q store.Query) (list []store.Document,
 	}
 	defer rows.Close()
 	for rows.Next() {
-		// All but the sequence is NULL where there is no document.
+		// If no document matches, all columns except the sequence are NULL.
 		var k, name pgtype.Text
 		var version pgtype.Int8
 		var body []byte
@@ -105,8 +103,8 @@ func (s *Store) list(ctx context.Context, q store.Query) (list []store.Document,
 	return list, sequence, rows.Err()
 }
 
-// fillConflicts reads the bodies that stand where an Apply met a conflict.
-// What it reads is what was judged: the lock is held.
+// fillConflicts loads the current bodies of conflicting documents. The write lock must be held, so
+// that they match the versions that were checked.
 func (s *Store) fillConflicts(ctx context.Context, t *transaction) error {
 	conflicts := t.conflicting()
 	if len(conflicts) == 0 {
@@ -121,7 +119,7 @@ func (s *Store) fillConflicts(ctx context.Context, t *transaction) error {
 		return err
 	}
 	defer rows.Close()
-	bodies := map[store.Key][]byte{} // :: key → body
+	bodies := map[store.Key][]byte{}
 	for rows.Next() {
 		var k store.Key
 		var body []byte
@@ -131,7 +129,7 @@ func (s *Store) fillConflicts(ctx context.Context, t *transaction) error {
 		bodies[k] = body
 	}
 	for _, c := range conflicts {
-		c.Stands.Body = bodies[c.Key]
+		c.Current.Body = bodies[c.Key]
 	}
 	return rows.Err()
 }

@@ -55,7 +55,7 @@ func TestAStandbyIsReadAndFollowedAndRefusesWrites(t *testing.T) {
 	isDone(t, applying(within(t), s, writing("a")))
 	standby := primary.Standby(t)
 	o := Options{URL: standby.URL}
-	o.limits.poll = 20 * time.Millisecond // a standby passes no wake-ups
+	o.timeouts.poll = 20 * time.Millisecond // a standby passes no wake-ups
 	follower := mustOpen(t, o)
 	readsOnly(t, follower)
 	if follower.Incarnation() != s.Incarnation() {
@@ -185,7 +185,7 @@ func TestEverySessionAcknowledgesWhatIsOnDiskOnly(t *testing.T) {
 	}
 	// What is weaker after it was set is noticed.
 	rawExec(t, s.writer.conn, "SET synchronous_commit = off")
-	if err := s.observe(within(t), s.writer.conn); err == nil || !strings.Contains(err.Error(), "not on disk") {
+	if err := s.checkSettings(within(t), s.writer.conn); err == nil || !strings.Contains(err.Error(), "not on disk") {
 		t.Fatalf("got %v", err)
 	}
 }

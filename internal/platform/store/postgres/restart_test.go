@@ -55,14 +55,14 @@ func (s patient) Apply(ctx context.Context, a store.Apply) (store.Result, error)
 func TestWritersAndWatchersGoOnThroughRestartsAndCrashesOfTheServer(t *testing.T) {
 	server := postgrestest.Start(t)
 	o := Options{URL: server.URL}
-	o.limits.settle = 500 * time.Millisecond
+	o.timeouts.resolve = 500 * time.Millisecond
 	var last, failed atomic.Uint64
 	var misses atomic.Int64
 	var following, writers sync.WaitGroup
 	followers := make([]*follower, 4)
 	one, two := mustOpen(t, o), mustOpen(t, o)
 	for i := range followers {
-		followers[i] = &follower{fold: storetest.NewFold(), seen: map[string]uint64{}}
+		followers[i] = &follower{fold: storetest.NewMirror(), seen: map[string]uint64{}}
 		following.Go(func() {
 			if err := followers[i].steadily(within(t), []*Store{one, two}[i%2], last.Load); err != nil {
 				t.Errorf("watcher: %v", err)
@@ -96,7 +96,7 @@ func TestWritersAndWatchersGoOnThroughRestartsAndCrashesOfTheServer(t *testing.T
 		if err := end(); err != nil {
 			t.Fatal(err)
 		}
-		if err := server.StartAgain(); err != nil {
+		if err := server.Start(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -154,7 +154,7 @@ func TestAServerThatIsGoneIsSaidPlainlyAndNothingWasWritten(t *testing.T) {
 	if _, err := Open(within(t), Options{URL: server.URL}); err == nil {
 		t.Fatal("it was opened")
 	}
-	if err := server.StartAgain(); err != nil {
+	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}
 	// The first use after the return is no failure.
@@ -183,7 +183,7 @@ func TestSessionsThatTheServerHasEndedAreReplacedWithoutAFailure(t *testing.T) {
 
 func TestAServerThatFreezesDoesNotHoldUpClose(t *testing.T) {
 	server := postgrestest.Start(t)
-	s, err := Open(within(t), Options{URL: server.URL, limits: limits{connect: time.Second, lock: time.Second, read: time.Second, commit: time.Second, settle: time.Second}})
+	s, err := Open(within(t), Options{URL: server.URL, timeouts: timeouts{connect: time.Second, lock: time.Second, read: time.Second, commit: time.Second, resolve: time.Second}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -210,11 +210,11 @@ func TestAStoreRestoredFromAnOlderCopyEndsItsWatchers(t *testing.T) {
 	if err := server.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	data, copied := filepath.Join(server.Folder, "data"), filepath.Join(server.Folder, "copy")
+	data, copied := filepath.Join(server.Dir, "data"), filepath.Join(server.Dir, "copy")
 	if out, err := server.Command("cp", "-a", data, copied).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	if err := server.StartAgain(); err != nil {
+	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}
 	b := isDone(t, applying(within(t), s, writing("b")))
@@ -222,7 +222,7 @@ func TestAStoreRestoredFromAnOlderCopyEndsItsWatchers(t *testing.T) {
 	if err := server.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(os.RemoveAll(data), os.Rename(copied, data), server.StartAgain()); err != nil {
+	if err := errors.Join(os.RemoveAll(data), os.Rename(copied, data), server.Start()); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := w.Next(within(t)); !errors.Is(err, store.ErrFuture) {
@@ -245,7 +245,7 @@ func TestADatabaseThatWasExchangedIsRefused(t *testing.T) {
 	conn := raw(t, server.URL)
 	eventually(t, "the schema is dropped, though the store may be at work in it", func() bool {
 		_, err := conn.Exec(within(t), "DROP SCHEMA fairlead CASCADE")
-		if err != nil && code(err) != "40P01" { // a deadlock, which the one of the two ends that PostgreSQL chooses
+		if err != nil && sqlState(err) != "40P01" { // a deadlock, which the one of the two ends that PostgreSQL chooses
 			t.Fatal(err)
 		}
 		return err == nil

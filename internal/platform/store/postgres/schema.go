@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 )
 
-// head is what the schema says of itself.
+// head is the store's metadata, from the single row of the head table.
 type head struct {
 	version     int
 	incarnation string
@@ -23,61 +23,60 @@ func (s *Store) readHead(ctx context.Context, conn *pgx.Conn) (head, error) {
 	var h head
 	err := conn.QueryRow(ctx, s.queries.head).Scan(&h.version, &h.incarnation, &h.sequence)
 	if err != nil {
-		return h, fmt.Errorf("cannot read what the schema %s says of itself: %w", s.queries.schema, err)
+		return h, fmt.Errorf("cannot read the metadata of schema %s: %w", s.queries.schema, err)
 	}
 	return h, nil
 }
 
-// recognise says whether h is of a schema that this program knows, and of the
-// store that was opened.
-func (s *Store) recognise(h head) error {
+// checkHead verifies that h has a supported format and the incarnation that was originally opened.
+func (s *Store) checkHead(h head) error {
 	if err := dataformat.Check(h.version); err != nil {
 		return err
 	}
 	if s.incarnation != "" && h.incarnation != s.incarnation {
-		return fmt.Errorf("the database was exchanged for another one, of incarnation %s: start again to use it", h.incarnation)
+		return fmt.Errorf("the database was replaced (new incarnation %s): restart the control plane to use it", h.incarnation)
 	}
 	return nil
 }
 
-// prepareSchema makes the schema where there is none, and reads its head.
+// prepareSchema creates the schema if necessary and returns its metadata.
 func (s *Store) prepareSchema(ctx context.Context, conn *pgx.Conn) (head, error) {
-	made, err := s.isMade(ctx, conn)
+	initialized, err := s.isInitialized(ctx, conn)
 	if err != nil {
 		return head{}, err
 	}
-	if !made {
-		if err := s.create(ctx, conn); err != nil {
-			return head{}, fmt.Errorf("cannot make the schema: %w", err)
+	if !initialized {
+		if err := s.createSchema(ctx, conn); err != nil {
+			return head{}, fmt.Errorf("cannot create the schema: %w", err)
 		}
 	}
 	h, err := s.readHead(ctx, conn)
 	if err != nil {
 		return h, err
 	}
-	return h, s.recognise(h)
+	return h, s.checkHead(h)
 }
 
-// isMade says whether the schema holds a store. One that holds anything else
-// belongs to another program.
-func (s *Store) isMade(ctx context.Context, conn *pgx.Conn) (bool, error) {
-	var ours bool
+// isInitialized reports whether the schema contains a store. It fails if the schema contains only
+// unrelated tables.
+func (s *Store) isInitialized(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	var hasHead bool
 	var relations int
 	err := conn.QueryRow(ctx, `SELECT count(*) FILTER (WHERE c.relname = 'head' AND EXISTS (
 			SELECT FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attname = 'incarnation')) = 1, count(*)
-		FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $1`, s.queries.schema).Scan(&ours, &relations)
+		FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $1`, s.queries.schema).Scan(&hasHead, &relations)
 	if err != nil {
-		return false, fmt.Errorf("cannot look for the schema: %w", err)
+		return false, fmt.Errorf("cannot inspect the schema: %w", err)
 	}
-	if relations > 0 && !ours {
-		return false, fmt.Errorf("the schema %s holds tables of another program: name another schema", s.queries.schema)
+	if relations > 0 && !hasHead {
+		return false, fmt.Errorf("schema %s contains another application's tables: choose a different schema", s.queries.schema)
 	}
-	return ours, nil
+	return hasHead, nil
 }
 
-// create makes the schema under a lock: of processes that start at once, one
-// makes it and the others find it.
-func (s *Store) create(ctx context.Context, conn *pgx.Conn) (err error) {
+// createSchema creates the schema and its tables, under a lock in case several processes start at
+// once.
+func (s *Store) createSchema(ctx context.Context, conn *pgx.Conn) (err error) {
 	tx, err := conn.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
 	if err != nil {
 		return err
@@ -90,14 +89,14 @@ func (s *Store) create(ctx context.Context, conn *pgx.Conn) (err error) {
 	if _, err := tx.Exec(ctx, s.queries.lock, s.queries.schemaLockKey); err != nil {
 		return err
 	}
-	if made, err := s.isMade(ctx, conn); err != nil || made {
+	if initialized, err := s.isInitialized(ctx, conn); err != nil || initialized {
 		return err
 	}
-	var there bool
-	if err := tx.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_namespace WHERE nspname = $1)`, s.queries.schema).Scan(&there); err != nil {
+	var exists bool
+	if err := tx.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_namespace WHERE nspname = $1)`, s.queries.schema).Scan(&exists); err != nil {
 		return err
 	}
-	if !there { // asked first: an operator may have made it for a role that may not
+	if !exists { // an operator may have created it for a user that lacks the CREATE privilege
 		if _, err := tx.Exec(ctx, "CREATE SCHEMA "+pgx.Identifier{s.queries.schema}.Sanitize()); err != nil {
 			return err
 		}
@@ -106,8 +105,8 @@ func (s *Store) create(ctx context.Context, conn *pgx.Conn) (err error) {
 		return err
 	}
 	var b [16]byte
-	rand.Read(b[:]) // never fails, by its contract
-	if _, err := tx.Exec(ctx, s.queries.firstHead, dataformat.Version, hex.EncodeToString(b[:])); err != nil {
+	rand.Read(b[:]) // never fails
+	if _, err := tx.Exec(ctx, s.queries.initHead, dataformat.Version, hex.EncodeToString(b[:])); err != nil {
 		return err
 	}
 	return tx.Commit(ctx)

@@ -19,7 +19,7 @@ import (
 
 // quiet are options under which only the writer speaks to the server.
 func quiet(url, schema string) Options {
-	return Options{URL: url, Schema: schema, limits: limits{poll: time.Hour}, faults: faults{mute: true}}
+	return Options{URL: url, Schema: schema, timeouts: timeouts{poll: time.Hour}, faults: faults{skipNotify: true}}
 }
 
 // cutTest applies one document through a proxy that cuts.
@@ -38,7 +38,7 @@ func newCutTest(t *testing.T, settle time.Duration) *cutTest {
 	c := &cutTest{T: t, proxy: sharedServer(t).Proxy(t)}
 	c.direct = mustOpen(t, quiet(o.URL, o.Schema))
 	through := quiet(c.proxy.URL, o.Schema)
-	through.limits.settle = settle
+	through.timeouts.resolve = settle
 	c.s = mustOpen(t, through)
 	// The first prepares the statements, and prunes; and until the store has begun to
 	// follow, that connection may be the one that speaks first.
@@ -48,7 +48,7 @@ func newCutTest(t *testing.T, settle time.Duration) *cutTest {
 			if _, err := c.try(); err != nil {
 				t.Fatal(err)
 			}
-			passed := c.proxy.Passed()
+			passed := c.proxy.Forwarded()
 			if again > 0 && passed != c.sizes {
 				return false
 			}
@@ -231,7 +231,7 @@ func TestALookUpWaitsForTheCommitThatIsStillOnItsWay(t *testing.T) {
 	h := newHanging(t, quiet(proxy.URL, newSchema()))
 	first := applying(within(t), h.s, writing("a"))
 	h.pid()
-	proxy.Sever()
+	proxy.DisconnectAll()
 	eventually(t, "the look-up waits for the lock", func() bool {
 		return count(t, h.conn, `SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objid <> $1 AND NOT granted`, hangLock) == 1
 	})
@@ -260,7 +260,7 @@ func TestAnApplyWhoseContextEndsWithinTheCommitIsUnknownAndOneThatWaitsIsWithdra
 	isDone(t, applying(within(t), h.s, writing("next"))) // the writer has moved on
 
 	proxy.Refuse()
-	proxy.Sever()
+	proxy.DisconnectAll()
 	if a := <-applying(within(t), h.s, writing("hangs")); !errors.Is(a.err, store.ErrUnknown) {
 		t.Fatalf("it came again while the server was gone: %v", a.err)
 	}
@@ -279,8 +279,8 @@ func TestAnApplyWhoseContextEndsWithinTheCommitIsUnknownAndOneThatWaitsIsWithdra
 func TestNothingIsAcknowledgedThatItsStandbyLacks(t *testing.T) {
 	server := postgrestest.Start(t)
 	o := quiet(server.URL, "fairlead")
-	o.faults.mute = false
-	o.limits = limits{poll: 20 * time.Millisecond, settle: 300 * time.Millisecond, lock: time.Minute}
+	o.faults.skipNotify = false
+	o.timeouts = timeouts{poll: 20 * time.Millisecond, resolve: 300 * time.Millisecond, lock: time.Minute}
 	s := mustOpen(t, o)
 	if d := s.Guarantee().Description; !strings.Contains(d, "no synchronous standby") {
 		t.Fatal(d)

@@ -7,18 +7,18 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// schemaTables makes the tables. Names sort by their bytes, whatever the
-// database's own order. A body has the type json, which keeps it byte for byte.
+// schemaTables creates the tables. Names sort bytewise regardless of the database's collation. Bodies
+// use the json type, which preserves them byte for byte.
 const schemaTables = `
 CREATE TABLE {s}.head (
 	one boolean PRIMARY KEY DEFAULT true CHECK (one),
-	program text NOT NULL,            -- whose schema this is
+	program text NOT NULL,            -- application that owns the schema
 	schema_version integer NOT NULL,
 	incarnation text NOT NULL,
 	sequence bigint NOT NULL,         -- of the newest commit
-	floor bigint NOT NULL,            -- changes of commits up to this one are no longer kept
-	log_rows bigint NOT NULL,         -- in changes
-	recoveries bigint NOT NULL        -- times that a commit whose answer was lost had to be looked up
+	floor bigint NOT NULL,            -- changes of commits up to this one have been pruned
+	log_rows bigint NOT NULL,         -- number of rows in changes
+	recoveries bigint NOT NULL        -- number of in-doubt commits resolved
 );
 CREATE SEQUENCE {s}.numbers AS bigint CACHE 1;
 CREATE TABLE {s}.documents (
@@ -30,29 +30,29 @@ CREATE TABLE {s}.documents (
 CREATE TABLE {s}.commits (
 	sequence bigint PRIMARY KEY,
 	apply_id text COLLATE "C" NOT NULL UNIQUE,
-	digest bytea NOT NULL,            -- of what the apply asked for
+	digest bytea NOT NULL,            -- of the checks and writes
 	at timestamptz NOT NULL
 );
 CREATE TABLE {s}.changes (
 	sequence bigint NOT NULL, position integer NOT NULL,
 	kind text COLLATE "C" NOT NULL, name text COLLATE "C" NOT NULL,
-	body json,                        -- NULL where the document was deleted
+	body json,                        -- NULL if the document was deleted
 	PRIMARY KEY (sequence, position)
 );
 `
 
-// queries are the statements, with the schema filled in.
+// queries holds the SQL statements for one schema.
 type queries struct {
 	schema                                      string
-	tables, firstHead, head                     string
+	tables, initHead, head                      string
 	get, list, listAll, bounds, log             string
-	numbers, earlier, stands, bodies            string
+	sequences, applied, versions, bodies        string
 	commits, changes, remove, put, advance      string
 	expired, excess, pruneChanges, pruneCommits string
-	raise, recovered                            string
+	raiseFloor, countRecovery                   string
 
-	channel              string // that wakes the followers
-	lockKey, pruneKey    int64  // of the advisory locks for commits and for pruning
+	channel              string // for commit notifications
+	lockKey, pruneKey    int64  // advisory lock keys for writing and pruning
 	schemaLockKey        int64
 	begin, lock, tryLock string
 }
@@ -71,20 +71,20 @@ func queriesFor(schema string) queries {
 		lock:          `SELECT pg_advisory_xact_lock($1)`,
 		tryLock:       `SELECT pg_try_advisory_xact_lock($1)`,
 	}
-	for field, text := range q.texts() {
+	for field, text := range q.templates() {
 		*field = fill(text)
 	}
 	return q
 }
 
-// texts :: field → statement
-func (q *queries) texts() map[*string]string {
+// templates maps each statement field to its SQL template.
+func (q *queries) templates() map[*string]string {
 	return map[*string]string{
-		&q.tables:    schemaTables,
-		&q.firstHead: `INSERT INTO {s}.head VALUES (true, 'fairlead', $1, $2, 0, 0, 0, 0)`,
-		&q.head:      `SELECT schema_version, incarnation, sequence FROM {s}.head`,
+		&q.tables:   schemaTables,
+		&q.initHead: `INSERT INTO {s}.head VALUES (true, 'fairlead', $1, $2, 0, 0, 0, 0)`,
+		&q.head:     `SELECT schema_version, incarnation, sequence FROM {s}.head`,
 
-		// Each read is one statement, so that it sees one state.
+		// Each read is a single statement, so that it sees a consistent snapshot.
 		&q.get: `SELECT version, body FROM {s}.documents WHERE kind = $1 AND name = $2`,
 		&q.list: `SELECT h.sequence, d.kind, d.name, d.version, d.body
 			FROM {s}.head h LEFT JOIN (SELECT * FROM {s}.documents
@@ -99,11 +99,11 @@ func (q *queries) texts() map[*string]string {
 			LEFT JOIN {s}.changes x ON x.sequence = c.sequence
 			ORDER BY c.sequence, x.position`,
 
-		// A server that takes no writes gives no numbers, and no error either.
-		&q.numbers: `SELECT nextval('{s}.numbers'::regclass) FROM generate_series(1, $1::integer)
+		// On a read-only server this returns no rows instead of failing.
+		&q.sequences: `SELECT nextval('{s}.numbers'::regclass) FROM generate_series(1, $1::integer)
 			WHERE current_setting('transaction_read_only') = 'off'`,
-		&q.earlier: `SELECT apply_id, sequence, digest FROM {s}.commits WHERE apply_id = ANY($1::text[])`,
-		&q.stands: `SELECT d.kind, d.name, d.version FROM unnest($1::text[], $2::text[]) AS k(kind, name)
+		&q.applied: `SELECT apply_id, sequence, digest FROM {s}.commits WHERE apply_id = ANY($1::text[])`,
+		&q.versions: `SELECT d.kind, d.name, d.version FROM unnest($1::text[], $2::text[]) AS k(kind, name)
 			JOIN {s}.documents d ON d.kind = k.kind AND d.name = k.name`,
 		&q.bodies: `SELECT d.kind, d.name, d.body FROM unnest($1::text[], $2::text[]) AS k(kind, name)
 			JOIN {s}.documents d ON d.kind = k.kind AND d.name = k.name`,
@@ -122,22 +122,21 @@ func (q *queries) texts() map[*string]string {
 			ON CONFLICT (kind, name) DO UPDATE SET version = excluded.version, body = excluded.body`,
 		&q.advance: `UPDATE {s}.head SET sequence = greatest(sequence, $1), log_rows = log_rows + $2`,
 
-		// The oldest commits up to the first that is not yet past its
-		// retention, at most so many of them.
+		// Finds the expired prefix of the log, up to $3 commits.
 		&q.expired: `WITH oldest AS (SELECT sequence, at < coalesce($1::timestamptz, clock_timestamp()) - $2::interval AS past
 				FROM {s}.commits ORDER BY sequence LIMIT $3)
 			SELECT coalesce(max(sequence) FILTER (WHERE past AND sequence < coalesce(
 				(SELECT min(sequence) FROM oldest WHERE NOT past), 9223372036854775807)), 0), count(*) FILTER (WHERE past) FROM oldest`,
 		&q.excess: `SELECT coalesce((SELECT x.sequence FROM {s}.head h, LATERAL (SELECT sequence FROM {s}.changes
 				ORDER BY sequence, position OFFSET least(h.log_rows - $1, $2) - 1 LIMIT 1) x WHERE h.log_rows > $1), 0)`,
-		&q.pruneChanges: `DELETE FROM {s}.changes WHERE sequence <= $1`,
-		&q.pruneCommits: `DELETE FROM {s}.commits WHERE sequence <= $1`,
-		&q.raise:        `UPDATE {s}.head SET floor = greatest(floor, $1), log_rows = log_rows - $2`,
-		&q.recovered:    `UPDATE {s}.head SET recoveries = recoveries + 1`,
+		&q.pruneChanges:  `DELETE FROM {s}.changes WHERE sequence <= $1`,
+		&q.pruneCommits:  `DELETE FROM {s}.commits WHERE sequence <= $1`,
+		&q.raiseFloor:    `UPDATE {s}.head SET floor = greatest(floor, $1), log_rows = log_rows - $2`,
+		&q.countRecovery: `UPDATE {s}.head SET recoveries = recoveries + 1`,
 	}
 }
 
-// lockKey is the number of one of the schema's advisory locks.
+// lockKey derives an advisory lock key from the schema name.
 func lockKey(schema, purpose string) int64 {
 	h := fnv.New64a()
 	h.Write([]byte("fairlead/" + schema + "/" + purpose)) // a hash never returns an error

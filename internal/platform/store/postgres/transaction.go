@@ -15,59 +15,59 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
 
-// writeBytes bounds the bodies that one statement writes.
-const writeBytes = 16 << 20
+// maxStatementBytes is the total body size after which a new statement is started.
+const maxStatementBytes = 16 << 20
 
-// done is what the server remembers of an Apply.
-type done struct {
+// applyRecord is the stored record of a committed Apply.
+type applyRecord struct {
 	sequence uint64
 	digest   []byte
 }
 
-type answer struct {
+type response struct {
 	result store.Result
 	err    error
 }
 
-// place of a change: which of which commit.
-type place struct{ commit, position int }
+// changeIndex locates a change within transaction.commits.
+type changeIndex struct{ commit, position int }
 
-// transaction is one group on its way. Nothing of it counts until it is committed.
+// transaction holds the uncommitted state of one batch.
 type transaction struct {
-	group   []*queue.Request
-	head    head
-	numbers []uint64                     // for commits, ascending; none where the server takes no writes
-	earlier map[string]done              // :: Apply ID → what an earlier one did
-	stands  map[store.Key]store.Document // :: key → what stands; the body only where this group wrote it
+	batch     []*queue.Request
+	head      head
+	sequences []uint64                     // unused commit sequences, ascending; empty on a read-only server
+	applied   map[string]applyRecord       // keyed by apply ID
+	current   map[store.Key]store.Document // Body is set only if this batch wrote it
 
-	answers []answer
-	commits []store.Commit
-	digests [][]byte
-	last    map[store.Key]place // :: key → its last change within the group
+	responses []response
+	commits   []store.Commit
+	digests   [][]byte
+	last      map[store.Key]changeIndex // the batch's last change to each key
 }
 
-func newTransaction(group []*queue.Request) *transaction {
-	return &transaction{group: group, earlier: map[string]done{}, stands: map[store.Key]store.Document{}, last: map[store.Key]place{}}
+func newTransaction(batch []*queue.Request) *transaction {
+	return &transaction{batch: batch, applied: map[string]applyRecord{}, current: map[store.Key]store.Document{}, last: map[store.Key]changeIndex{}}
 }
 
 func (t *transaction) ids() []string {
-	ids := make([]string, len(t.group))
-	for i, r := range t.group {
+	ids := make([]string, len(t.batch))
+	for i, r := range t.batch {
 		ids[i] = encodeID(r.Apply.ID)
 	}
 	return ids
 }
 
-// keys returns what the group checks or writes, each once, as columns.
+// keys returns the distinct keys that the batch checks or writes, as parallel slices.
 func (t *transaction) keys() (kinds, names []string) {
-	seen := map[store.Key]bool{} // :: key → is in the columns
+	seen := map[store.Key]bool{}
 	add := func(k store.Key) {
 		if !seen[k] {
 			seen[k] = true
 			kinds, names = append(kinds, k.Kind), append(names, k.Name)
 		}
 	}
-	for _, r := range t.group {
+	for _, r := range t.batch {
 		for _, c := range r.Apply.Checks {
 			add(c.Key)
 		}
@@ -78,23 +78,23 @@ func (t *transaction) keys() (kinds, names []string) {
 	return kinds, names
 }
 
-func (t *transaction) scanNumbers(rows pgx.Rows) error {
+func (t *transaction) scanSequences(rows pgx.Rows) error {
 	for rows.Next() {
 		var n uint64
 		if err := rows.Scan(&n); err != nil {
 			return err
 		}
-		t.numbers = append(t.numbers, n)
+		t.sequences = append(t.sequences, n)
 	}
 	return rows.Err()
 }
 
-func (t *transaction) scanEarlier(rows pgx.Rows) error { return scanEarlier(rows, t.earlier) }
+func (t *transaction) scanApplied(rows pgx.Rows) error { return scanApplied(rows, t.applied) }
 
-func scanEarlier(rows pgx.Rows, into map[string]done) error {
+func scanApplied(rows pgx.Rows, into map[string]applyRecord) error {
 	for rows.Next() {
 		var id string
-		var d done
+		var d applyRecord
 		if err := rows.Scan(&id, &d.sequence, &d.digest); err != nil {
 			return err
 		}
@@ -103,80 +103,80 @@ func scanEarlier(rows pgx.Rows, into map[string]done) error {
 	return rows.Err()
 }
 
-func (t *transaction) scanStands(rows pgx.Rows) error {
+func (t *transaction) scanVersions(rows pgx.Rows) error {
 	for rows.Next() {
 		var d store.Document
 		if err := rows.Scan(&d.Kind, &d.Name, &d.Version); err != nil {
 			return err
 		}
-		t.stands[d.Key] = d
+		t.current[d.Key] = d
 	}
 	return rows.Err()
 }
 
-func (t *transaction) judgeAll() {
-	t.answers = make([]answer, len(t.group))
-	for i, r := range t.group {
-		result, err := t.do(r)
-		t.answers[i] = answer{result: result, err: err}
+func (t *transaction) evaluateAll() {
+	t.responses = make([]response, len(t.batch))
+	for i, r := range t.batch {
+		result, err := t.evaluate(r)
+		t.responses[i] = response{result: result, err: err}
 	}
 }
 
-// do does one request in memory. A conflict is that request's own answer.
-func (t *transaction) do(r *queue.Request) (store.Result, error) {
-	if d, found := t.earlier[r.Apply.ID]; found {
-		return d.repeated(r)
+// evaluate applies one request in memory. An error affects only that request.
+func (t *transaction) evaluate(r *queue.Request) (store.Result, error) {
+	if d, found := t.applied[r.Apply.ID]; found {
+		return d.replay(r)
 	}
-	if err := r.Apply.Judge(func(k store.Key) (store.Document, error) { return t.stands[k], nil }); err != nil {
+	if err := r.Apply.CheckVersions(func(k store.Key) (store.Document, error) { return t.current[k], nil }); err != nil {
 		return store.Result{}, err
 	}
-	if len(t.numbers) == 0 {
-		return store.Result{}, fmt.Errorf("cannot apply %s: %w: %w: the server takes no writes, as a standby or by its settings", r.Apply.ID, errNothingWritten, store.ErrReadOnly)
+	if len(t.sequences) == 0 {
+		return store.Result{}, fmt.Errorf("cannot apply %s: %w: %w: the PostgreSQL server is a standby or is configured as read-only", r.Apply.ID, errNothingWritten, store.ErrReadOnly)
 	}
-	c := store.Commit{Sequence: t.numbers[0], ApplyID: r.Apply.ID}
-	t.numbers = t.numbers[1:]
+	c := store.Commit{Sequence: t.sequences[0], ApplyID: r.Apply.ID}
+	t.sequences = t.sequences[1:]
 	for _, w := range r.Apply.Writes {
 		t.writeOne(&c, w)
 	}
 	t.commits = append(t.commits, c)
 	t.digests = append(t.digests, r.Digest[:])
-	t.earlier[r.Apply.ID] = done{sequence: c.Sequence, digest: r.Digest[:]}
+	t.applied[r.Apply.ID] = applyRecord{sequence: c.Sequence, digest: r.Digest[:]}
 	return store.Result{Sequence: c.Sequence}, nil
 }
 
-func (d done) repeated(r *queue.Request) (store.Result, error) {
+func (d applyRecord) replay(r *queue.Request) (store.Result, error) {
 	if !bytes.Equal(d.digest, r.Digest[:]) {
-		return store.Result{}, fmt.Errorf("%w: ID %s was used for other content at sequence %d", store.ErrInvalid, r.Apply.ID, d.sequence)
+		return store.Result{}, fmt.Errorf("%w: ID %s was already used with different content at sequence %d", store.ErrInvalid, r.Apply.ID, d.sequence)
 	}
 	return store.Result{Sequence: d.sequence, Repeated: true}, nil
 }
 
-// writeOne adds to c what w changes.
+// writeOne applies w in memory and appends the resulting change, if any, to c.
 func (t *transaction) writeOne(c *store.Commit, w store.Write) {
-	if w.Delete && t.stands[w.Key].Version == 0 {
+	if w.Delete && t.current[w.Key].Version == 0 {
 		return
 	}
 	change := store.Change{Document: store.Document{Key: w.Key, Version: c.Sequence, Body: w.Body}, Deleted: w.Delete}
 	if w.Delete {
 		change.Body = nil
-		t.stands[w.Key] = store.Document{}
+		t.current[w.Key] = store.Document{}
 	} else {
-		t.stands[w.Key] = change.Document
+		t.current[w.Key] = change.Document
 	}
-	t.last[w.Key] = place{commit: len(t.commits), position: len(c.Changes)}
+	t.last[w.Key] = changeIndex{commit: len(t.commits), position: len(c.Changes)}
 	c.Changes = append(c.Changes, change)
 }
 
 var errRolledBack = errors.New("the server rolled the transaction back")
 
-// writes is the second round trip: everything, the wake-up, and COMMIT.
-func (s *Store) writes(t *transaction) *pgx.Batch {
+// writeQueries returns the second round trip: the writes, the notification and COMMIT.
+func (s *Store) writeQueries(t *transaction) *pgx.Batch {
 	q, b := &s.queries, &pgx.Batch{}
 	rows := t.queueLog(q, b, s.options.Now)
 	t.queueDocuments(q, b)
 	newest := t.commits[len(t.commits)-1].Sequence
 	b.Queue(q.advance, int64(newest), rows)
-	if !s.options.faults.mute {
+	if !s.options.faults.skipNotify {
 		b.Queue(`SELECT pg_notify($1, $2)`, q.channel, fmt.Sprint(newest))
 	}
 	b.Queue("COMMIT").Exec(func(tag pgconn.CommandTag) error {
@@ -188,7 +188,7 @@ func (s *Store) writes(t *transaction) *pgx.Batch {
 	return b
 }
 
-// queueLog queues the commits and their changes, and returns the number of these.
+// queueLog queues inserts for the commits and their changes, and returns the number of changes.
 func (t *transaction) queueLog(q *queries, b *pgx.Batch, now func() time.Time) int64 {
 	var at *time.Time
 	if now != nil {
@@ -202,7 +202,7 @@ func (t *transaction) queueLog(q *queries, b *pgx.Batch, now func() time.Time) i
 	for _, c := range t.commits {
 		sequences, ids = append(sequences, int64(c.Sequence)), append(ids, encodeID(c.ApplyID))
 		for i, x := range c.Changes {
-			if columns.bytes > writeBytes {
+			if columns.bytes > maxStatementBytes {
 				columns.queue(q, b)
 			}
 			columns.add(c.Sequence, i, x)
@@ -214,7 +214,7 @@ func (t *transaction) queueLog(q *queries, b *pgx.Batch, now func() time.Time) i
 	return int64(rows)
 }
 
-// changeColumns are rows of changes on their way, as columns.
+// changeColumns accumulates rows of the changes table as column arrays.
 type changeColumns struct {
 	sequences    []int64
 	positions    []int32
@@ -242,8 +242,8 @@ func (c *changeColumns) queue(q *queries, b *pgx.Batch) {
 	*c = changeColumns{}
 }
 
-// queueDocuments queues what stands in the end. Bodies are taken from the
-// changes, so that each crosses the wire once.
+// queueDocuments queues the final state of each document. The server copies bodies from the changes
+// table, so that each is sent only once.
 func (t *transaction) queueDocuments(q *queries, b *pgx.Batch) {
 	var kinds, names []string
 	var sequences []int64
@@ -264,8 +264,7 @@ func (t *transaction) queueDocuments(q *queries, b *pgx.Batch) {
 	}
 }
 
-// encodeID makes room for NUL, which an identity may have and the type text
-// does not hold.
+// encodeID escapes NUL, which is valid in an apply ID but not in a text column.
 func encodeID(id string) string {
 	if !strings.ContainsAny(id, "\\\x00") {
 		return id
@@ -283,8 +282,8 @@ func decodeID(id string) string {
 // conflicting returns the conflicts whose body is not known yet.
 func (t *transaction) conflicting() []*store.ConflictError {
 	var all []*store.ConflictError
-	for _, a := range t.answers {
-		if c := store.AsConflict(a.err); c != nil && c.Stands.Version != 0 && c.Stands.Body == nil {
+	for _, a := range t.responses {
+		if c := store.AsConflict(a.err); c != nil && c.Current.Version != 0 && c.Current.Body == nil {
 			all = append(all, c)
 		}
 	}

@@ -10,28 +10,28 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/feed"
 )
 
-// readCommits bounds the commits of one read of the log.
-const readCommits = 64
+// maxReadCommits limits the number of commits in one read of the log.
+const maxReadCommits = 64
 
-// Watch implements store.Store. Watchers wait while the server is unreachable, and end with
-// store.ErrFuture if it has lost commits.
+// Watch returns a watcher that waits while the server is unreachable, and fails with store.ErrFuture
+// if the server has lost commits.
 func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	return s.feed.Watch(ctx, from)
 }
 
 func (s *Store) logBounds(ctx context.Context) (newest, floor uint64, err error) {
-	err = s.reading(ctx, func(ctx context.Context) error {
+	err = s.runRead(ctx, func(ctx context.Context) error {
 		return s.pool.QueryRow(ctx, s.queries.bounds).Scan(&newest, &floor)
 	})
 	return newest, floor, err
 }
 
-// awaitLog retries until it has read commits after from. If the server has lost them, the follow
-// goroutine invalidates the feed, which cancels ctx.
+// awaitLog retries until it has read commits after from. If the server has lost them, tailLog
+// invalidates the feed, which cancels ctx.
 func (s *Store) awaitLog(ctx context.Context, from uint64) (commits []store.Commit, err error) {
-	pause := newBackoff()
+	backoff := newBackoff()
 	for {
-		err = s.reading(ctx, func(ctx context.Context) (err error) {
+		err = s.runRead(ctx, func(ctx context.Context) (err error) {
 			commits, _, err = s.readLog(ctx, s.pool, from)
 			return err
 		})
@@ -40,15 +40,15 @@ func (s *Store) awaitLog(ctx context.Context, from uint64) (commits []store.Comm
 			return commits, nil
 		case errors.Is(err, store.ErrTooOld), errors.Is(err, store.ErrClosed), errors.Is(err, dataformat.ErrIncompatible):
 			return nil, err
-		case !pause.Sleep(ctx):
+		case !backoff.Sleep(ctx):
 			return nil, ctx.Err()
 		}
 	}
 }
 
-// readLog returns up to readCommits commits after from, and the log's newest sequence.
-func (s *Store) readLog(ctx context.Context, on querier, from uint64) ([]store.Commit, uint64, error) {
-	rows, err := on.Query(ctx, s.queries.log, int64(from), readCommits)
+// readLog returns up to maxReadCommits commits after from, and the log's newest sequence.
+func (s *Store) readLog(ctx context.Context, db querier, from uint64) ([]store.Commit, uint64, error) {
+	rows, err := db.Query(ctx, s.queries.log, int64(from), maxReadCommits)
 	if err != nil {
 		return nil, 0, err
 	}

@@ -1,6 +1,5 @@
-// Package queue brings the Applies of many callers to the one goroutine of an
-// engine that writes, in groups that share a commit. It knows no database: what
-// a group becomes is the engine's. Read [Queue.Apply] first, then [Queue.Take].
+// Package queue implements group commit for the store engines. It batches concurrent Apply calls for
+// a single writer goroutine.
 package queue
 
 import (
@@ -17,52 +16,52 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Bounds of one group.
+// Limits of one batch.
 const (
-	groupRequests = 256
-	groupBytes    = 4 << 20 // of bodies
+	maxBatchRequests = 256
+	maxBatchBytes    = 4 << 20 // of bodies
 )
 
-// patience is how long an Apply whose context has ended still waits for a
-// commit that has begun: most end by then, and their answer is known.
-const patience = 100 * time.Millisecond
+// cancelGrace is how long a canceled Apply waits for a commit in progress. Most commits finish within
+// it, which avoids store.ErrUnknown.
+const cancelGrace = 100 * time.Millisecond
 
-// Request is one Apply on its way through the writing goroutine.
+// Request is a pending Apply.
 type Request struct {
-	Apply  store.Apply
-	Digest store.Digest
-	taken  atomic.Bool // by the writer, or by its caller who withdraws it
-	left   atomic.Bool // its caller was told that the answer is unknown
+	Apply     store.Apply
+	Digest    store.Digest
+	claimed   atomic.Bool // by the writer, or by a caller that cancels it
+	abandoned atomic.Bool // the caller stopped waiting and may have received store.ErrUnknown
 
-	done   chan struct{} // closed when result and err are there
+	done   chan struct{} // closed once result and err are set
 	result store.Result
 	err    error
 }
 
-// NewRequest makes one that waits nowhere yet.
+// NewRequest returns a request without enqueuing it.
 func NewRequest(a store.Apply) *Request {
 	return &Request{Apply: a, Digest: a.Digest(), done: make(chan struct{})}
 }
 
-// Answer tells the caller; once.
-func (r *Request) Answer(result store.Result, err error) {
+// Complete delivers the request's result. It must be called only once.
+func (r *Request) Complete(result store.Result, err error) {
 	r.result, r.err = result, err
 	close(r.done)
 }
 
-// Answered gives what Answer was given, once it was.
-func (r *Request) Answered() (store.Result, error) {
+// Wait blocks until Complete is called and returns the result.
+func (r *Request) Wait() (store.Result, error) {
 	<-r.done
 	return r.result, r.err
 }
 
-// InDoubt says, of a request that was answered, that its caller had left before,
-// told that the answer is unknown, and that it may have been done.
+// InDoubt reports whether a completed request may have been committed after its caller stopped
+// waiting.
 func (r *Request) InDoubt() bool {
-	return r.left.Load() && (r.err == nil || errors.Is(r.err, store.ErrUnknown))
+	return r.abandoned.Load() && (r.err == nil || errors.Is(r.err, store.ErrUnknown))
 }
 
-// Bytes of its bodies.
+// Bytes returns the total size of the request's document bodies.
 func (r *Request) Bytes() int {
 	n := 0
 	for _, w := range r.Apply.Writes {
@@ -71,22 +70,21 @@ func (r *Request) Bytes() int {
 	return n
 }
 
-// Queue holds what waits for the writing goroutine.
+// Queue holds requests for the writer goroutine. It is safe for concurrent use.
 type Queue struct {
-	late string // where a commit is whose caller could not wait for it
+	backend string // see New
 
 	mu      sync.Mutex
 	waiting []*Request
 	closed  bool
-	filled  chan struct{} // has room for one: something waits, or it was closed
+	wake    chan struct{} // signaled when a request is added or the queue is closed
 }
 
-// New makes an empty one. late ends "its commit ..." in the error of a caller
-// whose time was over while a commit was under way.
-func New(late string) *Queue { return &Queue{late: late, filled: make(chan struct{}, 1)} }
+// New returns an empty queue. backend names the storage in timeout errors, as in "the disk".
+func New(backend string) *Queue { return &Queue{backend: backend, wake: make(chan struct{}, 1)} }
 
-// Apply waits for a's turn and its answer. It answers store.ErrUnknown when ctx
-// ends while the commit is under way; what was not yet taken is withdrawn.
+// Apply enqueues a and waits for its result. If ctx is done first, Apply cancels a request that is
+// still queued, and returns store.ErrUnknown for one that is being committed.
 func (q *Queue) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
 	if err := ctx.Err(); err != nil {
 		return store.Result{}, err
@@ -95,11 +93,11 @@ func (q *Queue) Apply(ctx context.Context, a store.Apply) (store.Result, error) 
 		return store.Result{}, err
 	}
 	a.Checks, a.Writes = slices.Clone(a.Checks), slices.Clone(a.Writes)
-	for i := range a.Writes { // a caller who gave up may use its memory again
+	for i := range a.Writes { // the caller may reuse its buffers after a timeout
 		a.Writes[i].Body = bytes.Clone(a.Writes[i].Body)
 	}
 	r := NewRequest(a)
-	if err := q.put(r); err != nil {
+	if err := q.enqueue(r); err != nil {
 		return store.Result{}, err
 	}
 	select {
@@ -110,29 +108,28 @@ func (q *Queue) Apply(ctx context.Context, a store.Apply) (store.Result, error) 
 	}
 }
 
-// abandon withdraws r after ctx has ended, or, when it is too late for that,
-// waits a little for its answer.
+// abandon cancels r or, if the writer has claimed it, waits up to cancelGrace for its result.
 func (q *Queue) abandon(ctx context.Context, r *Request) (store.Result, error) {
-	if r.taken.CompareAndSwap(false, true) {
+	if r.claimed.CompareAndSwap(false, true) {
 		return store.Result{}, ctx.Err()
 	}
-	timer := time.NewTimer(patience)
+	timer := time.NewTimer(cancelGrace)
 	defer timer.Stop()
 	select {
 	case <-r.done:
 		return r.result, r.err
 	case <-timer.C:
 	}
-	r.left.Store(true) // before the last look: the writer looks after it has answered
+	r.abandoned.Store(true) // set before the final check, because the writer reads it after Complete
 	select {
 	case <-r.done:
 		return r.result, r.err
 	default:
-		return store.Result{}, fmt.Errorf("%w: its commit %s when its time was over: %w", store.ErrUnknown, q.late, ctx.Err())
+		return store.Result{}, fmt.Errorf("%w: stopped waiting for %s to commit: %w", store.ErrUnknown, q.backend, ctx.Err())
 	}
 }
 
-func (q *Queue) put(r *Request) error {
+func (q *Queue) enqueue(r *Request) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
@@ -144,17 +141,17 @@ func (q *Queue) put(r *Request) error {
 }
 
 func (q *Queue) signal() {
-	notify.Signal(q.filled)
+	notify.Signal(q.wake)
 }
 
-// Len is how many wait.
+// Len returns the number of queued requests.
 func (q *Queue) Len() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.waiting)
 }
 
-// Close ends it: what waits, and what comes, is answered store.ErrClosed.
+// Close makes queued and future requests fail with store.ErrClosed.
 func (q *Queue) Close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -162,41 +159,41 @@ func (q *Queue) Close() {
 	q.signal()
 }
 
-// Take waits for the next group, until idle fires at the longest: then the
-// group is empty. Once the queue is closed it answers what still waited.
-func (q *Queue) Take(idle <-chan time.Time) (group []*Request, closed bool) {
+// NextBatch waits for requests and claims them. It returns an empty batch if idle fires first. After
+// Close, it fails the remaining requests and reports closed.
+func (q *Queue) NextBatch(idle <-chan time.Time) (batch []*Request, closed bool) {
 	for {
-		group, closed := q.next()
-		if closed || len(group) > 0 {
-			return group, closed
+		batch, closed := q.dequeue()
+		if closed || len(batch) > 0 {
+			return batch, closed
 		}
 		select {
-		case <-q.filled:
+		case <-q.wake:
 		case <-idle:
 			return nil, false
 		}
 	}
 }
 
-func (q *Queue) next() (group []*Request, closed bool) {
+func (q *Queue) dequeue() (batch []*Request, closed bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
 		for _, r := range q.waiting {
-			if r.taken.CompareAndSwap(false, true) {
-				r.Answer(store.Result{}, store.ErrClosed)
+			if r.claimed.CompareAndSwap(false, true) {
+				r.Complete(store.Result{}, store.ErrClosed)
 			}
 		}
 		q.waiting = nil
 		return nil, true
 	}
 	n, size := 0, 0
-	for n < len(q.waiting) && len(group) < groupRequests && size < groupBytes {
+	for n < len(q.waiting) && len(batch) < maxBatchRequests && size < maxBatchBytes {
 		r := q.waiting[n]
 		q.waiting[n] = nil
 		n++
-		if r.taken.CompareAndSwap(false, true) {
-			group = append(group, r)
+		if r.claimed.CompareAndSwap(false, true) {
+			batch = append(batch, r)
 			size += r.Bytes()
 		}
 	}
@@ -204,5 +201,5 @@ func (q *Queue) next() (group []*Request, closed bool) {
 	if len(q.waiting) == 0 {
 		q.waiting = nil
 	}
-	return group, false
+	return batch, false
 }

@@ -23,7 +23,7 @@ func Get[T any](ctx context.Context, st store.Store, kind, name string) (value T
 		return value, 0, false, err
 	}
 	if err := json.Unmarshal(d.Body, &value); err != nil {
-		return value, 0, false, errcode.New(errcode.NeedsOperator, "look at the document in the store; nothing else is held up by it", "cannot read %s: %w", d.Key, err)
+		return value, 0, false, errcode.New(errcode.NeedsOperator, "inspect and repair this record in the store; other records are not affected", "cannot read %s: %w", d.Key, err)
 	}
 	return value, d.Version, true, nil
 }

@@ -9,42 +9,37 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// slack is the room in bytes that must be free beyond the ballast before it
-// is taken again, so that it does not at once fill the disk itself.
-const slack = 1 << 20
+// ballastHeadroom is the number of bytes that must remain free after the ballast is allocated, so
+// that the ballast itself does not fill the disk.
+const ballastHeadroom = 1 << 20
 
-// ballast is a file that holds room on the disk. States:
-//
-//	held ──a write meets a full disk──► full ──room for the ballast again──► held
-//
-// While full an eighth is still kept, for the day that the store must be
-// opened on the full disk: SQLite cannot do so without some room.
-// Without a size it holds nothing, and full ends by the next look at the disk.
+// ballast is a file that reserves disk space. It is released when a write finds the disk full, and
+// reallocated once there is space. One eighth stays reserved, because SQLite needs some space to open
+// a database. With size zero, it only tracks whether the disk is full.
 type ballast struct {
 	path string
 	size int64
-	full atomic.Bool // read by anyone, changed by the writing goroutine
+	full atomic.Bool // set only by the writer goroutine
 }
 
 func newBallast(o Options) *ballast {
 	return &ballast{path: o.Path + ".ballast", size: o.Ballast}
 }
 
-// release becomes full and frees the room, but for the part that opening
-// needs. It reports whether there was any.
+// release marks the disk full and frees all but one eighth of the ballast. It reports whether it
+// freed any space.
 func (b *ballast) release() bool {
 	b.full.Store(true)
-	return b.held() > b.size/8 && os.Truncate(b.path, b.size/8) == nil
+	return b.allocatedBytes() > b.size/8 && os.Truncate(b.path, b.size/8) == nil
 }
 
-// releaseAll becomes full and frees all that is left.
+// releaseAll is like release, but frees the entire ballast.
 func (b *ballast) releaseAll() bool {
 	b.full.Store(true)
-	return b.held() > 0 && os.Remove(b.path) == nil
+	return b.allocatedBytes() > 0 && os.Remove(b.path) == nil
 }
 
-// restore takes the room again if the disk has it, and reports whether the
-// state changed to held.
+// restore tries to reallocate a released ballast, and reports whether it did.
 func (b *ballast) restore() bool {
 	if !b.full.Load() {
 		return false
@@ -52,37 +47,37 @@ func (b *ballast) restore() bool {
 	return b.allocate() == nil
 }
 
-// allocate takes the room and becomes held, or becomes full.
+// allocate reserves the space, and marks the disk full if that fails.
 func (b *ballast) allocate() error {
-	err := b.take()
+	err := b.reserve()
 	b.full.Store(err != nil)
 	return err
 }
 
-func (b *ballast) take() error {
-	held := b.held()
-	if held >= b.size && b.size > 0 {
+func (b *ballast) reserve() error {
+	allocated := b.allocatedBytes()
+	if allocated >= b.size && b.size > 0 {
 		return nil
 	}
 	var fs unix.Statfs_t
 	if err := unix.Statfs(filepath.Dir(b.path), &fs); err != nil {
 		return err
 	}
-	if int64(fs.Bavail)*fs.Bsize < b.size-held+slack {
+	if int64(fs.Bavail)*fs.Bsize < b.size-allocated+ballastHeadroom {
 		return unix.ENOSPC
 	}
 	if b.size == 0 {
 		return nil
 	}
-	err := fill(b.path, b.size)
+	err := preallocate(b.path, b.size)
 	if err != nil {
-		return errors.Join(err, os.Truncate(b.path, held))
+		return errors.Join(err, os.Truncate(b.path, allocated))
 	}
 	return nil
 }
 
-// held returns the bytes that are really allocated.
-func (b *ballast) held() int64 {
+// allocatedBytes returns the disk space that the file occupies.
+func (b *ballast) allocatedBytes() int64 {
 	var st unix.Stat_t
 	if unix.Stat(b.path, &st) != nil {
 		return 0
@@ -90,24 +85,23 @@ func (b *ballast) held() int64 {
 	return st.Blocks * 512
 }
 
-// fill allocates size bytes at path, by writing them where the file system
-// cannot allocate.
-func fill(path string, size int64) error {
+// preallocate allocates size bytes at path. It writes zeros if fallocate is unsupported.
+func preallocate(path string, size int64) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return err
 	}
 	err = unix.Fallocate(int(f.Fd()), 0, 0, size)
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOSYS) {
-		err = writeOut(f, size)
+		err = writeZeros(f, size)
 	}
 	return errors.Join(err, f.Close())
 }
 
-func writeOut(f *os.File, size int64) error {
+func writeZeros(f *os.File, size int64) error {
 	block := make([]byte, 64<<10)
-	for at := int64(0); at < size; at += int64(len(block)) {
-		if _, err := f.WriteAt(block[:min(int64(len(block)), size-at)], at); err != nil {
+	for offset := int64(0); offset < size; offset += int64(len(block)) {
+		if _, err := f.WriteAt(block[:min(int64(len(block)), size-offset)], offset); err != nil {
 			return err
 		}
 	}

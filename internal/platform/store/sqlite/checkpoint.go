@@ -8,49 +8,46 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// SQLite's log is brought into the file beside the commits, and not within the
-// one that made it long: that would take several times as long as the others.
-// SQLite lets both go on at once. Where commits come faster than the log is
-// brought in, so that it has grown to mostLogs times what it should be, the
-// commit that made it so brings it in after all.
+// WAL checkpoints run in the background, because a commit that checkpoints is several times slower.
+// If the WAL still reaches autoCheckpointFactor times the threshold, SQLite checkpoints during a
+// commit.
 const (
-	mostLogs       = 4
-	pageBytes      = 4096
-	pagesOfACommit = 8 // beside its bodies: the head, the indices and their parents
+	autoCheckpointFactor = 4
+	pageBytes            = 4096
+	pagesPerCommit       = 8 // estimated overhead for the head row and indexes
 )
 
-// grown counts what commits added to the log, and asks for a checkpoint once
-// that is enough.
-func (s *Store) grown(commits []store.Commit) {
+// trackWALGrowth estimates the pages that commits added to the WAL, and requests a checkpoint at the
+// threshold.
+func (s *Store) trackWALGrowth(commits []store.Commit) {
 	for _, c := range commits {
-		s.logged += pagesOfACommit
+		s.walPages += pagesPerCommit
 		for _, ch := range c.Changes {
-			s.logged += 2 * len(ch.Body) / pageBytes // as the document and as the change
+			s.walPages += 2 * len(ch.Body) / pageBytes // stored in both documents and changes
 		}
 	}
-	if s.logged < s.options.checkpoint {
+	if s.walPages < s.options.checkpointPages {
 		return
 	}
-	s.logged = 0
-	notify.Signal(s.long)
+	s.walPages = 0
+	notify.Signal(s.checkpointDue)
 }
 
-// checkpoints is the goroutine that brings the log into the file, until the
-// store is closed.
-func (s *Store) checkpoints() {
+// runCheckpoints checkpoints the WAL on request until the store is closed.
+func (s *Store) runCheckpoints() {
 	for {
 		select {
-		case <-s.long:
+		case <-s.checkpointDue:
 		case <-s.done:
 			return
 		}
-		err := s.reading(context.Background(), func(e *engine) error {
-			_, err := e.beside.ExecContext(context.Background(), "PRAGMA wal_checkpoint(PASSIVE)")
+		err := s.runRead(context.Background(), func(e *engine) error {
+			_, err := e.checkpointer.ExecContext(context.Background(), "PRAGMA wal_checkpoint(PASSIVE)")
 			return err
 		})
 		if err != nil && !errors.Is(err, store.ErrClosed) {
-			// Nothing is lost: all of it is in the log, which is brought in later.
-			s.options.Log.Warn("SQLite's log was not brought into the file", "path", s.options.Path, "error", err)
+			// The data is safe in the WAL until a later checkpoint.
+			s.options.Log.Warn("cannot checkpoint the SQLite write-ahead log", "path", s.options.Path, "error", err)
 		}
 	}
 }

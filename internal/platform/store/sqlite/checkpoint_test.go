@@ -10,8 +10,8 @@ import (
 
 func TestALongLogIsBroughtIntoTheFileBesideTheCommits(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store.db")
-	// A commit would bring it in at mostLogs times this many pages, which these do not make.
-	s := mustOpen(t, Options{Path: path, checkpoint: 200})
+	// A commit would bring it in at autoCheckpointFactor times this many pages, which these do not make.
+	s := mustOpen(t, Options{Path: path, checkpointPages: 200})
 	size := func() int64 {
 		st, err := os.Stat(path)
 		if err != nil {
@@ -31,7 +31,7 @@ func TestALongLogIsBroughtIntoTheFileBesideTheCommits(t *testing.T) {
 		}
 	}
 	log, err := os.Stat(path + "-wal")
-	if err != nil || log.Size() > 200*mostLogs*pageBytes {
+	if err != nil || log.Size() > 200*autoCheckpointFactor*pageBytes {
 		t.Errorf("the log is %v, %v: a commit may have brought it in", log, err)
 	}
 }

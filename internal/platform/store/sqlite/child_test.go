@@ -42,7 +42,7 @@ func runChild() {
 		os.Exit(count(os.Getenv(childPath)))
 	}
 	run := map[string]func(*Store) error{"hold": hold, "write": writeAndTell, "faulty": writeOnFaultyDisk, "slow": writeOnSlowDisk, "obey": obey}[mode]
-	s, err := Open(Options{Path: os.Getenv(childPath), synchronous: os.Getenv(childSync), checkpoint: childCheckpoint})
+	s, err := Open(Options{Path: os.Getenv(childPath), synchronous: os.Getenv(childSync), checkpointPages: childCheckpoint})
 	if err == nil {
 		err = run(s)
 	}

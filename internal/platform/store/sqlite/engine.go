@@ -25,9 +25,9 @@ CREATE TABLE head (
 	one INTEGER PRIMARY KEY CHECK (one = 1),
 	incarnation TEXT NOT NULL,
 	sequence INTEGER NOT NULL,   -- of the newest commit
-	floor INTEGER NOT NULL,      -- changes of commits up to this one are no longer kept
+	floor INTEGER NOT NULL,      -- changes of commits up to this one have been pruned
 	log_bytes INTEGER NOT NULL,  -- of the bodies in changes
-	recoveries INTEGER NOT NULL  -- times that a failed commit had to be looked up
+	recoveries INTEGER NOT NULL  -- number of in-doubt commits resolved
 );
 CREATE TABLE documents (
 	kind TEXT NOT NULL, name TEXT NOT NULL,
@@ -38,59 +38,57 @@ CREATE TABLE documents (
 CREATE TABLE commits (
 	sequence INTEGER PRIMARY KEY,
 	apply_id TEXT NOT NULL UNIQUE,
-	digest BLOB NOT NULL,        -- of what the apply asked for
+	digest BLOB NOT NULL,        -- of the checks and writes
 	at INTEGER NOT NULL,         -- milliseconds since 1970
 	bytes INTEGER NOT NULL       -- of its bodies in changes
 );
 CREATE TABLE changes (
 	sequence INTEGER NOT NULL, position INTEGER NOT NULL,
 	kind TEXT NOT NULL, name TEXT NOT NULL,
-	body TEXT,                   -- NULL where the document was deleted
+	body TEXT,                   -- NULL if the document was deleted
 	PRIMARY KEY (sequence, position)
 ) WITHOUT ROWID;
 `
 
-// position is where the log stands.
-type position struct {
+// logState describes the extent of the commit log.
+type logState struct {
 	incarnation     string
 	sequence, floor uint64
 	logBytes        int64
-	oldest          int64 // time of the oldest kept commit, ms since 1970; zero: none
+	oldest          int64 // time of the oldest retained commit in Unix milliseconds, or zero
 }
 
-// engine is the set of connections: one writes, two read, and one brings the
-// log into the file.
+// engine holds the database connections: one for writes, two for reads and one for checkpoints.
 type engine struct {
-	writers *sql.DB
-	writer  *sql.Conn
-	readers *sql.DB
-	beside  *sql.DB // for checkpoints alone
+	writers      *sql.DB
+	writer       *sql.Conn
+	readers      *sql.DB
+	checkpointer *sql.DB
 
 	get, list, listAll, log, head *sql.Stmt // on readers
 	apply                         statements
-	prepared                      []*sql.Stmt // all of them
+	prepared                      []*sql.Stmt // all statements, for closing
 }
 
-// openEngine opens the connections and makes the schema where there is none.
-// The file must exist: it is never made again under a name that it has lost.
-// It opens for writing only after it has seen that the schema is supported.
-func openEngine(o Options) (*engine, position, error) {
+// openEngine opens the connections and creates the schema if necessary. The file must exist, so that
+// a removed database is not silently recreated. It checks the format before opening for writing.
+func openEngine(o Options) (*engine, logState, error) {
 	e, p, err := connect(o)
 	if err != nil {
-		return nil, position{}, diagnosed(o.Path, err)
+		return nil, logState{}, diagnoseError(o.Path, err)
 	}
 	return e, p, nil
 }
 
-func connect(o Options) (_ *engine, _ position, err error) {
+func connect(o Options) (_ *engine, _ logState, err error) {
 	ctx := context.Background()
-	// The call that Linux distributions' own SQLite uses: half the time of
-	// fsync for the same promise. Where it is missing nothing changes.
+	// Use fdatasync if available, as Linux distributions' SQLite does. It is as durable as fsync and
+	// takes half the time.
 	if _, err := driver.Fdatasync(true); err != nil && !errors.Is(err, driver.ErrFdatasyncUnavailable) {
-		return nil, position{}, err
+		return nil, logState{}, err
 	}
 	if err := checkVersion(ctx, o.Path); err != nil {
-		return nil, position{}, err
+		return nil, logState{}, err
 	}
 	e := &engine{}
 	defer func() {
@@ -99,12 +97,12 @@ func connect(o Options) (_ *engine, _ position, err error) {
 		}
 	}()
 	if err := e.openWriter(ctx, o); err != nil {
-		return nil, position{}, err
+		return nil, logState{}, err
 	}
 	if err := e.openReaders(ctx, o); err != nil {
-		return nil, position{}, err
+		return nil, logState{}, err
 	}
-	p, err := e.readPosition(ctx)
+	p, err := e.readLogState(ctx)
 	return e, p, err
 }
 
@@ -133,10 +131,10 @@ func CheckFormat(path string) error {
 	return nil
 }
 
-// checkVersion looks at the schema through a connection that cannot write.
+// checkVersion verifies the application ID and format version over a read-only connection.
 func checkVersion(ctx context.Context, path string) error {
 	if st, err := os.Stat(path); err != nil || st.Size() == 0 {
-		return nil // none yet; what is wrong with the path shows when it is made
+		return nil // a new database; any problem with the path is reported later
 	}
 	db, err := sql.Open("sqlite", dsn(path, "mode", "ro", "_pragma", "busy_timeout(5000)"))
 	if err != nil {
@@ -150,7 +148,7 @@ func checkVersion(ctx context.Context, path string) error {
 		return err
 	}
 	if tables > 0 && application != applicationID {
-		return fmt.Errorf("the file is a database of another program (application id %d): name another path", application)
+		return fmt.Errorf("the file is another application's database (application ID %d): choose a different path", application)
 	}
 	if version == 0 {
 		return nil // the schema has not been created yet
@@ -162,7 +160,7 @@ func (e *engine) openWriter(ctx context.Context, o Options) error {
 	db, err := sql.Open("sqlite", dsn(o.Path, "mode", "rw",
 		"_pragma", "busy_timeout(5000)", "_pragma", "journal_mode(WAL)", "_pragma", "synchronous("+o.synchronous+")",
 		"_pragma", "cache_size(-2000)", "_pragma", "journal_size_limit(8388608)", "_pragma", "temp_store(MEMORY)",
-		"_pragma", fmt.Sprintf("wal_autocheckpoint(%d)", mostLogs*o.checkpoint)))
+		"_pragma", fmt.Sprintf("wal_autocheckpoint(%d)", autoCheckpointFactor*o.checkpointPages)))
 	if err != nil {
 		return err
 	}
@@ -176,19 +174,19 @@ func (e *engine) openWriter(ctx context.Context, o Options) error {
 		return err
 	}
 	if version == 0 {
-		if err := e.create(ctx); err != nil {
-			return fmt.Errorf("cannot make the schema: %w", err)
+		if err := e.createSchema(ctx); err != nil {
+			return fmt.Errorf("cannot create the schema: %w", err)
 		}
-		if err := syncFolders(o.Path); err != nil {
+		if err := syncDirs(o.Path); err != nil {
 			return err
 		}
 	}
 	return e.prepare(ctx, e.writer, e.apply.queries())
 }
 
-func (e *engine) create(ctx context.Context) error {
+func (e *engine) createSchema(ctx context.Context) error {
 	var b [16]byte
-	rand.Read(b[:]) // never fails, by its contract
+	rand.Read(b[:]) // never fails
 	if err := e.exec(ctx, "BEGIN IMMEDIATE"); err != nil {
 		return err
 	}
@@ -212,8 +210,7 @@ func (e *engine) exec(ctx context.Context, query string, args ...any) error {
 	return err
 }
 
-// rollback ends the transaction. SQLite may have done so itself after an
-// error, and then says that there is none.
+// rollback aborts the transaction. It ignores errors, because SQLite may have rolled back already.
 func (e *engine) rollback(ctx context.Context) {
 	_ = e.exec(ctx, "ROLLBACK")
 }
@@ -227,12 +224,12 @@ func (e *engine) openReaders(ctx context.Context, o Options) error {
 	e.readers = db
 	db.SetMaxOpenConns(2)
 	db.SetMaxIdleConns(2)
-	if e.beside, err = sql.Open("sqlite", dsn(o.Path, "mode", "rw",
+	if e.checkpointer, err = sql.Open("sqlite", dsn(o.Path, "mode", "rw",
 		"_pragma", "busy_timeout(5000)", "_pragma", "query_only(1)", "_pragma", "cache_size(-100)", "_pragma", "synchronous("+o.synchronous+")")); err != nil {
 		return err
 	}
-	e.beside.SetMaxOpenConns(1)
-	if err := e.beside.PingContext(ctx); err != nil { // opens the file that the others have
+	e.checkpointer.SetMaxOpenConns(1)
+	if err := e.checkpointer.PingContext(ctx); err != nil { // connect now, so that all connections use the same file
 		return err
 	}
 	return e.prepare(ctx, db, map[string]**sql.Stmt{
@@ -255,8 +252,8 @@ func (e *engine) prepare(ctx context.Context, p preparer, queries map[string]**s
 	return nil
 }
 
-func (e *engine) readPosition(ctx context.Context) (position, error) {
-	var p position
+func (e *engine) readLogState(ctx context.Context) (logState, error) {
+	var p logState
 	err := e.writer.QueryRowContext(ctx, "SELECT incarnation, sequence, floor, log_bytes FROM head").Scan(&p.incarnation, &p.sequence, &p.floor, &p.logBytes)
 	if err != nil {
 		return p, err
@@ -268,8 +265,8 @@ func (e *engine) readPosition(ctx context.Context) (position, error) {
 	return p, err
 }
 
-// close closes the connections; the last one brings the log into the file.
-// A statement of a single connection that is left open would keep that open.
+// close closes the statements, which would otherwise keep their connections open, and then the
+// connections. Closing the last one checkpoints the WAL.
 func (e *engine) close() error {
 	var errs []error
 	for _, stmt := range e.prepared {
@@ -278,8 +275,8 @@ func (e *engine) close() error {
 	if e.readers != nil {
 		errs = append(errs, e.readers.Close())
 	}
-	if e.beside != nil {
-		errs = append(errs, e.beside.Close())
+	if e.checkpointer != nil {
+		errs = append(errs, e.checkpointer.Close())
 	}
 	if e.writer != nil {
 		errs = append(errs, e.writer.Close())

@@ -45,8 +45,8 @@ func TestAnErrorLeadsWithWhatHappenedAndTheIdentityIsInTheDebugLogOnly(t *testin
 		errors.New("disk I/O error (10)"):                              "the store's disk or database failed: look at the disk of " + folder + " (disk I/O error (10))",
 	} {
 		r := queue.NewRequest(a)
-		s.refuse(r, cause)
-		_, err := r.Answered()
+		s.failUnwritten(r, cause)
+		_, err := r.Wait()
 		leads(t, err, a, want)
 		if !errors.Is(err, cause) || !strings.HasSuffix(err.Error(), "; nothing was written") {
 			t.Errorf("got %v", err)

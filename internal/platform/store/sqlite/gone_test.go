@@ -119,7 +119,7 @@ func TestHealthSeesAtOnceThatTheFilesAreGone(t *testing.T) {
 
 func TestAStoreWhoseFilesAreThereStaysHealthyWhileItWritesAndAnotherReads(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store.db")
-	s := mustOpen(t, Options{Path: path, checkpoint: 4})
+	s := mustOpen(t, Options{Path: path, checkpointPages: 4})
 	for i := range 50 {
 		if _, err := s.Apply(t.Context(), writing(fmt.Sprint("a", i))); err != nil {
 			t.Fatal(err)

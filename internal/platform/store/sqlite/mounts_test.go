@@ -169,7 +169,7 @@ type fullDisk struct {
 }
 
 func deleting(name string) store.Apply {
-	return store.Apply{ID: "delete-" + name, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: name}, Any: true, Delete: true}}}
+	return store.Apply{ID: "delete-" + name, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: name}, Unconditional: true, Delete: true}}}
 }
 
 func (d *fullDisk) done(a store.Apply) {

@@ -1,13 +1,13 @@
 package sqlite
 
-// pruneLimit bounds the commits that one group prunes; the next goes on.
+// pruneLimit is the maximum number of commits pruned per batch.
 const pruneLimit = 4096
 
-// pruneByAge forgets commits and identities past their retention. It begins
-// once the oldest is past it by a sixty-fourth, so that it works in batches.
+// pruneByAge deletes expired commits and their apply IDs. To work in bulk, it waits until the oldest
+// commit is overdue by 1/64 of the retention.
 func (t *transaction) pruneByAge(o Options) error {
 	retention := o.Retention.Milliseconds()
-	if t.position.oldest == 0 || t.position.oldest >= t.now-retention-retention/64 {
+	if t.state.oldest == 0 || t.state.oldest >= t.now-retention-retention/64 {
 		return nil
 	}
 	upto, oldest, freed := uint64(0), int64(0), int64(0)
@@ -17,7 +17,7 @@ func (t *transaction) pruneByAge(o Options) error {
 			return false
 		}
 		upto, oldest = sequence, at
-		if sequence > t.position.floor {
+		if sequence > t.state.floor {
 			freed += size
 		}
 		return true
@@ -25,7 +25,7 @@ func (t *transaction) pruneByAge(o Options) error {
 	if err != nil {
 		return err
 	}
-	t.position.oldest = oldest
+	t.state.oldest = oldest
 	if upto == 0 {
 		return nil
 	}
@@ -35,16 +35,16 @@ func (t *transaction) pruneByAge(o Options) error {
 	return t.raiseFloor(upto, freed)
 }
 
-// pruneBySize forgets the oldest changes, and no identity, until the rest is
-// three quarters of what may be kept.
+// pruneBySize shrinks an oversized log to three quarters of Options.LogBytes by deleting the oldest
+// changes. It retains apply IDs.
 func (t *transaction) pruneBySize(o Options) error {
-	if t.position.logBytes <= o.LogBytes {
+	if t.state.logBytes <= o.LogBytes {
 		return nil
 	}
-	upto, freed := t.position.floor, int64(0)
-	err := t.eachCommit(t.position.floor, func(sequence uint64, _, size int64) bool {
+	upto, freed := t.state.floor, int64(0)
+	err := t.eachCommit(t.state.floor, func(sequence uint64, _, size int64) bool {
 		upto, freed = sequence, freed+size
-		return t.position.logBytes-freed > o.LogBytes/4*3
+		return t.state.logBytes-freed > o.LogBytes/4*3
 	})
 	if err != nil {
 		return err
@@ -52,23 +52,23 @@ func (t *transaction) pruneBySize(o Options) error {
 	return t.raiseFloor(upto, freed)
 }
 
-// raiseFloor forgets the changes of the commits up to floor, of so many bytes.
+// raiseFloor deletes the changes up to sequence floor. freed is their total size in bytes.
 func (t *transaction) raiseFloor(floor uint64, freed int64) error {
-	if floor <= t.position.floor {
+	if floor <= t.state.floor {
 		return nil
 	}
 	if _, err := t.pruneChanges.ExecContext(t.ctx, floor); err != nil {
 		return err
 	}
-	t.position.floor = floor
-	t.position.logBytes -= freed
+	t.state.floor = floor
+	t.state.logBytes -= freed
 	return nil
 }
 
 // eachCommit visits the commits after the given one, oldest first, until visit
 // returns false.
 func (t *transaction) eachCommit(after uint64, visit func(sequence uint64, at, size int64) bool) (err error) {
-	rows, err := t.ages.QueryContext(t.ctx, after, pruneLimit)
+	rows, err := t.listCommits.QueryContext(t.ctx, after, pruneLimit)
 	if err != nil {
 		return err
 	}

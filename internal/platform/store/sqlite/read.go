@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Each query is one statement, so that it sees one state of the database.
+// Each query is a single statement, so that it sees a consistent snapshot.
 const (
 	queryGet  = `SELECT version, body FROM documents WHERE kind = ? AND name = ?`
 	queryHead = `SELECT sequence, floor FROM head`
@@ -22,11 +22,10 @@ const (
 		FROM head h LEFT JOIN documents d ORDER BY d.kind, d.name`
 )
 
-// Get implements store.Store.
 func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) {
 	d := store.Document{Key: key}
-	err := s.reading(ctx, func(e *engine) error {
-		// A point read takes microseconds: it is not worth an interruption.
+	err := s.runRead(ctx, func(e *engine) error {
+		// A point read takes microseconds, so cancellation is not worth its overhead.
 		return e.get.QueryRow(key.Kind, key.Name).Scan(&d.Version, &d.Body)
 	})
 	if errors.Is(err, sql.ErrNoRows) {
@@ -38,14 +37,13 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 	return d, nil
 }
 
-// List implements store.Store.
 func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
 	if err := q.Validate(); err != nil {
 		return nil, 0, err
 	}
 	var list []store.Document
 	var sequence uint64
-	err := s.reading(ctx, func(e *engine) (err error) {
+	err := s.runRead(ctx, func(e *engine) (err error) {
 		list, sequence, err = e.listKind(ctx, q)
 		return err
 	})
@@ -63,7 +61,7 @@ func (e *engine) listKind(ctx context.Context, q store.Query) (_ []store.Documen
 	defer func() { err = errors.Join(err, rows.Close()) }()
 	var list []store.Document
 	for rows.Next() {
-		// All but the sequence is NULL where there is no document.
+		// If no document matches, all columns except the sequence are NULL.
 		var k, name sql.NullString
 		var version sql.NullInt64
 		var body []byte

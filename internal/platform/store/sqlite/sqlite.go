@@ -1,12 +1,9 @@
-// Package sqlite keeps the documents of a region in one SQLite file: the
-// default system of record. What Apply acknowledged survives a crash and power
-// loss. One process at a time has the file, and the lock that says so is held
-// for life. Files that are removed or replaced meanwhile end all acknowledging:
-// see gone.go. An operator may read the file with sqlite3: table documents has
-// what stands, commits and changes what was done in the last hour.
+// Package sqlite implements store.Store in a SQLite file, and is the default engine. Acknowledged
+// writes survive a crash and power loss. The documents table has the current state; commits and
+// changes have the last hour of history.
 //
-// Read [Store] first, then group.go: one goroutine writes, and groups what
-// waits into one transaction.
+// One process locks the database, and one goroutine batches pending writes into transactions. If the
+// files are removed or replaced, all further writes fail with store.ErrGone.
 package sqlite
 
 import (
@@ -26,30 +23,28 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
 
-// Options of Open.
+// Options configures Open. Only Path is required.
 type Options struct {
-	// Path of the database. Its folder is made (0700) where it is missing;
-	// the lock, the ballast and SQLite's own files lie beside it.
+	// Path is the database file. Its directory is created with mode 0700 if necessary, and also holds
+	// the lock, ballast and WAL files.
 	Path string
-	// Ballast is the size in bytes of the file that is kept allocated for the
-	// day the disk is full; zero keeps none.
+	// Ballast is the number of bytes reserved for deletes and essential writes on a full disk.
 	Ballast int64
-	// Retention of commits and Apply identities; zero is store.Retention.
+	// Retention is how long commits and apply IDs are retained. The default is store.Retention.
 	Retention time.Duration
-	// LogBytes bounds the bodies kept for watchers, in bytes, whatever their
-	// age; zero is 64 MiB. Identities are kept for Retention all the same.
+	// LogBytes limits the total size of the bodies retained for watchers. It does not affect apply IDs.
+	// The default is 64 MiB.
 	LogBytes int64
-	// Now is the clock by which commits age; nil is time.Now.
+	// Now is the clock for retention. The default is time.Now.
 	Now func() time.Time
-	// Log is told of a full disk, of room again, and of recoveries; nil discards.
+	// Log receives disk failures and recoveries.
 	Log *slog.Logger
 
-	// synchronous is SQLite's setting; empty is FULL. Tests turn it off to
-	// show that they would notice.
+	// synchronous sets PRAGMA synchronous, by default to FULL. Tests disable it to prove that they
+	// detect lost writes.
 	synchronous string
-	// checkpoint is the size of SQLite's log, in pages, from which it is
-	// brought into the file; zero is 1000. Tests see more of them with less.
-	checkpoint int
+	// checkpointPages is the WAL size that triggers a checkpoint. The default is 1000; tests lower it.
+	checkpointPages int
 }
 
 func (o Options) withDefaults() Options {
@@ -59,51 +54,50 @@ func (o Options) withDefaults() Options {
 		o.Now = time.Now
 	}
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
-	o.checkpoint = cmp.Or(o.checkpoint, 1000)
+	o.checkpointPages = cmp.Or(o.checkpointPages, 1000)
 	o.synchronous = cmp.Or(o.synchronous, "FULL")
 	return o
 }
 
-// Store is an open database.
+// Store is a store.Store backed by SQLite.
 type Store struct {
 	options     Options
-	files       *heldFiles
-	ballast     *ballast // used by the writing goroutine, after Open
+	files       *openFiles
+	ballast     *ballast // owned by the writer goroutine after Open
 	incarnation string
 	queue       *queue.Queue
 	feed        *feed.Feed
-	endFeed     context.CancelCauseFunc
+	cancelFeed  context.CancelCauseFunc
 
-	// connections guards engine, and what files knows of its log: held for
-	// reading by every query and look, for writing while the engine is exchanged.
-	connections sync.RWMutex
-	engine      *engine // nil while the database cannot be opened, and after Close
+	// engineMu guards engine and files.wal. Queries and file checks hold it for reading.
+	engineMu sync.RWMutex
+	engine   *engine // nil while the database cannot be opened, and after Close
 
-	// Only the writing goroutine uses these, after Open.
-	position position // of the last commit
-	torn     bool     // a COMMIT has failed and engine was not exchanged since
-	doubtful doubtful
-	logged   int // pages that commits added to SQLite's log since a checkpoint was asked for, about
-	// foreign is SQLite's count of the commits that other connections made, and
-	// foreignAt when it was looked at.
-	foreign   int64
-	foreignAt time.Time
+	// Owned by the writer goroutine after Open.
+	state       logState // as of the last commit
+	needsReopen bool     // a COMMIT failed on the current engine
+	inDoubt     inDoubtSet
+	walPages    int // estimated WAL growth since the last checkpoint request
+	// dataVersion is PRAGMA data_version, which changes when another connection commits.
+	dataVersion          int64
+	dataVersionCheckedAt time.Time
 
-	lost    chan struct{} // closed when the files are found gone
-	lostErr error         // says which; read once lost is closed
-	losing  sync.Once
-	damage  atomic.Pointer[error] // the first damage that a read found
+	gone       chan struct{} // closed when the files are found to be removed or replaced
+	goneErr    error         // valid once gone is closed
+	goneOnce   sync.Once
+	corruption atomic.Pointer[error] // the first corruption error from a read
 
-	long    chan struct{} // SQLite's log is to be brought into the file
-	closing sync.Once
-	done    chan struct{} // closed when Close begins
-	ended   chan struct{} // closed when the writing goroutine has ended
+	checkpointDue chan struct{}
+	closeOnce     sync.Once
+	done          chan struct{} // closed when Close is called
+	writerDone    chan struct{} // closed when the writer goroutine exits
 }
 
 var _ store.Store = (*Store)(nil)
 
-// Open opens the database, or makes it. Its errors wrap fsutil.ErrLocked (another
-// process has it), dataformat.ErrIncompatible (nothing was changed), ErrReadOnly or ErrFull where they apply.
+// Open opens or creates the database. Where applicable, errors wrap fsutil.ErrLocked,
+// store.ErrReadOnly, store.ErrFull or dataformat.ErrIncompatible. An incompatible database is not
+// modified.
 func Open(o Options) (*Store, error) {
 	o = o.withDefaults()
 	s, err := open(o)
@@ -119,93 +113,91 @@ func open(o Options) (_ *Store, err error) {
 		return nil, err
 	}
 	o.Path = path
-	if err := prepareFolder(o.Path); err != nil {
+	if err := prepareDir(o.Path); err != nil {
 		return nil, err
 	}
 	lock, err := fsutil.LockPIDFile(o.Path + ".lock")
 	if err != nil {
-		return nil, classified(err)
+		return nil, classifyError(err)
 	}
 	s := &Store{
-		options: o, files: &heldFiles{path: o.Path, lock: lock},
+		options: o, files: &openFiles{path: o.Path, lock: lock},
 		ballast: newBallast(o),
-		queue:   queue.New("hung in the disk"), doubtful: doubtful{},
-		lost:  make(chan struct{}),
-		long:  make(chan struct{}, 1),
-		done:  make(chan struct{}),
-		ended: make(chan struct{}),
+		queue:   queue.New("the disk"), inDoubt: inDoubtSet{},
+		gone:          make(chan struct{}),
+		checkpointDue: make(chan struct{}, 1),
+		done:          make(chan struct{}),
+		writerDone:    make(chan struct{}),
 	}
 	if err := s.start(); err != nil {
 		return nil, errors.Join(err, s.files.close())
 	}
-	go s.write()
-	go s.checkpoints()
+	go s.runWriter()
+	go s.runCheckpoints()
 	return s, nil
 }
 
-// start opens the engine, on a full disk with the ballast's room.
+// start opens the engine, releasing the ballast if the disk is full.
 func (s *Store) start() error {
-	e, p, err := s.openFirst()
+	e, p, err := s.acquireAndOpen()
 	if errors.Is(err, store.ErrFull) && s.ballast.releaseAll() {
-		e, p, err = s.openFirst()
+		e, p, err = s.acquireAndOpen()
 	}
-	if errors.Is(err, store.ErrFull) || isDamaged(err) {
-		return s.explained(err)
+	if errors.Is(err, store.ErrFull) || isCorrupt(err) {
+		return s.withAdvice(err)
 	}
 	if err != nil {
 		return err
 	}
-	s.engine, s.position, s.incarnation = e, p, p.incarnation
+	s.engine, s.state, s.incarnation = e, p, p.incarnation
 	ctx, cancel := context.WithCancelCause(context.Background())
-	s.feed, s.endFeed = feed.New(ctx, p.sequence, feed.Log{Bounds: s.logBounds, Read: s.readLog}), cancel
+	s.feed, s.cancelFeed = feed.New(ctx, p.sequence, feed.Log{Bounds: s.logBounds, Read: s.readLog}), cancel
 	if err := s.ballast.allocate(); err != nil {
-		s.options.Log.Warn("no room for the store's ballast: only deletes and essential writes are recorded", "path", s.ballast.path, "error", err)
+		s.options.Log.Warn("cannot reserve disk space for the store; only deletes and essential writes are accepted", "path", s.ballast.path, "error", err)
 	}
 	return nil
 }
 
-// openFirst takes the database's file, or makes it, and opens the engine on it.
-func (s *Store) openFirst() (*engine, position, error) {
-	if err := s.files.take(); err != nil {
-		return nil, position{}, err
+// acquireAndOpen locks the database file, creating it if necessary, and opens an engine.
+func (s *Store) acquireAndOpen() (*engine, logState, error) {
+	if err := s.files.acquire(); err != nil {
+		return nil, logState{}, err
 	}
 	return s.openEngine()
 }
 
-// openEngine opens the engine on the file that is held, and remembers its log.
-func (s *Store) openEngine() (*engine, position, error) {
+// openEngine opens an engine on the locked file and tracks its WAL files.
+func (s *Store) openEngine() (*engine, logState, error) {
 	e, p, err := openEngine(s.options)
 	if err != nil {
-		return nil, position{}, err
+		return nil, logState{}, err
 	}
-	if err := errors.Join(s.files.see(), s.ownWrites(e)); err != nil {
-		return nil, position{}, errors.Join(err, e.close())
+	if err := errors.Join(s.files.trackWAL(), s.initDataVersion(e)); err != nil {
+		return nil, logState{}, errors.Join(err, e.close())
 	}
 	return e, p, nil
 }
 
-// Incarnation implements store.Store.
 func (s *Store) Incarnation() string { return s.incarnation }
 
-// Guarantee implements store.Store.
 func (s *Store) Guarantee() store.Guarantee {
-	return store.Guarantee{Engine: "sqlite", Description: "survives a crash and power loss, not the loss of its disk"}
+	return store.Guarantee{Engine: "sqlite", Description: "survives a crash and power loss, but not the loss of its disk"}
 }
 
-// Full says that the disk was full at the last write: until there is room
-// again, Apply does only deletes and what is essential.
+// Full reports whether the disk was full at the last write. If so, Apply accepts only deletes and
+// essential writes.
 func (s *Store) Full() bool { return s.ballast.full.Load() }
 
-// Close implements store.Store. What the writer has begun is finished first.
+// Close waits for any commit in progress, closes the database and releases its locks.
 func (s *Store) Close() error {
 	var err error
-	s.closing.Do(func() {
+	s.closeOnce.Do(func() {
 		close(s.done)
-		s.endFeed(store.ErrClosed)
+		s.cancelFeed(store.ErrClosed)
 		s.queue.Close()
-		<-s.ended
-		s.connections.Lock()
-		defer s.connections.Unlock()
+		<-s.writerDone
+		s.engineMu.Lock()
+		defer s.engineMu.Unlock()
 		if s.engine != nil {
 			err = s.engine.close()
 			s.engine = nil
@@ -218,26 +210,26 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// reading runs one read on the engine.
-func (s *Store) reading(ctx context.Context, read func(*engine) error) error {
+// runRead calls read with the current engine, and records any corruption that it finds.
+func (s *Store) runRead(ctx context.Context, read func(*engine) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	s.connections.RLock()
-	defer s.connections.RUnlock()
+	s.engineMu.RLock()
+	defer s.engineMu.RUnlock()
 	if s.isClosed() {
 		return store.ErrClosed
 	}
 	if s.engine == nil {
-		return errors.New("the database cannot be opened at the moment")
+		return errors.New("the database is unavailable because it could not be reopened")
 	}
 	err := read(s.engine)
 	if err != nil && ctx.Err() != nil {
 		return ctx.Err()
 	}
-	if isDamaged(err) {
-		err = s.explained(err)
-		s.damage.CompareAndSwap(nil, &err)
+	if isCorrupt(err) {
+		err = s.withAdvice(err)
+		s.corruption.CompareAndSwap(nil, &err)
 	}
 	return err
 }

@@ -27,7 +27,7 @@ func TestSQLiteIsAStore(t *testing.T) {
 			Open: func(t testing.TB, o storetest.Options) store.Store {
 				return mustOpen(t, Options{Path: path, Now: o.Now})
 			},
-			Second: func(testing.TB) (store.Store, error) { return Open(Options{Path: path}) },
+			OpenSecond: func(testing.TB) (store.Store, error) { return Open(Options{Path: path}) },
 		}
 	})
 }
@@ -124,11 +124,11 @@ func TestTheLogIsBoundedInBytesAndIdentitiesStay(t *testing.T) {
 
 func TestAWatcherFarBehindReadsTheFileInPortions(t *testing.T) {
 	s := mustOpen(t, Options{Path: filepath.Join(t.TempDir(), "store.db")})
-	const n = 3 * readCommits
+	const n = 3 * maxReadCommits
 	for i := range n {
 		a := writing(fmt.Sprintf("a%03d", i))
 		if i%10 == 0 { // some so large that a portion ends before its number does
-			a.Writes[0].Body = fmt.Appendf(nil, "%q", strings.Repeat("x", readBytes/3))
+			a.Writes[0].Body = fmt.Appendf(nil, "%q", strings.Repeat("x", maxReadBytes/3))
 		}
 		if _, err := s.Apply(t.Context(), a); err != nil {
 			t.Fatal(err)

@@ -12,51 +12,51 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
 
-// statements of the writing connection.
+// statements holds the prepared statements of the write connection.
 type statements struct {
-	earlier, stands, put, remove     *sql.Stmt
-	commit, change, head             *sql.Stmt
-	ages, pruneCommits, pruneChanges *sql.Stmt
+	getApplied, get, put, remove            *sql.Stmt
+	commit, change, head                    *sql.Stmt
+	listCommits, pruneCommits, pruneChanges *sql.Stmt
 }
 
-// queries :: text → where its statement is kept
+// queries maps SQL text to the field for its prepared statement.
 func (s *statements) queries() map[string]**sql.Stmt {
 	return map[string]**sql.Stmt{
-		`SELECT sequence, digest FROM commits WHERE apply_id = ?`:                              &s.earlier,
-		`SELECT version, body FROM documents WHERE kind = ? AND name = ?`:                      &s.stands,
+		`SELECT sequence, digest FROM commits WHERE apply_id = ?`:                              &s.getApplied,
+		`SELECT version, body FROM documents WHERE kind = ? AND name = ?`:                      &s.get,
 		`INSERT OR REPLACE INTO documents (kind, name, version, body) VALUES (?, ?, ?, ?)`:     &s.put,
 		`DELETE FROM documents WHERE kind = ? AND name = ?`:                                    &s.remove,
 		`INSERT INTO commits (sequence, apply_id, digest, at, bytes) VALUES (?, ?, ?, ?, ?)`:   &s.commit,
 		`INSERT INTO changes (sequence, position, kind, name, body) VALUES (?, ?, ?, ?, ?)`:    &s.change,
 		`UPDATE head SET sequence = ?, floor = ?, log_bytes = ?`:                               &s.head,
-		`SELECT sequence, at, bytes FROM commits WHERE sequence > ? ORDER BY sequence LIMIT ?`: &s.ages,
+		`SELECT sequence, at, bytes FROM commits WHERE sequence > ? ORDER BY sequence LIMIT ?`: &s.listCommits,
 		`DELETE FROM commits WHERE sequence <= ?`:                                              &s.pruneCommits,
 		`DELETE FROM changes WHERE sequence <= ?`:                                              &s.pruneChanges,
 	}
 }
 
-// transaction is one group on its way. Its position counts once it is committed.
+// transaction holds the uncommitted state of one batch.
 type transaction struct {
 	*statements
-	ctx      context.Context
-	position position
-	now      int64 // milliseconds since 1970
-	commits  []store.Commit
+	ctx     context.Context
+	state   logState
+	now     int64 // milliseconds since 1970
+	commits []store.Commit
 }
 
-// do does one request: all of its conditions are looked at before the first
-// write, so that a conflict leaves nothing to undo.
-func (t *transaction) do(r *queue.Request, full bool) (store.Result, error) {
-	if result, found, err := t.find(r); found || err != nil {
+// apply executes one request. It checks all conditions before writing, so a conflict needs no
+// rollback.
+func (t *transaction) apply(r *queue.Request, full bool) (store.Result, error) {
+	if result, found, err := t.findApplied(r); found || err != nil {
 		return result, err
 	}
-	if err := r.Apply.Judge(t.lookup); err != nil {
+	if err := r.Apply.CheckVersions(t.lookup); err != nil {
 		return store.Result{}, err
 	}
 	if full && !r.Apply.Essential && !r.Apply.OnlyDeletes() {
-		return store.Result{}, errKeptForEssentials
+		return store.Result{}, errSpaceReserved
 	}
-	sequence := t.position.sequence + 1
+	sequence := t.state.sequence + 1
 	c := store.Commit{Sequence: sequence, ApplyID: r.Apply.ID}
 	for _, w := range r.Apply.Writes {
 		if err := t.writeOne(&c, w); err != nil {
@@ -67,18 +67,18 @@ func (t *transaction) do(r *queue.Request, full bool) (store.Result, error) {
 	if _, err := t.commit.ExecContext(t.ctx, sequence, r.Apply.ID, r.Digest[:], t.now, size); err != nil {
 		return store.Result{}, err
 	}
-	t.position.sequence = sequence
-	t.position.logBytes += size
-	t.position.oldest = cmp.Or(t.position.oldest, t.now)
+	t.state.sequence = sequence
+	t.state.logBytes += size
+	t.state.oldest = cmp.Or(t.state.oldest, t.now)
 	t.commits = append(t.commits, c)
 	return store.Result{Sequence: sequence}, nil
 }
 
-// find returns what an earlier Apply of this identity did.
-func (t *transaction) find(r *queue.Request) (_ store.Result, found bool, _ error) {
+// findApplied returns the result of an earlier Apply with the same ID, if any.
+func (t *transaction) findApplied(r *queue.Request) (_ store.Result, found bool, _ error) {
 	var sequence uint64
 	var digest []byte
-	err := t.earlier.QueryRowContext(t.ctx, r.Apply.ID).Scan(&sequence, &digest)
+	err := t.getApplied.QueryRowContext(t.ctx, r.Apply.ID).Scan(&sequence, &digest)
 	if errors.Is(err, sql.ErrNoRows) {
 		return store.Result{}, false, nil
 	}
@@ -86,30 +86,30 @@ func (t *transaction) find(r *queue.Request) (_ store.Result, found bool, _ erro
 		return store.Result{}, false, err
 	}
 	if !bytes.Equal(digest, r.Digest[:]) {
-		return store.Result{}, true, fmt.Errorf("%w: its ID was used for other content at sequence %d", store.ErrInvalid, sequence)
+		return store.Result{}, true, fmt.Errorf("%w: the ID was already used with different content at sequence %d", store.ErrInvalid, sequence)
 	}
 	return store.Result{Sequence: sequence, Repeated: true}, true, nil
 }
 
 func (t *transaction) lookup(key store.Key) (store.Document, error) {
 	d := store.Document{Key: key}
-	err := t.stands.QueryRowContext(t.ctx, key.Kind, key.Name).Scan(&d.Version, &d.Body)
+	err := t.get.QueryRowContext(t.ctx, key.Kind, key.Name).Scan(&d.Version, &d.Body)
 	if errors.Is(err, sql.ErrNoRows) {
 		return store.Document{}, nil
 	}
 	return d, err
 }
 
-// writeOne does one write and adds to c what it changed.
+// writeOne executes w and appends the resulting change, if any, to c.
 func (t *transaction) writeOne(c *store.Commit, w store.Write) error {
 	change := store.Change{Document: store.Document{Key: w.Key, Version: c.Sequence, Body: w.Body}, Deleted: w.Delete}
 	var body any = string(w.Body)
 	if w.Delete {
-		done, err := t.remove.ExecContext(t.ctx, w.Kind, w.Name)
+		res, err := t.remove.ExecContext(t.ctx, w.Kind, w.Name)
 		if err != nil {
 			return err
 		}
-		if n, err := done.RowsAffected(); n == 0 || err != nil {
+		if n, err := res.RowsAffected(); n == 0 || err != nil {
 			return err
 		}
 		change.Body, body = nil, nil
@@ -123,7 +123,7 @@ func (t *transaction) writeOne(c *store.Commit, w store.Write) error {
 	return nil
 }
 
-// finish prunes the log and records where it stands.
+// finish prunes the log and updates the head row.
 func (t *transaction) finish(o Options) error {
 	if err := t.pruneByAge(o); err != nil {
 		return err
@@ -131,6 +131,6 @@ func (t *transaction) finish(o Options) error {
 	if err := t.pruneBySize(o); err != nil {
 		return err
 	}
-	_, err := t.head.ExecContext(t.ctx, t.position.sequence, t.position.floor, t.position.logBytes)
+	_, err := t.head.ExecContext(t.ctx, t.state.sequence, t.state.floor, t.state.logBytes)
 	return err
 }

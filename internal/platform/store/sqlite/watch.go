@@ -9,10 +9,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/feed"
 )
 
-// Bounds of one read of the log.
+// Limits of one read of the log.
 const (
-	readCommits = 64
-	readBytes   = 1 << 20
+	maxReadCommits = 64
+	maxReadBytes   = 1 << 20
 )
 
 const queryLog = `SELECT h.sequence, h.floor, c.sequence, c.apply_id, x.kind, x.name, x.body
@@ -21,23 +21,22 @@ const queryLog = `SELECT h.sequence, h.floor, c.sequence, c.apply_id, x.kind, x.
 	LEFT JOIN changes x ON x.sequence = c.sequence
 	ORDER BY c.sequence, x.position`
 
-// Watch implements store.Store.
 func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	return s.feed.Watch(ctx, from)
 }
 
 func (s *Store) logBounds(ctx context.Context) (newest, floor uint64, err error) {
-	err = s.reading(ctx, func(e *engine) error { return e.head.QueryRowContext(ctx).Scan(&newest, &floor) })
-	return newest, floor, cmp.Or(err, s.lostError())
+	err = s.runRead(ctx, func(e *engine) error { return e.head.QueryRowContext(ctx).Scan(&newest, &floor) })
+	return newest, floor, cmp.Or(err, s.goneError())
 }
 
 func (s *Store) readLog(ctx context.Context, from uint64) (commits []store.Commit, err error) {
-	err = s.reading(ctx, func(e *engine) error {
-		rows, err := e.log.QueryContext(ctx, from, from+readCommits)
+	err = s.runRead(ctx, func(e *engine) error {
+		rows, err := e.log.QueryContext(ctx, from, from+maxReadCommits)
 		if err != nil {
 			return err
 		}
-		commits, _, err = feed.Scan(rows, from, readBytes)
+		commits, _, err = feed.Scan(rows, from, maxReadBytes)
 		return errors.Join(err, rows.Close())
 	})
 	return commits, err

@@ -9,120 +9,119 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// applyTests :: promise → its test
 var applyTests = map[string]func(*testing.T, Harness){
-	"AWriteIsBoundToTheVersionItRead":               testCompareAndSwap,
-	"AnyWritesWhateverStands":                       testAny,
-	"AnApplyIsDoneWholeOrNotAtAll":                  testWhole,
-	"ACheckGuardsADocumentThatIsNotWritten":         testChecks,
-	"AConflictTellsWhatStands":                      testConflict,
-	"AConflictFailsItsOwnApplyAlone":                testGroups,
-	"OfWritersBoundToOneVersionExactlyOneWins":      testRace,
-	"AVersionIsNeverUsedAgainAfterDeletion":         testVersions,
-	"ABodyIsKeptByteForByte":                        testBodies,
-	"AnInvalidApplyIsRefusedAndChangesNothing":      testInvalid,
-	"AListIsOrderedByNameAndTrueAtItsSequence":      testList,
-	"AListIsTrueAtItsSequenceUnderConcurrentWrites": testListUnderWrites,
+	"Apply_CompareAndSwap":                 testCompareAndSwap,
+	"Apply_Unconditional":                  testUnconditional,
+	"Apply_Atomic":                         testAtomic,
+	"Apply_Checks":                         testChecks,
+	"Apply_ConflictReturnsCurrentDocument": testConflict,
+	"Apply_ConflictDoesNotFailBatch":       testBatchedConflicts,
+	"Apply_OneConcurrentWriterWins":        testRace,
+	"Apply_VersionsAreNotReused":           testVersions,
+	"Apply_PreservesBody":                  testBodies,
+	"Apply_RejectsInvalidInput":            testInvalid,
+	"List_OrderAndSequence":                testList,
+	"List_ConsistentDuringWrites":          testListUnderWrites,
 }
 
 func testCompareAndSwap(t *testing.T, h Harness) {
 	f := open(t, h)
-	f.stands("a", 0, "")
-	v1 := f.must(put("a", 0, `1`))
-	f.stands("a", v1, `1`)
-	v2 := f.must(put("a", v1, `2`))
-	f.stands("a", v2, `2`)
-	f.conflict(put("a", v1, `3`))
-	f.conflict(put("a", 0, `3`))
-	f.conflict(put("b", v2, `3`))
-	f.conflict(remove("a", v1))
-	f.conflict(remove("a", 0))
-	f.stands("a", v2, `2`)
-	f.must(remove("a", v2))
-	f.stands("a", 0, "")
-	f.conflict(remove("a", v2))
-	f.conflict(remove("a", 0))
+	f.wantDocument("a", 0, "")
+	v1 := f.mustApply(put("a", 0, `1`))
+	f.wantDocument("a", v1, `1`)
+	v2 := f.mustApply(put("a", v1, `2`))
+	f.wantDocument("a", v2, `2`)
+	f.wantConflict(put("a", v1, `3`))
+	f.wantConflict(put("a", 0, `3`))
+	f.wantConflict(put("b", v2, `3`))
+	f.wantConflict(remove("a", v1))
+	f.wantConflict(remove("a", 0))
+	f.wantDocument("a", v2, `2`)
+	f.mustApply(remove("a", v2))
+	f.wantDocument("a", 0, "")
+	f.wantConflict(remove("a", v2))
+	f.wantConflict(remove("a", 0))
 }
 
-func testAny(t *testing.T, h Harness) {
+func testUnconditional(t *testing.T, h Harness) {
 	f := open(t, h)
-	always := func(w store.Write) store.Write { w.Any = true; return w }
-	f.stands("a", f.must(always(put("a", 0, `1`))), `1`)
-	f.stands("a", f.must(always(put("a", 77, `2`))), `2`)
-	f.must(always(remove("a", 0)))
-	f.stands("a", 0, "")
-	before := f.must(put("b", 0, `1`))
-	nothing := f.must(always(remove("a", 0)))
-	same(t, f.next(f.watch(before)), store.Commit{Sequence: nothing, ApplyID: fmt.Sprintf("apply-%d", f.ids.Load())})
+	unconditional := func(w store.Write) store.Write { w.Unconditional = true; return w }
+	f.wantDocument("a", f.mustApply(unconditional(put("a", 0, `1`))), `1`)
+	f.wantDocument("a", f.mustApply(unconditional(put("a", 77, `2`))), `2`)
+	f.mustApply(unconditional(remove("a", 0)))
+	f.wantDocument("a", 0, "")
+	before := f.mustApply(put("b", 0, `1`))
+	noop := f.mustApply(unconditional(remove("a", 0)))
+	wantEqual(t, f.next(f.watch(before)), store.Commit{Sequence: noop, ApplyID: fmt.Sprintf("apply-%d", f.ids.Load())})
 }
 
-func testWhole(t *testing.T, h Harness) {
+func testAtomic(t *testing.T, h Harness) {
 	f := open(t, h)
-	v := f.must(put("a", 0, `1`), put("b", 0, `1`), store.Write{Key: key("other", "a"), Body: []byte(`1`)})
-	f.stands("a", v, `1`)
-	f.stands("b", v, `1`)
-	c := f.conflict(put("c", 0, `2`), put("a", v, `2`), put("b", v+1, `2`))
-	same(t, c.Key, key("thing", "b"))
-	f.stands("a", v, `1`)
-	f.stands("b", v, `1`)
-	f.stands("c", 0, "")
+	v := f.mustApply(put("a", 0, `1`), put("b", 0, `1`), store.Write{Key: key("other", "a"), Body: []byte(`1`)})
+	f.wantDocument("a", v, `1`)
+	f.wantDocument("b", v, `1`)
+	c := f.wantConflict(put("c", 0, `2`), put("a", v, `2`), put("b", v+1, `2`))
+	wantEqual(t, c.Key, key("thing", "b"))
+	f.wantDocument("a", v, `1`)
+	f.wantDocument("b", v, `1`)
+	f.wantDocument("c", 0, "")
 	_, sequence := f.list("")
-	same(t, sequence, v)
+	wantEqual(t, sequence, v)
 }
 
 func testChecks(t *testing.T, h Harness) {
 	f := open(t, h)
-	lease := f.must(put("lease", 0, `1`))
+	lease := f.mustApply(put("lease", 0, `1`))
 	try := func(name string, checks ...store.Check) error {
-		_, err := f.Apply(f.ctx, store.Apply{ID: f.id(), Checks: checks, Writes: []store.Write{put(name, 0, `1`)}})
+		_, err := f.Apply(f.ctx, store.Apply{ID: f.nextID(), Checks: checks, Writes: []store.Write{put(name, 0, `1`)}})
 		return err
 	}
-	held := store.Check{Key: key("thing", "lease"), Version: lease}
-	absent := store.Check{Key: key("thing", "nobody")}
-	if err := try("a", held, absent); err != nil {
-		t.Fatalf("with checks that hold: %v", err)
+	present := store.Check{Key: key("thing", "lease"), Version: lease}
+	absent := store.Check{Key: key("thing", "missing")}
+	if err := try("a", present, absent); err != nil {
+		t.Fatalf("Apply with passing checks: %v", err)
 	}
 	for _, c := range []store.Check{
-		{Key: held.Key, Version: lease + 1}, {Key: held.Key}, {Key: absent.Key, Version: 1},
+		{Key: present.Key, Version: lease + 1}, {Key: present.Key}, {Key: absent.Key, Version: 1},
 	} {
-		got := store.AsConflict(try("b", held, c))
+		got := store.AsConflict(try("b", present, c))
 		if got == nil || got.Key != c.Key || got.Expected != c.Version {
 			t.Fatalf("check %+v: got %v, want a conflict on it", c, got)
 		}
 	}
-	f.stands("b", 0, "")
-	if _, err := f.Apply(f.ctx, store.Apply{ID: f.id(), Checks: []store.Check{held}}); err != nil {
-		t.Fatalf("checks alone: %v", err)
+	f.wantDocument("b", 0, "")
+	if _, err := f.Apply(f.ctx, store.Apply{ID: f.nextID(), Checks: []store.Check{present}}); err != nil {
+		t.Fatalf("Apply with only checks: %v", err)
 	}
 }
 
 func testConflict(t *testing.T, h Harness) {
 	f := open(t, h)
-	v := f.must(put("a", 0, `{"is":"there"}`))
-	there := store.Document{Key: key("thing", "a"), Version: v, Body: []byte(`{"is":"there"}`)}
-	same(t, *f.conflict(put("a", 0, `2`)), store.ConflictError{Key: there.Key, Stands: there})
-	same(t, *f.conflict(remove("a", v+5)), store.ConflictError{Key: there.Key, Expected: v + 5, Stands: there})
-	same(t, *f.conflict(put("b", v, `2`)), store.ConflictError{Key: key("thing", "b"), Expected: v})
+	v := f.mustApply(put("a", 0, `{"is":"there"}`))
+	existing := store.Document{Key: key("thing", "a"), Version: v, Body: []byte(`{"is":"there"}`)}
+	wantEqual(t, *f.wantConflict(put("a", 0, `2`)), store.ConflictError{Key: existing.Key, Current: existing})
+	wantEqual(t, *f.wantConflict(remove("a", v+5)), store.ConflictError{Key: existing.Key, Expected: v + 5, Current: existing})
+	wantEqual(t, *f.wantConflict(put("b", v, `2`)), store.ConflictError{Key: key("thing", "b"), Expected: v})
 }
 
-// testGroups writes from many goroutines at once, so that engines that group
-// what waits do so. Every second Apply meets a conflict in its second write.
-func testGroups(t *testing.T, h Harness) {
+// testBatchedConflicts writes concurrently, so that engines batch the requests. Every second Apply
+// conflicts on its second write.
+func testBatchedConflicts(t *testing.T, h Harness) {
 	f := open(t, h)
-	taken := f.must(put("taken", 0, `1`))
+	taken := f.mustApply(put("taken", 0, `1`))
 	const n = 200
 	errs := make([]error, n)
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range n {
-		all.Go(func() {
+		wg.Go(func() {
 			writes := []store.Write{put(fmt.Sprintf("w%03d", i), 0, `1`)}
 			if i%2 == 1 {
 				writes = append(writes, put("taken", taken+1, `2`))
 			}
-			_, errs[i] = f.try(writes...)
+			_, errs[i] = f.tryApply(writes...)
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	for i, err := range errs {
 		name := fmt.Sprintf("w%03d", i)
 		if i%2 == 0 {
@@ -134,34 +133,34 @@ func testGroups(t *testing.T, h Harness) {
 		if store.AsConflict(err) == nil {
 			t.Fatalf("%s: got %v, want a conflict", name, err)
 		}
-		f.stands(name, 0, "")
+		f.wantDocument(name, 0, "")
 	}
 	list, _ := f.list("thing")
-	same(t, len(list), n/2+1)
-	f.stands("taken", taken, `1`)
+	wantEqual(t, len(list), n/2+1)
+	f.wantDocument("taken", taken, `1`)
 }
 
 func testRace(t *testing.T, h Harness) {
 	f := open(t, h)
-	version := f.must(put("a", 0, `0`))
+	version := f.mustApply(put("a", 0, `0`))
 	for range 20 {
-		var all sync.WaitGroup
-		won := make(chan uint64, 8)
+		var wg sync.WaitGroup
+		winners := make(chan uint64, 8)
 		for i := range 8 {
-			all.Go(func() {
-				v, err := f.try(put("a", version, fmt.Sprint(i)))
+			wg.Go(func() {
+				v, err := f.tryApply(put("a", version, fmt.Sprint(i)))
 				if err == nil {
-					won <- v
+					winners <- v
 				} else if store.AsConflict(err) == nil {
 					t.Errorf("got %v, want a conflict", err)
 				}
 			})
 		}
-		all.Wait()
-		if len(won) != 1 {
-			t.Fatalf("%d writers won, want one", len(won))
+		wg.Wait()
+		if len(winners) != 1 {
+			t.Fatalf("%d concurrent writers succeeded, want 1", len(winners))
 		}
-		version = <-won
+		version = <-winners
 	}
 }
 
@@ -170,27 +169,27 @@ func testVersions(t *testing.T, h Harness) {
 	seen := map[uint64]bool{}
 	last := uint64(0)
 	for range 5 {
-		v := f.must(put("a", 0, `1`))
+		v := f.mustApply(put("a", 0, `1`))
 		if seen[v] || v <= last {
-			t.Fatalf("version %d after %d", v, last)
+			t.Fatalf("got version %d, want greater than %d", v, last)
 		}
 		seen[v], last = true, v
-		f.must(remove("a", v))
-		f.conflict(remove("a", v))
+		f.mustApply(remove("a", v))
+		f.wantConflict(remove("a", v))
 	}
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
 	f = open(t, h)
 	f.ids.Store(1000)
-	if v := f.must(put("a", 0, `1`)); v <= last {
-		t.Fatalf("version %d after opening again, %d before", v, last)
+	if v := f.mustApply(put("a", 0, `1`)); v <= last {
+		t.Fatalf("got version %d after reopening, want greater than %d", v, last)
 	}
 }
 
 func testBodies(t *testing.T, h Harness) {
 	f := open(t, h)
-	start := f.must(put("start", 0, `1`))
+	start := f.mustApply(put("start", 0, `1`))
 	bodies := []string{
 		`null`, `""`, `0`, `{"b":1,"a":2,"b":3}`, " {\n\t\"spaced\" : 1e0 } ", `1.000000000000000000000001`,
 		`"\u0000\ud800 \/"`, `"żółw 🐢 ` + "\u2028" + `"`, `12345678901234567890123`, `"` + strings.Repeat("x", 1<<20) + `"`,
@@ -198,17 +197,17 @@ func testBodies(t *testing.T, h Harness) {
 	w := f.watch(start)
 	for i, body := range bodies {
 		name := fmt.Sprintf("b%02d", i)
-		mine := []byte(body)
-		v := f.must(store.Write{Key: key("thing", name), Body: mine})
-		mine[0] = '#' // the store must not keep the caller's memory
-		f.stands(name, v, body)
-		same(t, string(f.next(w).Changes[0].Body), body)
+		buf := []byte(body)
+		v := f.mustApply(store.Write{Key: key("thing", name), Body: buf})
+		buf[0] = '#' // the store must copy its input
+		f.wantDocument(name, v, body)
+		wantEqual(t, string(f.next(w).Changes[0].Body), body)
 	}
 	list, _ := f.list("thing")
 	for i, body := range bodies {
-		same(t, string(list[i].Body), body)
+		wantEqual(t, string(list[i].Body), body)
 	}
-	list[0].Body[0] = '#' // nor give its own
+	list[0].Body[0] = '#' // the store must return copies
 	d, err := f.Get(f.ctx, list[0].Key)
 	if err != nil || string(d.Body) != bodies[0] {
 		t.Fatalf("got %s, %v after a reader changed its copy", d.Body, err)
@@ -224,29 +223,29 @@ func testInvalid(t *testing.T, h Harness) {
 		return []store.Write{good, w}
 	}
 	for name, a := range map[string]store.Apply{
-		"no ID":             {Writes: []store.Write{good}},
-		"a long ID":         {ID: strings.Repeat("x", store.MaxID+1), Writes: []store.Write{good}},
-		"nothing to do":     {ID: "x"},
-		"no kind":           {ID: "x", Writes: with(func(w *store.Write) { w.Kind = "" })},
-		"a bad kind":        {ID: "x", Writes: with(func(w *store.Write) { w.Kind = "A/b" })},
-		"no name":           {ID: "x", Writes: with(func(w *store.Write) { w.Name = "" })},
-		"a control char":    {ID: "x", Writes: with(func(w *store.Write) { w.Name = "a\nb" })},
-		"a name not UTF-8":  {ID: "x", Writes: with(func(w *store.Write) { w.Name = "a\xff" })},
-		"no body":           {ID: "x", Writes: with(func(w *store.Write) { w.Body = nil })},
-		"a body not JSON":   {ID: "x", Writes: with(func(w *store.Write) { w.Body = []byte("{") })},
-		"a body not UTF-8":  {ID: "x", Writes: with(func(w *store.Write) { w.Body = []byte("\"\xff\"") })},
-		"a key twice":       {ID: "x", Writes: with(func(w *store.Write) { w.Name = "a" })},
-		"a check of no key": {ID: "x", Writes: []store.Write{good}, Checks: []store.Check{{}}},
+		"no ID":               {Writes: []store.Write{good}},
+		"ID too long":         {ID: strings.Repeat("x", store.MaxID+1), Writes: []store.Write{good}},
+		"no checks or writes": {ID: "x"},
+		"no kind":             {ID: "x", Writes: with(func(w *store.Write) { w.Kind = "" })},
+		"invalid kind":        {ID: "x", Writes: with(func(w *store.Write) { w.Kind = "A/b" })},
+		"no name":             {ID: "x", Writes: with(func(w *store.Write) { w.Name = "" })},
+		"control character":   {ID: "x", Writes: with(func(w *store.Write) { w.Name = "a\nb" })},
+		"name not UTF-8":      {ID: "x", Writes: with(func(w *store.Write) { w.Name = "a\xff" })},
+		"no body":             {ID: "x", Writes: with(func(w *store.Write) { w.Body = nil })},
+		"body not JSON":       {ID: "x", Writes: with(func(w *store.Write) { w.Body = []byte("{") })},
+		"body not UTF-8":      {ID: "x", Writes: with(func(w *store.Write) { w.Body = []byte("\"\xff\"") })},
+		"duplicate key":       {ID: "x", Writes: with(func(w *store.Write) { w.Name = "a" })},
+		"check without key":   {ID: "x", Writes: []store.Write{good}, Checks: []store.Check{{}}},
 	} {
 		if _, err := f.Apply(f.ctx, a); err == nil {
-			t.Errorf("%s: was done", name)
+			t.Errorf("%s: Apply succeeded, want ErrInvalid", name)
 		} else {
 			wantError(t, err, store.ErrInvalid)
 		}
 	}
 	list, sequence := f.list("")
 	if len(list) != 0 || sequence != 0 {
-		t.Fatalf("got %d documents at %d, want none", len(list), sequence)
+		t.Fatalf("got %d documents at sequence %d, want an empty store", len(list), sequence)
 	}
 }
 
@@ -254,33 +253,33 @@ func testList(t *testing.T, h Harness) {
 	f := open(t, h)
 	list, sequence := f.list("")
 	if len(list) != 0 || sequence != 0 {
-		t.Fatalf("a new store lists %v at %d", list, sequence)
+		t.Fatalf("List of a new store = %v at sequence %d, want no documents at 0", list, sequence)
 	}
 	names := []string{"b", "a-", "a", "B", "é", "ab", "a.b", "a/b", "z z"}
 	for _, n := range names {
-		f.must(put(n, 0, `1`))
+		f.mustApply(put(n, 0, `1`))
 	}
-	other := f.must(store.Write{Key: key("another", "z"), Body: []byte(`1`)})
+	other := f.mustApply(store.Write{Key: key("another", "z"), Body: []byte(`1`)})
 	list, sequence = f.list("thing")
-	same(t, sequence, other)
+	wantEqual(t, sequence, other)
 	var got []string
 	for _, d := range list {
 		got = append(got, d.Name)
 	}
-	same(t, got, []string{"B", "a", "a-", "a.b", "a/b", "ab", "b", "z z", "é"})
+	wantEqual(t, got, []string{"B", "a", "a-", "a.b", "a/b", "ab", "b", "z z", "é"})
 	list, _ = f.list("")
-	same(t, len(list), len(names)+1)
-	same(t, list[0].Key, key("another", "z"))
+	wantEqual(t, len(list), len(names)+1)
+	wantEqual(t, list[0].Key, key("another", "z"))
 	if list, _ = f.list("unknown"); len(list) != 0 {
-		t.Fatalf("an unknown kind lists %v", list)
+		t.Fatalf("List of an unknown kind = %v, want no documents", list)
 	}
 }
 
-// testListUnderWrites moves two documents together: a list that mixes two
-// states, or is not true at its sequence, shows them apart.
+// testListUnderWrites updates two documents together. In a consistent snapshot, both versions equal
+// the snapshot's sequence.
 func testListUnderWrites(t *testing.T, h Harness) {
 	f := open(t, h)
-	v := f.must(put("a", 0, `0`), put("b", 0, `0`))
+	v := f.mustApply(put("a", 0, `0`), put("b", 0, `0`))
 	var writer sync.WaitGroup
 	stop := make(chan struct{})
 	writer.Go(func() {
@@ -290,7 +289,7 @@ func testListUnderWrites(t *testing.T, h Harness) {
 				return
 			default:
 			}
-			next, err := f.try(put("a", v, fmt.Sprint(i)), put("b", v, fmt.Sprint(i)))
+			next, err := f.tryApply(put("a", v, fmt.Sprint(i)), put("b", v, fmt.Sprint(i)))
 			if err != nil {
 				t.Errorf("apply: %v", err)
 				return
@@ -301,7 +300,7 @@ func testListUnderWrites(t *testing.T, h Harness) {
 	for range 100 {
 		list, sequence := f.list("thing")
 		if len(list) != 2 || list[0].Version != sequence || list[1].Version != sequence {
-			t.Errorf("at %d: %v", sequence, list)
+			t.Errorf("inconsistent snapshot at sequence %d: %v", sequence, list)
 		}
 	}
 	close(stop)

@@ -30,9 +30,9 @@ func listSelects(t *testing.T, h Harness) {
 	const all = " ,Ab,a,a ,a%,a%b,a\\,a_b,ab,aé,a\U0010ffffz,b"
 	f := open(t, h)
 	for _, name := range slices.Backward(strings.Split(all, ",")) {
-		f.must(put(name, 0, "1"))
+		f.mustApply(put(name, 0, "1"))
 	}
-	newest := f.must(store.Write{Key: key("things", "ab"), Body: []byte("1")})
+	newest := f.mustApply(store.Write{Key: key("things", "ab"), Body: []byte("1")})
 	for q, want := range map[store.Query]string{
 		{}:                                  all,
 		{Prefix: "A"}:                       "Ab",
@@ -57,10 +57,10 @@ func listSelects(t *testing.T, h Harness) {
 
 func listPages(t *testing.T, h Harness) {
 	f := open(t, h)
-	v := f.must(put("b", 0, "1"), put("c", 0, "1"), put("d", 0, "1"), put("f", 0, "1"))
+	v := f.mustApply(put("b", 0, "1"), put("c", 0, "1"), put("d", 0, "1"), put("f", 0, "1"))
 	first, from := f.page(store.Query{Limit: 2})
-	changed := f.must(put("a", 0, "1"), remove("c", v), remove("d", v), put("e", 0, "1"))
+	changed := f.mustApply(put("a", 0, "1"), remove("c", v), remove("d", v), put("e", 0, "1"))
 	second, at := f.page(store.Query{After: "c", Limit: 2})
-	same(t, []any{first, second, at}, []any{"b,c", "e,f", changed})
-	same(t, f.next(f.watch(from)).Sequence, changed)
+	wantEqual(t, []any{first, second, at}, []any{"b,c", "e,f", changed})
+	wantEqual(t, f.next(f.watch(from)).Sequence, changed)
 }

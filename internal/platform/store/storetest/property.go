@@ -12,24 +12,22 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// propertyTests :: promise → its test
 var propertyTests = map[string]func(*testing.T, Harness){
-	"AnyHistoryEndsAsInTheModel": testModel,
+	"Apply_MatchesModel": testModel,
 }
 
-// model is the port's contract in its shortest form: every document, and
-// every Apply that was done.
+// model is a minimal reference implementation of store.Store.
 type model struct {
 	documents map[store.Key]store.Document
-	done      map[string]store.Apply
+	applied   map[string]store.Apply
 	sequences map[string]uint64
 	sequence  uint64
 }
 
-// apply says what must happen: done, repeated, invalid or the conflict's key.
-// next is the sequence that the engine gave, should it be done.
-func (m *model) apply(a store.Apply, next uint64) (verdict string) {
-	if earlier, ok := m.done[a.ID]; ok {
+// apply updates the model and returns the expected outcome, in the format of describeResult. next is
+// the sequence that the engine assigned, if it committed.
+func (m *model) apply(a store.Apply, next uint64) (outcome string) {
+	if earlier, ok := m.applied[a.ID]; ok {
 		if reflect.DeepEqual(earlier, a) {
 			return "repeated"
 		}
@@ -42,12 +40,12 @@ func (m *model) apply(a store.Apply, next uint64) (verdict string) {
 	}
 	for _, w := range a.Writes {
 		version := m.documents[w.Key].Version
-		if !w.Any && (version != w.Expect || w.Delete && version == 0) {
+		if !w.Unconditional && (version != w.Expect || w.Delete && version == 0) {
 			return "conflict on " + w.Key.String()
 		}
 	}
 	m.sequence = next
-	m.done[a.ID], m.sequences[a.ID] = a, m.sequence
+	m.applied[a.ID], m.sequences[a.ID] = a, m.sequence
 	for _, w := range a.Writes {
 		if w.Delete {
 			delete(m.documents, w.Key)
@@ -58,7 +56,7 @@ func (m *model) apply(a store.Apply, next uint64) (verdict string) {
 	return "done"
 }
 
-func verdict(r store.Result, err error) string {
+func describeResult(r store.Result, err error) string {
 	c := store.AsConflict(err)
 	switch {
 	case c != nil:
@@ -80,17 +78,17 @@ func testModel(t *testing.T, h Harness) {
 		runs++
 		kind := fmt.Sprintf("run-%d", runs)
 		_, start := f.list(kind)
-		m := &model{documents: map[store.Key]store.Document{}, done: map[string]store.Apply{}, sequences: map[string]uint64{}, sequence: start}
+		m := &model{documents: map[store.Key]store.Document{}, applied: map[string]store.Apply{}, sequences: map[string]uint64{}, sequence: start}
 		for range rapid.IntRange(1, 25).Draw(rt, "applies") {
 			a := drawApply(rt, m, kind)
 			before := m.sequence
 			r, err := f.Apply(f.ctx, a)
 			want := m.apply(a, r.Sequence)
-			if got := verdict(r, err); got != want {
+			if got := describeResult(r, err); got != want {
 				rt.Fatalf("%+v: got %s, want %s", a, got, want)
 			}
 			if want == "done" && r.Sequence <= before || err == nil && r.Sequence != m.sequences[a.ID] {
-				rt.Fatalf("%+v: %s at sequence %d, before it %d, at first %d", a, want, r.Sequence, before, m.sequences[a.ID])
+				rt.Fatalf("%+v: %s with incorrect sequence %d (previous commit %d, original commit %d)", a, want, r.Sequence, before, m.sequences[a.ID])
 			}
 		}
 		compare(rt, f, m, kind, start)
@@ -100,18 +98,18 @@ func testModel(t *testing.T, h Harness) {
 func compare(rt *rapid.T, f *fixture, m *model, kind string, start uint64) {
 	list, sequence, err := f.List(f.ctx, store.Query{Kind: kind})
 	if err != nil || sequence != m.sequence {
-		rt.Fatalf("list at %d, want %d: %v", sequence, m.sequence, err)
+		rt.Fatalf("List sequence = %d, want %d (error: %v)", sequence, m.sequence, err)
 	}
 	equal := func(x, y store.Document) bool { return x.Version == y.Version && string(x.Body) == string(y.Body) }
 	if !maps.EqualFunc(asMap(list), m.documents, equal) {
-		rt.Fatalf("list is %v, want %v", list, m.documents)
+		rt.Fatalf("List = %v, want %v", list, m.documents)
 	}
 	w, err := f.Watch(f.ctx, start)
 	if err != nil {
 		rt.Fatal(err)
 	}
 	defer w.Close()
-	got := NewFold()
+	got := NewMirror()
 	for got.Sequence = start; got.Sequence < m.sequence; {
 		c, err := w.Next(f.ctx)
 		if err != nil {
@@ -122,11 +120,11 @@ func compare(rt *rapid.T, f *fixture, m *model, kind string, start uint64) {
 		}
 	}
 	if !maps.EqualFunc(got.Documents, m.documents, equal) {
-		rt.Fatalf("the fold is %v, want %v", got.Documents, m.documents)
+		rt.Fatalf("documents rebuilt from the watch = %v, want %v", got.Documents, m.documents)
 	}
 }
 
-// drawApply draws from few names and identities, mostly bound to what stands.
+// drawApply generates an Apply from a small set of names and IDs, usually with current versions.
 func drawApply(rt *rapid.T, m *model, kind string) store.Apply {
 	names := rapid.SampledFrom([]string{"a", "b", "c"})
 	version := func(k store.Key) uint64 {
@@ -142,7 +140,7 @@ func drawApply(rt *rapid.T, m *model, kind string) store.Apply {
 	}
 	for _, name := range rapid.SliceOfNDistinct(names, 1, 3, rapid.ID[string]).Draw(rt, "writes") {
 		k := key(kind, name)
-		w := store.Write{Key: k, Expect: version(k), Any: rapid.IntRange(0, 4).Draw(rt, "any") == 0}
+		w := store.Write{Key: k, Expect: version(k), Unconditional: rapid.IntRange(0, 4).Draw(rt, "any") == 0}
 		if w.Delete = rapid.IntRange(0, 3).Draw(rt, "delete") == 0; !w.Delete {
 			w.Body = fmt.Append(nil, rapid.IntRange(0, 9).Draw(rt, "body"))
 		}

@@ -1,5 +1,4 @@
-// Package storetest is the suite that every implementation of store.Store
-// passes: one subtest per promise. Read [Run] and [Harness] first.
+// Package storetest is the conformance suite for implementations of store.Store.
 package storetest
 
 import (
@@ -16,27 +15,26 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Harness is one empty store, at a place of its own.
+// Harness provides access to one isolated, initially empty store.
 type Harness struct {
-	// Open opens the store. After all handles are closed, another Open finds
-	// what was there.
+	// Open opens the store. Its data must persist after all handles are closed.
 	Open func(t testing.TB, o Options) store.Store
-	// Second opens another handle while one is open.
-	Second func(t testing.TB) (store.Store, error)
-	// Shared says that handles may be open at the same time, from other
-	// processes too, and share the documents. Otherwise Second is refused.
+	// OpenSecond tries to open another handle while one is open.
+	OpenSecond func(t testing.TB) (store.Store, error)
+	// Shared is true if the engine supports concurrent handles, including from other processes.
+	// Otherwise OpenSecond must fail with fsutil.ErrLocked.
 	Shared bool
 }
 
-// Options that the suite gives to Open.
+// Options configures Harness.Open.
 type Options struct {
-	// Now is the clock by which commits age; nil is the engine's own.
+	// Now, if set, overrides the engine's clock for retention.
 	Now func() time.Time
 }
 
 // Run runs the suite; harness is called once for each subtest.
 func Run(t *testing.T, harness func(t *testing.T) Harness) {
-	groups := []map[string]func(*testing.T, Harness){applyTests, listTests, identityTests, watchTests, lifeTests, propertyTests}
+	groups := []map[string]func(*testing.T, Harness){applyTests, listTests, idempotencyTests, watchTests, lifecycleTests, propertyTests}
 	for _, group := range groups {
 		for name, test := range group {
 			t.Run(name, func(t *testing.T) { test(t, harness(t)) })
@@ -44,10 +42,10 @@ func Run(t *testing.T, harness func(t *testing.T) Harness) {
 	}
 }
 
-// deadline bounds every wait of the suite.
-const deadline = 5 * time.Minute
+// testTimeout limits all operations on one fixture.
+const testTimeout = 5 * time.Minute
 
-// fixture is an open store and what its tests do with it again and again.
+// fixture is an open store with test helpers.
 type fixture struct {
 	testing.TB
 	store.Store
@@ -59,10 +57,10 @@ func open(t testing.TB, h Harness) *fixture { return openWith(t, h, Options{}) }
 
 func openWith(t testing.TB, h Harness, o Options) *fixture {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), deadline)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
 	s := h.Open(t, o)
-	t.Cleanup(func() { _ = s.Close() }) // most tests have closed it; a second Close is allowed
+	t.Cleanup(func() { _ = s.Close() }) // Close is idempotent
 	return &fixture{TB: t, Store: s, ctx: ctx, ids: new(atomic.Int64)}
 }
 
@@ -76,29 +74,29 @@ func remove(name string, expect uint64) store.Write {
 	return store.Write{Key: key("thing", name), Expect: expect, Delete: true}
 }
 
-// id returns an identity that this fixture did not use before.
-func (f *fixture) id() string { return fmt.Sprintf("apply-%d", f.ids.Add(1)) }
+// nextID returns an unused apply ID.
+func (f *fixture) nextID() string { return fmt.Sprintf("apply-%d", f.ids.Add(1)) }
 
-// try applies the writes under a new identity.
-func (f *fixture) try(writes ...store.Write) (uint64, error) {
-	r, err := f.Apply(f.ctx, store.Apply{ID: f.id(), Writes: writes})
+// tryApply applies the writes with a new apply ID.
+func (f *fixture) tryApply(writes ...store.Write) (uint64, error) {
+	r, err := f.Apply(f.ctx, store.Apply{ID: f.nextID(), Writes: writes})
 	return r.Sequence, err
 }
 
-// must applies the writes, which must be done, and returns the sequence.
-func (f *fixture) must(writes ...store.Write) uint64 {
+// mustApply applies the writes and returns the commit's sequence. It fails the test on error.
+func (f *fixture) mustApply(writes ...store.Write) uint64 {
 	f.Helper()
-	sequence, err := f.try(writes...)
+	sequence, err := f.tryApply(writes...)
 	if err != nil {
 		f.Fatalf("apply: %v", err)
 	}
 	return sequence
 }
 
-// conflict applies the writes, which must meet a conflict.
-func (f *fixture) conflict(writes ...store.Write) *store.ConflictError {
+// wantConflict applies the writes, and fails the test unless they conflict.
+func (f *fixture) wantConflict(writes ...store.Write) *store.ConflictError {
 	f.Helper()
-	_, err := f.try(writes...)
+	_, err := f.tryApply(writes...)
 	c := store.AsConflict(err)
 	if c == nil {
 		f.Fatalf("apply: got %v, want a conflict", err)
@@ -106,8 +104,8 @@ func (f *fixture) conflict(writes ...store.Write) *store.ConflictError {
 	return c
 }
 
-// stands checks what stands under the name; an empty body is absence.
-func (f *fixture) stands(name string, version uint64, body string) {
+// wantDocument checks a document's version and body. An empty body means that it must not exist.
+func (f *fixture) wantDocument(name string, version uint64, body string) {
 	f.Helper()
 	d, err := f.Get(f.ctx, key("thing", name))
 	if body == "" {
@@ -117,7 +115,7 @@ func (f *fixture) stands(name string, version uint64, body string) {
 	if err != nil {
 		f.Fatalf("get %s: %v", name, err)
 	}
-	same(f, d, store.Document{Key: key("thing", name), Version: version, Body: []byte(body)})
+	wantEqual(f, d, store.Document{Key: key("thing", name), Version: version, Body: []byte(body)})
 }
 
 func (f *fixture) list(kind string) ([]store.Document, uint64) {
@@ -155,10 +153,10 @@ func wantError(t testing.TB, got, want error) {
 	}
 }
 
-func same(t testing.TB, got, want any) {
+func wantEqual(t testing.TB, got, want any) {
 	t.Helper()
 	if reflect.DeepEqual(want, got) {
-		return // much faster on large bodies
+		return // much faster than cmp.Diff on large bodies
 	}
 	if d := cmp.Diff(want, got); d != "" {
 		t.Fatalf("(-want +got)\n%s", d)

@@ -12,39 +12,38 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// watchTests :: promise → its test
 var watchTests = map[string]func(*testing.T, Harness){
-	"AWatcherGetsWholeCommitsInOrderDeletionsIncluded": testWatch,
-	"AWatcherWaitsForTheNextCommit":                    testWatchWaits,
-	"AWatchResumesWithNothingSkippedOrDoubled":         testWatchResumes,
-	"BelowWhatIsKeptAWatchIsTooOld":                    testTooOld,
-	"AWatcherThatFellBehindWhatIsKeptIsToldTooOld":     testFellBehind,
-	"AboveTheNewestSequenceAWatchIsOfTheFuture":        testFuture,
-	"AWatchFromAListMissesNothing":                     testListThenWatch,
-	"TheEndOfAWatcherIsFinal":                          testWatchEnds,
+	"Watch_DeliversCommitsInOrder":         testWatch,
+	"Watch_WaitsForNextCommit":             testWatchWaits,
+	"Watch_ResumesWithoutGapsOrDuplicates": testWatchResumes,
+	"Watch_RejectsPrunedSequence":          testTooOld,
+	"Watch_FailsAfterFallingBehind":        testFellBehind,
+	"Watch_RejectsFutureSequence":          testFuture,
+	"Watch_ContinuesFromList":              testListThenWatch,
+	"Watch_ErrorsArePermanent":             testWatchErrors,
 }
 
 func testWatch(t *testing.T, h Harness) {
 	f := open(t, h)
 	w := f.watch(0)
-	v1 := f.must(put("b", 0, `1`), put("a", 0, `1`))
-	v2 := f.must(put("a", v1, `2`), remove("b", v1))
+	v1 := f.mustApply(put("b", 0, `1`), put("a", 0, `1`))
+	v2 := f.mustApply(put("a", v1, `2`), remove("b", v1))
 	doc := func(name string, v uint64, body string) store.Change {
 		return store.Change{Document: store.Document{Key: key("thing", name), Version: v, Body: []byte(body)}}
 	}
 	gone := store.Change{Document: store.Document{Key: key("thing", "b"), Version: v2}, Deleted: true}
 	first := store.Commit{Sequence: v1, ApplyID: "apply-1", Changes: []store.Change{doc("b", v1, `1`), doc("a", v1, `1`)}}
 	second := store.Commit{Sequence: v2, ApplyID: "apply-2", Changes: []store.Change{doc("a", v2, `2`), gone}}
-	same(t, f.next(w), first)
-	same(t, f.next(w), second)
-	same(t, f.next(f.watch(v1)), second)
+	wantEqual(t, f.next(w), first)
+	wantEqual(t, f.next(w), second)
+	wantEqual(t, f.next(f.watch(v1)), second)
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
 	f = open(t, h)
 	w = f.watch(0)
-	same(t, f.next(w), first)
-	same(t, f.next(w), second)
+	wantEqual(t, f.next(w), first)
+	wantEqual(t, f.next(w), second)
 }
 
 func testWatchWaits(t *testing.T, h Harness) {
@@ -63,19 +62,19 @@ func testWatchWaits(t *testing.T, h Harness) {
 		}
 	}()
 	for i := range 3 {
-		v := f.must(put(fmt.Sprint(i), 0, `1`))
-		same(t, (<-got).Sequence, v)
+		v := f.mustApply(put(fmt.Sprint(i), 0, `1`))
+		wantEqual(t, (<-got).Sequence, v)
 	}
 	<-got
 }
 
-// testWatchResumes has 8 writers and 6 watchers. The watchers leave and come
-// back at random, each folds what it sees, and all must end at the final list.
+// testWatchResumes restarts watchers at random during concurrent writes. Each must see every commit
+// once and arrive at the final state.
 func testWatchResumes(t *testing.T, h Harness) {
 	f := open(t, h)
-	const writers, each = 8, 60
+	const writers, perWriter = 8, 60
 	var writing, watching sync.WaitGroup
-	total := make(chan struct{}) // closed when the last sequence is known
+	lastKnown := make(chan struct{}) // closed when the last sequence is known
 	var last uint64
 	for i := range writers {
 		handle := f
@@ -83,39 +82,37 @@ func testWatchResumes(t *testing.T, h Harness) {
 			handle = open(t, h)
 			handle.ids.Store(int64(1_000_000 * (i + 1)))
 		}
-		writing.Go(func() { writeAtRandom(handle, rand.New(rand.NewPCG(1, uint64(i))), each) })
+		writing.Go(func() { writeAtRandom(handle, rand.New(rand.NewPCG(1, uint64(i))), perWriter) })
 	}
-	folds := make([]*Fold, 6)
-	for i := range folds {
-		folds[i] = NewFold()
-		watching.Go(func() { folds[i].follow(f, rand.New(rand.NewPCG(2, uint64(i))), total, &last) })
+	mirrors := make([]*Mirror, 6)
+	for i := range mirrors {
+		mirrors[i] = NewMirror()
+		watching.Go(func() { mirrors[i].watchUntil(f, rand.New(rand.NewPCG(2, uint64(i))), lastKnown, &last) })
 	}
 	writing.Wait()
 	list, sequence := f.list("")
 	last = sequence
-	close(total)
-	f.must(put("wake", 0, `1`)) // ends the watchers that wait
+	close(lastKnown)
+	f.mustApply(put("wake", 0, `1`)) // unblocks waiting watchers
 	watching.Wait()
 	if t.Failed() {
 		return
 	}
-	for _, got := range folds {
-		same(t, got.Documents, asMap(list))
-		same(t, got.Commits, writers*each)
+	for _, got := range mirrors {
+		wantEqual(t, got.Documents, asMap(list))
+		wantEqual(t, got.Commits, writers*perWriter)
 	}
 }
 
-// writeAtRandom is WriteAtRandom with the fixture's identities.
+// writeAtRandom calls WriteAtRandom with the fixture's apply IDs.
 func writeAtRandom(f *fixture, r *rand.Rand, n int) {
-	if err := WriteAtRandom(f.ctx, f, f.id, r, n); err != nil {
+	if err := WriteAtRandom(f.ctx, f, f.nextID, r, n); err != nil {
 		f.Errorf("writer: %v", err)
 	}
 }
 
-// WriteAtRandom does n Applies on few keys of the kind "thing", with
-// conflicts, creations and deletions. One that meets a conflict is built
-// again; one whose answer is unknown is repeated until it is known. Each has
-// an identity from id.
+// WriteAtRandom makes n random commits that create, update and delete a few documents of kind
+// "thing". It retries after conflicts and ErrUnknown. id must return unique apply IDs.
 func WriteAtRandom(ctx context.Context, s store.Store, id func() string, r *rand.Rand, n int) error {
 	for done := 0; done < n; {
 		a := store.Apply{ID: id()}
@@ -152,51 +149,51 @@ func randomWrite(ctx context.Context, s store.Store, r *rand.Rand, name string) 
 	return w, nil
 }
 
-// Fold is what a watcher knows: what it listed, and each commit since.
-type Fold struct {
-	Documents map[store.Key]store.Document // :: key → document
-	Sequence  uint64                       // of the last commit folded in
-	Commits   int                          // folded in
+// Mirror is a copy of a store's documents, maintained from watched commits.
+type Mirror struct {
+	Documents map[store.Key]store.Document
+	Sequence  uint64 // of the last commit added
+	Commits   int    // number of commits added
 }
 
-// NewFold returns the fold of nothing, at sequence zero.
-func NewFold() *Fold { return &Fold{Documents: map[store.Key]store.Document{}} }
+// NewMirror returns an empty Mirror at sequence zero.
+func NewMirror() *Mirror { return &Mirror{Documents: map[store.Key]store.Document{}} }
 
-// Add folds one commit in; it says what is wrong with its order.
-func (f *Fold) Add(c store.Commit) error {
-	if c.Sequence <= f.Sequence {
-		return fmt.Errorf("commit %d came after %d", c.Sequence, f.Sequence)
+// Add applies a commit. It returns an error if the commit is out of order or inconsistent.
+func (m *Mirror) Add(c store.Commit) error {
+	if c.Sequence <= m.Sequence {
+		return fmt.Errorf("commit %d was delivered after commit %d", c.Sequence, m.Sequence)
 	}
-	f.Sequence = c.Sequence
-	f.Commits++
+	m.Sequence = c.Sequence
+	m.Commits++
 	for _, x := range c.Changes {
-		_, there := f.Documents[x.Key]
+		_, exists := m.Documents[x.Key]
 		switch {
 		case x.Version != c.Sequence:
-			return fmt.Errorf("commit %d has %s at version %d", c.Sequence, x.Key, x.Version)
-		case x.Deleted && !there:
-			return fmt.Errorf("commit %d deletes %s, which is not there", c.Sequence, x.Key)
+			return fmt.Errorf("commit %d contains %s with mismatched version %d", c.Sequence, x.Key, x.Version)
+		case x.Deleted && !exists:
+			return fmt.Errorf("commit %d deletes %s, which does not exist", c.Sequence, x.Key)
 		case x.Deleted:
-			delete(f.Documents, x.Key)
+			delete(m.Documents, x.Key)
 		default:
-			f.Documents[x.Key] = x.Document
+			m.Documents[x.Key] = x.Document
 		}
 	}
 	return nil
 }
 
-// follow watches until the last sequence, and resumes at random.
-func (f *Fold) follow(s *fixture, r *rand.Rand, total <-chan struct{}, last *uint64) {
+// watchUntil adds commits up to *last, restarting the watch at random.
+func (m *Mirror) watchUntil(s *fixture, r *rand.Rand, lastKnown <-chan struct{}, last *uint64) {
 	for {
-		w, err := s.Watch(s.ctx, f.Sequence)
+		w, err := s.Watch(s.ctx, m.Sequence)
 		if err != nil {
-			s.Errorf("watch from %d: %v", f.Sequence, err)
+			s.Errorf("watch from %d: %v", m.Sequence, err)
 			return
 		}
 		for range 1 + r.IntN(30) {
 			select {
-			case <-total:
-				if f.Sequence >= *last {
+			case <-lastKnown:
+				if m.Sequence >= *last {
 					w.Close()
 					return
 				}
@@ -205,14 +202,14 @@ func (f *Fold) follow(s *fixture, r *rand.Rand, total <-chan struct{}, last *uin
 			c, err := w.Next(s.ctx)
 			if err == nil {
 				select {
-				case <-total:
-					if c.Sequence > *last { // the one that woke us
+				case <-lastKnown:
+					if c.Sequence > *last { // the extra commit that unblocks watchers
 						w.Close()
 						return
 					}
 				default:
 				}
-				err = f.Add(c)
+				err = m.Add(c)
 			}
 			if err != nil {
 				s.Errorf("watcher: %v", err)
@@ -224,7 +221,7 @@ func (f *Fold) follow(s *fixture, r *rand.Rand, total <-chan struct{}, last *uin
 }
 
 func asMap(list []store.Document) map[store.Key]store.Document {
-	m := map[store.Key]store.Document{} // :: key → document
+	m := map[store.Key]store.Document{}
 	for _, d := range list {
 		m[d.Key] = d
 	}
@@ -234,35 +231,35 @@ func asMap(list []store.Document) map[store.Key]store.Document {
 func testTooOld(t *testing.T, h Harness) {
 	clock := newClock()
 	f := openWith(t, h, Options{Now: clock.now})
-	first := f.must(put("a", 0, `1`))
+	first := f.mustApply(put("a", 0, `1`))
 	clock.advance(2 * time.Hour)
-	f.must(put("b", 0, `1`))
+	f.mustApply(put("b", 0, `1`))
 	clock.advance(50 * time.Minute)
-	last := f.must(put("c", 0, `1`))
+	last := f.mustApply(put("c", 0, `1`))
 	_, err := f.Watch(f.ctx, first-1)
 	wantError(t, err, store.ErrTooOld)
 	list, sequence := f.list("")
-	same(t, len(list), 3)
+	wantEqual(t, len(list), 3)
 	w := f.watch(sequence)
-	next := f.must(put("d", 0, `1`))
-	same(t, f.next(w).Sequence, next)
-	same(t, f.next(f.watch(last-1)).Sequence, last)
+	next := f.mustApply(put("d", 0, `1`))
+	wantEqual(t, f.next(w).Sequence, next)
+	wantEqual(t, f.next(f.watch(last-1)).Sequence, last)
 }
 
 func testFellBehind(t *testing.T, h Harness) {
 	clock := newClock()
 	f := openWith(t, h, Options{Now: clock.now})
 	w := f.watch(0)
-	first := f.must(put("a", 0, `1`))
-	same(t, f.next(w).Sequence, first)
-	f.must(put("b", 0, `1`))
-	// Engines may keep the newest commits in memory: go far past that.
+	first := f.mustApply(put("a", 0, `1`))
+	wantEqual(t, f.next(w).Sequence, first)
+	f.mustApply(put("b", 0, `1`))
+	// Write enough to overflow the engine's cache of recent commits.
 	for i := range 600 {
-		f.must(store.Write{Key: key("thing", "c"), Any: true, Body: fmt.Append(nil, i)})
+		f.mustApply(store.Write{Key: key("thing", "c"), Unconditional: true, Body: fmt.Append(nil, i)})
 	}
 	clock.advance(2 * time.Hour)
-	f.must(put("d", 0, `1`))
-	f.must(put("e", 0, `1`))
+	f.mustApply(put("d", 0, `1`))
+	f.mustApply(put("e", 0, `1`))
 	_, err := w.Next(f.ctx)
 	wantError(t, err, store.ErrTooOld)
 	_, err = w.Next(f.ctx)
@@ -273,42 +270,41 @@ func testFuture(t *testing.T, h Harness) {
 	f := open(t, h)
 	_, err := f.Watch(f.ctx, 1)
 	wantError(t, err, store.ErrFuture)
-	v := f.must(put("a", 0, `1`))
+	v := f.mustApply(put("a", 0, `1`))
 	f.watch(v)
 	_, err = f.Watch(f.ctx, v+1)
 	wantError(t, err, store.ErrFuture)
 }
 
-// testListThenWatch lists and watches from the list again and again while
-// others write: the watch must start, and go on where the list ends.
+// testListThenWatch checks that a watch from a List's sequence misses no concurrent writes.
 func testListThenWatch(t *testing.T, h Harness) {
 	f := open(t, h)
 	var writing sync.WaitGroup
 	for i := range 4 {
 		writing.Go(func() { writeAtRandom(f, rand.New(rand.NewPCG(3, uint64(i))), 100) })
 	}
-	var folds []*Fold
+	var mirrors []*Mirror
 	var watchers []store.Watcher
 	for range 50 {
 		list, sequence := f.list("")
-		folds = append(folds, &Fold{Documents: asMap(list), Sequence: sequence})
+		mirrors = append(mirrors, &Mirror{Documents: asMap(list), Sequence: sequence})
 		watchers = append(watchers, f.watch(sequence))
 	}
 	writing.Wait()
 	list, last := f.list("")
-	for i, got := range folds {
+	for i, got := range mirrors {
 		for got.Sequence < last {
 			if err := got.Add(f.next(watchers[i])); err != nil {
 				t.Fatal(err)
 			}
 		}
-		same(t, got.Documents, asMap(list))
+		wantEqual(t, got.Documents, asMap(list))
 	}
 }
 
-func testWatchEnds(t *testing.T, h Harness) {
+func testWatchErrors(t *testing.T, h Harness) {
 	f := open(t, h)
-	first := f.must(put("a", 0, `1`))
+	first := f.mustApply(put("a", 0, `1`))
 
 	ctx, cancel := context.WithCancel(f.ctx)
 	cancelled := f.watch(first)
@@ -325,15 +321,15 @@ func testWatchEnds(t *testing.T, h Harness) {
 	wantError(t, err, store.ErrClosed)
 
 	waiting, idle := f.watch(first), f.watch(0)
-	ended := make(chan error)
+	errc := make(chan error)
 	go func() {
 		_, err := waiting.Next(f.ctx)
-		ended <- err
+		errc <- err
 	}()
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	wantError(t, <-ended, store.ErrClosed)
+	wantError(t, <-errc, store.ErrClosed)
 	_, err = idle.Next(f.ctx)
 	wantError(t, err, store.ErrClosed)
 }

@@ -28,10 +28,10 @@ import (
 
 const (
 	challengePath = "/.well-known/fairlead/"
-	challengeFor  = 10 * time.Minute
-	challengeWait = 5 * time.Second
-	// mostChallenges are open at once; the oldest of who has most of them gives way.
-	mostChallenges = 1000
+	challengeTTL  = 10 * time.Minute
+	fetchTimeout  = 5 * time.Second
+	// maxChallenges limits the open challenges. See Verifier.evict.
+	maxChallenges = 1000
 )
 
 // Verifier issues and checks challenges. It is safe for concurrent use.
@@ -47,9 +47,9 @@ type Verifier struct {
 }
 
 type challenge struct {
-	of      lease.Registration
-	content string
-	since   time.Time
+	registration lease.Registration
+	content      string
+	since        time.Time
 }
 
 // Issue opens a challenge: the address must serve content at path. The content is independent of
@@ -58,14 +58,14 @@ func (v *Verifier) Issue(r lease.Registration) (token, path, content string) {
 	random := make([]byte, 32)
 	_, _ = rand.Read(random) // never fails
 	token = hex.EncodeToString(random[:16])
-	c := challenge{of: r, content: hex.EncodeToString(random[16:]), since: time.Now()}
+	c := challenge{registration: r, content: hex.EncodeToString(random[16:]), since: time.Now()}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.open == nil {
 		v.open = map[string]challenge{}
 	}
-	maps.DeleteFunc(v.open, func(_ string, x challenge) bool { return time.Since(x.since) > challengeFor })
-	if len(v.open) >= mostChallenges {
+	maps.DeleteFunc(v.open, func(_ string, x challenge) bool { return time.Since(x.since) > challengeTTL })
+	if len(v.open) >= maxChallenges {
 		v.evict()
 	}
 	v.open[token] = c
@@ -73,16 +73,16 @@ func (v *Verifier) Issue(r lease.Registration) (token, path, content string) {
 }
 
 // Verify consumes a challenge and checks that the registration's address serves its content.
-func (v *Verifier) Verify(ctx context.Context, who identity.ID, token string, r lease.Registration) error {
+func (v *Verifier) Verify(ctx context.Context, registrant identity.ID, token string, r lease.Registration) error {
 	c, err := v.consume(token, r)
 	if err != nil {
 		return err
 	}
-	if err := v.fetch(ctx, who, token, c); err != nil {
-		// Returning the cause would let a workload scan ports from control's network.
-		v.Log.Info("registration challenge failed", "address", r.Address, "by", r.By, "error", err)
+	if err := v.fetch(ctx, registrant, token, c); err != nil {
+		// Returning the cause would let a workload scan ports from the control plane's network.
+		v.Log.Info("registration challenge failed", "address", r.Address, "registrant", r.Registrant, "error", err)
 		return errcode.New(errcode.Invalid,
-			"serve the challenge content at its path and register again; control's log has the cause",
+			"serve the challenge content at its path and register again; the control plane's log has the cause",
 			"cannot verify ownership of address %s", r.Address)
 	}
 	return nil
@@ -90,14 +90,14 @@ func (v *Verifier) Verify(ctx context.Context, who identity.ID, token string, r 
 
 // evict drops the oldest challenge of the registrant that has the most.
 func (v *Verifier) evict() {
-	of := map[string]int{} // :: registrant → open challenges
+	counts := map[string]int{} // by registrant
 	for _, x := range v.open {
-		of[x.of.By]++
+		counts[x.registration.Registrant]++
 	}
 	victim := ""
 	for t, x := range v.open {
 		y := v.open[victim]
-		if n := of[x.of.By] - of[y.of.By]; victim == "" || n > 0 || n == 0 && x.since.Before(y.since) {
+		if n := counts[x.registration.Registrant] - counts[y.registration.Registrant]; victim == "" || n > 0 || n == 0 && x.since.Before(y.since) {
 			victim = t
 		}
 	}
@@ -109,14 +109,14 @@ func (v *Verifier) consume(token string, r lease.Registration) (challenge, error
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	c, open := v.open[token]
-	if !open || c.of != r || time.Since(c.since) > challengeFor {
-		return c, errcode.New(errcode.Invalid, "ask for one by registering without a challenge", "the challenge is not open for this registration")
+	if !open || c.registration != r || time.Since(c.since) > challengeTTL {
+		return c, errcode.New(errcode.Invalid, "register without a challenge to get a new one", "the challenge is unknown, has expired or belongs to another registration")
 	}
 	delete(v.open, token)
 	return c, nil
 }
 
-// CheckAddress rejects addresses that control must not dial on the registrant's behalf.
+// CheckAddress rejects addresses that the control plane must not dial on the registrant's behalf.
 func (v *Verifier) CheckAddress(registrant identity.ID, address string) error {
 	if err := validate.Address(address); err != nil {
 		return err
@@ -140,9 +140,9 @@ func (v *Verifier) CheckAddress(registrant identity.ID, address string) error {
 
 // fetch verifies that the address serves the challenge content.
 func (v *Verifier) fetch(ctx context.Context, registrant identity.ID, token string, c challenge) error {
-	ctx, cancel := context.WithTimeout(ctx, challengeWait)
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.of.Address+challengePath+token, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.registration.Address+challengePath+token, nil)
 	if err != nil {
 		return err
 	}
@@ -150,10 +150,10 @@ func (v *Verifier) fetch(ctx context.Context, registrant identity.ID, token stri
 	dialer := net.Dialer{Control: func(_, resolved string, _ syscall.RawConn) error {
 		return v.CheckAddress(registrant, resolved)
 	}}
-	once := &http.Transport{
+	transport := &http.Transport{
 		DisableKeepAlives: true, DialContext: dialer.DialContext, MaxResponseHeaderBytes: 16 << 10,
 	}
-	resp, err := once.RoundTrip(req) // redirects are not followed
+	resp, err := transport.RoundTrip(req) // redirects are not followed
 	if err != nil {
 		return err
 	}

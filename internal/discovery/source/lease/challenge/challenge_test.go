@@ -14,11 +14,11 @@ import (
 
 func TestIssue_LimitsOpenChallenges(t *testing.T) {
 	var v Verifier
-	for range mostChallenges + 10 {
-		v.Issue(lease.Registration{By: "a"})
+	for range maxChallenges + 10 {
+		v.Issue(lease.Registration{Registrant: "a"})
 	}
-	if len(v.open) != mostChallenges {
-		t.Errorf("%d challenges are open, want %d", len(v.open), mostChallenges)
+	if len(v.open) != maxChallenges {
+		t.Errorf("%d challenges are open, want %d", len(v.open), maxChallenges)
 	}
 }
 
@@ -27,7 +27,7 @@ func TestFetch_RejectsNameThatResolvesToLoopback(t *testing.T) {
 	defer server.Close()
 	address := strings.Replace(server.Listener.Addr().String(), "127.0.0.1", "localhost", 1)
 	caller := identity.ID{Role: identity.Caller, Name: "m"}
-	err := new(Verifier).fetch(t.Context(), caller, "token", challenge{of: lease.Registration{Address: address}})
+	err := new(Verifier).fetch(t.Context(), caller, "token", challenge{registration: lease.Registration{Address: address}})
 	var dialErr *net.OpError
 	if !errors.As(err, &dialErr) {
 		t.Errorf("got %v, want a dial error", err)

@@ -1,7 +1,5 @@
-// Package postgrestest starts PostgreSQL servers for tests: each in a folder of
-// its own, reached by a socket in that folder only, and gone when the test
-// ends. Where the programs are missing a test fails and says what to install.
-// Read [Server] first.
+// Package postgrestest runs temporary PostgreSQL servers for tests. Each server has its own directory
+// and listens only on a Unix socket there. Tests fail if PostgreSQL is not installed.
 package postgrestest
 
 import (
@@ -21,26 +19,25 @@ import (
 	"time"
 )
 
-// patience bounds every wait for a server.
-const patience = 60 * time.Second
+// waitTimeout limits how long a server may take to start or stop.
+const waitTimeout = 60 * time.Second
 
-// Server is one server, running or stopped.
+// Server is a temporary PostgreSQL server, which may be running or stopped.
 type Server struct {
-	// URL of its database "postgres", for its superuser.
+	// URL connects to the "postgres" database as the superuser.
 	URL string
-	// Folder holds its socket, and its data in Folder/data.
-	Folder string
+	// Dir contains the server's socket and its data subdirectory.
+	Dir string
 
-	binaries   string
-	credential *syscall.Credential // nil: as this process
+	binDir     string
+	credential *syscall.Credential // nil means the current user
 	settings   []string            // NAME=VALUE
-	process    *exec.Cmd           // nil while it is stopped
-	ended      chan error          // gives how the process ended
+	process    *exec.Cmd           // nil while stopped
+	exited     chan error          // receives the process's exit status
 	output     *output
 }
 
-// Start starts a server with the settings, NAME=VALUE each, and removes it at
-// the end of the test.
+// Start starts a server with the given NAME=VALUE settings, and removes it when the test finishes.
 func Start(t testing.TB, settings ...string) *Server {
 	t.Helper()
 	s, err := New(settings...)
@@ -55,23 +52,23 @@ func Start(t testing.TB, settings ...string) *Server {
 	return s
 }
 
-// New is Start for a TestMain, which calls Remove itself.
+// New is like Start, but the caller must call Remove. It is for use in TestMain.
 func New(settings ...string) (*Server, error) {
 	s, err := prepare(settings)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.initialise(); err != nil {
+	if err := s.initDB(); err != nil {
 		return nil, errors.Join(err, s.Remove())
 	}
-	if err := s.StartAgain(); err != nil {
+	if err := s.Start(); err != nil {
 		return nil, errors.Join(err, s.Remove())
 	}
 	return s, nil
 }
 
 func prepare(settings []string) (*Server, error) {
-	binaries, err := find()
+	binDir, err := findBinDir()
 	if err != nil {
 		return nil, err
 	}
@@ -79,26 +76,25 @@ func prepare(settings []string) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Not below the test's own folder: a socket's path ends at 107 bytes, and
-	// the server's user must be able to reach it.
-	folder, err := os.MkdirTemp("/tmp", "fl-pg-")
+	// Avoid t.TempDir: socket paths are limited to 107 bytes, and the server's user needs access.
+	dir, err := os.MkdirTemp("/tmp", "fl-pg-")
 	if err != nil {
 		return nil, err
 	}
 	if credential != nil {
-		if err := os.Chown(folder, int(credential.Uid), int(credential.Gid)); err != nil {
+		if err := os.Chown(dir, int(credential.Uid), int(credential.Gid)); err != nil {
 			return nil, err
 		}
 	}
 	return &Server{
-		URL:      fmt.Sprintf("postgres://postgres@/postgres?host=%s&port=5432&sslmode=disable", folder),
-		Folder:   folder,
-		binaries: binaries, credential: credential, settings: settings,
+		URL:    fmt.Sprintf("postgres://postgres@/postgres?host=%s&port=5432&sslmode=disable", dir),
+		Dir:    dir,
+		binDir: binDir, credential: credential, settings: settings,
 	}, nil
 }
 
-// find returns the folder of the server's programs.
-func find() (string, error) {
+// findBinDir returns the directory that contains the PostgreSQL binaries.
+func findBinDir() (string, error) {
 	if path, err := exec.LookPath("initdb"); err == nil {
 		if path, err = filepath.EvalSymlinks(path); err == nil && isFile(filepath.Join(filepath.Dir(path), "postgres")) {
 			return filepath.Dir(path), nil
@@ -108,7 +104,7 @@ func find() (string, error) {
 	if err != nil || len(found) == 0 {
 		return "", errors.New("initdb and postgres are missing: install PostgreSQL (Debian: apt-get install postgresql)")
 	}
-	return filepath.Dir(slices.MaxFunc(found, func(a, b string) int { return major(a) - major(b) })), nil
+	return filepath.Dir(slices.MaxFunc(found, func(a, b string) int { return majorVersion(a) - majorVersion(b) })), nil
 }
 
 func isFile(path string) bool {
@@ -116,7 +112,7 @@ func isFile(path string) bool {
 	return err == nil && st.Mode().IsRegular()
 }
 
-func major(path string) int {
+func majorVersion(path string) int {
 	n, err := strconv.Atoi(strings.Split(path, "/")[4])
 	if err != nil {
 		return 0
@@ -124,7 +120,8 @@ func major(path string) int {
 	return n
 }
 
-// serverUser is "postgres" where this process is root, which a server refuses.
+// serverUser returns the postgres user if this process is root, and otherwise nil. PostgreSQL does
+// not run as root.
 func serverUser() (*syscall.Credential, error) {
 	if os.Getuid() != 0 {
 		return nil, nil
@@ -141,66 +138,66 @@ func serverUser() (*syscall.Credential, error) {
 	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, nil
 }
 
-// Command returns the command of one of PostgreSQL's programs, or of any
-// other, as the server's user.
+// Command returns a command that runs as the server's user. It looks for program among the PostgreSQL
+// binaries first.
 func (s *Server) Command(program string, args ...string) *exec.Cmd {
-	if path := filepath.Join(s.binaries, program); isFile(path) {
+	if path := filepath.Join(s.binDir, program); isFile(path) {
 		program = path
 	}
 	c := exec.Command(program, args...)
-	c.Dir = s.Folder
+	c.Dir = s.Dir
 	c.Env = append(os.Environ(), "LC_ALL=C")
 	c.SysProcAttr = &syscall.SysProcAttr{Credential: s.credential, Pdeathsig: syscall.SIGINT}
 	return c
 }
 
-func (s *Server) data() string { return filepath.Join(s.Folder, "data") }
+func (s *Server) dataDir() string { return filepath.Join(s.Dir, "data") }
 
-func (s *Server) initialise() error {
-	out, err := s.Command("initdb", "-D", s.data(), "-U", "postgres", "-A", "trust", "--no-locale", "-E", "UTF8", "--no-sync").CombinedOutput()
+func (s *Server) initDB() error {
+	out, err := s.Command("initdb", "-D", s.dataDir(), "-U", "postgres", "-A", "trust", "--no-locale", "-E", "UTF8", "--no-sync").CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("cannot initialise a server: %w\n%s", err, out)
+		return fmt.Errorf("initdb failed: %w\n%s", err, out)
 	}
 	return nil
 }
 
-// StartAgain starts the stopped server and waits until it takes connections.
-func (s *Server) StartAgain() error {
+// Start starts a stopped server and waits until it accepts connections.
+func (s *Server) Start() error {
 	if s.process != nil {
-		return errors.New("the server runs")
+		return errors.New("the server is already running")
 	}
-	args := []string{"-D", s.data(), "-c", "listen_addresses=", "-c", "unix_socket_directories=" + s.Folder, "-c", "shared_buffers=16MB"}
+	args := []string{"-D", s.dataDir(), "-c", "listen_addresses=", "-c", "unix_socket_directories=" + s.Dir, "-c", "shared_buffers=16MB"}
 	for _, setting := range s.settings {
 		args = append(args, "-c", setting)
 	}
 	c := s.Command("postgres", args...)
-	c.SysProcAttr.Setpgid = true // a terminal's signals are not for it
+	c.SysProcAttr.Setpgid = true // do not receive signals from the terminal
 	s.output = &output{ready: make(chan struct{})}
 	c.Stdout, c.Stderr = s.output, s.output
 	if err := c.Start(); err != nil {
 		return fmt.Errorf("cannot start a server: %w", err)
 	}
-	ended := make(chan error, 1)
-	go func() { ended <- c.Wait() }()
-	s.process, s.ended = c, ended
+	exited := make(chan error, 1)
+	go func() { exited <- c.Wait() }()
+	s.process, s.exited = c, exited
 	select {
 	case <-s.output.ready:
 		return nil
-	case err := <-ended:
+	case err := <-exited:
 		s.process = nil
-		return fmt.Errorf("the server ended: %w\n%s", err, s.output)
-	case <-time.After(patience):
-		return fmt.Errorf("the server is not ready after %s\n%s", patience, s.output)
+		return fmt.Errorf("the server exited during startup: %w\n%s", err, s.output)
+	case <-time.After(waitTimeout):
+		return fmt.Errorf("the server is not ready after %s\n%s", waitTimeout, s.output)
 	}
 }
 
-// Stop stops the server: it ends its sessions and writes what it holds.
-func (s *Server) Stop() error { return s.end(syscall.SIGINT) }
+// Stop disconnects clients and shuts the server down cleanly.
+func (s *Server) Stop() error { return s.stopWith(syscall.SIGINT) }
 
-// Crash stops the server at once, as a crash would: it recovers at the next start.
-func (s *Server) Crash() error { return s.end(syscall.SIGQUIT) }
+// Crash stops the server immediately, so that its next start runs crash recovery.
+func (s *Server) Crash() error { return s.stopWith(syscall.SIGQUIT) }
 
-func (s *Server) end(signal os.Signal) error {
+func (s *Server) stopWith(signal os.Signal) error {
 	if s.process == nil {
 		return nil
 	}
@@ -208,15 +205,15 @@ func (s *Server) end(signal os.Signal) error {
 		return err
 	}
 	select {
-	case <-s.ended: // its status tells nothing: a crash is one that was asked for
+	case <-s.exited: // Crash causes a nonzero status, so ignore it
 		s.process = nil
 		return nil
-	case <-time.After(patience):
-		return fmt.Errorf("the server has not ended after %s\n%s", patience, s.output)
+	case <-time.After(waitTimeout):
+		return fmt.Errorf("the server has not exited after %s\n%s", waitTimeout, s.output)
 	}
 }
 
-// Standby starts a standby of the running server, which ends with the test.
+// Standby starts a streaming standby of s, and removes it when the test finishes.
 func (s *Server) Standby(t testing.TB) *Server {
 	t.Helper()
 	standby, err := prepare(s.settings)
@@ -228,11 +225,11 @@ func (s *Server) Standby(t testing.TB) *Server {
 			t.Errorf("cannot remove the standby: %v", err)
 		}
 	})
-	out, err := s.Command("pg_basebackup", "-h", s.Folder, "-U", "postgres", "-D", standby.data(), "-R", "-c", "fast", "--no-sync").CombinedOutput()
+	out, err := s.Command("pg_basebackup", "-h", s.Dir, "-U", "postgres", "-D", standby.dataDir(), "-R", "-c", "fast", "--no-sync").CombinedOutput()
 	if err != nil {
 		t.Fatalf("cannot copy the server: %v\n%s", err, out)
 	}
-	if err := standby.StartAgain(); err != nil {
+	if err := standby.Start(); err != nil {
 		t.Fatal(err)
 	}
 	return standby
@@ -252,8 +249,7 @@ func (s *Server) Signal(t testing.TB, signal syscall.Signal) {
 	}
 }
 
-// processes returns the server's process and its children, each of which is
-// in a process group of its own.
+// processes returns the pids of the server and its children, which do not share a process group.
 func (s *Server) processes() ([]int, error) {
 	parent := s.process.Process.Pid
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
@@ -264,7 +260,7 @@ func (s *Server) processes() ([]int, error) {
 	for _, name := range stats {
 		b, err := os.ReadFile(name)
 		if err != nil {
-			continue // it has ended
+			continue // the process has exited
 		}
 		_, rest, _ := bytes.Cut(b, []byte(") "))
 		var state string
@@ -286,21 +282,21 @@ func (s *Server) Restart() error {
 	if err := s.Stop(); err != nil {
 		return err
 	}
-	return s.StartAgain()
+	return s.Start()
 }
 
-// Set replaces the settings that the next start uses.
-func (s *Server) Set(settings ...string) { s.settings = settings }
+// Configure replaces the settings that the next start uses.
+func (s *Server) Configure(settings ...string) { s.settings = settings }
 
-// Output returns the end of what the server has said.
+// Output returns the tail of the server's log.
 func (s *Server) Output() string { return s.output.String() }
 
-// Remove stops the server and removes its folder.
+// Remove stops the server and removes its directory.
 func (s *Server) Remove() error {
-	return errors.Join(s.end(syscall.SIGQUIT), os.RemoveAll(s.Folder))
+	return errors.Join(s.stopWith(syscall.SIGQUIT), os.RemoveAll(s.Dir))
 }
 
-// output keeps the end of what a server says, and notes when it is ready.
+// output buffers the tail of a server's log and detects when the server is ready.
 type output struct {
 	mu    sync.Mutex
 	text  []byte
@@ -308,7 +304,7 @@ type output struct {
 	ready chan struct{}
 }
 
-const outputBytes = 64 << 10
+const maxOutputBytes = 64 << 10
 
 func (o *output) Write(b []byte) (int, error) {
 	o.mu.Lock()
@@ -317,7 +313,7 @@ func (o *output) Write(b []byte) (int, error) {
 	if bytes.Contains(o.text, []byte("system is ready to accept")) {
 		o.once.Do(func() { close(o.ready) })
 	}
-	if n := len(o.text) - outputBytes; n > 0 {
+	if n := len(o.text) - maxOutputBytes; n > 0 {
 		o.text = slices.Delete(o.text, 0, n)
 	}
 	return len(b), nil

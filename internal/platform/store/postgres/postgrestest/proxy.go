@@ -9,41 +9,41 @@ import (
 	"testing"
 )
 
-// Cut says after how many more bytes a connection is cut; a negative number
-// does not cut.
+// Cut specifies how many bytes the proxy forwards before it closes a connection. A negative count
+// means no limit.
 type Cut struct {
-	FromClient int // bytes that still reach the server
-	FromServer int // bytes that still reach the client
-	// Refuse refuses new connections once it is cut, until Allow.
+	FromClient int
+	FromServer int
+	// Refuse makes the proxy refuse new connections after the cut, until Allow is called.
 	Refuse bool
 }
 
-// Proxy stands between clients and a server, on a TCP port of loopback.
+// Proxy is a loopback TCP proxy that injects connection failures between clients and a server.
 type Proxy struct {
-	// URL of the server through the proxy.
+	// URL connects to the server through the proxy.
 	URL string
 
 	socket   string
 	listener net.Listener
 	running  sync.WaitGroup
 
-	mu      sync.Mutex
-	links   map[*link]bool // :: link → is open
-	armed   bool
-	cut     Cut
-	target  *link // whose client was the first to speak since Arm
-	passed  Cut   // bytes that passed on it since
-	refuses bool
+	mu        sync.Mutex
+	links     map[*link]bool // open connections
+	armed     bool
+	cut       Cut
+	target    *link // the first connection on which a client sent data after Arm
+	forwarded Cut   // bytes forwarded on target
+	refusing  bool
 }
 
 type link struct{ client, server net.Conn }
 
 func (l *link) close() {
-	_ = l.client.Close() // to cut is the purpose: nobody is told how it went
+	_ = l.client.Close()
 	_ = l.server.Close()
 }
 
-// Proxy starts a proxy, which ends with the test.
+// Proxy starts a proxy for s, and stops it when the test finishes.
 func (s *Server) Proxy(t testing.TB) *Proxy {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -52,7 +52,7 @@ func (s *Server) Proxy(t testing.TB) *Proxy {
 	}
 	p := &Proxy{
 		URL:    fmt.Sprintf("postgres://postgres@%s/postgres?sslmode=disable", l.Addr()),
-		socket: filepath.Join(s.Folder, ".s.PGSQL.5432"), listener: l,
+		socket: filepath.Join(s.Dir, ".s.PGSQL.5432"), listener: l,
 		links: map[*link]bool{},
 	}
 	p.running.Go(p.accept)
@@ -61,9 +61,9 @@ func (s *Server) Proxy(t testing.TB) *Proxy {
 }
 
 func (p *Proxy) close() {
-	_ = p.listener.Close() // accept ends by its error
+	_ = p.listener.Close() // stops accept
 	p.mu.Lock()
-	p.refuses = true
+	p.refusing = true
 	for l := range p.links {
 		l.close()
 	}
@@ -71,22 +71,22 @@ func (p *Proxy) close() {
 	p.running.Wait()
 }
 
-// Arm cuts the connection whose client speaks next.
+// Arm applies c to the next connection on which a client sends data.
 func (p *Proxy) Arm(c Cut) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.armed, p.cut, p.target, p.passed = true, c, nil, Cut{}
+	p.armed, p.cut, p.target, p.forwarded = true, c, nil, Cut{}
 }
 
-// Passed returns the bytes that passed since Arm on the connection that it is about.
-func (p *Proxy) Passed() Cut {
+// Forwarded returns the bytes forwarded on the connection that Arm selected.
+func (p *Proxy) Forwarded() Cut {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.passed
+	return p.forwarded
 }
 
-// Sever cuts every connection.
-func (p *Proxy) Sever() {
+// DisconnectAll closes all open connections.
+func (p *Proxy) DisconnectAll() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for l := range p.links {
@@ -94,18 +94,18 @@ func (p *Proxy) Sever() {
 	}
 }
 
-// Allow allows new connections again.
+// Allow disarms the proxy and accepts new connections again.
 func (p *Proxy) Allow() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.refuses, p.armed = false, false
+	p.refusing, p.armed = false, false
 }
 
-// Refuse refuses new connections.
+// Refuse closes new connections until Allow is called.
 func (p *Proxy) Refuse() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.refuses = true
+	p.refusing = true
 }
 
 func (p *Proxy) accept() {
@@ -114,13 +114,13 @@ func (p *Proxy) accept() {
 		if err != nil {
 			return // closed
 		}
-		if err := p.join(client); err != nil {
+		if err := p.forward(client); err != nil {
 			_ = client.Close()
 		}
 	}
 }
 
-func (p *Proxy) join(client net.Conn) error {
+func (p *Proxy) forward(client net.Conn) error {
 	server, err := net.Dial("unix", p.socket)
 	if err != nil {
 		return err
@@ -128,7 +128,7 @@ func (p *Proxy) join(client net.Conn) error {
 	l := &link{client: client, server: server}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.refuses {
+	if p.refusing {
 		l.close()
 		return errors.New("refused")
 	}
@@ -154,7 +154,7 @@ func (p *Proxy) copy(l *link, from, to net.Conn, fromClient bool) {
 	}
 }
 
-// allowed says how many of n bytes pass, and whether the link is cut then.
+// allowed returns how many of n bytes to forward, and whether to close the connection afterwards.
 func (p *Proxy) allowed(l *link, n int, fromClient bool) (pass int, cut bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -164,15 +164,15 @@ func (p *Proxy) allowed(l *link, n int, fromClient bool) (pass int, cut bool) {
 	if p.target != l || !p.armed {
 		return n, false
 	}
-	limit, passed := p.cut.FromServer, &p.passed.FromServer
+	limit, forwarded := p.cut.FromServer, &p.forwarded.FromServer
 	if fromClient {
-		limit, passed = p.cut.FromClient, &p.passed.FromClient
+		limit, forwarded = p.cut.FromClient, &p.forwarded.FromClient
 	}
-	if cut = limit >= 0 && *passed+n >= limit; cut {
-		n = limit - *passed
-		p.refuses = p.refuses || p.cut.Refuse
+	if cut = limit >= 0 && *forwarded+n >= limit; cut {
+		n = limit - *forwarded
+		p.refusing = p.refusing || p.cut.Refuse
 		p.armed = false
 	}
-	*passed += n
+	*forwarded += n
 	return n, cut
 }

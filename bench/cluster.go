@@ -1,0 +1,110 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+// cluster is a `fairlead up` process with its own data directory.
+type cluster struct {
+	*process
+	program, data                 string
+	api, gateway, ops, hostListen string
+}
+
+// up builds Fairlead, starts a new cluster and waits until its gateway responds.
+func (b *bench) up(ctx context.Context) (*cluster, error) {
+	program, err := b.build(ctx, "..", "./cmd/fairlead")
+	if err != nil {
+		return nil, err
+	}
+	free, err := freeAddresses(4)
+	if err != nil {
+		return nil, err
+	}
+	p := &cluster{program: program, api: free[0], gateway: free[1], ops: free[2], hostListen: free[3]}
+	if p.data, err = os.MkdirTemp(b.dir, "data"); err != nil {
+		return nil, err
+	}
+	p.process, err = start(p.env(), program, "up", "--data", p.data, "--api", p.api, "--gateway", p.gateway, "--ops", p.ops, "--host-listen", p.hostListen)
+	if err != nil {
+		return nil, err
+	}
+	if err := p.awaitServing(ctx); err != nil {
+		p.close()
+		return nil, err
+	}
+	return p, nil
+}
+
+func (p *cluster) env() []string { return []string{"FAIRLEAD_DATA=" + p.data, "NO_COLOR=1"} }
+
+func (p *cluster) awaitServing(ctx context.Context) error {
+	err := p.await(ctx, "the startup banner", func() bool { return strings.Contains(p.out.String(), "fairlead is up") })
+	if err != nil {
+		return err
+	}
+	return p.await(ctx, "the gateway to respond", func() bool {
+		resp, err := http.Get("http://" + p.gateway + "/")
+		if err != nil {
+			return false
+		}
+		resp.Body.Close()
+		return true
+	})
+}
+
+func (p *cluster) close() {
+	p.stop()
+	os.RemoveAll(p.data) // best effort; the parent is removed on exit
+}
+
+// run runs a CLI command against the cluster and returns its output.
+func (p *cluster) run(ctx context.Context, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
+	defer cancel()
+	return runCommand(ctx, p.data, "env", append(append(p.env(), p.program), args...)...)
+}
+
+// deploy deploys the backend as "bench". Changing n creates a new revision.
+func (p *cluster) deploy(ctx context.Context, backend string, n int) (string, error) {
+	return p.run(ctx, "deploy", "bench", "--env", fmt.Sprintf("N=%d", n), "--concurrency", "1024", "--", backend)
+}
+
+// instancePID returns the process ID of the live instance.
+func (p *cluster) instancePID(ctx context.Context) (int, error) {
+	out, err := p.run(ctx, "status", "bench", "-o", "json")
+	if err != nil {
+		return 0, err
+	}
+	var s struct {
+		Instances []struct {
+			Pid   int
+			State string
+		}
+	}
+	if err := json.Unmarshal([]byte(out), &s); err != nil {
+		return 0, fmt.Errorf("cannot read the status: %w\n%s", err, out)
+	}
+	for _, i := range s.Instances {
+		if i.State == "live" {
+			return i.Pid, nil
+		}
+	}
+	return 0, fmt.Errorf("no instance is live:\n%s", out)
+}
+
+// buildBackend builds the backend server and returns its absolute path.
+func (b *bench) buildBackend(ctx context.Context) (string, error) {
+	program, err := b.build(ctx, ".", "./backend")
+	if err != nil {
+		return "", err
+	}
+	return filepath.Abs(program)
+}

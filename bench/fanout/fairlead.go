@@ -1,0 +1,328 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+var epoch = view.Epoch{Incarnation: "01JDXH3W8PZ6QK2M4N5R7S9TVW", Number: 1, Nonce: "n"}
+
+// publisher mimics the discovery engine. It publishes urgent changes almost immediately, and deferred
+// changes once per second, or less often under load.
+type publisher struct {
+	s     *viewstream.Server
+	start time.Time
+
+	urgent chan struct{} // signals a pending urgent change
+
+	// publishMu guards the next three fields. It is separate from mu so that publishing does not block
+	// changes.
+	publishMu sync.Mutex
+	counter   uint64
+	published map[string]*view.Service
+	deferred  slo.Deferred
+
+	mu        sync.Mutex
+	target    map[string]*view.Service
+	dirty     map[string]bool
+	pace      slo.Pacer
+	maxWindow time.Duration // largest deferral window so far
+	changes   int
+}
+
+// urgentBatchDelay is the minimum interval between urgent publications, as in the engine.
+const urgentBatchDelay = 50 * time.Millisecond
+
+func serveFairlead(l net.Listener, z size) implementation {
+	s := viewstream.New(viewstream.Config{Unlimited: true, Peer: func(ctx context.Context) (string, string, error) {
+		md, _ := metadata.FromIncomingContext(ctx)
+		if names := md.Get("name"); len(names) == 1 {
+			return "service", names[0], nil
+		}
+		return "", "", fmt.Errorf("missing name in request metadata")
+	}})
+	s.Views.Begin(epoch)
+	p := &publisher{
+		s: s, start: time.Now(), target: map[string]*view.Service{}, published: map[string]*view.Service{}, dirty: map[string]bool{}, urgent: make(chan struct{}, 1),
+	}
+	for i := range z.services {
+		v := &view.Service{Name: service(i), Zones: []view.ZoneStatus{{Group: service(i) + "-00001", Zone: "a", Counted: z.endpoints, InRotation: z.endpoints}}}
+		for k := range z.endpoints {
+			v.Endpoints = append(v.Endpoints, view.Endpoint{ID: endpoint(v.Name, k), Revision: v.Name + "-00001", Address: address(k), Zone: "a", Weight: view.FullWeight, Verdict: view.Eligible})
+		}
+		viewdiff.Seal(v, nil)
+		p.target[v.Name], p.dirty[v.Name] = v, true
+	}
+	p.publish(true)
+	g := grpc.NewServer(grpc.Creds(credentials.NewTLS(selfSignedTLS())))
+	s.Register(g)
+	go func() { log.Fatal(g.Serve(l)) }()
+	go p.run()
+	return p
+}
+
+func (p *publisher) run() {
+	tick := time.NewTicker(time.Second)
+	var flush <-chan time.Time
+	var lastFlush time.Time
+	for {
+		select {
+		case <-tick.C:
+			start := time.Now()
+			p.publish(true)
+			load := p.s.Acks.Load()
+			load.TickDuration = time.Since(start)
+			p.mu.Lock()
+			p.pace.Step(load)
+			reason, shedding := p.pace.Shedding()
+			window := p.pace.Window()
+			p.maxWindow = max(p.maxWindow, window)
+			p.mu.Unlock()
+			if !shedding {
+				window = 0
+			}
+			p.s.Acks.SetShedding(window, reason)
+		case <-p.urgent:
+			if flush == nil {
+				flush = time.After(urgentBatchDelay - min(urgentBatchDelay, time.Since(lastFlush)))
+			}
+		case <-flush:
+			flush = nil
+			p.publish(false)
+			lastFlush = time.Now()
+		}
+	}
+}
+
+// publish publishes urgent changes and, if isTick is set, the deferred changes that are due.
+func (p *publisher) publish(isTick bool) {
+	p.publishMu.Lock()
+	defer p.publishMu.Unlock()
+	targets, now, due, shedding := p.takePending(isTick)
+	planned := func(string) bool { return false }
+	for name, next := range targets {
+		old := p.published[name]
+		kind := viewdiff.Adds
+		if old != nil {
+			diff := viewdiff.Between(old, &next)
+			kind = diff.Kind(planned)
+			if !due(name) {
+				urgentDiff := diff.Urgent(planned)
+				if !urgentDiff.Any() {
+					p.deferred.Add(name, now)
+					continue
+				}
+				urgent := *urgentDiff.View()
+				viewdiff.Seal(&urgent, old)
+				if urgent.Sum != next.Sum {
+					p.deferred.Add(name, now)
+					urgent.Shed = shedding
+				}
+				next, kind = urgent, viewdiff.Withdraws
+			} else {
+				p.deferred.Done(name)
+			}
+		}
+		p.counter++
+		next.Epoch, next.Version = epoch, view.Version{Incarnation: epoch.Incarnation, Epoch: epoch.Number, Counter: p.counter}
+		p.published[name] = &next
+		p.s.Views.Publish(&next, kind)
+	}
+}
+
+// takePending returns the target views of the services that changed or are due, and clears the dirty
+// set.
+func (p *publisher) takePending(isTick bool) (targets map[string]view.Service, now time.Duration, due func(string) bool, shedding bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	window := p.pace.Window()
+	_, shedding = p.pace.Shedding()
+	now = time.Since(p.start)
+	due = func(name string) bool { return isTick && p.deferred.Due(name, now, window) }
+	for _, name := range p.deferred.Waiting() {
+		if due(name) {
+			p.dirty[name] = true
+		}
+	}
+	targets = map[string]view.Service{}
+	for name := range p.dirty {
+		targets[name] = *p.target[name]
+	}
+	clear(p.dirty)
+	return targets, now, due, shedding
+}
+
+// toggle moves an endpoint into or out of rotation and reports whether it is now out.
+func (p *publisher) toggle(name string, i int) (out bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	old := p.target[name]
+	next := *old
+	next.Endpoints = slices.Clone(old.Endpoints)
+	e := &next.Endpoints[i]
+	if out = e.InRotation(); out {
+		e.Weight, e.Verdict = 0, view.Ineligible
+	} else {
+		e.Weight, e.Verdict = view.FullWeight, view.Eligible
+	}
+	next.Zones = slices.Clone(old.Zones)
+	next.Zones[0].InRotation = next.InRotation()
+	viewdiff.Seal(&next, old)
+	p.target[name], p.dirty[name] = &next, true
+	p.changes++
+	if out {
+		notify.Signal(p.urgent)
+	}
+	return out
+}
+
+// await polls one service at a time, because each poll blocks sends for a time proportional to the
+// service's subscribers.
+func (p *publisher) await(z size) {
+	for p.s.Acks.Load().Subscribers != z.subscribers || p.hasPending() {
+		time.Sleep(100 * time.Millisecond)
+	}
+	for i := range z.services {
+		for !p.isAcknowledged(service(i)) {
+			time.Sleep(200 * time.Millisecond)
+		}
+	}
+}
+
+func (p *publisher) hasPending() bool {
+	p.publishMu.Lock()
+	defer p.publishMu.Unlock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.deferred.Waiting())+len(p.dirty) > 0
+}
+
+func (p *publisher) isAcknowledged(name string) bool {
+	r, _ := p.s.Acks.Propagation(name)
+	t := p.s.Acks.Tally(name)
+	return t.Versions[slo.NumberOf(r.Published)] == t.Subscribers
+}
+
+func (p *publisher) acknowledged(k slo.Kind) int64 {
+	r, _ := p.s.Acks.Propagation(service(0))
+	return int64(r.Latency[k].Count())
+}
+
+func (p *publisher) fail(z size) (p99, p999 time.Duration) {
+	before, start := p.acknowledged(slo.Withdrawal), time.Now()
+	p.toggle(service(0), z.endpoints/2)
+	return quantiles(int64(z.subscribers), start, func() int64 { return p.acknowledged(slo.Withdrawal) - before })
+}
+
+func (p *publisher) recover(z size) {
+	for turn := range 2 {
+		for p.hasPending() || !p.isAcknowledged(service(0)) {
+			time.Sleep(200 * time.Millisecond)
+		}
+		if turn == 0 {
+			p.toggle(service(0), z.endpoints/2)
+		}
+	}
+}
+
+func (p *publisher) churn(z size, rate float64, d time.Duration, failures int) churnResult {
+	p.mu.Lock()
+	p.maxWindow, p.changes = 0, 0
+	p.mu.Unlock()
+	before := p.ackTotals()
+	start := time.Now()
+	for n := 0; time.Since(start) < d; n++ {
+		if wait := time.Until(start.Add(time.Duration(float64(n) / rate * float64(time.Second)))); wait > 0 {
+			time.Sleep(wait)
+		}
+		name := service(rand.IntN(z.services))
+		p.change(name, z, rand.IntN(100) < failures)
+	}
+	finished := time.Now()
+	// Wait for deferred changes to be published and acknowledged.
+	out := churnResult{Behind: -1}
+	settled := make(chan struct{})
+	go func() { p.await(z); close(settled) }()
+	select {
+	case <-settled:
+		out.Behind = time.Since(finished).Seconds()
+	case <-time.After(time.Minute):
+	}
+	after := p.ackTotals()
+	share := func(i int) (int64, float64) {
+		due, in := after[i].total-before[i].total, after[i].onTime-before[i].onTime
+		if due == 0 {
+			return 0, 1
+		}
+		return due, float64(in) / float64(due)
+	}
+	out.Withdrawals, out.In5 = share(0)
+	_, out.In15 = share(1)
+	out.Additions, out.In30 = share(2)
+	p.mu.Lock()
+	out.Changes, out.Window = p.changes, p.maxWindow.Seconds()
+	p.mu.Unlock()
+	return out
+}
+
+type ackCount struct{ total, onTime int64 }
+
+// ackTotals returns the total and on-time acknowledgements for each objective, across all services.
+func (p *publisher) ackTotals() (out [3]ackCount) {
+	for _, r := range p.s.Acks.Propagations() {
+		for i, objective := range slo.Objectives() {
+			h := r.Latency[objective.Kind]
+			out[i].total += int64(h.Count())
+			for k, b := range slo.Bounds {
+				if b <= objective.Within {
+					out[i].onTime += int64(h.Counts[k])
+				}
+			}
+		}
+	}
+	return out
+}
+
+// change fails, restores or reweights a random endpoint of the service.
+func (p *publisher) change(name string, z size, failure bool) {
+	p.mu.Lock()
+	v := p.target[name]
+	i := rand.IntN(z.endpoints)
+	in := v.Endpoints[i].InRotation()
+	p.mu.Unlock()
+	if failure == in {
+		p.toggle(name, i)
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	next := *v
+	next.Endpoints = slices.Clone(v.Endpoints)
+	e := &next.Endpoints[i]
+	if e.Weight > 0 { // simulate a slow-start step
+		e.Weight = 900 + rand.IntN(101)
+	} else {
+		e.Weight, e.Verdict = view.FullWeight, view.Eligible
+	}
+	next.Zones = slices.Clone(v.Zones)
+	next.Zones[0].InRotation = next.InRotation()
+	viewdiff.Seal(&next, v)
+	p.target[name], p.dirty[name] = &next, true
+	p.changes++
+}

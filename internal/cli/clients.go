@@ -1,0 +1,158 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+)
+
+type clientsListCmd struct {
+	Name     string `arg:"" noun:"service" help:"Name of the service."`
+	Versions bool   `name:"versions" help:"Show the number of subscribers per view version instead of listing them."`
+	Limit    int32  `name:"limit" placeholder:"N" default:"100" help:"Maximum number of subscribers to list, outdated ones first. Default: ${default}."`
+}
+
+func (cmd *clientsListCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.ListSubscribersRequest{Service: cmd.Name, Limit: cmd.Limit}
+	return show(c, cl.ListSubscribers, req, func(m *fairleadv1.ListSubscribersResponse) {
+		c.out.line("%s: view %s, connected subscribers: %d", m.GetService(), cmp.Or(m.GetPublished(), "not published"), m.GetCallers())
+		if m.GetDenied() > 0 {
+			c.out.line("%s", c.out.colorize(red, fmt.Sprintf("%d more subscribers are denied by the service's policy but may still route from cached views", m.GetDenied())))
+		}
+		if cmd.Versions {
+			c.out.printVersions(m)
+		} else {
+			c.out.printSubscribers(m.GetSubscribers())
+			if m.GetOmitted() > 0 {
+				c.out.line("%d more not shown; raise --limit, or use --versions for a summary", m.GetOmitted())
+			}
+		}
+		if len(m.GetUnreachableRelays()) > 0 {
+			c.out.line("%s", c.out.colorize(red, "the subscriber list is incomplete; no response from: "+strings.Join(m.GetUnreachableRelays(), ", ")))
+		}
+	})
+}
+
+func (p *printer) printVersions(m *fairleadv1.ListSubscribersResponse) {
+	var rows [][]string
+	known := int32(0)
+	for _, v := range m.GetVersions() {
+		known += v.GetSubscribers()
+		rows = append(rows, []string{v.GetVersion(), fmt.Sprint(v.GetSubscribers()), lagText(v.GetBehind(), true)})
+	}
+	if none := m.GetCallers() - known; none > 0 {
+		rows = append(rows, []string{"none yet", fmt.Sprint(none), "-"})
+	}
+	p.printTable("VERSION SUBSCRIBERS LAG", rows)
+}
+
+func (p *printer) printSubscribers(all []*fairleadv1.SubscriberStatus) {
+	var rows [][]string
+	for _, s := range all {
+		name := s.GetRole() + "/" + s.GetName()
+		if s.GetVia() != "" {
+			name += " via " + s.GetVia()
+		}
+		var notes []string
+		if s.GetDeniedFor() != nil {
+			notes = append(notes, p.colorize(red, s.GetSummary()))
+		} else if !s.GetConnected() {
+			notes = append(notes, p.colorize(red, s.GetSummary()))
+		}
+		if s.GetNackReason() != "" {
+			notes = append(notes, "view not fully applied: "+s.GetNackReason())
+		}
+		if s.GetUntil() != "" {
+			notes = append(notes, "may use this view until "+s.GetUntil())
+		}
+		rows = append(rows, []string{
+			name, cmp.Or(s.GetVersion(), "none yet"), lagText(s.GetBehind(), s.GetVersion() != ""), durationText(s.GetLastSeenAge()),
+			cmp.Or(s.GetLibrary(), "-"), cmp.Or(s.GetRoutes(), "-"), strings.Join(notes, "; "),
+		})
+	}
+	p.printTable("CLIENT VERSION LAG LAST-SEEN LIBRARY ROUTES NOTE", rows)
+}
+
+func lagText(d *durationpb.Duration, hasView bool) string {
+	switch {
+	case d != nil:
+		return durationText(d)
+	case hasView:
+		return "current"
+	}
+	return "-"
+}
+
+type clientsPropagationCmd struct {
+	Name string `arg:"" noun:"service" help:"Name of the service."`
+}
+
+// Run exits with ExitFailed if a propagation objective is missed.
+func (cmd *clientsPropagationCmd) Run(c *invocation, cl *client) error {
+	resp, err := cl.GetPropagation(c.ctx, connect.NewRequest(&fairleadv1.GetPropagationRequest{Service: cmd.Name}))
+	if err != nil {
+		return apiError(err)
+	}
+	if c.out.isTable() {
+		sanitizeFields(resp.Msg)
+		c.printPropagation(resp.Msg)
+	} else if err := c.out.printProto(resp.Msg); err != nil {
+		return err
+	}
+	for _, p := range resp.Msg.GetObjectives() {
+		if p.GetMissed() {
+			return exitError{ExitFailed}
+		}
+	}
+	return nil
+}
+
+func (c *invocation) printPropagation(m *fairleadv1.GetPropagationResponse) {
+	if m.GetPublished() == "" {
+		c.out.line("no view has been published for %s", m.GetService())
+		return
+	}
+	c.out.line("%s: view %s, connected subscribers: %d", m.GetService(), m.GetPublished(), m.GetCallers())
+	if n := m.GetDisconnected(); n > 0 {
+		c.out.line("%s", c.out.colorize(red, fmt.Sprintf(
+			"Disconnected subscribers: %d of %d. They count as stale until they reconnect, for up to %s.",
+			n, n+m.GetCallers(), durationText(m.GetExpectedWithin()))))
+	}
+	var rows [][]string
+	for _, l := range m.GetLatencies() {
+		rows = append(rows, []string{l.GetKind(), fmt.Sprint(l.GetAcknowledged()), upperBoundText(l.GetP50()), upperBoundText(l.GetP99()), upperBoundText(l.GetP999())})
+	}
+	c.out.printTable("CHANGE ACKNOWLEDGED P50 P99 P99.9", rows)
+	c.out.line("")
+	rows = nil
+	for _, p := range m.GetObjectives() {
+		actual := "no data"
+		if p.GetDue() > 0 {
+			actual = fmt.Sprintf("%.4g%% of %d", 100*float64(p.GetInTime())/float64(p.GetDue()), p.GetDue())
+		}
+		if p.GetMissed() {
+			actual = c.out.colorize(red, "MISSED: "+actual)
+		}
+		rows = append(rows, []string{p.GetKind(), fmt.Sprintf("%g%% within %s", 100*p.GetTarget(), durationText(p.GetWithin())), actual})
+	}
+	c.out.printTable("CHANGE OBJECTIVE ACTUAL", rows)
+	if m.GetShedDelay() != nil {
+		c.out.line("%s", c.out.colorize(red, fmt.Sprintf("additions and planned removals are delayed by up to %s: %s", durationText(m.GetShedDelay()), m.GetShedReason())))
+	}
+	if len(m.GetBehind()) > 0 {
+		c.out.line("\nOutdated subscribers:")
+		c.out.printSubscribers(m.GetBehind())
+	}
+}
+
+func upperBoundText(d *durationpb.Duration) string {
+	if d == nil {
+		return "-"
+	}
+	return "≤ " + durationText(d)
+}

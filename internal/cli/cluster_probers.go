@@ -1,0 +1,45 @@
+package cli
+
+import (
+	"fmt"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+)
+
+type clusterProbersCmd struct{}
+
+func (cmd *clusterProbersCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.ListProbersRequest{}
+	return show(c, cl.ListProbers, req, func(m *fairleadv1.ListProbersResponse) {
+		if !m.GetObserving() {
+			c.out.line("No data yet: the control plane is still starting. Try again shortly.")
+			return
+		}
+		var rows [][]string
+		for _, p := range m.GetProbers() {
+			suspect := "no"
+			if p.GetSuspect() {
+				suspect = "since " + formatTime(p.GetSuspectSince())
+			}
+			lastProbe := "-"
+			if p.GetLastProbeAge() != nil {
+				lastProbe = durationText(p.GetLastProbeAge())
+			}
+			rows = append(rows, []string{
+				p.GetName(), p.GetZone(), yesNo(p.GetConnected()), durationText(p.GetLastSeenAge()), lastProbe, fmt.Sprint(p.GetTargets()), fmt.Sprint(p.GetCrossZoneTargets()), suspect,
+			})
+		}
+		c.out.printTable("PROBER ZONE CONNECTED LAST-SEEN LAST-PROBE TARGETS CROSS-ZONE SUSPECT", rows)
+		for _, p := range m.GetProbers() {
+			switch {
+			case p.GetSuspect():
+				c.out.line("prober %s is suspect: %s; failures that it reports need confirmation from another reporter", p.GetName(), p.GetSuspectReason())
+			case p.GetExpired():
+				c.out.line("prober %s is unreachable; its targets are reassigned to any remaining probers", p.GetName())
+			}
+		}
+		if n := m.GetUnprobed(); n > 0 {
+			c.out.line("%d instances are not being probed because no prober has spare capacity; start more probers", n)
+		}
+	})
+}

@@ -1,0 +1,179 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"sigs.k8s.io/yaml"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+)
+
+type contractTestCmd struct {
+	Name  string        `arg:"" noun:"service" help:"Name of the service."`
+	File  string        `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML health contract, or - for standard input. Omitted fields use their defaults."`
+	Since time.Duration `name:"since" default:"6h" placeholder:"DURATION" help:"How much health history to replay, up to 168h. Default: ${default}."`
+
+	AllowPartial bool `name:"allow-partial" help:"Allow the test to pass even if most of the evidence is missing."`
+}
+
+// Run exits with ExitFailed if the contract causes regressions or is unsafe, and with
+// ExitInconclusive if too little evidence was replayed.
+func (cmd *contractTestCmd) Run(c *invocation) error {
+	m, err := c.readContract(cmd.File)
+	if err != nil {
+		return err
+	}
+	cl, err := c.dial()
+	if err != nil {
+		return err
+	}
+	defer cl.close()
+	req := &fairleadv1.TestContractRequest{Service: cmd.Name, Contract: m, Since: durationpb.New(cmd.Since)}
+	resp, err := cl.TestContract(c.ctx, connect.NewRequest(req))
+	if err != nil {
+		return apiError(err)
+	}
+	if c.out.isTable() {
+		sanitizeFields(resp.Msg)
+		c.out.printContractTest(resp.Msg, cmd.AllowPartial)
+	} else if err := c.out.printProto(resp.Msg); err != nil {
+		return err
+	}
+	switch m := resp.Msg; {
+	case m.GetHasRegressions() || m.GetUnsafeReason() != "":
+		return exitError{ExitFailed}
+	case m.GetInconclusive() != "" && !cmd.AllowPartial:
+		return exitError{ExitInconclusive}
+	}
+	return nil
+}
+
+func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, partial bool) {
+	p.line("%s, %s to %s: %d s of evidence, %d s missing", m.GetService(), formatTime(m.GetFrom()), formatTime(m.GetTo()), m.GetSeconds(), m.GetLostSeconds())
+	p.line("Replaying the current contract reproduces %d of %d recorded health changes.", m.GetReproduced(), m.GetRecorded())
+	p.printRemovals("Removals under the new contract:", m.GetRemovals(), true)
+	p.printRemovals("Removals that the new contract would have avoided:", m.GetAvoidedRemovals(), false)
+	var rows [][]string
+	for _, t := range m.GetTrips() {
+		zone := cmp.Or(t.GetZone(), "(small zones)")
+		rows = append(rows, []string{formatTime(t.GetAt()), zone, t.GetGroup(), fmt.Sprintf("%d of %d", t.GetInRotation(), t.GetCounted()), p.alsoCurrentText(t.GetAlsoUnderCurrent())})
+	}
+	if len(rows) > 0 {
+		p.line("\nFraction guard trips under the new contract:")
+		p.printTable("TIME ZONE GROUP IN-ROTATION ALSO-CURRENT", rows)
+	}
+	if m.GetUnsafeReason() != "" {
+		p.line("\nThe contract would be rejected as unsafe: %s", m.GetUnsafeReason())
+	}
+	verdict := p.colorize(green, "No regressions: the new contract causes no additional removals or fraction guard trips.")
+	if m.GetInconclusive() != "" {
+		p.line("\nNot enough evidence: %s", m.GetInconclusive())
+	}
+	switch {
+	case m.GetHasRegressions():
+		verdict = p.colorize(red, "Regressions found: the new contract would have removed additional instances or tripped the fraction guard.")
+	case m.GetInconclusive() != "" && !partial:
+		verdict = p.colorize(red, "Inconclusive: use --since to select a period with retained evidence, or pass --allow-partial.")
+	}
+	p.line("\n%s", verdict)
+}
+
+func (p *printer) printRemovals(heading string, all []*fairleadv1.ReplayedRemoval, compare bool) {
+	if len(all) == 0 {
+		return
+	}
+	columns := "TIME INSTANCE RULE REASON"
+	if compare {
+		columns = "TIME INSTANCE ALSO-CURRENT RULE REASON"
+	}
+	var rows [][]string
+	for _, r := range all {
+		row := []string{formatTime(r.GetAt()), r.GetInstance()}
+		if compare {
+			row = append(row, p.alsoCurrentText(r.GetAlsoUnderCurrent()))
+		}
+		rows = append(rows, append(row, r.GetRule(), r.GetExplanation()))
+	}
+	p.line("\n%s", heading)
+	p.printTable(columns, rows)
+}
+
+func (p *printer) alsoCurrentText(yes bool) string {
+	if yes {
+		return "yes"
+	}
+	return p.colorize(red, "no")
+}
+
+type contractCmd struct {
+	Get  contractGetCmd  `cmd:"" help:"Show a service's current health contract."`
+	Set  contractSetCmd  `cmd:"" help:"Set a service's health contract. Unsafe contracts are rejected."`
+	Test contractTestCmd `cmd:"" help:"Replay recorded evidence against a health contract. Exits with 1 on additional removals or guard trips, or 4 if most of the evidence is missing."`
+}
+
+type contractGetCmd struct {
+	Name string `arg:"" noun:"service" help:"Name of the service."`
+}
+
+func (cmd *contractGetCmd) Run(c *invocation, cl *client) error {
+	resp, err := cl.GetContract(c.ctx, connect.NewRequest(&fairleadv1.GetContractRequest{Service: cmd.Name}))
+	if err != nil {
+		return apiError(err)
+	}
+	if !c.out.isTable() {
+		return c.out.printProto(resp.Msg)
+	}
+	sanitizeFields(resp.Msg)
+	return c.out.printConfig(resp.Msg.GetContract(), resp.Msg.GetDeclared())
+}
+
+// printConfig prints a contract or policy in the YAML format that `set` accepts.
+func (p *printer) printConfig(m proto.Message, declared bool) error {
+	p.line("%s", p.colorize(faint, map[bool]string{true: "# configured for this service", false: "# defaults (not configured for this service)"}[declared]))
+	raw, err := protojson.Marshal(m)
+	if err == nil {
+		raw, err = yaml.JSONToYAML(raw)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot encode the output: %w", err)
+	}
+	_, err = p.Write(raw)
+	return err
+}
+
+type contractSetCmd struct {
+	Name string `arg:"" noun:"service" help:"Name of the service."`
+	File string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML health contract, or - for standard input. Omitted fields use their defaults."`
+}
+
+func (cmd *contractSetCmd) Run(c *invocation) error {
+	m, err := c.readContract(cmd.File)
+	if err != nil {
+		return err
+	}
+	cl, err := c.dial()
+	if err != nil {
+		return err
+	}
+	defer cl.close()
+	resp, err := cl.SetContract(c.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: cmd.Name, Contract: m}))
+	if err != nil {
+		return apiError(err)
+	}
+	if !c.out.isTable() {
+		return c.out.printProto(resp.Msg)
+	}
+	sanitizeFields(resp.Msg)
+	return c.out.printConfig(resp.Msg.GetContract(), true)
+}
+
+func (c *invocation) readContract(file string) (*fairleadv1.HealthContract, error) {
+	m := &fairleadv1.HealthContract{}
+	return m, c.readYAML(file, "health contract", "see docs/reference/health-contract.md for the supported fields", m)
+}

@@ -1,0 +1,74 @@
+package cli
+
+import (
+	"fmt"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+)
+
+type gatewaysCmd struct {
+	List   gatewaysListCmd   `cmd:"" default:"withargs" help:"List the known gateways."`
+	Retire gatewaysRetireCmd `cmd:"" help:"Remove a gateway and permanently revoke its name."`
+}
+
+type gatewaysListCmd struct{}
+
+func (cmd *gatewaysListCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.ListGatewaysRequest{}
+	return show(c, cl.admin.ListGateways, req, func(m *fairleadv1.ListGatewaysResponse) {
+		var rows [][]string
+		for _, g := range m.GetGateways() {
+			rows = append(rows, []string{g.GetName(), yesNo(g.GetConnected()), durationText(g.GetLastSeenAge()), orDash(g.GetServing()), orDash(g.GetPersisted()), gatewayViewsText(g), orDash(g.GetPublicAddress()), orDash(g.GetCreditAddress())})
+		}
+		c.out.printTable("GATEWAY CONNECTED LAST-SEEN ROUTES PERSISTED VIEWS LISTEN HOST-LISTEN", rows)
+		for _, g := range m.GetGateways() {
+			for _, r := range g.GetRejectedRoutes() {
+				c.out.line("gateway %s rejected an update: %s", g.GetName(), r)
+			}
+			if g.GetPersistError() != "" {
+				c.out.line("gateway %s cannot persist its routes: %s", g.GetName(), g.GetPersistError())
+			}
+		}
+	})
+}
+
+// gatewayViewsText returns the number of views that g has cached, noting any that are outdated.
+func gatewayViewsText(g *fairleadv1.GatewayStatus) string {
+	out := fmt.Sprint(g.GetViews())
+	if n := g.GetViewsBehind(); n > 0 {
+		out += fmt.Sprintf(",%d-behind", n)
+	}
+	if !g.GetViewsConnected() {
+		out += ",not-connected"
+	}
+	return out
+}
+
+type gatewaysRetireCmd struct {
+	Name string `arg:"" noun:"gateway" help:"Name of the gateway."`
+}
+
+func (cmd *gatewaysRetireCmd) Run(c *invocation, cl *client) error {
+	if _, err := cl.admin.RetireGateway(c.ctx, connect.NewRequest(&fairleadv1.RetireGatewayRequest{Name: cmd.Name})); err != nil {
+		return apiError(err)
+	}
+	return c.out.printRetired("gateway", cmd.Name)
+}
+
+func yesNo(yes bool) string {
+	if yes {
+		return "yes"
+	}
+	return "no"
+}
+
+// printRetired confirms that a host or gateway was retired.
+func (p *printer) printRetired(role, name string) error {
+	if !p.isTable() {
+		return p.printValue(map[string]string{role: name, "state": "retired"})
+	}
+	p.line("%s %s is retired and its identity is revoked; a replacement needs a new name", role, name)
+	return nil
+}

@@ -1,0 +1,113 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+)
+
+type instancesCmd struct {
+	Name string `arg:"" noun:"service" help:"Name of the service."`
+}
+
+func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.ListInstancesRequest{Service: cmd.Name}
+	return show(c, cl.ListInstances, req, func(m *fairleadv1.ListInstancesResponse) {
+		if !m.GetObserving() {
+			c.out.line("No data yet: the control plane is still starting. Try again shortly.")
+			return
+		}
+		var rows [][]string
+		for _, i := range m.GetInstances() {
+			rows = append(rows, []string{i.GetId(), i.GetSlot(), verdictText(i), formatPercent(i.GetWeight()), i.GetZone(), formatTime(i.GetSince()), confidenceText(i.GetConfidence()), i.GetRule()})
+		}
+		c.out.printTable("INSTANCE SLOT STATE WEIGHT ZONE SINCE CONFIDENCE RULE", rows)
+		c.out.line("")
+		c.out.printHealth(m.GetHealth())
+		c.out.printGuards(cmd.Name, m.GetGuards())
+	})
+}
+
+// formatPercent formats a fraction between 0 and 1 as a percentage.
+func formatPercent(x float64) string { return fmt.Sprintf("%.3g%%", 100*x) }
+
+// confidenceText shows how many of the expected evidence kinds are being reported, and the age of the
+// latest report.
+func confidenceText(c *fairleadv1.Confidence) string {
+	switch {
+	case c == nil:
+		return "-"
+	case c.GetAge() == nil:
+		return fmt.Sprintf("0 of %d", c.GetDeclared())
+	}
+	return fmt.Sprintf("%d of %d, %s", len(c.GetFreshClasses()), c.GetDeclared(), c.GetAge().AsDuration())
+}
+
+// explainInstance prints an instance's verdict and the evidence behind it.
+func (c *invocation) explainInstance(cl *client, service, instance string) error {
+	req := &fairleadv1.ExplainInstanceRequest{Service: service, Instance: instance}
+	return show(c, cl.ExplainInstance, req, func(m *fairleadv1.ExplainInstanceResponse) {
+		m, i := m, m.GetInstance()
+		c.out.line("%s/%s: %s, weight %s, since %s", m.GetService(), i.GetId(), c.out.colorize(bold, verdictText(i)), formatPercent(i.GetWeight()), formatTime(i.GetSince()))
+		c.out.line("rule      %s: %s", i.GetRule(), m.GetExplanation())
+		for _, e := range m.GetEvidence() {
+			c.out.line("evidence  %s", e)
+		}
+		if s := m.GetRequestStats(); s != nil {
+			c.out.line("requests  %s", requestStatsText(s))
+		}
+		c.out.line("next      %s", m.GetNext())
+		c.out.printGuards(m.GetService(), m.GetGuards())
+		if m.GetView() != "" {
+			c.out.line("view      %s, %s", m.GetView(), viewSubscribersText(m.GetSubscribers()))
+		}
+	})
+}
+
+// viewSubscribersText lists subscribers, grouped as up to date, outdated or denied.
+func viewSubscribersText(all []*fairleadv1.ViewSubscriber) string {
+	var current, outdated, denied []string
+	for _, h := range all {
+		text := h.GetSubscriber()
+		if !h.GetConnected() {
+			text += " (not connected)"
+		}
+		if h.GetNackReason() != "" {
+			text += " (not fully applied: " + h.GetNackReason() + ")"
+		}
+		switch {
+		case h.GetDeniedFor() != nil:
+			denied = append(denied, fmt.Sprintf("%s at %s", text, h.GetVersion()))
+		case h.GetCurrent():
+			current = append(current, text)
+		case h.GetVersion() == "":
+			outdated = append(outdated, text+" with no view")
+		default:
+			outdated = append(outdated, text+" at "+h.GetVersion())
+		}
+	}
+	out := "no subscribers at this version"
+	if len(current) > 0 {
+		out = "used by: " + strings.Join(current, ", ")
+	}
+	if len(outdated) > 0 {
+		out += "; outdated: " + strings.Join(outdated, ", ")
+	}
+	if len(denied) > 0 {
+		out += "; denied by policy but may use a cached view: " + strings.Join(denied, ", ")
+	}
+	return out
+}
+
+func requestStatsText(s *fairleadv1.RequestStats) string {
+	text := fmt.Sprintf("%d in the last 30-40s, %d failed (%.2f%%)",
+		s.GetRequests(), s.GetErrors(), 100*float64(s.GetErrors())/float64(s.GetRequests()))
+	if s.GetP50() == nil {
+		return text
+	}
+	const precision = 100 * time.Microsecond
+	return fmt.Sprintf("%s; latency p50 %s, p99 %s",
+		text, s.GetP50().AsDuration().Round(precision), s.GetP99().AsDuration().Round(precision))
+}

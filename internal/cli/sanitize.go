@@ -1,0 +1,94 @@
+package cli
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"unicode"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// sanitize escapes control characters other than newline and tab, so that untrusted text cannot
+// manipulate the terminal.
+func sanitize(text string) string {
+	if strings.IndexFunc(text, needsEscape) < 0 {
+		return text
+	}
+	var out strings.Builder
+	for _, r := range text {
+		switch {
+		case !needsEscape(r):
+			out.WriteRune(r)
+		case r < 0x80:
+			fmt.Fprintf(&out, `\x%02x`, r)
+		default:
+			fmt.Fprintf(&out, `\u%04x`, r)
+		}
+	}
+	return out.String()
+}
+
+// needsEscape reports whether r is an unsafe control character or a bidirectional override.
+func needsEscape(r rune) bool {
+	if r == '\n' || r == '\t' {
+		return false
+	}
+	return unicode.IsControl(r) || r >= 0x202a && r <= 0x202e || r >= 0x2066 && r <= 0x2069
+}
+
+// sanitizeKeepColor is like sanitize but preserves ANSI color sequences.
+func sanitizeKeepColor(text string) string {
+	colors := regexp.MustCompile("\x1b\\[[0-9;]*m")
+	at := colors.FindAllStringIndex(text, -1)
+	if len(at) == 0 {
+		return sanitize(text)
+	}
+	var out strings.Builder
+	from := 0
+	for _, span := range at {
+		out.WriteString(sanitize(text[from:span[0]]) + text[span[0]:span[1]])
+		from = span[1]
+	}
+	return out.String() + sanitize(text[from:]) + "\x1b[0m"
+}
+
+// sanitizeFields sanitizes every string in m, in place.
+func sanitizeFields(m proto.Message) { sanitizeMessage(m.ProtoReflect()) }
+
+func sanitizeMessage(m protoreflect.Message) {
+	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		switch {
+		case f.IsList():
+			for i := range v.List().Len() {
+				if p, changed := sanitizeValue(f, v.List().Get(i)); changed {
+					v.List().Set(i, p)
+				}
+			}
+		case f.IsMap():
+			v.Map().Range(func(k protoreflect.MapKey, x protoreflect.Value) bool {
+				if p, changed := sanitizeValue(f.MapValue(), x); changed {
+					v.Map().Set(k, p)
+				}
+				return true
+			})
+		default:
+			if p, changed := sanitizeValue(f, v); changed {
+				m.Set(f, p)
+			}
+		}
+		return true
+	})
+}
+
+// sanitizeValue returns a replacement and true if v is a string. Messages are sanitized in place.
+func sanitizeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) (protoreflect.Value, bool) {
+	switch f.Kind() {
+	case protoreflect.StringKind:
+		return protoreflect.ValueOfString(sanitize(v.String())), true
+	case protoreflect.MessageKind:
+		sanitizeMessage(v.Message())
+	}
+	return v, false
+}

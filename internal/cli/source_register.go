@@ -1,0 +1,123 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"time"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+type sourceRegisterCmd struct {
+	Name     string `arg:"" noun:"service" help:"Name of the service."`
+	Address  string `name:"address" required:"" placeholder:"HOST:PORT" help:"Address of the instance. Ownership is verified with an HTTP challenge."`
+	Zone     string `name:"zone" placeholder:"ZONE" help:"Zone of the instance."`
+	Revision string `name:"revision" placeholder:"NAME" help:"Revision name to record for the instance."`
+	Identity string `name:"identity" placeholder:"DIR" help:"Identity directory to authenticate with. The identity's name must match the service. Default: the operator credential."`
+	Webroot  string `name:"webroot" placeholder:"DIR" help:"Write the challenge to this directory, which the instance serves at /. Default: serve the challenge on --address, which must not be in use yet."`
+}
+
+const (
+	renewInterval     = 10 * time.Second
+	renewRetryDelay   = 2 * time.Second
+	deregisterTimeout = 5 * time.Second
+)
+
+// Run registers the instance, renews its lease until interrupted, and then deregisters it.
+func (cmd *sourceRegisterCmd) Run(c *invocation) error {
+	cl, err := c.dialAs(cmd.Identity)
+	if err != nil {
+		return err
+	}
+	defer cl.close()
+	req := &fairleadv1.RegisterRequest{Service: cmd.Name, Address: cmd.Address, Zone: cmd.Zone, Revision: cmd.Revision}
+	challenge, err := cl.registry.Register(c.ctx, connect.NewRequest(req))
+	if err != nil {
+		return apiError(err)
+	}
+	cleanup, err := cmd.serveChallenge(challenge.Msg)
+	if err != nil {
+		return err
+	}
+	req.Challenge = challenge.Msg.GetChallenge()
+	registered, err := cl.registry.Register(c.ctx, connect.NewRequest(req))
+	if err := errors.Join(apiError(err), cleanup()); err != nil {
+		return err
+	}
+	if c.out.isTable() {
+		c.out.line("registered instance %s of %s at %s; renewing its lease until this command exits", registered.Msg.GetInstance(), cmd.Name, cmd.Address)
+	} else if err := c.out.printProto(registered.Msg); err != nil {
+		return err
+	}
+	return c.keepRegistered(cl, registered.Msg.GetInstance())
+}
+
+// serveChallenge makes the ownership challenge available at the instance's address until cleanup is
+// called.
+func (cmd *sourceRegisterCmd) serveChallenge(m *fairleadv1.RegisterResponse) (cleanup func() error, err error) {
+	if cmd.Webroot != "" {
+		file := filepath.Join(cmd.Webroot, filepath.FromSlash(m.GetPath()))
+		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
+			return nil, fmt.Errorf("cannot write the ownership challenge: %w", err)
+		}
+		if err := os.WriteFile(file, []byte(m.GetContent()), 0o644); err != nil {
+			return nil, fmt.Errorf("cannot write the ownership challenge: %w", err)
+		}
+		return func() error { return os.Remove(file) }, nil
+	}
+	ln, err := net.Listen("tcp", cmd.Address)
+	if err != nil {
+		return nil, errcode.New(errcode.Invalid, "if the instance is already listening on this address, set --webroot to the directory that it serves", "cannot serve the ownership challenge at %s: %w", cmd.Address, err)
+	}
+	srv := &http.Server{ReadHeaderTimeout: deregisterTimeout, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != m.GetPath() {
+			http.NotFound(w, r)
+			return
+		}
+		_, _ = io.WriteString(w, m.GetContent()) // fails only if the client disconnected
+	})}
+	done := make(chan error, 1)
+	go func() { done <- srv.Serve(ln) }()
+	return func() error {
+		err := srv.Close()
+		if serr := <-done; !errors.Is(serr, http.ErrServerClosed) {
+			err = errors.Join(err, serr)
+		}
+		return err
+	}, nil
+}
+
+// keepRegistered renews the lease until the command is interrupted, then deregisters the instance.
+func (c *invocation) keepRegistered(cl *client, id string) error {
+	wait := renewInterval
+	for {
+		timer := time.NewTimer(wait)
+		select {
+		case <-c.ctx.Done():
+			timer.Stop()
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(c.ctx), deregisterTimeout)
+			defer cancel()
+			_, err := cl.registry.Deregister(ctx, connect.NewRequest(&fairleadv1.DeregisterRequest{Instance: id}))
+			return apiError(err)
+		case <-timer.C:
+		}
+		_, err := cl.registry.RenewLease(c.ctx, connect.NewRequest(&fairleadv1.RenewLeaseRequest{Instance: id}))
+		switch {
+		case err == nil:
+			wait = renewInterval
+		case c.ctx.Err() != nil || isRetryable(err): // the control plane resets every lease's TTL after an outage
+			wait = renewRetryDelay
+		default:
+			return apiError(err)
+		}
+	}
+}

@@ -1,0 +1,156 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"path/filepath"
+	"time"
+
+	"google.golang.org/grpc"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/logthrottle"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
+	"github.com/fairlead-platform/fairlead/internal/platform/tlssplit"
+	"github.com/fairlead-platform/fairlead/internal/platform/unixsocket"
+	"github.com/fairlead-platform/fairlead/internal/platform/validate"
+	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
+)
+
+// serve starts the API servers and joins the leader election.
+func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
+	ln, err := net.Listen("tcp", apiAddr)
+	if err != nil {
+		return listenError("--api", apiAddr, err)
+	}
+	c.listenAddr = ln.Addr().String()
+	c.p.listeners.Store(c.listenAddr, nil)
+	c.address = api.DialableAddress(c.listenAddr)
+	if c.socket, err = unixsocket.Listen(filepath.Join(c.p.Data, options.SocketName)); err != nil {
+		return errors.Join(err, ln.Close())
+	}
+	if err := fsutil.RewriteFile(filepath.Join(c.p.Data, options.AddressFile), []byte(c.address+"\n")); err != nil {
+		c.p.log.Warn("cannot record the API address; commands that use a caller identity may need --api", "error", err)
+	}
+	// The components need the bound address, which they advertise.
+	c.assemble()
+	// Load revocations before serving. Failed writes are retried by syncRevocations.
+	err = c.api.Enrollment.SyncRevocations(ctx)
+	if err != nil && !errors.Is(err, enrollment.ErrRevocationsNotSaved) {
+		return errors.Join(fmt.Errorf("cannot load the revocation list: %w", err), ln.Close(), c.socket.Close())
+	}
+	// One TLS port carries both the members' gRPC streams and the operator API.
+	roles, others := tlssplit.Splitter{Match: identity.IsRole, Log: c.p.log}.Split(c.p.ops.InstrumentListener(ln, "control"), c.keys.ServerTLS(identity.ServerOptions{}))
+	guard := rpcauth.Guard{Socket: rpcauth.SocketControl, Revoked: c.revoked}
+	c.grpc = grpc.NewServer(append(routestream.ServerOptions(),
+		grpc.Creds(identity.ServerCredentials(c.revoked)),
+		grpc.ChainUnaryInterceptor(guard.Unary, validate.Unary),
+		grpc.ChainStreamInterceptor(guard.Stream, validate.Stream))...)
+	c.hosts.Register(c.grpc)
+	c.gateways.Register(c.grpc)
+	c.views.Register(c.grpc)
+	c.ingest.Register(c.grpc)
+	fairleadv1.RegisterIdentityServiceServer(c.grpc, c.api.IdentityServer())
+	c.proxy.Register(c.grpc, c.api.Registry, c.api.Resolver)
+	handler := c.proxy.Wrap(c.api.Handler())
+	errorLog := slog.NewLogLogger(c.p.log.Handler(), slog.LevelDebug)
+	c.tlsServer = &http.Server{Handler: guard.HTTP(handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
+	c.socketServer = &http.Server{Handler: rpcauth.LocalMiddleware(operatorName(), handler), ReadHeaderTimeout: 10 * time.Second, ErrorLog: errorLog}
+	c.serveTask = startTask(ctx, func(context.Context) error { return serveAll(c, roles, others) })
+	// Start the election last, so that every service is ready when the leader admits members.
+	c.electionTask = startTask(ctx, func(ctx context.Context) error {
+		c.leader.Run(ctx, c.deploy.Task(), leader.Task{Run: c.runDiscovery})
+		return nil
+	})
+	c.maintenanceTask = startTask(ctx, func(ctx context.Context) error { return c.runMaintenance(ctx, apiAddr) })
+	c.revocationTask = startTask(ctx, c.syncRevocations)
+	return nil
+}
+
+// revocationSyncInterval is the delay between attempts to refresh the revocation list.
+const revocationSyncInterval = time.Second
+
+// syncRevocations polls the store for revocations made through other replicas.
+func (c *controlRole) syncRevocations(ctx context.Context) error {
+	var throttle logthrottle.Throttle
+	for retry.Sleep(ctx, revocationSyncInterval) {
+		switch err := c.api.Enrollment.SyncRevocations(ctx); {
+		case err == nil:
+			throttle.Recovered(time.Now())
+		case ctx.Err() == nil && throttle.Failed(time.Now()):
+			c.p.log.Warn("cannot synchronize revocations; known ones are still enforced", "error", err)
+		}
+	}
+	return nil
+}
+
+// runMaintenance periodically renews credentials. On the leader, it also garbage-collects artifacts
+// and join tokens.
+func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error {
+	tick := time.NewTicker(5 * time.Minute)
+	defer tick.Stop()
+	for {
+		_, revoked := c.revoked.List()
+		if err := c.refreshCredentials(apiAddr); err != nil {
+			c.p.log.Error("cannot renew the control plane's credentials", "error", err)
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-revoked:
+			continue // the operator credential may need replacing
+		case <-tick.C:
+		}
+		if !c.leader.Leading() {
+			continue
+		}
+		c.artifacts.Collect(ctx)
+		if err := c.api.Enrollment.CollectTokens(ctx); err != nil {
+			c.p.log.Warn("cannot delete expired join tokens", "error", err)
+		}
+	}
+}
+
+// serveAll serves the three listeners until they are closed.
+func serveAll(c *controlRole, roles, others net.Listener) error {
+	errs := make(chan error, 3)
+	go func() { errs <- serveError("streams", c.grpc.Serve(roles)) }()
+	go func() { errs <- serveError("the API", c.tlsServer.Serve(others)) }()
+	go func() {
+		errs <- serveError("the local API", c.socketServer.Serve(c.p.ops.InstrumentListener(c.socket, "socket")))
+	}()
+	return errors.Join(<-errs, <-errs, <-errs)
+}
+
+// serveError wraps an error from a Serve method. It returns nil for a normal shutdown.
+func serveError(name string, err error) error {
+	if err == nil || errors.Is(err, http.ErrServerClosed) || errors.Is(err, grpc.ErrServerStopped) || errors.Is(err, net.ErrClosed) {
+		return nil
+	}
+	return fmt.Errorf("cannot serve %s: %w", name, err)
+}
+
+// pollUntil blocks until cond returns true or ctx is done.
+func pollUntil(ctx context.Context, cond func() bool) error {
+	tick := time.NewTicker(2 * time.Millisecond)
+	defer tick.Stop()
+	for !cond() {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-tick.C:
+		}
+	}
+	return nil
+}

@@ -1,0 +1,111 @@
+package agent
+
+import (
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+)
+
+// getResolve handles GET /v1/resolve/SERVICE?wait=D.
+func (a *Agent) getResolve(w http.ResponseWriter, r *http.Request) {
+	q, err := parseQuery(r, "wait")
+	m := &fairleadv1.ResolveRequest{Service: r.PathValue("service")}
+	if err == nil {
+		m.Wait, err = parseWait(q)
+	}
+	if err != nil {
+		a.reply(w, "Resolve", nil, err)
+		return
+	}
+	resp, err := a.Resolve(r.Context(), connect.NewRequest(m))
+	a.reply(w, "Resolve", message(resp), err)
+}
+
+// getPick handles GET /v1/pick/SERVICE.
+func (a *Agent) getPick(w http.ResponseWriter, r *http.Request) {
+	q, err := parseQuery(r, "wait", "exclude", "revision", "tag", "verified", "retry")
+	m := &fairleadv1.PickRequest{Service: r.PathValue("service"), Exclude: q["exclude"], Revision: q.Get("revision"), Tag: q.Get("tag"), Verified: q.Get("verified")}
+	if err == nil {
+		m.Wait, err = parseWait(q)
+	}
+	if text := q.Get("retry"); err == nil && text != "" {
+		if m.Retry, err = strconv.ParseBool(text); err != nil {
+			err = errcode.New(errcode.Invalid, "use retry=true or retry=false", "invalid value %q for retry", text)
+		}
+	}
+	if err != nil {
+		a.reply(w, "Pick", nil, err)
+		return
+	}
+	resp, err := a.Pick(r.Context(), connect.NewRequest(m))
+	a.reply(w, "Pick", message(resp), err)
+}
+
+// postOutcomes handles POST /v1/outcomes, whose body is a JSON ReportRequest.
+func (a *Agent) postOutcomes(w http.ResponseWriter, r *http.Request) {
+	m := &fairleadv1.ReportRequest{}
+	body, err := readAll(r)
+	if err == nil {
+		if err = protojson.Unmarshal(body, m); err != nil {
+			err = errcode.New(errcode.Invalid, `send {"outcomes":[{"pick":"…","outcome":"good"}]}`, "cannot parse the report: %w", err)
+		}
+	}
+	if err != nil {
+		a.reply(w, "Report", nil, err)
+		return
+	}
+	resp, err := a.Report(r.Context(), connect.NewRequest(m))
+	a.reply(w, "Report", message(resp), err)
+}
+
+// getStatus handles GET /v1/status.
+func (a *Agent) getStatus(w http.ResponseWriter, r *http.Request) {
+	resp, err := a.GetAgent(r.Context(), connect.NewRequest(&fairleadv1.GetAgentRequest{}))
+	a.reply(w, "GetAgent", message(resp), err)
+}
+
+func message[T any](resp *connect.Response[T]) *T {
+	if resp == nil {
+		return nil
+	}
+	return resp.Msg
+}
+
+// parseQuery parses the query string and rejects unknown parameters.
+func parseQuery(r *http.Request, known ...string) (url.Values, error) {
+	q, err := url.ParseQuery(r.URL.RawQuery)
+	if err != nil {
+		return nil, errcode.New(errcode.Invalid, "", "cannot parse the query string: %w", err)
+	}
+	for name := range q {
+		found := false
+		for _, k := range known {
+			found = found || k == name
+		}
+		if !found {
+			return nil, errcode.New(errcode.Invalid, "", "unknown query parameter %q", name)
+		}
+	}
+	return q, nil
+}
+
+// parseWait returns the wait parameter, or nil if it is absent.
+func parseWait(q url.Values) (*durationpb.Duration, error) {
+	text := q.Get("wait")
+	if text == "" {
+		return nil, nil
+	}
+	d, err := time.ParseDuration(text)
+	if err != nil || d < 0 {
+		return nil, errcode.New(errcode.Invalid, "use a duration such as 500ms; the wait is capped at 1s", "invalid value %q for wait", text)
+	}
+	return durationpb.New(d), nil
+}

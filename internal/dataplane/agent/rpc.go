@@ -1,0 +1,158 @@
+package agent
+
+import (
+	"context"
+	"errors"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/wire"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/resolver"
+)
+
+// Resolve returns the agent's cached view of a service.
+func (a *Agent) Resolve(ctx context.Context, req *connect.Request[fairleadv1.ResolveRequest]) (*connect.Response[fairleadv1.ResolveResponse], error) {
+	name := req.Msg.GetService()
+	r, err := a.resolve(ctx, workloadFromContext(ctx), name, req.Msg.GetWait().AsDuration())
+	if err != nil {
+		return nil, err
+	}
+	m := &fairleadv1.ResolveResponse{Service: name}
+	if r.View != nil {
+		m = wire.ResolvedProto(r.View)
+	}
+	m.Source, m.Connected, m.Age, m.NackReason, m.Rejection = r.Source, r.Connected, durationpb.New(r.Age), r.NackReason, r.RejectReason
+	m.OverCapacity = r.LimitExceeded
+	for _, e := range m.GetEndpoints() {
+		for _, x := range r.Ejected {
+			e.Ejected = e.GetEjected() || x.ID == e.GetInstance()
+		}
+	}
+	return connect.NewResponse(m), nil
+}
+
+// Pick chooses an endpoint for one request and returns an ID for reporting its outcome.
+func (a *Agent) Pick(ctx context.Context, req *connect.Request[fairleadv1.PickRequest]) (*connect.Response[fairleadv1.PickResponse], error) {
+	m, workload := req.Msg, workloadFromContext(ctx)
+	options, err := pickOptions(m)
+	if err != nil {
+		return nil, err
+	}
+	r, err := a.resolve(ctx, workload, m.GetService(), m.GetWait().AsDuration())
+	if err != nil {
+		return nil, err
+	}
+	p, err := a.cfg.Resolver.Pick(m.GetService(), options...)
+	if err != nil {
+		return nil, pickError(err)
+	}
+	e := p.Endpoint()
+	out := &fairleadv1.PickResponse{Endpoint: wire.ResolvedEndpointProto(&e), Pick: a.picks.add(workload, m.GetService(), p)}
+	if r.View != nil {
+		out.Version, out.Protocol = wire.VersionText(r.View.Version), string(r.View.Protocol)
+	}
+	return connect.NewResponse(out), nil
+}
+
+func pickOptions(m *fairleadv1.PickRequest) (options []resolver.Option, err error) {
+	for _, id := range m.GetExclude() {
+		options = append(options, resolver.Exclude(id))
+	}
+	if m.GetRevision() != "" {
+		options = append(options, resolver.Revision(m.GetRevision()))
+	}
+	if m.GetTag() != "" {
+		options = append(options, resolver.Tag(m.GetTag()))
+	}
+	switch m.GetVerified() {
+	case "":
+	case "prefer":
+		options = append(options, resolver.PreferVerified())
+	case "require":
+		options = append(options, resolver.RequireVerified())
+	default:
+		return nil, errcode.New(errcode.Invalid, "use verified=prefer or verified=require, or omit it", "invalid value %q for verified", m.GetVerified())
+	}
+	if m.GetRetry() {
+		options = append(options, resolver.Retry())
+	}
+	return options, nil
+}
+
+// pickError adds an error code to a resolver error.
+func pickError(err error) error {
+	if errors.Is(err, resolver.ErrRetryBudget) {
+		return errcode.New(errcode.Exhausted, "fail the request instead of retrying it", "%w", err)
+	}
+	return errcode.New(errcode.Unavailable, "", "%w", err)
+}
+
+// maxOutcomes limits the outcomes in one report.
+const maxOutcomes = 10_000
+
+// Report records the outcomes of picks. It discards and counts those that are unknown or belong to
+// another workload.
+func (a *Agent) Report(ctx context.Context, req *connect.Request[fairleadv1.ReportRequest]) (*connect.Response[fairleadv1.ReportResponse], error) {
+	all, workload := req.Msg.GetOutcomes(), workloadFromContext(ctx)
+	if len(all) > maxOutcomes {
+		return nil, errcode.New(errcode.Invalid, "split the report into smaller batches", "the report has %d outcomes; the limit is %d", len(all), maxOutcomes)
+	}
+	outcomes := make([]resolver.Outcome, len(all))
+	for i, o := range all { // validate first, so that an invalid report has no effect
+		known := false
+		if outcomes[i], known = parseOutcome(o.GetOutcome()); !known {
+			return nil, errcode.New(errcode.Invalid, "use good, failed, refused, stale or unknown", "outcome %d has invalid value %q", i+1, o.GetOutcome())
+		}
+	}
+	resp := &fairleadv1.ReportResponse{}
+	for i, o := range all {
+		p, owned := a.picks.take(workload, o.GetPick())
+		if !owned {
+			resp.Discarded++
+			continue
+		}
+		if r, err := a.cfg.Resolver.Resolve(p.service); err == nil && r.View != nil && a.authorize(workload, p.service, r.View.Callers) != nil {
+			p.pick.Done(resolver.Unknown) // the policy changed after the pick
+			resp.Discarded++
+			continue
+		}
+		p.pick.DoneWith(outcomes[i], resolver.Measurement{
+			Bytes: o.GetBytes(), Latency: o.GetLatency().AsDuration(), Busy: o.GetBusy().AsDuration(),
+		})
+		resp.Accepted++
+	}
+	a.metrics.outcomes.WithLabelValues("accepted").Add(float64(resp.GetAccepted()))
+	a.metrics.outcomes.WithLabelValues("discarded").Add(float64(resp.GetDiscarded()))
+	return connect.NewResponse(resp), nil
+}
+
+func parseOutcome(s string) (resolver.Outcome, bool) {
+	for o := resolver.Unknown; o <= resolver.Stale; o++ {
+		if o.String() == s {
+			return o, true
+		}
+	}
+	return resolver.Unknown, false
+}
+
+// GetAgent returns the agent's status.
+func (a *Agent) GetAgent(ctx context.Context, _ *connect.Request[fairleadv1.GetAgentRequest]) (*connect.Response[fairleadv1.GetAgentResponse], error) {
+	s := a.cfg.Resolver.Status()
+	a.mu.Lock()
+	refused := a.denied
+	a.mu.Unlock()
+	m := &fairleadv1.GetAgentResponse{
+		Identity: a.cfg.Identity(), Connected: s.Connected, Server: s.Server, Age: durationpb.New(s.Age), Workload: workloadFromContext(ctx),
+		PicksOpen: uint64(a.picks.len()), Reported: s.Reported, Dropped: s.Dropped, Denied: refused, Notes: s.Warnings,
+	}
+	for _, v := range s.Services {
+		m.Views = append(m.Views, &fairleadv1.CachedView{
+			Service: v.Service, Version: wire.VersionText(v.ViewStatus.Version), Source: v.Source, Endpoints: uint32(v.Endpoints), NackReason: v.NackReason, Rejection: v.RejectReason,
+			OverCapacity: v.LimitExceeded,
+		})
+	}
+	return connect.NewResponse(m), nil
+}

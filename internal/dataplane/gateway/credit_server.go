@@ -1,0 +1,137 @@
+package gateway
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+)
+
+const heartbeatInterval = time.Second
+
+// creditServer serves the streams on which hosts offer instances and credits.
+type creditServer struct {
+	pb.UnimplementedCreditServiceServer
+	g *Gateway
+}
+
+// Exchange serves one host's credit stream. It sends and receives in separate goroutines and returns when
+// either fails.
+func (p *creditServer) Exchange(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse]) error {
+	first, err := stream.Recv()
+	if err != nil {
+		return err
+	}
+	hello := first.GetHello()
+	if hello.GetHost() == "" {
+		return status.Error(codes.InvalidArgument, "the first message must be a hello that names its host")
+	}
+	if err := p.authenticate(stream.Context(), hello); err != nil {
+		return err
+	}
+	g := p.g
+	h, box := g.router.attach(hello.GetHost(), &pb.CreditWelcome{Gateway: g.cfg.Name, Session: g.cfg.Session, Process: thisProcess()})
+	defer g.router.detach(h, box)
+	log := g.log.With("host", h.name)
+	log.Info("host connected", "session", hello.GetSession())
+	received := make(chan error, 1)
+	go func() { received <- p.receive(stream, h, box) }()
+	err = p.send(stream, box, received)
+	log.Info("host disconnected", "error", err)
+	return err
+}
+
+func (p *creditServer) authenticate(ctx context.Context, hello *pb.CreditHello) error {
+	if p.g.cfg.PeerName == nil {
+		return nil
+	}
+	name, err := p.g.cfg.PeerName(ctx)
+	if err != nil {
+		return status.Errorf(codes.Unauthenticated, "cannot authenticate host: %v", err)
+	}
+	if name != hello.GetHost() {
+		return status.Errorf(codes.PermissionDenied, "host %q is not authorized to connect as host %q", name, hello.GetHost())
+	}
+	return nil
+}
+
+// send writes queued messages and heartbeats until the stream closes.
+func (p *creditServer) send(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], box *outbox, received <-chan error) error {
+	heartbeat := time.NewTicker(heartbeatInterval)
+	defer heartbeat.Stop()
+	for {
+		select {
+		case err := <-received:
+			return err
+		case <-p.g.stopping:
+			return status.Error(codes.Unavailable, "the gateway is shutting down")
+		case <-box.replaced:
+			return status.Error(codes.Aborted, "credit stream closed: the host reconnected or was revoked")
+		case <-box.wake:
+			for _, m := range box.flush() {
+				if err := stream.Send(m); err != nil {
+					return err
+				}
+			}
+		case <-heartbeat.C:
+			if err := stream.Send(&pb.ExchangeResponse{Message: &pb.ExchangeResponse_Heartbeat{Heartbeat: &pb.CreditHeartbeat{}}}); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+func (p *creditServer) receive(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], h *host, box *outbox) error {
+	for {
+		m, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		if !p.handle(h, box, m) {
+			return status.Error(codes.Aborted, "credit stream closed: the host reconnected or was revoked")
+		}
+	}
+}
+
+// handle processes one message. It returns false if the stream has been replaced.
+func (p *creditServer) handle(h *host, box *outbox, m *pb.ExchangeRequest) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.box.Load() != box {
+		return false
+	}
+	rt := p.g.router
+	switch m := m.GetMessage().(type) {
+	case *pb.ExchangeRequest_Offer:
+		p.acceptOffer(h, box, m.Offer)
+	case *pb.ExchangeRequest_Terminating:
+		rt.withdraw(h, m.Terminating.GetInstance())
+	case *pb.ExchangeRequest_Exited:
+		p.removeInstance(h, m.Exited.GetInstance())
+	case *pb.ExchangeRequest_Recall:
+		rt.recall(h, m.Recall.GetInstance(), int(m.Recall.GetCredits()))
+	case *pb.ExchangeRequest_Synced:
+		for _, id := range rt.instancesOf(h, h.offered) {
+			p.g.log.Info("removing instance that its host no longer offers", "host", h.name, "instance", id)
+			p.removeInstance(h, id)
+		}
+	}
+	return true
+}
+
+// removeInstance closes the connections to an exited instance and then notifies its host.
+func (p *creditServer) removeInstance(h *host, id string) {
+	delete(h.offered, id)
+	delete(h.instances, id)
+	done := p.g.router.removeInstance(h, id)
+	p.g.closing.Go(func() {
+		<-done
+		if box := h.box.Load(); box != nil {
+			box.update(func() { box.ended[id] = struct{}{} })
+		}
+	})
+}

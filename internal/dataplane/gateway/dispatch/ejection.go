@@ -1,0 +1,164 @@
+package dispatch
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/outlier"
+)
+
+// Results counts one second of request results for one instance.
+type Results struct{ OK, Failed uint32 }
+
+// Ejection reports that this gateway temporarily stopped using an instance.
+type Ejection struct {
+	Instance string
+	Duration time.Duration
+}
+
+// Local ejection follows the same rules as the resolver's. It needs consecutive failures or a high
+// failure rate, clearly above that of the peers. At most half of a group is ejected, and never its
+// last instance.
+const (
+	ejectConsecutiveFailures = 5
+	ejectMinRequests         = 20
+	ejectFailureRate         = 0.5
+	baseEjectionTime         = 5 * time.Second
+	maxEjectionTime          = 5 * time.Minute
+)
+
+// record is an instance's recent request and ejection history.
+type record struct {
+	ok, failed  float64 // exponentially decayed
+	consecutive uint32  // failures since the last success
+	ejected     bool
+	until       time.Duration
+	ejections   int           // consecutive ejections
+	restoredAt  time.Duration // when the last ejection expired
+}
+
+func (r *record) rate() float64 {
+	if r.failed == 0 {
+		return 0
+	}
+	return r.failed / (r.ok + r.failed)
+}
+
+// failing reports whether the instance is a candidate for ejection.
+func (r *record) failing() bool {
+	return r.consecutive >= ejectConsecutiveFailures || r.ok+r.failed >= ejectMinRequests && r.rate() >= ejectFailureRate
+}
+
+// worseThan reports whether the instance fails clearly more often than its peers. An instance
+// that has not succeeded since its last ejection needs no new statistical evidence.
+func (r *record) worseThan(peers *record) bool {
+	relapsed := r.ejections > 0 && r.ok == 0
+	return r.rate() > 2*peers.rate() &&
+		(relapsed || outlier.Significant(r.counts(), int(r.consecutive), peers.counts()))
+}
+
+func (r *record) counts() outlier.Counts { return outlier.Counts{OK: r.ok, Failed: r.failed} }
+
+// EvaluateOutliers records one second of results and expires old ejections. It ejects outliers only
+// while disconnected from the control plane, because an ejected instance produces no outcomes for the
+// control plane to evaluate.
+func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, now time.Duration) (ejections []Ejection, cs []Command) {
+	q.resetCommands()
+	if len(results) == 0 && len(q.records) == 0 {
+		return nil, nil
+	}
+	changed := q.recordAll(results, now)
+	if disconnected {
+		ejections = q.ejectOutliers(now)
+	}
+	if len(ejections) > 0 || changed {
+		q.updateSelectable()
+	}
+	return ejections, q.dispatch()
+}
+
+// recordAll updates the records and reports whether any ejection expired.
+func (q *Queue) recordAll(results map[string]Results, now time.Duration) (restored bool) {
+	for _, r := range q.records {
+		decay := outlier.Decay(r.ok + r.failed)
+		r.ok, r.failed = r.ok*decay, r.failed*decay
+	}
+	for id, s := range results {
+		if q.instances[id] == nil {
+			continue
+		}
+		if q.records == nil {
+			q.records = map[string]*record{}
+		}
+		r := q.records[id]
+		if r == nil {
+			r = &record{}
+			q.records[id] = r
+		}
+		r.ok, r.failed = r.ok+float64(s.OK), r.failed+float64(s.Failed)
+		if r.consecutive += s.Failed; s.OK > 0 {
+			r.consecutive = 0
+		}
+	}
+	for id, r := range q.records {
+		if r.ejected && now >= r.until {
+			*r = record{consecutive: ejectConsecutiveFailures - 1, ejections: r.ejections, restoredAt: now} // one more failure ejects it again
+			restored = true
+		}
+		expired := r.ok+r.failed < 0.5 && r.consecutive == 0 && now-r.restoredAt > ejectionDuration(r.ejections)
+		if q.instances[id] == nil || expired && !r.ejected {
+			delete(q.records, id)
+		}
+	}
+	return restored
+}
+
+// ejectOutliers ejects instances that fail more than their peers, worst first.
+func (q *Queue) ejectOutliers(now time.Duration) (ejections []Ejection) {
+	active, ejected, sum := 0, 0, record{}
+	var candidates []string
+	for _, x := range q.Instances() {
+		r := q.records[x.ID]
+		switch {
+		case x.state != Live || q.rules == nil || !q.rules.Allows(x.Revision, x.RevisionUID):
+		case r != nil && r.ejected:
+			ejected++
+		case x.selectable:
+			active++
+			if r != nil {
+				sum.ok, sum.failed = sum.ok+r.ok, sum.failed+r.failed
+				if r.failing() {
+					candidates = append(candidates, x.ID)
+				}
+			}
+		}
+	}
+	slices.SortStableFunc(candidates, func(a, b string) int { return int(1000 * (q.records[b].rate() - q.records[a].rate())) })
+	maxEjected := max(1, (active+ejected)/2)
+	for _, id := range candidates {
+		r := q.records[id]
+		others := record{ok: max(0, sum.ok-r.ok), failed: max(0, sum.failed-r.failed)}
+		if active <= 1 || ejected >= maxEjected || !r.worseThan(&others) {
+			continue
+		}
+		if now-r.restoredAt > ejectionDuration(r.ejections) {
+			r.ejections = 0
+		}
+		r.ejected, r.until = true, now+ejectionDuration(r.ejections)
+		r.ejections++
+		active, ejected, sum = active-1, ejected+1, others
+		ejections = append(ejections, Ejection{id, r.until - now})
+	}
+	return ejections
+}
+
+// ejectionDuration returns the length of an ejection that follows the given number of earlier ones.
+func ejectionDuration(times int) time.Duration {
+	d := baseEjectionTime
+	for range times {
+		if d *= 2; d >= maxEjectionTime {
+			return maxEjectionTime
+		}
+	}
+	return d
+}

@@ -1,0 +1,154 @@
+package dispatch
+
+import (
+	"time"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// EndpointStatus is an instance's status according to the view. Instances missing from the view have
+// full weight.
+type EndpointStatus struct {
+	// Weight is in thousandths. Zero means ejected: used only if no other instance can serve.
+	Weight int
+	// Revision determines whether an instance that has not been offered yet would be allowed.
+	Revision string
+	// HealthIgnored is set if the fraction guard overrides health for the instance's group or zone.
+	// Other instances are preferred.
+	HealthIgnored bool
+	// RemoteZone is set if the instance is outside the preferred zone. It ranks below local instances
+	// with the same HealthIgnored value.
+	RemoteZone bool
+	// Excluded means that the instance gets no requests even if no other instance can serve them:
+	// it is out of rotation and the service has no guard floor.
+	Excluded bool
+}
+
+// rank returns the selection priority. Lower ranks are used first.
+func (s EndpointStatus) rank() (r rank) {
+	if s.HealthIgnored {
+		r += 2
+	}
+	if s.RemoteZone {
+		r++
+	}
+	return r
+}
+
+type rank uint8
+
+const ranks = 4
+
+// EndpointStatuses returns the status of each endpoint, keyed by instance ID, for a gateway in the
+// given zone. It returns nil if s is nil. An empty zone disables zone preference.
+func EndpointStatuses(s *view.Service, group, zone string) map[string]EndpointStatus {
+	if s == nil {
+		return nil
+	}
+	prefer := prefersZone(s, group, zone)
+	out := make(map[string]EndpointStatus, len(s.Endpoints))
+	for _, e := range s.Endpoints {
+		out[e.ID] = EndpointStatus{
+			Weight: e.Weight, Revision: e.Revision, HealthIgnored: e.InRotation() && s.HealthIgnored(group, e.Zone),
+			RemoteZone: prefer && e.Zone != zone, Excluded: !e.InRotation() && s.GuardFloor == view.NoFloor,
+		}
+	}
+	return out
+}
+
+// prefersZone reports whether instances in zone are used first. The policy must allow it and the zone
+// must have at least the average weight, since a smaller zone would be overloaded.
+func prefersZone(s *view.Service, group, zone string) bool {
+	if zone == "" || s.AnyZone || s.HealthIgnored(group, zone) {
+		return false
+	}
+	total, zoneWeights := 0, map[string]int{}
+	for _, e := range s.Endpoints {
+		if e.InRotation() && !s.HealthIgnored(group, e.Zone) {
+			zoneWeights[e.Zone] += e.Weight
+			total += e.Weight
+		}
+	}
+	return zoneWeights[zone] > 0 && zoneWeights[zone]*len(zoneWeights) >= total
+}
+
+// SetStatuses applies a new view. It cannot enable an instance that the rules do not allow.
+func (q *Queue) SetStatuses(statuses map[string]EndpointStatus) []Command {
+	q.resetCommands()
+	q.statuses = statuses
+	q.updateSelectable()
+	return q.dispatch()
+}
+
+// FailOpenDelay is how long a request waits before ejected instances are used, if no healthy instance
+// has any credits at this gateway.
+const FailOpenDelay = time.Second
+
+// FailOpen enables ejected instances if a request has waited for [FailOpenDelay] and no healthy
+// instance has credits. This lasts until a healthy instance gets a credit.
+func (q *Queue) FailOpen(now time.Duration) []Command {
+	q.resetCommands()
+	if q.failingOpen || q.waiting.n == 0 || now-q.waiting.head.Arrived < FailOpenDelay {
+		return nil
+	}
+	q.failingOpen = true
+	q.updateSelectable() // clears failingOpen if a healthy instance has credits
+	return q.dispatch()
+}
+
+// expectsHealthyOffer reports whether the view has a healthy, allowed instance that no host has
+// offered yet. This is normal at startup, when hosts connect one by one.
+func (q *Queue) expectsHealthyOffer() bool {
+	if q.rules == nil {
+		return false
+	}
+	for id, s := range q.statuses {
+		if s.Weight > 0 && q.instances[id] == nil && q.rules.allowsName(s.Revision) {
+			return true
+		}
+	}
+	return false
+}
+
+// updateSelectable recomputes which instances may receive requests: the live and allowed ones,
+// excluding ejected ones unless there is no alternative.
+func (q *Queue) updateSelectable() {
+	q.selectable, q.free, q.uneven = q.selectable[:0], 0, false
+	all := q.Instances()
+	healthy, credits := 0, 0
+	for _, in := range all {
+		in.selectable = in.state == Live && q.rules != nil && q.rules.Allows(in.Revision, in.RevisionUID) &&
+			!q.rules.revokes(in.Slot)
+		in.weight, in.rank = view.FullWeight, 0
+		if s, known := q.statuses[in.ID]; known {
+			in.weight, in.rank = s.Weight, s.rank()
+			in.selectable = in.selectable && !s.Excluded
+		}
+		if r := q.records[in.ID]; r != nil && r.ejected {
+			in.weight = 0
+		}
+		if in.selectable && in.weight > 0 {
+			healthy, credits = healthy+1, credits+in.owned
+		}
+	}
+	anyHealthy := healthy > 0 || q.expectsHealthyOffer()
+	q.failingOpen = q.failingOpen && anyHealthy && credits == 0
+	for _, in := range all {
+		if !anyHealthy || q.failingOpen { // ignore health
+			in.weight, in.rank = view.FullWeight, 0
+		}
+		in.selectable = in.selectable && in.weight > 0
+		if in.selectable {
+			q.selectable = append(q.selectable, in)
+			q.free += in.idle()
+			q.uneven = q.uneven || in.weight != q.selectable[0].weight || in.rank != q.selectable[0].rank
+		}
+	}
+}
+
+// share returns the instance's relative capacity: credits times weight.
+func (in *Instance) share() uint64 { return uint64(in.owned) * uint64(in.weight) }
+
+// maxPermits returns the weighted concurrency limit, at least 1, that applies while other instances
+// have free credits.
+func (in *Instance) maxPermits() int { return max(1, in.owned*in.weight/view.FullWeight) }

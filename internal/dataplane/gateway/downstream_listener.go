@@ -1,0 +1,101 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+)
+
+// downstreamListener accepts and tracks client connections. One goroutine periodically scans them for
+// long-running requests, so short requests do not pay for disconnect detection.
+type downstreamListener struct {
+	net.Listener
+	sleeping atomic.Bool
+	wake     chan struct{} // capacity 1
+
+	mu   sync.Mutex
+	open map[*downstreamConn]struct{}
+	// lingering contains half-closed connections that are being drained. None are added once stopped is
+	// set.
+	lingering map[*downstreamConn]struct{}
+	stopped   bool
+	lingerWG  sync.WaitGroup
+}
+
+func newDownstreamListener(l net.Listener) *downstreamListener {
+	return &downstreamListener{Listener: l, wake: make(chan struct{}, 1), open: map[*downstreamConn]struct{}{}, lingering: map[*downstreamConn]struct{}{}}
+}
+
+func (l *downstreamListener) Accept() (net.Conn, error) {
+	nc, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	tcp, ok := nc.(*net.TCPConn)
+	if !ok {
+		return nil, errors.Join(fmt.Errorf("unsupported connection type %T", nc), nc.Close())
+	}
+	c := &downstreamConn{deadlineConn: newDeadlineConn(tcp), listener: l}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.open[c] = struct{}{}
+	return c, nil
+}
+
+func (l *downstreamListener) remove(c *downstreamConn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.open, c)
+}
+
+// wakeUp wakes the scanner after a request has started.
+func (l *downstreamListener) wakeUp() {
+	if l.sleeping.Load() && l.sleeping.CompareAndSwap(true, false) {
+		notify.Signal(l.wake)
+	}
+}
+
+// scan starts disconnect detection for requests older than scanInterval, until ctx is done. A
+// disconnect is detected within twice that interval.
+func (l *downstreamListener) scan(ctx context.Context) {
+	tick := time.NewTimer(scanInterval)
+	defer tick.Stop()
+	for {
+		// Set the flag first, so that every request either is seen by this scan or wakes the scanner.
+		l.sleeping.Store(true)
+		if !l.scanOnce(time.Now().Add(-scanInterval)) {
+			select {
+			case <-l.wake:
+			case <-ctx.Done():
+				return
+			}
+		}
+		l.sleeping.Store(false)
+		tick.Reset(scanInterval)
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (l *downstreamListener) scanOnce(before time.Time) (recheck bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for c := range l.open {
+		if c.watchIfSlow(before) {
+			recheck = true
+		}
+	}
+	return recheck
+}
+
+func isTimeout(err error) bool { return errors.Is(err, os.ErrDeadlineExceeded) }

@@ -1,0 +1,28 @@
+package gateway
+
+import "time"
+
+// uploadTimer computes read timeouts for a request body. It limits each pause to timeout and, after a
+// grace period of the same length, enforces minBodyRate. Only time spent waiting for the client
+// counts.
+type uploadTimer struct {
+	timeout  time.Duration
+	received int64
+	waited   time.Duration
+}
+
+// next returns the timeout for the next read.
+func (p *uploadTimer) next() time.Duration {
+	return min(p.timeout, p.timeout+timeAtMinRate(p.received)-p.waited)
+}
+
+func (p *uploadTimer) record(n int, d time.Duration) {
+	p.received += int64(n)
+	p.waited += d
+}
+
+// timeAtMinRate returns the time that n bytes take at minBodyRate, up to an hour.
+func timeAtMinRate(n int64) time.Duration {
+	const maxBytes = int64(time.Hour / time.Second * minBodyRate)
+	return time.Duration(min(n, maxBytes)) * (time.Second / minBodyRate)
+}

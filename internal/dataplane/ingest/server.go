@@ -1,0 +1,83 @@
+// Package ingest serves the gRPC streams on which clients and relays report request outcomes, and on
+// which probers receive targets and report results. It decodes messages and passes them to the
+// handlers in [Config].
+package ingest
+
+import (
+	"context"
+	"errors"
+	"io"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+)
+
+// Config supplies a [Server]'s handlers.
+type Config struct {
+	// PeerName returns the authenticated name of a stream's peer.
+	PeerName func(ctx context.Context) (string, error)
+	// Reporter returns the batch handler for a new client stream. The handler is called serially and
+	// returns false if this server is not accepting reports.
+	Reporter func(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error)
+	// Merged is like Reporter, for relays. If nil, relay reports are rejected.
+	Merged func(ctx context.Context) (func(*pb.ReportMergedRequest) bool, error)
+	// Probing configures ProbeService. The zero value disables it.
+	Probing ProbeConfig
+}
+
+// Server serves EvidenceService and ProbeService.
+type Server struct {
+	pb.UnimplementedEvidenceServiceServer
+	cfg Config
+}
+
+// New returns a Server that uses the given handlers.
+func New(cfg Config) *Server { return &Server{cfg: cfg} }
+
+// Register registers the services with a gRPC server.
+func (s *Server) Register(r grpc.ServiceRegistrar) {
+	pb.RegisterEvidenceServiceServer(r, s)
+	if s.cfg.Probing.Open != nil {
+		pb.RegisterProbeServiceServer(r, &probeServer{peerName: s.cfg.PeerName, cfg: s.cfg.Probing})
+	}
+}
+
+// ReportOutcomes receives a client's batches. It returns Unavailable if this server stops accepting
+// them, so that the client reconnects to the leader.
+func (s *Server) ReportOutcomes(stream pb.EvidenceService_ReportOutcomesServer) error {
+	handle, err := s.cfg.Reporter(stream.Context())
+	if err != nil {
+		return status.Error(codes.Unauthenticated, err.Error())
+	}
+	return receiveAll(stream.Recv, handle, func() error { return stream.SendAndClose(&pb.ReportOutcomesResponse{}) })
+}
+
+// ReportMerged is like ReportOutcomes, for a relay's merged batches.
+func (s *Server) ReportMerged(stream pb.EvidenceService_ReportMergedServer) error {
+	if s.cfg.Merged == nil {
+		return status.Error(codes.Unimplemented, "this server does not accept reports from relays")
+	}
+	handle, err := s.cfg.Merged(stream.Context())
+	if err != nil {
+		return status.Error(codes.Unauthenticated, err.Error())
+	}
+	return receiveAll(stream.Recv, handle, func() error { return stream.SendAndClose(&pb.ReportMergedResponse{}) })
+}
+
+func receiveAll[M any](recv func() (M, error), handle func(M) bool, finish func() error) error {
+	for {
+		batch, err := recv()
+		if errors.Is(err, io.EOF) {
+			return finish()
+		}
+		if err != nil {
+			return err
+		}
+		if !handle(batch) {
+			return status.Error(codes.Unavailable, "cannot accept request outcomes: this replica is not the leader or is still starting")
+		}
+	}
+}

@@ -1,0 +1,161 @@
+package relay
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// aggregator merges subscribers' outcome reports and sends them to the control plane every second.
+// Batches that cannot be sent are dropped, because old outcomes have little value.
+type aggregator struct {
+	log *slog.Logger
+
+	mu        sync.Mutex
+	merger    *outcome.Merger
+	services  map[string]string        // service names keyed by instance ID
+	views     map[string]*view.Service // the views from which services was built
+	bytes     uint64                   // size of the reports since the last flush
+	calls     uint64                   // calls covered by those reports
+	dropped   uint64                   // rows that failed to send or exceeded the batch limit
+	sent      uint64
+	forbidden uint64 // rows denied by the caller policy
+}
+
+func newAggregator(log *slog.Logger) *aggregator {
+	f := &aggregator{log: log, services: map[string]string{}, views: map[string]*view.Service{}}
+	f.merger = outcome.NewMerger(func(instance string) (string, bool) {
+		s, ok := f.services[instance]
+		return s, ok
+	})
+	return f
+}
+
+// indexView updates the mapping from instances to services.
+func (f *aggregator) indexView(v *view.Service) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	old := f.views[v.Name]
+	f.views[v.Name] = v
+	for _, e := range v.Endpoints {
+		f.services[e.ID] = v.Name
+	}
+	if old == nil {
+		return
+	}
+	for _, e := range old.Endpoints {
+		if _, still := v.Endpoint(e.ID); !still {
+			delete(f.services, e.ID)
+		}
+	}
+}
+
+func (f *aggregator) forget(service string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if v := f.views[service]; v != nil {
+		for _, e := range v.Endpoints {
+			delete(f.services, e.ID)
+		}
+		delete(f.views, service)
+	}
+}
+
+// reporter returns the handler for one reporter's stream.
+func (f *aggregator) reporter(identity string, caller authz.Caller) func(*pb.ReportOutcomesRequest) bool {
+	t := outcome.NewStream(identity)
+	return func(m *pb.ReportOutcomesRequest) bool {
+		allowed := make([]*pb.InstanceOutcomes, 0, len(m.GetRows()))
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		for _, o := range m.GetRows() {
+			if v := f.views[f.services[o.GetInstance()]]; v != nil && authz.Check(caller, v.Name, v.Callers) != nil {
+				f.forbidden++
+				continue
+			}
+			allowed = append(allowed, o)
+		}
+		seen, calls := ingest.DecodeRows(allowed)
+		f.bytes += uint64(proto.Size(m))
+		f.calls += calls
+		t.SetCaller(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
+		f.merger.Add(t, m.GetSequence(), seen)
+		return true
+	}
+}
+
+// flush returns the rows merged since the last call, or nil if there are none.
+func (f *aggregator) flush() *pb.ReportMergedRequest {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	second := f.merger.Seal()
+	if excess := len(second.Rows) - outcome.MaxMergedRows; excess > 0 {
+		f.dropped += uint64(excess)
+		second.Rows = second.Rows[:outcome.MaxMergedRows]
+	}
+	m := ingest.EncodeMerged(second)
+	m.Bytes, m.TrafficBytes = f.bytes, f.calls
+	f.bytes, f.calls = 0, 0
+	if len(m.Rows) == 0 {
+		return nil
+	}
+	return m
+}
+
+const flushInterval = time.Second
+
+// send forwards a batch every second until ctx is done.
+func (f *aggregator) send(ctx context.Context, conn grpc.ClientConnInterface) {
+	f.flush() // discard outcomes collected while disconnected
+	var stream pb.EvidenceService_ReportMergedClient
+	closeStream := func() {}
+	defer func() { closeStream() }()
+	tick := time.NewTicker(flushInterval)
+	defer tick.Stop()
+	for number := uint64(1); ; number++ {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		m := f.flush()
+		if m == nil {
+			continue
+		}
+		m.Sequence = number
+		var err error
+		if stream == nil {
+			streamCtx, cancel := context.WithCancel(ctx)
+			closeStream = cancel
+			stream, err = pb.NewEvidenceServiceClient(conn).ReportMerged(streamCtx)
+		}
+		if err == nil {
+			err = stream.Send(m)
+		}
+		if errors.Is(err, io.EOF) && stream != nil { // the stream is closed, so fetching its status does not block
+			if _, reason := stream.CloseAndRecv(); reason != nil {
+				err = reason
+			}
+		}
+		f.mu.Lock()
+		if f.sent++; err != nil {
+			closeStream()
+			stream = nil
+			f.dropped += uint64(len(m.GetRows()))
+			f.log.Debug("cannot forward outcomes; dropping the batch", "error", err)
+		}
+		f.mu.Unlock()
+	}
+}

@@ -1,0 +1,149 @@
+package relay
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+var _ viewclient.Forwarder = (*Relay)(nil)
+
+// reportedState records what has been sent to the control plane on the current stream.
+type reportedState struct {
+	relay   *pb.RelayState
+	tallies map[string]*pb.ServiceTally // keyed by service
+
+	deferredUntil time.Time
+}
+
+// OnWelcome starts serving subscribers under the upstream epoch.
+func (r *Relay) OnWelcome(e view.Epoch, region string) {
+	r.server.SetRegion(region)
+	r.server.Views.Begin(e)
+}
+
+// OnView publishes a received view to subscribers.
+func (r *Relay) OnView(v *view.Service, c viewdiff.Change) { r.publish(v, c.Kind) }
+
+func (r *Relay) publish(v *view.Service, n viewdiff.ChangeKind) {
+	r.outcomes.indexView(v)
+	r.server.Views.Publish(v, n)
+}
+
+// OnMessage handles admission parameters and roster requests from the control plane.
+func (r *Relay) OnMessage(m *pb.SubscribeResponse) {
+	switch m := m.GetMessage().(type) {
+	case *pb.SubscribeResponse_Admission:
+		r.updateAdmission(m.Admission)
+	case *pb.SubscribeResponse_Welcome:
+		r.updateAdmission(m.Welcome.GetAdmission())
+	case *pb.SubscribeResponse_RosterRequest:
+		r.mu.Lock()
+		if len(r.rosters) < maxPendingRosters {
+			r.rosters = append(r.rosters, m.RosterRequest)
+		}
+		r.mu.Unlock()
+		notify.Signal(r.sendReady)
+	}
+}
+
+const maxPendingRosters = 64
+
+func (r *Relay) updateAdmission(p *pb.AdmissionParams) {
+	if p.GetShare() == 0 {
+		return
+	}
+	d := viewstream.AdmissionParams{Relays: p.GetRelays(), Population: int(p.GetPopulation()), Share: int(p.GetShare()), Floor: admission.Floor(p.GetFloor())}
+	if d.Equal(r.server.Admission.Params()) {
+		return
+	}
+	r.server.Admission.SetParams(d)
+	r.saveAdmission(d)
+}
+
+// OnConnect forwards subscribers' outcome reports to the control plane.
+func (r *Relay) OnConnect(ctx context.Context, conn grpc.ClientConnInterface) {
+	r.outcomes.send(ctx, conn)
+}
+
+// Ready returns a channel that is signaled when Next may have a message.
+func (r *Relay) Ready() <-chan struct{} { return r.sendReady }
+
+// Next returns the next message for the control plane, or nil.
+func (r *Relay) Next(first bool) (m *pb.SubscribeRequest) {
+	defer func() {
+		if m != nil {
+			notify.Signal(r.sendReady) // there may be more
+		}
+	}()
+	request, draining := r.takeRoster(first)
+	if first {
+		r.reported, r.lastTally = reportedState{tallies: map[string]*pb.ServiceTally{}}, time.Time{}
+		r.server.Acks.ResetReports()
+	}
+	if request != nil {
+		return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Roster{Roster: r.server.Inspector.Roster(request)}}
+	}
+	now := &pb.RelayState{Address: r.cfg.Address, Subscribers: uint32(r.server.Connected())}
+	if draining {
+		now.Address = ""
+	}
+	if r.reported.relay == nil || !proto.Equal(r.reported.relay, now) {
+		r.reported.relay = now
+		return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Relay{Relay: now}}
+	}
+	return r.tally()
+}
+
+// takeRoster dequeues a roster request. Requests from an earlier stream are discarded.
+func (r *Relay) takeRoster(first bool) (request *pb.RosterRequest, draining bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if first {
+		r.rosters = nil
+	}
+	if len(r.rosters) > 0 {
+		request, r.rosters = r.rosters[0], r.rosters[1:]
+	}
+	return request, r.draining
+}
+
+// tally returns the changes in subscriber progress since the last report, or nil.
+func (r *Relay) tally() *pb.SubscribeRequest {
+	now := r.cfg.Clock()
+	if now.Sub(r.lastTally) < tickInterval {
+		return nil
+	}
+	r.lastTally = now
+	m := &pb.RelayTally{}
+	for _, t := range r.server.Inspector.Tallies() {
+		before := cmp.Or(r.reported.tallies[t.GetService()], &pb.ServiceTally{Service: t.GetService()})
+		if proto.Equal(before, t) {
+			continue
+		}
+		// Session changes are not retained, so a tally that has any is always sent.
+		r.reported.tallies[t.GetService()] = &pb.ServiceTally{
+			Service: t.GetService(), Subscribers: t.GetSubscribers(), Versions: t.GetVersions(), Denied: t.GetDenied(),
+		}
+		m.Services = append(m.Services, t)
+	}
+	if until := r.server.Acks.DeferredUntil(); until.After(now) && until.After(r.reported.deferredUntil) {
+		r.reported.deferredUntil, m.DeferredFor = until, durationpb.New(until.Sub(now))
+	}
+	if len(m.Services) == 0 && m.DeferredFor == nil {
+		return nil
+	}
+	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Tally{Tally: m}}
+}

@@ -1,0 +1,96 @@
+// Package controller reconciles services with their desired state and maintains the membership of
+// hosts and gateways. It runs as a leader task, with one worker per service. All its effects go
+// through the store, [Hosts] and [Gateways], so that the crash-point harness can intercept them.
+package controller
+
+import (
+	"context"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Hosts sends commands to hosts and reports their state. Commands are idempotent, and one that
+// returns an error may still have taken effect. Each carries the leader's epoch; a host rejects
+// epochs below the highest it has persisted.
+type Hosts interface {
+	// States returns the last reported state of every host seen by this leader, including disconnected
+	// ones, sorted by name.
+	States() []workload.HostState
+	// Changed returns a channel that is closed when States next changes.
+	Changed() <-chan struct{}
+	// Prepare fetches the artifact and checks that the command is executable and that the user and
+	// working directory exist.
+	Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error
+	// Assign makes the host keep a slot running. It returns nil once the host has persisted the
+	// assignment. A higher RestartGeneration replaces the process.
+	Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error
+	// Stop stops a slot. It returns nil once the host has persisted the command; the exit appears later
+	// in States. Stopping an unknown slot succeeds.
+	Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error
+	// Release lets a host that is shutting down exit. It has no effect on other hosts.
+	Release(ctx context.Context, e view.Epoch, host string, r service.Release) error
+}
+
+// Gateways distributes route tables to gateways and reports their state.
+type Gateways interface {
+	// Offer sets the table to send to current and future gateways, without blocking. t carries the
+	// leader's epoch. Offering the same table again resends it in full to gateways that have drifted.
+	Offer(t *routetable.Table)
+	// States returns every gateway seen by this leader, including disconnected ones, sorted by name.
+	States() []routing.GatewayState
+	// Changed returns a channel that is closed when States next changes.
+	Changed() <-chan struct{}
+}
+
+// Verdicts provides discovery's health verdicts for instances.
+type Verdicts interface {
+	Lookup(service, instance string) Verdict
+	// Changed returns a channel that is closed when any verdict next changes.
+	Changed() <-chan struct{}
+}
+
+// Verdict is an instance's eligibility for traffic under its service's health contract.
+type Verdict struct {
+	Ready bool
+	// WasReady is true if the instance has ever been ready. Clients route around later failures, so
+	// those need not block an operation.
+	WasReady bool
+	// NoEvidence is true if no reporter currently observes the instance. A ready instance stays ready.
+	NoEvidence bool
+	Reason     string // why the instance is not known to be ready
+}
+
+// noopVerdicts treats every instance as ready.
+type noopVerdicts struct{}
+
+func (noopVerdicts) Lookup(string, string) Verdict { return Verdict{Ready: true, WasReady: true} }
+
+func (noopVerdicts) Changed() <-chan struct{} { return nil }
+
+// Callers coordinates with the clients that pick instances from views.
+type Callers interface {
+	// ViewReflects reports whether the service's published view includes the routes of the given commit
+	// or a later one, and if not, why.
+	ViewReflects(service string, commit uint64) (reason string, ok bool)
+	// Withdraw removes instances from the view ahead of a planned stop.
+	Withdraw(service string, instances []string)
+	// StaleCallers returns the callers whose cached views may still include any of the instances.
+	MayPick(service string, instances []string) routing.StaleCallers
+	// Changed returns a channel that is closed when the result of ViewReflects may have changed.
+	Changed() <-chan struct{}
+}
+
+// noopCallers is used when no client routes by views.
+type noopCallers struct{}
+
+func (noopCallers) ViewReflects(string, uint64) (string, bool) { return "", true }
+
+func (noopCallers) Withdraw(string, []string) {}
+
+func (noopCallers) MayPick(string, []string) routing.StaleCallers { return routing.StaleCallers{} }
+
+func (noopCallers) Changed() <-chan struct{} { return nil }

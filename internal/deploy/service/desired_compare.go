@@ -1,0 +1,80 @@
+package service
+
+import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"reflect"
+	"slices"
+	"strconv"
+
+	"github.com/fairlead-platform/fairlead/internal/model/canonical"
+)
+
+// Digest identifies the template's content as "sha256:" and 64 hex digits. It is keyed, so that
+// it cannot be used to confirm a guessed environment. The field numbers are those of common.proto.
+func (t Template) Digest(key string) string {
+	mac := hmac.New(sha256.New, []byte(key))
+	mac.Write(canonical.Message{}.List(1, t.Command).Text(2, t.Artifact).Map(3, t.Env).Text(4, t.Dir).
+		Text(5, t.ReadyPath).Text(6, t.User).Int(7, int64(t.Concurrency)).
+		Duration(8, t.RequestTimeout).Duration(9, t.Drain).Duration(10, t.ReadyTimeout).
+		Text(11, t.Group).Text(12, t.Handover).Bool(13, t.Idempotent))
+	return "sha256:" + hex.EncodeToString(mac.Sum(nil))
+}
+
+// UpToDate reports whether deploying next would change nothing: it matches old, old has been applied,
+// and the serving revisions use its template. A different Force counts as a change.
+func UpToDate(old *Desired, next Desired, catalog Catalog, revs []Revision) bool {
+	if old == nil || old.Deleted || catalog.NeedsOperator != "" {
+		return false
+	}
+	if !sameIntent(*old, next) || catalog.ObservedGeneration != old.Generation {
+		return false
+	}
+	serves := func(name string) bool {
+		r, known := findRevision(revs, name)
+		return known && r.Template.equal(next.Template)
+	}
+	if next.Pinned() == "" && slices.ContainsFunc(catalog.Traffic, func(p TrafficShare) bool { return p.Percent > 0 && !serves(p.Revision) }) {
+		return false
+	}
+	return len(catalog.Traffic) > 0 && serves(catalog.Latest) && !next.Paused
+}
+
+// sameIntent reports whether a and b request the same state, ignoring author and generation.
+func sameIntent(a, b Desired) bool {
+	return a.Service == b.Service && a.Deleted == b.Deleted && a.Instances == b.Instances &&
+		a.RestartGeneration == b.RestartGeneration && a.Force == b.Force &&
+		slices.Equal(a.HostNames, b.HostNames) && slices.Equal(a.Traffic, b.Traffic) &&
+		a.Template.equal(b.Template)
+}
+
+func (t Template) equal(o Template) bool {
+	return reflect.DeepEqual(t.clone(), o.clone())
+}
+
+// Serving describes which revisions receive traffic.
+func (c Catalog) Serving() string {
+	var parts []TrafficShare
+	for _, p := range c.Traffic {
+		if p.Percent > 0 {
+			parts = append(parts, p)
+		}
+	}
+	switch len(parts) {
+	case 0:
+		return "no revision is serving " + c.Service
+	case 1:
+		return parts[0].Revision + " serves all traffic"
+	}
+	s := ""
+	for i, p := range parts {
+		if i > 0 {
+			s += ", "
+		}
+		s += p.Revision + " serves " + percentText(p.Percent)
+	}
+	return s
+}
+
+func percentText(n int) string { return strconv.Itoa(n) + "%" }

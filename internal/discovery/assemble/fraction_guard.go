@@ -1,0 +1,119 @@
+package assemble
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// GuardMode selects what the fraction guard does when too few instances are healthy.
+type GuardMode string
+
+const (
+	// ServeAll, the default, ignores health: all counted instances get equal weight, and the zone is
+	// marked as degraded.
+	ServeAll GuardMode = "serve-all"
+	// HoldForOperator retains the instances that were in rotation when the guard tripped, until an
+	// operator decides. See [Assembler.Decide].
+	HoldForOperator GuardMode = "hold"
+	// Honour ejects unhealthy instances even if none remain.
+	Honour GuardMode = "honour"
+)
+
+// GuardPolicy is a service's minimum healthy fraction.
+type GuardPolicy struct {
+	// Fraction applies per request group and zone, in thousandths. Zero means 500.
+	Fraction int       `json:"fraction,omitempty"`
+	Mode     GuardMode `json:"mode,omitempty"` // empty means serve-all
+}
+
+const (
+	// recoveryMargin is how far above the fraction a tripped guard resets, in thousandths. It prevents
+	// flapping.
+	recoveryMargin = 100
+	minZoneSize    = 3 // zones with fewer counted instances share a pool
+)
+
+// applyGuard selects the members of g that receive traffic. It runs after all verdicts, so that no
+// scoring bug can bypass it.
+func (a *Assembler) applyGuard(g *pool, members []Member, out *Assembly, states map[poolKey]guardState) view.ZoneStatus {
+	mark := view.ZoneStatus{Group: g.group, Zone: g.zone}
+	counted, in := make([]int32, 0, len(g.members)), make([]int32, 0, len(g.members))
+	for _, i := range g.members {
+		m := &members[i]
+		if !m.counted() {
+			continue
+		}
+		counted = append(counted, i)
+		if m.Verdict.InRotation() {
+			in = append(in, i)
+		}
+	}
+	mark.Counted, mark.InRotation = len(counted), len(in)
+	g.served = in
+	prev := a.previousState(g, members)
+	if !a.trips(len(in), len(counted), prev.tripped) {
+		if prev.tripped {
+			out.Untripped = append(out.Untripped, mark)
+		}
+		states[g.poolKey] = a.untrippedState(g, members, in)
+		return mark
+	}
+	holdMode := a.Policy.Mode == HoldForOperator
+	honoured := a.Policy.Mode == Honour || holdMode && prev.decision == Accepted
+	mark.DegradedConfidence = !honoured
+	if !prev.tripped {
+		out.Tripped = append(out.Tripped, mark)
+	}
+	prev.tripped = true
+	switch {
+	case honoured:
+	case holdMode:
+		if prev.served == nil { // the previous rotation is unknown, so retain all
+			prev.served = idsOf(members, counted)
+		}
+		g.served = slices.DeleteFunc(counted, func(i int32) bool { return !prev.served[members[i].ID] && !members[i].Verdict.InRotation() })
+	default:
+		g.served = counted
+	}
+	prev.mark, prev.numServed, prev.pooled = mark, len(g.served), a.pooledZones(g, members)
+	states[g.poolKey] = prev
+	return mark
+}
+
+// guardState is the state of a pool's fraction guard between assemblies.
+type guardState struct {
+	tripped   bool
+	served    map[string]bool // hold mode: IDs in rotation before the trip; nil if unknown
+	decision  Decision
+	covers    map[string]bool // IDs whose ejection was accepted; nil means all
+	pooled    map[string]bool // the small zones in this pool; nil if unknown
+	mark      view.ZoneStatus
+	numServed int
+}
+
+func idsOf(members []Member, indexes []int32) map[string]bool {
+	out := make(map[string]bool, len(indexes))
+	for _, i := range indexes {
+		out[members[i].ID] = true
+	}
+	return out
+}
+
+func (a *Assembler) untrippedState(g *pool, members []Member, in []int32) guardState {
+	if a.Policy.Mode != HoldForOperator {
+		return guardState{}
+	}
+	return guardState{served: idsOf(members, in), pooled: a.pooledZones(g, members)}
+}
+
+// trips reports whether too few instances are healthy. A tripped guard needs recoveryMargin more to
+// reset.
+func (a *Assembler) trips(in, counted int, tripped bool) bool {
+	fraction := cmp.Or(a.Policy.Fraction, view.DefaultGuardFloor)
+	if tripped {
+		fraction = min(fraction+recoveryMargin, 1000)
+	}
+	return counted > 0 && in*1000 < fraction*counted
+}

@@ -1,0 +1,92 @@
+package assemble
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Decision is an operator's response to a guard that tripped in hold mode.
+type Decision string
+
+const (
+	Undecided Decision = ""
+	// Accepted removes the unhealthy instances from rotation.
+	Accepted Decision = "accepted"
+	// Declined keeps the unhealthy instances in rotation.
+	Declined Decision = "declined"
+)
+
+// TrippedGuard describes a tripped fraction guard for one request group in a zone or a pool of small
+// zones.
+type TrippedGuard struct {
+	view.ZoneStatus
+	// Served is the number of endpoints that still receive traffic.
+	Served   int
+	Decision Decision
+	// Retained lists the instances in rotation before the trip, sorted. It is set only in hold mode.
+	Retained []string
+	// Covers lists the instances to which an inherited acceptance applies, sorted. Empty means all.
+	Covers []string
+}
+
+// TrippedGuards returns the tripped guards, sorted by group and zone.
+func (a *Assembler) TrippedGuards() (all []TrippedGuard) {
+	for _, m := range a.last {
+		if !m.tripped {
+			continue
+		}
+		g := TrippedGuard{ZoneStatus: m.mark, Served: m.numServed}
+		if a.Policy.Mode == HoldForOperator {
+			g.Decision, g.Retained = m.decision, slices.Sorted(maps.Keys(m.served))
+			g.Covers = slices.Sorted(maps.Keys(m.covers))
+		}
+		all = append(all, g)
+	}
+	slices.SortFunc(all, func(x, y TrippedGuard) int { return cmp.Or(cmp.Compare(x.Group, y.Group), cmp.Compare(x.Zone, y.Zone)) })
+	return all
+}
+
+// updateTripCounts refreshes the instance counts of a tripped guard.
+func (a *Assembler) updateTripCounts(mark view.ZoneStatus) {
+	at := poolKey{mark.Group, mark.Zone}
+	m := a.last[at]
+	if m.mark = mark; !mark.DegradedConfidence { // only healthy instances are served
+		m.numServed = mark.InRotation
+	}
+	a.last[at] = m
+}
+
+// Decide applies an operator's decision to a guard tripped in hold mode, and returns false if there
+// is none. The decision lasts until the guard resets, and moves with a zone that joins or leaves the
+// pool of small zones.
+func (a *Assembler) Decide(group, zone string, d Decision) bool {
+	at := poolKey{group, zone}
+	m := a.last[at]
+	if !m.tripped || a.Policy.Mode != HoldForOperator {
+		return false
+	}
+	m.decision, m.covers = d, nil
+	a.last[at] = m
+	return true
+}
+
+// Restore loads a trip that another Assembler returned from TrippedGuards.
+func (a *Assembler) Restore(g TrippedGuard) {
+	m := guardState{tripped: true, served: make(map[string]bool, len(g.Retained)), decision: g.Decision, mark: g.ZoneStatus, numServed: g.Served}
+	for _, id := range g.Retained {
+		m.served[id] = true
+	}
+	for _, id := range g.Covers {
+		if m.covers == nil {
+			m.covers = map[string]bool{}
+		}
+		m.covers[id] = true
+	}
+	if a.last == nil {
+		a.last = map[poolKey]guardState{}
+	}
+	a.last[poolKey{g.Group, g.Zone}] = m
+}

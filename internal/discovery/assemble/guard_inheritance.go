@@ -1,0 +1,108 @@
+package assemble
+
+// previousState returns a pool's guard state from the last assembly. In hold mode, a zone that joins
+// or leaves the pool of small zones keeps its operator decision, as long as that decision covers all
+// unhealthy instances.
+func (a *Assembler) previousState(g *pool, members []Member) guardState {
+	prev := a.last[g.poolKey]
+	if a.Policy.Mode != HoldForOperator {
+		return prev
+	}
+	if a.membersMoved(g, members) {
+		return a.inheritState(g, members)
+	}
+	return prev.recheckDecision(g, members)
+}
+
+// previousPool returns the state and key of the pool that last contained a zone, if any.
+func (a *Assembler) previousPool(group, zone string) (m guardState, at poolKey, known bool) {
+	at = poolKey{group, zone}
+	if m, known = a.last[at]; known {
+		return m, at, true
+	}
+	at = poolKey{group: group}
+	m, known = a.last[at]
+	return m, at, known && m.pooled[zone]
+}
+
+// pooledZones returns the zones in the pool of small zones. It returns nil for other pools and
+// outside hold mode.
+func (a *Assembler) pooledZones(g *pool, members []Member) map[string]bool {
+	if a.Policy.Mode != HoldForOperator || g.zone != "" {
+		return nil
+	}
+	zones := map[string]bool{}
+	for _, i := range g.members {
+		zones[members[i].Zone] = true
+	}
+	return zones
+}
+
+// membersMoved reports whether any member of g was previously in another pool.
+func (a *Assembler) membersMoved(g *pool, members []Member) bool {
+	for _, i := range g.members {
+		if _, at, known := a.previousPool(g.group, members[i].Zone); known && at != g.poolKey {
+			return true
+		}
+	}
+	return false
+}
+
+// inheritState derives a pool's guard state from its members' previous pools.
+func (a *Assembler) inheritState(g *pool, members []Member) guardState {
+	next := guardState{served: map[string]bool{}, covers: map[string]bool{}}
+	needsDecision, declined, accepted := false, false, false
+	for _, i := range g.members {
+		m := &members[i]
+		if !m.counted() {
+			continue
+		}
+		prev, _, known := a.previousPool(g.group, m.Zone)
+		if !known {
+			prev = guardState{}
+		}
+		wasAccepted := prev.tripped && prev.decision == Accepted && (prev.covers == nil || prev.covers[m.ID])
+		served := !known || prev.served == nil || prev.served[m.ID]
+		switch out := !m.Verdict.InRotation(); {
+		case out && wasAccepted:
+			next.covers[m.ID], accepted = true, true
+		case out && !served: // already ejected
+			next.covers[m.ID] = true
+		case !out || prev.tripped && prev.decision == Declined:
+			next.served[m.ID] = true
+			declined = declined || out
+		default:
+			next.served[m.ID], needsDecision = true, true
+		}
+	}
+	switch {
+	case needsDecision:
+	case declined:
+		next.decision = Declined
+	case accepted:
+		next.decision = Accepted
+		return next
+	}
+	next.covers = nil
+	return next
+}
+
+// recheckDecision resets an inherited acceptance if it does not cover every unhealthy instance. The
+// uncovered ones stay in rotation until an operator decides.
+func (m guardState) recheckDecision(g *pool, members []Member) guardState {
+	if m.decision != Accepted || m.covers == nil {
+		return m
+	}
+	served, needsDecision := map[string]bool{}, false
+	for _, i := range g.members {
+		x := &members[i]
+		if covered := m.covers[x.ID]; x.counted() && (x.Verdict.InRotation() || !covered) {
+			served[x.ID] = true
+			needsDecision = needsDecision || !x.Verdict.InRotation()
+		}
+	}
+	if needsDecision {
+		m.decision, m.served, m.covers = Undecided, served, nil
+	}
+	return m
+}

@@ -1,0 +1,275 @@
+package eligibility
+
+// Params is a prepared contract with the service-wide context needed for evaluation.
+type Params struct {
+	Contract
+	// ProberName returns a prober's display name. If nil, the handle is shown.
+	ProberName func(prober uint32) string
+	// LeaderSince is the tick at which the current leader started to receive evidence. Reporters need
+	// time to reconnect after it.
+	LeaderSince int64
+	// LastTraffic is the last tick with request results for any instance of the service.
+	LastTraffic int64
+
+	decay decay
+	steps []Permille // at least two; the last is 1000
+}
+
+// Prepare returns the parameters for c, which must have passed [Contract.Validate].
+func Prepare(c Contract) *Params {
+	t := &Params{Contract: c, decay: decayForHalfLife(c.HalfLife), steps: c.Steps}
+	if len(t.steps) < 2 {
+		t.steps = defaultSteps
+	}
+	return t
+}
+
+const outcomeWait = 2 // seconds for a busy instance's clients to notice a closed port
+
+// Change is a transition of an instance's verdict, rule or weight.
+type Change struct {
+	From, To           Verdict
+	FromRule, Rule     Rule
+	Quarantined        bool // this change started a quarantine
+	FromWeight, Weight Permille
+}
+
+// Advance records one tick of evidence and then calls [State.Evaluate].
+func (s *State) Advance(c *Params, e Evidence, f Facts, now int64) (ch Change, changed bool, due int64) {
+	s.observe(c, e, now)
+	return s.Evaluate(c, f, now)
+}
+
+// Evaluate updates the verdict from the recorded evidence. It returns the change, if any, and the
+// tick at which it must be called again even if no evidence arrives.
+func (s *State) Evaluate(c *Params, f Facts, now int64) (ch Change, changed bool, due int64) {
+	s.EvaluatedAt = now
+	ch = Change{From: s.Verdict, FromRule: s.Rule, FromWeight: s.Weight}
+	if s.Rule.isFact() && !f.ejects() {
+		s.resume(now)
+	}
+	a := s.assess(c, now)
+	ch.To, ch.Rule, ch.Weight = s.decide(c, f, &a, now)
+	s.NeedsTrial = s.NeedsTrial || ch.Rule == FailingRequests
+	wasIn, isIn := ch.From.inRotation(ch.FromRule), ch.To.inRotation(ch.Rule)
+	if wasIn != isIn && ch.FromRule.IsEvidenceBased() && ch.Rule.IsEvidenceBased() && s.recordFlap(now) {
+		s.quarantine(now)
+		ch.To, ch.Rule, ch.Weight, ch.Quarantined = Ineligible, Quarantined, 0, true
+		isIn = false
+	}
+	if wasIn != isIn {
+		s.onRotationChange(isIn, now)
+	}
+	moved := ch.To != ch.From || ch.Rule != ch.FromRule
+	if moved {
+		s.Since = now
+	}
+	changed = moved || ch.Weight != ch.FromWeight
+	s.Verdict, s.Rule, s.Weight = ch.To, ch.Rule, ch.Weight
+	if s.advanceRamp(c, &a, now) {
+		changed = true
+	}
+	if changed { // one change can lead to another at the next tick
+		return ch, true, now + 1
+	}
+	return ch, false, s.nextDue(c, now)
+}
+
+// lastSampleAt returns the tick of the latest sample of any signal.
+func (s *State) lastSampleAt() int64 {
+	return max(s.Probes.Last, s.Self.At, s.Outcomes.Last, s.Outcomes.Refused)
+}
+
+// onRotationChange resets recovery and ramp progress when the instance enters or leaves rotation.
+func (s *State) onRotationChange(in bool, now int64) {
+	s.HealthySince = 0
+	s.Step, s.StepSince = 0, now
+	if in {
+		s.Ready = true
+	} else {
+		s.TrialSince = 0
+	}
+}
+
+// resume restores the verdict that ejectByFact saved.
+func (s *State) resume(now int64) {
+	s.Verdict, s.Rule, s.HealthySince = s.Saved.Verdict, s.Saved.Rule, 0
+	if s.Verdict.inRotation(s.Rule) {
+		s.Weight = 1000
+	}
+	s.dropOldOutcomes(now)
+}
+
+// dropOldOutcomes discards request results from before the ejection, which no longer reflect the
+// instance's health.
+func (s *State) dropOldOutcomes(now int64) {
+	if s.Outcomes.Last < now {
+		s.Outcomes.reset(now)
+	}
+}
+
+// ejectByFact ejects the instance and saves its evidence-based verdict for resume.
+func (s *State) ejectByFact(rule Rule) (Verdict, Rule, Permille) {
+	switch {
+	case s.Rule.isFact():
+	case s.Rule == HalfOpen: // an interrupted trial must be repeated
+		s.Saved = Decision{Ineligible, FailingRequests}
+	default:
+		s.Saved = Decision{s.Verdict, s.Rule}
+	}
+	return Ineligible, rule, 0
+}
+
+// decide returns the verdict, rule and weight. The first matching rule wins.
+func (s *State) decide(c *Params, f Facts, a *assessment, now int64) (Verdict, Rule, Permille) {
+	switch {
+	case f.Exited:
+		return s.ejectByFact(Exited)
+	case f.LeaseExpired:
+		return s.ejectByFact(LeaseExpired)
+	case f.OperatorEjected:
+		return s.ejectByFact(OperatorEjected)
+	case s.Rule != Starting && s.lastSampleAt() < c.LeaderSince && now-c.LeaderSince <= int64(c.StaleAfter):
+		return s.Verdict, s.Rule, s.Weight // keep the stored verdict until the new leader has evidence
+	}
+	rule, eject := s.ejectionRule(c, a, now)
+	switch {
+	case eject && s.Rule == Starting:
+		return Unknown, Starting, 0 // never in rotation, so there is nothing to eject
+	case eject && !s.quarantined(now):
+		s.HealthySince = 0
+		return Ineligible, rule, 0
+	case eject:
+		s.HealthySince = 0
+		return Ineligible, Quarantined, 0
+	case s.Rule == Starting:
+		return s.decideStarting(c, a, now)
+	case s.Verdict == Ineligible:
+		return s.decideRecovery(c, a, now)
+	}
+	return s.decideInRotation(c, a, now)
+}
+
+// ejectionRule returns the first evidence-based rule that ejects the instance, if any.
+func (s *State) ejectionRule(c *Params, a *assessment, now int64) (Rule, bool) {
+	switch {
+	case s.Probes.Refused != 0 && !a.probesStale && s.probeRefusalsCount():
+		return ProbeConnectionRefused, true
+	case s.Outcomes.Refused != 0 && now-s.Outcomes.Refused <= int64(c.StaleAfter):
+		return ClientConnectionRefused, true
+	case !a.selfStale && s.Self.Draining:
+		return SelfReportedDraining, true
+	case !a.selfStale && !s.Self.Ready:
+		return SelfReportedUnready, true
+	case !a.selfStale && s.Self.Down:
+		return DependencyDown, true
+	case a.blocker(c) == NotBlocked:
+		return FailingRequests, true
+	case a.probesFailing(c, s) && !s.probesOverruled() && (c.probesCanEject() || a.outcomesAgree(c)):
+		return FailingProbes, true
+	case a.failingWithoutProbes(c, s, now):
+		return FailingWithoutProbes, true
+	case a.allStale && c.FailWhenStale && now-s.RegisteredAt > int64(c.StaleAfter):
+		return FailWhenStale, true
+	}
+	return 0, false
+}
+
+// decideStarting evaluates an instance that has never been in rotation.
+func (s *State) decideStarting(c *Params, a *assessment, now int64) (Verdict, Rule, Permille) {
+	waited := now-s.RegisteredAt > int64(c.StaleAfter)
+	switch {
+	case c.Profile.Probe && !a.probesStale && a.lastProbesPassed(s):
+	case c.Profile.Probe && a.probesStale && s.Probes.At == 0 && waited && !a.selfStale: // never probed: rely on the self-report
+	case !c.Profile.Probe && c.Profile.Self && !a.selfStale:
+	case !c.Profile.Probe && !c.Profile.Self: // outcomes are the only signal, and they need traffic
+	default:
+		return Unknown, Starting, 0
+	}
+	return s.decideInRotation(c, a, now)
+}
+
+// decideRecovery evaluates an ejected instance to which no ejection rule applies any longer.
+func (s *State) decideRecovery(c *Params, a *assessment, now int64) (Verdict, Rule, Permille) {
+	if !s.appearsHealthy(c, a) {
+		s.HealthySince = 0
+		return s.stayEjected(now)
+	}
+	if s.HealthySince == 0 {
+		s.HealthySince = now
+	}
+	if now-s.HealthySince < int64(c.RecoveryPeriod) || s.quarantined(now) {
+		return s.stayEjected(now)
+	}
+	if c.Profile.Outcomes && (s.NeedsTrial || s.ejectedByOutcomes()) {
+		s.TrialSince, s.TrialOK = now, 0
+		s.Outcomes.reset(now)
+		return Degraded, HalfOpen, 1000
+	}
+	s.dropOldOutcomes(now)
+	return s.decideInRotation(c, a, now)
+}
+
+func (s *State) stayEjected(now int64) (Verdict, Rule, Permille) {
+	if s.quarantined(now) {
+		return Ineligible, Quarantined, 0
+	}
+	return Ineligible, s.Rule, 0
+}
+
+// ejectedByOutcomes reports whether recovery must be verified with real requests. This includes
+// quarantine, whose original cause is not recorded.
+func (s *State) ejectedByOutcomes() bool {
+	switch s.Rule {
+	case FailingRequests, ClientConnectionRefused, FailingWithoutProbes, Quarantined:
+		return true
+	}
+	return false
+}
+
+// appearsHealthy reports whether fresh evidence shows that an ejected instance is healthy. If probes
+// are stale, a self-report can reverse an ejection that a self-report caused.
+func (s *State) appearsHealthy(c *Params, a *assessment) bool {
+	if c.Profile.Probe && !(a.probesStale && s.Rule.isSelfReported()) {
+		return !a.probesStale && a.probeFailureRate < c.RecoveryThreshold && a.lastProbesPassed(s)
+	}
+	if c.Profile.Self {
+		return !a.selfStale && s.Self.Ready
+	}
+	return true // outcomes are the only signal; the trial will test them
+}
+
+// decideInRotation returns the verdict, rule and weight of an instance that is not ejected.
+func (s *State) decideInRotation(c *Params, a *assessment, now int64) (Verdict, Rule, Permille) {
+	if s.TrialSince != 0 {
+		if !s.trialPassed(c, now) {
+			return Degraded, HalfOpen, 1000
+		}
+		s.TrialSince, s.NeedsTrial, s.StepSince = 0, false, now
+	}
+	dependencyWeight := Permille(1000)
+	if !a.selfStale {
+		dependencyWeight = max(1000-s.Self.Worst, minWeight)
+	}
+	switch {
+	case a.allStale && s.Rule != Starting:
+		return Unknown, NoRecentEvidence, 1000
+	case a.degraded(c, s):
+		return Degraded, ElevatedErrors, min(max(roundWeight(1000-a.errorRate), c.MinWeightOnErrors), dependencyWeight)
+	case a.probesFailing(c, s) && !s.probesOverruled(): // the contract does not let probes eject alone
+		return Degraded, FailingProbesOnly, min(max(roundWeight(1000-a.probeFailureRate), c.MinWeightOnProbeFailure), dependencyWeight)
+	case dependencyWeight < 1000:
+		return Degraded, DependencyDegraded, roundWeight(dependencyWeight)
+	case a.probesFailing(c, s), s.Probes.Refused != 0 && !a.probesStale:
+		return Eligible, ProbesOverruled, 1000
+	case a.probersDisagree(c, s):
+		return Eligible, ProbersDisagree, 1000
+	}
+	return Eligible, Serving, 1000
+}
+
+// minWeight is the lowest weight of a degraded instance, so that it still receives traffic.
+const minWeight = 100
+
+// roundWeight rounds to the nearest 10%, so that the weight does not change on every tick.
+func roundWeight(w Permille) Permille { return max((w+50)/100*100, minWeight) }

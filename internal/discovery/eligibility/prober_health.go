@@ -1,0 +1,67 @@
+package eligibility
+
+// ProberHealth tracks one prober's results over the last interval. If most of its targets fail at
+// once, the prober itself is probably broken or partitioned.
+type ProberHealth struct {
+	interval int64
+	latest   map[uint32]targetResult // keyed by instance handle
+	failed   int
+	swept    int64 // tick at which expired results were last removed
+}
+
+type targetResult struct {
+	at     int64
+	failed bool
+}
+
+// minSuspectTargets is the number of targets below which a failing majority could be chance.
+const minSuspectTargets = 5
+
+// NewProberHealth returns a tracker for a prober with the given probe interval in seconds.
+func NewProberHealth(interval int) *ProberHealth {
+	return &ProberHealth{interval: int64(interval), latest: map[uint32]targetResult{}}
+}
+
+// Observe records a probe result. Record all results of a tick before calling Suspect, so that
+// simultaneous failures are considered together.
+func (w *ProberHealth) Observe(instance uint32, r Result, now int64) {
+	if w.failed > 0 && w.latest[instance].failed {
+		w.failed--
+	}
+	g := targetResult{now, r != Good}
+	w.latest[instance] = g
+	if g.failed {
+		w.failed++
+	}
+}
+
+func (w *ProberHealth) drop(instance uint32) {
+	if w.latest[instance].failed {
+		w.failed--
+	}
+	delete(w.latest, instance)
+}
+
+// Suspect reports whether the prober saw over half of five or more targets
+// fail within one interval.
+func (w *ProberHealth) Suspect(now int64) bool {
+	if 2*w.failed <= minSuspectTargets && now-w.swept < w.interval {
+		return false // too few failures, whichever results have expired
+	}
+	failed, total := w.Counts(now)
+	return total >= minSuspectTargets && 2*failed > total
+}
+
+// Counts returns the number of failed and total targets probed within the interval.
+func (w *ProberHealth) Counts(now int64) (failed, total int) {
+	if now == w.swept {
+		return w.failed, len(w.latest)
+	}
+	w.swept = now
+	for i, g := range w.latest {
+		if now-g.at > w.interval {
+			w.drop(i)
+		}
+	}
+	return w.failed, len(w.latest)
+}

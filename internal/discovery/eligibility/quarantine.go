@@ -1,0 +1,51 @@
+package eligibility
+
+const (
+	flapLimit       = 5              // this many changes within FlapWindow start a quarantine
+	quarantineMin   = int64(60)      // seconds; doubles on each repeat
+	quarantineMax   = int64(30 * 60) // seconds
+	quarantineReset = 60 * 60        // seconds without quarantine until the duration resets
+)
+
+// FlapWindow is the period over which moves in and out of rotation are counted, in seconds.
+const FlapWindow = 10 * 60
+
+// Quarantine keeps a flapping instance out of rotation.
+type Quarantine struct {
+	Until int64 // expiry tick; 0 if never quarantined
+	Level uint8 // number of times the duration has doubled
+}
+
+// recordFlap records a move in or out of rotation and reports whether the limit is reached.
+func (s *State) recordFlap(now int64) bool {
+	copy(s.Flaps[:], s.Flaps[1:])
+	s.Flaps[flapLimit-1] = now
+	return s.Flaps[0] != 0 && now-s.Flaps[0] < FlapWindow
+}
+
+// RecentFlaps returns the number of evidence-based moves in or out of rotation within [FlapWindow],
+// up to five.
+func (s *State) RecentFlaps(now int64) (n int) {
+	for _, t := range s.Flaps {
+		if t != 0 && now-t < FlapWindow {
+			n++
+		}
+	}
+	return n
+}
+
+func (s *State) quarantined(now int64) bool { return now < s.Quarantine.Until }
+
+// quarantine starts a quarantine, doubling the duration if the previous one was recent, and resets
+// the flap count.
+func (s *State) quarantine(now int64) {
+	q := &s.Quarantine
+	switch {
+	case q.Until == 0 || now-q.Until >= quarantineReset:
+		q.Level = 0
+	case quarantineMin<<q.Level < quarantineMax:
+		q.Level++
+	}
+	q.Until = now + min(quarantineMin<<q.Level, quarantineMax)
+	s.Flaps = [flapLimit]int64{}
+}

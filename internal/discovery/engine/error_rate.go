@@ -1,0 +1,70 @@
+package engine
+
+import (
+	"math"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+)
+
+// errorRate tracks a service's overall request failures. Failures spread evenly across instances
+// eject none of them, so they need their own alert.
+type errorRate struct {
+	results, failed float64 // exponentially decayed counts
+	failingTicks    int     // consecutive ticks in which at least half failed
+	alerting        bool
+}
+
+const (
+	errorRateDecay       = 0.875 // per tick
+	errorRateMinRequests = 50    // decayed count needed to raise an alert
+	errorRateAlertTicks  = 10    // long enough for a single bad instance to be ejected first
+)
+
+// checkErrorRates raises and resolves HighErrorRate alerts.
+func (t *term) checkErrorRates(tick evidence.Tick) {
+	for _, row := range tick.Rows {
+		if len(row.Outcomes) == 0 {
+			continue
+		}
+		name, known := t.eval.ServiceOf(row.Instance)
+		if !known {
+			continue
+		}
+		f := &t.services.get(name).errors
+		for _, o := range row.Outcomes {
+			f.results += float64(o.OK) + float64(o.Failed)
+			f.failed += float64(o.Failed)
+		}
+	}
+	for name, s := range t.services {
+		f := &s.errors
+		if f.advance() {
+			t.alerts.raise(name, newAlert(ReasonHighErrorRate,
+				"{percent}% of requests are failing, evenly across instances. Check the latest "+
+					"deployment and shared dependencies.", "percent", math.Round(100*f.failed/f.results)))
+		} else {
+			t.alerts.resolve(name, ReasonHighErrorRate)
+		}
+		if f.results < 1 && !f.alerting {
+			*f = errorRate{}
+		}
+	}
+}
+
+// advance completes a tick and reports whether the alert is active. It stays active until fewer than
+// a quarter of requests fail or traffic almost stops.
+func (f *errorRate) advance() bool {
+	mostFailed := f.results >= errorRateMinRequests && 2*f.failed >= f.results
+	f.failingTicks++
+	if !mostFailed {
+		f.failingTicks = 0
+	}
+	switch {
+	case f.failingTicks >= errorRateAlertTicks:
+		f.alerting = true
+	case f.results < errorRateMinRequests/10 || 4*f.failed < f.results:
+		f.alerting = false
+	}
+	f.results, f.failed = f.results*errorRateDecay, f.failed*errorRateDecay
+	return f.alerting
+}

@@ -1,0 +1,102 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+)
+
+// recentEvidenceTicks is how long undeclared evidence counts as a mismatch. It must exceed the
+// 10-tick interval at which healthy traffic is reported.
+const recentEvidenceTicks = 25
+
+// ProfileMismatch is an evidence class for which a service's capability profile disagrees with the
+// evidence received.
+type ProfileMismatch struct {
+	Class string // probes, self or outcomes
+	Text  string // the problem and its fix
+}
+
+// Mismatch descriptions, keyed by evidence class.
+var (
+	undeclaredEvidenceText = map[string]string{
+		"self":     "instances send self-reports, which are ignored because the capability profile omits them: set profile.self to true in the health contract",
+		"outcomes": "callers report request outcomes, which are ignored because the capability profile omits them: set profile.outcomes to true in the health contract",
+	}
+	missingEvidenceText = map[string]string{
+		"probes": "the capability profile expects probes, but no results were received: start a prober that can reach the service (see `fairlead cluster probers`), or set profile.probe to false in the health contract",
+		"self":   "the capability profile expects self-reports, but none were received: make the instances send them, or set profile.self to false in the health contract",
+	}
+)
+
+// noOutcomesText is a note and not a mismatch, because an idle service also has no outcomes.
+const noOutcomesText = "outcomes: none received; the service is idle, or its callers do not use a gateway, resolver or agent"
+
+// profileMismatches returns a service's mismatches, and whether outcomes are declared but were never
+// received.
+func (t *term) profileMismatches(name string) (out []ProfileMismatch, noOutcomes bool) {
+	declared := t.settings.declared(name).Profile
+	for _, class := range t.ingest.Undeclared(name, recentEvidenceTicks).Without(declared).Signals() {
+		out = append(out, ProfileMismatch{class, undeclaredEvidenceText[class]})
+	}
+	seen, longEnough := t.eval.ReceivedSignals(name)
+	if !longEnough {
+		return out, false
+	}
+	for _, class := range declared.Without(seen).Signals() {
+		if text := missingEvidenceText[class]; text != "" {
+			out = append(out, ProfileMismatch{class, text})
+		} else {
+			noOutcomes = true
+		}
+	}
+	return out, noOutcomes
+}
+
+// CapabilityMismatches compares a service's capability profile with the evidence received.
+func (e *Engine) CapabilityMismatches(name string) (out []ProfileMismatch) {
+	e.withTerm(func(t *term) { out, _ = t.profileMismatches(name) })
+	return out
+}
+
+// profileFindings returns the mismatches and notes on a service's profile as display lines.
+func (t *term) profileFindings(name string) (lines []string) {
+	all, noOutcomes := t.profileMismatches(name)
+	for _, m := range all {
+		lines = append(lines, m.Text)
+	}
+	if noOutcomes {
+		lines = append(lines, noOutcomesText)
+	}
+	return lines
+}
+
+// describeSelfReports returns display lines for each instance's self-report, keyed by instance ID.
+func (t *term) describeSelfReports(name string) map[string][]string {
+	out := map[string][]string{}
+	declared := map[string]eligibility.Dependency{} // by name
+	for _, d := range t.settings.effective(name).Dependencies {
+		declared[d.Name] = d
+	}
+	for _, x := range t.reg.ByService(name) {
+		r := t.inventory.Readiness(x.ID)
+		if d := r.Detail; d != "" && r.State == workload.InstanceStarting {
+			out[x.ID] = append(out[x.ID], "self: host reports: "+d)
+		}
+		for _, d := range r.SelfReport.Dependencies {
+			line := fmt.Sprintf("self: %s degraded by %d.%d%%", d.Name, d.Degraded/10, d.Degraded%10)
+			if d.Detail != "" {
+				line += fmt.Sprintf(" (%s)", d.Detail)
+			}
+			if c, ok := declared[d.Name]; ok {
+				line += fmt.Sprintf("; authority %s", cmp.Or(c.Effect, eligibility.Weight))
+			} else {
+				line += "; ignored because the health contract does not declare it"
+			}
+			out[x.ID] = append(out[x.ID], line)
+		}
+	}
+	return out
+}

@@ -1,0 +1,324 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+const (
+	// warmupTicks are replayed under the current contract before the window, to restore the scores.
+	warmupTicks = 1800
+	// sameEventTicks is the maximum distance at which ejections or guard trips under two contracts
+	// count as the same event.
+	sameEventTicks = 60
+)
+
+// ReplayResult describes what a proposed health contract would have done with the retained evidence.
+type ReplayResult struct {
+	From, To time.Time
+	// Seconds is the part of the window in which the service had instances, and Lost the part of that
+	// without retained evidence.
+	Seconds, Lost int
+	// Recorded counts the actual transitions in the window, and Reproduced those that a replay of the
+	// current contract also yields.
+	Recorded, Reproduced int
+	Removals             []Removal // chronological
+	AvoidedRemovals      []Removal // under the current contract but not the proposed one
+	Trips                []GuardTrip
+}
+
+// Removal is an ejection that occurred during a replay.
+type Removal struct {
+	Instance string
+	At       time.Time
+	Rule     eligibility.Rule
+	Reason   string
+	// AlsoCurrent is true if the current contract also ejected the instance.
+	AlsoCurrent bool
+}
+
+// GuardTrip is a fraction guard trip that occurred during a replay.
+type GuardTrip struct {
+	At                  time.Time
+	Group, Zone         string
+	InRotation, Counted int
+	AlsoCurrent         bool
+}
+
+// HasRegressions reports whether the proposed contract causes an ejection or guard trip that the
+// current one does not.
+func (t ReplayResult) HasRegressions() bool {
+	return slices.ContainsFunc(t.Removals, func(r Removal) bool { return !r.AlsoCurrent }) ||
+		slices.ContainsFunc(t.Trips, func(r GuardTrip) bool { return !r.AlsoCurrent })
+}
+
+// Inconclusive returns a reason if too much evidence is missing to rule out regressions, and
+// otherwise "". Any regressions found are still valid.
+func (t ReplayResult) Inconclusive() string {
+	if replayed := t.Seconds - t.Lost; 2*replayed < t.Seconds {
+		return fmt.Sprintf("in the %d s window, %d s of evidence is missing, so regressions cannot be ruled out", t.Seconds, t.Lost)
+	}
+	return ""
+}
+
+// ReplayContract evaluates a proposed contract against retained evidence, going back by since.
+func (e *Engine) ReplayContract(ctx context.Context, name string, c eligibility.Contract, since time.Duration) (ReplayResult, error) {
+	t := e.currentTerm()
+	if t == nil {
+		return ReplayResult{}, errcode.New(errcode.Unavailable, "retry in a few seconds", "cannot replay evidence: discovery is still starting")
+	}
+	t.mu.Lock()
+	c = t.settings.adjust(name, c)
+	t.mu.Unlock()
+	seconds := int64(since / time.Second)
+	past, records, err := t.loadReplayInput(ctx, name, seconds)
+	if err != nil {
+		return ReplayResult{}, err
+	}
+	if len(past.Members) == 0 {
+		return ReplayResult{}, errcode.New(errcode.NotFound, "", "service %s has no retained evidence", name)
+	}
+	timeOf := tickClock(records, past.To, e.cfg.Now())
+	base, proposed := evaluate.Replay(past), evaluate.DryRun(past, c)
+	from := min(firstTick(past, seconds), past.From)
+	out := ReplayResult{From: timeOf(from), To: timeOf(past.To), Seconds: int(past.To - from + 1)}
+	out.Lost = out.Seconds - countRetainedTicks(past)
+	out.Recorded, out.Reproduced = countReproduced(base, records, past)
+	currentRemovals, proposedRemovals := removals(base, timeOf), removals(proposed, timeOf)
+	for i, r := range proposedRemovals {
+		proposedRemovals[i].AlsoCurrent = slices.ContainsFunc(currentRemovals, r.same)
+	}
+	for _, r := range currentRemovals {
+		if !slices.ContainsFunc(proposedRemovals, r.same) {
+			out.AvoidedRemovals = append(out.AvoidedRemovals, r)
+		}
+	}
+	out.Removals, out.Trips = proposedRemovals, trips(proposed, base, timeOf)
+	return out, nil
+}
+
+// firstTick returns the first tick of the window in which the service had instances, regardless of
+// retained evidence.
+func firstTick(past evaluate.History, seconds int64) int64 {
+	born := past.To
+	for _, m := range past.Members {
+		born = min(born, m.RegisteredAt)
+	}
+	return max(past.To-seconds+1, born, 1)
+}
+
+// loadReplayInput loads a service's retained evidence, transitions and earlier contracts.
+func (t *term) loadReplayInput(ctx context.Context, name string, seconds int64) (evaluate.History, []history.Record, error) {
+	t.mu.Lock()
+	past := evaluate.History{Service: name, Contract: t.settings.effective(name), Guard: t.settings.policy(name).Guard.Policy(), To: t.eval.Now()}
+	registered := t.eval.Registrations(name)
+	t.mu.Unlock()
+	past.From = max(past.To-seconds+1, 1)
+	retained, err := t.archiver.Evidence.LoadService(ctx, past.From-warmupTicks, name)
+	if err != nil && len(retained.Ticks) == 0 {
+		return past, nil, fmt.Errorf("cannot read the evidence of service %s: %w", name, err)
+	}
+	past.Ticks = retained.Ticks
+	slices.SortFunc(past.Ticks, func(a, b evidence.Tick) int { return cmp.Compare(a.Number, b.Number) })
+	if len(past.Ticks) > 0 { // the window cannot start before the retained evidence
+		past.From = max(past.From, past.Ticks[0].Number)
+	}
+	records, err := t.loadTransitions(ctx, name, t.engine.cfg.Now().Add(-time.Duration(past.To-past.From+warmupTicks)*time.Second))
+	if err != nil {
+		return past, nil, err
+	}
+	if past.PastContracts, err = t.earlierContracts(ctx, name, past); err != nil {
+		return past, nil, err
+	}
+	past.Members = replayMembers(records, registered, past)
+	return past, records, nil
+}
+
+// loadTransitions returns a service's stored transitions and those archived since the given time,
+// oldest first.
+func (t *term) loadTransitions(ctx context.Context, name string, since time.Time) (all []history.Record, err error) {
+	all, err = records.List[history.Record](ctx, t.engine.cfg.Store, history.KindTransition, name+".")
+	if err != nil {
+		return nil, fmt.Errorf("cannot read the recorded transitions: %w", err)
+	}
+	all, err = t.archiver.Archive.Transitions(ctx, name, all, func(all []history.Record) bool { return oldestTime(all).After(since) })
+	if err != nil {
+		t.log.Warn("replaying a health contract with incomplete archived history", "service", name, "error", err)
+	}
+	return all, nil
+}
+
+// earlierContracts returns the replaced contracts that applied during the window or its warm-up, each
+// with its last tick.
+func (t *term) earlierContracts(ctx context.Context, name string, past evaluate.History) (out []evaluate.PastContract, err error) {
+	changes, err := records.List[history.PolicyChange](ctx, t.engine.cfg.Store, history.KindPolicyChange, name+".")
+	if err != nil {
+		return nil, fmt.Errorf("cannot read policy changes: %w", err)
+	}
+	t.mu.Lock()
+	sealed := t.sealedAt
+	t.mu.Unlock()
+	for _, p := range changes {
+		if p.Service != name || p.Kind != "contract" || len(p.Before) == 0 {
+			continue
+		}
+		c := DefaultContract()
+		until := past.To - int64(sealed.Sub(p.At)/time.Second) // the first tick sealed after the change
+		if json.Unmarshal(p.Before, &c) != nil || until < past.From-warmupTicks {
+			continue
+		}
+		t.mu.Lock()
+		c = t.settings.adjust(name, c)
+		t.mu.Unlock()
+		out = append(out, evaluate.PastContract{Until: until, Contract: c})
+	}
+	slices.SortFunc(out, func(a, b evaluate.PastContract) int { return cmp.Compare(a.Until, b.Until) })
+	return out, nil
+}
+
+// oldestTime returns the time of the oldest record, or a time far in the future if there is none.
+func oldestTime(all []history.Record) time.Time {
+	at := time.Unix(1<<40, 0)
+	for _, r := range all {
+		if r.At.Before(at) {
+			at = r.At
+		}
+	}
+	return at
+}
+
+// replayMembers returns the instances that existed in the window, with their initial states and later
+// registry changes.
+func replayMembers(records []history.Record, registered []evaluate.Registration, past evaluate.History) (out []evaluate.InstanceHistory) {
+	byHandle := map[uint32][]history.Record{}
+	for _, r := range records {
+		byHandle[r.Row.Handle] = append(byHandle[r.Row.Handle], r)
+	}
+	for _, e := range registered {
+		if len(byHandle[e.Handle]) == 0 { // no transitions
+			out = append(out, evaluate.InstanceHistory{Row: e.Instance, RegisteredAt: e.RegisteredAt})
+		}
+	}
+	for _, own := range byHandle {
+		if m, ok := replayMember(own, past); ok {
+			out = append(out, m)
+		}
+	}
+	slices.SortFunc(out, func(a, b evaluate.InstanceHistory) int { return cmp.Compare(a.Row.Handle, b.Row.Handle) })
+	return out
+}
+
+func replayMember(own []history.Record, past evaluate.History) (m evaluate.InstanceHistory, ok bool) {
+	first := own[0]
+	m.Row, m.RegisteredAt = first.Row, first.State.RegisteredAt
+	m.Row.Gone, m.Row.Terminating, m.Row.EverReady = false, false, false
+	for _, r := range own {
+		if r.Tick < past.From { // the last record before the window gives the initial state
+			m.Row, m.State, m.Facts = r.Row, &r.State, nil
+			continue
+		}
+		m.Facts = append(m.Facts, evaluate.Fact{Tick: r.Tick, Row: r.Row, OperatorEjected: r.Rule == eligibility.OperatorEjected})
+	}
+	if m.State != nil && m.Row.Gone && len(m.Facts) == 0 {
+		return m, false // exited before the window
+	}
+	if m.State == nil && m.RegisteredAt < past.From && len(past.Ticks) > 0 && m.RegisteredAt < past.Ticks[0].Number {
+		m.State = stateBefore(first, past.Ticks[0].Number-1)
+		m.Row.EverReady = m.State.Ready
+	}
+	return m, true
+}
+
+// stateBefore approximates an instance's state before the transition r.
+func stateBefore(r history.Record, at int64) *eligibility.State {
+	s := &eligibility.State{RegisteredAt: r.State.RegisteredAt, EvaluatedAt: at, Verdict: r.From, Rule: r.FromRule, Since: at, Weight: 1000, Ready: r.FromRule != eligibility.Starting}
+	if r.From == eligibility.Ineligible {
+		s.Weight = 0
+	}
+	return s
+}
+
+// countRetainedTicks returns the number of ticks in the window that have evidence.
+func countRetainedTicks(past evaluate.History) (n int) {
+	for _, t := range past.Ticks {
+		if t.Number >= past.From && t.Number <= past.To {
+			n++
+		}
+	}
+	return n
+}
+
+// countReproduced counts the recorded transitions in the window, and those that base reproduces at
+// the same tick.
+func countReproduced(base evaluate.ReplayResult, records []history.Record, past evaluate.History) (recorded, same int) {
+	type change struct {
+		handle uint32
+		tick   int64
+		to     eligibility.Verdict
+		rule   eligibility.Rule
+	}
+	replayed := map[change]bool{}
+	for _, x := range base.Transitions {
+		replayed[change{x.Handle, x.Tick, x.To, x.Rule}] = true
+	}
+	for _, r := range records {
+		if r.Tick < past.From || r.Tick > past.To {
+			continue
+		}
+		recorded++
+		if replayed[change{r.Row.Handle, r.Tick, r.To, r.Rule}] {
+			same++
+		}
+	}
+	return recorded, same
+}
+
+// removals returns the ejections that evidence caused in a replay.
+func removals(t evaluate.ReplayResult, timeOf func(int64) time.Time) (out []Removal) {
+	for _, x := range t.Transitions {
+		if x.To == eligibility.Ineligible && x.From != eligibility.Ineligible && x.Rule.IsEvidenceBased() && x.Rule != eligibility.SelfReportedDraining {
+			out = append(out, Removal{Instance: x.Instance, At: timeOf(x.Tick), Rule: x.Rule, Reason: x.Explain().Reason})
+		}
+	}
+	return out
+}
+
+// same reports whether r and x eject the same instance at about the same time.
+func (r Removal) same(x Removal) bool {
+	return r.Instance == x.Instance && r.At.Sub(x.At).Abs() <= sameEventTicks*time.Second
+}
+
+func trips(proposed, base evaluate.ReplayResult, timeOf func(int64) time.Time) (out []GuardTrip) {
+	for _, x := range proposed.Trips {
+		out = append(out, GuardTrip{
+			At: timeOf(x.Tick), Group: x.Group, Zone: x.Zone, InRotation: x.InRotation, Counted: x.Counted,
+			AlsoCurrent: slices.ContainsFunc(base.Trips, func(y evaluate.Trip) bool {
+				return y.Group == x.Group && y.Zone == x.Zone && max(y.Tick-x.Tick, x.Tick-y.Tick) <= sameEventTicks
+			}),
+		})
+	}
+	return out
+}
+
+// tickClock returns a function that estimates a tick's time for display, from the preceding record or
+// else from now.
+func tickClock(records []history.Record, last int64, now time.Time) func(tick int64) time.Time {
+	return func(tick int64) time.Time {
+		i, _ := slices.BinarySearchFunc(records, tick+1, func(r history.Record, at int64) int { return cmp.Compare(r.Tick, at) })
+		if i > 0 && !records[i-1].At.IsZero() {
+			return records[i-1].At.Add(time.Duration(tick-records[i-1].Tick) * time.Second)
+		}
+		return now.Add(-time.Duration(last-tick) * time.Second)
+	}
+}

@@ -1,0 +1,70 @@
+// Package routing describes the gateways and callers that may still route a service's requests, based
+// on the route tables and views that they acknowledged. The controller consults it before stopping
+// instances, and operators see the same data. Its types are snapshots: durations are relative to the
+// time of the snapshot.
+package routing
+
+import (
+	"fmt"
+	"strings"
+	"time"
+)
+
+// Grace is how long connected callers have to acknowledge a view without an instance, counted from
+// its publication. It does not apply to gateways: what they may route to is never stopped.
+const Grace = 15 * time.Second
+
+// MaxExtension limits how long one operation waits beyond Grace for disconnected callers, summed
+// over all its stops.
+const MaxExtension = 240 * time.Second
+
+// MaxNames limits the length of StaleCallers.Names.
+const MaxNames = 5
+
+// StaleCallers describes the callers whose cached views still let them pick an instance. The zero
+// value means that there are none.
+type StaleCallers struct {
+	// Reason is set if the callers cannot be counted, because the current view still lists the instance
+	// or is unknown.
+	Reason string
+	// Callers is the total count, and Names identifies up to MaxNames of them.
+	Callers int
+	Names   []string
+	// Scanned is the number of subscribers examined, a measure of the query's cost.
+	Scanned int
+	// Remaining is the maximum time left to wait. It is zero if Reason is a temporary condition.
+	Remaining time.Duration
+	// Extended is true if Grace has passed and the wait continues for callers that are reconnecting.
+	Extended bool
+}
+
+// Empty reports whether no caller can still pick the instance.
+func (p StaleCallers) Empty() bool { return p.Reason == "" && p.Callers == 0 }
+
+// Add counts n callers. It calls name only while there are fewer than MaxNames names.
+func (p *StaleCallers) Add(n int, name func() string) {
+	if n <= 0 {
+		return
+	}
+	if p.Callers += n; len(p.Names) < MaxNames {
+		p.Names = append(p.Names, name())
+	}
+}
+
+// Text returns a summary such as "3 callers (service/payments, 2 at relay/r1)".
+func (p StaleCallers) Text() string {
+	switch {
+	case p.Reason != "":
+		return p.Reason
+	case p.Callers == 0:
+		return "no callers"
+	}
+	names := strings.Join(p.Names, ", ")
+	if len(p.Names) == MaxNames && p.Callers > MaxNames {
+		names += ", …"
+	}
+	if p.Callers == 1 {
+		return "1 caller (" + names + ")"
+	}
+	return fmt.Sprintf("%d callers (%s)", p.Callers, names)
+}

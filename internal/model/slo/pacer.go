@@ -1,0 +1,80 @@
+package slo
+
+import (
+	"fmt"
+	"time"
+)
+
+const (
+	// MinBatchWindow and MaxBatchWindow bound how long deferred changes are batched.
+	MinBatchWindow = time.Second
+	MaxBatchWindow = 25 * time.Second
+	// maxSendDelay is the scheduling delay above which the publisher is saturated.
+	maxSendDelay = 250 * time.Millisecond
+	// minStuckSubscribers is the fewest blocked subscribers that can indicate saturation.
+	minStuckSubscribers = 8
+	// recoveryTicks is the number of unsaturated seconds after which the window is halved.
+	recoveryTicks = 3
+)
+
+// Load describes the publisher's load in the last second.
+type Load struct {
+	TickDuration time.Duration
+	// SendDelay is the p90 of the time that ready senders waited to be scheduled.
+	SendDelay time.Duration
+	// Subscribers counts connected subscribers, and Stuck those that have pending updates but have not
+	// read for a second.
+	Subscribers, Stuck int
+}
+
+// SaturationReason returns why the publisher is overloaded, or "" if it is not. Blocked subscribers
+// count only if they are at least a quarter of the total.
+func (l Load) SaturationReason() string {
+	switch {
+	case l.TickDuration > MinBatchWindow/2:
+		return fmt.Sprintf("the 1s evaluation cycle took %s", l.TickDuration.Round(time.Millisecond))
+	case l.SendDelay > maxSendDelay:
+		return fmt.Sprintf("updates wait %s to be sent", l.SendDelay.Round(time.Millisecond))
+	case l.Stuck >= minStuckSubscribers && 4*l.Stuck >= l.Subscribers:
+		return fmt.Sprintf("%d of %d subscribers are not reading updates", l.Stuck, l.Subscribers)
+	}
+	return ""
+}
+
+// Pacer adapts the batch window for deferred changes to the load. The zero value is ready to use.
+type Pacer struct {
+	extra            time.Duration // added to MinBatchWindow
+	unsaturatedTicks int
+	reason           string
+	episodes         uint64
+}
+
+// Step adjusts the window. It must be called once per second.
+func (p *Pacer) Step(l Load) {
+	reason := l.SaturationReason()
+	switch {
+	case reason != "":
+		if p.unsaturatedTicks, p.reason = 0, reason; p.extra == 0 {
+			p.episodes++
+		}
+		p.extra = min(2*p.Window(), MaxBatchWindow) - MinBatchWindow
+	case p.extra > 0:
+		if p.unsaturatedTicks++; p.unsaturatedTicks >= recoveryTicks {
+			p.unsaturatedTicks, p.extra = 0, max(p.Window()/2, MinBatchWindow)-MinBatchWindow
+		}
+	}
+}
+
+// Window returns the current maximum delay of a deferred change.
+func (p *Pacer) Window() time.Duration { return MinBatchWindow + p.extra }
+
+// Shedding reports whether the window is extended because of overload, and why.
+func (p *Pacer) Shedding() (reason string, ok bool) {
+	if p.extra == 0 {
+		return "", false
+	}
+	return p.reason, true
+}
+
+// Episodes returns the number of times that shedding has started.
+func (p *Pacer) Episodes() uint64 { return p.episodes }

@@ -1,0 +1,66 @@
+// Package authz decides which callers may use a service. The control plane, relays and agents apply
+// the same check to every subscription, query and report. The allow list comes from the service's
+// policy and is distributed in its view. By default all callers are allowed.
+package authz
+
+import (
+	"fmt"
+	"strings"
+)
+
+// Caller identifies the origin of a request, by its certificate or by the agent socket it used.
+type Caller struct {
+	Role, Name string
+	// Workload names a workload on an agent's machine. It is empty for the agent itself.
+	Workload string
+}
+
+// String returns the form used in policies: role/name or agent/name/workload.
+func (c Caller) String() string {
+	s := c.Role + "/" + c.Name
+	if c.Workload != "" {
+		s += "/" + c.Workload
+	}
+	return s
+}
+
+// DeniedError reports that a service's policy does not allow a caller.
+type DeniedError struct {
+	Caller  Caller
+	Service string
+}
+
+func (f *DeniedError) Error() string {
+	return fmt.Sprintf("service %s does not allow %s; run `fairlead policy get %s` to see the allowed callers", f.Service, f.Caller, f.Service)
+}
+
+// Check returns a [*DeniedError] unless the caller may subscribe to, resolve and report on the
+// service. Entries of allowed are ROLE/NAME or agent/NAME/WORKLOAD, where NAME and WORKLOAD may be *.
+// An empty list allows everyone.
+//
+// Operators, relays and gateways are always allowed: a relay authorizes its own subscribers, and
+// routes determine what a gateway serves. An agent is allowed if any of its workloads is, because
+// only the agent can distinguish them.
+func Check(c Caller, service string, allowed []string) error {
+	switch {
+	case len(allowed) == 0, c.Role == "relay", c.Role == "gateway", c.Role == "operator":
+		return nil
+	}
+	for _, entry := range allowed {
+		if c.matches(entry) {
+			return nil
+		}
+	}
+	return &DeniedError{c, service}
+}
+
+func (c Caller) matches(entry string) bool {
+	role, rest, _ := strings.Cut(entry, "/")
+	name, workload, hasWorkload := strings.Cut(rest, "/")
+	if role != c.Role || name != "*" && name != c.Name {
+		return false
+	}
+	// An entry for an agent covers all its workloads. An entry for a workload also covers the agent,
+	// which subscribes on the workload's behalf.
+	return !hasWorkload || c.Workload == "" || workload == "*" || workload == c.Workload
+}

@@ -1,0 +1,152 @@
+package credential
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+)
+
+// replaceTimeout is how long Open waits for mismatched files, which a writer replaces one by one.
+const replaceTimeout = time.Second
+
+// Dir is the credential directory of a caller or service. It reloads the files when they change.
+// Its accessors return zero values until a credential is loaded. It is safe for concurrent use.
+type Dir struct {
+	dir string
+
+	mu     sync.Mutex
+	loaded *Credential   // the latest valid credential, or nil
+	stats  []os.FileInfo // of the files at the latest read; nil entries are missing files
+	err    error         // of the latest read
+}
+
+// Open loads the credential in dir. The Dir is usable even after an error such as [ErrNotFound]: it
+// picks up a credential that is written later.
+func Open(dir string) (*Dir, error) {
+	d := &Dir{dir: dir}
+	for deadline := time.Now().Add(replaceTimeout); ; time.Sleep(replaceTimeout / 100) {
+		if err := d.Reload(); !errors.Is(err, errMismatch) || time.Now().After(deadline) {
+			return d, err
+		}
+	}
+}
+
+// Reload reads the files if they changed. After an error the previous credential stays in use.
+func (d *Dir) Reload() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	stats := make([]os.FileInfo, 3)
+	for i, name := range []string{FileKey, FileCert, FileBundle} {
+		stats[i], _ = os.Stat(filepath.Join(d.dir, name)) // Read reports the error
+	}
+	if slices.EqualFunc(stats, d.stats, unchanged) {
+		return d.err
+	}
+	d.stats = stats
+	switch c, err := callerLayout.Read(d.dir); {
+	case errors.Is(err, ErrInvalid):
+		d.err = fmt.Errorf("cannot use the identity in %s: %w: reissue it with "+
+			"`fairlead identity caller NAME --out DIR --force --reissue`", d.dir, err)
+	case err != nil:
+		d.err = fmt.Errorf("cannot use the identity in %s: %w", d.dir, err)
+	default:
+		d.loaded, d.err = c, nil
+	}
+	return d.err
+}
+
+func unchanged(a, b os.FileInfo) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
+}
+
+// Current reloads the files if necessary and returns the latest valid credential.
+func (d *Dir) Current() (*Credential, error) {
+	err := d.Reload()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.loaded == nil {
+		return nil, err
+	}
+	return d.loaded, nil
+}
+
+// Install stores a renewed certificate. It rejects a certificate for a different identity.
+func (d *Dir) Install(certPEM, bundlePEM []byte) error {
+	old, err := d.Current()
+	if err != nil {
+		return err
+	}
+	// Use the key on disk, so that a credential that is being replaced is not overwritten.
+	key, err := ReadPrivate(filepath.Join(d.dir, FileKey))
+	if err != nil {
+		return err
+	}
+	c, err := callerLayout.Parse(Files{Key: key, Cert: certPEM, Bundle: bundlePEM})
+	if err != nil {
+		return err
+	}
+	if c.ID() != old.ID() {
+		return fmt.Errorf("%w: the new certificate is for %s", ErrWrongRole, c.ID())
+	}
+	if err := c.files.Write(d.dir); err != nil {
+		return err
+	}
+	return d.Reload()
+}
+
+// field applies get to the current credential, if there is one.
+func field[T any](d *Dir, get func(*Credential) T) (value T) {
+	if c, err := d.Current(); err == nil {
+		value = get(c)
+	}
+	return value
+}
+
+// ID returns the SPIFFE ID.
+func (d *Dir) ID() string { return field(d, (*Credential).ID) }
+
+// Role returns the role in the SPIFFE ID: caller, service or agent.
+func (d *Dir) Role() string {
+	return field(d, func(c *Credential) string { return subjectOf(c.Leaf).role })
+}
+
+// Name returns the name in the SPIFFE ID.
+func (d *Dir) Name() string {
+	return field(d, func(c *Credential) string { return subjectOf(c.Leaf).name })
+}
+
+// NotAfter returns the certificate's expiry time.
+func (d *Dir) NotAfter() time.Time {
+	return field(d, func(c *Credential) time.Time { return c.Leaf.NotAfter })
+}
+
+// RenewAt returns the time at which renewal is due.
+func (d *Dir) RenewAt() time.Time { return field(d, (*Credential).RenewAt) }
+
+// Managed reports whether a host renews the credential.
+func (d *Dir) Managed() bool {
+	_, err := os.Stat(filepath.Join(d.dir, FileManaged))
+	return err == nil
+}
+
+// TLS returns a client configuration for servers with one of the roles, by default control or relay.
+func (d *Dir) TLS(roles ...string) *tls.Config {
+	if len(roles) == 0 {
+		roles = []string{"control", "relay"}
+	}
+	return ClientTLS(d, time.Now, roles...)
+}
+
+// Run renews the credential, unless it is managed, until ctx is done. onError may be nil.
+func (d *Dir) Run(ctx context.Context, sign SignFunc, onError func(error)) {
+	Renewer{Paused: d.Managed, OnError: onError}.RunWhenIssued(ctx, d, sign)
+}

@@ -1,0 +1,198 @@
+package identity
+
+import (
+	"cmp"
+	"crypto/ecdsa"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+)
+
+const (
+	// DefaultLifetime is the default validity period of an issued certificate.
+	DefaultLifetime = 30 * 24 * time.Hour
+	// caLifetime is the validity period of the CA's own certificate.
+	caLifetime = 10 * 365 * 24 * time.Hour
+
+	fileCAKey    = "ca.key"
+	fileCACert   = "ca.crt"
+	fileLock     = "lock"
+	fileInitLock = "init.lock" // serializes CA creation in a shared directory
+)
+
+// CAOptions configures [OpenCA]. All fields are optional.
+type CAOptions struct {
+	TrustDomain string           // defaults to DefaultTrustDomain
+	Lifetime    time.Duration    // of issued certificates; defaults to DefaultLifetime
+	Now         func() time.Time // defaults to time.Now
+	// Shared allows concurrent use of the directory by other processes that also set Shared. This is
+	// safe because the files never change after creation.
+	Shared bool
+}
+
+// CA is the built-in certificate authority. Its key is stored in a dedicated directory, never in the
+// store. It is safe for concurrent use.
+type CA struct {
+	opt  CAOptions
+	key  credential.Key
+	cert *x509.Certificate
+	lock *os.File
+}
+
+// HasCA reports whether dir contains a CA key.
+func HasCA(dir string) (bool, error) {
+	_, err := os.Stat(filepath.Join(dir, fileCAKey))
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// OpenCA opens or creates the CA in dir and locks the directory until Close. A second process gets
+// [fsutil.ErrLocked] unless both set Shared.
+func OpenCA(dir string, opt CAOptions) (*CA, error) {
+	opt.TrustDomain = cmp.Or(opt.TrustDomain, DefaultTrustDomain)
+	if opt.Lifetime <= 0 {
+		opt.Lifetime = DefaultLifetime
+	}
+	if opt.Now == nil {
+		opt.Now = time.Now
+	}
+	a := &CA{opt: opt}
+	if err := a.open(dir); err != nil {
+		return nil, errors.Join(fmt.Errorf("cannot open the CA in %s: %w", dir, err), a.Close())
+	}
+	return a, nil
+}
+
+func (a *CA) open(dir string) error {
+	if err := makePrivateDir(dir); err != nil {
+		return err
+	}
+	mode := fsutil.TryLock
+	if a.opt.Shared {
+		mode = fsutil.TryLockShared
+	}
+	var err error
+	if a.lock, err = fsutil.OpenLocked(filepath.Join(dir, fileLock), mode); err != nil {
+		return err
+	}
+	if a.opt.Shared {
+		// Only one process may create the CA.
+		initLock, err := fsutil.OpenLocked(filepath.Join(dir, fileInitLock), fsutil.Lock)
+		if err != nil {
+			return err
+		}
+		defer initLock.Close()
+	}
+	if err := a.loadKey(filepath.Join(dir, fileCAKey), filepath.Join(dir, fileCACert)); err != nil {
+		return err
+	}
+	return a.loadCert(filepath.Join(dir, fileCACert))
+}
+
+// loadKey reads the CA key, or generates it if neither the key nor the certificate exists. A crash
+// can leave a key without a certificate, which loadCert then recreates.
+func (a *CA) loadKey(keyPath, certPath string) error {
+	content, err := credential.ReadPrivate(keyPath)
+	if fsutil.IgnoreNotExist(err) != nil {
+		return err
+	}
+	if content == nil {
+		if _, err := os.Stat(certPath); err == nil {
+			return fmt.Errorf("CA key %s is missing: restore it from a backup, or move the directory away and join every role again with a new token", keyPath)
+		}
+		a.key, err = createKey(keyPath)
+		return err
+	}
+	if a.key, err = credential.ParseKey(content); err != nil {
+		return fmt.Errorf("CA key %s is corrupt (%w): restore it from a backup, or move the directory away and join every role again with a new token", keyPath, err)
+	}
+	return nil
+}
+
+func (a *CA) loadCert(path string) error {
+	content, err := credential.ReadPrivate(path)
+	if fsutil.IgnoreNotExist(err) != nil {
+		return err
+	}
+	if content == nil {
+		if a.cert, err = a.selfSign(); err != nil {
+			return err
+		}
+		return fsutil.WriteFile(path, credential.EncodeCerts(a.cert))
+	}
+	certs, err := credential.ParseCerts(content)
+	if err == nil && (!certs[0].IsCA || !a.key.Matches(certs[0])) {
+		err = errors.New("it does not match the CA key")
+	}
+	if err != nil {
+		return fmt.Errorf("CA certificate %s is corrupt (%w): restore it from a backup, or remove it to have it recreated from the key", path, err)
+	}
+	a.cert = certs[0]
+	return a.checkTrustDomain()
+}
+
+func (a *CA) checkTrustDomain() error {
+	if len(a.cert.URIs) == 1 && a.cert.URIs[0].Host == a.opt.TrustDomain {
+		return nil
+	}
+	return fmt.Errorf("the CA belongs to %v, not to trust domain %q", a.cert.URIs, a.opt.TrustDomain)
+}
+
+func (a *CA) selfSign() (*x509.Certificate, error) {
+	id := ID{TrustDomain: a.opt.TrustDomain, Role: Control, Name: "ca"}
+	if err := id.check(); err != nil {
+		return nil, err
+	}
+	now := a.opt.Now()
+	template := &x509.Certificate{
+		Subject:               pkix.Name{CommonName: "Fairlead CA for " + a.opt.TrustDomain},
+		URIs:                  []*url.URL{{Scheme: "spiffe", Host: a.opt.TrustDomain}},
+		NotBefore:             now.Add(-credential.Backdate),
+		NotAfter:              now.Add(caLifetime),
+		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+		BasicConstraintsValid: true,
+		IsCA:                  true,
+		MaxPathLenZero:        true,
+	}
+	return a.create(template, template, &a.key.Private.PublicKey)
+}
+
+func (a *CA) create(template, parent *x509.Certificate, pub *ecdsa.PublicKey) (*x509.Certificate, error) {
+	// CreateCertificate generates a random serial number.
+	der, err := x509.CreateCertificate(rand.Reader, template, parent, pub, a.key.Private)
+	if err != nil {
+		return nil, fmt.Errorf("cannot sign certificate: %w", err)
+	}
+	return x509.ParseCertificate(der)
+}
+
+// Close releases the directory lock.
+func (a *CA) Close() error {
+	if a.lock == nil {
+		return nil
+	}
+	lock := a.lock
+	a.lock = nil
+	return lock.Close()
+}
+
+// TrustDomain returns the trust domain of the CA's certificates.
+func (a *CA) TrustDomain() string { return a.opt.TrustDomain }
+
+// Fingerprint returns the SHA-256 hash of the CA's public key, in hex.
+func (a *CA) Fingerprint() string { return credential.Fingerprint(a.cert) }
+
+// Bundle returns the CA certificate as PEM.
+func (a *CA) Bundle() []byte { return credential.EncodeCerts(a.cert) }

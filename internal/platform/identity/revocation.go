@@ -1,0 +1,175 @@
+package identity
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+)
+
+// ErrRevoked reports that an identity is revoked.
+var ErrRevoked = errors.New("identity is revoked")
+
+// RevocationList is one process's set of revoked identities, as ROLE/NAME. The set only grows, so
+// copies from any source can be merged in any order, and a restored store cannot readmit an
+// identity. The zero value is an empty set that is not persisted. It is safe for concurrent use.
+type RevocationList struct {
+	path   string     // empty if the set is not persisted
+	saveMu sync.Mutex // serializes writes of the file
+	saved  int        // number of entries in the file
+
+	mu       sync.Mutex
+	revoked  map[string]bool
+	watchers map[string]map[*func()]bool // callbacks by ROLE/NAME
+	changed  notify.Broadcast
+}
+
+// OpenRevocationList loads the set from path, if the file exists, and persists additions there.
+func OpenRevocationList(path string) (*RevocationList, error) {
+	content, err := credential.ReadPrivate(path)
+	if fsutil.IgnoreNotExist(err) != nil {
+		return nil, err
+	}
+	var subjects []string
+	if content != nil {
+		if err := json.Unmarshal(content, &subjects); err != nil {
+			return nil, fmt.Errorf("cannot read the revocation list %s: %w", path, err)
+		}
+	}
+	r := &RevocationList{path: path}
+	r.insert(subjects)
+	r.saved = len(r.revoked)
+	return r, nil
+}
+
+// subject returns the identity's key in a revocation list, ROLE/NAME.
+func (id ID) subject() string { return string(id.Role) + "/" + id.Name }
+
+// Contains reports whether the identity is revoked. A nil set contains no identities.
+func (r *RevocationList) Contains(id ID) bool {
+	if r == nil {
+		return false
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.revoked[id.subject()]
+}
+
+// Add revokes identities and closes their open connections and requests. An error means that the
+// revocations are enforced but not persisted; the next call retries the write.
+func (r *RevocationList) Add(subjects []string) error {
+	for _, disconnect := range r.insert(subjects) {
+		(*disconnect)()
+	}
+	r.saveMu.Lock()
+	defer r.saveMu.Unlock()
+	all, _ := r.List()
+	if r.path == "" || len(all) == r.saved {
+		return nil
+	}
+	content, err := json.Marshal(all)
+	if err != nil {
+		return fmt.Errorf("cannot encode the revocation list: %w", err)
+	}
+	if err := fsutil.WriteFile(r.path, content); err != nil {
+		return err
+	}
+	r.saved = len(all)
+	return nil
+}
+
+// insert adds subjects to the set and returns the callbacks of those that are new.
+func (r *RevocationList) insert(subjects []string) (callbacks []*func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.revoked == nil {
+		r.revoked = map[string]bool{}
+	}
+	for _, subject := range subjects {
+		if r.revoked[subject] {
+			continue
+		}
+		r.revoked[subject] = true
+		callbacks = slices.AppendSeq(callbacks, maps.Keys(r.watchers[subject]))
+		r.changed.Notify()
+	}
+	return callbacks
+}
+
+// UnrevokedName returns the first of name, name-2, name-3, ... that is not revoked for the role.
+func (r *RevocationList) UnrevokedName(role Role, name string) string {
+	id := ID{Role: role, Name: name}
+	for n := 2; r.Contains(id); n++ {
+		id.Name = fmt.Sprintf("%s-%d", name, n)
+	}
+	return id.Name
+}
+
+// List returns the revoked identities in sorted order, and a channel that is closed on the next
+// change.
+func (r *RevocationList) List() (revoked []string, changed <-chan struct{}) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Sorted(maps.Keys(r.revoked)), r.changed.Wait()
+}
+
+// OnRevoke calls disconnect if the peer is revoked before stop is called. Check for an earlier
+// revocation after registering, so that none is missed.
+func (r *RevocationList) OnRevoke(p Peer, disconnect func()) (stop func()) {
+	if r == nil {
+		return func() {}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.watchers == nil {
+		r.watchers = map[string]map[*func()]bool{}
+	}
+	ids := p.RevocableIDs()
+	for _, id := range ids {
+		if r.watchers[id.subject()] == nil {
+			r.watchers[id.subject()] = map[*func()]bool{}
+		}
+		r.watchers[id.subject()][&disconnect] = true
+	}
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		for _, id := range ids {
+			if delete(r.watchers[id.subject()], &disconnect); len(r.watchers[id.subject()]) == 0 {
+				delete(r.watchers, id.subject())
+			}
+		}
+	}
+}
+
+// RevocableIDs returns the identities whose revocation denies the peer. A host has the keys of
+// its services, so their certificates are revoked with it.
+func (p Peer) RevocableIDs() []ID {
+	switch {
+	case p.Anonymous():
+		return nil
+	case p.Host != "":
+		return []ID{p.ID, {TrustDomain: p.ID.TrustDomain, Role: Host, Name: p.Host}}
+	default:
+		return []ID{p.ID}
+	}
+}
+
+// ParseRevocable parses ROLE/NAME, or the NAME of a caller. Every role but control is revocable.
+func ParseRevocable(s string) (role Role, name string, err error) {
+	role, name = Caller, s
+	if r, n, ok := strings.Cut(s, "/"); ok {
+		role, name = Role(r), n
+	}
+	if !role.Known() || role == Control {
+		return role, name, fmt.Errorf("cannot revoke an identity with role %q", role)
+	}
+	return role, name, CheckName(name)
+}

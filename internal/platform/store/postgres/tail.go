@@ -1,0 +1,144 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// tailLog copies the commits of all processes into the feed until the store is closed. It uses a
+// dedicated connection.
+func (s *Store) tailLog() {
+	backoff := newBackoff()
+	lost := false
+	for !s.isClosed() {
+		err := s.tailOnce(func() {
+			if lost {
+				s.options.Log.Info("resumed reading the store's commit log", "store", s.location())
+			}
+			lost, backoff = false, newBackoff()
+		})
+		if s.isClosed() {
+			return
+		}
+		if !lost {
+			lost = true
+			s.options.Log.Warn("cannot read the store's commit log; watches are stalled", "store", s.location(), "error", err)
+		}
+		backoff.Sleep(s.alive)
+	}
+}
+
+// tailOnce reads the log until the connection fails. It listens before reading, so that no commit is
+// missed, and also polls in case a notification is lost.
+func (s *Store) tailOnce(ready func()) error {
+	conn, err := s.connect(s.alive)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = closeNow(conn) }()
+	for listening := false; ; {
+		if !listening {
+			if listening, err = s.listen(conn); err != nil {
+				return err
+			}
+		}
+		if err := s.catchUp(conn); err != nil {
+			return err
+		}
+		ready()
+		if err := s.awaitCommit(conn); err != nil {
+			return err
+		}
+	}
+}
+
+// listen subscribes to commit notifications. It returns false on a PostgreSQL standby, which does not
+// support LISTEN and must be polled until it is promoted.
+func (s *Store) listen(conn *pgx.Conn) (listening bool, _ error) {
+	ctx, cancel := context.WithTimeout(s.alive, s.options.timeouts.connect)
+	defer cancel()
+	_, err := conn.Exec(ctx, "LISTEN "+pgx.Identifier{s.queries.channel}.Sanitize())
+	if sqlState(err) == codeReadOnly {
+		return false, nil
+	}
+	if err != nil {
+		return false, fmt.Errorf("cannot listen for commit notifications: %w", err)
+	}
+	return true, nil
+}
+
+// awaitCommit waits for notification of a commit that the feed lacks, or for the poll interval.
+func (s *Store) awaitCommit(conn *pgx.Conn) error {
+	ctx, cancel := context.WithTimeout(s.alive, s.options.timeouts.poll)
+	defer cancel()
+	for {
+		n, err := conn.WaitForNotification(ctx)
+		if errors.Is(err, context.DeadlineExceeded) && s.alive.Err() == nil {
+			return s.refreshSettings(conn)
+		}
+		if err != nil {
+			return err
+		}
+		sequence, err := strconv.ParseUint(n.Payload, 10, 64)
+		if feedSequence := s.feed.Sequence(); err != nil || sequence > feedSequence {
+			return nil
+		}
+	}
+}
+
+// refreshSettings calls checkSettings with a timeout.
+func (s *Store) refreshSettings(conn *pgx.Conn) error {
+	ctx, cancel := context.WithTimeout(s.alive, s.options.timeouts.connect)
+	defer cancel()
+	return s.checkSettings(ctx, conn)
+}
+
+// catchUp reads the log until the feed is up to date.
+func (s *Store) catchUp(conn *pgx.Conn) error {
+	for {
+		more, err := s.readNextPage(conn)
+		if err != nil || !more {
+			return err
+		}
+	}
+}
+
+func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
+	ctx, cancel := context.WithTimeout(s.alive, s.options.timeouts.read)
+	defer cancel()
+	feedSequence := s.feed.Sequence() // read first, because the writer may append concurrently
+	commits, newest, err := s.readLog(ctx, conn, feedSequence)
+	if errors.Is(err, store.ErrTooOld) {
+		return true, s.skipPruned(ctx, conn)
+	}
+	switch {
+	case err != nil:
+		return false, err
+	case newest < feedSequence:
+		s.options.Log.Error("the PostgreSQL server has lost commits; restarting all watches", "store", s.location(), "expected_sequence", feedSequence, "sequence", newest)
+		s.feed.Invalidate(newest, fmt.Errorf("the PostgreSQL server has lost commits: %w (the latest is %d)", store.ErrFuture, newest))
+		return false, nil
+	case len(commits) == 0:
+		return false, nil
+	}
+	if !s.feed.Append(feedSequence, commits) {
+		return true, nil // the writer appended first, but possibly not all of these commits
+	}
+	return commits[len(commits)-1].Sequence < newest, nil
+}
+
+// skipPruned advances the feed past pruned commits. Watchers that need them get store.ErrTooOld.
+func (s *Store) skipPruned(ctx context.Context, conn *pgx.Conn) error {
+	var sequence, floor uint64
+	if err := conn.QueryRow(ctx, s.queries.bounds).Scan(&sequence, &floor); err != nil {
+		return err
+	}
+	s.feed.Reset(floor)
+	return nil
+}

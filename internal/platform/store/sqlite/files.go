@@ -1,0 +1,188 @@
+package sqlite
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// checkInterval is how often an idle store checks its files.
+const checkInterval = time.Second
+
+// openFiles tracks the store's files to detect their removal or replacement. SQLite keeps writing to
+// an unlinked file, so acknowledged writes would otherwise be lost.
+type openFiles struct {
+	path     string
+	lock     *os.File
+	database *os.File // nil until acquire; see close
+	// locked identifies the lock and database files, by path.
+	locked map[string]fs.FileInfo
+	// wal identifies the current engine's WAL and WAL index files, by path. It is nil without an
+	// engine.
+	wal map[string]fs.FileInfo
+}
+
+// acquire opens or creates the database file and locks it. SQLite copies its 0600 mode to the WAL
+// files.
+func (f *openFiles) acquire() error {
+	if f.database != nil {
+		return nil
+	}
+	database, err := os.OpenFile(f.path, os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return classifyError(err)
+	}
+	if err := lockDatabase(database); err != nil {
+		return errors.Join(err, database.Close())
+	}
+	locked := map[string]fs.FileInfo{}
+	for _, file := range []*os.File{database, f.lock} {
+		st, err := file.Stat()
+		if err != nil {
+			return errors.Join(err, database.Close())
+		}
+		locked[file.Name()] = st
+	}
+	f.database, f.locked = database, locked
+	return nil
+}
+
+// lockOffset is beyond both SQLite's own lock range and any possible file size.
+const lockOffset = 1 << 62
+
+// lockDatabase locks the database file, which excludes a second process even if the lock file was
+// removed. It uses an open file description lock, which is independent of SQLite's locks.
+func lockDatabase(f *os.File) error {
+	lock := unix.Flock_t{Type: unix.F_WRLCK, Whence: unix.SEEK_SET, Start: lockOffset, Len: 1}
+	err := unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &lock)
+	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) {
+		return fmt.Errorf("%w, whose lock file was removed: stop that process first, or choose another directory", fsutil.ErrLocked)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot lock %s: %w", f.Name(), err)
+	}
+	return nil
+}
+
+// trackWAL records the WAL files of a newly opened engine.
+func (f *openFiles) trackWAL() error {
+	wal := map[string]fs.FileInfo{}
+	for _, path := range []string{f.path + "-wal", f.path + "-shm"} {
+		st, err := os.Stat(path)
+		if err != nil {
+			return errors.Join(goneIfMissing(path, err), err)
+		}
+		wal[path] = st
+	}
+	f.wal = wal
+	return f.check()
+}
+
+// check returns an error wrapping store.ErrGone if any file was removed or replaced.
+func (f *openFiles) check() error {
+	for _, files := range []map[string]fs.FileInfo{f.locked, f.wal} {
+		for path, st := range files {
+			if err := checkSameFile(path, st); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func checkSameFile(path string, want fs.FileInfo) error {
+	got, err := os.Stat(path)
+	if err != nil {
+		return goneIfMissing(path, err)
+	}
+	if !os.SameFile(got, want) {
+		return fmt.Errorf("%w: %s is not the file that this process opened", store.ErrGone, path)
+	}
+	return nil
+}
+
+// goneIfMissing returns store.ErrGone if err means that the file no longer exists. It ignores other
+// errors, such as denied permission, because writes to the file are still durable.
+func goneIfMissing(path string, err error) error {
+	for _, missing := range []error{fs.ErrNotExist, syscall.ENOTDIR, syscall.ELOOP, syscall.ESTALE} {
+		if errors.Is(err, missing) {
+			return fmt.Errorf("%w: %s is missing", store.ErrGone, path)
+		}
+	}
+	return nil
+}
+
+// close releases the locks. Close the engine first, because closing any descriptor of the database
+// file drops SQLite's own locks.
+func (f *openFiles) close() error {
+	var err error
+	if f.database != nil {
+		err = f.database.Close()
+	}
+	return errors.Join(err, f.lock.Close())
+}
+
+// checkFiles verifies the store's files and stops all watchers if they are gone. Only the writer
+// goroutine may call it, because the files stay open until it exits.
+func (s *Store) checkFiles() error {
+	if err := s.goneError(); err != nil {
+		return err
+	}
+	s.engineMu.RLock()
+	defer s.engineMu.RUnlock()
+	return s.checkFilesLocked()
+}
+
+func (s *Store) checkFilesLocked() error {
+	if err := s.files.check(); err != nil {
+		s.markGone(err)
+		return s.goneErr
+	}
+	return nil
+}
+
+func (s *Store) markGone(cause error) {
+	s.goneOnce.Do(func() {
+		s.goneErr = fmt.Errorf("%w; writes are disabled, and existing data is readable only until this process exits: "+
+			"stop it, restore the store directory from a backup or empty it, and restart", cause)
+		s.options.Log.Error("the store's files were removed or replaced; writes are disabled", "path", s.options.Path, "error", s.goneErr)
+		close(s.gone)
+		s.cancelFeed(s.goneErr)
+	})
+}
+
+// goneError returns the error recorded by markGone, or nil.
+func (s *Store) goneError() error {
+	select {
+	case <-s.gone:
+		return s.goneErr
+	default:
+		return nil
+	}
+}
+
+// Health returns an error if the store's files were removed or replaced (store.ErrGone), a read found
+// corruption, or the store is closed (store.ErrClosed). Errors are permanent, so the process should
+// exit. Health is cheap and safe for concurrent use.
+func (s *Store) Health() error {
+	s.engineMu.RLock()
+	defer s.engineMu.RUnlock()
+	if s.isClosed() {
+		return store.ErrClosed // the files are being closed
+	}
+	if err := s.goneError(); err != nil {
+		return err
+	}
+	if corruption := s.corruption.Load(); corruption != nil {
+		return *corruption
+	}
+	return s.checkFilesLocked()
+}

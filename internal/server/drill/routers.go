@@ -1,0 +1,267 @@
+package drill
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+const roleGateway = "gateway"
+
+// Router compares a gateway, or all clients with one identity, before and after the outage.
+type Router struct {
+	Role, Name string
+	// Before and After count its connected processes.
+	Before, After int
+	// Services counts the views that it had before the outage, and Current those that are now up to
+	// date.
+	Services, Current int
+	// Serving is the version of a gateway's active route table.
+	Serving     view.Version
+	LastSeenAge time.Duration
+	// Violations lists the ways in which its state is worse than before.
+	Violations alert.List
+}
+
+func (r Router) id() string { return r.Role + "/" + r.Name }
+
+// routerKey is an identity, which may be shared by many processes.
+type routerKey struct{ role, name string }
+
+// routerState aggregates the routing state of one identity's processes for one service.
+type routerState struct {
+	processes, withoutView int          // connected processes only
+	oldestView             view.Version // zero if no process has a view
+	current                bool
+	serving                view.Version
+	drifted                bool // the gateway's routes are unknown or differ from the published ones
+	lastSeenAge            time.Duration
+}
+
+func routerStates(s routing.Status) map[routerKey]routerState {
+	out := map[routerKey]routerState{}
+	for _, r := range s.Routers {
+		key := routerKey{r.Role, r.Name}
+		x := out[key]
+		if !r.Connected {
+			if r.Role == roleGateway {
+				out[key] = x // disconnected gateways are compared too
+			}
+			continue
+		}
+		x.processes++
+		x.lastSeenAge = max(x.lastSeenAge, r.SinceLastSeen)
+		x.current = r.View == s.Published && (x.processes == 1 || x.current)
+		x.serving, x.drifted = r.Serving, len(r.MayRoute) == 1 && r.MayRoute[0] == "anything"
+		switch {
+		case r.View.IsZero():
+			x.withoutView++
+		case x.oldestView.IsZero() || r.View.Compare(x.oldestView) == view.Older:
+			x.oldestView = r.View
+		}
+		out[key] = x
+	}
+	return out
+}
+
+// Warnings identifies routers that may misroute during an outage: clients without a view, and
+// outdated or unreachable gateways.
+func Warnings(statuses []routing.Status) (out alert.List) {
+	withoutView := map[routerKey][]string{} // service names
+	gateways := map[string]alert.List{}
+	var unreachable []string
+	for _, s := range statuses {
+		for key, x := range routerStates(s) {
+			if key.role != roleGateway && x.withoutView > 0 && !s.Published.IsZero() {
+				withoutView[key] = append(withoutView[key], s.Service)
+			}
+		}
+		for _, r := range s.Routers {
+			if gateways[r.Name] == nil {
+				gateways[r.Name] = gatewayWarnings(s.Service, r)
+			}
+		}
+		unreachable = append(unreachable, s.UnreachableRelays...)
+	}
+	for key, services := range withoutView {
+		out.Add("NoView", "{role}/{name} has no view of {services}, so those requests will fail.", key.role, key.name, formatList(services))
+	}
+	for _, warnings := range gateways {
+		out = append(out, warnings...)
+	}
+	slices.Sort(unreachable)
+	for _, relay := range slices.Compact(unreachable) {
+		out = append(out, relayUnreachable(relay))
+	}
+	slices.SortFunc(out, func(a, b alert.Alert) int { return cmp.Compare(a.Message, b.Message) })
+	return out
+}
+
+func relayUnreachable(relay string) alert.Alert {
+	return alert.New("RelayUnreachable", "{relay} did not report its subscribers.", relay)
+}
+
+// gatewayWarnings returns a warning if r is a gateway that may misroute during a drill.
+func gatewayWarnings(service string, r routing.Router) (out alert.List) {
+	switch {
+	case r.Role != roleGateway:
+	case !r.Connected:
+		out.Add("GatewayUnreachable", "Gateway {gateway} is unreachable and may have outdated routes.", r.Name)
+	case r.Serving.IsZero():
+		out.Add("NoRouteTable", "Gateway {gateway} has no route table, so its requests will fail.", r.Name)
+	case len(r.MayRoute) > 0:
+		out.Add("GatewayOutdated", "Gateway {gateway} may still route {service} to {revisions} (table {table}, on disk {saved_table}).",
+			r.Name, service, r.MayRoute, r.Serving, cmp.Or(r.Persisted.String(), "none"))
+	}
+	return out
+}
+
+// RoutingCheckDue reports whether it is time to call CheckRouting. Checks continue at a lower rate
+// while participants are missing, because they may have reconnected through a relay.
+func (d *Drill) RoutingCheckDue(now time.Duration) bool {
+	interval := checkInterval
+	if !d.allReconnected() && now-d.resumedAt < recoveryTimeout {
+		interval = slowCheckInterval
+	}
+	return d.State == Recovery && now-max(d.checkedAt, d.resumedAt) >= interval
+}
+
+// CheckRouting compares the current routing state with the baseline. It finishes the drill once every
+// router has recovered or the recovery timeout has passed.
+func (d *Drill) CheckRouting(now time.Duration, statuses []routing.Status) {
+	if d.State != Recovery {
+		return
+	}
+	d.checkedAt = now
+	d.compare(statuses)
+	d.markReconnectedViaRelay(now, statuses)
+	good := d.allReconnected() && len(d.violations) == 0 && !slices.ContainsFunc(d.Routers, func(r Router) bool { return len(r.Violations) > 0 })
+	if good || now-d.resumedAt >= recoveryTimeout {
+		d.State, d.finishedAt = Finished, now
+	}
+}
+
+// markReconnectedViaRelay marks participants found at a relay as reconnected, and collects their
+// outage reports.
+func (d *Drill) markReconnectedViaRelay(now time.Duration, statuses []routing.Status) {
+	reports := map[routerKey][]*routing.OutageReport{}
+	for _, s := range statuses {
+		serviceReports := map[routerKey][]*routing.OutageReport{}
+		for _, r := range s.Routers {
+			if !r.Connected || r.Via == "" && r.Role != roleGateway { // a gateway may also get its views from a relay
+				continue
+			}
+			if d.relayed = d.relayed || r.Via != ""; r.Outage != nil && r.Outage.Duration <= now-d.startedAt+reconnectGrace {
+				serviceReports[routerKey{r.Role, r.Name}] = append(serviceReports[routerKey{r.Role, r.Name}], r.Outage)
+			}
+		}
+		for key, all := range serviceReports {
+			if len(all) > len(reports[key]) {
+				reports[key] = all
+			}
+		}
+	}
+	for i := range d.Participants {
+		p := &d.Participants[i]
+		r := d.router(p.Role, p.Name)
+		if p.Reconnected || r == nil || r.After < r.Before {
+			continue
+		}
+		p.Reconnected, p.ViaRelay, p.ReconnectedAfter = true, true, now-d.resumedAt
+		if key := (routerKey{p.Role, p.Name}); len(reports[key]) > 0 {
+			a := reports[key][0]
+			reports[key] = reports[key][1:]
+			p.Report = &Report{Disconnected: a.Duration, Calls: a.Calls, Failed: a.Failed, Unroutable: a.Unroutable}
+		}
+	}
+}
+
+func (d *Drill) router(role, name string) *Router {
+	for i := range d.Routers {
+		if d.Routers[i].Role == role && d.Routers[i].Name == name {
+			return &d.Routers[i]
+		}
+	}
+	return nil
+}
+
+// compare rebuilds d.Routers and d.violations from the baseline and the current statuses.
+func (d *Drill) compare(statuses []routing.Status) {
+	byService := make(map[string]routing.Status, len(statuses))
+	for _, s := range statuses {
+		byService[s.Service] = s
+	}
+	all := map[routerKey]*Router{}
+	d.violations = nil
+	for _, before := range d.baseline {
+		after := byService[before.Service]
+		if after.Deleting {
+			continue // a service deleted during the drill is not a regression
+		}
+		d.compareService(all, before, after)
+	}
+	d.Routers = d.Routers[:0]
+	for _, r := range all {
+		d.Routers = append(d.Routers, *r)
+	}
+	slices.SortFunc(d.Routers, func(a, b Router) int { return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name)) })
+}
+
+func (d *Drill) compareService(all map[routerKey]*Router, before, after routing.Status) {
+	states := routerStates(after)
+	complete := before.Omitted == 0 && after.Omitted == 0 // absence from a truncated list proves nothing
+	for key, old := range routerStates(before) {
+		r := all[key]
+		if r == nil {
+			r = &Router{Role: key.role, Name: key.name}
+			all[key] = r
+		}
+		cur := states[key]
+		r.Before, r.After = max(r.Before, old.processes), max(r.After, cur.processes)
+		r.LastSeenAge, r.Serving = max(r.LastSeenAge, cur.lastSeenAge), cur.serving
+		if !old.oldestView.IsZero() {
+			if r.Services++; cur.current {
+				r.Current++
+			}
+		}
+		if cur.processes < old.processes && complete {
+			addOnce(&r.Violations, alert.New("ClientsMissing", "{count} of {total} clients of {service} are missing.", old.processes-cur.processes, old.processes, before.Service))
+		} else if cur.processes > 0 {
+			addOnce(&r.Violations, findRegression(before.Service, key, old, cur))
+		}
+	}
+	if !complete && after.Callers < before.Callers {
+		d.violations = append(d.violations, alert.New("ClientsMissing", "{count} of {total} clients of {service} are missing.", before.Callers-after.Callers, before.Callers, before.Service))
+	}
+	for _, relay := range after.UnreachableRelays {
+		addOnce(&d.violations, relayUnreachable(relay))
+	}
+}
+
+// addOnce appends a unless it is zero or already present.
+func addOnce(l *alert.List, a alert.Alert) {
+	same := func(b alert.Alert) bool { return a.Reason == b.Reason && maps.Equal(a.Details, b.Details) }
+	if a.Reason != "" && !slices.ContainsFunc(*l, same) {
+		*l = append(*l, a)
+	}
+}
+
+// findRegression describes how cur is worse than old, or returns the zero Alert.
+func findRegression(service string, key routerKey, old, cur routerState) alert.Alert {
+	switch {
+	case key.role == roleGateway && !old.serving.IsZero() && cur.serving.IsZero():
+		return alert.New("RouteTableLost", "Lost its route table.")
+	case key.role == roleGateway && (cur.serving.Compare(old.serving) == view.Older || cur.drifted && !old.drifted):
+		return alert.New("RouteTableRegressed", "Route table regressed from {before} to {after}.", old.serving, cur.serving)
+	case cur.withoutView > old.withoutView && !old.oldestView.IsZero():
+		return alert.New("ViewLost", "Lost its view of {service}.", service)
+	case !old.oldestView.IsZero() && cur.oldestView.Compare(old.oldestView) == view.Older:
+		return alert.New("ViewRegressed", "View of {service} regressed from {before} to {after}.", service, old.oldestView, cur.oldestView)
+	}
+	return alert.Alert{}
+}

@@ -1,0 +1,110 @@
+// Package hostrpc implements the leader's side of the host protocol. It admits hosts, sends them
+// commands, and keeps their reported state in memory.
+package hostrpc
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Errors wrapped by failed commands. Test for them with errors.Is.
+var (
+	// ErrNotConnected means that the command was not sent. Its code is Unavailable.
+	ErrNotConnected = errors.New("host is not connected")
+	// ErrNoResponse means that the command may or may not have taken effect. Its code is Unknown.
+	ErrNoResponse = errors.New("no response from the host")
+	// ErrRejected means that the host rejected the command. The host chooses the code.
+	ErrRejected = errors.New("rejected by the host")
+)
+
+// Config configures a Server.
+type Config struct {
+	// PeerName returns the peer's authenticated name, which must match its hello. It is required.
+	PeerName func(ctx context.Context) (string, error)
+	// Admit returns the leader's epoch if the host may attach, given the highest epoch that the host
+	// has persisted. An error is sent to the host as a rejection. It is required.
+	Admit func(ctx context.Context, h workload.Host, persisted view.Epoch) (view.Epoch, error)
+	// Artifacts opens an artifact by digest. If it is nil, every fetch fails.
+	Artifacts func(ctx context.Context, digest string) (io.ReadCloser, error)
+	// AuthorizeArtifact decides whether a host may fetch an artifact that no pending command
+	// names. If it is nil, every fetch is allowed.
+	AuthorizeArtifact func(ctx context.Context, host, digest string) error
+	// Relays, if set, returns the relay addresses that hosts pass to their instances.
+	Relays func() []string
+	// Signer issues and verifies assignment tokens. If it is nil, claims need no token.
+	Signer Signer
+	// Rejected, if set, is called for each rejected instance report.
+	Rejected func(host string)
+	// Logger may be nil.
+	Logger *slog.Logger
+	// Now must include a monotonic clock reading. The default is time.Now.
+	Now func() time.Time
+}
+
+// Server manages the streams of connected hosts. Create one with [New].
+type Server struct {
+	pb.UnimplementedHostControlServiceServer
+	cfg Config
+	log *slog.Logger
+
+	mu             sync.Mutex
+	hosts          map[string]*hostEntry // keyed by host name
+	changed        notify.Broadcast
+	gateways       *pb.GatewayList        // nil until SetGateways
+	logRequests    map[string]*logRequest // keyed by request ID
+	stepDownReason string                 // empty while hosts are accepted
+	term           int                    // incremented on step-down to invalidate admissions in progress
+}
+
+// New returns a Server with no hosts.
+func New(cfg Config) *Server {
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	if cfg.Now == nil {
+		cfg.Now = time.Now
+	}
+	return &Server{cfg: cfg, log: cfg.Logger, hosts: map[string]*hostEntry{}, logRequests: map[string]*logRequest{}}
+}
+
+// Register adds HostControlService to a gRPC server.
+func (s *Server) Register(r grpc.ServiceRegistrar) { pb.RegisterHostControlServiceServer(r, s) }
+
+// StepDown closes all streams and log requests with the given reason and discards all host state.
+// Until Lead is called, the server rejects hosts, including those already being admitted, and ignores
+// SetGateways.
+func (s *Server) StepDown(reason string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.stepDownReason = reason
+	s.term++
+	for _, h := range s.hosts {
+		if h.conn != nil {
+			h.conn.close(reason)
+		}
+	}
+	for _, o := range s.logRequests {
+		o.abort(errcode.New(errcode.Unavailable, "retry the command", "cannot read the logs of %q: %s", o.query.Service, reason))
+	}
+	clear(s.hosts)
+	s.gateways = nil
+	s.changed.Notify()
+}
+
+// Lead resumes accepting hosts after StepDown.
+func (s *Server) Lead() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.stepDownReason = ""
+}

@@ -1,0 +1,147 @@
+package gatewaytest
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// PublisherConfig contains the controller's callbacks. They are called from the Sim's goroutines.
+type PublisherConfig struct {
+	// Admit is called when a gateway connects, before any table is sent. On error the gateway retries
+	// within a second. If nil, all gateways are admitted.
+	Admit func(ctx context.Context, g routing.GatewayState) (view.Epoch, error)
+	// Goodbye, if set, is called when a gateway deregisters.
+	Goodbye func(ctx context.Context, name string) error
+}
+
+// SimPublisher connects one controller to the gateways of a [Sim].
+type SimPublisher struct {
+	sim    *Sim
+	cfg    PublisherConfig
+	ctx    context.Context
+	cancel context.CancelFunc
+
+	// Guarded by the Sim's lock.
+	newest  *routetable.Table
+	offered map[view.Version]string // digest of each offered version
+	states  []*simState             // ordered by name
+	links   []*link                 // ordered by name
+	changed notify.Broadcast
+}
+
+type simState struct {
+	routing.GatewayState
+	unreachable bool
+	lastSeen    time.Time // valid only while unreachable
+}
+
+// Offer sends t to every gateway. It ignores a table older than the last one of the same incarnation.
+func (p *SimPublisher) Offer(t *routetable.Table) {
+	p.sim.change(func(time.Time) {
+		if p.newest != nil && t.Version.Compare(p.newest.Version) == view.Older {
+			return
+		}
+		p.newest = t
+		p.offered[t.Version] = t.Digest.String()
+		for _, s := range p.states {
+			if s.Connected {
+				s.Sent = t.Version
+			}
+		}
+	})
+}
+
+// States returns the state of every known gateway, sorted by name.
+func (p *SimPublisher) States() []routing.GatewayState {
+	p.sim.mu.Lock()
+	defer p.sim.mu.Unlock()
+	out := make([]routing.GatewayState, 0, len(p.states))
+	for _, s := range p.states {
+		g := s.GatewayState
+		g.Rejected = maps.Clone(g.Rejected)
+		if s.unreachable {
+			g.SinceLastSeen = time.Since(s.lastSeen)
+		}
+		out = append(out, g)
+	}
+	return out
+}
+
+// Changed returns a channel that is closed at the next change of States.
+func (p *SimPublisher) Changed() <-chan struct{} {
+	p.sim.mu.Lock()
+	defer p.sim.mu.Unlock()
+	return p.changed.Wait()
+}
+
+// Close simulates the controller's exit.
+func (p *SimPublisher) Close() {
+	p.cancel()
+	p.sim.change(func(time.Time) {
+		p.sim.publishers = slices.DeleteFunc(p.sim.publishers, func(q *SimPublisher) bool { return q == p })
+	})
+}
+
+func (p *SimPublisher) stateLocked(name string) *simState {
+	for _, s := range p.states {
+		if s.Name == name {
+			return s
+		}
+	}
+	return nil
+}
+
+// updateStateLocked records a gateway's reported state.
+func (p *SimPublisher) updateStateLocked(g routing.GatewayState) {
+	s := p.stateLocked(g.Name)
+	if s == nil {
+		s = &simState{}
+		p.states = append(p.states, s)
+	}
+	g.Sent, g.Drifts = s.Sent, s.Drifts
+	digest, known := p.offered[g.Serving]
+	if g.Drifted = known && digest != g.ServingDigest; g.Drifted && !s.Drifted {
+		g.Drifts++
+	}
+	s.GatewayState, s.unreachable = g, false
+	slices.SortFunc(p.states, func(a, b *simState) int { return strings.Compare(a.Name, b.Name) })
+	p.changedLocked()
+}
+
+func (p *SimPublisher) disconnectLocked(name string, now time.Time) {
+	s := p.stateLocked(name)
+	if s == nil || !s.Connected {
+		return
+	}
+	s.Connected = false
+	if !s.unreachable {
+		s.unreachable, s.lastSeen = true, now
+	}
+	p.changedLocked()
+}
+
+func (p *SimPublisher) removeLocked(name string) {
+	p.states = slices.DeleteFunc(p.states, func(s *simState) bool { return s.Name == name })
+	p.changedLocked()
+}
+
+func (p *SimPublisher) changedLocked() {
+	p.changed.Notify()
+}
+
+// markUnreachableLocked freezes a gateway's last-seen time at every publisher.
+func (s *Sim) markUnreachableLocked(g *Gateway, now time.Time) {
+	for _, p := range s.publishers {
+		if st := p.stateLocked(g.name); st != nil && !st.unreachable {
+			st.unreachable, st.lastSeen = true, now
+		}
+	}
+}

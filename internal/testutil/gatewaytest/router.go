@@ -1,0 +1,145 @@
+package gatewaytest
+
+import (
+	"maps"
+	"math/rand/v2"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+)
+
+// router runs one service's dispatch queues at a simulated gateway. It is guarded by the Sim's lock.
+type router struct {
+	c         *Caller
+	gateway   string
+	table     *routetable.Table
+	route     routetable.Route
+	chooser   *dispatch.Chooser
+	queues    map[string]*dispatch.Queue // keyed by group
+	inFlight  []*request
+	waiting   []*request // may include requests that have left the queue
+	displaced []*request // need a new group
+	arrivals  int
+}
+
+type request struct {
+	dispatch.Request
+	number int
+	group  string
+	in     *dispatch.Instance // nil while queued
+	until  int64              // duration in ticks while queued, then the completion tick
+	rules  *dispatch.Rules
+	done   bool
+	late   bool // requeued after its deadline passed between ticks
+}
+
+func (r *router) queue(group string) *dispatch.Queue {
+	q := r.queues[group]
+	if q == nil {
+		q = dispatch.NewQueue()
+		q.SetRandom(rand.NewPCG(1, 1))
+		r.queues[group] = q
+	}
+	return q
+}
+
+// apply installs t if it differs from the current table.
+func (r *router) apply(t *routetable.Table) {
+	if t == nil || t == r.table {
+		return
+	}
+	r.table = t
+	r.route, _ = t.Route(r.c.cfg.Service)
+	r.chooser = dispatch.NewChooser(r.route.Splits)
+	rules := dispatch.RulesOf(t.Version, r.route)
+	for g := range rules {
+		r.queue(g)
+	}
+	// Update the routed groups first, so that displaced requests can use any of them.
+	for _, unrouted := range []bool{false, true} {
+		for _, g := range slices.Sorted(maps.Keys(r.queues)) {
+			if (rules[g] == nil) == unrouted {
+				r.execute(g, r.queues[g].SetRules(rules[g]))
+			}
+		}
+	}
+	displaced := r.displaced
+	r.displaced = nil
+	for _, a := range displaced {
+		r.choose(a, true)
+	}
+}
+
+// choose selects a group for a request and enqueues it.
+func (r *router) choose(a *request, displaced bool) {
+	at := -1
+	if r.chooser != nil {
+		at = r.chooser.Choose("", uint32(a.number)*0x9E3779B1)
+	}
+	if at < 0 {
+		r.c.unrouted(r, a)
+		return
+	}
+	a.group = r.route.Splits[at].Group
+	enter := r.queue(a.group).Arrive
+	if displaced {
+		a.late = r.c.now() >= a.Deadline
+		enter = r.queue(a.group).Rejoin
+	}
+	r.execute(a.group, enter(&a.Request, r.c.now()))
+	if a.in == nil && !a.done && !displaced {
+		r.waiting = append(r.waiting, a)
+	}
+}
+
+func (r *router) execute(group string, cs []dispatch.Command) {
+	for _, c := range slices.Clone(cs) {
+		switch c.Verb {
+		case dispatch.Grant:
+			r.c.granted(r, c.Request.Owner.(*request), c)
+		case dispatch.Reject:
+			a := c.Request.Owner.(*request)
+			a.done = true
+			r.c.rejected(r, a, c.Reason, r.queue(group).Free())
+		case dispatch.Displace:
+			r.displaced = append(r.displaced, c.Request.Owner.(*request))
+		}
+	}
+}
+
+// tick completes due requests and expires overdue ones.
+func (r *router) tick() {
+	inFlight := r.inFlight
+	r.inFlight = nil
+	for _, a := range inFlight {
+		if a.done {
+			continue
+		}
+		if a.until > r.c.ticks {
+			r.inFlight = append(r.inFlight, a)
+			continue
+		}
+		a.done = true
+		r.c.answered(r, a)
+		r.execute(a.group, r.queue(a.group).Release(a.in))
+	}
+	r.waiting = slices.DeleteFunc(r.waiting, func(a *request) bool { return a.done || a.in != nil })
+	for _, a := range r.waiting {
+		if r.c.now() < a.Deadline {
+			break // in order of arrival
+		}
+		r.execute(a.group, r.queue(a.group).Expire(&a.Request, r.c.now()))
+	}
+}
+
+// busy returns the number of requests in flight to an instance.
+func (r *router) busy(instance string) int {
+	n := 0
+	for _, a := range r.inFlight {
+		if !a.done && a.in.ID == instance {
+			n++
+		}
+	}
+	return n
+}

@@ -1,0 +1,161 @@
+package hosttest
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+)
+
+// The methods in this file inject faults. They ignore unknown hosts and instances.
+
+// Disconnect breaks the host's stream. Its instances keep running, States returns its last report,
+// and commands fail with errcode.Unavailable.
+func (s *Sim) Disconnect(hostName string) {
+	s.updateHost(hostName, func(h *simHost) {
+		h.freeze()
+		h.connected = false
+	})
+}
+
+// Connect undoes Disconnect, Crash or Stall. After a crash, the host adopts its instances and their
+// LiveFor restarts at zero.
+func (s *Sim) Connect(hostName string) {
+	s.updateHost(hostName, func(h *simHost) {
+		if !h.running {
+			h.running = true
+			h.adopt()
+			for _, sl := range h.slots {
+				s.reconcileLocked(h, sl)
+			}
+		}
+		h.connected, h.stalled, h.reported, h.forgotten, h.leaving, h.left = true, false, true, false, false, false
+		waiting := h.waiting
+		h.waiting = nil
+		for _, deliver := range waiting {
+			deliver()
+		}
+	})
+}
+
+// Stall keeps the host connected, but delays its commands and reports until Connect.
+func (s *Sim) Stall(hostName string) {
+	s.updateHost(hostName, func(h *simHost) {
+		h.freeze()
+		h.stalled = true
+	})
+}
+
+// Crash kills the host process and leaves its instances running.
+func (s *Sim) Crash(hostName string) {
+	s.updateHost(hostName, func(h *simHost) {
+		h.freeze()
+		h.connected, h.running = false, false
+	})
+}
+
+// Leave starts a graceful shutdown, as SIGTERM does. Release or FinishLeaving completes it.
+func (s *Sim) Leave(hostName string) {
+	s.updateHost(hostName, func(h *simHost) { h.leaving = true })
+}
+
+// FinishLeaving stops a leaving host and its instances, as if its shutdown had timed out.
+func (s *Sim) FinishLeaving(hostName string) {
+	s.updateHost(hostName, s.finishLeavingLocked)
+}
+
+// SetUnschedulable makes the host report that it accepts no new instances. An empty reason clears
+// this.
+func (s *Sim) SetUnschedulable(hostName, reason string) {
+	s.updateHost(hostName, func(h *simHost) { h.unschedulableReason = reason })
+}
+
+// KilledOnRelease returns the instances that were still running when the controller released their
+// host as empty.
+func (s *Sim) KilledOnRelease() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.killedOnRelease)
+}
+
+func (s *Sim) finishLeavingLocked(h *simHost) {
+	s.killAllLocked(h)
+	h.freeze()
+	h.connected, h.running, h.left, h.lastReport = false, false, true, nil
+}
+
+// PowerOff kills the host and all its instances. After Connect, it restarts its assigned slots.
+func (s *Sim) PowerOff(hostName string) {
+	s.updateHost(hostName, func(h *simHost) {
+		h.freeze()
+		h.connected, h.running = false, false
+		s.killAllLocked(h)
+	})
+}
+
+// Forget omits a disconnected host from States until it connects, as after a leader restart.
+func (s *Sim) Forget(hostName string) {
+	s.updateHost(hostName, func(h *simHost) { h.forgotten = !h.connected })
+}
+
+// Kill simulates sending SIGKILL to an instance.
+func (s *Sim) Kill(instance string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, h := range s.hosts {
+		for _, sl := range h.slots {
+			for _, p := range sl.procs {
+				if p.inst.ID == instance && p.running() {
+					s.exitLocked(h, sl, p, "signal: killed")
+					s.reconcileLocked(h, sl)
+					s.changedLocked()
+					return
+				}
+			}
+		}
+	}
+}
+
+// Running returns all running instances, including those on disconnected hosts, sorted by ID.
+func (s *Sim) Running() []workload.Instance {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var out []workload.Instance
+	for _, h := range s.hosts {
+		for _, in := range h.instances() {
+			if in.State != workload.InstanceExited {
+				out = append(out, in)
+			}
+		}
+	}
+	sortInstances(out)
+	return out
+}
+
+func (s *Sim) updateHost(hostName string, f func(*simHost)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if h := s.hosts[hostName]; h != nil {
+		f(h)
+		s.changedLocked()
+	}
+}
+
+// freeze saves the host's last report, unless it is already disconnected or stalled.
+func (h *simHost) freeze() {
+	if h.connected && !h.stalled {
+		h.lastReport, h.lastSeen = h.instances(), time.Now()
+	}
+}
+
+func (h *simHost) adopt() {
+	for _, sl := range h.slots {
+		for _, p := range sl.procs {
+			p.inst.Adopted = true
+			p.retiring = false
+			if p.inst.State == workload.InstanceLive {
+				p.liveSince = time.Now()
+			}
+		}
+	}
+}

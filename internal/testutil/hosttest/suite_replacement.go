@@ -1,0 +1,81 @@
+package hosttest
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+)
+
+func withRevisionUID(uid string, a service.Assignment) service.Assignment {
+	a.RevisionUID = uid
+	return a
+}
+
+// testNewUIDReplacesProcess covers a recreated service that reuses a slot name. The old process stops
+// regardless of its restart generation and of whether the new one becomes live.
+func testNewUIDReplacesProcess(t *testing.T, f *fixture) {
+	old := withRevisionUID("old", f.assignment(Serves, "hello-00001.0"))
+	old.RestartGeneration = 3
+	f.assign(t, old)
+	first := f.awaitLive(t, old.Slot)
+	if first.RevisionUID != "old" {
+		t.Errorf("revision UID = %q, want old", first.RevisionUID)
+	}
+	f.assign(t, withRevisionUID("new", f.assignment(NeverListens, old.Slot)))
+	f.await(t, old.Slot, "sole process with the new revision UID", func(list []workload.Instance) bool {
+		return len(list) == 1 && list[0].ID != first.ID && list[0].RevisionUID == "new" && list[0].RestartGeneration == 0
+	})
+}
+
+func testExclusiveNewUIDWaits(t *testing.T, f *fixture) {
+	old := withRevisionUID("old", f.assignment(Serves, "hello-00001.0"))
+	f.assign(t, old)
+	f.awaitLive(t, old.Slot)
+	next := withRevisionUID("new", f.assignment(Serves, old.Slot))
+	next.Template.Handover = service.HandoverExclusive
+	f.assign(t, next)
+	f.await(t, old.Slot, "live process with the new revision UID", func(list []workload.Instance) bool {
+		run := slices.DeleteFunc(list, func(i workload.Instance) bool { return i.State == workload.InstanceExited })
+		if len(run) > 1 {
+			t.Fatalf("processes with different revision UIDs overlap: %+v", run)
+		}
+		return len(run) == 1 && run[0].RevisionUID == "new" && run[0].State == workload.InstanceLive
+	})
+}
+
+func testExclusiveRestart(t *testing.T, f *fixture) {
+	a := f.assignment(Serves, "hello-00001.0")
+	a.Template.Handover = service.HandoverExclusive
+	f.assign(t, a)
+	f.awaitLive(t, a.Slot)
+	a.RestartGeneration, a.MinReady = 1, time.Hour
+	f.assign(t, a)
+	f.await(t, a.Slot, "live replacement", func(list []workload.Instance) bool {
+		run := slices.DeleteFunc(list, func(i workload.Instance) bool { return i.State == workload.InstanceExited })
+		if len(run) > 1 {
+			t.Fatalf("old and new processes overlap: %+v", run)
+		}
+		return len(run) == 1 && run[0].RestartGeneration == 1 && run[0].State == workload.InstanceLive
+	})
+}
+
+func testStopIgnoresOtherUID(t *testing.T, f *fixture) {
+	a := withRevisionUID("new", f.assignment(Serves, "hello-00001.0"))
+	f.assign(t, a)
+	first := f.awaitLive(t, a.Slot)
+	if err := f.Hosts.Stop(t.Context(), f.Epoch, f.host, service.Stop{Slot: a.Slot, RevisionUID: "old", Drain: time.Second}); err != nil {
+		t.Fatal(err)
+	}
+	f.assign(t, f.assignment(Serves, "hello-00001.1")) // a barrier for the preceding stop
+	f.awaitLive(t, "hello-00001.1")
+	if got := f.awaitLive(t, a.Slot); got.ID != first.ID {
+		t.Errorf("a stop for another revision UID replaced instance %s with %s", first.ID, got.ID)
+	}
+	if err := f.Hosts.Stop(t.Context(), f.Epoch, f.host, service.Stop{Slot: a.Slot, RevisionUID: "new", Drain: time.Second}); err != nil {
+		t.Fatal(err)
+	}
+	f.awaitNone(t, a.Slot)
+}

@@ -1,0 +1,117 @@
+// Package reaper kills the processes that a test binary leaves behind, even if the binary is killed
+// or times out. This is necessary because instances run in their own sessions and outlive their host.
+package reaper
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"syscall"
+	"time"
+)
+
+// envDir passes the test binary's temporary directory to its descendants, which identifies them.
+const envDir = "FAIRLEAD_TEST_REAPER_DIR"
+
+// reaperArg makes a test binary run as the reaper.
+const reaperArg = "test-reaper"
+
+// Start points TMPDIR at a new directory and starts the reaper. When the test binary exits, the
+// reaper kills every process whose environment or command line contains that directory. Call Start
+// first in TestMain.
+func Start() {
+	if len(os.Args) == 3 && os.Args[1] == reaperArg {
+		reap(os.Args[2])
+		os.Exit(0)
+	}
+	if os.Getenv(envDir) != "" {
+		return // a descendant of the test binary
+	}
+	if err := setUp(); err != nil {
+		fmt.Fprintln(os.Stderr, "cannot start the test process reaper:", err)
+		os.Exit(1)
+	}
+}
+
+func setUp() error {
+	dir, err := os.MkdirTemp("", "flt")
+	if err != nil {
+		return err
+	}
+	if err := os.Chmod(dir, 0o755); err != nil { // instances may run as other users
+		return err
+	}
+	if _, err := startReaper(dir); err != nil {
+		return err
+	}
+	if err := os.Setenv(envDir, dir); err != nil {
+		return err
+	}
+	return os.Setenv("TMPDIR", dir)
+}
+
+// startReaper starts the reaper, which acts when the returned descriptor is closed. The descriptor is
+// not an *os.File, which the garbage collector could close early.
+func startReaper(dir string) (fd int, err error) {
+	self, err := os.Executable()
+	if err != nil {
+		return -1, err
+	}
+	var pipe [2]int
+	if err := syscall.Pipe2(pipe[:], syscall.O_CLOEXEC); err != nil {
+		return -1, fmt.Errorf("cannot create a pipe: %w", err)
+	}
+	r := os.NewFile(uintptr(pipe[0]), "reaper pipe")
+	defer r.Close()
+	cmd := exec.Command(self, reaperArg, dir)
+	cmd.Stdin, cmd.Env = r, []string{}                   // hide it from other reapers
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // survive signals to the tests' process group
+	if err := cmd.Start(); err != nil {
+		return -1, errors.Join(err, syscall.Close(pipe[1]))
+	}
+	return pipe[1], nil
+}
+
+// reap waits for the test binary to exit and then kills its descendants. It rescans until none are
+// left, because they may fork in the meantime. A non-empty dir is preserved for debugging.
+func reap(dir string) {
+	if _, err := io.Copy(io.Discard, os.Stdin); err != nil {
+		fmt.Fprintln(os.Stderr, "reaper:", err)
+	}
+	for emptyScans := 0; emptyScans < 3; emptyScans++ {
+		if killMatching(dir) > 0 {
+			emptyScans = -1
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+	_ = os.Remove(dir)
+}
+
+// killMatching kills the processes whose environment or command line contains dir, and returns their
+// number.
+func killMatching(dir string) int {
+	entries, err := os.ReadDir("/proc")
+	if err != nil {
+		return 0
+	}
+	n := 0
+	for _, e := range entries {
+		pid, err := strconv.Atoi(e.Name())
+		if err != nil || pid == os.Getpid() {
+			continue
+		}
+		for _, file := range []string{"environ", "cmdline"} {
+			b, err := os.ReadFile(filepath.Join("/proc", e.Name(), file))
+			if err == nil && bytes.Contains(b, []byte(dir)) && syscall.Kill(pid, syscall.SIGKILL) == nil {
+				n++
+				break
+			}
+		}
+	}
+	return n
+}

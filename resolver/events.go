@@ -1,0 +1,75 @@
+package resolver
+
+import (
+	"context"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// EventKind is the type of an [Event].
+type EventKind string
+
+const (
+	// Connected and Disconnected report the state of the connection to Event.Server.
+	Connected    EventKind = viewclient.Connected
+	Disconnected EventKind = viewclient.Disconnected
+	// ViewApplied means that a new view of a service is in use.
+	ViewApplied EventKind = viewclient.ViewApplied
+	// ViewRejected means that an update was rejected for Event.Reason. The cached view stays in use.
+	ViewRejected EventKind = viewclient.ViewRejected
+	// ViewGuarded means that an update was applied, but the client retained endpoints because it would
+	// have left too few.
+	ViewGuarded EventKind = viewclient.ViewGuarded
+	// SubscriptionRejected means that the server rejected the subscription to a service for
+	// Event.Reason.
+	SubscriptionRejected EventKind = viewclient.SubscriptionRejected
+	// EndpointEjected and EndpointReturned mark the start and end of an [Ejection].
+	EndpointEjected  EventKind = "endpoint ejected"
+	EndpointReturned EventKind = "endpoint returned"
+	// OutcomesDropped means that Event.Count outcome rows could not be reported.
+	OutcomesDropped EventKind = "outcomes dropped"
+)
+
+// Event is a notification passed to Config.Observer. Fields that do not apply to its Kind are zero.
+type Event struct {
+	Kind              EventKind
+	Service, Instance string
+	Version           view.Version
+	Server            string
+	Reason            string
+	Count             int
+}
+
+// eventQueueSize limits the events waiting for the observer. Further events are dropped.
+const eventQueueSize = 256
+
+// emit queues e for the observer without blocking.
+func (r *Resolver) emit(e Event) {
+	if r.cfg.Observer == nil {
+		return
+	}
+	select {
+	case r.events <- e:
+	default:
+		r.droppedEvents.Add(1)
+	}
+}
+
+func (r *Resolver) runObserver(ctx context.Context) {
+	if r.cfg.Observer == nil {
+		return
+	}
+	for {
+		select {
+		case e := <-r.events:
+			r.views.Panics.Catch("calling the observer", func() { r.cfg.Observer(e) })
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (r *Resolver) onClientEvent(e viewclient.Event) {
+	r.emit(Event{Kind: EventKind(e.Kind), Service: e.Service, Version: e.Version, Server: e.Server, Reason: e.Reason})
+}

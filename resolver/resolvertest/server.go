@@ -1,0 +1,234 @@
+// Package resolvertest provides a fake control plane for testing programs that use package resolver.
+// It serves the real protocol over mutual TLS on loopback, and publishes exactly the views that the
+// test sets.
+package resolvertest
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/notify"
+	"github.com/fairlead-platform/fairlead/resolver"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Server is a fake control plane that publishes views and records outcomes. It is safe for concurrent
+// use.
+type Server struct {
+	dir     string
+	address string
+	tls     credentials.TransportCredentials
+
+	mu       sync.Mutex
+	epoch    view.Epoch
+	counter  uint64
+	services map[string]*view.Service // latest view of each service
+	running  *serverRun               // nil while stopped
+	outcomes map[string]Outcomes      // keyed by instance ID
+	changed  notify.Broadcast         // notified when outcomes change
+}
+
+// Outcomes holds the totals that clients reported for one instance.
+type Outcomes struct {
+	OK, Failed, Refused uint64
+	Busy                time.Duration
+	MaxLatency          time.Duration // rounded up to a histogram bucket
+	Zone, Revision      string        // from the client that reported last
+}
+
+// New starts a Server that is closed when the test finishes.
+func New(t testing.TB) *Server {
+	t.Helper()
+	p, err := Start()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := p.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return p
+}
+
+// Start starts a Server. The caller must close it.
+func Start() (*Server, error) {
+	dir, err := os.MkdirTemp("", "fairlead-plane")
+	if err != nil {
+		return nil, fmt.Errorf("cannot start the test control plane: %w", err)
+	}
+	p := &Server{
+		dir: dir, services: map[string]*view.Service{}, outcomes: map[string]Outcomes{},
+		epoch: view.Epoch{Incarnation: rand.Text()}, address: "127.0.0.1:0",
+	}
+	if err = p.issueCertificates(); err == nil {
+		err = p.Restart()
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("cannot start the test control plane: %w", err), os.RemoveAll(dir))
+	}
+	return p, nil
+}
+
+// Close stops the server and removes its files.
+func (p *Server) Close() error {
+	p.Stop()
+	return os.RemoveAll(p.dir)
+}
+
+// Address returns the server's host:port, which is stable across restarts.
+func (p *Server) Address() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.address
+}
+
+// IdentityDir returns a directory with client credentials that the server accepts.
+func (p *Server) IdentityDir() string { return filepath.Join(p.dir, "caller") }
+
+// Config returns a resolver configuration for this server.
+func (p *Server) Config(stateDir string, services ...string) resolver.Config {
+	return resolver.Config{StateDir: stateDir, Services: services, Servers: []string{p.Address()}, IdentityDir: p.IdentityDir()}
+}
+
+// Open returns a resolver for this server with an empty cache. It is closed when the test finishes.
+func (p *Server) Open(t testing.TB, services ...string) *resolver.Resolver {
+	t.Helper()
+	r, err := resolver.Open(t.Context(), p.Config(t.TempDir(), services...))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := r.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return r
+}
+
+// Endpoint returns a healthy endpoint with full weight.
+func Endpoint(id, address string) view.Endpoint {
+	return view.Endpoint{ID: id, Address: address, Weight: view.FullWeight, Verdict: view.Eligible}
+}
+
+// Set publishes a view of service with exactly the given endpoints.
+func (p *Server) Set(service string, endpoints ...view.Endpoint) {
+	p.Publish(view.Service{Name: service, Endpoints: endpoints})
+}
+
+// Publish publishes v, overwriting its version and epoch.
+func (p *Server) Publish(v view.Service) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	v.Endpoints = slices.Clone(v.Endpoints)
+	slices.SortFunc(v.Endpoints, func(a, b view.Endpoint) int {
+		if a.ID < b.ID {
+			return -1
+		}
+		return 1
+	})
+	p.services[v.Name] = &v
+	p.publishLocked(&v)
+}
+
+func (p *Server) publishLocked(s *view.Service) {
+	if p.running == nil {
+		return
+	}
+	p.counter++
+	v := *s
+	v.Epoch = p.epoch
+	v.Version = view.Version{Incarnation: p.epoch.Incarnation, Epoch: p.epoch.Number, Counter: p.counter}
+	p.running.views.Views.Publish(&v, viewdiff.Withdraws)
+}
+
+// Stop simulates an outage by closing the listener and all streams.
+func (p *Server) Stop() {
+	p.mu.Lock()
+	s := p.running
+	p.running = nil
+	p.mu.Unlock()
+	if s != nil {
+		s.stop()
+	}
+}
+
+// Restart stops the server if it is running, starts it with the next epoch and republishes its views.
+func (p *Server) Restart() error {
+	p.Stop()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	l, err := net.Listen("tcp", p.address)
+	if err != nil {
+		return err
+	}
+	p.address = l.Addr().String()
+	p.epoch.Number++
+	p.epoch.Nonce = rand.Text()
+	p.running = p.serve(l)
+	for _, s := range p.services {
+		p.publishLocked(s)
+	}
+	return nil
+}
+
+// NewIncarnation makes the next Restart simulate a control plane that has lost its store.
+func (p *Server) NewIncarnation() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.epoch = view.Epoch{Incarnation: rand.Text()}
+}
+
+// serverRun holds the state between one start and stop of a Server.
+type serverRun struct {
+	views *viewstream.Server
+	stop  func()
+}
+
+func (p *Server) serve(l net.Listener) *serverRun {
+	s := &serverRun{views: viewstream.New(viewstream.Config{Peer: peerOf, Unlimited: true})}
+	s.views.Views.Begin(p.epoch)
+	g := grpc.NewServer(grpc.Creds(p.tls))
+	s.views.Register(g)
+	pb.RegisterEvidenceServiceServer(g, &evidenceServer{p: p})
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_ = g.Serve(l) // returns on Stop
+	}()
+	s.stop = func() {
+		g.Stop()
+		<-done
+	}
+	return s
+}
+
+func peerOf(ctx context.Context) (role, name string, err error) {
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return "", "", errors.New("request has no peer information")
+	}
+	info, ok := p.AuthInfo.(credentials.TLSInfo)
+	if !ok {
+		return "", "", errors.New("connection does not use TLS")
+	}
+	client, err := identity.PeerOf(info.State)
+	return string(client.ID.Role), client.ID.Name, err
+}
