@@ -73,7 +73,7 @@ bench: ## compare with peers and print ratios (not part of CI; see bench/RESULTS
 
 .PHONY: soak
 soak: ## deploy repeatedly under load while killing each role in turn (SOAK=1000x200ms,100x3s); a short form runs in make test-all
-	go test -tags slow ./e2e -count=1 -run 'TestDeploysInARow' -soak=$${SOAK:-1000x200ms,100x3s} -timeout 3h -v
+	go test -tags slow ./e2e -count=1 -run 'TestSoak_' -soak=$${SOAK:-1000x200ms,100x3s} -timeout 3h -v
 
 .PHONY: crashpoints
 crashpoints: ## test one shard of all controller fault pairs (SHARD=0/40 to 39/40); single faults and sampled pairs run in make test-all

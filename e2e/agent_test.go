@@ -16,13 +16,12 @@ import (
 	"testing"
 )
 
-// agentCaller is a program of another language, as far as an agent can tell: it
-// speaks plain HTTP on the agent's socket, and calls whom it is told to.
+// agentCaller simulates a non-Go client. It picks endpoints over HTTP on the agent's socket.
 type agentCaller struct {
-	t       *testing.T
-	service string
-	agent   *http.Client
-	callees *http.Client
+	t        *testing.T
+	service  string
+	agent    *http.Client
+	backends *http.Client
 }
 
 func newAgentCaller(t *testing.T, socket, service string) *agentCaller {
@@ -31,7 +30,7 @@ func newAgentCaller(t *testing.T, socket, service string) *agentCaller {
 	}
 	c := &agentCaller{
 		t: t, service: service, agent: &http.Client{Transport: &http.Transport{DialContext: dial}, Timeout: hangTimeout},
-		callees: &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: hangTimeout},
+		backends: &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: hangTimeout},
 	}
 	t.Cleanup(c.agent.CloseIdleConnections)
 	return c
@@ -50,7 +49,7 @@ func (c *agentCaller) get(path string) ([]byte, error) {
 	return body, err
 }
 
-// pick one endpoint, none of those that were tried.
+// pick asks the agent for an endpoint that is not in tried.
 func (c *agentCaller) pick(tried []string) (pick, instance, address string, err error) {
 	path := "/v1/pick/" + c.service + "?wait=1s"
 	for _, id := range tried {
@@ -68,7 +67,7 @@ func (c *agentCaller) pick(tried []string) (pick, instance, address string, err 
 	return m.Pick, m.Endpoint.Instance, m.Endpoint.Address, err
 }
 
-func (c *agentCaller) tell(pick, outcome string) error {
+func (c *agentCaller) report(pick, outcome string) error {
 	resp, err := c.agent.Post("http://agent/v1/outcomes", "application/json", strings.NewReader(`{"outcomes":[{"pick":"`+pick+`","outcome":"`+outcome+`"}]}`))
 	if err == nil {
 		_ = resp.Body.Close()
@@ -76,30 +75,30 @@ func (c *agentCaller) tell(pick, outcome string) error {
 	return err
 }
 
-// call makes one request, at another endpoint where one refuses it.
+// call sends one request, retrying on other endpoints if it fails.
 func (c *agentCaller) call() error {
 	var tried []string
 	for {
 		pick, instance, address, err := c.pick(tried)
 		if err != nil {
-			return fmt.Errorf("after %v: %w", tried, err)
+			return fmt.Errorf("cannot pick after trying %v: %w", tried, err)
 		}
-		resp, err := c.callees.Get("http://" + address + "/")
+		resp, err := c.backends.Get("http://" + address + "/")
 		if err == nil {
 			_ = resp.Body.Close()
 			if resp.StatusCode == http.StatusOK {
-				return c.tell(pick, "good")
+				return c.report(pick, "good")
 			}
 		}
-		if terr := c.tell(pick, "refused"); terr != nil {
+		if terr := c.report(pick, "refused"); terr != nil {
 			return terr
 		}
 		tried = append(tried, instance)
 	}
 }
 
-// calls makes so many, and fails the test for each that fails.
-func (c *agentCaller) calls(n int) {
+// callN sends n requests and fails the test at the first error.
+func (c *agentCaller) callN(n int) {
 	c.t.Helper()
 	for range n {
 		if err := c.call(); err != nil {
@@ -109,38 +108,38 @@ func (c *agentCaller) calls(n int) {
 	}
 }
 
-func (f *fleet) startAgent(identity, socket string) *process {
+func (f *smallCluster) startAgent(identity, socket string) *process {
 	f.t.Helper()
 	p := f.start("agent", "--identity", identity, "--control", f.api, "--socket", socket, "--data", filepath.Join(f.data, "machine"), "--ops", "127.0.0.1:0", "--listen", "127.0.0.1:0")
 	p.waitFor("agent is up")
 	return p
 }
 
-func TestAnAgentsCallerDoesNotFailWhileEverythingElseIsKilledForGoodAndTheAgentIsRestarted(t *testing.T) {
+func TestAgent_SurvivesOutageAndRestart(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t)
+	f := newSmallCluster(t)
 	identity, socket := filepath.Join(f.data, "m1"), filepath.Join(f.data, "agent.sock")
 	f.must("identity", "caller", "m1", "--out", identity)
 	f.must("deploy", "hello", "--instances", "3", "--", testapp)
 	a := f.startAgent(identity, socket)
 	c := newAgentCaller(t, socket, "hello")
-	eventually(t, "the agent knows all three", func() bool {
+	eventually(t, "the agent has three eligible endpoints", func() bool {
 		return strings.Count(f.run("resolve", "hello", "--agent", socket, "--wait", "1s").stdout, "eligible") == 3
 	})
 
-	c.calls(100)
-	if out := f.must("resolve", "hello", "--agent", socket).stdout; !strings.Contains(out, "from stream; the plane was heard") || strings.Count(out, "eligible") != 3 {
-		t.Errorf("it holds:\n%s", out)
+	c.callN(100)
+	if out := f.must("resolve", "hello", "--agent", socket).stdout; !strings.Contains(out, "from stream; control plane last seen") || strings.Count(out, "eligible") != 3 {
+		t.Errorf("want three eligible endpoints from the agent's stream, got:\n%s", out)
 	}
 	if out := f.must("resolve", "hello").stdout; !strings.Contains(out, "published") || strings.Count(out, "eligible") != 3 {
-		t.Errorf("published is:\n%s", out)
+		t.Errorf("want three eligible endpoints in the published view, got:\n%s", out)
 	}
 	pids := f.pidsOf("hello", 3)
 
-	// Everything is killed for good but the agent, its callers and the callees; they call on meanwhile.
+	// Kill everything except the agent and the instances, under load.
 	var calling sync.WaitGroup
 	for range 4 {
-		calling.Go(func() { c.calls(150) })
+		calling.Go(func() { c.callN(150) })
 	}
 	f.control.kill()
 	f.gw.kill()
@@ -150,14 +149,14 @@ func TestAnAgentsCallerDoesNotFailWhileEverythingElseIsKilledForGoodAndTheAgentI
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
-		c.calls(100)
+		c.callN(100)
 	}
 
-	// The agent is killed too, and started anew in the outage.
+	// Restart the agent during the outage.
 	a.kill()
 	f.startAgent(identity, socket)
-	c.calls(100)
-	if out := f.must("resolve", "hello", "--agent", socket).stdout; !strings.Contains(out, "from disk; the plane is not heard") {
-		t.Errorf("after its restart it holds:\n%s", out)
+	c.callN(100)
+	if out := f.must("resolve", "hello", "--agent", socket).stdout; !strings.Contains(out, "from disk; control plane unreachable") {
+		t.Errorf("want a view from disk after the agent's restart, got:\n%s", out)
 	}
 }

@@ -16,69 +16,67 @@ import (
 	"time"
 )
 
-// request is a GET, or a POST that is executed under a key of its own.
+// request is a GET, or a POST that the instance records under a unique key.
 type request struct {
 	path string
-	key  string // of a POST; empty is a GET
+	key  string // empty for a GET
 }
 
-// answer is what came of one request at one gateway.
-type answer struct {
-	code       int
-	body       string
-	named      string // the revision that the gateway says it leased
-	err        error
-	sent, over time.Time
+// response is the result of one request to one gateway.
+type response struct {
+	code           int
+	body           string
+	headerRevision string // from the Fairlead-Revision header
+	err            error
+	sent, finished time.Time
 }
 
-// revision that answered, by its own word.
-func (a answer) revision() string {
+// revision returns the revision named in the response body.
+func (a response) revision() string {
 	revision, _, _ := strings.Cut(a.body, " ")
 	return revision
 }
 
-// caller sends requests all the time through every gateway of a plant that is
-// there, and is the oracle of what became of them: it knows what was dead when,
-// which revisions may answer, and what the instances executed.
+// caller sends requests continuously through all running gateways. It checks each result against the
+// recorded outages, the expected revisions and the instances' ledger.
 type caller struct {
-	plant    *plant
-	service  string
-	began    time.Time // tells its keys from those of an earlier caller
-	stopped  chan struct{}
-	wg       sync.WaitGroup
-	answered atomic.Int64
-	next     atomic.Int64
+	cluster   *cluster
+	service   string
+	started   time.Time // makes keys unique across callers
+	stopped   chan struct{}
+	wg        sync.WaitGroup
+	succeeded atomic.Int64
+	next      atomic.Int64
 
 	mu      sync.Mutex
-	allowed []era
-	posts   map[string]answer // :: key → what came of it
-	seen    map[string]int    // :: revision → answers
-	found   verdict
+	allowed []expectation
+	posts   map[string]response // keyed by request key
+	seen    map[string]int      // response count by revision
+	found   findings
 }
 
-// era is a time in which only the named revisions may answer; none is any.
-type era struct {
+// expectation lists the revisions that may respond from a given time on. An empty list allows any.
+type expectation struct {
 	from      time.Time
 	revisions []string
 }
 
-// verdict is what the oracle found.
-type verdict struct {
-	lost    []string // gateway and instance lived, yet no answer
-	doubled []string // executed twice
-	wrong   []string // answered by a revision that was not to
-	apart   int      // held by a gateway or an instance that was killed
+// findings lists the problems that a caller detected.
+type findings struct {
+	lost        []string // failed although the gateway and instance were running
+	duplicated  []string // executed twice
+	misrouted   []string // served by an unexpected revision
+	interrupted int      // in flight on a gateway or instance that was killed
 }
 
-// pace is how long an instance takes for a request of the caller.
-const pace = 25 * time.Millisecond
+// workTime is how long an instance spends on each of a caller's requests.
+const workTime = 25 * time.Millisecond
 
-// patience is how long a caller waits for an answer.
-const patience = 60 * time.Second
+const requestTimeout = 60 * time.Second
 
-// call starts workers of which each keeps a connection to every gateway.
-func (p *plant) call(service string, workers int, revisions ...string) *caller {
-	c := &caller{plant: p, service: service, began: time.Now(), stopped: make(chan struct{}), posts: map[string]answer{}, seen: map[string]int{}}
+// call starts a caller. Each worker keeps one connection to every gateway.
+func (p *cluster) call(service string, workers int, revisions ...string) *caller {
+	c := &caller{cluster: p, service: service, started: time.Now(), stopped: make(chan struct{}), posts: map[string]response{}, seen: map[string]int{}}
 	c.expect(revisions...)
 	for n := range workers {
 		c.wg.Go(func() { c.work(n) })
@@ -87,11 +85,11 @@ func (p *plant) call(service string, workers int, revisions ...string) *caller {
 	return c
 }
 
-// expect that from now on only the revisions answer what is sent.
+// expect sets the revisions that may serve requests sent from now on.
 func (c *caller) expect(revisions ...string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.allowed = append(c.allowed, era{time.Now(), revisions})
+	c.allowed = append(c.allowed, expectation{time.Now(), revisions})
 }
 
 func (c *caller) stop() {
@@ -106,7 +104,7 @@ func (c *caller) stop() {
 }
 
 func (c *caller) work(n int) {
-	connections := map[string]*connection{} // :: address → kept alive
+	connections := map[string]*connection{} // keyed by gateway address
 	defer func() {
 		for _, k := range connections {
 			k.close()
@@ -118,23 +116,22 @@ func (c *caller) work(n int) {
 			return
 		default:
 		}
-		r := request{path: "/sleep?for=" + pace.String()}
+		r := request{path: "/sleep?for=" + workTime.String()}
 		if i/2%2 == 0 {
-			key := fmt.Sprintf("%d-%d", c.began.UnixNano(), c.next.Add(1))
-			r = request{path: "/execute?for=" + pace.String() + "&key=" + key, key: key}
+			key := fmt.Sprintf("%d-%d", c.started.UnixNano(), c.next.Add(1))
+			r = request{path: "/execute?for=" + workTime.String() + "&key=" + key, key: key}
 		}
-		c.once(connections, i, r)
+		c.send(connections, i, r)
 	}
 }
 
-// once sends a request through one gateway; what a dead one held is sent again
-// through another where it may be.
-func (c *caller) once(connections map[string]*connection, turn int, r request) {
-	ways := c.plant.ways()
-	for try := range ways {
-		d, ok := c.choose(ways, turn+try)
+// send sends r through one gateway. If that gateway dies, it retries on another when that is safe.
+func (c *caller) send(connections map[string]*connection, turn int, r request) {
+	addrs := c.cluster.gatewayAddrs()
+	for try := range addrs {
+		d, ok := c.choose(addrs, turn+try)
 		if !ok {
-			time.Sleep(pace) // no gateway is there: there is nobody to ask
+			time.Sleep(workTime) // all gateways are down
 			return
 		}
 		k := connections[d.address]
@@ -142,31 +139,31 @@ func (c *caller) once(connections map[string]*connection, turn int, r request) {
 			k = &connection{}
 			connections[d.address] = k
 		}
-		if c.plant.wasAway(d.gateway, k.used, time.Now()) {
-			k.close() // to the one before it
+		if c.cluster.wasDown(d.gateway, k.lastUsed, time.Now()) {
+			k.close() // the connection predates the gateway's restart
 		}
-		if again := c.judge(r, d.gateway, k.send(d.address, c.service, r)); !again {
+		if retry := c.record(r, d.gateway, k.send(d.address, c.service, r)); !retry {
 			return
 		}
 	}
 }
 
-// choose a gateway that is not known to be away.
-func (c *caller) choose(ways []entrance, turn int) (entrance, bool) {
+// choose returns a gateway that is not known to be down.
+func (c *caller) choose(addrs []gatewayAddr, turn int) (gatewayAddr, bool) {
 	now := time.Now()
-	for i := range ways {
-		d := ways[(turn+i)%len(ways)]
-		if !c.plant.wasAway(d.gateway, now, now) {
+	for i := range addrs {
+		d := addrs[(turn+i)%len(addrs)]
+		if !c.cluster.wasDown(d.gateway, now, now) {
 			return d, true
 		}
 	}
-	return entrance{}, false
+	return gatewayAddr{}, false
 }
 
-// judge notes what came of a request, and says whether to send it elsewhere.
-func (c *caller) judge(r request, gateway string, a answer) (again bool) {
-	gone := c.plant.wasAway(gateway, a.sent, a.over)
-	held := gone || c.plant.wasAway(instancesOf(c.service), a.sent, a.over)
+// record classifies a response and reports whether to retry on another gateway.
+func (c *caller) record(r request, gateway string, a response) (retry bool) {
+	gatewayDown := c.cluster.wasDown(gateway, a.sent, a.finished)
+	interrupted := gatewayDown || c.cluster.wasDown(instancesOf(c.service), a.sent, a.finished)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if r.key != "" {
@@ -174,92 +171,92 @@ func (c *caller) judge(r request, gateway string, a answer) (again bool) {
 	}
 	switch {
 	case a.err == nil && a.code == http.StatusOK:
-		c.answered.Add(1)
+		c.succeeded.Add(1)
 		c.seen[a.revision()]++
-		if why := c.wrongly(a); why != "" {
-			c.found.wrong = append(c.found.wrong, c.say(r, gateway, a, why))
+		if reason := c.checkRevision(a); reason != "" {
+			c.found.misrouted = append(c.found.misrouted, c.describe(r, gateway, a, reason))
 		}
 		return false
 	case errors.Is(a.err, os.ErrDeadlineExceeded):
 		// A hung request is lost even if a process died: the death must end the request.
-	case held && (a.err != nil || a.code == http.StatusBadGateway && r.key != ""): // a gateway repeats what is idempotent
-		c.found.apart++
-		return gone && (r.key == "" || notSent(a.err))
+	case interrupted && (a.err != nil || a.code == http.StatusBadGateway && r.key != ""): // gateways must retry idempotent requests
+		c.found.interrupted++
+		return gatewayDown && (r.key == "" || notSent(a.err))
 	}
-	c.found.lost = append(c.found.lost, c.say(r, gateway, a, ""))
+	c.found.lost = append(c.found.lost, c.describe(r, gateway, a, ""))
 	return false
 }
 
-// notSent says that the gateway cannot have seen any of the request.
+// notSent reports whether the request failed before reaching the gateway.
 func notSent(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "dial"
 }
 
-// wrongly says why an answer is not one of the revision that was to give it.
-func (c *caller) wrongly(a answer) string {
-	if a.revision() != a.named {
-		return "leased for " + a.named
+// checkRevision returns "" if an expected revision served a, and the reason otherwise.
+func (c *caller) checkRevision(a response) string {
+	if a.revision() != a.headerRevision {
+		return "dispatched to " + a.headerRevision
 	}
-	var may []string
+	var allowed []string
 	for i, e := range c.allowed {
-		if e.from.After(a.over) || i+1 < len(c.allowed) && !c.allowed[i+1].from.After(a.sent) {
+		if e.from.After(a.finished) || i+1 < len(c.allowed) && !c.allowed[i+1].from.After(a.sent) {
 			continue
 		}
 		if len(e.revisions) == 0 || slices.Contains(e.revisions, a.revision()) {
 			return ""
 		}
-		may = append(may, e.revisions...)
+		allowed = append(allowed, e.revisions...)
 	}
-	return fmt.Sprintf("only %v were to answer", may)
+	return fmt.Sprintf("want one of %v", allowed)
 }
 
-func (c *caller) say(r request, gateway string, a answer, why string) string {
+func (c *caller) describe(r request, gateway string, a response, reason string) string {
 	method := "GET"
 	if r.key != "" {
 		method = "POST " + r.key
 	}
 	return fmt.Sprintf("%s sent %s to %s, after %s: %d %q %v %s", a.sent.Format("15:04:05.000"), method, gateway,
-		a.over.Sub(a.sent).Round(time.Millisecond), a.code, strings.TrimSpace(a.body), a.err, why)
+		a.finished.Sub(a.sent).Round(time.Millisecond), a.code, strings.TrimSpace(a.body), a.err, reason)
 }
 
-// more waits for n more answers.
-func (c *caller) more(n int64) {
-	c.plant.t.Helper()
-	from := c.answered.Load()
-	eventually(c.plant.t, fmt.Sprintf("%d more answers of %s", n, c.service), func() bool { return c.answered.Load() >= from+n })
+// waitMore waits for n more successful responses.
+func (c *caller) waitMore(n int64) {
+	c.cluster.t.Helper()
+	from := c.succeeded.Load()
+	eventually(c.cluster.t, fmt.Sprintf("%d more requests to %s succeed", n, c.service), func() bool { return c.succeeded.Load() >= from+n })
 }
 
-// verdict stops the caller and reads what was executed.
-func (c *caller) verdict() verdict {
+// collect stops the caller and checks its responses against the ledger.
+func (c *caller) collect() findings {
 	c.stop()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	times := map[string][]string{} // :: key → who executed it
-	text, err := os.ReadFile(filepath.Join(c.plant.ledger(c.service), "executed"))
+	times := map[string][]string{} // executing instances by request key
+	text, err := os.ReadFile(filepath.Join(c.cluster.ledger(c.service), "executed"))
 	if err != nil {
-		c.found.lost = append(c.found.lost, "there is no ledger: "+err.Error())
+		c.found.lost = append(c.found.lost, "cannot read the ledger: "+err.Error())
 	}
 	for line := range strings.Lines(string(text)) {
-		key, who, _ := strings.Cut(strings.TrimSpace(line), " ")
-		times[key] = append(times[key], who)
+		key, executors, _ := strings.Cut(strings.TrimSpace(line), " ")
+		times[key] = append(times[key], executors)
 	}
 	for key, a := range c.posts {
-		switch who := times[key]; {
-		case len(who) > 1:
-			c.found.doubled = append(c.found.doubled, fmt.Sprintf("%s by %s", key, strings.Join(who, " and ")))
-		case a.err == nil && a.code == http.StatusOK && (len(who) == 0 || !strings.HasPrefix(a.body, who[0]+" ")):
-			c.found.lost = append(c.found.lost, fmt.Sprintf("%s was answered %q, and executed by %q", key, strings.TrimSpace(a.body), who))
+		switch executors := times[key]; {
+		case len(executors) > 1:
+			c.found.duplicated = append(c.found.duplicated, fmt.Sprintf("%s by %s", key, strings.Join(executors, " and ")))
+		case a.err == nil && a.code == http.StatusOK && (len(executors) == 0 || !strings.HasPrefix(a.body, executors[0]+" ")):
+			c.found.lost = append(c.found.lost, fmt.Sprintf("request %s got response %q, but was executed by %q", key, strings.TrimSpace(a.body), executors))
 		}
 	}
 	return c.found
 }
 
-// order is which revisions executed, one after the other, as the ledger has it.
+// order returns the revisions in the ledger in execution order, without consecutive repeats.
 func (c *caller) order() []string {
-	text, err := os.ReadFile(filepath.Join(c.plant.ledger(c.service), "executed"))
+	text, err := os.ReadFile(filepath.Join(c.cluster.ledger(c.service), "executed"))
 	if err != nil {
-		c.plant.t.Fatal(err)
+		c.cluster.t.Fatal(err)
 	}
 	var out []string
 	for line := range strings.Lines(string(text)) {
@@ -268,33 +265,32 @@ func (c *caller) order() []string {
 	return slices.Compact(out)
 }
 
-// end stops the caller, and fails the test where the verdict is not clean. It
-// returns how many answers each revision gave.
-func (c *caller) end() map[string]int {
-	t := c.plant.t
+// finish stops the caller and fails the test on any lost, duplicated or misrouted request. It returns
+// the number of responses per revision.
+func (c *caller) finish() map[string]int {
+	t := c.cluster.t
 	t.Helper()
-	v := c.verdict()
-	for what, list := range map[string][]string{"lost": v.lost, "doubled": v.doubled, "answered by the wrong revision": v.wrong} {
+	v := c.collect()
+	for kind, list := range map[string][]string{"lost": v.lost, "duplicated": v.duplicated, "served by the wrong revision": v.misrouted} {
 		if len(list) > 0 {
 			slices.Sort(list)
-			t.Errorf("%s: %d requests were %s, the first:\n%s", c.service, len(list), what, strings.Join(list[:min(len(list), 5)], "\n"))
+			t.Errorf("%s: %d requests were %s, including:\n%s", c.service, len(list), kind, strings.Join(list[:min(len(list), 5)], "\n"))
 		}
 	}
-	if c.answered.Load() == 0 {
-		t.Errorf("no request of %s was ever answered", c.service)
+	if c.succeeded.Load() == 0 {
+		t.Errorf("no request to %s succeeded", c.service)
 	}
-	if v.apart > 0 {
-		t.Logf("%s: %d requests answered, %d in flight on a killed process", c.service, c.answered.Load(), v.apart)
+	if v.interrupted > 0 {
+		t.Logf("%s: %d requests succeeded, %d were in flight on a killed process", c.service, c.succeeded.Load(), v.interrupted)
 	}
 	return c.seen
 }
 
-// connection is kept alive from request to request. It never sends anything
-// twice, which net/http's client does.
+// connection is a keep-alive HTTP connection. Unlike net/http's client, it never retries.
 type connection struct {
-	conn net.Conn
-	in   *bufio.Reader
-	used time.Time // last
+	conn     net.Conn
+	in       *bufio.Reader
+	lastUsed time.Time
 }
 
 func (k *connection) close() {
@@ -304,26 +300,26 @@ func (k *connection) close() {
 	}
 }
 
-func (k *connection) send(address, service string, r request) (a answer) {
+func (k *connection) send(address, service string, r request) (a response) {
 	a.sent = time.Now()
 	a.err = k.exchange(address, service, r, &a)
-	a.over = time.Now()
-	k.used = a.over
+	a.finished = time.Now()
+	k.lastUsed = a.finished
 	if a.err != nil {
 		k.close()
 	}
 	return a
 }
 
-func (k *connection) exchange(address, service string, r request, a *answer) error {
+func (k *connection) exchange(address, service string, r request, a *response) error {
 	if k.conn == nil {
-		conn, err := net.DialTimeout("tcp", address, patience)
+		conn, err := net.DialTimeout("tcp", address, requestTimeout)
 		if err != nil {
 			return err
 		}
 		k.conn, k.in = conn, bufio.NewReader(conn)
 	}
-	if err := k.conn.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := k.conn.SetDeadline(time.Now().Add(requestTimeout)); err != nil {
 		return err
 	}
 	method := http.MethodGet
@@ -344,7 +340,7 @@ func (k *connection) exchange(address, service string, r request, a *answer) err
 	}
 	body, err := io.ReadAll(resp.Body)
 	resp.Body.Close()
-	a.code, a.body, a.named = resp.StatusCode, string(body), resp.Header.Get("Fairlead-Revision")
+	a.code, a.body, a.headerRevision = resp.StatusCode, string(body), resp.Header.Get("Fairlead-Revision")
 	if resp.Close {
 		k.close()
 	}

@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// itself asks an instance past the gateways, which the instance counts too.
-func (i instance) itself(t *testing.T, path string) int {
+// readCounter fetches a counter directly from the instance. The instance counts this request too.
+func (i instance) readCounter(t *testing.T, path string) int {
 	t.Helper()
 	env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", i.Pid))
 	if err != nil {
@@ -39,8 +39,8 @@ func (i instance) itself(t *testing.T, path string) int {
 	return n
 }
 
-// burst has many ask one gateway at once, and none of them may fail.
-func (p *plant) burst(d entrance, service string) {
+// burst sends concurrent requests through one gateway and fails the test if any fails.
+func (p *cluster) burst(d gatewayAddr, service string) {
 	p.t.Helper()
 	var wg sync.WaitGroup
 	for range 20 {
@@ -49,7 +49,7 @@ func (p *plant) burst(d entrance, service string) {
 			defer k.close()
 			for range 3 {
 				if a := k.send(d.address, service, request{path: "/sleep?for=2ms"}); a.err != nil || a.code != 200 {
-					p.t.Errorf("%s by %s: %d %s %v", service, d.gateway, a.code, a.body, a.err)
+					p.t.Errorf("request to %s via %s failed: %d %s %v", service, d.gateway, a.code, a.body, a.err)
 				}
 			}
 		})
@@ -57,110 +57,108 @@ func (p *plant) burst(d entrance, service string) {
 	wg.Wait()
 }
 
-// hold sends a request that takes long and returns once the service has n in
-// flight. It ends with the returned function.
-func (p *plant) hold(d entrance, service string, n int) (hangUp func()) {
+// startLongRequest starts a slow request and waits until the service has n requests in flight. The
+// returned function cancels it.
+func (p *cluster) startLongRequest(d gatewayAddr, service string, n int) (hangUp func()) {
 	p.t.Helper()
 	var k connection
-	over := make(chan answer, 1)
-	go func() { over <- k.send(d.address, service, request{path: "/sleep?for=50s"}) }()
-	eventually(p.t, fmt.Sprintf("%d requests of %s are in flight", n, service), func() bool { return p.inFlight(service) == n })
+	done := make(chan response, 1)
+	go func() { done <- k.send(d.address, service, request{path: "/sleep?for=50s"}) }()
+	eventually(p.t, fmt.Sprintf("%d requests to %s are in flight", n, service), func() bool { return p.inFlight(service) == n })
 	return func() {
 		if k.conn != nil {
 			k.conn.Close()
 		}
-		<-over
+		<-done
 	}
 }
 
-func (p *plant) inFlight(service string) (n int) {
+func (p *cluster) inFlight(service string) (n int) {
 	for _, i := range p.status(service).Instances {
-		n += i.itself(p.t, "/now")
+		n += i.readCounter(p.t, "/inflight")
 	}
 	return n
 }
 
-// crowd is a service that many call through both gateways.
-type crowd struct {
-	*plant
+// loadedService is a concurrency-limited service under load through both gateways.
+type loadedService struct {
+	*cluster
 	service                string
 	concurrency, instances int
 	caller                 *caller
 }
 
-func (p *plant) crowd(service string, concurrency, instances int) *crowd {
+func (p *cluster) deployUnderLoad(service string, concurrency, instances int) *loadedService {
 	p.deploy(service, "--concurrency", strconv.Itoa(concurrency), "--instances", strconv.Itoa(instances))
-	for range 2 { // there and back
-		for _, d := range p.ways() {
+	for range 2 { // move the credits in both directions
+		for _, d := range p.gatewayAddrs() {
 			p.burst(d, service)
 		}
 	}
-	c := &crowd{plant: p, service: service, concurrency: concurrency, instances: instances}
+	c := &loadedService{cluster: p, service: service, concurrency: concurrency, instances: instances}
 	c.caller = p.call(service, 12, service+"-00001")
 	return c
 }
 
-// end says that nothing was lost, that no instance ever had more than its
-// concurrency in flight, and that the service has all its credits still: as
-// many requests as it can bear are in flight at once, through one gateway: what
-// is idle elsewhere follows them.
-func (c *crowd) end() {
+// finish checks that no request was lost and no instance exceeded its concurrency. It then saturates
+// the service through one gateway, to show that no credit was lost and idle credits move.
+func (c *loadedService) finish() {
 	t := c.t
 	t.Helper()
-	c.caller.end()
+	c.caller.finish()
 	list := c.status(c.service).Instances
 	if len(list) != c.instances {
-		t.Errorf("%s has %d instances, expected %d", c.service, len(list), c.instances)
+		t.Errorf("%s has %d instances, want %d", c.service, len(list), c.instances)
 	}
 	for _, i := range list {
-		if n := i.itself(t, "/most"); n != c.concurrency {
-			t.Errorf("%s: instance %s had %d requests in flight at most, expected %d", c.service, i.ID, n, c.concurrency)
+		if n := i.readCounter(t, "/peak"); n != c.concurrency {
+			t.Errorf("%s: instance %s had peak concurrency %d, want %d", c.service, i.ID, n, c.concurrency)
 		}
 	}
-	door := c.ways()[1] // the first gateway has been retired
+	addr := c.gatewayAddrs()[1] // the first gateway has been retired
 	for n := range c.concurrency * c.instances {
-		defer c.hold(door, c.service, n+1)()
+		defer c.startLongRequest(addr, c.service, n+1)()
 	}
 }
 
-func TestCreditsMoveBetweenGatewaysAndNoneIsLostOrUsedTwiceWhenAGatewayOrAHostDies(t *testing.T) {
+func TestCredits_ConservedAcrossGatewayAndHostCrashes(t *testing.T) {
 	t.Parallel()
-	p := newPlant(t, plantOptions{})
-	one, three, spread := p.crowd("one", 1, 1), p.crowd("three", 3, 1), p.crowd("spread", 1, 2)
-	all := []*crowd{one, three, spread}
-	more := func(what string) {
+	p := newCluster(t, clusterOptions{})
+	one, three, spread := p.deployUnderLoad("one", 1, 1), p.deployUnderLoad("three", 3, 1), p.deployUnderLoad("spread", 1, 2)
+	all := []*loadedService{one, three, spread}
+	more := func(phase string) {
 		t.Helper()
-		began := time.Now()
+		start := time.Now()
 		for _, c := range all {
-			c.caller.more(60)
+			c.caller.waitMore(60)
 		}
-		t.Logf("%s: 60 more answers of each within %s", what, time.Since(began).Round(10*time.Millisecond))
+		t.Logf("%s: each service served 60 more requests in %s", phase, time.Since(start).Round(10*time.Millisecond))
 	}
 	more("both gateways")
 
 	gw := p.gateways[0]
 	gw.kill()
-	gw.again()
-	more("a gateway was killed and came back")
+	gw.start()
+	more("gateway killed and restarted")
 	gw.kill()
-	more("it was killed, and its hosts saw its process end")
+	more("gateway killed")
 	for _, c := range all {
 		eventually(t, "no credit of "+c.service+" is missing", func() bool { return len(p.status(c.service).MissingCredits) == 0 })
 	}
-	gw.again()
-	more("it came back after all")
+	gw.start()
+	more("gateway restarted after its credits were reclaimed")
 	gw.kill()
-	eventually(t, "control has noticed that it is gone, and retires it", func() bool {
+	eventually(t, "the dead gateway can be retired", func() bool {
 		return p.run("gateways", "retire", gw.name).code == 0
 	})
 
-	more("it was killed and retired")
+	more("gateway killed and retired")
 	for _, h := range p.hosts {
-		h.kill() // while it is away, each gateway goes on with the credits that it has
-		h.again()
-		more(h.name + " came back")
+		h.kill() // gateways keep using their credits while the host is down
+		h.start()
+		more(h.name + " restarted")
 	}
 	for _, c := range all {
-		c.end()
+		c.finish()
 	}
 }

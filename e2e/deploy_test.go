@@ -9,125 +9,125 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
-func TestTheSixStepsAreShownThenTheURLAndACurlLineThatWorksEverywhere(t *testing.T) {
+func TestDeploy_PrintsStepsAndURL(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	out := w.must("deploy", "hello", "--", testapp).stdout
 	at := 0
 	for _, step := range []string{"queue", "install", "instances", "ready", "routes", "finalize"} {
 		i := strings.Index(out[at:], step)
 		if i < 0 {
-			t.Fatalf("step %s is not shown after the ones before it:\n%s", step, out)
+			t.Fatalf("step %s is missing or out of order:\n%s", step, out)
 		}
 		at += i
 	}
 	for _, want := range []string{"http://hello.localhost:", "curl -H 'Host: hello.localhost' http://" + w.gateway + "/"} {
 		if !strings.Contains(out, want) {
-			t.Errorf("%q is not in:\n%s", want, out)
+			t.Errorf("deploy output lacks %q:\n%s", want, out)
 		}
 	}
 	if code, body, _ := w.get("hello", "/"); code != 200 || !strings.Contains(body, "hello-00001") {
-		t.Errorf("answered %d: %s", code, body)
+		t.Errorf("response = %d %q, want 200 from hello-00001", code, body)
 	}
 }
 
-func TestANewRevisionLosesNotOneRequest(t *testing.T) {
+func TestDeploy_NewRevisionLosesNoRequest(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	w.must("deploy", "hello", "--instances", "2", "--", testapp)
 	l := w.startLoad("hello", "/", 8)
-	l.more(100)
+	l.waitMore(100)
 	w.must("deploy", "hello", "--env", "GREETING=hi")
-	l.more(100)
-	seen := l.end()
+	l.waitMore(100)
+	seen := l.finish()
 	if seen["hello-00001"] == 0 || seen["hello-00002"] == 0 {
-		t.Errorf("both revisions should have answered: %v", seen)
+		t.Errorf("responses = %v, want some from both revisions", seen)
 	}
 	s := w.status("hello")
 	if s.serving() != "hello-00002" || s.Generation != 2 || s.ObservedGeneration != 2 {
-		t.Errorf("catalog and routes should both name hello-00002 at generation 2: %+v", s)
+		t.Errorf("status = %+v, want hello-00002 serving at generation 2", s)
 	}
 }
 
-func TestAReleaseThatExitsSoonAfterItsStartIsNeverPromoted(t *testing.T) {
+func TestDeploy_CrashingRevisionIsNotPromoted(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	w.must("deploy", "hello", "--", testapp)
 	l := w.startLoad("hello", "/", 2)
 	r := w.run("deploy", "hello", "--ready-timeout", "8s", "--", testapp, "-exit-after", "1500ms")
 	if r.code != 1 {
-		t.Fatalf("exit %d, expected 1:\n%s", r.code, r.all())
+		t.Fatalf("exit %d, want 1:\n%s", r.code, r.all())
 	}
 	for _, want := range []string{"ready", "exit status 7", "testapp exiting: -exit-after elapsed", "hello-00001"} {
 		if !strings.Contains(r.all(), want) {
-			t.Errorf("the deploy should say %q:\n%s", want, r.all())
+			t.Errorf("deploy output lacks %q:\n%s", want, r.all())
 		}
 	}
-	seen := l.end()
+	seen := l.finish()
 	if len(seen) != 1 {
-		t.Errorf("only hello-00001 should ever have answered: %v", seen)
+		t.Errorf("responses = %v, want only hello-00001", seen)
 	}
 	s := w.status("hello")
 	if s.serving() != "hello-00001" || s.Deployment.Error == "" || s.Deployment.RetryAt != "" {
-		t.Errorf("traffic should stay, with the error and no retry: %+v", s)
+		t.Errorf("status = %+v, want hello-00001 serving, a deploy error and no retry", s)
 	}
 }
 
-func TestAProgramThatListensElsewhereIsToldSo(t *testing.T) {
-	for name, c := range map[string]struct{ listen, say string }{
+func TestDeploy_ReportsWrongListenAddress(t *testing.T) {
+	for name, c := range map[string]struct{ listen, want string }{
 		"another port": {"127.0.0.1:9", "127.0.0.1:"},
 		"::1 only":     {"[::1]:$(PORT)", "::1"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t)
+			w := newFixture(t)
 			w.up()
 			if c.listen == "127.0.0.1:9" {
 				c.listen = porttest.Free(t)
-				c.say = c.listen
+				c.want = c.listen
 			}
 			r := w.run("deploy", "hello", "--ready-timeout", "2s", "--", testapp, "-listen", c.listen)
-			if r.code != 1 || !strings.Contains(r.all(), c.say) {
-				t.Errorf("exit %d, expected 1 and the words %q:\n%s", r.code, c.say, r.all())
+			if r.code != 1 || !strings.Contains(r.all(), c.want) {
+				t.Errorf("exit %d, want 1 and %q:\n%s", r.code, c.want, r.all())
 			}
 		})
 	}
 }
 
-func TestRebuildingTheFileMakesANewRevision(t *testing.T) {
+func TestDeploy_RebuiltBinaryCreatesRevision(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	w.must("deploy", "hello", "--", testapp)
 	if r := w.must("deploy", "hello", "--", testapp); !strings.Contains(r.all(), "hello-00001") {
-		t.Errorf("the same file again should meet the intent and say what serves:\n%s", r.all())
+		t.Errorf("redeploying the same file did not report hello-00001:\n%s", r.all())
 	}
 	w.must("deploy", "hello", "--", testapp2)
 	if _, body, _ := w.get("hello", "/"); !strings.HasPrefix(body, "hello-00002") || !strings.HasSuffix(body, " 2\n") {
-		t.Errorf("the rebuilt program should answer as hello-00002: %s", body)
+		t.Errorf("response = %q, want version 2 from hello-00002", body)
 	}
 }
 
-func TestNoTrafficLeavesTrafficAndTheTagReachesTheRevision(t *testing.T) {
+func TestDeploy_NoTrafficIsReachableByTag(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	w.must("deploy", "hello", "--", testapp)
 	w.must("deploy", "hello", "--no-traffic", "--tag", "next", "--env", "A=b")
 	if _, body, _ := w.get("hello", "/"); !strings.HasPrefix(body, "hello-00001") {
-		t.Errorf("traffic should stay: %s", body)
+		t.Errorf("untagged response = %q, want hello-00001", body)
 	}
 	if _, body, _ := w.get("next---hello", "/"); !strings.HasPrefix(body, "hello-00002") {
-		t.Errorf("the tag should reach the new revision: %s", body)
+		t.Errorf("tagged response = %q, want hello-00002", body)
 	}
 }
 
-func TestScaleAndRestartLoseNoRequest(t *testing.T) {
+func TestScaleAndRestart_LoseNoRequest(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up("--zones", "a,b,c")
 	w.must("deploy", "hello", "--", testapp)
 	l := w.startLoad("hello", "/", 4)
@@ -141,7 +141,7 @@ func TestScaleAndRestartLoseNoRequest(t *testing.T) {
 		}
 	}
 	if len(zones) != 3 {
-		t.Errorf("three instances should spread over three zones: %+v", s.Instances)
+		t.Errorf("instances = %+v, want one in each of three zones", s.Instances)
 	}
 	w.must("restart", "hello")
 	live := 0
@@ -154,26 +154,26 @@ func TestScaleAndRestartLoseNoRequest(t *testing.T) {
 			t.Errorf("%s was not restarted", i.ID)
 		}
 		if i.Revision != "hello-00001" {
-			t.Errorf("a restart keeps the revision: %+v", i)
+			t.Errorf("restart changed the revision: %+v", i)
 		}
 	}
 	if live != 3 {
-		t.Errorf("%d live instances after the restart, expected 3", live)
+		t.Errorf("%d live instances after the restart, want 3", live)
 	}
 	w.must("scale", "hello", "1")
-	l.more(50)
-	l.end()
+	l.waitMore(50)
+	l.finish()
 }
 
-func TestDeleteWithdrawsStopsAndForgetsAndTheNameCanBeUsedAgain(t *testing.T) {
+func TestDelete_StopsServiceAndFreesName(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	w.must("deploy", "hello", "--", testapp)
 	pid := w.status("hello").Instances[0].Pid
 	w.must("delete", "hello")
 	if code, _, _ := w.get("hello", "/"); code != http.StatusNotFound {
-		t.Errorf("answered %d after the deletion, expected 404", code)
+		t.Errorf("status code after deletion = %d, want 404", code)
 	}
 	if r := w.run("status", "hello"); r.code != 2 && r.code != 1 || !strings.Contains(r.all(), "hello") {
 		t.Errorf("exit %d:\n%s", r.code, r.all())
@@ -188,27 +188,27 @@ func TestDeleteWithdrawsStopsAndForgetsAndTheNameCanBeUsedAgain(t *testing.T) {
 		}
 	}
 	if _, body, _ := w.get("hello", "/"); !strings.HasPrefix(body, "hello-00001") {
-		t.Errorf("a new life begins at 00001: %s", body)
+		t.Errorf("response of the recreated service = %q, want hello-00001", body)
 	}
 }
 
-func TestLogsFollow(t *testing.T) {
+func TestLogs_Follow(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	w.must("deploy", "hello", "--", testapp)
 	logs := w.start("logs", "hello", "-f")
-	logs.waitFor("testapp 1 starts")
+	logs.waitFor("testapp 1 starting")
 	w.get("hello", "/headers")
 	logs.waitFor("GET /headers")
 }
 
-func TestWhatAProgramSaidBeforeItCrashedIsStillInItsLogs(t *testing.T) {
+func TestLogs_SurviveInstanceCrash(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	w.must("deploy", "hello", "--", testapp, "-exit-after", "5s") // ready by then
-	eventually(t, "it was started again", func() bool {
+	eventually(t, "the instance is restarted", func() bool {
 		s := w.status("hello")
 		return len(s.Instances) > 0 && s.Instances[0].Restarts > 0 && s.Instances[0].State == "live"
 	})
@@ -216,14 +216,14 @@ func TestWhatAProgramSaidBeforeItCrashedIsStillInItsLogs(t *testing.T) {
 	out := w.must("logs", "hello").stdout
 	for _, want := range []string{"testapp exiting: -exit-after elapsed", "previous process exited: exit status 7"} {
 		if !strings.Contains(out, want) {
-			t.Errorf("the logs should say %q:\n%s", want, out)
+			t.Errorf("logs lack %q:\n%s", want, out)
 		}
 	}
 }
 
-func TestTheHeadersSayWhereARequestCameFrom(t *testing.T) {
+func TestGateway_SetsForwardingHeaders(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	w.must("deploy", "hello", "--host-name", "shop.example.com", "--", testapp)
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+w.gateway+"/headers", nil)
@@ -242,10 +242,10 @@ func TestTheHeadersSayWhereARequestCameFrom(t *testing.T) {
 	}
 	for _, want := range []string{"X-Forwarded-For: 127.0.0.1", "X-Forwarded-Host: shop.example.com", "X-Forwarded-Proto: http", "X-Request-Id: "} {
 		if !strings.Contains(strings.ToLower(string(body)), strings.ToLower(want)) {
-			t.Errorf("the instance should have seen %q:\n%s", want, body)
+			t.Errorf("forwarded headers lack %q:\n%s", want, body)
 		}
 	}
-	if code, body, _ := w.get("nobody", "/"); code != 404 || !strings.Contains(body, "hello.localhost") {
-		t.Errorf("a 404 names the hosts that are known: %d %s", code, body)
+	if code, body, _ := w.get("missing", "/"); code != 404 || !strings.Contains(body, "hello.localhost") {
+		t.Errorf("response = %d %q, want a 404 that lists the known host names", code, body)
 	}
 }

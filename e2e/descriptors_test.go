@@ -15,10 +15,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// All in one process, so that no part of it can open anything for a while.
-func TestAProcessWithoutFileDescriptorsSaysSoAndAcceptsAgain(t *testing.T) {
+// All roles run in one process, so they all run out of file descriptors.
+func TestUp_RecoversFromFileDescriptorExhaustion(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	up := w.up()
 	w.must("deploy", "hello", "--", testapp)
 	open, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", up.cmd.Process.Pid))
@@ -37,7 +37,7 @@ func TestAProcessWithoutFileDescriptorsSaysSoAndAcceptsAgain(t *testing.T) {
 	}
 	defer hangUp()
 	for range 40 {
-		c, err := net.Dial("tcp", w.gateway) // the kernel takes them
+		c, err := net.Dial("tcp", w.gateway) // succeeds through the listen backlog
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -45,10 +45,10 @@ func TestAProcessWithoutFileDescriptorsSaysSoAndAcceptsAgain(t *testing.T) {
 	}
 	line := up.waitFor("cannot accept connections")
 	if !strings.Contains(line, "too many open files") || !strings.Contains(line, "requests") {
-		t.Errorf("it says %q", line)
+		t.Errorf("log line = %q, want the cause and the listener", line)
 	}
 	hangUp()
-	eventually(t, "requests are answered again", func() bool {
+	eventually(t, "requests succeed again", func() bool {
 		client := &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+w.gateway+"/", nil)
 		if err != nil {
@@ -70,9 +70,9 @@ func TestAProcessWithoutFileDescriptorsSaysSoAndAcceptsAgain(t *testing.T) {
 	defer resp.Body.Close()
 	if text, err := io.ReadAll(resp.Body); err != nil || !strings.Contains(string(text), `fairlead_accept_errors_total{listener="requests"} `) ||
 		strings.Contains(string(text), `fairlead_accept_errors_total{listener="requests"} 0`) {
-		t.Errorf("the failures are not counted: %v", err)
+		t.Errorf("accept errors are missing from the metrics (read error: %v)", err)
 	}
 	if n := strings.Count(up.out.String(), "cannot accept connections"); n > 12 { // four listeners, three times in half a minute
-		t.Errorf("it says so %d times", n)
+		t.Errorf("the warning was logged %d times, want at most 12", n)
 	}
 }

@@ -8,48 +8,48 @@ import (
 	"testing"
 )
 
-// shell runs a command where the installation is.
-func (w *world) shell(command string) {
+// shell runs a command in the cluster's mount namespace.
+func (w *fixture) shell(command string) {
 	w.t.Helper()
-	line := w.line("sh", "-ec", command)
+	line := w.commandLine("sh", "-ec", command)
 	if out, err := exec.Command(line[0], line[1:]...).CombinedOutput(); err != nil {
 		w.t.Fatalf("%s: %v\n%s", command, err, out)
 	}
 }
 
-func TestOnAFullDiskWhatIsServedGoesOnAndADeletionIsStillRecorded(t *testing.T) {
+func TestFullDisk_KeepsServingAndAllowsDelete(t *testing.T) {
 	t.Parallel()
-	p := newPlant(t, plantOptions{disk: "120m"})
+	p := newCluster(t, clusterOptions{disk: "120m"})
 	p.deploy("hello")
 	p.deploy("other")
 	c := p.call("hello", 4, "hello-00001")
-	c.more(50)
+	c.waitMore(50)
 	p.shell("dd if=/dev/zero of=" + p.data + "/filler bs=64k 2>/dev/null || true; sync")
 
 	r := p.run("deploy", "hello", "--env", "A=b", "--wait", "20s")
 	if r.code == 0 || !strings.Contains(r.all(), "full") {
-		t.Errorf("a deploy on a full disk: exit %d, expected a refusal that says that the disk is full:\n%s", r.code, r.all())
+		t.Errorf("deploy: exit %d, want a disk-full error:\n%s", r.code, r.all())
 	}
-	eventually(t, "the hosts are said to take nothing", func() bool {
-		return strings.Count(p.run("hosts").stdout, "takes no more instances: ") == len(p.hosts)
+	eventually(t, "all hosts are unschedulable", func() bool {
+		return strings.Count(p.run("hosts").stdout, "is not accepting new instances: ") == len(p.hosts)
 	})
 
-	c.more(200)
+	c.waitMore(200)
 	if r := p.run("delete", "other"); r.code != 0 {
-		t.Errorf("a deletion on a full disk: exit %d\n%s", r.code, r.all())
+		t.Errorf("delete on a full disk: exit %d, want 0\n%s", r.code, r.all())
 	}
-	for _, way := range p.ways() {
-		if _, code := p.ask(way.address, "other"); code != 404 {
-			t.Errorf("the deleted service answers %d by %s", code, way.gateway)
+	for _, addr := range p.gatewayAddrs() {
+		if _, code := p.getVia(addr.address, "other"); code != 404 {
+			t.Errorf("the deleted service returned %d via %s, want 404", code, addr.gateway)
 		}
 	}
-	c.more(200)
-	c.expect() // whichever of them serves then
+	c.waitMore(200)
+	c.expect() // any revision
 	p.shell("rm " + p.data + "/filler")
-	eventually(t, "deploys go on once there is room", func() bool {
+	eventually(t, "a deploy succeeds after space is freed", func() bool {
 		return p.run("deploy", "hello", "--env", "C=d").code == 0
 	})
 
-	c.more(50)
-	c.end()
+	c.waitMore(50)
+	c.finish()
 }

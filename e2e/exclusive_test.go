@@ -10,9 +10,8 @@ import (
 	"testing"
 )
 
-// executedBy are the revisions in the order in which they executed requests,
-// each as often as another came between.
-func (p *plant) executedBy(service string) (turns []string) {
+// executedBy returns the revisions in execution order, without consecutive repeats.
+func (p *cluster) executedBy(service string) (turns []string) {
 	p.t.Helper()
 	text, err := os.ReadFile(filepath.Join(p.ledger(service), "executed"))
 	if err != nil {
@@ -26,52 +25,52 @@ func (p *plant) executedBy(service string) (turns []string) {
 	return turns
 }
 
-func TestUnderAnExclusiveHandoverOldAndNewNeverRunAtOnceAndRequestsWait(t *testing.T) {
+func TestExclusiveHandover_RevisionsNeverOverlap(t *testing.T) {
 	t.Parallel()
-	p := newPlant(t, plantOptions{})
-	lock := filepath.Join(p.data, "alone")
-	release := func(value string, args ...string) []string { // each takes the lock, or fails
-		return append(append(p.deployArgs("solo", "--handover", "exclusive", "--ready-timeout", "6s", "--env", "RELEASE="+value), "-alone", lock), args...)
+	p := newCluster(t, clusterOptions{})
+	lock := filepath.Join(p.data, "app.lock")
+	release := func(value string, args ...string) []string { // each instance exits if it cannot take the lock
+		return append(append(p.deployArgs("solo", "--handover", "exclusive", "--ready-timeout", "6s", "--env", "RELEASE="+value), "-lock-file", lock), args...)
 	}
 	p.must(release("1")...)
 	p.deploy("shared", "--request-group", "all")
 	solo, shared := p.call("solo", 4, "solo-00001"), p.call("shared", 4, "shared-00001")
-	solo.more(100)
+	solo.waitMore(100)
 
 	solo.expect("solo-00001", "solo-00002")
 	d := p.start(release("2")...)
 	waits := regexp.MustCompile(`Requests queued since \S+ [1-9][0-9]* \(.*\n  Waiting for `)
-	eventually(t, "explain says how many requests wait, and for what", func() bool { return waits.MatchString(p.must("explain", "solo").stdout) })
+	eventually(t, "explain shows the queued requests and their cause", func() bool { return waits.MatchString(p.must("explain", "solo").stdout) })
 	if err := d.wait(); err != nil {
-		t.Errorf("the deploy ended with %v:\n%s", err, d.out)
+		t.Errorf("deploy failed: %v:\n%s", err, d.out)
 	}
-	p.agree("solo", "solo-00002")
+	p.waitServing("solo", "solo-00002")
 	solo.expect("solo-00002")
-	solo.more(100)
+	solo.waitMore(100)
 
-	// One that does not become ready: what it had to give way to is started again.
+	// If the new revision never becomes ready, the old one is restarted.
 	r := p.run(release("3", "-exit-after", "1500ms")...)
 	if r.code != 1 || !strings.Contains(r.all(), "solo-00002") {
-		t.Errorf("exit %d, expected 1 and to be told what serves:\n%s", r.code, r.all())
+		t.Errorf("exit %d, want 1 and the name of the serving revision:\n%s", r.code, r.all())
 	}
 	p.must("abort", "solo")
-	p.agree("solo", "solo-00002")
-	solo.more(100)
+	p.waitServing("solo", "solo-00002")
+	solo.waitMore(100)
 
 	shared.expect("shared-00001", "shared-00002")
 	p.deploy("shared", "--env", "A=b")
-	p.agree("shared", "shared-00002")
+	p.waitServing("shared", "shared-00002")
 	shared.expect("shared-00002")
-	shared.more(100)
+	shared.waitMore(100)
 	if r := p.run("traffic", "shared", "shared-00001=50", "shared-00002=50"); r.code == 0 || !strings.Contains(r.all(), "group") {
-		t.Errorf("exit %d, expected the refusal of a split on one group:\n%s", r.code, r.all())
+		t.Errorf("exit %d, want a split within one request group to be rejected:\n%s", r.code, r.all())
 	}
-	shared.end()
-	solo.end()
-	if met, err := os.ReadFile(lock + ".met"); err == nil {
-		t.Errorf("%s", met)
+	shared.finish()
+	solo.finish()
+	if conflict, err := os.ReadFile(lock + ".conflict"); err == nil {
+		t.Errorf("%s", conflict)
 	}
 	if turns := strings.Join(p.executedBy("solo"), " "); turns != "solo-00001 solo-00002" {
-		t.Errorf("requests were executed by %s: not one after the other", turns)
+		t.Errorf("execution order = %s, want solo-00001 solo-00002", turns)
 	}
 }

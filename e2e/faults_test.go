@@ -18,8 +18,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
-// faulty builds, once, the binary whose controller has faults as a file asks for.
-var faulty = sync.OnceValues(func() (string, error) {
+// faultyBinary builds, once, a binary whose controller injects the faults listed in a file.
+var faultyBinary = sync.OnceValues(func() (string, error) {
 	path := filepath.Join(filepath.Dir(fairlead), "fairlead-faulty")
 	if out, err := exec.Command("go", "build", raceFlag, "-tags", "crashpoints", "-o", path, "../cmd/fairlead").CombinedOutput(); err != nil {
 		return "", fmt.Errorf("cannot build the binary with crash points: %w\n%s", err, out)
@@ -27,48 +27,48 @@ var faulty = sync.OnceValues(func() (string, error) {
 	return path, nil
 })
 
-// faults of a plant's controller.
+// faults manages the controller's fault rule file.
 type faults struct {
-	path string
-	mu   sync.Mutex
-	next int
-	all  []crashpoints.Rule
+	path  string
+	mu    sync.Mutex
+	next  int
+	rules []crashpoints.Rule
 }
 
-// newFaultyPlant is a plant whose controller can be given faults.
-func newFaultyPlant(t *testing.T, controlArgs ...string) (*plant, *faults) {
+// newFaultyCluster starts a cluster whose controller supports fault injection.
+func newFaultyCluster(t *testing.T, controlArgs ...string) (*cluster, *faults) {
 	t.Helper()
-	binary, err := faulty()
+	binary, err := faultyBinary()
 	if err != nil {
 		t.Fatal(err)
 	}
 	f := &faults{path: filepath.Join(t.TempDir(), "faults")}
-	return newPlant(t, plantOptions{controlBinary: binary, controlArgs: controlArgs, controlEnv: []string{"FAIRLEAD_CRASHPOINTS=" + f.path}}), f
+	return newCluster(t, clusterOptions{controlBinary: binary, controlArgs: controlArgs, controlEnv: []string{"FAIRLEAD_CRASHPOINTS=" + f.path}}), f
 }
 
-// rule is one that was set.
+// rule is an installed fault rule.
 type rule struct {
 	t      *testing.T
 	faults *faults
 	crashpoints.Rule
 }
 
-// at has the fault happen at the first call whose name contains all parts.
-func (f *faults) at(t *testing.T, fault crashpoints.Fault, call ...string) rule {
+// injectOnce injects the fault at the first call whose name contains all the given parts.
+func (f *faults) injectOnce(t *testing.T, fault crashpoints.Fault, call ...string) rule {
 	t.Helper()
 	return f.set(t, crashpoints.Rule{Fault: fault, Call: call})
 }
 
-// always has it happen at each such call, until it is lifted.
-func (f *faults) always(t *testing.T, fault crashpoints.Fault, call ...string) rule {
+// injectAlways injects the fault at every matching call until the rule is removed.
+func (f *faults) injectAlways(t *testing.T, fault crashpoints.Fault, call ...string) rule {
 	t.Helper()
 	return f.set(t, crashpoints.Rule{Fault: fault, Call: call, Always: true})
 }
 
-// late has the first such call be late.
-func (f *faults) late(t *testing.T, by time.Duration, call ...string) rule {
+// delayOnce delays the first matching call.
+func (f *faults) delayOnce(t *testing.T, delay time.Duration, call ...string) rule {
 	t.Helper()
-	return f.set(t, crashpoints.Rule{Fault: crashpoints.Late, Delay: by, Call: call})
+	return f.set(t, crashpoints.Rule{Fault: crashpoints.Late, Delay: delay, Call: call})
 }
 
 func (f *faults) set(t *testing.T, r crashpoints.Rule) rule {
@@ -77,14 +77,14 @@ func (f *faults) set(t *testing.T, r crashpoints.Rule) rule {
 	defer f.mu.Unlock()
 	f.next++
 	r.ID = fmt.Sprintf("rule-%d", f.next)
-	f.all = append(f.all, r)
+	f.rules = append(f.rules, r)
 	f.write(t)
 	return rule{t, f, r}
 }
 
 func (f *faults) write(t *testing.T) {
 	t.Helper()
-	text, err := json.Marshal(f.all)
+	text, err := json.Marshal(f.rules)
 	if err == nil {
 		err = os.WriteFile(f.path+".new", text, 0o600)
 	}
@@ -96,16 +96,15 @@ func (f *faults) write(t *testing.T) {
 	}
 }
 
-// lift ends the rule.
-func (r rule) lift() {
+func (r rule) remove() {
 	r.t.Helper()
 	r.faults.mu.Lock()
 	defer r.faults.mu.Unlock()
-	r.faults.all = slices.DeleteFunc(r.faults.all, func(x crashpoints.Rule) bool { return x.ID == r.ID })
+	r.faults.rules = slices.DeleteFunc(r.faults.rules, func(x crashpoints.Rule) bool { return x.ID == r.ID })
 	r.faults.write(r.t)
 }
 
-// hits is how often it has happened.
+// hits returns how many times the rule has fired.
 func (r rule) hits() int {
 	text, err := os.ReadFile(r.faults.path + ".hit")
 	if err != nil {
@@ -114,15 +113,15 @@ func (r rule) hits() int {
 	return strings.Count("\n"+string(text), "\n"+r.ID+" ")
 }
 
-// hit waits until it has happened so often.
-func (r rule) hit(times int) {
+// waitHits waits until the rule has fired the given number of times.
+func (r rule) waitHits(times int) {
 	r.t.Helper()
-	eventually(r.t, fmt.Sprintf("%s at %v", r.Fault, r.Call), func() bool { return r.hits() >= times })
+	eventually(r.t, fmt.Sprintf("fault %q fires at %v", r.Fault, r.Call), func() bool { return r.hits() >= times })
 }
 
-func TestANormalBinaryHoldsNoCrashPoints(t *testing.T) {
+func TestBuild_ExcludesCrashPointsByDefault(t *testing.T) {
 	t.Parallel()
-	with, err := faulty()
+	with, err := faultyBinary()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -135,11 +134,11 @@ func TestANormalBinaryHoldsNoCrashPoints(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := bytes.Contains(symbols, []byte("control/crashpoints.")); got != expected {
-			t.Errorf("%s holds the package: %v", filepath.Base(binary), got)
+		if got := bytes.Contains(symbols, []byte("testutil/crashpoints.")); got != expected {
+			t.Errorf("%s contains crashpoints symbols: %v", filepath.Base(binary), got)
 		}
 		if got := bytes.Contains(text, []byte("FAIRLEAD_"+"CRASHPOINTS")); got != expected {
-			t.Errorf("%s holds the name of the variable: %v", filepath.Base(binary), got)
+			t.Errorf("%s contains the crash point environment variable: %v", filepath.Base(binary), got)
 		}
 	}
 	for _, tags := range []string{"", "crashpoints"} {
@@ -148,7 +147,7 @@ func TestANormalBinaryHoldsNoCrashPoints(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := bytes.Contains(deps, []byte("internal/testutil/crashpoints\n")); got != (tags != "") {
-			t.Errorf("the build with tags %q depends on the package: %v", tags, got)
+			t.Errorf("the build with tags %q depends on crashpoints: %v", tags, got)
 		}
 	}
 }

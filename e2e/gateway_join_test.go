@@ -10,40 +10,40 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
-func TestAGatewayThatJoinsWhileTheRoutesAreWaitedForIsWaitedForToo(t *testing.T) {
+func TestDeploy_WaitsForJoiningGateway(t *testing.T) {
 	t.Parallel()
-	p := newPlant(t, plantOptions{controlArgs: []string{"--min-ready", "500ms"}}) // a gateway that hears nothing is not waited for long
-	slow, joins := startRelay(t, p.api), startRelay(t, p.api)
-	joins.delay(50 * time.Millisecond)
-	at := func(r *relay) place {
-		return place{control: r.address, listen: porttest.Free(t), poll: porttest.Free(t)}
+	p := newCluster(t, clusterOptions{controlArgs: []string{"--min-ready", "500ms"}}) // deploys wait only briefly for a stalled gateway
+	slow, joins := startProxy(t, p.api), startProxy(t, p.api)
+	joins.setLatency(50 * time.Millisecond)
+	at := func(r *proxy) gatewayOptions {
+		return gatewayOptions{control: r.address, listen: porttest.Free(t), hostListen: porttest.Free(t)}
 	}
 	p.addGatewayAt("slow", at(slow), p.token("gateway"))
 	token := p.token("gateway")
 	p.deploy("hello")
-	p.agree("hello", "hello-00001")
+	p.waitServing("hello", "hello-00001")
 
 	d := p.start(p.deployArgs("hello", "--env", "A=b")...)
 	d.waitFor("instances")
-	slow.hold() // it is heard, and hears nothing
-	eventually(t, "the routes are waited for", func() bool { return p.status("hello").Deployment.Step == "routes" })
+	slow.pause() // the gateway can send but not receive
+	eventually(t, "the deploy reaches the routes step", func() bool { return p.status("hello").Deployment.Step == "routes" })
 	joining := make(chan struct{})
 	go func() {
 		defer close(joining)
 		p.control.waitFor("gateway=joins")
-		joins.hold() // it is known from now on, and has no table yet
-		slow.release()
+		joins.pause() // the gateway is registered but has no route table yet
+		slow.resume()
 	}()
 	p.addGatewayAt("joins", at(joins), token)
 	<-joining
 	select {
 	case <-d.done:
-		t.Errorf("the deploy has ended without the gateway that joined:\n%s", d.out)
+		t.Errorf("the deploy finished without waiting for the new gateway:\n%s", d.out)
 	case <-time.After(1500 * time.Millisecond):
 	}
-	joins.release()
+	joins.resume()
 	if err := d.wait(); err != nil || !strings.Contains(d.out.String(), "4 of 4 gateways") {
-		t.Errorf("%v, expected the routes to be acknowledged by all four:\n%s", err, d.out)
+		t.Errorf("deploy returned %v, want acknowledgements from all four gateways:\n%s", err, d.out)
 	}
-	p.agree("hello", "hello-00002")
+	p.waitServing("hello", "hello-00002")
 }

@@ -13,75 +13,75 @@ import (
 	"testing"
 )
 
-func TestControlKilledWhileIdleRequestsGoOnAndItTakesUpAgain(t *testing.T) {
+func TestOutage_RequestsContinue(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t)
+	f := newSmallCluster(t)
 	f.must("deploy", "hello", "--", testapp)
 	l := f.startLoad("hello", "/", 4)
-	l.more(50)
+	l.waitMore(50)
 	f.control.kill()
 	if r := f.run("status", "hello"); r.code != 3 {
-		t.Errorf("exit %d without a control plane, expected 3:\n%s", r.code, r.all())
+		t.Errorf("exit %d without a control plane, want 3:\n%s", r.code, r.all())
 	}
-	l.more(200)
+	l.waitMore(200)
 	f.control = f.startControl()
 	f.must("deploy", "hello", "--env", "A=b")
-	l.more(50)
-	l.end()
+	l.waitMore(50)
+	l.finish()
 	if got := f.status("hello").serving(); got != "hello-00002" {
-		t.Errorf("%q serves, expected hello-00002", got)
+		t.Errorf("serving revision = %q, want hello-00002", got)
 	}
 }
 
-func TestControlKilledInMidDeployIsFinishedByTheSameRevision(t *testing.T) {
+func TestOutage_DeployResumes(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t)
+	f := newSmallCluster(t)
 	f.must("deploy", "hello", "--", testapp)
 	l := f.startLoad("hello", "/", 4)
 	d := f.start("deploy", "hello", "--env", "A=b")
 	d.waitFor("instances")
 	f.control.kill()
-	l.more(100)
+	l.waitMore(100)
 	f.control = f.startControl()
 	if err := d.wait(); err != nil {
-		t.Errorf("the command should have reconnected and seen the deploy done: %v\n%s", err, d.out)
+		t.Errorf("deploy did not reconnect and finish: %v\n%s", err, d.out)
 	}
-	l.more(50)
-	l.end()
+	l.waitMore(50)
+	l.finish()
 	s := f.status("hello")
 	if s.serving() != "hello-00002" || len(s.Revisions) != 2 {
-		t.Errorf("the deploy should be finished by the same revision: %+v", s)
+		t.Errorf("status = %+v, want hello-00002 serving and 2 revisions", s)
 	}
-	f.couldBe("hello")
+	f.checkHistory("hello")
 }
 
-func TestTheGatewayStartedWithoutControlRoutesFromItsDisk(t *testing.T) {
+func TestOutage_GatewayStartsFromPersistedRoutes(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t)
+	f := newSmallCluster(t)
 	f.must("deploy", "hello", "--", testapp)
 	f.control.kill()
 	f.gw.kill()
 	f.gw = f.startGateway()
-	eventually(t, "the gateway routes from its disk", func() bool {
+	eventually(t, "the gateway serves from its persisted routes", func() bool {
 		code, body, _, err := f.tryGet("hello", "/")
 		return err == nil && code == 200 && strings.HasPrefix(body, "hello-00001")
 	})
 }
 
-func TestTheHostKilledAndStartedTheSamePidsServe(t *testing.T) {
+func TestHost_AdoptsInstancesAfterCrash(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t)
-	f.must("deploy", "hello", "--", testapp) // prints at every request
+	f := newSmallCluster(t)
+	f.must("deploy", "hello", "--", testapp) // writes to stdout on every request
 	pid := f.pidOf("hello")
 	l := f.startLoad("hello", "/", 4)
-	l.more(50)
+	l.waitMore(50)
 	f.host.kill()
-	l.more(200)
+	l.waitMore(200)
 	f.host = f.startHost()
-	l.more(200)
-	l.end()
+	l.waitMore(200)
+	l.finish()
 	if now := f.pidOf("hello"); now != pid {
-		t.Errorf("pid %d serves, expected %d as before", now, pid)
+		t.Errorf("serving pid = %d, want %d", now, pid)
 	}
 	eventually(t, "the host reports the adopted process", func() bool {
 		s := f.status("hello")
@@ -94,15 +94,15 @@ func TestTheHostKilledAndStartedTheSamePidsServe(t *testing.T) {
 	}
 }
 
-func TestAllOfUpKilledTheNextUpAdoptsWhatRuns(t *testing.T) {
+func TestUp_AdoptsInstancesAfterCrash(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	p := w.up()
 	w.must("deploy", "hello", "--", testapp)
 	pid := w.pidOf("hello")
 	p.kill()
 	if !alive(pid) {
-		t.Fatalf("the instance should live on after SIGKILL of everything else")
+		t.Fatalf("the instance died when fairlead up was killed")
 	}
 	w.up()
 	eventually(t, "the same process serves", func() bool {
@@ -112,19 +112,19 @@ func TestAllOfUpKilledTheNextUpAdoptsWhatRuns(t *testing.T) {
 
 	w.must("deploy", "hello", "--env", "A=b")
 	if got := w.status("hello").serving(); got != "hello-00002" {
-		t.Errorf("%q serves, expected hello-00002", got)
+		t.Errorf("serving revision = %q, want hello-00002", got)
 	}
 }
 
-func TestCtrlCDrainsAndStopsAndUpStartsAgainWhatIsDesired(t *testing.T) {
+func TestUp_InterruptStopsAndRestartRestores(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	p := w.up()
 	w.must("deploy", "hello", "--", testapp)
 	pid := w.pidOf("hello")
 	p.signal(syscall.SIGINT)
 	if err := p.wait(); err != nil {
-		t.Errorf("up ended with %v\n%s", err, p.out.tail(40))
+		t.Errorf("up exited with %v\n%s", err, p.out.tail(40))
 	}
 	if alive(pid) {
 		t.Errorf("process %d still runs", pid)
@@ -136,18 +136,18 @@ func TestCtrlCDrainsAndStopsAndUpStartsAgainWhatIsDesired(t *testing.T) {
 	})
 }
 
-func TestKeepInstancesLeavesThemToBeAdopted(t *testing.T) {
+func TestUp_KeepInstances(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	p := w.up("--keep-instances")
 	w.must("deploy", "hello", "--", testapp)
 	pid := w.pidOf("hello")
 	p.signal(syscall.SIGTERM)
 	if err := p.wait(); err != nil {
-		t.Errorf("up ended with %v", err)
+		t.Errorf("up exited with %v", err)
 	}
 	if !alive(pid) {
-		t.Fatal("the instance should have been left running")
+		t.Fatal("the instance was stopped despite --keep-instances")
 	}
 	w.up()
 	eventually(t, "the same process serves", func() bool {
@@ -156,9 +156,9 @@ func TestKeepInstancesLeavesThemToBeAdopted(t *testing.T) {
 	})
 }
 
-func TestAStoreDeletedUnderARunningGatewayIsFollowedAndSaidSo(t *testing.T) {
+func TestGateway_AcceptsNewStoreIncarnation(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t)
+	f := newSmallCluster(t)
 	f.must("deploy", "hello", "--", testapp)
 	l := f.startLoad("hello", "/", 2)
 	f.control.kill()
@@ -173,32 +173,32 @@ func TestAStoreDeletedUnderARunningGatewayIsFollowedAndSaidSo(t *testing.T) {
 	}
 	f.control = f.startControl()
 	f.gw.waitFor("incarnation")
-	l.more(100)
-	l.end()
+	l.waitMore(100)
+	l.finish()
 	f.must("deploy", "other", "--", testapp)
 	if code, body, _ := f.get("other", "/"); code != 200 {
-		t.Errorf("the gateway should follow the new store: %d %s", code, body)
+		t.Errorf("response of a service in the new store = %d %q, want 200", code, body)
 	}
 }
 
-func TestTheWholeDataFolderDeletedTheGatewayServesOnAlarmsAndJoinsAgainByToken(t *testing.T) {
+func TestGateway_RejoinsAfterControlPlaneDataLoss(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
-	apart, err := os.MkdirTemp("", "flgw")
+	w := newFixture(t)
+	otherDir, err := os.MkdirTemp("", "flgw")
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { killStrays(t, apart); os.RemoveAll(apart) })
+	t.Cleanup(func() { killStrays(t, otherDir); os.RemoveAll(otherDir) })
 	control := w.startControl()
-	tokenFile := filepath.Join(apart, "token")
+	tokenFile := filepath.Join(otherDir, "token")
 	writeToken := func() {
 		if err := os.WriteFile(tokenFile, []byte(w.token("gateway")), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	writeToken()
-	gw := w.startGateway("--data", apart, "--token-file", tokenFile)
-	w.startHost("--data", apart, "--token", w.token("host"))
+	gw := w.startGateway("--data", otherDir, "--token-file", tokenFile)
+	w.startHost("--data", otherDir, "--token", w.token("host"))
 	w.must("deploy", "hello", "--", testapp)
 	l := w.startLoad("hello", "/", 2)
 	control.kill()
@@ -206,41 +206,41 @@ func TestTheWholeDataFolderDeletedTheGatewayServesOnAlarmsAndJoinsAgainByToken(t
 		t.Fatal(err)
 	}
 	w.startControl()
-	gw.waitFor("join again")
-	l.more(100)
+	gw.waitFor("the control plane uses a different CA")
+	l.waitMore(100)
 	writeToken()
-	eventually(t, "the gateway follows the new control plane", func() bool {
+	eventually(t, "the gateway joins the new control plane", func() bool {
 		return strings.Contains(w.must("gateways", "-o", "json").stdout, `"gw"`)
 	})
 
-	l.more(100)
-	l.end()
+	l.waitMore(100)
+	l.finish()
 }
 
-func TestADataFolderRemovedUnderUpIsSaidAndNothingIsAcknowledgedAnyMore(t *testing.T) {
+func TestUp_RejectsWritesAfterDataDirRemoval(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	w.must("deploy", "hello", "--", testapp)
-	// The credential is kept apart: the socket and the operator's key go with the folder.
-	apart := t.TempDir()
+	// Copy the operator's credentials, since they and the socket are deleted with the directory.
+	otherDir := t.TempDir()
 	for _, name := range []string{"operator.crt", "operator.key", "ca.crt"} {
 		b, err := os.ReadFile(filepath.Join(w.data, name))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(filepath.Join(apart, name), b, 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(otherDir, name), b, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	l := w.startLoad("hello", "/", 2)
-	l.more(50)
-	eventually(t, "the folder is removed, whatever is written there meanwhile", func() bool { return os.RemoveAll(w.data) == nil })
-	r := w.run("scale", "hello", "2", "--data", apart, "--api", w.api)
+	l.waitMore(50)
+	eventually(t, "the data directory is removed despite concurrent writes", func() bool { return os.RemoveAll(w.data) == nil })
+	r := w.run("scale", "hello", "2", "--data", otherDir, "--api", w.api)
 	if r.code == 0 || !strings.Contains(r.all(), "removed") {
-		t.Errorf("exit %d, expected a refusal that says that the folder was removed:\n%s", r.code, r.all())
+		t.Errorf("exit %d, want an error about the removed data directory:\n%s", r.code, r.all())
 	}
-	eventually(t, "/readyz says so", func() bool {
+	eventually(t, "/readyz reports the store as not ready", func() bool {
 		resp, err := http.Get("http://" + w.ops + "/readyz")
 		if err != nil {
 			return false
@@ -250,6 +250,6 @@ func TestADataFolderRemovedUnderUpIsSaidAndNothingIsAcknowledgedAnyMore(t *testi
 		return err == nil && resp.StatusCode == http.StatusServiceUnavailable && strings.Contains(string(body), "store: not ready")
 	})
 
-	l.more(200)
-	l.end()
+	l.waitMore(200)
+	l.finish()
 }

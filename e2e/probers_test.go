@@ -10,13 +10,13 @@ import (
 	"testing"
 )
 
-// addProber runs a prober as a process of its own.
-func (p *plant) addProber(name, zone string) *member {
+// addProber starts a prober process.
+func (p *cluster) addProber(name, zone string) *member {
 	token := p.token("prober")
 	m := p.member(name, "prober is up", func() *exec.Cmd {
 		return exec.Command(fairlead, "prober", "--name", name, "--zone", zone, "--data", p.data, "--control", p.api, "--ops", "127.0.0.1:0", "--token", token)
 	})
-	m.again()
+	m.start()
 	return m
 }
 
@@ -28,36 +28,36 @@ type proberStatus struct {
 	Assignment                  string
 }
 
-func (w *world) probers() map[string]proberStatus {
+func (w *fixture) probers() map[string]proberStatus {
 	w.t.Helper()
 	var all struct{ Probers []proberStatus }
 	out := w.must("cluster", "probers", "-o", "json").stdout
 	if err := json.Unmarshal([]byte(out), &all); err != nil {
 		w.t.Fatalf("cannot read probers: %v\n%s", err, out)
 	}
-	by := map[string]proberStatus{} // :: prober → it
+	byName := map[string]proberStatus{}
 	for _, s := range all.Probers {
-		by[s.Name] = s
+		byName[s.Name] = s
 	}
-	return by
+	return byName
 }
 
-// probedOnly has probes alone decide about the service.
-func (w *world) probedOnly(service string) {
+// useProbesOnly sets a health contract that considers only probes.
+func (w *fixture) useProbesOnly(service string) {
 	w.t.Helper()
 	cmd := exec.Command(fairlead, "contract", "set", service, "-f", "-")
 	cmd.Env, cmd.Stdin = w.env(), strings.NewReader("profile: {probe: true}\n")
 	if out, err := cmd.CombinedOutput(); err != nil {
-		w.t.Fatalf("cannot declare a contract: %v\n%s", err, out)
+		w.t.Fatalf("cannot set the contract: %v\n%s", err, out)
 	}
 }
 
-func TestProbersFindAClosedPortAndAStalledProcessAndTheirOwnLossRemovesNobody(t *testing.T) {
+func TestProbers_DetectFailuresAndFailSafe(t *testing.T) {
 	t.Parallel()
-	p := newPlant(t, plantOptions{})
+	p := newCluster(t, clusterOptions{})
 	probers := []*member{p.addProber("p-a1", "a"), p.addProber("p-a2", "a"), p.addProber("p-b1", "b")}
 	p.deploy("plain", "--instances", "4")
-	p.deploy("asked", "--instances", "4", "--ready-path", "/")
+	p.deploy("web", "--instances", "4", "--ready-path", "/")
 	eligible := func(service string) (n int) {
 		for _, s := range p.instances(service) {
 			if s.Verdict == "eligible" {
@@ -66,97 +66,97 @@ func TestProbersFindAClosedPortAndAStalledProcessAndTheirOwnLossRemovesNobody(t 
 		}
 		return n
 	}
-	eventually(t, "probers look at all instances", func() bool {
-		by := p.probers()
-		return by["p-a1"].Targets == 4 && by["p-a2"].Targets == 4 && by["p-b1"].Targets == 4 && eligible("plain") == 4 && eligible("asked") == 4
+	eventually(t, "all instances are probed and eligible", func() bool {
+		byName := p.probers()
+		return byName["p-a1"].Targets == 4 && byName["p-a2"].Targets == 4 && byName["p-b1"].Targets == 4 && eligible("plain") == 4 && eligible("web") == 4
 	})
 
-	for service, how := range map[string]string{"plain": "by tcp", "asked": "by http /"} {
-		p.probedOnly(service)
+	for service, wantCheck := range map[string]string{"plain": "using tcp", "web": "using http /"} {
+		p.useProbesOnly(service)
 		for _, i := range p.status(service).Instances {
-			by := map[string]string{"a": "probed by p-a1, p-a2; each", "b": "probed by p-b1 (alone); each"}[i.Zone]
-			eventually(t, "it is said who looks at "+i.ID, func() bool {
+			wantProbers := map[string]string{"a": "probed by p-a1, p-a2; every", "b": "probed by p-b1 (sole prober); every"}[i.Zone]
+			eventually(t, "explain lists the probers of "+i.ID, func() bool {
 				out := p.must("explain", service+"/"+i.ID).stdout
-				return strings.Contains(out, by) && strings.Contains(out, how) && strings.Contains(out, "self: its profile has none")
+				return strings.Contains(out, wantProbers) && strings.Contains(out, wantCheck) && strings.Contains(out, "self: disabled in the health profile")
 			})
 
 		}
 	}
 
-	// A control that starts anew goes on with the assignment that is recorded.
+	// Probe assignments survive a control-plane restart.
 	before := p.probers()
 	p.control.kill()
-	p.control.again()
-	eventually(t, "the probers are back", func() bool {
-		by := p.probers()
-		return by["p-a1"].Connected && by["p-a2"].Connected && by["p-b1"].Connected
+	p.control.start()
+	eventually(t, "the probers reconnect", func() bool {
+		byName := p.probers()
+		return byName["p-a1"].Connected && byName["p-a2"].Connected && byName["p-b1"].Connected
 	})
 
 	for name, b := range p.probers() {
 		if b.Assignment != before[name].Assignment || b.Targets != before[name].Targets {
-			t.Errorf("%s had %+v, and has %+v", name, before[name], b)
+			t.Errorf("prober %s changed from %+v to %+v", name, before[name], b)
 		}
 	}
-	p.hurt("asked", syscall.SIGSTOP, "failing-probes", "timed out")
-	if n := eligible("asked"); n != 2 {
-		t.Errorf("of the healthy ones %d are eligible", n)
+	p.breakOnePerZone("web", syscall.SIGSTOP, "failing-probes", "timed out")
+	if n := eligible("web"); n != 2 {
+		t.Errorf("%d instances are eligible, want 2", n)
 	}
 
 	probers[1].signal(syscall.SIGSTOP)
-	eventually(t, "the stopped prober is silent", func() bool { return p.probers()["p-a2"].Expired })
+	eventually(t, "the suspended prober expires", func() bool { return p.probers()["p-a2"].Expired })
 	if out := p.must("cluster", "info").stdout; !strings.Contains(out, "Prober p-a2 in zone a has been unreachable") {
-		t.Errorf("no alarm names it:\n%s", out)
+		t.Errorf("no alert names the unreachable prober:\n%s", out)
 	}
 	probers[0].kill()
-	eventually(t, "the next zone's prober looks at all", func() bool {
+	eventually(t, "the prober in zone b takes over all targets", func() bool {
 		b := p.probers()["p-b1"]
 		return b.Targets == 8 && b.CrossZoneTargets == 4
 	})
 
 	probers[2].kill()
-	eventually(t, "all healthy ones are unknown, and the alarm names the probers", func() bool {
-		return strings.Contains(p.must("cluster", "info").stdout, "none of the probers [p-a1 p-a2 p-b1] is heard; 6 of 8 instances are unknown")
+	eventually(t, "an alert reports that all probers are unreachable", func() bool {
+		return strings.Contains(p.must("cluster", "info").stdout, "No prober is reachable (p-a1, p-a2, p-b1). Health is unknown for 6 of 8 instances")
 	})
 
 	if out := p.must("health", "history", "plain").stdout; strings.Contains(out, "  ineligible  ") {
-		t.Errorf("the probers were ill, and it left:\n%s", out)
+		t.Errorf("an instance was ejected because the probers failed:\n%s", out)
 	}
 
 	probers[1].signal(syscall.SIGCONT)
-	probers[0].again()
-	eventually(t, "the probers that are back look at all", func() bool {
-		by := p.probers()
-		return by["p-a1"].Targets == 8 && by["p-a2"].Targets == 8 && eligible("plain") == 4 && eligible("asked") == 2
+	probers[0].start()
+	eventually(t, "the recovered probers take over all targets", func() bool {
+		byName := p.probers()
+		return byName["p-a1"].Targets == 8 && byName["p-a2"].Targets == 8 && eligible("plain") == 4 && eligible("web") == 2
 	})
 
-	if out := p.must("cluster", "probers").stdout; !strings.Contains(out, "p-b1 is silent") {
-		t.Errorf("the listing does not say who is silent:\n%s", out)
+	if out := p.must("cluster", "probers").stdout; !strings.Contains(out, "p-b1 is unreachable") {
+		t.Errorf("p-b1 is not listed as unreachable:\n%s", out)
 	}
-	p.hurt("plain", syscall.SIGUSR2, "probe-connection-refused", "refused")
+	p.breakOnePerZone("plain", syscall.SIGUSR2, "probe-connection-refused", "refused")
 }
 
-// hurt sends a signal to one of the service's instances in each zone, and waits
-// until each is out by the rule; it is to be said what the probers saw.
-func (p *plant) hurt(service string, how syscall.Signal, rule, saw string) {
+// breakOnePerZone signals one instance in each zone, waits until rule ejects it, and checks that
+// explain shows the probe result.
+func (p *cluster) breakOnePerZone(service string, sig syscall.Signal, rule, wantResult string) {
 	p.t.Helper()
-	hurt := map[string]string{} // :: zone → instance
+	broken := map[string]string{} // instance ID by zone
 	for _, i := range p.status(service).Instances {
-		if hurt[i.Zone] != "" {
+		if broken[i.Zone] != "" {
 			continue
 		}
-		hurt[i.Zone] = i.ID
-		if err := syscall.Kill(i.Pid, how); err != nil {
+		broken[i.Zone] = i.ID
+		if err := syscall.Kill(i.Pid, sig); err != nil {
 			p.t.Fatal(err)
 		}
 	}
-	for _, id := range hurt {
-		eventually(p.t, service+"/"+id+" is out by "+rule, func() bool {
+	for _, id := range broken {
+		eventually(p.t, service+"/"+id+" is ejected by rule "+rule, func() bool {
 			s := p.instances(service)[id]
 			return s.Verdict == "ineligible" && s.Rule == rule
 		})
 
-		if out := p.must("explain", service+"/"+id).stdout; !strings.Contains(out, ": "+saw) {
-			p.t.Errorf("it is not said what was seen:\n%s", out)
+		if out := p.must("explain", service+"/"+id).stdout; !strings.Contains(out, ": "+wantResult) {
+			p.t.Errorf("explain lacks the probe result:\n%s", out)
 		}
 	}
 }

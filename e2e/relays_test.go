@@ -14,46 +14,45 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
-// startRelay runs a relay of the fleet's.
-func (f *fleet) startRelay(name, address string, args ...string) *process {
+func (f *smallCluster) startRelay(name, address string, args ...string) *process {
 	f.t.Helper()
 	p := f.start(append([]string{"relay", "--name", name, "--data", filepath.Join(f.data, "relays"), "--control", f.api, "--listen", address, "--ops", "127.0.0.1:0"}, args...)...)
 	p.waitFor("relay is up")
 	return p
 }
 
-// tellsAges looks whether the gateway says that what it routes by is as old as
-// control is away.
-func (f *fleet) tellsAges(began, killed time.Time) {
+// assertCacheAges checks that the gateway reports route and view ages that cover the control-plane
+// outage.
+func (f *smallCluster) assertCacheAges(start, killed time.Time) {
 	f.t.Helper()
 	ops := regexp.MustCompile(`ops (http://[0-9.:]+)/`).FindStringSubmatch(f.gw.waitFor("gateway is up"))[1]
 	// The reported age lags by the time that messages take to arrive, so wait for it. An age that
 	// a relay's heartbeats reset would never reach three seconds.
-	least := max(time.Since(killed).Seconds(), 3)
-	for _, what := range []string{"table", "views"} {
-		metric := regexp.MustCompile(`(?m)^fairlead_gateway_` + what + `_age_seconds (.*)$`)
+	minAge := max(time.Since(killed).Seconds(), 3)
+	for _, cache := range []string{"table", "views"} {
+		metric := regexp.MustCompile(`(?m)^fairlead_gateway_` + cache + `_age_seconds (.*)$`)
 		var age float64
-		eventually(f.t, "the age of the "+what+" covers the outage", func() bool {
+		eventually(f.t, "the age of the "+cache+" covers the outage", func() bool {
 			text, _ := fetch(ops + "/metrics")
 			if m := metric.FindStringSubmatch(text); m != nil {
 				age, _ = strconv.ParseFloat(m[1], 64)
 			}
-			return age >= least
+			return age >= minAge
 		})
-		if age > time.Since(began).Seconds() {
-			f.t.Errorf("the age of the %s is %v s, longer than the test has run", what, age)
+		if age > time.Since(start).Seconds() {
+			f.t.Errorf("the age of the %s is %v s, longer than the test has run", cache, age)
 		}
 	}
 	text, err := fetch(ops + "/readyz")
-	if err != nil || !strings.Contains(text, "routes of gateway gw: ok, though no control is heard: the route table was confirmed ") {
-		f.t.Errorf("%v: it says %q", err, text)
+	if err != nil || !strings.Contains(text, "routes of gateway gw: ok, but the control plane is unreachable: routes last confirmed ") {
+		f.t.Errorf("/readyz does not report the outage (error: %v): %q", err, text)
 	}
 }
 
-func TestControlAndRelayKilledForGoodUnderLoadCostNotOneRequest(t *testing.T) {
+func TestRelay_OutageFailsNoRequest(t *testing.T) {
 	t.Parallel()
-	began := time.Now()
-	f := newFleet(t)
+	start := time.Now()
+	f := newSmallCluster(t)
 	at := porttest.Free(t)
 	r := f.startRelay("r-1", at, "--token", f.token("relay"))
 	identity := filepath.Join(f.data, "caller")
@@ -61,40 +60,40 @@ func TestControlAndRelayKilledForGoodUnderLoadCostNotOneRequest(t *testing.T) {
 	f.must("deploy", "hello", "--instances", "3", "--", testapp)
 	c := f.startCaller("hello", filepath.Join(f.data, "state"), identity)
 	c.waitFor("first 200 OK")
-	eventually(t, "the caller is at the relay", func() bool {
+	eventually(t, "the client is connected to the relay", func() bool {
 		return regexp.MustCompile(`caller/batch\S* via r-1`).MatchString(f.run("clients", "list", "hello").stdout)
 	})
 
 	l := f.startLoad("hello", "/", 4)
-	l.more(100)
-	c.more(100)
+	l.waitMore(100)
+	c.waitMore(100)
 
 	f.control.kill()
 	killed := time.Now()
-	l.more(200)
-	c.more(200)
-	// A relay that starts anew in the outage serves from its disk.
+	l.waitMore(200)
+	c.waitMore(200)
+	// A relay that restarts during the outage serves its persisted views.
 	r.kill()
-	c.more(100)
+	c.waitMore(100)
 	r = f.startRelay("r-1", at)
-	c.more(100)
-	f.tellsAges(began, killed)
+	c.waitMore(100)
+	f.assertCacheAges(start, killed)
 	r.kill()
-	l.more(200)
-	c.more(200)
-	f.tellsAges(began, killed)
-	l.end()
-	away := time.Since(killed)
-	c.end()
+	l.waitMore(200)
+	c.waitMore(200)
+	f.assertCacheAges(start, killed)
+	l.finish()
+	downtime := time.Since(killed)
+	c.finish()
 	line := c.waitFor("last contact ")
-	if age, err := time.ParseDuration(regexp.MustCompile(`last contact (\S+) ago`).FindStringSubmatch(line)[1]); err != nil || age < away {
-		t.Errorf("control is away for %s, and the caller says %q", away, line)
+	if age, err := time.ParseDuration(regexp.MustCompile(`last contact (\S+) ago`).FindStringSubmatch(line)[1]); err != nil || age < downtime {
+		t.Errorf("the control plane has been down for %s, but the client reports %q", downtime, line)
 	}
 }
 
-func TestARelayThatIsToldToEndSendsItsCallersToAnother(t *testing.T) {
+func TestRelay_ShutdownRedirectsClients(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t)
+	f := newSmallCluster(t)
 	relays := map[string]*process{}
 	for _, name := range []string{"r-1", "r-2"} {
 		relays[name] = f.startRelay(name, porttest.Free(t), "--token", f.token("relay"))
@@ -108,16 +107,16 @@ func TestARelayThatIsToldToEndSendsItsCallersToAnother(t *testing.T) {
 		m := regexp.MustCompile(`caller/batch\S* via (\S+)`).FindStringSubmatch(f.run("clients", "list", "hello").stdout)
 		return strings.Join(m, " ")
 	}
-	eventually(t, "the caller is at a relay", func() bool { return via() != "" })
+	eventually(t, "the client is connected to a relay", func() bool { return via() != "" })
 	first, other := "r-1", "r-2"
 	if strings.HasSuffix(via(), "r-2") {
 		first, other = other, first
 	}
 	relays[first].signal(syscall.SIGTERM)
 	if err := relays[first].wait(); err != nil {
-		t.Errorf("the relay ended by %v", err)
+		t.Errorf("the relay exited with %v", err)
 	}
-	eventually(t, "the caller is at the other", func() bool { return strings.HasSuffix(via(), other) })
-	c.more(100)
-	c.end()
+	eventually(t, "the client moves to the other relay", func() bool { return strings.HasSuffix(via(), other) })
+	c.waitMore(100)
+	c.finish()
 }

@@ -16,188 +16,186 @@ import (
 	"time"
 )
 
-// The long form is `make soak`; this is the short one.
-var soakPlan = flag.String("soak", "15x200ms", "deploys and readiness dwells of the soak, as 1000x200ms,100x3s")
+// The default is a short run. `make soak` runs the long one.
+var soakPlan = flag.String("soak", "15x200ms", "soak runs as DEPLOYSxMIN_READY, e.g. 1000x200ms,100x3s")
 
-const soakConnections = 64 // at each gateway
+const soakConnections = 64 // per gateway
 
-// A soak has rounds, each with callers of its own. In the first ones something
-// is killed in the middle of every second deploy, in the others nothing: what
-// grows from life to life shows in the first, what grows within one in the last.
+// The soak test runs in rounds, each with a new caller. Early rounds kill a process during every
+// second deploy, to expose leaks across restarts. Later rounds kill nothing, to expose leaks within a
+// process.
 const (
-	rounds   = 15
-	warmAt   = 3 // rounds
-	calmFrom = 9
+	rounds       = 15
+	warmupRounds = 3
+	killRounds   = 9
 )
 
-// soak is deploys in a row under load.
+// soak runs consecutive deploys under load.
 type soak struct {
-	*plant
-	random    *rand.Rand
-	revisions int
-	kills     int
-	failures  int
-	calls     *caller
-	times     soakTimes
-	answered  int64
-	apart     int
-	levels    []level // after the warm-up, after the last kill, at the end
+	*cluster
+	random      *rand.Rand
+	revisions   int
+	kills       int
+	failures    int
+	calls       *caller
+	times       soakTimes
+	succeeded   int64
+	interrupted int
+	snapshots   []usage // after the warm-up, after the last kill, at the end
 }
 
-func TestDeploysInARowWithEverythingKilledInRotationLoseNothingAndLeaveNothingBehind(t *testing.T) {
+func TestSoak_NoLostRequestsOrLeaks(t *testing.T) {
 	for _, part := range strings.Split(*soakPlan, ",") {
 		t.Run(part, func(t *testing.T) {
 			var deploys int
 			count, text, _ := strings.Cut(part, "x")
-			dwell, err := time.ParseDuration(text)
+			minReady, err := time.ParseDuration(text)
 			if _, errN := fmt.Sscan(count, &deploys); errN != nil || err != nil || deploys < rounds {
-				t.Fatalf("%q is no number of deploys, %d or more, and a dwell", part, rounds)
+				t.Fatalf("invalid -soak value %q: want DEPLOYSxMIN_READY with at least %d deploys", part, rounds)
 			}
 			seed := uint64(time.Now().UnixNano())
 			t.Logf("seed %d", seed)
-			s := &soak{plant: newPlant(t, plantOptions{controlArgs: []string{"--min-ready", dwell.String()}}), random: rand.New(rand.NewPCG(seed, 0))}
-			s.run(deploys, dwell)
+			s := &soak{cluster: newCluster(t, clusterOptions{controlArgs: []string{"--min-ready", minReady.String()}}), random: rand.New(rand.NewPCG(seed, 0))}
+			s.run(deploys, minReady)
 		})
 	}
 }
 
-func (s *soak) run(deploys int, dwell time.Duration) {
-	began := time.Now()
+func (s *soak) run(deploys int, minReady time.Duration) {
+	start := time.Now()
 	s.deploy("hello", "--instances", "2")
 	s.revisions = 1
 	for n := range rounds {
 		s.calls = s.call("hello", soakConnections, s.name())
-		s.calls.more(soakConnections)
+		s.calls.waitMore(soakConnections)
 		for i := range deploys*(n+1)/rounds - deploys*n/rounds {
-			s.next(n < calmFrom && i%2 == 0, dwell)
+			s.deployNext(n < killRounds && i%2 == 0, minReady)
 		}
-		s.endRound()
-		s.t.Logf("%d deploys, %d kills, %d answered", s.revisions-1, s.kills, s.answered)
-		if n+1 == warmAt || n == calmFrom || n+1 == rounds {
+		s.finishRound()
+		s.t.Logf("%d deploys, %d kills, %d responses", s.revisions-1, s.kills, s.succeeded)
+		if n+1 == warmupRounds || n == killRounds || n+1 == rounds {
 			s.settle()
-			s.levels = append(s.levels, s.level())
+			s.snapshots = append(s.snapshots, s.measureUsage())
 		}
 	}
-	s.t.Logf("%d deploys, %d kills, %d answers to %d callers at two gateways, %d held by what was killed; %s", s.revisions-1, s.kills, s.answered, soakConnections, s.apart, time.Since(began).Round(time.Second))
+	s.t.Logf("%d deploys, %d kills, %d responses to %d clients on two gateways, %d requests in flight on killed processes; %s", s.revisions-1, s.kills, s.succeeded, soakConnections, s.interrupted, time.Since(start).Round(time.Second))
 	s.t.Log("\n" + s.times.String())
-	early, calm, last := s.levels[0], s.levels[1], s.levels[2]
-	s.t.Log("\n" + growthTable(early, calm, last))
-	for _, why := range append(grown("since the warm-up", early, last.lasting()), grown("within one life", calm, last)...) {
-		s.t.Error(why)
+	early, afterKills, last := s.snapshots[0], s.snapshots[1], s.snapshots[2]
+	s.t.Log("\n" + growthTable(early, afterKills, last))
+	for _, problem := range append(excessGrowth("since the warm-up", early, last.acrossRestarts()), excessGrowth("since the last kill", afterKills, last)...) {
+		s.t.Error(problem)
 	}
 }
 
 func (s *soak) name() string { return fmt.Sprintf("hello-%05d", s.revisions) }
 
-// next deploys, kills something meanwhile where it is to, and waits until
-// everyone agrees.
-func (s *soak) next(kill bool, dwell time.Duration) {
+// deployNext deploys the next revision, optionally killing a process, and waits until it serves.
+func (s *soak) deployNext(kill bool, minReady time.Duration) {
 	s.t.Helper()
 	old := s.name()
 	s.revisions++
 	s.calls.expect(old, s.name())
 	h := handover{old: old, revision: s.name(), killed: kill}
-	ended := make(chan commandEnd, 1)
+	ended := make(chan commandResult, 1)
 	go func() { ended <- s.deployOnce() }()
 	if kill {
-		time.Sleep(time.Duration(s.random.Int64N(int64(dwell + 400*time.Millisecond)))) // anywhere within the deploy
+		time.Sleep(time.Duration(s.random.Int64N(int64(minReady + 400*time.Millisecond)))) // anywhere within the deploy
 		s.killOne()
 	}
 	e := <-ended
-	if kill && e.code == 3 { // control was killed before it was asked
+	if kill && e.code == 3 { // the control plane died before the request
 		e = s.deployOnce()
 	}
-	if e.err != nil { // go on, to see what else there is
+	if e.err != nil { // continue, to find further failures
 		s.failures++
-		s.t.Errorf("%s should have been deployed by one attempt: %v\n%s\n%s", s.name(), e.err, e.out, s.plant.world.run("explain", "hello").all())
+		s.t.Errorf("deploy of %s failed: %v\n%s\n%s", s.name(), e.err, e.out, s.cluster.fixture.run("explain", "hello").all())
 	}
 	if kill || e.err != nil {
-		s.agree("hello", s.name())
+		s.waitServing("hello", s.name())
 	}
 	s.calls.expect(s.name())
-	h.routes = routesTook(string(e.out))
+	h.routes = routesDuration(string(e.out))
 	s.times.add(h)
 }
 
-// commandEnd is how a command ended that was run beside others.
-type commandEnd struct {
+// commandResult is the result of a background command.
+type commandResult struct {
 	out  []byte
 	err  error
 	code int
 }
 
-func (s *soak) deployOnce() commandEnd {
+func (s *soak) deployOnce() commandResult {
 	cmd := exec.Command(fairlead, "deploy", "hello", "--env", "ROUND="+s.name())
 	cmd.Env = s.env()
 	out, err := cmd.CombinedOutput()
-	return commandEnd{out, err, cmd.ProcessState.ExitCode()}
+	return commandResult{out, err, cmd.ProcessState.ExitCode()}
 }
 
-// killOne kills the next in the rotation, and starts it again.
+// killOne kills and restarts the next process in turn.
 func (s *soak) killOne() {
 	s.t.Helper()
 	members := []*member{s.control, s.gateways[0], s.hosts[0], nil, s.control, s.gateways[1], s.hosts[1], nil}
 	m := members[s.kills%len(members)]
 	s.kills++
-	began := time.Now()
-	what := "an instance"
+	start := time.Now()
+	victim := "an instance"
 	if m == nil {
 		s.killInstances("hello", s.hosts[s.kills/4%2].name)
 	} else {
-		what = m.name
+		victim = m.name
 		m.kill()
-		m.again()
+		m.start()
 	}
-	s.t.Logf("%s: killed %s; it is back after %s", began.Format(clock), what, time.Since(began).Round(time.Millisecond))
+	s.t.Logf("%s: killed %s; restarted after %s", start.Format(timeLayout), victim, time.Since(start).Round(time.Millisecond))
 }
 
-// endRound ends the callers and judges them.
-func (s *soak) endRound() {
+// finishRound stops the caller and checks its results.
+func (s *soak) finishRound() {
 	s.t.Helper()
-	s.calls.more(soakConnections)
-	s.calls.end()
-	s.times.read(s.calls)
-	s.answered += s.calls.answered.Load()
-	s.apart += s.calls.found.apart
-	// The next caller begins with an empty ledger, and nothing is away.
+	s.calls.waitMore(soakConnections)
+	s.calls.finish()
+	s.times.addRound(s.calls)
+	s.succeeded += s.calls.succeeded.Load()
+	s.interrupted += s.calls.found.interrupted
+	// The next round starts with an empty ledger and no outages.
 	if err := os.Remove(filepath.Join(s.ledger("hello"), "executed")); err != nil {
 		s.t.Fatal(err)
 	}
 	s.mu.Lock()
-	s.facts = nil
+	s.outages = nil
 	s.mu.Unlock()
 	if s.failures > 5 {
-		s.t.Fatal("too many of them")
+		s.t.Fatal("too many failed deploys")
 	}
 }
 
-// settle waits until nothing runs but the revision that serves and the one
-// before, which is kept warm.
+// settle waits until only the serving and the warm revision are running.
 func (s *soak) settle() {
 	s.t.Helper()
 	warm := fmt.Sprintf("hello-%05d", s.revisions-1)
-	eventually(s.t, "what the handovers left has ended", func() bool {
+	eventually(s.t, "old revisions have stopped", func() bool {
 		return !slices.ContainsFunc(s.status("hello").Instances, func(i instance) bool { return i.Revision != s.name() && i.Revision != warm })
 	})
 }
 
-// level of everything that could grow.
-func (s *soak) level() level {
+// measureUsage returns the resource usage of all processes and the data directory.
+func (s *soak) measureUsage() usage {
 	s.t.Helper()
-	l := level{}
+	l := usage{}
 	for _, m := range append(append([]*member{s.control}, s.gateways...), s.hosts...) {
-		if err := l.ofProcess(m.name, m.cmd.Process.Pid, opsOf(m)); err != nil {
+		if err := l.addProcess(m.name, m.cmd.Process.Pid, opsAddr(m)); err != nil {
 			s.t.Fatal(err)
 		}
 	}
-	if err := l.ofFolder(s.data, s.ledger("")); err != nil {
+	if err := l.addDir(s.data, s.ledger("")); err != nil {
 		s.t.Fatal(err)
 	}
 	return l
 }
 
-// opsOf is the address of its plain port, as it says it.
-func opsOf(m *member) string {
+// opsAddr parses the ops address from the member's startup banner.
+func opsAddr(m *member) string {
 	line := m.waitFor("ops http://")
 	_, rest, _ := strings.Cut(line, "ops http://")
 	address, _, _ := strings.Cut(rest, "/")

@@ -17,7 +17,7 @@ import (
 	"github.com/coder/websocket"
 )
 
-func (w *world) request(method, service, path string, body io.Reader) *http.Response {
+func (w *fixture) request(method, service, path string, body io.Reader) *http.Response {
 	w.t.Helper()
 	req, err := http.NewRequestWithContext(w.t.Context(), method, "http://"+w.gateway+path, body)
 	if err != nil {
@@ -32,20 +32,20 @@ func (w *world) request(method, service, path string, body io.Reader) *http.Resp
 	return resp
 }
 
-func TestAGoProgramStreamsUpgradesAndMovesAGibibyteBothWaysInConstantMemory(t *testing.T) {
+func TestGateway_Streaming(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	up := w.up()
 	w.must("deploy", "hello", "--", testapp)
 
-	t.Run("events come one by one", func(t *testing.T) {
+	t.Run("server-sent events", func(t *testing.T) {
 		resp := w.request(http.MethodGet, "hello", "/ticks?n=3&every=1h", nil)
 		line, err := bufio.NewReader(resp.Body).ReadString('\n')
 		if err != nil || line != "data: 0\n" {
 			t.Errorf("the first event should arrive before the second is written: %q %v", line, err)
 		}
 	})
-	t.Run("both directions at once", func(t *testing.T) {
+	t.Run("full duplex", func(t *testing.T) {
 		pr, pw := io.Pipe()
 		written := make(chan error, 1)
 		go func() {
@@ -55,7 +55,7 @@ func TestAGoProgramStreamsUpgradesAndMovesAGibibyteBothWaysInConstantMemory(t *t
 		resp := w.request(http.MethodPost, "hello", "/echo", pr)
 		r := bufio.NewReader(resp.Body)
 		if line, err := r.ReadString('\n'); err != nil || line != "first\n" {
-			t.Fatalf("the first part should come back while the body is open: %q %v", line, err)
+			t.Fatalf("first echo = %q, %v; want it while the request body is open", line, err)
 		}
 		if err := <-written; err != nil {
 			t.Fatal(err)
@@ -65,7 +65,7 @@ func TestAGoProgramStreamsUpgradesAndMovesAGibibyteBothWaysInConstantMemory(t *t
 			pw.Close()
 		}()
 		if line, err := r.ReadString('\n'); err != nil || line != "second\n" {
-			t.Errorf("the second part: %q %v", line, err)
+			t.Errorf("second echo = %q, %v", line, err)
 		}
 	})
 	t.Run("a WebSocket", func(t *testing.T) {
@@ -73,7 +73,7 @@ func TestAGoProgramStreamsUpgradesAndMovesAGibibyteBothWaysInConstantMemory(t *t
 		defer cancel()
 		c, _, err := websocket.Dial(ctx, "ws://"+w.gateway+"/ws", &websocket.DialOptions{Host: "hello.localhost"})
 		if err != nil {
-			w.explain(t, up)
+			w.dumpDiagnostics(t, up)
 			t.Fatal(err)
 		}
 		defer c.CloseNow()
@@ -84,22 +84,22 @@ func TestAGoProgramStreamsUpgradesAndMovesAGibibyteBothWaysInConstantMemory(t *t
 			t.Errorf("%q %v", data, err)
 		}
 	})
-	t.Run("a gibibyte down and up", func(t *testing.T) {
+	t.Run("1 GiB each way in constant memory", func(t *testing.T) {
 		const size = 1 << 30
-		before := anonymous(t, up.cmd.Process.Pid)
+		before := anonymousRSS(t, up.cmd.Process.Pid)
 		resp := w.request(http.MethodGet, "hello", fmt.Sprintf("/zeros?n=%d", size), nil)
 		if n, err := io.Copy(io.Discard, resp.Body); n != size || err != nil {
-			t.Errorf("%d bytes came, %v", n, err)
+			t.Errorf("received %d bytes, %v; want 1 GiB", n, err)
 		}
 		resp = w.request(http.MethodPost, "hello", "/count", io.LimitReader(zeros{}, size))
 		if got, err := io.ReadAll(resp.Body); string(got) != fmt.Sprint(size) || err != nil {
 			t.Errorf("the instance counted %s bytes, %v", got, err)
 		}
-		if grown := anonymous(t, up.cmd.Process.Pid) - before; grown > 64<<20 {
+		if grown := anonymousRSS(t, up.cmd.Process.Pid) - before; grown > 64<<20 {
 			t.Errorf("memory grew by %d MiB", grown>>20)
 		}
 	})
-	t.Run("a caller that hangs up cancels its request at the instance", func(t *testing.T) {
+	t.Run("client disconnect cancels the request", func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+w.gateway+"/sleep?for=1h", nil)
 		if err != nil {
@@ -113,22 +113,21 @@ func TestAGoProgramStreamsUpgradesAndMovesAGibibyteBothWaysInConstantMemory(t *t
 				resp.Body.Close()
 			}
 		}()
-		eventually(t, "the request is at the instance", func() bool {
+		eventually(t, "the request reaches the instance", func() bool {
 			return strings.Contains(w.must("logs", "hello").stdout, "GET /sleep")
 		})
 
 		cancel()
 		<-ended
-		eventually(t, "the instance notices", func() bool {
-			return strings.Contains(w.must("logs", "hello").stdout, "the caller hung up")
+		eventually(t, "the instance sees the cancellation", func() bool {
+			return strings.Contains(w.must("logs", "hello").stdout, "client disconnected")
 		})
 	})
 }
 
-// explain logs what a process is doing that did not answer: its goroutines, its
-// sockets' queues and its file descriptors, and the goroutines of the instances,
-// which that ends.
-func (w *world) explain(t *testing.T, p *process) {
+// dumpDiagnostics logs the goroutines, sockets and file descriptors of an unresponsive process. It
+// also dumps the instances' goroutines, which kills them.
+func (w *fixture) dumpDiagnostics(t *testing.T, p *process) {
 	t.Helper()
 	client := &http.Client{Timeout: 20 * time.Second}
 	for _, path := range []string{"/debug/pprof/goroutine?debug=2", "/metrics"} {
@@ -151,7 +150,7 @@ func (w *world) explain(t *testing.T, p *process) {
 		}
 	}
 	logs := func() string { return w.run("logs", "hello").all() }
-	eventually(t, "the instance says what it does", func() bool { return strings.Contains(logs(), "goroutine ") })
+	eventually(t, "the instance dumps its goroutines", func() bool { return strings.Contains(logs(), "goroutine ") })
 	t.Logf("logs: %s", logs())
 }
 
@@ -159,8 +158,8 @@ type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
 
-// anonymous is a process's anonymous resident memory in bytes.
-func anonymous(t *testing.T, pid int) int64 {
+// anonymousRSS returns a process's anonymous resident memory in bytes.
+func anonymousRSS(t *testing.T, pid int) int64 {
 	t.Helper()
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {

@@ -11,9 +11,9 @@ import (
 	"testing"
 )
 
-func TestProgramsThatWeDidNotWriteAreDeployedAndServed(t *testing.T) {
+func TestDeploy_ThirdPartyServers(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	dir := t.TempDir()
 	for p := dir; p != "/"; p = filepath.Dir(p) { // nginx's workers run as another user
@@ -36,7 +36,7 @@ func TestProgramsThatWeDidNotWriteAreDeployedAndServed(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		args []string
-		say  string
+		want string
 	}{
 		{"python", []string{"--dir", dir, "--", "python3", "-m", "http.server", "$(PORT)"}, "<p>static</p>"},
 		{"node", []string{"--", "node", script}, "node node-00001"},
@@ -44,21 +44,21 @@ func TestProgramsThatWeDidNotWriteAreDeployedAndServed(t *testing.T) {
 		{"gopher", []string{"--ready-path", "/", "--", testapp}, "gopher-00001"},
 	} {
 		w.must(append([]string{"deploy", c.name}, c.args...)...)
-		if code, body, _ := w.get(c.name, "/"); code != 200 || !strings.Contains(body, c.say) {
-			t.Errorf("%s answered %d: %s", c.name, code, body)
+		if code, body, _ := w.get(c.name, "/"); code != 200 || !strings.Contains(body, c.want) {
+			t.Errorf("unexpected response from %s: %d %s", c.name, code, body)
 		}
 	}
 }
 
-// TestTheTourWorksAsPrinted runs the shell lines of the README's tour.
-func TestTheTourWorksAsPrinted(t *testing.T) {
+// TestReadme_Tour runs the shell lines of the README's tour.
+func TestReadme_Tour(t *testing.T) {
 	readme, err := os.ReadFile("../README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, tour, ok := strings.Cut(string(readme), "<!-- tour -->")
 	if !ok {
-		t.Fatal("README.md has no <!-- tour --> mark")
+		t.Fatal("README.md has no <!-- tour --> marker")
 	}
 	tour, _, _ = strings.Cut(tour, "<!-- /tour -->")
 	for _, address := range []string{"127.0.0.1:7700", "127.0.0.1:7701", "127.0.0.1:7702", "127.0.0.1:8080"} {
@@ -68,7 +68,7 @@ func TestTheTourWorksAsPrinted(t *testing.T) {
 		}
 		l.Close()
 	}
-	w := newWorld(t)
+	w := newFixture(t)
 	up := w.start("up") // the tour's first line, on the default ports
 	up.waitFor("fairlead is up")
 	work := filepath.Join(w.data, "tour")
@@ -96,7 +96,7 @@ func TestTheTourWorksAsPrinted(t *testing.T) {
 
 type tourStep struct {
 	command string
-	expect  []string // lines printed under it, up to an ellipsis
+	expect  []string // expected output; lines with an ellipsis are omitted
 }
 
 // tourSteps reads lines "$ command" and the output printed below each.

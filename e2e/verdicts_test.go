@@ -12,77 +12,77 @@ import (
 	"time"
 )
 
-// standing is one line of `fairlead instances`.
-type standing struct{ ID, Verdict, Rule, Slot string }
+// instanceHealth is one line of `fairlead instances`.
+type instanceHealth struct{ ID, Verdict, Rule, Slot string }
 
-func (w *world) instances(service string) map[string]standing {
+func (w *fixture) instances(service string) map[string]instanceHealth {
 	w.t.Helper()
-	var all struct{ Instances []standing }
+	var all struct{ Instances []instanceHealth }
 	out := w.must("instances", service, "-o", "json").stdout
 	if err := json.Unmarshal([]byte(out), &all); err != nil {
 		w.t.Fatalf("cannot read instances: %v\n%s", err, out)
 	}
-	by := map[string]standing{} // :: instance → standing
+	byID := map[string]instanceHealth{}
 	for _, s := range all.Instances {
-		by[s.ID] = s
+		byID[s.ID] = s
 	}
-	return by
+	return byID
 }
 
-func TestAnInstanceThatFailsAThirdOfItsRequestsIsToldFromItsSiblingsAndWhy(t *testing.T) {
+func TestHealth_EjectsErrorRateOutlier(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	w.must("deploy", "hello", "--instances", "3", "--", testapp)
-	over := make(chan struct{})
+	done := make(chan struct{})
 	var callers sync.WaitGroup
 	defer callers.Wait()
-	defer close(over)
+	defer close(done)
 	for range 4 {
 		callers.Go(func() {
 			for {
 				select {
-				case <-over:
+				case <-done:
 					return
 				case <-time.After(10 * time.Millisecond):
 					if _, _, _, err := w.tryGet("hello", "/"); err != nil && t.Context().Err() == nil {
-						t.Errorf("a request was not answered: %v", err)
+						t.Errorf("request failed: %v", err)
 					}
 				}
 			}
 		})
 	}
-	ill := w.status("hello").Instances[0]
-	eventually(t, "outcomes of all three are known", func() bool {
+	failing := w.status("hello").Instances[0]
+	eventually(t, "the instance has at least 200 recorded outcomes", func() bool {
 		// A long clean history makes the failure rate rise gradually, through the degraded state.
-		return regexp.MustCompile(`0% of about [2-9]\d\d`).MatchString(w.must("explain", "hello/"+ill.ID).stdout)
+		return regexp.MustCompile(`0% of about [2-9]\d\d`).MatchString(w.must("explain", "hello/"+failing.ID).stdout)
 	})
 
-	if err := syscall.Kill(ill.Pid, syscall.SIGUSR1); err != nil {
+	if err := syscall.Kill(failing.Pid, syscall.SIGUSR1); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the ill instance is out by its callers", func() bool {
-		s := w.instances("hello")[ill.ID]
+	eventually(t, "the instance is ejected for failing requests", func() bool {
+		s := w.instances("hello")[failing.ID]
 		return s.Verdict == "ineligible" && s.Rule == "failing-requests"
 	})
 
 	for id, s := range w.instances("hello") {
-		if id != ill.ID && s.Verdict != "eligible" {
-			t.Errorf("a healthy sibling is %+v", s)
+		if id != failing.ID && s.Verdict != "eligible" {
+			t.Errorf("healthy instance = %+v, want eligible", s)
 		}
 	}
-	why := w.must("explain", "hello/"+ill.ID).stdout
-	for _, want := range []string{"ineligible", "failing-requests", "are expected by its siblings", "of 1 reporters fare worse here", "changes   by"} {
-		if !strings.Contains(why, want) {
-			t.Errorf("the explanation does not say %q:\n%s", want, why)
+	explanation := w.must("explain", "hello/"+failing.ID).stdout
+	for _, want := range []string{"ineligible", "failing-requests", "% elsewhere)", "of 1 reporters see more failures on this instance", "\nnext      "} {
+		if !strings.Contains(explanation, want) {
+			t.Errorf("explain output lacks %q:\n%s", want, explanation)
 		}
 	}
-	history := w.must("health", "history", "hello", "--instance", ill.ID).stdout
+	history := w.must("health", "history", "hello", "--instance", failing.ID).stdout
 	degraded, out := strings.Index(history, "elevated-errors"), strings.Index(history, "failing-requests")
 	if degraded < 0 || out < degraded {
-		t.Errorf("it was not degraded before it was out:\n%s", history)
+		t.Errorf("the instance was not degraded before it was ejected:\n%s", history)
 	}
 	if s := w.status("hello").Instances[0]; s.Eligibility != "ineligible" || s.State != "live" {
-		t.Errorf("status shows %+v", s)
+		t.Errorf("instance status = %+v, want live and ineligible", s)
 	}
 }

@@ -13,51 +13,51 @@ import (
 	"time"
 )
 
-// answers are who answers so many requests by an entrance: :: instance → answers;
-// the empty one is failures.
-func (w *world) answers(address, service string, n int) map[string]int {
+// countResponses sends n requests to a gateway and counts responses by instance ID. Failures count
+// under "".
+func (w *fixture) countResponses(address, service string, n int) map[string]int {
 	got := map[string]int{}
 	for range n {
-		id, _ := w.ask(address, service)
+		id, _ := w.getVia(address, service)
 		got[id]++
 	}
 	return got
 }
 
-// keepAsking has callers ask by each entrance until the returned function.
-func (w *world) keepAsking(service string, addresses ...string) (stop func()) {
-	over := make(chan struct{})
+// startTraffic sends requests to each gateway address until stop is called.
+func (w *fixture) startTraffic(service string, addresses ...string) (stop func()) {
+	done := make(chan struct{})
 	var callers sync.WaitGroup
 	for range 2 {
 		for _, address := range addresses {
 			callers.Go(func() {
 				for {
 					select {
-					case <-over:
+					case <-done:
 						return
 					case <-time.After(10 * time.Millisecond):
-						w.ask(address, service)
+						w.getVia(address, service)
 					}
 				}
 			})
 		}
 	}
 	return sync.OnceFunc(func() {
-		close(over)
+		close(done)
 		callers.Wait()
 	})
 }
 
-// inView is an instance as its view has it.
-type inView struct {
+// viewEntry is an instance's entry in the published view.
+type viewEntry struct {
 	ID     string
 	Weight float64
 	Since  time.Time
 }
 
-func (w *world) inView(service, id string) inView {
+func (w *fixture) viewEntry(service, id string) viewEntry {
 	w.t.Helper()
-	var all struct{ Instances []inView }
+	var all struct{ Instances []viewEntry }
 	out := w.must("instances", service, "-o", "json").stdout
 	if err := json.Unmarshal([]byte(out), &all); err != nil {
 		w.t.Fatalf("cannot read instances: %v\n%s", err, out)
@@ -67,23 +67,23 @@ func (w *world) inView(service, id string) inView {
 			return i
 		}
 	}
-	return inView{}
+	return viewEntry{}
 }
 
-func (w *world) weight(service, id string) float64 { return w.inView(service, id).Weight }
+func (w *fixture) weight(service, id string) float64 { return w.viewEntry(service, id).Weight }
 
-// spared waits until so many requests by an entrance went well and none of them
-// to the instance.
-func (w *world) spared(address, service, id string) {
+// waitAvoided waits until a batch of requests through a gateway succeeds without reaching the
+// instance.
+func (w *fixture) waitAvoided(address, service, id string) {
 	w.t.Helper()
-	eventually(w.t, "requests by "+address+" go well, and none to "+id, func() bool {
-		got := w.answers(address, service, 60)
+	eventually(w.t, "requests via "+address+" succeed and avoid "+id, func() bool {
+		got := w.countResponses(address, service, 60)
 		return got[id] == 0 && got[""] == 0 && len(got) == 2
 	})
 }
 
-// viewsHeld counts the current views of connected gateways.
-func (w *world) viewsHeld() (n int) {
+// currentViews counts the current views of connected gateways.
+func (w *fixture) currentViews() (n int) {
 	w.t.Helper()
 	var all struct {
 		Gateways []struct {
@@ -103,66 +103,66 @@ func (w *world) viewsHeld() (n int) {
 	return n
 }
 
-func TestGatewaysPickByTheViewsThatTheyHoldWhateverHappensToControl(t *testing.T) {
+func TestOutage_GatewaysKeepEjections(t *testing.T) {
 	t.Parallel()
-	p := newPlant(t, plantOptions{})
+	p := newCluster(t, clusterOptions{})
 	p.must("deploy", "hello", "--instances", "3", "--", testapp)
-	one, two := p.entrances[0].address, p.entrances[1].address
-	stop := p.keepAsking("hello", one, two)
+	one, two := p.addrs[0].address, p.addrs[1].address
+	stop := p.startTraffic("hello", one, two)
 	defer stop()
-	ill := p.status("hello").Instances[0]
-	eventually(t, "outcomes of all three are known", func() bool {
-		return strings.Contains(p.must("explain", "hello/"+ill.ID).stdout, "0% of about")
+	failing := p.status("hello").Instances[0]
+	eventually(t, "the instance has recorded outcomes", func() bool {
+		return strings.Contains(p.must("explain", "hello/"+failing.ID).stdout, "0% of about")
 	})
 
-	if err := syscall.Kill(ill.Pid, syscall.SIGUSR1); err != nil {
+	if err := syscall.Kill(failing.Pid, syscall.SIGUSR1); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the one that fails a third of its requests is out", func() bool {
-		return p.instances("hello")[ill.ID].Verdict == "ineligible"
+	eventually(t, "the failing instance is ejected", func() bool {
+		return p.instances("hello")[failing.ID].Verdict == "ineligible"
 	})
 
-	eventually(t, "both gateways are known to pick by the published view", func() bool {
-		return strings.Contains(p.must("status", "hello").stdout, "picked by: gateway/gw1, gateway/gw2\n") &&
-			strings.Contains(p.must("explain", "hello/"+ill.ID).stdout, "picked by: gateway/gw1, gateway/gw2\n") && p.viewsHeld() == 2
+	eventually(t, "both gateways use the published view", func() bool {
+		return strings.Contains(p.must("status", "hello").stdout, "used by: gateway/gw1, gateway/gw2\n") &&
+			strings.Contains(p.must("explain", "hello/"+failing.ID).stdout, "used by: gateway/gw1, gateway/gw2\n") && p.currentViews() == 2
 	})
 
-	p.control.kill() // before its trial
-	p.spared(one, "hello", ill.ID)
-	p.spared(two, "hello", ill.ID)
+	p.control.kill() // before the instance becomes half-open
+	p.waitAvoided(one, "hello", failing.ID)
+	p.waitAvoided(two, "hello", failing.ID)
 	stop()
 
 	p.gateways[0].kill()
-	p.gateways[0].again()
+	p.gateways[0].start()
 	for _, address := range []string{one, two} {
 		var got map[string]int
 		eventually(t, "both hosts have given the gateway credits again", func() bool {
-			got = p.answers(address, "hello", 30)
-			if got[ill.ID] != 0 {
-				t.Fatalf("without control, by %s, after a gateway was started again: %v; %s is out", address, got, ill.ID)
+			got = p.countResponses(address, "hello", 30)
+			if got[failing.ID] != 0 {
+				t.Fatalf("responses via %s during the outage = %v, want none from ejected instance %s", address, got, failing.ID)
 			}
 			return got[""] == 0 && len(got) == 2
 		})
 
 	}
-	p.control.again()
-	eventually(t, "another leader has it out as well", func() bool {
+	p.control.start()
+	eventually(t, "the new leader also reports the instance as ineligible", func() bool {
 		out := p.run("instances", "hello")
 		return out.code == 0 && strings.Contains(out.stdout, "ineligible")
 	})
 
-	eventually(t, "both gateways pick by the views of another leader", func() bool {
-		return strings.Contains(p.must("status", "hello").stdout, "picked by: gateway/gw1, gateway/gw2\n")
+	eventually(t, "both gateways use the new leader's view", func() bool {
+		return strings.Contains(p.must("status", "hello").stdout, "used by: gateway/gw1, gateway/gw2\n")
 	})
 
-	if got := p.answers(one, "hello", 30); got[""] != 0 || got[ill.ID] != 0 {
-		t.Errorf("under another leader: %v", got)
+	if got := p.countResponses(one, "hello", 30); got[""] != 0 || got[failing.ID] != 0 {
+		t.Errorf("responses under the new leader = %v, want no failures and none from the ejected instance", got)
 	}
 }
 
-func TestAStoppedInstanceLeavesAndComesBackByTheRampAndWhereAllAreOutAllAreServed(t *testing.T) {
+func TestHealth_SlowStartAndFractionGuard(t *testing.T) {
 	t.Parallel()
-	w := newWorld(t)
+	w := newFixture(t)
 	w.up()
 	w.must("deploy", "hello", "--instances", "3", "--ready-path", "/", "--", testapp)
 	contract := filepath.Join(w.data, "contract.yaml")
@@ -179,25 +179,26 @@ func TestAStoppedInstanceLeavesAndComesBackByTheRampAndWhereAllAreOutAllAreServe
 			}
 		}
 	}
-	// One of three is stopped, and goes on.
+	// Suspend and resume one of the three instances.
 	signal(syscall.SIGSTOP, all[0])
-	eventually(t, "the stopped one is out", func() bool { return w.weight("hello", all[0].ID) == 0 })
-	w.spared(w.gateway, "hello", all[0].ID)
-	settled := w.inView("hello", all[1].ID).Since.Add(62 * time.Second) // they came into rotation together
-	eventually(t, "the others are past their own ramp of a minute", func() bool { return time.Now().After(settled) })
+	eventually(t, "the suspended instance is ejected", func() bool { return w.weight("hello", all[0].ID) == 0 })
+	w.waitAvoided(w.gateway, "hello", all[0].ID)
+	settled := w.viewEntry("hello", all[1].ID).Since.Add(62 * time.Second) // they entered rotation together
+	eventually(t, "the other instances finish their one-minute slow start", func() bool { return time.Now().After(settled) })
 	signal(syscall.SIGCONT, all[0])
-	eventually(t, "it is back, at the ramp's first step", func() bool { return w.weight("hello", all[0].ID) > 0 })
+	eventually(t, "the instance returns to rotation", func() bool { return w.weight("hello", all[0].ID) > 0 })
 	if got := w.weight("hello", all[0].ID); got != 0.1 && got != 0.25 {
-		t.Errorf("it comes back with weight %v", got)
+		t.Errorf("weight after recovery = %v, want 0.1 or 0.25", got)
 	}
-	eventually(t, "it is sent its share", func() bool {
-		got := w.answers(w.gateway, "hello", 100)
+	eventually(t, "the instance receives a reduced share of requests", func() bool {
+		got := w.countResponses(w.gateway, "hello", 100)
 		return got[all[0].ID] > 0 && got[all[0].ID] <= 20 && got[""] == 0
 	})
 
-	// All three are stopped: the guard has them all served, and what goes on answers.
+	// With all three suspended, the fraction guard keeps them in rotation, so they serve as soon as
+	// they resume.
 	signal(syscall.SIGSTOP, all...)
-	eventually(t, "all are out by their verdicts", func() bool {
+	eventually(t, "all instances are ineligible but in rotation", func() bool {
 		for _, s := range w.instances("hello") {
 			if s.Verdict != "ineligible" {
 				return false
@@ -207,14 +208,14 @@ func TestAStoppedInstanceLeavesAndComesBackByTheRampAndWhereAllAreOutAllAreServe
 	})
 
 	signal(syscall.SIGCONT, all...)
-	eventually(t, "they answer again", func() bool {
-		got := w.answers(w.gateway, "hello", 30)
+	eventually(t, "the instances respond again", func() bool {
+		got := w.countResponses(w.gateway, "hello", 30)
 		return got[""] == 0 && len(got) > 1
 	})
 
 	for id, s := range w.instances("hello") {
 		if s.Verdict == "eligible" {
-			t.Errorf("%s is eligible already: it was not shown that the guard serves it: %+v", id, s)
+			t.Errorf("%s recovered too early to exercise the fraction guard: %+v", id, s)
 		}
 	}
 }

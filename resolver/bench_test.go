@@ -14,10 +14,9 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// BenchmarkPick is one pick and its end, at 3,000 endpoints in three zones and
-// with 8 goroutines; p99 is that of single picks, the clock included.
+// BenchmarkPick measures Pick and Done with 3,000 endpoints in three zones and 8 goroutines.
 func BenchmarkPick(b *testing.B) {
-	r := newRig("z1", many(3000)...)
+	r := newFixture("z1", manyEndpoints(3000)...)
 	b.SetParallelism(max(1, 8/runtime.GOMAXPROCS(0)))
 	b.ReportAllocs()
 	b.RunParallel(func(pb *testing.PB) {
@@ -32,18 +31,17 @@ func BenchmarkPick(b *testing.B) {
 	})
 }
 
-// BenchmarkPickTail is the longest of a hundred picks, each with the time that
-// it takes to look at the clock.
+// BenchmarkPickTail reports the p99 latency of Pick, including the cost of reading the clock.
 func BenchmarkPickTail(b *testing.B) {
-	r := newRig("z1", many(3000)...)
+	r := newFixture("z1", manyEndpoints(3000)...)
 	took := make([]time.Duration, 0, b.N)
 	for range b.N {
-		began := time.Now()
+		startTime := time.Now()
 		p, err := r.Pick("a")
 		if err != nil {
 			b.Fatal(err)
 		}
-		took = append(took, time.Since(began))
+		took = append(took, time.Since(startTime))
 		p.Done(Good)
 	}
 	slices.Sort(took)
@@ -80,10 +78,10 @@ func BenchmarkColdStart(b *testing.B) {
 	}
 }
 
-// fillDisk leaves views as a resolver keeps them.
+// fillDisk persists a view of each service in dir.
 func fillDisk(t testing.TB, dir string, services []string, endpoints int) {
 	t.Helper()
-	p := newNoSocket()
+	p := newFakeServer()
 	p.epoch.Incarnation = "01JDXH3W8PZ6QK2M4N5R7S9TVW"
 	e := p.epoch
 	for i, service := range services {

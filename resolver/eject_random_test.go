@@ -7,7 +7,7 @@ import (
 
 func TestEjection_RandomUniformFailuresEjectNothing(t *testing.T) {
 	for _, rate := range []int{1, 4, 10, 200} {
-		r, random := newRig("", four()...), rand.New(rand.NewPCG(1, 2))
+		r, random := newFixture("", fourEndpoints()...), rand.New(rand.NewPCG(1, 2))
 		p := r.pool()
 		for range 20_000 / rate {
 			for range rate {
@@ -17,7 +17,7 @@ func TestEjection_RandomUniformFailuresEjectNothing(t *testing.T) {
 				}
 				p.recordOutcome(p.members[random.IntN(4)].endpointStats, outcome)
 			}
-			r.second()
+			r.tick()
 		}
 		if n := p.ejections.Load(); n > 0 {
 			t.Errorf("%d requests/s: %d ejections", rate, n)
@@ -26,9 +26,9 @@ func TestEjection_RandomUniformFailuresEjectNothing(t *testing.T) {
 }
 
 func TestEjection_HalfOfTheEndpointsFailFromTheStart(t *testing.T) {
-	r := newRig("", four()...)
+	r := newFixture("", fourEndpoints()...)
 	r.picks(t, 2000, failing(Failed, "a", "b"))
-	if got := r.isOut(); got != "ab" {
+	if got := r.ejectedIDs(); got != "ab" {
 		t.Errorf("ejected %q, want a and b", got)
 	}
 }

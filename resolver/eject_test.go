@@ -8,7 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// failing has these endpoints fail by an outcome.
+// failing returns an outcome function that yields o for the given endpoints and Good for the rest.
 func failing(o Outcome, ids ...string) func(string) Outcome {
 	return func(id string) Outcome {
 		for _, x := range ids {
@@ -20,11 +20,11 @@ func failing(o Outcome, ids ...string) func(string) Outcome {
 	}
 }
 
-func four() []view.Endpoint {
-	return []view.Endpoint{in("a", "", 1000), in("b", "", 1000), in("c", "", 1000), in("d", "", 1000)}
+func fourEndpoints() []view.Endpoint {
+	return []view.Endpoint{eligible("a", "", 1000), eligible("b", "", 1000), eligible("c", "", 1000), eligible("d", "", 1000)}
 }
 
-func (r *rig) isOut() string {
+func (r *fixture) ejectedIDs() string {
 	out := ""
 	for _, e := range r.pool().ejected() {
 		out += e.ID
@@ -32,36 +32,36 @@ func (r *rig) isOut() string {
 	return out
 }
 
-func TestFiveFailuresInARowSetAnEndpointAside(t *testing.T) {
-	r := newRig("", four()...)
+func TestEjection_ConsecutiveFailures(t *testing.T) {
+	r := newFixture("", fourEndpoints()...)
 	got := r.picks(t, 2000, failing(Failed, "a"))
-	if got["a"] != 5 || r.isOut() != "a" {
-		t.Errorf("picked %v, out are %q", got, r.isOut())
+	if got["a"] != 5 || r.ejectedIDs() != "a" {
+		t.Errorf("picked %v and ejected %q, want a ejected after 5 picks", got, r.ejectedIDs())
 	}
 	if e := r.pool().ejected(); e[0].Reason != EjectedConsecutive || e[0].Remaining != 5*time.Second {
-		t.Errorf("out are %+v", e)
+		t.Errorf("ejected %+v, want 5s for consecutive failures", e)
 	}
 }
 
-func TestASuccessBetweenThemBeginsTheRowAnew(t *testing.T) {
-	r := newRig("", four()...)
+func TestEjection_SuccessResetsConsecutiveFailures(t *testing.T) {
+	r := newFixture("", fourEndpoints()...)
 	n := 0
 	r.picks(t, 2000, func(id string) Outcome {
 		if id != "a" {
 			return Good
 		}
-		if n++; n%5 == 0 { // a rate of 0.8, if it was looked at
+		if n++; n%5 == 0 { // the 80% failure rate is not evaluated without a tick
 			return Good
 		}
 		return Failed
 	})
-	if r.isOut() != "" {
-		t.Errorf("out are %q", r.isOut())
+	if r.ejectedIDs() != "" {
+		t.Errorf("ejected %q, want none", r.ejectedIDs())
 	}
 }
 
-func TestARateOfFailureSetsAnEndpointAside(t *testing.T) {
-	r := newRig("", four()...)
+func TestEjection_HighFailureRate(t *testing.T) {
+	r := newFixture("", fourEndpoints()...)
 	n := 0
 	for range 10 {
 		r.picks(t, 100, func(id string) Outcome {
@@ -70,26 +70,26 @@ func TestARateOfFailureSetsAnEndpointAside(t *testing.T) {
 			}
 			return Good
 		})
-		r.second()
+		r.tick()
 	}
 	if e := r.pool().ejected(); len(e) != 1 || e[0].ID != "a" {
-		t.Errorf("out are %+v", e)
+		t.Errorf("ejected %+v, want only a", e)
 	}
 }
 
-func TestWhatFailsForAllSetsNobodyAside(t *testing.T) {
-	r := newRig("", four()...)
+func TestEjection_IgnoresServiceWideFailures(t *testing.T) {
+	r := newFixture("", fourEndpoints()...)
 	for range 20 {
 		r.picks(t, 100, failing(Failed, "a", "b", "c", "d"))
-		r.second()
+		r.tick()
 	}
-	if n := r.pool().ejections.Load(); n > 1 { // the very first to fail five times may have had no sibling that did
-		t.Errorf("%d were set aside", n)
+	if n := r.pool().ejections.Load(); n > 1 { // one endpoint may fail five times before any other fails
+		t.Errorf("%d ejections, want at most 1", n)
 	}
 }
 
-func TestTwoRefusedConnectionsSetAnEndpointAsideWhateverTheOthersDo(t *testing.T) {
-	r := newRig("", four()...)
+func TestEjection_TwoRefusedConnections(t *testing.T) {
+	r := newFixture("", fourEndpoints()...)
 	got := r.picks(t, 2000, func(id string) Outcome {
 		if id == "a" {
 			return Refused
@@ -97,15 +97,15 @@ func TestTwoRefusedConnectionsSetAnEndpointAsideWhateverTheOthersDo(t *testing.T
 		return Failed
 	})
 	if got["a"] != 2 || r.pool().ejected()[0].Reason != EjectedRefused {
-		t.Errorf("picked %v, out are %+v", got, r.pool().ejected())
+		t.Errorf("picked %v and ejected %+v, want a ejected after 2 picks", got, r.pool().ejected())
 	}
 }
 
-func TestAnotherInstanceAtTheAddressSetsAnEndpointAsideAndChargesNobody(t *testing.T) {
-	r := newRig("", four()...)
+func TestEjection_StaleAddressIsNotReportedAsFailure(t *testing.T) {
+	r := newFixture("", fourEndpoints()...)
 	got := r.picks(t, 2000, failing(Stale, "a"))
-	if got["a"] != 1 || r.isOut() != "a" {
-		t.Errorf("picked %v, out are %q", got, r.isOut())
+	if got["a"] != 1 || r.ejectedIDs() != "a" {
+		t.Errorf("picked %v and ejected %q, want a ejected after 1 pick", got, r.ejectedIDs())
 	}
 	for _, row := range r.pool().tick(r.now) {
 		if row.GetInstance() == "a" || row.GetFailed() != 0 {
@@ -114,32 +114,32 @@ func TestAnotherInstanceAtTheAddressSetsAnEndpointAsideAndChargesNobody(t *testi
 	}
 }
 
-func TestAtMostAShareIsSetAsideAndNeverTheLast(t *testing.T) {
+func TestEjection_RespectsMaxFraction(t *testing.T) {
 	for n, want := range map[int]int{1: 0, 2: 1, 3: 1, 4: 2, 9: 4} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
-			r := newRig("", many(n)...)
+			r := newFixture("", manyEndpoints(n)...)
 			r.picks(t, 400*n, func(string) Outcome { return Refused })
 			if got := len(r.pool().ejected()); got != want {
-				t.Errorf("%d of %d are out, want %d", got, n, want)
+				t.Errorf("%d of %d ejected, want %d", got, n, want)
 			}
 		})
 	}
 }
 
-func TestTimeAsideDoublesAndFallsBackAfterAsLongInGoodHealth(t *testing.T) {
-	r := newRig("", four()...)
-	ejected := func() (for_ time.Duration) {
+func TestEjection_DurationDoublesAndResets(t *testing.T) {
+	r := newFixture("", fourEndpoints()...)
+	ejected := func() (duration time.Duration) {
 		t.Helper()
 		r.picks(t, 200, failing(Refused, "a"))
 		e := r.pool().ejected()
 		if len(e) != 1 {
-			t.Fatalf("out are %+v", e)
+			t.Fatalf("ejected %+v, want one endpoint", e)
 		}
 		return e[0].Remaining
 	}
 	wait := func(d time.Duration, o Outcome) {
 		for end := r.now + d; r.now < end; {
-			r.second()
+			r.tick()
 			r.picks(t, 20, failing(o, "a"))
 		}
 	}
@@ -148,74 +148,75 @@ func TestTimeAsideDoublesAndFallsBackAfterAsLongInGoodHealth(t *testing.T) {
 		d := ejected()
 		got = append(got, d)
 		for end := r.now + d; r.now < end; {
-			r.second()
+			r.tick()
 		}
-		if r.isOut() != "" {
-			t.Fatalf("it is not back after %s", d)
+		if r.ejectedIDs() != "" {
+			t.Fatalf("still ejected after %s", d)
 		}
 	}
 	if fmt.Sprint(got) != "[5s 10s 20s 40s]" {
-		t.Errorf("aside for %v", got)
+		t.Errorf("ejection durations = %v, want doubling from 5s", got)
 	}
 	wait(90*time.Second, Good)
 	if d := ejected(); d != 5*time.Second {
-		t.Errorf("aside for %s after it did well", d)
+		t.Errorf("ejection duration after a healthy period = %s, want 5s", d)
 	}
 }
 
-func TestTheFirstFailureAfterItsReturnSetsAnEndpointAsideAgain(t *testing.T) {
-	r := newRig("", four()...)
+func TestEjection_FirstFailureAfterReturnEjectsAgain(t *testing.T) {
+	r := newFixture("", fourEndpoints()...)
 	r.picks(t, 200, failing(Failed, "a"))
 	for range 6 {
-		r.second()
+		r.tick()
 	}
-	if got := r.picks(t, 200, failing(Failed, "a")); got["a"] != 1 || r.isOut() != "a" {
-		t.Errorf("picked %v, out are %q", got, r.isOut())
+	if got := r.picks(t, 200, failing(Failed, "a")); got["a"] != 1 || r.ejectedIDs() != "a" {
+		t.Errorf("picked %v and ejected %q, want a ejected after 1 pick", got, r.ejectedIDs())
 	}
 }
 
-func TestAZoneWhoseEndpointsAreSetAsideSpills(t *testing.T) {
-	r := newRig("z1", in("a", "z1", 1000), in("b", "z1", 1000), in("c", "z2", 1000), in("d", "z2", 1000))
+func TestEjection_CausesZoneSpillover(t *testing.T) {
+	r := newFixture("z1", eligible("a", "z1", 1000), eligible("b", "z1", 1000), eligible("c", "z2", 1000), eligible("d", "z2", 1000))
 	r.picks(t, 200, failing(Refused, "a"))
-	// Of the three that are left one is in z1, which should have a half: two thirds stay.
+	// z1 has a third of the remaining capacity instead of half, so two thirds of its requests stay
+	// local.
 	wantShares(t, r.picks(t, 20_000, good), map[string]float64{"b": 2. / 3, "c": 1. / 6, "d": 1. / 6})
 }
 
-func TestAnEndpointThatIsSetAsideStaysSoInTheNextView(t *testing.T) {
-	r := newRig("", four()...)
+func TestEjection_SurvivesViewChange(t *testing.T) {
+	r := newFixture("", fourEndpoints()...)
 	r.picks(t, 200, failing(Refused, "a"))
-	r.set(four()...)
+	r.set(fourEndpoints()...)
 	if got := r.picks(t, 200, good); got["a"] != 0 {
 		t.Errorf("picked %v", got)
 	}
-	r.set(four()[1:]...)
-	r.second()
-	r.set(four()...)
+	r.set(fourEndpoints()[1:]...)
+	r.tick()
+	r.set(fourEndpoints()...)
 	if got := r.picks(t, 200, good); got["a"] != 0 {
-		t.Errorf("after it was away: picked %v", got)
+		t.Errorf("picked %v after a was removed and added again, want no picks of a", got)
 	}
 }
 
-func TestWhereAllAreSetAsideAllArePicked(t *testing.T) {
-	r := newRig("", four()...)
+func TestEjection_FailsOpenWhenAllAreEjected(t *testing.T) {
+	r := newFixture("", fourEndpoints()...)
 	r.picks(t, 400, failing(Refused, "a", "b"))
-	r.set(four()[:2]...)
+	r.set(fourEndpoints()[:2]...)
 	wantShares(t, r.picks(t, 1000, good), map[string]float64{"a": .5, "b": .5})
 }
 
-func TestWithEjectionOffNobodyIsSetAside(t *testing.T) {
-	r := newRig("", four()...)
+func TestEjection_Disabled(t *testing.T) {
+	r := newFixture("", fourEndpoints()...)
 	r.pool().ejection.Disabled = true
 	r.picks(t, 400, failing(Refused, "a"))
 	for range 10 {
-		r.second()
+		r.tick()
 	}
-	if r.isOut() != "" {
-		t.Errorf("out are %q", r.isOut())
+	if r.ejectedIDs() != "" {
+		t.Errorf("ejected %q, want none", r.ejectedIDs())
 	}
 }
 
-func TestRetriesAreAFifthOfTheRequestsOfASecondAndTen(t *testing.T) {
+func TestRetryBudget_RefillsByRatioPlusMinimum(t *testing.T) {
 	b := newBudget(RetryBudget{Ratio: 0.2, MinPerSecond: 10})
 	spend := func() (n int) {
 		for b.tryAcquire() {
@@ -224,7 +225,7 @@ func TestRetriesAreAFifthOfTheRequestsOfASecondAndTen(t *testing.T) {
 		return n
 	}
 	if n := spend(); n != 100 {
-		t.Errorf("%d at first, want ten seconds of the floor", n)
+		t.Errorf("initial budget = %d, want 100 (ten seconds at the minimum rate)", n)
 	}
 	for _, c := range []struct{ requests, want int }{{0, 10}, {100, 30}, {10_000, 2010}, {1, 10}} {
 		b.refill(uint64(c.requests))
@@ -236,6 +237,6 @@ func TestRetriesAreAFifthOfTheRequestsOfASecondAndTen(t *testing.T) {
 		b.refill(100)
 	}
 	if n := spend(); n != 300 {
-		t.Errorf("%d were saved, want those of ten seconds", n)
+		t.Errorf("accumulated budget = %d, want 300 (ten seconds of refills)", n)
 	}
 }

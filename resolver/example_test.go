@@ -11,11 +11,11 @@ import (
 )
 
 func Example() {
-	plane, dir := examplePlane()
-	defer plane.Close()
+	server, dir := exampleServer()
+	defer server.Close()
 	defer os.RemoveAll(dir)
 
-	r, err := resolver.Open(context.Background(), plane.Config(dir, "payments"))
+	r, err := resolver.Open(context.Background(), server.Config(dir, "payments"))
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -25,7 +25,7 @@ func Example() {
 	pick, err := r.Pick("payments")
 	switch {
 	case errors.Is(err, resolver.ErrNoView):
-		fmt.Println("nothing was ever heard of it")
+		fmt.Println("no view has been received yet")
 		return
 	case err != nil:
 		fmt.Println(err)
@@ -36,13 +36,12 @@ func Example() {
 	// Output: a request goes to 10.0.0.1:8080
 }
 
-// A caller that was once connected picks by what it kept, before any connection
-// and without one.
+// After a restart, the resolver uses its persisted views even if the control plane is unreachable.
 func ExampleOpen() {
-	plane, dir := examplePlane()
-	defer plane.Close()
+	server, dir := exampleServer()
+	defer server.Close()
 	defer os.RemoveAll(dir)
-	cfg := plane.Config(dir, "payments")
+	cfg := server.Config(dir, "payments")
 	first, err := resolver.Open(context.Background(), cfg)
 	if err != nil {
 		fmt.Println(err)
@@ -50,7 +49,7 @@ func ExampleOpen() {
 	}
 	first.Close()
 
-	plane.Stop()
+	server.Stop()
 	r, err := resolver.Open(context.Background(), cfg)
 	if err != nil {
 		fmt.Println(err)
@@ -66,12 +65,12 @@ func ExampleOpen() {
 	// Output: connected: false source: disk endpoints: 1
 }
 
-// A retry goes to another endpoint, and is taken from the service's budget.
+// A retry excludes the failed endpoint and counts against the service's retry budget.
 func ExampleRetry() {
-	plane, dir := examplePlane()
-	defer plane.Close()
+	server, dir := exampleServer()
+	defer server.Close()
 	defer os.RemoveAll(dir)
-	r, err := resolver.Open(context.Background(), plane.Config(dir, "payments"))
+	r, err := resolver.Open(context.Background(), server.Config(dir, "payments"))
 	if err != nil {
 		fmt.Println(err)
 		return
@@ -90,15 +89,15 @@ func ExampleRetry() {
 	// Output: true
 }
 
-// examplePlane is a plane with one instance of payments, and a folder for a caller.
-func examplePlane() (plane *resolvertest.Server, dir string) {
-	plane, err := resolvertest.Start()
+// exampleServer returns a test server with one payments instance, and a new state directory.
+func exampleServer() (server *resolvertest.Server, dir string) {
+	server, err := resolvertest.Start()
 	if err != nil {
 		panic(err)
 	}
 	if dir, err = os.MkdirTemp("", "caller"); err != nil {
 		panic(err)
 	}
-	plane.Set("payments", resolvertest.Endpoint("i1", "10.0.0.1:8080"))
-	return plane, dir
+	server.Set("payments", resolvertest.Endpoint("i1", "10.0.0.1:8080"))
+	return server, dir
 }

@@ -208,6 +208,7 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 
 func (p *pool) pickWithOptions(t *table, options []Option) (*member, *PickError) {
 	if len(t.members) == 0 {
+		p.calls.addUnroutable()
 		return nil, p.errs.noEndpoint
 	}
 	f := filter{options: options}

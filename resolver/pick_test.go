@@ -11,14 +11,14 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// bench is a resolver without a plane, whose clock the test turns.
-type rig struct {
+// fixture is a resolver with a manual clock and no control plane.
+type fixture struct {
 	*Resolver
 	now time.Duration
 }
 
-func newRig(zone string, endpoints ...view.Endpoint) *rig {
-	r := &rig{Resolver: &Resolver{rebuild: make(chan struct{}, 1)}}
+func newFixture(zone string, endpoints ...view.Endpoint) *fixture {
+	r := &fixture{Resolver: &Resolver{rebuild: make(chan struct{}, 1)}}
 	cfg := Config{Zone: zone}
 	cfg.Ejection.setDefaults()
 	cfg.Retry.setDefaults()
@@ -28,11 +28,11 @@ func newRig(zone string, endpoints ...view.Endpoint) *rig {
 	return r
 }
 
-func (r *rig) pool() *pool { return (*r.pools.Load())["a"] }
+func (r *fixture) pool() *pool { return (*r.pools.Load())["a"] }
 
-func (r *rig) set(endpoints ...view.Endpoint) { r.publish(view.Service{Endpoints: endpoints}) }
+func (r *fixture) set(endpoints ...view.Endpoint) { r.publish(view.Service{Endpoints: endpoints}) }
 
-func (r *rig) publish(v view.Service) {
+func (r *fixture) publish(v view.Service) {
 	v.Name = "a"
 	slices.SortFunc(v.Endpoints, func(a, b view.Endpoint) int {
 		if a.ID < b.ID {
@@ -43,16 +43,16 @@ func (r *rig) publish(v view.Service) {
 	r.pool().setView(&v)
 }
 
-// second passes: what runTicker does.
-func (r *rig) second() {
+// tick advances the clock by one second and does the work of runTicker.
+func (r *fixture) tick() {
 	r.now += time.Second
 	r.pool().tick(r.now)
 }
 
-func (r *rig) settle() { r.pool().rebuild() }
+func (r *fixture) rebuildTable() { r.pool().rebuild() }
 
-// picks counts who is picked, each with the outcome that of says.
-func (r *rig) picks(t testing.TB, n int, of func(id string) Outcome, options ...Option) map[string]int {
+// picks completes n picks with the given outcomes and returns the count per instance.
+func (r *fixture) picks(t testing.TB, n int, outcome func(id string) Outcome, options ...Option) map[string]int {
 	t.Helper()
 	out := map[string]int{}
 	for range n {
@@ -61,19 +61,19 @@ func (r *rig) picks(t testing.TB, n int, of func(id string) Outcome, options ...
 			t.Fatal(err)
 		}
 		out[p.ID()]++
-		p.Done(of(p.ID()))
-		r.settle()
+		p.Done(outcome(p.ID()))
+		r.rebuildTable()
 	}
 	return out
 }
 
 func good(string) Outcome { return Good }
 
-func in(id, zone string, weight int) view.Endpoint {
+func eligible(id, zone string, weight int) view.Endpoint {
 	return view.Endpoint{ID: id, Address: id + ":80", Zone: zone, Weight: weight, Verdict: view.Eligible}
 }
 
-// near says whether a count is as a share of n asks, by five times its deviation.
+// near reports whether got is within five standard deviations of share*n.
 func near(got, n int, share float64) bool {
 	return math.Abs(float64(got)-share*float64(n)) <= 5*math.Sqrt(float64(n)*share*(1-share))+1
 }
@@ -96,19 +96,19 @@ func wantShares(t *testing.T, got map[string]int, want map[string]float64) {
 	}
 }
 
-func TestPicksAreByWeightAndNeverOfWeightZero(t *testing.T) {
-	r := newRig("", in("a", "", 1000), in("b", "", 500), in("c", "", 1), in("d", "", 0))
+func TestPick_FollowsWeights(t *testing.T) {
+	r := newFixture("", eligible("a", "", 1000), eligible("b", "", 500), eligible("c", "", 1), eligible("d", "", 0))
 	wantShares(t, r.picks(t, 60_000, good), map[string]float64{"a": 1000. / 1501, "b": 500. / 1501, "c": 1. / 1501})
 }
 
-func TestAZoneThatHasItsShareKeepsItsCallers(t *testing.T) {
-	r := newRig("z1", in("a", "z1", 1000), in("b", "z2", 1000), in("c", "z3", 1000))
+func TestPick_PrefersLocalZone(t *testing.T) {
+	r := newFixture("z1", eligible("a", "z1", 1000), eligible("b", "z2", 1000), eligible("c", "z3", 1000))
 	wantShares(t, r.picks(t, 1000, good), map[string]float64{"a": 1})
 }
 
-func TestWhereThePolicySaysAnyAllZonesShareAlikeAndByDefaultTheOwnIsPreferred(t *testing.T) {
-	v := view.Service{Attributes: view.Attributes{AnyZone: true}, Endpoints: []view.Endpoint{in("a", "z1", 1000), in("b", "z2", 1000), in("c", "z3", 500)}}
-	r := newRig("z1")
+func TestPick_AnyZoneDisablesLocality(t *testing.T) {
+	v := view.Service{Attributes: view.Attributes{AnyZone: true}, Endpoints: []view.Endpoint{eligible("a", "z1", 1000), eligible("b", "z2", 1000), eligible("c", "z3", 500)}}
+	r := newFixture("z1")
 	r.publish(v)
 	wantShares(t, r.picks(t, 60_000, good), map[string]float64{"a": .4, "b": .4, "c": .2})
 	v.AnyZone = false
@@ -116,47 +116,47 @@ func TestWhereThePolicySaysAnyAllZonesShareAlikeAndByDefaultTheOwnIsPreferred(t 
 	wantShares(t, r.picks(t, 1000, good), map[string]float64{"a": 1})
 }
 
-func TestAZoneThatLacksCapacitySpillsWhatItsEndpointsCannotTake(t *testing.T) {
-	// z1 has a sixth of all and should have a third: half of its requests stay.
-	// Only z2 has more than a third, so that all of the rest goes there.
-	r := newRig("z1", in("a", "z1", 500), in("b", "z2", 1000), in("c", "z2", 500), in("d", "z3", 1000))
+func TestPick_SpillsOverFromSmallZone(t *testing.T) {
+	// z1 has a sixth of the capacity instead of a third, so half of its requests stay local. The rest
+	// go to z2, the only zone with spare capacity.
+	r := newFixture("z1", eligible("a", "z1", 500), eligible("b", "z2", 1000), eligible("c", "z2", 500), eligible("d", "z3", 1000))
 	wantShares(t, r.picks(t, 60_000, good), map[string]float64{"a": .5, "b": .5 * 2 / 3, "c": .5 / 3})
 }
 
-func TestWhereCallersAreEvenEachEndpointGetsTheSameForItsWeight(t *testing.T) {
-	endpoints := []view.Endpoint{in("a", "z1", 1000), in("b", "z2", 1000), in("c", "z2", 1000), in("d", "z2", 1000), in("e", "z3", 500)}
+func TestPick_BalancesLoadAcrossZones(t *testing.T) {
+	endpoints := []view.Endpoint{eligible("a", "z1", 1000), eligible("b", "z2", 1000), eligible("c", "z2", 1000), eligible("d", "z2", 1000), eligible("e", "z3", 500)}
 	sum := map[string]int{}
 	const each = 30_000
 	for _, zone := range []string{"z1", "z2", "z3"} {
-		for id, n := range newRig(zone, endpoints...).picks(t, each, good) {
+		for id, n := range newFixture(zone, endpoints...).picks(t, each, good) {
 			sum[id] += n
 		}
 	}
 	wantShares(t, sum, map[string]float64{"a": 1 / 4.5, "b": 1 / 4.5, "c": 1 / 4.5, "d": 1 / 4.5, "e": .5 / 4.5})
 }
 
-func TestAMarkedZoneIsLeftForOneThatIsNot(t *testing.T) {
+func TestPick_AvoidsDegradedZone(t *testing.T) {
 	v := view.Service{
-		Endpoints: []view.Endpoint{in("a", "z1", 1000), in("b", "z2", 1000), in("c", "z3", 1000)},
+		Endpoints: []view.Endpoint{eligible("a", "z1", 1000), eligible("b", "z2", 1000), eligible("c", "z3", 1000)},
 		Zones:     []view.ZoneStatus{{Group: "g", Zone: "z1", DegradedConfidence: true}, {Group: "g", Zone: "z2"}, {Group: "g", Zone: "z3"}},
 	}
-	r := newRig("z1")
+	r := newFixture("z1")
 	r.publish(v)
 	wantShares(t, r.picks(t, 10_000, good), map[string]float64{"b": .5, "c": .5})
-	r = newRig("z2")
+	r = newFixture("z2")
 	r.publish(v)
 	wantShares(t, r.picks(t, 1000, good), map[string]float64{"b": 1})
 	for i := range v.Zones {
 		v.Zones[i].DegradedConfidence = true
 	}
-	r = newRig("z1")
+	r = newFixture("z1")
 	r.publish(v)
 	wantShares(t, r.picks(t, 1000, good), map[string]float64{"a": 1})
 }
 
-func TestTheLessLoadedOfTwoIsPicked(t *testing.T) {
-	r := newRig("", in("a", "", 1000), in("b", "", 1000), in("c", "", 1000))
-	for range 300 { // none of them ends
+func TestPick_PrefersLessLoadedEndpoint(t *testing.T) {
+	r := newFixture("", eligible("a", "", 1000), eligible("b", "", 1000), eligible("c", "", 1000))
+	for range 300 { // all stay in flight
 		if _, err := r.Pick("a"); err != nil {
 			t.Fatal(err)
 		}
@@ -168,64 +168,64 @@ func TestTheLessLoadedOfTwoIsPicked(t *testing.T) {
 	}
 }
 
-func TestCountersOutliveAViewByIdentity(t *testing.T) {
-	r := newRig("", in("a", "", 1000), in("b", "", 1000))
-	held, err := r.Pick("a", Exclude("b"))
+func TestEndpointStats_SurviveViewChange(t *testing.T) {
+	r := newFixture("", eligible("a", "", 1000), eligible("b", "", 1000))
+	pending, err := r.Pick("a", Exclude("b"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.set(in("b", "", 1000), in("c", "", 1000)) // a has left, with its request in flight
-	r.second()
-	r.set(in("a", "", 500), in("b", "", 1000))
+	r.set(eligible("b", "", 1000), eligible("c", "", 1000)) // a is removed with a request in flight
+	r.tick()
+	r.set(eligible("a", "", 500), eligible("b", "", 1000))
 	if n := r.pool().members[0].inflight.Load(); n != 1 {
 		t.Errorf("%d requests in flight at a", n)
 	}
-	held.Done(Good)
-	held.Done(Failed) // it counts once
+	pending.Done(Good)
+	pending.Done(Failed) // a second Done is ignored
 	rows := r.pool().tick(0)
 	if len(rows) != 1 || rows[0].GetInstance() != "a" || rows[0].GetOk() != 1 || rows[0].GetFailed() != 0 {
 		t.Errorf("reported %v", rows)
 	}
 }
 
-func TestWhatEndedAfterItsEndpointLeftIsReportedAndForgotten(t *testing.T) {
-	r := newRig("", in("a", "", 1000), in("b", "", 1000))
-	held, err := r.Pick("a", Exclude("b"))
+func TestEndpointStats_ReportedAfterRemovalThenDropped(t *testing.T) {
+	r := newFixture("", eligible("a", "", 1000), eligible("b", "", 1000))
+	pending, err := r.Pick("a", Exclude("b"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.set(in("b", "", 1000))
-	r.second()
+	r.set(eligible("b", "", 1000))
+	r.tick()
 	if len(r.pool().removed) != 1 {
-		t.Fatal("it was forgotten with a request in flight")
+		t.Fatal("the stats were dropped with a request in flight")
 	}
-	held.Done(Failed)
+	pending.Done(Failed)
 	if rows := r.pool().tick(0); len(rows) != 1 || rows[0].GetFailed() != 1 {
 		t.Errorf("reported %v", rows)
 	}
-	if r.second(); len(r.pool().removed) != 0 {
-		t.Error("it is remembered for ever")
+	if r.tick(); len(r.pool().removed) != 0 {
+		t.Error("the stats of the removed endpoint were not dropped")
 	}
 }
 
-func TestOptionsNarrowAPickDown(t *testing.T) {
-	unknown, silent := in("c", "", 1000), in("d", "", 1000)
+func TestPick_OptionsFilterEndpoints(t *testing.T) {
+	unknown, silent := eligible("c", "", 1000), eligible("d", "", 1000)
 	unknown.Verdict, silent.HealthUnknown = view.Unknown, true
-	second := in("b", "", 10)
+	second := eligible("b", "", 10)
 	second.Revision = "a-00002"
-	r := newRig("", in("a", "", 1000), second, unknown, silent)
+	r := newFixture("", eligible("a", "", 1000), second, unknown, silent)
 	for name, c := range map[string]struct {
 		options []Option
 		want    map[string]float64
 		err     error
 	}{
-		"one excluded":       {[]Option{Exclude("a"), Exclude("d")}, map[string]float64{"b": 10. / 1010, "c": 1000. / 1010}, nil},
-		"all excluded":       {[]Option{Exclude("a"), Exclude("b"), Exclude("c"), Exclude("d")}, nil, ErrNoMatch},
-		"a revision":         {[]Option{Revision("a-00002")}, map[string]float64{"b": 1}, nil},
-		"no such revision":   {[]Option{Revision("a-00003")}, nil, ErrNoMatch},
-		"verified required":  {[]Option{RequireVerified()}, map[string]float64{"a": 1000. / 1010, "b": 10. / 1010}, nil},
-		"verified preferred": {[]Option{PreferVerified(), Exclude("a"), Exclude("b")}, map[string]float64{"c": .5, "d": .5}, nil},
-		"required, and none": {[]Option{RequireVerified(), Exclude("a"), Exclude("b")}, nil, ErrNoMatch},
+		"one excluded":         {[]Option{Exclude("a"), Exclude("d")}, map[string]float64{"b": 10. / 1010, "c": 1000. / 1010}, nil},
+		"all excluded":         {[]Option{Exclude("a"), Exclude("b"), Exclude("c"), Exclude("d")}, nil, ErrNoMatch},
+		"a revision":           {[]Option{Revision("a-00002")}, map[string]float64{"b": 1}, nil},
+		"no such revision":     {[]Option{Revision("a-00003")}, nil, ErrNoMatch},
+		"verified required":    {[]Option{RequireVerified()}, map[string]float64{"a": 1000. / 1010, "b": 10. / 1010}, nil},
+		"verified preferred":   {[]Option{PreferVerified(), Exclude("a"), Exclude("b")}, map[string]float64{"c": .5, "d": .5}, nil},
+		"no verified endpoint": {[]Option{RequireVerified(), Exclude("a"), Exclude("b")}, nil, ErrNoMatch},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if c.err != nil {
@@ -239,8 +239,19 @@ func TestOptionsNarrowAPickDown(t *testing.T) {
 	}
 }
 
-func TestAPickAllocatesNothing(t *testing.T) {
-	r := newRig("z1", many(3000)...)
+func TestPick_CountsNoEndpointAsUnroutable(t *testing.T) {
+	for name, options := range map[string][]Option{"plain": nil, "with options": {PreferVerified()}} {
+		r := newFixture("")
+		r.pool().calls = &r.calls
+		_, err := r.Pick("a", options...)
+		if _, _, n := r.calls.totals(); !errors.Is(err, ErrNoEndpoint) || n != 1 {
+			t.Errorf("%s: error %v and %d unroutable calls, want ErrNoEndpoint and 1", name, err, n)
+		}
+	}
+}
+
+func TestPick_DoesNotAllocate(t *testing.T) {
+	r := newFixture("z1", manyEndpoints(3000)...)
 	for name, options := range map[string][]Option{"plain": nil, "a retry": {Exclude("i0001"), PreferVerified()}} {
 		if n := testing.AllocsPerRun(1000, func() {
 			p, err := r.Pick("a", options...)
@@ -260,9 +271,9 @@ func TestAPickAllocatesNothing(t *testing.T) {
 	}
 }
 
-func many(n int) (out []view.Endpoint) {
+func manyEndpoints(n int) (out []view.Endpoint) {
 	for i := range n {
-		out = append(out, in(fmt.Sprintf("i%04d", i), fmt.Sprintf("z%d", i%3), 1000))
+		out = append(out, eligible(fmt.Sprintf("i%04d", i), fmt.Sprintf("z%d", i%3), 1000))
 	}
 	return out
 }

@@ -2,6 +2,5 @@
 
 package resolver
 
-// The race detector makes each several times as long, and finds what it finds
-// in fewer.
+// Reconnecting is several times slower under the race detector.
 const reconnections = 1500

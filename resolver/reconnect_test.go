@@ -22,18 +22,18 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// shortPlane welcomes, sends a view to who has an older one, and ends the stream
-// at once. It ends by itself when it has done so often enough.
-type shortPlane struct {
+// closingServer closes each stream right after the welcome message. The first stream also gets a
+// view.
+type closingServer struct {
 	pb.UnimplementedSubscriptionServiceServer
-	view    *view.Service
-	streams atomic.Int64
-	marks   [2]int64           // streams after which done is told
-	done    [2]chan struct{}   // closed at these
-	hold    [2]<-chan struct{} // waited for then
+	view        *view.Service
+	streams     atomic.Int64
+	checkpoints [2]int64           // stream counts at which the server pauses
+	done        [2]chan struct{}   // closed at each checkpoint
+	hold        [2]<-chan struct{} // closed by the test to resume
 }
 
-func (p *shortPlane) Subscribe(s pb.SubscriptionService_SubscribeServer) error {
+func (p *closingServer) Subscribe(s pb.SubscriptionService_SubscribeServer) error {
 	if _, err := s.Recv(); err != nil {
 		return err
 	}
@@ -46,7 +46,7 @@ func (p *shortPlane) Subscribe(s pb.SubscriptionService_SubscribeServer) error {
 		}
 	}
 	n := p.streams.Add(1)
-	for i, mark := range p.marks {
+	for i, mark := range p.checkpoints {
 		if n == mark {
 			close(p.done[i])
 			select {
@@ -55,10 +55,10 @@ func (p *shortPlane) Subscribe(s pb.SubscriptionService_SubscribeServer) error {
 			}
 		}
 	}
-	return status.Error(codes.Unavailable, "one stream more")
+	return status.Error(codes.Unavailable, "closing the stream")
 }
 
-func TestACallersMemoryIsTheSameBeforeAndAfterTenThousandReconnections(t *testing.T) {
+func TestReconnect_DoesNotLeakOverTCP(t *testing.T) {
 	const warm, n = 500, reconnections
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -66,8 +66,8 @@ func TestACallersMemoryIsTheSameBeforeAndAfterTenThousandReconnections(t *testin
 	}
 	first, second := make(chan struct{}), make(chan struct{})
 	e := view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}
-	p := &shortPlane{
-		view: payments(e, 1, many(100)...), marks: [2]int64{warm, warm + n},
+	p := &closingServer{
+		view: payments(e, 1, manyEndpoints(100)...), checkpoints: [2]int64{warm, warm + n},
 		done: [2]chan struct{}{make(chan struct{}), make(chan struct{})}, hold: [2]<-chan struct{}{first, second},
 	}
 	server := grpc.NewServer()
@@ -84,20 +84,20 @@ func TestACallersMemoryIsTheSameBeforeAndAfterTenThousandReconnections(t *testin
 	cfg.setDefaults()
 	r, err := open(t.Context(), cfg, viewclient.Config{
 		Name: "g", Dial: []grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials())},
-		Authenticated: func(*peer.Peer) bool { return true }, Jitter: func() float64 { return 0 }, // at once, each time
+		Authenticated: func(*peer.Peer) bool { return true }, Jitter: func() float64 { return 0 }, // reconnect immediately
 	}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer closed(t, r)
+	defer mustClose(t, r)
 	await := func(done chan struct{}) (inUse uint64, goroutines int) {
 		t.Helper()
 		select {
 		case <-done:
 		case <-time.After(5 * time.Minute):
-			t.Fatalf("after %d streams it subscribes no more: %+v", p.streams.Load(), r.Status())
+			t.Fatalf("the client stopped reconnecting after %d streams: %+v", p.streams.Load(), r.Status())
 		}
-		return heap(), runtime.NumGoroutine()
+		return heapInUse(), runtime.NumGoroutine()
 	}
 	before, ran := await(p.done[0])
 	close(first)

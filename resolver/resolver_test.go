@@ -33,17 +33,17 @@ func openResolver(t *testing.T, cfg resolver.Config) *resolver.Resolver {
 
 func await(t *testing.T, r *resolver.Resolver, services ...string) {
 	t.Helper()
-	ctx, cancel := contextFor(patience)
+	ctx, cancel := contextFor(waitTimeout)
 	defer cancel()
 	if err := r.Await(ctx, services...); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// untilResolver waits until the status is as it must be.
-func untilResolver(t *testing.T, r *resolver.Resolver, what string, ok func(resolver.Status) bool) resolver.Status {
+// awaitStatus waits until the resolver's status satisfies ok.
+func awaitStatus(t *testing.T, r *resolver.Resolver, desc string, ok func(resolver.Status) bool) resolver.Status {
 	t.Helper()
-	deadline := time.NewTimer(patience)
+	deadline := time.NewTimer(waitTimeout)
 	defer deadline.Stop()
 	for {
 		changed := r.Changed()
@@ -53,13 +53,13 @@ func untilResolver(t *testing.T, r *resolver.Resolver, what string, ok func(reso
 		select {
 		case <-changed:
 		case <-deadline.C:
-			t.Fatalf("waited in vain until %s: %+v", what, r.Status())
+			t.Fatalf("timed out waiting until %s: %+v", desc, r.Status())
 		}
 	}
 }
 
-// picked is the ID of a pick that went well.
-func picked(t *testing.T, r *resolver.Resolver, service string, options ...resolver.Option) string {
+// pickID completes a successful pick and returns the instance ID.
+func pickID(t *testing.T, r *resolver.Resolver, service string, options ...resolver.Option) string {
 	t.Helper()
 	p, err := r.Pick(service, options...)
 	if err != nil {
@@ -70,11 +70,11 @@ func picked(t *testing.T, r *resolver.Resolver, service string, options ...resol
 	return id
 }
 
-func TestACallerPicksWithNothingButAStateDirAndServicesNamed(t *testing.T) {
-	plane := resolvertest.New(t)
-	plane.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"))
-	t.Setenv(resolver.EnvServers, "127.0.0.1:1, "+plane.Address())
-	t.Setenv(resolver.EnvIdentity, plane.IdentityDir())
+func TestOpen_ReadsDefaultsFromEnvironment(t *testing.T) {
+	server := resolvertest.New(t)
+	server.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"))
+	t.Setenv(resolver.EnvServers, "127.0.0.1:1, "+server.Address())
+	t.Setenv(resolver.EnvIdentity, server.IdentityDir())
 	r := openResolver(t, resolver.Config{StateDir: t.TempDir(), Services: []string{"payments"}})
 	await(t, r, "payments")
 	p, err := r.Pick("payments")
@@ -82,56 +82,56 @@ func TestACallerPicksWithNothingButAStateDirAndServicesNamed(t *testing.T) {
 		t.Fatalf("picked %+v: %v", p.Endpoint(), err)
 	}
 	p.Done(resolver.Good)
-	ctx, cancel := contextFor(patience)
+	ctx, cancel := contextFor(waitTimeout)
 	defer cancel()
-	if err := plane.AwaitOutcomes(ctx, func(o map[string]resolvertest.Outcomes) bool { return o["i1"].OK == 1 }); err != nil {
+	if err := server.AwaitOutcomes(ctx, func(o map[string]resolvertest.Outcomes) bool { return o["i1"].OK == 1 }); err != nil {
 		t.Error(err)
 	}
-	s := untilResolver(t, r, "it is kept", func(s resolver.Status) bool { return s.Services[0].PersistedVersion == s.Services[0].Version })
+	s := awaitStatus(t, r, "the view is persisted", func(s resolver.Status) bool { return s.Services[0].PersistedVersion == s.Services[0].Version })
 	if !s.Connected || s.Identity != "spiffe://fairlead/caller/test" || s.IdentityExpiry.IsZero() || s.Services[0].Endpoints != 1 {
 		t.Errorf("status: %+v", s)
 	}
 }
 
-func TestWhatIsReportedSaysOfWhichZoneAndRevisionTheCallerIs(t *testing.T) {
-	plane := resolvertest.New(t)
-	plane.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"))
+func TestReport_IncludesCallerZoneAndRevision(t *testing.T) {
+	server := resolvertest.New(t)
+	server.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"))
 	t.Setenv(resolver.EnvZone, "north")
 	t.Setenv(resolver.EnvRevision, "shop-00007")
-	r := openResolver(t, plane.Config(t.TempDir(), "payments"))
+	r := openResolver(t, server.Config(t.TempDir(), "payments"))
 	await(t, r, "payments")
-	picked(t, r, "payments")
-	ctx, cancel := contextFor(patience)
+	pickID(t, r, "payments")
+	ctx, cancel := contextFor(waitTimeout)
 	defer cancel()
 	want := resolvertest.Outcomes{OK: 1, Zone: "north", Revision: "shop-00007"}
-	if err := plane.AwaitOutcomes(ctx, func(o map[string]resolvertest.Outcomes) bool { return o["i1"] == want }); err != nil {
+	if err := server.AwaitOutcomes(ctx, func(o map[string]resolvertest.Outcomes) bool { return o["i1"] == want }); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestWithoutAViewAPickFailsAtOnceByItsType(t *testing.T) {
-	plane := resolvertest.New(t)
-	plane.Publish(view.Service{Name: "scaled-to-zero", Empty: true})
-	plane.Publish(view.Service{Name: "deleted", Deleted: true})
-	cfg := plane.Config(t.TempDir(), "nobody-knows-it", "scaled-to-zero", "deleted")
+func TestPick_ReturnsTypedErrors(t *testing.T) {
+	server := resolvertest.New(t)
+	server.Publish(view.Service{Name: "scaled-to-zero", Empty: true})
+	server.Publish(view.Service{Name: "deleted", Deleted: true})
+	cfg := server.Config(t.TempDir(), "unknown", "scaled-to-zero", "deleted")
 	cfg.InitialFetchTimeout = -1
 	r := openResolver(t, cfg)
 	await(t, r, "scaled-to-zero", "deleted")
 	for service, want := range map[string]error{
-		"not-named": resolver.ErrNotSubscribed, "nobody-knows-it": resolver.ErrNoView,
+		"not-named": resolver.ErrNotSubscribed, "unknown": resolver.ErrNoView,
 		"scaled-to-zero": resolver.ErrNoEndpoint, "deleted": resolver.ErrNoEndpoint,
 	} {
 		_, err := r.Pick(service)
 		var typed *resolver.PickError
 		if !errors.Is(err, want) || !errors.As(err, &typed) || typed.Service != service {
-			t.Errorf("of %s: %v", service, err)
+			t.Errorf("Pick(%s): unexpected error %v", service, err)
 		}
 	}
 }
 
-func TestWithoutAViewTheConfiguredFallbackIsPickedAndAViewEndsIt(t *testing.T) {
-	plane := resolvertest.New(t)
-	cfg := plane.Config(t.TempDir(), "payments")
+func TestPick_UsesFallbackUntilFirstView(t *testing.T) {
+	server := resolvertest.New(t)
+	cfg := server.Config(t.TempDir(), "payments")
 	cfg.Fallback = map[string][]string{"payments": {"10.0.0.1:80", "10.0.0.2:80"}}
 	r := openResolver(t, cfg)
 	seen := map[string]int{}
@@ -149,17 +149,17 @@ func TestWithoutAViewTheConfiguredFallbackIsPickedAndAViewEndsIt(t *testing.T) {
 	if got, err := r.Resolve("payments"); err != nil || len(got.Fallback) != 2 || got.View != nil {
 		t.Errorf("resolved to %+v: %v", got, err)
 	}
-	plane.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"))
+	server.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"))
 	await(t, r, "payments")
-	if id := picked(t, r, "payments"); id != "i1" {
+	if id := pickID(t, r, "payments"); id != "i1" {
 		t.Errorf("picked %q", id)
 	}
 }
 
-func TestAResolverPicksFromDiskBeforeAnyConnection(t *testing.T) {
-	plane := resolvertest.New(t)
-	plane.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"))
-	cfg := plane.Config(t.TempDir(), "payments")
+func TestPick_UsesPersistedViewBeforeConnecting(t *testing.T) {
+	server := resolvertest.New(t)
+	server.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"))
+	cfg := server.Config(t.TempDir(), "payments")
 	first, err := resolver.Open(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -168,9 +168,9 @@ func TestAResolverPicksFromDiskBeforeAnyConnection(t *testing.T) {
 	if err := first.Close(); err != nil {
 		t.Fatal(err)
 	}
-	plane.Stop()
+	server.Stop()
 	r := openResolver(t, cfg)
-	if id := picked(t, r, "payments"); id != "i1" {
+	if id := pickID(t, r, "payments"); id != "i1" {
 		t.Errorf("picked %q", id)
 	}
 	got, err := r.Resolve("payments")
@@ -179,11 +179,11 @@ func TestAResolverPicksFromDiskBeforeAnyConnection(t *testing.T) {
 	}
 }
 
-func TestWhatAnEarlierRunSubscribedToIsKeptUntilItIsSaidOtherwise(t *testing.T) {
-	plane := resolvertest.New(t)
-	plane.Set("a", resolvertest.Endpoint("a1", "127.0.0.1:1"))
-	plane.Set("b", resolvertest.Endpoint("b1", "127.0.0.1:1"))
-	cfg := plane.Config(t.TempDir(), "a")
+func TestPersist_KeepsViewUntilUnsubscribe(t *testing.T) {
+	server := resolvertest.New(t)
+	server.Set("a", resolvertest.Endpoint("a1", "127.0.0.1:1"))
+	server.Set("b", resolvertest.Endpoint("b1", "127.0.0.1:1"))
+	cfg := server.Config(t.TempDir(), "a")
 	first, err := resolver.Open(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -195,27 +195,27 @@ func TestWhatAnEarlierRunSubscribedToIsKeptUntilItIsSaidOtherwise(t *testing.T) 
 	if err := first.Close(); err != nil {
 		t.Fatal(err)
 	}
-	plane.Stop()
+	server.Stop()
 	r := openResolver(t, cfg)
 	if _, err := r.Pick("b"); !errors.Is(err, resolver.ErrNotSubscribed) {
-		t.Errorf("picked of b: %v", err)
+		t.Errorf("Pick(b) error = %v, want ErrNotSubscribed", err)
 	}
 	if got := fmt.Sprint(r.PersistedServices()); got != "[a b]" {
-		t.Errorf("on disk are %s", got)
+		t.Errorf("persisted services = %s, want [a b]", got)
 	}
 	if err := r.Subscribe("b"); err != nil {
 		t.Fatal(err)
 	}
-	if id := picked(t, r, "b"); id != "b1" {
+	if id := pickID(t, r, "b"); id != "b1" {
 		t.Errorf("picked %q", id)
 	}
 	r.Unsubscribe("b")
 	if got := fmt.Sprint(r.PersistedServices()); got != "[a]" {
-		t.Errorf("on disk are %s", got)
+		t.Errorf("persisted services = %s, want [a]", got)
 	}
 }
 
-func TestABadConfigurationIsSaidAndChangesNothing(t *testing.T) {
+func TestOpen_RejectsInvalidConfig(t *testing.T) {
 	t.Setenv(resolver.EnvServers, "")
 	t.Setenv(resolver.EnvIdentity, "")
 	dir := t.TempDir()
@@ -238,17 +238,17 @@ func TestABadConfigurationIsSaidAndChangesNothing(t *testing.T) {
 	}
 	good := resolver.Config{StateDir: filepath.Join(dir, "state"), Servers: []string{"127.0.0.1:1"}, IdentityDir: "x", Services: []string{"a"}}
 	for want, change := range map[string]func(*resolver.Config){
-		"StateDir is empty":            func(c *resolver.Config) { c.StateDir = "" },
-		"cannot be a folder":           func(c *resolver.Config) { c.StateDir = file },
-		"no address of the plane":      func(c *resolver.Config) { c.Servers = nil },
-		"no identity":                  func(c *resolver.Config) { c.IdentityDir = "" },
-		"the folder of the identity":   func(c *resolver.Config) { c.IdentityDir = filepath.Join(dir, "nothing") },
-		"invalid credential: cert.pem": func(c *resolver.Config) { c.IdentityDir = damaged },
-		"a service has no name":        func(c *resolver.Config) { c.Services = []string{""} },
-		"2001 services are named":      func(c *resolver.Config) { c.Services = make([]string, 2001) },
-		"Fallback has":                 func(c *resolver.Config) { c.Fallback = map[string][]string{"a": {""}} },
-		"Ejection has":                 func(c *resolver.Config) { c.Ejection.MaxFraction = 2 },
-		"RetryBudget has":              func(c *resolver.Config) { c.Retry.Ratio = -1 },
+		"StateDir is required":                 func(c *resolver.Config) { c.StateDir = "" },
+		"cannot use StateDir":                  func(c *resolver.Config) { c.StateDir = file },
+		"no control plane address":             func(c *resolver.Config) { c.Servers = nil },
+		"no identity":                          func(c *resolver.Config) { c.IdentityDir = "" },
+		"cannot access the identity directory": func(c *resolver.Config) { c.IdentityDir = filepath.Join(dir, "nothing") },
+		"invalid credential: cert.pem":         func(c *resolver.Config) { c.IdentityDir = damaged },
+		"Services contains an empty name":      func(c *resolver.Config) { c.Services = []string{""} },
+		"Services has 2001 entries":            func(c *resolver.Config) { c.Services = make([]string, 2001) },
+		"Fallback has":                         func(c *resolver.Config) { c.Fallback = map[string][]string{"a": {""}} },
+		"Ejection fields":                      func(c *resolver.Config) { c.Ejection.MaxFraction = 2 },
+		"Retry.Ratio must be":                  func(c *resolver.Config) { c.Retry.Ratio = -1 },
 	} {
 		c := good
 		change(&c)
@@ -261,14 +261,14 @@ func TestABadConfigurationIsSaidAndChangesNothing(t *testing.T) {
 		}
 	}
 	if _, err := os.Stat(good.StateDir); !os.IsNotExist(err) {
-		t.Errorf("the folder was made: %v", err)
+		t.Errorf("the state directory was created: %v", err)
 	}
 }
 
-func TestAnIdentityThatComesLaterIsTakenUpAndPicksAreFromDiskMeanwhile(t *testing.T) {
-	plane := resolvertest.New(t)
-	plane.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"))
-	cfg := plane.Config(t.TempDir(), "payments")
+func TestOpen_ServesFromDiskUntilIdentityExists(t *testing.T) {
+	server := resolvertest.New(t)
+	server.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"))
+	cfg := server.Config(t.TempDir(), "payments")
 	first, err := resolver.Open(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -278,14 +278,14 @@ func TestAnIdentityThatComesLaterIsTakenUpAndPicksAreFromDiskMeanwhile(t *testin
 	}
 	cfg.IdentityDir = t.TempDir()
 	r := openResolver(t, cfg)
-	if id := picked(t, r, "payments"); id != "i1" {
+	if id := pickID(t, r, "payments"); id != "i1" {
 		t.Errorf("picked %q", id)
 	}
 	if s := r.Status(); s.Connected || s.Identity != "" {
 		t.Errorf("status: %+v", s)
 	}
 	for _, name := range []string{"key.pem", "bundle.pem", "cert.pem"} {
-		b, err := os.ReadFile(filepath.Join(plane.IdentityDir(), name))
+		b, err := os.ReadFile(filepath.Join(server.IdentityDir(), name))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -293,10 +293,10 @@ func TestAnIdentityThatComesLaterIsTakenUpAndPicksAreFromDiskMeanwhile(t *testin
 			t.Fatal(err)
 		}
 	}
-	untilResolver(t, r, "the plane is connected", func(s resolver.Status) bool { return s.Connected && s.Identity != "" })
+	awaitStatus(t, r, "the resolver is connected", func(s resolver.Status) bool { return s.Connected && s.Identity != "" })
 }
 
-const patience = 20 * time.Second
+const waitTimeout = 20 * time.Second
 
 func contextFor(d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), d)

@@ -9,9 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// TestAPickByATagIsOfTheRevisionsThatItNames, as the stream says it, and then as
-// the disk does.
-func TestAPickByATagIsOfTheRevisionsThatItNames(t *testing.T) {
+// Tags work with both streamed and persisted views.
+func TestPick_ByTag(t *testing.T) {
 	p := resolvertest.New(t)
 	publish := func(tags ...view.Tag) {
 		v := view.Service{Name: "pay", Attributes: view.Attributes{Tags: tags}}
@@ -27,16 +26,16 @@ func TestAPickByATagIsOfTheRevisionsThatItNames(t *testing.T) {
 	expect := func(r *resolver.Resolver) {
 		t.Helper()
 		for range 50 {
-			if id := picked(t, r, "pay", resolver.Tag("canary")); id != "a1" {
-				t.Fatalf("by the tag %s is picked", id)
+			if id := pickID(t, r, "pay", resolver.Tag("canary")); id != "a1" {
+				t.Fatalf("pick by tag = %s, want a1", id)
 			}
-			if id := picked(t, r, "pay", resolver.Tag("both"), resolver.Tag("canary")); id != "a1" {
-				t.Fatalf("by two tags %s is picked", id)
+			if id := pickID(t, r, "pay", resolver.Tag("both"), resolver.Tag("canary")); id != "a1" {
+				t.Fatalf("pick by two tags = %s, want a1", id)
 			}
 		}
 		for name, options := range map[string][]resolver.Option{
-			"a tag that there is not":    {resolver.Tag("nightly")},
-			"a tag, and others excluded": {resolver.Tag("canary"), resolver.Exclude("a1")},
+			"unknown tag":              {resolver.Tag("nightly")},
+			"tagged instance excluded": {resolver.Tag("canary"), resolver.Exclude("a1")},
 		} {
 			if _, err := r.Pick("pay", options...); !errors.Is(err, resolver.ErrNoMatch) {
 				t.Errorf("%s: %v", name, err)
@@ -59,7 +58,7 @@ func TestAPickByATagIsOfTheRevisionsThatItNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	publish(view.Tag{Name: "canary", Revisions: []string{"pay-b"}})
-	untilResolver(t, r, "the tag moves", func(resolver.Status) bool {
+	awaitStatus(t, r, "the tag moves", func(resolver.Status) bool {
 		pick, err := r.Pick("pay", resolver.Tag("canary"))
 		defer pick.Done(resolver.Good)
 		return err == nil && pick.ID() != "a1"

@@ -28,12 +28,12 @@ var version = "1"
 func main() {
 	listen := flag.String("listen", "0.0.0.0:"+os.Getenv("PORT"), "address to listen on")
 	exitAfter := flag.Duration("exit-after", 0, "exit with status 7 after this long; zero means never")
-	requiredFile := flag.String("needs", "", "exit with status 8 after one second unless this file exists")
+	requiredFile := flag.String("require-file", "", "exit with status 8 after one second unless this file exists")
 	slowStart := flag.Duration("slow-start", 0, "wait before listening")
-	lockFile := flag.String("alone", "", "lock this file; if it is already locked, write FILE.met and exit with status 8")
+	lockFile := flag.String("lock-file", "", "lock this file; if it is already locked, write FILE.conflict and exit with status 8")
 	ignoreTerm := flag.Bool("ignore-term", false, "ignore SIGTERM")
 	flag.Parse()
-	fmt.Printf("testapp %s starts: revision %s instance %s on %s\n", version, os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), *listen)
+	fmt.Printf("testapp %s starting: revision %s instance %s on %s\n", version, os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), *listen)
 	if *exitAfter > 0 {
 		time.AfterFunc(*exitAfter, func() {
 			fmt.Println("testapp exiting: -exit-after elapsed")
@@ -97,7 +97,7 @@ func lockOrExit(path string) {
 		return
 	}
 	fmt.Println("cannot acquire the lock:", err)
-	if err := os.WriteFile(path+".met", []byte(os.Getenv("FAIRLEAD_REVISION")+" overlapped with another instance\n"), 0o600); err != nil {
+	if err := os.WriteFile(path+".conflict", []byte(os.Getenv("FAIRLEAD_REVISION")+" overlapped with another instance\n"), 0o600); err != nil {
 		fmt.Println(err)
 	}
 	os.Exit(8)
@@ -142,8 +142,8 @@ func routes() http.Handler {
 	mux.HandleFunc("/echo", echo)
 	mux.HandleFunc("/ticks", ticks)
 	mux.HandleFunc("/ws", echoWebSocket)
-	mux.HandleFunc("/most", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, peak.Load()) })
-	mux.HandleFunc("/now", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, inFlight.Load()-1) }) // excluding this request
+	mux.HandleFunc("/peak", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, peak.Load()) })
+	mux.HandleFunc("/inflight", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, inFlight.Load()-1) }) // excluding this request
 	mux.HandleFunc("/die", func(w http.ResponseWriter, r *http.Request) {
 		fmt.Println("testapp crashing on request")
 		os.Exit(9)
@@ -181,7 +181,7 @@ func sleep(w http.ResponseWriter, r *http.Request) {
 	case <-time.After(d):
 		fmt.Fprintf(w, "%s slept %s\n", os.Getenv("FAIRLEAD_REVISION"), d)
 	case <-r.Context().Done():
-		fmt.Println("the caller hung up")
+		fmt.Println("client disconnected")
 	}
 }
 

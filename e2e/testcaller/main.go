@@ -56,7 +56,7 @@ func main() {
 		}
 	}()
 	wg.Wait()
-	c.print("in all")
+	c.print("total")
 	s := r.Status()
 	fmt.Printf("connected %v, last contact %s ago, warnings %q, panics %d\n", s.Connected, s.Age, s.Warnings, s.Panics)
 	if err := r.Close(); err != nil {

@@ -8,24 +8,24 @@ import (
 	"time"
 )
 
-type answering func(*http.Request) (*http.Response, error)
+type roundTripFunc func(*http.Request) (*http.Response, error)
 
-func (a answering) RoundTrip(r *http.Request) (*http.Response, error) { return a(r) }
+func (a roundTripFunc) RoundTrip(r *http.Request) (*http.Response, error) { return a(r) }
 
-func TestAnAnswerThatIsLongInComingIsSaidOnceAndWaitedFor(t *testing.T) {
+func TestSlowWarningTransport_WarnsOnce(t *testing.T) {
 	for _, x := range []struct {
 		name, kind string
-		takes      time.Duration
+		delay      time.Duration
 		want       int
 	}{
-		{"at once", "application/proto", time.Second, 0},
-		{"a control that is stopped for a while", "application/proto", time.Minute, 1},
-		{"a stream that has nothing to say", "application/connect+proto", time.Hour, 0},
+		{"fast response", "application/proto", time.Second, 0},
+		{"slow response", "application/proto", time.Minute, 1},
+		{"idle stream", "application/connect+proto", time.Hour, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			told := 0
-			p := &slowWarningTransport{after: slowResponseThreshold, warn: func() { told++ }, next: answering(func(*http.Request) (*http.Response, error) {
-				time.Sleep(x.takes)
+			warnings := 0
+			p := &slowWarningTransport{after: slowResponseThreshold, warn: func() { warnings++ }, next: roundTripFunc(func(*http.Request) (*http.Response, error) {
+				time.Sleep(x.delay)
 				synctest.Wait()
 				return &http.Response{Body: http.NoBody}, nil
 			})}
@@ -38,8 +38,8 @@ func TestAnAnswerThatIsLongInComingIsSaidOnceAndWaitedFor(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := resp.Body.Close(); err != nil || told != x.want {
-				t.Errorf("%s: it is said %d times, %v", x.name, told, err)
+			if err := resp.Body.Close(); err != nil || warnings != x.want {
+				t.Errorf("%s: unexpected warning count %d or error %v", x.name, warnings, err)
 			}
 		})
 	}

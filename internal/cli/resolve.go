@@ -67,7 +67,7 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 	}
 	for _, k := range m.GetZones() {
 		if k.GetDegradedConfidence() {
-			p.line("%s     ignoring health in %s for %s: out of %d instances, only %d are healthy", p.colorize(red, "guard"), zoneText(k), k.GetGroup(), k.GetCounted(), k.GetInRotation())
+			p.line("%s     ignoring health in %s for %s: only %d of %d instances healthy", p.colorize(red, "guard"), zoneText(k), k.GetGroup(), k.GetInRotation(), k.GetCounted())
 		}
 	}
 	if m.GetNackReason() != "" {

@@ -8,7 +8,7 @@ import (
 // failedRelease deploys "hello", then a release that crashes. It returns a function that runs a
 // command and checks its exit code and output.
 func failedRelease(t *testing.T) func(line string, code int, want ...string) string {
-	p := newPlaneFor(t)
+	p := startFakeServer(t)
 	run := func(line string, code int, want ...string) string {
 		t.Helper()
 		got, stdout, stderr := p.run(strings.Fields(line)...)
@@ -22,10 +22,10 @@ func failedRelease(t *testing.T) func(line string, code int, want ...string) str
 		}
 		return stdout
 	}
-	p.must(t, "automatic", "on")
+	p.mustDo(t, "auto-deploy", "on")
 	run("deploy hello --instances 2 -- good", ExitOK)
-	p.must(t, "automatic", "off")
-	p.must(t, "crashes", "hello")
+	p.mustDo(t, "auto-deploy", "off")
+	p.mustDo(t, "crash-deploy", "hello")
 	run("deploy hello --instances 5 --env broken=1 --host-name broken.example -- broken",
 		ExitFailed, "fairlead retry hello")
 	return run
@@ -53,19 +53,19 @@ func TestRetry_RequestsTheFailedReleaseAgain(t *testing.T) {
 }
 
 func TestScale_ReportsTheFailedFirstDeploy(t *testing.T) {
-	p := newPlaneFor(t)
+	p := startFakeServer(t)
 	p.run("deploy", "hello", "--no-wait", "--", "one")
 	p.run("deploy", "hello", "--no-wait", "--", "two")
-	p.must(t, "crashes", "hello")
+	p.mustDo(t, "crash-deploy", "hello")
 	code, out, _ := p.run("scale", "hello", "2", "--wait", "1m", "-o", "yaml")
 	if code != ExitFailed || !strings.Contains(out, "reasonCode: CrashLoop") {
 		t.Errorf("exit code %d, want a CrashLoop failure:\n%s", code, out)
 	}
 }
 
-func TestDeploy_ExclusiveIsRefusedWhileTrafficIsPinned(t *testing.T) {
-	p := newPlaneFor(t)
-	p.must(t, "automatic", "on")
+func TestDeploy_ExclusiveIsRejectedWhilePinned(t *testing.T) {
+	p := startFakeServer(t)
+	p.mustDo(t, "auto-deploy", "on")
 	for _, step := range []struct {
 		line string
 		code int

@@ -12,13 +12,13 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-func TestStatusInTroubleIsTold(t *testing.T) {
+func TestStatus_PrintsGatewayAndHostProblems(t *testing.T) {
 	var out bytes.Buffer
-	held := timestamppb.New(time.Date(2026, 3, 14, 15, 9, 26, 0, time.Local))
+	since := timestamppb.New(time.Date(2026, 3, 14, 15, 9, 26, 0, time.Local))
 	(&printer{Writer: &out, format: "table"}).printStatus(&fairleadv1.GetStatusResponse{
 		Service: "shop", Url: "http://shop.localhost/", Generation: 2, ObservedGeneration: 1,
 		Routes: &fairleadv1.RoutesStatus{
-			Version: "7f/3/11", Gateways: 3, Acknowledged: 1, Behind: []string{"gw-c"}, Queuing: true, QueuingSince: held, Waiting: 14,
+			Version: "7f/3/11", Gateways: 3, Acknowledged: 1, Behind: []string{"gw-c"}, Queuing: true, QueuingSince: since, Waiting: 14,
 			Traffic:     []*fairleadv1.RouteTraffic{{Revision: "shop-00002", Percent: 100}},
 			Unreachable: []*fairleadv1.UnreachableGateway{{Name: "gw-b", LastSeenAge: durationpb.New(192 * time.Second)}, {Name: "gw-c"}},
 		},
@@ -27,24 +27,24 @@ func TestStatusInTroubleIsTold(t *testing.T) {
 		},
 		Deployment: &fairleadv1.DeploymentStatus{Kind: "scale", Attempt: 1, State: "done"},
 		Instances: []*fairleadv1.InstanceStatus{
-			{Id: "i1", Slot: "shop-00001.0", State: "unheard", Host: "h1", Zone: "a", Detail: "live 40s ago, when host h1 was last heard"},
+			{Id: "i1", Slot: "shop-00001.0", State: "unreachable", Host: "h1", Zone: "a", Detail: "live 40s ago, when host h1 was last seen"},
 			{Id: "i2", Slot: "shop-00001.1", State: "live", SlotState: "leaving", Host: "h2", Zone: "a"},
 		},
 	})
 	want := `shop  http://shop.localhost/
-generation     2 wanted, 1 applied
+generation     2 desired, 1 applied
 traffic        -
-held           since 2026-03-14 15:09:26, 14 requests wait: fairlead explain shop
+queuing        since 2026-03-14 15:09:26, 14 requests waiting; see ` + "`fairlead explain shop`" + `
 routes         shop-00002 100%  version 7f/3/11
-gateways       1 of 3 serve it; behind: gw-c; not heard: gw-b for 3 m 12 s, gw-c since control began to lead
-missing        3 of 200 credits are with gateway gw-a, which its hosts do not hear; control does
-missing        30 of 200 credits are with gateway gw-b, which is not heard; if it does not come back: fairlead gateways retire gw-b
+gateways       1 of 3 up to date; outdated: gw-c; unreachable: gw-b for 3 m 12 s, gw-c since the leader was elected
+warning        3 of 200 request credits are allocated to gateway gw-a, which is connected to the control plane but not to the service's hosts
+warning        30 of 200 request credits are allocated to gateway gw-b, which is unreachable; if it is permanently down, run: fairlead gateways retire gw-b
 last change    scale, attempt 1: done
 
 REVISION  STATE  CREATED  DIGEST  REASON
 
 INSTANCE  SLOT          STATE         PID  RESTARTS  HOST/ZONE  ELIGIBILITY  DETAIL
-i1        shop-00001.0  unheard       0    0         h1/a                    live 40s ago, when host h1 was last heard
+i1        shop-00001.0  unreachable   0    0         h1/a                    live 40s ago, when host h1 was last seen
 i2        shop-00001.1  live,leaving  0    0         h2/a                    
 `
 	if diff := cmp.Diff(want, out.String()); diff != "" {

@@ -65,7 +65,7 @@ func (a *agentRole) open() error {
 	}
 	// Load the persisted views without waiting for the control plane.
 	a.resolver, err = resolver.Open(context.Background(), resolver.Config{
-		StateDir: a.dir, Servers: a.opts.Control, Name: a.opts.Name, TLS: tlsConfig, Zone: a.opts.Zone, InitialFetchTimeout: -1, Log: a.p.log.With("part", "resolver"),
+		StateDir: a.dir, Servers: a.opts.Control, Name: a.opts.Name, TLS: tlsConfig, Zone: a.opts.Zone, InitialFetchTimeout: -1, Log: a.p.log.With("component", "resolver"),
 	})
 	if err != nil {
 		return err

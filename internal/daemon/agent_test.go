@@ -26,9 +26,9 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// shortLived is a folder with a caller's identity that has ended, of the
-// authority that control will have.
-func shortLived(t *testing.T, data, name string) string {
+// expiredIdentity creates the CA in data and returns a directory with an expired caller identity
+// signed by it.
+func expiredIdentity(t *testing.T, data, name string) string {
 	t.Helper()
 	a, err := identity.OpenCA(filepath.Join(data, dirCA), identity.CAOptions{Lifetime: time.Nanosecond})
 	if err != nil {
@@ -54,19 +54,17 @@ func shortLived(t *testing.T, data, name string) string {
 	return dir
 }
 
-// TestAnIdentityThatExpiredDuringAnOutageRenewsItselfAndNothingElse, and its
-// holder routes on meanwhile.
-func TestAnIdentityThatExpiredDuringAnOutageRenewsItselfAndNothingElse(t *testing.T) {
-	data, state := folder(t), t.TempDir()
+func TestExpiredIdentity_CanOnlyRenew(t *testing.T) {
+	data, state := tempDataDir(t), t.TempDir()
 	if err := os.MkdirAll(data, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	expired := shortLived(t, data, "batch")
+	expired := expiredIdentity(t, data, "batch")
 	control, api := startControl(t, data, anyPort)
 	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
 		t.Fatal(errs)
 	}
-	cfg := resolver.Config{StateDir: state, Services: []string{"pay"}, Servers: []string{api}, IdentityDir: callerAt(t, data, "batch"), InitialFetchTimeout: -1}
+	cfg := resolver.Config{StateDir: state, Services: []string{"pay"}, Servers: []string{api}, IdentityDir: issueCaller(t, data, "batch"), InitialFetchTimeout: -1}
 	first, err := resolver.Open(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -78,7 +76,7 @@ func TestAnIdentityThatExpiredDuringAnOutageRenewsItselfAndNothingElse(t *testin
 		t.Fatal(err)
 	}
 
-	// Nothing else: asked for a view it is refused.
+	// An expired identity cannot resolve services.
 	f, err := credential.Open(expired)
 	if err != nil {
 		t.Fatal(err)
@@ -90,10 +88,10 @@ func TestAnIdentityThatExpiredDuringAnOutageRenewsItselfAndNothingElse(t *testin
 	defer conn.Close()
 	_, err = fairleadv1.NewResolveServiceClient(conn).Resolve(ctx, &fairleadv1.ResolveRequest{Service: "pay"})
 	if err := errcode.FromGRPC(err); !errors.Is(err, errcode.Forbidden) || !strings.Contains(err.Error(), "expired") {
-		t.Errorf("an expired identity asks: %v", err)
+		t.Errorf("Resolve with an expired identity = %v, want Forbidden", err)
 	}
 
-	// While control is away it routes on by what it holds.
+	// During the outage, the resolver routes from its cache.
 	if err := control.stop(); err != nil {
 		t.Fatal(err)
 	}
@@ -104,25 +102,24 @@ func TestAnIdentityThatExpiredDuringAnOutageRenewsItselfAndNothingElse(t *testin
 	}
 	defer r.Close()
 	if _, err := r.Pick("pay"); err != nil || r.Status().Connected || time.Now().Before(f.NotAfter()) {
-		t.Errorf("in the outage: %v, connected %v, until %s", err, r.Status().Connected, f.NotAfter())
+		t.Errorf("during the outage: Pick error = %v, connected = %v, identity expires %s", err, r.Status().Connected, f.NotAfter())
 	}
-	// And when control is back, it renews itself, and is heard again.
+	// After the outage, the resolver renews its identity and reconnects.
 	startControl(t, data, api)
 	if err := pollUntil(ctx, func() bool { return r.Status().Connected }); err != nil || time.Now().After(f.NotAfter()) {
-		t.Errorf("after the outage: %v, until %s; %v", err, f.NotAfter(), r.Status().Warnings)
+		t.Errorf("after the outage: error = %v, identity expires %s, warnings = %v", err, f.NotAfter(), r.Status().Warnings)
 	}
 }
 
-func agentOf(o options.Agent) func(context.Context, options.Process) error {
+func agentRunner(o options.Agent) func(context.Context, options.Process) error {
 	return func(ctx context.Context, p options.Process) error {
 		o.Process, o.Ops = p, anyPort
 		return Roles{}.Agent(ctx, o)
 	}
 }
 
-// TestAnAgentJoinsByTokenAndIsAskedOnItsSocketAndItsPort.
-func TestAnAgentJoinsByTokenAndIsAskedOnItsSocketAndItsPort(t *testing.T) {
-	data := folder(t)
+func TestAgent_ServesSocketAndPort(t *testing.T) {
+	data := tempDataDir(t)
 	_, api := startControl(t, data, anyPort)
 	if code, _, errs := fairlead(t, data, "source", "static", "set", "pay", "--endpoint", "127.0.0.1:9,z"); code != 0 {
 		t.Fatal(errs)
@@ -132,9 +129,9 @@ func TestAnAgentJoinsByTokenAndIsAskedOnItsSocketAndItsPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := options.Agent{
-		Join: options.Join{Name: "m1", Control: []string{api}, Token: token(t, data, "agent")}, Socket: socket, Listen: anyPort, Tokens: tokens,
+		Join: options.Join{Name: "m1", Control: []string{api}, Token: createToken(t, data, "agent")}, Socket: socket, Listen: anyPort, Tokens: tokens,
 	}
-	a := run(t, agentOf(o), data)
+	a := run(t, agentRunner(o), data)
 	port := a.waitFor(`agent is up: m1 on \S+ and http://([0-9.:]+)/`)[1]
 	code, out, errs := 0, "", ""
 	if err := pollUntil(t.Context(), func() bool {
@@ -156,9 +153,9 @@ func TestAnAgentJoinsByTokenAndIsAskedOnItsSocketAndItsPort(t *testing.T) {
 	body, err := io.ReadAll(resp.Body)
 	var m struct{ Workload, Identity string }
 	if err := errors.Join(err, json.Unmarshal(body, &m)); err != nil || m.Workload != "web" || m.Identity != "spiffe://fairlead/agent/m1" {
-		t.Errorf("its status is %s, %v", body, err)
+		t.Errorf("status = %s, %v; want workload web on agent m1", body, err)
 	}
-	// By gRPC, without TLS, on the socket.
+	// The socket serves gRPC without TLS.
 	dial := func(ctx context.Context, _ string) (net.Conn, error) { return unixsocket.Dial(ctx, socket) }
 	conn, err := grpc.NewClient("passthrough:///agent", grpc.WithContextDialer(dial), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -167,16 +164,16 @@ func TestAnAgentJoinsByTokenAndIsAskedOnItsSocketAndItsPort(t *testing.T) {
 	defer conn.Close()
 	picked, err := fairleadv1.NewAgentServiceClient(conn).Pick(t.Context(), &fairleadv1.PickRequest{Service: "pay"})
 	if err != nil || picked.GetEndpoint().GetAddress() != "127.0.0.1:9" {
-		t.Errorf("by gRPC it picks %v, %v", picked, err)
+		t.Errorf("Pick over gRPC = %v, %v; want 127.0.0.1:9", picked, err)
 	}
 	if err := a.stop(); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestAnAgentIsRefusedWhatCannotBeBeforeAnythingIsMade(t *testing.T) {
-	data, loose := folder(t), filepath.Join(t.TempDir(), "tokens")
-	if err := os.WriteFile(loose, []byte("web token-of-the-web-1\n"), 0o644); err != nil {
+func TestAgent_RejectsInvalidOptions(t *testing.T) {
+	data, worldReadable := tempDataDir(t), filepath.Join(t.TempDir(), "tokens")
+	if err := os.WriteFile(worldReadable, []byte("web token-of-the-web-1\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	short := filepath.Join(t.TempDir(), "tokens")
@@ -184,8 +181,8 @@ func TestAnAgentIsRefusedWhatCannotBeBeforeAnythingIsMade(t *testing.T) {
 		t.Fatal(err)
 	}
 	socket := filepath.Join(t.TempDir(), "a.sock")
-	precious := filepath.Join(t.TempDir(), "precious")
-	if err := os.WriteFile(precious, []byte("x"), 0o600); err != nil {
+	regularFile := filepath.Join(t.TempDir(), "precious")
+	if err := os.WriteFile(regularFile, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	live, err := net.Listen("unix", filepath.Join(t.TempDir(), "live.sock"))
@@ -193,18 +190,18 @@ func TestAnAgentIsRefusedWhatCannotBeBeforeAnythingIsMade(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer live.Close()
-	for says, o := range map[string]options.Agent{
-		"others may read it":            {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: loose},
-		"of 16 characters or more":      {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: short},
-		"no identity found":             {Join: options.Join{Control: []string{"127.0.0.1:1"}}, Socket: socket, Identity: t.TempDir()},
-		"is not 1 to 128 letters":       {Join: options.Join{Control: []string{"127.0.0.1:1"}}, Socket: socket},
-		"no token to join with":         {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Listen: anyPort},
-		"something else is there":       {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: precious, Listen: anyPort},
-		"another process listens there": {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: live.Addr().String(), Listen: anyPort},
+	for wantErr, o := range map[string]options.Agent{
+		"accessible to other users": {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: worldReadable},
+		"at least 16 characters":    {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Tokens: short},
+		"no identity found":         {Join: options.Join{Control: []string{"127.0.0.1:1"}}, Socket: socket, Identity: t.TempDir()},
+		"must be 1 to 128 letters":  {Join: options.Join{Control: []string{"127.0.0.1:1"}}, Socket: socket},
+		"has no join token":         {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: socket, Listen: anyPort},
+		"is not a socket":           {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: regularFile, Listen: anyPort},
+		"the socket is in use":      {Join: options.Join{Name: "m1", Control: []string{"127.0.0.1:1"}}, Socket: live.Addr().String(), Listen: anyPort},
 	} {
-		mustSay(t, run(t, agentOf(o), data).end(), says)
+		wantErrorContains(t, run(t, agentRunner(o), data).wait(), wantErr)
 	}
-	if read(t, precious) != "x" {
-		t.Error("a file that is no socket was replaced")
+	if readFile(t, regularFile) != "x" {
+		t.Error("the agent replaced a regular file at the socket path")
 	}
 }

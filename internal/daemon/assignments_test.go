@@ -34,8 +34,8 @@ type hostClaim struct {
 	valid       bool
 }
 
-func hostClaims(t *testing.T, authority *identity.CA) []hostClaim {
-	foreign, err := identity.OpenCA(folder(t), identity.CAOptions{})
+func hostClaims(t *testing.T, ca *identity.CA) []hostClaim {
+	foreign, err := identity.OpenCA(tempDataDir(t), identity.CAOptions{})
 	noError(t, err)
 	defer foreign.Close()
 	sign := func(a *identity.CA, host, slot string) string {
@@ -50,7 +50,7 @@ func hostClaims(t *testing.T, authority *identity.CA) []hostClaim {
 	var claims []hostClaim
 	add := func(name string, index int, edit func(*hostClaim)) {
 		slot := workload.SlotID("web-00001", index)
-		c := hostClaim{name: name, token: sign(authority, "h1", slot), Instance: workload.Instance{
+		c := hostClaim{name: name, token: sign(ca, "h1", slot), Instance: workload.Instance{
 			ID:      workload.InstanceID(fmt.Sprintf("%016d", len(claims)), "h1", slot, "uid"),
 			Service: "web", Revision: "web-00001", RevisionUID: "uid", Slot: slot, Address: "127.0.0.1:9",
 		}}
@@ -61,8 +61,8 @@ func hostClaims(t *testing.T, authority *identity.CA) []hostClaim {
 	add("replacement", 0, func(c *hostClaim) { c.valid = true })
 	add("third process in a slot", 0, func(*hostClaim) {})
 	add("no token", 1, func(c *hostClaim) { c.token = "" })
-	add("other authority", 2, func(c *hostClaim) { c.token = sign(foreign, "h1", c.Slot) })
-	add("other host's token", 3, func(c *hostClaim) { c.token = sign(authority, "h2", c.Slot) })
+	add("other CA", 2, func(c *hostClaim) { c.token = sign(foreign, "h1", c.Slot) })
+	add("other host's token", 3, func(c *hostClaim) { c.token = sign(ca, "h2", c.Slot) })
 	add("other host's ID", 4, func(c *hostClaim) { c.ID = workload.InstanceID(c.ID, "h2", c.Slot, "uid") })
 	add("other service", 5, func(c *hostClaim) { c.Service = "pay" })
 	add("other revision", 6, func(c *hostClaim) { c.Revision = "web-00002" })
@@ -76,16 +76,16 @@ func hostClaims(t *testing.T, authority *identity.CA) []hostClaim {
 func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	data := folder(t)
-	authority, err := identity.OpenCA(data+"/authority", identity.CAOptions{})
+	data := tempDataDir(t)
+	ca, err := identity.OpenCA(data+"/authority", identity.CAOptions{})
 	noError(t, err)
-	claims := hostClaims(t, authority)
-	keys, err := identity.OpenKeystore(folder(t))
+	claims := hostClaims(t, ca)
+	keys, err := identity.OpenKeystore(tempDataDir(t))
 	noError(t, err)
 	csr, err := keys.NewCSR()
 	noError(t, err)
-	cert, err := authority.Sign(csr, identity.ID{TrustDomain: authority.TrustDomain(), Role: identity.Host, Name: "h1"})
-	noError(t, errors.Join(err, keys.Install(cert, authority.Bundle()), authority.Close()))
+	cert, err := ca.Sign(csr, identity.ID{TrustDomain: ca.TrustDomain(), Role: identity.Host, Name: "h1"})
+	noError(t, errors.Join(err, keys.Install(cert, ca.Bundle()), ca.Close()))
 	dial := func(t *testing.T, address string, role identity.Role) *grpc.ClientConn {
 		conn, err := grpc.NewClient(address, dialOptions(keys, role)...)
 		noError(t, err)
@@ -101,9 +101,9 @@ func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 	}
 
 	control, api := startControl(t, data, anyPort)
-	joining := options.Join{Name: "gw", Control: []string{api}, Token: token(t, data, "gateway")}
-	gateway := run(t, gatewayOf(joining), data)
-	says(t, data, " yes ", "gateways")
+	joining := options.Join{Name: "gw", Control: []string{api}, Token: createToken(t, data, "gateway")}
+	gateway := run(t, gatewayRunner(joining), data)
+	waitForOutput(t, data, " yes ", "gateways")
 
 	t.Run("reports", func(t *testing.T) {
 		stream, err := pb.NewHostControlServiceClient(dial(t, api, identity.Control)).Attach(ctx)
@@ -128,10 +128,10 @@ func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 	})
 
 	noError(t, errors.Join(gateway.stop(), control.stop()))
-	poll := run(t, gatewayOf(joining), data).waitFor(`gateway is up: .* hosts ([0-9.:]+)`)[1]
+	creditAddr := run(t, gatewayRunner(joining), data).waitFor(`gateway is up: .* hosts ([0-9.:]+)`)[1]
 
-	t.Run("offers to a gateway restarted without control", func(t *testing.T) {
-		client := pb.NewCreditServiceClient(dial(t, poll, identity.Gateway))
+	t.Run("offers to a gateway restarted during an outage", func(t *testing.T) {
+		client := pb.NewCreditServiceClient(dial(t, creditAddr, identity.Gateway))
 		hello := &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Hello{Hello: &pb.CreditHello{Host: "h1"}}}
 		stream, err := client.Exchange(ctx)
 		noError(t, err)
@@ -159,9 +159,9 @@ func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 
 	t.Run("gateway name", func(t *testing.T) {
 		for name, want := range map[string]error{"gw": nil, "other": credential.ErrWrongRole} {
-			conn, err := net.Dial("tcp", poll)
+			conn, err := net.Dial("tcp", creditAddr)
 			noError(t, err)
-			_, _, err = identity.NamedClientCredentials(keys, identity.Gateway, name).ClientHandshake(ctx, poll, conn)
+			_, _, err = identity.NamedClientCredentials(keys, identity.Gateway, name).ClientHandshake(ctx, creditAddr, conn)
 			conn.Close()
 			if !errors.Is(err, want) {
 				t.Errorf("dialling gateway %s: error = %v, want %v", name, err, want)

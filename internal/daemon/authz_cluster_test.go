@@ -30,24 +30,24 @@ import (
 
 // authzCluster runs real servers and can issue a client certificate for any identity.
 type authzCluster struct {
-	t         *testing.T
-	data      string // control's data directory
-	edgeData  string // data directory of the gateway and the relay
-	authority *identity.CA
-	address   map[string]string // by listener: control, ops, relay, gateway
+	t        *testing.T
+	data     string // data directory of the control plane
+	edgeData string // data directory of the gateway and the relay
+	ca       *identity.CA
+	address  map[string]string // by listener: control, ops, relay, gateway
 
 	control, gateway, relay *role
 }
 
 func newAuthzCluster(t *testing.T) *authzCluster {
-	c := &authzCluster{t: t, data: folder(t), edgeData: folder(t), address: map[string]string{}}
+	c := &authzCluster{t: t, data: tempDataDir(t), edgeData: tempDataDir(t), address: map[string]string{}}
 	c.startControl()
-	dir := filepath.Join(t.TempDir(), "authority") // control locks the original
+	dir := filepath.Join(t.TempDir(), "authority") // the control plane locks the original
 	c.copyDir(dir, filepath.Join(c.data, dirCA))
 	var err error
-	c.authority, err = identity.OpenCA(dir, identity.CAOptions{})
+	c.ca, err = identity.OpenCA(dir, identity.CAOptions{})
 	c.check(err)
-	t.Cleanup(func() { _ = c.authority.Close() })
+	t.Cleanup(func() { _ = c.ca.Close() })
 	return c
 }
 
@@ -68,7 +68,7 @@ func (c *authzCluster) copyDir(dst, src string) {
 }
 
 func (c *authzCluster) startControl() {
-	c.control = run(c.t, controlAt(cmp.Or(c.address["control"], anyPort)), c.data)
+	c.control = run(c.t, controlRunnerAt(cmp.Or(c.address["control"], anyPort)), c.data)
 	found := c.control.waitFor(`control is up: API ([0-9.:]+) .* ops http://([0-9.:]+)`)
 	c.address["control"], c.address["ops"] = found[1], found[2]
 }
@@ -79,12 +79,12 @@ func (c *authzCluster) startEdge() {
 	joining := func(role string) options.Join {
 		j := options.Join{Name: "edge", Control: []string{c.address["control"]}}
 		if first {
-			j.Token = token(c.t, c.data, role)
+			j.Token = createToken(c.t, c.data, role)
 		}
 		return j
 	}
-	c.gateway = run(c.t, gatewayOf(joining("gateway")), c.edgeData)
-	c.relay = run(c.t, relayOf(joining("relay"), anyPort), c.edgeData)
+	c.gateway = run(c.t, gatewayRunner(joining("gateway")), c.edgeData)
+	c.relay = run(c.t, relayRunner(joining("relay"), anyPort), c.edgeData)
 	c.address["gateway"] = c.gateway.waitFor(`gateway is up: .* hosts ([0-9.:]+)`)[1]
 	c.address["relay"] = c.relay.waitFor(`relay is up: .* subscribers ([0-9.:]+)`)[1]
 }
@@ -98,11 +98,11 @@ func (c *authzCluster) cli(args ...string) string {
 	return strings.TrimSpace(out)
 }
 
-func (c *authzCluster) await(what string, condition func() bool) {
+func (c *authzCluster) await(desc string, condition func() bool) {
 	c.t.Helper()
 	for start := time.Now(); !condition(); time.Sleep(20 * time.Millisecond) {
 		if time.Since(start) > time.Minute {
-			c.t.Fatalf("timed out waiting until %s", what)
+			c.t.Fatalf("timed out waiting until %s", desc)
 		}
 	}
 }
@@ -124,8 +124,8 @@ func (c *authzCluster) client(subject string) *authzClient {
 	if role != "anonymous" {
 		keys, err := identity.OpenKeystore(c.t.TempDir())
 		c.check(err)
-		id := identity.ID{TrustDomain: c.authority.TrustDomain(), Role: identity.Role(role), Name: name}
-		c.check(c.authority.Issue(keys, id, identity.ForHost(host)))
+		id := identity.ID{TrustDomain: c.ca.TrustDomain(), Role: identity.Role(role), Name: name}
+		c.check(c.ca.Issue(keys, id, identity.ForHost(host)))
 		config = keys.ClientTLS(identity.Control, identity.Relay, identity.Gateway)
 	}
 	return &authzClient{c, name, config, map[string]*grpc.ClientConn{}}
@@ -226,6 +226,6 @@ func (c *authzCluster) join(token, name string) error {
 
 const (
 	ownHello          = `{"hello": {"name": "$NAME"}}`
-	ownPollHello      = `{"hello": {"host": "$NAME"}}`
+	ownCreditHello    = `{"hello": {"host": "$NAME"}}`
 	ownSubscribeHello = `{"hello": {"name": "$NAME", "cacheEmpty": true, "relaysFailed": true}}`
 )

@@ -54,8 +54,8 @@ var rpcAccess = []struct {
 
 // deployWeb runs the service web on host h1.
 func (c *authzCluster) deployWeb() {
-	joining := options.Join{Name: "h1", Control: []string{c.address["control"]}, Token: token(c.t, c.data, "host")}
-	run(c.t, hostOf(joining), folder(c.t)).waitFor("host is up")
+	joining := options.Join{Name: "h1", Control: []string{c.address["control"]}, Token: createToken(c.t, c.data, "host")}
+	run(c.t, hostRunner(joining), tempDataDir(c.t)).waitFor("host is up")
 	c.client("operator/admin").call("control", "Deploy",
 		`{"service": "web", "instances": 1, "template": {"command": ["sleep", "600"], "drain": "1s"}}`)
 	host, caller := c.client("host/h1"), c.client("caller/batch")
@@ -81,7 +81,7 @@ func TestAuthorization_EveryMethodAndRole(t *testing.T) {
 	c := newAuthzCluster(t)
 	c.startEdge()
 	c.deployWeb()
-	joinToken := token(t, c.data, "agent")
+	joinToken := createToken(t, c.data, "agent")
 	for _, role := range append(identity.Roles(), "anonymous") {
 		subject := string(role) + "/web"
 		if role == identity.Service {
@@ -113,7 +113,8 @@ func TestAuthorization_EveryMethodAndRole(t *testing.T) {
 	}
 }
 
-// wantHTTPDenied checks HTTP/1.1, which control routes to a different server than gRPC.
+// wantHTTPDenied checks that method is denied over HTTP/1.1, which a different server handles than
+// gRPC.
 func (c *authzClient) wantHTTPDenied(client *http.Client, method string) {
 	url := "https://" + c.address["control"] + rpcPath(method)
 	resp, err := client.Post(url, "application/json", strings.NewReader(`{}`))
@@ -145,7 +146,7 @@ func TestAuthorization_Objects(t *testing.T) {
 	}
 	lease := fmt.Sprintf(`{"instance": %q}`, c.client("caller/batch").registerInstance())
 	c.cli("source", "static", "set", "pay", "--endpoint", "10.0.0.2:80")
-	c.await("the policy of pay is in force", func() bool {
+	c.await("the policy of pay is enforced", func() bool {
 		c.client("operator/admin").call("control", "SetPolicy",
 			`{"service": "pay", "force": true, "policy": {"allowedCallers": ["caller/batch"]}}`)
 		return c.client("caller/other").call("control", "Resolve", `{"service": "pay"}`) == denied
@@ -176,7 +177,7 @@ func TestAuthorization_Objects(t *testing.T) {
 		{"operator/admin", "control", "CreateToken", `{"role": "control"}`, invalid},
 		{"operator/admin", "control", "RevokeIdentity", `{"name": "control/control"}`, invalid},
 
-		// Control's own listeners and special addresses.
+		// The control plane's own listeners, and special addresses.
 		{"caller/batch", "control", "Register", register("address", c.address["control"]), invalid},
 		{"caller/batch", "control", "Register", register("address", c.address["ops"]), invalid},
 		{"caller/batch", "control", "Register", register("address", localhost), invalid},

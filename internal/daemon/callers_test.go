@@ -19,8 +19,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// callerAt makes the identity of a caller, as an operator does.
-func callerAt(t *testing.T, data, name string) string {
+// issueCaller issues a caller identity through the CLI and returns its directory.
+func issueCaller(t *testing.T, data, name string) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), name)
 	if code, _, errs := fairlead(t, data, "identity", "caller", name, "--out", dir); code != 0 {
@@ -29,21 +29,21 @@ func callerAt(t *testing.T, data, name string) string {
 	return dir
 }
 
-func TestACallersFolderIsRenewedByItselfAtControl(t *testing.T) {
-	data := folder(t)
+func TestIdentityRenew_KeepsKey(t *testing.T) {
+	data := tempDataDir(t)
 	_, api := startControl(t, data, anyPort)
-	dir := callerAt(t, data, "batch")
-	key, before := read(t, dir, "key.pem"), read(t, dir, "cert.pem")
+	dir := issueCaller(t, data, "batch")
+	key, before := readFile(t, dir, "key.pem"), readFile(t, dir, "cert.pem")
 	code, out, errs := fairlead(t, t.TempDir(), "--api", api, "identity", "renew", dir)
 	if code != 0 || !strings.Contains(out, "spiffe://fairlead/caller/batch") {
 		t.Fatalf("exit %d: %s%s", code, out, errs)
 	}
-	if read(t, dir, "cert.pem") == before || read(t, dir, "key.pem") != key {
-		t.Error("a renewal replaces the certificate, and leaves the key")
+	if readFile(t, dir, "cert.pem") == before || readFile(t, dir, "key.pem") != key {
+		t.Error("renewal must replace the certificate and keep the key")
 	}
 }
 
-func read(t *testing.T, parts ...string) string {
+func readFile(t *testing.T, parts ...string) string {
 	t.Helper()
 	b, err := os.ReadFile(filepath.Join(parts...))
 	if err != nil {
@@ -52,55 +52,53 @@ func read(t *testing.T, parts ...string) string {
 	return string(b)
 }
 
-// TestAWorkloadMayNotRegisterForItsNeighbour by each protocol that reaches the
-// registry with an identity of its own.
-func TestAWorkloadMayNotRegisterForItsNeighbour(t *testing.T) {
-	data := folder(t)
+func TestRegister_DeniedForOtherService(t *testing.T) {
+	data := tempDataDir(t)
 	_, api := startControl(t, data, anyPort)
-	f, err := credential.Open(callerAt(t, data, "batch"))
+	f, err := credential.Open(issueCaller(t, data, "batch"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	transport := &http.Transport{TLSClientConfig: f.TLS("control")}
 	t.Cleanup(transport.CloseIdleConnections)
-	byConnect := fairleadv1connect.NewRegistryServiceClient(&http.Client{Transport: transport}, "https://"+api)
+	connectClient := fairleadv1connect.NewRegistryServiceClient(&http.Client{Transport: transport}, "https://"+api)
 	conn, err := grpc.NewClient(api, grpc.WithTransportCredentials(credentials.NewTLS(f.TLS())))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	byGRPC := fairleadv1.NewRegistryServiceClient(conn)
+	grpcClient := fairleadv1.NewRegistryServiceClient(conn)
 	for protocol, register := range map[string]func(*fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error){
 		"connect": func(m *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
-			resp, err := byConnect.Register(t.Context(), connect.NewRequest(m))
+			resp, err := connectClient.Register(t.Context(), connect.NewRequest(m))
 			if err != nil {
 				return nil, errcode.FromConnect(err)
 			}
 			return resp.Msg, nil
 		},
 		"gRPC": func(m *fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error) {
-			resp, err := byGRPC.Register(t.Context(), m)
+			resp, err := grpcClient.Register(t.Context(), m)
 			return resp, errcode.FromGRPC(err)
 		},
 	} {
-		resp, err := observed(t, register, "batch")
+		resp, err := registerWithRetry(t, register, "batch")
 		if err != nil || resp.GetChallenge() == "" {
-			t.Errorf("%s: for itself: %v, %v", protocol, resp, err)
+			t.Errorf("%s: Register for the caller's service = %v, %v; want a challenge", protocol, resp, err)
 		}
-		if _, err := observed(t, register, "payments"); !errors.Is(err, errcode.Forbidden) || !strings.Contains(err.Error(), "may register instances of service batch only") {
-			t.Errorf("%s: for its neighbour: %v", protocol, err)
+		if _, err := registerWithRetry(t, register, "payments"); !errors.Is(err, errcode.Forbidden) || !strings.Contains(err.Error(), "may register instances of service batch only") {
+			t.Errorf("%s: Register for another service = %v, want Forbidden", protocol, err)
 		}
 	}
 }
 
-// observed asks until the control has begun to observe.
-func observed(t *testing.T, register func(*fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error), service string) (resp *fairleadv1.RegisterResponse, err error) {
+// registerWithRetry retries register until discovery has started.
+func registerWithRetry(t *testing.T, register func(*fairleadv1.RegisterRequest) (*fairleadv1.RegisterResponse, error), service string) (resp *fairleadv1.RegisterResponse, err error) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {
 		if resp, err = register(&fairleadv1.RegisterRequest{Service: service, Address: "127.0.0.1:9"}); !errors.Is(err, errcode.Unavailable) {
 			break
 		}
-		time.Sleep(20 * time.Millisecond) // there is no signal of it
+		time.Sleep(20 * time.Millisecond)
 	}
 	return resp, err
 }

@@ -110,7 +110,7 @@ func (c *controlRole) openBucket() error {
 	}
 	var err error
 	if c.bucket, err = open(dirOrDefault(c.opts.Bucket, c.p.Data, dirBucket)); err == nil {
-		c.bucket.Log = c.p.log.With("part", "bucket")
+		c.bucket.Log = c.p.log.With("component", "bucket")
 	}
 	return err
 }

@@ -52,7 +52,7 @@ func (c *controlRole) assemble() {
 	c.p.ops.Registry().MustRegister(rejected)
 	c.hosts = hostrpc.New(hostrpc.Config{
 		Signer: c.ca, Rejected: func(host string) { rejected.WithLabelValues(host).Inc() },
-		PeerName: peerName, Logger: c.p.log.With("part", "attach"), Artifacts: c.openArtifact,
+		PeerName: peerName, Logger: c.p.log.With("component", "attach"), Artifacts: c.openArtifact,
 		AuthorizeArtifact: func(ctx context.Context, host, digest string) error {
 			return api.WithErrorCode(c.api.Artifacts.Authorize(ctx, host, digest))
 		},
@@ -62,28 +62,28 @@ func (c *controlRole) assemble() {
 		},
 	})
 	c.gateways = routestream.New(routestream.Config{
-		PeerName: peerName, Log: c.p.log.With("part", "stream"),
+		PeerName: peerName, Log: c.p.log.With("component", "stream"),
 		Admit: func(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 			return c.deploy.AdmitGateway(ctx, g)
 		},
 		Deregister: func(ctx context.Context, name string) error { return c.deploy.DeregisterGateway(ctx, name) },
 	})
 	denials := newDenialMetrics(c.p.ops.Registry())
-	watch := &viewwatch.Watch{Log: c.p.log.With("part", "views")}
+	watch := &viewwatch.Watch{Log: c.p.log.With("component", "views")}
 	tracker := acks.New(watch, acks.Config{})
 	c.views = viewstream.New(viewstream.Config{
 		Views: watch, Acks: tracker,
 		OnDenied: denials.countSubscription, Floor: admission.Floor(c.opts.ReconnectFloor),
-		Peer: peerRole, Log: c.p.log.With("part", "views"), Leader: func() string { return c.leader.Leader().Address },
+		Peer: peerRole, Log: c.p.log.With("component", "views"), Leader: func() string { return c.leader.Leader().Address },
 	})
 	c.views.SetRegion(c.opts.Region)
 	c.p.ops.Registry().MustRegister(c.views.Collector(), tracker.Collector())
 	leases := lease.New(lease.Config{
-		CheckPort: checkPort, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
+		CheckPort: checkPort, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 	})
 	c.discovery = engine.New(engine.Config{
 		Region: c.opts.Region,
-		Store:  c.store, Bucket: c.bucket, Views: watch, Acks: tracker, Logger: c.p.log.With("part", "discovery"), Metrics: c.p.ops.Registry(),
+		Store:  c.store, Bucket: c.bucket, Views: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 		Sources: func(l engine.Leader) []source.Source {
 			return []source.Source{
 				host.Source{Hosts: c.hosts.Snapshots()},
@@ -96,7 +96,7 @@ func (c *controlRole) assemble() {
 	deploy := withCrashPoints(controller.Config{
 		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdictAdapter{c.discovery}, Callers: c.discovery,
 		SetGateways: c.hosts.SetGateways,
-		MinReady:    c.opts.MinReady, Logger: c.p.log.With("part", "control"), Metrics: c.p.ops.Registry(),
+		MinReady:    c.opts.MinReady, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
 	})
 	c.leader = leader.New(leader.Config{
 		Store: deploy.Store, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
@@ -113,7 +113,7 @@ func (c *controlRole) assemble() {
 		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts,
 		Leader:    status.Reader{Elector: c.leader, Controller: c.deploy, Store: c.store, Discovery: c.discovery},
 		Discovery: c.discovery, Views: viewStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
-		CA: c.ca, MaxArtifactsTotal: c.opts.MaxArtifacts, Version: c.p.Version, Log: c.p.log.With("part", "api"),
+		CA: c.ca, MaxArtifactsTotal: c.opts.MaxArtifacts, Version: c.p.Version, Log: c.p.log.With("component", "api"),
 		OnDenied: denials.countQuery, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 	})

@@ -5,4 +5,4 @@ package daemon
 import "github.com/fairlead-platform/fairlead/internal/deploy/controller"
 
 // withCrashPoints returns c unchanged. Test builds with the crashpoints tag inject faults here.
-func wired(c controller.Config) controller.Config { return c }
+func withCrashPoints(c controller.Config) controller.Config { return c }

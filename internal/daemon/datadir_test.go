@@ -39,7 +39,7 @@ func snapshotTree(t *testing.T, root string) map[string]string {
 func requireRejectedUnchanged(t *testing.T, start func(context.Context, options.Process) error, data string) {
 	t.Helper()
 	before := snapshotTree(t, data)
-	err := run(t, start, data).end()
+	err := run(t, start, data).wait()
 	if !errors.Is(err, dataformat.ErrIncompatible) || !errors.Is(err, errcode.Invalid) || errcode.HintOf(err) == "" {
 		t.Errorf("got %v, want an incompatible format error with a hint", err)
 	}
@@ -51,8 +51,8 @@ func requireRejectedUnchanged(t *testing.T, start func(context.Context, options.
 func TestRoles_RejectIncompatibleDataDirUnchanged(t *testing.T) {
 	j := options.Join{Name: "a", Control: []string{"127.0.0.1:1"}}
 	for name, start := range map[string]func(context.Context, options.Process) error{
-		"up": up(nil), "control": controlOn(options.ControlPlane{}),
-		"gateway": gatewayOf(j), "host": hostOf(j), "prober": proberOf(j),
+		"up": upRunner(nil), "control": controlRunner(options.ControlPlane{}),
+		"gateway": gatewayRunner(j), "host": hostRunner(j), "prober": proberRunner(j),
 		"relay": func(ctx context.Context, p options.Process) error {
 			return Roles{}.Relay(ctx, options.Relay{Process: p, Join: j})
 		},
@@ -62,7 +62,7 @@ func TestRoles_RejectIncompatibleDataDirUnchanged(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			for path, content := range map[string]string{"control/format": "1\n", "host/a/lock": "", "relay/a/format": "99\n"} {
-				data := folder(t)
+				data := tempDataDir(t)
 				if err := os.CopyFS(data, fstest.MapFS{path: {Data: []byte(content)}}); err != nil {
 					t.Fatal(err)
 				}
@@ -74,7 +74,7 @@ func TestRoles_RejectIncompatibleDataDirUnchanged(t *testing.T) {
 
 func TestControl_ChecksFormatOfRestoredDatabase(t *testing.T) {
 	for _, version := range []int{dataformat.Version - 1, dataformat.Version, dataformat.Version + 1} {
-		data := folder(t)
+		data := tempDataDir(t)
 		path := filepath.Join(data, dirControl, fileStore)
 		s, err := sqlite.Open(sqlite.Options{Path: path})
 		if err != nil {
@@ -89,16 +89,16 @@ func TestControl_ChecksFormatOfRestoredDatabase(t *testing.T) {
 			t.Fatal(err)
 		}
 		if version == dataformat.Version {
-			run(t, controlOn(options.ControlPlane{}), data).waitFor("control is up")
+			run(t, controlRunner(options.ControlPlane{}), data).waitFor("control is up")
 		} else {
-			requireRejectedUnchanged(t, controlOn(options.ControlPlane{}), data)
+			requireRejectedUnchanged(t, controlRunner(options.ControlPlane{}), data)
 		}
 	}
 }
 
 func TestIdentityRenew_FindsControlThroughDataDir(t *testing.T) {
-	data, dir := folder(t), t.TempDir()
-	run(t, controlOn(options.ControlPlane{}), data).waitFor("control is up")
+	data, dir := tempDataDir(t), t.TempDir()
+	run(t, controlRunner(options.ControlPlane{}), data).waitFor("control is up")
 	for _, args := range [][]string{{"identity", "caller", "batch", "--out", dir}, {"identity", "renew", dir}} {
 		if code, _, stderr := fairlead(t, data, args...); code != 0 {
 			t.Fatalf("%v: exit code %d: %s", args, code, stderr)

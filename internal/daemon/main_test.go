@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/reaper"
 )
 
-// childEnv makes the test binary the program itself: signals end processes.
+// childEnv makes the test binary run as fairlead, for tests that send signals.
 const childEnv = "FAIRLEAD_DAEMON_TEST_CHILD"
 
 func TestMain(m *testing.M) {
@@ -27,19 +27,19 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// child is the program in a process of its own.
+// child is a fairlead subprocess.
 type child struct {
 	*role
 	cmd *osexec.Cmd
 }
 
-// spawn starts the program; it is killed at the end of the test.
+// spawn starts a fairlead subprocess, which is killed when the test finishes.
 func spawn(t *testing.T, args ...string) *child {
 	t.Helper()
 	return spawnWith(t, nil, args...)
 }
 
-// spawnWith starts it as changed by wrap, which may be nil.
+// spawnWith is like spawn, but first applies wrap, if not nil, to the command.
 func spawnWith(t *testing.T, wrap func(*osexec.Cmd), args ...string) *child {
 	t.Helper()
 	c := &child{role: &role{t: t, out: newOutput(), done: make(chan struct{})}, cmd: osexec.Command(os.Args[0], args...)}
@@ -56,7 +56,7 @@ func spawnWith(t *testing.T, wrap func(*osexec.Cmd), args ...string) *child {
 		close(c.done)
 	}()
 	t.Cleanup(func() {
-		_ = c.cmd.Process.Kill() // it may have ended
+		_ = c.cmd.Process.Kill() // it may have exited
 		<-c.done
 		if t.Failed() {
 			t.Logf("output:\n%s", c.out)
@@ -77,14 +77,14 @@ func (c *child) signal(s os.Signal) {
 	}
 }
 
-// code waits for the process to end by itself.
-func (c *child) code() int {
+// exitCode waits for the process to exit and returns its exit code.
+func (c *child) exitCode() int {
 	c.t.Helper()
-	_ = c.end()
+	_ = c.wait()
 	return c.cmd.ProcessState.ExitCode()
 }
 
-func ask(t *testing.T, gateway, path string) (int, string, error) {
+func getViaGateway(t *testing.T, gateway, path string) (int, string, error) {
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+gateway+path, nil)
 	if err != nil {
 		return 0, "", err
@@ -109,7 +109,7 @@ func mustRun(t *testing.T, data string, args ...string) string {
 	return out
 }
 
-func lives(pid int) bool {
+func isRunning(pid int) bool {
 	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
 		return false

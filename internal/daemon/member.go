@@ -29,7 +29,7 @@ func openKeys(p *process, dir string, role identity.Role, replaceCorrupt bool) (
 	opts := []identity.KeystoreOption{identity.ForRole(role)}
 	if replaceCorrupt {
 		opts = append(opts, identity.ResetIfCorrupt(func(err error) {
-			p.log.Error("replacing a corrupt identity", "part", "identity", "role", role, "error", err)
+			p.log.Error("replacing a corrupt identity", "component", "identity", "role", role, "error", err)
 		}))
 	}
 	return identity.OpenKeystore(dir, opts...)

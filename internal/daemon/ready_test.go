@@ -12,8 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
-// ready waits until /readyz answers with the code, and returns what it says.
-func ready(t *testing.T, ops string, code int) string {
+// waitForReadyz waits until /readyz responds with code and returns the body.
+func waitForReadyz(t *testing.T, ops string, code int) string {
 	t.Helper()
 	var body string
 	deadline := time.Now().Add(20 * time.Second)
@@ -22,27 +22,27 @@ func ready(t *testing.T, ops string, code int) string {
 		got, body = get(t, "http://"+ops+"/readyz")
 		return got == code || time.Now().After(deadline)
 	}); err != nil || time.Now().After(deadline) {
-		t.Fatalf("readyz never answers %d: %v\n%s", code, err, body)
+		t.Fatalf("/readyz never returned %d: %v\n%s", code, err, body)
 	}
 	return body
 }
 
-func saysAll(t *testing.T, text string, words ...string) {
+func wantContains(t *testing.T, text string, want ...string) {
 	t.Helper()
-	for _, w := range words {
+	for _, w := range want {
 		if !strings.Contains(text, w) {
-			t.Errorf("it does not say %q:\n%s", w, text)
+			t.Errorf("output lacks %q:\n%s", w, text)
 		}
 	}
 }
 
-func TestThatTheFilesOfTheStoreWereReplacedUnderControlIsAnAlarm(t *testing.T) {
+func TestControl_AlertsWhenStoreFileIsReplaced(t *testing.T) {
 	t.Parallel()
-	data := folder(t)
-	r := run(t, up(nil), data)
+	data := tempDataDir(t)
+	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
 	if _, out, errs := fairlead(t, data, "cluster", "info"); strings.Contains(out, "StoreUnhealthy") {
-		t.Fatalf("an alarm before:\n%s%s", out, errs)
+		t.Fatalf("alert raised for a healthy store:\n%s%s", out, errs)
 	}
 	file := filepath.Join(data, dirControl, "store.db")
 	if err := os.WriteFile(file+".other", []byte("another"), 0o600); err != nil {
@@ -52,43 +52,43 @@ func TestThatTheFilesOfTheStoreWereReplacedUnderControlIsAnAlarm(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, out, errs := fairlead(t, data, "cluster", "info")
-	saysAll(t, out+errs, "StoreUnhealthy", "another file than this process has open", "start it again")
+	wantContains(t, out+errs, "StoreUnhealthy", "is not the file that this process opened", "and restart")
 }
 
-func TestReadyzNamesEachConditionAndWhatIsMissing(t *testing.T) {
+func TestReadyz_ListsEachCheck(t *testing.T) {
 	t.Parallel()
-	data := folder(t)
-	r := run(t, up(nil), data)
+	data := tempDataDir(t)
+	r := run(t, upRunner(nil), data)
 	ops := r.waitFor(upLine)[4]
-	saysAll(t, ready(t, ops, 200), "control: ok", "routes of gateway gw: ok", "identity of gateway gw: ok", "identity of host host-default: ok", "\nready\n")
+	wantContains(t, waitForReadyz(t, ops, 200), "control: ok", "routes of gateway gw: ok", "identity of gateway gw: ok", "identity of host host-default: ok", "\nready\n")
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
 	}
-	// A gateway that has never had a table, and hears nobody.
-	apart := folder(t)
+	// Start a gateway with no cached routes and no control plane.
+	gatewayData := tempDataDir(t)
 	controlPlane, api := startControl(t, data, anyPort)
-	j := options.Join{Name: "gw-1", Control: []string{api}, Token: token(t, data, "gateway")}
-	gw := run(t, gatewayOf(j), apart)
+	j := options.Join{Name: "gw-1", Control: []string{api}, Token: createToken(t, data, "gateway")}
+	gw := run(t, gatewayRunner(j), gatewayData)
 	gw.waitFor("gateway is up")
 	if err := errors.Join(gw.stop(), controlPlane.stop()); err != nil {
 		t.Fatal(err)
 	}
-	held, err := filepath.Glob(filepath.Join(apart, "gateway", "gw-1", "routes*"))
+	cached, err := filepath.Glob(filepath.Join(gatewayData, "gateway", "gw-1", "routes*"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, path := range held {
+	for _, path := range cached {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			t.Fatal(err)
 		}
 	}
-	ops = run(t, gatewayOf(j), apart).waitFor(`gateway is up: .* ops http://([0-9.:]+)/`)[1]
-	saysAll(t, ready(t, ops, 503), "routes of gateway gw-1: not ready: no route table is held and no control is heard", "identity of gateway gw-1: ok", "\nnot ready\n")
+	ops = run(t, gatewayRunner(j), gatewayData).waitFor(`gateway is up: .* ops http://([0-9.:]+)/`)[1]
+	wantContains(t, waitForReadyz(t, ops, 503), "routes of gateway gw-1: not ready: no cached route table, and the control plane is unreachable", "identity of gateway gw-1: ok", "\nnot ready\n")
 	startControl(t, data, api)
-	saysAll(t, ready(t, ops, 200), "routes of gateway gw-1: ok")
+	wantContains(t, waitForReadyz(t, ops, 200), "routes of gateway gw-1: ok")
 }
 
-func TestWhereOthersReachAControl(t *testing.T) {
+func TestAdvertiseAddr(t *testing.T) {
 	name, err := os.Hostname()
 	if err != nil {
 		t.Fatal(err)
@@ -101,7 +101,7 @@ func TestWhereOthersReachAControl(t *testing.T) {
 		{"", "no address", "no address"},
 	} {
 		if got := advertiseAddr(c.named, c.listening); got != c.want {
-			t.Errorf("advertised(%q, %q) = %q, expected %q", c.named, c.listening, got, c.want)
+			t.Errorf("advertiseAddr(%q, %q) = %q, want %q", c.named, c.listening, got, c.want)
 		}
 	}
 }

@@ -14,8 +14,8 @@ import (
 )
 
 func TestUp_PublishesStoredRegionAndPolicyAttributes(t *testing.T) {
-	data := folder(t)
-	r := run(t, up(func(o *options.Up) { o.Region = "eu" }), data)
+	data := tempDataDir(t)
+	r := run(t, upRunner(func(o *options.Up) { o.Region = "eu" }), data)
 	r.waitFor(upLine)
 	file := filepath.Join(t.TempDir(), "policy.yaml")
 	if err := os.WriteFile(file, []byte("protocol: tcp\nlabels: {tier: data}\n"), 0o600); err != nil {
@@ -37,7 +37,7 @@ func TestUp_PublishesStoredRegionAndPolicyAttributes(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	run(t, up(nil), data).waitFor(upLine)
+	run(t, upRunner(nil), data).waitFor(upLine)
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
 		var v pb.ResolveResponse
 		_, stdout, stderr := fairlead(t, data, "resolve", "db", "-o", "json")

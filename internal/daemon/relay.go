@@ -65,7 +65,7 @@ func openRelay(p *process, cfg relayConfig) (*relayRole, error) {
 	// The relay serves persisted views until it connects to the control plane.
 	r.relay, err = relay.Open(relay.Config{
 		Name: cfg.Name, Session: newID(), Library: "fairlead relay " + p.Version, Address: advertiseAddr(cfg.advertise, r.listener.Addr().String()),
-		Dir: dir, Servers: cfg.Servers, Dial: controlDialOptions(r.keys, cfg.Servers), Peer: peerRole, Reporter: reporterID, Log: p.log.With("part", "relay"),
+		Dir: dir, Servers: cfg.Servers, Dial: controlDialOptions(r.keys, cfg.Servers), Peer: peerRole, Reporter: reporterID, Log: p.log.With("component", "relay"),
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.listener.Close(), r.lock.Close())

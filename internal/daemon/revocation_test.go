@@ -24,7 +24,7 @@ func TestRevoke_EveryRoleOnEveryListener(t *testing.T) {
 	cases := []struct{ subject, revoke, listener, method, request string }{
 		{"operator/a", "", "control", "WatchDeployment", `{"service": "web", "generation": 1}`},
 		{"host/a", "", "control", "Attach", ownHello},
-		{"host/b", "", "gateway", "Exchange", ownPollHello},
+		{"host/b", "", "gateway", "Exchange", ownCreditHello},
 		{"gateway/a", "", "control", "WatchRoutes", ownHello},
 		{"gateway/b", "", "relay", "Subscribe", ownSubscribeHello},
 		{"prober/a", "", "control", "Probe", ownHello},
@@ -56,17 +56,17 @@ func TestRevoke_EveryRoleOnEveryListener(t *testing.T) {
 		})
 	}
 
-	stopped(t, c.control, c.gateway, c.relay)
+	stopRoles(t, c.control, c.gateway, c.relay)
 	c.startEdge()
 	for _, tc := range cases {
 		if tc.listener == "control" {
 			continue
 		}
 		if got := c.client(tc.subject).call(tc.listener, tc.method, tc.request); got != codes.PermissionDenied {
-			t.Errorf("%s after a restart without control: %v", tc.subject, got)
+			t.Errorf("%s after a restart without the control plane: %v", tc.subject, got)
 		}
 	}
-	if got := c.client("host/other").call("gateway", "Exchange", ownPollHello); got != codes.OK {
+	if got := c.client("host/other").call("gateway", "Exchange", ownCreditHello); got != codes.OK {
 		t.Errorf("a host that is not revoked: %v", got)
 	}
 }
@@ -113,8 +113,8 @@ func TestRevoke_OperatorIsNotLockedOut(t *testing.T) {
 func TestRevoke_SurvivesRestore(t *testing.T) {
 	c := newAuthzCluster(t)
 	c.startEdge()
-	stopped(t, c.control)
-	backup := folder(t)
+	stopRoles(t, c.control)
+	backup := tempDataDir(t)
 	c.copyDir(backup, c.data)
 	c.startControl()
 	c.cli("identity", "revoke", "caller/stolen")
@@ -123,7 +123,7 @@ func TestRevoke_SurvivesRestore(t *testing.T) {
 	}
 	c.await("the relay denies the caller", func() bool { return denied("relay") })
 	restore := func(dir string) {
-		stopped(t, c.control)
+		stopRoles(t, c.control)
 		c.copyDir(filepath.Join(c.data, dir), filepath.Join(backup, dir))
 		c.startControl()
 	}
@@ -135,7 +135,7 @@ func TestRevoke_SurvivesRestore(t *testing.T) {
 
 	restore(".")
 	alerted := func() bool { return strings.Contains(c.cli("cluster", "info"), "caller/stolen") }
-	c.await("control raises an alert", alerted)
+	c.await("the control plane raises an alert", alerted)
 	if !denied("relay") {
 		t.Error("the relay lost the revocation")
 	}
@@ -150,14 +150,14 @@ func TestJoin_UnboundTokenCannotTakeNameInUse(t *testing.T) {
 	for _, role := range []string{"host", "gateway", "prober", "relay", "agent", "caller"} {
 		var wg sync.WaitGroup
 		results := make([]error, 3)
-		for i, tok := range []string{token(t, c.data, role), token(t, c.data, role), token(t, c.data, role)} {
+		for i, tok := range []string{createToken(t, c.data, role), createToken(t, c.data, role), createToken(t, c.data, role)} {
 			wg.Go(func() { results[i] = c.join(tok, "one") })
 		}
 		wg.Wait()
 		if failed := slices.DeleteFunc(results, func(err error) bool { return err == nil }); len(failed) != 2 {
 			t.Errorf("%s: want 2 of 3 concurrent joins to fail, got %v", role, failed)
 		}
-		if err := c.join(token(t, c.data, role), "one"); !errors.Is(err, errcode.Exists) {
+		if err := c.join(createToken(t, c.data, role), "one"); !errors.Is(err, errcode.Exists) {
 			t.Errorf("%s with an unbound token: %v", role, err)
 		}
 		c.check(c.join(c.cli("token", "create", "--role", role, "--name", "one"), "one"))

@@ -17,8 +17,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/cli"
 )
 
-// slow answers /slow after a long time, and everything else with its pid.
-const slow = `import http.server,os,sys,time
+// slowServer is an HTTP server that responds with its PID. Requests to /slow take a minute.
+const slowServer = `import http.server,os,sys,time
 class H(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         if self.path == "/slow":
@@ -29,104 +29,103 @@ class H(http.server.BaseHTTPRequestHandler):
         self.wfile.write(str(os.getpid()).encode())
 http.server.ThreadingHTTPServer(("", int(sys.argv[1])), H).serve_forever()`
 
-func TestTheFirstCtrlCWaitsForRequestsAndTheSecondEndsAtOnceAndLeavesInstancesToBeAdopted(t *testing.T) {
+func TestUp_SecondInterruptForcesExit(t *testing.T) {
 	t.Parallel()
-	data := folder(t)
+	data := tempDataDir(t)
 	up := spawnUp(t, data)
 	gateway := up.waitFor(upLine)[1]
-	mustRun(t, data, "deploy", "hello", "--", "python3", "-c", slow, "$(PORT)")
-	_, body, err := ask(t, gateway, "/")
+	mustRun(t, data, "deploy", "hello", "--", "python3", "-c", slowServer, "$(PORT)")
+	_, body, err := getViaGateway(t, gateway, "/")
 	pid, perr := strconv.Atoi(body)
 	if err != nil || perr != nil {
-		t.Fatalf("answered %q: %v", body, err)
+		t.Fatalf("response = %q, %v; want a PID", body, err)
 	}
-	ended := make(chan error, 1)
+	requestErr := make(chan error, 1)
 	go func() {
-		_, _, err := ask(t, gateway, "/slow")
-		ended <- err
+		_, _, err := getViaGateway(t, gateway, "/slow")
+		requestErr <- err
 	}()
-	says(t, data, "slow begins", "logs", "hello")
+	waitForOutput(t, data, "slow begins", "logs", "hello")
 	up.signal(syscall.SIGINT)
 	up.waitFor("press Ctrl-C again to exit now")
-	if err := pollUntil(t.Context(), func() bool { // it takes no more requests, and waits for the one
-		_, _, err := ask(t, gateway, "/")
+	if err := pollUntil(t.Context(), func() bool { // until the gateway stops accepting requests
+		_, _, err := getViaGateway(t, gateway, "/")
 		return err != nil
 	}); err != nil {
 		t.Fatal(err)
 	}
 	select {
-	case err := <-ended:
-		t.Fatalf("the request in flight ended: %v", err)
+	case err := <-requestErr:
+		t.Fatalf("the in-flight request was interrupted: %v", err)
 	case <-up.done:
-		t.Fatal("it did not wait")
+		t.Fatal("up exited with a request in flight")
 	default:
 	}
 	up.signal(syscall.SIGINT)
-	if code := up.code(); code != cli.ExitFailed {
+	if code := up.exitCode(); code != cli.ExitFailed {
 		t.Errorf("exit %d, want %d", code, cli.ExitFailed)
 	}
-	if <-ended == nil {
-		t.Error("the request was answered by nobody")
+	if <-requestErr == nil {
+		t.Error("the in-flight request succeeded despite the forced exit")
 	}
-	if !lives(pid) {
-		t.Fatal("the instance was to be left running")
+	if !isRunning(pid) {
+		t.Fatal("the forced exit stopped the instance")
 	}
-	again := spawnUp(t, data)
-	gateway = again.waitFor(upLine)[1]
+	restarted := spawnUp(t, data)
+	gateway = restarted.waitFor(upLine)[1]
 	if err := pollUntil(t.Context(), func() bool {
-		code, body, err := ask(t, gateway, "/")
+		code, body, err := getViaGateway(t, gateway, "/")
 		return err == nil && code == http.StatusOK && body == strconv.Itoa(pid)
 	}); err != nil {
-		t.Errorf("the same process does not serve: %v", err)
+		t.Errorf("the instance was not adopted after the restart: %v", err)
 	}
 	mustRun(t, data, "delete", "hello")
-	again.signal(syscall.SIGTERM)
-	if code := again.code(); code != 0 {
+	restarted.signal(syscall.SIGTERM)
+	if code := restarted.exitCode(); code != 0 {
 		t.Errorf("exit %d", code)
 	}
-	if lives(pid) {
+	if isRunning(pid) {
 		t.Error("the adopted process outlived its service")
 	}
 }
 
-// deployed starts everything, in the way of wrap, with one instance.
-func deployed(t *testing.T, wrap func(*osexec.Cmd)) (up *child, data string) {
+// spawnUpWithService starts `fairlead up` as spawnWith does and deploys one instance.
+func spawnUpWithService(t *testing.T, wrap func(*osexec.Cmd)) (up *child, data string) {
 	t.Helper()
-	data = folder(t)
+	data = tempDataDir(t)
 	up = spawnWith(t, wrap, "up", "--data", data, "--api", anyPort, "--ops", anyPort, "--gateway", anyPort, "--host-listen", anyPort, "--log-level", "info")
 	up.waitFor(upLine)
-	mustRun(t, data, "deploy", "hello", "--", "python3", "-c", slow, "$(PORT)")
+	mustRun(t, data, "deploy", "hello", "--", "python3", "-c", slowServer, "$(PORT)")
 	return up, data
 }
 
-func endedCleanly(t *testing.T, up *child, data string) {
+func wantCleanExit(t *testing.T, up *child, data string) {
 	t.Helper()
-	if code := up.code(); code != 0 {
+	if code := up.exitCode(); code != 0 {
 		t.Errorf("exit %d", code)
 	}
-	if left := leftOf(t, data); len(left) != 0 {
+	if left := processesUnder(t, data); len(left) != 0 {
 		t.Errorf("instances were left running: %v", left)
 	}
 }
 
-func TestATerminalThatIsClosedEndsUpCleanlyHoweverOftenItSaysSo(t *testing.T) {
+func TestUp_RepeatedSIGHUPExitsCleanly(t *testing.T) {
 	t.Parallel()
-	// The tests may run where SIGHUP is ignored, which a child would inherit;
-	// what is caught here a child has by default.
+	// A child inherits an ignored SIGHUP. Catching the signal here gives the child the default action.
 	caught := make(chan os.Signal, 1)
 	signal.Notify(caught, syscall.SIGHUP)
 	t.Cleanup(func() { signal.Stop(caught) })
-	up, data := deployed(t, nil)
+	up, data := spawnUpWithService(t, nil)
 	up.signal(syscall.SIGHUP)
 	up.waitFor("press Ctrl-C again to exit now")
-	_ = up.cmd.Process.Signal(syscall.SIGHUP) // it may have ended
+	_ = up.cmd.Process.Signal(syscall.SIGHUP) // it may have exited
 	_ = up.cmd.Process.Signal(syscall.SIGHUP)
-	endedCleanly(t, up, data)
+	wantCleanExit(t, up, data)
 }
 
-func TestWhereSIGHUPIsIgnoredFromTheStartItStaysSo(t *testing.T) {
+func TestUp_IgnoredSIGHUPStaysIgnored(t *testing.T) {
 	t.Parallel()
-	up, data := deployed(t, func(c *osexec.Cmd) { // as nohup does
+	up, data := spawnUpWithService(t, func(c *osexec.Cmd) { // as nohup does
 		c.Args = append([]string{"sh", "-c", `trap "" HUP; exec "$0" "$@"`}, c.Args...)
 		c.Path = "/bin/sh"
 	})
@@ -136,59 +135,59 @@ func TestWhereSIGHUPIsIgnoredFromTheStartItStaysSo(t *testing.T) {
 	}
 	ignored := regexp.MustCompile(`SigIgn:\s*([0-9a-f]+)`).FindSubmatch(status)
 	if mask, err := strconv.ParseUint(string(ignored[1]), 16, 64); err != nil || mask&(1<<(syscall.SIGHUP-1)) == 0 {
-		t.Errorf("SIGHUP is not ignored any more: mask %s, %v", ignored[1], err)
+		t.Errorf("SIGHUP is no longer ignored: mask %s, %v", ignored[1], err)
 	}
 	up.signal(syscall.SIGTERM)
-	endedCleanly(t, up, data)
+	wantCleanExit(t, up, data)
 }
 
-func TestAReaderOfTheOutputThatEndsDoesNotEndUp(t *testing.T) {
+func TestUp_SurvivesClosedLogPipe(t *testing.T) {
 	t.Parallel()
 	r, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	up, data := deployed(t, func(c *osexec.Cmd) { c.Stderr = w }) // the log
+	up, data := spawnUpWithService(t, func(c *osexec.Cmd) { c.Stderr = w }) // log output
 	w.Close()
 	r.Close()
-	mustRun(t, data, "deploy", "hello", "--env", "A=b") // logs much
+	mustRun(t, data, "deploy", "hello", "--env", "A=b") // writes to the closed pipe
 	up.signal(syscall.SIGTERM)
-	endedCleanly(t, up, data)
+	wantCleanExit(t, up, data)
 }
 
-func TestSIGTERMInMidDeployEndsCleanlyAndTheNextUpFinishesTheSameRevision(t *testing.T) {
+func TestUp_ResumesDeployAfterSIGTERM(t *testing.T) {
 	t.Parallel()
 	for _, step := range []string{"install", "instances", "ready"} {
 		t.Run(step, func(t *testing.T) {
 			t.Parallel()
-			data := folder(t)
+			data := tempDataDir(t)
 			up := spawnUp(t, data)
 			up.waitFor(upLine)
-			mustRun(t, data, "deploy", "hello", "--", "python3", "-c", slow, "$(PORT)")
+			mustRun(t, data, "deploy", "hello", "--", "python3", "-c", slowServer, "$(PORT)")
 			deploy := spawn(t, "deploy", "hello", "--data", data, "--env", "A=b")
 			deploy.waitFor(`(?m)^` + step)
 			up.signal(syscall.SIGTERM)
-			if code := up.code(); code != 0 {
+			if code := up.exitCode(); code != 0 {
 				t.Errorf("exit %d in mid-deploy", code)
 			}
-			if left := leftOf(t, data); len(left) != 0 {
+			if left := processesUnder(t, data); len(left) != 0 {
 				t.Errorf("instances were left running: %v", left)
 			}
 			spawnUp(t, data).waitFor(upLine)
-			if code := deploy.code(); code != 0 {
-				t.Errorf("the deploy was to be seen done: exit %d", code)
+			if code := deploy.exitCode(); code != 0 {
+				t.Errorf("deploy: exit %d, want 0", code)
 			}
 			out := mustRun(t, data, "rollout", "history", "hello")
 			if !strings.Contains(out, "hello-00002") || strings.Contains(out, "hello-00003") {
-				t.Errorf("it was to be finished by the same revision:\n%s", out)
+				t.Errorf("the deploy did not resume with revision hello-00002:\n%s", out)
 			}
 			mustRun(t, data, "delete", "hello")
 		})
 	}
 }
 
-// leftOf lists the processes whose folder lies below the data folder.
-func leftOf(t *testing.T, data string) []string {
+// processesUnder lists the processes whose working directory is under data.
+func processesUnder(t *testing.T, data string) []string {
 	t.Helper()
 	links, err := filepath.Glob("/proc/[0-9]*/cwd")
 	if err != nil {

@@ -15,14 +15,14 @@ import (
 )
 
 func TestStandby_ForwardsPrincipalAndEnforcesRevocation(t *testing.T) {
-	plane := options.ControlPlane{Store: postgrestest.Start(t).URL, CADir: folder(t), Bucket: folder(t)}
-	c := &authzCluster{t: t, data: folder(t), address: map[string]string{}}
-	c.address["leader"] = run(t, controlOn(plane), folder(t)).waitFor(controlLine)[1]
-	c.address["standby"] = run(t, controlOn(plane), c.data).waitFor(controlLine)[1]
+	opts := options.ControlPlane{Store: postgrestest.Start(t).URL, CADir: tempDataDir(t), Bucket: tempDataDir(t)}
+	c := &authzCluster{t: t, data: tempDataDir(t), address: map[string]string{}}
+	c.address["leader"] = run(t, controlRunner(opts), tempDataDir(t)).waitFor(controlLine)[1]
+	c.address["standby"] = run(t, controlRunner(opts), c.data).waitFor(controlLine)[1]
 	var err error
-	c.authority, err = identity.OpenCA(plane.CADir, identity.CAOptions{Shared: true})
+	c.ca, err = identity.OpenCA(opts.CADir, identity.CAOptions{Shared: true})
 	c.check(err)
-	defer c.authority.Close()
+	defer c.ca.Close()
 
 	alice, host := c.client("operator/alice"), c.client("host/old")
 	c.await("the host is retired through the standby", func() bool {

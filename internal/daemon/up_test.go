@@ -16,52 +16,52 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-func TestUpServesAllRolesAndSaysWhere(t *testing.T) {
+func TestUp_ServesAllRoles(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent(), goleak.IgnoreAnyFunction("net/http.(*persistConn).readLoop"), goleak.IgnoreAnyFunction("net/http.(*persistConn).writeLoop"))
-	data := folder(t)
-	r := run(t, up(func(o *options.Up) { o.Zones = []string{"a", "b", "c"} }), data)
-	at := r.waitFor(upLine)
+	data := tempDataDir(t)
+	r := run(t, upRunner(func(o *options.Up) { o.Zones = []string{"a", "b", "c"} }), data)
+	addrs := r.waitFor(upLine)
 	r.waitFor("export FAIRLEAD_DATA=" + data)
 	r.waitFor("could (then )?read the operator's credential")
 
-	if code, body := get(t, "http://"+at[4]+"/readyz"); code != 200 {
-		t.Errorf("readyz answers %d: %s", code, body)
+	if code, body := get(t, "http://"+addrs[4]+"/readyz"); code != 200 {
+		t.Errorf("/readyz = %d, want 200: %s", code, body)
 	}
-	if _, body := get(t, "http://"+at[4]+"/metrics"); !strings.Contains(body, `fairlead_identity_ca_mismatch{name="host-a",role="host"} 0`) {
-		t.Error("the metrics do not tell of trust")
+	if _, body := get(t, "http://"+addrs[4]+"/metrics"); !strings.Contains(body, `fairlead_identity_ca_mismatch{name="host-a",role="host"} 0`) {
+		t.Error("fairlead_identity_ca_mismatch is missing or not 0")
 	}
 	info, err := os.Stat(filepath.Join(data, options.SocketName))
 	if err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("the socket is %v, %v", info, err)
+		t.Errorf("stat socket = %v, %v; want mode 0600", info, err)
 	}
-	for name, args := range map[string][]string{"the socket": {"hosts"}, "TLS and the operator's credential": {"--api", at[2], "hosts"}} {
+	for name, args := range map[string][]string{"the socket": {"hosts"}, "TLS and the operator's credential": {"--api", addrs[2], "hosts"}} {
 		code, out, errs := fairlead(t, data, args...)
 		if code != 0 || strings.Count(out, " yes ") != 3 {
-			t.Errorf("by %s: exit %d\n%s%s", name, code, out, errs)
+			t.Errorf("hosts over %s: exit %d\n%s%s", name, code, out, errs)
 		}
 	}
-	if code, body := get(t, "http://"+at[1]+"/"); code != 404 {
-		t.Errorf("the gateway answers %d: %s", code, body)
+	if code, body := get(t, "http://"+addrs[1]+"/"); code != 404 {
+		t.Errorf("gateway status = %d, want 404: %s", code, body)
 	}
 	if err := r.stop(); err != nil {
-		t.Errorf("it ended with %v", err)
+		t.Errorf("shutdown failed: %v", err)
 	}
 	if _, err := os.Stat(filepath.Join(data, options.SocketName)); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the socket is left behind: %v", err)
+		t.Errorf("the socket was not removed: %v", err)
 	}
 }
 
-func TestUpStartsAgainOnTheSameFolder(t *testing.T) {
-	data := folder(t)
-	r := run(t, up(nil), data)
+func TestUp_RestartReusesIdentities(t *testing.T) {
+	data := tempDataDir(t)
+	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
 	}
-	again := run(t, up(nil), data)
-	again.waitFor(upLine)
-	if strings.Contains(again.out.String(), "joined") {
-		t.Error("it joined again though it had identities")
+	restarted := run(t, upRunner(nil), data)
+	restarted.waitFor(upLine)
+	if strings.Contains(restarted.out.String(), "joined") {
+		t.Error("roles joined again instead of reusing their identities")
 	}
 	code, out, errs := fairlead(t, data, "gateways")
 	if code != 0 || !strings.Contains(out, "gw ") {
@@ -69,46 +69,46 @@ func TestUpStartsAgainOnTheSameFolder(t *testing.T) {
 	}
 }
 
-func TestUpStartsThoughTheIdentitiesOfItsRolesAreDamaged(t *testing.T) {
-	data := folder(t)
-	r := run(t, up(nil), data)
+func TestUp_ReplacesCorruptIdentities(t *testing.T) {
+	data := tempDataDir(t)
+	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
 	}
 	files, err := filepath.Glob(filepath.Join(data, "*", "*", "identity.pem"))
 	if err != nil || len(files) != 3 {
-		t.Fatalf("there are %v, %v", files, err)
+		t.Fatalf("identity files = %v, %v; want 3", files, err)
 	}
 	for _, f := range append(files, filepath.Join(data, "control", "identity.key")) {
 		if err := os.WriteFile(f, []byte("noise"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	again := run(t, up(nil), data)
-	at := again.waitFor(upLine)
-	if n := strings.Count(again.out.String(), "replacing a corrupt identity"); n != 4 {
-		t.Errorf("it is said %d times:\n%s", n, again.out)
+	restarted := run(t, upRunner(nil), data)
+	addrs := restarted.waitFor(upLine)
+	if n := strings.Count(restarted.out.String(), "replacing a corrupt identity"); n != 4 {
+		t.Errorf("replaced %d identities, want 4:\n%s", n, restarted.out)
 	}
-	if code, body := get(t, "http://"+at[4]+"/readyz"); code != 200 {
-		t.Errorf("readyz answers %d: %s", code, body)
+	if code, body := get(t, "http://"+addrs[4]+"/readyz"); code != 200 {
+		t.Errorf("/readyz = %d, want 200: %s", code, body)
 	}
 	if code, out, errs := fairlead(t, data, "hosts"); code != 0 || !strings.Contains(out, " yes ") {
 		t.Errorf("exit %d\n%s%s", code, out, errs)
 	}
 }
 
-func TestASecondUpOnTheSameFolderIsToldWhoHasIt(t *testing.T) {
-	data := folder(t)
-	run(t, up(nil), data).waitFor(upLine)
-	err := run(t, up(nil), data).end()
-	mustSay(t, err, data, "in use", "pid "+strconv.Itoa(os.Getpid()))
+func TestUp_RejectsDataDirInUse(t *testing.T) {
+	data := tempDataDir(t)
+	run(t, upRunner(nil), data).waitFor(upLine)
+	err := run(t, upRunner(nil), data).wait()
+	wantErrorContains(t, err, data, "in use", "pid "+strconv.Itoa(os.Getpid()))
 	if !errors.Is(err, errcode.Invalid) {
-		t.Errorf("its code is %s", errcode.CodeOf(err))
+		t.Errorf("code = %s, want Invalid", errcode.CodeOf(err))
 	}
 }
 
-func TestAPortInUseIsNamedWithItsFlagAndNothingIsMade(t *testing.T) {
+func TestUp_RejectsPortInUse(t *testing.T) {
 	l, err := net.Listen("tcp", anyPort)
 	if err != nil {
 		t.Fatal(err)
@@ -121,39 +121,39 @@ func TestAPortInUseIsNamedWithItsFlagAndNothingIsMade(t *testing.T) {
 		"--gateway":     func(o *options.Up) { o.Gateway = taken },
 		"--host-listen": func(o *options.Up) { o.HostListen = taken },
 	} {
-		data := folder(t)
-		err := run(t, up(edit), data).end()
-		mustSay(t, err, taken, flag, "in use")
+		data := tempDataDir(t)
+		err := run(t, upRunner(edit), data).wait()
+		wantErrorContains(t, err, taken, flag, "in use")
 		if !errors.Is(err, errcode.Invalid) {
-			t.Errorf("%s: its code is %s", flag, errcode.CodeOf(err))
+			t.Errorf("%s: code = %s, want Invalid", flag, errcode.CodeOf(err))
 		}
 		if _, err := os.Stat(data); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("%s: the data folder was made: %v", flag, err)
+			t.Errorf("%s: stat data directory = %v, want ErrNotExist", flag, err)
 		}
 	}
 }
 
-func TestADataFolderOfANewerVersionIsRefused(t *testing.T) {
-	data := folder(t)
+func TestUp_RejectsNewerDataFormat(t *testing.T) {
+	data := tempDataDir(t)
 	if err := os.MkdirAll(filepath.Join(data, dirControl), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(filepath.Join(data, dirControl, dataformat.MarkerFile), []byte("99\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	err := run(t, up(nil), data).end()
-	mustSay(t, err, data, "newer Fairlead")
+	err := run(t, upRunner(nil), data).wait()
+	wantErrorContains(t, err, data, "newer Fairlead")
 	if !errors.Is(err, errcode.Invalid) {
-		t.Errorf("its code is %s", errcode.CodeOf(err))
+		t.Errorf("code = %s, want Invalid", errcode.CodeOf(err))
 	}
 	if _, err := os.Stat(filepath.Join(data, dirCA)); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("something was made in it: %v", err)
+		t.Errorf("stat CA directory = %v, want ErrNotExist", err)
 	}
 }
 
-func TestRolesOfUpJoinAgainWhereTheAuthorityWasReplaced(t *testing.T) {
-	data := folder(t)
-	r := run(t, up(nil), data)
+func TestUp_RolesRejoinAfterCAChange(t *testing.T) {
+	data := tempDataDir(t)
+	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
@@ -161,16 +161,16 @@ func TestRolesOfUpJoinAgainWhereTheAuthorityWasReplaced(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(data, dirCA)); err != nil {
 		t.Fatal(err)
 	}
-	again := run(t, up(nil), data)
-	again.waitFor(upLine)
+	restarted := run(t, upRunner(nil), data)
+	restarted.waitFor(upLine)
 	if code, out, errs := fairlead(t, data, "hosts"); code != 0 || !strings.Contains(out, " yes ") {
 		t.Errorf("exit %d\n%s%s", code, out, errs)
 	}
 }
 
-func TestASocketInADeepFolderIsReached(t *testing.T) {
-	data := filepath.Join(folder(t), strings.Repeat("deep/", 30))
-	r := run(t, up(nil), data)
+func TestUp_SupportsLongSocketPath(t *testing.T) {
+	data := filepath.Join(tempDataDir(t), strings.Repeat("deep/", 30))
+	r := run(t, upRunner(nil), data)
 	r.waitFor("fairlead is up")
 	if code, out, errs := fairlead(t, data, "get"); code != 0 {
 		t.Errorf("exit %d\n%s%s", code, out, errs)
@@ -180,15 +180,15 @@ func TestASocketInADeepFolderIsReached(t *testing.T) {
 	}
 }
 
-func TestZonesAreNamedOnceEach(t *testing.T) {
+func TestUp_RejectsInvalidZones(t *testing.T) {
 	for _, zones := range [][]string{{"a", "a"}, {"a", ""}, {"a/b"}} {
-		data := folder(t)
-		err := run(t, up(func(o *options.Up) { o.Zones = zones }), data).end()
+		data := tempDataDir(t)
+		err := run(t, upRunner(func(o *options.Up) { o.Zones = zones }), data).wait()
 		if !errors.Is(err, errcode.Invalid) {
-			t.Errorf("zones %q gave %v", zones, err)
+			t.Errorf("zones %q: error = %v, want Invalid", zones, err)
 		}
 		if _, err := os.Stat(data); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("zones %q: the data folder was made", zones)
+			t.Errorf("zones %q: the data directory was created", zones)
 		}
 	}
 }

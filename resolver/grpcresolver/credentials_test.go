@@ -15,13 +15,13 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver/resolvertest"
 )
 
-// trust signs for the instances of a test and their caller.
-type trust struct {
+// testCA issues certificates to instances and their caller.
+type testCA struct {
 	t *testing.T
 	a *identity.CA
 }
 
-func newTrust(t *testing.T) *trust {
+func newTestCA(t *testing.T) *testCA {
 	t.Helper()
 	a, err := identity.OpenCA(t.TempDir(), identity.CAOptions{})
 	if err != nil {
@@ -32,10 +32,10 @@ func newTrust(t *testing.T) *trust {
 			t.Error(err)
 		}
 	})
-	return &trust{t, a}
+	return &testCA{t, a}
 }
 
-func (x *trust) of(role identity.Role, name string) *identity.Keystore {
+func (x *testCA) issue(role identity.Role, name string) *identity.Keystore {
 	x.t.Helper()
 	k, err := identity.OpenKeystore(x.t.TempDir())
 	if err != nil {
@@ -47,27 +47,27 @@ func (x *trust) of(role identity.Role, name string) *identity.Keystore {
 	return k
 }
 
-// instance of a service at its own address, by TLS.
-func (x *trust) instance(id, service string) *instance {
+// instance starts a TLS server with the identity of service.
+func (x *testCA) instance(id, service string) *instance {
 	x.t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		x.t.Fatal(err)
 	}
-	creds := x.of(identity.Service, service).RoleCredentials(identity.ServerOptions{})
-	i := &instance{id: id, server: grpc.NewServer(grpc.Creds(creds)), done: make(chan struct{}), at: resolvertest.Endpoint(id, l.Addr().String())}
+	creds := x.issue(identity.Service, service).RoleCredentials(identity.ServerOptions{})
+	i := &instance{id: id, server: grpc.NewServer(grpc.Creds(creds)), done: make(chan struct{}), endpoint: resolvertest.Endpoint(id, l.Addr().String())}
 	grpc_health_v1.RegisterHealthServer(i.server, i)
 	go func() {
 		defer close(i.done)
-		_ = i.server.Serve(l) // it ends by stop
+		_ = i.server.Serve(l) // returns when stop is called
 	}()
 	x.t.Cleanup(i.stop)
 	return i
 }
 
-func TestAPortReusedByAnotherServiceIsStaleAndNobodyIsCharged(t *testing.T) {
-	x, w := newTrust(t), newWorld(t)
-	creds := credentials.NewTLS(x.of(identity.Caller, "test").ClientTLS(identity.Service))
+func TestCredentials_PortReusedByOtherServiceIsStale(t *testing.T) {
+	x, w := newTestCA(t), newFixture(t)
+	creds := credentials.NewTLS(x.issue(identity.Caller, "test").ClientTLS(identity.Service))
 	conn, err := grpc.NewClient("fairlead:///payments", grpcresolver.Option(w.r), grpc.WithTransportCredentials(grpcresolver.Credentials(creds)))
 	if err != nil {
 		t.Fatal(err)
@@ -78,7 +78,7 @@ func TestAPortReusedByAnotherServiceIsStaleAndNobodyIsCharged(t *testing.T) {
 	client := grpc_health_v1.NewHealthClient(conn)
 	const n = 100
 	for range n {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 		if _, err := client.Check(ctx, &grpc_health_v1.HealthCheckRequest{}); err != nil {
 			t.Fatal(err)
 		}
@@ -87,5 +87,5 @@ func TestAPortReusedByAnotherServiceIsStaleAndNobodyIsCharged(t *testing.T) {
 	if theirs.calls.Load() != 0 {
 		t.Errorf("another service got %d calls", theirs.calls.Load())
 	}
-	w.reported(map[string]string{"i1": fmt.Sprintf("%d/0/0", n)})
+	w.wantOutcomes(map[string]string{"i1": fmt.Sprintf("%d/0/0", n)})
 }

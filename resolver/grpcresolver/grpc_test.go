@@ -26,23 +26,23 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const patience = 20 * time.Second
+const waitTimeout = 20 * time.Second
 
-// instance answers health checks by what the test says.
+// instance is a gRPC health server with a configurable handler.
 type instance struct {
 	grpc_health_v1.UnimplementedHealthServer
-	id     string
-	calls  atomic.Int32
-	answer func(context.Context) error // nil is well
-	server *grpc.Server
-	done   chan struct{}
-	at     view.Endpoint
+	id       string
+	calls    atomic.Int32
+	handler  func(context.Context) error // nil always succeeds
+	server   *grpc.Server
+	done     chan struct{}
+	endpoint view.Endpoint
 }
 
 func (i *instance) Check(ctx context.Context, _ *grpc_health_v1.HealthCheckRequest) (*grpc_health_v1.HealthCheckResponse, error) {
 	i.calls.Add(1)
-	if i.answer != nil {
-		if err := i.answer(ctx); err != nil {
+	if i.handler != nil {
+		if err := i.handler(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -60,33 +60,33 @@ func start(t *testing.T, id string, answer func(context.Context) error) *instanc
 	if err != nil {
 		t.Fatal(err)
 	}
-	i := &instance{id: id, answer: answer, server: grpc.NewServer(), done: make(chan struct{}), at: resolvertest.Endpoint(id, l.Addr().String())}
+	i := &instance{id: id, handler: answer, server: grpc.NewServer(), done: make(chan struct{}), endpoint: resolvertest.Endpoint(id, l.Addr().String())}
 	grpc_health_v1.RegisterHealthServer(i.server, i)
 	go func() {
 		defer close(i.done)
-		_ = i.server.Serve(l) // it ends by stop
+		_ = i.server.Serve(l) // returns when stop is called
 	}()
 	t.Cleanup(i.stop)
 	return i
 }
 
-// dead is an instance of which nothing is left but its address.
+// dead returns an instance that refuses connections.
 func dead(t *testing.T) *instance {
-	return &instance{id: "dead", at: resolvertest.Endpoint("dead", porttest.Refusing(t).Address())}
+	return &instance{id: "dead", endpoint: resolvertest.Endpoint("dead", porttest.Refusing(t).Address())}
 }
 
-// world is a plane, a caller of "payments", and its connection.
-type world struct {
+// fixture is a control plane, a resolver and a gRPC client for "payments".
+type fixture struct {
 	t      *testing.T
-	plane  *resolvertest.Server
+	server *resolvertest.Server
 	r      *resolver.Resolver
 	client grpc_health_v1.HealthClient
 }
 
-func newWorld(t *testing.T, options ...resolver.Option) *world {
+func newFixture(t *testing.T, options ...resolver.Option) *fixture {
 	t.Helper()
-	w := &world{t: t, plane: resolvertest.New(t)}
-	cfg := w.plane.Config(t.TempDir(), "payments")
+	w := &fixture{t: t, server: resolvertest.New(t)}
+	cfg := w.server.Config(t.TempDir(), "payments")
 	cfg.InitialFetchTimeout = -1
 	cfg.Ejection.Disabled = true
 	var err error
@@ -109,32 +109,32 @@ func newWorld(t *testing.T, options ...resolver.Option) *world {
 	return w
 }
 
-func (w *world) publish(instances ...*instance) {
+func (w *fixture) publish(instances ...*instance) {
 	w.t.Helper()
 	var all []view.Endpoint
 	for _, i := range instances {
-		all = append(all, i.at)
+		all = append(all, i.endpoint)
 	}
-	w.plane.Set("payments", all...)
-	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+	w.server.Set("payments", all...)
+	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
 	defer cancel()
 	if err := w.r.Await(ctx, "payments"); err != nil {
 		w.t.Fatal(err)
 	}
 }
 
-func (w *world) call(options ...grpc.CallOption) error {
-	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+func (w *fixture) call(options ...grpc.CallOption) error {
+	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
 	defer cancel()
 	_, err := w.client.Check(ctx, &grpc_health_v1.HealthCheckRequest{}, options...)
 	return err
 }
 
-func (w *world) reported(want map[string]string) {
+func (w *fixture) wantOutcomes(want map[string]string) {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
 	defer cancel()
-	err := w.plane.AwaitOutcomes(ctx, func(got map[string]resolvertest.Outcomes) bool {
+	err := w.server.AwaitOutcomes(ctx, func(got map[string]resolvertest.Outcomes) bool {
 		for id, text := range want {
 			if o := got[id]; text != fmt.Sprintf("%d/%d/%d", o.OK, o.Failed, o.Refused) {
 				return false
@@ -147,8 +147,8 @@ func (w *world) reported(want map[string]string) {
 	}
 }
 
-func TestCallsGoToTheInstancesOfTheServiceThatTheTargetNamesAndAreReported(t *testing.T) {
-	w := newWorld(t)
+func TestCall_IsBalancedAndReported(t *testing.T) {
+	w := newFixture(t)
 	one, two := start(t, "i1", nil), start(t, "i2", nil)
 	w.publish(one, two)
 	for n := 0; one.calls.Load() < 20 || two.calls.Load() < 20; n++ {
@@ -159,11 +159,11 @@ func TestCallsGoToTheInstancesOfTheServiceThatTheTargetNamesAndAreReported(t *te
 			t.Fatal(err)
 		}
 	}
-	w.reported(map[string]string{"i1": fmt.Sprintf("%d/0/0", one.calls.Load()), "i2": fmt.Sprintf("%d/0/0", two.calls.Load())})
+	w.wantOutcomes(map[string]string{"i1": fmt.Sprintf("%d/0/0", one.calls.Load()), "i2": fmt.Sprintf("%d/0/0", two.calls.Load())})
 }
 
-func TestWithoutAViewACallFailsAtOnceAndOneThatWaitsForReadyWaits(t *testing.T) {
-	w := newWorld(t)
+func TestCall_WithoutViewFailsUnlessWaitForReady(t *testing.T) {
+	w := newFixture(t)
 	if err := w.call(); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), resolver.ErrNoView.Error()) {
 		t.Errorf("got %v", err)
 	}
@@ -171,12 +171,12 @@ func TestWithoutAViewACallFailsAtOnceAndOneThatWaitsForReadyWaits(t *testing.T) 
 	go func() { waiting <- w.call(grpc.WaitForReady(true)) }()
 	w.publish(start(t, "i1", nil))
 	if err := <-waiting; err != nil {
-		t.Errorf("who waited got %v", err)
+		t.Errorf("wait-for-ready call failed: %v", err)
 	}
 }
 
-func TestAnInstanceThatLeavesGetsNoCallAndWhatItHasEnds(t *testing.T) {
-	w := newWorld(t)
+func TestCall_RemovedInstanceIsDrained(t *testing.T) {
+	w := newFixture(t)
 	entered, release := make(chan struct{}), make(chan struct{})
 	one := start(t, "i1", func(context.Context) error {
 		close(entered)
@@ -189,11 +189,11 @@ func TestAnInstanceThatLeavesGetsNoCallAndWhatItHasEnds(t *testing.T) {
 	<-entered
 	two := start(t, "i2", nil)
 	w.publish(two)
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(waitTimeout)
 	for p, err := w.r.Pick("payments"); err != nil || p.ID() != "i2"; p, err = w.r.Pick("payments") {
 		p.Done(resolver.Unknown)
 		if time.Now().After(deadline) {
-			t.Fatal("the second view never came")
+			t.Fatal("timed out waiting for the second view")
 		}
 		time.Sleep(time.Millisecond)
 	}
@@ -204,24 +204,24 @@ func TestAnInstanceThatLeavesGetsNoCallAndWhatItHasEnds(t *testing.T) {
 	}
 	close(release)
 	if err := <-running; err != nil {
-		t.Errorf("the call under way got %v", err)
+		t.Errorf("in-flight call failed: %v", err)
 	}
 	if one.calls.Load() != 1 {
-		t.Errorf("the instance that left got %d calls", one.calls.Load())
+		t.Errorf("the removed instance got %d calls, want 1", one.calls.Load())
 	}
 }
 
-func TestADeadInstanceIsPassedOverAndReportedAsRefused(t *testing.T) {
-	w := newWorld(t)
+func TestCall_DeadInstanceIsSkippedAndReported(t *testing.T) {
+	w := newFixture(t)
 	w.publish(start(t, "i1", nil), dead(t))
 	for range 200 {
 		if err := w.call(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if err := w.plane.AwaitOutcomes(ctx, func(o map[string]resolvertest.Outcomes) bool {
+	if err := w.server.AwaitOutcomes(ctx, func(o map[string]resolvertest.Outcomes) bool {
 		return o["i1"].OK == 200 && o["i1"].MaxLatency > 0 && o["i1"].Busy > 0 &&
 			o["dead"].Refused > 0 && o["dead"].OK == 0
 	}); err != nil {
@@ -229,33 +229,33 @@ func TestADeadInstanceIsPassedOverAndReportedAsRefused(t *testing.T) {
 	}
 }
 
-func TestWithEveryInstanceDeadACallFailsAndSaysWhy(t *testing.T) {
-	w := newWorld(t)
+func TestCall_FailsWithCauseWhenAllInstancesAreDead(t *testing.T) {
+	w := newFixture(t)
 	w.publish(dead(t))
 	if err := w.call(); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "refused") {
 		t.Errorf("got %v", err)
 	}
 }
 
-func TestOutcomesAreByTheStatusOfACall(t *testing.T) {
+func TestOutcome_FollowsStatusCode(t *testing.T) {
 	for code, want := range map[codes.Code]string{
 		codes.Unavailable: "0/1/0", codes.Internal: "0/1/0", codes.Unknown: "0/1/0", codes.DataLoss: "0/1/0",
 		codes.NotFound: "1/0/0", codes.ResourceExhausted: "1/0/0", codes.Unimplemented: "1/0/0",
 	} {
 		t.Run(code.String(), func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t)
-			w.publish(start(t, "i1", func(context.Context) error { return status.Error(code, "as the test wants") }))
+			w := newFixture(t)
+			w.publish(start(t, "i1", func(context.Context) error { return status.Error(code, "injected failure") }))
 			if err := w.call(); status.Code(err) != code {
 				t.Errorf("got %v", err)
 			}
-			w.reported(map[string]string{"i1": want})
+			w.wantOutcomes(map[string]string{"i1": want})
 		})
 	}
 }
 
-func TestWhatTheCallerCancelsSaysNothingAndADeadlineThatPassesIsAFailure(t *testing.T) {
-	w := newWorld(t)
+func TestOutcome_IgnoresCancellationButNotDeadline(t *testing.T) {
+	w := newFixture(t)
 	entered := make(chan struct{}, 1)
 	w.publish(start(t, "i1", func(ctx context.Context) error {
 		entered <- struct{}{}
@@ -275,11 +275,11 @@ func TestWhatTheCallerCancelsSaysNothingAndADeadlineThatPassesIsAFailure(t *test
 	if _, err := w.client.Check(ctx, &grpc_health_v1.HealthCheckRequest{}); status.Code(err) != codes.DeadlineExceeded {
 		t.Errorf("got %v", err)
 	}
-	w.reported(map[string]string{"i1": "0/1/0"})
+	w.wantOutcomes(map[string]string{"i1": "0/1/0"})
 }
 
-func TestAnInstanceThatNamesAnotherInItsTrailerIsStaleAndNobodyIsCharged(t *testing.T) {
-	w := newWorld(t)
+func TestOutcome_MismatchedTrailerIsStale(t *testing.T) {
+	w := newFixture(t)
 	stale := start(t, "old", func(ctx context.Context) error {
 		return grpc.SetTrailer(ctx, metadata.Pairs(grpcresolver.InstanceTrailer, "somebody-else"))
 	})
@@ -292,11 +292,11 @@ func TestAnInstanceThatNamesAnotherInItsTrailerIsStaleAndNobodyIsCharged(t *test
 			t.Fatal(err)
 		}
 	}
-	w.reported(map[string]string{"i1": fmt.Sprintf("%d/0/0", one.calls.Load())})
+	w.wantOutcomes(map[string]string{"i1": fmt.Sprintf("%d/0/0", one.calls.Load())})
 }
 
-func TestATargetWithAHostIsRefusedAndSaysHowItIsWritten(t *testing.T) {
-	w := newWorld(t)
+func TestTarget_WithHostIsRejected(t *testing.T) {
+	w := newFixture(t)
 	conn, err := grpc.NewClient("fairlead://payments", grpcresolver.Option(w.r), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)

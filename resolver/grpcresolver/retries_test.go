@@ -16,11 +16,11 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver/resolvertest"
 )
 
-// retrying is a world whose calls of some methods are sent again.
-func retrying(t *testing.T, budget resolver.RetryBudget, methods ...string) *world {
+// newRetryFixture returns a fixture that retries the given methods.
+func newRetryFixture(t *testing.T, budget resolver.RetryBudget, methods ...string) *fixture {
 	t.Helper()
-	w := &world{t: t, plane: resolvertest.New(t)}
-	cfg := w.plane.Config(t.TempDir(), "payments")
+	w := &fixture{t: t, server: resolvertest.New(t)}
+	cfg := w.server.Config(t.TempDir(), "payments")
 	cfg.InitialFetchTimeout, cfg.Ejection.Disabled, cfg.Retry = -1, true, budget
 	var err error
 	if w.r, err = resolver.Open(t.Context(), cfg); err != nil {
@@ -43,10 +43,10 @@ func retrying(t *testing.T, budget resolver.RetryBudget, methods ...string) *wor
 	return w
 }
 
-func unavailable(context.Context) error { return status.Error(codes.Unavailable, "of no use") }
+func unavailable(context.Context) error { return status.Error(codes.Unavailable, "injected failure") }
 
-// connected has both instances connected to, so that a retry need not wait.
-func (w *world) connected(instances ...*instance) {
+// connect publishes the instances and connects to each, so that retries need not wait.
+func (w *fixture) connect(instances ...*instance) {
 	w.t.Helper()
 	w.publish(instances...)
 	for _, i := range instances {
@@ -56,11 +56,11 @@ func (w *world) connected(instances ...*instance) {
 	}
 }
 
-func TestACallOfAnIdempotentMethodThatFailsIsSentAgainElsewhereAndNoOtherIs(t *testing.T) {
-	for method, again := range map[string]bool{"grpc.health.v1.Health/Check": true, "/grpc.health.v1.Health/": true, "grpc.health.v1.Health/Watch": false} {
-		bad, well := start(t, "bad", unavailable), start(t, "good", nil)
-		w := retrying(t, resolver.RetryBudget{MinPerSecond: 1000}, method)
-		w.connected(bad, well)
+func TestRetries_OnlyIdempotentMethods(t *testing.T) {
+	for method, retried := range map[string]bool{"grpc.health.v1.Health/Check": true, "/grpc.health.v1.Health/": true, "grpc.health.v1.Health/Watch": false} {
+		bad, healthy := start(t, "bad", unavailable), start(t, "good", nil)
+		w := newRetryFixture(t, resolver.RetryBudget{MinPerSecond: 1000}, method)
+		w.connect(bad, healthy)
 		before := bad.calls.Load()
 		failed := 0
 		for range 60 {
@@ -69,32 +69,32 @@ func TestACallOfAnIdempotentMethodThatFailsIsSentAgainElsewhereAndNoOtherIs(t *t
 			}
 		}
 		if bad.calls.Load() == before {
-			t.Errorf("%s: the bad one was never picked", method)
+			t.Errorf("%s: the failing instance was never picked", method)
 		}
-		if again && failed > 0 || !again && failed == 0 {
+		if retried && failed > 0 || !retried && failed == 0 {
 			t.Errorf("%s: %d calls failed", method, failed)
 		}
 	}
 }
 
-func TestCallsAreSentAgainWithinTheRetryBudgetAlone(t *testing.T) {
-	bad, well := start(t, "bad", unavailable), start(t, "good", unavailable)
-	w := retrying(t, resolver.RetryBudget{MinPerSecond: 1}, "grpc.health.v1.Health/Check")
-	w.connected(bad, well)
-	before := bad.calls.Load() + well.calls.Load()
-	said := false
+func TestRetries_LimitedByBudget(t *testing.T) {
+	bad, healthy := start(t, "bad", unavailable), start(t, "good", unavailable)
+	w := newRetryFixture(t, resolver.RetryBudget{MinPerSecond: 1}, "grpc.health.v1.Health/Check")
+	w.connect(bad, healthy)
+	before := bad.calls.Load() + healthy.calls.Load()
+	mentioned := false
 	const n = 200
 	for range n {
 		err := w.call(grpc.WaitForReady(true))
 		if status.Code(err) != codes.Unavailable {
 			t.Fatal(err)
 		}
-		said = said || strings.Contains(err.Error(), "not sent again") && strings.Contains(err.Error(), resolver.ErrRetryBudget.Error())
+		mentioned = mentioned || strings.Contains(err.Error(), "cannot retry the failed call") && strings.Contains(err.Error(), resolver.ErrRetryBudget.Error())
 	}
-	if sent := bad.calls.Load() + well.calls.Load() - before; sent > n+n/2 {
+	if sent := bad.calls.Load() + healthy.calls.Load() - before; sent > n+n/2 {
 		t.Errorf("%d calls were sent %d times", n, sent)
 	}
-	if !said {
-		t.Error("nobody is told that the budget is spent")
+	if !mentioned {
+		t.Error("no error mentions the exhausted retry budget")
 	}
 }

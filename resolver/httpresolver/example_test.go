@@ -18,19 +18,19 @@ func ExampleNew() {
 		fmt.Fprintf(w, "%s %s", r.Host, r.URL.Path)
 	}))
 	defer instance.Close()
-	plane, err := resolvertest.Start()
+	server, err := resolvertest.Start()
 	if err != nil {
 		panic(err)
 	}
-	defer plane.Close()
-	plane.Set("payments", resolvertest.Endpoint("i1", instance.Listener.Addr().String()))
+	defer server.Close()
+	server.Set("payments", resolvertest.Endpoint("i1", instance.Listener.Addr().String()))
 	dir, err := os.MkdirTemp("", "caller")
 	if err != nil {
 		panic(err)
 	}
 	defer os.RemoveAll(dir)
 
-	r, err := resolver.Open(context.Background(), plane.Config(dir, "payments"))
+	r, err := resolver.Open(context.Background(), server.Config(dir, "payments"))
 	if err != nil {
 		fmt.Println(err)
 		return

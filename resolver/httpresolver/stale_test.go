@@ -5,13 +5,13 @@ import (
 	"testing"
 )
 
-func TestACertificateTellsAnotherServiceOrInstance(t *testing.T) {
+func TestIdentityMismatch_DetectsOtherServiceOrInstance(t *testing.T) {
 	for id, want := range map[string]bool{
 		"spiffe://fairlead/service/payments":    false,
 		"spiffe://fairlead/service/payments/i1": false,
 		"spiffe://fairlead/service/payments/i2": true,
 		"spiffe://fairlead/service/another":     true,
-		"spiffe://fairlead/caller/payments":     false, // says nothing of instances
+		"spiffe://fairlead/caller/payments":     false, // not a service identity
 		"https://payments":                      false,
 	} {
 		u, err := url.Parse(id)
@@ -23,6 +23,6 @@ func TestACertificateTellsAnotherServiceOrInstance(t *testing.T) {
 		}
 	}
 	if identityMismatch(nil, "payments", "i1") {
-		t.Error("no identity is another's")
+		t.Error("a certificate without an identity is reported as a mismatch")
 	}
 }

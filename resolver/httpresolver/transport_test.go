@@ -23,20 +23,20 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const patience = 20 * time.Second
+const waitTimeout = 20 * time.Second
 
-// world is a plane, a caller of "payments", and its instances.
-type world struct {
+// fixture is a control plane, an HTTP client for "payments" and that service's instances.
+type fixture struct {
 	t         *testing.T
-	plane     *resolvertest.Server
+	server    *resolvertest.Server
 	r         *resolver.Resolver
 	client    *http.Client
 	endpoints []view.Endpoint
 }
 
-func newWorld(t *testing.T, options ...httpresolver.Option) *world {
-	w := &world{t: t, plane: resolvertest.New(t)}
-	cfg := w.plane.Config(t.TempDir(), "payments")
+func newFixture(t *testing.T, options ...httpresolver.Option) *fixture {
+	w := &fixture{t: t, server: resolvertest.New(t)}
+	cfg := w.server.Config(t.TempDir(), "payments")
 	cfg.InitialFetchTimeout = -1
 	cfg.Ejection.Disabled = true
 	var err error
@@ -54,24 +54,23 @@ func newWorld(t *testing.T, options ...httpresolver.Option) *world {
 	return w
 }
 
-// instance adds one that answers by h.
-func (w *world) instance(id string, h http.HandlerFunc) {
+func (w *fixture) addInstance(id string, h http.HandlerFunc) {
 	w.t.Helper()
 	s := httptest.NewServer(h)
 	w.t.Cleanup(s.Close)
 	w.endpoints = append(w.endpoints, resolvertest.Endpoint(id, s.Listener.Addr().String()))
 }
 
-// dead adds one at whose address nobody listens.
-func (w *world) dead(id string) {
+// addDeadInstance adds an instance that refuses connections.
+func (w *fixture) addDeadInstance(id string) {
 	w.t.Helper()
 	w.endpoints = append(w.endpoints, resolvertest.Endpoint(id, porttest.Refusing(w.t).Address()))
 }
 
-func (w *world) publish() {
+func (w *fixture) publish() {
 	w.t.Helper()
-	w.plane.Set("payments", w.endpoints...)
-	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+	w.server.Set("payments", w.endpoints...)
+	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
 	defer cancel()
 	if err := w.r.Await(ctx, "payments"); err != nil {
 		w.t.Fatal(err)
@@ -79,7 +78,7 @@ func (w *world) publish() {
 }
 
 // do sends a request and returns status and body.
-func (w *world) do(method, body string) (int, string, error) {
+func (w *fixture) do(method, body string) (int, string, error) {
 	var b io.Reader
 	if body != "" {
 		b = strings.NewReader(body)
@@ -91,7 +90,7 @@ func (w *world) do(method, body string) (int, string, error) {
 	return w.send(req)
 }
 
-func (w *world) send(req *http.Request) (int, string, error) {
+func (w *fixture) send(req *http.Request) (int, string, error) {
 	resp, err := w.client.Do(req)
 	if err != nil {
 		return 0, "", err
@@ -101,12 +100,13 @@ func (w *world) send(req *http.Request) (int, string, error) {
 	return resp.StatusCode, string(got), err
 }
 
-// reported waits until what was reported is this, by instance "OK/failed/refused".
-func (w *world) reported(want map[string]string) {
+// wantOutcomes waits until the reported outcomes match want, which maps instance IDs to
+// "OK/failed/refused".
+func (w *fixture) wantOutcomes(want map[string]string) {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
 	defer cancel()
-	err := w.plane.AwaitOutcomes(ctx, func(got map[string]resolvertest.Outcomes) bool {
+	err := w.server.AwaitOutcomes(ctx, func(got map[string]resolvertest.Outcomes) bool {
 		for id, text := range want {
 			o := got[id]
 			if text != fmt.Sprintf("%d/%d/%d", o.OK, o.Failed, o.Refused) {
@@ -129,22 +129,22 @@ func status(code int) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(code) }
 }
 
-// broken closes the connection without an answer.
+// broken closes the connection without responding.
 func broken(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 
-func TestARequestGoesToAnInstanceOfTheServiceThatItsHostNamesAndIsReported(t *testing.T) {
-	w := newWorld(t)
-	w.instance("i1", echo)
+func TestTransport_RoutesByHostAndReportsOutcome(t *testing.T) {
+	w := newFixture(t)
+	w.addInstance("i1", echo)
 	w.publish()
 	code, body, err := w.do("POST", "money")
 	if err != nil || code != 200 || body != "POST payments /pay?x=1 money" {
 		t.Fatalf("got %d %q: %v", code, body, err)
 	}
-	w.reported(map[string]string{"i1": "1/0/0"})
+	w.wantOutcomes(map[string]string{"i1": "1/0/0"})
 }
 
-func TestAServiceWithoutAViewFailsByTheTypedErrorOfThePick(t *testing.T) {
-	w := newWorld(t)
+func TestTransport_ReturnsPickErrorWithoutView(t *testing.T) {
+	w := newFixture(t)
 	_, _, err := w.do("GET", "")
 	var typed *resolver.PickError
 	if !errors.Is(err, resolver.ErrNoView) || !errors.As(err, &typed) {
@@ -152,66 +152,66 @@ func TestAServiceWithoutAViewFailsByTheTypedErrorOfThePick(t *testing.T) {
 	}
 }
 
-func TestARefusedRequestIsSentElsewhereWhateverItsMethod(t *testing.T) {
-	w := newWorld(t)
+func TestRetry_RefusedConnectionWithAnyMethod(t *testing.T) {
+	w := newFixture(t)
 	for i := range 5 {
-		w.dead(fmt.Sprintf("dead%d", i))
+		w.addDeadInstance(fmt.Sprintf("dead%d", i))
 	}
-	w.instance("i1", echo)
+	w.addInstance("i1", echo)
 	w.publish()
-	const n = 30 // more than the retry budget has for them
+	const n = 30 // needs more retries than the budget allows
 	for range n {
 		if code, body, err := w.do("POST", "money"); err != nil || code != 200 || !strings.HasSuffix(body, "money") {
 			t.Fatalf("got %d %q: %v", code, body, err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if err := w.plane.AwaitOutcomes(ctx, func(got map[string]resolvertest.Outcomes) bool {
+	if err := w.server.AwaitOutcomes(ctx, func(got map[string]resolvertest.Outcomes) bool {
 		return got["i1"].OK == n && got["dead0"].Refused > 0 && got["dead0"].Failed == got["dead0"].Refused
 	}); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestWhatIsIdempotentIsSentToAnotherInstanceWhenOneFails(t *testing.T) {
-	for name, h := range map[string]http.HandlerFunc{"no answer": broken, "503": status(503), "502": status(502)} {
+func TestRetry_IdempotentRequestUsesAnotherInstance(t *testing.T) {
+	for name, h := range map[string]http.HandlerFunc{"no response": broken, "503": status(503), "502": status(502)} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			var bad atomic.Int32
-			w.instance("bad", func(rw http.ResponseWriter, r *http.Request) { bad.Add(1); h(rw, r) })
-			w.instance("good", echo)
+			w.addInstance("bad", func(rw http.ResponseWriter, r *http.Request) { bad.Add(1); h(rw, r) })
+			w.addInstance("good", echo)
 			w.publish()
 			for range 20 {
 				if code, body, err := w.do("PUT", "money"); err != nil || code != 200 || !strings.HasSuffix(body, "money") {
 					t.Fatalf("got %d %q: %v", code, body, err)
 				}
 			}
-			w.reported(map[string]string{"good": "20/0/0", "bad": fmt.Sprintf("0/%d/0", bad.Load())})
+			w.wantOutcomes(map[string]string{"good": "20/0/0", "bad": fmt.Sprintf("0/%d/0", bad.Load())})
 		})
 	}
 }
 
-func TestWhatIsNotIdempotentIsNotSentTwice(t *testing.T) {
-	w := newWorld(t)
+func TestRetry_SkipsNonIdempotentRequest(t *testing.T) {
+	w := newFixture(t)
 	var reached atomic.Int32
 	for i := range 3 {
-		w.instance(fmt.Sprintf("i%d", i), func(rw http.ResponseWriter, r *http.Request) { reached.Add(1); broken(rw, r) })
+		w.addInstance(fmt.Sprintf("i%d", i), func(rw http.ResponseWriter, r *http.Request) { reached.Add(1); broken(rw, r) })
 	}
 	w.publish()
 	if _, _, err := w.do("POST", "money"); err == nil || reached.Load() != 1 {
-		t.Errorf("it reached %d instances: %v", reached.Load(), err)
+		t.Errorf("%d attempts with error %v, want 1 failed attempt", reached.Load(), err)
 	}
 	if code, _, err := w.do("PATCH", ""); err == nil || reached.Load() != 2 {
-		t.Errorf("it reached %d instances: %d %v", reached.Load(), code, err)
+		t.Errorf("%d attempts in total, want 2 (status %d, error %v)", reached.Load(), code, err)
 	}
 }
 
-func TestABodyThatCannotBeHadAgainIsNotSentTwice(t *testing.T) {
-	w := newWorld(t)
+func TestRetry_SkipsNonReplayableBody(t *testing.T) {
+	w := newFixture(t)
 	var reached atomic.Int32
 	for i := range 3 {
-		w.instance(fmt.Sprintf("i%d", i), func(rw http.ResponseWriter, r *http.Request) {
+		w.addInstance(fmt.Sprintf("i%d", i), func(rw http.ResponseWriter, r *http.Request) {
 			_, _ = io.ReadAll(r.Body)
 			reached.Add(1)
 			broken(rw, r)
@@ -223,27 +223,27 @@ func TestABodyThatCannotBeHadAgainIsNotSentTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := w.send(req); err == nil || reached.Load() != 1 {
-		t.Errorf("it reached %d instances: %v", reached.Load(), err)
+		t.Errorf("%d attempts with error %v, want 1 failed attempt", reached.Load(), err)
 	}
 }
 
-func TestAttemptsAreBounded(t *testing.T) {
-	w := newWorld(t)
+func TestRetry_LimitedByAttempts(t *testing.T) {
+	w := newFixture(t)
 	var reached atomic.Int32
 	for i := range 6 {
-		w.instance(fmt.Sprintf("i%d", i), func(rw http.ResponseWriter, _ *http.Request) { reached.Add(1); rw.WriteHeader(503) })
+		w.addInstance(fmt.Sprintf("i%d", i), func(rw http.ResponseWriter, _ *http.Request) { reached.Add(1); rw.WriteHeader(503) })
 	}
 	w.publish()
 	if code, _, err := w.do("GET", ""); err != nil || code != 503 || reached.Load() != httpresolver.DefaultAttempts {
-		t.Errorf("it reached %d instances and brought %d: %v", reached.Load(), code, err)
+		t.Errorf("%d attempts, status %d, error %v; want DefaultAttempts and 503", reached.Load(), code, err)
 	}
 }
 
-func TestRetriesEndWithTheBudget(t *testing.T) {
-	w := newWorld(t)
+func TestRetry_LimitedByBudget(t *testing.T) {
+	w := newFixture(t)
 	var reached atomic.Int32
 	for i := range 3 {
-		w.instance(fmt.Sprintf("i%d", i), func(rw http.ResponseWriter, _ *http.Request) { reached.Add(1); rw.WriteHeader(503) })
+		w.addInstance(fmt.Sprintf("i%d", i), func(rw http.ResponseWriter, _ *http.Request) { reached.Add(1); rw.WriteHeader(503) })
 	}
 	w.publish()
 	const n = 400
@@ -252,36 +252,36 @@ func TestRetriesEndWithTheBudget(t *testing.T) {
 			t.Fatalf("got %d: %v", code, err)
 		}
 	}
-	// Without a budget it would be three times n. A second brings a fifth of its
-	// requests and ten, after a hundred that were saved.
+	// Without a budget there would be 3n attempts. The budget starts at 100 and grows each second by 10
+	// plus 20% of the requests.
 	if got := int(reached.Load()); got > 2*n || got < n+50 {
-		t.Errorf("%d requests made %d", n, got)
+		t.Errorf("%d requests caused %d attempts", n, got)
 	}
 }
 
-func TestAStatusOf500AndAboveIsAFailureAndIsGivenToTheCaller(t *testing.T) {
-	w := newWorld(t)
-	w.instance("i1", status(500))
+func TestOutcome_ServerErrorIsFailure(t *testing.T) {
+	w := newFixture(t)
+	w.addInstance("i1", status(500))
 	w.publish()
 	if code, _, err := w.do("GET", ""); err != nil || code != 500 {
 		t.Errorf("got %d: %v", code, err)
 	}
-	w.reported(map[string]string{"i1": "0/1/0"})
+	w.wantOutcomes(map[string]string{"i1": "0/1/0"})
 }
 
-func TestAStatusBelow500IsNoFailure(t *testing.T) {
-	w := newWorld(t)
-	w.instance("i1", status(429))
+func TestOutcome_ClientErrorIsSuccess(t *testing.T) {
+	w := newFixture(t)
+	w.addInstance("i1", status(429))
 	w.publish()
 	if code, _, err := w.do("GET", ""); err != nil || code != 429 {
 		t.Errorf("got %d: %v", code, err)
 	}
-	w.reported(map[string]string{"i1": "1/0/0"})
+	w.wantOutcomes(map[string]string{"i1": "1/0/0"})
 }
 
-func TestAnAnswerThatIsCutOffIsAFailure(t *testing.T) {
-	w := newWorld(t)
-	w.instance("i1", func(rw http.ResponseWriter, r *http.Request) {
+func TestOutcome_TruncatedResponseIsFailure(t *testing.T) {
+	w := newFixture(t)
+	w.addInstance("i1", func(rw http.ResponseWriter, r *http.Request) {
 		rw.Header().Set("Content-Length", "100")
 		fmt.Fprint(rw, "half of it")
 		_ = http.NewResponseController(rw).Flush()
@@ -291,13 +291,13 @@ func TestAnAnswerThatIsCutOffIsAFailure(t *testing.T) {
 	if _, body, err := w.do("GET", ""); err == nil || body != "half of it" {
 		t.Errorf("got %q: %v", body, err)
 	}
-	w.reported(map[string]string{"i1": "0/1/0"})
+	w.wantOutcomes(map[string]string{"i1": "0/1/0"})
 }
 
-func TestWhatTheCallerCancelsSaysNothing(t *testing.T) {
-	w := newWorld(t)
+func TestOutcome_CancellationIsNotReported(t *testing.T) {
+	w := newFixture(t)
 	entered := make(chan struct{})
-	w.instance("i1", func(rw http.ResponseWriter, r *http.Request) {
+	w.addInstance("i1", func(rw http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/wait" {
 			close(entered)
 			<-r.Context().Done()
@@ -319,13 +319,13 @@ func TestWhatTheCallerCancelsSaysNothing(t *testing.T) {
 	if _, _, err := w.do("GET", ""); err != nil {
 		t.Error(err)
 	}
-	w.reported(map[string]string{"i1": "1/0/0"})
+	w.wantOutcomes(map[string]string{"i1": "1/0/0"})
 }
 
-func TestADeadlineThatPassesIsAFailure(t *testing.T) {
-	w := newWorld(t)
+func TestOutcome_ExceededDeadlineIsFailure(t *testing.T) {
+	w := newFixture(t)
 	release := make(chan struct{})
-	w.instance("i1", func(http.ResponseWriter, *http.Request) { <-release })
+	w.addInstance("i1", func(http.ResponseWriter, *http.Request) { <-release })
 	defer close(release)
 	w.publish()
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -337,24 +337,24 @@ func TestADeadlineThatPassesIsAFailure(t *testing.T) {
 	if _, _, err := w.send(req); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("got %v", err)
 	}
-	w.reported(map[string]string{"i1": "0/1/0"})
+	w.wantOutcomes(map[string]string{"i1": "0/1/0"})
 }
 
-func TestAnAttemptThatHangsIsGivenUpAndTheRequestGoesElsewhere(t *testing.T) {
-	w := newWorld(t, httpresolver.AttemptTimeout(100*time.Millisecond))
+func TestRetry_AfterAttemptTimeout(t *testing.T) {
+	w := newFixture(t, httpresolver.AttemptTimeout(100*time.Millisecond))
 	release := make(chan struct{})
 	var hanging atomic.Int32
-	w.instance("hangs", func(http.ResponseWriter, *http.Request) { hanging.Add(1); <-release })
+	w.addInstance("hangs", func(http.ResponseWriter, *http.Request) { hanging.Add(1); <-release })
 	defer close(release)
-	w.instance("i1", func(rw http.ResponseWriter, r *http.Request) {
+	w.addInstance("i1", func(rw http.ResponseWriter, r *http.Request) {
 		rw.WriteHeader(http.StatusOK)
 		_ = http.NewResponseController(rw).Flush()
-		time.Sleep(200 * time.Millisecond) // a body may take longer
+		time.Sleep(200 * time.Millisecond) // the timeout does not apply to the body
 		echo(rw, r)
 	})
 	w.publish()
 	// On a slow machine the healthy instance can time out too, so look for one successful retry.
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); {
 		before := hanging.Load()
 		code, body, err := w.do("GET", "")
 		if hanging.Load() > before && err == nil && code == 200 && strings.HasPrefix(body, "GET payments") {
@@ -364,13 +364,13 @@ func TestAnAttemptThatHangsIsGivenUpAndTheRequestGoesElsewhere(t *testing.T) {
 	t.Fatal("no request was retried successfully after a hung attempt")
 }
 
-func TestAPortReusedByAnotherInstanceIsStaleRetriedAndNobodyIsCharged(t *testing.T) {
-	w := newWorld(t)
-	w.instance("old", func(rw http.ResponseWriter, _ *http.Request) {
+func TestStaleAddress_IsRetriedAndNotReported(t *testing.T) {
+	w := newFixture(t)
+	w.addInstance("old", func(rw http.ResponseWriter, _ *http.Request) {
 		rw.Header().Set(httpresolver.InstanceHeader, "somebody-else")
 		fmt.Fprint(rw, "not yours")
 	})
-	w.instance("i1", func(rw http.ResponseWriter, r *http.Request) {
+	w.addInstance("i1", func(rw http.ResponseWriter, r *http.Request) {
 		rw.Header().Set(httpresolver.InstanceHeader, "i1")
 		echo(rw, r)
 	})
@@ -380,12 +380,12 @@ func TestAPortReusedByAnotherInstanceIsStaleRetriedAndNobodyIsCharged(t *testing
 			t.Fatalf("got %d %q: %v", code, body, err)
 		}
 	}
-	w.reported(map[string]string{"i1": "20/0/0"})
+	w.wantOutcomes(map[string]string{"i1": "20/0/0"})
 }
 
-func TestWhatIsNotIdempotentAndReachedAnotherInstanceIsAnError(t *testing.T) {
-	w := newWorld(t)
-	w.instance("old", func(rw http.ResponseWriter, _ *http.Request) {
+func TestStaleAddress_FailsNonIdempotentRequest(t *testing.T) {
+	w := newFixture(t)
+	w.addInstance("old", func(rw http.ResponseWriter, _ *http.Request) {
 		rw.Header().Set(httpresolver.InstanceHeader, "somebody-else")
 	})
 	w.publish()
@@ -399,8 +399,8 @@ func TestTransport_AcceptsSuccessorInSameSlot(t *testing.T) {
 		"01JBBBBBBBBBBBBB0123456789": nil,
 		"01JBBBBBBBBBBBBB9876543210": httpresolver.ErrStale,
 	} {
-		w := newWorld(t)
-		w.instance("01JAAAAAAAAAAAAA0123456789", func(rw http.ResponseWriter, _ *http.Request) {
+		w := newFixture(t)
+		w.addInstance("01JAAAAAAAAAAAAA0123456789", func(rw http.ResponseWriter, _ *http.Request) {
 			rw.Header().Set(httpresolver.InstanceHeader, responder)
 		})
 		w.publish()
@@ -411,8 +411,8 @@ func TestTransport_AcceptsSuccessorInSameSlot(t *testing.T) {
 }
 
 func TestLatency_ExcludesResponseBody(t *testing.T) {
-	w := newWorld(t)
-	w.instance("i1", echo)
+	w := newFixture(t)
+	w.addInstance("i1", echo)
 	w.publish()
 	start := time.Now()
 	resp, err := w.client.Post("http://payments/", "text/plain", strings.NewReader("x"))
@@ -422,9 +422,9 @@ func TestLatency_ExcludesResponseBody(t *testing.T) {
 	limit := 2*time.Since(start) + time.Millisecond // allows for the bucket width
 	time.Sleep(2 * limit)
 	resp.Body.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if err := w.plane.AwaitOutcomes(ctx, func(got map[string]resolvertest.Outcomes) bool {
+	if err := w.server.AwaitOutcomes(ctx, func(got map[string]resolvertest.Outcomes) bool {
 		o := got["i1"]
 		return o.MaxLatency > 0 && o.MaxLatency < limit && o.Busy > limit
 	}); err != nil {

@@ -9,10 +9,10 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver/resolvertest"
 )
 
-func TestAResolversStateIsInItsMetrics(t *testing.T) {
-	plane := resolvertest.New(t)
-	plane.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"), resolvertest.Endpoint("i2", "127.0.0.1:2"))
-	r := plane.Open(t, "payments", "nobody-knows-it")
+func TestCollector_ExportsResolverStatus(t *testing.T) {
+	server := resolvertest.New(t)
+	server.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:1"), resolvertest.Endpoint("i2", "127.0.0.1:2"))
+	r := server.Open(t, "payments", "unknown")
 	if err := r.Await(t.Context(), "payments"); err != nil {
 		t.Fatal(err)
 	}
@@ -35,11 +35,11 @@ func TestAResolversStateIsInItsMetrics(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]float64{
-		"fairlead_resolver_connected": 1, "fairlead_resolver_endpoints payments": 2, "fairlead_resolver_endpoints nobody-knows-it": 0,
+		"fairlead_resolver_connected": 1, "fairlead_resolver_endpoints payments": 2, "fairlead_resolver_endpoints unknown": 0,
 		"fairlead_resolver_view_epoch payments": 1, "fairlead_resolver_panics_total": 0,
 	} {
-		if v, there := got[name]; !there || v != want {
-			t.Errorf("%s is %v (%v), want %v", name, v, there, want)
+		if v, ok := got[name]; !ok || v != want {
+			t.Errorf("%s = %v (present: %v), want %v", name, v, ok, want)
 		}
 	}
 }

@@ -601,7 +601,9 @@ type MergedPart struct {
 	Compared uint32 `protobuf:"varint,7,opt,name=compared,proto3" json:"compared,omitempty"`
 	Expected uint64 `protobuf:"varint,8,opt,name=expected,proto3" json:"expected,omitempty"`
 	// The identities that reported the most failures; at most 8.
-	Sources       []*FailureSource `protobuf:"bytes,9,rep,name=sources,proto3" json:"sources,omitempty"`
+	Sources []*FailureSource `protobuf:"bytes,9,rep,name=sources,proto3" json:"sources,omitempty"`
+	// The failures in which the client gave up on an unresponsive instance.
+	Unanswered    uint32 `protobuf:"varint,10,opt,name=unanswered,proto3" json:"unanswered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -697,6 +699,13 @@ func (x *MergedPart) GetSources() []*FailureSource {
 		return x.Sources
 	}
 	return nil
+}
+
+func (x *MergedPart) GetUnanswered() uint32 {
+	if x != nil {
+		return x.Unanswered
+	}
+	return 0
 }
 
 // MergedGroup aggregates a service's outcomes from the callers of one zone or revision.
@@ -1587,7 +1596,7 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\aresults\x18\x02 \x01(\x04R\aresults\x12\x16\n" +
 	"\x06failed\x18\x03 \x01(\x04R\x06failed\x12\x1a\n" +
 	"\bcompared\x18\x04 \x01(\x04R\bcompared\x12\x1a\n" +
-	"\bexpected\x18\x05 \x01(\x04R\bexpected\"\xb2\x02\n" +
+	"\bexpected\x18\x05 \x01(\x04R\bexpected\"\xd2\x02\n" +
 	"\n" +
 	"MergedPart\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\rR\x06caller\x12\x0e\n" +
@@ -1598,7 +1607,11 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x11refused_reporters\x18\x06 \x01(\x06R\x10refusedReporters\x12\x1a\n" +
 	"\bcompared\x18\a \x01(\rR\bcompared\x12\x1a\n" +
 	"\bexpected\x18\b \x01(\x04R\bexpected\x124\n" +
-	"\asources\x18\t \x03(\v2\x1a.fairlead.v1.FailureSourceR\asources\"\xc5\x01\n" +
+	"\asources\x18\t \x03(\v2\x1a.fairlead.v1.FailureSourceR\asources\x12\x1e\n" +
+	"\n" +
+	"unanswered\x18\n" +
+	" \x01(\rR\n" +
+	"unanswered\"\xc5\x01\n" +
 	"\vMergedGroup\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\bR\brevision\x12\x16\n" +

@@ -9,8 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// BenchmarkMayPick is one look at who may still pick an instance, of so many
-// subscribers of its service, all behind or none: the server's lock is held.
+// BenchmarkMayPick measures StaleCallers, which holds a lock, with 60,000 subscribers that are all
+// stale or all current.
 func BenchmarkMayPick(b *testing.B) {
 	for _, behind := range []bool{false, true} {
 		b.Run(fmt.Sprintf("behind=%v", behind), func(b *testing.B) {

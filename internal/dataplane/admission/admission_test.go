@@ -11,8 +11,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 )
 
-func TestARegionAdmitsFivePercentAndNeverFewerThanFifty(t *testing.T) {
-	for _, c := range []struct{ population, doors, want int }{
+func TestShare_IsFivePercentWithFloor(t *testing.T) {
+	for _, c := range []struct{ population, servers, want int }{
 		{0, 1, 50},
 		{3, 1, 50},
 		{1000, 1, 50},
@@ -24,28 +24,28 @@ func TestARegionAdmitsFivePercentAndNeverFewerThanFifty(t *testing.T) {
 		{60_000, 4, 750},
 		{60_000, 10_000, 1},
 	} {
-		if got := admission.Floor(50).Share(c.population, c.doors); got != c.want {
-			t.Errorf("of %d at %d doors each admits %d, want %d", c.population, c.doors, got, c.want)
+		if got := admission.Floor(50).Share(c.population, c.servers); got != c.want {
+			t.Errorf("Share(%d, %d) = %d, want %d", c.population, c.servers, got, c.want)
 		}
 	}
 }
 
-func TestASmallInstallationIsBackAtOnce(t *testing.T) {
+func TestAdmit_SmallClusterIsAdmittedImmediately(t *testing.T) {
 	g := admission.New(admission.Floor(50).Share(3, 1))
 	for i := range 50 {
 		if ok, retry := g.Admit(time.Second, admission.LowPriority); !ok {
-			t.Fatalf("subscriber %d is told to wait %s", i, retry)
+			t.Fatalf("subscriber %d was deferred by %s", i, retry)
 		}
 	}
 	if ok, retry := g.Admit(time.Second, admission.LowPriority); ok || retry <= 0 || retry > admission.Window {
-		t.Errorf("the 51st: %v, %s", ok, retry)
+		t.Errorf("51st Admit = %v, %s; want a retry within one window", ok, retry)
 	}
 }
 
-func TestWhoHoldsNothingGoesFirst(t *testing.T) {
+func TestAdmit_HighPriorityGoesFirst(t *testing.T) {
 	g := admission.New(1000)
 	now := time.Minute
-	for range 5000 { // all who hold views come first
+	for range 5000 { // low-priority clients arrive first
 		g.Admit(now, admission.LowPriority)
 	}
 	waited := time.Duration(0)
@@ -55,15 +55,15 @@ func TestWhoHoldsNothingGoesFirst(t *testing.T) {
 			waited = max(waited, retry)
 		}
 		if !ok && i < 800-120 {
-			t.Fatalf("the %d. of those who hold nothing waits %s", i, retry)
+			t.Fatalf("high-priority client %d was deferred by %s", i, retry)
 		}
 	}
 	if waited > 0 {
-		t.Errorf("of 500 who hold nothing some wait %s", waited)
+		t.Errorf("high-priority clients waited up to %s, want 0", waited)
 	}
 }
 
-func TestWhoClaimsToHoldNothingKeepsNobodyOutForEver(t *testing.T) {
+func TestAdmit_LowPriorityIsNotStarved(t *testing.T) {
 	g := admission.New(100)
 	in, due := 0, time.Duration(0)
 	for now := time.Duration(0); now < time.Minute; now += time.Millisecond {
@@ -76,15 +76,14 @@ func TestWhoClaimsToHoldNothingKeepsNobodyOutForEver(t *testing.T) {
 			in++
 		}
 	}
-	if in < 90 { // a fifth of 100 in each of six windows, but for what is lost between
-		t.Errorf("%d of the rest were admitted in a minute", in)
+	if in < 90 { // 20% of 100 in each of six windows, less some slack
+		t.Errorf("%d low-priority clients admitted in a minute, want at least 90", in)
 	}
 }
 
-// The most in any window, the time that the last was admitted, and how often
-// one was refused at most, when so many come within a second and then when they
-// are told to.
-func storm(t *testing.T, population, limit int, jitter func() time.Duration) (most int, last time.Duration, refused int) {
+// storm simulates clients that arrive together and honor retry delays. It returns the peak admissions
+// per window, the time of the last admission and the most rejections of one client.
+func storm(t *testing.T, population, limit int, jitter func() time.Duration) (peak int, last time.Duration, rejected int) {
 	t.Helper()
 	g := admission.New(limit)
 	q := make(arrivals, population)
@@ -101,8 +100,8 @@ func storm(t *testing.T, population, limit int, jitter func() time.Duration) (mo
 			heap.Pop(&q)
 			continue
 		}
-		a.refused++
-		refused = max(refused, a.refused)
+		a.rejected++
+		rejected = max(rejected, a.rejected)
 		a.at += retry + jitter()
 		q[0] = a
 		heap.Fix(&q, 0)
@@ -112,14 +111,14 @@ func storm(t *testing.T, population, limit int, jitter func() time.Duration) (mo
 		for j := i; j >= 0 && at[i]-at[j] < admission.Window && n <= limit; j-- {
 			n++
 		}
-		most = max(most, n)
+		peak = max(peak, n)
 	}
-	return most, at[len(at)-1], refused
+	return peak, at[len(at)-1], rejected
 }
 
 type arrival struct {
-	at      time.Duration
-	refused int
+	at       time.Duration
+	rejected int
 }
 
 type arrivals []arrival
@@ -134,26 +133,26 @@ func (q *arrivals) Pop() any {
 	return last
 }
 
-func TestAPopulationIsBackAsFastAsItsLimitAllows(t *testing.T) {
+func TestAdmit_PopulationReturnsAtTheLimitRate(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, population := range []int{1000, 2000, 60_000} {
 		limit := admission.Floor(50).Limit(population)
-		most, last, refused := storm(t, population, limit, func() time.Duration { return time.Duration(r.Float64() * float64(time.Second)) })
+		peak, last, rejected := storm(t, population, limit, func() time.Duration { return time.Duration(r.Float64() * float64(time.Second)) })
 		need := admission.Window * time.Duration(population) / time.Duration(limit)
-		t.Logf("%d: %d in a window, the last after %s of %s, refused %d times at most", population, most, last, need, refused)
-		if most > limit {
-			t.Errorf("of %d, %d are admitted in a window, more than %d", population, most, limit)
+		t.Logf("population %d: peak %d per window, finished after %s (ideal %s), at most %d rejections", population, peak, last, need, rejected)
+		if peak > limit {
+			t.Errorf("population %d: %d admitted in a window, want at most %d", population, peak, limit)
 		}
 		if last > need*11/10 {
-			t.Errorf("of %d the last is back after %s; the limit explains %s", population, last, need)
+			t.Errorf("population %d: finished after %s, want about %s", population, last, need)
 		}
-		if refused > 4 {
-			t.Errorf("of %d somebody is refused %d times", population, refused)
+		if rejected > 4 {
+			t.Errorf("population %d: a client was rejected %d times, want at most 4", population, rejected)
 		}
 	}
 }
 
-func TestNeverMoreThanTheLimitInAnyWindow(t *testing.T) {
+func TestAdmit_NeverExceedsLimitInAnyWindow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		limit := rapid.IntRange(1, 60).Draw(t, "limit")
 		g := admission.New(limit)
@@ -164,7 +163,7 @@ func TestNeverMoreThanTheLimitInAnyWindow(t *testing.T) {
 			c := admission.Class(rapid.IntRange(0, 1).Draw(t, "class"))
 			ok, retry := g.Admit(now, c)
 			if ok != (retry == 0) || retry < 0 || retry > 5*time.Minute {
-				t.Fatalf("admitted %v and told to wait %s", ok, retry)
+				t.Fatalf("Admit = %v with invalid retry delay %s", ok, retry)
 			}
 			if ok {
 				at = append(at, now)
@@ -172,13 +171,13 @@ func TestNeverMoreThanTheLimitInAnyWindow(t *testing.T) {
 		}
 		for i := range at {
 			if i >= limit && at[i]-at[i-limit] < admission.Window {
-				t.Fatalf("%d within %s", limit+1, at[i]-at[i-limit])
+				t.Fatalf("%d admitted within %s", limit+1, at[i]-at[i-limit])
 			}
 		}
 	})
 }
 
-func TestALimitThatFallsIsKeptFromThenOn(t *testing.T) {
+func TestAdmit_EnforcesLoweredLimit(t *testing.T) {
 	g := admission.New(100)
 	for range 100 {
 		g.Admit(0, admission.HighPriority)
@@ -194,11 +193,11 @@ func TestALimitThatFallsIsKeptFromThenOn(t *testing.T) {
 		}
 	}
 	if in != 10 {
-		t.Errorf("%d are admitted after it", in)
+		t.Errorf("%d admitted in the next window, want 10", in)
 	}
 }
 
-func TestThePopulationIsTheMostOfTheLastHourAndIsRememberedOverARestart(t *testing.T) {
+func TestPopulation_IsHourlyPeakAndSurvivesRestart(t *testing.T) {
 	var p admission.Population
 	p.Observe(0, 500)
 	p.Observe(59*time.Minute, 20)
@@ -218,7 +217,7 @@ func TestThePopulationIsTheMostOfTheLastHourAndIsRememberedOverARestart(t *testi
 	}
 	p.Observe(5*time.Hour, 3)
 	if p.Size() != 3 {
-		t.Errorf("when nobody came back: %d", p.Size())
+		t.Errorf("size after the restored peak expired = %d, want 3", p.Size())
 	}
 }
 

@@ -146,7 +146,7 @@ func (a *Agent) resolve(ctx context.Context, workload, name string, wait time.Du
 		r, err = a.cfg.Resolver.Resolve(name)
 	}
 	if err != nil {
-		return r, a.noViewError(name, err)
+		return r, a.noViewError(name)
 	}
 	switch {
 	case r.RejectReason != "" && !r.LimitExceeded:
@@ -179,7 +179,7 @@ func (a *Agent) authorize(workload, name string, allowed []string) error {
 }
 
 // noViewError explains why a service has no view.
-func (a *Agent) noViewError(name string, err error) error {
+func (a *Agent) noViewError(name string) error {
 	s := a.cfg.Resolver.Status()
 	for _, v := range s.Services {
 		switch {
@@ -191,7 +191,7 @@ func (a *Agent) noViewError(name string, err error) error {
 		}
 	}
 	if !s.Connected {
-		return errcode.New(errcode.Unavailable, "retry, or run `fairlead resolve "+name+"` to query the control plane directly", "no cached view of %s, and the control plane is unreachable: %w", name, err)
+		return errcode.New(errcode.Unavailable, "retry, or run `fairlead resolve "+name+"` to query the control plane directly", "no cached view of %s, and the control plane is unreachable", name)
 	}
-	return errcode.New(errcode.Unavailable, "check the service name, then retry or set wait=1s", "no cached view of %s yet: %w", name, err)
+	return errcode.New(errcode.Unavailable, "check the service name, then retry or set wait=1s", "no cached view of %s yet", name)
 }

@@ -25,22 +25,22 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// local is an agent on a socket and a port of this machine.
-type local struct {
+// fixture is an agent that listens on a Unix socket and a loopback port.
+type fixture struct {
 	t            *testing.T
 	socket, port *http.Client
-	address      string // of the port
+	address      string // TCP address
 	changed      func() <-chan struct{}
-	end          func()
+	stop         func()
 }
 
-// start runs an agent whose state is in dir, until end or the test's end.
-func start(t *testing.T, p *resolvertest.Server, dir string, cfg agent.Config) *local {
+// start runs an agent with its state in dir until it is stopped or the test finishes.
+func start(t *testing.T, p *resolvertest.Server, dir string, cfg agent.Config) *fixture {
 	t.Helper()
-	return startBy(t, p.Config(dir), cfg)
+	return startWithResolver(t, p.Config(dir), cfg)
 }
 
-func startBy(t *testing.T, rc resolver.Config, cfg agent.Config) *local {
+func startWithResolver(t *testing.T, rc resolver.Config, cfg agent.Config) *fixture {
 	t.Helper()
 	rc.InitialFetchTimeout = -1
 	r, err := resolver.Open(t.Context(), rc)
@@ -71,9 +71,9 @@ func startBy(t *testing.T, rc resolver.Config, cfg agent.Config) *local {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", path)
 	}
-	l := &local{t: t, address: tcp.Addr().String(), changed: r.Changed, socket: &http.Client{Transport: &http.Transport{DialContext: dial}}, port: &http.Client{Transport: &http.Transport{}}}
+	l := &fixture{t: t, address: tcp.Addr().String(), changed: r.Changed, socket: &http.Client{Transport: &http.Transport{DialContext: dial}}, port: &http.Client{Transport: &http.Transport{}}}
 	once := false
-	l.end = func() {
+	l.stop = func() {
 		if once {
 			return
 		}
@@ -89,19 +89,19 @@ func startBy(t *testing.T, rc resolver.Config, cfg agent.Config) *local {
 			t.Error(err)
 		}
 	}
-	t.Cleanup(l.end)
+	t.Cleanup(l.stop)
 	return l
 }
 
-// answer is a status and what the body says.
-type answer struct {
+// response is an HTTP status and a decoded JSON body.
+type response struct {
 	status int
 	body   map[string]any
 }
 
-func (a answer) text(key string) string { return fmt.Sprint(a.body[key]) }
+func (a response) text(key string) string { return fmt.Sprint(a.body[key]) }
 
-func (l *local) ask(c *http.Client, method, url, token, body string) answer {
+func (l *fixture) do(c *http.Client, method, url, token, body string) response {
 	l.t.Helper()
 	req, err := http.NewRequestWithContext(l.t.Context(), method, url, strings.NewReader(body))
 	if err != nil {
@@ -119,25 +119,25 @@ func (l *local) ask(c *http.Client, method, url, token, body string) answer {
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	a := answer{status: resp.StatusCode}
+	a := response{status: resp.StatusCode}
 	if err := json.Unmarshal(raw, &a.body); err != nil {
 		l.t.Fatalf("%s: %v", raw, err)
 	}
 	return a
 }
 
-func (l *local) get(path string) answer {
+func (l *fixture) get(path string) response {
 	l.t.Helper()
-	return l.ask(l.socket, http.MethodGet, "http://agent"+path, "", "")
+	return l.do(l.socket, http.MethodGet, "http://agent"+path, "", "")
 }
 
-func (l *local) by(token, path string) answer {
+func (l *fixture) getWithToken(token, path string) response {
 	l.t.Helper()
-	return l.ask(l.port, http.MethodGet, "http://"+l.address+path, token, "")
+	return l.do(l.port, http.MethodGet, "http://"+l.address+path, token, "")
 }
 
-// waits asks until it is answered with 200: views come by a stream.
-func (l *local) waits(path string) answer {
+// awaitOK repeats a request until it returns 200, since views arrive asynchronously.
+func (l *fixture) awaitOK(path string) response {
 	l.t.Helper()
 	a := l.get(path + "?wait=1s")
 	for end := time.Now().Add(20 * time.Second); a.status != http.StatusOK && time.Now().Before(end); {
@@ -149,38 +149,38 @@ func (l *local) waits(path string) answer {
 	return a
 }
 
-func (l *local) tell(outcomes string) answer {
+func (l *fixture) report(outcomes string) response {
 	l.t.Helper()
-	return l.ask(l.socket, http.MethodPost, "http://agent/v1/outcomes", "", `{"outcomes":[`+outcomes+`]}`)
+	return l.do(l.socket, http.MethodPost, "http://agent/v1/outcomes", "", `{"outcomes":[`+outcomes+`]}`)
 }
 
-func TestAnAgentThatIsRestartedDuringTheOutageAnswersFromDiskBeforeAnyConnection(t *testing.T) {
+func TestAgent_ServesFromDiskAfterRestartInOutage(t *testing.T) {
 	p := resolvertest.New(t)
 	p.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:9"))
 	dir := t.TempDir()
 	first := start(t, p, dir, agent.Config{})
-	if e := first.waits("/v1/pick/payments").body["endpoint"].(map[string]any); e["instance"] != "i1" || e["address"] != "127.0.0.1:9" {
+	if e := first.awaitOK("/v1/pick/payments").body["endpoint"].(map[string]any); e["instance"] != "i1" || e["address"] != "127.0.0.1:9" {
 		t.Fatalf("picked %v", e)
 	}
-	awaitKept(t, dir)
-	first.end()
+	awaitPersisted(t, dir)
+	first.stop()
 	p.Stop()
-	again := start(t, p, dir, agent.Config{})
-	a := again.get("/v1/pick/payments")
+	restarted := start(t, p, dir, agent.Config{})
+	a := restarted.get("/v1/pick/payments")
 	if a.status != http.StatusOK || a.body["endpoint"].(map[string]any)["instance"] != "i1" {
 		t.Errorf("after a restart in the outage: %v", a)
 	}
-	r := again.get("/v1/resolve/payments")
+	r := restarted.get("/v1/resolve/payments")
 	if r.status != http.StatusOK || r.text("source") != "disk" || r.text("connected") != "false" {
-		t.Errorf("it says %v", r)
+		t.Errorf("resolve = %v, want a view from disk while disconnected", r)
 	}
-	if s := again.get("/v1/status"); s.text("connected") != "false" || len(s.body["views"].([]any)) != 1 {
-		t.Errorf("its status is %v", s)
+	if s := restarted.get("/v1/status"); s.text("connected") != "false" || len(s.body["views"].([]any)) != 1 {
+		t.Errorf("status = %v, want disconnected with one view", s)
 	}
 }
 
-// awaitKept waits until the view is on disk, of which there is no signal here.
-func awaitKept(t *testing.T, dir string) {
+// awaitPersisted polls until the payments view is on disk.
+func awaitPersisted(t *testing.T, dir string) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		found, err := filepath.Glob(filepath.Join(dir, "fairlead", "views", "*"))
@@ -194,21 +194,21 @@ func awaitKept(t *testing.T, dir string) {
 	t.Fatal("the view is not on disk")
 }
 
-func TestTheFirstRequestForAServiceWaitsAtMostASecondAndOnlyWhereItIsAskedTo(t *testing.T) {
+func TestAgent_WaitsForViewOnlyOnRequest(t *testing.T) {
 	p := resolvertest.New(t)
 	l := start(t, p, t.TempDir(), agent.Config{})
-	took := func(path string) (time.Duration, answer) {
-		began := time.Now()
+	took := func(path string) (time.Duration, response) {
+		startTime := time.Now()
 		a := l.get(path)
-		return time.Since(began), a
+		return time.Since(startTime), a
 	}
 	waited, a := took("/v1/pick/nowhere?wait=1h")
 	if a.status != http.StatusServiceUnavailable || waited < time.Second {
 		t.Errorf("waited %s: %v", waited, a)
 	}
-	for _, path := range []string{"/v1/pick/nobody", "/v1/resolve/nobody", "/v1/pick/nowhere"} {
+	for _, path := range []string{"/v1/pick/unknown", "/v1/resolve/unknown", "/v1/pick/nowhere"} {
 		at, a := took(path)
-		if a.status != http.StatusServiceUnavailable || !strings.Contains(a.text("error"), "no view of ") || a.text("code") != "unavailable" {
+		if a.status != http.StatusServiceUnavailable || !strings.Contains(a.text("error"), "no cached view of ") || a.text("code") != "unavailable" {
 			t.Errorf("%s: %v", path, a)
 		}
 		// A request that waits always takes a full second, so one faster response is proof.
@@ -220,79 +220,79 @@ func TestTheFirstRequestForAServiceWaitsAtMostASecondAndOnlyWhereItIsAskedTo(t *
 		}
 	}
 	p.Set("late", resolvertest.Endpoint("i1", "127.0.0.1:9"))
-	if a := l.waits("/v1/pick/late"); a.status != http.StatusOK {
-		t.Errorf("with a view to come: %v", a)
+	if a := l.awaitOK("/v1/pick/late"); a.status != http.StatusOK {
+		t.Errorf("pick after publishing = %v, want 200", a)
 	}
 }
 
-func TestACallerOfAnAgentCannotResolvePickOrReportWhatThePolicyForbids(t *testing.T) {
+func TestAgent_EnforcesCallerPolicy(t *testing.T) {
 	p := resolvertest.New(t)
 	only := func(allowed ...string) {
 		p.Publish(view.Service{Name: "payments", Endpoints: []view.Endpoint{resolvertest.Endpoint("i1", "127.0.0.1:9")}, Attributes: view.Attributes{Callers: allowed}})
 	}
 	only()
 	l := start(t, p, t.TempDir(), agent.Config{Tokens: map[string]string{"token-of-the-web": "web", "token-of-the-job": "job"}})
-	l.waits("/v1/resolve/payments")
-	pick := l.by("token-of-the-job", "/v1/pick/payments").text("pick")
-	// The plane of this test knows the agent as a caller, whom the list lets hold the view.
+	l.awaitOK("/v1/resolve/payments")
+	pick := l.getWithToken("token-of-the-job", "/v1/pick/payments").text("pick")
+	// The test server identifies the agent as a caller, so caller/* lets it receive the view.
 	only("caller/*", "agent/m1/web")
-	refused := func() answer { return l.by("token-of-the-job", "/v1/pick/payments") }
-	for end := time.Now().Add(20 * time.Second); refused().status == http.StatusOK && time.Now().Before(end); {
+	pickAsJob := func() response { return l.getWithToken("token-of-the-job", "/v1/pick/payments") }
+	for end := time.Now().Add(20 * time.Second); pickAsJob().status == http.StatusOK && time.Now().Before(end); {
 		time.Sleep(5 * time.Millisecond)
 	}
 	for _, path := range []string{"/v1/pick/payments", "/v1/resolve/payments"} {
-		if a := l.by("token-of-the-job", path); a.status != http.StatusForbidden || !strings.Contains(a.text("error"), "payments does not allow agent/m1/job") {
-			t.Errorf("%s by one who is not allowed: %v", path, a)
+		if a := l.getWithToken("token-of-the-job", path); a.status != http.StatusForbidden || !strings.Contains(a.text("error"), "payments does not allow agent/m1/job") {
+			t.Errorf("%s as a denied workload = %v, want 403", path, a)
 		}
-		if a := l.by("token-of-the-web", path); a.status != http.StatusOK {
-			t.Errorf("%s by one who is: %v", path, a)
+		if a := l.getWithToken("token-of-the-web", path); a.status != http.StatusOK {
+			t.Errorf("%s as an allowed workload = %v, want 200", path, a)
 		}
 	}
-	a := l.ask(l.port, http.MethodPost, "http://"+l.address+"/v1/outcomes", "token-of-the-job", `{"outcomes":[{"pick":"`+pick+`","outcome":"failed"}]}`)
+	a := l.do(l.port, http.MethodPost, "http://"+l.address+"/v1/outcomes", "token-of-the-job", `{"outcomes":[{"pick":"`+pick+`","outcome":"failed"}]}`)
 	if a.text("accepted") != "0" || a.text("discarded") != "1" {
-		t.Errorf("a report by one who is not allowed: %v", a)
+		t.Errorf("report from a denied workload = %v, want it discarded", a)
 	}
-	if s := l.get("/v1/status"); s.text("refused") == "0" {
-		t.Errorf("refusals are not counted: %v", s)
+	if s := l.get("/v1/status"); s.body["denied"] == nil || s.text("denied") == "0" {
+		t.Errorf("denials are not counted: %v", s)
 	}
 }
 
-func TestCallersAreToldApartByTheirUserOrTheirToken(t *testing.T) {
+func TestAgent_IdentifiesWorkloadByUIDOrToken(t *testing.T) {
 	p := resolvertest.New(t)
 	me := uint32(os.Getuid())
 	l := start(t, p, t.TempDir(), agent.Config{Workloads: map[uint32]string{me: "mine"}, Tokens: map[string]string{"token-of-the-web": "web"}})
 	if s := l.get("/v1/status"); s.text("workload") != "mine" {
-		t.Errorf("by the socket it is %v", s)
+		t.Errorf("status over the socket = %v, want workload mine", s)
 	}
-	if s := l.by("token-of-the-web", "/v1/status"); s.text("workload") != "web" {
-		t.Errorf("by its token it is %v", s)
+	if s := l.getWithToken("token-of-the-web", "/v1/status"); s.text("workload") != "web" {
+		t.Errorf("status with a token = %v, want workload web", s)
 	}
 	for _, token := range []string{"", "token-of-the-we", "token-of-the-webs"} {
-		if a := l.by(token, "/v1/status"); a.status != http.StatusUnauthorized {
+		if a := l.getWithToken(token, "/v1/status"); a.status != http.StatusUnauthorized {
 			t.Errorf("with the token %q: %v", token, a)
 		}
 	}
 	if s := start(t, p, t.TempDir(), agent.Config{}).get("/v1/status"); s.text("workload") != fmt.Sprint("uid-", me) {
-		t.Errorf("where none is named it is %v", s)
+		t.Errorf("status without configured workloads = %v, want a uid- name", s)
 	}
 	a := start(t, p, t.TempDir(), agent.Config{Workloads: map[uint32]string{me + 1: "other"}}).get("/v1/status")
 	if a.status != http.StatusUnauthorized || !strings.Contains(a.text("hint"), fmt.Sprint("--workload NAME=", me)) {
-		t.Errorf("of a user who is none: %v", a)
+		t.Errorf("status as an unknown user = %v, want 401 with a hint", a)
 	}
 }
 
-func TestOutcomesReachThePlaneAndThoseOfAnothersPicksDoNot(t *testing.T) {
+func TestAgent_AcceptsOutcomesOnlyForOwnPicks(t *testing.T) {
 	p := resolvertest.New(t)
 	p.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:9"))
 	l := start(t, p, t.TempDir(), agent.Config{Tokens: map[string]string{"token-of-the-web": "web"}})
-	l.waits("/v1/resolve/payments")
-	owned, theirs := l.get("/v1/pick/payments").text("pick"), l.by("token-of-the-web", "/v1/pick/payments").text("pick")
-	a := l.tell(`{"pick":"` + owned + `","outcome":"good","bytes":"100","latency":"0.008s","busy":"2s"},{"pick":"` + theirs + `","outcome":"failed"},{"pick":"x","outcome":"failed"}`)
+	l.awaitOK("/v1/resolve/payments")
+	owned, theirs := l.get("/v1/pick/payments").text("pick"), l.getWithToken("token-of-the-web", "/v1/pick/payments").text("pick")
+	a := l.report(`{"pick":"` + owned + `","outcome":"good","bytes":"100","latency":"0.008s","busy":"2s"},{"pick":"` + theirs + `","outcome":"failed"},{"pick":"x","outcome":"failed"}`)
 	if a.text("accepted") != "1" || a.text("discarded") != "2" {
-		t.Errorf("told: %v", a)
+		t.Errorf("report = %v, want 1 accepted and 2 discarded", a)
 	}
-	if a := l.tell(`{"pick":"` + owned + `","outcome":"failed"}`); a.text("discarded") != "1" {
-		t.Errorf("told twice: %v", a)
+	if a := l.report(`{"pick":"` + owned + `","outcome":"failed"}`); a.text("discarded") != "1" {
+		t.Errorf("duplicate report = %v, want it discarded", a)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -304,47 +304,47 @@ func TestOutcomesReachThePlaneAndThoseOfAnothersPicksDoNot(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeMeantIsRefusedWithWhatToSay(t *testing.T) {
+func TestAgent_RejectsInvalidRequestsWithHint(t *testing.T) {
 	p := resolvertest.New(t)
 	p.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:9"))
 	l := start(t, p, t.TempDir(), agent.Config{})
-	l.waits("/v1/resolve/payments")
-	for path, says := range map[string]string{
+	l.awaitOK("/v1/resolve/payments")
+	for path, want := range map[string]string{
 		"/v1/pick/payments?wait=soon":      "a duration such as 500ms",
-		"/v1/pick/payments?waits=1s":       `no parameter "waits"`,
+		"/v1/pick/payments?waits=1s":       `unknown query parameter "waits"`,
 		"/v1/pick/payments?verified=maybe": "verified=prefer",
 		"/v1/pick/payments?retry=perhaps":  "retry=true",
 		"/v1/pick/Not_A_Name":              "Not_A_Name",
 	} {
-		if a := l.get(path); a.status != http.StatusBadRequest || !strings.Contains(a.text("error")+a.text("hint"), says) {
+		if a := l.get(path); a.status != http.StatusBadRequest || !strings.Contains(a.text("error")+a.text("hint"), want) {
 			t.Errorf("%s: %v", path, a)
 		}
 	}
 	pick := l.get("/v1/pick/payments").text("pick")
-	if a := l.tell(`{"pick":"` + pick + `","outcome":"good"},{"pick":"x","outcome":"fine"}`); a.status != http.StatusBadRequest || !strings.Contains(a.text("error"), `outcome 2 is "fine"`) {
-		t.Errorf("an outcome that there is not: %v", a)
+	if a := l.report(`{"pick":"` + pick + `","outcome":"good"},{"pick":"x","outcome":"fine"}`); a.status != http.StatusBadRequest || !strings.Contains(a.text("error"), `outcome 2 has invalid value "fine"`) {
+		t.Errorf("report with an invalid outcome = %v, want 400", a)
 	}
-	if a := l.tell(`{"pick":"` + pick + `","outcome":"good"}`); a.text("accepted") != "1" {
-		t.Errorf("a report that was refused took a part: %v", a)
+	if a := l.report(`{"pick":"` + pick + `","outcome":"good"}`); a.text("accepted") != "1" {
+		t.Errorf("the rejected report was partly applied: %v", a)
 	}
-	if a := l.get("/v1/pick/payments?exclude=i1"); a.status != http.StatusServiceUnavailable || !strings.Contains(a.text("error"), "no endpoint is as asked for") {
+	if a := l.get("/v1/pick/payments?exclude=i1"); a.status != http.StatusServiceUnavailable || !strings.Contains(a.text("error"), resolver.ErrNoMatch.Error()) {
 		t.Errorf("with all excluded: %v", a)
 	}
 }
 
-func TestNamesThatNobodyServesDoNotPileUp(t *testing.T) {
+func TestAgent_LimitsUnresolvedSubscriptions(t *testing.T) {
 	p := resolvertest.New(t)
 	p.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:9"))
 	l := start(t, p, t.TempDir(), agent.Config{})
-	l.waits("/v1/resolve/payments")
+	l.awaitOK("/v1/resolve/payments")
 	for i := range 300 {
-		l.get(fmt.Sprint("/v1/resolve/nobody-", i))
+		l.get(fmt.Sprint("/v1/resolve/unknown-", i))
 	}
-	views := map[string]bool{} // :: service
+	views := map[string]bool{} // keyed by service
 	for _, v := range l.get("/v1/status").body["views"].([]any) {
 		views[v.(map[string]any)["service"].(string)] = true
 	}
-	if len(views) > 210 || !views["payments"] || !views["nobody-299"] || views["nobody-0"] {
-		t.Errorf("%d are subscribed to: %v", len(views), slices.Sorted(maps.Keys(views)))
+	if len(views) > 210 || !views["payments"] || !views["unknown-299"] || views["unknown-0"] {
+		t.Errorf("unexpected set of %d subscriptions: %v", len(views), slices.Sorted(maps.Keys(views)))
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-func TestAPickWhoseEndNobodyTellsIsGivenUp(t *testing.T) {
+func TestPickTable_ExpiresUnfinishedPicks(t *testing.T) {
 	now := time.Unix(0, 0)
 	p := newPickTable(func() time.Time { return now })
 	early := p.add("web", "payments", resolver.Pick{})
@@ -16,29 +16,29 @@ func TestAPickWhoseEndNobodyTellsIsGivenUp(t *testing.T) {
 	now = now.Add(time.Second)
 	p.expire()
 	if _, ok := p.take("web", early); ok {
-		t.Error("one counts as in flight after two minutes")
+		t.Error("the pick is still open after its TTL")
 	}
 	if _, ok := p.take("job", late); ok {
-		t.Error("one was taken by another workload")
+		t.Error("another workload completed the pick")
 	}
 	if _, ok := p.take("web", late); !ok || p.len() != 0 {
-		t.Errorf("the other is gone too, or %d are left", p.len())
+		t.Errorf("the unexpired pick is missing, or others remain (%d open)", p.len())
 	}
 }
 
-func TestAWorkloadThatNeverTellsTakesNoPicksFromOthers(t *testing.T) {
+func TestPickTable_OverflowSparesOtherWorkloads(t *testing.T) {
 	p := newPickTable(time.Now)
 	first := p.add("web", "payments", resolver.Pick{})
 	for range maxOpenPicks + 10 {
 		p.add("job", "payments", resolver.Pick{})
 	}
 	if p.len() != maxOpenPicks {
-		t.Errorf("%d are open", p.len())
+		t.Errorf("%d open picks, want maxOpenPicks", p.len())
 	}
 	if _, ok := p.take("web", first); !ok {
-		t.Error("another's pick gave way")
+		t.Error("another workload's pick was evicted")
 	}
 	if p.dropAll(); p.len() != 0 || len(p.byWorkload) != 0 {
-		t.Errorf("%d are left of %d workloads", p.len(), len(p.byWorkload))
+		t.Errorf("%d picks of %d workloads remain, want none", p.len(), len(p.byWorkload))
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func TestAPickOfAnAgentByATagIsOfTheRevisionsThatItNames(t *testing.T) {
+func TestAgent_PicksByTag(t *testing.T) {
 	p := resolvertest.New(t)
 	v := view.Service{Name: "payments", Attributes: view.Attributes{Tags: []view.Tag{{Name: "canary", Revisions: []string{"new"}}}}}
 	for i, revision := range []string{"old", "old", "new"} {
@@ -20,14 +20,14 @@ func TestAPickOfAnAgentByATagIsOfTheRevisionsThatItNames(t *testing.T) {
 	}
 	p.Publish(v)
 	l := start(t, p, t.TempDir(), agent.Config{})
-	l.waits("/v1/resolve/payments")
+	l.awaitOK("/v1/resolve/payments")
 	for range 20 {
 		a := l.get("/v1/pick/payments?tag=canary")
 		if e, _ := a.body["endpoint"].(map[string]any); a.status != http.StatusOK || e["instance"] != "i2" {
-			t.Fatalf("by the tag it is answered %v", a)
+			t.Fatalf("pick by tag = %v, want i2", a)
 		}
 	}
 	if a := l.get("/v1/pick/payments?tag=nightly"); a.status != http.StatusServiceUnavailable {
-		t.Errorf("by a tag that there is not it is answered %v", a)
+		t.Errorf("pick by unknown tag = %v, want 503", a)
 	}
 }

@@ -12,10 +12,9 @@ import (
 	"testing"
 )
 
-// plain is a backend of little cost: it answers every request of a connection
-// with the same bytes, so that what is measured is what stands before it.
-func plain(c net.Conn) {
-	answer := []byte("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nDate: Mon, 02 Jan 2006 15:04:05 GMT\r\nContent-Length: 13\r\n\r\nhello, world\n")
+// staticBackend sends a fixed response at minimal cost, so that benchmarks measure the proxy.
+func staticBackend(c net.Conn) {
+	response := []byte("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nDate: Mon, 02 Jan 2006 15:04:05 GMT\r\nContent-Length: 13\r\n\r\nhello, world\n")
 	br := bufio.NewReader(c)
 	for {
 		for {
@@ -27,16 +26,16 @@ func plain(c net.Conn) {
 				break
 			}
 		}
-		if _, err := c.Write(answer); err != nil {
+		if _, err := c.Write(response); err != nil {
 			return
 		}
 	}
 }
 
-// load sends b.N requests over so many connections, as cheaply as it can.
+// load sends b.N requests over conns connections with minimal overhead.
 func load(b *testing.B, addr, host string, conns int) {
 	b.Helper()
-	ask := []byte("GET /hello HTTP/1.1\r\nHost: " + host + "\r\nUser-Agent: bench\r\nAccept: */*\r\n\r\n")
+	request := []byte("GET /hello HTTP/1.1\r\nHost: " + host + "\r\nUser-Agent: bench\r\nAccept: */*\r\n\r\n")
 	var wg sync.WaitGroup
 	b.ResetTimer()
 	for i := range conns {
@@ -53,13 +52,13 @@ func load(b *testing.B, addr, host string, conns int) {
 			defer c.Close()
 			br := bufio.NewReader(c)
 			for range n {
-				if _, err := c.Write(ask); err != nil {
+				if _, err := c.Write(request); err != nil {
 					b.Error(err)
 					return
 				}
 				resp, err := readFast(br)
 				if err != nil || resp != 200 {
-					b.Errorf("answered %d, %v", resp, err)
+					b.Errorf("response = %d, %v", resp, err)
 					return
 				}
 			}
@@ -70,7 +69,7 @@ func load(b *testing.B, addr, host string, conns int) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "req/s")
 }
 
-// readFast reads an answer of 13 bytes.
+// readFast reads a response with a 13-byte body.
 func readFast(br *bufio.Reader) (status int, err error) {
 	for i := 0; ; i++ {
 		line, err := br.ReadSlice('\n')
@@ -92,9 +91,9 @@ var benchConns = []int{1, 32, 256}
 func BenchmarkGateway(b *testing.B) {
 	for _, n := range benchConns {
 		b.Run(fmt.Sprintf("conns=%d", n), func(b *testing.B) {
-			r := newRig(b)
+			r := newFixture(b)
 			h := r.host("h1")
-			h.offer(instance{ID: "hello-a", Service: "hello", Revision: "hello-00001", Address: r.raw(plain)}, 300)
+			h.offer(instance{ID: "hello-a", Service: "hello", Revision: "hello-00001", Address: r.rawBackend(staticBackend)}, 300)
 			r.tables.publish(1, route("hello", 1))
 			h.synced()
 			b.ReportAllocs()
@@ -106,8 +105,8 @@ func BenchmarkGateway(b *testing.B) {
 func BenchmarkReverseProxy(b *testing.B) {
 	for _, n := range benchConns {
 		b.Run(fmt.Sprintf("conns=%d", n), func(b *testing.B) {
-			r := newRig(b)
-			to := &url.URL{Scheme: "http", Host: r.raw(plain)}
+			r := newFixture(b)
+			to := &url.URL{Scheme: "http", Host: r.rawBackend(staticBackend)}
 			transport := &http.Transport{MaxIdleConnsPerHost: 512}
 			defer transport.CloseIdleConnections()
 			proxy := &httputil.ReverseProxy{

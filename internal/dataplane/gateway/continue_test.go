@@ -33,8 +33,8 @@ func TestExpectContinue_BodyIsSentOnce(t *testing.T) {
 		{name: "late after early hints", body: smuggled, early: hints, late: proceed},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			r := newRig(t)
-			r.one(1, func(c net.Conn) {
+			r := newFixture(t)
+			r.serveRaw(1, func(c net.Conn) {
 				br := bufio.NewReader(c)
 				for {
 					q, err := http.ReadRequest(br)

@@ -23,11 +23,11 @@ func TestErrorResponse_DetailsOnlyForLocalClients(t *testing.T) {
 		{name: "loopback listener behind a proxy", listen: "127.0.0.1:0", header: "X-Forwarded-For"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			r := newRig(t, func(c *gateway.Config) { c.Public = tc.listen })
+			r := newFixture(t, func(c *gateway.Config) { c.Public = tc.listen })
 			r.url = fmt.Sprintf("http://127.0.0.1:%d", r.g.PublicAddr().(*net.TCPAddr).Port)
 			h := r.host("h1")
 			for name, reply := range map[string]string{"secret-bad": "secret\r\n\r\n", "secret-eof": ""} {
-				address := r.raw(func(c net.Conn) {
+				address := r.rawBackend(func(c net.Conn) {
 					if _, err := http.ReadRequest(bufio.NewReader(c)); err == nil {
 						fmt.Fprint(c, reply)
 					}

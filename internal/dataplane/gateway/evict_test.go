@@ -6,13 +6,13 @@ import (
 )
 
 func TestEvictHost_StopsRoutingToItsInstances(t *testing.T) {
-	r := newRig(t)
-	r.serve("hello", 1, &lone{})
+	r := newFixture(t)
+	r.serve("hello", 1, &concurrencyTracker{})
 	if _, body := r.get("hello.localhost", "/"); body != "ok" {
 		t.Fatalf("before eviction: %q", body)
 	}
-	r.leases(0)
+	r.awaitPermits(0)
 	r.g.EvictHost(r.g.ConnectedHosts()[0])
-	r.later(t.Context(), r.request(http.MethodGet, "hello.localhost", "/", nil))
-	r.waiting(1)
+	r.doAsync(t.Context(), r.request(http.MethodGet, "hello.localhost", "/", nil))
+	r.awaitQueued(1)
 }

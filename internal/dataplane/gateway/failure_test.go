@@ -26,7 +26,7 @@ func readRequest(br *bufio.Reader) (*http.Request, error) {
 	return q, err
 }
 
-// dropper takes a request and closes without an answer.
+// dropper reads a request and closes the connection without responding.
 func dropper(seen *atomic.Int32) func(net.Conn) {
 	return func(c net.Conn) {
 		if _, err := readRequest(bufio.NewReader(c)); err == nil {
@@ -35,11 +35,11 @@ func dropper(seen *atomic.Int32) func(net.Conn) {
 	}
 }
 
-// pair offers an instance that fails by f, chosen first, and a good one.
-func (r *rig) pair(f func(net.Conn), change ...func(*routetable.Route)) *fakeHost {
+// serveWithFallback offers instance a, which runs f and is picked first, and a healthy instance b.
+func (r *fixture) serveWithFallback(f func(net.Conn), change ...func(*routetable.Route)) *fakeHost {
 	r.t.Helper()
 	h := r.host("h1")
-	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: r.raw(f)}, 5)
+	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: r.rawBackend(f)}, 5)
 	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		b, _ := io.ReadAll(q.Body)
 		fmt.Fprintf(w, "b got %d bytes", len(b))
@@ -53,7 +53,7 @@ func (r *rig) pair(f func(net.Conn), change ...func(*routetable.Route)) *fakeHos
 	return h
 }
 
-func TestADeadInstancesIdempotentRequestsAreSentAgainAndOthersAreTold502(t *testing.T) {
+func TestRetry_OnlyIdempotentRequests(t *testing.T) {
 	for _, c := range []struct {
 		method string
 		body   int
@@ -68,56 +68,56 @@ func TestADeadInstancesIdempotentRequestsAreSentAgainAndOthersAreTold502(t *test
 		{"PATCH", 0, false},
 	} {
 		t.Run(fmt.Sprintf("%s with %d bytes", c.method, c.body), func(t *testing.T) {
-			r := newRig(t)
+			r := newFixture(t)
 			var seen atomic.Int32
-			r.pair(dropper(&seen))
+			r.serveWithFallback(dropper(&seen))
 			resp, body := r.do(r.request(c.method, "hello.localhost", "/", strings.NewReader(strings.Repeat("x", c.body))))
 			if n := seen.Load(); n != 1 {
 				t.Errorf("the failing instance saw %d requests", n)
 			}
 			if c.again {
 				if want := fmt.Sprintf("b got %d bytes", c.body); resp.StatusCode != 200 || body != want {
-					t.Errorf("answered %d %q, want %q", resp.StatusCode, body, want)
+					t.Errorf("response = %d %q, want %q", resp.StatusCode, body, want)
 				}
 				if n := r.metric("fairlead_gateway_retries_total"); n != 1 {
-					t.Errorf("%v resends are counted", n)
+					t.Errorf("retries = %v, want 1", n)
 				}
 			} else {
-				wantAnswer(t, resp, body, 502, "instance-failed", "service hello, group hello-00001, revision hello-00001: instance a", "may have been executed")
+				wantResponse(t, resp, body, 502, "instance-failed", "service hello, group hello-00001, revision hello-00001: instance a", "may have been processed")
 			}
-			r.leases(0)
+			r.awaitPermits(0)
 		})
 	}
 }
 
-func TestAServiceMayDeclareAllItsMethodsIdempotent(t *testing.T) {
-	r := newRig(t)
+func TestRetry_AllMethodsIfServiceIsIdempotent(t *testing.T) {
+	r := newFixture(t)
 	var seen atomic.Int32
-	r.pair(dropper(&seen), func(ro *routetable.Route) { ro.Limits.Idempotent = true })
+	r.serveWithFallback(dropper(&seen), func(ro *routetable.Route) { ro.Limits.Idempotent = true })
 	resp, body := r.do(r.request("POST", "hello.localhost", "/", strings.NewReader("0123456789")))
 	if resp.StatusCode != 200 || body != "b got 10 bytes" {
-		t.Errorf("answered %d %q", resp.StatusCode, body)
+		t.Errorf("response = %d %q", resp.StatusCode, body)
 	}
 }
 
-func TestARequestIsSentAgainTwiceAtMost(t *testing.T) {
-	r := newRig(t)
+func TestRetry_AtMostTwice(t *testing.T) {
+	r := newFixture(t)
 	var seen atomic.Int32
 	h := r.host("h1")
 	for _, id := range []string{"a", "b", "c", "d"} {
-		h.offer(instance{ID: id, Service: "hello", Revision: "hello-00001", Address: r.raw(dropper(&seen))}, 1)
+		h.offer(instance{ID: id, Service: "hello", Revision: "hello-00001", Address: r.rawBackend(dropper(&seen))}, 1)
 	}
 	r.tables.publish(1, route("hello", 1))
 	h.synced()
 	resp, body := r.get("hello.localhost", "/")
-	wantAnswer(t, resp, body, 502, "instance-failed", "and so did others before it")
+	wantResponse(t, resp, body, 502, "instance-failed", "earlier attempts also failed")
 	if n := seen.Load(); n != 3 {
 		t.Errorf("the request was sent %d times", n)
 	}
 }
 
-func TestARequestOutlivesAnyNumberOfInstancesThatDiedAtOnce(t *testing.T) {
-	r := newRig(t)
+func TestRetry_RefusedConnectionsDoNotCount(t *testing.T) {
+	r := newFixture(t)
 	h := r.host("h1")
 	for i := range 20 {
 		h.offer(instance{ID: fmt.Sprintf("dead%d", i), Service: "hello", Revision: "hello-00001", Address: porttest.Refusing(t).Address()}, 100)
@@ -130,49 +130,49 @@ func TestARequestOutlivesAnyNumberOfInstancesThatDiedAtOnce(t *testing.T) {
 		answered <- fmt.Sprint(resp.StatusCode, " ", body)
 	}()
 	h.await("all refusals", func() bool { return len(h.refused) == 20 })
-	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(answerWith("b"))}, 1)
+	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(respondWith("b"))}, 1)
 	if a := <-answered; a != "200 b" {
-		t.Errorf("answered %s", a)
+		t.Errorf("response = %s", a)
 	}
 }
 
-func TestARequestOfWhichNothingWasSentIsNotSpentOnInstancesThatCannotBeReached(t *testing.T) {
-	r := newRig(t)
+func TestRetry_UnreachableInstancesDoNotCount(t *testing.T) {
+	r := newFixture(t)
 	h := r.host("h1")
-	for i := range 6 { // a group address, to which nothing connects
+	for i := range 6 { // TCP cannot connect to a multicast address
 		h.offer(instance{ID: fmt.Sprintf("away%d", i), Service: "hello", Revision: "hello-00001", Address: "224.0.0.1:9"}, 1)
 	}
-	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(answerWith("b"))}, 1)
+	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(respondWith("b"))}, 1)
 	r.tables.publish(1, route("hello", 1))
 	h.synced()
 	for range 10 {
 		if resp, body := r.do(r.request("POST", "hello.localhost", "/", strings.NewReader("x"))); resp.StatusCode != 200 || body != "b" {
-			t.Fatalf("answered %d %q", resp.StatusCode, body)
+			t.Fatalf("response = %d %q", resp.StatusCode, body)
 		}
 	}
 }
 
-func TestARefusedConnectionEndsTheInstanceAndNoRequest(t *testing.T) {
-	r := newRig(t)
+func TestRefusedConnection_SuspendsInstance(t *testing.T) {
+	r := newFixture(t)
 	dead := porttest.Refusing(t)
 	addr := dead.Address()
 	h := r.host("h1")
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: addr}, 5)
-	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(answerWith("b"))}, 1)
+	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(respondWith("b"))}, 1)
 	r.tables.publish(1, route("hello", 1))
 	h.synced()
 	for range 10 {
 		resp, body := r.do(r.request("POST", "hello.localhost", "/", strings.NewReader("x")))
 		if resp.StatusCode != 200 || body != "b" {
-			t.Fatalf("answered %d %q", resp.StatusCode, body)
+			t.Fatalf("response = %d %q", resp.StatusCode, body)
 		}
 	}
 	h.await("the refusal", func() bool { return h.refused["a"] == 5 })
 	if n := r.metric("fairlead_gateway_credits"); n != 1 {
-		t.Errorf("%v credits are left, want those of b", n)
+		t.Errorf("credits = %v, want 1", n)
 	}
-	// Offered again, it is used again.
-	s := &http.Server{Handler: answerWith("a")}
+	// A new offer returns the instance to rotation.
+	s := &http.Server{Handler: respondWith("a")}
 	go s.Serve(dead.Listen(t))
 	defer s.Close()
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: addr}, 5)
@@ -183,13 +183,12 @@ func TestARefusedConnectionEndsTheInstanceAndNoRequest(t *testing.T) {
 	})
 }
 
-// A connection that its server has closed is found out before anything is
-// written to it, so that not even a POST is lost.
-func TestAConnectionClosedWhileIdleIsNotUsed(t *testing.T) {
-	r := newRig(t)
+// The gateway detects a closed connection before writing to it, so even a POST succeeds.
+func TestPool_SkipsClosedIdleConnection(t *testing.T) {
+	r := newFixture(t)
 	closed := make(chan struct{}, 1)
 	var conns atomic.Int32
-	r.pair(func(c net.Conn) {
+	r.serveWithFallback(func(c net.Conn) {
 		conns.Add(1)
 		if _, err := readRequest(bufio.NewReader(c)); err != nil {
 			return
@@ -201,7 +200,7 @@ func TestAConnectionClosedWhileIdleIsNotUsed(t *testing.T) {
 	for range 50 {
 		resp, body := r.do(r.request("POST", "hello.localhost", "/", strings.NewReader("x")))
 		if resp.StatusCode != 200 {
-			t.Fatalf("answered %d %q", resp.StatusCode, body)
+			t.Fatalf("response = %d %q", resp.StatusCode, body)
 		}
 		if body == "a" {
 			<-closed
@@ -212,10 +211,10 @@ func TestAConnectionClosedWhileIdleIsNotUsed(t *testing.T) {
 	}
 }
 
-func TestConnectionsAreReused(t *testing.T) {
-	r := newRig(t)
+func TestPool_ReusesConnections(t *testing.T) {
+	r := newFixture(t)
 	var conns atomic.Int32
-	r.pair(func(c net.Conn) {
+	r.serveWithFallback(func(c net.Conn) {
 		conns.Add(1)
 		br := bufio.NewReader(c)
 		for {
@@ -251,7 +250,7 @@ func TestConnectionsAreReused(t *testing.T) {
 	} {
 		resp, _ := r.do(r.request(c.method, "hello.localhost", c.path, strings.NewReader(c.body)))
 		if resp.StatusCode >= 400 {
-			t.Errorf("%s %s was answered %d", c.method, c.path, resp.StatusCode)
+			t.Errorf("%s %s: response = %d", c.method, c.path, resp.StatusCode)
 		}
 	}
 	if n := conns.Load(); n != 1 {
@@ -259,81 +258,80 @@ func TestConnectionsAreReused(t *testing.T) {
 	}
 }
 
-func TestWhatIsNotHTTPIsAnswered502(t *testing.T) {
-	for name, answer := range map[string]string{
-		"another protocol":   "SSH-2.0-OpenSSH_9.2\r\n",
-		"two lengths":        "HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nab",
-		"a bad length":       "HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n",
-		"an unknown coding":  "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n",
-		"a header as big":    "HTTP/1.1 200 OK\r\nX: " + strings.Repeat("x", 300_000) + "\r\n\r\n",
-		"an endless status":  "HTTP/1.1 200 " + strings.Repeat("x", 10_000) + "\r\n\r\n",
-		"an unasked upgrade": "HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\nConnection: Upgrade\r\n\r\n",
+func TestResponse_MalformedReturns502(t *testing.T) {
+	for name, response := range map[string]string{
+		"another protocol":      "SSH-2.0-OpenSSH_9.2\r\n",
+		"two lengths":           "HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nab",
+		"a bad length":          "HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n",
+		"an unknown coding":     "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n",
+		"oversized header":      "HTTP/1.1 200 OK\r\nX: " + strings.Repeat("x", 300_000) + "\r\n\r\n",
+		"oversized status line": "HTTP/1.1 200 " + strings.Repeat("x", 10_000) + "\r\n\r\n",
+		"unsolicited upgrade":   "HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\nConnection: Upgrade\r\n\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t)
-			r.pair(func(c net.Conn) {
+			r := newFixture(t)
+			r.serveWithFallback(func(c net.Conn) {
 				if _, err := readRequest(bufio.NewReader(c)); err == nil {
-					_, _ = io.WriteString(c, answer)
+					_, _ = io.WriteString(c, response)
 				}
 			})
 			resp, body := r.get("hello.localhost", "/")
-			wantAnswer(t, resp, body, 502, "bad-response", "revision hello-00001")
-			r.leases(0)
+			wantResponse(t, resp, body, 502, "bad-response", "revision hello-00001")
+			r.awaitPermits(0)
 		})
 	}
 }
 
-// Half an answer is never taken for a whole one.
-func TestAnAnswerThatBreaksOffBreaksOffAtTheCaller(t *testing.T) {
-	for name, answer := range map[string]string{
+func TestResponse_TruncationReachesClient(t *testing.T) {
+	for name, response := range map[string]string{
 		"by length": "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhalf",
 		"chunked":   "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t)
-			r.pair(func(c net.Conn) {
+			r := newFixture(t)
+			r.serveWithFallback(func(c net.Conn) {
 				if _, err := readRequest(bufio.NewReader(c)); err == nil {
-					_, _ = io.WriteString(c, answer)
+					_, _ = io.WriteString(c, response)
 				}
 			})
 			resp, err := r.client.Do(r.request("GET", "hello.localhost", "/", nil))
 			if err != nil {
-				return // cut before the head was sent on: as good
+				return // aborting before the headers is also valid
 			}
 			defer resp.Body.Close()
 			b, err := io.ReadAll(resp.Body)
 			if err == nil {
-				t.Errorf("the caller took %q for the whole", b)
+				t.Errorf("read truncated body %q without an error", b)
 			}
-			r.leases(0)
+			r.awaitPermits(0)
 		})
 	}
 }
 
-func TestAnInstanceThatDiesCutsItsExchangesAndIsAcknowledged(t *testing.T) {
-	r := newRig(t)
+func TestInstanceExit_CancelsRequests(t *testing.T) {
+	r := newFixture(t)
 	g := newGate()
 	h := r.host("h1")
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: r.backend(g)}, 4)
 	r.tables.publish(1, route("hello", 1))
 	h.synced()
-	post := r.later(t.Context(), r.request("POST", "hello.localhost", "/post", strings.NewReader("x")))
-	get := r.later(t.Context(), r.request("GET", "hello.localhost", "/get", nil))
+	post := r.doAsync(t.Context(), r.request("POST", "hello.localhost", "/post", strings.NewReader("x")))
+	get := r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/get", nil))
 	<-g.in
 	<-g.in
-	h.gone("a")
-	h.await("the end", func() bool { return h.ended["a"] })
+	h.exited("a")
+	h.await("the exit acknowledgment", func() bool { return h.exitAcked["a"] })
 	if got := <-post; !strings.HasPrefix(got, "502 ") {
-		t.Errorf("the POST was answered %q", got)
+		t.Errorf("the POST: response = %q", got)
 	}
-	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(answerWith("b"))}, 1)
+	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(respondWith("b"))}, 1)
 	if got := <-get; got != "200 b" {
-		t.Errorf("the GET was answered %q", got)
+		t.Errorf("the GET: response = %q", got)
 	}
 }
 
-func TestARequestWithLengthAndChunksReachesTheInstanceInOneFraming(t *testing.T) {
-	r := newRig(t)
+func TestRequest_AmbiguousFramingIsNormalized(t *testing.T) {
+	r := newFixture(t)
 	heads := make(chan http.Header, 1)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		b, _ := io.ReadAll(q.Body)
@@ -354,17 +352,17 @@ func TestARequestWithLengthAndChunksReachesTheInstanceInOneFraming(t *testing.T)
 	case strings.HasPrefix(string(b), "HTTP/1.1 400"):
 	case strings.Contains(string(b), `"hello" -1 [chunked]`):
 	default:
-		t.Errorf("answered %q", b)
+		t.Errorf("response = %q", b)
 	}
 }
 
-func TestRequestHeadersAreBounded(t *testing.T) {
-	r := newRig(t)
-	r.serve("hello", 1, answerWith("ok"))
+func TestRequest_HeaderSizeIsLimited(t *testing.T) {
+	r := newFixture(t)
+	r.serve("hello", 1, respondWith("ok"))
 	q := r.request("GET", "hello.localhost", "/", nil)
 	q.Header.Set("X-Big", strings.Repeat("x", 50_000))
 	if resp, _ := r.do(q); resp.StatusCode != 200 {
-		t.Errorf("50 kB of headers were answered %d", resp.StatusCode)
+		t.Errorf("50 kB of headers: status = %d, want 200", resp.StatusCode)
 	}
 	q.Header.Set("X-Big", strings.Repeat("x", 100_000))
 	resp, err := r.client.Do(q)
@@ -373,16 +371,16 @@ func TestRequestHeadersAreBounded(t *testing.T) {
 		if !errors.As(err, &op) {
 			t.Fatal(err)
 		}
-		return // refused while it was still being sent
+		return // rejected while the client was still writing
 	}
 	resp.Body.Close()
 	if resp.StatusCode != 431 {
-		t.Errorf("100 kB of headers were answered %d", resp.StatusCode)
+		t.Errorf("100 kB of headers: status = %d, want 431", resp.StatusCode)
 	}
 }
 
-func TestHeadersOfOneHopStayThere(t *testing.T) {
-	r := newRig(t)
+func TestProxy_DropsHopByHopHeaders(t *testing.T) {
+	r := newFixture(t)
 	heads := make(chan http.Header, 1)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		heads <- q.Header.Clone()
@@ -406,20 +404,20 @@ func TestHeadersOfOneHopStayThere(t *testing.T) {
 		"X-Forwarded-For": "10.0.0.1, 127.0.0.1", "X-Forwarded-Proto": "https", "X-Request-Id": "mine",
 	} {
 		if got.Get(k) != want {
-			t.Errorf("the instance saw %s: %q, want %q", k, got.Get(k), want)
+			t.Errorf("request header %s = %q, want %q", k, got.Get(k), want)
 		}
 	}
 	for k, want := range map[string]string{
 		"X-Mine": "", "Keep-Alive": "", "X-Theirs": "2", "Date": "Mon, 02 Jan 2006 15:04:05 GMT", "X-Request-Id": "mine", "Content-Type": "",
 	} {
 		if resp.Header.Get(k) != want {
-			t.Errorf("the caller saw %s: %q, want %q", k, resp.Header.Get(k), want)
+			t.Errorf("response header %s = %q, want %q", k, resp.Header.Get(k), want)
 		}
 	}
 }
 
-func TestManyRequestsInFlightOnADeadInstanceAllEnd(t *testing.T) {
-	r := newRig(t)
+func TestInstanceExit_AllRequestsFinish(t *testing.T) {
+	r := newFixture(t)
 	g := newGate()
 	h := r.host("h1")
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: r.backend(g)}, 50)
@@ -430,23 +428,23 @@ func TestManyRequestsInFlightOnADeadInstanceAllEnd(t *testing.T) {
 	for i := range 50 {
 		q := r.request([]string{"GET", "POST"}[i%2], "hello.localhost", "/", nil)
 		wg.Go(func() {
-			switch got := <-r.later(t.Context(), q); {
+			switch got := <-r.doAsync(t.Context(), q); {
 			case got == "200 b":
 				ok.Add(1)
 			case strings.HasPrefix(got, "502"):
 				failed.Add(1)
 			default:
-				t.Errorf("answered %q", got)
+				t.Errorf("response = %q", got)
 			}
 		})
 	}
 	for range 50 {
 		<-g.in
 	}
-	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(answerWith("b"))}, 2)
-	h.gone("a")
+	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(respondWith("b"))}, 2)
+	h.exited("a")
 	wg.Wait()
 	if ok.Load() != 25 || failed.Load() != 25 {
-		t.Errorf("%d were sent again and %d told 502, want 25 and 25", ok.Load(), failed.Load())
+		t.Errorf("%d requests were retried and %d got 502, want 25 each", ok.Load(), failed.Load())
 	}
 }

@@ -25,7 +25,7 @@ func FuzzCleanHost(f *testing.F) {
 		}
 		if checkHost(h) == nil {
 			if cleanHost(h) != h || cleanHost(strings.ToUpper(h)+".:8080") != h {
-				t.Errorf("%q, clean as %q, does not stay so", s, h)
+				t.Errorf("cleanHost(%q) = %q is not stable", s, h)
 			}
 		}
 	})
@@ -46,13 +46,13 @@ func FuzzReadHead(f *testing.F) {
 			t.Errorf("status %d", h.status)
 		}
 		if fr, err := h.framing("GET"); err == nil && fr.chunked && h.header.Get("Content-Length") != "" {
-			t.Error("both chunked and of a length")
+			t.Error("chunked response kept its Content-Length")
 		}
 	})
 }
 
-// Whatever a host says, what is held of it stays in order.
-func FuzzPollMessages(f *testing.F) {
+// No sequence of host messages may corrupt the credit accounting.
+func FuzzCreditMessages(f *testing.F) {
 	add := func(ms ...*pb.ExchangeRequest) {
 		var b []byte
 		for _, m := range ms {
@@ -82,7 +82,7 @@ func FuzzPollMessages(f *testing.F) {
 			n := min(int(b[0]), len(b)-1)
 			m := &pb.ExchangeRequest{}
 			if proto.Unmarshal(b[1:1+n], m) == nil && !p.handle(h, box, m) {
-				t.Fatal("the stream is not the present one")
+				t.Fatal("the stream was treated as superseded")
 			}
 			b = b[1+n:]
 			for _, s := range g.router.queueStats() {

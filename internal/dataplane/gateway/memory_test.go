@@ -9,14 +9,14 @@ import (
 	"testing"
 )
 
-func TestAGibibyteBothWaysTakesConstantMemory(t *testing.T) {
+func TestStreaming_UsesConstantMemory(t *testing.T) {
 	for _, chunked := range []bool{false, true} {
 		size := int64(1 << 30)
 		if chunked {
-			size >>= 2 // as far as memory goes it shows as much, sooner
+			size >>= 2 // chunking is slower, and this size is enough to detect buffering
 		}
 		t.Run(fmt.Sprintf("chunked=%v", chunked), func(t *testing.T) {
-			r := newRig(t)
+			r := newFixture(t)
 			r.serve("hello", 2, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 				if q.Method == "PUT" {
 					n, err := io.Copy(io.Discard, q.Body)
@@ -26,10 +26,10 @@ func TestAGibibyteBothWaysTakesConstantMemory(t *testing.T) {
 				if !chunked {
 					w.Header().Set("Content-Length", fmt.Sprint(size))
 				}
-				io.Copy(w, io.LimitReader(anything{}, size))
+				io.Copy(w, io.LimitReader(endlessReader{}, size))
 			}))
 			peak := peakHeap()
-			q := r.request("PUT", "hello.localhost", "/", io.LimitReader(anything{}, size))
+			q := r.request("PUT", "hello.localhost", "/", io.LimitReader(endlessReader{}, size))
 			if !chunked {
 				q.ContentLength = size
 			}
@@ -42,7 +42,7 @@ func TestAGibibyteBothWaysTakesConstantMemory(t *testing.T) {
 			}
 			defer resp.Body.Close()
 			if n, err := io.Copy(io.Discard, resp.Body); n != size || err != nil {
-				t.Errorf("the caller got %d bytes, %v", n, err)
+				t.Errorf("the client got %d bytes, %v", n, err)
 			}
 			if p := peak(); p > 16<<20 {
 				t.Errorf("the heap grew by %d MiB", p>>20)

@@ -21,16 +21,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
-// witness is a control that adds up what is reported.
-type witness struct {
+// fakeIngest is an evidence server that sums the reported outcomes.
+type fakeIngest struct {
 	pb.UnimplementedEvidenceServiceServer
 	mu      sync.Mutex
 	numbers []uint64
-	sums    map[string]*pb.InstanceOutcomes // :: instance → sums
-	zones   map[string]bool                 // that were named
+	sums    map[string]*pb.InstanceOutcomes // keyed by instance ID
+	zones   map[string]bool                 // reporter zones
 }
 
-func (w *witness) ReportOutcomes(s pb.EvidenceService_ReportOutcomesServer) error {
+func (w *fakeIngest) ReportOutcomes(s pb.EvidenceService_ReportOutcomesServer) error {
 	for {
 		m, err := s.Recv()
 		if err != nil {
@@ -52,32 +52,31 @@ func (w *witness) ReportOutcomes(s pb.EvidenceService_ReportOutcomesServer) erro
 	}
 }
 
-// saw is ok, failed and refused of an instance.
-func (w *witness) saw(instance string) [3]uint32 {
+// counts returns an instance's OK, failed and refused totals.
+func (w *fakeIngest) counts(instance string) [3]uint32 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	x := w.sums[instance]
 	return [3]uint32{x.GetOk(), x.GetFailed(), x.GetRefused()}
 }
 
-// recordAbandoned is how many callers gave up on an instance that answered nobody.
-func (w *witness) gaveUp(instance string) uint32 {
+func (w *fakeIngest) unanswered(instance string) uint32 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.sums[instance].GetUnanswered()
 }
 
-// carried is how many bytes of an instance's calls were reported.
-func (w *witness) carried(instance string) uint64 {
+func (w *fakeIngest) byteCount(instance string) uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.sums[instance].GetBytes()
 }
 
-// reports has the gateway report to a witness, at an address of its own.
-func (r *rig) reports(control func(address string) string) *witness {
+// startReporting starts a fakeIngest and the gateway's reporter. control maps the server's address to
+// the one to dial, or to "" to simulate a disconnected control plane.
+func (r *fixture) startReporting(control func(address string) string) *fakeIngest {
 	r.t.Helper()
-	w := &witness{sums: map[string]*pb.InstanceOutcomes{}, zones: map[string]bool{}}
+	w := &fakeIngest{sums: map[string]*pb.InstanceOutcomes{}, zones: map[string]bool{}}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		r.t.Fatal(err)
@@ -106,11 +105,11 @@ func (r *rig) reports(control func(address string) string) *witness {
 	return w
 }
 
-func followed(address string) string { return address }
+func sameAddress(address string) string { return address }
 
-func TestTheOutcomeOfEachRequestIsReportedOfTheInstanceThatHadIt(t *testing.T) {
-	r := newRig(t)
-	w := r.reports(followed)
+func TestOutcomes_ReportedPerInstance(t *testing.T) {
+	r := newFixture(t)
+	w := r.startReporting(sameAddress)
 	r.serve("hello", 5, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		switch q.URL.Path {
 		case "/bad":
@@ -127,7 +126,7 @@ func TestTheOutcomeOfEachRequestIsReportedOfTheInstanceThatHadIt(t *testing.T) {
 			_ = resp
 		}
 	}
-	until(t, "the report of 7 good and 4 failed", func() bool { return w.saw("hello-a") == [3]uint32{7, 4, 0} })
+	until(t, "the report of 7 good and 4 failed", func() bool { return w.counts("hello-a") == [3]uint32{7, 4, 0} })
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	var timed uint64
@@ -138,32 +137,32 @@ func TestTheOutcomeOfEachRequestIsReportedOfTheInstanceThatHadIt(t *testing.T) {
 		t.Errorf("got %d latency samples for 7 successes, and busy time %d", timed, busy)
 	}
 	if !maps.Equal(w.zones, map[string]bool{"north": true}) {
-		t.Errorf("the gateway stands in the north, and its reports name %v", w.zones)
+		t.Errorf("reported zones = %v, want north", w.zones)
 	}
 }
 
-func TestTheBytesOfWhatWasAskedAndAnsweredAreReported(t *testing.T) {
-	r := newRig(t)
-	w := r.reports(followed)
-	const asked, answered = 30_000, 50_000
+func TestOutcomes_IncludeBytes(t *testing.T) {
+	r := newFixture(t)
+	w := r.startReporting(sameAddress)
+	const requestSize, responseSize = 30_000, 50_000
 	r.serve("hello", 5, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		_, _ = io.Copy(io.Discard, q.Body)
-		_, _ = w.Write(make([]byte, answered))
+		_, _ = w.Write(make([]byte, responseSize))
 	}))
-	for range 2 { // the second on the connection of the first
-		if resp, _ := r.do(r.request(http.MethodPost, "hello.localhost", "/", bytes.NewReader(make([]byte, asked)))); resp.StatusCode != http.StatusOK {
+	for range 2 { // the second request reuses the connection
+		if resp, _ := r.do(r.request(http.MethodPost, "hello.localhost", "/", bytes.NewReader(make([]byte, requestSize)))); resp.StatusCode != http.StatusOK {
 			t.Fatal(resp.Status)
 		}
 	}
-	until(t, "the report of both", func() bool { return w.saw("hello-a") == [3]uint32{2, 0, 0} })
-	if got := w.carried("hello-a"); got < 2*(asked+answered) || got > 2*(asked+answered)+4000 {
-		t.Errorf("%d bytes are reported, want %d and the heads", got, 2*(asked+answered))
+	until(t, "the report of both", func() bool { return w.counts("hello-a") == [3]uint32{2, 0, 0} })
+	if got := w.byteCount("hello-a"); got < 2*(requestSize+responseSize) || got > 2*(requestSize+responseSize)+4000 {
+		t.Errorf("reported bytes = %d, want %d plus headers", got, 2*(requestSize+responseSize))
 	}
 }
 
-func TestARefusedConnectionIsReportedAsSuch(t *testing.T) {
-	r := newRig(t)
-	w := r.reports(followed)
+func TestOutcomes_IncludeRefusedConnections(t *testing.T) {
+	r := newFixture(t)
+	w := r.startReporting(sameAddress)
 	address := porttest.Refusing(t).Address()
 	h := r.host("h1")
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: address}, 1)
@@ -172,19 +171,19 @@ func TestARefusedConnectionIsReportedAsSuch(t *testing.T) {
 	h.synced()
 	for range 3 {
 		if resp, _ := r.get("hello.localhost", "/"); resp.StatusCode != http.StatusOK {
-			t.Fatalf("answered %d", resp.StatusCode)
+			t.Fatalf("response = %d", resp.StatusCode)
 		}
 	}
-	until(t, "the refusal", func() bool { return w.saw("a") == [3]uint32{0, 1, 1} && w.saw("b") == [3]uint32{3, 0, 0} })
+	until(t, "the refusal", func() bool { return w.counts("a") == [3]uint32{0, 1, 1} && w.counts("b") == [3]uint32{3, 0, 0} })
 }
 
-func TestWhatTheCallerEndedIsNoOutcome(t *testing.T) {
-	r := newRig(t)
-	w := r.reports(followed)
-	begun := make(chan struct{}, 1)
+func TestOutcomes_ExcludeClientCancellation(t *testing.T) {
+	r := newFixture(t)
+	w := r.startReporting(sameAddress)
+	started := make(chan struct{}, 1)
 	r.serve("hello", 5, http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) {
 		if q.URL.Path == "/slow" {
-			begun <- struct{}{}
+			started <- struct{}{}
 			<-q.Context().Done()
 		}
 	}))
@@ -195,27 +194,27 @@ func TestWhatTheCallerEndedIsNoOutcome(t *testing.T) {
 	if _, err := c.Write([]byte("GET /slow HTTP/1.1\r\nHost: hello.localhost\r\n\r\n")); err != nil {
 		t.Fatal(err)
 	}
-	<-begun
+	<-started
 	if err := c.Close(); err != nil {
 		t.Fatal(err)
 	}
-	r.leases(0)
+	r.awaitPermits(0)
 	if resp, _ := r.get("hello.localhost", "/"); resp.StatusCode != http.StatusOK {
 		t.Fatal(resp.Status)
 	}
-	until(t, "the report of one good request", func() bool { return w.saw("hello-a") != [3]uint32{} })
-	if got := w.saw("hello-a"); got != [3]uint32{1, 0, 0} {
-		t.Errorf("reported are ok, failed, refused %v", got)
+	until(t, "the report of one good request", func() bool { return w.counts("hello-a") != [3]uint32{} })
+	if got := w.counts("hello-a"); got != [3]uint32{1, 0, 0} {
+		t.Errorf("[ok failed refused] = %v, want [1 0 0]", got)
 	}
 }
 
-func TestAControlThatTakesNoReportsDelaysNoRequestAndWhatIsDroppedIsCounted(t *testing.T) {
-	r := newRig(t)
-	deaf := r.raw(func(c net.Conn) { // it accepts, and says nothing
+func TestOutcomes_DroppedWhenServerStalls(t *testing.T) {
+	r := newFixture(t)
+	stalled := r.rawBackend(func(c net.Conn) { // accepts connections but never responds
 		_, _ = bufio.NewReader(c).ReadByte()
 		<-t.Context().Done()
 	})
-	r.reports(func(string) string { return deaf })
+	r.startReporting(func(string) string { return stalled })
 	r.serve("hello", 5, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	until(t, "dropped reports", func() bool {
 		if resp, _ := r.get("hello.localhost", "/"); resp.StatusCode != http.StatusOK {
@@ -225,8 +224,8 @@ func TestAControlThatTakesNoReportsDelaysNoRequestAndWhatIsDroppedIsCounted(t *t
 	})
 }
 
-func TestAnInstanceThatFailsIsSetAsideWhileNoControlIsHeard(t *testing.T) {
-	r := newRig(t)
+func TestOutliers_EjectedWhileDisconnected(t *testing.T) {
+	r := newFixture(t)
 	h := r.host("h1")
 	h.offer(instance{ID: "good", Service: "hello", Revision: "hello-00001", Address: r.backend(named("good"))}, 4)
 	h.offer(instance{ID: "bad", Service: "hello", Revision: "hello-00001", Address: r.backend(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -234,19 +233,19 @@ func TestAnInstanceThatFailsIsSetAsideWhileNoControlIsHeard(t *testing.T) {
 	}))}, 4)
 	r.tables.publish(1, route("hello", 1))
 	h.synced()
-	r.reports(func(string) string { return "" })
-	until(t, "the failing one is set aside", func() bool {
+	r.startReporting(func(string) string { return "" })
+	until(t, "the failing instance is ejected", func() bool {
 		r.get("hello.localhost", "/")
 		return r.metric("fairlead_gateway_ejections_total") == 1
 	})
-	if got := r.answers(20); got["good"] != 20 {
-		t.Errorf("answered by %v", got)
+	if got := r.countResponses(20); got["good"] != 20 {
+		t.Errorf("responses by instance = %v", got)
 	}
 }
 
-func TestAnAnswerThatItsInstanceCutsOffHalfWayHasFailedAndOneThatItsCallerCutsOffHasNot(t *testing.T) {
-	r := newRig(t)
-	w := r.reports(followed)
+func TestOutcomes_OnlyUpstreamTruncationFails(t *testing.T) {
+	r := newFixture(t)
+	w := r.startReporting(sameAddress)
 	const size = 8 << 20
 	r.serve("hello", 5, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		half := make([]byte, size/2)
@@ -270,11 +269,11 @@ func TestAnAnswerThatItsInstanceCutsOffHalfWayHasFailedAndOneThatItsCallerCutsOf
 			t.Fatal(err)
 		}
 		if _, err := io.Copy(io.Discard, resp.Body); err == nil {
-			t.Errorf("%s: half an answer was taken for a whole one", path)
+			t.Errorf("%s: read a truncated body without an error", path)
 		}
 		_ = resp.Body.Close()
 	}
-	until(t, "the report of both", func() bool { return w.saw("hello-a") == [3]uint32{0, 2, 0} })
+	until(t, "the report of both", func() bool { return w.counts("hello-a") == [3]uint32{0, 2, 0} })
 	c, err := net.Dial("tcp", r.g.PublicAddr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -288,12 +287,12 @@ func TestAnAnswerThatItsInstanceCutsOffHalfWayHasFailedAndOneThatItsCallerCutsOf
 	if err := c.Close(); err != nil {
 		t.Fatal(err)
 	}
-	r.leases(0)
+	r.awaitPermits(0)
 	if resp, _ := r.get("hello.localhost", "/"); resp.StatusCode != http.StatusOK {
 		t.Fatal(resp.Status)
 	}
-	until(t, "the report of a good request after it", func() bool { return w.saw("hello-a")[0] == 1 })
-	if got := w.saw("hello-a"); got != [3]uint32{1, 2, 0} {
-		t.Errorf("reported are ok, failed, refused %v", got)
+	until(t, "the report of a good request after it", func() bool { return w.counts("hello-a")[0] == 1 })
+	if got := w.counts("hello-a"); got != [3]uint32{1, 2, 0} {
+		t.Errorf("[ok failed refused] = %v, want [1 2 0]", got)
 	}
 }

@@ -12,20 +12,20 @@ import (
 	"time"
 )
 
-// gate is a backend that holds every request until it is let go.
+// gate is a backend that blocks each request until it can receive from open.
 type gate struct {
-	in   chan string // the path of each request that arrived
-	open chan struct{}
-	cut  chan string // the path of each request that was cancelled
+	in       chan string // the path of each request that arrived
+	open     chan struct{}
+	canceled chan string // the path of each request that was cancelled
 }
 
 func newGate() *gate {
-	return &gate{in: make(chan string, 100), open: make(chan struct{}), cut: make(chan string, 100)}
+	return &gate{in: make(chan string, 100), open: make(chan struct{}), canceled: make(chan string, 100)}
 }
 
 func (g *gate) ServeHTTP(w http.ResponseWriter, q *http.Request) {
 	if _, err := io.Copy(io.Discard, q.Body); err != nil {
-		g.cut <- q.URL.Path
+		g.canceled <- q.URL.Path
 		return
 	}
 	g.in <- q.URL.Path
@@ -33,12 +33,12 @@ func (g *gate) ServeHTTP(w http.ResponseWriter, q *http.Request) {
 	case <-g.open:
 		fmt.Fprint(w, "ok")
 	case <-q.Context().Done():
-		g.cut <- q.URL.Path
+		g.canceled <- q.URL.Path
 	}
 }
 
-// later sends a request from a goroutine of its own; the answer comes by the channel.
-func (r *rig) later(ctx context.Context, q *http.Request) <-chan string {
+// doAsync sends a request in the background. The channel receives the status and body, or the error.
+func (r *fixture) doAsync(ctx context.Context, q *http.Request) <-chan string {
 	out := make(chan string, 1)
 	go func() {
 		resp, err := r.client.Do(q.WithContext(ctx))
@@ -57,24 +57,24 @@ func (r *rig) later(ctx context.Context, q *http.Request) <-chan string {
 	return out
 }
 
-func TestACallerThatHangsUpLeavesTheQueueAndIsCancelledAtTheInstance(t *testing.T) {
-	r := newRig(t)
+func TestClientDisconnect_LeavesQueue(t *testing.T) {
+	r := newFixture(t)
 	g := newGate()
 	r.serve("hello", 1, g)
-	leased, hangUp := context.WithCancel(t.Context())
-	first := r.later(leased, r.request("GET", "hello.localhost", "/first", nil))
+	dispatched, hangUp := context.WithCancel(t.Context())
+	first := r.doAsync(dispatched, r.request("GET", "hello.localhost", "/first", nil))
 	<-g.in
 	queued, leave := context.WithCancel(t.Context())
-	second := r.later(queued, r.request("GET", "hello.localhost", "/second", nil))
-	r.waiting(1)
+	second := r.doAsync(queued, r.request("GET", "hello.localhost", "/second", nil))
+	r.awaitQueued(1)
 	leave()
 	<-second
-	r.waiting(0)
-	third := r.later(t.Context(), r.request("GET", "hello.localhost", "/third", nil))
-	r.waiting(1)
+	r.awaitQueued(0)
+	third := r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/third", nil))
+	r.awaitQueued(1)
 	hangUp()
 	<-first
-	if got := <-g.cut; got != "/first" {
+	if got := <-g.canceled; got != "/first" {
 		t.Errorf("%s was cancelled at the instance, want /first", got)
 	}
 	if got := <-g.in; got != "/third" {
@@ -82,18 +82,17 @@ func TestACallerThatHangsUpLeavesTheQueueAndIsCancelledAtTheInstance(t *testing.
 	}
 	close(g.open)
 	if got := <-third; got != "200 ok" {
-		t.Errorf("the third was answered %q", got)
+		t.Errorf("third response = %q, want 200 ok", got)
 	}
 }
 
-// The server notices nothing while a body is unread; the gateway looks itself.
-// (What cannot be noticed is a caller whose kernel still holds more than the
-// gateway's will take: its end has not been sent.)
-func TestACallerThatHangsUpAmidALargeBodyLeavesTheQueue(t *testing.T) {
+// net/http does not detect a disconnect while the body is unread, so the gateway polls the socket.
+// This works only if the client's FIN is not queued behind unsent data.
+func TestClientDisconnect_LeavesQueueDuringUpload(t *testing.T) {
 	for _, head := range []string{
 		"Content-Length: 10000000", "Transfer-Encoding: chunked", "Content-Length: 100000\r\nExpect: 100-continue",
 	} {
-		r := newRig(t)
+		r := newFixture(t)
 		r.serve("hello", 0, newGate())
 		c, err := net.Dial("tcp", r.g.PublicAddr().String())
 		if err != nil {
@@ -105,117 +104,117 @@ func TestACallerThatHangsUpAmidALargeBodyLeavesTheQueue(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		r.waiting(1)
+		r.awaitQueued(1)
 		c.Close()
-		r.waiting(0)
+		r.awaitQueued(0)
 	}
 }
 
-func TestAFullQueueIsAnswered503WithRetryAfter(t *testing.T) {
-	r := newRig(t)
+func TestQueue_FullReturns503(t *testing.T) {
+	r := newFixture(t)
 	g := newGate()
 	h := r.serve("hello", 1, g)
 	ro := route("hello", 1)
 	ro.Limits.MaxWaiting = 2
 	r.tables.publish(2, ro)
-	var answers []<-chan string
-	answers = append(answers, r.later(t.Context(), r.request("GET", "hello.localhost", "/", nil)))
+	var responses []<-chan string
+	responses = append(responses, r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/", nil)))
 	<-g.in
 	for range 2 {
-		answers = append(answers, r.later(t.Context(), r.request("GET", "hello.localhost", "/", nil)))
+		responses = append(responses, r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/", nil)))
 	}
-	r.waiting(2)
+	r.awaitQueued(2)
 	h.await("the demand", func() bool { return h.demand["hello-00001"] == 2 })
 	resp, body := r.get("hello.localhost", "/")
-	wantAnswer(t, resp, body, 503, "full", "service hello, group hello-00001")
+	wantResponse(t, resp, body, 503, "full", "service hello, group hello-00001")
 	if resp.Header.Get("Retry-After") != "1" {
 		t.Errorf("Retry-After is %q", resp.Header.Get("Retry-After"))
 	}
 	close(g.open)
-	for _, a := range answers {
+	for _, a := range responses {
 		if got := <-a; got != "200 ok" {
-			t.Errorf("one that waited was answered %q", got)
+			t.Errorf("queued request: response = %q", got)
 		}
 	}
-	h.await("the demand's end", func() bool { return h.demand["hello-00001"] == 0 })
+	h.await("zero demand", func() bool { return h.demand["hello-00001"] == 0 })
 }
 
-func TestAGroupThatNobodyPollsIsAnswered504AtTheDeadline(t *testing.T) {
-	r := newRig(t)
+func TestQueue_NoInstancesReturns504(t *testing.T) {
+	r := newFixture(t)
 	ro := route("hello", 1)
 	ro.Limits.FirstByte = 50 * time.Millisecond
 	r.tables.publish(1, ro)
-	began := time.Now()
+	start := time.Now()
 	resp, body := r.get("hello.localhost", "/")
-	wantAnswer(t, resp, body, 504, "deadline", "service hello, group hello-00001", "no instance was free within 50ms")
-	if elapsed := time.Since(began); elapsed < 50*time.Millisecond {
-		t.Errorf("answered after %s, before the deadline", elapsed)
+	wantResponse(t, resp, body, 504, "deadline", "service hello, group hello-00001", "no instance became available within 50ms")
+	if elapsed := time.Since(start); elapsed < 50*time.Millisecond {
+		t.Errorf("responded after %s, before the deadline", elapsed)
 	}
 }
 
-func TestTimeInTheQueueCountsTowardTheFirstByte(t *testing.T) {
+func TestQueue_WaitCountsTowardFirstByteTimeout(t *testing.T) {
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
-		r := newRig(t)
+		r := newFixture(t)
 		g := newGate()
 		h := r.serve("hello", 0, g)
 		r.limitFirstByte(limit)
-		began := time.Now()
-		answer := r.later(t.Context(), r.request("GET", "hello.localhost", "/", nil))
+		start := time.Now()
+		response := r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/", nil))
 		time.Sleep(limit / 3)
 		h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(g)}, 1)
-		if got := <-answer; !strings.HasPrefix(got, "504 ") {
+		if got := <-response; !strings.HasPrefix(got, "504 ") {
 			t.Errorf("response = %q, want 504", got)
 		}
-		if elapsed := time.Since(began); elapsed < limit {
+		if elapsed := time.Since(start); elapsed < limit {
 			t.Errorf("timed out after %s, before the deadline", elapsed)
 		}
 		if len(g.in) == 0 {
 			return false
 		}
-		<-g.cut
-		r.leases(0)
+		<-g.canceled
+		r.awaitPermits(0)
 		return true
 	})
 }
 
-func TestWhatWaitsFollowsTheTable(t *testing.T) {
-	r := newRig(t)
-	r.serve("hello", 0, answerWith("one"))
+func TestQueue_ReroutesOnNewTable(t *testing.T) {
+	r := newFixture(t)
+	r.serve("hello", 0, respondWith("one"))
 	h := r.host("h2")
-	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00002", Address: r.backend(answerWith("two"))}, 2)
+	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00002", Address: r.backend(respondWith("two"))}, 2)
 	h.synced()
-	var answers []<-chan string
+	var responses []<-chan string
 	for range 20 {
-		answers = append(answers, r.later(t.Context(), r.request("GET", "hello.localhost", "/", nil)))
+		responses = append(responses, r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/", nil)))
 	}
-	r.waiting(20)
+	r.awaitQueued(20)
 	r.tables.publish(2, route("hello", 2))
-	for _, a := range answers {
+	for _, a := range responses {
 		if got := <-a; got != "200 two" {
-			t.Errorf("one that waited was answered %q", got)
+			t.Errorf("queued request: response = %q", got)
 		}
 	}
 }
 
-func TestHundredsThatWaitAreAllAnsweredOnce(t *testing.T) {
-	r := newRig(t)
-	r.serve("hello", 3, answerWith("ok"))
+func TestQueue_ServesEveryRequest(t *testing.T) {
+	r := newFixture(t)
+	r.serve("hello", 3, respondWith("ok"))
 	var wg sync.WaitGroup
 	for range 300 {
 		wg.Go(func() {
-			if got := <-r.later(t.Context(), r.request("GET", "hello.localhost", "/", nil)); got != "200 ok" {
-				t.Errorf("answered %q", got)
+			if got := <-r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/", nil)); got != "200 ok" {
+				t.Errorf("response = %q", got)
 			}
 		})
 	}
 	wg.Wait()
-	r.leases(0)
-	r.waiting(0)
+	r.awaitPermits(0)
+	r.awaitQueued(0)
 }
 
-func TestABodyThatDoesNotComeTakesNoLease(t *testing.T) {
-	r := newRig(t)
-	r.serve("hello", 1, answerWith("ok"))
+func TestSlowBody_IsNotDispatched(t *testing.T) {
+	r := newFixture(t)
+	r.serve("hello", 1, respondWith("ok"))
 	ro := route("hello", 1)
 	ro.Limits.FirstByte = 100 * time.Millisecond
 	r.tables.publish(2, ro)
@@ -226,8 +225,8 @@ func TestABodyThatDoesNotComeTakesNoLease(t *testing.T) {
 	defer c.Close()
 	fmt.Fprint(c, "POST / HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 10\r\n\r\nhalf")
 	b, err := io.ReadAll(c)
-	if err != nil || !strings.HasPrefix(string(b), "HTTP/1.1 408 ") || !strings.Contains(string(b), "did not come within 100ms") {
-		t.Errorf("answered %q, %v", b, err)
+	if err != nil || !strings.HasPrefix(string(b), "HTTP/1.1 408 ") || !strings.Contains(string(b), "was not received within 100ms") {
+		t.Errorf("response = %q, %v", b, err)
 	}
 	if n := r.metric("fairlead_gateway_requests_total", "service", "hello", "code", "2xx"); n != 0 {
 		t.Errorf("%v requests reached the instance", n)

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-func TestNoCallerCanHaveTheGatewaysOwnFieldsLeftOut(t *testing.T) {
-	r := newRig(t)
+func TestRequest_ClientCannotStripGatewayHeaders(t *testing.T) {
+	r := newFixture(t)
 	heads := make(chan http.Header, 1)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { heads <- q.Header.Clone() }))
 	given := map[string]string{
@@ -28,7 +28,7 @@ func TestNoCallerCanHaveTheGatewaysOwnFieldsLeftOut(t *testing.T) {
 			got := <-heads
 			for name := range given {
 				if got.Get(name) == "" {
-					t.Errorf("with %s declared, the instance saw no %s", k, name)
+					t.Errorf("Connection: %s removed header %s", k, name)
 				}
 			}
 			want := v
@@ -36,17 +36,17 @@ func TestNoCallerCanHaveTheGatewaysOwnFieldsLeftOut(t *testing.T) {
 				want += ", 127.0.0.1"
 			}
 			if with && got.Get(k) != want {
-				t.Errorf("the instance saw %s: %q, want %q", k, got.Get(k), want)
+				t.Errorf("request header %s = %q, want %q", k, got.Get(k), want)
 			}
 			if got.Get("X-Private") != "" {
-				t.Error("the instance saw a field of one hop")
+				t.Error("a hop-by-hop header was forwarded")
 			}
 		}
 	}
 }
 
-func TestAnUpgradeIsOfferedWithoutHTTP2AndTakenByAnyOneOfItsNames(t *testing.T) {
-	for _, c := range []struct{ asks, seen, switches string }{
+func TestUpgrade_NegotiatesProtocolWithoutH2C(t *testing.T) {
+	for _, c := range []struct{ requested, seen, switches string }{
 		{"h2c, websocket", "websocket", "WebSocket"},
 		{"websocket, H2C", "websocket", "websocket"},
 		{"one/1, h2c, two", "one/1, two", "two"},
@@ -57,9 +57,9 @@ func TestAnUpgradeIsOfferedWithoutHTTP2AndTakenByAnyOneOfItsNames(t *testing.T) 
 		{"one, two", "one, two", ""},
 		{"h2c", "", "h2c"},
 	} {
-		r := newRig(t)
+		r := newFixture(t)
 		heads := make(chan http.Header, 1)
-		r.one(1, func(conn net.Conn) {
+		r.serveRaw(1, func(conn net.Conn) {
 			q, err := http.ReadRequest(bufio.NewReader(conn))
 			if err != nil {
 				return
@@ -67,23 +67,23 @@ func TestAnUpgradeIsOfferedWithoutHTTP2AndTakenByAnyOneOfItsNames(t *testing.T) 
 			heads <- q.Header
 			fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\nhi", c.switches)
 		})
-		conn := r.caller("GET / HTTP/1.1\r\nHost: hello.localhost\r\nConnection: Upgrade\r\nUpgrade: " + c.asks + "\r\n\r\n")
+		conn := r.dialTCP("GET / HTTP/1.1\r\nHost: hello.localhost\r\nConnection: Upgrade\r\nUpgrade: " + c.requested + "\r\n\r\n")
 		br := bufio.NewReader(conn)
 		resp, err := http.ReadResponse(br, nil)
 		if err != nil {
 			t.Fatalf("%+v: %v", c, err)
 		}
 		if got := (<-heads).Get("Upgrade"); got != c.seen {
-			t.Errorf("%q was offered as %q, want %q", c.asks, got, c.seen)
+			t.Errorf("%q was offered as %q, want %q", c.requested, got, c.seen)
 		}
-		may := c.switches != "" && strings.Contains(c.seen, strings.ToLower(c.switches))
+		valid := c.switches != "" && strings.Contains(c.seen, strings.ToLower(c.switches))
 		switch {
-		case may && (resp.StatusCode != 101 || resp.Header.Get("Upgrade") != c.switches):
-			t.Errorf("%q taken as %q was answered %d %v", c.asks, c.switches, resp.StatusCode, resp.Header)
-		case !may && (resp.StatusCode != 502 || resp.Header.Get("Fairlead-Error") != "bad-response"):
-			t.Errorf("%q taken as %q was answered %d", c.asks, c.switches, resp.StatusCode)
+		case valid && (resp.StatusCode != 101 || resp.Header.Get("Upgrade") != c.switches):
+			t.Errorf("requested %q, switched to %q: got %d %v, want 101", c.requested, c.switches, resp.StatusCode, resp.Header)
+		case !valid && (resp.StatusCode != 502 || resp.Header.Get("Fairlead-Error") != "bad-response"):
+			t.Errorf("requested %q, switched to %q: got %d, want 502", c.requested, c.switches, resp.StatusCode)
 		}
 		conn.Close()
-		r.leases(0)
+		r.awaitPermits(0)
 	}
 }

@@ -14,11 +14,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
 )
 
-// says offers one instance that answers every request with text, and then is
-// silent if it stalls, or closes the connection.
-func (r *rig) says(text string, stalls bool) {
+// serveText offers one instance that responds with text and then stalls or closes the connection.
+func (r *fixture) serveText(text string, stalls bool) {
 	r.t.Helper()
-	r.one(5, func(c net.Conn) {
+	r.serveRaw(5, func(c net.Conn) {
 		if _, err := readRequest(bufio.NewReader(c)); err != nil {
 			return
 		}
@@ -28,46 +27,46 @@ func (r *rig) says(text string, stalls bool) {
 	})
 }
 
-func TestAHeadThatStallsIsToldFromSilence(t *testing.T) {
-	const began, silent = "did not send the whole head of a response", "sent no byte of a response"
-	for name, c := range map[string]struct{ sent, says string }{
-		"nothing":              {"", silent},
-		"in the status line":   {"HTTP/1.1 20", began},
-		"after it":             {"HTTP/1.1 200 OK\r\n", began},
-		"in a field's name":    {"HTTP/1.1 200 OK\r\nContent-Le", began},
-		"in a field's value":   {"HTTP/1.1 200 OK\r\nContent-Length: 1", began},
-		"before the end":       {"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n", began},
-		"after an early hint":  {"HTTP/1.1 103 Early Hints\r\n\r\n", began},
-		"after a continuation": {"HTTP/1.1 100 Continue\r\n\r\n", began},
+func TestResponse_StalledHeadersReturn504(t *testing.T) {
+	const partial, silent = "did not finish sending response headers", "did not respond within"
+	for name, c := range map[string]struct{ sent, want string }{
+		"nothing":               {"", silent},
+		"in the status line":    {"HTTP/1.1 20", partial},
+		"after the status line": {"HTTP/1.1 200 OK\r\n", partial},
+		"in a field's name":     {"HTTP/1.1 200 OK\r\nContent-Le", partial},
+		"in a field's value":    {"HTTP/1.1 200 OK\r\nContent-Length: 1", partial},
+		"before the end":        {"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n", partial},
+		"after an early hint":   {"HTTP/1.1 103 Early Hints\r\n\r\n", partial},
+		"after 100 Continue":    {"HTTP/1.1 100 Continue\r\n\r\n", partial},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
-				r := newRig(t)
-				r.says(c.sent, true)
+				r := newFixture(t)
+				r.serveText(c.sent, true)
 				r.limitFirstByte(limit)
 				resp, body := r.get("hello.localhost", "/")
-				wantAnswer(t, resp, body, 504, "deadline")
-				r.leases(0)
-				return strings.Contains(body, c.says)
+				wantResponse(t, resp, body, 504, "deadline")
+				r.awaitPermits(0)
+				return strings.Contains(body, c.want)
 			})
 		})
 	}
 }
 
-func TestAHeadThatIsCutOffIsNoAnswer(t *testing.T) {
+func TestResponse_TruncatedHeadersReturn502(t *testing.T) {
 	for _, sent := range []string{"HTTP/1.1 200", "HTTP/1.1 200 OK\r\n", "HTTP/1.1 200 OK\r\nContent-Le", "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n"} {
-		r := newRig(t)
-		r.says(sent, false)
+		r := newFixture(t)
+		r.serveText(sent, false)
 		resp, body := r.do(r.request("POST", "hello.localhost", "/", http.NoBody))
-		wantAnswer(t, resp, body, 502, "instance-failed", "may have been executed")
-		r.leases(0)
+		wantResponse(t, resp, body, 502, "instance-failed", "may have been processed")
+		r.awaitPermits(0)
 	}
 }
 
-func TestAFloodOfInformationalResponsesIsAnswered502(t *testing.T) {
+func TestResponse_TooMany1xxReturn502(t *testing.T) {
 	for _, line := range []string{"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n", "HTTP/1.1 100 Continue\r\n\r\n"} {
-		r := newRig(t)
-		r.one(5, func(c net.Conn) {
+		r := newFixture(t)
+		r.serveRaw(5, func(c net.Conn) {
 			if _, err := readRequest(bufio.NewReader(c)); err != nil {
 				return
 			}
@@ -77,127 +76,127 @@ func TestAFloodOfInformationalResponsesIsAnswered502(t *testing.T) {
 				}
 			}
 		})
-		told := 0
+		received := 0
 		trace := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{Got1xxResponse: func(int, textproto.MIMEHeader) error {
-			told++
+			received++
 			return nil
 		}})
 		r.client = &http.Client{Transport: &http.Transport{MaxResponseHeaderBytes: 1 << 20}}
 		resp, body := r.do(r.request("GET", "hello.localhost", "/", nil).WithContext(trace))
-		wantAnswer(t, resp, body, 502, "bad-response", "more than 32 informational responses")
-		if told > 33 {
-			t.Errorf("the caller was told %d times", told)
+		wantResponse(t, resp, body, 502, "bad-response", "more than 32 informational responses")
+		if received > 33 {
+			t.Errorf("the client received %d informational responses", received)
 		}
-		r.leases(0)
+		r.awaitPermits(0)
 	}
 }
 
-func TestAsManyInformationalResponsesAsAreOrdinaryPass(t *testing.T) {
-	r := newRig(t)
-	r.says(strings.Repeat("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n", 32)+"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", false)
+func TestResponse_Allows1xxUpToLimit(t *testing.T) {
+	r := newFixture(t)
+	r.serveText(strings.Repeat("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n", 32)+"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", false)
 	if resp, body := r.get("hello.localhost", "/"); resp.StatusCode != 200 || body != "ok" {
-		t.Errorf("answered %d %q", resp.StatusCode, body)
+		t.Errorf("response = %d %q", resp.StatusCode, body)
 	}
-	c := r.caller("GET / HTTP/1.0\r\nHost: hello.localhost\r\n\r\n")
+	c := r.dialTCP("GET / HTTP/1.0\r\nHost: hello.localhost\r\n\r\n")
 	if b, err := io.ReadAll(c); err != nil || !strings.HasPrefix(string(b), "HTTP/1.0 200 OK\r\n") {
-		t.Errorf("a caller of HTTP/1.0 read %q, %v", b, err)
+		t.Errorf("HTTP/1.0 client read %q, %v", b, err)
 	}
 }
 
-func TestSpaceBeforeAColonIsRemovedFromAResponse(t *testing.T) {
+func TestResponse_TrimsSpaceBeforeColon(t *testing.T) {
 	for name, c := range map[string]struct{ sent, body string }{
-		"a length":             {"Content-Length : 2\r\n\r\nok", "ok"},
-		"several spaces":       {"content-length   :2\r\n\r\nok", "ok"},
-		"twice the same":       {"Content-Length: 2\r\nContent-Length : 2\r\n\r\nok", "ok"},
-		"a coding":             {"Transfer-Encoding : chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", "ok"},
-		"a coding and length":  {"Content-Length: 1\r\nTransfer-Encoding : chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", "ok"},
-		"a field of one hop":   {"Keep-Alive : 5\r\nContent-Length: 2\r\n\r\nok", "ok"},
-		"a field for everyone": {"X-Any : 1\r\nX-Any: 2\r\nContent-Length: 2\r\n\r\nok", "ok"},
-		"a trailer":            {"Trailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nX-Sum : 1\r\n\r\n", "ok"},
+		"a length":            {"Content-Length : 2\r\n\r\nok", "ok"},
+		"several spaces":      {"content-length   :2\r\n\r\nok", "ok"},
+		"duplicate length":    {"Content-Length: 2\r\nContent-Length : 2\r\n\r\nok", "ok"},
+		"a coding":            {"Transfer-Encoding : chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", "ok"},
+		"a coding and length": {"Content-Length: 1\r\nTransfer-Encoding : chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", "ok"},
+		"hop-by-hop header":   {"Keep-Alive : 5\r\nContent-Length: 2\r\n\r\nok", "ok"},
+		"end-to-end header":   {"X-Any : 1\r\nX-Any: 2\r\nContent-Length: 2\r\n\r\nok", "ok"},
+		"a trailer":           {"Trailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nX-Sum : 1\r\n\r\n", "ok"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t)
-			r.says("HTTP/1.1 200 OK\r\n"+c.sent, true)
+			r := newFixture(t)
+			r.serveText("HTTP/1.1 200 OK\r\n"+c.sent, true)
 			resp, body := r.get("hello.localhost", "/")
 			if resp.StatusCode != 200 || body != c.body {
-				t.Errorf("answered %d %q", resp.StatusCode, body)
+				t.Errorf("response = %d %q", resp.StatusCode, body)
 			}
-			if resp.Header.Get("Keep-Alive") != "" || name == "a field for everyone" && len(resp.Header["X-Any"]) != 2 {
-				t.Errorf("the caller saw %v", resp.Header)
+			if resp.Header.Get("Keep-Alive") != "" || name == "end-to-end header" && len(resp.Header["X-Any"]) != 2 {
+				t.Errorf("response headers = %v", resp.Header)
 			}
 			if name == "a trailer" && resp.Trailer.Get("X-Sum") != "1" {
-				t.Errorf("the caller saw the trailers %v", resp.Trailer)
+				t.Errorf("response trailers = %v", resp.Trailer)
 			}
-			r.leases(0)
+			r.awaitPermits(0)
 		})
 	}
 }
 
-func TestSpaceWithinAFieldsNameIsAnswered502(t *testing.T) {
+func TestResponse_SpaceInHeaderNameReturns502(t *testing.T) {
 	for _, field := range []string{"Content Length: 2", "Content- Length : 2", "Content-Length: 2\r\nContent-Length : 3", "Content-Length\t: 2", " : 2"} {
-		r := newRig(t)
-		r.says("HTTP/1.1 200 OK\r\n"+field+"\r\n\r\nok", true)
+		r := newFixture(t)
+		r.serveText("HTTP/1.1 200 OK\r\n"+field+"\r\n\r\nok", true)
 		resp, body := r.get("hello.localhost", "/")
-		wantAnswer(t, resp, body, 502, "bad-response")
-		r.leases(0)
+		wantResponse(t, resp, body, 502, "bad-response")
+		r.awaitPermits(0)
 	}
 }
 
-func TestAChunkedBodyThatIsNoneIsAnswered502(t *testing.T) {
+func TestResponse_MalformedChunksReturn502(t *testing.T) {
 	const head = "HTTP/1.1 200 OK\r\nX-Theirs: 1\r\nTransfer-Encoding: chunked\r\n\r\n"
 	for name, sent := range map[string]string{
-		"no number":                   head + "ZZ\r\n",
-		"no number and more":          head + "ZZ\r\nabc\r\n0\r\n\r\n",
-		"a prefix":                    head + "0x3\r\nabc\r\n0\r\n\r\n",
-		"a length too large":          head + "fffffffffffffffff\r\nabc",
-		"a chunk that goes on":        head + "1\r\nabc\r\n0\r\n\r\n",
-		"a huge extension":            head + "3;x=" + strings.Repeat("x", 100_000) + "\r\nabc\r\n0\r\n\r\n",
-		"huge trailers":               head + "3\r\nabc\r\n0\r\nX-Sum: " + strings.Repeat("x", 300_000) + "\r\n\r\n",
-		"many trailers":               head + "3\r\nabc\r\n0\r\n" + strings.Repeat("X-Sum: 1\r\n", 30_000) + "\r\n",
-		"trailers that are none":      head + "3\r\nabc\r\n0\r\nno trailer\r\n\r\n",
-		"trailers without a body":     head + "0\r\nno trailer\r\n\r\n",
-		"a trailer that has no name":  head + "3\r\nabc\r\n0\r\n: 1\r\n\r\n",
-		"a trailer of a name in part": head + "3\r\nabc\r\n0\r\nX Sum: 1\r\n\r\n",
+		"non-numeric size":           head + "ZZ\r\n",
+		"non-numeric size with data": head + "ZZ\r\nabc\r\n0\r\n\r\n",
+		"size with 0x prefix":        head + "0x3\r\nabc\r\n0\r\n\r\n",
+		"a length too large":         head + "fffffffffffffffff\r\nabc",
+		"chunk exceeds its size":     head + "1\r\nabc\r\n0\r\n\r\n",
+		"a huge extension":           head + "3;x=" + strings.Repeat("x", 100_000) + "\r\nabc\r\n0\r\n\r\n",
+		"huge trailers":              head + "3\r\nabc\r\n0\r\nX-Sum: " + strings.Repeat("x", 300_000) + "\r\n\r\n",
+		"many trailers":              head + "3\r\nabc\r\n0\r\n" + strings.Repeat("X-Sum: 1\r\n", 30_000) + "\r\n",
+		"malformed trailer":          head + "3\r\nabc\r\n0\r\nno trailer\r\n\r\n",
+		"trailers without a body":    head + "0\r\nno trailer\r\n\r\n",
+		"a trailer that has no name": head + "3\r\nabc\r\n0\r\n: 1\r\n\r\n",
+		"space in trailer name":      head + "3\r\nabc\r\n0\r\nX Sum: 1\r\n\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t)
-			r.says(sent, true)
+			r := newFixture(t)
+			r.serveText(sent, true)
 			resp, body := r.get("hello.localhost", "/")
-			wantAnswer(t, resp, body, 502, "bad-response", "revision hello-00001: instance a")
+			wantResponse(t, resp, body, 502, "bad-response", "revision hello-00001: instance a")
 			if resp.Header.Get("X-Theirs") != "" {
-				t.Error("the answer has the header of the response that was none")
+				t.Error("a header of the malformed response was forwarded")
 			}
-			r.leases(0)
+			r.awaitPermits(0)
 		})
 	}
 }
 
-func TestAChunkedBodyThatNeverBeginsIsSentForAgain(t *testing.T) {
-	r := newRig(t)
-	r.pair(func(c net.Conn) {
+func TestRetry_FailureBeforeFirstChunk(t *testing.T) {
+	r := newFixture(t)
+	r.serveWithFallback(func(c net.Conn) {
 		if _, err := readRequest(bufio.NewReader(c)); err == nil {
 			_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nX-Theirs: 1\r\nTransfer-Encoding: chunked\r\n\r\n5")
 		}
 	})
 	resp, body := r.get("hello.localhost", "/")
 	if resp.StatusCode != 200 || body != "b got 0 bytes" || resp.Header.Get("X-Theirs") != "" {
-		t.Errorf("answered %d %q %v", resp.StatusCode, body, resp.Header)
+		t.Errorf("response = %d %q %v", resp.StatusCode, body, resp.Header)
 	}
-	r.leases(0)
+	r.awaitPermits(0)
 }
 
-func TestAHeadIsNotHeldBackForABodyThatHasYetToCome(t *testing.T) {
+func TestResponse_HeadersDoNotWaitForBody(t *testing.T) {
 	for name, c := range map[string]struct{ sent, body string }{
-		"the head":                    {"", ""},
+		"headers only":                {"", ""},
 		"a chunk's length":            {"5\r\n", ""},
 		"a chunk":                     {"2\r\nab\r\n", "ab"},
-		"a chunk and half its end":    {"2\r\nab\r", "ab"},
+		"chunk without final LF":      {"2\r\nab\r", "ab"},
 		"all but the trailers":        {"2\r\nab\r\n0\r\n", "ab"},
 		"a chunk and the next length": {"2\r\nab\r\n5", "ab"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t)
-			r.says("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"+c.sent, true)
+			r := newFixture(t)
+			r.serveText("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"+c.sent, true)
 			resp, err := r.client.Do(r.request("GET", "hello.localhost", "/", nil))
 			if err != nil {
 				t.Fatal(err)
@@ -211,22 +210,21 @@ func TestAHeadIsNotHeldBackForABodyThatHasYetToCome(t *testing.T) {
 	}
 }
 
-func TestTrailersThatWereNotDeclaredFollowAShortBodyToo(t *testing.T) {
+func TestTrailers_UndeclaredAfterShortBody(t *testing.T) {
 	for _, declared := range []string{"", "Trailer: X-Other\r\n", "Trailer: X-Sum\r\n"} {
-		r := newRig(t)
-		r.says("HTTP/1.1 200 OK\r\n"+declared+"Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nX-Sum: 1\r\n\r\n", true)
+		r := newFixture(t)
+		r.serveText("HTTP/1.1 200 OK\r\n"+declared+"Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nX-Sum: 1\r\n\r\n", true)
 		resp, body := r.get("hello.localhost", "/")
 		if resp.StatusCode != 200 || body != "ok" || resp.Trailer.Get("X-Sum") != "1" || resp.Header.Get("X-Sum") != "" {
-			t.Errorf("answered %d %q with trailers %v", resp.StatusCode, body, resp.Trailer)
+			t.Errorf("response = %d %q with trailers %v", resp.StatusCode, body, resp.Trailer)
 		}
 	}
 }
 
-// Who reads these fields learns what a gateway says, and nobody else.
-func TestAnInstanceCannotPassForAGateway(t *testing.T) {
-	for name, hide := range map[string]bool{"leases shown": false, "leases hidden": true} {
+func TestResponse_InstanceCannotForgeGatewayHeaders(t *testing.T) {
+	for name, hide := range map[string]bool{"route headers shown": false, "route headers hidden": true} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, func(c *gateway.Config) { c.HideRouteHeaders = hide })
+			r := newFixture(t, func(c *gateway.Config) { c.HideRouteHeaders = hide })
 			r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 				for _, k := range []string{"Fairlead-Error", "Fairlead-Revision", "Fairlead-Table"} {
 					w.Header().Set(k, "forged")
@@ -235,7 +233,7 @@ func TestAnInstanceCannotPassForAGateway(t *testing.T) {
 			resp, _ := r.get("hello.localhost", "/")
 			for k, vs := range resp.Header {
 				if vs[0] == "forged" {
-					t.Errorf("%s is the instance's", k)
+					t.Errorf("forged header %s was forwarded", k)
 				}
 			}
 		})

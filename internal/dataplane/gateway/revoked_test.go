@@ -10,7 +10,7 @@ import (
 )
 
 func TestOffer_RevokedSlotReceivesNoRequests(t *testing.T) {
-	r := newRig(t)
+	r := newFixture(t)
 	revoke := func(index int) {
 		web := route("web", 1)
 		web.Revoked = []routetable.SlotRange{{Revision: "web-00001", Start: index, End: index + 1}}

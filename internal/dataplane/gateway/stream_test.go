@@ -21,10 +21,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway"
 )
 
-// bytesOf is a body of n bytes that follow from their position.
-type bytesOf struct{ at, n int64 }
+// patternReader produces n deterministic bytes.
+type patternReader struct{ at, n int64 }
 
-func (b *bytesOf) Read(p []byte) (int, error) {
+func (b *patternReader) Read(p []byte) (int, error) {
 	if b.at >= b.n {
 		return 0, io.EOF
 	}
@@ -38,11 +38,11 @@ func (b *bytesOf) Read(p []byte) (int, error) {
 
 func sumOf(n int64) string {
 	h := sha256.New()
-	io.Copy(h, &bytesOf{n: n})
+	io.Copy(h, &patternReader{n: n})
 	return fmt.Sprintf("%x", h.Sum(nil))
 }
 
-// peakHeap watches the heap until stop, which returns its greatest growth.
+// peakHeap samples the heap until stop is called. stop returns the peak growth in bytes.
 func peakHeap() (stop func() uint64) {
 	runtime.GC()
 	var m runtime.MemStats
@@ -73,13 +73,13 @@ func peakHeap() (stop func() uint64) {
 	}
 }
 
-// anything is a body of no particular content, which costs nothing to make.
-type anything struct{}
+// endlessReader produces unlimited arbitrary bytes.
+type endlessReader struct{}
 
-func (anything) Read(p []byte) (int, error) { return len(p), nil }
+func (endlessReader) Read(p []byte) (int, error) { return len(p), nil }
 
-func TestBodiesArriveUnchanged(t *testing.T) {
-	r := newRig(t)
+func TestStreaming_PreservesBodies(t *testing.T) {
+	r := newFixture(t)
 	r.serve("hello", 4, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		h := sha256.New()
 		if _, err := io.Copy(h, q.Body); err != nil {
@@ -91,28 +91,28 @@ func TestBodiesArriveUnchanged(t *testing.T) {
 		if q.URL.Path == "/length" {
 			w.Header().Set("Content-Length", fmt.Sprint(n))
 		}
-		io.Copy(w, &bytesOf{n: n})
+		io.Copy(w, &patternReader{n: n})
 	}))
 	for _, n := range []int64{0, 1, 4095, 4096, 5000, 65535, 65536, 65537, 100_000, 3_000_000} {
 		for _, path := range []string{"/length", "/chunked"} {
-			q := r.request("POST", "hello.localhost", fmt.Sprintf("%s?n=%d", path, n), &bytesOf{n: n})
+			q := r.request("POST", "hello.localhost", fmt.Sprintf("%s?n=%d", path, n), &patternReader{n: n})
 			if path == "/length" {
 				q.ContentLength = n
 			}
 			resp, body := r.do(q)
 			if resp.Header.Get("X-Sum") != sumOf(n) {
-				t.Errorf("%s of %d bytes arrived changed at the instance", path, n)
+				t.Errorf("%s: %d-byte request body was corrupted", path, n)
 			}
 			if got := fmt.Sprintf("%x", sha256.Sum256([]byte(body))); got != sumOf(n) {
-				t.Errorf("%s of %d bytes arrived changed at the caller (%d bytes)", path, n, len(body))
+				t.Errorf("%s: %d-byte response body was corrupted (got %d bytes)", path, n, len(body))
 			}
 		}
 	}
-	r.leases(0)
+	r.awaitPermits(0)
 }
 
-func TestBothDirectionsStreamAtOnce(t *testing.T) {
-	r := newRig(t)
+func TestStreaming_IsFullDuplex(t *testing.T) {
+	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		rc := http.NewResponseController(w)
 		if err := rc.EnableFullDuplex(); err != nil {
@@ -146,12 +146,12 @@ func TestBothDirectionsStreamAtOnce(t *testing.T) {
 	}
 	pw.Close()
 	if rest, err := io.ReadAll(br); len(rest) > 0 || err != nil {
-		t.Errorf("the end came with %q, %v", rest, err)
+		t.Errorf("remaining body = %q, %v; want EOF", rest, err)
 	}
-	r.leases(0)
+	r.awaitPermits(0)
 }
 
-func TestWhatStreamsIsSentOnAtOnce(t *testing.T) {
+func TestStreaming_FlushesImmediately(t *testing.T) {
 	for name, head := range map[string]string{
 		"events":         "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n",
 		"unknown length": "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n",
@@ -159,10 +159,10 @@ func TestWhatStreamsIsSentOnAtOnce(t *testing.T) {
 		"http/1.0":       "HTTP/1.0 200 OK\r\n\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t)
+			r := newFixture(t)
 			more := make(chan struct{})
 			h := r.host("h1")
-			h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: r.raw(func(c net.Conn) {
+			h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: r.rawBackend(func(c net.Conn) {
 				if _, err := readRequest(bufio.NewReader(c)); err != nil {
 					return
 				}
@@ -194,55 +194,55 @@ func TestWhatStreamsIsSentOnAtOnce(t *testing.T) {
 				more <- struct{}{}
 			}
 			if rest, err := io.ReadAll(resp.Body); len(rest) > 0 || err != nil {
-				t.Errorf("the end came with %q, %v", rest, err)
+				t.Errorf("remaining body = %q, %v; want EOF", rest, err)
 			}
-			r.leases(0)
+			r.awaitPermits(0)
 		})
 	}
 }
 
-func TestAResponseMayStreamLongerThanTheFirstBytesDeadline(t *testing.T) {
+func TestStreaming_ResponseOutlivesFirstByteTimeout(t *testing.T) {
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
-		r := newRig(t)
+		r := newFixture(t)
 		r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 			w.WriteHeader(200)
 			http.NewResponseController(w).Flush()
-			<-time.After(2 * limit) // the passing of time is what is tested
+			<-time.After(2 * limit) // exceed the timeout
 			fmt.Fprint(w, "late")
 		}))
 		r.limitFirstByte(limit)
 		resp, body := r.get("hello.localhost", "/")
 		if resp.StatusCode != 504 && body != "late" {
-			t.Errorf("answered %d %q", resp.StatusCode, body)
+			t.Errorf("response = %d %q", resp.StatusCode, body)
 		}
 		return resp.StatusCode != 504
 	})
 }
 
-func TestAnUploadThatTakesLongerThanTheDeadlineIsNoFailure(t *testing.T) {
+func TestStreaming_UploadOutlivesFirstByteTimeout(t *testing.T) {
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
-		r := newRig(t)
+		r := newFixture(t)
 		r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 			n, err := io.Copy(io.Discard, q.Body)
 			fmt.Fprint(w, n, err)
 		}))
 		r.limitFirstByte(limit)
 		pr, pw := io.Pipe()
-		answer := r.later(t.Context(), r.request("POST", "hello.localhost", "/", pr))
+		response := r.doAsync(t.Context(), r.request("POST", "hello.localhost", "/", pr))
 		for range 10 {
 			fmt.Fprint(pw, "x")
-			<-time.After(limit / 4) // the passing of time is what is tested
+			<-time.After(limit / 4) // exceeds the timeout in total
 		}
 		pw.Close()
-		got := <-answer
+		got := <-response
 		t.Log(got)
 		return got == "200 10 <nil>"
 	})
 }
 
-func TestExpectContinueIsPassedOn(t *testing.T) {
+func TestExpectContinue_IsForwarded(t *testing.T) {
 	var asked atomic.Int32
-	r := newRig(t)
+	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		if q.Header.Get("Expect") != "100-continue" {
 			t.Errorf("the instance saw Expect: %q", q.Header.Get("Expect"))
@@ -259,22 +259,22 @@ func TestExpectContinueIsPassedOn(t *testing.T) {
 	r.client = &http.Client{Transport: tr}
 	for _, path := range []string{"/yes", "/no"} {
 		trace := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{Got100Continue: func() { asked.Add(1) }})
-		q := r.request("PUT", "hello.localhost", path, &bytesOf{n: 300_000}).WithContext(trace)
+		q := r.request("PUT", "hello.localhost", path, &patternReader{n: 300_000}).WithContext(trace)
 		q.Header.Set("Expect", "100-continue")
 		q.ContentLength = 300_000
 		resp, body := r.do(q)
 		if path == "/no" && resp.StatusCode != 403 || path == "/yes" && body != "got 300000" {
-			t.Errorf("%s was answered %d %q", path, resp.StatusCode, body)
+			t.Errorf("%s: response = %d %q", path, resp.StatusCode, body)
 		}
 	}
 	if n := asked.Load(); n != 1 {
-		t.Errorf("the body was asked for %d times, want once", n)
+		t.Errorf("got 100 Continue %d times, want 1", n)
 	}
 }
 
-func TestAnInstanceThatIgnoresExpectIsSentTheBodyAfterASecond(t *testing.T) {
-	r := newRig(t)
-	r.pair(func(c net.Conn) {
+func TestExpectContinue_BodyIsSentAfterTimeout(t *testing.T) {
+	r := newFixture(t)
+	r.serveWithFallback(func(c net.Conn) {
 		if _, err := readRequest(bufio.NewReader(c)); err == nil {
 			fmt.Fprint(c, "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\na")
 		}
@@ -282,12 +282,12 @@ func TestAnInstanceThatIgnoresExpectIsSentTheBodyAfterASecond(t *testing.T) {
 	q := r.request("POST", "hello.localhost", "/", strings.NewReader("0123456789"))
 	q.Header.Set("Expect", "100-continue")
 	if resp, body := r.do(q); resp.StatusCode != 200 || body != "a" {
-		t.Errorf("answered %d %q", resp.StatusCode, body)
+		t.Errorf("response = %d %q", resp.StatusCode, body)
 	}
 }
 
-func TestEarlyHintsAreForwarded(t *testing.T) {
-	r := newRig(t)
+func TestEarlyHints_AreForwarded(t *testing.T) {
+	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		w.Header().Set("Link", "</style.css>")
 		w.WriteHeader(http.StatusEarlyHints)
@@ -301,12 +301,12 @@ func TestEarlyHintsAreForwarded(t *testing.T) {
 	}})
 	resp, body := r.do(r.request("GET", "hello.localhost", "/", nil).WithContext(trace))
 	if body != "ok" || resp.Header.Get("Link") != "" || len(hints) != 1 || hints[0] != "103</style.css>" {
-		t.Errorf("answered %q, link %q, hints %q", body, resp.Header.Get("Link"), hints)
+		t.Errorf("response = %q, link %q, hints %q", body, resp.Header.Get("Link"), hints)
 	}
 }
 
-func TestTrailersAreForwardedBothWays(t *testing.T) {
-	r := newRig(t)
+func TestTrailers_AreForwardedBothWays(t *testing.T) {
+	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		io.Copy(io.Discard, q.Body)
 		w.Header().Set("Trailer", "X-Declared")
@@ -318,15 +318,15 @@ func TestTrailersAreForwardedBothWays(t *testing.T) {
 	q.Trailer = http.Header{"X-Sum": {"42"}}
 	resp, body := r.do(q)
 	if body != "body" || resp.Trailer.Get("X-Declared") != "42" || resp.Trailer.Get("X-Late") != "2" {
-		t.Errorf("answered %q with trailers %v", body, resp.Trailer)
+		t.Errorf("response = %q with trailers %v", body, resp.Trailer)
 	}
 }
 
-func TestAReaderThatIsSlowGetsEverythingAndHoldsNobodyUp(t *testing.T) {
-	r := newRig(t)
+func TestStreaming_SlowReaderDoesNotBlockOthers(t *testing.T) {
+	r := newFixture(t)
 	r.serve("hello", 2, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		if q.URL.Path == "/big" {
-			io.Copy(w, &bytesOf{n: 20 << 20})
+			io.Copy(w, &patternReader{n: 20 << 20})
 		}
 	}))
 	resp, err := r.client.Do(r.request("GET", "hello.localhost", "/big", nil))
@@ -336,7 +336,7 @@ func TestAReaderThatIsSlowGetsEverythingAndHoldsNobodyUp(t *testing.T) {
 	defer resp.Body.Close()
 	for range 50 {
 		if q, _ := r.get("hello.localhost", "/small"); q.StatusCode != 200 {
-			t.Fatalf("answered %d", q.StatusCode)
+			t.Fatalf("response = %d", q.StatusCode)
 		}
 		if _, err := io.CopyN(io.Discard, resp.Body, 1000); err != nil {
 			t.Fatal(err)
@@ -345,7 +345,7 @@ func TestAReaderThatIsSlowGetsEverythingAndHoldsNobodyUp(t *testing.T) {
 	if n, err := io.Copy(io.Discard, resp.Body); n != 20<<20-50_000 || err != nil {
 		t.Errorf("the rest had %d bytes, %v", n, err)
 	}
-	r.leases(0)
+	r.awaitPermits(0)
 }
 
 func webSocketEcho(w http.ResponseWriter, q *http.Request) {
@@ -369,20 +369,20 @@ func webSocketEcho(w http.ResponseWriter, q *http.Request) {
 	}
 }
 
-func dialSocket(t *testing.T, r *rig) *websocket.Conn {
+func dialSocket(t *testing.T, r *fixture) *websocket.Conn {
 	t.Helper()
 	c, resp, err := websocket.Dial(t.Context(), r.url+"/socket", &websocket.DialOptions{Host: "hello.localhost", HTTPClient: r.client})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if resp.Header.Get("Fairlead-Revision") != "hello-00001" {
-		t.Errorf("switched by %q", resp.Header.Get("Fairlead-Revision"))
+		t.Errorf("Fairlead-Revision = %q, want hello-00001", resp.Header.Get("Fairlead-Revision"))
 	}
 	return c
 }
 
-func TestAWebSocketIsALeaseUntilItEnds(t *testing.T) {
-	r := newRig(t)
+func TestWebSocket_HoldsPermitUntilClosed(t *testing.T) {
+	r := newFixture(t)
 	r.serve("hello", 2, http.HandlerFunc(webSocketEcho))
 	c := dialSocket(t, r)
 	for i := range 20 {
@@ -395,11 +395,11 @@ func TestAWebSocketIsALeaseUntilItEnds(t *testing.T) {
 			t.Fatalf("read %d bytes, %v, want %d", len(got), err, len(want))
 		}
 	}
-	r.leases(1)
+	r.awaitPermits(1)
 	if err := c.Close(websocket.StatusNormalClosure, ""); err != nil {
 		t.Errorf("closed with %v", err)
 	}
-	r.leases(0)
+	r.awaitPermits(0)
 
 	c = dialSocket(t, r)
 	if err := c.Write(t.Context(), websocket.MessageText, []byte("bye")); err != nil {
@@ -408,17 +408,17 @@ func TestAWebSocketIsALeaseUntilItEnds(t *testing.T) {
 	if _, _, err := c.Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusGoingAway {
 		t.Errorf("the instance closed with %v", err)
 	}
-	r.leases(0)
+	r.awaitPermits(0)
 
 	c = dialSocket(t, r)
-	c.CloseNow() // the caller is gone without a word
-	r.leases(0)
+	c.CloseNow() // no close handshake
+	r.awaitPermits(0)
 }
 
-// The instance speaks first, when the time to the first byte is long over.
-func TestAWebSocketOutlivesTheTimeToTheFirstByte(t *testing.T) {
+// The instance sends the first message after the first-byte timeout has passed.
+func TestWebSocket_OutlivesFirstByteTimeout(t *testing.T) {
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
-		r := newRig(t)
+		r := newFixture(t)
 		r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 			c, err := websocket.Accept(w, q, nil)
 			if err != nil {
@@ -459,13 +459,13 @@ func TestAWebSocketOutlivesTheTimeToTheFirstByte(t *testing.T) {
 	})
 }
 
-func TestAnUpgradeEndsWithItsInstanceAndWithTheGateway(t *testing.T) {
-	r := newRig(t, func(c *gateway.Config) { c.Drain = 50 * time.Millisecond })
+func TestWebSocket_ClosesOnInstanceExitOrShutdown(t *testing.T) {
+	r := newFixture(t, func(c *gateway.Config) { c.Drain = 50 * time.Millisecond })
 	h := r.serve("hello", 2, http.HandlerFunc(webSocketEcho))
 	c := dialSocket(t, r)
 	defer c.CloseNow()
-	h.gone("hello-a")
-	h.await("the end", func() bool { return h.ended["hello-a"] })
+	h.exited("hello-a")
+	h.await("the exit acknowledgment", func() bool { return h.exitAcked["hello-a"] })
 	if _, _, err := c.Read(t.Context()); err == nil {
 		t.Error("the socket outlived its instance")
 	}
@@ -479,8 +479,8 @@ func TestAnUpgradeEndsWithItsInstanceAndWithTheGateway(t *testing.T) {
 	}
 }
 
-func TestARefusedUpgradeIsAnOrdinaryAnswer(t *testing.T) {
-	r := newRig(t)
+func TestUpgrade_RejectionIsForwarded(t *testing.T) {
+	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		w.WriteHeader(http.StatusUpgradeRequired)
 		fmt.Fprint(w, q.Header.Get("Upgrade")+" "+q.Header.Get("Connection"))
@@ -489,23 +489,23 @@ func TestARefusedUpgradeIsAnOrdinaryAnswer(t *testing.T) {
 	q.Header.Set("Connection", "keep-alive, Upgrade")
 	q.Header.Set("Upgrade", "other")
 	if resp, body := r.do(q); resp.StatusCode != 426 || body != "other Upgrade" {
-		t.Errorf("answered %d %q", resp.StatusCode, body)
+		t.Errorf("response = %d %q", resp.StatusCode, body)
 	}
 }
 
-func TestAnAnswerBeforeTheBodyIsReadReachesTheCaller(t *testing.T) {
-	r := newRig(t)
-	r.pair(func(c net.Conn) {
+func TestEarlyResponse_ReachesClient(t *testing.T) {
+	r := newFixture(t)
+	r.serveWithFallback(func(c net.Conn) {
 		br := bufio.NewReader(c)
 		if _, err := http.ReadRequest(br); err != nil {
 			return
 		}
 		fmt.Fprint(c, "HTTP/1.1 413 Content Too Large\r\nContent-Length: 3\r\n\r\nno\n")
-		io.CopyN(io.Discard, c, 1<<20) // a while longer, so that the answer is not reset away
+		io.CopyN(io.Discard, c, 1<<20) // delay the close so that a reset does not discard the response
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	q := r.request("POST", "hello.localhost", "/", io.LimitReader(&bytesOf{n: 1 << 40}, 1<<30)).WithContext(ctx)
+	q := r.request("POST", "hello.localhost", "/", io.LimitReader(&patternReader{n: 1 << 40}, 1<<30)).WithContext(ctx)
 	q.ContentLength = 1 << 30
 	resp, err := r.client.Do(q)
 	if err != nil {
@@ -513,15 +513,15 @@ func TestAnAnswerBeforeTheBodyIsReadReachesTheCaller(t *testing.T) {
 	}
 	resp.Body.Close()
 	if resp.StatusCode != 413 {
-		t.Errorf("answered %d", resp.StatusCode)
+		t.Errorf("response = %d", resp.StatusCode)
 	}
-	r.leases(0)
+	r.awaitPermits(0)
 }
 
 // The instance neither reads the body nor closes the connection.
-func TestAnInstanceThatAnswersWithoutReadingHoldsNobodyUp(t *testing.T) {
-	r := newRig(t)
-	r.pair(func(c net.Conn) {
+func TestEarlyResponse_ReleasesPermit(t *testing.T) {
+	r := newFixture(t)
+	r.serveWithFallback(func(c net.Conn) {
 		if _, err := http.ReadRequest(bufio.NewReader(c)); err != nil {
 			return
 		}
@@ -530,7 +530,7 @@ func TestAnInstanceThatAnswersWithoutReadingHoldsNobodyUp(t *testing.T) {
 	})
 	pr, pw := io.Pipe()
 	go func() {
-		_, err := io.Copy(pw, &bytesOf{n: 1 << 30})
+		_, err := io.Copy(pw, &patternReader{n: 1 << 30})
 		pw.CloseWithError(err)
 	}()
 	resp, err := r.client.Do(r.request("POST", "hello.localhost", "/", pr))
@@ -539,8 +539,8 @@ func TestAnInstanceThatAnswersWithoutReadingHoldsNobodyUp(t *testing.T) {
 	}
 	defer resp.Body.Close()
 	if b, err := io.ReadAll(resp.Body); resp.StatusCode != 200 || string(b) != "a" || err != nil {
-		t.Errorf("answered %d %q, %v", resp.StatusCode, b, err)
+		t.Errorf("response = %d %q, %v", resp.StatusCode, b, err)
 	}
-	r.leases(0)
+	r.awaitPermits(0)
 	pr.Close()
 }

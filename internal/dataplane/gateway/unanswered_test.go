@@ -12,115 +12,114 @@ import (
 )
 
 const (
-	giveUp = 100 * time.Millisecond
-	whole  = "GET /hang HTTP/1.1\r\nHost: hello.localhost\r\n\r\n"
+	abandonAfter = 100 * time.Millisecond
+	hangRequest  = "GET /hang HTTP/1.1\r\nHost: hello.localhost\r\n\r\n"
 )
 
-// hanging is an instance that answers "a" but for what asks for /hang: it says who
-// came, and then nothing.
-type hanging struct{ in chan struct{} }
+// hangingBackend signals in and blocks on requests for /hang. It responds "a" to all others.
+type hangingBackend struct{ in chan struct{} }
 
-func (h *hanging) ServeHTTP(w http.ResponseWriter, q *http.Request) {
+func (h *hangingBackend) ServeHTTP(w http.ResponseWriter, q *http.Request) {
 	if q.URL.Path != "/hang" {
 		fmt.Fprint(w, "a")
 		return
 	}
 	h.in <- struct{}{}
-	_, _ = io.Copy(io.Discard, q.Body) // or a hang-up is not noticed
+	_, _ = io.Copy(io.Discard, q.Body) // required for net/http to detect a disconnect
 	<-q.Context().Done()
 }
 
-// hangs serves by "a" with two credits.
-func (r *rig) hangs() *hanging {
+// serveHanging offers a hangingBackend as instance a, with two credits.
+func (r *fixture) serveHanging() *hangingBackend {
 	r.t.Helper()
-	h, a := r.host("h1"), &hanging{in: make(chan struct{})}
+	h, a := r.host("h1"), &hangingBackend{in: make(chan struct{})}
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: r.backend(a)}, 2)
 	r.tables.publish(1, route("hello", 1))
 	h.synced()
 	return a
 }
 
-// sibling answers everything: what is idle is picked before what hangs.
-func (r *rig) sibling() {
+// addHealthyPeer offers instance b and waits for a response from it.
+func (r *fixture) addHealthyPeer() {
 	r.t.Helper()
 	h := r.host("h2")
 	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(named("b"))}, 8)
 	h.synced()
-	r.answeredBy("b")
+	r.awaitResponseFrom("b")
 }
 
-// stuck is a caller whose request hangs at "a".
-func (r *rig) stuck(a *hanging, ask string) net.Conn {
+// sendHanging sends a request and returns its connection once instance a has received it.
+func (r *fixture) sendHanging(a *hangingBackend, request string) net.Conn {
 	r.t.Helper()
-	c := r.dial(ask)
+	c := r.dial(request)
 	select {
 	case <-a.in:
 	case <-time.After(20 * time.Second):
-		r.t.Fatal("a request did not come to it")
+		r.t.Fatal("the request did not reach the instance")
 	}
 	return c
 }
 
-// answeredBy sends requests until this one has answered.
-func (r *rig) answeredBy(name string) {
+// awaitResponseFrom sends requests until the named instance responds.
+func (r *fixture) awaitResponseFrom(name string) {
 	r.t.Helper()
-	until(r.t, "an answer of "+name, func() bool {
+	until(r.t, "a response from "+name, func() bool {
 		_, body := r.get("hello.localhost", "/")
 		return body == name
 	})
 }
 
-func TestAnInstanceThatAnswersNobodyWhileItsSiblingsDoFailsThoseWhoGiveUpOnIt(t *testing.T) {
-	for name, ask := range map[string]string{
-		"without a body":        whole,
+func TestAbandonedRequest_FailsUnresponsiveInstance(t *testing.T) {
+	for name, request := range map[string]string{
+		"without a body":        hangRequest,
 		"with a small body":     "POST /hang HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 5\r\n\r\nhello",
 		"with a body in chunks": "POST /hang HTTP/1.1\r\nHost: hello.localhost\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, func(c *gateway.Config) { c.AbandonedAfter = giveUp })
-			w := r.reports(followed)
-			a := r.hangs()
-			first, second := r.stuck(a, ask), r.stuck(a, ask)
-			r.sibling()
+			r := newFixture(t, func(c *gateway.Config) { c.AbandonedAfter = abandonAfter })
+			w := r.startReporting(sameAddress)
+			a := r.serveHanging()
+			first, second := r.sendHanging(a, request), r.sendHanging(a, request)
+			r.addHealthyPeer()
 			asked := time.Now()
-			until(t, "they waited for long enough", func() bool { return time.Since(asked) > 2*giveUp })
+			until(t, "AbandonedAfter elapses", func() bool { return time.Since(asked) > 2*abandonAfter })
 			first.Close()
 			second.Close()
-			until(t, "the report of two who gave up", func() bool { return w.saw("a") == [3]uint32{0, 2, 0} && w.gaveUp("a") == 2 })
+			until(t, "two unanswered requests are reported", func() bool { return w.counts("a") == [3]uint32{0, 2, 0} && w.unanswered("a") == 2 })
 			if n := r.metric("fairlead_gateway_unanswered_total"); n != 2 {
-				t.Errorf("%v are counted", n)
+				t.Errorf("unanswered metric = %v, want 2", n)
 			}
 		})
 	}
 }
 
-func TestACallerThatGivesUpIsNoFailureOfAnInstanceThatMayJustTakeItsTime(t *testing.T) {
+func TestAbandonedRequest_DoesNotFailSlowInstance(t *testing.T) {
 	for name, c := range map[string]struct {
-		after time.Duration
-		ask   string
-		then  func(r *rig) // while it waits
+		after   time.Duration
+		request string
+		then    func(r *fixture) // runs while the request is pending
 	}{
-		"it answered somebody else meanwhile":   {giveUp, whole, func(r *rig) { r.answeredBy("a"); r.sibling() }},
-		"no sibling answered meanwhile":         {giveUp, whole, func(*rig) {}},
-		"nobody waited for long":                {time.Hour, whole, (*rig).sibling},
-		"it never had all of what was asked":    {giveUp, "POST /hang HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 100000\r\n\r\nhello", (*rig).sibling},
-		"nor of what was asked of it in chunks": {giveUp, "POST /hang HTTP/1.1\r\nHost: hello.localhost\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n", (*rig).sibling},
+		"instance responds to others": {abandonAfter, hangRequest, func(r *fixture) { r.awaitResponseFrom("a"); r.addHealthyPeer() }},
+		"no peer responds":            {abandonAfter, hangRequest, func(*fixture) {}},
+		"short wait":                  {time.Hour, hangRequest, (*fixture).addHealthyPeer},
+		"incomplete body":             {abandonAfter, "POST /hang HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 100000\r\n\r\nhello", (*fixture).addHealthyPeer},
+		"incomplete chunked body":     {abandonAfter, "POST /hang HTTP/1.1\r\nHost: hello.localhost\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n", (*fixture).addHealthyPeer},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, func(cfg *gateway.Config) { cfg.AbandonedAfter = c.after })
-			w := r.reports(followed)
-			a := r.hangs()
-			caller := r.stuck(a, c.ask)
+			r := newFixture(t, func(cfg *gateway.Config) { cfg.AbandonedAfter = c.after })
+			w := r.startReporting(sameAddress)
+			a := r.serveHanging()
+			caller := r.sendHanging(a, c.request)
 			c.then(r)
 			asked := time.Now()
-			until(t, "it waited for long enough", func() bool { return time.Since(asked) > 2*giveUp })
+			until(t, "AbandonedAfter elapses", func() bool { return time.Since(asked) > 2*abandonAfter })
 			caller.Close()
-			r.leases(0)
-			before := w.saw("a")[0]
-			r.answeredBy("a")
-			until(t, "a report after it", func() bool { return w.saw("a")[0] > before })
-			if got := w.saw("a"); got[1] != 0 || w.gaveUp("a") != 0 {
-				t.Errorf("reported are ok, failed, refused %v", got)
+			r.awaitPermits(0)
+			before := w.counts("a")[0]
+			r.awaitResponseFrom("a")
+			until(t, "the next report", func() bool { return w.counts("a")[0] > before })
+			if got := w.counts("a"); got[1] != 0 || w.unanswered("a") != 0 {
+				t.Errorf("[ok failed refused] = %v, want no failures", got)
 			}
 		})
 	}

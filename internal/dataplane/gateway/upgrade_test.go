@@ -10,31 +10,29 @@ import (
 	"time"
 )
 
-// Whatever an instance does in place of switching, the caller has its answer
-// when the first byte is due, also on a connection that was used before, and the
-// credit is free again.
-func TestAnUpgradeThatIsNotAnsweredEndsWhenTheFirstByteIsDue(t *testing.T) {
-	for name, says := range map[string]string{
-		"nothing":                      "",
-		"hints without end":            strings.Repeat("HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\n", 3),
-		"half a head":                  "HTTP/1.1 101 Switching Protocols\r\nUpgr",
-		"a head without its last line": "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n",
+// An incomplete upgrade returns 504 and frees its credit, on new and reused connections.
+func TestUpgrade_TimesOutWithoutResponse(t *testing.T) {
+	for name, reply := range map[string]string{
+		"nothing":              "",
+		"only early hints":     strings.Repeat("HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\n", 3),
+		"partial header":       "HTTP/1.1 101 Switching Protocols\r\nUpgr",
+		"unterminated headers": "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t)
+			r := newFixture(t)
 			h := r.host("h1")
-			h.offer(instance{ID: "hello-a", Service: "hello", Revision: "hello-00001", Address: r.raw(func(c net.Conn) {
+			h.offer(instance{ID: "hello-a", Service: "hello", Revision: "hello-00001", Address: r.rawBackend(func(c net.Conn) {
 				br := bufio.NewReader(c)
 				for {
 					q, err := http.ReadRequest(br)
 					if err != nil {
 						return
 					}
-					answer := "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+					response := "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 					if q.Header.Get("Upgrade") != "" {
-						answer = says
+						response = reply
 					}
-					if _, err := io.WriteString(c, answer); err != nil {
+					if _, err := io.WriteString(c, response); err != nil {
 						return
 					}
 				}
@@ -56,11 +54,11 @@ func TestAnUpgradeThatIsNotAnsweredEndsWhenTheFirstByteIsDue(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				wantAnswer(t, resp, string(b), http.StatusGatewayTimeout, "deadline", "200ms")
-				r.leases(0)
+				wantResponse(t, resp, string(b), http.StatusGatewayTimeout, "deadline", "200ms")
+				r.awaitPermits(0)
 				r.limitFirstByte(time.Minute)
 				if _, body := r.get("hello.localhost", "/"); body != "ok" {
-					t.Errorf("the next was answered %q", body)
+					t.Errorf("next response = %q, want ok", body)
 				}
 			}
 		})

@@ -105,7 +105,7 @@ func toPart(p outcome.Part) *pb.MergedPart {
 	return &pb.MergedPart{
 		Caller: uint32(p.Caller), Ok: p.OK, Failed: p.Failed, Compared: p.Compared, Expected: p.Expected,
 		Reporters: uint64(p.Reporters), FailingReporters: uint64(p.Failing), RefusedReporters: uint64(p.Refused),
-		Sources: toSources(p.Sources),
+		Sources: toSources(p.Sources), Unanswered: p.Unanswered,
 	}
 }
 
@@ -120,7 +120,7 @@ func fromPart(m *pb.MergedPart) outcome.Part {
 	return outcome.Part{Caller: int(m.GetCaller()), Outcomes: outcome.Outcomes{
 		OK: m.GetOk(), Failed: m.GetFailed(), Compared: m.GetCompared(), Expected: m.GetExpected(),
 		Reporters: outcome.Sketch(m.GetReporters()), Failing: outcome.Sketch(m.GetFailingReporters()), Refused: outcome.Sketch(m.GetRefusedReporters()),
-		Sources: fromSources(m.GetSources()),
+		Sources: fromSources(m.GetSources()), Unanswered: m.GetUnanswered(),
 	}}
 }
 

@@ -16,17 +16,17 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-// line is a prober's stream, of which the test is the far end.
-type line struct {
+// fakeStream is a probe stream on which the test acts as the prober.
+type fakeStream struct {
 	grpc.ServerStream
 	ctx  context.Context
-	up   chan *pb.ProbeRequest // closed: the prober went away
+	up   chan *pb.ProbeRequest // closed to disconnect
 	down chan *pb.ProbeResponse
 }
 
-func (l *line) Context() context.Context { return l.ctx }
+func (l *fakeStream) Context() context.Context { return l.ctx }
 
-func (l *line) Recv() (*pb.ProbeRequest, error) {
+func (l *fakeStream) Recv() (*pb.ProbeRequest, error) {
 	select {
 	case m, open := <-l.up:
 		if !open {
@@ -38,7 +38,7 @@ func (l *line) Recv() (*pb.ProbeRequest, error) {
 	}
 }
 
-func (l *line) Send(m *pb.ProbeResponse) error {
+func (l *fakeStream) Send(m *pb.ProbeResponse) error {
 	select {
 	case l.down <- m:
 		return nil
@@ -47,54 +47,54 @@ func (l *line) Send(m *pb.ProbeResponse) error {
 	}
 }
 
-// plane is what a stream is joined to.
-type plane struct {
+// fakeProber records the calls that the stream handler makes.
+type fakeProber struct {
 	wake, done chan struct{}
 	mu         sync.Mutex
 	closed     bool
-	beats      int
-	taken      []uint64
-	full       bool // it takes no more
+	heartbeats int
+	received   []uint64
+	full       bool // makes Receive reject batches
 }
 
-func (p *plane) Updates() []*pb.ProbeResponse {
+func (p *fakeProber) Updates() []*pb.ProbeResponse {
 	return []*pb.ProbeResponse{{Message: &pb.ProbeResponse_Assignment{Assignment: &pb.ProbeAssignment{Full: true, Version: 3}}}}
 }
-func (p *plane) Wake() <-chan struct{} { return p.wake }
-func (p *plane) Done() <-chan struct{} { return p.done }
+func (p *fakeProber) Wake() <-chan struct{} { return p.wake }
+func (p *fakeProber) Done() <-chan struct{} { return p.done }
 
-func (p *plane) Receive(m *pb.ProbeBatch) bool {
+func (p *fakeProber) Receive(m *pb.ProbeBatch) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.taken = append(p.taken, m.GetSequence())
+	p.received = append(p.received, m.GetSequence())
 	return !p.full
 }
 
-func (p *plane) Heartbeat() {
+func (p *fakeProber) Heartbeat() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.beats++
+	p.heartbeats++
 }
 
-func (p *plane) Close() {
+func (p *fakeProber) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.closed = true
 }
 
-// inStream runs f while a stream of prober p is served; ended has its end.
-func inStream(t *testing.T, admit error, f func(l *line, p *plane, ended <-chan error)) {
+// withStream runs f while serving a stream of prober "p". The handler's result is sent on ended.
+func withStream(t *testing.T, admit error, f func(l *fakeStream, p *fakeProber, ended <-chan error)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		p := &plane{wake: make(chan struct{}, 1), done: make(chan struct{})}
+		p := &fakeProber{wake: make(chan struct{}, 1), done: make(chan struct{})}
 		ctx, cancel := context.WithCancel(t.Context())
-		l := &line{ctx: ctx, up: make(chan *pb.ProbeRequest), down: make(chan *pb.ProbeResponse, 100)}
+		l := &fakeStream{ctx: ctx, up: make(chan *pb.ProbeRequest), down: make(chan *pb.ProbeResponse, 100)}
 		s := &probeServer{peerName: func(context.Context) (string, error) { return "p", nil }, cfg: ProbeConfig{
 			Admit: func(context.Context, *pb.ProberHello) error { return admit },
 			Open:  func(*pb.ProberHello) (Prober, error) { return p, nil },
 		}}
 		ended := make(chan error, 1)
-		go func() { ended <- s.Probe(l); cancel() }() // gRPC ends a stream's context when its handler returns
+		go func() { ended <- s.Probe(l); cancel() }() // gRPC cancels the context when the handler returns
 		f(l, p, ended)
 		cancel()
 		synctest.Wait()
@@ -105,91 +105,91 @@ func hello(name string) *pb.ProbeRequest {
 	return &pb.ProbeRequest{Message: &pb.ProbeRequest_Hello{Hello: &pb.ProberHello{Name: name, Zone: "z"}}}
 }
 
-func TestAProberCannotSpeakUnderAnothersName(t *testing.T) {
+func TestProbeStream_RejectsMismatchedName(t *testing.T) {
 	for name, want := range map[string]codes.Code{"other": codes.PermissionDenied, "": codes.PermissionDenied} {
-		inStream(t, nil, func(l *line, _ *plane, ended <-chan error) {
+		withStream(t, nil, func(l *fakeStream, _ *fakeProber, ended <-chan error) {
 			l.up <- hello(name)
 			if err := <-ended; status.Code(err) != want {
-				t.Errorf("who says %q is told %v", name, err)
+				t.Errorf("hello as %q: error = %v, want PermissionDenied", name, err)
 			}
 		})
 	}
-	inStream(t, nil, func(l *line, _ *plane, ended <-chan error) {
+	withStream(t, nil, func(l *fakeStream, _ *fakeProber, ended <-chan error) {
 		l.up <- &pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: &pb.ProbeBatch{}}}
 		if err := <-ended; status.Code(err) != codes.InvalidArgument {
-			t.Errorf("who says no name is told %v", err)
+			t.Errorf("no hello: error = %v, want InvalidArgument", err)
 		}
 	})
 }
 
-func TestAProberIsSentToAnotherControlByOneThatDoesNotLead(t *testing.T) {
-	inStream(t, errors.New("this control stands by"), func(l *line, _ *plane, ended <-chan error) {
+func TestProbeStream_UnavailableOnStandby(t *testing.T) {
+	withStream(t, errors.New("this replica is a standby"), func(l *fakeStream, _ *fakeProber, ended <-chan error) {
 		l.up <- hello("p")
 		if err := <-ended; status.Code(err) != codes.Unavailable {
-			t.Errorf("told %v", err)
+			t.Errorf("error = %v, want Unavailable", err)
 		}
 	})
-	inStream(t, nil, func(l *line, p *plane, ended <-chan error) {
+	withStream(t, nil, func(l *fakeStream, p *fakeProber, ended <-chan error) {
 		l.up <- hello("p")
 		synctest.Wait()
-		close(p.done) // the term ends
+		close(p.done) // leadership is lost
 		ends := time.Now()
 		if err := <-ended; status.Code(err) != codes.Unavailable || !p.closed || time.Since(ends) != 0 {
-			t.Errorf("told %v after %s", err, time.Since(ends))
+			t.Errorf("error = %v after %s, want Unavailable immediately", err, time.Since(ends))
 		}
 	})
 }
 
-func TestAProberIsToldWhatIsNewAndHeardUntilItFallsSilent(t *testing.T) {
-	inStream(t, nil, func(l *line, p *plane, ended <-chan error) {
+func TestProbeStream_ExchangesMessagesUntilTimeout(t *testing.T) {
+	withStream(t, nil, func(l *fakeStream, p *fakeProber, ended <-chan error) {
 		l.up <- hello("p")
 		p.wake <- struct{}{}
 		if m := <-l.down; m.GetAssignment().GetVersion() != 3 {
-			t.Fatalf("told %v", m)
+			t.Fatalf("got %v, want assignment 3", m)
 		}
-		for i := range uint64(8) { // it beats each second, longer than silence may last
+		for i := range uint64(8) { // heartbeats keep the stream open beyond the timeout
 			time.Sleep(time.Second)
 			if m := <-l.down; m.GetHeartbeat() == nil {
-				t.Fatalf("told %v", m)
+				t.Fatalf("got %v, want a heartbeat", m)
 			}
 			l.up <- &pb.ProbeRequest{Message: &pb.ProbeRequest_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}}
 			l.up <- &pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: &pb.ProbeBatch{Sequence: i + 1}}}
 		}
 		synctest.Wait()
-		if p.beats != 8 || len(p.taken) != 8 {
-			t.Errorf("%d beats and %d batches were taken", p.beats, len(p.taken))
+		if p.heartbeats != 8 || len(p.received) != 8 {
+			t.Errorf("received %d heartbeats and %d batches, want 8 of each", p.heartbeats, len(p.received))
 		}
 		timeout := time.Now()
 		if err := <-ended; status.Code(err) != codes.Unavailable || time.Since(timeout) != proberTimeout || !p.closed {
-			t.Errorf("after %s of silence: %v", time.Since(timeout), err)
+			t.Errorf("closed after %s idle with %v, want Unavailable after proberTimeout", time.Since(timeout), err)
 		}
 	})
 }
 
-func TestAProberThatSaysHelloAndNothingMoreIsLetGo(t *testing.T) {
-	inStream(t, nil, func(l *line, p *plane, ended <-chan error) {
+func TestProbeStream_TimesOutAfterHello(t *testing.T) {
+	withStream(t, nil, func(l *fakeStream, p *fakeProber, ended <-chan error) {
 		l.up <- hello("p")
-		began := time.Now()
-		if err := <-ended; status.Code(err) != codes.Unavailable || time.Since(began) != proberTimeout || !p.closed {
-			t.Errorf("after %s: %v", time.Since(began), err)
+		startTime := time.Now()
+		if err := <-ended; status.Code(err) != codes.Unavailable || time.Since(startTime) != proberTimeout || !p.closed {
+			t.Errorf("after %s: %v", time.Since(startTime), err)
 		}
 	})
 }
 
-func TestAStreamEndsWithItsProberAndWithAControlThatTakesNoMore(t *testing.T) {
-	inStream(t, nil, func(l *line, p *plane, ended <-chan error) {
+func TestProbeStream_ClosesOnEOFOrRejectedBatch(t *testing.T) {
+	withStream(t, nil, func(l *fakeStream, p *fakeProber, ended <-chan error) {
 		l.up <- hello("p")
 		close(l.up)
 		if err := <-ended; err != nil || !p.closed {
-			t.Errorf("ended with %v", err)
+			t.Errorf("error = %v, want a clean close", err)
 		}
 	})
-	inStream(t, nil, func(l *line, p *plane, ended <-chan error) {
+	withStream(t, nil, func(l *fakeStream, p *fakeProber, ended <-chan error) {
 		p.full = true
 		l.up <- hello("p")
 		l.up <- &pb.ProbeRequest{Message: &pb.ProbeRequest_Batch{Batch: &pb.ProbeBatch{Sequence: 1}}}
 		if err := <-ended; status.Code(err) != codes.Unavailable || !p.closed {
-			t.Errorf("ended with %v", err)
+			t.Errorf("error = %v, want Unavailable", err)
 		}
 	})
 }

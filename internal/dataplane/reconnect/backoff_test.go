@@ -34,7 +34,7 @@ func TestReconnect_RetriesAtLeastOnceASecond(t *testing.T) {
 	})
 }
 
-func TestRetryTimesAreReadFromAStatusHoweverItIsWrapped(t *testing.T) {
+func TestRetryAfter_ReadsWrappedStatus(t *testing.T) {
 	s, err := status.New(codes.ResourceExhausted, "x").WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Hour)})
 	if err != nil {
 		t.Fatal(err)
@@ -47,7 +47,7 @@ func TestRetryTimesAreReadFromAStatusHoweverItIsWrapped(t *testing.T) {
 		{errors.New("x"), 0},
 		{status.Error(codes.Unavailable, "down"), 0},
 		{s.Err(), MaxRetryAfter},
-		{errors.Join(fmt.Errorf("left: %w", s.Err()), errors.New("x")), MaxRetryAfter},
+		{errors.Join(fmt.Errorf("wrapped: %w", s.Err()), errors.New("x")), MaxRetryAfter},
 	} {
 		if got := retryAfter(c.err); got != c.want {
 			t.Errorf("%v: %s", c.err, got)
@@ -55,7 +55,7 @@ func TestRetryTimesAreReadFromAStatusHoweverItIsWrapped(t *testing.T) {
 	}
 }
 
-func TestManyThatAreAskedToWaitDoNotComeBackTogether(t *testing.T) {
+func TestBackoff_AddsJitterToRetryDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		seconds := map[int]int{}
@@ -65,7 +65,7 @@ func TestManyThatAreAskedToWaitDoNotComeBackTogether(t *testing.T) {
 		}
 		for s, n := range seconds {
 			if s < 20 || s > 21 || n > 510 {
-				t.Errorf("%d come back in the second %d: %v since %s", n, s, seconds, start)
+				t.Errorf("%d clients retry in second %d: %v since %s", n, s, seconds, start)
 			}
 		}
 	})

@@ -1,44 +1,44 @@
 package reconnect
 
 import (
-	crowds "container/heap"
+	"container/heap"
 	"math/rand/v2"
 	"testing"
 	"time"
 
-	doorway "github.com/fairlead-platform/fairlead/internal/dataplane/admission"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 )
 
-// returning is one subscriber on its way back, in virtual time.
-type returning struct {
+// client is a simulated reconnecting subscriber.
+type client struct {
 	at      time.Duration
 	attempt int
 }
 
-type crowd []returning
+type clientHeap []client
 
-func (c crowd) Len() int           { return len(c) }
-func (c crowd) Less(i, j int) bool { return c[i].at < c[j].at }
-func (c crowd) Swap(i, j int)      { c[i], c[j] = c[j], c[i] }
-func (c *crowd) Push(x any)        { *c = append(*c, x.(returning)) }
-func (c *crowd) Pop() any {
+func (c clientHeap) Len() int           { return len(c) }
+func (c clientHeap) Less(i, j int) bool { return c[i].at < c[j].at }
+func (c clientHeap) Swap(i, j int)      { c[i], c[j] = c[j], c[i] }
+func (c *clientHeap) Push(x any)        { *c = append(*c, x.(client)) }
+func (c *clientHeap) Pop() any {
 	x := (*c)[len(*c)-1]
 	*c = (*c)[:len(*c)-1]
 	return x
 }
 
-// comeBack has so many lose their streams at once and return by the client's own
-// pauses, to a door that answers from up on. It returns when each was let in, in
-// order, and how often one was refused at most.
-func comeBack(n int, spread, up time.Duration, ask func(now time.Duration) (bool, time.Duration)) (in []time.Duration, refused int) {
+// simulateReconnect disconnects n clients, which retry with the real backoff against a server that is
+// available from time up. It returns the sorted admission times and the most rejections of one
+// client.
+func simulateReconnect(n int, spread, up time.Duration, ask func(now time.Duration) (bool, time.Duration)) (in []time.Duration, rejected int) {
 	r := rand.New(rand.NewPCG(7, uint64(n)))
 	l := Loop{Jitter: r.Float64, Spread: func() time.Duration { return spread }}
-	c := make(crowd, n)
+	c := make(clientHeap, n)
 	for i := range c {
-		c[i] = returning{at: l.backoff(0, 0, false)}
+		c[i] = client{at: l.backoff(0, 0, false)}
 	}
-	crowds.Init(&c)
-	told := map[int]int{} // :: attempts → how many needed them
+	heap.Init(&c)
+	count := map[int]int{} // clients by number of attempts
 	for len(c) > 0 {
 		x := &c[0]
 		ok, retry := false, time.Duration(0)
@@ -47,22 +47,22 @@ func comeBack(n int, spread, up time.Duration, ask func(now time.Duration) (bool
 		}
 		if ok {
 			in = append(in, x.at)
-			told[x.attempt]++
-			crowds.Pop(&c)
+			count[x.attempt]++
+			heap.Pop(&c)
 			continue
 		}
 		x.attempt++
 		if retry > 0 {
-			refused = max(refused, x.attempt)
+			rejected = max(rejected, x.attempt)
 		}
 		x.at += l.backoff(x.attempt, retry, false)
-		crowds.Fix(&c, 0)
+		heap.Fix(&c, 0)
 	}
-	return in, refused
+	return in, rejected
 }
 
-// most is how many there are within any span.
-func most(at []time.Duration, span time.Duration) (n int) {
+// maxInWindow returns the largest number of times that fall within one span.
+func maxInWindow(at []time.Duration, span time.Duration) (n int) {
 	for i, j := 0, 0; i < len(at); i++ {
 		for at[i]-at[j] >= span {
 			j++
@@ -72,37 +72,37 @@ func most(at []time.Duration, span time.Duration) (n int) {
 	return n
 }
 
-func TestSixtyThousandSubscribersThatReconnectAfterARestartAreLetInByFivePercentInTenSeconds(t *testing.T) {
+func TestStorm_AdmitsFivePercentPerWindow(t *testing.T) {
 	const n = 60_000
-	g := doorway.New(doorway.Floor(0).Share(n, 1)) // the population was remembered
-	in, refused := comeBack(n, doorway.Window, 0, func(now time.Duration) (bool, time.Duration) { return g.Admit(now, doorway.LowPriority) })
-	last, explained := in[n-1], doorway.Window*n/time.Duration(g.Limit())
-	t.Logf("the last is back after %s, where the cap explains %s; refused %d times at most", last, explained, refused)
-	if got := most(in, doorway.Window); got > n/20 {
-		t.Errorf("%d are let in within ten seconds", got)
+	g := admission.New(admission.Floor(0).Share(n, 1)) // the population was persisted
+	in, rejected := simulateReconnect(n, admission.Window, 0, func(now time.Duration) (bool, time.Duration) { return g.Admit(now, admission.LowPriority) })
+	last, expected := in[n-1], admission.Window*n/time.Duration(g.Limit())
+	t.Logf("finished after %s (ideal %s), at most %d rejections", last, expected, rejected)
+	if got := maxInWindow(in, admission.Window); got > n/20 {
+		t.Errorf("%d admitted within ten seconds, want at most 5%%", got)
 	}
-	if last > explained*115/100 {
-		t.Errorf("the last is back after %s; the cap explains %s", last, explained)
+	if last > expected*115/100 {
+		t.Errorf("finished after %s, want about %s", last, expected)
 	}
 }
 
-func TestThreeSubscribersAreBackAtOnce(t *testing.T) {
-	g := doorway.New(doorway.Floor(0).Share(3, 1))
-	in, _ := comeBack(3, 3*time.Millisecond, 0, func(now time.Duration) (bool, time.Duration) { return g.Admit(now, doorway.LowPriority) })
+func TestStorm_SmallClusterReconnectsImmediately(t *testing.T) {
+	g := admission.New(admission.Floor(0).Share(3, 1))
+	in, _ := simulateReconnect(3, 3*time.Millisecond, 0, func(now time.Duration) (bool, time.Duration) { return g.Admit(now, admission.LowPriority) })
 	if in[2] > backoffBase {
-		t.Errorf("the last is back after %s", in[2])
+		t.Errorf("the last client reconnected after %s", in[2])
 	}
 }
 
-func TestTenThousandAgainstARelayThatNeverRefusesAreSpreadByTheirOwnJitter(t *testing.T) {
+func TestStorm_JitterSpreadsClientsWithoutAdmission(t *testing.T) {
 	const n = 10_000
 	for _, up := range []time.Duration{0, 30 * time.Second} { // a restart, and an outage
-		in, _ := comeBack(n, doorway.Window, up, func(time.Duration) (bool, time.Duration) { return true, 0 })
-		if got := most(in, time.Second); got > n/5 { // after an outage twice as many wait briefly as would if all began at once
-			t.Errorf("%d of them come within a second, after %s", got, up)
+		in, _ := simulateReconnect(n, admission.Window, up, func(time.Duration) (bool, time.Duration) { return true, 0 })
+		if got := maxInWindow(in, time.Second); got > n/5 { // an outage doubles the peak of a uniform spread
+			t.Errorf("%d clients connected within a second after an outage of %s", got, up)
 		}
-		if last := in[n-1]; last > up+doorway.Window {
-			t.Errorf("the last comes after %s", last)
+		if last := in[n-1]; last > up+admission.Window {
+			t.Errorf("the last client reconnected after %s", last)
 		}
 	}
 }

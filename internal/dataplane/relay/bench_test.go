@@ -15,13 +15,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
-// bare keeps streams open and holds nothing of them: what is left is the
-// transport's own.
-type bare struct {
+// baselineServer keeps streams open without any state, to measure the transport's memory.
+type baselineServer struct {
 	pb.UnimplementedSubscriptionServiceServer
 }
 
-func (bare) Subscribe(stream pb.SubscriptionService_SubscribeServer) error {
+func (baselineServer) Subscribe(stream pb.SubscriptionService_SubscribeServer) error {
 	if _, err := stream.Recv(); err != nil {
 		return err
 	}
@@ -44,12 +43,12 @@ func inUse() float64 {
 	return float64(m.HeapAlloc + m.StackInuse)
 }
 
-// subscribed has n subscribers of ten of 450 services each at a server, and
-// returns what all of it takes, clients included.
-func subscribed(b *testing.B, n int, register func(*grpc.Server), settled func() bool) float64 {
+// measureMemory returns the bytes used by a server and n clients that each subscribe to ten of 450
+// services.
+func measureMemory(b *testing.B, n int, register func(*grpc.Server), settled func() bool) float64 {
 	b.Helper()
 	before := inUse()
-	at, stop := listening(b, "", register)
+	at, stop := serve(b, "", register)
 	defer stop()
 	conns := connections(b, n/100, at, "caller")
 	ctx, cancel := context.WithCancel(context.Background())
@@ -57,37 +56,36 @@ func subscribed(b *testing.B, n int, register func(*grpc.Server), settled func()
 	open := make([]*stream, n)
 	for i := range open {
 		name := fmt.Sprint("c", i)
-		r := streamingOn(outgoing(ctx, "caller", name), b, conns[i%len(conns)], name, nil)
+		r := openStreamOn(outgoing(ctx, "caller", name), b, conns[i%len(conns)], name, nil)
 		if _, err := r.next(); err != nil {
 			b.Fatal(err)
 		}
 		e := &pb.SubscriptionEdit{}
 		for k := range 10 {
-			active := published(first, fmt.Sprintf("s%03d", (i*10+k)%450), 1, 20)
+			active := newView(first, fmt.Sprintf("s%03d", (i*10+k)%450), 1, 20)
 			e.Add = append(e.Add, &pb.Subscription{Service: active.Name, Cached: wire.SnapshotRefProto(active.Version, viewdiff.DigestOf(active).String())})
 		}
-		r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}})
+		r.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}})
 		open[i] = r
 	}
-	until(b, "all have subscribed", settled)
-	time.Sleep(100 * time.Millisecond) // what is on its way
+	eventually(b, "all have subscribed", settled)
+	time.Sleep(100 * time.Millisecond) // let in-flight messages arrive
 	took := inUse() - before
 	runtime.KeepAlive(open)
 	return took
 }
 
-// BenchmarkMemory measures what a subscriber of ten of 450 services takes at a
-// relay beside the transport's own.
+// BenchmarkMemory measures a relay's memory per subscriber, excluding the transport.
 func BenchmarkMemory(b *testing.B) {
 	const n = 2000
 	for b.Loop() {
-		own := subscribed(b, n, func(g *grpc.Server) { pb.RegisterSubscriptionServiceServer(g, bare{}) }, func() bool { return true })
-		s := viewstream.New(viewstream.Config{Peer: who, Unlimited: true})
+		own := measureMemory(b, n, func(g *grpc.Server) { pb.RegisterSubscriptionServiceServer(g, baselineServer{}) }, func() bool { return true })
+		s := viewstream.New(viewstream.Config{Peer: peerFromMetadata, Unlimited: true})
 		s.Views.Begin(first)
 		for i := range 450 {
-			s.Views.Publish(published(first, fmt.Sprintf("s%03d", i), 1, 20), viewdiff.Adds)
+			s.Views.Publish(newView(first, fmt.Sprintf("s%03d", i), 1, 20), viewdiff.Adds)
 		}
-		all := subscribed(b, n, func(g *grpc.Server) { s.Register(g) }, func() bool { return s.Connected() == n && len(s.Inspector.ServiceSubscribers("s000")) > 0 })
+		all := measureMemory(b, n, func(g *grpc.Server) { s.Register(g) }, func() bool { return s.Connected() == n && len(s.Inspector.ServiceSubscribers("s000")) > 0 })
 		b.ReportMetric((all-own)/n, "B/subscriber")
 		b.ReportMetric(own/n, "B/transport")
 	}

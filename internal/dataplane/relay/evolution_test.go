@@ -25,19 +25,19 @@ func TestRelay_PreservesRegionAndUnrecognizedFields(t *testing.T) {
 	}
 	check := func(stage, dir, address string) {
 		t.Helper()
-		x := calling(t, "x", dir, viewclient.RelaysNever, address)
+		x := startClient(t, "x", dir, viewclient.RelaysNever, address)
 		defer x.stop()
 		x.SetSubscriptions([]string{"a"})
-		until(t, stage, func() bool { return x.View("a") != nil && x.View("a").Version == v.Version })
+		eventually(t, stage, func() bool { return x.View("a") != nil && x.View("a").Version == v.Version })
 		if got := wire.ChangeProto(viewdiff.NewChange(nil, x.View("a")), first); !proto.Equal(got, want) {
 			t.Errorf("%s: got %v, want %v", stage, got, want)
 		}
 	}
-	c := controlling(t, "", first)
+	c := startControlPlane(t, "", first)
 	c.SetRegion("eu")
 	c.Views.Publish(v, viewdiff.Adds)
 	relayDir, clientDir := t.TempDir(), t.TempDir()
-	r := relaying(t, relayDir, c.address)
+	r := startRelay(t, relayDir, c.address)
 	check("full view", clientDir, r.address)
 
 	next := *v
@@ -53,26 +53,26 @@ func TestRelay_PreservesRegionAndUnrecognizedFields(t *testing.T) {
 	c.stop()
 	r.stop()
 	check("client's disk cache", clientDir, r.address)
-	check("relay's disk cache", t.TempDir(), relaying(t, relayDir, c.address).address)
+	check("relay's disk cache", t.TempDir(), startRelay(t, relayDir, c.address).address)
 }
 
 func TestRelay_CoalescedChangeKeepsRemovalReasons(t *testing.T) {
-	c := controlling(t, "", first)
-	base := published(first, "a", 1, 3)
+	c := startControlPlane(t, "", first)
+	base := newView(first, "a", 1, 3)
 	c.Views.Publish(base, viewdiff.Adds)
-	r := relaying(t, t.TempDir(), c.address)
-	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
+	r := startRelay(t, t.TempDir(), c.address)
+	x := startClient(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.SetSubscriptions([]string{"a"})
-	until(t, "the first view", func() bool { return x.holds("a", first, 1) })
+	eventually(t, "the first view", func() bool { return x.hasVersion("a", first, 1) })
 
 	want := []view.Removal{{ID: "a0001", Reason: view.RemovedBySource}, {ID: "a0002", Reason: view.RemovedByPlan}}
-	two, three := published(first, "a", 2, 2), published(first, "a", 3, 1)
+	two, three := newView(first, "a", 2, 2), newView(first, "a", 3, 1)
 	two.Removed, three.Removed = want[1:], want[:1]
 	c.Views.Publish(two, viewdiff.Removes)
 	c.Views.Publish(three, viewdiff.Withdraws)
-	until(t, "the last view", func() bool { return x.holds("a", first, 3) })
+	eventually(t, "the last view", func() bool { return x.hasVersion("a", first, 3) })
 	for _, address := range []string{c.address, r.address} {
-		if got := rawly(t, address, "y", base, three.Version).Removed; !slices.Equal(got, want) {
+		if got := fetchChange(t, address, "y", base, three.Version).Removed; !slices.Equal(got, want) {
 			t.Errorf("removals = %v, want %v", got, want)
 		}
 	}

@@ -15,10 +15,10 @@ import (
 
 func TestGateway_LeavesRelayWhenControlReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network := &wires{at: map[string]*bufconn.Listener{}, floor: 50}
-		c := network.controlling(t, "control", first)
-		r := network.relaying(t, "relay", t.TempDir(), c.address)
-		until(t, "control knows the relay", func() bool { return len(c.Admission.Params().Relays) == 1 })
+		network := &testNetwork{listeners: map[string]*bufconn.Listener{}, floor: 50}
+		c := network.startControlPlane(t, "control", first)
+		r := network.startRelay(t, "relay", t.TempDir(), c.address)
+		eventually(t, "the relay is registered", func() bool { return len(c.Admission.Params().Relays) == 1 })
 
 		var leader atomic.Value
 		leader.Store("")
@@ -34,18 +34,18 @@ func TestGateway_LeavesRelayWhenControlReturns(t *testing.T) {
 		done := make(chan error)
 		go func() { done <- gateway.Run(ctx) }()
 		defer func() { cancel(); <-done }()
-		until(t, "the gateway is connected", gateway.Connected)
+		eventually(t, "the gateway is connected", gateway.Connected)
 
 		c.stop()
 		time.Sleep(time.Minute)
 		if n := r.Server().Connected(); n != 1 {
 			t.Fatalf("the relay has %d subscribers during the outage, want 1", n)
 		}
-		c = network.controlling(t, "control", second)
+		c = network.startControlPlane(t, "control", second)
 		leader.Store(c.address)
 		time.Sleep(15 * time.Second)
 		if atControl, atRelay := c.Connected(), r.Server().Connected(); atControl != 1 || atRelay != 0 {
-			t.Errorf("control has %d subscribers and the relay %d, want 1 and 0", atControl, atRelay)
+			t.Errorf("the control plane has %d subscribers and the relay %d, want 1 and 0", atControl, atRelay)
 		}
 	})
 }

@@ -12,27 +12,27 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 
-func TestMemoryIsTheSameBeforeAndAfterTenThousandReconnections(t *testing.T) {
-	c := controlling(t, "", first)
-	active := published(first, "a", 1, 50)
+func TestRelay_ReconnectionsDoNotLeakMemory(t *testing.T) {
+	c := startControlPlane(t, "", first)
+	active := newView(first, "a", 1, 50)
 	c.Views.Publish(active, viewdiff.Adds)
-	r := relaying(t, t.TempDir(), c.address)
-	warm := calling(t, "warm", t.TempDir(), 0, r.address)
+	r := startRelay(t, t.TempDir(), c.address)
+	warm := startClient(t, "warm", t.TempDir(), 0, r.address)
 	warm.SetSubscriptions([]string{"a"})
-	until(t, "a view", func() bool { return warm.holds("a", first, 1) })
-	c.Admission.Restore(40_000_000, nil) // whose share is no hindrance here
-	until(t, "it is told its share", func() bool { return r.Server().Admission.Params().Share > 100_000 })
+	eventually(t, "a view", func() bool { return warm.hasVersion("a", first, 1) })
+	c.Admission.Restore(40_000_000, nil) // effectively disables the admission limit
+	eventually(t, "the relay has its admission share", func() bool { return r.Server().Admission.Params().Share > 100_000 })
 	conns := connections(t, 4, r.address, "caller")
 	reconnect := func(n int) {
 		var all sync.WaitGroup
 		for w := range 8 {
 			all.Go(func() {
 				for i := range n / 8 {
-					name := fmt.Sprint("c", w, "-", i%25) // each comes again and again
-					ctx, cancel := context.WithTimeout(outgoing(context.Background(), "caller", name), patience)
-					x := streamingOn(ctx, t, conns[w%len(conns)], name, &pb.SubscribeHello{Name: name, Session: fmt.Sprint(n, i), RelaysFailed: true})
+					name := fmt.Sprint("c", w, "-", i%25) // each name reconnects many times
+					ctx, cancel := context.WithTimeout(outgoing(context.Background(), "caller", name), waitTimeout)
+					x := openStreamOn(ctx, t, conns[w%len(conns)], name, &pb.SubscribeHello{Name: name, Session: fmt.Sprint(n, i), RelaysFailed: true})
 					if m, err := x.next(); err != nil || m.GetWelcome() == nil {
-						t.Errorf("not welcome: %v, %v", m, err)
+						t.Errorf("got %v, %v; want a welcome", m, err)
 					}
 					x.add("a")
 					x.change()
@@ -41,7 +41,7 @@ func TestMemoryIsTheSameBeforeAndAfterTenThousandReconnections(t *testing.T) {
 			})
 		}
 		all.Wait()
-		until(t, "all have left", func() bool { return r.Server().Connected() == 1 })
+		eventually(t, "all clients have disconnected", func() bool { return r.Server().Connected() == 1 })
 	}
 	reconnect(2000)
 	before := heapInUse()

@@ -18,18 +18,18 @@ import (
 
 // region is a control plane, relays and subscribers of service "a", in virtual time.
 type region struct {
-	net     *wires
-	control *control
-	relays  []*running
-	clients []*caller
+	net     *testNetwork
+	control *controlPlane
+	relays  []*testRelay
+	clients []*testClient
 }
 
 func newRegion(t *testing.T, floor, relays, clients int) *region {
-	r := &region{net: &wires{at: map[string]*bufconn.Listener{}, floor: floor}}
-	r.control = r.net.controlling(t, "control", first)
-	r.control.Views.Publish(published(first, "a", 1, 2), viewdiff.Adds)
+	r := &region{net: &testNetwork{listeners: map[string]*bufconn.Listener{}, floor: floor}}
+	r.control = r.net.startControlPlane(t, "control", first)
+	r.control.Views.Publish(newView(first, "a", 1, 2), viewdiff.Adds)
 	for i := range relays {
-		r.relays = append(r.relays, r.net.relaying(t, fmt.Sprint("relay-", i), t.TempDir(), "control"))
+		r.relays = append(r.relays, r.net.startRelay(t, fmt.Sprint("relay-", i), t.TempDir(), "control"))
 	}
 	time.Sleep(time.Second)
 	for range clients {
@@ -43,7 +43,7 @@ func newRegion(t *testing.T, floor, relays, clients int) *region {
 }
 
 func (r *region) addClient(t *testing.T) {
-	c := r.net.calling(t, fmt.Sprint("c", len(r.clients)), "/dev/null/no-cache", viewclient.RelaysFirst, "control")
+	c := r.net.startClient(t, fmt.Sprint("c", len(r.clients)), "/dev/null/no-cache", viewclient.RelaysFirst, "control")
 	c.SetSubscriptions([]string{"a"})
 	r.clients = append(r.clients, c)
 }
@@ -51,7 +51,7 @@ func (r *region) addClient(t *testing.T) {
 func (r *region) restartRelay(t *testing.T) {
 	old := r.relays[0]
 	old.stop()
-	r.relays[0] = r.net.relaying(t, old.address, old.folder, "control")
+	r.relays[0] = r.net.startRelay(t, old.address, old.dir, "control")
 	synctest.Wait()
 }
 
@@ -61,22 +61,22 @@ func (r *region) crashClient(t *testing.T, address string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	streamingOn(t.Context(), t, conn, "x", nil).holding(published(first, "a", 1, 2))
+	openStreamOn(t.Context(), t, conn, "x", nil).addCached(newView(first, "a", 1, 2))
 	time.Sleep(time.Second)
 	conn.Close()
 	time.Sleep(time.Second)
 }
 
 func (r *region) stale(e view.Epoch, counter uint64) int {
-	return len(slices.DeleteFunc(slices.Clone(r.clients), func(c *caller) bool { return c.holds("a", e, counter) }))
+	return len(slices.DeleteFunc(slices.Clone(r.clients), func(c *testClient) bool { return c.hasVersion("a", e, counter) }))
 }
 
 // withdraw removes an instance from the view and returns how long its stop has to wait. It fails
 // the test if the stop is allowed while a client is stale, or is delayed after none is.
 func (r *region) withdraw(t *testing.T, e view.Epoch) time.Duration {
 	t.Helper()
-	r.control.Views.Publish(published(e, "a", 2, 1), viewdiff.Withdraws)
-	began, lastStale := time.Now(), time.Now()
+	r.control.Views.Publish(newView(e, "a", 2, 1), viewdiff.Withdraws)
+	startTime, lastStale := time.Now(), time.Now()
 	for !r.control.Acks.StaleCallers("a", []string{"a0001"}).Empty() {
 		if r.stale(e, 2) > 0 {
 			lastStale = time.Now()
@@ -84,12 +84,12 @@ func (r *region) withdraw(t *testing.T, e view.Epoch) time.Duration {
 		time.Sleep(100 * time.Millisecond)
 	}
 	if n := r.stale(e, 2); n > 0 {
-		t.Errorf("the stop is allowed after %s with %d stale clients", time.Since(began), n)
+		t.Errorf("the stop is allowed after %s with %d stale clients", time.Since(startTime), n)
 	}
 	if delay := time.Since(lastStale); delay > time.Second {
 		t.Errorf("the stop was delayed by %s after the last client was updated", delay)
 	}
-	return time.Since(began)
+	return time.Since(startTime)
 }
 
 func TestReconnect_300ClientsReturnWithin15Seconds(t *testing.T) {
@@ -134,7 +134,7 @@ func TestReconnect_NewLeaderWaitsForPreviousSubscribers(t *testing.T) {
 			r := newRegion(t, 10, relays, 40)
 			population, sessions := r.control.Admission.Population(), r.control.Acks.SessionCounts()
 			r.control.stop()
-			r.control = r.net.controlling(t, "control", second)
+			r.control = r.net.startControlPlane(t, "control", second)
 			r.control.Admission.Restore(population, sessions)
 			if p := r.control.Acks.StaleCallers("other", []string{"x"}); !p.Empty() {
 				t.Errorf("a service without subscribers waits for %s", p.Text())
@@ -149,7 +149,7 @@ func TestReconnect_CrashedClientCountsUntilItsDeadline(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRegion(t, 0, relays, 1)
 			r.crashClient(t, address)
-			r.control.Views.Publish(published(first, "a", 2, 1), viewdiff.Withdraws)
+			r.control.Views.Publish(newView(first, "a", 2, 1), viewdiff.Withdraws)
 			for _, want := range []int{1, 0} {
 				time.Sleep(10 * time.Second)
 				missed := r.control.Acks.MissedObjectives()
@@ -183,10 +183,10 @@ func TestReconnect_DeferredClientsCountUntilAdmitted(t *testing.T) {
 		r := newRegion(t, 10, 0, 12)
 		population, sessions := r.control.Admission.Population(), r.control.Acks.SessionCounts()
 		r.control.stop()
-		r.control = r.net.controlling(t, "control", second)
+		r.control = r.net.startControlPlane(t, "control", second)
 		r.control.Admission.Restore(population, sessions)
 		for i := range 60 {
-			r.net.calling(t, fmt.Sprint("new", i), "/dev/null/no-cache", viewclient.RelaysFirst, "control").SetSubscriptions([]string{"b"})
+			r.net.startClient(t, fmt.Sprint("new", i), "/dev/null/no-cache", viewclient.RelaysFirst, "control").SetSubscriptions([]string{"b"})
 		}
 		r.withdraw(t, second)
 	})
@@ -197,7 +197,7 @@ func TestReconnect_OverdueClientCountsAgainWhileAdmissionIsDeferred(t *testing.T
 		synctest.Test(t, func(t *testing.T) {
 			r := newRegion(t, 1, relays, 0)
 			r.crashClient(t, address)
-			r.control.Views.Publish(published(first, "a", 2, 1), viewdiff.Withdraws)
+			r.control.Views.Publish(newView(first, "a", 2, 1), viewdiff.Withdraws)
 			expect := func(after time.Duration, want int) {
 				t.Helper()
 				time.Sleep(after)

@@ -31,16 +31,15 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience bounds what a test waits for; it is never what is measured.
-const patience = 60 * time.Second
+const waitTimeout = 60 * time.Second
 
 var (
 	first  = view.Epoch{Incarnation: "01JDXH3W8PZ6QK2M4N5R7S9TVW", Number: 1, Nonce: "n"}
 	second = view.Epoch{Incarnation: first.Incarnation, Number: 2, Nonce: "m"}
 )
 
-// published makes a view with so many endpoints in rotation.
-func published(e view.Epoch, service string, counter uint64, endpoints int) *view.Service {
+// newView returns a view with the given number of endpoints in rotation.
+func newView(e view.Epoch, service string, counter uint64, endpoints int) *view.Service {
 	s := &view.Service{Name: service, Epoch: e, Version: view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: counter}}
 	for i := range endpoints {
 		s.Endpoints = append(s.Endpoints, view.Endpoint{ID: fmt.Sprintf("%s%04d", service, i), Address: "127.0.0.1:1", Weight: 1000, Verdict: view.Eligible})
@@ -49,8 +48,8 @@ func published(e view.Epoch, service string, counter uint64, endpoints int) *vie
 	return s
 }
 
-// who says by metadata who is at the other end of a stream, as a certificate does.
-func who(ctx context.Context) (role, name string, err error) {
+// peerFromMetadata reads the peer's identity from metadata instead of a certificate.
+func peerFromMetadata(ctx context.Context) (role, name string, err error) {
 	md, _ := metadata.FromIncomingContext(ctx)
 	if names, roles := md.Get("name"), md.Get("role"); len(names) == 1 && len(roles) == 1 {
 		return roles[0], names[0], nil
@@ -58,29 +57,28 @@ func who(ctx context.Context) (role, name string, err error) {
 	return "", "", errors.New("no name")
 }
 
-// as is the credentials of somebody.
-type as struct{ role, name string }
+// testCredentials sends an identity as metadata.
+type testCredentials struct{ role, name string }
 
-func (a as) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+func (a testCredentials) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
 	return map[string]string{"role": a.role, "name": a.name}, nil
 }
-func (as) RequireTransportSecurity() bool { return false }
+func (testCredentials) RequireTransportSecurity() bool { return false }
 
 func dial(role, name string, more ...grpc.DialOption) []grpc.DialOption {
-	return append([]grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithPerRPCCredentials(as{role, name})}, more...)
+	return append([]grpc.DialOption{grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithPerRPCCredentials(testCredentials{role, name})}, more...)
 }
 
-// listening serves what register puts on a server until stop; address may be
-// that of one that was stopped.
-func listening(t testing.TB, address string, register func(*grpc.Server)) (at string, stop func()) {
+// serve runs a gRPC server until stop is called. An empty address selects a free port.
+func serve(t testing.TB, address string, register func(*grpc.Server)) (at string, stop func()) {
 	t.Helper()
-	return machine.listening(t, address, register)
+	return loopback.serve(t, address, register)
 }
 
-func (w *wires) listening(t testing.TB, address string, register func(*grpc.Server)) (at string, stop func()) {
+func (w *testNetwork) serve(t testing.TB, address string, register func(*grpc.Server)) (at string, stop func()) {
 	t.Helper()
 	if address == "" {
-		address = porttest.Free(t) // a control that comes back does so at its address
+		address = porttest.Free(t) // a restarted server reuses the address
 	}
 	l, err := w.listen(address)
 	if err != nil {
@@ -100,28 +98,28 @@ func (w *wires) listening(t testing.TB, address string, register func(*grpc.Serv
 	return address, stop
 }
 
-// control publishes views, and takes in what relays merged.
-type control struct {
+// controlPlane publishes views and receives merged outcomes from relays.
+type controlPlane struct {
 	*viewstream.Server
 	address string
 	stop    func()
 	merged  chan *pb.ReportMergedRequest
 }
 
-func controlling(t testing.TB, address string, e view.Epoch) *control {
+func startControlPlane(t testing.TB, address string, e view.Epoch) *controlPlane {
 	t.Helper()
-	return machine.controlling(t, address, e)
+	return loopback.startControlPlane(t, address, e)
 }
 
-func (w *wires) controlling(t testing.TB, address string, e view.Epoch) *control {
+func (w *testNetwork) startControlPlane(t testing.TB, address string, e view.Epoch) *controlPlane {
 	t.Helper()
-	cfg := viewstream.Config{Peer: who}
-	if w != machine {
+	cfg := viewstream.Config{Peer: peerFromMetadata}
+	if w != loopback {
 		cfg.Floor = admission.Floor(w.floor)
 	}
-	c := &control{Server: viewstream.New(cfg), merged: make(chan *pb.ReportMergedRequest, 100)}
+	c := &controlPlane{Server: viewstream.New(cfg), merged: make(chan *pb.ReportMergedRequest, 100)}
 	c.Views.Begin(e)
-	c.address, c.stop = w.listening(t, address, func(g *grpc.Server) {
+	c.address, c.stop = w.serve(t, address, func(g *grpc.Server) {
 		c.Register(g)
 		ingest.New(ingest.Config{
 			Reporter: func(context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
@@ -135,42 +133,41 @@ func (w *wires) controlling(t testing.TB, address string, e view.Epoch) *control
 	return c
 }
 
-// running is a relay that follows controls.
-type running struct {
+type testRelay struct {
 	*relay.Relay
 	address string
-	folder  string
-	stop    func() // at once
+	dir     string
+	stop    func() // stops without draining
 }
 
 var relays atomic.Int32
 
-func relaying(t testing.TB, folder string, controls ...string) *running {
+func startRelay(t testing.TB, dir string, servers ...string) *testRelay {
 	t.Helper()
-	return relayingAt(t, "", folder, controls...)
+	return startRelayAt(t, "", dir, servers...)
 }
 
-func relayingAt(t testing.TB, address, folder string, controls ...string) *running {
+func startRelayAt(t testing.TB, address, dir string, servers ...string) *testRelay {
 	t.Helper()
-	return machine.relaying(t, address, folder, controls...)
+	return loopback.startRelay(t, address, dir, servers...)
 }
 
-func (w *wires) relaying(t testing.TB, address, folder string, controls ...string) *running {
+func (w *testNetwork) startRelay(t testing.TB, address, dir string, servers ...string) *testRelay {
 	t.Helper()
 	if address == "" {
 		address = porttest.Free(t)
 	}
-	name := "r-" + filepath.Base(folder)
-	r := &running{address: address, folder: folder}
+	name := "r-" + filepath.Base(dir)
+	r := &testRelay{address: address, dir: dir}
 	var err error
 	r.Relay, err = relay.Open(relay.Config{
-		Name: name, Session: fmt.Sprint(relays.Add(1)), Library: "test", Address: address, Dir: folder, Servers: controls, Dial: w.dial("relay", name), Peer: who,
+		Name: name, Session: fmt.Sprint(relays.Add(1)), Library: "test", Address: address, Dir: dir, Servers: servers, Dial: w.dial("relay", name), Peer: peerFromMetadata,
 		Authenticated: func(*peer.Peer) bool { return true },
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, stopServing := w.listening(t, address, func(g *grpc.Server) { r.Register(g) })
+	_, stopServing := w.serve(t, address, func(g *grpc.Server) { r.Register(g) })
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- r.Run(ctx) }()
@@ -185,21 +182,20 @@ func (w *wires) relaying(t testing.TB, address, folder string, controls ...strin
 	return r
 }
 
-// caller holds views as any caller does.
-type caller struct {
+type testClient struct {
 	*viewclient.Client
 	stop func()
 }
 
-func calling(t testing.TB, name, folder string, relays viewclient.RelayPolicy, at ...string) *caller {
+func startClient(t testing.TB, name, dir string, relays viewclient.RelayPolicy, at ...string) *testClient {
 	t.Helper()
-	return machine.calling(t, name, folder, relays, at...)
+	return loopback.startClient(t, name, dir, relays, at...)
 }
 
-func (w *wires) calling(t testing.TB, name, folder string, relays viewclient.RelayPolicy, at ...string) *caller {
+func (w *testNetwork) startClient(t testing.TB, name, dir string, relays viewclient.RelayPolicy, at ...string) *testClient {
 	t.Helper()
 	h, err := viewclient.Open(viewclient.Config{
-		Name: name, Dir: folder, Servers: at, Relays: relays, Dial: w.dial("caller", name), Authenticated: func(*peer.Peer) bool { return true },
+		Name: name, Dir: dir, Servers: at, Relays: relays, Dial: w.dial("caller", name), Authenticated: func(*peer.Peer) bool { return true },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -207,7 +203,7 @@ func (w *wires) calling(t testing.TB, name, folder string, relays viewclient.Rel
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- h.Run(ctx) }()
-	c := &caller{Client: h}
+	c := &testClient{Client: h}
 	c.stop = sync.OnceFunc(func() {
 		cancel()
 		if err := <-done; err != nil {
@@ -218,98 +214,97 @@ func (w *wires) calling(t testing.TB, name, folder string, relays viewclient.Rel
 	return c
 }
 
-// until waits for what gives no signal.
-func until(t testing.TB, what string, ok func() bool) {
+// eventually polls until ok returns true.
+func eventually(t testing.TB, desc string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(2 * time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(2 * time.Millisecond) {
 		if ok() {
 			return
 		}
 	}
-	t.Fatalf("waited in vain: %s", what)
+	t.Fatalf("timed out waiting for: %s", desc)
 }
 
-// holds says whether a caller holds a version of a service.
-func (c *caller) holds(service string, e view.Epoch, counter uint64) bool {
+func (c *testClient) hasVersion(service string, e view.Epoch, counter uint64) bool {
 	v := c.View(service)
 	return v != nil && v.Version == view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: counter}
 }
 
-func TestARelayPassesViewsOnAsTheyCame(t *testing.T) {
-	c := controlling(t, "", first)
-	c.Views.Publish(published(first, "a", 7, 3), viewdiff.Adds)
-	r := relaying(t, t.TempDir(), c.address)
-	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
+func TestRelay_ForwardsViewsUnchanged(t *testing.T) {
+	c := startControlPlane(t, "", first)
+	c.Views.Publish(newView(first, "a", 7, 3), viewdiff.Adds)
+	r := startRelay(t, t.TempDir(), c.address)
+	x := startClient(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.SetSubscriptions([]string{"a", "b"})
-	until(t, "a view by the relay", func() bool { return x.holds("a", first, 7) })
-	if got, want := viewdiff.DigestOf(x.View("a")), viewdiff.DigestOf(published(first, "a", 7, 3)); got != want {
-		t.Error("its content is another")
+	eventually(t, "the first view", func() bool { return x.hasVersion("a", first, 7) })
+	if got, want := viewdiff.DigestOf(x.View("a")), viewdiff.DigestOf(newView(first, "a", 7, 3)); got != want {
+		t.Error("the relayed view has a different digest")
 	}
-	c.Views.Publish(published(first, "a", 8, 2), viewdiff.Withdraws)
-	c.Views.Publish(published(first, "b", 9, 1), viewdiff.Adds)
-	until(t, "changes by the relay", func() bool { return x.holds("a", first, 8) && x.holds("b", first, 9) })
+	c.Views.Publish(newView(first, "a", 8, 2), viewdiff.Withdraws)
+	c.Views.Publish(newView(first, "b", 9, 1), viewdiff.Adds)
+	eventually(t, "both changes", func() bool { return x.hasVersion("a", first, 8) && x.hasVersion("b", first, 9) })
 	c.Views.Begin(second)
-	c.Views.Publish(published(second, "a", 1, 2), viewdiff.Adds)
-	until(t, "a new leader's number by the relay", func() bool { return x.holds("a", second, 1) })
+	c.Views.Publish(newView(second, "a", 1, 2), viewdiff.Adds)
+	eventually(t, "the new leader's version", func() bool { return x.hasVersion("a", second, 1) })
 	if x.Status().Connected && x.View("b").Version.Epoch != 1 {
-		t.Errorf("a view that the new leader has not published yet is %s", x.View("b").Version)
+		t.Errorf("version of b = %s, want epoch 1 until it is republished", x.View("b").Version)
 	}
-	y := calling(t, "y", t.TempDir(), viewclient.RelaysNever, r.address)
+	y := startClient(t, "y", t.TempDir(), viewclient.RelaysNever, r.address)
 	y.SetSubscriptions([]string{"b"})
-	until(t, "a view of an earlier leader by the relay", func() bool { return y.holds("b", first, 9) })
+	eventually(t, "the previous leader's view", func() bool { return y.hasVersion("b", first, 9) })
 }
 
-func TestARelayThatStartsInAnOutageServesFromDiskAndSaysHowOldItIs(t *testing.T) {
-	folder := t.TempDir()
-	c := controlling(t, "", first)
-	c.Views.Publish(published(first, "a", 7, 3), viewdiff.Adds)
-	r := relaying(t, folder, c.address)
-	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
+func TestRelay_ServesFromDiskDuringOutage(t *testing.T) {
+	dir := t.TempDir()
+	c := startControlPlane(t, "", first)
+	c.Views.Publish(newView(first, "a", 7, 3), viewdiff.Adds)
+	r := startRelay(t, dir, c.address)
+	x := startClient(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.SetSubscriptions([]string{"a"})
-	until(t, "a view, on the relay's disk too", func() bool {
+	eventually(t, "the view is delivered and persisted", func() bool {
 		active := r.CacheStatus().Views
-		return x.holds("a", first, 7) && len(active) == 1 && active[0].PersistedVersion == active[0].Version
+		return x.hasVersion("a", first, 7) && len(active) == 1 && active[0].PersistedVersion == active[0].Version
 	})
 	if age := x.Status().Age; age > 10*time.Second {
-		t.Errorf("while control is heard what is held is %s old", age)
+		t.Errorf("age while connected = %s, want at most 10s", age)
 	}
 	c.stop()
 	r.stop()
-	again := relayingAt(t, r.address, folder, c.address)
-	y := calling(t, "y", t.TempDir(), viewclient.RelaysNever, again.address)
+	restarted := startRelayAt(t, r.address, dir, c.address)
+	y := startClient(t, "y", t.TempDir(), viewclient.RelaysNever, restarted.address)
 	y.SetSubscriptions([]string{"a"})
-	until(t, "a view from the relay's disk", func() bool { return y.holds("a", first, 7) })
-	until(t, "it says how old it is", func() bool { return y.Status().Connected && y.Status().Age > time.Second })
-	c = controlling(t, c.address, second)
-	c.Views.Publish(published(second, "a", 1, 4), viewdiff.Adds)
-	until(t, "control is back", func() bool { return y.holds("a", second, 1) && y.Status().Age < time.Second })
+	eventually(t, "a view from the relay's disk", func() bool { return y.hasVersion("a", first, 7) })
+	eventually(t, "the age reflects the outage", func() bool { return y.Status().Connected && y.Status().Age > time.Second })
+	c = startControlPlane(t, c.address, second)
+	c.Views.Publish(newView(second, "a", 1, 4), viewdiff.Adds)
+	eventually(t, "the control plane is back", func() bool { return y.hasVersion("a", second, 1) && y.Status().Age < time.Second })
 }
 
-func TestASubscriberHopsBetweenRelaysAndControlWithoutAWholeView(t *testing.T) {
-	c := controlling(t, "", first)
-	c.Views.Publish(published(first, "a", 1, 200), viewdiff.Adds)
-	one, two := relaying(t, t.TempDir(), c.address), relaying(t, t.TempDir(), c.address)
-	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, c.address)
+func TestRelay_SwitchingServersNeedsNoFullView(t *testing.T) {
+	c := startControlPlane(t, "", first)
+	c.Views.Publish(newView(first, "a", 1, 200), viewdiff.Adds)
+	one, two := startRelay(t, t.TempDir(), c.address), startRelay(t, t.TempDir(), c.address)
+	x := startClient(t, "x", t.TempDir(), viewclient.RelaysNever, c.address)
 	x.SetSubscriptions([]string{"a"})
-	until(t, "a view", func() bool { return x.holds("a", first, 1) })
+	eventually(t, "a view", func() bool { return x.hasVersion("a", first, 1) })
 	x.stop()
-	warm := []*caller{}
-	for _, r := range []*running{one, two} {
-		w := calling(t, "warm at "+r.address, t.TempDir(), viewclient.RelaysNever, r.address)
+	warm := []*testClient{}
+	for _, r := range []*testRelay{one, two} {
+		w := startClient(t, "warm at "+r.address, t.TempDir(), viewclient.RelaysNever, r.address)
 		w.SetSubscriptions([]string{"a"})
 		warm = append(warm, w)
-		until(t, "each relay holds it", func() bool { return w.holds("a", first, 1) })
+		eventually(t, "each relay has the view", func() bool { return w.hasVersion("a", first, 1) })
 	}
-	active := published(first, "a", 1, 200)
+	active := newView(first, "a", 1, 200)
 	for i, at := range []string{one.address, two.address, c.address, one.address} {
-		next := published(first, "a", uint64(i+2), 201+i)
+		next := newView(first, "a", uint64(i+2), 201+i)
 		c.Views.Publish(next, viewdiff.Adds)
-		for _, w := range warm { // a relay that was late would have passed one over
-			until(t, "each relay holds the next", func() bool { return w.holds("a", first, next.Version.Counter) })
+		for _, w := range warm { // a slow relay could otherwise skip a version
+			eventually(t, "each relay has the next view", func() bool { return w.hasVersion("a", first, next.Version.Counter) })
 		}
-		got := rawly(t, at, "hopper", active, next.Version)
+		got := fetchChange(t, at, "hopper", active, next.Version)
 		if got.Full() || len(got.Put) != 1 {
-			t.Fatalf("at hop %d it is sent %d endpoints, whole: %v", i, len(got.Put), got.Full())
+			t.Fatalf("hop %d: got %d endpoints (full view: %v), want a change with 1", i, len(got.Put), got.Full())
 		}
 		after, err := viewdiff.Apply(active, got)
 		if err != nil {
@@ -319,13 +314,13 @@ func TestASubscriberHopsBetweenRelaysAndControlWithoutAWholeView(t *testing.T) {
 	}
 }
 
-func TestWhatCallersSawIsMergedAndTold(t *testing.T) {
-	c := controlling(t, "", first)
-	c.Views.Publish(published(first, "a", 1, 2), viewdiff.Adds)
-	r := relaying(t, t.TempDir(), c.address)
-	x := calling(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
+func TestRelay_MergesAndForwardsOutcomes(t *testing.T) {
+	c := startControlPlane(t, "", first)
+	c.Views.Publish(newView(first, "a", 1, 2), viewdiff.Adds)
+	r := startRelay(t, t.TempDir(), c.address)
+	x := startClient(t, "x", t.TempDir(), viewclient.RelaysNever, r.address)
 	x.SetSubscriptions([]string{"a"})
-	until(t, "a view", func() bool { return x.holds("a", first, 1) })
+	eventually(t, "a view", func() bool { return x.hasVersion("a", first, 1) })
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	const reporters = 5
@@ -339,7 +334,7 @@ func TestWhatCallersSawIsMergedAndTold(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.Send(&pb.ReportOutcomesRequest{Sequence: 1, Zone: "z", Revision: fmt.Sprint("shop-0000", i%2), Rows: []*pb.InstanceOutcomes{{Instance: "a0000", Ok: 1, Failed: 1000}, {Instance: "a0001", Ok: 3}, {Instance: "nobody's", Ok: 3}}}); err != nil {
+		if err := s.Send(&pb.ReportOutcomesRequest{Sequence: 1, Zone: "z", Revision: fmt.Sprint("shop-0000", i%2), Rows: []*pb.InstanceOutcomes{{Instance: "a0000", Ok: 1, Failed: 1000}, {Instance: "a0001", Ok: 3}, {Instance: "unknown", Ok: 3}}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -358,14 +353,14 @@ func TestWhatCallersSawIsMergedAndTold(t *testing.T) {
 					ok += row.GetTotal().GetOk()
 				}
 			}
-		case <-time.After(patience):
-			t.Fatal("nothing is told")
+		case <-time.After(waitTimeout):
+			t.Fatal("timed out waiting for a merged report")
 		}
 	}
 	if failed != reporters*20 || ok != reporters*3 || rows > 2*reporters {
 		t.Errorf("%d failed and %d good results in %d rows of %d reporters", failed, ok, rows, reporters)
 	}
 	if !maps.Equal(named, map[string]bool{"z": true, "shop-00000": true, "shop-00001": true}) {
-		t.Errorf("who saw it is told apart by %v", named)
+		t.Errorf("caller labels = %v, want the zone and both revisions", named)
 	}
 }

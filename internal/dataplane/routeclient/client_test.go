@@ -21,13 +21,13 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// nobody is an address that refuses connections.
-const nobody = "127.0.0.1:1"
+// deadAddress refuses connections.
+const deadAddress = "127.0.0.1:1"
 
-func TestTheTableIsServedFromDiskBeforeAnyConnection(t *testing.T) {
+func TestClient_ServesFromDiskBeforeConnecting(t *testing.T) {
 	path := file(t)
 	one := seed(t, path)
-	c := open(t, config(path, nobody))
+	c := open(t, config(path, deadAddress))
 	if revision(c.Table(), "a") != "a-1" {
 		t.Fatalf("serves %+v", c.Table().Routes())
 	}
@@ -37,16 +37,16 @@ func TestTheTableIsServedFromDiskBeforeAnyConnection(t *testing.T) {
 	}
 }
 
-func TestWithoutAFileAndAControlNothingIsHeldAndNothingFails(t *testing.T) {
-	c := open(t, config(file(t), nobody))
+func TestClient_StartsWithoutFileOrServer(t *testing.T) {
+	c := open(t, config(file(t), deadAddress))
 	stop := run(t, c)
 	if c.Table() != nil || c.Status().Source != cachefile.SourceNone {
-		t.Errorf("holds %+v", c.Status())
+		t.Errorf("status = %+v, want no table", c.Status())
 	}
 	stop()
 }
 
-func TestTheTableFromDiskIsAppliedBeforeAControlIsDialled(t *testing.T) {
+func TestClient_AppliesPersistedTableBeforeDialing(t *testing.T) {
 	path := file(t)
 	seed(t, path)
 	var applied []string
@@ -58,17 +58,17 @@ func TestTheTableFromDiskIsAppliedBeforeAControlIsDialled(t *testing.T) {
 	onApply := func(t *routetable.Table) { applied = append(applied, revision(t, "a")) }
 	h := open(t, cfg, onApply)
 	stop := run(t, h)
-	until(t, h, "the newer table is kept", kept(table(leader, 2).Version))
+	awaitStatus(t, h, "the newer table is persisted", persisted(table(leader, 2).Version))
 	stop()
 	if strings.Join(applied, " ") != "a-1 a-2" {
 		t.Errorf("applied %v", applied)
 	}
 	if g := c.last.Load().(routing.GatewayState); g.Serving.Counter != 1 || g.Persisted.Counter != 1 || g.Epoch != leader {
-		t.Errorf("said of itself: %+v", g)
+		t.Errorf("hello reported %+v, want the persisted table", g)
 	}
 }
 
-func TestServesIsAcknowledgedOnlyAfterOnApplyReturned(t *testing.T) {
+func TestClient_AcknowledgesFirstTableAfterApplying(t *testing.T) {
 	c := serve(t, "", admitAll)
 	entered, release := make(chan struct{}), make(chan struct{})
 	cfg := config(file(t), c.address)
@@ -82,36 +82,36 @@ func TestServesIsAcknowledgedOnlyAfterOnApplyReturned(t *testing.T) {
 	c.Offer(one)
 	<-entered
 	if g := c.States()[0]; !g.Serving.IsZero() || !g.Persisted.IsZero() {
-		t.Errorf("acknowledged before it is in force: %+v", g)
+		t.Errorf("acknowledged before the table was applied: %+v", g)
 	}
 	close(release)
 	awaitState(t, c, func(g routing.GatewayState) bool { return g.Serving == one.Version && g.Persisted == one.Version })
 }
 
-func TestWhoListensIsCalledBeforeATableIsAcknowledged(t *testing.T) {
+func TestClient_CallsListenersBeforeAcknowledging(t *testing.T) {
 	path := file(t)
 	seed(t, path)
 	c := serve(t, "", admitAll)
 	h := open(t, config(path, c.address))
-	heard := make(chan string)
+	notified := make(chan string)
 	cancel := h.OnChange(func(now *routetable.Table) {
 		select {
-		case heard <- revision(now, "a"):
+		case notified <- revision(now, "a"):
 		case <-t.Context().Done(): // the test has failed
 		}
 	})
 	run(t, h)
-	if got := <-heard; got != "a-1" {
-		t.Errorf("began with %q", got)
+	if got := <-notified; got != "a-1" {
+		t.Errorf("first revision = %q, want a-1", got)
 	}
 	two, three := table(leader, 2, "a-2", "b-1"), table(leader, 3, "a-3", "b-1")
 	c.Offer(two)
-	until(t, h, "it is held", func(s routeclient.Status) bool { return s.Version == two.Version })
+	awaitStatus(t, h, "the table is received", func(s routeclient.Status) bool { return s.Version == two.Version })
 	if g := c.States()[0]; g.Serving == two.Version {
-		t.Errorf("acknowledged before it was heard: %+v", g)
+		t.Errorf("acknowledged before the listener returned: %+v", g)
 	}
-	if got := <-heard; got != "a-2" {
-		t.Errorf("heard %q", got)
+	if got := <-notified; got != "a-2" {
+		t.Errorf("second revision = %q, want a-2", got)
 	}
 	awaitState(t, c, func(g routing.GatewayState) bool { return g.Serving == two.Version })
 	cancel()
@@ -119,9 +119,9 @@ func TestWhoListensIsCalledBeforeATableIsAcknowledged(t *testing.T) {
 	awaitState(t, c, func(g routing.GatewayState) bool { return g.Serving == three.Version })
 }
 
-func awaitState(t *testing.T, c *control, ok func(routing.GatewayState) bool) {
+func awaitState(t *testing.T, c *testServer, ok func(routing.GatewayState) bool) {
 	t.Helper()
-	deadline := time.After(patience)
+	deadline := time.After(waitTimeout)
 	for {
 		changed := c.Changed()
 		states := c.States()
@@ -131,29 +131,29 @@ func awaitState(t *testing.T, c *control, ok func(routing.GatewayState) bool) {
 		select {
 		case <-changed:
 		case <-deadline:
-			t.Fatalf("waited in vain: %+v", states)
+			t.Fatalf("timed out with gateway states %+v", states)
 		}
 	}
 }
 
-func TestHolder_KeepsTableAndReconnects(t *testing.T) {
+func TestClient_KeepsTableAndReconnects(t *testing.T) {
 	c := serve(t, "", admitAll)
 	one := table(leader, 1, "a-1")
 	c.Offer(one)
 	h := open(t, config(file(t), c.address))
 	run(t, h)
-	until(t, h, "the table is kept", kept(one.Version))
+	awaitStatus(t, h, "the table is persisted", persisted(one.Version))
 	c.stop()
-	s := until(t, h, "the loss is noticed", func(s routeclient.Status) bool { return !s.Connected })
+	s := awaitStatus(t, h, "the client is disconnected", func(s routeclient.Status) bool { return !s.Connected })
 	if s.Version != one.Version || revision(h.Table(), "a") != "a-1" || s.Source != cachefile.SourceStream {
-		t.Errorf("after the loss: %+v", s)
+		t.Errorf("status after disconnecting: %+v", s)
 	}
 	serve(t, c.address, admitAll)
-	until(t, h, "it is followed again", func(s routeclient.Status) bool { return s.Connected })
+	awaitStatus(t, h, "the client reconnects", func(s routeclient.Status) bool { return s.Connected })
 }
 
-func TestAControlThatAnswersNothingIsLeftForAnother(t *testing.T) {
-	mute, err := net.Listen("tcp", "127.0.0.1:0") // its kernel takes connections
+func TestClient_FailsOverFromUnresponsiveServer(t *testing.T) {
+	mute, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts connections, but nothing responds
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -161,11 +161,11 @@ func TestAControlThatAnswersNothingIsLeftForAnother(t *testing.T) {
 	c := serve(t, "", admitAll)
 	h := open(t, config(file(t), mute.Addr().String(), c.address))
 	run(t, h)
-	until(t, h, "the other is followed", func(s routeclient.Status) bool { return s.Server == c.address })
+	awaitStatus(t, h, "the client uses the second server", func(s routeclient.Status) bool { return s.Server == c.address })
 }
 
-func TestAControlThatLivesMayTakeItsTimeToAdmit(t *testing.T) {
-	store := time.NewTimer(4 * time.Second) // a store that is slow to answer
+func TestClient_WaitsForSlowAdmission(t *testing.T) {
+	store := time.NewTimer(4 * time.Second) // simulates a slow store
 	defer store.Stop()
 	c := serve(t, "", func(routing.GatewayState) (view.Epoch, error) {
 		<-store.C
@@ -173,42 +173,42 @@ func TestAControlThatLivesMayTakeItsTimeToAdmit(t *testing.T) {
 	})
 	h := open(t, config(file(t), c.address))
 	run(t, h)
-	until(t, h, "it is admitted", func(s routeclient.Status) bool { return s.Connected })
+	awaitStatus(t, h, "the client is admitted", func(s routeclient.Status) bool { return s.Connected })
 	if n := c.hellos.Load(); n != 1 {
-		t.Errorf("it asked %d times", n)
+		t.Errorf("%d hello messages, want 1", n)
 	}
 }
 
-func TestARefusalLeadsToTheLeaderThatItNames(t *testing.T) {
+func TestClient_FollowsRedirectToLeader(t *testing.T) {
 	lead := serve(t, "", admitAll)
 	other := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return view.Epoch{}, standby(lead.address) })
 	c := open(t, config(file(t), other.address))
 	run(t, c)
-	until(t, c, "the leader is followed", func(s routeclient.Status) bool { return s.Server == lead.address })
+	awaitStatus(t, c, "the client is connected to the leader", func(s routeclient.Status) bool { return s.Server == lead.address })
 }
 
 type standby string
 
-func (standby) Error() string    { return "another leads" }
+func (standby) Error() string    { return "not the leader" }
 func (s standby) Leader() string { return string(s) }
 
-func TestAnotherIncarnationIsRefusedOverAStreamThatProvesNothing(t *testing.T) {
+func TestClient_RejectsUnauthenticatedIncarnation(t *testing.T) {
 	path := file(t)
 	seed(t, path)
 	foreign := view.Epoch{Incarnation: "j", Number: 1, Nonce: "n"}
 	c := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return foreign, nil })
 	c.Offer(table(foreign, 1, "a-9"))
 	cfg := config(path, c.address)
-	cfg.Authenticated = nil // the default asks for a transport with integrity
+	cfg.Authenticated = nil // the default requires transport integrity
 	h := open(t, cfg)
 	run(t, h)
-	s := until(t, h, "it is said", func(s routeclient.Status) bool { return len(s.Warnings) > 0 })
+	s := awaitStatus(t, h, "there is a warning", func(s routeclient.Status) bool { return len(s.Warnings) > 0 })
 	if revision(h.Table(), "a") != "a-1" || !strings.Contains(s.Warnings[0], "authenticated") {
 		t.Errorf("status: %+v", s)
 	}
 }
 
-func TestAnotherIncarnationIsFollowedAndSaid(t *testing.T) {
+func TestClient_AcceptsNewIncarnationWithWarning(t *testing.T) {
 	path := file(t)
 	seed(t, path)
 	foreign := view.Epoch{Incarnation: "j", Number: 1, Nonce: "n"}
@@ -217,9 +217,9 @@ func TestAnotherIncarnationIsFollowedAndSaid(t *testing.T) {
 	c.Offer(two)
 	h := open(t, config(path, c.address))
 	run(t, h)
-	s := until(t, h, "it is kept", kept(two.Version))
-	if len(s.Warnings) != 2 || !strings.Contains(s.Warnings[0], "another incarnation") || !strings.Contains(s.Warnings[1], "absent without a tombstone") {
-		t.Errorf("notes: %q", s.Warnings)
+	s := awaitStatus(t, h, "the table is persisted", persisted(two.Version))
+	if len(s.Warnings) != 2 || !strings.Contains(s.Warnings[0], "new store incarnation") || !strings.Contains(s.Warnings[1], "missing from the route table but were not deleted") {
+		t.Errorf("warnings: %q", s.Warnings)
 	}
 	if revision(h.Table(), "a") != "a-2" || revision(h.Table(), "b") != "b-1" || strings.Join(s.Orphaned, " ") != "b" {
 		t.Errorf("serves %+v, orphans %v", h.Table().Routes(), s.Orphaned)
@@ -229,12 +229,12 @@ func TestAnotherIncarnationIsFollowedAndSaid(t *testing.T) {
 	})
 }
 
-func TestObjectionsAreToldAgainToAControlThatHasJustStarted(t *testing.T) {
+func TestClient_ResendsNacksAfterServerRestart(t *testing.T) {
 	c := serve(t, "", admitAll)
 	cfg := config(file(t), c.address)
 	cfg.Validate = func(r routetable.Route) error {
 		if r.Service == "a" {
-			return errors.New("not today")
+			return errors.New("invalid route")
 		}
 		return nil
 	}
@@ -242,15 +242,17 @@ func TestObjectionsAreToldAgainToAControlThatHasJustStarted(t *testing.T) {
 	c.Offer(one)
 	h := open(t, cfg)
 	run(t, h)
-	until(t, h, "it is kept", kept(one.Version))
+	awaitStatus(t, h, "the table is persisted", persisted(one.Version))
 	c.stop()
 	c = serve(t, c.address, admitAll)
-	awaitState(t, c, func(g routing.GatewayState) bool { return g.Rejected["a"] == "not today" && g.Serving == one.Version })
+	awaitState(t, c, func(g routing.GatewayState) bool {
+		return g.Rejected["a"] == "invalid route" && g.Serving == one.Version
+	})
 }
 
-func TestADeltaThatDoesNotFitIsAnsweredByAskingForAllOfIt(t *testing.T) {
+func TestClient_RequestsFullTableOnDeltaMismatch(t *testing.T) {
 	path := file(t)
-	// A plane that held another content under the version 1 than the next one knows.
+	// The persisted version 1 differs from the base that the next server assumes.
 	seed(t, path)
 	c := serve(t, "", admitAll)
 	two := routetable.NewTable(table(leader, 2).Version, leader, []routetable.Route{
@@ -259,22 +261,22 @@ func TestADeltaThatDoesNotFitIsAnsweredByAskingForAllOfIt(t *testing.T) {
 	c.Offer(two)
 	h := open(t, config(path, c.address))
 	run(t, h)
-	until(t, h, "it is kept", kept(two.Version))
+	awaitStatus(t, h, "the table is persisted", persisted(two.Version))
 	if n := c.hellos.Load(); n != 2 {
-		t.Errorf("asked %d times", n)
+		t.Errorf("%d hello messages, want 2", n)
 	}
 	if r, _ := h.Table().Route("a"); len(r.Hosts) != 1 || r.Hosts[0] != "else.localhost" {
 		t.Errorf("serves %+v", h.Table().Routes())
 	}
 }
 
-func TestAnOlderEpochIsRefusedAfterARestartAndShownTheHigherOne(t *testing.T) {
+func TestClient_RejectsOlderEpochAfterRestart(t *testing.T) {
 	path := file(t)
 	higher := view.Epoch{Incarnation: "i", Number: 9, Nonce: "n9"}
 	c := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return higher, nil })
 	h := open(t, config(path, c.address))
 	stop := run(t, h)
-	until(t, h, "the epoch is held", func(s routeclient.Status) bool { return s.Connected })
+	awaitStatus(t, h, "the client has the epoch", func(s routeclient.Status) bool { return s.Connected })
 	stop()
 	c.stop()
 
@@ -282,23 +284,23 @@ func TestAnOlderEpochIsRefusedAfterARestartAndShownTheHigherOne(t *testing.T) {
 	old.Offer(table(leader, 99, "a-99"))
 	h = open(t, config(path, old.address))
 	run(t, h)
-	s := until(t, h, "it is said", func(s routeclient.Status) bool { return len(s.Warnings) > 0 })
+	s := awaitStatus(t, h, "there is a warning", func(s routeclient.Status) bool { return len(s.Warnings) > 0 })
 	if h.Table() != nil || s.Epoch != higher {
-		t.Errorf("obeyed: %+v", s)
+		t.Errorf("the older epoch was accepted: %+v", s)
 	}
 	if g := old.last.Load().(routing.GatewayState); g.Epoch != higher {
-		t.Errorf("it was shown %s", g.Epoch)
+		t.Errorf("hello epoch = %s, want the higher epoch", g.Epoch)
 	}
 }
 
-func TestALeaderOfAnEarlierIncarnationIsShownItsOwnHigherEpoch(t *testing.T) {
+func TestClient_ReportsEpochOfServersIncarnation(t *testing.T) {
 	path := file(t)
 	seed(t, path) // incarnation i, epoch 1
 	foreign := view.Epoch{Incarnation: "j", Number: 5, Nonce: "n"}
 	c := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return foreign, nil })
 	h := open(t, config(path, c.address))
 	stop := run(t, h)
-	until(t, h, "it is connected", func(s routeclient.Status) bool { return s.Connected })
+	awaitStatus(t, h, "the client is connected", func(s routeclient.Status) bool { return s.Connected })
 	stop()
 	c.stop()
 	rival := view.Epoch{Incarnation: "i", Number: 1, Nonce: "another"}
@@ -316,15 +318,15 @@ func TestALeaderOfAnEarlierIncarnationIsShownItsOwnHigherEpoch(t *testing.T) {
 		select {
 		case got := <-shown:
 			if got != want {
-				t.Errorf("was shown %s, want %s", got, want)
+				t.Errorf("hello epoch = %s, want %s", got, want)
 			}
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			t.Fatal("no hello")
 		}
 	}
 }
 
-func TestReadersNeverWaitForAnApplicationThatHangs(t *testing.T) {
+func TestClient_BlockedListenerDoesNotBlockReaders(t *testing.T) {
 	c := serve(t, "", admitAll)
 	entered, release := make(chan struct{}), make(chan struct{})
 	var once sync.Once
@@ -338,48 +340,48 @@ func TestReadersNeverWaitForAnApplicationThatHangs(t *testing.T) {
 	c.Offer(table(leader, 1, "a-1"))
 	<-entered
 	if revision(h.Table(), "a") != "a-1" || h.Status().Version.Counter != 1 {
-		t.Error("not to be read meanwhile")
+		t.Error("the table is not readable while the listener blocks")
 	}
 	close(release)
 }
 
-func TestABurstOfDeltasNeedsFewWritesAndKeepsNamesWhatIsOnDisk(t *testing.T) {
+func TestClient_CoalescesWritesAndAcksOnlyPersisted(t *testing.T) {
 	c := serve(t, "", admitAll)
 	path := file(t)
 	h := open(t, config(path, c.address))
 	run(t, h)
-	until(t, h, "it is connected", func(s routeclient.Status) bool { return s.Connected })
+	awaitStatus(t, h, "the client is connected", func(s routeclient.Status) bool { return s.Connected })
 	for i := range uint64(300) {
 		c.Offer(table(leader, i+1, "a-1"))
 		if g := c.States()[0]; !g.Persisted.IsZero() && i%10 == 0 {
-			onDisk := open(t, config(path, nobody)).Status().Version
+			onDisk := open(t, config(path, deadAddress)).Status().Version
 			if onDisk.Compare(g.Persisted) == view.Older {
-				t.Fatalf("acknowledged as kept %s, on disk is %s", g.Persisted, onDisk)
+				t.Fatalf("acknowledged %s as persisted, but the file has %s", g.Persisted, onDisk)
 			}
 		}
 	}
-	until(t, h, "the last is kept", kept(table(leader, 300).Version))
+	awaitStatus(t, h, "the last table is persisted", persisted(table(leader, 300).Version))
 	if writes := h.Writes(); writes >= 300 {
 		t.Errorf("%d writes", writes)
 	}
 }
 
-func TestAHolderRunsOnce(t *testing.T) {
-	c := open(t, config(file(t), nobody))
+func TestClient_RunsOnlyOnce(t *testing.T) {
+	c := open(t, config(file(t), deadAddress))
 	stop := run(t, c)
 	stop()
 	if err := c.Run(t.Context()); err == nil {
-		t.Error("ran twice")
+		t.Error("the second Run succeeded")
 	}
 }
 
-func TestAConfigurationWithoutWhatIsNeededIsRefused(t *testing.T) {
+func TestOpen_RejectsIncompleteConfig(t *testing.T) {
 	for name, edit := range map[string]func(*routeclient.Config){
-		"name":     func(c *routeclient.Config) { c.Name = "" },
-		"path":     func(c *routeclient.Config) { c.Path = "" },
-		"controls": func(c *routeclient.Config) { c.Servers = nil },
+		"name":    func(c *routeclient.Config) { c.Name = "" },
+		"path":    func(c *routeclient.Config) { c.Path = "" },
+		"servers": func(c *routeclient.Config) { c.Servers = nil },
 	} {
-		cfg := config(file(t), nobody)
+		cfg := config(file(t), deadAddress)
 		edit(&cfg)
 		if _, err := routeclient.Open(cfg); err == nil {
 			t.Errorf("opened without %s", name)
@@ -387,17 +389,17 @@ func TestAConfigurationWithoutWhatIsNeededIsRefused(t *testing.T) {
 	}
 }
 
-func TestAGoodbyeWithoutAControlSaysSo(t *testing.T) {
-	c := open(t, config(file(t), nobody))
+func TestDeregister_FailsWhenDisconnected(t *testing.T) {
+	c := open(t, config(file(t), deadAddress))
 	run(t, c)
 	ctx, cancel := contextFor(50 * time.Millisecond)
 	defer cancel()
-	if err := c.Deregister(ctx); err == nil || !strings.Contains(err.Error(), "no control is connected") {
+	if err := c.Deregister(ctx); err == nil || !strings.Contains(err.Error(), "not connected to the control plane") {
 		t.Errorf("got %v", err)
 	}
 }
 
-func TestOnlyATransportWithIntegrityProvesAnything(t *testing.T) {
+func TestIsSecure_RequiresTransportIntegrity(t *testing.T) {
 	tls := credentials.TLSInfo{CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}}
 	plain := insecure.NewCredentials()
 	conn, other := net.Pipe()
@@ -417,7 +419,7 @@ func TestOnlyATransportWithIntegrityProvesAnything(t *testing.T) {
 	}
 }
 
-func TestTheFolderOfTheTableIsMadeForItsOwnerAlone(t *testing.T) {
+func TestTableFile_IsPrivateToOwner(t *testing.T) {
 	path := file(t)
 	seed(t, path)
 	info, err := os.Stat(path)
@@ -429,7 +431,7 @@ func TestTheFolderOfTheTableIsMadeForItsOwnerAlone(t *testing.T) {
 	}
 }
 
-func TestTheAgeIsThatOfWhatWasLastHeard(t *testing.T) {
+func TestStatus_AgeIsTimeSinceLastContact(t *testing.T) {
 	path := file(t)
 	seed(t, path)
 	long := time.Now().Add(-3 * time.Hour)
@@ -442,7 +444,7 @@ func TestTheAgeIsThatOfWhatWasLastHeard(t *testing.T) {
 		t.Errorf("from disk: %s", age)
 	}
 	run(t, h)
-	s := until(t, h, "it is connected", func(s routeclient.Status) bool { return s.Connected })
+	s := awaitStatus(t, h, "the client is connected", func(s routeclient.Status) bool { return s.Connected })
 	if s.Age > time.Minute {
 		t.Errorf("from the stream: %s", s.Age)
 	}

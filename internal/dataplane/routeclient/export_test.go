@@ -1,6 +1,6 @@
 package routeclient
 
-// Writes counts the files that were written whole.
+// Writes returns the number of completed file writes.
 func (c *Client) Writes() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -19,8 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// scripted is a stream whose control says what a fuzzer wrote: each message is
-// two bytes of length and its protobuf.
+// scripted is a stream that replays fuzz input as protobuf messages with two-byte length prefixes.
 type scripted struct {
 	grpc.ClientStream
 	ctx context.Context
@@ -41,7 +40,7 @@ func (s *scripted) Recv() (*pb.WatchRoutesResponse, error) {
 	return m, err
 }
 
-func said(f *testing.F, messages ...*pb.WatchRoutesResponse) []byte {
+func script(f *testing.F, messages ...*pb.WatchRoutesResponse) []byte {
 	var out []byte
 	for _, m := range messages {
 		b, err := proto.Marshal(m)
@@ -53,9 +52,9 @@ func said(f *testing.F, messages ...*pb.WatchRoutesResponse) []byte {
 	return out
 }
 
-// FuzzWhatAControlSays checks that nothing a control says harms its follower,
-// empties it, or makes its versions fall.
-func FuzzWhatAControlSays(f *testing.F) {
+// FuzzServerMessages checks that no server message crashes the client, empties its table or lowers
+// its version.
+func FuzzServerMessages(f *testing.F) {
 	e := view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}
 	next := func(counter uint64, routes ...routetable.Route) *routetable.Table {
 		return routetable.NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: counter}, e, routes)
@@ -64,13 +63,13 @@ func FuzzWhatAControlSays(f *testing.F) {
 	routes := func(d routetable.Delta) *pb.WatchRoutesResponse {
 		return &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Routes{Routes: wire.DeltaProto(d)}}
 	}
-	cache := someHeld(f, 7)
-	f.Add(said(f, welcome, routes(next(8).FullDelta())), true)
-	f.Add(said(f, welcome, routes(next(9, routetable.Route{Service: "a", Sequence: 9, Hosts: []string{"A"}}).DeltaFrom(cache.Received()))), true)
-	f.Add(said(f, welcome, welcome), false)
-	f.Add(said(f, routes(next(8).FullDelta())), false)
-	f.Add(said(f, &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Rejection{Rejection: &pb.StreamRejection{Leader: "x"}}}), false)
-	f.Add(said(f, &pb.WatchRoutesResponse{}, welcome, &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Routes{}}), true)
+	cache := newTestCache(f, 7)
+	f.Add(script(f, welcome, routes(next(8).FullDelta())), true)
+	f.Add(script(f, welcome, routes(next(9, routetable.Route{Service: "a", Sequence: 9, Hosts: []string{"A"}}).DeltaFrom(cache.Received()))), true)
+	f.Add(script(f, welcome, welcome), false)
+	f.Add(script(f, routes(next(8).FullDelta())), false)
+	f.Add(script(f, &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Rejection{Rejection: &pb.StreamRejection{Leader: "x"}}}), false)
+	f.Add(script(f, &pb.WatchRoutesResponse{}, welcome, &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Routes{}}), true)
 	f.Fuzz(func(t *testing.T, in []byte, authenticated bool) {
 		c, err := Open(Config{
 			Name: "g", Path: filepath.Join(t.TempDir(), "routes"), Servers: []string{"127.0.0.1:1"},
@@ -79,19 +78,19 @@ func FuzzWhatAControlSays(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.cache, c.persistErr = cache, io.ErrShortWrite // a disk that refuses is not waited for
+		c.cache, c.persistErr = cache, io.ErrShortWrite // after a write error the session does not wait for the disk
 		c.table.Store(cache.Serving())
 		ctx := peer.NewContext(t.Context(), &peer.Peer{})
 		s := &session{client: c, stream: &scripted{ctx: ctx, in: in}, idleTimer: time.NewTimer(time.Hour), welcome: make(chan struct{})}
 		if err := s.receive(ctx); err == nil {
-			t.Fatal("a stream ended without a reason")
+			t.Fatal("receive returned no error")
 		}
-		told := c.cache.Received()
-		if told.Version.Compare(cache.Received().Version) == view.Older {
-			t.Fatalf("fell to %s", told.Version)
+		received := c.cache.Received()
+		if received.Version.Compare(cache.Received().Version) == view.Older {
+			t.Fatalf("the version decreased to %s", received.Version)
 		}
 		if _, ok := c.Table().Route("a"); !ok {
-			t.Fatalf("service a went unnamed: %+v", c.Table().Routes())
+			t.Fatalf("service a is missing: %+v", c.Table().Routes())
 		}
 		c.hello()
 		c.acknowledgement()

@@ -23,7 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-const patience = 20 * time.Second
+const waitTimeout = 20 * time.Second
 
 var leader = view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}
 
@@ -39,26 +39,26 @@ func table(e view.Epoch, counter uint64, revisions ...string) *routetable.Table 
 	return routetable.NewTable(view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: counter}, e, routes)
 }
 
-// control is a stream's server on loopback; its address outlives it.
-type control struct {
+// testServer is a route server on a loopback port.
+type testServer struct {
 	*routestream.Server
 	address string
 	hellos  atomic.Int32
-	last    atomic.Value // the last service.GatewayState that asked to be admitted
+	last    atomic.Value // the routing.GatewayState of the latest hello
 	stop    func()
 }
 
-// serve runs a control; address may be empty, or that of one that was stopped.
-func serve(t *testing.T, address string, admit func(routing.GatewayState) (view.Epoch, error)) *control {
+// serve starts a route server. An empty address selects a free port.
+func serve(t *testing.T, address string, admit func(routing.GatewayState) (view.Epoch, error)) *testServer {
 	t.Helper()
 	if address == "" {
-		address = porttest.Free(t) // who comes back does so at its address
+		address = porttest.Free(t) // a restarted server reuses the address
 	}
 	l, err := net.Listen("tcp", address)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &control{address: l.Addr().String()}
+	c := &testServer{address: l.Addr().String()}
 	c.Server = routestream.New(routestream.Config{
 		Admit: func(_ context.Context, g routing.GatewayState) (view.Epoch, error) {
 			c.last.Store(g)
@@ -95,19 +95,19 @@ func nameOf(ctx context.Context) (string, error) {
 	return "", errors.New("no name")
 }
 
-type named string
+type nameCredentials string
 
-func (n named) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+func (n nameCredentials) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
 	return map[string]string{"name": string(n)}, nil
 }
-func (named) RequireTransportSecurity() bool { return false }
+func (nameCredentials) RequireTransportSecurity() bool { return false }
 
-func config(path string, controls ...string) routeclient.Config {
+func config(path string, servers ...string) routeclient.Config {
 	return routeclient.Config{
-		Name: "g", Path: path, Servers: controls,
+		Name: "g", Path: path, Servers: servers,
 		Dial: []grpc.DialOption{
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithPerRPCCredentials(named("g")),
+			grpc.WithPerRPCCredentials(nameCredentials("g")),
 		},
 		Authenticated: func(*peer.Peer) bool { return true },
 	}
@@ -127,7 +127,7 @@ func open(t *testing.T, cfg routeclient.Config, hooks ...func(*routetable.Table)
 	return c
 }
 
-// run runs h until the returned function or the end of the test.
+// run runs c until stop is called or the test finishes.
 func run(t *testing.T, c *routeclient.Client) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -138,7 +138,7 @@ func run(t *testing.T, c *routeclient.Client) (stop func()) {
 		cancel()
 		if stopped.CompareAndSwap(false, true) {
 			if err := <-done; err != nil {
-				t.Errorf("the holder ended by %v", err)
+				t.Errorf("Run: %v", err)
 			}
 		}
 	}
@@ -146,10 +146,10 @@ func run(t *testing.T, c *routeclient.Client) (stop func()) {
 	return stop
 }
 
-// until waits until the status is as it must be.
-func until(t *testing.T, c *routeclient.Client, what string, ok func(routeclient.Status) bool) routeclient.Status {
+// awaitStatus waits until the client's status satisfies ok.
+func awaitStatus(t *testing.T, c *routeclient.Client, desc string, ok func(routeclient.Status) bool) routeclient.Status {
 	t.Helper()
-	deadline := time.NewTimer(patience)
+	deadline := time.NewTimer(waitTimeout)
 	defer deadline.Stop()
 	for {
 		changed := c.Changed()
@@ -159,12 +159,12 @@ func until(t *testing.T, c *routeclient.Client, what string, ok func(routeclient
 		select {
 		case <-changed:
 		case <-deadline.C:
-			t.Fatalf("waited in vain until %s: %+v", what, c.Status())
+			t.Fatalf("timed out waiting until %s: %+v", desc, c.Status())
 		}
 	}
 }
 
-func kept(v view.Version) func(routeclient.Status) bool {
+func persisted(v view.Version) func(routeclient.Status) bool {
 	return func(s routeclient.Status) bool { return s.Version == v && s.PersistedVersion == v }
 }
 
@@ -176,7 +176,7 @@ func revision(t *routetable.Table, service string) string {
 	return r.Splits[0].Revision
 }
 
-// seed leaves the table a-1 of counter 1 on disk, as a holder keeps it.
+// seed persists version 1 of a table with revisions a-1 and b-1.
 func seed(t *testing.T, path string) *routetable.Table {
 	t.Helper()
 	one := table(leader, 1, "a-1", "b-1")
@@ -184,7 +184,7 @@ func seed(t *testing.T, path string) *routetable.Table {
 	c.Offer(one)
 	h := open(t, config(path, c.address))
 	stop := run(t, h)
-	until(t, h, "the table is kept", kept(one.Version))
+	awaitStatus(t, h, "the table is persisted", persisted(one.Version))
 	stop()
 	c.stop()
 	return one

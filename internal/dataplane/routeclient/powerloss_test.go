@@ -12,10 +12,9 @@ import (
 	"testing"
 )
 
-// What a loss of power may undo is what no sync covers. So the record of a
-// child's system calls must show, before each word that a table is kept: the
-// new file written and synced, then renamed, then the folder synced.
-func TestKeptMeansThatALossOfPowerCannotUndoIt(t *testing.T) {
+// A power loss can undo anything that was not synced. Before reporting success, the child must write,
+// sync and rename the new file, and then sync the directory.
+func TestTableFile_IsSyncedBeforeWriteReturns(t *testing.T) {
 	strace, err := exec.LookPath("strace")
 	if err != nil {
 		t.Fatal("this test needs strace (Debian: apt-get install strace)")
@@ -26,16 +25,16 @@ func TestKeptMeansThatALossOfPowerCannotUndoIt(t *testing.T) {
 		"-e", "trace=write,fsync,fdatasync,rename,renameat,renameat2", os.Args[0])
 	cmd.Env = append(os.Environ(), "RESOLVER_TEST_WRITES="+path, "RESOLVER_TEST_COUNT=3")
 	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "..." {
-		t.Fatalf("the child said %q: %v", out, err)
+		t.Fatalf("child output %q: %v", out, err)
 	}
 	got := calls(t, record, path)
-	want := strings.TrimSpace(strings.Repeat("write-new sync-new rename sync-folder kept ", 3))
+	want := strings.TrimSpace(strings.Repeat("write-new sync-new rename sync-dir done ", 3))
 	if got != want {
-		t.Errorf("the child did\n%s\nwant\n%s", got, want)
+		t.Errorf("system calls:\n%s\nwant\n%s", got, want)
 	}
 }
 
-// calls names what a record says of the file, in order; one write may be many.
+// calls returns the operations on path in an strace log, merging consecutive writes.
 func calls(t *testing.T, record, path string) string {
 	t.Helper()
 	f, err := os.Open(record)
@@ -53,9 +52,9 @@ func calls(t *testing.T, record, path string) string {
 		{"write-new", of("write", path+".tmp")},
 		{"sync-new", of("f(?:data)?sync", path+".tmp")},
 		{"rename", regexp.MustCompile(`rename\w*\(.*"` + regexp.QuoteMeta(path) + `.tmp".*"` + regexp.QuoteMeta(path) + `"`)},
-		{"sync-folder", of("f(?:data)?sync", filepath.Dir(path))},
-		{"write-kept-file", of("write", path)},
-		{"kept", regexp.MustCompile(`write\(1<[^>]*>, "\.", 1`)},
+		{"sync-dir", of("f(?:data)?sync", filepath.Dir(path))},
+		{"write-in-place", of("write", path)},
+		{"done", regexp.MustCompile(`write\(1<[^>]*>, "\.", 1`)},
 	}
 	var out []string
 	lines := bufio.NewScanner(f)

@@ -14,8 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
 )
 
-// scripted is a stream whose gateway says what a fuzzer wrote: each message
-// is two bytes of length and its protobuf.
+// scripted is a stream that replays fuzz input as protobuf messages with two-byte length prefixes.
 type scripted struct {
 	grpc.ServerStream
 	ctx context.Context
@@ -49,9 +48,8 @@ func script(f *testing.F, messages ...*pb.WatchRoutesRequest) []byte {
 	return out
 }
 
-// FuzzWhatAGatewaySays checks that nothing a gateway says harms the server or
-// makes it known under a name that is not its own.
-func FuzzWhatAGatewaySays(f *testing.F) {
+// FuzzGatewayMessages checks that no gateway message crashes the server or registers another name.
+func FuzzGatewayMessages(f *testing.F) {
 	hello := &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Hello{Hello: &pb.RouteHello{Name: "g", Session: "s"}}}
 	cached := &pb.SnapshotRef{Version: &pb.Version{Incarnation: "i", Epoch: 1, Counter: 2}, Digest: "x"}
 	f.Add(script(f, hello))
@@ -65,12 +63,12 @@ func FuzzWhatAGatewaySays(f *testing.F) {
 		ctx, cancel := context.WithCancel(metadata.NewIncomingContext(t.Context(), metadata.Pairs("name", "g")))
 		defer cancel()
 		if err := s.WatchRoutes(&scripted{ctx: ctx, in: in}); err == nil && len(in) < 2 {
-			// An end before hello is an end like any other.
+			// Closing the stream before hello is not an error.
 			return
 		}
 		for _, g := range s.States() {
 			if g.Name != "g" || g.Connected {
-				t.Fatalf("known after the stream: %+v", g)
+				t.Fatalf("unexpected state after the stream closed: %+v", g)
 			}
 		}
 	})

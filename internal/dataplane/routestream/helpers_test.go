@@ -80,13 +80,13 @@ func serve(t testing.TB, cfg routestream.Config) (*routestream.Server, pb.RouteS
 	return s, pb.NewRouteServiceClient(conn)
 }
 
-// raw is a follower without rules, driven by a test.
-type raw struct {
+// rawStream is a WatchRoutes stream driven by the test.
+type rawStream struct {
 	t testing.TB
 	pb.RouteService_WatchRoutesClient
 }
 
-func follow(t testing.TB, c pb.RouteServiceClient, name string, hello *pb.RouteHello) raw {
+func watch(t testing.TB, c pb.RouteServiceClient, name string, hello *pb.RouteHello) rawStream {
 	t.Helper()
 	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(context.Background(), "name", name))
 	t.Cleanup(cancel)
@@ -97,26 +97,26 @@ func follow(t testing.TB, c pb.RouteServiceClient, name string, hello *pb.RouteH
 	if hello == nil {
 		hello = &pb.RouteHello{Name: name, Session: "s1"}
 	}
-	r := raw{t, f}
-	r.say(&pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Hello{Hello: hello}})
+	r := rawStream{t, f}
+	r.send(&pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Hello{Hello: hello}})
 	return r
 }
 
-func (r raw) say(m *pb.WatchRoutesRequest) {
+func (r rawStream) send(m *pb.WatchRoutesRequest) {
 	r.t.Helper()
 	if err := r.Send(m); err != nil {
 		r.t.Fatal(err)
 	}
 }
 
-func (r raw) ack(t *routetable.Table) {
+func (r rawStream) ack(t *routetable.Table) {
 	r.t.Helper()
 	h := wire.SnapshotRefProto(t.Version, t.Digest.String())
-	r.say(&pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Ack{Ack: &pb.RouteAck{Serving: h, Persisted: h}}})
+	r.send(&pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Ack{Ack: &pb.RouteAck{Serving: h, Persisted: h}}})
 }
 
-// next is the next message that is no beat.
-func (r raw) next() *pb.WatchRoutesResponse {
+// next returns the next message, skipping heartbeats.
+func (r rawStream) next() *pb.WatchRoutesResponse {
 	r.t.Helper()
 	for {
 		m, err := r.Recv()
@@ -129,7 +129,7 @@ func (r raw) next() *pb.WatchRoutesResponse {
 	}
 }
 
-func (r raw) welcome() view.Epoch {
+func (r rawStream) welcome() view.Epoch {
 	r.t.Helper()
 	m := r.next()
 	if m.GetWelcome() == nil {
@@ -138,7 +138,7 @@ func (r raw) welcome() view.Epoch {
 	return wire.Epoch(m.GetWelcome().GetEpoch())
 }
 
-func (r raw) delta() routetable.Delta {
+func (r rawStream) delta() routetable.Delta {
 	r.t.Helper()
 	m := r.next()
 	d, err := wire.Delta(m.GetRoutes())
@@ -148,10 +148,10 @@ func (r raw) delta() routetable.Delta {
 	return d
 }
 
-// ended reads until the stream ends, and returns why.
-func (r raw) ended() error {
+// awaitClose reads until the stream closes and returns the error.
+func (r rawStream) awaitClose() error {
 	r.t.Helper()
-	deadline := time.AfterFunc(gatewaytest.Timeout, func() { r.t.Error("the stream did not end") })
+	deadline := time.AfterFunc(gatewaytest.Timeout, func() { r.t.Error("the stream did not close") })
 	defer deadline.Stop()
 	for {
 		if _, err := r.Recv(); err != nil {

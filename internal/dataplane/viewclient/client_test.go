@@ -25,23 +25,23 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// plane is a control that publishes views on loopback; its address outlives it.
-type plane struct {
+// testServer is a view server on a loopback port.
+type testServer struct {
 	*viewstream.Server
 	address string
 	stop    func()
 }
 
-func publishing(t *testing.T, address string, e view.Epoch) *plane {
+func startServer(t *testing.T, address string, e view.Epoch) *testServer {
 	t.Helper()
 	if address == "" {
-		address = porttest.Free(t) // who comes back does so at its address
+		address = porttest.Free(t) // a restarted server reuses the address
 	}
 	l, err := net.Listen("tcp", address)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &plane{address: l.Addr().String()}
+	p := &testServer{address: l.Addr().String()}
 	p.Server = viewstream.New(viewstream.Config{Peer: func(ctx context.Context) (string, string, error) {
 		name, err := nameOf(ctx)
 		return "gateway", name, err
@@ -61,8 +61,8 @@ func publishing(t *testing.T, address string, e view.Epoch) *plane {
 	return p
 }
 
-// seen makes a view with so many endpoints in rotation, and so many out.
-func seen(e view.Epoch, service string, counter uint64, in, out int) *view.Service {
+// newView returns a view with in eligible and out ineligible endpoints.
+func newView(e view.Epoch, service string, counter uint64, in, out int) *view.Service {
 	s := &view.Service{Name: service, Epoch: e, Version: view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: counter}}
 	for i := range in + out {
 		x := view.Endpoint{ID: fmt.Sprintf("i%03d", i), Address: "127.0.0.1:1", Weight: 1000, Verdict: view.Eligible}
@@ -74,18 +74,18 @@ func seen(e view.Epoch, service string, counter uint64, in, out int) *view.Servi
 	return s
 }
 
-func viewsConfig(dir string, controls ...string) viewclient.Config {
+func clientConfig(dir string, servers ...string) viewclient.Config {
 	return viewclient.Config{
-		Name: "g", Dir: dir, Servers: controls,
+		Name: "g", Dir: dir, Servers: servers,
 		Dial: []grpc.DialOption{
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithPerRPCCredentials(named("g")),
+			grpc.WithPerRPCCredentials(nameCredentials("g")),
 		},
 		Authenticated: func(*peer.Peer) bool { return true },
 	}
 }
 
-func openViews(t *testing.T, cfg viewclient.Config) *viewclient.Client {
+func openClient(t *testing.T, cfg viewclient.Config) *viewclient.Client {
 	t.Helper()
 	h, err := viewclient.Open(cfg)
 	if err != nil {
@@ -94,8 +94,8 @@ func openViews(t *testing.T, cfg viewclient.Config) *viewclient.Client {
 	return h
 }
 
-// runViews runs h until the returned function or the end of the test.
-func runViews(t *testing.T, h *viewclient.Client) (stop func()) {
+// runClient runs h until stop is called or the test finishes.
+func runClient(t *testing.T, h *viewclient.Client) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
@@ -103,18 +103,18 @@ func runViews(t *testing.T, h *viewclient.Client) (stop func()) {
 	stop = sync.OnceFunc(func() {
 		cancel()
 		if err := <-done; err != nil {
-			t.Errorf("the holder ended by %v", err)
+			t.Errorf("Run: %v", err)
 		}
 	})
 	t.Cleanup(stop)
 	return stop
 }
 
-// untilViews waits until what is held is as it must be; each view is
-// "service version in/of source", where keeps says that it is on disk too.
-func untilViews(t *testing.T, h *viewclient.Client, want ...string) {
+// awaitViews waits until the cached views match want. Each has the form "SERVICE EPOCH/COUNTER
+// IN-ROTATION of TOTAL SOURCE [persisted]".
+func awaitViews(t *testing.T, h *viewclient.Client, want ...string) {
 	t.Helper()
-	deadline := time.NewTimer(patience)
+	deadline := time.NewTimer(waitTimeout)
 	defer deadline.Stop()
 	for {
 		changed := h.Changed()
@@ -126,7 +126,7 @@ func untilViews(t *testing.T, h *viewclient.Client, want ...string) {
 				text += fmt.Sprintf(" %d/%d %d of %d %s", v.Version.Epoch, v.Version.Counter, s.InRotation(), len(s.Endpoints), v.Source)
 			}
 			if v.PersistedVersion == v.Version && s != nil {
-				text += " kept"
+				text += " persisted"
 			}
 			got = append(got, text)
 		}
@@ -136,56 +136,56 @@ func untilViews(t *testing.T, h *viewclient.Client, want ...string) {
 		select {
 		case <-changed:
 		case <-deadline.C:
-			t.Fatalf("held are %q, want %q", got, want)
+			t.Fatalf("cached views = %q, want %q", got, want)
 		}
 	}
 }
 
-func TestTheViewsOfWhatIsWantedAreHeldKeptAndAcknowledged(t *testing.T) {
+func TestClient_CachesAndPersistsSubscribedViews(t *testing.T) {
 	dir := t.TempDir()
-	p := publishing(t, "", leader)
-	p.Views.Publish(seen(leader, "a", 1, 3, 0), viewdiff.Adds)
-	p.Views.Publish(seen(leader, "b", 2, 1, 0), viewdiff.Adds)
-	h := openViews(t, viewsConfig(dir, p.address))
-	runViews(t, h)
+	p := startServer(t, "", leader)
+	p.Views.Publish(newView(leader, "a", 1, 3, 0), viewdiff.Adds)
+	p.Views.Publish(newView(leader, "b", 2, 1, 0), viewdiff.Adds)
+	h := openClient(t, clientConfig(dir, p.address))
+	runClient(t, h)
 	h.SetSubscriptions([]string{"a", "c"})
-	untilViews(t, h, "a 1/1 3 of 3 stream kept", "c")
-	p.Views.Publish(seen(leader, "a", 3, 2, 1), viewdiff.Withdraws)
-	p.Views.Publish(seen(leader, "c", 4, 1, 0), viewdiff.Adds)
-	untilViews(t, h, "a 1/3 2 of 3 stream kept", "c 1/4 1 of 1 stream kept")
+	awaitViews(t, h, "a 1/1 3 of 3 stream persisted", "c")
+	p.Views.Publish(newView(leader, "a", 3, 2, 1), viewdiff.Withdraws)
+	p.Views.Publish(newView(leader, "c", 4, 1, 0), viewdiff.Adds)
+	awaitViews(t, h, "a 1/3 2 of 3 stream persisted", "c 1/4 1 of 1 stream persisted")
 	h.SetSubscriptions([]string{"b", "c"})
-	untilViews(t, h, "b 1/2 1 of 1 stream kept", "c 1/4 1 of 1 stream kept")
-	deadline := time.Now().Add(patience)
+	awaitViews(t, h, "b 1/2 1 of 1 stream persisted", "c 1/4 1 of 1 stream persisted")
+	deadline := time.Now().Add(waitTimeout)
 	for _, err := os.Stat(filepath.Join(dir, "a.view")); !os.IsNotExist(err); _, err = os.Stat(filepath.Join(dir, "a.view")) {
 		if time.Now().After(deadline) {
-			t.Fatalf("the file of what is wanted no more: %v", err)
+			t.Fatalf("the file of the dropped service still exists: %v", err)
 		}
 		time.Sleep(time.Millisecond)
 	}
 	if len(p.Inspector.ServiceSubscribers("a")) != 0 {
-		t.Error("what is wanted no more is subscribed to")
+		t.Error("the dropped service still has a subscriber")
 	}
 }
 
-func TestAViewIsAcknowledgedOnlyOnceWhoPicksByItWasTold(t *testing.T) {
-	p := publishing(t, "", leader)
-	p.Views.Publish(seen(leader, "a", 1, 3, 0), viewdiff.Adds)
-	h := openViews(t, viewsConfig(t.TempDir(), p.address))
-	received, goOn := make(chan uint64), make(chan struct{})
+func TestClient_AcknowledgesViewAfterListenersReturn(t *testing.T) {
+	p := startServer(t, "", leader)
+	p.Views.Publish(newView(leader, "a", 1, 3, 0), viewdiff.Adds)
+	h := openClient(t, clientConfig(t.TempDir(), p.address))
+	received, proceed := make(chan uint64), make(chan struct{})
 	defer h.OnChange(func(s *view.Service) {
 		received <- s.Version.Counter
-		<-goOn
+		<-proceed
 	})()
-	runViews(t, h)
+	runClient(t, h)
 	h.SetSubscriptions([]string{"a"})
 	if n := <-received; n != 1 {
-		t.Fatalf("told of %d", n)
+		t.Fatalf("the listener got version %d, want 1", n)
 	}
 	if got := p.Inspector.ServiceSubscribers("a"); len(got) != 1 || !got[0].Version.IsZero() {
-		t.Errorf("while it is told: %+v", got)
+		t.Errorf("subscribers = %+v, want no acknowledgement while the listener runs", got)
 	}
-	goOn <- struct{}{}
-	deadline := time.Now().Add(patience)
+	proceed <- struct{}{}
+	deadline := time.Now().Add(waitTimeout)
 	for got := p.Inspector.ServiceSubscribers("a"); len(got) != 1 || !got[0].Current; got = p.Inspector.ServiceSubscribers("a") {
 		if time.Now().After(deadline) {
 			t.Fatalf("never acknowledged: %+v", got)
@@ -194,72 +194,72 @@ func TestAViewIsAcknowledgedOnlyOnceWhoPicksByItWasTold(t *testing.T) {
 	}
 }
 
-func TestViewsAreHeldFromDiskBeforeAnyConnection(t *testing.T) {
+func TestClient_LoadsViewsBeforeConnecting(t *testing.T) {
 	dir := t.TempDir()
-	p := publishing(t, "", leader)
-	p.Views.Publish(seen(leader, "a", 1, 2, 1), viewdiff.Adds)
-	h := openViews(t, viewsConfig(dir, p.address))
-	stop := runViews(t, h)
+	p := startServer(t, "", leader)
+	p.Views.Publish(newView(leader, "a", 1, 2, 1), viewdiff.Adds)
+	h := openClient(t, clientConfig(dir, p.address))
+	stop := runClient(t, h)
 	h.SetSubscriptions([]string{"a"})
-	untilViews(t, h, "a 1/1 2 of 3 stream kept")
+	awaitViews(t, h, "a 1/1 2 of 3 stream persisted")
 	stop()
 	p.stop()
 
-	h = openViews(t, viewsConfig(dir, p.address))
-	untilViews(t, h, "a 1/1 2 of 3 disk kept")
+	h = openClient(t, clientConfig(dir, p.address))
+	awaitViews(t, h, "a 1/1 2 of 3 disk persisted")
 	var got []string
 	defer h.OnChange(func(s *view.Service) { got = append(got, s.Version.String()) })()
 	if !slices.Equal(got, []string{"i/1/1"}) {
-		t.Errorf("who listens is told %v", got)
+		t.Errorf("the listener got %v, want i/1/1", got)
 	}
-	runViews(t, h)
+	runClient(t, h)
 	h.SetSubscriptions([]string{"a"})
 
 	next := view.Epoch{Incarnation: "i", Number: 2, Nonce: "m"}
-	q := publishing(t, p.address, next)
-	q.Views.Publish(seen(next, "a", 1, 3, 0), viewdiff.Adds)
-	untilViews(t, h, "a 2/1 3 of 3 stream kept")
+	q := startServer(t, p.address, next)
+	q.Views.Publish(newView(next, "a", 1, 3, 0), viewdiff.Adds)
+	awaitViews(t, h, "a 2/1 3 of 3 stream persisted")
 }
 
-func TestALeaderThatWasSucceededIsNotFollowedAfterARestartEither(t *testing.T) {
+func TestClient_RejectsFormerLeaderAfterRestart(t *testing.T) {
 	dir := t.TempDir()
 	next := view.Epoch{Incarnation: "i", Number: 2, Nonce: "m"}
-	p := publishing(t, "", next)
-	p.Views.Publish(seen(next, "a", 1, 3, 0), viewdiff.Adds)
-	h := openViews(t, viewsConfig(dir, p.address))
-	stop := runViews(t, h)
+	p := startServer(t, "", next)
+	p.Views.Publish(newView(next, "a", 1, 3, 0), viewdiff.Adds)
+	h := openClient(t, clientConfig(dir, p.address))
+	stop := runClient(t, h)
 	h.SetSubscriptions([]string{"a"})
-	untilViews(t, h, "a 2/1 3 of 3 stream kept")
+	awaitViews(t, h, "a 2/1 3 of 3 stream persisted")
 	stop()
 	p.stop()
 
-	old := publishing(t, p.address, leader)
-	old.Views.Publish(seen(leader, "a", 9, 1, 0), viewdiff.Adds)
-	old.Views.Publish(seen(leader, "b", 10, 1, 0), viewdiff.Adds)
-	h = openViews(t, viewsConfig(dir, old.address))
-	runViews(t, h)
+	old := startServer(t, p.address, leader)
+	old.Views.Publish(newView(leader, "a", 9, 1, 0), viewdiff.Adds)
+	old.Views.Publish(newView(leader, "b", 10, 1, 0), viewdiff.Adds)
+	h = openClient(t, clientConfig(dir, old.address))
+	runClient(t, h)
 	h.SetSubscriptions([]string{"a", "b"})
-	deadline := time.NewTimer(patience)
+	deadline := time.NewTimer(waitTimeout)
 	defer deadline.Stop()
 	for changed := h.Changed(); !slices.ContainsFunc(h.Status().Warnings, func(n string) bool { return strings.Contains(n, fence.ErrOlderEpoch.Error()) }); changed = h.Changed() {
 		select {
 		case <-changed:
 		case <-deadline.C:
-			t.Fatalf("it is not said: %q", h.Status().Warnings)
+			t.Fatalf("warnings = %q, want one about the older epoch", h.Status().Warnings)
 		}
 	}
-	untilViews(t, h, "a 2/1 3 of 3 disk kept", "b")
+	awaitViews(t, h, "a 2/1 3 of 3 disk persisted", "b")
 }
 
-func TestAViewsFileThatCannotBeReadIsSetAsideAndTheOthersAreHeld(t *testing.T) {
+func TestClient_CorruptFileDoesNotAffectOtherViews(t *testing.T) {
 	dir := t.TempDir()
-	p := publishing(t, "", leader)
-	p.Views.Publish(seen(leader, "a", 1, 3, 0), viewdiff.Adds)
-	p.Views.Publish(seen(leader, "b/../c", 2, 1, 0), viewdiff.Adds)
-	h := openViews(t, viewsConfig(dir, p.address))
-	stop := runViews(t, h)
+	p := startServer(t, "", leader)
+	p.Views.Publish(newView(leader, "a", 1, 3, 0), viewdiff.Adds)
+	p.Views.Publish(newView(leader, "b/../c", 2, 1, 0), viewdiff.Adds)
+	h := openClient(t, clientConfig(dir, p.address))
+	stop := runClient(t, h)
 	h.SetSubscriptions([]string{"a", "b/../c"})
-	untilViews(t, h, "a 1/1 3 of 3 stream kept", "b/../c 1/2 1 of 1 stream kept")
+	awaitViews(t, h, "a 1/1 3 of 3 stream persisted", "b/../c 1/2 1 of 1 stream persisted")
 	stop()
 	path := filepath.Join(dir, "a.view")
 	b, err := os.ReadFile(path)
@@ -270,30 +270,30 @@ func TestAViewsFileThatCannotBeReadIsSetAsideAndTheOthersAreHeld(t *testing.T) {
 	if err := os.WriteFile(path, b, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h = openViews(t, viewsConfig(dir, p.address))
-	untilViews(t, h, "b/../c 1/2 1 of 1 disk kept")
-	if notes := h.Status().Warnings; len(notes) != 1 || !strings.Contains(notes[0], "set aside as a.view.unreadable-1") {
-		t.Errorf("notes: %q", notes)
+	h = openClient(t, clientConfig(dir, p.address))
+	awaitViews(t, h, "b/../c 1/2 1 of 1 disk persisted")
+	if warnings := h.Status().Warnings; len(warnings) != 1 || !strings.Contains(warnings[0], "moved to a.view.unreadable-1") {
+		t.Errorf("warnings: %q", warnings)
 	}
-	runViews(t, h)
+	runClient(t, h)
 	h.SetSubscriptions([]string{"a", "b/../c"})
-	untilViews(t, h, "a 1/1 3 of 3 stream kept", "b/../c 1/2 1 of 1 disk kept")
+	awaitViews(t, h, "a 1/1 3 of 3 stream persisted", "b/../c 1/2 1 of 1 disk persisted")
 }
 
-func TestWhatDoesNotFitIsAskedForWholeOnTheSameStream(t *testing.T) {
-	p := publishing(t, "", leader)
-	one := seen(leader, "a", 1, 3, 0)
+func TestClient_RequestsFullViewOnDigestMismatch(t *testing.T) {
+	p := startServer(t, "", leader)
+	one := newView(leader, "a", 1, 3, 0)
 	p.Views.Publish(one, viewdiff.Adds)
-	h := openViews(t, viewsConfig(t.TempDir(), p.address))
-	runViews(t, h)
+	h := openClient(t, clientConfig(t.TempDir(), p.address))
+	runClient(t, h)
 	h.SetSubscriptions([]string{"a"})
-	untilViews(t, h, "a 1/1 3 of 3 stream kept")
-	two := seen(leader, "a", 2, 4, 0)
-	one.Endpoints[0].Zone = "of a plane that changed what it had published"
+	awaitViews(t, h, "a 1/1 3 of 3 stream persisted")
+	two := newView(leader, "a", 2, 4, 0)
+	one.Endpoints[0].Zone = "modified after publishing"
 	two.Endpoints[0].Zone = one.Endpoints[0].Zone
 	p.Views.Publish(two, viewdiff.Adds)
-	untilViews(t, h, "a 1/2 4 of 4 stream kept")
+	awaitViews(t, h, "a 1/2 4 of 4 stream persisted")
 	if h.View("a").Endpoints[0].Zone != two.Endpoints[0].Zone {
-		t.Error("it holds what was not published")
+		t.Error("the cached view differs from the published view")
 	}
 }

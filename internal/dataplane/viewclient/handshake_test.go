@@ -20,8 +20,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
-// identified makes the credentials of a control and of a caller.
-func identified(t *testing.T) (control, caller credentials.TransportCredentials) {
+// newCredentials returns TLS credentials for a control plane and a caller.
+func newCredentials(t *testing.T) (control, caller credentials.TransportCredentials) {
 	t.Helper()
 	dir := t.TempDir()
 	a, err := identity.OpenCA(filepath.Join(dir, "authority"), identity.CAOptions{})
@@ -42,24 +42,23 @@ func identified(t *testing.T) (control, caller credentials.TransportCredentials)
 	return keys(identity.Control).RoleCredentials(identity.ServerOptions{}), identity.ClientCredentials(keys(identity.Caller), identity.Control)
 }
 
-// busy are the credentials of a control that takes connections, and for a while
-// gets round to greeting nobody.
-type busy struct {
+// slowHandshake blocks server handshakes until release is closed.
+type slowHandshake struct {
 	credentials.TransportCredentials
-	came  *atomic.Int32
-	first func()
-	free  <-chan struct{}
+	dials   *atomic.Int32
+	first   func()
+	release <-chan struct{}
 }
 
-func (b busy) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	b.came.Add(1)
+func (b slowHandshake) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	b.dials.Add(1)
 	b.first()
-	<-b.free
+	<-b.release
 	return b.TransportCredentials.ServerHandshake(c)
 }
 
-// subscribed serves views at an address until stop.
-func subscribed(t *testing.T, address string, by credentials.TransportCredentials) (s *viewstream.Server, stop func()) {
+// startTLSServer serves views at address until stop is called.
+func startTLSServer(t *testing.T, address string, creds credentials.TransportCredentials) (s *viewstream.Server, stop func()) {
 	t.Helper()
 	s = viewstream.New(viewstream.Config{Unlimited: true, Peer: func(context.Context) (role, name string, err error) { return "caller", "x", nil }})
 	s.Views.Begin(leader)
@@ -67,7 +66,7 @@ func subscribed(t *testing.T, address string, by credentials.TransportCredential
 	if err != nil {
 		t.Fatal(err)
 	}
-	g := grpc.NewServer(grpc.Creds(by))
+	g := grpc.NewServer(grpc.Creds(creds))
 	s.Register(g)
 	done := make(chan error, 1)
 	go func() { done <- grpctest.Serve(g, l) }()
@@ -79,11 +78,11 @@ func subscribed(t *testing.T, address string, by credentials.TransportCredential
 	})
 }
 
-func TestInAStormOfReconnectionsOverTLSWhoWaitsToBeGreetedDoesNotDialAgain(t *testing.T) {
+func TestClient_DoesNotRedialDuringSlowHandshake(t *testing.T) {
 	const n = 10 // few enough that the handshakes cost little CPU; the server supplies the delay
-	control, caller := identified(t)
+	control, caller := newCredentials(t)
 	address := porttest.Free(t)
-	s, stop := subscribed(t, address, control)
+	s, stop := startTLSServer(t, address, control)
 	ctx, cancel := context.WithCancel(context.Background())
 	var callers sync.WaitGroup
 	defer callers.Wait()
@@ -102,23 +101,23 @@ func TestInAStormOfReconnectionsOverTLSWhoWaitsToBeGreetedDoesNotDialAgain(t *te
 			}
 		})
 	}
-	all := func(what string) {
+	all := func(desc string) {
 		t.Helper()
 		for end := time.Now().Add(time.Minute); s.Connected() < n; time.Sleep(5 * time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("%s: %d of %d", what, s.Connected(), n)
+				t.Fatalf("%s: %d of %d", desc, s.Connected(), n)
 			}
 		}
 	}
-	all("subscribed at first")
+	all("initially connected")
 	stop()
-	var came atomic.Int32
+	var dials atomic.Int32
 	free := make(chan struct{})
 	first := sync.OnceFunc(func() { time.AfterFunc(4*time.Second, func() { close(free) }) })
-	s, stop = subscribed(t, address, busy{control, &came, first, free})
+	s, stop = startTLSServer(t, address, slowHandshake{control, &dials, first, free})
 	defer stop()
-	all("back")
-	if got := came.Load(); got != n {
-		t.Errorf("%d dialled %d times", n, got)
+	all("reconnected")
+	if got := dials.Load(); got != n {
+		t.Errorf("%d clients dialed %d times, want once each", n, got)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-const patience = 20 * time.Second
+const waitTimeout = 20 * time.Second
 
 var leader = view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}
 
@@ -24,12 +24,12 @@ func nameOf(ctx context.Context) (string, error) {
 	return "", errors.New("no name")
 }
 
-type named string
+type nameCredentials string
 
-func (n named) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+func (n nameCredentials) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
 	return map[string]string{"name": string(n)}, nil
 }
 
-func (named) RequireTransportSecurity() bool { return false }
+func (nameCredentials) RequireTransportSecurity() bool { return false }
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

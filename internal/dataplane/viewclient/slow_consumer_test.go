@@ -8,7 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func takeVersion(t *testing.T, h *Client, counter uint64) {
+func applyVersion(t *testing.T, h *Client, counter uint64) {
 	t.Helper()
 	v := &view.Service{
 		Name: "s", Epoch: view.Epoch{Incarnation: "i", Number: 1},
@@ -43,14 +43,14 @@ func TestSlowConsumer_ResubscribingClaimsOnlyProcessedViews(t *testing.T) {
 				t.Errorf("claimed %v, want version %d (with digest: %t)", got, counter, digest)
 			}
 		}
-		takeVersion(t, h, 1)
+		applyVersion(t, h, 1)
 		expect(0, false)
 		step()
 		expect(1, true)
-		takeVersion(t, h, 2)
+		applyVersion(t, h, 2)
 		expect(1, false)
 		step()
-		takeVersion(t, h, 2) // the server's answer to a claim without a digest
+		applyVersion(t, h, 2) // the server's answer to a claim without a digest
 		step()
 		expect(2, true)
 	})
@@ -60,7 +60,7 @@ func TestSlowConsumer_DoesNotDelayChanged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, _ := openWithSlowConsumer(t)
 		changed := h.Changed()
-		takeVersion(t, h, 1)
+		applyVersion(t, h, 1)
 		select {
 		case <-changed:
 		default:

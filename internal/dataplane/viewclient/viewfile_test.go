@@ -15,9 +15,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// whole is a snapshot with every field of an endpoint, and of what it is in,
-// different from zero.
-func whole(t testing.TB) viewcache.ServiceSnapshot {
+// fullSnapshot returns a snapshot that sets every endpoint field.
+func fullSnapshot(t testing.TB) viewcache.ServiceSnapshot {
 	t.Helper()
 	var s viewcache.ServiceSnapshot
 	s.Received.Endpoints = make([]view.Endpoint, 2)
@@ -32,7 +31,7 @@ func whole(t testing.TB) viewcache.ServiceSnapshot {
 			case reflect.Bool:
 				x.SetBool(i == 0)
 			default:
-				t.Fatalf("the field %s is of a kind that the file does not know", v.Type().Field(f).Name)
+				t.Fatalf("field %s has an unsupported kind", v.Type().Field(f).Name)
 			}
 		}
 		s.Received.Endpoints[i].Verdict, s.Received.Endpoints[i].Unrecognized = view.Degraded, "\xa8\x06\x01"
@@ -46,8 +45,8 @@ func whole(t testing.TB) viewcache.ServiceSnapshot {
 	return s
 }
 
-func TestAViewsFileSaysEveryFieldOfAnEndpoint(t *testing.T) {
-	want := whole(t)
+func TestViewFile_RoundTripsEveryEndpointField(t *testing.T) {
+	want := fullSnapshot(t)
 	b, err := viewFile.Encode(want)
 	if err != nil {
 		t.Fatal(err)
@@ -60,13 +59,13 @@ func TestAViewsFileSaysEveryFieldOfAnEndpoint(t *testing.T) {
 		t.Error(diff)
 	}
 	if len(want.Received.Endpoints) != 2 {
-		t.Error("what was written was changed")
+		t.Error("Encode modified its input")
 	}
 }
 
 func TestViewFile_EarlierFormatIsSetAside(t *testing.T) {
 	dir := t.TempDir()
-	want := whole(t)
+	want := fullSnapshot(t)
 	want.Received.Name = "a"
 	b, err := cachefile.Format{Magic: viewFile.Magic, Description: viewFile.Description, Version: 1}.Encode(want)
 	if err != nil {
@@ -80,14 +79,13 @@ func TestViewFile_EarlierFormatIsSetAside(t *testing.T) {
 		t.Fatal(err)
 	}
 	if v := h.View("a"); v != nil || len(h.Status().Warnings) == 0 {
-		t.Errorf("holds %+v, notes %q", v, h.Status().Warnings)
+		t.Errorf("view %+v, warnings %q; want no view and a warning", v, h.Status().Warnings)
 	}
 }
 
-// FuzzAViewsBody checks that no body of a file harms who reads it, and that
-// what was read is written as it was.
-func FuzzAViewsBody(f *testing.F) {
-	b, err := marshalView(whole(f))
+// FuzzViewFileBody checks that decoding never panics and that decoded views round-trip.
+func FuzzViewFileBody(f *testing.F) {
+	b, err := marshalView(fullSnapshot(f))
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -15,8 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 
-// scripted is a stream whose subscriber says what a fuzzer wrote: each message
-// is two bytes of length and its protobuf.
+// scripted is a stream that replays fuzz input as protobuf messages with two-byte length prefixes.
 type scripted struct {
 	grpc.ServerStream
 	ctx context.Context
@@ -50,14 +49,13 @@ func script(f *testing.F, messages ...*pb.SubscribeRequest) []byte {
 	return out
 }
 
-// FuzzWhatASubscriberSays checks that nothing a subscriber says harms the
-// server, makes it known under a name that is not its own, or has it take a
-// view that was never published for held.
-func FuzzWhatASubscriberSays(f *testing.F) {
+// FuzzSubscriberMessages checks that no subscriber message crashes the server, registers another name
+// or acknowledges an unpublished view.
+func FuzzSubscriberMessages(f *testing.F) {
 	hello := &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: &pb.SubscribeHello{Name: "g", Session: "s"}}}
-	held := &pb.SnapshotRef{Version: &pb.Version{Incarnation: first.Incarnation, Epoch: 1, Counter: 2}, Digest: "x"}
+	cached := &pb.SnapshotRef{Version: &pb.Version{Incarnation: first.Incarnation, Epoch: 1, Counter: 2}, Digest: "x"}
 	edit := &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: &pb.SubscriptionEdit{
-		Add: []*pb.Subscription{{Service: "a", Cached: held}, {}}, Drop: []string{"a", "b"},
+		Add: []*pb.Subscription{{Service: "a", Cached: cached}, {}}, Drop: []string{"a", "b"},
 	}}}
 	applied := &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: &pb.ViewsApplied{Views: []*pb.AppliedView{{Service: "a", Epoch: 9, Counter: 1 << 60}, {}}}}}
 	f.Add(script(f, hello))
@@ -72,16 +70,16 @@ func FuzzWhatASubscriberSays(f *testing.F) {
 		s.Views.Publish(published(first, "a", 2, 1), viewdiff.Adds)
 		ctx, cancel := context.WithCancel(metadata.NewIncomingContext(t.Context(), metadata.Pairs("name", "g")))
 		defer cancel()
-		_ = s.Subscribe(&scripted{ctx: ctx, in: in}) // an end like any other
+		_ = s.Subscribe(&scripted{ctx: ctx, in: in}) // any error is acceptable
 		s.Views.Publish(published(first, "a", 3, 2), viewdiff.Withdraws)
 		for _, x := range s.Inspector.Subscribers() {
 			if x.Name != "g" || x.Connected {
-				t.Fatalf("known after the stream: %+v", x)
+				t.Fatalf("unexpected state after the stream closed: %+v", x)
 			}
 		}
 		for _, h := range s.Inspector.ServiceSubscribers("a") {
 			if h.Current {
-				t.Fatalf("it is taken to hold what was never sent to it: %+v", h)
+				t.Fatalf("the subscriber is current with a view that was never sent: %+v", h)
 			}
 		}
 	})

@@ -24,15 +24,14 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience bounds what a test waits for; it is never what is measured.
-const patience = 20 * time.Second
+const waitTimeout = 20 * time.Second
 
 var (
 	first  = view.Epoch{Incarnation: "01JDXH3W8PZ6QK2M4N5R7S9TVW", Number: 1, Nonce: "n"}
 	second = view.Epoch{Incarnation: first.Incarnation, Number: 2, Nonce: "m"}
 )
 
-// published makes a view with so many endpoints in rotation.
+// published returns a view with the given number of endpoints in rotation.
 func published(e view.Epoch, service string, counter uint64, endpoints int) *view.Service {
 	s := &view.Service{Name: service, Epoch: e, Version: view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: counter}}
 	for i := range endpoints {
@@ -58,7 +57,7 @@ func nameInMetadata(ctx context.Context) (role, name string, err error) {
 	return "", "", errors.New("no name")
 }
 
-// serve runs a server on loopback and returns what dials it.
+// serve runs a server on loopback and returns it with a dial function.
 func serve(t testing.TB, cfg viewstream.Config) (*viewstream.Server, func() pb.SubscriptionServiceClient) {
 	t.Helper()
 	s, address := listen(t, cfg)
@@ -93,8 +92,8 @@ func listen(t testing.TB, cfg viewstream.Config) (s *viewstream.Server, address 
 	return s, l.Addr().String()
 }
 
-// raw is a subscriber without rules, driven by a test.
-type raw struct {
+// rawStream is a Subscribe stream driven by the test.
+type rawStream struct {
 	t testing.TB
 	pb.SubscriptionService_SubscribeClient
 	epoch view.Epoch
@@ -102,7 +101,7 @@ type raw struct {
 	crash func()           // ends the stream without closing it cleanly
 }
 
-func subscribe(t testing.TB, c pb.SubscriptionServiceClient, name string, hello *pb.SubscribeHello) *raw {
+func subscribe(t testing.TB, c pb.SubscriptionServiceClient, name string, hello *pb.SubscribeHello) *rawStream {
 	t.Helper()
 	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(context.Background(), "name", name))
 	t.Cleanup(cancel)
@@ -113,25 +112,25 @@ func subscribe(t testing.TB, c pb.SubscriptionServiceClient, name string, hello 
 	if hello == nil {
 		hello = &pb.SubscribeHello{Name: name[strings.Index(name, "/")+1:], Session: "s1", Library: "test 1"}
 	}
-	r := &raw{t: t, SubscriptionService_SubscribeClient: stream, crash: cancel}
-	r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: hello}})
+	r := &rawStream{t: t, SubscriptionService_SubscribeClient: stream, crash: cancel}
+	r.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Hello{Hello: hello}})
 	return r
 }
 
-func (r *raw) say(m *pb.SubscribeRequest) {
+func (r *rawStream) send(m *pb.SubscribeRequest) {
 	r.t.Helper()
 	if err := r.Send(m); err != nil {
 		r.t.Fatal(err)
 	}
 }
 
-func (r *raw) edit(e *pb.SubscriptionEdit) {
+func (r *rawStream) edit(e *pb.SubscriptionEdit) {
 	r.t.Helper()
-	r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}})
+	r.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}})
 }
 
-// add names services of which nothing is held.
-func (r *raw) add(services ...string) *raw {
+// add subscribes to services without a cached view.
+func (r *rawStream) add(services ...string) *rawStream {
 	r.t.Helper()
 	e := &pb.SubscriptionEdit{}
 	for _, s := range services {
@@ -141,22 +140,22 @@ func (r *raw) add(services ...string) *raw {
 	return r
 }
 
-// holding names a service of which a view is held.
-func (r *raw) holding(s *view.Service) *raw {
+// addCached subscribes to a service with s as the cached view.
+func (r *rawStream) addCached(s *view.Service) *rawStream {
 	r.t.Helper()
 	r.edit(&pb.SubscriptionEdit{Add: []*pb.Subscription{{Service: s.Name, Cached: wire.SnapshotRefProto(s.Version, viewdiff.DigestOf(s).String())}}})
 	return r
 }
 
-func (r *raw) applied(s *view.Service, objection string) {
+func (r *rawStream) ack(s *view.Service, nackReason string) {
 	r.t.Helper()
-	r.say(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: &pb.ViewsApplied{Views: []*pb.AppliedView{
-		{Service: s.Name, Epoch: s.Version.Epoch, Counter: s.Version.Counter, NackReason: objection},
+	r.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: &pb.ViewsApplied{Views: []*pb.AppliedView{
+		{Service: s.Name, Epoch: s.Version.Epoch, Counter: s.Version.Counter, NackReason: nackReason},
 	}}}})
 }
 
-// next is the next message that is no beat.
-func (r *raw) next() *pb.SubscribeResponse {
+// next returns the next message, skipping heartbeats.
+func (r *rawStream) next() *pb.SubscribeResponse {
 	r.t.Helper()
 	for {
 		m, err := r.Recv()
@@ -169,20 +168,20 @@ func (r *raw) next() *pb.SubscribeResponse {
 	}
 }
 
-func (r *raw) welcome() *raw {
+func (r *rawStream) welcome() *rawStream {
 	r.t.Helper()
 	m := r.next()
 	if m.GetWelcome() == nil {
 		r.t.Fatalf("got %v, want a welcome", m)
 	}
-	was := r.epoch.Incarnation
+	previous := r.epoch.Incarnation
 	if r.epoch = wire.Epoch(m.GetWelcome().GetEpoch()); r.epoch.Incarnation == "" {
-		r.epoch.Incarnation = was
+		r.epoch.Incarnation = previous
 	}
 	return r
 }
 
-func (r *raw) change() viewdiff.Change {
+func (r *rawStream) change() viewdiff.Change {
 	r.t.Helper()
 	m := &pb.SubscribeResponse{}
 	if len(r.batch) == 0 {
@@ -199,35 +198,35 @@ func (r *raw) change() viewdiff.Change {
 	return c
 }
 
-// ended reads until the stream ends, and returns the refusal and why.
-func (r *raw) ended() (refusal *pb.StreamRejection, err error) {
+// awaitClose reads until the stream closes and returns the rejection, if any, and the error.
+func (r *rawStream) awaitClose() (rejection *pb.StreamRejection, err error) {
 	r.t.Helper()
-	deadline := time.AfterFunc(patience, func() { r.t.Error("the stream did not end") })
+	deadline := time.AfterFunc(waitTimeout, func() { r.t.Error("the stream did not close") })
 	defer deadline.Stop()
 	for {
 		m, err := r.Recv()
 		if err != nil {
-			return refusal, err
+			return rejection, err
 		}
 		if m.GetRejection() != nil {
-			refusal = m.GetRejection()
+			rejection = m.GetRejection()
 		}
 	}
 }
 
-// eventually waits for what gives no signal.
-func eventually(t testing.TB, what string, ok func() bool) {
+// eventually polls until ok returns true.
+func eventually(t testing.TB, desc string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(time.Millisecond) {
 		if ok() {
 			return
 		}
 	}
-	t.Fatalf("waited in vain: %s", what)
+	t.Fatalf("timed out waiting for: %s", desc)
 }
 
-// holders as one line, e.g. "a 1/3 current, b 1/2".
-func holders(s *viewstream.Server, service string) string {
+// subscriberSummary formats a service's subscribers, such as "a 1/3 current, b 1/2".
+func subscriberSummary(s *viewstream.Server, service string) string {
 	var out []string
 	for _, h := range s.Inspector.ServiceSubscribers(service) {
 		text := fmt.Sprintf("%s %d/%d", h.Name, h.Version.Epoch, h.Version.Counter)
@@ -235,10 +234,10 @@ func holders(s *viewstream.Server, service string) string {
 			text += " current"
 		}
 		if !h.Connected {
-			text += " away"
+			text += " disconnected"
 		}
 		if h.NackReason != "" {
-			text += " but " + h.NackReason
+			text += " nack: " + h.NackReason
 		}
 		out = append(out, text)
 	}

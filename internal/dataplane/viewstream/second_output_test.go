@@ -22,7 +22,7 @@ func TestSecondOutput_DelaysPlannedStops(t *testing.T) {
 	const delay = time.Minute
 	for _, acknowledges := range []bool{true, false} {
 		t.Run(fmt.Sprint("acknowledges=", acknowledges), func(t *testing.T) {
-			clock, views := newHand(), &viewwatch.Watch{}
+			clock, views := newFakeClock(), &viewwatch.Watch{}
 			tracker := acks.New(views, acks.Config{Clock: clock.now})
 			_, dial := serve(t, viewstream.Config{Views: views, Acks: tracker, Clock: clock.now})
 			pickers := func() routing.StaleCallers { return tracker.StaleCallers("a", []string{"i0002"}) }
@@ -38,7 +38,7 @@ func TestSecondOutput_DelaysPlannedStops(t *testing.T) {
 				<-written.Done()
 				tracker.Ack(&progress, v.Version)
 			}}).Close()
-			web := subscribe(t, dial(), "service/web", nil).welcome().holding(with)
+			web := subscribe(t, dial(), "service/web", nil).welcome().addCached(with)
 			eventually(t, "both are subscribed", func() bool { return tracker.Tally("a").Subscribers == 2 })
 
 			views.Publish(without, viewdiff.Removes)
@@ -46,9 +46,9 @@ func TestSecondOutput_DelaysPlannedStops(t *testing.T) {
 				t.Fatalf("after publishing: %+v, want both subscribers", p)
 			}
 			web.change()
-			web.applied(without, "")
+			web.ack(without, "")
 			eventually(t, "the stream acknowledges", func() bool { return pickers().Callers == 1 })
-			clock.move(routing.Grace)
+			clock.advance(routing.Grace)
 			if p := pickers(); !slices.Equal(p.Names, []string{"sink/lb"}) || p.Remaining != delay {
 				t.Fatalf("after the grace period: %+v, want the sink for %s", p, delay)
 			}
@@ -58,7 +58,7 @@ func TestSecondOutput_DelaysPlannedStops(t *testing.T) {
 				finishWrites()
 				want++
 			} else {
-				clock.move(delay)
+				clock.advance(delay)
 			}
 			eventually(t, "the instance may stop", func() bool { return pickers().Empty() })
 			if r, _ := tracker.Propagation("a"); r.Latency[slo.Removal].Count() != want {

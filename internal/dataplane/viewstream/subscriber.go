@@ -363,7 +363,9 @@ func (s *Server) checkSubscriptionLocked(sub *subscriber, service string) *pb.Se
 		return &pb.ServiceRejection{Reason: "the service name is empty"}
 	case validate.Identifier(service) != nil:
 		return &pb.ServiceRejection{Reason: "the service name is too long or not printable"}
-	case sub.subscriptions[service] == nil && len(sub.subscriptions) >= MaxServices && (!sub.IsRelay() || len(sub.subscriptions) >= maxRelayServices):
+	case sub.subscriptions[service] == nil && sub.IsRelay() && len(sub.subscriptions) >= maxRelayServices:
+		return full("the limit of 20,000 services per relay is reached")
+	case sub.subscriptions[service] == nil && !sub.IsRelay() && len(sub.subscriptions) >= MaxServices:
 		return full("the limit of 2,000 services per subscriber is reached")
 	}
 	if s.cfg.Reserve != nil {

@@ -10,20 +10,20 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
-func TestAbortEndsAScaleAndTheNumberThatWasReachedIsKept(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestAbort_ScaleKeepsExistingInstances(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
-		stop := r.watched("hello", "g1")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		stop := r.forbidOutage("hello", "g1")
 		first := r.live("hello-00001")[0].ID
 		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
 		r.write("hello", func(d *service.Desired) { d.Instances = 3 })
-		r.within(5*time.Second, "it waits for what was added", func() bool { return r.saga("hello", service.WorkScale).CurrentStep() == "ready" })
+		r.within(5*time.Second, "the scale reaches the ready step", func() bool { return r.saga("hello", service.WorkScale).CurrentStep() == "ready" })
 		if err := r.abort("hello"); err != nil {
 			t.Fatal(err)
 		}
-		r.within(time.Second, "the scale has ended", func() bool {
+		r.within(time.Second, "the scale is aborted", func() bool {
 			for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
 				if s.Kind == service.WorkScale && s.Generation == 2 {
 					return s.State == saga.Failed && strings.Contains(s.Error, "aborted")
@@ -31,32 +31,32 @@ func TestAbortEndsAScaleAndTheNumberThatWasReachedIsKept(t *testing.T) {
 			}
 			return false
 		})
-		r.within(10*time.Second, "what was added is stopped", func() bool {
+		r.within(10*time.Second, "the added instances stop", func() bool {
 			rev := r.revision("hello-00001")
 			return len(rev.Slots) == 1 && len(rev.Leaving) == 0 && len(r.hosts.Running()) == 1 && r.catalog("hello").ObservedGeneration == 3
 		})
 		if live := r.live("hello-00001"); len(live) != 1 || live[0].ID != first {
-			t.Errorf("what had served was stopped: %+v", live)
+			t.Errorf("live instances = %+v, want only the original", live)
 		}
-		refused(t, r.abort("hello"), "nothing to abort")
+		wantInputError(t, r.abort("hello"), "no operation in progress")
 		stop()
 	})
 }
 
-func TestAbortEndsARestartAndItIsNotTriedAgain(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestAbort_RestartIsNotRetried(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
-		r.serves(10*time.Second, "hello", "hello-00001")
-		stop := r.watched("hello", "g1")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		stop := r.forbidOutage("hello", "g1")
 		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
 		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
-		r.within(5*time.Second, "it replaces the first", func() bool { return r.saga("hello", service.WorkRestart).CurrentStep() == "replace" })
+		r.within(5*time.Second, "the restart reaches the replace step", func() bool { return r.saga("hello", service.WorkRestart).CurrentStep() == "replace" })
 		time.Sleep(time.Second)
 		if err := r.abort("hello"); err != nil {
 			t.Fatal(err)
 		}
-		r.within(time.Second, "the restart has ended", func() bool { return r.saga("hello", service.WorkRestart).State == saga.Failed })
+		r.within(time.Second, "the restart is aborted", func() bool { return r.saga("hello", service.WorkRestart).State == saga.Failed })
 		time.Sleep(2 * time.Minute)
 		n := 0
 		for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
@@ -65,7 +65,7 @@ func TestAbortEndsARestartAndItIsNotTriedAgain(t *testing.T) {
 			}
 		}
 		if n != 1 || len(r.live("hello-00001")) != 2 || r.catalog("hello").ObservedGeneration != 3 {
-			t.Errorf("%d restarts, %d live, generation %d applied", n, len(r.live("hello-00001")), r.catalog("hello").ObservedGeneration)
+			t.Errorf("restarts = %d, live = %d, generation = %d; want 1, 2, 3", n, len(r.live("hello-00001")), r.catalog("hello").ObservedGeneration)
 		}
 		stop()
 	})

@@ -16,11 +16,11 @@ import (
 func TestRevocation_FollowsReplacementOfSlot(t *testing.T) {
 	for _, cause := range []string{"lost", "drained"} {
 		t.Run(cause, func(t *testing.T) {
-			inRegion(t, 1, func(r *rig) {
+			withCluster(t, 1, func(r *fixture) {
 				c := r.start(options{})
 				r.admit(c, "b")
 				r.write("hello", func(d *service.Desired) { d.Instances = 2 })
-				r.serves(10*time.Second, "hello", "hello-00001")
+				r.awaitServing(10*time.Second, "hello", "hello-00001")
 				before := r.live("hello-00001")
 				moved := before[slices.IndexFunc(before, func(i workload.Instance) bool { return i.Host == "b" })]
 				g := r.gateways.Gateway("g1")
@@ -46,7 +46,7 @@ func TestRevocation_FollowsReplacementOfSlot(t *testing.T) {
 				c.stop()
 				g.Restart()
 				if !revoked(moved.Slot) || revoked("hello-00001.3") {
-					r.t.Errorf("wrong revocations after a restart without control: %+v", g.Table().Routes())
+					r.t.Errorf("wrong revocations after a restart without the control plane: %+v", g.Table().Routes())
 				}
 			})
 		})
@@ -54,7 +54,7 @@ func TestRevocation_FollowsReplacementOfSlot(t *testing.T) {
 }
 
 func TestAdmitHost_AddressIsPinnedWhileItHasSlots(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{})
 		admit := func(ip string, confirmed bool, want error) {
 			h := workload.Host{Name: "b", Zone: "z2", IP: ip, IPConfirmed: confirmed}
@@ -65,7 +65,7 @@ func TestAdmitHost_AddressIsPinnedWhileItHasSlots(t *testing.T) {
 		admit("10.0.0.1", false, nil)
 		admit("10.0.0.2", false, nil)
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		admit("10.0.0.2", false, nil)
 		admit("10.0.0.3", false, errcode.Forbidden)
 		admit("10.0.0.3", true, nil)
@@ -91,7 +91,7 @@ func (h rejectingHosts) States() []workload.HostState {
 }
 
 func TestRejectedInstance_RaisesAlertAndIsStopped(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+	withCluster(t, 1, func(r *fixture) {
 		old := service.Revision{Name: "hello-00001", Service: "hello", UID: "old"}
 		old.Template.Command = []string{"zero"}
 		epoch := view.Epoch{Incarnation: "lost", Number: 1, Nonce: "n"}
@@ -100,7 +100,7 @@ func TestRejectedInstance_RaisesAlertAndIsStopped(t *testing.T) {
 		}
 		c := r.start(options{edit: func(c *controller.Config) { c.Hosts = rejectingHosts{c.Hosts} }})
 		r.deploy("hello", "one")
-		r.serves(20*time.Second, "hello", "hello-00002")
+		r.awaitServing(20*time.Second, "hello", "hello-00002")
 		r.within(time.Minute, "an alert is raised", func() bool { return len(c.Alerts()) > 0 })
 		r.within(3*time.Minute, "the instance is stopped", func() bool {
 			return len(r.live("hello-00001")) == 0 && len(c.Alerts()) == 0

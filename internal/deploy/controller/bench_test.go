@@ -20,39 +20,40 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// still is a world in which nothing changes.
-type still struct {
+// staticCluster provides host and gateway states that never change.
+type staticCluster struct {
 	hosts    []workload.HostState
 	gateways []routing.GatewayState
 	never    chan struct{}
 }
 
-type stillHosts struct{ *still }
+type staticHosts struct{ *staticCluster }
 
-func (s stillHosts) States() []workload.HostState { return s.hosts }
-func (s stillHosts) Changed() <-chan struct{}     { return s.never }
-func (s stillHosts) Prepare(context.Context, view.Epoch, string, string, service.Template) error {
+func (s staticHosts) States() []workload.HostState { return s.hosts }
+func (s staticHosts) Changed() <-chan struct{}     { return s.never }
+func (s staticHosts) Prepare(context.Context, view.Epoch, string, string, service.Template) error {
 	return nil
 }
 
-func (s stillHosts) Assign(context.Context, view.Epoch, string, service.Assignment) error { return nil }
+func (s staticHosts) Assign(context.Context, view.Epoch, string, service.Assignment) error {
+	return nil
+}
 
-func (s stillHosts) Stop(context.Context, view.Epoch, string, service.Stop) error { return nil }
+func (s staticHosts) Stop(context.Context, view.Epoch, string, service.Stop) error { return nil }
 
-func (s stillHosts) Release(context.Context, view.Epoch, string, service.Release) error { return nil }
+func (s staticHosts) Release(context.Context, view.Epoch, string, service.Release) error { return nil }
 
-type stillGateways struct{ *still }
+type staticGateways struct{ *staticCluster }
 
-func (s stillGateways) Offer(*routetable.Table)        {}
-func (s stillGateways) States() []routing.GatewayState { return s.gateways }
-func (s stillGateways) Changed() <-chan struct{}       { return s.never }
+func (s staticGateways) Offer(*routetable.Table)        {}
+func (s staticGateways) States() []routing.GatewayState { return s.gateways }
+func (s staticGateways) Changed() <-chan struct{}       { return s.never }
 
-// steadyTerm is a leader of n services of which each serves, with 20 sagas and
-// 100 events of history.
+// steadyTerm returns a term with n serving services, each with 20 sagas and 100 events.
 func steadyTerm(tb testing.TB, n int) *term {
 	tb.Helper()
-	w := &still{never: make(chan struct{}), hosts: []workload.HostState{{Host: workload.Host{Name: "a", Zone: "z"}, Connected: true, Reported: true}}}
-	c := New(nil, Config{Store: memory.Open(memory.Options{}), Hosts: stillHosts{w}, Gateways: stillGateways{w}, Logger: slog.New(slog.DiscardHandler)})
+	w := &staticCluster{never: make(chan struct{}), hosts: []workload.HostState{{Host: workload.Host{Name: "a", Zone: "z"}, Connected: true, Reported: true}}}
+	c := New(nil, Config{Store: memory.Open(memory.Options{}), Hosts: staticHosts{w}, Gateways: staticGateways{w}, Logger: slog.New(slog.DiscardHandler)})
 	t := idleTerm(tb, c)
 	var docs []store.Document
 	add := func(kind, name string, v any) {
@@ -127,12 +128,11 @@ func BenchmarkOffer(b *testing.B) {
 	}
 }
 
-// The pass's time is for BenchmarkPass; a busy machine shows no more than how it grows.
-func TestAPassOverUnchangedServicesTakesNoWorkAndGrowsNoFasterThanTheirNumber(t *testing.T) {
+func TestReconcile_IdlePassScalesLinearly(t *testing.T) {
 	few, many := steadyTerm(t, 100), steadyTerm(t, 1000)
 	// Allocations stand in for work, because they do not depend on machine speed.
-	allocs := func(of *term) float64 {
-		return testing.AllocsPerRun(3, func() { of.reconciler.pass(t.Context(), of.reconciler.allServices()) })
+	allocs := func(tm *term) float64 {
+		return testing.AllocsPerRun(3, func() { tm.reconciler.pass(t.Context(), tm.reconciler.allServices()) })
 	}
 	small, large := allocs(few), allocs(many)
 	if len(many.reconciler.workers) != 0 || len(many.reconciler.problems) != 0 {

@@ -10,7 +10,7 @@ import (
 )
 
 // startCrashLoop makes release "one" crash until its restart delay is at the maximum.
-func (r *rig) startCrashLoop() {
+func (r *fixture) startCrashLoop() {
 	r.breakRelease("one", crashes)
 	for _, i := range r.live("hello-00001") {
 		r.hosts.Kill(i.ID)
@@ -21,19 +21,19 @@ func (r *rig) startCrashLoop() {
 func TestExclusive_DeployEndsWhenThePreviousRevisionAlsoCrashes(t *testing.T) {
 	for _, want := range []string{"hello-00001", "hello-00003"} {
 		t.Run(want, func(t *testing.T) {
-			inRegion(t, 1, func(r *rig) {
+			withCluster(t, 1, func(r *fixture) {
 				r.start(options{})
-				r.swap("hello", "one")
-				r.serves(10*time.Second, "hello", "hello-00001")
-				defer r.oneAtATime("hello")()
+				r.deployExclusive("hello", "one")
+				r.awaitServing(10*time.Second, "hello", "hello-00001")
+				defer r.forbidMixedRevisions("hello")()
 				r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return crashes })
-				r.swap("hello", "two")
+				r.deployExclusive("hello", "two")
 				r.awaitFailure(8*time.Second, service.WorkDeploy, saga.Failed, service.FailureCrashLoop)
 				if want == "hello-00001" { // the cause goes away
 					r.breakRelease("two", crashes)
 				} else {
 					r.breakRelease("one", crashes)
-					r.swap("hello", "three")
+					r.deployExclusive("hello", "three")
 				}
 				time.Sleep(8 * time.Second)
 				r.staysUp(want)
@@ -45,19 +45,19 @@ func TestExclusive_DeployEndsWhenThePreviousRevisionAlsoCrashes(t *testing.T) {
 func TestScaleAndRestart_FailFastOnCrashLoop(t *testing.T) {
 	for name, tc := range map[string]struct {
 		kind string
-		ask  func(*rig)
+		ask  func(*fixture)
 	}{
-		"restart":    {service.WorkRestart, func(r *rig) { r.restart("hello") }},
-		"scale up":   {service.WorkScale, func(r *rig) { r.scaleTo("hello", 3) }},
-		"scale down": {service.WorkScale, func(r *rig) { r.startCrashLoop(); r.scaleTo("hello", 1) }},
+		"restart":    {service.WorkRestart, func(r *fixture) { r.restart("hello") }},
+		"scale up":   {service.WorkScale, func(r *fixture) { r.scaleTo("hello", 3) }},
+		"scale down": {service.WorkScale, func(r *fixture) { r.startCrashLoop(); r.scaleTo("hello", 1) }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inRegion(t, 1, func(r *rig) {
+			withCluster(t, 1, func(r *fixture) {
 				r.start(options{})
 				r.write("hello", func(d *service.Desired) {
 					d.Template.Command, d.Instances = []string{"one"}, 2
 				})
-				r.serves(10*time.Second, "hello", "hello-00001")
+				r.awaitServing(10*time.Second, "hello", "hello-00001")
 				r.breakRelease("one", crashes)
 				tc.ask(r)
 				r.awaitFailure(8*time.Second, tc.kind, saga.Waiting, service.FailureCrashLoop)
@@ -67,12 +67,12 @@ func TestScaleAndRestart_FailFastOnCrashLoop(t *testing.T) {
 }
 
 func TestRollback_DoesNotWaitForTheRestartDelayOfAWarmRevision(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+	withCluster(t, 1, func(r *fixture) {
 		r.start(options{warm: time.Hour})
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.deploy("hello", "two")
-		r.serves(10*time.Second, "hello", "hello-00002")
+		r.awaitServing(10*time.Second, "hello", "hello-00002")
 		r.startCrashLoop()
 		if _, err := r.rollback("hello", ""); err != nil {
 			t.Fatal(err)
@@ -81,7 +81,7 @@ func TestRollback_DoesNotWaitForTheRestartDelayOfAWarmRevision(t *testing.T) {
 		time.Sleep(time.Minute)
 		r.breakRelease("one", hosttest.Behaviour{})
 		r.retry("hello")
-		r.leads(5*time.Second, "hello", "hello-00001")
+		r.awaitPrimary(5*time.Second, "hello", "hello-00001")
 		time.Sleep(time.Minute)
 		if rev := r.revision("hello-00001"); rev.Reason != "" || len(r.live(rev.Name)) != 1 {
 			t.Errorf("revision = %+v, want one instance and no reason", rev)

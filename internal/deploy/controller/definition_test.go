@@ -7,7 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
-func TestEachKindOfSagaSaysHowItsStepsAreUndoneOrWhyNot(t *testing.T) {
+func TestDefinitions_AreValid(t *testing.T) {
 	j := &executor{}
 	for _, kind := range []string{
 		service.WorkDeploy, service.WorkScale, service.WorkRestart, service.WorkTraffic, service.WorkDelete, service.WorkCollect,
@@ -21,16 +21,16 @@ func TestEachKindOfSagaSaysHowItsStepsAreUndoneOrWhyNot(t *testing.T) {
 		}
 	}
 	if _, ok := j.definition(service.WorkObserve); ok {
-		t.Error("what is no saga is defined as one")
+		t.Error("WorkObserve has a saga definition")
 	}
 }
 
-func TestADeployHasItsSixSteps(t *testing.T) {
+func TestDeploy_StepNames(t *testing.T) {
 	var names []string
 	for _, s := range new(deploySaga).definition().Steps {
 		names = append(names, s.Name)
 	}
 	if !slices.Equal(names, []string{"queue", "install", "instances", "ready", "routes", "finalize"}) {
-		t.Errorf("its steps are %q", names)
+		t.Errorf("unexpected steps: %q", names)
 	}
 }

@@ -10,37 +10,37 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
-func TestADeployServesAfterThreeSecondsOfReadiness(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestDeploy_ServesAfterMinReady(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
 		start := time.Now()
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		if took := time.Since(start); took < 3*time.Second || took > 3300*time.Millisecond {
-			t.Errorf("it took %s", took)
+			t.Errorf("the deploy took %s, want 3s to 3.3s", took)
 		}
 		s := r.deploySaga("hello")
 		if s.State != saga.Done || s.CurrentStep() != "" {
-			t.Errorf("the saga is %+v", s)
+			t.Errorf("saga = %+v, want done", s)
 		}
 		if c := r.catalog("hello"); c.ObservedGeneration != 1 || c.LastRevision != 1 || c.Hosts[0] != "hello.localhost" {
-			t.Errorf("the catalog is %+v", c)
+			t.Errorf("unexpected catalog: %+v", c)
 		}
 		rev, _ := get[service.Revision](r, service.KindRevision, "hello-00001")
 		if rev.State != service.RevisionServing {
-			t.Errorf("the revision is %+v", rev)
+			t.Errorf("revision = %+v, want serving", rev)
 		}
 	})
 }
 
-func TestASecondDeployHandsOverWithoutAMomentUnanswered(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestDeploy_HandoverHasNoDowntime(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
 		r.write("hello", func(d *service.Desired) { d.Template.Command, d.Instances = []string{"one"}, 2 })
-		r.serves(10*time.Second, "hello", "hello-00001")
-		stop := r.watched("hello", "g1")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		stop := r.forbidOutage("hello", "g1")
 		r.deploy("hello", "two")
-		r.serves(10*time.Second, "hello", "hello-00002")
+		r.awaitServing(10*time.Second, "hello", "hello-00002")
 		r.within(60*time.Second, "the first revision is retired", func() bool {
 			rev, _ := get[service.Revision](r, service.KindRevision, "hello-00001")
 			return rev.State == service.RevisionRetired && len(r.live("hello-00001")) == 0
@@ -51,13 +51,13 @@ func TestASecondDeployHandsOverWithoutAMomentUnanswered(t *testing.T) {
 			hosts[i.Host] = true
 		}
 		if len(hosts) != 2 {
-			t.Errorf("the instances are not spread: %v", hosts)
+			t.Errorf("hosts in use = %v, want 2", hosts)
 		}
 	})
 }
 
-func TestAReleaseThatExitsSoonAfterItsStartIsNeverPromoted(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestDeploy_CrashingRevisionIsNotPromoted(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			if runs(a, "two") {
 				return hosttest.Behaviour{ExitAfter: 1500 * time.Millisecond, ExitStatus: "exit status 3"}
@@ -66,125 +66,125 @@ func TestAReleaseThatExitsSoonAfterItsStartIsNeverPromoted(t *testing.T) {
 		})
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
-		stop := r.watched("hello", "g1")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		stop := r.forbidOutage("hello", "g1")
 		r.deploy("hello", "two")
-		r.within(70*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Failed })
+		r.within(70*time.Second, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Failed })
 		s := r.deploySaga("hello")
 		if s.FailedStep != "ready" || !strings.Contains(s.Error, "exit status 3") || s.Code != service.FailureCrashLoop {
-			t.Errorf("the saga does not say why: %+v", s)
+			t.Errorf("saga = %+v, want a crash loop with its exit status", s)
 		}
-		if why := r.disagreement("hello"); why != "" || r.catalog("hello").Latest != "hello-00001" {
-			t.Errorf("after the failure: %s", why)
+		if problem := r.inconsistency("hello"); problem != "" || r.catalog("hello").Latest != "hello-00001" {
+			t.Errorf("after the failure: %s", problem)
 		}
 		if n := len(r.live("hello-00002")); n != 0 {
-			t.Errorf("%d instances of the bad release live on", n)
+			t.Errorf("live instances of the failed release = %d, want 0", n)
 		}
 		time.Sleep(2 * time.Minute)
 		if revs := list[service.Revision](r, service.KindRevision, "hello"); len(revs) != 2 {
-			t.Errorf("a sibling was minted: %+v", revs)
+			t.Errorf("revisions = %+v, want 2", revs)
 		}
-		// A good release ends it.
+		// A healthy release can still be deployed.
 		r.deploy("hello", "three")
-		r.serves(10*time.Second, "hello", "hello-00003")
+		r.awaitServing(10*time.Second, "hello", "hello-00003")
 		stop()
 		for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
 			if s.Subject == "hello-00002" && s.Kind == service.WorkDeploy && s.State != saga.Failed {
-				t.Errorf("the bad deploy is %s", s.State)
+				t.Errorf("saga state = %s, want failed", s.State)
 			}
 		}
 	})
 }
 
-func TestADeployThatNeverListensSaysWhatItListensOn(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestDeploy_WrongPortIsReported(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{WrongPort: 9999} })
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.within(70*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Failed })
+		r.within(70*time.Second, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Failed })
 		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "9999") {
-			t.Errorf("the error is %q", s.Error)
+			t.Errorf("error = %q, want the actual port", s.Error)
 		}
 	})
 }
 
-func TestACommandThatDoesNotExistFailsAtInstall(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestDeploy_MissingCommandFailsAtInstall(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{RejectReason: "command nosuch is not found"}
 		})
 		r.start(options{})
 		r.deploy("hello", "nosuch")
-		r.within(5*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Failed })
+		r.within(5*time.Second, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Failed })
 		if s := r.deploySaga("hello"); s.FailedStep != "install" || !strings.Contains(s.Error, "nosuch is not found") {
-			t.Errorf("the saga is %+v", s)
+			t.Errorf("saga = %+v, want the host's error at the install step", s)
 		}
 	})
 }
 
-func TestWithoutAGatewayTheRoutesStepFailsAtItsDeadlineAndSaysSo(t *testing.T) {
-	inRegion(t, 0, func(r *rig) {
+func TestDeploy_FailsWithoutGateways(t *testing.T) {
+	withCluster(t, 0, func(r *fixture) {
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.within(40*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Waiting })
-		if s := r.deploySaga("hello"); s.FailedStep != "routes" || !strings.Contains(s.Error, "no gateway is known") {
-			t.Errorf("the saga is %+v", s)
+		r.within(40*time.Second, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+		if s := r.deploySaga("hello"); s.FailedStep != "routes" || !strings.Contains(s.Error, "no gateways are registered") {
+			t.Errorf("saga = %+v, want a failure at the routes step for lack of gateways", s)
 		}
 		r.gateways.Add("g1")
-		r.serves(time.Minute, "hello", "hello-00001")
+		r.awaitServing(time.Minute, "hello", "hello-00001")
 	})
 }
 
-func TestWhereNoKnownGatewayIsHeardTheRoutesStepFailsAtItsDeadlineAndNamesThem(t *testing.T) {
-	inRegion(t, 2, func(r *rig) {
+func TestDeploy_FailsIfAllGatewaysAreUnreachable(t *testing.T) {
+	withCluster(t, 2, func(r *fixture) {
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
-		one, two := r.watched("hello", "g1"), r.watched("hello", "g2")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		one, two := r.forbidOutage("hello", "g1"), r.forbidOutage("hello", "g2")
 		for _, g := range []string{"g1", "g2"} {
 			r.gateways.Gateway(g).Partition()
 		}
 		r.deploy("hello", "two")
-		r.within(20*time.Second, "it is published", func() bool { return r.deploySaga("hello").CurrentStep() == "routes" })
+		r.within(20*time.Second, "the deploy reaches the routes step", func() bool { return r.deploySaga("hello").CurrentStep() == "routes" })
 		published := time.Now()
-		r.within(40*time.Second, "it fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+		r.within(40*time.Second, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
 		if took := time.Since(published); took < 25*time.Second {
-			t.Errorf("it was given up after %s: nobody could have acknowledged", took)
+			t.Errorf("the attempt failed after %s, want at least 25s", took)
 		}
-		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "no gateway is heard (g1, g2)") || len(r.live("hello-00001")) != 1 || r.catalog("hello").Latest != "hello-00001" {
-			t.Errorf("%q, and %d of the first are live", s.Error, len(r.live("hello-00001")))
+		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "all gateways are unreachable (g1, g2)") || len(r.live("hello-00001")) != 1 || r.catalog("hello").Latest != "hello-00001" {
+			t.Errorf("error = %q, old instances = %d; want both gateways named and 1 instance", s.Error, len(r.live("hello-00001")))
 		}
 		for _, g := range []string{"g1", "g2"} {
 			r.gateways.Gateway(g).Heal()
 		}
-		r.serves(time.Minute, "hello", "hello-00002")
+		r.awaitServing(time.Minute, "hello", "hello-00002")
 		one()
 		two()
 	})
 }
 
-func TestARefusedRouteFailsTheStepAndNamesIt(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestDeploy_FailsOnRejectedRoute(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.gateways.Gateway("g1").Reject("hello", "no such thing")
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.within(10*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").FailedStep == "routes" })
+		r.within(10*time.Second, "the attempt fails", func() bool { return r.deploySaga("hello").FailedStep == "routes" })
 		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "no such thing") || !strings.Contains(s.Error, "g1") {
-			t.Errorf("the error is %q", s.Error)
+			t.Errorf("error = %q, want the gateway and its reason", s.Error)
 		}
 	})
 }
 
-func TestALaterIntentEndsAnAttemptWithinASecond(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestDeploy_IsSupersededPromptly(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "one")}
 		})
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.within(5*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
+		r.within(5*time.Second, "the deploy reaches the ready step", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.deploy("hello", "two")
-		r.within(time.Second, "the first is superseded", func() bool {
+		r.within(time.Second, "the first deploy is superseded", func() bool {
 			for _, s := range list[saga.Record](r, service.KindSaga, "hello") {
 				if s.Subject == "hello-00001" && s.State == saga.Superseded {
 					return true
@@ -192,66 +192,66 @@ func TestALaterIntentEndsAnAttemptWithinASecond(t *testing.T) {
 			}
 			return false
 		})
-		r.serves(10*time.Second, "hello", "hello-00002")
-		r.within(time.Minute, "nothing of the first is left", func() bool {
+		r.awaitServing(10*time.Second, "hello", "hello-00002")
+		r.within(time.Minute, "the first revision is retired", func() bool {
 			rev, _ := get[service.Revision](r, service.KindRevision, "hello-00001")
 			return rev.State == service.RevisionRetired && len(rev.Slots)+len(rev.Leaving) == 0
 		})
 	})
 }
 
-func TestARevisionThatALaterIntentTookThePlaceOfIsRetiredAndDidNotFail(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestDeploy_SupersededRevisionIsRetired(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "one")}
 		})
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.within(5*time.Second, "it waits for readiness", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
+		r.within(5*time.Second, "the deploy reaches the ready step", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.deploy("hello", "two")
-		r.within(time.Second, "the first has ended", func() bool {
+		r.within(time.Second, "the first revision is retired", func() bool {
 			rev := r.revision("hello-00001")
 			if rev.State == service.RevisionFailed {
-				r.t.Fatalf("it is said to have failed: %s", rev.Reason)
+				r.t.Fatalf("the superseded revision is marked failed: %s", rev.Reason)
 			}
 			return rev.State == service.RevisionRetired && strings.Contains(rev.Reason, "superseded")
 		})
 	})
 }
 
-func TestADeployUnderPinnedTrafficEndsAtZeroAndSaysSo(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestDeploy_PinnedTrafficDoesNotMove(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command = []string{"two"}
 			d.Traffic = []service.Target{{Revision: "hello-00001", Percent: 100}, {}}
 		})
-		r.within(10*time.Second, "it is done", func() bool { return r.catalog("hello").Latest == "hello-00002" })
+		r.within(10*time.Second, "the deploy finishes", func() bool { return r.catalog("hello").Latest == "hello-00002" })
 		if s := r.deploySaga("hello"); !strings.Contains(s.Steps[4].Text, "gets 0%") {
-			t.Errorf("the routes step says %q", s.Steps[4].Text)
+			t.Errorf("routes step = %q, want a note about pinned traffic", s.Steps[4].Text)
 		}
-		if why := r.disagreement("hello"); why != "" || r.catalog("hello").Traffic[0].Revision != "hello-00001" {
-			t.Errorf("%s: %+v", why, r.catalog("hello"))
+		if problem := r.inconsistency("hello"); problem != "" || r.catalog("hello").Traffic[0].Revision != "hello-00001" {
+			t.Errorf("%s: %+v", problem, r.catalog("hello"))
 		}
-		time.Sleep(time.Minute) // past the grace of collection
+		time.Sleep(time.Minute) // longer than the collection delay
 		if len(r.live("hello-00002")) != 1 || len(r.live("hello-00001")) != 1 {
-			t.Error("one of the two was collected")
+			t.Error("a revision in use was collected")
 		}
 	})
 }
 
-func TestTheSameIntentAgainIsMetAndMintsNothing(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestDeploy_SameReleaseCreatesNoRevision(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.deploy("hello", "one")
 		r.within(3*time.Second, "the generation is observed", func() bool { return r.catalog("hello").ObservedGeneration == 2 })
 		r.deploy("hello", "two")
-		r.serves(10*time.Second, "hello", "hello-00002")
-		r.deploy("hello", "one") // A, B, A makes a third
-		r.serves(10*time.Second, "hello", "hello-00003")
+		r.awaitServing(10*time.Second, "hello", "hello-00002")
+		r.deploy("hello", "one") // returning to an earlier release creates a new revision
+		r.awaitServing(10*time.Second, "hello", "hello-00003")
 	})
 }

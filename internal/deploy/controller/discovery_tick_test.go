@@ -114,7 +114,7 @@ type tickFleet struct {
 	wg      sync.WaitGroup
 	lead    *leader.Term
 	state   State
-	plane   *engine.Engine
+	engine  *engine.Engine
 	metrics *prometheus.Registry
 	clock   *time.Ticker
 
@@ -151,20 +151,20 @@ func newTickFleet(tb testing.TB, st store.Store, services, instances int) *tickF
 	})
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	publisher := viewstream.New(viewstream.Config{Log: log})
-	f.plane = engine.New(engine.Config{
+	f.engine = engine.New(engine.Config{
 		Store: st, Bucket: blobs, Sources: func(engine.Leader) []source.Source {
 			return []source.Source{hostsource.Source{Hosts: hosts.Snapshots()}}
 		}, Views: publisher.Views, Acks: publisher.Acks,
 		Logger: log, Metrics: f.metrics,
 	})
 	f.startMirror(st, f.populate(instances))
-	started := f.plane.Changed()
-	f.wg.Go(func() { f.plane.Run(ctx, f.lead, f.state) })
+	started := f.engine.Changed()
+	f.wg.Go(func() { f.engine.Run(ctx, f.lead, f.state) })
 	<-started
 	time.Sleep(time.Second / 2) // inputs arrive between ticks
 	f.clock = time.NewTicker(time.Second)
 	for i := range 3 * max(2, instances/2000) {
-		s, err := f.plane.Prober(fmt.Sprint("p", i), fmt.Sprint("z", i%3))
+		s, err := f.engine.Prober(fmt.Sprint("p", i), fmt.Sprint("z", i%3))
 		f.must(err)
 		f.wg.Go(func() { runTickProber(s) })
 	}
@@ -197,7 +197,7 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 	f.instances = make([]*pb.InstanceReport, instances)
 	for s := range f.clients {
 		name, c := fmt.Sprint("s", s), &f.clients[s]
-		c.service, c.reporter = name, f.plane.Reporter("gateway/"+name)
+		c.service, c.reporter = name, f.engine.Reporter("gateway/"+name)
 		rev := service.Revision{
 			Name: service.RevisionName(name, 1), Service: name, Number: 1, State: service.RevisionServing,
 		}
@@ -226,7 +226,7 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 func (f *tickFleet) startMirror(st store.Store, records []store.Write) {
 	_, err := st.Apply(f.tb.Context(), store.Apply{ID: "populate", Writes: records})
 	f.must(err)
-	c := New(nil, Config{Store: st, Hosts: stillHosts{&still{}}, Gateways: stillGateways{&still{}}})
+	c := New(nil, Config{Store: st, Hosts: staticHosts{&staticCluster{}}, Gateways: staticGateways{&staticCluster{}}})
 	f.lead = idleTerm(f.tb, c).lead
 	f.state = c.State()
 }
@@ -280,7 +280,7 @@ func (f *tickFleet) warmUp(seconds int) {
 
 func (f *tickFleet) converged() bool {
 	for _, c := range f.clients {
-		v := f.plane.View(c.service)
+		v := f.engine.View(c.service)
 		if v == nil {
 			return false
 		}
@@ -321,15 +321,15 @@ func runTickProber(s *scheduler.ProberStream) {
 		case <-s.Done():
 			return
 		case <-s.Wake():
-			news := s.NextUpdate()
-			for _, x := range news.Targets {
+			update := s.NextUpdate()
+			for _, x := range update.Targets {
 				i, found := find(x.Handle)
 				if !found {
 					targets = slices.Insert(targets, i, target{handle: x.Handle})
 				}
 				targets[i].seconds = max(1, uint32(x.Interval/time.Second))
 			}
-			for _, handle := range news.Dropped {
+			for _, handle := range update.Dropped {
 				i, _ := find(handle)
 				targets = slices.Delete(targets, i, i+1)
 			}

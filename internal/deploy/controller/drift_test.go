@@ -12,15 +12,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// elsewhere leads the route to another revision.
-func elsewhere(revision string) func(routetable.Route) routetable.Route {
+// redirectTo returns a function that points a route at the revision.
+func redirectTo(revision string) func(routetable.Route) routetable.Route {
 	return func(r routetable.Route) routetable.Route {
 		r.Splits = []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}
 		return r
 	}
 }
 
-func repaired(t *testing.T, reg *prometheus.Registry, what string) float64 {
+func repairCount(t *testing.T, reg *prometheus.Registry, desc string) float64 {
 	t.Helper()
 	families, err := reg.Gather()
 	if err != nil {
@@ -31,7 +31,7 @@ func repaired(t *testing.T, reg *prometheus.Registry, what string) float64 {
 			continue
 		}
 		for _, m := range f.GetMetric() {
-			if m.GetLabel()[0].GetValue() == what {
+			if m.GetLabel()[0].GetValue() == desc {
 				return m.GetCounter().GetValue()
 			}
 		}
@@ -39,79 +39,79 @@ func repaired(t *testing.T, reg *prometheus.Registry, what string) float64 {
 	return 0
 }
 
-func TestAGatewayThatServesOtherRoutesUnderTheSameNumberIsRepairedByTheNextPass(t *testing.T) {
-	inRegion(t, 2, func(r *rig) {
+func TestDrift_RepairedByNextPass(t *testing.T) {
+	withCluster(t, 2, func(r *fixture) {
 		reg := prometheus.NewRegistry()
 		r.start(options{edit: func(c *controller.Config) { c.Metrics = reg }})
 		for _, name := range []string{"hello", "other"} {
 			r.deploy(name, name)
-			r.serves(10*time.Second, name, name+"-00001")
+			r.awaitServing(10*time.Second, name, name+"-00001")
 		}
 		g := r.gateways.Gateway("g2")
-		g.Tamper("hello", elsewhere("hello-00009"))
+		g.Tamper("hello", redirectTo("hello-00009"))
 		if route, _ := g.Table().Route("hello"); route.Splits[0].Revision != "hello-00009" {
-			t.Fatal("it was not edited")
+			t.Fatal("Tamper did not change the route")
 		}
-		r.within(2100*time.Millisecond, "it is repaired by the next pass", func() bool { return r.disagreement("hello") == "" })
-		const says = "gateway g2 served other routes than were published"
-		r.within(time.Second, "it is counted, and said in the history of each", func() bool {
-			return repaired(t, reg, "gateway") == 1 && r.said("hello", "repair", says) == 1 && r.said("other", "repair", says) == 1
+		r.within(2100*time.Millisecond, "the next pass repairs the routes", func() bool { return r.inconsistency("hello") == "" })
+		const wantEvent = "the routes on gateway g2 differed from the published table"
+		r.within(time.Second, "the repair is counted and each service has an event", func() bool {
+			return repairCount(t, reg, "gateway") == 1 && r.countEvents("hello", "repair", wantEvent) == 1 && r.countEvents("other", "repair", wantEvent) == 1
 		})
-		// On its disk only, while it does not run: its hello says so.
+		// Drift on disk is detected when the gateway reconnects.
 		g.Stop()
-		g.Tamper("hello", elsewhere("hello-00009"))
+		g.Tamper("hello", redirectTo("hello-00009"))
 		g.Start()
-		r.within(2100*time.Millisecond, "it is repaired, and counted", func() bool { return r.disagreement("hello") == "" && repaired(t, reg, "gateway") == 2 })
-		if r.said("hello", "repair", says) != 1 {
-			t.Error("histories are filled by one gateway within a minute")
+		r.within(2100*time.Millisecond, "the second repair is counted", func() bool { return r.inconsistency("hello") == "" && repairCount(t, reg, "gateway") == 2 })
+		if r.countEvents("hello", "repair", wantEvent) != 1 {
+			t.Error("want only one repair event per gateway per minute")
 		}
 		time.Sleep(time.Minute)
-		if n := repaired(t, reg, "gateway"); n != 2 {
-			t.Errorf("%v repairs: one that agrees was repaired", n)
+		if n := repairCount(t, reg, "gateway"); n != 2 {
+			t.Errorf("repairs = %v, want 2", n)
 		}
 	})
 }
 
-func TestNothingIsCollectedOrTakenForAcknowledgedWhileAGatewayServesOtherRoutes(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestDrift_BlocksCollection(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{})
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.deploy("hello", "two")
-		r.serves(10*time.Second, "hello", "hello-00002")
-		// It leads to the earlier revision again, and is slow to take anything.
+		r.awaitServing(10*time.Second, "hello", "hello-00002")
+		// The gateway routes to the old revision and applies updates slowly.
 		g := r.gateways.Gateway("g1")
 		g.Lag(2 * time.Minute)
-		g.Tamper("hello", elsewhere("hello-00001"))
+		g.Tamper("hello", redirectTo("hello-00001"))
 		time.Sleep(90 * time.Second)
 		if len(r.live("hello-00001")) != 1 {
-			t.Error("what it may route to was collected")
+			t.Error("collected a revision that the gateway routes to")
 		}
 		if a := c.Alerts(); len(a) != 1 || !c.hasAlert(controller.ReasonGatewayRouteDrift, "gateway", "g1") {
-			t.Errorf("alarms: %q", a)
+			t.Errorf("alerts = %q, want only route drift on g1", a)
 		}
-		r.serves(time.Minute, "hello", "hello-00002")
+		r.awaitServing(time.Minute, "hello", "hello-00002")
 		g.Lag(0)
-		r.within(time.Minute, "then it is collected", func() bool {
+		r.within(time.Minute, "the old revision is collected", func() bool {
 			return len(r.live("hello-00001")) == 0 && len(c.Alerts()) == 0 && r.revision("hello-00001").State == service.RevisionRetired
 		})
 	})
 }
 
 func TestDrift_AlertCountsOccurrences(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{})
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		g := r.gateways.Gateway("g1")
-		g.Lag(5 * time.Second) // for so long what is sent does not help
+		g.Lag(5 * time.Second) // delays the repair
 		for n := range 3 {
-			g.Tamper("hello", elsewhere("hello-00009"))
-			r.within(3*time.Second, "it is said", func() bool { return c.hasAlert(controller.ReasonGatewayRouteDrift, "gateway", "g1") })
+			g.Tamper("hello", redirectTo("hello-00009"))
+			r.within(3*time.Second, "the alert is raised", func() bool { return c.hasAlert(controller.ReasonGatewayRouteDrift, "gateway", "g1") })
 			if !c.hasAlert(controller.ReasonGatewayRouteDrift, "count", fmt.Sprint(n+1)) {
-				t.Errorf("found %d times, it is said: %q", n+1, c.Alerts())
+				t.Errorf("want count %d, got alerts %q", n+1, c.Alerts())
 			}
-			r.within(20*time.Second, "it is repaired", func() bool { return r.disagreement("hello") == "" && len(c.Alerts()) == 0 })
+			r.within(20*time.Second, "the routes are repaired", func() bool { return r.inconsistency("hello") == "" && len(c.Alerts()) == 0 })
 		}
 	})
 }

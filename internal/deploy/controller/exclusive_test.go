@@ -12,20 +12,20 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
-func (r *rig) restart(name string) {
-	r.verb(name, func(d service.Desired) (service.Desired, error) {
+func (r *fixture) restart(name string) {
+	r.update(name, func(d service.Desired) (service.Desired, error) {
 		return d.Restart(service.Author{}), nil
 	})
 }
 
-func (r *rig) scaleTo(name string, n int) {
-	r.verb(name, func(d service.Desired) (service.Desired, error) {
+func (r *fixture) scaleTo(name string, n int) {
+	r.update(name, func(d service.Desired) (service.Desired, error) {
 		return d.Scale(n, service.Author{})
 	})
 }
 
 // startExclusive deploys n slow-draining instances of the exclusive service "solo".
-func (r *rig) startExclusive(n int) *running {
+func (r *fixture) startExclusive(n int) *replica {
 	r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 		return hosttest.Behaviour{ReadyAfter: time.Second, DrainFor: 8 * time.Second}
 	})
@@ -33,7 +33,7 @@ func (r *rig) startExclusive(n int) *running {
 	r.write("solo", func(d *service.Desired) {
 		d.Template.Handover, d.Instances = service.HandoverExclusive, n
 	})
-	r.serves(10*time.Second, "solo", "solo-00001")
+	r.awaitServing(10*time.Second, "solo", "solo-00001")
 	r.admit(c, "a")
 	r.admit(c, "b")
 	return c
@@ -41,8 +41,8 @@ func (r *rig) startExclusive(n int) *running {
 
 // forbidOverlap fails the test if "solo" ever has more than n processes, or processes of two
 // revisions or restart generations.
-func (r *rig) forbidOverlap(n int) (stop func()) {
-	return r.follow(func() {
+func (r *fixture) forbidOverlap(n int) (stop func()) {
+	return r.poll(func() {
 		all := r.hosts.Running()
 		mixed := slices.ContainsFunc(all, func(i workload.Instance) bool {
 			return i.Revision != all[0].Revision || i.RestartGeneration != all[0].RestartGeneration
@@ -54,65 +54,65 @@ func (r *rig) forbidOverlap(n int) (stop func()) {
 }
 
 func TestExclusive_OperationsNeverOverlapProcesses(t *testing.T) {
-	loseHost := func(r *rig, c *running, host string) {
+	loseHost := func(r *fixture, c *replica, host string) {
 		r.hosts.Crash(host) // its processes keep running
 		time.Sleep(time.Minute)
 		if c.NeedsOperator("solo") == "" {
 			r.t.Error("no alert for the lost host")
 		}
 	}
-	operations := map[string]func(r *rig, c *running, host string, n int){
-		"restart": func(r *rig, _ *running, _ string, _ int) { r.restart("solo") },
-		"two restarts": func(r *rig, _ *running, _ string, _ int) {
+	operations := map[string]func(r *fixture, c *replica, host string, n int){
+		"restart": func(r *fixture, _ *replica, _ string, _ int) { r.restart("solo") },
+		"two restarts": func(r *fixture, _ *replica, _ string, _ int) {
 			r.restart("solo")
 			time.Sleep(time.Second)
 			r.restart("solo")
 		},
-		"aborted restart": func(r *rig, _ *running, _ string, _ int) {
+		"aborted restart": func(r *fixture, _ *replica, _ string, _ int) {
 			r.restart("solo")
 			time.Sleep(time.Second)
 			if err := r.abort("solo"); err != nil {
 				r.t.Error(err)
 			}
 		},
-		"deploy during a restart": func(r *rig, _ *running, _ string, _ int) {
+		"deploy during a restart": func(r *fixture, _ *replica, _ string, _ int) {
 			r.restart("solo")
 			time.Sleep(time.Second)
-			r.swap("solo", "two")
+			r.deployExclusive("solo", "two")
 		},
-		"edit during a host shutdown": func(r *rig, _ *running, host string, n int) {
+		"edit during a host shutdown": func(r *fixture, _ *replica, host string, n int) {
 			r.hosts.Leave(host)
 			time.Sleep(time.Second)
 			r.scaleTo("solo", n)
 		},
-		"scale down and up": func(r *rig, _ *running, _ string, n int) {
+		"scale down and up": func(r *fixture, _ *replica, _ string, n int) {
 			r.scaleTo("solo", 1)
 			time.Sleep(time.Second)
 			r.scaleTo("solo", n)
 		},
-		"traffic to the previous revision": func(r *rig, _ *running, _ string, _ int) {
-			r.swap("solo", "two")
-			r.serves(time.Minute, "solo", "solo-00002")
+		"traffic to the previous revision": func(r *fixture, _ *replica, _ string, _ int) {
+			r.deployExclusive("solo", "two")
+			r.awaitServing(time.Minute, "solo", "solo-00002")
 			r.traffic("solo", service.Target{Revision: "solo-00001", Percent: 100})
 		},
-		"lost host returns": func(r *rig, c *running, host string, _ int) {
+		"lost host returns": func(r *fixture, c *replica, host string, _ int) {
 			loseHost(r, c, host)
 			r.hosts.Connect(host)
 		},
-		"lost host is retired": func(r *rig, c *running, host string, _ int) {
+		"lost host is retired": func(r *fixture, c *replica, host string, _ int) {
 			loseHost(r, c, host)
 			r.hosts.PowerOff(host)
 			if err := c.RetireHost(r.t.Context(), host); err != nil {
 				r.t.Error(err)
 			}
 		},
-		"deploy by a leader that never saw the host": func(r *rig, c *running, host string, _ int) {
+		"deploy by a leader that never saw the host": func(r *fixture, c *replica, host string, _ int) {
 			r.hosts.Crash(host)
 			c.stop()
 			r.hosts.Forget(host)
 			r.start(options{})
 			time.Sleep(40 * time.Second)
-			r.swap("solo", "two")
+			r.deployExclusive("solo", "two")
 			time.Sleep(20 * time.Second)
 			r.hosts.Connect(host)
 		},
@@ -120,14 +120,14 @@ func TestExclusive_OperationsNeverOverlapProcesses(t *testing.T) {
 	for name, operation := range operations {
 		for _, n := range []int{1, 3} {
 			t.Run(fmt.Sprintf("%s/%d", name, n), func(t *testing.T) {
-				inRegion(t, 1, func(r *rig) {
+				withCluster(t, 1, func(r *fixture) {
 					c := r.startExclusive(n)
 					defer r.forbidOverlap(n)()
 					operation(r, c, r.live("solo-00001")[0].Host, n)
 					time.Sleep(30 * time.Second)
 					r.within(time.Minute, "the service recovers", func() bool {
-						return len(r.processesOf("solo")) == n && !r.held("solo", "g1") &&
-							r.disagreement("solo") == "" &&
+						return len(r.processesOf("solo")) == n && !r.queueing("solo", "g1") &&
+							r.inconsistency("solo") == "" &&
 							r.catalog("solo").ObservedGeneration == r.desired("solo").Generation
 					})
 				})
@@ -137,17 +137,17 @@ func TestExclusive_OperationsNeverOverlapProcesses(t *testing.T) {
 }
 
 func TestExclusive_RestartQueuesRequestsAndKeepsTheHost(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+	withCluster(t, 1, func(r *fixture) {
 		r.startExclusive(1)
 		old := r.live("solo-00001")[0]
-		defer r.watched("solo", "g1")()
+		defer r.forbidOutage("solo", "g1")()
 		r.restart("solo")
-		r.within(time.Second, "requests are queued", func() bool { return r.held("solo", "g1") })
+		r.within(time.Second, "requests are queued", func() bool { return r.queueing("solo", "g1") })
 		r.within(15*time.Second, "the restart completes", func() bool {
 			return r.saga("solo", service.WorkRestart).State == saga.Done
 		})
 		now := r.live("solo-00001")
-		if len(now) != 1 || now[0].ID == old.ID || now[0].Host != old.Host || r.held("solo", "g1") {
+		if len(now) != 1 || now[0].ID == old.ID || now[0].Host != old.Host || r.queueing("solo", "g1") {
 			t.Errorf("instances after the restart = %+v, before = %+v", now, old)
 		}
 	})

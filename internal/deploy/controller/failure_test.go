@@ -16,7 +16,7 @@ var crashes = hosttest.Behaviour{NeverListens: true, ExitAfter: 50 * time.Millis
 var hostError = hosttest.Behaviour{NeverListens: true, ExitAfter: time.Millisecond, HostError: true}
 
 // breakRelease applies b to one release and makes all others healthy.
-func (r *rig) breakRelease(release string, b hosttest.Behaviour) {
+func (r *fixture) breakRelease(release string, b hosttest.Behaviour) {
 	r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 		if runs(a, release) {
 			return b
@@ -25,14 +25,14 @@ func (r *rig) breakRelease(release string, b hosttest.Behaviour) {
 	})
 }
 
-func (r *rig) retry(name string) {
+func (r *fixture) retry(name string) {
 	r.t.Helper()
-	r.verb(name, func(d service.Desired) (service.Desired, error) {
+	r.update(name, func(d service.Desired) (service.Desired, error) {
 		return service.Retry(d, list[saga.Record](r, service.KindSaga, name))
 	})
 }
 
-func (r *rig) awaitFailure(limit time.Duration, kind string, state saga.State, code saga.Code) {
+func (r *fixture) awaitFailure(limit time.Duration, kind string, state saga.State, code saga.Code) {
 	r.t.Helper()
 	r.within(limit, kind+" is "+string(state)+" with "+string(code), func() bool {
 		s := r.saga("hello", kind)
@@ -41,12 +41,12 @@ func (r *rig) awaitFailure(limit time.Duration, kind string, state saga.State, c
 }
 
 // staysUp fails the test if the revision's only process is replaced within two minutes.
-func (r *rig) staysUp(revision string) {
+func (r *fixture) staysUp(revision string) {
 	r.t.Helper()
-	r.serves(time.Second, "hello", revision)
+	r.awaitServing(time.Second, "hello", revision)
 	before := r.live(revision)[0].ID
 	time.Sleep(2 * time.Minute)
-	if now := r.hosts.Running(); len(now) != 1 || now[0].ID != before || r.held("hello", "g1") {
+	if now := r.hosts.Running(); len(now) != 1 || now[0].ID != before || r.queueing("hello", "g1") {
 		r.t.Fatalf("running = %+v, want only %s, with no queued requests", now, before)
 	}
 }
@@ -61,27 +61,27 @@ func TestDeploy_ReleaseFailureIsNotRetried(t *testing.T) {
 		service.FailureCannotStart: {hosttest.Behaviour{RejectReason: "no such command"}, time.Second},
 	} {
 		t.Run(string(code), func(t *testing.T) {
-			inRegion(t, 1, func(r *rig) {
+			withCluster(t, 1, func(r *fixture) {
 				r.start(options{})
-				r.swap("hello", "one")
-				r.serves(10*time.Second, "hello", "hello-00001")
+				r.deployExclusive("hello", "one")
+				r.awaitServing(10*time.Second, "hello", "hello-00001")
 				r.breakRelease("two", tc.behaviour)
-				r.swap("hello", "two")
+				r.deployExclusive("hello", "two")
 				r.awaitFailure(tc.limit, service.WorkDeploy, saga.Failed, code)
 				r.breakRelease("two", hosttest.Behaviour{})
 				r.staysUp("hello-00001")
 				r.retry("hello")
-				r.serves(10*time.Second, "hello", "hello-00003")
+				r.awaitServing(10*time.Second, "hello", "hello-00003")
 			})
 		})
 	}
 }
 
 func TestDeploy_FailedReleaseSurvivesRestartsAndEdits(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{})
-		r.swap("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.deployExclusive("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.breakRelease("two", crashes)
 		r.edit("hello", "two", func(*service.Desired) {})
 		r.awaitFailure(5*time.Second, service.WorkDeploy, saga.Compensating, service.FailureCrashLoop)
@@ -91,14 +91,14 @@ func TestDeploy_FailedReleaseSurvivesRestartsAndEdits(t *testing.T) {
 		edits := append([]func(){
 			func() { r.scaleTo("hello", 2) },
 			func() { c.stop(); r.start(options{}) },
-			func() { r.verb("hello", service.Pause) },
-			func() { r.verb("hello", service.Resume) },
+			func() { r.update("hello", service.Pause) },
+			func() { r.update("hello", service.Resume) },
 			func() { r.traffic("hello", service.Target{Percent: 100, Tag: "stable"}) },
 			func() { r.scaleTo("hello", 1) },
 		}, slices.Repeat([]func(){func() { r.restart("hello") }}, service.MaxFinishedSagas+10)...)
 		for _, edit := range edits {
 			edit()
-			r.leads(time.Minute, "hello", "hello-00001")
+			r.awaitPrimary(time.Minute, "hello", "hello-00001")
 			if got, want := len(r.live("hello-00001")), r.desired("hello").Instances; got != want {
 				t.Fatalf("live instances = %d, want %d", got, want)
 			}
@@ -119,7 +119,7 @@ func TestDeploy_PlatformFailureResumesTheSameRevision(t *testing.T) {
 		service.FailureHostUnreachable: {ReadyAfter: 2 * time.Second},
 	} {
 		t.Run(string(code), func(t *testing.T) {
-			inRegion(t, 1, func(r *rig) {
+			withCluster(t, 1, func(r *fixture) {
 				r.start(options{})
 				r.breakRelease("run", behaviour)
 				r.write("hello", func(d *service.Desired) { d.Template.ReadyTimeout = 10 * time.Second })
@@ -129,7 +129,7 @@ func TestDeploy_PlatformFailureResumesTheSameRevision(t *testing.T) {
 				}
 				r.awaitFailure(15*time.Second, service.WorkDeploy, saga.Waiting, code)
 				r.breakRelease("run", hosttest.Behaviour{})
-				r.serves(time.Minute, "hello", "hello-00001")
+				r.awaitServing(time.Minute, "hello", "hello-00001")
 			})
 		})
 	}
@@ -137,21 +137,21 @@ func TestDeploy_PlatformFailureResumesTheSameRevision(t *testing.T) {
 
 func TestRollback_CrashingRevisionIsNotRetried(t *testing.T) {
 	for name, tc := range map[string]struct {
-		resolve func(*rig)
+		resolve func(*fixture)
 		want    string
 	}{
-		"retry":   {func(r *rig) { r.retry("hello") }, "hello-00001"},
-		"abort":   {func(r *rig) { _ = r.abort("hello") }, "hello-00002"},
-		"traffic": {func(r *rig) { r.traffic("hello", service.Target{Percent: 100}) }, "hello-00002"},
-		"deploy":  {func(r *rig) { r.edit("hello", "three", func(*service.Desired) {}) }, "hello-00003"},
+		"retry":   {func(r *fixture) { r.retry("hello") }, "hello-00001"},
+		"abort":   {func(r *fixture) { _ = r.abort("hello") }, "hello-00002"},
+		"traffic": {func(r *fixture) { r.traffic("hello", service.Target{Percent: 100}) }, "hello-00002"},
+		"deploy":  {func(r *fixture) { r.edit("hello", "three", func(*service.Desired) {}) }, "hello-00003"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inRegion(t, 1, func(r *rig) {
+			withCluster(t, 1, func(r *fixture) {
 				r.start(options{})
-				r.swap("hello", "one")
-				r.serves(10*time.Second, "hello", "hello-00001")
-				r.swap("hello", "two")
-				r.serves(10*time.Second, "hello", "hello-00002")
+				r.deployExclusive("hello", "one")
+				r.awaitServing(10*time.Second, "hello", "hello-00001")
+				r.deployExclusive("hello", "two")
+				r.awaitServing(10*time.Second, "hello", "hello-00002")
 				r.breakRelease("one", crashes)
 				if _, err := r.rollback("hello", ""); err != nil {
 					t.Fatal(err)
@@ -161,7 +161,7 @@ func TestRollback_CrashingRevisionIsNotRetried(t *testing.T) {
 				r.scaleTo("hello", 1)
 				r.staysUp("hello-00002")
 				tc.resolve(r)
-				r.leads(10*time.Second, "hello", tc.want)
+				r.awaitPrimary(10*time.Second, "hello", tc.want)
 				r.staysUp(tc.want)
 			})
 		})

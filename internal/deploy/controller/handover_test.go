@@ -13,24 +13,24 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
-// share asks for a release on a request group that revisions share.
-func (r *rig) share(name, release string) {
+// deployShared requests a release with a shared request group.
+func (r *fixture) deployShared(name, release string) {
 	r.write(name, func(d *service.Desired) { d.Template.Command, d.Template.Group = []string{release}, "workers" })
 }
 
-// swap asks for a release that cannot run beside another.
-func (r *rig) swap(name, release string) {
+// deployExclusive requests a release with an exclusive handover.
+func (r *fixture) deployExclusive(name, release string) {
 	r.write(name, func(d *service.Desired) {
 		d.Template.Command, d.Template.Handover, d.Template.ReadyTimeout = []string{release}, service.HandoverExclusive, 10*time.Second
 	})
 }
 
-// oneAtATime fails the test when, from now until the returned function is
-// called, processes of two revisions of the service run at one moment.
-func (r *rig) oneAtATime(name string) (stop func()) {
-	done, ended := make(chan struct{}), make(chan struct{})
+// forbidMixedRevisions fails the test if two revisions of the service run concurrently before stop is
+// called.
+func (r *fixture) forbidMixedRevisions(name string) (stop func()) {
+	done, finished := make(chan struct{}), make(chan struct{})
 	go func() {
-		defer close(ended)
+		defer close(finished)
 		for {
 			revisions := map[string]bool{}
 			for _, i := range r.hosts.Running() {
@@ -45,40 +45,40 @@ func (r *rig) oneAtATime(name string) (stop func()) {
 			select {
 			case <-done:
 				return
-			case <-r.over:
+			case <-r.finished:
 				return
 			case <-time.After(5 * time.Millisecond):
 			}
 		}
 	}()
-	return func() { close(done); <-ended }
+	return func() { close(done); <-finished }
 }
 
-func TestRevisionsThatShareAGroupHandOverByOneVersionOfTheTable(t *testing.T) {
-	inRegion(t, 2, func(r *rig) {
+func TestSharedGroup_HandoverIsAtomic(t *testing.T) {
+	withCluster(t, 2, func(r *fixture) {
 		var plans []service.Routes
-		p := &pointStore{}
+		p := &faultStore{}
 		c := r.start(options{wrap: func(s store.Store) store.Store { p.Store = s; return p }})
 		p.kill = c.cancel
-		r.share("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
-		one, two := r.watched("hello", "g1"), r.watched("hello", "g2")
+		r.deployShared("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		one, two := r.forbidOutage("hello", "g1"), r.forbidOutage("hello", "g2")
 		p.hook = func(_ int, a store.Apply) {
 			if writes(service.KindRoutes, "hello")(a) {
 				routes, _ := get[service.Routes](r, service.KindRoutes, "hello")
 				plans = append(plans, routes)
 			}
 		}
-		r.share("hello", "two")
-		r.within(2*time.Second, "both run", func() bool { return len(r.live("hello-00001")) == 1 && len(r.live("hello-00002")) == 1 })
-		r.serves(10*time.Second, "hello", "hello-00002")
+		r.deployShared("hello", "two")
+		r.within(2*time.Second, "both revisions run", func() bool { return len(r.live("hello-00001")) == 1 && len(r.live("hello-00002")) == 1 })
+		r.awaitServing(10*time.Second, "hello", "hello-00002")
 		one()
 		two()
 		if len(plans) != 1 {
-			t.Fatalf("the table changed %d times", len(plans))
+			t.Fatalf("route table changes = %d, want 1", len(plans))
 		}
 		if s := plans[0].Plan.Splits; len(s) != 1 || s[0].Group != "hello.workers" || fmt.Sprint(s[0].Allowed) != "[hello-00002]" || s[0].Hold {
-			t.Errorf("the right was moved by %+v", s)
+			t.Errorf("splits = %+v, want the group assigned to hello-00002", s)
 		}
 		if a := r.revision("hello-00001").RequestGroup(); a != r.revision("hello-00002").RequestGroup() {
 			t.Errorf("the groups differ: %s", a)
@@ -86,193 +86,193 @@ func TestRevisionsThatShareAGroupHandOverByOneVersionOfTheTable(t *testing.T) {
 	})
 }
 
-func TestOneGroupNeverHasTwoRevisionsThatAreBothRoutedTo(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestSharedGroup_CannotSplitTraffic(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{warm: time.Hour})
-		r.share("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
-		r.share("hello", "two")
-		r.serves(10*time.Second, "hello", "hello-00002")
-		stop := r.watched("hello", "g1")
+		r.deployShared("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		r.deployShared("hello", "two")
+		r.awaitServing(10*time.Second, "hello", "hello-00002")
+		stop := r.forbidOutage("hello", "g1")
 		r.write("hello", func(d *service.Desired) {
 			d.Traffic = []service.Target{{Revision: "hello-00001", Percent: 50}, {Percent: 50}}
 		})
-		r.within(5*time.Second, "it is named", func() bool {
-			return strings.Contains(c.NeedsOperator("hello"), "share the request group hello.workers")
+		r.within(5*time.Second, "manual action is requested", func() bool {
+			return strings.Contains(c.NeedsOperator("hello"), "share request group hello.workers")
 		})
-		if why := r.disagreement("hello"); why != "" || service.Primary(r.catalog("hello").Traffic) != "hello-00002" {
-			t.Errorf("%s: %+v", why, r.catalog("hello"))
+		if problem := r.inconsistency("hello"); problem != "" || service.Primary(r.catalog("hello").Traffic) != "hello-00002" {
+			t.Errorf("%s: %+v", problem, r.catalog("hello"))
 		}
 		stop()
 	})
 }
 
-func TestAnExclusiveHandoverHoldsStopsTheOldAndOnlyThenStartsTheNew(t *testing.T) {
-	inRegion(t, 2, func(r *rig) {
+func TestExclusive_StopsOldBeforeStartingNew(t *testing.T) {
+	withCluster(t, 2, func(r *fixture) {
 		r.start(options{warm: time.Hour})
-		r.swap("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.deployExclusive("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{DrainFor: 2 * time.Second}
 		})
-		alone := r.oneAtATime("hello")
-		one, two := r.watched("hello", "g1"), r.watched("hello", "g2")
-		r.swap("hello", "two")
-		r.within(time.Second, "requests are held", func() bool {
+		stopOverlapCheck := r.forbidMixedRevisions("hello")
+		one, two := r.forbidOutage("hello", "g1"), r.forbidOutage("hello", "g2")
+		r.deployExclusive("hello", "two")
+		r.within(time.Second, "requests are queued", func() bool {
 			route, _ := r.gateways.Gateway("g2").Table().Route("hello")
 			return len(route.Splits) == 1 && route.Splits[0].Hold
 		})
 		if len(r.hosts.Running()) != 1 {
-			t.Error("the old one did not drain")
+			t.Error("want only the draining instance to be running")
 		}
-		r.serves(20*time.Second, "hello", "hello-00002")
+		r.awaitServing(20*time.Second, "hello", "hello-00002")
 		if route, _ := r.gateways.Gateway("g1").Table().Route("hello"); route.Splits[0].Hold {
-			t.Error("requests are held for ever")
+			t.Error("requests are still queued")
 		}
-		r.within(time.Minute, "the old one is retired, and not warm", func() bool {
+		r.within(time.Minute, "the old revision is retired and not warm", func() bool {
 			return r.revision("hello-00001").State == service.RevisionRetired && r.catalog("hello").Warm == ""
 		})
 		one()
 		two()
-		// Back again, by a rollback: the same the other way round.
+		// A rollback is exclusive too.
 		if choice, err := r.rollback("hello", ""); err != nil || choice.Warm {
 			t.Fatalf("%+v, %v", choice, err)
 		}
-		r.leads(30*time.Second, "hello", "hello-00001")
-		alone()
+		r.awaitPrimary(30*time.Second, "hello", "hello-00001")
+		stopOverlapCheck()
 	})
 }
 
-func TestAnExclusiveHandoverThatFailsStartsTheOldOneAgain(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
-		neverTwo(r)
+func TestExclusive_FailureRestartsOldRevision(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		makeReleaseTwoUnready(r)
 		r.start(options{})
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Template.Handover, d.Instances = []string{"one"}, service.HandoverExclusive, 3
 		})
-		r.serves(10*time.Second, "hello", "hello-00001")
-		alone := r.oneAtATime("hello")
-		r.swap("hello", "two")
-		r.within(30*time.Second, "the new one is tried", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
-		r.within(time.Minute, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Failed })
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		stopOverlapCheck := r.forbidMixedRevisions("hello")
+		r.deployExclusive("hello", "two")
+		r.within(30*time.Second, "the deploy reaches the ready step", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
+		r.within(time.Minute, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Failed })
 		if s := r.deploySaga("hello"); s.FailedStep != "ready" {
 			t.Errorf("%+v", s)
 		}
-		if why := r.disagreement("hello"); why != "" || r.catalog("hello").Latest != "hello-00001" {
-			t.Errorf("after the failure: %s", why)
+		if problem := r.inconsistency("hello"); problem != "" || r.catalog("hello").Latest != "hello-00001" {
+			t.Errorf("after the failure: %s", problem)
 		}
 		if n := len(r.live("hello-00001")); n != 3 {
-			t.Errorf("after the failure %d of its 3 instances answer", n)
+			t.Errorf("live instances after the failure = %d, want 3", n)
 		}
 		if route, _ := r.gateways.Gateway("g1").Table().Route("hello"); route.Splits[0].Hold {
-			t.Error("requests are held still")
+			t.Error("requests are still queued")
 		}
 		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		r.retry("hello")
-		r.serves(2*time.Minute, "hello", "hello-00003")
-		alone()
+		r.awaitServing(2*time.Minute, "hello", "hello-00003")
+		stopOverlapCheck()
 	})
 }
 
-func TestAnExclusiveHandoverDoesNotBeginWhileAGatewayIsBehindAndNamesIt(t *testing.T) {
-	inRegion(t, 2, func(r *rig) {
+func TestExclusive_BlockedByUnreachableGateway(t *testing.T) {
+	withCluster(t, 2, func(r *fixture) {
 		r.start(options{})
-		r.swap("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
-		alone, one, two := r.oneAtATime("hello"), r.watched("hello", "g1"), r.watched("hello", "g2")
+		r.deployExclusive("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		stopOverlapCheck, one, two := r.forbidMixedRevisions("hello"), r.forbidOutage("hello", "g1"), r.forbidOutage("hello", "g2")
 		r.gateways.Gateway("g2").Partition()
 		time.Sleep(6 * time.Second)
 		first := r.live("hello-00001")[0].ID
-		r.swap("hello", "two")
-		r.within(time.Minute, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+		r.deployExclusive("hello", "two")
+		r.within(time.Minute, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
 		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
-			if strings.Contains(e.Text, "held:") {
-				t.Errorf("it began: %s", e.Text)
+			if strings.Contains(e.Text, "queueing ") {
+				t.Errorf("the handover started: %s", e.Text)
 			}
 		}
-		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "gateway g2 is behind") {
-			t.Errorf("it says %q", s.Error)
+		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "gateway g2 is unreachable") {
+			t.Errorf("error = %q, want the unreachable gateway", s.Error)
 		}
 		if now := r.live("hello-00001"); len(now) != 1 || now[0].ID != first {
-			t.Error("the old one was stopped")
+			t.Error("the old instance was stopped")
 		}
 		r.gateways.Gateway("g2").Heal()
-		r.serves(2*time.Minute, "hello", "hello-00002")
-		alone()
+		r.awaitServing(2*time.Minute, "hello", "hello-00002")
+		stopOverlapCheck()
 		one()
 		two()
 	})
 }
 
-func TestAnExclusiveHandoverDoesNotBeginWhileAHostThatMayRunTheOldOneIsAwayAndNamesIt(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestExclusive_BlockedByUnreachableHost(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{})
-		r.swap("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
-		away := r.live("hello-00001")[0].Host
-		r.admit(c, away)
-		r.hosts.Crash(away)
+		r.deployExclusive("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		offline := r.live("hello-00001")[0].Host
+		r.admit(c, offline)
+		r.hosts.Crash(offline)
 		time.Sleep(time.Minute)
-		alone, one := r.oneAtATime("hello"), r.watched("hello", "g1")
-		r.swap("hello", "two")
+		stopOverlapCheck, one := r.forbidMixedRevisions("hello"), r.forbidOutage("hello", "g1")
+		r.deployExclusive("hello", "two")
 		time.Sleep(time.Minute)
 		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
-			if strings.Contains(e.Text, "held:") {
-				t.Errorf("it began: %s", e.Text)
+			if strings.Contains(e.Text, "queueing ") {
+				t.Errorf("the handover started: %s", e.Text)
 			}
 		}
-		if s := r.deploySaga("hello"); s.Code != service.FailureHostUnreachable || !strings.Contains(s.Error, "fairlead hosts retire "+away) {
-			t.Errorf("it says %q", s.Error)
+		if s := r.deploySaga("hello"); s.Code != service.FailureHostUnreachable || !strings.Contains(s.Error, "fairlead hosts retire "+offline) {
+			t.Errorf("error = %q, want a hint to retire the host", s.Error)
 		}
-		alone()
+		stopOverlapCheck()
 		one()
-		r.hosts.PowerOff(away)
-		if err := c.RetireHost(r.t.Context(), away); err != nil {
+		r.hosts.PowerOff(offline)
+		if err := c.RetireHost(r.t.Context(), offline); err != nil {
 			t.Fatal(err)
 		}
-		r.serves(15*time.Minute, "hello", "hello-00002")
+		r.awaitServing(15*time.Minute, "hello", "hello-00002")
 	})
 }
 
-func TestAnExclusiveRevisionThatWouldGetNoTrafficIsNotRunBesideTheOther(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestExclusive_RejectsDeployWithoutTraffic(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
-		r.swap("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
-		alone := r.oneAtATime("hello")
+		r.deployExclusive("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		stopOverlapCheck := r.forbidMixedRevisions("hello")
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Traffic = []string{"two"}, []service.Target{{Revision: "hello-00001", Percent: 100}}
 		})
-		r.within(10*time.Second, "the attempt failed", func() bool { return r.deploySaga("hello").State == saga.Waiting })
-		if s := r.deploySaga("hello"); s.FailedStep != "install" || !strings.Contains(s.Error, "cannot run beside hello-00001") {
+		r.within(10*time.Second, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+		if s := r.deploySaga("hello"); s.FailedStep != "install" || !strings.Contains(s.Error, "hello-00001 cannot run at the same time") {
 			t.Errorf("%+v", s)
 		}
-		alone()
+		stopOverlapCheck()
 	})
 }
 
-func TestAPauseNeverKeepsRequestsWaitingInAnExclusiveHandover(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestExclusive_PauseDoesNotLeaveRequestsQueued(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
-		r.swap("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
-		r.swap("hello", "two")
-		r.within(10*time.Second, "the old one has given way", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
-		r.verb("hello", service.Pause)
-		r.leads(10*time.Second, "hello", "hello-00002")
+		r.deployExclusive("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		r.deployExclusive("hello", "two")
+		r.within(10*time.Second, "the deploy reaches the ready step", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
+		r.update("hello", service.Pause)
+		r.awaitPrimary(10*time.Second, "hello", "hello-00002")
 	})
 }
 
-func TestADeletionAmidAnExclusiveHandoverLeavesNothing(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestExclusive_DeleteDuringHandover(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
-		r.swap("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
-		alone := r.oneAtATime("hello")
-		r.swap("hello", "two")
-		r.within(10*time.Second, "the old one has given way", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
+		r.deployExclusive("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		stopOverlapCheck := r.forbidMixedRevisions("hello")
+		r.deployExclusive("hello", "two")
+		r.within(10*time.Second, "the deploy reaches the ready step", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
 		r.delete("hello")
-		r.within(2*time.Minute, "nothing is left", func() bool { return r.remains("hello") == 0 && len(r.hosts.Running()) == 0 })
-		alone()
+		r.within(2*time.Minute, "the service is deleted", func() bool { return r.recordCount("hello") == 0 && len(r.hosts.Running()) == 0 })
+		stopOverlapCheck()
 	})
 }

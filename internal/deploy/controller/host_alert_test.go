@@ -10,9 +10,9 @@ import (
 )
 
 func TestHostAlert_LastsUntilHostReturnsOrIsRetired(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+	withCluster(t, 1, func(r *fixture) {
 		var metrics *prometheus.Registry
-		start := func() *running {
+		start := func() *replica {
 			metrics = prometheus.NewRegistry()
 			return r.start(options{edit: func(c *controller.Config) { c.Metrics = metrics }})
 		}

@@ -185,10 +185,10 @@ func (m *membership) readmitGateways(ctx context.Context) {
 			seen[s.Name] = true
 			continue
 		}
-		if _, err := m.admitGateway(ctx, s); err != nil && ctx.Err() == nil {
-			m.log.Warn("cannot re-register gateway", "gateway", s.Name, "error", err)
-		} else {
+		if _, err := m.admitGateway(ctx, s); err == nil {
 			m.log.Info("re-registered a removed gateway that is reachable again", "gateway", s.Name)
+		} else if ctx.Err() == nil {
+			m.log.Warn("cannot re-register gateway", "gateway", s.Name, "error", err)
 		}
 	}
 	m.unknown = seen

@@ -1,8 +1,6 @@
 package controller
 
 import (
-	"time"
-
 	"github.com/prometheus/client_golang/prometheus"
 )
 
@@ -35,7 +33,7 @@ func newMetrics(r *prometheus.Registry) *metrics {
 			Namespace: "fairlead", Subsystem: "control", Name: "pass_seconds",
 			Help: "Duration of a reconciliation pass.", Buckets: prometheus.ExponentialBuckets(0.0001, 4, 8),
 		}),
-		services:      gauge("services", "Services examined by the last reconciliation pass."),
+		services:      gauge("services", "Services examined by the last full reconciliation pass."),
 		workers:       gauge("workers", "Services with an operation in progress."),
 		failed:        gauge("failing_services", "Services waiting for a retry after a reconciliation error."),
 		needsOperator: gauge("needs_operator_services", "Services that require manual action."),
@@ -62,11 +60,6 @@ func (m *metrics) setLeader(yes bool) {
 	if yes {
 		m.isLeader.Set(1)
 	}
-}
-
-func (m *metrics) observePass(took time.Duration, services int) {
-	m.pass.Observe(took.Seconds())
-	m.services.Set(float64(services))
 }
 
 func (m *metrics) setFailing(failed, needs int) {

@@ -10,12 +10,12 @@ import (
 )
 
 func TestDelete_ReleasesServiceName(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
 		r.put(store.Key{Kind: ownership.Kind, Name: "hello"}, 0,
 			ownership.Record{Service: "hello", Source: ownership.Host})
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.write("hello", func(d *service.Desired) { d.Deleted = true })
 		r.within(time.Minute, "the name is released", func() bool {
 			_, owned := get[ownership.Record](r, ownership.Kind, "hello")

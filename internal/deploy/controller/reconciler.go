@@ -45,7 +45,7 @@ type serviceBackoff struct {
 func (r *reconciler) reconcile(ctx context.Context) {
 	tick := time.NewTicker(resyncInterval)
 	defer tick.Stop()
-	r.pass(ctx, r.mirror.all())
+	r.fullPass(ctx, r.mirror.all())
 	for {
 		select {
 		case <-r.mirror.wake:
@@ -53,7 +53,7 @@ func (r *reconciler) reconcile(ctx context.Context) {
 		case <-tick.C:
 			r.prune()
 			r.feed.repairDrift(ctx)
-			r.pass(ctx, r.allServices())
+			r.fullPass(ctx, r.allServices())
 			r.feed.retryDeferredOffer()
 			r.reportFailures()
 			r.countFailedReleases()
@@ -61,6 +61,12 @@ func (r *reconciler) reconcile(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// fullPass runs a pass over all services and records their number.
+func (r *reconciler) fullPass(ctx context.Context, all []*service.Snapshot) {
+	r.metrics.services.Set(float64(len(all)))
+	r.pass(ctx, all)
 }
 
 // pass plans each idle service and starts a worker for those with work. A failure in one service does
@@ -79,7 +85,7 @@ func (r *reconciler) pass(ctx context.Context, services []*service.Snapshot) {
 			r.startWorker(ctx, s.Service)
 		}
 	}
-	r.metrics.observePass(time.Since(start), len(services))
+	r.metrics.pass.Observe(time.Since(start).Seconds())
 }
 
 // allServices returns the services that are in the store or have a process on any host.

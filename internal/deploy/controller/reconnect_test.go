@@ -10,30 +10,30 @@ import (
 )
 
 // disconnectedCaller is always expected to reconnect, and never does.
-type disconnectedCaller struct{ pickers }
+type disconnectedCaller struct{ fakeCallers }
 
 func (d *disconnectedCaller) MayPick(name string, instances []string) routing.StaleCallers {
 	d.Withdraw(name, instances)
-	if p := d.pickers.MayPick(name, instances); !p.Empty() {
+	if p := d.fakeCallers.MayPick(name, instances); !p.Empty() {
 		return p
 	}
 	return routing.StaleCallers{Callers: 1, Remaining: time.Minute, Extended: true}
 }
 
-func withDisconnectedCaller(t *testing.T, edit func(*service.Desired), f func(*rig)) {
-	inRegion(t, 1, func(r *rig) {
+func withDisconnectedCaller(t *testing.T, edit func(*service.Desired), f func(*fixture)) {
+	withCluster(t, 1, func(r *fixture) {
 		r.start(options{edit: func(c *controller.Config) { c.Callers = &disconnectedCaller{} }})
 		r.write("hello", edit)
-		r.serves(time.Minute, "hello", "hello-00001")
+		r.awaitServing(time.Minute, "hello", "hello-00001")
 		f(r)
 	})
 }
 
 func TestStop_ExtendedOncePerOperation(t *testing.T) {
-	withDisconnectedCaller(t, func(d *service.Desired) { d.Instances = 3 }, func(r *rig) {
+	withDisconnectedCaller(t, func(d *service.Desired) { d.Instances = 3 }, func(r *fixture) {
 		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
 		time.Sleep(routing.Grace + routing.MaxExtension)
-		if n := r.runningOf("hello-00001"); n != 4 {
+		if n := r.liveCount("hello-00001"); n != 4 {
 			r.t.Fatalf("%d instances are running, want the 3 old ones and one replacement", n)
 		}
 		r.within(time.Minute, "the other slots restart without an extension", func() bool { return r.catalog("hello").RestartGeneration == 1 })
@@ -41,21 +41,21 @@ func TestStop_ExtendedOncePerOperation(t *testing.T) {
 }
 
 func TestStop_ExtendedCollectionDoesNotBlockDeploys(t *testing.T) {
-	withDisconnectedCaller(t, func(*service.Desired) {}, func(r *rig) {
+	withDisconnectedCaller(t, func(*service.Desired) {}, func(r *fixture) {
 		r.deploy("hello", "two")
 		time.Sleep(200 * time.Second)
 		r.deploy("hello", "three")
-		r.serves(10*time.Second, "hello", "hello-00003")
-		if r.runningOf("hello-00001") != 1 {
+		r.awaitServing(10*time.Second, "hello", "hello-00003")
+		if r.liveCount("hello-00001") != 1 {
 			r.t.Fatal("the first revision stopped while a disconnected caller may use it")
 		}
-		r.within(time.Minute, "the extension ends", func() bool { return r.runningOf("hello-00001") == 0 })
+		r.within(time.Minute, "the extension ends", func() bool { return r.liveCount("hello-00001") == 0 })
 	})
 }
 
 func TestStop_NotExtendedWhileRequestsAreQueued(t *testing.T) {
-	withDisconnectedCaller(t, func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }, func(r *rig) {
+	withDisconnectedCaller(t, func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }, func(r *fixture) {
 		r.deploy("hello", "two")
-		r.serves(2*routing.Grace, "hello", "hello-00002")
+		r.awaitServing(2*routing.Grace, "hello", "hello-00002")
 	})
 }

@@ -26,7 +26,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// cachingClient stands in for a resolver: it keeps the last published view across control restarts.
+// cachingClient simulates a resolver: it caches the last published view across control plane
+// restarts.
 type cachingClient struct {
 	viewwatch.Watch
 	*acks.Tracker
@@ -50,23 +51,23 @@ func (v discoveryVerdicts) Lookup(service, instance string) controller.Verdict {
 	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Reason: r.Reason}
 }
 
-// restoreRig runs the controller with the real discovery engine.
-type restoreRig struct {
-	*rig
-	client  *cachingClient
-	control *running
+// restoreFixture runs the controller with the real discovery engine.
+type restoreFixture struct {
+	*fixture
+	client *cachingClient
+	leader *replica
 }
 
-// startControl starts a leader that the hosts reach a second later than clients do.
-func (r *restoreRig) startControl() {
+// startLeader starts a leader that the hosts reach a second later than clients do.
+func (r *restoreFixture) startLeader() {
 	bucket, err := dir.Open(r.t.TempDir())
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.unheard("a")
-	r.unheard("b")
+	r.forgetHost("a")
+	r.forgetHost("b")
 	var d *engine.Engine
-	r.control = r.start(options{edit: func(c *controller.Config) {
+	r.leader = r.start(options{edit: func(c *controller.Config) {
 		d = engine.New(engine.Config{Store: c.Store, Bucket: bucket, Sources: func(engine.Leader) []source.Source {
 			return []source.Source{hostsource.Source{Hosts: r.hosts}}
 		}, Views: r.client, Acks: r.client})
@@ -78,7 +79,7 @@ func (r *restoreRig) startControl() {
 }
 
 // backup copies the store by replaying its commits, which preserves record versions.
-func (r *restoreRig) backup() *memory.Backend {
+func (r *restoreFixture) backup() *memory.Backend {
 	must := func(err error) {
 		if err != nil {
 			r.t.Fatal(err)
@@ -103,25 +104,25 @@ func (r *restoreRig) backup() *memory.Backend {
 	return disk
 }
 
-// afterRestore calls f with control stopped, hello-00002 running, and a store that knows only
-// hello-00001, whose new processes behave as given.
-func afterRestore(t *testing.T, exclusive bool, restored hosttest.Behaviour, f func(*restoreRig)) {
-	inRegion(t, 2, func(base *rig) {
-		r := &restoreRig{rig: base, client: &cachingClient{Tracker: acks.New(new(viewwatch.Watch), acks.Config{})}}
-		r.startControl()
+// afterRestore calls f with the control plane stopped, hello-00002 running, and a store that contains
+// only hello-00001, whose new processes behave as given.
+func afterRestore(t *testing.T, exclusive bool, restored hosttest.Behaviour, f func(*restoreFixture)) {
+	withCluster(t, 2, func(base *fixture) {
+		r := &restoreFixture{fixture: base, client: &cachingClient{Tracker: acks.New(new(viewwatch.Watch), acks.Config{})}}
+		r.startLeader()
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Instances = []string{"one"}, 2
 			if exclusive {
 				d.Template.Handover = service.HandoverExclusive
 			}
 		})
-		r.serves(time.Minute, "hello", "hello-00001")
+		r.awaitServing(time.Minute, "hello", "hello-00001")
 		time.Sleep(5 * time.Second)
 		backup := r.backup()
 		r.deploy("hello", "two")
-		r.serves(time.Minute, "hello", "hello-00002")
+		r.awaitServing(time.Minute, "hello", "hello-00002")
 		r.awaitStopped("hello-00001")
-		r.control.stop()
+		r.leader.stop()
 		r.disk, r.store = backup, backup.Open()
 		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			if runs(a, "one") {
@@ -133,13 +134,13 @@ func afterRestore(t *testing.T, exclusive bool, restored hosttest.Behaviour, f f
 	})
 }
 
-func (r *restoreRig) awaitStopped(revision string) {
+func (r *restoreFixture) awaitStopped(revision string) {
 	r.t.Helper()
-	r.within(3*time.Minute, revision+" stops", func() bool { return r.runningOf(revision) == 0 })
+	r.within(3*time.Minute, revision+" stops", func() bool { return r.liveCount(revision) == 0 })
 }
 
 // assertServedFor checks continuously that the client and both gateways use live instances only.
-func (r *restoreRig) assertServedFor(d time.Duration) {
+func (r *restoreFixture) assertServedFor(d time.Duration) {
 	r.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
 		v := r.client.cached.Load()
@@ -151,25 +152,25 @@ func (r *restoreRig) assertServedFor(d time.Duration) {
 				r.t.Fatalf("the view names %s of %s, which is not live", e.ID, e.Revision)
 			}
 		}
-		if !r.answered("hello", "g1") || !r.answered("hello", "g2") {
+		if !r.available("hello", "g1") || !r.available("hello", "g2") {
 			r.t.Fatal("a gateway routes to a revision without live instances")
 		}
 	}
 }
 
 func TestRestore_RunningInstancesServeUntilRestoredRevisionIsReady(t *testing.T) {
-	afterRestore(t, false, hosttest.Behaviour{ReadyAfter: 100 * time.Second}, func(r *restoreRig) {
+	afterRestore(t, false, hosttest.Behaviour{ReadyAfter: 100 * time.Second}, func(r *restoreFixture) {
 		r.client.unacknowledged.Store(true)
-		r.startControl()
+		r.startLeader()
 		r.assertServedFor(20 * time.Second)
-		r.control.stop() // recovery must survive a restart
-		r.startControl()
+		r.leader.stop() // recovery must survive a restart
+		r.startLeader()
 		r.assertServedFor(95 * time.Second)
-		r.serves(time.Second, "hello", "hello-00001")
+		r.awaitServing(time.Second, "hello", "hello-00001")
 		if got := r.client.cached.Load().Endpoints[0].Revision; got != "hello-00001" {
 			t.Errorf("the view names %s, want the restored revision", got)
 		}
-		if r.runningOf("hello-00002") != 2 {
+		if r.liveCount("hello-00002") != 2 {
 			t.Error("instances stopped before the client acknowledged the new view")
 		}
 		r.client.unacknowledged.Store(false)
@@ -178,10 +179,10 @@ func TestRestore_RunningInstancesServeUntilRestoredRevisionIsReady(t *testing.T)
 }
 
 func TestRestore_DisconnectedGatewaysKeepTheirInstances(t *testing.T) {
-	afterRestore(t, false, hosttest.Behaviour{ReadyAfter: 10 * time.Second}, func(r *restoreRig) {
+	afterRestore(t, false, hosttest.Behaviour{ReadyAfter: 10 * time.Second}, func(r *restoreFixture) {
 		r.gateways.Gateway("g1").Partition()
 		r.gateways.Gateway("g2").Partition()
-		r.startControl()
+		r.startLeader()
 		r.assertServedFor(2 * time.Minute)
 		r.gateways.Gateway("g1").Heal()
 		r.gateways.Gateway("g2").Heal()
@@ -190,59 +191,59 @@ func TestRestore_DisconnectedGatewaysKeepTheirInstances(t *testing.T) {
 }
 
 func TestRestore_DeployReplacesRevisionThatNeverBecomesReady(t *testing.T) {
-	afterRestore(t, false, hosttest.Behaviour{NeverListens: true}, func(r *restoreRig) {
-		r.startControl()
+	afterRestore(t, false, hosttest.Behaviour{NeverListens: true}, func(r *restoreFixture) {
+		r.startLeader()
 		r.assertServedFor(2 * time.Minute)
 		r.deploy("hello", "three")
 		r.assertServedFor(20 * time.Second)
-		r.serves(time.Minute, "hello", "hello-00003")
+		r.awaitServing(time.Minute, "hello", "hello-00003")
 		r.awaitStopped("hello-00002")
 	})
 }
 
 func TestRestore_ExclusiveRevisionsDoNotOverlap(t *testing.T) {
-	afterRestore(t, true, hosttest.Behaviour{}, func(r *restoreRig) {
-		r.startControl()
+	afterRestore(t, true, hosttest.Behaviour{}, func(r *restoreFixture) {
+		r.startLeader()
 		r.within(30*time.Second, "the restored revision runs", func() bool {
-			if r.runningOf("hello-00001") > 0 && r.runningOf("hello-00002") > 0 {
+			if r.liveCount("hello-00001") > 0 && r.liveCount("hello-00002") > 0 {
 				r.t.Fatal("both revisions are running")
 			}
-			return r.runningOf("hello-00001") == 2
+			return r.liveCount("hello-00001") == 2
 		})
-		r.serves(time.Minute, "hello", "hello-00001")
+		r.awaitServing(time.Minute, "hello", "hello-00001")
 	})
 }
 
 // afterRestoreWithAbsentHost restores a backup in which an exclusive service runs on host a. It has
 // since moved to host b, which is not in the backup and does not reach the new leader.
-func afterRestoreWithAbsentHost(t *testing.T, seenByGateway bool, f func(*restoreRig)) {
-	inRegion(t, 1, func(base *rig) {
-		r := &restoreRig{rig: base}
-		r.unheard("b")
-		r.control = r.start(options{})
+func afterRestoreWithAbsentHost(t *testing.T, seenByGateway bool, f func(*restoreFixture)) {
+	withCluster(t, 1, func(base *fixture) {
+		r := &restoreFixture{fixture: base}
+		r.forgetHost("b")
+		r.leader = r.start(options{})
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Instances = []string{"one"}, 1
 			d.Template.Handover = service.HandoverExclusive
 		})
-		r.serves(time.Minute, "hello", "hello-00001")
+		r.awaitServing(time.Minute, "hello", "hello-00001")
 		time.Sleep(5 * time.Second)
 		backup := r.backup()
 		r.hosts.Connect("b")
-		if _, err := r.control.AdmitHost(r.t.Context(), workload.Host{Name: "a"}, view.Epoch{}); err != nil {
+		if _, err := r.leader.AdmitHost(r.t.Context(), workload.Host{Name: "a"}, view.Epoch{}); err != nil {
 			r.t.Fatal(err)
 		}
-		if err := r.control.DrainHost(r.t.Context(), "a", true); err != nil {
+		if err := r.leader.DrainHost(r.t.Context(), "a", true); err != nil {
 			r.t.Fatal(err)
 		}
 		r.deploy("hello", "two")
-		r.serves(time.Minute, "hello", "hello-00002")
-		r.control.stop()
-		r.unheard("b")
+		r.awaitServing(time.Minute, "hello", "hello-00002")
+		r.leader.stop()
+		r.forgetHost("b")
 		if seenByGateway {
 			r.gateways.Gateway("g1").SetConnectedHosts("a", "b")
 		}
 		r.disk, r.store = backup, backup.Open()
-		r.control = r.start(options{})
+		r.leader = r.start(options{})
 		time.Sleep(3 * time.Second)
 		r.gateways.Gateway("g1").SetConnectedHosts("a")
 		f(r)
@@ -251,21 +252,21 @@ func afterRestoreWithAbsentHost(t *testing.T, seenByGateway bool, f func(*restor
 
 func TestRestore_ExclusiveRevisionWaitsForUnreportedHost(t *testing.T) {
 	for _, retire := range []bool{false, true} {
-		afterRestoreWithAbsentHost(t, true, func(r *restoreRig) {
+		afterRestoreWithAbsentHost(t, true, func(r *restoreFixture) {
 			time.Sleep(2 * time.Minute)
-			r.control.stop() // the wait must survive a restart
-			r.control = r.start(options{})
+			r.leader.stop() // the wait must survive a restart
+			r.leader = r.start(options{})
 			time.Sleep(2 * time.Minute)
-			if r.runningOf("hello-00001") > 0 {
+			if r.liveCount("hello-00001") > 0 {
 				r.t.Fatal("the restored revision started before host b reported")
 			}
 			if !retire {
 				r.hosts.Connect("b")
-			} else if err := r.control.RetireHost(r.t.Context(), "b"); err != nil {
+			} else if err := r.leader.RetireHost(r.t.Context(), "b"); err != nil {
 				r.t.Fatal(err)
 			}
-			r.within(15*time.Second, "the restored revision runs", func() bool { return r.runningOf("hello-00001") > 0 })
-			if !retire && r.runningOf("hello-00002") > 0 {
+			r.within(15*time.Second, "the restored revision runs", func() bool { return r.liveCount("hello-00001") > 0 })
+			if !retire && r.liveCount("hello-00002") > 0 {
 				r.t.Fatal("both revisions are running")
 			}
 		})
@@ -273,7 +274,7 @@ func TestRestore_ExclusiveRevisionWaitsForUnreportedHost(t *testing.T) {
 }
 
 func TestRestore_ExclusiveDeployDoesNotBypassUnreportedHost(t *testing.T) {
-	afterRestoreWithAbsentHost(t, true, func(r *restoreRig) {
+	afterRestoreWithAbsentHost(t, true, func(r *restoreFixture) {
 		r.deploy("hello", "three")
 		time.Sleep(time.Minute)
 		if running := r.hosts.Running(); len(running) != 1 || running[0].Host != "b" {
@@ -282,15 +283,15 @@ func TestRestore_ExclusiveDeployDoesNotBypassUnreportedHost(t *testing.T) {
 		r.hosts.Connect("b")
 		r.within(2*time.Minute, "the service runs on host a only", func() bool {
 			running := r.hosts.Running()
-			return len(running) == 1 && running[0].Host == "a" && r.answered("hello", "g1")
+			return len(running) == 1 && running[0].Host == "a" && r.available("hello", "g1")
 		})
 	})
 }
 
 func TestRestore_StrayOfExclusiveServiceStopsPromptly(t *testing.T) {
-	afterRestoreWithAbsentHost(t, false, func(r *restoreRig) {
+	afterRestoreWithAbsentHost(t, false, func(r *restoreFixture) {
 		time.Sleep(20 * time.Second)
 		r.hosts.Connect("b")
-		r.within(10*time.Second, "the stray stops", func() bool { return r.runningOf("hello-00002") == 0 })
+		r.within(10*time.Second, "the stray stops", func() bool { return r.liveCount("hello-00002") == 0 })
 	})
 }

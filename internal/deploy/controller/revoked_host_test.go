@@ -13,28 +13,28 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-func (r *rig) revokeHost(name string) {
+func (r *fixture) revokeHost(name string) {
 	r.put(store.Key{Kind: service.KindRevoked, Name: "host." + name}, 0, struct{}{})
 	r.hosts.Disconnect(name)
 }
 
-func (r *rig) slotRevoked(slot service.Slot) bool {
+func (r *fixture) slotRevoked(slot service.Slot) bool {
 	route, _ := r.gateways.Gateway("g1").Table().Route("hello")
 	return route.Revokes(slot.ID)
 }
 
-// startWithLead starts a control plane and returns the interface that discovery would use.
-func (r *rig) startWithLead() controller.State {
+// startWithState starts a control plane and returns the interface that discovery would use.
+func (r *fixture) startWithState() controller.State {
 	leads := make(chan controller.State, 1)
 	r.start(options{peer: func(_ context.Context, _ *leader.Term, s controller.State) { leads <- s }})
 	return <-leads
 }
 
 func TestRevokeHost_ReplacesInstancesBeforeLeaseExpires(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
-		lead := r.startWithLead()
+	withCluster(t, 1, func(r *fixture) {
+		lead := r.startWithState()
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		slot := r.revision("hello-00001").Slots[0]
 		r.revokeHost(slot.Host)
 		r.within(time.Second, "the slot is revoked", func() bool {
@@ -47,10 +47,10 @@ func TestRevokeHost_ReplacesInstancesBeforeLeaseExpires(t *testing.T) {
 }
 
 func TestRevokeHost_ExclusiveServiceWaitsForRetirement(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{})
-		r.swap("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.deployExclusive("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		slot := r.revision("hello-00001").Slots[0]
 		r.admit(c, slot.Host)
 		r.revokeHost(slot.Host)
@@ -73,10 +73,10 @@ func TestRevokeHost_ExclusiveServiceWaitsForRetirement(t *testing.T) {
 }
 
 func TestRetireHost_RevokesSlotsWithoutSpareHost(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{})
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		slot := r.revision("hello-00001").Slots[0]
 		r.admit(c, slot.Host)
 		r.hosts.Disconnect("a")
@@ -90,7 +90,7 @@ func TestRetireHost_RevokesSlotsWithoutSpareHost(t *testing.T) {
 		}
 		r.within(time.Second, "the slot is revoked", func() bool { return r.slotRevoked(slot) })
 		c.stop()
-		if lead := r.startWithLead(); !lead.Evicted("hello") {
+		if lead := r.startWithState(); !lead.Evicted("hello") {
 			r.t.Error("a new leader does not report the eviction")
 		}
 	})
@@ -111,11 +111,11 @@ func (h lateReports) States() []workload.HostState {
 }
 
 func TestScale_AssignsSlotPlacedBeforeHostsFirstReport(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+	withCluster(t, 1, func(r *fixture) {
 		var pending atomic.Bool
 		r.start(options{edit: func(c *controller.Config) { c.Hosts = lateReports{c.Hosts, &pending} }})
 		r.deploy("hello", "one")
-		r.serves(10*time.Second, "hello", "hello-00001")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		time.Sleep(time.Minute)
 		host := func() string { return r.revision("hello-00001").Slots[0].Host }
 		old := host()

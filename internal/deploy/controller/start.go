@@ -28,8 +28,8 @@ type starter struct {
 	fullHosts map[string]string // the errors of hosts that are out of disk space
 }
 
-// send runs an idempotent command on a host. After a retryable error, it waits up to hostRetryTimeout
-// for the host to be reachable and tries again. If r is nil, it tries once.
+// send runs an idempotent command on a host. After a retryable error, it tries again whenever the
+// host is reachable, for up to hostRetryTimeout. If r is nil, it tries once.
 func (st *starter) send(ctx context.Context, r *saga.Run, host string, wait time.Duration, command func(context.Context) error) error {
 	var deadline time.Time
 	for {
@@ -39,6 +39,8 @@ func (st *starter) send(ctx context.Context, r *saga.Run, host string, wait time
 		}
 		if deadline.IsZero() {
 			deadline = time.Now().Add(hostRetryTimeout)
+		} else if !time.Now().Before(deadline) {
+			return err
 		}
 		retry.Sleep(ctx, hostRetryDelay)
 		waitErr := st.op.await(ctx, r, time.Until(deadline), func() (bool, time.Duration, error) { return st.op.world().Hosts[host].Reachable(), 0, nil })

@@ -7,18 +7,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
-// warmOnBoth has hello-00002 serve on both hosts and hello-00001 kept warm there.
-func warmOnBoth(r *rig, window time.Duration) *running {
+// warmOnBoth runs hello-00002 (serving) and hello-00001 (warm) on both hosts.
+func warmOnBoth(r *fixture, window time.Duration) *replica {
 	c := r.start(options{warm: window})
 	r.write("hello", func(d *service.Desired) { d.Template.Command, d.Instances = []string{"one"}, 2 })
-	r.serves(10*time.Second, "hello", "hello-00001")
+	r.awaitServing(10*time.Second, "hello", "hello-00001")
 	r.deploy("hello", "two")
-	r.serves(10*time.Second, "hello", "hello-00002")
+	r.awaitServing(10*time.Second, "hello", "hello-00002")
 	time.Sleep(30 * time.Second)
 	return c
 }
 
-func (r *rig) liveOn(host, revision string) int {
+func (r *fixture) liveOn(host, revision string) int {
 	n := 0
 	for _, i := range r.live(revision) {
 		if i.Host == host {
@@ -28,50 +28,50 @@ func (r *rig) liveOn(host, revision string) int {
 	return n
 }
 
-func TestAWarmRevisionThatLosesAHostIsMadeWholeSoThatARollbackIsStillOneWrite(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestWarm_ReplacesInstancesOfLostHost(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		warmOnBoth(r, 10*time.Minute)
 		r.hosts.PowerOff("b")
-		r.within(time.Minute, "both are whole on the other host", func() bool {
+		r.within(time.Minute, "both revisions move to host a", func() bool {
 			return r.liveOn("a", "hello-00001") == 2 && r.liveOn("a", "hello-00002") == 2
 		})
 		time.Sleep(10 * time.Second)
-		stop := r.watched("hello", "g1")
+		stop := r.forbidOutage("hello", "g1")
 		start := time.Now()
 		if choice, err := r.rollback("hello", ""); err != nil || choice.Revision != "hello-00001" || !choice.Warm {
 			t.Fatalf("%+v, %v", choice, err)
 		}
-		r.leads(time.Second, "hello", "hello-00001")
+		r.awaitPrimary(time.Second, "hello", "hello-00001")
 		if took := time.Since(start); took > 500*time.Millisecond {
-			t.Errorf("it took %s", took)
+			t.Errorf("the rollback took %s, want at most 500ms", took)
 		}
 		stop()
 		r.hosts.Connect("b")
-		r.within(time.Minute, "what the lost host starts again of it is stopped", func() bool {
+		r.within(time.Minute, "the replaced instances on host b stop", func() bool {
 			return r.liveOn("b", "hello-00001")+r.liveOn("b", "hello-00002") == 0 && len(r.revision("hello-00001").Leaving) == 0
 		})
 	})
 }
 
-func TestASlotOfTheWarmRevisionThatItsHostLostIsAssignedAgain(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestWarm_ReassignsLostSlot(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		c := warmOnBoth(r, 10*time.Minute)
 		r.loseSlot(c.Epoch(), "a", "hello-00001.0")
-		r.within(10*time.Second, "it runs again", func() bool { return len(r.live("hello-00001")) == 2 })
+		r.within(10*time.Second, "the slot is reassigned", func() bool { return len(r.live("hello-00001")) == 2 })
 	})
 }
 
-func TestWhatIsWarmNoMoreIsNotRepaired(t *testing.T) {
-	inRegion(t, 1, func(r *rig) {
+func TestWarm_NotRepairedAfterWindow(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
 		warmOnBoth(r, 2*time.Minute)
 		time.Sleep(70 * time.Second)
-		r.hosts.PowerOff("b") // it is gone after 30 s, when the window has passed
+		r.hosts.PowerOff("b") // its 30s lease expires after the rollback window
 		time.Sleep(5 * time.Minute)
 		if n := r.liveOn("a", "hello-00001"); n != 0 || r.revision("hello-00001").State != service.RevisionRetired {
-			t.Errorf("%d of it are live", n)
+			t.Errorf("live instances = %d, want 0 and a retired revision", n)
 		}
 		if r.liveOn("a", "hello-00002") != 2 {
-			t.Error("what serves was not repaired")
+			t.Error("the serving revision was not repaired")
 		}
 	})
 }

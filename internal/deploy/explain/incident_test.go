@@ -19,17 +19,14 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// rewrite writes the transcripts anew: only commit the changes if you understand
-// what caused them.
-var rewrite = flag.Bool("rewrite", false, "rewrite testdata")
+var rewrite = flag.Bool("rewrite", false, "update the golden files in testdata")
 
 const incarnation = "01J0STORE"
 
 var now = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// facts are of a service shop whose first revision serves through two gateways,
-// and whose second one is asked for.
-func facts() Facts {
+// deployingFacts returns a service with two gateways, one serving revision and one pending revision.
+func deployingFacts() Facts {
 	s := &service.Snapshot{
 		Service: "shop",
 		Desired: service.Doc[service.Desired]{Version: 20, Value: service.Desired{
@@ -52,10 +49,10 @@ func facts() Facts {
 		Incarnation: incarnation, Sequence: 40,
 	}
 	f := Facts{Snapshot: s, World: w, Leading: true, Now: now}
-	f.gateway("gw-1", 30, time.Second)
-	f.gateway("gw-2", 30, time.Second)
-	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceLive, Pid: 4711})
-	f.runs(2, workload.Instance{ID: "i2", State: workload.InstanceLive, Pid: 4712})
+	f.setGateway("gw-1", 30, time.Second)
+	f.setGateway("gw-2", 30, time.Second)
+	f.addInstance(1, workload.Instance{ID: "i1", State: workload.InstanceLive, Pid: 4711})
+	f.addInstance(2, workload.Instance{ID: "i2", State: workload.InstanceLive, Pid: 4712})
 	return f
 }
 
@@ -84,10 +81,10 @@ func version(counter uint64) view.Version {
 	return view.Version{Incarnation: incarnation, Epoch: 3, Counter: counter}
 }
 
-// gateway serves and keeps the table of that number.
-func (f *Facts) gateway(name string, table uint64, silent time.Duration) {
-	g := service.KnownGateway{Gateway: service.Gateway{Name: name, Serving: version(table), Persisted: version(table)}, SinceLastSeen: silent}
-	g.State = &routing.GatewayState{Name: name, Connected: silent < workload.UnreachableAfter, SinceLastSeen: silent, Serving: g.Serving, Persisted: g.Persisted}
+// setGateway adds or replaces a gateway that has applied and persisted the given table.
+func (f *Facts) setGateway(name string, table uint64, sinceLastSeen time.Duration) {
+	g := service.KnownGateway{Gateway: service.Gateway{Name: name, Serving: version(table), Persisted: version(table)}, SinceLastSeen: sinceLastSeen}
+	g.State = &routing.GatewayState{Name: name, Connected: sinceLastSeen < workload.UnreachableAfter, SinceLastSeen: sinceLastSeen, Serving: g.Serving, Persisted: g.Persisted}
 	for i := range f.World.Gateways {
 		if f.World.Gateways[i].Name == name {
 			f.World.Gateways[i] = g
@@ -97,17 +94,17 @@ func (f *Facts) gateway(name string, table uint64, silent time.Duration) {
 	f.World.Gateways = append(f.World.Gateways, g)
 }
 
-// runs has the instance in the one slot of revision n.
-func (f *Facts) runs(n int32, i workload.Instance) {
+// addInstance puts an instance in the only slot of revision n.
+func (f *Facts) addInstance(n int32, i workload.Instance) {
 	i.Service, i.Revision, i.Host, i.Zone = "shop", service.RevisionName("shop", n), "h1", "a"
 	i.Slot = workload.SlotID(i.Revision, 0)
 	f.World.Instances[i.Slot] = []workload.Instance{i}
 	f.World.ByService["shop"] = append(f.World.ByService["shop"], i)
 }
 
-// deploy of the second revision, its steps done up to the one named, which is
-// in the state.
-func (f *Facts) deploy(r saga.Record, at, state string) {
+// setDeploy records a deploy of the second revision. Step at has the given state, and earlier steps
+// are done.
+func (f *Facts) setDeploy(r saga.Record, at, state string) {
 	r.ID, r.Kind, r.Owner, r.Subject, r.Generation, r.Started = "shop.deploy.shop-00002.01J1", service.WorkDeploy, "shop", "shop-00002", 2, now.Add(-50*time.Second)
 	texts := map[string]string{
 		"queue": "group shop-00002", "install": "on 1 host", "instances": "1 instance on 1 host", "ready": "1 instance live for 3s",
@@ -139,8 +136,8 @@ func (r Report) text() string {
 	return b.String()
 }
 
-// golden compares with the transcript of that name.
-func golden(t *testing.T, name string, r Report) {
+// checkGolden compares the report with a golden file.
+func checkGolden(t *testing.T, name string, r Report) {
 	t.Helper()
 	path := filepath.Join("testdata", name+".txt")
 	got := r.text()
@@ -158,123 +155,119 @@ func golden(t *testing.T, name string, r Report) {
 	}
 }
 
-// TestFinalizeFailedAfterPublication: the gateways have the new route, the
-// record of it failed, and the store does not take the way back yet either.
-func TestFinalizeFailedAfterPublication(t *testing.T) {
-	f := facts()
+// The gateways have the new route, but a store outage fails both the finalize step and its undo.
+func TestExplain_FinalizeFailedAfterPublication(t *testing.T) {
+	f := deployingFacts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{
 		Service: "shop", Plan: plan(2), Reason: "deploy of shop-00002", Earlier: []service.PublishedPlan{{Sequence: 11, Plan: plan(1)}},
 	}}
-	f.deploy(saga.Record{
-		State: saga.Compensating, Attempt: 1, FailedStep: "finalize", Error: "the store did not answer in 5s", RetryAt: now.Add(20 * time.Second), Backoff: 30 * time.Second,
-		Effects: map[string]string{"published": "100% to shop-00002", "undo": "cannot undo routes: the store did not answer in 5s"},
+	f.setDeploy(saga.Record{
+		State: saga.Compensating, Attempt: 1, FailedStep: "finalize", Error: "the store timed out after 5s", RetryAt: now.Add(20 * time.Second), Backoff: 30 * time.Second,
+		Effects: map[string]string{"published": "100% to shop-00002", "undo": "cannot undo routes: the store timed out after 5s"},
 	}, "finalize", "failed")
-	golden(t, "finalize-failed-after-publication", Explain(f))
+	checkGolden(t, "finalize-failed-after-publication", Explain(f))
 
 	// Later the earlier plan is published again and acknowledged.
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 44, Value: service.Routes{
-		Service: "shop", Plan: plan(1), Reason: "what shop-00002 published is put back",
+		Service: "shop", Plan: plan(1), Reason: "undo of the deploy of shop-00002",
 	}}
 	f.World.Sequence = 44
-	f.gateway("gw-1", 44, 0)
-	f.gateway("gw-2", 44, 0)
-	f.deploy(saga.Record{
-		State: saga.Waiting, Attempt: 1, FailedStep: "finalize", Error: "the store did not answer in 5s", RetryAt: now.Add(30 * time.Second), Backoff: 30 * time.Second,
+	f.setGateway("gw-1", 44, 0)
+	f.setGateway("gw-2", 44, 0)
+	f.setDeploy(saga.Record{
+		State: saga.Waiting, Attempt: 1, FailedStep: "finalize", Error: "the store timed out after 5s", RetryAt: now.Add(30 * time.Second), Backoff: 30 * time.Second,
 	}, "finalize", "failed")
-	golden(t, "finalize-failed-and-undone", Explain(f))
+	checkGolden(t, "finalize-failed-and-undone", Explain(f))
 }
 
-// TestAGatewayCutOffDuringADeploy: the deploy ended without it, and what it may
-// still route to is kept.
-func TestAGatewayCutOffDuringADeploy(t *testing.T) {
-	f := facts()
+// The deploy finishes without the gateway. The revision it may still route to is retained.
+func TestExplain_GatewayPartitionedDuringDeploy(t *testing.T) {
+	f := deployingFacts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{
 		Service: "shop", Plan: plan(2), Reason: "deploy of shop-00002", Earlier: []service.PublishedPlan{{Sequence: 11, Plan: plan(1)}},
 	}}
-	f.gateway("gw-2", 25, 130*time.Second)
+	f.setGateway("gw-2", 25, 130*time.Second)
 	f.Snapshot.Catalog.Value = service.Catalog{
 		Service: "shop", ObservedGeneration: 2, LastRevision: 2, Latest: "shop-00002", Hosts: []string{"shop.localhost"},
 		Traffic: []service.TrafficShare{{Revision: "shop-00002", Percent: 100, Group: "shop-00002"}},
 		Earlier: []service.PastPrimary{{Revision: "shop-00001", Ended: now.Add(-2 * time.Minute)}},
 	}
 	f.Snapshot.Revisions[1].Value.State = service.RevisionServing
-	f.deploy(saga.Record{State: saga.Done, Attempt: 1, Ended: now.Add(-2 * time.Minute)}, "", "")
-	golden(t, "gateway-cut-off-during-a-deploy", Explain(f))
+	f.setDeploy(saga.Record{State: saga.Done, Attempt: 1, Ended: now.Add(-2 * time.Minute)}, "", "")
+	checkGolden(t, "gateway-partitioned", Explain(f))
 }
 
-// TestAReleaseThatNeverBecomesReady: its program ends at once, the old revision
-// serves on, and the deploy waits for its third attempt.
-func TestAReleaseThatNeverBecomesReady(t *testing.T) {
-	f := facts()
+// The new revision crashes on startup. The old one keeps serving while the deploy awaits its third
+// attempt.
+func TestExplain_RevisionNeverReady(t *testing.T) {
+	f := deployingFacts()
 	f.World.ByService = map[string][]workload.Instance{}
-	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceLive, Pid: 4711})
-	f.runs(2, workload.Instance{ID: "i9", State: workload.InstanceExited, Restarts: 6, ExitStatus: "exit status 3", Detail: "no database"})
-	f.deploy(saga.Record{
+	f.addInstance(1, workload.Instance{ID: "i1", State: workload.InstanceLive, Pid: 4711})
+	f.addInstance(2, workload.Instance{ID: "i9", State: workload.InstanceExited, Restarts: 6, ExitStatus: "exit status 3", Detail: "no database"})
+	f.setDeploy(saga.Record{
 		State: saga.Waiting, Attempt: 2, FailedStep: "ready", Error: "shop-00002.0 is not ready after 1m0s: exit status 3", LastLines: []string{"connecting to db:5432", "no database"},
 		RetryAt: now.Add(time.Minute), Backoff: time.Minute,
 	}, "ready", "failed")
-	golden(t, "release-that-never-becomes-ready", Explain(f))
+	checkGolden(t, "revision-never-ready", Explain(f))
 }
 
-// TestAnExclusiveHandoverHoldsRequests: what serves was told to end, and what
-// comes waits for it; then its host is not heard any more; then the new one starts.
-func TestAnExclusiveHandoverHoldsRequests(t *testing.T) {
-	f := facts()
+// Requests queue while the old instance drains, its host becomes unreachable, and the new instance
+// starts.
+func TestExplain_ExclusiveHandover(t *testing.T) {
+	f := deployingFacts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{
 		Service: "shop", Plan: service.WithQueueing(plan(2)), Reason: "deploy of generation 2", At: now.Add(-20 * time.Second),
 	}}
 	f.Snapshot.Revisions[0].Value.Slots, f.Snapshot.Revisions[1].Value.Slots = nil, nil
 	f.World.Instances, f.World.ByService = map[string][]workload.Instance{}, map[string][]workload.Instance{}
-	f.runs(1, workload.Instance{ID: "i1", State: workload.InstanceDraining, Pid: 4711})
+	f.addInstance(1, workload.Instance{ID: "i1", State: workload.InstanceDraining, Pid: 4711})
 	f.World.Gateways[0].State.Waiting = map[string]int{"shop": 10, "other": 3}
 	f.World.Gateways[1].State.Waiting = map[string]int{"shop": 4}
-	f.deploy(saga.Record{State: saga.Running, Attempt: 1, Effects: map[string]string{
+	f.setDeploy(saga.Record{State: saga.Running, Attempt: 1, Effects: map[string]string{
 		"published": "queueing 100% to shop-00002", service.EffectQueueUntil: now.Add(85 * time.Second).Format(time.RFC3339),
 	}}, "instances", "running")
-	golden(t, "exclusive-handover-holds", Explain(f))
+	checkGolden(t, "exclusive-handover", Explain(f))
 
 	h := f.World.Hosts["h1"]
 	h.SinceLastSeen = 20 * time.Second
 	f.World.Hosts["h1"] = h
-	f.gateway("gw-2", 25, 130*time.Second)
+	f.setGateway("gw-2", 25, 130*time.Second)
 	r := Explain(f)
-	says(t, r, "routes", "RequestsQueued requests=10", "AwaitingExit slot=shop-00001.0 host=h1 last_seen=20s")
+	wantLines(t, r, "routes", "RequestsQueued requests=10", "AwaitingExit slot=shop-00001.0 host=h1 last_seen=20s")
 	if !strings.Contains(r.Summary.Details["cause"], "shop-00001.0") {
 		t.Errorf("the summary is %q", r.Summary)
 	}
 	f.World.Retired = func(string) bool { return true }
 	h.Connected = false
 	f.World.Hosts["h1"] = h
-	says(t, Explain(f), "routes", "AwaitingReady revision=shop-00002")
+	wantLines(t, Explain(f), "routes", "AwaitingReady revision=shop-00002")
 
-	f = facts()
+	f = deployingFacts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{Service: "shop", Plan: service.WithQueueing(plan(2)), At: now}}
 	f.World.Instances, f.World.ByService = map[string][]workload.Instance{}, map[string][]workload.Instance{}
-	f.runs(2, workload.Instance{ID: "i2", State: workload.InstanceStarting, Pid: 4712})
-	says(t, Explain(f), "routes", "AwaitingStart slot=shop-00002.0")
-	f.Snapshot.Revisions[1].Value.Slots[0].Host = "h2" // where it is moved to
-	says(t, Explain(f), "routes", "AwaitingExit slot=shop-00002.0 state=starting")
+	f.addInstance(2, workload.Instance{ID: "i2", State: workload.InstanceStarting, Pid: 4712})
+	wantLines(t, Explain(f), "routes", "AwaitingStart slot=shop-00002.0")
+	f.Snapshot.Revisions[1].Value.Slots[0].Host = "h2" // the slot moves to another host
+	wantLines(t, Explain(f), "routes", "AwaitingExit slot=shop-00002.0 state=starting")
 }
 
-// TestAHostThatIsNotHeardIsADifference: what it said last is not what is known.
-func TestAHostThatIsNotHeardIsADifference(t *testing.T) {
-	f := settled()
+func TestExplain_UnreachableHost(t *testing.T) {
+	f := inSyncFacts()
 	h := f.World.Hosts["h1"]
 	h.Connected, h.SinceLastSeen = false, 16*time.Second
 	f.World.Hosts["h1"] = h
 	r := Explain(f)
-	says(t, r, "differences", "HostUnreachable host=h1 instances=1 last_seen=16s")
+	wantLines(t, r, "differences", "HostUnreachable host=h1 instances=1 last_seen=16s")
 	if r.Summary.Reason != "OutOfSync" {
 		t.Errorf("the summary is %q", r.Summary)
 	}
 }
 
-// TestADeadGatewayHasCredits: a gateway was killed, and has a third of them.
-func TestADeadGatewayHasCredits(t *testing.T) {
-	f := settled()
-	f.gateway("gw-2", 30, 12*time.Second)
+func TestExplain_UnavailableCredits(t *testing.T) {
+	f := inSyncFacts()
+	f.setGateway("gw-2", 30, 12*time.Second)
 	f.World.ByService["shop"][0].UnavailableCredits = map[string]int{"gw-2": 33}
 	r := Explain(f)
-	says(t, r, "gateways", "CreditsUnavailable credits=33 total=100")
-	says(t, r, "actions", "RetireGateway gateway=gw-2")
+	wantLines(t, r, "gateways", "CreditsUnavailable credits=33 total=100")
+	wantLines(t, r, "actions", "RetireGateway gateway=gw-2")
 }

@@ -14,19 +14,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// The number of a process comes to mean another one, and after a start of the
-// machine its start time may, too.
-func TestAProcessThatHasTheNumberOfAnInstanceIsNotTakenForIt(t *testing.T) {
+// PIDs are reused, and after a reboot even the start time may match.
+func TestAdopt_IgnoresReusedPID(t *testing.T) {
 	for name, same := range map[string]func(record map[string]any, start uint64){
-		"it began at another time":      func(map[string]any, uint64) {},
-		"it is of another machine life": func(r map[string]any, start uint64) { r["start"], r["boot"] = start, "another" },
+		"different start time": func(map[string]any, uint64) {},
+		"different boot ID":    func(r map[string]any, start uint64) { r["start"], r["boot"] = start, "another" },
 	} {
 		t.Run(name, func(t *testing.T) {
-			dir, was := killedHost(t)
-			if err := syscall.Kill(int(was.GetPid()), syscall.SIGKILL); err != nil {
+			dir, old := killedHost(t)
+			if err := syscall.Kill(int(old.GetPid()), syscall.SIGKILL); err != nil {
 				t.Fatal(err)
 			}
-			until(t, "the instance has ended", func() bool { return len(host.Carriers(was.GetId())) == 0 })
+			waitFor(t, "the instance exits", func() bool { return len(host.InstancePIDs(old.GetId())) == 0 })
 			other := exec.Command("sleep", "600")
 			if err := other.Start(); err != nil {
 				t.Fatal(err)
@@ -35,35 +34,35 @@ func TestAProcessThatHasTheNumberOfAnInstanceIsNotTakenForIt(t *testing.T) {
 			go func() { _ = other.Wait(); close(gone) }()
 			t.Cleanup(func() { _ = other.Process.Kill(); <-gone })
 
-			file := filepath.Join(dir, "instances", was.GetId()+".json")
+			file := filepath.Join(dir, "instances", old.GetId()+".json")
 			b, err := os.ReadFile(file)
 			if err != nil {
 				t.Fatal(err)
 			}
-			record := map[string]any{} // :: field → value
+			record := map[string]any{}
 			if err := json.Unmarshal(b, &record); err != nil {
 				t.Fatal(err)
 			}
 			delete(record, "sum")
 			record["pid"] = other.Process.Pid
-			same(record, host.StartOf(other.Process.Pid))
+			same(record, host.StartTime(other.Process.Pid))
 			state := statedir.Dir{Root: filepath.Dir(file), WriteFile: fsutil.WriteFile}
 			if err := state.Write(filepath.Base(file), record); err != nil {
 				t.Fatal(err)
 			}
 
-			r := startIn(t, dir, nil)
-			r.await(t, "a new process of the slot", func(in *pb.InstanceReport) bool {
-				return in.GetState() == "live" && in.GetSlot() == was.GetSlot() && in.GetPid() != int32(other.Process.Pid)
+			r := startHostIn(t, dir, nil)
+			r.await(t, "replacement instance", func(in *pb.InstanceReport) bool {
+				return in.GetState() == "live" && in.GetSlot() == old.GetSlot() && in.GetPid() != int32(other.Process.Pid)
 			})
 			for _, in := range r.Reports() {
 				if in.GetPid() == int32(other.Process.Pid) {
-					t.Errorf("it is reported as %v", in)
+					t.Errorf("the unrelated process was adopted: %v", in)
 				}
 			}
 			select {
 			case <-gone:
-				t.Error("it was ended")
+				t.Error("the unrelated process was killed")
 			default:
 			}
 		})

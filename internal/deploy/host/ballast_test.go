@@ -15,20 +15,20 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
-func TestOnAFullDiskInstancesAreStillRestartedAndStopped(t *testing.T) {
+func TestBallast_AllowsRestartAndStopOnFullDisk(t *testing.T) {
 	h, err := host.New(config(filepath.Join(t.TempDir(), "host")))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := h.Health(); err != nil || h.Ballast() < 1<<20 {
-		t.Fatalf("a fresh host keeps %d bytes, %v", h.Ballast(), err)
+		t.Fatalf("initial ballast = %d bytes, health = %v", h.Ballast(), err)
 	}
-	makeRoom := h.FullDisk()
+	freeDisk := h.SimulateFullDisk()
 	ctx, cancel := context.WithCancel(t.Context())
-	r := &room{Host: h, cancel: cancel, ended: make(chan error, 1)}
-	go func() { r.ended <- h.Run(ctx) }()
-	t.Cleanup(func() { r.end(t) })
-	until(t, "the host runs", h.Running)
+	r := &fixture{Host: h, cancel: cancel, done: make(chan error, 1)}
+	go func() { r.done <- h.Run(ctx) }()
+	t.Cleanup(func() { r.shutdown(t) })
+	waitFor(t, "the host runs", h.Running)
 
 	r.assign(t, hosttest.TemplateOf(hosttest.Serves))
 	first := r.awaitLive(t)
@@ -39,18 +39,18 @@ func TestOnAFullDiskInstancesAreStillRestartedAndStopped(t *testing.T) {
 		return in.GetId() != first.GetId() && in.GetState() == "live"
 	})
 	if err := h.Health(); !errors.Is(err, errcode.Exhausted) {
-		t.Errorf("the host says of a full disk: %v", err)
+		t.Errorf("Health = %v, want Exhausted", err)
 	}
-	if reason := h.Refuses(); !strings.Contains(reason, "full") {
-		t.Errorf("on a full disk control is told %q", reason)
+	if reason := h.UnschedulableReason(); !strings.Contains(reason, "full") {
+		t.Errorf("UnschedulableReason = %q, want a full disk", reason)
 	}
 	if err := r.Stop(service.Stop{Slot: first.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "no instance", func() bool { return len(r.Reports()) == 0 })
-	makeRoom()
-	until(t, "its room is taken again", func() bool { return h.Health() == nil && h.Ballast() >= 1<<20 })
-	if reason := h.Refuses(); reason != "" {
-		t.Errorf("with room control is told %q", reason)
+	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
+	freeDisk()
+	waitFor(t, "the ballast is restored", func() bool { return h.Health() == nil && h.Ballast() >= 1<<20 })
+	if reason := h.UnschedulableReason(); reason != "" {
+		t.Errorf("UnschedulableReason = %q after freeing space, want none", reason)
 	}
 }

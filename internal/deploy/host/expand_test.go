@@ -22,15 +22,15 @@ var expandCases = []struct{ in, want string }{
 	{"a$", "a$"},
 	{"$$", "$"},
 	{"$()", "$()"},
-	{"$(NESTED)", "$(PORT)"}, // what was put in is not expanded again
+	{"$(NESTED)", "$(PORT)"}, // expansion is not recursive
 	{"$(A)$(EMPTY)b", "$(A)b"},
-	{"preis 5$ netto", "preis 5$ netto"},
+	{"costs 5$ each", "costs 5$ each"},
 	{"$(P$(PORT))", "$(P$(PORT))"}, // the name ends at the first parenthesis, as in Kubernetes
 }
 
 var expandEnv = map[string]string{"PORT": "20001", "NAME": "hello", "NESTED": "$(PORT)", "EMPTY": ""}
 
-func TestArgumentsAreExpandedAsKubernetesDoes(t *testing.T) {
+func TestExpand_MatchesKubernetes(t *testing.T) {
 	for _, c := range expandCases {
 		if got := expand(c.in, expandEnv); got != c.want {
 			t.Errorf("expand(%q) = %q, want %q", c.in, got, c.want)
@@ -38,7 +38,7 @@ func TestArgumentsAreExpandedAsKubernetesDoes(t *testing.T) {
 	}
 }
 
-func FuzzExpandChangesOnlyWhatItNames(f *testing.F) {
+func FuzzExpand(f *testing.F) {
 	for _, c := range expandCases {
 		f.Add(c.in)
 	}

@@ -24,43 +24,43 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// Doors for tests that drive a host without a control plane.
+// Hooks for tests that drive a host without a control plane.
 
 func (h *Host) Assign(a service.Assignment) error { return h.supervisor.assign(a) }
 func (h *Host) Stop(s service.Stop) error         { return h.supervisor.stop(s) }
 func (h *Host) Reports() []*pb.InstanceReport     { return h.supervisor.fullReport().GetInstances() }
 
-func (h *Host) TakeGateways(l *pb.GatewayList) error {
+func (h *Host) ApplyGateways(l *pb.GatewayList) error {
 	return h.control.applyGateways(l)
 }
 
-// Obey obeys commands as those of one stream are, and gives what is said, in order.
-func (h *Host) Obey(commands ...*pb.HostCommand) []*pb.AttachRequest {
-	said := &hearer{}
-	s := &session{client: h.control, ctx: h.ctx, cancel: func() {}, stream: said, queues: map[string][]*pb.HostCommand{}}
+// Execute runs the commands in one session and returns the messages that the host sends.
+func (h *Host) Execute(commands ...*pb.HostCommand) []*pb.AttachRequest {
+	sent := &recordingStream{}
+	s := &session{client: h.control, ctx: h.ctx, cancel: func() {}, stream: sent, queues: map[string][]*pb.HostCommand{}}
 	for _, c := range commands {
 		s.runQueue(queueKey(c), c)
 	}
-	return said.all
+	return sent.all
 }
 
-type hearer struct {
+type recordingStream struct {
 	controlStream
 	all []*pb.AttachRequest
 }
 
-func (l *hearer) Send(m *pb.AttachRequest) error {
+func (l *recordingStream) Send(m *pb.AttachRequest) error {
 	l.all = append(l.all, m)
 	return nil
 }
 
-func (h *Host) Held(instance string) int {
+func (h *Host) OutstandingCredits(instance string) int {
 	n, _ := h.credits.Outstanding(instance)
 	return n
 }
 
-// PortHeld reports whether the port is allocated and its reuse delay has not begun.
-func (h *Host) PortHeld(port int) bool {
+// PortReserved reports whether the port is allocated and its reuse delay has not begun.
+func (h *Host) PortReserved(port int) bool {
 	var e struct {
 		Holder string
 		Until  time.Time
@@ -69,8 +69,8 @@ func (h *Host) PortHeld(port int) bool {
 	return json.Unmarshal(b, &e) == nil && e.Holder != "" && e.Until.IsZero()
 }
 
-// OnDisk is what a host's folder records of its processes, oldest first.
-func OnDisk(dir string) []instanceRecord {
+// InstanceRecords returns the records of launched instances in a state directory, oldest first.
+func InstanceRecords(dir string) []instanceRecord {
 	all, _, err := statedir.ReadAll[instanceRecord](&statedir.Dir{Root: dir, Log: slog.New(slog.DiscardHandler)}, dirInstances)
 	if err != nil {
 		return nil
@@ -85,8 +85,8 @@ func OnDisk(dir string) []instanceRecord {
 	return out
 }
 
-// Carriers are the processes that carry an instance's identity, besides zombies.
-func Carriers(instance string) []int {
+// InstancePIDs returns the running processes that have the instance ID in their environment.
+func InstancePIDs(instance string) []int {
 	var out []int
 	all, _ := process.Discover()
 	for _, p := range all {
@@ -97,7 +97,7 @@ func Carriers(instance string) []int {
 	return out
 }
 
-// Zombies are ended processes of this one that nobody waited for.
+// Zombies returns the unreaped children of parent.
 func Zombies(parent int) []int {
 	var out []int
 	all, _ := process.List()
@@ -109,8 +109,7 @@ func Zombies(parent int) []int {
 	return out
 }
 
-// Backoffs are the waits before the processes that follow upon those that were
-// live for so long, one after the other, by the timing that a host has by default.
+// Backoffs returns the default restart delays after consecutive exits with the given uptimes.
 func Backoffs(liveFor ...time.Duration) []time.Duration {
 	s, t := newSlot(slotRecord{}), Timing{}.withDefaults()
 	var out []time.Duration
@@ -121,8 +120,7 @@ func Backoffs(liveFor ...time.Duration) []time.Duration {
 	return out
 }
 
-// Refuses is why the host takes no more instances, as control is told.
-func (h *Host) Refuses() string { return h.control.capacity().GetUnschedulableReason() }
+func (h *Host) UnschedulableReason() string { return h.control.capacity().GetUnschedulableReason() }
 
 func (h *Host) Marker() string { return h.launcher.marker }
 
@@ -132,8 +130,8 @@ func (h *Host) Running() bool {
 	return h.supervisor.running
 }
 
-// CarriedMarker is the host's identity in the environment of a process.
-func CarriedMarker(pid int) string {
+// ProcessMarker returns the host marker in a process's environment.
+func ProcessMarker(pid int) string {
 	all, _ := process.Discover()
 	for _, p := range all {
 		if p.PID == pid {
@@ -143,27 +141,27 @@ func CarriedMarker(pid int) string {
 	return ""
 }
 
-// FullDisk has the host's records meet a disk that is full but for what the
-// ballast gives up, until the returned function makes room. The host does not run yet.
-func (h *Host) FullDisk() (makeRoom func()) {
-	var room atomic.Bool
+// SimulateFullDisk makes record writes fail unless the ballast has been released, until the returned
+// function is called. Call it before Run.
+func (h *Host) SimulateFullDisk() (freeDisk func()) {
+	var freed atomic.Bool
 	freeSpace := h.dir.Ballast.FreeSpace
 	h.dir.Ballast.FreeSpace = func(f *os.File) (int64, error) {
-		if room.Load() {
+		if freed.Load() {
 			return freeSpace(f)
 		}
 		return 0, nil
 	}
 	h.dir.WriteFile = func(path string, b []byte) error {
-		if st, err := os.Stat(h.dir.Path("ballast")); !room.Load() && err == nil && st.Size() >= 1<<20 {
+		if st, err := os.Stat(h.dir.Path("ballast")); !freed.Load() && err == nil && st.Size() >= 1<<20 {
 			return &os.PathError{Op: "write", Path: path, Err: syscall.ENOSPC}
 		}
 		return fsutil.WriteFile(path, b)
 	}
-	return func() { room.Store(true) }
+	return func() { freed.Store(true) }
 }
 
-// Ballast is the room that the host has taken, in bytes.
+// Ballast returns the disk space that the host has reserved, in bytes.
 func (h *Host) Ballast() int64 {
 	st, err := os.Stat(h.dir.Path("ballast"))
 	if err != nil {
@@ -172,22 +170,22 @@ func (h *Host) Ballast() int64 {
 	return st.Sys().(*syscall.Stat_t).Blocks * 512
 }
 
-// Remembers says that a process is known as a descendant of an instance.
-func (h *Host) Remembers(instance string, pid int) bool {
+// TracksDescendant reports whether pid is a known descendant of the instance.
+func (h *Host) TracksDescendant(instance string, pid int) bool {
 	h.supervisor.mu.Lock()
 	defer h.supervisor.mu.Unlock()
 	in := h.supervisor.instances[instance]
 	return in != nil && in.proc.Descendants()[pid] != 0
 }
 
-// Ended says that a process is at most a zombie.
-func Ended(pid int) bool {
+// Exited reports whether the process is a zombie or no longer exists.
+func Exited(pid int) bool {
 	p, err := process.Stat(pid)
 	return err != nil || p.Exited()
 }
 
-// StartOf is when the process began, as the kernel counts; zero where there is none.
-func StartOf(pid int) uint64 {
+// StartTime returns the process's start time in clock ticks, or 0 if it does not exist.
+func StartTime(pid int) uint64 {
 	p, _ := process.Stat(pid)
 	return p.Start
 }

@@ -9,7 +9,7 @@ import (
 
 func TestLogs_FailedRevisionRemainsReadableAfterHostRestart(t *testing.T) {
 	dir := t.TempDir()
-	r := startIn(t, dir, nil)
+	r := startHostIn(t, dir, nil)
 	a := assignment(service.Template{Command: []string{"sh", "-c", "echo boom; exit 1"}})
 	a.RevisionUID = "uid1"
 	if err := r.Assign(a); err != nil {
@@ -19,9 +19,9 @@ func TestLogs_FailedRevisionRemainsReadableAfterHostRestart(t *testing.T) {
 	if err := r.Stop(service.Stop{Slot: a.Slot, RevisionUID: a.RevisionUID, KeepLogs: true}); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the slot is empty", func() bool { return len(r.Reports()) == 0 })
-	r.end(t)
-	r = startIn(t, dir, nil)
+	waitFor(t, "the slot is empty", func() bool { return len(r.Reports()) == 0 })
+	r.shutdown(t)
+	r = startHostIn(t, dir, nil)
 	lines, err := r.Logs(&pb.LogRequest{Service: a.Service, Retained: []string{"uid1"}})
 	if err != nil || len(lines) == 0 || string(lines[0].GetText()) != "boom" {
 		t.Errorf("logs = %v, %v; want boom", lines, err)

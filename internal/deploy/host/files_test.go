@@ -21,7 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-func TestASecondProcessOnTheHostsFolderIsRefused(t *testing.T) {
+func TestStateDir_IsLocked(t *testing.T) {
 	dir := t.TempDir()
 	f, err := openStateDir(dir, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -36,17 +36,17 @@ func TestASecondProcessOnTheHostsFolderIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.Close()
-	again, err := openStateDir(dir, slog.New(slog.DiscardHandler))
+	restarted, err := openStateDir(dir, slog.New(slog.DiscardHandler))
 	if err != nil {
-		t.Fatalf("after the first has ended: %v", err)
+		t.Fatalf("cannot reopen after Close: %v", err)
 	}
-	defer again.Close()
-	if got, err := loadMarker(again); err != nil || got != marker {
-		t.Errorf("the folder's marker changed from %q to %q", marker, got)
+	defer restarted.Close()
+	if got, err := loadMarker(restarted); err != nil || got != marker {
+		t.Errorf("the marker changed from %q to %q", marker, got)
 	}
 }
 
-func TestWhatAKilledHostHadBegunToWriteIsRemoved(t *testing.T) {
+func TestStateDir_RemovesTemporaryFiles(t *testing.T) {
 	dir := t.TempDir()
 	f, err := openStateDir(dir, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -67,12 +67,12 @@ func TestWhatAKilledHostHadBegunToWriteIsRemoved(t *testing.T) {
 	defer f.Close()
 	for _, name := range started {
 		if _, err := os.Stat(name); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("%s is still there: %v", name, err)
+			t.Errorf("%s was not removed: %v", name, err)
 		}
 	}
 }
 
-func TestARecordThatCannotBeReadStopsNothingElse(t *testing.T) {
+func TestStateDir_SkipsCorruptRecord(t *testing.T) {
 	f, err := openStateDir(t.TempDir(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -89,7 +89,7 @@ func TestARecordThatCannotBeReadStopsNothingElse(t *testing.T) {
 		t.Errorf("read %v, %v", got, err)
 	}
 	if _, err := os.Stat(f.Path(slotFile("bad.0")) + ".bad"); err != nil {
-		t.Errorf("the bad record was not put aside: %v", err)
+		t.Errorf("the corrupt record was not renamed: %v", err)
 	}
 }
 
@@ -98,7 +98,7 @@ func digestOf(b []byte) string {
 	return "sha256:" + hex.EncodeToString(sum[:])
 }
 
-func TestAnArtifactIsFetchedOnceAndRunsFromItsCopy(t *testing.T) {
+func TestArtifactCache_FetchesOnce(t *testing.T) {
 	content := []byte("#!/bin/sh\n")
 	var mu sync.Mutex
 	fetched := 0
@@ -128,14 +128,14 @@ func TestAnArtifactIsFetchedOnceAndRunsFromItsCopy(t *testing.T) {
 	}
 }
 
-func TestAnArtifactOfAnotherDigestIsRefusedAndNotKept(t *testing.T) {
+func TestArtifactCache_RejectsWrongDigest(t *testing.T) {
 	a := &artifactCache{dir: t.TempDir(), fetch: func(_ context.Context, _ string, to io.Writer) error {
 		_, err := to.Write([]byte("something else"))
 		return err
 	}}
 	for _, digest := range []string{digestOf([]byte("wanted")), "sha256:../../etc/passwd", "md5:00", ""} {
 		if _, err := a.get(t.Context(), digest); err == nil {
-			t.Errorf("artifact %q was taken", digest)
+			t.Errorf("artifact %q was accepted", digest)
 		}
 	}
 	left, err := os.ReadDir(a.dir)
@@ -144,7 +144,7 @@ func TestAnArtifactOfAnotherDigestIsRefusedAndNotKept(t *testing.T) {
 	}
 }
 
-func TestArtifactsInUseAreKeptAndOthersCollected(t *testing.T) {
+func TestArtifactCache_CollectsUnused(t *testing.T) {
 	a := &artifactCache{dir: t.TempDir()}
 	for _, name := range []string{"used", "unused"} {
 		if err := os.WriteFile(filepath.Join(a.dir, name), nil, 0o755); err != nil {
@@ -155,12 +155,12 @@ func TestArtifactsInUseAreKeptAndOthersCollected(t *testing.T) {
 		t.Fatal(err)
 	}
 	if left, _ := os.ReadDir(a.dir); len(left) != 2 {
-		t.Fatalf("%d are left of 2 that were used just now", len(left))
+		t.Fatalf("%d recently used artifacts remain, want 2", len(left))
 	}
 	if err := a.collect(map[string]bool{"sha256:used": true}, time.Now().Add(time.Hour)); err != nil {
 		t.Fatal(err)
 	}
 	if left, _ := os.ReadDir(a.dir); len(left) != 1 || left[0].Name() != "used" {
-		t.Errorf("left: %v", left)
+		t.Errorf("remaining artifacts = %v, want only the one in use", left)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-// idleHost is a host that was not run: it records what it is told, and starts nothing.
+// idleHost returns a host that is not running, so it records commands but starts no processes.
 func idleHost(t *testing.T) *Host {
 	t.Helper()
 	dir := t.TempDir()
@@ -27,26 +27,25 @@ func idleHost(t *testing.T) *Host {
 	return h
 }
 
-// FuzzWhatAControlSaysToAHost checks that no list of gateways or command harms
-// a host, and that it obeys nothing below the highest epoch that it kept.
-func FuzzWhatAControlSaysToAHost(f *testing.F) {
+// No command may crash the host or be accepted with an epoch below the highest one seen.
+func FuzzHostCommands(f *testing.F) {
 	epoch := &pb.Epoch{Incarnation: "i", Number: 2, Nonce: "n"}
 	older := &pb.Epoch{Incarnation: "i", Number: 1, Nonce: "m"}
 	assign := &pb.HostCommand_Assign{Assign: &pb.AssignCommand{Slot: "a-00001.0", Service: "a", Revision: "a-00001", Template: &pb.Template{Command: []string{"x"}}}}
-	f.Add(scriptOf(f, &pb.HostCommand{Id: "1", Epoch: epoch, Command: assign}, &pb.HostCommand{Id: "2", Epoch: older, Command: &pb.HostCommand_Stop{Stop: &pb.StopCommand{Slot: "a-00001.0"}}}))
-	f.Add(scriptOf(f, &pb.HostCommand{Epoch: epoch}, &pb.HostCommand{Command: assign}))
-	f.Add(scriptOf(f, &pb.HostCommand{Epoch: epoch, Command: &pb.HostCommand_Assign{Assign: &pb.AssignCommand{Slot: "../../x", Service: "a", Revision: "a"}}}))
+	f.Add(encodeMessages(f, &pb.HostCommand{Id: "1", Epoch: epoch, Command: assign}, &pb.HostCommand{Id: "2", Epoch: older, Command: &pb.HostCommand_Stop{Stop: &pb.StopCommand{Slot: "a-00001.0"}}}))
+	f.Add(encodeMessages(f, &pb.HostCommand{Epoch: epoch}, &pb.HostCommand{Command: assign}))
+	f.Add(encodeMessages(f, &pb.HostCommand{Epoch: epoch, Command: &pb.HostCommand_Assign{Assign: &pb.AssignCommand{Slot: "../../x", Service: "a", Revision: "a"}}}))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		h := idleHost(t)
-		var highest uint64 // of one incarnation
-		each(in, func() *pb.HostCommand { return &pb.HostCommand{} }, func(c *pb.HostCommand) {
+		var highest uint64 // within one incarnation
+		forEachMessage(in, func() *pb.HostCommand { return &pb.HostCommand{} }, func(c *pb.HostCommand) {
 			if c.GetPrepare() != nil {
-				return // it would look for artifacts at a control that is not there
+				return // needs a control plane to fetch artifacts from
 			}
 			err := h.control.execute(t.Context(), c)
 			if e := c.GetEpoch(); e.GetIncarnation() == "i" {
 				if err == nil && e.GetNumber() < highest {
-					t.Fatalf("a command of epoch %d was obeyed after one of %d", e.GetNumber(), highest)
+					t.Fatalf("accepted a command with epoch %d after epoch %d", e.GetNumber(), highest)
 				}
 				if err == nil {
 					highest = e.GetNumber()
@@ -58,19 +57,19 @@ func FuzzWhatAControlSaysToAHost(f *testing.F) {
 	})
 }
 
-// each gives the messages of a script: two bytes of length and the protobuf.
-func each[M proto.Message](in []byte, make func() M, say func(M)) {
+// forEachMessage decodes protobuf messages, each prefixed with a two-byte length.
+func forEachMessage[M proto.Message](in []byte, make func() M, handle func(M)) {
 	for len(in) >= 2 {
 		n := min(int(binary.BigEndian.Uint16(in)), len(in)-2)
 		m := make()
 		if proto.Unmarshal(in[2:2+n], m) == nil {
-			say(m)
+			handle(m)
 		}
 		in = in[2+n:]
 	}
 }
 
-func scriptOf(f *testing.F, messages ...proto.Message) []byte {
+func encodeMessages(f *testing.F, messages ...proto.Message) []byte {
 	var out []byte
 	for _, m := range messages {
 		b, err := proto.Marshal(m)

@@ -10,30 +10,30 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
-func TestAProgramThatForksTwiceIsToldToStayInTheForeground(t *testing.T) {
-	r := start(t)
+func TestLaunch_RejectsDoubleFork(t *testing.T) {
+	r := startHost(t)
 	r.assign(t, service.Template{Command: []string{"python3", "-c", `
 import os, time
 if os.fork(): os._exit(0)
 os.setsid()
 if os.fork(): os._exit(0)
 time.sleep(600)`}})
-	in := r.awaitDetail(t, "python3 left its session (pid ")
-	if !strings.HasSuffix(in.GetDetail(), "): run it in the foreground") && !strings.Contains(in.GetDetail(), "): run it in the foreground;") {
-		t.Errorf("it is told %q", in.GetDetail())
+	in := r.awaitDetail(t, ") detached as a daemon; run it in the foreground")
+	if !strings.Contains(in.GetDetail(), "python3 (pid ") {
+		t.Errorf("detail = %q, want the program's name and PID", in.GetDetail())
 	}
 	if err := r.Stop(service.Stop{Slot: in.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "no instance", func() bool { return len(r.Reports()) == 0 })
-	until(t, "no process", func() bool { return len(host.Carriers(in.GetId())) == 0 }) // a killed one takes its time on a busy machine
+	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
+	waitFor(t, "no process", func() bool { return len(host.InstancePIDs(in.GetId())) == 0 }) // SIGKILL can be slow on a busy machine
 }
 
-func TestARealProgramIsRunByItsNameInThePath(t *testing.T) {
-	r := start(t)
+func TestLaunch_FindsCommandInPATH(t *testing.T) {
+	r := startHost(t)
 	r.assign(t, service.Template{Command: []string{"python3", "-m", "http.server", "$(PORT)"}})
 	in := r.awaitLive(t)
 	if got := get(t, in.GetAddress(), "/"); !strings.Contains(got, "Directory listing") || strings.Contains(got, "<li>") {
-		t.Errorf("its folder is not empty: %s", got)
+		t.Errorf("the working directory is not empty: %s", got)
 	}
 }

@@ -8,21 +8,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
-func TestADamagedSlotIsRebuiltFromTheLifeOfItsNameThatBeganLast(t *testing.T) {
-	process := func(id, minted string, round int32, start uint64) instanceRecord {
+func TestRecovery_RebuildsSlotFromNewestInstance(t *testing.T) {
+	process := func(id, uid string, generation int32, start uint64) instanceRecord {
 		return instanceRecord{ID: id, Start: start, Assignment: service.Assignment{
-			Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", RevisionUID: minted, RestartGeneration: round,
+			Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", RevisionUID: uid, RestartGeneration: generation,
 		}}
 	}
-	// Each is tried often: records are looked at in any order.
+	// Each case is repeated because map iteration order is random.
 	for name, c := range map[string]struct {
-		records []instanceRecord
-		minted  string
-		round   int32
+		records    []instanceRecord
+		uid        string
+		generation int32
 	}{
-		"the later life, though its round is lower": {[]instanceRecord{process("a", "old", 7, 100), process("b", "new", 0, 200)}, "new", 0},
-		"the later life, whatever it is called":     {[]instanceRecord{process("a", "z", 0, 100), process("b", "a", 0, 200)}, "a", 0},
-		"within one life the higher round":          {[]instanceRecord{process("a", "new", 1, 200), process("b", "new", 2, 100)}, "new", 2},
+		"newer UID with a lower restart generation": {[]instanceRecord{process("a", "old", 7, 100), process("b", "new", 0, 200)}, "new", 0},
+		"newer UID that sorts first":                {[]instanceRecord{process("a", "z", 0, 100), process("b", "a", 0, 200)}, "a", 0},
+		"same UID with a higher restart generation": {[]instanceRecord{process("a", "new", 1, 200), process("b", "new", 2, 100)}, "new", 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f, err := openStateDir(filepath.Join(t.TempDir(), "host"), slog.New(slog.DiscardHandler))
@@ -37,7 +37,7 @@ func TestADamagedSlotIsRebuiltFromTheLifeOfItsNameThatBeganLast(t *testing.T) {
 					h.records[r.ID] = r
 				}
 				h.rebuildSlotsLocked()
-				if s := h.slots["hello-00001.0"]; s == nil || s.rec.Assignment.RevisionUID != c.minted || s.rec.Assignment.RestartGeneration != c.round {
+				if s := h.slots["hello-00001.0"]; s == nil || s.rec.Assignment.RevisionUID != c.uid || s.rec.Assignment.RestartGeneration != c.generation {
 					t.Fatalf("rebuilt as %+v", s)
 				}
 			}

@@ -7,7 +7,7 @@ import (
 )
 
 func TestAssign_RenewsTokenWithoutRestart(t *testing.T) {
-	r := start(t)
+	r := startHost(t)
 	a := assignment(hosttest.TemplateOf(hosttest.Prints))
 	instances := map[string]bool{}
 	for _, a.Token = range []string{"first", "second"} {

@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
-// script serves with the system's own interpreter, which every user can run,
-// and says what it can read.
+// script is an HTTP server that reports which paths it can read. It uses the system Python, which any
+// user can run.
 const script = `
 import http.server, os, sys
 class H(http.server.BaseHTTPRequestHandler):
@@ -32,7 +32,7 @@ class H(http.server.BaseHTTPRequestHandler):
 http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), H).serve_forever()
 `
 
-func TestANamedUserCannotReadTheHostsFolder(t *testing.T) {
+func TestUser_CannotReadStateDirectory(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Fatal("this test starts a process as another user: run it as root")
 	}
@@ -53,7 +53,7 @@ func TestANamedUserCannotReadTheHostsFolder(t *testing.T) {
 	if err := os.Chmod(sock, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r := startIn(t, dir, func(c *host.Config) { c.UserDir = users; c.Path = "/usr/bin:/bin" })
+	r := startHostIn(t, dir, func(c *host.Config) { c.UserDir = users; c.Path = "/usr/bin:/bin" })
 	r.assign(t, service.Template{
 		User:    "nobody",
 		Command: []string{"/usr/bin/python3", "-c", script, "$(PORT)", dir, filepath.Join(dir, "slots"), filepath.Join(dir, "marker.json"), sock},
@@ -66,9 +66,9 @@ func TestANamedUserCannotReadTheHostsFolder(t *testing.T) {
 		}
 	}
 	if strings.Contains(got, "\nreads ") || strings.Count(got, "cannot read") != 4 {
-		t.Errorf("it can read: %s", got)
+		t.Errorf("the instance can read the host's files: %s", got)
 	}
 	if strings.Contains(got, "groups=[0") {
-		t.Errorf("it kept root's groups: %s", got)
+		t.Errorf("the instance inherited root's groups: %s", got)
 	}
 }

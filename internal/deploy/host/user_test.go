@@ -13,50 +13,50 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
-func TestAUserThatDoesNotExistIsRefused(t *testing.T) {
-	r := start(t)
+func TestUser_UnknownIsRejected(t *testing.T) {
+	r := startHost(t)
 	tmpl := hosttest.TemplateOf(hosttest.Serves)
 	tmpl.User = "nobody-by-this-name"
 	r.assign(t, tmpl)
 	r.awaitDetail(t, "there is no such user on this host")
 }
 
-func TestAStrayThatNoRecordKnowsIsEnded(t *testing.T) {
+func TestRecovery_StopsUnrecordedProcess(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "host")
-	r := startIn(t, dir, nil)
+	r := startHostIn(t, dir, nil)
 	marker := r.Marker()
-	r.end(t)
-	stray := exec.Command("sleep", "600") // made by a host that died before it could record it
+	r.shutdown(t)
+	stray := exec.Command("sleep", "600") // as if the host had crashed before recording it
 	stray.Env = []string{"FAIRLEAD_HOST=" + marker, "FAIRLEAD_INSTANCE=unrecorded"}
 	stray.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	other := exec.Command("sleep", "600")
-	other.Env = []string{"FAIRLEAD_HOST=another-installation", "FAIRLEAD_INSTANCE=theirs"}
+	other.Env = []string{"FAIRLEAD_HOST=another-cluster", "FAIRLEAD_INSTANCE=theirs"}
 	for _, c := range []*exec.Cmd{stray, other} {
 		if err := c.Start(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	startIn(t, dir, nil)
+	startHostIn(t, dir, nil)
 	if err := stray.Wait(); err == nil || !strings.Contains(fmt.Sprint(err), "terminated") {
-		t.Errorf("the stray ended with %v", err)
+		t.Errorf("stray process exit = %v, want SIGTERM", err)
 	}
 	if err := other.Process.Signal(syscall.Signal(0)); err != nil {
-		t.Errorf("another installation's process: %v", err)
+		t.Errorf("another cluster's process was stopped: %v", err)
 	}
 	if err := other.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	_ = other.Wait() // killed, as it should be
+	_ = other.Wait() // reports the kill
 }
 
 func TestUser_RootRequiresARootHost(t *testing.T) {
-	r := startIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.UserDir = t.TempDir() })
+	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.UserDir = t.TempDir() })
 	tmpl := hosttest.TemplateOf(hosttest.Serves)
 	tmpl.User = "root"
 	r.assign(t, tmpl)
 	if os.Geteuid() == 0 {
 		r.awaitLive(t)
 	} else {
-		r.awaitDetail(t, "this host does not run as root")
+		r.awaitDetail(t, "the host is not running as root")
 	}
 }

@@ -11,9 +11,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// TestAWatcherThatFellBehindListsAgain runs over a store that keeps one commit:
-// whatever is written while the client does not read is too old.
-func TestAWatcherThatFellBehindListsAgain(t *testing.T) {
+// The store retains only one commit, so a watcher that misses writes gets ErrTooOld.
+func TestWatch_RelistsAfterFallingBehind(t *testing.T) {
 	st := memory.Open(memory.Options{KeepCommits: 1})
 	defer st.Close()
 	put := func(kind, name string, value any) {
@@ -49,9 +48,9 @@ func TestAWatcherThatFellBehindListsAgain(t *testing.T) {
 		return nil
 	}
 	if _, err := f.watchCommits(t.Context(), from, send); !errors.Is(err, store.ErrTooOld) {
-		t.Fatalf("got %v", err)
+		t.Fatalf("watchCommits = %v, want ErrTooOld", err)
 	}
 	if err := f.run(t.Context(), send); err != nil || len(got) != 2 || got[1].Result.Outcome != "done" {
-		t.Errorf("got %v, %v", got, err)
+		t.Errorf("run = %v, %v; want one step and a done result", got, err)
 	}
 }

@@ -13,19 +13,19 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-func TestAServiceNameIsADNSLabelThatLeavesRoomForRevisionsAndTags(t *testing.T) {
+func TestServiceName_Validation(t *testing.T) {
 	for name, ok := range map[string]bool{
 		"hello": true, "web-shop": true, "a": true, "0": true, strings.Repeat("a", 49): true,
 		"": false, strings.Repeat("a", 50): false, "Hello": false, "-a": false, "a-": false,
 		"a.b": false, "a_b": false, "blue---hello": false, "héllo": false, "a b": false,
 	} {
 		if err := naming.CheckServiceName(name); (err == nil) != ok {
-			t.Errorf("CheckServiceName(%q) = %v, accepted shall be %v", name, err, ok)
+			t.Errorf("CheckServiceName(%q) = %v, want valid = %v", name, err, ok)
 		}
 	}
 }
 
-func TestAHostNameIsPlainDNSAndNotAnotherServices(t *testing.T) {
+func TestHostName_Normalization(t *testing.T) {
 	for _, c := range []struct{ in, want string }{
 		{"shop.example.com", "shop.example.com"},
 		{"Shop.Example.COM.", "shop.example.com"},
@@ -52,7 +52,7 @@ func TestAHostNameIsPlainDNSAndNotAnotherServices(t *testing.T) {
 	}
 }
 
-func FuzzAHostNameThatIsAcceptedStaysAccepted(f *testing.F) {
+func FuzzNormalizeHostName(f *testing.F) {
 	for _, s := range []string{"shop.example.com", "A.localhost", "a---b.c", "..", "é.x"} {
 		f.Add(s)
 	}
@@ -65,17 +65,17 @@ func FuzzAHostNameThatIsAcceptedStaysAccepted(f *testing.F) {
 			t.Fatalf("%q became %q, and then %q, %v", in, once, twice, err)
 		}
 		if strings.HasSuffix(once, "."+naming.LocalDomain) && !strings.HasSuffix("."+once, "."+naming.LocalHost("hello")) {
-			t.Fatalf("%q is another service's", once)
+			t.Fatalf("accepted %q, which belongs to another service", once)
 		}
 	})
 }
 
-func good() Template { return Template{Command: []string{"python3", "-m", "http.server"}} }
+func validTemplate() Template { return Template{Command: []string{"python3", "-m", "http.server"}} }
 
-func TestWhatCannotRunIsRefusedWithItsReason(t *testing.T) {
+func TestTemplate_Validation(t *testing.T) {
 	for name, c := range map[string]struct {
 		edit func(*Template)
-		want string // part of the problem; empty means accepted
+		want string // error substring; empty if valid
 	}{
 		"good":              {func(*Template) {}, ""},
 		"no command":        {func(t *Template) { t.Command = nil }, "no command"},
@@ -83,42 +83,42 @@ func TestWhatCannotRunIsRefusedWithItsReason(t *testing.T) {
 		"relative":          {func(t *Template) { t.Command = []string{"./bin/hello"} }, "relative path"},
 		"absolute":          {func(t *Template) { t.Command = []string{"/usr/bin/python3"} }, ""},
 		"artifact":          {func(t *Template) { t.Command[0], t.Artifact = "./x", "sha256:"+strings.Repeat("a", 64) }, ""},
-		"bad artifact":      {func(t *Template) { t.Artifact = "sha256:xyz" }, "not the digest"},
-		"zero byte":         {func(t *Template) { t.Command = []string{"a", "b\x00"} }, "zero byte"},
-		"env name":          {func(t *Template) { t.Env = map[string]string{"1A": ""} }, "not the name"},
-		"env PORT":          {func(t *Template) { t.Env = map[string]string{"PORT": "1"} }, "set by the host"},
-		"env FAIRLEAD_X":    {func(t *Template) { t.Env = map[string]string{"FAIRLEAD_SERVICE": "1"} }, "set by the host"},
-		"env value":         {func(t *Template) { t.Env = map[string]string{"A": "\x00"} }, "zero byte"},
+		"bad artifact":      {func(t *Template) { t.Artifact = "sha256:xyz" }, "invalid artifact digest"},
+		"zero byte":         {func(t *Template) { t.Command = []string{"a", "b\x00"} }, "NUL byte"},
+		"env name":          {func(t *Template) { t.Env = map[string]string{"1A": ""} }, "invalid environment variable name"},
+		"env PORT":          {func(t *Template) { t.Env = map[string]string{"PORT": "1"} }, "is reserved"},
+		"env FAIRLEAD_X":    {func(t *Template) { t.Env = map[string]string{"FAIRLEAD_SERVICE": "1"} }, "is reserved"},
+		"env value":         {func(t *Template) { t.Env = map[string]string{"A": "\x00"} }, "NUL byte"},
 		"env huge":          {func(t *Template) { t.Env = map[string]string{"A": strings.Repeat("x", 200<<10)} }, "bytes"},
 		"relative dir":      {func(t *Template) { t.Dir = "site" }, "absolute"},
 		"ready path":        {func(t *Template) { t.ReadyPath = "healthz" }, "ready path"},
 		"ready path escape": {func(t *Template) { t.ReadyPath = "/%zz" }, "ready path"},
 		"ready path spaces": {func(t *Template) { t.ReadyPath = "/a b" }, "ready path"},
-		"user":              {func(t *Template) { t.User = "a:b" }, "not a user"},
+		"user":              {func(t *Template) { t.User = "a:b" }, "invalid user"},
 		"concurrency":       {func(t *Template) { t.Concurrency = -1 }, "concurrency"},
 		"drain":             {func(t *Template) { t.Drain = -time.Second }, "drain time"},
 		"timeout":           {func(t *Template) { t.RequestTimeout = 48 * time.Hour }, "request timeout"},
 		"ready timeout":     {func(t *Template) { t.ReadyTimeout = time.Millisecond }, "too short"},
 		"group":             {func(t *Template) { t.Group = "x.y" }, "not a DNS label"},
-		"handover":          {func(t *Template) { t.Handover = "sudden" }, "not known"},
+		"handover":          {func(t *Template) { t.Handover = "sudden" }, "unknown handover mode"},
 	} {
-		tmpl := good()
+		tmpl := validTemplate()
 		c.edit(&tmpl)
 		err := tmpl.Validate()
 		if c.want == "" {
 			if err != nil {
-				t.Errorf("%s: refused: %v", name, err)
+				t.Errorf("%s: unexpected error: %v", name, err)
 			}
 			continue
 		}
 		var in *naming.InputError
 		if !errors.As(err, &in) || !strings.Contains(in.Problem, c.want) {
-			t.Errorf("%s: got %v, want an InputError that says %q", name, err, c.want)
+			t.Errorf("%s: got %v, want an InputError containing %q", name, err, c.want)
 		}
 	}
 }
 
-func TestFlagsThatAreNotGivenKeepTheirValues(t *testing.T) {
+func TestMerge_PreservesUnsetFlags(t *testing.T) {
 	base := &Desired{Service: "hello", Template: Template{
 		Command: []string{"./hello"}, Artifact: "sha256:aa", Env: map[string]string{"A": "1", "B": "2"},
 		Dir: "/srv", ReadyPath: "/ok", Concurrency: 7, Drain: time.Second,
@@ -137,11 +137,11 @@ func TestFlagsThatAreNotGivenKeepTheirValues(t *testing.T) {
 		t.Errorf("host names became %v", hosts)
 	}
 	if base.Template.Env["A"] != "1" {
-		t.Error("merging changed what stood")
+		t.Error("Merge modified its argument")
 	}
 }
 
-func TestACommandReplacesItsArtifactToo(t *testing.T) {
+func TestMerge_CommandClearsArtifact(t *testing.T) {
 	base := &Desired{Template: Template{Command: []string{"./hello"}, Artifact: "sha256:aa"}}
 	got, _, err := DeployFlags{Command: []string{"python3"}}.Merge(base)
 	if err != nil || got.Artifact != "" || got.Command[0] != "python3" {
@@ -149,7 +149,7 @@ func TestACommandReplacesItsArtifactToo(t *testing.T) {
 	}
 }
 
-func TestHostNamesThatAreGivenReplaceTheList(t *testing.T) {
+func TestMerge_ReplacesHostNames(t *testing.T) {
 	base := &Desired{HostNames: []string{"a.example"}}
 	_, hosts, _ := DeployFlags{HostNames: []string{"b.example"}}.Merge(base)
 	if !reflect.DeepEqual(hosts, []string{"b.example"}) {
@@ -160,23 +160,23 @@ func TestHostNamesThatAreGivenReplaceTheList(t *testing.T) {
 	}
 }
 
-func TestNothingOfADeletedServiceIsKept(t *testing.T) {
-	base := &Desired{Service: "hello", Generation: 4, Deleted: true, Instances: 5, RestartGeneration: 2, Template: good(), Traffic: []Target{{Revision: "hello-00001", Percent: 100}}}
+func TestDeploy_IgnoresDeletedServiceSettings(t *testing.T) {
+	base := &Desired{Service: "hello", Generation: 4, Deleted: true, Instances: 5, RestartGeneration: 2, Template: validTemplate(), Traffic: []Target{{Revision: "hello-00001", Percent: 100}}}
 	tmpl, _, err := DeployFlags{}.Merge(base)
 	if err != nil || len(tmpl.Command) != 0 {
 		t.Fatalf("merged %+v, %v", tmpl, err)
 	}
-	next, err := Deploy(base, "hello", DeployEdit{Template: good()}, Catalog{}, nil)
+	next, err := Deploy(base, "hello", DeployEdit{Template: validTemplate()}, Catalog{}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := Desired{Service: "hello", Generation: 5, Instances: 1, RestartGeneration: 2, Template: good()}
+	want := Desired{Service: "hello", Generation: 5, Instances: 1, RestartGeneration: 2, Template: validTemplate()}
 	if d := cmp.Diff(want, next); d != "" {
 		t.Error(d)
 	}
 }
 
-func TestEnvSaysWhatToWrite(t *testing.T) {
+func TestMerge_RejectsInvalidEnv(t *testing.T) {
 	for _, e := range []string{"A", "1=2", "=x", "PORT=1"} {
 		if _, _, err := (DeployFlags{Env: []string{e}}).Merge(nil); err == nil {
 			t.Errorf("--env %q was accepted", e)
@@ -184,53 +184,53 @@ func TestEnvSaysWhatToWrite(t *testing.T) {
 	}
 }
 
-func split(parts ...TrafficShare) Catalog { return Catalog{Service: "hello", Traffic: parts} }
+func catalogWith(parts ...TrafficShare) Catalog { return Catalog{Service: "hello", Traffic: parts} }
 
-func TestDeployEditsTrafficOnlyWhereAFlagNamesIt(t *testing.T) {
+func TestDeploy_ChangesTrafficOnlyOnRequest(t *testing.T) {
 	one := TrafficShare{Revision: "hello-00001", Percent: 100}
 	for name, c := range map[string]struct {
 		old     []Target
 		catalog Catalog
 		edit    DeployEdit
 		want    []Target
-		refused string
+		wantErr string
 	}{
-		"nothing named": {edit: DeployEdit{}},
+		"no flags": {edit: DeployEdit{}},
 		"a pin is kept": {
 			old:  []Target{{Revision: "hello-00001", Percent: 100}, {}},
 			want: []Target{{Revision: "hello-00001", Percent: 100}, {}},
 		},
 		"no traffic": {
-			catalog: split(one), edit: DeployEdit{NoTraffic: true},
+			catalog: catalogWith(one), edit: DeployEdit{NoTraffic: true},
 			want: []Target{{Revision: "hello-00001", Percent: 100}, {}},
 		},
 		"no traffic with a tag": {
-			catalog: split(one), edit: DeployEdit{NoTraffic: true, Tag: "blue"},
+			catalog: catalogWith(one), edit: DeployEdit{NoTraffic: true, Tag: "blue"},
 			want: []Target{{Revision: "hello-00001", Percent: 100}, {Tag: "blue"}},
 		},
-		"no traffic where nothing serves": {edit: DeployEdit{NoTraffic: true}, refused: "nothing of service hello serves"},
+		"no traffic without a serving revision": {edit: DeployEdit{NoTraffic: true}, wantErr: "has no serving revision"},
 		"an earlier tag stays on its revision": {
-			catalog: split(one, TrafficShare{Revision: "hello-00002", Tag: "blue"}), edit: DeployEdit{NoTraffic: true, Tag: "green"},
+			catalog: catalogWith(one, TrafficShare{Revision: "hello-00002", Tag: "blue"}), edit: DeployEdit{NoTraffic: true, Tag: "green"},
 			want: []Target{{Revision: "hello-00001", Percent: 100}, {Revision: "hello-00002", Tag: "blue"}, {Tag: "green"}},
 		},
 		"a tag moves": {
-			catalog: split(one, TrafficShare{Revision: "hello-00002", Tag: "blue"}), edit: DeployEdit{NoTraffic: true, Tag: "blue"},
+			catalog: catalogWith(one, TrafficShare{Revision: "hello-00002", Tag: "blue"}), edit: DeployEdit{NoTraffic: true, Tag: "blue"},
 			want: []Target{{Revision: "hello-00001", Percent: 100}, {Tag: "blue"}},
 		},
 		"a tag alone": {edit: DeployEdit{Tag: "blue"}, want: []Target{{Percent: 100, Tag: "blue"}}},
-		"a tag on what is pinned": {
+		"tag with pinned traffic": {
 			old: []Target{{Revision: "hello-00001", Percent: 100}}, edit: DeployEdit{Tag: "blue"},
 			want: []Target{{Revision: "hello-00001", Percent: 100}, {Tag: "blue"}},
 		},
-		"bad tag":  {edit: DeployEdit{Tag: "Blue"}, refused: "not a DNS label"},
-		"long tag": {edit: DeployEdit{Tag: strings.Repeat("a", 56)}, refused: "too long"},
+		"bad tag":  {edit: DeployEdit{Tag: "Blue"}, wantErr: "not a DNS label"},
+		"long tag": {edit: DeployEdit{Tag: strings.Repeat("a", 56)}, wantErr: "too long"},
 	} {
-		c.edit.Template = good()
-		old := &Desired{Service: "hello", Generation: 3, Instances: 1, Template: good(), Traffic: c.old}
+		c.edit.Template = validTemplate()
+		old := &Desired{Service: "hello", Generation: 3, Instances: 1, Template: validTemplate(), Traffic: c.old}
 		next, err := Deploy(old, "hello", c.edit, c.catalog, nil)
-		if c.refused != "" {
-			if err == nil || !strings.Contains(err.Error(), c.refused) {
-				t.Errorf("%s: got %v, want a refusal that says %q", name, err, c.refused)
+		if c.wantErr != "" {
+			if err == nil || !strings.Contains(err.Error(), c.wantErr) {
+				t.Errorf("%s: got %v, want an error containing %q", name, err, c.wantErr)
 			}
 			continue
 		}
@@ -244,8 +244,8 @@ func TestDeployEditsTrafficOnlyWhereAFlagNamesIt(t *testing.T) {
 	}
 }
 
-func TestEveryEditIsTheNextGenerationAndLeavesTheOldAlone(t *testing.T) {
-	old := Desired{Service: "hello", Generation: 7, Instances: 2, Template: good(), HostNames: []string{"a.example"}}
+func TestDesired_EditsReturnNextGeneration(t *testing.T) {
+	old := Desired{Service: "hello", Generation: 7, Instances: 2, Template: validTemplate(), HostNames: []string{"a.example"}}
 	before := old.next(Author{})
 	before.Generation = 7
 	at := Author{By: "ann", At: time.Unix(1, 0)}
@@ -269,28 +269,28 @@ func TestEveryEditIsTheNextGenerationAndLeavesTheOldAlone(t *testing.T) {
 	}
 }
 
-func TestADigestNamesTheIntentAndNothingElse(t *testing.T) {
-	tmpl := good()
+func TestDigest_DependsOnTemplateAndKey(t *testing.T) {
+	tmpl := validTemplate()
 	tmpl.Env = map[string]string{}
-	if good().Digest("k") != tmpl.Digest("k") {
-		t.Error("an empty environment and none differ")
+	if validTemplate().Digest("k") != tmpl.Digest("k") {
+		t.Error("empty and nil environments have different digests")
 	}
-	if good().Digest("k") == good().Digest("l") {
+	if validTemplate().Digest("k") == validTemplate().Digest("l") {
 		t.Error("the key is not in the digest")
 	}
-	if err := CheckDigest(good().Digest("k")); err != nil {
+	if err := CheckDigest(validTemplate().Digest("k")); err != nil {
 		t.Error(err)
 	}
 	tmpl.Env = map[string]string{"A": "1"}
-	if good().Digest("k") == tmpl.Digest("k") {
+	if validTemplate().Digest("k") == tmpl.Digest("k") {
 		t.Error("the environment is not in the digest")
 	}
 }
 
-func TestTheDigestDoesNotDependOnTheOrderOfTheEnvironment(t *testing.T) {
+func TestDigest_IgnoresEnvOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		env := rapid.MapOf(rapid.StringMatching(`[A-Z]{1,3}`), rapid.String()).Draw(t, "env")
-		a, b := good(), good()
+		a, b := validTemplate(), validTemplate()
 		a.Env = env
 		b.Env = map[string]string{}
 		for k, v := range env {
@@ -302,9 +302,9 @@ func TestTheDigestDoesNotDependOnTheOrderOfTheEnvironment(t *testing.T) {
 	})
 }
 
-func TestAnIntentIsMetWhenAllTrafficGoesToItsTemplate(t *testing.T) {
-	base := Desired{Service: "hello", Generation: 3, Instances: 1, Template: good()}
-	revisions := []Revision{{Name: "hello-00001", Template: Template{Command: []string{"other"}}}, {Name: "hello-00002", Template: good()}}
+func TestUpToDate_RequiresServingTemplate(t *testing.T) {
+	base := Desired{Service: "hello", Generation: 3, Instances: 1, Template: validTemplate()}
+	revisions := []Revision{{Name: "hello-00001", Template: Template{Command: []string{"other"}}}, {Name: "hello-00002", Template: validTemplate()}}
 	served := Catalog{Service: "hello", ObservedGeneration: 3, Latest: "hello-00002", Traffic: []TrafficShare{{Revision: "hello-00002", Percent: 100}}}
 	for name, c := range map[string]struct {
 		edit    func(*DeployEdit)
@@ -312,21 +312,21 @@ func TestAnIntentIsMetWhenAllTrafficGoesToItsTemplate(t *testing.T) {
 		old     func(*Desired)
 		want    bool
 	}{
-		"the same":              {want: true},
-		"forced":                {edit: func(e *DeployEdit) { e.Force = "x" }},
-		"more instances":        {edit: func(e *DeployEdit) { e.Instances = 2 }},
-		"another host name":     {edit: func(e *DeployEdit) { e.HostNames = []string{"a.example"} }},
-		"its own host name":     {edit: func(e *DeployEdit) { e.HostNames = []string{"Hello.localhost"} }, want: true},
-		"another template":      {edit: func(e *DeployEdit) { e.Template.ReadyPath = "/" }},
-		"not applied yet":       {catalog: func(c *Catalog) { c.ObservedGeneration = 2 }},
-		"needs an operator":     {catalog: func(c *Catalog) { c.NeedsOperator = "why" }},
-		"traffic on another":    {catalog: func(c *Catalog) { c.Traffic[0].Revision = "hello-00001" }},
-		"nothing serves":        {catalog: func(c *Catalog) { c.Traffic = nil }},
-		"deleted":               {old: func(d *Desired) { d.Deleted = true }},
-		"pinned, latest met":    {old: func(d *Desired) { d.Traffic = []Target{{Revision: "hello-00001", Percent: 100}, {}} }, want: true},
-		"a different pin asked": {edit: func(e *DeployEdit) { e.NoTraffic = true }},
+		"the same":                {want: true},
+		"forced":                  {edit: func(e *DeployEdit) { e.Force = "x" }},
+		"more instances":          {edit: func(e *DeployEdit) { e.Instances = 2 }},
+		"another host name":       {edit: func(e *DeployEdit) { e.HostNames = []string{"a.example"} }},
+		"its own host name":       {edit: func(e *DeployEdit) { e.HostNames = []string{"Hello.localhost"} }, want: true},
+		"another template":        {edit: func(e *DeployEdit) { e.Template.ReadyPath = "/" }},
+		"not applied yet":         {catalog: func(c *Catalog) { c.ObservedGeneration = 2 }},
+		"needs an operator":       {catalog: func(c *Catalog) { c.NeedsOperator = "why" }},
+		"traffic on another":      {catalog: func(c *Catalog) { c.Traffic[0].Revision = "hello-00001" }},
+		"nothing serves":          {catalog: func(c *Catalog) { c.Traffic = nil }},
+		"deleted":                 {old: func(d *Desired) { d.Deleted = true }},
+		"pinned, latest met":      {old: func(d *Desired) { d.Traffic = []Target{{Revision: "hello-00001", Percent: 100}, {}} }, want: true},
+		"different pin requested": {edit: func(e *DeployEdit) { e.NoTraffic = true }},
 	} {
-		old, catalog, edit := base, served, DeployEdit{Template: good()}
+		old, catalog, edit := base, served, DeployEdit{Template: validTemplate()}
 		catalog.Traffic = append([]TrafficShare(nil), served.Traffic...)
 		if c.edit != nil {
 			c.edit(&edit)
@@ -343,16 +343,16 @@ func TestAnIntentIsMetWhenAllTrafficGoesToItsTemplate(t *testing.T) {
 			continue
 		}
 		if got := UpToDate(&old, next, catalog, revisions); got != c.want {
-			t.Errorf("%s: met is %v", name, got)
+			t.Errorf("%s: UpToDate = %v", name, got)
 		}
 	}
 }
 
-func TestWhatServesIsSaidInASentence(t *testing.T) {
+func TestCatalog_ServingText(t *testing.T) {
 	for want, c := range map[string]Catalog{
-		"nothing serves hello":                           split(),
-		"hello-00001 serves all traffic":                 split(TrafficShare{Revision: "hello-00001", Percent: 100}, TrafficShare{Revision: "hello-00002", Tag: "x"}),
-		"hello-00001 serves 90%, hello-00002 serves 10%": split(TrafficShare{Revision: "hello-00001", Percent: 90}, TrafficShare{Revision: "hello-00002", Percent: 10}),
+		"no revision is serving hello":                   catalogWith(),
+		"hello-00001 serves all traffic":                 catalogWith(TrafficShare{Revision: "hello-00001", Percent: 100}, TrafficShare{Revision: "hello-00002", Tag: "x"}),
+		"hello-00001 serves 90%, hello-00002 serves 10%": catalogWith(TrafficShare{Revision: "hello-00001", Percent: 90}, TrafficShare{Revision: "hello-00002", Percent: 10}),
 	} {
 		if got := c.Serving(); got != want {
 			t.Errorf("got %q, want %q", got, want)
@@ -360,10 +360,10 @@ func TestWhatServesIsSaidInASentence(t *testing.T) {
 	}
 }
 
-func TestNamesThatAreMadeOfANameFitIntoALabel(t *testing.T) {
+func TestDerivedNames_FitDNSLabel(t *testing.T) {
 	name := strings.Repeat("s", naming.MaxServiceName)
 	if len(name+"-00001") > naming.MaxLabel {
-		t.Error("a revision does not fit")
+		t.Error("the longest revision name exceeds a DNS label")
 	}
 	tag := strings.Repeat("t", naming.MaxLabel-naming.MaxServiceName-len(naming.TagSeparator))
 	if err := naming.CheckTag(name, tag); err != nil {

@@ -7,7 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
-// twoHosts is a world of hosts a and b that are heard and run nothing.
+// twoHosts returns a World with two connected, idle hosts, a and b.
 func twoHosts() *World {
 	w := &World{Hosts: map[string]workload.HostState{}, Draining: map[string]bool{}}
 	for _, name := range []string{"a", "b"} {
@@ -16,21 +16,21 @@ func twoHosts() *World {
 	return w
 }
 
-func TestASlotThatLeavesAHostIsNotMissedThere(t *testing.T) {
+func TestMissingSlots_IgnoresDrainingHost(t *testing.T) {
 	w := twoHosts()
 	r := Revision{Name: "hello-00001", Slots: []Slot{{ID: "hello-00001.0", Host: "a", Zone: "a"}, {ID: "hello-00001.1", Host: "b", Zone: "b"}}}
 	if n := len(r.MissingSlots(w)); n != 2 {
-		t.Fatalf("%d of 2 slots without a process are missed", n)
+		t.Fatalf("%d missing slots, want 2", n)
 	}
 	w.Draining["b"] = true
 	if lost := r.MissingSlots(w); len(lost) != 1 || lost[0].Host != "a" {
-		t.Errorf("missed are %+v", lost)
+		t.Errorf("missing slots = %+v, want only host a's", lost)
 	}
-	w.Draining["a"] = true // nobody else can take them: they are to run where they are
+	w.Draining["a"] = true // with no other host available, the slots stay where they are
 	if n := len(r.MissingSlots(w)); n != 2 {
-		t.Errorf("%d are missed where nothing else takes them", n)
+		t.Errorf("%d missing slots with all hosts draining, want 2", n)
 	}
 	if err := w.CheckCapacity(); !errors.Is(err, ErrNoCapacity) {
-		t.Errorf("there is room: %v", err)
+		t.Errorf("CheckCapacity = %v, want ErrNoCapacity", err)
 	}
 }

@@ -45,13 +45,14 @@ func (s *Snapshot) RoutingStatus(w *World, h routing.Subscriptions) routing.Stat
 
 func (h routeHistory) gateway(g KnownGateway) routing.Router {
 	r := routing.Router{Role: roleGateway, Name: g.Name}
-	r.State, r.StatusText = g.syncState(h.s)
+	r.State, r.StatusText = g.syncState(h.s, h.w)
 	r.Serving, r.Persisted = g.tableVersions()
 	if g.State != nil {
 		r.Connected, r.SinceLastSeen = g.State.Connected, g.State.SinceLastSeen
 	}
 	floor, unknown := g.oldestTableFor(h.s.Service, h.w)
 	if unknown {
+		r.RoutesUnknown = true
 		r.MayRoute, r.StaleUntil = []string{"anything"}, "it applies and persists a route table from this store, or is retired"
 		return r
 	}
@@ -72,7 +73,7 @@ func (h routeHistory) gateway(g KnownGateway) routing.Router {
 }
 
 // syncState returns whether the gateway has the service's published routes, as a code and as text.
-func (g KnownGateway) syncState(s *Snapshot) (routing.SyncState, string) {
+func (g KnownGateway) syncState(s *Snapshot, w *World) (routing.SyncState, string) {
 	switch serving, _ := g.tableVersions(); {
 	case g.State == nil:
 		return routing.SyncDisconnected, "not seen since the current leader was elected"
@@ -82,6 +83,9 @@ func (g KnownGateway) syncState(s *Snapshot) (routing.SyncState, string) {
 		return routing.SyncRejected, "rejected the route: " + g.State.Rejected[s.Service]
 	case g.Stale():
 		return routing.SyncDisconnected, "unreachable"
+	case !serving.IsZero() && serving.Incarnation != w.Incarnation:
+		// Counters from different incarnations are not comparable.
+		return routing.SyncBehind, "serves a route table from another store incarnation"
 	case serving.Counter < s.Routes.Version:
 		return routing.SyncBehind, "has not acknowledged the routes yet"
 	}

@@ -11,7 +11,25 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func TestTheTableOfWhoMayRouteSaysOfEachByWhatAndUntilWhen(t *testing.T) {
+func TestRouters_SyncStateComparesIncarnationAndCounter(t *testing.T) {
+	s := steadySnapshot()
+	w := healthyWorld(s)
+	published := s.Routes.Version
+	for serving, want := range map[view.Version]routing.SyncState{
+		{}:                        routing.SyncBehind,
+		versionAt(1, published-1): routing.SyncBehind,
+		versionAt(1, published):   routing.SyncCurrent,
+		{Incarnation: "other", Epoch: 1, Counter: published}:     routing.SyncBehind,
+		{Incarnation: "other", Epoch: 1, Counter: published + 1}: routing.SyncBehind,
+	} {
+		w.Gateways[0].State.Serving = serving
+		if got := s.Routers(w, routing.Subscriptions{})[0].State; got != want {
+			t.Errorf("serving %v: state = %v, want %v", serving, got, want)
+		}
+	}
+}
+
+func TestRouters_ReportsGatewayAndClientStatus(t *testing.T) {
 	plan := func(revision string) routetable.Route {
 		return routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 	}
@@ -19,8 +37,8 @@ func TestTheTableOfWhoMayRouteSaysOfEachByWhatAndUntilWhen(t *testing.T) {
 	s := &Snapshot{Service: "s", Routes: Doc[Routes]{Version: 20, Value: Routes{
 		Service: "s", Plan: plan("s-00002"), Earlier: []PublishedPlan{{Sequence: 10, Plan: plan("s-00001")}},
 	}}}
-	serves := func(serves, persisted uint64, silent time.Duration) *routing.GatewayState {
-		return &routing.GatewayState{Connected: silent == 0, Serving: at(serves), Persisted: at(persisted), SinceLastSeen: silent}
+	serves := func(serves, persisted uint64, sinceLastSeen time.Duration) *routing.GatewayState {
+		return &routing.GatewayState{Connected: sinceLastSeen == 0, Serving: at(serves), Persisted: at(persisted), SinceLastSeen: sinceLastSeen}
 	}
 	w := &World{Incarnation: "i", Sequence: 30, Gateways: []KnownGateway{
 		{Gateway: Gateway{Name: "g1"}, State: serves(20, 20, 0)},
@@ -35,40 +53,40 @@ func TestTheTableOfWhoMayRouteSaysOfEachByWhatAndUntilWhen(t *testing.T) {
 		{Role: "caller", Name: "new", Connected: true, Behind: time.Second},
 		{Role: "caller", Name: "left", Version: at(7), SinceLastSeen: 5 * time.Second, ExpectedWithin: 10 * time.Second},
 		{Role: "caller", Name: "gone", Version: at(7), SinceLastSeen: time.Minute},
-		{Role: "caller", Name: "own", Via: "r1", Connected: true, Version: at(7), Current: true, NackReason: "it names no instance"},
+		{Role: "caller", Name: "own", Via: "r1", Connected: true, Version: at(7), Current: true, NackReason: "no instances"},
 		{Role: "caller", Name: "job", Via: "r1", Connected: true, Version: at(7), Current: true},
 	}}
-	const settled = "it acknowledges table 20 or later, served and on its disk, or is retired"
+	const settled = "it applies and persists route table 20 or later, or is retired"
 	want := []routing.Router{
 		{Role: "gateway", Name: "g1", Serving: at(20), Persisted: at(20), View: at(7), Connected: true, State: routing.SyncCurrent, StatusText: "current"},
 		{Role: "gateway", Name: "g2", Serving: at(20), Persisted: at(10), Connected: true, State: routing.SyncCurrent, StatusText: "current", MayRoute: []string{"s-00001"}, StaleUntil: settled},
-		{Role: "gateway", Name: "g3", Serving: at(10), Persisted: at(10), SinceLastSeen: time.Minute, State: routing.SyncDisconnected, StatusText: "behind", MayRoute: []string{"s-00001"}, StaleUntil: settled},
+		{Role: "gateway", Name: "g3", Serving: at(10), Persisted: at(10), SinceLastSeen: time.Minute, State: routing.SyncDisconnected, StatusText: "unreachable", MayRoute: []string{"s-00001"}, StaleUntil: settled},
 		{
 			Role: "gateway", Name: "g4", Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 9}, Persisted: at(20), Connected: true,
-			State: routing.SyncBehind, StatusText: "has not acknowledged the routes yet", MayRoute: []string{"anything"}, StaleUntil: "it serves and keeps a table of this store, or is retired",
+			State: routing.SyncBehind, StatusText: "serves a route table from another store incarnation", MayRoute: []string{"anything"}, RoutesUnknown: true, StaleUntil: "it applies and persists a route table from this store, or is retired",
 		},
 		{Role: "service", Name: "web", View: at(6), Connected: true, State: routing.SyncBehind, StatusText: "behind", StaleUntil: "it acknowledges the newest view, or 10s have passed"},
-		{Role: "service", Name: "late", View: at(5), Connected: true, State: routing.SyncBehind, StatusText: "behind, and nobody waits for it any more"},
-		{Role: "caller", Name: "new", Connected: true, State: routing.SyncBehind, StatusText: "has acknowledged no view yet", StaleUntil: "it acknowledges the newest view, or 14s have passed"},
-		{Role: "caller", Name: "left", View: at(7), SinceLastSeen: 5 * time.Second, State: routing.SyncDisconnected, StatusText: "left", StaleUntil: "it is back, or 10s have passed"},
-		{Role: "caller", Name: "gone", View: at(7), SinceLastSeen: time.Minute, State: routing.SyncDisconnected, StatusText: "left, and nobody waits for it"},
-		{Role: "caller", Name: "own", Via: "r1", View: at(7), Connected: true, State: routing.SyncRejected, StatusText: "picks otherwise: it names no instance"},
+		{Role: "service", Name: "late", View: at(5), Connected: true, State: routing.SyncBehind, StatusText: "behind, no longer awaited"},
+		{Role: "caller", Name: "new", Connected: true, State: routing.SyncBehind, StatusText: "no view acknowledged yet", StaleUntil: "it acknowledges the newest view, or 14s have passed"},
+		{Role: "caller", Name: "left", View: at(7), SinceLastSeen: 5 * time.Second, State: routing.SyncDisconnected, StatusText: "disconnected", StaleUntil: "it reconnects, or 10s have passed"},
+		{Role: "caller", Name: "gone", View: at(7), SinceLastSeen: time.Minute, State: routing.SyncDisconnected, StatusText: "disconnected, no longer awaited"},
+		{Role: "caller", Name: "own", Via: "r1", View: at(7), Connected: true, State: routing.SyncRejected, StatusText: "view not fully applied: no instances"},
 		{Role: "caller", Name: "job", Via: "r1", View: at(7), Connected: true, State: routing.SyncCurrent, StatusText: "current"},
 	}
 	if d := cmp.Diff(want, s.Routers(w, h)); d != "" {
 		t.Error(d)
 	}
-	// Whom the table names is whom the stop of the first revision waits for.
+	// The gateways listed as stale are the ones that block stopping the first revision.
 	reason, reached := s.Reachability(w).Revision("s-00001")
-	if !reached || reason != "gateway g4 holds routes that this store does not know" {
-		t.Errorf("a stop waits for %q", reason)
+	if !reached || reason != "gateway g4 has routes that are not in the store" {
+		t.Errorf("reason = %q, want g4's unknown routes", reason)
 	}
 	w.Gateways = w.Gateways[:3]
 	if reason, reached := s.Reachability(w).Revision("s-00001"); !reached || reason != "gateway g2 may still route to it" {
-		t.Errorf("a stop waits for %q", reason)
+		t.Errorf("reason = %q, want g2's stale routes", reason)
 	}
 	w.Gateways = w.Gateways[:1]
 	if reason, reached := s.Reachability(w).Revision("s-00001"); reached {
-		t.Errorf("a stop waits for %q", reason)
+		t.Errorf("the revision is still reachable: %q", reason)
 	}
 }

@@ -9,22 +9,22 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
-func TestWhatTheSpreadingRuleWouldPlaceElsewhereHasGathered(t *testing.T) {
+func TestSlotsToRebalance_FindsUnevenPlacement(t *testing.T) {
 	for name, c := range map[string]struct {
-		hosts string // of which each is in the zone of its first letter
+		hosts string // the first letter is the zone
 		slots string
 		moves string
 	}{
-		"spread":                        {"a1 b1", "a1 b1 a1", ""},
-		"all on one":                    {"a1 b1", "a1 a1 a1", "a1"},
-		"two on one":                    {"a1 b1", "a1 a1", "a1"},
-		"of four all on one":            {"a1 b1", "a1 a1 a1 a1", "a1 a1"},
-		"one alone":                     {"a1 b1", "a1", ""},
-		"there is one host":             {"a1", "a1 a1", ""},
-		"in one zone":                   {"a1 a2", "a1 a1 a1", "a1"},
-		"zones come before hosts":       {"a1 a2 b1", "a1 a2 b1 b1", ""},
-		"three in the fuller zone":      {"a1 a2 b1", "a1 a1 a2", "a1"},
-		"a third host that has nothing": {"a1 b1 c1", "a1 b1 a1", "a1"},
+		"spread":                   {"a1 b1", "a1 b1 a1", ""},
+		"all on one":               {"a1 b1", "a1 a1 a1", "a1"},
+		"two on one":               {"a1 b1", "a1 a1", "a1"},
+		"four on one":              {"a1 b1", "a1 a1 a1 a1", "a1 a1"},
+		"single slot":              {"a1 b1", "a1", ""},
+		"single host":              {"a1", "a1 a1", ""},
+		"in one zone":              {"a1 a2", "a1 a1 a1", "a1"},
+		"zones come before hosts":  {"a1 a2 b1", "a1 a2 b1 b1", ""},
+		"three in the fuller zone": {"a1 a2 b1", "a1 a1 a2", "a1"},
+		"empty third host":         {"a1 b1 c1", "a1 b1 a1", "a1"},
 	} {
 		w := &World{Hosts: map[string]workload.HostState{}}
 		for _, h := range strings.Fields(c.hosts) {
@@ -39,12 +39,12 @@ func TestWhatTheSpreadingRuleWouldPlaceElsewhereHasGathered(t *testing.T) {
 			from = append(from, s.Host)
 		}
 		if got := strings.Join(from, " "); got != c.moves {
-			t.Errorf("%s: from %q, expected %q", name, got, c.moves)
+			t.Errorf("%s: moved slots from %q, want %q", name, got, c.moves)
 		}
 	}
 }
 
-func TestWhatHasGatheredIsSaidWithWhatToDo(t *testing.T) {
+func TestSpreadWarnings_NameSpareHost(t *testing.T) {
 	w := twoHosts()
 	r := Revision{Name: "hello-00001", Service: "hello"}
 	for i := range 3 {
@@ -54,9 +54,9 @@ func TestWhatHasGatheredIsSaidWithWhatToDo(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 	full := w.Hosts["b"]
-	full.UnschedulableReason = "its disk is full"
+	full.UnschedulableReason = "the disk is full"
 	w.Hosts["b"] = full
 	if got := r.SpreadWarnings(w); got != nil {
-		t.Errorf("where no host has room: %q", got)
+		t.Errorf("warnings = %q, want none without a spare host", got)
 	}
 }

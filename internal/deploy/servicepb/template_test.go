@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/servicepb"
 )
 
-func TestATemplateComesBackAsItWent(t *testing.T) {
+func TestTemplate_RoundTrip(t *testing.T) {
 	for name, tmpl := range map[string]service.Template{
 		"zero": {},
 		"all": {
@@ -22,15 +22,15 @@ func TestATemplateComesBackAsItWent(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := servicepb.Template(over(t, servicepb.TemplateProto(tmpl), new(pb.Template)))
+			got := servicepb.Template(roundTrip(t, servicepb.TemplateProto(tmpl), new(pb.Template)))
 			if diff := cmp.Diff(tmpl, got); diff != "" {
-				t.Errorf("template changed on its way:\n%s", diff)
+				t.Errorf("round trip mismatch (-want +got):\n%s", diff)
 			}
 		})
 	}
 }
 
-func over[M proto.Message](t interface{ Fatalf(string, ...any) }, m, into M) M {
+func roundTrip[M proto.Message](t interface{ Fatalf(string, ...any) }, m, into M) M {
 	b, err := proto.Marshal(m)
 	if err != nil {
 		t.Fatalf("marshal: %v", err)

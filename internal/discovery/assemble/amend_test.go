@@ -15,7 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func TestAnAmendedViewIsTheOneThatWouldHaveBeenAssembled(t *testing.T) {
+func TestAmend_EqualsAssemble(t *testing.T) {
 	amended := 0
 	rapid.Check(t, func(t *rapid.T) {
 		policy := GuardPolicy{Mode: rapid.SampledFrom([]GuardMode{ServeAll, HoldForOperator, Honour}).Draw(t, "mode")}
@@ -33,24 +33,24 @@ func TestAnAmendedViewIsTheOneThatWouldHaveBeenAssembled(t *testing.T) {
 				Ramp: 1000, Settled: true, EverReady: true,
 			}
 		}
-		quick, whole := Assembler{Policy: policy}, Assembler{Policy: policy}
+		incremental, full := Assembler{Policy: policy}, Assembler{Policy: policy}
 		var before *view.Service
 		for range rapid.IntRange(1, 12).Draw(t, "views") {
 			var changed []int32
 			for i := range members {
 				if rapid.IntRange(0, 3).Draw(t, "changes") == 0 {
 					changed = append(changed, int32(i))
-					otherwise(t, &members[i])
+					mutateMember(t, &members[i])
 				}
 			}
-			got, ok := quick.Amend(members, changed)
+			got, ok := incremental.Amend(members, changed)
 			if !ok {
-				got = quick.Assemble(r, members)
+				got = incremental.Assemble(r, members)
 			} else if len(changed) > 0 {
 				amended++
 			}
-			if d := cmp.Diff(whole.Assemble(r, members), got, cmpopts.IgnoreUnexported(Assembly{})); d != "" {
-				t.Fatalf("assembled and amended (%t):\n%s", ok, d)
+			if d := cmp.Diff(full.Assemble(r, members), got, cmpopts.IgnoreUnexported(Assembly{})); d != "" {
+				t.Fatalf("amended = %t (-assembled +got):\n%s", ok, d)
 			}
 			short, long := got.DiffFrom(before), viewdiff.Between(before, &got.View)
 			if !reflect.DeepEqual(short, long) {
@@ -62,12 +62,12 @@ func TestAnAmendedViewIsTheOneThatWouldHaveBeenAssembled(t *testing.T) {
 		}
 	})
 	if amended == 0 {
-		t.Error("nothing was ever amended")
+		t.Error("Amend never succeeded")
 	}
 }
 
-func otherwise(t *rapid.T, m *Member) {
-	switch rapid.IntRange(0, 7).Draw(t, "what") {
+func mutateMember(t *rapid.T, m *Member) {
+	switch rapid.IntRange(0, 7).Draw(t, "mutation") {
 	case 0:
 		m.Terminating = !m.Terminating
 	case 1:
@@ -85,22 +85,22 @@ func otherwise(t *rapid.T, m *Member) {
 	}
 }
 
-func TestAnAmendedViewLeavesThePublishedOneAsItIs(t *testing.T) {
+func TestAmend_DoesNotMutatePublishedView(t *testing.T) {
 	a := Assembler{}
-	members := fleet("r", "a", 4)
+	members := healthyMembers("r", "a", 4)
 	before := a.Assemble(route("r"), members).View
-	kept := viewdiff.DigestOf(&before)
+	digest := viewdiff.DigestOf(&before)
 	members[2].Verdict, members[2].Weight = view.Ineligible, 0
 	after, ok := a.Amend(members, []int32{2})
 	if !ok || after.View.Endpoints[2].InRotation() || after.View.Zones[0].InRotation != 3 {
 		t.Fatalf("amended %t: %+v", ok, after.View)
 	}
-	if viewdiff.DigestOf(&before) != kept {
+	if viewdiff.DigestOf(&before) != digest {
 		t.Error("the published view was changed")
 	}
 }
 
-func TestAChangeThatIsOutOfOrderIsRefused(t *testing.T) {
+func TestApply_RejectsUnsortedChange(t *testing.T) {
 	for name, c := range map[string]viewdiff.Change{
 		"put":   {Put: []view.Endpoint{{ID: "b"}, {ID: "a"}}},
 		"twice": {Put: []view.Endpoint{{ID: "a"}, {ID: "a"}}},

@@ -6,32 +6,32 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-func TestConfidenceCountsTheClassesThatAreNotSilentAndTellsTheAgeOfTheNewestSample(t *testing.T) {
+func TestConfidence_FreshSignalsAndAge(t *testing.T) {
 	c := Default()
 	all := Evidence{Probes: []Probe{{Prober: 1}}, Self: &SelfReport{Ready: true}, Outcomes: []outcome.Outcomes{{OK: 9, Reporters: 1}}}
 	quiet := Evidence{Probes: []Probe{{Prober: 1}}}
 	for _, x := range []struct {
 		name    string
 		profile Profile
-		seen    []Evidence // of the ticks from 100 on
+		seen    []Evidence // one per tick, starting at 100
 		now     int64
 		want    Confidence
 	}{
-		{"nobody looked yet", c.Profile, nil, 100, Confidence{Age: -1}},
-		{"all are heard", c.Profile, []Evidence{all}, 103, Confidence{Fresh: c.Profile, Age: 3}},
-		{"probers alone go on", c.Profile, []Evidence{all, 30: quiet}, 132, Confidence{Fresh: Profile{Probe: true}, Age: 2}},
-		{"all fell silent", c.Profile, []Evidence{all}, 140, Confidence{Age: 40}},
-		{"what the profile does not name counts for nothing", Profile{Outcomes: true}, []Evidence{all, 5: quiet}, 105, Confidence{Fresh: Profile{Outcomes: true}, Age: 5}},
+		{"no evidence", c.Profile, nil, 100, Confidence{Age: -1}},
+		{"all fresh", c.Profile, []Evidence{all}, 103, Confidence{Fresh: c.Profile, Age: 3}},
+		{"only probes fresh", c.Profile, []Evidence{all, 30: quiet}, 132, Confidence{Fresh: Profile{Probe: true}, Age: 2}},
+		{"all stale", c.Profile, []Evidence{all}, 140, Confidence{Age: 40}},
+		{"undeclared signals are ignored", Profile{Outcomes: true}, []Evidence{all, 5: quiet}, 105, Confidence{Fresh: Profile{Outcomes: true}, Age: 5}},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			c := c
 			c.Profile = x.profile
-			terms, s := Prepare(c), &State{RegisteredAt: 100}
+			params, s := Prepare(c), &State{RegisteredAt: 100}
 			for i, e := range x.seen {
-				s.Advance(terms, e, Facts{}, 100+int64(i))
+				s.Advance(params, e, Facts{}, 100+int64(i))
 			}
-			if got := s.Confidence(terms, x.now); got != x.want {
-				t.Errorf("it is %+v, want %+v", got, x.want)
+			if got := s.Confidence(params, x.now); got != x.want {
+				t.Errorf("Confidence = %+v, want %+v", got, x.want)
 			}
 		})
 	}

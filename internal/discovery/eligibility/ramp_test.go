@@ -6,10 +6,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// rampOf folds looks every five seconds and returns the share of its weight
-// that the ramp leaves the instance after each second.
-func rampOf(c Contract, seconds int64, result func(now int64) Result, calls func(now int64) outcome.Outcomes) (shares []Permille, s State) {
-	terms := Prepare(c)
+// simulateRamp probes an instance every 5s and returns its ramp weight after each second.
+func simulateRamp(c Contract, seconds int64, result func(now int64) Result, calls func(now int64) outcome.Outcomes) (weights []Permille, s State) {
+	params := Prepare(c)
 	s.RegisteredAt = 1
 	for now := int64(1); now <= seconds; now++ {
 		e := Evidence{}
@@ -20,78 +19,78 @@ func rampOf(c Contract, seconds int64, result func(now int64) Result, calls func
 		if o := calls(now); o.OK+o.Failed > 0 {
 			e.Outcomes = []outcome.Outcomes{o}
 		}
-		s.Advance(terms, e, Facts{}, now)
-		shares = append(shares, s.RampWeight(terms))
+		s.Advance(params, e, Facts{}, now)
+		weights = append(weights, s.RampWeight(params))
 	}
-	return shares, s
+	return weights, s
 }
 
-func always(int64) Result { return Good }
+func alwaysGood(int64) Result { return Good }
 
-func nobodyCalls(int64) outcome.Outcomes { return outcome.Outcomes{} }
+func noTraffic(int64) outcome.Outcomes { return outcome.Outcomes{} }
 
-func TestANewInstanceRampsInStepsOverItsMinute(t *testing.T) {
-	shares, s := rampOf(Default(), 62, always, nobodyCalls)
+func TestRamp_StepsOverOneMinute(t *testing.T) {
+	weights, s := simulateRamp(Default(), 62, alwaysGood, noTraffic)
 	for at, want := range map[int64]Permille{2: 100, 17: 250, 32: 500, 47: 750, 62: 1000} {
-		if got := shares[at-1]; got != want {
-			t.Errorf("after %d s it has %s of its weight, want %s", at, percent(got), percent(want))
+		if got := weights[at-1]; got != want {
+			t.Errorf("weight after %d s = %s, want %s", at, percent(got), percent(want))
 		}
 	}
 	if !s.RampDone(Prepare(Default())) {
-		t.Error("it is not past its ramp")
+		t.Error("ramp did not finish")
 	}
 }
 
-func TestARecoveredInstanceRampsAnew(t *testing.T) {
-	shares, _ := rampOf(Default(), 240, func(now int64) Result {
+func TestRamp_RestartsAfterRecovery(t *testing.T) {
+	weights, _ := simulateRamp(Default(), 240, func(now int64) Result {
 		if now > 100 && now <= 105 {
 			return Refused
 		}
 		return Good
-	}, nobodyCalls)
+	}, noTraffic)
 	back := int64(0)
 	for now := int64(106); now <= 240; now++ {
-		if shares[now-1] == 100 {
+		if weights[now-1] == 100 {
 			back = now
 		}
 	}
-	if shares[99] != 1000 || back == 0 || shares[239] != 1000 {
-		t.Errorf("before %s, the first step until %d, in the end %s", percent(shares[99]), back, percent(shares[239]))
+	if weights[99] != 1000 || back == 0 || weights[239] != 1000 {
+		t.Errorf("weight was %s, at the first step until tick %d, then %s; want a complete second ramp", percent(weights[99]), back, percent(weights[239]))
 	}
 }
 
-func TestAServiceWithoutARampHasItsWholeWeightAtOnce(t *testing.T) {
+func TestRamp_Disabled(t *testing.T) {
 	c := Default()
 	c.Ramp = 0
-	if shares, _ := rampOf(c, 3, always, nobodyCalls); shares[1] != 1000 {
-		t.Errorf("it has %s of its weight", percent(shares[1]))
+	if weights, _ := simulateRamp(c, 3, alwaysGood, noTraffic); weights[1] != 1000 {
+		t.Errorf("weight = %s, want 100%%", percent(weights[1]))
 	}
 }
 
-func TestOneRequestAMinuteDoesNotStarveARamp(t *testing.T) {
-	for name, o := range map[string]outcome.Outcomes{"that succeeds": {Span: 1, OK: 1, Reporters: 1}, "that fails": {Span: 1, Failed: 1, Reporters: 1, Failing: 1}} {
-		shares, _ := rampOf(Default(), 70, always, func(now int64) outcome.Outcomes {
+func TestRamp_CompletesAtLowTraffic(t *testing.T) {
+	for name, o := range map[string]outcome.Outcomes{"success": {Span: 1, OK: 1, Reporters: 1}, "failure": {Span: 1, Failed: 1, Reporters: 1, Failing: 1}} {
+		weights, _ := simulateRamp(Default(), 70, alwaysGood, func(now int64) outcome.Outcomes {
 			if now%60 == 30 {
 				return o
 			}
 			return outcome.Outcomes{}
 		})
-		if shares[69] != 1000 {
-			t.Errorf("one request a minute %s: it has %s of its weight", name, percent(shares[69]))
+		if weights[69] != 1000 {
+			t.Errorf("one %s per minute: weight = %s, want 100%%", name, percent(weights[69]))
 		}
 	}
 }
 
-func TestMoreStepsSendNobodyBackWhoIsPastTheRamp(t *testing.T) {
-	_, s := rampOf(Default(), 70, always, nobodyCalls)
+func TestRamp_AddedStepsDoNotRestartIt(t *testing.T) {
+	_, s := simulateRamp(Default(), 70, alwaysGood, noTraffic)
 	c := Default()
 	c.Steps = []Permille{10, 20, 30, 40, 50, 60, 70, 80, 90, 1000}
-	if terms := Prepare(c); !s.RampDone(terms) || s.RampWeight(terms) != 1000 {
-		t.Errorf("it has %s of its weight", percent(s.RampWeight(terms)))
+	if params := Prepare(c); !s.RampDone(params) || s.RampWeight(params) != 1000 {
+		t.Errorf("weight = %s, want 100%%", percent(s.RampWeight(params)))
 	}
 }
 
-func TestQuarantineDoublesFromOneMinuteToThirtyAndFallsBackAfterAQuietHour(t *testing.T) {
+func TestQuarantine_BacksOffAndResets(t *testing.T) {
 	s, now := State{}, int64(10_000)
 	for i, want := range []int64{60, 120, 240, 480, 960, 1800, 1800} {
 		s.quarantine(now)
@@ -102,20 +101,20 @@ func TestQuarantineDoublesFromOneMinuteToThirtyAndFallsBackAfterAQuietHour(t *te
 	}
 	now = s.Quarantine.Until + 3600
 	if s.quarantine(now); s.Quarantine.Until-now != 60 {
-		t.Errorf("after a quiet hour it lasts %d s", s.Quarantine.Until-now)
+		t.Errorf("quarantine after a stable hour lasts %d s, want 60", s.Quarantine.Until-now)
 	}
 }
 
-func TestAnUnknownInstanceWhoseLeaseEndedAndWhomNoAuthorityKnowsIsOut(t *testing.T) {
-	terms := Prepare(Default())
-	_, s := rampOf(Default(), 60, always, nobodyCalls)
+func TestAdvance_LeaseExpiryEjectsUnknownInstance(t *testing.T) {
+	params := Prepare(Default())
+	_, s := simulateRamp(Default(), 60, alwaysGood, noTraffic)
 	for now := int64(61); now <= 120; now++ {
-		s.Advance(terms, Evidence{}, Facts{}, now)
+		s.Advance(params, Evidence{}, Facts{}, now)
 	}
 	if s.Verdict != Unknown || s.Rule != NoRecentEvidence {
-		t.Fatalf("silent for a minute it is %s by %s", s.Verdict, s.Rule)
+		t.Fatalf("verdict = %s (%s), want unknown (no-recent-evidence)", s.Verdict, s.Rule)
 	}
-	if ch, _, _ := s.Advance(terms, Evidence{}, Facts{LeaseExpired: true}, 121); ch.To != Ineligible || ch.Rule != LeaseExpired {
-		t.Errorf("its lease ended, and it is %s by %s", ch.To, ch.Rule)
+	if ch, _, _ := s.Advance(params, Evidence{}, Facts{LeaseExpired: true}, 121); ch.To != Ineligible || ch.Rule != LeaseExpired {
+		t.Errorf("verdict = %s (%s), want ineligible (lease-expired)", ch.To, ch.Rule)
 	}
 }

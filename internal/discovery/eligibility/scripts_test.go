@@ -15,11 +15,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-var update = flag.Bool("update", false, "rewrite the scripts' output; commit it only if you understand what changed it")
+var update = flag.Bool("update", false, "rewrite the expected output in testdata")
 
-// TestTheFoldDoesWhatItsScriptsSay runs testdata/*.txt. A line of input is
-// FROM[-TO][/EVERY] WHAT; seconds without a line are ticks without evidence.
-func TestTheFoldDoesWhatItsScriptsSay(t *testing.T) {
+// TestAdvance_Scripts runs testdata/*.txt. Each input line is either "contract
+// KEY=VALUE..." or "FROM[-TO][/EVERY] COMMAND", with times in seconds. Other seconds have no
+// evidence.
+func TestAdvance_Scripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no scripts: %v", err)
@@ -31,12 +32,12 @@ func TestTheFoldDoesWhatItsScriptsSay(t *testing.T) {
 				t.Fatal(err)
 			}
 			if len(a.Files) != 2 {
-				t.Fatalf("a script has the sections input and output; this one has %d", len(a.Files))
+				t.Fatalf("script has %d sections, want input and output", len(a.Files))
 			}
 			s := parseScript(t, string(a.Files[0].Data))
 			got := s.run()
 			if sparse := s.runSparse(); sparse != got {
-				t.Errorf("judged only when due, it decides otherwise:\n%s\nthan judged each second:\n%s", sparse, got)
+				t.Errorf("evaluating only when due gives:\n%s\nevaluating every tick gives:\n%s", sparse, got)
 			}
 			if *update {
 				a.Files[1].Data = []byte(got)
@@ -53,38 +54,38 @@ func TestTheFoldDoesWhatItsScriptsSay(t *testing.T) {
 }
 
 type script struct {
-	contract Contract
-	ticks    map[int64]*Evidence // :: second → what came in it
-	facts    map[int64]Facts     // :: second → what holds from then on
-	explain  map[int64]bool
-	begins   map[int64]bool // :: second → a new leader listens from then on
-	lost     map[int64]bool // :: second → nothing is known of it
-	end      int64
+	contract  Contract
+	ticks     map[int64]*Evidence // this and the other maps are keyed by tick
+	facts     map[int64]Facts     // in effect until the next entry
+	explain   map[int64]bool
+	newLeader map[int64]bool
+	lost      map[int64]bool // ticks that are skipped
+	end       int64
 }
 
 func parseScript(t *testing.T, text string) *script {
-	s := &script{contract: Default(), ticks: map[int64]*Evidence{}, facts: map[int64]Facts{}, explain: map[int64]bool{}, begins: map[int64]bool{}, lost: map[int64]bool{}}
+	s := &script{contract: Default(), ticks: map[int64]*Evidence{}, facts: map[int64]Facts{}, explain: map[int64]bool{}, newLeader: map[int64]bool{}, lost: map[int64]bool{}}
 	for i, line := range strings.Split(text, "\n") {
 		line, _, _ = strings.Cut(line, "#")
-		words := strings.Fields(line)
-		if len(words) == 0 {
+		fields := strings.Fields(line)
+		if len(fields) == 0 {
 			continue
 		}
-		if err := s.line(words); err != nil {
+		if err := s.parseLine(fields); err != nil {
 			t.Fatalf("input line %d: %q: %v", i+1, line, err)
 		}
 	}
 	if err := s.contract.Validate(); err != nil {
-		t.Fatalf("the script's contract: %v", err)
+		t.Fatalf("invalid contract: %v", err)
 	}
 	return s
 }
 
-func (s *script) line(words []string) error {
-	if words[0] == "contract" {
-		return s.terms(words[1:])
+func (s *script) parseLine(fields []string) error {
+	if fields[0] == "contract" {
+		return s.parseContract(fields[1:])
 	}
-	from, to, every, err := span(words[0])
+	from, to, every, err := parseSpan(fields[0])
 	if err != nil {
 		return err
 	}
@@ -95,14 +96,14 @@ func (s *script) line(words []string) error {
 			e = &Evidence{}
 			s.ticks[at] = e
 		}
-		if err := s.what(e, at, words[1:]); err != nil {
+		if err := s.parseCommand(e, at, fields[1:]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func span(word string) (from, to, every int64, err error) {
+func parseSpan(word string) (from, to, every int64, err error) {
 	word, step, _ := strings.Cut(word, "/")
 	first, last, ranged := strings.Cut(word, "-")
 	if from, err = strconv.ParseInt(first, 10, 64); err != nil {
@@ -120,37 +121,37 @@ func span(word string) (from, to, every int64, err error) {
 	return
 }
 
-func (s *script) what(e *Evidence, at int64, words []string) error {
-	switch words[0] {
+func (s *script) parseCommand(e *Evidence, at int64, fields []string) error {
+	switch fields[0] {
 	case "probe":
-		n, err := strconv.ParseUint(words[1], 10, 32)
+		n, err := strconv.ParseUint(fields[1], 10, 32)
 		if err != nil {
 			return err
 		}
-		p := Probe{Prober: uint32(n), Count: 1, Suspect: len(words) > 3 && words[3] == "suspect"}
+		p := Probe{Prober: uint32(n), Count: 1, Suspect: len(fields) > 3 && fields[3] == "suspect"}
 		for r, name := range results {
-			if strings.ReplaceAll(name, " ", "-") == words[2] {
+			if strings.ReplaceAll(name, " ", "-") == fields[2] {
 				p.Result = Result(r)
 			}
 		}
 		e.Probes = append(e.Probes, p)
 	case "self":
-		e.Self = &SelfReport{Ready: words[1] != "unready", Draining: words[1] == "draining"}
-		for _, w := range words[2:] {
+		e.Self = &SelfReport{Ready: fields[1] != "unready", Draining: fields[1] == "draining"}
+		for _, w := range fields[2:] {
 			n, err := strconv.Atoi(w)
 			if err != nil {
 				return err
 			}
 			e.Self.Dependencies = append(e.Self.Dependencies, Permille(n))
 		}
-	case "calls":
-		return calls(e, words[1:])
-	case "charged":
-		return charged(e, words[1:])
+	case "requests":
+		return parseRequests(e, fields[1:])
+	case "caller-fault":
+		return parseCallerFault(e, fields[1:])
 	case "fact":
 		f := Facts{}
-		switch words[1] {
-		case "gone":
+		switch fields[1] {
+		case "exited":
 			f.Exited = true
 		case "lease-expired":
 			f.LeaseExpired = true
@@ -158,29 +159,33 @@ func (s *script) what(e *Evidence, at int64, words []string) error {
 			f.OperatorEjected = true
 		case "none":
 		default:
-			return fmt.Errorf("no fact %q", words[1])
+			return fmt.Errorf("unknown fact %q", fields[1])
 		}
 		s.facts[at] = f
 	case "explain":
 		s.explain[at] = true
 	case "new-leader":
-		s.begins[at] = true
+		s.newLeader[at] = true
 	case "lost":
 		s.lost[at] = true
 	case "end":
 	default:
-		return fmt.Errorf("no %q", words[0])
+		return fmt.Errorf("unknown command %q", fields[0])
 	}
 	return nil
 }
 
-// calls reads ok=N failed=N, unanswered= how many of the failed, of= how many reporters, hurt= and refused= how
-// many of them, sib= the share of failures at siblings, alone without any.
-// The reporters are workloads unless the line has the word gateway.
-func calls(e *Evidence, words []string) error {
+// parseRequests parses the arguments of the requests command:
+//   - ok, failed, unanswered: request counts, where failed includes unanswered
+//   - reporters: the number of reporters, by default 3
+//   - failing, refused: how many reporters saw failures or refused connections
+//   - peer-errors: the error percentage on other instances; no-peers if there are none
+//   - span: the seconds covered
+//   - gateway: the reporters are gateways instead of workloads
+func parseRequests(e *Evidence, fields []string) error {
 	o, role := &outcome.Outcomes{Span: 1}, "service/w"
-	reporters, failing, refused, sib, alone := 3, 0, 0, 0, false
-	for _, w := range words {
+	reporters, failing, refused, peerErrors, noPeers := 3, 0, 0, 0, false
+	for _, w := range fields {
 		k, v, _ := strings.Cut(w, "=")
 		n := 0
 		if v != "" {
@@ -196,22 +201,22 @@ func calls(e *Evidence, words []string) error {
 			o.Failed = uint32(n)
 		case "unanswered":
 			o.Unanswered = uint32(n)
-		case "of":
+		case "reporters":
 			reporters = n
-		case "hurt":
+		case "failing":
 			failing = n
 		case "refused":
 			refused = n
-		case "sib":
-			sib = n
+		case "peer-errors":
+			peerErrors = n
 		case "span":
 			o.Span = uint8(n)
 		case "gateway":
 			role = "gateway/g"
-		case "alone":
-			alone = true
+		case "no-peers":
+			noPeers = true
 		default:
-			return fmt.Errorf("no %q", k)
+			return fmt.Errorf("unknown argument %q", k)
 		}
 	}
 	first := func(n int) (s outcome.Sketch) {
@@ -221,10 +226,10 @@ func calls(e *Evidence, words []string) error {
 		return s
 	}
 	o.Reporters, o.Failing, o.Refused = first(reporters), first(failing), first(refused)
-	if !alone {
+	if !noPeers {
 		o.Compared = o.OK + o.Failed
-		o.Expected = uint64(o.Compared) * uint64(sib) * 10
-		o.PeerResults, o.PeerFailed = 100*o.Compared, uint32(sib)*o.Compared
+		o.Expected = uint64(o.Compared) * uint64(peerErrors) * 10
+		o.PeerResults, o.PeerFailed = 100*o.Compared, uint32(peerErrors)*o.Compared
 	}
 	for i := range failing { // the failures are divided evenly
 		n := (uint64(o.Failed) + uint64(i)) / uint64(failing)
@@ -234,10 +239,10 @@ func calls(e *Evidence, words []string) error {
 	return nil
 }
 
-// charged reads zone=NAME or revision=NAME, failed=N and of=N.
-func charged(e *Evidence, words []string) error {
+// parseCallerFault parses zone=NAME or revision=NAME, failed=N and total=N.
+func parseCallerFault(e *Evidence, fields []string) error {
 	x := CallerFault{}
-	for _, w := range words {
+	for _, w := range fields {
 		k, v, _ := strings.Cut(w, "=")
 		n, err := strconv.Atoi(v)
 		switch k {
@@ -245,10 +250,10 @@ func charged(e *Evidence, words []string) error {
 			x.Caller, x.Revision, err = v, k == "revision", nil
 		case "failed":
 			x.Failed = uint32(n)
-		case "of":
+		case "total":
 			x.Results = uint32(n)
 		default:
-			return fmt.Errorf("no %q", k)
+			return fmt.Errorf("unknown argument %q", k)
 		}
 		if err != nil {
 			return err
@@ -258,8 +263,8 @@ func charged(e *Evidence, words []string) error {
 	return nil
 }
 
-func (s *script) terms(words []string) error {
-	for _, w := range words {
+func (s *script) parseContract(fields []string) error {
+	for _, w := range fields {
 		k, v, _ := strings.Cut(w, "=")
 		n, err := strconv.Atoi(v)
 		if err != nil && k != "dependency" && k != "profile" {
@@ -278,31 +283,31 @@ func (s *script) terms(words []string) error {
 		case "profile":
 			s.contract.Profile = Profile{Probe: strings.Contains(v, "probe"), Self: strings.Contains(v, "self"), Outcomes: strings.Contains(v, "outcomes")}
 		case "dependency":
-			name, authority, _ := strings.Cut(v, ":")
-			d := Dependency{Name: name, Effect: DependencyEffect(authority)}
+			name, effect, _ := strings.Cut(v, ":")
+			d := Dependency{Name: name, Effect: DependencyEffect(effect)}
 			if d.Effect == Unready {
 				d.Shared = &no
 			}
 			s.contract.Dependencies = append(s.contract.Dependencies, d)
 		default:
-			return fmt.Errorf("no term %q", k)
+			return fmt.Errorf("unknown contract setting %q", k)
 		}
 	}
 	return nil
 }
 
-// run folds every second.
-func (s *script) run() string { return s.fold(func(int64, int64) bool { return true }) }
+// run evaluates every tick.
+func (s *script) run() string { return s.evaluate(func(int64, int64) bool { return true }) }
 
-// runSparse folds only what has evidence, new facts, or is due.
+// runSparse evaluates only the ticks that have input or are due.
 func (s *script) runSparse() string {
-	return s.fold(func(now, due int64) bool {
+	return s.evaluate(func(now, due int64) bool {
 		_, fact := s.facts[now]
 		return s.ticks[now] != nil || fact || now >= due || now == 1
 	})
 }
 
-func (s *script) fold(judged func(now, due int64) bool) string {
+func (s *script) evaluate(shouldEvaluate func(now, due int64) bool) string {
 	var b strings.Builder
 	c, state, facts, due := Prepare(s.contract), State{RegisteredAt: 1}, Facts{}, int64(math.MaxInt64)
 	for now := int64(1); now <= s.end; now++ {
@@ -312,10 +317,10 @@ func (s *script) fold(judged func(now, due int64) bool) string {
 		if f, ok := s.facts[now]; ok {
 			facts = f
 		}
-		if s.begins[now] {
+		if s.newLeader[now] {
 			c.LeaderSince = now
 		}
-		if judged(now, due) {
+		if shouldEvaluate(now, due) {
 			e := Evidence{}
 			if s.ticks[now] != nil {
 				e = *s.ticks[now]
@@ -323,17 +328,17 @@ func (s *script) fold(judged func(now, due int64) bool) string {
 			var ch Change
 			var changed bool
 			if ch, changed, due = state.Advance(c, e, facts, now); changed {
-				b.WriteString(state.line(c, ch, now))
+				b.WriteString(state.formatChange(c, ch, now))
 			}
 		}
 		if s.explain[now] {
-			b.WriteString(state.told(c, now))
+			b.WriteString(state.formatExplanation(c, now))
 		}
 	}
 	return b.String()
 }
 
-func (s *State) line(c *Params, ch Change, now int64) string {
+func (s *State) formatChange(c *Params, ch Change, now int64) string {
 	line := fmt.Sprintf("%4d  %-10s %-25s weight %4d", now, s.Verdict, s.Rule, int(s.Weight)*int(s.RampWeight(c))/1000)
 	if ch.Quarantined {
 		line += fmt.Sprintf("  quarantined until %d", s.Quarantine.Until)
@@ -341,11 +346,11 @@ func (s *State) line(c *Params, ch Change, now int64) string {
 	return line + "\n"
 }
 
-func (s *State) told(c *Params, now int64) string {
+func (s *State) formatExplanation(c *Params, now int64) string {
 	a := s.Explain(c, now)
 	line := fmt.Sprintf("      %s: %s\n", a.Verdict, a.Reason)
 	for _, x := range a.Signals {
 		line += "        " + x + "\n"
 	}
-	return line + "        would change it: " + a.Next + "\n"
+	return line + "        next: " + a.Next + "\n"
 }

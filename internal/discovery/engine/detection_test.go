@@ -10,10 +10,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 )
 
-// detected is what the histogram says of a path and a stage of the service s.
-func (r *rig) detected(path, stage string) (count uint64, sum float64) {
+// detectionLatency returns the detection histogram's count and sum for service s.
+func (r *fixture) detectionLatency(path, stage string) (count uint64, sum float64) {
 	r.t.Helper()
-	all, err := r.gathered.Gather()
+	all, err := r.promRegistry.Gather()
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -39,44 +39,44 @@ func label(m *dto.Metric, name string) string {
 	return ""
 }
 
-func TestHowLongDetectionTakesIsMeasuredFromTheFirstBadSampleToTheVerdictAndTheView(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestDetection_MeasuresLatencyPerStage(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(8)
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(2 * time.Second)
-		one, two := r.watcher(l, "p1"), r.watcher(l, "p2")
-		good := func(n int, but map[string]eligibility.Result) {
+		one, two := r.newProber(l, "p1"), r.newProber(l, "p2")
+		good := func(n int, except map[string]eligibility.Result) {
 			for range n {
 				time.Sleep(time.Second)
-				one.says(eligibility.Good, but)
-				two.says(eligibility.Good, but)
+				one.reportAll(eligibility.Good, except)
+				two.reportAll(eligibility.Good, except)
 			}
 		}
 		good(30, nil)
 		time.Sleep(200 * time.Millisecond)
-		one.refused("i1")
+		one.reportRefused("i1")
 		time.Sleep(300 * time.Millisecond)
-		two.refused("i1")
+		two.reportRefused("i1")
 		time.Sleep(urgentWindow)
 		synctest.Wait()
-		if n, sum := r.detected("hard", "verdict"); n != 1 || sum < 0.3 || sum > 0.3+urgentWindow.Seconds() {
-			t.Errorf("hard, to the verdict: %d in %g s", n, sum)
+		if n, sum := r.detectionLatency("hard", "verdict"); n != 1 || sum < 0.3 || sum > 0.3+urgentWindow.Seconds() {
+			t.Errorf("hard verdict: count = %d, sum = %gs, want 1, about 0.3s", n, sum)
 		}
-		if n, sum := r.detected("hard", "published"); n != 1 || sum > 0.06 {
-			t.Errorf("hard, to the view: %d in %g s", n, sum)
+		if n, sum := r.detectionLatency("hard", "published"); n != 1 || sum > 0.06 {
+			t.Errorf("hard publication: count = %d, sum = %gs, want 1, at most 0.06s", n, sum)
 		}
 		good(12, map[string]eligibility.Result{"i1": eligibility.Refused, "i2": eligibility.TimedOut})
 		synctest.Wait()
-		if n, sum := r.detected("soft", "verdict"); n != 1 || sum < 1 || sum > 10 {
-			t.Errorf("soft, to the verdict: %d in %g s", n, sum)
+		if n, sum := r.detectionLatency("soft", "verdict"); n != 1 || sum < 1 || sum > 10 {
+			t.Errorf("soft verdict: count = %d, sum = %gs, want 1, 1s to 10s", n, sum)
 		}
-		if n, _ := r.detected("soft", "published"); n != 1 {
-			t.Errorf("soft, to the view: %d", n)
+		if n, _ := r.detectionLatency("soft", "published"); n != 1 {
+			t.Errorf("soft publication: count = %d, want 1", n)
 		}
-		l.peek(func(t *term) { t.detection.forget("s") })
-		if n, _ := r.detected("hard", "verdict"); n != 0 {
-			t.Error("a service that is no more is measured still")
+		l.inspect(func(t *term) { t.detection.forget("s") })
+		if n, _ := r.detectionLatency("hard", "verdict"); n != 0 {
+			t.Error("deleted service still has metrics")
 		}
 	})
 }

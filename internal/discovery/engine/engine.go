@@ -303,7 +303,7 @@ func explainSkippedRamp(all []InstanceStatus, published *view.Service) {
 		if slices.ContainsFunc(published.Zones, func(m view.ZoneStatus) bool { return m.DegradedConfidence && m.Zone == s.Zone }) {
 			reason = "the fraction guard has tripped in its zone"
 		}
-		s.Explanation.Next = fmt.Sprintf("time: at full weight because %s (slow start would put it %s)", reason, s.Explanation.Ramp)
+		s.Explanation.Next = fmt.Sprintf("ramping up: at full weight because %s (slow start would put it %s)", reason, s.Explanation.Ramp)
 	}
 }
 

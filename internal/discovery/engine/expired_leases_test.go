@@ -21,17 +21,17 @@ func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
 		clientsReach  bool
 		want          int
 	}{
-		"18 closed":               {2, 2, refused, false, 2},
-		"all closed":              {0, 0, refused, false, 0},
-		"expired but open":        {2, 20, nil, false, 20},
-		"some open":               {2, 10, refused, false, 10},
-		"only one open":           {0, 1, refused, false, 1},
-		"renewed but closed":      {20, 0, refused, false, 20},
-		"checks time out":         {2, 2, os.ErrDeadlineExceeded, false, 20},
-		"only control is refused": {2, 2, refused, true, 20},
+		"18 closed":             {2, 2, refused, false, 2},
+		"all closed":            {0, 0, refused, false, 0},
+		"expired but open":      {2, 20, nil, false, 20},
+		"some open":             {2, 10, refused, false, 10},
+		"only one open":         {0, 1, refused, false, 1},
+		"renewed but closed":    {20, 0, refused, false, 20},
+		"checks time out":       {2, 2, os.ErrDeadlineExceeded, false, 20},
+		"clients still connect": {2, 2, refused, true, 20},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inRegion(t, func(r *rig) {
+			withFixture(t, func(r *fixture) {
 				t := r.t
 				r.checkPort = func(_ context.Context, address string) error {
 					if int(netip.MustParseAddrPort(address).Addr().As4()[3]) <= tc.open {
@@ -39,11 +39,11 @@ func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
 					}
 					return tc.checkError
 				}
-				l := r.begin()
+				l := r.startLeader()
 				defer l.stop()
 				time.Sleep(time.Second)
 				ids := l.register(t, 20)
-				l.renewing(t, ids, time.Minute)
+				l.renewFor(t, ids, time.Minute)
 				var successes []outcome.Observation
 				for _, id := range ids {
 					successes = append(successes, outcome.Observation{Instance: id, OK: 5})
@@ -60,7 +60,7 @@ func TestLease_ExpiredAndRefusedIsRemoved(t *testing.T) {
 					if tc.clientsReach {
 						reporter.Submit(round+1, successes)
 					}
-					l.renewing(t, ids[:tc.renewed], 10*time.Second)
+					l.renewFor(t, ids[:tc.renewed], 10*time.Second)
 				}
 			})
 		})

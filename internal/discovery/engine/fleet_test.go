@@ -29,43 +29,40 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// fleet is a region of several zones in virtual time: real probers that look over
-// pipes, a host in each zone, and planes that lead one after the other.
+// fleet extends the fixture with one host per zone and real probers on an in-memory network.
 type fleet struct {
-	*rig
-	net    *network
-	zones  *zones
-	eyes   map[string]*eye // :: prober → it
-	leader *leading
-	log    *logged
+	*fixture
+	net     *network
+	zones   *zonedHosts
+	probers map[string]*runningProber // keyed by name
+	leader  *runningEngine
+	log     *logBuffer
 }
 
-// eye is a prober that runs.
-type eye struct {
+type runningProber struct {
 	*prober.Role
-	end  context.CancelFunc
-	done chan struct{}
+	cancel context.CancelFunc
+	done   chan struct{}
 }
 
-// inFleet runs f in a region in which each zone has so many instances of s and so
-// many probers.
-func inFleet(t *testing.T, zoneNames []string, instances, probers int, f func(*fleet)) {
+// withFleet runs f with the given number of instances and probers in each zone.
+func withFleet(t *testing.T, zoneNames []string, instances, probers int, f func(*fleet)) {
 	t.Helper()
-	inRegion(t, func(r *rig) {
-		fl := &fleet{rig: r, net: newNetwork(), zones: &zones{changed: make(chan struct{})}, eyes: map[string]*eye{}, log: &logged{}}
+	withFixture(t, func(r *fixture) {
+		fl := &fleet{fixture: r, net: newNetwork(), zones: &zonedHosts{changed: make(chan struct{})}, probers: map[string]*runningProber{}, log: &logBuffer{}}
 		for _, z := range zoneNames {
 			fl.zones.run(fl.net, z, instances)
 		}
-		r.hostsAre, r.logger = fl.zones, slog.New(slog.NewTextHandler(fl.log, nil))
-		fl.leader = r.begin()
+		r.hostLister, r.logger = fl.zones, slog.New(slog.NewTextHandler(fl.log, nil))
+		fl.leader = r.startLeader()
 		for _, z := range zoneNames {
 			for i := range probers {
-				fl.look(fmt.Sprintf("p-%s%d", z, i+1), z)
+				fl.startProber(fmt.Sprintf("p-%s%d", z, i+1), z)
 			}
 		}
 		defer func() {
-			for name := range fl.eyes {
-				fl.kill(name)
+			for name := range fl.probers {
+				fl.stopProber(name)
 			}
 			fl.leader.stop()
 		}()
@@ -73,27 +70,26 @@ func inFleet(t *testing.T, zoneNames []string, instances, probers int, f func(*f
 	})
 }
 
-// look starts a prober.
-func (f *fleet) look(name, zone string) {
+func (f *fleet) startProber(name, zone string) {
 	ctx, end := context.WithCancel(f.t.Context())
-	e := &eye{end: end, done: make(chan struct{})}
+	e := &runningProber{cancel: end, done: make(chan struct{})}
 	e.Role = prober.NewRole(prober.RoleConfig{
 		Name: name, Zone: zone, Servers: []string{"control"}, Dial: f.net.dialer(name),
 		Connect: func(ctx context.Context, _ string) (prober.Stream, error) {
 			f.net.mu.Lock()
-			plane, cut := f.leader, f.net.muted[name]
+			current, cut := f.leader, f.net.partitioned[name]
 			f.net.mu.Unlock()
 			if cut {
-				return nil, errors.New("no way to control")
+				return nil, errors.New("control plane unreachable")
 			}
-			s, err := plane.Prober(name, zone)
+			s, err := current.Prober(name, zone)
 			if err != nil {
 				return nil, err
 			}
 			return &pipe{ctx: ctx, s: s, f: f, name: name}, nil
 		},
 	})
-	f.eyes[name] = e
+	f.probers[name] = e
 	go func() {
 		defer close(e.done)
 		if err := e.Run(ctx); err != nil {
@@ -102,55 +98,54 @@ func (f *fleet) look(name, zone string) {
 	}()
 }
 
-// kill ends a prober.
-func (f *fleet) kill(name string) {
-	f.eyes[name].end()
-	<-f.eyes[name].done
-	delete(f.eyes, name)
+func (f *fleet) stopProber(name string) {
+	f.probers[name].cancel()
+	<-f.probers[name].done
+	delete(f.probers, name)
 }
 
-// lead has another plane take the lead.
-func (f *fleet) lead() {
+// failOver starts a new leader and stops the old one.
+func (f *fleet) failOver() {
 	before := f.leader
-	next := f.begin()
+	next := f.startLeader()
 	f.net.mu.Lock()
 	f.leader = next
 	f.net.mu.Unlock()
 	before.stop()
 }
 
-// pipe is the stream of a prober without a socket between.
+// pipe is an in-memory prober stream.
 type pipe struct {
 	grpc.ClientStream
-	ctx  context.Context
-	s    *scheduler.ProberStream
-	f    *fleet
-	name string
-	rest []*pb.ProbeResponse
+	ctx     context.Context
+	s       *scheduler.ProberStream
+	f       *fleet
+	name    string
+	pending []*pb.ProbeResponse
 }
 
-func (p *pipe) silent() bool {
+func (p *pipe) partitioned() bool {
 	p.f.net.mu.Lock()
 	defer p.f.net.mu.Unlock()
-	return p.f.net.muted[p.name]
+	return p.f.net.partitioned[p.name]
 }
 
 func (p *pipe) Send(m *pb.ProbeRequest) error {
-	if p.silent() { // it is lost on its way
+	if p.partitioned() { // drop the message
 		return nil
 	}
 	switch {
 	case m.GetHeartbeat() != nil:
 		p.s.Heartbeat()
 	case m.GetBatch() != nil:
-		var looks []scheduler.ProbeResult
+		var results []scheduler.ProbeResult
 		for _, l := range m.GetBatch().GetSamples() {
-			looks = append(looks, scheduler.ProbeResult{
+			results = append(results, scheduler.ProbeResult{
 				Instance: l.GetInstance(), Result: eligibility.Result(l.GetResult() - 1), Age: time.Duration(l.GetAgeMs()) * time.Millisecond,
 				Bytes: int(l.GetBytes()), Detail: l.GetDetail(),
 			})
 		}
-		if !p.s.Submit(m.GetBatch().GetSequence(), looks) {
+		if !p.s.Submit(m.GetBatch().GetSequence(), results) {
 			return io.EOF
 		}
 	}
@@ -158,12 +153,12 @@ func (p *pipe) Send(m *pb.ProbeRequest) error {
 }
 
 func (p *pipe) Recv() (*pb.ProbeResponse, error) {
-	beat := time.NewTimer(time.Second)
-	defer beat.Stop()
+	heartbeat := time.NewTimer(time.Second)
+	defer heartbeat.Stop()
 	for {
-		if len(p.rest) > 0 && !p.silent() {
-			m := p.rest[0]
-			p.rest = p.rest[1:]
+		if len(p.pending) > 0 && !p.partitioned() {
+			m := p.pending[0]
+			p.pending = p.pending[1:]
 			return m, nil
 		}
 		select {
@@ -171,16 +166,16 @@ func (p *pipe) Recv() (*pb.ProbeResponse, error) {
 			p.s.Close()
 			return nil, p.ctx.Err()
 		case <-p.s.Done():
-			return nil, errors.New("the stream is ended")
-		case <-beat.C:
-			p.rest = append(p.rest, &pb.ProbeResponse{Message: &pb.ProbeResponse_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}})
+			return nil, errors.New("stream closed")
+		case <-heartbeat.C:
+			p.pending = append(p.pending, &pb.ProbeResponse{Message: &pb.ProbeResponse_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}})
 		case <-p.s.Wake():
-			p.take()
+			p.queueUpdate()
 		}
 	}
 }
 
-func (p *pipe) take() {
+func (p *pipe) queueUpdate() {
 	n := p.s.NextUpdate()
 	if n.Assignment {
 		a := &pb.ProbeAssignment{Epoch: wire.EpochProto(n.Epoch), Version: n.Version, Full: n.Full, Dropped: n.Dropped}
@@ -190,75 +185,75 @@ func (p *pipe) take() {
 				Check: &pb.ProbeCheck{Kind: t.Check.Kind, Path: t.Check.Path},
 			})
 		}
-		p.rest = append(p.rest, &pb.ProbeResponse{Message: &pb.ProbeResponse_Assignment{Assignment: a}})
+		p.pending = append(p.pending, &pb.ProbeResponse{Message: &pb.ProbeResponse_Assignment{Assignment: a}})
 	}
 	if len(n.ProbeNow) > 0 {
-		p.rest = append(p.rest, &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: n.ProbeNow}}})
+		p.pending = append(p.pending, &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: n.ProbeNow}}})
 	}
 }
 
-// network is what lies between probers and instances.
+// network simulates the probers' connectivity.
 type network struct {
-	mu    sync.Mutex
-	ports map[string]string // :: address → "open", "closed", "hangs", "fails"
-	ways  map[string]string // :: prober → "refuses" or "hangs": what its way to every port does; "" is open
-	muted map[string]bool   // :: prober → control hears nothing of it, nor it of control
-	dials map[string]int    // :: prober → connections that it tried
+	mu          sync.Mutex
+	ports       map[string]string // by address: "open", "closed", "hangs" or "fails"
+	faults      map[string]string // by prober: "refuses" or "hangs" for all of its dials
+	partitioned map[string]bool   // probers that are cut off from the control plane
+	dials       map[string]int    // dial count by prober
 }
 
 func newNetwork() *network {
-	return &network{ports: map[string]string{}, ways: map[string]string{}, muted: map[string]bool{}, dials: map[string]int{}}
+	return &network{ports: map[string]string{}, faults: map[string]string{}, partitioned: map[string]bool{}, dials: map[string]int{}}
 }
 
-func (n *network) set(address, how string) {
+func (n *network) set(address, state string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.ports[address] = how
+	n.ports[address] = state
 }
 
-func (n *network) way(prober, how string) {
+func (n *network) setFault(prober, state string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.ways[prober] = how
+	n.faults[prober] = state
 }
 
-func (n *network) mute(prober string, yes bool) {
+func (n *network) partition(prober string, enabled bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.muted[prober] = yes
+	n.partitioned[prober] = enabled
 }
 
 func (n *network) dialer(name string) prober.Dial {
 	return func(ctx context.Context, _, address string) (net.Conn, error) {
 		n.mu.Lock()
 		n.dials[name]++
-		port, way := n.ports[address], n.ways[name]
+		port, fault := n.ports[address], n.faults[name]
 		n.mu.Unlock()
 		switch {
-		case way == "hangs":
+		case fault == "hangs":
 			<-ctx.Done()
 			return nil, ctx.Err()
-		case way == "refuses" || port == "closed" || port == "":
+		case fault == "refuses" || port == "closed" || port == "":
 			return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
 		}
-		samePool, there := net.Pipe()
-		go answer(there, port)
-		return samePool, nil
+		client, server := net.Pipe()
+		go serveConn(server, port)
+		return client, nil
 	}
 }
 
-// answer is an instance's side of one connection.
-func answer(c net.Conn, port string) {
+// serveConn serves one probe connection according to the port's state.
+func serveConn(c net.Conn, port string) {
 	defer c.Close()
 	r := bufio.NewReader(c)
 	req, err := http.ReadRequest(r)
 	if err != nil {
-		return // only the port was looked at
+		return // a TCP probe sends no request
 	}
 	code := http.StatusOK
 	switch port {
 	case "hangs":
-		_, _ = r.ReadByte() // until the other side gives up
+		_, _ = r.ReadByte() // block until the prober disconnects
 		return
 	case "fails", "fails " + req.URL.Path:
 		code = http.StatusServiceUnavailable
@@ -266,14 +261,14 @@ func answer(c net.Conn, port string) {
 	_ = (&http.Response{StatusCode: code, ProtoMajor: 1, ProtoMinor: 1, Request: req, Close: true}).Write(c)
 }
 
-// zones are a host in each zone.
-type zones struct {
+// zonedHosts is a host lister with one host per zone.
+type zonedHosts struct {
 	mu      sync.Mutex
 	hosts   []workload.HostState
 	changed chan struct{}
 }
 
-func (z *zones) States() []workload.HostState {
+func (z *zonedHosts) States() []workload.HostState {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	out := slices.Clone(z.hosts)
@@ -283,13 +278,13 @@ func (z *zones) States() []workload.HostState {
 	return out
 }
 
-func (z *zones) Changed() <-chan struct{} {
+func (z *zonedHosts) Changed() <-chan struct{} {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	return z.changed
 }
 
-func (z *zones) edit(f func(hosts []workload.HostState)) {
+func (z *zonedHosts) edit(f func(hosts []workload.HostState)) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	f(z.hosts)
@@ -297,8 +292,8 @@ func (z *zones) edit(f func(hosts []workload.HostState)) {
 	z.changed = make(chan struct{})
 }
 
-// run adds a host to a zone, with so many instances, all of which listen.
-func (z *zones) run(n *network, zone string, instances int) {
+// run adds a host with listening instances to zone.
+func (z *zonedHosts) run(n *network, zone string, instances int) {
 	h := workload.HostState{Host: workload.Host{Name: "h-" + zone, Zone: zone}, Connected: true, Reported: true}
 	for i := range instances {
 		h.Instances = append(h.Instances, instanceOf(zone, i))
@@ -316,25 +311,25 @@ func instanceOf(zone string, i int) workload.Instance {
 	}
 }
 
-// logged is what was logged.
-type logged struct {
+// logBuffer collects log output. It is safe for concurrent use.
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (l *logged) Write(b []byte) (int, error) {
+func (l *logBuffer) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.Write(b)
 }
 
-func (l *logged) has(text string) bool {
+func (l *logBuffer) has(text string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return bytes.Contains(l.text.Bytes(), []byte(text))
 }
 
-// counts of the service's instances by verdict.
+// counts returns the number of instances with each verdict.
 func (f *fleet) counts() map[view.Verdict]int {
 	out := map[view.Verdict]int{}
 	all, _ := f.leader.InstanceStatuses("s")
@@ -344,8 +339,8 @@ func (f *fleet) counts() map[view.Verdict]int {
 	return out
 }
 
-// withdrawn are those that ever were out, by what is recorded.
-func (f *fleet) withdrawn() (out []string) {
+// ejections describes every recorded transition to ineligible.
+func (f *fleet) ejections() (out []string) {
 	for _, x := range f.history() {
 		if x.To == eligibility.Ineligible {
 			out = append(out, fmt.Sprintf("%s by %s at %d: %s", x.Instance, x.Rule, x.Tick, x.Reason))
@@ -354,14 +349,13 @@ func (f *fleet) withdrawn() (out []string) {
 	return out
 }
 
-func (f *fleet) nobodyLeft() {
+func (f *fleet) wantNoEjections() {
 	f.t.Helper()
-	if out := f.withdrawn(); len(out) > 0 {
-		f.t.Errorf("%d were withdrawn, the first: %s", len(out), out[0])
+	if out := f.ejections(); len(out) > 0 {
+		f.t.Errorf("%d ejections, want none; first: %s", len(out), out[0])
 	}
 }
 
-// suspects by name.
 func (f *fleet) suspects() (names []string) {
 	all, _, _ := f.leader.Probers()
 	for _, p := range all {
@@ -372,8 +366,7 @@ func (f *fleet) suspects() (names []string) {
 	return names
 }
 
-// standing of one instance.
-func (f *fleet) standing(id string) InstanceStatus {
+func (f *fleet) status(id string) InstanceStatus {
 	f.t.Helper()
 	all, _ := f.leader.InstanceStatuses("s")
 	for _, s := range all {
@@ -381,6 +374,6 @@ func (f *fleet) standing(id string) InstanceStatus {
 			return s
 		}
 	}
-	f.t.Fatalf("nothing is known of %s", id)
+	f.t.Fatalf("instance %s not found", id)
 	return InstanceStatus{}
 }

@@ -74,14 +74,14 @@ func (gt *guardTracker) states(name string) (out []GuardState) {
 	for _, g := range gt.eval.TrippedGuards(name) {
 		s := GuardState{TrippedGuard: g, Mode: mode}
 		for _, x := range gt.services[name].trips {
-			samePool := x.Group == g.Group && x.Zone == g.Zone
-			if samePool && x.pending {
+			client := x.Group == g.Group && x.Zone == g.Zone
+			if client && x.pending {
 				s.Decision = x.Decision
 			}
-			if samePool {
+			if client {
 				s.Since = x.Since
 			}
-			if x.Group == g.Group && (samePool || s.By == "") && s.Decision != assemble.Undecided && x.Decision == s.Decision {
+			if x.Group == g.Group && (client || s.By == "") && s.Decision != assemble.Undecided && x.Decision == s.Decision {
 				s.By = x.By // the decision may have been inherited from another zone
 			}
 		}

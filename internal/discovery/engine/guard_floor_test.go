@@ -15,7 +15,7 @@ import (
 )
 
 // syncClient sends the service's published view to a client in its wire format.
-func syncClient(t *testing.T, l *leading, name string, client *viewcache.Entry) *viewcache.Entry {
+func syncClient(t *testing.T, l *runningEngine, name string, client *viewcache.Entry) *viewcache.Entry {
 	t.Helper()
 	synctest.Wait()
 	v := l.View(name)
@@ -43,13 +43,13 @@ func TestGuard_ClientsFollowPolicy(t *testing.T) {
 		"hold accepted": {assemble.HoldForOperator, 0.5, assemble.Accepted, 5, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inRegion(t, func(r *rig) {
+			withFixture(t, func(r *fixture) {
 				r.hosts.run(6)
-				l := r.begin()
+				l := r.startLeader()
 				defer l.stop()
 				declared := policy.DefaultPolicy()
 				declared.Guard = policy.Guard{Mode: tc.mode, Fraction: tc.fraction}
-				r.decide(declared)
+				r.setPolicy(declared)
 				time.Sleep(3 * time.Second)
 				client := syncClient(r.t, l, "s", nil)
 				for i := range tc.failed {

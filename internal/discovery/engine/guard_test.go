@@ -17,16 +17,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestDecideGuard_SurvivesFailover(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		p := policy.DefaultPolicy()
 		p.Guard.Mode = assemble.HoldForOperator
-		r.decide(p)
+		r.setPolicy(p)
 		r.hosts.run(4)
-		first := r.begin()
+		first := r.startLeader()
 		time.Sleep(3 * time.Second)
 		if _, err := first.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.NotFound {
-			t.Errorf("a decision where nothing waits: %v", err)
+			t.Errorf("DecideGuard without a trip = %v, want NotFound", err)
 		}
 		r.hosts.set("i1", workload.InstanceStarting)
 		time.Sleep(3 * time.Second)
@@ -34,37 +34,37 @@ func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing
 		r.hosts.set("i3", workload.InstanceStarting)
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		in := func(l *leading) int { return l.View("s").InRotation() }
+		in := func(l *runningEngine) int { return l.View("s").InRotation() }
 		if in(first) != 3 {
-			t.Errorf("%d are served, want the 3 that were before", in(first))
+			t.Errorf("%d in rotation, want 3", in(first))
 		}
-		alarms := first.ServiceAlerts("s")
-		if len(alarms) != 1 || alarms[0].Reason != ReasonGuardTripped || !strings.Contains(alarms[0].Message, "`fairlead health guard accept s`") {
-			t.Errorf("alarms are %+v", alarms)
+		alerts := first.ServiceAlerts("s")
+		if len(alerts) != 1 || alerts[0].Reason != ReasonGuardTripped || !strings.Contains(alerts[0].Message, "`fairlead health guard accept s`") {
+			t.Errorf("alerts = %+v, want GuardTripped with the accept command", alerts)
 		}
 		first.stop()
-		second := r.begin()
+		second := r.startLeader()
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		if in(second) != 3 {
-			t.Errorf("%d are served by another leader", in(second))
+			t.Errorf("%d in rotation after failover, want 3", in(second))
 		}
 		got, err := second.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Accepted, By: "ann"})
 		if err != nil || len(got) != 1 || got[0].Decision != assemble.Accepted || got[0].By != "ann" {
-			t.Fatalf("decided %+v, %v", got, err)
+			t.Fatalf("DecideGuard = %+v, %v, want accepted by ann", got, err)
 		}
 		time.Sleep(urgentWindow)
 		synctest.Wait()
 		if in(second) != 1 {
-			t.Errorf("%d are served after health was accepted", in(second))
+			t.Errorf("%d in rotation after accepting, want 1", in(second))
 		}
 		second.stop()
-		third := r.begin()
+		third := r.startLeader()
 		defer third.stop()
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		if in(third) != 1 || third.Guards("s")[0].By != "ann" {
-			t.Errorf("%d are served by a third leader, guards %+v", in(third), third.Guards("s"))
+			t.Errorf("%d in rotation after the second failover, want 1; guards = %+v", in(third), third.Guards("s"))
 		}
 		for _, id := range []string{"i1", "i2", "i3"} {
 			r.hosts.set(id, workload.InstanceLive)
@@ -73,18 +73,18 @@ func TestAGuardThatHoldsWaitsForAPersonWhoseDecisionOutlivesTheLeader(t *testing
 		synctest.Wait()
 		docs, _, err := r.store.List(context.Background(), store.Query{Kind: KindGuard})
 		if err != nil || len(docs) != 0 || len(third.ServiceAlerts("s")) != 0 || in(third) != 4 {
-			t.Errorf("after the trip: %v %v, alarms %v, %d served", docs, err, third.ServiceAlerts("s"), in(third))
+			t.Errorf("guard did not reset: records = %v, %v; alerts = %v; %d in rotation", docs, err, third.ServiceAlerts("s"), in(third))
 		}
 	})
 }
 
-func TestWhatAPersonDecidedAboutAGuardIsInTheHistory(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestDecideGuard_IsRecordedInHistory(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		p := policy.DefaultPolicy()
 		p.Guard.Mode = assemble.HoldForOperator
-		r.decide(p)
+		r.setPolicy(p)
 		r.hosts.run(3)
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		r.hosts.set("i1", workload.InstanceStarting)
@@ -95,23 +95,23 @@ func TestWhatAPersonDecidedAboutAGuardIsInTheHistory(t *testing.T) {
 		}
 		docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindPolicyChange})
 		if err != nil || len(docs) != 1 {
-			t.Fatalf("%d changes, %v", len(docs), err)
+			t.Fatalf("got %d policy changes, %v, want 1", len(docs), err)
 		}
 		var c history.PolicyChange
 		if err := json.Unmarshal(docs[0].Body, &c); err != nil || c.Kind != "guard" || c.By != "ann" || !slices.Equal(c.Changes, []history.FieldChange{{Field: "s-00001/z", New: "declined"}}) {
-			t.Errorf("the change is %+v, %v", c, err)
+			t.Errorf("policy change = %+v, %v, want declined by ann", c, err)
 		}
 	})
 }
 
-func TestADecisionAboutAGuardThatHoldsNothingIsRefused(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestDecideGuard_RequiresHoldMode(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(3)
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "mode serve-all") {
-			t.Errorf("got %v", err)
+			t.Errorf("DecideGuard = %v, want an Invalid error that names the mode", err)
 		}
 	})
 }

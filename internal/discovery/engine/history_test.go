@@ -20,8 +20,8 @@ import (
 
 func always([]history.Record) bool { return true }
 
-// replaced has i2 replaced n times: each comes and goes.
-func (r *rig) replaced(n int) {
+// replaceInstance replaces the second instance n times.
+func (r *fixture) replaceInstance(n int) {
 	for range n {
 		r.replacements++
 		r.hosts.edit(func() { r.hosts.all[1].ID = fmt.Sprint("j", r.replacements) })
@@ -30,8 +30,8 @@ func (r *rig) replaced(n int) {
 	synctest.Wait()
 }
 
-// whole is the history in the store and in the archive, each record once.
-func (r *rig) whole() []history.Record {
+// fullHistory returns the stored and archived transitions without duplicates.
+func (r *fixture) fullHistory() []history.Record {
 	r.t.Helper()
 	all, err := history.NewArchive(r.bucket).Transitions(context.Background(), "s", r.history(), always)
 	if err != nil {
@@ -40,32 +40,32 @@ func (r *rig) whole() []history.Record {
 	return all
 }
 
-func TestHistoryIsBoundedAndErasedFromTheStoreOnlyAfterItIsSealed(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestHistory_TrimmedOnlyAfterArchiving(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(2)
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(2 * time.Second)
-		r.bucket.breaks(true)
-		r.replaced(history.MaxStoredTransitions/2 + 30)
+		r.bucket.setBroken(true)
+		r.replaceInstance(history.MaxStoredTransitions/2 + 30)
 		retained := len(r.history())
 		if retained < history.MaxStoredTransitions+history.SlackTransitions {
-			t.Fatalf("%d transitions are in the store while the bucket is out of reach", retained)
+			t.Fatalf("history was trimmed to %d transitions while the bucket was unavailable", retained)
 		}
 		if got := l.currentTerm().records.Stored(); got != retained {
-			t.Errorf("%d are said to be in the store, %d are", got, retained)
+			t.Errorf("Stored = %d, want %d", got, retained)
 		}
-		r.bucket.breaks(false)
-		r.replaced(10)
+		r.bucket.setBroken(false)
+		r.replaceInstance(10)
 		h := r.history()
 		if len(h) > history.MaxStoredTransitions+history.SlackTransitions || len(h) < history.MaxStoredTransitions {
-			t.Errorf("%d transitions are in the store after they could be sealed", len(h))
+			t.Errorf("%d stored transitions after archiving, want about MaxStoredTransitions", len(h))
 		}
 		if h[0].Instance != "i1" {
-			t.Errorf("the only record of i1 is gone; the oldest is of %s", h[0].Instance)
+			t.Errorf("oldest record is for %s, want i1", h[0].Instance)
 		}
-		if n := len(r.whole()); n < retained+20 {
-			t.Errorf("%d transitions are left of %d and 20 more", n, retained)
+		if n := len(r.fullHistory()); n < retained+20 {
+			t.Errorf("%d transitions in total, want at least %d + 20", n, retained)
 		}
 		parts, err := r.bucket.List(context.Background(), history.ArchivePrefix)
 		if err != nil || len(parts) == 0 {
@@ -79,54 +79,54 @@ func TestHistoryIsBoundedAndErasedFromTheStoreOnlyAfterItIsSealed(t *testing.T) 
 	})
 }
 
-func TestHistoryThatWasSealedAndNotYetErasedIsReadOnce(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestHistory_DeduplicatesStoreAndArchive(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(2)
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(2 * time.Second)
-		r.replaced(5)
+		r.replaceInstance(5)
 		all := r.history()
 		var docs []history.ArchivedDocument
 		for _, x := range all {
 			docs = append(docs, history.ArchivedDocument{Kind: history.KindTransition, Name: x.Key().Name, At: x.At, Body: encode(x)})
 		}
-		for range 2 { // and so is a part that was sealed again
+		for range 2 { // archiving must be idempotent
 			if err := history.NewArchive(r.bucket).Write(context.Background(), "s", docs, time.Now()); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if d := cmp.Diff(all, r.whole()); d != "" {
+		if d := cmp.Diff(all, r.fullHistory()); d != "" {
 			t.Error(d)
 		}
 		if parts, _ := r.bucket.List(context.Background(), history.ArchivePrefix); len(parts) != 1 {
-			t.Errorf("the same records are in %d parts", len(parts))
+			t.Errorf("archive has %d parts, want 1", len(parts))
 		}
 	})
 }
 
-func TestTheHistoryOfAServiceOutlivesIt(t *testing.T) {
-	inRegion(t, func(r *rig) {
-		r.declare(DefaultContract())
+func TestHistory_OutlivesService(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.setContract(DefaultContract())
 		r.hosts.run(2)
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
-		r.putPolicy(history.PolicyChange{Service: "s", At: time.Now(), Kind: "contract"})
+		r.putPolicyChange(history.PolicyChange{Service: "s", At: time.Now(), Kind: "contract"})
 		time.Sleep(3 * time.Second)
 		r.hosts.edit(func() { r.hosts.all = nil })
 		time.Sleep(15 * time.Second)
 		synctest.Wait()
 		before := r.history()
-		l.lead.mu.Lock()
-		l.lead.deleted = true
-		l.lead.mu.Unlock()
+		l.fake.mu.Lock()
+		l.fake.deleted = true
+		l.fake.mu.Unlock()
 		time.Sleep(3 * history.CollectEvery * history.ArchiveInterval)
 		synctest.Wait()
 		if n := len(r.history()); n != 0 {
 			t.Errorf("%d transitions are left in the store", n)
 		}
-		if d := cmp.Diff(before, r.whole()); d != "" || len(before) == 0 {
-			t.Errorf("the sealed history differs:\n%s", d)
+		if d := cmp.Diff(before, r.fullHistory()); d != "" || len(before) == 0 {
+			t.Errorf("archived history (-want +got):\n%s", d)
 		}
 		policies := 0
 		err := history.NewArchive(r.bucket).Read(context.Background(), "s", func(docs []history.ArchivedDocument) bool {
@@ -138,12 +138,12 @@ func TestTheHistoryOfAServiceOutlivesIt(t *testing.T) {
 			return true
 		})
 		if err != nil || policies != 1 {
-			t.Errorf("%d changes of policy are sealed: %v", policies, err)
+			t.Errorf("got %d archived policy changes, %v, want 1", policies, err)
 		}
 	})
 }
 
-func (r *rig) putPolicy(p history.PolicyChange) {
+func (r *fixture) putPolicyChange(p history.PolicyChange) {
 	r.t.Helper()
 	body, err := json.Marshal(p)
 	if err != nil {
@@ -155,7 +155,7 @@ func (r *rig) putPolicy(p history.PolicyChange) {
 	}
 }
 
-func (r *rig) rows() (rows []registry.Instance, versions map[string]uint64) {
+func (r *fixture) storedInstances() (rows []registry.Instance, versions map[string]uint64) {
 	r.t.Helper()
 	docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindInstance})
 	if err != nil {
@@ -172,16 +172,16 @@ func (r *rig) rows() (rows []registry.Instance, versions map[string]uint64) {
 	return rows, versions
 }
 
-func TestRowsAreWrittenWhenTheyChangeAndWithTheTransitionsOfTheSecond(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestInstances_StoredOnChangeWithTransitions(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(2)
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
-		rows, versions := r.rows()
+		rows, versions := r.storedInstances()
 		if len(rows) != 2 || !rows[0].EverReady || rows[0].Handle == rows[1].Handle {
-			t.Fatalf("the rows are %+v", rows)
+			t.Fatalf("instances = %+v, want two with distinct handles and EverReady set", rows)
 		}
 		docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindTransition})
 		if err != nil {
@@ -193,51 +193,51 @@ func TestRowsAreWrittenWhenTheyChangeAndWithTheTransitionsOfTheSecond(t *testing
 				t.Fatal(err)
 			}
 			if d.Version != versions[x.Instance] {
-				t.Errorf("the row of %s is of commit %d, its first transition of %d", x.Instance, versions[x.Instance], d.Version)
+				t.Errorf("%s was stored in commit %d but its first transition in %d", x.Instance, versions[x.Instance], d.Version)
 			}
 		}
-		for i := range 10 { // a ready path that comes and goes is no change of a row, nor is another listing
+		for i := range 10 { // readiness changes must not rewrite the instance record
 			r.hosts.set("i1", []workload.InstanceState{workload.InstanceStarting, workload.InstanceLive}[i%2])
 			time.Sleep(2 * time.Second)
 		}
 		synctest.Wait()
-		if _, now := r.rows(); cmp.Diff(versions, now) != "" {
-			t.Errorf("rows were written though nothing changed: %v, %v", versions, now)
+		if _, now := r.storedInstances(); cmp.Diff(versions, now) != "" {
+			t.Errorf("unchanged instances were rewritten: versions %v became %v", versions, now)
 		}
 		r.hosts.edit(func() { r.hosts.all = r.hosts.all[:1] })
 		time.Sleep(15 * time.Second)
 		synctest.Wait()
-		if rows, _ := r.rows(); len(rows) != 1 {
-			t.Errorf("the row of one that is gone is left: %+v", rows)
+		if rows, _ := r.storedInstances(); len(rows) != 1 {
+			t.Errorf("removed instance is still stored: %+v", rows)
 		}
 	})
 }
 
-func TestATerminatingInstanceIsNotInTheFirstViewOfATerm(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestFailover_FirstViewOmitsTerminatingInstance(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		c := DefaultContract()
-		c.Profile = eligibility.Profile{Outcomes: true} // what it says of itself is not read: no verdict tells
-		r.declare(c)
+		c.Profile = eligibility.Profile{Outcomes: true} // without self-reports, the verdict does not show draining
+		r.setContract(c)
 		r.hosts.run(2)
-		first := r.begin()
+		first := r.startLeader()
 		time.Sleep(3 * time.Second)
 		r.hosts.set("i2", workload.InstanceDraining)
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		first.stop()
-		r.hosts.edit(func() { r.hosts.away = true })
-		second := r.begin()
+		r.hosts.edit(func() { r.hosts.neverSeen = true })
+		second := r.startLeader()
 		defer second.stop()
 		time.Sleep(confirmTimeout)
 		synctest.Wait()
 		v := second.View("s")
 		if v == nil || len(v.Endpoints) != 1 || v.Endpoints[0].ID != "i1" {
-			t.Errorf("the first view of the term is %+v", v)
+			t.Errorf("first view = %+v, want only i1", v)
 		}
 	})
 }
 
-func (r *rig) eraseAll(kinds ...string) {
+func (r *fixture) deleteAll(kinds ...string) {
 	r.t.Helper()
 	for _, kind := range kinds {
 		docs, _, err := r.store.List(context.Background(), store.Query{Kind: kind})
@@ -252,68 +252,68 @@ func (r *rig) eraseAll(kinds ...string) {
 	}
 }
 
-func TestAHandleIsNeverUsedAgainThoughAllTracesOfItAreGone(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestHandles_NotReusedAfterDataLoss(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(3)
-		first := r.begin()
+		first := r.startLeader()
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		var top uint32
-		first.peek(func(x *term) { top = x.reg.Next() })
+		first.inspect(func(x *term) { top = x.reg.Next() })
 		first.stop()
-		r.eraseAll(history.KindTransition, history.KindInstance)
+		r.deleteAll(history.KindTransition, history.KindInstance)
 		r.bucket.mu.Lock()
-		clear(r.bucket.held)
+		clear(r.bucket.objects)
 		r.bucket.mu.Unlock()
-		second := r.begin()
+		second := r.startLeader()
 		defer second.stop()
 		r.hosts.edit(func() { r.hosts.all[2].ID = "new" })
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		second.peek(func(x *term) {
+		second.inspect(func(x *term) {
 			for _, row := range x.reg.ByService("s") {
 				if row.Handle < top {
-					t.Errorf("%s has handle %d, which was given away before", row.ID, row.Handle)
+					t.Errorf("%s reuses handle %d", row.ID, row.Handle)
 				}
 			}
 		})
 	})
 }
 
-func TestABucketThatHangsWhileAServiceIsBuriedDelaysNoVerdict(t *testing.T) {
-	inRegion(t, func(r *rig) {
-		r.declare(DefaultContract())
+func TestTick_NotDelayedByHungArchival(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.setContract(DefaultContract())
 		r.hosts.run(2)
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		r.hosts.edit(func() { r.hosts.all = nil })
 		time.Sleep(15 * time.Second)
-		l.lead.mu.Lock()
-		l.lead.deleted = true
-		l.lead.mu.Unlock()
+		l.fake.mu.Lock()
+		l.fake.deleted = true
+		l.fake.mu.Unlock()
 		r.bucket.hangs.Store(true)
 		sealed := func() (n uint64) {
 			synctest.Wait()
-			l.peek(func(x *term) { n = x.sealed })
+			l.inspect(func(x *term) { n = x.sealed })
 			return n
 		}
 		before := sealed()
 		time.Sleep(3 * history.CollectEvery * history.ArchiveInterval)
 		if n := sealed() - before; n != 3*history.CollectEvery*uint64(history.ArchiveInterval/time.Second) {
-			t.Errorf("%d seconds were taken in, of %s", n, 3*history.CollectEvery*history.ArchiveInterval)
+			t.Errorf("%d ticks in %s, want one per second", n, 3*history.CollectEvery*history.ArchiveInterval)
 		}
 	})
 }
 
-func TestHandlesAreReservedBeforeTheyAreUsed(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestHandles_ReservedAhead(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(1)
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(time.Second)
 		synctest.Wait()
-		l.peek(func(x *term) { // as many as that came and went
+		l.inspect(func(x *term) { // simulate heavy churn
 			x.reg.Put(registry.Instance{ID: "far", Service: "s", Handle: handleBlock/2 + 100, Source: registry.Host})
 			x.reg.Remove("far")
 		})
@@ -327,9 +327,9 @@ func TestHandlesAreReservedBeforeTheyAreUsed(t *testing.T) {
 		if err := json.Unmarshal(d.Body, &h); err != nil {
 			t.Fatal(err)
 		}
-		l.peek(func(x *term) {
+		l.inspect(func(x *term) {
 			if next := x.reg.Next(); h.Next < next+handleBlock/2 {
-				t.Errorf("the next handle is %d, and they are reserved up to %d", next, h.Next)
+				t.Errorf("next handle is %d, but the reservation ends at %d", next, h.Next)
 			}
 		})
 	})

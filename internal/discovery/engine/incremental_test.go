@@ -24,7 +24,7 @@ import (
 func TestTick_IncrementalStateEqualsRebuild(t *testing.T) {
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			inRegion(t, func(r *rig) {
+			withFixture(t, func(r *fixture) {
 				c := newChurn(r, 4, 6)
 				defer func() { c.leader.stop() }()
 				random := rand.New(rand.NewPCG(seed, 0))
@@ -36,7 +36,7 @@ func TestTick_IncrementalStateEqualsRebuild(t *testing.T) {
 						contract := DefaultContract()
 						contract.ProbeInterval = 3
 						contract.Dependencies = []eligibility.Dependency{{Name: "db"}}
-						r.declare(contract)
+						r.setContract(contract)
 					}
 					c.change(random)
 					c.run(1)
@@ -48,7 +48,7 @@ func TestTick_IncrementalStateEqualsRebuild(t *testing.T) {
 				c.checkHostCache()
 				got := c.rows()
 				c.leader.stop()
-				c.leader = r.begin()
+				c.leader = r.startLeader()
 				c.run(inventory.LingerTicks + 2)
 				if d := cmp.Diff(c.rows(), got); d != "" {
 					r.t.Errorf("registry (-rebuilt +incremental):\n%s", d)
@@ -59,7 +59,7 @@ func TestTick_IncrementalStateEqualsRebuild(t *testing.T) {
 }
 
 func TestAssignment_EqualsRebuildAcrossProberCapacity(t *testing.T) {
-	inRegion(t, func(r *rig) {
+	withFixture(t, func(r *fixture) {
 		c := newChurn(r, 1, scheduler.MaxTargets-1)
 		defer c.leader.stop()
 		c.connect("p")
@@ -78,16 +78,16 @@ func TestAssignment_EqualsRebuildAcrossProberCapacity(t *testing.T) {
 // churn changes a fleet and compares the leader's incremental state with a recomputation.
 type churn struct {
 	t       *testing.T
-	leader  *leading
-	hosts   *zones
+	leader  *runningEngine
+	hosts   *zonedHosts
 	probers map[*scheduler.ProberStream]map[uint32]scheduler.ProbeTarget // the targets that each has received
 	names   map[*scheduler.ProberStream]string
 	created int
 }
 
-func newChurn(r *rig, hosts, instances int) *churn {
+func newChurn(r *fixture, hosts, instances int) *churn {
 	c := &churn{
-		t: r.t, names: map[*scheduler.ProberStream]string{}, hosts: &zones{changed: make(chan struct{})},
+		t: r.t, names: map[*scheduler.ProberStream]string{}, hosts: &zonedHosts{changed: make(chan struct{})},
 		probers: map[*scheduler.ProberStream]map[uint32]scheduler.ProbeTarget{},
 	}
 	for i := range hosts {
@@ -96,8 +96,8 @@ func newChurn(r *rig, hosts, instances int) *churn {
 		c.add(&h, instances)
 		c.hosts.hosts = append(c.hosts.hosts, h)
 	}
-	r.hostsAre = c.hosts
-	c.leader = r.begin()
+	r.hostLister = c.hosts
+	c.leader = r.startLeader()
 	time.Sleep(time.Second / 2)
 	return c
 }
@@ -159,11 +159,11 @@ func (c *churn) run(ticks int) {
 			default:
 				continue
 			}
-			news := s.NextUpdate()
-			for _, x := range news.Targets {
+			update := s.NextUpdate()
+			for _, x := range update.Targets {
 				received[x.Handle] = x
 			}
-			for _, handle := range news.Dropped {
+			for _, handle := range update.Dropped {
 				delete(received, handle)
 			}
 		}
@@ -171,12 +171,12 @@ func (c *churn) run(ticks int) {
 }
 
 func (c *churn) rows() (rows []registry.Instance) {
-	c.leader.peek(func(t *term) { rows = t.reg.ByService("s") })
+	c.leader.inspect(func(t *term) { rows = t.reg.ByService("s") })
 	return slices.DeleteFunc(rows, func(x registry.Instance) bool { return x.Gone })
 }
 
 func (c *churn) checkHostCache() {
-	c.leader.peek(func(t *term) {
+	c.leader.inspect(func(t *term) {
 		if err := t.inventory.Verify(); err != nil {
 			c.t.Fatal(err)
 		}
@@ -184,18 +184,18 @@ func (c *churn) checkHostCache() {
 }
 
 func (c *churn) checkAssignment() {
-	var lookers []scheduler.Node
-	var spots []scheduler.Node
+	var probers []scheduler.Node
+	var targets []scheduler.Node
 	rows := slices.DeleteFunc(c.rows(), func(x registry.Instance) bool { return x.Terminating })
 	for _, x := range rows {
-		spots = append(spots, scheduler.Node{ID: x.ID, Zone: x.Zone})
+		targets = append(targets, scheduler.Node{ID: x.ID, Zone: x.Zone})
 	}
-	c.leader.peek(func(t *term) {
+	c.leader.inspect(func(t *term) {
 		for s := range c.probers {
-			lookers = append(lookers, scheduler.Node{ID: c.names[s], Zone: "z0"})
+			probers = append(probers, scheduler.Node{ID: c.names[s], Zone: "z0"})
 		}
-		picks := scheduler.Assign(lookers, spots, scheduler.MaxTargets)
-		if _, n := t.probes.Probers(); n != len(spots)-len(picks) || t.probes.Probed() != len(picks) {
+		picks := scheduler.Assign(probers, targets, scheduler.MaxTargets)
+		if _, n := t.probes.Probers(); n != len(targets)-len(picks) || t.probes.Probed() != len(picks) {
 			c.t.Fatalf("assigned %d with %d left over, want %v", t.probes.Probed(), n, picks)
 		}
 		for s, received := range c.probers {

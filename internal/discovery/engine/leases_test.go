@@ -24,8 +24,8 @@ import (
 
 const ann = "spiffe://fairlead/operator/ann"
 
-// register enters n instances of service m by leases.
-func (l *leading) register(t *testing.T, n int) (ids []string) {
+// register registers n leased instances of service m.
+func (l *runningEngine) register(t *testing.T, n int) (ids []string) {
 	t.Helper()
 	for i := range n {
 		id, err := l.Register(context.Background(), lease.Registration{Service: "m", Address: fmt.Sprintf("10.0.0.%d:80", i+1), Zone: "z", Registrant: ann})
@@ -37,8 +37,8 @@ func (l *leading) register(t *testing.T, n int) (ids []string) {
 	return ids
 }
 
-// renewing renews leases each ten seconds for so long.
-func (l *leading) renewing(t *testing.T, ids []string, d time.Duration) {
+// renewFor renews the leases every 10s for d.
+func (l *runningEngine) renewFor(t *testing.T, ids []string, d time.Duration) {
 	t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Second) {
 		for _, id := range ids {
@@ -50,8 +50,8 @@ func (l *leading) renewing(t *testing.T, ids []string, d time.Duration) {
 	synctest.Wait()
 }
 
-// of shows a service's instances in the order of their registration.
-func (l *leading) of(name string) string {
+// verdictsOf formats a service's verdicts in registration order.
+func (l *runningEngine) verdictsOf(name string) string {
 	all, _ := l.InstanceStatuses(name)
 	var out []string
 	for _, s := range all {
@@ -60,143 +60,143 @@ func (l *leading) of(name string) string {
 	return strings.Join(out, ", ")
 }
 
-func TestALeasedInstanceServesWhileItIsRenewedAndIsOutAndThenGoneWhenNot(t *testing.T) {
-	inRegion(t, func(r *rig) {
-		l := r.begin()
+func TestLease_Lifecycle(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(time.Second)
 		ids := l.register(t, 3)
-		if rows, _ := r.rows(); len(rows) != 3 || rows[0].Scope != ann { // acknowledged means on disk
-			t.Fatalf("the rows are %+v", rows)
+		if rows, _ := r.storedInstances(); len(rows) != 3 || rows[0].Scope != ann { // Register returns only after the write
+			t.Fatalf("stored instances = %+v, want 3 registered by ann", rows)
 		}
-		l.renewing(t, ids, 2*time.Minute)
-		if got := l.of("m"); got != "eligible serving, eligible serving, eligible serving" {
-			t.Fatalf("they are %s", got)
+		l.renewFor(t, ids, 2*time.Minute)
+		if got := l.verdictsOf("m"); got != "eligible serving, eligible serving, eligible serving" {
+			t.Fatalf("unexpected verdicts: %s", got)
 		}
 		if v := l.View("m"); len(v.Endpoints) != 3 || v.Endpoints[0].Address != "10.0.0.1:80" {
-			t.Errorf("the view is %+v", v)
+			t.Errorf("view = %+v, want the 3 registered endpoints", v)
 		}
-		l.renewing(t, ids[:2], 40*time.Second)
-		if got := l.of("m"); got != "eligible serving, eligible serving, ineligible lease-expired" {
-			t.Errorf("40 s after its last renewal: %s", got)
+		l.renewFor(t, ids[:2], 40*time.Second)
+		if got := l.verdictsOf("m"); got != "eligible serving, eligible serving, ineligible lease-expired" {
+			t.Errorf("verdicts 40s after the last renewal: %s", got)
 		}
 		if v := l.View("m"); v.Endpoints[1].Weight == 0 || v.Endpoints[2].Weight != 0 {
-			t.Errorf("the view is %+v", v)
+			t.Errorf("view = %+v, want only the third endpoint ejected", v)
 		}
-		if err := l.Renew(ann, ids[2], workload.SelfReport{}); err != nil { // late, and not too late
+		if err := l.Renew(ann, ids[2], workload.SelfReport{}); err != nil { // within the grace period
 			t.Fatal(err)
 		}
-		l.renewing(t, ids, 20*time.Second)
-		if got := l.of("m"); got != "eligible serving, eligible serving, eligible serving" {
-			t.Errorf("renewed again: %s", got)
+		l.renewFor(t, ids, 20*time.Second)
+		if got := l.verdictsOf("m"); got != "eligible serving, eligible serving, eligible serving" {
+			t.Errorf("unexpected verdicts: %s", got)
 		}
-		l.renewing(t, ids[:2], (lease.TTLTicks+lease.GraceTicks+20)*time.Second)
-		if got := l.of("m"); got != "eligible serving, eligible serving" {
-			t.Errorf("long after: %s", got)
+		l.renewFor(t, ids[:2], (lease.TTLTicks+lease.GraceTicks+20)*time.Second)
+		if got := l.verdictsOf("m"); got != "eligible serving, eligible serving" {
+			t.Errorf("verdicts after the grace period: %s", got)
 		}
 		if err := l.Renew(ann, ids[2], workload.SelfReport{}); errcode.CodeOf(err) != errcode.NotFound {
-			t.Errorf("a renewal of one that is gone: %v", err)
+			t.Errorf("Renew after removal = %v, want NotFound", err)
 		}
 	})
 }
 
-func TestAfterAnInterruptionOfOursEachLeaseHasItsFullTermAnew(t *testing.T) {
-	inRegion(t, func(r *rig) {
-		first := r.begin()
+func TestLease_FailoverResetsTTL(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		first := r.startLeader()
 		time.Sleep(time.Second)
 		ids := first.register(t, 3)
-		first.renewing(t, ids, 40*time.Second)
+		first.renewFor(t, ids, 40*time.Second)
 		time.Sleep(19 * time.Second)
 		first.stop()
-		time.Sleep(10 * time.Minute) // nobody could renew
-		second := r.begin()
+		time.Sleep(10 * time.Minute) // no leader, so no renewals
+		second := r.startLeader()
 		defer second.stop()
 		time.Sleep((lease.TTLTicks - 1) * time.Second)
 		synctest.Wait()
-		if got := second.of("m"); strings.Contains(got, "ineligible") || got == "" {
-			t.Errorf("within their term: %s", got)
+		if got := second.verdictsOf("m"); strings.Contains(got, "ineligible") || got == "" {
+			t.Errorf("verdicts within the TTL: %s", got)
 		}
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
-		if got := second.of("m"); got != "ineligible lease-expired, ineligible lease-expired, ineligible lease-expired" {
-			t.Errorf("after it: %s", got)
+		if got := second.verdictsOf("m"); got != "ineligible lease-expired, ineligible lease-expired, ineligible lease-expired" {
+			t.Errorf("verdicts after the TTL: %s", got)
 		}
 	})
 }
 
-func TestManyLeasesThatEndTogetherAreHealthAndEmptyNothing(t *testing.T) {
-	inRegion(t, func(r *rig) {
-		l := r.begin()
+func TestLease_MassExpiryTripsGuard(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(time.Second)
 		ids := l.register(t, 10)
-		l.renewing(t, ids, time.Minute)
-		l.renewing(t, ids[:1], (lease.TTLTicks+lease.GraceTicks+60)*time.Second)
+		l.renewFor(t, ids, time.Minute)
+		l.renewFor(t, ids[:1], (lease.TTLTicks+lease.GraceTicks+60)*time.Second)
 		v := l.View("m")
 		if len(v.Endpoints) != 10 || !v.Zones[0].DegradedConfidence {
-			t.Errorf("%d of 10 are served; marks %+v", len(v.Endpoints), v.Zones)
+			t.Errorf("%d endpoints, zones %+v, want 10 and a tripped guard", len(v.Endpoints), v.Zones)
 		}
-		if got := l.of("m"); strings.Count(got, "ineligible lease-expired") != 9 {
-			t.Errorf("verdicts are not what they are: %s", got)
+		if got := l.verdictsOf("m"); strings.Count(got, "ineligible lease-expired") != 9 {
+			t.Errorf("verdicts = %s, want 9 expired", got)
 		}
 	})
 }
 
-func TestADeregisteredInstanceLeavesByPlan(t *testing.T) {
-	inRegion(t, func(r *rig) {
-		l := r.begin()
+func TestLease_DeregistrationIsPlannedRemoval(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(time.Second)
 		ids := l.register(t, 2)
-		l.renewing(t, ids, 20*time.Second)
+		l.renewFor(t, ids, 20*time.Second)
 		if err := l.Deregister(ann, ids[0]); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(1500 * time.Millisecond)
 		synctest.Wait()
 		if v := l.View("m"); len(v.Endpoints) != 1 || v.Zones[0].DegradedConfidence {
-			t.Errorf("the view is %+v", v)
+			t.Errorf("view = %+v, want one endpoint and no trip", v)
 		}
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if got := l.of("m"); got != "eligible serving" {
-			t.Errorf("it is still there: %s", got)
+		if got := l.verdictsOf("m"); got != "eligible serving" {
+			t.Errorf("instance was not removed: %s", got)
 		}
 		if a := l.ServiceAlerts("m"); len(a) != 0 {
-			t.Errorf("alarms are %+v", a)
+			t.Errorf("alerts = %+v, want none", a)
 		}
 	})
 }
 
-func TestALeaseIsRenewedByWhomRegisteredItOnly(t *testing.T) {
-	inRegion(t, func(r *rig) {
-		l := r.begin()
+func TestLease_OnlyRegistrantCanModify(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(time.Second)
 		ids := l.register(t, 1)
 		const eve = "spiffe://fairlead/operator/eve"
 		if err := l.Renew(eve, ids[0], workload.SelfReport{Unready: true}); errcode.CodeOf(err) != errcode.Forbidden {
-			t.Errorf("another's renewal: %v", err)
+			t.Errorf("Renew by another identity = %v, want Forbidden", err)
 		}
 		if err := l.Deregister(eve, ids[0]); errcode.CodeOf(err) != errcode.Forbidden {
-			t.Errorf("another's deregistration: %v", err)
+			t.Errorf("Deregister by another identity = %v, want Forbidden", err)
 		}
 		if n := l.currentTerm().ingest.Discarded()[evidence.IdentityMismatch]; n != 2 {
-			t.Errorf("%d are counted, want 2", n)
+			t.Errorf("%d identity mismatches, want 2", n)
 		}
 		if err := l.Renew(ann, ids[0], workload.SelfReport{Unready: true}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		if got := l.of("m"); got != "unknown starting" { // its word is heard: it never was ready
-			t.Errorf("it is %s", got)
+		if got := l.verdictsOf("m"); got != "unknown starting" { // the registrant's self-report was applied
+			t.Errorf("verdict = %s, want unknown starting", got)
 		}
 	})
 }
 
-func TestWhatASourceWatchesIsNotRegisteredAndTheSourceIsNamed(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestLease_RejectsConflictWithOtherSource(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(1)
 		var tx records.Tx
 		for name, owner := range map[string]string{"s": ownership.Host, "pay": ownership.Static} {
@@ -205,14 +205,14 @@ func TestWhatASourceWatchesIsNotRegisteredAndTheSourceIsNamed(t *testing.T) {
 		if err := tx.Commit(context.Background(), r.store); err != nil {
 			t.Fatal(err)
 		}
-		r.declareExternal("pay", static.Endpoint{ID: "e1", Address: "pay.example:443"})
-		l := r.begin()
+		r.declareStatic("pay", static.Endpoint{ID: "e1", Address: "pay.example:443"})
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		for _, c := range []struct{ service, address, source string }{
-			{"s", "10.0.0.1:80", "source host"}, // deployed here
-			{"m", "127.0.0.1:1", "source host"}, // the address of an instance of it
-			{"pay", "10.0.0.1:80", "source external"},
+			{"s", "10.0.0.1:80", "source host"}, // a deployed service
+			{"m", "127.0.0.1:1", "source host"}, // the address of a deployed instance
+			{"pay", "10.0.0.1:80", "source static"},
 		} {
 			_, err := l.Register(context.Background(), lease.Registration{Service: c.service, Address: c.address, Registrant: ann})
 			if errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), c.source) {
@@ -221,12 +221,12 @@ func TestWhatASourceWatchesIsNotRegisteredAndTheSourceIsNamed(t *testing.T) {
 		}
 		l.register(t, 1)
 		if _, err := l.Register(context.Background(), lease.Registration{Service: "m", Address: "10.0.0.1:80", Registrant: ann}); errcode.CodeOf(err) != errcode.Exists {
-			t.Errorf("the same address twice: %v", err)
+			t.Errorf("duplicate Register = %v, want Exists", err)
 		}
 	})
 }
 
-func (r *rig) declareExternal(name string, endpoints ...static.Endpoint) {
+func (r *fixture) declareStatic(name string, endpoints ...static.Endpoint) {
 	r.t.Helper()
 	body, err := json.Marshal(static.Service{Service: name, Endpoints: endpoints})
 	if err != nil {
@@ -234,24 +234,24 @@ func (r *rig) declareExternal(name string, endpoints ...static.Endpoint) {
 	}
 	r.applied++
 	w := store.Write{Key: store.Key{Kind: static.Kind, Name: name}, Unconditional: true, Body: body}
-	if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("external", r.applied), Writes: []store.Write{w}}); err != nil {
+	if _, err := r.store.Apply(context.Background(), store.Apply{ID: fmt.Sprint("static", r.applied), Writes: []store.Write{w}}); err != nil {
 		r.t.Fatal(err)
 	}
 }
 
-func TestAThirdPartysEndpointsAreServedWithHealthUnknownAndLeaveByOutcomesAlone(t *testing.T) {
-	inRegion(t, func(r *rig) {
-		r.declareExternal("pay", static.Endpoint{ID: "e1", Address: "a.example:443"}, static.Endpoint{ID: "e2", Address: "b.example:443"}, static.Endpoint{ID: "e3", Address: "https://c.example/"})
-		l := r.begin()
+func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.declareStatic("pay", static.Endpoint{ID: "e1", Address: "a.example:443"}, static.Endpoint{ID: "e2", Address: "b.example:443"}, static.Endpoint{ID: "e3", Address: "https://c.example/"})
+		l := r.startLeader()
 		defer l.stop()
-		time.Sleep(10 * time.Minute) // nobody calls: no traffic is no silence
+		time.Sleep(10 * time.Minute) // a lack of traffic does not make evidence stale
 		synctest.Wait()
-		if got := l.of("pay"); got != "eligible serving, eligible serving, eligible serving" {
-			t.Errorf("without traffic they are %s", got)
+		if got := l.verdictsOf("pay"); got != "eligible serving, eligible serving, eligible serving" {
+			t.Errorf("unexpected verdicts: %s", got)
 		}
 		for _, e := range l.View("pay").Endpoints {
 			if !e.HealthUnknown || e.Verdict != view.Eligible {
-				t.Errorf("the view has %+v", e)
+				t.Errorf("endpoint = %+v, want eligible with HealthUnknown", e)
 			}
 		}
 		callers := []*Reporter{l.Reporter("gateway/1"), l.Reporter("gateway/2")}
@@ -262,24 +262,24 @@ func TestAThirdPartysEndpointsAreServedWithHealthUnknownAndLeaveByOutcomesAlone(
 			}
 		}
 		synctest.Wait()
-		if got := l.of("pay"); got != "ineligible failing-requests, eligible serving, eligible serving" {
-			t.Errorf("under calls they are %s", got)
+		if got := l.verdictsOf("pay"); got != "ineligible failing-requests, eligible serving, eligible serving" {
+			t.Errorf("verdicts = %s, want only e1 ejected", got)
 		}
-		r.declareExternal("pay", static.Endpoint{ID: "e2", Address: "b.example:443"})
+		r.declareStatic("pay", static.Endpoint{ID: "e2", Address: "b.example:443"})
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if got := l.of("pay"); got != "eligible serving" {
-			t.Errorf("what was taken back is not gone: %s", got)
+		if got := l.verdictsOf("pay"); got != "eligible serving" {
+			t.Errorf("instance was not removed: %s", got)
 		}
 		if v := l.View("pay"); len(v.Endpoints) != 1 {
-			t.Errorf("the view is %+v", v)
+			t.Errorf("view = %+v, want one endpoint", v)
 		}
 	})
 }
 
-func TestARenewedLeaseHasAnInstanceGoOnFromWhereItStood(t *testing.T) {
-	inRegion(t, func(r *rig) {
-		l := r.begin()
+func TestLease_RenewalRestoresPreviousVerdict(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(time.Second)
 		ids := l.register(t, 3)
@@ -300,27 +300,27 @@ func TestARenewedLeaseHasAnInstanceGoOnFromWhereItStood(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second)
 		renew(ids[2:], lease.TTLTicks+5)
-		if got := l.of("m"); got != "ineligible lease-expired, ineligible lease-expired, eligible serving" {
-			t.Fatalf("they are %s", got)
+		if got := l.verdictsOf("m"); got != "ineligible lease-expired, ineligible lease-expired, eligible serving" {
+			t.Fatalf("verdicts after the TTL: %s", got)
 		}
 		renew(ids, 10)
-		if got := l.of("m"); got != "ineligible self-reported-unready, eligible serving, eligible serving" {
-			t.Errorf("renewed they are %s", got)
+		if got := l.verdictsOf("m"); got != "ineligible self-reported-unready, eligible serving, eligible serving" {
+			t.Errorf("unexpected verdicts: %s", got)
 		}
 		renew(ids, DefaultContract().RecoveryPeriod)
-		if got := l.of("m"); got != "eligible serving, eligible serving, eligible serving" {
-			t.Errorf("after its time they are %s", got)
+		if got := l.verdictsOf("m"); got != "eligible serving, eligible serving, eligible serving" {
+			t.Errorf("unexpected verdicts: %s", got)
 		}
 	})
 }
 
 func TestLease_NameIsReleasedWithLastInstanceInLaterTerm(t *testing.T) {
-	inRegion(t, func(r *rig) {
-		l := r.begin()
+	withFixture(t, func(r *fixture) {
+		l := r.startLeader()
 		time.Sleep(time.Second)
 		ids := l.register(t, 2)
 		l.stop()
-		l = r.begin()
+		l = r.startLeader()
 		defer l.stop()
 		time.Sleep(time.Second)
 		for i, want := range []string{ownership.Lease, ""} {
@@ -336,7 +336,7 @@ func TestLease_NameIsReleasedWithLastInstanceInLaterTerm(t *testing.T) {
 }
 
 func TestLease_NameIsReleasedIfLastInstanceIsCorrupt(t *testing.T) {
-	inRegion(t, func(r *rig) {
+	withFixture(t, func(r *fixture) {
 		ctx := context.Background()
 		var tx records.Tx
 		tx.Put(history.KindInstance, "corrupt", 0, "not an instance")
@@ -345,7 +345,7 @@ func TestLease_NameIsReleasedIfLastInstanceIsCorrupt(t *testing.T) {
 		if err := tx.Commit(ctx, r.store); err != nil {
 			t.Fatal(err)
 		}
-		defer r.begin().stop()
+		defer r.startLeader().stop()
 		time.Sleep(5 * time.Second)
 		for name, want := range map[string]string{"m": "", "web": ownership.Host} {
 			if got, err := ownership.Owner(ctx, r.store, name); got != want || err != nil {

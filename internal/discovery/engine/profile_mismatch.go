@@ -91,7 +91,7 @@ func (t *term) describeSelfReports(name string) map[string][]string {
 				line += fmt.Sprintf(" (%s)", d.Detail)
 			}
 			if c, ok := declared[d.Name]; ok {
-				line += fmt.Sprintf("; authority %s", cmp.Or(c.Effect, eligibility.Weight))
+				line += fmt.Sprintf("; effect %s", cmp.Or(c.Effect, eligibility.Weight))
 			} else {
 				line += "; ignored because the health contract does not declare it"
 			}

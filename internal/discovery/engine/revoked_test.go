@@ -10,16 +10,16 @@ import (
 )
 
 func TestView_ExcludesRevokedSlots(t *testing.T) {
-	inRegion(t, func(r *rig) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(3)
-		c := newCaller(t)
+		c := newFakeClient(t)
 		r.views = c
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(5 * time.Second)
-		l.lead.mu.Lock()
-		l.lead.revoked = []routetable.SlotRange{{Revision: "s-00001", Start: 2, End: 4}}
-		l.lead.mu.Unlock()
+		l.fake.mu.Lock()
+		l.fake.revoked = []routetable.SlotRange{{Revision: "s-00001", Start: 2, End: 4}}
+		l.fake.mu.Unlock()
 		r.hosts.run(5) // i4 is new in a revoked slot
 		time.Sleep(3 * time.Minute)
 		synctest.Wait()
@@ -33,29 +33,29 @@ func TestView_EmptyIsAuthoritativeOnlyAfterEviction(t *testing.T) {
 	for _, tc := range []struct{ evicted, restart bool }{
 		{true, false}, {true, true}, {false, false}, {false, true},
 	} {
-		inRegion(t, func(r *rig) {
+		withFixture(t, func(r *fixture) {
 			r.hosts.run(2)
-			c := newCaller(t)
+			c := newFakeClient(t)
 			r.views = c
-			l := r.begin()
+			l := r.startLeader()
 			time.Sleep(10 * time.Second)
 			if tc.restart { // the client misses the eviction, and the new leader has no instances
 				l.stop()
 				r.retired = true
-				l = r.begin()
+				l = r.startLeader()
 			}
 			defer l.stop()
-			l.lead.mu.Lock()
-			l.lead.revoked = []routetable.SlotRange{{Revision: "s-00001", End: 2}}
-			l.lead.evicted = tc.evicted
-			l.lead.mu.Unlock()
+			l.fake.mu.Lock()
+			l.fake.revoked = []routetable.SlotRange{{Revision: "s-00001", End: 2}}
+			l.fake.evicted = tc.evicted
+			l.fake.mu.Unlock()
 			time.Sleep(2 * time.Second)
 			if tc.restart {
 				if len(c.picks()) != 2 {
 					t.Errorf("%+v: the view was emptied before hosts could report", tc)
 				}
 				time.Sleep(confirmTimeout)
-				r.expect(l, "") // the retired host's report is ignored
+				r.wantVerdicts(l, "") // the retired host's report is ignored
 			}
 			synctest.Wait()
 			if got := c.picks(); (len(got) == 0) != tc.evicted {

@@ -16,73 +16,73 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func TestTheInstancesOfAHostThatIsGoneLeaveOnlyWhenProbersOrCallersAgree(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestUnreachableHost_EjectionNeedsOtherEvidence(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(6)
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(2 * time.Second)
-		one, two := r.watcher(l, "p1"), r.watcher(l, "p2")
-		look := func(n int, but map[string]eligibility.Result) {
+		one, two := r.newProber(l, "p1"), r.newProber(l, "p2")
+		probe := func(n int, except map[string]eligibility.Result) {
 			for range n {
 				time.Sleep(time.Second)
-				one.says(eligibility.Good, but)
-				two.says(eligibility.Good, but)
+				one.reportAll(eligibility.Good, except)
+				two.reportAll(eligibility.Good, except)
 			}
 		}
-		look(60, nil)
-		r.hosts.edit(func() { r.hosts.silent = time.Hour })
-		look(300, nil)
+		probe(60, nil)
+		r.hosts.edit(func() { r.hosts.sinceLastSeen = time.Hour })
+		probe(300, nil)
 		synctest.Wait()
 		if n := l.View("s").InRotation(); n != 6 {
-			t.Errorf("probers see all of them well, and %d are left", n)
+			t.Errorf("%d in rotation with passing probes, want 6", n)
 		}
-		look(10, map[string]eligibility.Result{"i1": eligibility.Refused})
+		probe(10, map[string]eligibility.Result{"i1": eligibility.Refused})
 		synctest.Wait()
 		if e, _ := l.View("s").Endpoint("i1"); e.InRotation() || l.View("s").InRotation() != 5 {
-			t.Errorf("probers are refused by i1: %s", l.verdicts())
+			t.Errorf("verdicts = %s, want only i1 ejected", l.verdicts())
 		}
 		a, b := l.Reporter("gateway/a"), l.Reporter("gateway/b")
 		for n := range uint64(3) {
 			seen := []outcome.Observation{{Instance: "i2", Failed: 1, Refused: 1}, {Instance: "i3", OK: 20}, {Instance: "i4", OK: 20}}
 			a.Submit(n+1, seen)
 			b.Submit(n+1, seen)
-			look(1, nil)
+			probe(1, nil)
 		}
 		synctest.Wait()
 		if e, _ := l.View("s").Endpoint("i2"); e.InRotation() {
-			t.Errorf("callers are refused by i2: %s", l.verdicts())
+			t.Errorf("verdicts = %s, want i2 ejected", l.verdicts())
 		}
 	})
 }
 
-func TestWithTheLastMinuteOfEvidenceDamagedTheRecordedVerdictsStand(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestFailover_KeepsVerdictsWhenEvidenceIsCorrupt(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(2)
-		first := r.begin()
+		first := r.startLeader()
 		time.Sleep(100 * time.Second)
 		r.hosts.set("i2", workload.InstanceStarting)
 		time.Sleep(30 * time.Second)
 		first.stop()
-		r.damage(1000)
-		r.hosts.edit(func() { r.hosts.silent = time.Minute })
-		second := r.begin()
+		r.corruptSegments(1000)
+		r.hosts.edit(func() { r.hosts.sinceLastSeen = time.Minute })
+		second := r.startLeader()
 		defer second.stop()
 		synctest.Wait()
-		r.expect(second, "i1 eligible serving, i2 ineligible self-reported-unready")
+		r.wantVerdicts(second, "i1 eligible serving, i2 ineligible self-reported-unready")
 	})
 }
 
-func TestVersionsAndTicksNeverFallAcrossRestartsEpochsAndSetBackClocks(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestFailover_VersionsAndTicksAreMonotonic(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(3)
-		f := &follower{r: r}
+		f := &recordingPublisher{r: r}
 		r.views = f
 		var last view.Version
 		tick := int64(0)
 		for i, back := range []time.Duration{0, 0, 10 * time.Hour, -10 * time.Hour, 1000 * time.Hour} {
 			r.now = func() time.Time { return time.Now().Add(-back) }
-			l := r.begin()
+			l := r.startLeader()
 			r.hosts.set("i1", []workload.InstanceState{workload.InstanceStarting, workload.InstanceLive}[i%2])
 			time.Sleep(40 * time.Second)
 			synctest.Wait()
@@ -90,12 +90,12 @@ func TestVersionsAndTicksNeverFallAcrossRestartsEpochsAndSetBackClocks(t *testin
 			v := f.last.Version
 			f.mu.Unlock()
 			if last.Incarnation != "" && v.Compare(last) != view.Newer {
-				t.Errorf("after %s comes %s, with the clock set back by %s", last, v, back)
+				t.Errorf("version went from %s to %s with the clock set back by %s", last, v, back)
 			}
 			last = v
-			l.peek(func(x *term) {
+			l.inspect(func(x *term) {
 				if now := x.eval.Now(); now <= tick {
-					t.Errorf("after tick %d comes %d", tick, now)
+					t.Errorf("tick went from %d to %d", tick, now)
 				} else {
 					tick = now
 				}
@@ -105,37 +105,37 @@ func TestVersionsAndTicksNeverFallAcrossRestartsEpochsAndSetBackClocks(t *testin
 	})
 }
 
-func TestWhileControlIsAwayForTenMinutesNoLeasedInstanceIsLost(t *testing.T) {
-	inRegion(t, func(r *rig) {
-		first := r.begin()
+func TestLease_SurvivesControlPlaneOutage(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		first := r.startLeader()
 		time.Sleep(time.Second)
 		ids := first.register(t, 10)
-		first.renewing(t, ids, time.Minute)
+		first.renewFor(t, ids, time.Minute)
 		first.stop()
 		time.Sleep(10 * time.Minute)
-		second := r.begin()
+		second := r.startLeader()
 		defer second.stop()
 		for range 20 {
 			time.Sleep(time.Second)
 			synctest.Wait()
 			if n := second.View("m").InRotation(); n != 10 {
-				t.Fatalf("%d of 10 are in rotation: %s", n, second.of("m"))
+				t.Fatalf("%d of 10 are in rotation: %s", n, second.verdictsOf("m"))
 			}
 		}
-		second.renewing(t, ids, time.Minute)
+		second.renewFor(t, ids, time.Minute)
 		if n := second.View("m").InRotation(); n != 10 {
 			t.Errorf("%d of 10 are in rotation after they were renewed", n)
 		}
 	})
 }
 
-func TestManyDecisionsAtOnceAreEachOfTheirOwnTrip(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestDecideGuard_SelectsByGroupAndZone(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		p := policy.DefaultPolicy()
 		p.Guard.Mode = assemble.HoldForOperator
-		r.decide(p)
+		r.setPolicy(p)
 		r.hosts.run(4)
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		for i := range 3 {
@@ -143,7 +143,7 @@ func TestManyDecisionsAtOnceAreEachOfTheirOwnTrip(t *testing.T) {
 		}
 		time.Sleep(3 * time.Second)
 		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Zone: "elsewhere", Decision: assemble.Accepted}); err == nil {
-			t.Error("a decision about a zone in which nothing waits is taken")
+			t.Error("DecideGuard succeeded for a zone without a trip")
 		}
 		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Group: "s-00001", Zone: "z", Decision: assemble.Declined}); err != nil {
 			t.Error(err)
@@ -151,35 +151,35 @@ func TestManyDecisionsAtOnceAreEachOfTheirOwnTrip(t *testing.T) {
 	})
 }
 
-func TestANewLeaderWhoseHostsAreSlowToAnswerPublishesWhatWasThere(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestFailover_KeepsViewWhileHostsReconnect(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(5)
-		first := r.begin()
+		first := r.startLeader()
 		time.Sleep(70 * time.Second)
 		synctest.Wait()
 		before := first.View("s")
 		first.stop()
-		r.hosts.edit(func() { r.hosts.away = true })
-		f := &follower{r: r}
+		r.hosts.edit(func() { r.hosts.neverSeen = true })
+		f := &recordingPublisher{r: r}
 		r.views = f
-		second := r.begin()
+		second := r.startLeader()
 		defer second.stop()
 		time.Sleep(confirmTimeout)
 		for range 60 {
 			time.Sleep(time.Second)
 			synctest.Wait()
 			if v := second.View("s"); v == nil || v.InRotation() != 5 {
-				t.Fatalf("the hosts have not answered yet, and the view is %+v", v)
+				t.Fatalf("view = %+v, want 5 in rotation", v)
 			}
 		}
 		if v := second.View("s"); v.Version.Compare(before.Version) != view.Newer {
-			t.Errorf("%s comes after %s", v.Version, before.Version)
+			t.Errorf("version %s is not newer than %s", v.Version, before.Version)
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		for _, line := range f.lines {
 			if !strings.HasPrefix(line, "begin") && !strings.HasPrefix(line, "i1 i2 i3 i4 i5 of 5") {
-				t.Errorf("handed over: %s", line)
+				t.Errorf("published an incomplete view: %s", line)
 			}
 		}
 	})

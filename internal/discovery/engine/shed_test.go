@@ -18,100 +18,99 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// caller takes every view at once, as a client does, and says how busy the
-// sending of them is.
-type caller struct {
-	t     *testing.T
-	began time.Time
+// fakeClient applies each published view immediately and reports a load set by the test.
+type fakeClient struct {
+	t       *testing.T
+	started time.Time
 
-	mu       sync.Mutex
-	load     slo.Load
-	lacks    []string
-	held     *viewcache.Entry
-	last     *view.Service
-	versions int
-	shed     time.Duration
-	longest  time.Duration            // that was declared
-	marked   int                      // views that said that something is held back
-	outAt    map[string]time.Duration // :: instance → when it was out of the view first
-	inAt     map[string]time.Duration // :: instance → when it was in it first
+	mu        sync.Mutex
+	load      slo.Load
+	unacked   []string
+	cache     *viewcache.Entry
+	last      *view.Service
+	versions  int
+	shed      time.Duration
+	maxShed   time.Duration
+	shedViews int                      // number of views with Shed set
+	removedAt map[string]time.Duration // when each instance first left rotation
+	addedAt   map[string]time.Duration // when each instance first entered rotation
 }
 
-func newCaller(t *testing.T) *caller {
-	return &caller{t: t, began: time.Now(), outAt: map[string]time.Duration{}, inAt: map[string]time.Duration{}}
+func newFakeClient(t *testing.T) *fakeClient {
+	return &fakeClient{t: t, started: time.Now(), removedAt: map[string]time.Duration{}, addedAt: map[string]time.Duration{}}
 }
 
-func (c *caller) Begin(view.Epoch)                    {}
-func (c *caller) Forget(string)                       {}
-func (c *caller) End()                                {}
-func (c *caller) MissedObjectives() map[string]string { return nil }
+func (c *fakeClient) Begin(view.Epoch)                    {}
+func (c *fakeClient) Forget(string)                       {}
+func (c *fakeClient) End()                                {}
+func (c *fakeClient) MissedObjectives() map[string]string { return nil }
 
-func (c *caller) StaleCallers(_ string, instances []string) (p routing.StaleCallers) {
+func (c *fakeClient) StaleCallers(_ string, instances []string) (p routing.StaleCallers) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, id := range instances {
 		if e, _ := c.last.Endpoint(id); e.InRotation() {
-			p.Reason = "the view, which names it still"
+			p.Reason = "the instance is still in the view"
 		}
 	}
-	for _, who := range c.lacks {
-		p.Add(1, func() string { return who })
+	for _, client := range c.unacked {
+		p.Add(1, func() string { return client })
 	}
 	return p
 }
 
-func (c *caller) Load() slo.Load {
+func (c *fakeClient) Load() slo.Load {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.load
 }
 
-func (c *caller) saturate(yes bool) {
+func (c *fakeClient) saturate(enabled bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.load = (slo.Load{}); yes {
+	if c.load = (slo.Load{}); enabled {
 		c.load.SendDelay = time.Second
 	}
 }
 
-func (c *caller) SetShedding(window time.Duration, _ string) {
+func (c *fakeClient) SetShedding(window time.Duration, _ string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.shed, c.longest = window, max(c.longest, window)
+	c.shed, c.maxShed = window, max(c.maxShed, window)
 }
 
-func (c *caller) Publish(v *view.Service, _ viewdiff.ChangeKind) {
+func (c *fakeClient) Publish(v *view.Service, _ viewdiff.ChangeKind) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	change := viewdiff.NewChange(c.last, v)
-	next, err := c.held.Apply(change, time.Since(c.began))
+	next, err := c.cache.Apply(change, time.Since(c.started))
 	if err != nil {
-		c.t.Errorf("a view is refused: %v", err)
+		c.t.Errorf("cannot apply view: %v", err)
 		return
 	}
-	c.held, c.last = next, v
+	c.cache, c.last = next, v
 	c.versions++
 	if v.Shed {
-		c.marked++
+		c.shedViews++
 	}
-	now := time.Since(c.began)
-	for id := range c.inAt {
-		if e, _ := v.Endpoint(id); !e.InRotation() && c.outAt[id] == 0 {
-			c.outAt[id] = now
+	now := time.Since(c.started)
+	for id := range c.addedAt {
+		if e, _ := v.Endpoint(id); !e.InRotation() && c.removedAt[id] == 0 {
+			c.removedAt[id] = now
 		}
 	}
 	for _, e := range v.Endpoints {
-		if e.InRotation() && c.inAt[e.ID] == 0 {
-			c.inAt[e.ID] = now
+		if e.InRotation() && c.addedAt[e.ID] == 0 {
+			c.addedAt[e.ID] = now
 		}
 	}
 }
 
-// picks are the instances that the caller sends to.
-func (c *caller) picks() (ids []string) {
+// picks returns the instances in the client's rotation.
+func (c *fakeClient) picks() (ids []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	v := c.held.Serving()
+	v := c.cache.Serving()
 	if v == nil {
 		return nil
 	}
@@ -123,103 +122,103 @@ func (c *caller) picks() (ids []string) {
 	return ids
 }
 
-func process(id, revision string, s workload.InstanceState) workload.Instance {
+func newInstance(id, revision string, s workload.InstanceState) workload.Instance {
 	return workload.Instance{ID: id, Service: "s", Revision: revision, Slot: revision + "." + id, Host: "a", Zone: "z", Address: "127.0.0.1:1", State: s}
 }
 
-func (h *hosts) start(all ...workload.Instance) {
+func (h *fakeHost) start(all ...workload.Instance) {
 	h.edit(func() { h.all = append(h.all, all...) })
 }
 
-func TestInABurstWithdrawalsKeepTheirBudgetAndTheRestIsShedDeclaredAndArrives(t *testing.T) {
-	inRegion(t, func(r *rig) {
+func TestShedding_DelaysOnlyDeferredChanges(t *testing.T) {
+	withFixture(t, func(r *fixture) {
 		r.hosts.run(40)
-		c := newCaller(t)
+		c := newFakeClient(t)
 		r.views = c
-		l := r.begin()
+		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(10*time.Second + 300*time.Millisecond)
 		synctest.Wait()
-		calm := c.versions
+		baseline := c.versions
 		c.saturate(true)
-		diedAt, cameAt := map[string]time.Duration{}, map[string]time.Duration{}
-		for n := range 400 { // forty seconds: ten starts a second, an end every four
+		diedAt, startedAt := map[string]time.Duration{}, map[string]time.Duration{}
+		for n := range 400 { // 40s with ten starts per second and an exit every 4s
 			id := fmt.Sprintf("n%03d", n)
-			r.hosts.start(process(id, "s-00001", workload.InstanceLive))
-			cameAt[id] = time.Since(c.began)
+			r.hosts.start(newInstance(id, "s-00001", workload.InstanceLive))
+			startedAt[id] = time.Since(c.started)
 			if n%40 == 39 {
 				dead := fmt.Sprint("i", 1+n/40)
 				r.hosts.set(dead, workload.InstanceExited)
-				diedAt[dead] = time.Since(c.began)
+				diedAt[dead] = time.Since(c.started)
 			}
 			time.Sleep(100 * time.Millisecond)
 		}
 		synctest.Wait()
-		if c.versions-calm > 40 {
-			t.Errorf("%d versions were published in a burst of 400 changes that may wait, and 10 that may not", c.versions-calm)
+		if c.versions-baseline > 40 {
+			t.Errorf("%d versions for 400 deferred and 10 urgent changes, want at most 40", c.versions-baseline)
 		}
-		if c.longest != slo.MaxBatchWindow || c.shed != slo.MaxBatchWindow || c.marked == 0 {
-			t.Errorf("%s are declared, at most %s, and in %d views", c.shed, c.longest, c.marked)
+		if c.maxShed != slo.MaxBatchWindow || c.shed != slo.MaxBatchWindow || c.shedViews == 0 {
+			t.Errorf("shed delay = %s (peak %s) in %d views, want MaxBatchWindow in at least one", c.shed, c.maxShed, c.shedViews)
 		}
-		if alarms := l.Alerts(); len(alarms) == 0 {
-			t.Error("no alarm says that changes wait")
+		if alerts := l.Alerts(); len(alerts) == 0 {
+			t.Error("no alert while shedding")
 		}
 		c.saturate(false)
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
 		for id, at := range diedAt {
-			if late := c.outAt[id] - at; c.outAt[id] == 0 || late > 100*time.Millisecond {
-				t.Errorf("%s ended, and left the view %s later", id, late)
+			if late := c.removedAt[id] - at; c.removedAt[id] == 0 || late > 100*time.Millisecond {
+				t.Errorf("%s left the view %s after exiting, want at most 100ms", id, late)
 			}
 		}
-		for id, at := range cameAt {
-			// It is judged at the turn of a second, and then waits.
-			if late := c.inAt[id] - at; c.inAt[id] == 0 || late > slo.MaxBatchWindow+2*time.Second {
+		for id, at := range startedAt {
+			// An addition waits for the next tick and then for the batch window.
+			if late := c.addedAt[id] - at; c.addedAt[id] == 0 || late > slo.MaxBatchWindow+2*time.Second {
 				t.Errorf("%s came into the view %s after it was live", id, late)
 			}
 		}
 		if n := len(c.picks()); n != 430 || c.shed != 0 || c.last.Shed {
-			t.Errorf("in the end it picks among %d, and %s are declared", n, c.shed)
+			t.Errorf("%d endpoints with shed delay %s, want 430 and no shedding", n, c.shed)
 		}
 	})
 }
 
-// turned is a lead whose routes turn to the second revision.
-type turned struct {
-	*lead
-	to atomic.Bool
+// switchingLeader is a leader that can switch its route to the second revision.
+type switchingLeader struct {
+	*fakeLeader
+	switched atomic.Bool
 }
 
-func (l *turned) Routes() ([]routetable.Route, uint64) {
-	if !l.to.Load() {
-		return l.lead.Routes()
+func (l *switchingLeader) Routes() ([]routetable.Route, uint64) {
+	if !l.switched.Load() {
+		return l.fakeLeader.Routes()
 	}
 	return []routetable.Route{{Service: "s", Splits: []routetable.Split{{Revision: "s-00002", Percent: 100, Group: "s-00002", Allowed: []string{"s-00002"}}}}}, 2
 }
 
-func TestARolloutInABurstNeverLeavesACallerWithoutEndpoints(t *testing.T) {
-	for name, stop := range map[string]time.Duration{"that stops what was after 15 s": 15 * time.Second, "that stops it at once": time.Second, "that kills it": 0} {
+func TestShedding_RolloutKeepsLiveEndpoints(t *testing.T) {
+	for name, stop := range map[string]time.Duration{"drain after 15s": 15 * time.Second, "drain after 1s": time.Second, "kill": 0} {
 		t.Run(name, func(t *testing.T) {
-			inRegion(t, func(r *rig) {
+			withFixture(t, func(r *fixture) {
 				r.hosts.run(3)
-				first := r.begin() // for its lead alone
+				first := r.startLeader() // only to acquire an epoch
 				first.stop()
-				c := newCaller(t)
+				c := newFakeClient(t)
 				c.saturate(true)
 				ctx, end := context.WithCancel(r.t.Context())
-				l, done := &turned{lead: first.lead}, make(chan struct{})
+				l, done := &switchingLeader{fakeLeader: first.fake}, make(chan struct{})
 				go func() {
 					defer close(done)
 					New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: c, Acks: c}).Run(ctx, l, l)
 				}()
 				defer func() { <-done }()
 				defer end()
-				time.Sleep(20 * time.Second) // the window is at its longest
+				time.Sleep(20 * time.Second) // let the batch window reach its maximum
 				for i := range 3 {
-					r.hosts.start(process(fmt.Sprint("j", i+1), "s-00002", workload.InstanceLive))
+					r.hosts.start(newInstance(fmt.Sprint("j", i+1), "s-00002", workload.InstanceLive))
 				}
 				time.Sleep(5 * time.Second)
-				l.to.Store(true)
+				l.switched.Store(true)
 				time.Sleep(max(stop, time.Millisecond))
 				for i := range 3 {
 					if stop > 0 {
@@ -231,22 +230,22 @@ func TestARolloutInABurstNeverLeavesACallerWithoutEndpoints(t *testing.T) {
 				for i := range 3 {
 					r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceExited)
 				}
-				var without time.Duration // since when it has had nobody that is there
+				var without time.Duration // time without a live endpoint
 				for range 800 {
 					time.Sleep(50 * time.Millisecond)
 					synctest.Wait()
-					there := 0
+					live := 0
 					for _, id := range c.picks() {
 						if id[0] == 'j' {
-							there++
+							live++
 						}
 					}
-					if there == 0 {
+					if live == 0 {
 						without = time.Since(ended)
 					}
 				}
-				if without > 1100*time.Millisecond { // a second, where the routes turned within it
-					t.Errorf("for %s after the old ones ended it had none of those that are there", without)
+				if without > 1100*time.Millisecond { // the route change may take one tick
+					t.Errorf("client had no live endpoint for %s", without)
 				}
 			})
 		})

@@ -18,16 +18,14 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// estates are how many instances a region is tried with: the estate that is
-// promised, and others, so that growth is seen.
-var estates = []int{10_000, 60_000, 240_000}
+// fleetSizes are instance counts around the design target of 60,000.
+var fleetSizes = []int{10_000, 60_000, 240_000}
 
-// sizes of an estate's 450 services, as they are found: most small, one in
-// fifty with thousands of instances.
-func sizes(instances int) []int {
+// serviceSizes distributes instances over 450 services: most are small, and 2% have thousands.
+func serviceSizes(instances int) []int {
 	out := make([]int, 450)
 	for i := range out {
-		per := 42 // of 60,000
+		per := 42 // at a fleet size of 60,000
 		switch {
 		case i < 9:
 			per = 3000
@@ -49,10 +47,10 @@ func total(n []int) (sum int) {
 	return sum
 }
 
-// rowsOf an estate, in three zones.
-func rowsOf(instances int) []registry.Instance {
+// fleetInstances returns a fleet's instances, spread over three zones.
+func fleetInstances(instances int) []registry.Instance {
 	rows := make([]registry.Instance, 0, instances)
-	for i, n := range sizes(instances) {
+	for i, n := range serviceSizes(instances) {
 		name := fmt.Sprintf("service-%03d", i)
 		for k := range n {
 			h := uint32(len(rows) + 1)
@@ -66,8 +64,8 @@ func rowsOf(instances int) []registry.Instance {
 	return rows
 }
 
-// empty is an evaluator that knows the services and their routes.
-func empty() *Evaluator {
+// newEmptyFleet returns an evaluator with services and routes but no instances.
+func newEmptyFleet() *Evaluator {
 	e := New(view.Version{Incarnation: "i", Epoch: 1}, view.Epoch{Incarnation: "i", Number: 1}, 0)
 	c := eligibility.Default()
 	c.Dependencies = []eligibility.Dependency{{Name: "database"}}
@@ -79,14 +77,14 @@ func empty() *Evaluator {
 	return e
 }
 
-// estate is an evaluator in which everything is eligible and published.
-func estate(instances int) *Evaluator {
-	e := empty()
-	for _, row := range rowsOf(instances) {
+// newFleet returns an evaluator whose instances are all eligible and published.
+func newFleet(instances int) *Evaluator {
+	e := newEmptyFleet()
+	for _, row := range fleetInstances(instances) {
 		e.SetInstance(row, nil)
 	}
 	for n := int64(1); n <= 3; n++ {
-		t := tickOf(n, instances, 1, 1, 0)
+		t := newTick(n, instances, 1, 1, 0)
 		for i := range t.Rows {
 			t.Rows[i].Probes = []eligibility.Probe{{Prober: 1, Result: eligibility.Good, Count: 1}, {Prober: 2, Result: eligibility.Good, Count: 1}}
 		}
@@ -96,9 +94,9 @@ func estate(instances int) *Evaluator {
 	return e
 }
 
-// tickOf holds what is seen of each step-th instance from the first, and that
-// its database is degraded by so much.
-func tickOf(n int64, instances, first, step int, degraded eligibility.Permille) evidence.Tick {
+// newTick returns tick n with evidence for every step-th handle from first, each reporting the given
+// database degradation.
+func newTick(n int64, instances, first, step int, degraded eligibility.Permille) evidence.Tick {
 	t := evidence.Tick{Number: n}
 	for h := first; h <= instances; h += step {
 		t.Rows = append(t.Rows, evidence.TickRow{Instance: uint32(h), Evidence: eligibility.Evidence{
@@ -118,12 +116,12 @@ func (e *Evaluator) publish() (changed int) {
 	return changed
 }
 
-// clean adds what a second holds of those who run well: a row of each in ten.
-func clean(t evidence.Tick, instances int) evidence.Tick {
-	all := tickOf(t.Number, instances, 1+int(t.Number%10), 10, 0).Rows
+// addHealthyRows adds the batched rows of healthy instances, a tenth of the fleet per tick.
+func addHealthyRows(t evidence.Tick, instances int) evidence.Tick {
+	all := newTick(t.Number, instances, 1+int(t.Number%10), 10, 0).Rows
 	all = slices.DeleteFunc(all, func(r evidence.TickRow) bool {
-		_, is := slices.BinarySearchFunc(t.Rows, r, rowByHandle)
-		return is
+		_, ok := slices.BinarySearchFunc(t.Rows, r, rowByHandle)
+		return ok
 	})
 	t.Rows = append(t.Rows, all...)
 	slices.SortFunc(t.Rows, rowByHandle)
@@ -132,18 +130,18 @@ func clean(t evidence.Tick, instances int) evidence.Tick {
 
 func rowByHandle(a, b evidence.TickRow) int { return cmp.Compare(a.Instance, b.Instance) }
 
-// passes measures ticks in which each step-th instance loses half of its weight,
-// or has it again, with the views that follow.
-func passes(b *testing.B, step int) {
-	for _, n := range estates {
+// benchmarkTicks measures ticks that halve or restore the weight of every step-th instance, including
+// publication.
+func benchmarkTicks(b *testing.B, step int) {
+	for _, n := range fleetSizes {
 		b.Run(fmt.Sprintf("instances=%d", n), func(b *testing.B) {
-			e := estate(n)
+			e := newFleet(n)
 			b.ReportAllocs()
 			round, moved := 0, 0
 			for b.Loop() {
 				round++
 				b.StopTimer()
-				t := clean(tickOf(e.Now()+1, n, 1+(round-1)/2%step, step, eligibility.Permille(round%2)*500), n)
+				t := addHealthyRows(newTick(e.Now()+1, n, 1+(round-1)/2%step, step, eligibility.Permille(round%2)*500), n)
 				b.StartTimer()
 				e.Advance(t)
 				moved += e.publish()
@@ -156,28 +154,27 @@ func passes(b *testing.B, step int) {
 	}
 }
 
-func BenchmarkPassOneInAHundred(b *testing.B) { passes(b, 100) }
+func BenchmarkPassOneInAHundred(b *testing.B) { benchmarkTicks(b, 100) }
 
-func BenchmarkPassEverything(b *testing.B) { passes(b, 1) }
+func BenchmarkPassEverything(b *testing.B) { benchmarkTicks(b, 1) }
 
-// BenchmarkOneFails is one instance's hard failure to its service's new view,
-// beside the window and the commit: two callers were refused, and its row is
-// folded before the second is over. Its service is one of the large ones.
+// BenchmarkOneFails measures the time from a hard failure in a large service to its new view,
+// excluding the batch window and the commit.
 func BenchmarkOneFails(b *testing.B) {
-	for _, n := range estates {
+	for _, n := range fleetSizes {
 		b.Run(fmt.Sprintf("instances=%d", n), func(b *testing.B) {
-			e := estate(n)
+			e := newFleet(n)
 			h := uint32(0)
 			for b.Loop() {
 				h++
 				b.StopTimer()
-				e.Advance(clean(evidence.Tick{Number: e.Now() + 1}, n)) // nobody else is silent
+				e.Advance(addHealthyRows(evidence.Tick{Number: e.Now() + 1}, n)) // keep the other instances' evidence fresh
 				e.publish()
 				b.StartTimer()
 				row := evidence.TickRow{Instance: h, Evidence: eligibility.Evidence{Outcomes: []outcome.Outcomes{{Failed: 2, Compared: 2, Reporters: 3, Failing: 3, Refused: 3, Span: 1}}}}
 				t, left := e.ApplyEarly(row)
 				if !left {
-					b.Fatalf("it is in rotation: %+v", t.Change)
+					b.Fatalf("instance was not ejected: %+v", t.Change)
 				}
 				if p := e.Publish(t.Service, false); !p.Changed || !p.Kind.Urgent() {
 					b.Fatal("no view is published")
@@ -187,18 +184,17 @@ func BenchmarkOneFails(b *testing.B) {
 	}
 }
 
-// BenchmarkRebuild is the start of a leader: ten minutes of segments are read,
-// and folded from each instance's recorded state.
+// BenchmarkRebuild measures a new leader loading and replaying ten minutes of evidence.
 func BenchmarkRebuild(b *testing.B) {
-	for _, n := range estates {
+	for _, n := range fleetSizes {
 		b.Run(fmt.Sprintf("instances=%d", n), func(b *testing.B) {
 			store, err := dir.Open(b.TempDir())
 			if err != nil {
 				b.Fatal(err)
 			}
 			k := evidence.NewArchive(store, "i")
-			for t := int64(1); t <= 600; t++ { // a clean run is one row in ten seconds
-				tick := tickOf(t, n, 1+int(t%10), 10, 0)
+			for t := int64(1); t <= 600; t++ { // a healthy instance has one row per 10s
+				tick := newTick(t, n, 1+int(t%10), 10, 0)
 				if k.Add(tick, func(h uint32) (evidence.InstanceRef, bool) {
 					return evidence.InstanceRef{Handle: h, ID: fmt.Sprint(h)}, true
 				}) {
@@ -207,17 +203,17 @@ func BenchmarkRebuild(b *testing.B) {
 					}
 				}
 			}
-			rows, recorded := rowsOf(n), map[uint32]*eligibility.State{}
+			rows, recorded := fleetInstances(n), map[uint32]*eligibility.State{}
 			for _, r := range rows {
 				recorded[r.Handle] = &eligibility.State{RegisteredAt: 1, EvaluatedAt: 1, Verdict: eligibility.Eligible, Weight: 1000, Ready: true}
 			}
 			for b.Loop() {
-				kept, err := k.Load(b.Context(), 0)
-				if err != nil || len(kept.Ticks) != 600 {
-					b.Fatalf("%d ticks, %v", len(kept.Ticks), err)
+				loaded, err := k.Load(b.Context(), 0)
+				if err != nil || len(loaded.Ticks) != 600 {
+					b.Fatalf("%d ticks, %v", len(loaded.Ticks), err)
 				}
-				e := empty()
-				Rebuild(e, slices.Clone(rows), maps.Clone(recorded), kept.Ticks)
+				e := newEmptyFleet()
+				Rebuild(e, slices.Clone(rows), maps.Clone(recorded), loaded.Ticks)
 				if e.publish() != 450 {
 					b.Fatal("not every service has a view")
 				}
@@ -227,11 +223,11 @@ func BenchmarkRebuild(b *testing.B) {
 }
 
 func BenchmarkMemory(b *testing.B) {
-	for _, n := range estates {
+	for _, n := range fleetSizes {
 		b.Run(fmt.Sprintf("instances=%d", n), func(b *testing.B) {
 			for b.Loop() {
 				before := heap()
-				e := estate(n)
+				e := newFleet(n)
 				b.ReportMetric(float64(heap()-before)/float64(n), "B/instance")
 				runtime.KeepAlive(e)
 			}

@@ -6,32 +6,32 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 )
 
-func TestWhoRunsWellIsJudgedByItsEvidenceAloneAndNotWhenAWindowEnds(t *testing.T) {
+func TestAdvance_SkipsHealthyInstancesWithoutEvidence(t *testing.T) {
 	const n = 1000
-	e := estate(n)
-	for range 60 { // beyond the looks of the first seconds
-		e.Advance(clean(evidence.Tick{Number: e.Now() + 1}, n))
+	e := newFleet(n)
+	for range 60 { // let the initial probes go stale
+		e.Advance(addHealthyRows(evidence.Tick{Number: e.Now() + 1}, n))
 	}
 	for range 20 {
-		tick := clean(evidence.Tick{Number: e.Now() + 1}, n)
+		tick := addHealthyRows(evidence.Tick{Number: e.Now() + 1}, n)
 		e.Advance(tick)
-		judged := 0
+		evaluated := 0
 		for h := range uint32(n) {
 			if e.instances.Get(h+1).state.EvaluatedAt == tick.Number {
-				judged++
+				evaluated++
 			}
 		}
-		if judged != len(tick.Rows) {
-			t.Errorf("tick %d has %d rows, and %d are judged", tick.Number, len(tick.Rows), judged)
+		if evaluated != len(tick.Rows) {
+			t.Errorf("tick %d has %d rows, but %d instances were evaluated", tick.Number, len(tick.Rows), evaluated)
 		}
 	}
 }
 
-func TestWhoIsDueIsListedOnceHoweverMuchEvidencePutsItOff(t *testing.T) {
+func TestAdvance_DueListStaysBounded(t *testing.T) {
 	const n = 100
-	e := estate(n)
+	e := newFleet(n)
 	for range 100 {
-		e.Advance(tickOf(e.Now()+1, n, 1, 1, 0)) // of each, every second
+		e.Advance(newTick(e.Now()+1, n, 1, 1, 0)) // evidence for every instance
 	}
 	listed := 0
 	for _, handles := range e.due {

@@ -16,8 +16,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// plane is a registry, an ingest and an evaluator, as the leader has them.
-type plane struct {
+// pipeline connects a registry, an ingest and an evaluator, as the leader does.
+type pipeline struct {
 	reg    *registry.Registry
 	ingest *evidence.Ingest
 	*Evaluator
@@ -31,29 +31,28 @@ var contract = func() eligibility.Contract {
 	return c
 }()
 
-// newPlane has n instances of one service in each zone, looked at by the
-// probers 1 and 2.
-func newPlane(n int, zones ...string) *plane {
-	p := &plane{reg: registry.New(0), ingest: evidence.New(0, 5), Evaluator: New(view.Version{Incarnation: "i", Epoch: 1}, view.Epoch{Incarnation: "i", Number: 1}, 0)}
+// newPipeline creates service s with n instances per zone, assigned to probers 1 and 2.
+func newPipeline(n int, zones ...string) *pipeline {
+	p := &pipeline{reg: registry.New(0), ingest: evidence.New(0, 5), Evaluator: New(view.Version{Incarnation: "i", Epoch: 1}, view.Epoch{Incarnation: "i", Number: 1}, 0)}
 	p.SetService("s", contract, assemble.GuardPolicy{})
 	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
 	for _, zone := range zones {
 		for i := range n {
-			p.enter(registry.Instance{ID: fmt.Sprintf("%s-%03d", zone, i), Service: "s", Revision: "r", Zone: zone, Address: "127.0.0.1:1", Source: registry.Host})
+			p.addInstance(registry.Instance{ID: fmt.Sprintf("%s-%03d", zone, i), Service: "s", Revision: "r", Zone: zone, Address: "127.0.0.1:1", Source: registry.Host})
 		}
 	}
 	return p
 }
 
-func (p *plane) enter(row registry.Instance) registry.Instance {
+func (p *pipeline) addInstance(row registry.Instance) registry.Instance {
 	row, _ = p.reg.Put(row)
 	p.SetInstance(row, nil)
 	p.ingest.SetInstance(evidence.Instance{Handle: row.Handle, ID: row.ID, Service: row.Service, Profile: contract.Profile, Probers: []uint32{1, 2}})
 	return row
 }
 
-// second ends a second: it is sealed, folded and kept.
-func (p *plane) second() []Transition {
+// tick seals, records and evaluates one tick.
+func (p *pipeline) tick() []Transition {
 	t := p.ingest.Seal()
 	p.ticks = append(p.ticks, t)
 	ts := p.Advance(t)
@@ -61,8 +60,8 @@ func (p *plane) second() []Transition {
 	return ts
 }
 
-// looks has both probers look at every instance once, with one result.
-func (p *plane) looks(r func(registry.Instance) eligibility.Result) {
+// probeAll reports one result per instance from each prober.
+func (p *pipeline) probeAll(r func(registry.Instance) eligibility.Result) {
 	for _, x := range p.reg.ByService("s") {
 		for prober := range uint32(2) {
 			p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: x.Handle, Result: r(x)}})
@@ -70,32 +69,32 @@ func (p *plane) looks(r func(registry.Instance) eligibility.Result) {
 	}
 }
 
-// early folds what is hard of a second before its end.
-func (p *plane) early() (left []Transition) {
+// applyEarly applies the current tick's hard failures and returns the ejections.
+func (p *pipeline) applyEarly() (ejected []Transition) {
 	p.ingest.SealEarly(func(r evidence.TickRow) bool {
-		t, is := p.ApplyEarly(r)
-		if is {
-			left = append(left, t)
+		t, ok := p.ApplyEarly(r)
+		if ok {
+			ejected = append(ejected, t)
 		}
-		return is
+		return ok
 	})
-	p.history = append(p.history, left...)
-	return left
+	p.history = append(p.history, ejected...)
+	return ejected
 }
 
 func good(registry.Instance) eligibility.Result { return eligibility.Good }
 
-// run lets n seconds pass with a look every five.
-func (p *plane) run(n int, r func(registry.Instance) eligibility.Result) {
+// run simulates n seconds, probing every 5s unless r is nil.
+func (p *pipeline) run(n int, r func(registry.Instance) eligibility.Result) {
 	for i := range n {
 		if i%5 == 0 && r != nil {
-			p.looks(r)
+			p.probeAll(r)
 		}
-		p.second()
+		p.tick()
 	}
 }
 
-func (p *plane) published(t *testing.T) *view.Service {
+func (p *pipeline) published(t *testing.T) *view.Service {
 	t.Helper()
 	out := p.Publish("s", true)
 	if out.View == nil {
@@ -104,20 +103,20 @@ func (p *plane) published(t *testing.T) *view.Service {
 	return out.View
 }
 
-func TestEveryProberCutOffFromAFleetInThreeZonesWithdrawsNobody(t *testing.T) {
+func TestProbes_ProberOutageDoesNotEject(t *testing.T) {
 	for _, x := range []struct {
 		name string
 		then func(registry.Instance) eligibility.Result
 	}{
-		{"silent", nil},
+		{"unreachable", nil},
 		{"timing out on everything", func(registry.Instance) eligibility.Result { return eligibility.TimedOut }},
 		{"refused everywhere", func(registry.Instance) eligibility.Result { return eligibility.Refused }},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			p := newPlane(10, "a", "b", "c")
+			p := newPipeline(10, "a", "b", "c")
 			p.run(60, good)
 			if n := p.published(t).InRotation(); n != 30 {
-				t.Fatalf("%d endpoints to begin with", n)
+				t.Fatalf("%d initial endpoints, want 30", n)
 			}
 			p.run(600, x.then)
 			if n := p.published(t).InRotation(); n != 30 {
@@ -125,11 +124,11 @@ func TestEveryProberCutOffFromAFleetInThreeZonesWithdrawsNobody(t *testing.T) {
 			}
 			for _, tr := range p.history {
 				if tr.To == eligibility.Ineligible {
-					t.Fatalf("withdrawn: %+v", tr)
+					t.Fatalf("unexpected ejection: %+v", tr)
 				}
 			}
 			if n := p.Counts("s")[view.Unknown]; n != 30 {
-				t.Errorf("%d unknown; want all 30 that were lost from sight", n)
+				t.Errorf("%d unknown, want 30", n)
 			}
 			if x.then != nil {
 				if s := p.ingest.SuspectProbers(); len(s) != 2 {
@@ -140,8 +139,8 @@ func TestEveryProberCutOffFromAFleetInThreeZonesWithdrawsNobody(t *testing.T) {
 	}
 }
 
-func TestAClosedPortIsWithdrawnAndItsReturnIsSlower(t *testing.T) {
-	p := newPlane(4, "a", "b", "c")
+func TestProbes_ClosedPortEjectsFastAndRecoversSlowly(t *testing.T) {
+	p := newPipeline(4, "a", "b", "c")
 	p.run(60, good)
 	p.published(t)
 	closed := func(x registry.Instance) eligibility.Result {
@@ -152,38 +151,38 @@ func TestAClosedPortIsWithdrawnAndItsReturnIsSlower(t *testing.T) {
 	}
 	p.run(5, closed)
 	if e, _ := p.published(t).Endpoint("a-000"); e.InRotation() {
-		t.Error("its port is closed, and it is in the view after an interval")
+		t.Error("closed port is still in rotation after one interval")
 	}
 	p.run(20, good)
 	if e, _ := p.published(t).Endpoint("a-000"); e.InRotation() {
-		t.Error("it came back within 20 s")
+		t.Error("instance recovered within 20s")
 	}
 	p.run(30, good)
 	if e, _ := p.published(t).Endpoint("a-000"); !e.InRotation() {
-		t.Error("it did not come back")
+		t.Error("instance did not recover")
 	}
 }
 
-func TestAServiceThatIsMadeAgainIsNumberedOn(t *testing.T) {
-	p := newPlane(2, "a")
+func TestPublish_RecreatedServiceContinuesVersions(t *testing.T) {
+	p := newPipeline(2, "a")
 	p.run(60, good)
 	last := p.published(t).Version
 	p.RemoveService("s")
 	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
 	if nothing := p.Publish("s", true); nothing.View != nil {
-		t.Errorf("nothing is known of it, and this is published: %+v", nothing.View)
+		t.Errorf("view published without instances: %+v", nothing.View)
 	}
-	p.enter(registry.Instance{ID: "b-000", Service: "s", Revision: "r", Zone: "a", Address: "127.0.0.1:9", Source: registry.Host, EverReady: true})
+	p.addInstance(registry.Instance{ID: "b-000", Service: "s", Revision: "r", Zone: "a", Address: "127.0.0.1:9", Source: registry.Host, EverReady: true})
 	if again := p.Publish("s", true); !again.Changed || again.View.Version.Compare(last) != view.Newer {
-		t.Errorf("it was %s before it was made again, and is %s", last, again.View.Version)
+		t.Errorf("version went from %s to %s, want newer", last, again.View.Version)
 	}
 }
 
-func TestUrgentChangesGoFirstAndTheRestWithinTheNextPublication(t *testing.T) {
-	p := newPlane(4, "a")
+func TestPublish_UrgentChangesFirst(t *testing.T) {
+	p := newPipeline(4, "a")
 	p.run(60, good)
 	before := p.published(t)
-	p.enter(registry.Instance{ID: "a-900", Service: "s", Revision: "r", Zone: "a", Address: "127.0.0.1:9", Source: registry.Host})
+	p.addInstance(registry.Instance{ID: "a-900", Service: "s", Revision: "r", Zone: "a", Address: "127.0.0.1:9", Source: registry.Host})
 	p.run(5, func(x registry.Instance) eligibility.Result {
 		if x.ID == "a-000" {
 			return eligibility.Refused
@@ -195,18 +194,18 @@ func TestUrgentChangesGoFirstAndTheRestWithinTheNextPublication(t *testing.T) {
 		t.Fatalf("got %+v", out)
 	}
 	if e, _ := out.View.Endpoint("a-000"); e.InRotation() {
-		t.Error("the closed one is in the urgent version")
+		t.Error("urgent view does not eject the closed port")
 	}
 	if e, _ := out.View.Endpoint("a-900"); e.InRotation() {
 		t.Error("an addition was urgent")
 	}
 	if e, _ := p.published(t).Endpoint("a-900"); !e.InRotation() {
-		t.Error("the addition did not follow")
+		t.Error("deferred addition was not published")
 	}
 }
 
-func TestAViewThatDidNotChangeKeepsItsVersion(t *testing.T) {
-	p := newPlane(2, "a")
+func TestPublish_UnchangedViewKeepsVersion(t *testing.T) {
+	p := newPipeline(2, "a")
 	p.run(60, good)
 	one := p.published(t)
 	p.run(60, good)
@@ -215,8 +214,8 @@ func TestAViewThatDidNotChangeKeepsItsVersion(t *testing.T) {
 	}
 }
 
-func TestADeployedInstanceIsReadyOnceAndItsTransitionSaysSo(t *testing.T) {
-	p := newPlane(1, "a")
+func TestTransition_ReadyIsSetOnce(t *testing.T) {
+	p := newPipeline(1, "a")
 	p.run(30, good)
 	ready := 0
 	for _, tr := range p.history {
@@ -225,12 +224,12 @@ func TestADeployedInstanceIsReadyOnceAndItsTransitionSaysSo(t *testing.T) {
 		}
 	}
 	if ready != 1 {
-		t.Errorf("%d transitions say that it was ready for the first time; want one", ready)
+		t.Errorf("%d transitions have Ready set, want 1", ready)
 	}
 }
 
-// shake is a history of looks, results and words, at random.
-func shake(t *rapid.T, p *plane) {
+// feedRandomEvidence feeds random probe results, outcomes and self-reports to p.
+func feedRandomEvidence(t *rapid.T, p *pipeline) {
 	reporters := []*evidence.Reporter{evidence.NewReporter("x"), evidence.NewReporter("y"), evidence.NewReporter("z")}
 	rows := p.reg.ByService("s")
 	for i := range rapid.IntRange(1, 60).Draw(t, "seconds") {
@@ -248,26 +247,25 @@ func shake(t *rapid.T, p *plane) {
 					Caller: outcome.Caller{Zone: rapid.SampledFrom([]string{"", "a", "b"}).Draw(t, "zone"), Revision: rapid.SampledFrom([]string{"", "v1", "v2"}).Draw(t, "revision")},
 				})
 			case 3:
-				p.early()
-			case 4: // its port is closed, which does not wait for the end of the second
+				p.applyEarly()
+			case 4: // a hard failure, applied mid-tick
 				for prober := range uint32(2) {
 					p.ingest.AddProbes(prober+1, []evidence.ProbeResult{{Instance: x.Handle, Result: eligibility.Refused}})
 				}
-				p.early()
+				p.applyEarly()
 			case 2:
 				p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: rapid.Bool().Draw(t, "ready")})
 			}
 		}
-		p.second()
+		p.tick()
 	}
 }
 
-func TestTheEvaluatorKilledAtAnyPointIsRebuiltWithTheSameVerdicts(t *testing.T) {
+func TestRebuild_RestoresVerdicts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		p := newPlane(2, "a", "b")
-		shake(t, p)
-		// The registry, each instance's last transition, and every sealed tick
-		// are what a new leader has.
+		p := newPipeline(2, "a", "b")
+		feedRandomEvidence(t, p)
+		// A new leader has the registry, each instance's last transition and the sealed ticks.
 		last := map[uint32]*eligibility.State{}
 		for _, tr := range p.history {
 			last[tr.Handle] = &tr.State
@@ -285,13 +283,13 @@ func TestTheEvaluatorKilledAtAnyPointIsRebuiltWithTheSameVerdicts(t *testing.T) 
 	})
 }
 
-func TestTwoEvaluatorsOnTheSameTicksAgreeToTheBit(t *testing.T) {
+func TestAdvance_IsDeterministic(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		p := newPlane(3, "a")
-		shake(t, p)
+		p := newPipeline(3, "a")
+		feedRandomEvidence(t, p)
 		other := New(p.Version, p.Epoch, 0)
 		rows := p.reg.ByService("s")
-		for i := range rows { // entered in another order
+		for i := range rows { // in reverse order
 			rows[len(rows)-1-i].EverReady = false
 			other.SetInstance(rows[len(rows)-1-i], nil)
 		}

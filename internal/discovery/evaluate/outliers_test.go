@@ -15,9 +15,9 @@ func TestOutliers_HistoryNamesReporters(t *testing.T) {
 		simClient{"service/unaffected", 4, failFirst(0, 0, 0)})
 	s.advance(30)
 	last := s.history[len(s.history)-1]
-	why := last.Explain().Reason
-	if last.Rule != eligibility.FailingRequests || !strings.HasSuffix(why, "service/cart, agent/m1") {
-		t.Errorf("last transition is %s: %s", last.Rule, why)
+	reason := last.Explain().Reason
+	if last.Rule != eligibility.FailingRequests || !strings.HasSuffix(reason, "service/cart, agent/m1") {
+		t.Errorf("last transition is %s: %s", last.Rule, reason)
 	}
 }
 

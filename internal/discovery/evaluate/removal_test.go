@@ -12,7 +12,7 @@ import (
 )
 
 func TestPublish_RemovalReasonsAndAttributes(t *testing.T) {
-	p := newPlane(10, "a")
+	p := newPipeline(10, "a")
 	p.run(60, good)
 	before := p.Publish("s", true).View
 	rows := p.reg.ByService("s")
@@ -23,13 +23,13 @@ func TestPublish_RemovalReasonsAndAttributes(t *testing.T) {
 	p.SetOperatorEjected(rows[2].Handle, true)
 	p.SetAttributes("s", view.Attributes{Protocol: view.GRPC, Labels: map[string]string{"a": "b"}})
 	for range 10 {
-		p.looks(func(x registry.Instance) eligibility.Result {
+		p.probeAll(func(x registry.Instance) eligibility.Result {
 			if x.ID == rows[3].ID {
 				return eligibility.Refused
 			}
 			return good(x)
 		})
-		p.second()
+		p.tick()
 	}
 	after := p.Publish("s", true).View
 	want := []view.Removal{{ID: rows[0].ID, Reason: view.RemovedBySource}, {ID: rows[1].ID, Reason: view.RemovedByPlan}}

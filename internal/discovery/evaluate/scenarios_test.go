@@ -14,13 +14,13 @@ import (
 
 // callers are reporters that call every instance each second.
 type callers struct {
-	*plane
+	*pipeline
 	reporters []*evidence.Reporter
-	number    uint64
+	sequence  uint64
 }
 
-func (p *plane) callers(n int) *callers {
-	c := &callers{plane: p}
+func (p *pipeline) newCallers(n int) *callers {
+	c := &callers{pipeline: p}
 	for i := range n {
 		c.reporters = append(c.reporters, evidence.NewReporter(fmt.Sprint("caller ", i)))
 	}
@@ -30,20 +30,20 @@ func (p *plane) callers(n int) *callers {
 	return c
 }
 
-// call has n seconds pass in which each caller makes per calls to each
-// instance, of which the share says how many in a hundred fail.
+// call simulates n seconds in which each caller sends per requests per second to each instance. share
+// returns the failure percentage.
 func (c *callers) call(n, per int, share func(caller int, x registry.Instance) int) {
 	for i := range n {
 		if i%5 == 0 {
-			c.looks(good)
+			c.probeAll(good)
 		}
-		c.number++
+		c.sequence++
 		for r, reporter := range c.reporters {
-			b := evidence.Batch{Number: c.number}
-			for _, x := range c.in() {
+			b := evidence.Batch{Number: c.sequence}
+			for _, x := range c.inRotation() {
 				failed := 0
 				for k := range per { // spread evenly over the seconds
-					if at := (int(c.number)*per + k + r*37 + int(x.Handle)*11) * 61; at%100 < share(r, x) {
+					if at := (int(c.sequence)*per + k + r*37 + int(x.Handle)*11) * 61; at%100 < share(r, x) {
 						failed++
 					}
 				}
@@ -51,12 +51,12 @@ func (c *callers) call(n, per int, share func(caller int, x registry.Instance) i
 			}
 			c.ingest.AddOutcomes(reporter, b)
 		}
-		c.second()
+		c.tick()
 	}
 }
 
-// in are the instances that are called: out of rotation nobody is.
-func (c *callers) in() (rows []registry.Instance) {
+// inRotation returns the instances that receive traffic.
+func (c *callers) inRotation() (rows []registry.Instance) {
 	for _, x := range c.Statuses("s") {
 		if x.Verdict != view.Ineligible {
 			rows = append(rows, x.Instance)
@@ -65,10 +65,9 @@ func (c *callers) in() (rows []registry.Instance) {
 	return rows
 }
 
-func none(int, registry.Instance) int { return 0 }
+func noFailures(int, registry.Instance) int { return 0 }
 
-// out names who was withdrawn.
-func (p *plane) out() (ids []string) {
+func (p *pipeline) ejectedIDs() (ids []string) {
 	for _, x := range p.Statuses("s") {
 		if x.Verdict == view.Ineligible {
 			ids = append(ids, x.ID)
@@ -77,21 +76,21 @@ func (p *plane) out() (ids []string) {
 	return ids
 }
 
-func (p *plane) everWithdrawn(t *testing.T) {
+func (p *pipeline) wantNoEjections(t *testing.T) {
 	t.Helper()
 	for _, tr := range p.history {
 		if tr.To == eligibility.Ineligible {
-			t.Errorf("%s was withdrawn at %d: %s", tr.Instance, tr.Tick, tr.Explain().Reason)
+			t.Errorf("%s was ejected at tick %d: %s", tr.Instance, tr.Tick, tr.Explain().Reason)
 		}
 	}
 }
 
-func TestAGreyFailureIsDegradedThenOutByOutcomesAlone(t *testing.T) {
+func TestOutcomes_GrayFailureDegradesThenEjects(t *testing.T) {
 	for _, reporters := range []int{1, 40} {
 		t.Run(fmt.Sprint(reporters, " reporters"), func(t *testing.T) {
-			p := newPlane(3, "a", "b")
-			c := p.callers(reporters)
-			c.call(60, 10, none)
+			p := newPipeline(3, "a", "b")
+			c := p.newCallers(reporters)
+			c.call(60, 10, noFailures)
 			c.call(30, 10, func(_ int, x registry.Instance) int {
 				if x.ID == "a-001" {
 					return 33
@@ -107,19 +106,19 @@ func TestAGreyFailureIsDegradedThenOutByOutcomesAlone(t *testing.T) {
 				}
 			}
 			if len(seen) != 3 || seen[1] != eligibility.Degraded || seen[2] != eligibility.Ineligible {
-				t.Errorf("it was %v; want eligible, degraded, ineligible", seen)
+				t.Errorf("verdicts = %v, want eligible, degraded, ineligible", seen)
 			}
 		})
 	}
 }
 
-func TestAnErrorRateEverywhereFlapsNobody(t *testing.T) {
+func TestOutcomes_UniformErrorsChangeNoVerdict(t *testing.T) {
 	for _, share := range []int{5, 40, 100} {
-		p := newPlane(4, "a", "b", "c")
-		c := p.callers(20)
-		c.call(30, 5, none)
+		p := newPipeline(4, "a", "b", "c")
+		c := p.newCallers(20)
+		c.call(30, 5, noFailures)
 		c.call(120, 5, func(int, registry.Instance) int { return share })
-		p.everWithdrawn(t)
+		p.wantNoEjections(t)
 		for _, tr := range p.history {
 			if tr.From != eligibility.Unknown {
 				t.Errorf("%d%% everywhere: %s became %s: %s", share, tr.Instance, tr.To, tr.Explain().Reason)
@@ -128,65 +127,65 @@ func TestAnErrorRateEverywhereFlapsNobody(t *testing.T) {
 	}
 }
 
-func TestACallerThatSendsTenThousandTimesAsManyFailuresRemovesNobody(t *testing.T) {
-	p := newPlane(3, "a")
-	c := p.callers(20)
-	c.call(30, 1, none)
-	liar := evidence.NewReporter("liar")
+func TestOutcomes_FloodingCallerCannotEject(t *testing.T) {
+	p := newPipeline(3, "a")
+	c := p.newCallers(20)
+	c.call(30, 1, noFailures)
+	malicious := evidence.NewReporter("liar")
 	for i := range uint64(60) {
-		p.ingest.AddOutcomes(liar, evidence.Batch{Number: i + 1, Rows: []outcome.Row{{Instance: 1, Failed: 200_000}, {Instance: 2, OK: 10}, {Instance: 3, OK: 10}}})
-		c.call(1, 1, none)
+		p.ingest.AddOutcomes(malicious, evidence.Batch{Number: i + 1, Rows: []outcome.Row{{Instance: 1, Failed: 200_000}, {Instance: 2, OK: 10}, {Instance: 3, OK: 10}}})
+		c.call(1, 1, noFailures)
 	}
-	p.everWithdrawn(t)
+	p.wantNoEjections(t)
 }
 
-func TestACallerZoneThatFailsEverywhereIsChargedToThoseCallers(t *testing.T) {
-	p := newPlane(3, "a", "b")
-	c := p.callers(30)
-	c.call(30, 3, none)
+func TestOutcomes_CallersFailingEverywhereCannotEject(t *testing.T) {
+	p := newPipeline(3, "a", "b")
+	c := p.newCallers(30)
+	c.call(30, 3, noFailures)
 	c.call(120, 3, func(caller int, _ registry.Instance) int {
 		if caller < 10 { // the zone that is cut off
 			return 100
 		}
 		return 0
 	})
-	p.everWithdrawn(t)
+	p.wantNoEjections(t)
 }
 
-func TestACallerZoneThatReachesHalfOfTheFleetIsNotBelievedAboutTheOtherHalfAlone(t *testing.T) {
-	p := newPlane(3, "a", "b")
-	c := p.callers(30)
-	c.call(30, 3, none)
+func TestOutcomes_PartitionedMinorityCannotEject(t *testing.T) {
+	p := newPipeline(3, "a", "b")
+	c := p.newCallers(30)
+	c.call(30, 3, noFailures)
 	c.call(60, 3, func(caller int, x registry.Instance) int {
-		if caller < 3 && x.Zone == "b" { // a broken way, seen by a tenth of the callers
+		if caller < 3 && x.Zone == "b" { // a tenth of the callers cannot reach zone b
 			return 100
 		}
 		return 0
 	})
-	p.everWithdrawn(t)
+	p.wantNoEjections(t)
 }
 
-func TestABadHealthCheckForTheWholeFleetTripsTheGuardInEachZoneAndDrainsNobody(t *testing.T) {
-	p := newPlane(4, "a", "b", "c")
+func TestGuard_FleetWideUnreadyTripsEveryZone(t *testing.T) {
+	p := newPipeline(4, "a", "b", "c")
 	p.run(60, good)
 	p.published(t)
-	for _, x := range p.reg.ByService("s") { // each says of itself that it is not ready
+	for _, x := range p.reg.ByService("s") {
 		p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{})
 	}
-	p.second()
+	p.tick()
 	out := p.Publish("s", false)
 	if !out.Changed || len(out.Tripped) != 3 || out.View.InRotation() != 12 || !out.NoneHealthy {
-		t.Errorf("%d trips, %d endpoints, lost %v; want three, twelve, true", len(out.Tripped), out.View.InRotation(), out.NoneHealthy)
+		t.Errorf("%d trips, %d in rotation, NoneHealthy = %v; want 3, 12, true", len(out.Tripped), out.View.InRotation(), out.NoneHealthy)
 	}
 	for _, e := range out.View.Endpoints {
 		if e.Verdict != view.Ineligible {
-			t.Errorf("%s is told to be %s: verdicts are not rewritten", e.ID, e.Verdict)
+			t.Errorf("verdict of %s = %s, want ineligible", e.ID, e.Verdict)
 		}
 	}
 }
 
-func TestAllOscillateTheGuardComesAfterQuarantineAndNothingIsDrained(t *testing.T) {
-	p := newPlane(4, "a")
+func TestGuard_ServesQuarantinedFleet(t *testing.T) {
+	p := newPipeline(4, "a")
 	p.run(60, good)
 	quarantined := 0
 	for range 12 {
@@ -196,9 +195,9 @@ func TestAllOscillateTheGuardComesAfterQuarantineAndNothingIsDrained(t *testing.
 					p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: ready})
 				}
 				if i%5 == 0 {
-					p.looks(good)
+					p.probeAll(good)
 				}
-				for _, tr := range p.second() {
+				for _, tr := range p.tick() {
 					if tr.Quarantined {
 						quarantined++
 					}
@@ -213,37 +212,37 @@ func TestAllOscillateTheGuardComesAfterQuarantineAndNothingIsDrained(t *testing.
 		}
 	}
 	if quarantined < 4 {
-		t.Errorf("%d quarantines; want each of the four in one", quarantined)
+		t.Errorf("%d quarantines, want at least 4", quarantined)
 	}
 }
 
-func TestTheFirstStartWithNoEvidenceAtAllWithdrawsNothing(t *testing.T) {
-	p := newPlane(0)
-	for i := range 6 { // known from before, and ready then
-		p.enter(registry.Instance{ID: fmt.Sprint("old-", i), Service: "s", Revision: "r", Zone: "a", Address: "127.0.0.1:1", Source: registry.Host, EverReady: true})
+func TestAdvance_NoEvidenceKeepsReadyInstances(t *testing.T) {
+	p := newPipeline(0)
+	for i := range 6 { // ready under an earlier leader
+		p.addInstance(registry.Instance{ID: fmt.Sprint("old-", i), Service: "s", Revision: "r", Zone: "a", Address: "127.0.0.1:1", Source: registry.Host, EverReady: true})
 	}
 	for range 300 {
-		p.second()
+		p.tick()
 		if n := p.published(t).InRotation(); n != 6 {
 			t.Fatalf("%d of 6 endpoints without any evidence", n)
 		}
 	}
-	p.everWithdrawn(t)
+	p.wantNoEjections(t)
 }
 
-func TestAServiceOfOneInstanceIsServedThroughTheGuardAndTheAlarmIsTheGravest(t *testing.T) {
-	p := newPlane(1, "a")
+func TestGuard_ServesSoleUnhealthyInstance(t *testing.T) {
+	p := newPipeline(1, "a")
 	p.run(60, good)
 	p.published(t)
 	p.run(10, func(registry.Instance) eligibility.Result { return eligibility.Refused })
 	out := p.Publish("s", true)
 	if out.View.InRotation() != 1 || !out.View.Zones[0].DegradedConfidence || !out.NoneHealthy {
-		t.Errorf("got %+v, lost %v", out.View, out.NoneHealthy)
+		t.Errorf("view = %+v, NoneHealthy = %v, want a tripped guard and true", out.View, out.NoneHealthy)
 	}
 }
 
-func TestAThirdPartyEndpointLeavesByOutcomesAloneAndStaysWithoutTraffic(t *testing.T) {
-	p := newPlane(0)
+func TestStatic_EjectedOnlyByOutcomes(t *testing.T) {
+	p := newPipeline(0)
 	only := contract
 	only.Profile = eligibility.Profile{Outcomes: true}
 	p.SetService("s", only, assemble.GuardPolicy{})
@@ -257,20 +256,20 @@ func TestAThirdPartyEndpointLeavesByOutcomesAloneAndStaysWithoutTraffic(t *testi
 	if len(v.Endpoints) != 3 || v.Endpoints[0].Verdict != view.Eligible || !v.Endpoints[0].HealthUnknown {
 		t.Fatalf("without traffic: %+v", v.Endpoints)
 	}
-	c := p.callers(5)
+	c := p.newCallers(5)
 	c.call(20, 5, func(_ int, x registry.Instance) int {
 		if x.ID == "api-0" {
 			return 100
 		}
 		return 0
 	})
-	if out := p.out(); len(out) != 1 || out[0] != "api-0" {
-		t.Errorf("out: %v; want api-0 alone", out)
+	if out := p.ejectedIDs(); len(out) != 1 || out[0] != "api-0" {
+		t.Errorf("ejected %v, want [api-0]", out)
 	}
 }
 
-func TestASharedDatabaseThatFaltersLowersWeightsAndNobodyLeaves(t *testing.T) {
-	p := newPlane(3, "a", "b")
+func TestDependency_SharedOnlyLowersWeights(t *testing.T) {
+	p := newPipeline(3, "a", "b")
 	with := contract
 	with.Dependencies = []eligibility.Dependency{{Name: "db"}}
 	p.SetService("s", with, assemble.GuardPolicy{})
@@ -281,16 +280,16 @@ func TestASharedDatabaseThatFaltersLowersWeightsAndNobodyLeaves(t *testing.T) {
 		}
 		p.run(1, good)
 	}
-	p.everWithdrawn(t)
+	p.wantNoEjections(t)
 	for _, x := range p.published(t).Endpoints {
 		if x.Weight != 100 {
-			t.Errorf("%s has weight %d; want the least, 100", x.ID, x.Weight)
+			t.Errorf("weight of %s = %d, want 100", x.ID, x.Weight)
 		}
 	}
 }
 
-func TestAMisdeclaredDependencyCannotDrainTheService(t *testing.T) {
-	p := newPlane(3, "a", "b")
+func TestDependency_MisdeclaredCannotDrainService(t *testing.T) {
+	p := newPipeline(3, "a", "b")
 	no, with := false, contract
 	with.Dependencies = []eligibility.Dependency{{Name: "db", Effect: eligibility.Unready, Shared: &no}}
 	p.SetService("s", with, assemble.GuardPolicy{})
@@ -299,14 +298,14 @@ func TestAMisdeclaredDependencyCannotDrainTheService(t *testing.T) {
 	for _, x := range p.reg.ByService("s") {
 		p.ingest.AddSelfReport(x.Handle, x.Handle, eligibility.SelfReport{Ready: true, Dependencies: []eligibility.Permille{1000}})
 	}
-	p.second()
+	p.tick()
 	if n := p.published(t).InRotation(); n != 6 {
 		t.Errorf("%d of 6 endpoints are left", n)
 	}
 }
 
-func TestAnAuthorityThatAnswersWithAnEmptyListTakesNobodyAndARealScaleDownDoes(t *testing.T) {
-	p := newPlane(5, "a")
+func TestPublish_IgnoresEmptyListingButNotScaleDown(t *testing.T) {
+	p := newPipeline(5, "a")
 	p.run(60, good)
 	list := func(rows []registry.Instance, explained bool) {
 		out := p.reg.Sync(registry.Listing{Source: registry.Host, Instances: rows}, func(registry.Instance) bool { return explained })
@@ -329,10 +328,10 @@ func TestAnAuthorityThatAnswersWithAnEmptyListTakesNobodyAndARealScaleDownDoes(t
 	}
 }
 
-func TestAFailedTrialAfterRemovalByOutcomesCounts(t *testing.T) {
-	p := newPlane(4, "a")
-	c := p.callers(10)
-	c.call(30, 5, none)
+func TestReadmission_FailedTrialsLeadToQuarantine(t *testing.T) {
+	p := newPipeline(4, "a")
+	c := p.newCallers(10)
+	c.call(30, 5, noFailures)
 	quarantined := false
 	for range 400 {
 		c.call(1, 5, func(_ int, x registry.Instance) int {
@@ -346,11 +345,11 @@ func TestAFailedTrialAfterRemovalByOutcomesCounts(t *testing.T) {
 		}
 	}
 	if !quarantined {
-		t.Error("it failed every trial for 400 s, and was never quarantined")
+		t.Error("not quarantined after 400s of failed trials")
 	}
-	for _, x := range p.out() {
+	for _, x := range p.ejectedIDs() {
 		if x != "a-000" {
-			t.Errorf("%s is out as well", x)
+			t.Errorf("healthy instance %s was ejected", x)
 		}
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func TestSharesOfTheRouteAreInTheViewAndGoNotBeforeTheEndpointsThatTheyAreOf(t *testing.T) {
-	p := newPlane(3, "a")
+func TestPublish_SharesWaitForTheirEndpoints(t *testing.T) {
+	p := newPipeline(3, "a")
 	split := func(revision string, percent int) routetable.Split {
 		return routetable.Split{Revision: revision, Percent: percent, Group: revision, Allowed: []string{revision}}
 	}
@@ -18,32 +18,32 @@ func TestSharesOfTheRouteAreInTheViewAndGoNotBeforeTheEndpointsThatTheyAreOf(t *
 	p.run(60, good)
 	first := p.Publish("s", true).View
 	if !reflect.DeepEqual(first.Shares, []view.Share{{Percent: 100, Revisions: []string{"r"}}}) {
-		t.Fatalf("the view says %v", first.Shares)
+		t.Fatalf("shares = %v, want 100%% to r", first.Shares)
 	}
 
-	// A canary comes, and at the same moment an instance ends.
-	p.enter(registry.Instance{ID: "z-new", Service: "s", Revision: "new", Zone: "a", Address: "127.0.0.1:2", Source: registry.Host, EverReady: true})
+	// Add a canary while an instance exits.
+	p.addInstance(registry.Instance{ID: "z-new", Service: "s", Revision: "new", Zone: "a", Address: "127.0.0.1:2", Source: registry.Host, EverReady: true})
 	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{split("r", 50), split("new", 50)}})
 	p.run(6, good)
-	ended := p.reg.ByService("s")[0]
-	ended.Gone = true
-	if _, judged := p.ApplyExit(ended); !judged {
-		t.Fatal("its end is not judged")
+	exited := p.reg.ByService("s")[0]
+	exited.Gone = true
+	if _, evaluated := p.ApplyExit(exited); !evaluated {
+		t.Fatal("ApplyExit made no transition")
 	}
-	p.reg.Put(ended)
+	p.reg.Put(exited)
 	urgent := p.Publish("s", false)
-	if e, _ := urgent.View.Endpoint(ended.ID); e.InRotation() || !urgent.Deferred {
-		t.Fatalf("the ended one stays, or nothing waits: %+v", urgent.View)
+	if e, _ := urgent.View.Endpoint(exited.ID); e.InRotation() || !urgent.Deferred {
+		t.Fatalf("urgent view = %+v, want the exit applied and the rest deferred", urgent.View)
 	}
-	if _, there := urgent.View.Endpoint("z-new"); there || !reflect.DeepEqual(urgent.View.Shares, first.Shares) {
-		t.Errorf("before the canary's endpoint (there: %t) the shares are %v", there, urgent.View.Shares)
+	if _, found := urgent.View.Endpoint("z-new"); found || !reflect.DeepEqual(urgent.View.Shares, first.Shares) {
+		t.Errorf("urgent view: has canary = %t, shares = %v, want false and unchanged", found, urgent.View.Shares)
 	}
 	all := p.Publish("s", true).View
-	if _, there := all.Endpoint("z-new"); !there || !reflect.DeepEqual(all.Shares, []view.Share{{Percent: 50, Revisions: []string{"r"}}, {Percent: 50, Revisions: []string{"new"}}}) {
-		t.Errorf("with it (there: %t) the shares are %v", there, all.Shares)
+	if _, found := all.Endpoint("z-new"); !found || !reflect.DeepEqual(all.Shares, []view.Share{{Percent: 50, Revisions: []string{"r"}}, {Percent: 50, Revisions: []string{"new"}}}) {
+		t.Errorf("full view: has canary = %t, shares = %v, want true and 50/50", found, all.Shares)
 	}
 	p.SetRoute(routetable.Route{Service: "s", Splits: []routetable.Split{split("r", 100), split("new", 0)}})
 	if v := p.Publish("s", true).View; len(v.Shares) != 2 || v.Shares[1].Percent != 0 {
-		t.Errorf("traffic alone moved, and the shares are %v", v.Shares)
+		t.Errorf("shares = %v, want 100/0", v.Shares)
 	}
 }

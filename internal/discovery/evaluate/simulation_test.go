@@ -22,7 +22,7 @@ type simClient struct {
 
 // simulation drives the real ingest and evaluator. All probes pass.
 type simulation struct {
-	*plane
+	*pipeline
 	clients   []simClient
 	reporters []*evidence.Reporter
 	backlog   []float64 // the fraction of a request that each client has yet to send
@@ -42,7 +42,7 @@ func newSimulation(seed string, size int, clients ...simClient) *simulation {
 	h := fnv.New64a()
 	h.Write([]byte(seed))
 	s := &simulation{
-		plane: newPlane(size, "a"), clients: clients, size: size,
+		pipeline: newPipeline(size, "a"), clients: clients, size: size,
 		random:  rand.New(rand.NewPCG(h.Sum64(), 0)),
 		ejected: map[int]int{}, degraded: map[int]bool{}, trialStart: map[int]int{},
 	}
@@ -57,7 +57,7 @@ func newSimulation(seed string, size int, clients ...simClient) *simulation {
 func (s *simulation) advance(seconds int) {
 	for range seconds {
 		if s.elapsed%5 == 0 && !s.noProbes {
-			s.looks(good)
+			s.probeAll(good)
 		}
 		cumulative, total := make([]int, s.size), 0
 		for i := range cumulative {
@@ -298,16 +298,16 @@ func TestOutliers_HealthyClientDoesNotVetoGateway(t *testing.T) {
 }
 
 func TestOutliers_HealthyInstancesKeepTheirWeight(t *testing.T) {
-	liar := simClient{"service/liar", 80, failFirst(1, 1, 0)}
+	malicious := simClient{"service/liar", 80, failFirst(1, 1, 0)}
 	gateway := func(rate, p float64) simClient {
 		return simClient{"gateway/g", rate, failFirst(4, p, 0)}
 	}
 	outages := func(_, second int) float64 { return float64(second / 20 % 2) }
 	for name, clients := range map[string][]simClient{
-		"false reports":                   {liar},
-		"false reports on two streams":    {liar, liar},
-		"false reports and rare errors":   {liar, gateway(4, 0.03)},
-		"false reports and common errors": {liar, gateway(40, 0.25)},
+		"false reports":                   {malicious},
+		"false reports on two streams":    {malicious, malicious},
+		"false reports and rare errors":   {malicious, gateway(4, 0.03)},
+		"false reports and common errors": {malicious, gateway(40, 0.25)},
 		"random errors at low traffic":    {gateway(1, 0.25)},
 		"random errors at medium traffic": {gateway(16, 0.25)},
 		"random errors at high traffic":   {gateway(400, 0.25)},

@@ -10,9 +10,9 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func TestATagThatMovesReachesTheViewThoughNoInstanceChanges(t *testing.T) {
-	p := newPlane(2, "a")
-	p.enter(registry.Instance{ID: "z-new", Service: "s", Revision: "new", Zone: "a", Address: "127.0.0.1:2", Source: registry.Host})
+func TestPublish_TagChangeAloneUpdatesView(t *testing.T) {
+	p := newPipeline(2, "a")
+	p.addInstance(registry.Instance{ID: "z-new", Service: "s", Revision: "new", Zone: "a", Address: "127.0.0.1:2", Source: registry.Host})
 	route := func(tag string) routetable.Route {
 		splits := []routetable.Split{
 			{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}},
@@ -35,27 +35,27 @@ func TestATagThatMovesReachesTheViewThoughNoInstanceChanges(t *testing.T) {
 	p.SetRoute(route("canary"))
 	after := publish()
 	if got := after.TaggedRevisions("canary"); len(got) != 1 || got[0] != "new" {
-		t.Errorf("the view says of the tag %v", got)
+		t.Errorf("TaggedRevisions = %v, want [new]", got)
 	}
 	if after.Version == before.Version || after.Sum == before.Sum {
-		t.Errorf("it is told as %s after %s", after.Version, before.Version)
+		t.Errorf("version or digest unchanged: %s after %s", after.Version, before.Version)
 	}
-	plane := resolvertest.New(t)
-	plane.Publish(*after)
-	r := plane.Open(t, "s")
+	server := resolvertest.New(t)
+	server.Publish(*after)
+	r := server.Open(t, "s")
 	if err := r.Await(t.Context(), "s"); err != nil {
 		t.Fatal(err)
 	}
-	for range 20 { // by the real stream and the real resolver
+	for range 20 {
 		if pick, err := r.Pick("s", resolver.Tag("canary")); err != nil || pick.ID() != "z-new" {
-			t.Fatalf("by the tag %q is picked: %v", pick.ID(), err)
+			t.Fatalf("Pick = %q, %v, want z-new", pick.ID(), err)
 		}
 	}
 	if again := publish(); again.Version != after.Version {
-		t.Error("it is told twice")
+		t.Error("unchanged view got a new version")
 	}
 	p.SetRoute(route(""))
 	if got := publish().TaggedRevisions("canary"); got != nil {
-		t.Errorf("the tag is gone, and names %v", got)
+		t.Errorf("TaggedRevisions after removal = %v, want none", got)
 	}
 }

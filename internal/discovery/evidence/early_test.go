@@ -9,8 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-func TestARowThatIsSealedEarlyIsOfItsSecondAndWhatComesAfterIsOfTheNext(t *testing.T) {
-	in := fleet(3)
+func TestSealEarly_DefersLaterEvidenceToNextTick(t *testing.T) {
+	in := newIngest(3)
 	refuse := func(prober, h uint32) {
 		in.AddProbes(prober, []ProbeResult{{Instance: h, Result: eligibility.Refused}})
 	}
@@ -30,29 +30,29 @@ func TestARowThatIsSealedEarlyIsOfItsSecondAndWhatComesAfterIsOfTheNext(t *testi
 	}
 	in.AddOutcomes(x, Batch{Number: 2, Rows: []outcome.Row{{Instance: 1, Failed: 4}, {Instance: 2, OK: 5}}})
 	refuse(2, 1)
-	in.SealEarly(func(r TickRow) bool { t.Errorf("a row of a second is sealed twice: %+v", r); return true })
+	in.SealEarly(func(r TickRow) bool { t.Errorf("row sealed twice in one tick: %+v", r); return true })
 	first, next := in.Seal(), in.Seal()
 	got, _ := first.row(1)
 	if d := cmp.Diff(sealed[0].Evidence, got); d != "" {
-		t.Errorf("the second is not what was sealed of it:\n%s", d)
+		t.Errorf("row (-early +tick):\n%s", d)
 	}
-	if e, there := first.row(3); !there || len(e.Probes) != 1 {
-		t.Errorf("what was not accepted early is not in its second: %+v", e)
+	if e, ok := first.row(3); !ok || len(e.Probes) != 1 {
+		t.Errorf("declined row is missing from its tick: %+v", e)
 	}
-	late, there := next.row(1)
-	if !there || len(late.Probes) != 1 || late.Probes[0].Prober != 2 || len(late.Outcomes) != 1 || late.Outcomes[0].Failed != 4 {
-		t.Errorf("what came after: %+v", late)
+	late, ok := next.row(1)
+	if !ok || len(late.Probes) != 1 || late.Probes[0].Prober != 2 || len(late.Outcomes) != 1 || late.Outcomes[0].Failed != 4 {
+		t.Errorf("next tick = %+v, want the later evidence", late)
 	}
 	if late.Outcomes[0].Compared != 4 || late.Outcomes[0].Expected != 0 {
-		t.Errorf("what came after is compared with %d results, of which %d thousandths are expected", late.Outcomes[0].Compared, late.Outcomes[0].Expected)
+		t.Errorf("Compared = %d, Expected = %d, want 4, 0", late.Outcomes[0].Compared, late.Outcomes[0].Expected)
 	}
 	if n := len(in.Seal().Rows); n != 0 {
-		t.Errorf("%d rows of a second in which nothing came", n)
+		t.Errorf("idle tick has %d rows, want 0", n)
 	}
 }
 
-func TestAnInstanceThatIsForgottenIsNotSealedEarly(t *testing.T) {
-	in := fleet(2)
+func TestSealEarly_SkipsRemovedInstance(t *testing.T) {
+	in := newIngest(2)
 	in.AddProbes(1, []ProbeResult{{Instance: 1, Result: eligibility.Refused}})
 	in.RemoveInstance(1)
 	in.SealEarly(func(r TickRow) bool { t.Errorf("sealed: %+v", r); return true })

@@ -14,7 +14,7 @@ func TestSegment_DistinguishesErrorRatesThatAreCappedAlike(t *testing.T) {
 	var capped []eligibility.Evidence
 	for _, failed := range []uint32{1, 50} { // 0.1% and 5%
 		timing := outcome.Timing{BusyMicros: 77, Latency: outcome.Histogram{900*32 + uint64(failed/2)}}
-		in, _, _ := services(1, "a")
+		in, _, _ := newIngestWithServices(1, "a")
 		row := outcome.Row{Instance: 1, OK: 1000 - failed, Failed: failed, Timing: &timing}
 		in.AddOutcomes(NewReporter("gateway/g"), Batch{Number: 1, Rows: []outcome.Row{row}})
 		var b bytes.Buffer
@@ -37,7 +37,7 @@ func TestSegment_DistinguishesErrorRatesThatAreCappedAlike(t *testing.T) {
 }
 
 func TestStats_CountEachRequestOnceAndExpire(t *testing.T) {
-	in, _, _ := services(1, "a")
+	in, _, _ := newIngestWithServices(1, "a")
 	var stored uint32
 	seal := func() {
 		for _, row := range in.Seal().Rows {

@@ -8,7 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 )
 
-func TestOldHistoryIsSealedThoughItIsLittle(t *testing.T) {
+func TestWriter_ArchivesOldRecordsBelowSizeLimit(t *testing.T) {
 	r, registered := NewWriter(nil, nil, nil), func(id string) bool { return id == "lives" }
 	for tick, id := range map[int64]string{10: "lives", 20: "gone", 30: "gone", ArchiveMinAgeTicks + 100: "gone"} {
 		r.index(Record{Service: "s", Instance: id, Tick: tick, Row: registry.Instance{Handle: 1}})
@@ -20,9 +20,9 @@ func TestOldHistoryIsSealedThoughItIsLittle(t *testing.T) {
 		return out
 	}
 	if got := names(ArchiveAfterTicks + 20); got != nil {
-		t.Errorf("before it is old %v is sealed", got)
+		t.Errorf("archivable before the age limit = %v, want none", got)
 	}
-	if d := cmp.Diff([]int64{20, 30}, names(ArchiveAfterTicks+21)); d != "" { // and neither the last of one that lives, nor what is young
+	if d := cmp.Diff([]int64{20, 30}, names(ArchiveAfterTicks+21)); d != "" { // excludes recent records and a live instance's last
 		t.Error(d)
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func rows(service, host string, n int) (all []Instance) {
+func newInstances(service, host string, n int) (all []Instance) {
 	for i := range n {
 		all = append(all, Instance{ID: fmt.Sprintf("%s-%s-%d", service, host, i), Service: service, Host: host, Address: "127.0.0.1:1"})
 	}
@@ -15,110 +15,110 @@ func rows(service, host string, n int) (all []Instance) {
 func never(Instance) bool  { return false }
 func always(Instance) bool { return true }
 
-func TestNoSingleAnswerEmptiesAService(t *testing.T) {
+func TestSync_OneListingCannotEmptyService(t *testing.T) {
 	r := New(0)
-	r.Sync(Listing{Source: Host, Scope: "h", Instances: rows("s", "h", 10)}, never)
+	r.Sync(Listing{Source: Host, Scope: "h", Instances: newInstances("s", "h", 10)}, never)
 	out := r.Sync(Listing{Source: Host, Scope: "h"}, never)
 	if len(out.Gone) != 0 || len(out.Unconfirmed) != 10 {
-		t.Fatalf("an empty answer: %d gone, %d held; want none gone", len(out.Gone), len(out.Unconfirmed))
+		t.Fatalf("empty listing: %d gone, %d unconfirmed; want 0, 10", len(out.Gone), len(out.Unconfirmed))
 	}
-	out = r.Sync(Listing{Source: Host, Scope: "h", Instances: rows("s", "h", 10)}, never)
+	out = r.Sync(Listing{Source: Host, Scope: "h", Instances: newInstances("s", "h", 10)}, never)
 	for _, x := range r.ByService("s") {
 		if x.Gone || x.Missing != 0 {
-			t.Fatalf("the right answer after it leaves %+v", x)
+			t.Fatalf("complete listing did not restore %+v", x)
 		}
 	}
 	if len(out.Changed) != 10 {
-		t.Errorf("%d changed", len(out.Changed))
+		t.Errorf("%d changed, want 10", len(out.Changed))
 	}
 }
 
-func TestASecondLaterListingConfirmsADrop(t *testing.T) {
+func TestSync_SecondListingConfirmsRemoval(t *testing.T) {
 	r := New(0)
-	r.Sync(Listing{Source: Host, Scope: "h", Instances: rows("s", "h", 10)}, never)
-	few := rows("s", "h", 2)
+	r.Sync(Listing{Source: Host, Scope: "h", Instances: newInstances("s", "h", 10)}, never)
+	few := newInstances("s", "h", 2)
 	r.Sync(Listing{Source: Host, Scope: "h", Instances: few}, never)
 	if out := r.Sync(Listing{Source: Host, Scope: "h", Instances: few}, never); len(out.Gone) != 8 {
 		t.Errorf("%d gone; want the 8 that two listings lacked", len(out.Gone))
 	}
 }
 
-func TestARealScaleDownLeavesAtOnce(t *testing.T) {
+func TestSync_ExplainedScaleDownIsImmediate(t *testing.T) {
 	r := New(0)
-	r.Sync(Listing{Source: Host, Scope: "h", Instances: rows("s", "h", 10)}, never)
-	if out := r.Sync(Listing{Source: Host, Scope: "h", Instances: rows("s", "h", 1)}, always); len(out.Gone) != 9 || len(out.Unconfirmed) != 0 {
-		t.Errorf("%d gone, %d held; want 9 gone", len(out.Gone), len(out.Unconfirmed))
+	r.Sync(Listing{Source: Host, Scope: "h", Instances: newInstances("s", "h", 10)}, never)
+	if out := r.Sync(Listing{Source: Host, Scope: "h", Instances: newInstances("s", "h", 1)}, always); len(out.Gone) != 9 || len(out.Unconfirmed) != 0 {
+		t.Errorf("%d gone, %d unconfirmed; want 9, 0", len(out.Gone), len(out.Unconfirmed))
 	}
 }
 
-func TestASmallDropLeavesAtOnce(t *testing.T) {
+func TestSync_SmallRemovalIsImmediate(t *testing.T) {
 	r := New(0)
-	r.Sync(Listing{Source: Host, Scope: "h", Instances: rows("s", "h", 10)}, never)
-	if out := r.Sync(Listing{Source: Host, Scope: "h", Instances: rows("s", "h", 8)}, never); len(out.Gone) != 2 || len(out.Unconfirmed) != 0 {
-		t.Errorf("%d gone, %d held; want 2 gone", len(out.Gone), len(out.Unconfirmed))
+	r.Sync(Listing{Source: Host, Scope: "h", Instances: newInstances("s", "h", 10)}, never)
+	if out := r.Sync(Listing{Source: Host, Scope: "h", Instances: newInstances("s", "h", 8)}, never); len(out.Gone) != 2 || len(out.Unconfirmed) != 0 {
+		t.Errorf("%d gone, %d unconfirmed; want 2, 0", len(out.Gone), len(out.Unconfirmed))
 	}
 }
 
-func TestOneAnswerWithoutTheOnlyInstanceOfItsServiceThereTakesNobodyAndTheSecondDoes(t *testing.T) {
+func TestSync_SoleInstanceNeedsConfirmation(t *testing.T) {
 	r := New(0)
-	all := append(rows("s", "h", 1), rows("other", "h", 3)...)
+	all := append(newInstances("s", "h", 1), newInstances("other", "h", 3)...)
 	r.Sync(Listing{Source: Host, Scope: "h", Instances: all}, never)
 	if out := r.Sync(Listing{Source: Host, Scope: "h", Instances: all[1:]}, never); len(out.Gone) != 0 || len(out.Unconfirmed) != 1 {
-		t.Fatalf("one answer without it: %d gone, %d held; want it held", len(out.Gone), len(out.Unconfirmed))
+		t.Fatalf("first listing: %d gone, %d unconfirmed; want 0, 1", len(out.Gone), len(out.Unconfirmed))
 	}
 	if out := r.Sync(Listing{Source: Host, Scope: "h", Instances: all[1:], Repeated: true}, never); len(out.Gone)+len(out.Unconfirmed)+len(out.Changed) != 0 {
-		t.Fatalf("the same answer once more changes %+v", out)
+		t.Fatalf("repeated listing made changes: %+v", out)
 	}
 	if out := r.Sync(Listing{Source: Host, Scope: "h", Instances: all[1:]}, never); len(out.Gone) != 1 || out.Gone[0].Service != "s" {
-		t.Errorf("a second answer without it: %+v is gone, want it", out.Gone)
+		t.Errorf("second listing: Gone = %+v, want the instance of s", out.Gone)
 	}
 }
 
-func TestTheOnlyInstanceOfAServiceLeavesAtOnceWhereItsHostSaysWhy(t *testing.T) {
+func TestSync_ExplainedSoleRemovalIsImmediate(t *testing.T) {
 	r := New(0)
-	r.Sync(Listing{Source: Host, Scope: "h", Instances: rows("s", "h", 1)}, never)
+	r.Sync(Listing{Source: Host, Scope: "h", Instances: newInstances("s", "h", 1)}, never)
 	if out := r.Sync(Listing{Source: Host, Scope: "h", Repeated: true}, always); len(out.Gone) != 1 {
-		t.Errorf("%d gone, want it", len(out.Gone))
+		t.Errorf("%d gone, want 1", len(out.Gone))
 	}
 }
 
-func TestAListingSpeaksOnlyForItsOwnHost(t *testing.T) {
+func TestSync_AffectsOnlyItsScope(t *testing.T) {
 	r := New(0)
-	r.Sync(Listing{Source: Host, Scope: "a", Instances: rows("s", "a", 3)}, never)
-	r.Sync(Listing{Source: Host, Scope: "b", Instances: rows("s", "b", 3)}, never)
-	r.Sync(Listing{Source: Lease, Instances: rows("s", "", 1)}, never)
+	r.Sync(Listing{Source: Host, Scope: "a", Instances: newInstances("s", "a", 3)}, never)
+	r.Sync(Listing{Source: Host, Scope: "b", Instances: newInstances("s", "b", 3)}, never)
+	r.Sync(Listing{Source: Lease, Instances: newInstances("s", "", 1)}, never)
 	r.Sync(Listing{Source: Host, Scope: "a"}, always)
 	gone := 0
 	for _, x := range r.ByService("s") {
 		if x.Gone {
 			gone++
 			if x.Host != "a" {
-				t.Errorf("host a's answer took %+v", x)
+				t.Errorf("listing from host a removed %+v", x)
 			}
 		}
 	}
 	if gone != 3 {
-		t.Errorf("%d gone", gone)
+		t.Errorf("%d gone, want 3", gone)
 	}
 }
 
-func TestAHandleIsNeverUsedAgain(t *testing.T) {
+func TestPut_NeverReusesHandles(t *testing.T) {
 	r := New(7)
 	seen := map[uint32]bool{}
 	for i := range 20 {
 		x, _ := r.Put(Instance{ID: fmt.Sprint(i), Service: "s"})
 		if x.Handle <= 7 || seen[x.Handle] {
-			t.Fatalf("handle %d", x.Handle)
+			t.Fatalf("handle %d was reused", x.Handle)
 		}
 		seen[x.Handle] = true
 		r.Remove(x.ID)
 	}
 	if _, ok := r.ByHandle(8); ok || r.Len() != 0 || len(r.Services()) != 0 {
-		t.Error("something removed is still there")
+		t.Error("registry is not empty after removing all instances")
 	}
 }
 
-func TestOnceReadyIsKept(t *testing.T) {
+func TestPut_PreservesEverReady(t *testing.T) {
 	r := New(0)
 	r.Put(Instance{ID: "i", Service: "s", EverReady: true})
 	if x, changed := r.Put(Instance{ID: "i", Service: "s"}); !x.EverReady || changed {
@@ -126,17 +126,17 @@ func TestOnceReadyIsKept(t *testing.T) {
 	}
 }
 
-func TestAServiceIsOfOneSourceOnlyIfAllItsRowsAre(t *testing.T) {
+func TestRegistry_AllFromSource(t *testing.T) {
 	r := New(0)
 	if r.AllFromSource("s", Static) {
-		t.Error("a service without rows is of a source")
+		t.Error("AllFromSource is true without instances")
 	}
 	r.Put(Instance{ID: "a", Service: "s", Source: Static})
 	if !r.AllFromSource("s", Static) || r.AllFromSource("s", Host) {
-		t.Error("a service with one external row is not external only")
+		t.Error("AllFromSource must be true only for Static")
 	}
 	r.Put(Instance{ID: "b", Service: "s", Source: Lease})
 	if r.AllFromSource("s", Static) || r.AllFromSource("s", Lease) {
-		t.Error("a service of two sources is of one only")
+		t.Error("AllFromSource is true for mixed sources")
 	}
 }

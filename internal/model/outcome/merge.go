@@ -127,7 +127,7 @@ func (m *Merger) Add(t *Stream, number uint64, rows []Observation) {
 }
 
 func (m *Merger) row(s *Observation) (service string, row Row, ok bool) {
-	row = Row{OK: s.OK, Failed: s.Failed, Refused: s.Refused, Timing: s.Timing}
+	row = Row{OK: s.OK, Failed: s.Failed, Refused: s.Refused, Unanswered: s.Unanswered, Timing: s.Timing}
 	service, ok = m.Service(s.Instance)
 	return service, row, ok && row.Valid()
 }
@@ -161,6 +161,7 @@ func (m *Merger) add(t *Stream, shared bool, instance string, all Counts, row Ro
 	o := m.rows[instance]
 	o.stats.AddRow(&row)
 	x := t.Compare(all, n, failed, row.Refused > 0)
+	x.Unanswered = min(row.Unanswered, failed)
 	if shared {
 		if m.quotas[instance] == nil {
 			m.quotas[instance] = &Quota{}

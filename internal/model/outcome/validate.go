@@ -25,7 +25,8 @@ func (a *Partition) partsSumTo(x *Outcomes, parts []Part) bool {
 		Join(&sum, p.Outcomes)
 	}
 	return ok == uint64(x.OK) && failed == uint64(x.Failed) && compared == uint64(x.Compared) && expected == x.Expected &&
-		sum.Reporters == x.Reporters && sum.Failing == x.Failing && sum.Refused == x.Refused
+		sum.Reporters == x.Reporters && sum.Failing == x.Failing && sum.Refused == x.Refused &&
+		sum.Unanswered == x.Unanswered
 }
 
 // Plausible reports whether x could be the sum of the given number of capped reports.
@@ -33,6 +34,7 @@ func Plausible(x *Outcomes, reports uint32) bool {
 	all := uint64(x.OK) + uint64(x.Failed)
 	return all <= Cap*uint64(reports) && uint64(x.Reporters.Count()) <= uint64(reports) && (all == 0) == (x.Reporters == 0) &&
 		uint64(x.Compared) <= all && x.Expected <= uint64(x.Compared)*1000 &&
+		x.Unanswered <= x.Failed &&
 		x.Failing&^x.Reporters == 0 && x.Refused&^x.Reporters == 0 && (x.Failed > 0 || x.Failing|x.Refused == 0) &&
 		validSources(x)
 }

@@ -10,17 +10,17 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func TestAnEpochStandsToTheHeldOne(t *testing.T) {
+func TestEpoch_Compare(t *testing.T) {
 	existing := view.Epoch{Incarnation: "i", Number: 5, Nonce: "n"}
 	for name, c := range map[string]struct {
 		e    view.Epoch
 		want view.Order
 	}{
-		"same":    {existing, view.Same},
-		"older":   {view.Epoch{Incarnation: "i", Number: 4, Nonce: "z"}, view.Older},
-		"newer":   {view.Epoch{Incarnation: "i", Number: 6, Nonce: "a"}, view.Newer},
-		"rival":   {view.Epoch{Incarnation: "i", Number: 5, Nonce: "m"}, view.Conflicting},
-		"foreign": {view.Epoch{Incarnation: "j", Number: 9, Nonce: "n"}, view.Incomparable},
+		"same":         {existing, view.Same},
+		"older":        {view.Epoch{Incarnation: "i", Number: 4, Nonce: "z"}, view.Older},
+		"newer":        {view.Epoch{Incarnation: "i", Number: 6, Nonce: "a"}, view.Newer},
+		"conflicting":  {view.Epoch{Incarnation: "i", Number: 5, Nonce: "m"}, view.Conflicting},
+		"incomparable": {view.Epoch{Incarnation: "j", Number: 9, Nonce: "n"}, view.Incomparable},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := c.e.Compare(existing); got != c.want {
@@ -30,7 +30,7 @@ func TestAnEpochStandsToTheHeldOne(t *testing.T) {
 	}
 }
 
-func TestTheHighestEpochIsKeptAndSurvivesARestart(t *testing.T) {
+func TestObserveEpoch_HighestSurvivesRestart(t *testing.T) {
 	var h *routetable.Cache
 	var err error
 	for _, n := range []uint64{3, 5} {
@@ -38,23 +38,23 @@ func TestTheHighestEpochIsKeptAndSurvivesARestart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	back := routetable.Restore(h.Snapshot(), nil)
-	if back.Epoch().Number != 5 || back.EpochOf("i").Number != 5 || !back.EpochOf("j").IsZero() {
-		t.Errorf("after a restart: %s", back.Epoch())
+	restored := routetable.Restore(h.Snapshot(), nil)
+	if restored.Epoch().Number != 5 || restored.EpochOf("i").Number != 5 || !restored.EpochOf("j").IsZero() {
+		t.Errorf("after a restart: %s", restored.Epoch())
 	}
-	if _, _, err := back.ObserveEpoch(view.Epoch{Incarnation: "i", Number: 4, Nonce: "n"}, authenticated); !errors.Is(err, fence.ErrOlderEpoch) {
+	if _, _, err := restored.ObserveEpoch(view.Epoch{Incarnation: "i", Number: 4, Nonce: "n"}, authenticated); !errors.Is(err, fence.ErrOlderEpoch) {
 		t.Errorf("got %v", err)
 	}
 }
 
-func TestALeaderWithoutAnIncarnationIsNotFollowed(t *testing.T) {
+func TestObserveEpoch_RequiresIncarnation(t *testing.T) {
 	var h *routetable.Cache
 	if _, _, err := h.ObserveEpoch(view.Epoch{}, authenticated); !errors.Is(err, viewdiff.ErrMalformed) {
 		t.Errorf("got %v", err)
 	}
 }
 
-func TestWhatWasHeededBeforeIsHeededWithoutAChange(t *testing.T) {
+func TestObserveEpoch_IsIdempotent(t *testing.T) {
 	var h *routetable.Cache
 	e := view.Epoch{Incarnation: "i", Number: 3, Nonce: "n"}
 	h, _, err := h.ObserveEpoch(e, authenticated)
@@ -62,6 +62,6 @@ func TestWhatWasHeededBeforeIsHeededWithoutAChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again, _, err := h.ObserveEpoch(e, authenticated); err != nil || again != h {
-		t.Errorf("held anew: %v", err)
+		t.Errorf("observing the same epoch changed the cache: %v", err)
 	}
 }

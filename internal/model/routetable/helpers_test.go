@@ -9,37 +9,37 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// world is a plane's half: routes by service, numbered by one counter.
-type world struct {
+// publisher simulates the control plane's route table.
+type publisher struct {
 	epoch   view.Epoch
 	counter uint64
-	routes  map[string]routetable.Route // :: service name → route
+	routes  map[string]routetable.Route // keyed by service
 	floor   uint64
 }
 
-func newWorld(incarnation string) *world {
-	return &world{
+func newPublisher(incarnation string) *publisher {
+	return &publisher{
 		epoch:  view.Epoch{Incarnation: incarnation, Number: 1, Nonce: "n1"},
 		routes: map[string]routetable.Route{},
 	}
 }
 
-func (w *world) set(r routetable.Route) {
+func (w *publisher) set(r routetable.Route) {
 	w.counter++
 	r.Sequence = w.counter
 	w.routes[r.Service] = r
 }
 
-func (w *world) remove(service string) { w.set(routetable.Route{Service: service, Deleted: true}) }
+func (w *publisher) remove(service string) { w.set(routetable.Route{Service: service, Deleted: true}) }
 
 // collect drops a tombstone.
-func (w *world) collect(service string) {
+func (w *publisher) collect(service string) {
 	w.counter++
 	w.floor = w.counter
 	delete(w.routes, service)
 }
 
-func (w *world) table() *routetable.Table {
+func (w *publisher) table() *routetable.Table {
 	var routes []routetable.Route
 	for _, r := range w.routes {
 		routes = append(routes, r)
@@ -59,28 +59,28 @@ func route(service string, n int) routetable.Route {
 
 var authenticated = routetable.ApplyOptions{Authenticated: true}
 
-func take(t *testing.T, h *routetable.Cache, d routetable.Delta, r routetable.ApplyOptions) (*routetable.Cache, routetable.ApplyResult) {
+func mustApply(t *testing.T, h *routetable.Cache, d routetable.Delta, r routetable.ApplyOptions) (*routetable.Cache, routetable.ApplyResult) {
 	t.Helper()
-	next, taken, err := h.Apply(d, r)
+	next, result, err := h.Apply(d, r)
 	if err != nil {
-		t.Fatalf("cannot take %s: %v", d.To, err)
+		t.Fatalf("Apply(%s) = %v", d.To, err)
 	}
-	return next, taken
+	return next, result
 }
 
-func refuses(t *testing.T, h *routetable.Cache, d routetable.Delta, r routetable.ApplyOptions, want error) {
+func wantRejected(t *testing.T, h *routetable.Cache, d routetable.Delta, r routetable.ApplyOptions, want error) {
 	t.Helper()
 	next, _, err := h.Apply(d, r)
 	if !errors.Is(err, want) {
-		t.Fatalf("took %s: %v, want %v", d.To, err, want)
+		t.Fatalf("Apply(%s) = %v, want %v", d.To, err, want)
 	}
 	if next != h {
-		t.Fatalf("a refused table changed what is held")
+		t.Fatalf("a rejected table changed the cache")
 	}
 }
 
-// served fails unless service leads to the n-th revision.
-func served(t *testing.T, h *routetable.Cache, service string, n int) {
+// wantServing checks that service routes to revision n.
+func wantServing(t *testing.T, h *routetable.Cache, service string, n int) {
 	t.Helper()
 	r, ok := h.Serving().Route(service)
 	if !ok || len(r.Splits) != 1 || r.Splits[0].Revision != fmt.Sprintf("%s-%05d", service, n) {

@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// step does one random thing to the plane's routes.
-func step(t *rapid.T, w *world) {
+// randomChange sets a route, deletes one or drops a tombstone.
+func randomChange(t *rapid.T, w *publisher) {
 	service := rapid.SampledFrom([]string{"a", "b", "c", "d", "e"}).Draw(t, "service")
 	old, exists := w.routes[service]
 	switch rapid.IntRange(0, 3).Draw(t, "step") {
@@ -29,9 +29,9 @@ func step(t *rapid.T, w *world) {
 	}
 }
 
-func TestTheFoldOfDeltasEqualsTheFullTable(t *testing.T) {
+func TestApply_DeltasReproduceFullTable(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld("i")
+		w := newPublisher("i")
 		w.set(route("a", 1))
 		existing, err := (*routetable.Table)(nil).Apply(w.table().FullDelta())
 		if err != nil {
@@ -40,7 +40,7 @@ func TestTheFoldOfDeltasEqualsTheFullTable(t *testing.T) {
 		sent := w.table()
 		for range rapid.IntRange(1, 30).Draw(t, "steps") {
 			for range rapid.IntRange(0, 4).Draw(t, "burst") {
-				step(t, w)
+				randomChange(t, w)
 			}
 			now := w.table()
 			d := now.DeltaFrom(sent)
@@ -51,12 +51,12 @@ func TestTheFoldOfDeltasEqualsTheFullTable(t *testing.T) {
 				t.Fatal(err)
 			}
 			sent = now
-			same(t, existing, now)
+			checkEqual(t, existing, now)
 		}
 	})
 }
 
-func same(t *rapid.T, got, want *routetable.Table) {
+func checkEqual(t *rapid.T, got, want *routetable.Table) {
 	if diff := cmp.Diff(want.Routes(), got.Routes()); diff != "" {
 		t.Fatalf("tables differ:\n%s", diff)
 	}
@@ -65,14 +65,14 @@ func same(t *rapid.T, got, want *routetable.Table) {
 	}
 }
 
-func TestDigestsAreEqualIfAndOnlyIfTheContentIs(t *testing.T) {
+func TestDigest_EqualOnlyForEqualContent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		a, b := newWorld("i"), newWorld("i")
+		a, b := newPublisher("i"), newPublisher("i")
 		for range rapid.IntRange(0, 8).Draw(t, "a") {
-			step(t, a)
+			randomChange(t, a)
 		}
 		for range rapid.IntRange(0, 8).Draw(t, "b") {
-			step(t, b)
+			randomChange(t, b)
 		}
 		equal := cmp.Equal(a.table().Routes(), b.table().Routes())
 		if got := a.table().Digest == b.table().Digest; got != equal {
@@ -81,8 +81,8 @@ func TestDigestsAreEqualIfAndOnlyIfTheContentIs(t *testing.T) {
 	})
 }
 
-func TestApplyLeavesTheEarlierTableAsItWas(t *testing.T) {
-	w := newWorld("i")
+func TestApply_DoesNotModifyOriginal(t *testing.T) {
+	w := newPublisher("i")
 	for i := range 600 {
 		w.set(route(fmt.Sprintf("s%d", i), 1))
 	}
@@ -99,8 +99,8 @@ func TestApplyLeavesTheEarlierTableAsItWas(t *testing.T) {
 	}
 }
 
-func TestADeltaFromAnotherBaseIsNotApplied(t *testing.T) {
-	w := newWorld("i")
+func TestApply_RejectsWrongBase(t *testing.T) {
+	w := newPublisher("i")
 	w.set(route("a", 1))
 	one := w.table()
 	w.set(route("a", 2))
@@ -114,8 +114,8 @@ func TestADeltaFromAnotherBaseIsNotApplied(t *testing.T) {
 	}
 }
 
-func TestADeltaWhoseDigestDisagreesIsNotApplied(t *testing.T) {
-	w := newWorld("i")
+func TestApply_RejectsWrongDigest(t *testing.T) {
+	w := newPublisher("i")
 	w.set(route("a", 1))
 	one := w.table()
 	w.set(route("b", 1))
@@ -126,8 +126,8 @@ func TestADeltaWhoseDigestDisagreesIsNotApplied(t *testing.T) {
 	}
 }
 
-func TestADeltaBySequenceIsFullWhereTheBaseCannotBeTrusted(t *testing.T) {
-	w := newWorld("i")
+func TestDelta_FullIfBaseIsUnusable(t *testing.T) {
+	w := newPublisher("i")
 	w.set(route("a", 1))
 	w.remove("a")
 	w.set(route("b", 1))
@@ -147,7 +147,7 @@ func TestADeltaBySequenceIsFullWhereTheBaseCannotBeTrusted(t *testing.T) {
 		"foreign":         {at("j", 1, 4), true, true},
 		"below the floor": {at("i", 1, 3), true, true},
 		"ahead":           {at("i", 1, 6), true, true},
-		"of a later term": {at("i", 2, 4), true, true},
+		"later epoch":     {at("i", 2, 4), true, true},
 		"at the floor":    {at("i", 1, 4), true, false},
 		"current":         {at("i", 1, 5), true, false},
 	} {
@@ -159,8 +159,8 @@ func TestADeltaBySequenceIsFullWhereTheBaseCannotBeTrusted(t *testing.T) {
 	}
 }
 
-func TestWhoIsCurrentIsSentOnlyTheNewNumber(t *testing.T) {
-	w := newWorld("i")
+func TestDelta_EmptyIfOnlyEpochChanged(t *testing.T) {
+	w := newPublisher("i")
 	w.set(route("a", 1))
 	existing := w.table()
 	w.epoch = view.Epoch{Incarnation: "i", Number: 2, Nonce: "n2"}
@@ -174,14 +174,14 @@ func TestWhoIsCurrentIsSentOnlyTheNewNumber(t *testing.T) {
 	}
 }
 
-func TestADiffNamesWhatChangedWhateverTheVersionsSay(t *testing.T) {
+func TestDiff_IgnoresVersions(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		a, b := newWorld("i"), newWorld("j")
+		a, b := newPublisher("i"), newPublisher("j")
 		for range rapid.IntRange(0, 6).Draw(t, "a") {
-			step(t, a)
+			randomChange(t, a)
 		}
 		for range rapid.IntRange(0, 6).Draw(t, "b") {
-			step(t, b)
+			randomChange(t, b)
 		}
 		changed, dropped := b.table().Diff(a.table())
 		for _, r := range changed {
@@ -191,20 +191,20 @@ func TestADiffNamesWhatChangedWhateverTheVersionsSay(t *testing.T) {
 			delete(a.routes, s)
 		}
 		if diff := cmp.Diff(b.table().Routes(), a.table().Routes()); diff != "" {
-			t.Fatalf("the difference does not lead from one to the other:\n%s", diff)
+			t.Fatalf("applying the diff gave the wrong table:\n%s", diff)
 		}
 	})
-	w := newWorld("i")
+	w := newPublisher("i")
 	w.set(route("a", 1))
 	if changed, dropped := w.table().Diff(nil); len(changed) != 1 || len(dropped) != 0 {
-		t.Errorf("from nothing: %v %v", changed, dropped)
+		t.Errorf("diff from nil: %v %v", changed, dropped)
 	}
 	if changed, dropped := (*routetable.Table)(nil).Diff(w.table()); len(changed) != 0 || len(dropped) != 1 {
-		t.Errorf("to nothing: %v %v", changed, dropped)
+		t.Errorf("diff to nil: %v %v", changed, dropped)
 	}
 }
 
-func TestADigestIsReadAsItIsWritten(t *testing.T) {
+func TestParseDigest_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := viewdiff.Digest{rapid.Uint64().Draw(t, "0"), rapid.Uint64().Draw(t, "1")}
 		if got, err := viewdiff.ParseDigest(d.String()); err != nil || got != d {
@@ -213,12 +213,12 @@ func TestADigestIsReadAsItIsWritten(t *testing.T) {
 	})
 	for _, s := range []string{"x", "0123", "g0000000000000000000000000000000", "+000000000000001+000000000000001"} {
 		if _, err := viewdiff.ParseDigest(s); err == nil {
-			t.Errorf("read %q", s)
+			t.Errorf("ParseDigest accepted %q", s)
 		}
 	}
 }
 
-func TestAVersionIsReadAsItIsWritten(t *testing.T) {
+func TestParseVersion_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := view.Version{
 			Region:      rapid.StringMatching(`([a-z]{1,3}-[0-9])?`).Draw(t, "region"),
@@ -231,22 +231,22 @@ func TestAVersionIsReadAsItIsWritten(t *testing.T) {
 	})
 }
 
-func TestARouteIsCheckedByName(t *testing.T) {
+func TestRoute_Validate(t *testing.T) {
 	good := func() routetable.Route { return route("a", 1) }
 	for name, c := range map[string]struct {
 		edit func(*routetable.Route)
 		ok   bool
 	}{
-		"good":             {func(*routetable.Route) {}, true},
-		"scaled to zero":   {func(r *routetable.Route) { r.Splits = nil }, true},
-		"percent":          {func(r *routetable.Route) { r.Splits[0].Percent = 99 }, false},
-		"negative":         {func(r *routetable.Route) { r.Splits[0].Percent = -1 }, false},
-		"no group":         {func(r *routetable.Route) { r.Splits[0].Group = "" }, false},
-		"nobody allowed":   {func(r *routetable.Route) { r.Splits[0].Allowed = nil }, false},
-		"upper case":       {func(r *routetable.Route) { r.Hosts = []string{"A.localhost"} }, false},
-		"host with a port": {func(r *routetable.Route) { r.Hosts = []string{"a:80"} }, false},
-		"negative limit":   {func(r *routetable.Route) { r.Limits.Drain = -1 }, false},
-		"one tag twice": {func(r *routetable.Route) {
+		"good":                 {func(*routetable.Route) {}, true},
+		"scaled to zero":       {func(r *routetable.Route) { r.Splits = nil }, true},
+		"percent":              {func(r *routetable.Route) { r.Splits[0].Percent = 99 }, false},
+		"negative":             {func(r *routetable.Route) { r.Splits[0].Percent = -1 }, false},
+		"no group":             {func(r *routetable.Route) { r.Splits[0].Group = "" }, false},
+		"no allowed revisions": {func(r *routetable.Route) { r.Splits[0].Allowed = nil }, false},
+		"upper case":           {func(r *routetable.Route) { r.Hosts = []string{"A.localhost"} }, false},
+		"host with a port":     {func(r *routetable.Route) { r.Hosts = []string{"a:80"} }, false},
+		"negative limit":       {func(r *routetable.Route) { r.Limits.Drain = -1 }, false},
+		"duplicate tag": {func(r *routetable.Route) {
 			s := r.Splits[0]
 			s.Percent, s.Tag = 50, "x"
 			r.Splits = []routetable.Split{s, s}
@@ -267,7 +267,7 @@ func TestARouteIsCheckedByName(t *testing.T) {
 func BenchmarkApply(b *testing.B) {
 	for _, n := range []int{1000, 10000} {
 		b.Run(fmt.Sprintf("services=%d", n), func(b *testing.B) {
-			w := newWorld("i")
+			w := newPublisher("i")
 			for i := range n {
 				w.set(route(fmt.Sprintf("service-%d", i), 1))
 			}
@@ -286,7 +286,7 @@ func BenchmarkApply(b *testing.B) {
 
 func BenchmarkTake(b *testing.B) {
 	for _, n := range []int{1000, 10000} {
-		w := newWorld("i")
+		w := newPublisher("i")
 		for i := range n {
 			w.set(route(fmt.Sprintf("service-%d", i), 1))
 		}

@@ -30,6 +30,8 @@ type Router struct {
 	StatusText string
 	// MayRoute lists the revisions outside the current traffic plan that it may still route to.
 	MayRoute []string
+	// RoutesUnknown is set if its route table is unknown, so that it may route to any revision.
+	RoutesUnknown bool
 	// Outage is the report that a caller sent on reconnecting, or nil.
 	Outage *OutageReport
 	// StaleUntil describes when the control plane will stop waiting for this router. It is empty if

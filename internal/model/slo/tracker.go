@@ -1,6 +1,7 @@
 package slo
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -168,7 +169,7 @@ func (t *Tracker) Evaluate(now time.Duration) []Compliance {
 }
 
 // maxDeadline is the longest deadline of any objective.
-var maxDeadline = slices.MaxFunc(objectives[:], func(a, b Objective) int { return int(a.Within - b.Within) }).Within
+var maxDeadline = slices.MaxFunc(objectives[:], func(a, b Objective) int { return cmp.Compare(a.Within, b.Within) }).Within
 
 // finalize adds p to the current window's totals, once.
 func (t *Tracker) finalize(p *publication, now time.Duration) {

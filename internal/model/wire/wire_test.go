@@ -15,8 +15,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// over sends m through its bytes, as a stream does.
-func over[M proto.Message](t interface{ Fatalf(string, ...any) }, m, into M) M {
+// roundTrip marshals and unmarshals m.
+func roundTrip[M proto.Message](t interface{ Fatalf(string, ...any) }, m, into M) M {
 	b, err := proto.Marshal(m)
 	if err != nil {
 		t.Fatalf("marshal: %v", err)
@@ -56,7 +56,7 @@ func routes() *rapid.Generator[routetable.Route] {
 		for range rapid.IntRange(0, 3).Draw(t, "splits") {
 			r.Splits = append(r.Splits, routetable.Split{
 				Revision: rapid.String().Draw(t, "revision"), Percent: rapid.IntRange(-5, 105).Draw(t, "percent"),
-				Group: rapid.String().Draw(t, "group"), Allowed: names(2).Draw(t, "allowed"), RevisionUIDs: names(2).Draw(t, "minted"),
+				Group: rapid.String().Draw(t, "group"), Allowed: names(2).Draw(t, "allowed"), RevisionUIDs: names(2).Draw(t, "uids"),
 				Tag: rapid.String().Draw(t, "tag"), Hold: rapid.Bool().Draw(t, "hold"),
 			})
 		}
@@ -73,7 +73,7 @@ func versions() *rapid.Generator[view.Version] {
 	})
 }
 
-func TestADeltaComesBackAsItWent(t *testing.T) {
+func TestDelta_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := routetable.Delta{
 			Base: versions().Draw(t, "base"), To: versions().Draw(t, "to"),
@@ -84,17 +84,17 @@ func TestADeltaComesBackAsItWent(t *testing.T) {
 		for range rapid.IntRange(0, 4).Draw(t, "changed") {
 			d.Changed = append(d.Changed, routes().Draw(t, "route"))
 		}
-		got, err := wire.Delta(over(t, wire.DeltaProto(d), new(pb.RouteDelta)))
+		got, err := wire.Delta(roundTrip(t, wire.DeltaProto(d), new(pb.RouteDelta)))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if diff := cmp.Diff(d, got); diff != "" {
-			t.Fatalf("delta changed on its way:\n%s", diff)
+			t.Fatalf("round trip (-want +got):\n%s", diff)
 		}
 	})
 }
 
-func TestAChangeOfAViewComesBackAsItWent(t *testing.T) {
+func TestChange_RoundTrip(t *testing.T) {
 	text := rapid.StringN(0, 8, 8)
 	rapid.Check(t, func(t *rapid.T) {
 		e := view.Epoch{Incarnation: text.Draw(t, "i"), Number: rapid.Uint64().Draw(t, "n"), Nonce: text.Draw(t, "nonce")}
@@ -116,46 +116,46 @@ func TestAChangeOfAViewComesBackAsItWent(t *testing.T) {
 				Verdict: rapid.SampledFrom([]view.Verdict{view.Eligible, view.Degraded, view.Ineligible, view.Unknown}).Draw(t, "verdict"), HealthUnknown: rapid.Bool().Draw(t, "unknown"),
 			})
 		}
-		for range rapid.IntRange(0, 2).Draw(t, "marks") {
+		for range rapid.IntRange(0, 2).Draw(t, "zones") {
 			c.Zones = append(c.Zones, view.ZoneStatus{
 				Group: text.Draw(t, "group"), Zone: text.Draw(t, "zone"), DegradedConfidence: rapid.Bool().Draw(t, "marked"),
 				Counted: rapid.IntRange(0, 99).Draw(t, "counted"), InRotation: rapid.IntRange(0, 99).Draw(t, "in"),
 			})
 		}
-		got, err := wire.Change(over(t, wire.ChangeProto(c, e), new(pb.ViewChange)), "r", e)
+		got, err := wire.Change(roundTrip(t, wire.ChangeProto(c, e), new(pb.ViewChange)), "r", e)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if diff := cmp.Diff(c, got); diff != "" {
-			t.Fatalf("the change changed on its way:\n%s", diff)
+			t.Fatalf("round trip (-want +got):\n%s", diff)
 		}
 	})
 	if _, err := wire.Change(&pb.ViewChange{Service: "a", Digest: []byte("short")}, "", view.Epoch{}); err == nil {
-		t.Error("read a digest of five bytes")
+		t.Error("Change accepted a five-byte digest")
 	}
 }
 
-func TestARouteKeepsItsDigestOverTheWire(t *testing.T) {
+func TestRoute_RoundTripPreservesDigest(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := routes().Draw(t, "route")
 		if rapid.Bool().Draw(t, "empty") && len(r.Splits) > 0 {
-			r.Splits[0].Allowed = []string{} // empty and absent are one
+			r.Splits[0].Allowed = []string{} // empty must hash like nil
 		}
-		got := wire.Route(over(t, wire.RouteProto(r), new(pb.Route)))
+		got := wire.Route(roundTrip(t, wire.RouteProto(r), new(pb.Route)))
 		if routetable.DigestOf(got) != routetable.DigestOf(r) {
 			t.Fatalf("digest of %+v differs from that of %+v", got, r)
 		}
 	})
 }
 
-func TestADigestThatCannotBeReadIsNamed(t *testing.T) {
+func TestDelta_RejectsMalformedDigest(t *testing.T) {
 	_, err := wire.Delta(&pb.RouteDelta{To: &pb.Version{Incarnation: "i", Epoch: 1, Counter: 2}, Digest: "xyz"})
 	if err == nil {
-		t.Fatal("read a digest of three letters")
+		t.Fatal("Delta accepted a malformed digest")
 	}
 }
 
-// FuzzDelta gives the reader whatever a peer may send.
+// FuzzDelta checks that every decodable delta survives a round trip.
 func FuzzDelta(f *testing.F) {
 	seed, err := proto.Marshal(wire.DeltaProto(routetable.Delta{
 		To: view.Version{Incarnation: "i", Epoch: 1, Counter: 2}, Epoch: view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"},
@@ -177,10 +177,10 @@ func FuzzDelta(f *testing.F) {
 		}
 		again, err := wire.Delta(wire.DeltaProto(d))
 		if err != nil {
-			t.Fatalf("cannot read what was just written: %v", err)
+			t.Fatalf("cannot decode the re-encoded delta: %v", err)
 		}
 		if diff := cmp.Diff(d, again); diff != "" {
-			t.Fatalf("delta changed on its way:\n%s", diff)
+			t.Fatalf("round trip (-want +got):\n%s", diff)
 		}
 	})
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
-func authority(t *testing.T, opt identity.CAOptions) *identity.CA {
+func newCA(t *testing.T, opt identity.CAOptions) *identity.CA {
 	t.Helper()
 	a, err := identity.OpenCA(filepath.Join(t.TempDir(), "authority"), opt)
 	if err != nil {
@@ -31,8 +31,8 @@ func idOf(a *identity.CA, role identity.Role, name string) identity.ID {
 	return identity.ID{TrustDomain: a.TrustDomain(), Role: role, Name: name}
 }
 
-// issued makes files that fit together.
-func issued(t *testing.T, a *identity.CA, id identity.ID) credential.Files {
+// issue returns a matching key, certificate and CA bundle.
+func issue(t *testing.T, a *identity.CA, id identity.ID) credential.Files {
 	t.Helper()
 	key, err := credential.NewKey()
 	if err != nil {
@@ -49,7 +49,7 @@ func issued(t *testing.T, a *identity.CA, id identity.ID) credential.Files {
 	return credential.Files{Key: key.PEM, Cert: cert, Bundle: a.Bundle()}
 }
 
-func written(t *testing.T, w credential.Files) string {
+func mustWrite(t *testing.T, w credential.Files) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "identity")
 	if err := w.Write(dir); err != nil {
@@ -58,7 +58,7 @@ func written(t *testing.T, w credential.Files) string {
 	return dir
 }
 
-func opened(t *testing.T, dir string) *credential.Dir {
+func mustOpen(t *testing.T, dir string) *credential.Dir {
 	t.Helper()
 	f, err := credential.Open(dir)
 	if err != nil {
@@ -67,171 +67,169 @@ func opened(t *testing.T, dir string) *credential.Dir {
 	return f
 }
 
-func TestAFolderHoldsAnIdentityForItsOwnerAlone(t *testing.T) {
-	a := authority(t, identity.CAOptions{})
-	dir := written(t, issued(t, a, idOf(a, identity.Caller, "batch")))
+func TestDir_StoresIdentityPrivately(t *testing.T) {
+	a := newCA(t, identity.CAOptions{})
+	dir := mustWrite(t, issue(t, a, idOf(a, identity.Caller, "batch")))
 	for _, name := range []string{"key.pem", "cert.pem", "bundle.pem"} {
 		info, err := os.Stat(filepath.Join(dir, name))
 		if err != nil || info.Mode().Perm() != 0o600 {
 			t.Errorf("%s: %v, %v", name, info, err)
 		}
 	}
-	f := opened(t, dir)
+	f := mustOpen(t, dir)
 	if f.ID() != "spiffe://fairlead/caller/batch" || f.Role() != "caller" || f.Name() != "batch" || f.Managed() {
-		t.Errorf("it is %s (%s, %s), managed %v", f.ID(), f.Role(), f.Name(), f.Managed())
+		t.Errorf("unexpected identity %s (%s, %s), managed %v", f.ID(), f.Role(), f.Name(), f.Managed())
 	}
 	if third := f.RenewAt().Sub(f.NotAfter().Add(-30 * 24 * time.Hour)); third < 9*24*time.Hour || third > 11*24*time.Hour {
-		t.Errorf("it is due for renewal after %s of 30 days", third)
+		t.Errorf("renewal is due after %s, want about 10 days", third)
 	}
 	if err := os.Chmod(filepath.Join(dir, "key.pem"), 0o640); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := credential.Open(dir); err == nil || !strings.Contains(err.Error(), "chmod 600") {
-		t.Errorf("a key that others may read was taken: %v", err)
+		t.Errorf("Open with a group-readable key = %v, want a chmod hint", err)
 	}
 }
 
-func TestWhatDoesNotFitTogetherIsRefusedAndChangesNothing(t *testing.T) {
-	a, b := authority(t, identity.CAOptions{}), authority(t, identity.CAOptions{})
-	good := issued(t, a, idOf(a, identity.Caller, "batch"))
-	other := issued(t, a, idOf(a, identity.Caller, "batch"))
-	dir := written(t, good)
-	for what, bad := range map[string]credential.Files{
+func TestWrite_RejectsMismatchedFiles(t *testing.T) {
+	a, b := newCA(t, identity.CAOptions{}), newCA(t, identity.CAOptions{})
+	good := issue(t, a, idOf(a, identity.Caller, "batch"))
+	other := issue(t, a, idOf(a, identity.Caller, "batch"))
+	dir := mustWrite(t, good)
+	for name, bad := range map[string]credential.Files{
 		"another key's certificate": {Key: good.Key, Cert: other.Cert, Bundle: good.Bundle},
-		"another authority":         {Key: good.Key, Cert: good.Cert, Bundle: b.Bundle()},
-		"a leaf for an authority":   {Key: good.Key, Cert: good.Cert, Bundle: good.Cert},
+		"different CA":              {Key: good.Key, Cert: good.Cert, Bundle: b.Bundle()},
+		"leaf as the CA":            {Key: good.Key, Cert: good.Cert, Bundle: good.Cert},
 		"no key":                    {Cert: good.Cert, Bundle: good.Bundle},
-		"an authority's own":        {Key: good.Key, Cert: a.Bundle(), Bundle: a.Bundle()},
+		"CA as the leaf":            {Key: good.Key, Cert: a.Bundle(), Bundle: a.Bundle()},
 	} {
 		if err := bad.Write(dir); err == nil {
-			t.Errorf("%s was written", what)
+			t.Errorf("%s was written", name)
 		}
 	}
-	if f := opened(t, dir); f.ID() != "spiffe://fairlead/caller/batch" {
-		t.Errorf("it is %s now", f.ID())
+	if f := mustOpen(t, dir); f.ID() != "spiffe://fairlead/caller/batch" {
+		t.Errorf("ID changed to %s", f.ID())
 	}
 }
 
-func TestAFolderThatIsFilledOrDamagedLaterIsNoticed(t *testing.T) {
-	a := authority(t, identity.CAOptions{})
+func TestDir_ReloadsChangedFiles(t *testing.T) {
+	a := newCA(t, identity.CAOptions{})
 	dir := filepath.Join(t.TempDir(), "later")
 	f, err := credential.Open(dir)
 	if !errors.Is(err, credential.ErrNotFound) || f.ID() != "" {
-		t.Fatalf("an empty folder is %q: %v", f.ID(), err)
+		t.Fatalf("missing directory: got %q, %v; want ErrNotFound", f.ID(), err)
 	}
-	if err := issued(t, a, idOf(a, identity.Service, "web")).Write(dir); err != nil {
+	if err := issue(t, a, idOf(a, identity.Service, "web")).Write(dir); err != nil {
 		t.Fatal(err)
 	}
 	if f.ID() != "spiffe://fairlead/service/web" {
-		t.Fatalf("it is %q: %v", f.ID(), f.Reload())
+		t.Fatalf("after Write: ID = %q, Reload = %v", f.ID(), f.Reload())
 	}
 	if err := os.WriteFile(filepath.Join(dir, "cert.pem"), []byte("torn"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := f.Reload(); err == nil || f.ID() != "spiffe://fairlead/service/web" {
-		t.Errorf("a torn certificate gave %v, and it is %q", err, f.ID())
+		t.Errorf("corrupt certificate: Reload = %v, ID = %q; want an error and the previous ID", err, f.ID())
 	}
 }
 
-func TestAnIdentityRenewsItselfAtOneThirdAndExpiredToo(t *testing.T) {
+func TestDir_RenewsAtOneThirdAndAfterExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := authority(t, identity.CAOptions{})
+		a := newCA(t, identity.CAOptions{})
 		id := idOf(a, identity.Caller, "batch")
-		f := opened(t, written(t, issued(t, a, id)))
-		began, renewed := time.Now(), make(chan time.Time, 1)
-		var back atomic.Bool
+		f := mustOpen(t, mustWrite(t, issue(t, a, id)))
+		start, renewed := time.Now(), make(chan time.Time, 1)
+		var available atomic.Bool
 		var failures atomic.Int64
 		call := func(_ context.Context, csr []byte) (cert, bundle []byte, err error) {
-			if !back.Load() {
-				return nil, nil, errors.New("control is away")
+			if !available.Load() {
+				return nil, nil, errors.New("control plane unavailable")
 			}
 			cert, err = a.Sign(csr, id)
 			renewed <- time.Now()
 			return cert, a.Bundle(), err
 		}
 		ctx, cancel := context.WithCancel(t.Context())
-		ended := make(chan struct{})
+		done := make(chan struct{})
 		go func() {
-			defer close(ended)
+			defer close(done)
 			f.Run(ctx, call, func(error) { failures.Add(1) })
 		}()
 		time.Sleep(9 * 24 * time.Hour)
 		synctest.Wait()
 		if n := failures.Load(); n != 0 {
-			t.Errorf("it asked %d times before a third of its life", n)
+			t.Errorf("%d renewal attempts before a third of the lifetime", n)
 		}
-		time.Sleep(40*24*time.Hour - time.Since(began)) // an outage that it does not outlive
+		time.Sleep(40*24*time.Hour - time.Since(start)) // the certificate expires during the outage
 		synctest.Wait()
 		if failures.Load() == 0 || time.Now().Before(f.NotAfter()) {
-			t.Errorf("%d failures, and it ends %s", failures.Load(), f.NotAfter())
+			t.Errorf("%d failures, NotAfter = %s; want failures and an expired certificate", failures.Load(), f.NotAfter())
 		}
-		back.Store(true)
-		if at := <-renewed; at.Sub(began) > 40*24*time.Hour+10*time.Minute {
-			t.Errorf("it was renewed only after %s", at.Sub(began))
+		available.Store(true)
+		if at := <-renewed; at.Sub(start) > 40*24*time.Hour+10*time.Minute {
+			t.Errorf("renewed after %s, want within 10m of recovery", at.Sub(start))
 		}
 		synctest.Wait()
 		if !f.NotAfter().After(time.Now().Add(29 * 24 * time.Hour)) {
-			t.Errorf("it ends %s", f.NotAfter())
+			t.Errorf("NotAfter = %s, want 30 days from now", f.NotAfter())
 		}
 		cancel()
-		<-ended
+		<-done
 	})
 }
 
-func TestAnotherIdentityIsNotTakenForARenewal(t *testing.T) {
-	a := authority(t, identity.CAOptions{})
-	f := opened(t, written(t, issued(t, a, idOf(a, identity.Caller, "batch"))))
+func TestRenew_RejectsDifferentIdentity(t *testing.T) {
+	a := newCA(t, identity.CAOptions{})
+	f := mustOpen(t, mustWrite(t, issue(t, a, idOf(a, identity.Caller, "batch"))))
 	err := credential.Renew(t.Context(), f, func(_ context.Context, csr []byte) (cert, bundle []byte, err error) {
 		cert, err = a.Sign(csr, idOf(a, identity.Caller, "other"))
 		return cert, a.Bundle(), err
 	})
 	if err == nil || f.ID() != "spiffe://fairlead/caller/batch" {
-		t.Errorf("renewal gave %v, and it is %s", err, f.ID())
+		t.Errorf("Renew = %v, ID = %s; want an error and the original ID", err, f.ID())
 	}
 }
 
-func TestTheManagedAreLeftToWhoWroteThem(t *testing.T) {
+func TestDir_DoesNotRenewManagedIdentity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := authority(t, identity.CAOptions{})
-		w := issued(t, a, idOf(a, identity.Service, "web"))
+		a := newCA(t, identity.CAOptions{})
+		w := issue(t, a, idOf(a, identity.Service, "web"))
 		w.Managed = true
-		f := opened(t, written(t, w))
+		f := mustOpen(t, mustWrite(t, w))
 		ctx, cancel := context.WithTimeout(t.Context(), 40*24*time.Hour)
 		defer cancel()
 		f.Run(ctx, func(context.Context, []byte) ([]byte, []byte, error) {
-			t.Error("it asked to be renewed")
+			t.Error("a managed identity requested renewal")
 			return nil, nil, errors.New("no")
 		}, nil)
 	})
 }
 
-// TestOnlyThePlaneOfItsAuthorityIsDialled shakes hands for real, as a role of
-// ours would be dialled.
-func TestOnlyThePlaneOfItsAuthorityIsDialled(t *testing.T) {
-	a, b := authority(t, identity.CAOptions{}), authority(t, identity.CAOptions{})
-	f := opened(t, written(t, issued(t, a, idOf(a, identity.Caller, "batch"))))
+func TestTLS_VerifiesServerRoleAndCA(t *testing.T) {
+	a, b := newCA(t, identity.CAOptions{}), newCA(t, identity.CAOptions{})
+	f := mustOpen(t, mustWrite(t, issue(t, a, idOf(a, identity.Caller, "batch"))))
 	for _, c := range []struct {
-		by    *identity.CA
-		role  identity.Role
-		fails string
+		ca      *identity.CA
+		role    identity.Role
+		wantErr string
 	}{
 		{a, identity.Control, ""},
 		{a, identity.Relay, ""},
-		{a, identity.Gateway, "dialled a control or a relay and reached spiffe://fairlead/gateway/x"},
-		{b, identity.Control, "signed by another authority"},
+		{a, identity.Gateway, "expected a server with role control or relay, got spiffe://fairlead/gateway/x"},
+		{b, identity.Control, "signed by a different CA"},
 	} {
-		shown, err := shake(t, c.by, c.role, f)
-		if c.fails == "" && (err != nil || shown != "spiffe://fairlead/caller/batch") {
-			t.Errorf("%s: it showed %q, and %v", c.role, shown, err)
+		clientID, err := handshake(t, c.ca, c.role, f)
+		if c.wantErr == "" && (err != nil || clientID != "spiffe://fairlead/caller/batch") {
+			t.Errorf("%s: handshake = %q, %v", c.role, clientID, err)
 		}
-		if c.fails != "" && (err == nil || !strings.Contains(err.Error(), c.fails)) {
+		if c.wantErr != "" && (err == nil || !strings.Contains(err.Error(), c.wantErr)) {
 			t.Errorf("%s: %v", c.role, err)
 		}
 	}
 }
 
-// shake dials a server of the role, and says whom it took the dialler for.
-func shake(t *testing.T, a *identity.CA, role identity.Role, f *credential.Dir) (shown string, err error) {
+// handshake connects to a server with the given role and returns the client ID that the server saw.
+func handshake(t *testing.T, a *identity.CA, role identity.Role, f *credential.Dir) (clientID string, err error) {
 	t.Helper()
 	keys, err := identity.OpenKeystore(t.TempDir())
 	if err != nil {
@@ -258,10 +256,10 @@ func shake(t *testing.T, a *identity.CA, role identity.Role, f *credential.Dir) 
 	return <-peers, err
 }
 
-func TestAnIdentityThatIsBeingReplacedIsReadOnceItIs(t *testing.T) {
-	a := authority(t, identity.CAOptions{})
-	dir := written(t, issued(t, a, idOf(a, identity.Caller, "batch")))
-	next := issued(t, a, idOf(a, identity.Caller, "next"))
+func TestOpen_WaitsForReplacementInProgress(t *testing.T) {
+	a := newCA(t, identity.CAOptions{})
+	dir := mustWrite(t, issue(t, a, idOf(a, identity.Caller, "batch")))
+	next := issue(t, a, idOf(a, identity.Caller, "next"))
 	replace := func(name string, content []byte) error {
 		file := filepath.Join(dir, name)
 		return errors.Join(os.WriteFile(file+".tmp", content, 0o600), os.Rename(file+".tmp", file))
@@ -269,15 +267,15 @@ func TestAnIdentityThatIsBeingReplacedIsReadOnceItIs(t *testing.T) {
 	if err := replace(credential.FileCert, next.Cert); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := credential.Open(dir); err == nil || !strings.Contains(err.Error(), "made for another key") {
-		t.Fatalf("what stays half replaced gave %v", err)
+	if _, err := credential.Open(dir); err == nil || !strings.Contains(err.Error(), "issued for a different key") {
+		t.Fatalf("Open with only the certificate replaced = %v, want a key mismatch", err)
 	}
 	written := make(chan error, 1)
 	time.AfterFunc(20*time.Millisecond, func() {
 		written <- replace(credential.FileKey, next.Key)
 	})
 	if f, err := credential.Open(dir); err != nil || f.Name() != "next" {
-		t.Errorf("it is %q: %v", f.Name(), err)
+		t.Errorf("Open = %q, %v; want the new identity", f.Name(), err)
 	}
 	if err := <-written; err != nil {
 		t.Fatal(err)

@@ -10,8 +10,8 @@ import (
 )
 
 func TestVerifyChain_RejectsLeavesThatAreNotSPIFFEIdentities(t *testing.T) {
-	a := authority(t, identity.CAOptions{})
-	c, err := opened(t, written(t, issued(t, a, idOf(a, identity.Caller, "batch")))).Current()
+	a := newCA(t, identity.CAOptions{})
+	c, err := mustOpen(t, mustWrite(t, issue(t, a, idOf(a, identity.Caller, "batch")))).Current()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -82,7 +82,8 @@ func checkRoleDir(dir string) error {
 	}
 	version, err := strconv.Atoi(strings.TrimSpace(string(content)))
 	if err != nil {
-		return fmt.Errorf("%w: %s does not contain a version number; restore it from a backup", ErrIncompatible, marker)
+		return fmt.Errorf("%w: %s should contain only the format version number (%d for data written by "+
+			"this version of Fairlead); correct it or restore it from a backup", ErrIncompatible, marker, Version)
 	}
 	return Check(version)
 }

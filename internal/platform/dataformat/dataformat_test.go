@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"testing/fstest"
@@ -57,4 +58,16 @@ func TestInitRoleDir_ConcurrentFirstStarts(t *testing.T) {
 		})
 	}
 	wg.Wait()
+}
+
+func TestInitRoleDir_ExplainsCorruptMarker(t *testing.T) {
+	dir := t.TempDir()
+	marker := filepath.Join(dir, MarkerFile)
+	if err := os.WriteFile(marker, []byte("garbage"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	want := marker + " should contain only the format version number (2 "
+	if err := InitRoleDir(dir); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("InitRoleDir = %v, want %q", err, want)
+	}
 }

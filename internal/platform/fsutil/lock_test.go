@@ -22,8 +22,8 @@ func open(t *testing.T, path string) *os.File {
 	return f
 }
 
-// leave has a child hold the lock, whose file names pid, for a time.
-func leave(t *testing.T, path string, pid int, d time.Duration) {
+// lockInChild writes pid to the lock file and has a child process hold the lock for d.
+func lockInChild(t *testing.T, path string, pid int, d time.Duration) {
 	t.Helper()
 	f := open(t, path)
 	if err := TryLock(f); err != nil {
@@ -38,30 +38,30 @@ func leave(t *testing.T, path string, pid int, d time.Duration) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		child.Process.Kill() // it may have ended
+		child.Process.Kill() // it may have exited
 		child.Wait()
 	})
 }
 
-func TestTheLockOfOneThatWasKilledIsWaitedForAndOfOneThatLivesIsRefusedAtOnce(t *testing.T) {
+func TestTryLockPID_WaitsOnlyIfOwnerHasExited(t *testing.T) {
 	dead := exec.Command("true")
 	if err := dead.Run(); err != nil {
 		t.Fatal(err)
 	}
 	path := filepath.Join(t.TempDir(), "lock")
-	leave(t, path, dead.Process.Pid, 500*time.Millisecond)
+	lockInChild(t, path, dead.Process.Pid, 500*time.Millisecond)
 	if err := TryLockPID(open(t, path)); err != nil {
-		t.Errorf("its child has ended: %v", err)
+		t.Errorf("lock inherited from an exited owner: %v", err)
 	}
 	path = filepath.Join(t.TempDir(), "lock")
-	leave(t, path, os.Getpid(), time.Minute)
+	lockInChild(t, path, os.Getpid(), time.Minute)
 	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
+		start := time.Now()
 		if err := TryLockPID(open(t, path)); !errors.Is(err, ErrLocked) {
-			t.Errorf("got %v", err)
+			t.Errorf("TryLockPID = %v, want ErrLocked", err)
 		}
-		if took := time.Since(began); took != 0 {
-			t.Errorf("refused after %s", took)
+		if took := time.Since(start); took != 0 {
+			t.Errorf("TryLockPID waited %s for a running owner", took)
 		}
 	})
 }

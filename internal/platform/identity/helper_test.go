@@ -22,7 +22,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// clock is a wall clock that a test sets.
+// clock is a manually advanced clock.
 type clock struct {
 	mu sync.Mutex
 	t  time.Time
@@ -52,7 +52,7 @@ func must[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-func newAuthority(t *testing.T, now func() time.Time) *CA {
+func newCA(t *testing.T, now func() time.Time) *CA {
 	t.Helper()
 	a := must[*CA](t)(OpenCA(filepath.Join(t.TempDir(), "authority"), CAOptions{Now: now}))
 	t.Cleanup(func() {
@@ -77,9 +77,9 @@ func newRole(t *testing.T, a *CA, role Role, name string, now func() time.Time) 
 	return k
 }
 
-// plane is a TLS server with the control plane's identity.
-type plane struct {
-	authority *CA
+// testServer is a TLS server with the control plane's identity.
+type testServer struct {
+	ca        *CA
 	control   *Keystore
 	addr      string
 	serverNow *clock
@@ -89,7 +89,7 @@ type plane struct {
 type logs struct {
 	mu   sync.Mutex
 	text []byte
-	more chan struct{} // has an element after each line
+	more chan struct{} // signaled after each write
 }
 
 func (l *logs) Write(p []byte) (int, error) {
@@ -117,23 +117,23 @@ func (l *logs) await(t *testing.T, text string) {
 		select {
 		case <-l.more:
 		case <-deadline:
-			t.Fatalf("the log does not say %q: %s", text, l)
+			t.Fatalf("the log does not contain %q: %s", text, l)
 		}
 	}
 }
 
-func startPlane(t *testing.T) *plane {
+func startServer(t *testing.T) *testServer {
 	t.Helper()
-	p := &plane{serverNow: newClock(), logs: &logs{more: make(chan struct{}, 1)}}
-	p.authority = newAuthority(t, time.Now)
-	p.control = newRole(t, p.authority, Control, "a", p.serverNow.now)
+	p := &testServer{serverNow: newClock(), logs: &logs{more: make(chan struct{}, 1)}}
+	p.ca = newCA(t, time.Now)
+	p.control = newRole(t, p.ca, Control, "a", p.serverNow.now)
 	p.addr = serveTLS(t, p.control.ServerTLS(ServerOptions{}), p.logs)
 	return p
 }
 
-// shakeOnce dials, asks for something and waits for the answer: a refusal
-// arrives with the first read, not with the handshake.
-func shakeOnce(addr string, cfg *tls.Config) error {
+// handshake connects and reads one byte, because a TLS 1.3 client only learns of a rejection on its
+// first read.
+func handshake(addr string, cfg *tls.Config) error {
 	conn, err := tls.Dial("tcp", addr, cfg)
 	if err != nil {
 		return err
@@ -142,14 +142,14 @@ func shakeOnce(addr string, cfg *tls.Config) error {
 	if err == nil {
 		_, err = io.WriteString(conn, "GET / HTTP/1.0\r\n\r\n")
 	}
-	// A refusal may break the write; the read then says what it was.
+	// A rejection may fail the write, in which case the read returns the cause.
 	if _, rerr := conn.Read(make([]byte, 1)); rerr != nil || err != nil {
 		err = errors.Join(rerr, err)
 	}
 	return errors.Join(err, conn.Close())
 }
 
-// answerOnce says one byte, and leaves the closing to the other side.
+// answerOnce writes one byte and waits for the client to close the connection.
 func answerOnce(conn net.Conn) error {
 	_, err := conn.Write([]byte("x"))
 	if err == nil {

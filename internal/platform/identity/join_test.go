@@ -22,11 +22,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/tlssplit"
 )
 
-// issuer is the least control that can serve the identity service.
+// issuer is a minimal IdentityService.
 type issuer struct {
 	fairleadv1.UnimplementedIdentityServiceServer
-	authority *CA
-	tokens    *tokenMap
+	ca     *CA
+	tokens *tokenMap
 }
 
 func (i *issuer) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*fairleadv1.RenewResponse, error) {
@@ -35,30 +35,30 @@ func (i *issuer) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*fairle
 	if err != nil {
 		return nil, err
 	}
-	cert, err := i.authority.Sign(m.GetCsrPem(), client.ID)
-	return &fairleadv1.RenewResponse{CertificatePem: cert, BundlePem: i.authority.Bundle()}, errcode.ToGRPC(err)
+	cert, err := i.ca.Sign(m.GetCsrPem(), client.ID)
+	return &fairleadv1.RenewResponse{CertificatePem: cert, BundlePem: i.ca.Bundle()}, errcode.ToGRPC(err)
 }
 
-// others serves those whom grpc-go does not.
-type others struct {
+// connectIssuer serves anonymous and expired clients, which are not routed to grpc-go.
+type connectIssuer struct {
 	fairleadv1connect.UnimplementedIdentityServiceHandler
 	*issuer
 }
 
-func (i others) Join(ctx context.Context, r *connect.Request[fairleadv1.JoinRequest]) (*connect.Response[fairleadv1.JoinResponse], error) {
+func (i connectIssuer) Join(ctx context.Context, r *connect.Request[fairleadv1.JoinRequest]) (*connect.Response[fairleadv1.JoinResponse], error) {
 	req := JoinRequest{Token: r.Msg.GetToken(), Name: r.Msg.GetName(), CSR: r.Msg.GetCsrPem()}
 	id, err := Redeem(ctx, i.tokens, req, DefaultTrustDomain, time.Now())
 	if err != nil {
-		return nil, errcode.ToConnect(errcode.Wrap(errcode.Unauthenticated, "make a new token", err))
+		return nil, errcode.ToConnect(errcode.Wrap(errcode.Unauthenticated, "create a new token", err))
 	}
-	cert, err := i.authority.Sign(r.Msg.GetCsrPem(), id)
+	cert, err := i.ca.Sign(r.Msg.GetCsrPem(), id)
 	if err != nil {
 		return nil, errcode.ToConnect(err)
 	}
-	return connect.NewResponse(&fairleadv1.JoinResponse{CertificatePem: cert, BundlePem: i.authority.Bundle()}), nil
+	return connect.NewResponse(&fairleadv1.JoinResponse{CertificatePem: cert, BundlePem: i.ca.Bundle()}), nil
 }
 
-func (i others) Renew(ctx context.Context, r *connect.Request[fairleadv1.RenewRequest]) (*connect.Response[fairleadv1.RenewResponse], error) {
+func (i connectIssuer) Renew(ctx context.Context, r *connect.Request[fairleadv1.RenewRequest]) (*connect.Response[fairleadv1.RenewResponse], error) {
 	res, err := i.issuer.Renew(ctx, r.Msg)
 	if err != nil {
 		return nil, errcode.ToConnect(err)
@@ -68,24 +68,24 @@ func (i others) Renew(ctx context.Context, r *connect.Request[fairleadv1.RenewRe
 
 func startIssuer(t *testing.T, now func() time.Time) (*issuer, string) {
 	t.Helper()
-	i := &issuer{authority: newAuthority(t, time.Now), tokens: newTokenMap()}
-	control := newRole(t, i.authority, Control, "a", time.Now)
+	i := &issuer{ca: newCA(t, time.Now), tokens: newTokenMap()}
+	control := newRole(t, i.ca, Control, "a", time.Now)
 	control.now = now
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
 	first, second := tlssplit.Splitter{Match: IsRole}.Split(ln, control.ServerTLS(ServerOptions{}))
 	rpc := grpc.NewServer(grpc.Creds(ServerCredentials(nil)))
 	fairleadv1.RegisterIdentityServiceServer(rpc, i)
-	_, handler := fairleadv1connect.NewIdentityServiceHandler(others{issuer: i})
+	_, handler := fairleadv1connect.NewIdentityServiceHandler(connectIssuer{issuer: i})
 	web := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		remote := &peer.Peer{AuthInfo: credentials.TLSInfo{State: *r.TLS}}
 		handler.ServeHTTP(w, r.WithContext(peer.NewContext(r.Context(), remote)))
 	})}
-	ended := make(chan error, 2)
-	go func() { ended <- rpc.Serve(first) }()
-	go func() { ended <- web.Serve(second) }()
+	done := make(chan error, 2)
+	go func() { done <- rpc.Serve(first) }()
+	go func() { done <- web.Serve(second) }()
 	t.Cleanup(func() {
 		rpc.Stop()
-		if err := errors.Join(web.Close(), <-ended, <-ended); !errors.Is(err, http.ErrServerClosed) {
+		if err := errors.Join(web.Close(), <-done, <-done); !errors.Is(err, http.ErrServerClosed) {
 			t.Error(err)
 		}
 	})
@@ -94,7 +94,7 @@ func startIssuer(t *testing.T, now func() time.Time) (*issuer, string) {
 
 func (i *issuer) token(t *testing.T, role Role, name string) string {
 	t.Helper()
-	token, rec, err := NewToken(role, name, i.authority.Fingerprint(), time.Now(), 0, rand.Reader)
+	token, rec, err := NewToken(role, name, i.ca.Fingerprint(), time.Now(), 0, rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -104,7 +104,7 @@ func (i *issuer) token(t *testing.T, role Role, name string) string {
 	return token
 }
 
-func TestARoleJoinsByTokenOnceAndRenewsItselfFreshOrExpired(t *testing.T) {
+func TestJoin_UsesTokenOnceThenRenews(t *testing.T) {
 	server := newClock()
 	i, addr := startIssuer(t, server.now)
 	k := must[*Keystore](t)(OpenKeystore(t.TempDir(), ForRole(Host)))
@@ -115,8 +115,8 @@ func TestARoleJoinsByTokenOnceAndRenewsItselfFreshOrExpired(t *testing.T) {
 		}
 	}
 	err := Join(t.Context(), newKeystore(t, time.Now), JoinConfig{Address: addr, Token: token, Name: "h"})
-	if !errors.Is(err, errcode.Unauthenticated) || errcode.HintOf(err) == "" || !strings.Contains(err.Error(), "used already, by spiffe://fairlead/host/h") {
-		t.Errorf("joined twice by one token: %v", err)
+	if !errors.Is(err, errcode.Unauthenticated) || errcode.HintOf(err) == "" || !strings.Contains(err.Error(), "already been used by spiffe://fairlead/host/h") {
+		t.Errorf("Join with a used token = %v", err)
 	}
 	for _, age := range []time.Duration{0, 40 * 24 * time.Hour} {
 		server.add(age)
@@ -128,9 +128,9 @@ func TestARoleJoinsByTokenOnceAndRenewsItselfFreshOrExpired(t *testing.T) {
 	}
 }
 
-func TestAJoinThatCannotBeSaysWhy(t *testing.T) {
+func TestJoin_ExplainsFailures(t *testing.T) {
 	i, addr := startIssuer(t, time.Now)
-	elsewhere, _, err := NewToken(Host, "", newAuthority(t, time.Now).Fingerprint(), time.Now(), 0, rand.Reader)
+	elsewhere, _, err := NewToken(Host, "", newCA(t, time.Now).Fingerprint(), time.Now(), 0, rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -141,18 +141,18 @@ func TestAJoinThatCannotBeSaysWhy(t *testing.T) {
 		j    JoinConfig
 		want string
 	}{
-		"half a token":         {newKeystore(t, time.Now), JoinConfig{addr, "fl1.x", "h"}, "not of the form"},
-		"another installation": {newKeystore(t, time.Now), JoinConfig{addr, elsewhere, "h"}, "the token is of another installation"},
-		"nobody there":         {newKeystore(t, time.Now), JoinConfig{"127.0.0.1:1", i.token(t, Host, ""), "h"}, "connection refused"},
-		"another role":         {must[*Keystore](t)(OpenKeystore(t.TempDir(), ForRole(Host))), JoinConfig{addr, i.token(t, Gateway, ""), "h"}, "the token was for another role"},
-		"a wrong clock":        {newKeystore(t, ahead.now), JoinConfig{addr, i.token(t, Host, ""), "h"}, "this machine's clock is 31 days ahead"},
-		"a name that is none":  {newKeystore(t, time.Now), JoinConfig{addr, i.token(t, Host, ""), "../h"}, "is not 1 to 128 letters"},
+		"truncated token": {newKeystore(t, time.Now), JoinConfig{addr, "fl1.x", "h"}, "expected the format"},
+		"another cluster": {newKeystore(t, time.Now), JoinConfig{addr, elsewhere, "h"}, "the token belongs to another cluster"},
+		"server down":     {newKeystore(t, time.Now), JoinConfig{"127.0.0.1:1", i.token(t, Host, ""), "h"}, "connection refused"},
+		"another role":    {must[*Keystore](t)(OpenKeystore(t.TempDir(), ForRole(Host))), JoinConfig{addr, i.token(t, Gateway, ""), "h"}, "the token was for another role"},
+		"clock skew":      {newKeystore(t, ahead.now), JoinConfig{addr, i.token(t, Host, ""), "h"}, "this machine's clock is 31 days ahead"},
+		"invalid name":    {newKeystore(t, time.Now), JoinConfig{addr, i.token(t, Host, ""), "../h"}, "must be 1 to 128 letters"},
 	} {
 		if err := Join(t.Context(), c.k, c.j); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if c.k.Joined() {
-			t.Errorf("%s: it has an identity now", name)
+			t.Errorf("%s: a failed Join installed an identity", name)
 		}
 	}
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
-func TestAnOperatorCredentialIsKeptWhileItIsGood(t *testing.T) {
+func TestOperatorCredential_ReusedWhileValid(t *testing.T) {
 	c := newClock()
-	a := newAuthority(t, c.now)
+	a := newCA(t, c.now)
 	dir := filepath.Join(t.TempDir(), "operator")
 	write := func(a *CA, name string) string {
 		t.Helper()
@@ -24,25 +24,25 @@ func TestAnOperatorCredentialIsKeptWhileItIsGood(t *testing.T) {
 	}
 	first := write(a, "jane")
 	if write(a, "jane") != first {
-		t.Error("replaced while it was good")
+		t.Error("a valid credential was replaced")
 	}
 	c.add(11 * 24 * time.Hour)
 	second := write(a, "jane")
 	if second == first {
-		t.Error("kept after one third of its life")
+		t.Error("not replaced after a third of its lifetime")
 	}
 	third := write(a, "joe")
 	if third == second {
-		t.Error("kept under another name")
+		t.Error("not replaced when the name changed")
 	}
-	fourth := write(newAuthority(t, c.now), "joe")
+	fourth := write(newCA(t, c.now), "joe")
 	if fourth == third {
-		t.Error("kept under another authority")
+		t.Error("not replaced when the CA changed")
 	}
 	if err := os.Remove(filepath.Join(dir, OperatorKey)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := OperatorTLS(dir); err == nil || !strings.Contains(err.Error(), "start control to create it") {
+	if _, err := OperatorTLS(dir); err == nil || !strings.Contains(err.Error(), "start the control plane to create it") {
 		t.Errorf("without its key: %v", err)
 	}
 	if write(a, "joe") == fourth {
@@ -50,11 +50,11 @@ func TestAnOperatorCredentialIsKeptWhileItIsGood(t *testing.T) {
 	}
 }
 
-func TestAnExpiredOperatorCredentialIsNamedBeforeDialling(t *testing.T) {
+func TestOperatorTLS_RejectsExpiredCredential(t *testing.T) {
 	c := newClock()
 	c.add(-32 * 24 * time.Hour)
 	dir := t.TempDir()
-	if err := WriteOperatorCredential(newAuthority(t, c.now), dir, "jane"); err != nil {
+	if err := WriteOperatorCredential(newCA(t, c.now), dir, "jane"); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := OperatorTLS(dir); err == nil || !strings.Contains(err.Error(), "expired 2 days ago") {

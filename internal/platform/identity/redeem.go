@@ -99,7 +99,7 @@ func (u redemption) identity(rec TokenRecord) (ID, error) {
 	}
 	id := ID{TrustDomain: u.trustDomain, Role: rec.Role, Name: name}
 	if err := id.check(); err != nil {
-		return ID{}, fmt.Errorf("cannot join: %w", err)
+		return ID{}, err
 	}
 	return id, nil
 }

@@ -11,17 +11,17 @@ import (
 	"time"
 )
 
-// zeroes is a source of no randomness.
+// zeroes is a deterministic replacement for rand.Reader.
 type zeroes struct{}
 
 func (zeroes) Read(p []byte) (int, error) { clear(p); return len(p), nil }
 
-// tokenMap keeps records as control does: by compare and swap.
+// tokenMap is an in-memory token store with compare-and-swap.
 type tokenMap struct {
 	mu      sync.Mutex
-	records map[string]TokenRecord // :: token id → record
-	version map[string]uint64      // :: token id → version
-	lose    error                  // the next UseToken is done, and answered with this
+	records map[string]TokenRecord // keyed by token ID
+	version map[string]uint64      // keyed by token ID
+	nextErr error                  // returned by the next UseToken, which still takes effect
 }
 
 func newTokenMap(recs ...TokenRecord) *tokenMap {
@@ -50,14 +50,14 @@ func (m *tokenMap) UseToken(_ context.Context, rec TokenRecord, version uint64) 
 	}
 	m.records[rec.ID] = rec
 	m.version[rec.ID]++
-	lost := m.lose
-	m.lose = nil
+	lost := m.nextErr
+	m.nextErr = nil
 	return lost
 }
 
 const someFingerprint = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff"
 
-func mint(t *testing.T, role Role, name string) (string, TokenRecord) {
+func mustNewToken(t *testing.T, role Role, name string) (string, TokenRecord) {
 	t.Helper()
 	token, rec, err := NewToken(role, name, someFingerprint, time.Now(), 0, rand.Reader)
 	if err != nil {
@@ -75,12 +75,12 @@ func redeem(t *testing.T, m *tokenMap, req JoinRequest) (ID, error) {
 	return Redeem(t.Context(), m, req, DefaultTrustDomain, time.Now())
 }
 
-func TestATokenIsGoodForOneKeyOnly(t *testing.T) {
-	token, rec := mint(t, Host, "")
+func TestRedeem_BindsTokenToOneKey(t *testing.T) {
+	token, rec := mustNewToken(t, Host, "")
 	m := newTokenMap(rec)
 	first := newRequest(t, token, Host, "h1")
 	want := ID{DefaultTrustDomain, Host, "h1"}
-	for range 2 { // the same key may ask again: the answer may have been lost
+	for range 2 { // the same key may retry after a lost response
 		if got, err := redeem(t, m, first); err != nil || got != want {
 			t.Errorf("%v, %v", got, err)
 		}
@@ -94,23 +94,23 @@ func TestATokenIsGoodForOneKeyOnly(t *testing.T) {
 	}
 }
 
-func TestOfManyBearersAtOnceOneJoins(t *testing.T) {
-	token, rec := mint(t, Host, "")
+func TestRedeem_OneConcurrentClientSucceeds(t *testing.T) {
+	token, rec := mustNewToken(t, Host, "")
 	m := newTokenMap(rec)
-	const bearers = 16
-	results := make(chan error, bearers)
-	begin := make(chan struct{})
-	for i := range bearers {
+	const clients = 16
+	results := make(chan error, clients)
+	start := make(chan struct{})
+	for i := range clients {
 		req := newRequest(t, token, Host, fmt.Sprintf("h%d", i))
 		go func() {
-			<-begin
+			<-start
 			_, err := redeem(t, m, req)
 			results <- err
 		}()
 	}
-	close(begin)
+	close(start)
 	joined := 0
-	for range bearers {
+	for range clients {
 		err := <-results
 		if err == nil {
 			joined++
@@ -119,26 +119,26 @@ func TestOfManyBearersAtOnceOneJoins(t *testing.T) {
 		}
 	}
 	if joined != 1 {
-		t.Errorf("%d joined by one token", joined)
+		t.Errorf("%d clients joined, want 1", joined)
 	}
 }
 
-func TestAUseWhoseAnswerIsLostCanBeRepeatedByTheSameKey(t *testing.T) {
-	token, rec := mint(t, Gateway, "g")
+func TestRedeem_RetriesAfterLostResponse(t *testing.T) {
+	token, rec := mustNewToken(t, Gateway, "g")
 	m := newTokenMap(rec)
-	m.lose = errors.New("connection died")
+	m.nextErr = errors.New("connection died")
 	req := newRequest(t, token, Gateway, "")
 	if _, err := redeem(t, m, req); err == nil {
-		t.Error("an unknown answer was taken for done")
+		t.Error("Redeem succeeded despite the store error")
 	}
 	if got, err := redeem(t, m, req); err != nil || got.Name != "g" {
 		t.Errorf("%v, %v", got, err)
 	}
 }
 
-func TestATokenIsBoundToItsRoleNameAndTime(t *testing.T) {
-	token, rec := mint(t, Gateway, "g")
-	other, _ := mint(t, Gateway, "g")
+func TestRedeem_ChecksRoleNameAndExpiry(t *testing.T) {
+	token, rec := mustNewToken(t, Gateway, "g")
+	other, _ := mustNewToken(t, Gateway, "g")
 	parts := strings.Split(other, ".")
 	mixed := strings.Join([]string{"fl1", rec.ID, parts[2], parts[3]}, ".")
 	for name, c := range map[string]struct {
@@ -147,12 +147,12 @@ func TestATokenIsBoundToItsRoleNameAndTime(t *testing.T) {
 		want error
 		text string
 	}{
-		"another role":           {newRequest(t, token, Host, "g"), 0, ErrTokenInvalid, "for role host: it is for role gateway"},
+		"another role":           {newRequest(t, token, Host, "g"), 0, ErrTokenInvalid, "for role host: it was created for role gateway"},
 		"another name":           {newRequest(t, token, Gateway, "h"), 0, ErrTokenInvalid, `"g"`},
 		"another token's secret": {newRequest(t, mixed, Gateway, "g"), 0, ErrTokenInvalid, ""},
 		"unknown":                {newRequest(t, other, Gateway, "g"), 0, ErrTokenInvalid, "not known"},
 		"expired":                {newRequest(t, token, Gateway, "g"), 4 * time.Hour, ErrTokenExpired, "3 hours ago"},
-		"no proof of a key":      {JoinRequest{Token: token, Role: Gateway, CSR: []byte("x")}, 0, nil, "certificate request"},
+		"invalid CSR":            {JoinRequest{Token: token, Role: Gateway, CSR: []byte("x")}, 0, nil, "certificate request"},
 	} {
 		m := newTokenMap(rec)
 		_, err := Redeem(t.Context(), m, c.req, DefaultTrustDomain, time.Now().Add(c.at))
@@ -160,13 +160,13 @@ func TestATokenIsBoundToItsRoleNameAndTime(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if m.records[rec.ID].UsedKey != "" {
-			t.Errorf("%s: the refused use was recorded", name)
+			t.Errorf("%s: a rejected request consumed the token", name)
 		}
 	}
 }
 
-func TestATamperedTokenIsRefused(t *testing.T) {
-	token, rec := mint(t, Host, "")
+func TestToken_RejectsTampering(t *testing.T) {
+	token, rec := mustNewToken(t, Host, "")
 	for i := range token {
 		for _, c := range []byte("a0.Z") {
 			changed := token[:i] + string(c) + token[i+1:]
@@ -174,9 +174,9 @@ func TestATamperedTokenIsRefused(t *testing.T) {
 			if changed == token || err != nil {
 				continue
 			}
-			// What the fingerprint protects is the client's view of the server.
+			// Only the client checks the fingerprint, so Verify ignores changes to it.
 			if tok.Verify(rec, time.Now()) == nil && tok.CAFingerprint == someFingerprint[:32] {
-				t.Errorf("changed at %d and still good: %s", i, changed)
+				t.Errorf("token modified at byte %d is still valid: %s", i, changed)
 			}
 		}
 	}
@@ -187,8 +187,8 @@ func TestATamperedTokenIsRefused(t *testing.T) {
 	}
 }
 
-func TestNeitherRecordNorPrintedTokenHoldsTheSecret(t *testing.T) {
-	token, rec := mint(t, Host, "")
+func TestToken_FormattingOmitsSecret(t *testing.T) {
+	token, rec := mustNewToken(t, Host, "")
 	secret := strings.Split(token, ".")[2]
 	tok := must[Token](t)(ParseToken(token))
 	for _, shown := range []string{fmt.Sprintf("%+v", rec), fmt.Sprint(tok), fmt.Sprintf("%+v", tok), fmt.Sprintf("%#v", tok), fmt.Sprintf("%v", struct{ T Token }{tok})} {
@@ -198,13 +198,13 @@ func TestNeitherRecordNorPrintedTokenHoldsTheSecret(t *testing.T) {
 	}
 }
 
-func TestATokenThatCannotBeIsNotMinted(t *testing.T) {
+func TestNewToken_RejectsInvalidArguments(t *testing.T) {
 	for _, c := range []struct {
 		role              Role
 		name, fingerprint string
 	}{{"king", "", someFingerprint}, {Operator, "", someFingerprint}, {Host, "../x", someFingerprint}, {Host, "", "00"}} {
 		if _, _, err := NewToken(c.role, c.name, c.fingerprint, time.Now(), 0, rand.Reader); err == nil {
-			t.Errorf("minted: %+v", c)
+			t.Errorf("NewToken accepted %+v", c)
 		}
 	}
 }
@@ -245,13 +245,13 @@ func FuzzParseID(f *testing.F) {
 	})
 }
 
-// raced lets another bearer win between the read and the write.
-type raced struct {
+// racingTokens runs first once, between reading and writing a token.
+type racingTokens struct {
 	*tokenMap
 	first func()
 }
 
-func (r *raced) UseToken(ctx context.Context, rec TokenRecord, version uint64) error {
+func (r *racingTokens) UseToken(ctx context.Context, rec TokenRecord, version uint64) error {
 	if first := r.first; first != nil {
 		r.first = nil
 		first()
@@ -259,17 +259,17 @@ func (r *raced) UseToken(ctx context.Context, rec TokenRecord, version uint64) e
 	return r.tokenMap.UseToken(ctx, rec, version)
 }
 
-func TestTheLoserOfARaceForATokenIsToldWhoWon(t *testing.T) {
-	token, rec := mint(t, Host, "")
+func TestRedeem_RaceErrorNamesWinner(t *testing.T) {
+	token, rec := mustNewToken(t, Host, "")
 	m := newTokenMap(rec)
 	winner, loser := newRequest(t, token, Host, "winner"), newRequest(t, token, Host, "loser")
-	r := &raced{tokenMap: m, first: func() {
+	r := &racingTokens{tokenMap: m, first: func() {
 		if _, err := redeem(t, m, winner); err != nil {
 			t.Error(err)
 		}
 	}}
 	_, err := Redeem(t.Context(), r, loser, DefaultTrustDomain, time.Now())
 	if !errors.Is(err, ErrTokenUsed) || !strings.Contains(err.Error(), "host/winner") {
-		t.Errorf("the loser is told: %v", err)
+		t.Errorf("Redeem = %v, want ErrTokenUsed naming the winner", err)
 	}
 }

@@ -41,7 +41,7 @@ func TestSleep_StopsWhenContextIsDone(t *testing.T) {
 	})
 }
 
-func TestAWaitIsJittered(t *testing.T) {
+func TestEqualJitter_VariesWithinBounds(t *testing.T) {
 	seen := map[time.Duration]bool{}
 	for range 50 {
 		d := EqualJitter(time.Minute)

@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-func FuzzWhatIsValidIsWithinTheLimits(f *testing.F) {
+func FuzzApplyValidate(f *testing.F) {
 	f.Add("id", "kind", "name", []byte(`{"a":1}`))
 	f.Add("", "Kind", "a\nb", []byte("{"))
 	f.Add("\xff", "a/b", "a\xff", []byte("\"\xff\""))
@@ -27,27 +27,27 @@ func FuzzWhatIsValidIsWithinTheLimits(f *testing.F) {
 			limit int
 		}{{id, store.MaxID}, {kind, store.MaxKind}, {name, store.MaxName}, {string(body), store.MaxBody}} {
 			if c.text == "" || len(c.text) > c.limit || !utf8.ValidString(c.text) {
-				t.Fatalf("%q passed", c.text)
+				t.Fatalf("Validate accepted %q", c.text)
 			}
 		}
 		if !json.Valid(body) {
-			t.Fatalf("%q passed as JSON", body)
+			t.Fatalf("Validate accepted invalid JSON %q", body)
 		}
 		a.Writes = append(a.Writes, a.Writes[0])
 		if !errors.Is(a.Validate(), store.ErrInvalid) {
-			t.Fatal("a key passed twice")
+			t.Fatal("Validate accepted a duplicate key")
 		}
 	})
 }
 
-func FuzzTheDigestDependsOnEveryByteOfTheContent(f *testing.F) {
+func FuzzApplyDigest(f *testing.F) {
 	f.Add("a", "b", []byte("1"), uint64(1), "ab", "", []byte("1"), uint64(1))
 	f.Fuzz(func(t *testing.T, kind1, name1 string, body1 []byte, v1 uint64, kind2, name2 string, body2 []byte, v2 uint64) {
 		one := store.Apply{Writes: []store.Write{{Key: store.Key{Kind: kind1, Name: name1}, Expect: v1, Body: body1}}}
 		two := store.Apply{Writes: []store.Write{{Key: store.Key{Kind: kind2, Name: name2}, Expect: v2, Body: body2}}}
 		equal := kind1 == kind2 && name1 == name2 && string(body1) == string(body2) && v1 == v2
 		if (one.Digest() == two.Digest()) != equal {
-			t.Fatalf("equal is %t, the digests say otherwise", equal)
+			t.Fatalf("contents equal = %t, but the digests disagree", equal)
 		}
 		check := store.Apply{Checks: []store.Check{{Key: one.Writes[0].Key, Version: v1}}}
 		if check.Digest() == one.Digest() {
@@ -56,7 +56,7 @@ func FuzzTheDigestDependsOnEveryByteOfTheContent(f *testing.F) {
 	})
 }
 
-func TestOnlyDeletesIsOfWritesAlone(t *testing.T) {
+func TestApply_OnlyDeletes(t *testing.T) {
 	remove, put := store.Write{Delete: true}, store.Write{}
 	for _, c := range []struct {
 		writes []store.Write

@@ -11,34 +11,34 @@ import (
 	"time"
 )
 
-// scripted fails to accept while it is ill.
-type scripted struct {
+// fakeListener returns EMFILE while failing is set.
+type fakeListener struct {
 	net.Listener
-	ill bool
+	failing bool
 }
 
-func (s *scripted) Accept() (net.Conn, error) {
-	if s.ill {
+func (s *fakeListener) Accept() (net.Conn, error) {
+	if s.failing {
 		return nil, &net.OpError{Op: "accept", Net: "tcp", Err: syscall.EMFILE}
 	}
 	return nil, nil
 }
 
-// Each second of five minutes one connection cannot be accepted, and one can.
-func TestWhatCannotBeAcceptedIsCountedAndToldAtGrowingIntervals(t *testing.T) {
+// One Accept fails and one succeeds every second for five minutes.
+func TestListener_CountsAndThrottlesAcceptErrors(t *testing.T) {
 	var out bytes.Buffer
 	o := NewOps(slog.New(slog.NewTextHandler(&out, nil)))
-	s := &scripted{}
+	s := &fakeListener{}
 	w := o.InstrumentListener(s, "requests").(*instrumentedListener)
 	now := time.Now()
 	w.now = func() time.Time { return now }
 	for range 300 {
 		now = now.Add(time.Second)
-		s.ill = true
+		s.failing = true
 		if _, err := w.Accept(); !errors.Is(err, syscall.EMFILE) {
-			t.Fatalf("the server is told %v", err)
+			t.Fatalf("Accept = %v, want EMFILE", err)
 		}
-		s.ill = false
+		s.failing = false
 		if _, err := w.Accept(); err != nil {
 			t.Fatal(err)
 		}
@@ -49,9 +49,9 @@ func TestWhatCannotBeAcceptedIsCountedAndToldAtGrowingIntervals(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	warned, again := strings.Count(out.String(), "level=WARN"), strings.Count(out.String(), "accepted again")
+	warned, again := strings.Count(out.String(), "level=WARN"), strings.Count(out.String(), "accepting connections again")
 	if warned != 5 || again != 1 || !strings.Contains(out.String(), "listener=requests") {
-		t.Errorf("%d warnings and %d ends of them:\n%s", warned, again, out.String())
+		t.Errorf("logged %d warnings and %d recoveries, want 5 and 1:\n%s", warned, again, out.String())
 	}
 	families, err := o.Registry().Gather()
 	if err != nil {
@@ -60,10 +60,10 @@ func TestWhatCannotBeAcceptedIsCountedAndToldAtGrowingIntervals(t *testing.T) {
 	for _, f := range families {
 		if f.GetName() == "fairlead_accept_errors_total" {
 			if n := f.GetMetric()[0].GetCounter().GetValue(); n != 300 {
-				t.Errorf("%v failures are counted", n)
+				t.Errorf("accept errors = %v, want 300", n)
 			}
 			return
 		}
 	}
-	t.Error("the failures are not counted")
+	t.Error("fairlead_accept_errors_total is missing")
 }

@@ -48,30 +48,30 @@ func start(t *testing.T) (*Ops, func(path string) (int, string)) {
 	}
 }
 
-func TestReadyMeansThatEveryNamedCheckPasses(t *testing.T) {
+func TestReadyz_RequiresEveryCheck(t *testing.T) {
 	o, get := start(t)
 	if code, body := get("/readyz"); code != 200 || body != "ready\n" {
 		t.Errorf("without checks: %d %q", code, body)
 	}
-	var why error
+	var checkErr error
 	o.AddCheck("store", func() error { return nil })
-	o.AddCheck("leader", func() error { return why })
+	o.AddCheck("leader", func() error { return checkErr })
 	if code, body := get("/readyz"); code != 200 || body != "store: ok\nleader: ok\nready\n" || o.Ready() != nil {
 		t.Errorf("%d %q", code, body)
 	}
-	why = Note("for the third time")
+	checkErr = Note("for the third time")
 	if code, body := get("/readyz"); code != 200 || body != "store: ok\nleader: ok, for the third time\nready\n" || o.Ready() != nil {
 		t.Errorf("%d %q", code, body)
 	}
-	why = errors.New("not elected\nyet")
+	checkErr = errors.New("not elected\nyet")
 	if code, body := get("/readyz"); code != 503 || body != "store: ok\nleader: not ready: not elected; yet\nnot ready\n" {
 		t.Errorf("%d %q", code, body)
 	}
-	if err := o.Ready(); !errors.Is(err, why) || !strings.HasPrefix(err.Error(), "leader: ") {
+	if err := o.Ready(); !errors.Is(err, checkErr) || !strings.HasPrefix(err.Error(), "leader: ") {
 		t.Error(err)
 	}
 	if code, body := get("/healthz"); code != 200 || body != "ok\n" {
-		t.Errorf("a process that is not ready is not alive: %d %q", code, body)
+		t.Errorf("/healthz while unready = %d %q, want 200", code, body)
 	}
 	o.AddCheck("leader", func() error { return nil })
 	if code, body := get("/readyz"); code != 200 || strings.Count(body, "leader") != 1 {
@@ -79,38 +79,38 @@ func TestReadyMeansThatEveryNamedCheckPasses(t *testing.T) {
 	}
 }
 
-func TestACheckThatHangsIsNamedAndRunsOnce(t *testing.T) {
+func TestReadyz_HungCheckRunsOnce(t *testing.T) {
 	o, get := start(t)
-	release, began := make(chan struct{}), make(chan struct{}, 10)
-	o.AddCheck("stuck", func() error { began <- struct{}{}; <-release; return nil })
+	release, started := make(chan struct{}), make(chan struct{}, 10)
+	o.AddCheck("stuck", func() error { started <- struct{}{}; <-release; return nil })
 	o.AddCheck("fine", func() error { return nil })
 	for range 2 {
-		if code, body := get("/readyz"); code != 503 || !strings.HasPrefix(body, "stuck: not ready: no answer for ") || !strings.Contains(body, "fine: ok") {
+		if code, body := get("/readyz"); code != 503 || !strings.HasPrefix(body, "stuck: not ready: the readiness check has not finished after ") || !strings.Contains(body, "fine: ok") {
 			t.Errorf("%d %q", code, body)
 		}
 	}
 	close(release)
-	if n := len(began); n != 1 {
-		t.Errorf("%d runs at once", n)
+	if n := len(started); n != 1 {
+		t.Errorf("%d concurrent runs, want 1", n)
 	}
 	if code, body := get("/readyz"); code != 200 {
 		t.Errorf("%d %q", code, body)
 	}
 }
 
-func TestACheckThatPanicsIsNotReady(t *testing.T) {
+func TestReadyz_PanickingCheckFails(t *testing.T) {
 	o, get := start(t)
 	o.AddCheck("broken", func() error { panic("boom") })
 	o.AddCheck("nothing", nil)
-	if code, body := get("/readyz"); code != 503 || !strings.Contains(body, "broken: not ready: the check itself failed: boom") || !strings.Contains(body, "nothing: not ready") {
+	if code, body := get("/readyz"); code != 503 || !strings.Contains(body, "broken: not ready: the readiness check panicked: boom") || !strings.Contains(body, "nothing: not ready") {
 		t.Errorf("%d %q", code, body)
 	}
 }
 
-func TestMetricsOfOursCarryThePrefixAndARegistryOfTheirOwn(t *testing.T) {
+func TestMetrics_UsePrefixAndSeparateRegistry(t *testing.T) {
 	o, get := start(t)
 	other := NewOps(nil)
-	for i, ops := range []*Ops{o, other} { // one process may hold several
+	for i, ops := range []*Ops{o, other} { // a process can run several roles
 		c := prometheus.NewCounter(prometheus.CounterOpts{Name: "deploys_total", Help: "Deploys."})
 		ops.Metrics().MustRegister(c)
 		c.Add(float64(i + 3))
@@ -126,7 +126,7 @@ func TestMetricsOfOursCarryThePrefixAndARegistryOfTheirOwn(t *testing.T) {
 	}
 }
 
-func TestAPortInUseIsAnError(t *testing.T) {
+func TestListen_FailsIfPortIsInUse(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -139,7 +139,7 @@ func TestAPortInUseIsAnError(t *testing.T) {
 	}
 }
 
-func TestALoggerWritesItsFormatFromItsLevelOn(t *testing.T) {
+func TestNewLogger_FormatAndLevel(t *testing.T) {
 	for _, c := range []struct{ format, level, want string }{
 		{"", "", "level=INFO msg=b"},
 		{"text", "warn", ""},
@@ -158,7 +158,7 @@ func TestALoggerWritesItsFormatFromItsLevelOn(t *testing.T) {
 	}
 	for _, c := range [][2]string{{"xml", ""}, {"", "loud"}} {
 		if _, err := NewLogger(io.Discard, c[0], c[1]); err == nil {
-			t.Errorf("%v was taken", c)
+			t.Errorf("NewLogger accepted %v", c)
 		}
 	}
 	if _, err := NewLogger(io.Discard, "text", slog.LevelError.String()); err != nil {
@@ -166,11 +166,11 @@ func TestALoggerWritesItsFormatFromItsLevelOn(t *testing.T) {
 	}
 }
 
-func TestProfilesAreServedOnLoopbackAndElsewhereOnlyWhenAskedFor(t *testing.T) {
+func TestProfiling_LoopbackOnlyByDefault(t *testing.T) {
 	for _, c := range []struct {
-		listen string
-		asked  bool
-		want   int
+		listen  string
+		enabled bool
+		want    int
 	}{
 		{"127.0.0.1:0", false, 200},
 		{"[::]:0", false, 404},
@@ -178,7 +178,7 @@ func TestProfilesAreServedOnLoopbackAndElsewhereOnlyWhenAskedFor(t *testing.T) {
 		{"0.0.0.0:0", true, 200},
 	} {
 		o := NewOps(nil)
-		if c.asked {
+		if c.enabled {
 			o.EnableProfiling()
 		}
 		addr, err := o.Listen(c.listen)
@@ -199,7 +199,7 @@ func TestProfilesAreServedOnLoopbackAndElsewhereOnlyWhenAskedFor(t *testing.T) {
 				t.Fatal(err)
 			}
 			if res.StatusCode != c.want {
-				t.Errorf("%+v: %q answered %d", c, path, res.StatusCode)
+				t.Errorf("%+v: GET %q = %d", c, path, res.StatusCode)
 			}
 		}
 		if err := o.Shutdown(t.Context()); err != nil {

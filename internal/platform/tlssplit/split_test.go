@@ -13,35 +13,35 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
-func TestAClientThatNeverShakesDelaysNobodyAndIsDropped(t *testing.T) {
-	a := newAuthority(t, time.Now)
+func TestSplit_IdleClientTimesOutWithoutBlocking(t *testing.T) {
+	a := newCA(t, time.Now)
 	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
 	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: 2 * time.Second}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
-	silent := must[net.Conn](t)(net.Dial("tcp", ln.Addr().String()))
+	idle := must[net.Conn](t)(net.Dial("tcp", ln.Addr().String()))
 	host := newRole(t, a, identity.Host, "h", time.Now)
 	cfg := host.ClientTLS(identity.Control)
 	cfg.NextProtos = []string{"h2"}
 	conn := must[*tls.Conn](t)(tls.Dial("tcp", ln.Addr().String(), cfg))
 	got := must[net.Conn](t)(roles.Accept())
 	if got.RemoteAddr().String() != conn.LocalAddr().String() {
-		t.Errorf("accepted %s, not %s", got.RemoteAddr(), conn.LocalAddr())
+		t.Errorf("accepted %s, want %s", got.RemoteAddr(), conn.LocalAddr())
 	}
-	if _, err := silent.Read(make([]byte, 1)); err == nil {
-		t.Error("the silent connection was answered")
+	if _, err := idle.Read(make([]byte, 1)); err == nil {
+		t.Error("the idle connection was not closed")
 	}
-	for _, c := range []io.Closer{got, conn, silent, roles, others} {
+	for _, c := range []io.Closer{got, conn, idle, roles, others} {
 		if err := c.Close(); err != nil {
 			t.Error(err)
 		}
 	}
 	if _, err := net.Dial("tcp", ln.Addr().String()); err == nil {
-		t.Error("the listener is still open after both halves are closed")
+		t.Error("the socket is still open after both listeners were closed")
 	}
 }
 
-func TestAHalfThatIsClosedLeavesTheOtherServing(t *testing.T) {
-	a := newAuthority(t, time.Now)
+func TestSplit_ListenersCloseIndependently(t *testing.T) {
+	a := newCA(t, time.Now)
 	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
 	roles, others := Splitter{Match: identity.IsRole}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
@@ -49,7 +49,7 @@ func TestAHalfThatIsClosedLeavesTheOtherServing(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := roles.Accept(); err == nil {
-		t.Error("a closed half accepts")
+		t.Error("Accept succeeded after Close")
 	}
 	cfg := &tls.Config{InsecureSkipVerify: true}
 	conn := must[*tls.Conn](t)(tls.Dial("tcp", ln.Addr().String(), cfg))
@@ -61,15 +61,15 @@ func TestAHalfThatIsClosedLeavesTheOtherServing(t *testing.T) {
 	}
 }
 
-func TestConnectionsThatSayNothingKeepNobodyOut(t *testing.T) {
-	a := newAuthority(t, time.Now)
+func TestSplit_IdleClientsDoNotExhaustSlots(t *testing.T) {
+	a := newCA(t, time.Now)
 	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
 	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: time.Hour, MaxHandshakes: 2}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
 	closers := []io.Closer{roles, others}
 	for i := range 6 {
 		conn := must[net.Conn](t)(net.Dial("tcp", ln.Addr().String()))
-		if i%2 == 1 { // the head of a hello, and no more
+		if i%2 == 1 { // only the record header of a ClientHello
 			must[int](t)(conn.Write([]byte{0x16, 3, 1, 2, 0}))
 		}
 		closers = append(closers, conn)
@@ -80,7 +80,7 @@ func TestConnectionsThatSayNothingKeepNobodyOut(t *testing.T) {
 			if err != nil {
 				return
 			}
-			_ = c.Close() // that it came is enough
+			_ = c.Close()
 		}
 	}()
 	for range 2 {
@@ -93,8 +93,8 @@ func TestConnectionsThatSayNothingKeepNobodyOut(t *testing.T) {
 	}
 }
 
-func TestHandshakesInFlightAreBoundedAndThoseWhoWaitAreServed(t *testing.T) {
-	a := newAuthority(t, time.Now)
+func TestSplit_BoundsConcurrentHandshakes(t *testing.T) {
+	a := newCA(t, time.Now)
 	k := newRole(t, a, identity.Control, "a", time.Now)
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
 	roles, others := Splitter{Match: identity.IsRole, HandshakeTimeout: time.Second, MaxHandshakes: 2}.Split(ln, k.ServerTLS(identity.ServerOptions{}))
@@ -136,7 +136,7 @@ func must[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-func newAuthority(t *testing.T, now func() time.Time) *identity.CA {
+func newCA(t *testing.T, now func() time.Time) *identity.CA {
 	t.Helper()
 	a := must[*identity.CA](t)(identity.OpenCA(filepath.Join(t.TempDir(), "authority"), identity.CAOptions{Now: now}))
 	t.Cleanup(func() {

@@ -60,8 +60,13 @@ func CheckUnused(path string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	conn, err := Dial(ctx, path)
-	if err != nil {
+	if errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, fs.ErrNotExist) {
 		return nil // stale socket
+	}
+	if err != nil {
+		// The socket may belong to another user, or have a full backlog.
+		return errcode.New(errcode.Conflict, "remove it if it is unused, or choose another path with --socket",
+			"cannot check whether socket %s is in use: %w", path, err)
 	}
 	return errors.Join(errcode.New(errcode.Conflict, "stop that process, or choose another path with --socket", "cannot listen on %s: the socket is in use by another process", path), conn.Close())
 }

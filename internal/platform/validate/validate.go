@@ -42,6 +42,7 @@ var stringRules = map[string]stringRule{
 
 	"ReportOutcomesRequest.zone":     singleLine(maxLabel),
 	"ReportOutcomesRequest.revision": singleLine(maxLabel),
+	"DependencyReport.name":          singleLine(maxIdentifier),
 	"library":                        singleLine(maxIdentifier),
 	"nack_reason":                    singleLine(maxIdentifier),
 	"token":                          singleLine(maxIdentifier),
@@ -49,6 +50,7 @@ var stringRules = map[string]stringRule{
 	"detail":                         singleLine(maxText),
 	"exit_status":                    singleLine(maxText),
 	"persist_error":                  singleLine(maxText),
+	"previous_exit":                  singleLine(maxText),
 	"reason":                         singleLine(maxText),
 	"unschedulable_reason":           singleLine(maxText),
 	"error":                          multiLine,

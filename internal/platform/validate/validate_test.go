@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -56,6 +58,51 @@ func TestRequest_AllowsArbitraryCommands(t *testing.T) {
 	template := &pb.Template{Command: []string{strings.Repeat("echo\n", 1000)}}
 	if err := Request(&pb.DeployRequest{Template: template}); err != nil {
 		t.Error(err)
+	}
+}
+
+// Rejecting one of these messages would close the sender's stream.
+func TestRequest_NeverRejectsFreeText(t *testing.T) {
+	text := strings.Repeat("\t\x1b[31m\u00a0\n", maxText)
+	for _, m := range []proto.Message{
+		&pb.InstanceReport{Detail: text, ExitStatus: text, PreviousExit: text, LastLines: []string{text}},
+		&pb.DependencyReport{Name: text, Detail: text},
+		&pb.HostCapacity{UnschedulableReason: text},
+		&pb.CommandResult{Error: text},
+		&pb.SendLogRequest{Error: text},
+		&pb.ProbeSample{Detail: text},
+		&pb.RouteAck{PersistError: text},
+		&pb.ServiceRejection{Reason: text},
+		&pb.AppliedView{NackReason: text},
+		&pb.RosterEntry{Library: text, NackReason: text},
+	} {
+		if err := Request(m); err != nil || proto.Size(m) >= len(text) {
+			t.Errorf("Request(%T) = %v with %d bytes left, want it shortened", m, err, proto.Size(m))
+		}
+	}
+}
+
+// A renamed field would silently revert to the default rule.
+func TestRules_NameExistingFields(t *testing.T) {
+	exists := map[string]bool{}
+	protoregistry.GlobalTypes.RangeMessages(func(mt protoreflect.MessageType) bool {
+		if m := mt.Descriptor(); m.ParentFile().Package() == "fairlead.v1" {
+			for i := range m.Fields().Len() {
+				name := string(m.Fields().Get(i).Name())
+				exists[name], exists[string(m.Name())+"."+name] = true, true
+			}
+		}
+		return true
+	})
+	for name := range stringRules {
+		if !exists[name] {
+			t.Errorf("stringRules has unknown field %s", name)
+		}
+	}
+	for name := range checkedByHandler {
+		if !exists[name] {
+			t.Errorf("checkedByHandler has unknown field %s", name)
+		}
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 )
 
-func TestMirror_LastChangeIgnoresOtherKinds(t *testing.T) {
+func TestCache_LastChangeIgnoresOtherKinds(t *testing.T) {
 	var c Cache
 	expect := func(want uint64) {
 		t.Helper()

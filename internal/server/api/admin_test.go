@@ -19,7 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-func (w *world) keystore() *identity.Keystore {
+func (w *fixture) keystore() *identity.Keystore {
 	w.t.Helper()
 	k, err := identity.OpenKeystore(w.t.TempDir())
 	if err != nil {
@@ -28,7 +28,7 @@ func (w *world) keystore() *identity.Keystore {
 	return k
 }
 
-func (w *world) join(k *identity.Keystore, token, name string) error {
+func (w *fixture) join(k *identity.Keystore, token, name string) error {
 	w.t.Helper()
 	csr, err := k.NewCSR()
 	if err != nil {
@@ -41,14 +41,14 @@ func (w *world) join(k *identity.Keystore, token, name string) error {
 	return k.Install(resp.CertificatePem, resp.BundlePem)
 }
 
-func TestATokenLetsOneRoleJoinOnce(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
+func TestJoin_TokenIsSingleUse(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
 		tok, err := w.admin.CreateToken(w.ctx, connect.NewRequest(&fairleadv1.CreateTokenRequest{Role: "gateway"}))
 		if err != nil {
 			t.Fatal(err)
 		}
 		first := w.keystore()
-		for range 2 { // its answer may have been lost
+		for range 2 { // a retry with the same key succeeds
 			if err := w.join(first, tok.Msg.Token, "gw-1"); err != nil {
 				t.Fatal(err)
 			}
@@ -57,16 +57,16 @@ func TestATokenLetsOneRoleJoinOnce(t *testing.T) {
 			t.Errorf("joined as %v, %v", id, err)
 		}
 		if err := w.join(w.keystore(), tok.Msg.Token, "gw-1"); !errors.Is(err, errcode.Unauthenticated) {
-			t.Errorf("a second one got %v", err)
+			t.Errorf("join with another key = %v, want Unauthenticated", err)
 		}
 		if err := w.join(w.keystore(), "fl1.nonsense", "gw-1"); !errors.Is(err, errcode.Unauthenticated) {
-			t.Errorf("nonsense got %v", err)
+			t.Errorf("join with a malformed token = %v, want Unauthenticated", err)
 		}
 	})
 }
 
-func TestAnIdentityRenewsItselfAndNobodyElse(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
+func TestRenew_RequiresCertificateIdentity(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
 		k := w.keystore()
 		token, _, err := w.api.Enrollment.CreateToken(w.ctx, identity.Host, "h1", 0)
 		if err != nil {
@@ -91,7 +91,7 @@ func TestAnIdentityRenewsItselfAndNobodyElse(t *testing.T) {
 		if err := k.Install(resp.CertificatePem, resp.BundlePem); err != nil {
 			t.Error(err)
 		}
-		for name, ctx := range map[string]context.Context{"nobody": w.ctx, "a local operator": identity.ContextWithPeer(w.ctx, identity.LocalOperator("ann"))} {
+		for name, ctx := range map[string]context.Context{"unknown": w.ctx, "a local operator": identity.ContextWithPeer(w.ctx, identity.LocalOperator("ann"))} {
 			if _, err := w.api.identity.Renew(ctx, &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Unauthenticated) {
 				t.Errorf("%s got %v", name, err)
 			}
@@ -99,8 +99,8 @@ func TestAnIdentityRenewsItselfAndNobodyElse(t *testing.T) {
 	})
 }
 
-func TestTokensAreForHostsAndGatewaysAndEnd(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
+func TestToken_ValidationAndExpiry(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
 		for _, m := range []*fairleadv1.CreateTokenRequest{
 			{Role: "king"},
 			{Role: "operator"},
@@ -120,19 +120,19 @@ func TestTokensAreForHostsAndGatewaysAndEnd(t *testing.T) {
 		later := time.Now().Add(25*time.Hour + identity.DefaultTokenTTL)
 		w.api.Enrollment.Now = func() time.Time { return later }
 		if err := w.join(w.keystore(), tok, ""); !errors.Is(err, errcode.Unauthenticated) {
-			t.Errorf("an old token got %v", err)
+			t.Errorf("join with an expired token = %v, want Unauthenticated", err)
 		}
 		if err := w.api.Enrollment.CollectTokens(w.ctx); err != nil {
 			t.Fatal(err)
 		}
 		if docs, _, err := w.st.List(w.ctx, store.Query{Kind: service.KindToken}); err != nil || len(docs) != 0 {
-			t.Errorf("left are %v, %v", docs, err)
+			t.Errorf("remaining tokens = %v, %v; want none", docs, err)
 		}
 	})
 }
 
-func TestGatewaysAndHostsAreListedHeardOrNot(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
+func TestAdmin_ListsAndRetiresHostsAndGateways(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(service.KindGateway, "gw-a", service.Gateway{Name: "gw-a", Public: "10.0.0.1:80"})
 		w.put(service.KindGateway, "gw-b", service.Gateway{Name: "gw-b"})
 		w.gateways = []routing.GatewayState{{Name: "gw-b", Connected: true, PublicAddress: "0.0.0.0:8080", Rejected: map[string]string{"hello": "bad"}}}
@@ -146,19 +146,19 @@ func TestGatewaysAndHostsAreListedHeardOrNot(t *testing.T) {
 		if err != nil || len(h.Msg.Hosts) != 1 || h.Msg.Hosts[0].Instances != 1 || h.Msg.Hosts[0].Zone != "a" {
 			t.Errorf("got %v, %v", h, err)
 		}
-		if _, err := w.admin.RetireGateway(w.ctx, connect.NewRequest(&fairleadv1.RetireGatewayRequest{Name: "nobody"})); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {
+		if _, err := w.admin.RetireGateway(w.ctx, connect.NewRequest(&fairleadv1.RetireGatewayRequest{Name: "unknown"})); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {
 			t.Errorf("got %v", err)
 		}
 		if _, err := w.admin.RetireGateway(w.ctx, connect.NewRequest(&fairleadv1.RetireGatewayRequest{Name: "gw-a"})); err != nil || len(w.retired) != 1 {
 			t.Errorf("got %v", err)
 		}
-		w.drains(h.Msg.Hosts[0])
+		w.checkDrain(h.Msg.Hosts[0])
 		if _, err := w.admin.RetireHost(w.ctx, connect.NewRequest(&fairleadv1.RetireHostRequest{Name: "h1"})); err != nil || w.retired[1] != "host h1" {
 			t.Errorf("got %v", err)
 		}
 		w.put(service.KindHost, "h1", workload.Host{Name: "h1", Zone: "a", Retired: true})
 		if h, err = w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{})); err != nil || len(h.Msg.Hosts) != 0 {
-			t.Errorf("one that was retired is listed: %v, %v", h, err)
+			t.Errorf("retired host is listed: %v, %v", h, err)
 		}
 		if _, err := w.admin.RetireHost(w.ctx, connect.NewRequest(&fairleadv1.RetireHostRequest{Name: "h1"})); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {
 			t.Errorf("retired twice: %v", err)
@@ -170,16 +170,16 @@ func TestGatewaysAndHostsAreListedHeardOrNot(t *testing.T) {
 	})
 }
 
-// drains has the one host drained and undrained, and looks at what is said of it.
-func (w *world) drains(before *fairleadv1.HostStatus) {
+// checkDrain drains and undrains h1 and checks its reported status.
+func (w *fixture) checkDrain(before *fairleadv1.HostStatus) {
 	t := w.t
 	t.Helper()
 	if before.State != "" || before.Detail != nil {
-		t.Errorf("before it drains: %v", before)
+		t.Errorf("before drain: %v", before)
 	}
 	d, err := w.admin.DrainHost(w.ctx, connect.NewRequest(&fairleadv1.DrainHostRequest{Name: "h1"}))
 	if err != nil || d.Msg.Detail.GetReason() != "DrainBlocked" || !strings.Contains(d.Msg.Detail.Details["error"], "h1") {
-		t.Errorf("where nothing else can take what runs there: %v, %v", d, err)
+		t.Errorf("draining the only host = %v, %v; want DrainBlocked", d, err)
 	}
 	w.mu.Lock()
 	w.hosts = append(w.hosts, workload.HostState{Host: workload.Host{Name: "h2", Zone: "b"}, Connected: true, FreeBytes: 5 << 30})
@@ -187,21 +187,21 @@ func (w *world) drains(before *fairleadv1.HostStatus) {
 	w.put(service.KindHost, "h2", workload.Host{Name: "h2", Zone: "b"})
 	h, err := w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{}))
 	if err != nil || h.Msg.Hosts[0].State != "draining" || h.Msg.Hosts[0].Detail.GetReason() != "HostDraining" || h.Msg.Hosts[1].FreeBytes != 5<<30 {
-		t.Errorf("while it drains: %v, %v", h, err)
+		t.Errorf("during drain: %v, %v", h, err)
 	}
-	if _, err := w.admin.DrainHost(w.ctx, connect.NewRequest(&fairleadv1.DrainHostRequest{Name: "nobody"})); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {
-		t.Errorf("a host that is not known: %v", err)
+	if _, err := w.admin.DrainHost(w.ctx, connect.NewRequest(&fairleadv1.DrainHostRequest{Name: "unknown"})); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {
+		t.Errorf("draining an unknown host = %v, want NotFound", err)
 	}
 	if _, err := w.admin.UndrainHost(w.ctx, connect.NewRequest(&fairleadv1.UndrainHostRequest{Name: "h1"})); err != nil {
 		t.Error(err)
 	}
 	if h, err = w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{})); err != nil || h.Msg.Hosts[0].State != "" {
-		t.Errorf("when it drains no more: %v, %v", h, err)
+		t.Errorf("after undrain: %v, %v", h, err)
 	}
 	w.retire("h2")
 }
 
-// retire notes that a host is no member any more.
-func (w *world) retire(name string) {
+// retire marks a host as retired in the store.
+func (w *fixture) retire(name string) {
 	w.put(service.KindHost, name, workload.Host{Name: name, Retired: true})
 }

@@ -20,18 +20,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-func TestADeployWritesTheNextGenerationBoundToTheOneThatWasRead(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		if r := w.must(&fairleadv1.DeployRequest{Service: "hello"}); r.Generation != 1 || r.Unchanged {
+func TestDeploy_ChecksExpectedGeneration(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		if r := w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"}); r.Generation != 1 || r.Unchanged {
 			t.Errorf("got %v", r)
 		}
-		if r := w.must(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Instances: 2}); r.Generation != 2 {
+		if r := w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Instances: 2}); r.Generation != 2 {
 			t.Errorf("got %v", r)
 		}
-		before := w.everything()
+		before := w.dumpStore()
 		for name, m := range map[string]*fairleadv1.DeployRequest{
-			"an older one":          {Service: "hello", ExpectedGeneration: 1},
-			"one that is to be new": {Service: "hello"},
+			"stale generation":     {Service: "hello", ExpectedGeneration: 1},
+			"create over existing": {Service: "hello"},
 		} {
 			_, err := w.deploy(m)
 			if !errors.Is(errcode.FromConnect(err), errcode.Conflict) || !strings.Contains(err.Error(), "generation 2") || !strings.Contains(err.Error(), "written by ann") {
@@ -41,15 +41,15 @@ func TestADeployWritesTheNextGenerationBoundToTheOneThatWasRead(t *testing.T) {
 				t.Errorf("%s: the hint is %q", name, errcode.HintOf(errcode.FromConnect(err)))
 			}
 		}
-		if after := w.everything(); after != before {
-			t.Errorf("something changed:\n%s\n%s", before, after)
+		if after := w.dumpStore(); after != before {
+			t.Errorf("the store changed:\n%s\n%s", before, after)
 		}
 	})
 }
 
-func TestOfConcurrentWritersOneWinsAndTheOthersAreTold(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.must(&fairleadv1.DeployRequest{Service: "hello"})
+func TestDeploy_OneConcurrentWriterWins(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		var wg sync.WaitGroup
 		errs := make([]error, 8)
 		for i := range errs {
@@ -68,56 +68,56 @@ func TestOfConcurrentWritersOneWinsAndTheOthersAreTold(t *testing.T) {
 			}
 		}
 		if won != 1 {
-			t.Errorf("%d won", won)
+			t.Errorf("%d writers succeeded, want 1", won)
 		}
 	})
 }
 
-func TestRefusedInputChangesNothing(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.must(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
-		before := w.everything()
+func TestDeploy_InvalidInputChangesNothing(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
+		before := w.dumpStore()
 		for name, m := range map[string]*fairleadv1.DeployRequest{
-			"not a DNS label":  {Service: "Hello"},
-			"no command":       {Service: "other", Template: &fairleadv1.Template{}},
-			"negative":         {Service: "other", Instances: -1},
-			"another's host":   {Service: "other", HostNames: []string{"Shop.example.com"}},
-			"another's name":   {Service: "other", HostNames: []string{"hello.localhost"}},
-			"unknown artifact": {Service: "other", Template: &fairleadv1.Template{Command: []string{"./x"}, Artifact: "sha256:" + strings.Repeat("a", 64)}},
-			"no traffic yet":   {Service: "other", NoTraffic: true},
+			"not a DNS label":          {Service: "Hello"},
+			"no command":               {Service: "other", Template: &fairleadv1.Template{}},
+			"negative":                 {Service: "other", Instances: -1},
+			"host name in use":         {Service: "other", HostNames: []string{"Shop.example.com"}},
+			"default host name in use": {Service: "other", HostNames: []string{"hello.localhost"}},
+			"unknown artifact":         {Service: "other", Template: &fairleadv1.Template{Command: []string{"./x"}, Artifact: "sha256:" + strings.Repeat("a", 64)}},
+			"no traffic yet":           {Service: "other", NoTraffic: true},
 		} {
 			if _, err := w.deploy(m); !errors.Is(errcode.FromConnect(err), errcode.Invalid) {
 				t.Errorf("%s: got %v", name, err)
 			}
 		}
-		if after := w.everything(); after != before {
-			t.Errorf("something changed:\n%s\n%s", before, after)
+		if after := w.dumpStore(); after != before {
+			t.Errorf("the store changed:\n%s\n%s", before, after)
 		}
 	})
 }
 
-func TestOneHostNameForTwoServicesIsRefusedAndNamesTheOwner(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.must(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
+func TestDeploy_HostNameConflictNamesOwner(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
 		_, err := w.deploy(&fairleadv1.DeployRequest{Service: "other", HostNames: []string{"shop.example.com"}})
-		if err == nil || !strings.Contains(err.Error(), "leads to service hello") {
+		if err == nil || !strings.Contains(err.Error(), "already used by service hello") {
 			t.Fatalf("got %v", err)
 		}
-		// Given up, it leads there until the route is gone.
-		w.must(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1})
+		// A released host name stays claimed until its route is removed.
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1})
 		_, err = w.deploy(&fairleadv1.DeployRequest{Service: "other", HostNames: []string{"shop.example.com"}})
 		if !errors.Is(errcode.FromConnect(err), errcode.Unavailable) {
 			t.Fatalf("got %v", err)
 		}
 		w.erase(service.KindHostName, "shop.example.com")
-		w.must(&fairleadv1.DeployRequest{Service: "other", HostNames: []string{"shop.example.com"}})
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "other", HostNames: []string{"shop.example.com"}})
 	})
 }
 
-func TestAHostNameOfAServiceThatIsGoneIsFree(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
+func TestDeploy_ReusesHostNameOfDeletedService(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(service.KindHostName, "shop.example.com", service.HostClaim{Service: "gone"})
-		w.must(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
 		claim, _, found, err := records.Get[service.HostClaim](w.ctx, w.st, service.KindHostName, "shop.example.com")
 		if err != nil || !found || claim.Service != "hello" {
 			t.Errorf("claim %v, %v, %v", claim, found, err)
@@ -125,8 +125,8 @@ func TestAHostNameOfAServiceThatIsGoneIsFree(t *testing.T) {
 	})
 }
 
-func TestTwoServicesThatWantOneHostNameAtOnceDoNotBothGetIt(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
+func TestDeploy_OneConcurrentHostNameClaimWins(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
 		names := []string{"a", "b", "c", "d"}
 		errs := make([]error, len(names))
 		var wg sync.WaitGroup
@@ -145,14 +145,14 @@ func TestTwoServicesThatWantOneHostNameAtOnceDoNotBothGetIt(t *testing.T) {
 			}
 		}
 		if won != 1 {
-			t.Errorf("%d services got it", won)
+			t.Errorf("%d services claimed the host name, want 1", won)
 		}
 	})
 }
 
-func TestADeployOfADeletedServiceIsANewGenerationOfTheSameDocument(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.must(&fairleadv1.DeployRequest{Service: "hello", Instances: 3})
+func TestDeploy_ContinuesGenerationAfterDelete(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", Instances: 3})
 		del, err := w.services.DeleteService(w.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: "hello"}))
 		if err != nil || del.Msg.Generation != 2 {
 			t.Fatalf("got %v, %v", del, err)
@@ -164,7 +164,7 @@ func TestADeployOfADeletedServiceIsANewGenerationOfTheSameDocument(t *testing.T)
 		if _, err := w.services.ScaleService(w.ctx, connect.NewRequest(&fairleadv1.ScaleServiceRequest{Service: "hello", Instances: 2})); !errors.Is(errcode.FromConnect(err), errcode.Conflict) {
 			t.Errorf("scaling a tombstone gives %v", err)
 		}
-		if r := w.must(&fairleadv1.DeployRequest{Service: "hello"}); r.Generation != 3 {
+		if r := w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"}); r.Generation != 3 {
 			t.Errorf("got %v", r)
 		}
 		d, _, err := w.api.services.state.Desired(w.ctx, "hello")
@@ -174,28 +174,28 @@ func TestADeployOfADeletedServiceIsANewGenerationOfTheSameDocument(t *testing.T)
 	})
 }
 
-func TestAnIntentThatIsMetIsSaidAndWritesNothing(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.must(&fairleadv1.DeployRequest{Service: "hello"})
+func TestDeploy_UnchangedWritesNothing(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(service.KindRevision, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", Template: service.Template{Command: []string{"python3"}}})
 		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
-		before := w.everything()
-		r := w.must(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1})
+		before := w.dumpStore()
+		r := w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1})
 		if !r.Unchanged || r.Generation != 1 || !strings.Contains(r.Message, "hello-00001") {
 			t.Errorf("got %v", r)
 		}
-		if after := w.everything(); after != before {
-			t.Error("something was written")
+		if after := w.dumpStore(); after != before {
+			t.Error("an unchanged deploy wrote to the store")
 		}
-		if r := w.must(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Force: true}); r.Unchanged || r.Generation != 2 {
+		if r := w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Force: true}); r.Unchanged || r.Generation != 2 {
 			t.Errorf("forced: %v", r)
 		}
 	})
 }
 
-func TestScaleAndRestartAreNewGenerations(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.must(&fairleadv1.DeployRequest{Service: "hello"})
+func TestScaleAndRestart_IncrementGeneration(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		var wg sync.WaitGroup
 		for range 4 {
 			wg.Go(func() {
@@ -219,9 +219,9 @@ func TestScaleAndRestartAreNewGenerations(t *testing.T) {
 	})
 }
 
-func TestAnUnknownServiceIsAnsweredWithTheNearestName(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.must(&fairleadv1.DeployRequest{Service: "hello"})
+func TestUnknownService_SuggestsClosestName(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		_, err := w.services.GetStatus(w.ctx, connect.NewRequest(&fairleadv1.GetStatusRequest{Service: "helo"}))
 		err = errcode.FromConnect(err)
 		if !errors.Is(err, errcode.NotFound) || errcode.HintOf(err) != "did you mean hello?" {
@@ -234,9 +234,9 @@ func TestAnUnknownServiceIsAnsweredWithTheNearestName(t *testing.T) {
 	})
 }
 
-func TestCurlGetsJSON(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.must(&fairleadv1.DeployRequest{Service: "hello"})
+func TestHandler_ServesJSON(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		resp, err := http.Post(w.url+"/fairlead.v1.ServiceAPIService/GetStatus", "application/json", strings.NewReader(`{"service":"hello"}`))
 		if err != nil {
 			t.Fatal(err)
@@ -249,8 +249,8 @@ func TestCurlGetsJSON(t *testing.T) {
 	})
 }
 
-func TestADeploySaysAtOnceThatNoHostOrGatewayIsThere(t *testing.T) {
-	w := newWorld(t, memory.Open(memory.Options{}))
+func TestDeploy_WarnsWithoutHostsOrGateways(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
 	deploy := func(env string, generation int32) string {
 		r, err := w.services.Deploy(w.ctx, connect.NewRequest(&fairleadv1.DeployRequest{
 			Service: "hello", ExpectedGeneration: generation, Instances: 1,
@@ -261,20 +261,20 @@ func TestADeploySaysAtOnceThatNoHostOrGatewayIsThere(t *testing.T) {
 		}
 		return r.Msg.GetMessage()
 	}
-	if got := deploy("1", 0); !strings.Contains(got, "no host is known") || !strings.Contains(got, "no gateway is known") || !strings.Contains(got, "token create --role host") {
-		t.Errorf("where nobody joined: %q", got)
+	if got := deploy("1", 0); !strings.Contains(got, "no host has joined") || !strings.Contains(got, "no gateway has joined") || !strings.Contains(got, "token create --role host") {
+		t.Errorf("empty cluster: message = %q", got)
 	}
 	w.put(service.KindHost, "h1", workload.Host{Name: "h1"})
 	w.put(service.KindHost, "h2", workload.Host{Name: "h2"})
 	w.put(service.KindGateway, "gw-a", service.Gateway{Name: "gw-a"})
 	w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1"}, SinceLastSeen: 40 * time.Second}}
 	w.gateways = []routing.GatewayState{{Name: "gw-a", Connected: true}}
-	want := "no host is connected, so nothing can be started until one is: h1 was last heard 40s ago, h2 was not heard since control started"
+	want := "no host is connected, so instances cannot start: h1 was last seen 40s ago, h2 has not connected since the control plane started"
 	if got := deploy("2", 1); got != want {
-		t.Errorf("told %q, not %q", got, want)
+		t.Errorf("message = %q, want %q", got, want)
 	}
 	w.hosts[0].Connected = true
 	if got := deploy("3", 2); got != "" {
-		t.Errorf("where all are there: %q", got)
+		t.Errorf("all connected: message = %q, want none", got)
 	}
 }

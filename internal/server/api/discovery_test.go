@@ -32,76 +32,78 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// believed is what the plane says of the service hello, as a test has it.
-type believed struct {
-	observing bool
-	standings []engine.InstanceStatus
-	misfits   []engine.ProfileMismatch
-	guards    []engine.GuardState
-	probers   []scheduler.ProberState
-	sources   []inventory.SourceState
-	differ    []inventory.Difference
-	decided   engine.GuardDecision
+// fakeDiscovery returns fixed discovery state for the service hello.
+type fakeDiscovery struct {
+	observing   bool
+	statuses    []engine.InstanceStatus
+	mismatches  []engine.ProfileMismatch
+	guards      []engine.GuardState
+	probers     []scheduler.ProberState
+	sources     []inventory.SourceState
+	differences []inventory.Difference
+	decided     engine.GuardDecision
 }
 
-func (b *believed) InstanceStatuses(name string) ([]engine.InstanceStatus, bool) {
+func (b *fakeDiscovery) InstanceStatuses(name string) ([]engine.InstanceStatus, bool) {
 	if name != "hello" {
 		return nil, b.observing
 	}
-	return slices.Clone(b.standings), b.observing
+	return slices.Clone(b.statuses), b.observing
 }
 
-func (b *believed) Probers() ([]scheduler.ProberState, int, bool)        { return b.probers, 4, b.observing }
-func (b *believed) CapabilityMismatches(string) []engine.ProfileMismatch { return b.misfits }
-func (b *believed) Guards(string) []engine.GuardState                    { return b.guards }
-func (b *believed) DecideGuard(_ context.Context, _ string, d engine.GuardDecision) ([]engine.GuardState, error) {
+func (b *fakeDiscovery) Probers() ([]scheduler.ProberState, int, bool) {
+	return b.probers, 4, b.observing
+}
+func (b *fakeDiscovery) CapabilityMismatches(string) []engine.ProfileMismatch { return b.mismatches }
+func (b *fakeDiscovery) Guards(string) []engine.GuardState                    { return b.guards }
+func (b *fakeDiscovery) DecideGuard(_ context.Context, _ string, d engine.GuardDecision) ([]engine.GuardState, error) {
 	b.decided = d
 	return b.guards, nil
 }
 
-func (b *believed) DiffSources() ([]inventory.SourceState, []inventory.Difference, bool) {
-	return b.sources, b.differ, b.observing
+func (b *fakeDiscovery) DiffSources() ([]inventory.SourceState, []inventory.Difference, bool) {
+	return b.sources, b.differences, b.observing
 }
 
-func (b *believed) ReplayContract(context.Context, string, eligibility.Contract, time.Duration) (engine.ReplayResult, error) {
+func (b *fakeDiscovery) ReplayContract(context.Context, string, eligibility.Contract, time.Duration) (engine.ReplayResult, error) {
 	return engine.ReplayResult{}, nil
 }
 
-func standingOf(id string, v view.Verdict, rule eligibility.Rule, served int) engine.InstanceStatus {
+func newInstanceStatus(id string, v view.Verdict, rule eligibility.Rule, served int) engine.InstanceStatus {
 	return engine.InstanceStatus{
 		InstanceStatus: evaluate.InstanceStatus{
 			Instance: registry.Instance{ID: id, Service: "hello", Revision: "hello-00001", Slot: "hello-00001.0", Host: "h1", Zone: "a", Address: "127.0.0.1:1"},
 			Verdict:  v, Rule: rule, Flaps: 2,
-			Explanation: eligibility.Explanation{Reason: "its callers fail here", Signals: []string{"probes: 0%", "outcomes: 40%"}, Next: "30 s in which nothing speaks against it"},
+			Explanation: eligibility.Explanation{Reason: "requests are failing", Signals: []string{"probes: 0%", "outcomes: 40%"}, Next: "30s without failures"},
 		},
 		ChangedAt: time.Unix(7, 0), PublishedWeight: served, SelfReports: []string{"self: database degraded by 10%"},
 	}
 }
 
-// seeing has the API tell what b says.
-func (w *world) seeing(b *believed) fairleadv1connect.DiscoveryAPIServiceClient {
+// useDiscovery installs b and deploys hello.
+func (w *fixture) useDiscovery(b *fakeDiscovery) fairleadv1connect.DiscoveryAPIServiceClient {
 	w.configure(func(c *Config) { c.Discovery, c.Diagnostics = b, b })
-	w.must(&fairleadv1.DeployRequest{Service: "hello"})
+	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 	return fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
 }
 
-func TestInstancesAreListedWithVerdictRuleWeightAndSinceWhenAndTheGuardsThatTripped(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		b := &believed{
+func TestListInstances_ReturnsVerdictsAndGuards(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		b := &fakeDiscovery{
 			observing: true,
-			standings: []engine.InstanceStatus{standingOf("i2", view.Ineligible, eligibility.FailingRequests, 0), standingOf("i1", view.Degraded, eligibility.ElevatedErrors, 400)},
+			statuses:  []engine.InstanceStatus{newInstanceStatus("i2", view.Ineligible, eligibility.FailingRequests, 0), newInstanceStatus("i1", view.Degraded, eligibility.ElevatedErrors, 400)},
 			guards: []engine.GuardState{{
 				TrippedGuard: assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: "hello-00001", Zone: "a", Counted: 4, InRotation: 1}, Served: 3}, Mode: assemble.HoldForOperator, Since: time.Unix(9, 0),
 			}},
 		}
-		w.seeing(b)
+		w.useDiscovery(b)
 		r, err := w.discovery.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "hello"}))
 		if err != nil {
 			t.Fatal(err)
 		}
 		all := r.Msg.GetInstances()
 		if len(all) != 2 || all[0].GetId() != "i1" || all[1].GetId() != "i2" {
-			t.Fatalf("listed are %v", all)
+			t.Fatalf("instances = %v", all)
 		}
 		if x := all[0]; x.GetVerdict() != "degraded" || x.GetRule() != "elevated-errors" || x.GetWeight() != 0.4 || x.GetSince().AsTime().Unix() != 7 || x.GetChanges() != 2 || x.GetZone() != "a" {
 			t.Errorf("i1 is %v", x)
@@ -109,17 +111,17 @@ func TestInstancesAreListedWithVerdictRuleWeightAndSinceWhenAndTheGuardsThatTrip
 		if g := r.Msg.GetGuards(); len(g) != 1 || g[0].GetMode() != "hold" || g[0].GetServed() != 3 || g[0].GetInRotation() != 1 || g[0].GetDecision() != "" || g[0].GetSince().AsTime().Unix() != 9 {
 			t.Errorf("guards are %v", g)
 		}
-		if _, err := w.discovery.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "nobody"})); errcode.CodeOf(errcode.FromConnect(err)) != errcode.NotFound {
-			t.Errorf("of a service that is not there: %v", err)
+		if _, err := w.discovery.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "unknown"})); errcode.CodeOf(errcode.FromConnect(err)) != errcode.NotFound {
+			t.Errorf("unknown service: %v, want NotFound", err)
 		}
 	})
 }
 
-func TestConfidenceIsHowManyKindsOfWitnessAreHeardAndHowFreshTheirWordIs(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
+func TestListInstances_ReturnsConfidence(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
 		var all []engine.InstanceStatus
 		for i, rule := range []eligibility.Rule{eligibility.Serving, eligibility.Starting, eligibility.Exited} {
-			s := standingOf(fmt.Sprint("i", i), view.Eligible, rule, 0)
+			s := newInstanceStatus(fmt.Sprint("i", i), view.Eligible, rule, 0)
 			s.Declared = eligibility.Profile{Probe: true, Self: true, Outcomes: true}
 			s.Confidence = eligibility.Confidence{Fresh: eligibility.Profile{Probe: true, Self: true}, Age: 4}
 			if rule == eligibility.Starting {
@@ -127,41 +129,41 @@ func TestConfidenceIsHowManyKindsOfWitnessAreHeardAndHowFreshTheirWordIs(t *test
 			}
 			all = append(all, s)
 		}
-		w.seeing(&believed{observing: true, standings: all})
+		w.useDiscovery(&fakeDiscovery{observing: true, statuses: all})
 		r, err := w.discovery.ListInstances(w.ctx, connect.NewRequest(&fairleadv1.ListInstancesRequest{Service: "hello"}))
 		if err != nil {
 			t.Fatal(err)
 		}
 		i := r.Msg.GetInstances()
 		if c := i[0].GetConfidence(); !slices.Equal(c.GetFreshClasses(), []string{"probes", "self"}) || c.GetDeclared() != 3 || c.GetAge().AsDuration() != 4*time.Second {
-			t.Errorf("of one that serves: %v", c)
+			t.Errorf("serving instance: confidence = %v", c)
 		}
 		if c := i[1].GetConfidence(); len(c.GetFreshClasses()) != 0 || c.GetDeclared() != 3 || c.GetAge() != nil {
-			t.Errorf("of one that nobody saw yet: %v", c)
+			t.Errorf("starting instance: confidence = %v", c)
 		}
 		if c := i[2].GetConfidence(); c != nil {
-			t.Errorf("of one that is gone, which is a fact: %v", c)
+			t.Errorf("exited instance: confidence = %v, want nil", c)
 		}
 	})
 }
 
-func TestThatAProfileDoesNotFitIsInTheExplanationOfTheServiceAndOfItsInstances(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		s := standingOf("i1", view.Eligible, eligibility.Serving, 1000)
+func TestExplain_ReportsCapabilityMismatch(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		s := newInstanceStatus("i1", view.Eligible, eligibility.Serving, 1000)
 		s.Findings = []string{"the profile names probes"}
-		w.seeing(&believed{observing: true, standings: []engine.InstanceStatus{s}, misfits: []engine.ProfileMismatch{{Class: "probes", Text: "the profile names probes"}}})
-		w.explains("hello", "actions: CapabilityMismatch")
+		w.useDiscovery(&fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{s}, mismatches: []engine.ProfileMismatch{{Class: "probes", Text: "the profile names probes"}}})
+		w.wantExplanation("hello", "actions: CapabilityMismatch")
 		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
 		if err != nil || !slices.Contains(r.Msg.GetEvidence(), "the profile names probes") {
-			t.Errorf("of the instance: %v, %v", r, err)
+			t.Errorf("ExplainInstance = %v, %v", r, err)
 		}
 	})
 }
 
-func TestAnExplanationOfAnInstanceHasItsRuleItsEvidenceAndWhatWouldChangeIt(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		b := &believed{standings: []engine.InstanceStatus{standingOf("i1", view.Ineligible, eligibility.FailingRequests, 0)}}
-		w.seeing(b)
+func TestExplainInstance_ReturnsRuleAndEvidence(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		b := &fakeDiscovery{statuses: []engine.InstanceStatus{newInstanceStatus("i1", view.Ineligible, eligibility.FailingRequests, 0)}}
+		w.useDiscovery(b)
 		explain := func(id string) (*fairleadv1.ExplainInstanceResponse, error) {
 			r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: id}))
 			if err != nil {
@@ -169,62 +171,62 @@ func TestAnExplanationOfAnInstanceHasItsRuleItsEvidenceAndWhatWouldChangeIt(t *t
 			}
 			return r.Msg, nil
 		}
-		if _, err := explain("i1"); errcode.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "only just begun to observe") {
-			t.Errorf("before anything is observed: %v", err)
+		if _, err := explain("i1"); errcode.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "still starting") {
+			t.Errorf("before discovery starts: %v", err)
 		}
 		b.observing = true
 		m, err := explain("i1")
 		if err != nil {
 			t.Fatal(err)
 		}
-		if m.GetInstance().GetRule() != "failing-requests" || m.GetExplanation() != "its callers fail here" || m.GetNext() != "30 s in which nothing speaks against it" ||
+		if m.GetInstance().GetRule() != "failing-requests" || m.GetExplanation() != "requests are failing" || m.GetNext() != "30s without failures" ||
 			!slices.Equal(m.GetEvidence(), []string{"probes: 0%", "outcomes: 40%", "self: database degraded by 10%"}) {
-			t.Errorf("explained as %v", m)
+			t.Errorf("ExplainInstance = %v", m)
 		}
 		if _, err := explain("i9"); errcode.CodeOf(err) != errcode.NotFound || !strings.Contains(errcode.HintOf(err), "fairlead health history hello --instance i9") {
-			t.Errorf("of one that is not there: %v, %q", err, errcode.HintOf(err))
+			t.Errorf("unknown instance: %v, hint %q", err, errcode.HintOf(err))
 		}
 	})
 }
 
-func TestAGuardIsDecidedInTheNameOfWhoAsks(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		b := &believed{observing: true, guards: []engine.GuardState{{TrippedGuard: assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: "g", Zone: "a"}, Decision: assemble.Accepted}, By: "ann"}}}
-		client := w.seeing(b)
+func TestDecideGuard_RecordsOperator(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		b := &fakeDiscovery{observing: true, guards: []engine.GuardState{{TrippedGuard: assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: "g", Zone: "a"}, Decision: assemble.Accepted}, By: "ann"}}}
+		client := w.useDiscovery(b)
 		for accept, want := range map[bool]assemble.Decision{true: assemble.Accepted, false: assemble.Declined} {
 			r, err := client.DecideGuard(w.ctx, connect.NewRequest(&fairleadv1.DecideGuardRequest{Service: "hello", Group: "g", Zone: "a", Accept: accept}))
 			if err != nil {
 				t.Fatal(err)
 			}
 			if b.decided.Decision != want || b.decided.Group != "g" || b.decided.Zone != "a" || !strings.Contains(b.decided.By, "ann") {
-				t.Errorf("decided is %+v", b.decided)
+				t.Errorf("decision = %+v", b.decided)
 			}
 			if d := r.Msg.GetDecided(); len(d) != 1 || d[0].GetDecidedBy() != "ann" || d[0].GetDecision() != "accepted" {
-				t.Errorf("told is %v", d)
+				t.Errorf("DecideGuard = %v", d)
 			}
 		}
-		w.configure(func(c *Config) { c.Discovery = notObserving{&believed{}} })
+		w.configure(func(c *Config) { c.Discovery = notObserving{&fakeDiscovery{}} })
 		_, err := client.DecideGuard(w.ctx, connect.NewRequest(&fairleadv1.DecideGuardRequest{Service: "hello", Accept: true}))
 		if errcode.CodeOf(errcode.FromConnect(err)) != errcode.Unavailable {
-			t.Errorf("where nothing is observed: %v", err)
+			t.Errorf("on a standby: %v, want Unavailable", err)
 		}
 	})
 }
 
-func TestProbersAreListedWithTheirSilenceTheirTargetsAndWhyTheyAreDoubted(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		b := &believed{observing: true, probers: []scheduler.ProberState{
+func TestListProbers_ReturnsStatus(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		b := &fakeDiscovery{observing: true, probers: []scheduler.ProberState{
 			{Name: "p1", Zone: "a", Connected: true, Targets: 12, CrossZone: 2, Assignment: 5, LastProbe: time.Now().Add(-time.Minute), SuspectSince: time.Unix(8, 0), SuspectReason: "10 of 12 fail"},
 			{Name: "p2", Zone: "b", SinceLastSeen: time.Hour, Unreachable: true},
 		}}
-		w.seeing(b)
+		w.useDiscovery(b)
 		r, err := w.discovery.ListProbers(w.ctx, connect.NewRequest(&fairleadv1.ListProbersRequest{}))
 		if err != nil {
 			t.Fatal(err)
 		}
 		all := r.Msg.GetProbers()
 		if len(all) != 2 || !r.Msg.GetObserving() || r.Msg.GetUnprobed() != 4 {
-			t.Fatalf("told is %v", r.Msg)
+			t.Fatalf("ListProbers = %v", r.Msg)
 		}
 		if p := all[0]; !p.GetSuspect() || p.GetSuspectSince().AsTime().Unix() != 8 || p.GetSuspectReason() != "10 of 12 fail" || p.GetTargets() != 12 || p.GetCrossZoneTargets() != 2 || p.GetLastProbeAge().AsDuration() < time.Minute {
 			t.Errorf("p1 is %v", p)
@@ -235,16 +237,16 @@ func TestProbersAreListedWithTheirSilenceTheirTargetsAndWhyTheyAreDoubted(t *tes
 	})
 }
 
-func TestTheDifferenceOfAuthoritiesAndRegistrySaysWhoDoesNotAnswer(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		b := &believed{
+func TestDiffRuntime_ReportsUnreachableSources(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		b := &fakeDiscovery{
 			observing: true,
 			sources: []inventory.SourceState{
 				{Source: registry.Host, Name: "h1", Listed: 3, Registered: 4, Reported: true, Lag: 2 * time.Second}, {Source: registry.Host, Name: "h2", Registered: 1},
 			},
-			differ: []inventory.Difference{{Source: registry.Host, Name: "h1", Service: "hello", Instance: "i4", Kind: inventory.Missing, SourceValue: "-", RegistryValue: "registered"}},
+			differences: []inventory.Difference{{Source: registry.Host, Name: "h1", Service: "hello", Instance: "i4", Kind: inventory.Missing, SourceValue: "-", RegistryValue: "registered"}},
 		}
-		client := w.seeing(b)
+		client := w.useDiscovery(b)
 		r, err := client.DiffRuntime(w.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{}))
 		if err != nil {
 			t.Fatal(err)
@@ -256,19 +258,19 @@ func TestTheDifferenceOfAuthoritiesAndRegistrySaysWhoDoesNotAnswer(t *testing.T)
 		if d := r.Msg.GetDifferences(); len(d) != 1 || d[0].GetInstance() != "i4" || d[0].GetKind() != "missing" || d[0].GetRegistryValue() != "registered" {
 			t.Errorf("differences are %v", d)
 		}
-		w.configure(func(c *Config) { c.Diagnostics = notObserving{&believed{}} })
+		w.configure(func(c *Config) { c.Diagnostics = notObserving{&fakeDiscovery{}} })
 		if r, err := client.DiffRuntime(w.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{})); err != nil || r.Msg.GetObserving() {
-			t.Errorf("where nothing is observed: %v, %v", r, err)
+			t.Errorf("on a standby: %v, %v", r, err)
 		}
 	})
 }
 
-func TestStatusShowsTheServicesAlarmsAndOfEachInstanceItsVerdict(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		b := &believed{observing: true, standings: []engine.InstanceStatus{standingOf("i1", view.Degraded, eligibility.ElevatedErrors, 400)}}
-		w.seeing(b)
+func TestStatus_IncludesAlertsAndVerdicts(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		b := &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{newInstanceStatus("i1", view.Degraded, eligibility.ElevatedErrors, 400)}}
+		w.useDiscovery(b)
 		w.alerts = []alert.Alert{{Reason: "ClientsFailing"}, {Reason: "NeedsOperator"}}
-		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", NeedsOperator: "a person must decide"})
+		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", NeedsOperator: "operator action required"})
 		w.put(service.KindRevision, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", State: service.RevisionServing})
 		w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: []workload.Instance{
 			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: workload.InstanceLive},
@@ -288,16 +290,16 @@ func TestStatusShowsTheServicesAlarmsAndOfEachInstanceItsVerdict(t *testing.T) {
 	})
 }
 
-func TestFlapsSayWhoIsQuarantinedAndWhatEarnedIt(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		s := standingOf("i1", view.Ineligible, eligibility.Quarantined, 0)
+func TestListFlaps_ReportsQuarantines(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		s := newInstanceStatus("i1", view.Ineligible, eligibility.Quarantined, 0)
 		s.QuarantinedUntil = 160
-		client := w.seeing(&believed{observing: true, standings: []engine.InstanceStatus{s}})
+		client := w.useDiscovery(&fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{s}})
 		at := time.Now().Add(-time.Hour).UTC()
 		for n := range int64(5) {
 			r := history.Record{
 				Service: "hello", Instance: "i1", Tick: 96 + n, At: at.Add(time.Duration(n) * time.Second),
-				From: eligibility.Eligible, To: eligibility.Ineligible, Rule: eligibility.FailingProbes, Reason: "most of the looks fail",
+				From: eligibility.Eligible, To: eligibility.Ineligible, Rule: eligibility.FailingProbes, Reason: "probes are failing",
 			}
 			if n%2 == 1 {
 				r.From, r.To, r.Rule = eligibility.Ineligible, eligibility.Eligible, eligibility.Serving
@@ -314,17 +316,17 @@ func TestFlapsSayWhoIsQuarantinedAndWhatEarnedIt(t *testing.T) {
 		}
 		q := r.Msg.GetQuarantines()
 		if len(q) != 1 || q[0].GetInstance() != "i1" || !q[0].GetActive() || len(q[0].GetCausedBy()) != 5 || r.Msg.GetChanges() != 2 || q[0].GetDuration().AsDuration() != time.Minute {
-			t.Errorf("told is %v", r.Msg)
+			t.Errorf("ListFlaps = %v", r.Msg)
 		}
 	})
 }
 
 func TestExplainInstance_ReturnsRequestStats(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		s := standingOf("i1", view.Eligible, eligibility.Serving, 1000)
+	eachStore(t, func(t *testing.T, w *fixture) {
+		s := newInstanceStatus("i1", view.Eligible, eligibility.Serving, 1000)
 		s.Stats = outcome.Stats{Requests: 105, Errors: 5}
 		s.Stats.BusyMicros, s.Stats.Latency = math.MaxUint64, outcome.Histogram{50*32 + 2, 49*32 + 10, 32 + 20}
-		w.seeing(&believed{observing: true, standings: []engine.InstanceStatus{s}})
+		w.useDiscovery(&fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{s}})
 		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
 		if err != nil {
 			t.Fatal(err)
@@ -338,14 +340,14 @@ func TestExplainInstance_ReturnsRequestStats(t *testing.T) {
 }
 
 func TestExplainInstance_ReturnsEvidenceSummary(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		s := standingOf("i1", view.Eligible, eligibility.Serving, 1000)
+	eachStore(t, func(t *testing.T, w *fixture) {
+		s := newInstanceStatus("i1", view.Eligible, eligibility.Serving, 1000)
 		s.Explanation.Blocker = eligibility.PeersFailToo
 		s.Explanation.Summary = eligibility.Summary{
 			ProbeAge: 2, SelfAge: -1, ProbeFailures: 100, Errors: 400, PeerErrors: 250,
 			SelfReady: true, Requests: 50, Reporters: 3, FailingReporters: 2,
 		}
-		w.seeing(&believed{observing: true, standings: []engine.InstanceStatus{s}})
+		w.useDiscovery(&fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{s}})
 		r, err := w.discovery.ExplainInstance(w.ctx, connect.NewRequest(&fairleadv1.ExplainInstanceRequest{Service: "hello", Instance: "i1"}))
 		if err != nil {
 			t.Fatal(err)

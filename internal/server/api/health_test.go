@@ -26,66 +26,66 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		degraded = fairleadv1.HealthState_HEALTH_STATE_DEGRADED
 		down     = fairleadv1.HealthState_HEALTH_STATE_DOWN
 	)
-	kill := func(w *world) { w.hosts[0] = runs(false, time.Second, "a", "b") }
+	kill := func(w *fixture) { w.hosts[0] = hostWithSlots(false, time.Second, "a", "b") }
 	for name, tc := range map[string]struct {
-		change  func(*world)
+		change  func(*fixture)
 		state   fairleadv1.HealthState
 		reason  service.HealthReason
 		healthy int32
 	}{
-		"healthy": {func(*world) {}, ready, "", 2},
-		"failed rollout": {func(w *world) {
-			w.put(service.KindSaga, "hello.s1", record(1, saga.Failed))
+		"healthy": {func(*fixture) {}, ready, "", 2},
+		"failed rollout": {func(w *fixture) {
+			w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Failed))
 			w.put(service.KindRevision, "hello-00002", service.Revision{
 				Name: "hello-00002", Number: 2, Service: "hello", Slots: []service.Slot{{ID: "c", Host: "h1"}},
 			})
 		}, ready, "", 2},
-		"host killed":       {kill, unknown, service.ReasonHostUnreachable, 0},
-		"host frozen":       {func(w *world) { w.hosts[0].SinceLastSeen = time.Minute }, unknown, service.ReasonHostUnreachable, 0},
-		"control restarted": {func(w *world) { w.hosts = nil }, unknown, service.ReasonHostUnreachable, 0},
-		"machine lost": {func(w *world) {
+		"host killed":             {kill, unknown, service.ReasonHostUnreachable, 0},
+		"host frozen":             {func(w *fixture) { w.hosts[0].SinceLastSeen = time.Minute }, unknown, service.ReasonHostUnreachable, 0},
+		"control plane restarted": {func(w *fixture) { w.hosts = nil }, unknown, service.ReasonHostUnreachable, 0},
+		"machine lost": {func(w *fixture) {
 			kill(w)
 			w.configure(func(c *Config) {
-				c.Discovery = &believed{observing: true, standings: []engine.InstanceStatus{
-					standingOf("i-a", view.Ineligible, eligibility.FailingProbes, 0),
-					standingOf("i-b", view.Ineligible, eligibility.FailingProbes, 0),
+				c.Discovery = &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{
+					newInstanceStatus("i-a", view.Ineligible, eligibility.FailingProbes, 0),
+					newInstanceStatus("i-b", view.Ineligible, eligibility.FailingProbes, 0),
 				}}
 			})
 		}, down, service.ReasonHostUnreachable, 0},
-		"host retired": {func(w *world) {
+		"host retired": {func(w *fixture) {
 			kill(w)
 			w.put(service.KindHost, "h1", workload.Host{Name: "h1", Retired: true})
 		}, down, service.ReasonInstancesNotRunning, 0},
-		"host revoked": {func(w *world) {
+		"host revoked": {func(w *fixture) {
 			w.put(service.KindHost, "h1", workload.Host{Name: "h1"})
 			w.configure(func(c *Config) { c.Revocations = &identity.RevocationList{} })
 			if err := w.config.Revocations.Add([]string{"host/h1"}); err != nil {
 				t.Error(err)
 			}
 		}, down, service.ReasonHostRevoked, 0},
-		"restored routes withheld": {func(w *world) {
+		"restored routes withheld": {func(w *fixture) {
 			w.hosts[0].Instances = nil
 			w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Withheld: true})
 		}, unknown, service.ReasonRestoring, 0},
-		"one exited": {func(w *world) {
+		"one exited": {func(w *fixture) {
 			w.hosts[0].Instances[0].State = workload.InstanceExited
 		}, degraded, service.ReasonInstancesNotRunning, 1},
-		"one ineligible": {func(w *world) {
+		"one ineligible": {func(w *fixture) {
 			w.configure(func(c *Config) {
-				c.Discovery = &believed{observing: true, standings: []engine.InstanceStatus{
-					standingOf("i-a", view.Ineligible, eligibility.FailingProbes, view.FullWeight),
+				c.Discovery = &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{
+					newInstanceStatus("i-a", view.Ineligible, eligibility.FailingProbes, view.FullWeight),
 				}}
 			})
 		}, degraded, service.ReasonInstancesUnhealthy, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			eachStore(t, func(t *testing.T, w *world) {
-				w.serves()
+			eachStore(t, func(t *testing.T, w *fixture) {
+				w.seedServing()
 				w.put(service.KindRevision, "hello-00001", service.Revision{
 					Name: "hello-00001", Service: "hello", State: service.RevisionServing,
 					Slots: []service.Slot{{ID: "a", Host: "h1"}, {ID: "b", Host: "h1"}},
 				})
-				w.hosts = []workload.HostState{runs(true, 0, "a", "b")}
+				w.hosts = []workload.HostState{hostWithSlots(true, 0, "a", "b")}
 				otherAlerts := len(w.status().GetAlerts())
 				tc.change(w)
 
@@ -121,13 +121,13 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 }
 
 func TestHealth_ExpiredLeaseKeptByGuardIsUnhealthy(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.put(history.KindInstance, "i1", leased("i1", "hello"))
-		w.own("hello", ownership.Lease)
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.put(history.KindInstance, "i1", leasedInstance("i1", "hello"))
+		w.setSource("hello", ownership.Lease)
 		w.configure(func(c *Config) {
-			c.Discovery = &believed{observing: true, standings: []engine.InstanceStatus{
-				standingOf("i1", view.Eligible, eligibility.Serving, view.FullWeight),
-				standingOf("i2", view.Ineligible, eligibility.LeaseExpired, view.FullWeight),
+			c.Discovery = &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{
+				newInstanceStatus("i1", view.Eligible, eligibility.Serving, view.FullWeight),
+				newInstanceStatus("i2", view.Ineligible, eligibility.LeaseExpired, view.FullWeight),
 			}}
 		})
 		if h := w.summary().GetHealth(); h.GetHealthy() != 1 || h.GetUnhealthy() != 1 {

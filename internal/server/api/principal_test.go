@@ -10,8 +10,8 @@ import (
 )
 
 func TestScale_RecordsAuthenticatedPrincipal(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.must(&fairleadv1.DeployRequest{Service: "hello"})
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		url := w.url + fairleadv1connect.ServiceAPIServiceScaleServiceProcedure
 		for body, want := range map[string]int{
 			`{"service": "hello", "instances": 3}`:                  http.StatusOK,

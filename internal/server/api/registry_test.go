@@ -24,47 +24,47 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
-// leases notes what is registered.
-type leases struct{ entered []lease.Registration }
+// fakeRegistry records registrations.
+type fakeRegistry struct{ registered []lease.Registration }
 
-func (l *leases) CheckRegistration(lease.Registration) error { return nil }
-func (l *leases) Register(_ context.Context, r lease.Registration) (string, error) {
-	l.entered = append(l.entered, r)
+func (l *fakeRegistry) CheckRegistration(lease.Registration) error { return nil }
+func (l *fakeRegistry) Register(_ context.Context, r lease.Registration) (string, error) {
+	l.registered = append(l.registered, r)
 	return "i1", nil
 }
-func (l *leases) Renew(string, string, workload.SelfReport) error { return nil }
-func (l *leases) Deregister(string, string) error                 { return nil }
+func (l *fakeRegistry) Renew(string, string, workload.SelfReport) error { return nil }
+func (l *fakeRegistry) Deregister(string, string) error                 { return nil }
 
-func TestAnAddressIsRegisteredOnlyAfterItShowedItsChallenge(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		l := &leases{}
+func TestRegister_RequiresChallenge(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		l := &fakeRegistry{}
 		w.configure(func(c *Config) { c.Registry = l })
 		registry := fairleadv1connect.NewRegistryServiceClient(http.DefaultClient, w.url)
-		answer := func(http.ResponseWriter, *http.Request) {}
-		instance := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { answer(rw, r) }))
+		handler := func(http.ResponseWriter, *http.Request) {}
+		instance := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { handler(rw, r) }))
 		defer instance.Close()
 		address := strings.TrimPrefix(instance.URL, "http://")
-		ask := func(service, address, challenge string) (*fairleadv1.RegisterResponse, error) {
+		register := func(service, address, challenge string) (*fairleadv1.RegisterResponse, error) {
 			resp, err := registry.Register(w.ctx, connect.NewRequest(&fairleadv1.RegisterRequest{Service: service, Address: address, Zone: "z", Challenge: challenge}))
 			if err != nil {
 				return nil, errcode.FromConnect(err)
 			}
 			return resp.Msg, nil
 		}
-		begin := func() *fairleadv1.RegisterResponse {
+		newChallenge := func() *fairleadv1.RegisterResponse {
 			t.Helper()
-			m, err := ask("m", address, "")
+			m, err := register("m", address, "")
 			if err != nil || m.GetInstance() != "" || m.GetContent() == "" || strings.Contains(m.GetPath(), m.GetContent()) {
 				t.Fatalf("the challenge is %v, %v", m, err)
 			}
 			return m
 		}
 		for name, a := range map[string]func(*fairleadv1.RegisterResponse) http.HandlerFunc{
-			"what it was asked": func(*fairleadv1.RegisterResponse) http.HandlerFunc {
+			"the request path": func(*fairleadv1.RegisterResponse) http.HandlerFunc {
 				return func(rw http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(rw, r.URL.Path) }
 			},
 			"404": func(*fairleadv1.RegisterResponse) http.HandlerFunc { return http.NotFound },
-			"another place": func(m *fairleadv1.RegisterResponse) http.HandlerFunc {
+			"a redirect": func(m *fairleadv1.RegisterResponse) http.HandlerFunc {
 				return func(rw http.ResponseWriter, r *http.Request) {
 					if r.URL.Path != "/there" {
 						http.Redirect(rw, r, "/there", http.StatusFound)
@@ -74,44 +74,44 @@ func TestAnAddressIsRegisteredOnlyAfterItShowedItsChallenge(t *testing.T) {
 				}
 			},
 		} {
-			m := begin()
-			answer = a(m)
-			if _, err := ask("m", address, m.GetChallenge()); errcode.CodeOf(err) != errcode.Invalid {
-				t.Errorf("an address that answers with %s: %v", name, err)
+			m := newChallenge()
+			handler = a(m)
+			if _, err := register("m", address, m.GetChallenge()); errcode.CodeOf(err) != errcode.Invalid {
+				t.Errorf("challenge response with %s: %v, want Invalid", name, err)
 			}
 		}
-		m := begin()
-		answer = func(rw http.ResponseWriter, r *http.Request) {
+		m := newChallenge()
+		handler = func(rw http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == m.GetPath() {
 				_, _ = io.WriteString(rw, m.GetContent()+"\n")
 			}
 		}
-		if _, err := ask("other", address, m.GetChallenge()); errcode.CodeOf(err) != errcode.Invalid {
+		if _, err := register("other", address, m.GetChallenge()); errcode.CodeOf(err) != errcode.Invalid {
 			t.Errorf("the challenge of another registration: %v", err)
 		}
-		if len(l.entered) != 0 {
-			t.Fatalf("%v is registered unproved", l.entered)
+		if len(l.registered) != 0 {
+			t.Fatalf("registered %v without verification", l.registered)
 		}
-		got, err := ask("m", address, m.GetChallenge())
+		got, err := register("m", address, m.GetChallenge())
 		if err != nil || got.GetInstance() != "i1" || got.GetLease().AsDuration() != lease.TTL {
-			t.Fatalf("the registration is answered by %v, %v", got, err)
+			t.Fatalf("Register = %v, %v", got, err)
 		}
-		if r := l.entered[0]; r.Service != "m" || r.Address != address || r.Zone != "z" || !strings.HasSuffix(r.Registrant, "/operator/ann") {
-			t.Errorf("registered is %+v", r)
+		if r := l.registered[0]; r.Service != "m" || r.Address != address || r.Zone != "z" || !strings.HasSuffix(r.Registrant, "/operator/ann") {
+			t.Errorf("registration = %+v", r)
 		}
-		if _, err := ask("m", address, m.GetChallenge()); errcode.CodeOf(err) != errcode.Invalid {
-			t.Errorf("a challenge twice: %v", err)
+		if _, err := register("m", address, m.GetChallenge()); errcode.CodeOf(err) != errcode.Invalid {
+			t.Errorf("reused challenge: %v, want Invalid", err)
 		}
 		for _, no := range []string{"nowhere", "a:0", ":80", "a.example/path?x:80", "user@a.example:80", "a b:80"} {
-			if m, err := ask("m", no, ""); errcode.CodeOf(err) != errcode.Invalid {
-				t.Errorf("%q is no address: %v, %v", no, m, err)
+			if m, err := register("m", no, ""); errcode.CodeOf(err) != errcode.Invalid {
+				t.Errorf("Register(%q) = %v, %v; want Invalid", no, m, err)
 			}
 		}
 	})
 }
 
-func TestAThirdPartysEndpointsAreDeclaredAndKeepTheirIdentities(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
+func TestStaticService_KeepsEndpointIDs(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
 		client := fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
 		set := func(name string, addresses ...string) (*fairleadv1.StaticService, error) {
 			req := &fairleadv1.SetStaticServiceRequest{Service: name}
@@ -131,62 +131,62 @@ func TestAThirdPartysEndpointsAreDeclaredAndKeepTheirIdentities(t *testing.T) {
 		kept := first.GetEndpoints()[1].GetId()
 		second, err := set("pay", "https://b.example/v1", "c.example:443")
 		if err != nil || second.GetEndpoints()[0].GetId() != kept {
-			t.Errorf("an endpoint that stays has another identity: %v, %v", second, err)
+			t.Errorf("an unchanged endpoint got a new ID: %v, %v", second, err)
 		}
 		third, err := set("pay", "a.example:443")
 		if err != nil || third.GetEndpoints()[0].GetId() == first.GetEndpoints()[0].GetId() {
-			t.Errorf("one that was taken back has its identity again: %v, %v", third, err)
+			t.Errorf("a re-added endpoint reused its ID: %v, %v", third, err)
 		}
-		w.must(&fairleadv1.DeployRequest{Service: "hello"})
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		if _, err := set("hello", "a.example:443"); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "source host") {
-			t.Errorf("of a service that is deployed: %v", err)
+			t.Errorf("deployed service: %v, want Invalid", err)
 		}
 		for _, bad := range []string{"", "a.example", "ftp://a.example/"} {
 			if _, err := set("pay", bad); errcode.CodeOf(err) != errcode.Invalid {
-				t.Errorf("%q is an endpoint: %v", bad, err)
+				t.Errorf("endpoint %q: %v, want Invalid", bad, err)
 			}
 		}
 		if _, err := set("pay"); err != nil {
 			t.Fatal(err)
 		}
 		if all, err := client.ListStaticServices(w.ctx, connect.NewRequest(&fairleadv1.ListStaticServicesRequest{})); err != nil || len(all.Msg.GetServices()) != 0 {
-			t.Errorf("after it was taken back there are %v, %v", all, err)
+			t.Errorf("static services after deletion = %v, %v", all, err)
 		}
 		if _, err := set("pay"); errcode.CodeOf(err) != errcode.NotFound {
-			t.Errorf("taken back twice: %v", err)
+			t.Errorf("second deletion: %v, want NotFound", err)
 		}
 	})
 }
 
-func TestAContractThatDemandsWhatAThirdPartyCannotSupplyIsRefused(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
+func TestStaticService_RejectsUnsupportedContract(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(static.Kind, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "a.example:443"}}})
-		w.own("pay", ownership.Static)
-		w.configure(func(c *Config) { c.Discovery = one{} })
+		w.setSource("pay", ownership.Static)
+		w.configure(func(c *Config) { c.Discovery = singleInstance{} })
 		set := func(c *fairleadv1.HealthContract) error {
 			_, err := w.discovery.SetContract(w.ctx, connect.NewRequest(&fairleadv1.SetContractRequest{Service: "pay", Contract: c}))
 			return errcode.FromConnect(err)
 		}
-		if err := set(&fairleadv1.HealthContract{Profile: &fairleadv1.HealthProfile{Probe: true, Outcomes: true}}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "outcomes are all") {
-			t.Errorf("it is answered by %v", err)
+		if err := set(&fairleadv1.HealthContract{Profile: &fairleadv1.HealthProfile{Probe: true, Outcomes: true}}); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "supports only outcomes") {
+			t.Errorf("contract with probes: %v, want Invalid", err)
 		}
 		ramp := int32(0)
 		if err := set(&fairleadv1.HealthContract{Ramp: &ramp}); err != nil {
-			t.Errorf("what it leaves out is as can be: %v", err)
+			t.Errorf("contract with the default profile: %v", err)
 		}
 	})
 }
 
-// one instance is known of every service.
-type one struct{ Discovery }
+// singleInstance reports one instance for every service.
+type singleInstance struct{ Discovery }
 
-func (one) InstanceStatuses(string) ([]engine.InstanceStatus, bool) {
+func (singleInstance) InstanceStatuses(string) ([]engine.InstanceStatus, bool) {
 	return make([]engine.InstanceStatus, 1), true
 }
 
-func TestLeasesAndDeclarationsOfOneServiceRefuseEachOtherFromTheMomentThatTheyAreAnswered(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		l := &leases{}
+func TestOwnership_LeaseAndStaticAreExclusive(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		l := &fakeRegistry{}
 		w.configure(func(c *Config) { c.Registry = l })
 		discover := fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
 		registrations := fairleadv1connect.NewRegistryServiceClient(http.DefaultClient, w.url)
@@ -198,39 +198,39 @@ func TestLeasesAndDeclarationsOfOneServiceRefuseEachOtherFromTheMomentThatTheyAr
 			t.Fatal(err)
 		}
 		_, err := registrations.Register(w.ctx, connect.NewRequest(&fairleadv1.RegisterRequest{Service: "pay", Address: "127.0.0.1:1"}))
-		if err := errcode.FromConnect(err); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "source external") {
-			t.Errorf("a lease of what was declared a moment ago: %v", err)
+		if err := errcode.FromConnect(err); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "source static") {
+			t.Errorf("Register for a static service: %v", err)
 		}
-		w.put(history.KindInstance, "i1", leased("i1", "legacy"))
-		w.own("legacy", ownership.Lease)
+		w.put(history.KindInstance, "i1", leasedInstance("i1", "legacy"))
+		w.setSource("legacy", ownership.Lease)
 		if err := declare("legacy"); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "source lease") {
-			t.Errorf("a declaration of what has leases: %v", err)
+			t.Errorf("SetStaticService for a leased service: %v", err)
 		}
 	})
 }
 
-func TestAServiceThatIsKnownByLeaseOrDeclarationAloneIsNotSaidToBeMissing(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.own("legacy", ownership.Lease)
+func TestExplain_LeasedServiceSuggestsInstances(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.setSource("legacy", ownership.Lease)
 		_, err := w.services.ExplainService(w.ctx, connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: "legacy"}))
-		if err := errcode.FromConnect(err); errcode.CodeOf(err) != errcode.NotFound || !strings.Contains(err.Error(), "not deployed here") || !strings.Contains(errcode.HintOf(err), "fairlead instances legacy") {
-			t.Errorf("it is explained by %v, %s", err, errcode.HintOf(err))
+		if err := errcode.FromConnect(err); errcode.CodeOf(err) != errcode.NotFound || !strings.Contains(err.Error(), "not deployed by Fairlead") || !strings.Contains(errcode.HintOf(err), "fairlead instances legacy") {
+			t.Errorf("ExplainService = %v, hint %s", err, errcode.HintOf(err))
 		}
 	})
 }
 
-func leased(id, of string) registry.Instance {
-	return registry.Instance{ID: id, Service: of, Source: registry.Lease, Address: "10.0.0.1:1"}
+func leasedInstance(id, name string) registry.Instance {
+	return registry.Instance{ID: id, Service: name, Source: registry.Lease, Address: "10.0.0.1:1"}
 }
 
-func TestWhatIsLeasedOrDeclaredIsListedWithItsSourceBesideWhatIsDeployed(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.must(&fairleadv1.DeployRequest{Service: "hello"})
-		w.put(history.KindInstance, "i1", leased("i1", "batch"))
-		w.own("batch", ownership.Lease)
-		w.put(history.KindInstance, "i2", leased("i2", "batch"))
+func TestListServices_IncludesAllSources(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
+		w.put(history.KindInstance, "i1", leasedInstance("i1", "batch"))
+		w.setSource("batch", ownership.Lease)
+		w.put(history.KindInstance, "i2", leasedInstance("i2", "batch"))
 		w.put(static.Kind, "pay", static.Service{Service: "pay", Endpoints: []static.Endpoint{{ID: "e1", Address: "127.0.0.1:9"}}})
-		w.own("pay", ownership.Static)
+		w.setSource("pay", ownership.Static)
 		r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
 		if err != nil {
 			t.Fatal(err)
@@ -239,17 +239,17 @@ func TestWhatIsLeasedOrDeclaredIsListedWithItsSourceBesideWhatIsDeployed(t *test
 		for _, s := range r.Msg.GetServices() {
 			got += fmt.Sprintf("%s %s; ", s.GetService(), s.GetSource())
 		}
-		if got != "batch lease; hello host; pay external; " {
-			t.Errorf("listed are %s", got)
+		if got != "batch lease; hello host; pay static; " {
+			t.Errorf("services = %s", got)
 		}
 	})
 }
 
-func TestWhoAsksForManyChallengesTakesNobodyElses(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
+func TestRegister_ChallengeLimitIsPerCaller(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
 		w.configure(func(c *Config) { c.AllowLoopback = true })
-		w.configure(func(c *Config) { c.Registry = &leases{} })
-		ask := func(name, challenge string) (*fairleadv1.RegisterResponse, error) {
+		w.configure(func(c *Config) { c.Registry = &fakeRegistry{} })
+		register := func(name, challenge string) (*fairleadv1.RegisterResponse, error) {
 			id := identity.ID{TrustDomain: "fairlead", Role: identity.Caller, Name: name}
 			ctx := identity.ContextWithPeer(w.ctx, identity.Peer{ID: id})
 			resp, err := w.api.Registry.Register(ctx, connect.NewRequest(&fairleadv1.RegisterRequest{Service: name, Address: "127.0.0.1:1", Challenge: challenge}))
@@ -258,24 +258,24 @@ func TestWhoAsksForManyChallengesTakesNobodyElses(t *testing.T) {
 			}
 			return resp.Msg, nil
 		}
-		first, err := ask("quiet", "")
+		first, err := register("quiet", "")
 		if err != nil {
 			t.Fatal(err)
 		}
 		for range 1010 {
-			if _, err := ask("loud", ""); err != nil {
+			if _, err := register("loud", ""); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if _, err := ask("quiet", first.GetChallenge()); err == nil || !strings.Contains(err.Error(), "cannot verify ownership") {
-			t.Errorf("the first challenge is not asked for: %v", err)
+		if _, err := register("quiet", first.GetChallenge()); err == nil || !strings.Contains(err.Error(), "cannot verify ownership") {
+			t.Errorf("the first challenge was evicted: %v", err)
 		}
 	})
 }
 
 func TestRegister_ChallengeDoesNotRevealPortState(t *testing.T) {
-	eachStore(t, func(t *testing.T, w *world) {
-		w.configure(func(c *Config) { c.Registry = &leases{} })
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.configure(func(c *Config) { c.Registry = &fakeRegistry{} })
 		server := httptest.NewServer(http.NotFoundHandler())
 		defer server.Close()
 		caller := identity.ID{Role: identity.Caller, Name: "m"}
@@ -292,7 +292,7 @@ func TestRegister_ChallengeDoesNotRevealPortState(t *testing.T) {
 			return true, err
 		}
 		if challenged, err := register(); challenged || errcode.CodeOf(err) != errcode.Invalid {
-			t.Errorf("loopback on a networked control: challenged = %v, %v", challenged, err)
+			t.Errorf("without AllowLoopback: challenged = %v, %v", challenged, err)
 		}
 		w.configure(func(c *Config) { c.AllowLoopback = true })
 		challenged, open := register()

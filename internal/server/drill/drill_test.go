@@ -11,7 +11,7 @@ import (
 
 const sec = time.Second
 
-func there(names ...string) (all []Connection) {
+func connections(names ...string) (all []Connection) {
 	for _, n := range names {
 		role, name, _ := strings.Cut(n, "/")
 		all = append(all, Connection{Role: role, Name: name, Session: "s"})
@@ -19,8 +19,8 @@ func there(names ...string) (all []Connection) {
 	return all
 }
 
-// done is a drill of a minute after which these are back, a second after control.
-func done(before, after []Connection) *Drill {
+// finishedDrill runs a one-minute drill. The connections in after return one second into recovery.
+func finishedDrill(before, after []Connection) *Drill {
 	d := New("x", time.Minute, before, nil, 0)
 	d.StartRecovery(time.Minute)
 	d.ObserveConnections(time.Minute+sec, after)
@@ -30,11 +30,11 @@ func done(before, after []Connection) *Drill {
 	return d
 }
 
-func TestTheClaimHoldsWhereNoCallHadNowhereToGoAndEverybodyCameBack(t *testing.T) {
-	after := there("gateway/g", "host/h", "service/web")
+func TestVerdict_PassesWhenAllRecover(t *testing.T) {
+	after := connections("gateway/g", "host/h", "service/web")
 	after[0].Report = &Report{Disconnected: 61 * sec, Calls: 5000, Failed: 3}
 	after[2].Report = &Report{Disconnected: 60 * sec, Calls: 70}
-	d := done(there("gateway/g", "host/h", "service/web"), after)
+	d := finishedDrill(connections("gateway/g", "host/h", "service/web"), after)
 	v := d.Verdict()
 	if !v.Passed || v.Calls != 5070 || v.Failed != 3 || v.MaxStaleness != 61*sec || v.RecoveryTime != sec || d.Elapsed(time.Hour) != 61*sec {
 		t.Errorf("%+v after %s", v, d.Elapsed(time.Hour))
@@ -44,19 +44,19 @@ func TestTheClaimHoldsWhereNoCallHadNowhereToGoAndEverybodyCameBack(t *testing.T
 	}
 }
 
-func TestTheClaimDoesNotHoldWhereACallHadNowhereToGoOrSomebodyStaysAway(t *testing.T) {
-	after := there("gateway/g")
+func TestVerdict_FailsOnUnroutableOrMissingClients(t *testing.T) {
+	after := connections("gateway/g")
 	after[0].Report = &Report{Disconnected: 61 * sec, Calls: 5000, Unroutable: 2}
-	v := done(there("gateway/g", "gateway/h"), after).Verdict()
+	v := finishedDrill(connections("gateway/g", "gateway/h"), after).Verdict()
 	if v.Passed || codes(v.Violations) != "RequestsUnroutable[client:gateway/g total:5000 unroutable:2] NotReconnected[clients:gateway/h count:1 total:2]" {
 		t.Errorf("%+v", v)
 	}
 }
 
-func TestADrillThatShowsLittleSaysSo(t *testing.T) {
-	after := there("gateway/g", "gateway/old")
+func TestVerdict_NotesInconclusiveDrill(t *testing.T) {
+	after := connections("gateway/g", "gateway/old")
 	after[0].Session = "another"
-	d := New("x", time.Minute, there("gateway/g", "gateway/old"), nil, 0)
+	d := New("x", time.Minute, connections("gateway/g", "gateway/old"), nil, 0)
 	d.Aborted = true
 	d.StartRecovery(10 * sec)
 	d.ObserveConnections(11*sec, after)
@@ -65,7 +65,7 @@ func TestADrillThatShowsLittleSaysSo(t *testing.T) {
 	text := codes(v.Notes)
 	for _, want := range []string{"Restarted[clients:gateway/g]", "NoRequestCounts[clients:gateway/g, gateway/old]", "NoRequests", "DrillAborted"} {
 		if !strings.Contains(text, want) {
-			t.Errorf("it does not say %q: %s", want, text)
+			t.Errorf("notes do not contain %q: %s", want, text)
 		}
 	}
 	if v.Passed || d.State != Finished {
@@ -73,23 +73,23 @@ func TestADrillThatShowsLittleSaysSo(t *testing.T) {
 	}
 }
 
-func TestADrillEndsWhenItsTimeHasPassedWhateverElse(t *testing.T) {
-	d := New("x", MinDuration, there("gateway/g"), nil, 7*sec)
+func TestDrill_PhasesTimeOut(t *testing.T) {
+	d := New("x", MinDuration, connections("gateway/g"), nil, 7*sec)
 	if d.OutageExpired(11*sec) || !d.OutageExpired(12*sec) {
-		t.Error("it is due at another time")
+		t.Error("the outage should expire at 12s")
 	}
-	d.ObserveConnections(20*sec, there("gateway/g"))
+	d.ObserveConnections(20*sec, connections("gateway/g"))
 	if d.State != Outage {
-		t.Error("it is over before control answers")
+		t.Error("the outage finished before StartRecovery")
 	}
 	d.StartRecovery(13 * sec)
 	d.CheckRouting(13*sec+recoveryTimeout-1, nil)
 	if d.State != Recovery {
-		t.Errorf("it is %s", d.State)
+		t.Errorf("state = %s, want Recovery", d.State)
 	}
 	d.CheckRouting(13*sec+recoveryTimeout, nil)
 	if d.State != Finished || d.Verdict().Passed {
-		t.Errorf("it is %s, %+v", d.State, d.Verdict())
+		t.Errorf("state = %s, verdict = %+v; want finished and failed", d.State, d.Verdict())
 	}
 }
 

@@ -57,7 +57,7 @@ func routerStates(s routing.Status) map[routerKey]routerState {
 		x.processes++
 		x.lastSeenAge = max(x.lastSeenAge, r.SinceLastSeen)
 		x.current = r.View == s.Published && (x.processes == 1 || x.current)
-		x.serving, x.drifted = r.Serving, len(r.MayRoute) == 1 && r.MayRoute[0] == "anything"
+		x.serving, x.drifted = r.Serving, r.RoutesUnknown
 		switch {
 		case r.View.IsZero():
 			x.withoutView++

@@ -6,9 +6,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
-func TestRealHostsKeepThePromisesOfThePort(t *testing.T) {
+func TestServer_HostConformance(t *testing.T) {
 	hosttest.Run(t, func(t *testing.T) hosttest.Harness {
-		p := newPlane(t, nil)
+		p := newFixture(t, nil)
 		p.start(t, "alpha")
 		p.start(t, "beta")
 		return hosttest.Harness{

@@ -17,18 +17,17 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// scripted is a stream whose host says what a fuzzer wrote: each message is two
-// bytes of length and its protobuf.
-type scripted struct {
+// scriptedStream decodes fuzz input as host messages, each with a two-byte length prefix.
+type scriptedStream struct {
 	grpc.ServerStream
 	ctx context.Context
 	in  []byte
 }
 
-func (s *scripted) Context() context.Context      { return s.ctx }
-func (s *scripted) SendHeader(metadata.MD) error  { return nil }
-func (s *scripted) Send(*pb.AttachResponse) error { return nil }
-func (s *scripted) Recv() (*pb.AttachRequest, error) {
+func (s *scriptedStream) Context() context.Context      { return s.ctx }
+func (s *scriptedStream) SendHeader(metadata.MD) error  { return nil }
+func (s *scriptedStream) Send(*pb.AttachResponse) error { return nil }
+func (s *scriptedStream) Recv() (*pb.AttachRequest, error) {
 	if len(s.in) < 2 {
 		return nil, io.EOF
 	}
@@ -51,9 +50,8 @@ func script(f *testing.F, messages ...*pb.AttachRequest) []byte {
 	return out
 }
 
-// FuzzWhatAHostSays checks that nothing a host says harms the server, or makes
-// it known, or an instance its own, under a name that is not the host's.
-func FuzzWhatAHostSays(f *testing.F) {
+// FuzzAttach checks that a host cannot crash the server or report state under another name.
+func FuzzAttach(f *testing.F) {
 	hello := &pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: &pb.HostHello{Name: "h", Zone: "z", Session: "s"}}}
 	report := &pb.AttachRequest{Message: &pb.AttachRequest_Report{Report: &pb.HostReport{Full: true, Slots: []string{"a-00001.0"}, Instances: []*pb.InstanceReport{{
 		Id: "i", Slot: "a-00001.0", Service: "a", Revision: "a-00001", State: "live", LiveFor: durationpb.New(-1), Restarts: -1,
@@ -70,15 +68,15 @@ func FuzzWhatAHostSays(f *testing.F) {
 				return view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}, nil
 			},
 		})
-		// An end is an end, with or without an error; what counts is what is left.
-		_ = s.Attach(&scripted{ctx: t.Context(), in: in})
+		// Only the resulting state matters.
+		_ = s.Attach(&scriptedStream{ctx: t.Context(), in: in})
 		for _, h := range s.States() {
 			if h.Name != "h" || h.Connected {
-				t.Fatalf("known after the stream: %+v", h)
+				t.Fatalf("state after disconnect = %+v", h)
 			}
 			for _, i := range h.Instances {
 				if i.Host != "h" {
-					t.Fatalf("an instance of host %q was taken from host h", i.Host)
+					t.Fatalf("host h reported an instance of host %q", i.Host)
 				}
 			}
 		}

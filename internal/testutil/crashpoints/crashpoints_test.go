@@ -15,19 +15,19 @@ import (
 )
 
 var (
-	pairs = flag.String("pairs", "none", "which pairs of faults are tried: none, sample, or all")
-	only  = flag.String("case", "", "run this one case, as a failure names it")
+	pairs = flag.String("pairs", "none", "fault pairs to test: none, sample or all")
+	only  = flag.String("case", "", "run only the case with this ID, as printed by a failure")
 )
 
-// plan is a case: an operation and what fails in it, in order.
-type plan struct {
+// testCase is an operation and the faults to inject into it, in order.
+type testCase struct {
 	op     operation
 	points []crashpoints.Point
 	faults []crashpoints.Fault
 }
 
-// id names the case, so that it can be run again.
-func (p plan) id() string {
+// id returns the value for the -case flag.
+func (p testCase) id() string {
 	parts := []string{p.op.name}
 	for i := range p.points {
 		parts = append(parts, p.points[i].Name()+" = "+string(p.faults[i]))
@@ -35,8 +35,8 @@ func (p plan) id() string {
 	return strings.Join(parts, " | ")
 }
 
-// unheard are the gateways of which a controller is told what is not so.
-func (p plan) unheard() map[string]bool {
+// misreported returns the gateways whose reports have injected faults.
+func (p testCase) misreported() map[string]bool {
 	out := map[string]bool{}
 	for _, at := range p.points {
 		if g, ok := strings.CutPrefix(at.Call, "report of gateway "); ok {
@@ -46,30 +46,30 @@ func (p plan) unheard() map[string]bool {
 	return out
 }
 
-// parse reads what id wrote.
-func parse(t *testing.T, id string) plan {
+// parseCase is the inverse of testCase.id.
+func parseCase(t *testing.T, id string) testCase {
 	parts := strings.Split(id, " | ")
 	for _, o := range operations() {
 		if o.name != parts[0] {
 			continue
 		}
-		p := plan{op: o}
+		p := testCase{op: o}
 		for _, s := range parts[1:] {
 			at, fault, ok := strings.Cut(s, " = ")
 			var point crashpoints.Point
-			lifeAndCall, n, _ := cutLast(at, "#")
+			processAndCall, n, _ := cutLast(at, "#")
 			_, err := fmt.Sscanf(n, "%d", &point.N)
-			process, call, found := strings.Cut(lifeAndCall, ":")
+			process, call, found := strings.Cut(processAndCall, ":")
 			if _, bad := fmt.Sscanf(process, "%d", &point.Process); bad != nil || err != nil || !ok || !found {
-				t.Fatalf("%q is no point and fault", s)
+				t.Fatalf("invalid point and fault %q", s)
 			}
 			point.Call = call
 			p.points, p.faults = append(p.points, point), append(p.faults, crashpoints.Fault(fault))
 		}
 		return p
 	}
-	t.Fatalf("there is no operation %q", parts[0])
-	return plan{}
+	t.Fatalf("unknown operation %q", parts[0])
+	return testCase{}
 }
 
 func cutLast(s, sep string) (previous, after string, found bool) {
@@ -86,34 +86,34 @@ func hash(s string) uint32 {
 	return h.Sum32()
 }
 
-// result is what became of a case.
+// result lists the points that a case reached and counts the faults injected.
 type result struct {
 	seen []crashpoints.Point
 	hit  int
 }
 
-// run runs a case, and fails the test where the oracle finds something wrong.
-func run(t *testing.T, p plan, open func(t *testing.T) store.Store) (res result) {
+// run runs a case and fails the test if an invariant is violated.
+func run(t *testing.T, p testCase, open func(t *testing.T) store.Store) (res result) {
 	synctest.Test(t, func(t *testing.T) {
 		faults := crashpoints.Plan{}
 		for i := range p.points {
 			faults[p.points[i].Name()] = p.faults[i]
 		}
 		points := crashpoints.New(faults)
-		w := newWorld(t, open(t), points, p.op)
-		defer w.end()
+		w := newCluster(t, open(t), points, p.op)
+		defer w.close()
 		if hash(p.id())%4 == 0 {
-			w.pause = 45 * time.Second // beyond the grace of collection and a host's lease
+			w.restartDelay = 45 * time.Second // longer than the collection grace period and the host lease
 		}
-		w.unheard = p.unheard()
+		w.misreported = p.misreported()
 		p.op.prepare(w)
 		w.watch(p.op)
 		points.Start()
-		p.op.ask(w)
-		w.holds(p, "it has settled", p.op.then)
-		if p.op.end != nil {
-			p.op.end(w)
-			w.holds(p, "it has ended", p.op.last)
+		p.op.request(w)
+		w.wantStable(p, "after the operation", p.op.want)
+		if p.op.followUp != nil {
+			p.op.followUp(w)
+			w.wantStable(p, "after the follow-up", p.op.wantFinal)
 		}
 		points.Stop()
 		res = result{seen: points.Seen(), hit: len(points.Hit())}
@@ -121,42 +121,42 @@ func run(t *testing.T, p plan, open func(t *testing.T) store.Store) (res result)
 	return res
 }
 
-// holds waits until all is as expected, and looks whether it stays so.
-func (w *world) holds(p plan, what string, e expected) {
-	wrong := func() string { return w.wrong(e) }
-	why := w.settles(30*time.Minute, wrong) // beyond the waits of five attempts and undos that fail in a row
-	if why == "" && !e.failed {
-		time.Sleep(15 * time.Second) // past the grace of collection
+// wantStable waits for the expected state and checks that it persists.
+func (w *cluster) wantStable(p testCase, desc string, e expected) {
+	check := func() string { return w.checkState(e) }
+	problem := w.converge(30*time.Minute, check) // longer than the backoff of five consecutive failed attempts and undos
+	if problem == "" && !e.failed {
+		time.Sleep(15 * time.Second) // longer than the collection grace period
 		synctest.Wait()
-		w.revive()
-		if why = w.settles(3*time.Minute, wrong); why != "" {
-			why = "it did not stay so: " + why
+		w.restartIfCrashed()
+		if problem = w.converge(3*time.Minute, check); problem != "" {
+			problem = "the state did not persist: " + problem
 		}
 	}
-	if answered := w.caller.Answered(); why == "" && !e.failed && len(answered) < len(e.traffic) {
-		why = fmt.Sprintf("too few revisions answered: %v", answered)
+	if answered := w.caller.Answered(); problem == "" && !e.failed && len(answered) < len(e.traffic) {
+		problem = fmt.Sprintf("too few revisions served requests: %v", answered)
 	}
-	if why == "" {
-		why = w.history()
+	if problem == "" {
+		problem = w.checkHistory()
 	}
-	if broken := w.broken.String(); broken != "" {
-		why += "\non the way:\n" + broken
+	if broken := w.violations.String(); broken != "" {
+		problem += "\ninvariant violations:\n" + broken
 	}
-	if why != "" {
-		w.t.Fatalf("%s: not so: %s\nrun it again by: go test -tags integration ./internal/testutil/crashpoints -case %q\n%s", what, why, p.id(), w.state())
+	if problem != "" {
+		w.t.Fatalf("%s: %s\nto reproduce: go test -tags integration ./internal/testutil/crashpoints -case %q\n%s", desc, problem, p.id(), w.dump())
 	}
 }
 
 func inMemory(*testing.T) store.Store { return memory.Open(memory.Options{}) }
 
-// A command that lands after its revision was given up leaves a process that no
-// slot asks for; under an exclusive handover nothing else starts beside it.
-func TestAnExclusiveHandoverStopsAlsoWhatNoSlotAsksFor(t *testing.T) {
-	run(t, parse(t, "exclusive deploy | 0:assign hello-00002.0#1 = late and out of order | 0:next revision hello-00002#2 = late"), inMemory)
+// An assignment that arrives after its revision was abandoned leaves a stray instance. An exclusive
+// handover must not start another while it runs.
+func TestExclusiveHandover_StopsStrayInstance(t *testing.T) {
+	run(t, parseCase(t, "exclusive deploy | 0:assign hello-00002.0#1 = late and out of order | 0:next revision hello-00002#2 = late"), inMemory)
 }
 
-// The host was taken for lost, its instances were given up, and the order to stop
-// one of them arrives after the host's report that it runs.
-func TestAnInstanceThatIsToldOfWhileItIsToStopIsPickedByNobody(t *testing.T) {
-	run(t, parse(t, "scale up | 0:report of host b#1 = late | 0:stop hello-00001.2#1 = late and out of order"), inMemory)
+// The host is declared lost and its instances are abandoned. It then reports one as running before
+// the stop command arrives.
+func TestStop_LateReportDoesNotRestoreRotation(t *testing.T) {
+	run(t, parseCase(t, "scale up | 0:report of host b#1 = late | 0:stop hello-00001.2#1 = late and out of order"), inMemory)
 }

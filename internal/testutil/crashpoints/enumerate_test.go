@@ -17,19 +17,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
-// sampled of the pairs are tried, one in so many; and one case in so many is
-// tried again over SQLite.
+// Sampling rates, as one in N, for fault pairs and for repeating a case on SQLite.
 const (
-	pairsSampled = 400
-	onSQLite     = 50
+	pairSampleRate   = 400
+	sqliteSampleRate = 50
 )
 
 func onDisk(t *testing.T) store.Store {
-	folder := "/dev/shm"
-	if _, err := os.Stat(folder); err != nil {
-		folder = os.TempDir()
+	parent := "/dev/shm"
+	if _, err := os.Stat(parent); err != nil {
+		parent = os.TempDir()
 	}
-	dir, err := os.MkdirTemp(folder, "crashpoints")
+	dir, err := os.MkdirTemp(parent, "crashpoints")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +40,7 @@ func onDisk(t *testing.T) store.Store {
 	return s
 }
 
-// shard says whether a case is of this shard: FAIRLEAD_SHARD=i/n, i from 0.
+// shard returns a filter for the cases selected by FAIRLEAD_SHARD=i/n, where i starts at 0.
 func shard(t *testing.T) func(id string) bool {
 	s := os.Getenv("FAIRLEAD_SHARD")
 	if s == "" {
@@ -54,49 +53,48 @@ func shard(t *testing.T) func(id string) bool {
 	return func(id string) bool { return hash(id)%n == i }
 }
 
-// TestCrashpoints tries every operation with every fault at every call of the
-// controller, and pairs of faults, the second in what follows the first.
+// TestCrashpoints injects every fault at every controller call of every operation. With -pairs, it
+// also injects a second fault at the calls that follow the first.
 func TestCrashpoints(t *testing.T) {
 	if *only != "" {
-		run(t, parse(t, *only), inMemory)
+		run(t, parseCase(t, *only), inMemory)
 		return
 	}
-	mine, began := shard(t), time.Now()
+	inShard, started := shard(t), time.Now()
 	var cases atomic.Int64
 	t.Cleanup(func() {
-		took := time.Since(began)
+		took := time.Since(started)
 		t.Logf("%d cases in %s: %.0f per minute", cases.Load(), took.Round(time.Second), float64(cases.Load())/took.Minutes())
 	})
 	for _, o := range operations() {
 		t.Run(o.name, func(t *testing.T) {
 			t.Parallel()
-			calm := run(t, plan{op: o}, inMemory)
-			if len(calm.seen) < 3 {
-				t.Fatalf("only %d points were seen", len(calm.seen))
+			baseline := run(t, testCase{op: o}, inMemory)
+			if len(baseline.seen) < 3 {
+				t.Fatalf("only %d points were seen", len(baseline.seen))
 			}
-			for _, point := range calm.seen {
+			for _, point := range baseline.seen {
 				for _, f := range point.Faults {
 					if o.exclusive && f == crashpoints.Reordered {
-						continue // a host that starts what it was told to stop runs two at once
+						continue // reordering an assign after its stop unavoidably overlaps two instances
 					}
-					p := plan{o, []crashpoints.Point{point}, []crashpoints.Fault{f}}
-					single(t, p, mine, &cases)
+					p := testCase{o, []crashpoints.Point{point}, []crashpoints.Fault{f}}
+					runWithPairs(t, p, inShard, &cases)
 				}
 			}
 		})
 	}
 }
 
-// mayVary says that the call is one of those of which there are more or fewer
-// by how many changes are seen as one: a report, and what the discovery plane
-// makes of them in a second.
+// mayVary reports whether the number of such calls depends on batching, as it does for reports and
+// the discovery engine's writes.
 func mayVary(call string) bool {
 	return strings.HasPrefix(call, "report ") || strings.Contains(call, history.KindTransition+" ") || strings.Contains(call, history.KindInstance+" ")
 }
 
-// single runs a case of one fault, and the pairs that begin with it.
-func single(t *testing.T, p plan, mine func(string) bool, cases *atomic.Int64) {
-	if *pairs != "all" && !mine(p.id()) {
+// runWithPairs runs a single-fault case and the fault pairs that start with it.
+func runWithPairs(t *testing.T, p testCase, inShard func(string) bool, cases *atomic.Int64) {
+	if *pairs != "all" && !inShard(p.id()) {
 		return
 	}
 	var res result
@@ -104,9 +102,9 @@ func single(t *testing.T, p plan, mine func(string) bool, cases *atomic.Int64) {
 		cases.Add(1)
 		res = run(t, p, inMemory)
 		if res.hit == 0 && !mayVary(p.points[0].Call) {
-			t.Errorf("the point was not reached: the operation does not always do the same")
+			t.Errorf("the point was not reached: the operation is not deterministic")
 		}
-		if hash(p.id())%onSQLite == 0 {
+		if hash(p.id())%sqliteSampleRate == 0 {
 			run(t, p, onDisk)
 		}
 	})
@@ -126,14 +124,14 @@ func single(t *testing.T, p plan, mine func(string) bool, cases *atomic.Int64) {
 			if p.op.exclusive && f == crashpoints.Reordered {
 				continue
 			}
-			both := plan{p.op, []crashpoints.Point{p.points[0], second}, []crashpoints.Fault{p.faults[0], f}}
-			if !mine(both.id()) || *pairs == "sample" && hash(both.id())%pairsSampled != 0 {
+			both := testCase{p.op, []crashpoints.Point{p.points[0], second}, []crashpoints.Fault{p.faults[0], f}}
+			if !inShard(both.id()) || *pairs == "sample" && hash(both.id())%pairSampleRate != 0 {
 				continue
 			}
 			t.Run(both.id(), func(t *testing.T) {
 				cases.Add(1)
 				run(t, both, inMemory)
-				if hash("again "+both.id())%onSQLite == 0 {
+				if hash("again "+both.id())%sqliteSampleRate == 0 {
 					run(t, both, onDisk)
 				}
 			})

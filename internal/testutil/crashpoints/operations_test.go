@@ -9,64 +9,63 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
-// operation is something asked of a region that has been prepared, and how the
-// region is once it has settled.
+// operation is a scenario: its setup, a request, and the state that the cluster must converge to.
 type operation struct {
 	name    string
-	prepare func(w *world)
-	ask     func(w *world)
-	then    expected
-	// end is asked once it has settled, e.g. what ends a failing release.
-	end       func(w *world)
-	last      expected
-	unserved  bool // the service may stop answering
+	prepare func(w *cluster)
+	request func(w *cluster)
+	want    expected
+	// followUp, if set, runs after convergence, for example to abort a failing release.
+	followUp  func(w *cluster)
+	wantFinal expected
+	unserved  bool // the service may become unavailable
 	exclusive bool // two revisions may never run at once
-	judged    bool // the discovery plane runs beside, and what is new waits for its verdict
+	discovery bool // run the discovery engine and wait for its verdict on new instances
 }
 
-func all(release string, instances, revisions int) expected {
+func allTrafficTo(release string, instances, revisions int) expected {
 	return expected{traffic: map[string]int{release: 100}, instances: instances, revisions: revisions}
 }
 
-func (w *world) first(edit func(d *service.Desired)) {
-	w.desired(func(d *service.Desired) {
+func (w *cluster) deployFirst(edit func(d *service.Desired)) {
+	w.editDesired(func(d *service.Desired) {
 		d.Template.Command = []string{"one"}
 		edit(d)
 	})
 	n := 1
-	w.desired(func(d *service.Desired) { n = d.Instances })
-	w.must("the first deploy", w.settles(time.Minute, func() string { return w.wrong(all("one", n, 1)) }))
+	w.editDesired(func(d *service.Desired) { n = d.Instances })
+	w.must("the first deploy", w.converge(time.Minute, func() string { return w.checkState(allTrafficTo("one", n, 1)) }))
 }
 
-func plain(w *world) { w.first(func(*service.Desired) {}) }
+func deployOne(w *cluster) { w.deployFirst(func(*service.Desired) {}) }
 
-// second deploys a second release; the first is warm for as long as the window is.
-func second(w *world) {
-	plain(w)
+// deployTwo deploys two releases. The first stays warm for the rollback window.
+func deployTwo(w *cluster) {
+	deployOne(w)
 	w.release("two")
-	w.must("the second deploy", w.settles(time.Minute, func() string {
-		f := w.facts()
+	w.must("the second deploy", w.converge(time.Minute, func() string {
+		f := w.snapshot()
 		if f.catalog.Latest != "hello-00002" || f.catalog.ObservedGeneration != f.desired.Generation {
-			return "it does not serve yet"
+			return "the second revision is not serving"
 		}
 		return ""
 	}))
 }
 
-// cooled is second, and the first is collected.
-func cooled(w *world) {
-	second(w)
-	w.must("the collection", w.settles(2*time.Minute, func() string { return w.wrong(all("two", 1, 2)) }))
+// deployTwoAndCollect is like deployTwo, but waits until the first revision is collected.
+func deployTwoAndCollect(w *cluster) {
+	deployTwo(w)
+	w.must("the collection", w.converge(2*time.Minute, func() string { return w.checkState(allTrafficTo("two", 1, 2)) }))
 }
 
-func neverTwo(w *world) {
+func breakReleaseTwo(w *cluster) {
 	w.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 		return hosttest.Behaviour{ReadyAfter: readyAfter, NeverListens: len(a.Template.Command) > 0 && a.Template.Command[0] == "two"}
 	})
 }
 
-func (w *world) verb(f func(d service.Desired, c service.Catalog, revs []service.Revision, sagas []saga.Record) (service.Desired, error)) {
-	facts := w.facts()
+func (w *cluster) applyCommand(f func(d service.Desired, c service.Catalog, revs []service.Revision, sagas []saga.Record) (service.Desired, error)) {
+	facts := w.snapshot()
 	var revs []service.Revision
 	for _, r := range facts.revisions {
 		revs = append(revs, r)
@@ -75,130 +74,130 @@ func (w *world) verb(f func(d service.Desired, c service.Catalog, revs []service
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	w.desired(func(d *service.Desired) { *d = next })
+	w.editDesired(func(d *service.Desired) { *d = next })
 }
 
-func rollback(w *world) {
-	w.verb(func(d service.Desired, c service.Catalog, revs []service.Revision, _ []saga.Record) (service.Desired, error) {
+func rollback(w *cluster) {
+	w.applyCommand(func(d service.Desired, c service.Catalog, revs []service.Revision, _ []saga.Record) (service.Desired, error) {
 		choice, err := service.ChooseRollback(d, c, revs, "")
 		return service.Rollback(d, c, choice, revs), err
 	})
 }
 
-func abort(w *world) { w.verb(service.Abort) }
+func abort(w *cluster) { w.applyCommand(service.Abort) }
 
-// failing asks for a release that is never ready, and for more instances with it.
-func failing(w *world) {
-	w.verb(func(d service.Desired, c service.Catalog, revs []service.Revision, _ []saga.Record) (service.Desired, error) {
+// deployFailing deploys a release that never becomes ready, and scales up in the same request.
+func deployFailing(w *cluster) {
+	w.applyCommand(func(d service.Desired, c service.Catalog, revs []service.Revision, _ []saga.Record) (service.Desired, error) {
 		e := service.DeployEdit{Template: d.Template, Instances: 2}
 		e.Template.Command, e.Template.ReadyTimeout = []string{"two"}, 5*time.Second
 		return service.Deploy(&d, d.Service, e, c, revs)
 	})
 }
 
-func scaled(n int) func(w *world) {
-	return func(w *world) { w.desired(func(d *service.Desired) { d.Instances = n }) }
+func scaleTo(n int) func(w *cluster) {
+	return func(w *cluster) { w.editDesired(func(d *service.Desired) { d.Instances = n }) }
 }
 
-func shared(d *service.Desired) { d.Template.Group = "workers" }
+func withSharedGroup(d *service.Desired) { d.Template.Group = "workers" }
 
-func exclusively(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }
+func withExclusiveHandover(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }
 
 func operations() []operation {
-	failed := all("one", 1, 2)
+	failed := allTrafficTo("one", 1, 2)
 	failed.failed = true
 	split := expected{traffic: map[string]int{"one": 90, "two": 10}, instances: 1, revisions: 2}
-	begun := func(edit func(d *service.Desired)) func(w *world) { return func(w *world) { w.first(edit) } }
-	release := func(w *world) { w.release("two") }
+	deployWith := func(edit func(d *service.Desired)) func(w *cluster) { return func(w *cluster) { w.deployFirst(edit) } }
+	release := func(w *cluster) { w.release("two") }
 	return []operation{
-		{name: "deploy", prepare: plain, ask: release, then: all("two", 1, 2), judged: true},
-		{name: "deploy on a shared group", prepare: begun(shared), ask: release, then: all("two", 1, 2)},
-		{name: "exclusive deploy", prepare: begun(exclusively), ask: release, then: all("two", 1, 2), exclusive: true, judged: true},
+		{name: "deploy", prepare: deployOne, request: release, want: allTrafficTo("two", 1, 2), discovery: true},
+		{name: "deploy on a shared group", prepare: deployWith(withSharedGroup), request: release, want: allTrafficTo("two", 1, 2)},
+		{name: "exclusive deploy", prepare: deployWith(withExclusiveHandover), request: release, want: allTrafficTo("two", 1, 2), exclusive: true, discovery: true},
 		{
-			name: "deploy that is never ready", prepare: func(w *world) { plain(w); neverTwo(w) }, ask: failing, then: failed,
-			end: abort, last: all("one", 1, 2),
+			name: "deploy that is never ready", prepare: func(w *cluster) { deployOne(w); breakReleaseTwo(w) }, request: deployFailing, want: failed,
+			followUp: abort, wantFinal: allTrafficTo("one", 1, 2),
 		},
 		{
-			name: "exclusive deploy that is never ready", prepare: func(w *world) { w.first(exclusively); neverTwo(w) }, ask: failing, then: failed,
-			end: abort, last: all("one", 1, 2), exclusive: true,
+			name: "exclusive deploy that is never ready", prepare: func(w *cluster) { w.deployFirst(withExclusiveHandover); breakReleaseTwo(w) }, request: deployFailing, want: failed,
+			followUp: abort, wantFinal: allTrafficTo("one", 1, 2), exclusive: true,
 		},
 		{
-			name: "deploy overtaken by another", prepare: plain,
-			ask: func(w *world) {
+			name: "deploy overtaken by another", prepare: deployOne,
+			request: func(w *cluster) {
 				w.release("two")
 				time.Sleep(1500 * time.Millisecond)
-				w.revive()
+				w.restartIfCrashed()
 				w.release("three")
-			}, then: all("three", 1, 3),
+			}, want: allTrafficTo("three", 1, 3),
 		},
 		{
-			name: "deploy aborted amid its wait", prepare: func(w *world) { plain(w); neverTwo(w) },
-			ask: func(w *world) {
+			name: "deploy aborted amid its wait", prepare: func(w *cluster) { deployOne(w); breakReleaseTwo(w) },
+			request: func(w *cluster) {
 				w.release("two")
-				w.must("the deploy begins", w.settles(5*time.Minute, func() string {
-					if f := w.facts(); len(f.sagas) > 0 && !slices.ContainsFunc(f.sagas, func(s saga.Record) bool { return s.Kind == service.WorkDeploy && s.Subject == "hello-00002" }) {
-						return "it has not begun"
+				w.must("the start of the deploy", w.converge(5*time.Minute, func() string {
+					if f := w.snapshot(); len(f.sagas) > 0 && !slices.ContainsFunc(f.sagas, func(s saga.Record) bool { return s.Kind == service.WorkDeploy && s.Subject == "hello-00002" }) {
+						return "the deploy has not started"
 					}
 					return ""
 				}))
 				abort(w)
-			}, then: all("one", 1, 2),
+			}, want: allTrafficTo("one", 1, 2),
 		},
 		{
-			name: "deploy paused and resumed", prepare: plain,
-			ask: func(w *world) {
-				w.desired(func(d *service.Desired) { d.Template.Command, d.Paused = []string{"two"}, true })
+			name: "deploy paused and resumed", prepare: deployOne,
+			request: func(w *cluster) {
+				w.editDesired(func(d *service.Desired) { d.Template.Command, d.Paused = []string{"two"}, true })
 				time.Sleep(5 * time.Second)
-				w.revive()
-				w.desired(func(d *service.Desired) { d.Paused = false })
-			}, then: all("two", 1, 2),
+				w.restartIfCrashed()
+				w.editDesired(func(d *service.Desired) { d.Paused = false })
+			}, want: allTrafficTo("two", 1, 2),
 		},
 		{
-			name: "deploy with a gateway cut off", prepare: func(w *world) {
-				plain(w)
-				w.cut = true
+			name: "deploy with a gateway cut off", prepare: func(w *cluster) {
+				deployOne(w)
+				w.partitioned = true
 				w.gateways.Gateway("g2").Partition()
 			},
-			ask: release, then: expected{traffic: map[string]int{"two": 100}, instances: 1, revisions: 2, cut: true},
-			end: func(w *world) { w.cut = false; w.gateways.Gateway("g2").Heal() }, last: all("two", 1, 2),
+			request: release, want: expected{traffic: map[string]int{"two": 100}, instances: 1, revisions: 2, partitioned: true},
+			followUp: func(w *cluster) { w.partitioned = false; w.gateways.Gateway("g2").Heal() }, wantFinal: allTrafficTo("two", 1, 2),
 		},
 		{
-			name: "split", prepare: second,
-			ask: func(w *world) {
-				w.verb(func(d service.Desired, _ service.Catalog, revs []service.Revision, _ []saga.Record) (service.Desired, error) {
+			name: "split", prepare: deployTwo,
+			request: func(w *cluster) {
+				w.applyCommand(func(d service.Desired, _ service.Catalog, revs []service.Revision, _ []saga.Record) (service.Desired, error) {
 					return service.SetTraffic(d, []service.Target{{Revision: "hello-00001", Percent: 90}, {Revision: "hello-00002", Percent: 10}}, nil, revs)
 				})
-			}, then: split,
+			}, want: split,
 		},
-		{name: "rollback to a warm revision", prepare: second, ask: rollback, then: all("one", 1, 2)},
-		{name: "rollback to a collected revision", prepare: cooled, ask: rollback, then: all("one", 1, 2), judged: true},
+		{name: "rollback to a warm revision", prepare: deployTwo, request: rollback, want: allTrafficTo("one", 1, 2)},
+		{name: "rollback to a collected revision", prepare: deployTwoAndCollect, request: rollback, want: allTrafficTo("one", 1, 2), discovery: true},
 		{
-			name: "exclusive rollback", prepare: func(w *world) {
-				w.first(exclusively)
+			name: "exclusive rollback", prepare: func(w *cluster) {
+				w.deployFirst(withExclusiveHandover)
 				w.release("two")
-				w.must("the second deploy", w.settles(2*time.Minute, func() string { return w.wrong(all("two", 1, 2)) }))
+				w.must("the second deploy", w.converge(2*time.Minute, func() string { return w.checkState(allTrafficTo("two", 1, 2)) }))
 			},
-			ask: rollback, then: all("one", 1, 2), exclusive: true,
+			request: rollback, want: allTrafficTo("one", 1, 2), exclusive: true,
 		},
-		{name: "scale up", prepare: plain, ask: scaled(3), then: all("one", 3, 1), end: scaled(1), last: all("one", 1, 1), judged: true},
-		{name: "restart", prepare: plain, ask: func(w *world) { w.desired(func(d *service.Desired) { d.RestartGeneration++ }) }, then: all("one", 1, 1), judged: true},
+		{name: "scale up", prepare: deployOne, request: scaleTo(3), want: allTrafficTo("one", 3, 1), followUp: scaleTo(1), wantFinal: allTrafficTo("one", 1, 1), discovery: true},
+		{name: "restart", prepare: deployOne, request: func(w *cluster) { w.editDesired(func(d *service.Desired) { d.RestartGeneration++ }) }, want: allTrafficTo("one", 1, 1), discovery: true},
 		{
-			name: "exclusive restart", prepare: begun(exclusively), exclusive: true,
-			ask: func(w *world) { w.desired(func(d *service.Desired) { d.RestartGeneration++ }) }, then: all("one", 1, 1),
+			name: "exclusive restart", prepare: deployWith(withExclusiveHandover), exclusive: true,
+			request: func(w *cluster) { w.editDesired(func(d *service.Desired) { d.RestartGeneration++ }) }, want: allTrafficTo("one", 1, 1),
 		},
 		{
-			name: "change of host names", prepare: plain,
-			ask: func(w *world) { w.desired(func(d *service.Desired) { d.HostNames = []string{"x.example"} }) }, then: all("one", 1, 1),
+			name: "change of host names", prepare: deployOne,
+			request: func(w *cluster) { w.editDesired(func(d *service.Desired) { d.HostNames = []string{"x.example"} }) }, want: allTrafficTo("one", 1, 1),
 		},
-		{name: "collection", prepare: second, ask: func(*world) {}, then: all("two", 1, 2)},
+		{name: "collection", prepare: deployTwo, request: func(*cluster) {}, want: allTrafficTo("two", 1, 2)},
 		{
-			name: "delete", prepare: plain, judged: true, ask: func(w *world) { w.desired(func(d *service.Desired) { d.Deleted = true }) },
-			then: expected{gone: true}, unserved: true,
-			end: func(w *world) {
-				w.desired(func(d *service.Desired) {
+			name: "delete", prepare: deployOne, discovery: true, request: func(w *cluster) { w.editDesired(func(d *service.Desired) { d.Deleted = true }) },
+			want: expected{deleted: true}, unserved: true,
+			followUp: func(w *cluster) {
+				w.editDesired(func(d *service.Desired) {
 					*d = service.Desired{Service: name, Instances: 1, Template: service.Template{Command: []string{"one"}}}
 				})
-			}, last: all("one", 1, 1),
+			}, wantFinal: allTrafficTo("one", 1, 1),
 		},
 	}
 }

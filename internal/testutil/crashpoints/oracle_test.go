@@ -19,22 +19,22 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// guarded hosts note it when something is stopped that a gateway routes to.
-type guarded struct {
+// checkedHosts records a violation when the last live instance of a routable revision is stopped.
+type checkedHosts struct {
 	*hosttest.Sim
-	w *world
+	w *cluster
 }
 
-func (g *guarded) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
-	if why := g.w.routedAlone(s); why != "" {
-		fmt.Fprintf(&g.w.broken, "at %s slot %s was stopped (%s): %s\n", time.Now().Format(time.StampMilli), s.Slot, s.Reason, why)
+func (g *checkedHosts) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
+	if problem := g.w.checkStop(s); problem != "" {
+		fmt.Fprintf(&g.w.violations, "at %s slot %s was stopped (%s): %s\n", time.Now().Format(time.StampMilli), s.Slot, s.Reason, problem)
 	}
 	return g.Sim.Stop(ctx, e, host, s)
 }
 
-// routedAlone says that some gateway routes, or would after a restart, to the
-// revision whose slot is to be stopped, of which nothing else is live.
-func (w *world) routedAlone(stop service.Stop) string {
+// checkStop returns a problem if the stop removes the last live instance of a revision that a gateway
+// routes to, or would route to after a restart.
+func (w *cluster) checkStop(stop service.Stop) string {
 	revision, live := "", 0
 	running := w.hosts.Running()
 	for _, i := range running {
@@ -51,36 +51,35 @@ func (w *world) routedAlone(stop service.Stop) string {
 		return ""
 	}
 	for _, t := range w.gateways.PossibleTables() {
-		if r, ok := t.Route(name); ok && routes(r, revision) {
-			return fmt.Sprintf("a gateway may route to %s by table %s, and nothing else of it is live", revision, t.Version)
+		if r, ok := t.Route(name); ok && routesTo(r, revision) {
+			return fmt.Sprintf("a gateway may route to %s using table %s, and it has no other live instance", revision, t.Version)
 		}
 	}
 	return ""
 }
 
-func routes(r routetable.Route, revision string) bool {
+func routesTo(r routetable.Route, revision string) bool {
 	return !r.Deleted && slices.ContainsFunc(r.Splits, func(s routetable.Split) bool {
 		return !s.Hold && slices.Contains(s.Allowed, revision)
 	})
 }
 
-// watch has requests come to both gateways until the world ends, and looks
-// whether the service is answered through both, and, where it is exclusive,
-// that one revision runs at a time.
-func (w *world) watch(o operation) {
+// watch sends requests through both gateways and checks invariants until the cluster is closed: the
+// service stays available, and exclusive revisions never overlap.
+func (w *cluster) watch(o operation) {
 	w.watching.Go(func() {
-		began, step, fine := time.Now(), 100*time.Millisecond, true
+		started, step, fine := time.Now(), 100*time.Millisecond, true
 		for {
-			if time.Since(began) > 30*time.Second {
+			if time.Since(started) > 30*time.Second {
 				step = 500 * time.Millisecond
 			}
 			w.caller.Tick(int64(2 * time.Second / step))
-			if why := w.amiss(o); why != "" && fine {
-				fmt.Fprintf(&w.broken, "at %s: %s\n", time.Now().Format(time.StampMilli), why)
+			if problem := w.checkInvariants(o); problem != "" && fine {
+				fmt.Fprintf(&w.violations, "at %s: %s\n", time.Now().Format(time.StampMilli), problem)
 				fine = false
 			}
 			select {
-			case <-w.over:
+			case <-w.closed:
 				return
 			case <-time.After(step):
 			}
@@ -88,7 +87,7 @@ func (w *world) watch(o operation) {
 	})
 }
 
-func (w *world) amiss(o operation) string {
+func (w *cluster) checkInvariants(o operation) string {
 	live, running := map[string]bool{}, map[string]bool{}
 	for _, i := range w.hosts.Running() {
 		live[i.Revision] = live[i.Revision] || i.State == workload.InstanceLive
@@ -107,43 +106,43 @@ func (w *world) amiss(o operation) string {
 		}
 		for _, s := range route.Splits {
 			if s.Percent > 0 && !s.Hold && !live[s.Revision] {
-				return fmt.Sprintf("gateway %s routes to %s, of which nothing is live", g, s.Revision)
+				return fmt.Sprintf("gateway %s routes to %s, which has no live instance", g, s.Revision)
 			}
 		}
 	}
 	return ""
 }
 
-// expected is how the world is once it has settled.
+// expected is the state that the cluster must converge to.
 type expected struct {
-	// traffic :: release → percent
+	// traffic is the percentage for each release.
 	traffic   map[string]int
 	instances int
-	// revisions that there are at most; more were doubled.
+	// revisions is an upper bound; exceeding it means that a revision was duplicated.
 	revisions int
 	// failed expects a failed release.
-	failed bool
-	gone   bool
-	// cut: gateway g2 is cut off, and what it routes to runs on beside.
-	cut bool
+	failed  bool
+	deleted bool
+	// partitioned means that gateway g2 is unreachable, so the revision it routes to keeps running.
+	partitioned bool
 }
 
-// heard are the gateways that can be expected to know.
-func (e expected) heard() []string {
-	if e.cut {
+// reachableGateways returns the gateways that must have the current routes.
+func (e expected) reachableGateways() []string {
+	if e.partitioned {
 		return []string{"g1"}
 	}
 	return []string{"g1", "g2"}
 }
 
-// audited notes it when an attempt is recorded to have failed while gateways,
-// routes and catalog do not agree.
-type audited struct {
+// checkedStore records a violation when an attempt is marked as failed while the gateways, routes and
+// catalog disagree.
+type checkedStore struct {
 	store.Store
-	w *world
+	w *cluster
 }
 
-func (a *audited) Apply(ctx context.Context, x store.Apply) (store.Result, error) {
+func (a *checkedStore) Apply(ctx context.Context, x store.Apply) (store.Result, error) {
 	res, err := a.Store.Apply(ctx, x)
 	if err != nil || res.Repeated {
 		return res, err
@@ -157,16 +156,16 @@ func (a *audited) Apply(ctx context.Context, x store.Apply) (store.Result, error
 		if !ended || r.Kind != service.WorkDeploy && r.Kind != service.WorkTraffic {
 			continue
 		}
-		if why := a.w.disagrees(ctx); why != "" {
-			fmt.Fprintf(&a.w.broken, "at %s %s is recorded as %s: %s\n", time.Now().Format(time.StampMilli), r.ID, r.State, why)
+		if problem := a.w.checkAgreement(ctx); problem != "" {
+			fmt.Fprintf(&a.w.violations, "at %s %s is recorded as %s: %s\n", time.Now().Format(time.StampMilli), r.ID, r.State, problem)
 		}
 	}
 	return res, err
 }
 
-// disagrees says where the gateways that are heard and the published routes
-// lead elsewhere than the catalog says.
-func (w *world) disagrees(ctx context.Context) string {
+// checkAgreement returns a problem if the published routes or a reachable gateway differ from the
+// catalog.
+func (w *cluster) checkAgreement(ctx context.Context) string {
 	var c service.Catalog
 	var p service.Routes
 	for kind, v := range map[string]any{service.KindCatalog: &c, service.KindRoutes: &p} {
@@ -175,56 +174,55 @@ func (w *world) disagrees(ctx context.Context) string {
 			return "" // nothing was ever published, or the service is being deleted
 		}
 	}
-	lead := service.Primary(c.Traffic)
-	if lead == "" || p.Plan.Deleted {
+	primary := service.Primary(c.Traffic)
+	if primary == "" || p.Plan.Deleted {
 		return ""
 	}
 	plans := map[string]routetable.Route{"the store": p.Plan}
 	for _, g := range []string{"g1", "g2"} {
-		if t := w.gateways.Gateway(g).Table(); t != nil && !w.cut && !w.unheard[g] {
+		if t := w.gateways.Gateway(g).Table(); t != nil && !w.partitioned && !w.misreported[g] {
 			plans["gateway "+g], _ = t.Route(name)
 		}
 	}
-	for who, r := range plans {
-		if len(r.Splits) == 0 || r.Splits[0].Revision != lead || r.Splits[0].Hold {
-			return fmt.Sprintf("%s has %s, the catalog %s", who, service.PlanText(r), c.Serving())
+	for source, r := range plans {
+		if len(r.Splits) == 0 || r.Splits[0].Revision != primary || r.Splits[0].Hold {
+			return fmt.Sprintf("%s has %s, the catalog %s", source, service.PlanText(r), c.Serving())
 		}
 	}
 	return ""
 }
 
-// release that a revision is of.
-func (f facts) release(revision string) string {
+// release returns the revision's command, which identifies its release.
+func (f snapshot) release(revision string) string {
 	if c := f.revisions[revision].Template.Command; len(c) > 0 {
 		return c[0]
 	}
-	return "no release, by the name of " + revision
+	return "unknown release of revision " + revision
 }
 
-// wrong says where gateways, routes, catalog and what answers differ from each
-// other or from what is expected, and what has leaked; empty when nothing.
-func (w *world) wrong(e expected) string {
-	f := w.facts()
-	if e.gone {
-		if f.left > 0 || len(w.hosts.Running()) > 0 {
-			return fmt.Sprintf("%d documents are left, %d processes run", f.left, len(w.hosts.Running()))
+// checkState describes the first inconsistency, leak or difference from e, or returns "".
+func (w *cluster) checkState(e expected) string {
+	f := w.snapshot()
+	if e.deleted {
+		if f.remaining > 0 || len(w.hosts.Running()) > 0 {
+			return fmt.Sprintf("%d documents and %d processes remain", f.remaining, len(w.hosts.Running()))
 		}
 		return ""
 	}
-	for _, check := range []func(facts, expected) string{w.wrongRecords, w.wrongRoutes, w.wrongProcesses} {
-		if why := check(f, e); why != "" {
-			return why
+	for _, check := range []func(snapshot, expected) string{w.checkRecords, w.checkRoutes, w.checkProcesses} {
+		if problem := check(f, e); problem != "" {
+			return problem
 		}
 	}
-	if why := w.caller.Overdue(); why != "" {
-		return why
+	if problem := w.caller.Overdue(); problem != "" {
+		return problem
 	}
-	return w.now.NeedsOperator(name)
+	return w.current.NeedsOperator(name)
 }
 
-func (w *world) wrongRecords(f facts, e expected) string {
+func (w *cluster) checkRecords(f snapshot, e expected) string {
 	if f.desired == nil || !e.failed && f.catalog.ObservedGeneration != f.desired.Generation {
-		return fmt.Sprintf("generation %d is observed, not what is desired", f.catalog.ObservedGeneration)
+		return fmt.Sprintf("observed generation %d is not the desired one", f.catalog.ObservedGeneration)
 	}
 	for _, s := range f.sagas {
 		if s.Open() {
@@ -232,16 +230,16 @@ func (w *world) wrongRecords(f facts, e expected) string {
 		}
 	}
 	if len(f.revisions) > e.revisions {
-		return fmt.Sprintf("there are %d revisions, expected are %d", len(f.revisions), e.revisions)
+		return fmt.Sprintf("%d revisions, want at most %d", len(f.revisions), e.revisions)
 	}
 	if failed := slices.ContainsFunc(f.sagas, f.desired.BlockedBy); failed != e.failed {
 		return fmt.Sprintf("failed release = %v", failed)
 	}
-	done := map[string]int{} // :: revision → deploys of it
+	done := map[string]int{} // deploy count by revision
 	for _, s := range f.sagas {
 		if s.Kind == service.WorkDeploy {
 			if done[s.Subject]++; done[s.Subject] > 1 {
-				return "two sagas make " + s.Subject
+				return "two sagas deploy " + s.Subject
 			}
 		}
 	}
@@ -252,36 +250,36 @@ func (w *world) wrongRecords(f facts, e expected) string {
 		}
 	}
 	if fmt.Sprint(got) != fmt.Sprint(e.traffic) {
-		return fmt.Sprintf("the catalog has %v, expected is %v", got, e.traffic)
+		return fmt.Sprintf("catalog traffic = %v, want %v", got, e.traffic)
 	}
 	return ""
 }
 
-func (w *world) wrongRoutes(f facts, e expected) string {
+func (w *cluster) checkRoutes(f snapshot, e expected) string {
 	got := map[string]int{}
 	for _, s := range f.routes.Plan.Splits {
 		if s.Hold {
-			return "the published routes hold"
+			return "the published routes still queue requests"
 		}
 		if s.Percent > 0 {
 			got[f.release(s.Revision)] += s.Percent
 		}
 	}
 	if fmt.Sprint(got) != fmt.Sprint(e.traffic) {
-		return fmt.Sprintf("the routes have %v, expected is %v", got, e.traffic)
+		return fmt.Sprintf("published traffic = %v, want %v", got, e.traffic)
 	}
-	for _, g := range e.heard() {
+	for _, g := range e.reachableGateways() {
 		route, _ := w.gateways.Gateway(g).Table().Route(name)
 		if !routetable.SamePlan(route, f.routes.Plan) {
-			return fmt.Sprintf("gateway %s routes by %s, published is %s", g, service.PlanText(route), service.PlanText(f.routes.Plan))
+			return fmt.Sprintf("gateway %s has routes %s, want %s", g, service.PlanText(route), service.PlanText(f.routes.Plan))
 		}
 	}
 	return ""
 }
 
-// wrongProcesses: each revision with traffic runs as often as is asked for, and
-// nothing else runs, or is recorded to.
-func (w *world) wrongProcesses(f facts, e expected) string {
+// checkProcesses checks that each serving revision has the desired number of instances and slots, and
+// that no others exist.
+func (w *cluster) checkProcesses(f snapshot, e expected) string {
 	live, total := map[string]int{}, 0
 	for _, i := range w.hosts.Running() {
 		total++
@@ -294,11 +292,11 @@ func (w *world) wrongProcesses(f facts, e expected) string {
 			return fmt.Sprintf("%d instances of %s are live", live[r], r)
 		}
 	}
-	if e.cut {
-		return "" // amiss says whether what the other may route to runs
+	if e.partitioned {
+		return "" // checkInvariants covers the partitioned gateway's revision
 	}
 	if total != e.instances*len(e.traffic) {
-		return fmt.Sprintf("%d processes run", total)
+		return fmt.Sprintf("unexpected process count %d", total)
 	}
 	for n, r := range f.revisions {
 		if len(r.Leaving) > 0 {
@@ -312,8 +310,8 @@ func (w *world) wrongProcesses(f facts, e expected) string {
 	return ""
 }
 
-// history reads the service's events as they were committed.
-func (w *world) history() string {
+// checkHistory validates the service's events in commit order.
+func (w *cluster) checkHistory() string {
 	docs, _, err := w.store.List(w.t.Context(), store.Query{Kind: event.KindEvent})
 	if err != nil {
 		return err.Error()
@@ -326,7 +324,7 @@ func (w *world) history() string {
 		w.decode(d, &events[i])
 	}
 	if err := historytest.Check(events); err != nil {
-		return "the history cannot be: " + err.Error()
+		return "invalid event history: " + err.Error()
 	}
 	return ""
 }

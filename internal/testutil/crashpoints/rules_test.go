@@ -15,7 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 )
 
-func TestARuleIsFollowedOnceAlsoByTheProcessThatFollows(t *testing.T) {
+func TestRules_FireOnceAcrossProcesses(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "rules")
 	write := func(text string) {
 		t.Helper()
@@ -23,9 +23,9 @@ func TestARuleIsFollowedOnceAlsoByTheProcessThatFollows(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	inner, died := memory.Open(memory.Options{}), 0
+	inner, crashes := memory.Open(memory.Options{}), 0
 	process := func() store.Store {
-		return crashpoints.NewRules(path).NewProcess(func() { died++ }).Store(inner)
+		return crashpoints.NewRules(path).NewProcess(func() { crashes++ }).Store(inner)
 	}
 	n := 0
 	apply := func(s store.Store) error {
@@ -39,11 +39,11 @@ func TestARuleIsFollowedOnceAlsoByTheProcessThatFollows(t *testing.T) {
 		t.Fatalf("without a file: %v", err)
 	}
 	write(`[{"id":"r1","call":["event hello.","StepDone deploy routes"],"fault":"crash after"},{"id":"r2","call":["StepDone deploy finalize"],"fault":"crash before"}]`)
-	if err := apply(process()); !errors.Is(err, crashpoints.ErrCrashed) || died != 1 {
-		t.Errorf("it did not die: %v", err)
+	if err := apply(process()); !errors.Is(err, crashpoints.ErrCrashed) || crashes != 1 {
+		t.Errorf("Apply = %v, want one crash", err)
 	}
-	if err := apply(process()); err != nil || died != 1 {
-		t.Errorf("the process that follows: %v, %d died", err, died)
+	if err := apply(process()); err != nil || crashes != 1 {
+		t.Errorf("next process: error %v, %d crashes; want nil, 1", err, crashes)
 	}
 	write(`[{"id":"r3","call":["StepDone deploy routes"],"fault":"error after","always":true}]`)
 	for range 2 {
@@ -52,12 +52,12 @@ func TestARuleIsFollowedOnceAlsoByTheProcessThatFollows(t *testing.T) {
 		}
 	}
 	write(`[{"id":"r4","call":["saga hello."],"fault":"late","delay":50000000}]`)
-	began := time.Now()
-	if err := apply(process()); err != nil || time.Since(began) < 50*time.Millisecond {
-		t.Errorf("late: %v after %s", err, time.Since(began))
+	started := time.Now()
+	if err := apply(process()); err != nil || time.Since(started) < 50*time.Millisecond {
+		t.Errorf("late: %v after %s", err, time.Since(started))
 	}
 	hits, err := os.ReadFile(path + ".hit")
 	if err != nil || strings.Count(string(hits), "\n") != 4 || !strings.HasPrefix(string(hits), "r1 crash after at apply; saga hello.") {
-		t.Errorf("noted: %v\n%s", err, hits)
+		t.Errorf("unexpected hit file: %v\n%s", err, hits)
 	}
 }

@@ -10,106 +10,106 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 )
 
-// calls is a caller with what it said was wrong.
-type calls struct {
+// recordingCaller is a Caller that records violations.
+type recordingCaller struct {
 	*gatewaytest.Caller
-	wrong []string
+	violations []string
 }
 
-func (c *calls) ticks(n int) {
+func (c *recordingCaller) advance(n int) {
 	for range n {
 		time.Sleep(100 * time.Millisecond)
 		c.Tick(10)
 	}
 }
 
-func (c *calls) starts(instance, revision string) {
+func (c *recordingCaller) startInstance(instance, revision string) {
 	c.Offered(workload.Instance{ID: instance, Service: "a", Revision: revision}, revision)
 }
 
-func TestTheCallerSaysWhichPromiseOfRequestsIsBroken(t *testing.T) {
+func TestCaller_DetectsViolations(t *testing.T) {
 	for _, tc := range []struct {
 		name      string
 		exclusive bool
-		do        func(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls)
-		says      string // empty: nothing is wrong
+		do        func(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *recordingCaller)
+		want      string // empty if no violation is expected
 	}{
-		{"nothing happens", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *calls) { c.ticks(30) }, ""},
-		{"it is withdrawn and drains", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls) {
-			c.ticks(20)
-			c.starts("2", "a-2")
+		{"steady state", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *recordingCaller) { c.advance(30) }, ""},
+		{"instance drains", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *recordingCaller) {
+			c.advance(20)
+			c.startInstance("2", "a-2")
 			p.Offer(table(epoch(1), 2, "a-2"))
 			synctest.Wait()
 			c.Withdrawn("1")
-			c.ticks(15)
+			c.advance(15)
 			c.Exited("1", 1500*time.Millisecond)
 		}, ""},
-		{"it is ended while it is busy", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls) {
-			c.ticks(20)
-			c.starts("2", "a-2")
+		{"busy instance is stopped", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *recordingCaller) {
+			c.advance(20)
+			c.startInstance("2", "a-2")
 			p.Offer(table(epoch(1), 2, "a-2"))
 			synctest.Wait()
 			c.Withdrawn("1")
 			c.Exited("1", time.Millisecond)
-		}, "is lost"},
-		{"it is killed and another answers", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *calls) {
-			c.starts("2", "a-1")
-			c.ticks(20)
+		}, "lost a request"},
+		{"one of two instances is killed", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *recordingCaller) {
+			c.startInstance("2", "a-1")
+			c.advance(20)
 			c.Exited("1", -1)
-			c.ticks(20)
+			c.advance(20)
 		}, ""},
-		{"nothing answers", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *calls) {
-			c.ticks(5)
+		{"no instances", false, func(_ *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *recordingCaller) {
+			c.advance(5)
 			c.Withdrawn("1")
-			c.ticks(20)
-		}, "waits, by now"},
-		{"the table leads to what does not run", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls) {
+			c.advance(20)
+		}, "has been queued for"},
+		{"route to a revision without instances", false, func(_ *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *recordingCaller) {
 			p.Offer(table(epoch(1), 2, "a-2"))
 			synctest.Wait()
-			c.ticks(20)
-		}, "waits, by now"},
-		{"two revisions answer beside each other", false, func(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls) {
-			handOverOneByOne(s, p, c)
+			c.advance(20)
+		}, "has been queued for"},
+		{"revisions overlap", false, func(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *recordingCaller) {
+			staggerHandover(s, p, c)
 		}, ""},
-		{"two revisions answer at once under an exclusive handover", true, func(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls) {
-			handOverOneByOne(s, p, c)
-		}, "still answers one"},
-		{"a gateway dies", false, func(s *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *calls) {
-			c.ticks(20)
+		{"revisions overlap in an exclusive handover", true, func(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *recordingCaller) {
+			staggerHandover(s, p, c)
+		}, "is still serving one"},
+		{"gateway restarts", false, func(s *gatewaytest.Sim, _ *gatewaytest.SimPublisher, c *recordingCaller) {
+			c.advance(20)
 			s.Gateway("g").Restart()
-			c.ticks(20)
+			c.advance(20)
 		}, ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
-				c := &calls{}
+			withSim(t, func(t *testing.T, s *gatewaytest.Sim) {
+				c := &recordingCaller{}
 				c.Caller = s.NewCaller(gatewaytest.CallerConfig{
 					Service: "a", Wait: time.Second, Exclusive: tc.exclusive,
-					OnViolation: func(description string) { c.wrong = append(c.wrong, description) },
+					OnViolation: func(description string) { c.violations = append(c.violations, description) },
 				})
 				p := s.Attach(gatewaytest.PublisherConfig{})
-				c.starts("1", "a-1")
+				c.startInstance("1", "a-1")
 				p.Offer(table(epoch(1), 1, "a-1"))
 				synctest.Wait()
 				tc.do(s, p, c)
-				said := strings.Join(c.wrong, "\n")
-				if tc.says == "" && said != "" || !strings.Contains(said, tc.says) {
-					t.Errorf("it says %q, not %q", said, tc.says)
+				got := strings.Join(c.violations, "\n")
+				if tc.want == "" && got != "" || !strings.Contains(got, tc.want) {
+					t.Errorf("violations = %q, want %q", got, tc.want)
 				}
-				if tc.says == "" && c.Answered()["a-1"] == 0 {
-					t.Error("nothing was answered")
+				if tc.want == "" && c.Answered()["a-1"] == 0 {
+					t.Error("no request was served")
 				}
 			}, "g", "h")
 		})
 	}
 }
 
-// handOverOneByOne has one gateway route to another revision before the other does.
-func handOverOneByOne(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *calls) {
-	c.starts("2", "a-2")
-	c.ticks(5)
+// staggerHandover switches one gateway to a new revision before the other.
+func staggerHandover(s *gatewaytest.Sim, p *gatewaytest.SimPublisher, c *recordingCaller) {
+	c.startInstance("2", "a-2")
+	c.advance(5)
 	s.Gateway("h").Lag(2 * time.Second)
 	p.Offer(table(epoch(1), 2, "a-2"))
 	synctest.Wait()
-	c.ticks(20)
+	c.advance(20)
 }

@@ -25,48 +25,48 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 )
 
-// realWorld joins the stream's server and the resolver's holder over gRPC on
-// loopback, through a relay per gateway that can be cut.
-type realWorld struct {
+// realEnv connects the real route server and clients over loopback gRPC. Each gateway has a proxy
+// that can simulate a partition.
+type realEnv struct {
 	t        *testing.T
 	mu       sync.Mutex
-	backend  string // address of the control that runs; empty when none does
+	backend  string // address of the running server, if any
 	gateways []*realGateway
-	controls []*realControl
+	servers  []*realServer
 }
 
-func newRealWorld(t *testing.T) *realWorld { return &realWorld{t: t} }
+func newRealEnv(t *testing.T) *realEnv { return &realEnv{t: t} }
 
-func (w *realWorld) current() string {
+func (w *realEnv) current() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.backend
 }
 
-func (w *realWorld) Close() {
+func (w *realEnv) Close() {
 	for _, g := range w.gateways {
 		g.Stop()
-		g.relay.Close()
+		g.proxy.Close()
 	}
-	for _, c := range w.controls {
+	for _, c := range w.servers {
 		c.Close()
 	}
 }
 
-type realControl struct {
+type realServer struct {
 	*routestream.Server
-	w    *realWorld
+	w    *realEnv
 	grpc *grpc.Server
 	done chan error
 	once sync.Once
 }
 
-func (w *realWorld) Server(cfg gatewaytest.PublisherConfig) gatewaytest.Server {
+func (w *realEnv) Server(cfg gatewaytest.PublisherConfig) gatewaytest.Server {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	c := &realControl{
+	c := &realServer{
 		Server: routestream.New(routestream.Config{Admit: cfg.Admit, Deregister: cfg.Goodbye, PeerName: nameInMetadata}),
 		w:      w, grpc: grpc.NewServer(routestream.ServerOptions()...), done: make(chan error, 1),
 	}
@@ -75,18 +75,18 @@ func (w *realWorld) Server(cfg gatewaytest.PublisherConfig) gatewaytest.Server {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.backend = l.Addr().String()
-	w.controls = append(w.controls, c)
+	w.servers = append(w.servers, c)
 	return c
 }
 
-func (c *realControl) Close() {
+func (c *realServer) Close() {
 	c.once.Do(func() {
 		c.w.mu.Lock()
 		c.w.backend = ""
 		c.w.mu.Unlock()
 		c.grpc.Stop()
 		if err := <-c.done; err != nil {
-			c.w.t.Errorf("the control's server ended: %v", err)
+			c.w.t.Errorf("the route server failed: %v", err)
 		}
 	})
 }
@@ -99,31 +99,31 @@ func nameInMetadata(ctx context.Context) (string, error) {
 	return "", errors.New("no name")
 }
 
-// named sends the name that credentials would prove.
-type named string
+// nameCredentials sends the gateway's name in place of a certificate.
+type nameCredentials string
 
-func (n named) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+func (n nameCredentials) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
 	return map[string]string{"name": string(n)}, nil
 }
-func (named) RequireTransportSecurity() bool { return false }
+func (nameCredentials) RequireTransportSecurity() bool { return false }
 
 type realGateway struct {
-	w      *realWorld
+	w      *realEnv
 	name   string
 	dir    string
-	relay  *relay
-	holder *routeclient.Client
+	proxy  *proxy
+	client *routeclient.Client
 	stop   context.CancelFunc
 	ran    chan error
 
-	mu     sync.Mutex
-	refuse map[string]string // :: service → reason
+	mu       sync.Mutex
+	rejected map[string]string // rejection reason by service
 }
 
-func (w *realWorld) Gateway(name string) gatewaytest.Subject {
+func (w *realEnv) Gateway(name string) gatewaytest.Subject {
 	g := &realGateway{
 		w: w, name: name, dir: filepath.Join(w.t.TempDir(), "disk"),
-		relay: newRelay(w.t, w.current), refuse: map[string]string{},
+		proxy: newProxy(w.t, w.current), rejected: map[string]string{},
 	}
 	w.gateways = append(w.gateways, g)
 	g.Start()
@@ -133,19 +133,19 @@ func (w *realWorld) Gateway(name string) gatewaytest.Subject {
 func (g *realGateway) Start() {
 	h, err := routeclient.Open(routeclient.Config{
 		Name: g.name, HostAddress: "127.0.0.1:1", PublicAddress: "127.0.0.1:2",
-		Path: filepath.Join(g.dir, "routes"), Servers: []string{g.relay.Address()},
+		Path: filepath.Join(g.dir, "routes"), Servers: []string{g.proxy.Address()},
 		Dial: []grpc.DialOption{
 			grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithPerRPCCredentials(named(g.name)),
+			grpc.WithPerRPCCredentials(nameCredentials(g.name)),
 		},
 		Authenticated: func(*peer.Peer) bool { return true },
-		Validate:      g.objection,
+		Validate:      g.validate,
 	})
 	if err != nil {
 		g.w.t.Fatal(err)
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	g.holder, g.stop, g.ran = h, stop, make(chan error, 1)
+	g.client, g.stop, g.ran = h, stop, make(chan error, 1)
 	go func() { g.ran <- h.Run(ctx) }()
 }
 
@@ -155,15 +155,15 @@ func (g *realGateway) Stop() {
 		return
 	}
 	if err := <-g.ran; err != nil {
-		g.w.t.Errorf("the holder ended: %v", err)
+		g.w.t.Errorf("the route client failed: %v", err)
 	}
 	g.ran = nil
 }
 
-func (g *realGateway) objection(r routetable.Route) error {
+func (g *realGateway) validate(r routetable.Route) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if reason, ok := g.refuse[r.Service]; ok {
+	if reason, ok := g.rejected[r.Service]; ok {
 		return errors.New(reason)
 	}
 	return r.Validate()
@@ -173,18 +173,18 @@ func (g *realGateway) Reject(service, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if reason == "" {
-		delete(g.refuse, service)
+		delete(g.rejected, service)
 		return
 	}
-	g.refuse[service] = reason
+	g.rejected[service] = reason
 }
 
-func (g *realGateway) Table() *routetable.Table          { return g.holder.Table() }
-func (g *realGateway) Partition()                        { g.relay.Cut() }
-func (g *realGateway) Heal()                             { g.relay.Heal() }
-func (g *realGateway) Goodbye(ctx context.Context) error { return g.holder.Deregister(ctx) }
+func (g *realGateway) Table() *routetable.Table          { return g.client.Table() }
+func (g *realGateway) Partition()                        { g.proxy.Cut() }
+func (g *realGateway) Heal()                             { g.proxy.Heal() }
+func (g *realGateway) Goodbye(ctx context.Context) error { return g.client.Deregister(ctx) }
 
-// Tamper edits the file as whoever knows its format would.
+// Tamper edits the persisted table and updates its checksum.
 func (g *realGateway) Tamper(service string, edit func(routetable.Route) routetable.Route) {
 	path := filepath.Join(g.dir, "routes")
 	content, err := os.ReadFile(path)
@@ -204,16 +204,16 @@ func (g *realGateway) Tamper(service string, edit func(routetable.Route) routeta
 	g.must(os.WriteFile(path, fmt.Appendf(nil, "%s %s sha256:%x %d\n%s", fields[0], fields[1], sum, len(body), body), 0o600))
 }
 
-// FailPersist puts a file where the folder was: nothing can be written there.
+// FailPersist makes writes fail by replacing the directory with a file.
 func (g *realGateway) FailPersist(err error) {
-	away := g.dir + ".away"
+	moved := g.dir + ".moved"
 	if err != nil {
-		g.must(os.Rename(g.dir, away))
+		g.must(os.Rename(g.dir, moved))
 		g.must(os.WriteFile(g.dir, nil, 0o600))
 		return
 	}
 	g.must(os.Remove(g.dir))
-	g.must(os.Rename(away, g.dir))
+	g.must(os.Rename(moved, g.dir))
 }
 
 func (g *realGateway) must(err error) {

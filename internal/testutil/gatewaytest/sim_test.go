@@ -33,8 +33,8 @@ func revision(t *routetable.Table) string {
 	return r.Splits[0].Revision
 }
 
-// inBubble runs f with a fresh Sim of these gateways under a virtual clock.
-func inBubble(t *testing.T, f func(t *testing.T, s *gatewaytest.Sim), names ...string) {
+// withSim runs f with the named simulated gateways in virtual time.
+func withSim(t *testing.T, f func(t *testing.T, s *gatewaytest.Sim), names ...string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		s := gatewaytest.NewSim(names...)
@@ -54,8 +54,8 @@ func state(t *testing.T, p gatewaytest.Publisher, name string) routing.GatewaySt
 	return routing.GatewayState{}
 }
 
-func TestALaggingGatewayTakesATableLate(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
+func TestSim_LagDelaysTable(t *testing.T) {
+	withSim(t, func(t *testing.T, s *gatewaytest.Sim) {
 		p := s.Attach(gatewaytest.PublisherConfig{})
 		s.Gateway("g").Lag(3 * time.Second)
 		p.Offer(table(epoch(1), 1, "a-1"))
@@ -63,10 +63,10 @@ func TestALaggingGatewayTakesATableLate(t *testing.T) {
 		p.Offer(table(epoch(1), 2, "a-2"))
 		synctest.Wait()
 		if got := s.Gateway("g").Table(); got != nil {
-			t.Fatalf("took %s too early", got.Version)
+			t.Fatalf("applied table %s too early", got.Version)
 		}
 		if !state(t, p, "g").Serving.IsZero() {
-			t.Error("acknowledged what it does not serve")
+			t.Error("the gateway acknowledged a table before applying it")
 		}
 		time.Sleep(time.Second)
 		synctest.Wait()
@@ -76,8 +76,8 @@ func TestALaggingGatewayTakesATableLate(t *testing.T) {
 	}, "g")
 }
 
-func TestACutOffGatewayGoesOnAndIsSilent(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
+func TestSim_PartitionedGatewayKeepsServing(t *testing.T) {
+	withSim(t, func(t *testing.T, s *gatewaytest.Sim) {
 		p := s.Attach(gatewaytest.PublisherConfig{})
 		p.Offer(table(epoch(1), 1, "a-1"))
 		synctest.Wait()
@@ -87,10 +87,10 @@ func TestACutOffGatewayGoesOnAndIsSilent(t *testing.T) {
 		synctest.Wait()
 		got := state(t, p, "g")
 		if got.SinceLastSeen != 5*time.Second || got.Serving.Counter != 1 || got.Sent.Counter != 2 {
-			t.Errorf("state while cut off: %+v", got)
+			t.Errorf("state during the partition: %+v", got)
 		}
 		if got := revision(s.Gateway("g").Table()); got != "a-1" {
-			t.Errorf("routes to %q while cut off", got)
+			t.Errorf("routes to %q during the partition, want a-1", got)
 		}
 		s.Gateway("g").Heal()
 		synctest.Wait()
@@ -100,8 +100,8 @@ func TestACutOffGatewayGoesOnAndIsSilent(t *testing.T) {
 	}, "g")
 }
 
-func TestARestartedGatewayRoutesByWhatItsDiskKept(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
+func TestSim_RestartLoadsPersistedTable(t *testing.T) {
+	withSim(t, func(t *testing.T, s *gatewaytest.Sim) {
 		p := s.Attach(gatewaytest.PublisherConfig{})
 		g := s.Gateway("g")
 		p.Offer(table(epoch(1), 1, "a-1"))
@@ -114,26 +114,26 @@ func TestARestartedGatewayRoutesByWhatItsDiskKept(t *testing.T) {
 			t.Errorf("state with a full disk: %+v", got)
 		}
 		if n := len(s.PossibleTables()); n != 2 {
-			t.Errorf("it may route by %d tables, want 2", n)
+			t.Errorf("%d possible tables, want 2", n)
 		}
 		p.Close()
 		g.Restart()
 		synctest.Wait()
 		if got := revision(g.Table()); got != "a-1" {
-			t.Errorf("routes to %q after a restart without a plane", got)
+			t.Errorf("routes to %q after a restart without a control plane, want a-1", got)
 		}
 		g.FailPersist(nil)
 		p = s.Attach(gatewaytest.PublisherConfig{})
 		p.Offer(table(epoch(1), 2, "a-2"))
 		synctest.Wait()
 		if got := state(t, p, "g"); got.Persisted.Counter != 2 || got.PersistError != "" || got.Session != "g-2" {
-			t.Errorf("state after the disk has room: %+v", got)
+			t.Errorf("state after freeing disk space: %+v", got)
 		}
 	}, "g")
 }
 
-func TestALeaderThatSleptIsNotObeyed(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
+func TestSim_RejectsStaleLeader(t *testing.T) {
+	withSim(t, func(t *testing.T, s *gatewaytest.Sim) {
 		var shown view.Epoch
 		old := s.Attach(gatewaytest.PublisherConfig{Admit: func(_ context.Context, g routing.GatewayState) (view.Epoch, error) {
 			shown = g.Epoch
@@ -155,17 +155,17 @@ func TestALeaderThatSleptIsNotObeyed(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if shown != epoch(2) {
-			t.Errorf("the old leader was shown the epoch %s", shown)
+			t.Errorf("the old leader received epoch %s, want 2", shown)
 		}
 	}, "g")
 }
 
-func TestAGatewayThatIsNotAdmittedIsSentNothing(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
+func TestSim_SendsNothingBeforeAdmission(t *testing.T) {
+	withSim(t, func(t *testing.T, s *gatewaytest.Sim) {
 		var admit atomic.Bool
 		p := s.Attach(gatewaytest.PublisherConfig{Admit: func(context.Context, routing.GatewayState) (view.Epoch, error) {
 			if !admit.Load() {
-				return view.Epoch{}, errors.New("the store does not answer")
+				return view.Epoch{}, errors.New("the store is unavailable")
 			}
 			return epoch(1), nil
 		}})
@@ -184,8 +184,8 @@ func TestAGatewayThatIsNotAdmittedIsSentNothing(t *testing.T) {
 	}, "g")
 }
 
-func TestAGoodbyeEndsTheMembership(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
+func TestSim_DeregistersGateway(t *testing.T) {
+	withSim(t, func(t *testing.T, s *gatewaytest.Sim) {
 		var left string
 		p := s.Attach(gatewaytest.PublisherConfig{Goodbye: func(_ context.Context, name string) error { left = name; return nil }})
 		p.Offer(table(epoch(1), 1, "a-1"))
@@ -194,21 +194,21 @@ func TestAGoodbyeEndsTheMembership(t *testing.T) {
 			t.Fatal(err)
 		}
 		if left != "g" || len(p.States()) != 1 || p.States()[0].Name != "h" {
-			t.Errorf("left %q, known %+v", left, p.States())
+			t.Errorf("deregistered %q, remaining %+v; want g, h", left, p.States())
 		}
 	}, "g", "h")
 }
 
-func TestARefusedRouteIsNamed(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *gatewaytest.Sim) {
+func TestSim_ReportsRejectedRoute(t *testing.T) {
+	withSim(t, func(t *testing.T, s *gatewaytest.Sim) {
 		p := s.Attach(gatewaytest.PublisherConfig{})
 		p.Offer(table(epoch(1), 1, "a-1"))
 		synctest.Wait()
-		s.Gateway("g").Reject("a", "not today")
+		s.Gateway("g").Reject("a", "invalid route")
 		p.Offer(table(epoch(1), 2, "a-2"))
 		synctest.Wait()
 		got := state(t, p, "g")
-		if got.Serving.Counter != 2 || got.Rejected["a"] != "not today" || got.ServingDigest != table(epoch(1), 2, "a-2").Digest.String() {
+		if got.Serving.Counter != 2 || got.Rejected["a"] != "invalid route" || got.ServingDigest != table(epoch(1), 2, "a-2").Digest.String() {
 			t.Errorf("state: %+v", got)
 		}
 		if got := revision(s.Gateway("g").Table()); got != "a-1" {

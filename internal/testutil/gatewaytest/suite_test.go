@@ -10,16 +10,16 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// simWorld lets the suite run on a Sim.
-type simWorld struct{ *gatewaytest.Sim }
+// simEnv adapts a Sim to the conformance suite.
+type simEnv struct{ *gatewaytest.Sim }
 
-func (w simWorld) Server(cfg gatewaytest.PublisherConfig) gatewaytest.Server { return w.Attach(cfg) }
-func (w simWorld) Gateway(name string) gatewaytest.Subject                   { return w.Add(name) }
+func (w simEnv) Server(cfg gatewaytest.PublisherConfig) gatewaytest.Server { return w.Attach(cfg) }
+func (w simEnv) Gateway(name string) gatewaytest.Subject                   { return w.Add(name) }
 
-func TestSimulatedGatewaysKeepThePromises(t *testing.T) {
-	gatewaytest.Run(t, func(*testing.T) gatewaytest.Env { return simWorld{gatewaytest.NewSim()} })
+func TestConformance_SimulatedGateways(t *testing.T) {
+	gatewaytest.Run(t, func(*testing.T) gatewaytest.Env { return simEnv{gatewaytest.NewSim()} })
 }
 
-func TestRealGatewaysKeepThePromises(t *testing.T) {
-	gatewaytest.Run(t, func(t *testing.T) gatewaytest.Env { return newRealWorld(t) })
+func TestConformance_RealGateways(t *testing.T) {
+	gatewaytest.Run(t, func(t *testing.T) gatewaytest.Env { return newRealEnv(t) })
 }

@@ -20,7 +20,7 @@ func fleet() *hosttest.Sim {
 	return hosttest.NewSim(workload.Host{Name: "alpha", Zone: "a"}, workload.Host{Name: "beta", Zone: "b"})
 }
 
-func TestTheSimulatedFleetKeepsThePromisesOfThePort(t *testing.T) {
+func TestSim_Conformance(t *testing.T) {
 	hosttest.Run(t, func(t *testing.T) hosttest.Harness {
 		sim := fleet()
 		sim.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
@@ -35,7 +35,7 @@ func TestTheSimulatedFleetKeepsThePromisesOfThePort(t *testing.T) {
 			case hosttest.WrongPort:
 				return hosttest.Behaviour{WrongPort: 8000}
 			case hosttest.Missing:
-				return hosttest.Behaviour{RejectReason: "cannot find it"}
+				return hosttest.Behaviour{RejectReason: "cannot find the command"}
 			}
 			return hosttest.Behaviour{}
 		})
@@ -56,7 +56,7 @@ func assign(t *testing.T, s *hosttest.Sim, slot string) {
 	}
 }
 
-func TestTheSimulationRunsInAVirtualClock(t *testing.T) {
+func TestSim_UsesVirtualTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := fleet()
 		s.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
@@ -74,7 +74,7 @@ func TestTheSimulationRunsInAVirtualClock(t *testing.T) {
 	})
 }
 
-func TestAnUnansweredCommandStillLands(t *testing.T) {
+func TestSim_AppliesTimedOutCommand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := fleet()
 		s.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
@@ -88,12 +88,12 @@ func TestAnUnansweredCommandStillLands(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if len(s.Running()) != 1 {
-			t.Error("the command that timed out did not land")
+			t.Error("the timed-out command was not applied")
 		}
 	})
 }
 
-func TestADisconnectedHostShowsWhatItLastReported(t *testing.T) {
+func TestSim_DisconnectedHostKeepsLastReport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := fleet()
 		assign(t, s, "x-00001.0")
@@ -111,14 +111,14 @@ func TestADisconnectedHostShowsWhatItLastReported(t *testing.T) {
 	})
 }
 
-func TestALostMachineRunsItsSlotsAgainWhenItReturns(t *testing.T) {
+func TestSim_RestartsSlotsAfterPowerOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := fleet()
 		assign(t, s, "x-00001.0")
 		old := s.Running()[0].ID
 		s.PowerOff("alpha")
 		if n := len(s.Running()); n != 0 {
-			t.Fatalf("%d processes run on a lost machine", n)
+			t.Fatalf("%d processes are running on a powered-off host", n)
 		}
 		s.Connect("alpha")
 		if got := s.Running(); len(got) != 1 || got[0].ID == old {

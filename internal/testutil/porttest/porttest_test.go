@@ -7,13 +7,13 @@ import (
 	"testing"
 )
 
-func TestADeadPortIsRefusedUntilSomebodyListensAndIsGivenToNobodyElse(t *testing.T) {
+func TestRefusing_ReservesPortUntilListen(t *testing.T) {
 	p := Refusing(t)
 	if _, err := net.Dial("tcp", p.Address()); !errors.Is(err, syscall.ECONNREFUSED) {
-		t.Fatalf("not refused: %v", err)
+		t.Fatalf("Dial = %v, want ECONNREFUSED", err)
 	}
 	if l, err := net.Listen("tcp", p.Address()); !errors.Is(err, syscall.EADDRINUSE) {
-		t.Fatalf("somebody else may listen there: %v %v", l, err)
+		t.Fatalf("Listen = %v, %v; want EADDRINUSE", l, err)
 	}
 	l := p.Listen(t)
 	defer l.Close()
@@ -27,12 +27,12 @@ func TestADeadPortIsRefusedUntilSomebodyListensAndIsGivenToNobodyElse(t *testing
 	c.Close()
 }
 
-func TestAFreePortIsGivenOnceAndMayBeListenedAtAgainAndAgain(t *testing.T) {
+func TestFree_ReturnsUniqueReusablePorts(t *testing.T) {
 	given := map[string]bool{}
 	for range 200 {
 		at := Free(t)
 		if given[at] {
-			t.Fatalf("%s was given twice", at)
+			t.Fatalf("%s was returned twice", at)
 		}
 		given[at] = true
 	}

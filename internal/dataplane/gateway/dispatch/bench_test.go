@@ -22,7 +22,7 @@ func benchQueue(instances, credits int) *dispatch.Queue {
 	return q
 }
 
-// One request arrives, is granted and ends, with one mutex around the room.
+// Each iteration dispatches and releases one request, with a mutex around the queue.
 func BenchmarkArriveGrantEnd(b *testing.B) {
 	for _, n := range []int{1, 3, 100} {
 		for _, load := range []string{"idle", "busy"} {
@@ -51,7 +51,7 @@ func BenchmarkArriveGrantEnd(b *testing.B) {
 	}
 }
 
-// As many wait as hold a lease: each end grants the first that waits.
+// Each release dispatches the oldest queued request.
 func BenchmarkEndGrantsWhoWaits(b *testing.B) {
 	q := benchQueue(1, 1)
 	now := time.Duration(0)
@@ -70,7 +70,7 @@ func BenchmarkEndGrantsWhoWaits(b *testing.B) {
 	}
 }
 
-// One of the instances ramps: each pick looks at all.
+// One instance is in slow start, so each pick is weighted.
 func BenchmarkArriveGrantEndWhileOneRamps(b *testing.B) {
 	for _, n := range []int{3, 100} {
 		b.Run(fmt.Sprintf("instances=%d", n), func(b *testing.B) {

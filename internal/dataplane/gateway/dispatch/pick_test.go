@@ -9,10 +9,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
 )
 
-// Every fourth request fails at once, and the others stay in flight until `held` newer ones are.
+// Every fourth request fails immediately. The others stay in flight, up to the given concurrency.
 func TestPick_PeriodicFailuresAreSpreadEvenly(t *testing.T) {
 	for _, weights := range [][]int{{1000, 1000, 1000, 1000}, {1000, 1000, 1000}, {900, 900, 600}} {
-		for held := range 4 {
+		for concurrency := range 4 {
 			q := benchQueue(len(weights), 100)
 			statuses := map[string]dispatch.EndpointStatus{}
 			for i, w := range weights {
@@ -35,7 +35,7 @@ func TestPick_PeriodicFailuresAreSpreadEvenly(t *testing.T) {
 						s.OK++
 						inFlight = append(inFlight, in)
 					}
-					if seen[in.ID] = s; len(inFlight) > held {
+					if seen[in.ID] = s; len(inFlight) > concurrency {
 						q.Release(inFlight[0])
 						inFlight = inFlight[1:]
 					}
@@ -44,16 +44,16 @@ func TestPick_PeriodicFailuresAreSpreadEvenly(t *testing.T) {
 			}
 			for id, n := range requests {
 				if 3*failures[id] > n {
-					t.Errorf("weights %v, %d held: %s failed %d of %d", weights, held, id, failures[id], n)
+					t.Errorf("weights %v, concurrency %d: %s failed %d of %d", weights, concurrency, id, failures[id], n)
 				}
 			}
 		}
 	}
 }
 
-func TestJudge_RandomUniformFailuresEjectNothing(t *testing.T) {
+func TestOutliers_UniformFailuresEjectNothing(t *testing.T) {
 	for _, rate := range []int{1, 4, 10, 200} {
-		q, random := fleet(4), rand.New(rand.NewPCG(1, 2))
+		q, random := queueWithInstances(4), rand.New(rand.NewPCG(1, 2))
 		for second := range 20_000 / rate {
 			seen := map[string]dispatch.Results{}
 			for range rate {
@@ -76,16 +76,16 @@ func TestJudge_RandomUniformFailuresEjectNothing(t *testing.T) {
 // Outlier detection and trials need results from the instances that have been failing.
 func TestPick_FailedInstanceGetsItsShare(t *testing.T) {
 	for _, weight := range []int{100, 500, 1000} {
-		for _, held := range []int{1, 2, 8} {
+		for _, concurrency := range []int{1, 2, 8} {
 			q := benchQueue(4, 100)
 			q.SetStatuses(map[string]dispatch.EndpointStatus{"i000": {Weight: weight}})
 			q.EvaluateOutliers(map[string]dispatch.Results{"i000": {Failed: 20}}, false, 0)
-			got, want := spread(q, 20_000, held)["i000"], 20_000*weight/(3000+weight)
-			if weight == 1000 && held > 1 {
+			got, want := spread(q, 20_000, concurrency)["i000"], 20_000*weight/(3000+weight)
+			if weight == 1000 && concurrency > 1 {
 				want = min(want, max(got, want/2)) // load may divert requests while it is busy
 			}
 			if got < want*85/100 || got > want*115/100 {
-				t.Errorf("weight %d, %d held: %d requests, want about %d", weight, held, got, want)
+				t.Errorf("weight %d, concurrency %d: %d requests, want about %d", weight, concurrency, got, want)
 			}
 		}
 	}

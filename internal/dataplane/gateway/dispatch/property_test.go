@@ -18,24 +18,24 @@ import (
 
 // ledger is a host's account of the credits it granted.
 type ledger struct {
-	*world
-	granted map[string]int // :: instance → credits granted and not given back
-	dead    map[string]bool
-	counter uint64
-	allowed map[string][]string // :: group → revisions
-	t       *rapid.T
-	asked   int
+	*fixture
+	granted  map[string]int // outstanding credits, keyed by instance ID
+	dead     map[string]bool
+	counter  uint64
+	allowed  map[string][]string // revisions, keyed by group
+	t        *rapid.T
+	arrivals int
 }
 
 var (
-	groups    = []string{"one", "two", "three"}
-	revisions = []string{"hello-00001", "hello-00002"}
-	lives     = []string{"", "1", "2"}
+	groups       = []string{"one", "two", "three"}
+	revisions    = []string{"hello-00001", "hello-00002"}
+	revisionUIDs = []string{"", "1", "2"}
 )
 
 func newLedger(t *rapid.T) *ledger {
 	l := &ledger{
-		world: newWorld(), t: t, granted: map[string]int{}, dead: map[string]bool{},
+		fixture: newFixture(), t: t, granted: map[string]int{}, dead: map[string]bool{},
 		allowed: map[string][]string{},
 	}
 	l.onGrant = l.checkGrant
@@ -43,44 +43,42 @@ func newLedger(t *rapid.T) *ledger {
 	return l
 }
 
-// mayLease says that the one split that a group has here names the instance's
-// revision, in its life.
-func mayLease(c dispatch.Command) bool {
+// isAllowed reports whether the group's only split matches the instance's revision and UID.
+func isAllowed(c dispatch.Command) bool {
 	s := c.Rules.Splits[0]
 	return s.Allowed[0] == c.Instance.Revision && s.RevisionUIDs[0] == c.Instance.RevisionUID
 }
 
-// checkGrant holds the promises about one lease.
+// checkGrant checks the invariants of a new permit.
 func (l *ledger) checkGrant(name string, c dispatch.Command) {
-	g := l.where[name]
-	if c.Instance.State() != dispatch.Live || !mayLease(c) {
+	g := l.requestGroup[name]
+	if c.Instance.State() != dispatch.Live || !isAllowed(c) {
 		l.t.Fatalf("%s got %s of %s (%s), which is not allowed", name, c.Instance.ID, c.Instance.Revision, c.Instance.State())
 	}
 	if in := c.Instance; in.InUse() > in.Owned() {
-		l.t.Fatalf("%s has %d leases on %d credits", in.ID, in.InUse(), in.Owned())
+		l.t.Fatalf("%s has %d permits on %d credits", in.ID, in.InUse(), in.Owned())
 	}
-	l.checkStanding(name, c)
-	mine := l.asks[name].Arrived
-	for other, r := range l.asks {
-		if other != name && l.answers[other] == 0 && l.where[other] == g && r.Tag == c.Request.Tag && r.Arrived < mine {
+	l.checkEligibility(name, c)
+	mine := l.requests[name].Arrived
+	for other, r := range l.requests {
+		if other != name && l.decisions[other] == 0 && l.requestGroup[other] == g && r.Tag == c.Request.Tag && r.Arrived < mine {
 			l.t.Fatalf("%s overtook %s in %s", name, other, g)
 		}
 	}
 }
 
-// checkStanding: one that is out gets no lease while another, which is not, has
-// a credit here.
-func (l *ledger) checkStanding(name string, c dispatch.Command) {
+// checkEligibility checks that an ejected instance gets no permit while an eligible one has credits.
+func (l *ledger) checkEligibility(name string, c dispatch.Command) {
 	out := func(in *dispatch.Instance) bool {
-		s, known := l.standings[in.ID]
+		s, known := l.statuses[in.ID]
 		return known && s.Weight == 0
 	}
 	if !out(c.Instance) {
 		return
 	}
-	for _, in := range l.rooms[l.where[name]].Instances() {
+	for _, in := range l.queues[l.requestGroup[name]].Instances() {
 		if in.State() == dispatch.Live && c.Rules.Allows(in.Revision, in.RevisionUID) && !out(in) && in.Owned() > 0 {
-			l.t.Fatalf("%s got %s, which is out, while %s may answer", name, c.Instance.ID, in.ID)
+			l.t.Fatalf("%s was dispatched to ejected %s while %s is eligible", name, c.Instance.ID, in.ID)
 		}
 	}
 }
@@ -88,7 +86,7 @@ func (l *ledger) checkStanding(name string, c dispatch.Command) {
 func (l *ledger) newView() {
 	var f []string
 	for _, id := range slices.Sorted(maps.Keys(l.granted)) {
-		if s := rapid.SampledFrom([]string{"", "0", "100", "500", "1000", "1000m"}).Draw(l.t, "standing"); s != "" {
+		if s := rapid.SampledFrom([]string{"", "0", "100", "500", "1000", "1000m"}).Draw(l.t, "status"); s != "" {
 			f = append(f, id+"="+s)
 		}
 	}
@@ -104,7 +102,7 @@ func (l *ledger) newTable() {
 			route.Splits = append(route.Splits, routetable.Split{
 				Group: g, Percent: rapid.SampledFrom([]int{0, 50, 100}).Draw(l.t, "percent"),
 				Allowed:      []string{rapid.SampledFrom(revisions).Draw(l.t, "allowed")},
-				RevisionUIDs: []string{rapid.SampledFrom(lives).Draw(l.t, "life")},
+				RevisionUIDs: []string{rapid.SampledFrom(revisionUIDs).Draw(l.t, "uid")},
 				Tag:          rapid.SampledFrom([]string{"", "t"}).Draw(l.t, "tag"),
 			})
 		}
@@ -112,9 +110,9 @@ func (l *ledger) newTable() {
 	l.apply(v, route)
 }
 
-// settle reads what the rooms said into the account.
-func (l *ledger) settle() {
-	for line := range strings.Lines(l.take()) {
+// checkInvariants applies returned credits to the ledger and compares it with the queues.
+func (l *ledger) checkInvariants() {
+	for line := range strings.Lines(l.flushOutput()) {
 		var id string
 		var n int
 		for _, verb := range []string{"return", "refuse"} {
@@ -124,32 +122,32 @@ func (l *ledger) settle() {
 		}
 	}
 	for id, n := range l.granted {
-		in := l.rooms[l.group[id]].Instance(id)
+		in := l.queues[l.group[id]].Instance(id)
 		if l.dead[id] {
 			continue
 		}
 		if in == nil || in.Owned() != n {
-			l.t.Fatalf("%s: the host counts %d credits here, the room %v", id, n, in)
+			l.t.Fatalf("%s: the host granted %d credits, but the queue has %v", id, n, in)
 		}
 		if in.InUse() > in.Owned() {
-			l.t.Fatalf("%s has %d leases on %d credits", id, in.InUse(), in.Owned())
+			l.t.Fatalf("%s has %d permits on %d credits", id, in.InUse(), in.Owned())
 		}
 	}
-	for name, n := range l.answers {
+	for name, n := range l.decisions {
 		if n > 1 {
-			l.t.Fatalf("%s was answered %d times", name, n)
+			l.t.Fatalf("%s got %d decisions, want 1", name, n)
 		}
 	}
-	for g, q := range l.rooms {
+	for g, q := range l.queues {
 		if q.Waiting() > 0 && q.Free() > 0 {
 			l.t.Fatalf("%s: %d wait while %d credits are free", g, q.Waiting(), q.Free())
 		}
 	}
 }
 
-// holder draws one that holds a lease on an instance that is not dead, or "".
+// holder returns a random request that has a permit, or "".
 func (l *ledger) holder() string {
-	names := slices.Sorted(maps.Keys(l.held))
+	names := slices.Sorted(maps.Keys(l.permits))
 	if len(names) == 0 {
 		return ""
 	}
@@ -186,81 +184,81 @@ func (l *ledger) step() {
 		l.granted[id] += n
 		number, err := strconv.Atoi(id[1:])
 		l.must(err)
-		revision := withLife(revisions[number%2], lives[number/2%3])
+		revision := withUID(revisions[number%2], revisionUIDs[number/2%3])
 		l.must(l.offer([]string{id, revision, l.group[id], fmt.Sprint(n)}))
 	case 3, 4, 5:
-		l.asked++
-		args := []string{fmt.Sprintf("r%d", l.asked), fmt.Sprintf("draw=%d", rapid.IntRange(0, 99).Draw(l.t, "draw"))}
+		l.arrivals++
+		args := []string{fmt.Sprintf("r%d", l.arrivals), fmt.Sprintf("draw=%d", rapid.IntRange(0, 99).Draw(l.t, "draw"))}
 		if rapid.IntRange(0, 3).Draw(l.t, "tagged") == 0 {
 			args = append(args, "tag=t")
 		}
 		l.must(l.arrive(args))
 	case 6, 7:
 		if h := l.holder(); h != "" {
-			l.must(l.end([]string{h}))
+			l.must(l.release([]string{h}))
 		}
 	case 8:
 		if h := l.holder(); h != "" {
-			l.must(l.resend([]string{h}))
+			l.must(l.retry([]string{h}))
 		}
 	case 9:
 		if h := l.holder(); h != "" {
 			l.must(l.refused([]string{h}))
 		}
 	case 10:
-		if l.asked > 0 {
-			name := fmt.Sprintf("r%d", rapid.IntRange(1, l.asked).Draw(l.t, "caller"))
-			if l.where[name] != "" {
+		if l.arrivals > 0 {
+			name := fmt.Sprintf("r%d", rapid.IntRange(1, l.arrivals).Draw(l.t, "caller"))
+			if l.requestGroup[name] != "" {
 				l.must(l.hangup([]string{name}))
 			}
 		}
 	case 11:
-		l.disturb()
+		l.injectHostEvent()
 	case 12:
 		l.newView()
 	case 13:
 		l.now += time.Second
-		l.must(l.relent(nil))
+		l.must(l.failOpen(nil))
 	}
 }
 
-func (l *ledger) disturb() {
+func (l *ledger) injectHostEvent() {
 	id := l.instance()
 	if id == "" || l.dead[id] {
 		return
 	}
-	switch rapid.IntRange(0, 2).Draw(l.t, "trouble") {
+	switch rapid.IntRange(0, 2).Draw(l.t, "event") {
 	case 0:
 		l.must(l.terminating([]string{id}))
 	case 1:
 		l.dead[id] = true
-		l.must(l.gone([]string{id}))
+		l.must(l.exited([]string{id}))
 	case 2:
 		l.must(l.recall([]string{id, fmt.Sprint(rapid.IntRange(0, 4).Draw(l.t, "recalled"))}))
 	}
 }
 
-// Never more leases than credits, allowed revisions only, first come first
-// served, exactly one answer each, and a host's account that always agrees.
-func TestTheRoomKeepsItsPromisesUnderAnyInput(t *testing.T) {
+// Permits never exceed credits, only allowed revisions are used, dispatch is FIFO, each request gets
+// one decision, and the host and the queue agree on credits.
+func TestQueue_InvariantsHoldForRandomInput(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := newLedger(t)
 		for range rapid.IntRange(1, 80).Draw(t, "steps") {
 			l.step()
-			l.settle()
+			l.checkInvariants()
 		}
-		for _, h := range slices.Sorted(maps.Keys(l.held)) {
-			l.must(l.end([]string{h}))
-			l.settle()
+		for _, h := range slices.Sorted(maps.Keys(l.permits)) {
+			l.must(l.release([]string{h}))
+			l.checkInvariants()
 		}
 		l.must(l.at([]string{"2h"}))
-		for _, h := range slices.Sorted(maps.Keys(l.held)) {
-			l.must(l.end([]string{h}))
+		for _, h := range slices.Sorted(maps.Keys(l.permits)) {
+			l.must(l.release([]string{h}))
 		}
-		l.settle()
-		for name := range l.asks {
-			if l.answers[name] != 1 {
-				t.Fatalf("%s was answered %d times", name, l.answers[name])
+		l.checkInvariants()
+		for name := range l.requests {
+			if l.decisions[name] != 1 {
+				t.Fatalf("%s got %d decisions, want 1", name, l.decisions[name])
 			}
 		}
 	})

@@ -10,38 +10,38 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func TestTheChoiceFollowsThePercents(t *testing.T) {
+func TestChooser_FollowsPercentages(t *testing.T) {
 	c := dispatch.NewChooser([]routetable.Split{{Percent: 90}, {Percent: 0, Tag: "try"}, {Percent: 10}})
 	var n [3]int
 	for i := range 10_000 {
 		n[c.Choose("", uint32(uint64(i)<<32/10_000))]++
 	}
 	if n[0] < 8999 || n[0] > 9001 || n[1] != 0 || n[0]+n[2] != 10_000 {
-		t.Errorf("of 10,000 even draws %v, want about 9000, 0, 1000", n)
+		t.Errorf("counts = %v, want about [9000 0 1000]", n)
 	}
 	if got := c.Choose("try", 0); got != 1 {
-		t.Errorf("the tag leads to split %d, want 1", got)
+		t.Errorf("Choose(try) = %d, want 1", got)
 	}
 	if got := c.Choose("other", 0); got != -1 {
-		t.Errorf("an unknown tag leads to split %d", got)
+		t.Errorf("Choose(other) = %d, want -1", got)
 	}
 	if got := dispatch.NewChooser(nil).Choose("", 0); got != -1 {
-		t.Errorf("no splits lead to split %d", got)
+		t.Errorf("Choose without splits = %d, want -1", got)
 	}
 }
 
-func TestADrawNeverLeadsToASplitWithoutTraffic(t *testing.T) {
+func TestChooser_SkipsZeroPercentSplits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a := rapid.IntRange(0, 100).Draw(t, "percent")
 		splits := []routetable.Split{{Percent: a}, {Percent: 0}, {Percent: 100 - a}}
 		i := dispatch.NewChooser(splits).Choose("", rapid.Uint32().Draw(t, "draw"))
 		if i < 0 || splits[i].Percent == 0 {
-			t.Fatalf("led to split %d", i)
+			t.Fatalf("chose split %d, which has no traffic", i)
 		}
 	})
 }
 
-func TestSplitsThatShareAGroupGiveLeasesOnlyToWhatAllOfThemAllow(t *testing.T) {
+func TestRules_SharedGroupIntersectsRevisions(t *testing.T) {
 	r := dispatch.RulesOf(view.Version{Incarnation: "7f"}, routetable.Route{Splits: []routetable.Split{
 		{Group: "g", Percent: 100, Allowed: []string{"a", "b"}},
 		{Group: "g", Tag: "t", Allowed: []string{"b", "c"}},
@@ -54,7 +54,7 @@ func TestSplitsThatShareAGroupGiveLeasesOnlyToWhatAllOfThemAllow(t *testing.T) {
 	}
 }
 
-func TestSplitsThatShareAGroupGiveLeasesOnlyToTheLifeThatAllOfThemAllow(t *testing.T) {
+func TestRules_SharedGroupIntersectsUIDs(t *testing.T) {
 	r := dispatch.RulesOf(view.Version{Incarnation: "7f"}, routetable.Route{Splits: []routetable.Split{
 		{Group: "g", Percent: 100, Allowed: []string{"a", "b"}, RevisionUIDs: []string{"1", "2"}},
 		{Group: "g", Tag: "t", Allowed: []string{"b", "a"}, RevisionUIDs: []string{"2"}},
@@ -64,7 +64,7 @@ func TestSplitsThatShareAGroupGiveLeasesOnlyToTheLifeThatAllOfThemAllow(t *testi
 	}
 }
 
-func TestAGroupThatIsHeldIsLeasedFromByNobodyAndWhatComesWaits(t *testing.T) {
+func TestQueue_HoldQueuesRequests(t *testing.T) {
 	route := routetable.Route{Splits: []routetable.Split{
 		{Group: "g", Percent: 100, Allowed: []string{"b"}, Hold: true},
 		{Group: "g", Tag: "t", Allowed: []string{"b"}},
@@ -73,11 +73,11 @@ func TestAGroupThatIsHeldIsLeasedFromByNobodyAndWhatComesWaits(t *testing.T) {
 	q.Offer("i", "b", "", 3)
 	q.SetRules(dispatch.RulesOf(view.Version{Incarnation: "7f", Counter: 1}, route)["g"])
 	if cs := q.Arrive(&dispatch.Request{Deadline: 1}, 0); len(cs) != 1 || cs[0].Verb != dispatch.Demand || q.Waiting() != 1 {
-		t.Fatalf("while held: %+v, %d wait", cs, q.Waiting())
+		t.Fatalf("with Hold: commands = %+v, %d queued", cs, q.Waiting())
 	}
 	route.Splits[0].Hold = false
 	cs := q.SetRules(dispatch.RulesOf(view.Version{Incarnation: "7f", Counter: 2}, route)["g"])
 	if len(cs) == 0 || cs[0].Verb != dispatch.Grant || cs[0].Rules.Table.Counter != 2 {
-		t.Errorf("once it is not held any more: %+v", cs)
+		t.Errorf("after clearing Hold: commands = %+v, want a grant", cs)
 	}
 }

@@ -11,9 +11,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite testdata; commit the changes only if you understand what caused them")
 
-// Each file of testdata is a story: lines of input, then ---- and what came of
-// them, then an empty line.
-func TestTheRoomDoesWhatItsScriptsSay(t *testing.T) {
+// Each script is a series of blocks: commands, "----", the expected output and a blank line.
+func TestQueue_Scripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("cannot find the scripts: %v, %d files", err, len(files))
@@ -24,7 +23,7 @@ func TestTheRoomDoesWhatItsScriptsSay(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			got := play(t, string(b))
+			got := runScript(t, string(b))
 			if *update {
 				if err := os.WriteFile(f, []byte(got), 0o644); err != nil {
 					t.Fatal(err)
@@ -32,27 +31,27 @@ func TestTheRoomDoesWhatItsScriptsSay(t *testing.T) {
 				return
 			}
 			if got != string(b) {
-				t.Errorf("%s does not hold; it now reads:\n%s", f, got)
+				t.Errorf("%s: output differs; got:\n%s", f, got)
 			}
 		})
 	}
 }
 
-// play runs a script and returns it with the answers of this run.
-func play(t *testing.T, script string) string {
-	w := newWorld()
+// runScript returns the script with its expected output replaced by the actual output.
+func runScript(t *testing.T, script string) string {
+	w := newFixture()
 	var out strings.Builder
-	answering := false
+	inOutput := false
 	for line := range strings.Lines(script) {
 		text := strings.TrimSpace(line)
 		switch {
 		case text == "----":
-			answering = true
-			out.WriteString("----\n" + w.take())
-		case answering && text != "":
-			// the old answer
+			inOutput = true
+			out.WriteString("----\n" + w.flushOutput())
+		case inOutput && text != "":
+			// Skip the expected output.
 		case text == "":
-			answering = false
+			inOutput = false
 			out.WriteString(line)
 		default:
 			out.WriteString(line)
@@ -66,16 +65,16 @@ func play(t *testing.T, script string) string {
 	return out.String()
 }
 
-func (w *world) run(f []string) error {
+func (w *fixture) run(f []string) error {
 	verb, args := f[0], f[1:]
-	do, ok := map[string]func(*world, []string) error{
-		"table": (*world).table, "offer": (*world).offer, "arrive": (*world).arrive,
-		"end": (*world).end, "hangup": (*world).hangup, "at": (*world).at, "resend": (*world).resend,
-		"terminating": (*world).terminating, "gone": (*world).gone, "recall": (*world).recall,
-		"refused": (*world).refused, "draw": (*world).draw, "view": (*world).view, "relent": (*world).relent,
+	do, ok := map[string]func(*fixture, []string) error{
+		"table": (*fixture).table, "offer": (*fixture).offer, "arrive": (*fixture).arrive,
+		"release": (*fixture).release, "hangup": (*fixture).hangup, "at": (*fixture).at, "retry": (*fixture).retry,
+		"terminating": (*fixture).terminating, "exited": (*fixture).exited, "recall": (*fixture).recall,
+		"refused": (*fixture).refused, "dump": (*fixture).dump, "view": (*fixture).view, "fail-open": (*fixture).failOpen,
 	}[verb]
 	if !ok {
-		return fmt.Errorf("no such input: %s", verb)
+		return fmt.Errorf("unknown command %s", verb)
 	}
 	return do(w, args)
 }

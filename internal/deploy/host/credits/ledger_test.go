@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// say writes moves as a person reads them: "g1 +50 x, g2 ?3 x".
-func say(transfers []transfer) string {
+// formatTransfers formats grants as "g1 +50 x" and recalls as "g2 ?3 x".
+func formatTransfers(transfers []transfer) string {
 	var out []string
 	for _, m := range transfers {
 		if m.grant > 0 {
@@ -24,159 +24,159 @@ func say(transfers []transfer) string {
 	return strings.Join(out, ", ")
 }
 
-func TestCreditsBelongToOneGatewayAtATime(t *testing.T) {
+func TestLedger_CreditHasOneOwner(t *testing.T) {
 	l := newLedger()
 	for _, step := range []struct {
-		what string
+		name string
 		do   func() []transfer
 		want string
 	}{
 		{"an instance without gateways", func() []transfer { return l.addInstance("x", "g", 10, false) }, ""},
-		{"gateways that are known are not connected", func() []transfer { return l.setGateways([]string{"g1", "g2"}) }, ""},
+		{"gateways registered but not connected", func() []transfer { return l.setGateways([]string{"g1", "g2"}) }, ""},
 		{"one gateway gets all", func() []transfer { return l.connect("g1", nil) }, "g1 +10 x"},
-		{"a second one: the first is asked for its even share", func() []transfer { return l.connect("g2", nil) }, "g1 ?5 x"},
-		{"what returns goes to who has none", func() []transfer { return l.returnCredits("g1", "x", 5) }, "g2 +5 x"},
-		{"a queue moves idle credits", func() []transfer { return l.setDemand("g2", "g", 3) }, "g1 ?3 x"},
-		{"two come at once", func() []transfer { return l.returnCredits("g1", "x", 2) }, "g2 +2 x"},
-		{"a standing queue asks again", l.rebalance, "g1 ?2 x"},
-		{"the queue has ended", func() []transfer { return l.setDemand("g2", "g", 0) }, ""},
-		{"a broken stream is silence", func() []transfer { l.disconnect("g2"); return nil }, ""},
-		{"what returns meanwhile stays where streams are", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g1 +1 x"},
-		{"the same process comes back with what it holds, more than its share", func() []transfer { return l.connect("g2", map[string]int{"x": 7}) }, "g2 ?2 x"},
-		{"a new process of it holds nothing", func() []transfer { l.disconnect("g2"); return l.connect("g2", nil) }, "g1 +2 x, g2 +5 x"},
-		{"a refused gateway gets nothing until a look", func() []transfer { return l.suspend("g2", "x", 5) }, "g1 +5 x"},
-		{"after the look it is as any other", func() []transfer { l.resume("x"); return l.returnCredits("g1", "x", 4) }, "g2 +4 x"},
-		{"a gateway that is retired gives all back", func() []transfer { return l.setGateways([]string{"g2"}) }, "g2 +6 x"},
-		{"a withdrawn instance grants no more", func() []transfer { l.withdraw("x"); return l.returnCredits("g2", "x", 10) }, ""},
+		{"second gateway triggers a recall of half", func() []transfer { return l.connect("g2", nil) }, "g1 ?5 x"},
+		{"returned credits go to the gateway with none", func() []transfer { return l.returnCredits("g1", "x", 5) }, "g2 +5 x"},
+		{"demand recalls idle credits", func() []transfer { return l.setDemand("g2", "g", 3) }, "g1 ?3 x"},
+		{"partial return", func() []transfer { return l.returnCredits("g1", "x", 2) }, "g2 +2 x"},
+		{"continued demand recalls more", l.rebalance, "g1 ?2 x"},
+		{"demand stops", func() []transfer { return l.setDemand("g2", "g", 0) }, ""},
+		{"disconnected gateway keeps its credits", func() []transfer { l.disconnect("g2"); return nil }, ""},
+		{"only connected gateways receive grants", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g1 +1 x"},
+		{"gateway reconnects with more than its share", func() []transfer { return l.connect("g2", map[string]int{"x": 7}) }, "g2 ?2 x"},
+		{"restarted gateway has no credits", func() []transfer { l.disconnect("g2"); return l.connect("g2", nil) }, "g1 +2 x, g2 +5 x"},
+		{"suspended gateway receives nothing", func() []transfer { return l.suspend("g2", "x", 5) }, "g1 +5 x"},
+		{"resumed gateway receives credits", func() []transfer { l.resume("x"); return l.returnCredits("g1", "x", 4) }, "g2 +4 x"},
+		{"retired gateway's credits are reclaimed", func() []transfer { return l.setGateways([]string{"g2"}) }, "g2 +6 x"},
+		{"withdrawn instance's credits are not granted", func() []transfer { l.withdraw("x"); return l.returnCredits("g2", "x", 10) }, ""},
 	} {
-		if got := say(step.do()); got != step.want {
-			t.Fatalf("%s: %q, want %q", step.what, got, step.want)
+		if got := formatTransfers(step.do()); got != step.want {
+			t.Fatalf("%s: %q, want %q", step.name, got, step.want)
 		}
 	}
 	if l.outstanding("x") != 0 {
-		t.Errorf("%d credits are held after all returned", l.outstanding("x"))
+		t.Errorf("%d credits outstanding, want 0", l.outstanding("x"))
 	}
 }
 
-// steps of a ledger, and what it says to each.
+// ledgerStep is a ledger operation and its expected transfers.
 type ledgerStep struct {
-	what string
+	name string
 	do   func() []transfer
 	want string
 }
 
-func play(t *testing.T, steps []ledgerStep) {
+func runSteps(t *testing.T, steps []ledgerStep) {
 	t.Helper()
 	for _, step := range steps {
-		if got := say(step.do()); got != step.want {
-			t.Fatalf("%s: %q, want %q", step.what, got, step.want)
+		if got := formatTransfers(step.do()); got != step.want {
+			t.Fatalf("%s: %q, want %q", step.name, got, step.want)
 		}
 	}
 }
 
-func TestTheOnlyCreditGoesToTheGatewayThatHasAQueue(t *testing.T) {
+func TestLedger_SingleCreditFollowsDemand(t *testing.T) {
 	l := newLedger()
 	l.setGateways([]string{"g1", "g2"})
 	l.connect("g1", nil)
 	l.connect("g2", nil)
-	play(t, []ledgerStep{
-		{"one of them has it", func() []transfer { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
-		{"the other one has a queue", func() []transfer { return l.setDemand("g2", "g", 5) }, "g1 ?1 x"},
-		{"it goes there, and not back", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
-		{"it stays while the first wants nothing", l.rebalance, ""},
-		{"and is returned when it does", func() []transfer { l.setDemand("g2", "g", 0); return l.setDemand("g1", "g", 1) }, "g2 ?1 x"},
-		{"in its turn", func() []transfer { return l.returnCredits("g2", "x", 1) }, "g1 +1 x"},
+	runSteps(t, []ledgerStep{
+		{"initial grant", func() []transfer { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
+		{"g2 has demand", func() []transfer { return l.setDemand("g2", "g", 5) }, "g1 ?1 x"},
+		{"credit moves to g2", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
+		{"credit stays while g1 is idle", l.rebalance, ""},
+		{"demand moves to g1", func() []transfer { l.setDemand("g2", "g", 0); return l.setDemand("g1", "g", 1) }, "g2 ?1 x"},
+		{"credit moves to g1", func() []transfer { return l.returnCredits("g2", "x", 1) }, "g1 +1 x"},
 	})
 }
 
-func TestTheLastIdleCreditFollowsAQueueAndComesBackWhenItIsWanted(t *testing.T) {
+func TestLedger_LastIdleCreditFollowsDemand(t *testing.T) {
 	l := newLedger()
 	l.setGateways([]string{"g1", "g2"})
 	l.connect("g1", nil)
 	l.connect("g2", nil)
-	play(t, []ledgerStep{
+	runSteps(t, []ledgerStep{
 		{"each has half", func() []transfer { return l.addInstance("x", "g", 4, false) }, "g1 +2 x, g2 +2 x"},
-		{"one has a queue", func() []transfer { return l.setDemand("g2", "g", 9) }, "g1 ?1 x"},
-		{"half of what is idle goes there", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
-		{"and the last one", l.rebalance, "g1 ?1 x"},
-		{"which does not go back", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
-		{"while the queue stands", l.rebalance, ""},
-		{"the other one has a request", func() []transfer { return l.setDemand("g1", "g", 1) }, "g2 ?1 x"},
-		{"and gets a credit before the queue", func() []transfer { return l.returnCredits("g2", "x", 1) }, "g1 +1 x"},
+		{"g2 has demand", func() []transfer { return l.setDemand("g2", "g", 9) }, "g1 ?1 x"},
+		{"half of the idle credits move", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
+		{"last idle credit is recalled", l.rebalance, "g1 ?1 x"},
+		{"last idle credit moves", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
+		{"credits stay while demand continues", l.rebalance, ""},
+		{"g1 has demand", func() []transfer { return l.setDemand("g1", "g", 1) }, "g2 ?1 x"},
+		{"gateway without credits has priority", func() []transfer { return l.returnCredits("g2", "x", 1) }, "g1 +1 x"},
 	})
 }
 
-func TestGatewaysThatAllHaveQueuesTakeTurnsWhereCreditsAreFew(t *testing.T) {
+func TestLedger_RotatesScarceCredits(t *testing.T) {
 	l := newLedger()
 	l.setGateways([]string{"g1", "g2", "g3"})
 	for _, g := range []string{"g1", "g2", "g3"} {
 		l.connect(g, nil)
 	}
-	play(t, []ledgerStep{
+	runSteps(t, []ledgerStep{
 		{"one credit for three", func() []transfer { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
-		{"its holder has a queue", func() []transfer { return l.setDemand("g1", "g", 9) }, ""},
-		{"so has the second: it waits for its turn", func() []transfer { return l.setDemand("g2", "g", 9) }, ""},
-		{"and the third", func() []transfer { return l.setDemand("g3", "g", 9) }, ""},
-		{"the turn ends: it is asked for once", l.rebalance, "g1 ?1 x"},
-		{"the next one has it", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
-		{"again", l.rebalance, "g2 ?1 x"},
-		{"the third has not had it yet", func() []transfer { return l.returnCredits("g2", "x", 1) }, "g3 +1 x"},
-		{"again", l.rebalance, "g3 ?1 x"},
-		{"round and round", func() []transfer { return l.returnCredits("g3", "x", 1) }, "g1 +1 x"},
+		{"g1 has demand", func() []transfer { return l.setDemand("g1", "g", 9) }, ""},
+		{"g2 has demand", func() []transfer { return l.setDemand("g2", "g", 9) }, ""},
+		{"g3 has demand", func() []transfer { return l.setDemand("g3", "g", 9) }, ""},
+		{"rebalance recalls the credit once", l.rebalance, "g1 ?1 x"},
+		{"credit moves to g2", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
+		{"rebalance", l.rebalance, "g2 ?1 x"},
+		{"credit moves to g3", func() []transfer { return l.returnCredits("g2", "x", 1) }, "g3 +1 x"},
+		{"rebalance", l.rebalance, "g3 ?1 x"},
+		{"credit returns to g1", func() []transfer { return l.returnCredits("g3", "x", 1) }, "g1 +1 x"},
 	})
 }
 
-func TestGatewaysThatAllHaveQueuesShareTheInstancesOfAGroup(t *testing.T) {
+func TestLedger_BalancesAcrossGroup(t *testing.T) {
 	l := newLedger()
 	l.setGateways([]string{"g1", "g2"})
 	l.connect("g1", nil)
 	l.connect("g2", nil)
 	l.setDemand("g1", "g", 9)
-	play(t, []ledgerStep{
-		{"the first one waited for it", func() []transfer { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
-		{"and for the second", func() []transfer { return l.addInstance("y", "g", 1, false) }, "g1 +1 y"},
-		{"the other one has a queue too", func() []transfer { return l.setDemand("g2", "g", 9) }, ""},
-		{"it gets half", l.rebalance, "g1 ?1 x"},
-		{"which comes", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
-		{"and there it stays", l.rebalance, ""},
+	runSteps(t, []ledgerStep{
+		{"first instance goes to g1", func() []transfer { return l.addInstance("x", "g", 1, false) }, "g1 +1 x"},
+		{"second instance goes to g1", func() []transfer { return l.addInstance("y", "g", 1, false) }, "g1 +1 y"},
+		{"g2 has demand", func() []transfer { return l.setDemand("g2", "g", 9) }, ""},
+		{"half is recalled", l.rebalance, "g1 ?1 x"},
+		{"half moves to g2", func() []transfer { return l.returnCredits("g1", "x", 1) }, "g2 +1 x"},
+		{"allocation is stable", l.rebalance, ""},
 	})
 }
 
-func TestAdoptedInstancesGrantNothingUntilEveryGatewayHasTold(t *testing.T) {
+func TestLedger_AdoptedInstanceAwaitsAllBalances(t *testing.T) {
 	l := newLedger()
 	l.setGateways([]string{"g1", "g2", "g3"})
-	if got := say(l.addInstance("x", "g", 10, true)); got != "" {
+	if got := formatTransfers(l.addInstance("x", "g", 10, true)); got != "" {
 		t.Fatalf("granted %q", got)
 	}
-	if got := say(l.connect("g1", map[string]int{"x": 4})); got != "" {
-		t.Fatalf("granted %q before g2 and g3 told", got)
+	if got := formatTransfers(l.connect("g1", map[string]int{"x": 4})); got != "" {
+		t.Fatalf("granted %q before g2 and g3 reported their balances", got)
 	}
-	if got := say(l.connect("g2", nil)); got != "" {
-		t.Fatalf("granted %q before g3 told", got)
+	if got := formatTransfers(l.connect("g2", nil)); got != "" {
+		t.Fatalf("granted %q before g3 reported its balance", got)
 	}
-	if got := say(l.setGateways([]string{"g1", "g2"})); got != "g2 +5 x, g1 +1 x" && got != "g1 +1 x, g2 +5 x" {
+	if got := formatTransfers(l.setGateways([]string{"g1", "g2"})); got != "g2 +5 x, g1 +1 x" && got != "g1 +1 x, g2 +5 x" {
 		t.Fatalf("after g3 was dropped: %q", got)
 	}
 }
 
-func TestAGatewayThatClaimsMoreThanCanBeOutIsAskedForIt(t *testing.T) {
+func TestLedger_RecallsExcessBalance(t *testing.T) {
 	l := newLedger()
 	l.setGateways([]string{"g1", "g2"})
 	l.addInstance("x", "g", 10, true)
 	l.connect("g1", map[string]int{"x": 8})
-	if got := say(l.connect("g2", map[string]int{"x": 5})); got != "g2 ?3 x, g1 ?3 x" {
+	if got := formatTransfers(l.connect("g2", map[string]int{"x": 5})); got != "g2 ?3 x, g1 ?3 x" {
 		t.Errorf("got %q", got)
 	}
 }
 
-// TestCreditsAddUp plays gateways that only say what is true, in any order,
-// with streams that break at any moment and lose what was on its way.
-func TestCreditsAddUpToTheConcurrencyAlways(t *testing.T) {
+// Well-behaved gateways act in random order. Streams can break at any time and lose messages in
+// flight.
+func TestLedger_CreditsSumToConcurrency(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := newLedger()
-		has := map[string]map[string]int{} // :: gateway → instance → credits that it holds
-		up := map[string]bool{}            // :: gateway whose stream is up
-		sizes := map[string]int{}          // :: instance → concurrency
+		balances := map[string]map[string]int{} // actual balances by gateway and instance
+		up := map[string]bool{}                 // connected gateways
+		sizes := map[string]int{}               // concurrency by instance
 		names := []string{"g1", "g2", "g3"}
 		known := []string{}
 		deliver := func(transfers []transfer) {
@@ -185,7 +185,7 @@ func TestCreditsAddUpToTheConcurrencyAlways(t *testing.T) {
 					t.Fatalf("granted to %s, whose stream is down", m.gateway)
 				}
 				if m.grant > 0 {
-					has[m.gateway][m.instance] += m.grant
+					balances[m.gateway][m.instance] += m.grant
 				}
 			}
 		}
@@ -196,11 +196,11 @@ func TestCreditsAddUpToTheConcurrencyAlways(t *testing.T) {
 				sizes[id] = rapid.IntRange(1, 12).Draw(t, "size")
 				deliver(l.addInstance(id, pick([]string{"a", "b"}, "group"), sizes[id], false))
 			},
-			"know": func(*rapid.T) {
+			"register": func(*rapid.T) {
 				known = rapid.SliceOfNDistinct(rapid.SampledFrom(names), 0, 3, rapid.ID[string]).Draw(t, "known")
 				for _, g := range names {
 					if !slices.Contains(known, g) {
-						delete(has, g)
+						delete(balances, g)
 						delete(up, g)
 					}
 				}
@@ -211,11 +211,11 @@ func TestCreditsAddUpToTheConcurrencyAlways(t *testing.T) {
 					return
 				}
 				g := pick(known, "gateway")
-				if has[g] == nil || rapid.Bool().Draw(t, "new process") {
-					has[g] = map[string]int{}
+				if balances[g] == nil || rapid.Bool().Draw(t, "new process") {
+					balances[g] = map[string]int{}
 				}
 				up[g] = true
-				deliver(l.connect(g, maps.Clone(has[g])))
+				deliver(l.connect(g, maps.Clone(balances[g])))
 			},
 			"break": func(*rapid.T) {
 				g := pick(names, "gateway")
@@ -224,13 +224,13 @@ func TestCreditsAddUpToTheConcurrencyAlways(t *testing.T) {
 			},
 			"return": func(*rapid.T) {
 				g := pick(names, "gateway")
-				for _, id := range slices.Sorted(maps.Keys(has[g])) {
-					if n := has[g][id]; n > 0 {
+				for _, id := range slices.Sorted(maps.Keys(balances[g])) {
+					if n := balances[g][id]; n > 0 {
 						give := rapid.IntRange(1, n).Draw(t, "give")
-						has[g][id] -= give
+						balances[g][id] -= give
 						if up[g] {
 							deliver(l.returnCredits(g, id, give))
-						} // otherwise it is lost, and the next holdings tell
+						} // otherwise the message is lost until the gateway reconnects and reports its balance
 						return
 					}
 				}
@@ -239,7 +239,7 @@ func TestCreditsAddUpToTheConcurrencyAlways(t *testing.T) {
 				g := pick(names, "gateway")
 				deliver(l.setDemand(g, pick([]string{"a", "b"}, "group"), rapid.IntRange(0, 5).Draw(t, "waiting")))
 			},
-			"again": func(*rapid.T) { deliver(l.rebalance()) },
+			"rebalance": func(*rapid.T) { deliver(l.rebalance()) },
 			"withdraw": func(*rapid.T) {
 				if len(sizes) > 0 {
 					l.withdraw(pick(slices.Sorted(maps.Keys(sizes)), "instance"))
@@ -248,17 +248,17 @@ func TestCreditsAddUpToTheConcurrencyAlways(t *testing.T) {
 			"": func(*rapid.T) {
 				for id, p := range l.pools {
 					if p.outstanding()+p.free() != sizes[id] || p.free() < 0 {
-						t.Fatalf("instance %s: %d held and %d free of %d", id, p.outstanding(), p.free(), sizes[id])
+						t.Fatalf("instance %s: %d outstanding and %d free of %d", id, p.outstanding(), p.free(), sizes[id])
 					}
-					really := 0
-					for g := range has {
-						really += has[g][id]
-						if has[g][id] > p.owned[g] {
-							t.Fatalf("%s holds %d of %s, the ledger knows %d", g, has[g][id], id, p.owned[g])
+					actual := 0
+					for g := range balances {
+						actual += balances[g][id]
+						if balances[g][id] > p.owned[g] {
+							t.Fatalf("%s has %d credits for %s, but the ledger records %d", g, balances[g][id], id, p.owned[g])
 						}
 					}
-					if really > sizes[id] {
-						t.Fatalf("instance %s: %d credits are out, it has %d", id, really, sizes[id])
+					if actual > sizes[id] {
+						t.Fatalf("instance %s: %d credits outstanding, want at most %d", id, actual, sizes[id])
 					}
 				}
 			},
@@ -266,57 +266,57 @@ func TestCreditsAddUpToTheConcurrencyAlways(t *testing.T) {
 	})
 }
 
-// Whatever came before: once gateways are heard and an instance has been looked
-// at, one that may lease holds a credit of it.
-func TestNoInstanceIsWithoutACreditForEver(t *testing.T) {
+// After any history, once all gateways are connected and the instance is resumed, some gateway has a
+// credit for it.
+func TestLedger_NoInstanceStarves(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		l, owned := newLedger(), map[string]map[string]int{} // :: gateway → instance → credits, as gateways count them
+		l, owned := newLedger(), map[string]map[string]int{} // actual balances by gateway and instance
 		gateways := []string{"g1", "g2", "g3"}[:rapid.IntRange(1, 3).Draw(t, "gateways")]
 		instances := []string{"x", "y"}
 		for _, g := range gateways {
 			owned[g] = map[string]int{}
 		}
-		heed := func(transfers []transfer) {
+		apply := func(transfers []transfer) {
 			for _, m := range transfers {
 				owned[m.gateway][m.instance] += m.grant
 			}
 		}
-		heed(l.setGateways(gateways))
+		apply(l.setGateways(gateways))
 		for _, x := range instances {
-			heed(l.addInstance(x, "g", rapid.IntRange(0, 3).Draw(t, "size of "+x), rapid.Bool().Draw(t, "adopted")))
+			apply(l.addInstance(x, "g", rapid.IntRange(0, 3).Draw(t, "size of "+x), rapid.Bool().Draw(t, "adopted")))
 		}
 		for range rapid.IntRange(0, 40).Draw(t, "steps") {
 			g, x := rapid.SampledFrom(gateways).Draw(t, "gateway"), rapid.SampledFrom(instances).Draw(t, "instance")
 			n := owned[g][x]
 			switch rapid.IntRange(0, 5).Draw(t, "step") {
 			case 0:
-				heed(l.connect(g, owned[g]))
+				apply(l.connect(g, owned[g]))
 			case 1:
 				l.disconnect(g)
 			case 2:
 				owned[g][x] = 0
-				heed(l.returnCredits(g, x, n))
+				apply(l.returnCredits(g, x, n))
 			case 3:
 				owned[g][x] = 0
-				heed(l.suspend(g, x, n))
+				apply(l.suspend(g, x, n))
 			case 4:
-				heed(l.setDemand(g, "g", rapid.IntRange(0, 9).Draw(t, "waiting")))
+				apply(l.setDemand(g, "g", rapid.IntRange(0, 9).Draw(t, "waiting")))
 			case 5:
-				owned[g] = map[string]int{} // it starts anew
+				owned[g] = map[string]int{} // the gateway restarts
 				l.disconnect(g)
-				heed(l.connect(g, nil))
+				apply(l.connect(g, nil))
 			}
 		}
 		for _, g := range gateways {
 			l.disconnect(g)
-			heed(l.connect(g, owned[g]))
+			apply(l.connect(g, owned[g]))
 		}
 		for _, x := range instances {
-			heed(l.resume(x))
+			apply(l.resume(x))
 		}
 		for _, x := range instances {
 			if len(l.pools[x].owned) == 0 {
-				t.Fatalf("nobody holds a credit of %s: %s", x, fmt.Sprintf("%+v", *l.pools[x]))
+				t.Fatalf("no gateway has a credit for %s: %s", x, fmt.Sprintf("%+v", *l.pools[x]))
 			}
 		}
 	})

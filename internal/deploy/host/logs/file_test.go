@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestOutputIsBoundedAndFollowedAcrossRotation(t *testing.T) {
+func TestFile_ReadFollowsRotation(t *testing.T) {
 	j := &File{Path: filepath.Join(t.TempDir(), "x.log"), MaxSize: 4096}
 	out, err := j.Open()
 	if err != nil {
@@ -62,7 +62,7 @@ func TestOutputIsBoundedAndFollowedAcrossRotation(t *testing.T) {
 	}
 }
 
-func TestATailReachesIntoTheOlderFile(t *testing.T) {
+func TestFile_TailIncludesRotatedFile(t *testing.T) {
 	j := &File{Path: filepath.Join(t.TempDir(), "x.log"), MaxSize: 10}
 	if err := os.WriteFile(j.rotatedPath(), []byte("one\ntwo\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -76,11 +76,11 @@ func TestATailReachesIntoTheOlderFile(t *testing.T) {
 	}
 	buf := make([]byte, 100)
 	if n, _, err := j.read(at, buf); err != nil || string(buf[:n]) != "unfinished" {
-		t.Errorf("after the tail comes %q, %v", buf[:n], err)
+		t.Errorf("read after tail = %q, %v", buf[:n], err)
 	}
 }
 
-func TestAFollowerGoesOnAfterOutputWasGivenUpForRoom(t *testing.T) {
+func TestFile_ReadContinuesAfterDiscard(t *testing.T) {
 	j := &File{Path: filepath.Join(t.TempDir(), "x.log"), MaxSize: 10}
 	out, err := j.Open()
 	if err != nil {
@@ -115,19 +115,19 @@ func TestAFollowerGoesOnAfterOutputWasGivenUpForRoom(t *testing.T) {
 		t.Errorf("read %q, %v", buf[:n], err)
 	}
 	if _, err := os.Stat(j.rotatedPath()); !os.IsNotExist(err) {
-		t.Errorf("the older file still takes room: %v", err)
+		t.Errorf("the rotated file was not removed: %v", err)
 	}
 }
 
-func TestWhatTheProcessBeforeSaidIsReadBeforeWhatThisOneSays(t *testing.T) {
+func TestFile_InheritsPreviousOutput(t *testing.T) {
 	dir := t.TempDir()
-	journalOf := func(name string, says string) *File {
+	newLog := func(name string, content string) *File {
 		j := &File{Path: filepath.Join(dir, name), MaxSize: 1000}
 		out, err := j.Open()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := out.WriteString(says); err != nil {
+		if _, err := out.WriteString(content); err != nil {
 			t.Fatal(err)
 		}
 		if err := out.Close(); err != nil {
@@ -136,11 +136,11 @@ func TestWhatTheProcessBeforeSaidIsReadBeforeWhatThisOneSays(t *testing.T) {
 		return j
 	}
 	for name, c := range map[string]struct{ before, want string }{
-		"whole lines":           {"FATAL: no database\n", "FATAL: no database|[fairlead] previous process exited: exit status 3|starting"},
-		"a line without an end": {"FATAL", "FATAL|[fairlead] previous process exited: exit status 3|starting"},
-		"nothing":               {"", "[fairlead] previous process exited: exit status 3|starting"},
+		"whole lines":      {"FATAL: no database\n", "FATAL: no database|[fairlead] previous process exited: exit status 3|starting"},
+		"no final newline": {"FATAL", "FATAL|[fairlead] previous process exited: exit status 3|starting"},
+		"nothing":          {"", "[fairlead] previous process exited: exit status 3|starting"},
 	} {
-		before, now := journalOf("before "+name, c.before), journalOf("now "+name, "starting\n")
+		before, now := newLog("before "+name, c.before), newLog("now "+name, "starting\n")
 		if err := now.Inherit(before, "exit status 3"); err != nil {
 			t.Fatal(err)
 		}
@@ -149,10 +149,10 @@ func TestWhatTheProcessBeforeSaidIsReadBeforeWhatThisOneSays(t *testing.T) {
 			t.Errorf("%s: read %q, %v", name, got, err)
 		}
 		if err := before.Remove(); err != nil {
-			t.Errorf("%s: the ended instance cannot be forgotten: %v", name, err)
+			t.Errorf("%s: cannot remove the previous log: %v", name, err)
 		}
 		if lines, _, _ := now.tail(10); len(lines) < 2 {
-			t.Errorf("%s: forgetting it took its output away", name)
+			t.Errorf("%s: removing the previous log deleted the inherited lines", name)
 		}
 	}
 }

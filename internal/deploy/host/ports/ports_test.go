@@ -22,13 +22,13 @@ func testPorts(t *testing.T, dir, holder string, first, last int, now func() tim
 	return p
 }
 
-func TestTwoInstallationsOnOneMachineNeverPickTheSamePort(t *testing.T) {
+func TestClaim_IsUniqueAcrossHosts(t *testing.T) {
 	dir := t.TempDir()
 	a := testPorts(t, filepath.Join(dir, "ports"), filepath.Join(dir, "a"), 21000, 21099, time.Now)
 	b := testPorts(t, filepath.Join(dir, "ports"), filepath.Join(dir, "b"), 21000, 21099, time.Now)
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	claimed := map[int]string{} // :: port → instance
+	claimed := map[int]string{} // instance by port
 	for i := range 40 {
 		for name, p := range map[string]*Registry{"a": a, "b": b} {
 			wg.Go(func() {
@@ -49,7 +49,7 @@ func TestTwoInstallationsOnOneMachineNeverPickTheSamePort(t *testing.T) {
 	}
 }
 
-func TestAPortThatSomebodyListensOnIsPassedOver(t *testing.T) {
+func TestClaim_SkipsBoundPort(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -62,7 +62,7 @@ func TestAPortThatSomebodyListensOnIsPassedOver(t *testing.T) {
 	}
 }
 
-func TestAPortRestsTenMinutesAfterItsLastHolder(t *testing.T) {
+func TestClaim_HonorsReuseDelay(t *testing.T) {
 	now := time.Now()
 	p := testPorts(t, filepath.Join(t.TempDir(), "ports"), t.TempDir(), 21200, 21200, func() time.Time { return now })
 	port, err := p.Claim("first")
@@ -70,7 +70,7 @@ func TestAPortRestsTenMinutesAfterItsLastHolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := p.Claim("second"); err == nil {
-		t.Fatal("a held port was given away")
+		t.Fatal("a port was claimed twice")
 	}
 	exited := now
 	now = now.Add(5 * time.Minute)
@@ -79,21 +79,21 @@ func TestAPortRestsTenMinutesAfterItsLastHolder(t *testing.T) {
 	}
 	now = exited.Add(10*time.Minute - time.Second)
 	if _, err := p.Claim("second"); err == nil {
-		t.Fatal("a port was given away before it had rested")
+		t.Fatal("a port was claimed during its reuse delay")
 	}
 	now = exited.Add(10 * time.Minute)
 	if _, err := p.Claim("second"); err != nil {
-		t.Errorf("after its rest: %v", err)
+		t.Errorf("Claim after the reuse delay: %v", err)
 	}
 	if err := p.Release(port, "first", exited); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := p.Claim("third"); err == nil {
-		t.Error("an earlier holder gave up the port of a later one")
+		t.Error("a previous owner released the current owner's port")
 	}
 }
 
-func TestPortsOfADeletedInstallationAndOfForgottenInstancesComeBack(t *testing.T) {
+func TestClaim_ReusesAbandonedPorts(t *testing.T) {
 	dir := t.TempDir()
 	holder := filepath.Join(dir, "a")
 	now := time.Now()
@@ -114,17 +114,17 @@ func TestPortsOfADeletedInstallationAndOfForgottenInstancesComeBack(t *testing.T
 	}
 	b := testPorts(t, filepath.Join(dir, "ports"), filepath.Join(dir, "b"), 21300, 21301, func() time.Time { return now })
 	if _, err := b.Claim("other"); err == nil {
-		t.Fatal("ports of a living installation were given away")
+		t.Fatal("claimed another host's port")
 	}
 	if err := os.RemoveAll(holder); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := b.Claim("other"); err != nil {
-		t.Errorf("after the installation was deleted: %v", err)
+		t.Errorf("Claim after the owner's directory was deleted: %v", err)
 	}
 }
 
-func TestAnEntryTornByACrashIsAsGoodAsNone(t *testing.T) {
+func TestClaim_IgnoresTruncatedEntry(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "ports")
 	p := testPorts(t, dir, t.TempDir(), 21400, 21400, time.Now)
 	if err := os.WriteFile(filepath.Join(dir, "21400"), []byte(`{"holder":"/to`), 0o644); err != nil {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestAnInstanceIsToldWhatItListensOnInstead(t *testing.T) {
+func TestMatchListeners_ExplainsWrongAddress(t *testing.T) {
 	for _, c := range []struct {
 		own    string
 		want   reachability
@@ -19,8 +19,8 @@ func TestAnInstanceIsToldWhatItListensOnInstead(t *testing.T) {
 		{"[::]:20001", maybeReachable, ""},
 		{"[::1]:20001", unreachable, "listens on [::1]:20001 only; bind to 0.0.0.0 or 127.0.0.1"},
 		{"127.0.0.2:20001", unreachable, "listens on 127.0.0.2:20001 only; bind to 0.0.0.0 or 127.0.0.1"},
-		{"127.0.0.1:8000", unreachable, "listens on 127.0.0.1:8000, not on its PORT 20001: let it listen on $PORT, or pass '$(PORT)' in single quotes"},
-		{"0.0.0.0:9000 127.0.0.1:8000", unreachable, "listens on 0.0.0.0:9000, 127.0.0.1:8000, not on its PORT 20001: let it listen on $PORT, or pass '$(PORT)' in single quotes"},
+		{"127.0.0.1:8000", unreachable, "listens on 127.0.0.1:8000, not on its PORT 20001; listen on $PORT, or pass '$(PORT)' in single quotes as an argument"},
+		{"0.0.0.0:9000 127.0.0.1:8000", unreachable, "listens on 0.0.0.0:9000, 127.0.0.1:8000, not on its PORT 20001; listen on $PORT, or pass '$(PORT)' in single quotes as an argument"},
 		{"", unreachable, "does not listen on its PORT 20001 yet"},
 	} {
 		var own []netip.AddrPort
@@ -45,7 +45,7 @@ const procNetTCP6 = `  sl  local_address                         remote_address 
    1: 0000000000000000FFFF00000100007F:4E22 00000000000000000000000000000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 4715 1 0000000000000000 100 0 0 10 0
 `
 
-func TestListeningSocketsAreReadFromProc(t *testing.T) {
+func TestParseListeners_IPv4AndIPv6(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
 		{procNetTCP, "127.0.0.1:8080=4711 0.0.0.0:20001=4712"},
 		{procNetTCP6, "[::1]:20001=4714 127.0.0.1:20002=4715"},
@@ -64,7 +64,7 @@ func TestListeningSocketsAreReadFromProc(t *testing.T) {
 	}
 }
 
-func TestAnOpenConnectionIsSeen(t *testing.T) {
+func TestHasConnection_MatchesLocalAddress(t *testing.T) {
 	for addr, want := range map[string]bool{"127.0.0.1:20001": true, "127.0.0.1:8080": false, "127.0.0.1:50000": false} {
 		if got := hasConnection(procNetTCP, netip.MustParseAddrPort(addr), established); got != want {
 			t.Errorf("a connection to %s: %v, want %v", addr, got, want)
@@ -80,7 +80,7 @@ func itoa(n uint64) string {
 	return string(b)
 }
 
-func FuzzListenersNeverPanic(f *testing.F) {
+func FuzzParseListeners(f *testing.F) {
 	f.Add([]byte(procNetTCP))
 	f.Add([]byte(procNetTCP6))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -93,14 +93,14 @@ func FuzzListenersNeverPanic(f *testing.F) {
 	})
 }
 
-func TestAProcessNameMayHoldAnything(t *testing.T) {
+func TestParseStat_NameWithParentheses(t *testing.T) {
 	p, err := parseStat("42 (we (ird) S 1) Z 1 42 40 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 98765 0 0")
 	if err != nil || p.PID != 42 || p.Name != "we (ird) S 1" || p.session != 40 || p.Start != 98765 || !p.Exited() {
 		t.Errorf("read %+v, %v", p, err)
 	}
 }
 
-func FuzzProcessStateNeverPanics(f *testing.F) {
+func FuzzParseStat(f *testing.F) {
 	f.Add("42 (we (ird) S 1) Z 1 42 40 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 98765 0 0")
 	f.Add(") (")
 	f.Fuzz(func(t *testing.T, s string) {
@@ -110,13 +110,13 @@ func FuzzProcessStateNeverPanics(f *testing.F) {
 	})
 }
 
-func TestAnInstanceIsLiveOnlyByASocketOfItsOwn(t *testing.T) {
+func TestMatchSockets_RequiresOwnSocket(t *testing.T) {
 	at := netip.MustParseAddrPort("127.0.0.1:20001")
 	all := []listener{{addr: at, inode: 7}}
 	if s := matchSockets(all, map[uint64]string{8: "its own"}, at); s.socket != nil || !strings.Contains(s.Detail, "does not listen") {
-		t.Errorf("another's socket: %+v", s)
+		t.Errorf("matched another process's socket: %+v", s)
 	}
 	if s := matchSockets(all, map[uint64]string{7: "its own"}, at); s.socket == nil {
-		t.Errorf("its own socket: %+v", s)
+		t.Errorf("did not match the instance's socket: %+v", s)
 	}
 }

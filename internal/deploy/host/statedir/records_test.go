@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func FuzzASealedRecordIsReadAsItWasWritten(f *testing.F) {
+func FuzzChecksum(f *testing.F) {
 	f.Add("a", "b", 3, byte('x'))
 	f.Add("sum", `","sum":"0123456789abcdef"}`, 0, byte('}'))
 	f.Fuzz(func(t *testing.T, k, v string, at int, with byte) {
@@ -14,21 +14,21 @@ func FuzzASealedRecordIsReadAsItWasWritten(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		sealed := addChecksum(b)
-		if got, err := verifyChecksum(sealed); err != nil || !bytes.Equal(got, b) {
+		encoded := addChecksum(b)
+		if got, err := verifyChecksum(encoded); err != nil || !bytes.Equal(got, b) {
 			t.Fatalf("%s is read as %s, %v", b, got, err)
 		}
-		if at < 0 || at >= len(b)-1 || sealed[at] == with {
+		if at < 0 || at >= len(b)-1 || encoded[at] == with {
 			return
 		}
-		sealed[at] = with // within what the checksum is of
-		if got, err := verifyChecksum(sealed); err == nil {
-			t.Fatalf("%s, damaged, is read as %s", b, got)
+		encoded[at] = with // corrupt a checksummed byte
+		if got, err := verifyChecksum(encoded); err == nil {
+			t.Fatalf("corrupted %s was accepted as %s", b, got)
 		}
 	})
 }
 
-func TestAnEmptyRecordIsSealedToo(t *testing.T) {
+func TestChecksum_IsRequiredAndCoversEmptyRecord(t *testing.T) {
 	for _, text := range []string{"{}", `{"a":1}`} {
 		if got, err := verifyChecksum(addChecksum([]byte(text))); err != nil || string(got) != text {
 			t.Errorf("%s is read as %s, %v", text, got, err)

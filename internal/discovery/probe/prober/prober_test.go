@@ -22,15 +22,15 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// watching runs a prober, and gives what it sees.
-func watching(t *testing.T, targets ...Target) (*Prober, <-chan Probe) {
+// startProber starts a prober and returns it with a channel of its results.
+func startProber(t *testing.T, targets ...Target) (*Prober, <-chan Probe) {
 	t.Helper()
 	seen := make(chan Probe, 1000)
 	p := New(Config{Report: func(l Probe) { seen <- l }})
 	ctx, cancel := context.WithCancel(context.Background())
-	var over sync.WaitGroup
-	over.Go(func() { p.Run(ctx) })
-	t.Cleanup(func() { cancel(); over.Wait() })
+	var wg sync.WaitGroup
+	wg.Go(func() { p.Run(ctx) })
+	t.Cleanup(func() { cancel(); wg.Wait() })
 	p.Assign(targets)
 	return p, seen
 }
@@ -41,7 +41,7 @@ func next(t *testing.T, seen <-chan Probe) Probe {
 	case l := <-seen:
 		return l
 	case <-time.After(20 * time.Second):
-		t.Fatal("no look in 20 s")
+		t.Fatal("no probe result within 20s")
 		return Probe{}
 	}
 }
@@ -56,8 +56,8 @@ func listener(t *testing.T) net.Listener {
 	return l
 }
 
-func TestALookThatAnotherInstanceAnswersFails(t *testing.T) {
-	var responder string // is set before it is asked
+func TestProbe_FailsIfWrongInstanceResponds(t *testing.T) {
+	var responder string // set before each probe
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Fairlead-Instance", responder) }))
 	t.Cleanup(web.Close)
 	dial := (&net.Dialer{}).DialContext
@@ -68,12 +68,12 @@ func TestALookThatAnotherInstanceAnswersFails(t *testing.T) {
 		responder = x.responder
 		target := Target{ID: "i1", Address: web.Listener.Addr().String(), Check: Check{Kind: HTTP}}
 		if l := target.probe(t.Context(), dial); l.Result != x.want {
-			t.Errorf("who answers says that it is %q: %v", x.responder, l)
+			t.Errorf("responder %q: unexpected result %v", x.responder, l)
 		}
 	}
 }
 
-func TestEachKindOfLookSaysWhatItSaw(t *testing.T) {
+func TestProbe_Results(t *testing.T) {
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case "/bad":
@@ -104,11 +104,11 @@ func TestEachKindOfLookSaysWhatItSaw(t *testing.T) {
 	}{
 		{"tcp accepted", at, Check{}, eligibility.Good},
 		{"tcp refused", porttest.Refusing(t).Address(), Check{}, eligibility.Refused},
-		{"http well", at, Check{Kind: HTTP}, eligibility.Good},
+		{"http 200", at, Check{Kind: HTTP}, eligibility.Good},
 		{"http 500", at, Check{Kind: HTTP, Path: "/bad"}, eligibility.Failed},
 		{"http refused", porttest.Refusing(t).Address(), Check{Kind: HTTP}, eligibility.Refused},
 		{"http hangs", at, Check{Kind: HTTP, Path: "/slow", Timeout: 100 * time.Millisecond}, eligibility.TimedOut},
-		{"no http at all", l.Addr().String(), Check{Kind: HTTP}, eligibility.Failed},
+		{"not http", l.Addr().String(), Check{Kind: HTTP}, eligibility.Failed},
 		{"grpc serving", l.Addr().String(), Check{Kind: GRPC}, eligibility.Good},
 		{"grpc not serving", l.Addr().String(), Check{Kind: GRPC, Path: "down"}, eligibility.Failed},
 		{"grpc refused", porttest.Refusing(t).Address(), Check{Kind: GRPC}, eligibility.Refused},
@@ -120,16 +120,16 @@ func TestEachKindOfLookSaysWhatItSaw(t *testing.T) {
 			}
 			if l := target.probe(t.Context(), new(net.Dialer).DialContext); l.Result != x.want {
 				t.Errorf("%s (%s); want %s", l.Result, l.Detail, x.want)
-			} else if least := map[Kind]int{HTTP: connectBytes + 50, GRPC: 2*connectBytes + 100}[x.check.Kind]; x.want == eligibility.Good && (l.Bytes < max(least, connectBytes) || l.Bytes > 3000) {
-				t.Errorf("it took %d bytes", l.Bytes)
+			} else if minBytes := map[Kind]int{HTTP: connectBytes + 50, GRPC: 2*connectBytes + 100}[x.check.Kind]; x.want == eligibility.Good && (l.Bytes < max(minBytes, connectBytes) || l.Bytes > 3000) {
+				t.Errorf("implausible probe size: %d bytes", l.Bytes)
 			}
 		})
 	}
 }
 
-func TestATargetIsLookedAtAgainAndAgain(t *testing.T) {
+func TestProber_ProbesPeriodically(t *testing.T) {
 	l := listener(t)
-	_, seen := watching(t, Target{ID: "i", Address: l.Addr().String(), Interval: 20 * time.Millisecond})
+	_, seen := startProber(t, Target{ID: "i", Address: l.Addr().String(), Interval: 20 * time.Millisecond})
 	for range 5 {
 		if got := next(t, seen); got.ID != "i" || got.Result != eligibility.Good {
 			t.Fatalf("got %+v", got)
@@ -137,46 +137,46 @@ func TestATargetIsLookedAtAgainAndAgain(t *testing.T) {
 	}
 }
 
-func TestTheOnlyProberLooksTwiceWhenRefused(t *testing.T) {
-	p, seen := watching(t, Target{ID: "i", Address: porttest.Refusing(t).Address(), Interval: time.Hour, SoleProber: true})
+func TestProber_SoleProberRetriesRefusal(t *testing.T) {
+	p, seen := startProber(t, Target{ID: "i", Address: porttest.Refusing(t).Address(), Interval: time.Hour, SoleProber: true})
 	p.ProbeNow("i")
 	if one, two := next(t, seen), next(t, seen); one.Result != eligibility.Refused || two.Result != eligibility.Refused {
 		t.Errorf("got %+v and %+v", one, two)
 	}
 }
 
-func TestALookIsMadeAtOnceWhenAskedFor(t *testing.T) {
+func TestProber_ProbeNow(t *testing.T) {
 	l := listener(t)
-	p, seen := watching(t, Target{ID: "i", Address: l.Addr().String(), Interval: time.Hour})
+	p, seen := startProber(t, Target{ID: "i", Address: l.Addr().String(), Interval: time.Hour})
 	p.ProbeNow("i")
 	next(t, seen)
 }
 
-func TestWhatIsNoLongerAssignedIsNoLongerReported(t *testing.T) {
+func TestProber_StopsProbingUnassignedTarget(t *testing.T) {
 	l := listener(t)
 	target := Target{ID: "i", Address: l.Addr().String(), Interval: time.Millisecond}
-	p, seen := watching(t, target)
+	p, seen := startProber(t, target)
 	next(t, seen)
 	other := target
 	other.ID = "j"
 	p.Assign([]Target{other})
-	for range 20 { // of the first at most what was on its way
+	for range 20 { // probes of the old target may be in flight
 		if got := next(t, seen); got.ID == "j" {
 			return
 		}
 	}
-	t.Error("the old target is still looked at")
+	t.Error("old target is still probed")
 }
 
-func TestAHangingTargetDelaysNoOther(t *testing.T) {
+func TestProber_HungTargetDoesNotDelayOthers(t *testing.T) {
 	hung := listener(t) // accepts in the kernel, and never answers
-	well := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
-	t.Cleanup(well.Close)
-	targets := []Target{{ID: "well", Address: well.Listener.Addr().String(), Check: Check{Kind: HTTP, Timeout: 10 * time.Second}, Interval: 10 * time.Millisecond}}
+	healthy := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	t.Cleanup(healthy.Close)
+	targets := []Target{{ID: "well", Address: healthy.Listener.Addr().String(), Check: Check{Kind: HTTP, Timeout: 10 * time.Second}, Interval: 10 * time.Millisecond}}
 	for i := range 20 {
 		targets = append(targets, Target{ID: fmt.Sprint(i), Address: hung.Addr().String(), Check: Check{Kind: HTTP, Timeout: 2 * time.Second}, Interval: 10 * time.Millisecond})
 	}
-	_, seen := watching(t, targets...)
+	_, seen := startProber(t, targets...)
 	for n := 0; n < 5; {
 		if next(t, seen).ID == "well" {
 			n++

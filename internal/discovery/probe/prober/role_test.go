@@ -22,64 +22,64 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 )
 
-// controls are what a role may find at its addresses, in virtual time.
-type controls struct {
+// fakeServers simulates the control-plane replicas.
+type fakeServers struct {
 	mu      sync.Mutex
-	refuse  map[string]bool // :: address → nobody is there
-	streams []*conversation // in the order of their opening
+	refuse  map[string]bool // addresses that refuse connections
+	streams []*fakeStream   // oldest first
 }
 
-// conversation is one stream, of which the test is the other end.
-type conversation struct {
+// fakeStream is a prober stream whose server side is driven by the test.
+type fakeStream struct {
 	grpc.ClientStream
-	address string
-	ctx     context.Context
-	down    chan *pb.ProbeResponse
-	mu      sync.Mutex
-	up      []*pb.ProbeRequest
+	address   string
+	ctx       context.Context
+	responses chan *pb.ProbeResponse
+	mu        sync.Mutex
+	requests  []*pb.ProbeRequest
 }
 
-func (c *controls) connect(ctx context.Context, address string) (Stream, error) {
+func (c *fakeServers) connect(ctx context.Context, address string) (Stream, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.refuse[address] {
-		return nil, errors.New("nobody is there")
+		return nil, errors.New("connection refused")
 	}
-	s := &conversation{address: address, ctx: ctx, down: make(chan *pb.ProbeResponse, 100)}
+	s := &fakeStream{address: address, ctx: ctx, responses: make(chan *pb.ProbeResponse, 100)}
 	c.streams = append(c.streams, s)
 	return s, nil
 }
 
-func (c *controls) opened() []*conversation {
+func (c *fakeServers) opened() []*fakeStream {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.streams)
 }
 
-func (s *conversation) Send(m *pb.ProbeRequest) error {
+func (s *fakeStream) Send(m *pb.ProbeRequest) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.ctx.Err() != nil {
 		return io.EOF
 	}
-	s.up = append(s.up, m)
+	s.requests = append(s.requests, m)
 	return nil
 }
 
-func (s *conversation) Recv() (*pb.ProbeResponse, error) {
+func (s *fakeStream) Recv() (*pb.ProbeResponse, error) {
 	select {
-	case m := <-s.down:
+	case m := <-s.responses:
 		return m, nil
 	case <-s.ctx.Done():
 		return nil, s.ctx.Err()
 	}
 }
 
-// looks that were told, as "handle result".
-func (s *conversation) looks() (out []string) {
+// results returns the reported results as "handle result".
+func (s *fakeStream) results() (out []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, m := range s.up {
+	for _, m := range s.requests {
 		for _, l := range m.GetBatch().GetSamples() {
 			out = append(out, fmt.Sprintf("%d %s", l.GetInstance(), strings.ToLower(strings.TrimPrefix(l.GetResult().String(), "PROBE_RESULT_"))))
 		}
@@ -87,164 +87,164 @@ func (s *conversation) looks() (out []string) {
 	return out
 }
 
-func (s *conversation) hello() *pb.ProberHello {
+func (s *fakeStream) hello() *pb.ProberHello {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.up[0].GetHello()
+	return s.requests[0].GetHello()
 }
 
-func (s *conversation) assign(epoch uint64, full bool, targets ...*pb.ProbeTarget) {
-	s.down <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Assignment{Assignment: &pb.ProbeAssignment{
+func (s *fakeStream) assign(epoch uint64, full bool, targets ...*pb.ProbeTarget) {
+	s.responses <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Assignment{Assignment: &pb.ProbeAssignment{
 		Epoch: &pb.Epoch{Incarnation: "i", Number: epoch, Nonce: fmt.Sprint(epoch)}, Full: full, Targets: targets,
 	}}}
 }
 
-func wanted(handle uint32, id string) *pb.ProbeTarget {
+func newTarget(handle uint32, id string) *pb.ProbeTarget {
 	return &pb.ProbeTarget{Instance: handle, Id: id, Address: id + ":80", Check: &pb.ProbeCheck{Kind: "tcp"}, Interval: durationpb.New(time.Second)}
 }
 
-// open is a network in which every port is open, but those named.
-func open(refused ...string) Dial {
+// fakeDial returns a dialer that connects to every instance except those in refused.
+func fakeDial(refused ...string) Dial {
 	return func(_ context.Context, _, address string) (net.Conn, error) {
 		if slices.Contains(refused, strings.TrimSuffix(address, ":80")) {
 			return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
 		}
-		here, there := net.Pipe()
-		return here, there.Close()
+		client, server := net.Pipe()
+		return client, server.Close()
 	}
 }
 
-// inRole runs f while a role of two controls runs.
-func inRole(t *testing.T, dial Dial, f func(*Role, *controls)) {
+// withRole calls f in virtual time with a running Role that has two servers.
+func withRole(t *testing.T, dial Dial, f func(*Role, *fakeServers)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		c := &controls{refuse: map[string]bool{}}
+		c := &fakeServers{refuse: map[string]bool{}}
 		r := NewRole(RoleConfig{Name: "p", Zone: "z", Servers: []string{"one", "two"}, Connect: c.connect, Dial: dial})
 		ctx, cancel := context.WithCancel(t.Context())
-		var over sync.WaitGroup
-		over.Go(func() {
+		var wg sync.WaitGroup
+		wg.Go(func() {
 			if err := r.Run(ctx); err != nil {
 				t.Error(err)
 			}
 		})
-		defer over.Wait()
+		defer wg.Wait()
 		defer cancel()
 		synctest.Wait()
 		f(r, c)
 	})
 }
 
-func TestLooksAreToldByTheNamesOfTheStreamInForce(t *testing.T) {
-	inRole(t, open(), func(r *Role, c *controls) {
+func TestRole_UsesHandlesOfCurrentStream(t *testing.T) {
+	withRole(t, fakeDial(), func(r *Role, c *fakeServers) {
 		first := c.opened()[0]
 		if h := first.hello(); h.GetName() != "p" || h.GetZone() != "z" || r.Connected() {
-			t.Fatalf("it says hello with %v", h)
+			t.Fatalf("hello = %v, want prober p in zone z, not yet connected", h)
 		}
-		first.assign(1, true, wanted(7, "x"), wanted(6, "w"))
+		first.assign(1, true, newTarget(7, "x"), newTarget(6, "w"))
 		time.Sleep(3 * time.Second)
-		first.down <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}}
-		if got := first.looks(); len(got) < 2 || slices.ContainsFunc(got, func(l string) bool { return l != "7 good" && l != "6 good" }) || !r.Connected() {
-			t.Fatalf("told are %v", got)
+		first.responses <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Heartbeat{Heartbeat: &pb.ProberHeartbeat{}}}
+		if got := first.results(); len(got) < 2 || slices.ContainsFunc(got, func(l string) bool { return l != "7 good" && l != "6 good" }) || !r.Connected() {
+			t.Fatalf("results = %v, want handles 6 and 7", got)
 		}
-		time.Sleep(9 * time.Second) // nothing more is heard of it
+		time.Sleep(9 * time.Second) // the server stops responding
 		synctest.Wait()
 		second := c.opened()[1]
 		if first.ctx.Err() == nil || second.address != "two" || second.hello().GetEpoch().GetNumber() != 1 {
-			t.Fatalf("after five seconds of silence it turns to %s with %v", second.address, second.hello())
+			t.Fatalf("reconnected to %s with %v, want server two and epoch 1", second.address, second.hello())
 		}
-		if got := second.looks(); len(got) != 0 || r.Connected() {
-			t.Fatalf("before it is said by which names, told are %v", got)
+		if got := second.results(); len(got) != 0 || r.Connected() {
+			t.Fatalf("results before the assignment = %v, want none", got)
 		}
-		second.assign(2, true, wanted(9, "y"), wanted(8, "x"))
+		second.assign(2, true, newTarget(9, "y"), newTarget(8, "x"))
 		time.Sleep(100 * time.Millisecond)
-		if got := second.looks(); len(got) > 2 {
-			t.Errorf("of what was seen while nobody listened it is told %v", got)
+		if got := second.results(); len(got) > 2 {
+			t.Errorf("results from before the reconnect were sent: %v", got)
 		}
 		time.Sleep(3 * time.Second)
-		if got := second.looks(); len(got) < 4 || slices.ContainsFunc(got, func(l string) bool { return l != "9 good" && l != "8 good" }) {
-			t.Errorf("told are %v", got)
+		if got := second.results(); len(got) < 4 || slices.ContainsFunc(got, func(l string) bool { return l != "9 good" && l != "8 good" }) {
+			t.Errorf("results = %v, want handles 8 and 9", got)
 		}
 	})
 }
 
-func TestAControlThatSaysNothingIsLeftForTheNext(t *testing.T) {
-	inRole(t, open(), func(r *Role, c *controls) {
-		mute := c.opened()[0] // it takes the stream, and no more
+func TestRole_LeavesUnresponsiveServer(t *testing.T) {
+	withRole(t, fakeDial(), func(r *Role, c *fakeServers) {
+		unresponsive := c.opened()[0] // accepts the stream but never responds
 		time.Sleep(receiveTimeout + 10*time.Millisecond)
 		synctest.Wait()
-		if all := c.opened(); mute.ctx.Err() == nil || len(all) != 2 || all[1].address != "two" || r.Connected() {
-			t.Errorf("after %s of silence it has opened %d streams", receiveTimeout, len(all))
+		if all := c.opened(); unresponsive.ctx.Err() == nil || len(all) != 2 || all[1].address != "two" || r.Connected() {
+			t.Errorf("after %s without a response: %d streams, want 2", receiveTimeout, len(all))
 		}
 	})
 }
 
-func TestALeaderOfAnEarlierEpochIsNotFollowed(t *testing.T) {
-	inRole(t, open(), func(r *Role, c *controls) {
-		c.opened()[0].assign(5, true, wanted(1, "x"))
+func TestRole_RejectsOlderEpoch(t *testing.T) {
+	withRole(t, fakeDial(), func(r *Role, c *fakeServers) {
+		c.opened()[0].assign(5, true, newTarget(1, "x"))
 		time.Sleep(6 * time.Second)
 		synctest.Wait()
 		stale := c.opened()[1]
-		stale.assign(4, true, wanted(2, "y"))
+		stale.assign(4, true, newTarget(2, "y"))
 		synctest.Wait()
 		if stale.ctx.Err() == nil || r.Connected() {
-			t.Fatal("a leader of the epoch before is followed")
+			t.Fatal("assignment from an older epoch was accepted")
 		}
 		time.Sleep(3 * time.Second)
-		if got := stale.looks(); len(got) != 0 {
-			t.Errorf("it is told %v", got)
+		if got := stale.results(); len(got) != 0 {
+			t.Errorf("results sent to the stale leader: %v", got)
 		}
 	})
 }
 
-func TestANewAssignmentAddsDropsAndHastensTargets(t *testing.T) {
-	inRole(t, open(), func(_ *Role, c *controls) {
+func TestRole_AppliesAssignmentDelta(t *testing.T) {
+	withRole(t, fakeDial(), func(_ *Role, c *fakeServers) {
 		s := c.opened()[0]
-		slow := wanted(1, "x")
+		slow := newTarget(1, "x")
 		slow.Interval = durationpb.New(time.Hour)
-		s.assign(1, true, slow, wanted(2, "y"))
-		s.down <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: []uint32{1}}}}
+		s.assign(1, true, slow, newTarget(2, "y"))
+		s.responses <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: []uint32{1}}}}
 		time.Sleep(2 * time.Second)
-		if got := s.looks(); !slices.Contains(got, "1 good") || !slices.Contains(got, "2 good") {
-			t.Fatalf("told are %v", got)
+		if got := s.results(); !slices.Contains(got, "1 good") || !slices.Contains(got, "2 good") {
+			t.Fatalf("results = %v, want handles 1 and 2", got)
 		}
-		s.down <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Assignment{Assignment: &pb.ProbeAssignment{
-			Epoch: &pb.Epoch{Incarnation: "i", Number: 1, Nonce: "1"}, Targets: []*pb.ProbeTarget{wanted(1, "x"), wanted(3, "z")}, Dropped: []uint32{2},
+		s.responses <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Assignment{Assignment: &pb.ProbeAssignment{
+			Epoch: &pb.Epoch{Incarnation: "i", Number: 1, Nonce: "1"}, Targets: []*pb.ProbeTarget{newTarget(1, "x"), newTarget(3, "z")}, Dropped: []uint32{2},
 		}}}
 		time.Sleep(100 * time.Millisecond)
-		before := len(s.looks())
+		before := len(s.results())
 		time.Sleep(2 * time.Second)
-		got := s.looks()[before:]
+		got := s.results()[before:]
 		if slices.Contains(got, "2 good") || !slices.Contains(got, "3 good") || !slices.Contains(got, "1 good") {
-			t.Errorf("told are %v", got)
+			t.Errorf("results = %v, want handles 1 and 3", got)
 		}
 	})
 }
 
-func TestARefusalIsToldAfterAFewOthersWereLookedAt(t *testing.T) {
-	inRole(t, open("x", "y", "v", "w", "u"), func(_ *Role, c *controls) {
+func TestRole_CrossChecksBeforeReportingRefusal(t *testing.T) {
+	withRole(t, fakeDial("x", "y", "v", "w", "u"), func(_ *Role, c *fakeServers) {
 		s := c.opened()[0]
 		var targets []*pb.ProbeTarget
 		for i, id := range []string{"x", "y", "v", "w", "u", "fine"} {
-			target := wanted(uint32(i+1), id)
+			target := newTarget(uint32(i+1), id)
 			target.Interval = durationpb.New(time.Hour)
 			targets = append(targets, target)
 		}
 		s.assign(1, true, targets...)
-		s.down <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: []uint32{1}}}}
+		s.responses <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: []uint32{1}}}}
 		time.Sleep(100 * time.Millisecond)
-		got := s.looks()
+		got := s.results()
 		if len(got) != 1+crossCheckSize || got[crossCheckSize] != "1 refused" {
-			t.Errorf("told are %v, want four others before the first", got)
+			t.Errorf("results = %v, want four cross-checks before the refusal", got)
 		}
-		s.down <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: []uint32{2}}}}
+		s.responses <- &pb.ProbeResponse{Message: &pb.ProbeResponse_Now{Now: &pb.ProbeNow{Instances: []uint32{2}}}}
 		time.Sleep(100 * time.Millisecond)
-		if n := len(s.looks()); n != 2+crossCheckSize {
-			t.Errorf("it looks around at the next refusal as well: %v", s.looks())
+		if n := len(s.results()); n != 2+crossCheckSize {
+			t.Errorf("second refusal repeated the cross-check: %v", s.results())
 		}
 	})
 }
 
-func TestTwoProbersLookAtOneTargetAtDifferentTimes(t *testing.T) {
+func TestProber_OffsetsDifferBetweenProbers(t *testing.T) {
 	at := func(name string) time.Duration {
 		return New(Config{Name: name}).offset(Target{ID: "01M8N67BYMY78NVWWS0HEBJJX3", Interval: 5 * time.Second})
 	}
@@ -252,31 +252,31 @@ func TestTwoProbersLookAtOneTargetAtDifferentTimes(t *testing.T) {
 	for i := range 10 {
 		d := at(fmt.Sprint("prober-", i))
 		if d < 0 || d >= 5*time.Second {
-			t.Errorf("its place is %s", d)
+			t.Errorf("offset %s is outside the interval", d)
 		}
 		seen[d.Truncate(500*time.Millisecond)] = true
 	}
 	if len(seen) < 4 {
-		t.Errorf("ten probers look in %d of ten parts of the interval", len(seen))
+		t.Errorf("offsets fall into %d of 10 buckets, want at least 4", len(seen))
 	}
 }
 
-func TestWhatIsToldIsBoundedAndTheOldestIsDropped(t *testing.T) {
+func TestOutbox_DropsOldestWhenFull(t *testing.T) {
 	o := newOutbox()
-	o.add(Probe{ID: "x"}) // nobody listens
+	o.add(Probe{ID: "x"}) // dropped, since there is no stream
 	o.setHandles(map[string]uint32{"x": 1})
 	for i := range maxQueuedResults + 10 {
 		o.add(Probe{ID: "x", Duration: time.Duration(i) * time.Millisecond, Result: eligibility.Failed, Detail: strings.Repeat("é", maxDetailBytes)})
 	}
 	batch := o.nextBatch()
 	if len(batch) != maxBatchSize || batch[0].GetDurationMs() != 10 || len(batch[0].GetDetail()) != maxDetailBytes {
-		t.Errorf("%d are told, the first took %d ms: %q", len(batch), batch[0].GetDurationMs(), batch[0].GetDetail())
+		t.Errorf("unexpected batch of %d; first has duration %d ms and detail %q", len(batch), batch[0].GetDurationMs(), batch[0].GetDetail())
 	}
 	if o.droppedCount() != 11 {
-		t.Errorf("%v are lost", o.droppedCount())
+		t.Errorf("dropped = %v, want 11", o.droppedCount())
 	}
 	o.setHandles(nil)
 	if o.setHandles(map[string]uint32{"x": 1}); len(o.nextBatch()) != 0 || o.droppedCount() != 11+maxQueuedResults-maxBatchSize {
-		t.Errorf("what was not told on a stream is told on the next; %v are lost", o.droppedCount())
+		t.Errorf("queued results must be dropped on reconnect; dropped = %v", o.droppedCount())
 	}
 }

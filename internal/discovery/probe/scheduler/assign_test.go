@@ -13,15 +13,15 @@ import (
 func drawFleet(t *rapid.T) (probers []Node, targets []Node) {
 	zone := rapid.SampledFrom([]string{"a", "b", "c", "d"})
 	for i := range rapid.IntRange(0, 12).Draw(t, "probers") {
-		probers = append(probers, Node{fmt.Sprint("p", i), zone.Draw(t, "its zone")})
+		probers = append(probers, Node{fmt.Sprint("p", i), zone.Draw(t, "zone")})
 	}
 	for i := range rapid.IntRange(0, 60).Draw(t, "targets") {
-		targets = append(targets, Node{fmt.Sprint("i", i), zone.Draw(t, "its zone")})
+		targets = append(targets, Node{fmt.Sprint("i", i), zone.Draw(t, "zone")})
 	}
 	return probers, targets
 }
 
-func in(zone string, probers []Node) (names []string) {
+func probersInZone(zone string, probers []Node) (names []string) {
 	for _, l := range probers {
 		if l.Zone == zone {
 			names = append(names, l.ID)
@@ -30,38 +30,38 @@ func in(zone string, probers []Node) (names []string) {
 	return names
 }
 
-func TestTwoProbersOfItsZoneLookAtEachTargetWhereThereAreTwo(t *testing.T) {
+func TestAssign_PrefersTwoLocalProbers(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		probers, targets := drawFleet(t)
 		picks := Assign(probers, targets, MaxTargets)
 		for _, s := range targets {
-			p, own := picks[s.ID], in(s.Zone, probers)
+			p, own := picks[s.ID], probersInZone(s.Zone, probers)
 			if len(own) > 0 {
 				if p.crossZone || len(p.Probers) != min(2, len(own)) || !slices.Contains(own, p.Probers[0]) || !slices.Contains(own, p.Probers[len(p.Probers)-1]) {
-					t.Fatalf("%s of zone %s, which has %v, is looked at by %+v", s.ID, s.Zone, own, p)
+					t.Fatalf("%s in zone %s with probers %v: assigned %+v, want local probers", s.ID, s.Zone, own, p)
 				}
 			} else if len(probers) > 0 && (!p.crossZone || len(p.Probers) == 0) {
-				t.Fatalf("%s of zone %s, which has none, is looked at by %+v", s.ID, s.Zone, p)
+				t.Fatalf("%s in zone %s without probers: assigned %+v, want cross-zone probers", s.ID, s.Zone, p)
 			}
 			if len(p.Probers) == 2 && p.Probers[0] == p.Probers[1] {
-				t.Fatalf("%s is looked at by %s twice", s.ID, p.Probers[0])
+				t.Fatalf("%s is assigned to %s twice", s.ID, p.Probers[0])
 			}
 		}
 	})
 }
 
-func TestAZoneWithoutAProberBorrowsFromTheNext(t *testing.T) {
+func TestAssign_FallsBackToNextZone(t *testing.T) {
 	probers := []Node{{"a1", "a"}, {"a2", "a"}, {"c1", "c"}, {"c2", "c"}, {"c3", "c"}, {"e1", "e"}}
 	for zone, from := range map[string]string{"b": "c", "d": "e", "f": "a", "z": "a"} {
 		p := Assign(probers, []Node{{"i", zone}}, MaxTargets)["i"]
-		own := in(from, probers)
+		own := probersInZone(from, probers)
 		if !p.crossZone || len(p.Probers) != min(2, len(own)) || !slices.Contains(own, p.Probers[0]) {
 			t.Errorf("zone %s gets %+v, want probers of %s", zone, p, from)
 		}
 	}
 }
 
-func TestAProberThatComesOrGoesMovesItsOwnTargetsOnly(t *testing.T) {
+func TestAssign_ProberChangeMovesOnlyItsTargets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		probers, targets := drawFleet(t)
 		if len(probers) == 0 {
@@ -72,38 +72,38 @@ func TestAProberThatComesOrGoesMovesItsOwnTargetsOnly(t *testing.T) {
 		without := Assign(slices.DeleteFunc(slices.Clone(probers), func(l Node) bool { return l == lost }), targets, MaxTargets)
 		for _, s := range targets {
 			if slices.Contains(with[s.ID].Probers, lost.ID) || with[s.ID].crossZone || without[s.ID].crossZone {
-				continue // borrowed targets follow the ring
+				continue // cross-zone targets may move to another zone
 			}
 			if d := cmp.Diff(with[s.ID].Probers, without[s.ID].Probers); d != "" {
-				t.Fatalf("%s was not looked at by %s, and is moved:\n%s", s.ID, lost.ID, d)
+				t.Fatalf("%s moved although it was not assigned to %s:\n%s", s.ID, lost.ID, d)
 			}
 		}
 	})
 }
 
-func TestNoProberIsAssignedMoreThanItsShare(t *testing.T) {
+func TestAssign_RespectsCapacity(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		probers, targets := drawFleet(t)
-		capacity := rapid.IntRange(1, 10).Draw(t, "share")
-		load, places := map[string]int{}, 0
+		capacity := rapid.IntRange(1, 10).Draw(t, "capacity")
+		load, assigned := map[string]int{}, 0
 		for _, p := range Assign(probers, targets, capacity) {
-			places += len(p.Probers)
+			assigned += len(p.Probers)
 			for _, name := range p.Probers {
 				if load[name]++; load[name] > capacity {
-					t.Fatalf("%s looks at more than %d", name, capacity)
+					t.Fatalf("%s has more than %d targets", name, capacity)
 				}
 			}
 		}
-		if room := capacity * len(probers); places < min(room, len(targets)) {
-			t.Fatalf("%d of %d targets are looked at, though there is room for %d looks", places, len(targets), room)
+		if totalCapacity := capacity * len(probers); assigned < min(totalCapacity, len(targets)) {
+			t.Fatalf("only %d assignments for %d targets with capacity %d", assigned, len(targets), totalCapacity)
 		}
 	})
 }
 
-func TestTheSameProbersAndTargetsGiveTheSameAssignmentInAnyOrder(t *testing.T) {
+func TestAssign_IgnoresInputOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		probers, targets := drawFleet(t)
-		capacity := rapid.IntRange(1, 40).Draw(t, "share")
+		capacity := rapid.IntRange(1, 40).Draw(t, "capacity")
 		shuffled := Assign(rapid.Permutation(probers).Draw(t, "probers"), rapid.Permutation(targets).Draw(t, "targets"), capacity)
 		if d := cmp.Diff(Assign(probers, targets, capacity), shuffled, cmp.AllowUnexported(Assignment{})); d != "" {
 			t.Fatal(d)
@@ -111,7 +111,7 @@ func TestTheSameProbersAndTargetsGiveTheSameAssignmentInAnyOrder(t *testing.T) {
 	})
 }
 
-func TestTargetsAreSpreadEvenly(t *testing.T) {
+func TestAssign_SpreadsEvenly(t *testing.T) {
 	var probers []Node
 	for i := range 10 {
 		probers = append(probers, Node{fmt.Sprint("prober-", i), "a"})
@@ -127,8 +127,8 @@ func TestTargetsAreSpreadEvenly(t *testing.T) {
 		}
 	}
 	for name, n := range load {
-		if n < 850 || n > 1150 { // a thousand each
-			t.Errorf("%s looks at %d of 10000", name, n)
+		if n < 850 || n > 1150 {
+			t.Errorf("%s has %d targets, want about 1000", name, n)
 		}
 	}
 }

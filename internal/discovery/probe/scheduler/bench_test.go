@@ -11,8 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// BenchmarkProbers measures what the estate's probers cost the leader: 60,000
-// instances in three zones, 90 probers.
+// BenchmarkProbers measures assigning 60,000 instances in three zones to 90 probers.
 func BenchmarkProbers(b *testing.B) {
 	t := New(Config{
 		Lock: &sync.Mutex{}, Eval: evaluate.New(view.Version{}, view.Epoch{}, 0),

@@ -21,8 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 )
 
-// procedures is every procedure of the wire contract, by service.
-// :: service name → full method names
+// procedures returns the full name of every RPC method, keyed by service.
 func procedures() map[string][]string {
 	out := map[string][]string{}
 	for _, f := range []protoreflect.FileDescriptor{
@@ -41,8 +40,7 @@ func procedures() map[string][]string {
 	return out
 }
 
-// allowed is the table of access as a reader would write it down.
-// :: socket, who → services or procedures
+// allowed lists the services and methods that each subject should be able to call on each socket.
 var allowed = map[Socket]map[Subject]string{
 	SocketControl: {
 		Anonymous:                  "IdentityService/Join",
@@ -93,7 +91,7 @@ func peerFor(subject Subject) identity.Peer {
 	}
 }
 
-func TestEveryRowOfTheTableIsAllowedAndAllElseRefused(t *testing.T) {
+func TestAuthorize_MatchesAccessTable(t *testing.T) {
 	for socket, rows := range allowed {
 		if len(rows) != len(identity.Roles())+2 {
 			t.Errorf("the test's table has %d rows for %s", len(rows), socket)
@@ -102,14 +100,14 @@ func TestEveryRowOfTheTableIsAllowedAndAllElseRefused(t *testing.T) {
 			for _, methods := range procedures() {
 				for _, procedure := range methods {
 					err := Authorize(socket, "/"+procedure, peerFor(subject))
-					checkMay(t, err, isAllowed(socket, subject, procedure), subject, socket, procedure)
+					checkAuthorize(t, err, isAllowed(socket, subject, procedure), subject, socket, procedure)
 				}
 			}
 		}
 	}
 }
 
-func checkMay(t *testing.T, err error, allow bool, subject Subject, socket Socket, procedure string) {
+func checkAuthorize(t *testing.T, err error, allow bool, subject Subject, socket Socket, procedure string) {
 	t.Helper()
 	if allow {
 		if err != nil {
@@ -119,41 +117,41 @@ func checkMay(t *testing.T, err error, allow bool, subject Subject, socket Socke
 	}
 	var forbidden *ForbiddenError
 	if !errors.As(err, &forbidden) || !errors.Is(err, ErrForbidden) {
-		t.Errorf("%s on %s calling %s was allowed, or refused oddly: %v", subject, socket, procedure, err)
+		t.Errorf("%s on %s calling %s: got %v, want ForbiddenError", subject, socket, procedure, err)
 		return
 	}
 	for _, part := range []string{string(subject), string(socket), procedure} {
 		if !strings.Contains(err.Error(), part) {
-			t.Errorf("refusal %q does not name %q", err, part)
+			t.Errorf("error %q does not contain %q", err, part)
 		}
 	}
 }
 
-func TestEveryProcedureOfTheContractCanBeCalledBySomeone(t *testing.T) {
+func TestRules_CoverEveryProcedure(t *testing.T) {
 	known := map[string]bool{}
 	for service, methods := range procedures() {
 		known[service+"/*"] = true
 		for _, m := range methods {
 			known[m] = true
-			var someone bool
+			var covered bool
 			for _, r := range Rules() {
-				someone = someone || r.covers(m)
+				covered = covered || r.covers(m)
 			}
-			if !someone {
-				t.Errorf("nobody may call %s", m)
+			if !covered {
+				t.Errorf("no rule allows %s", m)
 			}
 		}
 	}
 	for _, r := range Rules() {
 		for _, p := range r.Procedures {
 			if !known[p] {
-				t.Errorf("rule for %s on %s names %s, which is not in the contract", r.Subject, r.Socket, p)
+				t.Errorf("rule for %s on %s names unknown procedure %s", r.Subject, r.Socket, p)
 			}
 		}
 	}
 }
 
-func TestAPathThatIsNoProcedureIsRefused(t *testing.T) {
+func TestAuthorize_DeniesMalformedPaths(t *testing.T) {
 	p := peerFor(Subject(identity.Host))
 	for _, path := range []string{
 		"", "/", "//", "/fairlead.v1.HostControlService", "/fairlead.v1.HostControlService/",
@@ -166,7 +164,7 @@ func TestAPathThatIsNoProcedureIsRefused(t *testing.T) {
 	}
 }
 
-func TestALocalOperatorIsOneOnTheLocalSocketOnly(t *testing.T) {
+func TestAuthorize_LocalOperatorOnlyOnLocalSocket(t *testing.T) {
 	const api, join = "/fairlead.v1.ServiceAPIService/Deploy", "/" + procJoin
 	local, remote := identity.LocalOperator("root"), peerFor(Subject(identity.Operator))
 	if err := Authorize(SocketLocal, api, local); err != nil {
@@ -183,21 +181,20 @@ func TestALocalOperatorIsOneOnTheLocalSocketOnly(t *testing.T) {
 	}
 }
 
-// TestTheTableHoldsOverRealTLS calls each procedure as each peer, by grpc-go
-// over the one port of control; then once more after the identities have
-// expired, on the connections that are open and on new ones.
-func TestTheTableHoldsOverRealTLS(t *testing.T) {
-	p := startPlane(t, nil)
+// Each peer calls every procedure, then does so again on old and new connections after its
+// certificate has expired.
+func TestGuard_EnforcesAccessTableOverTLS(t *testing.T) {
+	p := startServer(t, nil)
 	creds := map[Subject]credentials.TransportCredentials{}
 	for _, role := range identity.Roles() {
-		creds[Subject(role)] = identity.ClientCredentials(newRole(t, p.authority, role, "x", time.Now), identity.Control)
+		creds[Subject(role)] = identity.ClientCredentials(newRole(t, p.ca, role, "x", time.Now), identity.Control)
 	}
 	open := dialAll(t, p, creds)
 	for subject, conn := range open {
 		callAll(t, conn, subject)
 	}
-	nobody := dialGRPC(t, p.addr, credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}))
-	callAll(t, nobody, Anonymous)
+	anonymous := dialGRPC(t, p.addr, credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}))
+	callAll(t, anonymous, Anonymous)
 
 	p.serverNow.add(31 * 24 * time.Hour)
 	for _, conns := range []map[Subject]*grpc.ClientConn{open, dialAll(t, p, creds)} {
@@ -205,10 +202,10 @@ func TestTheTableHoldsOverRealTLS(t *testing.T) {
 			callAll(t, conn, Expired)
 		}
 	}
-	callAll(t, nobody, Anonymous)
+	callAll(t, anonymous, Anonymous)
 }
 
-func dialAll(t *testing.T, p *plane, creds map[Subject]credentials.TransportCredentials) map[Subject]*grpc.ClientConn {
+func dialAll(t *testing.T, p *testServer, creds map[Subject]credentials.TransportCredentials) map[Subject]*grpc.ClientConn {
 	t.Helper()
 	out := map[Subject]*grpc.ClientConn{}
 	for subject, c := range creds {
@@ -241,64 +238,64 @@ func checkCall(t *testing.T, err error, allow bool, subject Subject, procedure s
 	}
 }
 
-func TestAGatewaysPollSocketIsForHostsOnly(t *testing.T) {
-	a := newAuthority(t, time.Now)
+func TestGuard_CreditSocketAllowsOnlyHosts(t *testing.T) {
+	a := newCA(t, time.Now)
 	gateway := newRole(t, a, identity.Gateway, "g", time.Now)
-	addr := servePoll(t, gateway, Guard{Socket: SocketGatewayHost})
-	const poll = "fairlead.v1.CreditService/Exchange"
+	addr := serveCredits(t, gateway, Guard{Socket: SocketGatewayHost})
+	const exchange = "fairlead.v1.CreditService/Exchange"
 	for _, role := range identity.Roles() {
 		conn := dialGRPC(t, addr, identity.ClientCredentials(newRole(t, a, role, "x", time.Now), identity.Gateway))
-		got, err := callGRPC(t, conn, poll)
+		got, err := callGRPC(t, conn, exchange)
 		switch {
 		case role == identity.Host && (err != nil || got != "grpc-go spiffe://fairlead/host/x"):
 			t.Errorf("host: %q, %v", got, err)
-		case (role == identity.Operator || role == identity.Control) && errcode.CodeOf(err) != errcode.Unavailable: // not even let in
+		case (role == identity.Operator || role == identity.Control) && errcode.CodeOf(err) != errcode.Unavailable: // rejected during the handshake
 			t.Errorf("%s: %v", role, err)
 		case role != identity.Host && role != identity.Operator && role != identity.Control && errcode.CodeOf(err) != errcode.Forbidden:
 			t.Errorf("%s: %v", role, err)
 		}
 	}
 	conn := dialGRPC(t, addr, identity.ClientCredentials(newRole(t, a, identity.Host, "x", time.Now), identity.Control))
-	if _, err := callGRPC(t, conn, poll); err == nil || !strings.Contains(err.Error(), "dialled a control and reached spiffe://fairlead/gateway/g") {
-		t.Errorf("a gateway passed for control: %v", err)
+	if _, err := callGRPC(t, conn, exchange); err == nil || !strings.Contains(err.Error(), "expected a server with role control, got spiffe://fairlead/gateway/g") {
+		t.Errorf("dialing a gateway as the control plane: got %v, want a role mismatch", err)
 	}
 }
 
-// servePoll serves every procedure by grpc-go on a listener of its own.
-func servePoll(t *testing.T, k *identity.Keystore, g Guard) string {
+// serveCredits starts a gRPC echo server configured like a gateway's credit listener.
+func serveCredits(t *testing.T, k *identity.Keystore, g Guard) string {
 	t.Helper()
 	ln := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
 	srv := grpc.NewServer(grpc.Creds(k.RoleCredentials(identity.ServerOptions{Revoked: g.Revoked})),
 		grpc.StreamInterceptor(g.Stream), grpc.UnknownServiceHandler(echoStream))
-	ended := make(chan error, 1)
-	go func() { ended <- grpctest.Serve(srv, ln) }()
+	done := make(chan error, 1)
+	go func() { done <- grpctest.Serve(srv, ln) }()
 	t.Cleanup(func() {
 		srv.Stop()
-		if err := <-ended; err != nil {
+		if err := <-done; err != nil {
 			t.Error(err)
 		}
 	})
 	return ln.Addr().String()
 }
 
-func TestAStreamEndsWithTheIdentityThatOpenedIt(t *testing.T) {
-	a := newAuthority(t, time.Now)
+func TestGuard_ClosesStreamWhenCertificateExpires(t *testing.T) {
+	a := newCA(t, time.Now)
 	host := newRole(t, a, identity.Host, "h", time.Now)
 	server := newClock()
 	gateway := newRole(t, a, identity.Gateway, "g", server.now)
 	server.add(leafOf(t, host).NotAfter.Sub(server.now()) - time.Second)
-	addr := servePoll(t, gateway, Guard{Socket: SocketGatewayHost, Now: server.now})
+	addr := serveCredits(t, gateway, Guard{Socket: SocketGatewayHost, Now: server.now})
 	conn := dialGRPC(t, addr, identity.ClientCredentials(host, identity.Gateway))
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	stream := must[grpc.ClientStream](t)(conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, "/fairlead.v1.CreditService/Exchange"))
 	if err := stream.RecvMsg(new(wrapperspb.StringValue)); errcode.CodeOf(err) != errcode.Unavailable {
-		t.Errorf("the stream ended by %v, not by its connection's end", err)
+		t.Errorf("RecvMsg = %v, want Unavailable", err)
 	}
 }
 
-func TestARefusalSpeaksTheProtocolOfTheRequest(t *testing.T) {
-	p := startPlane(t, nil)
+func TestGuard_DenialUsesRequestProtocol(t *testing.T) {
+	p := startServer(t, nil)
 	for name, opts := range map[string][]connect.ClientOption{
 		"connect": nil, "connect JSON": {connect.WithProtoJSON()}, "gRPC": {connect.WithGRPC()}, "gRPC-Web": {connect.WithGRPCWeb()},
 	} {

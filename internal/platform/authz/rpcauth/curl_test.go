@@ -12,8 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
-func TestCurlCanUseTheOperatorCredential(t *testing.T) {
-	p := startPlane(t, nil)
+func TestOperatorCredential_WorksWithCurl(t *testing.T) {
+	p := startServer(t, nil)
 	dir, _ := operatorConfig(t, p)
 	_, port, _ := strings.Cut(p.addr, ":")
 	for _, host := range []string{"localhost", "127.0.0.1"} {

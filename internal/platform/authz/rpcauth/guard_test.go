@@ -17,20 +17,20 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
-func operatorConfig(t *testing.T, p *plane) (dir string, cfg *tls.Config) {
+func operatorConfig(t *testing.T, p *testServer) (dir string, cfg *tls.Config) {
 	t.Helper()
 	dir = t.TempDir()
-	if err := identity.WriteOperatorCredential(p.authority, dir, "jane"); err != nil {
+	if err := identity.WriteOperatorCredential(p.ca, dir, "jane"); err != nil {
 		t.Fatal(err)
 	}
 	return dir, must[*tls.Config](t)(identity.OperatorTLS(dir))
 }
 
-func TestOnePortServesStreamsOfRolesAndTheOperatorAPI(t *testing.T) {
-	p := startPlane(t, nil)
+func TestGuard_RolesAndOperatorsShareOnePort(t *testing.T) {
+	p := startServer(t, nil)
 	const subject = "spiffe://fairlead/operator/jane"
 
-	host := dialGRPC(t, p.addr, identity.ClientCredentials(newRole(t, p.authority, identity.Host, "h1", time.Now), identity.Control))
+	host := dialGRPC(t, p.addr, identity.ClientCredentials(newRole(t, p.ca, identity.Host, "h1", time.Now), identity.Control))
 	for procedure, want := range map[string]string{
 		"fairlead.v1.HostControlService/Session": "grpc-go spiffe://fairlead/host/h1",
 		procRenew:                                "grpc-go unary spiffe://fairlead/host/h1",
@@ -63,24 +63,24 @@ func TestOnePortServesStreamsOfRolesAndTheOperatorAPI(t *testing.T) {
 	}
 }
 
-func TestAnExpiredIdentityMayRenewItselfAndThenDoItsWork(t *testing.T) {
-	p := startPlane(t, nil)
-	host := newRole(t, p.authority, identity.Host, "h", time.Now)
+func TestGuard_ExpiredIdentityCanOnlyRenew(t *testing.T) {
+	p := startServer(t, nil)
+	host := newRole(t, p.ca, identity.Host, "h", time.Now)
 	p.serverNow.add(45 * 24 * time.Hour)
 	conn := dialGRPC(t, p.addr, identity.ClientCredentials(host, identity.Control))
 	const work = "fairlead.v1.HostControlService/Attach"
 	if _, err := callGRPC(t, conn, work); err == nil {
-		t.Error("an expired identity did work")
+		t.Error("an expired identity was authorized")
 	}
-	// The expired are not served among the roles.
+	// Expired identities are routed to the HTTP server.
 	if got, err := callGRPC(t, conn, procRenew); err != nil || !strings.HasPrefix(got, "connect ") {
-		t.Errorf("an expired identity could not renew, or as a role: %q, %v", got, err)
+		t.Errorf("Renew with an expired identity = %q, %v; want a Connect response", got, err)
 	}
 	p.serverNow.add(-45 * 24 * time.Hour)
-	if err := p.authority.Issue(host, must[identity.ID](t)(host.ID())); err != nil {
+	if err := p.ca.Issue(host, must[identity.ID](t)(host.ID())); err != nil {
 		t.Fatal(err)
 	}
-	// The open connection shows the old certificate, a new one the new.
+	// Only a new connection presents the renewed certificate.
 	again := dialGRPC(t, p.addr, identity.ClientCredentials(host, identity.Control))
 	if _, err := callGRPC(t, again, work); err != nil {
 		t.Error(err)
@@ -89,9 +89,9 @@ func TestAnExpiredIdentityMayRenewItselfAndThenDoItsWork(t *testing.T) {
 
 const operatorAPI = "fairlead.v1.ServiceAPIService/GetStatus"
 
-func TestAStandardClientKnowsControlByNameAndAddress(t *testing.T) {
-	p := startPlane(t, func(p *plane) {
-		if err := p.authority.Issue(p.control, identity.ID{TrustDomain: identity.DefaultTrustDomain, Role: identity.Control, Name: "a"}, identity.WithHosts("control.example", "10.1.2.3", "::1", "")); err != nil {
+func TestServerCertificate_ValidForHostNamesAndIPs(t *testing.T) {
+	p := startServer(t, func(p *testServer) {
+		if err := p.ca.Issue(p.control, identity.ID{TrustDomain: identity.DefaultTrustDomain, Role: identity.Control, Name: "a"}, identity.WithHosts("control.example", "10.1.2.3", "::1", "")); err != nil {
 			t.Fatal(err)
 		}
 	})

@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// clock is a wall clock that a test sets.
+// clock is a manually advanced clock.
 type clock struct {
 	mu sync.Mutex
 	t  time.Time
@@ -59,7 +59,7 @@ func must[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-func newAuthority(t *testing.T, now func() time.Time) *identity.CA {
+func newCA(t *testing.T, now func() time.Time) *identity.CA {
 	t.Helper()
 	a := must[*identity.CA](t)(identity.OpenCA(filepath.Join(t.TempDir(), "authority"), identity.CAOptions{Now: now}))
 	t.Cleanup(func() {
@@ -84,20 +84,19 @@ func newRole(t *testing.T, a *identity.CA, role identity.Role, name string, now 
 	return k
 }
 
-// plane is a control's socket: the guard over handlers that answer every
-// procedure with who called it by what.
-type plane struct {
-	authority *identity.CA
+// testServer is a guarded control-plane listener whose handlers echo the protocol and the caller.
+type testServer struct {
+	ca        *identity.CA
 	control   *identity.Keystore
 	addr      string
 	serverNow *clock
 }
 
-func startPlane(t *testing.T, change func(*plane)) *plane {
+func startServer(t *testing.T, change func(*testServer)) *testServer {
 	t.Helper()
-	p := &plane{serverNow: newClock()}
-	p.authority = newAuthority(t, time.Now)
-	p.control = newRole(t, p.authority, identity.Control, "a", p.serverNow.now)
+	p := &testServer{serverNow: newClock()}
+	p.ca = newCA(t, time.Now)
+	p.control = newRole(t, p.ca, identity.Control, "a", p.serverNow.now)
 	if change != nil {
 		change(p)
 	}
@@ -112,8 +111,8 @@ func startPlane(t *testing.T, change func(*plane)) *plane {
 	rpc.RegisterService(echoService(), nil)
 	web := &http.Server{Handler: guard.HTTP(http.HandlerFunc(echoHTTP))}
 	var running sync.WaitGroup
-	running.Go(func() { expectEnd(t, grpctest.Serve(rpc, roles), nil) })
-	running.Go(func() { expectEnd(t, web.Serve(others), http.ErrServerClosed) })
+	running.Go(func() { checkServeError(t, grpctest.Serve(rpc, roles), nil) })
+	running.Go(func() { checkServeError(t, web.Serve(others), http.ErrServerClosed) })
 	t.Cleanup(func() {
 		rpc.Stop()
 		if err := web.Close(); err != nil {
@@ -124,13 +123,13 @@ func startPlane(t *testing.T, change func(*plane)) *plane {
 	return p
 }
 
-func expectEnd(t *testing.T, got, want error) {
+func checkServeError(t *testing.T, got, want error) {
 	if !errors.Is(got, want) {
-		t.Errorf("server ended with %v, not %v", got, want)
+		t.Errorf("Serve = %v, want %v", got, want)
 	}
 }
 
-// echoStream answers one message on any procedure by gRPC.
+// echoStream responds to any gRPC method with the caller's identity.
 func echoStream(_ any, s grpc.ServerStream) error {
 	var in wrapperspb.StringValue
 	if err := s.RecvMsg(&in); err != nil {
@@ -139,7 +138,7 @@ func echoStream(_ any, s grpc.ServerStream) error {
 	return s.SendMsg(wrapperspb.String("grpc-go " + identity.PeerFromContext(s.Context()).String()))
 }
 
-// echoService has one true unary procedure.
+// echoService has one unary method, to exercise the unary interceptor.
 func echoService() *grpc.ServiceDesc {
 	unary := func(_ any, ctx context.Context, dec func(any) error, icpt grpc.UnaryServerInterceptor) (any, error) {
 		in := new(wrapperspb.StringValue)
@@ -157,7 +156,7 @@ func echoService() *grpc.ServiceDesc {
 	}
 }
 
-// echoHTTP answers any procedure by Connect, gRPC and gRPC-Web.
+// echoHTTP responds to any method over Connect, gRPC or gRPC-Web.
 func echoHTTP(w http.ResponseWriter, r *http.Request) {
 	connect.NewUnaryHandler(r.URL.Path, func(ctx context.Context, _ *connect.Request[wrapperspb.StringValue]) (*connect.Response[wrapperspb.StringValue], error) {
 		return connect.NewResponse(wrapperspb.String("connect " + r.Proto + " " + identity.PeerFromContext(ctx).String())), nil

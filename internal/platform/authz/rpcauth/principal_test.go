@@ -12,7 +12,7 @@ import (
 )
 
 func TestGuard_OnlyControlMayForwardAPrincipal(t *testing.T) {
-	authority := newAuthority(t, time.Now)
+	ca := newCA(t, time.Now)
 	const operator, caller = "spiffe://fairlead/operator/other", "spiffe://fairlead/caller/other"
 	for _, tc := range []struct {
 		role   identity.Role
@@ -26,7 +26,7 @@ func TestGuard_OnlyControlMayForwardAPrincipal(t *testing.T) {
 		{identity.Operator, operator, "self"},
 		{identity.Caller, operator, ""},
 	} {
-		leaf := leafOf(t, newRole(t, authority, tc.role, "self", time.Now))
+		leaf := leafOf(t, newRole(t, ca, tc.role, "self", time.Now))
 		r := httptest.NewRequest(http.MethodPost, "/fairlead.v1.ServiceAPIService/ScaleService", nil)
 		r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{leaf}}
 		r.Header.Set(PrincipalHeader, tc.header)

@@ -21,15 +21,15 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if folder := os.Getenv("FAIRLEAD_BUCKET_CHILD"); folder != "" {
-		os.Exit(putForEver(folder))
+	if root := os.Getenv("FAIRLEAD_BUCKET_CHILD"); root != "" {
+		os.Exit(putUntilKilled(root))
 	}
 	goleak.VerifyTestMain(m)
 }
 
-func mustOpen(t *testing.T, folder string) *dir.Bucket {
+func mustOpen(t *testing.T, root string) *dir.Bucket {
 	t.Helper()
-	b, err := dir.Open(folder)
+	b, err := dir.Open(root)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,11 +41,11 @@ func mustOpen(t *testing.T, folder string) *dir.Bucket {
 	return b
 }
 
-func TestAFolderIsABucket(t *testing.T) {
+func TestBucket_Conformance(t *testing.T) {
 	buckettest.Run(t, func(t *testing.T) bucket.Bucket { return mustOpen(t, filepath.Join(t.TempDir(), "new", "bucket")) })
 }
 
-func TestABlobThatLeadsOutOfTheFolderIsNotFollowed(t *testing.T) {
+func TestBucket_DoesNotFollowEscapingSymlinks(t *testing.T) {
 	outside := filepath.Join(t.TempDir(), "outside")
 	if err := os.MkdirAll(filepath.Join(outside, "sub"), 0o700); err != nil {
 		t.Fatal(err)
@@ -53,21 +53,21 @@ func TestABlobThatLeadsOutOfTheFolderIsNotFollowed(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(outside, "=secret"), []byte("secret"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	folder := t.TempDir()
-	b := mustOpen(t, folder)
-	for link, target := range map[string]string{"=file": filepath.Join(outside, "=secret"), "+folder": outside} {
-		if err := os.Symlink(target, filepath.Join(folder, "blobs", link)); err != nil {
+	root := t.TempDir()
+	b := mustOpen(t, root)
+	for link, target := range map[string]string{"=file": filepath.Join(outside, "=secret"), "+link": outside} {
+		if err := os.Symlink(target, filepath.Join(root, "blobs", link)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, name := range []string{"file", "folder/secret"} {
+	for _, name := range []string{"file", "link/secret"} {
 		if r, _, err := b.Open(t.Context(), name); err == nil {
 			_ = r.Close()
 			t.Errorf("%s was opened", name)
 		}
 	}
-	if _, err := b.Put(t.Context(), "folder/new", strings.NewReader("x"), false); err == nil {
-		t.Error("folder/new was written")
+	if _, err := b.Put(t.Context(), "link/new", strings.NewReader("x"), false); err == nil {
+		t.Error("link/new was written")
 	}
 	entries, err := os.ReadDir(outside)
 	if err != nil || len(entries) != 2 {
@@ -75,13 +75,13 @@ func TestABlobThatLeadsOutOfTheFolderIsNotFollowed(t *testing.T) {
 	}
 }
 
-func TestBlobsAreTheirOwnersAlone(t *testing.T) {
-	folder := filepath.Join(t.TempDir(), "bucket")
-	b := mustOpen(t, folder)
+func TestBucket_FilesArePrivate(t *testing.T) {
+	root := filepath.Join(t.TempDir(), "bucket")
+	b := mustOpen(t, root)
 	if _, err := b.Put(t.Context(), "a/b", strings.NewReader("x"), false); err != nil {
 		t.Fatal(err)
 	}
-	err := filepath.WalkDir(folder, func(path string, d fs.DirEntry, err error) error {
+	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
@@ -96,9 +96,9 @@ func TestBlobsAreTheirOwnersAlone(t *testing.T) {
 	}
 }
 
-// putForEver puts blobs until it is killed, and prints the name of each after.
-func putForEver(folder string) int {
-	b, err := dir.Open(folder)
+// putUntilKilled writes blobs and prints each name after Put returns.
+func putUntilKilled(root string) int {
+	b, err := dir.Open(root)
 	for i := 0; err == nil; i++ {
 		name := fmt.Sprintf("n/%d", i)
 		if _, err = b.Put(context.Background(), name, strings.NewReader(strings.Repeat(name, 20_000)), false); err == nil {
@@ -109,11 +109,11 @@ func putForEver(folder string) int {
 	return 1
 }
 
-func TestADeathLeavesWholeBlobsAndNothingElse(t *testing.T) {
-	folder := t.TempDir()
+func TestPut_CrashLeavesOnlyCompleteBlobs(t *testing.T) {
+	root := t.TempDir()
 	for round := range 5 {
 		c := exec.Command(os.Args[0])
-		c.Env = append(os.Environ(), "FAIRLEAD_BUCKET_CHILD="+folder)
+		c.Env = append(os.Environ(), "FAIRLEAD_BUCKET_CHILD="+root)
 		out, err := c.StdoutPipe()
 		if err != nil {
 			t.Fatal(err)
@@ -127,12 +127,12 @@ func TestADeathLeavesWholeBlobsAndNothingElse(t *testing.T) {
 		if err := errors.Join(readErr, killErr); err != nil {
 			t.Fatal(err)
 		}
-		// What a death in mid-write leaves, in any case once:
-		if err := os.WriteFile(filepath.Join(folder, "tmp", "LEFTOVER"), []byte("half"), 0o600); err != nil {
+		// Ensure that there is at least one partial file.
+		if err := os.WriteFile(filepath.Join(root, "tmp", "LEFTOVER"), []byte("half"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		b := mustOpen(t, folder)
-		left, err := os.ReadDir(filepath.Join(folder, "tmp"))
+		b := mustOpen(t, root)
+		left, err := os.ReadDir(filepath.Join(root, "tmp"))
 		if err != nil || len(left) != 0 {
 			t.Fatalf("left over: %v, %v", left, err)
 		}
@@ -148,14 +148,14 @@ func TestADeathLeavesWholeBlobsAndNothingElse(t *testing.T) {
 	}
 }
 
-func TestOpeningASharedFolderLeavesWhatOthersWriteAndRemovesOldLeftovers(t *testing.T) {
-	folder := t.TempDir()
-	first, err := dir.OpenShared(folder)
+func TestOpenShared_RemovesOnlyOldTempFiles(t *testing.T) {
+	root := t.TempDir()
+	first, err := dir.OpenShared(root)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer first.Close()
-	old := filepath.Join(folder, "tmp", "OLD")
+	old := filepath.Join(root, "tmp", "OLD")
 	if err := os.WriteFile(old, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -163,28 +163,28 @@ func TestOpeningASharedFolderLeavesWhatOthersWriteAndRemovesOldLeftovers(t *test
 	if err := os.Chtimes(old, long, long); err != nil {
 		t.Fatal(err)
 	}
-	body, end := io.Pipe()
+	body, writer := io.Pipe()
 	put := make(chan error, 1)
 	go func() {
 		_, err := first.Put(context.Background(), "a", body, true)
 		put <- err
 	}()
-	if _, err := end.Write([]byte("half ")); err != nil { // taken: it is written to
+	if _, err := writer.Write([]byte("half ")); err != nil { // returns once Put is reading
 		t.Fatal(err)
 	}
-	second, err := dir.OpenShared(folder)
+	second, err := dir.OpenShared(root)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer second.Close()
 	if _, err := os.Stat(old); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the leftover of a dead process: %v", err)
+		t.Errorf("old temporary file: Stat = %v, want ErrNotExist", err)
 	}
-	if _, err := end.Write([]byte("whole")); err != nil {
+	if _, err := writer.Write([]byte("whole")); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(end.Close(), <-put); err != nil {
-		t.Fatalf("what was written meanwhile: %v", err)
+	if err := errors.Join(writer.Close(), <-put); err != nil {
+		t.Fatalf("concurrent Put: %v", err)
 	}
 	r, _, err := second.Open(context.Background(), "a")
 	if err != nil {

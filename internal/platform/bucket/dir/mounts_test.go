@@ -16,11 +16,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 )
 
-func TestAFullDiskIsToldAndLeavesNothing(t *testing.T) {
+func TestPut_FullDiskLeavesNoPartialBlob(t *testing.T) {
 	const marker = "FAIRLEAD_PRIVATE_MOUNTS"
 	if os.Getenv(marker) == "" {
 		if os.Geteuid() != 0 {
-			t.Fatal("this test mounts a small disk of its own: run it as root (in a container, for example)")
+			t.Fatal("this test mounts a file system: run it as root (in a container, for example)")
 		}
 		c := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.count=1", "-test.v")
 		c.Env = append(os.Environ(), marker+"=1")
@@ -31,16 +31,16 @@ func TestAFullDiskIsToldAndLeavesNothing(t *testing.T) {
 		}
 		return
 	}
-	folder := t.TempDir()
-	if err := unix.Mount("tmpfs", folder, "tmpfs", 0, "size=1048576"); err != nil {
+	root := t.TempDir()
+	if err := unix.Mount("tmpfs", root, "tmpfs", 0, "size=1048576"); err != nil {
 		t.Fatalf("cannot mount a small disk: %v", err)
 	}
 	t.Cleanup(func() {
-		if err := unix.Unmount(folder, unix.MNT_DETACH); err != nil {
+		if err := unix.Unmount(root, unix.MNT_DETACH); err != nil {
 			t.Error(err)
 		}
 	})
-	b := mustOpen(t, folder)
+	b := mustOpen(t, root)
 	if _, err := b.Put(t.Context(), "small", strings.NewReader("x"), false); err != nil {
 		t.Fatal(err)
 	}
@@ -52,9 +52,9 @@ func TestAFullDiskIsToldAndLeavesNothing(t *testing.T) {
 	}
 	list, err := b.List(t.Context(), "")
 	if err != nil || len(list) != 1 {
-		t.Fatalf("the list is %v, %v", list, err)
+		t.Fatalf("List = %v, %v; want one blob", list, err)
 	}
 	if _, err := b.Put(t.Context(), "half", bytes.NewReader(make([]byte, 512<<10)), false); err != nil {
-		t.Fatalf("what fits, after what did not: %v", err)
+		t.Fatalf("small Put after ErrFull: %v", err)
 	}
 }

@@ -15,13 +15,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 )
 
-// said is what a bucket logs, one line each.
-type said struct{ strings.Builder }
+type logBuffer struct{ strings.Builder }
 
-func (s *said) lines() int { return strings.Count(s.String(), "\n") }
+func (s *logBuffer) lines() int { return strings.Count(s.String(), "\n") }
 
-func listenTo(b *dir.Bucket) *said {
-	s := &said{}
+func captureLog(b *dir.Bucket) *logBuffer {
+	s := &logBuffer{}
 	b.Log = slog.New(slog.NewTextHandler(s, nil))
 	return s
 }
@@ -41,46 +40,46 @@ func mustPut(t *testing.T, b *dir.Bucket, name string) {
 	}
 }
 
-func TestABucketOutlivesItsFolder(t *testing.T) {
-	for what, lose := range map[string]func(folder string) error{
-		"the folder was removed":    os.RemoveAll,
-		"all above it was removed":  func(folder string) error { return os.RemoveAll(filepath.Dir(folder)) },
-		"the folder was moved away": func(folder string) error { return os.Rename(folder, folder+".old") },
-		"the folder was replaced": func(folder string) error {
-			return errors.Join(os.Rename(folder, folder+".old"), os.Mkdir(folder, 0o700))
+func TestBucket_RecreatesLostDirectory(t *testing.T) {
+	for name, lose := range map[string]func(root string) error{
+		"directory removed": os.RemoveAll,
+		"parent removed":    func(root string) error { return os.RemoveAll(filepath.Dir(root)) },
+		"directory moved":   func(root string) error { return os.Rename(root, root+".old") },
+		"directory replaced": func(root string) error {
+			return errors.Join(os.Rename(root, root+".old"), os.Mkdir(root, 0o700))
 		},
-		"tmp was removed":   func(folder string) error { return os.RemoveAll(filepath.Join(folder, "tmp")) },
-		"blobs was removed": func(folder string) error { return os.RemoveAll(filepath.Join(folder, "blobs")) },
+		"tmp removed":   func(root string) error { return os.RemoveAll(filepath.Join(root, "tmp")) },
+		"blobs removed": func(root string) error { return os.RemoveAll(filepath.Join(root, "blobs")) },
 	} {
-		t.Run(what, func(t *testing.T) {
-			folder := filepath.Join(t.TempDir(), "data", "bucket")
-			b := mustOpen(t, folder)
-			log := listenTo(b)
+		t.Run(name, func(t *testing.T) {
+			root := filepath.Join(t.TempDir(), "data", "bucket")
+			b := mustOpen(t, root)
+			log := captureLog(b)
 			mustPut(t, b, "a/before")
 			if log.lines() != 0 {
-				t.Fatalf("said before anything happened: %s", log)
+				t.Fatalf("unexpected log output: %s", log)
 			}
-			if err := lose(folder); err != nil {
+			if err := lose(root); err != nil {
 				t.Fatal(err)
 			}
 			mustPut(t, b, "a/after")
 			mustPut(t, b, "b/after")
-			if log.lines() != 1 || !strings.Contains(log.String(), folder) {
-				t.Fatalf("said %d times, want once with the folder: %s", log.lines(), log)
+			if log.lines() != 1 || !strings.Contains(log.String(), root) {
+				t.Fatalf("got %d log lines, want one that names the directory: %s", log.lines(), log)
 			}
 			if err := b.Health(); err != nil {
 				t.Fatal(err)
 			}
-			// It is where another process looks for it.
-			list, err := mustOpen(t, folder).List(t.Context(), "b/")
+			// Other processes must find the blob at the original path.
+			list, err := mustOpen(t, root).List(t.Context(), "b/")
 			if err != nil || len(list) != 1 {
-				t.Fatalf("another sees %v, %v", list, err)
+				t.Fatalf("List on a second bucket = %v, %v; want one blob", list, err)
 			}
 		})
 	}
 }
 
-func TestEveryCallOpensALostFolderAgain(t *testing.T) {
+func TestBucket_EveryMethodReopensDirectory(t *testing.T) {
 	for call, do := range map[string]func(ctx context.Context, b *dir.Bucket) error{
 		"open":   func(ctx context.Context, b *dir.Bucket) error { _, _, err := b.Open(ctx, "a"); return err },
 		"stat":   func(ctx context.Context, b *dir.Bucket) error { _, err := b.Stat(ctx, "a"); return err },
@@ -89,35 +88,35 @@ func TestEveryCallOpensALostFolderAgain(t *testing.T) {
 		"health": func(_ context.Context, b *dir.Bucket) error { return b.Health() },
 	} {
 		t.Run(call, func(t *testing.T) {
-			folder := filepath.Join(t.TempDir(), "bucket")
-			b := mustOpen(t, folder)
+			root := filepath.Join(t.TempDir(), "bucket")
+			b := mustOpen(t, root)
 			mustPut(t, b, "a")
-			if err := os.RemoveAll(folder); err != nil {
+			if err := os.RemoveAll(root); err != nil {
 				t.Fatal(err)
 			}
 			if err := do(t.Context(), b); err != nil && !errors.Is(err, bucket.ErrNotFound) {
 				t.Fatal(err)
 			}
-			if _, err := os.Stat(filepath.Join(folder, "tmp")); err != nil {
-				t.Fatalf("it was not made again: %v", err)
+			if _, err := os.Stat(filepath.Join(root, "tmp")); err != nil {
+				t.Fatalf("the directory was not recreated: %v", err)
 			}
 		})
 	}
 }
 
-func TestAFolderThatCannotBeMadeAgainIsToldUntilItCan(t *testing.T) {
-	folder := filepath.Join(t.TempDir(), "bucket")
-	b := mustOpen(t, folder)
-	if err := errors.Join(os.RemoveAll(folder), os.WriteFile(folder, nil, 0o600)); err != nil {
+func TestBucket_FailsUntilDirectoryCanBeRecreated(t *testing.T) {
+	root := filepath.Join(t.TempDir(), "bucket")
+	b := mustOpen(t, root)
+	if err := errors.Join(os.RemoveAll(root), os.WriteFile(root, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	_, err := b.Put(t.Context(), "a", strings.NewReader("x"), false)
-	for what, err := range map[string]error{"put": err, "health": b.Health()} {
-		if err == nil || !strings.Contains(err.Error(), folder+" was removed or replaced") {
-			t.Errorf("%s: got %v", what, err)
+	for name, err := range map[string]error{"put": err, "health": b.Health()} {
+		if err == nil || !strings.Contains(err.Error(), root+" after it was removed or replaced") {
+			t.Errorf("%s: got %v", name, err)
 		}
 	}
-	if err := os.Remove(folder); err != nil {
+	if err := os.Remove(root); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.Health(); err != nil {
@@ -126,30 +125,30 @@ func TestAFolderThatCannotBeMadeAgainIsToldUntilItCan(t *testing.T) {
 	mustPut(t, b, "a")
 }
 
-func TestAPutIntoAFolderThatIsLostMeanwhileIsNotAcknowledged(t *testing.T) {
-	for what, lose := range map[string]func(folder string) error{
-		"removed":    os.RemoveAll,
-		"moved away": func(folder string) error { return os.Rename(folder, folder+".old") },
+func TestPut_FailsIfDirectoryIsLostDuringWrite(t *testing.T) {
+	for name, lose := range map[string]func(root string) error{
+		"removed": os.RemoveAll,
+		"moved":   func(root string) error { return os.Rename(root, root+".old") },
 	} {
-		t.Run(what, func(t *testing.T) {
-			folder := filepath.Join(t.TempDir(), "bucket")
-			b := mustOpen(t, folder)
-			body, end := io.Pipe()
+		t.Run(name, func(t *testing.T) {
+			root := filepath.Join(t.TempDir(), "bucket")
+			b := mustOpen(t, root)
+			body, writer := io.Pipe()
 			put := make(chan error, 1)
 			go func() {
 				_, err := b.Put(context.Background(), "a", body, false)
 				put <- err
 			}()
-			if _, err := end.Write([]byte("half ")); err != nil { // taken: it is written to
+			if _, err := writer.Write([]byte("half ")); err != nil { // returns once Put is reading
 				t.Fatal(err)
 			}
-			if err := lose(folder); err != nil {
+			if err := lose(root); err != nil {
 				t.Fatal(err)
 			}
-			if err := end.Close(); err != nil {
+			if err := writer.Close(); err != nil {
 				t.Fatal(err)
 			}
-			if err := <-put; err == nil || !strings.Contains(err.Error(), "put it again") {
+			if err := <-put; err == nil || !strings.Contains(err.Error(), "during the write; try again") {
 				t.Fatalf("got %v", err)
 			}
 			mustPut(t, b, "a")
@@ -157,10 +156,10 @@ func TestAPutIntoAFolderThatIsLostMeanwhileIsNotAcknowledged(t *testing.T) {
 	}
 }
 
-func TestAClosedBucketMakesNoFolder(t *testing.T) {
-	folder := filepath.Join(t.TempDir(), "bucket")
-	b := mustOpen(t, folder)
-	if err := errors.Join(b.Close(), os.RemoveAll(folder)); err != nil {
+func TestBucket_DoesNotReopenAfterClose(t *testing.T) {
+	root := filepath.Join(t.TempDir(), "bucket")
+	b := mustOpen(t, root)
+	if err := errors.Join(b.Close(), os.RemoveAll(root)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := b.Put(t.Context(), "a", strings.NewReader("x"), false); !errors.Is(err, fs.ErrClosed) {
@@ -169,7 +168,7 @@ func TestAClosedBucketMakesNoFolder(t *testing.T) {
 	if err := b.Health(); !errors.Is(err, fs.ErrClosed) {
 		t.Fatalf("got %v", err)
 	}
-	if _, err := os.Stat(folder); !errors.Is(err, fs.ErrNotExist) {
-		t.Fatalf("the folder is there: %v", err)
+	if _, err := os.Stat(root); !errors.Is(err, fs.ErrNotExist) {
+		t.Fatalf("Stat = %v, want ErrNotExist", err)
 	}
 }

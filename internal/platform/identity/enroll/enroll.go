@@ -88,7 +88,7 @@ type Member struct {
 // role has a connection to the control plane, which proves that both use the same CA.
 func New(cfg Config, keys *identity.Keystore, connected func() bool, log *slog.Logger, ops *telemetry.Ops) *Member {
 	role := string(cfg.Role)
-	m := &Member{Keys: keys, cfg: cfg, connected: connected, log: log.With("part", "identity", role, cfg.Name)}
+	m := &Member{Keys: keys, cfg: cfg, connected: connected, log: log.With("component", "identity", role, cfg.Name)}
 	m.mismatchGauge = prometheus.NewGauge(prometheus.GaugeOpts{
 		Namespace: "fairlead", Subsystem: "identity", Name: "ca_mismatch",
 		Help:        "1 while the control plane uses a different certificate authority than this role.",

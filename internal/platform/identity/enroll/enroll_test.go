@@ -8,8 +8,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
-// A name that joined before joins again by a token that is bound to it, and by no other.
-func TestWhoIsToldToMakeATokenIsToldForWhichName(t *testing.T) {
+// Rejoining requires a token that is bound to the name.
+func TestHint_IncludesRoleAndName(t *testing.T) {
 	const want = "fairlead token create --role host --name h1"
 	for _, file := range []string{"", "token"} {
 		if hint := (Config{Role: identity.Host, Name: "h1", TokenFile: file}).hint(); !strings.Contains(hint, "`"+want+"`") {

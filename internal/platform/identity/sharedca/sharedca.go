@@ -57,10 +57,10 @@ func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identi
 	return a, nil
 }
 
-const copyHint = "copy the CA directory from another replica, or point --authority at it"
+const copyHint = "copy the CA directory from another replica, or point --ca-dir at it"
 
 func (r record) mismatch(problem string) error {
-	hint := copyHint + "; if it is lost, use --new-authority and join every role again with a new token"
+	hint := copyHint + "; if it is lost, use --new-ca and join every role again with a new token"
 	return errcode.New(errcode.Invalid, hint, "%s: the store has used CA %s since %s",
 		problem, r.Fingerprint, r.Since.Format(time.RFC3339))
 }

@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func TestMemoryIsAStore(t *testing.T) {
+func TestStore_Conformance(t *testing.T) {
 	storetest.Run(t, func(t *testing.T) storetest.Harness {
 		var b *memory.Backend
 		return storetest.Harness{
@@ -32,7 +32,7 @@ func TestMemoryIsAStore(t *testing.T) {
 	})
 }
 
-func TestAWatcherWaitsInVirtualTime(t *testing.T) {
+func TestWatch_WorksInVirtualTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := memory.New(memory.Options{})
 		one, two := b.Open(), b.Open()
@@ -61,7 +61,7 @@ func TestAWatcherWaitsInVirtualTime(t *testing.T) {
 	})
 }
 
-func TestCommitsBeyondTheBoundAreTooOldAndIdentitiesStay(t *testing.T) {
+func TestPrune_KeepsApplyIDs(t *testing.T) {
 	s := memory.Open(memory.Options{KeepCommits: 2})
 	for _, id := range []string{"a", "b", "c", "d"} {
 		if _, err := s.Apply(t.Context(), write(id)); err != nil {

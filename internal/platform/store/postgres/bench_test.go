@@ -13,14 +13,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// benchWrite writes a document of 400 bytes, one of a thousand.
+// benchWrite returns a 400-byte write to one of 1,000 documents.
 func benchWrite(n int64) store.Apply {
 	w := store.Write{Key: store.Key{Kind: "thing", Name: fmt.Sprint(n % 1000)}, Unconditional: true, Body: fmt.Appendf(nil, `{"n":%d,"x":%q}`, n, strings.Repeat("x", 380))}
 	return store.Apply{ID: fmt.Sprintf("bench-%012d", n), Writes: []store.Write{w}}
 }
 
 func BenchmarkCommitsSingle(b *testing.B) {
-	s := mustOpen(b, fresh(b))
+	s := mustOpen(b, newOptions(b))
 	n := int64(0)
 	for b.Loop() {
 		n++
@@ -31,11 +31,11 @@ func BenchmarkCommitsSingle(b *testing.B) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "commits/s")
 }
 
-// BenchmarkCommitsGrouped has so many callers, each of whom waits for its own commit.
+// BenchmarkCommitsGrouped measures group commit with concurrent callers.
 func BenchmarkCommitsGrouped(b *testing.B) {
 	for _, callers := range []int{8, 100} {
 		b.Run(fmt.Sprintf("callers=%d", callers), func(b *testing.B) {
-			s := mustOpen(b, fresh(b))
+			s := mustOpen(b, newOptions(b))
 			var n atomic.Int64
 			var all sync.WaitGroup
 			b.ResetTimer()
@@ -55,9 +55,9 @@ func BenchmarkCommitsGrouped(b *testing.B) {
 	}
 }
 
-// BenchmarkWakeUp is from an Apply in one store to its commit at a watcher of another.
+// BenchmarkWakeUp measures the delay from Apply to a watcher of another Store.
 func BenchmarkWakeUp(b *testing.B) {
-	o := fresh(b)
+	o := newOptions(b)
 	one, two := mustOpen(b, o), mustOpen(b, o)
 	w, err := two.Watch(b.Context(), 0)
 	if err != nil {
@@ -76,9 +76,9 @@ func BenchmarkWakeUp(b *testing.B) {
 	}
 }
 
-// filled is a store with 10,000 documents of 400 bytes.
-func filled(b *testing.B) *Store {
-	s := mustOpen(b, fresh(b))
+// populatedStore returns a store with 10,000 documents of 400 bytes.
+func populatedStore(b *testing.B) *Store {
+	s := mustOpen(b, newOptions(b))
 	for batch := range 10 {
 		a := store.Apply{ID: fmt.Sprint("fill-", batch)}
 		for i := range 1000 {
@@ -94,7 +94,7 @@ func filled(b *testing.B) *Store {
 }
 
 func BenchmarkGet(b *testing.B) {
-	s := filled(b)
+	s := populatedStore(b)
 	b.ResetTimer()
 	b.RunParallel(func(pb *testing.PB) {
 		for i := 0; pb.Next(); i++ {
@@ -107,7 +107,7 @@ func BenchmarkGet(b *testing.B) {
 }
 
 func BenchmarkListOfTenThousand(b *testing.B) {
-	s := filled(b)
+	s := populatedStore(b)
 	for b.Loop() {
 		if list, _, err := s.List(b.Context(), store.Query{Kind: "thing"}); err != nil || len(list) != 10_000 {
 			b.Fatal(len(list), err)

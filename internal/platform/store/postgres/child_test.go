@@ -19,9 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/storetest"
 )
 
-// A child is this test binary started again with childMode set. It opens the
-// store in childSchema at childURL and does what the mode says. Standard input
-// ends when it shall end.
+// These environment variables configure a child: this test binary, run again as a store client.
 const (
 	childMode   = "FAIRLEAD_STORE_CHILD"
 	childName   = "FAIRLEAD_STORE_NAME"
@@ -29,7 +27,7 @@ const (
 	childSchema = "FAIRLEAD_STORE_SCHEMA"
 )
 
-// runChild is called first by TestMain and returns only where this is no child.
+// runChild runs the child's workload and exits. It returns if this process is not a child.
 func runChild() {
 	mode := os.Getenv(childMode)
 	if mode == "" {
@@ -37,7 +35,7 @@ func runChild() {
 	}
 	run := map[string]func(*Store) error{"write": writeAtRandom, "lead": contend}[mode]
 	o := Options{URL: os.Getenv(childURL), Schema: os.Getenv(childSchema)}
-	// Late commits: each transaction rests a little, with its sequence taken.
+	// Delay each transaction after it has allocated its sequence number.
 	o.faults.beforeWrites = func() { time.Sleep(rand.N(3 * time.Millisecond)) }
 	s, err := Open(context.Background(), o)
 	if err == nil {
@@ -50,7 +48,6 @@ func runChild() {
 	os.Exit(0)
 }
 
-// child is a running child.
 type child struct {
 	*exec.Cmd
 	stdin io.WriteCloser
@@ -80,8 +77,8 @@ func startChild(t *testing.T, mode, name string, o Options) *child {
 	return c
 }
 
-// acknowledged reads what the child says until it ends, and returns what it
-// was told is done. :: Apply ID → sequence
+// acknowledged reads the child's output until it exits, and returns sequence numbers keyed by Apply
+// ID.
 func (c *child) acknowledged() map[string]uint64 {
 	all := map[string]uint64{}
 	for c.lines.Scan() {
@@ -94,23 +91,23 @@ func (c *child) acknowledged() map[string]uint64 {
 	return all
 }
 
-// untilEnd is done when standard input ends.
-func untilEnd() context.Context {
+// untilStdinCloses returns a context that is canceled when stdin closes.
+func untilStdinCloses() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
-		_, _ = io.Copy(io.Discard, os.Stdin) // however it ends, it has ended
+		_, _ = io.Copy(io.Discard, os.Stdin)
 		cancel()
 	}()
 	return ctx
 }
 
-// teller prints each Apply that is done.
-type teller struct {
+// ackPrinter prints each successful Apply.
+type ackPrinter struct {
 	store.Store
 	out *sync.Mutex
 }
 
-func (s teller) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
+func (s ackPrinter) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
 	r, err := s.Store.Apply(ctx, a)
 	if err == nil {
 		s.out.Lock()
@@ -120,17 +117,17 @@ func (s teller) Apply(ctx context.Context, a store.Apply) (store.Result, error) 
 	return r, err
 }
 
-// writeAtRandom writes from 4 goroutines until standard input ends.
+// writeAtRandom writes from 4 goroutines until stdin closes.
 func writeAtRandom(s *Store) error {
-	ended := untilEnd()
-	t := teller{Store: s, out: &sync.Mutex{}}
+	running := untilStdinCloses()
+	t := ackPrinter{Store: s, out: &sync.Mutex{}}
 	var all sync.WaitGroup
 	errs := make([]error, 4)
 	for i := range errs {
 		all.Go(func() {
 			r, n := rand.New(rand.NewPCG(rand.Uint64(), 0)), 0
 			id := func() string { n++; return fmt.Sprintf("%s-%d-%d", os.Getenv(childName), i, n) }
-			for ended.Err() == nil && errs[i] == nil {
+			for running.Err() == nil && errs[i] == nil {
 				errs[i] = storetest.WriteAtRandom(context.Background(), t, id, r, 1)
 			}
 		})
@@ -139,11 +136,10 @@ func writeAtRandom(s *Store) error {
 	return errors.Join(errs...)
 }
 
-// contend adds one to a document, bound to the version that was read, until it
-// has done so 100 times; a loser reads again.
+// contend increments a counter 100 times with compare-and-swap, retrying on conflicts.
 func contend(s *Store) error {
 	ctx, key := context.Background(), store.Key{Kind: "lease", Name: "leader"}
-	t := teller{Store: s, out: &sync.Mutex{}}
+	t := ackPrinter{Store: s, out: &sync.Mutex{}}
 	for won := 0; won < 100; {
 		d, err := s.Get(ctx, key)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {

@@ -19,8 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/postgres/postgrestest"
 )
 
-// inPrivateMounts runs the body in this test binary started again, with mounts
-// of its own that nobody else sees and that end with it.
+// inPrivateMounts runs body in a child process with its own mount namespace.
 func inPrivateMounts(t *testing.T, body func(t *testing.T)) {
 	t.Helper()
 	const marker = "FAIRLEAD_PRIVATE_MOUNTS"
@@ -29,7 +28,7 @@ func inPrivateMounts(t *testing.T, body func(t *testing.T)) {
 		return
 	}
 	if os.Geteuid() != 0 {
-		t.Fatal("this test mounts a file system of its own: run it as root (in a container, for example)")
+		t.Fatal("this test mounts a file system: run it as root (in a container, for example)")
 	}
 	c := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.count=1", "-test.v")
 	c.Env = append(os.Environ(), marker+"="+t.Name())
@@ -40,7 +39,7 @@ func inPrivateMounts(t *testing.T, body func(t *testing.T)) {
 	}
 }
 
-func TestOnAFullDiskNothingIsWrittenAndTheErrorSaysSo(t *testing.T) {
+func TestApply_FullDiskWritesNothing(t *testing.T) {
 	inPrivateMounts(t, func(t *testing.T) {
 		server := postgrestest.Start(t)
 		disk := filepath.Join(server.Dir, "disk")
@@ -58,38 +57,37 @@ func TestOnAFullDiskNothingIsWrittenAndTheErrorSaysSo(t *testing.T) {
 		if out, err := server.Command("mkdir", disk+"/space").CombinedOutput(); err != nil {
 			t.Fatalf("%v\n%s", err, out)
 		}
-		// The server was started before the mount, and is started again to see it.
+		// Restart the server so that it sees the mount.
 		if err := server.Restart(); err != nil {
 			t.Fatal(err)
 		}
-		conn := raw(t, server.URL)
+		conn := rawConn(t, server.URL)
 		rawExec(t, conn, "CREATE TABLESPACE small LOCATION '"+disk+"/space'")
 		s := mustOpen(t, Options{URL: server.URL + "&default_tablespace=small"})
-		isDone(t, applying(within(t), s, writing("first")))
+		mustSucceed(t, applyAsync(testContext(t), s, putRequest("first")))
 		full := fillUp(t, s)
-		if _, err := s.Get(within(t), full.Writes[0].Key); !errors.Is(err, store.ErrNotFound) {
-			t.Fatalf("got %v after it was said that nothing was written", err)
+		if _, err := s.Get(testContext(t), full.Writes[0].Key); !errors.Is(err, store.ErrNotFound) {
+			t.Fatalf("Get after a failed write = %v, want ErrNotFound", err)
 		}
-		if r := isDone(t, applying(within(t), s, writing("first"))); !r.Repeated {
+		if r := mustSucceed(t, applyAsync(testContext(t), s, putRequest("first"))); !r.Repeated {
 			t.Fatalf("a repeated Apply on a full disk: %+v", r)
 		}
-		if a := <-applying(within(t), s, store.Apply{ID: "conflicting", Writes: writing("first").Writes}); store.AsConflict(a.err) == nil {
+		if a := <-applyAsync(testContext(t), s, store.Apply{ID: "conflicting", Writes: putRequest("first").Writes}); store.AsConflict(a.err) == nil {
 			t.Fatalf("a conflict on a full disk: %v", a.err)
 		}
 	})
 }
 
-// fillUp applies large bodies until there is no room, and returns the one that
-// was refused.
+// fillUp writes large documents until the disk is full, and returns the request that failed.
 func fillUp(t *testing.T, s *Store) store.Apply {
 	for i := range 100 {
-		a := writing(fmt.Sprintf("large%02d", i))
+		a := putRequest(fmt.Sprintf("large%02d", i))
 		var text strings.Builder
-		for n := range 40_000 { // of a kind that is not compressed away
+		for n := range 40_000 { // hard to compress
 			fmt.Fprintf(&text, "%x", n*n*2_654_435_761)
 		}
 		a.Writes[0].Body = fmt.Appendf(nil, "%q", text.String())
-		got := <-applying(within(t), s, a)
+		got := <-applyAsync(testContext(t), s, a)
 		if got.err == nil {
 			continue
 		}

@@ -14,54 +14,54 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/storetest"
 )
 
-type applied struct {
+type applyResult struct {
 	result store.Result
 	err    error
 }
 
-func applying(ctx context.Context, s store.Store, a store.Apply) <-chan applied {
-	c := make(chan applied, 1)
+func applyAsync(ctx context.Context, s store.Store, a store.Apply) <-chan applyResult {
+	c := make(chan applyResult, 1)
 	go func() {
 		r, err := s.Apply(ctx, a)
-		c <- applied{r, err}
+		c <- applyResult{r, err}
 	}()
 	return c
 }
 
-// late is a store whose first commit rests once its sequence is taken.
-type late struct {
+// pausedStore pauses its first commit after allocating the sequence number.
+type pausedStore struct {
 	*Store
-	resting, proceed chan struct{}
-	release          func() // closes proceed
+	paused, proceed chan struct{}
+	release         func() // closes proceed
 }
 
-func openLate(t *testing.T, o Options) *late {
-	l := &late{resting: make(chan struct{}), proceed: make(chan struct{})}
+func openPaused(t *testing.T, o Options) *pausedStore {
+	l := &pausedStore{paused: make(chan struct{}), proceed: make(chan struct{})}
 	l.release = sync.OnceFunc(func() { close(l.proceed) })
 	var once sync.Once
 	o.faults.beforeWrites = func() {
 		once.Do(func() {
-			close(l.resting)
+			close(l.paused)
 			<-l.proceed
 		})
 	}
 	l.Store = mustOpen(t, o)
-	t.Cleanup(l.release) // before the store is closed, should the test have failed
+	t.Cleanup(l.release) // unblocks Close if the test fails
 	return l
 }
 
 func nextID(t *testing.T, w store.Watcher) string {
 	t.Helper()
-	c, err := w.Next(within(t))
+	c, err := w.Next(testContext(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	return c.ApplyID
 }
 
-func watching(t *testing.T, s store.Store, from uint64) store.Watcher {
+func mustWatch(t *testing.T, s store.Store, from uint64) store.Watcher {
 	t.Helper()
-	w, err := s.Watch(within(t), from)
+	w, err := s.Watch(testContext(t), from)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +69,7 @@ func watching(t *testing.T, s store.Store, from uint64) store.Watcher {
 	return w
 }
 
-func isDone(t *testing.T, c <-chan applied) store.Result {
+func mustSucceed(t *testing.T, c <-chan applyResult) store.Result {
 	t.Helper()
 	a := <-c
 	if a.err != nil {
@@ -78,106 +78,105 @@ func isDone(t *testing.T, c <-chan applied) store.Result {
 	return a.result
 }
 
-// Without the lock a commit that took its number early and comes late is
-// skipped: this is what the lock is for.
-func TestWithoutTheLockAWatcherSkipsACommitThatComesLate(t *testing.T) {
-	o := fresh(t)
+// This shows why writers need the lock: sequence numbers could otherwise commit out of order.
+func TestWatch_SkipsLateCommitWithoutLock(t *testing.T) {
+	o := newOptions(t)
 	o.faults.skipLock = true
-	slow, fast, reader := openLate(t, o), mustOpen(t, o), mustOpen(t, o)
-	w := watching(t, reader, 0)
-	first := applying(within(t), slow, writing("late"))
-	<-slow.resting
-	early := isDone(t, applying(within(t), fast, writing("early")))
+	slow, fast, reader := openPaused(t, o), mustOpen(t, o), mustOpen(t, o)
+	w := mustWatch(t, reader, 0)
+	first := applyAsync(testContext(t), slow, putRequest("late"))
+	<-slow.paused
+	early := mustSucceed(t, applyAsync(testContext(t), fast, putRequest("early")))
 	if id := nextID(t, w); id != "early" {
 		t.Fatalf("got %s", id)
 	}
 	slow.release()
-	if r := isDone(t, first); r.Sequence >= early.Sequence {
-		t.Fatalf("the late one has %d, the early one %d", r.Sequence, early.Sequence)
+	if r := mustSucceed(t, first); r.Sequence >= early.Sequence {
+		t.Fatalf("paused commit has sequence %d, want less than %d", r.Sequence, early.Sequence)
 	}
-	isDone(t, applying(within(t), fast, writing("last")))
+	mustSucceed(t, applyAsync(testContext(t), fast, putRequest("last")))
 	if id := nextID(t, w); id != "last" {
-		t.Fatalf("got %s: the gap is closed without the lock, so nothing shows what the lock is for", id)
+		t.Fatalf("got %s, want the late commit to be skipped without the lock", id)
 	}
 }
 
-func TestAWatcherNeverSkipsACommitThatComesLate(t *testing.T) {
-	o := fresh(t)
-	slow, fast, reader := openLate(t, o), mustOpen(t, o), mustOpen(t, o)
-	w := watching(t, reader, 0)
-	first := applying(within(t), slow, writing("late"))
-	<-slow.resting
-	second := applying(within(t), fast, writing("early"))
-	conn := raw(t, o.URL)
+func TestWatch_NeverSkipsLateCommit(t *testing.T) {
+	o := newOptions(t)
+	slow, fast, reader := openPaused(t, o), mustOpen(t, o), mustOpen(t, o)
+	w := mustWatch(t, reader, 0)
+	first := applyAsync(testContext(t), slow, putRequest("late"))
+	<-slow.paused
+	second := applyAsync(testContext(t), fast, putRequest("early"))
+	conn := rawConn(t, o.URL)
 	eventually(t, "the second writer waits for the lock", func() bool {
 		return count(t, conn, `SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted`) == 1
 	})
 	slow.release()
-	if one, two := isDone(t, first), isDone(t, second); one.Sequence >= two.Sequence {
-		t.Fatalf("the one that had the lock has %d, the one that waited %d", one.Sequence, two.Sequence)
+	if one, two := mustSucceed(t, first), mustSucceed(t, second); one.Sequence >= two.Sequence {
+		t.Fatalf("lock holder has sequence %d, want less than %d", one.Sequence, two.Sequence)
 	}
 	if one, two := nextID(t, w), nextID(t, w); one != "late" || two != "early" {
 		t.Fatalf("got %s, %s", one, two)
 	}
 }
 
-func TestAWriterThatFreezesInItsTransactionDoesNotStopTheOthers(t *testing.T) {
-	o := fresh(t)
+func TestApply_FrozenWriterDoesNotBlockOthers(t *testing.T) {
+	o := newOptions(t)
 	o.timeouts.idle = 200 * time.Millisecond
-	frozen, other := openLate(t, o), mustOpen(t, o)
-	first := applying(within(t), frozen, writing("frozen"))
-	<-frozen.resting
-	isDone(t, applying(within(t), other, writing("other")))
+	frozen, other := openPaused(t, o), mustOpen(t, o)
+	first := applyAsync(testContext(t), frozen, putRequest("frozen"))
+	<-frozen.paused
+	mustSucceed(t, applyAsync(testContext(t), other, putRequest("other")))
 	frozen.release()
 	a := <-first
 	if a.err == nil {
-		t.Fatalf("got %+v, though the server ended the transaction", a.result)
+		t.Fatalf("Apply = %+v, although the server aborted the transaction", a.result)
 	}
-	if _, err := other.Get(within(t), store.Key{Kind: "thing", Name: "frozen"}); err == nil {
-		t.Fatalf("it is there, after: %v", a.err)
+	if _, err := other.Get(testContext(t), store.Key{Kind: "thing", Name: "frozen"}); err == nil {
+		t.Fatalf("the document exists although Apply failed: %v", a.err)
 	}
-	isDone(t, applying(within(t), frozen, writing("frozen")))
+	mustSucceed(t, applyAsync(testContext(t), frozen, putRequest("frozen")))
 }
 
-func TestALostWakeUpIsMadeUpForByThePoll(t *testing.T) {
-	o := fresh(t)
+func TestWatch_PollsAfterLostNotification(t *testing.T) {
+	o := newOptions(t)
 	o.timeouts.poll = 20 * time.Millisecond
 	reader := mustOpen(t, o)
 	o.faults.skipNotify = true
 	writer := mustOpen(t, o)
-	w := watching(t, reader, 0)
+	w := mustWatch(t, reader, 0)
 	for i := range 5 {
 		name := fmt.Sprint("a", i)
-		isDone(t, applying(within(t), writer, writing(name)))
+		mustSucceed(t, applyAsync(testContext(t), writer, putRequest(name)))
 		if id := nextID(t, w); id != name {
 			t.Fatalf("got %s", id)
 		}
 	}
 }
 
-// follower folds all that it sees, and remembers each Apply.
-type follower struct {
-	fold *storetest.Mirror
-	seen map[string]uint64 // :: Apply ID → sequence
+// mirrorWatcher applies watched commits to a mirror.
+type mirrorWatcher struct {
+	mirror *storetest.Mirror
+	seen   map[string]uint64 // sequence numbers, keyed by Apply ID
 }
 
-// follow folds until last gives a sequence that is reached, and leaves and
-// comes back now and then.
-func (f *follower) follow(ctx context.Context, s store.Store, last func() uint64) error {
+// watchWithRestarts watches until it reaches the non-zero sequence that last returns, restarting the
+// watch at random.
+func (f *mirrorWatcher) watchWithRestarts(ctx context.Context, s store.Store, last func() uint64) error {
 	for {
-		w, err := s.Watch(ctx, f.fold.Sequence)
+		w, err := s.Watch(ctx, f.mirror.Sequence)
 		if err != nil {
 			return err
 		}
 		for range 1 + rand.IntN(50) {
-			if n := last(); n > 0 && f.fold.Sequence >= n {
+			if n := last(); n > 0 && f.mirror.Sequence >= n {
 				w.Close()
 				return nil
 			}
 			c, err := w.Next(ctx)
 			if err == nil {
 				f.seen[c.ApplyID] = c.Sequence
-				err = f.fold.Add(c)
+				err = f.mirror.Add(c)
 			}
 			if err != nil {
 				w.Close()
@@ -191,38 +190,38 @@ func (f *follower) follow(ctx context.Context, s store.Store, last func() uint64
 func sameDocuments(t *testing.T, got map[store.Key]store.Document, list []store.Document) {
 	t.Helper()
 	if len(got) != len(list) {
-		t.Errorf("the fold has %d documents, the list %d", len(got), len(list))
+		t.Errorf("mirror has %d documents, want %d", len(got), len(list))
 	}
 	for _, d := range list {
 		if x := got[d.Key]; x.Version != d.Version || string(x.Body) != string(d.Body) {
-			t.Errorf("%s is %d %s in the fold, %d %s in the list", d.Key, x.Version, x.Body, d.Version, d.Body)
+			t.Errorf("mirror has %s = %d %s, want %d %s", d.Key, x.Version, x.Body, d.Version, d.Body)
 		}
 	}
 }
 
-// The writing and the following goroutine both add to what watchers see:
-// nothing may be left lying until the next poll.
-func TestWatchersOfTwoStoresThatWriteAtOnceNeverWaitForThePoll(t *testing.T) {
-	o := fresh(t)
+// Both the writer and the log tailer feed watchers. A race between them must not delay a commit until
+// the next poll.
+func TestWatch_ConcurrentWritersNeedNoPoll(t *testing.T) {
+	o := newOptions(t)
 	o.timeouts.poll = time.Hour
 	stores := []*Store{mustOpen(t, o), mustOpen(t, o)}
 	for round := range 100 {
-		_, from, err := stores[0].List(within(t), store.Query{Kind: "none"})
+		_, from, err := stores[0].List(testContext(t), store.Query{Kind: "none"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		var all sync.WaitGroup
 		for i, s := range stores {
-			w := watching(t, s, from)
+			w := mustWatch(t, s, from)
 			all.Go(func() {
 				for range 2 {
-					if _, err := w.Next(within(t)); err != nil {
+					if _, err := w.Next(testContext(t)); err != nil {
 						t.Errorf("watcher: %v", err)
 					}
 				}
 			})
 			all.Go(func() {
-				if _, err := s.Apply(within(t), writing(fmt.Sprintf("%d-%d", round, i))); err != nil {
+				if _, err := s.Apply(testContext(t), putRequest(fmt.Sprintf("%d-%d", round, i))); err != nil {
 					t.Errorf("writer: %v", err)
 				}
 			})

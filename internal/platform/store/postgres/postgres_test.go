@@ -19,8 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/storetest"
 )
 
-// shared is the server of all tests that leave it as it is; each has a schema
-// of its own. It starts when it is first needed.
+// shared is a lazily started server for tests that only need their own schema.
 var shared struct {
 	once   sync.Once
 	server *postgrestest.Server
@@ -63,8 +62,8 @@ var schemas atomic.Int64
 // newSchema returns the name of a schema that no other test uses.
 func newSchema() string { return fmt.Sprintf("test_%d", schemas.Add(1)) }
 
-// fresh are the options of a store of its own.
-func fresh(t testing.TB) Options {
+// newOptions returns options for a new schema on the shared server.
+func newOptions(t testing.TB) Options {
 	t.Helper()
 	return Options{URL: sharedServer(t).URL, Schema: newSchema()}
 }
@@ -83,8 +82,8 @@ func mustOpen(t testing.TB, o Options) *Store {
 	return s
 }
 
-// raw is a session without the store.
-func raw(t testing.TB, url string) *pgx.Conn {
+// rawConn connects directly to the database.
+func rawConn(t testing.TB, url string) *pgx.Conn {
 	t.Helper()
 	conn, err := pgx.Connect(context.Background(), url)
 	if err != nil {
@@ -101,28 +100,28 @@ func rawExec(t testing.TB, conn *pgx.Conn, query string, args ...any) {
 	}
 }
 
-// within is a context with the deadline of a test's waits.
-func within(t testing.TB) context.Context {
+// testContext returns a context with a one-minute timeout.
+func testContext(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// eventually waits for a condition of the server that nobody signals.
-func eventually(t testing.TB, what string, holds func() bool) {
+// eventually polls cond for up to a minute.
+func eventually(t testing.TB, description string, cond func() bool) {
 	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.After(time.Minute); !holds(); {
+	for end := time.After(time.Minute); !cond(); {
 		select {
 		case <-tick.C:
 		case <-end:
-			t.Fatalf("not within a minute: %s", what)
+			t.Fatalf("timed out waiting until %s", description)
 		}
 	}
 }
 
-// count returns the number that the query gives.
+// count runs a query that returns one integer.
 func count(t testing.TB, conn *pgx.Conn, query string, args ...any) int {
 	t.Helper()
 	var n int
@@ -132,14 +131,14 @@ func count(t testing.TB, conn *pgx.Conn, query string, args ...any) int {
 	return n
 }
 
-// writing is the Apply that writes the named document.
-func writing(name string) store.Apply {
+// putRequest returns an Apply that creates the named document.
+func putRequest(name string) store.Apply {
 	return store.Apply{ID: name, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: name}, Body: fmt.Appendf(nil, `{"name":%q}`, name)}}}
 }
 
-func TestPostgreSQLIsAStore(t *testing.T) {
+func TestStore_Conformance(t *testing.T) {
 	storetest.Run(t, func(t *testing.T) storetest.Harness {
-		o := fresh(t)
+		o := newOptions(t)
 		return storetest.Harness{
 			Open: func(t testing.TB, so storetest.Options) store.Store {
 				o := o

@@ -15,62 +15,61 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/storetest"
 )
 
-// Eight writers in two processes, of which one is killed again and again.
-func TestWritersInTwoProcessesOfWhichOneIsKilledLoseAndDoubleNothing(t *testing.T) {
-	o := fresh(t)
+// Eight writers run in two processes, one of which is killed repeatedly.
+func TestApply_ExactlyOnceDespiteKilledWriters(t *testing.T) {
+	o := newOptions(t)
 	var last atomic.Uint64
-	var following sync.WaitGroup
-	followers := make([]*follower, 3)
-	stores := make([]*Store, len(followers))
-	for i := range followers {
-		followers[i] = &follower{fold: storetest.NewMirror(), seen: map[string]uint64{}}
+	var wg sync.WaitGroup
+	watchers := make([]*mirrorWatcher, 3)
+	stores := make([]*Store, len(watchers))
+	for i := range watchers {
+		watchers[i] = &mirrorWatcher{mirror: storetest.NewMirror(), seen: map[string]uint64{}}
 		stores[i] = mustOpen(t, o)
-		following.Go(func() {
-			if err := followers[i].follow(within(t), stores[i], last.Load); err != nil {
+		wg.Go(func() {
+			if err := watchers[i].watchWithRestarts(testContext(t), stores[i], last.Load); err != nil {
 				t.Errorf("watcher: %v", err)
 			}
 		})
 	}
 	steady := startChild(t, "write", "steady", o)
-	told := make(chan map[string]uint64)
-	go func() { told <- steady.acknowledged() }()
-	acknowledged := killed(t, o)
+	acks := make(chan map[string]uint64)
+	go func() { acks <- steady.acknowledged() }()
+	acknowledged := runAndKillWriters(t, o)
 	if err := steady.stdin.Close(); err != nil {
 		t.Fatal(err)
 	}
-	maps.Copy(acknowledged, <-told)
+	maps.Copy(acknowledged, <-acks)
 	if err := steady.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	list, sequence, err := stores[0].List(within(t), store.Query{})
+	list, sequence, err := stores[0].List(testContext(t), store.Query{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	last.Store(sequence)
-	// Ends the watchers that wait.
-	isDone(t, applying(within(t), stores[0], writing("wake")))
-	following.Wait()
-	for _, f := range followers {
-		delete(f.fold.Documents, writing("wake").Writes[0].Key)
-		sameDocuments(t, f.fold.Documents, list)
+	// Wake blocked watchers so that they return.
+	mustSucceed(t, applyAsync(testContext(t), stores[0], putRequest("wake")))
+	wg.Wait()
+	for _, f := range watchers {
+		delete(f.mirror.Documents, putRequest("wake").Writes[0].Key)
+		sameDocuments(t, f.mirror.Documents, list)
 		for id, sequence := range acknowledged {
 			if f.seen[id] != sequence {
 				t.Errorf("%s was acknowledged at %d and seen at %d", id, sequence, f.seen[id])
 			}
 		}
 	}
-	t.Logf("%d acknowledged, %d seen", len(acknowledged), len(followers[0].seen))
+	t.Logf("%d acknowledged, %d seen", len(acknowledged), len(watchers[0].seen))
 }
 
-// killed runs children that are killed at random moments, and returns what
-// they were told is done.
-func killed(t *testing.T, o Options) map[string]uint64 {
-	all := map[string]uint64{} // :: Apply ID → sequence
+// runAndKillWriters kills children at random times and returns their acknowledged writes.
+func runAndKillWriters(t *testing.T, o Options) map[string]uint64 {
+	all := map[string]uint64{} // sequence numbers, keyed by Apply ID
 	for i := range 8 {
 		c := startChild(t, "write", fmt.Sprint("killed", i), o)
-		for range 1 + rand.IntN(60) { // it has begun, and got somewhere
+		for range 1 + rand.IntN(60) { // wait for some progress
 			if !c.lines.Scan() {
-				t.Fatalf("the child ended: %v", c.Wait())
+				t.Fatalf("the child exited: %v", c.Wait())
 			}
 			var id string
 			var sequence uint64
@@ -79,25 +78,25 @@ func killed(t *testing.T, o Options) map[string]uint64 {
 			}
 			all[id] = sequence
 		}
-		time.Sleep(rand.N(5 * time.Millisecond)) // not always just after an answer
+		time.Sleep(rand.N(5 * time.Millisecond)) // vary the point within a commit
 		if err := c.Process.Kill(); err != nil {
 			t.Fatal(err)
 		}
 		maps.Copy(all, c.acknowledged())
 		if c.Wait() == nil {
-			t.Fatal("the child ended by itself")
+			t.Fatal("the child exited before it was killed")
 		}
 	}
 	return all
 }
 
-func TestTwoProcessesThatContendForOneDocumentNeverBothWin(t *testing.T) {
-	o := fresh(t)
+func TestApply_CompareAndSwapAcrossProcesses(t *testing.T) {
+	o := newOptions(t)
 	one, two := startChild(t, "lead", "one", o), startChild(t, "lead", "two", o)
-	told := make(chan map[string]uint64)
-	go func() { told <- one.acknowledged() }()
+	acks := make(chan map[string]uint64)
+	go func() { acks <- one.acknowledged() }()
 	won := two.acknowledged()
-	maps.Copy(won, <-told)
+	maps.Copy(won, <-acks)
 	for _, c := range []*child{one, two} {
 		if err := c.Wait(); err != nil {
 			t.Fatal(err)
@@ -107,8 +106,8 @@ func TestTwoProcessesThatContendForOneDocumentNeverBothWin(t *testing.T) {
 	for _, sequence := range won {
 		sequences[sequence] = true
 	}
-	list, _, err := mustOpen(t, o).List(within(t), store.Query{Kind: "lease"})
+	list, _, err := mustOpen(t, o).List(testContext(t), store.Query{Kind: "lease"})
 	if err != nil || len(list) != 1 || string(list[0].Body) != "200" || len(sequences) != 200 {
-		t.Fatalf("200 additions at %d sequences made %v: %v", len(sequences), list, err)
+		t.Fatalf("got %d commits and %v, %v; want 200 increments", len(sequences), list, err)
 	}
 }

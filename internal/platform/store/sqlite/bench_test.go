@@ -11,18 +11,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-func benchmarked(b *testing.B) *Store {
+func benchStore(b *testing.B) *Store {
 	return mustOpen(b, Options{Path: filepath.Join(b.TempDir(), "store.db")})
 }
 
-// benchWrite writes a document of 400 bytes, one of a thousand.
+// benchWrite returns a 400-byte write to one of 1,000 documents.
 func benchWrite(n int64) store.Apply {
 	w := store.Write{Key: store.Key{Kind: "thing", Name: fmt.Sprint(n % 1000)}, Unconditional: true, Body: fmt.Appendf(nil, `{"n":%d,"x":%q}`, n, strings.Repeat("x", 380))}
 	return store.Apply{ID: fmt.Sprintf("bench-%012d", n), Writes: []store.Write{w}}
 }
 
 func BenchmarkCommitsSingle(b *testing.B) {
-	s := benchmarked(b)
+	s := benchStore(b)
 	n := int64(0)
 	for b.Loop() {
 		n++
@@ -33,11 +33,11 @@ func BenchmarkCommitsSingle(b *testing.B) {
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "commits/s")
 }
 
-// BenchmarkCommitsGrouped has so many callers, each of whom waits for its own commit.
+// BenchmarkCommitsGrouped measures group commit with concurrent callers.
 func BenchmarkCommitsGrouped(b *testing.B) {
 	for _, callers := range []int{8, 100} {
 		b.Run(fmt.Sprintf("callers=%d", callers), func(b *testing.B) {
-			s := benchmarked(b)
+			s := benchStore(b)
 			var n atomic.Int64
 			var all sync.WaitGroup
 			b.ResetTimer()
@@ -57,9 +57,9 @@ func BenchmarkCommitsGrouped(b *testing.B) {
 	}
 }
 
-// filled is a store with 10,000 documents of 400 bytes.
-func filled(b *testing.B) *Store {
-	s := benchmarked(b)
+// populatedStore returns a store with 10,000 documents of 400 bytes.
+func populatedStore(b *testing.B) *Store {
+	s := benchStore(b)
 	for batch := range 10 {
 		a := store.Apply{ID: fmt.Sprint("fill-", batch)}
 		for i := range 1000 {
@@ -75,7 +75,7 @@ func filled(b *testing.B) *Store {
 }
 
 func BenchmarkGet(b *testing.B) {
-	s := filled(b)
+	s := populatedStore(b)
 	b.ResetTimer()
 	b.RunParallel(func(pb *testing.PB) {
 		for i := 0; pb.Next(); i++ {
@@ -88,7 +88,7 @@ func BenchmarkGet(b *testing.B) {
 }
 
 func BenchmarkListOfTenThousand(b *testing.B) {
-	s := filled(b)
+	s := populatedStore(b)
 	for b.Loop() {
 		if list, _, err := s.List(b.Context(), store.Query{Kind: "thing"}); err != nil || len(list) != 10_000 {
 			b.Fatal(len(list), err)

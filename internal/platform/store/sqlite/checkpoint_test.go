@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-func TestALongLogIsBroughtIntoTheFileBesideTheCommits(t *testing.T) {
+func TestCheckpoint_RunsInBackground(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store.db")
-	// A commit would bring it in at autoCheckpointFactor times this many pages, which these do not make.
+	// These writes stay below the threshold at which a commit checkpoints inline.
 	s := mustOpen(t, Options{Path: path, checkpointPages: 200})
 	size := func() int64 {
 		st, err := os.Stat(path)
@@ -21,17 +21,17 @@ func TestALongLogIsBroughtIntoTheFileBesideTheCommits(t *testing.T) {
 	}
 	before := size()
 	for i := range 30 {
-		if _, err := s.Apply(t.Context(), writing(fmt.Sprint("a", i))); err != nil {
+		if _, err := s.Apply(t.Context(), putRequest(fmt.Sprint("a", i))); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for end := time.Now().Add(time.Minute); size() == before; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("the file has %d bytes still: nothing of the log is in it", before)
+			t.Fatalf("no checkpoint: the database still has %d bytes", before)
 		}
 	}
 	log, err := os.Stat(path + "-wal")
 	if err != nil || log.Size() > 200*autoCheckpointFactor*pageBytes {
-		t.Errorf("the log is %v, %v: a commit may have brought it in", log, err)
+		t.Errorf("WAL = %v, %v; want it below the inline checkpoint threshold", log, err)
 	}
 }

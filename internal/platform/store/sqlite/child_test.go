@@ -17,22 +17,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// A child is this test binary started again with childMode set. It opens the
-// store at childPath and does what the mode says; each line that it prints is
-// one write.
+// These environment variables configure a child: this test binary, run again as a store client. It
+// prints each line with one write call.
 const (
 	childMode = "FAIRLEAD_STORE_CHILD"
 	childPath = "FAIRLEAD_STORE_PATH"
 	childSync = "FAIRLEAD_STORE_SYNCHRONOUS"
 )
 
-// childWrites is the number of documents that writeAndTell writes.
+// childWrites is the number of documents that writeConcurrently writes.
 const childWrites = 200
 
 // childCheckpoint makes a child checkpoint every few commits.
 const childCheckpoint = 64
 
-// runChild is called first by TestMain and returns only where this is no child.
+// runChild runs the child's workload and exits. It returns if this process is not a child.
 func runChild() {
 	mode := os.Getenv(childMode)
 	if mode == "" {
@@ -41,7 +40,7 @@ func runChild() {
 	if mode == "count" {
 		os.Exit(count(os.Getenv(childPath)))
 	}
-	run := map[string]func(*Store) error{"hold": hold, "write": writeAndTell, "faulty": writeOnFaultyDisk, "slow": writeOnSlowDisk, "obey": obey}[mode]
+	run := map[string]func(*Store) error{"hold": hold, "write": writeConcurrently, "faulty": writeOnFaultyDisk, "slow": writeOnSlowDisk, "commands": runCommands}[mode]
 	s, err := Open(Options{Path: os.Getenv(childPath), synchronous: os.Getenv(childSync), checkpointPages: childCheckpoint})
 	if err == nil {
 		err = run(s)
@@ -53,7 +52,7 @@ func runChild() {
 	os.Exit(0)
 }
 
-// command returns the child's command; before is put in front of it.
+// command returns a command that runs a child, prefixed by an optional wrapper such as strace.
 func command(mode, path string, before ...string) *exec.Cmd {
 	args := append(before, os.Args[0])
 	c := exec.Command(args[0], args[1:]...)
@@ -62,8 +61,7 @@ func command(mode, path string, before ...string) *exec.Cmd {
 	return c
 }
 
-// startChild starts the command and returns its lines. It is killed at the end
-// of the test, if it still runs then.
+// startChild starts c and kills it when the test finishes.
 func startChild(t *testing.T, c *exec.Cmd) (lines *bufio.Scanner, stdin io.WriteCloser) {
 	t.Helper()
 	out, err := c.StdoutPipe()
@@ -86,7 +84,7 @@ func startChild(t *testing.T, c *exec.Cmd) (lines *bufio.Scanner, stdin io.Write
 	return bufio.NewScanner(out), in
 }
 
-// count prints the number of documents as one who reads the file sees it.
+// count prints the number of documents, reading the database directly.
 func count(path string) int {
 	db, err := sql.Open("sqlite", dsn(path, "mode", "ro"))
 	if err == nil {
@@ -101,7 +99,7 @@ func count(path string) int {
 	return 0
 }
 
-// hold keeps the store open until standard input ends.
+// hold keeps the store open until stdin closes.
 func hold(s *Store) error {
 	fmt.Println("open")
 	if _, err := io.Copy(io.Discard, os.Stdin); err != nil {
@@ -110,18 +108,18 @@ func hold(s *Store) error {
 	return s.Close()
 }
 
-// writeAndTell writes documents from 4 goroutines and prints the name of each
+// writeConcurrently writes documents from 4 goroutines and prints the name of each
 // after Apply has returned. It does not close the store.
-func writeAndTell(s *Store) error {
+func writeConcurrently(s *Store) error {
 	const writers, each = 4, childWrites / 4
 	errs := make(chan error, writers)
 	for i := range writers {
 		go func() {
 			for j := range each {
 				if j == each/2 {
-					broughtIn(s.options.Path)
+					awaitCheckpoint(s.options.Path)
 				}
-				if err := tell(s, fmt.Sprintf("w%d-%03d", i, j)); err != nil {
+				if err := writeAndAck(s, fmt.Sprintf("w%d-%03d", i, j)); err != nil {
 					errs <- err
 					return
 				}
@@ -137,8 +135,8 @@ func writeAndTell(s *Store) error {
 	return nil
 }
 
-// broughtIn waits until some of SQLite's log is in the file, for 10 s at most.
-func broughtIn(path string) {
+// awaitCheckpoint waits up to a minute for a checkpoint to grow the database file.
+func awaitCheckpoint(path string) {
 	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(time.Millisecond) {
 		if st, err := os.Stat(path); err == nil && st.Size() > pageBytes {
 			return
@@ -146,43 +144,41 @@ func broughtIn(path string) {
 	}
 }
 
-func tell(s *Store, name string) error {
-	if _, err := s.Apply(context.Background(), writing(name)); err != nil {
+func writeAndAck(s *Store, name string) error {
+	if _, err := s.Apply(context.Background(), putRequest(name)); err != nil {
 		return err
 	}
 	_, err := fmt.Fprintf(os.Stdout, "ack %s\n", name)
 	return err
 }
 
-// writing is the Apply that writes the named document.
-func writing(name string) store.Apply {
+// putRequest returns an Apply that creates the named document.
+func putRequest(name string) store.Apply {
 	return store.Apply{ID: name, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: name}, Body: fmt.Appendf(nil, `{"name":%q}`, name)}}}
 }
 
-// missing returns those names whose document is not there as it was written.
+// missing returns the names whose documents are absent or have the wrong body.
 func missing(s *Store, names []string) ([]string, error) {
 	list, _, err := s.List(context.Background(), store.Query{Kind: "thing"})
 	if err != nil {
 		return nil, err
 	}
-	there := map[string]string{} // :: name → body
+	bodies := map[string]string{} // keyed by name
 	for _, d := range list {
-		there[d.Name] = string(d.Body)
+		bodies[d.Name] = string(d.Body)
 	}
 	var lost []string
 	for _, name := range names {
-		if there[name] != string(writing(name).Writes[0].Body) {
+		if bodies[name] != string(putRequest(name).Writes[0].Body) {
 			lost = append(lost, name)
 		}
 	}
 	return lost, nil
 }
 
-// writeOnFaultyDisk writes documents one after the other, and some at the same
-// time, on a disk whose syncs fail now and then. After an error it checks that
-// the error told the truth, and repeats until done.
+// writeOnFaultyDisk writes 60 documents, three at a time, retrying after disk errors.
 func writeOnFaultyDisk(s *Store) error {
-	var tally faults
+	var tally faultCounts
 	for round := range 20 {
 		var all sync.WaitGroup
 		errs := make([]error, 3)
@@ -196,23 +192,23 @@ func writeOnFaultyDisk(s *Store) error {
 			}
 		}
 	}
-	fmt.Printf("refused %d unknown %d\n", tally.refused, tally.unknown)
-	return nil // not closed: what follows is a death
+	fmt.Printf("failed %d unknown %d\n", tally.failed, tally.unknown)
+	return nil // skip Close to simulate a crash
 }
 
-// obey does what standard input says, "apply NAME", "leave NAME" (an apply that
-// is given up after a moment) or "get NAME", and prints how that went.
-func obey(s *Store) error {
+// runCommands executes "apply NAME", "abandon NAME" (apply with a short timeout) and "get NAME" from
+// stdin, and prints each result.
+func runCommands(s *Store) error {
 	fmt.Println("open")
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		verb, name, _ := strings.Cut(lines.Text(), " ")
 		var err error
 		switch verb {
 		case "apply":
-			_, err = s.Apply(context.Background(), writing(name))
-		case "leave":
+			_, err = s.Apply(context.Background(), putRequest(name))
+		case "abandon":
 			ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
-			_, err = s.Apply(ctx, writing(name))
+			_, err = s.Apply(ctx, putRequest(name))
 			cancel()
 		default:
 			_, err = s.Get(context.Background(), store.Key{Kind: "thing", Name: name})
@@ -237,24 +233,24 @@ func obey(s *Store) error {
 	return s.Close()
 }
 
-type obedient struct {
+type childSession struct {
 	*testing.T
 	lines *bufio.Scanner
 	stdin io.Writer
 }
 
-func (c *obedient) expect(want string) {
+func (c *childSession) expect(want string) {
 	c.Helper()
 	if !c.lines.Scan() || c.lines.Text() != want {
-		c.Fatalf("the child said %q, want %q", c.lines.Text(), want)
+		c.Fatalf("child output = %q, want %q", c.lines.Text(), want)
 	}
 }
 
-func (c *obedient) say(what, want string) {
+func (c *childSession) send(line, want string) {
 	c.Helper()
-	if _, err := fmt.Fprintln(c.stdin, what); err != nil {
+	if _, err := fmt.Fprintln(c.stdin, line); err != nil {
 		c.Fatal(err)
 	}
-	c.Logf("%s", what)
+	c.Logf("%s", line)
 	c.expect(want)
 }

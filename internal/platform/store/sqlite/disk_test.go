@@ -6,15 +6,14 @@ import (
 	"slices"
 )
 
-// disk is what a folder's disk holds for sure, and what is on its way to it.
-// A write counts once a sync of its file has ended that began after it; a name
-// once a sync of its folder has.
+// disk models the durability of one directory. A write is durable once a later fsync of its file
+// completes, and a directory entry once a later fsync of the directory does.
 type disk struct {
-	folder string
-	names  map[string]*inode // :: path → file, as the process sees it
-	kept   map[string]*inode // :: path → file, as after power loss
-	moves  []move            // of names, not yet synced
-	open   map[int]*handle   // :: file descriptor → what it is open on
+	dir     string
+	names   map[string]*inode // entries visible to the process, keyed by path
+	durable map[string]*inode // entries that survive power loss
+	moves   []move            // unsynced directory changes
+	open    map[int]*handle   // keyed by file descriptor
 }
 
 type inode struct {
@@ -22,31 +21,31 @@ type inode struct {
 	pending []change
 }
 
-// change is one write, or a truncation where data is nil.
+// change is a write, or a truncation if data is nil.
 type change struct {
 	at   int64
 	data []byte
 }
 
-// move gives a path to a file, or takes it away where the file is nil.
+// move links path to file, or unlinks it if file is nil.
 type move struct {
 	path string
 	file *inode
 }
 
-// handle is an open file, or the folder where file is nil.
+// handle is an open file, or the directory if file is nil.
 type handle struct{ file *inode }
 
-func newDisk(folder string) *disk {
-	return &disk{folder: folder, names: map[string]*inode{}, kept: map[string]*inode{}, open: map[int]*handle{}}
+func newDisk(dir string) *disk {
+	return &disk{dir: dir, names: map[string]*inode{}, durable: map[string]*inode{}, open: map[int]*handle{}}
 }
 
 func (d *disk) opened(path string, fd int) {
 	delete(d.open, fd)
-	if path == d.folder {
+	if path == d.dir {
 		d.open[fd] = &handle{}
 	}
-	if filepath.Dir(path) != d.folder {
+	if filepath.Dir(path) != d.dir {
 		return
 	}
 	file := d.names[path]
@@ -71,25 +70,24 @@ func (d *disk) wrote(fd int, c change) {
 	}
 }
 
-// syncing says that a sync of fd begins; the function that it returns is
-// called when it has ended well.
-func (d *disk) syncing(fd int) func() {
+// startSync records the start of an fsync. Call the result if it succeeds.
+func (d *disk) startSync(fd int) func() {
 	h := d.open[fd]
 	switch {
 	case h == nil:
 		return func() {}
 	case h.file == nil:
 		n := len(d.moves)
-		return func() { d.keepNames(n) }
+		return func() { d.syncNames(n) }
 	}
 	n := len(h.file.pending)
-	return func() { h.file.keep(n) }
+	return func() { h.file.sync(n) }
 }
 
-func (d *disk) keepNames(n int) {
+func (d *disk) syncNames(n int) {
 	n = min(n, len(d.moves))
 	for _, m := range d.moves[:n] {
-		m.apply(d.kept)
+		m.apply(d.durable)
 	}
 	d.moves = d.moves[n:]
 }
@@ -102,9 +100,8 @@ func (m move) apply(names map[string]*inode) {
 	names[m.path] = m.file
 }
 
-// keep makes the first n pending changes durable. Another sync, which ended
-// meanwhile, may have done so with some of them: then there are fewer to do.
-func (f *inode) keep(n int) {
+// sync makes the first n pending changes durable. Fewer may remain after a concurrent fsync.
+func (f *inode) sync(n int) {
 	n = min(n, len(f.pending))
 	for _, c := range f.pending[:n] {
 		f.synced = c.apply(f.synced)
@@ -128,16 +125,16 @@ func (c change) apply(b []byte) []byte {
 
 const sector = 512
 
-// survivors returns the files after a power loss now, by their base names. Of
-// each change that was not synced, survives is asked sector by sector.
+// survivors returns file contents after a power loss, keyed by base name. The callback decides which
+// unsynced sectors survive.
 func (d *disk) survivors(survives func(sector int) bool) map[string][]byte {
-	names := maps.Clone(d.kept)
+	names := maps.Clone(d.durable)
 	for i, m := range d.moves {
 		if survives(i) {
 			m.apply(names)
 		}
 	}
-	files := map[string][]byte{} // :: base name → content
+	files := map[string][]byte{}
 	for path, f := range names {
 		content := slices.Clone(f.synced)
 		for _, c := range f.pending {
@@ -152,7 +149,7 @@ func (d *disk) survivors(survives func(sector int) bool) map[string][]byte {
 	return files
 }
 
-// sectors splits a write at the borders of the disk's sectors.
+// sectors splits a write at sector boundaries.
 func (c change) sectors() []change {
 	if c.data == nil {
 		return []change{c}

@@ -10,18 +10,17 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// faults counts what a faulty disk led to.
-type faults struct {
-	mu               sync.Mutex
-	refused, unknown int
+// faultCounts counts write errors by kind.
+type faultCounts struct {
+	mu              sync.Mutex
+	failed, unknown int
 }
 
-// writeUntilDone repeats the Apply until it is done, and checks that "nothing
-// was written" was true each time it was said.
-func (f *faults) writeUntilDone(s *Store, name string) error {
+// writeUntilDone retries a write until it succeeds, checking that definite failures wrote nothing.
+func (f *faultCounts) writeUntilDone(s *Store, name string) error {
 	var last error
 	for range 100 {
-		_, err := s.Apply(context.Background(), writing(name))
+		_, err := s.Apply(context.Background(), putRequest(name))
 		if err == nil {
 			return nil
 		}
@@ -31,36 +30,35 @@ func (f *faults) writeUntilDone(s *Store, name string) error {
 		if unknown {
 			f.unknown++
 		} else {
-			f.refused++
+			f.failed++
 		}
 		f.mu.Unlock()
 		if unknown {
 			continue
 		}
 		if _, err := s.Get(context.Background(), store.Key{Kind: "thing", Name: name}); err == nil {
-			return fmt.Errorf("%s is there, after it was said that nothing was written", name)
+			return fmt.Errorf("%s was committed but reported as not written", name)
 		}
 	}
-	return fmt.Errorf("%s was not done in 100 attempts: %v", name, last)
+	return fmt.Errorf("%s failed 100 times: %v", name, last)
 }
 
-// writeOnSlowDisk gives up on a commit that hangs in the disk, and on one that
-// waits behind it: the first is unknown and settled by repeating it, the
-// second was withdrawn.
+// writeOnSlowDisk times out an in-flight write, which is unknown until retried, and a queued one,
+// which is canceled.
 func writeOnSlowDisk(s *Store) error {
-	impatient := func(name string) error {
+	applyWithTimeout := func(name string) error {
 		ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
 		defer cancel()
-		_, err := s.Apply(ctx, writing(name))
+		_, err := s.Apply(ctx, putRequest(name))
 		return err
 	}
-	if err := impatient("hangs"); !errors.Is(err, store.ErrUnknown) || !errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("the commit that hangs: got %w, want unknown", err)
+	if err := applyWithTimeout("hangs"); !errors.Is(err, store.ErrUnknown) || !errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("in-flight write: got %w, want ErrUnknown", err)
 	}
-	if err := impatient("waits"); errors.Is(err, store.ErrUnknown) || !errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("the one that waits: got %w, want only the deadline", err)
+	if err := applyWithTimeout("waits"); errors.Is(err, store.ErrUnknown) || !errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("queued write: got %w, want only DeadlineExceeded", err)
 	}
-	r, err := s.Apply(context.Background(), writing("hangs"))
+	r, err := s.Apply(context.Background(), putRequest("hangs"))
 	if err != nil || r != (store.Result{Sequence: 1, Repeated: true}) {
 		return fmt.Errorf("repeated: got %+v, %w", r, err)
 	}

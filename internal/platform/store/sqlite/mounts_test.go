@@ -19,8 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// inPrivateMounts runs the body in this test binary started again, with mounts
-// of its own that nobody else sees and that end with it.
+// inPrivateMounts runs body in a child process with its own mount namespace.
 func inPrivateMounts(t *testing.T, body func(t *testing.T)) {
 	t.Helper()
 	const marker = "FAIRLEAD_PRIVATE_MOUNTS"
@@ -29,7 +28,7 @@ func inPrivateMounts(t *testing.T, body func(t *testing.T)) {
 		return
 	}
 	if os.Geteuid() != 0 {
-		t.Fatal("this test mounts file systems of its own: run it as root (in a container, for example)")
+		t.Fatal("this test mounts a file system: run it as root (in a container, for example)")
 	}
 	c := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.count=1", "-test.v")
 	c.Env = append(os.Environ(), marker+"="+t.Name())
@@ -40,25 +39,25 @@ func inPrivateMounts(t *testing.T, body func(t *testing.T)) {
 	}
 }
 
-// smallDisk mounts a memory disk of the size in bytes. It goes with the process.
+// smallDisk mounts a tmpfs of size bytes and returns its path.
 func smallDisk(t *testing.T, size int) string {
 	t.Helper()
-	folder := t.TempDir()
-	if err := unix.Mount("tmpfs", folder, "tmpfs", 0, fmt.Sprintf("size=%d", size)); err != nil {
+	dir := t.TempDir()
+	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", size)); err != nil {
 		t.Fatalf("cannot mount a small disk: %v", err)
 	}
 	t.Cleanup(func() {
-		if err := unix.Unmount(folder, unix.MNT_DETACH); err != nil {
+		if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {
 			t.Error(err)
 		}
 	})
-	return folder
+	return dir
 }
 
-// fillUp takes all the room of the folder's disk.
-func fillUp(t *testing.T, folder string) (filler string) {
+// fillUp creates a file that uses all free space in dir.
+func fillUp(t *testing.T, dir string) (filler string) {
 	t.Helper()
-	filler = filepath.Join(folder, "filler")
+	filler = filepath.Join(dir, "filler")
 	f, err := os.OpenFile(filler, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		t.Fatal(err)
@@ -79,65 +78,65 @@ func fillUp(t *testing.T, folder string) (filler string) {
 
 const ballastSize = 16 << 20
 
-func TestOnAFullDiskDeletesAndEssentialWritesAreStillRecorded(t *testing.T) {
+func TestFullDisk_AllowsDeletesAndEssentialWrites(t *testing.T) {
 	inPrivateMounts(t, func(t *testing.T) {
-		folder := smallDisk(t, 40<<20)
-		o := Options{Path: filepath.Join(folder, "store.db"), Ballast: ballastSize}
+		dir := smallDisk(t, 40<<20)
+		o := Options{Path: filepath.Join(dir, "store.db"), Ballast: ballastSize}
 		d := &fullDisk{T: t, s: mustOpen(t, o), names: map[string]bool{}}
-		d.ballast(true)
+		d.checkBallast(true)
 		for i := range 20 {
-			d.done(writing(fmt.Sprintf("before%02d", i)))
+			d.mustApply(putRequest(fmt.Sprintf("before%02d", i)))
 		}
-		filler := fillUp(t, folder)
-		d.untilFull()
-		d.ballast(false)
+		filler := fillUp(t, dir)
+		d.writeUntilFull()
+		d.checkBallast(false)
 
-		d.done(deleting("before00"))
-		essential := writing("route")
+		d.mustApply(deleteRequest("before00"))
+		essential := putRequest("route")
 		essential.Essential = true
-		d.done(essential)
-		d.refused(writing("more"))
-		d.refused(store.Apply{ID: "mixed", Writes: append(deleting("before01").Writes, writing("x").Writes...)})
-		if r, err := d.s.Apply(t.Context(), writing("before02")); err != nil || !r.Repeated {
+		d.mustApply(essential)
+		d.wantFull(putRequest("more"))
+		d.wantFull(store.Apply{ID: "mixed", Writes: append(deleteRequest("before01").Writes, putRequest("x").Writes...)})
+		if r, err := d.s.Apply(t.Context(), putRequest("before02")); err != nil || !r.Repeated {
 			t.Fatalf("a repeated Apply on a full disk: %+v, %v", r, err)
 		}
-		conflicting := writing("before02")
+		conflicting := putRequest("before02")
 		conflicting.ID = "conflicting"
 		if _, err := d.s.Apply(t.Context(), conflicting); store.AsConflict(err) == nil {
 			t.Fatalf("a conflict on a full disk: got %v", err)
 		}
-		d.listed()
+		d.checkDocuments()
 
-		// Another process starts on the disk that is still full.
+		// Restart while the disk is still full.
 		if err := d.s.Close(); err != nil {
 			t.Fatal(err)
 		}
-		fillUp(t, folder)
+		fillUp(t, dir)
 		d.s = mustOpen(t, o)
-		d.listed()
-		d.refused(writing("after-restart"))
+		d.checkDocuments()
+		d.wantFull(putRequest("after-restart"))
 
 		if err := os.Remove(filler); err != nil {
 			t.Fatal(err)
 		}
-		d.done(writing("room-again"))
-		d.ballast(true)
-		d.done(deleting("before03"))
-		d.listed()
+		d.mustApply(putRequest("space-freed"))
+		d.checkBallast(true)
+		d.mustApply(deleteRequest("before03"))
+		d.checkDocuments()
 	})
 }
 
-func TestADiskFullBeyondTheBallastLosesNothing(t *testing.T) {
+func TestFullDisk_ExhaustedBallastLosesNothing(t *testing.T) {
 	inPrivateMounts(t, func(t *testing.T) {
-		folder := smallDisk(t, 24<<20)
-		o := Options{Path: filepath.Join(folder, "store.db"), Ballast: 4 << 20}
+		dir := smallDisk(t, 24<<20)
+		o := Options{Path: filepath.Join(dir, "store.db"), Ballast: 4 << 20}
 		d := &fullDisk{T: t, s: mustOpen(t, o), names: map[string]bool{}}
-		d.done(writing("before"))
-		filler := fillUp(t, folder)
-		d.untilFull()
+		d.mustApply(putRequest("before"))
+		filler := fillUp(t, dir)
+		d.writeUntilFull()
 		var err error
 		for i := 0; err == nil; i++ {
-			a := writing(fmt.Sprintf("essential%05d", i))
+			a := putRequest(fmt.Sprintf("essential%05d", i))
 			a.Essential = true
 			a.Writes[0].Body = fmt.Appendf(nil, "%q", strings.Repeat("x", 100<<10))
 			if _, err = d.s.Apply(t.Context(), a); err == nil {
@@ -147,32 +146,31 @@ func TestADiskFullBeyondTheBallastLosesNothing(t *testing.T) {
 		if !errors.Is(err, store.ErrFull) {
 			t.Fatalf("got %v, want %v", err, store.ErrFull)
 		}
-		d.listed()
+		d.checkDocuments()
 		if err := os.Remove(filler); err != nil {
 			t.Fatal(err)
 		}
-		d.done(writing("room-again"))
+		d.mustApply(putRequest("space-freed"))
 		if err := d.s.Close(); err != nil {
 			t.Fatal(err)
 		}
 		d.s = mustOpen(t, o)
-		d.listed()
+		d.checkDocuments()
 	})
 }
 
-// fullDisk is a store on a disk that is, or will be, full, and the names of
-// the documents that must stand in it.
+// fullDisk is a store on a small disk, with the names of the documents it should contain.
 type fullDisk struct {
 	*testing.T
 	s     *Store
 	names map[string]bool
 }
 
-func deleting(name string) store.Apply {
+func deleteRequest(name string) store.Apply {
 	return store.Apply{ID: "delete-" + name, Writes: []store.Write{{Key: store.Key{Kind: "thing", Name: name}, Unconditional: true, Delete: true}}}
 }
 
-func (d *fullDisk) done(a store.Apply) {
+func (d *fullDisk) mustApply(a store.Apply) {
 	d.Helper()
 	if _, err := d.s.Apply(context.Background(), a); err != nil {
 		d.Fatalf("%s: %v", a.ID, err)
@@ -185,24 +183,23 @@ func (d *fullDisk) done(a store.Apply) {
 	}
 }
 
-func (d *fullDisk) refused(a store.Apply) {
+func (d *fullDisk) wantFull(a store.Apply) {
 	d.Helper()
 	_, err := d.s.Apply(context.Background(), a)
-	if !errors.Is(err, store.ErrFull) || !strings.Contains(err.Error(), "make room in ") {
-		d.Fatalf("%s: got %v, want %v and what to do", a.ID, err, store.ErrFull)
+	if !errors.Is(err, store.ErrFull) || !strings.Contains(err.Error(), "free disk space in ") {
+		d.Fatalf("%s: got %v, want %v with advice", a.ID, err, store.ErrFull)
 	}
-	leads(d.T, err, a, "disk is full: make room in ")
+	checkErrorPrefix(d.T, err, a, "disk is full: free disk space in ")
 }
 
-// untilFull writes until that is refused: there is room in pages that the
-// store already has.
-func (d *fullDisk) untilFull() {
+// writeUntilFull uses up the store's allocated pages.
+func (d *fullDisk) writeUntilFull() {
 	d.Helper()
 	for i := range 5000 {
-		a := writing(fmt.Sprintf("last%04d", i))
+		a := putRequest(fmt.Sprintf("last%04d", i))
 		_, err := d.s.Apply(context.Background(), a)
 		if errors.Is(err, store.ErrFull) {
-			d.refused(a)
+			d.wantFull(a)
 			return
 		}
 		if err != nil {
@@ -213,17 +210,17 @@ func (d *fullDisk) untilFull() {
 	d.Fatal("the disk does not fill up")
 }
 
-// ballast checks that the room is held, or given away and so reported.
-func (d *fullDisk) ballast(held bool) {
+// checkBallast checks the ballast's size, and that Full agrees with it.
+func (d *fullDisk) checkBallast(reserved bool) {
 	d.Helper()
 	var st unix.Stat_t
 	err := unix.Stat(d.s.ballast.path, &st)
-	if d.s.Full() == held || err != nil || held && st.Blocks*512 < ballastSize || !held && st.Blocks*512 > ballastSize/8 {
-		d.Fatalf("full is %t, the ballast holds %d bytes: %v", d.s.Full(), st.Blocks*512, err)
+	if d.s.Full() == reserved || err != nil || reserved && st.Blocks*512 < ballastSize || !reserved && st.Blocks*512 > ballastSize/8 {
+		d.Fatalf("Full = %t with %d bytes of ballast: %v", d.s.Full(), st.Blocks*512, err)
 	}
 }
 
-func (d *fullDisk) listed() {
+func (d *fullDisk) checkDocuments() {
 	d.Helper()
 	list, _, err := d.s.List(context.Background(), store.Query{Kind: "thing"})
 	if err != nil {
@@ -231,23 +228,23 @@ func (d *fullDisk) listed() {
 	}
 	for _, x := range list {
 		if !d.names[x.Name] {
-			d.Errorf("%s is there", x.Name)
+			d.Errorf("unexpected document %s", x.Name)
 		}
 	}
 	if len(list) != len(d.names) {
-		d.Fatalf("%d documents stand, want %d", len(list), len(d.names))
+		d.Fatalf("got %d documents, want %d", len(list), len(d.names))
 	}
 }
 
-func TestAReadOnlyFileIsRefusedAndNothingChanges(t *testing.T) {
+func TestOpen_RejectsReadOnlyFile(t *testing.T) {
 	inPrivateMounts(t, func(t *testing.T) {
-		folder := filepath.Join(t.TempDir(), "data")
-		path := filepath.Join(folder, "store.db")
+		dir := filepath.Join(t.TempDir(), "data")
+		path := filepath.Join(dir, "store.db")
 		if err := mustOpen(t, Options{Path: path}).Close(); err != nil {
 			t.Fatal(err)
 		}
 		before := files(t, path)
-		for _, target := range []string{folder, path} {
+		for _, target := range []string{dir, path} {
 			if err := unix.Mount(target, target, "", unix.MS_BIND, ""); err != nil {
 				t.Fatal(err)
 			}

@@ -12,45 +12,43 @@ import (
 	"testing"
 )
 
-// TestWhatWasAcknowledgedSurvivesPowerLoss records the system calls of a child
-// that writes, and at many moments of it builds the files that a power loss
-// would have left: all that a sync covered, and of the rest nothing, or some
-// sectors at random. What was acknowledged by then must be there. To show that
-// it would notice, the same is done with SQLite's syncs turned down and off.
-func TestWhatWasAcknowledgedSurvivesPowerLoss(t *testing.T) {
+// This test replays a writer's system calls and builds the files that a power loss would leave at
+// various points: all synced data, and none or some of the unsynced sectors. Every acknowledged write
+// must survive. The NORMAL and OFF modes prove that the test detects losses.
+func TestApply_SurvivesPowerLoss(t *testing.T) {
 	for _, c := range []struct {
 		synchronous string
 		mayLose     bool
 	}{{"FULL", false}, {"NORMAL", true}, {"OFF", true}} {
 		t.Run(c.synchronous, func(t *testing.T) {
-			folder := filepath.Join(t.TempDir(), "data")
-			if err := os.Mkdir(folder, 0o700); err != nil {
+			dir := filepath.Join(t.TempDir(), "data")
+			if err := os.Mkdir(dir, 0o700); err != nil {
 				t.Fatal(err)
 			}
-			trace := record(t, folder, c.synchronous)
-			l := &loss{T: t, random: rand.New(rand.NewPCG(7, 7))}
-			if err := replay(trace, folder, l.atAck); err != nil {
+			trace := record(t, dir, c.synchronous)
+			l := &powerLossTest{T: t, random: rand.New(rand.NewPCG(7, 7))}
+			if err := replay(trace, dir, l.atAck); err != nil {
 				t.Fatal(err)
 			}
 			t.Logf("%d acknowledged, %d power losses, %d of them lost something", len(l.acked), l.tried, l.lossy)
 			if len(l.acked) != childWrites || l.tried < 30 || !l.checkpointed {
-				t.Fatalf("%d were acknowledged and %d losses tried: the record is not whole", len(l.acked), l.tried)
+				t.Fatalf("incomplete trace: %d acknowledgements, %d power losses", len(l.acked), l.tried)
 			}
 			if !c.mayLose && l.lossy > 0 {
-				t.Errorf("%d of %d power losses lost what was acknowledged, first %s", l.lossy, l.tried, l.first)
+				t.Errorf("%d of %d power losses lost acknowledged writes; first: %s", l.lossy, l.tried, l.first)
 			}
 			if c.mayLose && l.lossy == 0 {
-				t.Errorf("no power loss lost anything although not everything was synced: this test has no teeth")
+				t.Errorf("no data loss was detected despite missing syncs")
 			}
 		})
 	}
 }
 
-// record runs the child that writes under strace and returns the record's path.
-func record(t *testing.T, folder, synchronous string) string {
+// record runs a writer under strace and returns the trace's path.
+func record(t *testing.T, dir, synchronous string) string {
 	t.Helper()
 	trace := filepath.Join(t.TempDir(), "trace")
-	child := command("write", filepath.Join(folder, "store.db"), strace(t), "-f", "-qq", "-o", trace, "-xx", "-s", "1048576", "-e", "signal=none",
+	child := command("write", filepath.Join(dir, "store.db"), strace(t), "-f", "-qq", "-o", trace, "-xx", "-s", "1048576", "-e", "signal=none",
 		"-e", "trace=open,openat,close,pwrite64,write,fsync,fdatasync,ftruncate,rename,renameat,renameat2,unlink,unlinkat")
 	child.Env = append(child.Env, childSync+"="+synchronous)
 	lines, _ := startChild(t, child)
@@ -62,35 +60,35 @@ func record(t *testing.T, folder, synchronous string) string {
 	return trace
 }
 
-// loss imitates power losses at some of the acknowledgements.
-type loss struct {
+// powerLossTest simulates a power loss at selected acknowledgements.
+type powerLossTest struct {
 	*testing.T
 	random       *rand.Rand
 	acked        []string
 	tried, lossy int
 	first        string
-	checkpointed bool // the record has a checkpoint
+	checkpointed bool // the trace includes a checkpoint
 }
 
-func (l *loss) atAck(d *disk, line string) {
+func (l *powerLossTest) atAck(d *disk, line string) {
 	name, ok := strings.CutPrefix(strings.TrimSpace(line), "ack ")
 	if !ok {
 		return
 	}
 	l.acked = append(l.acked, name)
-	if f := d.names[filepath.Join(d.folder, "store.db")]; f != nil && (len(f.synced) > 4096 || len(f.pending) > 2) {
-		l.checkpointed = true // the first page alone is written at creation
+	if f := d.names[filepath.Join(d.dir, "store.db")]; f != nil && (len(f.synced) > 4096 || len(f.pending) > 2) {
+		l.checkpointed = true // creation writes only the first page
 	}
 	if n := len(l.acked); n > 3 && n%20 != 0 {
 		return
 	}
-	l.try("with nothing that was not synced", d.survivors(func(int) bool { return false }))
+	l.try("with no unsynced sectors", d.survivors(func(int) bool { return false }))
 	for range 2 {
-		l.try("with some that was not synced", d.survivors(func(int) bool { return l.random.IntN(2) == 0 }))
+		l.try("with random unsynced sectors", d.survivors(func(int) bool { return l.random.IntN(2) == 0 }))
 	}
 }
 
-func (l *loss) try(how string, survivors map[string][]byte) {
+func (l *powerLossTest) try(scenario string, survivors map[string][]byte) {
 	l.tried++
 	lost, err := l.open(survivors)
 	if err == nil && len(lost) == 0 {
@@ -98,31 +96,31 @@ func (l *loss) try(how string, survivors map[string][]byte) {
 	}
 	l.lossy++
 	if l.first == "" {
-		l.first = strings.TrimSpace(strings.Join(lost, " ") + " " + how)
+		l.first = strings.TrimSpace(strings.Join(lost, " ") + " " + scenario)
 		if err != nil {
 			l.first += ": " + err.Error()
 		}
 	}
 }
 
-// open opens what survived, and returns what is missing of what was acknowledged.
-func (l *loss) open(survivors map[string][]byte) ([]string, error) {
-	folder := l.TempDir()
+// open recovers a store from the surviving files and returns the acknowledged writes that it lacks.
+func (l *powerLossTest) open(survivors map[string][]byte) ([]string, error) {
+	dir := l.TempDir()
 	for name, content := range survivors {
 		if strings.HasSuffix(name, "-shm") {
-			continue // an index in shared memory, built again by whoever opens
+			continue // SQLite rebuilds the WAL index
 		}
-		if err := os.WriteFile(filepath.Join(folder, name), content, 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, name), content, 0o600); err != nil {
 			return nil, err
 		}
 	}
-	s, err := Open(Options{Path: filepath.Join(folder, "store.db")})
+	s, err := Open(Options{Path: filepath.Join(dir, "store.db")})
 	if err != nil {
 		return nil, err
 	}
 	lost, err := missing(s, l.acked)
 	if err == nil {
-		err = intact(s)
+		err = checkIntegrity(s)
 	}
 	if e := s.Close(); err == nil {
 		err = e
@@ -130,8 +128,7 @@ func (l *loss) open(survivors map[string][]byte) ([]string, error) {
 	return lost, err
 }
 
-// intact has SQLite check all of its structures.
-func intact(s *Store) error {
+func checkIntegrity(s *Store) error {
 	var report string
 	if err := s.engine.writer.QueryRowContext(context.Background(), "PRAGMA integrity_check").Scan(&report); err != nil {
 		return err

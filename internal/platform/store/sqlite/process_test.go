@@ -18,39 +18,39 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-func TestASecondProcessOnTheSameFileIsRefusedAtOnce(t *testing.T) {
+func TestOpen_RejectsSecondProcess(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store.db")
 	child := command("hold", path)
 	lines, _ := startChild(t, child)
 	if !lines.Scan() || lines.Text() != "open" {
-		t.Fatalf("the child said %q", lines.Text())
+		t.Fatalf("child output = %q, want open", lines.Text())
 	}
-	refused := func(state string) {
+	wantLocked := func(state string) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
 			_, err := Open(Options{Path: path})
 			if !errors.Is(err, fsutil.ErrLocked) || !strings.Contains(err.Error(), fmt.Sprintf("pid %d", child.Process.Pid)) {
-				t.Fatalf("%s: got %v, want it refused naming pid %d", state, err, child.Process.Pid)
+				t.Fatalf("%s: Open = %v, want ErrLocked with pid %d", state, err, child.Process.Pid)
 			}
 			if took := time.Since(start); took > 2*time.Second {
-				t.Fatalf("%s: refused after %s, want at once", state, took)
+				t.Fatalf("%s: Open took %s, want an immediate failure", state, took)
 			}
 		})
 	}
-	refused("running")
+	wantLocked("running")
 	stop(t, child.Process.Pid)
-	refused("stopped")
+	wantLocked("stopped")
 	if err := child.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	if err := child.Wait(); err == nil {
-		t.Fatal("the killed child ended well")
+		t.Fatal("the killed child exited successfully")
 	}
 	mustOpen(t, Options{Path: path})
 }
 
-func TestWhatWasAcknowledgedSurvivesDeath(t *testing.T) {
+func TestApply_SurvivesProcessCrash(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store.db")
 	child := command("write", path)
 	lines, _ := startChild(t, child)
@@ -60,7 +60,7 @@ func TestWhatWasAcknowledgedSurvivesDeath(t *testing.T) {
 			acked = append(acked, strings.TrimPrefix(lines.Text(), "ack "))
 		}
 		stop(t, child.Process.Pid)
-		imitateDeath(t, path, acked)
+		checkCrashRecovery(t, path, acked)
 		if err := child.Process.Signal(syscall.SIGCONT); err != nil {
 			t.Fatal(err)
 		}
@@ -72,11 +72,11 @@ func TestWhatWasAcknowledgedSurvivesDeath(t *testing.T) {
 		acked = append(acked, strings.TrimPrefix(lines.Text(), "ack "))
 	}
 	_ = child.Wait()
-	imitateDeath(t, path, acked)
+	checkCrashRecovery(t, path, acked)
 }
 
-// imitateDeath opens a copy of the files and looks for what was acknowledged.
-func imitateDeath(t *testing.T, path string, acked []string) {
+// checkCrashRecovery checks that a copy of the files contains every acknowledged write.
+func checkCrashRecovery(t *testing.T, path string, acked []string) {
 	t.Helper()
 	copied := filepath.Join(t.TempDir(), "store.db")
 	for _, suffix := range []string{"", "-wal", "-shm"} {
@@ -97,7 +97,7 @@ func imitateDeath(t *testing.T, path string, acked []string) {
 	}
 }
 
-// stop stops the process and waits until each of its threads stands.
+// stop sends SIGSTOP and waits for every thread to stop.
 func stop(t *testing.T, pid int) {
 	t.Helper()
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
@@ -122,7 +122,7 @@ func allStopped(t *testing.T, pid int) bool {
 	for _, name := range stats {
 		b, err := os.ReadFile(name)
 		if err != nil {
-			return false // a thread that just ended
+			return false // the thread just exited
 		}
 		if _, state, _ := bytes.Cut(b, []byte(") ")); state[0] != 'T' && state[0] != 'Z' {
 			return false
@@ -131,8 +131,8 @@ func allStopped(t *testing.T, pid int) bool {
 	return true
 }
 
-// raw opens the file without the store.
-func raw(t *testing.T, path string) *sql.DB {
+// rawDB opens the database directly.
+func rawDB(t *testing.T, path string) *sql.DB {
 	t.Helper()
 	db, err := sql.Open("sqlite", dsn(path, "_pragma", "journal_mode(WAL)"))
 	if err != nil {
@@ -150,11 +150,10 @@ func rawExec(t *testing.T, db *sql.DB, query string) {
 	}
 }
 
-// files returns the content of the database's files, without SQLite's index
-// into its log, which holds no content.
+// files returns the contents of the database and its WAL, keyed by file suffix.
 func files(t *testing.T, path string) map[string]string {
 	t.Helper()
-	all := map[string]string{} // :: suffix → content
+	all := map[string]string{}
 	for _, suffix := range []string{"", "-wal"} {
 		if b, err := os.ReadFile(path + suffix); err == nil && len(b) > 0 {
 			all[suffix] = string(b)
@@ -163,15 +162,15 @@ func files(t *testing.T, path string) map[string]string {
 	return all
 }
 
-func TestASchemaNewerThanTheProgramIsRefusedAndNothingChanges(t *testing.T) {
+func TestOpen_RejectsNewerFormat(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store.db")
 	if err := mustOpen(t, Options{Path: path}).Close(); err != nil {
 		t.Fatal(err)
 	}
-	db := raw(t, path)
+	db := rawDB(t, path)
 	rawExec(t, db, "PRAGMA user_version = 99")
 
-	// While the other connection is open the version stands in the log only.
+	// Until db is closed, the new version is only in the WAL.
 	inLog := filepath.Join(t.TempDir(), "store.db")
 	for suffix, content := range files(t, path) {
 		if err := os.WriteFile(inLog+suffix, []byte(content), 0o600); err != nil {
@@ -184,7 +183,7 @@ func TestASchemaNewerThanTheProgramIsRefusedAndNothingChanges(t *testing.T) {
 	for name, p := range map[string]string{"in the file": path, "in the log": inLog} {
 		before := files(t, p)
 		if _, logged := before["-wal"]; logged != (p == inLog) {
-			t.Fatalf("%s: the log is there: %t", name, logged)
+			t.Fatalf("%s: WAL exists = %t", name, logged)
 		}
 		_, err := Open(Options{Path: p, Ballast: 1 << 20})
 		if !errors.Is(err, dataformat.ErrIncompatible) || !strings.Contains(err.Error(), "version 99") || !strings.Contains(err.Error(), "requires version 2") {
@@ -197,20 +196,20 @@ func TestASchemaNewerThanTheProgramIsRefusedAndNothingChanges(t *testing.T) {
 			}
 		}
 		if _, err := os.Stat(p + ".ballast"); err == nil {
-			t.Fatalf("%s: a ballast was made", name)
+			t.Fatalf("%s: a ballast file was created", name)
 		}
 	}
 }
 
-func TestAFileOfAnotherProgramIsRefusedAndNothingChanges(t *testing.T) {
-	folder := t.TempDir()
-	other := filepath.Join(folder, "other.db")
-	db := raw(t, other)
+func TestOpen_RejectsUnrelatedFile(t *testing.T) {
+	dir := t.TempDir()
+	other := filepath.Join(dir, "other.db")
+	db := rawDB(t, other)
 	rawExec(t, db, "CREATE TABLE theirs (x)")
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
-	text := filepath.Join(folder, "notes.txt")
+	text := filepath.Join(dir, "notes.txt")
 	if err := os.WriteFile(text, []byte(strings.Repeat("not a database\n", 100)), 0o600); err != nil {
 		t.Fatal(err)
 	}

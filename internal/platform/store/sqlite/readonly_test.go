@@ -13,28 +13,26 @@ import (
 	"time"
 )
 
-// TestADiskThatBecomesReadOnlyIsToldAndReadingGoesOn has every write of a
-// running child answered as a read-only disk does, for a while.
-func TestADiskThatBecomesReadOnlyIsToldAndReadingGoesOn(t *testing.T) {
+func TestReadOnlyDisk_WritesFailAndReadsContinue(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store.db")
-	child := command("obey", path)
+	child := command("commands", path)
 	lines, stdin := startChild(t, child)
-	c := &obedient{t, lines, stdin}
+	c := &childSession{t, lines, stdin}
 	c.expect("open")
-	c.say("apply a", "done")
+	c.send("apply a", "done")
 
 	release := injectInto(t, child.Process.Pid, "inject=pwrite64,openat,open:error=EROFS", path+"-wal", path+".probe")
-	c.say("apply b", "unknown") // the disk failed within its commit
-	c.say("apply c", "read-only")
-	c.say("apply b", "unknown") // still: nobody could look
-	c.say("get a", "done")
-	c.say("get c", "not found")
+	c.send("apply b", "unknown") // the disk fails during this commit
+	c.send("apply c", "read-only")
+	c.send("apply b", "unknown") // the result cannot be looked up yet
+	c.send("get a", "done")
+	c.send("get c", "not found")
 	release()
 
-	c.say("get b", "not found")
-	c.say("apply c", "done")
-	c.say("apply b", "done")
-	c.say("get b", "done")
+	c.send("get b", "not found")
+	c.send("apply c", "done")
+	c.send("apply b", "done")
+	c.send("get b", "done")
 	if err := stdin.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -43,7 +41,7 @@ func TestADiskThatBecomesReadOnlyIsToldAndReadingGoesOn(t *testing.T) {
 	}
 }
 
-// injectInto attaches strace to the running process, for the calls on the paths.
+// injectInto attaches strace to pid and injects faults into system calls on paths.
 func injectInto(t *testing.T, pid int, inject string, paths ...string) (release func()) {
 	t.Helper()
 	args := []string{"-f", "-qq", "-o", "/dev/null", "-p", fmt.Sprint(pid), "-e", inject}
@@ -64,7 +62,7 @@ func injectInto(t *testing.T, pid int, inject string, paths ...string) (release 
 		if err := c.Process.Signal(syscall.SIGINT); err != nil {
 			t.Error(err)
 		}
-		_ = c.Wait() // it tells of the signal
+		_ = c.Wait() // the error only reports the signal
 		awaitTracer(t, pid, false)
 	}
 	t.Cleanup(release)
@@ -78,7 +76,7 @@ func awaitTracer(t *testing.T, pid int, traced bool) {
 		all := true
 		statuses, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid))
 		if err != nil || len(statuses) == 0 {
-			return // it ended
+			return // the process exited
 		}
 		for _, name := range statuses {
 			b, err := os.ReadFile(name)

@@ -20,7 +20,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-func TestSQLiteIsAStore(t *testing.T) {
+func TestStore_Conformance(t *testing.T) {
 	storetest.Run(t, func(t *testing.T) storetest.Harness {
 		path := filepath.Join(t.TempDir(), "data", "store.db")
 		return storetest.Harness{
@@ -46,10 +46,10 @@ func mustOpen(t testing.TB, o Options) *Store {
 	return s
 }
 
-func TestCloseLeavesOneFileForTheOperator(t *testing.T) {
+func TestClose_LeavesSingleDatabaseFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store.db")
 	s := mustOpen(t, Options{Path: path})
-	if _, err := s.Apply(t.Context(), writing("a")); err != nil {
+	if _, err := s.Apply(t.Context(), putRequest("a")); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {
@@ -61,18 +61,18 @@ func TestCloseLeavesOneFileForTheOperator(t *testing.T) {
 		}
 	}
 	var body string
-	if err := raw(t, path).QueryRow("SELECT json_extract(body, '$.name') FROM documents").Scan(&body); err != nil || body != "a" {
+	if err := rawDB(t, path).QueryRow("SELECT json_extract(body, '$.name') FROM documents").Scan(&body); err != nil || body != "a" {
 		t.Fatalf("got %q, %v", body, err)
 	}
 }
 
-func TestFilesAreTheirOwnersAlone(t *testing.T) {
-	folder := filepath.Join(t.TempDir(), "new", "data")
-	s := mustOpen(t, Options{Path: filepath.Join(folder, "store.db"), Ballast: 1 << 20})
-	if _, err := s.Apply(t.Context(), writing("a")); err != nil {
+func TestStore_FilesArePrivate(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "new", "data")
+	s := mustOpen(t, Options{Path: filepath.Join(dir, "store.db"), Ballast: 1 << 20})
+	if _, err := s.Apply(t.Context(), putRequest("a")); err != nil {
 		t.Fatal(err)
 	}
-	entries, err := os.ReadDir(folder)
+	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != 5 {
 		t.Fatalf("%d files, want database, log, index, lock and ballast: %v", len(entries), err)
 	}
@@ -82,16 +82,16 @@ func TestFilesAreTheirOwnersAlone(t *testing.T) {
 			t.Errorf("%s has mode %v: %v", e.Name(), st.Mode(), err)
 		}
 	}
-	st, err := os.Stat(folder)
+	st, err := os.Stat(dir)
 	if err != nil || st.Mode().Perm() != 0o700 {
-		t.Errorf("the folder has mode %v: %v", st.Mode(), err)
+		t.Errorf("the directory has mode %v: %v", st.Mode(), err)
 	}
 }
 
-func TestTheLogIsBoundedInBytesAndIdentitiesStay(t *testing.T) {
+func TestPrune_BoundsBytesAndKeepsApplyIDs(t *testing.T) {
 	s := mustOpen(t, Options{Path: filepath.Join(t.TempDir(), "store.db"), LogBytes: 1000})
 	for i := range 200 {
-		if _, err := s.Apply(t.Context(), writing(fmt.Sprintf("a%03d", i))); err != nil {
+		if _, err := s.Apply(t.Context(), putRequest(fmt.Sprintf("a%03d", i))); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -109,25 +109,25 @@ func TestTheLogIsBoundedInBytesAndIdentitiesStay(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer w.Close()
-	s.feed.Reset(200) // reads the file from here on
+	s.feed.Reset(200) // forces reads from the database
 	for want := uint64(196); want <= 200; want++ {
 		c, err := w.Next(t.Context())
 		if err != nil || c.Sequence != want || c.ApplyID != fmt.Sprintf("a%03d", want-1) || len(c.Changes) != 1 {
 			t.Fatalf("got %+v, %v", c, err)
 		}
 	}
-	r, err := s.Apply(t.Context(), writing("a000"))
+	r, err := s.Apply(t.Context(), putRequest("a000"))
 	if err != nil || r != (store.Result{Sequence: 1, Repeated: true}) {
 		t.Fatalf("got %+v, %v", r, err)
 	}
 }
 
-func TestAWatcherFarBehindReadsTheFileInPortions(t *testing.T) {
+func TestWatch_CatchesUpInBatches(t *testing.T) {
 	s := mustOpen(t, Options{Path: filepath.Join(t.TempDir(), "store.db")})
 	const n = 3 * maxReadCommits
 	for i := range n {
-		a := writing(fmt.Sprintf("a%03d", i))
-		if i%10 == 0 { // some so large that a portion ends before its number does
+		a := putRequest(fmt.Sprintf("a%03d", i))
+		if i%10 == 0 { // makes batches reach the byte limit first
 			a.Writes[0].Body = fmt.Appendf(nil, "%q", strings.Repeat("x", maxReadBytes/3))
 		}
 		if _, err := s.Apply(t.Context(), a); err != nil {

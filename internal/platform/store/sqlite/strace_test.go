@@ -23,11 +23,11 @@ func strace(t *testing.T) string {
 	return path
 }
 
-func TestAFailedCommitIsLookedUpAndItsAnswerIsTrue(t *testing.T) {
+func TestApply_ResolvesFailedCommits(t *testing.T) {
 	for name, inject := range map[string]string{
-		"syncs of the log":      "inject=fdatasync,fsync:error=EIO:when=5+6",
-		"writes of the log":     "inject=pwrite64:error=EIO:when=31+47",
-		"every sync for a time": "inject=fdatasync,fsync:error=EIO:when=2..6",
+		"WAL syncs":         "inject=fdatasync,fsync:error=EIO:when=5+6",
+		"WAL writes":        "inject=pwrite64:error=EIO:when=31+47",
+		"consecutive syncs": "inject=fdatasync,fsync:error=EIO:when=2..6",
 	} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "store.db")
@@ -36,30 +36,30 @@ func TestAFailedCommitIsLookedUpAndItsAnswerIsTrue(t *testing.T) {
 			}
 			child := command("faulty", path, strace(t), "-f", "-qq", "-o", "/dev/null", "-P", path+"-wal", "-e", inject)
 			lines, _ := startChild(t, child)
-			var refused, unknown int
+			var failed, unknown int
 			if !lines.Scan() {
-				t.Fatalf("the child said nothing: %v", child.Wait())
+				t.Fatalf("no output from the child: %v", child.Wait())
 			}
-			if _, err := fmt.Sscanf(lines.Text(), "refused %d unknown %d", &refused, &unknown); err != nil {
+			if _, err := fmt.Sscanf(lines.Text(), "failed %d unknown %d", &failed, &unknown); err != nil {
 				t.Fatal(err)
 			}
 			if err := child.Wait(); err != nil {
 				t.Fatal(err)
 			}
-			if refused+unknown == 0 {
+			if failed+unknown == 0 {
 				t.Fatal("no commit failed: nothing was tested")
 			}
-			t.Logf("refused %d, unknown %d", refused, unknown)
+			t.Logf("failed %d, unknown %d", failed, unknown)
 			s := mustOpen(t, Options{Path: path})
 			list, sequence, err := s.List(t.Context(), store.Query{Kind: "thing"})
 			if err != nil || len(list) != 60 || sequence != 60 {
-				t.Fatalf("%d documents at %d, want each done once: %v", len(list), sequence, err)
+				t.Fatalf("%d documents at sequence %d, want 60 at 60: %v", len(list), sequence, err)
 			}
 		})
 	}
 }
 
-func TestOnlyACommitThatHangsInTheDiskIsUnknown(t *testing.T) {
+func TestApply_TimeoutIsUnknownOnlyDuringCommit(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store.db")
 	if err := mustOpen(t, Options{Path: path}).Close(); err != nil {
 		t.Fatal(err)
@@ -70,33 +70,32 @@ func TestOnlyACommitThatHangsInTheDiskIsUnknown(t *testing.T) {
 	}
 }
 
-// TestAFolderLostWithinACommitLeavesThatCommitUnknown has the sync of the log
-// take long, and the folder removed while it lasts.
-func TestAFolderLostWithinACommitLeavesThatCommitUnknown(t *testing.T) {
+// The directory is removed during a slow WAL sync.
+func TestLostFiles_InFlightCommitIsUnknown(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "data", "store.db")
 	if err := mustOpen(t, Options{Path: path}).Close(); err != nil {
 		t.Fatal(err)
 	}
-	child := command("obey", path, strace(t), "-f", "-qq", "-o", "/dev/null", "-P", path+"-wal", "-e", "inject=fdatasync,fsync:delay_enter=1500000")
+	child := command("commands", path, strace(t), "-f", "-qq", "-o", "/dev/null", "-P", path+"-wal", "-e", "inject=fdatasync,fsync:delay_enter=1500000")
 	lines, stdin := startChild(t, child)
-	c := &obedient{t, lines, stdin}
+	c := &childSession{t, lines, stdin}
 	c.expect("open")
-	before := length(t, path+"-wal")
+	before := fileSize(t, path+"-wal")
 	if _, err := fmt.Fprintln(stdin, "apply hangs"); err != nil {
 		t.Fatal(err)
 	}
-	for end := time.Now().Add(20 * time.Second); length(t, path+"-wal") == before; {
+	for end := time.Now().Add(20 * time.Second); fileSize(t, path+"-wal") == before; {
 		if time.Now().After(end) {
-			t.Fatal("the commit does not begin")
+			t.Fatal("the commit did not start")
 		}
 	}
 	if err := os.RemoveAll(filepath.Dir(path)); err != nil {
 		t.Fatal(err)
 	}
 	c.expect("unknown gone")
-	c.say("apply other", "gone")
-	c.say("apply hangs", "unknown gone")
-	c.say("get other", "not found")
+	c.send("apply other", "gone")
+	c.send("apply hangs", "unknown gone")
+	c.send("get other", "not found")
 	if err := stdin.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -13,14 +13,14 @@ import (
 	"strings"
 )
 
-// replay reads a record of strace -f -xx and plays it on a disk of the folder.
-// said is called for each line that the recorded process began to print.
-func replay(trace, folder string, said func(*disk, string)) error {
+// replay applies the output of strace -f -xx to a model of dir. It calls onOutput at the start of
+// each write to stdout.
+func replay(trace, dir string, onOutput func(*disk, string)) error {
 	f, err := os.Open(trace)
 	if err != nil {
 		return err
 	}
-	p := &player{disk: newDisk(folder), said: said, unfinished: map[string]*call{}}
+	p := &player{disk: newDisk(dir), onOutput: onOutput, unfinished: map[string]*call{}}
 	lines := bufio.NewReaderSize(f, 1<<20)
 	for {
 		line, err := lines.ReadString('\n')
@@ -31,25 +31,25 @@ func replay(trace, folder string, said func(*disk, string)) error {
 			return err
 		}
 		if err := p.line(strings.TrimSuffix(line, "\n")); err != nil {
-			return fmt.Errorf("%w in the record's line %.200s", err, line)
+			return fmt.Errorf("%w in trace line %.200s", err, line)
 		}
 	}
 }
 
-// call is one system call, from its beginning on.
+// call is a traced system call.
 type call struct {
-	name  string
-	args  []string
-	ended func() // for a sync: what its good end does
+	name      string
+	args      []string
+	onSuccess func() // set for syncs
 }
 
 type player struct {
 	disk       *disk
-	said       func(*disk, string)
-	unfinished map[string]*call // :: thread → its call that has begun
+	onOutput   func(*disk, string)
+	unfinished map[string]*call // keyed by thread ID
 }
 
-// line plays "PID name(args) = result", or one half of it.
+// line replays "PID name(args) = result", or its unfinished or resumed part.
 func (p *player) line(line string) error {
 	thread, rest, ok := strings.Cut(line, " ")
 	if !ok {
@@ -57,12 +57,12 @@ func (p *player) line(line string) error {
 	}
 	rest = strings.TrimLeft(rest, " ")
 	if strings.HasPrefix(rest, "+++") {
-		return nil // the end of a thread
+		return nil // thread exit
 	}
 	if strings.HasPrefix(rest, "<... ") {
 		c := p.unfinished[thread]
 		if c == nil {
-			return errors.New("an end without a beginning")
+			return errors.New("resumed call was never started")
 		}
 		delete(p.unfinished, thread)
 		return p.end(c, rest)
@@ -72,8 +72,8 @@ func (p *player) line(line string) error {
 		return errors.New("no arguments")
 	}
 	c := &call{name: name}
-	if begun, ok := strings.CutSuffix(args, "<unfinished ...>"); ok {
-		c.args = splitArgs(begun)
+	if partial, ok := strings.CutSuffix(args, "<unfinished ...>"); ok {
+		c.args = splitArgs(partial)
 		p.unfinished[thread] = c
 		return p.begin(c)
 	}
@@ -84,7 +84,7 @@ func (p *player) line(line string) error {
 	return p.end(c, rest)
 }
 
-// splitArgs needs no care for quotes: all strings are in hexadecimal.
+// splitArgs can ignore quoting because strings are hex-encoded.
 func splitArgs(s string) []string {
 	args := strings.Split(strings.TrimSpace(s), ",")
 	for i := range args {
@@ -95,15 +95,15 @@ func splitArgs(s string) []string {
 
 func unquote(s string) ([]byte, error) {
 	if strings.HasSuffix(s, "...") {
-		return nil, errors.New("a string that was cut short")
+		return nil, errors.New("truncated string")
 	}
 	return hex.DecodeString(strings.ReplaceAll(strings.Trim(s, `"`), `\x`, ""))
 }
 
-// begin does what counts from the beginning of a call: a descriptor is free,
-// a line may be seen, a sync covers what was written before.
+// begin applies the effects of entering a call: freeing a descriptor, printing a line, or fixing the
+// writes that a sync covers.
 func (p *player) begin(c *call) error {
-	fd, _ := strconv.Atoi(c.args[0]) // not a number for calls that take none
+	fd, _ := strconv.Atoi(c.args[0]) // unused if the call takes no descriptor
 	switch c.name {
 	case "close":
 		delete(p.disk.open, fd)
@@ -112,15 +112,15 @@ func (p *player) begin(c *call) error {
 			return nil
 		}
 		b, err := unquote(c.args[1])
-		p.said(p.disk, string(b))
+		p.onOutput(p.disk, string(b))
 		return err
 	case "fsync", "fdatasync":
-		c.ended = p.disk.syncing(fd)
+		c.onSuccess = p.disk.startSync(fd)
 	}
 	return nil
 }
 
-// end does what counts once a call has ended well.
+// end applies the effects of a call if it succeeded.
 func (p *player) end(c *call, line string) error {
 	_, after, ok := cutLast(line, " = ")
 	if !ok {
@@ -128,7 +128,7 @@ func (p *player) end(c *call, line string) error {
 	}
 	result, err := strconv.Atoi(strings.Fields(after)[0])
 	if err != nil {
-		return nil // "?": the process ended meanwhile
+		return nil // "?": the process exited during the call
 	}
 	if result < 0 {
 		return nil
@@ -156,7 +156,7 @@ func (p *player) done(c *call, result int) error {
 		p.disk.removed(string(path))
 		return err
 	case "fsync", "fdatasync":
-		c.ended()
+		c.onSuccess()
 	case "ftruncate":
 		size, err := strconv.ParseInt(c.args[1], 10, 64)
 		p.disk.wrote(fd, change{at: size})
@@ -171,10 +171,10 @@ func (p *player) done(c *call, result int) error {
 		return err
 	case "write":
 		if fd != 1 && p.disk.open[fd] != nil {
-			return errors.New("a write without a place, which is not understood")
+			return errors.New("writes without an offset are not supported")
 		}
 	case "rename", "renameat", "renameat2":
-		return errors.New("a renaming, which is not understood")
+		return errors.New("renames are not supported")
 	}
 	return nil
 }

@@ -1,0 +1,55 @@
+//go:build slow
+
+package e2e
+
+import (
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+)
+
+func TestHost_LostInstancesAreReplaced(t *testing.T) {
+	t.Parallel()
+	p := newCluster(t, clusterOptions{})
+	eventually(t, "both hosts are connected", func() bool { return strings.Count(p.must("hosts").stdout, " yes ") == 2 })
+	p.deploy("hello", "--instances", "4")
+	p.waitServing("hello", "hello-00001")
+	on := func(host string) (live []instance) {
+		for _, i := range p.status("hello").Instances {
+			if i.Host == host && i.State == "live" && alive(i.Pid) {
+				live = append(live, i)
+			}
+		}
+		return live
+	}
+	if len(on("h1")) != 2 || len(on("h2")) != 2 {
+		t.Fatalf("the instances are not spread: %+v", p.status("hello").Instances)
+	}
+	c := p.call("hello", 6, "hello-00001")
+	c.waitMore(100)
+	lost := on("h2")
+	p.hosts[1].kill() // first, so that it cannot restart the instances
+	for _, i := range lost {
+		p.markDown(instancesOf("hello"))
+		if err := syscall.Kill(i.Pid, syscall.SIGKILL); err != nil {
+			t.Fatal(err)
+		}
+		p.markUp(instancesOf("hello"), detectionDelay)
+	}
+	eventually(t, "the lost host's instances are shown as unreachable", func() bool {
+		return len(on("h2")) == 0 && strings.Contains(p.must("status", "hello").stdout, " host-unreachable ")
+	})
+
+	c.waitMore(200) // served by h1
+	eventually(t, "four instances are live on the remaining host", func() bool { return len(on("h1")) == 4 })
+	if out := p.must("explain", "hello").stdout; !strings.Contains(out, "on h2 (leaving): host-unreachable") {
+		t.Errorf("explain does not show the instances on h2 as unreachable:\n%s", out)
+	}
+	if p.countEvents("hello", func(e event.Event) bool { return e.Details["lost_hosts"] == "h2" }) == 0 {
+		t.Errorf("no event names the lost host:\n%s", p.must("events", "hello").stdout)
+	}
+	c.waitMore(100)
+	c.finish()
+}

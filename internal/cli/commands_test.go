@@ -1,0 +1,339 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"sigs.k8s.io/yaml"
+
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+)
+
+// run runs a CLI command against the fake server.
+func (p *fakeServer) run(args ...string) (code int, stdout, stderr string) {
+	var out, errs bytes.Buffer
+	code = Run(context.Background(), Env{
+		Args: append([]string{"--data", p.data}, args...), Stdout: &out, Stderr: &errs,
+		Getenv: func(string) string { return "" }, Roles: noRoles{},
+	})
+	return code, out.String(), errs.String()
+}
+
+func startFakeServer(t *testing.T) *fakeServer {
+	t.Helper()
+	p, err := newFakeServer(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := p.close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return p
+}
+
+func (p *fakeServer) mustDo(t *testing.T, args ...string) {
+	t.Helper()
+	if err := p.do(args); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestRun_ExitCodes(t *testing.T) {
+	p := startFakeServer(t)
+	p.mustDo(t, "auto-deploy", "on")
+	for _, c := range []struct {
+		line string
+		code int
+	}{
+		{"--help", ExitOK},
+		{"--version", ExitOK},
+		{"version", ExitOK},
+		{"get", ExitOK},
+		{"cluster info", ExitOK},
+		{"hosts", ExitOK},
+		{"gateways", ExitOK},
+		{"token create --role host", ExitOK},
+		{"deploy hello -- python3", ExitOK},
+		{"deploy hello", ExitOK},
+		{"get hello", ExitOK},
+		{"status hello", ExitOK},
+		{"rollout history hello", ExitOK},
+		{"explain hello", ExitOK},
+		{"events hello", ExitOK},
+		{"instances hello", ExitOK},
+		{"health history hello", ExitOK},
+		{"contract get hello", ExitOK},
+		{"health flaps hello", ExitOK},
+		{"health flaps helo", ExitInvalid},
+		{"source diff", ExitOK},
+		{"instances helo", ExitInvalid},
+		{"health history helo", ExitInvalid},
+		{"contract get helo", ExitInvalid},
+		{"contract set hello -f /no/such/file", ExitInvalid},
+		{"explain hello/01ABD", ExitInvalid},
+		{"logs hello --instance 01ABC", ExitOK},
+		{"scale hello 2", ExitOK},
+		{"nothing", ExitInvalid},
+		{"--output xml get", ExitInvalid},
+		{"deploy", ExitInvalid},
+		{"deploy hello python3", ExitInvalid},
+		{"deploy Hello -- python3", ExitInvalid},
+		{"deploy hello -- ./no-such-file", ExitInvalid},
+		{"scale hello 0", ExitInvalid},
+		{"scale hello two", ExitInvalid},
+		{"scale hello 4294967298", ExitInvalid}, // truncates to 2 in 32 bits
+		{"deploy hello --instances 4294967298", ExitInvalid},
+		{"events hello --limit 4294967298", ExitInvalid},
+		{"scale helo 2", ExitInvalid},
+		{"status helo", ExitInvalid},
+		{"explain helo", ExitInvalid},
+		{"rollout history helo", ExitInvalid},
+		{"events helo", ExitInvalid},
+		{"logs helo", ExitInvalid},
+		{"delete helo", ExitInvalid},
+		{"traffic hello LATEST=90", ExitInvalid},
+		{"traffic hello LATEST", ExitInvalid},
+		{"rollback hello --to hello-00009", ExitInvalid},
+		{"abort hello", ExitInvalid},
+		{"rollout resume hello", ExitInvalid},
+		{"apply -f /no/such/file", ExitInvalid},
+		{"diff -f /no/such/file", ExitInvalid},
+		{"gateways retire unknown", ExitInvalid},
+		{"hosts retire unknown", ExitInvalid},
+		{"token create --role king", ExitInvalid},
+		{"up", ExitFailed}, // noRoles returns an error
+		{"--api 127.0.0.1:1 get", ExitUnreachable},
+		{"--api /no/such.sock deploy hello -- python3", ExitUnreachable},
+	} {
+		if code, _, stderr := p.run(strings.Fields(c.line)...); code != c.code {
+			t.Errorf("fairlead %s: exit code %d, want %d: %s", c.line, code, c.code, stderr)
+		}
+	}
+	p.mustDo(t, "auto-deploy", "off")
+	p.mustDo(t, "fail-deploy", "hello")
+	if code, _, _ := p.run("deploy", "hello", "--env", "A=b", "--wait", "100ms"); code != ExitFailed {
+		t.Errorf("--wait timeout: exit code %d, want ExitFailed", code)
+	}
+	if code, _, _ := p.run("delete", "hello", "--no-wait"); code != ExitOK {
+		t.Errorf("--no-wait: exit code %d, want ExitOK", code)
+	}
+}
+
+func TestSourceDiff_FailsOnDifferenceOrLag(t *testing.T) {
+	p := startFakeServer(t)
+	if code, out, _ := p.run("source", "diff"); code != ExitOK || !strings.Contains(out, "No differences found") {
+		t.Errorf("without a difference: exit code %d\n%s", code, out)
+	}
+	p.mustDo(t, "set-lag", "11s")
+	if code, out, _ := p.run("source", "diff"); code != ExitFailed || !strings.Contains(out, "11.0 s") {
+		t.Errorf("with an unreachable host: exit code %d\n%s", code, out)
+	}
+	p.mustDo(t, "set-lag", "1s")
+	p.mustDo(t, "add-difference", "hello", "i1")
+	for _, format := range []string{"table", "json"} {
+		if code, out, _ := p.run("source", "diff", "-o", format); code != ExitFailed || !strings.Contains(out, "unconfirmed") {
+			t.Errorf("with a difference: exit code %d\n%s", code, out)
+		}
+	}
+}
+
+func TestContractTest_FailsOnRegression(t *testing.T) {
+	p := startFakeServer(t)
+	p.mustDo(t, "auto-deploy", "on")
+	if code, _, stderr := p.run("deploy", "hello", "--", "python3"); code != ExitOK {
+		t.Fatal(stderr)
+	}
+	file := filepath.Join(t.TempDir(), "contract.yaml")
+	for _, c := range []struct {
+		contract string
+		code     int
+		want     string
+	}{
+		{"{}", ExitOK, "No regressions"},
+		{"errorRateThreshold: 0.09\ndegradedThreshold: 0.09\nrecoveryThreshold: 0.05", ExitFailed, "i1        no            failing-requests"},
+		{"outlierMargin: 0.01", ExitFailed, "rejected as unsafe: outlierMargin is 0.01"},
+		{"wrose: 0.1", ExitInvalid, ""},
+	} {
+		if err := os.WriteFile(file, []byte(c.contract), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		code, out, stderr := p.run("contract", "test", "hello", "-f", file)
+		if code != c.code || !strings.Contains(out, c.want) {
+			t.Errorf("%s: exit code %d, want %d\n%s%s", c.contract, code, c.code, out, stderr)
+		}
+		if code, _, _ := p.run("contract", "test", "hello", "-f", file, "-o", "json"); code != c.code {
+			t.Errorf("%s as JSON: exit code %d", c.contract, code)
+		}
+	}
+	if code, _, _ := p.run("contract", "test", "hello", "-f", file, "--since", "200h"); code != ExitInvalid {
+		t.Errorf("--since beyond retention: exit code %d, want ExitInvalid", code)
+	}
+}
+
+func TestContractTest_InconclusiveWithoutEvidence(t *testing.T) {
+	p := startFakeServer(t)
+	p.mustDo(t, "auto-deploy", "on")
+	if code, _, stderr := p.run("deploy", "hello", "--", "python3"); code != ExitOK {
+		t.Fatal(stderr)
+	}
+	safe, regressing := filepath.Join(t.TempDir(), "mild.yaml"), filepath.Join(t.TempDir(), "wrong.yaml")
+	for file, contract := range map[string]string{safe: "{}", regressing: "errorRateThreshold: 0.09\ndegradedThreshold: 0.09\nrecoveryThreshold: 0.05"} {
+		if err := os.WriteFile(file, []byte(contract), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	const insufficient = "Not enough evidence: in the 601 s window"
+	for _, c := range []struct {
+		lost, args     string
+		code           int
+		want, unwanted string
+	}{
+		{"300", "-f " + safe, ExitOK, "No regressions", insufficient},
+		{"301", "-f " + safe, ExitInconclusive, insufficient, "No regressions"},
+		{"301", "-o json -f " + safe, ExitInconclusive, `"inconclusive": "in the 601 s`, ""},
+		{"601", "-f " + safe + " --allow-partial", ExitOK, insufficient, "Inconclusive"},
+		{"601", "-f " + regressing, ExitFailed, "Regressions found", "Inconclusive"}, // a regression is conclusive
+	} {
+		p.mustDo(t, "lose-evidence", c.lost)
+		code, out, stderr := p.run(append([]string{"contract", "test", "hello"}, strings.Fields(c.args)...)...)
+		if code != c.code || !strings.Contains(out, c.want) || c.unwanted != "" && strings.Contains(out, c.unwanted) {
+			t.Errorf("%s lost, %s: exit code %d, want %d\n%s%s", c.lost, c.args, code, c.code, out, stderr)
+		}
+	}
+}
+
+func TestDeploy_WarnsAboutShortWait(t *testing.T) {
+	p := startFakeServer(t)
+	p.mustDo(t, "auto-deploy", "on")
+	for _, c := range []struct {
+		flags  string
+		warned bool
+	}{
+		{"--wait 59s", true},
+		{"--wait 1m --env A=1", false},
+		{"--wait 59s --env A=2 --no-wait", false},
+		{"--wait 59s --env A=3 --ready-timeout 10s", false},
+		{"--wait 59s --env A=4 --ready-timeout 2m", true},
+	} {
+		args := append(append([]string{"deploy", "hello"}, strings.Fields(c.flags)...), "--", "python3")
+		code, _, stderr := p.run(args...)
+		if warned := strings.Contains(stderr, "is shorter than the ready timeout"); code != ExitOK || warned != c.warned {
+			t.Errorf("%s: exit code %d, stderr %q", c.flags, code, stderr)
+		}
+	}
+}
+
+func TestRun_InputErrorsHaveHints(t *testing.T) {
+	p := startFakeServer(t)
+	p.mustDo(t, "auto-deploy", "on")
+	if code, _, stderr := p.run("deploy", "hello", "--", "python3"); code != ExitOK {
+		t.Fatal(stderr)
+	}
+	for _, line := range []string{
+		"nothing", "deploy hello python3", "deploy Hello -- python3", "deploy hello -- ./no-such-file", "scale hello 0", "status helo",
+		"traffic hello LATEST=90", "traffic hello LATEST", "rollback hello --to hello-00009",
+		"gateways retire unknown", "hosts retire nobody", "token create --role king", "deploy other",
+	} {
+		_, _, stderr := p.run(strings.Fields(line)...)
+		if lines := strings.Split(strings.TrimSpace(stderr), "\n"); len(lines) < 2 || !strings.HasPrefix(lines[0], "fairlead: ") {
+			t.Errorf("fairlead %s: stderr = %q, want an error and a hint", line, stderr)
+		}
+	}
+}
+
+// sortedKeys returns the keys of a decoded object, or of the first element of a list.
+func sortedKeys(v any) []string {
+	switch v := v.(type) {
+	case map[string]any:
+		return slices.Sorted(maps.Keys(v))
+	case []any:
+		if len(v) > 0 {
+			return sortedKeys(v[0])
+		}
+	}
+	return nil
+}
+
+// wantKeys checks the top-level keys of a command's JSON and YAML output.
+func (p *fakeServer) wantKeys(t *testing.T, line, keys string) {
+	t.Helper()
+	for _, format := range []string{"json", "yaml"} {
+		code, out, stderr := p.run(append([]string{"-o", format}, strings.Fields(line)...)...)
+		var v any
+		err := yaml.Unmarshal([]byte(out), &v)
+		if format == "json" {
+			err = json.Unmarshal([]byte(out), &v)
+		}
+		if got := strings.Join(sortedKeys(v), " "); code != ExitOK || err != nil || got != keys {
+			t.Errorf("fairlead %s -o %s: code %d %v %s, keys\n%s, want\n%s", line, format, code, err, stderr, got, keys)
+		}
+	}
+}
+
+func TestOutput_KeysAreStable(t *testing.T) {
+	p := startFakeServer(t)
+	p.mustDo(t, "auto-deploy", "on")
+	clusterCommands := [][2]string{
+		{"version", "go platform version"},
+		{"cluster info", "alerts epoch gatewayUrl guarantee incarnation leading store version"},
+		{"hosts", "hosts notes"},
+		{"source diff", "differences observing sources"},
+		{"gateways", "gateways"},
+		{"get", "services"},
+	}
+	for _, r := range clusterCommands {
+		p.wantKeys(t, r[0], r[1])
+	}
+	p.mustDo(t, "add-gateway", "gw")
+	const resultKeys = "hint lastLines outcome reason reasonCode retryAt revision serving step traffic url"
+	for _, r := range append([][2]string{
+		{"deploy hello --env A=1 -- python3", resultKeys}, // the second run is a no-op
+		{"get hello", "deleted generation hostNames instances paused restartGeneration service template traffic updatedAt updatedBy"},
+		{"status hello", "alerts deleting denied deployment desiredTraffic failedRelease generation health hostNames instances missingCredits notes observedGeneration paused pinned revisions routes service stops subscribers traffic url view warm warmUntil"},
+		{"rollout history hello", "revisions"},
+		{"explain hello", "health sections service summary"},
+		{"events hello", "events"},
+		{"clients routes hello", "callers omitted plan routers routes service stops unreachableRelays view"},
+		{"instances hello", "guards health instances observing service"},
+		{"health history hello", "incompleteReason policies transitions"},
+		{"contract get hello", "contract declared service"},
+		{"health flaps hello", "changes observing quarantines service"},
+		{"rollback hello --to hello-00001 --dry-run", "generation reason reasonCode revision warm"},
+	}, clusterCommands...) {
+		p.wantKeys(t, r[0], r[1])
+	}
+}
+
+// upRoles records the options passed to Up.
+type upRoles struct {
+	noRoles
+	opts *options.Up
+}
+
+func (r upRoles) Up(_ context.Context, o options.Up) error {
+	*r.opts = o
+	return nil
+}
+
+func TestUp_DataDirIsAbsolute(t *testing.T) {
+	t.Chdir(t.TempDir())
+	cwd, err := os.Getwd()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var opts options.Up
+	env := Env{Args: []string{"--data", "rel/data", "up"}, Stdout: io.Discard, Stderr: io.Discard, Getenv: func(string) string { return "" }, Roles: upRoles{opts: &opts}}
+	if code := Run(context.Background(), env); code != ExitOK || opts.Data != filepath.Join(cwd, "rel/data") {
+		t.Errorf("exit code %d, data directory %q; want an absolute path", code, opts.Data)
+	}
+}

@@ -1,0 +1,45 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+)
+
+func (p *fakeServer) CheckRegistration(lease.Registration) error { return nil }
+
+// Register stores the instance and its ownership record, as the leader does.
+func (p *fakeServer) Register(_ context.Context, r lease.Registration) (string, error) {
+	id := "lease-of-" + r.Service
+	return id, errors.Join(
+		p.put(ownership.Kind, r.Service, ownership.Record{Service: r.Service, Source: ownership.Lease}),
+		p.put(history.KindInstance, id, registry.Instance{ID: id, Handle: 1, Service: r.Service, Source: registry.Lease, Scope: r.Registrant, Address: r.Address}))
+}
+
+func (p *fakeServer) Renew(string, string, workload.SelfReport) error { return nil }
+
+func (p *fakeServer) Deregister(_, id string) error {
+	return errors.Join(p.remove(ownership.Kind, strings.TrimPrefix(id, "lease-of-")), p.remove(history.KindInstance, id))
+}
+
+// awaitLease waits until the service has a lease or, if want is false, has none.
+func (p *fakeServer) awaitLease(name string, want bool) error {
+	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+		var row registry.Instance
+		if err := p.read(history.KindInstance, "lease-of-"+name, &row); err != nil {
+			return err
+		}
+		if (row.ID != "") == want {
+			return nil
+		}
+	}
+	return fmt.Errorf("timed out waiting for service %s to have registered = %v", name, want)
+}

@@ -1,0 +1,605 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+	"github.com/rogpeppe/go-internal/testscript"
+
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	surface "github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/server/api"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+func TestMain(m *testing.M) {
+	testscript.Main(m, map[string]func(){
+		"fairlead": func() {
+			ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+			defer stop()
+			os.Exit(Run(ctx, Env{Args: os.Args[1:], Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv, Roles: noRoles{}}))
+		},
+	})
+}
+
+// noRoles fails to start any role. These tests cover only the API client.
+type noRoles struct{}
+
+var errNoRoles = errors.New("no role runs in this test")
+
+func (noRoles) Up(context.Context, options.Up) error           { return errNoRoles }
+func (noRoles) Control(context.Context, options.Control) error { return errNoRoles }
+func (noRoles) Gateway(context.Context, options.Gateway) error { return errNoRoles }
+func (noRoles) Host(context.Context, options.Host) error       { return errNoRoles }
+func (noRoles) Prober(context.Context, options.Prober) error   { return errNoRoles }
+func (noRoles) Agent(context.Context, options.Agent) error     { return errNoRoles }
+func (noRoles) Relay(context.Context, options.Relay) error     { return errNoRoles }
+
+// TestScripts runs the CLI sessions in testdata against a real API server with an in-memory store.
+// The script command `server` simulates the leader; see fakeServer.do.
+func TestScripts(t *testing.T) {
+	testscript.Run(t, testscript.Params{
+		Dir: "testdata",
+		Setup: func(e *testscript.Env) error {
+			p, err := newFakeServer(e.Getenv("WORK"))
+			if err != nil {
+				return err
+			}
+			e.Values["server"] = p
+			e.Setenv("FAIRLEAD_DATA", p.data)
+			e.Setenv("NO_COLOR", "1")
+			e.Setenv("FREE", porttest.Free(t))
+			e.Setenv("HOME", e.Getenv("WORK"))
+			e.Defer(func() {
+				if err := p.close(); err != nil {
+					t.Error(err)
+				}
+			})
+			return nil
+		},
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){
+			"server": func(ts *testscript.TestScript, _ bool, args []string) {
+				ts.Check(ts.Value("server").(*fakeServer).do(args))
+			},
+			// "exits CODE ARGS..." runs fairlead and checks its exit code.
+			"exits": func(ts *testscript.TestScript, _ bool, args []string) {
+				err := ts.Exec("fairlead", args[1:]...)
+				got := "0"
+				if err != nil {
+					got = strings.TrimPrefix(err.Error(), "exit status ")
+				}
+				if got != args[0] {
+					ts.Fatalf("exit code %s, want %s", got, args[0])
+				}
+			},
+		},
+	})
+}
+
+// view returns a view in which the fraction guard has tripped in one zone.
+func (p *fakeServer) view(name string, allowed []string) *view.Service {
+	e := p.Epoch()
+	return &view.Service{
+		Name: name, Epoch: e, Version: view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: 7}, Attributes: view.Attributes{
+			Callers: allowed, AnyZone: len(allowed) > 0,
+			Shares: []view.Share{{Percent: 90, Revisions: []string{"payments-00001"}}, {Percent: 10, Revisions: []string{"payments-00002"}}},
+			Tags:   []view.Tag{{Name: "next", Revisions: []string{"payments-00002"}}},
+		},
+		Endpoints: []view.Endpoint{
+			{ID: "i1", Revision: name + "-00001", Address: "10.0.0.7:20001", Zone: "a", Weight: 1000, Verdict: view.Eligible},
+			{ID: "i2", Revision: name + "-00001", Address: "10.0.0.8:20001", Zone: "b", Weight: 0, Verdict: view.Ineligible, HealthUnknown: true},
+		},
+		Zones: []view.ZoneStatus{{Group: name + "-00001", Zone: "a", DegradedConfidence: true, Counted: 4, InRotation: 1}},
+	}
+}
+
+// fakeServer serves the real API with fake backends that the test controls.
+type fakeServer struct {
+	data     string
+	store    *memory.Store
+	bucket   *dir.Bucket
+	ca       *identity.CA
+	views    *surface.Server
+	config   api.Config
+	api      atomic.Value // http.Handler
+	server   *http.Server
+	serveErr chan error
+
+	mu             sync.Mutex
+	instances      []workload.Instance
+	lines          []service.LogLine
+	lag            time.Duration
+	lostSeconds    int // seconds of evidence missing from a replay
+	differences    []inventory.Difference
+	guards         []engine.GuardState
+	written        chan struct{} // closed when a log line is added
+	leadershipLost chan struct{} // each send fails one log stream
+	emitted        chan struct{} // receives a value per log line sent
+	autoDeploy     bool          // deploy each new generation immediately
+	streamOpened   chan struct{} // receives a value per stream opened
+	cancel         context.CancelFunc
+	watchErr       chan error
+}
+
+func newFakeServer(work string) (*fakeServer, error) {
+	p := &fakeServer{data: filepath.Join(work, "data"), store: memory.Open(memory.Options{}), watchErr: make(chan error, 1), streamOpened: make(chan struct{}, 1000), written: make(chan struct{}), emitted: make(chan struct{}, 1000), leadershipLost: make(chan struct{})}
+	if err := os.MkdirAll(p.data, 0o700); err != nil {
+		return nil, err
+	}
+	var err error
+	if p.bucket, err = dir.Open(filepath.Join(p.data, "bucket")); err != nil {
+		return nil, err
+	}
+	if p.ca, err = identity.OpenCA(filepath.Join(p.data, "authority"), identity.CAOptions{}); err != nil {
+		return nil, err
+	}
+	p.views = surface.New(surface.Config{})
+	p.views.Views.Begin(p.Epoch())
+	p.config = api.Config{
+		Store: p.store, Bucket: p.bucket, Hosts: fakeHosts{p}, Gateways: fakeGateways{}, Logs: p, Leader: p, CA: p.ca, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},
+	}
+	p.api.Store(api.New(p.config).Handler())
+	ctx, cancel := context.WithCancel(context.Background())
+	p.cancel = cancel
+	go func() { p.watchErr <- p.watchDesired(ctx) }()
+	return p, p.start()
+}
+
+// start serves the API on the local socket.
+func (p *fakeServer) start() error {
+	l, err := net.Listen("unix", filepath.Join(p.data, options.SocketName))
+	if err != nil {
+		return err
+	}
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		p.api.Load().(http.Handler).ServeHTTP(w, r)
+	})
+	p.server, p.serveErr = &http.Server{Handler: p.trackStreams(rpcauth.LocalMiddleware("ann", handler))}, make(chan error, 1)
+	go func(s *http.Server, served chan error) { served <- s.Serve(l) }(p.server, p.serveErr)
+	return nil
+}
+
+// trackStreams notifies streamOpened of each deployment watch and log stream.
+func (p *fakeServer) trackStreams(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case fairleadv1connect.ServiceAPIServiceWatchDeploymentProcedure, fairleadv1connect.ServiceAPIServiceStreamLogsProcedure:
+			p.streamOpened <- struct{}{}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+func (p *fakeServer) stopServing() error {
+	if p.server == nil {
+		return nil
+	}
+	err := p.server.Close()
+	p.server = nil
+	if serr := <-p.serveErr; !errors.Is(serr, http.ErrServerClosed) {
+		err = errors.Join(err, serr)
+	}
+	return err
+}
+
+func (p *fakeServer) close() error {
+	p.cancel()
+	err := p.stopServing()
+	if ferr := <-p.watchErr; !errors.Is(ferr, context.Canceled) {
+		err = errors.Join(err, ferr)
+	}
+	return errors.Join(err, p.store.Close(), p.ca.Close(), p.bucket.Close())
+}
+
+type fakeHosts struct{ p *fakeServer }
+
+func (h fakeHosts) States() []workload.HostState {
+	h.p.mu.Lock()
+	defer h.p.mu.Unlock()
+	return []workload.HostState{{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: h.p.instances}}
+}
+
+type fakeGateways struct{}
+
+func (fakeGateways) States() []routing.GatewayState {
+	return []routing.GatewayState{{Name: "gw", Connected: true, PublicAddress: "127.0.0.1:8080", HostAddress: "127.0.0.1:7702"}}
+}
+
+func (p *fakeServer) DiffSources() ([]inventory.SourceState, []inventory.Difference, bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return []inventory.SourceState{{Source: registry.Host, Name: "h1", Listed: 1, Registered: 1, Reported: true, Lag: p.lag}}, p.differences, true
+}
+
+// ReplayContract reports a regression if the error rate threshold is 10% or less.
+func (p *fakeServer) ReplayContract(_ context.Context, _ string, c eligibility.Contract, since time.Duration) (engine.ReplayResult, error) {
+	if since != 6*time.Hour {
+		return engine.ReplayResult{}, fmt.Errorf("since is %s", since)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	t := engine.ReplayResult{Lost: p.lostSeconds, From: time.Unix(1_700_000_000, 0), To: time.Unix(1_700_000_600, 0), Seconds: 601, Recorded: 2, Reproduced: 2}
+	t.Removals = append(t.Removals, engine.Removal{Instance: "i1", At: t.To, Rule: eligibility.FailingRequests, Reason: "a third of requests fail", AlsoCurrent: c.ErrorRateThreshold > 100})
+	return t, nil
+}
+
+// InstanceStatuses reports every instance as degraded.
+func (p *fakeServer) InstanceStatuses(name string) (out []engine.InstanceStatus, observing bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, i := range p.instances {
+		if i.Service == name {
+			out = append(out, engine.InstanceStatus{ChangedAt: time.Unix(1_700_000_000, 0), PublishedWeight: 400, Declared: engine.DefaultContract().Profile, InstanceStatus: evaluate.InstanceStatus{
+				Confidence: eligibility.Confidence{Fresh: eligibility.Profile{Self: true, Outcomes: true}, Age: 4},
+				Instance:   registry.Instance{ID: i.ID, Slot: i.Slot, Revision: i.Revision, Zone: "a"},
+				Verdict:    view.Degraded, Rule: eligibility.ElevatedErrors, Weight: 800,
+				Explanation: eligibility.Explanation{Reason: "a third of requests fail", Signals: []string{"probes: none", "self: ready", "outcomes: 33%"}, Next: "time"},
+			}})
+		}
+	}
+	return out, true
+}
+
+func (p *fakeServer) CapabilityMismatches(string) []engine.ProfileMismatch { return nil }
+
+func (p *fakeServer) Guards(string) []engine.GuardState {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.guards)
+}
+
+// DecideGuard applies the decision to every tripped guard.
+func (p *fakeServer) DecideGuard(_ context.Context, name string, d engine.GuardDecision) ([]engine.GuardState, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.guards) == 0 {
+		return nil, errcode.New(errcode.NotFound, "`fairlead instances "+name+"` lists tripped guards", "service %s has no tripped fraction guard", name)
+	}
+	for i := range p.guards {
+		p.guards[i].Decision, p.guards[i].By = d.Decision, d.By
+	}
+	return slices.Clone(p.guards), nil
+}
+
+// Probers returns a healthy, a suspect and an unreachable prober.
+func (p *fakeServer) Probers() (all []scheduler.ProberState, unprobed int, observing bool) {
+	return []scheduler.ProberState{
+		{Name: "p1", Zone: "a", Connected: true, Targets: 12, Assignment: 7},
+		{Name: "p2", Zone: "a", Connected: true, Targets: 12, CrossZone: 3, Assignment: 7, SuspectSince: time.Unix(1_700_000_000, 0), SuspectReason: "9 of 12 recently probed targets failed"},
+		{Name: "p3", Zone: "b", Unreachable: true, SinceLastSeen: 40 * time.Second},
+	}, 2, true
+}
+
+func (p *fakeServer) AssessHosts(*service.World) {}
+func (p *fakeServer) Leading() bool              { return true }
+func (p *fakeServer) Epoch() view.Epoch {
+	return view.Epoch{Incarnation: p.store.Incarnation(), Number: 1}
+}
+func (p *fakeServer) Alerts() []alert.Alert                                       { return nil }
+func (p *fakeServer) ServiceAlerts(string) []alert.Alert                          { return nil }
+func (p *fakeServer) PendingStops(string) []service.PendingStop                   { return nil }
+func (p *fakeServer) RetryAt(string) time.Time                                    { return time.Time{} }
+func (p *fakeServer) RetireGateway(context.Context, string, ...store.Write) error { return nil }
+func (p *fakeServer) RetireHost(context.Context, string, ...store.Write) error    { return nil }
+func (p *fakeServer) DrainHost(context.Context, string, bool) error {
+	return nil
+}
+
+// Logs emits the recorded lines and, if q.Follow is set, new ones as they are added.
+func (p *fakeServer) Logs(ctx context.Context, q service.LogQuery, emit func([]service.LogLine) error) error {
+	for from := -1; ; {
+		p.mu.Lock()
+		if from < 0 {
+			from = max(0, len(p.lines)-q.Tail)
+		}
+		lines, written := p.lines[from:], p.written
+		p.mu.Unlock()
+		if err := emit(lines); err != nil {
+			return err
+		}
+		from += len(lines)
+		for range lines {
+			p.emitted <- struct{}{}
+		}
+		if !q.Follow {
+			return nil
+		}
+		select {
+		case <-written:
+		case <-p.leadershipLost:
+			return errcode.New(errcode.Unavailable, "try again", "this replica is no longer the leader")
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// watchDesired calls reconcile for each change to a service's desired state.
+func (p *fakeServer) watchDesired(ctx context.Context) error {
+	w, err := p.store.Watch(ctx, 0)
+	if err != nil {
+		return err
+	}
+	defer w.Close()
+	for {
+		c, err := w.Next(ctx)
+		if err != nil {
+			return err
+		}
+		for _, ch := range c.Changes {
+			if ch.Kind != service.KindDesired || ch.Deleted {
+				continue
+			}
+			var d service.Desired
+			if err := json.Unmarshal(ch.Body, &d); err != nil {
+				return err
+			}
+			if err := p.reconcile(d); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+func (p *fakeServer) reconcile(d service.Desired) error {
+	p.mu.Lock()
+	automatic := p.autoDeploy
+	p.mu.Unlock()
+	if !automatic {
+		return nil
+	}
+	if d.Deleted {
+		return errors.Join(p.remove(ownership.Kind, d.Service), p.remove(service.KindDesired, d.Service))
+	}
+	return p.finishDeploy(d)
+}
+
+// finishDeploy records a generation as applied. It only moves traffic if a matching revision exists,
+// and otherwise records each step of a deploy.
+func (p *fakeServer) finishDeploy(d service.Desired) error {
+	var before service.Catalog
+	if err := p.read(service.KindCatalog, d.Service, &before); err != nil {
+		return err
+	}
+	if existing, err := p.findRevision(d); err != nil {
+		return err
+	} else if existing != "" {
+		return p.put(service.KindCatalog, d.Service, updatedCatalog(d, before, existing))
+	}
+	name := fmt.Sprintf("%s-%05d", d.Service, d.Generation)
+	r := saga.Record{ID: d.Service + ".deploy." + name, Kind: "deploy", Owner: d.Service, Subject: name, Generation: d.Generation, Attempt: 1, State: saga.Running, Started: time.Now()}
+	for _, s := range []string{"queue", "install", "instances", "ready", "routes", "finalize"} {
+		r.Steps = append(r.Steps, saga.Step{Name: s, State: "done", Text: s + " is done", Took: 12 * time.Millisecond})
+		if err := p.put(service.KindSaga, r.ID, r); err != nil {
+			return err
+		}
+	}
+	r.State = saga.Done
+	return errors.Join(
+		p.put(service.KindRevision, name, service.Revision{
+			Name: name, Service: d.Service, Number: d.Generation, State: service.RevisionServing, Template: d.Template, Force: d.Force,
+			Slots: []service.Slot{{ID: name + ".0", Host: "h1"}}, CreatedAt: time.Now(),
+		}),
+		p.put(service.KindCatalog, d.Service, updatedCatalog(d, before, name)),
+		p.put(service.KindSaga, r.ID, r),
+	)
+}
+
+// updatedCatalog returns c after d is applied, with latest as the latest revision.
+func updatedCatalog(d service.Desired, c service.Catalog, latest string) service.Catalog {
+	primary := service.Primary(c.Traffic)
+	c.Service, c.ObservedGeneration, c.Latest, c.Traffic = d.Service, d.Generation, latest, nil
+	for _, t := range d.Traffic {
+		name := cmp.Or(t.Revision, latest)
+		c.Traffic = append(c.Traffic, service.TrafficShare{Revision: name, Percent: t.Percent, Tag: t.Tag, Group: name})
+	}
+	if len(d.Traffic) == 0 {
+		c.Traffic = []service.TrafficShare{{Revision: latest, Percent: 100, Group: latest}}
+	}
+	if primary != "" && primary != service.Primary(c.Traffic) {
+		c.Earlier = append([]service.PastPrimary{{Revision: primary, Ended: time.Now()}}, c.Earlier...)
+		c.Warm, c.WarmUntil = primary, time.Now().Add(time.Minute)
+	}
+	return c
+}
+
+// findRevision returns the name of the revision that matches d, or "" if there is none.
+func (p *fakeServer) findRevision(d service.Desired) (string, error) {
+	docs, _, err := p.store.List(context.Background(), store.Query{Kind: service.KindRevision})
+	if err != nil {
+		return "", err
+	}
+	for _, doc := range docs {
+		var r service.Revision
+		if err := json.Unmarshal(doc.Body, &r); err != nil {
+			return "", err
+		}
+		if r.Service == d.Service && r.Force == d.Force && r.Template.Digest("") == d.Template.Digest("") {
+			return r.Name, nil
+		}
+	}
+	return "", nil
+}
+
+// read decodes a stored document. A missing document is not an error and leaves into unchanged.
+func (p *fakeServer) read(kind, name string, into any) error {
+	doc, err := p.store.Get(context.Background(), store.Key{Kind: kind, Name: name})
+	if errors.Is(err, store.ErrNotFound) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(doc.Body, into)
+}
+
+func (p *fakeServer) put(kind, name string, value any) error {
+	body, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	_, err = p.store.Apply(context.Background(), store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Body: body}}})
+	return err
+}
+
+func (p *fakeServer) remove(kind, name string) error {
+	_, err := p.store.Apply(context.Background(), store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Delete: true}}})
+	return err
+}
+
+// do runs the script command `server`.
+func (p *fakeServer) do(args []string) error {
+	switch args[0] {
+	case "auto-deploy":
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.autoDeploy = args[1] == "on"
+		return nil
+	case "fail-deploy": // SERVICE: generation 2 fails at the ready step and will be retried
+		return p.put(service.KindSaga, args[1]+".failed", saga.Record{
+			ID: args[1] + ".failed", Kind: "deploy", Owner: args[1], Subject: args[1] + "-00002", Generation: 2, Attempt: 1, State: saga.Waiting,
+			Steps:      []saga.Step{{Name: "queue", State: "done"}, {Name: "ready", State: "failed", Text: "exit status 3"}},
+			FailedStep: "ready", Error: "exit status 3", LastLines: []string{"no database", "\x1b]0;pwned\x07\u202etxt"}, RetryAt: time.Now().Add(time.Minute), Started: time.Now(),
+		})
+	case "crash-deploy": // SERVICE: generation 2 fails permanently
+		return p.put(service.KindSaga, args[1]+".crashed", saga.Record{
+			ID: args[1] + ".crashed", Kind: "deploy", Owner: args[1], Subject: args[1] + "-00002",
+			Generation: 2, Attempt: 1, State: saga.Failed, FailedStep: "ready",
+			Code: service.FailureCrashLoop, Error: "exit status 3", Started: time.Now(),
+		})
+	case "set-step": // SERVICE STEP [PAUSE-REASON]
+		r := saga.Record{
+			ID: args[1] + ".deploy", Kind: "deploy", Owner: args[1], Subject: args[1] + "-00009", Generation: 2, Attempt: 1, State: saga.Running,
+			Steps: []saga.Step{{Name: "queue", State: "done"}, {Name: args[2], State: "running"}}, Started: time.Now(),
+		}
+		if len(args) > 3 {
+			r.PauseReason = args[3]
+		}
+		return p.put(service.KindSaga, r.ID, r)
+	case "finish-abort": // SERVICE
+		return p.put(service.KindSaga, args[1]+".deploy", saga.Record{
+			ID: args[1] + ".deploy", Kind: "deploy", Owner: args[1], Generation: 2, Attempt: 1, State: saga.Failed, Error: "aborted", Started: time.Now(),
+		})
+	case "add-instance":
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.instances = append(p.instances, workload.Instance{ID: args[2], Slot: args[1] + "-00001.0", Service: args[1], Revision: args[1] + "-00001", State: workload.InstanceLive, Pid: 42})
+		return nil
+	case "eject": // SERVICE INSTANCE
+		x := history.Record{
+			Service: args[1], Instance: args[2], At: time.Now(), Tick: 7, To: eligibility.Ineligible, Rule: eligibility.FailingRequests,
+			From: eligibility.Eligible, Reason: "a third of requests fail", Row: registry.Instance{Handle: 1},
+		}
+		return p.put(history.KindTransition, args[1]+".000000000007.1", x)
+	case "trip-guard": // GROUP MODE
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.guards = append(p.guards, engine.GuardState{
+			TrippedGuard: assemble.TrippedGuard{ZoneStatus: view.ZoneStatus{Group: args[1], Zone: "a", Counted: 10, InRotation: 3}, Served: 8}, Mode: assemble.GuardMode(args[2]), Since: time.Unix(1_700_000_000, 0),
+		})
+		return nil
+	case "add-difference": // SERVICE INSTANCE
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.differences = append(p.differences, inventory.Difference{Source: registry.Host, Name: "h1", Service: args[1], Instance: args[2], Kind: inventory.UnconfirmedRemoval, SourceValue: "-", RegistryValue: "registered"})
+		return nil
+	case "set-lag": // DURATION since the host's last report
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		var err error
+		p.lag, err = time.ParseDuration(args[1])
+		return err
+	case "lose-evidence": // SECONDS
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		var err error
+		p.lostSeconds, err = strconv.Atoi(args[1])
+		return err
+	case "log":
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.lines = append(p.lines, service.LogLine{Instance: args[1], Revision: "hello-00001", Text: args[2]})
+		close(p.written)
+		p.written = make(chan struct{})
+		return nil
+	case "add-host":
+		return p.put(service.KindHost, args[1], workload.Host{Name: args[1], Zone: "a"})
+	case "add-gateway":
+		return p.put(service.KindGateway, args[1], service.Gateway{Name: args[1]})
+	case "stop":
+		return p.stopServing()
+	case "await-stream":
+		<-p.streamOpened
+		return nil
+	case "lose-leadership":
+		p.leadershipLost <- struct{}{}
+		return nil
+	case "await-log-sent":
+		<-p.emitted
+		return nil
+	case "finish-deploy":
+		doc, err := p.store.Get(context.Background(), store.Key{Kind: service.KindDesired, Name: args[1]})
+		if err != nil {
+			return err
+		}
+		var d service.Desired
+		if err := json.Unmarshal(doc.Body, &d); err != nil {
+			return err
+		}
+		return p.finishDeploy(d)
+	case "await-registered", "await-deregistered":
+		return p.awaitLease(args[1], args[0] == "await-registered")
+	case "publish": // SERVICE ALLOWED-CALLER...
+		p.views.Views.Publish(p.view(args[1], args[2:]), viewdiff.Adds)
+		return nil
+	case "start":
+		return p.start()
+	}
+	return fmt.Errorf("unknown server command %q", args[0])
+}
+
+type viewStatus struct {
+	*viewstream.Inspector
+	*acks.Tracker
+}

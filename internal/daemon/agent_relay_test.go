@@ -1,0 +1,103 @@
+package daemon
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+)
+
+// An agent that starts during a control-plane outage can still get views from a relay and report
+// outcomes to it.
+func TestAgent_UsesRelayDuringOutage(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
+	defer cancel()
+	data := tempDataDir(t)
+	control, api := startControl(t, data, anyPort)
+	relay := run(t, relayRunner(options.Join{Name: "r1", Control: []string{api}, Token: createToken(t, data, "relay")}, anyPort), tempDataDir(t))
+	relayAddr := relay.waitFor(`subscribers ([0-9.:]+)`)[1]
+	for _, service := range []string{"pay", "mail"} {
+		if code, _, errs := fairlead(t, data, "source", "static", "set", service, "--endpoint", "127.0.0.1:9,z"); code != 0 {
+			t.Fatal(errs)
+		}
+		waitForOutput(t, data, "127.0.0.1:9", "resolve", service)
+	}
+	tokens := filepath.Join(t.TempDir(), "tokens")
+	if err := os.WriteFile(tokens, []byte("web token-of-the-web-1\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	start := func(name, identity string) (call func(path string) (status int, body map[string]any)) {
+		agentData := tempDataDir(t)
+		a := run(t, agentRunner(options.Agent{
+			Join: options.Join{Name: name, Control: []string{relayAddr}}, Identity: identity,
+			Socket: filepath.Join(filepath.Dir(agentData), name+".sock"), Listen: anyPort, Tokens: tokens,
+		}), agentData)
+		port := a.waitFor(`agent is up: ` + name + ` on \S+ and http://([0-9.:]+)/`)[1]
+		return func(path string) (int, map[string]any) {
+			t.Helper()
+			method, body := http.MethodGet, ""
+			if path, body, _ = strings.Cut(path, " "); body != "" {
+				method = http.MethodPost
+			}
+			req, err := http.NewRequestWithContext(ctx, method, "http://"+port+path, strings.NewReader(body))
+			if err != nil {
+				t.Fatal(err)
+			}
+			req.Header.Set("Authorization", "Bearer token-of-the-web-1")
+			resp, err := http.DefaultClient.Do(req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer resp.Body.Close()
+			raw, err := io.ReadAll(resp.Body)
+			if err != nil {
+				t.Fatal(err)
+			}
+			out := map[string]any{}
+			if err := json.Unmarshal(raw, &out); err != nil {
+				t.Fatalf("%s: %v", raw, err)
+			}
+			return resp.StatusCode, out
+		}
+	}
+	mustPick := func(call func(string) (int, map[string]any), service string) string {
+		t.Helper()
+		var last map[string]any
+		if pollUntil(ctx, func() bool {
+			status, body := call("/v1/pick/" + service + "?wait=1s")
+			last = body
+			return status == http.StatusOK
+		}) != nil {
+			t.Fatalf("cannot pick an instance of %s: %v", service, last)
+		}
+		id, _ := last["pick"].(string)
+		return id
+	}
+	first := start("m1", issueCaller(t, data, "m1"))
+	mustPick(first, "pay")
+	if _, s := first("/v1/status"); s["server"] != relayAddr || s["connected"] != true {
+		t.Errorf("status = %v, want connected to the relay", s)
+	}
+	mustPick(first, "mail") // makes the relay cache the view
+	second := issueCaller(t, data, "m2")
+	stopRoles(t, control)
+	late := start("m2", second)
+	pick := mustPick(late, "mail")
+	if _, s := late("/v1/status"); s["server"] != relayAddr || s["connected"] != true {
+		t.Errorf("status during the outage = %v, want connected to the relay", s)
+	}
+	if status, got := late(`/v1/outcomes {"outcomes":[{"pick":"` + pick + `","outcome":"good"}]}`); status != http.StatusOK || got["accepted"] != "1" && got["accepted"] != 1.0 {
+		t.Errorf("report response = %v, want 1 accepted", got)
+	}
+	if pollUntil(ctx, func() bool { _, s := late("/v1/status"); return s["reported"] != "0" }) != nil {
+		_, s := late("/v1/status")
+		t.Errorf("the agent did not forward the outcome: status = %v", s)
+	}
+}

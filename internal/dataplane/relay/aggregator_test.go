@@ -1,0 +1,77 @@
+package relay
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// rejectingConn fails every stream immediately.
+type rejectingConn struct {
+	grpc.ClientConnInterface
+	streams []context.Context
+}
+
+type rejectedStream struct {
+	grpc.ClientStream
+}
+
+func (r *rejectingConn) NewStream(ctx context.Context, _ *grpc.StreamDesc, _ string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
+	r.streams = append(r.streams, ctx)
+	return rejectedStream{}, nil
+}
+
+func (rejectedStream) SendMsg(any) error { return io.EOF }
+func (rejectedStream) CloseSend() error  { return nil }
+func (rejectedStream) RecvMsg(any) error {
+	return status.Error(codes.PermissionDenied, "not a relay")
+}
+
+func TestAggregator_LogsRejectionAndClosesStreams(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var logged bytes.Buffer
+		f := newAggregator(slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelDebug})))
+		f.indexView(&view.Service{Name: "s", Endpoints: []view.Endpoint{{ID: "i"}}})
+		take := f.reporter("caller/c", authz.Caller{Role: "caller", Name: "c"})
+		ctx, cancel := context.WithCancel(t.Context())
+		conn := &rejectingConn{}
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			f.send(ctx, conn)
+		}()
+		for n := range uint64(5) {
+			time.Sleep(flushInterval / 2)
+			take(&pb.ReportOutcomesRequest{Sequence: n + 1, Rows: []*pb.InstanceOutcomes{{Instance: "i", Ok: 1}}})
+			time.Sleep(flushInterval / 2)
+		}
+		synctest.Wait()
+		open := 0
+		for _, c := range conn.streams {
+			if c.Err() == nil {
+				open++
+			}
+		}
+		cancel()
+		<-done
+		if open != 0 || len(conn.streams) < 4 || int(f.dropped) != len(conn.streams) {
+			t.Errorf("%d of %d streams are still open, and %d rows were dropped", open, len(conn.streams), f.dropped)
+		}
+		if !strings.Contains(logged.String(), "not a relay") {
+			t.Errorf("log = %q, want the rejection reason", logged.String())
+		}
+	})
+}

@@ -1,0 +1,142 @@
+package controller_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// queueing reports whether the gateway queues the service's requests.
+func (r *fixture) queueing(name, gateway string) bool {
+	route, _ := r.gateways.Gateway(gateway).Table().Route(name)
+	return len(route.Splits) == 1 && route.Splits[0].Hold
+}
+
+// The host is lost while the old instance is draining.
+func TestExclusive_HandoverWaitsUntilTheLostHostIsRetired(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+			return hosttest.Behaviour{DrainFor: 25 * time.Second}
+		})
+		c := r.start(options{})
+		r.deployExclusive("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		at := r.live("hello-00001")[0].Host
+		r.admit(c, at)
+		r.deployExclusive("hello", "two")
+		r.within(time.Second, "requests are queued", func() bool { return r.queueing("hello", "g1") })
+		queued := time.Now()
+		routes, _ := get[service.Routes](r, service.KindRoutes, "hello")
+		if until, err := time.Parse(time.RFC3339, r.deploySaga("hello").Effects[service.EffectQueueUntil]); err != nil || until.Before(queued.Add(30*time.Second)) || time.Since(routes.At) > time.Second {
+			t.Errorf("queueing from %s until %s (%v), want at least 30s from now", routes.At, until, err)
+		}
+		r.hosts.PowerOff(at)
+		r.within(45*time.Second, "the handover fails", func() bool { return r.deploySaga("hello").Code == service.FailureHostUnreachable })
+		if took := time.Since(queued); took < 29*time.Second {
+			t.Errorf("the host was declared lost after %s, before its lease expired", took)
+		}
+		if s := r.deploySaga("hello"); s.State != saga.Compensating || len(r.hosts.Running()) > 0 || !strings.Contains(s.Error, "fairlead hosts retire "+at) {
+			t.Errorf("%s: %s", s.State, s.Error)
+		}
+		if err := c.RetireHost(r.t.Context(), at); err != nil {
+			t.Fatal(err)
+		}
+		r.awaitServing(15*time.Minute, "hello", "hello-00002")
+	})
+}
+
+// The new instance's host is lost before the instance is ready. It may still be running, so the old
+// revision cannot restart until the host is retired.
+func TestExclusive_UndoResumesWhenHostIsRetired(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		makeReleaseTwoUnready(r)
+		c := r.start(options{})
+		r.deployExclusive("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		stopOverlapCheck := r.forbidMixedRevisions("hello")
+		r.write("hello", func(d *service.Desired) {
+			d.Template.Command, d.Template.ReadyTimeout = []string{"two"}, 10*time.Minute
+		})
+		r.within(30*time.Second, "the new instance starts", func() bool { return len(r.processesOf("hello")) == 1 && r.deploySaga("hello").CurrentStep() == "ready" })
+		at := r.revision("hello-00002").Slots[0].Host
+		r.admit(c, at)
+		r.hosts.Disconnect(at)
+		r.within(40*time.Second, "the undo fails", func() bool { return r.deploySaga("hello").Effects["undo"] != "" })
+		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "lost contact with host "+at+", which runs slot hello-00002.0") || !strings.Contains(s.Effects["undo"], "fairlead hosts retire "+at) {
+			t.Errorf("%s; %s", s.Error, s.Effects["undo"])
+		}
+		time.Sleep(20 * time.Minute) // let the backoff grow
+		if s := r.deploySaga("hello"); s.State != saga.Compensating || s.Backoff < 5*time.Minute {
+			t.Errorf("state = %s, backoff = %s; want compensating, at least 5m", s.State, s.Backoff)
+		}
+		stopOverlapCheck()
+		r.hosts.PowerOff(at)
+		if err := c.RetireHost(r.t.Context(), at); err != nil {
+			t.Fatal(err)
+		}
+		r.within(15*time.Second, "the old revision serves again", func() bool { return !r.queueing("hello", "g1") && r.available("hello", "g1") })
+	})
+}
+
+func TestRetryAt_IsAccurateAfterRestart(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.breakRelease("two", hostError)
+		a := r.start(options{})
+		r.deploy("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		r.write("hello", func(d *service.Desired) {
+			d.Template.Command, d.Template.ReadyTimeout = []string{"two"}, 5*time.Second
+		})
+		r.within(20*time.Second, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
+		time.Sleep(20 * time.Second)
+		a.stop()
+		b := r.start(options{})
+		s := r.deploySaga("hello")
+		var shown time.Time
+		r.within(5*time.Second, "the new leader reports a retry time", func() bool { shown = b.RetryAt(s.ID); return !shown.IsZero() })
+		if !shown.After(s.RetryAt.Add(10 * time.Second)) {
+			t.Errorf("RetryAt = %s, want over 10s after the stored %s", shown, s.RetryAt)
+		}
+		r.within(time.Minute, "the second attempt starts", func() bool { return r.deploySaga("hello").Attempt == 2 })
+		if late := time.Since(shown); late < 0 || late > 3*time.Second {
+			t.Errorf("the retry started %s after RetryAt, want 0s to 3s", late)
+		}
+	})
+}
+
+func TestRestore_AlertResolvesWhenGatewaysSync(t *testing.T) {
+	withCluster(t, 2, func(r *fixture) {
+		c := r.start(options{})
+		r.deploy("hello", "one")
+		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		r.gateways.Gateway("g2").Partition()
+		peerEpoch := view.Epoch{Incarnation: r.store.Incarnation(), Number: 7, Nonce: "another"}
+		if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, peerEpoch); err != nil {
+			t.Fatal(err)
+		}
+		older := func() bool { return c.hasAlert(controller.ReasonStoreRestored) }
+		time.Sleep(time.Minute)
+		if !older() {
+			t.Error("the alert resolved while a gateway was unreachable")
+		}
+		r.gateways.Gateway("g2").Heal()
+		r.within(10*time.Second, "the alert resolves", func() bool { return !older() })
+		events := 0
+		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
+			if e.Kind == "store" && strings.Contains(e.Text, "host c has seen epoch 7") {
+				events++
+			}
+		}
+		if events != 1 {
+			t.Errorf("restore events = %d, want 1", events)
+		}
+	})
+}

@@ -1,0 +1,59 @@
+package host_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+func TestDrain_LimitsDrainingRevisions(t *testing.T) {
+	g := startGateway(t, "one")
+	r := startHost(t)
+	r.setGateways(t, g)
+	running := func() map[string]string { // instance IDs by revision
+		out := map[string]string{}
+		for _, in := range r.Reports() {
+			out[in.GetRevision()] = in.GetId()
+		}
+		return out
+	}
+	name := func(n int) string { return fmt.Sprintf("hello-%05d", n) }
+	for n := 1; n <= 7; n++ { // each revision has a long-lived connection and is replaced by the next
+		a := assignment(tenCreditTemplate())
+		a.Slot, a.Revision, a.Group = name(n)+".0", name(n), name(n)
+		if err := r.Assign(a); err != nil {
+			t.Fatal(err)
+		}
+		waitFor(t, a.Revision+" has credits", func() bool { id := running()[a.Revision]; return id != "" && g.balance(id) == 10 })
+		g.mu.Lock()
+		g.busy[running()[a.Revision]] = 1
+		g.mu.Unlock()
+		if n == 7 {
+			break
+		}
+		if err := r.Stop(service.Stop{Slot: a.Slot, Drain: time.Hour}); err != nil {
+			t.Fatal(err)
+		}
+		waitFor(t, a.Revision+" drains", func() bool { return r.OutstandingCredits(running()[a.Revision]) == 1 || n == 6 })
+	}
+	waitFor(t, "the oldest revision exits", func() bool { return running()[name(1)] == "" })
+	for n := 2; n <= 7; n++ {
+		if running()[name(n)] == "" {
+			t.Errorf("%s was stopped too", name(n))
+		}
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for n := 2; n <= 7; n++ { // close the connections
+		id := running()[name(n)]
+		g.busy[id] = 0
+		if n == 7 {
+			break // still serving
+		}
+		if err := g.returnLocked(id, 1); err != nil {
+			t.Error(err)
+		}
+	}
+}

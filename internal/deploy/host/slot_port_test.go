@@ -1,0 +1,94 @@
+package host_test
+
+import (
+	"net"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/host"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+)
+
+func crash(t *testing.T, in *pb.InstanceReport) {
+	t.Helper()
+	if err := syscall.Kill(int(in.GetPid()), syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (r *fixture) awaitSuccessor(t *testing.T, previous *pb.InstanceReport) *pb.InstanceReport {
+	t.Helper()
+	return r.await(t, "successor", func(in *pb.InstanceReport) bool {
+		return in.GetState() == "live" && in.GetId() != previous.GetId()
+	})
+}
+
+func TestSlot_KeepsItsPort(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "host")
+	quick := func(c *host.Config) {
+		c.Timing.InitialBackoff, c.Timing.NotListeningTimeout = time.Millisecond, time.Millisecond
+		c.Timing.CheckInterval = 20 * time.Millisecond
+	}
+	r := startHostIn(t, dir, quick)
+	r.assign(t, hosttest.TemplateOf(hosttest.ClosesListener))
+	current := r.awaitLive(t)
+	check := func(after string) {
+		t.Helper()
+		next := r.awaitSuccessor(t, current)
+		if next.GetAddress() != current.GetAddress() || !naming.SameSlot(next.GetId(), current.GetId()) {
+			t.Errorf("after %s: %s at %s replaced %s at %s",
+				after, next.GetId(), next.GetAddress(), current.GetId(), current.GetAddress())
+		}
+		current = next
+	}
+
+	get(t, current.GetAddress(), "/") // leaves a connection in TIME_WAIT
+	crash(t, current)
+	check("a crash")
+
+	get(t, current.GetAddress(), "/close")
+	check("the listener closed")
+
+	r.shutdown(t)
+	r = startHostIn(t, dir, quick)
+	check("a host restart")
+}
+
+func TestSlot_GetsNewPortWhenItsPortIsTaken(t *testing.T) {
+	r := startHost(t)
+	r.assign(t, hosttest.TemplateOf(hosttest.Prints))
+	first := r.awaitLive(t)
+	r.shutdown(t)
+	l, err := net.Listen("tcp", first.GetAddress())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	if next := startHostIn(t, r.dir, nil).awaitLive(t); next.GetAddress() == first.GetAddress() {
+		t.Errorf("the instance was given %s, which is in use", next.GetAddress())
+	}
+}
+
+func TestSlot_PortIsReservedDuringBackoff(t *testing.T) {
+	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) {
+		c.Timing.InitialBackoff, c.Timing.MaxBackoff = time.Hour, time.Hour
+	})
+	r.assign(t, hosttest.TemplateOf(hosttest.Prints))
+	in := r.awaitLive(t)
+	get(t, in.GetAddress(), "/")
+	crash(t, in)
+	r.await(t, "exit", func(in *pb.InstanceReport) bool { return in.GetState() == "exited" })
+
+	if l, err := net.Listen("tcp", in.GetAddress()); err == nil {
+		l.Close()
+		t.Error("another program can listen on the slot's port")
+	}
+	if c, err := net.Dial("tcp", in.GetAddress()); err == nil {
+		c.Close()
+		t.Error("the reserved port accepts connections")
+	}
+}

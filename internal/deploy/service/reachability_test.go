@@ -1,0 +1,45 @@
+package service
+
+import (
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+)
+
+func TestReachability_RejectedRouteKeepsOldRevision(t *testing.T) {
+	s := steadySnapshot()
+	addSecondRevision(s, RevisionServing, "")
+	old := routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: "s-00002", Percent: 100, Group: "s-00002", Allowed: []string{"s-00002"}}}}
+	s.Routes.Value.Earlier = []PublishedPlan{{Sequence: 5, Plan: old}}
+	w := healthyWorld(s)
+	if _, reached := s.Reachability(w).Revision("s-00002"); reached {
+		t.Fatal("the old revision is reachable through an up-to-date gateway")
+	}
+	w.Gateways[0].State.Rejected = map[string]string{"s": "invalid route"}
+	if reason, reached := s.Reachability(w).Revision("s-00002"); !reached || reason != "gateway g1 may still route to it" {
+		t.Errorf("%v %q", reached, reason)
+	}
+	if n := len(s.Publish(old, "", "", w).Earlier); n != 2 {
+		t.Errorf("%d earlier plans retained, want 2", n)
+	}
+}
+
+func TestReachability_IgnoresQueueingRoutes(t *testing.T) {
+	s := steadySnapshot()
+	s.Routes.Value.Plan = WithQueueing(s.Routes.Value.Plan)
+	if _, reached := s.Reachability(healthyWorld(s)).Revision("s-00001"); reached {
+		t.Error("the revision is reachable although its requests are queued")
+	}
+}
+
+func TestRequestGroup_IsScopedToService(t *testing.T) {
+	a := Revision{Name: "a-00001", Service: "a", Template: Template{Group: "workers"}}
+	b := Revision{Name: "b-00001", Service: "b", Template: Template{Group: "workers"}}
+	if a.RequestGroup() != "a.workers" || b.RequestGroup() != "b.workers" {
+		t.Errorf("%s, %s", a.RequestGroup(), b.RequestGroup())
+	}
+	a.Template.Group = ""
+	if a.RequestGroup() != "a-00001" {
+		t.Errorf("default group = %s, want the revision name", a.RequestGroup())
+	}
+}

@@ -1,0 +1,103 @@
+package engine
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+)
+
+func TestAlerts_HighErrorRate(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(3)
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(3 * time.Second)
+		c := l.Reporter("gateway/g")
+		number := uint64(0)
+		seconds := func(n int, failing ...string) {
+			for range n {
+				number++
+				seen := []outcome.Observation{}
+				for _, id := range []string{"i1", "i2", "i3"} {
+					o := outcome.Observation{Instance: id, OK: 10}
+					for _, f := range failing {
+						if f == id {
+							o = outcome.Observation{Instance: id, Failed: 10}
+						}
+					}
+					seen = append(seen, o)
+				}
+				c.Submit(number, seen)
+				time.Sleep(time.Second)
+			}
+		}
+		seconds(20)
+		if got := l.alertReasons(t); got != "" {
+			t.Errorf("alerts = %q, want none", got)
+		}
+		seconds(20, "i1", "i2", "i3")
+		if got := l.alertReasons(t); got != "HighErrorRate" {
+			t.Errorf("alerts = %q, want HighErrorRate", got)
+		}
+		r.wantVerdicts(l, "i1 eligible serving, i2 eligible serving, i3 eligible serving")
+		seconds(30)
+		if got := l.alertReasons(t); got != "" {
+			t.Errorf("alerts after recovery = %q, want none", got)
+		}
+		text := "HighErrorRate"
+		if d := cmp.Diff([]string{"s alert " + text, "s alert " + text + " resolved"}, r.events()); d != "" {
+			t.Error(d)
+		}
+		seconds(20, "i1")
+		if got := l.alertReasons(t); got != "" {
+			t.Errorf("alerts with one failing instance = %q, want none", got)
+		}
+	})
+}
+
+func TestErrorRate_DecaysWithoutTraffic(t *testing.T) {
+	f := errorRate{results: 1000, failed: 1000}
+	for range errorRateAlertTicks {
+		f.advance()
+		f.results, f.failed = f.results+100, f.failed+100
+	}
+	if !f.alerting {
+		t.Fatal("not alerting at a 100% error rate")
+	}
+	for range 100 {
+		f.advance()
+	}
+	if f.alerting || f.results >= 1 {
+		t.Errorf("error rate did not decay: %+v", f)
+	}
+}
+
+func TestAlerts_ClearedWhenServiceIsDeleted(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(3)
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(3 * time.Second)
+		c := l.Reporter("gateway/g")
+		for number := range uint64(20) {
+			c.Submit(number+1, []outcome.Observation{{Instance: "i1", Failed: 10}, {Instance: "i2", Failed: 10}, {Instance: "i3", Failed: 10}})
+			time.Sleep(time.Second)
+		}
+		r.hosts.edit(func() { r.hosts.all = nil })
+		l.fake.mu.Lock()
+		l.fake.deleted = true
+		l.fake.mu.Unlock()
+		time.Sleep((inventory.LingerTicks + 2*sweepEvery) * time.Second)
+		synctest.Wait()
+		l.inspect(func(x *term) {
+			if len(x.services)+len(x.alerts.active) > 0 {
+				t.Errorf("services = %v, alerts = %v, want none", x.services, x.alerts.active)
+			}
+		})
+	})
+}

@@ -1,0 +1,425 @@
+package engine
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// fixture runs successive leaders in virtual time against one store, bucket and fake host.
+type fixture struct {
+	t      *testing.T
+	store  *memory.Store
+	bucket *fakeBucket
+	hosts  *fakeHost
+	epoch  uint64
+
+	hostLister   host.Lister          // replaces hosts if set
+	logger       *slog.Logger         // nil discards logs
+	promRegistry *prometheus.Registry // metrics of the latest leader
+	replacements int
+	applied      int              // counter for unique write IDs
+	views        output           // for the next leader; may be nil
+	now          func() time.Time // for the next leader; nil means time.Now
+	stopping     []string         // stopping slots for the next leader
+
+	retired   bool // whether the next leader treats the host as retired
+	checkPort func(context.Context, string) error
+}
+
+func withFixture(t *testing.T, f func(r *fixture)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		r := &fixture{t: t, store: memory.Open(memory.Options{}), bucket: &fakeBucket{objects: map[string][]byte{}}, hosts: &fakeHost{changed: make(chan struct{})}}
+		defer r.store.Close()
+		f(r)
+	})
+}
+
+// runningEngine is an engine during one leadership term.
+type runningEngine struct {
+	*Engine
+	*lease.Source
+	fake   *fakeLeader
+	cancel context.CancelFunc
+	done   chan struct{}
+
+	sequence uint64 // of the last outcome batch
+}
+
+// startLeader starts a leader in a new epoch without stopping the previous one.
+func (r *fixture) startLeader() *runningEngine {
+	r.t.Helper()
+	r.epoch++
+	w := store.Write{Key: epochKey, Unconditional: true, Body: fmt.Appendf(nil, "%d", r.epoch)}
+	res, err := r.store.Apply(r.t.Context(), store.Apply{ID: fmt.Sprint("epoch ", r.epoch), Writes: []store.Write{w}})
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	ctx, end := context.WithCancel(r.t.Context())
+	r.promRegistry = prometheus.NewRegistry()
+	leases := lease.New(lease.Config{CheckPort: r.checkPort, Logger: r.logger, Metrics: r.promRegistry})
+	hosts := host.Source{Hosts: r.source()}
+	sources := func(l Leader) []source.Source {
+		return []source.Source{hosts, leases, static.Source{Store: r.store, Sequence: l.Sequence}}
+	}
+	l := &runningEngine{
+		Engine: New(Config{Store: r.store, Bucket: r.bucket, Sources: sources, Logger: r.logger, Metrics: r.promRegistry, Views: r.views, Acks: r.views, Now: r.now}),
+		Source: leases,
+		fake:   &fakeLeader{store: r.store, number: r.epoch, version: res.Sequence, stopping: r.stopping, retired: r.retired}, cancel: end, done: make(chan struct{}),
+	}
+	go func() {
+		defer close(l.done)
+		l.Engine.Run(ctx, l.fake, l.fake)
+	}()
+	return l
+}
+
+func (r *fixture) source() host.Lister {
+	if r.hostLister != nil {
+		return r.hostLister
+	}
+	return r.hosts
+}
+
+// inspect calls f with the current term locked.
+func (l *runningEngine) inspect(f func(t *term)) {
+	t := l.currentTerm()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f(t)
+}
+
+// stop shuts the engine down gracefully.
+func (l *runningEngine) stop() {
+	l.cancel()
+	<-l.done
+}
+
+var epochKey = store.Key{Kind: leader.Kind, Name: "epoch"}
+
+// fakeLeader is a Leader whose commits are fenced by the stored epoch.
+type fakeLeader struct {
+	revoked []routetable.SlotRange // guarded by mu
+	evicted bool                   // guarded by mu
+	retired bool
+
+	store   store.Store
+	number  uint64
+	version uint64
+
+	mu        sync.Mutex
+	commits   int
+	rejected  int
+	stopping  []string
+	readyPath string        // for every revision
+	deleted   bool          // whether the service was deleted
+	blocked   chan struct{} // if set, commits wait until it is closed
+}
+
+// blockCommits blocks commits until unblock is called.
+func (l *fakeLeader) blockCommits() (unblock func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.blocked = make(chan struct{})
+	return func() { close(l.blocked) }
+}
+
+func (l *fakeLeader) Epoch() view.Epoch {
+	return view.Epoch{Incarnation: l.store.Incarnation(), Number: l.number}
+}
+
+func (l *fakeLeader) Commit(ctx context.Context, writes []store.Write) error {
+	l.mu.Lock()
+	l.commits++
+	id := fmt.Sprintf("%d.%d", l.number, l.commits)
+	held := l.blocked
+	l.mu.Unlock()
+	if held != nil {
+		select {
+		case <-held:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	_, err := l.store.Apply(ctx, store.Apply{ID: id, Checks: []store.Check{{Key: epochKey, Version: l.version}}, Writes: writes})
+	if err != nil {
+		l.mu.Lock()
+		l.rejected++
+		l.mu.Unlock()
+	}
+	return err
+}
+
+func (l *fakeLeader) Routes() ([]routetable.Route, uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.deleted {
+		return nil, 2
+	}
+	return []routetable.Route{{Service: "s", Revoked: l.revoked, Splits: []routetable.Split{{Revision: "s-00001", Percent: 100, Group: "s-00001", Allowed: []string{"s-00001"}}}}}, uint64(1 + len(l.revoked))
+}
+
+func (l *fakeLeader) RoutesChanged() <-chan struct{} { return nil }
+
+func (l *fakeLeader) Sequence(...string) uint64 {
+	_, at, err := l.store.List(context.Background(), store.Query{Kind: KindContract})
+	if err != nil {
+		return 0
+	}
+	return at
+}
+
+func (l *fakeLeader) HasService(name string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return name == "s" && !l.deleted
+}
+
+func (l *fakeLeader) IsActive(name string) bool { return l.HasService(name) }
+
+func (l *fakeLeader) StoppingSlots(string) []string { return l.stopping }
+
+func (l *fakeLeader) Excluded(string) bool { return l.retired }
+
+func (l *fakeLeader) Evicted(string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.evicted
+}
+
+func (l *fakeLeader) setReadyPath(path string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.readyPath = path
+}
+
+func (l *fakeLeader) ReadyPath(string, string) string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.readyPath
+}
+
+// fakeHost is a host lister with a single host.
+type fakeHost struct {
+	mu            sync.Mutex
+	all           []workload.Instance
+	sinceLastSeen time.Duration
+	neverSeen     bool // has not connected to this leader
+	changed       chan struct{}
+	fullReports   uint64
+	exited        []string // instances reported as exited
+	left          bool
+}
+
+func (h *fakeHost) States() []workload.HostState {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.neverSeen {
+		return nil
+	}
+	return []workload.HostState{{Host: workload.Host{Name: "a", Zone: "z"}, Connected: h.sinceLastSeen == 0, Reported: true, SinceLastSeen: h.sinceLastSeen, Instances: slices.Clone(h.all), FullReports: h.fullReports, RecentlyExited: h.exited, Left: h.left}}
+}
+
+func (h *fakeHost) Changed() <-chan struct{} {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.changed
+}
+
+func (h *fakeHost) edit(f func()) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	f()
+	close(h.changed)
+	h.changed = make(chan struct{})
+}
+
+// run replaces the host's instances with n live ones, named i1, i2 and so on.
+func (h *fakeHost) run(n int) {
+	h.edit(func() {
+		h.all = nil
+		for i := range n {
+			h.all = append(h.all, workload.Instance{
+				ID: fmt.Sprint("i", i+1), Service: "s", Revision: "s-00001", Slot: fmt.Sprint("s-00001.", i), Host: "a", Zone: "z",
+				Address: "127.0.0.1:1", State: workload.InstanceLive,
+			})
+		}
+	})
+}
+
+func (h *fakeHost) set(id string, s workload.InstanceState) {
+	h.edit(func() {
+		for i := range h.all {
+			if h.all[i].ID == id {
+				h.all[i].State = s
+			}
+		}
+	})
+}
+
+// verdicts formats the verdicts of service s, such as "i1 eligible serving".
+func (l *runningEngine) verdicts() string {
+	all, _ := l.InstanceStatuses("s")
+	var out []string
+	for _, s := range all {
+		out = append(out, fmt.Sprintf("%s %s %s", s.ID, s.Verdict, s.Rule))
+	}
+	return strings.Join(out, ", ")
+}
+
+func (r *fixture) wantVerdicts(l *runningEngine, want string) {
+	r.t.Helper()
+	synctest.Wait()
+	if got := l.verdicts(); got != want {
+		r.t.Fatalf("verdicts:\n%s\nwant:\n%s", got, want)
+	}
+}
+
+// history returns the stored transitions, oldest first.
+func (r *fixture) history() (all []history.Record) {
+	r.t.Helper()
+	docs, _, err := r.store.List(context.Background(), store.Query{Kind: history.KindTransition})
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	for _, d := range docs {
+		var x history.Record
+		if err := json.Unmarshal(d.Body, &x); err != nil {
+			r.t.Fatal(err)
+		}
+		all = append(all, x)
+	}
+	return all
+}
+
+// fakeBucket is an in-memory bucket with fault injection.
+type fakeBucket struct {
+	hangs   atomic.Bool // Put blocks until its context is done
+	mu      sync.Mutex
+	objects map[string][]byte
+	broken  bool
+	stuck   chan struct{} // if set, calls ignore their context and wait until it is closed
+}
+
+var errBroken = errors.New("bucket unavailable")
+
+// block makes every call hang, like a dead network mount, until free is called.
+func (b *fakeBucket) block() (free func()) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	stuck := make(chan struct{})
+	b.stuck = stuck
+	return func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.stuck = nil
+		close(stuck)
+	}
+}
+
+func (b *fakeBucket) use(f func() error) error {
+	b.mu.Lock()
+	if stuck := b.stuck; stuck != nil {
+		b.mu.Unlock()
+		<-stuck
+		b.mu.Lock()
+	}
+	defer b.mu.Unlock()
+	if b.broken {
+		return errBroken
+	}
+	return f()
+}
+
+func (b *fakeBucket) setBroken(enabled bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.broken = enabled
+}
+
+func (b *fakeBucket) names() []string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.Sorted(maps.Keys(b.objects))
+}
+
+func (b *fakeBucket) Put(ctx context.Context, name string, r io.Reader, _ bool) (i bucket.Info, err error) {
+	if b.hangs.Load() {
+		<-ctx.Done()
+		return i, ctx.Err()
+	}
+	body, err := io.ReadAll(r)
+	if err != nil {
+		return i, err
+	}
+	return i, b.use(func() error { b.objects[name] = body; return nil })
+}
+
+func (b *fakeBucket) Open(_ context.Context, name string) (r io.ReadCloser, i bucket.Info, err error) {
+	err = b.use(func() error {
+		body, ok := b.objects[name]
+		if !ok {
+			return bucket.ErrNotFound
+		}
+		r = io.NopCloser(bytes.NewReader(body))
+		return nil
+	})
+	return r, i, err
+}
+
+func (b *fakeBucket) Stat(context.Context, string) (i bucket.Info, err error) {
+	return i, bucket.ErrNotFound
+}
+
+func (b *fakeBucket) List(_ context.Context, prefix string) (all []bucket.Info, err error) {
+	err = b.use(func() error {
+		for _, name := range slices.Sorted(maps.Keys(b.objects)) {
+			if strings.HasPrefix(name, prefix) {
+				all = append(all, bucket.Info{Name: name, Size: int64(len(b.objects[name]))})
+			}
+		}
+		return nil
+	})
+	return all, err
+}
+
+func (b *fakeBucket) Delete(_ context.Context, name string) error {
+	return b.use(func() error { delete(b.objects, name); return nil })
+}
+
+func onlyHosts(h host.Lister) func(Leader) []source.Source {
+	return func(Leader) []source.Source { return []source.Source{host.Source{Hosts: h}} }
+}
+
+type output interface {
+	Publisher
+	AckTracker
+}

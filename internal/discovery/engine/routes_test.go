@@ -1,0 +1,198 @@
+package engine
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+)
+
+// routingLeader is a leader whose routes are set by the test.
+type routingLeader struct {
+	*fakeLeader
+	mu       sync.Mutex
+	routes   []routetable.Route
+	sequence uint64
+	changed  chan struct{}
+}
+
+func (l *routingLeader) Routes() ([]routetable.Route, uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.routes, l.sequence
+}
+
+func (l *routingLeader) RoutesChanged() <-chan struct{} {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.changed
+}
+
+func (l *routingLeader) setRoutes(routes ...routetable.Route) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.routes, l.sequence = routes, l.sequence+1
+	close(l.changed)
+	l.changed = make(chan struct{})
+}
+
+// routeTo returns a route that sends all traffic of service s to revision.
+func routeTo(revision string) routetable.Route {
+	return routetable.Route{Service: "s", Splits: []routetable.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
+}
+
+// startUnrouted starts an engine with an empty route table and returns a function that stops it.
+func (r *fixture) startUnrouted(views output) (*Engine, *routingLeader, func()) {
+	first := r.startLeader() // only to acquire an epoch
+	first.stop()
+	l := &routingLeader{fakeLeader: first.fake, changed: make(chan struct{}), sequence: 1}
+	p, end := r.run(l, views)
+	return p, l, end
+}
+
+func (r *fixture) run(l Leader, views output) (*Engine, func()) {
+	ctx, cancel := context.WithCancel(r.t.Context())
+	p, done := New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Views: views, Acks: views}), make(chan struct{})
+	go func() {
+		defer close(done)
+		p.Run(ctx, l, l)
+	}()
+	return p, func() { cancel(); <-done }
+}
+
+func TestPublish_NoEmptyViewDuringFirstDeploy(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		c := newFakeClient(t)
+		p, l, end := r.startUnrouted(c)
+		defer end()
+		r.hosts.start(newInstance("i1", "s-00001", workload.InstanceStarting))
+		time.Sleep(2 * time.Second)
+		r.hosts.set("i1", workload.InstanceLive)
+		time.Sleep(4*time.Second + 300*time.Millisecond)
+		synctest.Wait()
+		if c.versions != 0 {
+			t.Fatalf("view published before the service has a route: %+v", c.last)
+		}
+		if reason, reflects := p.ViewReflects("s", 2); reflects || reason == "" {
+			t.Errorf("ViewReflects(future commit) must be false with a reason; reason = %q", reason)
+		}
+		l.setRoutes(routeTo("s-00001"))
+		time.Sleep(2 * urgentWindow)
+		synctest.Wait()
+		if got := fmt.Sprint(c.picks()); got != "[i1]" || c.versions != 1 || c.last.Empty {
+			t.Errorf("picks = %s, want [i1] in the first view; view = %+v", got, c.last)
+		}
+		if reason, reflects := p.ViewReflects("s", 2); !reflects {
+			t.Errorf("view does not reflect the route: %s", reason)
+		}
+	})
+}
+
+func TestFailover_NoEmptyViewDuringDeploy(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		_, l, end := r.startUnrouted(nil)
+		r.hosts.start(newInstance("i1", "s-00001", workload.InstanceLive))
+		time.Sleep(3 * time.Second)
+		end()
+		c := newFakeClient(t)
+		_, end = r.run(l, c)
+		defer end()
+		time.Sleep(3 * time.Second)
+		synctest.Wait()
+		if c.versions != 0 {
+			t.Errorf("view published before the service has a route: %+v", c.last)
+		}
+	})
+}
+
+func TestPublish_RouteChangeIsImmediateUnlessShedding(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		c := newFakeClient(t)
+		p, l, end := r.startUnrouted(c)
+		defer end()
+		r.hosts.start(newInstance("i1", "s-00001", workload.InstanceLive), newInstance("j1", "s-00002", workload.InstanceLive))
+		l.setRoutes(routeTo("s-00001"))
+		time.Sleep(5*time.Second + 100*time.Millisecond)
+		l.setRoutes(routeTo("s-00002"))
+		time.Sleep(2 * urgentWindow)
+		synctest.Wait()
+		if _, reflects := p.ViewReflects("s", 3); !reflects || fmt.Sprint(c.picks()) != "[j1]" {
+			t.Errorf("view does not reflect the route; picks = %s, want [j1]", c.picks())
+		}
+		c.saturate(true)
+		time.Sleep(20 * time.Second)
+		l.setRoutes(routeTo("s-00001"))
+		time.Sleep(2 * urgentWindow)
+		synctest.Wait()
+		if reason, reflects := p.ViewReflects("s", 4); reflects || fmt.Sprint(c.picks()) != "[j1]" {
+			t.Errorf("while shedding: picks = %s (%s), want [j1]", c.picks(), reason)
+		}
+		time.Sleep(30 * time.Second)
+		synctest.Wait()
+		if reason, reflects := p.ViewReflects("s", 4); !reflects || fmt.Sprint(c.picks()) != "[i1]" {
+			t.Errorf("after the batch window: picks = %s (%s), want [i1]", c.picks(), reason)
+		}
+	})
+}
+
+func TestPublish_BatchesRapidRouteChanges(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		p, l, end := r.startUnrouted(newFakeClient(t))
+		defer end()
+		r.hosts.start(newInstance("i1", "s-00001", workload.InstanceLive), newInstance("j1", "s-00002", workload.InstanceLive))
+		l.setRoutes(routeTo("s-00001"))
+		time.Sleep(5*time.Second + 100*time.Millisecond)
+		reflects := func(commit uint64) bool {
+			time.Sleep(routeWindow / 4)
+			synctest.Wait()
+			_, reflects := p.ViewReflects("s", commit)
+			return reflects
+		}
+		woken := p.Changed()
+		l.setRoutes(routeTo("s-00002"))
+		if !reflects(3) {
+			t.Error("first route change was delayed")
+		}
+		select {
+		case <-woken:
+		default:
+			t.Error("Changed was not signaled")
+		}
+		l.setRoutes(routeTo("s-00001"))
+		if reflects(4) {
+			t.Error("second route change was not batched")
+		}
+		time.Sleep(routeWindow)
+		if !reflects(4) {
+			t.Error("second route change was not published after the window")
+		}
+	})
+}
+
+func TestFailover_PublishesWithdrawalOfLastInstance(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(1)
+		c := newFakeClient(t)
+		r.views = c
+		l := r.startLeader()
+		time.Sleep(5 * time.Second)
+		l.stop()
+		l = r.startLeader()
+		defer l.stop()
+		synctest.Wait()
+		l.Withdraw("s", []string{"i1"})
+		time.Sleep(2 * urgentWindow)
+		synctest.Wait()
+		if e, named := c.last.Endpoint("i1"); named || c.last.Version.Epoch != 2 || c.last.Empty {
+			t.Errorf("view = %+v with endpoint %+v, want epoch 2, no i1 and Empty unset", c.last, e)
+		}
+		if fmt.Sprint(c.picks()) != "[i1]" {
+			t.Errorf("picks = %v, want the cached [i1]", c.picks())
+		}
+	})
+}

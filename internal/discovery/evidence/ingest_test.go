@@ -1,0 +1,284 @@
+package evidence
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+)
+
+// newIngest registers n instances of one service, assigned to probers 1 and 2.
+func newIngest(n int) *Ingest {
+	in := New(0, 5)
+	for h := range uint32(n) {
+		in.SetInstance(Instance{Handle: h + 1, ID: fmt.Sprintf("i%d", h+1), Service: "s", Profile: eligibility.Profile{Probe: true, Self: true, Outcomes: true}, Probers: []uint32{1, 2}})
+	}
+	return in
+}
+
+// row returns the evidence for handle h.
+func (t Tick) row(h uint32) (eligibility.Evidence, bool) {
+	for _, r := range t.Rows {
+		if r.Instance == h {
+			return r.Evidence, true
+		}
+	}
+	return eligibility.Evidence{}, false
+}
+
+func TestAddOutcomes_CapsReporterVolume(t *testing.T) {
+	in := newIngest(2)
+	flooder := NewReporter("loud")
+	in.AddOutcomes(flooder, Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10_000}, {Instance: 2, OK: 10}}})
+	for i := range 5 {
+		in.AddOutcomes(NewReporter(fmt.Sprint("quiet", i)), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 4}, {Instance: 2, OK: 4}}})
+	}
+	e, ok := in.Seal().row(1)
+	if !ok || len(e.Outcomes) != 1 {
+		t.Fatalf("got %+v", e)
+	}
+	o := e.Outcomes[0]
+	if o.Failed != outcome.Cap || o.OK != 20 || o.Reporters.Count() != 6 || o.Failing.Count() != 1 {
+		t.Errorf("%d failed, %d ok, %d reporters, %d failing; want %d, 20, 6, 1", o.Failed, o.OK, o.Reporters.Count(), o.Failing.Count(), outcome.Cap)
+	}
+}
+
+func TestAddOutcomes_UniformFailuresAreExpected(t *testing.T) {
+	in := newIngest(3)
+	in.AddOutcomes(NewReporter("broken"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10}, {Instance: 2, Failed: 10}, {Instance: 3, Failed: 10}}})
+	e, _ := in.Seal().row(2)
+	o := e.Outcomes[0]
+	if o.Expected != uint64(o.Failed)*1000 || o.Failing.Count() != 0 {
+		t.Errorf("Failed = %d, Expected = %d, %d failing reporters; want 10, 10000, 0", o.Failed, o.Expected, o.Failing.Count())
+	}
+}
+
+func TestAddOutcomes_FallsBackToServiceBaseline(t *testing.T) {
+	in := newIngest(3)
+	in.AddOutcomes(NewReporter("one call at a time"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 10}}})
+	in.AddOutcomes(NewReporter("another"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 2, OK: 3, Failed: 1}}})
+	e, _ := in.Seal().row(1)
+	if o := e.Outcomes[0]; o.Compared != 10 || o.Expected != 10*250 || o.Failing.Count() != 1 {
+		t.Errorf("outcomes = %+v, want a 25%% baseline over 10 results", o)
+	}
+	in.AddOutcomes(NewReporter("the only one"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, Failed: 1}}})
+	e, _ = in.Seal().row(1)
+	if o := e.Outcomes[0]; o.Compared != 0 {
+		t.Errorf("Compared = %d without peer traffic, want 0", o.Compared)
+	}
+}
+
+func TestIngest_DiscardsAndCountsInvalidEvidence(t *testing.T) {
+	in := newIngest(2)
+	in.SetInstance(Instance{Handle: 3, ID: "static", Service: "x", Profile: eligibility.Profile{Outcomes: true}, Probers: []uint32{1}})
+	r := NewReporter("r")
+	in.AddOutcomes(r, Batch{Number: 5, Rows: []outcome.Row{{Instance: 99, OK: 1}, {Instance: 1, OK: 1 << 31}, {Instance: 1, OK: 1, Refused: 4}}})
+	in.AddOutcomes(r, Batch{Number: 5, Rows: []outcome.Row{{Instance: 1, OK: 1}}})
+	in.AddOutcomes(r, Batch{Number: 6, Rows: make([]outcome.Row, outcome.MaxRows+1)})
+	in.AddProbes(3, []ProbeResult{{Instance: 1}})
+	in.AddProbes(1, []ProbeResult{{Instance: 3}, {Instance: 1, Result: 77}})
+	in.AddSelfReport(1, 2, eligibility.SelfReport{})
+	in.AddSelfReport(2, 2, eligibility.SelfReport{Dependencies: []eligibility.Permille{2000}})
+	in.AddSelfReport(3, 3, eligibility.SelfReport{})
+	want := map[outcome.Reason]uint64{outcome.UnknownInstance: 1, outcome.OutOfRange: 4, outcome.Repeated: 1, outcome.TooLarge: outcome.MaxRows + 1, NotAssigned: 1, outcome.Undeclared: 2, IdentityMismatch: 1}
+	if d := cmp.Diff(want, in.Discarded()); d != "" {
+		t.Errorf("discarded: %s", d)
+	}
+	if tick := in.Seal(); len(tick.Rows) != 0 {
+		t.Errorf("invalid evidence was sealed: %+v", tick)
+	}
+}
+
+func TestUndeclared_ReportsRecentSignals(t *testing.T) {
+	in := New(0, 5)
+	for h, service := range []string{"s", "s", "x"} {
+		in.SetInstance(Instance{Handle: uint32(h + 1), Service: service, Profile: eligibility.Profile{Probe: true}})
+	}
+	in.AddOutcomes(NewReporter("r"), Batch{Number: 1, Rows: []outcome.Row{{Instance: 1, OK: 1}}})
+	in.Seal()
+	in.AddSelfReport(2, 2, eligibility.SelfReport{Ready: true})
+	if got := in.Undeclared("s", 5); got != (eligibility.Profile{Self: true, Outcomes: true}) {
+		t.Errorf("Undeclared(s) = %v, want self-report and outcomes", got)
+	}
+	if got := in.Undeclared("x", 5); got != (eligibility.Profile{}) {
+		t.Errorf("Undeclared(x) = %v, want none", got)
+	}
+	in.AddMerged(&Relay{}, MergedBatch{Number: 1, Reports: 1, Rows: []MergedRow{{Instance: 3}}})
+	if got := in.Undeclared("x", 5); got != (eligibility.Profile{Outcomes: true}) {
+		t.Errorf("Undeclared(x) after a relayed report = %v, want outcomes", got)
+	}
+	for range 6 {
+		in.Seal()
+	}
+	if got := in.Undeclared("s", 5); got != (eligibility.Profile{}) {
+		t.Errorf("Undeclared(s) after expiry = %v, want none", got)
+	}
+}
+
+func TestAddProbes_AcceptsPreviousProber(t *testing.T) {
+	in := newIngest(1)
+	in.SetInstance(Instance{Handle: 1, Service: "s", Profile: eligibility.Profile{Probe: true}, Probers: []uint32{2}, PreviousProbers: []uint32{1}})
+	in.AddProbes(1, []ProbeResult{{Instance: 1, Result: eligibility.Failed}})
+	if e, ok := in.Seal().row(1); !ok || len(e.Probes) != 1 {
+		t.Errorf("got %+v", e)
+	}
+}
+
+func TestSeal_BatchesSuccessesButNotFailures(t *testing.T) {
+	in := newIngest(1)
+	r := NewReporter("r")
+	rows, results := 0, uint32(0)
+	for i := range 40 {
+		in.AddOutcomes(r, Batch{Number: uint64(i + 1), Rows: []outcome.Row{{Instance: 1, OK: 10}}})
+		if e, ok := in.Seal().row(1); ok {
+			rows++
+			results += e.Outcomes[0].OK
+		}
+	}
+	if rows != 4 || results != 390 && results != 400 {
+		t.Errorf("%d rows with %d results, want 4 with 390 or 400", rows, results)
+	}
+	for i := range 3 {
+		in.AddOutcomes(r, Batch{Number: uint64(i + 50), Rows: []outcome.Row{{Instance: 1, OK: 9, Failed: 1}}})
+		e, ok := in.Seal().row(1)
+		last := len(e.Outcomes) - 1
+		if !ok || e.Outcomes[last].Failed != 1 || e.Outcomes[last].Span != 1 {
+			t.Errorf("failure was not sealed in its own tick: %+v", e)
+		}
+	}
+}
+
+func TestSeal_MarksSuspectProberInSameTick(t *testing.T) {
+	in := newIngest(10)
+	probes := []ProbeResult{}
+	for h := range uint32(10) {
+		probes = append(probes, ProbeResult{Instance: h + 1, Result: eligibility.Refused})
+	}
+	in.AddProbes(1, probes)
+	in.AddProbes(2, []ProbeResult{{Instance: 1}})
+	for _, r := range in.Seal().Rows {
+		for _, p := range r.Probes {
+			if p.Suspect != (p.Prober == 1) {
+				t.Errorf("instance %d: %+v", r.Instance, p)
+			}
+		}
+	}
+	if s := in.SuspectProbers(); len(s) != 1 || s[0] != 1 {
+		t.Errorf("suspects: %v", s)
+	}
+}
+
+func TestSeal_SkipsRemovedInstance(t *testing.T) {
+	in := newIngest(1)
+	in.AddProbes(1, []ProbeResult{{Instance: 1, Result: eligibility.Failed}})
+	in.RemoveInstance(1)
+	if tick := in.Seal(); len(tick.Rows) != 0 {
+		t.Errorf("got %+v", tick)
+	}
+}
+
+func sampleSegment() *Segment {
+	in := newIngest(3)
+	s := &Segment{Incarnation: "i", Instances: []InstanceRef{{1, "i1", "s"}, {2, "i2", "s"}, {3, "i3", "s"}}}
+	r := NewReporter("r")
+	for i := range 30 {
+		in.AddOutcomes(r, Batch{Number: uint64(i + 1), Rows: []outcome.Row{{Instance: 1, OK: 9, Failed: uint32(i % 2), Refused: uint32(i % 2)}, {Instance: 2, OK: 3}}})
+		in.AddProbes(1, []ProbeResult{{Instance: uint32(i%3 + 1), Result: eligibility.Result(i % 4)}})
+		in.AddSelfReport(3, 3, eligibility.SelfReport{Ready: i%5 > 0, Dependencies: []eligibility.Permille{eligibility.Permille(i)}})
+		s.Ticks = append(s.Ticks, in.Seal())
+	}
+	return s
+}
+
+func TestSegment_RoundTripsAndDetectsCorruption(t *testing.T) {
+	s := sampleSegment()
+	var b bytes.Buffer
+	if err := s.Encode(&b); err != nil {
+		t.Fatal(err)
+	}
+	back, err := Decode(bytes.NewReader(b.Bytes()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if d := cmp.Diff(s, back); d != "" {
+		t.Error(d)
+	}
+	for at := range b.Len() {
+		if _, err := Decode(bytes.NewReader(b.Bytes()[:at])); !errors.Is(err, ErrSegment) {
+			t.Fatalf("truncated at byte %d of %d: got %v, want ErrSegment", at, b.Len(), err)
+		}
+	}
+	for at := range b.Len() {
+		bad := bytes.Clone(b.Bytes())
+		bad[at] ^= 0x40
+		if back, err := Decode(bytes.NewReader(bad)); err == nil && !cmp.Equal(s.Ticks, back.Ticks) {
+			t.Fatalf("bit flip in byte %d was not detected", at)
+		}
+	}
+}
+
+func FuzzDecode(f *testing.F) {
+	var b bytes.Buffer
+	if err := sampleSegment().Encode(&b); err != nil {
+		f.Fatal(err)
+	}
+	f.Add(b.Bytes())
+	f.Fuzz(func(t *testing.T, text []byte) {
+		if s, err := Decode(bytes.NewReader(text)); err == nil {
+			var again bytes.Buffer
+			if err := s.Encode(&again); err != nil {
+				t.Fatal(err)
+			}
+		}
+	})
+}
+
+// BenchmarkOutcomes uses one reporter per instance, each calling 20 instances per second.
+func BenchmarkOutcomes(b *testing.B) {
+	for _, n := range []int{10_000, 60_000, 240_000} {
+		b.Run(fmt.Sprintf("instances=%d", n), func(b *testing.B) { benchOutcomes(b, n) })
+	}
+}
+
+func benchOutcomes(b *testing.B, instances int) {
+	const perBatch = 20
+	timing := &outcome.Timing{BusyMicros: 9000, Latency: outcome.Histogram{5*32 + 6, 3*32 + 7, 32 + 12}}
+	in := New(0, 5)
+	for h := range uint32(instances) {
+		in.SetInstance(Instance{Handle: h + 1, Service: fmt.Sprint(h % 450), Profile: eligibility.Profile{Outcomes: true}})
+	}
+	reporters := make([]*Reporter, instances)
+	rows := make([]outcome.Row, instances*perBatch)
+	for i := range rows {
+		rows[i] = outcome.Row{Instance: uint32((i/perBatch*7919+i%perBatch*450)%instances) + 1, OK: 10, Failed: uint32(i%100) / 99, Timing: timing}
+	}
+	for i := range reporters {
+		reporters[i] = NewReporter(fmt.Sprint("reporter", i))
+	}
+	from := []outcome.Caller{} // three zones, two revisions of each of three callers
+	for i := range 18 {
+		from = append(from, outcome.Caller{Zone: fmt.Sprint("zone-", i%3), Revision: fmt.Sprint("shop-0000", i/3)})
+	}
+	n := 0
+	report := func() {
+		i := n % len(reporters)
+		n++
+		in.AddOutcomes(reporters[i], Batch{Number: uint64(n), Caller: from[i%len(from)], Rows: rows[i*perBatch : (i+1)*perBatch]})
+		if i == len(reporters)-1 {
+			in.Seal()
+		}
+	}
+	for range reporters { // warm up each stream
+		report()
+	}
+	b.ReportAllocs()
+	for b.Loop() {
+		report()
+	}
+	b.ReportMetric(float64(b.N)*perBatch/b.Elapsed().Seconds(), "rows/s")
+}

@@ -1,0 +1,64 @@
+package api
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
+)
+
+func TestSetPolicy_DangerousPolicyRequiresForce(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		client := fairleadv1connect.NewDiscoveryAPIServiceClient(http.DefaultClient, w.url)
+		set := func(name string, p *fairleadv1.ServicePolicy, force bool) error {
+			_, err := client.SetPolicy(w.ctx, connect.NewRequest(&fairleadv1.SetPolicyRequest{Service: name, Policy: p, Force: force}))
+			return errcode.FromConnect(err)
+		}
+		if err := set("hello", nil, false); errcode.CodeOf(err) != errcode.NotFound {
+			t.Errorf("unknown service: %v, want NotFound", err)
+		}
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
+		honour := &fairleadv1.ServicePolicy{Guard: &fairleadv1.GuardPolicy{Mode: "honour"}}
+		if err := set("hello", honour, false); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "eject every instance") || !strings.Contains(errcode.HintOf(err), "--force") {
+			t.Errorf("dangerous policy: %v (%s)", err, errcode.HintOf(err))
+		}
+		if err := set("hello", &fairleadv1.ServicePolicy{ZonePolicy: "near"}, true); errcode.CodeOf(err) != errcode.Invalid {
+			t.Errorf("forced invalid policy: %v, want Invalid", err)
+		}
+		got, err := client.GetPolicy(w.ctx, connect.NewRequest(&fairleadv1.GetPolicyRequest{Service: "hello"}))
+		if err != nil || got.Msg.GetDeclared() || got.Msg.GetPolicy().GetGuard().GetFraction() != 0.5 || got.Msg.GetPolicy().GetZonePolicy() != "prefer" {
+			t.Errorf("the default is %v, %v", got, err)
+		}
+		for _, p := range []*fairleadv1.ServicePolicy{honour, {Owner: "greeters", Ramp: &fairleadv1.RampPolicy{}, AllowedCallers: []string{"service/web"}}} {
+			if err := set("hello", p, true); err != nil {
+				t.Fatal(err)
+			}
+		}
+		p, _, declared, err := records.Get[policy.Policy](w.ctx, w.st, engine.KindPolicy, "hello")
+		if err != nil || !declared || p.Owner != "greeters" || p.Guard.Mode != "serve-all" || p.Ramp == nil || len(p.AllowedCallers) != 1 {
+			t.Errorf("the record is %+v, %v", p, err)
+		}
+		resp, err := w.discovery.ListTransitions(w.ctx, connect.NewRequest(&fairleadv1.ListTransitionsRequest{Service: "hello"}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		var lines []string
+		for _, p := range resp.Msg.GetPolicies() {
+			lines = append(lines, fmt.Sprint(p.GetAuthor(), " ", p.GetKind(), " ", strings.Join(fieldChanges(p), "; ")))
+		}
+		want := `ann policy guard {"fraction":0.5,"mode":"serve-all"} → {"fraction":0.5,"mode":"honour"}
+ann policy allowedCallers none → ["service/web"]; guard {"fraction":0.5,"mode":"honour"} → {"fraction":0.5,"mode":"serve-all"}; owner none → "greeters"; ramp none → {"seconds":0}`
+		if s := strings.Join(lines, "\n"); s != want {
+			t.Errorf("the history is\n%s", s)
+		}
+	})
+}

@@ -1,0 +1,334 @@
+package api
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+	"github.com/oklog/ulid/v2"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// eachStore runs a test over the memory store and SQLite.
+func eachStore(t *testing.T, test func(*testing.T, *fixture)) {
+	t.Run("memory", func(t *testing.T) { test(t, newFixture(t, memory.Open(memory.Options{}))) })
+	t.Run("sqlite", func(t *testing.T) { test(t, newFixture(t, sqliteStore(t))) })
+}
+
+func sqliteStore(t *testing.T) store.Store {
+	t.Helper()
+	st, err := sqlite.Open(sqlite.Options{Path: filepath.Join(t.TempDir(), "store.db")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return st
+}
+
+// fixture serves the API over HTTP and fakes the cluster state behind it.
+type fixture struct {
+	t         *testing.T
+	ctx       context.Context
+	st        store.Store
+	config    Config
+	api       *API
+	handler   atomic.Value // http.Handler
+	url       string
+	services  fairleadv1connect.ServiceAPIServiceClient
+	admin     fairleadv1connect.AdminAPIServiceClient
+	discovery fairleadv1connect.DiscoveryAPIServiceClient
+	bucket    *fakeBucket
+
+	mu       sync.Mutex
+	hosts    []workload.HostState
+	gateways []routing.GatewayState
+	retired  []string
+	stops    []service.PendingStop
+	retryAt  time.Time
+	alerts   []alert.Alert // returned for every service
+	lines    []service.LogLine
+}
+
+func newFixture(t *testing.T, st store.Store) *fixture {
+	ca, err := identity.OpenCA(t.TempDir(), identity.CAOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := &fixture{t: t, st: st, bucket: &fakeBucket{blobs: map[string]blob{}}}
+	w.config = Config{
+		Store: st, Bucket: w.bucket, Hosts: hostReader{w}, Gateways: gatewayReader{w}, Logs: w, Leader: w, CA: ca,
+		MaxArtifactSize: 1 << 20,
+		Discovery:       &fakeDiscovery{}, Diagnostics: &fakeDiscovery{}, Views: noViews{},
+	}
+	w.configure(func(*Config) {})
+	srv := httptest.NewServer(rpcauth.LocalMiddleware("ann", w))
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	t.Cleanup(func() {
+		cancel()
+		srv.Close()
+		if err := st.Close(); err != nil {
+			t.Error(err)
+		}
+		if err := ca.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	w.ctx, w.url = ctx, srv.URL
+	w.services = fairleadv1connect.NewServiceAPIServiceClient(srv.Client(), srv.URL)
+	w.admin = fairleadv1connect.NewAdminAPIServiceClient(srv.Client(), srv.URL)
+	w.discovery = fairleadv1connect.NewDiscoveryAPIServiceClient(srv.Client(), srv.URL)
+	return w
+}
+
+type hostReader struct{ w *fixture }
+
+func (r hostReader) States() []workload.HostState {
+	r.w.mu.Lock()
+	defer r.w.mu.Unlock()
+	return r.w.hosts
+}
+
+type gatewayReader struct{ w *fixture }
+
+func (r gatewayReader) States() []routing.GatewayState {
+	r.w.mu.Lock()
+	defer r.w.mu.Unlock()
+	return r.w.gateways
+}
+
+func (w *fixture) Logs(_ context.Context, q service.LogQuery, emit func([]service.LogLine) error) error {
+	if q.Tail != 100 {
+		return fmt.Errorf("tail is %d", q.Tail)
+	}
+	return emit(w.lines)
+}
+
+func (w *fixture) AssessHosts(*service.World)                {}
+func (w *fixture) Leading() bool                             { return true }
+func (w *fixture) Epoch() view.Epoch                         { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
+func (w *fixture) RetryAt(string) time.Time                  { return w.retryAt }
+func (w *fixture) PendingStops(string) []service.PendingStop { return w.stops }
+func (w *fixture) Alerts() []alert.Alert                     { return []alert.Alert{{Reason: "StoreFull"}} }
+func (w *fixture) ServiceAlerts(string) []alert.Alert        { return w.alerts }
+
+func (w *fixture) RetireGateway(_ context.Context, name string, _ ...store.Write) error {
+	w.retired = append(w.retired, name)
+	return nil
+}
+
+func (w *fixture) DrainHost(ctx context.Context, name string, drain bool) error {
+	doc, err := w.st.Get(ctx, store.Key{Kind: service.KindHost, Name: name})
+	if err != nil {
+		return err
+	}
+	var h workload.Host
+	if err := json.Unmarshal(doc.Body, &h); err != nil {
+		return err
+	}
+	h.Draining = drain
+	body, err := json.Marshal(h)
+	if err != nil {
+		return err
+	}
+	_, err = w.st.Apply(ctx, store.Apply{ID: fmt.Sprint("drain ", drain, doc.Version), Writes: []store.Write{{Key: doc.Key, Expect: doc.Version, Body: body}}})
+	return err
+}
+
+func (w *fixture) RetireHost(_ context.Context, name string, _ ...store.Write) error {
+	w.retired = append(w.retired, "host "+name)
+	return nil
+}
+
+// put writes a document unconditionally and returns its sequence number.
+func (w *fixture) put(kind, name string, value any) uint64 {
+	w.t.Helper()
+	body, err := json.Marshal(value)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	res, err := w.st.Apply(w.ctx, store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Body: body}}})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return res.Sequence
+}
+
+func (w *fixture) erase(kind, name string) {
+	w.t.Helper()
+	if _, err := w.st.Apply(w.ctx, store.Apply{ID: ulid.Make().String(), Writes: []store.Write{{Key: store.Key{Kind: kind, Name: name}, Unconditional: true, Delete: true}}}); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+func (w *fixture) deploy(m *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
+	if m.Template == nil {
+		m.Template = &fairleadv1.Template{Command: []string{"python3"}}
+	}
+	resp, err := w.services.Deploy(w.ctx, connect.NewRequest(m))
+	if err != nil {
+		return nil, err
+	}
+	return resp.Msg, nil
+}
+
+func (w *fixture) mustDeploy(m *fairleadv1.DeployRequest) *fairleadv1.DeployResponse {
+	w.t.Helper()
+	resp, err := w.deploy(m)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return resp
+}
+
+// dumpStore returns the store's contents for comparison.
+func (w *fixture) dumpStore() string {
+	w.t.Helper()
+	docs, _, err := w.st.List(w.ctx, store.Query{})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	var b strings.Builder
+	for _, d := range docs {
+		fmt.Fprintf(&b, "%s %d %s\n", d.Key, d.Version, d.Body)
+	}
+	return b.String()
+}
+
+func sagaRecord(generation int32, state saga.State, steps ...saga.Step) saga.Record {
+	return saga.Record{ID: fmt.Sprint("hello-", generation), Kind: "deploy", Owner: "hello", Subject: "hello-00001", Generation: generation, Attempt: 1, State: state, Steps: steps, Started: time.Unix(int64(generation), 0)}
+}
+
+// fakeBucket is a bucket in memory.
+type fakeBucket struct {
+	mu    sync.Mutex
+	blobs map[string]blob // keyed by name
+}
+
+type blob struct {
+	body []byte
+	at   time.Time
+}
+
+func (b *fakeBucket) Put(_ context.Context, name string, r io.Reader, ifAbsent bool) (bucket.Info, error) {
+	conflicts := func() bool {
+		_, ok := b.blobs[name]
+		return ok && ifAbsent
+	}
+	b.mu.Lock()
+	exists := conflicts()
+	b.mu.Unlock()
+	if exists {
+		return bucket.Info{}, bucket.ErrExists // without reading r
+	}
+	body, err := io.ReadAll(r)
+	if err != nil {
+		return bucket.Info{}, err
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if conflicts() {
+		return bucket.Info{}, bucket.ErrExists
+	}
+	b.blobs[name] = blob{body, time.Now()}
+	return bucket.Info{Name: name, Size: int64(len(body))}, nil
+}
+
+func (b *fakeBucket) Open(_ context.Context, name string) (io.ReadCloser, bucket.Info, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	h, ok := b.blobs[name]
+	if !ok {
+		return nil, bucket.Info{}, bucket.ErrNotFound
+	}
+	return io.NopCloser(bytes.NewReader(h.body)), bucket.Info{Name: name}, nil
+}
+
+func (b *fakeBucket) Stat(ctx context.Context, name string) (bucket.Info, error) {
+	_, info, err := b.Open(ctx, name)
+	return info, err
+}
+
+func (b *fakeBucket) List(_ context.Context, prefix string) ([]bucket.Info, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	var out []bucket.Info
+	for n, h := range b.blobs {
+		if strings.HasPrefix(n, prefix) {
+			out = append(out, bucket.Info{Name: n, Size: int64(len(h.body)), Modified: h.at})
+		}
+	}
+	return out, nil
+}
+
+func (b *fakeBucket) Delete(_ context.Context, name string) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	delete(b.blobs, name)
+	return nil
+}
+
+// configure rebuilds the API with a changed configuration.
+func (w *fixture) configure(edit func(*Config)) {
+	edit(&w.config)
+	w.api = New(w.config)
+	w.handler.Store(w.api.Handler())
+}
+
+func (w *fixture) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
+	w.handler.Load().(http.Handler).ServeHTTP(rw, r)
+}
+
+// setSource assigns a service name to a source.
+func (w *fixture) setSource(name, source string) {
+	w.put(ownership.Kind, name, ownership.Record{Service: name, Source: source})
+}
+
+// notObserving is the discovery engine of a standby.
+type notObserving struct{ *fakeDiscovery }
+
+func (notObserving) DecideGuard(context.Context, string, engine.GuardDecision) ([]engine.GuardState, error) {
+	return nil, errcode.New(errcode.Unavailable, "", "not leading")
+}
+
+// noViews has no published views and no subscribers.
+type noViews struct{}
+
+func (noViews) Published(service string) (_ view.Version)                                { return }
+func (noViews) Newest(service string) (_ *view.Service, _ time.Duration)                 { return }
+func (noViews) ServiceSubscribers(service string) (_ []routing.Subscription)             { return }
+func (noViews) Subscribers() (_ []routing.Subscriber)                                    { return }
+func (noViews) StaleCallers(service string, instances []string) (_ routing.StaleCallers) { return }
+func (noViews) Subscriptions(ctx context.Context, service string, limit int) (_ routing.Subscriptions) {
+	return
+}
+func (noViews) DeniedCount(service string) (_ int)                { return }
+func (noViews) Propagation(service string) (_ slo.Report, _ bool) { return }
+func (noViews) ShedDelay() (_ time.Duration, _ string)            { return }

@@ -1,0 +1,149 @@
+package api
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"strings"
+	"testing"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/identity"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+func TestJoin_UnboundTokenCannotUseExistingName(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		known := store.Apply{ID: "known", Writes: []store.Write{{Key: store.Key{Kind: service.KindHost, Name: "h1"}, Body: []byte(`{"name":"h1"}`)}}}
+		if _, err := w.st.Apply(w.ctx, known); err != nil {
+			t.Fatal(err)
+		}
+		newToken := func(name string) string {
+			token, _, err := w.api.Enrollment.CreateToken(w.ctx, identity.Host, name, 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return token
+		}
+		err := w.join(w.keystore(), newToken(""), "h1")
+		if !errors.Is(err, errcode.Exists) || !strings.Contains(errcode.HintOf(err), "--name h1") {
+			t.Errorf("got %v (%s)", err, errcode.HintOf(err))
+		}
+		if err := w.join(w.keystore(), newToken("h1"), "h1"); err != nil {
+			t.Errorf("token bound to the name: %v", err)
+		}
+		if err := w.join(w.keystore(), newToken(""), "h2"); err != nil {
+			t.Errorf("a new name: %v", err)
+		}
+		w.put(service.KindHost, "h3", workload.Host{Name: "h3", Retired: true})
+		if err := w.join(w.keystore(), newToken(""), "h3"); !errors.Is(err, errcode.Exists) {
+			t.Errorf("name of a retired host: %v, want Exists", err)
+		}
+	})
+}
+
+func TestJoin_IsIdempotent(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		token, _, err := w.api.Enrollment.CreateToken(w.ctx, identity.Caller, "", 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		k := w.keystore()
+		for range 2 {
+			if err := w.join(k, token, "checkout"); err != nil {
+				t.Errorf("same key and token: %v", err)
+			}
+		}
+		if err := w.join(w.keystore(), token, "checkout"); !errors.Is(err, errcode.Unauthenticated) {
+			t.Errorf("different key: %v, want Unauthenticated", err)
+		}
+	})
+}
+
+func TestJoin_WrongRoleDoesNotConsumeToken(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		token, _, err := w.api.Enrollment.CreateToken(w.ctx, identity.Host, "", 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		k := w.keystore()
+		csr, err := k.NewCSR()
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, err = w.api.identity.Join(w.ctx, &fairleadv1.JoinRequest{Token: token, Name: "x", Role: "gateway", CsrPem: csr})
+		if err == nil || !strings.Contains(err.Error(), "created for role host") {
+			t.Errorf("as a gateway: %v", err)
+		}
+		if err := w.join(w.keystore(), token, "x"); err != nil {
+			t.Errorf("the token was consumed: %v", err)
+		}
+	})
+}
+
+func TestIssueService_OnlyForAssignedServices(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.put(service.KindRevision, "web-00001", service.Revision{Name: "web-00001", Service: "web", Slots: []service.Slot{{ID: "web-00001.0", Host: "h1"}}})
+		w.put(service.KindRevision, "web-00002", service.Revision{Name: "web-00002", Service: "web", Leaving: []service.Slot{{ID: "web-00002.0", Host: "h2"}}})
+		w.put(service.KindRevision, "web-api-00001", service.Revision{Name: "web-api-00001", Service: "web-api", Slots: []service.Slot{{ID: "web-api-00001.0", Host: "h2"}}})
+		for _, c := range []struct {
+			role          identity.Role
+			name, service string
+			issued        bool
+		}{
+			{identity.Host, "h1", "web", true},
+			{identity.Host, "h2", "web-api", true},
+			{identity.Host, "h2", "web", false},
+			{identity.Host, "h1", "web-api", false},
+			{identity.Host, "h1", "nothing", false},
+			{identity.Gateway, "h1", "web", false},
+			{identity.Operator, "h1", "web", false},
+		} {
+			csr, err := w.keystore().NewCSR()
+			if err != nil {
+				t.Fatal(err)
+			}
+			peer := identity.Peer{ID: identity.ID{TrustDomain: "fairlead", Role: c.role, Name: c.name}}
+			m, err := w.api.identity.IssueService(identity.ContextWithPeer(w.ctx, peer), &fairleadv1.IssueServiceRequest{Service: c.service, CsrPem: csr})
+			switch {
+			case !c.issued && !errors.Is(err, errcode.Forbidden):
+				t.Errorf("%s %s for %s: %v", c.role, c.name, c.service, err)
+			case c.issued && err != nil:
+				t.Errorf("%s %s for %s: %v", c.role, c.name, c.service, err)
+			case c.issued:
+				got := peerOfPEM(t, m.GetCertificatePem())
+				if got.ID.String() != "spiffe://fairlead/service/"+c.service || got.Host != c.name {
+					t.Errorf("%s %s for %s: issued %s on host %q", c.role, c.name, c.service, got, got.Host)
+				}
+				again, err := w.api.identity.Renew(identity.ContextWithPeer(w.ctx, got), &fairleadv1.RenewRequest{CsrPem: csr})
+				if err != nil || peerOfPEM(t, again.GetCertificatePem()).Host != c.name {
+					t.Errorf("renewal did not preserve the host: %v", err)
+				}
+				if _, err := w.api.identity.Renew(identity.ContextWithPeer(w.ctx, identity.Peer{ID: got.ID, Host: "h3"}), &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Forbidden) {
+					t.Errorf("renewing %s on an unassigned host = %v, want Forbidden", c.service, err)
+				}
+			}
+		}
+	})
+}
+
+func peerOfPEM(t *testing.T, content []byte) identity.Peer {
+	t.Helper()
+	block, _ := pem.Decode(content)
+	if block == nil {
+		t.Fatalf("no certificate: %s", content)
+	}
+	leaf, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, err := identity.PeerOf(tls.ConnectionState{PeerCertificates: []*x509.Certificate{leaf}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
+}

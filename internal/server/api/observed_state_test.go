@@ -1,0 +1,130 @@
+package api
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+)
+
+// seedServing stores a serving revision with one active and one leaving slot on h1.
+func (w *fixture) seedServing() {
+	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
+	w.put(service.KindCatalog, "hello", service.Catalog{
+		Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}},
+	})
+	w.put(service.KindRevision, "hello-00001", service.Revision{
+		Name: "hello-00001", Service: "hello", State: service.RevisionServing, Template: service.Template{Concurrency: 10},
+		Slots:   []service.Slot{{ID: "hello-00001.0", Host: "h1"}},
+		Leaving: []service.Slot{{ID: "hello-00001.1", Host: "h1"}},
+	})
+	w.put(service.KindGateway, "gw-a", service.Gateway{Name: "gw-a"})
+	w.put(service.KindGateway, "gw-b", service.Gateway{Name: "gw-b"})
+}
+
+// hostWithSlots returns host h1 with a live process in each slot.
+func hostWithSlots(connected bool, lastSeen time.Duration, slots ...string) workload.HostState {
+	h := workload.HostState{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: connected, SinceLastSeen: lastSeen, Reported: true}
+	for _, s := range slots {
+		h.Instances = append(h.Instances, workload.Instance{ID: "i-" + s, Slot: s, Service: "hello", Revision: "hello-00001", State: workload.InstanceLive})
+	}
+	return h
+}
+
+func (w *fixture) summary() *fairleadv1.ServiceSummary {
+	w.t.Helper()
+	r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
+	if err != nil || len(r.Msg.Services) != 1 {
+		w.t.Fatalf("got %v, %v", r, err)
+	}
+	return r.Msg.Services[0]
+}
+
+func TestStatus_InstanceOnUnreachableHost(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedServing()
+		w.hosts = []workload.HostState{hostWithSlots(true, time.Second, "hello-00001.0")}
+		if i, s := w.status().Instances[0], w.summary(); i.State != "live" || i.Detail != "" || s.Health.Healthy != 1 {
+			t.Errorf("reachable host: %v, %v", i, s)
+		}
+		for _, unreachable := range []workload.HostState{hostWithSlots(false, 40*time.Second, "hello-00001.0"), hostWithSlots(true, 40*time.Second, "hello-00001.0")} {
+			w.hosts = []workload.HostState{unreachable}
+			w.gateways = nil
+			if i, s := w.status().Instances[0], w.summary(); i.State != "host-unreachable" || i.Detail != "live 40s ago, when host h1 was last seen" || s.Health.Healthy != 0 {
+				t.Errorf("connected %v: %v, %v", unreachable.Connected, i, s)
+			}
+			g := w.gatewayAt("gw-a", 1)
+			g.ConnectedHosts = []string{"h1"}
+			w.gateways = []routing.GatewayState{g}
+			if i, s := w.status().Instances[0], w.summary(); i.State != "live" || !strings.Contains(i.Detail, "still connected to gateway gw-a") || s.Health.Healthy != 1 {
+				t.Errorf("connected %v, reachable from a gateway: %v, %v", unreachable.Connected, i, s)
+			}
+		}
+	})
+}
+
+func TestStatus_MarksLeavingAndStraySlots(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedServing()
+		w.hosts = []workload.HostState{hostWithSlots(true, 0, "hello-00001.0", "hello-00001.1", "hello-00001.2")}
+		var got []string
+		for _, i := range w.status().Instances {
+			got = append(got, i.Slot+" "+i.SlotState)
+		}
+		if !slices.Equal(got, []string{"hello-00001.0 ", "hello-00001.1 leaving", "hello-00001.2 stray"}) {
+			t.Errorf("got %q", got)
+		}
+	})
+}
+
+func TestStatus_ReportsUnreachableGateway(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedServing()
+		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello"})
+		dead := w.gatewayAt("gw-b", seq)
+		dead.Connected, dead.SinceLastSeen = false, 70*time.Second
+		w.gateways = []routing.GatewayState{w.gatewayAt("gw-a", seq), dead}
+		r := w.status().Routes
+		if r.Gateways != 2 || r.Acknowledged != 1 || len(r.Behind) != 0 || len(r.Unreachable) != 1 || r.Unreachable[0].Name != "gw-b" || r.Unreachable[0].LastSeenAge.AsDuration() != 70*time.Second {
+			t.Errorf("got %v", r)
+		}
+		w.gateways = w.gateways[:1] // this leader has never seen gw-b
+		if r := w.status().Routes; r.Acknowledged != 1 || !slices.Equal(r.Behind, []string{"gw-b"}) || len(r.Unreachable) != 1 || r.Unreachable[0].LastSeenAge != nil {
+			t.Errorf("got %v", r)
+		}
+	})
+}
+
+func TestStatus_ReportsQueuedRequests(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedServing()
+		w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", At: time.Unix(7, 0), Plan: routetable.Route{Splits: []routetable.Split{{Hold: true}}}})
+		a, b := w.gatewayAt("gw-a", 1), w.gatewayAt("gw-b", 1)
+		a.Waiting, b.Waiting = map[string]int{"hello": 3, "other": 9}, map[string]int{"hello": 4}
+		w.gateways = []routing.GatewayState{a, b}
+		if r := w.status().Routes; !r.Queuing || r.QueuingSince.AsTime().Unix() != 7 || r.Waiting != 7 {
+			t.Errorf("got %v", r)
+		}
+	})
+}
+
+func TestStatus_ReportsMissingCredits(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedServing()
+		h := hostWithSlots(true, 0, "hello-00001.0", "hello-00001.1")
+		h.Instances[0].UnavailableCredits, h.Instances[1].UnavailableCredits = map[string]int{"gw-b": 5}, map[string]int{"gw-b": 4, "gw-a": 1}
+		w.hosts, w.gateways = []workload.HostState{h}, []routing.GatewayState{w.gatewayAt("gw-a", 1)}
+		m := w.status().MissingCredits
+		if len(m) != 2 || m[0].Gateway != "gw-a" || !m[0].GatewayConnected || m[0].Credits != 1 || m[1].Gateway != "gw-b" || m[1].GatewayConnected || m[1].Credits != 9 || m[1].Total != 20 {
+			t.Errorf("got %v", m)
+		}
+	})
+}

@@ -1,0 +1,91 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+)
+
+// explain returns the reasons and details from ExplainService, one per line.
+func (w *fixture) explain(name string) (string, error) {
+	r, err := w.services.ExplainService(w.ctx, connect.NewRequest(&fairleadv1.ExplainServiceRequest{Service: name}))
+	if err != nil {
+		return "", err
+	}
+	lines := []string{r.Msg.GetSummary().GetReason()}
+	for _, s := range r.Msg.GetSections() {
+		for _, l := range s.GetLines() {
+			lines = append(lines, s.GetTitle()+": "+l.GetReason()+" "+fmt.Sprint(l.GetDetails()))
+		}
+	}
+	return strings.Join(lines, "\n"), nil
+}
+
+func (w *fixture) wantExplanation(name string, wants ...string) {
+	w.t.Helper()
+	got, err := w.explain(name)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	for _, want := range wants {
+		if !strings.Contains(got, want) {
+			w.t.Errorf("explanation:\n%s\ndoes not contain %q", got, want)
+		}
+	}
+}
+
+func TestExplain_CombinesStoredAndObservedState(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		_, err := w.explain("helo")
+		wantError(t, err, errcode.NotFound, `" not found`)
+		w.seedTwoRevisions()
+		route := routetable.Route{Service: "hello", Hosts: []string{"hello.localhost"}, Splits: []routetable.Split{{Revision: "hello-00002", Percent: 100, Group: "hello-00002", Allowed: []string{"hello-00002"}}}}
+		table := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Plan: route})
+		w.put(service.KindGateway, "gw-1", service.Gateway{Name: "gw-1"})
+		w.put(service.KindGateway, "gw-2", service.Gateway{Name: "gw-2"})
+		g := w.gatewayAt("gw-1", table)
+		g.Persisted = g.Serving
+		w.gateways = []routing.GatewayState{g}
+		w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1"}, Connected: true, Reported: true, Instances: []workload.Instance{
+			{ID: "i1", Slot: "hello-00002.0", Service: "hello", Revision: "hello-00002", State: workload.InstanceLive, Pid: 42},
+		}}}
+		w.wantExplanation("hello",
+			"desired: DesiredState", "by:ann", "catalog: Applied map[generation:2", "traffic:hello-00002=100",
+			"gateways: GatewayRoutes map[gateway:gw-1", "gateways: GatewayUnreachable map[gateway:gw-2]",
+			"processes: Process map[host:h1 pid:42 slot:hello-00002.0 state:live]", "revisions: Warm map[revision:hello-00001",
+			"actions: RetireGateway map[gateway:gw-2]", "actions: StoreFull",
+		)
+	})
+}
+
+func TestExplain_UnreadableOrOrphanedService(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedTwoRevisions()
+		if _, err := w.st.Apply(w.ctx, store.Apply{ID: "broken", Writes: []store.Write{{Key: store.Key{Kind: service.KindCatalog, Name: "hello"}, Unconditional: true, Body: []byte(`{"traffic":7}`)}}}); err != nil {
+			t.Fatal(err)
+		}
+		w.wantExplanation("hello", "NeedsOperator", "catalog: UnreadableRecord")
+		w.gateways = []routing.GatewayState{{Name: "gw", SinceLastSeen: time.Second, Orphaned: []string{"lost"}, Rejected: map[string]string{"lost": routetable.ReasonOrphaned + "absent"}}}
+		w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
+		w.wantExplanation("lost", "OrphanedService map[gateway:gw service:lost]")
+	})
+}
+
+func fieldChanges(p *fairleadv1.PolicyChange) (out []string) {
+	for _, f := range p.GetChanges() {
+		out = append(out, fmt.Sprintf("%s %s → %s", f.GetField(), cmp.Or(f.GetOld(), "none"), cmp.Or(f.GetNew(), "none")))
+	}
+	return out
+}

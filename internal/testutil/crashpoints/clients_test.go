@@ -1,0 +1,166 @@
+package crashpoints_test
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/slo"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// clients simulates a fast and a slow client that pick instances from published views and cache them
+// across controller crashes. They receive views only in operations with discovery enabled.
+type clients struct {
+	*gatewaytest.Caller // observes the hosts' messages to gateways
+	w                   *cluster
+
+	mu           sync.Mutex
+	started      time.Time
+	all          []*picker
+	waitingSince map[string]time.Time // when a stop started waiting for a view without the instance, by instance
+}
+
+type picker struct {
+	name   string
+	delay  time.Duration // from publication until the client applies a view
+	cached *viewcache.Entry
+}
+
+func newClients(w *cluster) *clients {
+	return &clients{Caller: w.caller, w: w, started: time.Now(), waitingSince: map[string]time.Time{}, all: []*picker{{name: "quick", delay: 100 * time.Millisecond}, {name: "slow", delay: 3 * time.Second}}}
+}
+
+// Withdrawn records a violation if a client can still pick the instance, unless the stop has already
+// waited the maximum time for a view to be published.
+func (c *clients) Withdrawn(instance string) {
+	c.Caller.Withdrawn(instance)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if since, waits := c.waitingSince[instance]; waits && time.Since(since) >= slo.MaxBatchWindow+routing.Grace {
+		return
+	}
+	for _, p := range c.all {
+		if p.cached == nil {
+			continue
+		}
+		if e, _ := p.cached.Received().Endpoint(instance); e.InRotation() {
+			fmt.Fprintf(&c.w.violations, "at %s: instance %s is withdrawn, but client %s can still pick it from view %s\n", time.Now().Format(time.StampMilli), instance, p.name, p.cached.Received().Version)
+		}
+	}
+}
+
+// deliver applies a view to a client unless it has a newer one.
+func (c *clients) deliver(p *picker, v *view.Service) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if next, err := p.cached.Apply(viewdiff.NewChange(nil, v), time.Since(c.started)); err == nil {
+		p.cached = next
+	}
+}
+
+// waitRecorder records when a stop starts waiting for a view to be published.
+type waitRecorder struct {
+	*engine.Engine
+	c *clients
+}
+
+func (a waitRecorder) MayPick(service string, instances []string) routing.StaleCallers {
+	p := a.Engine.MayPick(service, instances)
+	a.c.mu.Lock()
+	defer a.c.mu.Unlock()
+	for _, id := range instances {
+		if _, waits := a.c.waitingSince[id]; p.Reason == "" {
+			delete(a.c.waitingSince, id)
+		} else if !waits {
+			a.c.waitingSince[id] = time.Now()
+		}
+	}
+	return p
+}
+
+// publisher delivers one controller's views to the clients, which connect shortly after it starts.
+type publisher struct {
+	c       *clients
+	started time.Time
+	recent  []routing.Published // oldest first
+	closed  bool
+}
+
+var _ engine.Publisher = (*publisher)(nil)
+
+// reconnectDelay is how long clients take to connect to a new controller.
+const reconnectDelay = 2 * time.Second
+
+func (b *publisher) Begin(view.Epoch) {
+	b.c.mu.Lock()
+	defer b.c.mu.Unlock()
+	if b.started.IsZero() {
+		b.started = time.Now()
+	}
+}
+
+func (b *publisher) Publish(v *view.Service, _ viewdiff.ChangeKind) {
+	b.c.mu.Lock()
+	defer b.c.mu.Unlock()
+	if b.closed || v.Name != name {
+		return
+	}
+	b.recent = append(b.recent, routing.Published{View: v, At: time.Since(b.c.started)})
+	for _, p := range b.c.all {
+		time.AfterFunc(max(p.delay, reconnectDelay-time.Since(b.started)), func() { b.c.deliver(p, v) })
+	}
+}
+
+func (b *publisher) StaleCallers(_ string, instances []string) (out routing.StaleCallers) {
+	b.c.mu.Lock()
+	defer b.c.mu.Unlock()
+	newestFirst := func(yield func(routing.Published) bool) {
+		for _, r := range slices.Backward(b.recent) {
+			if !yield(r) {
+				return
+			}
+		}
+	}
+	since, found := routing.FirstViewWithout(newestFirst, instances)
+	switch left := since.At + routing.Grace - time.Since(b.c.started); {
+	case time.Since(b.started) < reconnectDelay:
+		out.Reason = "clients that have not reconnected"
+	case len(b.recent) == 0 && b.c.all[0].cached != nil:
+		out.Reason = "clients with a view from a previous leader"
+	case len(b.recent) == 0:
+	case !found:
+		out.Reason = "a view that still includes the instance"
+	case left <= 0:
+	default:
+		out.Remaining = left
+		for _, p := range b.c.all {
+			if received := p.cached.Received(); received == nil || received.Version.Compare(since.View.Version) == view.Older {
+				out.Add(1, func() string { return p.name })
+			}
+		}
+	}
+	return out
+}
+
+func (b *publisher) End() {
+	b.c.mu.Lock()
+	defer b.c.mu.Unlock()
+	b.closed = true
+}
+
+func (b *publisher) Forget(string) {
+	b.c.mu.Lock()
+	defer b.c.mu.Unlock()
+	b.recent = nil
+}
+
+func (b *publisher) Load() slo.Load                      { return slo.Load{} }
+func (b *publisher) SetShedding(time.Duration, string)   {}
+func (b *publisher) MissedObjectives() map[string]string { return nil }

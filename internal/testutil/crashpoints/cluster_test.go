@@ -1,0 +1,332 @@
+package crashpoints_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/discovery/source"
+	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
+	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
+	"github.com/fairlead-platform/fairlead/internal/platform/leader"
+	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
+	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+const (
+	name           = "hello"
+	rollbackWindow = 20 * time.Second
+	// readyAfter exceeds the request queue timeout, so that routing to an unready instance is detected.
+	readyAfter = 1200 * time.Millisecond
+)
+
+// cluster simulates one service, two gateways and two hosts in virtual time. Crashed controllers are
+// replaced.
+type cluster struct {
+	t            *testing.T
+	store        store.Store
+	hosts        *hosttest.Sim
+	gateways     *gatewaytest.Sim
+	caller       *gatewaytest.Caller // sends requests through gateways
+	clients      *clients            // pick instances from views
+	points       *crashpoints.Points
+	writes       int
+	restartDelay time.Duration // from a crash until the next controller starts
+	starts       int
+	discovery    bool            // run the discovery engine with the controller
+	partitioned  bool            // gateway g2 is unreachable
+	misreported  map[string]bool // gateways whose reports have injected faults
+	current      *replica
+	log          *syncBuffer
+	violations   syncBuffer
+	closed       chan struct{}
+	watching     sync.WaitGroup
+	cachedAt     uint64 // store sequence of cached
+	cached       snapshot
+}
+
+// syncBuffer is a text buffer that is safe for concurrent use.
+type syncBuffer struct {
+	mu    sync.Mutex
+	lines strings.Builder
+}
+
+func (r *syncBuffer) Write(b []byte) (int, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.lines.Write(b)
+}
+
+func (r *syncBuffer) String() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.lines.String()
+}
+
+// replica is one controller process.
+type replica struct {
+	*leader.Elector
+	*controller.Controller
+	process *crashpoints.Process
+	routes  *gatewaytest.SimPublisher
+	cancel  context.CancelFunc
+	done    chan struct{}
+}
+
+// newCluster returns a cluster with its first controller started. The caller must close it.
+func newCluster(t *testing.T, s store.Store, points *crashpoints.Points, o operation) *cluster {
+	w := &cluster{
+		t: t, store: s, points: points, discovery: o.discovery, log: &syncBuffer{}, closed: make(chan struct{}),
+		hosts:    hosttest.NewSim(workload.Host{Name: "a", Zone: "z1"}, workload.Host{Name: "b", Zone: "z2"}),
+		gateways: gatewaytest.NewSim("g1", "g2"),
+	}
+	w.caller = w.gateways.NewCaller(gatewaytest.CallerConfig{
+		Service: name, Wait: time.Second, Exclusive: o.exclusive, Unserved: func() bool { return o.unserved },
+		OnViolation: func(desc string) { fmt.Fprintf(&w.violations, "at %s: %s\n", time.Now().Format(time.StampMilli), desc) },
+	})
+	w.clients = newClients(w)
+	w.hosts.SetObserver(w.clients)
+	w.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{ReadyAfter: readyAfter} })
+	w.start()
+	return w
+}
+
+func (w *cluster) close() {
+	w.points.Stop()
+	w.points.Close()
+	close(w.closed)
+	w.watching.Wait()
+	w.current.stop()
+	w.gateways.Close()
+	w.store.Close()
+}
+
+func (l *replica) stop() {
+	l.cancel()
+	<-l.done
+	l.routes.Close()
+}
+
+func (w *cluster) start() {
+	ctx, cancel := context.WithCancel(w.t.Context())
+	l := &replica{cancel: cancel, done: make(chan struct{})}
+	l.process = w.points.NewProcess(w.starts == 0, cancel)
+	w.starts++
+	done := make(chan struct{})
+	l.routes = w.gateways.Attach(gatewaytest.PublisherConfig{
+		Admit: func(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
+			<-done
+			return l.AdmitGateway(ctx, g)
+		},
+		Goodbye: func(ctx context.Context, name string) error { return l.DeregisterGateway(ctx, name) },
+	})
+	out := io.Writer(w.log)
+	docs, hosts := l.process.Store(&checkedStore{w.store, w}), l.process.Hosts(&checkedHosts{w.hosts, w})
+	cfg := controller.Config{
+		Store: docs, Hosts: hosts, Gateways: l.process.Gateways(l.routes),
+		RollbackWindow: rollbackWindow,
+		Logger:         slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelInfo})),
+	}
+	runEngine := func(context.Context, *leader.Term) {}
+	if w.discovery {
+		// The engine's reads are not crash points. Its writes are, because they go through the leader.
+		views := &publisher{c: w.clients}
+		eng := engine.New(engine.Config{Store: w.store, Bucket: unavailableBucket{}, Sources: func(engine.Leader) []source.Source {
+			return []source.Source{hostsource.Source{Hosts: hosts}}
+		}, Views: views, Acks: views})
+		cfg.Callers, cfg.Verdicts, runEngine = waitRecorder{eng, w.clients}, engineVerdicts{eng}, func(ctx context.Context, t *leader.Term) { eng.Run(ctx, t, l.State()) }
+	}
+	peer := func(ctx context.Context, l *leader.Term) {
+		w.hosts.AnnounceLeader(l.Epoch())
+		runEngine(ctx, l)
+	}
+	l.Elector = leader.New(leader.Config{Store: docs, Name: fmt.Sprintf("c%d", w.starts), LockIsLease: true, Logger: cfg.Logger})
+	l.Controller = controller.New(l.Elector, cfg)
+	close(done)
+	go func() {
+		defer close(l.done)
+		l.Run(ctx, l.Task(), leader.Task{Run: peer})
+	}()
+	w.current = l
+}
+
+// engineVerdicts exposes the discovery engine's verdicts to the controller.
+type engineVerdicts struct{ *engine.Engine }
+
+func (b engineVerdicts) Lookup(service, instance string) controller.Verdict {
+	r := b.Readiness(service, instance)
+	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, Reason: r.Reason}
+}
+
+// unavailableBucket fails every call, so evidence is lost when a controller crashes.
+type unavailableBucket struct{}
+
+var errUnavailable = errors.New("the bucket is unavailable")
+
+func (unavailableBucket) Put(context.Context, string, io.Reader, bool) (bucket.Info, error) {
+	return bucket.Info{}, errUnavailable
+}
+
+func (unavailableBucket) Open(context.Context, string) (io.ReadCloser, bucket.Info, error) {
+	return nil, bucket.Info{}, errUnavailable
+}
+
+func (unavailableBucket) Stat(context.Context, string) (bucket.Info, error) {
+	return bucket.Info{}, errUnavailable
+}
+
+func (unavailableBucket) List(context.Context, string) ([]bucket.Info, error) {
+	return nil, errUnavailable
+}
+
+func (unavailableBucket) Delete(context.Context, string) error { return errUnavailable }
+
+// restartIfCrashed replaces the controller if it has crashed.
+func (w *cluster) restartIfCrashed() {
+	select {
+	case <-w.current.done:
+	default:
+		return
+	}
+	w.current.routes.Close()
+	time.Sleep(w.restartDelay)
+	w.start()
+}
+
+// editDesired updates the desired state as the API would.
+func (w *cluster) editDesired(edit func(d *service.Desired)) {
+	k := store.Key{Kind: service.KindDesired, Name: name}
+	doc, _ := w.store.Get(w.t.Context(), k)
+	d := service.Desired{Service: name, Instances: 1}
+	if doc.Version != 0 {
+		w.decode(doc, &d)
+	}
+	generation := d.Generation
+	edit(&d)
+	d.Generation = generation + 1
+	body, err := json.Marshal(d)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.writes++
+	_, err = w.store.Apply(w.t.Context(), store.Apply{ID: fmt.Sprintf("test-%d", w.writes), Writes: []store.Write{{Key: k, Expect: doc.Version, Body: body}}})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+func (w *cluster) release(release string) {
+	w.editDesired(func(d *service.Desired) { d.Template.Command = []string{release} })
+}
+
+func (w *cluster) decode(d store.Document, v any) {
+	if err := json.Unmarshal(d.Body, v); err != nil {
+		w.t.Fatalf("%s: %v", d.Key, err)
+	}
+}
+
+// snapshot is the decoded contents of the store.
+type snapshot struct {
+	desired   *service.Desired
+	catalog   service.Catalog
+	routes    service.Routes
+	revisions map[string]service.Revision
+	sagas     []saga.Record
+	remaining int // documents that deleting the service must remove
+}
+
+func (w *cluster) snapshot() snapshot {
+	docs, sequence, err := w.store.List(w.t.Context(), store.Query{})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	if sequence == w.cachedAt && sequence > 0 {
+		return w.cached
+	}
+	f := snapshot{revisions: map[string]service.Revision{}}
+	for _, d := range docs {
+		switch d.Kind {
+		case service.KindDesired:
+			f.desired = &service.Desired{}
+			w.decode(d, f.desired)
+		case service.KindCatalog:
+			w.decode(d, &f.catalog)
+		case service.KindRoutes:
+			w.decode(d, &f.routes)
+		case service.KindRevision:
+			var r service.Revision
+			w.decode(d, &r)
+			f.revisions[d.Name] = r
+		case service.KindSaga:
+			var r saga.Record
+			w.decode(d, &r)
+			f.sagas = append(f.sagas, r)
+		}
+		switch d.Kind {
+		case service.KindGateway, service.KindHost, leader.Kind, service.KindRoutes, engine.KindHandles:
+		case history.KindTransition: // remains until it is archived to the bucket
+		default:
+			f.remaining++
+		}
+	}
+	w.cachedAt, w.cached = sequence, f
+	return f
+}
+
+// converge polls check in virtual time, replacing crashed controllers, until it returns "" or the
+// limit passes. It returns the last result.
+func (w *cluster) converge(limit time.Duration, check func() string) string {
+	end := time.Now().Add(limit)
+	for {
+		synctest.Wait()
+		w.restartIfCrashed()
+		problem := check()
+		if problem == "" || !time.Now().Before(end) {
+			return problem
+		}
+		time.Sleep(500 * time.Millisecond)
+	}
+}
+
+func (w *cluster) must(desc, problem string) {
+	if problem != "" {
+		w.t.Fatalf("%s: %s\n%s", desc, problem, w.dump())
+	}
+}
+
+func (w *cluster) dump() string {
+	docs, _, _ := w.store.List(context.Background(), store.Query{})
+	var b strings.Builder
+	for _, d := range docs {
+		if d.Kind != event.KindEvent && d.Kind != leader.Kind {
+			fmt.Fprintf(&b, "%s@%d %s\n", d.Key, d.Version, d.Body)
+		}
+	}
+	for _, i := range w.hosts.Running() {
+		fmt.Fprintf(&b, "running %+v\n", i)
+	}
+	for _, p := range w.points.Seen() {
+		fmt.Fprintln(&b, "point", p.Name())
+	}
+	fmt.Fprintf(&b, "hit: %q\nneeds operator: %q\n%s", w.points.Hit(), w.current.NeedsOperator(name), w.log)
+	return b.String()
+}

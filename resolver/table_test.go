@@ -1,0 +1,118 @@
+package resolver
+
+import (
+	"fmt"
+	"math"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"unsafe"
+
+	"pgregory.net/rapid"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// shares adds each member's probability, multiplied by scale, to into.
+func (d *aliasTable) shares(scale float64, into map[string]float64) {
+	for _, s := range d.slots {
+		own := (float64(s.threshold) + 1) / (1 << 32)
+		into[s.m.ID] += scale * own / float64(len(d.slots))
+		into[d.slots[s.alias].m.ID] += scale * (1 - own) / float64(len(d.slots))
+	}
+}
+
+// shares is like aliasTable.shares for a whole table with no requests in flight.
+func (t *table) shares(into map[string]float64, scale float64) {
+	stay := float64(t.localChance) / alwaysLocal
+	if len(t.spillover.slots) == 0 {
+		stay = 1
+	}
+	t.local.shares(scale*stay, into)
+	if stay < 1 {
+		t.spillover.shares(scale*(1-stay), into)
+	}
+}
+
+// With callers spread evenly over zones, each endpoint gets traffic in proportion to its weight, and
+// as many requests as possible stay local.
+func TestTable_ZoneSharesHoldForAnyWeights(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		n := rapid.IntRange(1, 4).Draw(t, "zones")
+		var endpoints []view.Endpoint
+		total, weights := 0.0, map[string]float64{}
+		for z := range n {
+			for i := range rapid.IntRange(1, 5).Draw(t, "endpoints") {
+				e := eligible(fmt.Sprintf("i%d-%d", z, i), fmt.Sprintf("z%d", z), rapid.IntRange(1, 1000).Draw(t, "weight"))
+				endpoints = append(endpoints, e)
+				total += float64(e.Weight)
+				weights[e.Zone] += float64(e.Weight)
+			}
+		}
+		got := map[string]float64{}
+		for z := range n {
+			zone := fmt.Sprintf("z%d", z)
+			mine := map[string]float64{}
+			newFixture(zone, endpoints...).pool().table.Load().shares(mine, 1)
+			stayed := 0.0
+			for _, e := range endpoints {
+				got[e.ID] += mine[e.ID] / float64(n)
+				if e.Zone == zone {
+					stayed += mine[e.ID]
+				}
+			}
+			if want := min(1, weights[zone]*float64(n)/total); math.Abs(stayed-want) > 1e-6 {
+				t.Fatalf("local fraction = %.4f in %s, want %.4f", stayed, zone, want)
+			}
+		}
+		for _, e := range endpoints {
+			if want := float64(e.Weight) / total; math.Abs(got[e.ID]-want) > 1e-6 {
+				t.Fatalf("share of %s = %.4f, want %.4f", e.ID, got[e.ID], want)
+			}
+		}
+	})
+}
+
+func TestPick_ConcurrentWithViewChangesAndEjections(t *testing.T) {
+	r := newFixture("z1", manyEndpoints(60)...)
+	var stop atomic.Bool
+	var picking sync.WaitGroup
+	for g := range 8 {
+		picking.Go(func() {
+			for n := 0; !stop.Load(); n++ {
+				p, err := r.Pick("a")
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				if p.ID() == "" || p.Endpoint().Weight == 0 {
+					t.Errorf("picked %+v", p.Endpoint())
+				}
+				p.Done(Outcome((n + g) % int(Stale+1)))
+			}
+		})
+	}
+	for n := range 300 {
+		all := manyEndpoints(60)
+		r.set(all[n%30 : 30+n%30]...)
+		r.pool().tick(r.now)
+		r.pool().rebuild()
+		r.pool().ejected()
+	}
+	stop.Store(true)
+	picking.Wait()
+	for _, m := range r.pool().members {
+		if n := m.inflight.Load(); n != 0 {
+			t.Errorf("%s has %d in flight at the end", m.ID, n)
+		}
+	}
+}
+
+func TestEndpointStats_HotFieldsFitOneCacheLine(t *testing.T) {
+	if size := unsafe.Sizeof(endpointStats{}); size != endpointStatsSize {
+		t.Errorf("endpointStats is %d bytes, want two cache lines", size)
+	}
+	if end := unsafe.Offsetof(endpointStats{}.bytes) + 8; end > 64 {
+		t.Errorf("the per-request fields end at offset %d, want at most 64", end)
+	}
+}
