@@ -120,7 +120,7 @@ func (c *fanout) measureFailures(n int) (p99, p999, bytes, cpu float64, err erro
 		if err != nil {
 			return 0, 0, 0, 0, err
 		}
-		a, aa, bs, cs = append(a, m.P99/1000), append(aa, m.P999/1000), append(bs, float64(m.Bytes)/2), append(cs, m.CPU/2)
+		a, aa, bs, cs = append(a, m.P99/1000), append(aa, m.P999/1000), append(bs, float64(m.Bytes)), append(cs, m.CPU)
 	}
 	return median(a), median(aa), median(bs), median(cs), nil
 }

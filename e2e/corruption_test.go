@@ -211,7 +211,7 @@ func TestStore_RestoreFromBackupKeepsServing(t *testing.T) {
 	if now := p.status("still").Instances; len(now) != 1 || now[0].Pid != pid {
 		t.Errorf("instances of the unchanged service = %+v, want only pid %d", now, pid)
 	}
-	if out := p.run("explain", "later").all(); !strings.Contains(out, "gw1 still serves it") {
+	if out := p.run("explain", "later").all(); !strings.Contains(out, "gw1 serves it") {
 		t.Errorf("explain does not report the service that is missing from the store:\n%s", out)
 	}
 	hello.expect()

@@ -74,7 +74,7 @@ func (c *goCaller) finish() {
 	if err := c.wait(); err != nil {
 		c.t.Errorf("testcaller failed: %v", err)
 	}
-	if line := c.waitFor("total"); !regexp.MustCompile(`^in all map\[200 OK:\d+\]$`).MatchString(line) {
+	if line := c.waitFor("total"); !regexp.MustCompile(`^total map\[200 OK:\d+\]$`).MatchString(line) {
 		c.t.Errorf("some requests failed: %s", line)
 	}
 	c.waitFor("panics 0")

@@ -27,7 +27,7 @@ func TestCLI_RejectsInvalidInput(t *testing.T) {
 		"name too long":                   {[]string{"deploy", strings.Repeat("a", 64), "--", testapp}, 2, "long"},
 		"host name in use":                {[]string{"deploy", "other", "--host-name", "shop.example.com", "--", testapp}, 2, "hello"},
 		"invalid host name":               {[]string{"deploy", "other", "--host-name", "a b", "--", testapp}, 2, "host name"},
-		"negative instance count":         {[]string{"scale", "hello", "--", "-1"}, 2, "instances"},
+		"negative instance count":         {[]string{"scale", "hello", "--", "-1"}, 2, "invalid instance count"},
 		"new service without a command":   {[]string{"deploy", "other"}, 2, "command"},
 		"empty environment variable name": {[]string{"deploy", "hello", "--env", "=x"}, 2, "name is empty"},
 		"missing file":                    {[]string{"deploy", "other", "--", "./does-not-exist"}, 2, "does-not-exist"},

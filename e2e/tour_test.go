@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -87,16 +88,22 @@ func TestReadme_Tour(t *testing.T) {
 			t.Fatalf("$ %s\n%v\n%s", step.command, err, out)
 		}
 		for _, want := range step.expect {
-			if !strings.Contains(string(out), want) {
+			if !outputPattern(want).Match(out) {
 				t.Errorf("$ %s\nshould print %q, printed:\n%s", step.command, want, out)
 			}
 		}
 	}
 }
 
+// outputPattern matches a line of example output. An ellipsis or a duration matches any text.
+func outputPattern(line string) *regexp.Regexp {
+	variable := regexp.MustCompile(` ?… ?|\d[\d\\.]* m?s\b`)
+	return regexp.MustCompile(variable.ReplaceAllString(regexp.QuoteMeta(line), ".*"))
+}
+
 type tourStep struct {
 	command string
-	expect  []string // expected output; lines with an ellipsis are omitted
+	expect  []string // expected output lines
 }
 
 // tourSteps reads lines "$ command" and the output printed below each.
@@ -111,7 +118,7 @@ func tourSteps(tour string) []tourStep {
 		case !fenced:
 		case strings.HasPrefix(line, "$ "):
 			steps = append(steps, tourStep{command: strings.TrimPrefix(line, "$ ")})
-		case len(steps) > 0 && strings.TrimSpace(line) != "" && !strings.Contains(line, "…"):
+		case len(steps) > 0 && strings.TrimSpace(line) != "":
 			steps[len(steps)-1].expect = append(steps[len(steps)-1].expect, strings.TrimSpace(line))
 		}
 	}

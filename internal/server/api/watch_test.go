@@ -132,10 +132,10 @@ func TestWatch_ContinuesAcrossPause(t *testing.T) {
 		if _, err := w.services.PauseService(w.ctx, connect.NewRequest(&fairleadv1.PauseServiceRequest{Service: "hello"})); err != nil {
 			t.Fatal(err)
 		}
-		held := sagaRecord(1, saga.Running, step("ready", "done", ""), step("routes", "", ""))
-		held.PauseReason = "paused before routes"
-		w.put(service.KindSaga, "hello.s1", held)
-		p.readUntil("routes held paused before routes")
+		paused := sagaRecord(1, saga.Running, step("ready", "done", ""), step("routes", "", ""))
+		paused.PauseReason = "paused by ann"
+		w.put(service.KindSaga, "hello.s1", paused)
+		p.readUntil("routes paused paused by ann")
 		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001"})
 		w.put(service.KindSaga, "hello.s1", sagaRecord(1, saga.Done, step("ready", "done", ""), step("routes", "done", "")))
 		p.readUntil("")
