@@ -186,7 +186,7 @@ func (f *smallCluster) expire(dir, caller string) {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	a, err := identity.OpenCA(filepath.Join(f.data, "authority"), identity.CAOptions{Lifetime: time.Second})
+	a, err := identity.OpenCA(filepath.Join(f.data, "ca"), identity.CAOptions{Lifetime: time.Second})
 	if err != nil {
 		f.t.Fatal(err)
 	}

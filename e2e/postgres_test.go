@@ -33,7 +33,7 @@ func newHACluster(t *testing.T) *haCluster {
 	t.Helper()
 	r := &haCluster{server: postgrestest.Start(t), b: replica{api: porttest.Free(t), ops: porttest.Free(t)}}
 	shared := t.TempDir()
-	args := []string{"--store", r.server.URL, "--ca-dir", filepath.Join(shared, "authority"), "--bucket", filepath.Join(shared, "bucket")}
+	args := []string{"--store", r.server.URL, "--ca-dir", filepath.Join(shared, "ca"), "--bucket", filepath.Join(shared, "bucket")}
 	r.cluster = newCluster(t, clusterOptions{controlArgs: args, otherControl: r.b.api})
 	r.a, r.b.data = replica{r.control, r.data, r.api, r.ops}, filepath.Join(r.data, "b")
 	r.b.member = r.member("replica b", "control is up", func() *exec.Cmd {

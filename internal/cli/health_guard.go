@@ -46,8 +46,8 @@ func (p *printer) printGuards(name string, all []*fairleadv1.GuardState) {
 
 func guardEffectText(name string, g *fairleadv1.GuardState) string {
 	switch {
-	case g.GetMode() == "honour":
-		return "unhealthy instances are still removed (mode honour)"
+	case g.GetMode() == "honor":
+		return "unhealthy instances are still removed (mode honor)"
 	case g.GetMode() != "hold":
 		return "routing to all instances regardless of health (mode serve-all)"
 	case g.GetDecision() == "":

@@ -131,7 +131,7 @@ type controlCmd struct {
 	artifactsFlag
 	reconnectFlag
 	regionFlag
-	CADir     string `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). All replicas need the same CA, shared or copied. Default: authority/ in the data directory."`
+	CADir     string `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). All replicas need the same CA, shared or copied. Default: ca/ in the data directory."`
 	Bucket    string `name:"bucket" placeholder:"DIR" help:"Artifact directory, shared by all replicas. Default: bucket/ in the data directory."`
 	Advertise string `name:"advertise" placeholder:"ADDR" help:"API address to advertise to other replicas and gateways. Default: the listen address."`
 	ReplaceCA bool   `name:"new-ca" help:"Replace the CA recorded in the store with this replica's CA. All members must rejoin with new tokens."`

@@ -171,7 +171,7 @@ func newFakeServer(work string) (*fakeServer, error) {
 	if p.bucket, err = dir.Open(filepath.Join(p.data, "bucket")); err != nil {
 		return nil, err
 	}
-	if p.ca, err = identity.OpenCA(filepath.Join(p.data, "authority"), identity.CAOptions{}); err != nil {
+	if p.ca, err = identity.OpenCA(filepath.Join(p.data, "ca"), identity.CAOptions{}); err != nil {
 		return nil, err
 	}
 	p.views = surface.New(surface.Config{})

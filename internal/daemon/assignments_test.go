@@ -77,7 +77,7 @@ func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	data := tempDataDir(t)
-	ca, err := identity.OpenCA(data+"/authority", identity.CAOptions{})
+	ca, err := identity.OpenCA(data+"/ca", identity.CAOptions{})
 	noError(t, err)
 	claims := hostClaims(t, ca)
 	keys, err := identity.OpenKeystore(tempDataDir(t))

@@ -42,7 +42,7 @@ type authzCluster struct {
 func newAuthzCluster(t *testing.T) *authzCluster {
 	c := &authzCluster{t: t, data: tempDataDir(t), edgeData: tempDataDir(t), address: map[string]string{}}
 	c.startControl()
-	dir := filepath.Join(t.TempDir(), "authority") // the control plane locks the original
+	dir := filepath.Join(t.TempDir(), "ca") // the control plane locks the original
 	c.copyDir(dir, filepath.Join(c.data, dirCA))
 	var err error
 	c.ca, err = identity.OpenCA(dir, identity.CAOptions{})

@@ -199,8 +199,8 @@ func (Roles) Control(ctx context.Context, o options.Control) (err error) {
 // leadership, they are disconnected so that they find the new leader.
 func (c *controlRole) onLeadershipChange(isLeader bool) {
 	if isLeader {
-		c.hosts.Lead()
-		c.gateways.Lead()
+		c.hosts.BecomeLeader()
+		c.gateways.BecomeLeader()
 	} else {
 		const reason = "this replica is no longer the leader"
 		c.hosts.StepDown(reason)

@@ -15,7 +15,7 @@ import (
 // Names within the data directory. Roles other than control use DATA/ROLE/NAME.
 const (
 	dirControl = "control"
-	dirCA      = "authority"
+	dirCA      = "ca"
 	dirBucket  = "bucket"
 	fileLock   = "lock"
 	fileStore  = "store.db"

@@ -9,7 +9,7 @@ import (
 
 // issueCertificates creates a CA and issues certificates for the server and one client.
 func (p *Server) issueCertificates() (err error) {
-	a, err := identity.OpenCA(filepath.Join(p.dir, "authority"), identity.CAOptions{})
+	a, err := identity.OpenCA(filepath.Join(p.dir, "ca"), identity.CAOptions{})
 	if err != nil {
 		return err
 	}

@@ -217,7 +217,7 @@ type GuardState struct {
 	Group string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// Empty if small zones are pooled.
 	Zone string `protobuf:"bytes,2,opt,name=zone,proto3" json:"zone,omitempty"`
-	// One of serve-all, hold and honour.
+	// One of serve-all, hold and honor.
 	Mode    string `protobuf:"bytes,3,opt,name=mode,proto3" json:"mode,omitempty"`
 	Counted int32  `protobuf:"varint,4,opt,name=counted,proto3" json:"counted,omitempty"`
 	// The number of instances whose verdict keeps them in rotation.
@@ -5250,7 +5250,7 @@ type GuardPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The minimum healthy fraction, from 0.1 to 1.
 	Fraction *float64 `protobuf:"fixed64,1,opt,name=fraction,proto3,oneof" json:"fraction,omitempty"`
-	// One of serve-all, hold (an operator decides) and honour.
+	// One of serve-all, hold (an operator decides) and honor.
 	Mode          string `protobuf:"bytes,2,opt,name=mode,proto3" json:"mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -22,9 +22,9 @@ func NewMetrics(r *Relay) prometheus.Collector {
 		out.Gauge(shareDesc, float64(r.server.Admission.Params().Share))
 		out.Gauge(ageDesc, r.client.Age().Seconds())
 		r.mu.Lock()
-		wanted := len(r.lastUsed)
+		subscribed := len(r.lastUsed)
 		r.mu.Unlock()
-		out.Gauge(viewsDesc, float64(wanted))
+		out.Gauge(viewsDesc, float64(subscribed))
 		in, refused := r.server.Admission.Counts()
 		for i, class := range []string{"high", "low"} {
 			out.Counter(admittedDesc, in[i], class, "admitted")

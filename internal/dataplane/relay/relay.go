@@ -230,9 +230,9 @@ func (r *Relay) release(service string) {
 // syncSubscriptions subscribes upstream to the services in use and drops abandoned ones.
 func (r *Relay) syncSubscriptions() {
 	r.dropAbandoned()
-	now, wanted := r.cfg.Clock(), r.server.SubscribedServices()
+	now, subscribed := r.cfg.Clock(), r.server.SubscribedServices()
 	r.mu.Lock()
-	for _, s := range wanted {
+	for _, s := range subscribed {
 		if !r.abandoned[s] { // it may have just been abandoned
 			r.lastUsed[s] = now
 		}

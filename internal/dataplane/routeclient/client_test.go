@@ -180,11 +180,11 @@ func TestClient_WaitsForSlowAdmission(t *testing.T) {
 }
 
 func TestClient_FollowsRedirectToLeader(t *testing.T) {
-	lead := serve(t, "", admitAll)
-	other := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return view.Epoch{}, standby(lead.address) })
+	leader := serve(t, "", admitAll)
+	other := serve(t, "", func(routing.GatewayState) (view.Epoch, error) { return view.Epoch{}, standby(leader.address) })
 	c := open(t, config(file(t), other.address))
 	run(t, c)
-	awaitStatus(t, c, "the client is connected to the leader", func(s routeclient.Status) bool { return s.Server == lead.address })
+	awaitStatus(t, c, "the client is connected to the leader", func(s routeclient.Status) bool { return s.Server == leader.address })
 }
 
 type standby string

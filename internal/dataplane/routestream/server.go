@@ -53,7 +53,7 @@ type Server struct {
 	streams map[string]*gatewayStream // keyed by gateway name; includes streams awaiting admission
 	members map[string]*member        // keyed by gateway name
 	changed notify.Broadcast          // on each change of States
-	standby bool                      // between StepDown and Lead
+	standby bool                      // between StepDown and BecomeLeader
 }
 
 // member is an admitted gateway.
@@ -94,7 +94,7 @@ func ServerOptions() []grpc.ServerOption {
 }
 
 // Offer publishes t to current and future gateways without waiting for them. It ignores older
-// versions of the same incarnation, and all tables between StepDown and Lead. Drifted gateways
+// versions of the same incarnation, and all tables between StepDown and BecomeLeader. Drifted gateways
 // receive t in full, even if it was offered before.
 func (s *Server) Offer(t *routetable.Table) {
 	if t == nil {
@@ -171,8 +171,8 @@ func (s *Server) StepDown(reason, leader string) {
 	s.changed.Notify()
 }
 
-// Lead resumes accepting tables after StepDown.
-func (s *Server) Lead() {
+// BecomeLeader resumes accepting tables after StepDown.
+func (s *Server) BecomeLeader() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.standby = false

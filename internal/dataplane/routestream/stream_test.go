@@ -215,7 +215,7 @@ func TestStepDown_ClosesStreamsAndClearsState(t *testing.T) {
 	s.Offer(table(8, "a-1")) // a late offer from the former leader
 	f = watch(t, c, "g", nil)
 	f.welcome()
-	s.Lead()
+	s.BecomeLeader()
 	s.Offer(table(5, "a-2")) // the store was restored to an earlier version
 	if d := f.delta(); d.To.Counter != 5 || !d.Full() {
 		t.Errorf("sent %+v", d)

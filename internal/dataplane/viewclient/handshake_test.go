@@ -24,7 +24,7 @@ import (
 func newCredentials(t *testing.T) (control, caller credentials.TransportCredentials) {
 	t.Helper()
 	dir := t.TempDir()
-	a, err := identity.OpenCA(filepath.Join(dir, "authority"), identity.CAOptions{})
+	a, err := identity.OpenCA(filepath.Join(dir, "ca"), identity.CAOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

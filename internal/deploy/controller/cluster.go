@@ -14,7 +14,7 @@ import (
 
 // cluster combines the stored membership with the live state of hosts, gateways and discovery.
 type cluster struct {
-	lead           *leader.Term
+	leadership     *leader.Term
 	mirror         *mirror
 	clocks         *clocks
 	hosts          Hosts
@@ -36,7 +36,7 @@ func (c *cluster) world() *service.World {
 		Expired:     map[string]bool{},
 		Load:        map[string]int{},
 		Gateways:    c.knownGateways(),
-		Incarnation: c.lead.Epoch().Incarnation,
+		Incarnation: c.leadership.Epoch().Incarnation,
 		Sequence:    sequence,
 		Due: func(r saga.Record) bool {
 			return c.clocks.due(r, c.mirror.snapshot(saga.OwnerOf(r.ID)).Desired.Value.Generation)

@@ -107,8 +107,8 @@ func New(elector *leader.Elector, cfg Config) *Controller {
 // Task returns the leader task that runs the controller.
 func (c *Controller) Task() leader.Task {
 	return leader.Task{
-		Index: func(lead *leader.Term) watchcache.Index {
-			t := c.newTerm(lead)
+		Index: func(leadership *leader.Term) watchcache.Index {
+			t := c.newTerm(leadership)
 			c.latest.Store(t)
 			return t
 		},
@@ -118,7 +118,7 @@ func (c *Controller) Task() leader.Task {
 
 // current returns the running term, or nil if this replica is not leading.
 func (c *Controller) current() *term {
-	if t := c.latest.Load(); t != nil && t.lead == c.elector.Term() {
+	if t := c.latest.Load(); t != nil && t.leadership == c.elector.Term() {
 		return t
 	}
 	return nil

@@ -110,13 +110,13 @@ const instancesPerHost = 50
 
 // tickFleet is a leader's discovery engine with simulated hosts, probers and clients.
 type tickFleet struct {
-	tb      testing.TB
-	wg      sync.WaitGroup
-	lead    *leader.Term
-	state   State
-	engine  *engine.Engine
-	metrics *prometheus.Registry
-	clock   *time.Ticker
+	tb         testing.TB
+	wg         sync.WaitGroup
+	leadership *leader.Term
+	state      State
+	engine     *engine.Engine
+	metrics    *prometheus.Registry
+	clock      *time.Ticker
 
 	hosts     []*tickHost
 	instances []*pb.InstanceReport // instance i is on host i/instancesPerHost
@@ -146,7 +146,7 @@ func newTickFleet(tb testing.TB, st store.Store, services, instances int) *tickF
 			return fmt.Sprint(ctx.Value(tickHostKey{})), nil
 		},
 		Admit: func(context.Context, workload.Host, view.Epoch) (view.Epoch, error) {
-			return f.lead.Epoch(), nil
+			return f.leadership.Epoch(), nil
 		},
 	})
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
@@ -159,7 +159,7 @@ func newTickFleet(tb testing.TB, st store.Store, services, instances int) *tickF
 	})
 	f.startMirror(st, f.populate(instances))
 	started := f.engine.Changed()
-	f.wg.Go(func() { f.engine.Run(ctx, f.lead, f.state) })
+	f.wg.Go(func() { f.engine.Run(ctx, f.leadership, f.state) })
 	<-started
 	time.Sleep(time.Second / 2) // inputs arrive between ticks
 	f.clock = time.NewTicker(time.Second)
@@ -227,7 +227,7 @@ func (f *tickFleet) startMirror(st store.Store, records []store.Write) {
 	_, err := st.Apply(f.tb.Context(), store.Apply{ID: "populate", Writes: records})
 	f.must(err)
 	c := New(nil, Config{Store: st, Hosts: staticHosts{&staticCluster{}}, Gateways: staticGateways{&staticCluster{}}})
-	f.lead = idleTerm(f.tb, c).lead
+	f.leadership = idleTerm(f.tb, c).leadership
 	f.state = c.State()
 }
 
@@ -241,7 +241,7 @@ func (f *tickFleet) runSecond() {
 	for _, c := range f.clients {
 		c.reporter.Submit(f.seconds, c.outcomes)
 	}
-	f.must(f.lead.Commit(f.tb.Context(), []store.Write{{Key: key(leader.Kind, "heartbeat"), Unconditional: true, Body: []byte("{}")}}))
+	f.must(f.leadership.Commit(f.tb.Context(), []store.Write{{Key: key(leader.Kind, "heartbeat"), Unconditional: true, Body: []byte("{}")}}))
 	if f.seconds%15 == 0 {
 		_, err := f.metrics.Gather()
 		f.must(err)

@@ -34,14 +34,14 @@ func (c *Controller) newExecutor(t *term, name string, work service.Work) *execu
 		service: name, started: time.Now(),
 		freesSpace: work.Kind == service.WorkDelete || work.Kind == service.WorkCollect,
 	}
-	journal := &journal{op: op, lead: t.lead, store: cfg.Store}
+	journal := &journal{op: op, leadership: t.leadership, store: cfg.Store}
 	readiness := &readiness{op: op, verdicts: cfg.Verdicts, minReady: cfg.MinReady}
-	publisher := &publisher{op: op, lead: t.lead, callers: cfg.Callers}
+	publisher := &publisher{op: op, leadership: t.leadership, callers: cfg.Callers}
 	stopper := &stopper{
-		op: op, lead: t.lead, mirror: t.mirror, stops: &t.stops, hosts: cfg.Hosts, callers: cfg.Callers,
+		op: op, leadership: t.leadership, mirror: t.mirror, stops: &t.stops, hosts: cfg.Hosts, callers: cfg.Callers,
 		metrics: c.metrics,
 	}
-	starter := &starter{op: op, lead: t.lead, stopper: stopper, hosts: cfg.Hosts, minReady: cfg.MinReady}
+	starter := &starter{op: op, leadership: t.leadership, stopper: stopper, hosts: cfg.Hosts, minReady: cfg.MinReady}
 	handover := &handover{
 		op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
 	}

@@ -15,12 +15,12 @@ import (
 
 // hostMonitor releases hosts that are shutting down and stops instances that have no assignment.
 type hostMonitor struct {
-	lead    *leader.Term
-	mirror  *mirror
-	cluster *cluster
-	hosts   Hosts
-	alerts  *alertSet
-	log     *slog.Logger
+	leadership *leader.Term
+	mirror     *mirror
+	cluster    *cluster
+	hosts      Hosts
+	alerts     *alertSet
+	log        *slog.Logger
 }
 
 // watchHosts triggers reconciliation as soon as a host shuts down or stops accepting instances, and
@@ -70,7 +70,7 @@ func (m *hostMonitor) releaseHosts(ctx context.Context, states []workload.HostSt
 			continue
 		}
 		limited, cancel := context.WithTimeout(ctx, reportTimeout)
-		err := m.hosts.Release(limited, m.lead.Epoch(), h.Name, r)
+		err := m.hosts.Release(limited, m.leadership.Epoch(), h.Name, r)
 		cancel()
 		if err != nil && ctx.Err() == nil {
 			m.log.Warn("cannot release a host that is shutting down", "host", h.Name, "error", err)
@@ -134,7 +134,7 @@ func (m *hostMonitor) stopRejected(ctx context.Context, byService map[string][]w
 	}
 	err := forEachParallel(strays, func(i workload.Instance) error {
 		stop := service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no valid assignment"}
-		return m.hosts.Stop(ctx, m.lead.Epoch(), i.Host, stop)
+		return m.hosts.Stop(ctx, m.leadership.Epoch(), i.Host, stop)
 	})
 	if err != nil {
 		m.log.Warn("cannot stop unassigned instances", "error", err)

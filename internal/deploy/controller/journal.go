@@ -18,9 +18,9 @@ import (
 
 // journal stores saga records together with the events that describe their progress.
 type journal struct {
-	op    *operation
-	lead  *leader.Term
-	store store.Store
+	op         *operation
+	leadership *leader.Term
+	store      store.Store
 }
 
 func (j *journal) Save(ctx context.Context, r saga.Record, version uint64, staged []any) (uint64, error) {
@@ -59,7 +59,7 @@ func (j *journal) Load(ctx context.Context, id string) (saga.Record, uint64, err
 	if err := json.Unmarshal(d.Body, &r); err != nil {
 		return r, 0, fmt.Errorf("cannot read saga %s: %w", id, err)
 	}
-	return r, d.Version, j.lead.Wait(ctx, d.Version)
+	return r, d.Version, j.leadership.Wait(ctx, d.Version)
 }
 
 // progressEvents returns the events that describe the change from before to after.

@@ -21,17 +21,17 @@ import (
 
 // membership maintains the stored lists of gateways and hosts.
 type membership struct {
-	lead     *leader.Term
-	mirror   *mirror
-	writer   *writer
-	clocks   *clocks
-	cluster  *cluster
-	recovery *recovery
-	hosts    Hosts
-	gateways Gateways
-	alerts   *alertSet
-	metrics  *metrics
-	log      *slog.Logger
+	leadership *leader.Term
+	mirror     *mirror
+	writer     *writer
+	clocks     *clocks
+	cluster    *cluster
+	recovery   *recovery
+	hosts      Hosts
+	gateways   Gateways
+	alerts     *alertSet
+	metrics    *metrics
+	log        *slog.Logger
 
 	// Used only by watchMembers.
 	absent  map[string]time.Duration // how long each gateway has been unreachable
@@ -56,7 +56,7 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 	}
 	m.recovery.observeTable(g)
 	// An earlier leader can only have published a later commit if the store has lost it.
-	if v := g.Serving; v.Incarnation == m.lead.Epoch().Incarnation && v.Epoch < m.lead.FirstEpoch && v.Counter >= m.lead.FirstCommit {
+	if v := g.Serving; v.Incarnation == m.leadership.Epoch().Incarnation && v.Epoch < m.leadership.FirstEpoch && v.Counter >= m.leadership.FirstCommit {
 		if err := m.recovery.withholdRestoredRoutes(ctx, m.mirror.all()...); err != nil {
 			return view.Epoch{}, err
 		}
@@ -71,11 +71,11 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 			next.Joined = time.Now()
 		}
 		if old.Version != 0 && next == old.Value {
-			return m.lead.Epoch(), nil
+			return m.leadership.Epoch(), nil
 		}
 		_, err := m.writer.apply(ctx, put(key(service.KindGateway, g.Name), old.Version, next))
 		if err == nil {
-			return m.lead.Epoch(), nil
+			return m.leadership.Epoch(), nil
 		}
 		if !errors.Is(err, saga.ErrStale) {
 			return view.Epoch{}, fmt.Errorf("cannot register gateway %s: %w", g.Name, err)
@@ -104,11 +104,11 @@ func (c *Controller) AdmitHost(ctx context.Context, h workload.Host, peerEpoch v
 			h.Joined = time.Now()
 		}
 		if old.Version != 0 && h == old.Value {
-			return t.lead.Epoch(), nil
+			return t.leadership.Epoch(), nil
 		}
 		_, err := t.writer.apply(ctx, put(key(service.KindHost, h.Name), old.Version, h))
 		if err == nil {
-			return t.lead.Epoch(), nil
+			return t.leadership.Epoch(), nil
 		}
 		if !errors.Is(err, saga.ErrStale) {
 			return view.Epoch{}, fmt.Errorf("cannot register host %s: %w", h.Name, err)

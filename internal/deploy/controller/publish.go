@@ -19,9 +19,9 @@ import (
 
 // publisher writes a service's routes and waits for gateways and views to apply them.
 type publisher struct {
-	op      *operation
-	lead    *leader.Term
-	callers Callers
+	op         *operation
+	leadership *leader.Term
+	callers    Callers
 }
 
 // routesWrite returns a write that publishes plan, conditional on the current routes version.
@@ -147,7 +147,7 @@ func (p *publisher) awaitReachableAcks(ctx context.Context) error {
 
 // currentVersion returns the first route table version that contains the service's current routes.
 func (p *publisher) currentVersion() view.Version {
-	e := p.lead.Epoch()
+	e := p.leadership.Epoch()
 	return view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.op.snapshot().Routes.Version}
 }
 

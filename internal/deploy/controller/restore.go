@@ -21,7 +21,7 @@ import (
 // recovery detects that the store was restored from a backup, and withholds outdated routes until
 // their revisions run again.
 type recovery struct {
-	lead         *leader.Term
+	leadership   *leader.Term
 	mirror       *mirror
 	writer       *writer
 	cluster      *cluster
@@ -59,7 +59,7 @@ func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot,
 	for _, s := range batch {
 		s = r.mirror.snapshot(s.Service)
 		routes := s.Routes.Value
-		if routes.Withheld || s.Routes.Version > r.lead.FirstCommit || !s.RestorePending(w, p) {
+		if routes.Withheld || s.Routes.Version > r.leadership.FirstCommit || !s.RestorePending(w, p) {
 			continue
 		}
 		routes.Withheld = true
@@ -152,23 +152,23 @@ func (r *recovery) restoreProgress(w *service.World) service.RestoreProgress {
 // indicates a restored store. It raises the leader's epoch above the peer's, so that no epoch is
 // reused.
 func (r *recovery) observeEpoch(ctx context.Context, peer string, peerEpoch view.Epoch) error {
-	order := peerEpoch.Compare(r.lead.Epoch())
+	order := peerEpoch.Compare(r.leadership.Epoch())
 	if peerEpoch.IsZero() || order != view.Newer && order != view.Conflicting {
 		return nil
 	}
-	if peerEpoch.Number > r.lead.FirstEpoch+maxEpochGap {
+	if peerEpoch.Number > r.leadership.FirstEpoch+maxEpochGap {
 		return errcode.New(errcode.Invalid, "move its data directory away and join again, or revoke it",
 			"%s reports epoch %d, more than %d above this leader's initial epoch %d",
-			peer, peerEpoch.Number, maxEpochGap, r.lead.FirstEpoch)
+			peer, peerEpoch.Number, maxEpochGap, r.leadership.FirstEpoch)
 	}
 	r.restoreAlert.replace(newAlert(ReasonStoreRestored,
-		details{"peer": peer, "peer_epoch": fmt.Sprint(peerEpoch.Number), "epoch": fmt.Sprint(r.lead.Epoch().Number)},
+		details{"peer": peer, "peer_epoch": fmt.Sprint(peerEpoch.Number), "epoch": fmt.Sprint(r.leadership.Epoch().Number)},
 		"The store appears to be restored from a backup: $peer has seen epoch $peer_epoch, but the store "+
 			"was at epoch $epoch. Recent changes may be lost. Run `fairlead get`."))
 	if err := r.withholdRestoredRoutes(ctx, r.mirror.all()...); err != nil {
 		return err
 	}
-	if err := r.lead.RaiseEpoch(ctx, peerEpoch.Number); err != nil {
+	if err := r.leadership.RaiseEpoch(ctx, peerEpoch.Number); err != nil {
 		return fmt.Errorf("cannot raise the epoch above %d: %w", peerEpoch.Number, err)
 	}
 	r.feed.offer()
@@ -180,7 +180,7 @@ func (r *recovery) observeEpoch(ctx context.Context, peer string, peerEpoch view
 // store was restored and later changes are lost.
 func (r *recovery) observeTable(g routing.GatewayState) {
 	at := r.mirror.lastSequence()
-	if g.Serving.Incarnation != r.lead.Epoch().Incarnation || g.Serving.Counter <= at {
+	if g.Serving.Incarnation != r.leadership.Epoch().Incarnation || g.Serving.Counter <= at {
 		return
 	}
 	r.restoreAlert.replace(newAlert(ReasonStoreRestored,
@@ -205,7 +205,7 @@ func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 	if len(active) == 0 || time.Since(r.cluster.termStart) < reportTimeout {
 		return
 	}
-	w, e := r.cluster.world(), r.lead.Epoch()
+	w, e := r.cluster.world(), r.leadership.Epoch()
 	if slices.ContainsFunc(w.Gateways, func(g service.KnownGateway) bool {
 		return !g.Reachable() || g.State.Serving.Epoch != e.Number || g.HasUnknownTable(w)
 	}) {

@@ -32,16 +32,16 @@ func (r *fixture) startWithState() controller.State {
 
 func TestRevokeHost_ReplacesInstancesBeforeLeaseExpires(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		lead := r.startWithState()
+		leadership := r.startWithState()
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		slot := r.revision("hello-00001").Slots[0]
 		r.revokeHost(slot.Host)
 		r.within(time.Second, "the slot is revoked", func() bool {
-			return r.slotRevoked(slot) && lead.Evicted("hello")
+			return r.slotRevoked(slot) && leadership.Evicted("hello")
 		})
 		r.within(10*time.Second, "the slot is replaced", func() bool {
-			return r.revision("hello-00001").Slots[0].Host != slot.Host && !lead.Evicted("hello")
+			return r.revision("hello-00001").Slots[0].Host != slot.Host && !leadership.Evicted("hello")
 		})
 	})
 }
@@ -90,7 +90,7 @@ func TestRetireHost_RevokesSlotsWithoutSpareHost(t *testing.T) {
 		}
 		r.within(time.Second, "the slot is revoked", func() bool { return r.slotRevoked(slot) })
 		c.stop()
-		if lead := r.startWithState(); !lead.Evicted("hello") {
+		if leadership := r.startWithState(); !leadership.Evicted("hello") {
 			r.t.Error("a new leader does not report the eviction")
 		}
 	})

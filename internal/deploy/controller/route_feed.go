@@ -18,7 +18,7 @@ import (
 
 // routeFeed sends the route table to gateways, and the list of gateways to hosts.
 type routeFeed struct {
-	lead        *leader.Term
+	leadership  *leader.Term
 	mirror      *mirror
 	writer      *writer
 	cluster     *cluster
@@ -94,7 +94,7 @@ func (f *routeFeed) offer() {
 	}
 	f.unverifiedSince = time.Time{}
 	routes, at := f.mirror.publishedRoutes()
-	e := f.lead.Epoch()
+	e := f.leadership.Epoch()
 	if at == f.offered && e == f.offeredEpoch {
 		return
 	}
@@ -142,5 +142,5 @@ func (f *routeFeed) notifyHosts() {
 	for _, g := range f.mirror.members() {
 		list = append(list, g.Value)
 	}
-	f.setGateways(f.lead.Epoch(), list)
+	f.setGateways(f.leadership.Epoch(), list)
 }

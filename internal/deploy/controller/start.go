@@ -18,11 +18,11 @@ import (
 
 // starter sends hosts the commands that prepare and start instances.
 type starter struct {
-	op       *operation
-	lead     *leader.Term
-	stopper  *stopper
-	hosts    Hosts
-	minReady time.Duration
+	op         *operation
+	leadership *leader.Term
+	stopper    *stopper
+	hosts      Hosts
+	minReady   time.Duration
 
 	mu        sync.Mutex
 	fullHosts map[string]string // the errors of hosts that are out of disk space
@@ -88,7 +88,7 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 	}
 	return forEachParallel(hosts, func(host string) error {
 		err := st.send(ctx, r, host, prepareTimeout, func(ctx context.Context) error {
-			return st.hosts.Prepare(ctx, st.lead.Epoch(), host, rev.Name, rev.Template)
+			return st.hosts.Prepare(ctx, st.leadership.Epoch(), host, rev.Name, rev.Template)
 		})
 		if errors.Is(err, errcode.Invalid) {
 			return failure(service.FailureCannotStart, "cannot start the program on host %s: %v", host, err)
@@ -118,7 +118,7 @@ func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev serv
 	}
 	return forEachParallel(slots, func(s service.Slot) error {
 		err := st.send(ctx, r, s.Host, commandTimeout, func(ctx context.Context) error {
-			return st.hosts.Assign(ctx, st.lead.Epoch(), s.Host, rev.Assignment(s.ID, minReady))
+			return st.hosts.Assign(ctx, st.leadership.Epoch(), s.Host, rev.Assignment(s.ID, minReady))
 		})
 		if err != nil {
 			return fmt.Errorf("cannot assign slot %[2]s to host %[1]s: %[3]w", s.Host, s.ID, err)

@@ -18,13 +18,13 @@ import (
 
 // stopper stops instances once gateways and clients no longer route to them.
 type stopper struct {
-	op      *operation
-	lead    *leader.Term
-	mirror  *mirror
-	stops   *pendingStops
-	hosts   Hosts
-	callers Callers
-	metrics *metrics
+	op         *operation
+	leadership *leader.Term
+	mirror     *mirror
+	stops      *pendingStops
+	hosts      Hosts
+	callers    Callers
+	metrics    *metrics
 
 	extended time.Duration // how much of routing.MaxExtension the operation has used
 }
@@ -129,7 +129,7 @@ func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason
 			return nil
 		}
 		if connected {
-			err := st.hosts.Stop(ctx, st.lead.Epoch(), s.Host, service.Stop{
+			err := st.hosts.Stop(ctx, st.leadership.Epoch(), s.Host, service.Stop{
 				Slot: s.ID, RevisionUID: rev.UID, Drain: rev.Template.DrainTime(), Reason: reason,
 				KeepLogs: st.op.snapshot().RolloutIncomplete(rev),
 			})
@@ -244,7 +244,7 @@ func (st *stopper) stopStrays(ctx context.Context) error {
 		return err
 	}
 	err := forEachParallel(strays, func(i workload.Instance) error {
-		return st.hosts.Stop(ctx, st.lead.Epoch(), i.Host, service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no assignment"})
+		return st.hosts.Stop(ctx, st.leadership.Epoch(), i.Host, service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no assignment"})
 	})
 	if err != nil {
 		return fmt.Errorf("cannot stop unassigned instances: %w", err)

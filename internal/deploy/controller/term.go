@@ -13,7 +13,7 @@ import (
 // term holds the controller's components for one term of leadership. As the controller's
 // watchcache.Index, it passes store changes on to them.
 type term struct {
-	lead        *leader.Term
+	leadership  *leader.Term
 	mirror      *mirror
 	writer      *writer
 	cluster     *cluster
@@ -31,33 +31,33 @@ type term struct {
 
 type storeChanges struct{ listed, routes, gateways, hosts bool }
 
-func (c *Controller) newTerm(lead *leader.Term) *term {
+func (c *Controller) newTerm(leadership *leader.Term) *term {
 	cfg := &c.cfg
-	t := &term{lead: lead, mirror: newMirror(cfg.DigestKey), metrics: c.metrics, clocks: newClocks()}
-	newAlertSet := func() *alertSet { return &alertSet{log: cfg.Logger, done: lead.Done()} }
+	t := &term{leadership: leadership, mirror: newMirror(cfg.DigestKey), metrics: c.metrics, clocks: newClocks()}
+	newAlertSet := func() *alertSet { return &alertSet{log: cfg.Logger, done: leadership.Done()} }
 	newExecutor := func(name string, work service.Work) *executor { return c.newExecutor(t, name, work) }
-	t.writer = &writer{lead: lead, mirror: t.mirror, ids: c.ids}
+	t.writer = &writer{leadership: leadership, mirror: t.mirror, ids: c.ids}
 	t.cluster = &cluster{
-		lead: t.lead, mirror: t.mirror, clocks: &t.clocks, hosts: cfg.Hosts, gateways: cfg.Gateways,
+		leadership: t.leadership, mirror: t.mirror, clocks: &t.clocks, hosts: cfg.Hosts, gateways: cfg.Gateways,
 		callers: cfg.Callers, verdicts: cfg.Verdicts, rollbackWindow: cfg.RollbackWindow, termStart: time.Now(),
 	}
 	t.feed = &routeFeed{
-		lead: t.lead, mirror: t.mirror, writer: t.writer, cluster: t.cluster, gateways: cfg.Gateways,
+		leadership: t.leadership, mirror: t.mirror, writer: t.writer, cluster: t.cluster, gateways: cfg.Gateways,
 		setGateways: cfg.SetGateways, running: &t.running, metrics: c.metrics, log: cfg.Logger,
 		drifts: map[string]drift{},
 	}
 	t.recovery = &recovery{
-		lead: t.lead, mirror: t.mirror, writer: t.writer, cluster: t.cluster, feed: t.feed,
+		leadership: t.leadership, mirror: t.mirror, writer: t.writer, cluster: t.cluster, feed: t.feed,
 		gateways: cfg.Gateways, verdicts: cfg.Verdicts, minReady: cfg.MinReady, alerts: newAlertSet(),
 		restoreAlert: c.restoreAlert, metrics: c.metrics, log: cfg.Logger,
 	}
 	t.members = &membership{
-		lead: t.lead, mirror: t.mirror, writer: t.writer, clocks: &t.clocks, cluster: t.cluster,
+		leadership: t.leadership, mirror: t.mirror, writer: t.writer, clocks: &t.clocks, cluster: t.cluster,
 		recovery: t.recovery, hosts: cfg.Hosts, gateways: cfg.Gateways, alerts: newAlertSet(),
 		metrics: c.metrics, log: cfg.Logger, absent: map[string]time.Duration{},
 	}
 	t.hostMonitor = &hostMonitor{
-		lead: t.lead, mirror: t.mirror, cluster: t.cluster, hosts: cfg.Hosts, alerts: newAlertSet(),
+		leadership: t.leadership, mirror: t.mirror, cluster: t.cluster, hosts: cfg.Hosts, alerts: newAlertSet(),
 		log: cfg.Logger,
 	}
 	t.reconciler = &reconciler{

@@ -22,9 +22,9 @@ import (
 
 // writer commits as the leader and waits for the mirror, so that callers read their own writes.
 type writer struct {
-	lead   *leader.Term
-	mirror *mirror
-	ids    *idGenerator
+	leadership *leader.Term
+	mirror     *mirror
+	ids        *idGenerator
 }
 
 // apply commits the staged writes and checks atomically and returns the commit's sequence. After
@@ -45,14 +45,14 @@ func (w *writer) apply(ctx context.Context, staged ...any) (uint64, error) {
 			panic(fmt.Sprintf("controller: cannot stage a %T", x))
 		}
 	}
-	sequence, err := w.lead.Apply(ctx, a)
+	sequence, err := w.leadership.Apply(ctx, a)
 	if conflict := store.AsConflict(err); conflict != nil {
-		return 0, cmp.Or(w.lead.Wait(ctx, conflict.Current.Version), fmt.Errorf("%w: %w", saga.ErrStale, err))
+		return 0, cmp.Or(w.leadership.Wait(ctx, conflict.Current.Version), fmt.Errorf("%w: %w", saga.ErrStale, err))
 	}
 	if err != nil {
 		return 0, err
 	}
-	return sequence, w.lead.Wait(ctx, sequence)
+	return sequence, w.leadership.Wait(ctx, sequence)
 }
 
 // event returns a write that adds an event of saga r to the named service's history.

@@ -18,7 +18,7 @@ import (
 func TestAmend_EqualsAssemble(t *testing.T) {
 	amended := 0
 	rapid.Check(t, func(t *rapid.T) {
-		policy := GuardPolicy{Mode: rapid.SampledFrom([]GuardMode{ServeAll, HoldForOperator, Honour}).Draw(t, "mode")}
+		policy := GuardPolicy{Mode: rapid.SampledFrom([]GuardMode{ServeAll, HoldForOperator, Honor}).Draw(t, "mode")}
 		r := route("r")
 		if rapid.Bool().Draw(t, "two sets") {
 			r.Splits = append(r.Splits, routetable.Split{Group: "s", Revision: "s", Allowed: []string{"s"}, Tag: "s"})

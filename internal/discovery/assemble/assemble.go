@@ -209,7 +209,7 @@ func poolByZone(group string, members []Member, indexes []int32) (all []pool) {
 // Floor returns the guard floor of the most recently assembled view. There is none if the policy
 // or an operator has chosen to follow health below the guard's fraction.
 func (a *Assembler) Floor() view.GuardFloor {
-	if a.Policy.Mode == Honour {
+	if a.Policy.Mode == Honor {
 		return view.NoFloor
 	}
 	for _, m := range a.last {

@@ -130,15 +130,15 @@ func TestGuard_ResetsWithMarginOrScaleDown(t *testing.T) {
 	}
 }
 
-func TestGuard_HoldAndHonourModes(t *testing.T) {
+func TestGuard_HoldAndHonorModes(t *testing.T) {
 	hold := Assembler{Policy: GuardPolicy{Mode: HoldForOperator}}
 	hold.Assemble(route("r"), eject(healthyMembers("r", "a", 10), 2))
 	if out := hold.Assemble(route("r"), eject(healthyMembers("r", "a", 10), 7)); out.View.InRotation() != 8 {
 		t.Errorf("hold: %d endpoints; want the 8 that were in rotation before", out.View.InRotation())
 	}
-	honour := Assembler{Policy: GuardPolicy{Mode: Honour}}
-	if out := honour.Assemble(route("r"), eject(healthyMembers("r", "a", 10), 10)); out.View.InRotation() != 0 || len(out.Tripped) != 1 || !out.NoneHealthy {
-		t.Errorf("honour: %d in rotation, %d trips, NoneHealthy = %v; want 0, 1, true", out.View.InRotation(), len(out.Tripped), out.NoneHealthy)
+	honor := Assembler{Policy: GuardPolicy{Mode: Honor}}
+	if out := honor.Assemble(route("r"), eject(healthyMembers("r", "a", 10), 10)); out.View.InRotation() != 0 || len(out.Tripped) != 1 || !out.NoneHealthy {
+		t.Errorf("honor: %d in rotation, %d trips, NoneHealthy = %v; want 0, 1, true", out.View.InRotation(), len(out.Tripped), out.NoneHealthy)
 	}
 }
 

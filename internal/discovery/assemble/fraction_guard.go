@@ -17,8 +17,8 @@ const (
 	// HoldForOperator retains the instances that were in rotation when the guard tripped, until an
 	// operator decides. See [Assembler.Decide].
 	HoldForOperator GuardMode = "hold"
-	// Honour ejects unhealthy instances even if none remain.
-	Honour GuardMode = "honour"
+	// Honor ejects unhealthy instances even if none remain.
+	Honor GuardMode = "honor"
 )
 
 // GuardPolicy is a service's minimum healthy fraction.
@@ -61,14 +61,14 @@ func (a *Assembler) applyGuard(g *pool, members []Member, out *Assembly, states 
 		return mark
 	}
 	holdMode := a.Policy.Mode == HoldForOperator
-	honoured := a.Policy.Mode == Honour || holdMode && prev.decision == Accepted
-	mark.DegradedConfidence = !honoured
+	honored := a.Policy.Mode == Honor || holdMode && prev.decision == Accepted
+	mark.DegradedConfidence = !honored
 	if !prev.tripped {
 		out.Tripped = append(out.Tripped, mark)
 	}
 	prev.tripped = true
 	switch {
-	case honoured:
+	case honored:
 	case holdMode:
 		if prev.served == nil { // the previous rotation is unknown, so retain all
 			prev.served = idsOf(members, counted)

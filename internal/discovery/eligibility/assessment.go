@@ -64,8 +64,8 @@ func (a *assessment) addEpisode(c *Params, s *State) {
 	e := s.Outcomes.Episode
 	enough := s.Outcomes.Last-e.Start >= window && e.Results >= uint64(c.MinRequestVolume/lowTrafficDivisor)
 	var discount uint64
-	if s.TrialSince != 0 {
-		enough, discount = e.Failed >= trialFailures, trialZDiscount
+	if s.HalfOpenSince != 0 {
+		enough, discount = e.Failed >= halfOpenFailures, halfOpenZDiscount
 	}
 	a.significant = e.exceedsBaseline(e.Sample, outlierZ-discount)
 	a.corroborated = e.corroborated(c, corroborationZ-discount)
@@ -202,8 +202,8 @@ func (s *State) nextDue(c *Params, now int64) int64 {
 		at((s.Outcomes.At/window + 2) * window)
 	}
 	at(s.Quarantine.Until)
-	if s.TrialSince != 0 {
-		at(s.trialIdleAt(c))
+	if s.HalfOpenSince != 0 {
+		at(s.halfOpenIdleAt(c))
 	}
 	if c.Ramp > 0 && s.Verdict != Ineligible && !s.RampDone(c) {
 		at(s.StepSince + c.stepSeconds())

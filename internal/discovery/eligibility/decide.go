@@ -50,7 +50,7 @@ func (s *State) Evaluate(c *Params, f Facts, now int64) (ch Change, changed bool
 	}
 	a := s.assess(c, now)
 	ch.To, ch.Rule, ch.Weight = s.decide(c, f, &a, now)
-	s.NeedsTrial = s.NeedsTrial || ch.Rule == FailingRequests
+	s.NeedsHalfOpen = s.NeedsHalfOpen || ch.Rule == FailingRequests
 	wasIn, isIn := ch.From.inRotation(ch.FromRule), ch.To.inRotation(ch.Rule)
 	if wasIn != isIn && ch.FromRule.IsEvidenceBased() && ch.Rule.IsEvidenceBased() && s.recordFlap(now) {
 		s.quarantine(now)
@@ -87,7 +87,7 @@ func (s *State) onRotationChange(in bool, now int64) {
 	if in {
 		s.Ready = true
 	} else {
-		s.TrialSince = 0
+		s.HalfOpenSince = 0
 	}
 }
 
@@ -112,7 +112,7 @@ func (s *State) dropOldOutcomes(now int64) {
 func (s *State) ejectByFact(rule Rule) (Verdict, Rule, Permille) {
 	switch {
 	case s.Rule.isFact():
-	case s.Rule == HalfOpen: // an interrupted trial must be repeated
+	case s.Rule == HalfOpen: // an interrupted half-open test must be repeated
 		s.Saved = Decision{Ineligible, FailingRequests}
 	default:
 		s.Saved = Decision{s.Verdict, s.Rule}
@@ -201,8 +201,8 @@ func (s *State) decideRecovery(c *Params, a *assessment, now int64) (Verdict, Ru
 	if now-s.HealthySince < int64(c.RecoveryPeriod) || s.quarantined(now) {
 		return s.stayEjected(now)
 	}
-	if c.Profile.Outcomes && (s.NeedsTrial || s.ejectedByOutcomes()) {
-		s.TrialSince, s.TrialOK = now, 0
+	if c.Profile.Outcomes && (s.NeedsHalfOpen || s.ejectedByOutcomes()) {
+		s.HalfOpenSince, s.HalfOpenOK = now, 0
 		s.Outcomes.reset(now)
 		return Degraded, HalfOpen, 1000
 	}
@@ -236,16 +236,16 @@ func (s *State) appearsHealthy(c *Params, a *assessment) bool {
 	if c.Profile.Self {
 		return !a.selfStale && s.Self.Ready
 	}
-	return true // outcomes are the only signal; the trial will test them
+	return true // outcomes are the only signal; the half-open test will test them
 }
 
 // decideInRotation returns the verdict, rule and weight of an instance that is not ejected.
 func (s *State) decideInRotation(c *Params, a *assessment, now int64) (Verdict, Rule, Permille) {
-	if s.TrialSince != 0 {
-		if !s.trialPassed(c, now) {
+	if s.HalfOpenSince != 0 {
+		if !s.halfOpenPassed(c, now) {
 			return Degraded, HalfOpen, 1000
 		}
-		s.TrialSince, s.NeedsTrial, s.StepSince = 0, false, now
+		s.HalfOpenSince, s.NeedsHalfOpen, s.StepSince = 0, false, now
 	}
 	dependencyWeight := Permille(1000)
 	if !a.selfStale {

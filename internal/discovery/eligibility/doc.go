@@ -6,7 +6,7 @@
 // testdata are example scenarios.
 //
 // An instance enters rotation with its first successful probe and leaves when an ejection rule
-// applies. It returns after a recovery period, which is followed by a half-open trial if request
+// applies. It returns after a recovery period, which is followed by a half-open test if request
 // failures ejected it. More than four such changes in ten minutes put it in quarantine.
 //
 // Each instance is evaluated independently: the failure rate of its peers arrives as part of its

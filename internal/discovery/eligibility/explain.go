@@ -218,7 +218,7 @@ func (s *State) next(c *Params, out *Explanation, now int64) string {
 		return fmt.Sprintf("returns to rotation after another %d s without failures", max(s.HealthySince+int64(c.RecoveryPeriod), s.Quarantine.Until)-now)
 	case s.Rule == HalfOpen:
 		return fmt.Sprintf("recovers after %d successful requests (%d so far) without failing more than its peers, "+
-			"or %d s without requests to the service", trialSuccesses, s.TrialOK, s.trialIdleWait())
+			"or %d s without requests to the service", halfOpenSuccesses, s.HalfOpenOK, s.halfOpenIdleWait())
 	case s.Verdict == Unknown:
 		return "is reevaluated on the next probe, self-report or request result"
 	case !s.RampDone(c):

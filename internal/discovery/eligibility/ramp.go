@@ -14,10 +14,10 @@ func (s *State) advanceRamp(c *Params, a *assessment, now int64) bool {
 	switch {
 	case s.Verdict == Ineligible || s.Rule == Starting || s.RampDone(c):
 		return false
-	case c.Ramp == 0 && s.TrialSince == 0:
+	case c.Ramp == 0 && s.HalfOpenSince == 0:
 		s.Step = rampDoneStep
 		return true
-	case s.TrialSince != 0: // a trial is the first step
+	case s.HalfOpenSince != 0: // a half-open test is the first step
 		return false
 	case now-s.StepSince < c.stepSeconds():
 		return false

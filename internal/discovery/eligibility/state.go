@@ -20,12 +20,12 @@ type State struct {
 	Self     SelfState
 	Outcomes OutcomeState
 
-	HealthySince int64 // start of the recovery period, or 0
-	TrialSince   int64 // start of the half-open trial, or 0
-	StepSince    int64 // start of the current ramp step
+	HealthySince  int64 // start of the recovery period, or 0
+	HalfOpenSince int64 // start of the half-open test, or 0
+	StepSince     int64 // start of the current ramp step
 
-	NeedsTrial bool   `json:",omitempty"` // ejected by outcomes, and no trial has passed since
-	TrialOK    uint32 `json:",omitempty"` // successes in the latest trial, up to trialSuccesses
+	NeedsHalfOpen bool   `json:",omitempty"` // ejected by outcomes, and no half-open test has passed since
+	HalfOpenOK    uint32 `json:",omitempty"` // successes in the latest half-open test, up to halfOpenSuccesses
 
 	Flaps      [flapLimit]int64 // latest evidence-based rotation changes, oldest first
 	Quarantine Quarantine
@@ -108,8 +108,8 @@ func (s *State) observe(c *Params, e Evidence, now int64) {
 	for _, o := range e.Outcomes {
 		if c.Profile.Outcomes {
 			s.Outcomes.observe(c, o, now)
-			if s.TrialSince != 0 {
-				s.TrialOK += min(o.OK, trialSuccesses-s.TrialOK)
+			if s.HalfOpenSince != 0 {
+				s.HalfOpenOK += min(o.OK, halfOpenSuccesses-s.HalfOpenOK)
 			}
 		}
 	}

@@ -36,7 +36,7 @@ func TestGuard_ClientsFollowPolicy(t *testing.T) {
 		decision     assemble.Decision
 		failed, want int
 	}{
-		"honour":        {assemble.Honour, 0.5, assemble.Undecided, 6, 0},
+		"honor":         {assemble.Honor, 0.5, assemble.Undecided, 6, 0},
 		"serve all":     {assemble.ServeAll, 0.5, assemble.Undecided, 6, 6},
 		"low fraction":  {assemble.ServeAll, 0.2, assemble.Undecided, 4, 2},
 		"hold declined": {assemble.HoldForOperator, 0.5, assemble.Declined, 5, 6},

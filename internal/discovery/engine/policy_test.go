@@ -50,12 +50,12 @@ func TestPolicy_AppliesOnNextTick(t *testing.T) {
 		if v := l.View("s"); v.InRotation() != 1 || v.HealthIgnored("s-00001", "z") {
 			t.Errorf("fraction 0.1: view = %+v, want 1 in rotation and no trip", v)
 		}
-		p.Guard = policy.Guard{Fraction: 0.5, Mode: assemble.Honour}
+		p.Guard = policy.Guard{Fraction: 0.5, Mode: assemble.Honor}
 		r.setPolicy(p)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if v := l.View("s"); v.InRotation() != 1 {
-			t.Errorf("honour mode: view = %+v, want 1 in rotation", v)
+			t.Errorf("honor mode: view = %+v, want 1 in rotation", v)
 		}
 		if got, known := l.Policy("s"); !known || got.Guard != p.Guard {
 			t.Errorf("Policy = %+v, %v, want the new guard policy", got, known)

@@ -9,8 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// startTrial runs until the first of four instances, which always fails, begins its trial.
-func startTrial(t *testing.T) *simulation {
+// startHalfOpen runs until the first of four instances, which always fails, begins its half-open test.
+func startHalfOpen(t *testing.T) *simulation {
 	t.Helper()
 	s := newSimulation(t.Name(), 4, simClient{"gateway/g", 10, failFirst(1, 1, 0)})
 	s.awaitRule(t, eligibility.HalfOpen, 120)
@@ -27,13 +27,13 @@ func (s *simulation) awaitRule(t *testing.T, want eligibility.Rule, seconds int)
 	}
 }
 
-func TestReadmission_FailingTrialEndsQuickly(t *testing.T) {
-	s := startTrial(t)
+func TestReadmission_FailingHalfOpenEndsQuickly(t *testing.T) {
+	s := startHalfOpen(t)
 	s.awaitRule(t, eligibility.FailingRequests, 20)
 }
 
 func TestReadmission_NeedsSuccessesUntilServiceIsIdle(t *testing.T) {
-	s := startTrial(t)
+	s := startHalfOpen(t)
 	s.clients[0].rate = 0
 	for range 20 {
 		peerOnly := []outcome.Row{{Instance: 2, OK: 1}}
@@ -46,14 +46,14 @@ func TestReadmission_NeedsSuccessesUntilServiceIsIdle(t *testing.T) {
 
 func TestReadmission_RecoveredInstanceReturns(t *testing.T) {
 	for _, sharedFailures := range []float64{0, 0.05, 0.25} {
-		s := startTrial(t)
+		s := startHalfOpen(t)
 		s.clients[0].failure = failFirst(4, sharedFailures, 0)
 		s.awaitRule(t, eligibility.Serving, 300)
 	}
 }
 
-func TestReadmission_FailedProbesDoNotCancelTrial(t *testing.T) {
-	s := startTrial(t)
+func TestReadmission_FailedProbesDoNotCancelHalfOpen(t *testing.T) {
+	s := startHalfOpen(t)
 	s.run(30, func(x registry.Instance) eligibility.Result {
 		if x.Handle == 1 {
 			return eligibility.Failed

@@ -328,7 +328,7 @@ func TestPublish_IgnoresEmptyListingButNotScaleDown(t *testing.T) {
 	}
 }
 
-func TestReadmission_FailedTrialsLeadToQuarantine(t *testing.T) {
+func TestReadmission_FailedHalfOpenTestsLeadToQuarantine(t *testing.T) {
 	p := newPipeline(4, "a")
 	c := p.newCallers(10)
 	c.call(30, 5, noFailures)
@@ -345,7 +345,7 @@ func TestReadmission_FailedTrialsLeadToQuarantine(t *testing.T) {
 		}
 	}
 	if !quarantined {
-		t.Error("not quarantined after 400s of failed trials")
+		t.Error("not quarantined after 400s of failed half-open tests")
 	}
 	for _, x := range p.ejectedIDs() {
 		if x != "a-000" {

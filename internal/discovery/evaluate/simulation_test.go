@@ -33,9 +33,9 @@ type simulation struct {
 	ejected   map[int]int // the second of each instance's first ejection
 	degraded  map[int]bool
 
-	trialStart   map[int]int
-	failedTrials []int // durations in seconds
-	passedTrials int
+	halfOpenStart       map[int]int
+	failedHalfOpenTests []int // durations in seconds
+	passedHalfOpenTests int
 }
 
 func newSimulation(seed string, size int, clients ...simClient) *simulation {
@@ -44,7 +44,7 @@ func newSimulation(seed string, size int, clients ...simClient) *simulation {
 	s := &simulation{
 		pipeline: newPipeline(size, "a"), clients: clients, size: size,
 		random:  rand.New(rand.NewPCG(h.Sum64(), 0)),
-		ejected: map[int]int{}, degraded: map[int]bool{}, trialStart: map[int]int{},
+		ejected: map[int]int{}, degraded: map[int]bool{}, halfOpenStart: map[int]int{},
 	}
 	for _, c := range clients {
 		s.reporters = append(s.reporters, evidence.NewReporter(c.identity))
@@ -77,11 +77,11 @@ func (s *simulation) advance(seconds int) {
 			}
 			switch {
 			case tr.Rule == eligibility.HalfOpen:
-				s.trialStart[i] = s.elapsed
+				s.halfOpenStart[i] = s.elapsed
 			case tr.FromRule == eligibility.HalfOpen && tr.To == eligibility.Ineligible:
-				s.failedTrials = append(s.failedTrials, s.elapsed-s.trialStart[i])
+				s.failedHalfOpenTests = append(s.failedHalfOpenTests, s.elapsed-s.halfOpenStart[i])
 			case tr.FromRule == eligibility.HalfOpen:
-				s.passedTrials++
+				s.passedHalfOpenTests++
 			}
 			if tr.Rule == eligibility.ElevatedErrors {
 				s.degraded[i] = true
@@ -155,7 +155,7 @@ type simResult struct {
 	delays                                          []int // seconds from onset to ejection
 
 	wrongReadmissions, notReturned int
-	failedTrials                   []int // durations in seconds
+	failedHalfOpenTests            []int // durations in seconds
 }
 
 // run simulates until the bad instances are ejected, or for two minutes plus the time that 600
@@ -188,19 +188,19 @@ func (c simCase) run(r *simResult) {
 		}
 	}
 	if len(s.ejected) > 0 {
-		c.runTrials(s, r)
+		c.runHalfOpenTests(s, r)
 	}
 }
 
-// runTrials lets the ejected instances fail for a while longer, and then repairs them.
-func (c simCase) runTrials(s *simulation, r *simResult) {
+// runHalfOpenTests lets the ejected instances fail for a while longer, and then repairs them.
+func (c simCase) runHalfOpenTests(s *simulation, r *simResult) {
 	s.advance(120 + int(200/c.rate))
-	r.wrongReadmissions += s.passedTrials
-	r.failedTrials = append(r.failedTrials, s.failedTrials...)
+	r.wrongReadmissions += s.passedHalfOpenTests
+	r.failedHalfOpenTests = append(r.failedHalfOpenTests, s.failedHalfOpenTests...)
 	for i := range s.clients {
 		s.clients[i].failure = failFirst(0, 0, 0)
 	}
-	deadline := s.elapsed + 1800 + int(2000/c.rate) // the longest quarantine, then a trial
+	deadline := s.elapsed + 1800 + int(2000/c.rate) // the longest quarantine, then a half-open test
 	for i := range c.bad {
 		state := &s.instances.Get(uint32(i + 1)).state
 		for state.Verdict != eligibility.Eligible && s.elapsed < deadline {
@@ -236,7 +236,7 @@ func (g simGrid) cases() (all []simCase) {
 }
 
 // check logs the grid's figures. It fails on any false ejection or unexpected miss, if an instance
-// that always fails passes a trial, and if a repaired instance does not return.
+// that always fails passes a half-open test, and if a repaired instance does not return.
 func (g simGrid) check(t *testing.T) {
 	t.Helper()
 	results := map[string]*simResult{}
@@ -271,10 +271,10 @@ func (g simGrid) check(t *testing.T) {
 			slices.Sort(r.delays)
 			line += fmt.Sprintf(", p50 %d s, p99 %d s", r.delays[n/2], r.delays[n*99/100])
 		}
-		if n := len(r.failedTrials); n > 0 {
-			slices.Sort(r.failedTrials)
-			line += fmt.Sprintf("; %d of %d trials wrongly passed, the others failed after p50 %d s",
-				r.wrongReadmissions, r.wrongReadmissions+n, r.failedTrials[n/2])
+		if n := len(r.failedHalfOpenTests); n > 0 {
+			slices.Sort(r.failedHalfOpenTests)
+			line += fmt.Sprintf("; %d of %d half-open tests wrongly passed, the others failed after p50 %d s",
+				r.wrongReadmissions, r.wrongReadmissions+n, r.failedHalfOpenTests[n/2])
 		}
 		t.Log(line)
 	}

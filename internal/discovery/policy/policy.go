@@ -94,9 +94,9 @@ func (p Policy) Validate() error {
 	rejectIf(!slices.Contains([]view.Protocol{view.HTTP, view.HTTP2, view.GRPC, view.TCP}, p.Protocol),
 		"unknown protocol %q: use http, http2, grpc or tcp", p.Protocol)
 	rejectIf(p.Zones != PreferZone && p.Zones != AnyZone, "unknown zonePolicy %q: use prefer or any", p.Zones)
-	rejectIf(!slices.Contains([]assemble.GuardMode{assemble.ServeAll, assemble.HoldForOperator, assemble.Honour}, p.Guard.Mode), "unknown guard.mode %q: use serve-all, hold or honour", p.Guard.Mode)
+	rejectIf(!slices.Contains([]assemble.GuardMode{assemble.ServeAll, assemble.HoldForOperator, assemble.Honor}, p.Guard.Mode), "unknown guard.mode %q: use serve-all, hold or honor", p.Guard.Mode)
 	f := p.Guard.Fraction
-	rejectIf(!(f >= minFraction && f <= 1), "guard.fraction %v is out of range: use %v to 1, or set guard.mode to honour to always eject unhealthy instances", f, minFraction)
+	rejectIf(!(f >= minFraction && f <= 1), "guard.fraction %v is out of range: use %v to 1, or set guard.mode to honor to always eject unhealthy instances", f, minFraction)
 	all = append(all, p.Ramp.check()...)
 	rejectIf(len(p.AllowedCallers) > maxAllowedCallers, "allowedCallers has %d entries: use at most %d; ROLE/* allows a whole role", len(p.AllowedCallers), maxAllowedCallers)
 	for i, c := range p.AllowedCallers {
@@ -142,8 +142,8 @@ func (r *Ramp) check() (all []error) {
 // Risks describes the settings that are valid but unsafe, which an operator must confirm with force.
 func (p Policy) Risks() (all []string) {
 	switch f := p.Guard.Fraction; {
-	case p.Guard.Mode == assemble.Honour:
-		all = append(all, "guard.mode honour lets one faulty health check eject every instance; mode hold asks an operator instead")
+	case p.Guard.Mode == assemble.Honor:
+		all = append(all, "guard.mode honor lets one faulty health check eject every instance; mode hold asks an operator instead")
 	case f < lowFraction:
 		all = append(all, fmt.Sprintf("guard.fraction %v is below %v: almost all instances can be ejected before the guard trips", f, lowFraction))
 	case f > highFraction:

@@ -18,8 +18,8 @@ func TestValidate_RejectsInvalidPolicy(t *testing.T) {
 		want string
 	}{
 		{"unknown zone policy", func(p *Policy) { p.Zones = "near" }, "use prefer or any"},
-		{"unknown guard mode", func(p *Policy) { p.Guard.Mode = "off" }, "use serve-all, hold or honour"},
-		{"zero fraction", func(p *Policy) { p.Guard.Fraction = 0 }, "set guard.mode to honour"},
+		{"unknown guard mode", func(p *Policy) { p.Guard.Mode = "off" }, "use serve-all, hold or honor"},
+		{"zero fraction", func(p *Policy) { p.Guard.Fraction = 0 }, "set guard.mode to honor"},
 		{"fraction above 1", func(p *Policy) { p.Guard.Fraction = 50 }, "guard.fraction 50"},
 		{"ramp too short", func(p *Policy) { p.Ramp = &Ramp{Seconds: 5} }, "use 0 to disable slow start, or 60"},
 		{"one step", func(p *Policy) { p.Ramp = &Ramp{Seconds: 60, Steps: []float64{0.5}} }, "use 2 to"},
@@ -52,7 +52,7 @@ func TestRisks_DescribeUnsafeGuards(t *testing.T) {
 		guard Guard
 		want  string
 	}{
-		{Guard{0.5, assemble.Honour}, "eject every instance"},
+		{Guard{0.5, assemble.Honor}, "eject every instance"},
 		{Guard{0.1, assemble.ServeAll}, "is below 0.2"},
 		{Guard{0.95, assemble.HoldForOperator}, "is above 0.9"},
 	} {

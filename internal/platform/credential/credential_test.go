@@ -19,7 +19,7 @@ import (
 
 func newCA(t *testing.T, opt identity.CAOptions) *identity.CA {
 	t.Helper()
-	a, err := identity.OpenCA(filepath.Join(t.TempDir(), "authority"), opt)
+	a, err := identity.OpenCA(filepath.Join(t.TempDir(), "ca"), opt)
 	if err != nil {
 		t.Fatal(err)
 	}

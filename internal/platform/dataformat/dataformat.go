@@ -75,7 +75,8 @@ func checkRoleDir(dir string) error {
 	marker := filepath.Join(dir, MarkerFile)
 	content, err := os.ReadFile(marker)
 	if used && errors.Is(err, fs.ErrNotExist) {
-		return Check(1) // in version 1, only the control plane wrote a marker
+		return fmt.Errorf("%w: %s is missing, so either an older Fairlead wrote this data or the file "+
+			"was deleted. Nothing was changed; restore the file if it was deleted", ErrIncompatible, marker)
 	}
 	if err != nil {
 		return err

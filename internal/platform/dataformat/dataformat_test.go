@@ -16,7 +16,7 @@ func TestCheckDataDir(t *testing.T) {
 		want  error
 	}{
 		"empty":               {nil, nil},
-		"unrelated files":     {fstest.MapFS{"lost+found/x": {}, "operator.key": {}, "authority/lock": {}, "agent/key.pem": {}}, nil},
+		"unrelated files":     {fstest.MapFS{"lost+found/x": {}, "operator.key": {}, "ca/lock": {}, "agent/key.pem": {}}, nil},
 		"supplied identity":   {fstest.MapFS{"host/a/identity.key": {}}, nil},
 		"restored database":   {fstest.MapFS{"control/store.db": {}}, nil},
 		"crash before marker": {fstest.MapFS{"host/a/.new-1": {}}, nil},

@@ -114,7 +114,7 @@ func openClose(t *testing.T, dir string, opt CAOptions) (*CA, error) {
 }
 
 func TestOpenCA_ReusesExistingCA(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "authority")
+	dir := filepath.Join(t.TempDir(), "ca")
 	first := must[*CA](t)(openClose(t, dir, CAOptions{}))
 	second := must[*CA](t)(openClose(t, dir, CAOptions{}))
 	if first.Fingerprint() != second.Fingerprint() || len(first.Fingerprint()) != 64 || string(first.Bundle()) != string(second.Bundle()) {
@@ -129,7 +129,7 @@ func TestOpenCA_ReusesExistingCA(t *testing.T) {
 }
 
 func TestOpenCA_FilesArePrivate(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "authority")
+	dir := filepath.Join(t.TempDir(), "ca")
 	must[*CA](t)(openClose(t, dir, CAOptions{}))
 	checkPrivate(t, dir)
 	if err := os.Chmod(filepath.Join(dir, fileCAKey), 0o640); err != nil {

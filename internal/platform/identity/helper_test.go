@@ -54,7 +54,7 @@ func must[T any](t *testing.T) func(T, error) T {
 
 func newCA(t *testing.T, now func() time.Time) *CA {
 	t.Helper()
-	a := must[*CA](t)(OpenCA(filepath.Join(t.TempDir(), "authority"), CAOptions{Now: now}))
+	a := must[*CA](t)(OpenCA(filepath.Join(t.TempDir(), "ca"), CAOptions{Now: now}))
 	t.Cleanup(func() {
 		if err := a.Close(); err != nil {
 			t.Error(err)

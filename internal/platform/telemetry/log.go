@@ -11,7 +11,7 @@ import (
 // NewLogger returns a logger that writes to w. format is "text" (the default) or "json". level is
 // "debug", "info" (the default), "warn" or "error".
 func NewLogger(w io.Writer, format, level string) (*slog.Logger, error) {
-	opts := &slog.HandlerOptions{}
+	opts := &slog.HandlerOptions{ReplaceAttr: omitEmpty}
 	if level != "" {
 		var l slog.Level
 		if err := l.UnmarshalText([]byte(level)); err != nil {
@@ -27,4 +27,12 @@ func NewLogger(w io.Writer, format, level string) (*slog.Logger, error) {
 	default:
 		return nil, fmt.Errorf("log format %q is not text or json", format)
 	}
+}
+
+// omitEmpty drops attributes whose value is an empty string.
+func omitEmpty(_ []string, a slog.Attr) slog.Attr {
+	if a.Value.String() == "" {
+		return slog.Attr{}
+	}
+	return a
 }

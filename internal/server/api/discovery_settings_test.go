@@ -27,8 +27,8 @@ func TestSetPolicy_DangerousPolicyRequiresForce(t *testing.T) {
 			t.Errorf("unknown service: %v, want NotFound", err)
 		}
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		honour := &fairleadv1.ServicePolicy{Guard: &fairleadv1.GuardPolicy{Mode: "honour"}}
-		if err := set("hello", honour, false); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "eject every instance") || !strings.Contains(errcode.HintOf(err), "--force") {
+		honor := &fairleadv1.ServicePolicy{Guard: &fairleadv1.GuardPolicy{Mode: "honor"}}
+		if err := set("hello", honor, false); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "eject every instance") || !strings.Contains(errcode.HintOf(err), "--force") {
 			t.Errorf("dangerous policy: %v (%s)", err, errcode.HintOf(err))
 		}
 		if err := set("hello", &fairleadv1.ServicePolicy{ZonePolicy: "near"}, true); errcode.CodeOf(err) != errcode.Invalid {
@@ -38,7 +38,7 @@ func TestSetPolicy_DangerousPolicyRequiresForce(t *testing.T) {
 		if err != nil || got.Msg.GetDeclared() || got.Msg.GetPolicy().GetGuard().GetFraction() != 0.5 || got.Msg.GetPolicy().GetZonePolicy() != "prefer" {
 			t.Errorf("the default is %v, %v", got, err)
 		}
-		for _, p := range []*fairleadv1.ServicePolicy{honour, {Owner: "greeters", Ramp: &fairleadv1.RampPolicy{}, AllowedCallers: []string{"service/web"}}} {
+		for _, p := range []*fairleadv1.ServicePolicy{honor, {Owner: "greeters", Ramp: &fairleadv1.RampPolicy{}, AllowedCallers: []string{"service/web"}}} {
 			if err := set("hello", p, true); err != nil {
 				t.Fatal(err)
 			}
@@ -55,8 +55,8 @@ func TestSetPolicy_DangerousPolicyRequiresForce(t *testing.T) {
 		for _, p := range resp.Msg.GetPolicies() {
 			lines = append(lines, fmt.Sprint(p.GetAuthor(), " ", p.GetKind(), " ", strings.Join(fieldChanges(p), "; ")))
 		}
-		want := `ann policy guard {"fraction":0.5,"mode":"serve-all"} → {"fraction":0.5,"mode":"honour"}
-ann policy allowedCallers none → ["service/web"]; guard {"fraction":0.5,"mode":"honour"} → {"fraction":0.5,"mode":"serve-all"}; owner none → "greeters"; ramp none → {"seconds":0}`
+		want := `ann policy guard {"fraction":0.5,"mode":"serve-all"} → {"fraction":0.5,"mode":"honor"}
+ann policy allowedCallers none → ["service/web"]; guard {"fraction":0.5,"mode":"honor"} → {"fraction":0.5,"mode":"serve-all"}; owner none → "greeters"; ramp none → {"seconds":0}`
 		if s := strings.Join(lines, "\n"); s != want {
 			t.Errorf("the history is\n%s", s)
 		}

@@ -82,7 +82,7 @@ func New(cfg Config) *Server {
 func (s *Server) Register(r grpc.ServiceRegistrar) { pb.RegisterHostControlServiceServer(r, s) }
 
 // StepDown closes all streams and log requests with the given reason and discards all host state.
-// Until Lead is called, the server rejects hosts, including those already being admitted, and ignores
+// Until BecomeLeader is called, the server rejects hosts, including those already being admitted, and ignores
 // SetGateways.
 func (s *Server) StepDown(reason string) {
 	s.mu.Lock()
@@ -102,8 +102,8 @@ func (s *Server) StepDown(reason string) {
 	s.changed.Notify()
 }
 
-// Lead resumes accepting hosts after StepDown.
-func (s *Server) Lead() {
+// BecomeLeader resumes accepting hosts after StepDown.
+func (s *Server) BecomeLeader() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.stepDownReason = ""

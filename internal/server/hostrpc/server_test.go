@@ -115,7 +115,7 @@ func TestStepDown_DisconnectsHosts(t *testing.T) {
 	if len(p.States()) != 0 {
 		t.Errorf("States = %+v", p.States())
 	}
-	p.Lead()
+	p.BecomeLeader()
 	p.await(t, "reconnection", func(st workload.HostState) bool { return st.Connected && st.Reported })
 }
 
@@ -123,7 +123,7 @@ func TestStepDown_RejectsHostBeingAdmitted(t *testing.T) {
 	p := newFixture(t, nil)
 	p.admit = func(workload.Host, view.Epoch) (view.Epoch, error) {
 		p.StepDown("leadership lost")
-		p.Lead()
+		p.BecomeLeader()
 		return epoch, nil
 	}
 	st, m, err := p.dial(t, "alpha", "alpha")

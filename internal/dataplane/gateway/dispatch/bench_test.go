@@ -52,7 +52,7 @@ func BenchmarkArriveGrantEnd(b *testing.B) {
 }
 
 // Each release dispatches the oldest queued request.
-func BenchmarkEndGrantsWhoWaits(b *testing.B) {
+func BenchmarkEnd_DispatchesQueuedRequest(b *testing.B) {
 	q := benchQueue(1, 1)
 	now := time.Duration(0)
 	held := q.Arrive(&dispatch.Request{Deadline: time.Hour}, now)[0].Instance

@@ -73,7 +73,7 @@ func TestOutliers_UniformFailuresEjectNothing(t *testing.T) {
 	}
 }
 
-// Outlier detection and trials need results from the instances that have been failing.
+// Outlier detection and half-open tests need results from the instances that have been failing.
 func TestPick_FailedInstanceGetsItsShare(t *testing.T) {
 	for _, weight := range []int{100, 500, 1000} {
 		for _, concurrency := range []int{1, 2, 8} {

@@ -61,7 +61,7 @@ func must[T any](t *testing.T) func(T, error) T {
 
 func newCA(t *testing.T, now func() time.Time) *identity.CA {
 	t.Helper()
-	a := must[*identity.CA](t)(identity.OpenCA(filepath.Join(t.TempDir(), "authority"), identity.CAOptions{Now: now}))
+	a := must[*identity.CA](t)(identity.OpenCA(filepath.Join(t.TempDir(), "ca"), identity.CAOptions{Now: now}))
 	t.Cleanup(func() {
 		if err := a.Close(); err != nil {
 			t.Error(err)

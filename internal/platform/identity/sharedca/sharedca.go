@@ -17,7 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-var recordKey = store.Key{Kind: leader.Kind, Name: "authority"}
+var recordKey = store.Key{Kind: leader.Kind, Name: "ca"}
 
 // record identifies the CA to which a store is bound.
 type record struct {
