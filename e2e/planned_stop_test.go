@@ -80,7 +80,7 @@ func TestPlannedStop_WaitsForStalledClient(t *testing.T) {
 		return regexp.MustCompile(`pending stop +stopping instance \S+ \(.*\): waiting for 1 caller \(1 at relay/r-1\), until `).MatchString(f.run("status", "hello").stdout)
 	})
 
-	if out := f.must("explain", "hello").stdout; !strings.Contains(out, "waiting for 1 caller (1 at relay/r-1)") {
+	if out := f.must("explain", "hello").stdout; !strings.Contains(out, "waits for 1 caller (1 at relay/r-1)") {
 		t.Errorf("explain does not show the pending stop:\n%s", out)
 	}
 	if res := <-done; res.code != 0 {
