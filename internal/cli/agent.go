@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"os/user"
 	"path/filepath"
 	"strconv"
@@ -34,7 +35,7 @@ func (cmd *agentCmd) Run(c *invocation) error {
 	}
 	return roleError(c.env.Roles.Agent(c.ctx, options.Agent{
 		Process: c.processOptions(cmd.logFlags), Join: options.Join{Name: cmd.Name, Control: cmd.Control, Token: cmd.Token, TokenFile: cmd.TokenFile},
-		Identity: cmd.Identity, Socket: orDefault(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
+		Identity: cmd.Identity, Socket: cmp.Or(cmd.Socket, filepath.Join(c.opts.Data, AgentSocket)), Listen: cmd.Listen, Ops: cmd.Ops, Zone: cmd.Zone,
 		Workloads: workloads, Tokens: cmd.Tokens,
 	}))
 }

@@ -281,9 +281,3 @@ func isTerminal(w io.Writer) bool {
 	f, ok := w.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
 }
-
-func (c *invocation) hasDoubleDash() bool { return slices.Contains(c.env.Args, "--") }
-
-func joinLines(lines []string, indent string) string {
-	return indent + strings.Join(lines, "\n"+indent)
-}

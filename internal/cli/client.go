@@ -165,26 +165,40 @@ func apiError(err error) error {
 	return errcode.FromConnect(err)
 }
 
-// show calls a unary RPC and prints the response as JSON or YAML if requested. Otherwise it
-// removes control characters from the response and passes it to render.
+type unaryRPC[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)
+
+// show calls a unary RPC and passes the response to printMessage.
 func show[Req, Resp any, Msg interface {
 	*Resp
 	proto.Message
-}](
-	c *invocation,
-	rpc func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error),
-	req *Req,
-	render func(Msg),
-) error {
+}](c *invocation, rpc unaryRPC[Req, Resp], req *Req, render func(Msg)) error {
 	resp, err := rpc(c.ctx, connect.NewRequest(req))
 	if err != nil {
 		return apiError(err)
 	}
-	m := Msg(resp.Msg)
-	if !c.out.isTable() {
-		return c.out.printProto(m)
+	return printMessage(c.out, Msg(resp.Msg), render)
+}
+
+// printMessage prints m as JSON or YAML if requested. Otherwise it escapes the control characters
+// in m and passes it to render.
+func printMessage[M proto.Message](p *printer, m M, render func(M)) error {
+	if !p.isTable() {
+		return p.printProto(m)
 	}
 	sanitizeFields(m)
 	render(m)
 	return nil
+}
+
+// submit calls an RPC that starts op, and waits for the generation that it returns.
+func submit[Req, Resp any, Msg interface {
+	*Resp
+	GetGeneration() int32
+}](c *invocation, cl *client, rpc unaryRPC[Req, Resp], req *Req, op operation) error {
+	resp, err := rpc(c.ctx, connect.NewRequest(req))
+	if err != nil {
+		return apiError(err)
+	}
+	op.generation = Msg(resp.Msg).GetGeneration()
+	return c.waitFor(cl, op)
 }

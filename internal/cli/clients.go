@@ -22,7 +22,7 @@ func (cmd *clientsListCmd) Run(c *invocation, cl *client) error {
 	return show(c, cl.ListSubscribers, req, func(m *fairleadv1.ListSubscribersResponse) {
 		c.out.line("%s: view %s, connected subscribers: %d", m.GetService(), cmp.Or(m.GetPublished(), "not published"), m.GetCallers())
 		if m.GetDenied() > 0 {
-			c.out.line("%s", c.out.colorize(red, fmt.Sprintf("%d more subscribers are denied by the service's policy but may still route from cached views", m.GetDenied())))
+			c.out.line("%s", c.out.colorize(red, fmt.Sprintf("subscribers denied by the service's policy: %d (they may still route from cached views)", m.GetDenied())))
 		}
 		if cmd.Versions {
 			c.out.printVersions(m)
@@ -59,9 +59,7 @@ func (p *printer) printSubscribers(all []*fairleadv1.SubscriberStatus) {
 			name += " via " + s.GetVia()
 		}
 		var notes []string
-		if s.GetDeniedFor() != nil {
-			notes = append(notes, p.colorize(red, s.GetSummary()))
-		} else if !s.GetConnected() {
+		if s.GetDeniedFor() != nil || !s.GetConnected() {
 			notes = append(notes, p.colorize(red, s.GetSummary()))
 		}
 		if s.GetNackReason() != "" {
@@ -98,10 +96,7 @@ func (cmd *clientsPropagationCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if c.out.isTable() {
-		sanitizeFields(resp.Msg)
-		c.printPropagation(resp.Msg)
-	} else if err := c.out.printProto(resp.Msg); err != nil {
+	if err := printMessage(c.out, resp.Msg, c.printPropagation); err != nil {
 		return err
 	}
 	for _, p := range resp.Msg.GetObjectives() {

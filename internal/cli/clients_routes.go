@@ -26,10 +26,7 @@ func (p *printer) printClientRoutes(m *fairleadv1.ListRoutersResponse) {
 		if r.GetVia() != "" {
 			name += " via " + r.GetVia()
 		}
-		lastSeen := "-"
-		if r.GetLastSeenAge() != nil {
-			lastSeen = durationText(r.GetLastSeenAge())
-		}
+		lastSeen := durationText(r.GetLastSeenAge())
 		status := r.GetSummary()
 		if len(r.GetMayRoute()) > 0 {
 			status += "; may route to " + strings.Join(r.GetMayRoute(), ", ")

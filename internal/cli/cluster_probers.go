@@ -21,10 +21,7 @@ func (cmd *clusterProbersCmd) Run(c *invocation, cl *client) error {
 			if p.GetSuspect() {
 				suspect = "since " + formatTime(p.GetSuspectSince())
 			}
-			lastProbe := "-"
-			if p.GetLastProbeAge() != nil {
-				lastProbe = durationText(p.GetLastProbeAge())
-			}
+			lastProbe := durationText(p.GetLastProbeAge())
 			rows = append(rows, []string{
 				p.GetName(), p.GetZone(), yesNo(p.GetConnected()), durationText(p.GetLastSeenAge()), lastProbe, fmt.Sprint(p.GetTargets()), fmt.Sprint(p.GetCrossZoneTargets()), suspect,
 			})
@@ -39,7 +36,7 @@ func (cmd *clusterProbersCmd) Run(c *invocation, cl *client) error {
 			}
 		}
 		if n := m.GetUnprobed(); n > 0 {
-			c.out.line("%d instances are not being probed because no prober has spare capacity; start more probers", n)
+			c.out.line("instances not probed: %d; all probers are at capacity, so start more probers", n)
 		}
 	})
 }

@@ -62,7 +62,7 @@ func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, partial 
 	var rows [][]string
 	for _, t := range m.GetTrips() {
 		zone := cmp.Or(t.GetZone(), "(small zones)")
-		rows = append(rows, []string{formatTime(t.GetAt()), zone, t.GetGroup(), fmt.Sprintf("%d of %d", t.GetInRotation(), t.GetCounted()), p.alsoCurrentText(t.GetAlsoUnderCurrent())})
+		rows = append(rows, []string{formatTime(t.GetAt()), zone, t.GetGroup(), fmt.Sprintf("%d of %d", t.GetInRotation(), t.GetCounted()), p.yesOrRedNo(t.GetAlsoUnderCurrent())})
 	}
 	if len(rows) > 0 {
 		p.line("\nFraction guard trips under the new contract:")
@@ -96,7 +96,7 @@ func (p *printer) printRemovals(heading string, all []*fairleadv1.ReplayedRemova
 	for _, r := range all {
 		row := []string{formatTime(r.GetAt()), r.GetInstance()}
 		if compare {
-			row = append(row, p.alsoCurrentText(r.GetAlsoUnderCurrent()))
+			row = append(row, p.yesOrRedNo(r.GetAlsoUnderCurrent()))
 		}
 		rows = append(rows, append(row, r.GetRule(), r.GetExplanation()))
 	}
@@ -104,7 +104,7 @@ func (p *printer) printRemovals(heading string, all []*fairleadv1.ReplayedRemova
 	p.printTable(columns, rows)
 }
 
-func (p *printer) alsoCurrentText(yes bool) string {
+func (p *printer) yesOrRedNo(yes bool) string {
 	if yes {
 		return "yes"
 	}
@@ -126,16 +126,21 @@ func (cmd *contractGetCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if !c.out.isTable() {
-		return c.out.printProto(resp.Msg)
-	}
-	sanitizeFields(resp.Msg)
-	return c.out.printConfig(resp.Msg.GetContract(), resp.Msg.GetDeclared())
+	return c.out.printConfig(resp.Msg, resp.Msg.GetContract(), resp.Msg.GetDeclared())
 }
 
-// printConfig prints a contract or policy in the YAML format that `set` accepts.
-func (p *printer) printConfig(m proto.Message, declared bool) error {
-	p.line("%s", p.colorize(faint, map[bool]string{true: "# configured for this service", false: "# defaults (not configured for this service)"}[declared]))
+// printConfig prints a contract or policy in the YAML format that `set` accepts, or the whole
+// response if JSON or YAML output is requested.
+func (p *printer) printConfig(response, m proto.Message, declared bool) error {
+	if !p.isTable() {
+		return p.printProto(response)
+	}
+	sanitizeFields(m)
+	origin := "# defaults (not configured for this service)"
+	if declared {
+		origin = "# configured for this service"
+	}
+	p.line("%s", p.colorize(faint, origin))
 	raw, err := protojson.Marshal(m)
 	if err == nil {
 		raw, err = yaml.JSONToYAML(raw)
@@ -166,11 +171,7 @@ func (cmd *contractSetCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if !c.out.isTable() {
-		return c.out.printProto(resp.Msg)
-	}
-	sanitizeFields(resp.Msg)
-	return c.out.printConfig(resp.Msg.GetContract(), true)
+	return c.out.printConfig(resp.Msg, resp.Msg.GetContract(), true)
 }
 
 func (c *invocation) readContract(file string) (*fairleadv1.HealthContract, error) {

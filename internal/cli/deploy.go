@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -93,7 +94,7 @@ func (cmd *deployCmd) check(c *invocation) error {
 	if err := naming.CheckServiceName(cmd.Name); err != nil {
 		return err
 	}
-	if len(cmd.Command) > 0 && !c.hasDoubleDash() {
+	if len(cmd.Command) > 0 && !slices.Contains(c.env.Args, "--") {
 		return errcode.New(errcode.Invalid, fmt.Sprintf("fairlead deploy %s -- %s", cmd.Name, manifest.ShellQuote(cmd.Command)), "the command must come after --")
 	}
 	if cmd.Instances != nil && *cmd.Instances < 1 {

@@ -56,10 +56,7 @@ func (cmd *drillControlPlaneCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return err
 	}
-	if c.out.isTable() {
-		sanitizeFields(d)
-		c.out.printDrill(d)
-	} else if err := c.out.printProto(d); err != nil {
+	if err := printMessage(c.out, d, c.out.printDrill); err != nil {
 		return err
 	}
 	if !d.GetVerdict().GetPassed() {
@@ -118,7 +115,7 @@ func (c *invocation) waitForDrill(cl *client) (*fairleadv1.Drill, error) {
 			state = d.GetState()
 			switch state {
 			case "outage":
-				c.out.line("Control plane suspended; %d connections closed.", d.GetParticipants())
+				c.out.line("Control plane suspended; connections closed: %d.", d.GetParticipants())
 			case "recovery":
 				c.out.line("Control plane resumed after %s.", durationText(d.GetElapsed()))
 			}

@@ -59,7 +59,7 @@ func (cmd *healthFlapsCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListFlapsRequest{Service: cmd.Name}
 	return show(c, cl.ListFlaps, req, func(m *fairleadv1.ListFlapsResponse) {
 		if m.GetObserving() {
-			c.out.line("%d health changes in the last 10 minutes", m.GetChanges())
+			c.out.line("Health changes in the last 10 minutes: %d", m.GetChanges())
 		}
 		if len(m.GetQuarantines()) == 0 {
 			c.out.line("No instances have been quarantined.")

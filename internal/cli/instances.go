@@ -21,9 +21,9 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 		}
 		var rows [][]string
 		for _, i := range m.GetInstances() {
-			rows = append(rows, []string{i.GetId(), i.GetSlot(), verdictText(i), formatPercent(i.GetWeight()), i.GetZone(), formatTime(i.GetSince()), confidenceText(i.GetConfidence()), i.GetRule()})
+			rows = append(rows, []string{i.GetId(), i.GetSlot(), verdictText(i), formatPercent(i.GetWeight()), i.GetZone(), formatTime(i.GetSince()), signalsText(i.GetConfidence()), i.GetRule()})
 		}
-		c.out.printTable("INSTANCE SLOT STATE WEIGHT ZONE SINCE CONFIDENCE RULE", rows)
+		c.out.printTable("INSTANCE SLOT STATE WEIGHT ZONE SINCE SIGNALS RULE", rows)
 		c.out.line("")
 		c.out.printHealth(m.GetHealth())
 		c.out.printGuards(cmd.Name, m.GetGuards())
@@ -33,23 +33,23 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 // formatPercent formats a fraction between 0 and 1 as a percentage.
 func formatPercent(x float64) string { return fmt.Sprintf("%.3g%%", 100*x) }
 
-// confidenceText shows how many of the expected evidence kinds are being reported, and the age of the
+// signalsText shows how many of the expected health signals are being reported, and the age of the
 // latest report.
-func confidenceText(c *fairleadv1.Confidence) string {
+func signalsText(c *fairleadv1.Confidence) string {
 	switch {
 	case c == nil:
 		return "-"
 	case c.GetAge() == nil:
-		return fmt.Sprintf("0 of %d", c.GetDeclared())
+		return fmt.Sprintf("0/%d reporting", c.GetDeclared())
 	}
-	return fmt.Sprintf("%d of %d, %s", len(c.GetFreshClasses()), c.GetDeclared(), c.GetAge().AsDuration())
+	return fmt.Sprintf("%d/%d reporting, last %s ago", len(c.GetFreshClasses()), c.GetDeclared(), c.GetAge().AsDuration())
 }
 
 // explainInstance prints an instance's verdict and the evidence behind it.
 func (c *invocation) explainInstance(cl *client, service, instance string) error {
 	req := &fairleadv1.ExplainInstanceRequest{Service: service, Instance: instance}
 	return show(c, cl.ExplainInstance, req, func(m *fairleadv1.ExplainInstanceResponse) {
-		m, i := m, m.GetInstance()
+		i := m.GetInstance()
 		c.out.line("%s/%s: %s, weight %s, since %s", m.GetService(), i.GetId(), c.out.colorize(bold, verdictText(i)), formatPercent(i.GetWeight()), formatTime(i.GetSince()))
 		c.out.line("rule      %s: %s", i.GetRule(), m.GetExplanation())
 		for _, e := range m.GetEvidence() {

@@ -1,10 +1,6 @@
 package cli
 
-import (
-	"connectrpc.com/connect"
-
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-)
+import fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 
 type scaleCmd struct {
 	Name      string `arg:"" noun:"service" help:"Name of the service."`
@@ -13,11 +9,8 @@ type scaleCmd struct {
 }
 
 func (cmd *scaleCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.ScaleService(c.ctx, connect.NewRequest(&fairleadv1.ScaleServiceRequest{Service: cmd.Name, Instances: cmd.Instances}))
-	if err != nil {
-		return apiError(err)
-	}
-	return c.waitFor(cl, operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "scale", wait: cmd.waitFlags})
+	req := &fairleadv1.ScaleServiceRequest{Service: cmd.Name, Instances: cmd.Instances}
+	return submit(c, cl, cl.ScaleService, req, operation{service: cmd.Name, verb: "scale", wait: cmd.waitFlags})
 }
 
 type restartCmd struct {
@@ -26,11 +19,8 @@ type restartCmd struct {
 }
 
 func (cmd *restartCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.RestartService(c.ctx, connect.NewRequest(&fairleadv1.RestartServiceRequest{Service: cmd.Name}))
-	if err != nil {
-		return apiError(err)
-	}
-	return c.waitFor(cl, operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "restart", wait: cmd.waitFlags})
+	req := &fairleadv1.RestartServiceRequest{Service: cmd.Name}
+	return submit(c, cl, cl.RestartService, req, operation{service: cmd.Name, verb: "restart", wait: cmd.waitFlags})
 }
 
 type deleteCmd struct {
@@ -42,19 +32,10 @@ type deleteCmd struct {
 func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
 	if cmd.Revision != "" {
 		req := &fairleadv1.DeleteRevisionRequest{Service: cmd.Name, Revision: cmd.Revision}
-		resp, err := cl.DeleteRevision(c.ctx, connect.NewRequest(req))
-		if err != nil {
-			return apiError(err)
-		}
-		if !c.out.isTable() {
-			return c.out.printProto(resp.Msg)
-		}
-		c.out.line("%s deleted", cmd.Revision)
-		return nil
+		return show(c, cl.DeleteRevision, req, func(*fairleadv1.DeleteRevisionResponse) {
+			c.out.line("%s deleted", cmd.Revision)
+		})
 	}
-	resp, err := cl.DeleteService(c.ctx, connect.NewRequest(&fairleadv1.DeleteServiceRequest{Service: cmd.Name}))
-	if err != nil {
-		return apiError(err)
-	}
-	return c.waitFor(cl, operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "delete", wait: cmd.waitFlags})
+	req := &fairleadv1.DeleteServiceRequest{Service: cmd.Name}
+	return submit(c, cl, cl.DeleteService, req, operation{service: cmd.Name, verb: "delete", wait: cmd.waitFlags})
 }

@@ -28,11 +28,7 @@ func (cmd *policyGetCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if !c.out.isTable() {
-		return c.out.printProto(resp.Msg)
-	}
-	sanitizeFields(resp.Msg)
-	return c.out.printConfig(resp.Msg.GetPolicy(), resp.Msg.GetDeclared())
+	return c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), resp.Msg.GetDeclared())
 }
 
 type policySetCmd struct {
@@ -59,11 +55,7 @@ func (cmd *policySetCmd) Run(c *invocation) error {
 		fmt.Fprintf(c.env.Stderr, "warning: the gateway does not support protocol %q and will reject requests for %s; "+
 			"clients must use the resolver or the agent\n", p, cmd.Name)
 	}
-	if !c.out.isTable() {
-		return c.out.printProto(resp.Msg)
-	}
-	sanitizeFields(resp.Msg)
-	return c.out.printConfig(resp.Msg.GetPolicy(), true)
+	return c.out.printConfig(resp.Msg, resp.Msg.GetPolicy(), true)
 }
 
 // readYAML decodes a YAML file into m, rejecting unknown fields.

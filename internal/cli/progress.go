@@ -160,7 +160,6 @@ func (c *invocation) watch(ctx context.Context, cl *client, op operation, p *pro
 type progress struct {
 	out         *printer
 	err         *printer
-	live        bool
 	shown       map[string]bool // keyed by attempt/step/state
 	lineOpen    bool            // the last line is temporary and must be cleared
 	currentStep string          // the running step and its message
@@ -171,7 +170,6 @@ func (c *invocation) newProgress() *progress {
 	if !c.out.isTable() { // keep stdout machine-readable
 		p.out = p.err
 	}
-	p.live = c.out.isTable() && isTerminal(c.env.Stdout)
 	return p
 }
 
@@ -182,7 +180,7 @@ func (p *progress) step(s *fairleadv1.StepProgress) {
 		p.currentStep = strings.TrimSuffix(s.GetStep()+" ("+s.GetText()+")", " ()")
 	}
 	if s.GetState() == "running" {
-		if p.live {
+		if p.out.terminal {
 			p.clear()
 			fmt.Fprintf(p.out, "%-10s %s  %s", s.GetStep(), p.out.colorize(faint, ".."), s.GetText())
 			p.lineOpen = true
@@ -251,14 +249,13 @@ func (c *invocation) printSuccess(cl *client, op operation, result *fairleadv1.D
 		return nil
 	}
 	c.out.line("%s", result.GetServing())
-	var err error
 	if op.verb == "deploy" {
-		err = c.printURL(cl, op.service, result.GetUrl())
+		c.printURL(cl, op.service, result.GetUrl())
 	}
 	if result.GetHint() != "" {
 		c.out.line("%s", result.GetHint())
 	}
-	return err
+	return nil
 }
 
 // printUnchanged prints the result of a deploy that changed nothing.
@@ -266,22 +263,19 @@ func (c *invocation) printUnchanged(cl *client, name string, resp *fairleadv1.De
 	if !c.out.isTable() {
 		return c.out.printProto(&fairleadv1.DeploymentResult{Outcome: "done", Reason: resp.GetMessage(), Url: resp.GetUrl()})
 	}
-	return c.printURL(cl, name, resp.GetUrl())
+	c.printURL(cl, name, resp.GetUrl())
+	return nil
 }
 
 // printURL prints the service's URL and a curl command that works even if NAME.localhost does not
 // resolve.
-func (c *invocation) printURL(cl *client, name, url string) error {
-	if !c.out.isTable() {
-		return nil
-	}
+func (c *invocation) printURL(cl *client, name, url string) {
 	c.out.line("%s", url)
 	info, err := cl.admin.GetInfo(c.ctx, connect.NewRequest(&fairleadv1.GetInfoRequest{}))
 	// The deploy has succeeded, so a failed lookup is not an error.
 	if err == nil && info.Msg.GetGatewayUrl() != "" {
 		c.out.line("curl -H 'Host: %s' %s", naming.LocalHost(name), info.Msg.GetGatewayUrl())
 	}
-	return nil
 }
 
 // printFailure prints the failed step, the cause, recent output, the serving revision and the next
@@ -303,7 +297,7 @@ func (c *invocation) printFailure(op operation, result *fairleadv1.DeploymentRes
 		err.line("%s failed: %s", subject, result.GetReason())
 	}
 	if len(result.GetLastLines()) > 0 {
-		err.line("Last output:\n%s", joinLines(result.GetLastLines(), "  | "))
+		err.line("Last output:\n  | %s", strings.Join(result.GetLastLines(), "\n  | "))
 	}
 	if result.GetServing() != "" {
 		err.line("%s", result.GetServing())

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,13 +32,6 @@ type logFlags struct {
 
 func (c *invocation) processOptions(l logFlags) options.Process {
 	return options.Process{Data: c.opts.Data, Stdout: c.env.Stdout, Stderr: c.env.Stderr, Version: version, LogLevel: l.LogLevel, LogFormat: l.LogFormat, Pprof: l.Pprof}
-}
-
-func orDefault(s, fallback string) string {
-	if s == "" {
-		return fallback
-	}
-	return s
 }
 
 type minReadyFlag struct {
@@ -120,7 +114,7 @@ type upCmd struct {
 
 func (cmd *upCmd) Run(c *invocation) error {
 	return roleError(c.env.Roles.Up(c.ctx, options.Up{
-		Process: c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: orDefault(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+		Process: c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
 	}))
 }
@@ -141,7 +135,7 @@ type controlCmd struct {
 
 func (cmd *controlCmd) Run(c *invocation) error {
 	return roleError(c.env.Roles.Control(c.ctx, options.Control{
-		Process: c.processOptions(cmd.logFlags), API: orDefault(c.opts.API, DefaultAPI), Ops: cmd.Ops,
+		Process: c.processOptions(cmd.logFlags), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
 		ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), CADir: cmd.CADir, Bucket: cmd.Bucket, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
@@ -151,10 +145,6 @@ type joinFlags struct {
 	Control   []string `name:"control" placeholder:"ADDR" default:"127.0.0.1:7700" help:"Addresses of the control-plane replicas. Default: ${default}."`
 	Token     string   `name:"token" env:"FAIRLEAD_TOKEN" help:"Join token. Needed only on first start."`
 	TokenFile string   `name:"token-file" placeholder:"FILE" help:"File containing the join token. It is reread on each attempt."`
-}
-
-func (j joinFlags) joinOptions() options.Join {
-	return options.Join(j)
 }
 
 type gatewayCmd struct {
@@ -170,7 +160,7 @@ type gatewayCmd struct {
 
 func (cmd *gatewayCmd) Run(c *invocation) error {
 	return c.env.Roles.Gateway(c.ctx, options.Gateway{
-		Process: c.processOptions(cmd.logFlags), Join: cmd.joinOptions(), Listen: cmd.Listen, HostListen: cmd.HostListen, Ops: cmd.Ops, Zone: cmd.Zone, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
+		Process: c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Listen: cmd.Listen, HostListen: cmd.HostListen, Ops: cmd.Ops, Zone: cmd.Zone, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
 	})
 }
 
@@ -186,7 +176,7 @@ type hostCmd struct {
 
 func (cmd *hostCmd) Run(c *invocation) error {
 	return c.env.Roles.Host(c.ctx, options.Host{
-		Process: c.processOptions(cmd.logFlags), Join: cmd.joinOptions(), Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances, DrainTimeout: cmd.DrainTimeout,
+		Process: c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Zone: cmd.Zone, Advertise: cmd.Advertise, Ops: cmd.Ops, KeepInstances: cmd.KeepInstances, DrainTimeout: cmd.DrainTimeout,
 	})
 }
 
@@ -198,7 +188,7 @@ type proberCmd struct {
 }
 
 func (cmd *proberCmd) Run(c *invocation) error {
-	return c.env.Roles.Prober(c.ctx, options.Prober{Process: c.processOptions(cmd.logFlags), Join: cmd.joinOptions(), Zone: cmd.Zone, Ops: cmd.Ops})
+	return c.env.Roles.Prober(c.ctx, options.Prober{Process: c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Zone: cmd.Zone, Ops: cmd.Ops})
 }
 
 type relayCmd struct {
@@ -212,6 +202,6 @@ type relayCmd struct {
 
 func (cmd *relayCmd) Run(c *invocation) error {
 	return c.env.Roles.Relay(c.ctx, options.Relay{
-		Process: c.processOptions(cmd.logFlags), Join: cmd.joinOptions(), Listen: cmd.Listen, Advertise: cmd.Advertise, Ops: cmd.Ops, Drain: cmd.Drain,
+		Process: c.processOptions(cmd.logFlags), Join: options.Join(cmd.joinFlags), Listen: cmd.Listen, Advertise: cmd.Advertise, Ops: cmd.Ops, Drain: cmd.Drain,
 	})
 }

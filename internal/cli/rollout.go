@@ -1,10 +1,6 @@
 package cli
 
-import (
-	"connectrpc.com/connect"
-
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-)
+import fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 
 type abortCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
@@ -12,11 +8,8 @@ type abortCmd struct {
 }
 
 func (cmd *abortCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.AbortService(c.ctx, connect.NewRequest(&fairleadv1.AbortServiceRequest{Service: cmd.Name}))
-	if err != nil {
-		return apiError(err)
-	}
-	return c.waitFor(cl, operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "abort", wait: cmd.waitFlags})
+	req := &fairleadv1.AbortServiceRequest{Service: cmd.Name}
+	return submit(c, cl, cl.AbortService, req, operation{service: cmd.Name, verb: "abort", wait: cmd.waitFlags})
 }
 
 type rolloutPauseCmd struct {
@@ -25,11 +18,8 @@ type rolloutPauseCmd struct {
 }
 
 func (cmd *rolloutPauseCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.PauseService(c.ctx, connect.NewRequest(&fairleadv1.PauseServiceRequest{Service: cmd.Name}))
-	if err != nil {
-		return apiError(err)
-	}
-	return c.waitFor(cl, operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "pause", wait: cmd.waitFlags})
+	req := &fairleadv1.PauseServiceRequest{Service: cmd.Name}
+	return submit(c, cl, cl.PauseService, req, operation{service: cmd.Name, verb: "pause", wait: cmd.waitFlags})
 }
 
 type rolloutResumeCmd struct {
@@ -38,11 +28,8 @@ type rolloutResumeCmd struct {
 }
 
 func (cmd *rolloutResumeCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.ResumeService(c.ctx, connect.NewRequest(&fairleadv1.ResumeServiceRequest{Service: cmd.Name}))
-	if err != nil {
-		return apiError(err)
-	}
-	return c.waitFor(cl, operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "resume", wait: cmd.waitFlags})
+	req := &fairleadv1.ResumeServiceRequest{Service: cmd.Name}
+	return submit(c, cl, cl.ResumeService, req, operation{service: cmd.Name, verb: "resume", wait: cmd.waitFlags})
 }
 
 type rolloutHistoryCmd struct {

@@ -270,7 +270,7 @@ func (p *fakeServer) InstanceStatuses(name string) (out []engine.InstanceStatus,
 	defer p.mu.Unlock()
 	for _, i := range p.instances {
 		if i.Service == name {
-			out = append(out, engine.InstanceStatus{ChangedAt: time.Unix(1_700_000_000, 0), PublishedWeight: 400, Declared: engine.DefaultContract().Profile, InstanceStatus: evaluate.InstanceStatus{
+			out = append(out, engine.InstanceStatus{ChangedAt: time.Unix(1_700_000_000, 0), PublishedWeight: 400, Declared: eligibility.Default().Profile, InstanceStatus: evaluate.InstanceStatus{
 				Confidence: eligibility.Confidence{Fresh: eligibility.Profile{Self: true, Outcomes: true}, Age: 4},
 				Instance:   registry.Instance{ID: i.ID, Slot: i.Slot, Revision: i.Revision, Zone: "a"},
 				Verdict:    view.Degraded, Rule: eligibility.ElevatedErrors, Weight: 800,

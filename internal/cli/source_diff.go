@@ -16,10 +16,7 @@ func (cmd *sourceDiffCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if c.out.isTable() {
-		sanitizeFields(resp.Msg)
-		c.out.printSourceDiff(resp.Msg)
-	} else if err := c.out.printProto(resp.Msg); err != nil {
+	if err := printMessage(c.out, resp.Msg, c.out.printSourceDiff); err != nil {
 		return err
 	}
 	if !resp.Msg.GetObserving() || len(resp.Msg.GetDifferences()) > 0 {
@@ -44,11 +41,7 @@ func (p *printer) printSourceDiff(m *fairleadv1.DiffRuntimeResponse) {
 		if s.GetLag() != nil {
 			lag = durationText(s.GetLag())
 		}
-		reachable := "yes"
-		if !s.GetReachable() {
-			reachable = p.colorize(red, "no")
-		}
-		rows = append(rows, []string{s.GetSource(), s.GetName(), fmt.Sprint(s.GetListed()), fmt.Sprint(s.GetRegistered()), lag, reachable})
+		rows = append(rows, []string{s.GetSource(), s.GetName(), fmt.Sprint(s.GetListed()), fmt.Sprint(s.GetRegistered()), lag, p.yesOrRedNo(s.GetReachable())})
 	}
 	p.printTable("SOURCE NAME LISTED REGISTERED LAG REACHABLE", rows)
 	if len(m.GetDifferences()) == 0 {

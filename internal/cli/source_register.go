@@ -15,6 +15,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
+	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
 type sourceRegisterCmd struct {
@@ -99,17 +100,7 @@ func (cmd *sourceRegisterCmd) serveChallenge(m *fairleadv1.RegisterResponse) (cl
 // keepRegistered renews the lease until the command is interrupted, then deregisters the instance.
 func (c *invocation) keepRegistered(cl *client, id string) error {
 	wait := renewInterval
-	for {
-		timer := time.NewTimer(wait)
-		select {
-		case <-c.ctx.Done():
-			timer.Stop()
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(c.ctx), deregisterTimeout)
-			defer cancel()
-			_, err := cl.registry.Deregister(ctx, connect.NewRequest(&fairleadv1.DeregisterRequest{Instance: id}))
-			return apiError(err)
-		case <-timer.C:
-		}
+	for retry.Sleep(c.ctx, wait) {
 		_, err := cl.registry.RenewLease(c.ctx, connect.NewRequest(&fairleadv1.RenewLeaseRequest{Instance: id}))
 		switch {
 		case err == nil:
@@ -120,4 +111,8 @@ func (c *invocation) keepRegistered(cl *client, id string) error {
 			return apiError(err)
 		}
 	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(c.ctx), deregisterTimeout)
+	defer cancel()
+	_, err := cl.registry.Deregister(ctx, connect.NewRequest(&fairleadv1.DeregisterRequest{Instance: id}))
+	return apiError(err)
 }

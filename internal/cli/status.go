@@ -45,7 +45,7 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 		p.line("view           %s, %s", s.GetView(), viewSubscribersText(s.GetSubscribers()))
 	}
 	if n := s.GetDenied(); n > 0 {
-		p.line("denied         %d clients are denied by policy but may still use cached views; see `fairlead clients list %s`", n, s.GetService())
+		p.line("denied         clients denied by policy: %d (they may still use cached views); see `fairlead clients list %s`", n, s.GetService())
 	}
 	failed := s.GetFailedRelease()
 	if !proto.Equal(failed, s.GetDeployment()) {

@@ -3,7 +3,6 @@ package cli
 import (
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -20,13 +19,8 @@ type tokenCreateCmd struct {
 }
 
 func (cmd *tokenCreateCmd) Run(c *invocation, cl *client) error {
-	resp, err := cl.admin.CreateToken(c.ctx, connect.NewRequest(&fairleadv1.CreateTokenRequest{Role: cmd.Role, Name: cmd.Name, Ttl: durationpb.New(cmd.TTL)}))
-	if err != nil {
-		return apiError(err)
-	}
-	if !c.out.isTable() {
-		return c.out.printProto(resp.Msg)
-	}
-	c.out.line("%s", resp.Msg.GetToken())
-	return nil
+	req := &fairleadv1.CreateTokenRequest{Role: cmd.Role, Name: cmd.Name, Ttl: durationpb.New(cmd.TTL)}
+	return show(c, cl.admin.CreateToken, req, func(m *fairleadv1.CreateTokenResponse) {
+		c.out.line("%s", m.GetToken())
+	})
 }

@@ -41,11 +41,7 @@ func (cmd *trafficCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
-	resp, err := cl.SetTraffic(c.ctx, connect.NewRequest(req))
-	if err != nil {
-		return apiError(err)
-	}
-	return c.waitFor(cl, operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "traffic", wait: cmd.waitFlags})
+	return submit(c, cl, cl.SetTraffic, req, operation{service: cmd.Name, verb: "traffic", wait: cmd.waitFlags})
 }
 
 // parseTrafficTarget parses REVISION=PERCENT, with an optional percent sign.
@@ -83,11 +79,7 @@ func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 	req = &fairleadv1.RollbackServiceRequest{
 		Service: cmd.Name, To: cmd.To, ExpectedGeneration: choice.Msg.GetGeneration(), ExpectedRevision: choice.Msg.GetRevision(),
 	}
-	done, err := cl.RollbackService(c.ctx, connect.NewRequest(req))
-	if err != nil {
-		return apiError(err)
-	}
-	return c.waitFor(cl, operation{service: cmd.Name, generation: done.Msg.GetGeneration(), verb: "rollback", wait: cmd.waitFlags})
+	return submit(c, cl, cl.RollbackService, req, operation{service: cmd.Name, verb: "rollback", wait: cmd.waitFlags})
 }
 
 func (c *invocation) printRollbackPlan(name string, choice *fairleadv1.RollbackServiceResponse) {

@@ -1,10 +1,12 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
 	"path/filepath"
+	"slices"
 
 	"google.golang.org/grpc"
 
@@ -109,30 +111,16 @@ func (c *controlRole) openBucket() error {
 		open = dir.OpenShared
 	}
 	var err error
-	if c.bucket, err = open(dirOrDefault(c.opts.Bucket, c.p.Data, dirBucket)); err == nil {
+	if c.bucket, err = open(cmp.Or(c.opts.Bucket, filepath.Join(c.p.Data, dirBucket))); err == nil {
 		c.bucket.Log = c.p.log.With("component", "bucket")
 	}
 	return err
 }
 
-// dirOrDefault returns dir or, if it is empty, the given subdirectory of data.
-func dirOrDefault(dir, data, subdir string) string {
-	if dir != "" {
-		return dir
-	}
-	return filepath.Join(data, subdir)
-}
-
 // resign gives up leadership but keeps serving. The next leader resumes unfinished operations. It is
 // idempotent.
 func (c *controlRole) resign() error {
-	var errs []error
-	for _, r := range []*task{c.maintenanceTask, c.revocationTask, c.electionTask} {
-		if r != nil {
-			errs = append(errs, r.stop())
-		}
-	}
-	return errors.Join(errs...)
+	return errors.Join(c.maintenanceTask.stop(), c.revocationTask.stop(), c.electionTask.stop())
 }
 
 // close resigns, stops the servers and releases all resources, in that order.
@@ -151,8 +139,8 @@ func (c *controlRole) close() error {
 
 func (c *controlRole) closeAll() error {
 	var errs []error
-	for i := len(c.closers) - 1; i >= 0; i-- {
-		errs = append(errs, c.closers[i]())
+	for _, closer := range slices.Backward(c.closers) {
+		errs = append(errs, closer())
 	}
 	c.closers = nil
 	return errors.Join(errs...)

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -14,7 +15,7 @@ import (
 )
 
 func (c *controlRole) openCA(ctx context.Context) (err error) {
-	dir := dirOrDefault(c.opts.CADir, c.p.Data, dirCA)
+	dir := cmp.Or(c.opts.CADir, filepath.Join(c.p.Data, dirCA))
 	if c.hasSharedStore() {
 		c.ca, err = sharedca.Open(ctx, c.store, dir, c.opts.ReplaceCA)
 	} else {

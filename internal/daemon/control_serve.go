@@ -143,13 +143,9 @@ func serveError(name string, err error) error {
 
 // pollUntil blocks until cond returns true or ctx is done.
 func pollUntil(ctx context.Context, cond func() bool) error {
-	tick := time.NewTicker(2 * time.Millisecond)
-	defer tick.Stop()
 	for !cond() {
-		select {
-		case <-ctx.Done():
+		if !retry.Sleep(ctx, 2*time.Millisecond) {
 			return ctx.Err()
-		case <-tick.C:
 		}
 	}
 	return nil

@@ -17,12 +17,12 @@ func withCrashPoints(c controller.Config) controller.Config {
 	if path == "" {
 		return c
 	}
-	life := crashpoints.NewRules(path).NewProcess(func() {
+	proc := crashpoints.NewRules(path).NewProcess(func() {
 		if err := syscall.Kill(os.Getpid(), syscall.SIGKILL); err != nil {
 			panic(err)
 		}
 		select {}
 	})
-	c.Store, c.Hosts, c.Gateways = life.Store(c.Store), life.Hosts(c.Hosts), life.Gateways(c.Gateways)
+	c.Store, c.Hosts, c.Gateways = proc.Store(c.Store), proc.Hosts(c.Hosts), proc.Gateways(c.Gateways)
 	return c
 }

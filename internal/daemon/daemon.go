@@ -134,7 +134,11 @@ func startTask(ctx context.Context, f func(context.Context) error) *task {
 	return r
 }
 
+// stop cancels the task and returns its error. A nil task was never started.
 func (r *task) stop() error {
+	if r == nil {
+		return nil
+	}
 	r.cancel()
 	<-r.done
 	return r.err

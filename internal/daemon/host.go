@@ -31,7 +31,7 @@ type hostConfig struct {
 	enroll.Config
 	zone          string
 	advertise     netip.Addr
-	keepInstances bool          // drainTimeout instances running on shutdown
+	keepInstances bool          // leave instances running on shutdown
 	drainTimeout  time.Duration // how long shutdown waits for instances to move
 }
 
@@ -67,9 +67,6 @@ func (h *hostRole) serve(ctx context.Context) {
 
 // stop shuts down the host and, unless keepInstances is set, its instances.
 func (h *hostRole) stop() error {
-	if h.runTask == nil {
-		return nil
-	}
 	return errors.Join(h.runTask.stop(), h.renewTask.stop())
 }
 

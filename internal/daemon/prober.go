@@ -15,7 +15,6 @@ import (
 
 // proberRole runs a prober and renews its certificate.
 type proberRole struct {
-	name      string
 	lock      *os.File
 	keys      *identity.Keystore
 	prober    *prober.Role
@@ -24,13 +23,8 @@ type proberRole struct {
 	renewTask *task
 }
 
-type proberConfig struct {
-	enroll.Config
-	zone string
-}
-
-func openProber(p *process, cfg proberConfig) (*proberRole, error) {
-	r := &proberRole{name: cfg.Name}
+func openProber(p *process, cfg enroll.Config, zone string) (*proberRole, error) {
+	r := &proberRole{}
 	dir := p.roleDir(cfg.Role, cfg.Name)
 	var err error
 	if r.keys, err = openKeys(p, dir, identity.Prober, cfg.CreateToken != nil); err != nil {
@@ -41,10 +35,10 @@ func openProber(p *process, cfg proberConfig) (*proberRole, error) {
 		return nil, err
 	}
 	r.prober = prober.NewRole(prober.RoleConfig{
-		Name: cfg.Name, Zone: cfg.zone, Servers: cfg.Servers, Connect: prober.GRPCConnector(controlDialOptions(r.keys, cfg.Servers)),
+		Name: cfg.Name, Zone: zone, Servers: cfg.Servers, Connect: prober.GRPCConnector(controlDialOptions(r.keys, cfg.Servers)),
 		Library: "fairlead prober " + p.Version, Logger: p.log, Metrics: p.ops.Registry(),
 	})
-	r.member = enroll.New(cfg.Config, r.keys, r.prober.Connected, p.log, p.ops)
+	r.member = enroll.New(cfg, r.keys, r.prober.Connected, p.log, p.ops)
 	return r, nil
 }
 
@@ -54,9 +48,6 @@ func (r *proberRole) serve(ctx context.Context) {
 }
 
 func (r *proberRole) stop() error {
-	if r.runTask == nil {
-		return r.lock.Close()
-	}
 	return errors.Join(r.runTask.stop(), r.renewTask.stop(), r.lock.Close())
 }
 
@@ -84,10 +75,7 @@ func (Roles) Prober(ctx context.Context, o options.Prober) (err error) {
 	if err := checkListenable(listenFlag{"--ops", o.Ops}); err != nil {
 		return err
 	}
-	r, err := openProber(p, proberConfig{
-		Config: joinConfig(identity.Prober, o.Join),
-		zone:   o.Zone,
-	})
+	r, err := openProber(p, joinConfig(identity.Prober, o.Join), o.Zone)
 	if err != nil {
 		return err
 	}

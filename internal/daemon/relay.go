@@ -38,15 +38,10 @@ type relayRole struct {
 	renewTask      *task
 }
 
-type relayConfig struct {
-	enroll.Config
-	listen, advertise string
-	drain             time.Duration
-}
-
-func openRelay(p *process, cfg relayConfig) (*relayRole, error) {
+func openRelay(p *process, o options.Relay) (*relayRole, error) {
+	cfg := joinConfig(identity.Relay, o.Join)
 	dir := p.roleDir(cfg.Role, cfg.Name)
-	r := &relayRole{p: p, drain: cfg.drain}
+	r := &relayRole{p: p, drain: o.Drain}
 	var err error
 	if r.keys, err = openKeys(p, dir, identity.Relay, false); err != nil {
 		return nil, err
@@ -59,18 +54,18 @@ func openRelay(p *process, cfg relayConfig) (*relayRole, error) {
 	}
 	r.revocations = revocationWatcher{list: r.revoked, keys: r.keys, servers: cfg.Servers, log: p.log}
 	// Listen first, because the relay advertises the bound address.
-	if r.listener, err = net.Listen("tcp", cfg.listen); err != nil {
-		return nil, errors.Join(listenError("--listen", cfg.listen, err), r.lock.Close())
+	if r.listener, err = net.Listen("tcp", o.Listen); err != nil {
+		return nil, errors.Join(listenError("--listen", o.Listen, err), r.lock.Close())
 	}
 	// The relay serves persisted views until it connects to the control plane.
 	r.relay, err = relay.Open(relay.Config{
-		Name: cfg.Name, Session: newID(), Library: "fairlead relay " + p.Version, Address: advertiseAddr(cfg.advertise, r.listener.Addr().String()),
+		Name: cfg.Name, Session: newID(), Library: "fairlead relay " + p.Version, Address: advertiseAddr(o.Advertise, r.listener.Addr().String()),
 		Dir: dir, Servers: cfg.Servers, Dial: controlDialOptions(r.keys, cfg.Servers), Peer: peerRole, Reporter: reporterID, Log: p.log.With("component", "relay"),
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.listener.Close(), r.lock.Close())
 	}
-	r.member = enroll.New(cfg.Config, r.keys, r.relay.Connected, p.log, p.ops)
+	r.member = enroll.New(cfg, r.keys, r.relay.Connected, p.log, p.ops)
 	p.ops.Registry().MustRegister(relay.NewMetrics(r.relay))
 	p.ops.AddCheck("views of relay "+cfg.Name, r.checkReady)
 	return r, nil
@@ -127,10 +122,7 @@ func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 	if err := checkListenable(listenFlag{"--listen", o.Listen}, listenFlag{"--ops", o.Ops}); err != nil {
 		return err
 	}
-	r, err := openRelay(p, relayConfig{
-		Config: joinConfig(identity.Relay, o.Join),
-		listen: o.Listen, advertise: o.Advertise, drain: o.Drain,
-	})
+	r, err := openRelay(p, o)
 	if err != nil {
 		return err
 	}

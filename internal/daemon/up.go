@@ -152,7 +152,7 @@ func (lc *localCluster) open() error {
 			return err
 		}
 		lc.hosts = append(lc.hosts, h)
-		r, err := openProber(lc.p, proberConfig{Config: member(identity.Prober, proberName(zone)), zone: zone})
+		r, err := openProber(lc.p, member(identity.Prober, proberName(zone)), zone)
 		if err != nil {
 			return err
 		}

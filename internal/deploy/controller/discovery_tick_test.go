@@ -22,6 +22,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
@@ -216,7 +217,7 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 		add(service.KindDesired, name, service.Desired{Service: name, Generation: 1})
 		add(service.KindRevision, rev.Name, rev)
 		add(service.KindRoutes, name, service.Routes{Service: name, Plan: route})
-		add(engine.KindContract, name, engine.DefaultContract())
+		add(engine.KindContract, name, eligibility.Default())
 		add(engine.KindPolicy, name, policy.DefaultPolicy())
 	}
 	return writes

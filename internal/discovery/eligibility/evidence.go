@@ -55,7 +55,6 @@ type Evidence struct {
 
 // Facts is the registry's state for an instance. It takes precedence over evidence.
 type Facts struct {
-	Terminating     bool // a planned stop was requested
 	Exited          bool // the source reports that the process exited
 	LeaseExpired    bool // the lease expired and no source lists the instance
 	OperatorEjected bool // an operator removed the instance from rotation

@@ -1,6 +1,9 @@
 package eligibility
 
-import "fmt"
+import (
+	"fmt"
+	"strings"
+)
 
 // Explanation describes a verdict to an operator.
 type Explanation struct {
@@ -103,7 +106,7 @@ func (s *State) describeLastProbes(c *Params, now int64) (line string) {
 func (s *State) describeProbes(c *Params, a *assessment, now int64) string {
 	switch {
 	case !c.Profile.Probe:
-		return "probes: disabled in the health profile"
+		return "probes: disabled in the capability profile"
 	case s.Probes.Last == 0 && s.Probes.LastSuspect == 0:
 		return "probes: none yet"
 	case s.Probes.LastSuspect == now || s.Probes.LastSuspect > s.Probes.Last:
@@ -140,7 +143,7 @@ func (s *State) HasEnoughTraffic(c *Params, now int64) bool {
 func (s *State) describeSelfReport(c *Params, a *assessment, now int64) string {
 	switch {
 	case !c.Profile.Self:
-		return "self: disabled in the health profile"
+		return "self: disabled in the capability profile"
 	case s.Self.At == 0:
 		return "self: no report yet"
 	case a.selfStale:
@@ -158,13 +161,21 @@ func (s *State) describeSelfReport(c *Params, a *assessment, now int64) string {
 func (s *State) describeOutcomes(c *Params, a *assessment, now int64) string {
 	switch {
 	case !c.Profile.Outcomes:
-		return "outcomes: disabled in the health profile"
+		return "outcomes: disabled in the capability profile"
 	case s.Outcomes.Last == 0:
 		return "outcomes: none yet" + s.Outcomes.describeCallerFault(now)
 	case a.outcomesStale:
 		return fmt.Sprintf("outcomes: stale, last result %d s ago", now-s.Outcomes.Last) + s.Outcomes.describeCallerFault(now)
 	}
-	line := fmt.Sprintf("outcomes: %s of about %d requests failed", percent(a.errorRate), s.summary(a, now).Requests)
+	requests := s.summary(a, now).Requests
+	line := fmt.Sprintf("outcomes: %s of about %d requests failed", percent(a.errorRate), requests)
+	switch requests {
+	case 0:
+		return fmt.Sprintf("outcomes: no recent requests; %s of earlier requests failed", percent(a.errorRate)) +
+			s.Outcomes.describeCallerFault(now)
+	case 1:
+		line = fmt.Sprintf("outcomes: 1 recent request, error rate %s", percent(a.errorRate))
+	}
 	if a.compared {
 		line += fmt.Sprintf(" (%s on the other instances)", percent(a.peerErrorRate))
 	} else {
@@ -200,7 +211,7 @@ func (x CallerFault) Name() string {
 	return "zone " + x.Caller
 }
 
-// next describes what would change the verdict, and sets a.Ramp if that is the ramp.
+// next describes what would change the verdict, and sets out.Ramp if that is the ramp.
 func (s *State) next(c *Params, out *Explanation, now int64) string {
 	switch {
 	case s.Rule == Exited:
@@ -211,7 +222,7 @@ func (s *State) next(c *Params, out *Explanation, now int64) string {
 	case s.Rule == OperatorEjected:
 		return "returns when the operator's override expires or is removed" + s.Saved.remainingCondition()
 	case s.Rule == Starting:
-		return "enters rotation after its first successful health check; enabled signals: " + c.Profile.String()
+		return "enters rotation after its first successful health check; enabled signals: " + strings.Join(c.Profile.Signals(), ", ")
 	case s.Verdict == Ineligible && s.HealthySince == 0:
 		return fmt.Sprintf("returns to rotation after %d s without failures", c.RecoveryPeriod)
 	case s.Verdict == Ineligible:
@@ -245,29 +256,6 @@ func (b Decision) remainingCondition() string {
 	return ""
 }
 
-// String lists the profile's signals.
-func (p Profile) String() string {
-	line := ""
-	for _, x := range []struct {
-		has  bool
-		name string
-	}{{p.Probe, "probes"}, {p.Self, "self-report"}, {p.Outcomes, "outcomes"}} {
-		if x.has {
-			if line != "" {
-				line += ", "
-			}
-			line += x.name
-		}
-	}
-	if line == "" {
-		return "none"
-	}
-	return line
-}
-
 func percent(p Permille) string {
-	if p%10 == 0 {
-		return fmt.Sprintf("%d%%", p/10)
-	}
-	return fmt.Sprintf("%d.%d%%", p/10, p%10)
+	return fmt.Sprintf("%g%%", float64(p)/10)
 }

@@ -35,13 +35,6 @@ func (w *ProberHealth) Observe(instance uint32, r Result, now int64) {
 	}
 }
 
-func (w *ProberHealth) drop(instance uint32) {
-	if w.latest[instance].failed {
-		w.failed--
-	}
-	delete(w.latest, instance)
-}
-
 // Suspect reports whether the prober saw over half of five or more targets
 // fail within one interval.
 func (w *ProberHealth) Suspect(now int64) bool {
@@ -60,7 +53,10 @@ func (w *ProberHealth) Counts(now int64) (failed, total int) {
 	w.swept = now
 	for i, g := range w.latest {
 		if now-g.at > w.interval {
-			w.drop(i)
+			if g.failed {
+				w.failed--
+			}
+			delete(w.latest, i)
 		}
 	}
 	return w.failed, len(w.latest)

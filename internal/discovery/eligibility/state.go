@@ -1,6 +1,8 @@
 package eligibility
 
-import "github.com/fairlead-platform/fairlead/internal/model/outcome"
+import (
+	"github.com/fairlead-platform/fairlead/internal/model/outcome"
+)
 
 // State is the evaluation state of one instance. For a new instance, set only RegisteredAt. State is
 // plain data: it is stored with each transition, and rebuilds start from it. All times are ticks.
@@ -119,7 +121,7 @@ func (s *State) observe(c *Params, e Evidence, now int64) {
 }
 
 func (p *Probes) observe(c *Params, x Probe, now int64) {
-	slot := p.slot(x.Prober, now, c)
+	slot := p.slot(x.Prober)
 	slot.At, slot.Result = now, x.Result
 	if x.Result == Refused {
 		slot.Refusals++
@@ -145,7 +147,7 @@ func (p *Probes) observe(c *Params, x Probe, now int64) {
 }
 
 // slot returns the prober's slot, replacing the older one if the prober has none.
-func (p *Probes) slot(prober uint32, now int64, c *Params) *Slot {
+func (p *Probes) slot(prober uint32) *Slot {
 	for i := range p.Slots {
 		if p.Slots[i].At != 0 && p.Slots[i].Prober == prober {
 			return &p.Slots[i]

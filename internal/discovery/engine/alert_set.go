@@ -1,10 +1,7 @@
 package engine
 
 import (
-	"fmt"
 	"log/slog"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -59,16 +56,4 @@ func (s *alertSet) forget(service string) {
 	for _, reason := range serviceReasons {
 		delete(s.active, alertKey{service, reason})
 	}
-}
-
-// newAlert builds an alert from key-value pairs. Each {key} in the message is replaced by its value.
-func newAlert(reason alert.Reason, message string, pairs ...any) alert.Alert {
-	a := alert.Alert{Reason: reason, Details: map[string]string{}}
-	var replace []string
-	for pair := range slices.Chunk(pairs, 2) {
-		key, value := fmt.Sprint(pair[0]), fmt.Sprint(pair[1])
-		a.Details[key], replace = value, append(replace, "{"+key+"}", value)
-	}
-	a.Message = strings.NewReplacer(replace...).Replace(message)
-	return a
 }

@@ -46,16 +46,16 @@ const (
 )
 
 // checkView updates the alerts that follow from a newly assembled view.
-func (s *alertSet) checkView(name string, lost bool, guards []GuardState, eval *evaluate.Evaluator) {
+func (s *alertSet) checkView(name string, noneHealthy bool, guards []GuardState, eval *evaluate.Evaluator) {
 	unknown, total := eval.StaleCounts(name)
-	if lost {
+	if noneHealthy {
 		registered := 0
 		for _, n := range eval.Counts(name) {
 			registered += n
 		}
-		s.raise(name, newAlert(ReasonNoHealthyInstances,
+		s.raise(name, alert.New(ReasonNoHealthyInstances,
 			"No healthy instances (0/{total}). Run `fairlead explain {service}`.",
-			"total", registered, "service", name))
+			registered, name))
 	} else {
 		s.resolve(name, ReasonNoHealthyInstances)
 	}
@@ -65,9 +65,9 @@ func (s *alertSet) checkView(name string, lost bool, guards []GuardState, eval *
 		s.resolve(name, ReasonGuardTripped)
 	}
 	if unknown > 0 && 2*unknown >= total {
-		s.raise(name, newAlert(ReasonHealthUnknown,
+		s.raise(name, alert.New(ReasonHealthUnknown,
 			"No recent health data for {unknown} of {total} instances; their routing is unchanged. "+
-				"Run `fairlead instances {service}`.", "unknown", unknown, "total", total, "service", name))
+				"Run `fairlead instances {service}`.", unknown, total, name))
 	} else {
 		s.resolve(name, ReasonHealthUnknown)
 	}
@@ -92,8 +92,10 @@ func guardAlert(name string, guards []GuardState) alert.Alert {
 		effect = "Run `fairlead health guard accept {service}` to remove the unhealthy ones from " +
 			"rotation, or `fairlead health guard decline {service}` to keep them."
 	}
-	return newAlert(ReasonGuardTripped, "Too few healthy instances ({groups}). "+effect,
-		"groups", strings.Join(groups, "; "), "mode", guards[0].Mode, "service", name)
+	a := alert.New(ReasonGuardTripped, "Too few healthy instances ({groups}). "+effect,
+		strings.Join(groups, "; "), name)
+	a.Details["mode"] = string(guards[0].Mode)
+	return a
 }
 
 // checkAlerts updates the alerts that follow from a tick's listings and request outcomes.
@@ -105,17 +107,17 @@ func (t *term) checkAlerts() {
 	}
 	for name := range t.services {
 		if h, ok := unconfirmed[name]; ok {
-			t.alerts.raise(name, newAlert(ReasonRemovalUnconfirmed,
+			t.alerts.raise(name, alert.New(ReasonRemovalUnconfirmed,
 				"{missing} of {total} instances are no longer listed by {scopes}. They stay registered "+
 					"until a second listing confirms this. Run `fairlead source diff`.",
-				"missing", h.Missing, "total", h.Total, "scopes", strings.Join(h.Scopes, ", ")))
+				h.Missing, h.Total, h.Scopes))
 		} else {
 			t.alerts.resolve(name, ReasonRemovalUnconfirmed)
 		}
 		if groups, ok := clients[name]; ok {
-			t.alerts.raise(name, newAlert(ReasonClientsFailing,
+			t.alerts.raise(name, alert.New(ReasonClientsFailing,
 				"Requests from {clients} are failing on all instances while other clients succeed. "+
-					"Check those clients and their network.", "clients", strings.Join(groups, ", ")))
+					"Check those clients and their network.", groups))
 		} else {
 			t.alerts.resolve(name, ReasonClientsFailing)
 		}
@@ -129,8 +131,8 @@ func (t *term) checkPropagation() {
 	defer t.mu.Unlock()
 	for name := range t.services {
 		if cause := missed[name]; cause != "" {
-			t.alerts.raise(name, newAlert(ReasonSlowPropagation,
-				"Clients are slow to acknowledge removed instances: {cause}.", "cause", cause))
+			t.alerts.raise(name, alert.New(ReasonSlowPropagation,
+				"Clients are slow to acknowledge removed instances: {cause}.", cause))
 		} else {
 			t.alerts.resolve(name, ReasonSlowPropagation)
 		}
@@ -157,17 +159,16 @@ func (e *Engine) Alerts() (out []alert.Alert) {
 	e.withTerm(func(t *term) {
 		out = t.proberAlerts()
 		if d, err := t.archiver.Outage(); d >= time.Minute {
-			out = append(out, newAlert(ReasonBucketUnavailable,
+			out = append(out, alert.New(ReasonBucketUnavailable,
 				"Cannot write to the bucket for {duration}: {error}. {pending}s of evidence is buffered, "+
 					"{dropped}s was dropped, and {transitions} transitions remain in the store. "+
 					"Check that the bucket is writable and has free space.",
-				"duration", d.Round(time.Second), "error", err, "transitions", t.records.Stored(),
-				"pending", t.archiver.Evidence.Pending(), "dropped", t.archiver.Evidence.Dropped()))
+				d, err, t.archiver.Evidence.Pending(), t.archiver.Evidence.Dropped(), t.records.Stored()))
 		}
 		if cause, shedding := t.publisher.pacer.Shedding(); shedding {
-			out = append(out, newAlert(ReasonViewUpdatesDelayed,
+			out = append(out, alert.New(ReasonViewUpdatesDelayed,
 				"Additions and planned removals are delayed by up to {delay}: {cause}.",
-				"delay", t.publisher.pacer.Window(), "cause", cause))
+				t.publisher.pacer.Window().String(), cause))
 		}
 	})
 	return out
@@ -182,13 +183,13 @@ func (t *term) proberAlerts() (out []alert.Alert) {
 		case t.probes.AllUnreachable():
 			names = append(names, p.Name)
 		case p.Unreachable:
-			out = append(out, newAlert(ReasonProberUnreachable,
+			out = append(out, alert.New(ReasonProberUnreachable,
 				"Prober {prober} in zone {zone} has been unreachable for {duration}."+next,
-				"prober", p.Name, "zone", p.Zone, "duration", p.SinceLastSeen.Round(time.Second)))
+				p.Name, p.Zone, p.SinceLastSeen))
 		case !p.SuspectSince.IsZero():
-			out = append(out, newAlert(ReasonProberSuspect,
+			out = append(out, alert.New(ReasonProberSuspect,
 				"Prober {prober} in zone {zone} may be faulty: {cause}."+next,
-				"prober", p.Name, "zone", p.Zone, "cause", p.SuspectReason))
+				p.Name, p.Zone, p.SuspectReason))
 		}
 	}
 	if len(names) > 0 {
@@ -196,14 +197,14 @@ func (t *term) proberAlerts() (out []alert.Alert) {
 		for name := range t.services {
 			unknown += t.eval.Counts(name)[view.Unknown]
 		}
-		out = append(out, newAlert(ReasonAllProbersUnreachable,
+		out = append(out, alert.New(ReasonAllProbersUnreachable,
 			"No prober is reachable ({probers}). Health is unknown for {unknown} of {total} instances."+next,
-			"probers", strings.Join(names, ", "), "unknown", unknown, "total", t.reg.Len()))
+			names, unknown, t.reg.Len()))
 	}
 	if unassigned > 0 {
-		out = append(out, newAlert(ReasonProbersAtCapacity,
-			"{instances} instances are not probed because all probers are at capacity. Start more probers.",
-			"instances", unassigned))
+		out = append(out, alert.New(ReasonProbersAtCapacity,
+			"All probers are at capacity (instances not probed: {instances}). Start more probers.",
+			unassigned))
 	}
 	return out
 }

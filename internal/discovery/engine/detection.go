@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"maps"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -92,9 +93,5 @@ func (d *detectionTimer) forget(service string) {
 
 // sweep drops finished episodes.
 func (d *detectionTimer) sweep(now time.Time) {
-	for h, b := range d.bad {
-		if now.Sub(b.last) > episodeGap {
-			delete(d.bad, h)
-		}
-	}
+	maps.DeleteFunc(d.bad, func(_ uint32, b badSamples) bool { return now.Sub(b.last) > episodeGap })
 }

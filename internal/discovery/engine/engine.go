@@ -157,9 +157,6 @@ func New(cfg Config) *Engine {
 	return e
 }
 
-// DefaultContract returns the health contract for services that declare none.
-func DefaultContract() eligibility.Contract { return eligibility.Default() }
-
 // Run runs discovery for one leadership term, until ctx is done.
 func (e *Engine) Run(ctx context.Context, leadership Term, deployments Deployments) {
 	l := struct {
@@ -196,11 +193,6 @@ func (t *term) run(ctx context.Context) {
 	rerouted := t.leader.RoutesChanged()
 	var flushTimer <-chan time.Time // nil if no flush is scheduled
 	var lastFlush time.Time
-	scheduleFlush := func() {
-		if flushTimer == nil {
-			flushTimer = time.After(urgentWindow - min(urgentWindow, time.Since(lastFlush)))
-		}
-	}
 	for {
 		select {
 		case <-ctx.Done():
@@ -211,7 +203,9 @@ func (t *term) run(ctx context.Context) {
 			rerouted = t.leader.RoutesChanged()
 			flushTimer = time.After(routeWindow - min(routeWindow, time.Since(lastFlush)))
 		case <-t.urgent:
-			scheduleFlush()
+			if flushTimer == nil {
+				flushTimer = time.After(urgentWindow - min(urgentWindow, time.Since(lastFlush)))
+			}
 		case <-flushTimer:
 			flushTimer = nil
 			t.flushUrgent(ctx)
@@ -300,6 +294,9 @@ func explainSkippedRamp(all []InstanceStatus, published *view.Service) {
 			continue
 		}
 		reason := fmt.Sprintf("all %d instances are new", inRotation[s.Revision])
+		if inRotation[s.Revision] == 1 {
+			reason = "it is the only instance"
+		}
 		if slices.ContainsFunc(published.Zones, func(m view.ZoneStatus) bool { return m.DegradedConfidence && m.Zone == s.Zone }) {
 			reason = "the fraction guard has tripped in its zone"
 		}

@@ -173,7 +173,7 @@ func TestEvidence_ArchivedEvery30Seconds(t *testing.T) {
 }
 
 func failWhenStaleContract() eligibility.Contract {
-	c := DefaultContract()
+	c := eligibility.Default()
 	c.FailWhenStale = true
 	return c
 }
@@ -214,13 +214,13 @@ func TestContract_AppliesOnNextTick(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		c := DefaultContract()
+		c := eligibility.Default()
 		c.Profile = eligibility.Profile{Outcomes: true}
 		r.setContract(c)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		all, _ := l.InstanceStatuses("s")
-		if got := all[0].Explanation.Signals[1]; got != "self: disabled in the health profile" {
+		if got := all[0].Explanation.Signals[1]; got != "self: disabled in the capability profile" {
 			t.Errorf("unexpected self-report signal %q", got)
 		}
 		if v := l.View("s"); !v.Endpoints[0].HealthUnknown {

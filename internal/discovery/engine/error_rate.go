@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
 // errorRate tracks a service's overall request failures. Failures spread evenly across instances
@@ -39,9 +40,9 @@ func (t *term) checkErrorRates(tick evidence.Tick) {
 	for name, s := range t.services {
 		f := &s.errors
 		if f.advance() {
-			t.alerts.raise(name, newAlert(ReasonHighErrorRate,
+			t.alerts.raise(name, alert.New(ReasonHighErrorRate,
 				"{percent}% of requests are failing, evenly across instances. Check the latest "+
-					"deployment and shared dependencies.", "percent", math.Round(100*f.failed/f.results)))
+					"deployment and shared dependencies.", math.Round(100*f.failed/f.results)))
 		} else {
 			t.alerts.resolve(name, ReasonHighErrorRate)
 		}

@@ -74,14 +74,14 @@ func (gt *guardTracker) states(name string) (out []GuardState) {
 	for _, g := range gt.eval.TrippedGuards(name) {
 		s := GuardState{TrippedGuard: g, Mode: mode}
 		for _, x := range gt.services[name].trips {
-			client := x.Group == g.Group && x.Zone == g.Zone
-			if client && x.pending {
+			samePool := x.Group == g.Group && x.Zone == g.Zone
+			if samePool && x.pending {
 				s.Decision = x.Decision
 			}
-			if client {
+			if samePool {
 				s.Since = x.Since
 			}
-			if x.Group == g.Group && (client || s.By == "") && s.Decision != assemble.Undecided && x.Decision == s.Decision {
+			if x.Group == g.Group && (samePool || s.By == "") && s.Decision != assemble.Undecided && x.Decision == s.Decision {
 				s.By = x.By // the decision may have been inherited from another zone
 			}
 		}
@@ -208,13 +208,7 @@ func (e *Engine) DecideGuard(ctx context.Context, name string, d GuardDecision) 
 		t.guards.services[name].trips[i].pending = false
 	}
 	t.requestFlush()
-	var out []GuardState
-	for _, s := range t.guards.states(name) {
-		if d.matches(s) {
-			out = append(out, s)
-		}
-	}
-	return out, err
+	return slices.DeleteFunc(t.guards.states(name), func(s GuardState) bool { return !d.matches(s) }), err
 }
 
 func (d GuardDecision) matches(s GuardState) bool {

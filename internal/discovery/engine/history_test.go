@@ -107,7 +107,7 @@ func TestHistory_DeduplicatesStoreAndArchive(t *testing.T) {
 
 func TestHistory_OutlivesService(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		r.setContract(DefaultContract())
+		r.setContract(eligibility.Default())
 		r.hosts.run(2)
 		l := r.startLeader()
 		defer l.stop()
@@ -215,7 +215,7 @@ func TestInstances_StoredOnChangeWithTransitions(t *testing.T) {
 
 func TestFailover_FirstViewOmitsTerminatingInstance(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		c := DefaultContract()
+		c := eligibility.Default()
 		c.Profile = eligibility.Profile{Outcomes: true} // without self-reports, the verdict does not show draining
 		r.setContract(c)
 		r.hosts.run(2)
@@ -282,7 +282,7 @@ func TestHandles_NotReusedAfterDataLoss(t *testing.T) {
 
 func TestTick_NotDelayedByHungArchival(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		r.setContract(DefaultContract())
+		r.setContract(eligibility.Default())
 		r.hosts.run(2)
 		l := r.startLeader()
 		defer l.stop()

@@ -33,7 +33,7 @@ func TestTick_IncrementalStateEqualsRebuild(t *testing.T) {
 						c.connect(fmt.Sprint("p", step))
 					}
 					if step == 25 {
-						contract := DefaultContract()
+						contract := eligibility.Default()
 						contract.ProbeInterval = 3
 						contract.Dependencies = []eligibility.Dependency{{Name: "db"}}
 						r.setContract(contract)

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
@@ -307,7 +308,7 @@ func TestLease_RenewalRestoresPreviousVerdict(t *testing.T) {
 		if got := l.verdictsOf("m"); got != "ineligible self-reported-unready, eligible serving, eligible serving" {
 			t.Errorf("unexpected verdicts: %s", got)
 		}
-		renew(ids, DefaultContract().RecoveryPeriod)
+		renew(ids, eligibility.Default().RecoveryPeriod)
 		if got := l.verdictsOf("m"); got != "eligible serving, eligible serving, eligible serving" {
 			t.Errorf("unexpected verdicts: %s", got)
 		}

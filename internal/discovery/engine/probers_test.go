@@ -33,7 +33,7 @@ func (f *fleet) advance(d time.Duration) {
 // setProfile stores the default contract with capability profile p.
 func (f *fleet) setProfile(p eligibility.Profile) {
 	f.t.Helper()
-	c := DefaultContract()
+	c := eligibility.Default()
 	c.Profile = p
 	f.setContract(c)
 }
@@ -721,7 +721,7 @@ func TestProbes_UseContractCheck(t *testing.T) {
 		if c := f.counts(); c[view.Eligible] != 2 {
 			t.Fatalf("verdicts = %v, want all eligible", c)
 		}
-		c := DefaultContract()
+		c := eligibility.Default()
 		c.Check = &eligibility.ProbeCheck{Kind: "http", Path: "health"}
 		f.setContract(c)
 		f.advance(20 * time.Second)

@@ -36,7 +36,7 @@ func (r *fixture) mismatches(l *runningEngine) (classes, findings string) {
 
 func TestProfileMismatch_FindingsAndMetric(t *testing.T) {
 	profile := func(probe, self, outcomes bool) eligibility.Contract {
-		c := DefaultContract()
+		c := eligibility.Default()
 		c.Profile = eligibility.Profile{Probe: probe, Self: self, Outcomes: outcomes}
 		return c
 	}
@@ -75,7 +75,7 @@ func TestProfileMismatch_FindingsAndMetric(t *testing.T) {
 
 func TestProfileMismatch_NoneDuringGracePeriod(t *testing.T) {
 	withFixture(t, func(r *fixture) {
-		c := DefaultContract()
+		c := eligibility.Default()
 		r.hosts.run(1)
 		l := r.startLeader()
 		defer l.stop()

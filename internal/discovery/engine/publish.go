@@ -115,21 +115,17 @@ func (e *Engine) ViewReflects(service string, commit uint64) (reason string, ok 
 // publisher is overloaded. The controller stops them after callers acknowledge that view. Calling it
 // again extends the withdrawal.
 func (e *Engine) Withdraw(service string, instances []string) {
-	t := e.currentTerm()
-	if t == nil {
-		return
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, id := range instances {
-		if t.inventory.Withdraw(service, id) {
-			t.services.get(service).routePending = true
-			t.requestFlush()
+	e.withTerm(func(t *term) {
+		for _, id := range instances {
+			if t.inventory.Withdraw(service, id) {
+				t.services.get(service).routePending = true
+				t.requestFlush()
+			}
 		}
-	}
+	})
 }
 
-// StaleCallers returns the callers whose cached views may still route to one of the instances.
+// MayPick returns the callers whose cached views may still route to one of the instances.
 func (e *Engine) MayPick(service string, instances []string) routing.StaleCallers {
 	if e.currentTerm() == nil { // no views are being sent
 		return routing.StaleCallers{Reason: "discovery, which is still starting"}

@@ -152,7 +152,9 @@ func (t *term) loadTransitions(ctx context.Context, name string, since time.Time
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the recorded transitions: %w", err)
 	}
-	all, err = t.archiver.Archive.Transitions(ctx, name, all, func(all []history.Record) bool { return oldestTime(all).After(since) })
+	all, err = t.archiver.Archive.Transitions(ctx, name, all, func(all []history.Record) bool {
+		return !slices.ContainsFunc(all, func(r history.Record) bool { return !r.At.After(since) })
+	})
 	if err != nil {
 		t.log.Warn("replaying a health contract with incomplete archived history", "service", name, "error", err)
 	}
@@ -173,7 +175,7 @@ func (t *term) earlierContracts(ctx context.Context, name string, past evaluate.
 		if p.Service != name || p.Kind != "contract" || len(p.Before) == 0 {
 			continue
 		}
-		c := DefaultContract()
+		c := eligibility.Default()
 		until := past.To - int64(sealed.Sub(p.At)/time.Second) // the first tick sealed after the change
 		if json.Unmarshal(p.Before, &c) != nil || until < past.From-warmupTicks {
 			continue
@@ -185,17 +187,6 @@ func (t *term) earlierContracts(ctx context.Context, name string, past evaluate.
 	}
 	slices.SortFunc(out, func(a, b evaluate.PastContract) int { return cmp.Compare(a.Until, b.Until) })
 	return out, nil
-}
-
-// oldestTime returns the time of the oldest record, or a time far in the future if there is none.
-func oldestTime(all []history.Record) time.Time {
-	at := time.Unix(1<<40, 0)
-	for _, r := range all {
-		if r.At.Before(at) {
-			at = r.At
-		}
-	}
-	return at
 }
 
 // replayMembers returns the instances that existed in the window, with their initial states and later

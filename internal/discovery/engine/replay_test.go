@@ -74,7 +74,7 @@ func TestReplay_CurrentContractReproducesHistory(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.withIncidents(func(l *runningEngine) {
 			for _, since := range []time.Duration{time.Hour, 100 * time.Second, 50 * time.Second} {
-				got := l.mustReplay(t, DefaultContract(), since)
+				got := l.mustReplay(t, eligibility.Default(), since)
 				if got.Recorded == 0 || got.Reproduced != got.Recorded || got.Lost != 0 {
 					t.Errorf("over %s: %d of %d recorded changes are reproduced, %d of %d s lost", since, got.Reproduced, got.Recorded, got.Lost, got.Seconds)
 				}
@@ -82,7 +82,7 @@ func TestReplay_CurrentContractReproducesHistory(t *testing.T) {
 					t.Errorf("over %s: current contract differs from itself: %+v", since, got)
 				}
 			}
-			got := l.mustReplay(t, DefaultContract(), time.Hour)
+			got := l.mustReplay(t, eligibility.Default(), time.Hour)
 			var removed []string
 			for _, x := range got.Removals {
 				removed = append(removed, x.Instance+" "+x.Rule.String())
@@ -112,7 +112,7 @@ func TestReplay_StartsFromRecordedState(t *testing.T) {
 		r.hosts.set("i2", workload.InstanceLive)
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
-		got := l.mustReplay(t, DefaultContract(), 60*time.Second)
+		got := l.mustReplay(t, eligibility.Default(), 60*time.Second)
 		if got.Recorded != 1 || got.Reproduced != 1 || len(got.Removals) != 0 {
 			t.Errorf("Reproduced = %d, Removals = %+v, want 1 and none", got.Reproduced, got.Removals)
 		}
@@ -122,7 +122,7 @@ func TestReplay_StartsFromRecordedState(t *testing.T) {
 func TestReplay_ExtraRemovalIsRegression(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.withIncidents(func(l *runningEngine) {
-			c := DefaultContract()
+			c := eligibility.Default()
 			c.ErrorRateThreshold, c.DegradedThreshold, c.RecoveryThreshold, c.OutlierMargin = 60, 60, 50, 50 // i3 has 15% errors
 			got := l.mustReplay(t, c, time.Hour)
 			if !got.HasRegressions() {
@@ -137,7 +137,7 @@ func TestReplay_ExtraRemovalIsRegression(t *testing.T) {
 			if i3 == nil || i3.AlsoCurrent || i3.Rule != eligibility.FailingRequests || i3.Reason == "" || i3.At.IsZero() {
 				t.Errorf("removals = %+v, want i3 with its time, rule and reason", got.Removals)
 			}
-			lenient := DefaultContract()
+			lenient := eligibility.Default()
 			lenient.ErrorRateThreshold, lenient.DegradedThreshold = 999, 900
 			if got := l.mustReplay(t, lenient, time.Hour); got.HasRegressions() || len(got.AvoidedRemovals) != 1 || got.AvoidedRemovals[0].Instance != "i1" {
 				t.Errorf("lenient contract: HasRegressions = %t, AvoidedRemovals = %+v, want false and i1", got.HasRegressions(), got.AvoidedRemovals)
@@ -159,7 +159,7 @@ func TestReplay_GuardTripIsRegression(t *testing.T) {
 		if !got.HasRegressions() || len(got.Trips) != 1 || got.Trips[0].Counted != 4 || got.Trips[0].InRotation >= 2 || got.Trips[0].AlsoCurrent {
 			t.Errorf("trips = %+v, want one new trip", got.Trips)
 		}
-		if got := l.mustReplay(t, DefaultContract(), time.Hour); got.HasRegressions() || len(got.Trips) != 0 {
+		if got := l.mustReplay(t, eligibility.Default(), time.Hour); got.HasRegressions() || len(got.Trips) != 0 {
 			t.Errorf("trips under the current contract = %+v, want none", got.Trips)
 		}
 	})
@@ -169,7 +169,7 @@ func TestReplay_ReportsLostEvidence(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.withIncidents(func(l *runningEngine) {
 			r.bucket.setBroken(true)
-			if _, err := l.ReplayContract(context.Background(), "s", DefaultContract(), time.Hour); err != nil {
+			if _, err := l.ReplayContract(context.Background(), "s", eligibility.Default(), time.Hour); err != nil {
 				t.Fatalf("cannot replay unarchived evidence: %v", err)
 			}
 			r.bucket.setBroken(false)
@@ -177,18 +177,18 @@ func TestReplay_ReportsLostEvidence(t *testing.T) {
 			if err := r.bucket.Delete(context.Background(), names[1]); err != nil {
 				t.Fatal(err)
 			}
-			if got := l.mustReplay(t, DefaultContract(), time.Hour); got.Lost != 30 {
+			if got := l.mustReplay(t, eligibility.Default(), time.Hour); got.Lost != 30 {
 				t.Errorf("Lost = %d, want 30", got.Lost)
 			} else if reason := got.Inconclusive(); reason != "" {
 				t.Errorf("inconclusive with only 30s of %ds lost: %s", got.Seconds, reason)
 			}
-			whole := l.mustReplay(t, DefaultContract(), time.Hour)
+			whole := l.mustReplay(t, eligibility.Default(), time.Hour)
 			for _, name := range names[:len(names)-1] { // including the segment that starts the window
 				if err := r.bucket.Delete(context.Background(), name); err != nil {
 					t.Fatal(err)
 				}
 			}
-			got := l.mustReplay(t, DefaultContract(), time.Hour)
+			got := l.mustReplay(t, eligibility.Default(), time.Hour)
 			if got.Seconds != whole.Seconds || 2*got.Lost < got.Seconds || got.Inconclusive() == "" {
 				t.Errorf("lost %ds of %ds, Inconclusive = %q, want a mostly lost, inconclusive replay", got.Lost, got.Seconds, got.Inconclusive())
 			}
@@ -218,9 +218,9 @@ func TestReplay_AcrossContractChanges(t *testing.T) {
 		l.reportTraffic(40, nil)
 		l.reportTraffic(60, map[string]uint32{"i1": 4}) // 20% errors: degraded
 		time.Sleep(500 * time.Millisecond)
-		lower := DefaultContract()
+		lower := eligibility.Default()
 		lower.ErrorRateThreshold, lower.DegradedThreshold = 150, 120
-		r.replaceContract(DefaultContract(), lower)
+		r.replaceContract(eligibility.Default(), lower)
 		l.reportTraffic(60, map[string]uint32{"i1": 4}) // ejected under the lower threshold
 		middle := lower
 		middle.RecoveryPeriod = 20
@@ -240,7 +240,7 @@ func TestReplay_AcrossContractChanges(t *testing.T) {
 		if got.Recorded == 0 || got.Reproduced != got.Recorded {
 			t.Errorf("%d of %d recorded changes are reproduced", got.Reproduced, got.Recorded)
 		}
-		mild := l.mustReplay(t, DefaultContract(), time.Hour)
+		mild := l.mustReplay(t, eligibility.Default(), time.Hour)
 		if mild.Reproduced != mild.Recorded || len(mild.Removals) != 0 || len(mild.AvoidedRemovals) != out {
 			t.Errorf("original contract: %d of %d reproduced, removals %v, avoided %v", mild.Reproduced, mild.Recorded, mild.Removals, mild.AvoidedRemovals)
 		}
@@ -264,7 +264,7 @@ func TestReplay_ReportsAvoidedRemovals(t *testing.T) {
 		calls(30, nil)
 		calls(20, map[string]uint32{"i1": 10})
 		synctest.Wait()
-		c := DefaultContract()
+		c := eligibility.Default()
 		c.MinWeightOnErrors = 500
 		got := l.mustReplay(t, c, time.Hour)
 		if len(got.Removals) != 0 || len(got.AvoidedRemovals) != 1 || got.AvoidedRemovals[0].Instance != "i1" {

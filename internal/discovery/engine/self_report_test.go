@@ -25,7 +25,7 @@ func (h *fakeHost) reportDependency(id, dependency string, degraded int) {
 }
 
 func contractWith(all ...eligibility.Dependency) eligibility.Contract {
-	c := DefaultContract()
+	c := eligibility.Default()
 	c.Dependencies = all
 	return c
 }

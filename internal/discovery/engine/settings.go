@@ -28,7 +28,7 @@ func (t *term) readSettings(ctx context.Context) bool {
 	if at == old.readAt && at != 0 {
 		return true
 	}
-	contracts, ok := readDeclared(ctx, t.engine.cfg, KindContract, DefaultContract, nil)
+	contracts, ok := readDeclared(ctx, t.engine.cfg, KindContract, eligibility.Default, nil)
 	if !ok {
 		return false
 	}
@@ -89,7 +89,7 @@ func (s *settings) policy(name string) policy.Policy {
 func (s *settings) declared(name string) eligibility.Contract {
 	c, ok := s.contracts[name]
 	if !ok {
-		c = DefaultContract()
+		c = eligibility.Default()
 	}
 	if s.outcomesOnly(name) {
 		c.Profile = eligibility.Profile{Outcomes: true}

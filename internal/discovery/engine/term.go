@@ -94,8 +94,7 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *term {
 			t.publisher.publish(true)
 			return t
 		}
-		retry.Sleep(ctx, time.Second)
-		if ctx.Err() != nil {
+		if !retry.Sleep(ctx, time.Second) {
 			return nil
 		}
 	}

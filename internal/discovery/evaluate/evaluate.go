@@ -121,10 +121,8 @@ func (e *Evaluator) Callers(name string) []string {
 
 // RemoveService deletes a service with its instances and view.
 func (e *Evaluator) RemoveService(name string) {
-	if s := e.services[name]; s != nil {
-		for _, x := range s.instances {
-			e.instances.Set(x.row.Handle, nil)
-		}
+	for _, x := range e.instancesOf(name) {
+		e.instances.Set(x.row.Handle, nil)
 	}
 	delete(e.services, name)
 	delete(e.touched, name)
@@ -350,7 +348,7 @@ func (e *Evaluator) evaluate(h uint32, x *instance, ev eligibility.Evidence, out
 }
 
 func (x *instance) facts() eligibility.Facts {
-	return eligibility.Facts{Terminating: x.row.Terminating, Exited: x.row.Gone, LeaseExpired: x.row.Expired, OperatorEjected: x.overridden}
+	return eligibility.Facts{Exited: x.row.Gone, LeaseExpired: x.row.Expired, OperatorEjected: x.overridden}
 }
 
 // Touched returns the sorted names of the services whose views may have changed since the last call.

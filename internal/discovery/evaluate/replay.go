@@ -79,9 +79,8 @@ func DryRun(p History, c eligibility.Contract) ReplayResult {
 func Replay(p History) ReplayResult { return runReplay(replayer{History: p}) }
 
 func runReplay(run replayer) ReplayResult {
-	p := run.History
 	run.setUp()
-	for n := run.start; n <= p.To; n++ {
+	for n := run.start; n <= run.To; n++ {
 		run.step(n)
 	}
 	return run.out
@@ -153,7 +152,7 @@ func (t *replayer) route() routetable.Route {
 
 func (t *replayer) step(n int64) {
 	for _, m := range t.registrations[n] {
-		t.eval.SetInstance(m.Row, cloneState(m.State))
+		t.eval.SetInstance(m.Row, m.State)
 	}
 	if n == t.From && t.proposed != nil || slices.ContainsFunc(t.PastContracts, func(e PastContract) bool { return e.Until == n }) {
 		t.applyContract(n)
@@ -205,14 +204,6 @@ func (t *replayer) reorderDependencies(tick evidence.Tick) evidence.Tick {
 	return tick
 }
 
-func cloneState(s *eligibility.State) *eligibility.State {
-	if s == nil {
-		return nil
-	}
-	c := *s
-	return &c
-}
-
 // Registration is an instance and the tick at which it was added.
 type Registration struct {
 	registry.Instance
@@ -221,10 +212,8 @@ type Registration struct {
 
 // Registrations returns a service's instances, sorted by handle.
 func (e *Evaluator) Registrations(name string) (out []Registration) {
-	if s := e.services[name]; s != nil {
-		for _, x := range s.instances {
-			out = append(out, Registration{x.row, x.state.RegisteredAt})
-		}
+	for _, x := range e.instancesOf(name) {
+		out = append(out, Registration{x.row, x.state.RegisteredAt})
 	}
 	slices.SortFunc(out, func(a, b Registration) int { return cmp.Compare(a.Handle, b.Handle) })
 	return out

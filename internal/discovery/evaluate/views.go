@@ -351,10 +351,8 @@ func (e *Evaluator) Restore(name string, g assemble.TrippedGuard) {
 // Counts returns the number of a service's instances with each verdict.
 func (e *Evaluator) Counts(name string) map[view.Verdict]int {
 	out := map[view.Verdict]int{}
-	if s := e.services[name]; s != nil {
-		for _, x := range s.instances {
-			out[verdicts[x.state.Verdict]]++
-		}
+	for _, x := range e.instancesOf(name) {
+		out[verdicts[x.state.Verdict]]++
 	}
 	return out
 }
@@ -362,11 +360,9 @@ func (e *Evaluator) Counts(name string) map[view.Verdict]int {
 // BlockedEjections counts a service's failing instances by the rule that keeps them in rotation.
 func (e *Evaluator) BlockedEjections(name string) map[eligibility.Blocker]int {
 	out := map[eligibility.Blocker]int{}
-	if s := e.services[name]; s != nil {
-		for _, x := range s.instances {
-			if b := x.state.Blocker(s.params, e.now); b != eligibility.NotBlocked {
-				out[b]++
-			}
+	for _, x := range e.instancesOf(name) {
+		if b := x.state.Blocker(x.service.params, e.now); b != eligibility.NotBlocked {
+			out[b]++
 		}
 	}
 	return out
@@ -375,15 +371,13 @@ func (e *Evaluator) BlockedEjections(name string) map[eligibility.Blocker]int {
 // StaleCounts returns how many of a service's instances in rotation lack recent evidence, and the
 // total in rotation.
 func (e *Evaluator) StaleCounts(name string) (stale, inRotation int) {
-	if s := e.services[name]; s != nil {
-		for _, x := range s.instances {
-			if x.row.Gone || x.row.Terminating || !x.row.EverReady || x.state.Verdict == eligibility.Ineligible {
-				continue
-			}
-			inRotation++
-			if x.state.Rule == eligibility.NoRecentEvidence {
-				stale++
-			}
+	for _, x := range e.instancesOf(name) {
+		if x.row.Gone || x.row.Terminating || !x.row.EverReady || x.state.Verdict == eligibility.Ineligible {
+			continue
+		}
+		inRotation++
+		if x.state.Rule == eligibility.NoRecentEvidence {
+			stale++
 		}
 	}
 	return stale, inRotation
@@ -407,12 +401,10 @@ func (e *Evaluator) ReceivedSignals(name string) (p eligibility.Profile, conclus
 // Flapping returns a service's number of evidence-based rotation changes in the last ten minutes, and
 // its number of quarantined instances.
 func (e *Evaluator) Flapping(name string) (changes, quarantined int) {
-	if s := e.services[name]; s != nil {
-		for _, x := range s.instances {
-			changes += x.state.RecentFlaps(e.now)
-			if x.state.Quarantine.Until > e.now {
-				quarantined++
-			}
+	for _, x := range e.instancesOf(name) {
+		changes += x.state.RecentFlaps(e.now)
+		if x.state.Quarantine.Until > e.now {
+			quarantined++
 		}
 	}
 	return changes, quarantined
@@ -422,6 +414,13 @@ func (e *Evaluator) Flapping(name string) (changes, quarantined int) {
 func (e *Evaluator) View(name string) *view.Service {
 	if s := e.services[name]; s != nil {
 		return s.published
+	}
+	return nil
+}
+
+func (e *Evaluator) instancesOf(name string) []*instance {
+	if s := e.services[name]; s != nil {
+		return s.instances
 	}
 	return nil
 }

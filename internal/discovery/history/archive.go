@@ -107,7 +107,7 @@ func (a Archive) Read(ctx context.Context, name string, visit func([]ArchivedDoc
 	for _, info := range list {
 		docs, err := a.readPart(ctx, info.Name)
 		if err != nil {
-			all = append(all, err)
+			all = append(all, fmt.Errorf("cannot read archived history %s: %w", info.Name, err))
 			continue
 		}
 		if !visit(docs) {
@@ -150,36 +150,36 @@ func partEndTime(name string) string {
 func (a Archive) readPart(ctx context.Context, name string) (docs []ArchivedDocument, err error) {
 	r, _, err := a.bucket.Open(ctx, name)
 	if err != nil {
-		return nil, fmt.Errorf("cannot read archived history %s: %w", name, err)
+		return nil, err
 	}
 	defer r.Close()
 	all, err := io.ReadAll(io.LimitReader(r, maxPartBytes))
 	if err != nil {
-		return nil, fmt.Errorf("cannot read archived history %s: %w", name, err)
+		return nil, err
 	}
 	line, rest, _ := bytes.Cut(all, []byte{'\n'})
 	var h archiveHeader
 	if err := json.Unmarshal(line, &h); err != nil || h.Format != archiveFormat {
-		return nil, fmt.Errorf("cannot read archived history %s: missing %s header", name, archiveFormat)
+		return nil, fmt.Errorf("missing %s header", archiveFormat)
 	}
 	z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxPartBytes))
 	if err != nil {
-		return nil, fmt.Errorf("cannot read archived history %s: %w", name, err)
+		return nil, err
 	}
 	defer z.Close()
 	lines, err := z.DecodeAll(rest, nil)
 	if err != nil {
-		return nil, fmt.Errorf("cannot read archived history %s: %w", name, err)
+		return nil, err
 	}
 	for dec := json.NewDecoder(bytes.NewReader(lines)); dec.More(); {
 		var d ArchivedDocument
 		if err := dec.Decode(&d); err != nil {
-			return nil, fmt.Errorf("cannot read archived history %s: %w", name, err)
+			return nil, err
 		}
 		docs = append(docs, d)
 	}
 	if len(docs) != h.Lines {
-		return nil, fmt.Errorf("cannot read archived history %s: found %d records, expected %d", name, len(docs), h.Lines)
+		return nil, fmt.Errorf("found %d records, expected %d", len(docs), h.Lines)
 	}
 	return docs, nil
 }

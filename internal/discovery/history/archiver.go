@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -106,7 +107,7 @@ func (a *Archiver) RunRecords(ctx context.Context) {
 	tick := time.NewTicker(ArchiveInterval)
 	defer tick.Stop()
 	var trimmed time.Time
-	var unknown map[string][]store.Write
+	var orphans map[string][]store.Write
 	for round := 1; ; round++ {
 		select {
 		case <-ctx.Done():
@@ -115,7 +116,7 @@ func (a *Archiver) RunRecords(ctx context.Context) {
 		}
 		err := a.archiveRound(ctx)
 		if round%CollectEvery == 0 {
-			unknown = a.collect(ctx, unknown)
+			orphans = a.collect(ctx, orphans)
 		}
 		if now := a.Now(); now.Sub(trimmed) >= archiveTrimInterval {
 			trimmed = now
@@ -174,7 +175,7 @@ func (a *Archiver) archive(ctx context.Context, name string, all []entry) error 
 		var dated struct {
 			At time.Time `json:"at"`
 		}
-		if json.Unmarshal(d.Body, &dated) != nil || !json.Valid(d.Body) {
+		if json.Unmarshal(d.Body, &dated) != nil {
 			continue // leave corrupt records for an operator to inspect
 		}
 		docs = append(docs, ArchivedDocument{Kind: d.Kind, Name: d.Name, Incarnation: a.Epoch().Incarnation, At: dated.At, Body: d.Body})
@@ -205,12 +206,10 @@ func (a *Archiver) archiveAll(ctx context.Context, name string) error {
 		return err
 	}
 	all = append(all, policies[name]...)
-	for len(all) > 0 {
-		n := min(len(all), maxWritesPerCommit)
-		if err := a.archive(ctx, name, all[:n]); err != nil {
+	for batch := range slices.Chunk(all, maxWritesPerCommit) {
+		if err := a.archive(ctx, name, batch); err != nil {
 			return err
 		}
-		all = all[n:]
 	}
 	return nil
 }

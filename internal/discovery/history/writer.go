@@ -246,24 +246,6 @@ func (r *Writer) finishBatch(done bool) (more bool) {
 	return left > 0
 }
 
-func (r *Writer) forget(excess []entry) {
-	gone := map[string]bool{} // by record name
-	for _, e := range excess {
-		gone[e.key.Name] = true
-	}
-	for name, list := range r.stored {
-		if len(gone) == 0 {
-			return
-		}
-		r.stored[name] = slices.DeleteFunc(list, func(e entry) bool { return gone[e.key.Name] })
-		for instance, x := range r.last[name] {
-			if gone[x.name] {
-				delete(r.last[name], instance)
-			}
-		}
-	}
-}
-
 // services returns the names of the services that have records.
 func (r *Writer) services() []string {
 	r.mu.Lock()
@@ -370,9 +352,14 @@ func (r *Writer) entries(service string) []entry {
 func (r *Writer) markDeleted(all []entry) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.forget(all)
+	gone := map[string]bool{} // by record name
+	for _, e := range all {
+		gone[e.key.Name] = true
+	}
 	for name, list := range r.stored {
-		if len(list) == 0 {
+		r.stored[name] = slices.DeleteFunc(list, func(e entry) bool { return gone[e.key.Name] })
+		maps.DeleteFunc(r.last[name], func(_ string, x lastChange) bool { return gone[x.name] })
+		if len(r.stored[name]) == 0 {
 			delete(r.stored, name)
 			delete(r.last, name)
 		}

@@ -5,6 +5,7 @@ package fence
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
@@ -99,12 +100,9 @@ func (m Marks) Find(incarnation string) *Mark {
 
 // With returns a copy of m that ends with mark, replacing any mark of the same incarnation.
 func (m Marks) With(mark Mark) Marks {
-	var out Marks
-	for _, old := range m {
-		if old.Epoch.Incarnation != mark.Epoch.Incarnation {
-			out = append(out, old)
-		}
-	}
+	out := slices.DeleteFunc(slices.Clone(m), func(old Mark) bool {
+		return old.Epoch.Incarnation == mark.Epoch.Incarnation
+	})
 	out = append(out, mark)
 	return out[max(0, len(out)-MaxMarks):]
 }

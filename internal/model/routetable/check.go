@@ -31,7 +31,10 @@ func (r Route) Validate() error {
 	if sum != 100 && sum != 0 { // 0 means that the splits are reachable only by tag
 		return fmt.Errorf("traffic percentages add up to %d, not 100", sum)
 	}
-	return r.Limits.check()
+	if l := r.Limits; l.MaxWaiting < 0 || l.FirstByte < 0 || l.Drain < 0 {
+		return errors.New("route limits must not be negative")
+	}
+	return nil
 }
 
 func (s Split) check() error {
@@ -42,13 +45,6 @@ func (s Split) check() error {
 		return fmt.Errorf("traffic split for revision %q has no request group", s.Revision)
 	case len(s.Allowed) == 0:
 		return fmt.Errorf("traffic split for revision %q has no allowed revisions", s.Revision)
-	}
-	return nil
-}
-
-func (l Limits) check() error {
-	if l.MaxWaiting < 0 || l.FirstByte < 0 || l.Drain < 0 {
-		return errors.New("route limits must not be negative")
 	}
 	return nil
 }

@@ -1,6 +1,9 @@
 package slo
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // Bounds are the inclusive upper bounds of the histogram buckets. An extra bucket counts overflow.
 var Bounds = [...]time.Duration{
@@ -16,10 +19,7 @@ type Histogram struct {
 
 // Add counts a duration n times.
 func (h *Histogram) Add(d time.Duration, n uint64) {
-	i := 0
-	for i < len(Bounds) && d > Bounds[i] {
-		i++
-	}
+	i, _ := slices.BinarySearch(Bounds[:], d)
 	h.Counts[i] += n
 	h.Sum += d * time.Duration(n)
 }

@@ -121,25 +121,18 @@ func limits(p *pb.Limits) routetable.Limits {
 
 // DeltaProto encodes a route table delta.
 func DeltaProto(d routetable.Delta) *pb.RouteDelta {
-	p := &pb.RouteDelta{
+	return &pb.RouteDelta{
 		Base: VersionProto(d.Base), To: VersionProto(d.To), Epoch: EpochProto(d.Epoch),
 		Dropped: d.Dropped, Digest: d.Digest.String(),
-		Changed: make([]*pb.Route, 0, len(d.Changed)),
+		Changed: convert(d.Changed, RouteProto),
 	}
-	for _, r := range d.Changed {
-		p.Changed = append(p.Changed, RouteProto(r))
-	}
-	return p
 }
 
 // Delta decodes a route table delta. It returns an error if the digest is malformed.
 func Delta(p *pb.RouteDelta) (routetable.Delta, error) {
 	d := routetable.Delta{
 		Base: Version(p.GetBase()), To: Version(p.GetTo()), Epoch: Epoch(p.GetEpoch()),
-		Dropped: NilIfEmpty(p.GetDropped()),
-	}
-	for _, r := range p.GetChanged() {
-		d.Changed = append(d.Changed, Route(r))
+		Dropped: NilIfEmpty(p.GetDropped()), Changed: convert(p.GetChanged(), Route),
 	}
 	var err error
 	if d.Digest, err = viewdiff.ParseDigest(p.GetDigest()); err != nil {

@@ -47,7 +47,7 @@ func (verify TokenVerifier) Placement(token, host, instance string) (Placement, 
 }
 
 // Authorize checks an instance that a host offers or reports against its token. i.Host must be the
-// authenticated name. Revocation is checked separately, with [view.Route.Revokes].
+// authenticated name. Revocation is checked separately, with routetable.Route.Revokes.
 func (verify TokenVerifier) Authorize(token string, i Instance) error {
 	p, err := verify.Placement(token, i.Host, i.ID)
 	if err != nil {

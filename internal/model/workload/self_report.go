@@ -35,7 +35,7 @@ func (r SelfReport) Equal(other SelfReport) bool {
 	return r.Unready == other.Unready && r.Draining == other.Draining && slices.Equal(r.Dependencies, other.Dependencies)
 }
 
-// Check returns an error if the self-report is invalid.
+// Validate returns an error if the self-report is invalid.
 func (r SelfReport) Validate() error {
 	if len(r.Dependencies) > maxDependencies {
 		return fmt.Errorf("too many dependencies: %d (maximum %d)", len(r.Dependencies), maxDependencies)

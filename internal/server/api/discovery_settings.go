@@ -50,7 +50,7 @@ func (a *discoveryAPI) SetContract(ctx context.Context, req *connect.Request[fai
 // contractFromProto overlays m on the default contract. A profile in m replaces the default profile
 // entirely.
 func contractFromProto(m *fairleadv1.HealthContract) (eligibility.Contract, error) {
-	c := engine.DefaultContract()
+	c := eligibility.Default()
 	if m.GetProfile() != nil {
 		c.Profile = eligibility.Profile{}
 	}

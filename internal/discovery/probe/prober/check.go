@@ -34,9 +34,7 @@ const (
 type Check struct {
 	Kind Kind
 	// Path is the HTTP path (default "/") or the gRPC service name.
-	Path string
-	// Host is the HTTP Host header. The default is the target's address.
-	Host    string
+	Path    string
 	Timeout time.Duration // zero means 1 s
 }
 
@@ -129,15 +127,11 @@ const instanceHeader = "Fairlead-Instance"
 const maxBodyBytes = 4 << 10
 
 func (t *Target) checkHTTP(ctx context.Context, dial Dial) error {
-	path := t.Check.Path
-	if !strings.HasPrefix(path, "/") {
-		path = "/" + path
-	}
+	path := "/" + strings.TrimPrefix(t.Check.Path, "/")
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+t.Address+path, nil)
 	if err != nil {
 		return err
 	}
-	req.Host = t.Check.Host
 	req.Header.Set("User-Agent", "fairlead-prober")
 	transport := &http.Transport{DisableKeepAlives: true, DisableCompression: true, Proxy: nil, DialContext: dial}
 	defer transport.CloseIdleConnections()

@@ -43,9 +43,6 @@ type Config struct {
 	// times.
 	Name   string
 	Report func(Probe)
-	// MaxConcurrent limits the probes in flight, excluding cross-checks. The default of 512 covers a
-	// full assignment of hanging targets in one interval.
-	MaxConcurrent int
 	// Dial connects to targets. The default is a net.Dialer.
 	Dial Dial
 }
@@ -69,7 +66,6 @@ type targetState struct {
 
 // New returns a Prober with no targets.
 func New(cfg Config) *Prober {
-	cfg.MaxConcurrent = cmp.Or(cfg.MaxConcurrent, 512)
 	if cfg.Dial == nil {
 		cfg.Dial = new(net.Dialer).DialContext
 	}
@@ -100,7 +96,7 @@ func (p *Prober) Assign(targets []Target) {
 	for _, w := range old {
 		w.removed = true
 	}
-	p.wakeUp()
+	notify.Signal(p.wake)
 }
 
 // offset returns a target's offset within its interval, hashed from its ID and the prober's name.
@@ -120,17 +116,15 @@ func (p *Prober) ProbeNow(id string) {
 	defer p.mu.Unlock()
 	if w := p.targets[id]; w != nil && !w.inFlight {
 		w.next = time.Now()
-		p.wakeUp()
+		notify.Signal(p.wake)
 	}
 }
-
-func (p *Prober) wakeUp() { notify.Signal(p.wake) }
 
 // Run probes until ctx is done, and then waits for the probes in flight.
 func (p *Prober) Run(ctx context.Context) {
 	var inFlight sync.WaitGroup
 	defer inFlight.Wait()
-	limit := make(chan struct{}, p.cfg.MaxConcurrent)
+	limit := make(chan struct{}, maxConcurrent)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -198,10 +192,13 @@ func (p *Prober) probe(ctx context.Context, w *targetState) {
 	case w.next.Before(now): // running late; do not burst to catch up
 		w.next = now.Add(w.Interval)
 	}
-	p.wakeUp()
+	notify.Signal(p.wake)
 }
 
 const (
+	// maxConcurrent limits the probes in flight, excluding cross-checks. It covers a full
+	// assignment of hanging targets in one interval.
+	maxConcurrent = 512
 	// confirmDelay is how long a sole prober waits before retrying a refused connection.
 	confirmDelay = 200 * time.Millisecond
 	// crossCheckInterval is the minimum time between cross-checks.

@@ -21,11 +21,8 @@ func (p Assignment) equal(q Assignment) bool {
 	return p.crossZone == q.crossZone && slices.Equal(p.Probers, q.Probers)
 }
 
-const (
-	probersPerTarget = 2
-	// MaxTargets is the capacity of one prober: 400 probes per second at a 5s interval.
-	MaxTargets = 2000
-)
+// MaxTargets is the capacity of one prober: 400 probes per second at a 5s interval.
+const MaxTargets = 2000
 
 // Assign returns the probers of each target, keyed by target ID. It uses rendezvous hashing: a target
 // gets the two highest-ranked probers in its zone that have capacity. The result is deterministic,
@@ -83,7 +80,7 @@ func choose(all []*candidate, target uint64) (names []string) {
 			names = append(names, r.name)
 		}
 	}
-	return names[:min(len(names), probersPerTarget)]
+	return names
 }
 
 func hash(text string) uint64 {

@@ -122,16 +122,14 @@ type proberMember struct {
 // invalidate schedules a full reassignment.
 func (sc *Scheduler) invalidate() {
 	sc.stale = true
-	sc.wakeAssigner()
+	notify.Signal(sc.wake)
 }
 
 // targetChanged schedules the assignment of one target that was added, changed or removed.
 func (sc *Scheduler) targetChanged(id string) {
 	sc.dirty[id] = true
-	sc.wakeAssigner()
+	notify.Signal(sc.wake)
 }
-
-func (sc *Scheduler) wakeAssigner() { notify.Signal(sc.wake) }
 
 // ProberName returns the name of a prober, or "" if it is unknown.
 func (sc *Scheduler) ProberName(handle uint32) string {
@@ -246,12 +244,9 @@ func (sc *Scheduler) updateAllUnreachable(reachable int) {
 
 // updateSuspects syncs the suspect probers with the ingest and logs changes.
 func (sc *Scheduler) updateSuspects() {
-	suspects := map[uint32]bool{} // by prober handle
-	for _, h := range sc.cfg.Ingest.SuspectProbers() {
-		suspects[h] = true
-	}
+	suspects := sc.cfg.Ingest.SuspectProbers()
 	for _, m := range sc.sortedMembers() {
-		switch suspect := suspects[m.Handle]; {
+		switch suspect := slices.Contains(suspects, m.Handle); {
 		case suspect && m.suspectSince.IsZero():
 			m.suspectSince = sc.cfg.Now()
 			sc.cfg.Log.Error("alert: prober is suspect because most of its probes fail; its failures now require confirmation", "prober", m.Name, "zone", m.Zone, "reason", sc.suspectReason(m))

@@ -264,8 +264,10 @@ func (sc *Scheduler) Describe(id string) string {
 	switch {
 	case x == nil || x.stopped:
 		return "not probed: the instance is not listening yet, or is stopping"
+	case len(x.Probers) == 0 && sc.allUnreachable:
+		return "not probed: no prober is reachable"
 	case len(x.Probers) == 0:
-		return "not probed: " + sc.unassignedReason()
+		return "not probed: assignment is pending, or all probers are at capacity"
 	}
 	var probers []string
 	for _, h := range x.Probers {
@@ -278,43 +280,30 @@ func (sc *Scheduler) Describe(id string) string {
 	return fmt.Sprintf("probed by %s; every %s using %s", strings.Join(probers, ", "), x.Interval, check)
 }
 
-func (sc *Scheduler) unassignedReason() string {
-	if sc.allUnreachable {
-		return "no prober is reachable"
-	}
-	return "assignment is pending, or all probers are at capacity"
-}
-
 // describeProber returns parenthesized notes on one of a target's probers, or "".
-func (sc *Scheduler) describeProber(x *Target, m *proberMember) (text string) {
+func (sc *Scheduler) describeProber(x *Target, m *proberMember) string {
+	var notes []string
 	switch {
 	case x.crossZone:
-		text = fmt.Sprintf(" (from zone %s", m.Zone)
+		notes = append(notes, "from zone "+m.Zone)
 	case len(x.Probers) == 1:
-		text = " (sole prober"
-	}
-	add := func(note string) {
-		if text == "" {
-			text = " (" + note
-		} else {
-			text += ", " + note
-		}
+		notes = append(notes, "sole prober")
 	}
 	if m.unreachable {
-		add(fmt.Sprintf("unreachable for %s", time.Since(m.lastSeen).Round(time.Second)))
+		notes = append(notes, fmt.Sprintf("unreachable for %s", time.Since(m.lastSeen).Round(time.Second)))
 	}
 	if !m.suspectSince.IsZero() {
-		add("suspect")
+		notes = append(notes, "suspect")
 	}
 	for _, s := range x.Results {
 		if s.Prober == m.Handle && s.Detail != "" {
-			add(fmt.Sprintf("%s: %s", s.Result, s.Detail))
+			notes = append(notes, fmt.Sprintf("%s: %s", s.Result, s.Detail))
 		}
 	}
-	if text != "" {
-		text += ")"
+	if len(notes) == 0 {
+		return ""
 	}
-	return text
+	return " (" + strings.Join(notes, ", ") + ")"
 }
 
 // WireClass is the class under which the ingest counts the bytes of probes.

@@ -22,13 +22,13 @@ const (
 
 // Target is the probe state of an instance.
 type Target struct {
-	id, service, zone string
-	handle            uint32
-	address           string
-	Check             eligibility.ProbeCheck
-	Interval          time.Duration
-	declared          int   // the contract's interval in seconds
-	since             int64 // tick at which probing started
+	id, zone string
+	handle   uint32
+	address  string
+	Check    eligibility.ProbeCheck
+	Interval time.Duration
+	declared int   // the contract's interval in seconds
+	since    int64 // tick at which probing started
 
 	Probers     []uint32 // handles of the assigned probers
 	Previous    []uint32 // handles from the previous assignment
@@ -72,7 +72,7 @@ func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract) {
 		return
 	}
 	now := sc.cfg.Eval.Now()
-	next := &Target{id: x.ID, service: x.Service, zone: x.Zone, handle: x.Handle, address: x.Address, Check: check, since: now}
+	next := &Target{id: x.ID, zone: x.Zone, handle: x.Handle, address: x.Address, Check: check, since: now}
 	if old != nil {
 		next.Probers, next.Previous, next.handoverEnd, next.crossZone, next.since = old.Probers, old.Previous, old.handoverEnd, old.crossZone, old.since
 	} else {
