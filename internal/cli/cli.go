@@ -118,12 +118,6 @@ type sourceCmd struct {
 	Diff     sourceDiffCmd     `cmd:"" help:"Compare each source with the registry; exit 1 on a mismatch."`
 }
 
-type clusterCmd struct {
-	Info    clusterInfoCmd    `cmd:"" help:"Show the leader, the store and cluster-wide alerts."`
-	Probers clusterProbersCmd `cmd:"" help:"List probers and their status."`
-	Drill   drillCmd          `cmd:"" help:"Simulate a failure on the running cluster."`
-}
-
 // invocation is the state shared by one run of a command.
 type invocation struct {
 	ctx  context.Context

@@ -104,13 +104,6 @@ func (p *printer) printRemovals(heading string, all []*fairleadv1.ReplayedRemova
 	p.printTable(columns, rows)
 }
 
-func (p *printer) yesOrRedNo(yes bool) string {
-	if yes {
-		return "yes"
-	}
-	return p.colorize(red, "no")
-}
-
 type contractCmd struct {
 	Get  contractGetCmd  `cmd:"" help:"Show a service's current health contract."`
 	Set  contractSetCmd  `cmd:"" help:"Set a service's health contract. Unsafe contracts are rejected."`

@@ -57,13 +57,6 @@ func (cmd *gatewaysRetireCmd) Run(c *invocation, cl *client) error {
 	return c.out.printRetired("gateway", cmd.Name)
 }
 
-func yesNo(yes bool) string {
-	if yes {
-		return "yes"
-	}
-	return "no"
-}
-
 // printRetired confirms that a host or gateway was retired.
 func (p *printer) printRetired(role, name string) error {
 	if !p.isTable() {

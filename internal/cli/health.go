@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
@@ -53,4 +53,127 @@ func verdictText(i *fairleadv1.InstanceHealth) string {
 		return i.GetVerdict() + "," + string(service.InstanceHostUnreachable)
 	}
 	return i.GetVerdict()
+}
+
+type guardCmd struct {
+	Accept  guardAcceptCmd  `cmd:"" help:"Remove the unhealthy instances from rotation."`
+	Decline guardDeclineCmd `cmd:"" help:"Keep the unhealthy instances in rotation."`
+}
+
+type guardFlags struct {
+	Name  string `arg:"" noun:"service" help:"Name of the service."`
+	Group string `name:"group" placeholder:"GROUP" help:"Apply only to this request group."`
+	Zone  string `name:"zone" placeholder:"ZONE" help:"Apply only to this zone."`
+}
+
+type guardAcceptCmd struct{ guardFlags }
+
+func (cmd *guardAcceptCmd) Run(c *invocation, cl *client) error {
+	return c.decideGuard(cl, cmd.guardFlags, true)
+}
+
+type guardDeclineCmd struct{ guardFlags }
+
+func (cmd *guardDeclineCmd) Run(c *invocation, cl *client) error {
+	return c.decideGuard(cl, cmd.guardFlags, false)
+}
+
+func (c *invocation) decideGuard(cl *client, f guardFlags, accept bool) error {
+	req := &fairleadv1.DecideGuardRequest{Service: f.Name, Group: f.Group, Zone: f.Zone, Accept: accept}
+	return show(c, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {
+		c.out.printGuards(f.Name, m.GetDecided())
+	})
+}
+
+// printGuards prints each tripped fraction guard and its effect.
+func (p *printer) printGuards(name string, all []*fairleadv1.GuardState) {
+	for _, g := range all {
+		zone := cmp.Or(g.GetZone(), "the pooled small zones")
+		p.line("guard     tripped for %s in %s, %d of %d instances healthy, since %s: %s", g.GetGroup(), zone, g.GetInRotation(), g.GetCounted(), formatTime(g.GetSince()), guardEffectText(name, g))
+	}
+}
+
+func guardEffectText(name string, g *fairleadv1.GuardState) string {
+	switch {
+	case g.GetMode() == "honor":
+		return "unhealthy instances are still removed (mode honor)"
+	case g.GetMode() != "hold":
+		return "routing to all instances regardless of health (mode serve-all)"
+	case g.GetDecision() == "":
+		return "removals need operator approval (mode hold); run `fairlead health guard accept|decline " + name + "`"
+	case g.GetDecision() == "accepted":
+		return "removals accepted by " + orDash(g.GetDecidedBy())
+	}
+	return "unhealthy instances stay in rotation; removals declined by " + orDash(g.GetDecidedBy())
+}
+
+type healthHistoryCmd struct {
+	Name     string `arg:"" noun:"service" help:"Name of the service."`
+	Instance string `name:"instance" placeholder:"ID" help:"Show only this instance."`
+	Limit    int32  `name:"limit" placeholder:"N" default:"100" help:"Number of recent changes to show. Default: ${default}."`
+}
+
+func (cmd *healthHistoryCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.ListTransitionsRequest{Service: cmd.Name, Instance: cmd.Instance, Limit: cmd.Limit}
+	return show(c, cl.ListTransitions, req, func(m *fairleadv1.ListTransitionsResponse) {
+		c.out.printTable("TIME INSTANCE FROM TO RULE REASON", historyRows(m))
+		if m.GetIncompleteReason() != "" {
+			c.out.line("warning: the history is incomplete: %s", m.GetIncompleteReason())
+		}
+	})
+}
+
+// historyRows merges verdict transitions and policy changes in chronological order.
+func historyRows(m *fairleadv1.ListTransitionsResponse) (rows [][]string) {
+	policies := m.GetPolicies()
+	for _, t := range m.GetTransitions() {
+		for len(policies) > 0 && !policies[0].GetAt().AsTime().After(t.GetAt().AsTime()) {
+			rows, policies = append(rows, policyRow(policies[0])), policies[1:]
+		}
+		rows = append(rows, []string{formatTime(t.GetAt()), t.GetInstance(), t.GetFrom(), t.GetTo(), t.GetRule(), t.GetExplanation()})
+	}
+	for _, p := range policies {
+		rows = append(rows, policyRow(p))
+	}
+	return rows
+}
+
+func policyRow(p *fairleadv1.PolicyChange) []string {
+	author := cmp.Or(p.GetAuthor(), "unknown")
+	return []string{formatTime(p.GetAt()), "-", "-", "-", p.GetKind(), "set by " + author + ": " + strings.Join(fieldChanges(p), ", ")}
+}
+
+func fieldChanges(p *fairleadv1.PolicyChange) (out []string) {
+	for _, f := range p.GetChanges() {
+		out = append(out, fmt.Sprintf("%s %s → %s", f.GetField(), cmp.Or(f.GetOld(), "none"), cmp.Or(f.GetNew(), "none")))
+	}
+	return out
+}
+
+type healthFlapsCmd struct {
+	Name string `arg:"" noun:"service" help:"Name of the service."`
+}
+
+func (cmd *healthFlapsCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.ListFlapsRequest{Service: cmd.Name}
+	return show(c, cl.ListFlaps, req, func(m *fairleadv1.ListFlapsResponse) {
+		if m.GetObserving() {
+			c.out.line("Health changes in the last 10 minutes: %d", m.GetChanges())
+		}
+		if len(m.GetQuarantines()) == 0 {
+			c.out.line("No instances have been quarantined.")
+		}
+		for _, q := range m.GetQuarantines() {
+			state := "expired"
+			if q.GetActive() {
+				state = c.out.colorize(red, "active")
+			}
+			c.out.line("\n%s  quarantined %s for %s, %s", c.out.colorize(bold, q.GetInstance()), formatTime(q.GetAt()), durationText(q.GetDuration()), state)
+			var rows [][]string
+			for _, t := range q.GetCausedBy() {
+				rows = append(rows, []string{"", formatTime(t.GetAt()), t.GetFrom(), t.GetTo(), t.GetRule(), t.GetExplanation()})
+			}
+			c.out.printTable("· TIME FROM TO RULE REASON", rows)
+		}
+	})
 }

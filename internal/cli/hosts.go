@@ -84,14 +84,3 @@ func (cmd *hostsListCmd) Run(c *invocation, cl *client) error {
 		}
 	})
 }
-
-// formatBytes formats a size in MiB or GiB, or returns "-" if it is unknown.
-func formatBytes(bytes int64) string {
-	switch {
-	case bytes <= 0:
-		return "-"
-	case bytes < 10<<30:
-		return fmt.Sprintf("%d MiB", bytes>>20)
-	}
-	return fmt.Sprintf("%d GiB", bytes>>30)
-}

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
@@ -69,11 +68,4 @@ func (cmd *identityListCmd) Run(c *invocation, cl *client) error {
 		}
 		c.out.printTable("IDENTITY ISSUED ISSUED-BY STATE", rows)
 	})
-}
-
-func formatMinute(t *timestamppb.Timestamp) string {
-	if t == nil {
-		return "-"
-	}
-	return t.AsTime().Local().Format("2006-01-02 15:04")
 }

@@ -30,9 +30,6 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-// formatPercent formats a fraction between 0 and 1 as a percentage.
-func formatPercent(x float64) string { return fmt.Sprintf("%.3g%%", 100*x) }
-
 // signalsText shows how many of the expected health signals are being reported, and the age of the
 // latest report.
 func signalsText(c *fairleadv1.Confidence) string {

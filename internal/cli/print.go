@@ -125,3 +125,50 @@ func formatTime(t *timestamppb.Timestamp) string {
 }
 
 func orDash(s string) string { return cmp.Or(s, "-") }
+
+func (p *printer) yesOrRedNo(yes bool) string {
+	if yes {
+		return "yes"
+	}
+	return p.colorize(red, "no")
+}
+
+func yesNo(yes bool) string {
+	if yes {
+		return "yes"
+	}
+	return "no"
+}
+
+// formatBytes formats a size in MiB or GiB, or returns "-" if it is unknown.
+func formatBytes(bytes int64) string {
+	switch {
+	case bytes <= 0:
+		return "-"
+	case bytes < 10<<30:
+		return fmt.Sprintf("%d MiB", bytes>>20)
+	}
+	return fmt.Sprintf("%d GiB", bytes>>30)
+}
+
+func formatMinute(t *timestamppb.Timestamp) string {
+	if t == nil {
+		return "-"
+	}
+	return t.AsTime().Local().Format("2006-01-02 15:04")
+}
+
+// formatPercent formats a fraction between 0 and 1 as a percentage.
+func formatPercent(x float64) string { return fmt.Sprintf("%.3g%%", 100*x) }
+
+// shortDuration formats d without trailing zero units: 2m instead of 2m0s.
+func shortDuration(d time.Duration) string {
+	text := d.String()
+	if strings.HasSuffix(text, "m0s") {
+		text = strings.TrimSuffix(text, "0s")
+	}
+	if strings.HasSuffix(text, "h0m") {
+		text = strings.TrimSuffix(text, "0m")
+	}
+	return text
+}

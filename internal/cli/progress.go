@@ -106,18 +106,6 @@ func waitTimeoutError(op operation, step string) error {
 		"still in progress after %s%s: the %s operation on %s continues in the background", shortDuration(op.wait.Wait), step, op.verb, op.service)
 }
 
-// shortDuration formats d without trailing zero units: 2m instead of 2m0s.
-func shortDuration(d time.Duration) string {
-	text := d.String()
-	if strings.HasSuffix(text, "m0s") {
-		text = strings.TrimSuffix(text, "0s")
-	}
-	if strings.HasSuffix(text, "h0m") {
-		text = strings.TrimSuffix(text, "0m")
-	}
-	return text
-}
-
 // reconnect dials until it succeeds. It returns nil if ctx is done first.
 func (c *invocation) reconnect(ctx context.Context) *client {
 	for ctx.Err() == nil {

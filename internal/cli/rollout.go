@@ -1,6 +1,6 @@
 package cli
 
-import fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+import "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 
 type abortCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
@@ -41,4 +41,14 @@ func (cmd *rolloutHistoryCmd) Run(c *invocation, cl *client) error {
 	return show(c, cl.ListRevisions, req, func(m *fairleadv1.ListRevisionsResponse) {
 		c.out.printRevisions(m.GetRevisions())
 	})
+}
+
+type retryCmd struct {
+	Name string `arg:"" noun:"service" help:"Name of the service."`
+	waitFlags
+}
+
+func (cmd *retryCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.RetryServiceRequest{Service: cmd.Name}
+	return submit(c, cl, cl.RetryService, req, operation{service: cmd.Name, verb: "retry", wait: cmd.waitFlags})
 }

@@ -12,9 +12,13 @@ import (
 	"net/netip"
 	"os"
 	"os/signal"
+	"runtime/debug"
+	"strconv"
 	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
@@ -143,3 +147,34 @@ func (r *task) stop() error {
 	<-r.done
 	return r.err
 }
+
+// setCloseOnExec marks all file descriptors above stderr close-on-exec. Otherwise an instance could
+// inherit a pipe and keep its reader waiting indefinitely.
+func setCloseOnExec() error {
+	entries, err := os.ReadDir("/proc/self/fd")
+	if err != nil {
+		return fmt.Errorf("cannot list open files: %w", err)
+	}
+	for _, e := range entries {
+		if fd, err := strconv.Atoi(e.Name()); err == nil && fd > 2 {
+			// A descriptor that has been closed since the listing was not inherited.
+			_, _ = unix.FcntlInt(uintptr(fd), unix.F_SETFD, unix.FD_CLOEXEC)
+		}
+	}
+	return nil
+}
+
+// gcPercent trades memory for tail latency. The live heap is small, so at the default of 100 a busy
+// gateway collects often enough for GC assists to dominate its slowest requests (see
+// bench/RESULTS.md). releaseMemory keeps idle usage low.
+const gcPercent = 400
+
+// tuneMemory applies gcPercent unless GOGC is set.
+func tuneMemory() {
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(gcPercent)
+	}
+}
+
+// releaseMemory returns memory used during startup to the OS.
+func releaseMemory() { debug.FreeOSMemory() }

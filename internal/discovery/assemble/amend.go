@@ -20,8 +20,8 @@ type layout struct {
 // poolCounts holds a pool's instance counts and guard status.
 type poolCounts struct {
 	view.ZoneStatus
-	set, mark int // indexes of the routable set and of the view's zone status
-	tripped   bool
+	set, zoneIndex int // indexes of the routable set and of the view's zone status
+	tripped        bool
 }
 
 // memberFlags records the counts to which a member contributes.
@@ -57,7 +57,7 @@ func newLayout(members int) *layout {
 }
 
 // addPool records a pool of the most recently added routable set.
-func (r *layout) addPool(g *pool, mark view.ZoneStatus, members []Member, tripped bool) {
+func (r *layout) addPool(g *pool, status view.ZoneStatus, members []Member, tripped bool) {
 	for _, i := range g.members {
 		r.shared = r.shared || r.poolIndex[i] != absent
 		r.poolIndex[i], r.flags[i] = int32(len(r.pools)), members[i].flags()
@@ -65,7 +65,7 @@ func (r *layout) addPool(g *pool, mark view.ZoneStatus, members []Member, trippe
 			r.settled[len(r.settled)-1]++
 		}
 	}
-	r.pools = append(r.pools, poolCounts{ZoneStatus: mark, set: len(r.settled) - 1, tripped: tripped})
+	r.pools = append(r.pools, poolCounts{ZoneStatus: status, set: len(r.settled) - 1, tripped: tripped})
 }
 
 // Amend is an incremental Assemble, for when only the members at the changed indexes differ and the
@@ -98,7 +98,7 @@ func (r *layout) next(members []Member, changed []int32) (_ *view.Service, index
 	v := *r.view
 	v.Endpoints, v.Zones = slices.Clone(v.Endpoints), slices.Clone(v.Zones)
 	for i := range r.pools {
-		v.Zones[r.pools[i].mark].InRotation = r.pools[i].InRotation
+		v.Zones[r.pools[i].zoneIndex].InRotation = r.pools[i].InRotation
 	}
 	for _, i := range changed {
 		if r.endpointIndex[i] != absent {
@@ -114,7 +114,7 @@ func (r *layout) next(members []Member, changed []int32) (_ *view.Service, index
 func (r *layout) setView(v *view.Service) *layout {
 	for i := range r.pools {
 		g := &r.pools[i]
-		g.mark = slices.IndexFunc(v.Zones, func(m view.ZoneStatus) bool { return m.Group == g.Group && m.Zone == g.Zone })
+		g.zoneIndex = slices.IndexFunc(v.Zones, func(m view.ZoneStatus) bool { return m.Group == g.Group && m.Zone == g.Zone })
 	}
 	r.view = v
 	return r

@@ -50,11 +50,11 @@ func (a *Assembler) TrippedGuards() (all []TrippedGuard) {
 }
 
 // updateTripCounts refreshes the instance counts of a tripped guard.
-func (a *Assembler) updateTripCounts(mark view.ZoneStatus) {
-	at := poolKey{mark.Group, mark.Zone}
+func (a *Assembler) updateTripCounts(status view.ZoneStatus) {
+	at := poolKey{status.Group, status.Zone}
 	m := a.last[at]
-	if m.mark = mark; !mark.DegradedConfidence { // only healthy instances are served
-		m.numServed = mark.InRotation
+	if m.mark = status; !status.DegradedConfidence { // only healthy instances are served
+		m.numServed = status.InRotation
 	}
 	a.last[at] = m
 }

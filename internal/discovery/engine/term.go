@@ -3,6 +3,8 @@ package engine
 import (
 	"cmp"
 	"context"
+	"encoding/json"
+	"errors"
 	"log/slog"
 	"math"
 	"slices"
@@ -111,22 +113,22 @@ type storedState struct {
 }
 
 // load reads the stored state and the settings.
-func (t *term) load(ctx context.Context) (h storedState, ok bool) {
+func (t *term) load(ctx context.Context) (stored storedState, ok bool) {
 	docs := map[string][]store.Document{}
 	for _, kind := range []string{history.KindTransition, KindGuard, history.KindInstance, scheduler.KindProber, ownership.Kind} {
 		var err error
 		if docs[kind], _, err = t.engine.cfg.Store.List(ctx, store.Query{Kind: kind}); err != nil {
 			t.log.Warn("cannot load discovery state", "kind", kind, "error", err)
-			return h, false
+			return stored, false
 		}
 	}
-	h = storedState{trips: docs[KindGuard], probers: docs[scheduler.KindProber], owners: docs[ownership.Kind], handles: map[string]uint32{}}
-	h.lastTransitions, h.instances = t.records.Load(docs[history.KindTransition], docs[history.KindInstance])
-	return h, t.readSettings(ctx)
+	stored = storedState{trips: docs[KindGuard], probers: docs[scheduler.KindProber], owners: docs[ownership.Kind], handles: map[string]uint32{}}
+	stored.lastTransitions, stored.instances = t.records.Load(docs[history.KindTransition], docs[history.KindInstance])
+	return stored, t.readSettings(ctx)
 }
 
 // rebuild restores the evaluator and the registry. It returns false if the store fails.
-func (t *term) rebuild(ctx context.Context, h storedState) bool {
+func (t *term) rebuild(ctx context.Context, stored storedState) bool {
 	err := t.handles.load(ctx, t.engine.cfg.Store, t.log)
 	top := max(t.handles.Next, 1)
 	if err == nil {
@@ -137,12 +139,12 @@ func (t *term) rebuild(ctx context.Context, h storedState) bool {
 		return false
 	}
 	sources := t.engine.cfg.Sources(t.leader)
-	rows, states, from, last := t.restoreInstances(h, sources)
+	rows, states, from, last := t.restoreInstances(stored, sources)
 	retained, last := t.loadEvidence(ctx, from, last)
 	for _, n := range retained.Names {
-		h.handles[n.ID] = n.Handle
+		stored.handles[n.ID] = n.Handle
 	}
-	for _, handle := range h.handles {
+	for _, handle := range stored.handles {
 		top = max(top, handle+1)
 	}
 	if t.handles.reserve(ctx, t.leader, top) != nil {
@@ -153,9 +155,9 @@ func (t *term) rebuild(ctx context.Context, h storedState) bool {
 	from = max(from, last-maxRebuildTicks)
 	t.eval = evaluate.New(view.Version{Region: t.engine.cfg.Region, Incarnation: e.Incarnation, Epoch: e.Number}, e, from)
 	t.ingest = evidence.New(last, scheduler.WatchTicks)
-	t.probes = t.newScheduler(h.probers)
+	t.probes = t.newScheduler(stored.probers)
 	t.eval.Prober = t.probes.ProberName
-	t.inventory = t.newInventory(sources, h.handles)
+	t.inventory = t.newInventory(sources, stored.handles)
 	t.settings.outcomesOnly, t.settings.canProbe = t.inventory.OutcomesOnly, t.probes.Available
 	t.guards = &guardTracker{
 		eval: t.eval, policy: t.settings.policy, records: t.records, now: t.engine.cfg.Now, log: t.log,
@@ -168,7 +170,7 @@ func (t *term) rebuild(ctx context.Context, h storedState) bool {
 		t.records.Stage(row)
 	}
 	evaluate.Rebuild(t.eval, rows, states, retained.Ticks)
-	t.guards.restore(h.trips)
+	t.guards.restore(stored.trips)
 	if at := t.eval.Now(); at < last { // the latest ticks were lost, so advance without evidence
 		t.eval.Advance(evidence.Tick{Number: last})
 	}
@@ -181,27 +183,27 @@ func (t *term) rebuild(ctx context.Context, h storedState) bool {
 
 // restoreInstances returns the stored instances that still exist, their last recorded states, the
 // tick to replay from, and the tick of the latest transition.
-func (t *term) restoreInstances(h storedState, sources []source.Source) (rows []registry.Instance, states map[uint32]*eligibility.State, from, last int64) {
+func (t *term) restoreInstances(stored storedState, sources []source.Source) (rows []registry.Instance, states map[uint32]*eligibility.State, from, last int64) {
 	states = map[uint32]*eligibility.State{}
 	from = math.MaxInt64
-	for id, x := range h.lastTransitions {
-		h.handles[id] = x.Row.Handle
+	for id, x := range stored.lastTransitions {
+		stored.handles[id] = x.Row.Handle
 		last = max(last, x.Tick)
 	}
 	traits := map[registry.Source]source.Traits{}
 	for _, s := range sources {
 		if traits[s.Name()] = s.Traits(); s.Traits().Renewed {
-			t.records.Adopt(s.Name(), h.instances, h.owners)
+			t.records.Adopt(s.Name(), stored.instances, stored.owners)
 		}
 	}
-	for id, row := range h.instances {
-		h.handles[id] = row.Handle
+	for id, row := range stored.instances {
+		stored.handles[id] = row.Handle
 		if row.Gone || traits[row.Source].Deployed && (!t.leader.HasService(row.Service) || t.leader.Excluded(row.Scope)) {
 			t.records.StageDelete(id)
 			continue
 		}
 		rows = append(rows, row)
-		if x, has := h.lastTransitions[id]; has && x.Row.Handle == row.Handle {
+		if x, has := stored.lastTransitions[id]; has && x.Row.Handle == row.Handle {
 			states[row.Handle] = &x.State
 			from = min(from, x.Tick)
 		}
@@ -230,4 +232,39 @@ func (t *term) loadEvidence(ctx context.Context, from, last int64) (evidence.Ret
 		t.log.Warn("cannot load all retained evidence; using recorded verdicts until new evidence arrives", "error", err)
 	}
 	return retained, last
+}
+
+// Instance handles are reserved in blocks, so that none is reused even if its instance left no record.
+const handleBlock = 1 << 12
+
+var handlesKey = store.Key{Kind: KindHandles, Name: "instances"}
+
+// handles is the stored reservation. Only the tick loop uses it.
+type handles struct {
+	Next uint32 `json:"next"` // the first handle that is not reserved
+}
+
+func (h *handles) load(ctx context.Context, st store.Store, log *slog.Logger) error {
+	*h = handles{}
+	d, err := st.Get(ctx, handlesKey)
+	if errors.Is(err, store.ErrNotFound) {
+		return nil
+	}
+	if err == nil && json.Unmarshal(d.Body, h) != nil {
+		log.Warn("the handle reservation is corrupt; continuing after the highest handle on record")
+	}
+	return err
+}
+
+// reserve stores a new block if less than half a block remains after the next unused handle.
+func (h *handles) reserve(ctx context.Context, term Term, next uint32) error {
+	if next+handleBlock/2 < h.Next {
+		return nil
+	}
+	want := handles{next + handleBlock}
+	err := term.Commit(ctx, []store.Write{{Key: handlesKey, Unconditional: true, Body: encode(want)}})
+	if err == nil {
+		*h = want
+	}
+	return err
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -37,48 +38,48 @@ func NewArchive(b bucket.Bucket, incarnation string) *Archive {
 }
 
 // Add buffers a sealed tick, resolving its handles with lookup, and reports whether a flush is due.
-func (k *Archive) Add(t Tick, lookup func(handle uint32) (InstanceRef, bool)) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (a *Archive) Add(t Tick, lookup func(handle uint32) (InstanceRef, bool)) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	for _, r := range t.Rows {
-		if k.names.Get(r.Instance) != nil {
+		if a.names.Get(r.Instance) != nil {
 			continue
 		}
 		if n, ok := lookup(r.Instance); ok {
-			k.names.Set(r.Instance, &n)
+			a.names.Set(r.Instance, &n)
 		}
 	}
-	k.pending = append(k.pending, t)
-	if over := len(k.pending) - maxPending; over > 0 {
-		k.pending, k.dropped = append([]Tick(nil), k.pending[over:]...), k.dropped+uint64(over)
+	a.pending = append(a.pending, t)
+	if over := len(a.pending) - maxPending; over > 0 {
+		a.pending, a.dropped = append([]Tick(nil), a.pending[over:]...), a.dropped+uint64(over)
 	}
-	if k.since++; k.since < FlushEvery {
+	if a.since++; a.since < FlushEvery {
 		return false
 	}
-	k.since = 0 // also limits retries while the bucket is unavailable
+	a.since = 0 // also limits retries while the bucket is unavailable
 	return true
 }
 
 // Dropped returns the number of ticks lost because the bucket was unavailable.
-func (k *Archive) Dropped() uint64 {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.dropped
+func (a *Archive) Dropped() uint64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.dropped
 }
 
 // Pending returns the number of ticks not yet written to the bucket.
-func (k *Archive) Pending() int {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return len(k.pending)
+func (a *Archive) Pending() int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return len(a.pending)
 }
 
 // Flush writes the pending ticks as one segment. On error they remain pending.
-func (k *Archive) Flush(ctx context.Context) error {
-	k.mu.Lock()
-	s := Segment{Incarnation: strings.TrimSuffix(strings.TrimPrefix(k.prefix, "evidence/"), "/"), Ticks: k.pending}
-	s.Instances = k.instancesIn(s.Ticks)
-	k.mu.Unlock()
+func (a *Archive) Flush(ctx context.Context) error {
+	a.mu.Lock()
+	s := Segment{Incarnation: strings.TrimSuffix(strings.TrimPrefix(a.prefix, "evidence/"), "/"), Ticks: a.pending}
+	s.Instances = a.instancesIn(s.Ticks)
+	a.mu.Unlock()
 	if len(s.Ticks) == 0 {
 		return nil
 	}
@@ -86,31 +87,31 @@ func (k *Archive) Flush(ctx context.Context) error {
 	if err := s.Encode(&b); err != nil {
 		return err
 	}
-	name := segmentName(k.prefix, s.Ticks[0].Number, s.Ticks[len(s.Ticks)-1].Number)
-	if _, err := k.bucket.Put(ctx, name, &b, false); err != nil {
+	name := segmentName(a.prefix, s.Ticks[0].Number, s.Ticks[len(s.Ticks)-1].Number)
+	if _, err := a.bucket.Put(ctx, name, &b, false); err != nil {
 		return fmt.Errorf("cannot store evidence segment: %w", err)
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	last := s.Ticks[len(s.Ticks)-1].Number
-	for len(k.pending) > 0 && k.pending[0].Number <= last {
-		k.pending = k.pending[1:]
+	for len(a.pending) > 0 && a.pending[0].Number <= last {
+		a.pending = a.pending[1:]
 	}
-	k.pending = append([]Tick(nil), k.pending...)
-	left := k.instancesIn(k.pending) // ticks added during the write
-	k.names = HandleMap[InstanceRef]{}
+	a.pending = append([]Tick(nil), a.pending...)
+	left := a.instancesIn(a.pending) // ticks added during the write
+	a.names = HandleMap[InstanceRef]{}
 	for _, n := range left {
-		k.names.Set(n.Handle, &n)
+		a.names.Set(n.Handle, &n)
 	}
 	return nil
 }
 
-// instancesIn returns the instances that appear in ticks. The caller holds k.mu.
-func (k *Archive) instancesIn(ticks []Tick) (out []InstanceRef) {
+// instancesIn returns the instances that appear in ticks. The caller holds a.mu.
+func (a *Archive) instancesIn(ticks []Tick) (out []InstanceRef) {
 	var seen HandleMap[InstanceRef]
 	for _, t := range ticks {
 		for _, r := range t.Rows {
-			if n := k.names.Get(r.Instance); n != nil && seen.Get(r.Instance) == nil {
+			if n := a.names.Get(r.Instance); n != nil && seen.Get(r.Instance) == nil {
 				seen.Set(r.Instance, n)
 				out = append(out, *n)
 			}
@@ -140,13 +141,13 @@ type Retained struct {
 }
 
 // Last returns the number of the newest stored tick, or 0 if there is none.
-func (k *Archive) Last(ctx context.Context) (last int64, err error) {
-	list, err := k.bucket.List(ctx, k.prefix)
+func (a *Archive) Last(ctx context.Context) (last int64, err error) {
+	list, err := a.bucket.List(ctx, a.prefix)
 	if err != nil {
 		return 0, fmt.Errorf("cannot list evidence segments: %w", err)
 	}
 	for _, info := range list {
-		if _, at, ok := parseSegmentName(info.Name, k.prefix); ok {
+		if _, at, ok := parseSegmentName(info.Name, a.prefix); ok {
 			last = max(last, at)
 		}
 	}
@@ -155,15 +156,15 @@ func (k *Archive) Last(ctx context.Context) (last int64, err error) {
 
 // Load returns the stored ticks after since. If some segments are unreadable, it returns the rest
 // along with an error.
-func (k *Archive) Load(ctx context.Context, since int64) (Retained, error) {
+func (a *Archive) Load(ctx context.Context, since int64) (Retained, error) {
 	out := Retained{Names: map[uint32]InstanceRef{}}
-	list, err := k.bucket.List(ctx, k.prefix)
+	list, err := a.bucket.List(ctx, a.prefix)
 	if err != nil {
 		return out, fmt.Errorf("cannot list evidence segments: %w", err)
 	}
 	var errs []error
 	for _, info := range list {
-		_, last, ok := parseSegmentName(info.Name, k.prefix)
+		_, last, ok := parseSegmentName(info.Name, a.prefix)
 		if !ok {
 			continue
 		}
@@ -171,7 +172,7 @@ func (k *Archive) Load(ctx context.Context, since int64) (Retained, error) {
 		if last <= since {
 			continue
 		}
-		s, err := k.read(ctx, info.Name)
+		s, err := a.read(ctx, info.Name)
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -188,8 +189,8 @@ func (k *Archive) Load(ctx context.Context, since int64) (Retained, error) {
 	return out, errors.Join(errs...)
 }
 
-func (k *Archive) read(ctx context.Context, name string) (*Segment, error) {
-	r, _, err := k.bucket.Open(ctx, name)
+func (a *Archive) read(ctx context.Context, name string) (*Segment, error) {
+	r, _, err := a.bucket.Open(ctx, name)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read evidence segment %s: %w", name, err)
 	}
@@ -203,8 +204,8 @@ func (k *Archive) read(ctx context.Context, name string) (*Segment, error) {
 
 // Trim deletes segments whose ticks are older than oldest, and then the oldest
 // until no more than maxBytes are left.
-func (k *Archive) Trim(ctx context.Context, oldest, maxBytes int64) error {
-	list, err := k.bucket.List(ctx, k.prefix)
+func (a *Archive) Trim(ctx context.Context, oldest, maxBytes int64) error {
+	list, err := a.bucket.List(ctx, a.prefix)
 	if err != nil {
 		return fmt.Errorf("cannot list evidence segments: %w", err)
 	}
@@ -213,14 +214,73 @@ func (k *Archive) Trim(ctx context.Context, oldest, maxBytes int64) error {
 		size += info.Size
 	}
 	for _, info := range list { // sorted by name, so oldest first
-		_, last, ok := parseSegmentName(info.Name, k.prefix)
+		_, last, ok := parseSegmentName(info.Name, a.prefix)
 		if !ok || last >= oldest && size <= maxBytes {
 			continue
 		}
-		if err := k.bucket.Delete(ctx, info.Name); err != nil {
+		if err := a.bucket.Delete(ctx, info.Name); err != nil {
 			return fmt.Errorf("cannot delete old evidence: %w", err)
 		}
 		size -= info.Size
 	}
 	return nil
+}
+
+// LoadService returns one service's evidence after tick since, including pending ticks. It decodes
+// one segment at a time. If some are unreadable, it returns the rest along with an error.
+func (a *Archive) LoadService(ctx context.Context, since int64, service string) (Retained, error) {
+	out := Retained{Names: map[uint32]InstanceRef{}}
+	waiting, names := a.snapshotPending()
+	list, err := a.bucket.List(ctx, a.prefix)
+	if err != nil {
+		err = fmt.Errorf("cannot list evidence segments: %w", err)
+	}
+	errs := []error{err}
+	for _, info := range list {
+		_, last, ok := parseSegmentName(info.Name, a.prefix)
+		if !ok || last <= since {
+			continue
+		}
+		s, err := a.read(ctx, info.Name)
+		if ctx.Err() != nil {
+			return out, ctx.Err()
+		}
+		if err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		out.appendTicks(s.Ticks, s.Instances, since, service)
+	}
+	out.appendTicks(waiting, names, max(since, out.Last), service)
+	return out, errors.Join(errs...)
+}
+
+// snapshotPending returns a copy of the unwritten ticks and their instances.
+func (a *Archive) snapshotPending() (ticks []Tick, names []InstanceRef) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.Clone(a.pending), a.instancesIn(a.pending)
+}
+
+// appendTicks adds the service's rows from the ticks after since. It keeps empty ticks, because they
+// differ from lost ones.
+func (o *Retained) appendTicks(ticks []Tick, names []InstanceRef, since int64, service string) {
+	inService := map[uint32]bool{}
+	for _, n := range names {
+		if n.Service == service {
+			inService[n.Handle], o.Names[n.Handle] = true, n
+		}
+	}
+	for _, t := range ticks {
+		if t.Number <= since {
+			continue
+		}
+		own := Tick{Number: t.Number, NewLeader: t.NewLeader}
+		for _, r := range t.Rows {
+			if inService[r.Instance] {
+				own.Rows = append(own.Rows, r)
+			}
+		}
+		o.Ticks, o.Last = append(o.Ticks, own), max(o.Last, t.Number)
+	}
 }

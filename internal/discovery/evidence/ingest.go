@@ -1,6 +1,7 @@
 package evidence
 
 import (
+	"maps"
 	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -165,4 +166,52 @@ func (in *Ingest) markDirty(o *entry) {
 		o.dirty = true
 		o.service.dirty = append(o.service.dirty, o)
 	}
+}
+
+// Reasons that apply only to probes and self-reports.
+const (
+	NotAssigned      outcome.Reason = "not-assigned"      // the prober is not assigned to the instance
+	IdentityMismatch outcome.Reason = "identity-mismatch" // a self-report about another instance
+	TooOld           outcome.Reason = "too-old"           // the probe result is stale
+)
+
+// Discarded returns the number of discarded rows by reason.
+func (in *Ingest) Discarded() map[outcome.Reason]uint64 {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return maps.Clone(in.discarded)
+}
+
+// Discard counts n rows that the caller rejected before ingestion.
+func (in *Ingest) Discard(reason outcome.Reason, n int) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.discarded[reason] += uint64(max(n, 0))
+}
+
+// Bytes returns the totals passed to [Ingest.RecordBytes], by signal.
+func (in *Ingest) Bytes() map[string]uint64 {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return maps.Clone(in.bytes)
+}
+
+// RecordBytes adds to the number of bytes received for a signal.
+func (in *Ingest) RecordBytes(signal string, bytes uint64) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.bytes[signal] += bytes
+}
+
+// Undeclared returns the signals received for a service within the given number of ticks that are not
+// in its profile. This never includes probes, which run only if declared.
+func (in *Ingest) Undeclared(name string, ticks int) (p eligibility.Profile) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	s := in.services[name]
+	if s == nil {
+		return p
+	}
+	recent := func(at int64) bool { return at != 0 && in.tick-at <= int64(ticks) }
+	return eligibility.Profile{Self: recent(s.undeclared.self), Outcomes: recent(s.undeclared.outcomes)}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/model/fence"
+	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -89,3 +90,97 @@ func (c *Cache) highWaterMarks() fence.Marks {
 }
 
 func (c *Cache) mark(incarnation string) *fence.Mark { return c.highWaterMarks().Find(incarnation) }
+
+// ApplyOptions controls which updates a Cache accepts.
+type ApplyOptions struct {
+	// Authenticated is true if the sender was verified to be the control plane.
+	Authenticated bool
+	// Validate, if set, returns an error for a route that cannot be served. It is not called for
+	// tombstones.
+	Validate func(Route) error
+}
+
+// ApplyResult describes the effects of an update that a client should report.
+type ApplyResult struct {
+	// NewIncarnation is true if the incarnation differs from the last one seen.
+	NewIncarnation bool
+	// Orphaned lists the newly orphaned services, sorted.
+	Orphaned []string
+}
+
+// ObserveEpoch checks and records the epoch that a leader announces. On error it returns c unchanged;
+// see [fence.Marks.ObserveEpoch].
+func (c *Cache) ObserveEpoch(e view.Epoch, r ApplyOptions) (*Cache, ApplyResult, error) {
+	marks, foreign, err := c.highWaterMarks().ObserveEpoch(e, r.Authenticated)
+	if err != nil || c.Epoch() == e {
+		return c, ApplyResult{}, err
+	}
+	next := c.clone()
+	next.marks = marks
+	return next, ApplyResult{NewIncarnation: foreign}, nil
+}
+
+// Apply returns the cache that results from d, following the rules on [Cache]. On error it returns c
+// unchanged. The client should request a full table after ErrBase or ErrDigest, and disconnect after
+// any other error.
+func (c *Cache) Apply(d Delta, r ApplyOptions) (*Cache, ApplyResult, error) {
+	if err := validateDelta(d); err != nil {
+		return c, ApplyResult{}, err
+	}
+	foreign, err := c.highWaterMarks().Check(d.Epoch, r.Authenticated)
+	if err != nil {
+		return c, ApplyResult{}, err
+	}
+	if m := c.mark(d.To.Incarnation); m != nil && d.To.Compare(m.Version) == view.Older {
+		return c, ApplyResult{}, fmt.Errorf("cannot apply route table %s: %w (%s)", d.To, fence.ErrOlderVersion, m.Version)
+	}
+	received, err := c.Received().Apply(d)
+	if err != nil {
+		return c, ApplyResult{}, err
+	}
+	next := c.clone()
+	next.received = received
+	next.marks = c.highWaterMarks().With(fence.Mark{Epoch: d.Epoch, Version: d.To})
+	return next, ApplyResult{NewIncarnation: foreign, Orphaned: next.updateServing(d, c, r.Validate)}, nil
+}
+
+func (c *Cache) clone() *Cache {
+	if c == nil {
+		return &Cache{}
+	}
+	next := *c
+	return &next
+}
+
+func validateDelta(d Delta) error {
+	switch {
+	case d.To.Incarnation == "":
+		return fmt.Errorf("cannot apply a route table without an incarnation: %w", viewdiff.ErrMalformed)
+	case d.To.Incarnation != d.Epoch.Incarnation || d.To.Epoch != d.Epoch.Number:
+		return fmt.Errorf("cannot apply route table %s sent under a different epoch, %s: %w", d.To, d.Epoch, viewdiff.ErrMalformed)
+	case !d.Full() && d.To.Compare(d.Base) == view.Incomparable:
+		return fmt.Errorf("cannot apply route table %s with base %s: %w", d.To, d.Base, viewdiff.ErrBase)
+	}
+	return nil
+}
+
+// updateServing computes the serving table after d and returns the newly orphaned services.
+func (c *Cache) updateServing(d Delta, before *Cache, validate func(Route) error) []string {
+	s := servingBuilder{
+		editor:   edit(before.Serving()),
+		rejected: maps.Clone(c.rejected),
+		orphaned: maps.Clone(c.orphaned),
+	}
+	for _, r := range d.Changed {
+		s.add(c.received.entry(r.Service), validate)
+	}
+	gone := d.Dropped
+	if d.Full() {
+		gone = before.Serving().missingFrom(c.received)
+		s.pruneRejections(c.received)
+	}
+	orphans := s.dropOrOrphan(gone, before.Received())
+	s.releaseClaimedHosts(d.Changed)
+	c.serving, c.rejected, c.orphaned = s.build(d.To, d.Epoch), s.rejected, s.orphaned
+	return orphans
+}

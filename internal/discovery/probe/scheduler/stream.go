@@ -200,9 +200,9 @@ func (s *ProberStream) Submit(number uint64, results []ProbeResult) bool {
 	s.last = number
 	bytes := uint64(0)
 	batch := make([]evidence.ProbeResult, len(results))
-	for i, l := range results {
-		batch[i] = evidence.ProbeResult{Instance: l.Instance, Result: l.Result, Age: l.Age}
-		bytes += uint64(max(l.Bytes, 0))
+	for i, r := range results {
+		batch[i] = evidence.ProbeResult{Instance: r.Instance, Result: r.Result, Age: r.Age}
+		bytes += uint64(max(r.Bytes, 0))
 	}
 	sc.cfg.Ingest.RecordBytes(WireClass, bytes)
 	if s.m.Handle == 0 { // the prober has never had an assignment
@@ -210,24 +210,24 @@ func (s *ProberStream) Submit(number uint64, results []ProbeResult) bool {
 		return true
 	}
 	sc.cfg.Ingest.AddProbes(s.m.Handle, batch)
-	if slices.ContainsFunc(results, func(l ProbeResult) bool { return l.Result == eligibility.Refused }) {
+	if slices.ContainsFunc(results, func(r ProbeResult) bool { return r.Result == eligibility.Refused }) {
 		sc.cfg.OnRefused()
 	}
 	s.m.lastProbe = sc.cfg.Now()
-	for _, l := range results {
-		if x := sc.byHandle.Get(l.Instance); x != nil && !x.routine(l) && x.assignedTo(s.m.Handle) {
-			if l.Result != eligibility.Good {
-				sc.cfg.OnFailure(l.Instance, time.Now().Add(-max(l.Age, 0)))
+	for _, r := range results {
+		if x := sc.byHandle.Get(r.Instance); x != nil && !x.routine(r) && x.assignedTo(s.m.Handle) {
+			if r.Result != eligibility.Good {
+				sc.cfg.OnFailure(r.Instance, time.Now().Add(-max(r.Age, 0)))
 			}
-			sc.recordResult(x, s.m, l)
+			sc.recordResult(x, s.m, r)
 		}
 	}
 	return true
 }
 
 // routine reports whether a probe result is a plain success with no earlier result to replace.
-func (x *Target) routine(l ProbeResult) bool {
-	return l.Result == eligibility.Good && l.Detail == "" && len(x.Results) == 0
+func (x *Target) routine(r ProbeResult) bool {
+	return r.Result == eligibility.Good && r.Detail == "" && len(x.Results) == 0
 }
 
 // maxDetailBytes limits the retained length of ProbeResult.Detail.
@@ -235,15 +235,15 @@ const maxDetailBytes = 200
 
 // recordResult saves a result for display. On a newly refused connection it asks the target's other
 // probers to probe immediately, to distinguish a closed port from a network fault.
-func (sc *Scheduler) recordResult(x *Target, m *proberMember, l ProbeResult) {
+func (sc *Scheduler) recordResult(x *Target, m *proberMember, r ProbeResult) {
 	i := slices.IndexFunc(x.Results, func(s LastResult) bool { return s.Prober == m.Handle })
 	if i < 0 {
 		x.Results = append(slices.DeleteFunc(x.Results, func(s LastResult) bool { return !slices.Contains(x.Probers, s.Prober) }), LastResult{Prober: m.Handle})
 		i = len(x.Results) - 1
 	}
-	x.Results[i].Result, x.Results[i].Detail = l.Result, strings.ToValidUTF8(l.Detail[:min(len(l.Detail), maxDetailBytes)], "")
+	x.Results[i].Result, x.Results[i].Detail = r.Result, strings.ToValidUTF8(r.Detail[:min(len(r.Detail), maxDetailBytes)], "")
 	wasRefused := slices.Contains(x.refused, m.Handle)
-	switch refused := l.Result == eligibility.Refused; {
+	switch refused := r.Result == eligibility.Refused; {
 	case wasRefused && !refused:
 		x.refused = slices.DeleteFunc(x.refused, func(h uint32) bool { return h == m.Handle })
 	case refused && !wasRefused:

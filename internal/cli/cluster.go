@@ -3,8 +3,26 @@ package cli
 import (
 	"fmt"
 
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
+
+type clusterInfoCmd struct{}
+
+// Run describes the replica that it connects to, which may be a standby.
+func (cmd *clusterInfoCmd) Run(c *invocation, cl *client) error {
+	req := &fairleadv1.GetInfoRequest{}
+	return show(c, cl.admin.GetInfo, req, func(m *fairleadv1.GetInfoResponse) {
+		c.out.line("version      %s", m.GetVersion())
+		c.out.line("leader       %s", yesNo(m.GetLeading()))
+		c.out.line("epoch        %s", orDash(m.GetEpoch()))
+		c.out.line("store        %s, incarnation %s", m.GetStore(), m.GetIncarnation())
+		c.out.line("guarantee    %s", m.GetGuarantee())
+		c.out.line("gateway      %s", orDash(m.GetGatewayUrl()))
+		for _, a := range m.GetAlerts() {
+			c.out.line("%s        %s", c.out.colorize(red, "alert"), alertText(a))
+		}
+	})
+}
 
 type clusterProbersCmd struct{}
 
@@ -39,4 +57,10 @@ func (cmd *clusterProbersCmd) Run(c *invocation, cl *client) error {
 			c.out.line("instances not probed: %d; all probers are at capacity, so start more probers", n)
 		}
 	})
+}
+
+type clusterCmd struct {
+	Info    clusterInfoCmd    `cmd:"" help:"Show the leader, the store and cluster-wide alerts."`
+	Probers clusterProbersCmd `cmd:"" help:"List probers and their status."`
+	Drill   drillCmd          `cmd:"" help:"Simulate a failure on the running cluster."`
 }
