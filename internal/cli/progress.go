@@ -62,7 +62,8 @@ func (c *invocation) waitFor(cl *client, op operation) error {
 		}
 		if !warned {
 			warned = true
-			p.note("lost connection to the API; reconnecting")
+			p.clear()
+			p.err.line("lost connection to the API; reconnecting")
 		}
 		connErr = err
 		retry.Sleep(ctx, reconnectDelay)
@@ -200,11 +201,6 @@ func (p *progress) clear() {
 		fmt.Fprint(p.out, "\r\x1b[K")
 		p.lineOpen = false
 	}
-}
-
-func (p *progress) note(text string) {
-	p.clear()
-	p.err.line("%s", text)
 }
 
 // reportResult prints an operation's result and returns an exitError if it did not succeed.

@@ -63,8 +63,10 @@ func (e *Engine) Reporter(identity string) *Reporter {
 func (r *Reporter) SetCaller(c outcome.Caller) { r.from = c }
 
 // AddWireBytes counts the size of a report and of the calls that it describes.
-func (r *Reporter) AddWireBytes(report, calls uint64) {
-	if t := r.engine.currentTerm(); t != nil {
+func (r *Reporter) AddWireBytes(report, calls uint64) { r.engine.addWireBytes(report, calls) }
+
+func (e *Engine) addWireBytes(report, calls uint64) {
+	if t := e.currentTerm(); t != nil {
 		t.ingest.RecordBytes(outcomeBytes, report)
 		t.ingest.RecordBytes(callBytes, calls)
 	}
@@ -121,12 +123,7 @@ func (e *Engine) Relay() *Relay { return &Relay{engine: e} }
 
 // AddWireBytes counts the size of the reports that the relay received and of the calls that they
 // describe.
-func (r *Relay) AddWireBytes(report, calls uint64) {
-	if t := r.engine.currentTerm(); t != nil {
-		t.ingest.RecordBytes(outcomeBytes, report)
-		t.ingest.RecordBytes(callBytes, calls)
-	}
-}
+func (r *Relay) AddWireBytes(report, calls uint64) { r.engine.addWireBytes(report, calls) }
 
 // Submit ingests one second of merged outcomes. It returns false if this replica is not the leader.
 func (r *Relay) Submit(m outcome.MergedBatch) bool {

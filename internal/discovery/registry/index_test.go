@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"maps"
 	"reflect"
 	"slices"
 	"testing"
@@ -28,7 +29,7 @@ func TestRegistry_IndexesEqualRebuild(t *testing.T) {
 		}
 		query := func(r *Registry) []any {
 			return []any{
-				r.Gone(), slices.Sorted(r.Scopes(Host)), r.Services(), r.ServicesFrom(Lease),
+				r.Gone(), slices.Sorted(r.Scopes(Host)), slices.Sorted(maps.Keys(r.services)), r.ServicesFrom(Lease),
 				r.ByService("a"), r.InScope(Host, "a"), r.AllFromSource("a", Lease),
 			}
 		}

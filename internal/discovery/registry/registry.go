@@ -121,9 +121,6 @@ func (r *Registry) ServicesFrom(source Source) []string {
 	return slices.Sorted(maps.Keys(r.sources[source]))
 }
 
-// Services returns the sorted names of the services that have instances.
-func (r *Registry) Services() []string { return slices.Sorted(maps.Keys(r.services)) }
-
 // Next returns the handle that the next new instance will get.
 func (r *Registry) Next() uint32 { return r.next }
 

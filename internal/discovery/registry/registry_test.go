@@ -113,7 +113,7 @@ func TestPut_NeverReusesHandles(t *testing.T) {
 		seen[x.Handle] = true
 		r.Remove(x.ID)
 	}
-	if _, ok := r.ByHandle(8); ok || r.Len() != 0 || len(r.Services()) != 0 {
+	if _, ok := r.ByHandle(8); ok || r.Len() != 0 || len(r.services) != 0 {
 		t.Error("registry is not empty after removing all instances")
 	}
 }
