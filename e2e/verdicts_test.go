@@ -72,7 +72,7 @@ func TestHealth_EjectsErrorRateOutlier(t *testing.T) {
 		}
 	}
 	explanation := w.must("explain", "hello/"+failing.ID).stdout
-	for _, want := range []string{"ineligible", "failing-requests", "% elsewhere)", "of 1 reporters see more failures on this instance", "\nnext      "} {
+	for _, want := range []string{"ineligible", "failing-requests", "% elsewhere)", "of 1 clients see more failures on this instance", "\nnext      "} {
 		if !strings.Contains(explanation, want) {
 			t.Errorf("explain output lacks %q:\n%s", want, explanation)
 		}

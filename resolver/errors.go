@@ -9,7 +9,7 @@ var (
 	ErrNotSubscribed = errors.New("not subscribed to the service")
 	// ErrNoView means that the service has no view, either from the control plane or on disk, and no
 	// fallback.
-	ErrNoView = errors.New("no view has been received from the control plane yet")
+	ErrNoView = errors.New("no endpoint list has been received from the control plane yet")
 	// ErrNoEndpoint means that the view has no usable endpoint, for example because the service was
 	// deleted or scaled to zero.
 	ErrNoEndpoint = errors.New("no endpoint is in rotation")

@@ -50,7 +50,7 @@ func (r *Resolver) warnReportFailed(stream pb.EvidenceService_ReportOutcomesClie
 			err = reason
 		}
 	}
-	r.views.Warn("cannot report outcomes to the control plane: " + err.Error())
+	r.views.Warn("cannot report request results to the control plane: " + err.Error())
 }
 
 // countDropped records outcome rows that could not be sent.

@@ -206,7 +206,7 @@ func (r *Resolver) Await(ctx context.Context, services ...string) error {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("no view received for %v: %w", missing, ctx.Err())
+			return fmt.Errorf("no endpoint list received for %v: %w", missing, ctx.Err())
 		}
 	}
 }
@@ -230,6 +230,6 @@ func (r *Resolver) awaitInitialViews(ctx context.Context) {
 	pools := *r.pools.Load()
 	missing := slices.DeleteFunc(slices.Clone(r.cfg.Services), func(s string) bool { return pools[s].table.Load() != nil || r.views.Has(s) })
 	if err := r.Await(ctx, missing...); err != nil {
-		r.cfg.Log.Info("timed out waiting for initial views", "services", missing)
+		r.cfg.Log.Info("timed out waiting for the initial endpoint lists", "services", missing)
 	}
 }

@@ -77,7 +77,7 @@ func (a *agentRole) open() error {
 	if err != nil {
 		return err
 	}
-	a.p.ops.AddCheck("views of agent "+a.opts.Name, a.checkReady)
+	a.p.ops.AddCheck("endpoints of agent "+a.opts.Name, a.checkReady)
 	if err := unixsocket.CheckUnused(a.opts.Socket); err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func (a *agentRole) open() error {
 // checkReady succeeds if the agent is connected or has persisted views to serve.
 func (a *agentRole) checkReady() error {
 	if s := a.resolver.Status(); !s.Connected && len(a.resolver.PersistedServices()) == 0 {
-		return errors.New("no cached views, and the control plane is unreachable")
+		return errors.New("no endpoints are cached, and the control plane is unreachable")
 	}
 	return nil
 }

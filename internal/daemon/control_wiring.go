@@ -47,7 +47,7 @@ import (
 // assemble creates the control plane's components and connects them.
 func (c *controlRole) assemble() {
 	rejected := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "fairlead_control_rejected_reports_total", Help: "Instance reports that did not match an assignment, by host.",
+		Name: "fairlead_control_rejected_reports_total", Help: "Status reports rejected because the instance is not assigned to the reporting host.",
 	}, []string{"host"})
 	c.p.ops.Registry().MustRegister(rejected)
 	c.hosts = hostrpc.New(hostrpc.Config{

@@ -120,7 +120,7 @@ func (g *gatewayRole) checkReady() error {
 	case g.routes.Table() == nil:
 		return errors.New("no cached route table, and the control plane is unreachable")
 	default:
-		format := "but the control plane is unreachable: routes last confirmed %s ago, views %s ago"
+		format := "but the control plane is unreachable: routes last confirmed %s ago, endpoints %s ago"
 		return telemetry.Note(fmt.Sprintf(format, s.Age.Round(time.Second), g.views.Status().Age.Round(time.Second)))
 	}
 }
@@ -131,9 +131,10 @@ func (g *gatewayRole) registerAgeMetrics() {
 		"table": func() time.Duration { return g.routes.Status().Age },
 		"views": func() time.Duration { return g.views.Status().Age },
 	} {
+		subject := map[string]string{"table": "route table", "views": "endpoint lists"}[name]
 		g.p.ops.Registry().MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: "fairlead", Subsystem: "gateway", Name: name + "_age_seconds",
-			Help: "Seconds since the control plane last confirmed the cached routing " + name + ". Before the first confirmation, the age of the copy on disk.",
+			Help: "Seconds since the control plane last confirmed the cached " + subject + ". Before the first confirmation, the age of the copy on disk.",
 		}, func() float64 { return age().Seconds() }))
 	}
 }

@@ -67,14 +67,14 @@ func openRelay(p *process, o options.Relay) (*relayRole, error) {
 	}
 	r.member = enroll.New(cfg, r.keys, r.relay.Connected, p.log, p.ops)
 	p.ops.Registry().MustRegister(relay.NewMetrics(r.relay))
-	p.ops.AddCheck("views of relay "+cfg.Name, r.checkReady)
+	p.ops.AddCheck("endpoints of relay "+cfg.Name, r.checkReady)
 	return r, nil
 }
 
 // checkReady succeeds if the relay can serve views.
 func (r *relayRole) checkReady() error {
 	if !r.relay.CanServe() {
-		return errors.New("no cached views, and the control plane has not been reached")
+		return errors.New("no endpoints are cached, and the control plane has not been reached")
 	}
 	return nil
 }

@@ -54,7 +54,7 @@ func (w revocationWatcher) run(ctx context.Context) error {
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				err := w.watch(ctx, address)
-				w.log.Debug("revocation stream ended", "control", address, "error", err)
+				w.log.Debug("stopped receiving updates to the list of revoked identities", "control", address, "error", err)
 				retry.Sleep(ctx, revocationSyncInterval)
 			}
 		})

@@ -10,11 +10,11 @@ import (
 // Collector returns the view propagation metrics.
 func (t *Tracker) Collector() prometheus.Collector {
 	c := &telemetry.Collector{Prefix: "fairlead_views_"}
-	latency := c.Desc("propagation_seconds", "Time from publishing a view to each subscriber's acknowledgement, by kind of change.", "kind")
-	callers := c.Desc("callers", "Subscribers of a service that are connected directly or through a relay.", "service")
-	behind := c.Desc("callers_behind", "Connected subscribers that have not acknowledged the latest view.", "service")
-	disconnected := c.Desc("callers_disconnected", "Subscribers that lost their connection and count as stale.", "service")
-	shedWindow := c.Desc("shed_window_seconds", "Delay applied to non-urgent changes while the server is overloaded, or 0.")
+	latency := c.Desc("propagation_seconds", "Time from publishing an endpoint update until each client acknowledges it, by kind of change.", "kind")
+	callers := c.Desc("callers", "Clients that watch a service's endpoints, directly or through a relay.", "service")
+	behind := c.Desc("callers_behind", "Connected clients that have not acknowledged the latest endpoint update.", "service")
+	disconnected := c.Desc("callers_disconnected", "Disconnected clients that may still use outdated endpoints.", "service")
+	shedWindow := c.Desc("shed_window_seconds", "Delay applied to non-urgent endpoint updates while the server is overloaded, or 0.")
 	c.Scrape = func(out telemetry.Samples) {
 		t.mu.Lock()
 		defer t.mu.Unlock()

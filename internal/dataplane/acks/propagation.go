@@ -59,7 +59,7 @@ func (t *Tracker) MissedObjectives() map[string]string {
 			if p.Kind != slo.Withdrawal || !p.Missed() {
 				continue
 			}
-			out[name] = fmt.Sprintf("endpoint withdrawals are propagating too slowly: %d of %d client acknowledgements arrived within %s (objective: %g%%)%s",
+			out[name] = fmt.Sprintf("endpoint removals are propagating too slowly: %d of %d client acknowledgements arrived within %s (objective: %g%%)%s",
 				p.InTime, p.Due, p.Within, 100*p.Fraction, t.describeStaleLocked(svc, now))
 			break
 		}

@@ -25,11 +25,11 @@ func (t *Tracker) StaleCallers(service string, instances []string) (p routing.St
 		if sessions.disconnected(now).Empty() && (svc == nil || svc.staleCallers(anyVersion, routing.Grace).Empty()) {
 			return p
 		}
-		return routing.StaleCallers{Reason: "callers with views cached before this leader published any"}
+		return routing.StaleCallers{Reason: "clients that cached endpoints under an earlier leader"}
 	}
 	since, out := routing.FirstViewWithout(svc.newestFirst(), instances)
 	if !out {
-		return routing.StaleCallers{Reason: "the current view, which still lists the instance"}
+		return routing.StaleCallers{Reason: "the current endpoint list, which still includes the instance"}
 	}
 	version, until := slo.NumberOf(since.View.Version), since.At+routing.Grace
 	if sessions != nil {

@@ -185,13 +185,13 @@ func (a *Agent) noViewError(name string) error {
 		switch {
 		case v.Service != name || v.RejectReason == "":
 		case v.LimitExceeded:
-			return errcode.New(errcode.Unavailable, "retry later; the agent resubscribes automatically", "no cached view of %s: %s", name, v.RejectReason)
+			return errcode.New(errcode.Unavailable, "retry later; the agent resubscribes automatically", "no cached endpoints for %s: %s", name, v.RejectReason)
 		default:
 			return a.deniedError(name, v.RejectReason)
 		}
 	}
 	if !s.Connected {
-		return errcode.New(errcode.Unavailable, "retry, or run `fairlead resolve "+name+"` to query the control plane directly", "no cached view of %s, and the control plane is unreachable", name)
+		return errcode.New(errcode.Unavailable, "retry, or run `fairlead resolve "+name+"` to query the control plane directly", "no cached endpoints for %s, and the control plane is unreachable", name)
 	}
-	return errcode.New(errcode.Unavailable, "check the service name, then retry or set wait=1s", "no cached view of %s yet", name)
+	return errcode.New(errcode.Unavailable, "check the service name, then retry or set wait=1s", "no cached endpoints for %s yet", name)
 }

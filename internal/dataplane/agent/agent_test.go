@@ -208,7 +208,7 @@ func TestAgent_WaitsForViewOnlyOnRequest(t *testing.T) {
 	}
 	for _, path := range []string{"/v1/pick/unknown", "/v1/resolve/unknown", "/v1/pick/nowhere"} {
 		at, a := took(path)
-		if a.status != http.StatusServiceUnavailable || !strings.Contains(a.text("error"), "no cached view of ") || a.text("code") != "unavailable" {
+		if a.status != http.StatusServiceUnavailable || !strings.Contains(a.text("error"), "no cached endpoints for ") || a.text("code") != "unavailable" {
 			t.Errorf("%s: %v", path, a)
 		}
 		// A request that waits always takes a full second, so one faster response is proof.

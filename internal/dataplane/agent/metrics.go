@@ -13,7 +13,7 @@ func newMetrics(a *Agent, r *prometheus.Registry) metrics {
 			Name: "fairlead_agent_requests_total", Help: "Requests to the local API, by method and result code.",
 		}, []string{"method", "code"}),
 		outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_agent_outcomes_total", Help: "Outcomes reported by workloads: accepted, or discarded because the pick is unknown or belongs to another workload.",
+			Name: "fairlead_agent_outcomes_total", Help: "Request results reported by local programs: accepted, or discarded because they match no endpoint pick by that program.",
 		}, []string{"result"}),
 	}
 	for _, result := range []string{"accepted", "discarded"} {
@@ -24,7 +24,7 @@ func newMetrics(a *Agent, r *prometheus.Registry) metrics {
 	}
 	r.MustRegister(m.requests, m.outcomes,
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "fairlead_agent_picks_open", Help: "Picks whose outcome has not been reported yet.",
+			Name: "fairlead_agent_picks_open", Help: "Endpoints handed to local programs for which no request result has been reported yet.",
 		}, func() float64 { return float64(a.picks.len()) }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "fairlead_authz_denied_total", Help: "Requests denied by a service's caller policy.",
@@ -35,7 +35,7 @@ func newMetrics(a *Agent, r *prometheus.Registry) metrics {
 			return float64(a.denied)
 		}),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "fairlead_agent_age_seconds", Help: "Seconds since the last message from the control plane or, before the first, since the newest view was persisted.",
+			Name: "fairlead_agent_age_seconds", Help: "Seconds since the last message from the control plane or, before the first, since endpoints were last saved to disk.",
 		}, func() float64 { return a.cfg.Resolver.Status().Age.Seconds() }))
 	return m
 }

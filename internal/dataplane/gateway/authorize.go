@@ -23,7 +23,7 @@ func (p *creditServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 	p.g.metrics.rejectedOffers.WithLabelValues(h.name).Inc()
 	if !h.rejectionLogged {
 		h.rejectionLogged = true
-		p.g.log.Error("offer rejected", "host", h.name, "slot", fmt.Sprintf("%.100s", o.GetSlot()), "error", err)
+		p.g.log.Error("rejected an instance announced by a host", "host", h.name, "slot", fmt.Sprintf("%.100s", o.GetSlot()), "error", err)
 	}
 	box.update(func() {
 		if len(id) <= naming.InstanceIDLength && len(box.refused) < maxPendingRefusals {

@@ -70,7 +70,7 @@ func (p *creditServer) send(stream grpc.BidiStreamingServer[pb.ExchangeRequest, 
 		case <-p.g.stopping:
 			return status.Error(codes.Unavailable, "the gateway is shutting down")
 		case <-box.replaced:
-			return status.Error(codes.Aborted, "credit stream closed: the host reconnected or was revoked")
+			return status.Error(codes.Aborted, "connection closed: the host reconnected or was revoked")
 		case <-box.wake:
 			for _, m := range box.flush() {
 				if err := stream.Send(m); err != nil {
@@ -92,7 +92,7 @@ func (p *creditServer) receive(stream grpc.BidiStreamingServer[pb.ExchangeReques
 			return err
 		}
 		if !p.handle(h, box, m) {
-			return status.Error(codes.Aborted, "credit stream closed: the host reconnected or was revoked")
+			return status.Error(codes.Aborted, "connection closed: the host reconnected or was revoked")
 		}
 	}
 }
@@ -116,7 +116,7 @@ func (p *creditServer) handle(h *host, box *outbox, m *pb.ExchangeRequest) bool 
 		rt.recall(h, m.Recall.GetInstance(), int(m.Recall.GetCredits()))
 	case *pb.ExchangeRequest_Synced:
 		for _, id := range rt.instancesOf(h, h.offered) {
-			p.g.log.Info("removing instance that its host no longer offers", "host", h.name, "instance", id)
+			p.g.log.Info("removing an instance that its host no longer reports", "host", h.name, "instance", id)
 			p.removeInstance(h, id)
 		}
 	}

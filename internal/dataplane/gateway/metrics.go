@@ -46,7 +46,7 @@ func newMetrics() *metrics {
 			Name: "fairlead_gateway_retries_total", Help: "Request attempts that failed and were retried.",
 		}),
 		dropped: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "fairlead_gateway_dropped_outcomes_total", Help: "Outcome records (one per instance and second) that could not be sent to the control plane.",
+			Name: "fairlead_gateway_dropped_outcomes_total", Help: "Request result summaries (one per instance per second) that could not be sent to the control plane.",
 		}),
 		ejections: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "fairlead_gateway_ejections_total", Help: "Instances ejected by this gateway while the control plane was unreachable.",
@@ -55,7 +55,7 @@ func newMetrics() *metrics {
 			Name: "fairlead_gateway_unanswered_total", Help: "Requests that clients abandoned while the instance was unresponsive.",
 		}),
 		rejectedOffers: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "fairlead_gateway_rejected_offers_total", Help: "Instance offers that did not match an assignment, by host.",
+			Name: "fairlead_gateway_rejected_offers_total", Help: "Instances rejected because they are not assigned to the host that announced them.",
 		}, []string{"host"}),
 		meters: map[string]*meter{},
 	}
@@ -116,7 +116,7 @@ func newGauges(rt *router) prometheus.Collector {
 	waiting := c.Desc("waiting", "Queued requests waiting for an instance.", "service", "group")
 	permits := c.Desc("permits", "Requests currently dispatched to instances.", "service", "group")
 	credits := c.Desc("credits", "Concurrent requests that hosts allow this gateway to send, including those in flight.", "service", "group")
-	views := c.Desc("view", "Version counter of the service view in use.", "service", "incarnation", "epoch")
+	views := c.Desc("view", "Version of the service's endpoint list that this gateway uses.", "service", "incarnation", "epoch")
 	served := c.Desc("table", "Version counter of the route table in use.", "incarnation", "epoch")
 	c.Scrape = func(out telemetry.Samples) {
 		for _, s := range rt.queueStats() {

@@ -93,7 +93,7 @@ func (g *Gateway) sendReports(ctx context.Context, cfg ReportConfig, batches <-c
 		}
 		if s == nil || err != nil {
 			g.metrics.dropped.Add(float64(len(b.GetRows())))
-			g.log.Debug("cannot send request outcomes; dropping the batch", "server", address, "error", err)
+			g.log.Debug("cannot send request results to the control plane; dropping the batch", "server", address, "error", err)
 			s.close()
 			s = nil
 		}

@@ -154,7 +154,7 @@ func (f *aggregator) send(ctx context.Context, conn grpc.ClientConnInterface) {
 			closeStream()
 			stream = nil
 			f.dropped += uint64(len(m.GetRows()))
-			f.log.Debug("cannot forward outcomes; dropping the batch", "error", err)
+			f.log.Debug("cannot forward request results to the control plane; dropping the batch", "error", err)
 		}
 		f.mu.Unlock()
 	}

@@ -28,7 +28,7 @@ func (r *Relay) Drain(ctx context.Context) {
 	others := slices.DeleteFunc(slices.Clone(d.Relays), func(a string) bool { return a == r.cfg.Address })
 	n := r.server.Connected()
 	period := drainTime(n, d.Share, len(others), timeLeft(ctx))
-	r.cfg.Log.Info("draining subscribers", "subscribers", n, "period", period, "alternatives", others)
+	r.cfg.Log.Info("disconnecting clients before the relay shuts down", "subscribers", n, "period", period, "alternatives", others)
 	r.server.Drain(ctx, period, others)
 	for end := time.Now().Add(drainGrace); !r.server.Drained() && time.Now().Before(end); {
 		time.Sleep(10 * time.Millisecond)

@@ -10,13 +10,13 @@ import (
 // NewMetrics returns a collector of the relay's metrics.
 func NewMetrics(r *Relay) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: "fairlead_relay_"}
-	subscribersDesc := c.Desc("subscribers", "Connected subscribers.")
-	admittedDesc := c.Desc("admissions_total", "Subscriber connection attempts, by priority class and result.", "class", "result")
-	shareDesc := c.Desc("admission_share", "Maximum subscribers admitted per 10 seconds.")
+	subscribersDesc := c.Desc("subscribers", "Clients connected to this relay.")
+	admittedDesc := c.Desc("admissions_total", "Client connection attempts, by priority class and result.", "class", "result")
+	shareDesc := c.Desc("admission_share", "Maximum new client connections accepted per 10 seconds.")
 	ageDesc := c.Desc("views_age_seconds", "Seconds since the last contact with the control plane, or 0 while connected.")
-	viewsDesc := c.Desc("views", "Services that the relay subscribes to.")
-	droppedDesc := c.Desc("outcome_rows_dropped_total", "Merged outcome rows that could not be sent to the control plane.")
-	discardedDesc := c.Desc("outcome_rows_discarded_total", "Outcome rows from clients that were discarded, by reason.", "reason")
+	viewsDesc := c.Desc("views", "Services whose endpoints this relay watches.")
+	droppedDesc := c.Desc("outcome_rows_dropped_total", "Request result summaries that could not be sent to the control plane.")
+	discardedDesc := c.Desc("outcome_rows_discarded_total", "Request result summaries from clients that were discarded, by reason.", "reason")
 	c.Scrape = func(out telemetry.Samples) {
 		out.Gauge(subscribersDesc, float64(r.server.Connected()))
 		out.Gauge(shareDesc, float64(r.server.Admission.Params().Share))

@@ -25,7 +25,7 @@ func (r *Relay) loadAdmission() (d viewstream.AdmissionParams) {
 		err = json.Unmarshal(b, &d)
 	}
 	if err != nil {
-		r.cfg.Log.Warn("cannot read admission parameters; using the default limit until the control plane sends them", "file", path, "error", err)
+		r.cfg.Log.Warn("cannot read the saved connection rate limit; using the default until the control plane sends it", "file", path, "error", err)
 		return viewstream.AdmissionParams{}
 	}
 	return d
@@ -37,6 +37,6 @@ func (r *Relay) saveAdmission(d viewstream.AdmissionParams) {
 		err = fsutil.RewriteFile(filepath.Join(r.cfg.Dir, admissionFile), b)
 	}
 	if err != nil {
-		r.cfg.Log.Warn("cannot persist admission parameters", "error", err)
+		r.cfg.Log.Warn("cannot save the connection rate limit", "error", err)
 	}
 }

@@ -214,7 +214,7 @@ func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
 		return
 	}
 	if now := time.Now(); c.outageLog.Failed(now) {
-		c.cfg.Log.Info("route stream is disconnected", "server", address, "error", err, "downtime", c.outageLog.Downtime(now).Round(time.Second))
+		c.cfg.Log.Info("not receiving route updates; reconnecting", "server", address, "error", err, "downtime", c.outageLog.Downtime(now).Round(time.Second))
 	}
 	if errors.Is(err, viewdiff.ErrBase) || errors.Is(err, viewdiff.ErrDigest) {
 		c.needFull = true
@@ -270,7 +270,7 @@ func (c *Client) applyDelta(d routetable.Delta, opts routetable.ApplyOptions) er
 // warnResultLocked warns about a new incarnation or orphaned routes.
 func (c *Client) warnResultLocked(result routetable.ApplyResult, e view.Epoch) {
 	if result.NewIncarnation {
-		c.warnLocked(fmt.Sprintf("the control plane has a new store incarnation (epoch %s)", e))
+		c.warnLocked(fmt.Sprintf("the control plane's database was replaced (epoch %s)", e))
 	}
 	if n := len(result.Orphaned); n > 0 {
 		some := result.Orphaned[:min(n, 10)]

@@ -218,7 +218,7 @@ func TestClient_AcceptsNewIncarnationWithWarning(t *testing.T) {
 	h := open(t, config(path, c.address))
 	run(t, h)
 	s := awaitStatus(t, h, "the table is persisted", persisted(two.Version))
-	if len(s.Warnings) != 2 || !strings.Contains(s.Warnings[0], "new store incarnation") || !strings.Contains(s.Warnings[1], "missing from the route table but were not deleted") {
+	if len(s.Warnings) != 2 || !strings.Contains(s.Warnings[0], "database was replaced") || !strings.Contains(s.Warnings[1], "missing from the route table but were not deleted") {
 		t.Errorf("warnings: %q", s.Warnings)
 	}
 	if revision(h.Table(), "a") != "a-2" || revision(h.Table(), "b") != "b-1" || strings.Join(s.Orphaned, " ") != "b" {

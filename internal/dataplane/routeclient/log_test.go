@@ -50,7 +50,7 @@ func TestClient_ThrottlesConnectionFailureLogs(t *testing.T) {
 	}
 	stop()
 	// On a slow machine the throttle interval may elapse.
-	if n, peak := log.count("route stream is disconnected"), 1+int(time.Since(startTime)/(10*time.Second)); n < 1 || n > peak {
+	if n, peak := log.count("not receiving route updates; reconnecting"), 1+int(time.Since(startTime)/(10*time.Second)); n < 1 || n > peak {
 		t.Errorf("10 attempts in %s left %d lines in the log", time.Since(startTime), n)
 	}
 }

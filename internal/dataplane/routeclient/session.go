@@ -198,7 +198,7 @@ func (c *Client) onConnect(address string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.connected = address
-	c.cfg.Log.Info("route stream connected", "server", address, "downtime", c.outageLog.Recovered(time.Now()).Round(time.Millisecond))
+	c.cfg.Log.Info("connected for route updates", "server", address, "downtime", c.outageLog.Recovered(time.Now()).Round(time.Millisecond))
 	c.changed.Notify()
 }
 

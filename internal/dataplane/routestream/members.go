@@ -14,7 +14,7 @@ func (s *Server) replace(f *gatewayStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if old := s.streams[f.name]; old != nil {
-		s.cfg.Log.Info("gateway reconnected; replacing its route stream", "gateway", f.name)
+		s.cfg.Log.Info("gateway reconnected; closing its previous connection", "gateway", f.name)
 		old.abort(&pb.StreamRejection{Reason: "replaced by a newer stream from the same gateway"})
 	}
 	s.streams[f.name] = f

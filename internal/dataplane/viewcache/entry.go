@@ -64,16 +64,16 @@ func (h *Entry) NackReason() string {
 // ErrDigest, and disconnect otherwise.
 func (h *Entry) Apply(c viewdiff.Change, now time.Duration) (*Entry, error) {
 	if c.Service == "" || c.To.Incarnation == "" || c.To.Incarnation != c.Epoch.Incarnation || c.To.Epoch != c.Epoch.Number {
-		return h, fmt.Errorf("cannot apply view %s of %q in epoch %s: %w", c.To, c.Service, c.Epoch, viewdiff.ErrMalformed)
+		return h, fmt.Errorf("cannot apply endpoint update %s of %q in epoch %s: %w", c.To, c.Service, c.Epoch, viewdiff.ErrMalformed)
 	}
 	if received := h.Received(); received != nil && received.Version.Region != "" && c.To.Region != received.Version.Region {
-		return h, fmt.Errorf("cannot apply view %s of %s: %w (%s)", c.To, c.Service, fence.ErrOtherRegion, received.Version.Region)
+		return h, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", c.To, c.Service, fence.ErrOtherRegion, received.Version.Region)
 	}
 	if top, known := h.highestVersion(c.To.Incarnation); known && c.To.Compare(top) == view.Older {
-		return h, fmt.Errorf("cannot apply view %s of %s: %w (%s)", c.To, c.Service, fence.ErrOlderVersion, top)
+		return h, fmt.Errorf("cannot apply endpoint update %s of %s: %w (%s)", c.To, c.Service, fence.ErrOlderVersion, top)
 	}
 	if !c.Full() && c.To.Compare(c.Base) == view.Incomparable {
-		return h, fmt.Errorf("cannot apply view %s of %s to base version %s: %w", c.To, c.Service, c.Base, viewdiff.ErrBase)
+		return h, fmt.Errorf("cannot apply endpoint update %s of %s to base version %s: %w", c.To, c.Service, c.Base, viewdiff.ErrBase)
 	}
 	received, err := viewdiff.Apply(h.Received(), c)
 	if err != nil {
@@ -95,7 +95,7 @@ func (h *Entry) applyShrinkCap(before *Entry, now time.Duration) {
 	if len(h.received.Endpoints) == 0 && old.InRotation() > 0 {
 		h.removedAt = before.removedAt
 		h.retain(slices.DeleteFunc(slices.Clone(old.Endpoints), func(e view.Endpoint) bool { return !e.InRotation() }))
-		h.nackReason = "the view is unexpectedly empty; keeping the previous endpoints"
+		h.nackReason = "the new endpoint list is empty; keeping the previous endpoints"
 		return
 	}
 	removed := h.trackRemovals(before, now)

@@ -136,7 +136,7 @@ func Open(cfg Config) (*Client, error) {
 	h.servers = serverList{cfg: &h.cfg, dirty: h.dirty, failed: map[string]bool{}}
 	h.conn = connection{cfg: &h.cfg, changed: &h.changed}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
-		h.warnLocked("cannot create the view cache directory: " + err.Error())
+		h.warnLocked("cannot create the endpoint cache directory: " + err.Error())
 	}
 	h.load()
 	return h, nil
@@ -347,7 +347,7 @@ func (h *Client) observeEpoch(e view.Epoch, region string, authenticated bool) e
 		return err
 	}
 	if foreign {
-		h.warnLocked("the control plane has a new store incarnation: epoch " + e.String())
+		h.warnLocked("the control plane's database was replaced: epoch " + e.String())
 	}
 	if h.marks.Last() != e {
 		h.marksGen++
@@ -387,7 +387,7 @@ func (h *Client) updateCache(c viewdiff.Change) (received *view.Service, err err
 	}
 	h.cfg.OnEvent(Event{Kind: ViewApplied, Service: c.Service, Version: c.To})
 	if text := next.NackReason(); text != "" && text != x.current.NackReason() {
-		h.warnLocked("the view of " + c.Service + " was only partially applied: " + text)
+		h.warnLocked("the endpoint update for " + c.Service + " was only partially applied: " + text)
 		h.cfg.OnEvent(Event{Kind: ViewGuarded, Service: c.Service, Version: c.To, Reason: text})
 	}
 	x.current, x.rejectReason, x.limitExceeded = next, "", false

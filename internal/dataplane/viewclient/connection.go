@@ -78,7 +78,7 @@ func (c *connection) onConnect(address string) {
 	defer c.mu.Unlock()
 	c.connected, c.outage = address, nil
 	c.cfg.OnEvent(Event{Kind: Connected, Server: address})
-	c.cfg.Log.Info("view stream connected", "server", address, "downtime", c.outageLog.Recovered(c.cfg.Clock()).Round(time.Millisecond))
+	c.cfg.Log.Info("connected for endpoint updates", "server", address, "downtime", c.outageLog.Recovered(c.cfg.Clock()).Round(time.Millisecond))
 	c.changed.Notify()
 }
 
@@ -98,6 +98,6 @@ func (c *connection) onDisconnect(ctx context.Context, address string, err error
 		return
 	}
 	if now := c.cfg.Clock(); c.outageLog.Failed(now) {
-		c.cfg.Log.Info("view stream is disconnected", "server", address, "error", err, "downtime", c.outageLog.Downtime(now).Round(time.Second))
+		c.cfg.Log.Info("not receiving endpoint updates; reconnecting", "server", address, "error", err, "downtime", c.outageLog.Downtime(now).Round(time.Second))
 	}
 }

@@ -24,13 +24,13 @@ func (l *dirLock) acquire(dir string) error {
 	}
 	f, err := os.OpenFile(filepath.Join(dir, lockName), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return fmt.Errorf("cannot persist views: %w", err)
+		return fmt.Errorf("cannot save the endpoint cache: %w", err)
 	}
 	if err := fsutil.TryLock(f); err != nil {
 		if errors.Is(err, fsutil.ErrLocked) {
 			err = errDirInUse
 		}
-		return fmt.Errorf("cannot persist views in %s: %w", dir, errors.Join(err, f.Close()))
+		return fmt.Errorf("cannot save the endpoint cache in %s: %w", dir, errors.Join(err, f.Close()))
 	}
 	l.file = f
 	return nil

@@ -27,7 +27,7 @@ const (
 
 var (
 	relaysFile = cachefile.Format{Magic: "fairlead-relays", Description: "the relay list", Version: 1}
-	marksFile  = cachefile.Format{Magic: "fairlead-marks", Description: "the epoch high-water marks", Version: 2}
+	marksFile  = cachefile.Format{Magic: "fairlead-marks", Description: "the record of the latest known leader", Version: 2}
 	viewFile   = cachefile.Format{
 		Magic: "fairlead-view", Description: "the view", Version: 3, Marshal: marshalView, Unmarshal: unmarshalView,
 	}
@@ -48,7 +48,7 @@ func viewPath(dir, service string) string {
 func (h *Client) load() {
 	entries, err := os.ReadDir(h.cfg.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		h.warnLocked("cannot read the view cache directory: " + err.Error())
+		h.warnLocked("cannot read the endpoint cache directory: " + err.Error())
 	}
 	var services []string
 	for _, e := range entries {
@@ -115,7 +115,7 @@ func (h *Client) decodeLocked(service string, x *serviceEntry) {
 	}
 	x.undecoded = nil
 	if err := d.decode(); err != nil {
-		h.warnLocked("service " + service + ": " + cachefile.MoveCorrupt(viewPath(h.cfg.Dir, service), fmt.Errorf("cannot read the view: %w", err)))
+		h.warnLocked("service " + service + ": " + cachefile.MoveCorrupt(viewPath(h.cfg.Dir, service), fmt.Errorf("cannot read the cached endpoints: %w", err)))
 		return
 	}
 	x.current = viewcache.RestoreService(d.ServiceSnapshot, 0) // 0 is the client's start time
@@ -196,7 +196,7 @@ func (h *Client) deleteDropped() error {
 	var errs []error
 	for _, s := range services {
 		if err := os.Remove(viewPath(h.cfg.Dir, s)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			errs = append(errs, fmt.Errorf("cannot remove the view of %s: %w", s, err))
+			errs = append(errs, fmt.Errorf("cannot remove the cached endpoints of %s: %w", s, err))
 			continue
 		}
 		h.mu.Lock()

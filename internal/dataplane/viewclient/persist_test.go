@@ -55,7 +55,7 @@ func TestView_UndecodableFileIsMovedWithWarning(t *testing.T) {
 	if v := h.View("a"); v != nil {
 		t.Errorf("View(a) = %+v, want nil", v)
 	}
-	if warnings := fmt.Sprint(h.Status().Warnings); !strings.Contains(warnings, "a: cannot read the view") || !strings.Contains(warnings, "moved to a.view.unreadable-1") {
+	if warnings := fmt.Sprint(h.Status().Warnings); !strings.Contains(warnings, "a: cannot read the cached endpoints") || !strings.Contains(warnings, "moved to a.view.unreadable-1") {
 		t.Errorf("warnings: %s", warnings)
 	}
 	if h.View("b") == nil {

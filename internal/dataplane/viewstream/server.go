@@ -123,7 +123,7 @@ func New(cfg Config) *Server {
 
 // Collector exports the number of open streams.
 func (s *Server) Collector() prometheus.Collector {
-	opts := prometheus.GaugeOpts{Name: "fairlead_views_streams", Help: "Open view streams on this server."}
+	opts := prometheus.GaugeOpts{Name: "fairlead_views_streams", Help: "Client connections that receive endpoint updates from this server."}
 	return prometheus.NewGaugeFunc(opts, func() float64 {
 		s.index.mu.RLock()
 		defer s.index.mu.RUnlock()
@@ -201,7 +201,7 @@ func (s *Server) end() {
 	defer s.index.mu.Unlock()
 	s.serving = false
 	for _, sub := range s.index.subscribers {
-		sub.abort(&pb.StreamRejection{Reason: "this server has stopped publishing views", Leader: leader})
+		sub.abort(&pb.StreamRejection{Reason: "this server has stopped publishing endpoint updates", Leader: leader})
 		sub.open = false // its state is released below
 	}
 	clear(s.Admission.relays)
@@ -235,7 +235,7 @@ func (s *Server) redirect(sub *subscriber, hello *pb.SubscribeHello) bool {
 func (s *Server) redirectionLocked(sub *subscriber, leader string) *pb.StreamRejection {
 	switch {
 	case !s.serving && s.cfg.Relay:
-		return &pb.StreamRejection{Reason: "this relay has no views because it has not reached the control plane yet"}
+		return &pb.StreamRejection{Reason: "this relay has no endpoints because it has not reached the control plane yet"}
 	case !s.serving:
 		return &pb.StreamRejection{Reason: "this replica is not the leader, or is still starting", Leader: leader}
 	case s.draining != nil:

@@ -25,7 +25,7 @@ func TestStaleCallers_CountUntilAckOrGracePeriod(t *testing.T) {
 	web, job := subscribe(t, c, "service/web", nil).welcome().addCached(one), subscribe(t, c, "caller/job", nil).welcome().addCached(one)
 	subscribe(t, c, "gateway/gw", nil).welcome().addCached(one)
 	eventually(t, "three subscribers", func() bool { r, _ := s.Acks.Propagation("a"); return r.Callers == 3 })
-	if got := staleCallers(s); got != "the current view, which still lists the instance" {
+	if got := staleCallers(s); got != "the current endpoint list, which still includes the instance" {
 		t.Errorf("before: %s", got)
 	}
 	s.Views.Publish(two, viewdiff.Removes)

@@ -220,7 +220,7 @@ func (s *Server) addSubscriber(sub *subscriber, hello *pb.SubscribeHello) {
 		s.index.relaysOpen++
 	}
 	s.Admission.recomputeLocked()
-	s.cfg.Log.Info("subscriber connected", "role", sub.Role, "name", sub.Name, "library", hello.GetLibrary())
+	s.cfg.Log.Info("client subscribed to endpoint updates", "role", sub.Role, "name", sub.Name, "library", hello.GetLibrary())
 }
 
 // key identifies the subscriber's process. Gateways and relays have unique names, while other
@@ -240,7 +240,7 @@ func (s *Server) disconnect(sub *subscriber) {
 	if sub.left = true; sub.open {
 		s.releaseLocked(sub)
 		s.index.closed[sub.Identity()] = append(s.index.closed[sub.Identity()], sub.key())
-		s.cfg.Log.Info("subscriber disconnected", "role", sub.Role, "name", sub.Name)
+		s.cfg.Log.Info("client disconnected from endpoint updates", "role", sub.Role, "name", sub.Name)
 	}
 }
 

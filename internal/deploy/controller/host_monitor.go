@@ -73,7 +73,7 @@ func (m *hostMonitor) releaseHosts(ctx context.Context, states []workload.HostSt
 		err := m.hosts.Release(limited, m.leadership.Epoch(), h.Name, r)
 		cancel()
 		if err != nil && ctx.Err() == nil {
-			m.log.Warn("cannot release a host that is shutting down", "host", h.Name, "error", err)
+			m.log.Warn("cannot notify a host that it may finish shutting down", "host", h.Name, "error", err)
 		}
 	}
 }

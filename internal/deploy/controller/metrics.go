@@ -37,9 +37,9 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		workers:       gauge("workers", "Services with an operation in progress."),
 		failed:        gauge("failing_services", "Services waiting for a retry after a reconciliation error."),
 		needsOperator: gauge("needs_operator_services", "Services that require manual action."),
-		withheld:      gauge("restoring_services", "Services whose restored routes are withheld until their revisions are ready."),
+		withheld:      gauge("restoring_services", "Services restored from a backup whose routes are not published until their instances are ready."),
 		isLeader:      gauge("leading", "1 if this replica is the leader, 0 otherwise."),
-		sagas:         counter("saga_attempts_total", "Saga attempts by kind and resulting state.", "kind", "state"),
+		sagas:         counter("saga_attempts_total", "Attempts at rollouts and other service changes, by kind and resulting state.", "kind", "state"),
 		repairs:       counter("repairs_total", "Repairs of drift between stored and actual state, by kind.", "kind"),
 
 		failures:         counter("operation_failures_total", "Failed attempts by operation and reason code.", "kind", "reason"),

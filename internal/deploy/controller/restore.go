@@ -193,7 +193,7 @@ func (r *recovery) observeTable(g routing.GatewayState) {
 func (r *recovery) observeGatewayEpochs(ctx context.Context) {
 	for _, g := range r.gateways.States() {
 		if err := r.observeEpoch(ctx, "gateway "+g.Name, g.Epoch); err != nil && ctx.Err() == nil {
-			r.log.Warn("cannot advance past the gateway's epoch", "gateway", g.Name, "error", err)
+			r.log.Warn("cannot take over a gateway that has seen a later leader election", "gateway", g.Name, "error", err)
 		}
 	}
 }

@@ -46,7 +46,7 @@ func (p *fakeCallers) MayPick(_ string, instances []string) (out routing.StaleCa
 	switch published := time.Since(withdrawnAt) - p.publishDelay; {
 	case p.acknowledged:
 	case !leaves || published < 0:
-		out.Reason = "the current view, which still lists the instance"
+		out.Reason = "the current endpoint list, which still includes the instance"
 	case published < routing.Grace:
 		out.Add(1, func() string { return "service/web" })
 		out.Remaining = routing.Grace - published

@@ -82,7 +82,7 @@ func (sv *supervisor) adoptLocked(r instanceRecord) (in *instance, running bool)
 			sv.renewTokenLocked(in, s.rec.Assignment)
 			sv.instances[r.ID] = in
 			s.instances = append(s.instances, in)
-			sv.log.Info("adopted instance", "instance", r.ID, "slot", in.slot(), "pid", r.Pid)
+			sv.log.Info("resumed supervising a running instance", "instance", r.ID, "slot", in.slot(), "pid", r.Pid)
 			sv.monitor(in)
 			return in, true
 		}

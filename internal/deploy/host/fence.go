@@ -110,7 +110,7 @@ func (f *storedFence) admit(e view.Epoch) error {
 		return err
 	}
 	if v.NewIncarnation {
-		f.dir.Log.Warn("accepted a leader from a different store incarnation", "old_epoch", f.fence.Current.String(), "new_epoch", e.String())
+		f.dir.Log.Warn("the control plane's database was replaced; accepting its new leader", "old_epoch", f.fence.Current.String(), "new_epoch", e.String())
 	}
 	f.fence = v.Fence
 	return nil

@@ -96,7 +96,7 @@ func (rc *recovery) adoptUnrecordedLocked() (rebuilt, lost []*instance) {
 		belongs := err == nil && s != nil && len(s.instances) < 2 && s.rec.Assignment.Revision == r.Assignment.Revision &&
 			sameRevisionUID(r.Assignment, s.rec.Assignment)
 		if !belongs {
-			rc.log.Warn("stopping a process that belongs to no slot", "pid", p.PID, "program", p.Name, "instance", id, "slot", r.Assignment.Slot, "error", err)
+			rc.log.Warn("stopping an orphaned process", "pid", p.PID, "program", p.Name, "instance", id, "slot", r.Assignment.Slot, "error", err)
 			r.Assignment.Slot = "stray-" + id
 			s = newSlot(slotRecord{Assignment: r.Assignment, Stop: &service.Stop{Slot: r.Assignment.Slot, Reason: "the process belongs to no slot"}})
 			rc.slots[s.id()] = s

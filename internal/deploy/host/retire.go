@@ -26,7 +26,7 @@ func (sv *supervisor) retire(in *instance, drain time.Duration, reason string) {
 	started := time.Now()
 	sv.log.Info("draining instance", "instance", in.rec.ID, "slot", in.slot(), "drain", drain, "reason", reason)
 	if !sv.credits.AwaitWithdrawn(in.rec.ID, sv.cfg.Timing.WithdrawTimeout) {
-		sv.log.Warn("timed out waiting for gateways to acknowledge an instance's withdrawal", "instance", in.rec.ID, "waited", time.Since(started))
+		sv.log.Warn("timed out waiting for gateways to acknowledge an instance's removal", "instance", in.rec.ID, "waited", time.Since(started))
 	}
 	if !sv.awaitDrained(in, started.Add(drain)) {
 		sv.log.Warn("drain timed out; requests may still be in flight", "instance", in.rec.ID, "drain", drain)
@@ -60,7 +60,7 @@ func (sv *supervisor) awaitDrained(in *instance, deadline time.Time) bool {
 			return true
 		}
 		if _, connected := sv.credits.Outstanding(in.rec.ID); !connected && !process.HasConnection(in.addr) {
-			sv.log.Info("instance has no open connections; not waiting for credits from disconnected gateways", "instance", in.rec.ID)
+			sv.log.Info("instance has no open connections; not waiting for disconnected gateways to finish draining it", "instance", in.rec.ID)
 			return true
 		}
 		if sv.exceedsDrainLimit(in) {

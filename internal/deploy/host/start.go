@@ -105,7 +105,7 @@ func (sv *supervisor) portFor(s *slot, r instanceRecord) (int, error) {
 		if err == nil {
 			return previous, nil
 		}
-		sv.log.Warn("cannot reuse the slot's port; choosing a new one",
+		sv.log.Warn("cannot reuse the previous instance's port; choosing a new one",
 			"slot", r.Assignment.Slot, "port", previous, "error", err)
 	}
 	port, err := sv.ports.Claim(r.ID)

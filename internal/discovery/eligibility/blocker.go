@@ -70,9 +70,9 @@ func (b Blocker) describe(c *Params, a *assessment) string {
 	case NotSignificant:
 		reason = "the difference from the other instances could still be chance"
 	case SingleWorkload:
-		reason = "one workload identity needs confirmation by a gateway, a second identity or probes"
+		reason = "only one client identity reports this; a gateway, a second identity or probes must confirm it"
 	case FewReporters:
-		reason = "fewer than a quarter of the reporters are affected"
+		reason = "fewer than a quarter of the clients are affected"
 	case ProbesRequired:
 		reason = "the health contract requires failing probes too (minWeightOnErrors)"
 	}

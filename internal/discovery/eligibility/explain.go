@@ -181,7 +181,7 @@ func (s *State) describeOutcomes(c *Params, a *assessment, now int64) string {
 	} else {
 		line += " (no other instance to compare with)"
 	}
-	line += fmt.Sprintf("; %d of %d reporters see more failures on this instance", a.failingReporters.Count(), a.reporters.Count())
+	line += fmt.Sprintf("; %d of %d clients see more failures on this instance", a.failingReporters.Count(), a.reporters.Count())
 	if n := a.unanswered; n > 0 {
 		line += fmt.Sprintf("; %d requests were abandoned because this instance sent no data for seconds while others responded", n)
 	}

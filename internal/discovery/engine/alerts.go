@@ -83,7 +83,7 @@ func guardAlert(name string, guards []GuardState) alert.Alert {
 			text += fmt.Sprintf(", removal %s by %s", g.Decision, cmp.Or(g.By, "an operator"))
 		}
 		if g.Mode == assemble.ServeAll || g.Decision == assemble.Declined {
-			effect = "The fraction guard keeps unhealthy instances in rotation."
+			effect = "Unhealthy instances still receive traffic, in case the health check is wrong."
 		}
 		groups = append(groups, text)
 	}
@@ -109,8 +109,8 @@ func (t *term) checkAlerts() {
 	for name := range t.services {
 		if h, ok := unconfirmed[name]; ok {
 			t.alerts.raise(name, alert.New(ReasonRemovalUnconfirmed,
-				"{missing} of {total} instances are no longer listed by {scopes}. They stay registered "+
-					"until a second listing confirms this. Run `fairlead source diff`.",
+				"{missing} of {total} instances are no longer reported by {scopes}. They stay registered "+
+					"until a second check confirms that they are gone. Run `fairlead source diff`.",
 				h.Missing, h.Total, h.Scopes))
 		} else {
 			t.alerts.resolve(name, ReasonRemovalUnconfirmed)
@@ -161,14 +161,14 @@ func (e *Engine) Alerts() (out []alert.Alert) {
 		out = t.proberAlerts()
 		if d, err := t.archiver.Outage(); d >= time.Minute {
 			out = append(out, alert.New(ReasonBucketUnavailable,
-				"Cannot write to the bucket for {duration}: {error}. {pending}s of evidence is buffered, "+
-					"{dropped}s was dropped, and {transitions} transitions remain in the store. "+
+				"Writes to the storage bucket have failed for {duration}: {error}. {pending}s of health data is buffered, "+
+					"{dropped}s was dropped, and {transitions} health changes are waiting to be archived. "+
 					"Check that the bucket is writable and has free space.",
 				d, err, t.archiver.Evidence.Pending(), t.archiver.Evidence.Dropped(), t.records.Stored()))
 		}
 		if cause, shedding := t.publisher.pacer.Shedding(); shedding {
 			out = append(out, alert.New(ReasonViewUpdatesDelayed,
-				"Additions and planned removals are delayed by up to {delay}: {cause}.",
+				"Endpoint additions and planned removals are delayed by up to {delay}: {cause}.",
 				t.publisher.pacer.Window().String(), cause))
 		}
 	})
@@ -198,9 +198,13 @@ func (t *term) proberAlerts() (out []alert.Alert) {
 		for name := range t.services {
 			unknown += t.eval.Counts(name)[view.Unknown]
 		}
-		out = append(out, alert.New(ReasonAllProbersUnreachable,
+		a := alert.New(ReasonAllProbersUnreachable,
 			"No prober is reachable ({probers}). Health is unknown for {unknown} of {total} instances."+next,
-			names, unknown, t.reg.Len()))
+			names, unknown, t.reg.Len())
+		if unknown == 0 {
+			a.Message = "No prober is reachable (" + a.Details["probers"] + "), so active health checks have stopped." + next
+		}
+		out = append(out, a)
 	}
 	if unassigned > 0 {
 		out = append(out, alert.New(ReasonProbersAtCapacity,

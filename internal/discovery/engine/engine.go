@@ -298,7 +298,7 @@ func explainSkippedRamp(all []InstanceStatus, published *view.Service) {
 			reason = "it is the only instance"
 		}
 		if slices.ContainsFunc(published.Zones, func(m view.ZoneStatus) bool { return m.DegradedConfidence && m.Zone == s.Zone }) {
-			reason = "the fraction guard has tripped in its zone"
+			reason = "too few instances in its zone are healthy"
 		}
 		s.Explanation.Next = fmt.Sprintf("ramping up: at full weight because %s (slow start would put it %s)", reason, s.Explanation.Ramp)
 	}

@@ -211,8 +211,8 @@ func TestLease_RejectsConflictWithOtherSource(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		for _, c := range []struct{ service, address, source string }{
-			{"s", "10.0.0.1:80", "source host"}, // a deployed service
-			{"m", "127.0.0.1:1", "source host"}, // the address of a deployed instance
+			{"s", "10.0.0.1:80", "source host"},     // a deployed service
+			{"m", "127.0.0.1:1", "a host endpoint"}, // the address of a deployed instance
 			{"pay", "10.0.0.1:80", "source static"},
 		} {
 			_, err := l.Register(context.Background(), lease.Registration{Service: c.service, Address: c.address, Registrant: ann})

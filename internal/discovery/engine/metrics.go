@@ -29,18 +29,18 @@ func scrapeTerm(e *Engine, scrape func(*term, telemetry.Samples)) func(telemetry
 
 func newCollector(e *Engine) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: metricPrefix}
-	instancesDesc := c.Desc("instances", "Instances by verdict.", "service", "verdict")
-	mismatchesDesc := c.Desc("profile_mismatches", "1 for each evidence class that a service's capability profile declares but was never received, or that is received but not declared.", "service", "class")
-	blockedDesc := c.Desc("blocked_ejections", "Instances with failing requests that a rule keeps in rotation.", "service", "rule")
-	discardedDesc := c.Desc("discarded_evidence_total", "Evidence discarded in this leadership term, by reason.", "reason")
-	overflowDesc := c.Desc("caller_overflows_total", "Times that callers were not tracked by zone or revision because of the cardinality limit, in this leadership term.")
+	instancesDesc := c.Desc("instances", "Instances by health status.", "service", "verdict")
+	mismatchesDesc := c.Desc("profile_mismatches", "1 for each health signal that is enabled for a service but never received, or received but not enabled.", "service", "class")
+	blockedDesc := c.Desc("blocked_ejections", "Instances with failing requests that still receive traffic because a safety rule prevents their ejection.", "service", "rule")
+	discardedDesc := c.Desc("discarded_evidence_total", "Health reports discarded since this replica became leader, by reason.", "reason")
+	overflowDesc := c.Desc("caller_overflows_total", "Times that request results were not broken down by client zone or revision because there were too many of them, since this replica became leader.")
 	suspectsDesc := c.Desc("suspect_probers", "Probers for which most targets are failing.")
-	sealedDesc := c.Desc("sealed_ticks_total", "One-second evidence ticks completed in this leadership term.")
-	droppedDesc := c.Desc("dropped_ticks_total", "Evidence ticks dropped because the bucket was unavailable.")
-	lateDesc := c.Desc("late_transitions_total", "Verdict transitions that took effect before they were stored.")
-	shedsDesc := c.Desc("shed_episodes_total", "Times that overload started to delay additions and planned removals, in this leadership term.")
-	deferredDesc := c.Desc("oldest_deferred_change_seconds", "Age of the oldest non-urgent view change that is waiting to be published.")
-	lostDesc := c.Desc("lost_transitions_total", "Verdict transitions dropped because the store was unavailable.")
+	sealedDesc := c.Desc("sealed_ticks_total", "Seconds of health data processed since this replica became leader.")
+	droppedDesc := c.Desc("dropped_ticks_total", "Seconds of health data dropped because the storage bucket was unavailable.")
+	lateDesc := c.Desc("late_transitions_total", "Instance health changes that took effect before they were stored.")
+	shedsDesc := c.Desc("shed_episodes_total", "Times that overload started to delay endpoint additions and planned removals, since this replica became leader.")
+	deferredDesc := c.Desc("oldest_deferred_change_seconds", "Age of the oldest non-urgent endpoint update that is waiting to be published.")
+	lostDesc := c.Desc("lost_transitions_total", "Instance health changes dropped because the store was unavailable.")
 	c.Scrape = scrapeTerm(e, func(t *term, out telemetry.Samples) {
 		t.mu.Lock()
 		for name := range t.services {
@@ -79,7 +79,7 @@ func newProberCollector(e *Engine) prometheus.Collector {
 	probersDesc := c.Desc("probers", "Known probers by state: reachable, unreachable or suspect.", "zone", "state")
 	targetsDesc := c.Desc("probe_targets", "Instances assigned to a prober.")
 	unassignedDesc := c.Desc("unprobed_instances", "Instances not probed because all probers are at capacity.")
-	wireDesc := c.Desc("wire_bytes_total", "Network bytes in this leadership term, by class: probes, outcome reports, and the reported calls.", "class")
+	wireDesc := c.Desc("wire_bytes_total", "Network bytes used by probes, by request result reports and by the requests themselves, since this replica became leader.", "class")
 	c.Scrape = scrapeTerm(e, func(t *term, out telemetry.Samples) {
 		bytes := t.ingest.Bytes()
 		for _, class := range []string{scheduler.WireClass, outcomeBytes, callBytes} {
@@ -111,15 +111,15 @@ func newProberCollector(e *Engine) prometheus.Collector {
 
 func newStateCollector(e *Engine) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: metricPrefix}
-	lagDesc := c.Desc("source_lag_seconds", "Age of a source's latest instance listing. Absent if the source has not reported in this leadership term.", "source", "name")
-	differencesDesc := c.Desc("source_differences", "Differences between a source's instances and the registry.", "source", "name")
-	unconfirmedDesc := c.Desc("unconfirmed_removals_total", "Instance removals that required confirmation by a second listing, in this leadership term.")
-	changesDesc := c.Desc("changes", "Ejections and recoveries caused by evidence in the last ten minutes.", "service")
-	unarchivedDesc := c.Desc("unarchived_transitions", "Verdict transitions in the store that are not archived to the bucket yet.")
+	lagDesc := c.Desc("source_lag_seconds", "Seconds since a discovery source (hosts, leases or static endpoints) last reported its instances. Absent until its first report to this leader.", "source", "name")
+	differencesDesc := c.Desc("source_differences", "Mismatches between the registered instances and those that a discovery source (hosts, leases or static endpoints) reports.", "source", "name")
+	unconfirmedDesc := c.Desc("unconfirmed_removals_total", "Times that removing a missing instance was postponed to check again that it is gone, since this replica became leader.")
+	changesDesc := c.Desc("changes", "Instances ejected or returned to rotation because of their health in the last ten minutes.", "service")
+	unarchivedDesc := c.Desc("unarchived_transitions", "Instance health changes in the store that are not archived to the bucket yet.")
 	unavailableDesc := c.Desc("bucket_unavailable_seconds", "How long writes to the bucket have been failing, or 0.")
-	pendingTicksDesc := c.Desc("unarchived_ticks", "Evidence ticks not written to the bucket yet.")
+	pendingTicksDesc := c.Desc("unarchived_ticks", "Seconds of health data not written to the storage bucket yet.")
 	alertsDesc := c.Desc("alerts", "1 for each active alert of a service.", "service", "alert")
-	quarantinedDesc := c.Desc("quarantined_instances", "Instances quarantined for flapping.", "service")
+	quarantinedDesc := c.Desc("quarantined_instances", "Instances kept out of rotation because their health is flapping.", "service")
 	c.Scrape = scrapeTerm(e, func(t *term, out telemetry.Samples) {
 		sources, differences, _ := e.compareSources(true)
 		type scope struct{ source, name string }

@@ -22,12 +22,12 @@ type ProfileMismatch struct {
 // Mismatch descriptions, keyed by evidence class.
 var (
 	undeclaredEvidenceText = map[string]string{
-		"self":     "instances send self-reports, which are ignored because the capability profile omits them: set profile.self to true in the health contract",
-		"outcomes": "callers report request outcomes, which are ignored because the capability profile omits them: set profile.outcomes to true in the health contract",
+		"self":     "instances send self-reports, which are ignored because they are not enabled: set profile.self to true in the health contract",
+		"outcomes": "callers report request outcomes, which are ignored because they are not enabled: set profile.outcomes to true in the health contract",
 	}
 	missingEvidenceText = map[string]string{
-		"probes": "the capability profile expects probes, but no results were received: start a prober that can reach the service (see `fairlead cluster probers`), or set profile.probe to false in the health contract",
-		"self":   "the capability profile expects self-reports, but none were received: make the instances send them, or set profile.self to false in the health contract",
+		"probes": "the service expects probes, but no results were received: start a prober that can reach the service (see `fairlead cluster probers`), or set profile.probe to false in the health contract",
+		"self":   "the service expects self-reports, but none were received: make the instances send them, or set profile.self to false in the health contract",
 	}
 )
 

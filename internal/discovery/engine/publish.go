@@ -76,9 +76,9 @@ func (vp *viewPublisher) adjustWindow(load slo.Load) {
 	vp.mu.Unlock()
 	switch {
 	case shedding && !before:
-		vp.log.Warn("view publisher is overloaded; delaying additions and planned removals", "reason", reason)
+		vp.log.Warn("control plane is overloaded; delaying endpoint additions and planned removals", "reason", reason)
 	case before && !shedding:
-		vp.log.Info("view publisher has recovered; updates are no longer delayed")
+		vp.log.Info("control plane has recovered from overload; endpoint updates are no longer delayed")
 	}
 	if !shedding {
 		window = 0
@@ -104,9 +104,9 @@ func (e *Engine) ViewReflects(service string, commit uint64) (reason string, ok 
 	case t.eval.View(service) == nil:
 		return "no instance of the routed revisions is registered", false
 	case t.services.get(service).routePending && shed:
-		return "the view publisher is overloaded and is delaying additions", false
+		return "the control plane is overloaded and is delaying endpoint additions", false
 	case t.services.get(service).routePending:
-		return "the view is about to be published", false
+		return "the endpoint update is about to be published", false
 	}
 	return "", true
 }

@@ -67,7 +67,7 @@ func (t ReplayResult) HasRegressions() bool {
 // otherwise "". Any regressions found are still valid.
 func (t ReplayResult) Inconclusive() string {
 	if replayed := t.Seconds - t.Lost; 2*replayed < t.Seconds {
-		return fmt.Sprintf("in the %d s window, %d s of evidence is missing, so regressions cannot be ruled out", t.Seconds, t.Lost)
+		return fmt.Sprintf("in the %d s window, %d s of health data is missing, so regressions cannot be ruled out", t.Seconds, t.Lost)
 	}
 	return ""
 }
@@ -76,7 +76,7 @@ func (t ReplayResult) Inconclusive() string {
 func (e *Engine) ReplayContract(ctx context.Context, name string, c eligibility.Contract, since time.Duration) (ReplayResult, error) {
 	t := e.currentTerm()
 	if t == nil {
-		return ReplayResult{}, errcode.New(errcode.Unavailable, "retry in a few seconds", "cannot replay evidence: discovery is still starting")
+		return ReplayResult{}, errcode.New(errcode.Unavailable, "retry in a few seconds", "cannot replay health data: discovery is still starting")
 	}
 	t.mu.Lock()
 	c = t.settings.adjust(name, c)
@@ -87,7 +87,7 @@ func (e *Engine) ReplayContract(ctx context.Context, name string, c eligibility.
 		return ReplayResult{}, err
 	}
 	if len(past.Members) == 0 {
-		return ReplayResult{}, errcode.New(errcode.NotFound, "", "service %s has no retained evidence", name)
+		return ReplayResult{}, errcode.New(errcode.NotFound, "", "service %s has no recorded health data", name)
 	}
 	timeOf := tickClock(records, past.To, e.cfg.Now())
 	base, proposed := evaluate.Replay(past), evaluate.DryRun(past, c)
@@ -127,7 +127,7 @@ func (t *term) loadReplayInput(ctx context.Context, name string, seconds int64) 
 	past.From = max(past.To-seconds+1, 1)
 	retained, err := t.archiver.Evidence.LoadService(ctx, past.From-warmupTicks, name)
 	if err != nil && len(retained.Ticks) == 0 {
-		return past, nil, fmt.Errorf("cannot read the evidence of service %s: %w", name, err)
+		return past, nil, fmt.Errorf("cannot read the health data of service %s: %w", name, err)
 	}
 	past.Ticks = retained.Ticks
 	slices.SortFunc(past.Ticks, func(a, b evidence.Tick) int { return cmp.Compare(a.Number, b.Number) })

@@ -135,7 +135,7 @@ func (t *term) rebuild(ctx context.Context, stored storedState) bool {
 		err = t.handles.reserve(ctx, t.leader, top)
 	}
 	if err != nil {
-		t.log.Warn("cannot reserve instance handles", "error", err)
+		t.log.Warn("cannot reserve internal IDs for new instances", "error", err)
 		return false
 	}
 	sources := t.engine.cfg.Sources(t.leader)
@@ -177,7 +177,7 @@ func (t *term) rebuild(ctx context.Context, stored storedState) bool {
 	for name := range t.services { // apply anything that became due during lost ticks
 		t.applySettings(name)
 	}
-	t.log.Info("rebuilt discovery state", "instances", len(rows), "ticks", len(retained.Ticks), "tick", last)
+	t.log.Info("loaded registered instances and their health history", "instances", len(rows), "ticks", len(retained.Ticks), "tick", last)
 	return true
 }
 
@@ -229,7 +229,7 @@ func (t *term) loadEvidence(ctx context.Context, from, last int64) (evidence.Ret
 		retained, err = t.archiver.Evidence.Load(loadCtx, max(from, last-maxRebuildTicks))
 	}
 	if err != nil {
-		t.log.Warn("cannot load all retained evidence; using recorded verdicts until new evidence arrives", "error", err)
+		t.log.Warn("cannot load all recorded health data; using each instance's last known health until new data arrives", "error", err)
 	}
 	return retained, last
 }
@@ -251,7 +251,7 @@ func (h *handles) load(ctx context.Context, st store.Store, log *slog.Logger) er
 		return nil
 	}
 	if err == nil && json.Unmarshal(d.Body, h) != nil {
-		log.Warn("the handle reservation is corrupt; continuing after the highest handle on record")
+		log.Warn("the stored instance counter is corrupt; continuing after the highest number on record")
 	}
 	return err
 }

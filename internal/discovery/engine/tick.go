@@ -57,7 +57,7 @@ func (t *term) tick(ctx context.Context) {
 		next := t.reg.Next()
 		t.mu.Unlock()
 		if err := t.handles.reserve(ctx, t.leader, next); err != nil {
-			t.log.Warn("cannot reserve instance handles", "error", err)
+			t.log.Warn("cannot reserve internal IDs for new instances", "error", err)
 		}
 	}
 }
@@ -83,7 +83,7 @@ func (t *term) record(x evaluate.Transition, at time.Time) []history.Record {
 	}
 	t.detection.recordVerdict(x.Service, x.Handle, x.Change, time.Now())
 	r := history.NewRecord(x, row, at)
-	t.log.Info("instance verdict changed", "service", x.Service, "instance", x.Instance, "from", x.From, "to", x.To, "rule", x.Rule, "reason", r.Reason)
+	t.log.Info("instance health changed", "service", x.Service, "instance", x.Instance, "from", x.From, "to", x.To, "rule", x.Rule, "reason", r.Reason)
 	return []history.Record{r}
 }
 

@@ -89,7 +89,7 @@ func (a *Archive) Flush(ctx context.Context) error {
 	}
 	name := segmentName(a.prefix, s.Ticks[0].Number, s.Ticks[len(s.Ticks)-1].Number)
 	if _, err := a.bucket.Put(ctx, name, &b, false); err != nil {
-		return fmt.Errorf("cannot store evidence segment: %w", err)
+		return fmt.Errorf("cannot store health data: %w", err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -144,7 +144,7 @@ type Retained struct {
 func (a *Archive) Last(ctx context.Context) (last int64, err error) {
 	list, err := a.bucket.List(ctx, a.prefix)
 	if err != nil {
-		return 0, fmt.Errorf("cannot list evidence segments: %w", err)
+		return 0, fmt.Errorf("cannot list health data files: %w", err)
 	}
 	for _, info := range list {
 		if _, at, ok := parseSegmentName(info.Name, a.prefix); ok {
@@ -160,7 +160,7 @@ func (a *Archive) Load(ctx context.Context, since int64) (Retained, error) {
 	out := Retained{Names: map[uint32]InstanceRef{}}
 	list, err := a.bucket.List(ctx, a.prefix)
 	if err != nil {
-		return out, fmt.Errorf("cannot list evidence segments: %w", err)
+		return out, fmt.Errorf("cannot list health data files: %w", err)
 	}
 	var errs []error
 	for _, info := range list {
@@ -192,12 +192,12 @@ func (a *Archive) Load(ctx context.Context, since int64) (Retained, error) {
 func (a *Archive) read(ctx context.Context, name string) (*Segment, error) {
 	r, _, err := a.bucket.Open(ctx, name)
 	if err != nil {
-		return nil, fmt.Errorf("cannot read evidence segment %s: %w", name, err)
+		return nil, fmt.Errorf("cannot read health data file %s: %w", name, err)
 	}
 	defer r.Close()
 	s, err := Decode(r)
 	if err != nil {
-		return nil, fmt.Errorf("cannot read evidence segment %s: %w", name, err)
+		return nil, fmt.Errorf("cannot read health data file %s: %w", name, err)
 	}
 	return s, nil
 }
@@ -207,7 +207,7 @@ func (a *Archive) read(ctx context.Context, name string) (*Segment, error) {
 func (a *Archive) Trim(ctx context.Context, oldest, maxBytes int64) error {
 	list, err := a.bucket.List(ctx, a.prefix)
 	if err != nil {
-		return fmt.Errorf("cannot list evidence segments: %w", err)
+		return fmt.Errorf("cannot list health data files: %w", err)
 	}
 	size := int64(0)
 	for _, info := range list {
@@ -219,7 +219,7 @@ func (a *Archive) Trim(ctx context.Context, oldest, maxBytes int64) error {
 			continue
 		}
 		if err := a.bucket.Delete(ctx, info.Name); err != nil {
-			return fmt.Errorf("cannot delete old evidence: %w", err)
+			return fmt.Errorf("cannot delete old health data: %w", err)
 		}
 		size -= info.Size
 	}
@@ -233,7 +233,7 @@ func (a *Archive) LoadService(ctx context.Context, since int64, service string) 
 	waiting, names := a.snapshotPending()
 	list, err := a.bucket.List(ctx, a.prefix)
 	if err != nil {
-		err = fmt.Errorf("cannot list evidence segments: %w", err)
+		err = fmt.Errorf("cannot list health data files: %w", err)
 	}
 	errs := []error{err}
 	for _, info := range list {

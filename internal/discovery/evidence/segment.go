@@ -45,7 +45,7 @@ const (
 )
 
 // ErrSegment indicates a segment that is truncated, corrupt or in an unsupported format.
-var ErrSegment = errors.New("invalid evidence segment")
+var ErrSegment = errors.New("invalid health data file")
 
 // Encode writes the segment, which must have at least one tick.
 func (s *Segment) Encode(w io.Writer) error {

@@ -229,7 +229,7 @@ func (a *Archiver) RunEvidence(ctx context.Context, full <-chan struct{}) {
 		if written%(trimEvery/evidence.FlushEvery) == 0 {
 			now := a.Tick()
 			if err := a.Evidence.Trim(ctx, now-evidenceRetentionTicks, maxEvidenceBytes); err != nil && ctx.Err() == nil {
-				a.Log.Warn("cannot delete old evidence", "error", err)
+				a.Log.Warn("cannot delete old health data", "error", err)
 			}
 		}
 	}
@@ -243,6 +243,6 @@ func (a *Archiver) flushEvidence(ctx context.Context) {
 		err = a.trackWrite(func() error { return a.Evidence.Flush(ctx) })
 	}
 	if err != nil {
-		a.Log.Warn("cannot write evidence to the bucket", "error", err)
+		a.Log.Warn("cannot write health data to the storage bucket", "error", err)
 	}
 }

@@ -186,7 +186,7 @@ func (r *Writer) write(ctx context.Context) (more bool) {
 	}
 	err := r.commit(ctx, writes)
 	if err != nil && ctx.Err() == nil {
-		r.log.Warn("cannot store verdict transitions and instances; retrying", "writes", len(writes), "error", err)
+		r.log.Warn("cannot store instances and their health changes; retrying", "writes", len(writes), "error", err)
 		r.markLate()
 		retry.Sleep(ctx, retryAfter)
 	}
@@ -418,7 +418,7 @@ func (r *Writer) Load(transitions, instances []store.Document) (map[string]Recor
 	for _, d := range transitions {
 		var x Record
 		if err := json.Unmarshal(d.Body, &x); err != nil {
-			r.log.Warn("skipping a corrupt transition", "record", d.Key, "error", err)
+			r.log.Warn("skipping a corrupt health history record", "record", d.Key, "error", err)
 			continue
 		}
 		r.index(x)
@@ -430,7 +430,7 @@ func (r *Writer) Load(transitions, instances []store.Document) (map[string]Recor
 	for _, d := range instances {
 		var x registry.Instance
 		if err := json.Unmarshal(d.Body, &x); err != nil || x.ID != d.Name || x.Handle == 0 {
-			r.log.Warn("skipping a corrupt instance", "record", d.Key, "error", err)
+			r.log.Warn("skipping a corrupt instance record", "record", d.Key, "error", err)
 			continue
 		}
 		r.known[x.ID] = x

@@ -107,7 +107,7 @@ func (in *Inventory) apply(sc *scope, now int64) {
 	for _, x := range result.Unconfirmed {
 		in.unconfirmedTotal++
 		in.withPendingRemovals[x.Service] = true
-		in.cfg.Log.Warn("instance is no longer listed; keeping it until a second listing confirms",
+		in.cfg.Log.Warn("instance is no longer reported; keeping it until a second check confirms that it is gone",
 			"source", sc.source, "scope", sc.name, "service", x.Service, "instance", x.ID)
 	}
 	if sc.listing.ReadinessCurrent {

@@ -144,7 +144,7 @@ func (s *sink) conflict(address string) error {
 	for x := range s.in.reg.All() {
 		if x.Address == address && !x.Gone && x.Source != s.name {
 			return errcode.New(errcode.Invalid, "use another address",
-				"address %s (instance %s of %s) belongs to source %s", address, x.ID, x.Service, x.Source)
+				"address %s (instance %s of %s) is already registered as a %s endpoint", address, x.ID, x.Service, x.Source)
 		}
 	}
 	return nil

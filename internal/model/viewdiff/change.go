@@ -73,7 +73,7 @@ func compareRemovals(a, b view.Removal) int { return strings.Compare(a.ID, b.ID)
 // Apply returns the view that results from applying c to s. s may be nil and is not modified.
 func Apply(s *view.Service, c Change) (*view.Service, error) {
 	fail := func(err error) (*view.Service, error) {
-		return nil, fmt.Errorf("cannot apply view %s of %s: %w", c.To, c.Service, err)
+		return nil, fmt.Errorf("cannot apply endpoint update %s of %s: %w", c.To, c.Service, err)
 	}
 	out := &view.Service{
 		Name: c.Service, Version: c.To, Epoch: c.Epoch, Deleted: c.Deleted, Empty: c.Empty,

@@ -101,7 +101,7 @@ func (w *Watch) Publish(v *view.Service, kind viewdiff.ChangeKind) {
 	if last := w.latest[v.Name].view; last == nil || v.Version.Compare(last.Version) == view.Newer {
 		w.deliverLocked(v, kind, nil)
 	} else if w.Log != nil {
-		w.Log.Warn("ignoring an outdated view", "service", v.Name, "version", v.Version, "latest", last.Version)
+		w.Log.Warn("ignoring an outdated endpoint update", "service", v.Name, "version", v.Version, "latest", last.Version)
 	}
 }
 

@@ -82,7 +82,7 @@ func (e *Elector) lead(ctx context.Context, t *Term, tasks []Task) error {
 		if err := e.runTerm(ctx, t, tasks); !errors.Is(err, errSuspended) || ctx.Err() != nil {
 			return err
 		}
-		e.cfg.Logger.Warn("leader suspended for a drill")
+		e.cfg.Logger.Warn("leader paused to simulate an outage (drill)")
 		next, err := e.awaitResume(ctx, t)
 		if err != nil {
 			t.release(ctx)

@@ -141,7 +141,7 @@ func TestListen_FailsIfPortIsInUse(t *testing.T) {
 
 func TestNewLogger_FormatAndLevel(t *testing.T) {
 	for _, c := range []struct{ format, level, want string }{
-		{"", "", "level=INFO msg=b"},
+		{"", "", "level=INFO msg=b zero=0"},
 		{"text", "warn", ""},
 		{"json", "debug", `"level":"DEBUG","msg":"a"`},
 	} {
@@ -151,7 +151,7 @@ func TestNewLogger_FormatAndLevel(t *testing.T) {
 			t.Fatal(err)
 		}
 		log.Debug("a")
-		log.Info("b")
+		log.Info("b", "empty", "", "version", new(bytes.Buffer), "zero", 0)
 		if !strings.Contains(out.String(), c.want) || (c.want == "") != (out.Len() == 0) {
 			t.Errorf("%+v: %q", c, out.String())
 		}

@@ -102,7 +102,7 @@ func (s *Server) acceptLocked(a *hostEntry, in workload.Instance, err error) boo
 			ID: in.ID, Host: in.Host, Service: in.Service, Revision: in.Revision, RevisionUID: in.RevisionUID, Slot: in.Slot,
 		})
 		if first {
-			s.log.Warn("instance report rejected", "host", in.Host, "slot", in.Slot, "error", err)
+			s.log.Warn("rejected a host's report about an instance", "host", in.Host, "slot", in.Slot, "error", err)
 		}
 	}
 	return false

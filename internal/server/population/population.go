@@ -39,7 +39,7 @@ func Load(ctx context.Context, s store.Store, log *slog.Logger) (counts Counts) 
 		err = json.Unmarshal(d.Body, &counts)
 	}
 	if err != nil && !errors.Is(err, store.ErrNotFound) && ctx.Err() == nil {
-		log.Warn("cannot read the subscriber count; admitting subscribers at the minimum rate", "error", err)
+		log.Warn("cannot read the saved client count; accepting client connections at the minimum rate", "error", err)
 	}
 	return counts
 }
@@ -65,7 +65,7 @@ func (r Recorder) Run(ctx context.Context, stored Counts) {
 		}
 		body, _ := json.Marshal(now) // cannot fail for this type
 		if err := r.Commit(ctx, []store.Write{{Key: key, Unconditional: true, Body: body}}); err != nil {
-			r.Log.Warn("cannot store the subscriber count", "error", err)
+			r.Log.Warn("cannot store the number of connected clients", "error", err)
 			continue
 		}
 		stored = now

@@ -165,7 +165,7 @@ func (b *Broker) sendLocked(transfers []transfer) {
 		l, in := b.links[m.gateway], b.instances[m.instance]
 		switch {
 		case l == nil || in == nil:
-			b.log.Error("cannot transfer credits: unknown gateway or instance", "gateway", m.gateway, "instance", m.instance)
+			b.log.Error("cannot reassign request capacity: unknown gateway or instance", "gateway", m.gateway, "instance", m.instance)
 		case m.grant > 0:
 			l.out.offer(in, m.grant)
 		case m.recall > 0:

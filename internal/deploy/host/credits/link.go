@@ -43,7 +43,7 @@ func (b *Broker) runLink(ctx context.Context, l *link) {
 			return
 		}
 		if now := time.Now(); l.outage.Failed(now) {
-			b.log.Warn("gateway is unreachable; its credits stay reserved", "gateway", l.name, "address", l.addr, "error", err, "for", l.outage.Downtime(now).Round(time.Second))
+			b.log.Warn("gateway is unreachable; its share of request capacity stays reserved", "gateway", l.name, "address", l.addr, "error", err, "for", l.outage.Downtime(now).Round(time.Second))
 		}
 		if !retry.Sleep(ctx, retry.FullJitter(b.cfg.Redial)) {
 			return
@@ -62,7 +62,7 @@ func (b *Broker) runStream(ctx context.Context, l *link) error {
 	defer cancel()
 	stream, err := pb.NewCreditServiceClient(conn).Exchange(ctx)
 	if err != nil {
-		return fmt.Errorf("cannot open a credit stream to gateway %q: %w", l.name, err)
+		return fmt.Errorf("cannot open a stream to gateway %q: %w", l.name, err)
 	}
 	if err := stream.Send(&pb.ExchangeRequest{Message: &pb.ExchangeRequest_Hello{Hello: b.cfg.Hello}}); err != nil && !errors.Is(err, io.EOF) {
 		return fmt.Errorf("cannot send the handshake to gateway %q: %w", l.name, err)

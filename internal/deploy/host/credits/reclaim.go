@@ -43,7 +43,7 @@ func (b *Broker) reclaimAfterExit(name string, p *process.Handle) {
 	if !p.Wait(b.ctx) {
 		return // the watch was replaced, or the host is stopping
 	}
-	b.log.Warn("gateway process exited; reclaiming its credits", "gateway", name)
+	b.log.Warn("gateway process exited; releasing its share of request capacity", "gateway", name)
 	backoff := retry.Backoff{Initial: initialReclaimDelay, Max: maxReclaimDelay}
 	for b.reclaim(name, p) {
 		if !backoff.Sleep(b.ctx) {

@@ -77,7 +77,7 @@ type listenerRecord struct {
 // that are already running can no longer send self-reports.
 func Open(dir *statedir.Dir, instances Instances, metrics *prometheus.Registry) (*Server, error) {
 	w := &Server{instances: instances, log: dir.Log, discarded: prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "fairlead_host_discarded_self_reports_total", Help: "Self-reports rejected as invalid or unauthorized, by reason.",
+		Name: "fairlead_host_discarded_self_reports_total", Help: "Health reports from instances that were rejected as invalid or unauthorized, by reason.",
 	}, []string{"reason"})}
 	for _, reason := range []string{reasonUnknownToken, reasonWrongInstance, reasonOutOfRange} {
 		w.discarded.WithLabelValues(reason)

@@ -34,7 +34,7 @@ func (s *Store) checkHead(h head) error {
 		return err
 	}
 	if s.incarnation != "" && h.incarnation != s.incarnation {
-		return fmt.Errorf("the database was replaced (new incarnation %s): restart the control plane to use it", h.incarnation)
+		return fmt.Errorf("the database was replaced (new ID %s): restart the control plane to use it", h.incarnation)
 	}
 	return nil
 }

@@ -249,7 +249,7 @@ func (s *Store) reopen() error {
 	}
 	err = e.exec(context.Background(), "UPDATE head SET recoveries = recoveries + 1")
 	if err == nil && p.incarnation != s.incarnation {
-		err = fmt.Errorf("the database was replaced (new incarnation %s)", p.incarnation)
+		err = fmt.Errorf("the database was replaced (new ID %s)", p.incarnation)
 	}
 	if err != nil {
 		s.files.wal = nil
