@@ -17,7 +17,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
@@ -247,7 +247,7 @@ func usageHint(err error, args []string) string {
 		}
 		if positional++; positional == 2 {
 			i += at + 1
-			return "  put the command after --: fairlead " + manifest.ShellQuote(args[:i]) + " -- " + manifest.ShellQuote(args[i:])
+			return "  put the command after --: fairlead " + service.ShellQuote(args[:i]) + " -- " + service.ShellQuote(args[i:])
 		}
 	}
 	return "Try `fairlead deploy --help`. The command to run must come after --."

@@ -11,7 +11,6 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/servicepb"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
@@ -95,7 +94,7 @@ func (cmd *deployCmd) check(c *invocation) error {
 		return err
 	}
 	if len(cmd.Command) > 0 && !slices.Contains(c.env.Args, "--") {
-		return errcode.New(errcode.Invalid, fmt.Sprintf("fairlead deploy %s -- %s", cmd.Name, manifest.ShellQuote(cmd.Command)), "the command must come after --")
+		return errcode.New(errcode.Invalid, fmt.Sprintf("fairlead deploy %s -- %s", cmd.Name, service.ShellQuote(cmd.Command)), "the command must come after --")
 	}
 	if cmd.Instances != nil && *cmd.Instances < 1 {
 		return errcode.New(errcode.Invalid, "set --instances to 1 or more", "invalid instance count %d", *cmd.Instances)

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"maps"
 	"strings"
 	"sync"
 	"time"
@@ -177,28 +178,20 @@ func (c *clocks) observe(s *service.Snapshot) {
 }
 
 // prune deletes the timers of revisions and sagas that no longer exist.
-func (c *clocks) prune(revision, record func(name string) bool) {
+func (c *clocks) prune(revisionExists, sagaExists func(name string) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for name := range c.unreferenced {
-		slot, stray := strings.CutPrefix(name, strayPrefix)
-		if stray { // expire by age; the host has stopped the process by then
-			if time.Since(c.unreferenced[name]) > absenceTimeout {
-				delete(c.unreferenced, strayPrefix+slot)
-			}
-		} else if !revision(strings.TrimPrefix(name, warmPrefix)) {
-			delete(c.unreferenced, name)
+	maps.DeleteFunc(c.unreferenced, func(name string, since time.Time) bool {
+		if strings.HasPrefix(name, strayPrefix) { // expire by age; the host has stopped the process by then
+			return time.Since(since) > absenceTimeout
 		}
-	}
+		return !revisionExists(strings.TrimPrefix(name, warmPrefix))
+	})
 	for k := range c.exits {
 		slot, _, _ := strings.Cut(k, " ")
-		if !revision(slot[:max(strings.LastIndexByte(slot, '.'), 0)]) {
+		if !revisionExists(slot[:max(strings.LastIndexByte(slot, '.'), 0)]) {
 			delete(c.exits, k)
 		}
 	}
-	for id := range c.waiting {
-		if !record(id) {
-			delete(c.waiting, id)
-		}
-	}
+	maps.DeleteFunc(c.waiting, func(id string, _ retryTimer) bool { return !sagaExists(id) })
 }

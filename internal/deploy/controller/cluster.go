@@ -84,12 +84,7 @@ func (c *cluster) world() *service.World {
 
 // knownGateways returns the stored gateways with their current state.
 func (c *cluster) knownGateways() []service.KnownGateway {
-	docs := c.mirror.members()
-	members := make([]service.Gateway, len(docs))
-	for i, d := range docs {
-		members[i] = d.Value
-	}
-	return service.KnownGateways(members, c.gateways.States(), time.Since(c.termStart))
+	return service.KnownGateways(c.mirror.members(), c.gateways.States(), time.Since(c.termStart))
 }
 
 // unreportedHosts returns the hosts, known to the store or to a gateway, whose instances are unknown.

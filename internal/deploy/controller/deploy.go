@@ -246,10 +246,7 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 func (ds *deploySaga) verifyRoutes(_ context.Context, r *saga.Run) (bool, error) {
 	s := ds.op.snapshot()
 	_, plan, err := desiredRoutes(s, r.Record.Subject)
-	if err != nil {
-		return false, err
-	}
-	return s.Routes.Exists() && routetable.SamePlan(s.Routes.Value.Plan, plan), nil
+	return err == nil && s.Routes.Exists() && routetable.SamePlan(s.Routes.Value.Plan, plan), err
 }
 
 // finalize records the new revision and its traffic in the catalog. If the published routes no longer

@@ -46,33 +46,31 @@ func (c *Controller) newExecutor(t *term, name string, work service.Work) *execu
 		op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
 	}
 	provisioner := &provisioner{op: op, readiness: readiness, starter: starter, handover: handover}
-	deploy := &deploySaga{
-		op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
-		handover: handover, provisioner: provisioner, minReady: cfg.MinReady, rollbackWindow: cfg.RollbackWindow,
-	}
-	traffic := &trafficSaga{
-		op: op, readiness: readiness, publisher: publisher, handover: handover,
-		provisioner: provisioner, rollbackWindow: cfg.RollbackWindow,
-	}
-	scale := &scaleSaga{
-		op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
-		handover: handover, minReady: cfg.MinReady,
-	}
-	restart := &restartSaga{
-		op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
-		handover: handover,
-	}
-	teardown := &teardownSaga{op: op, publisher: publisher, stopper: stopper, hosts: cfg.Hosts}
-	collect := &collectSaga{op: op, stopper: stopper}
-	repair := &repairer{
-		op: op, recovery: t.recovery, publisher: publisher, stopper: stopper, starter: starter,
-		handover: handover, metrics: c.metrics,
-	}
-	housekeeper := &housekeeper{op: op, clocks: &t.clocks}
 	return &executor{
-		op: op, ids: c.ids, journal: journal, deploy: deploy, traffic: traffic, scale: scale,
-		restart: restart, teardown: teardown, collect: collect, repair: repair,
-		housekeeper: housekeeper, metrics: c.metrics,
+		op: op, ids: c.ids, journal: journal, metrics: c.metrics,
+		deploy: &deploySaga{
+			op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
+			handover: handover, provisioner: provisioner, minReady: cfg.MinReady, rollbackWindow: cfg.RollbackWindow,
+		},
+		traffic: &trafficSaga{
+			op: op, readiness: readiness, publisher: publisher, handover: handover,
+			provisioner: provisioner, rollbackWindow: cfg.RollbackWindow,
+		},
+		scale: &scaleSaga{
+			op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
+			handover: handover, minReady: cfg.MinReady,
+		},
+		restart: &restartSaga{
+			op: op, readiness: readiness, publisher: publisher, stopper: stopper, starter: starter,
+			handover: handover,
+		},
+		teardown: &teardownSaga{op: op, publisher: publisher, stopper: stopper, hosts: cfg.Hosts},
+		collect:  &collectSaga{op: op, stopper: stopper},
+		repair: &repairer{
+			op: op, recovery: t.recovery, publisher: publisher, stopper: stopper, starter: starter,
+			handover: handover, metrics: c.metrics,
+		},
+		housekeeper: &housekeeper{op: op, clocks: &t.clocks},
 	}
 }
 

@@ -186,7 +186,7 @@ func TestExclusive_BlockedByUnreachableGateway(t *testing.T) {
 		r.deployExclusive("hello", "two")
 		r.within(time.Minute, "the attempt fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
 		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
-			if strings.Contains(e.Text, "queueing ") {
+			if strings.Contains(e.Text, "requests queued") {
 				t.Errorf("the handover started: %s", e.Text)
 			}
 		}
@@ -217,7 +217,7 @@ func TestExclusive_BlockedByUnreachableHost(t *testing.T) {
 		r.deployExclusive("hello", "two")
 		time.Sleep(time.Minute)
 		for _, e := range list[event.Event](r, event.KindEvent, "hello") {
-			if strings.Contains(e.Text, "queueing ") {
+			if strings.Contains(e.Text, "requests queued") {
 				t.Errorf("the handover started: %s", e.Text)
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
@@ -37,12 +38,11 @@ func (m *hostMonitor) watchHosts(ctx context.Context) {
 		}
 		m.releaseHosts(ctx, states)
 		retry.Sleep(ctx, pollInterval) // coalesce bursts of reports
-		waits, cancel := context.WithTimeout(ctx, memberCheckInterval)
 		select {
 		case <-changed:
-		case <-waits.Done():
+		case <-time.After(memberCheckInterval):
+		case <-ctx.Done():
 		}
-		cancel()
 	}
 }
 

@@ -78,7 +78,7 @@ type Callers interface {
 	ViewReflects(service string, commit uint64) (reason string, ok bool)
 	// Withdraw removes instances from the view ahead of a planned stop.
 	Withdraw(service string, instances []string)
-	// StaleCallers returns the callers whose cached views may still include any of the instances.
+	// MayPick returns the callers whose cached views may still include any of the instances.
 	MayPick(service string, instances []string) routing.StaleCallers
 	// Changed returns a channel that is closed when the result of ViewReflects may have changed.
 	Changed() <-chan struct{}

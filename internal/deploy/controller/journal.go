@@ -2,9 +2,6 @@ package controller
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
 	"maps"
 	"slices"
 
@@ -14,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // journal stores saga records together with the events that describe their progress.
@@ -48,18 +46,11 @@ func (j *journal) Save(ctx context.Context, r saga.Record, version uint64, stage
 }
 
 func (j *journal) Load(ctx context.Context, id string) (saga.Record, uint64, error) {
-	var r saga.Record
-	d, err := j.store.Get(ctx, key(service.KindSaga, id))
-	if errors.Is(err, store.ErrNotFound) {
-		return r, 0, nil
-	}
-	if err != nil {
+	r, version, found, err := records.Get[saga.Record](ctx, j.store, service.KindSaga, id)
+	if !found {
 		return r, 0, err
 	}
-	if err := json.Unmarshal(d.Body, &r); err != nil {
-		return r, 0, fmt.Errorf("cannot read saga %s: %w", id, err)
-	}
-	return r, d.Version, j.leadership.Wait(ctx, d.Version)
+	return r, version, j.leadership.Wait(ctx, version)
 }
 
 // progressEvents returns the events that describe the change from before to after.

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,10 +66,7 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 		old := m.mirror.member(g.Name)
 		next := service.Gateway{
 			Name: g.Name, Session: g.Session, HostAddress: g.HostAddress, Public: g.PublicAddress,
-			Serving: g.Serving, Persisted: g.Persisted, Joined: old.Value.Joined,
-		}
-		if next.Joined.IsZero() {
-			next.Joined = time.Now()
+			Serving: g.Serving, Persisted: g.Persisted, Joined: cmp.Or(old.Value.Joined, time.Now()),
 		}
 		if old.Version != 0 && next == old.Value {
 			return m.leadership.Epoch(), nil
@@ -100,9 +98,7 @@ func (c *Controller) AdmitHost(ctx context.Context, h workload.Host, peerEpoch v
 	for {
 		old := t.mirror.host(h.Name)
 		h.Draining = old.Value.Draining
-		if h.Joined = old.Value.Joined; h.Joined.IsZero() {
-			h.Joined = time.Now()
-		}
+		h.Joined = cmp.Or(old.Value.Joined, time.Now())
 		if old.Version != 0 && h == old.Value {
 			return t.leadership.Epoch(), nil
 		}

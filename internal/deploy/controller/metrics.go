@@ -61,8 +61,3 @@ func (m *metrics) setLeader(yes bool) {
 		m.isLeader.Set(1)
 	}
 }
-
-func (m *metrics) setFailing(failed, needs int) {
-	m.failed.Set(float64(failed))
-	m.needsOperator.Set(float64(needs))
-}

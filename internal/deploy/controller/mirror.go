@@ -66,7 +66,7 @@ func (m *mirror) load(documents []store.Document, sequence uint64) {
 	m.services = map[string]*service.Snapshot{}
 	m.gateways, m.hosts = map[string]service.Doc[service.Gateway]{}, map[string]service.Doc[workload.Host]{}
 	m.claims, m.corrupt = map[string]string{}, map[store.Key]string{}
-	e := m.editLocked(before)
+	e := &edit{m: m, before: before, edited: map[string]*service.Snapshot{}}
 	for _, d := range documents {
 		e.put(d)
 	}
@@ -83,7 +83,7 @@ func (m *mirror) load(documents []store.Document, sequence uint64) {
 func (m *mirror) apply(c store.Commit) (routes, members, hosts bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	e := m.editLocked(m.services)
+	e := &edit{m: m, before: m.services, edited: map[string]*service.Snapshot{}}
 	for _, change := range c.Changes {
 		routes = routes || change.Kind == service.KindRoutes
 		members = members || change.Kind == service.KindGateway
@@ -170,12 +170,13 @@ func (m *mirror) takeDirty() []*service.Snapshot {
 }
 
 // members returns the registered gateways, sorted by name.
-func (m *mirror) members() []service.Doc[service.Gateway] {
+func (m *mirror) members() (out []service.Gateway) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return slices.SortedFunc(maps.Values(m.gateways), func(a, b service.Doc[service.Gateway]) int {
-		return strings.Compare(a.Value.Name, b.Value.Name)
-	})
+	for _, name := range slices.Sorted(maps.Keys(m.gateways)) {
+		out = append(out, m.gateways[name].Value)
+	}
+	return out
 }
 
 func (m *mirror) member(name string) service.Doc[service.Gateway] {

@@ -20,10 +20,6 @@ type edit struct {
 	edited map[string]*service.Snapshot // by service; mutable copies
 }
 
-func (m *mirror) editLocked(before map[string]*service.Snapshot) *edit {
-	return &edit{m: m, before: before, edited: map[string]*service.Snapshot{}}
-}
-
 // lastRoutes returns the service's last valid plan before the edit, or nil.
 func (e *edit) lastRoutes(name string) *routetable.Route {
 	switch s := e.before[name]; {

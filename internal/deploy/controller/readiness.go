@@ -268,9 +268,13 @@ func newest(list []workload.Instance) (workload.Instance, bool) {
 }
 
 func describeInstance(s service.Slot, i workload.Instance) string {
-	text := fmt.Sprintf("instance %s in slot %s on host %s is %s", i.ID, s.ID, s.Host, i.State)
+	state := "is " + string(i.State)
+	if hasExited(i) {
+		state = "exited"
+	}
+	text := fmt.Sprintf("instance %s in slot %s on host %s %s", i.ID, s.ID, s.Host, state)
 	if i.Restarts > 0 {
-		text += fmt.Sprintf(" after %d restarts", i.Restarts)
+		text += " after " + plural(i.Restarts, "restart")
 	}
 	if !strings.Contains(i.Detail, i.ExitStatus) {
 		text += ", " + i.ExitStatus

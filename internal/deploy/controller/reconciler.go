@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"sync"
 	"time"
 
@@ -217,7 +218,8 @@ func (r *reconciler) reportFailures() {
 			r.log.Warn("cannot reconcile service", "service", name, "error", p.failure, "retry_in", max(time.Until(p.until), 0).Round(time.Second))
 		}
 	}
-	r.metrics.setFailing(failures, len(r.problems))
+	r.metrics.failed.Set(float64(failures))
+	r.metrics.needsOperator.Set(float64(len(r.problems)))
 }
 
 func (r *reconciler) countFailedReleases() {
@@ -240,16 +242,8 @@ func (r *reconciler) prune() {
 	)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for name := range r.problems {
-		if r.mirror.snapshot(name).Empty() {
-			delete(r.problems, name)
-		}
-	}
-	for name := range r.backoffs {
-		if r.mirror.snapshot(name).Empty() {
-			delete(r.backoffs, name)
-		}
-	}
+	maps.DeleteFunc(r.problems, func(name, _ string) bool { return r.mirror.snapshot(name).Empty() })
+	maps.DeleteFunc(r.backoffs, func(name string, _ serviceBackoff) bool { return r.mirror.snapshot(name).Empty() })
 }
 
 func (r *reconciler) needsOperator(name string) string {

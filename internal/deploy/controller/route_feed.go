@@ -138,9 +138,5 @@ func (f *routeFeed) resend() {
 func (f *routeFeed) notifyHosts() {
 	f.mu.Lock() // prevents an older list from overwriting a newer one
 	defer f.mu.Unlock()
-	var list []service.Gateway
-	for _, g := range f.mirror.members() {
-		list = append(list, g.Value)
-	}
-	f.setGateways(f.leadership.Epoch(), list)
+	f.setGateways(f.leadership.Epoch(), f.mirror.members())
 }

@@ -1,9 +1,11 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -172,8 +174,8 @@ func (st *stopper) stopUnrouted(ctx context.Context, r *saga.Run, name, reason s
 	rev = st.op.snapshot().Revision(name)
 	if len(left.Leaving) != len(rev.Value.Leaving) {
 		rev.Value = left
-		if _, recorded := st.op.apply(ctx, putRevision(rev)); recorded != nil {
-			return errors.Join(err, recorded)
+		if _, saveErr := st.op.apply(ctx, putRevision(rev)); saveErr != nil {
+			return errors.Join(err, saveErr)
 		}
 	}
 	return err
@@ -395,4 +397,41 @@ func stopUnconfirmed(host, slot string) error {
 	return failure(service.FailureHostUnreachable,
 		"host %s is unreachable and may still run slot %s; if it is shut down permanently, "+
 			"run `fairlead hosts retire %[1]s`", host, slot)
+}
+
+// pendingStops tracks the stops that are waiting for callers, for status output.
+type pendingStops struct {
+	mu  sync.Mutex
+	all map[string]map[string]service.PendingStop // by service, then first instance
+}
+
+func (s *pendingStops) set(name string, w service.PendingStop) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.all == nil {
+		s.all = map[string]map[string]service.PendingStop{}
+	}
+	if s.all[name] == nil {
+		s.all[name] = map[string]service.PendingStop{}
+	}
+	s.all[name][w.Instances[0]] = w
+}
+
+func (s *pendingStops) remove(name, instance string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if delete(s.all[name], instance); len(s.all[name]) == 0 {
+		delete(s.all, name)
+	}
+}
+
+// list returns a service's pending stops, earliest deadline first.
+func (s *pendingStops) list(name string) []service.PendingStop {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	out := slices.Collect(maps.Values(s.all[name]))
+	slices.SortFunc(out, func(a, b service.PendingStop) int {
+		return cmp.Or(a.Until.Compare(b.Until), cmp.Compare(a.Instances[0], b.Instances[0]))
+	})
+	return out
 }

@@ -54,14 +54,14 @@ func (w *Writer) Retry(ctx context.Context, r Request) (int32, error) {
 
 // Pause stops the change in progress before its next step.
 func (w *Writer) Pause(ctx context.Context, r Request) (int32, error) {
-	return w.editRollout(ctx, r, "pause", func(c *change, s rolloutState) (service.Desired, error) {
+	return w.editRollout(ctx, r, "pause", func(c *change, _ rolloutState) (service.Desired, error) {
 		return service.Pause(*c.old)
 	})
 }
 
 // Resume continues a paused change.
 func (w *Writer) Resume(ctx context.Context, r Request) (int32, error) {
-	return w.editRollout(ctx, r, "resume", func(c *change, s rolloutState) (service.Desired, error) {
+	return w.editRollout(ctx, r, "resume", func(c *change, _ rolloutState) (service.Desired, error) {
 		return service.Resume(*c.old)
 	})
 }

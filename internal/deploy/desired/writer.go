@@ -144,8 +144,7 @@ func (w *Writer) checkOwnerDeleted(ctx context.Context, owner, host string, tx *
 func retry(once func() error) error {
 	var err error
 	for range maxAttempts {
-		err = once()
-		if conflict := store.AsConflict(err); conflict == nil {
+		if err = once(); store.AsConflict(err) == nil {
 			return err
 		}
 	}

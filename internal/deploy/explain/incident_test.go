@@ -224,7 +224,7 @@ func TestExplain_ExclusiveHandover(t *testing.T) {
 	f.World.Gateways[0].State.Waiting = map[string]int{"shop": 10, "other": 3}
 	f.World.Gateways[1].State.Waiting = map[string]int{"shop": 4}
 	f.setDeploy(saga.Record{State: saga.Running, Attempt: 1, Effects: map[string]string{
-		"published": "queueing 100% to shop-00002", service.EffectQueueUntil: now.Add(85 * time.Second).Format(time.RFC3339),
+		"published": "100% to shop-00002 with requests queued", service.EffectQueueUntil: now.Add(85 * time.Second).Format(time.RFC3339),
 	}}, "instances", "running")
 	checkGolden(t, "exclusive-handover", Explain(f))
 

@@ -22,7 +22,7 @@ func (e *explainer) desired() (out alert.List) {
 		return out
 	}
 	out.Add("DesiredState", "Generation {generation}, by {by} at {at}: {instances} x `{command}`.",
-		d.Generation, by, d.At, d.Instances, strings.Join(d.Template.Command, " "))
+		d.Generation, by, d.At, d.Instances, service.ShellQuote(d.Template.Command))
 	out.Add("DesiredTraffic", "Traffic: {traffic}.", formatTargets(d.Traffic))
 	if now := e.s.EffectiveDesired(); now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
 		out.Add("PreviousSettings", "Until this is deployed: instances {instances}; traffic {traffic}; host names {host_names}.",

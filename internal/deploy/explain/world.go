@@ -34,7 +34,7 @@ func (e *explainer) gateways() (out alert.List) {
 }
 
 func (e *explainer) gateway(g service.KnownGateway) (out alert.List) {
-	active, saved := tableVersions(g)
+	active, saved := g.TableVersions()
 	if g.State == nil {
 		out.Add("GatewayLastRoutes", "{gateway} last reported {routes} (table {table}).", g.Name, e.routesAt(active), active.Counter)
 	} else {
@@ -65,14 +65,6 @@ func unreachable(g service.KnownGateway) alert.Alert {
 // lastSeen adds the time since the last contact, unless this leader has had none.
 func lastSeen(a alert.Alert, age time.Duration) alert.Alert {
 	return a.AndIf(age != math.MaxInt64, " Last seen {last_seen} ago.", age)
-}
-
-// tableVersions returns the route table versions that the gateway last reported.
-func tableVersions(g service.KnownGateway) (active, saved view.Version) {
-	if g.State != nil {
-		return g.State.Serving, g.State.Persisted
-	}
-	return g.Serving, g.Persisted
 }
 
 // routesAt formats the service's routes in the given table version.
@@ -106,8 +98,10 @@ func (e *explainer) processes() (out alert.List) {
 			out = append(out, e.slot(r, slot, i >= len(r.Slots))...)
 		}
 	}
-	for _, i := range e.strays() {
-		out.Add("StrayProcess", "{slot} on {host} is {state} but belongs to no revision.", i.Slot, i.Host, e.w.ProcessState(i))
+	for _, i := range e.w.ByService[e.s.Service] {
+		if i.State != workload.InstanceExited && !e.s.Revision(i.Revision).Value.HasSlot(i) {
+			out.Add("StrayProcess", "{slot} on {host} is {state} but belongs to no revision.", i.Slot, i.Host, e.w.ProcessState(i))
+		}
 	}
 	return out
 }
@@ -139,7 +133,7 @@ func (e *explainer) slot(r service.Revision, slot service.Slot, leaving bool) (o
 }
 
 func (e *explainer) upToDate(g service.KnownGateway) bool {
-	serves, _ := tableVersions(g)
+	serves, _ := g.TableVersions()
 	return serves.Incarnation == e.w.Incarnation && serves.Counter >= e.s.Routes.Version && serves.Counter <= e.w.Sequence &&
 		(g.State == nil || g.State.Rejected[e.s.Service] == "" && !g.State.Drifted)
 }
@@ -152,17 +146,4 @@ func (e *explainer) countLive(r service.Revision) int {
 		}
 	}
 	return n
-}
-
-func (e *explainer) strays() []workload.Instance {
-	var out []workload.Instance
-	for _, i := range e.w.ByService[e.s.Service] {
-		r := e.s.Revision(i.Revision).Value
-		matches := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
-		assigned := r.Owns(i) && (slices.ContainsFunc(r.Slots, matches) || slices.ContainsFunc(r.Leaving, matches))
-		if i.State != workload.InstanceExited && !assigned {
-			out = append(out, i)
-		}
-	}
-	return out
 }

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
@@ -28,9 +29,7 @@ type artifactCache struct {
 
 // checkDigest requires "sha256:" and 64 lower-case hex digits, which are safe to use as a file name.
 func checkDigest(digest string) error {
-	text, ok := strings.CutPrefix(digest, "sha256:")
-	b, err := hex.DecodeString(text)
-	if !ok || err != nil || len(b) != sha256.Size || strings.ToLower(text) != text {
+	if service.CheckDigest(digest) != nil {
 		return errcode.New(errcode.Invalid, "", "invalid artifact %q: not a sha256 digest", digest)
 	}
 	return nil

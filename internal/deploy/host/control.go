@@ -82,9 +82,7 @@ func (c *controlClient) run() {
 		if attempt%len(c.cfg.Control) != len(c.cfg.Control)-1 {
 			wait = 0 // the next address may be the leader
 		}
-		if !retry.Sleep(c.ctx, wait) {
-			return
-		}
+		retry.Sleep(c.ctx, wait)
 	}
 }
 

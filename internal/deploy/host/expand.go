@@ -5,9 +5,6 @@ import "strings"
 // expand replaces $(VAR) with values from env, following the Kubernetes rules for container commands:
 // unknown variables are left unchanged, and $$ is a literal $.
 func expand(s string, env map[string]string) string {
-	if !strings.Contains(s, "$") {
-		return s
-	}
 	var out strings.Builder
 	for i := 0; i < len(s); i++ {
 		if s[i] != '$' || i+1 == len(s) {
@@ -38,12 +35,4 @@ func expandAt(rest string, env map[string]string) (string, int) {
 	default:
 		return "$" + rest[:1], 1
 	}
-}
-
-func expandAll(args []string, env map[string]string) []string {
-	out := make([]string, len(args))
-	for i, a := range args {
-		out[i] = expand(a, env)
-	}
-	return out
 }

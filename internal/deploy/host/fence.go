@@ -2,7 +2,6 @@ package host
 
 import (
 	"errors"
-	"slices"
 	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
@@ -52,11 +51,10 @@ func (f Fence) Evaluate(e view.Epoch) (FenceResult, error) {
 }
 
 func (f Fence) highest(incarnation string) view.Epoch {
-	if f.Current.Incarnation == incarnation {
-		return f.Current
-	}
-	if i := slices.IndexFunc(f.Earlier, func(e view.Epoch) bool { return e.Incarnation == incarnation }); i >= 0 {
-		return f.Earlier[i]
+	for _, e := range append([]view.Epoch{f.Current}, f.Earlier...) {
+		if e.Incarnation == incarnation {
+			return e
+		}
 	}
 	return view.Epoch{}
 }

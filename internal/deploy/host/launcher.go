@@ -52,11 +52,8 @@ type launcher struct {
 
 // prepare fetches the artifact and checks that the command can be run.
 func (l *launcher) prepare(ctx context.Context, t service.Template) error {
-	if err := l.checkTemplate(t); err != nil {
+	if err := l.checkTemplate(t); err != nil || t.Artifact == "" {
 		return err
-	}
-	if t.Artifact == "" {
-		return nil
 	}
 	_, err := l.artifacts.get(ctx, t.Artifact)
 	if statedir.IsDiskFull(err) {
@@ -122,16 +119,15 @@ func (l *launcher) start(ctx context.Context, in *instance, user *process.User) 
 	if l.certs.Enabled() {
 		l.certs.Install(ctx, in.rec.certRecipient())
 	}
-	spec := process.Spec{User: user, Dir: f.Work}
+	spec := process.Spec{User: user, Dir: cmp.Or(t.Dir, f.Work)}
 	home := f.Work
 	if user != nil {
 		home = user.Home
 	}
-	if t.Dir != "" {
-		spec.Dir = t.Dir
-	}
 	spec.Env = l.environment(in.rec, home, f.Temp)
-	spec.Args = expandAll(t.Command, spec.Env)
+	for _, arg := range t.Command {
+		spec.Args = append(spec.Args, expand(arg, spec.Env))
+	}
 	if spec.Path, err = l.executablePath(ctx, in.rec, spec); err != nil {
 		return err
 	}
@@ -169,10 +165,7 @@ func (l *launcher) executablePath(ctx context.Context, r instanceRecord, spec pr
 // environment returns an instance's environment. The template can override defaults such as PATH, but
 // not PORT or the FAIRLEAD variables that the host sets.
 func (l *launcher) environment(r instanceRecord, home, tmp string) map[string]string {
-	env := map[string]string{"PATH": l.cfg.Path, "HOME": home, "TMPDIR": tmp, "LANG": "C.UTF-8"}
-	if lang := os.Getenv("LANG"); lang != "" {
-		env["LANG"] = lang
-	}
+	env := map[string]string{"PATH": l.cfg.Path, "HOME": home, "TMPDIR": tmp, "LANG": cmp.Or(os.Getenv("LANG"), "C.UTF-8")}
 	a := r.Assignment
 	maps.Copy(env, a.Template.Env)
 	maps.Copy(env, map[string]string{
@@ -209,11 +202,7 @@ func (l *launcher) removeOrphanedFiles(known map[string]bool) error {
 			continue
 		}
 		for _, e := range entries {
-			id := e.Name()
-			for ext := filepath.Ext(id); ext != ""; ext = filepath.Ext(id) {
-				id = id[:len(id)-len(ext)]
-			}
-			if !known[id] {
+			if id, _, _ := strings.Cut(e.Name(), "."); !known[id] {
 				errs = append(errs, removeTree(filepath.Join(dir, e.Name())))
 			}
 		}
@@ -226,11 +215,7 @@ func (l *launcher) removeOrphanedFiles(known map[string]bool) error {
 
 // removeTree is like os.RemoveAll, but also removes read-only directories.
 func removeTree(dir string) error {
-	if dir == "" {
-		return nil
-	}
-	err := os.RemoveAll(dir)
-	if err == nil {
+	if os.RemoveAll(dir) == nil {
 		return nil
 	}
 	werr := filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {

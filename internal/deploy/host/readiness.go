@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
@@ -44,16 +45,14 @@ func (sv *supervisor) runReadinessChecks(in *instance) {
 		if live {
 			wait = sv.cfg.Timing.CheckInterval
 		}
-		timer := time.NewTimer(wait)
 		select {
 		case <-in.done:
 		case <-sv.ctx.Done():
 		case <-in.recheck:
 			scheduled = false
-		case <-timer.C:
+		case <-time.After(wait):
 			scheduled = true
 		}
-		timer.Stop()
 		if sv.ctx.Err() != nil || isClosed(in.done) {
 			return
 		}
@@ -92,9 +91,7 @@ func (in *instance) check(ctx context.Context, deep, wasLive bool) checkResult {
 func checkReadyPath(ctx context.Context, addr netip.AddrPort, path string) string {
 	ctx, cancel := context.WithTimeout(ctx, readyPathTimeout)
 	defer cancel()
-	if len(path) == 0 || path[0] != '/' {
-		path = "/" + path
-	}
+	path = "/" + strings.TrimPrefix(path, "/")
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr.String()+path, nil)
 	if err != nil {
 		return fmt.Sprintf("invalid ready path %s: %v", path, err)

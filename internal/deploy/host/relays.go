@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"hash/fnv"
 	"slices"
 	"sync/atomic"
@@ -34,10 +35,7 @@ func (l *relayList) viewServers(instance string) []string {
 		relays = slices.Clone(*known)
 	}
 	slices.SortFunc(relays, func(a, b string) int {
-		if relayRank(instance, a) < relayRank(instance, b) {
-			return -1
-		}
-		return 1
+		return cmp.Compare(relayRank(instance, a), relayRank(instance, b))
 	})
 	relays = slices.DeleteFunc(relays, func(a string) bool { return slices.Contains(l.servers, a) })
 	return append(relays[:min(len(relays), maxRelays)], l.servers...)

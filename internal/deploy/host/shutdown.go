@@ -35,19 +35,16 @@ func (c *controlClient) leave() {
 	}
 	c.log.Info("shutting down; waiting for instances to move to other hosts", "timeout", c.cfg.LeaveTimeout)
 	started, lastConnected := time.Now(), time.Now()
-	ticker := time.NewTicker(c.cfg.Timing.CheckInterval)
-	defer ticker.Stop()
-	timeout := time.NewTimer(c.cfg.LeaveTimeout)
-	defer timeout.Stop()
+	tick, timeout := time.Tick(c.cfg.Timing.CheckInterval), time.After(c.cfg.LeaveTimeout)
 	for {
 		select {
 		case r := <-c.shutdown.released:
 			c.logRelease(r, time.Since(started))
 			return
-		case <-timeout.C:
+		case <-timeout:
 			c.log.Warn("timed out waiting for instances to move to other hosts; stopping the rest", "waited", c.cfg.LeaveTimeout)
 			return
-		case <-ticker.C:
+		case <-tick:
 			if c.connected() {
 				lastConnected = time.Now()
 			}

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 // Redacted replaces the values of environment variables in output.
@@ -80,7 +81,7 @@ func fieldMap(s *fairleadv1.Service) map[string]string {
 func Fields(s *fairleadv1.Service) [][2]string {
 	t := s.GetTemplate()
 	return [][2]string{
-		{"command", ShellQuote(t.GetCommand())},
+		{"command", service.ShellQuote(t.GetCommand())},
 		{"artifact", t.GetArtifact()},
 		{"env", envText(t.GetEnv())},
 		{"directory", t.GetDir()},
@@ -132,15 +133,4 @@ func trafficText(all []*fairleadv1.TrafficTarget) string {
 		out = append(out, text)
 	}
 	return strings.Join(out, ", ")
-}
-
-// ShellQuote joins a command's arguments, quoting them for a POSIX shell where necessary.
-func ShellQuote(command []string) string {
-	out := make([]string, len(command))
-	for i, w := range command {
-		if out[i] = w; w == "" || strings.ContainsAny(w, " \t\n'\"\\$`!*?[](){}<>|&;#~") {
-			out[i] = "'" + strings.ReplaceAll(w, "'", `'\''`) + "'"
-		}
-	}
-	return strings.Join(out, " ")
 }

@@ -95,9 +95,6 @@ func (d *duration) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// apiVersions returns the supported apiVersion values.
-func apiVersions() []string { return []string{"fairlead.dev/v1", "serving.knative.dev/v1"} }
-
 // Parse parses and validates one or more YAML documents. It fails if any of them is invalid.
 func Parse(text []byte) ([]Service, error) {
 	var out []Service
@@ -224,9 +221,8 @@ func fieldTypes(t reflect.Type) map[string]reflect.Type {
 
 // validate checks the manifest's structure. The settings are validated later, as for any deploy.
 func (d Service) validate() error {
-	versions := apiVersions()
-	if d.APIVersion != versions[0] && d.APIVersion != versions[1] {
-		return errcode.New(errcode.Invalid, "use apiVersion: "+versions[0], "unsupported apiVersion %q", d.APIVersion)
+	if d.APIVersion != "fairlead.dev/v1" && d.APIVersion != "serving.knative.dev/v1" {
+		return errcode.New(errcode.Invalid, "use apiVersion: fairlead.dev/v1", "unsupported apiVersion %q", d.APIVersion)
 	}
 	if d.Kind != "Service" {
 		return errcode.New(errcode.Invalid, "use kind: Service", "unsupported kind %q", d.Kind)

@@ -282,10 +282,10 @@ func (f *watcher) changedSteps(r saga.Record) []saga.Step {
 		out = append(out, s)
 	}
 	if r.PauseReason != "" && r.Open() {
-		held := saga.Step{Name: r.CurrentStep(), State: "paused", Text: r.PauseReason}
-		if key := r.ID + "/held"; f.sent[key].Text != held.Text {
-			f.sent[key] = held
-			out = append(out, held)
+		paused := saga.Step{Name: r.CurrentStep(), State: "paused", Text: r.PauseReason}
+		if key := r.ID + "/paused"; f.sent[key].Text != paused.Text {
+			f.sent[key] = paused
+			out = append(out, paused)
 		}
 	}
 	return out

@@ -26,9 +26,6 @@ type Engine struct {
 	// PauseReason, if set, returns a non-empty reason to pause the run before its current step. The
 	// first step of a new saga is never paused.
 	PauseReason func(Record) string
-	// InitialBackoff and MaxBackoff bound the retry delay, which doubles after each failed attempt.
-	// They default to 30s and 10m.
-	InitialBackoff, MaxBackoff time.Duration
 }
 
 // Drive runs a saga until it finishes, pauses or fails an attempt, and returns the updated record.

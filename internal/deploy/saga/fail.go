@@ -1,10 +1,10 @@
 package saga
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -15,10 +15,10 @@ const (
 	stepFailed  = "failed"
 )
 
-// Default bounds of the delay between attempts.
+// Bounds of the delay between attempts, which doubles after each failure.
 const (
-	DefaultInitialBackoff = 30 * time.Second
-	DefaultMaxBackoff     = 10 * time.Minute
+	initialBackoff = 30 * time.Second
+	maxBackoff     = 10 * time.Minute
 )
 
 // fail records a failed attempt and undoes it. The undo runs even if the record cannot be saved.
@@ -30,23 +30,14 @@ func (e *Engine) fail(ctx context.Context, d Definition, r *Run, cause error) (R
 	if r.version == 0 {
 		return r.Record, cause
 	}
-	if stored, changed, err := e.reload(ctx, r); err == nil && changed {
+	// If the stored record has changed, it takes precedence and this run must not undo anything.
+	if stored, version, err := e.Journal.Load(ctx, r.Record.ID); err == nil && version != r.version {
 		return stored, fmt.Errorf("saga %s was modified by another writer: %w", r.Record.ID, cause)
 	}
 	r.recordFailure(cause)
 	r.Record.State = Compensating
 	saveErr := e.save(ctx, r)
 	return e.compensate(ctx, d, r, cause, saveErr)
-}
-
-// reload returns the stored record and reports whether it changed since this run last saved it. If
-// so, the stored record takes precedence and this run must not undo anything.
-func (e *Engine) reload(ctx context.Context, r *Run) (Record, bool, error) {
-	stored, version, err := e.Journal.Load(ctx, r.Record.ID)
-	if err != nil {
-		return Record{}, false, err
-	}
-	return stored, version != r.version, nil
 }
 
 // recordFailure copies the cause of a failed attempt into the record.
@@ -89,8 +80,7 @@ func (e *Engine) compensate(ctx context.Context, d Definition, r *Run, cause, sa
 }
 
 func (e *Engine) undo(ctx context.Context, d Definition, r *Run) error {
-	for i := len(d.Steps) - 1; i >= 0; i-- {
-		s := d.Steps[i]
+	for i, s := range slices.Backward(d.Steps) {
 		if s.Undo == nil {
 			continue
 		}
@@ -109,18 +99,16 @@ func (r *Run) finishAttempt(e *Engine, d Definition, cause, undoErr error) {
 	switch {
 	case undoErr != nil:
 		rec.State = Compensating
-		rec.Effects = withEffect(rec.Effects, "undo", undoErr.Error())
-		r.scheduleRetry(e, now)
+		r.SetEffect("undo", undoErr.Error())
+		r.scheduleRetry(now)
 		return
 	case errors.Is(cause, ErrSuperseded):
 		rec.State, rec.Ended = Superseded, now
-	case errors.Is(cause, ErrAborted):
-		rec.State, rec.Ended = Failed, now
-	case d.Terminal != nil && d.Terminal(rec.Code):
+	case errors.Is(cause, ErrAborted), d.Terminal != nil && d.Terminal(rec.Code):
 		rec.State, rec.Ended = Failed, now
 	default:
 		rec.State = Waiting
-		r.scheduleRetry(e, now)
+		r.scheduleRetry(now)
 	}
 	delete(rec.Effects, "undo")
 	if rec.State != Waiting {
@@ -131,19 +119,8 @@ func (r *Run) finishAttempt(e *Engine, d Definition, cause, undoErr error) {
 	}
 }
 
-func (r *Run) scheduleRetry(e *Engine, now time.Time) {
-	first, limit := e.InitialBackoff, e.MaxBackoff
-	first = cmp.Or(first, DefaultInitialBackoff)
-	limit = cmp.Or(limit, DefaultMaxBackoff)
-	next := min(2*r.Record.Backoff, limit)
+func (r *Run) scheduleRetry(now time.Time) {
+	first, next := initialBackoff, min(2*r.Record.Backoff, maxBackoff)
 	r.Record.Backoff = max(next, first)
 	r.Record.RetryAt = now.Add(r.Record.Backoff)
-}
-
-func withEffect(m map[string]string, name, value string) map[string]string {
-	if m == nil {
-		m = map[string]string{}
-	}
-	m[name] = value
-	return m
 }

@@ -4,8 +4,10 @@
 package saga
 
 import (
+	"cmp"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -78,11 +80,7 @@ type Step struct {
 
 // Open reports whether the saga is unfinished.
 func (r Record) Open() bool {
-	switch r.State {
-	case Done, Failed, Superseded:
-		return false
-	}
-	return true
+	return r.State != Done && r.State != Failed && r.State != Superseded
 }
 
 // CurrentStep returns the name of the first step that is not done, or "" if all are.
@@ -101,4 +99,23 @@ func (r Record) clone() Record {
 	r.LastLines = slices.Clone(r.LastLines)
 	r.Effects = maps.Clone(r.Effects)
 	return r
+}
+
+// Identity identifies a saga. UID keeps it unique even if an owner or subject name is reused.
+type Identity struct {
+	Owner   string // e.g. a service; must not contain dots
+	Kind    string
+	Subject string // e.g. a revision; optional
+	UID     string // a ULID
+}
+
+// String returns OWNER.KIND.SUBJECT.UID, with "-" for an empty subject.
+func (i Identity) String() string {
+	return i.Owner + "." + i.Kind + "." + cmp.Or(i.Subject, "-") + "." + i.UID
+}
+
+// OwnerOf returns the owner part of a saga ID, which is available even if the record is corrupt.
+func OwnerOf(id string) string {
+	owner, _, _ := strings.Cut(id, ".")
+	return owner
 }

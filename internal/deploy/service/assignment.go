@@ -8,13 +8,8 @@ import (
 
 // ActiveSlots returns the slots whose hosts are entitled to the revision's traffic and identity.
 func (r Revision) ActiveSlots() []Slot {
-	active := slices.Clone(r.Slots)
-	for _, s := range r.Leaving {
-		if slices.Contains(r.AwaitingReplacement, s.ID) {
-			active = append(active, s)
-		}
-	}
-	return active
+	awaiting := func(s Slot) bool { return slices.Contains(r.AwaitingReplacement, s.ID) }
+	return slices.Concat(r.Slots, filter(r.Leaving, awaiting))
 }
 
 // RevokedSlots returns the slots of a route's revisions that were assigned once and are no longer

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"net/url"
 	"path"
 	"strings"
@@ -33,13 +34,7 @@ func (d Desired) Validate() error {
 	if d.Instances < 1 || d.Instances > MaxInstances {
 		return naming.Invalidf("a service needs at least one instance; to remove it, run: fairlead delete "+d.Service, "invalid instance count %d: must be between 1 and %d", d.Instances, MaxInstances)
 	}
-	if err := d.checkHostNames(); err != nil {
-		return err
-	}
-	if err := d.checkTraffic(); err != nil {
-		return err
-	}
-	return d.Template.Validate()
+	return cmp.Or(d.checkHostNames(), d.checkTraffic(), d.Template.Validate())
 }
 
 func (d Desired) checkHostNames() error {
@@ -83,12 +78,7 @@ func (d Desired) checkTraffic() error {
 
 // Validate returns an error if the template cannot be run.
 func (t Template) Validate() error {
-	for _, check := range []func() error{t.checkCommand, t.checkEnv, t.checkPathsAndUser, t.checkNumbers, t.checkHandover} {
-		if err := check(); err != nil {
-			return err
-		}
-	}
-	return nil
+	return cmp.Or(t.checkCommand(), t.checkEnv(), t.checkPathsAndUser(), t.checkNumbers(), t.checkHandover())
 }
 
 func (t Template) checkCommand() error {

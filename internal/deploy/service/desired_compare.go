@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/model/canonical"
 )
@@ -55,26 +56,18 @@ func (t Template) equal(o Template) bool {
 
 // Serving describes which revisions receive traffic.
 func (c Catalog) Serving() string {
-	var parts []TrafficShare
-	for _, p := range c.Traffic {
-		if p.Percent > 0 {
-			parts = append(parts, p)
-		}
-	}
+	parts := filter(c.Traffic, func(p TrafficShare) bool { return p.Percent > 0 })
 	switch len(parts) {
 	case 0:
 		return "no revision is serving " + c.Service
 	case 1:
 		return parts[0].Revision + " serves all traffic"
 	}
-	s := ""
-	for i, p := range parts {
-		if i > 0 {
-			s += ", "
-		}
-		s += p.Revision + " serves " + percentText(p.Percent)
+	var shares []string
+	for _, p := range parts {
+		shares = append(shares, p.Revision+" serves "+percentText(p.Percent))
 	}
-	return s
+	return strings.Join(shares, ", ")
 }
 
 func percentText(n int) string { return strconv.Itoa(n) + "%" }

@@ -205,9 +205,6 @@ func (t Template) clone() Template {
 // Pinned describes the pinned traffic, such as "100% web-00001". It returns "" if any traffic follows
 // the latest revision.
 func (d Desired) Pinned() string {
-	if len(d.Traffic) == 0 {
-		return ""
-	}
 	var shares []string
 	for _, t := range d.Traffic {
 		if t.Revision == "" && t.Percent > 0 {

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -27,10 +28,7 @@ func (w *World) DrainReason(host string) string {
 
 // UnschedulableReason returns why a reachable host cannot accept new instances, or "" if it can.
 func (w *World) UnschedulableReason(host string) string {
-	if reason := w.DrainReason(host); reason != "" {
-		return reason
-	}
-	return w.Hosts[host].UnschedulableReason
+	return cmp.Or(w.DrainReason(host), w.Hosts[host].UnschedulableReason)
 }
 
 // placementError returns [ErrNoHost], which may be transient, or [ErrNoCapacity] with each host's
@@ -57,12 +55,9 @@ func (w *World) CheckCapacity() error {
 // SlotsOnDrainingHosts returns the slots to move off draining hosts, or nil if no other host has
 // capacity. An exclusive revision only leaves a host that can confirm the stop.
 func (r Revision) SlotsOnDrainingHosts(w *World) []Slot {
-	var out []Slot
-	for _, s := range r.Slots {
-		if w.DrainReason(s.Host) != "" && !w.Lost(s.Host) && (!r.Exclusive() || w.Hosts[s.Host].Reachable()) {
-			out = append(out, s)
-		}
-	}
+	out := filter(r.Slots, func(s Slot) bool {
+		return w.DrainReason(s.Host) != "" && !w.Lost(s.Host) && (!r.Exclusive() || w.Hosts[s.Host].Reachable())
+	})
 	if len(out) == 0 || w.CheckCapacity() != nil {
 		return nil
 	}
@@ -106,14 +101,12 @@ func (w *World) DrainStatus(host string) alert.Alert {
 		return alert.Alert{}
 	}
 	running := map[string]int{} // process count by service
-	n := 0
 	for _, i := range w.Hosts[host].Instances {
 		if i.State != workload.InstanceExited {
 			running[i.Service]++
-			n++
 		}
 	}
-	if n == 0 {
+	if len(running) == 0 {
 		return alert.New("HostDrained", "No instances remain ({cause}).", reason)
 	}
 	var counts []string

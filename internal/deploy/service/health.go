@@ -112,8 +112,7 @@ func DeployedHealth(c Catalog, revisions []Revision, w *World, verdicts map[stri
 		h.NoneEligible = h.NoneEligible && v != InstanceHealthy
 	}
 	for _, r := range revisions {
-		hasTraffic := func(p TrafficShare) bool { return p.Revision == r.Name && p.Percent > 0 }
-		if !slices.ContainsFunc(c.Traffic, hasTraffic) {
+		if !c.Serves(r.Name) {
 			continue
 		}
 		h.NoRevision = false

@@ -1,6 +1,9 @@
 package service
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 // DetailWithPreviousExit appends the exit status of the slot's previous process, if any, to detail. A
 // crash-looping program is usually observed between exits, when it has no status of its own.
@@ -29,7 +32,7 @@ type Assignment struct {
 	Service  string `json:"service"`
 	Revision string `json:"revision"`
 	// RevisionUID distinguishes revisions that reuse a name. A process in the slot with a different UID
-	// is stopped immediately. Empty matches any UID.
+	// is stopped immediately.
 	RevisionUID string   `json:"revisionUID,omitempty"`
 	Group       string   `json:"group"`
 	Template    Template `json:"template"`
@@ -37,7 +40,7 @@ type Assignment struct {
 	RestartGeneration int32 `json:"restartGeneration"`
 	// MinReady is how long a replacement must be live before the old process is withdrawn.
 	MinReady time.Duration `json:"minReady"`
-	// Token is the signed [Placement]. It is added when the assignment is sent to the host.
+	// Token is the signed workload.Placement. It is added when the assignment is sent to the host.
 	Token string `json:"token,omitempty"`
 }
 
@@ -45,7 +48,7 @@ type Assignment struct {
 // have finished or Drain has elapsed, and sends SIGKILL 10s later.
 type Stop struct {
 	Slot string `json:"slot"`
-	// RevisionUID, if set, restricts the stop to a slot with this UID.
+	// RevisionUID restricts the stop to a slot with this UID.
 	RevisionUID string        `json:"revisionUID,omitempty"`
 	Drain       time.Duration `json:"drain"` // zero means 30 s
 	// KeepLogs retains the end of the slot's logs after its processes are removed.
@@ -75,4 +78,15 @@ type LogQuery struct {
 // LogLine is one line of an instance's output.
 type LogLine struct {
 	Instance, Revision, Text string
+}
+
+// ShellQuote joins a command's arguments, quoting them for a POSIX shell where necessary.
+func ShellQuote(command []string) string {
+	out := make([]string, len(command))
+	for i, w := range command {
+		if out[i] = w; w == "" || strings.ContainsAny(w, " \t\n'\"\\$`!*?[](){}<>|&;#~") {
+			out[i] = "'" + strings.ReplaceAll(w, "'", `'\''`) + "'"
+		}
+	}
+	return strings.Join(out, " ")
 }

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
@@ -99,24 +100,12 @@ func (r Revision) SlotsOnLostHosts(w *World) []Slot {
 	if !slices.ContainsFunc(slices.Collect(maps.Values(w.Hosts)), workload.HostState.Reachable) {
 		return nil
 	}
-	var out []Slot
-	for _, s := range r.Slots {
-		if w.Lost(s.Host) && (!r.Exclusive() || w.IsRetired(s.Host)) {
-			out = append(out, s)
-		}
-	}
-	return out
+	return filter(r.Slots, func(s Slot) bool { return w.Lost(s.Host) && (!r.Exclusive() || w.IsRetired(s.Host)) })
 }
 
 // SlotsOnPartitionedHosts returns the slots on hosts that only gateways can reach.
 func (r Revision) SlotsOnPartitionedHosts(w *World) []Slot {
-	var out []Slot
-	for _, s := range r.Slots {
-		if w.ReachableOnlyVia(s.Host) != "" {
-			out = append(out, s)
-		}
-	}
-	return out
+	return filter(r.Slots, func(s Slot) bool { return w.ReachableOnlyVia(s.Host) != "" })
 }
 
 // EvictLost moves slots on lost hosts to Leaving, so that they are stopped if the host returns.
@@ -165,4 +154,75 @@ func countSlots(slots []Slot) (zones, hosts map[string]int) {
 		hosts[s.Host]++
 	}
 	return zones, hosts
+}
+
+// ExpireRevokedHosts expires the leases of revoked hosts, which cannot reconnect. Call it while
+// building the World, after Hosts and Expired are filled.
+func (w *World) ExpireRevokedHosts() {
+	for name := range w.Revoked {
+		w.Expired[name] = true
+		if h, seen := w.Hosts[name]; seen {
+			h.Connected = false // its stream may not be closed yet
+			w.Hosts[name] = h
+		}
+	}
+}
+
+// RevokedHostAdvice returns the message for a host that is revoked but not retired.
+func RevokedHostAdvice(host string) string {
+	return fmt.Sprintf(
+		"host %s is revoked. Stop its processes, then run `fairlead hosts retire %[1]s`.", host)
+}
+
+// SlotsToRebalance returns the slots whose move would spread the revision more evenly, for example
+// after an outage. It returns nil if the revision is exclusive or any of its hosts is unreachable or
+// draining.
+func (r Revision) SlotsToRebalance(w *World) []Slot {
+	if r.Exclusive() {
+		return nil
+	}
+	for _, s := range r.Slots {
+		if !w.Hosts[s.Host].Reachable() || w.DrainReason(s.Host) != "" {
+			return nil
+		}
+	}
+	var moves []Slot
+	for range r.Slots {
+		shrunk := r.Shrink(len(r.Slots) - 1)
+		from := shrunk.Leaving[len(shrunk.Leaving)-1]
+		to, err := pickHost(shrunk.Slots, w)
+		if err != nil || !r.improvesSpread(from, to) {
+			break
+		}
+		moves = append(moves, from)
+		r.Slots = append(shrunk.Slots, Slot{ID: from.ID, Host: to.Name, Zone: to.Zone})
+	}
+	return moves
+}
+
+// improvesSpread reports whether moving the slot reduces the imbalance between zones, or between
+// hosts in one zone.
+func (r Revision) improvesSpread(from Slot, to workload.Host) bool {
+	zones, hosts := countSlots(r.Slots)
+	if from.Zone != to.Zone {
+		return zones[from.Zone]-zones[to.Zone] >= 2
+	}
+	return hosts[from.Host]-hosts[to.Name] >= 2
+}
+
+// SpreadWarnings reports whether the revision's slots could be spread over more hosts.
+func (r Revision) SpreadWarnings(w *World) alert.List {
+	moves := r.SlotsToRebalance(w)
+	if len(moves) == 0 {
+		return nil
+	}
+	_, hosts := countSlots(r.Slots)
+	rest := r
+	rest.Slots = r.slotsExcept(moves[:1])
+	to, err := pickHost(rest.Slots, w)
+	if err != nil {
+		return nil
+	}
+	return alert.List{alert.New("UnevenPlacement", "{service}: {instances} of {total} instances are on host {host}, and {spare_host} has capacity. "+
+		"Run `fairlead restart {service}` to spread them.", r.Service, hosts[moves[0].Host], len(r.Slots), moves[0].Host, to.Name)}
 }

@@ -67,49 +67,27 @@ func (w *World) UnhealthyHosts() map[string]string {
 	if w.Ejected == nil {
 		return unhealthy
 	}
-	healthyHosts := map[string]map[string]bool{} // by service, then host
-	ejected := map[string]map[string]int{}       // by host, then service
+	healthyServices, healthyHosts := map[string]bool{}, map[string]bool{}
+	ejected := map[string][]string{} // the service of each ejected instance, by host
 	for _, h := range w.Hosts {
 		for _, i := range h.Instances {
 			switch {
 			case i.State != workload.InstanceLive:
 			case w.Ejected(i.Service, i.ID):
-				increment(ejected, h.Name, i.Service)
+				ejected[h.Name] = append(ejected[h.Name], i.Service)
 			default:
-				addToSet(healthyHosts, i.Service, h.Name)
+				healthyServices[i.Service], healthyHosts[h.Name] = true, true
 			}
 		}
 	}
 	for host, services := range ejected {
-		n, elsewhere, here := 0, []string{}, false
-		for name, out := range services {
-			n += out
-			if len(healthyHosts[name]) > 0 {
-				elsewhere = append(elsewhere, name)
-			}
-		}
-		for _, hosts := range healthyHosts {
-			here = here || hosts[host]
-		}
-		if slices.Sort(elsewhere); n >= minEjectedPerHost && !here && len(elsewhere) > 0 {
+		slices.Sort(services)
+		elsewhere := slices.Compact(filter(services, func(name string) bool { return healthyServices[name] }))
+		if n := len(services); n >= minEjectedPerHost && !healthyHosts[host] && len(elsewhere) > 0 {
 			unhealthy[host] = fmt.Sprintf("Host %s has no healthy instances (0/%d), although its services (%s) are "+
 				"healthy elsewhere. New instances avoid it. Run `fairlead hosts drain %[1]s`.",
 				host, n, strings.Join(elsewhere, ", "))
 		}
 	}
 	return unhealthy
-}
-
-func increment(to map[string]map[string]int, a, b string) {
-	if to[a] == nil {
-		to[a] = map[string]int{}
-	}
-	to[a][b]++
-}
-
-func addToSet(to map[string]map[string]bool, a, b string) {
-	if to[a] == nil {
-		to[a] = map[string]bool{}
-	}
-	to[a][b] = true
 }

@@ -79,11 +79,10 @@ func (p planner) plan() Work {
 	if !p.s.Desired.Exists() {
 		return p.planLeftovers()
 	}
-	work, blocking := p.planOpen()
-	if work.Kind != WorkNone || blocking {
+	if work, blocking := p.planOpen(); blocking {
 		return work
 	}
-	needs := work.NeedsOperator
+	needs := ""
 	for _, next := range []func() Work{
 		p.planLostExclusive, p.planDeployAfterCleanup, p.planTraffic, p.planScale, p.planRestart, p.planObserve,
 		p.planRepairRoutes, p.planRejectedRoute, p.planExpireWarm, p.planRepairSlots, p.planExitEvents, p.planMoveWarm, p.planCollect, p.planStrays, p.planClaims, p.planTrim,
@@ -156,7 +155,6 @@ func (p planner) allGatewaysPersistedRoutes() bool {
 // planOpen selects an open saga to resume. If blocking is true, no other work may run for the
 // service.
 func (p planner) planOpen() (work Work, blocking bool) {
-	needs := ""
 	for _, doc := range p.s.Sagas {
 		r := doc.Value
 		if !r.Open() {
@@ -179,7 +177,7 @@ func (p planner) planOpen() (work Work, blocking bool) {
 			if r.RetryAt.IsZero() || p.w.Due(r) {
 				return resume(doc, "a failed attempt must be undone"), true
 			}
-			needs = fmt.Sprintf("cleanup after attempt %d of operation %s failed: %s; retrying automatically", r.Attempt, r.ID, r.Effects["undo"])
+			needs := fmt.Sprintf("cleanup after attempt %d of operation %s failed: %s; retrying automatically", r.Attempt, r.ID, r.Effects["undo"])
 			return Work{NeedsOperator: needs}, true
 		case p.s.Desired.Value.Generation > r.Generation && p.s.Desired.Value.RequestedAt() <= r.Generation && r.Kind == WorkDeploy:
 			work := resume(doc, fmt.Sprintf("generation %d does not affect the waiting deploy", p.s.Desired.Value.Generation))
@@ -191,7 +189,7 @@ func (p planner) planOpen() (work Work, blocking bool) {
 			return resume(doc, fmt.Sprintf("the retry delay after attempt %d has elapsed", r.Attempt)), true
 		}
 	}
-	return Work{NeedsOperator: needs}, false
+	return Work{}, false
 }
 
 func resume(doc Doc[saga.Record], reason string) Work {
@@ -217,9 +215,7 @@ func (s *Snapshot) PauseReason(r saga.Record) string {
 		return ""
 	}
 	switch at := r.CurrentStep(); {
-	case at == "finalize" || at == "record" || at == "":
-		return ""
-	case s.Routes.Value.Queueing():
+	case at == "finalize" || at == "record" || at == "", s.Routes.Value.Queueing():
 		return ""
 	default:
 		return fmt.Sprintf("paused before the %s step; to continue, run: fairlead rollout resume %s", at, s.Service)

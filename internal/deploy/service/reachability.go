@@ -16,9 +16,9 @@ import (
 // it. It may still use its cached routes.
 func (g KnownGateway) Stale() bool { return g.SinceLastSeen >= workload.UnreachableAfter }
 
-// tableVersions returns the route table versions that the gateway last reported, or the stored ones
+// TableVersions returns the route table versions that the gateway last reported, or the stored ones
 // if it has not reported to this leader.
-func (g KnownGateway) tableVersions() (serving, persisted view.Version) {
+func (g KnownGateway) TableVersions() (serving, persisted view.Version) {
 	if g.State != nil {
 		return g.State.Serving, g.State.Persisted
 	}
@@ -29,7 +29,7 @@ func (g KnownGateway) tableVersions() (serving, persisted view.Version) {
 // table. unknown is true if the gateway has a table that this store never published, from another
 // incarnation or ahead of the store's sequence.
 func (g KnownGateway) oldestTable(incarnation string, sequence uint64) (counter uint64, unknown bool) {
-	serving, persisted := g.tableVersions()
+	serving, persisted := g.TableVersions()
 	counter = math.MaxUint64
 	for _, v := range []view.Version{serving, persisted} {
 		switch {
@@ -117,10 +117,10 @@ func (r Reachability) Process(i workload.Instance) (reason string, reached bool)
 	if r.All || !reached {
 		return reason, reached
 	}
-	leads := func(s routetable.Split) bool {
+	routesToProcess := func(s routetable.Split) bool {
 		return s.Allows(i.Revision, i.RevisionUID) || !slices.Contains(s.Allowed, i.Revision) && s.Revision == i.Revision
 	}
-	if !slices.ContainsFunc(r.splits, leads) {
+	if !slices.ContainsFunc(r.splits, routesToProcess) {
 		return "", false
 	}
 	return reason, true
@@ -228,10 +228,7 @@ func (s *Snapshot) Publish(plan routetable.Route, sagaID, reason string, w *Worl
 func (h routeHistory) retainedPlans() []PublishedPlan {
 	n := 0
 	for _, g := range h.w.Gateways {
-		floor, unknown := g.oldestTableFor(h.s.Service, h.w)
-		if unknown {
-			floor = 0
-		}
+		floor, _ := g.oldestTableFor(h.s.Service, h.w) // zero if unknown
 		n = max(n, len(h.plansSince(floor)))
 	}
 	return slices.Clone(h.s.Routes.Value.Earlier[:n])
@@ -270,7 +267,7 @@ type AckStatus struct {
 func CheckAcks(gateways []KnownGateway, v view.Version, service string) AckStatus {
 	s := AckStatus{Rejected: map[string]string{}}
 	for _, g := range gateways {
-		serving, _ := g.tableVersions()
+		serving, _ := g.TableVersions()
 		order := serving.Compare(v)
 		switch {
 		case g.State != nil && !g.drifted() && (order == view.Same || order == view.Newer):

@@ -182,16 +182,16 @@ func (s *Snapshot) routesCorrupt() bool {
 
 // canServe reports whether r has traffic and every revision with a share has a live instance.
 func (c routeCheck) canServe(r routetable.Route) bool {
-	any := false
+	live := false
 	for _, split := range r.Splits {
 		if split.Percent == 0 {
 			continue
 		}
-		if any = c.s.Revision(split.Revision).Value.hasLiveInstance(c.w); !any {
+		if live = c.s.Revision(split.Revision).Value.hasLiveInstance(c.w); !live {
 			return false
 		}
 	}
-	return any
+	return live
 }
 
 func (r Revision) hasLiveInstance(w *World) bool {
@@ -206,10 +206,7 @@ func (r Revision) hasLiveInstance(w *World) bool {
 // planRepairSlots finds slots of serving or warm revisions that are missing on their hosts.
 func (p planner) planRepairSlots() Work {
 	for _, r := range p.s.Revisions {
-		if !p.s.Catalog.Value.KeepsRunning(r.Value.Name) || p.s.displaced(r.Value) {
-			continue
-		}
-		if p.s.startBlocked(r.Value, p.w) {
+		if !p.s.Catalog.Value.KeepsRunning(r.Value.Name) || p.s.displaced(r.Value) || p.s.startBlocked(r.Value, p.w) {
 			continue
 		}
 		if lost := r.Value.MissingSlots(p.w); len(lost) > 0 {
@@ -222,14 +219,10 @@ func (p planner) planRepairSlots() Work {
 // MissingSlots returns the slots for which a connected host reports no process of this revision. It
 // ignores slots that are moving off draining hosts.
 func (r Revision) MissingSlots(w *World) []Slot {
-	var out []Slot
-	for _, slot := range r.RetainedSlots(w) {
+	return filter(r.RetainedSlots(w), func(slot Slot) bool {
 		h := w.Hosts[slot.Host]
-		if h.Connected && h.Reported && len(r.Processes(slot.ID, w)) == 0 {
-			out = append(out, slot)
-		}
-	}
-	return out
+		return h.Connected && h.Reported && len(r.Processes(slot.ID, w)) == 0
+	})
 }
 
 // planDeployAfterCleanup plans a deploy, but runs overdue cleanup first, so that frequent deploys
@@ -278,8 +271,7 @@ func (p planner) collectable(limit int) (all []Work) {
 			continue // its hosts are disconnected
 		}
 		if reach == nil {
-			m := p.s.Reachability(p.w)
-			reach = &m
+			reach = new(p.s.Reachability(p.w))
 		}
 		if _, reached := reach.Revision(r.Name); reached {
 			continue
@@ -360,12 +352,11 @@ func (s *Snapshot) Strays(w *World) []workload.Instance {
 	var out []workload.Instance
 	var reach *Reachability
 	for _, i := range w.ByService[s.Service] {
-		if i.State == workload.InstanceExited || !w.Hosts[i.Host].Connected || (strayFinder{s, w}).hasSlot(i) || w.Stray(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, w}).strayDelay(i) {
+		if i.State == workload.InstanceExited || !w.Hosts[i.Host].Connected || s.Revision(i.Revision).Value.HasSlot(i) || w.Stray(SlotKey(i.Slot, i.RevisionUID)) < (strayFinder{s, w}).strayDelay(i) {
 			continue
 		}
 		if reach == nil {
-			m := s.Reachability(w)
-			reach = &m
+			reach = new(s.Reachability(w))
 		}
 		// A surplus slot of a routed revision can stop. A process of an unrecorded revision must keep
 		// running while a gateway may route to it.
@@ -386,15 +377,6 @@ type strayFinder struct {
 	w *World
 }
 
-func (f strayFinder) hasSlot(i workload.Instance) bool {
-	r := f.s.Revision(i.Revision).Value
-	if !r.Owns(i) {
-		return false
-	}
-	matches := func(slot Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host }
-	return slices.ContainsFunc(r.Slots, matches) || slices.ContainsFunc(r.Leaving, matches)
-}
-
 // planClaims finds claims on host names that the service no longer uses.
 func (p planner) planClaims() Work {
 	if len(p.s.UnusedClaims()) == 0 {
@@ -406,12 +388,8 @@ func (p planner) planClaims() Work {
 // UnusedClaims returns the claims on host names that are absent from the desired state, the catalog
 // and the published routes.
 func (s *Snapshot) UnusedClaims() []Doc[string] {
-	var out []Doc[string]
-	for _, c := range s.Claims {
-		if !slices.Contains(s.Desired.Value.HostNames, c.Value) && !slices.Contains(s.Catalog.Value.Hosts, c.Value) &&
-			!slices.Contains(s.Routes.Value.Plan.Hosts, c.Value) {
-			out = append(out, c)
-		}
-	}
-	return out
+	return filter(s.Claims, func(c Doc[string]) bool {
+		return !slices.Contains(s.Desired.Value.HostNames, c.Value) && !slices.Contains(s.Catalog.Value.Hosts, c.Value) &&
+			!slices.Contains(s.Routes.Value.Plan.Hosts, c.Value)
+	})
 }

@@ -17,14 +17,11 @@ func (s *Snapshot) Unrecorded(w *World) []workload.Instance {
 }
 
 // unroutedInstances returns the running instances outside the slots that the stored routes lead to.
-func (f strayFinder) unroutedInstances() (out []workload.Instance) {
-	for _, i := range f.w.ByService[f.s.Service] {
-		routed := RoutesTo(f.s.Routes.Value.Plan, i.Revision) && f.hasSlot(i)
-		if !routed && i.State != workload.InstanceExited && !f.w.IsRetired(i.Host) {
-			out = append(out, i)
-		}
-	}
-	return out
+func (f strayFinder) unroutedInstances() []workload.Instance {
+	return filter(f.w.ByService[f.s.Service], func(i workload.Instance) bool {
+		routed := RoutesTo(f.s.Routes.Value.Plan, i.Revision) && f.s.Revision(i.Revision).Value.HasSlot(i)
+		return !routed && i.State != workload.InstanceExited && !f.w.IsRetired(i.Host)
+	})
 }
 
 // RestoreProgress is the leader's input to [Snapshot.RestorePending].

@@ -1,10 +1,13 @@
 package service
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 const roleGateway = "gateway"
@@ -46,7 +49,7 @@ func (s *Snapshot) RoutingStatus(w *World, h routing.Subscriptions) routing.Stat
 func (h routeHistory) gateway(g KnownGateway) routing.Router {
 	r := routing.Router{Role: roleGateway, Name: g.Name}
 	r.State, r.StatusText = g.syncState(h.s, h.w)
-	r.Serving, r.Persisted = g.tableVersions()
+	r.Serving, r.Persisted = g.TableVersions()
 	if g.State != nil {
 		r.Connected, r.SinceLastSeen = g.State.Connected, g.State.SinceLastSeen
 	}
@@ -74,7 +77,7 @@ func (h routeHistory) gateway(g KnownGateway) routing.Router {
 
 // syncState returns whether the gateway has the service's published routes, as a code and as text.
 func (g KnownGateway) syncState(s *Snapshot, w *World) (routing.SyncState, string) {
-	switch serving, _ := g.tableVersions(); {
+	switch serving, _ := g.TableVersions(); {
 	case g.State == nil:
 		return routing.SyncDisconnected, "not seen since the current leader was elected"
 	case g.drifted():
@@ -90,4 +93,57 @@ func (g KnownGateway) syncState(s *Snapshot, w *World) (routing.SyncState, strin
 		return routing.SyncBehind, "has not acknowledged the routes yet"
 	}
 	return routing.SyncCurrent, "current"
+}
+
+// StrandedCredits counts the credits granted to a gateway that hosts can no longer reach. Other
+// gateways cannot use them until that gateway reconnects, restarts, is known to have exited, or is
+// retired.
+type StrandedCredits struct {
+	Gateway string
+	// Credits is the number stranded, out of the Total of all live instances.
+	Credits, Total int
+	// Reachable is true if the control plane can still reach the gateway.
+	Reachable bool
+}
+
+// FindStrandedCredits returns the instances' stranded credits, sorted by gateway.
+func FindStrandedCredits(instances []workload.Instance, revisions []Revision, w *World) []StrandedCredits {
+	byGateway, total := map[string]int{}, 0
+	for _, i := range instances {
+		if i.State != workload.InstanceLive || !w.Hosts[i.Host].Reachable() {
+			continue
+		}
+		at := slices.IndexFunc(revisions, func(r Revision) bool { return r.Owns(i) })
+		if at < 0 {
+			continue
+		}
+		total += revisions[at].Template.MaxConcurrency()
+		for gateway, n := range i.UnavailableCredits {
+			byGateway[gateway] += n
+		}
+	}
+	var out []StrandedCredits
+	for gateway, n := range byGateway {
+		reachable := slices.ContainsFunc(w.Gateways, func(g KnownGateway) bool { return g.Name == gateway && g.Reachable() })
+		out = append(out, StrandedCredits{Gateway: gateway, Credits: n, Total: total, Reachable: reachable})
+	}
+	slices.SortFunc(out, func(a, b StrandedCredits) int { return cmp.Compare(a.Gateway, b.Gateway) })
+	return out
+}
+
+// PendingStop is a planned stop that is waiting for clients to stop using its instances.
+type PendingStop struct {
+	Instances []string
+	Reason    string // why the instances are stopping
+	Callers   routing.StaleCallers
+	Until     time.Time // when the stop proceeds regardless; for display only
+}
+
+// Text describes the pending stop.
+func (w PendingStop) Text() string {
+	subject := "stopping instance " + w.Instances[0]
+	if n := len(w.Instances); n > 1 {
+		subject = fmt.Sprintf("stopping %d instances", n)
+	}
+	return fmt.Sprintf("%s (%s): waiting for %s, until %s at the latest", subject, w.Reason, w.Callers.Text(), w.Until.UTC().Format(time.TimeOnly))
 }

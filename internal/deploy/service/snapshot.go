@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -188,15 +189,8 @@ func (s *Snapshot) Empty() bool {
 
 // Referenced reports whether the revision is the latest one or a traffic target.
 func (c Catalog) Referenced(revision string) bool {
-	if c.Latest == revision {
-		return true
-	}
-	for _, p := range c.Traffic {
-		if p.Revision == revision {
-			return true
-		}
-	}
-	return false
+	return c.Latest == revision ||
+		slices.ContainsFunc(c.Traffic, func(p TrafficShare) bool { return p.Revision == revision })
 }
 
 // KeepsRunning reports whether the revision is referenced or kept warm for a rollback.
@@ -242,24 +236,31 @@ func (r Revision) Processes(slot string, w *World) []workload.Instance {
 
 // ReadyDeadline returns ReadyTimeout or its default.
 func (t Template) ReadyDeadline() time.Duration {
-	if t.ReadyTimeout > 0 {
-		return t.ReadyTimeout
-	}
-	return time.Minute
+	return cmp.Or(max(t.ReadyTimeout, 0), time.Minute)
 }
 
 // MaxConcurrency returns Concurrency or its default.
 func (t Template) MaxConcurrency() int {
-	if t.Concurrency > 0 {
-		return t.Concurrency
-	}
-	return DefaultConcurrency
+	return cmp.Or(max(t.Concurrency, 0), DefaultConcurrency)
 }
 
 // DrainTime returns how long in-flight requests may run after an instance is withdrawn.
 func (t Template) DrainTime() time.Duration {
-	if t.Drain > 0 {
-		return t.Drain
+	return cmp.Or(max(t.Drain, 0), routetable.DefaultDrain)
+}
+
+// filter returns a new slice with the elements that match, or nil if none does.
+func filter[T any](list []T, match func(T) bool) (out []T) {
+	for _, v := range list {
+		if match(v) {
+			out = append(out, v)
+		}
 	}
-	return routetable.DefaultDrain
+	return out
+}
+
+// HasSlot reports whether the process runs in one of the revision's slots, including leaving ones.
+func (r Revision) HasSlot(i workload.Instance) bool {
+	matches := func(slot Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host }
+	return r.Owns(i) && (slices.ContainsFunc(r.Slots, matches) || slices.ContainsFunc(r.Leaving, matches))
 }

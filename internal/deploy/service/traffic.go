@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
@@ -172,10 +173,7 @@ func WithQueueing(r routetable.Route) routetable.Route {
 
 // RoutesTo reports whether r refers to the revision by percentage or by tag.
 func RoutesTo(r routetable.Route, revision string) bool {
-	if r.Deleted {
-		return false
-	}
-	return slices.ContainsFunc(r.Splits, func(s routetable.Split) bool {
+	return !r.Deleted && slices.ContainsFunc(r.Splits, func(s routetable.Split) bool {
 		return s.Revision == revision || slices.Contains(s.Allowed, revision)
 	})
 }
@@ -188,18 +186,16 @@ func PlanText(r routetable.Route) string {
 	case len(r.Splits) == 0:
 		return "no traffic"
 	}
-	s := ""
-	for i, p := range r.Splits {
-		if i > 0 {
-			s += ", "
+	var shares []string
+	for _, p := range r.Splits {
+		text := percentText(p.Percent) + " to " + p.Revision
+		if p.Tag != "" {
+			text += " (tag " + p.Tag + ")"
 		}
 		if p.Hold {
-			s += "queueing "
+			text += " with requests queued"
 		}
-		s += percentText(p.Percent) + " to " + p.Revision
-		if p.Tag != "" {
-			s += " (tag " + p.Tag + ")"
-		}
+		shares = append(shares, text)
 	}
-	return s
+	return strings.Join(shares, ", ")
 }

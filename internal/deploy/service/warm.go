@@ -17,7 +17,7 @@ func (p planner) planExpireWarm() Work {
 
 // planMoveWarm moves the warm revision off lost or draining hosts, so that a rollback stays fast.
 func (p planner) planMoveWarm() Work {
-	r := p.s.warmRevision()
+	r := p.s.Revision(p.s.Catalog.Value.Warm).Value
 	gone := r.SlotsOnLostHosts(p.w)
 	if len(gone) == 0 {
 		gone = p.s.unrouted(r, r.SlotsOnDrainingHosts(p.w), p.w)
@@ -43,18 +43,10 @@ func (s *Snapshot) unrouted(r Revision, slots []Slot, w *World) []Slot {
 // RelocateWarm returns the warm revision with its slots on lost hosts replaced. Slots on draining
 // hosts are replaced too, unless a gateway may route to them.
 func (s *Snapshot) RelocateWarm(w *World) (Revision, error) {
-	r := s.warmRevision()
+	r := s.Revision(s.Catalog.Value.Warm).Value
 	n := len(r.Slots)
 	r = r.EvictLost(w)
 	drains := s.unrouted(r, r.SlotsOnDrainingHosts(w), w)
 	r.Slots, r.Leaving = r.slotsExcept(drains), append(slices.Clone(r.Leaving), drains...)
 	return r.Grow(n, w)
-}
-
-// warmRevision returns the revision kept running for a rollback, or the zero value.
-func (s *Snapshot) warmRevision() Revision {
-	if s.Catalog.Value.Warm == "" {
-		return Revision{}
-	}
-	return s.Revision(s.Catalog.Value.Warm).Value
 }

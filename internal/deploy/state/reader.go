@@ -46,13 +46,10 @@ type Reader struct {
 // Desired returns a service's desired state, which may be a tombstone, and its version.
 func (rd *Reader) Desired(ctx context.Context, name string) (service.Desired, uint64, error) {
 	d, version, found, err := records.Get[service.Desired](ctx, rd.Store, service.KindDesired, name)
-	if err != nil {
-		return service.Desired{}, 0, err
+	if err == nil && !found {
+		err = rd.NotFound(ctx, name)
 	}
-	if !found {
-		return service.Desired{}, 0, rd.NotFound(ctx, name)
-	}
-	return d, version, nil
+	return d, version, err
 }
 
 // Revisions returns a service's revisions, ordered by name.

@@ -62,7 +62,7 @@ func OwnerOf(k store.Key) string {
 }
 
 // Decode adds one of the service's records to s, which must not be shared yet. A corrupt record is
-// added to s.Broken instead. digestKey is the key for template digests.
+// added to s.Corrupt instead. digestKey is the key for template digests.
 func Decode(s *service.Snapshot, d store.Document, digestKey string) {
 	switch d.Kind {
 	case service.KindDesired:
@@ -88,10 +88,10 @@ func Decode(s *service.Snapshot, d store.Document, digestKey string) {
 	}
 }
 
-func decode[T any](d store.Document, broken *[]service.CorruptRecord) (service.Doc[T], bool) {
+func decode[T any](d store.Document, corrupt *[]service.CorruptRecord) (service.Doc[T], bool) {
 	doc := service.Doc[T]{Version: d.Version}
 	if err := json.Unmarshal(d.Body, &doc.Value); err != nil {
-		*broken = append(*broken,
+		*corrupt = append(*corrupt,
 			service.CorruptRecord{Kind: d.Kind, Name: d.Name, Version: d.Version, Problem: err.Error()})
 		return service.Doc[T]{}, false
 	}

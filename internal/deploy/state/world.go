@@ -21,7 +21,7 @@ func (rd *Reader) World(ctx context.Context) (*service.World, error) {
 	return rd.readWorld(ctx, new([]service.CorruptRecord))
 }
 
-func (rd *Reader) readWorld(ctx context.Context, broken *[]service.CorruptRecord) (*service.World, error) {
+func (rd *Reader) readWorld(ctx context.Context, corrupt *[]service.CorruptRecord) (*service.World, error) {
 	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindGateway})
 	if err != nil {
 		return nil, err
@@ -29,7 +29,7 @@ func (rd *Reader) readWorld(ctx context.Context, broken *[]service.CorruptRecord
 	var gateways []service.Gateway
 	for _, d := range docs {
 		// A gateway whose record is corrupt is still a member, and may be using any route.
-		g, _ := decode[service.Gateway](d, broken)
+		g, _ := decode[service.Gateway](d, corrupt)
 		g.Value.Name = d.Name
 		gateways = append(gateways, g.Value)
 	}
@@ -39,7 +39,7 @@ func (rd *Reader) readWorld(ctx context.Context, broken *[]service.CorruptRecord
 	}
 	var hosts []workload.Host
 	for _, d := range docs {
-		if h, ok := decode[workload.Host](d, broken); ok {
+		if h, ok := decode[workload.Host](d, corrupt); ok {
 			hosts = append(hosts, h.Value)
 		}
 	}

@@ -82,18 +82,12 @@ func (a *adminAPI) RetireGateway(ctx context.Context, req *connect.Request[fairl
 	if err != nil {
 		return nil, err
 	}
-	names := make([]string, 0, len(known))
-	for _, g := range known {
-		names = append(names, g.Name)
-	}
+	names := convertAll(known, func(g service.Gateway) string { return g.Name })
 	if err := checkKnownName("gateway", name, names); err != nil {
 		return nil, err
 	}
 	retire := func(w ...store.Write) error { return a.leader.RetireGateway(ctx, name, w...) }
-	if err := a.enrollment.RevokeWith(ctx, identity.Gateway, name, "retired", retire); err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(&fairleadv1.RetireGatewayResponse{}), nil
+	return respond(&fairleadv1.RetireGatewayResponse{}, a.enrollment.RevokeWith(ctx, identity.Gateway, name, "retired", retire))
 }
 
 // checkKnownName returns a NotFound error unless names contains name.
@@ -154,10 +148,7 @@ func (a *adminAPI) checkHostExists(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	names := make([]string, 0, len(known))
-	for _, h := range known {
-		names = append(names, h.Name)
-	}
+	names := convertAll(known, func(h workload.Host) string { return h.Name })
 	return checkKnownName("host", name, names)
 }
 
@@ -168,10 +159,7 @@ func (a *adminAPI) RetireHost(ctx context.Context, req *connect.Request[fairlead
 		return nil, err
 	}
 	retire := func(w ...store.Write) error { return a.leader.RetireHost(ctx, name, w...) }
-	if err := a.enrollment.RevokeWith(ctx, identity.Host, name, "retired", retire); err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(&fairleadv1.RetireHostResponse{}), nil
+	return respond(&fairleadv1.RetireHostResponse{}, a.enrollment.RevokeWith(ctx, identity.Host, name, "retired", retire))
 }
 
 // DrainHost starts moving a host's instances elsewhere and returns the drain status.
@@ -196,10 +184,7 @@ func (a *adminAPI) UndrainHost(ctx context.Context, req *connect.Request[fairlea
 	if err := a.checkHostExists(ctx, name); err != nil {
 		return nil, err
 	}
-	if err := a.leader.DrainHost(ctx, name, false); err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(&fairleadv1.UndrainHostResponse{}), nil
+	return respond(&fairleadv1.UndrainHostResponse{}, a.leader.DrainHost(ctx, name, false))
 }
 
 // ListHosts returns the active hosts, sorted by name.

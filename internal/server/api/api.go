@@ -75,10 +75,9 @@ type Config struct {
 	CA        enrollment.CA
 	Discovery Discovery
 	Views     Views
+	Drills    Drills
 	// Revocations is this server's copy of the revocation list. The default is not persisted.
 	Revocations *identity.RevocationList
-	// Drills may be nil, which disables drills.
-	Drills Drills
 	// OnDenied, if set, is called for each request that a service's policy denies.
 	OnDenied    func(err error)
 	Diagnostics Diagnostics

@@ -29,16 +29,12 @@ func serviceProto(d service.Desired) *fairleadv1.Service {
 		UpdatedBy:         d.By,
 		UpdatedAt:         timestamp(d.At),
 		Paused:            d.Paused,
-		Traffic:           targetsProto(d.Traffic),
+		Traffic:           convertAll(d.Traffic, targetProto),
 	}
 }
 
-func targetsProto(all []service.Target) []*fairleadv1.TrafficTarget {
-	var out []*fairleadv1.TrafficTarget
-	for _, t := range all {
-		out = append(out, &fairleadv1.TrafficTarget{Revision: t.Revision, Percent: int32(t.Percent), Tag: t.Tag})
-	}
-	return out
+func targetProto(t service.Target) *fairleadv1.TrafficTarget {
+	return &fairleadv1.TrafficTarget{Revision: t.Revision, Percent: int32(t.Percent), Tag: t.Tag}
 }
 
 func timestamp(t time.Time) *timestamppb.Timestamp {
@@ -101,9 +97,14 @@ func conditionProto(a alert.Alert) *fairleadv1.Condition {
 	return &fairleadv1.Condition{Reason: string(a.Reason), Details: a.Details, Since: timestamp(a.Since), Message: a.Message}
 }
 
-func conditionsProto(lists ...[]alert.Alert) (out []*fairleadv1.Condition) {
-	for _, a := range slices.Concat(lists...) {
-		out = append(out, conditionProto(a))
+func conditionsProto(lists ...[]alert.Alert) []*fairleadv1.Condition {
+	return convertAll(slices.Concat(lists...), conditionProto)
+}
+
+// convertAll applies convert to each element. It returns nil for an empty list.
+func convertAll[From, To any](list []From, convert func(From) To) (out []To) {
+	for _, v := range list {
+		out = append(out, convert(v))
 	}
 	return out
 }

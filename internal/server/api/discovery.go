@@ -57,7 +57,7 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *connect.Request[f
 	for _, s := range all {
 		out.Instances = append(out.Instances, instanceHealthProto(s, w))
 	}
-	out.Guards = guardsProto(a.discovery.Guards(name))
+	out.Guards = convertAll(a.discovery.Guards(name), guardProto)
 	return connect.NewResponse(out), nil
 }
 
@@ -107,7 +107,7 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request
 		EjectionBlocker: string(s.Explanation.Blocker),
 	}
 	out.View, out.Subscribers = viewSubscribers(a.views, name)
-	out.Guards = guardsProto(a.discovery.Guards(name))
+	out.Guards = convertAll(a.discovery.Guards(name), guardProto)
 	return connect.NewResponse(out), nil
 }
 
@@ -124,9 +124,7 @@ func (a *discoveryAPI) ListTransitions(ctx context.Context, req *connect.Request
 	}
 	all = slices.DeleteFunc(all, other)
 	out := &fairleadv1.ListTransitionsResponse{IncompleteReason: incomplete}
-	for _, r := range all[max(0, len(all)-limit):] {
-		out.Transitions = append(out.Transitions, transitionProto(r))
-	}
+	out.Transitions = convertAll(all[max(0, len(all)-limit):], transitionProto)
 	if instance == "" {
 		changes, err := a.settings.Changes(ctx, name, limit)
 		if err != nil {
@@ -165,20 +163,14 @@ func (a *discoveryAPI) DecideGuard(ctx context.Context, req *connect.Request[fai
 		d.Decision = assemble.Accepted
 	}
 	all, err := a.discovery.DecideGuard(ctx, m.GetService(), d)
-	if err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(&fairleadv1.DecideGuardResponse{Decided: guardsProto(all)}), nil
+	return respond(&fairleadv1.DecideGuardResponse{Decided: convertAll(all, guardProto)}, err)
 }
 
-func guardsProto(all []engine.GuardState) (out []*fairleadv1.GuardState) {
-	for _, g := range all {
-		out = append(out, &fairleadv1.GuardState{
-			Group: g.Group, Zone: g.Zone, Mode: string(g.Mode), Counted: int32(g.Counted), InRotation: int32(g.InRotation), Served: int32(g.Served),
-			Decision: string(g.Decision), DecidedBy: g.By, Since: timestamp(g.Since),
-		})
+func guardProto(g engine.GuardState) *fairleadv1.GuardState {
+	return &fairleadv1.GuardState{
+		Group: g.Group, Zone: g.Zone, Mode: string(g.Mode), Counted: int32(g.Counted), InRotation: int32(g.InRotation), Served: int32(g.Served),
+		Decision: string(g.Decision), DecidedBy: g.By, Since: timestamp(g.Since),
 	}
-	return out
 }
 
 func (a *discoveryAPI) ListProbers(context.Context, *connect.Request[fairleadv1.ListProbersRequest]) (*connect.Response[fairleadv1.ListProbersResponse], error) {
@@ -243,9 +235,7 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairl
 			Instance: q.Instance, At: timestamp(q.At), Duration: durationpb.New(time.Duration(q.Seconds) * time.Second),
 			Active: until[q.Instance] != 0 && until[q.Instance] == q.State.Quarantine.Until,
 		}
-		for _, r := range q.Causes {
-			m.CausedBy = append(m.CausedBy, transitionProto(r))
-		}
+		m.CausedBy = convertAll(q.Causes, transitionProto)
 		out.Quarantines = append(out.Quarantines, m)
 	}
 	return connect.NewResponse(out), nil

@@ -36,21 +36,12 @@ func drillDuration(d *durationpb.Duration) time.Duration {
 }
 
 func (a *discoveryAPI) PrepareDrill(_ context.Context, req *connect.Request[fairleadv1.PrepareDrillRequest]) (*connect.Response[fairleadv1.PrepareDrillResponse], error) {
-	if a.drills == nil {
-		return nil, errcode.New(errcode.Unavailable, "", "drills are not enabled on this server")
-	}
 	duration := drillDuration(req.Msg.GetDuration())
 	participants, warnings, err := a.drills.Prepare(duration)
-	if err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(&fairleadv1.PrepareDrillResponse{Duration: durationpb.New(duration), Participants: int32(participants), Warnings: conditionsProto(warnings)}), nil
+	return respond(&fairleadv1.PrepareDrillResponse{Duration: durationpb.New(duration), Participants: int32(participants), Warnings: conditionsProto(warnings)}, err)
 }
 
 func (a *discoveryAPI) StartDrill(ctx context.Context, req *connect.Request[fairleadv1.StartDrillRequest]) (*connect.Response[fairleadv1.StartDrillResponse], error) {
-	if a.drills == nil {
-		return nil, errcode.New(errcode.Unavailable, "", "drills are not enabled on this server")
-	}
 	if err := a.drills.Start(ctx, drillDuration(req.Msg.GetDuration())); err != nil {
 		return nil, err
 	}
@@ -66,22 +57,13 @@ func (a *discoveryAPI) GetDrill(context.Context, *connect.Request[fairleadv1.Get
 }
 
 func (a *discoveryAPI) StopDrill(context.Context, *connect.Request[fairleadv1.StopDrillRequest]) (*connect.Response[fairleadv1.StopDrillResponse], error) {
-	if a.drills == nil {
-		return nil, errcode.New(errcode.NotFound, "", "no drill outage is in progress")
-	}
-	if err := a.drills.Stop(); err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(&fairleadv1.StopDrillResponse{}), nil
+	return respond(&fairleadv1.StopDrillResponse{}, a.drills.Stop())
 }
 
 // maxDrillEntries limits the participants and routers listed in a response.
 const maxDrillEntries = 1000
 
 func (a *discoveryAPI) lastDrill() *fairleadv1.Drill {
-	if a.drills == nil {
-		return nil
-	}
 	d, at, elapsed := a.drills.Last()
 	if d == nil {
 		return nil

@@ -138,7 +138,7 @@ func (a *discoveryAPI) TestContract(ctx context.Context, req *connect.Request[fa
 func replayProto(t engine.ReplayResult) *fairleadv1.TestContractResponse {
 	out := &fairleadv1.TestContractResponse{
 		HasRegressions: t.HasRegressions(), From: timestamp(t.From), To: timestamp(t.To), Seconds: int32(t.Seconds), LostSeconds: int32(t.Lost),
-		Inconclusive: t.Inconclusive(), Recorded: int32(t.Recorded), Reproduced: int32(t.Reproduced), Removals: removalsProto(t.Removals), AvoidedRemovals: removalsProto(t.AvoidedRemovals),
+		Inconclusive: t.Inconclusive(), Recorded: int32(t.Recorded), Reproduced: int32(t.Reproduced), Removals: convertAll(t.Removals, removalProto), AvoidedRemovals: convertAll(t.AvoidedRemovals, removalProto),
 	}
 	for _, x := range t.Trips {
 		out.Trips = append(out.Trips, &fairleadv1.ReplayedGuardTrip{
@@ -148,11 +148,8 @@ func replayProto(t engine.ReplayResult) *fairleadv1.TestContractResponse {
 	return out
 }
 
-func removalsProto(all []engine.Removal) (out []*fairleadv1.ReplayedRemoval) {
-	for _, r := range all {
-		out = append(out, &fairleadv1.ReplayedRemoval{Instance: r.Instance, At: timestamp(r.At), Rule: r.Rule.String(), Explanation: r.Reason, AlsoUnderCurrent: r.AlsoCurrent})
-	}
-	return out
+func removalProto(r engine.Removal) *fairleadv1.ReplayedRemoval {
+	return &fairleadv1.ReplayedRemoval{Instance: r.Instance, At: timestamp(r.At), Rule: r.Rule.String(), Explanation: r.Reason, AlsoUnderCurrent: r.AlsoCurrent}
 }
 
 // SetStaticService replaces a static service's endpoints, or deletes the service if there are none.
@@ -172,9 +169,7 @@ func (a *discoveryAPI) ListStaticServices(ctx context.Context, _ *connect.Reques
 		return nil, err
 	}
 	out := &fairleadv1.ListStaticServicesResponse{}
-	for _, x := range all {
-		out.Services = append(out.Services, staticServiceProto(x))
-	}
+	out.Services = convertAll(all, staticServiceProto)
 	return connect.NewResponse(out), nil
 }
 

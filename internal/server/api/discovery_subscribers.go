@@ -82,9 +82,7 @@ func (a *discoveryAPI) GetPropagation(ctx context.Context, req *connect.Request[
 		})
 	}
 	h := a.views.Subscriptions(ctx, name, maxListedClients)
-	for _, row := range slices.DeleteFunc(h.Rows, func(r routing.Subscription) bool { return r.Current || r.DeniedFor > 0 }) {
-		out.Behind = append(out.Behind, subscriberProto(row))
-	}
+	out.Behind = convertAll(slices.DeleteFunc(h.Rows, func(r routing.Subscription) bool { return r.Current || r.DeniedFor > 0 }), subscriberProto)
 	window, reason := a.views.ShedDelay()
 	out.ShedDelay, out.ShedReason = wire.DurationProto(window), reason
 	return connect.NewResponse(out), nil
@@ -115,9 +113,7 @@ func (a *discoveryAPI) ListRouters(ctx context.Context, req *connect.Request[fai
 		out.Plan = service.PlanText(s.Routes.Value.Plan)
 		out.Routes = view.Version{Incarnation: w.Incarnation, Epoch: a.leader.Epoch().Number, Counter: s.Routes.Version}.String()
 	}
-	for _, r := range s.Routers(w, h) {
-		out.Routers = append(out.Routers, routerProto(r))
-	}
+	out.Routers = convertAll(s.Routers(w, h), routerProto)
 	return connect.NewResponse(out), nil
 }
 

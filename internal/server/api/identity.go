@@ -2,8 +2,8 @@ package api
 
 import (
 	"context"
+	"maps"
 	"slices"
-	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/grpc"
@@ -39,12 +39,9 @@ func (a *identityAPI) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*f
 	return &fairleadv1.RenewResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, nil
 }
 
-func (a *identityAPI) IssueCaller(ctx context.Context, m *fairleadv1.IssueCallerRequest) (*fairleadv1.IssueCallerResponse, error) {
-	cert, err := a.enrollment.IssueCaller(ctx, m.GetName(), m.GetCsrPem(), m.GetReissue())
-	if err != nil {
-		return nil, err
-	}
-	return &fairleadv1.IssueCallerResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, nil
+func (i identityConnect) IssueCaller(ctx context.Context, req *connect.Request[fairleadv1.IssueCallerRequest]) (*connect.Response[fairleadv1.IssueCallerResponse], error) {
+	cert, err := i.api.enrollment.IssueCaller(ctx, req.Msg.GetName(), req.Msg.GetCsrPem(), req.Msg.GetReissue())
+	return respond(&fairleadv1.IssueCallerResponse{CertificatePem: cert, BundlePem: i.api.enrollment.CA.Bundle()}, err)
 }
 
 func (a *identityAPI) IssueService(ctx context.Context, m *fairleadv1.IssueServiceRequest) (*fairleadv1.IssueServiceResponse, error) {
@@ -70,20 +67,8 @@ func (i identityConnect) Renew(ctx context.Context, req *connect.Request[fairlea
 	return respond(i.api.Renew(ctx, req.Msg))
 }
 
-func (i identityConnect) IssueCaller(ctx context.Context, req *connect.Request[fairleadv1.IssueCallerRequest]) (*connect.Response[fairleadv1.IssueCallerResponse], error) {
-	return respond(i.api.IssueCaller(ctx, req.Msg))
-}
-
 func (i identityConnect) IssueService(ctx context.Context, req *connect.Request[fairleadv1.IssueServiceRequest]) (*connect.Response[fairleadv1.IssueServiceResponse], error) {
 	return respond(i.api.IssueService(ctx, req.Msg))
-}
-
-func (i identityConnect) RevokeIdentity(ctx context.Context, req *connect.Request[fairleadv1.RevokeIdentityRequest]) (*connect.Response[fairleadv1.RevokeIdentityResponse], error) {
-	return respond(i.api.RevokeIdentity(ctx, req.Msg))
-}
-
-func (i identityConnect) ListIdentities(ctx context.Context, _ *connect.Request[fairleadv1.ListIdentitiesRequest]) (*connect.Response[fairleadv1.ListIdentitiesResponse], error) {
-	return respond(i.api.ListIdentities(ctx))
 }
 
 type identityGRPC struct {
@@ -106,18 +91,18 @@ func (i identityGRPC) IssueService(ctx context.Context, m *fairleadv1.IssueServi
 	return resp, errcode.ToGRPC(WithErrorCode(err))
 }
 
-func (a *identityAPI) RevokeIdentity(ctx context.Context, m *fairleadv1.RevokeIdentityRequest) (*fairleadv1.RevokeIdentityResponse, error) {
-	subject := m.GetName()
-	if m.GetRole() != "" {
-		subject = m.GetRole() + "/" + subject
+func (i identityConnect) RevokeIdentity(ctx context.Context, req *connect.Request[fairleadv1.RevokeIdentityRequest]) (*connect.Response[fairleadv1.RevokeIdentityResponse], error) {
+	subject := req.Msg.GetName()
+	if req.Msg.GetRole() != "" {
+		subject = req.Msg.GetRole() + "/" + subject
 	}
-	id, err := a.enrollment.Revoke(ctx, subject, m.GetReason())
-	return &fairleadv1.RevokeIdentityResponse{Identity: id.String()}, err
+	id, err := i.api.enrollment.Revoke(ctx, subject, req.Msg.GetReason())
+	return respond(&fairleadv1.RevokeIdentityResponse{Identity: id.String()}, err)
 }
 
 // ListIdentities lists the identities that joined, were issued to callers, or were revoked.
-func (a *identityAPI) ListIdentities(ctx context.Context) (*fairleadv1.ListIdentitiesResponse, error) {
-	issued, revoked, err := a.enrollment.List(ctx)
+func (i identityConnect) ListIdentities(ctx context.Context, _ *connect.Request[fairleadv1.ListIdentitiesRequest]) (*connect.Response[fairleadv1.ListIdentitiesResponse], error) {
+	issued, revoked, err := i.api.enrollment.List(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -138,13 +123,10 @@ func (a *identityAPI) ListIdentities(ctx context.Context) (*fairleadv1.ListIdent
 		x.Revoked, x.RevokedBy, x.Reason = timestamppb.New(r.At), r.By, r.Reason
 	}
 	resp := &fairleadv1.ListIdentitiesResponse{}
-	for _, x := range all {
-		resp.Identities = append(resp.Identities, x)
+	for _, key := range slices.Sorted(maps.Keys(all)) {
+		resp.Identities = append(resp.Identities, all[key])
 	}
-	slices.SortFunc(resp.Identities, func(x, y *fairleadv1.IdentityRecord) int {
-		return strings.Compare(x.GetRole()+"/"+x.GetName(), y.GetRole()+"/"+y.GetName())
-	})
-	return resp, nil
+	return connect.NewResponse(resp), nil
 }
 
 // WatchRevocations streams the revocation list to a relay or gateway.

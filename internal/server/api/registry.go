@@ -60,10 +60,7 @@ func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairlea
 		return nil, err
 	}
 	id, err := a.registry.Register(ctx, r)
-	if err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(&fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}), nil
+	return respond(&fairleadv1.RegisterResponse{Instance: id, Lease: durationpb.New(lease.TTL)}, err)
 }
 
 // allowedService returns the service for which id may register instances, or "" for any service.
@@ -78,17 +75,11 @@ func allowedService(id identity.ID) string {
 func (a *RegistryAPI) RenewLease(ctx context.Context, req *connect.Request[fairleadv1.RenewLeaseRequest]) (*connect.Response[fairleadv1.RenewLeaseResponse], error) {
 	caller := identity.PeerFromContext(ctx).ID
 	err := a.registry.Renew(caller.String(), req.Msg.GetInstance(), wire.SelfReport(req.Msg.GetSelfReport()))
-	if err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(&fairleadv1.RenewLeaseResponse{Lease: durationpb.New(lease.TTL)}), nil
+	return respond(&fairleadv1.RenewLeaseResponse{Lease: durationpb.New(lease.TTL)}, err)
 }
 
 // Deregister releases a lease and removes its instance gracefully.
 func (a *RegistryAPI) Deregister(ctx context.Context, req *connect.Request[fairleadv1.DeregisterRequest]) (*connect.Response[fairleadv1.DeregisterResponse], error) {
 	caller := identity.PeerFromContext(ctx).ID
-	if err := a.registry.Deregister(caller.String(), req.Msg.GetInstance()); err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(&fairleadv1.DeregisterResponse{}), nil
+	return respond(&fairleadv1.DeregisterResponse{}, a.registry.Deregister(caller.String(), req.Msg.GetInstance()))
 }

@@ -100,10 +100,7 @@ func (a *serviceAPI) ListRevisions(ctx context.Context, req *connect.Request[fai
 		return nil, err
 	}
 	all, err := a.state.Revisions(ctx, req.Msg.GetService())
-	if err != nil {
-		return nil, err
-	}
-	return connect.NewResponse(&fairleadv1.ListRevisionsResponse{Revisions: revisionsProto(all)}), nil
+	return respond(&fairleadv1.ListRevisionsResponse{Revisions: convertAll(all, revisionProto)}, err)
 }
 
 // ListEvents returns a service's most recent events, oldest first.
@@ -118,10 +115,7 @@ func (a *serviceAPI) ListEvents(ctx context.Context, req *connect.Request[fairle
 			return nil, err
 		}
 	}
-	limit := int(req.Msg.GetLimit())
-	if limit <= 0 {
-		limit = 100
-	}
+	limit := cmp.Or(max(int(req.Msg.GetLimit()), 0), 100)
 	slices.SortStableFunc(events, func(x, y event.Event) int { return x.At.Compare(y.At) })
 	out := &fairleadv1.ListEventsResponse{}
 	for _, e := range events[max(0, len(events)-limit):] {
@@ -149,10 +143,7 @@ func (a *serviceAPI) url(host string) string {
 }
 
 func portOf(address string) uint16 {
-	_, port, err := net.SplitHostPort(address)
-	if err != nil {
-		return 0
-	}
+	_, port, _ := net.SplitHostPort(address) // empty on error
 	n, err := strconv.ParseUint(port, 10, 16)
 	if err != nil {
 		return 0

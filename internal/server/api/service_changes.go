@@ -24,7 +24,7 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 			Template: servicepb.Template(m.GetTemplate()), Instances: int(m.GetInstances()),
 			HostNames: m.GetHostNames(), NoTraffic: m.GetNoTraffic(), Tag: m.GetTag(),
 		},
-		SetTraffic: m.GetSetTraffic(), Traffic: targetsFromProto(m.GetTraffic()),
+		SetTraffic: m.GetSetTraffic(), Traffic: convertAll(m.GetTraffic(), targetFromProto),
 	}
 	if m.GetForce() {
 		d.Force = ulid.Make().String()
@@ -60,7 +60,7 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 		if e := p.Result; e != nil {
 			out.Result = &fairleadv1.DeploymentResult{
 				Outcome: e.Outcome, Revision: e.Revision, Reason: e.Reason, ReasonCode: e.ReasonCode,
-				Hint: e.Hint, Serving: e.Serving, Traffic: trafficProto(e.Traffic), Step: e.Step, LastLines: e.LastLines,
+				Hint: e.Hint, Serving: e.Serving, Traffic: convertAll(e.Traffic, trafficProto), Step: e.Step, LastLines: e.LastLines,
 				RetryAt: timestamp(e.RetryAt),
 			}
 			if !e.Deleted {
@@ -83,7 +83,7 @@ func (a *serviceAPI) RestartService(ctx context.Context, req *connect.Request[fa
 
 func (a *serviceAPI) SetTraffic(ctx context.Context, req *connect.Request[fairleadv1.SetTrafficRequest]) (*connect.Response[fairleadv1.SetTrafficResponse], error) {
 	generation, err := a.writer.SetTraffic(ctx, changeRequest(ctx, req.Msg),
-		targetsFromProto(req.Msg.GetTraffic()), req.Msg.GetTags())
+		convertAll(req.Msg.GetTraffic(), targetFromProto), req.Msg.GetTags())
 	return respond(&fairleadv1.SetTrafficResponse{Generation: generation}, err)
 }
 
@@ -117,12 +117,8 @@ func (a *serviceAPI) ResumeService(ctx context.Context, req *connect.Request[fai
 	return respond(&fairleadv1.ResumeServiceResponse{Generation: generation}, err)
 }
 
-func targetsFromProto(all []*fairleadv1.TrafficTarget) []service.Target {
-	out := make([]service.Target, 0, len(all))
-	for _, t := range all {
-		out = append(out, service.Target{Revision: t.GetRevision(), Percent: int(t.GetPercent()), Tag: t.GetTag()})
-	}
-	return out
+func targetFromProto(t *fairleadv1.TrafficTarget) service.Target {
+	return service.Target{Revision: t.GetRevision(), Percent: int(t.GetPercent()), Tag: t.GetTag()}
 }
 
 // DeleteService writes a tombstone unless one exists. A service known only to a gateway also gets

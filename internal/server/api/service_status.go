@@ -40,34 +40,32 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		Deleting:           d.Deleted,
 		HostNames:          d.AllHostNames(),
 		Paused:             d.Paused,
-		DesiredTraffic:     targetsProto(d.Traffic),
+		DesiredTraffic:     convertAll(d.Traffic, targetProto),
 		Pinned:             d.Pinned() != "",
 		Warm:               catalog.Warm,
 		WarmUntil:          timestamp(catalog.WarmUntil),
-		Traffic:            trafficProto(catalog.Traffic),
+		Traffic:            convertAll(catalog.Traffic, trafficProto),
 	}
 	w, err := a.state.World(ctx)
 	if err != nil {
-		return nil, err
-	}
-	if out.Routes, err = a.routesStatus(ctx, name, w); err != nil {
 		return nil, err
 	}
 	revisions, err := a.state.Revisions(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	routes, _, _, err := records.Get[service.Routes](ctx, a.store, service.KindRoutes, name)
+	routes, routesVersion, _, err := records.Get[service.Routes](ctx, a.store, service.KindRoutes, name)
 	if err != nil {
 		return nil, err
 	}
+	out.Routes = a.routesStatus(name, routes, routesVersion, w)
 	health := a.health.deployedHealth(catalog, routes, revisions, w)
 	out.Health = healthProto(health)
 	out.Alerts = conditionsProto(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(name, catalog))
-	out.Revisions = revisionsProto(revisions)
+	out.Revisions = convertAll(revisions, revisionProto)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, w)
 	out.Instances = a.instances(name, revisions, w)
-	out.MissingCredits = missingCreditsProto(service.FindStrandedCredits(w.ByService[name], revisions, w))
+	out.MissingCredits = convertAll(service.FindStrandedCredits(w.ByService[name], revisions, w), missingCreditsProto)
 	out.View, out.Subscribers = viewSubscribers(a.views, name)
 	out.Stops, out.Denied = pendingStops(a.leader, name), int32(a.views.DeniedCount(name))
 	sagas, err := a.state.Sagas(ctx, name)
@@ -84,11 +82,8 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	return connect.NewResponse(out), nil
 }
 
-func missingCreditsProto(all []service.StrandedCredits) (out []*fairleadv1.MissingCredits) {
-	for _, m := range all {
-		out = append(out, &fairleadv1.MissingCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable})
-	}
-	return out
+func missingCreditsProto(m service.StrandedCredits) *fairleadv1.MissingCredits {
+	return &fairleadv1.MissingCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable}
 }
 
 // serviceAlerts adds the stored NeedsOperator alert if the leader has not raised it.
@@ -101,15 +96,11 @@ func (a *serviceAPI) serviceAlerts(name string, c service.Catalog) alert.List {
 	return out
 }
 
-func revisionsProto(all []service.Revision) []*fairleadv1.RevisionStatus {
-	out := make([]*fairleadv1.RevisionStatus, 0, len(all))
-	for _, r := range all {
-		out = append(out, &fairleadv1.RevisionStatus{
-			Name: r.Name, State: string(r.State), Digest: r.Digest, CreatedAt: timestamp(r.CreatedAt), Reason: r.Reason,
-			ReasonCode: r.Code,
-		})
+func revisionProto(r service.Revision) *fairleadv1.RevisionStatus {
+	return &fairleadv1.RevisionStatus{
+		Name: r.Name, State: string(r.State), Digest: r.Digest, CreatedAt: timestamp(r.CreatedAt), Reason: r.Reason,
+		ReasonCode: r.Code,
 	}
-	return out
 }
 
 // deploymentProto returns the status of the open saga, or of the latest one if none is open.
@@ -142,22 +133,18 @@ func deploymentState(s saga.State) string {
 
 // routesStatus compares the published routes with those that gateways serve. Acknowledgements from
 // unreachable gateways are not counted.
-func (a *serviceAPI) routesStatus(ctx context.Context, name string, w *service.World) (*fairleadv1.RoutesStatus, error) {
-	doc, version, found, err := records.Get[service.Routes](ctx, a.store, service.KindRoutes, name)
-	if err != nil {
-		return nil, err
-	}
+func (a *serviceAPI) routesStatus(name string, doc service.Routes, version uint64, w *service.World) *fairleadv1.RoutesStatus {
 	out := &fairleadv1.RoutesStatus{Gateways: int32(len(w.Gateways))}
 	for _, g := range w.Gateways {
 		if !g.Reachable() {
 			out.Unreachable = append(out.Unreachable, unreachableGatewayProto(g))
 		}
-		if g.State != nil && g.Reachable() {
+		if g.Reachable() {
 			out.Waiting += int32(g.State.Waiting[name])
 		}
 	}
-	if !found {
-		return out, nil
+	if version == 0 {
+		return out
 	}
 	v := view.Version{Incarnation: w.Incarnation, Epoch: a.leader.Epoch().Number, Counter: version}
 	out.Version = v.String()
@@ -168,10 +155,7 @@ func (a *serviceAPI) routesStatus(ctx context.Context, name string, w *service.W
 		out.QueuingSince = timestamp(doc.At)
 	}
 	for _, g := range w.Gateways {
-		serving := g.Serving
-		if g.State != nil {
-			serving = g.State.Serving
-		}
+		serving, _ := g.TableVersions()
 		// Within an incarnation, the store's sequence number alone orders versions.
 		acknowledged := serving.Incarnation == v.Incarnation && serving.Counter >= version
 		switch {
@@ -181,7 +165,7 @@ func (a *serviceAPI) routesStatus(ctx context.Context, name string, w *service.W
 			out.Acknowledged++
 		}
 	}
-	return out, nil
+	return out
 }
 
 func unreachableGatewayProto(g service.KnownGateway) *fairleadv1.UnreachableGateway {
@@ -258,9 +242,6 @@ func (a *serviceAPI) verdicts(name string) map[string]string {
 	return out
 }
 
-func trafficProto(parts []service.TrafficShare) (out []*fairleadv1.TrafficStatus) {
-	for _, p := range parts {
-		out = append(out, &fairleadv1.TrafficStatus{Revision: p.Revision, Percent: int32(p.Percent), Tag: p.Tag})
-	}
-	return out
+func trafficProto(p service.TrafficShare) *fairleadv1.TrafficStatus {
+	return &fairleadv1.TrafficStatus{Revision: p.Revision, Percent: int32(p.Percent), Tag: p.Tag}
 }

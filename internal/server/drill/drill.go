@@ -112,11 +112,6 @@ func (d *Drill) Elapsed(now time.Duration) time.Duration {
 	return now - d.startedAt
 }
 
-// OutageExpired reports whether the outage has reached its planned duration.
-func (d *Drill) OutageExpired(now time.Duration) bool {
-	return d.State == Outage && now-d.startedAt >= d.Duration
-}
-
 // StartRecovery records that the control plane has resumed.
 func (d *Drill) StartRecovery(now time.Duration) {
 	if d.State == Outage {

@@ -75,9 +75,6 @@ func TestVerdict_NotesInconclusiveDrill(t *testing.T) {
 
 func TestDrill_PhasesTimeOut(t *testing.T) {
 	d := New("x", MinDuration, connections("gateway/g"), nil, 7*sec)
-	if d.OutageExpired(11*sec) || !d.OutageExpired(12*sec) {
-		t.Error("the outage should expire at 12s")
-	}
 	d.ObserveConnections(20*sec, connections("gateway/g"))
 	if d.State != Outage {
 		t.Error("the outage finished before StartRecovery")

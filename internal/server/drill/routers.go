@@ -140,8 +140,8 @@ func (d *Drill) CheckRouting(now time.Duration, statuses []routing.Status) {
 	d.checkedAt = now
 	d.compare(statuses)
 	d.markReconnectedViaRelay(now, statuses)
-	good := d.allReconnected() && len(d.violations) == 0 && !slices.ContainsFunc(d.Routers, func(r Router) bool { return len(r.Violations) > 0 })
-	if good || now-d.resumedAt >= recoveryTimeout {
+	recovered := d.allReconnected() && len(d.violations) == 0 && !slices.ContainsFunc(d.Routers, func(r Router) bool { return len(r.Violations) > 0 })
+	if recovered || now-d.resumedAt >= recoveryTimeout {
 		d.State, d.finishedAt = Finished, now
 	}
 }

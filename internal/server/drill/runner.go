@@ -271,8 +271,7 @@ const retainedDrills = 20
 func (d *Runner) record(ctx context.Context, x *Drill, at time.Time) error {
 	r := drillRecord{At: at, Duration: x.Duration.String(), State: x.State, Aborted: x.Aborted, Participants: len(x.Participants), Warnings: x.Warnings}
 	if x.State == Finished {
-		v := x.Verdict()
-		r.Verdict = &v
+		r.Verdict = new(x.Verdict())
 	}
 	body, err := json.Marshal(r)
 	if err != nil {

@@ -64,16 +64,12 @@ func (s *Server) Logs(ctx context.Context, q service.LogQuery, send func([]servi
 
 // flush sends the buffered lines.
 func (req *logRequest) flush(send func([]service.LogLine) error) error {
-	for {
-		select {
-		case l := <-req.lines:
-			if err := send(l); err != nil {
-				return err
-			}
-		default:
-			return nil
+	for len(req.lines) > 0 {
+		if err := send(<-req.lines); err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
 // startLogRequest sends req to all connected hosts and reports whether there were any. It holds

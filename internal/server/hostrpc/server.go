@@ -9,7 +9,6 @@ import (
 	"io"
 	"log/slog"
 	"sync"
-	"time"
 
 	"google.golang.org/grpc"
 
@@ -50,8 +49,6 @@ type Config struct {
 	Rejected func(host string)
 	// Logger may be nil.
 	Logger *slog.Logger
-	// Now must include a monotonic clock reading. The default is time.Now.
-	Now func() time.Time
 }
 
 // Server manages the streams of connected hosts. Create one with [New].
@@ -72,9 +69,6 @@ type Server struct {
 // New returns a Server with no hosts.
 func New(cfg Config) *Server {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	if cfg.Now == nil {
-		cfg.Now = time.Now
-	}
 	return &Server{cfg: cfg, log: cfg.Logger, hosts: map[string]*hostEntry{}, logRequests: map[string]*logRequest{}}
 }
 

@@ -50,8 +50,10 @@ func (s *Server) addConn(h workload.Host, hello *pb.HostHello, term int) *conn {
 	if term != s.term {
 		return nil
 	}
-	c := newConn(h.Name)
-	c.ip = h.IP
+	c := &conn{
+		name: h.Name, ip: h.IP, verified: map[string][]byte{},
+		out: make(chan *pb.AttachResponse, sendQueueSize), closed: make(chan struct{}),
+	}
 	a := s.hosts[h.Name]
 	if a == nil {
 		a = &hostEntry{instances: map[string]reportedInstance{}, exited: map[string]time.Time{}}
@@ -60,7 +62,7 @@ func (s *Server) addConn(h workload.Host, hello *pb.HostHello, term int) *conn {
 	if a.conn != nil {
 		a.conn.close("replaced by a newer connection from the same host")
 	}
-	a.host, a.conn, a.lastSeen, a.reported = h, c, s.cfg.Now(), false
+	a.host, a.conn, a.lastSeen, a.reported = h, c, time.Now(), false
 	a.leaving, a.left, a.capacity = hello.GetLeaving(), false, hello.GetCapacity()
 	if s.gateways != nil {
 		c.out <- gatewaysMessage(s.gateways) // cannot block: the queue is empty
@@ -92,7 +94,7 @@ func (s *Server) updateHost(c *conn, capacity *pb.HostCapacity, leaving *pb.Host
 	if a == nil || a.conn != c {
 		return
 	}
-	a.lastSeen = s.cfg.Now()
+	a.lastSeen = time.Now()
 	if capacity == nil && leaving == nil {
 		return
 	}
@@ -123,7 +125,7 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	if a == nil || a.conn != c {
 		return
 	}
-	now := s.cfg.Now()
+	now := time.Now()
 	a.snapshot = nil
 	maps.DeleteFunc(a.exited, func(_ string, at time.Time) bool { return now.Sub(at) > exitRetention })
 	if r.GetFull() {
@@ -189,7 +191,7 @@ func (s *Server) States() []workload.HostState { return s.list((*hostEntry).stat
 func (s *Server) list(state func(*hostEntry, time.Time) workload.HostState) []workload.HostState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now := s.cfg.Now()
+	now := time.Now()
 	out := make([]workload.HostState, 0, len(s.hosts))
 	for _, name := range slices.Sorted(maps.Keys(s.hosts)) {
 		out = append(out, state(s.hosts[name], now))
@@ -229,3 +231,31 @@ func (a *hostEntry) state(now time.Time) workload.HostState {
 // Changed returns a channel that is closed when States next changes, other than by the passage of
 // time.
 func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }
+
+// Snapshots lists a server's hosts without copying the instances of unchanged hosts.
+type Snapshots struct{ server *Server }
+
+type snapshot struct {
+	instances []workload.Instance
+	exited    []string
+}
+
+// Snapshots returns a host lister for callers that poll often and do not need LiveFor.
+func (s *Server) Snapshots() Snapshots { return Snapshots{s} }
+
+// States is like [Server.States], but reuses each host's instance slices until its next report.
+// Callers must not modify them, and LiveFor does not advance.
+func (s Snapshots) States() []workload.HostState {
+	return s.server.list(func(a *hostEntry, now time.Time) workload.HostState {
+		if a.snapshot == nil {
+			st := a.state(now)
+			a.snapshot = &snapshot{st.Instances, st.RecentlyExited}
+		}
+		st := a.summary(now)
+		st.Instances, st.RecentlyExited = a.snapshot.instances, a.snapshot.exited
+		return st
+	})
+}
+
+// Changed is [Server.Changed].
+func (s Snapshots) Changed() <-chan struct{} { return s.server.Changed() }

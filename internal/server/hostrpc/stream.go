@@ -40,13 +40,6 @@ type conn struct {
 	pending sync.Map // pendingCommand by command ID
 }
 
-func newConn(name string) *conn {
-	return &conn{
-		name: name, out: make(chan *pb.AttachResponse, sendQueueSize), closed: make(chan struct{}),
-		verified: map[string][]byte{},
-	}
-}
-
 // close signals the sender to close the stream. Only the first call has an effect.
 func (c *conn) close(reason string) {
 	c.once.Do(func() {

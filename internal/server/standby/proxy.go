@@ -38,7 +38,7 @@ type Proxy struct {
 }
 
 // forwardedHeader marks requests forwarded by another replica, to prevent loops.
-const forwardedHeader = "Fairlead-Passed-On"
+const forwardedHeader = "Fairlead-Forwarded-By"
 
 const (
 	dialTimeout    = 2 * time.Second
@@ -63,51 +63,48 @@ func (w *Proxy) dial(ctx context.Context, network, address string) (net.Conn, er
 	return (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: cfg}).DialContext(ctx, network, address)
 }
 
-// leaderOnlyProcedures returns the procedures that a standby forwards. The value is true for streams,
+// leaderOnlyProcedures lists the procedures that a standby forwards. The value is true for streams,
 // which have no timeout.
-func leaderOnlyProcedures() map[string]bool {
-	return map[string]bool{
-		fairleadv1connect.ServiceAPIServiceGetStatusProcedure:         false,
-		fairleadv1connect.ServiceAPIServiceListServicesProcedure:      false,
-		fairleadv1connect.ServiceAPIServiceStreamLogsProcedure:        true,
-		fairleadv1connect.ServiceAPIServiceExplainServiceProcedure:    false,
-		fairleadv1connect.ServiceAPIServiceDeleteRevisionProcedure:    false,
-		fairleadv1connect.DiscoveryAPIServiceListInstancesProcedure:   false,
-		fairleadv1connect.DiscoveryAPIServiceExplainInstanceProcedure: false,
-		fairleadv1connect.DiscoveryAPIServiceListFlapsProcedure:       false,
-		fairleadv1connect.DiscoveryAPIServicePrepareDrillProcedure:    false,
-		fairleadv1connect.DiscoveryAPIServiceStartDrillProcedure:      false,
-		fairleadv1connect.DiscoveryAPIServiceGetDrillProcedure:        false,
-		fairleadv1connect.DiscoveryAPIServiceStopDrillProcedure:       false,
-		fairleadv1connect.DiscoveryAPIServiceListSubscribersProcedure: false,
-		fairleadv1connect.DiscoveryAPIServiceGetPropagationProcedure:  false,
-		fairleadv1connect.DiscoveryAPIServiceListRoutersProcedure:     false,
-		fairleadv1connect.DiscoveryAPIServiceTestContractProcedure:    false,
-		fairleadv1connect.DiscoveryAPIServiceDiffRuntimeProcedure:     false,
-		fairleadv1connect.ResolveServiceResolveProcedure:              false,
-		fairleadv1connect.RegistryServiceRegisterProcedure:            false,
-		fairleadv1connect.RegistryServiceRenewLeaseProcedure:          false,
-		fairleadv1connect.RegistryServiceDeregisterProcedure:          false,
-		fairleadv1connect.DiscoveryAPIServiceDecideGuardProcedure:     false,
-		fairleadv1connect.DiscoveryAPIServiceGetContractProcedure:     false,
-		fairleadv1connect.DiscoveryAPIServiceSetContractProcedure:     false,
-		fairleadv1connect.DiscoveryAPIServiceGetPolicyProcedure:       false,
-		fairleadv1connect.DiscoveryAPIServiceSetPolicyProcedure:       false,
-		fairleadv1connect.AdminAPIServiceListGatewaysProcedure:        false,
-		fairleadv1connect.AdminAPIServiceListHostsProcedure:           false,
-		fairleadv1connect.DiscoveryAPIServiceListProbersProcedure:     false,
-		fairleadv1connect.AdminAPIServiceRetireGatewayProcedure:       false,
-		fairleadv1connect.AdminAPIServiceRetireHostProcedure:          false,
-		fairleadv1connect.AdminAPIServiceDrainHostProcedure:           false,
-		fairleadv1connect.AdminAPIServiceUndrainHostProcedure:         false,
-	}
+var leaderOnlyProcedures = map[string]bool{
+	fairleadv1connect.ServiceAPIServiceGetStatusProcedure:         false,
+	fairleadv1connect.ServiceAPIServiceListServicesProcedure:      false,
+	fairleadv1connect.ServiceAPIServiceStreamLogsProcedure:        true,
+	fairleadv1connect.ServiceAPIServiceExplainServiceProcedure:    false,
+	fairleadv1connect.ServiceAPIServiceDeleteRevisionProcedure:    false,
+	fairleadv1connect.DiscoveryAPIServiceListInstancesProcedure:   false,
+	fairleadv1connect.DiscoveryAPIServiceExplainInstanceProcedure: false,
+	fairleadv1connect.DiscoveryAPIServiceListFlapsProcedure:       false,
+	fairleadv1connect.DiscoveryAPIServicePrepareDrillProcedure:    false,
+	fairleadv1connect.DiscoveryAPIServiceStartDrillProcedure:      false,
+	fairleadv1connect.DiscoveryAPIServiceGetDrillProcedure:        false,
+	fairleadv1connect.DiscoveryAPIServiceStopDrillProcedure:       false,
+	fairleadv1connect.DiscoveryAPIServiceListSubscribersProcedure: false,
+	fairleadv1connect.DiscoveryAPIServiceGetPropagationProcedure:  false,
+	fairleadv1connect.DiscoveryAPIServiceListRoutersProcedure:     false,
+	fairleadv1connect.DiscoveryAPIServiceTestContractProcedure:    false,
+	fairleadv1connect.DiscoveryAPIServiceDiffRuntimeProcedure:     false,
+	fairleadv1connect.ResolveServiceResolveProcedure:              false,
+	fairleadv1connect.RegistryServiceRegisterProcedure:            false,
+	fairleadv1connect.RegistryServiceRenewLeaseProcedure:          false,
+	fairleadv1connect.RegistryServiceDeregisterProcedure:          false,
+	fairleadv1connect.DiscoveryAPIServiceDecideGuardProcedure:     false,
+	fairleadv1connect.DiscoveryAPIServiceGetContractProcedure:     false,
+	fairleadv1connect.DiscoveryAPIServiceSetContractProcedure:     false,
+	fairleadv1connect.DiscoveryAPIServiceGetPolicyProcedure:       false,
+	fairleadv1connect.DiscoveryAPIServiceSetPolicyProcedure:       false,
+	fairleadv1connect.AdminAPIServiceListGatewaysProcedure:        false,
+	fairleadv1connect.AdminAPIServiceListHostsProcedure:           false,
+	fairleadv1connect.DiscoveryAPIServiceListProbersProcedure:     false,
+	fairleadv1connect.AdminAPIServiceRetireGatewayProcedure:       false,
+	fairleadv1connect.AdminAPIServiceRetireHostProcedure:          false,
+	fairleadv1connect.AdminAPIServiceDrainHostProcedure:           false,
+	fairleadv1connect.AdminAPIServiceUndrainHostProcedure:         false,
 }
 
 // Wrap forwards leader-only procedures while this replica is a standby.
 func (w *Proxy) Wrap(local http.Handler) http.Handler {
-	procedures := leaderOnlyProcedures()
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-		streaming, leaderOnly := procedures[r.URL.Path]
+		streaming, leaderOnly := leaderOnlyProcedures[r.URL.Path]
 		if !leaderOnly || !w.cfg.IsStandby() {
 			local.ServeHTTP(rw, r)
 			return

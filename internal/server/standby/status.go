@@ -2,7 +2,6 @@ package standby
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
 // maxLeaseAge is the lease age at which the leader is presumed down. The lease is renewed and polled
@@ -56,16 +56,13 @@ func (g Gateways) States() []routing.GatewayState {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	docs, _, err := g.Store.List(ctx, store.Query{Kind: service.KindGateway})
+	stored, err := records.List[service.Gateway](ctx, g.Store, service.KindGateway, "")
 	if err != nil {
 		g.Log.Warn("cannot list the gateways", "error", err)
 	}
-	out := make([]routing.GatewayState, 0, len(docs))
-	for _, d := range docs {
-		var known service.Gateway
-		if json.Unmarshal(d.Body, &known) == nil { // the leader reports corrupt records
-			out = append(out, routing.GatewayState{Name: known.Name, HostAddress: known.HostAddress, PublicAddress: known.Public, Serving: known.Serving, Persisted: known.Persisted})
-		}
+	out := make([]routing.GatewayState, 0, len(stored))
+	for _, known := range stored {
+		out = append(out, routing.GatewayState{Name: known.Name, HostAddress: known.HostAddress, PublicAddress: known.Public, Serving: known.Serving, Persisted: known.Persisted})
 	}
 	return out
 }

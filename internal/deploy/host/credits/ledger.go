@@ -169,7 +169,7 @@ func (l *ledger) reclaim(gateway, instance string) []transfer {
 
 // connect replaces a gateway's balances with those that it reports; a restarted gateway reports none.
 // Credits in excess of an instance's capacity are recalled.
-func (l *ledger) connect(gateway string, holdings map[string]int) []transfer {
+func (l *ledger) connect(gateway string, balances map[string]int) []transfer {
 	g := l.gateways[gateway]
 	if g == nil {
 		return nil
@@ -179,7 +179,7 @@ func (l *ledger) connect(gateway string, holdings map[string]int) []transfer {
 	for _, instance := range slices.Sorted(maps.Keys(l.pools)) {
 		p := l.pools[instance]
 		p.removeGateway(gateway)
-		reported := max(holdings[instance], 0)
+		reported := max(balances[instance], 0)
 		accepted := min(reported, p.free())
 		p.set(gateway, accepted)
 		if reported > accepted {

@@ -45,9 +45,7 @@ func (b *Broker) runLink(ctx context.Context, l *link) {
 		if now := time.Now(); l.outage.Failed(now) {
 			b.log.Warn("gateway is unreachable; its share of request capacity stays reserved", "gateway", l.name, "address", l.addr, "error", err, "for", l.outage.Downtime(now).Round(time.Second))
 		}
-		if !retry.Sleep(ctx, retry.FullJitter(b.cfg.Redial)) {
-			return
-		}
+		retry.Sleep(ctx, retry.FullJitter(b.cfg.Redial))
 	}
 }
 
@@ -135,14 +133,14 @@ func (b *Broker) handleWelcome(l *link, w *pb.CreditWelcome, peer *process.Handl
 	if b.links[l.name] != l {
 		return false
 	}
-	holdings := map[string]int{} // keyed by instance ID
+	balances := map[string]int{} // keyed by instance ID
 	for _, h := range w.GetBalances() {
-		holdings[h.GetInstance()] += int(h.GetCredits())
+		balances[h.GetInstance()] += int(h.GetCredits())
 	}
 	l.connected = true
 	b.watchGatewayLocked(l.name, peer)
 	l.out.reset(true)
-	transfers := b.ledger.connect(l.name, holdings)
+	transfers := b.ledger.connect(l.name, balances)
 	for _, in := range b.instances {
 		if !in.offered {
 			continue
@@ -153,7 +151,7 @@ func (b *Broker) handleWelcome(l *link, w *pb.CreditWelcome, peer *process.Handl
 			l.out.terminate(in.ID, in.Drain)
 		}
 	}
-	for id := range holdings {
+	for id := range balances {
 		if b.instances[id] == nil {
 			l.out.exited(id)
 		}

@@ -133,8 +133,7 @@ func (s Sender) logSources(req *pb.LogRequest) ([]Source, error) {
 }
 
 func (r *reader) readTail(req *pb.LogRequest) ([]*pb.LogLine, error) {
-	n := cmp.Or(int(req.GetTailLines()), defaultTail)
-	lines, at, err := r.in.File.tail(n)
+	lines, at, err := r.in.File.tail(cmp.Or(int(req.GetTailLines()), defaultTail))
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the log of instance %s: %w", r.in.ID, err)
 	}

@@ -101,10 +101,7 @@ func (p *Registry) isFree(e portEntry) bool {
 // canBind reports whether the port is free on all local addresses.
 func canBind(port int) bool {
 	l, err := net.Listen("tcp", ":"+strconv.Itoa(port))
-	if err != nil {
-		return false
-	}
-	return l.Close() == nil
+	return err == nil && l.Close() == nil
 }
 
 // Release makes the port available ReuseDelay after the exit time. It does nothing if the instance no

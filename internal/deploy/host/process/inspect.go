@@ -88,10 +88,7 @@ func (t *Tree) findSocket(addr netip.AddrPort, deep bool) SocketState {
 func (t *Tree) sessionMembers(deep bool) (pids []int, detached []Info) {
 	pids = []int{t.leader.pid}
 	if !deep {
-		all, err := List()
-		if err != nil {
-			return pids, nil
-		}
+		all, _ := List() // empty on failure
 		for _, p := range all {
 			if p.session == t.leader.pid && p.PID != t.leader.pid {
 				pids = append(pids, p.PID)
@@ -142,8 +139,5 @@ func matchSockets(all []listener, own map[uint64]string, want netip.AddrPort) So
 
 func canDial(a netip.AddrPort) bool {
 	c, err := net.DialTimeout("tcp", a.String(), time.Second)
-	if err != nil {
-		return false
-	}
-	return c.Close() == nil
+	return err == nil && c.Close() == nil
 }

@@ -42,10 +42,7 @@ func parseListeners(r io.Reader) ([]listener, error) {
 // parseHexAddr parses an address such as "0100007F:1F90": an IP address in little-endian 32-bit
 // words, and a hexadecimal port.
 func parseHexAddr(s string) (netip.AddrPort, bool) {
-	host, portText, ok := strings.Cut(s, ":")
-	if !ok {
-		return netip.AddrPort{}, false
-	}
+	host, portText, _ := strings.Cut(s, ":")
 	b, err := hex.DecodeString(host)
 	port, perr := strconv.ParseUint(portText, 16, 16)
 	if err != nil || perr != nil || (len(b) != 4 && len(b) != 16) {

@@ -64,12 +64,7 @@ func parseStat(s string) (Info, error) {
 
 // List returns all visible processes, omitting those that exit during the scan.
 func List() ([]Info, error) {
-	d, err := os.Open("/proc")
-	if err != nil {
-		return nil, fmt.Errorf("cannot list processes: %w", err)
-	}
-	defer d.Close()
-	names, err := d.Readdirnames(-1)
+	names, err := readDirNames("/proc")
 	if err != nil {
 		return nil, fmt.Errorf("cannot list processes: %w", err)
 	}
@@ -104,15 +99,7 @@ func readEnviron(pid int) map[string]string {
 // openSockets returns the /proc/PID/fd paths of a process's sockets, keyed by inode.
 func openSockets(pid int) map[uint64]string {
 	dir := "/proc/" + strconv.Itoa(pid) + "/fd"
-	d, err := os.Open(dir)
-	if err != nil {
-		return nil
-	}
-	defer d.Close()
-	names, err := d.Readdirnames(-1)
-	if err != nil {
-		return nil
-	}
+	names, _ := readDirNames(dir) // the process may have exited
 	out := map[uint64]string{}
 	for _, n := range names {
 		link := filepath.Join(dir, n)
@@ -125,11 +112,8 @@ func openSockets(pid int) map[uint64]string {
 
 func socketInode(link string) (uint64, bool) {
 	to, err := os.Readlink(link)
-	if err != nil {
-		return 0, false
-	}
 	text, ok := strings.CutPrefix(to, "socket:[")
-	if !ok {
+	if err != nil || !ok {
 		return 0, false
 	}
 	inode, err := strconv.ParseUint(strings.TrimSuffix(text, "]"), 10, 64)
@@ -211,4 +195,13 @@ func BootID() (string, error) {
 func hasInstanceID(p Info, instance string) bool {
 	b, _ := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/environ") // unreadable means no
 	return strings.Contains("\x00"+string(b), "\x00"+EnvInstance+"="+instance+"\x00")
+}
+
+func readDirNames(dir string) ([]string, error) {
+	d, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	defer d.Close()
+	return d.Readdirnames(-1)
 }

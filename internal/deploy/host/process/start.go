@@ -47,19 +47,19 @@ func FindCommand(name, dir, path string) (string, error) {
 		}
 		return name, nil
 	}
-	var found error
+	var firstErr error
 	for _, d := range filepath.SplitList(path) {
 		file := filepath.Join(d, name)
 		err := checkExecutable(file)
 		if err == nil && filepath.IsAbs(file) {
 			return file, nil
 		}
-		if err != nil && !os.IsNotExist(err) && found == nil {
-			found = errcode.New(errcode.Invalid, "", "cannot run %s: %w", file, err)
+		if err != nil && !os.IsNotExist(err) && firstErr == nil {
+			firstErr = errcode.New(errcode.Invalid, "", "cannot run %s: %w", file, err)
 		}
 	}
-	if found != nil {
-		return "", found
+	if firstErr != nil {
+		return "", firstErr
 	}
 	return "", errcode.New(errcode.Invalid, "to run a file that is not in PATH, use a path such as ./NAME",
 		"cannot find %q in PATH (%s)", name, strings.Join(filepath.SplitList(path), ", "))
@@ -81,7 +81,6 @@ func checkExecutable(file string) error {
 
 // Dirs holds an instance's private directories, which are deleted with the instance.
 type Dirs struct {
-	base string
 	Work string // the default working directory, initially empty
 	Temp string
 }
@@ -89,8 +88,8 @@ type Dirs struct {
 // MakeDirs creates an instance's directories under base, owned by user. The host owns base itself,
 // which other users can only traverse.
 func MakeDirs(base string, user *User) (Dirs, error) {
-	f := Dirs{base: base, Work: filepath.Join(base, "dir"), Temp: filepath.Join(base, "tmp")}
-	if err := os.Mkdir(f.base, 0o711); err != nil {
+	f := Dirs{Work: filepath.Join(base, "dir"), Temp: filepath.Join(base, "tmp")}
+	if err := os.Mkdir(base, 0o711); err != nil {
 		return f, fmt.Errorf("cannot create the instance's directory: %w", err)
 	}
 	for _, d := range []string{f.Work, f.Temp} {

@@ -13,7 +13,6 @@ import (
 
 // User is the account that an instance runs as. A nil *User means the host's own account.
 type User struct {
-	name       string
 	Home       string
 	Credential *syscall.Credential
 }
@@ -53,7 +52,7 @@ func LookupUser(name string) (*User, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot read user %q: %w", name, err)
 	}
-	return &User{name: u.Username, Home: u.HomeDir, Credential: cred}, nil
+	return &User{Home: u.HomeDir, Credential: cred}, nil
 }
 
 // MakeUserRoot creates the parent directory for instances that run as other users, who can only

@@ -121,7 +121,6 @@ func (w *Server) listen(dir *statedir.Dir, stored listenerRecord) (err error) {
 	}
 	if err != nil { // instances can run without the API
 		w.log.Error("cannot start the self-report API", "error", err)
-		w.ln = nil
 		return nil
 	}
 	current := listenerRecord{Port: w.ln.Addr().(*net.TCPAddr).Port, Key: hex.EncodeToString(w.key)}
@@ -244,8 +243,7 @@ func (w *Server) get(rw http.ResponseWriter, r *http.Request) {
 		return
 	}
 	report := w.instances.SelfReport(id)
-	ready := !report.Unready
-	s := reportJSON{Instance: id, Ready: &ready, Draining: report.Draining, Dependencies: map[string]dependencyJSON{}}
+	s := reportJSON{Instance: id, Ready: new(!report.Unready), Draining: report.Draining, Dependencies: map[string]dependencyJSON{}}
 	for _, d := range report.Dependencies {
 		s.Dependencies[d.Name] = dependencyJSON{Degraded: float64(d.Degraded) / 1000, Detail: d.Detail}
 	}
