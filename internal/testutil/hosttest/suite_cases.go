@@ -271,7 +271,7 @@ func testAdoptionAfterCrash(t *testing.T, f *fixture) {
 	f.Crash(f.host)
 	f.Connect(f.host)
 	for _, old := range before {
-		now := f.await(t, old.Slot, "resumed supervising a running instance", func(list []workload.Instance) bool {
+		now := f.await(t, old.Slot, "adopted instance", func(list []workload.Instance) bool {
 			return len(list) == 1 && list[0].State == workload.InstanceLive && list[0].Adopted
 		})[0]
 		if now.ID != old.ID || now.Pid != old.Pid || now.Address != old.Address {
