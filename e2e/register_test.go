@@ -25,7 +25,7 @@ func TestSources_RegistrationAndStaticService(t *testing.T) {
 		t.Errorf("the sources are not shown:\n%s", r.stdout)
 	}
 	w.must("deploy", "hello", "--", testapp)
-	if r := w.run("source", "register", "hello", "--address", address); r.code != 2 || !strings.Contains(r.stderr, "source host") {
+	if r := w.run("source", "register", "hello", "--address", address); r.code != 2 || !strings.Contains(r.stderr, "deployed service") {
 		t.Errorf("registering a deployed service: exit %d, want 2 and the owning source\n%s", r.code, r.stderr)
 	}
 	if err := p.cmd.Process.Signal(syscall.SIGINT); err != nil {

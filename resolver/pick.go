@@ -5,6 +5,7 @@ import (
 	"sort"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -52,6 +53,13 @@ func (p *Pick) ID() string {
 		return ""
 	}
 	return p.m.ID
+}
+
+// Matches reports whether id, the value of a Fairlead-Instance response header, names the picked
+// instance or a restart of it. If not, report [Stale]. An empty id or a fallback address always
+// matches.
+func (p *Pick) Matches(id string) bool {
+	return id == "" || p.ID() == "" || naming.SameSlot(id, p.ID())
 }
 
 // Address returns the endpoint's address, which is host:port or a URL.

@@ -277,3 +277,14 @@ func manyEndpoints(n int) (out []view.Endpoint) {
 	}
 	return out
 }
+
+func TestPick_Matches(t *testing.T) {
+	p, fallback := Pick{m: &member{Endpoint: &view.Endpoint{ID: "01JAAAAAAAAAAAAA0123456789"}}}, Pick{}
+	for id, want := range map[string]bool{
+		"": true, p.ID(): true, "01JBBBBBBBBBBBBB0123456789": true, "01JBBBBBBBBBBBBB9876543210": false,
+	} {
+		if p.Matches(id) != want || !fallback.Matches(id) {
+			t.Errorf("Matches(%q) = %v, want %v; fallback: %v", id, p.Matches(id), want, fallback.Matches(id))
+		}
+	}
+}

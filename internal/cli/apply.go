@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -82,7 +83,7 @@ func (cmd *applyCmd) Run(c *invocation) error {
 		a, err := c.apply(cl, d)
 		if err != nil {
 			c.printSubmitted(submitted)
-			return fmt.Errorf("service %s: %w", d.Metadata.Name, err)
+			return c.applyError(submitted, fmt.Errorf("service %s: %w", d.Metadata.Name, err))
 		}
 		submitted = append(submitted, a)
 	}
@@ -90,7 +91,17 @@ func (cmd *applyCmd) Run(c *invocation) error {
 	for _, a := range submitted {
 		failed = cmp.Or(failed, c.waitForApply(cl, a, cmd.waitFlags))
 	}
-	return failed
+	return c.applyError(submitted, failed)
+}
+
+// applyError replaces ExitInvalid, which means that nothing changed, once a manifest was written.
+func (c *invocation) applyError(submitted []applyResult, err error) error {
+	written := slices.ContainsFunc(submitted, func(a applyResult) bool { return !a.GetUnchanged() })
+	if err == nil || !written || exitCode(err) != ExitInvalid {
+		return err
+	}
+	reportError(c.env, err)
+	return exitError{ExitFailed}
 }
 
 // applyResult is the API's response to one manifest.
@@ -131,7 +142,7 @@ func (c *invocation) printSubmitted(submitted []applyResult) {
 
 func (c *invocation) waitForApply(cl *client, a applyResult, wait waitFlags) error {
 	if a.GetUnchanged() {
-		return c.printUnchanged(cl, a.service, a.DeployResponse)
+		return c.printUnchanged(cl, operation{service: a.service}, a.DeployResponse)
 	}
 	return c.waitFor(cl, operation{service: a.service, generation: a.GetGeneration(), verb: "deploy", wait: wait})
 }

@@ -34,7 +34,7 @@ type deployCmd struct {
 	RequestGroup   *string        `name:"request-group" placeholder:"GROUP" help:"Request group to join. Only one revision in a group serves requests at a time. Default (empty): a separate group per revision."`
 	Handover       *string        `name:"handover" placeholder:"MODE" help:"Set to 'exclusive' to stop the old revision before starting the new one, queuing requests in between. Default (empty): the revisions overlap."`
 	NoTraffic      bool           `name:"no-traffic" help:"Deploy the revision without sending traffic to it."`
-	Tag            string         `name:"tag" placeholder:"TAG" help:"Tag the new revision, making it reachable at the host name TAG---NAME."`
+	Tag            string         `name:"tag" placeholder:"TAG" help:"Make the latest revision reachable at the host name TAG---NAME. The tag follows later deploys and rollbacks."`
 	Force          bool           `name:"force" help:"Create a new revision even if nothing has changed."`
 	waitFlags
 }
@@ -74,14 +74,18 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if resp.Msg.GetMessage() != "" {
 		fmt.Fprintln(c.env.Stderr, sanitize(resp.Msg.GetMessage()))
 	}
+	op := operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "deploy", wait: cmd.waitFlags}
+	if cmd.NoTraffic {
+		op.tag = cmd.Tag
+	}
 	if resp.Msg.GetUnchanged() {
-		return c.printUnchanged(cl, cmd.Name, resp.Msg)
+		return c.printUnchanged(cl, op, resp.Msg)
 	}
 	if attempt := readyTimeout(req); !cmd.NoWait && cmd.Wait < attempt {
 		fmt.Fprintf(c.env.Stderr, "warning: --wait %s is shorter than the ready timeout (%s); this command may exit before the deploy finishes\n",
 			shortDuration(cmd.Wait), shortDuration(attempt))
 	}
-	return c.waitFor(cl, operation{service: cmd.Name, generation: resp.Msg.GetGeneration(), verb: "deploy", wait: cmd.waitFlags})
+	return c.waitFor(cl, op)
 }
 
 func readyTimeout(req *fairleadv1.DeployRequest) time.Duration {

@@ -162,6 +162,9 @@ func (p *printer) printIdentity(f *credential.Dir, dir string, revoked *bool, de
 	} else {
 		p.line("expired  %s, %s ago; the certificate is now valid only for renewal", f.NotAfter().Local().Format("2006-01-02 15:04:05"), formatDuration(-left))
 	}
+	if revoked != nil && *revoked {
+		return nil // it cannot be renewed
+	}
 	if f.Managed() {
 		p.line("renewal  automatic, by the host that manages this directory")
 	} else {

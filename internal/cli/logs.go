@@ -134,7 +134,7 @@ func (r *logReader) print(entries []*fairleadv1.LogEntry) error {
 			r.out.line("%s", r.out.colorize(faint, "==> "+e.GetRevision()+" "+e.GetInstance()+" <=="))
 		}
 		text := e.GetText()
-		if r.out.terminal { // piped output is left unmodified
+		if r.out.terminal { // piped output keeps its control characters
 			text = sanitizeKeepColor(text)
 		}
 		r.out.line("%s", text)

@@ -26,6 +26,7 @@ type operation struct {
 	service    string
 	generation int32
 	verb       string // the command's name
+	tag        string // if set, the URL of this tag is printed
 	wait       waitFlags
 }
 
@@ -234,7 +235,7 @@ func (c *invocation) printSuccess(cl *client, op operation, result *fairleadv1.D
 	}
 	c.out.line("%s", result.GetServing())
 	if op.verb == "deploy" {
-		c.printURL(cl, op.service, result.GetUrl())
+		c.printURL(cl, op, result.GetUrl())
 	}
 	if result.GetHint() != "" {
 		c.out.line("%s", result.GetHint())
@@ -243,22 +244,27 @@ func (c *invocation) printSuccess(cl *client, op operation, result *fairleadv1.D
 }
 
 // printUnchanged prints the result of a deploy that changed nothing.
-func (c *invocation) printUnchanged(cl *client, name string, resp *fairleadv1.DeployResponse) error {
+func (c *invocation) printUnchanged(cl *client, op operation, resp *fairleadv1.DeployResponse) error {
 	if !c.out.isTable() {
 		return c.out.printProto(&fairleadv1.DeploymentResult{Outcome: "done", Reason: resp.GetMessage(), Url: resp.GetUrl()})
 	}
-	c.printURL(cl, name, resp.GetUrl())
+	c.printURL(cl, op, resp.GetUrl())
 	return nil
 }
 
 // printURL prints the service's URL and a curl command that works even if NAME.localhost does not
 // resolve.
-func (c *invocation) printURL(cl *client, name, url string) {
+func (c *invocation) printURL(cl *client, op operation, url string) {
+	host := naming.LocalHost(op.service)
+	if op.tag != "" {
+		tagged := op.tag + naming.TagSeparator + host
+		host, url = tagged, strings.Replace(url, host, tagged, 1)
+	}
 	c.out.line("%s", url)
 	info, err := cl.admin.GetInfo(c.ctx, connect.NewRequest(&fairleadv1.GetInfoRequest{}))
 	// The deploy has succeeded, so a failed lookup is not an error.
 	if err == nil && info.Msg.GetGatewayUrl() != "" {
-		c.out.line("curl -H 'Host: %s' %s", naming.LocalHost(name), info.Msg.GetGatewayUrl())
+		c.out.line("curl -H 'Host: %s' %s", host, info.Msg.GetGatewayUrl())
 	}
 }
 

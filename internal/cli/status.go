@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
@@ -54,7 +55,7 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	if failed != nil {
 		p.line("%s %s (%s): %s", p.colorize(red, "failed release"),
 			cmp.Or(failed.GetRevision(), "traffic change"), failed.GetReasonCode(), failed.GetError())
-		p.line("               %s", service.FailedReleaseHint(s.GetService()))
+		p.line("               %s", service.FailedReleaseHint(s.GetService(), saga.Code(failed.GetReasonCode())))
 	}
 	for _, w := range s.GetStops() {
 		p.line("pending stop   %s", w.GetMessage())

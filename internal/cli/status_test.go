@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 )
 
 func TestStatus_PrintsGatewayAndHostProblems(t *testing.T) {
@@ -49,5 +51,16 @@ i2        shop-00001.1  live,leaving  0    0         h2/a
 `
 	if diff := cmp.Diff(want, out.String()); diff != "" {
 		t.Errorf("-want +got\n%s", diff)
+	}
+}
+
+func TestPrintIdentity_OmitsRenewalIfRevoked(t *testing.T) {
+	for _, revoked := range []bool{false, true} {
+		var out strings.Builder
+		p := &printer{Writer: &out, format: "table"}
+		err := p.printIdentity(&credential.Dir{}, "creds", &revoked, "")
+		if err != nil || strings.Contains(out.String(), "identity renew") == revoked {
+			t.Errorf("revoked = %v: got %q, %v", revoked, out.String(), err)
+		}
 	}
 }

@@ -100,7 +100,7 @@ func (a *attempt) stale() bool {
 		return false
 	}
 	if id := a.resp.Header.Get(InstanceHeader); id != "" {
-		return !naming.SameSlot(id, a.pick.ID())
+		return !a.pick.Matches(id)
 	}
 	return a.resp.TLS != nil && len(a.resp.TLS.PeerCertificates) > 0 && identityMismatch(a.resp.TLS.PeerCertificates[0].URIs, a.x.service, a.pick.ID())
 }

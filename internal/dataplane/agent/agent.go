@@ -191,7 +191,7 @@ func (a *Agent) noViewError(name string) error {
 		}
 	}
 	if !s.Connected {
-		return errcode.New(errcode.Unavailable, "retry, or run `fairlead resolve "+name+"` to query the control plane directly", "no cached endpoints for %s, and the control plane is unreachable", name)
+		return errcode.New(errcode.Unavailable, "check the control plane and the network, then retry", "no cached endpoints for %s, and the control plane is unreachable", name)
 	}
 	return errcode.New(errcode.Unavailable, "check the service name, then retry or set wait=1s", "no cached endpoints for %s yet", name)
 }

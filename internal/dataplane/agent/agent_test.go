@@ -177,6 +177,9 @@ func TestAgent_ServesFromDiskAfterRestartInOutage(t *testing.T) {
 	if s := restarted.get("/v1/status"); s.text("connected") != "false" || len(s.body["views"].([]any)) != 1 {
 		t.Errorf("status = %v, want disconnected with one view", s)
 	}
+	if a := restarted.get("/v1/pick/other"); !strings.Contains(a.text("hint"), "check the control plane") {
+		t.Errorf("uncached service: %v", a)
+	}
 }
 
 // awaitPersisted polls until the payments view is on disk.

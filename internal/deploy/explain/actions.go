@@ -29,8 +29,8 @@ func (e *explainer) actions() (out alert.List) {
 	case busy && r.State == saga.Waiting:
 		out.Add("Retrying", "The operation is retried automatically. To stop it, run `fairlead abort {service}`.", name)
 	}
-	if _, failed := e.s.FailedRelease(); failed {
-		out.Add("ReleaseFailed", service.FailedReleaseHint("{service}"), name)
+	if release, failed := e.s.FailedRelease(); failed {
+		out.Add("ReleaseFailed", service.FailedReleaseHint("{service}", release.Code), name)
 	}
 	if busy && r.FailedStep == "ready" {
 		out.Add("NotReady", "The instances did not become ready. Run `fairlead logs {service}`.", name)

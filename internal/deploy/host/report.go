@@ -3,6 +3,7 @@ package host
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -85,6 +86,8 @@ func instanceReport(in *instance, unavailable map[string]int) *pb.InstanceReport
 	if in.running() {
 		r.Detail = service.DetailWithPreviousExit(in.detail, in.previousExit)
 	}
+	// The detail can quote a status line or process name. Invalid UTF-8 would fail the whole report.
+	r.Detail = strings.ToValidUTF8(r.Detail, "?")
 	if in.rec.Port != 0 {
 		r.Address = in.addr.String()
 	}

@@ -103,7 +103,7 @@ func (f *watcher) sagaResult(r saga.Record) *Result {
 		return f.supersededResult(r)
 	case saga.Failed:
 		if service.IsReleaseFailure(r.Code) {
-			return f.failedResult(r, service.FailedReleaseHint(f.service))
+			return f.failedResult(r, service.FailedReleaseHint(f.service, r.Code))
 		}
 		return f.failedResult(r, "the change will not be retried; fix the cause and deploy again")
 	case saga.Waiting:

@@ -32,7 +32,11 @@ func (d Desired) Validate() error {
 	// Zero instances are not supported: routes cannot fail requests immediately, so clients would wait
 	// until they time out.
 	if d.Instances < 1 || d.Instances > MaxInstances {
-		return naming.Invalidf("a service needs at least one instance; to remove it, run: fairlead delete "+d.Service, "invalid instance count %d: must be between 1 and %d", d.Instances, MaxInstances)
+		hint := ""
+		if d.Instances < 1 {
+			hint = "a service needs at least one instance; to remove it, run: fairlead delete " + d.Service
+		}
+		return naming.Invalidf(hint, "invalid instance count %d: must be between 1 and %d", d.Instances, MaxInstances)
 	}
 	return cmp.Or(d.checkHostNames(), d.checkTraffic(), d.Template.Validate())
 }

@@ -86,7 +86,7 @@ func (d Desired) resolveTargets(parts []Target, known []Revision) ([]Target, err
 	var out []Target
 	sum := 0
 	for _, p := range parts {
-		name, err := resolveTargetName(p.Revision, known)
+		name, err := d.resolveTargetName(p.Revision, known)
 		if err != nil {
 			return nil, err
 		}
@@ -109,13 +109,13 @@ func (d Desired) resolveTargets(parts []Target, known []Revision) ([]Target, err
 
 // resolveTargetName checks that a revision can receive traffic and returns its Target.Revision value,
 // which is "" for the latest revision.
-func resolveTargetName(name string, known []Revision) (string, error) {
+func (d Desired) resolveTargetName(name string, known []Revision) (string, error) {
 	if name == "" || name == LatestRevision {
 		return "", nil
 	}
 	r, ok := findRevision(known, name)
 	if !ok {
-		return "", naming.Invalidf("to list revisions, run: fairlead rollout history", "revision %q not found", name)
+		return "", naming.Invalidf("to list revisions, run: fairlead rollout history "+d.Service, "revision %q not found", name)
 	}
 	switch r.State {
 	case RevisionFailed:
@@ -168,7 +168,7 @@ func (d Desired) moveTag(list []Target, tag, revision string, known []Revision) 
 	if revision == "" {
 		return list, nil
 	}
-	name, err := resolveTargetName(revision, known)
+	name, err := d.resolveTargetName(revision, known)
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package service
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -255,5 +256,22 @@ func TestRequestedAt_IgnoresScaleRestartAndTraffic(t *testing.T) {
 	again, err := Deploy(&moved, "s", DeployEdit{Template: d.Template}, Catalog{}, nil)
 	if err != nil || again.RequestedAt() != 8 {
 		t.Errorf("RequestedAt after Deploy = %d, %v; want 8", again.RequestedAt(), err)
+	}
+}
+
+func TestRollback_TagOnLatestKeepsFollowingLatest(t *testing.T) {
+	d, c, revs := fiveRevisions()
+	d.Traffic = []Target{{Percent: 100, Tag: "canary"}}
+	next := Rollback(d, c, RollbackChoice{Revision: "s-00002"}, revs)
+	if !slices.Contains(next.Traffic, Target{Tag: "canary"}) {
+		t.Errorf("traffic = %v", next.Traffic)
+	}
+}
+
+func TestFailedReleaseHint_SuggestsLogsOnlyIfProgramRan(t *testing.T) {
+	for code, want := range map[saga.Code]bool{FailureCannotStart: false, FailureCrashLoop: true} {
+		if hint := FailedReleaseHint("s", code); strings.Contains(hint, "fairlead logs s") != want {
+			t.Errorf("%s: %s", code, hint)
+		}
 	}
 }

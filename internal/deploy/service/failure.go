@@ -29,9 +29,13 @@ func IsReleaseFailure(code saga.Code) bool {
 }
 
 // FailedReleaseHint lists the operator's options after a release failure.
-func FailedReleaseHint(service string) string {
-	return fmt.Sprintf("The release is not retried automatically. Check `fairlead logs %s`, then "+
-		"deploy a fix, run `fairlead retry %[1]s`, or discard it with `fairlead abort %[1]s`.", service)
+func FailedReleaseHint(service string, code saga.Code) string {
+	check := "`fairlead logs " + service + "`"
+	if code == FailureCannotStart { // nothing ran, so there are no logs
+		check = "the command, directory and user"
+	}
+	return fmt.Sprintf("The release is not retried automatically. Check %s, then "+
+		"deploy a fix, run `fairlead retry %s`, or discard it with `fairlead abort %[2]s`.", check, service)
 }
 
 // failedSinceRequest reports whether r ended in a release failure after the last deploy, rollback,

@@ -100,8 +100,12 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 			"service %q is not in the store, but gateway %s still serves it from a cached route", name, gateway)
 	}
 	if owner, _ := ownership.Owner(ctx, rd.Store, name); owner != "" && owner != ownership.Host {
-		return errcode.New(errcode.NotFound, fmt.Sprintf("use `fairlead instances %s`, `fairlead resolve %s` or `fairlead explain %s/INSTANCE`", name, name, name),
-			"service %q is not deployed by Fairlead: its instances come from leases or static endpoints", name)
+		remove := "deregister its instances"
+		if owner == ownership.Static {
+			remove = "run `fairlead source static delete " + name + "`"
+		}
+		return errcode.New(errcode.NotFound, fmt.Sprintf("to inspect it, run `fairlead instances %s`; to remove it, %s", name, remove),
+			"%s is a %s service, not deployed by Fairlead", name, ownership.Adjective(owner))
 	}
 	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindDesired})
 	if err != nil {

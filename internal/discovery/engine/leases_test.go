@@ -211,9 +211,9 @@ func TestLease_RejectsConflictWithOtherSource(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		for _, c := range []struct{ service, address, source string }{
-			{"s", "10.0.0.1:80", "source host"},     // a deployed service
+			{"s", "10.0.0.1:80", "deployed service"},
 			{"m", "127.0.0.1:1", "a host endpoint"}, // the address of a deployed instance
-			{"pay", "10.0.0.1:80", "source static"},
+			{"pay", "10.0.0.1:80", "static service"},
 		} {
 			_, err := l.Register(context.Background(), lease.Registration{Service: c.service, Address: c.address, Registrant: ann})
 			if errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), c.source) {

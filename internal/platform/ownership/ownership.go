@@ -3,6 +3,7 @@
 package ownership
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,7 +24,7 @@ const (
 )
 
 // ErrTaken means that another source owns the name.
-var ErrTaken = errors.New("already in use")
+var ErrTaken = errors.New("already exists")
 
 // Record assigns a service name to a source.
 type Record struct {
@@ -45,8 +46,8 @@ func Claim(ctx context.Context, st store.Store, service, source string) (store.W
 		return store.Write{}, err
 	}
 	if found && r.Source != source {
-		return store.Write{}, errcode.New(errcode.Invalid, r.hint(),
-			"service name %s is %w by source %s", service, ErrTaken, r.Source)
+		return store.Write{}, errcode.New(errcode.Invalid, "choose another name; to list the names in use, run: fairlead get",
+			"%s %w as a %s service", service, ErrTaken, Adjective(r.Source))
 	}
 	body, err := json.Marshal(Record{Service: service, Source: source})
 	return store.Write{Key: key(service), Expect: version, Body: body}, err
@@ -58,12 +59,9 @@ func Release(service string) store.Write {
 	return store.Write{Key: key(service), Unconditional: true, Delete: true}
 }
 
-func (r Record) hint() string {
-	return "choose another name" + map[string]string{
-		Host:   ", or first run: fairlead delete " + r.Service,
-		Static: ", or first run: fairlead source static delete " + r.Service,
-		Lease:  ", or first deregister the service's instances",
-	}[r.Source]
+// Adjective describes a source's services in messages, as in "a deployed service".
+func Adjective(source string) string {
+	return cmp.Or(map[string]string{Host: "deployed", Lease: "registered"}[source], source)
 }
 
 func key(service string) store.Key { return store.Key{Kind: Kind, Name: service} }

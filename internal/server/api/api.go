@@ -188,10 +188,11 @@ func New(c Config) *API {
 	challenges := &challenge.Verifier{AllowLoopback: c.AllowLoopback, IsOwnAddress: c.IsOwnAddress, Log: a.log}
 	health := &healthReader{state: reader, leader: c.Leader, discovery: c.Discovery}
 
+	serviceSettings := &settings.Store{Records: c.Store, Bucket: c.Bucket}
 	a.services = &serviceAPI{
 		store: c.Store, state: reader, writer: writer, artifacts: a.Artifacts,
 		gateways: c.Gateways, logs: c.Logs, leader: c.Leader, discovery: c.Discovery,
-		views: c.Views, health: health,
+		views: c.Views, health: health, settings: serviceSettings,
 	}
 	a.admin = &adminAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
@@ -200,7 +201,7 @@ func New(c Config) *API {
 	a.discovery = &discoveryAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
 		discovery: c.Discovery, views: c.Views, health: health,
-		settings: &settings.Store{Records: c.Store, Bucket: c.Bucket}, bucket: c.Bucket,
+		settings: serviceSettings, bucket: c.Bucket,
 		diagnostics: c.Diagnostics, drills: c.Drills,
 	}
 	a.identity = &identityAPI{enrollment: a.Enrollment}

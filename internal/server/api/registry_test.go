@@ -138,7 +138,7 @@ func TestStaticService_KeepsEndpointIDs(t *testing.T) {
 			t.Errorf("a re-added endpoint reused its ID: %v, %v", third, err)
 		}
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		if _, err := set("hello", "a.example:443"); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "source host") {
+		if _, err := set("hello", "a.example:443"); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "deployed service") {
 			t.Errorf("deployed service: %v, want Invalid", err)
 		}
 		for _, bad := range []string{"", "a.example", "ftp://a.example/"} {
@@ -198,12 +198,12 @@ func TestOwnership_LeaseAndStaticAreExclusive(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := registrations.Register(w.ctx, connect.NewRequest(&fairleadv1.RegisterRequest{Service: "pay", Address: "127.0.0.1:1"}))
-		if err := errcode.FromConnect(err); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "source static") {
+		if err := errcode.FromConnect(err); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "static service") {
 			t.Errorf("Register for a static service: %v", err)
 		}
 		w.put(history.KindInstance, "i1", leasedInstance("i1", "legacy"))
 		w.setSource("legacy", ownership.Lease)
-		if err := declare("legacy"); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "source lease") {
+		if err := declare("legacy"); errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), "registered service") {
 			t.Errorf("SetStaticService for a leased service: %v", err)
 		}
 	})

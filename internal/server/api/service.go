@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 
 	"connectrpc.com/connect"
@@ -17,8 +18,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -37,6 +40,7 @@ type serviceAPI struct {
 	discovery Discovery
 	views     Views
 	health    *healthReader
+	settings  *settings.Store
 }
 
 // GetService returns a service's desired state, even if it is a tombstone.
@@ -173,13 +177,26 @@ func (a *serviceAPI) StreamLogs(ctx context.Context, req *connect.Request[fairle
 	}
 	// Send is not safe for concurrent use.
 	var mu sync.Mutex
-	return a.logs.Logs(ctx, q, func(lines []service.LogLine) error {
+	found := false
+	err = a.logs.Logs(ctx, q, func(lines []service.LogLine) error {
 		mu.Lock()
 		defer mu.Unlock()
 		out := &fairleadv1.StreamLogsResponse{}
 		for _, l := range lines {
-			out.Entries = append(out.Entries, &fairleadv1.LogEntry{Instance: l.Instance, Revision: l.Revision, Text: l.Text})
+			found = true
+			text := strings.ToValidUTF8(l.Text, "\uFFFD") // required of protobuf strings
+			out.Entries = append(out.Entries, &fairleadv1.LogEntry{Instance: l.Instance, Revision: l.Revision, Text: text})
 		}
 		return stream.Send(out)
 	})
+	if err != nil || found || q.Instance == "" {
+		return err
+	}
+	// This check comes last because only hosts know which removed instances have retained logs.
+	w, err := a.state.World(ctx)
+	if err != nil || slices.ContainsFunc(w.ByService[q.Service], func(i workload.Instance) bool { return i.ID == q.Instance }) {
+		return err
+	}
+	return errcode.New(errcode.NotFound, "to list instances, run: fairlead instances "+q.Service,
+		"service %s has no instance %q", q.Service, q.Instance)
 }

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -30,6 +31,9 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 		d.Force = ulid.Make().String()
 	}
 	r, err := a.writer.Deploy(ctx, changeRequest(ctx, m), d)
+	for _, x := range a.protocolAlerts(ctx, m.GetService()) {
+		r.Message = strings.TrimSpace(r.Message + "\nwarning: " + x.Message)
+	}
 	return respond(&fairleadv1.DeployResponse{
 		Generation: r.Generation, Unchanged: r.Unchanged, Message: r.Message,
 		Url: a.url(naming.LocalHost(m.GetService())),

@@ -31,7 +31,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	health := a.health.snapshotHealth(s, w)
 	r := explain.Explain(explain.Facts{
 		Snapshot: s, World: w, Health: health, Leading: a.leader.Leading(), Stops: a.leader.PendingStops(name), Now: time.Now(),
-		ServiceAlerts: a.serviceAlerts(name, s.Catalog.Value), DeniedClients: a.deniedClients(ctx, name),
+		ServiceAlerts: a.serviceAlerts(ctx, name, s.Catalog.Value), DeniedClients: a.deniedClients(ctx, name),
 		Findings: slices.Concat(healthAlerts(health), a.findings(name), a.leader.Alerts()),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}

@@ -61,7 +61,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	out.Routes = a.routesStatus(name, routes, routesVersion, w)
 	health := a.health.deployedHealth(catalog, routes, revisions, w)
 	out.Health = healthProto(health)
-	out.Alerts = conditionsProto(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(name, catalog))
+	out.Alerts = conditionsProto(healthAlerts(health), a.leader.Alerts(), a.serviceAlerts(ctx, name, catalog))
 	out.Revisions = convertAll(revisions, revisionProto)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, w)
 	out.Instances = a.instances(name, revisions, w)
@@ -86,12 +86,21 @@ func missingCreditsProto(m service.StrandedCredits) *fairleadv1.MissingCredits {
 	return &fairleadv1.MissingCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable}
 }
 
-// serviceAlerts adds the stored NeedsOperator alert if the leader has not raised it.
-func (a *serviceAPI) serviceAlerts(name string, c service.Catalog) alert.List {
+// serviceAlerts returns the leader's alerts and those that follow from stored records.
+func (a *serviceAPI) serviceAlerts(ctx context.Context, name string, c service.Catalog) alert.List {
 	const reason = "NeedsOperator"
 	out := a.leader.ServiceAlerts(name)
 	if c.NeedsOperator != "" && !slices.ContainsFunc(out, func(x alert.Alert) bool { return x.Reason == reason }) {
 		out = append(out, alert.Alert{Reason: reason, Message: c.NeedsOperator, Details: map[string]string{"service": name}})
+	}
+	return append(out, a.protocolAlerts(ctx, name)...)
+}
+
+// protocolAlerts reports a policy that makes gateways reject a deployed service's requests.
+func (a *serviceAPI) protocolAlerts(ctx context.Context, name string) (out alert.List) {
+	if p, _, err := a.settings.Policy(ctx, name); err == nil && p.Protocol != "" && p.Protocol != view.HTTP {
+		out.Add("UnsupportedProtocol", "The policy sets protocol {protocol}, so gateways respond with 501. "+
+			"Run `fairlead policy get {service}`.", string(p.Protocol), name)
 	}
 	return out
 }

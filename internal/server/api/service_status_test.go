@@ -197,7 +197,7 @@ func TestListEvents_ReturnsNewestInOrder(t *testing.T) {
 func TestStreamLogs_SendsEntries(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		w.lines = []service.LogLine{{Instance: "i", Revision: "hello-00001", Text: "GET /"}}
+		w.lines = []service.LogLine{{Instance: "i", Revision: "hello-00001", Text: "GET /\xe9"}}
 		s, err := w.services.StreamLogs(w.ctx, connect.NewRequest(&fairleadv1.StreamLogsRequest{Service: "hello"}))
 		if err != nil {
 			t.Fatal(err)
@@ -205,7 +205,7 @@ func TestStreamLogs_SendsEntries(t *testing.T) {
 		if !s.Receive() || len(s.Msg().Entries) != 0 {
 			t.Errorf("first message = %v, %v; want empty", s.Msg(), s.Err())
 		}
-		if !s.Receive() || s.Msg().Entries[0].Text != "GET /" {
+		if !s.Receive() || s.Msg().Entries[0].Text != "GET /\uFFFD" {
 			t.Errorf("got %v, %v", s.Msg(), s.Err())
 		}
 		if err := s.Close(); err != nil {

@@ -5,6 +5,7 @@ package static
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/url"
 	"slices"
@@ -107,6 +108,8 @@ func (s Source) read(ctx context.Context) (map[string][]source.Instance, error) 
 // maxEndpoints limits the size of a static service.
 const maxEndpoints = 1000
 
+const listHint = "to list static services, run: fairlead source static list"
+
 // Declare replaces the endpoints of a static service; an empty list deletes the service. Unchanged
 // endpoints keep their IDs.
 func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpoint) (Service, error) {
@@ -115,6 +118,9 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 		return next, err
 	}
 	claim, err := ownership.Claim(ctx, st, name, ownership.Static)
+	if len(endpoints) == 0 && errors.Is(err, ownership.ErrTaken) {
+		return next, errcode.New(errcode.Invalid, listHint, "%s is not a static service", name)
+	}
 	if err != nil {
 		return next, err
 	}
@@ -149,7 +155,7 @@ func Declare(ctx context.Context, st store.Store, name string, endpoints []Endpo
 		tx.Delete(Kind, name, version)
 		tx.Add(ownership.Release(name))
 	default:
-		return next, errcode.New(errcode.NotFound, "specify at least one endpoint to create it", "static service %s does not exist", name)
+		return next, errcode.New(errcode.NotFound, listHint, "static service %s does not exist", name)
 	}
 	return next, tx.Commit(ctx, st)
 }
