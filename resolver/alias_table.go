@@ -1,6 +1,10 @@
 package resolver
 
-import "github.com/fairlead-platform/fairlead/view"
+import (
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/view"
+)
 
 // member pairs an endpoint in rotation with its statistics, which outlive the table.
 type member struct {
@@ -37,11 +41,7 @@ func newAliasTable(members []*member, weight func(i int) float64) aliasTable {
 			d.total += w
 		}
 	}
-	even := true
-	for i := range shares {
-		even = even && shares[i] == shares[0]
-	}
-	if even {
+	if !slices.ContainsFunc(shares, func(w float64) bool { return w != shares[0] }) {
 		return d
 	}
 	small, large := make([]int, 0, len(shares)), make([]int, 0, len(shares))

@@ -6,19 +6,6 @@ import "sync/atomic"
 // immediately.
 type callCount struct{ good, failed, unroutable atomic.Uint64 }
 
-func (c *callCount) addCompleted(good, failed uint64) {
-	if c != nil {
-		c.good.Add(good)
-		c.failed.Add(failed)
-	}
-}
-
-func (c *callCount) addUnroutable() {
-	if c != nil {
-		c.unroutable.Add(1)
-	}
-}
-
 // totals returns the counts that are reported to the control plane after an outage.
 func (c *callCount) totals() (all, failed, unroutable uint64) {
 	failed, unroutable = c.failed.Load(), c.unroutable.Load()

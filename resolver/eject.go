@@ -110,7 +110,7 @@ func (p *pool) maybeEject(n *endpointStats, reason EjectionReason) {
 // poolSummary aggregates the statistics of a service's endpoints.
 type poolSummary struct {
 	active, ejected int
-	results         requestCounts // active endpoints only
+	results         outlier.Counts // active endpoints only
 }
 
 func (p *pool) summarizeLocked() (s poolSummary) {
@@ -120,7 +120,7 @@ func (p *pool) summarizeLocked() (s poolSummary) {
 			continue
 		}
 		s.active++
-		s.results = s.results.plus(m.recentCounts())
+		s.results = s.results.Plus(m.recentCounts())
 	}
 	return s
 }
@@ -132,10 +132,10 @@ func (p *pool) tryEjectLocked(n *endpointStats, reason EjectionReason, now time.
 		return false
 	}
 	own := n.recentCounts()
-	others := requestCounts{max(0, s.results.ok-own.ok), max(0, s.results.failed-own.failed)}
+	others := s.results.Minus(own)
 	limit := max(1, int(p.ejection.MaxFraction*float64(s.active+s.ejected)))
 	soft := reason == EjectedConsecutive || reason == EjectedRate
-	if s.active <= 1 || s.ejected >= limit || soft && !n.worseThan(others) {
+	if s.active <= 1 || s.ejected >= limit || soft && !n.recentCounts().WorseThan(others, int(n.failureStreak.Load()), n.ejectionCount) {
 		return false
 	}
 	if now-n.restoredAt > p.ejectionDuration(n.ejectionCount) {
@@ -150,24 +150,9 @@ func (p *pool) tryEjectLocked(n *endpointStats, reason EjectionReason, now time.
 	return true
 }
 
-// worseThan reports whether the endpoint fails clearly more often than its peers. An endpoint
-// that has not succeeded since its last ejection needs no new statistical evidence.
-func (n *endpointStats) worseThan(peers requestCounts) bool {
-	own := n.recentCounts()
-	relapsed := n.ejectionCount > 0 && own.ok == 0
-	return own.failureRate() > 2*peers.failureRate() &&
-		(relapsed || outlier.Significant(own.counts(), int(n.failureStreak.Load()), peers.counts()))
-}
-
 // ejectionDuration returns the length of an ejection that follows the given number of earlier ones.
 func (p *pool) ejectionDuration(times int) time.Duration {
-	d := p.ejection.BaseDuration
-	for range times {
-		if d *= 2; d >= p.ejection.MaxDuration {
-			return p.ejection.MaxDuration
-		}
-	}
-	return d
+	return outlier.EjectionTime(times, p.ejection.BaseDuration, p.ejection.MaxDuration)
 }
 
 // restoreExpiredLocked restores endpoints whose ejection has expired and reports whether there were
@@ -176,7 +161,7 @@ func (p *pool) restoreExpiredLocked(now time.Duration) (changed bool) {
 	for _, m := range p.members {
 		if m.ejected.Load() && now >= m.ejectedUntil {
 			m.failureStreak.Store(int32(p.ejection.ConsecutiveFailures) - 1) // one more failure ejects it again
-			m.recent, m.restoredAt = requestCounts{}, now
+			m.recent, m.restoredAt = outlier.Counts{}, now
 			m.ejected.Store(false)
 			p.emit(Event{Kind: EndpointReturned, Service: p.service, Instance: m.ID})
 			changed = true
@@ -193,7 +178,7 @@ func (p *pool) ejectByRateLocked(now time.Duration) (changed bool) {
 	s := p.summarizeLocked()
 	for _, m := range p.members {
 		r := m.recent
-		if r.total() >= float64(p.ejection.MinRequests) && r.failureRate() >= p.ejection.FailureRate && p.tryEjectLocked(m.endpointStats, EjectedRate, now, &s) {
+		if r.Total() >= float64(p.ejection.MinRequests) && r.FailureRate() >= p.ejection.FailureRate && p.tryEjectLocked(m.endpointStats, EjectedRate, now, &s) {
 			changed = true
 		}
 	}

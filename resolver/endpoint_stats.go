@@ -26,7 +26,7 @@ type endpointStats struct {
 
 	// Guarded by the pool's lock.
 
-	recent        requestCounts // exponentially decayed
+	recent        outlier.Counts // exponentially decayed
 	ejectedUntil  time.Duration
 	ejectionCount int           // consecutive ejections; each doubles the duration
 	restoredAt    time.Duration // when the last ejection expired
@@ -35,35 +35,15 @@ type endpointStats struct {
 
 const endpointStatsSize = 128
 
-// requestCounts counts successful and failed requests. Decay makes the counts fractional.
-type requestCounts struct{ ok, failed float64 }
-
-func (r requestCounts) plus(o requestCounts) requestCounts {
-	return requestCounts{r.ok + o.ok, r.failed + o.failed}
-}
-
-func (r requestCounts) total() float64 { return r.ok + r.failed }
-
-// failureRate returns the fraction of requests that failed, or 0 if there were none.
-func (r requestCounts) failureRate() float64 {
-	if r.failed == 0 {
-		return 0
-	}
-	return r.failed / r.total()
-}
-
-func (r requestCounts) counts() outlier.Counts { return outlier.Counts{OK: r.ok, Failed: r.failed} }
-
 // recentCounts returns the decayed counts plus those since the last tick.
-func (n *endpointStats) recentCounts() requestCounts {
-	return n.recent.plus(requestCounts{float64(n.ok.Load()), float64(n.failed.Load())})
+func (n *endpointStats) recentCounts() outlier.Counts {
+	return n.recent.Plus(outlier.Counts{OK: float64(n.ok.Load()), Failed: float64(n.failed.Load())})
 }
 
 // flush moves the counts since the last tick into recent and returns them for reporting, or nil if
 // there were no requests.
 func (n *endpointStats) flush() *pb.InstanceOutcomes {
-	decay := outlier.Decay(n.recent.total())
-	n.recent = requestCounts{n.recent.ok * decay, n.recent.failed * decay}
+	n.recent = n.recent.Decayed()
 	if n.ok.Load() == 0 && n.failed.Load() == 0 {
 		return nil
 	}
@@ -71,6 +51,6 @@ func (n *endpointStats) flush() *pb.InstanceOutcomes {
 	r := &pb.InstanceOutcomes{Instance: n.id, Refused: n.refused.Swap(0), Ok: n.ok.Swap(0), Failed: n.failed.Swap(0)}
 	r.Refused, r.Bytes = min(r.Refused, r.Failed), n.bytes.Swap(0)
 	r.BusyMicros, r.Latency = n.timing.Flush()
-	n.recent = n.recent.plus(requestCounts{float64(r.GetOk()), float64(r.GetFailed())})
+	n.recent = n.recent.Plus(outlier.Counts{OK: float64(r.GetOk()), Failed: float64(r.GetFailed())})
 	return r
 }

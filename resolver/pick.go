@@ -193,7 +193,7 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 	t := p.table.Load()
 	if t == nil {
 		if t = p.loadTable(); t == nil {
-			p.calls.addUnroutable()
+			p.calls.unroutable.Add(1)
 			return Pick{}, p.errs.noView
 		}
 	}
@@ -207,7 +207,7 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 		}
 	}
 	if m == nil {
-		p.calls.addUnroutable()
+		p.calls.unroutable.Add(1)
 		return Pick{}, p.errs.noEndpoint
 	}
 	m.inflight.Add(1)
@@ -216,7 +216,7 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 
 func (p *pool) pickWithOptions(t *table, options []Option) (*member, *PickError) {
 	if len(t.members) == 0 {
-		p.calls.addUnroutable()
+		p.calls.unroutable.Add(1)
 		return nil, p.errs.noEndpoint
 	}
 	f := filter{options: options}

@@ -22,7 +22,7 @@ func newFixture(zone string, endpoints ...view.Endpoint) *fixture {
 	cfg := Config{Zone: zone}
 	cfg.Ejection.setDefaults()
 	cfg.Retry.setDefaults()
-	p := newPool("a", &cfg, func() time.Duration { return r.now }, r.requestRebuild, func(Event) {})
+	p := newPool("a", &cfg, &r.calls, func() time.Duration { return r.now }, r.requestRebuild, func(Event) {})
 	r.pools.Store(&map[string]*pool{"a": p})
 	r.set(endpoints...)
 	return r
@@ -242,7 +242,6 @@ func TestPick_OptionsFilterEndpoints(t *testing.T) {
 func TestPick_CountsNoEndpointAsUnroutable(t *testing.T) {
 	for name, options := range map[string][]Option{"plain": nil, "with options": {PreferVerified()}} {
 		r := newFixture("")
-		r.pool().calls = &r.calls
 		_, err := r.Pick("a", options...)
 		if _, _, n := r.calls.totals(); !errors.Is(err, ErrNoEndpoint) || n != 1 {
 			t.Errorf("%s: error %v and %d unroutable calls, want ErrNoEndpoint and 1", name, err, n)

@@ -2,7 +2,6 @@ package resolver
 
 import (
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,7 +20,7 @@ type pool struct {
 	budget         *budget
 	requestRebuild func() // schedules a call to rebuild
 	emit           func(Event)
-	calls          *callCount // may be nil
+	calls          *callCount // shared by all pools
 
 	table     atomic.Pointer[table] // nil without a view or fallback; see loadTable
 	needsLoad atomic.Bool           // a persisted view has not been loaded yet
@@ -35,9 +34,9 @@ type pool struct {
 	removed map[string]*endpointStats // keyed by instance ID; retained until all requests are reported
 }
 
-func newPool(service string, cfg *Config, clock func() time.Duration, requestRebuild func(), event func(Event)) *pool {
+func newPool(service string, cfg *Config, calls *callCount, clock func() time.Duration, requestRebuild func(), event func(Event)) *pool {
 	p := &pool{
-		service: service, zone: cfg.Zone, clock: clock, ejection: cfg.Ejection, errs: newPickErrors(service),
+		service: service, zone: cfg.Zone, calls: calls, clock: clock, ejection: cfg.Ejection, errs: newPickErrors(service),
 		budget: newBudget(cfg.Retry), requestRebuild: requestRebuild, emit: event, removed: map[string]*endpointStats{},
 	}
 	if addresses := cfg.Fallback[service]; len(addresses) > 0 {
@@ -160,7 +159,8 @@ func (p *pool) tick(now time.Duration) (rows []*pb.InstanceOutcomes) {
 			return false
 		}
 		requests += uint64(r.GetOk()) + uint64(r.GetFailed())
-		p.calls.addCompleted(uint64(r.GetOk()), uint64(r.GetFailed()))
+		p.calls.good.Add(uint64(r.GetOk()))
+		p.calls.failed.Add(uint64(r.GetFailed()))
 		if n.id != "" {
 			rows = append(rows, r)
 		}
@@ -212,6 +212,6 @@ func degradedZones(v *view.Service) []string {
 			}
 		}
 	}
-	slices.SortFunc(out, strings.Compare)
+	slices.Sort(out)
 	return out
 }

@@ -1,8 +1,6 @@
 package resolver
 
 import (
-	"cmp"
-	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/cachefile"
@@ -140,7 +138,6 @@ func (r *Resolver) Status() Status {
 			s.Services = append(s.Services, p.status(ViewStatus(vs)))
 		}
 	}
-	slices.SortFunc(s.Services, func(a, b ServiceStatus) int { return cmp.Compare(a.Service, b.Service) })
 	return s
 }
 

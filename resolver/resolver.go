@@ -168,8 +168,7 @@ func (r *Resolver) subscribe(services []string) error {
 
 // newPool returns a pool that loads the service's persisted view on first use.
 func (r *Resolver) newPool(service string) *pool {
-	p := newPool(service, &r.cfg, r.clock, r.requestRebuild, r.emit)
-	p.calls = &r.calls
+	p := newPool(service, &r.cfg, &r.calls, r.clock, r.requestRebuild, r.emit)
 	if !r.views.Has(service) {
 		return p
 	}

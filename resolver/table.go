@@ -1,8 +1,10 @@
 package resolver
 
 import (
+	"cmp"
 	"math"
 	"math/rand/v2"
+	"slices"
 
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -35,7 +37,7 @@ func newTable(v *view.Service, members []*member, zone string) *table {
 	z := weighZones(v, usable(members))
 	own, here := z.find(zone)
 	if zone == "" || v != nil && v.AnyZone || !here || !z.all[own].eligible {
-		t.local = newAliasTable(z.members, func(i int) float64 { return z.weight(i) })
+		t.local = newAliasTable(z.members, z.weight)
 		return t
 	}
 	t.local = newAliasTable(z.members, func(i int) float64 {
@@ -113,12 +115,8 @@ func weighZones(v *view.Service, members []*member) *zoneWeights {
 }
 
 func (z *zoneWeights) find(name string) (at int, found bool) {
-	for i := range z.all { // there are few zones
-		if z.all[i].name == name {
-			return i, true
-		}
-	}
-	return 0, false
+	at = slices.IndexFunc(z.all, func(x zone) bool { return x.name == name }) // there are few zones
+	return at, at >= 0
 }
 
 func (z *zoneWeights) index(name string) int {
@@ -147,15 +145,9 @@ func (z *zone) surplus(share float64) float64 {
 
 // isDegradedZone reports whether the fraction guard ignores health in the zone.
 func isDegradedZone(v *view.Service, zone string) bool {
-	if v == nil {
-		return false
-	}
-	for _, m := range v.Zones {
-		if v.HealthIgnored(m.Group, zone) {
-			return true
-		}
-	}
-	return false
+	return v != nil && slices.ContainsFunc(v.Zones, func(s view.ZoneStatus) bool {
+		return v.HealthIgnored(s.Group, zone)
+	})
 }
 
 // pick chooses a member, or returns nil if none can receive traffic.
@@ -198,8 +190,5 @@ func (t *table) search(f *filter) *member {
 			found = m
 		}
 	}
-	if found == nil {
-		return ejected
-	}
-	return found
+	return cmp.Or(found, ejected)
 }

@@ -2,6 +2,7 @@ package resolver
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -55,13 +56,11 @@ func (r *Resolver) tick() (rows []*pb.InstanceOutcomes) {
 // enqueueOutcomes queues rows for reporting without blocking. Rows that do not fit are dropped and
 // counted.
 func (r *Resolver) enqueueOutcomes(rows []*pb.InstanceOutcomes) {
-	for len(rows) > 0 {
-		n := min(len(rows), maxBatchRows)
+	for batch := range slices.Chunk(rows, maxBatchRows) {
 		select {
-		case r.batches <- &pb.ReportOutcomesRequest{Rows: rows[:n], Zone: r.cfg.Zone, Revision: r.cfg.Revision}:
+		case r.batches <- &pb.ReportOutcomesRequest{Rows: batch, Zone: r.cfg.Zone, Revision: r.cfg.Revision}:
 		default:
-			r.countDropped(n)
+			r.countDropped(len(batch))
 		}
-		rows = rows[n:]
 	}
 }

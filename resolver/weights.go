@@ -13,17 +13,11 @@ const weightPerPercent = 1 << 20
 // Members of a 0% share get none, and can be picked only by instance, revision or tag. Revisions
 // without a share get traffic only if no other member does.
 func setEffectiveWeights(v *view.Service, members []*member) {
-	if v == nil { // fallback addresses
-		for _, m := range members {
-			m.effectiveWeight = m.weight
-		}
-		return
-	}
 	totals := make([]int64, len(v.Shares)) // total member weight of each share
-	activeShares, lastActive := 0, -1
+	activeShares := 0
 	for i := range v.Shares {
 		if v.Shares[i].Percent > 0 {
-			activeShares, lastActive = activeShares+1, i
+			activeShares++
 		}
 	}
 	hasTraffic := false
@@ -40,7 +34,7 @@ func setEffectiveWeights(v *view.Service, members []*member) {
 			s := &v.Shares[i]
 			switch {
 			case s.Percent == 0 || !slices.Contains(s.Revisions, m.Revision):
-			case activeShares == 1 && i == lastActive:
+			case activeShares == 1:
 				m.effectiveWeight = m.weight
 			default:
 				m.effectiveWeight += max(1, m.weight*int64(s.Percent)*weightPerPercent/totals[i])

@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -66,23 +67,13 @@ func (v Version) IsZero() bool { return v == Version{} }
 
 // Compare returns the order of v relative to other, by epoch and then by counter.
 func (v Version) Compare(other Version) Order {
-	switch {
-	case v.Region != other.Region || v.Incarnation != other.Incarnation:
+	if v.Region != other.Region || v.Incarnation != other.Incarnation {
 		return Incomparable
-	case v.Epoch != other.Epoch:
-		return sign(v.Epoch > other.Epoch)
-	case v.Counter != other.Counter:
-		return sign(v.Counter > other.Counter)
-	default:
-		return Same
 	}
-}
-
-func sign(newer bool) Order {
-	if newer {
-		return Newer
+	if v.Epoch != other.Epoch {
+		return Order(cmp.Compare(v.Epoch, other.Epoch))
 	}
-	return Older
+	return Order(cmp.Compare(v.Counter, other.Counter))
 }
 
 // String formats v as "[region/]incarnation/epoch/counter", such as "7f3a9c/3/1204". It returns ""

@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"google.golang.org/grpc/balancer"
+	"google.golang.org/grpc/balancer/base"
 	"google.golang.org/grpc/connectivity"
 	grpcresolver "google.golang.org/grpc/resolver"
 
@@ -98,7 +99,7 @@ func (b *connBalancer) UpdateClientConnState(s balancer.ClientConnState) error {
 func (b *connBalancer) newConnection(addresses []grpcresolver.Address) (c *connection, err error) {
 	c = &connection{}
 	c.state.Store(int32(connectivity.Idle))
-	//lint:ignore SA1019 it is deprecated for more than one address, and there is no other
+	//lint:ignore SA1019 only passing several addresses is deprecated
 	c.sub, err = b.cc.NewSubConn(addresses, balancer.NewSubConnOptions{StateListener: func(s balancer.SubConnState) {
 		if s.ConnectivityState == connectivity.TransientFailure {
 			c.failure.Store(connFailure{s.ConnectionError})
@@ -141,7 +142,7 @@ func (b *connBalancer) aggregateState() (connectivity.State, []endpointKey) {
 // ResolverError fails all calls if the target has never been resolved.
 func (b *connBalancer) ResolverError(err error) {
 	if b.target == nil {
-		b.cc.UpdateState(balancer.State{ConnectivityState: connectivity.TransientFailure, Picker: errPicker{err}})
+		b.cc.UpdateState(balancer.State{ConnectivityState: connectivity.TransientFailure, Picker: base.NewErrPicker(err)})
 	}
 }
 

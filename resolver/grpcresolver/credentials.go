@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"net/url"
-	"strings"
 
 	"google.golang.org/grpc/credentials"
 
@@ -41,12 +40,6 @@ func (c verifyingCredentials) Clone() credentials.TransportCredentials {
 	return verifyingCredentials{c.TransportCredentials.Clone()}
 }
 
-// identityMismatch reports whether id, of the form spiffe://DOMAIN/service/SERVICE[/INSTANCE],
-// belongs to a different service or slot than k.
 func identityMismatch(id *url.URL, k endpointKey) bool {
-	parts := strings.Split(strings.TrimPrefix(id.Path, "/"), "/")
-	if len(parts) < 2 || parts[0] != "service" {
-		return false
-	}
-	return parts[1] != k.service || len(parts) > 2 && !naming.SameSlot(parts[2], k.id)
+	return naming.IdentityMismatch(id.Path, k.service, k.id)
 }

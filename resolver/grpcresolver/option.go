@@ -28,33 +28,31 @@ const Scheme = "fairlead"
 // Unavailable, Internal, Unknown, DataLoss and DeadlineExceeded count as endpoint failures. Canceled
 // is not counted, and all other codes count as successes.
 func Option(r *resolver.Resolver, options ...resolver.Option) grpc.DialOption {
-	return grpc.WithResolvers(&builder{&source{r: r, options: options}})
+	return grpc.WithResolvers(&source{r: r, options: options})
 }
 
-// source holds the resolver and the settings used for picks.
+// source is a gRPC resolver builder. It holds the resolver and the settings used for picks.
 type source struct {
 	r       *resolver.Resolver
 	options []resolver.Option
 	retries Retries
 }
 
-type builder struct{ source *source }
-
-func (b *builder) Scheme() string { return Scheme }
+func (s *source) Scheme() string { return Scheme }
 
 // Build starts sending the target's endpoints to cc.
-func (b *builder) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, _ grpcresolver.BuildOptions) (grpcresolver.Resolver, error) {
+func (s *source) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, _ grpcresolver.BuildOptions) (grpcresolver.Resolver, error) {
 	service := target.Endpoint()
 	if service == "" || target.URL.Host != "" {
 		return nil, fmt.Errorf("cannot resolve %q: expected fairlead:///SERVICE, with three slashes", target.URL.String())
 	}
-	config := cc.ParseServiceConfig(b.source.retries.serviceConfig())
+	config := cc.ParseServiceConfig(s.retries.serviceConfig())
 	if config.Err != nil {
 		return nil, config.Err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	w := &watch{source: b.source, service: service, cc: cc, config: grpcresolver.State{
-		ServiceConfig: config, Attributes: attributes.New(targetAttr{}, &serviceTarget{b.source, service}),
+	w := &watch{source: s, service: service, cc: cc, config: grpcresolver.State{
+		ServiceConfig: config, Attributes: attributes.New(targetAttr{}, &serviceTarget{s, service}),
 	}, cancel: cancel}
 	w.running.Go(func() { w.run(ctx) })
 	return w, nil

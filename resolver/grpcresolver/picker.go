@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -35,19 +36,12 @@ type picker struct {
 	ready  []endpointKey
 }
 
-// errPicker fails every call.
-type errPicker struct{ err error }
-
-func (f errPicker) Pick(balancer.PickInfo) (balancer.PickResult, error) {
-	return balancer.PickResult{}, f.err
-}
-
 // Pick returns a ready connection. If the chosen endpoint is idle, Pick starts connecting to it and
 // tries another.
 func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	attempts, _ := info.Ctx.Value(callKey{}).(*call)
 	unary := isUnary(info.FullMethodName)
-	options := p.target.options[:len(p.target.options):len(p.target.options)]
+	options := slices.Clip(p.target.options)
 	if attempts != nil {
 		if retryOpts := attempts.retryOptions(); retryOpts != nil {
 			return p.retry(attempts, unary, append(options, retryOpts...))
@@ -102,7 +96,7 @@ func (p *picker) pickReady(attempts *call, unary bool) (balancer.PickResult, boo
 		if c == nil || k.id == "" || c.loadState() != connectivity.Ready {
 			continue
 		}
-		options := append(p.target.options[:len(p.target.options):len(p.target.options)], resolver.Instance(k.id))
+		options := append(slices.Clip(p.target.options), resolver.Instance(k.id))
 		if pick, err := p.target.r.Pick(p.target.service, options...); err == nil {
 			return result(c, pick, attempts, unary), true
 		}
@@ -133,7 +127,7 @@ func (p *picker) retry(attempts *call, unary bool, options []resolver.Option) (b
 func (p *picker) pickUntried(attempts *call, unary bool) (balancer.PickResult, bool) {
 	tried := attempts.retryOptions()[1:] // skip the Retry option: the budget is already charged
 	for range maxCandidates {
-		pick, err := p.target.r.Pick(p.target.service, append(p.target.options[:len(p.target.options):len(p.target.options)], tried...)...)
+		pick, err := p.target.r.Pick(p.target.service, append(slices.Clip(p.target.options), tried...)...)
 		if err != nil {
 			return balancer.PickResult{}, false
 		}

@@ -29,7 +29,7 @@ type Retries struct {
 //	grpc.NewClient("fairlead:///payments", append(grpcresolver.WithRetries(r, retries), credentials)...)
 func WithRetries(r *resolver.Resolver, retries Retries, options ...resolver.Option) []grpc.DialOption {
 	return []grpc.DialOption{
-		grpc.WithResolvers(&builder{&source{r: r, options: options, retries: retries}}),
+		grpc.WithResolvers(&source{r: r, options: options, retries: retries}),
 		grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 			return invoke(context.WithValue(ctx, callKey{}, &call{}), method, req, reply, cc, opts...)
 		}),
@@ -69,10 +69,7 @@ func (t Retries) serviceConfig() string {
 	if len(m.Name) > 0 && attempts > 1 {
 		config.Methods = []method{m}
 	}
-	b, err := json.Marshal(config)
-	if err != nil { // unreachable: every field is encodable
-		return `{"loadBalancingConfig":[{"` + balancerName + `":{}}]}`
-	}
+	b, _ := json.Marshal(config) // every field is encodable
 	return string(b)
 }
 

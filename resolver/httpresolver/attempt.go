@@ -77,7 +77,7 @@ func (a *attempt) classify() {
 		a.outcome = resolver.Good
 	case err == nil:
 		a.outcome = resolver.Failed
-	case a.timedOut && err != nil:
+	case a.timedOut:
 		a.outcome, a.err = resolver.Failed, fmt.Errorf("%w: %w", errAttemptTimeout, err)
 	case cancelled(a.x.req.Context(), err), isResourceExhausted(err):
 		a.outcome = resolver.Unknown
@@ -105,17 +105,9 @@ func (a *attempt) stale() bool {
 	return a.resp.TLS != nil && len(a.resp.TLS.PeerCertificates) > 0 && identityMismatch(a.resp.TLS.PeerCertificates[0].URIs, a.x.service, a.pick.ID())
 }
 
-// identityMismatch reports whether a certificate's URI, of the form
-// spiffe://DOMAIN/service/SERVICE[/INSTANCE], belongs to a different service or slot.
+// identityMismatch reports whether a certificate's SPIFFE ID names a different service or slot.
 func identityMismatch(uris []*url.URL, service, instance string) bool {
-	if len(uris) != 1 || uris[0].Scheme != "spiffe" {
-		return false
-	}
-	parts := strings.Split(strings.TrimPrefix(uris[0].Path, "/"), "/")
-	if len(parts) < 2 || parts[0] != "service" {
-		return false
-	}
-	return parts[1] != service || len(parts) > 2 && !naming.SameSlot(parts[2], instance)
+	return len(uris) == 1 && uris[0].Scheme == "spiffe" && naming.IdentityMismatch(uris[0].Path, service, instance)
 }
 
 // final reports whether the result should be returned without considering a retry.

@@ -60,32 +60,32 @@ type requestBody struct {
 	released bool // there will be no more attempts
 }
 
-func (u *requestBody) Read(p []byte) (int, error) {
-	u.read.Store(true)
-	return u.ReadCloser.Read(p)
+func (b *requestBody) Read(p []byte) (int, error) {
+	b.read.Store(true)
+	return b.ReadCloser.Read(p)
 }
 
-func (u *requestBody) send() *requestBody {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.sending = true
-	return u
+func (b *requestBody) send() *requestBody {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.sending = true
+	return b
 }
 
-func (u *requestBody) Close() error {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if u.sending = false; u.released {
-		return u.ReadCloser.Close()
+func (b *requestBody) Close() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.sending = false; b.released {
+		return b.ReadCloser.Close()
 	}
 	return nil
 }
 
-func (u *requestBody) release() {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if u.released = true; !u.sending {
-		_ = u.ReadCloser.Close() // the error does not affect the response
+func (b *requestBody) release() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.released = true; !b.sending {
+		_ = b.ReadCloser.Close() // the error does not affect the response
 	}
 }
 
@@ -97,32 +97,32 @@ type responseBody struct {
 	bytes atomic.Uint64
 }
 
-func (w *responseBody) Read(p []byte) (int, error) {
-	n, err := w.ReadCloser.Read(p)
-	w.bytes.Add(uint64(n))
+func (b *responseBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	b.bytes.Add(uint64(n))
 	switch {
 	case err == nil:
 	case errors.Is(err, io.EOF):
-		w.finish(w.a.outcome)
-	case cancelled(w.a.x.req.Context(), err):
-		w.finish(resolver.Unknown)
+		b.finish(b.a.outcome)
+	case cancelled(b.a.x.req.Context(), err):
+		b.finish(resolver.Unknown)
 	default:
-		w.finish(resolver.Failed)
+		b.finish(resolver.Failed)
 	}
 	return n, err
 }
 
 // Close closes the body. Closing before EOF is not an endpoint failure.
-func (w *responseBody) Close() error {
-	err := w.ReadCloser.Close()
-	w.finish(w.a.outcome)
+func (b *responseBody) Close() error {
+	err := b.ReadCloser.Close()
+	b.finish(b.a.outcome)
 	return err
 }
 
-func (w *responseBody) finish(o resolver.Outcome) {
-	w.once.Do(func() {
-		w.a.cancel()
-		w.a.done(o, w.bytes.Load()+uint64(max(0, w.a.x.req.ContentLength)))
+func (b *responseBody) finish(o resolver.Outcome) {
+	b.once.Do(func() {
+		b.a.cancel()
+		b.a.done(o, b.bytes.Load()+uint64(max(0, b.a.x.req.ContentLength)))
 	})
 }
 

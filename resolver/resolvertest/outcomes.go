@@ -33,34 +33,34 @@ func (e *evidenceServer) ReportOutcomes(st grpc.ClientStreamingServer[pb.ReportO
 	}
 }
 
-func (p *Server) recordOutcomes(m *pb.ReportOutcomesRequest) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (srv *Server) recordOutcomes(m *pb.ReportOutcomesRequest) {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
 	for _, r := range m.GetRows() {
-		o := p.outcomes[r.GetInstance()]
+		o := srv.outcomes[r.GetInstance()]
 		o.OK, o.Failed, o.Refused = o.OK+uint64(r.GetOk()), o.Failed+uint64(r.GetFailed()), o.Refused+uint64(r.GetRefused())
 		o.Busy += time.Duration(r.GetBusyMicros()) * time.Microsecond
 		o.MaxLatency = max(o.MaxLatency, outcome.Histogram(r.GetLatency()).Quantile(1))
 		o.Zone, o.Revision = m.GetZone(), m.GetRevision()
-		p.outcomes[r.GetInstance()] = o
+		srv.outcomes[r.GetInstance()] = o
 	}
-	p.changed.Notify()
+	srv.changed.Notify()
 }
 
 // Outcomes returns the totals reported so far, keyed by instance ID.
-func (p *Server) Outcomes() map[string]Outcomes {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return maps.Clone(p.outcomes)
+func (srv *Server) Outcomes() map[string]Outcomes {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	return maps.Clone(srv.outcomes)
 }
 
 // AwaitOutcomes waits until ok returns true for the reported totals, or ctx is done. Resolvers report
 // once a second.
-func (p *Server) AwaitOutcomes(ctx context.Context, ok func(map[string]Outcomes) bool) error {
+func (srv *Server) AwaitOutcomes(ctx context.Context, ok func(map[string]Outcomes) bool) error {
 	for {
-		p.mu.Lock()
-		changed, got := p.changed.Wait(), maps.Clone(p.outcomes)
-		p.mu.Unlock()
+		srv.mu.Lock()
+		changed, got := srv.changed.Wait(), maps.Clone(srv.outcomes)
+		srv.mu.Unlock()
 		if ok(got) {
 			return nil
 		}

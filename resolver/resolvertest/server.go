@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -70,7 +71,7 @@ func New(t testing.TB) *Server {
 
 // Start starts a Server. The caller must close it.
 func Start() (*Server, error) {
-	dir, err := os.MkdirTemp("", "fairlead-plane")
+	dir, err := os.MkdirTemp("", "fairlead-resolvertest")
 	if err != nil {
 		return nil, fmt.Errorf("cannot start the test control plane: %w", err)
 	}
@@ -88,30 +89,30 @@ func Start() (*Server, error) {
 }
 
 // Close stops the server and removes its files.
-func (p *Server) Close() error {
-	p.Stop()
-	return os.RemoveAll(p.dir)
+func (srv *Server) Close() error {
+	srv.Stop()
+	return os.RemoveAll(srv.dir)
 }
 
 // Address returns the server's host:port, which is stable across restarts.
-func (p *Server) Address() string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.address
+func (srv *Server) Address() string {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	return srv.address
 }
 
 // IdentityDir returns a directory with client credentials that the server accepts.
-func (p *Server) IdentityDir() string { return filepath.Join(p.dir, "caller") }
+func (srv *Server) IdentityDir() string { return filepath.Join(srv.dir, "caller") }
 
 // Config returns a resolver configuration for this server.
-func (p *Server) Config(stateDir string, services ...string) resolver.Config {
-	return resolver.Config{StateDir: stateDir, Services: services, Servers: []string{p.Address()}, IdentityDir: p.IdentityDir()}
+func (srv *Server) Config(stateDir string, services ...string) resolver.Config {
+	return resolver.Config{StateDir: stateDir, Services: services, Servers: []string{srv.Address()}, IdentityDir: srv.IdentityDir()}
 }
 
 // Open returns a resolver for this server with an empty cache. It is closed when the test finishes.
-func (p *Server) Open(t testing.TB, services ...string) *resolver.Resolver {
+func (srv *Server) Open(t testing.TB, services ...string) *resolver.Resolver {
 	t.Helper()
-	r, err := resolver.Open(t.Context(), p.Config(t.TempDir(), services...))
+	r, err := resolver.Open(t.Context(), srv.Config(t.TempDir(), services...))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -129,71 +130,66 @@ func Endpoint(id, address string) view.Endpoint {
 }
 
 // Set publishes a view of service with exactly the given endpoints.
-func (p *Server) Set(service string, endpoints ...view.Endpoint) {
-	p.Publish(view.Service{Name: service, Endpoints: endpoints})
+func (srv *Server) Set(service string, endpoints ...view.Endpoint) {
+	srv.Publish(view.Service{Name: service, Endpoints: endpoints})
 }
 
 // Publish publishes v, overwriting its version and epoch.
-func (p *Server) Publish(v view.Service) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (srv *Server) Publish(v view.Service) {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
 	v.Endpoints = slices.Clone(v.Endpoints)
-	slices.SortFunc(v.Endpoints, func(a, b view.Endpoint) int {
-		if a.ID < b.ID {
-			return -1
-		}
-		return 1
-	})
-	p.services[v.Name] = &v
-	p.publishLocked(&v)
+	slices.SortFunc(v.Endpoints, func(a, b view.Endpoint) int { return strings.Compare(a.ID, b.ID) })
+	srv.services[v.Name] = &v
+	srv.publishLocked(&v)
 }
 
-func (p *Server) publishLocked(s *view.Service) {
-	if p.running == nil {
+func (srv *Server) publishLocked(s *view.Service) {
+	if srv.running == nil {
 		return
 	}
-	p.counter++
+	srv.counter++
 	v := *s
-	v.Epoch = p.epoch
-	v.Version = view.Version{Incarnation: p.epoch.Incarnation, Epoch: p.epoch.Number, Counter: p.counter}
-	p.running.views.Views.Publish(&v, viewdiff.Withdraws)
+	v.Epoch = srv.epoch
+	v.Version = view.Version{Incarnation: srv.epoch.Incarnation, Epoch: srv.epoch.Number, Counter: srv.counter}
+	srv.running.views.Views.Publish(&v, viewdiff.Withdraws)
 }
 
 // Stop simulates an outage by closing the listener and all streams.
-func (p *Server) Stop() {
-	p.mu.Lock()
-	s := p.running
-	p.running = nil
-	p.mu.Unlock()
+func (srv *Server) Stop() {
+	srv.mu.Lock()
+	s := srv.running
+	srv.running = nil
+	srv.mu.Unlock()
 	if s != nil {
 		s.stop()
 	}
 }
 
 // Restart stops the server if it is running, starts it with the next epoch and republishes its views.
-func (p *Server) Restart() error {
-	p.Stop()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	l, err := net.Listen("tcp", p.address)
+func (srv *Server) Restart() error {
+	srv.Stop()
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	l, err := net.Listen("tcp", srv.address)
 	if err != nil {
 		return err
 	}
-	p.address = l.Addr().String()
-	p.epoch.Number++
-	p.epoch.Nonce = rand.Text()
-	p.running = p.serve(l)
-	for _, s := range p.services {
-		p.publishLocked(s)
+	srv.address = l.Addr().String()
+	srv.epoch.Number++
+	srv.epoch.Nonce = rand.Text()
+	srv.running = srv.serve(l)
+	for _, s := range srv.services {
+		srv.publishLocked(s)
 	}
 	return nil
 }
 
 // NewIncarnation makes the next Restart simulate a control plane that has lost its store.
-func (p *Server) NewIncarnation() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.epoch = view.Epoch{Incarnation: rand.Text()}
+func (srv *Server) NewIncarnation() {
+	srv.mu.Lock()
+	defer srv.mu.Unlock()
+	srv.epoch = view.Epoch{Incarnation: rand.Text()}
 }
 
 // serverRun holds the state between one start and stop of a Server.
@@ -202,20 +198,17 @@ type serverRun struct {
 	stop  func()
 }
 
-func (p *Server) serve(l net.Listener) *serverRun {
+func (srv *Server) serve(l net.Listener) *serverRun {
 	s := &serverRun{views: viewstream.New(viewstream.Config{Peer: peerOf, Unlimited: true})}
-	s.views.Views.Begin(p.epoch)
-	g := grpc.NewServer(grpc.Creds(p.tls))
+	s.views.Views.Begin(srv.epoch)
+	g := grpc.NewServer(grpc.Creds(srv.tls))
 	s.views.Register(g)
-	pb.RegisterEvidenceServiceServer(g, &evidenceServer{p: p})
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		_ = g.Serve(l) // returns on Stop
-	}()
+	pb.RegisterEvidenceServiceServer(g, &evidenceServer{p: srv})
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = g.Serve(l) }) // returns on Stop
 	s.stop = func() {
 		g.Stop()
-		<-done
+		serving.Wait()
 	}
 	return s
 }

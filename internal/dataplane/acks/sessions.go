@@ -47,7 +47,7 @@ func (x *sessions) deadline(a absence) time.Duration {
 	return min(max(a.wave.admitted+a.wave.slack, x.deferrals.until()), a.since+maxAbsence)
 }
 
-// deferrals records when all subscribers that were told to wait should have retried. A subscriber
+// deferrals records when all subscribers that were deferred should have retried. A subscriber
 // names its services only after admission, so this time applies to every missing session.
 // It is safe for concurrent use.
 type deferrals struct{ deadline atomic.Int64 }

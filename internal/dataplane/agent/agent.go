@@ -10,6 +10,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -56,11 +57,11 @@ type Agent struct {
 	picks   *pickTable
 	metrics metrics
 	limiter limiter
+	denied  atomic.Uint64 // requests denied by a caller policy
 
 	mu         sync.Mutex
 	subscribed map[string]bool // keyed by service
 	unresolved []string        // subscriptions without a view, oldest first
-	denied     uint64
 }
 
 // New returns an Agent that is subscribed to the services persisted by an earlier run.
@@ -89,7 +90,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	for {
 		select {
 		case <-tick.C:
-			a.picks.expire()
+			a.picks.dropOlder(pickTTL)
 		case <-ctx.Done():
 			a.picks.dropAll()
 			return nil
@@ -160,9 +161,7 @@ func (a *Agent) resolve(ctx context.Context, workload, name string, wait time.Du
 // deniedError counts and returns a denial by the control plane. Any cached view predates the policy
 // change and must not be served.
 func (a *Agent) deniedError(name, reason string) error {
-	a.mu.Lock()
-	a.denied++
-	a.mu.Unlock()
+	a.denied.Add(1)
 	return errcode.New(errcode.Forbidden, "", "the control plane denied this agent access to %s: %s", name, reason)
 }
 
@@ -172,9 +171,7 @@ func (a *Agent) authorize(workload, name string, allowed []string) error {
 	if err == nil {
 		return nil
 	}
-	a.mu.Lock()
-	a.denied++
-	a.mu.Unlock()
+	a.denied.Add(1)
 	return errcode.Wrap(errcode.Forbidden, "", err)
 }
 

@@ -17,20 +17,20 @@ type limiter struct {
 }
 
 // acquire admits a request. On success, the caller must call release.
-func (b *limiter) acquire(workload string) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.active[workload] >= b.limit {
-		return errcode.New(errcode.Exhausted, "reduce concurrency, or briefly cache the result of /v1/resolve", "workload %[2]s has reached the limit of %[1]d concurrent requests", b.limit, workload)
+func (l *limiter) acquire(workload string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.active[workload] >= l.limit {
+		return errcode.New(errcode.Exhausted, "reduce concurrency, or briefly cache the result of /v1/resolve", "workload %[2]s has reached the limit of %[1]d concurrent requests", l.limit, workload)
 	}
-	b.active[workload]++
+	l.active[workload]++
 	return nil
 }
 
-func (b *limiter) release(workload string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.active[workload]--; b.active[workload] == 0 {
-		delete(b.active, workload)
+func (l *limiter) release(workload string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.active[workload]--; l.active[workload] == 0 {
+		delete(l.active, workload)
 	}
 }

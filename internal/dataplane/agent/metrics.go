@@ -1,6 +1,8 @@
 package agent
 
-import "github.com/prometheus/client_golang/prometheus"
+import (
+	"github.com/prometheus/client_golang/prometheus"
+)
 
 type metrics struct {
 	requests *prometheus.CounterVec
@@ -29,11 +31,7 @@ func newMetrics(a *Agent, r *prometheus.Registry) metrics {
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "fairlead_authz_denied_total", Help: "Requests denied by a service's caller policy.",
 			ConstLabels: prometheus.Labels{"operation": "query"},
-		}, func() float64 {
-			a.mu.Lock()
-			defer a.mu.Unlock()
-			return float64(a.denied)
-		}),
+		}, func() float64 { return float64(a.denied.Load()) }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "fairlead_agent_age_seconds", Help: "Seconds since the last message from the control plane or, before the first, since endpoints were last saved to disk.",
 		}, func() float64 { return a.cfg.Resolver.Status().Age.Seconds() }))

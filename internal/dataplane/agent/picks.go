@@ -86,8 +86,6 @@ func (p *pickTable) removeLocked(e *list.Element) *openPick {
 // dropLocked finishes a pick without affecting the endpoint's health.
 func (p *pickTable) dropLocked(e *list.Element) { p.removeLocked(e).pick.Done(resolver.Unknown) }
 
-func (p *pickTable) expire() { p.dropOlder(pickTTL) }
-
 func (p *pickTable) dropAll() { p.dropOlder(math.MinInt64) }
 
 func (p *pickTable) dropOlder(maxAge time.Duration) {

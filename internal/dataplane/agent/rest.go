@@ -3,6 +3,7 @@ package agent
 import (
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"time"
 
@@ -86,11 +87,7 @@ func parseQuery(r *http.Request, known ...string) (url.Values, error) {
 		return nil, errcode.New(errcode.Invalid, "", "cannot parse the query string: %w", err)
 	}
 	for name := range q {
-		found := false
-		for _, k := range known {
-			found = found || k == name
-		}
-		if !found {
+		if !slices.Contains(known, name) {
 			return nil, errcode.New(errcode.Invalid, "", "unknown query parameter %q", name)
 		}
 	}

@@ -141,12 +141,9 @@ func parseOutcome(s string) (resolver.Outcome, bool) {
 // GetAgent returns the agent's status.
 func (a *Agent) GetAgent(ctx context.Context, _ *connect.Request[fairleadv1.GetAgentRequest]) (*connect.Response[fairleadv1.GetAgentResponse], error) {
 	s := a.cfg.Resolver.Status()
-	a.mu.Lock()
-	denied := a.denied
-	a.mu.Unlock()
 	m := &fairleadv1.GetAgentResponse{
 		Identity: a.cfg.Identity(), Connected: s.Connected, Server: s.Server, Age: durationpb.New(s.Age), Workload: workloadFromContext(ctx),
-		PicksOpen: uint64(a.picks.len()), Reported: s.Reported, Dropped: s.Dropped, Denied: denied, Notes: s.Warnings,
+		PicksOpen: uint64(a.picks.len()), Reported: s.Reported, Dropped: s.Dropped, Denied: a.denied.Load(), Notes: s.Warnings,
 	}
 	for _, v := range s.Services {
 		m.Views = append(m.Views, &fairleadv1.CachedView{

@@ -107,7 +107,7 @@ func (a *Agent) TokenHandler() http.Handler {
 // handler serves the API over Connect and gRPC, and as plain JSON under /v1/.
 func (a *Agent) handler(authenticate func(*http.Request) (string, error)) http.Handler {
 	mux := http.NewServeMux()
-	opts := []connect.HandlerOption{connect.WithInterceptors(errorInterceptor{a}), connect.WithReadMaxBytes(8 << 20)}
+	opts := []connect.HandlerOption{connect.WithInterceptors(connect.UnaryInterceptorFunc(a.errorInterceptor)), connect.WithReadMaxBytes(8 << 20)}
 	mux.Handle(fairleadv1connect.NewAgentServiceHandler(a, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(a, opts...))
 	mux.HandleFunc("GET /v1/resolve/{service}", a.getResolve)
@@ -140,26 +140,16 @@ func writeError(w http.ResponseWriter, r *http.Request, err error) {
 }
 
 // errorInterceptor converts errors to Connect codes and counts requests.
-type errorInterceptor struct{ a *Agent }
-
-func (f errorInterceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+func (a *Agent) errorInterceptor(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		resp, err := next(ctx, req)
 		procedure := req.Spec().Procedure
-		f.a.count(procedure[strings.LastIndex(procedure, "/")+1:], err)
+		a.count(procedure[strings.LastIndex(procedure, "/")+1:], err)
 		if err != nil {
 			return nil, errcode.ToConnect(err)
 		}
 		return resp, nil
 	}
-}
-
-func (f errorInterceptor) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
-	return next
-}
-
-func (f errorInterceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
-	return next
 }
 
 func (a *Agent) count(method string, err error) {
@@ -196,10 +186,7 @@ func writeJSONError(w http.ResponseWriter, err error) {
 	if !known {
 		status = http.StatusInternalServerError
 	}
-	body, merr := json.Marshal(map[string]string{"code": string(code), "error": err.Error(), "hint": errcode.HintOf(err)})
-	if merr != nil {
-		body = []byte(`{"code":"internal"}`)
-	}
+	body, _ := json.Marshal(map[string]string{"code": string(code), "error": err.Error(), "hint": errcode.HintOf(err)}) // strings always encode
 	w.Header().Set("Content-Type", "application/json")
 	if status == http.StatusServiceUnavailable {
 		w.Header().Set("Retry-After", "1")

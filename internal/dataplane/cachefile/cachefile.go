@@ -33,54 +33,54 @@ type Format struct {
 var errNewer = errors.New("the file was written by a newer version of Fairlead")
 
 // Encode returns the file content for x.
-func (k Format) Encode(x any) ([]byte, error) {
+func (f Format) Encode(x any) ([]byte, error) {
 	marshal := json.Marshal
-	if k.Marshal != nil {
-		marshal = k.Marshal
+	if f.Marshal != nil {
+		marshal = f.Marshal
 	}
 	body, err := marshal(x)
 	if err != nil {
-		return nil, fmt.Errorf("cannot encode %s: %w", k.Description, err)
+		return nil, fmt.Errorf("cannot encode %s: %w", f.Description, err)
 	}
-	return k.Frame(body), nil
+	return f.Frame(body), nil
 }
 
 // Frame prepends the header line to body.
-func (k Format) Frame(body []byte) []byte { return append([]byte(k.header(body)+"\n"), body...) }
+func (f Format) Frame(body []byte) []byte { return append([]byte(f.header(body)+"\n"), body...) }
 
-func (k Format) header(body []byte) string {
-	return fmt.Sprintf("%s %d sha256:%x %d", k.Magic, k.Version, sha256.Sum256(body), len(body))
+func (f Format) header(body []byte) string {
+	return fmt.Sprintf("%s %d sha256:%x %d", f.Magic, f.Version, sha256.Sum256(body), len(body))
 }
 
 // Decode verifies and decodes the output of Encode. For a newer format version, the error wraps
 // errNewer.
-func (k Format) Decode(b []byte, into any) error {
+func (f Format) Decode(b []byte, into any) error {
 	head, body, ok := bytes.Cut(b, []byte("\n"))
 	if !ok {
-		return fmt.Errorf("cannot read %s: missing file header", k.Description)
+		return fmt.Errorf("cannot read %s: missing file header", f.Description)
 	}
 	// A newer format may have different fields after its version.
-	rest, hasMagic := strings.CutPrefix(string(head), k.Magic+" ")
+	rest, hasMagic := strings.CutPrefix(string(head), f.Magic+" ")
 	number, _, _ := strings.Cut(rest, " ")
 	version, err := strconv.Atoi(number)
 	if !hasMagic || err != nil {
-		return fmt.Errorf("cannot read %s: unrecognized file header", k.Description)
+		return fmt.Errorf("cannot read %s: unrecognized file header", f.Description)
 	}
-	if version > k.Version {
-		return fmt.Errorf("cannot read %s in format %d: %w", k.Description, version, errNewer)
+	if version > f.Version {
+		return fmt.Errorf("cannot read %s in format %d: %w", f.Description, version, errNewer)
 	}
-	if version != k.Version {
-		return fmt.Errorf("cannot read %s: format %d is no longer supported", k.Description, version)
+	if version != f.Version {
+		return fmt.Errorf("cannot read %s: format %d is no longer supported", f.Description, version)
 	}
-	if string(head) != k.header(body) {
-		return fmt.Errorf("cannot read %s: checksum or length mismatch", k.Description)
+	if string(head) != f.header(body) {
+		return fmt.Errorf("cannot read %s: checksum or length mismatch", f.Description)
 	}
 	unmarshal := json.Unmarshal
-	if k.Unmarshal != nil {
-		unmarshal = k.Unmarshal
+	if f.Unmarshal != nil {
+		unmarshal = f.Unmarshal
 	}
 	if err := unmarshal(body, into); err != nil {
-		return fmt.Errorf("cannot read %s: %w", k.Description, err)
+		return fmt.Errorf("cannot read %s: %w", f.Description, err)
 	}
 	return nil
 }
@@ -93,15 +93,15 @@ type LoadResult struct {
 }
 
 // Load reads and decodes a file. If decoding fails, it renames the file and returns a warning.
-func (k Format) Load(path string, into any) LoadResult {
+func (f Format) Load(path string, into any) LoadResult {
 	b, written, err := readFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return LoadResult{}
 	}
 	if err != nil {
-		return LoadResult{Warnings: []string{"cannot read " + k.Description + " on disk: " + err.Error()}}
+		return LoadResult{Warnings: []string{"cannot read " + f.Description + " on disk: " + err.Error()}}
 	}
-	if err := k.Decode(b, into); err != nil {
+	if err := f.Decode(b, into); err != nil {
 		return LoadResult{Warnings: []string{MoveCorrupt(path, err)}}
 	}
 	return LoadResult{Found: true, ModTime: written}
@@ -145,8 +145,8 @@ func MoveCorrupt(path string, cause error) string {
 }
 
 // Save encodes x and atomically replaces the file at path.
-func (k Format) Save(path string, x any) error {
-	content, err := k.Encode(x)
+func (f Format) Save(path string, x any) error {
+	content, err := f.Encode(x)
 	if err != nil {
 		return err
 	}

@@ -10,20 +10,20 @@ import (
 
 // acceptOffer adds an offered instance if its slot was assigned to the host. Otherwise it refuses
 // the credits, which makes the host offer again later. The caller holds h.mu.
-func (p *creditServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
+func (s *creditServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 	id := o.GetInstance()
-	err := p.authorize(h, o)
+	err := s.authorize(h, o)
 	if err == nil {
-		err = p.g.router.offer(h, o)
+		err = s.g.router.offer(h, o)
 	}
 	if err == nil {
 		h.offered[id], h.instances[id] = true, true
 		return
 	}
-	p.g.metrics.rejectedOffers.WithLabelValues(h.name).Inc()
+	s.g.metrics.rejectedOffers.WithLabelValues(h.name).Inc()
 	if !h.rejectionLogged {
 		h.rejectionLogged = true
-		p.g.log.Error("rejected an instance announced by a host", "host", h.name, "slot", fmt.Sprintf("%.100s", o.GetSlot()), "error", err)
+		s.g.log.Error("rejected an instance announced by a host", "host", h.name, "slot", fmt.Sprintf("%.100s", o.GetSlot()), "error", err)
 	}
 	box.update(func() {
 		if len(id) <= naming.InstanceIDLength && len(box.refused) < maxPendingRefusals {
@@ -35,9 +35,9 @@ func (p *creditServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 // maxPendingRefusals bounds the memory used for a host that does not read its stream.
 const maxPendingRefusals = 4096
 
-func (p *creditServer) authorize(h *host, o *pb.InstanceOffer) error {
-	verify := p.g.cfg.VerifyAssignment
-	if verify == nil || p.g.router.backend(h, o.GetInstance()) != nil {
+func (s *creditServer) authorize(h *host, o *pb.InstanceOffer) error {
+	verify := s.g.cfg.VerifyAssignment
+	if verify == nil || s.g.router.backend(h, o.GetInstance()) != nil {
 		return nil // router.offer rejects any change to a known instance
 	}
 	inSlot := 0

@@ -26,54 +26,54 @@ func (f closerFunc) Close() { f() }
 
 func newCanceler() *canceler { return &canceler{done: make(chan struct{}, 1)} }
 
-// reset prepares e for another request. The caller must hold the only reference.
-func (e *canceler) reset() {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.canceled, e.close = false, nil
+// reset prepares c for another request. The caller must hold the only reference.
+func (c *canceler) reset() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.canceled, c.close = false, nil
 	select {
-	case <-e.done:
+	case <-c.done:
 	default:
 	}
 }
 
 // cancel cancels the request. Later calls do nothing.
-func (e *canceler) cancel() {
-	e.mu.Lock()
-	c, first := e.close, !e.canceled
-	e.canceled, e.close = true, nil
-	e.mu.Unlock()
+func (c *canceler) cancel() {
+	c.mu.Lock()
+	target, first := c.close, !c.canceled
+	c.canceled, c.close = true, nil
+	c.mu.Unlock()
 	if !first {
 		return
 	}
-	e.done <- struct{}{}
-	if c != nil {
-		c.Close()
+	c.done <- struct{}{}
+	if target != nil {
+		target.Close()
 	}
 }
 
-func (e *canceler) isCanceled() bool {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.canceled
+func (c *canceler) isCanceled() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.canceled
 }
 
-// closeOnCancel arranges for cancel to close c. It returns false if e is already canceled.
-func (e *canceler) closeOnCancel(c closer) bool {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.canceled {
+// closeOnCancel arranges for cancel to close target. It returns false if c is already canceled.
+func (c *canceler) closeOnCancel(target closer) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.canceled {
 		return false
 	}
-	e.close = c
+	c.close = target
 	return true
 }
 
-// release undoes closeOnCancel. It returns false if e was canceled, in which case the closer has been
+// release undoes closeOnCancel. It returns false if c was canceled, in which case the closer has been
 // or will be closed.
-func (e *canceler) release() bool {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.close = nil
-	return !e.canceled
+func (c *canceler) release() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.close = nil
+	return !c.canceled
 }

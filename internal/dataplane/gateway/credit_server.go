@@ -21,7 +21,7 @@ type creditServer struct {
 
 // Exchange serves one host's credit stream. It sends and receives in separate goroutines and returns when
 // either fails.
-func (p *creditServer) Exchange(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse]) error {
+func (s *creditServer) Exchange(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse]) error {
 	first, err := stream.Recv()
 	if err != nil {
 		return err
@@ -30,26 +30,26 @@ func (p *creditServer) Exchange(stream grpc.BidiStreamingServer[pb.ExchangeReque
 	if hello.GetHost() == "" {
 		return status.Error(codes.InvalidArgument, "the first message must be a hello that names its host")
 	}
-	if err := p.authenticate(stream.Context(), hello); err != nil {
+	if err := s.authenticate(stream.Context(), hello); err != nil {
 		return err
 	}
-	g := p.g
+	g := s.g
 	h, box := g.router.attach(hello.GetHost(), &pb.CreditWelcome{Gateway: g.cfg.Name, Session: g.cfg.Session, Process: thisProcess()})
 	defer g.router.detach(h, box)
 	log := g.log.With("host", h.name)
 	log.Info("host connected", "session", hello.GetSession())
 	received := make(chan error, 1)
-	go func() { received <- p.receive(stream, h, box) }()
-	err = p.send(stream, box, received)
+	go func() { received <- s.receive(stream, h, box) }()
+	err = s.send(stream, box, received)
 	log.Info("host disconnected", "error", err)
 	return err
 }
 
-func (p *creditServer) authenticate(ctx context.Context, hello *pb.CreditHello) error {
-	if p.g.cfg.PeerName == nil {
+func (s *creditServer) authenticate(ctx context.Context, hello *pb.CreditHello) error {
+	if s.g.cfg.PeerName == nil {
 		return nil
 	}
-	name, err := p.g.cfg.PeerName(ctx)
+	name, err := s.g.cfg.PeerName(ctx)
 	if err != nil {
 		return status.Errorf(codes.Unauthenticated, "cannot authenticate host: %v", err)
 	}
@@ -60,14 +60,14 @@ func (p *creditServer) authenticate(ctx context.Context, hello *pb.CreditHello) 
 }
 
 // send writes queued messages and heartbeats until the stream closes.
-func (p *creditServer) send(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], box *outbox, received <-chan error) error {
+func (s *creditServer) send(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], box *outbox, received <-chan error) error {
 	heartbeat := time.NewTicker(heartbeatInterval)
 	defer heartbeat.Stop()
 	for {
 		select {
 		case err := <-received:
 			return err
-		case <-p.g.stopping:
+		case <-s.g.stopping:
 			return status.Error(codes.Unavailable, "the gateway is shutting down")
 		case <-box.replaced:
 			return status.Error(codes.Aborted, "connection closed: the host reconnected or was revoked")
@@ -85,50 +85,50 @@ func (p *creditServer) send(stream grpc.BidiStreamingServer[pb.ExchangeRequest, 
 	}
 }
 
-func (p *creditServer) receive(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], h *host, box *outbox) error {
+func (s *creditServer) receive(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], h *host, box *outbox) error {
 	for {
 		m, err := stream.Recv()
 		if err != nil {
 			return err
 		}
-		if !p.handle(h, box, m) {
+		if !s.handle(h, box, m) {
 			return status.Error(codes.Aborted, "connection closed: the host reconnected or was revoked")
 		}
 	}
 }
 
 // handle processes one message. It returns false if the stream has been replaced.
-func (p *creditServer) handle(h *host, box *outbox, m *pb.ExchangeRequest) bool {
+func (s *creditServer) handle(h *host, box *outbox, m *pb.ExchangeRequest) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.box.Load() != box {
 		return false
 	}
-	rt := p.g.router
+	rt := s.g.router
 	switch m := m.GetMessage().(type) {
 	case *pb.ExchangeRequest_Offer:
-		p.acceptOffer(h, box, m.Offer)
+		s.acceptOffer(h, box, m.Offer)
 	case *pb.ExchangeRequest_Terminating:
 		rt.withdraw(h, m.Terminating.GetInstance())
 	case *pb.ExchangeRequest_Exited:
-		p.removeInstance(h, m.Exited.GetInstance())
+		s.removeInstance(h, m.Exited.GetInstance())
 	case *pb.ExchangeRequest_Recall:
 		rt.recall(h, m.Recall.GetInstance(), int(m.Recall.GetCredits()))
 	case *pb.ExchangeRequest_Synced:
 		for _, id := range rt.instancesOf(h, h.offered) {
-			p.g.log.Info("removing an instance that its host no longer reports", "host", h.name, "instance", id)
-			p.removeInstance(h, id)
+			s.g.log.Info("removing an instance that its host no longer reports", "host", h.name, "instance", id)
+			s.removeInstance(h, id)
 		}
 	}
 	return true
 }
 
 // removeInstance closes the connections to an exited instance and then notifies its host.
-func (p *creditServer) removeInstance(h *host, id string) {
+func (s *creditServer) removeInstance(h *host, id string) {
 	delete(h.offered, id)
 	delete(h.instances, id)
-	done := p.g.router.removeInstance(h, id)
-	p.g.closing.Go(func() {
+	done := s.g.router.removeInstance(h, id)
+	s.g.closing.Go(func() {
 		<-done
 		if box := h.box.Load(); box != nil {
 			box.update(func() { box.ended[id] = struct{}{} })

@@ -96,40 +96,40 @@ func (d *lazyDeadline) busy() bool {
 	return d.waiting
 }
 
-func (l *deadlineConn) Read(b []byte) (int, error) {
+func (c *deadlineConn) Read(b []byte) (int, error) {
 	for {
-		if err := l.in.startIO(); err != nil {
+		if err := c.in.startIO(); err != nil {
 			return 0, err
 		}
-		n, err := l.TCPConn.Read(b)
-		if !l.in.finishIO(err) {
+		n, err := c.TCPConn.Read(b)
+		if !c.in.finishIO(err) {
 			return n, err
 		}
 	}
 }
 
-func (l *deadlineConn) Write(b []byte) (n int, err error) {
+func (c *deadlineConn) Write(b []byte) (n int, err error) {
 	for {
-		if err := l.out.startIO(); err != nil {
+		if err := c.out.startIO(); err != nil {
 			return n, err
 		}
-		k, err := l.TCPConn.Write(b[n:])
+		k, err := c.TCPConn.Write(b[n:])
 		n += k
-		if !l.out.finishIO(err) {
+		if !c.out.finishIO(err) {
 			return n, err
 		}
 	}
 }
 
-func (l *deadlineConn) SetReadDeadline(t time.Time) error { return l.in.set(t) }
+func (c *deadlineConn) SetReadDeadline(t time.Time) error { return c.in.set(t) }
 
-func (l *deadlineConn) SetWriteDeadline(t time.Time) error { return l.out.set(t) }
+func (c *deadlineConn) SetWriteDeadline(t time.Time) error { return c.out.set(t) }
 
-func (l *deadlineConn) SetDeadline(t time.Time) error {
-	return errors.Join(l.in.set(t), l.out.set(t))
+func (c *deadlineConn) SetDeadline(t time.Time) error {
+	return errors.Join(c.in.set(t), c.out.set(t))
 }
 
 // unwrap clears all deadlines and returns the underlying connection.
-func (l *deadlineConn) unwrap() (*net.TCPConn, error) {
-	return l.TCPConn, errors.Join(l.SetDeadline(time.Time{}), l.in.force(time.Time{}), l.out.force(time.Time{}))
+func (c *deadlineConn) unwrap() (*net.TCPConn, error) {
+	return c.TCPConn, errors.Join(c.SetDeadline(time.Time{}), c.in.force(time.Time{}), c.out.force(time.Time{}))
 }

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -98,11 +99,7 @@ func (rt *router) detach(h *host, box *outbox) {
 
 // replaceOutbox updates the list of demand recipients. Either argument may be nil.
 func (rt *router) replaceOutbox(old, next *outbox) {
-	var boxes []*outbox
-	if p := rt.boxes.Load(); p != nil {
-		boxes = slices.Clone(*p)
-	}
-	boxes = slices.DeleteFunc(boxes, func(o *outbox) bool { return o == old })
+	boxes := slices.DeleteFunc(slices.Clone(*rt.boxes.Load()), func(o *outbox) bool { return o == old })
 	if next != nil {
 		boxes = append(boxes, next)
 	}
@@ -111,10 +108,8 @@ func (rt *router) replaceOutbox(old, next *outbox) {
 
 // broadcastDemand sends a group's queue length to every connected host.
 func (rt *router) broadcastDemand(group string, n int) {
-	if p := rt.boxes.Load(); p != nil {
-		for _, box := range *p {
-			box.update(func() { box.demand[group] = int32(n) })
-		}
+	for _, box := range *rt.boxes.Load() {
+		box.update(func() { box.demand[group] = int32(n) })
 	}
 }
 
@@ -222,13 +217,10 @@ func (rt *router) instancesOf(h *host, except map[string]bool) []string {
 // closeIdle closes connections that have exceeded the idle timeout.
 func (rt *router) closeIdle() {
 	rt.mu.Lock()
-	pools := make([]*pool, 0, len(rt.backends))
-	for _, b := range rt.backends {
-		pools = append(pools, b.pool)
-	}
+	backends := slices.Collect(maps.Values(rt.backends))
 	rt.mu.Unlock()
-	for _, p := range pools {
-		p.closeIdle(upstreamIdleTimeout)
+	for _, b := range backends {
+		b.pool.closeIdle(upstreamIdleTimeout)
 	}
 }
 

@@ -1,8 +1,8 @@
 package gateway
 
 import (
+	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
@@ -54,12 +54,8 @@ func buildIndex(t *routetable.Table, prepare func(routetable.Route) *service) *i
 			return -1
 		case a.Deleted != b.Deleted:
 			return 1
-		case a.Sequence < b.Sequence:
-			return -1
-		case a.Sequence > b.Sequence:
-			return 1
 		}
-		return strings.Compare(a.Service, b.Service)
+		return cmp.Or(cmp.Compare(a.Sequence, b.Sequence), cmp.Compare(a.Service, b.Service))
 	})
 	for _, r := range routes {
 		ix.services[r.Service] = prepare(r)

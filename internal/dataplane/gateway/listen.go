@@ -41,7 +41,7 @@ func listenForHosts(addr, dir string, log *slog.Logger) (net.Listener, error) {
 		}
 		return l, nil
 	}
-	file := filepath.Join(dir, "poll.port")
+	file := filepath.Join(dir, "host-listen.port")
 	saved, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cannot read the saved host listener port: %w", err)

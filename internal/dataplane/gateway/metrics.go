@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -124,13 +125,13 @@ func newGauges(rt *router) prometheus.Collector {
 			out.Gauge(permits, float64(s.permits), s.service, s.group)
 			out.Gauge(credits, float64(s.credits), s.service, s.group)
 		}
-		for _, s := range rt.viewVersions() {
+		for _, s := range rt.currentViews() {
 			v := s.Version
-			out.Gauge(views, float64(v.Counter), s.Name, v.Incarnation, uitoa(v.Epoch))
+			out.Gauge(views, float64(v.Counter), s.Name, v.Incarnation, fmt.Sprint(v.Epoch))
 		}
 		if ix := rt.index.Load(); ix != nil {
 			v := ix.version
-			out.Gauge(served, float64(v.Counter), v.Incarnation, uitoa(v.Epoch))
+			out.Gauge(served, float64(v.Counter), v.Incarnation, fmt.Sprint(v.Epoch))
 		}
 	}
 	return c

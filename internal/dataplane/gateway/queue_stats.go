@@ -1,7 +1,5 @@
 package gateway
 
-import "strconv"
-
 // queueStats contains one group's gauge values.
 type queueStats struct {
 	service, group            string
@@ -24,5 +22,3 @@ func (rt *router) queueStats() []queueStats {
 	}
 	return out
 }
-
-func uitoa(n uint64) string { return strconv.FormatUint(n, 10) }

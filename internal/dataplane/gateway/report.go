@@ -3,6 +3,8 @@ package gateway
 import (
 	"context"
 	"fmt"
+	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -31,18 +33,13 @@ type ReportConfig struct {
 	Zone string
 }
 
-func (r *ReportConfig) disconnected() bool { return r.Disconnected != nil && r.Disconnected() }
-
 // Report sends request outcomes to the control plane every second until ctx is done. It never blocks
 // requests: outcomes that cannot be sent are dropped and counted.
 func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 	batches := make(chan *pb.ReportOutcomesRequest, maxPendingBatches)
-	sent := make(chan struct{})
-	go func() {
-		defer close(sent)
-		g.sendReports(ctx, cfg, batches)
-	}()
-	defer func() { <-sent }()
+	var sender sync.WaitGroup
+	defer sender.Wait()
+	sender.Go(func() { g.sendReports(ctx, cfg, batches) })
 	tick := time.NewTicker(reportInterval)
 	defer tick.Stop()
 	for number := uint64(1); ; {
@@ -51,19 +48,18 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 			return nil
 		case <-tick.C:
 		}
-		rows, ejections := g.router.flushOutcomes(cfg.disconnected(), time.Since(g.start))
+		rows, ejections := g.router.flushOutcomes(cfg.Disconnected != nil && cfg.Disconnected(), time.Since(g.start))
 		for _, a := range ejections {
 			g.metrics.ejections.Inc()
 			g.log.Warn("ejected a failing instance locally while the control plane is unreachable", "instance", a.Instance, "duration", a.Duration)
 		}
-		for len(rows) > 0 {
-			n := min(len(rows), maxBatchRows)
+		for batch := range slices.Chunk(rows, maxBatchRows) {
 			select {
-			case batches <- &pb.ReportOutcomesRequest{Sequence: number, Rows: rows[:n], Zone: cfg.Zone}:
+			case batches <- &pb.ReportOutcomesRequest{Sequence: number, Rows: batch, Zone: cfg.Zone}:
 			default:
-				g.metrics.dropped.Add(float64(n))
+				g.metrics.dropped.Add(float64(len(batch)))
 			}
-			number, rows = number+1, rows[n:]
+			number++
 		}
 	}
 }

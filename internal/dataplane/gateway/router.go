@@ -64,11 +64,13 @@ type ticket struct {
 }
 
 func newRouter(meter func(string) *meter, views Views, zone string) *router {
-	return &router{
+	rt := &router{
 		newQueue: dispatch.NewQueue,
 		shards:   map[dispatch.Key]*shard{}, backends: map[string]*backend{},
 		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone, meter: meter,
 	}
+	rt.boxes.Store(new([]*outbox))
+	return rt
 }
 
 // apply installs a route table. Once it returns, no request is dispatched under an older one.

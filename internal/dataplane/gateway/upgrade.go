@@ -114,13 +114,11 @@ func (g *Gateway) splice(client, instance *net.TCPConn, c *upstreamConn) {
 		}()
 	}
 	<-done
-	linger := time.NewTimer(upgradeLinger)
-	defer linger.Stop()
 	select {
 	case <-done:
 		client.Close()
 		c.Close()
-	case <-linger.C:
+	case <-time.After(upgradeLinger):
 		client.Close()
 		c.Close()
 		<-done

@@ -77,10 +77,7 @@ func (c *upstreamConn) Read(b []byte) (int, error) {
 		c.readErr = errHeadTooLarge
 		return 0, errHeadTooLarge
 	}
-	if len(b) > c.readLimit {
-		b = b[:c.readLimit]
-	}
-	n, err := c.tcp.Read(b)
+	n, err := c.tcp.Read(b[:min(len(b), c.readLimit)])
 	c.readLimit -= n
 	c.countRead(n)
 	if err != nil {

@@ -61,13 +61,8 @@ func (rt *router) failOpen(now time.Duration) {
 	}
 }
 
-// viewVersions returns the views in use, with only Name and Version set.
-func (rt *router) viewVersions() []view.Service {
+func (rt *router) currentViews() []*view.Service {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	out := make([]view.Service, 0, len(rt.views))
-	for _, v := range rt.views {
-		out = append(out, view.Service{Name: v.Name, Version: v.Version})
-	}
-	return out
+	return slices.Collect(maps.Values(rt.views))
 }

@@ -61,12 +61,12 @@ func DecodeRows(rows []*pb.InstanceOutcomes) (out []outcome.Observation, bytes u
 // EncodeMerged converts a relay's batch to protobuf.
 func EncodeMerged(s outcome.MergedBatch) *pb.ReportMergedRequest {
 	m := &pb.ReportMergedRequest{
-		Sequence: s.Number, Reporters: uint32(s.Reports), Callers: s.Callers, Groups: toGroups(s.Groups),
+		Sequence: s.Number, Reporters: uint32(s.Reports), Callers: s.Callers, Groups: convertAll(s.Groups, toGroup),
 	}
 	for _, x := range s.Rows {
 		row := &pb.MergedOutcomes{
 			Instance: x.Instance, Total: toPart(outcome.Part{Outcomes: x.Outcomes}),
-			Zones: toParts(x.Zones), Revisions: toParts(x.Revisions),
+			Zones: convertAll(x.Zones, toPart), Revisions: convertAll(x.Revisions, toPart),
 			Requests: x.Stats.Requests, Errors: x.Stats.Errors,
 			BusyMicros: x.Stats.BusyMicros, Latency: x.Stats.Latency,
 		}
@@ -83,83 +83,64 @@ func decodeMerged(m *pb.ReportMergedRequest) outcome.MergedBatch {
 	for i, r := range m.GetRows() {
 		x := &rows[i]
 		x.Instance, x.Outcomes = r.GetInstance(), fromPart(r.GetTotal()).Outcomes
-		x.Zones, x.Revisions = fromParts(r.GetZones()), fromParts(r.GetRevisions())
+		x.Zones, x.Revisions = convertAll(r.GetZones(), fromPart), convertAll(r.GetRevisions(), fromPart)
 		x.Healthy = fromPart(r.GetHealthyCallers()).Outcomes
 		x.Stats.Requests, x.Stats.Errors = r.GetRequests(), r.GetErrors()
 		x.Stats.BusyMicros, x.Stats.Latency = r.GetBusyMicros(), r.GetLatency()
 	}
 	return outcome.MergedBatch{
 		Number: m.GetSequence(), Reports: int(m.GetReporters()), Callers: m.GetCallers(),
-		Groups: fromGroups(m.GetGroups()), Rows: rows,
+		Groups: convertAll(m.GetGroups(), fromGroup), Rows: rows,
 	}
-}
-
-func toParts(all []outcome.Part) (out []*pb.MergedPart) {
-	for _, p := range all {
-		out = append(out, toPart(p))
-	}
-	return out
 }
 
 func toPart(p outcome.Part) *pb.MergedPart {
 	return &pb.MergedPart{
 		Caller: uint32(p.Caller), Ok: p.OK, Failed: p.Failed, Compared: p.Compared, Expected: p.Expected,
 		Reporters: uint64(p.Reporters), FailingReporters: uint64(p.Failing), RefusedReporters: uint64(p.Refused),
-		Sources: toSources(p.Sources), Unanswered: p.Unanswered,
+		Sources: convertAll(p.Sources, toSource), Unanswered: p.Unanswered,
 	}
-}
-
-func fromParts(all []*pb.MergedPart) (out []outcome.Part) {
-	for _, m := range all {
-		out = append(out, fromPart(m))
-	}
-	return out
 }
 
 func fromPart(m *pb.MergedPart) outcome.Part {
 	return outcome.Part{Caller: int(m.GetCaller()), Outcomes: outcome.Outcomes{
 		OK: m.GetOk(), Failed: m.GetFailed(), Compared: m.GetCompared(), Expected: m.GetExpected(),
 		Reporters: outcome.Sketch(m.GetReporters()), Failing: outcome.Sketch(m.GetFailingReporters()), Refused: outcome.Sketch(m.GetRefusedReporters()),
-		Sources: fromSources(m.GetSources()), Unanswered: m.GetUnanswered(),
+		Sources: convertAll(m.GetSources(), fromSource), Unanswered: m.GetUnanswered(),
 	}}
 }
 
-func toGroups(all []outcome.Group) (out []*pb.MergedGroup) {
-	for _, g := range all {
-		out = append(out, &pb.MergedGroup{
-			Service: g.Service, Revision: g.Revision, Caller: uint32(g.Caller), Results: g.Results, Failed: g.Failed,
-			Reporters: uint64(g.Reporters), Failing: uint64(g.Failing),
-		})
+func toGroup(g outcome.Group) *pb.MergedGroup {
+	return &pb.MergedGroup{
+		Service: g.Service, Revision: g.Revision, Caller: uint32(g.Caller), Results: g.Results, Failed: g.Failed,
+		Reporters: uint64(g.Reporters), Failing: uint64(g.Failing),
 	}
-	return out
 }
 
-func fromGroups(all []*pb.MergedGroup) (out []outcome.Group) {
-	for _, m := range all {
-		out = append(out, outcome.Group{
-			Service: m.GetService(), Revision: m.GetRevision(), Caller: int(m.GetCaller()), Results: m.GetResults(), Failed: m.GetFailed(),
-			Reporters: outcome.Sketch(m.GetReporters()), Failing: outcome.Sketch(m.GetFailing()),
-		})
+func fromGroup(m *pb.MergedGroup) outcome.Group {
+	return outcome.Group{
+		Service: m.GetService(), Revision: m.GetRevision(), Caller: int(m.GetCaller()), Results: m.GetResults(), Failed: m.GetFailed(),
+		Reporters: outcome.Sketch(m.GetReporters()), Failing: outcome.Sketch(m.GetFailing()),
 	}
-	return out
 }
 
-func toSources(all outcome.Sources) (out []*pb.FailureSource) {
-	for _, s := range all {
-		out = append(out, &pb.FailureSource{
-			Identity: s.Identity, Results: s.Results, Failed: s.Failed,
-			Compared: s.Compared, Expected: s.Expected,
-		})
+func toSource(s outcome.Source) *pb.FailureSource {
+	return &pb.FailureSource{
+		Identity: s.Identity, Results: s.Results, Failed: s.Failed,
+		Compared: s.Compared, Expected: s.Expected,
 	}
-	return out
 }
 
-func fromSources(all []*pb.FailureSource) (out outcome.Sources) {
-	for _, m := range all {
-		out = append(out, outcome.Source{Identity: m.GetIdentity(), Sample: outcome.Sample{
-			Results: m.GetResults(), Failed: m.GetFailed(),
-			Compared: m.GetCompared(), Expected: m.GetExpected(),
-		}})
+func fromSource(m *pb.FailureSource) outcome.Source {
+	return outcome.Source{Identity: m.GetIdentity(), Sample: outcome.Sample{
+		Results: m.GetResults(), Failed: m.GetFailed(),
+		Compared: m.GetCompared(), Expected: m.GetExpected(),
+	}}
+}
+
+func convertAll[From, To any](all []From, convert func(From) To) (out []To) {
+	for _, v := range all {
+		out = append(out, convert(v))
 	}
 	return out
 }

@@ -2,10 +2,30 @@
 // The control plane's verdicts are computed in package eligibility.
 package outlier
 
-import "math"
+import (
+	"math"
+	"time"
+)
 
 // Counts are decayed numbers of request results.
 type Counts struct{ OK, Failed float64 }
+
+// Total returns the number of requests.
+func (c Counts) Total() float64 { return c.OK + c.Failed }
+
+// Plus returns the sum of c and o.
+func (c Counts) Plus(o Counts) Counts { return Counts{c.OK + o.OK, c.Failed + o.Failed} }
+
+// Minus returns c without o. The result is never negative.
+func (c Counts) Minus(o Counts) Counts { return Counts{max(0, c.OK-o.OK), max(0, c.Failed-o.Failed)} }
+
+// FailureRate returns the fraction of requests that failed, or 0 if there were none.
+func (c Counts) FailureRate() float64 {
+	if c.Failed == 0 {
+		return 0
+	}
+	return c.Failed / c.Total()
+}
 
 const (
 	// minSample is the number of results below which counts decay slowly.
@@ -14,24 +34,36 @@ const (
 	minLogLikelihoodRatio = 14
 )
 
-// Decay returns the factor by which a sample of n results decays each second. The half-life is
-// 7 s, or 69 s for a small sample, so that a quiet client still has a baseline.
-func Decay(n float64) float64 {
-	if n < minSample {
-		return 0.99
+// Decayed returns the counts one second later. The half-life is 7 s, or 69 s for a small sample,
+// so that a quiet client still has a baseline.
+func (c Counts) Decayed() Counts {
+	factor := 0.9
+	if c.Total() < minSample {
+		factor = 0.99
 	}
-	return 0.9
+	return Counts{c.OK * factor, c.Failed * factor}
 }
 
-// Significant reports whether an instance's results, or its current streak of failures, are too
-// much worse than its peers' results to be chance. That is assumed if no peer failed recently.
-func Significant(own Counts, streak int, peers Counts) bool {
-	return peers.Failed < 0.25 || exceeds(own, peers) || exceeds(Counts{Failed: float64(streak)}, peers)
+// WorseThan reports whether an instance fails more than twice as often as its peers, and its
+// results or its current streak of failures are unlikely to be chance. The latter is assumed if no
+// peer failed recently, or if the instance has not succeeded since an earlier ejection.
+func (c Counts) WorseThan(peers Counts, streak, ejections int) bool {
+	relapsed := ejections > 0 && c.OK == 0
+	return c.FailureRate() > 2*peers.FailureRate() &&
+		(relapsed || peers.Failed < 0.25 || exceeds(c, peers) || exceeds(Counts{Failed: float64(streak)}, peers))
+}
+
+// EjectionTime returns the length of an ejection that follows the given number of earlier ones.
+func EjectionTime(earlier int, base, limit time.Duration) time.Duration {
+	for ; earlier > 0 && base < limit; earlier-- {
+		base *= 2
+	}
+	return min(base, limit)
 }
 
 // exceeds is a one-sided likelihood-ratio test that a has a higher failure rate than b.
 func exceeds(a, b Counts) bool {
-	both := Counts{a.OK + b.OK, a.Failed + b.Failed}
+	both := a.Plus(b)
 	return a.Failed*b.OK > b.Failed*a.OK &&
 		a.logLikelihood()+b.logLikelihood()-both.logLikelihood() >= minLogLikelihoodRatio
 }

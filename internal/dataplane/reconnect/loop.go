@@ -102,11 +102,7 @@ const MaxRetryAfter = 5 * time.Minute
 
 // retryAfter returns the delay in the error's gRPC RetryInfo, or zero.
 func retryAfter(err error) (minDelay time.Duration) {
-	s, ok := status.FromError(err)
-	if !ok || err == nil {
-		return 0
-	}
-	for _, d := range s.Details() {
+	for _, d := range status.Convert(err).Details() {
 		if info, ok := d.(*errdetails.RetryInfo); ok {
 			minDelay = min(max(0, info.GetRetryDelay().AsDuration()), MaxRetryAfter)
 		}

@@ -30,8 +30,7 @@ type aggregator struct {
 	bytes     uint64                   // size of the reports since the last flush
 	calls     uint64                   // calls covered by those reports
 	dropped   uint64                   // rows that failed to send or exceeded the batch limit
-	sent      uint64
-	forbidden uint64 // rows denied by the caller policy
+	forbidden uint64                   // rows denied by the caller policy
 }
 
 func newAggregator(log *slog.Logger) *aggregator {
@@ -44,70 +43,70 @@ func newAggregator(log *slog.Logger) *aggregator {
 }
 
 // indexView updates the mapping from instances to services.
-func (f *aggregator) indexView(v *view.Service) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	old := f.views[v.Name]
-	f.views[v.Name] = v
+func (a *aggregator) indexView(v *view.Service) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	old := a.views[v.Name]
+	a.views[v.Name] = v
 	for _, e := range v.Endpoints {
-		f.services[e.ID] = v.Name
+		a.services[e.ID] = v.Name
 	}
 	if old == nil {
 		return
 	}
 	for _, e := range old.Endpoints {
 		if _, still := v.Endpoint(e.ID); !still {
-			delete(f.services, e.ID)
+			delete(a.services, e.ID)
 		}
 	}
 }
 
-func (f *aggregator) forget(service string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if v := f.views[service]; v != nil {
+func (a *aggregator) forget(service string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if v := a.views[service]; v != nil {
 		for _, e := range v.Endpoints {
-			delete(f.services, e.ID)
+			delete(a.services, e.ID)
 		}
-		delete(f.views, service)
+		delete(a.views, service)
 	}
 }
 
 // reporter returns the handler for one reporter's stream.
-func (f *aggregator) reporter(identity string, caller authz.Caller) func(*pb.ReportOutcomesRequest) bool {
+func (a *aggregator) reporter(identity string, caller authz.Caller) func(*pb.ReportOutcomesRequest) bool {
 	t := outcome.NewStream(identity)
 	return func(m *pb.ReportOutcomesRequest) bool {
 		allowed := make([]*pb.InstanceOutcomes, 0, len(m.GetRows()))
-		f.mu.Lock()
-		defer f.mu.Unlock()
+		a.mu.Lock()
+		defer a.mu.Unlock()
 		for _, o := range m.GetRows() {
-			if v := f.views[f.services[o.GetInstance()]]; v != nil && authz.Check(caller, v.Name, v.Callers) != nil {
-				f.forbidden++
+			if v := a.views[a.services[o.GetInstance()]]; v != nil && authz.Check(caller, v.Name, v.Callers) != nil {
+				a.forbidden++
 				continue
 			}
 			allowed = append(allowed, o)
 		}
 		seen, calls := ingest.DecodeRows(allowed)
-		f.bytes += uint64(proto.Size(m))
-		f.calls += calls
+		a.bytes += uint64(proto.Size(m))
+		a.calls += calls
 		t.SetCaller(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
-		f.merger.Add(t, m.GetSequence(), seen)
+		a.merger.Add(t, m.GetSequence(), seen)
 		return true
 	}
 }
 
 // flush returns the rows merged since the last call, or nil if there are none.
-func (f *aggregator) flush() *pb.ReportMergedRequest {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	second := f.merger.Seal()
-	if excess := len(second.Rows) - outcome.MaxMergedRows; excess > 0 {
-		f.dropped += uint64(excess)
-		second.Rows = second.Rows[:outcome.MaxMergedRows]
+func (a *aggregator) flush() *pb.ReportMergedRequest {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	batch := a.merger.Seal()
+	if excess := len(batch.Rows) - outcome.MaxMergedRows; excess > 0 {
+		a.dropped += uint64(excess)
+		batch.Rows = batch.Rows[:outcome.MaxMergedRows]
 	}
-	m := ingest.EncodeMerged(second)
-	m.Bytes, m.TrafficBytes = f.bytes, f.calls
-	f.bytes, f.calls = 0, 0
+	m := ingest.EncodeMerged(batch)
+	m.Bytes, m.TrafficBytes = a.bytes, a.calls
+	a.bytes, a.calls = 0, 0
 	if len(m.Rows) == 0 {
 		return nil
 	}
@@ -117,8 +116,8 @@ func (f *aggregator) flush() *pb.ReportMergedRequest {
 const flushInterval = time.Second
 
 // send forwards a batch every second until ctx is done.
-func (f *aggregator) send(ctx context.Context, conn grpc.ClientConnInterface) {
-	f.flush() // discard outcomes collected while disconnected
+func (a *aggregator) send(ctx context.Context, conn grpc.ClientConnInterface) {
+	a.flush() // discard outcomes collected while disconnected
 	var stream pb.EvidenceService_ReportMergedClient
 	closeStream := func() {}
 	defer func() { closeStream() }()
@@ -130,7 +129,7 @@ func (f *aggregator) send(ctx context.Context, conn grpc.ClientConnInterface) {
 			return
 		case <-tick.C:
 		}
-		m := f.flush()
+		m := a.flush()
 		if m == nil {
 			continue
 		}
@@ -149,13 +148,13 @@ func (f *aggregator) send(ctx context.Context, conn grpc.ClientConnInterface) {
 				err = reason
 			}
 		}
-		f.mu.Lock()
-		if f.sent++; err != nil {
+		a.mu.Lock()
+		if err != nil {
 			closeStream()
 			stream = nil
-			f.dropped += uint64(len(m.GetRows()))
-			f.log.Debug("cannot forward request results to the control plane; dropping the batch", "error", err)
+			a.dropped += uint64(len(m.GetRows()))
+			a.log.Debug("cannot forward request results to the control plane; dropping the batch", "error", err)
 		}
-		f.mu.Unlock()
+		a.mu.Unlock()
 	}
 }

@@ -39,7 +39,7 @@ func (r *Relay) Drain(ctx context.Context) {
 // the other servers' admission rate, because a rejected subscriber has no stream while it waits.
 func drainTime(n, share, others int, within time.Duration) time.Duration {
 	rate := cmp.Or(share, admission.DefaultFloor) * max(1, others)
-	shortest := time.Duration(n) * admission.Window / time.Duration(rate)
+	shortest := admission.TimeToAdmit(n, rate)
 	return max(minDrainTime, shortest, min(2*shortest, within))
 }
 

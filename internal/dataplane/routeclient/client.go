@@ -54,8 +54,6 @@ type Config struct {
 	Validate func(routetable.Route) error
 	// Authenticated reports whether the server is trusted. The default is reconnect.IsSecure.
 	Authenticated func(*peer.Peer) bool
-	// Jitter returns a number in [0,1). The default is random.
-	Jitter func() float64
 	// Log may be nil.
 	Log *slog.Logger
 }
@@ -124,9 +122,6 @@ func (c *Config) setDefaults() {
 	if c.Authenticated == nil {
 		c.Authenticated = reconnect.IsSecure
 	}
-	if c.Jitter == nil {
-		c.Jitter = mathrand.Float64
-	}
 	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 }
 
@@ -146,7 +141,8 @@ func (c *Client) Run(ctx context.Context) error {
 	flushCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var flusher sync.WaitGroup
 	flusher.Go(func() { cachefile.FlushLoop(flushCtx, c.dirty, c.persist) })
-	c.connectLoop(ctx)
+	servers := func() []string { return c.cfg.Servers }
+	reconnect.Loop{Addresses: servers, Jitter: mathrand.Float64, Session: c.session, OnDisconnect: c.onDisconnect}.Run(ctx)
 	stop()
 	flusher.Wait()
 	return nil
@@ -193,12 +189,6 @@ func (c *Client) activate(cache *routetable.Cache) {
 	c.mu.Unlock()
 	notify.Signal(c.dirty)
 	notify.Signal(c.ack)
-}
-
-// connectLoop reconnects until ctx is done or the gateway deregisters.
-func (c *Client) connectLoop(ctx context.Context) {
-	l := reconnect.Loop{Addresses: func() []string { return c.cfg.Servers }, Jitter: c.cfg.Jitter, Session: c.session, OnDisconnect: c.onDisconnect}
-	l.Run(ctx)
 }
 
 // onDisconnect logs why a stream closed, and requests a full table next time if a delta did not
@@ -274,6 +264,6 @@ func (c *Client) warnResultLocked(result routetable.ApplyResult, e view.Epoch) {
 	}
 	if n := len(result.Orphaned); n > 0 {
 		some := result.Orphaned[:min(n, 10)]
-		c.warnLocked(fmt.Sprintf("still serving %d services that are missing from the route table but were not deleted: %v", n, slices.Clone(some)))
+		c.warnLocked(fmt.Sprintf("still serving %d services that are missing from the route table but were not deleted: %v", n, some))
 	}
 }

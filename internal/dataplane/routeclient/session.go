@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -65,19 +66,16 @@ func (c *Client) session(ctx context.Context, address string) (applied bool, err
 	ctx, cancel := context.WithCancel(ctx)
 	s := &session{client: c, address: address, welcome: make(chan struct{}), idleTimer: time.AfterFunc(reconnect.IdleTimeout, cancel)}
 	defer s.idleTimer.Stop()
-	sent := make(chan struct{})
+	var sender sync.WaitGroup
 	if s.stream, err = pb.NewRouteServiceClient(conn).WatchRoutes(ctx); err == nil {
-		go func() {
-			defer close(sent)
+		sender.Go(func() {
 			defer cancel()
 			s.send(ctx)
-		}()
+		})
 		err = s.receive(ctx)
-	} else {
-		close(sent)
 	}
 	cancel()
-	<-sent
+	sender.Wait()
 	return s.applied, errors.Join(s.finishDeregister(err), conn.Close())
 }
 

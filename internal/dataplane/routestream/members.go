@@ -9,72 +9,72 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// replace makes f the gateway's only stream, aborting any earlier one.
-func (s *Server) replace(f *gatewayStream) {
+// replace makes gs the gateway's only stream, aborting any earlier one.
+func (s *Server) replace(gs *gatewayStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if old := s.streams[f.name]; old != nil {
-		s.cfg.Log.Info("gateway reconnected; closing its previous connection", "gateway", f.name)
+	if old := s.streams[gs.name]; old != nil {
+		s.cfg.Log.Info("gateway reconnected; closing its previous connection", "gateway", gs.name)
 		old.abort(&pb.StreamRejection{Reason: "replaced by a newer stream from the same gateway"})
 	}
-	s.streams[f.name] = f
+	s.streams[gs.name] = gs
 }
 
-// addMember records an admitted gateway. It returns false if f was replaced or aborted during
+// addMember records an admitted gateway. It returns false if gs was replaced or aborted during
 // admission.
-func (s *Server) addMember(f *gatewayStream, g routing.GatewayState, e view.Epoch) bool {
+func (s *Server) addMember(gs *gatewayStream, g routing.GatewayState, e view.Epoch) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.streams[f.name] != f || f.ctx.Err() != nil {
+	if s.streams[gs.name] != gs || gs.ctx.Err() != nil {
 		return false
 	}
-	if old := s.members[f.name]; old != nil {
+	if old := s.members[gs.name]; old != nil {
 		g.Sent, g.Drifts = old.state.Sent, old.state.Drifts
 	}
 	s.checkDriftLocked(&g, false)
-	s.members[f.name] = &member{state: g, stream: f, lastSeen: s.cfg.Clock()}
+	s.members[gs.name] = &member{state: g, stream: gs, lastSeen: s.cfg.Clock()}
 	s.cfg.Log.Info("gateway connected", "gateway", g.Name, "session", g.Session, "serving", g.Serving, "persisted", g.Persisted, "epoch", e)
 	s.changed.Notify()
 	return true
 }
 
-func (s *Server) disconnect(f *gatewayStream) {
+func (s *Server) disconnect(gs *gatewayStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.streams[f.name] == f {
-		delete(s.streams, f.name)
+	if s.streams[gs.name] == gs {
+		delete(s.streams, gs.name)
 	}
-	if m := s.members[f.name]; m != nil && m.stream == f && m.state.Connected {
+	if m := s.members[gs.name]; m != nil && m.stream == gs && m.state.Connected {
 		m.state.Connected = false
-		s.cfg.Log.Info("gateway disconnected", "gateway", f.name)
+		s.cfg.Log.Info("gateway disconnected", "gateway", gs.name)
 		s.changed.Notify()
 	}
 }
 
 // removeMember removes a gateway that has deregistered.
-func (s *Server) removeMember(f *gatewayStream) {
+func (s *Server) removeMember(gs *gatewayStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if m := s.members[f.name]; m != nil && m.stream == f {
-		delete(s.members, f.name)
+	if m := s.members[gs.name]; m != nil && m.stream == gs {
+		delete(s.members, gs.name)
 		s.changed.Notify()
 	}
 }
 
-// markSeen updates the gateway's last-seen time, unless f has been replaced.
-func (s *Server) markSeen(f *gatewayStream) {
+// markSeen updates the gateway's last-seen time, unless gs has been replaced.
+func (s *Server) markSeen(gs *gatewayStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if m := s.members[f.name]; m != nil && m.stream == f {
+	if m := s.members[gs.name]; m != nil && m.stream == gs {
 		m.lastSeen = s.cfg.Clock()
 	}
 }
 
-func (s *Server) acknowledge(f *gatewayStream, a *pb.RouteAck, e view.Epoch) {
+func (s *Server) acknowledge(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m := s.members[f.name]
-	if m == nil || m.stream != f {
+	m := s.members[gs.name]
+	if m == nil || m.stream != gs {
 		return
 	}
 	g := &m.state
@@ -101,11 +101,11 @@ func (s *Server) acknowledge(f *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 
 // handleHeartbeat records the gateway's connected hosts and queue lengths. Queue lengths change
 // constantly, so they do not trigger Changed.
-func (s *Server) handleHeartbeat(f *gatewayStream, b *pb.Heartbeat) {
+func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m := s.members[f.name]
-	if m == nil || m.stream != f {
+	m := s.members[gs.name]
+	if m == nil || m.stream != gs {
 		return
 	}
 	m.state.Waiting = nil
@@ -128,9 +128,7 @@ func (s *Server) checkDriftLocked(g *routing.GatewayState, wasDrifted bool) {
 	if s.newest == nil || g.Serving.IsZero() || g.Serving.Incarnation != s.newest.Version.Incarnation {
 		return
 	}
-	if g.ServingDigest == "" {
-		g.Drifted = true
-	}
+	g.Drifted = g.ServingDigest == ""
 	for _, t := range s.recent {
 		if t.Version == g.Serving {
 			g.Drifted = t.Digest.String() != g.ServingDigest
@@ -143,9 +141,9 @@ func (s *Server) checkDriftLocked(g *routing.GatewayState, wasDrifted bool) {
 }
 
 // drifted reports whether the gateway needs a full table.
-func (s *Server) drifted(f *gatewayStream) bool {
+func (s *Server) drifted(gs *gatewayStream) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m := s.members[f.name]
-	return m != nil && m.stream == f && m.state.Drifted
+	m := s.members[gs.name]
+	return m != nil && m.stream == gs && m.state.Drifted
 }

@@ -13,22 +13,22 @@ import (
 )
 
 // send sends the welcome message, then heartbeats and coalesced deltas up to the newest table.
-func (f *gatewayStream) send(epoch view.Epoch, cached *pb.SnapshotRef) error {
+func (gs *gatewayStream) send(epoch view.Epoch, cached *pb.SnapshotRef) error {
 	welcome := &pb.RouteWelcome{Epoch: wire.EpochProto(epoch)}
-	if err := f.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Welcome{Welcome: welcome}}); err != nil {
+	if err := gs.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Welcome{Welcome: welcome}}); err != nil {
 		return err
 	}
-	heartbeat := time.NewTicker(f.s.cfg.HeartbeatInterval)
+	heartbeat := time.NewTicker(gs.s.cfg.HeartbeatInterval)
 	defer heartbeat.Stop()
 	var last *routetable.Table
 	for {
-		t, offered := f.s.next(f)
+		t, offered := gs.s.next(gs)
 		if t != nil && t != last {
-			m, err := f.s.frame(f, last, cached, t)
+			m, err := gs.s.frame(gs, last, cached, t)
 			if err != nil {
 				return err
 			}
-			if err := f.stream.SendMsg(m); err != nil {
+			if err := gs.stream.SendMsg(m); err != nil {
 				return err
 			}
 			last = t
@@ -37,30 +37,30 @@ func (f *gatewayStream) send(epoch view.Epoch, cached *pb.SnapshotRef) error {
 		select {
 		case <-offered:
 		case <-heartbeat.C:
-			if err := f.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Heartbeat{Heartbeat: &pb.Heartbeat{}}}); err != nil {
+			if err := gs.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Heartbeat{Heartbeat: &pb.Heartbeat{}}}); err != nil {
 				return err
 			}
-		case <-f.ctx.Done():
-			return f.sendRejection()
+		case <-gs.ctx.Done():
+			return gs.sendRejection()
 		}
 	}
 }
 
 // sendRejection sends the reason for an abort, if the stream is still open.
-func (f *gatewayStream) sendRejection() error {
-	f.once.Do(func() {})
-	if f.rejection == nil || f.stream.Context().Err() != nil {
-		return f.ctx.Err()
+func (gs *gatewayStream) sendRejection() error {
+	gs.once.Do(func() {})
+	if gs.rejection == nil || gs.stream.Context().Err() != nil {
+		return gs.ctx.Err()
 	}
-	return f.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Rejection{Rejection: f.rejection}})
+	return gs.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Rejection{Rejection: gs.rejection}})
 }
 
 // next returns the newest table and a channel that the next Offer closes. It records the table as
 // sent in advance, because a message can arrive even if Send fails.
-func (s *Server) next(f *gatewayStream) (*routetable.Table, <-chan struct{}) {
+func (s *Server) next(gs *gatewayStream) (*routetable.Table, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if m := s.members[f.name]; s.newest != nil && m != nil && m.stream == f {
+	if m := s.members[gs.name]; s.newest != nil && m != nil && m.stream == gs {
 		m.state.Sent = s.newest.Version
 	}
 	return s.newest, s.offered.Wait()
@@ -83,9 +83,9 @@ type frame struct {
 
 // frame returns the encoded delta to t from the last table sent, or else from the gateway's cached
 // version. A drifted gateway gets the full table.
-func (s *Server) frame(f *gatewayStream, last *routetable.Table, cached *pb.SnapshotRef, t *routetable.Table) (*grpc.PreparedMsg, error) {
+func (s *Server) frame(gs *gatewayStream, last *routetable.Table, cached *pb.SnapshotRef, t *routetable.Table) (*grpc.PreparedMsg, error) {
 	switch {
-	case s.drifted(f):
+	case s.drifted(gs):
 		last, cached = nil, nil
 	case last == nil:
 		last = s.findBase(cached, t)
@@ -100,7 +100,7 @@ func (s *Server) frame(f *gatewayStream, last *routetable.Table, cached *pb.Snap
 	s.mu.Unlock()
 	fr.once.Do(func() {
 		m := &pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Routes{Routes: wire.DeltaProto(delta())}}
-		fr.err = fr.msg.Encode(f.stream, m)
+		fr.err = fr.msg.Encode(gs.stream, m)
 	})
 	return &fr.msg, fr.err
 }

@@ -66,41 +66,39 @@ func (s *Server) WatchRoutes(stream pb.RouteService_WatchRoutesServer) error {
 
 // read receives messages until the stream closes. It updates the last-seen time even while the
 // handler is busy.
-func (f *gatewayStream) read() {
-	defer close(f.in)
+func (gs *gatewayStream) read() {
+	defer close(gs.in)
 	for {
-		m, err := f.stream.Recv()
+		m, err := gs.stream.Recv()
 		if err != nil {
-			f.readErr = err
+			gs.readErr = err
 			return
 		}
-		f.s.markSeen(f)
+		gs.s.markSeen(gs)
 		select {
-		case f.in <- m:
-		case <-f.ctx.Done():
-			f.readErr = f.ctx.Err()
+		case gs.in <- m:
+		case <-gs.ctx.Done():
+			gs.readErr = gs.ctx.Err()
 			return
 		}
 	}
 }
 
-func (f *gatewayStream) hello() (*pb.RouteHello, error) {
-	timer := time.NewTimer(helloTimeout)
-	defer timer.Stop()
+func (gs *gatewayStream) hello() (*pb.RouteHello, error) {
 	select {
-	case m, ok := <-f.in:
+	case m, ok := <-gs.in:
 		if !ok {
-			return nil, f.finalStatus(f.readErr)
+			return nil, gs.finalStatus(gs.readErr)
 		}
 		hello := m.GetHello()
 		if hello == nil {
 			return nil, status.Error(codes.InvalidArgument, "the first message must be hello")
 		}
-		if hello.GetName() != f.name {
-			return nil, status.Errorf(codes.PermissionDenied, "the certificate is for gateway %q, but the hello message names %q", f.name, hello.GetName())
+		if hello.GetName() != gs.name {
+			return nil, status.Errorf(codes.PermissionDenied, "the certificate is for gateway %q, but the hello message names %q", gs.name, hello.GetName())
 		}
 		return hello, nil
-	case <-timer.C:
+	case <-time.After(helloTimeout):
 		return nil, status.Errorf(codes.DeadlineExceeded, "no hello message received within %s", helloTimeout)
 	}
 }
@@ -115,16 +113,16 @@ func stateFromHello(h *pb.RouteHello) routing.GatewayState {
 	}
 }
 
-func (f *gatewayStream) reject(err error) error {
-	if f.ctx.Err() != nil {
-		return f.finalStatus(nil)
+func (gs *gatewayStream) reject(err error) error {
+	if gs.ctx.Err() != nil {
+		return gs.finalStatus(nil)
 	}
 	r := &pb.StreamRejection{Reason: err.Error()}
 	var other interface{ Leader() string }
 	if errors.As(err, &other) {
 		r.Leader = other.Leader()
 	}
-	return f.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Rejection{Rejection: r}})
+	return gs.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Rejection{Rejection: r}})
 }
 
 // stuckTimeout limits the wait for the sender to exit. Returning from the handler unblocks a stalled
@@ -132,57 +130,55 @@ func (f *gatewayStream) reject(err error) error {
 const stuckTimeout = 200 * time.Millisecond
 
 // serve runs until the gateway deregisters or the stream fails or is aborted.
-func (f *gatewayStream) serve(epoch view.Epoch, cached *pb.SnapshotRef) error {
+func (gs *gatewayStream) serve(epoch view.Epoch, cached *pb.SnapshotRef) error {
 	sent := make(chan error, 1)
-	go func() { sent <- f.send(epoch, cached) }()
-	err, failed := f.listen(epoch, sent)
-	f.cancel()
+	go func() { sent <- gs.send(epoch, cached) }()
+	err, failed := gs.listen(epoch, sent)
+	gs.cancel()
 	if !failed {
-		timer := time.NewTimer(stuckTimeout)
-		defer timer.Stop()
 		select {
 		case <-sent:
-		case <-timer.C:
+		case <-time.After(stuckTimeout):
 		}
 	}
 	return err
 }
 
 // listen handles the gateway's messages. failed reports whether the sender has already exited.
-func (f *gatewayStream) listen(epoch view.Epoch, sent <-chan error) (err error, failed bool) {
+func (gs *gatewayStream) listen(epoch view.Epoch, sent <-chan error) (err error, failed bool) {
 	for {
 		select {
-		case m, ok := <-f.in:
+		case m, ok := <-gs.in:
 			if !ok {
-				return f.finalStatus(f.readErr), false
+				return gs.finalStatus(gs.readErr), false
 			}
-			if leaves, err := f.handle(m, epoch); leaves || err != nil {
+			if leaves, err := gs.handle(m, epoch); leaves || err != nil {
 				return err, false
 			}
 		case err := <-sent:
-			if f.ctx.Err() != nil {
-				err = f.finalStatus(nil)
+			if gs.ctx.Err() != nil {
+				err = gs.finalStatus(nil)
 			}
 			return err, true
-		case <-f.ctx.Done():
-			return f.finalStatus(nil), false
+		case <-gs.ctx.Done():
+			return gs.finalStatus(nil), false
 		}
 	}
 }
 
-func (f *gatewayStream) handle(m *pb.WatchRoutesRequest, epoch view.Epoch) (leaves bool, err error) {
+func (gs *gatewayStream) handle(m *pb.WatchRoutesRequest, epoch view.Epoch) (leaves bool, err error) {
 	switch m := m.GetMessage().(type) {
 	case *pb.WatchRoutesRequest_Ack:
-		f.s.acknowledge(f, m.Ack, epoch)
+		gs.s.acknowledge(gs, m.Ack, epoch)
 	case *pb.WatchRoutesRequest_Heartbeat:
-		f.s.handleHeartbeat(f, m.Heartbeat)
+		gs.s.handleHeartbeat(gs, m.Heartbeat)
 	case *pb.WatchRoutesRequest_Goodbye:
-		if f.s.cfg.Deregister != nil {
-			if err := f.s.cfg.Deregister(f.ctx, f.name); err != nil {
+		if gs.s.cfg.Deregister != nil {
+			if err := gs.s.cfg.Deregister(gs.ctx, gs.name); err != nil {
 				return false, status.Errorf(codes.Unavailable, "cannot remove the gateway from the cluster: %v", err)
 			}
 		}
-		f.s.removeMember(f)
+		gs.s.removeMember(gs)
 		return true, nil
 	case *pb.WatchRoutesRequest_Hello:
 		return false, status.Error(codes.InvalidArgument, "duplicate hello message")
@@ -191,19 +187,19 @@ func (f *gatewayStream) handle(m *pb.WatchRoutesRequest, epoch view.Epoch) (leav
 }
 
 // abort cancels the stream without waiting. The sender delivers r unless it is stalled.
-func (f *gatewayStream) abort(r *pb.StreamRejection) {
-	f.once.Do(func() {
-		f.rejection = r
-		f.cancel()
+func (gs *gatewayStream) abort(r *pb.StreamRejection) {
+	gs.once.Do(func() {
+		gs.rejection = r
+		gs.cancel()
 	})
 }
 
 // finalStatus returns the gRPC status with which the stream closes.
-func (f *gatewayStream) finalStatus(readErr error) error {
-	f.once.Do(func() {}) // prevents later writes to rejection
+func (gs *gatewayStream) finalStatus(readErr error) error {
+	gs.once.Do(func() {}) // prevents later writes to rejection
 	switch {
-	case f.rejection != nil:
-		return status.Error(codes.Aborted, f.rejection.GetReason())
+	case gs.rejection != nil:
+		return status.Error(codes.Aborted, gs.rejection.GetReason())
 	case status.Code(readErr) == codes.InvalidArgument:
 		return readErr
 	case errors.Is(readErr, io.EOF):

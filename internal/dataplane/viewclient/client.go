@@ -169,16 +169,16 @@ func (c *Config) setDefaults() {
 }
 
 // View returns the cached view to route by, or nil. It never waits for the control plane.
-func (h *Client) View(service string) *view.Service {
-	_, cached := h.newest(service)
+func (c *Client) View(service string) *view.Service {
+	_, cached := c.newest(service)
 	return cached.Serving()
 }
 
 // Has reports whether the service has a cached view.
-func (h *Client) Has(service string) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	x := h.entries[service]
+func (c *Client) Has(service string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	x := c.entries[service]
 	return x != nil && !x.empty()
 }
 
@@ -186,140 +186,140 @@ func (x *serviceEntry) empty() bool { return x.current == nil && x.undecoded == 
 
 // SetSubscriptions replaces the subscriptions and deletes all other views from memory and disk. Until
 // it is called, all persisted views are retained.
-func (h *Client) SetSubscriptions(services []string) {
+func (c *Client) SetSubscriptions(services []string) {
 	var dropped []string
-	defer func() { h.Load(dropped...) }() // after unlocking
-	h.mu.Lock()
-	defer h.mu.Unlock()
+	defer func() { c.Load(dropped...) }() // after unlocking
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	desired := make(map[string]bool, len(services))
 	for _, s := range services {
 		desired[s] = true
 	}
-	for s := range h.entries {
+	for s := range c.entries {
 		if !desired[s] {
 			dropped = append(dropped, s)
-			h.dropLocked(s)
+			c.dropLocked(s)
 		}
 	}
-	h.addLocked(services)
+	c.addLocked(services)
 }
 
 // Subscribe adds subscriptions.
-func (h *Client) Subscribe(services ...string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.addLocked(services)
+func (c *Client) Subscribe(services ...string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.addLocked(services)
 }
 
 // Unsubscribe removes subscriptions and deletes their views from memory and disk.
-func (h *Client) Unsubscribe(services ...string) {
-	defer h.Load(services...) // after unlocking
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (c *Client) Unsubscribe(services ...string) {
+	defer c.Load(services...) // after unlocking
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, s := range services {
-		h.dropLocked(s)
+		c.dropLocked(s)
 	}
-	notify.Signal(h.edit)
-	notify.Signal(h.dirty)
+	notify.Signal(c.edit)
+	notify.Signal(c.dirty)
 }
 
 // UnsubscribeUnresolved unsubscribes from the given services that have no view, and returns them.
-func (h *Client) UnsubscribeUnresolved(services ...string) (dropped []string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (c *Client) UnsubscribeUnresolved(services ...string) (dropped []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, s := range services {
-		if x := h.entries[s]; x == nil || x.empty() {
-			h.dropLocked(s)
+		if x := c.entries[s]; x == nil || x.empty() {
+			c.dropLocked(s)
 			dropped = append(dropped, s)
 		}
 	}
-	notify.Signal(h.edit)
-	notify.Signal(h.dirty)
+	notify.Signal(c.edit)
+	notify.Signal(c.dirty)
 	return dropped
 }
 
-func (h *Client) addLocked(services []string) {
-	if h.desired == nil {
-		h.desired = make(map[string]bool, len(services))
+func (c *Client) addLocked(services []string) {
+	if c.desired == nil {
+		c.desired = make(map[string]bool, len(services))
 	}
 	for _, s := range services {
-		if h.desired[s] = true; h.entries[s] == nil {
-			h.entries[s] = &serviceEntry{}
-			delete(h.pendingDelete, s)
+		if c.desired[s] = true; c.entries[s] == nil {
+			c.entries[s] = &serviceEntry{}
+			delete(c.pendingDelete, s)
 		}
 	}
-	notify.Signal(h.edit)
-	notify.Signal(h.dirty)
+	notify.Signal(c.edit)
+	notify.Signal(c.dirty)
 }
 
-func (h *Client) dropLocked(service string) {
-	if delete(h.desired, service); h.entries[service] != nil {
-		delete(h.entries, service)
-		h.pendingDelete[service] = true
+func (c *Client) dropLocked(service string) {
+	if delete(c.desired, service); c.entries[service] != nil {
+		delete(c.entries, service)
+		c.pendingDelete[service] = true
 	}
 }
 
 // OnChange subscribes f to Watch, and returns once f has processed the cached views. cancel does
 // not wait for a call in progress.
-func (h *Client) OnChange(f func(*view.Service)) (cancel func()) {
-	q := h.Watch.Subscribe(viewwatch.Consumer{Publish: func(v *view.Service, _ viewdiff.ChangeKind) {
-		h.Panics.Catch("applying a view", func() { f(v) })
+func (c *Client) OnChange(f func(*view.Service)) (cancel func()) {
+	q := c.Watch.Subscribe(viewwatch.Consumer{Publish: func(v *view.Service, _ viewdiff.ChangeKind) {
+		c.Panics.Catch("applying a view", func() { f(v) })
 	}})
-	h.LoadAll()
+	c.LoadAll()
 	q.AwaitInitial()
 	return q.Close
 }
 
 // LoadAll calls Load for every cached service.
-func (h *Client) LoadAll() {
-	h.mu.Lock()
-	services := slices.Sorted(maps.Keys(h.entries))
-	h.mu.Unlock()
-	h.Load(services...)
+func (c *Client) LoadAll() {
+	c.mu.Lock()
+	services := slices.Sorted(maps.Keys(c.entries))
+	c.mu.Unlock()
+	c.Load(services...)
 }
 
 // Load publishes the cached views of services to Watch, and removes those that have none.
-func (h *Client) Load(services ...string) {
+func (c *Client) Load(services ...string) {
 	for _, service := range services {
-		h.deliver(service, viewdiff.Adds)
+		c.deliver(service, viewdiff.Adds)
 	}
 }
 
-func (h *Client) deliver(service string, kind viewdiff.ChangeKind) {
-	h.delivery.Lock()
-	defer h.delivery.Unlock()
-	x, cached := h.newest(service)
+func (c *Client) deliver(service string, kind viewdiff.ChangeKind) {
+	c.delivery.Lock()
+	defer c.delivery.Unlock()
+	x, cached := c.newest(service)
 	if cached == nil {
-		h.Watch.Forget(service)
+		c.Watch.Forget(service)
 		return
 	}
 	// A slow consumer delays neither persistence nor callers that wait for a first view.
-	notify.Signal(h.dirty)
-	defer h.changed.Notify()
-	h.Watch.Deliver(cached.Serving(), kind, func() {
-		h.mu.Lock()
-		defer h.mu.Unlock()
+	notify.Signal(c.dirty)
+	defer c.changed.Notify()
+	c.Watch.Deliver(cached.Serving(), kind, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
 		x.applied = cached
-		h.changed.Notify()
-		notify.Signal(h.ack)
+		c.changed.Notify()
+		notify.Signal(c.ack)
 	})
 }
 
 // newest returns a service's cache entry and its current view, decoding it on first use.
-func (h *Client) newest(service string) (*serviceEntry, *viewcache.Entry) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	x := h.entries[service]
+func (c *Client) newest(service string) (*serviceEntry, *viewcache.Entry) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	x := c.entries[service]
 	if x == nil {
 		return nil, nil
 	}
-	h.decodeLocked(service, x)
+	c.decodeLocked(service, x)
 	return x, x.current
 }
 
 // Run receives and persists views until ctx is done. Calls must not overlap.
-func (h *Client) Run(ctx context.Context) error {
-	if !h.running.CompareAndSwap(false, true) {
+func (c *Client) Run(ctx context.Context) error {
+	if !c.running.CompareAndSwap(false, true) {
 		return errors.New("the view client is already running")
 	}
 	flushCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
@@ -327,68 +327,68 @@ func (h *Client) Run(ctx context.Context) error {
 	defer func() { // deferred so that Run can be restarted after a callback panics
 		stop()
 		flusher.Wait()
-		h.lock.release()
-		h.running.Store(false)
+		c.lock.release()
+		c.running.Store(false)
 	}()
 	flusher.Go(func() {
-		h.Panics.Restart(flushCtx, "persisting views", func() { cachefile.FlushLoop(flushCtx, h.dirty, h.persist) })
+		c.Panics.Restart(flushCtx, "persisting views", func() { cachefile.FlushLoop(flushCtx, c.dirty, c.persist) })
 	})
-	l := reconnect.Loop{Addresses: h.servers.addresses, Jitter: h.cfg.Jitter, MaxBackoff: h.cfg.MaxBackoff, Session: h.safeSession, OnDisconnect: h.onDisconnect, Spread: h.servers.spread}
+	l := reconnect.Loop{Addresses: c.servers.addresses, Jitter: c.cfg.Jitter, MaxBackoff: c.cfg.MaxBackoff, Session: c.safeSession, OnDisconnect: c.onDisconnect, Spread: c.servers.spread}
 	l.Run(ctx)
 	return nil
 }
 
 // observeEpoch checks the server's epoch against the fence and records it.
-func (h *Client) observeEpoch(e view.Epoch, region string, authenticated bool) error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	marks, foreign, err := h.marks.ObserveEpoch(e, authenticated)
+func (c *Client) observeEpoch(e view.Epoch, region string, authenticated bool) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	marks, foreign, err := c.marks.ObserveEpoch(e, authenticated)
 	if err != nil {
 		return err
 	}
 	if foreign {
-		h.warnLocked("the control plane's database was replaced: epoch " + e.String())
+		c.warnLocked("the control plane's database was replaced: epoch " + e.String())
 	}
-	if h.marks.Last() != e {
-		h.marksGen++
-		notify.Signal(h.dirty)
+	if c.marks.Last() != e {
+		c.marksGen++
+		notify.Signal(c.dirty)
 	}
-	h.marks = upstreamMarks{marks, region}
+	c.marks = upstreamMarks{marks, region}
 	return nil
 }
 
 // apply caches a change and delivers the new view. It ignores services that are no longer subscribed.
-func (h *Client) apply(c viewdiff.Change) error {
-	received, err := h.updateCache(c)
+func (c *Client) apply(change viewdiff.Change) error {
+	received, err := c.updateCache(change)
 	if received == nil {
 		return err
 	}
-	if h.cfg.Forwarder != nil {
-		h.cfg.Forwarder.OnView(received, c)
+	if c.cfg.Forwarder != nil {
+		c.cfg.Forwarder.OnView(received, change)
 	}
-	h.deliver(c.Service, c.Kind)
+	c.deliver(change.Service, change.Kind)
 	return nil
 }
 
-// updateCache applies c and returns the received view, or nil if c was not applied.
-func (h *Client) updateCache(c viewdiff.Change) (received *view.Service, err error) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	x := h.entries[c.Service]
+// updateCache applies change and returns the received view, or nil if change was not applied.
+func (c *Client) updateCache(change viewdiff.Change) (received *view.Service, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	x := c.entries[change.Service]
 	if x == nil {
 		return nil, nil
 	}
-	h.decodeLocked(c.Service, x)
-	next, err := x.current.Apply(c, h.cfg.Clock().Sub(h.startedAt))
+	c.decodeLocked(change.Service, x)
+	next, err := x.current.Apply(change, c.cfg.Clock().Sub(c.startedAt))
 	if err != nil {
-		h.rejectedViews++
-		h.cfg.OnEvent(Event{Kind: ViewRejected, Service: c.Service, Version: c.To, Reason: err.Error()})
+		c.rejectedViews++
+		c.cfg.OnEvent(Event{Kind: ViewRejected, Service: change.Service, Version: change.To, Reason: err.Error()})
 		return nil, err
 	}
-	h.cfg.OnEvent(Event{Kind: ViewApplied, Service: c.Service, Version: c.To})
+	c.cfg.OnEvent(Event{Kind: ViewApplied, Service: change.Service, Version: change.To})
 	if text := next.NackReason(); text != "" && text != x.current.NackReason() {
-		h.warnLocked("the endpoint update for " + c.Service + " was only partially applied: " + text)
-		h.cfg.OnEvent(Event{Kind: ViewGuarded, Service: c.Service, Version: c.To, Reason: text})
+		c.warnLocked("the endpoint update for " + change.Service + " was only partially applied: " + text)
+		c.cfg.OnEvent(Event{Kind: ViewGuarded, Service: change.Service, Version: change.To, Reason: text})
 	}
 	x.current, x.rejectReason, x.limitExceeded = next, "", false
 	return next.Received(), nil

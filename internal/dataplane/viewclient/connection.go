@@ -45,13 +45,10 @@ type outageStart struct {
 func (c *connection) outageReport() *pb.OutageReport {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.outage == nil {
+	if c.outage == nil || c.cfg.Calls == nil {
 		return nil
 	}
 	out := &pb.OutageReport{DurationMs: uint64(max(0, c.cfg.Clock().Sub(c.outage.at).Milliseconds()))}
-	if c.cfg.Calls == nil {
-		return nil
-	}
 	all, failed, unroutable := c.cfg.Calls()
 	out.Calls, out.Failed, out.Unroutable = all-c.outage.all, failed-c.outage.failed, unroutable-c.outage.unroutable
 	return out

@@ -26,26 +26,3 @@ type Forwarder interface {
 	// OnConnect runs once a server accepts the stream, and must return when ctx is done.
 	OnConnect(ctx context.Context, conn grpc.ClientConnInterface)
 }
-
-// optionalForwarder wraps a Forwarder that may be nil.
-type optionalForwarder struct{ p Forwarder }
-
-func (x optionalForwarder) next(first bool) *pb.SubscribeRequest {
-	if x.p == nil {
-		return nil
-	}
-	return x.p.Next(first)
-}
-
-func (x optionalForwarder) ready() <-chan struct{} {
-	if x.p == nil {
-		return nil
-	}
-	return x.p.Ready()
-}
-
-func (x optionalForwarder) onMessage(m *pb.SubscribeResponse) {
-	if x.p != nil {
-		x.p.OnMessage(m)
-	}
-}

@@ -22,15 +22,12 @@ func (l *dirLock) acquire(dir string) error {
 	if l.file != nil {
 		return nil
 	}
-	f, err := os.OpenFile(filepath.Join(dir, lockName), os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return fmt.Errorf("cannot save the endpoint cache: %w", err)
+	f, err := fsutil.OpenLocked(filepath.Join(dir, lockName), fsutil.TryLock)
+	if errors.Is(err, fsutil.ErrLocked) {
+		err = errDirInUse
 	}
-	if err := fsutil.TryLock(f); err != nil {
-		if errors.Is(err, fsutil.ErrLocked) {
-			err = errDirInUse
-		}
-		return fmt.Errorf("cannot save the endpoint cache in %s: %w", dir, errors.Join(err, f.Close()))
+	if err != nil {
+		return fmt.Errorf("cannot save the endpoint cache in %s: %w", dir, err)
 	}
 	l.file = f
 	return nil

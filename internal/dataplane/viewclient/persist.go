@@ -45,10 +45,10 @@ func viewPath(dir, service string) string {
 }
 
 // load reads all cache files.
-func (h *Client) load() {
-	entries, err := os.ReadDir(h.cfg.Dir)
+func (c *Client) load() {
+	entries, err := os.ReadDir(c.cfg.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		h.warnLocked("cannot read the endpoint cache directory: " + err.Error())
+		c.warnLocked("cannot read the endpoint cache directory: " + err.Error())
 	}
 	var services []string
 	for _, e := range entries {
@@ -57,15 +57,15 @@ func (h *Client) load() {
 			services = append(services, service)
 		}
 	}
-	for i, f := range readViews(h.cfg.Dir, services) {
-		h.addLoaded(services[i], f)
+	for i, f := range readViews(c.cfg.Dir, services) {
+		c.addLoaded(services[i], f)
 	}
-	got := marksFile.Load(filepath.Join(h.cfg.Dir, marksName), &h.marks)
-	notes := append(got.Warnings, relaysFile.Load(filepath.Join(h.cfg.Dir, relaysName), &h.servers.announced).Warnings...)
+	got := marksFile.Load(filepath.Join(c.cfg.Dir, marksName), &c.marks)
+	notes := append(got.Warnings, relaysFile.Load(filepath.Join(c.cfg.Dir, relaysName), &c.servers.announced).Warnings...)
 	for _, n := range notes {
-		h.warnLocked(n)
+		c.warnLocked(n)
 	}
-	h.servers.persisted = h.servers.announced
+	c.servers.persisted = c.servers.announced
 }
 
 // loadedView is the result of reading one view file.
@@ -90,32 +90,32 @@ func readViews(dir string, services []string) []loadedView {
 	return out
 }
 
-func (h *Client) addLoaded(service string, f loadedView) {
+func (c *Client) addLoaded(service string, f loadedView) {
 	for _, n := range f.Warnings {
-		h.warnLocked("service " + service + ": " + n)
+		c.warnLocked("service " + service + ": " + n)
 	}
 	if !f.Found {
 		return
 	}
 	if f.Received.Name != service || f.Received.Version.IsZero() {
-		h.warnLocked(cachefile.MoveCorrupt(viewPath(h.cfg.Dir, service), fmt.Errorf("found the view of %q in the cache file for %q", f.Received.Name, service)))
+		c.warnLocked(cachefile.MoveCorrupt(viewPath(c.cfg.Dir, service), fmt.Errorf("found the view of %q in the cache file for %q", f.Received.Name, service)))
 		return
 	}
-	h.entries[service] = &serviceEntry{undecoded: &f.lazyView}
-	if f.ModTime.After(h.conn.lastSeen) {
-		h.conn.lastSeen = f.ModTime
+	c.entries[service] = &serviceEntry{undecoded: &f.lazyView}
+	if f.ModTime.After(c.conn.lastSeen) {
+		c.conn.lastSeen = f.ModTime
 	}
 }
 
 // decodeLocked decodes a persisted view on first use.
-func (h *Client) decodeLocked(service string, x *serviceEntry) {
+func (c *Client) decodeLocked(service string, x *serviceEntry) {
 	d := x.undecoded
 	if d == nil {
 		return
 	}
 	x.undecoded = nil
 	if err := d.decode(); err != nil {
-		h.warnLocked("service " + service + ": " + cachefile.MoveCorrupt(viewPath(h.cfg.Dir, service), fmt.Errorf("cannot read the cached endpoints: %w", err)))
+		c.warnLocked("service " + service + ": " + cachefile.MoveCorrupt(viewPath(c.cfg.Dir, service), fmt.Errorf("cannot read the cached endpoints: %w", err)))
 		return
 	}
 	x.current = viewcache.RestoreService(d.ServiceSnapshot, 0) // 0 is the client's start time
@@ -123,39 +123,39 @@ func (h *Client) decodeLocked(service string, x *serviceEntry) {
 }
 
 // persist writes all pending changes and reports whether it succeeded.
-func (h *Client) persist() bool {
-	err := h.write()
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if err != nil && (h.persistErr == nil || h.persistErr.Error() != err.Error()) {
-		h.warnLocked(err.Error())
+func (c *Client) persist() bool {
+	err := c.write()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err != nil && (c.persistErr == nil || c.persistErr.Error() != err.Error()) {
+		c.warnLocked(err.Error())
 	}
-	h.persistErr = err
-	h.changed.Notify()
+	c.persistErr = err
+	c.changed.Notify()
 	return err == nil
 }
 
-func (h *Client) write() error {
-	if err := h.lock.acquire(h.cfg.Dir); err != nil {
+func (c *Client) write() error {
+	if err := c.lock.acquire(c.cfg.Dir); err != nil {
 		return err
 	}
 	var errs []error
-	for service, cached := range h.unpersisted() {
-		err := viewFile.Save(viewPath(h.cfg.Dir, service), cached.Snapshot())
+	for service, cached := range c.unpersisted() {
+		err := viewFile.Save(viewPath(c.cfg.Dir, service), cached.Snapshot())
 		if err == nil {
-			h.markPersisted(service, cached)
+			c.markPersisted(service, cached)
 		}
 		errs = append(errs, err)
 	}
-	errs = append(errs, h.persistMarks(), h.servers.persist(), h.deleteDropped())
+	errs = append(errs, c.persistMarks(), c.servers.persist(), c.deleteDropped())
 	return errors.Join(errs...)
 }
 
-func (h *Client) unpersisted() map[string]*viewcache.Entry {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (c *Client) unpersisted() map[string]*viewcache.Entry {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	out := map[string]*viewcache.Entry{} // keyed by service
-	for service, x := range h.entries {
+	for service, x := range c.entries {
 		if x.current != nil && x.current != x.persisted {
 			out[service] = x.current
 		}
@@ -163,48 +163,48 @@ func (h *Client) unpersisted() map[string]*viewcache.Entry {
 	return out
 }
 
-func (h *Client) markPersisted(service string, cached *viewcache.Entry) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if x := h.entries[service]; x != nil {
+func (c *Client) markPersisted(service string, cached *viewcache.Entry) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if x := c.entries[service]; x != nil {
 		x.persisted = cached
 	} else {
-		h.pendingDelete[service] = true // unsubscribed during the write
+		c.pendingDelete[service] = true // unsubscribed during the write
 	}
 }
 
-func (h *Client) persistMarks() error {
-	h.mu.Lock()
-	marks, gen, persisted := h.marks, h.marksGen, h.persistedMarksGen
-	h.mu.Unlock()
+func (c *Client) persistMarks() error {
+	c.mu.Lock()
+	marks, gen, persisted := c.marks, c.marksGen, c.persistedMarksGen
+	c.mu.Unlock()
 	if gen == persisted {
 		return nil
 	}
-	err := marksFile.Save(filepath.Join(h.cfg.Dir, marksName), marks)
+	err := marksFile.Save(filepath.Join(c.cfg.Dir, marksName), marks)
 	if err == nil {
-		h.mu.Lock()
-		h.persistedMarksGen = gen
-		h.mu.Unlock()
+		c.mu.Lock()
+		c.persistedMarksGen = gen
+		c.mu.Unlock()
 	}
 	return err
 }
 
-func (h *Client) deleteDropped() error {
-	h.mu.Lock()
-	services := slices.Collect(maps.Keys(h.pendingDelete))
-	h.mu.Unlock()
+func (c *Client) deleteDropped() error {
+	c.mu.Lock()
+	services := slices.Collect(maps.Keys(c.pendingDelete))
+	c.mu.Unlock()
 	var errs []error
 	for _, s := range services {
-		if err := os.Remove(viewPath(h.cfg.Dir, s)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Remove(viewPath(c.cfg.Dir, s)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			errs = append(errs, fmt.Errorf("cannot remove the cached endpoints of %s: %w", s, err))
 			continue
 		}
-		h.mu.Lock()
-		if x := h.entries[s]; x != nil {
+		c.mu.Lock()
+		if x := c.entries[s]; x != nil {
 			x.persisted = nil // resubscribed during the removal, so rewrite the file
 		}
-		delete(h.pendingDelete, s)
-		h.mu.Unlock()
+		delete(c.pendingDelete, s)
+		c.mu.Unlock()
 	}
 	return errors.Join(errs...)
 }

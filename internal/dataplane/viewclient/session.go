@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -48,20 +49,20 @@ type viewSession struct {
 }
 
 // safeSession calls session and converts a panic to an error.
-func (h *Client) safeSession(ctx context.Context, address string) (applied bool, err error) {
-	if h.Panics.Catch("receiving from "+address, func() { applied, err = h.session(ctx, address) }) {
-		return false, errors.New("view stream closed after a panic: " + h.Panics.Last())
+func (c *Client) safeSession(ctx context.Context, address string) (applied bool, err error) {
+	if c.Panics.Catch("receiving from "+address, func() { applied, err = c.session(ctx, address) }) {
+		return false, errors.New("view stream closed after a panic: " + c.Panics.Last())
 	}
 	return applied, err
 }
 
 // session runs one stream until it closes, and reports whether a view was applied.
-func (h *Client) session(parent context.Context, address string) (applied bool, err error) {
+func (c *Client) session(parent context.Context, address string) (applied bool, err error) {
 	// The stream outlives parent briefly, so that it can be closed cleanly.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(parent))
 	defer cancel()
 	s := &viewSession{
-		client: h, address: address, idleTimer: time.AfterFunc(reconnect.IdleTimeout, cancel), ready: make(chan struct{}), interval: make(chan time.Duration, 1),
+		client: c, address: address, idleTimer: time.AfterFunc(reconnect.IdleTimeout, cancel), ready: make(chan struct{}), interval: make(chan time.Duration, 1),
 		resync: make(chan []string), subscribed: map[string]bool{}, idleTimeout: reconnect.IdleTimeout, closing: parent.Done(),
 	}
 	defer context.AfterFunc(parent, func() {
@@ -73,25 +74,23 @@ func (h *Client) session(parent context.Context, address string) (applied bool, 
 		}
 	})()
 	defer s.idleTimer.Stop()
-	conn, err := h.cfg.Connect(address, func() { s.idleTimer.Reset(reconnect.AdmissionTimeout) })
+	conn, err := c.cfg.Connect(address, func() { s.idleTimer.Reset(reconnect.AdmissionTimeout) })
 	if err != nil {
 		return false, fmt.Errorf("cannot connect to %s: %w", address, err)
 	}
-	sent := make(chan struct{})
+	var sender sync.WaitGroup
 	defer func() {
 		cancel()
-		<-sent
+		sender.Wait()
 		err = errors.Join(err, conn.Close())
 	}()
 	if s.stream, err = pb.NewSubscriptionServiceClient(conn).Subscribe(ctx); err != nil {
-		close(sent)
 		return false, err
 	}
-	go func() {
-		defer close(sent)
+	sender.Go(func() {
 		defer cancel()
-		h.Panics.Catch("sending to "+address, func() { s.send(ctx, conn) })
-	}()
+		c.Panics.Catch("sending to "+address, func() { s.send(ctx, conn) })
+	})
 	err = s.receive(ctx)
 	return s.applied, err
 }
@@ -149,22 +148,22 @@ func (s *viewSession) send(ctx context.Context, conn Conn) {
 		return
 	}
 	if f := s.client.cfg.OnConnect; f != nil {
-		done := make(chan struct{})
-		defer func() { <-done }()
+		var hook sync.WaitGroup
+		defer hook.Wait()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		go func() {
-			defer close(done)
+		hook.Go(func() {
 			s.client.Panics.Catch("running OnConnect for "+s.address, func() { f(ctx, conn) })
-		}()
+		})
 	}
 	s.client.resetAcks()
 	m := s.client.pendingEdits(s.subscribed)
-	forwarder := optionalForwarder{s.client.cfg.Forwarder}
-	if m == nil {
-		m = forwarder.next(true)
-	} else if s.stream.Send(m) == nil {
-		m = forwarder.next(true)
+	var forwarderReady <-chan struct{}
+	if f := s.client.cfg.Forwarder; f != nil {
+		if m != nil && s.stream.Send(m) != nil {
+			return
+		}
+		m, forwarderReady = f.Next(true), f.Ready()
 	}
 	for {
 		if m != nil && s.stream.Send(m) != nil {
@@ -175,8 +174,8 @@ func (s *viewSession) send(ctx context.Context, conn Conn) {
 			m = s.client.pendingEdits(s.subscribed)
 		case <-s.client.ack:
 			m = s.client.pendingAcks(*s.epoch.Load())
-		case <-forwarder.ready():
-			m = forwarder.next(false)
+		case <-forwarderReady:
+			m = s.client.cfg.Forwarder.Next(false)
 		case services := <-s.resync:
 			m = s.fullViewRequest(services)
 		case interval := <-s.interval:
@@ -218,7 +217,9 @@ func (s *viewSession) receive(ctx context.Context) error {
 		}
 		s.idleTimer.Reset(s.idleTimeout)
 		s.client.conn.markSeen(m.GetHeartbeat().GetAge().AsDuration() + m.GetWelcome().GetAge().AsDuration())
-		optionalForwarder{s.client.cfg.Forwarder}.onMessage(m)
+		if f := s.client.cfg.Forwarder; f != nil {
+			f.OnMessage(m)
+		}
 		switch m := m.GetMessage().(type) {
 		case *pb.SubscribeResponse_Welcome:
 			if err := s.handleWelcome(m.Welcome, welcomed); err != nil {
@@ -351,27 +352,27 @@ func (s *viewSession) fullViewRequest(services []string) *pb.SubscribeRequest {
 }
 
 // pendingEdits updates subscribed to the desired set and returns the difference, or nil.
-func (h *Client) pendingEdits(subscribed map[string]bool) *pb.SubscribeRequest {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.desired == nil {
+func (c *Client) pendingEdits(subscribed map[string]bool) *pb.SubscribeRequest {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.desired == nil {
 		return nil
 	}
 	e := &pb.SubscriptionEdit{}
 	for service := range subscribed {
-		if !h.desired[service] {
+		if !c.desired[service] {
 			delete(subscribed, service)
 			e.Drop = append(e.Drop, service)
 		}
 	}
-	for service := range h.desired {
+	for service := range c.desired {
 		if subscribed[service] {
 			continue
 		}
 		subscribed[service] = true
 		sub := &pb.Subscription{Service: service}
-		x := h.entries[service]
-		h.decodeLocked(service, x)
+		x := c.entries[service]
+		c.decodeLocked(service, x)
 		// The server counts this version as acknowledged. If a consumer is behind, name its version
 		// instead, without a digest so that the server sends a full view.
 		if t := x.current.Received(); t != nil && (x.current == x.applied || x.current == x.fromDisk) {
@@ -390,21 +391,21 @@ func (h *Client) pendingEdits(subscribed map[string]bool) *pb.SubscribeRequest {
 }
 
 // resetAcks schedules all views to be acknowledged again on a new stream.
-func (h *Client) resetAcks() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, x := range h.entries {
+func (c *Client) resetAcks() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, x := range c.entries {
 		x.acked = nil
 	}
-	notify.Signal(h.ack)
+	notify.Signal(c.ack)
 }
 
 // pendingAcks returns the acknowledgements that have not been sent, or nil.
-func (h *Client) pendingAcks(e view.Epoch) *pb.SubscribeRequest {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (c *Client) pendingAcks(e view.Epoch) *pb.SubscribeRequest {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	m := &pb.ViewsApplied{}
-	for service, x := range h.entries {
+	for service, x := range c.entries {
 		t := x.applied.Received()
 		if t == nil || x.applied == x.acked || t.Version.Incarnation != e.Incarnation {
 			continue
@@ -420,38 +421,38 @@ func (h *Client) pendingAcks(e view.Epoch) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: m}}
 }
 
-func (h *Client) recordRejections(services []*pb.ServiceRejection) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (c *Client) recordRejections(services []*pb.ServiceRejection) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, r := range services {
-		if x := h.entries[r.GetService()]; x != nil && (x.rejectReason != r.GetReason() || x.limitExceeded != isLimitExceeded(r)) {
+		if x := c.entries[r.GetService()]; x != nil && (x.rejectReason != r.GetReason() || x.limitExceeded != isLimitExceeded(r)) {
 			x.rejectReason, x.limitExceeded = r.GetReason(), isLimitExceeded(r)
-			h.cfg.OnEvent(Event{Kind: SubscriptionRejected, Service: r.GetService(), Reason: r.GetReason()})
-			h.warnLocked("the subscription to " + r.GetService() + " was rejected: " + r.GetReason())
+			c.cfg.OnEvent(Event{Kind: SubscriptionRejected, Service: r.GetService(), Reason: r.GetReason()})
+			c.warnLocked("the subscription to " + r.GetService() + " was rejected: " + r.GetReason())
 		}
 	}
 }
 
 // onDisconnect records the end of a stream, and warns if the server violated the protocol.
-func (h *Client) onDisconnect(ctx context.Context, address string, err error) {
-	h.servers.record(address, h.Connected())
-	if h.conn.onDisconnect(ctx, address, err); ctx.Err() != nil {
+func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
+	c.servers.record(address, c.Connected())
+	if c.conn.onDisconnect(ctx, address, err); ctx.Err() != nil {
 		return
 	}
 	for _, rule := range []error{fence.ErrOlderEpoch, fence.ErrFormerIncarnation, fence.ErrEpochConflict, fence.ErrUnauthenticated, viewdiff.ErrMalformed, fence.ErrOlderVersion, viewdiff.ErrDigest, fence.ErrOtherRegion} {
 		if errors.Is(err, rule) {
-			h.Warn(err.Error())
+			c.Warn(err.Error())
 		}
 	}
 }
 
 // hello returns the stream's first message, which determines its admission priority.
-func (h *Client) hello() *pb.SubscribeHello {
-	outage := h.conn.outageReport()
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	m := &pb.SubscribeHello{Outage: outage, Name: h.cfg.NameFunc(), Session: h.cfg.Session, Library: h.cfg.Library, CacheEmpty: true, RelaysFailed: h.servers.relaysFailed()}
-	for _, x := range h.entries {
+func (c *Client) hello() *pb.SubscribeHello {
+	outage := c.conn.outageReport()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m := &pb.SubscribeHello{Outage: outage, Name: c.cfg.NameFunc(), Session: c.cfg.Session, Library: c.cfg.Library, CacheEmpty: true, RelaysFailed: c.servers.relaysFailed()}
+	for _, x := range c.entries {
 		m.CacheEmpty = m.CacheEmpty && x.empty()
 	}
 	return m

@@ -46,15 +46,15 @@ type ViewStatus struct {
 }
 
 // Status returns the client's current status.
-func (h *Client) Status() Status {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	s := h.conn.status()
-	s.Warnings, s.RejectedViews = slices.Clone(h.warnings), h.rejectedViews
-	if h.persistErr != nil {
-		s.PersistError = h.persistErr.Error()
+func (c *Client) Status() Status {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.conn.status()
+	s.Warnings, s.RejectedViews = slices.Clone(c.warnings), c.rejectedViews
+	if c.persistErr != nil {
+		s.PersistError = c.persistErr.Error()
 	}
-	for service, x := range h.entries {
+	for service, x := range c.entries {
 		s.Views = append(s.Views, x.status(service))
 	}
 	slices.SortFunc(s.Views, func(a, b ViewStatus) int { return cmp.Compare(a.Service, b.Service) })
@@ -62,13 +62,13 @@ func (h *Client) Status() Status {
 }
 
 // ServiceStatus returns the status of one view and of the connection.
-func (h *Client) ServiceStatus(service string) (v ViewStatus, age time.Duration, connected bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if x := h.entries[service]; x != nil {
+func (c *Client) ServiceStatus(service string) (v ViewStatus, age time.Duration, connected bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if x := c.entries[service]; x != nil {
 		v = x.status(service)
 	}
-	s := h.conn.status()
+	s := c.conn.status()
 	return v, s.Age, s.Connected
 }
 
@@ -91,23 +91,23 @@ func (x *serviceEntry) status(service string) ViewStatus {
 }
 
 // Warn logs a warning and adds it to Status, unless it repeats the previous one.
-func (h *Client) Warn(text string) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.warnLocked(text)
+func (c *Client) Warn(text string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.warnLocked(text)
 }
 
 // Changed returns a channel that is closed when Status, except Age, next changes.
-func (h *Client) Changed() <-chan struct{} { return h.changed.Wait() }
+func (c *Client) Changed() <-chan struct{} { return c.changed.Wait() }
 
-func (h *Client) warnLocked(text string) {
-	if n := len(h.warnings); n > 0 && h.warnings[n-1] == text {
+func (c *Client) warnLocked(text string) {
+	if n := len(c.warnings); n > 0 && c.warnings[n-1] == text {
 		return
 	}
-	h.cfg.Log.Warn(text, "subscriber", h.cfg.Name)
-	h.warnings = append(h.warnings, text)
-	h.warnings = h.warnings[max(0, len(h.warnings)-maxWarnings):]
-	h.changed.Notify()
+	c.cfg.Log.Warn(text, "subscriber", c.cfg.Name)
+	c.warnings = append(c.warnings, text)
+	c.warnings = c.warnings[max(0, len(c.warnings)-maxWarnings):]
+	c.changed.Notify()
 }
 
 const maxWarnings = 16
@@ -129,31 +129,31 @@ type Event struct {
 }
 
 // Epoch returns the epoch last received, or the one on disk after a restart.
-func (h *Client) Epoch() view.Epoch {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.marks.Last()
+func (c *Client) Epoch() view.Epoch {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.marks.Last()
 }
 
 // Region returns the region that came with Epoch.
-func (h *Client) Region() string {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.marks.Region
+func (c *Client) Region() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.marks.Region
 }
 
 // Received returns a service's view as the server sent it, or nil.
-func (h *Client) Received(service string) *view.Service {
-	_, cached := h.newest(service)
+func (c *Client) Received(service string) *view.Service {
+	_, cached := c.newest(service)
 	return cached.Received()
 }
 
 // Connected reports whether the control plane or a relay has accepted the stream.
-func (h *Client) Connected() bool { return h.conn.status().Connected }
+func (c *Client) Connected() bool { return c.conn.status().Connected }
 
 // Age returns the time since the last contact with the control plane, or zero while connected.
-func (h *Client) Age() time.Duration {
-	if s := h.conn.status(); !s.Connected {
+func (c *Client) Age() time.Duration {
+	if s := c.conn.status(); !s.Connected {
 		return s.Age
 	}
 	return 0

@@ -29,25 +29,25 @@ type AdmissionParams struct {
 	Floor admission.Floor
 }
 
-// Equal reports whether d and o are the same.
-func (d AdmissionParams) Equal(o AdmissionParams) bool {
-	return d.Population == o.Population && d.Share == o.Share && d.Floor == o.Floor && slices.Equal(d.Relays, o.Relays)
+// Equal reports whether p and o are the same.
+func (p AdmissionParams) Equal(o AdmissionParams) bool {
+	return p.Population == o.Population && p.Share == o.Share && p.Floor == o.Floor && slices.Equal(p.Relays, o.Relays)
 }
 
 // spread is the reconnect jitter: the time the region needs to admit one server's subscribers.
 // It is capped at one window, beyond which servers assign retry times.
-func (d AdmissionParams) spread() time.Duration {
-	perServer := d.Population / max(1, len(d.Relays))
-	return min(admission.Window, admission.TimeToAdmit(perServer, d.Floor.Limit(d.Population)))
+func (p AdmissionParams) spread() time.Duration {
+	perServer := p.Population / max(1, len(p.Relays))
+	return min(admission.Window, admission.TimeToAdmit(perServer, p.Floor.Limit(p.Population)))
 }
 
-func (d AdmissionParams) proto(role string) *pb.AdmissionParams {
-	out := &pb.AdmissionParams{Relays: d.Relays}
+func (p AdmissionParams) proto(role string) *pb.AdmissionParams {
+	out := &pb.AdmissionParams{Relays: p.Relays}
 	if !isPriorityRole(role) {
-		out.Spread = durationpb.New(d.spread())
+		out.Spread = durationpb.New(p.spread())
 	}
 	if role == acks.RoleRelay {
-		out.Population, out.Share, out.Floor = uint32(d.Population), uint32(d.Share), uint32(d.Floor)
+		out.Population, out.Share, out.Floor = uint32(p.Population), uint32(p.Share), uint32(p.Floor)
 	}
 	return out
 }
@@ -214,6 +214,6 @@ func (a *Admission) admit(role string, hello *pb.SubscribeHello) error {
 	return with.Err()
 }
 
-func (d AdmissionParams) String() string {
-	return fmt.Sprintf("%d relays, %d subscribers, %d admissions per %s", len(d.Relays), d.Population, d.Share, admission.Window)
+func (p AdmissionParams) String() string {
+	return fmt.Sprintf("%d relays, %d subscribers, %d admissions per %s", len(p.Relays), p.Population, p.Share, admission.Window)
 }

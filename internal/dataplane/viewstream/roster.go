@@ -33,11 +33,9 @@ func (in *Inspector) Subscriptions(ctx context.Context, service string, limit in
 	limit = min(cmp.Or(max(limit, 0), MaxRows), MaxRows)
 	out, a, number := in.queryRelays(service, limit)
 	if a != nil {
-		timer := time.NewTimer(rosterTimeout)
-		defer timer.Stop()
 		select {
 		case <-a.done:
-		case <-timer.C:
+		case <-time.After(rosterTimeout):
 		case <-ctx.Done():
 		}
 		in.index.mu.Lock()
@@ -182,12 +180,12 @@ func outageProto(a *routing.OutageReport) *pb.OutageReport {
 
 func millis(n uint64) time.Duration { return time.Duration(min(n, 1<<40)) * time.Millisecond }
 
-func (a *rosterQuery) answeredLocked(sub *subscriber) {
-	if !a.pending[sub] {
+func (q *rosterQuery) answeredLocked(sub *subscriber) {
+	if !q.pending[sub] {
 		return
 	}
-	if delete(a.pending, sub); len(a.pending) == 0 {
-		close(a.done)
+	if delete(q.pending, sub); len(q.pending) == 0 {
+		close(q.done)
 	}
 }
 

@@ -220,7 +220,9 @@ func (s *sender) nextControlMessageLocked(sub *subscriber) *pb.SubscribeResponse
 	if m := s.sessionUpdateLocked(sub); m != nil {
 		return m
 	}
-	if rejected := sub.takeRejectedLocked(); rejected != nil {
+	if n := min(len(sub.rejected), maxRejectionsPerMessage); n > 0 {
+		rejected := sub.rejected[:n:n]
+		sub.rejected = sub.rejected[n:]
 		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_Rejected{Rejected: &pb.SubscriptionsRejected{Services: rejected}}}
 	}
 	if len(sub.rosterRequests) > 0 {
@@ -229,16 +231,6 @@ func (s *sender) nextControlMessageLocked(sub *subscriber) *pb.SubscribeResponse
 		return &pb.SubscribeResponse{Message: &pb.SubscribeResponse_RosterRequest{RosterRequest: request}}
 	}
 	return nil
-}
-
-func (sub *subscriber) takeRejectedLocked() []*pb.ServiceRejection {
-	n := min(len(sub.rejected), maxRejectionsPerMessage)
-	if n == 0 {
-		return nil
-	}
-	out := sub.rejected[:n:n]
-	sub.rejected = sub.rejected[n:]
-	return out
 }
 
 // takeLocked returns the next change for sub, urgent ones first, and records it as sent. It returns

@@ -262,7 +262,6 @@ func (s *Server) Drain(ctx context.Context, period time.Duration, others []strin
 		}
 	}
 	s.index.mu.Unlock()
-	slices.SortFunc(all, func(a, b *subscriber) int { return cmp.Compare(a.Name, b.Name) })
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	start := s.Acks.Now()
 	for i, sub := range all {

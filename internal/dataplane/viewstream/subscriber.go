@@ -106,13 +106,11 @@ func (s *Server) Subscribe(stream pb.SubscriptionService_SubscribeServer) error 
 	defer s.disconnect(sub)
 	greeted, read := make(chan struct{}), make(chan error, 1)
 	go func() { read <- sub.read(greeted) }()
-	timer := time.NewTimer(helloTimeout)
-	defer timer.Stop()
 	select {
 	case <-greeted:
 	case err := <-read:
 		return sub.finalStatus(err)
-	case <-timer.C:
+	case <-time.After(helloTimeout):
 		return status.Errorf(codes.DeadlineExceeded, "no hello message received within %s", helloTimeout)
 	}
 	return sub.serve(read)
@@ -130,11 +128,9 @@ func (sub *subscriber) serve(read <-chan error) error {
 	case <-sub.ctx.Done():
 	}
 	sub.cancel()
-	timer := time.NewTimer(stuckTimeout)
-	defer timer.Stop()
 	select {
 	case <-sent:
-	case <-timer.C:
+	case <-time.After(stuckTimeout):
 	}
 	return sub.finalStatus(err)
 }
@@ -227,7 +223,7 @@ func (s *Server) addSubscriber(sub *subscriber, hello *pb.SubscribeHello) {
 // identities can be shared by many processes.
 func (sub *subscriber) key() string {
 	switch sub.Role {
-	case "gateway", "relay":
+	case acks.RoleGateway, acks.RoleRelay:
 		return sub.Identity()
 	}
 	return sub.Identity() + "/" + sub.hello.GetSession()

@@ -9,7 +9,7 @@ import (
 // Limits on a relay's tally of one service.
 const (
 	maxTallyVersions    = 64
-	maxRelaySubscribers = 1 << 24 // subscribers
+	maxRelaySubscribers = 1 << 24
 )
 
 // applyTallyLocked passes a relay's report on its subscribers to the tracker.

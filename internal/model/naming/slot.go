@@ -1,5 +1,7 @@
 package naming
 
+import "strings"
+
 // An instance ID that a host generates is a ULID whose last SlotTagLength characters identify the
 // host, revision and slot. They stay the same when the slot's process is restarted.
 const (
@@ -12,4 +14,14 @@ const (
 func SameSlot(a, b string) bool {
 	const tag = InstanceIDLength - SlotTagLength
 	return a == b || len(a) == InstanceIDLength && len(b) == InstanceIDLength && a[tag:] == b[tag:]
+}
+
+// IdentityMismatch reports whether the path of a SPIFFE ID has the form /service/SERVICE[/INSTANCE]
+// and names a different service or slot.
+func IdentityMismatch(path, service, instance string) bool {
+	parts := strings.Split(strings.TrimPrefix(path, "/"), "/")
+	if len(parts) < 2 || parts[0] != "service" {
+		return false
+	}
+	return parts[1] != service || len(parts) > 2 && !SameSlot(parts[2], instance)
 }

@@ -30,8 +30,8 @@ type DeniedError struct {
 	Service string
 }
 
-func (f *DeniedError) Error() string {
-	return fmt.Sprintf("service %s does not allow %s; run `fairlead policy get %s` to see the allowed callers", f.Service, f.Caller, f.Service)
+func (e *DeniedError) Error() string {
+	return fmt.Sprintf("service %s does not allow %s; run `fairlead policy get %s` to see the allowed callers", e.Service, e.Caller, e.Service)
 }
 
 // Check returns a [*DeniedError] unless the caller may subscribe to, resolve and report on the

@@ -13,9 +13,9 @@ import (
 
 // SignAssignment returns a token that carries payload and the CA's signature. Equal payloads give
 // equal tokens, so repeating an assignment changes nothing.
-func (a *CA) SignAssignment(payload []byte) (string, error) {
+func (ca *CA) SignAssignment(payload []byte) (string, error) {
 	encoded := base64.RawURLEncoding.EncodeToString(payload)
-	signature, err := a.key.Private.Sign(nil, assignmentDigest(encoded), crypto.SHA256) // RFC 6979
+	signature, err := ca.key.Private.Sign(nil, assignmentDigest(encoded), crypto.SHA256) // RFC 6979
 	if err != nil {
 		return "", fmt.Errorf("cannot sign assignment: %w", err)
 	}
@@ -23,8 +23,8 @@ func (a *CA) SignAssignment(payload []byte) (string, error) {
 }
 
 // VerifyAssignment returns the payload of a token that this CA signed.
-func (a *CA) VerifyAssignment(token string) ([]byte, error) {
-	return verifyAssignment(token, a.cert)
+func (ca *CA) VerifyAssignment(token string) ([]byte, error) {
+	return verifyAssignment(token, ca.cert)
 }
 
 // VerifyAssignment returns the payload of a token that a trusted CA signed.

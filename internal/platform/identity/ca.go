@@ -75,19 +75,19 @@ func OpenCA(dir string, opt CAOptions) (*CA, error) {
 	return a, nil
 }
 
-func (a *CA) open(dir string) error {
+func (ca *CA) open(dir string) error {
 	if err := makePrivateDir(dir); err != nil {
 		return err
 	}
 	mode := fsutil.TryLock
-	if a.opt.Shared {
+	if ca.opt.Shared {
 		mode = fsutil.TryLockShared
 	}
 	var err error
-	if a.lock, err = fsutil.OpenLocked(filepath.Join(dir, fileLock), mode); err != nil {
+	if ca.lock, err = fsutil.OpenLocked(filepath.Join(dir, fileLock), mode); err != nil {
 		return err
 	}
-	if a.opt.Shared {
+	if ca.opt.Shared {
 		// Only one process may create the CA.
 		initLock, err := fsutil.OpenLocked(filepath.Join(dir, fileInitLock), fsutil.Lock)
 		if err != nil {
@@ -95,15 +95,15 @@ func (a *CA) open(dir string) error {
 		}
 		defer initLock.Close()
 	}
-	if err := a.loadKey(filepath.Join(dir, fileCAKey), filepath.Join(dir, fileCACert)); err != nil {
+	if err := ca.loadKey(filepath.Join(dir, fileCAKey), filepath.Join(dir, fileCACert)); err != nil {
 		return err
 	}
-	return a.loadCert(filepath.Join(dir, fileCACert))
+	return ca.loadCert(filepath.Join(dir, fileCACert))
 }
 
 // loadKey reads the CA key, or generates it if neither the key nor the certificate exists. A crash
 // can leave a key without a certificate, which loadCert then recreates.
-func (a *CA) loadKey(keyPath, certPath string) error {
+func (ca *CA) loadKey(keyPath, certPath string) error {
 	content, err := credential.ReadPrivate(keyPath)
 	if fsutil.IgnoreNotExist(err) != nil {
 		return err
@@ -112,53 +112,53 @@ func (a *CA) loadKey(keyPath, certPath string) error {
 		if _, err := os.Stat(certPath); err == nil {
 			return fmt.Errorf("CA key %s is missing: restore it from a backup, or move the directory away and join every role again with a new token", keyPath)
 		}
-		a.key, err = createKey(keyPath)
+		ca.key, err = createKey(keyPath)
 		return err
 	}
-	if a.key, err = credential.ParseKey(content); err != nil {
+	if ca.key, err = credential.ParseKey(content); err != nil {
 		return fmt.Errorf("CA key %s is corrupt (%w): restore it from a backup, or move the directory away and join every role again with a new token", keyPath, err)
 	}
 	return nil
 }
 
-func (a *CA) loadCert(path string) error {
+func (ca *CA) loadCert(path string) error {
 	content, err := credential.ReadPrivate(path)
 	if fsutil.IgnoreNotExist(err) != nil {
 		return err
 	}
 	if content == nil {
-		if a.cert, err = a.selfSign(); err != nil {
+		if ca.cert, err = ca.selfSign(); err != nil {
 			return err
 		}
-		return fsutil.WriteFile(path, credential.EncodeCerts(a.cert))
+		return fsutil.WriteFile(path, credential.EncodeCerts(ca.cert))
 	}
 	certs, err := credential.ParseCerts(content)
-	if err == nil && (!certs[0].IsCA || !a.key.Matches(certs[0])) {
+	if err == nil && (!certs[0].IsCA || !ca.key.Matches(certs[0])) {
 		err = errors.New("it does not match the CA key")
 	}
 	if err != nil {
 		return fmt.Errorf("CA certificate %s is corrupt (%w): restore it from a backup, or remove it to have it recreated from the key", path, err)
 	}
-	a.cert = certs[0]
-	return a.checkTrustDomain()
+	ca.cert = certs[0]
+	return ca.checkTrustDomain()
 }
 
-func (a *CA) checkTrustDomain() error {
-	if len(a.cert.URIs) == 1 && a.cert.URIs[0].Host == a.opt.TrustDomain {
+func (ca *CA) checkTrustDomain() error {
+	if len(ca.cert.URIs) == 1 && ca.cert.URIs[0].Host == ca.opt.TrustDomain {
 		return nil
 	}
-	return fmt.Errorf("the CA belongs to %v, not to trust domain %q", a.cert.URIs, a.opt.TrustDomain)
+	return fmt.Errorf("the CA belongs to %v, not to trust domain %q", ca.cert.URIs, ca.opt.TrustDomain)
 }
 
-func (a *CA) selfSign() (*x509.Certificate, error) {
-	id := ID{TrustDomain: a.opt.TrustDomain, Role: Control, Name: "ca"}
+func (ca *CA) selfSign() (*x509.Certificate, error) {
+	id := ID{TrustDomain: ca.opt.TrustDomain, Role: Control, Name: "ca"}
 	if err := id.check(); err != nil {
 		return nil, err
 	}
-	now := a.opt.Now()
+	now := ca.opt.Now()
 	template := &x509.Certificate{
-		Subject:               pkix.Name{CommonName: "Fairlead CA for " + a.opt.TrustDomain},
-		URIs:                  []*url.URL{{Scheme: "spiffe", Host: a.opt.TrustDomain}},
+		Subject:               pkix.Name{CommonName: "Fairlead CA for " + ca.opt.TrustDomain},
+		URIs:                  []*url.URL{{Scheme: "spiffe", Host: ca.opt.TrustDomain}},
 		NotBefore:             now.Add(-credential.Backdate),
 		NotAfter:              now.Add(caLifetime),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
@@ -166,12 +166,12 @@ func (a *CA) selfSign() (*x509.Certificate, error) {
 		IsCA:                  true,
 		MaxPathLenZero:        true,
 	}
-	return a.create(template, template, &a.key.Private.PublicKey)
+	return ca.create(template, template, &ca.key.Private.PublicKey)
 }
 
-func (a *CA) create(template, parent *x509.Certificate, pub *ecdsa.PublicKey) (*x509.Certificate, error) {
+func (ca *CA) create(template, parent *x509.Certificate, pub *ecdsa.PublicKey) (*x509.Certificate, error) {
 	// CreateCertificate generates a random serial number.
-	der, err := x509.CreateCertificate(rand.Reader, template, parent, pub, a.key.Private)
+	der, err := x509.CreateCertificate(rand.Reader, template, parent, pub, ca.key.Private)
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign certificate: %w", err)
 	}
@@ -179,20 +179,20 @@ func (a *CA) create(template, parent *x509.Certificate, pub *ecdsa.PublicKey) (*
 }
 
 // Close releases the directory lock.
-func (a *CA) Close() error {
-	if a.lock == nil {
+func (ca *CA) Close() error {
+	if ca.lock == nil {
 		return nil
 	}
-	lock := a.lock
-	a.lock = nil
+	lock := ca.lock
+	ca.lock = nil
 	return lock.Close()
 }
 
 // TrustDomain returns the trust domain of the CA's certificates.
-func (a *CA) TrustDomain() string { return a.opt.TrustDomain }
+func (ca *CA) TrustDomain() string { return ca.opt.TrustDomain }
 
 // Fingerprint returns the SHA-256 hash of the CA's public key, in hex.
-func (a *CA) Fingerprint() string { return credential.Fingerprint(a.cert) }
+func (ca *CA) Fingerprint() string { return credential.Fingerprint(ca.cert) }
 
 // Bundle returns the CA certificate as PEM.
-func (a *CA) Bundle() []byte { return credential.EncodeCerts(a.cert) }
+func (ca *CA) Bundle() []byte { return credential.EncodeCerts(ca.cert) }

@@ -80,9 +80,6 @@ func ContextWithPeer(ctx context.Context, p Peer) context.Context {
 
 // PeerFromContext returns the peer stored in ctx, or an anonymous peer.
 func PeerFromContext(ctx context.Context) Peer {
-	p, ok := ctx.Value(peerKey{}).(Peer)
-	if !ok {
-		return Peer{}
-	}
+	p, _ := ctx.Value(peerKey{}).(Peer)
 	return p
 }

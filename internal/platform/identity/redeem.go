@@ -64,40 +64,40 @@ type redemption struct {
 	now         time.Time
 }
 
-func (u redemption) attempt(ctx context.Context, tokens TokenStore) (ID, error) {
-	rec, version, err := tokens.Token(ctx, u.tok.ID)
+func (r redemption) attempt(ctx context.Context, tokens TokenStore) (ID, error) {
+	rec, version, err := tokens.Token(ctx, r.tok.ID)
 	if err != nil {
 		return ID{}, err
 	}
-	if err := u.tok.Verify(rec, u.now); err != nil {
+	if err := r.tok.Verify(rec, r.now); err != nil {
 		return ID{}, err
 	}
-	id, err := u.identity(rec)
+	id, err := r.identity(rec)
 	if err != nil {
 		return ID{}, err
 	}
 	if rec.UsedKey != "" {
-		if rec.UsedKey == u.key && rec.UsedBy == id.String() {
+		if rec.UsedKey == r.key && rec.UsedBy == id.String() {
 			return id, nil
 		}
 		return ID{}, fmt.Errorf("%w by %s: run `fairlead token create` for a new one", ErrTokenUsed, rec.UsedBy)
 	}
-	rec.UsedKey, rec.UsedBy = u.key, id.String()
+	rec.UsedKey, rec.UsedBy = r.key, id.String()
 	if err := tokens.UseToken(ctx, rec, version); err != nil {
 		return ID{}, fmt.Errorf("cannot use join token: %w", err)
 	}
 	return id, nil
 }
 
-func (u redemption) identity(rec TokenRecord) (ID, error) {
-	if u.req.Role != "" && u.req.Role != rec.Role {
-		return ID{}, fmt.Errorf("%w for role %s: it was created for role %s", ErrTokenInvalid, u.req.Role, rec.Role)
+func (r redemption) identity(rec TokenRecord) (ID, error) {
+	if r.req.Role != "" && r.req.Role != rec.Role {
+		return ID{}, fmt.Errorf("%w for role %s: it was created for role %s", ErrTokenInvalid, r.req.Role, rec.Role)
 	}
-	name := cmp.Or(u.req.Name, rec.Name)
+	name := cmp.Or(r.req.Name, rec.Name)
 	if rec.Name != "" && name != rec.Name {
 		return ID{}, fmt.Errorf("%w for the name %q: it was created for %q", ErrTokenInvalid, name, rec.Name)
 	}
-	id := ID{TrustDomain: u.trustDomain, Role: rec.Role, Name: name}
+	id := ID{TrustDomain: r.trustDomain, Role: rec.Role, Name: name}
 	if err := id.check(); err != nil {
 		return ID{}, err
 	}

@@ -35,39 +35,39 @@ func WithHosts(hosts ...string) SignOption {
 }
 
 // Sign issues a certificate for id and the request's public key. It ignores any names in the request.
-func (a *CA) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, error) {
+func (ca *CA) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, error) {
 	if err := id.check(); err != nil {
 		return nil, fmt.Errorf("cannot sign certificate: %w", err)
 	}
-	if id.TrustDomain != a.opt.TrustDomain {
-		return nil, fmt.Errorf("cannot sign %s: the CA's trust domain is %q", id, a.opt.TrustDomain)
+	if id.TrustDomain != ca.opt.TrustDomain {
+		return nil, fmt.Errorf("cannot sign %s: the CA's trust domain is %q", id, ca.opt.TrustDomain)
 	}
 	csr, err := credential.ParseRequest(csrPEM)
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign %s: %w", id, err)
 	}
-	template, err := a.template(id, opts)
+	template, err := ca.template(id, opts)
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign %s: %w", id, err)
 	}
 	// credential.ParseRequest accepts only ECDSA keys.
-	cert, err := a.create(template, a.cert, csr.PublicKey.(*ecdsa.PublicKey))
+	cert, err := ca.create(template, ca.cert, csr.PublicKey.(*ecdsa.PublicKey))
 	if err != nil {
 		return nil, err
 	}
 	return credential.EncodeCerts(cert), nil
 }
 
-func (a *CA) template(id ID, opts []SignOption) (*x509.Certificate, error) {
-	now := a.opt.Now()
-	if now.Before(a.cert.NotBefore) || !now.Before(a.cert.NotAfter) {
-		return nil, fmt.Errorf("invalid CA: %w", &credential.ClockError{Cert: a.cert, Now: now})
+func (ca *CA) template(id ID, opts []SignOption) (*x509.Certificate, error) {
+	now := ca.opt.Now()
+	if now.Before(ca.cert.NotBefore) || !now.Before(ca.cert.NotAfter) {
+		return nil, fmt.Errorf("invalid CA: %w", &credential.ClockError{Cert: ca.cert, Now: now})
 	}
 	t := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: string(id.Role) + " " + id.Name},
 		URIs:                  []*url.URL{{Scheme: "spiffe", Host: id.TrustDomain, Path: "/" + string(id.Role) + "/" + id.Name}},
-		NotBefore:             slices.MaxFunc([]time.Time{now.Add(-credential.Backdate), a.cert.NotBefore}, time.Time.Compare),
-		NotAfter:              slices.MinFunc([]time.Time{now.Add(a.opt.Lifetime), a.cert.NotAfter}, time.Time.Compare),
+		NotBefore:             slices.MaxFunc([]time.Time{now.Add(-credential.Backdate), ca.cert.NotBefore}, time.Time.Compare),
+		NotAfter:              slices.MinFunc([]time.Time{now.Add(ca.opt.Lifetime), ca.cert.NotAfter}, time.Time.Compare),
 		KeyUsage:              x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
@@ -106,20 +106,20 @@ func addHosts(t *x509.Certificate, role Role, hosts []string) error {
 
 // Issue signs and installs a certificate for a keystore in the CA's own process, without a join
 // token.
-func (a *CA) Issue(k *Keystore, id ID, opts ...SignOption) error {
+func (ca *CA) Issue(k *Keystore, id ID, opts ...SignOption) error {
 	csr, err := k.NewCSR()
 	if err != nil {
 		return err
 	}
-	cert, err := a.Sign(csr, id, opts...)
+	cert, err := ca.Sign(csr, id, opts...)
 	if err != nil {
 		return err
 	}
-	return k.Install(cert, a.Bundle())
+	return k.Install(cert, ca.Bundle())
 }
 
 // NewCredential generates a key and issues a certificate for it.
-func (a *CA) NewCredential(id ID) (credential.Files, error) {
+func (ca *CA) NewCredential(id ID) (credential.Files, error) {
 	key, err := credential.NewKey()
 	if err != nil {
 		return credential.Files{}, err
@@ -128,25 +128,25 @@ func (a *CA) NewCredential(id ID) (credential.Files, error) {
 	if err != nil {
 		return credential.Files{}, err
 	}
-	cert, err := a.Sign(csr, id)
-	return credential.Files{Key: key.PEM, Cert: cert, Bundle: a.Bundle()}, err
+	cert, err := ca.Sign(csr, id)
+	return credential.Files{Key: key.PEM, Cert: cert, Bundle: ca.Bundle()}, err
 }
 
 // RefreshControl issues the control plane's own certificate if it is missing, due for renewal or from
 // another CA. host is the name or IP address on which the API listens.
-func (a *CA) RefreshControl(k *Keystore, host string) error {
-	if c, err := k.Current(); err == nil && a.isFresh(c) {
+func (ca *CA) RefreshControl(k *Keystore, host string) error {
+	if c, err := k.Current(); err == nil && ca.isFresh(c) {
 		return nil
 	}
 	if net.ParseIP(host).IsUnspecified() {
 		host = ""
 	}
-	return a.Issue(k, ID{TrustDomain: a.TrustDomain(), Role: Control, Name: "control"}, WithHosts(host))
+	return ca.Issue(k, ID{TrustDomain: ca.TrustDomain(), Role: Control, Name: "control"}, WithHosts(host))
 }
 
 // Issued reports whether this CA issued c.
-func (a *CA) Issued(c *credential.Credential) bool { return a.key.Matches(c.Bundle[0]) }
+func (ca *CA) Issued(c *credential.Credential) bool { return ca.key.Matches(c.Bundle[0]) }
 
-func (a *CA) isFresh(c *credential.Credential) bool {
-	return a.Issued(c) && a.opt.Now().Before(c.RenewAt())
+func (ca *CA) isFresh(c *credential.Credential) bool {
+	return ca.Issued(c) && ca.opt.Now().Before(c.RenewAt())
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"hash"
+	"slices"
 	"unicode/utf8"
 )
 
@@ -85,12 +86,7 @@ func (w Write) validate() error {
 
 // OnlyDeletes reports whether a has writes and all of them are deletions.
 func (a Apply) OnlyDeletes() bool {
-	for _, w := range a.Writes {
-		if !w.Delete {
-			return false
-		}
-	}
-	return len(a.Writes) > 0
+	return len(a.Writes) > 0 && !slices.ContainsFunc(a.Writes, func(w Write) bool { return !w.Delete })
 }
 
 // CheckVersions compares the versions that a expects with the current documents, and returns a

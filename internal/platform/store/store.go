@@ -154,10 +154,8 @@ func (e *ConflictError) Error() string {
 
 // AsConflict returns the conflict in err, or nil.
 func AsConflict(err error) *ConflictError {
-	if c, ok := errors.AsType[*ConflictError](err); ok {
-		return c
-	}
-	return nil
+	c, _ := errors.AsType[*ConflictError](err)
+	return c
 }
 
 // Retention is how long a store retains commits for watchers, and apply IDs for deduplication.

@@ -39,33 +39,33 @@ type instrumentedListener struct {
 	lastFailure time.Time // zero while healthy
 }
 
-func (w *instrumentedListener) Accept() (net.Conn, error) {
-	c, err := w.Listener.Accept()
+func (l *instrumentedListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
 	switch {
 	case err == nil:
-		w.recordSuccess()
+		l.recordSuccess()
 	case !errors.Is(err, net.ErrClosed):
-		w.recordFailure(err)
+		l.recordFailure(err)
 	}
 	return c, err
 }
 
-func (w *instrumentedListener) recordFailure(err error) {
-	w.failures.Inc()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.lastFailure = w.now()
-	if w.throttle.Failed(w.lastFailure) {
-		w.log.Warn("cannot accept connections; retrying", "error", err, "downtime", w.throttle.Downtime(w.lastFailure))
+func (l *instrumentedListener) recordFailure(err error) {
+	l.failures.Inc()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.lastFailure = l.now()
+	if l.throttle.Failed(l.lastFailure) {
+		l.log.Warn("cannot accept connections; retrying", "error", err, "downtime", l.throttle.Downtime(l.lastFailure))
 	}
 }
 
-func (w *instrumentedListener) recordSuccess() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.lastFailure.IsZero() || w.now().Sub(w.lastFailure) < recoveryPeriod {
+func (l *instrumentedListener) recordSuccess() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.lastFailure.IsZero() || l.now().Sub(l.lastFailure) < recoveryPeriod {
 		return
 	}
-	w.log.Info("accepting connections again", "downtime", w.throttle.Recovered(w.lastFailure))
-	w.lastFailure = time.Time{}
+	l.log.Info("accepting connections again", "downtime", l.throttle.Recovered(l.lastFailure))
+	l.lastFailure = time.Time{}
 }

@@ -92,14 +92,12 @@ func (c *check) runRecovering() (err error) {
 }
 
 func (c *check) outcome(done <-chan struct{}) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	select {
 	case <-done:
-		c.mu.Lock()
-		defer c.mu.Unlock()
 		return c.last
 	default:
-		c.mu.Lock()
-		defer c.mu.Unlock()
 		return fmt.Errorf("the readiness check has not finished after %s", time.Since(c.since).Round(time.Second))
 	}
 }

@@ -18,12 +18,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-const (
-	// MetricPrefix is the prefix of all Fairlead metric names.
-	MetricPrefix = "fairlead_"
-	// checkTimeout is how long /readyz waits for one check.
-	checkTimeout = 2 * time.Second
-)
+// checkTimeout is how long /readyz waits for one check.
+const checkTimeout = 2 * time.Second
 
 // Ops serves a process's health checks and metrics over plain HTTP. It has its own metrics registry
 // and is safe for concurrent use.
@@ -54,11 +50,6 @@ func (o *Ops) EnableProfiling() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.profile = true
-}
-
-// Metrics returns a registerer that adds MetricPrefix to metric names.
-func (o *Ops) Metrics() prometheus.Registerer {
-	return prometheus.WrapRegistererWithPrefix(MetricPrefix, o.registry)
 }
 
 // Registry returns the registry served at /metrics.

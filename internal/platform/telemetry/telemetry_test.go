@@ -112,7 +112,7 @@ func TestMetrics_UsePrefixAndSeparateRegistry(t *testing.T) {
 	other := NewOps(nil)
 	for i, ops := range []*Ops{o, other} { // a process can run several roles
 		c := prometheus.NewCounter(prometheus.CounterOpts{Name: "deploys_total", Help: "Deploys."})
-		ops.Metrics().MustRegister(c)
+		prometheus.WrapRegistererWithPrefix("fairlead_", ops.Registry()).MustRegister(c)
 		c.Add(float64(i + 3))
 	}
 	code, body := get("/metrics")

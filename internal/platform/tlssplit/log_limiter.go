@@ -1,6 +1,7 @@
 package tlssplit
 
 import (
+	"maps"
 	"net"
 	"sync"
 	"time"
@@ -42,7 +43,9 @@ func (l *logLimiter) allow(source string, now time.Time) (suppressed int, ok boo
 		l.sources = map[string]*sourceState{}
 	}
 	if len(l.sources) >= maxSources && l.sources[source] == nil {
-		l.pruneLocked(now)
+		maps.DeleteFunc(l.sources, func(_ string, s *sourceState) bool {
+			return now.Sub(s.loggedAt) >= failureLogInterval
+		})
 	}
 	if len(l.sources) >= maxSources && l.sources[source] == nil {
 		source = ""
@@ -58,13 +61,4 @@ func (l *logLimiter) allow(source string, now time.Time) (suppressed int, ok boo
 	}
 	suppressed, x.loggedAt, x.suppressed = x.suppressed, now, 0
 	return suppressed, true
-}
-
-// pruneLocked drops the sources that have not been logged within failureLogInterval.
-func (l *logLimiter) pruneLocked(now time.Time) {
-	for source, x := range l.sources {
-		if now.Sub(x.loggedAt) >= failureLogInterval {
-			delete(l.sources, source)
-		}
-	}
 }

@@ -33,12 +33,8 @@ type Splitter struct {
 // It closes ln when both are closed.
 func (o Splitter) Split(ln net.Listener, cfg *tls.Config) (matched, others net.Listener) {
 	o.Log = cmp.Or(o.Log, slog.Default())
-	if o.HandshakeTimeout <= 0 {
-		o.HandshakeTimeout = 10 * time.Second
-	}
-	if o.MaxHandshakes <= 0 {
-		o.MaxHandshakes = 512
-	}
+	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, 10*time.Second)
+	o.MaxHandshakes = cmp.Or(o.MaxHandshakes, 512)
 	s := &split{Splitter: o, ln: ln, cfg: withHelloTracking(cfg), slots: make(chan struct{}, o.MaxHandshakes), open: 2, failed: make(chan struct{})}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.matched, s.others = newSubListener(s), newSubListener(s)
@@ -253,33 +249,33 @@ func newSubListener(s *split) *subListener {
 	return &subListener{split: s, conns: make(chan *tls.Conn), done: make(chan struct{})}
 }
 
-func (h *subListener) deliver(conn *tls.Conn) {
+func (l *subListener) deliver(conn *tls.Conn) {
 	select {
-	case h.conns <- conn:
-	case <-h.done:
+	case l.conns <- conn:
+	case <-l.done:
 		_ = conn.Close()
-	case <-h.split.ctx.Done():
+	case <-l.split.ctx.Done():
 		_ = conn.Close()
 	}
 }
 
-func (h *subListener) Accept() (net.Conn, error) {
+func (l *subListener) Accept() (net.Conn, error) {
 	select {
-	case conn := <-h.conns:
+	case conn := <-l.conns:
 		return conn, nil
-	case <-h.done:
+	case <-l.done:
 		return nil, net.ErrClosed
-	case <-h.split.failed:
-		return nil, h.split.err
+	case <-l.split.failed:
+		return nil, l.split.err
 	}
 }
 
-func (h *subListener) Close() (err error) {
-	h.once.Do(func() {
-		close(h.done)
-		err = h.split.release()
+func (l *subListener) Close() (err error) {
+	l.once.Do(func() {
+		close(l.done)
+		err = l.split.release()
 	})
 	return err
 }
 
-func (h *subListener) Addr() net.Addr { return h.split.ln.Addr() }
+func (l *subListener) Addr() net.Addr { return l.split.ln.Addr() }

@@ -29,35 +29,18 @@ const (
 
 // record is an instance's recent request and ejection history.
 type record struct {
-	ok, failed  float64 // exponentially decayed
-	consecutive uint32  // failures since the last success
+	outlier.Counts
+	consecutive uint32 // failures since the last success
 	ejected     bool
 	until       time.Duration
 	ejections   int           // consecutive ejections
 	restoredAt  time.Duration // when the last ejection expired
 }
 
-func (r *record) rate() float64 {
-	if r.failed == 0 {
-		return 0
-	}
-	return r.failed / (r.ok + r.failed)
-}
-
 // failing reports whether the instance is a candidate for ejection.
 func (r *record) failing() bool {
-	return r.consecutive >= ejectConsecutiveFailures || r.ok+r.failed >= ejectMinRequests && r.rate() >= ejectFailureRate
+	return r.consecutive >= ejectConsecutiveFailures || r.Total() >= ejectMinRequests && r.FailureRate() >= ejectFailureRate
 }
-
-// worseThan reports whether the instance fails clearly more often than its peers. An instance
-// that has not succeeded since its last ejection needs no new statistical evidence.
-func (r *record) worseThan(peers *record) bool {
-	relapsed := r.ejections > 0 && r.ok == 0
-	return r.rate() > 2*peers.rate() &&
-		(relapsed || outlier.Significant(r.counts(), int(r.consecutive), peers.counts()))
-}
-
-func (r *record) counts() outlier.Counts { return outlier.Counts{OK: r.ok, Failed: r.failed} }
 
 // EvaluateOutliers records one second of results and expires old ejections. It ejects outliers only
 // while disconnected from the control plane, because an ejected instance produces no outcomes for the
@@ -80,22 +63,18 @@ func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, 
 // recordAll updates the records and reports whether any ejection expired.
 func (q *Queue) recordAll(results map[string]Results, now time.Duration) (restored bool) {
 	for _, r := range q.records {
-		decay := outlier.Decay(r.ok + r.failed)
-		r.ok, r.failed = r.ok*decay, r.failed*decay
+		r.Counts = r.Decayed()
 	}
 	for id, s := range results {
 		if q.instances[id] == nil {
 			continue
-		}
-		if q.records == nil {
-			q.records = map[string]*record{}
 		}
 		r := q.records[id]
 		if r == nil {
 			r = &record{}
 			q.records[id] = r
 		}
-		r.ok, r.failed = r.ok+float64(s.OK), r.failed+float64(s.Failed)
+		r.Counts = r.Plus(outlier.Counts{OK: float64(s.OK), Failed: float64(s.Failed)})
 		if r.consecutive += s.Failed; s.OK > 0 {
 			r.consecutive = 0
 		}
@@ -105,7 +84,7 @@ func (q *Queue) recordAll(results map[string]Results, now time.Duration) (restor
 			*r = record{consecutive: ejectConsecutiveFailures - 1, ejections: r.ejections, restoredAt: now} // one more failure ejects it again
 			restored = true
 		}
-		expired := r.ok+r.failed < 0.5 && r.consecutive == 0 && now-r.restoredAt > ejectionDuration(r.ejections)
+		expired := r.Total() < 0.5 && r.consecutive == 0 && now-r.restoredAt > ejectionDuration(r.ejections)
 		if q.instances[id] == nil || expired && !r.ejected {
 			delete(q.records, id)
 		}
@@ -115,7 +94,7 @@ func (q *Queue) recordAll(results map[string]Results, now time.Duration) (restor
 
 // ejectOutliers ejects instances that fail more than their peers, worst first.
 func (q *Queue) ejectOutliers(now time.Duration) (ejections []Ejection) {
-	active, ejected, sum := 0, 0, record{}
+	active, ejected, sum := 0, 0, outlier.Counts{}
 	var candidates []string
 	for _, x := range q.Instances() {
 		r := q.records[x.ID]
@@ -126,19 +105,19 @@ func (q *Queue) ejectOutliers(now time.Duration) (ejections []Ejection) {
 		case x.selectable:
 			active++
 			if r != nil {
-				sum.ok, sum.failed = sum.ok+r.ok, sum.failed+r.failed
+				sum = sum.Plus(r.Counts)
 				if r.failing() {
 					candidates = append(candidates, x.ID)
 				}
 			}
 		}
 	}
-	slices.SortStableFunc(candidates, func(a, b string) int { return int(1000 * (q.records[b].rate() - q.records[a].rate())) })
+	slices.SortStableFunc(candidates, func(a, b string) int { return int(1000 * (q.records[b].FailureRate() - q.records[a].FailureRate())) })
 	maxEjected := max(1, (active+ejected)/2)
 	for _, id := range candidates {
 		r := q.records[id]
-		others := record{ok: max(0, sum.ok-r.ok), failed: max(0, sum.failed-r.failed)}
-		if active <= 1 || ejected >= maxEjected || !r.worseThan(&others) {
+		others := sum.Minus(r.Counts)
+		if active <= 1 || ejected >= maxEjected || !r.WorseThan(others, int(r.consecutive), r.ejections) {
 			continue
 		}
 		if now-r.restoredAt > ejectionDuration(r.ejections) {
@@ -154,11 +133,5 @@ func (q *Queue) ejectOutliers(now time.Duration) (ejections []Ejection) {
 
 // ejectionDuration returns the length of an ejection that follows the given number of earlier ones.
 func ejectionDuration(times int) time.Duration {
-	d := baseEjectionTime
-	for range times {
-		if d *= 2; d >= maxEjectionTime {
-			return maxEjectionTime
-		}
-	}
-	return d
+	return outlier.EjectionTime(times, baseEjectionTime, maxEjectionTime)
 }

@@ -46,7 +46,7 @@ func (q *Queue) pickInRank(r rank, avoid *Instance) *Instance {
 	if best == nil {
 		return q.leastBusy(r, 0, avoid)
 	}
-	if rec := q.records[best.ID]; rec == nil || rec.rate() < loadBlindRate {
+	if rec := q.records[best.ID]; rec == nil || rec.FailureRate() < loadBlindRate {
 		return best
 	}
 	// Fast failures keep an instance idle, so its load would attract the next failure too. Keep

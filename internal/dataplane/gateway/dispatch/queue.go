@@ -1,8 +1,10 @@
 package dispatch
 
 import (
+	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -27,7 +29,9 @@ type Queue struct {
 }
 
 // NewQueue returns an empty queue with no rules.
-func NewQueue() *Queue { return &Queue{instances: map[string]*Instance{}} }
+func NewQueue() *Queue {
+	return &Queue{instances: map[string]*Instance{}, records: map[string]*record{}}
+}
 
 // Waiting returns the number of queued requests.
 func (q *Queue) Waiting() int { return q.waiting.n }
@@ -46,16 +50,8 @@ func (q *Queue) Instance(id string) *Instance { return q.instances[id] }
 
 // Instances returns all instances, sorted by ID.
 func (q *Queue) Instances() []*Instance {
-	out := make([]*Instance, 0, len(q.instances))
-	for _, in := range q.instances {
-		out = append(out, in)
-	}
-	slices.SortFunc(out, func(a, b *Instance) int {
-		if a.ID < b.ID {
-			return -1
-		}
-		return 1
-	})
+	out := slices.AppendSeq(make([]*Instance, 0, len(q.instances)), maps.Values(q.instances))
+	slices.SortFunc(out, func(a, b *Instance) int { return strings.Compare(a.ID, b.ID) })
 	return out
 }
 

@@ -89,9 +89,7 @@ type Chooser struct {
 func NewChooser(splits []routetable.Split) *Chooser {
 	c := &Chooser{tags: map[string]int{}}
 	for i, s := range splits {
-		if s.Percent > 0 {
-			c.total += uint64(s.Percent)
-		}
+		c.total += uint64(max(0, s.Percent))
 		c.upTo = append(c.upTo, c.total)
 		if s.Tag != "" {
 			c.tags[s.Tag] = i
@@ -107,9 +105,6 @@ func (c *Chooser) Choose(tag string, draw uint32) int {
 		if i, ok := c.tags[tag]; ok {
 			return i
 		}
-		return -1
-	}
-	if c.total == 0 {
 		return -1
 	}
 	at := uint64(draw) * c.total >> 32

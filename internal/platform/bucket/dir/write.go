@@ -24,7 +24,7 @@ func (b *Bucket) Put(ctx context.Context, name string, r io.Reader, ifAbsent boo
 		return bucket.Info{}, fmt.Errorf("cannot put blob %s: %w", name, err)
 	}
 	_, retained := bucket.RetainedUntil(name)
-	i, err := writer{root}.put(ctx, name, r, ifAbsent || retained)
+	i, err := put(ctx, root, name, r, ifAbsent || retained)
 	if !b.isCurrent(root) && !errors.Is(err, bucket.ErrExists) {
 		err = errMoved
 	}
@@ -34,22 +34,19 @@ func (b *Bucket) Put(ctx context.Context, name string, r io.Reader, ifAbsent boo
 	return i, nil
 }
 
-// writer writes blobs under one root directory.
-type writer struct{ root *os.Root }
-
-func (w writer) put(ctx context.Context, name string, r io.Reader, ifAbsent bool) (_ bucket.Info, err error) {
+func put(ctx context.Context, root *os.Root, name string, r io.Reader, ifAbsent bool) (_ bucket.Info, err error) {
 	if ifAbsent { // only an optimization; commit checks atomically
-		if _, err := w.root.Stat(blobPath(name)); err == nil {
+		if _, err := root.Stat(blobPath(name)); err == nil {
 			return bucket.Info{}, bucket.ErrExists
 		}
 	}
 	tmp := path.Join(tmpDir, rand.Text())
-	f, err := w.root.OpenFile(tmp, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	f, err := root.OpenFile(tmp, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return bucket.Info{}, err
 	}
 	defer func() {
-		if e := w.root.Remove(tmp); e != nil && !errors.Is(e, fs.ErrNotExist) {
+		if e := root.Remove(tmp); e != nil && !errors.Is(e, fs.ErrNotExist) {
 			err = errors.Join(err, e)
 		}
 	}()
@@ -57,7 +54,7 @@ func (w writer) put(ctx context.Context, name string, r io.Reader, ifAbsent bool
 	if err != nil {
 		return bucket.Info{}, err
 	}
-	if err := w.commit(tmp, blobPath(name), ifAbsent); err != nil {
+	if err := commit(root, tmp, blobPath(name), ifAbsent); err != nil {
 		return bucket.Info{}, err
 	}
 	return blobInfo(name, st), nil
@@ -90,15 +87,15 @@ func (r contextReader) Read(p []byte) (int, error) {
 }
 
 // commit durably moves the temporary file to its final path.
-func (w writer) commit(tmp, filePath string, ifAbsent bool) error {
-	if err := w.mkdirAll(path.Dir(filePath)); err != nil {
+func commit(root *os.Root, tmp, filePath string, ifAbsent bool) error {
+	if err := mkdirAll(root, path.Dir(filePath)); err != nil {
 		return err
 	}
 	var err error
 	if ifAbsent { // unlike Rename, Link fails if the target exists
-		err = w.root.Link(tmp, filePath)
+		err = root.Link(tmp, filePath)
 	} else {
-		err = w.root.Rename(tmp, filePath)
+		err = root.Rename(tmp, filePath)
 	}
 	if errors.Is(err, fs.ErrExist) {
 		return bucket.ErrExists
@@ -106,22 +103,22 @@ func (w writer) commit(tmp, filePath string, ifAbsent bool) error {
 	if err != nil {
 		return err
 	}
-	return fsutil.SyncDirIn(w.root, path.Dir(filePath))
+	return fsutil.SyncDirIn(root, path.Dir(filePath))
 }
 
 // mkdirAll durably creates dir and its parents. It also syncs existing directories, which a
 // concurrent Put may have created but not yet synced.
-func (w writer) mkdirAll(dir string) error {
+func mkdirAll(root *os.Root, dir string) error {
 	if dir == blobsDir {
 		return nil
 	}
-	if err := w.mkdirAll(path.Dir(dir)); err != nil {
+	if err := mkdirAll(root, path.Dir(dir)); err != nil {
 		return err
 	}
-	if err := w.root.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := root.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return fsutil.SyncDirIn(w.root, path.Dir(dir))
+	return fsutil.SyncDirIn(root, path.Dir(dir))
 }
 
 // Delete removes a blob. It leaves empty directories, because a concurrent Put may need them.

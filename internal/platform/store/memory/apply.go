@@ -123,7 +123,7 @@ func (b *Backend) writeLocked(w store.Write) (store.Change, bool) {
 
 // pruneLocked drops commits and apply IDs that are past their retention.
 func (b *Backend) pruneLocked() {
-	cutoff := b.options.Now().Add(-b.options.Retention)
+	cutoff := b.options.Now().Add(-store.Retention)
 	n := 0
 	for n < len(b.log) && b.log[n].at.Before(cutoff) {
 		n++

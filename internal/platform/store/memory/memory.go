@@ -4,7 +4,6 @@
 package memory
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -19,8 +18,6 @@ import (
 type Options struct {
 	// Now is the clock for retention. The default is time.Now.
 	Now func() time.Time
-	// Retention is how long commits and apply IDs are retained. The default is store.Retention.
-	Retention time.Duration
 	// KeepCommits, if positive, limits the commits retained for watchers. It does not affect apply IDs.
 	KeepCommits int
 	// Incarnation defaults to a random value.
@@ -63,7 +60,6 @@ func New(o Options) *Backend {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	o.Retention = cmp.Or(o.Retention, store.Retention)
 	if o.Incarnation == "" {
 		var b [16]byte
 		rand.Read(b[:]) // never fails

@@ -20,6 +20,18 @@ import (
 // minServerVersion is the oldest supported server_version_num.
 const minServerVersion = 130000
 
+// database opens connections, and verifies that each reaches the same store with durable settings.
+// It is safe for concurrent use once Open has returned.
+type database struct {
+	options     Options
+	config      *pgxpool.Config
+	queries     queries
+	alive       context.Context // canceled when the store is closed
+	incarnation string          // empty until the schema has been read
+	guarantee   atomic.Pointer[store.Guarantee]
+	warned      atomic.Bool // the server sent a warning during the current commit
+}
+
 func parseConfig(o Options) (*pgxpool.Config, error) {
 	if o.URL == "" {
 		return nil, errors.New("no database URL is configured")
@@ -47,13 +59,13 @@ func parseConfig(o Options) (*pgxpool.Config, error) {
 }
 
 // connect opens a dedicated connection and prepares its session.
-func (s *Store) connect(ctx context.Context) (*pgx.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.options.timeouts.connect)
+func (db *database) connect(ctx context.Context) (*pgx.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, db.options.timeouts.connect)
 	defer cancel()
-	c := s.config.ConnConfig.Copy()
+	c := db.config.ConnConfig.Copy()
 	c.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
 		if n.SeverityUnlocalized == "WARNING" {
-			s.warned.Store(true)
+			db.warned.Store(true)
 		}
 	}
 	forbidCancel := restrictDialing(&c.Config)
@@ -62,7 +74,7 @@ func (s *Store) connect(ctx context.Context) (*pgx.Conn, error) {
 		return nil, err
 	}
 	forbidCancel()
-	if err := s.prepareSession(ctx, conn); err != nil {
+	if err := db.prepareSession(ctx, conn); err != nil {
 		return nil, errors.Join(err, closeNow(conn))
 	}
 	return conn, nil
@@ -84,35 +96,35 @@ func restrictDialing(c *pgconn.Config) (forbid func()) {
 }
 
 // newPool returns the connection pool for reads, which connects lazily.
-func (s *Store) newPool(ctx context.Context) (*pgxpool.Pool, error) {
-	c := s.config.Copy()
-	c.AfterConnect = s.prepareSession
+func (db *database) newPool(ctx context.Context) (*pgxpool.Pool, error) {
+	c := db.config.Copy()
+	c.AfterConnect = db.prepareSession
 	return pgxpool.NewWithConfig(ctx, c)
 }
 
 // prepareSession enables timeouts and synchronous commits, and verifies that the connection reaches
 // the database that was originally opened.
-func (s *Store) prepareSession(ctx context.Context, conn *pgx.Conn) error {
-	if err := s.configureSession(ctx, conn); err != nil {
+func (db *database) prepareSession(ctx context.Context, conn *pgx.Conn) error {
+	if err := db.configureSession(ctx, conn); err != nil {
 		return fmt.Errorf("cannot prepare the session: %w", err)
 	}
-	if err := s.checkSettings(ctx, conn); err != nil {
+	if err := db.checkSettings(ctx, conn); err != nil {
 		return err
 	}
-	if s.incarnation == "" {
+	if db.incarnation == "" {
 		return nil
 	}
-	h, err := s.readHead(ctx, conn)
+	h, err := db.readHead(ctx, conn)
 	if err != nil {
 		return err
 	}
-	return s.checkHead(h)
+	return db.checkHead(h)
 }
 
 // configureSession sets durability, timeout and planner options. The timeouts let the server abort a
 // frozen writer, which would otherwise block all others indefinitely.
-func (s *Store) configureSession(ctx context.Context, conn *pgx.Conn) error {
-	l := s.options.timeouts
+func (db *database) configureSession(ctx context.Context, conn *pgx.Conn) error {
+	l := db.options.timeouts
 	settings := [][2]string{
 		{"lock_timeout", milliseconds(l.lock)},
 		{"idle_in_transaction_session_timeout", milliseconds(l.idle)},
@@ -148,7 +160,7 @@ func serverVersion(conn *pgx.Conn) int {
 }
 
 // checkSettings verifies the server's settings and records the resulting durability guarantee.
-func (s *Store) checkSettings(ctx context.Context, conn *pgx.Conn) error {
+func (db *database) checkSettings(ctx context.Context, conn *pgx.Conn) error {
 	var commit, standbys, fsync, encoding, number string
 	err := conn.QueryRow(ctx, `SELECT current_setting('synchronous_commit'), current_setting('synchronous_standby_names'),
 		current_setting('fsync'), current_setting('server_encoding'), current_setting('server_version_num')`).Scan(&commit, &standbys, &fsync, &encoding, &number)
@@ -166,7 +178,7 @@ func (s *Store) checkSettings(ctx context.Context, conn *pgx.Conn) error {
 	case commit != "on" && commit != "remote_apply":
 		return fmt.Errorf("commits would not be durable: synchronous_commit is %s and cannot be set to on", commit)
 	}
-	s.guarantee.Store(&store.Guarantee{Engine: "postgres", Description: describeDurability(standbys, fsync)})
+	db.guarantee.Store(&store.Guarantee{Engine: "postgres", Description: describeDurability(standbys, fsync)})
 	return nil
 }
 

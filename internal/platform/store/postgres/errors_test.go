@@ -185,7 +185,7 @@ func TestOpen_ForcesSynchronousCommit(t *testing.T) {
 	}
 	// A setting that is weakened later is detected.
 	rawExec(t, s.writer.conn, "SET synchronous_commit = off")
-	if err := s.checkSettings(testContext(t), s.writer.conn); err == nil || !strings.Contains(err.Error(), "would not be durable") {
+	if err := s.db.checkSettings(testContext(t), s.writer.conn); err == nil || !strings.Contains(err.Error(), "would not be durable") {
 		t.Fatalf("got %v", err)
 	}
 }

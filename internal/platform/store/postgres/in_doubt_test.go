@@ -124,7 +124,7 @@ func TestApply_ResolvesCommitCutAtAnyOffset(t *testing.T) {
 }
 
 func recoveries(t *testing.T, s *Store) int {
-	return count(t, rawConn(t, sharedServer(t).URL), "SELECT recoveries FROM "+pgx.Identifier{s.options.Schema, "head"}.Sanitize())
+	return count(t, rawConn(t, sharedServer(t).URL), "SELECT recoveries FROM "+pgx.Identifier{s.db.options.Schema, "head"}.Sanitize())
 }
 
 // The server is unreachable after the cut. An interrupted commit remains unknown until a retry

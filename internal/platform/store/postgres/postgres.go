@@ -14,7 +14,6 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -76,9 +75,7 @@ func (l timeouts) withDefaults() timeouts {
 		&l.commit: 15 * time.Second, &l.resolve: 15 * time.Second, &l.poll: 5 * time.Second,
 	}
 	for field, value := range defaults {
-		if *field == 0 {
-			*field = value
-		}
+		*field = cmp.Or(*field, value)
 	}
 	return l
 }
@@ -89,22 +86,15 @@ const poolSize = 4
 
 // Store is a store.Store backed by PostgreSQL.
 type Store struct {
-	options     Options
-	config      *pgxpool.Config
-	queries     queries
-	incarnation string // empty until the schema has been read
-	pool        *pgxpool.Pool
-	queue       *queue.Queue
-	feed        *feed.Feed
-	guarantee   atomic.Pointer[store.Guarantee]
-	warned      atomic.Bool // the server sent a warning during the current commit
-
-	writer writer // owned by the writer goroutine after Open
+	db     *database
+	pool   *pgxpool.Pool // for reads
+	queue  *queue.Queue
+	feed   *feed.Feed
+	writer *writer
 
 	closeOnce sync.Once
-	alive     context.Context // canceled by Close
 	cancel    context.CancelFunc
-	running   sync.WaitGroup // runWriter and tailLog
+	running   sync.WaitGroup // the writer and tailLog
 }
 
 var _ store.Store = (*Store)(nil)
@@ -117,45 +107,46 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot open the store: %w", err)
 	}
-	s := &Store{options: o, config: config, queries: queriesFor(o.Schema), queue: queue.New("the PostgreSQL server")}
-	s.alive, s.cancel = context.WithCancel(context.Background())
+	db := &database{options: o, config: config, queries: queriesFor(o.Schema)}
+	s := &Store{db: db, queue: queue.New("the PostgreSQL server")}
+	db.alive, s.cancel = context.WithCancel(context.Background())
 	if err := s.start(ctx); err != nil {
 		s.cancel()
-		return nil, fmt.Errorf("cannot open the store %s: %w", s.location(), classifyError(err))
+		return nil, fmt.Errorf("cannot open the store %s: %w", db.location(), classifyError(err))
 	}
 	return s, nil
 }
 
 // location identifies the store in messages, without credentials.
-func (s *Store) location() string {
-	c := s.config.ConnConfig
-	return fmt.Sprintf("%s:%d/%s, schema %s", c.Host, c.Port, c.Database, s.options.Schema)
+func (db *database) location() string {
+	c := db.config.ConnConfig
+	return fmt.Sprintf("%s:%d/%s, schema %s", c.Host, c.Port, c.Database, db.options.Schema)
 }
 
 func (s *Store) start(ctx context.Context) error {
-	conn, err := s.connect(ctx)
+	conn, err := s.db.connect(ctx)
 	if err != nil {
 		return err
 	}
-	h, err := s.prepareSchema(ctx, conn)
+	h, err := s.db.prepareSchema(ctx, conn)
 	if err == nil {
-		s.incarnation = h.incarnation
-		s.feed = feed.New(s.alive, h.sequence, feed.Log{Bounds: s.logBounds, Read: s.awaitLog})
-		s.pool, err = s.newPool(ctx)
+		s.db.incarnation = h.incarnation
+		s.feed = feed.New(s.db.alive, h.sequence, feed.Log{Bounds: s.logBounds, Read: s.awaitLog})
+		s.pool, err = s.db.newPool(ctx)
 	}
 	if err != nil {
 		return errors.Join(err, closeNow(conn))
 	}
-	s.writer = newWriter(conn)
-	s.running.Go(s.runWriter)
+	s.writer = &writer{db: s.db, queue: s.queue, feed: s.feed, conn: conn, inDoubt: queue.InDoubtSet{}}
+	s.running.Go(s.writer.run)
 	s.running.Go(s.tailLog)
 	return nil
 }
 
-func (s *Store) Incarnation() string { return s.incarnation }
+func (s *Store) Incarnation() string { return s.db.incarnation }
 
 // Guarantee returns the durability implied by the server's settings when they were last checked.
-func (s *Store) Guarantee() store.Guarantee { return *s.guarantee.Load() }
+func (s *Store) Guarantee() store.Guarantee { return *s.db.guarantee.Load() }
 
 // Close waits for any commit in progress and closes all connections.
 func (s *Store) Close() error {
@@ -168,4 +159,4 @@ func (s *Store) Close() error {
 	return nil
 }
 
-func (s *Store) isClosed() bool { return s.alive.Err() != nil }
+func (db *database) isClosed() bool { return db.alive.Err() != nil }

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 )
 
 const (
@@ -15,42 +14,42 @@ const (
 	pruneFraction = 64
 )
 
-func (s *Store) now() time.Time {
-	if s.options.Now != nil {
-		return s.options.Now()
+func (w *writer) now() time.Time {
+	if w.db.options.Now != nil {
+		return w.db.options.Now()
 	}
 	return time.Now()
 }
 
 // pruneIfDue prunes part of the log if pruning is due, and reports whether more remains.
-func (s *Store) pruneIfDue() bool {
-	now := s.now()
-	if s.writer.conn == nil || s.isClosed() || now.Sub(s.writer.prunedAt) < s.options.Retention/pruneFraction {
+func (w *writer) pruneIfDue() bool {
+	now := w.now()
+	if w.conn == nil || w.db.isClosed() || now.Sub(w.prunedAt) < w.db.options.Retention/pruneFraction {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(s.alive, s.options.timeouts.commit)
+	ctx, cancel := context.WithTimeout(w.db.alive, w.db.options.timeouts.commit)
 	defer cancel()
-	more, err := s.prune(ctx)
+	more, err := w.prune(ctx)
 	if err != nil {
-		s.abort(!isRejected(err))
-		if !s.isClosed() && sqlState(err) != codeReadOnly {
-			s.options.Log.Warn("cannot prune the store's commit log", "store", s.location(), "error", err)
+		w.abort(!isRejected(err))
+		if !w.db.isClosed() && sqlState(err) != codeReadOnly {
+			w.db.options.Log.Warn("cannot prune the store's commit log", "store", w.db.location(), "error", err)
 		}
 	}
 	more = more && err == nil
 	if !more {
-		s.writer.prunedAt = now
+		w.prunedAt = now
 	}
 	return more
 }
 
 // prune deletes expired and excess log entries, unless another process is doing so. It reports
 // whether more remain.
-func (s *Store) prune(ctx context.Context) (more bool, _ error) {
-	q, conn := &s.queries, s.writer.conn
+func (w *writer) prune(ctx context.Context) (more bool, _ error) {
+	q, conn := &w.db.queries, w.conn
 	var at *time.Time
-	if s.options.Now != nil {
-		now := s.options.Now()
+	if w.db.options.Now != nil {
+		now := w.db.options.Now()
 		at = &now
 	}
 	var locked bool
@@ -58,22 +57,22 @@ func (s *Store) prune(ctx context.Context) (more bool, _ error) {
 	var b pgx.Batch
 	b.Queue(q.begin)
 	b.Queue(q.tryLock, q.pruneKey).QueryRow(func(row pgx.Row) error { return row.Scan(&locked) })
-	b.Queue(q.expired, at, s.options.Retention, pruneLimit).QueryRow(func(row pgx.Row) error { return row.Scan(&expired, &expiredCount) })
-	b.Queue(q.excess, s.options.LogRows, pruneLimit).QueryRow(func(row pgx.Row) error { return row.Scan(&excess) })
+	b.Queue(q.expired, at, w.db.options.Retention, pruneLimit).QueryRow(func(row pgx.Row) error { return row.Scan(&expired, &expiredCount) })
+	b.Queue(q.excess, w.db.options.LogRows, pruneLimit).QueryRow(func(row pgx.Row) error { return row.Scan(&excess) })
 	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
 		return false, err
 	}
 	upto := max(expired, excess)
 	if !locked || upto == 0 {
-		s.abort(false)
+		w.abort(false)
 		return false, nil
 	}
-	return expiredCount == pruneLimit || excess > expired, s.deleteLog(ctx, expired, upto)
+	return expiredCount == pruneLimit || excess > expired, w.deleteLog(ctx, expired, upto)
 }
 
 // deleteLog deletes commits and changes up to the given sequences, and commits the transaction.
-func (s *Store) deleteLog(ctx context.Context, commitsUpTo, changesUpTo int64) error {
-	q, conn := &s.queries, s.writer.conn
+func (w *writer) deleteLog(ctx context.Context, commitsUpTo, changesUpTo int64) error {
+	q, conn := &w.db.queries, w.conn
 	if _, err := conn.Exec(ctx, q.pruneCommits, commitsUpTo); err != nil {
 		return err
 	}
@@ -83,11 +82,6 @@ func (s *Store) deleteLog(ctx context.Context, commitsUpTo, changesUpTo int64) e
 	}
 	var b pgx.Batch
 	b.Queue(q.raiseFloor, changesUpTo, tag.RowsAffected())
-	b.Queue("COMMIT").Exec(func(tag pgconn.CommandTag) error {
-		if tag.String() != "COMMIT" {
-			return errRolledBack
-		}
-		return nil
-	})
+	b.Queue("COMMIT").Exec(checkCommitted)
 	return conn.SendBatch(ctx, &b).Close()
 }

@@ -22,12 +22,12 @@ func (s *Store) runRead(ctx context.Context, read func(context.Context) error) e
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if s.isClosed() {
+	if s.db.isClosed() {
 		return store.ErrClosed
 	}
-	bounded, cancel := context.WithTimeout(ctx, s.options.timeouts.read)
+	bounded, cancel := context.WithTimeout(ctx, s.db.options.timeouts.read)
 	defer cancel()
-	defer context.AfterFunc(s.alive, cancel)()
+	defer context.AfterFunc(s.db.alive, cancel)()
 	err := read(bounded)
 	if err != nil && isConnError(err) && bounded.Err() == nil {
 		s.pool.Reset()
@@ -36,7 +36,7 @@ func (s *Store) runRead(ctx context.Context, read func(context.Context) error) e
 	switch {
 	case err == nil:
 		return nil
-	case s.isClosed():
+	case s.db.isClosed():
 		return store.ErrClosed
 	case ctx.Err() != nil:
 		return ctx.Err()
@@ -50,7 +50,7 @@ func (s *Store) Get(ctx context.Context, key store.Key) (store.Document, error) 
 		return store.Document{}, fmt.Errorf("%s: %w", key, store.ErrNotFound)
 	}
 	err := s.runRead(ctx, func(ctx context.Context) error {
-		return s.pool.QueryRow(ctx, s.queries.get, key.Kind, key.Name).Scan(&d.Version, &d.Body)
+		return s.pool.QueryRow(ctx, s.db.queries.get, key.Kind, key.Name).Scan(&d.Version, &d.Body)
 	})
 	if errors.Is(err, pgx.ErrNoRows) {
 		return store.Document{}, fmt.Errorf("%s: %w", key, store.ErrNotFound)
@@ -79,9 +79,9 @@ func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint
 
 func (s *Store) list(ctx context.Context, q store.Query) (list []store.Document, sequence uint64, _ error) {
 	kind, from, to := q.Range()
-	query, args := s.queries.list, []any{kind, from, to, q.Limit}
+	query, args := s.db.queries.list, []any{kind, from, to, q.Limit}
 	if q.Kind == "" {
-		query, args = s.queries.listAll, nil
+		query, args = s.db.queries.listAll, nil
 	}
 	rows, err := s.pool.Query(ctx, query, args...)
 	if err != nil {
@@ -105,7 +105,7 @@ func (s *Store) list(ctx context.Context, q store.Query) (list []store.Document,
 
 // fillConflicts loads the current bodies of conflicting documents. The write lock must be held, so
 // that they match the versions that were checked.
-func (s *Store) fillConflicts(ctx context.Context, t *transaction) error {
+func (w *writer) fillConflicts(ctx context.Context, t *transaction) error {
 	conflicts := t.conflicting()
 	if len(conflicts) == 0 {
 		return nil
@@ -114,7 +114,7 @@ func (s *Store) fillConflicts(ctx context.Context, t *transaction) error {
 	for _, c := range conflicts {
 		kinds, names = append(kinds, c.Key.Kind), append(names, c.Key.Name)
 	}
-	rows, err := s.writer.conn.Query(ctx, s.queries.bodies, kinds, names)
+	rows, err := w.conn.Query(ctx, w.db.queries.bodies, kinds, names)
 	if err != nil {
 		return err
 	}

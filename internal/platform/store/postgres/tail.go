@@ -16,28 +16,28 @@ import (
 func (s *Store) tailLog() {
 	backoff := newBackoff()
 	lost := false
-	for !s.isClosed() {
+	for !s.db.isClosed() {
 		err := s.tailOnce(func() {
 			if lost {
-				s.options.Log.Info("resumed reading the store's commit log", "store", s.location())
+				s.db.options.Log.Info("resumed reading the store's commit log", "store", s.db.location())
 			}
 			lost, backoff = false, newBackoff()
 		})
-		if s.isClosed() {
+		if s.db.isClosed() {
 			return
 		}
 		if !lost {
 			lost = true
-			s.options.Log.Warn("cannot read the store's commit log; watches are stalled", "store", s.location(), "error", err)
+			s.db.options.Log.Warn("cannot read the store's commit log; watches are stalled", "store", s.db.location(), "error", err)
 		}
-		backoff.Sleep(s.alive)
+		backoff.Sleep(s.db.alive)
 	}
 }
 
 // tailOnce reads the log until the connection fails. It listens before reading, so that no commit is
 // missed, and also polls in case a notification is lost.
 func (s *Store) tailOnce(ready func()) error {
-	conn, err := s.connect(s.alive)
+	conn, err := s.db.connect(s.db.alive)
 	if err != nil {
 		return err
 	}
@@ -61,9 +61,9 @@ func (s *Store) tailOnce(ready func()) error {
 // listen subscribes to commit notifications. It returns false on a PostgreSQL standby, which does not
 // support LISTEN and must be polled until it is promoted.
 func (s *Store) listen(conn *pgx.Conn) (listening bool, _ error) {
-	ctx, cancel := context.WithTimeout(s.alive, s.options.timeouts.connect)
+	ctx, cancel := context.WithTimeout(s.db.alive, s.db.options.timeouts.connect)
 	defer cancel()
-	_, err := conn.Exec(ctx, "LISTEN "+pgx.Identifier{s.queries.channel}.Sanitize())
+	_, err := conn.Exec(ctx, "LISTEN "+pgx.Identifier{s.db.queries.channel}.Sanitize())
 	if sqlState(err) == codeReadOnly {
 		return false, nil
 	}
@@ -75,11 +75,11 @@ func (s *Store) listen(conn *pgx.Conn) (listening bool, _ error) {
 
 // awaitCommit waits for notification of a commit that the feed lacks, or for the poll interval.
 func (s *Store) awaitCommit(conn *pgx.Conn) error {
-	ctx, cancel := context.WithTimeout(s.alive, s.options.timeouts.poll)
+	ctx, cancel := context.WithTimeout(s.db.alive, s.db.options.timeouts.poll)
 	defer cancel()
 	for {
 		n, err := conn.WaitForNotification(ctx)
-		if errors.Is(err, context.DeadlineExceeded) && s.alive.Err() == nil {
+		if errors.Is(err, context.DeadlineExceeded) && s.db.alive.Err() == nil {
 			return s.refreshSettings(conn)
 		}
 		if err != nil {
@@ -94,9 +94,9 @@ func (s *Store) awaitCommit(conn *pgx.Conn) error {
 
 // refreshSettings calls checkSettings with a timeout.
 func (s *Store) refreshSettings(conn *pgx.Conn) error {
-	ctx, cancel := context.WithTimeout(s.alive, s.options.timeouts.connect)
+	ctx, cancel := context.WithTimeout(s.db.alive, s.db.options.timeouts.connect)
 	defer cancel()
-	return s.checkSettings(ctx, conn)
+	return s.db.checkSettings(ctx, conn)
 }
 
 // catchUp reads the log until the feed is up to date.
@@ -110,7 +110,7 @@ func (s *Store) catchUp(conn *pgx.Conn) error {
 }
 
 func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
-	ctx, cancel := context.WithTimeout(s.alive, s.options.timeouts.read)
+	ctx, cancel := context.WithTimeout(s.db.alive, s.db.options.timeouts.read)
 	defer cancel()
 	feedSequence := s.feed.Sequence() // read first, because the writer may append concurrently
 	commits, newest, err := s.readLog(ctx, conn, feedSequence)
@@ -121,7 +121,7 @@ func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
 	case err != nil:
 		return false, err
 	case newest < feedSequence:
-		s.options.Log.Error("the PostgreSQL server has lost commits; restarting all watches", "store", s.location(), "expected_sequence", feedSequence, "sequence", newest)
+		s.db.options.Log.Error("the PostgreSQL server has lost commits; restarting all watches", "store", s.db.location(), "expected_sequence", feedSequence, "sequence", newest)
 		s.feed.Invalidate(newest, fmt.Errorf("the PostgreSQL server has lost commits: %w (the latest is %d)", store.ErrFuture, newest))
 		return false, nil
 	case len(commits) == 0:
@@ -136,7 +136,7 @@ func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
 // skipPruned advances the feed past pruned commits. Watchers that need them get store.ErrTooOld.
 func (s *Store) skipPruned(ctx context.Context, conn *pgx.Conn) error {
 	var sequence, floor uint64
-	if err := conn.QueryRow(ctx, s.queries.bounds).Scan(&sequence, &floor); err != nil {
+	if err := conn.QueryRow(ctx, s.db.queries.bounds).Scan(&sequence, &floor); err != nil {
 		return err
 	}
 	s.feed.Reset(floor)

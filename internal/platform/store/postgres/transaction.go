@@ -79,26 +79,19 @@ func (t *transaction) keys() (kinds, names []string) {
 }
 
 func (t *transaction) scanSequences(rows pgx.Rows) error {
-	for rows.Next() {
-		var n uint64
-		if err := rows.Scan(&n); err != nil {
-			return err
-		}
-		t.sequences = append(t.sequences, n)
-	}
-	return rows.Err()
+	var err error
+	t.sequences, err = pgx.CollectRows(rows, pgx.RowTo[uint64])
+	return err
 }
 
-func (t *transaction) scanApplied(rows pgx.Rows) error { return scanApplied(rows, t.applied) }
-
-func scanApplied(rows pgx.Rows, into map[string]applyRecord) error {
+func (t *transaction) scanApplied(rows pgx.Rows) error {
 	for rows.Next() {
 		var id string
 		var d applyRecord
 		if err := rows.Scan(&id, &d.sequence, &d.digest); err != nil {
 			return err
 		}
-		into[decodeID(id)] = d
+		t.applied[decodeID(id)] = d
 	}
 	return rows.Err()
 }
@@ -169,22 +162,25 @@ func (t *transaction) writeOne(c *store.Commit, w store.Write) {
 
 var errRolledBack = errors.New("the server rolled the transaction back")
 
+// checkCommitted checks the result of COMMIT, which silently rolls back a failed transaction.
+func checkCommitted(tag pgconn.CommandTag) error {
+	if tag.String() != "COMMIT" {
+		return errRolledBack
+	}
+	return nil
+}
+
 // writeQueries returns the second round trip: the writes, the notification and COMMIT.
-func (s *Store) writeQueries(t *transaction) *pgx.Batch {
-	q, b := &s.queries, &pgx.Batch{}
-	rows := t.queueLog(q, b, s.options.Now)
+func (w *writer) writeQueries(t *transaction) *pgx.Batch {
+	q, b := &w.db.queries, &pgx.Batch{}
+	rows := t.queueLog(q, b, w.db.options.Now)
 	t.queueDocuments(q, b)
 	newest := t.commits[len(t.commits)-1].Sequence
 	b.Queue(q.advance, int64(newest), rows)
-	if !s.options.faults.skipNotify {
+	if !w.db.options.faults.skipNotify {
 		b.Queue(`SELECT pg_notify($1, $2)`, q.channel, fmt.Sprint(newest))
 	}
-	b.Queue("COMMIT").Exec(func(tag pgconn.CommandTag) error {
-		if tag.String() != "COMMIT" {
-			return errRolledBack
-		}
-		return nil
-	})
+	b.Queue("COMMIT").Exec(checkCommitted)
 	return b
 }
 

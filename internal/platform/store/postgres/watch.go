@@ -21,7 +21,7 @@ func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 
 func (s *Store) logBounds(ctx context.Context) (newest, floor uint64, err error) {
 	err = s.runRead(ctx, func(ctx context.Context) error {
-		return s.pool.QueryRow(ctx, s.queries.bounds).Scan(&newest, &floor)
+		return s.pool.QueryRow(ctx, s.db.queries.bounds).Scan(&newest, &floor)
 	})
 	return newest, floor, err
 }
@@ -48,7 +48,7 @@ func (s *Store) awaitLog(ctx context.Context, from uint64) (commits []store.Comm
 
 // readLog returns up to maxReadCommits commits after from, and the log's newest sequence.
 func (s *Store) readLog(ctx context.Context, db querier, from uint64) ([]store.Commit, uint64, error) {
-	rows, err := db.Query(ctx, s.queries.log, int64(from), maxReadCommits)
+	rows, err := db.Query(ctx, s.db.queries.log, int64(from), maxReadCommits)
 	if err != nil {
 		return nil, 0, err
 	}

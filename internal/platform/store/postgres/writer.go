@@ -9,19 +9,19 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
+	"github.com/fairlead-platform/fairlead/internal/platform/store/feed"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
 
-// writer is the state owned by the writer goroutine.
+// writer commits queued requests and prunes the log. It is used by a single goroutine.
 type writer struct {
-	conn *pgx.Conn // nil while disconnected
-	// inDoubt holds the apply IDs that returned store.ErrUnknown and may have been committed.
-	inDoubt  map[string]bool
-	prunedAt time.Time // time of the last pruning, according to Store.now
-}
+	db    *database
+	queue *queue.Queue
+	feed  *feed.Feed
 
-func newWriter(conn *pgx.Conn) writer {
-	return writer{conn: conn, inDoubt: map[string]bool{}}
+	conn     *pgx.Conn // nil while disconnected
+	inDoubt  queue.InDoubtSet
+	prunedAt time.Time // according to writer.now
 }
 
 // Apply commits a. It returns store.ErrUnknown only if ctx is done during the commit, or if the
@@ -31,65 +31,61 @@ func (s *Store) Apply(ctx context.Context, a store.Apply) (store.Result, error) 
 	return s.queue.Apply(ctx, a)
 }
 
-// runWriter commits batches and prunes the log until the queue is closed.
-func (s *Store) runWriter() {
-	defer s.dropConnection()
-	idle := time.NewTicker(s.options.Retention / pruneFraction)
+// run commits batches and prunes the log until the queue is closed.
+func (w *writer) run() {
+	defer w.dropConnection()
+	idle := time.NewTicker(w.db.options.Retention / pruneFraction)
 	defer idle.Stop()
 	for {
-		batch, closed := s.queue.NextBatch(idle.C)
+		batch, closed := w.queue.NextBatch(idle.C)
 		if closed {
 			return
 		}
 		if len(batch) > 0 {
-			s.writeBatch(batch)
+			w.writeBatch(batch)
 		}
-		for s.pruneIfDue() && s.queue.Len() == 0 {
+		for w.pruneIfDue() && w.queue.Len() == 0 {
 		}
 	}
 }
 
-func (s *Store) dropConnection() {
-	if s.writer.conn != nil {
-		_ = closeNow(s.writer.conn)
-		s.writer.conn = nil
+func (w *writer) dropConnection() {
+	if w.conn != nil {
+		_ = closeNow(w.conn)
+		w.conn = nil
 	}
 }
 
 // writeBatch commits the batch in one transaction. If the server rejects its content, the requests
 // are retried individually so that only the invalid ones fail.
-func (s *Store) writeBatch(batch []*queue.Request) {
-	err := s.tryBatch(batch)
+func (w *writer) writeBatch(batch []*queue.Request) {
+	err := w.tryBatch(batch)
 	if errors.Is(err, errStaleConn) {
-		err = s.tryBatch(batch)
+		err = w.tryBatch(batch)
 	}
 	var lost *inDoubtError
 	switch {
 	case err == nil:
 	case errors.As(err, &lost):
-		s.resolveInDoubt(batch, lost)
+		w.resolveInDoubt(batch, lost)
 	case len(batch) > 1 && isDataError(err):
 		for _, r := range batch {
-			s.writeBatch([]*queue.Request{r})
+			w.writeBatch([]*queue.Request{r})
 		}
 		return
 	default:
-		s.failBatch(batch, err)
+		w.failBatch(batch, err)
 	}
-	for _, r := range batch {
-		if r.InDoubt() {
-			s.markInDoubt(r.Apply.ID)
-		}
-	}
+	w.inDoubt.AddAbandoned(batch)
 }
 
 // failBatch fails a batch that wrote nothing. A retry of an in-doubt Apply gets store.ErrUnknown
 // again.
-func (s *Store) failBatch(batch []*queue.Request, cause error) {
+func (w *writer) failBatch(batch []*queue.Request, cause error) {
 	cause = classifyError(cause)
 	for _, r := range batch {
 		outcome := errNothingWritten
-		if s.writer.inDoubt[r.Apply.ID] {
+		if w.inDoubt[r.Apply.ID] {
 			outcome = store.ErrUnknown
 		}
 		r.Complete(store.Result{}, fmt.Errorf("cannot apply %s: %w: %w", r.Apply.ID, outcome, cause))
@@ -98,6 +94,7 @@ func (s *Store) failBatch(batch []*queue.Request, cause error) {
 
 var (
 	errNothingWritten = errors.New("nothing was written")
+	errUnreplicated   = errors.New("PostgreSQL warned that the commit may not have reached the synchronous standby")
 	// errStaleConn reports that an idle connection was already broken when it was next used.
 	errStaleConn = errors.New("the connection was lost before anything was written")
 )
@@ -114,92 +111,90 @@ func (e *inDoubtError) Unwrap() error { return e.cause }
 
 // tryBatch runs the batch in one transaction and completes its requests. On error no request is
 // completed, and nothing was written unless the error is an inDoubtError.
-func (s *Store) tryBatch(batch []*queue.Request) error {
-	fresh := s.writer.conn == nil
+func (w *writer) tryBatch(batch []*queue.Request) error {
+	fresh := w.conn == nil
 	if fresh {
-		conn, err := s.connect(s.alive)
+		conn, err := w.db.connect(w.db.alive)
 		if err != nil {
-			return s.orClosed(err)
+			return w.orClosed(err)
 		}
-		s.writer.conn = conn
+		w.conn = conn
 	}
-	t, err := s.begin(batch)
+	t, err := w.begin(batch)
 	if err != nil {
 		lost := !isRejected(err)
-		s.abort(lost)
-		if lost && !fresh && !s.isClosed() && !isTimeout(err) {
+		w.abort(lost)
+		if lost && !fresh && !w.db.isClosed() && !errors.Is(err, context.DeadlineExceeded) {
 			return fmt.Errorf("%w: %w", errStaleConn, err)
 		}
-		return s.orClosed(err)
+		return w.orClosed(err)
 	}
 	if len(t.commits) == 0 {
-		s.abort(false)
-	} else if err := s.commit(t); err != nil {
+		w.abort(false)
+	} else if err := w.commit(t); err != nil {
 		return err
 	}
 	for i, r := range batch {
-		delete(s.writer.inDoubt, r.Apply.ID)
+		delete(w.inDoubt, r.Apply.ID)
 		r.Complete(t.responses[i].result, t.responses[i].err)
 	}
 	return nil
 }
 
-func (s *Store) orClosed(err error) error {
-	if s.isClosed() {
+func (w *writer) orClosed(err error) error {
+	if w.db.isClosed() {
 		return store.ErrClosed
 	}
 	return err
 }
 
-func isTimeout(err error) bool { return errors.Is(err, context.DeadlineExceeded) }
-
 // abort rolls back the transaction. If the connection is lost or the rollback fails, it drops the
 // connection, which makes the server roll back.
-func (s *Store) abort(lost bool) {
-	ctx, cancel := context.WithTimeout(s.alive, s.options.timeouts.connect)
+func (w *writer) abort(lost bool) {
+	ctx, cancel := context.WithTimeout(w.db.alive, w.db.options.timeouts.connect)
 	defer cancel()
 	if !lost {
-		if _, err := s.writer.conn.Exec(ctx, "ROLLBACK"); err == nil {
+		if _, err := w.conn.Exec(ctx, "ROLLBACK"); err == nil {
 			return
 		}
 	}
-	s.dropConnection()
+	w.dropConnection()
 }
 
 // begin takes the write lock, allocates sequences and reads the current versions in one round trip,
 // and then evaluates the batch.
-func (s *Store) begin(batch []*queue.Request) (*transaction, error) {
-	l := s.options.timeouts
-	ctx, cancel := context.WithTimeout(s.alive, l.lock+l.read)
+func (w *writer) begin(batch []*queue.Request) (*transaction, error) {
+	l := w.db.options.timeouts
+	ctx, cancel := context.WithTimeout(w.db.alive, l.lock+l.read)
 	defer cancel()
 	t := newTransaction(batch)
-	if err := s.writer.conn.SendBatch(ctx, s.readQueries(t)).Close(); err != nil {
+	if err := w.conn.SendBatch(ctx, w.readQueries(t)).Close(); err != nil {
 		return nil, err
 	}
-	if err := s.checkHead(t.head); err != nil {
+	if err := w.db.checkHead(t.head); err != nil {
 		return nil, err
 	}
-	for id := range s.writer.inDoubt {
+	for id := range w.inDoubt {
 		if _, found := t.applied[id]; !found {
-			delete(s.writer.inDoubt, id) // with the lock held, absence is final
+			delete(w.inDoubt, id) // with the lock held, absence is final
 		}
 	}
 	t.evaluateAll()
-	if err := s.fillConflicts(ctx, t); err != nil {
+	if err := w.fillConflicts(ctx, t); err != nil {
 		return nil, err
 	}
-	if s.options.faults.beforeWrites != nil {
-		s.options.faults.beforeWrites()
+	if w.db.options.faults.beforeWrites != nil {
+		w.db.options.faults.beforeWrites()
 	}
 	return t, nil
 }
 
 // readQueries returns the first round trip. The lock is a separate statement, so that the later ones
 // see all commits by its previous holders.
-func (s *Store) readQueries(t *transaction) *pgx.Batch {
-	q, b := &s.queries, &pgx.Batch{}
+func (w *writer) readQueries(t *transaction) *pgx.Batch {
+	q, b := &w.db.queries, &pgx.Batch{}
 	b.Queue(q.begin)
-	if !s.options.faults.skipLock {
+	if !w.db.options.faults.skipLock {
 		b.Queue(q.lock, q.lockKey)
 	}
 	b.Queue(q.head).QueryRow(func(row pgx.Row) error {
@@ -207,7 +202,7 @@ func (s *Store) readQueries(t *transaction) *pgx.Batch {
 	})
 	b.Queue(q.sequences, len(t.batch)).Query(t.scanSequences)
 	ids := t.ids()
-	for id := range s.writer.inDoubt {
+	for id := range w.inDoubt {
 		ids = append(ids, encodeID(id))
 	}
 	b.Queue(q.applied, ids).Query(t.scanApplied)
@@ -218,22 +213,22 @@ func (s *Store) readQueries(t *transaction) *pgx.Batch {
 
 // commit writes and commits in one round trip. It times out by closing the socket, because canceling
 // a context would make the driver cancel the COMMIT.
-func (s *Store) commit(t *transaction) error {
-	conn := s.writer.conn
-	s.warned.Store(false)
-	timer := time.AfterFunc(s.options.timeouts.commit, func() { closeSocket(conn) })
-	err := conn.SendBatch(context.Background(), s.writeQueries(t)).Close()
+func (w *writer) commit(t *transaction) error {
+	conn := w.conn
+	w.db.warned.Store(false)
+	timer := time.AfterFunc(w.db.options.timeouts.commit, func() { closeSocket(conn) })
+	err := conn.SendBatch(context.Background(), w.writeQueries(t)).Close()
 	timer.Stop()
 	switch {
-	case err == nil && !s.warned.Swap(false):
-		s.feed.Append(t.head.sequence, t.commits)
+	case err == nil && !w.db.warned.Swap(false):
+		w.feed.Append(t.head.sequence, t.commits)
 		return nil
 	case err == nil:
-		err = errors.New("PostgreSQL warned that the commit may not have reached the synchronous standby")
+		err = errUnreplicated
 	case isRejected(err) || errors.Is(err, errRolledBack):
-		s.abort(false)
+		w.abort(false)
 		return err
 	}
-	s.dropConnection()
+	w.dropConnection()
 	return &inDoubtError{cause: err, commits: t.commits, responses: t.responses}
 }

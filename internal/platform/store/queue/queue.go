@@ -55,12 +55,6 @@ func (r *Request) Wait() (store.Result, error) {
 	return r.result, r.err
 }
 
-// InDoubt reports whether a completed request may have been committed after its caller stopped
-// waiting.
-func (r *Request) InDoubt() bool {
-	return r.abandoned.Load() && (r.err == nil || errors.Is(r.err, store.ErrUnknown))
-}
-
 // Bytes returns the total size of the request's document bodies.
 func (r *Request) Bytes() int {
 	n := 0
@@ -113,12 +107,10 @@ func (q *Queue) abandon(ctx context.Context, r *Request) (store.Result, error) {
 	if r.claimed.CompareAndSwap(false, true) {
 		return store.Result{}, ctx.Err()
 	}
-	timer := time.NewTimer(cancelGrace)
-	defer timer.Stop()
 	select {
 	case <-r.done:
 		return r.result, r.err
-	case <-timer.C:
+	case <-time.After(cancelGrace):
 	}
 	r.abandoned.Store(true) // set before the final check, because the writer reads it after Complete
 	select {
@@ -136,12 +128,8 @@ func (q *Queue) enqueue(r *Request) error {
 		return store.ErrClosed
 	}
 	q.waiting = append(q.waiting, r)
-	q.signal()
-	return nil
-}
-
-func (q *Queue) signal() {
 	notify.Signal(q.wake)
+	return nil
 }
 
 // Len returns the number of queued requests.
@@ -156,7 +144,7 @@ func (q *Queue) Close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = true
-	q.signal()
+	notify.Signal(q.wake)
 }
 
 // NextBatch waits for requests and claims them. It returns an empty batch if idle fires first. After
@@ -202,4 +190,32 @@ func (q *Queue) dequeue() (batch []*Request, closed bool) {
 		q.waiting = nil
 	}
 	return batch, false
+}
+
+// maxInDoubt limits the size of an InDoubtSet. If an evicted ID is retried while the database is
+// failing, the resulting "nothing was written" error is true only of the retry.
+const maxInDoubt = 4096
+
+// InDoubtSet holds the apply IDs that returned store.ErrUnknown and have not been looked up since.
+type InDoubtSet map[string]bool
+
+// Add adds id, evicting an arbitrary ID if the set is full.
+func (s InDoubtSet) Add(id string) {
+	for other := range s {
+		if len(s) < maxInDoubt {
+			break
+		}
+		delete(s, other)
+	}
+	s[id] = true
+}
+
+// AddAbandoned adds the completed requests that may have been committed after their callers
+// stopped waiting.
+func (s InDoubtSet) AddAbandoned(batch []*Request) {
+	for _, r := range batch {
+		if r.abandoned.Load() && (r.err == nil || errors.Is(r.err, store.ErrUnknown)) {
+			s.Add(r.Apply.ID)
+		}
+	}
 }

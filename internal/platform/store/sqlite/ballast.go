@@ -41,10 +41,7 @@ func (b *ballast) releaseAll() bool {
 
 // restore tries to reallocate a released ballast, and reports whether it did.
 func (b *ballast) restore() bool {
-	if !b.full.Load() {
-		return false
-	}
-	return b.allocate() == nil
+	return b.full.Load() && b.allocate() == nil
 }
 
 // allocate reserves the space, and marks the disk full if that fails.

@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"net/url"
 	"os"
-	"time"
 
 	driver "modernc.org/sqlite"
 
@@ -70,16 +69,8 @@ type engine struct {
 	prepared                      []*sql.Stmt // all statements, for closing
 }
 
-// openEngine opens the connections and creates the schema if necessary. The file must exist, so that
+// connect opens the connections and creates the schema if necessary. The file must exist, so that
 // a removed database is not silently recreated. It checks the format before opening for writing.
-func openEngine(o Options) (*engine, logState, error) {
-	e, p, err := connect(o)
-	if err != nil {
-		return nil, logState{}, diagnoseError(o.Path, err)
-	}
-	return e, p, nil
-}
-
 func connect(o Options) (_ *engine, _ logState, err error) {
 	ctx := context.Background()
 	// Use fdatasync if available, as Linux distributions' SQLite does. It is as durable as fsync and
@@ -286,5 +277,3 @@ func (e *engine) close() error {
 	}
 	return errors.Join(errs...)
 }
-
-func milliseconds(t time.Time) int64 { return t.UnixMilli() }

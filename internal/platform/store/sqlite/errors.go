@@ -3,7 +3,6 @@ package sqlite
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,6 +11,7 @@ import (
 	driver "modernc.org/sqlite"
 	codes "modernc.org/sqlite/lib"
 
+	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -89,8 +89,5 @@ func (e adviceError) Unwrap() error { return e.cause }
 func probeWrite(path string) error {
 	name := path + ".probe"
 	err := os.WriteFile(name, make([]byte, 8<<10), 0o600)
-	if e := os.Remove(name); e != nil && !errors.Is(e, fs.ErrNotExist) {
-		err = errors.Join(err, e)
-	}
-	return err
+	return errors.Join(err, fsutil.IgnoreNotExist(os.Remove(name)))
 }

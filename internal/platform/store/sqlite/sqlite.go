@@ -76,7 +76,7 @@ type Store struct {
 	// Owned by the writer goroutine after Open.
 	state       logState // as of the last commit
 	needsReopen bool     // a COMMIT failed on the current engine
-	inDoubt     inDoubtSet
+	inDoubt     queue.InDoubtSet
 	walPages    int // estimated WAL growth since the last checkpoint request
 	// dataVersion is PRAGMA data_version, which changes when another connection commits.
 	dataVersion          int64
@@ -123,7 +123,7 @@ func open(o Options) (_ *Store, err error) {
 	s := &Store{
 		options: o, files: &openFiles{path: o.Path, lock: lock},
 		ballast: newBallast(o),
-		queue:   queue.New("the disk"), inDoubt: inDoubtSet{},
+		queue:   queue.New("the disk"), inDoubt: queue.InDoubtSet{},
 		gone:          make(chan struct{}),
 		checkpointDue: make(chan struct{}, 1),
 		done:          make(chan struct{}),
@@ -168,9 +168,9 @@ func (s *Store) acquireAndOpen() (*engine, logState, error) {
 
 // openEngine opens an engine on the locked file and tracks its WAL files.
 func (s *Store) openEngine() (*engine, logState, error) {
-	e, p, err := openEngine(s.options)
+	e, p, err := connect(s.options)
 	if err != nil {
-		return nil, logState{}, err
+		return nil, logState{}, diagnoseError(s.options.Path, err)
 	}
 	if err := errors.Join(s.files.trackWAL(), s.initDataVersion(e)); err != nil {
 		return nil, logState{}, errors.Join(err, e.close())

@@ -34,7 +34,7 @@ func (s *Store) runWriter() {
 		} else {
 			s.detectExternalWrites()
 		}
-		s.trackAbandoned(batch)
+		s.inDoubt.AddAbandoned(batch)
 	}
 }
 
@@ -83,7 +83,7 @@ func (s *Store) failUnwritten(r *queue.Request, cause error) {
 
 // failInDoubt fails a request that may have been committed.
 func (s *Store) failInDoubt(r *queue.Request, cause error) {
-	s.markInDoubt(r.Apply.ID)
+	s.inDoubt.Add(r.Apply.ID)
 	s.failRequest(r, fmt.Errorf("%w: %w", store.ErrUnknown, s.withAdvice(cause)))
 }
 
@@ -127,7 +127,7 @@ func (s *Store) transact(batch []*queue.Request) ([]response, error) {
 	if err := e.exec(ctx, "BEGIN IMMEDIATE"); err != nil {
 		return nil, err
 	}
-	t := &transaction{statements: &e.apply, ctx: ctx, state: s.state, now: milliseconds(s.options.Now())}
+	t := &transaction{statements: &e.apply, ctx: ctx, state: s.state, now: s.options.Now().UnixMilli()}
 	responses, err := s.applyAll(t, batch)
 	if err == nil && len(t.commits) > 0 {
 		err = t.finish(s.options)
