@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 
@@ -57,4 +58,14 @@ func (r *Resolver) warnReportFailed(stream pb.EvidenceService_ReportOutcomesClie
 func (r *Resolver) countDropped(rows int) {
 	r.dropped.Add(uint64(rows))
 	r.emit(Event{Kind: OutcomesDropped, Count: rows})
+}
+
+// callCount counts calls since Open. Completed calls are added once a second, and unroutable calls
+// immediately.
+type callCount struct{ good, failed, unroutable atomic.Uint64 }
+
+// totals returns the counts that are reported to the control plane after an outage.
+func (c *callCount) totals() (all, failed, unroutable uint64) {
+	failed, unroutable = c.failed.Load(), c.unroutable.Load()
+	return c.good.Load() + failed + unroutable, failed, unroutable
 }

@@ -2,6 +2,9 @@ package gateway
 
 import (
 	"context"
+	"fmt"
+	"os"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -9,6 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 const heartbeatInterval = time.Second
@@ -134,4 +139,65 @@ func (s *creditServer) removeInstance(h *host, id string) {
 			box.update(func() { box.ended[id] = struct{}{} })
 		}
 	})
+}
+
+// acceptOffer adds an offered instance if its slot was assigned to the host. Otherwise it refuses
+// the credits, which makes the host offer again later. The caller holds h.mu.
+func (s *creditServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
+	id := o.GetInstance()
+	err := s.authorize(h, o)
+	if err == nil {
+		err = s.g.router.offer(h, o)
+	}
+	if err == nil {
+		h.offered[id], h.instances[id] = true, true
+		return
+	}
+	s.g.metrics.rejectedOffers.WithLabelValues(h.name).Inc()
+	if !h.rejectionLogged {
+		h.rejectionLogged = true
+		s.g.log.Error("rejected an instance announced by a host", "host", h.name, "slot", fmt.Sprintf("%.100s", o.GetSlot()), "error", err)
+	}
+	box.update(func() {
+		if len(id) <= naming.InstanceIDLength && len(box.refused) < maxPendingRefusals {
+			box.refused[id] += o.GetGrant()
+		}
+	})
+}
+
+// maxPendingRefusals bounds the memory used for a host that does not read its stream.
+const maxPendingRefusals = 4096
+
+func (s *creditServer) authorize(h *host, o *pb.InstanceOffer) error {
+	verify := s.g.cfg.VerifyAssignment
+	if verify == nil || s.g.router.backend(h, o.GetInstance()) != nil {
+		return nil // router.offer rejects any change to a known instance
+	}
+	inSlot := 0
+	for id := range h.instances {
+		if naming.SameSlot(id, o.GetInstance()) {
+			inSlot++
+		}
+	}
+	if inSlot >= workload.MaxProcessesPerSlot {
+		return fmt.Errorf("the slot already has %d instances", inSlot)
+	}
+	return workload.TokenVerifier(verify).Authorize(o.GetAssignmentToken(), workload.Instance{
+		ID: o.GetInstance(), Host: h.name, Address: o.GetAddress(),
+		Service: o.GetService(), Revision: o.GetRevision(), RevisionUID: o.GetRevisionUid(), Slot: o.GetSlot(),
+	})
+}
+
+// thisProcess identifies the gateway process, so that a host on the same machine can reliably detect
+// its exit. It returns nil if /proc is unavailable.
+func thisProcess() *pb.GatewayProcess {
+	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil {
+		return nil
+	}
+	namespace, err := os.Readlink("/proc/self/ns/pid")
+	if err != nil {
+		return nil
+	}
+	return &pb.GatewayProcess{Boot: strings.TrimSpace(string(boot)), Namespace: namespace, Pid: int32(os.Getpid())}
 }

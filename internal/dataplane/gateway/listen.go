@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
@@ -61,55 +59,4 @@ func listenForHosts(addr, dir string, log *slog.Logger) (net.Listener, error) {
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
-}
-
-// upgrades tracks hijacked client connections, which http.Server does not close at shutdown.
-type upgrades struct {
-	mu      sync.Mutex
-	open    map[net.Conn]struct{}
-	stopped bool
-	empty   chan struct{} // created by shutdown; closed when open is empty
-}
-
-// add tracks c. It returns false after shutdown has started.
-func (u *upgrades) add(c net.Conn) bool {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if u.stopped {
-		return false
-	}
-	if u.open == nil {
-		u.open = map[net.Conn]struct{}{}
-	}
-	u.open[c] = struct{}{}
-	return true
-}
-
-func (u *upgrades) remove(c net.Conn) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	delete(u.open, c)
-	if u.stopped && len(u.open) == 0 {
-		close(u.empty)
-	}
-}
-
-// shutdown waits for the connections to close, and closes those that remain when ctx is done.
-func (u *upgrades) shutdown(ctx context.Context) {
-	u.mu.Lock()
-	u.stopped, u.empty = true, make(chan struct{})
-	n := len(u.open)
-	u.mu.Unlock()
-	if n == 0 {
-		return
-	}
-	select {
-	case <-u.empty:
-	case <-ctx.Done():
-		u.mu.Lock()
-		for c := range u.open {
-			c.Close()
-		}
-		u.mu.Unlock()
-	}
 }

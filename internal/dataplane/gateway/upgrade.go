@@ -1,12 +1,14 @@
 package gateway
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/textproto"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -122,5 +124,56 @@ func (g *Gateway) splice(client, instance *net.TCPConn, c *upstreamConn) {
 		client.Close()
 		c.Close()
 		<-done
+	}
+}
+
+// upgrades tracks hijacked client connections, which http.Server does not close at shutdown.
+type upgrades struct {
+	mu      sync.Mutex
+	open    map[net.Conn]struct{}
+	stopped bool
+	empty   chan struct{} // created by shutdown; closed when open is empty
+}
+
+// add tracks c. It returns false after shutdown has started.
+func (u *upgrades) add(c net.Conn) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.stopped {
+		return false
+	}
+	if u.open == nil {
+		u.open = map[net.Conn]struct{}{}
+	}
+	u.open[c] = struct{}{}
+	return true
+}
+
+func (u *upgrades) remove(c net.Conn) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	delete(u.open, c)
+	if u.stopped && len(u.open) == 0 {
+		close(u.empty)
+	}
+}
+
+// shutdown waits for the connections to close, and closes those that remain when ctx is done.
+func (u *upgrades) shutdown(ctx context.Context) {
+	u.mu.Lock()
+	u.stopped, u.empty = true, make(chan struct{})
+	n := len(u.open)
+	u.mu.Unlock()
+	if n == 0 {
+		return
+	}
+	select {
+	case <-u.empty:
+	case <-ctx.Done():
+		u.mu.Lock()
+		for c := range u.open {
+			c.Close()
+		}
+		u.mu.Unlock()
 	}
 }

@@ -205,3 +205,11 @@ func closeNow(conn *pgx.Conn) error {
 // closeSocket closes the underlying socket, which unblocks pending I/O without sending a cancel
 // request. The socket may already be closed.
 func closeSocket(conn *pgx.Conn) { _ = conn.PgConn().Conn().Close() }
+
+// location identifies the store in messages, without credentials.
+func (db *database) location() string {
+	c := db.config.ConnConfig
+	return fmt.Sprintf("%s:%d/%s, schema %s", c.Host, c.Port, c.Database, db.options.Schema)
+}
+
+func (db *database) isClosed() bool { return db.alive.Err() != nil }

@@ -117,12 +117,6 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	return s, nil
 }
 
-// location identifies the store in messages, without credentials.
-func (db *database) location() string {
-	c := db.config.ConnConfig
-	return fmt.Sprintf("%s:%d/%s, schema %s", c.Host, c.Port, c.Database, db.options.Schema)
-}
-
 func (s *Store) start(ctx context.Context) error {
 	conn, err := s.db.connect(ctx)
 	if err != nil {
@@ -159,4 +153,9 @@ func (s *Store) Close() error {
 	return nil
 }
 
-func (db *database) isClosed() bool { return db.alive.Err() != nil }
+// Apply commits a. It returns store.ErrUnknown only if ctx is done during the commit, or if the
+// connection fails during the commit and the outcome cannot be looked up. It ignores a.Essential,
+// because this engine reserves no disk space.
+func (s *Store) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
+	return s.queue.Apply(ctx, a)
+}

@@ -102,34 +102,3 @@ func (s *Store) list(ctx context.Context, q store.Query) (list []store.Document,
 	}
 	return list, sequence, rows.Err()
 }
-
-// fillConflicts loads the current bodies of conflicting documents. The write lock must be held, so
-// that they match the versions that were checked.
-func (w *writer) fillConflicts(ctx context.Context, t *transaction) error {
-	conflicts := t.conflicting()
-	if len(conflicts) == 0 {
-		return nil
-	}
-	var kinds, names []string
-	for _, c := range conflicts {
-		kinds, names = append(kinds, c.Key.Kind), append(names, c.Key.Name)
-	}
-	rows, err := w.conn.Query(ctx, w.db.queries.bodies, kinds, names)
-	if err != nil {
-		return err
-	}
-	defer rows.Close()
-	bodies := map[store.Key][]byte{}
-	for rows.Next() {
-		var k store.Key
-		var body []byte
-		if err := rows.Scan(&k.Kind, &k.Name, &body); err != nil {
-			return err
-		}
-		bodies[k] = body
-	}
-	for _, c := range conflicts {
-		c.Current.Body = bodies[c.Key]
-	}
-	return rows.Err()
-}

@@ -170,20 +170,6 @@ func checkCommitted(tag pgconn.CommandTag) error {
 	return nil
 }
 
-// writeQueries returns the second round trip: the writes, the notification and COMMIT.
-func (w *writer) writeQueries(t *transaction) *pgx.Batch {
-	q, b := &w.db.queries, &pgx.Batch{}
-	rows := t.queueLog(q, b, w.db.options.Now)
-	t.queueDocuments(q, b)
-	newest := t.commits[len(t.commits)-1].Sequence
-	b.Queue(q.advance, int64(newest), rows)
-	if !w.db.options.faults.skipNotify {
-		b.Queue(`SELECT pg_notify($1, $2)`, q.channel, fmt.Sprint(newest))
-	}
-	b.Queue("COMMIT").Exec(checkCommitted)
-	return b
-}
-
 // queueLog queues inserts for the commits and their changes, and returns the number of changes.
 func (t *transaction) queueLog(q *queries, b *pgx.Batch, now func() time.Time) int64 {
 	var at *time.Time

@@ -24,13 +24,6 @@ type writer struct {
 	prunedAt time.Time // according to writer.now
 }
 
-// Apply commits a. It returns store.ErrUnknown only if ctx is done during the commit, or if the
-// connection fails during the commit and the outcome cannot be looked up. It ignores a.Essential,
-// because this engine reserves no disk space.
-func (s *Store) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
-	return s.queue.Apply(ctx, a)
-}
-
 // run commits batches and prunes the log until the queue is closed.
 func (w *writer) run() {
 	defer w.dropConnection()
@@ -231,4 +224,49 @@ func (w *writer) commit(t *transaction) error {
 	}
 	w.dropConnection()
 	return &inDoubtError{cause: err, commits: t.commits, responses: t.responses}
+}
+
+// fillConflicts loads the current bodies of conflicting documents. The write lock must be held, so
+// that they match the versions that were checked.
+func (w *writer) fillConflicts(ctx context.Context, t *transaction) error {
+	conflicts := t.conflicting()
+	if len(conflicts) == 0 {
+		return nil
+	}
+	var kinds, names []string
+	for _, c := range conflicts {
+		kinds, names = append(kinds, c.Key.Kind), append(names, c.Key.Name)
+	}
+	rows, err := w.conn.Query(ctx, w.db.queries.bodies, kinds, names)
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	bodies := map[store.Key][]byte{}
+	for rows.Next() {
+		var k store.Key
+		var body []byte
+		if err := rows.Scan(&k.Kind, &k.Name, &body); err != nil {
+			return err
+		}
+		bodies[k] = body
+	}
+	for _, c := range conflicts {
+		c.Current.Body = bodies[c.Key]
+	}
+	return rows.Err()
+}
+
+// writeQueries returns the second round trip: the writes, the notification and COMMIT.
+func (w *writer) writeQueries(t *transaction) *pgx.Batch {
+	q, b := &w.db.queries, &pgx.Batch{}
+	rows := t.queueLog(q, b, w.db.options.Now)
+	t.queueDocuments(q, b)
+	newest := t.commits[len(t.commits)-1].Sequence
+	b.Queue(q.advance, int64(newest), rows)
+	if !w.db.options.faults.skipNotify {
+		b.Queue(`SELECT pg_notify($1, $2)`, q.channel, fmt.Sprint(newest))
+	}
+	b.Queue("COMMIT").Exec(checkCommitted)
+	return b
 }
