@@ -1,146 +1,155 @@
-// Command mutants takes the rules of deployments out of the code, one at a time, and
-// says whether the test that is named for each fails. Nothing is written into
-// the tree: the compiler is given an overlay. With -table it prints the list as
-// it stands in docs/reference/invariants.md.
+// Command mutants removes each safety rule listed in mutants.txt and checks that the rule's test
+// fails. Run it from the repository root, on a tree whose tests pass. It uses a build overlay and
+// does not modify the source.
 package main
 
 import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"log"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
+	"time"
 )
 
-// mutant is one rule, and what takes it out.
-type mutant struct {
-	rule     string // in words
-	file     string
-	old, new string // old is there once
-	pkg      string
-	test     string // that fails without the rule; with a slash, which cases of it
-}
+type result string
 
-func (m mutant) apply() ([]byte, error) {
-	b, err := os.ReadFile(m.file)
-	if err != nil {
-		return nil, fmt.Errorf("cannot read what %q is taken out of: %w", m.rule, err)
-	}
-	if n := strings.Count(string(b), m.old); n != 1 {
-		return nil, fmt.Errorf("%s has %d times what %q is taken out of: %q", m.file, n, m.rule, m.old)
-	}
-	return []byte(strings.Replace(string(b), m.old, m.new, 1)), nil
-}
-
-// overlay writes the files without the rule into dir, and what tells the compiler of them.
-func (m mutant) overlay(dir string) (string, error) {
-	replaced := map[string]string{}
-	for i, e := range append([]mutant{m}, m.also()...) {
-		body, err := e.apply()
-		if err != nil {
-			return "", err
-		}
-		file, err := filepath.Abs(e.file)
-		if err != nil {
-			return "", fmt.Errorf("cannot name %s: %w", e.file, err)
-		}
-		replaced[file] = filepath.Join(dir, fmt.Sprintf("mutant%d.go", i))
-		if err := os.WriteFile(replaced[file], body, 0o600); err != nil {
-			return "", fmt.Errorf("cannot write a mutant: %w", err)
-		}
-	}
-	list, err := json.Marshal(map[string]map[string]string{"Replace": replaced})
-	if err != nil {
-		return "", fmt.Errorf("cannot write an overlay: %w", err)
-	}
-	name := filepath.Join(dir, "overlay.json")
-	if err := os.WriteFile(name, list, 0o600); err != nil {
-		return "", fmt.Errorf("cannot write an overlay: %w", err)
-	}
-	return name, nil
-}
-
-// noticed runs the test without the rule. It is an error where that cannot be told.
-func (m mutant) noticed() (bool, error) {
-	dir, err := os.MkdirTemp("", "mutant")
-	if err != nil {
-		return false, fmt.Errorf("cannot make room for a mutant: %w", err)
-	}
-	defer os.RemoveAll(dir)
-	overlay, err := m.overlay(dir)
-	if err != nil {
-		return false, err
-	}
-	args := []string{"test", "-vet=off", "-tags=integration,slow", "-count=1", "-overlay", overlay, "-run", "^" + strings.ReplaceAll(m.test, "/", "$/") + "$", m.pkg}
-	switch m.pkg {
-	case inService, inLease:
-		args = append(args, "-rapid.nofailfile")
-	}
-	out, err := exec.Command("go", args...).CombinedOutput()
-	name, _, _ := strings.Cut(m.test, "/")
-	switch text := string(out); {
-	case strings.Contains(text, "--- FAIL: "+name), strings.Contains(text, "panic: "):
-		return true, nil
-	case err == nil && !strings.Contains(text, "no tests to run"):
-		return false, nil
-	default:
-		return false, fmt.Errorf("cannot be told:\n%s", text)
-	}
-}
-
-func table(list []mutant) string {
-	var b strings.Builder
-	b.WriteString("| rule | where | test that fails without it |\n|---|---|---|\n")
-	for _, m := range list {
-		where := "`" + m.file + "`"
-		for _, e := range m.also() {
-			where += ", `" + e.file + "`"
-		}
-		fmt.Fprintf(&b, "| %s | %s | %s |\n", m.rule, where, m.test)
-	}
-	return b.String()
-}
+const (
+	killed       result = "killed"   // the test failed
+	survived     result = "SURVIVED" // the test passed
+	inconclusive result = "ERROR"    // the test did not build, run or finish
+)
 
 func main() {
-	printed := flag.Bool("table", false, "print the list, and try nothing")
-	only := flag.String("only", "", "try those whose rule, file or test contains this")
-	at := flag.Int("p", 2, "how many are tried at once")
+	only := flag.String("only", "", "run only mutants whose rule, test or file matches this `regexp`")
+	parallel := flag.Int("p", 2, "number of mutants to run in parallel")
 	flag.Parse()
-	if *printed {
-		fmt.Print(table(mutants()))
-		return
+	log.SetFlags(0)
+
+	filter, err := regexp.Compile(*only)
+	if err != nil {
+		log.Fatalf("invalid -only: %v", err)
 	}
-	room := make(chan struct{}, *at)
-	var wait sync.WaitGroup
-	var mu sync.Mutex
-	bad := 0
-	for _, m := range mutants() {
-		if !strings.Contains(m.rule+m.file+m.test, *only) {
-			continue
-		}
-		wait.Go(func() {
-			room <- struct{}{}
-			defer func() { <-room }()
-			noticed, err := m.noticed()
+	mutants, err := parse(mutantsText)
+	if err != nil {
+		log.Fatal(err)
+	}
+	mutants = slices.DeleteFunc(mutants, func(m *mutant) bool { return !m.matches(filter) })
+	if len(mutants) == 0 {
+		log.Fatalf("no mutant matches %q", *only)
+	}
+
+	start := time.Now()
+	counts := runAll(mutants, max(*parallel, 1))
+	fmt.Printf("%d killed, %d survived, %d errors in %s\n",
+		counts[killed], counts[survived], counts[inconclusive], time.Since(start).Round(time.Second))
+	if counts[killed] != len(mutants) {
+		os.Exit(1)
+	}
+}
+
+func (m *mutant) matches(filter *regexp.Regexp) bool {
+	return filter.MatchString(m.rule) || filter.MatchString(m.test) ||
+		slices.ContainsFunc(m.hunks, func(h hunk) bool { return filter.MatchString(h.file) })
+}
+
+// runAll prints each result as it arrives and returns the totals.
+func runAll(mutants []*mutant, parallel int) map[result]int {
+	var (
+		wg sync.WaitGroup
+		mu sync.Mutex
+	)
+	counts := map[result]int{}
+	limit := make(chan struct{}, parallel)
+	for _, m := range mutants {
+		limit <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-limit }()
+			output, err := m.runTest()
+			res := classify(m.test, output)
 			mu.Lock()
 			defer mu.Unlock()
-			switch {
-			case err != nil:
-				bad++
-				fmt.Printf("?         %s: %v\n", m.rule, err)
-			case !noticed:
-				bad++
-				fmt.Printf("unnoticed %s: %s passes\n", m.rule, m.test)
-			default:
-				fmt.Printf("noticed   %s: by %s\n", m.rule, m.test)
+			counts[res]++
+			fmt.Printf("%-8s %s (%s)\n", res, m.rule, m.test)
+			if res == inconclusive {
+				fmt.Print(output)
+				if err != nil {
+					fmt.Println(err)
+				}
 			}
 		})
 	}
-	wait.Wait()
-	if bad > 0 {
-		os.Exit(1)
+	wg.Wait()
+	return counts
+}
+
+// runTest runs the test against the mutated source and returns the output of go test -v.
+func (m *mutant) runTest() (string, error) {
+	source, err := m.testSource()
+	if err != nil {
+		return "", err
+	}
+	dir, err := os.MkdirTemp("", "mutant")
+	if err != nil {
+		return "", err
+	}
+	defer os.RemoveAll(dir)
+	overlay, err := m.writeOverlay(dir)
+	if err != nil {
+		return "", fmt.Errorf("cannot write the overlay: %w", err)
+	}
+	cmd := exec.Command("go", "test", "-v", "-count=1", "-failfast", "-timeout=3m", "-tags=integration,slow",
+		// Compilation dominates the run time, so skip optimization and debug information.
+		"-vet=off", "-trimpath", "-gcflags=github.com/fairlead-platform/fairlead/...=-N -l -dwarf=false",
+		"-overlay", overlay, "-run", "^"+strings.ReplaceAll(regexp.QuoteMeta(m.test), "/", "$/^")+"$", "./"+m.pkg)
+	if strings.Contains(source, `"pgregory.net/rapid"`) {
+		cmd.Args = append(cmd.Args, "-rapid.nofailfile", "-rapid.shrinktime=0s")
+	}
+	cmd.Env = append(os.Environ(), "GOGC=400")
+	output, err := cmd.CombinedOutput()
+	return string(output), err
+}
+
+// writeOverlay writes the mutated files to dir and returns the path to pass to go test -overlay.
+func (m *mutant) writeOverlay(dir string) (string, error) {
+	files, err := m.apply()
+	if err != nil {
+		return "", err
+	}
+	replace := map[string]string{}
+	for file, source := range files {
+		path := filepath.Join(dir, fmt.Sprintf("mutant%d.go", len(replace)))
+		if err := os.WriteFile(path, []byte(source), 0o600); err != nil {
+			return "", err
+		}
+		replace[file] = path
+	}
+	b, err := json.Marshal(map[string]any{"Replace": replace})
+	if err != nil {
+		return "", err
+	}
+	path := filepath.Join(dir, "overlay.json")
+	return path, os.WriteFile(path, b, 0o600)
+}
+
+// classify interprets the output of go test -v. A mutant is killed only if the named test started
+// and then failed or panicked.
+func classify(test, output string) result {
+	has := func(s string) bool { return strings.Contains(output, s) }
+	switch {
+	case !has("=== RUN   " + test + "\n"), has("panic: test timed out"):
+		return inconclusive
+	case has("--- PASS: " + test + " ("):
+		return survived
+	case has("--- FAIL: " + test + " ("), has("\npanic: "):
+		return killed
+	default:
+		return inconclusive
 	}
 }

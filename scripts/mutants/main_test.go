@@ -1,48 +1,41 @@
 package main
 
-import (
-	"bytes"
-	"os"
-	"strings"
-	"testing"
-)
+import "testing"
 
-func TestEachRuleStandsOnceWhereItIsTakenOutAndItsTestIsThere(t *testing.T) {
+func TestMutants_MatchOnceAndNameExistingTests(t *testing.T) {
 	t.Chdir("../..")
-	for _, m := range mutants() {
-		for _, e := range append([]mutant{m}, m.also()...) {
-			if _, err := e.apply(); err != nil {
-				t.Error(err)
-			}
+	mutants, err := parse(mutantsText)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range mutants {
+		if _, err := m.apply(); err != nil {
+			t.Errorf("rule %q: %v", m.rule, err)
 		}
-		name, _, _ := strings.Cut(m.test, "/")
-		if !declares(t, m.pkg, name) {
-			t.Errorf("%s has no %s, which is to fail without %q", m.pkg, name, m.rule)
+		if _, err := m.testSource(); err != nil {
+			t.Errorf("rule %q: %v", m.rule, err)
 		}
 	}
 }
 
-func declares(t *testing.T, pkg, test string) bool {
-	t.Helper()
-	files, err := os.ReadDir(pkg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	want := []byte("\nfunc " + test + "(t ")
-	for _, f := range files {
-		if b, err := os.ReadFile(pkg + "/" + f.Name()); err == nil && bytes.Contains(b, want) {
-			return true
+func TestClassify(t *testing.T) {
+	const started = "=== RUN   TestA\n=== RUN   TestA/b\n"
+	for _, tc := range []struct {
+		name, output string
+		want         result
+	}{
+		{"failure", started + "--- FAIL: TestA (0s)\n    --- FAIL: TestA/b (0s)\n", killed},
+		{"panic", started + "panic: deadlock\n", killed},
+		{"pass", started + "--- PASS: TestA (0s)\n    --- PASS: TestA/b (0s)\n", survived},
+		{"skip", started + "--- PASS: TestA (0s)\n    --- SKIP: TestA/b (0s)\n", inconclusive},
+		{"timeout", started + "panic: test timed out after 3m0s\n", inconclusive},
+		{"signal", started + "signal: killed\nFAIL\n", inconclusive},
+		{"build failure", "FAIL\tp [build failed]\n", inconclusive},
+		{"panic during init", "\npanic: nil map\n", inconclusive},
+		{"missing subtest", "=== RUN   TestA\n--- PASS: TestA (0s)\nok p [no tests to run]\n", inconclusive},
+	} {
+		if got := classify("TestA/b", tc.output); got != tc.want {
+			t.Errorf("%s: got %s, want %s", tc.name, got, tc.want)
 		}
-	}
-	return false
-}
-
-func TestTheListInTheReferenceIsTheOneThatIsTried(t *testing.T) {
-	b, err := os.ReadFile("../../docs/reference/invariants.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !strings.Contains(string(b), table(mutants())) {
-		t.Error("docs/reference/invariants.md does not hold what go run ./scripts/mutants -table prints")
 	}
 }
