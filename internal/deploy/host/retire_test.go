@@ -20,6 +20,17 @@ func TestDrain_LimitsDrainingRevisions(t *testing.T) {
 		return out
 	}
 	name := func(n int) string { return fmt.Sprintf("hello-%05d", n) }
+	defer func() { // close the connections even on failure, or shutdown waits for the one-hour drain
+		ids := running()
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		for _, id := range ids {
+			if err := g.returnLocked(id, g.busy[id]); err != nil {
+				t.Error(err)
+			}
+			g.busy[id] = 0
+		}
+	}()
 	for n := 1; n <= 7; n++ { // each revision has a long-lived connection and is replaced by the next
 		a := assignment(tenCreditTemplate())
 		a.Slot, a.Revision, a.Group = name(n)+".0", name(n), name(n)
@@ -42,18 +53,6 @@ func TestDrain_LimitsDrainingRevisions(t *testing.T) {
 	for n := 2; n <= 7; n++ {
 		if running()[name(n)] == "" {
 			t.Errorf("%s was stopped too", name(n))
-		}
-	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for n := 2; n <= 7; n++ { // close the connections
-		id := running()[name(n)]
-		g.busy[id] = 0
-		if n == 7 {
-			break // still serving
-		}
-		if err := g.returnLocked(id, 1); err != nil {
-			t.Error(err)
 		}
 	}
 }
