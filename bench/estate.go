@@ -16,19 +16,19 @@ const (
 	targetSize        = "=60000"
 )
 
-var estateSizes = []string{"=10000", targetSize, "=240000"}
+var evaluateSizes = []string{"=10000", targetSize, "=240000"}
 
-// estateRow pairs a target with the Go benchmark that measures it.
-type estateRow struct {
+// evaluateRow pairs a target with the Go benchmark that measures it.
+type evaluateRow struct {
 	figure, pkg, pattern, unit, benchtime string
 	scale                                 float64
 	format, target                        string
 	met                                   func(float64) bool
 }
 
-func estateRows() []estateRow {
+func evaluateRows() []evaluateRow {
 	atMost := func(limit float64) func(float64) bool { return func(v float64) bool { return v <= limit } }
-	return []estateRow{
+	return []evaluateRow{
 		{"outcome ingestion, million rows/s", "./internal/discovery/evidence", "^BenchmarkOutcomes$", "rows/s", "1s", 1e-6, "%.2f", "≥ 1.2", func(v float64) bool { return v >= minRowRate }},
 		{"allocations per batch of 20 rows", "./internal/discovery/evidence", "^BenchmarkOutcomes$", "allocs/op", "1s", 1, "%.0f", "0", atMost(0)},
 		{"evaluation pass, 1% of instances changed", "./internal/discovery/evaluate", "^BenchmarkPassOneInAHundred$", "ns/op", "50x", 1e-6, "%.1f ms", "≤ 10 ms", atMost(maxPartialPass)},
@@ -39,15 +39,15 @@ func estateRows() []estateRow {
 	}
 }
 
-func benchEstate(ctx context.Context, b *bench) (*section, error) {
+func benchEvaluate(ctx context.Context, b *bench) (*section, error) {
 	t := table{head: []string{"metric", "10,000", "60,000", "240,000", "target at 60,000", "met"}}
-	for _, row := range estateRows() {
+	for _, row := range evaluateRows() {
 		found, err := b.goBench(ctx, row.pkg, row.pattern, row.unit, row.benchtime)
 		if err != nil {
 			return nil, err
 		}
 		cells, met := []string{row.figure}, "**no**"
-		for _, size := range estateSizes {
+		for _, size := range evaluateSizes {
 			all, err := findBySuffix(found, size)
 			if err != nil {
 				return nil, err

@@ -34,7 +34,7 @@ var benchmarks = []benchmark{
 	{"heal", "recovery from a corrupt route table", benchHeal},
 	{"crashpoints", "crash-point test throughput", benchCrashpoints},
 	{"relay", "relay memory per subscriber", benchRelay},
-	{"estate", "health evaluation and view assembly at regional scale", benchEstate},
+	{"evaluate", "health evaluation and view assembly at regional scale", benchEvaluate},
 	{"tick", "CPU time of one whole discovery tick", benchTick},
 	{"pick", "resolver pick latency with 3,000 endpoints", benchPick},
 	{"coldstart", "resolver startup from persisted views", benchColdStart},

@@ -15,7 +15,7 @@ sealing and segments, verdicts, commits to SQLite, history archiving, alerts, lo
 and publication, a scrape of discovery's metrics every 15 s, and the load generator.
 
 Excluded: gRPC, TLS, assignment token checks, delivery to subscribers (see views), further outcome
-rows (see estate), and the deployment controller, which still reads every instance several times a
+rows (see evaluate), and the deployment controller, which still reads every instance several times a
 second. This is therefore not the cost of a whole leader.`
 
 func benchTick(ctx context.Context, b *bench) (*section, error) {

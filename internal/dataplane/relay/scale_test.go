@@ -120,7 +120,8 @@ func retryDelay(err error) time.Duration {
 // byteCounter counts received bytes, including framing.
 type byteCounter struct{ in atomic.Int64 }
 
-func (w *byteCounter) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context   { return ctx }
+func (w *byteCounter) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context { return ctx }
+
 func (w *byteCounter) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
 func (w *byteCounter) HandleConn(context.Context, stats.ConnStats)                       {}
 func (w *byteCounter) HandleRPC(_ context.Context, s stats.RPCStats) {

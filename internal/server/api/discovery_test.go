@@ -54,6 +54,7 @@ func (b *fakeDiscovery) InstanceStatuses(name string) ([]engine.InstanceStatus, 
 func (b *fakeDiscovery) Probers() ([]scheduler.ProberState, int, bool) {
 	return b.probers, 4, b.observing
 }
+
 func (b *fakeDiscovery) CapabilityMismatches(string) []engine.ProfileMismatch { return b.mismatches }
 func (b *fakeDiscovery) Guards(string) []engine.GuardState                    { return b.guards }
 func (b *fakeDiscovery) DecideGuard(_ context.Context, _ string, d engine.GuardDecision) ([]engine.GuardState, error) {
