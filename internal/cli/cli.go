@@ -71,7 +71,7 @@ type commands struct {
 	Events    eventsCmd    `cmd:"" group:"Inspect" help:"List a service's recent events."`
 
 	Rollout  rolloutCmd  `cmd:"" group:"Manage" help:"List revisions, and pause or resume a rollout."`
-	Health   healthCmd   `cmd:"" group:"Manage" help:"Show health history, and approve guarded removals."`
+	Health   healthCmd   `cmd:"" group:"Manage" help:"Show health history, and approve mass ejections."`
 	Contract contractCmd `cmd:"" group:"Manage" help:"Configure and test health checking."`
 	Policy   policyCmd   `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`
 	Clients  clientsCmd  `cmd:"" group:"Manage" help:"List a service's clients and their update latency."`
@@ -88,8 +88,8 @@ type commands struct {
 	Gateway gatewayCmd `cmd:"" group:"Run" help:"Run a gateway, which proxies requests to instances."`
 	Host    hostCmd    `cmd:"" group:"Run" help:"Run a host, which starts and supervises instances."`
 	Prober  proberCmd  `cmd:"" group:"Run" help:"Run a prober, which health-checks instances."`
-	Agent   agentCmd   `cmd:"" group:"Run" help:"Run an agent, which serves discovery to local programs."`
-	Relay   relayCmd   `cmd:"" group:"Run" help:"Run a relay, which distributes views to many clients."`
+	Agent   agentCmd   `cmd:"" group:"Run" help:"Run an agent, which looks up service endpoints for local programs."`
+	Relay   relayCmd   `cmd:"" group:"Run" help:"Run a relay, which forwards endpoint updates to many clients."`
 
 	Reference referenceCmd `cmd:"" hidden:"" help:"Print the CLI reference as Markdown."`
 }
@@ -103,19 +103,19 @@ type rolloutCmd struct {
 type healthCmd struct {
 	History healthHistoryCmd `cmd:"" help:"List changes in the health of a service's instances."`
 	Flaps   healthFlapsCmd   `cmd:"" help:"List flapping and quarantined instances."`
-	Guard   guardCmd         `cmd:"" help:"Accept or decline removals that the fraction guard blocked."`
+	Guard   guardCmd         `cmd:"" help:"Decide whether to eject instances when too many are unhealthy at once."`
 }
 
 type clientsCmd struct {
-	List        clientsListCmd        `cmd:"" help:"List a service's subscribers and their view versions."`
+	List        clientsListCmd        `cmd:"" help:"List a service's clients and whether their endpoints are up to date."`
 	Routes      clientsRoutesCmd      `cmd:"" help:"Show which revisions each gateway and client can still reach."`
-	Propagation clientsPropagationCmd `cmd:"" help:"Compare update latency with the propagation objectives."`
+	Propagation clientsPropagationCmd `cmd:"" help:"Show how fast endpoint changes reach clients, compared with the SLOs."`
 }
 
 type sourceCmd struct {
-	Register sourceRegisterCmd `cmd:"" help:"Register an instance and renew its lease until interrupted."`
+	Register sourceRegisterCmd `cmd:"" help:"Register an external instance for as long as this command runs."`
 	Static   staticCmd         `cmd:"" help:"Manage services with a fixed list of endpoints."`
-	Diff     sourceDiffCmd     `cmd:"" help:"Compare each source with the registry; exit 1 on a mismatch."`
+	Diff     sourceDiffCmd     `cmd:"" help:"Check that discovery matches the deployed, registered and static instances; exit 1 if not."`
 }
 
 // invocation is the state shared by one run of a command.

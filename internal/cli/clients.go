@@ -13,16 +13,16 @@ import (
 
 type clientsListCmd struct {
 	Name     string `arg:"" noun:"service" help:"Name of the service."`
-	Versions bool   `name:"versions" help:"Show the number of subscribers per view version instead of listing them."`
-	Limit    int32  `name:"limit" placeholder:"N" default:"100" help:"Maximum number of subscribers to list, outdated ones first. Default: ${default}."`
+	Versions bool   `name:"versions" help:"Show the number of clients per endpoint list version instead of listing them."`
+	Limit    int32  `name:"limit" placeholder:"N" default:"100" help:"Maximum number of clients to list, outdated ones first. Default: ${default}."`
 }
 
 func (cmd *clientsListCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListSubscribersRequest{Service: cmd.Name, Limit: cmd.Limit}
 	return show(c, cl.ListSubscribers, req, func(m *fairleadv1.ListSubscribersResponse) {
-		c.out.line("%s: view %s, connected subscribers: %d", m.GetService(), cmp.Or(m.GetPublished(), "not published"), m.GetCallers())
+		c.out.line("%s: endpoint list %s, connected clients: %d", m.GetService(), cmp.Or(m.GetPublished(), "not published"), m.GetCallers())
 		if m.GetDenied() > 0 {
-			c.out.line("%s", c.out.colorize(red, fmt.Sprintf("subscribers denied by the service's policy: %d (they may still route from cached views)", m.GetDenied())))
+			c.out.line("%s", c.out.colorize(red, fmt.Sprintf("clients denied by the service's policy: %d (they may still use cached endpoints)", m.GetDenied())))
 		}
 		if cmd.Versions {
 			c.out.printVersions(m)
@@ -33,7 +33,7 @@ func (cmd *clientsListCmd) Run(c *invocation, cl *client) error {
 			}
 		}
 		if len(m.GetUnreachableRelays()) > 0 {
-			c.out.line("%s", c.out.colorize(red, "the subscriber list is incomplete; no response from: "+strings.Join(m.GetUnreachableRelays(), ", ")))
+			c.out.line("%s", c.out.colorize(red, "the client list is incomplete; no response from: "+strings.Join(m.GetUnreachableRelays(), ", ")))
 		}
 	})
 }
@@ -48,7 +48,7 @@ func (p *printer) printVersions(m *fairleadv1.ListSubscribersResponse) {
 	if none := m.GetCallers() - known; none > 0 {
 		rows = append(rows, []string{"none yet", fmt.Sprint(none), "-"})
 	}
-	p.printTable("VERSION SUBSCRIBERS LAG", rows)
+	p.printTable("VERSION CLIENTS LAG", rows)
 }
 
 func (p *printer) printSubscribers(all []*fairleadv1.SubscriberStatus) {
@@ -63,10 +63,10 @@ func (p *printer) printSubscribers(all []*fairleadv1.SubscriberStatus) {
 			notes = append(notes, p.colorize(red, s.GetSummary()))
 		}
 		if s.GetNackReason() != "" {
-			notes = append(notes, "view not fully applied: "+s.GetNackReason())
+			notes = append(notes, "endpoint update not fully applied: "+s.GetNackReason())
 		}
 		if s.GetUntil() != "" {
-			notes = append(notes, "may use this view until "+s.GetUntil())
+			notes = append(notes, "may use these endpoints until "+s.GetUntil())
 		}
 		rows = append(rows, []string{
 			name, cmp.Or(s.GetVersion(), "none yet"), lagText(s.GetBehind(), s.GetVersion() != ""), durationText(s.GetLastSeenAge()),
@@ -109,13 +109,13 @@ func (cmd *clientsPropagationCmd) Run(c *invocation, cl *client) error {
 
 func (c *invocation) printPropagation(m *fairleadv1.GetPropagationResponse) {
 	if m.GetPublished() == "" {
-		c.out.line("no view has been published for %s", m.GetService())
+		c.out.line("no endpoints have been published for %s", m.GetService())
 		return
 	}
-	c.out.line("%s: view %s, connected subscribers: %d", m.GetService(), m.GetPublished(), m.GetCallers())
+	c.out.line("%s: endpoint list %s, connected clients: %d", m.GetService(), m.GetPublished(), m.GetCallers())
 	if n := m.GetDisconnected(); n > 0 {
 		c.out.line("%s", c.out.colorize(red, fmt.Sprintf(
-			"Disconnected subscribers: %d of %d. They count as stale until they reconnect, for up to %s.",
+			"Disconnected clients: %d of %d. They count as stale until they reconnect, for up to %s.",
 			n, n+m.GetCallers(), durationText(m.GetExpectedWithin()))))
 	}
 	var rows [][]string
@@ -136,11 +136,12 @@ func (c *invocation) printPropagation(m *fairleadv1.GetPropagationResponse) {
 		rows = append(rows, []string{p.GetKind(), fmt.Sprintf("%g%% within %s", 100*p.GetTarget(), durationText(p.GetWithin())), actual})
 	}
 	c.out.printTable("CHANGE OBJECTIVE ACTUAL", rows)
+	c.out.line("A withdrawal moves traffic off failing instances. A removal is a planned stop.")
 	if m.GetShedDelay() != nil {
 		c.out.line("%s", c.out.colorize(red, fmt.Sprintf("additions and planned removals are delayed by up to %s: %s", durationText(m.GetShedDelay()), m.GetShedReason())))
 	}
 	if len(m.GetBehind()) > 0 {
-		c.out.line("\nOutdated subscribers:")
+		c.out.line("\nOutdated clients:")
 		c.out.printSubscribers(m.GetBehind())
 	}
 }

@@ -48,7 +48,7 @@ func (cmd *clusterProbersCmd) Run(c *invocation, cl *client) error {
 		for _, p := range m.GetProbers() {
 			switch {
 			case p.GetSuspect():
-				c.out.line("prober %s is suspect: %s; failures that it reports need confirmation from another reporter", p.GetName(), p.GetSuspectReason())
+				c.out.line("prober %s is suspect: %s; failures that it reports count only if another prober or a client confirms them", p.GetName(), p.GetSuspectReason())
 			case p.GetExpired():
 				c.out.line("prober %s is unreachable; its targets are reassigned to any remaining probers", p.GetName())
 			}

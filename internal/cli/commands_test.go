@@ -192,7 +192,7 @@ func TestContractTest_InconclusiveWithoutEvidence(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	const insufficient = "Not enough evidence: in the 601 s window"
+	const insufficient = "Not enough health data: in the 601 s window"
 	for _, c := range []struct {
 		lost, args     string
 		code           int
@@ -285,7 +285,7 @@ func TestOutput_KeysAreStable(t *testing.T) {
 	p.mustDo(t, "auto-deploy", "on")
 	clusterCommands := [][2]string{
 		{"version", "go platform version"},
-		{"cluster info", "alerts epoch gatewayUrl guarantee incarnation leading store version"},
+		{"cluster info", "alerts epoch gatewayUrl guarantee incarnation leading region store version"},
 		{"hosts", "hosts notes"},
 		{"source diff", "differences observing sources"},
 		{"gateways", "gateways"},

@@ -19,7 +19,7 @@ type contractTestCmd struct {
 	File  string        `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML health contract, or - for standard input. Omitted fields use their defaults."`
 	Since time.Duration `name:"since" default:"6h" placeholder:"DURATION" help:"How much health history to replay, up to 168h. Default: ${default}."`
 
-	AllowPartial bool `name:"allow-partial" help:"Allow the test to pass even if most of the evidence is missing."`
+	AllowPartial bool `name:"allow-partial" help:"Allow the test to pass even if most of the health data is missing."`
 }
 
 // Run exits with ExitFailed if the contract causes regressions or is unsafe, and with
@@ -55,7 +55,7 @@ func (cmd *contractTestCmd) Run(c *invocation) error {
 }
 
 func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, partial bool) {
-	p.line("%s, %s to %s: %d s of evidence, %d s missing", m.GetService(), formatTime(m.GetFrom()), formatTime(m.GetTo()), m.GetSeconds(), m.GetLostSeconds())
+	p.line("%s, %s to %s: %d s of health data, %d s missing", m.GetService(), formatTime(m.GetFrom()), formatTime(m.GetTo()), m.GetSeconds(), m.GetLostSeconds())
 	p.line("Replaying the current contract reproduces %d of %d recorded health changes.", m.GetReproduced(), m.GetRecorded())
 	p.printRemovals("Removals under the new contract:", m.GetRemovals(), true)
 	p.printRemovals("Removals that the new contract would have avoided:", m.GetAvoidedRemovals(), false)
@@ -65,21 +65,21 @@ func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, partial 
 		rows = append(rows, []string{formatTime(t.GetAt()), zone, t.GetGroup(), fmt.Sprintf("%d of %d", t.GetInRotation(), t.GetCounted()), p.yesOrRedNo(t.GetAlsoUnderCurrent())})
 	}
 	if len(rows) > 0 {
-		p.line("\nFraction guard trips under the new contract:")
-		p.printTable("TIME ZONE GROUP IN-ROTATION ALSO-CURRENT", rows)
+		p.line("\nPeriods with too few healthy instances under the new contract:")
+		p.printTable("TIME ZONE GROUP IN-ROTATION UNDER-BOTH-CONTRACTS", rows)
 	}
 	if m.GetUnsafeReason() != "" {
 		p.line("\nThe contract would be rejected as unsafe: %s", m.GetUnsafeReason())
 	}
-	verdict := p.colorize(green, "No regressions: the new contract causes no additional removals or fraction guard trips.")
+	verdict := p.colorize(green, "No regressions: the new contract causes no additional removals or periods with too few healthy instances.")
 	if m.GetInconclusive() != "" {
-		p.line("\nNot enough evidence: %s", m.GetInconclusive())
+		p.line("\nNot enough health data: %s", m.GetInconclusive())
 	}
 	switch {
 	case m.GetHasRegressions():
-		verdict = p.colorize(red, "Regressions found: the new contract would have removed additional instances or tripped the fraction guard.")
+		verdict = p.colorize(red, "Regressions found: the new contract would have removed additional instances or left too few healthy ones.")
 	case m.GetInconclusive() != "" && !partial:
-		verdict = p.colorize(red, "Inconclusive: use --since to select a period with retained evidence, or pass --allow-partial.")
+		verdict = p.colorize(red, "Inconclusive: use --since to select a period with recorded health data, or pass --allow-partial.")
 	}
 	p.line("\n%s", verdict)
 }
@@ -90,7 +90,7 @@ func (p *printer) printRemovals(heading string, all []*fairleadv1.ReplayedRemova
 	}
 	columns := "TIME INSTANCE RULE REASON"
 	if compare {
-		columns = "TIME INSTANCE ALSO-CURRENT RULE REASON"
+		columns = "TIME INSTANCE UNDER-BOTH-CONTRACTS RULE REASON"
 	}
 	var rows [][]string
 	for _, r := range all {
@@ -105,9 +105,9 @@ func (p *printer) printRemovals(heading string, all []*fairleadv1.ReplayedRemova
 }
 
 type contractCmd struct {
-	Get  contractGetCmd  `cmd:"" help:"Show a service's current health contract."`
-	Set  contractSetCmd  `cmd:"" help:"Set a service's health contract. Unsafe contracts are rejected."`
-	Test contractTestCmd `cmd:"" help:"Replay recorded evidence against a health contract. Exits with 1 on additional removals or guard trips, or 4 if most of the evidence is missing."`
+	Get  contractGetCmd  `cmd:"" help:"Show a service's health contract (its health-check settings)."`
+	Set  contractSetCmd  `cmd:"" help:"Change a service's health-check settings. Unsafe settings are rejected."`
+	Test contractTestCmd `cmd:"" help:"Test health-check settings against recorded health data. Exits with 1 if they eject more instances or leave too few healthy, or 4 if most of the health data is missing."`
 }
 
 type contractGetCmd struct {

@@ -31,7 +31,7 @@ type deployCmd struct {
 	RequestTimeout *time.Duration `name:"request-timeout" placeholder:"D" help:"Maximum time to the first byte of a response. Default: 60s."`
 	Drain          *time.Duration `name:"drain" placeholder:"D" help:"Time allowed for in-flight requests to finish after traffic moves to another revision. Default: 30s."`
 	ReadyTimeout   *time.Duration `name:"ready-timeout" placeholder:"D" help:"Maximum time for the new revision to become ready. Default: 60s."`
-	RequestGroup   *string        `name:"request-group" placeholder:"GROUP" help:"Request group to join. Only one revision in a group serves requests at a time. Default (empty): a separate group per revision."`
+	RequestGroup   *string        `name:"request-group" placeholder:"GROUP" help:"Name of a group of revisions that share one request queue. Only one revision in a group serves requests at a time. Default (empty): a separate group per revision."`
 	Handover       *string        `name:"handover" placeholder:"MODE" help:"Set to 'exclusive' to stop the old revision before starting the new one, queuing requests in between. Default (empty): the revisions overlap."`
 	NoTraffic      bool           `name:"no-traffic" help:"Deploy the revision without sending traffic to it."`
 	Tag            string         `name:"tag" placeholder:"TAG" help:"Make the latest revision reachable at the host name TAG---NAME. The tag follows later deploys and rollbacks."`

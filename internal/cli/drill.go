@@ -28,7 +28,7 @@ type drillControlPlaneCmd struct {
 
 const drillWarning = `This drill suspends the control plane for %s. During that time:
   - Gateways, clients, relays, hosts and probers are disconnected from it.
-  - Clients route from cached views and rely on their own failure detection.
+  - Clients use cached endpoints and rely on their own failure detection.
   - The control plane does not detect failures or replace instances.
   - The API stays available. Changes are recorded and applied after the drill.
 To stop early, run 'fairlead cluster drill end'. The drill finishes on time even if this
@@ -129,7 +129,7 @@ func (c *invocation) waitForDrill(cl *client) (*fairleadv1.Drill, error) {
 func (p *printer) printDrill(d *fairleadv1.Drill) {
 	v := d.GetVerdict()
 	p.line("Reconnected: %d of %d, the last after %s", d.GetReconnected(), d.GetParticipants(), durationText(v.GetRecoveryTime()))
-	p.line("Requests during the outage: %d total, %d failed at an instance, %d unroutable; oldest cached view: %s", v.GetCalls(), v.GetFailed(), v.GetUnroutable(), durationText(v.GetMaxStaleness()))
+	p.line("Requests during the outage: %d total, %d failed at an instance, %d unroutable; oldest cached endpoint list: %s", v.GetCalls(), v.GetFailed(), v.GetUnroutable(), durationText(v.GetMaxStaleness()))
 	p.line("Gateways and clients checked: %d; least recently seen: %s ago", v.GetRoutersChecked(), durationText(v.GetMaxLastSeenAge()))
 	p.printDrillClients(d.GetRouters())
 	for _, n := range v.GetNotes() {
@@ -161,7 +161,7 @@ func (p *printer) printDrillClients(all []*fairleadv1.DrillRouter) {
 		})
 	}
 	if len(rows) > 0 {
-		p.printTable("CLIENT RECONNECTED VIEWS ROUTES LAST-SEEN VIOLATIONS", rows)
+		p.printTable("CLIENT RECONNECTED SERVICES ROUTES LAST-SEEN VIOLATIONS", rows)
 	}
 	if more := len(all) - len(rows); more > 0 {
 		p.line("%d more not shown; use -o json to list all", more)

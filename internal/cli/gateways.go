@@ -22,7 +22,7 @@ func (cmd *gatewaysListCmd) Run(c *invocation, cl *client) error {
 		for _, g := range m.GetGateways() {
 			rows = append(rows, []string{g.GetName(), yesNo(g.GetConnected()), durationText(g.GetLastSeenAge()), orDash(g.GetServing()), orDash(g.GetPersisted()), gatewayViewsText(g), orDash(g.GetPublicAddress()), orDash(g.GetCreditAddress())})
 		}
-		c.out.printTable("GATEWAY CONNECTED LAST-SEEN ROUTES PERSISTED VIEWS LISTEN HOST-LISTEN", rows)
+		c.out.printTable("GATEWAY CONNECTED LAST-SEEN ROUTES ROUTES-ON-DISK SERVICES LISTEN HOST-LISTEN", rows)
 		for _, g := range m.GetGateways() {
 			for _, r := range g.GetRejectedRoutes() {
 				c.out.line("gateway %s rejected an update: %s", g.GetName(), r)

@@ -23,7 +23,7 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 		for _, i := range m.GetInstances() {
 			rows = append(rows, []string{i.GetId(), i.GetSlot(), verdictText(i), formatPercent(i.GetWeight()), i.GetZone(), formatTime(i.GetSince()), signalsText(i.GetConfidence()), i.GetRule()})
 		}
-		c.out.printTable("INSTANCE SLOT STATE WEIGHT ZONE SINCE SIGNALS RULE", rows)
+		c.out.printTable("INSTANCE SLOT VERDICT WEIGHT ZONE SINCE SIGNALS RULE", rows)
 		c.out.line("")
 		c.out.printHealth(m.GetHealth())
 		c.out.printGuards(cmd.Name, m.GetGuards())
@@ -58,7 +58,7 @@ func (c *invocation) explainInstance(cl *client, service, instance string) error
 		c.out.line("next      %s", m.GetNext())
 		c.out.printGuards(m.GetService(), m.GetGuards())
 		if m.GetView() != "" {
-			c.out.line("view      %s, %s", m.GetView(), viewSubscribersText(m.GetSubscribers()))
+			c.out.line("endpoints version %s, %s", m.GetView(), viewSubscribersText(m.GetSubscribers()))
 		}
 	})
 }
@@ -80,12 +80,12 @@ func viewSubscribersText(all []*fairleadv1.ViewSubscriber) string {
 		case h.GetCurrent():
 			current = append(current, text)
 		case h.GetVersion() == "":
-			outdated = append(outdated, text+" with no view")
+			outdated = append(outdated, text+" with no endpoint list")
 		default:
 			outdated = append(outdated, text+" at "+h.GetVersion())
 		}
 	}
-	out := "no subscribers at this version"
+	out := "not used by any client"
 	if len(current) > 0 {
 		out = "used by: " + strings.Join(current, ", ")
 	}
@@ -93,7 +93,7 @@ func viewSubscribersText(all []*fairleadv1.ViewSubscriber) string {
 		out += "; outdated: " + strings.Join(outdated, ", ")
 	}
 	if len(denied) > 0 {
-		out += "; denied by policy but may use a cached view: " + strings.Join(denied, ", ")
+		out += "; denied by policy but may use cached endpoints: " + strings.Join(denied, ", ")
 	}
 	return out
 }

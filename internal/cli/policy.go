@@ -2,7 +2,10 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
+	"regexp"
+	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -72,7 +75,19 @@ func (c *invocation) readYAML(file, kind, hint string, m proto.Message) error {
 		return errcode.New(errcode.Invalid, hint, "invalid %s: expected a YAML mapping", kind)
 	}
 	if err := protojson.Unmarshal(raw, m); err != nil {
-		return errcode.New(errcode.Invalid, hint, "invalid %s: %w", kind, err)
+		return errcode.New(errcode.Invalid, hint, "invalid %s: %s", kind, decodeErrorText(err))
 	}
 	return nil
+}
+
+// decodeErrorText removes protobuf type names from a protojson error, along with its position,
+// which refers to the intermediate JSON and not to the user's YAML.
+func decodeErrorText(err error) string {
+	text := regexp.MustCompile(`^proto:.(.*?\(line \d+:\d+\): )?`).ReplaceAllString(err.Error(), "")
+	m := regexp.MustCompile(`^invalid value for (\w+) field (\w+): (.*)`).FindStringSubmatch(text)
+	if m == nil {
+		return strings.Replace(text, "unexpected token", "a field has the wrong type near", 1)
+	}
+	want := map[string]string{"string": "a quoted string", "bool": "true or false", "double": "a number"}
+	return fmt.Sprintf("%s must be %s, got %s", m[2], cmp.Or(want[m[1]], "a whole number without a unit"), m[3])
 }

@@ -14,8 +14,8 @@ import (
 
 type resolveCmd struct {
 	Name  string        `arg:"" noun:"service" help:"Name of the service."`
-	Agent string        `name:"agent" placeholder:"SOCKET" help:"Show the view cached by the agent at this socket instead of querying the control plane."`
-	Wait  time.Duration `name:"wait" placeholder:"D" help:"With --agent, how long to wait if no view is cached yet. At most 1s."`
+	Agent string        `name:"agent" placeholder:"SOCKET" help:"Show the endpoints cached by the agent at this socket instead of querying the control plane."`
+	Wait  time.Duration `name:"wait" placeholder:"D" help:"With --agent, how long to wait if no endpoints are cached yet. At most 1s."`
 }
 
 func (cmd *resolveCmd) Run(c *invocation) error {
@@ -36,7 +36,7 @@ func (cmd *resolveCmd) Run(c *invocation) error {
 }
 
 func (p *printer) printView(m *fairleadv1.ResolveResponse) {
-	p.line("%s at version %s (incarnation %s), %s", p.colorize(bold, m.GetService()), m.GetVersion(), m.GetIncarnation(), viewOriginText(m))
+	p.line("%s at version %s (store ID %s), %s", p.colorize(bold, m.GetService()), m.GetVersion(), m.GetIncarnation(), viewOriginText(m))
 	for _, f := range [][2]string{{"protocol", m.GetProtocol()}, {"region", m.GetRegion()}, {"owner", m.GetOwner()}} {
 		if f[1] != "" {
 			p.line("%-9s %s", f[0], f[1])
@@ -71,7 +71,7 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 		}
 	}
 	if m.GetNackReason() != "" {
-		p.line("warning   view not fully applied: %s", m.GetNackReason())
+		p.line("warning   endpoint update not fully applied: %s", m.GetNackReason())
 	}
 	if m.GetRejection() != "" {
 		p.line("denied    %s", m.GetRejection())
@@ -80,7 +80,7 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 	for _, e := range m.GetEndpoints() {
 		rows = append(rows, []string{e.GetInstance(), e.GetAddress(), orDash(e.GetZone()), e.GetVerdict(), weightText(e), healthKnownText(e), e.GetRevision()})
 	}
-	p.printTable("INSTANCE ADDRESS ZONE VERDICT WEIGHT HEALTH REVISION", rows)
+	p.printTable("INSTANCE ADDRESS ZONE VERDICT WEIGHT HEALTH-DATA REVISION", rows)
 }
 
 // viewOriginText describes the origin and age of a view.
@@ -97,7 +97,7 @@ func viewOriginText(m *fairleadv1.ResolveResponse) string {
 
 func zoneText(k *fairleadv1.ZoneStatus) string {
 	if k.GetZone() == "" {
-		return "the pooled small zones"
+		return "the small zones (counted together)"
 	}
 	return "zone " + k.GetZone()
 }
@@ -116,7 +116,7 @@ func weightText(e *fairleadv1.ResolvedEndpoint) string {
 
 func healthKnownText(e *fairleadv1.ResolvedEndpoint) string {
 	if e.GetHealthUnknown() {
-		return "unknown"
+		return "missing"
 	}
-	return "known"
+	return "available"
 }

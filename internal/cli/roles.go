@@ -53,7 +53,7 @@ func (r regionName) Validate() error {
 }
 
 type reconnectFlag struct {
-	ReconnectFloor uint32 `name:"reconnect-floor" placeholder:"N" default:"500" help:"Admit up to N subscribers per 10 seconds, or 5% of all subscribers if that is more. 0 selects the default. Default: ${default}."`
+	ReconnectFloor uint32 `name:"reconnect-floor" placeholder:"N" default:"500" help:"Accept up to N new clients per 10 seconds, or 5% of all clients if that is more. 0 selects the default. Default: ${default}."`
 }
 
 type artifactsFlag struct {
@@ -193,10 +193,10 @@ func (cmd *proberCmd) Run(c *invocation) error {
 
 type relayCmd struct {
 	joinFlags
-	Listen    string        `name:"listen" placeholder:"ADDR" default:"127.0.0.1:7710" help:"Listen address for client subscriptions and outcome reports. Default: ${default}."`
+	Listen    string        `name:"listen" placeholder:"ADDR" default:"127.0.0.1:7710" help:"Listen address for clients, which fetch endpoints and report request results. Default: ${default}."`
 	Advertise string        `name:"advertise" placeholder:"ADDR" help:"Address to advertise to clients. Default: the listen address."`
 	Ops       string        `name:"ops" placeholder:"ADDR" default:"127.0.0.1:7707" help:"Listen address for /healthz, /readyz and /metrics. Default: ${default}."`
-	Drain     time.Duration `name:"drain-timeout" default:"60s" help:"How long shutdown waits for subscribers to move to other relays. 0 disconnects them immediately. Default: ${default}."`
+	Drain     time.Duration `name:"drain-timeout" default:"60s" help:"How long shutdown waits for clients to move to other relays. 0 disconnects them immediately. Default: ${default}."`
 	logFlags
 }
 

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -26,7 +27,11 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 		p.line("aliases        %s", strings.Join(s.GetHostNames()[1:], " "))
 	}
 	p.printHealth(s.GetHealth())
-	p.line("generation     %d desired, %d applied", s.GetGeneration(), s.GetObservedGeneration())
+	applied := "none"
+	if n := s.GetObservedGeneration(); n > 0 {
+		applied = strconv.Itoa(int(n))
+	}
+	p.line("generation     %d desired, %s applied", s.GetGeneration(), applied)
 	if s.GetDeleting() {
 		p.line("deleting       in progress")
 	}
@@ -43,10 +48,10 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	p.printRoutes(s.GetRoutes(), s.GetService())
 	p.printMissingCredits(s.GetMissingCredits())
 	if s.GetView() != "" {
-		p.line("view           %s, %s", s.GetView(), viewSubscribersText(s.GetSubscribers()))
+		p.line("endpoints      version %s, %s", s.GetView(), viewSubscribersText(s.GetSubscribers()))
 	}
 	if n := s.GetDenied(); n > 0 {
-		p.line("denied         clients denied by policy: %d (they may still use cached views); see `fairlead clients list %s`", n, s.GetService())
+		p.line("denied         clients denied by policy: %d (they may still use cached endpoints); see `fairlead clients list %s`", n, s.GetService())
 	}
 	failed := s.GetFailedRelease()
 	if !proto.Equal(failed, s.GetDeployment()) {
@@ -124,7 +129,7 @@ func unreachableGatewayText(g *fairleadv1.UnreachableGateway) string {
 // printMissingCredits reports request capacity that is allocated to unreachable gateways.
 func (p *printer) printMissingCredits(all []*fairleadv1.MissingCredits) {
 	for _, m := range all {
-		text := fmt.Sprintf("%d of %d request credits are allocated to gateway %s, which ", m.GetCredits(), m.GetTotal(), m.GetGateway())
+		text := fmt.Sprintf("capacity for %d of %d concurrent requests is reserved for gateway %s, which ", m.GetCredits(), m.GetTotal(), m.GetGateway())
 		if m.GetGatewayConnected() {
 			text += "is connected to the control plane but not to the service's hosts"
 		} else {
@@ -190,7 +195,7 @@ func (p *printer) printInstances(all []*fairleadv1.InstanceStatus) {
 			i.GetHost() + "/" + i.GetZone(), i.GetEligibility(), detail,
 		})
 	}
-	p.printTable("INSTANCE SLOT STATE PID RESTARTS HOST/ZONE ELIGIBILITY DETAIL", rows)
+	p.printTable("INSTANCE SLOT STATE PID RESTARTS HOST/ZONE VERDICT DETAIL", rows)
 }
 
 func alertText(a *fairleadv1.Condition) string {

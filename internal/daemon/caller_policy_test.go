@@ -113,7 +113,7 @@ func TestCallerPolicy_DeniesUnlistedCaller(t *testing.T) {
 		t.Errorf("Pick = %v, %v; want the cached endpoint", e, err)
 	}
 	waitForOutput(t, data, "denied by policy for", "clients", "list", "pay")
-	waitForOutput(t, data, "subscribers denied by the service's policy: 1", "clients", "list", "pay")
+	waitForOutput(t, data, "clients denied by the service's policy: 1", "clients", "list", "pay")
 	if err := pollUntil(ctx, func() bool { return rejections.Load() == 2 }); err != nil {
 		t.Errorf("observed %d rejections, want 2", rejections.Load())
 	}

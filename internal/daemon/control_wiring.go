@@ -14,8 +14,8 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/client_golang/prometheus"
 
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
@@ -113,7 +113,7 @@ func (c *controlRole) assemble() {
 		Store:  c.store, Bucket: c.bucket, Hosts: c.hosts, Gateways: gateways, Logs: c.hosts,
 		Leader:    status.Reader{Elector: c.leader, Controller: c.deploy, Store: c.store, Discovery: c.discovery},
 		Discovery: c.discovery, Views: viewStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
-		CA: c.ca, MaxArtifactsTotal: c.opts.MaxArtifacts, Version: c.p.Version, Log: c.p.log.With("component", "api"),
+		CA: c.ca, MaxArtifactsTotal: c.opts.MaxArtifacts, Version: c.p.Version, Region: c.opts.Region, Log: c.p.log.With("component", "api"),
 		OnDenied: denials.countQuery, Revocations: c.revoked,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 	})

@@ -108,8 +108,8 @@ func TestStandby_ForwardsRequestsAndTakesOver(t *testing.T) {
 	}
 
 	for data, want := range map[string][]string{
-		dataA: {"leader       yes", "store        postgres", "guarantee    survives a crash and power loss"},
-		dataB: {"leader       no", "store        postgres", "guarantee    survives a crash and power loss", "this replica is a standby"},
+		dataA: {"leader       yes", "store        postgres", "durability   survives a crash and power loss"},
+		dataB: {"leader       no", "store        postgres", "durability   survives a crash and power loss", "this replica is a standby"},
 	} {
 		wantContains(t, mustRun(t, data, "cluster", "info"), want...)
 	}

@@ -5279,6 +5279,7 @@ type GetInfoResponse struct {
 	Guarantee     string                 `protobuf:"bytes,6,opt,name=guarantee,proto3" json:"guarantee,omitempty"`
 	Alerts        []*Condition           `protobuf:"bytes,7,rep,name=alerts,proto3" json:"alerts,omitempty"`
 	GatewayUrl    string                 `protobuf:"bytes,8,opt,name=gateway_url,json=gatewayUrl,proto3" json:"gateway_url,omitempty"`
+	Region        string                 `protobuf:"bytes,9,opt,name=region,proto3" json:"region,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5365,6 +5366,13 @@ func (x *GetInfoResponse) GetAlerts() []*Condition {
 func (x *GetInfoResponse) GetGatewayUrl() string {
 	if x != nil {
 		return x.GatewayUrl
+	}
+	return ""
+}
+
+func (x *GetInfoResponse) GetRegion() string {
+	if x != nil {
+		return x.Region
 	}
 	return ""
 }
@@ -5801,7 +5809,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"free_bytes\x18\b \x01(\x03R\tfreeBytes\x121\n" +
 	"\x14unschedulable_reason\x18\t \x01(\tR\x13unschedulableReason\"\x10\n" +
-	"\x0eGetInfoRequest\"\x82\x02\n" +
+	"\x0eGetInfoRequest\"\x9a\x02\n" +
 	"\x0fGetInfoResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12\x14\n" +
@@ -5811,7 +5819,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\tguarantee\x18\x06 \x01(\tR\tguarantee\x12.\n" +
 	"\x06alerts\x18\a \x03(\v2\x16.fairlead.v1.ConditionR\x06alerts\x12\x1f\n" +
 	"\vgateway_url\x18\b \x01(\tR\n" +
-	"gatewayUrl*\x8f\x01\n" +
+	"gatewayUrl\x12\x16\n" +
+	"\x06region\x18\t \x01(\tR\x06region*\x8f\x01\n" +
 	"\vHealthState\x12\x1c\n" +
 	"\x18HEALTH_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14HEALTH_STATE_UNKNOWN\x10\x01\x12\x16\n" +

@@ -52,13 +52,13 @@ func (c *collectSaga) stopCollected(ctx context.Context, r *saga.Run) error {
 		r.SetDetails(details{"collected": name})
 		return nil
 	}
-	left, err := c.stopper.withdrawAndStop(ctx, r, rev.Value, "slot removed from the revision")
+	left, err := c.stopper.withdrawAndStop(ctx, r, rev.Value, "instance no longer needed")
 	if err != nil {
 		return err
 	}
 	rev.Value = left
 	r.Stage(putRevision(rev))
-	r.SetText("removed slots stopped")
+	r.SetText("surplus instances stopped")
 	return nil
 }
 

@@ -51,7 +51,7 @@ func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 		State: service.RevisionPending, UID: ds.op.uid, CreatedAt: time.Now(), Generation: d.Generation,
 		Template: d.Template, RestartGeneration: d.RestartGeneration,
 	}
-	r.SetText("revision %s for generation %d", rev.Name, d.Generation)
+	r.SetText("created revision %s for generation %d", rev.Name, d.Generation)
 	if old := ds.op.subject(r); old.Exists() {
 		if r.Version() == 0 {
 			return fmt.Errorf("revision %s already exists", old.Value.Name)
@@ -84,7 +84,7 @@ func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	r.SetText("%s", placementText(placed.Slots))
+	r.SetText("prepared %s", placementText(placed.Slots))
 	if !slices.Equal(placed.Slots, rev.Value.Slots) || len(placed.Leaving) != len(rev.Value.Leaving) {
 		r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
 	}
@@ -179,7 +179,7 @@ func (ds *deploySaga) startInstances(ctx context.Context, r *saga.Run) error {
 			return err
 		}
 	}
-	r.SetText("%s", placementText(rev.Slots))
+	r.SetText("started %s", placementText(rev.Slots))
 	return ds.starter.assign(ctx, r, rev, rev.Slots)
 }
 

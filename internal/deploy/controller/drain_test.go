@@ -271,7 +271,7 @@ func TestDrainHost_KeepsInstancesWithoutSpareHost(t *testing.T) {
 		r.write("hello", func(d *service.Desired) { d.Instances = 3 })
 		r.within(10*time.Second, "the scale reports each host's reason", func() bool {
 			s := r.saga("hello", service.WorkScale)
-			return strings.Contains(s.Error, "host a: drain requested; host b: its disk is full")
+			return strings.Contains(s.Error, "a: drain requested; b: its disk is full")
 		})
 		r.hosts.SetUnschedulable("b", "")
 		r.within(time.Minute, "the instances move to host b", func() bool { return r.liveOn("b", "hello-00001") == 3 && r.liveOn("a", "hello-00001") == 0 })

@@ -129,7 +129,7 @@ func (e *executor) definition(kind string) (saga.Definition, bool) {
 func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work service.Work) error {
 	d, ok := e.definition(work.Kind)
 	if !ok {
-		return fmt.Errorf("saga %s has unsupported kind %q", work.Saga.ID, work.Kind)
+		return fmt.Errorf("operation %s has unsupported kind %q", work.Saga.ID, work.Kind)
 	}
 	rec := work.Saga
 	if work.Version == 0 {

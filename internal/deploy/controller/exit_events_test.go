@@ -32,7 +32,7 @@ func TestExitEvents_AreRateLimited(t *testing.T) {
 		}
 		r.hosts.Kill(r.live("hello-00001")[0].ID)
 		r.within(5*time.Second, "the exit is recorded", func() bool { return len(r.exitEvents("hello")) == 1 })
-		if text := r.exitEvents("hello")[0]; !strings.Contains(text, "slot hello-00001.0 on host") || !strings.Contains(text, "exited unexpectedly: signal: killed") {
+		if text := r.exitEvents("hello")[0]; !strings.Contains(text, "instance hello-00001.0 on host") || !strings.Contains(text, "exited unexpectedly: signal: killed") {
 			t.Errorf("event = %q, want the slot and signal", text)
 		}
 

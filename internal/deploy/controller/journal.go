@@ -57,7 +57,7 @@ func (j *journal) Load(ctx context.Context, id string) (saga.Record, uint64, err
 func progressEvents(before, after saga.Record) (out alert.List) {
 	for i, s := range after.Steps {
 		if s.State == "done" && (i >= len(before.Steps) || before.Steps[i].State != "done") {
-			out.Add("StepDone", "{kind} {step}: {result}", after.Kind, s.Name, s.Text)
+			out.Add("StepDone", "{kind} finished step {step}: {result}", after.Kind, s.Name, s.Text)
 			maps.Copy(out[len(out)-1].Details, s.Details)
 		}
 	}

@@ -70,7 +70,7 @@ func TestExclusive_UndoResumesWhenHostIsRetired(t *testing.T) {
 		r.admit(c, at)
 		r.hosts.Disconnect(at)
 		r.within(40*time.Second, "the undo fails", func() bool { return r.deploySaga("hello").Effects["undo"] != "" })
-		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "lost contact with host "+at+", which runs slot hello-00002.0") || !strings.Contains(s.Effects["undo"], "fairlead hosts retire "+at) {
+		if s := r.deploySaga("hello"); !strings.Contains(s.Error, "lost contact with host "+at+", which runs instance hello-00002.0") || !strings.Contains(s.Effects["undo"], "fairlead hosts retire "+at) {
 			t.Errorf("%s; %s", s.Error, s.Effects["undo"])
 		}
 		time.Sleep(20 * time.Minute) // let the backoff grow

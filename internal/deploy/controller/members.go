@@ -285,7 +285,7 @@ func (m *membership) checkAddress(recorded, h workload.Host) error {
 		return nil
 	}
 	return errcode.New(errcode.Forbidden, "",
-		"host %s has slots at %s and does not connect from %s; start it with --advertise %[2]s and run "+
+		"host %s has instances at %s and does not connect from %s; start it with --advertise %[2]s and run "+
 			"`fairlead hosts drain %[1]s` before changing its address", h.Name, recorded.IP, h.IP)
 }
 

@@ -65,7 +65,7 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 	}
 	placed.State, placed.Reason = service.RevisionServing, ""
 	r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
-	r.SetText("%s for %s", placementText(placed.Slots), name)
+	r.SetText("starting %s for %s", placementText(placed.Slots), name)
 	if err := r.Checkpoint(ctx); err != nil {
 		return err
 	}

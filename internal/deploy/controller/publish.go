@@ -93,7 +93,7 @@ func (p *publisher) awaitPropagation(ctx context.Context, r *saga.Run) (service.
 		return ok, pollInterval, nil
 	})
 	if errors.Is(err, errDeadline) {
-		return acks, fmt.Errorf("the service's view was not updated with the new routes within %s: %s", publishTimeout, reason)
+		return acks, fmt.Errorf("the service's endpoint list was not updated with the new routes within %s: %s", publishTimeout, reason)
 	}
 	return acks, err
 }

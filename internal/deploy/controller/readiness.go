@@ -176,7 +176,7 @@ func (w *readyTracker) fatal(slots []service.Slot, world *service.World) error {
 	for _, s := range slots {
 		var f *saga.Failure
 		if world.Lost(s.Host) {
-			f = failure(service.FailureHostUnreachable, "lost contact with host %s, which runs slot %s", s.Host, s.ID)
+			f = failure(service.FailureHostUnreachable, "lost contact with host %s, which runs instance %s", s.Host, s.ID)
 		} else {
 			f = w.crashLoop(s, world)
 		}
@@ -246,12 +246,12 @@ func (w *readyTracker) slotNotReady(s service.Slot, world *service.World, reason
 		if w.unevaluated(seen.id) {
 			code = saga.CodePlatformError
 		}
-		return failure(code, "%s: instance %s in slot %s on host %s is live but not eligible for traffic: %s",
+		return failure(code, "%s: instance %s (%s) on host %s is live but not eligible for traffic: %s",
 			reason, seen.id, s.ID, s.Host, w.reasons[s.ID])
 	}
 	i, ok := newest(w.rev.Processes(s.ID, world))
 	if !ok {
-		return failure(service.FailureHostError, "%s: host %s reports no instance in slot %s", reason, s.Host, s.ID)
+		return failure(service.FailureHostError, "%s: host %s does not report instance %s", reason, s.Host, s.ID)
 	}
 	if i.HostError {
 		code = service.FailureHostError

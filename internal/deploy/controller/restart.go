@@ -56,12 +56,12 @@ func (rs *restartSaga) replace(ctx context.Context, r *saga.Run) error {
 		for left := rev.Value.Slots; len(left) > 0; n++ {
 			left = rev.Value.WorstFirst(left, rs.op.world())
 			if err := rs.replaceSlot(ctx, r, rev.Value, left[0]); err != nil {
-				return fmt.Errorf("cannot restart slot %s: %w", left[0].ID, err)
+				return fmt.Errorf("cannot restart instance %s: %w", left[0].ID, err)
 			}
 			left = left[1:]
 		}
 	}
-	r.SetText("%s replaced (restart generation %d)", plural(n, "instance"), restartGen)
+	r.SetText("%s replaced", plural(n, "instance"))
 	return nil
 }
 
@@ -186,7 +186,7 @@ func (rs *restartSaga) recordGeneration(_ context.Context, r *saga.Run) error {
 	}
 	c.Value.RestartGeneration = s.Desired.Value.RestartGeneration
 	r.Stage(putCatalog(c), checkDoc(service.KindDesired, rs.op.service, s.Desired))
-	r.SetText("restart generation %d", c.Value.RestartGeneration)
+	r.SetText("recorded restart %d as complete", c.Value.RestartGeneration)
 	return nil
 }
 

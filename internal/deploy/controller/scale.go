@@ -71,7 +71,7 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 		}
 	}
 	r.Stage(checkDoc(service.KindCatalog, sc.op.service, s.Catalog), checkDoc(service.KindDesired, sc.op.service, s.Desired))
-	text := fmt.Sprintf("%d desired: %d added, %d to stop", n, added, left)
+	text := fmt.Sprintf("scaling to %s: %d added, %d to stop", plural(n, "instance"), added, left)
 	if len(gone) > 0 {
 		text += "; lost hosts: " + strings.Join(slices.Sorted(maps.Keys(gone)), ", ")
 	}
@@ -159,7 +159,7 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	}
 	c := s.Catalog
 	c.Value.Instances = n
-	r.SetText("generation %d", r.Record.Generation)
+	r.SetText("saved the instance count of generation %d", r.Record.Generation)
 	r.Stage(putCatalog(c), checkDoc(service.KindDesired, sc.op.service, s.Desired))
 	return nil
 }

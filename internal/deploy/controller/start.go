@@ -121,7 +121,7 @@ func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev serv
 			return st.hosts.Assign(ctx, st.leadership.Epoch(), s.Host, rev.Assignment(s.ID, minReady))
 		})
 		if err != nil {
-			return fmt.Errorf("cannot assign slot %[2]s to host %[1]s: %[3]w", s.Host, s.ID, err)
+			return fmt.Errorf("cannot assign instance %[2]s to host %[1]s: %[3]w", s.Host, s.ID, err)
 		}
 		return nil
 	})

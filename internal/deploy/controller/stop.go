@@ -136,7 +136,7 @@ func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason
 				KeepLogs: st.op.snapshot().RolloutIncomplete(rev),
 			})
 			if err != nil {
-				return fmt.Errorf("cannot stop slot %[2]s on host %[1]s: %[3]w", s.Host, s.ID, err)
+				return fmt.Errorf("cannot stop instance %[2]s on host %[1]s: %[3]w", s.Host, s.ID, err)
 			}
 		}
 		mu.Lock()
@@ -288,7 +288,7 @@ func (st *stopper) checkStoppable(name string) error {
 	}
 	for _, s := range slots {
 		if gateway := w.ReachableOnlyVia(s.Host); gateway != "" {
-			return fmt.Errorf("cannot start the exclusive handover: host %s is unreachable from the control plane but still connected to gateway %s, so slot %s cannot be stopped", s.Host, gateway, s.ID)
+			return fmt.Errorf("cannot start the exclusive handover: host %s is unreachable from the control plane but still connected to gateway %s, so instance %s cannot be stopped", s.Host, gateway, s.ID)
 		}
 		if !w.Hosts[s.Host].Reachable() && !w.IsRetired(s.Host) {
 			return stopUnconfirmed(s.Host, s.ID)
@@ -362,7 +362,7 @@ func (st *stopper) awaitExit(ctx context.Context, r *saga.Run, rev service.Revis
 		return false, 0, st.stopStrays(ctx)
 	})
 	if errors.Is(err, errDeadline) {
-		return fmt.Errorf("slot %s on host %s did not stop within %s", left[0].Slot, left[0].Host, limit)
+		return fmt.Errorf("instance %s on host %s did not stop within %s", left[0].Slot, left[0].Host, limit)
 	}
 	return err
 }
@@ -395,7 +395,7 @@ func (st *stopper) stopOthers(ctx context.Context, r *saga.Run, name string) err
 
 func stopUnconfirmed(host, slot string) error {
 	return failure(service.FailureHostUnreachable,
-		"host %s is unreachable and may still run slot %s; if it is shut down permanently, "+
+		"host %s is unreachable and may still run instance %s; if it is shut down permanently, "+
 			"run `fairlead hosts retire %[1]s`", host, slot)
 }
 

@@ -34,8 +34,8 @@ func (e *explainer) differences() (out alert.List) {
 	if r, failed := e.s.FailedRelease(); failed {
 		out.Add("GenerationFailed", "Generation {generation} was not rolled out because the release failed ({code}).", r.Generation, r.Code)
 	} else if e.s.Desired.Exists() && c.ObservedGeneration < d.Generation {
-		out.Add("GenerationPending", "Generation {applied} stays in effect until generation {generation} is rolled out.",
-			c.ObservedGeneration, d.Generation)
+		out.Add("GenerationPending", "Generation {generation} has not been rolled out yet.", d.Generation)
+		out[0] = out[0].AndIf(c.ObservedGeneration > 0, " Generation {applied} stays in effect.", c.ObservedGeneration)
 	}
 	out = append(out, e.routeDifferences()...)
 	for _, g := range e.w.Gateways {
@@ -70,7 +70,7 @@ func (e *explainer) routeDifferences() (out alert.List) {
 	}
 	published, want := e.s.Routes.Value.Plan, e.s.CatalogRoutes()
 	differ := func(reason alert.Reason, effect string) {
-		out.Add(reason, "The routes ({routes}) differ from the catalog ({catalog}). "+effect, service.PlanText(published), service.PlanText(want))
+		out.Add(reason, "The routes ({routes}) differ from the last successful rollout ({catalog}). "+effect, service.PlanText(published), service.PlanText(want))
 	}
 	switch r, busy := e.currentSaga(); {
 	case e.s.Routes.Value.Withheld:
@@ -82,11 +82,11 @@ func (e *explainer) routeDifferences() (out alert.List) {
 	case busy && r.State != saga.Waiting:
 		differ("RoutesChanging", "The running operation will record or revert them.")
 	case e.work.Kind == service.WorkRoutes:
-		differ("RoutesRepairPending", "The catalog's routes will be republished.")
+		differ("RoutesRepairPending", "That rollout's routes will be republished.")
 	case len(e.ServiceAlerts) == 0:
 		differ("RoutesUnverified", "Waiting for all hosts to report.")
 	default:
-		differ("RoutesConflict", "They are kept because the catalog's revision is not serving.")
+		differ("RoutesConflict", "They are kept because that rollout's revision is not serving.")
 	}
 	return out
 }
@@ -99,7 +99,7 @@ func (e *explainer) gatewayDifferences(g service.KnownGateway) (out alert.List) 
 	case !e.s.Routes.Exists():
 	case g.State != nil && g.State.Drifted:
 		out.Add("GatewayRouteDrift", "Gateway {gateway} has routes that differ from the published ones. "+
-			"No instances are stopped until it has reloaded the table.", g.Name)
+			"No instances are stopped until it has reloaded its routes.", g.Name)
 	case !e.upToDate(g):
 		out.Add("GatewayOutdated", "Gateway {gateway} has not applied the published routes ({routes}). "+
 			"Instances that it may route to keep running.", g.Name, service.PlanText(e.s.Routes.Value.Plan))
@@ -127,9 +127,9 @@ func (e *explainer) slotDifferences(r service.Revision) (out alert.List) {
 			short("InstancesStarting", "It receives no traffic until all are live.")
 		}
 	case len(gone) > 0:
-		short("HostGone", "Host {host} is gone; its slots will be moved.", gone[0].Host)
+		short("HostGone", "Host {host} is gone; its instances will be moved.", gone[0].Host)
 	case len(lost) > 0:
-		short("SlotLost", "Slot {slot} has no process on host {host} and will be reassigned.", lost[0].ID, lost[0].Host)
+		short("SlotLost", "Instance {slot} is missing from host {host} and will be started again.", lost[0].ID, lost[0].Host)
 	case revoked >= 0:
 		short("HostRevoked", service.RevokedHostAdvice("{host}"), r.Slots[revoked].Host)
 	case slices.ContainsFunc(r.Slots, hostLost):

@@ -43,8 +43,8 @@ func Explain(f Facts) Report {
 	e := newExplainer(f)
 	return Report{e.s.Service, e.summary(), slices.DeleteFunc([]Section{
 		{"desired", e.desired()},
-		{"saga", e.sagas()},
-		{"catalog", e.catalog()},
+		{"rollout", e.sagas()},
+		{"applied", e.catalog()},
 		{"routes", append(e.routes(), e.queue()...)},
 		{"gateways", e.gateways()},
 		{"processes", e.processes()},
@@ -70,7 +70,7 @@ func newExplainer(f Facts) *explainer {
 	w.Due = func(r saga.Record) bool { return !f.Now.Before(r.RetryAt) }
 	w.Parked = func(r saga.Record) string {
 		if r.State == saga.Parked {
-			return fmt.Sprintf("saga %s is parked: %s", r.ID, r.Error)
+			return fmt.Sprintf("operation %s cannot continue: %s", r.ID, r.Error)
 		}
 		return ""
 	}
@@ -119,7 +119,7 @@ func (e *explainer) summary() alert.Alert {
 	case e.s.Desired.Value.Deleted:
 		return alert.New("Deleting", "The service is being deleted.")
 	case e.s.Routes.Value.Withheld:
-		return alert.New("Restoring", "Restoring from a backup. Gateways and clients use cached routes and views.")
+		return alert.New("Restoring", "Restoring from a backup. Gateways and clients use cached routes and endpoints.")
 	case e.s.Routes.Value.Queueing():
 		return e.queue()[0].And(" {cause}", e.queueCauses()[0].Message)
 	case busy:

@@ -112,14 +112,14 @@ func TestExplain_CorruptRecord(t *testing.T) {
 	f.Snapshot.Catalog = service.Doc[service.Catalog]{}
 	f.Snapshot.Corrupt = []service.CorruptRecord{{Kind: service.KindCatalog, Name: "shop", Version: 12, Problem: "unexpected end"}}
 	r := Explain(f)
-	wantLines(t, r, "catalog", "UnreadableRecord version=12")
+	wantLines(t, r, "applied", "UnreadableRecord version=12")
 	wantLines(t, r, "actions", "NeedsOperator")
 }
 
 func TestExplain_ParkedSaga(t *testing.T) {
 	f := deployingFacts()
 	f.setDeploy(saga.Record{State: saga.Parked, Attempt: 1, Error: "written by a newer version"}, "routes", "")
-	wantLines(t, Explain(f), "saga", "OperationParked")
+	wantLines(t, Explain(f), "rollout", "OperationParked")
 	wantLines(t, Explain(f), "actions", "NeedsOperator")
 }
 

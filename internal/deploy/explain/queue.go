@@ -38,7 +38,7 @@ func (e *explainer) queueCauses() (out alert.List) {
 	op, _ := e.currentSaga()
 	deadline, err := time.Parse(time.RFC3339, op.Effects[service.EffectQueueUntil])
 	for _, p := range append(e.s.OtherProcesses(to, e.w), e.movedProcesses(r)...) {
-		a := alert.New("AwaitingExit", "Waiting for slot {slot} ({state}) on host {host} to exit.", p.Slot, p.State, p.Host)
+		a := alert.New("AwaitingExit", "Waiting for instance {slot} ({state}) on host {host} to exit.", p.Slot, p.State, p.Host)
 		switch h := e.w.Hosts[p.Host]; {
 		case e.w.Revoked[p.Host]:
 			a = a.And(" " + service.RevokedHostAdvice("{host}"))
@@ -55,9 +55,9 @@ func (e *explainer) queueCauses() (out alert.List) {
 	for _, slot := range r.Slots {
 		live := slices.ContainsFunc(r.Processes(slot.ID, e.w), func(i workload.Instance) bool { return i.State == workload.InstanceLive })
 		if h := e.w.Hosts[slot.Host]; !h.Reachable() {
-			out = append(out, lastSeen(alert.New("AwaitingHost", "Waiting for slot {slot} on unreachable host {host}.", slot.ID, slot.Host), h.SinceLastSeen))
+			out = append(out, lastSeen(alert.New("AwaitingHost", "Waiting for instance {slot} on unreachable host {host}.", slot.ID, slot.Host), h.SinceLastSeen))
 		} else if !live {
-			out.Add("AwaitingStart", "Waiting for slot {slot} on host {host} to start.", slot.ID, slot.Host)
+			out.Add("AwaitingStart", "Waiting for instance {slot} on host {host} to start.", slot.ID, slot.Host)
 		}
 	}
 	if len(out) == 0 {

@@ -32,7 +32,7 @@ func (e *explainer) desired() (out alert.List) {
 		out.Add("Aborted", "Rollouts up to generation {generation} are aborted.", d.Aborted)
 	}
 	if d.Template.Handover != "" {
-		out.Add("Handover", "Handover: {mode}.", d.Template.Handover)
+		out.Add("Handover", "The handover mode is {mode}: the old revision stops before the new one starts.", d.Template.Handover)
 	}
 	return out
 }
@@ -138,8 +138,11 @@ func (e *explainer) catalog() (out alert.List) {
 		return e.unreadable(service.KindCatalog)
 	}
 	c := e.s.Catalog.Value
-	out.Add("Applied", "Generation {generation} is applied. Traffic: {traffic}. Latest revision: {latest}.",
+	out.Add("Applied", "Generation {generation} is in effect. Traffic: {traffic}. Latest revision: {latest}.",
 		c.ObservedGeneration, e.traffic(), cmp.Or(c.Latest, "none"))
+	if c.ObservedGeneration == 0 {
+		out[0].Message = "No rollout has completed yet."
+	}
 	return out
 }
 
@@ -148,10 +151,10 @@ func (e *explainer) routes() (out alert.List) {
 	if !r.Exists() {
 		return e.unreadable(service.KindRoutes)
 	}
-	out = append(out, alert.New("RoutesPublished", "Table {table}: {routes}", r.Version, service.PlanText(r.Value.Plan)).
+	out = append(out, alert.New("RoutesPublished", "Published in route version {table}: {routes}", r.Version, service.PlanText(r.Value.Plan)).
 		AndIf(r.Value.Reason != "", " ({cause})", r.Value.Reason))
 	for _, p := range r.Value.Earlier {
-		out.Add("PreviousRoutes", "Previously, from table {table}: {routes}", p.Sequence, service.PlanText(p.Plan))
+		out.Add("PreviousRoutes", "Previously, from route version {table}: {routes}", p.Sequence, service.PlanText(p.Plan))
 	}
 	return out
 }

@@ -19,7 +19,7 @@ func (e *explainer) retention(r service.Revision) (out alert.List) {
 	}
 	switch c := e.s.Catalog.Value; {
 	case c.Serves(r.Name):
-		add("HasTraffic", "is retained until {grace} after it loses its traffic.", service.CollectAfter)
+		add("HasTraffic", "keeps running until {grace} after it stops receiving traffic.", service.CollectAfter)
 	case c.Referenced(r.Name):
 		add("Referenced", "is retained while it is tagged or the latest revision.")
 	case c.Warm == r.Name:
@@ -40,7 +40,7 @@ func (e *explainer) retention(r service.Revision) (out alert.List) {
 	case r.State == service.RevisionRetired && len(r.Slots)+len(r.Leaving) == 0:
 		add("Retired", "has no instances. The newest {limit} retired revisions are retained.", service.MaxRetiredRevisions)
 	default:
-		add("Unreferenced", "will be retired after {grace} without references.", service.CollectAfter)
+		add("Unreferenced", "will be retired once it has been unused for {grace}.", service.CollectAfter)
 	}
 	if r.State == service.RevisionFailed && r.Reason != "" {
 		add("RevisionFailed", "error: {error}.", r.Reason)

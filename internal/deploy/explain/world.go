@@ -27,8 +27,8 @@ func (e *explainer) gateways() (out alert.List) {
 		out.Add("NoGateways", "No gateways are registered.")
 	}
 	for _, m := range e.missing {
-		out.Add("CreditsUnavailable", "Gateway {gateway} holds {credits} of {total} credits but is disconnected from the hosts. "+
-			"Other gateways cannot use them.", m.Gateway, m.Credits, m.Total)
+		out.Add("CreditsUnavailable", "Gateway {gateway} reserves capacity for {credits} of {total} concurrent requests but is disconnected from the hosts. "+
+			"Other gateways cannot use that capacity.", m.Gateway, m.Credits, m.Total)
 	}
 	return out
 }
@@ -36,21 +36,21 @@ func (e *explainer) gateways() (out alert.List) {
 func (e *explainer) gateway(g service.KnownGateway) (out alert.List) {
 	active, saved := g.TableVersions()
 	if g.State == nil {
-		out.Add("GatewayLastRoutes", "{gateway} last reported {routes} (table {table}).", g.Name, e.routesAt(active), active.Counter)
+		out.Add("GatewayLastRoutes", "{gateway} last reported {routes} (route version {table}).", g.Name, e.routesAt(active), active.Counter)
 	} else {
-		out.Add("GatewayRoutes", "{gateway} serves {routes} (table {table}).", g.Name, e.routesAt(active), active.Counter)
+		out.Add("GatewayRoutes", "{gateway} serves {routes} (route version {table}).", g.Name, e.routesAt(active), active.Counter)
 		if cause := g.State.Rejected[e.s.Service]; cause != "" {
 			out.Add("GatewayRejectedRoute", "{gateway} rejected the published route: {error}.", g.Name, cause)
 		}
 		if g.State.Drifts > 0 {
-			out.Add("GatewayResynced", "{gateway} was sent the full table after its routes drifted (occurrences: {count}).", g.Name, g.State.Drifts)
+			out.Add("GatewayResynced", "{gateway} reloaded its routes because they differed from the published ones (occurrences: {count}).", g.Name, g.State.Drifts)
 		}
 		if g.State.PersistError != "" {
 			out.Add("GatewayPersistFailed", "{gateway} cannot save its routes: {error}.", g.Name, g.State.PersistError)
 		}
 	}
 	if saved != active {
-		out.Add("GatewaySavedRoutes", "{gateway} has {routes} on disk (table {table}).", g.Name, e.routesAt(saved), saved.Counter)
+		out.Add("GatewaySavedRoutes", "{gateway} has {routes} on disk (route version {table}).", g.Name, e.routesAt(saved), saved.Counter)
 	}
 	if g.Stale() {
 		out = append(out, unreachable(g))
@@ -75,7 +75,7 @@ func (e *explainer) routesAt(v view.Version) string {
 	case e.s.Routes.Value.Withheld:
 		return "routes from before the restore"
 	case v.Incarnation != e.w.Incarnation || v.Counter > e.w.Sequence:
-		return "routes that this store never published"
+		return "routes that the control plane has no record of"
 	case e.s.Routes.Exists() && v.Counter >= e.s.Routes.Version:
 		return service.PlanText(e.s.Routes.Value.Plan)
 	}

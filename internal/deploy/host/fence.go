@@ -62,7 +62,7 @@ func (f Fence) highest(incarnation string) view.Epoch {
 func checkEpoch(e, highest view.Epoch) error {
 	switch e.Compare(highest) {
 	case view.Older:
-		return errcode.New(errcode.Superseded, "", "leader epoch %s is older than the accepted epoch %s", e, highest)
+		return errcode.New(errcode.Superseded, "", "the command is from a former leader: its epoch %s is older than the accepted epoch %s", e, highest)
 	case view.Conflicting:
 		return errcode.New(errcode.Conflict, "", "leader epoch %s conflicts with the accepted epoch %s: two leaders have the same epoch number", e, highest)
 	default:

@@ -74,7 +74,7 @@ func (l *launcher) checkTemplate(t service.Template) error {
 	}
 	if t.Dir != "" {
 		if st, err := os.Stat(t.Dir); err != nil || !st.IsDir() || !filepath.IsAbs(t.Dir) {
-			return errcode.New(errcode.Invalid, "", "working directory %s does not exist on host %q", t.Dir, l.cfg.Name)
+			return errcode.New(errcode.Invalid, "", "working directory %s does not exist", t.Dir)
 		}
 	}
 	if _, err := process.LookupUser(t.User); err != nil {

@@ -86,15 +86,15 @@ func (d Definition) New(id Identity, generation int32) Record {
 // Accepts returns an error wrapping ErrParked unless r was written by this definition.
 func (d Definition) Accepts(r Record) error {
 	if r.Kind != d.Kind || r.Definition != d.Version {
-		return fmt.Errorf("%w: saga %s is %s version %d, but this build supports %s version %d",
+		return fmt.Errorf("%w: operation %s is %s version %d, but this build supports %s version %d",
 			ErrParked, r.ID, r.Kind, r.Definition, d.Kind, d.Version)
 	}
 	if len(r.Steps) != len(d.Steps) {
-		return fmt.Errorf("%w: saga %s has %d steps, but its definition has %d", ErrParked, r.ID, len(r.Steps), len(d.Steps))
+		return fmt.Errorf("%w: operation %s has %d steps, but its definition has %d", ErrParked, r.ID, len(r.Steps), len(d.Steps))
 	}
 	for i, s := range r.Steps {
 		if s.Name != d.Steps[i].Name {
-			return fmt.Errorf("%w: unknown step %q in saga %s", ErrParked, s.Name, r.ID)
+			return fmt.Errorf("%w: unknown step %q in operation %s", ErrParked, s.Name, r.ID)
 		}
 	}
 	return nil
@@ -107,7 +107,7 @@ func (d Definition) Validate() error {
 	}
 	for _, s := range d.Steps {
 		if s.Name == "" || s.Do == nil || (s.Undo == nil) == (s.NoUndo == "") {
-			return fmt.Errorf("step %q of saga %s requires Name, Do and exactly one of Undo and NoUndo", s.Name, d.Kind)
+			return fmt.Errorf("step %q of operation %s requires Name, Do and exactly one of Undo and NoUndo", s.Name, d.Kind)
 		}
 	}
 	return nil

@@ -47,7 +47,7 @@ func (e *Engine) Drive(ctx context.Context, d Definition, rec Record, version ui
 	case Compensating:
 		return e.compensate(ctx, d, r, errors.New(rec.Error), nil)
 	case Parked:
-		return rec, fmt.Errorf("%w: saga %s: %s", ErrParked, rec.ID, rec.Error)
+		return rec, fmt.Errorf("%w: operation %s: %s", ErrParked, rec.ID, rec.Error)
 	}
 	return rec, nil
 }
@@ -90,7 +90,7 @@ func (e *Engine) checkPaused(ctx context.Context, r *Run) (bool, error) {
 		return reason != "", nil
 	}
 	if err := e.save(ctx, r); err != nil {
-		return true, fmt.Errorf("cannot record that saga %s is paused: %w", r.Record.ID, err)
+		return true, fmt.Errorf("cannot record that operation %s is paused: %w", r.Record.ID, err)
 	}
 	return true, nil
 }

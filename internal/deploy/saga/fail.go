@@ -71,10 +71,10 @@ func (e *Engine) compensate(ctx context.Context, d Definition, r *Run, cause, sa
 	}
 	r.finishAttempt(e, d, cause, undoErr)
 	if err := e.save(ctx, r); err != nil {
-		return r.Record, fmt.Errorf("cannot record the result of saga %s: %w", r.Record.ID, errors.Join(err, saveErr, cause))
+		return r.Record, fmt.Errorf("cannot record the result of operation %s: %w", r.Record.ID, errors.Join(err, saveErr, cause))
 	}
 	if undoErr != nil {
-		return r.Record, fmt.Errorf("cleanup of saga %s failed: %w", r.Record.ID, undoErr)
+		return r.Record, fmt.Errorf("cleanup of operation %s failed: %w", r.Record.ID, undoErr)
 	}
 	return r.Record, nil
 }

@@ -37,13 +37,13 @@ func (w *World) placementError() error {
 	var reason []string
 	for _, name := range slices.Sorted(maps.Keys(w.Hosts)) {
 		if h := w.Hosts[name]; h.Reachable() && !h.Leaving {
-			reason = append(reason, fmt.Sprintf("host %s: %s", name, w.UnschedulableReason(name)))
+			reason = append(reason, fmt.Sprintf("%s: %s", name, w.UnschedulableReason(name)))
 		}
 	}
 	if len(reason) == 0 {
 		return ErrNoHost
 	}
-	return fmt.Errorf("%w: %s", ErrNoCapacity, strings.Join(reason, "; "))
+	return fmt.Errorf("%w (%s)", ErrNoCapacity, strings.Join(reason, "; "))
 }
 
 // CheckCapacity returns an error if no host accepts new instances.
@@ -114,7 +114,7 @@ func (w *World) DrainStatus(host string) alert.Alert {
 		counts = append(counts, fmt.Sprintf("%s=%d", name, running[name]))
 	}
 	if err := w.CheckCapacity(); err != nil {
-		return alert.New("DrainBlocked", "Cannot move instances {instances} ({cause}): {error}.", counts, reason, err)
+		return alert.New("DrainBlocked", "Draining is blocked ({cause}): {error}. Instances left per service: {instances}.", reason, err, counts)
 	}
-	return alert.New("HostDraining", "Moving instances {instances} ({cause}).", counts, reason)
+	return alert.New("HostDraining", "Moving instances to other hosts ({cause}). Instances left per service: {instances}.", reason, counts)
 }

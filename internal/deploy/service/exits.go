@@ -23,7 +23,7 @@ type SlotExit struct {
 
 // Text returns the event message.
 func (e SlotExit) Text() string {
-	text := fmt.Sprintf("the process in slot %s on host %s exited unexpectedly", e.Slot.ID, e.Slot.Host)
+	text := fmt.Sprintf("instance %s on host %s exited unexpectedly", e.Slot.ID, e.Slot.Host)
 	if e.LastStatus != "" {
 		text += ": " + e.LastStatus
 	}

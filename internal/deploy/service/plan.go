@@ -317,10 +317,10 @@ func (p planner) planScale() Work {
 	n := p.s.EffectiveDesired().Instances
 	for _, r := range p.s.Serving() {
 		if gone := r.Value.SlotsOnLostHosts(p.w); len(gone) > 0 && !p.hasWaitingSaga(WorkScale) {
-			return Work{Kind: WorkScale, Reason: fmt.Sprintf("host %s, which ran slot %s, is lost", gone[0].Host, gone[0].ID)}
+			return Work{Kind: WorkScale, Reason: fmt.Sprintf("host %s, which ran instance %s, is lost", gone[0].Host, gone[0].ID)}
 		}
 		if drains := r.Value.SlotsOnDrainingHosts(p.w); len(drains) > 0 && !p.hasWaitingSaga(WorkScale) {
-			return Work{Kind: WorkScale, Reason: fmt.Sprintf("slot %s must move off host %s (%s)", drains[0].ID, drains[0].Host, p.w.DrainReason(drains[0].Host))}
+			return Work{Kind: WorkScale, Reason: fmt.Sprintf("instance %s must move off host %s (%s)", drains[0].ID, drains[0].Host, p.w.DrainReason(drains[0].Host))}
 		}
 		if len(r.Value.Slots) != n && !p.hasWaitingSaga(WorkScale) {
 			return Work{Kind: WorkScale, Reason: fmt.Sprintf("%s has %d instances, but %d are desired", r.Value.Name, len(r.Value.Slots), n)}
@@ -332,7 +332,7 @@ func (p planner) planScale() Work {
 func (p planner) planRestart() Work {
 	for _, r := range p.s.Serving() {
 		if r.Value.RestartGeneration < p.s.Desired.Value.RestartGeneration && !p.hasWaitingSaga(WorkRestart) {
-			return Work{Kind: WorkRestart, Reason: fmt.Sprintf("restart requested (restart generation %d)", p.s.Desired.Value.RestartGeneration)}
+			return Work{Kind: WorkRestart, Reason: fmt.Sprintf("restart %d was requested", p.s.Desired.Value.RestartGeneration)}
 		}
 	}
 	return Work{}

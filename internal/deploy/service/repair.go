@@ -22,7 +22,7 @@ func (p planner) planRepairRoutes() Work {
 	case routesUnknown: // change nothing until the hosts report
 		return Work{NeedsOperator: p.s.Catalog.Value.NeedsOperator}
 	case routesDiffer:
-		return Work{Kind: WorkRoutes, Reason: fmt.Sprintf("the routes (%s) differ from the catalog (%s)", PlanText(published), PlanText(want))}
+		return Work{Kind: WorkRoutes, Reason: fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s)", PlanText(published), PlanText(want))}
 	}
 	return Work{}
 }
@@ -118,7 +118,7 @@ func (p planner) mismatchMessage(published, want routetable.Route) string {
 			move += fmt.Sprintf(" %s=%d", split.Revision, split.Percent)
 		}
 	}
-	return fmt.Sprintf("the routes (%s) differ from the catalog (%s) and were left unchanged because the catalog's revision has no live instances. Run `%s` to accept these routes, deploy a new release, or fix that revision",
+	return fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s) and were left unchanged because that rollout's revision has no live instances. Run `%s` to accept these routes, deploy a new release, or fix that revision",
 		PlanText(published), PlanText(want), move)
 }
 
@@ -166,7 +166,7 @@ func (s *Snapshot) CorruptRoutesMessage() string {
 		if b.Kind != KindRoutes {
 			continue
 		}
-		fallback := "Clients use cached routes and views"
+		fallback := "Clients use cached routes and endpoints"
 		if r, known := s.FallbackRoutes(); known {
 			fallback = "Routing " + PlanText(r)
 		}
@@ -210,7 +210,7 @@ func (p planner) planRepairSlots() Work {
 			continue
 		}
 		if lost := r.Value.MissingSlots(p.w); len(lost) > 0 {
-			return Work{Kind: WorkSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("host %s reports no instance in slot %s", lost[0].Host, lost[0].ID)}
+			return Work{Kind: WorkSlots, Revision: r.Value.Name, Reason: fmt.Sprintf("host %s does not report instance %s", lost[0].Host, lost[0].ID)}
 		}
 	}
 	return Work{}
@@ -259,7 +259,7 @@ func (p planner) collectable(limit int) (all []Work) {
 		r := doc.Value
 		if p.s.Catalog.Value.KeepsRunning(r.Name) {
 			if !p.anyOpen() && stoppable(r.Leaving, p.w) {
-				all = append(all, Work{Kind: WorkCollect, Revision: r.Name, Reason: "removed slots are still running"})
+				all = append(all, Work{Kind: WorkCollect, Revision: r.Name, Reason: "surplus instances are still running"})
 			}
 			continue
 		}
@@ -314,7 +314,7 @@ func (s *Snapshot) RetentionReason(r Revision) string {
 		}
 	}
 	if len(r.Slots)+len(r.Leaving) == 0 && s.IsFailedRelease(r.Name) {
-		return "it is the failed release"
+		return "its deploy failed and can be retried"
 	}
 	pending := r.State == RevisionPending || r.State == RevisionFailed
 	if pending && s.matchesDesired(r) && r.Number == s.Catalog.Value.LastRevision && s.AbandonedReason(r) == "" {
@@ -339,7 +339,7 @@ func (s *Snapshot) AbandonedReason(r Revision) string {
 // the slot was removed.
 func (p planner) planStrays() Work {
 	if strays := p.s.Strays(p.w); len(strays) > 0 {
-		return Work{Kind: WorkStrays, Reason: fmt.Sprintf("slot %s is running on host %s without an assignment", strays[0].Slot, strays[0].Host)}
+		return Work{Kind: WorkStrays, Reason: fmt.Sprintf("instance %s is running on host %s but belongs to no revision", strays[0].Slot, strays[0].Host)}
 	}
 	return Work{}
 }

@@ -56,7 +56,7 @@ func (h routeHistory) gateway(g KnownGateway) routing.Router {
 	floor, unknown := g.oldestTableFor(h.s.Service, h.w)
 	if unknown {
 		r.RoutesUnknown = true
-		r.MayRoute, r.StaleUntil = []string{"anything"}, "it applies and persists a route table from this store, or is retired"
+		r.MayRoute, r.StaleUntil = []string{"anything"}, "it applies and saves the current routes, or is retired"
 		return r
 	}
 	for _, p := range h.plansSince(floor) {
@@ -70,7 +70,7 @@ func (h routeHistory) gateway(g KnownGateway) routing.Router {
 	}
 	if len(r.MayRoute) > 0 {
 		slices.Sort(r.MayRoute)
-		r.StaleUntil = fmt.Sprintf("it applies and persists route table %d or later, or is retired", h.s.Routes.Version)
+		r.StaleUntil = fmt.Sprintf("it applies and saves route version %d or later, or is retired", h.s.Routes.Version)
 	}
 	return r
 }
@@ -88,7 +88,7 @@ func (g KnownGateway) syncState(s *Snapshot, w *World) (routing.SyncState, strin
 		return routing.SyncDisconnected, "unreachable"
 	case !serving.IsZero() && serving.Incarnation != w.Incarnation:
 		// Counters from different incarnations are not comparable.
-		return routing.SyncBehind, "serves a route table from another store incarnation"
+		return routing.SyncBehind, "serves routes from a previous control-plane database"
 	case serving.Counter < s.Routes.Version:
 		return routing.SyncBehind, "has not acknowledged the routes yet"
 	}

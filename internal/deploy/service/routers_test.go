@@ -56,14 +56,14 @@ func TestRouters_ReportsGatewayAndClientStatus(t *testing.T) {
 		{Role: "caller", Name: "own", Via: "r1", Connected: true, Version: at(7), Current: true, NackReason: "no instances"},
 		{Role: "caller", Name: "job", Via: "r1", Connected: true, Version: at(7), Current: true},
 	}}
-	const settled = "it applies and persists route table 20 or later, or is retired"
+	const settled = "it applies and saves route version 20 or later, or is retired"
 	want := []routing.Router{
 		{Role: "gateway", Name: "g1", Serving: at(20), Persisted: at(20), View: at(7), Connected: true, State: routing.SyncCurrent, StatusText: "current"},
 		{Role: "gateway", Name: "g2", Serving: at(20), Persisted: at(10), Connected: true, State: routing.SyncCurrent, StatusText: "current", MayRoute: []string{"s-00001"}, StaleUntil: settled},
 		{Role: "gateway", Name: "g3", Serving: at(10), Persisted: at(10), SinceLastSeen: time.Minute, State: routing.SyncDisconnected, StatusText: "unreachable", MayRoute: []string{"s-00001"}, StaleUntil: settled},
 		{
 			Role: "gateway", Name: "g4", Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 9}, Persisted: at(20), Connected: true,
-			State: routing.SyncBehind, StatusText: "serves a route table from another store incarnation", MayRoute: []string{"anything"}, RoutesUnknown: true, StaleUntil: "it applies and persists a route table from this store, or is retired",
+			State: routing.SyncBehind, StatusText: "serves routes from a previous control-plane database", MayRoute: []string{"anything"}, RoutesUnknown: true, StaleUntil: "it applies and saves the current routes, or is retired",
 		},
 		{Role: "service", Name: "web", View: at(6), Connected: true, State: routing.SyncBehind, StatusText: "behind", StaleUntil: "it acknowledges the newest view, or 10s have passed"},
 		{Role: "service", Name: "late", View: at(5), Connected: true, State: routing.SyncBehind, StatusText: "behind, no longer awaited"},

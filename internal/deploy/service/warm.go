@@ -26,7 +26,7 @@ func (p planner) planMoveWarm() Work {
 		return Work{}
 	}
 	reason := cmp.Or(p.w.DrainReason(gone[0].Host), "host lost")
-	return Work{Kind: WorkMoveWarm, Revision: r.Name, Reason: fmt.Sprintf("slot %s, kept warm for rollback, must move off host %s (%s)", gone[0].ID, gone[0].Host, reason)}
+	return Work{Kind: WorkMoveWarm, Revision: r.Name, Reason: fmt.Sprintf("instance %s, kept warm for rollback, must move off host %s (%s)", gone[0].ID, gone[0].Host, reason)}
 }
 
 // unrouted returns slots, or nil if a gateway may still route to r.

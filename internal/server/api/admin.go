@@ -31,6 +31,7 @@ type adminAPI struct {
 	views      Views
 	enrollment *enrollment.Service
 	version    string
+	region     string
 }
 
 func (a *adminAPI) CreateToken(ctx context.Context, req *connect.Request[fairleadv1.CreateTokenRequest]) (*connect.Response[fairleadv1.CreateTokenResponse], error) {
@@ -105,7 +106,7 @@ func checkKnownName(role, name string, names []string) error {
 func (a *adminAPI) GetInfo(context.Context, *connect.Request[fairleadv1.GetInfoRequest]) (*connect.Response[fairleadv1.GetInfoResponse], error) {
 	g := a.store.Guarantee()
 	return connect.NewResponse(&fairleadv1.GetInfoResponse{
-		Version: a.version, Incarnation: a.store.Incarnation(), Epoch: a.leader.Epoch().String(), Leading: a.leader.Leading(),
+		Version: a.version, Region: a.region, Incarnation: a.store.Incarnation(), Epoch: a.leader.Epoch().String(), Leading: a.leader.Leading(),
 		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(a.leader.Alerts(), a.enrollment.Alerts()), GatewayUrl: a.gatewayURL(),
 	}), nil
 }

@@ -87,8 +87,8 @@ type Config struct {
 	AllowLoopback bool
 	// IsOwnAddress reports whether this process listens on an address. It may be nil.
 	IsOwnAddress func(netip.AddrPort) bool
-	// Version is the program version that GetInfo reports.
-	Version string
+	// GetInfo reports the program's Version and the cluster's Region.
+	Version, Region string
 	// MaxArtifactSize limits an upload, in bytes. The default is 4 GiB.
 	MaxArtifactSize int64
 	// MaxArtifactsTotal is the total size in bytes above which unreferenced artifacts are deleted
@@ -196,7 +196,7 @@ func New(c Config) *API {
 	}
 	a.admin = &adminAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,
-		views: c.Views, enrollment: a.Enrollment, version: c.Version,
+		views: c.Views, enrollment: a.Enrollment, version: c.Version, region: c.Region,
 	}
 	a.discovery = &discoveryAPI{
 		store: c.Store, state: reader, gateways: c.Gateways, leader: c.Leader,

@@ -51,7 +51,7 @@ func TestListRouters_IncludesOutdatedGateways(t *testing.T) {
 		if out.GetPlan() != "100% to hello-00002" || !strings.HasSuffix(out.GetRoutes(), "/"+fmt.Sprint(seq)) || len(out.GetRouters()) != 1 {
 			t.Fatalf("got %v", out)
 		}
-		if r := out.GetRouters()[0]; r.GetRole() != "gateway" || !slices.Equal(r.GetMayRoute(), []string{"hello-00001"}) || !strings.HasPrefix(r.GetUntil(), "it applies and persists route table "+fmt.Sprint(seq)) {
+		if r := out.GetRouters()[0]; r.GetRole() != "gateway" || !slices.Equal(r.GetMayRoute(), []string{"hello-00001"}) || !strings.HasPrefix(r.GetUntil(), "it applies and saves route version "+fmt.Sprint(seq)) {
 			t.Errorf("got %v", r)
 		}
 	})

@@ -44,7 +44,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 // findings returns a service's capability mismatches and failing instances.
 func (a *serviceAPI) findings(name string) (lines alert.List) {
 	for _, m := range a.discovery.CapabilityMismatches(name) {
-		lines.Add("CapabilityMismatch", "Health profile mismatch ({class}): {cause}", m.Class, m.Text)
+		lines.Add("CapabilityMismatch", "The {class} health data does not match the service's health-check settings: {cause}", m.Class, m.Text)
 	}
 	return append(lines, a.outlierFindings(name)...)
 }
@@ -57,7 +57,7 @@ func (a *serviceAPI) deniedClients(ctx context.Context, name string) (out alert.
 	}
 	for _, r := range a.views.Subscriptions(ctx, name, 0).Rows {
 		if r.DeniedFor > 0 && r.Connected && len(out) < maxListedClients {
-			out.Add("ClientDenied", "{role}/{name} has been denied by policy for {duration}, but can use its cached view until it exits.",
+			out.Add("ClientDenied", "{role}/{name} has been denied by policy for {duration}, but can use its cached endpoints until it exits.",
 				r.Role, r.Name, r.DeniedFor)
 		}
 	}

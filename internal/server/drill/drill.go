@@ -220,19 +220,19 @@ func (d *Drill) Verdict() (v Verdict) {
 	v.addRouterResults(d, missing)
 	v.Notes = append(v.Notes, d.Warnings...)
 	if len(late) > 0 {
-		v.Notes.Add("SlowReconnect", "Took longer than {limit} to reconnect: {clients}.", limit, formatList(late))
+		v.Notes.Add("SlowReconnect", "These clients took longer than {limit} to reconnect: {clients}.", limit, formatList(late))
 	}
 	if len(before) > 0 {
-		v.Notes.Add("StaleBeforeDrill", "Appeared connected but had lost contact before the drill: {clients}.", formatList(before))
+		v.Notes.Add("StaleBeforeDrill", "These clients appeared connected but had lost contact before the drill: {clients}.", formatList(before))
 	}
 	if len(viaRelay) > 0 {
-		v.Notes.Add("SwitchedToRelay", "Switched to a relay: {clients}.", formatList(viaRelay))
+		v.Notes.Add("SwitchedToRelay", "These clients switched to a relay: {clients}.", formatList(viaRelay))
 	}
 	if len(restarted) > 0 {
-		v.Notes.Add("Restarted", "Restarted and lost their request counts: {clients}.", formatList(restarted))
+		v.Notes.Add("Restarted", "These clients restarted and lost their request counts: {clients}.", formatList(restarted))
 	}
 	if len(unreported) > 0 {
-		v.Notes.Add("NoRequestCounts", "Reported no request counts: {clients}.", formatList(unreported))
+		v.Notes.Add("NoRequestCounts", "These clients reported no request counts: {clients}.", formatList(unreported))
 	}
 	if v.Failed > 0 {
 		v.Notes.Add("InstanceErrors", "{count} requests failed at an instance, unrelated to the drill.", v.Failed)

@@ -89,7 +89,7 @@ func Warnings(statuses []routing.Status) (out alert.List) {
 		unreachable = append(unreachable, s.UnreachableRelays...)
 	}
 	for key, services := range withoutView {
-		out.Add("NoView", "{role}/{name} has no view of {services}, so those requests will fail.", key.role, key.name, formatList(services))
+		out.Add("NoView", "{role}/{name} has no cached endpoints for {services}, so those requests will fail.", key.role, key.name, formatList(services))
 	}
 	for _, warnings := range gateways {
 		out = append(out, warnings...)
@@ -103,7 +103,7 @@ func Warnings(statuses []routing.Status) (out alert.List) {
 }
 
 func relayUnreachable(relay string) alert.Alert {
-	return alert.New("RelayUnreachable", "{relay} did not report its subscribers.", relay)
+	return alert.New("RelayUnreachable", "{relay} did not report its clients.", relay)
 }
 
 // gatewayWarnings returns a warning if r is a gateway that may misroute during a drill.
@@ -115,7 +115,7 @@ func gatewayWarnings(service string, r routing.Router) (out alert.List) {
 	case r.Serving.IsZero():
 		out.Add("NoRouteTable", "Gateway {gateway} has no route table, so its requests will fail.", r.Name)
 	case len(r.MayRoute) > 0:
-		out.Add("GatewayOutdated", "Gateway {gateway} may still route {service} to {revisions} (table {table}, on disk {saved_table}).",
+		out.Add("GatewayOutdated", "Gateway {gateway} may still route {service} to {revisions} (route version {table}, on disk {saved_table}).",
 			r.Name, service, r.MayRoute, r.Serving, cmp.Or(r.Persisted.String(), "none"))
 	}
 	return out
@@ -257,11 +257,11 @@ func findRegression(service string, key routerKey, old, cur routerState) alert.A
 	case key.role == roleGateway && !old.serving.IsZero() && cur.serving.IsZero():
 		return alert.New("RouteTableLost", "Lost its route table.")
 	case key.role == roleGateway && (cur.serving.Compare(old.serving) == view.Older || cur.drifted && !old.drifted):
-		return alert.New("RouteTableRegressed", "Route table regressed from {before} to {after}.", old.serving, cur.serving)
+		return alert.New("RouteTableRegressed", "Its routes went back from version {before} to {after}.", old.serving, cur.serving)
 	case cur.withoutView > old.withoutView && !old.oldestView.IsZero():
-		return alert.New("ViewLost", "Lost its view of {service}.", service)
+		return alert.New("ViewLost", "Lost its cached endpoints for {service}.", service)
 	case !old.oldestView.IsZero() && cur.oldestView.Compare(old.oldestView) == view.Older:
-		return alert.New("ViewRegressed", "View of {service} regressed from {before} to {after}.", service, old.oldestView, cur.oldestView)
+		return alert.New("ViewRegressed", "Its endpoint list for {service} went back from version {before} to {after}.", service, old.oldestView, cur.oldestView)
 	}
 	return alert.Alert{}
 }

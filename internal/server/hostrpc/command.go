@@ -77,13 +77,13 @@ func (s *Server) sendCommand(ctx context.Context, host string, cmd *pb.HostComma
 	}
 	select {
 	case r := <-result:
-		return resultError(host, r)
+		return resultError(r)
 	case <-c.closed:
 	case <-ctx.Done():
 	}
 	select {
 	case r := <-result:
-		return resultError(host, r)
+		return resultError(r)
 	default:
 		return errcode.New(errcode.Unknown, "", "cannot confirm that host %q executed the command: %w", host, ErrNoResponse)
 	}
@@ -109,7 +109,7 @@ func (s *Server) hostConn(host string) *conn {
 }
 
 // resultError converts a failed result to an error with the host's code. It returns nil on success.
-func resultError(host string, r *pb.CommandResult) error {
+func resultError(r *pb.CommandResult) error {
 	if r.GetError() == "" {
 		return nil
 	}
@@ -117,7 +117,7 @@ func resultError(host string, r *pb.CommandResult) error {
 	if !code.Known() {
 		code = errcode.Internal
 	}
-	return errcode.New(code, "", "host %q: %s: %w", host, r.GetError(), ErrRejected)
+	return errcode.New(code, "", "%s", r.GetError())
 }
 
 // SetGateways sends the gateway list to all current and future hosts. It has no effect after

@@ -25,8 +25,6 @@ var (
 	ErrNotConnected = errors.New("host is not connected")
 	// ErrNoResponse means that the command may or may not have taken effect. Its code is Unknown.
 	ErrNoResponse = errors.New("no response from the host")
-	// ErrRejected means that the host rejected the command. The host chooses the code.
-	ErrRejected = errors.New("rejected by the host")
 )
 
 // Config configures a Server.

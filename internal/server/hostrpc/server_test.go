@@ -282,7 +282,7 @@ func TestPrepare_FetchesArtifactFromLeader(t *testing.T) {
 		t.Errorf("executable = %s, %v; want the artifact", exe, err)
 	}
 	tmpl.Artifact = "sha256:" + strings.Repeat("0", 64)
-	if err := p.Prepare(t.Context(), epoch, "alpha", "hello-00002", tmpl); err == nil || !errors.Is(err, hostrpc.ErrRejected) {
+	if err := p.Prepare(t.Context(), epoch, "alpha", "hello-00002", tmpl); err == nil || errors.Is(err, hostrpc.ErrNoResponse) || errors.Is(err, hostrpc.ErrNotConnected) {
 		t.Errorf("a missing artifact: %v", err)
 	}
 }

@@ -138,7 +138,7 @@ func (w *Proxy) proxy(address string) *httputil.ReverseProxy {
 }
 
 func (w *Proxy) fail(rw http.ResponseWriter, r *http.Request, cause error) {
-	err := errcode.New(errcode.Unavailable, "retry in a few seconds, or select another replica with --api; deploy, get, revisions and events still work",
+	err := errcode.New(errcode.Unavailable, "retry in a few seconds, or select another replica with --api; deploy, get, rollout history and events still work",
 		"this request requires the leader: %w", cause)
 	// The write fails only if the client has disconnected.
 	_ = w.errorWriter.Write(rw, r, errcode.ToConnect(err))
