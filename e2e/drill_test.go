@@ -66,7 +66,7 @@ func TestDrill_PassesUnderLoad(t *testing.T) {
 	// The resumed control plane publishes new views, which take a moment to arrive.
 	eventually(t, "the gateway has the latest view", func() bool {
 		propagation, clients := f.must("clients", "propagation", "hello").stdout, f.must("clients", "list", "hello").stdout
-		return strings.Contains(propagation, "connected subscribers: 1") && strings.Contains(clients, "gateway/gw") && strings.Contains(clients, "current")
+		return strings.Contains(propagation, "connected clients: 1") && strings.Contains(clients, "gateway/gw") && strings.Contains(clients, "current")
 	})
 
 	f.must("deploy", "hello", "--env", "A=b") // the control plane works again

@@ -45,9 +45,9 @@ last change    scale, attempt 1: done
 
 REVISION  STATE  CREATED  DIGEST  REASON
 
-INSTANCE  SLOT          STATE         PID  RESTARTS  HOST/ZONE  ELIGIBILITY  DETAIL
-i1        shop-00001.0  unreachable   0    0         h1/a                    live 40s ago, when host h1 was last seen
-i2        shop-00001.1  live,leaving  0    0         h2/a                    
+INSTANCE  SLOT          STATE         PID  RESTARTS  HOST/ZONE  VERDICT  DETAIL
+i1        shop-00001.0  unreachable   0    0         h1/a                live 40s ago, when host h1 was last seen
+i2        shop-00001.1  live,leaving  0    0         h2/a                
 `
 	if diff := cmp.Diff(want, out.String()); diff != "" {
 		t.Errorf("-want +got\n%s", diff)

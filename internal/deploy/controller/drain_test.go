@@ -290,7 +290,7 @@ func TestDeploy_AvoidsUnschedulableHosts(t *testing.T) {
 		r.hosts.SetUnschedulable("a", "its disk is full, too")
 		r.deploy("hello", "two")
 		r.within(5*time.Second, "the deploy fails", func() bool { return r.deploySaga("hello").State == saga.Waiting })
-		if s := r.deploySaga("hello"); s.FailedStep != "install" || !strings.Contains(s.Error, "host a: its disk is full, too; host b: its disk is full") {
+		if s := r.deploySaga("hello"); s.FailedStep != "install" || !strings.Contains(s.Error, "a: its disk is full, too; b: its disk is full") {
 			t.Errorf("error = %q at step %s, want each host's reason at install", s.Error, s.FailedStep)
 		}
 		r.hosts.SetUnschedulable("b", "")

@@ -246,7 +246,11 @@ func (st *stopper) stopStrays(ctx context.Context) error {
 		return err
 	}
 	err := forEachParallel(strays, func(i workload.Instance) error {
-		return st.hosts.Stop(ctx, st.leadership.Epoch(), i.Host, service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no assignment"})
+		stop := service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no assignment"}
+		if err := st.hosts.Stop(ctx, st.leadership.Epoch(), i.Host, stop); err != nil {
+			return fmt.Errorf("host %s: %w", i.Host, err)
+		}
+		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("cannot stop unassigned instances: %w", err)

@@ -65,12 +65,12 @@ func TestRouters_ReportsGatewayAndClientStatus(t *testing.T) {
 			Role: "gateway", Name: "g4", Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 9}, Persisted: at(20), Connected: true,
 			State: routing.SyncBehind, StatusText: "serves routes from a previous control-plane database", MayRoute: []string{"anything"}, RoutesUnknown: true, StaleUntil: "it applies and saves the current routes, or is retired",
 		},
-		{Role: "service", Name: "web", View: at(6), Connected: true, State: routing.SyncBehind, StatusText: "behind", StaleUntil: "it acknowledges the newest view, or 10s have passed"},
-		{Role: "service", Name: "late", View: at(5), Connected: true, State: routing.SyncBehind, StatusText: "behind, no longer awaited"},
-		{Role: "caller", Name: "new", Connected: true, State: routing.SyncBehind, StatusText: "no view acknowledged yet", StaleUntil: "it acknowledges the newest view, or 14s have passed"},
+		{Role: "service", Name: "web", View: at(6), Connected: true, State: routing.SyncBehind, StatusText: "behind", StaleUntil: "it acknowledges the newest endpoints, or 10s have passed"},
+		{Role: "service", Name: "late", View: at(5), Connected: true, State: routing.SyncBehind, StatusText: "behind; rollouts no longer wait for it"},
+		{Role: "caller", Name: "new", Connected: true, State: routing.SyncBehind, StatusText: "no endpoints acknowledged yet", StaleUntil: "it acknowledges the newest endpoints, or 14s have passed"},
 		{Role: "caller", Name: "left", View: at(7), SinceLastSeen: 5 * time.Second, State: routing.SyncDisconnected, StatusText: "disconnected", StaleUntil: "it reconnects, or 10s have passed"},
-		{Role: "caller", Name: "gone", View: at(7), SinceLastSeen: time.Minute, State: routing.SyncDisconnected, StatusText: "disconnected, no longer awaited"},
-		{Role: "caller", Name: "own", Via: "r1", View: at(7), Connected: true, State: routing.SyncRejected, StatusText: "view not fully applied: no instances"},
+		{Role: "caller", Name: "gone", View: at(7), SinceLastSeen: time.Minute, State: routing.SyncDisconnected, StatusText: "disconnected; rollouts no longer wait for it"},
+		{Role: "caller", Name: "own", Via: "r1", View: at(7), Connected: true, State: routing.SyncRejected, StatusText: "endpoint update not fully applied: no instances"},
 		{Role: "caller", Name: "job", Via: "r1", View: at(7), Connected: true, State: routing.SyncCurrent, StatusText: "current"},
 	}
 	if d := cmp.Diff(want, s.Routers(w, h)); d != "" {

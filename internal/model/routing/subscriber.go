@@ -17,25 +17,25 @@ func (s Subscription) Describe() (status, until string) {
 	case !s.Connected && remaining > 0:
 		return "disconnected", fmt.Sprintf("it reconnects, or %s have passed", remaining)
 	case !s.Connected:
-		return "disconnected, no longer awaited", ""
+		return "disconnected; rollouts no longer wait for it", ""
 	}
 	status = "behind"
 	switch {
 	case s.NackReason != "":
-		status = "view not fully applied: " + s.NackReason
+		status = "endpoint update not fully applied: " + s.NackReason
 	case s.Current:
 		return "current", ""
 	case s.Version.IsZero():
-		status = "no view acknowledged yet"
+		status = "no endpoints acknowledged yet"
 	}
 	remaining := (Grace - s.Behind).Round(time.Second)
 	switch {
 	case s.Current:
 		return status, ""
 	case remaining <= 0:
-		return status + ", no longer awaited", ""
+		return status + "; rollouts no longer wait for it", ""
 	}
-	return status, fmt.Sprintf("it acknowledges the newest view, or %s have passed", remaining)
+	return status, fmt.Sprintf("it acknowledges the newest endpoints, or %s have passed", remaining)
 }
 
 // describeDenied describes a subscriber denied by policy. It is never awaited, because it receives no
@@ -45,7 +45,7 @@ func (s Subscription) describeDenied() string {
 	if s.Behind > 0 {
 		age = fmt.Sprintf(", %s out of date", s.Behind.Round(time.Second))
 	}
-	status := fmt.Sprintf("denied by policy for %s, may still use cached view %s%s", s.DeniedFor.Round(time.Second), s.Version, age)
+	status := fmt.Sprintf("denied by policy for %s, may still use cached endpoint list %s%s", s.DeniedFor.Round(time.Second), s.Version, age)
 	if !s.Connected {
 		status += fmt.Sprintf(" (disconnected %s ago)", s.SinceLastSeen.Round(time.Second))
 	}

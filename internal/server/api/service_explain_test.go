@@ -62,7 +62,7 @@ func TestExplain_CombinesStoredAndObservedState(t *testing.T) {
 			{ID: "i1", Slot: "hello-00002.0", Service: "hello", Revision: "hello-00002", State: workload.InstanceLive, Pid: 42},
 		}}}
 		w.wantExplanation("hello",
-			"desired: DesiredState", "by:ann", "catalog: Applied map[generation:2", "traffic:hello-00002=100",
+			"desired: DesiredState", "by:ann", "applied: Applied map[generation:2", "traffic:hello-00002=100",
 			"gateways: GatewayRoutes map[gateway:gw-1", "gateways: GatewayUnreachable map[gateway:gw-2]",
 			"processes: Process map[host:h1 pid:42 slot:hello-00002.0 state:live]", "revisions: Warm map[revision:hello-00001",
 			"actions: RetireGateway map[gateway:gw-2]", "actions: StoreFull",
@@ -76,7 +76,7 @@ func TestExplain_UnreadableOrOrphanedService(t *testing.T) {
 		if _, err := w.st.Apply(w.ctx, store.Apply{ID: "broken", Writes: []store.Write{{Key: store.Key{Kind: service.KindCatalog, Name: "hello"}, Unconditional: true, Body: []byte(`{"traffic":7}`)}}}); err != nil {
 			t.Fatal(err)
 		}
-		w.wantExplanation("hello", "NeedsOperator", "catalog: UnreadableRecord")
+		w.wantExplanation("hello", "NeedsOperator", "applied: UnreadableRecord")
 		w.gateways = []routing.GatewayState{{Name: "gw", SinceLastSeen: time.Second, Orphaned: []string{"lost"}, Rejected: map[string]string{"lost": routetable.ReasonOrphaned + "absent"}}}
 		w.put(service.KindGateway, "gw", service.Gateway{Name: "gw"})
 		w.wantExplanation("lost", "OrphanedService map[gateway:gw service:lost]")
