@@ -164,7 +164,7 @@ func (cmd *clientsRoutesCmd) Run(c *invocation, cl *client) error {
 
 func (p *printer) printClientRoutes(m *fairleadv1.ListRoutersResponse) {
 	p.line("%s: %s", m.GetService(), cmp.Or(m.GetPlan(), "no routes"))
-	p.line("route table %s; view %s, connected subscribers: %d", cmp.Or(m.GetRoutes(), "none"), cmp.Or(m.GetView(), "not published"), m.GetCallers())
+	p.line("route table %s; endpoint list %s, connected clients: %d", cmp.Or(m.GetRoutes(), "none"), cmp.Or(m.GetView(), "not published"), m.GetCallers())
 	var rows [][]string
 	for _, r := range m.GetRouters() {
 		name := r.GetRole() + "/" + r.GetName()
@@ -181,12 +181,12 @@ func (p *printer) printClientRoutes(m *fairleadv1.ListRoutersResponse) {
 		}
 		rows = append(rows, []string{name, cmp.Or(r.GetServing(), "-"), cmp.Or(r.GetPersisted(), "-"), cmp.Or(r.GetView(), "-"), lastSeen, status})
 	}
-	p.printTable("CLIENT ROUTES PERSISTED VIEW LAST-SEEN STATUS", rows)
+	p.printTable("CLIENT ROUTES ROUTES-ON-DISK ENDPOINTS LAST-SEEN STATUS", rows)
 	if m.GetOmitted() > 0 {
 		p.line("%d more not shown; raise --limit to list them", m.GetOmitted())
 	}
 	if len(m.GetUnreachableRelays()) > 0 {
-		p.line("%s", p.colorize(red, "the subscriber list is incomplete; no response from: "+strings.Join(m.GetUnreachableRelays(), ", ")))
+		p.line("%s", p.colorize(red, "the client list is incomplete; no response from: "+strings.Join(m.GetUnreachableRelays(), ", ")))
 	}
 	for _, w := range m.GetStops() {
 		p.line("pending stop: %s", w.GetMessage())

@@ -13,10 +13,11 @@ func (cmd *clusterInfoCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.GetInfoRequest{}
 	return show(c, cl.admin.GetInfo, req, func(m *fairleadv1.GetInfoResponse) {
 		c.out.line("version      %s", m.GetVersion())
+		c.out.line("region       %s", orDash(m.GetRegion()))
 		c.out.line("leader       %s", yesNo(m.GetLeading()))
-		c.out.line("epoch        %s", orDash(m.GetEpoch()))
-		c.out.line("store        %s, incarnation %s", m.GetStore(), m.GetIncarnation())
-		c.out.line("guarantee    %s", m.GetGuarantee())
+		c.out.line("leader term  %s", orDash(m.GetEpoch()))
+		c.out.line("store        %s, ID %s", m.GetStore(), m.GetIncarnation())
+		c.out.line("durability   %s", m.GetGuarantee())
 		c.out.line("gateway      %s", orDash(m.GetGatewayUrl()))
 		for _, a := range m.GetAlerts() {
 			c.out.line("%s        %s", c.out.colorize(red, "alert"), alertText(a))

@@ -160,7 +160,7 @@ func TestContractTest_FailsOnRegression(t *testing.T) {
 		want     string
 	}{
 		{"{}", ExitOK, "No regressions"},
-		{"errorRateThreshold: 0.09\ndegradedThreshold: 0.09\nrecoveryThreshold: 0.05", ExitFailed, "i1        no            failing-requests"},
+		{"errorRateThreshold: 0.09\ndegradedThreshold: 0.09\nrecoveryThreshold: 0.05", ExitFailed, "i1        no                    failing-requests"},
 		{"outlierMargin: 0.01", ExitFailed, "rejected as unsafe: outlierMargin is 0.01"},
 		{"wrose: 0.1", ExitInvalid, ""},
 	} {

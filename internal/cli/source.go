@@ -44,7 +44,7 @@ func (p *printer) printSourceDiff(m *fairleadv1.DiffRuntimeResponse) {
 		}
 		rows = append(rows, []string{s.GetSource(), s.GetName(), fmt.Sprint(s.GetListed()), fmt.Sprint(s.GetRegistered()), lag, p.yesOrRedNo(s.GetReachable())})
 	}
-	p.printTable("SOURCE NAME LISTED REGISTERED LAG REACHABLE", rows)
+	p.printTable("SOURCE NAME REPORTED REGISTERED LAG REACHABLE", rows)
 	if len(m.GetDifferences()) == 0 {
 		p.line("No differences found.")
 		return

@@ -133,7 +133,7 @@ func TestPolicy_DeniedCallerStaysListed(t *testing.T) {
 	batch.rejection()
 	uncached.add("payments").rejection()
 	clock.advance(90 * time.Second)
-	const summary = "denied by policy for 1m30s, may still use cached view 01JDXH3W8PZ6QK2M4N5R7S9TVW/1/1, 1m30s out of date"
+	const summary = "denied by policy for 1m30s, may still use cached endpoint list 01JDXH3W8PZ6QK2M4N5R7S9TVW/1/1, 1m30s out of date"
 	if got := deniedRows(s, "payments"); len(got) != 1 || got[0] != "caller/batch via : "+summary+"; does not delay stopping instances" {
 		t.Errorf("denied rows = %q", got)
 	}
@@ -180,7 +180,7 @@ func TestPolicy_RelayReportsDeniedSubscribers(t *testing.T) {
 	relay.send(&pb.SubscribeRequest{Message: &pb.SubscribeRequest_Roster{Roster: &pb.Roster{RequestId: request.GetRequestId(), Service: "payments", Entries: []*pb.RosterEntry{
 		{Role: "caller", Name: "batch", Epoch: 1, Counter: 1, Connected: true, BehindMs: 5000, DeniedMs: 4000},
 	}}}})
-	if got := <-rows; len(got) != 1 || !strings.HasPrefix(got[0], "caller/batch via relay-1: denied by policy for 4s, may still use cached view ") {
+	if got := <-rows; len(got) != 1 || !strings.HasPrefix(got[0], "caller/batch via relay-1: denied by policy for 4s, may still use cached endpoint list ") {
 		t.Errorf("denied rows = %q", got)
 	}
 	// The server's own tally includes them.

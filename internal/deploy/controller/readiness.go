@@ -272,7 +272,7 @@ func describeInstance(s service.Slot, i workload.Instance) string {
 	if hasExited(i) {
 		state = "exited"
 	}
-	text := fmt.Sprintf("instance %s in slot %s on host %s %s", i.ID, s.ID, s.Host, state)
+	text := fmt.Sprintf("instance %s (%s) on host %s %s", i.ID, s.ID, s.Host, state)
 	if i.Restarts > 0 {
 		text += " after " + plural(i.Restarts, "restart")
 	}

@@ -21,7 +21,7 @@ func (e *explainer) desired() (out alert.List) {
 		out.Add("Deleting", "Generation {generation}: deleted by {by} at {at}.", d.Generation, by, d.At)
 		return out
 	}
-	out.Add("DesiredState", "Generation {generation}, by {by} at {at}: {instances} x `{command}`.",
+	out.Add("DesiredState", "Generation {generation} was requested by {by} at {at}: run {instances} x `{command}`.",
 		d.Generation, by, d.At, d.Instances, service.ShellQuote(d.Template.Command))
 	out.Add("DesiredTraffic", "Traffic: {traffic}.", formatTargets(d.Traffic))
 	if now := e.s.EffectiveDesired(); now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {

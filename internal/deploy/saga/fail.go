@@ -32,7 +32,7 @@ func (e *Engine) fail(ctx context.Context, d Definition, r *Run, cause error) (R
 	}
 	// If the stored record has changed, it takes precedence and this run must not undo anything.
 	if stored, version, err := e.Journal.Load(ctx, r.Record.ID); err == nil && version != r.version {
-		return stored, fmt.Errorf("saga %s was modified by another writer: %w", r.Record.ID, cause)
+		return stored, fmt.Errorf("operation %s was modified by another writer: %w", r.Record.ID, cause)
 	}
 	r.recordFailure(cause)
 	r.Record.State = Compensating
