@@ -14,8 +14,8 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/client_golang/prometheus"
 
-	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"

@@ -70,7 +70,7 @@ func (f *routeFeed) repairDrift(ctx context.Context) {
 
 // recordDrift adds a drift event to every routed service.
 func (f *routeFeed) recordDrift(ctx context.Context, gateway string) {
-	a := alert.New(ReasonGatewayRouteDrift, "the routes on gateway {gateway} differed from the published ones and were sent again", gateway)
+	a := alert.New(ReasonGatewayRouteDrift, "the routes on gateway {gateway} differed from the published table; resent the full table", gateway)
 	for _, s := range f.mirror.all() {
 		if !s.Routes.Exists() || !s.Desired.Exists() {
 			continue

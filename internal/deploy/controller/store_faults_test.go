@@ -179,7 +179,7 @@ func secondDeploy(t *testing.T, at int, m faultMode) (points int) {
 			}
 		}
 		for _, step := range []string{"queue", "install", "instances", "ready", "routes", "finalize"} {
-			if !recorded["deploy "+step] {
+			if !recorded["deploy finished step "+step] {
 				t.Errorf("no event for step %s", step)
 			}
 		}
