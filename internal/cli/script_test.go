@@ -26,7 +26,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
-	surface "github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
@@ -140,7 +139,7 @@ type fakeServer struct {
 	store    *memory.Store
 	bucket   *dir.Bucket
 	ca       *identity.CA
-	views    *surface.Server
+	views    *viewstream.Server
 	config   api.Config
 	api      atomic.Value // http.Handler
 	server   *http.Server
@@ -174,7 +173,7 @@ func newFakeServer(work string) (*fakeServer, error) {
 	if p.ca, err = identity.OpenCA(filepath.Join(p.data, "ca"), identity.CAOptions{}); err != nil {
 		return nil, err
 	}
-	p.views = surface.New(surface.Config{})
+	p.views = viewstream.New(viewstream.Config{})
 	p.views.Views.Begin(p.Epoch())
 	p.config = api.Config{
 		Store: p.store, Bucket: p.bucket, Hosts: fakeHosts{p}, Gateways: fakeGateways{}, Logs: p, Leader: p, CA: p.ca, Discovery: p, Diagnostics: p, Registry: p, Views: viewStatus{p.views.Inspector, p.views.Acks},

@@ -14,7 +14,6 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/client_golang/prometheus"
 
-	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
@@ -131,7 +130,7 @@ func (c *controlRole) assemble() {
 }
 
 // newOutcomeHandler returns the handler for a client's outcome reports.
-func (c *controlRole) newOutcomeHandler(ctx context.Context) (func(*fairleadv1.ReportOutcomesRequest) bool, error) {
+func (c *controlRole) newOutcomeHandler(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
 	id, err := reporterID(ctx)
 	if err != nil {
 		return nil, err
@@ -147,7 +146,7 @@ func reporterID(ctx context.Context) (string, error) {
 }
 
 // newMergedHandler returns the handler for outcome reports aggregated by a relay.
-func (c *controlRole) newMergedHandler(context.Context) (func(*fairleadv1.ReportMergedRequest) bool, error) {
+func (c *controlRole) newMergedHandler(context.Context) (func(*pb.ReportMergedRequest) bool, error) {
 	return ingest.MergedHandler(c.discovery.Relay()), nil
 }
 

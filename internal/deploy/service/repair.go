@@ -16,7 +16,7 @@ import (
 // unless only the published routes have live instances.
 func (p planner) planRepairRoutes() Work {
 	want, published := p.s.CatalogRoutes(), p.s.Routes.Value.Plan
-	switch (routeCheck{p.s, p.w}).compareRoutes() {
+	switch routeCheck(p).compareRoutes() {
 	case routesKeepPublished:
 		return Work{NeedsOperator: p.mismatchMessage(published, want)}
 	case routesUnknown: // change nothing until the hosts report
