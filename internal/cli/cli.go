@@ -71,7 +71,7 @@ type commands struct {
 	Events    eventsCmd    `cmd:"" group:"Inspect" help:"List a service's recent events."`
 
 	Rollout  rolloutCmd  `cmd:"" group:"Manage" help:"List revisions, and pause or resume a rollout."`
-	Health   healthCmd   `cmd:"" group:"Manage" help:"Show health history, and approve mass ejections."`
+	Health   healthCmd   `cmd:"" group:"Manage" help:"Show health history; approve taking many instances out of traffic."`
 	Contract contractCmd `cmd:"" group:"Manage" help:"Configure and test health checking."`
 	Policy   policyCmd   `cmd:"" group:"Manage" help:"Configure routing policy and allowed callers."`
 	Clients  clientsCmd  `cmd:"" group:"Manage" help:"List a service's clients and their update latency."`

@@ -61,7 +61,7 @@ func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, partial 
 	p.printRemovals("Removals that the new contract would have avoided:", m.GetAvoidedRemovals(), false)
 	var rows [][]string
 	for _, t := range m.GetTrips() {
-		zone := cmp.Or(t.GetZone(), "(small zones)")
+		zone := cmp.Or(t.GetZone(), "(zones with few instances)")
 		rows = append(rows, []string{formatTime(t.GetAt()), zone, t.GetGroup(), fmt.Sprintf("%d of %d", t.GetInRotation(), t.GetCounted()), p.yesOrRedNo(t.GetAlsoUnderCurrent())})
 	}
 	if len(rows) > 0 {

@@ -88,7 +88,7 @@ func (c *invocation) decideGuard(cl *client, f guardFlags, accept bool) error {
 // printGuards prints each tripped fraction guard and its effect.
 func (p *printer) printGuards(name string, all []*fairleadv1.GuardState) {
 	for _, g := range all {
-		zone := cmp.Or(g.GetZone(), "the small zones (counted together)")
+		zone := cmp.Or(g.GetZone(), "zones with too few instances to count separately")
 		p.line("guard     tripped for %s in %s because only %d of %d instances are healthy, since %s: %s", g.GetGroup(), zone, g.GetInRotation(), g.GetCounted(), formatTime(g.GetSince()), guardEffectText(name, g))
 	}
 }

@@ -97,7 +97,7 @@ func viewOriginText(m *fairleadv1.ResolveResponse) string {
 
 func zoneText(k *fairleadv1.ZoneStatus) string {
 	if k.GetZone() == "" {
-		return "the small zones (counted together)"
+		return "zones with too few instances to count separately"
 	}
 	return "zone " + k.GetZone()
 }

@@ -87,6 +87,10 @@ func (cmd *staticDeleteCmd) Run(c *invocation, cl *client) error {
 
 func (c *invocation) setStatic(cl *client, req *fairleadv1.SetStaticServiceRequest) error {
 	return show(c, cl.SetStaticService, req, func(m *fairleadv1.SetStaticServiceResponse) {
+		if len(req.GetEndpoints()) == 0 {
+			c.out.line("Deleted static service %s.", req.GetService())
+			return
+		}
 		c.out.printStaticServices(m.GetService())
 	})
 }

@@ -55,25 +55,32 @@ func (j *journal) Load(ctx context.Context, id string) (saga.Record, uint64, err
 
 // progressEvents returns the events that describe the change from before to after.
 func progressEvents(before, after saga.Record) (out alert.List) {
+	add := func(reason alert.Reason, template string, values ...any) {
+		a := alert.New(reason, "{kind}", after.Kind)
+		if after.Kind == service.WorkCollect {
+			a.Message = "cleanup"
+		}
+		out = append(out, a.And(template, values...))
+	}
 	for i, s := range after.Steps {
 		if s.State == "done" && (i >= len(before.Steps) || before.Steps[i].State != "done") {
-			out.Add("StepDone", "{kind} finished step {step}: {result}", after.Kind, s.Name, s.Text)
+			add("StepDone", " finished step {step}: {result}", s.Name, s.Text)
 			maps.Copy(out[len(out)-1].Details, s.Details)
 		}
 	}
 	if after.PauseReason != "" && after.PauseReason != before.PauseReason {
-		out.Add("OperationPaused", "{kind}: {cause}", after.Kind, after.PauseReason)
+		add("OperationPaused", ": {cause}", after.PauseReason)
 	}
 	if before.State == after.State {
 		return out
 	}
 	switch after.State {
 	case saga.Compensating:
-		out.Add("StepFailed", "{kind} failed at step {step}: {error}", after.Kind, after.FailedStep, after.Error)
+		add("StepFailed", " failed at step {step}: {error}", after.FailedStep, after.Error)
 	case saga.Waiting:
-		out.Add("RetryScheduled", "{kind} will be retried in {backoff}", after.Kind, after.Backoff)
+		add("RetryScheduled", " will be retried in {backoff}", after.Backoff)
 	case saga.Superseded, saga.Failed:
-		out.Add("OperationEnded", "{kind} did not complete: {error}", after.Kind, after.Error)
+		add("OperationEnded", " did not complete: {error}", after.Error)
 	}
 	return out
 }

@@ -157,7 +157,12 @@ func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []servic
 		return err
 	}
 	n, _ := w.countReady(slots, world)
-	return w.notReady(slots, world, fmt.Sprintf("%d of %d instances became ready within %[4]s (each must stay live for %[3]s)", n, len(slots), w.minReady, limit.Round(time.Second)))
+	rule := fmt.Sprintf("each must stay live for %s", w.minReady)
+	if limit < w.minReady {
+		rule += ", so raise --ready-timeout"
+	}
+	return w.notReady(slots, world, fmt.Sprintf("%d of %d instances became ready within %s (%s)",
+		n, len(slots), limit.Round(time.Second), rule))
 }
 
 func failure(code saga.Code, format string, args ...any) *saga.Failure {
@@ -256,7 +261,11 @@ func (w *readyTracker) slotNotReady(s service.Slot, world *service.World, reason
 	if i.HostError {
 		code = service.FailureHostError
 	}
-	return failure(code, "%s: %s", reason, describeInstance(s, i))
+	text := describeInstance(s, i)
+	if seen, ok := w.since[s.ID]; ok && seen.id == i.ID {
+		text += ", but has not been up long enough"
+	}
+	return failure(code, "%s: %s", reason, text)
 }
 
 // newest returns the slot's most recently started process.

@@ -110,7 +110,7 @@ func (e *explainer) summary() alert.Alert {
 	r, busy := e.currentSaga()
 	failed, blocked := e.s.FailedRelease()
 	behind := slices.IndexFunc(e.w.Gateways, service.KnownGateway.Stale)
-	a := alert.New("InSync", "In sync.")
+	a := alert.New("InSync", "No rollout in progress.")
 	switch {
 	case len(e.ServiceAlerts) > 0:
 		return e.ServiceAlerts[0]

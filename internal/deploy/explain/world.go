@@ -38,7 +38,11 @@ func (e *explainer) gateway(g service.KnownGateway) (out alert.List) {
 	if g.State == nil {
 		out.Add("GatewayLastRoutes", "{gateway} last reported {routes} (route version {table}).", g.Name, e.routesAt(active), active.Counter)
 	} else {
-		out.Add("GatewayRoutes", "{gateway} serves {routes} (route version {table}).", g.Name, e.routesAt(active), active.Counter)
+		routes := e.routesAt(active)
+		if g.HasOrphanedRoute(e.s.Service) && !e.s.Routes.Exists() {
+			routes = "a route for this service that the control plane has no record of"
+		}
+		out.Add("GatewayRoutes", "{gateway} serves {routes} (route version {table}).", g.Name, routes, active.Counter)
 		if cause := g.State.Rejected[e.s.Service]; cause != "" {
 			out.Add("GatewayRejectedRoute", "{gateway} rejected the published route: {error}.", g.Name, cause)
 		}
@@ -71,7 +75,7 @@ func lastSeen(a alert.Alert, age time.Duration) alert.Alert {
 func (e *explainer) routesAt(v view.Version) string {
 	switch {
 	case v.IsZero():
-		return "no routes"
+		return "no routes for this service"
 	case e.s.Routes.Value.Withheld:
 		return "routes from before the restore"
 	case v.Incarnation != e.w.Incarnation || v.Counter > e.w.Sequence:
@@ -84,7 +88,7 @@ func (e *explainer) routesAt(v view.Version) string {
 			return service.PlanText(p.Plan)
 		}
 	}
-	return "no routes"
+	return "no routes for this service"
 }
 
 func (e *explainer) processes() (out alert.List) {

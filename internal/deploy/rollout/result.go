@@ -135,7 +135,7 @@ func (f *watcher) failedResult(r saga.Record, hint string) *Result {
 func (f *watcher) blockedResult(r saga.Record) *Result {
 	e := f.sagaResult(r)
 	e.Revision, e.Step, e.LastLines = "", "", nil
-	e.Reason = fmt.Sprintf("the change is saved but has no effect yet, because the earlier deploy "+
+	e.Reason = fmt.Sprintf("the change is saved but not applied, because the earlier deploy "+
 		"of %s failed (%s)", r.Subject, r.Code)
 	return e
 }

@@ -23,7 +23,7 @@ func ExitText(status string, lines []string) string {
 	if len(lines) == 0 {
 		return status
 	}
-	return status + ": " + lines[len(lines)-1]
+	return status + "; last output: " + lines[len(lines)-1]
 }
 
 // Assignment asks a host to keep one slot running.

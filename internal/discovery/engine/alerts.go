@@ -50,13 +50,8 @@ const (
 func (s *alertSet) checkView(name string, noneHealthy bool, guards []GuardState, eval *evaluate.Evaluator) {
 	unknown, total := eval.StaleCounts(name)
 	if noneHealthy {
-		registered := 0
-		for _, n := range eval.Counts(name) {
-			registered += n
-		}
 		s.raise(name, alert.New(ReasonNoHealthyInstances,
-			"No healthy instances (0/{total}). Run `fairlead explain {service}`.",
-			registered, name))
+			"No healthy instances. Run `fairlead explain {service}`.", name))
 	} else {
 		s.resolve(name, ReasonNoHealthyInstances)
 	}
@@ -78,7 +73,8 @@ func guardAlert(name string, guards []GuardState) alert.Alert {
 	var groups []string
 	effect := "Unhealthy instances receive no traffic, so the others may be overloaded."
 	for _, g := range guards {
-		text := fmt.Sprintf("%d/%d of %s in %s", g.InRotation, g.Counted, g.Group, cmp.Or(g.Zone, "small zones"))
+		zone := cmp.Or(g.Zone, "zones with too few instances to count separately")
+		text := fmt.Sprintf("%d/%d of %s in %s", g.InRotation, g.Counted, g.Group, zone)
 		if g.Decision != assemble.Undecided {
 			text += fmt.Sprintf(", removal %s by %s", g.Decision, cmp.Or(g.By, "an operator"))
 		}
