@@ -34,8 +34,8 @@ var forbidden = map[string]string{
 
 // pure packages hold the core rules. They depend on no third-party module.
 var pure = []string{
-	"view", "model/routetable", "model/routing", "model/slo", "model/workload",
-	"deploy/saga", "deploy/service", "deploy/explain",
+	"view", "model/routetable", "model/routing", "model/slo", "model/fleet",
+	"deploy/saga", "deploy/workload/service", "deploy/explain",
 	"discovery/assemble", "discovery/eligibility", "discovery/registry",
 	"dataplane/admission", "dataplane/gateway/dispatch", "dataplane/outlier", "dataplane/viewcache",
 }

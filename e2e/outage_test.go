@@ -172,7 +172,7 @@ func TestGateway_AcceptsNewStoreIncarnation(t *testing.T) {
 		}
 	}
 	f.control = f.startControl()
-	f.gw.waitFor("incarnation")
+	f.gw.waitFor("database was replaced")
 	l.waitMore(100)
 	l.finish()
 	f.must("deploy", "other", "--", testapp)

@@ -81,7 +81,7 @@ func TestRun_ExitCodes(t *testing.T) {
 		{"contract get helo", ExitInvalid},
 		{"contract set hello -f /no/such/file", ExitInvalid},
 		{"explain hello/01ABD", ExitInvalid},
-		{"logs hello --instance 01ABC", ExitOK},
+		{"logs hello --instance 01ABC", ExitInvalid},
 		{"scale hello 2", ExitOK},
 		{"nothing", ExitInvalid},
 		{"--output xml get", ExitInvalid},

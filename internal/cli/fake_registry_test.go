@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
@@ -24,7 +24,7 @@ func (p *fakeServer) Register(_ context.Context, r lease.Registration) (string, 
 		p.put(history.KindInstance, id, registry.Instance{ID: id, Handle: 1, Service: r.Service, Source: registry.Lease, Scope: r.Registrant, Address: r.Address}))
 }
 
-func (p *fakeServer) Renew(string, string, workload.SelfReport) error { return nil }
+func (p *fakeServer) Renew(string, string, fleet.SelfReport) error { return nil }
 
 func (p *fakeServer) Deregister(_, id string) error {
 	return errors.Join(p.remove(ownership.Kind, strings.TrimPrefix(id, "lease-of-")), p.remove(history.KindInstance, id))

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 var healthReasons = map[service.HealthReason]string{

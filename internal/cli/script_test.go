@@ -25,9 +25,9 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -37,9 +37,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -146,7 +146,7 @@ type fakeServer struct {
 	serveErr chan error
 
 	mu             sync.Mutex
-	instances      []workload.Instance
+	instances      []fleet.Instance
 	lines          []service.LogLine
 	lag            time.Duration
 	lostSeconds    int // seconds of evidence missing from a replay
@@ -233,10 +233,10 @@ func (p *fakeServer) close() error {
 
 type fakeHosts struct{ p *fakeServer }
 
-func (h fakeHosts) States() []workload.HostState {
+func (h fakeHosts) States() []fleet.HostState {
 	h.p.mu.Lock()
 	defer h.p.mu.Unlock()
-	return []workload.HostState{{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: h.p.instances}}
+	return []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: h.p.instances}}
 }
 
 type fakeGateways struct{}
@@ -523,7 +523,7 @@ func (p *fakeServer) do(args []string) error {
 	case "add-instance":
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.instances = append(p.instances, workload.Instance{ID: args[2], Slot: args[1] + "-00001.0", Service: args[1], Revision: args[1] + "-00001", State: workload.InstanceLive, Pid: 42})
+		p.instances = append(p.instances, fleet.Instance{ID: args[2], Slot: args[1] + "-00001.0", Service: args[1], Revision: args[1] + "-00001", State: fleet.InstanceLive, Pid: 42})
 		return nil
 	case "eject": // SERVICE INSTANCE
 		x := history.Record{
@@ -563,7 +563,7 @@ func (p *fakeServer) do(args []string) error {
 		p.written = make(chan struct{})
 		return nil
 	case "add-host":
-		return p.put(service.KindHost, args[1], workload.Host{Name: args[1], Zone: "a"})
+		return p.put(service.KindHost, args[1], fleet.Host{Name: args[1], Zone: "a"})
 	case "add-gateway":
 		return p.put(service.KindGateway, args[1], service.Gateway{Name: args[1]})
 	case "stop":

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/agent"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/agent"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"

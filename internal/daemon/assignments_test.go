@@ -15,7 +15,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/credential"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
@@ -29,7 +29,7 @@ func noError(t *testing.T, err error) {
 
 // hostClaim is an instance that host h1 offers or reports.
 type hostClaim struct {
-	workload.Instance
+	fleet.Instance
 	name, token string
 	valid       bool
 }
@@ -39,7 +39,7 @@ func hostClaims(t *testing.T, ca *identity.CA) []hostClaim {
 	noError(t, err)
 	defer foreign.Close()
 	sign := func(a *identity.CA, host, slot string) string {
-		payload, err := json.Marshal(workload.Placement{
+		payload, err := json.Marshal(fleet.Placement{
 			Host: host, IP: "127.0.0.1", Service: "web", Revision: "web-00001", RevisionUID: "uid", Slot: slot,
 		})
 		noError(t, err)
@@ -49,9 +49,9 @@ func hostClaims(t *testing.T, ca *identity.CA) []hostClaim {
 	}
 	var claims []hostClaim
 	add := func(name string, index int, edit func(*hostClaim)) {
-		slot := workload.SlotID("web-00001", index)
-		c := hostClaim{name: name, token: sign(ca, "h1", slot), Instance: workload.Instance{
-			ID:      workload.InstanceID(fmt.Sprintf("%016d", len(claims)), "h1", slot, "uid"),
+		slot := fleet.SlotID("web-00001", index)
+		c := hostClaim{name: name, token: sign(ca, "h1", slot), Instance: fleet.Instance{
+			ID:      fleet.InstanceID(fmt.Sprintf("%016d", len(claims)), "h1", slot, "uid"),
 			Service: "web", Revision: "web-00001", RevisionUID: "uid", Slot: slot, Address: "127.0.0.1:9",
 		}}
 		edit(&c)
@@ -63,7 +63,7 @@ func hostClaims(t *testing.T, ca *identity.CA) []hostClaim {
 	add("no token", 1, func(c *hostClaim) { c.token = "" })
 	add("other CA", 2, func(c *hostClaim) { c.token = sign(foreign, "h1", c.Slot) })
 	add("other host's token", 3, func(c *hostClaim) { c.token = sign(ca, "h2", c.Slot) })
-	add("other host's ID", 4, func(c *hostClaim) { c.ID = workload.InstanceID(c.ID, "h2", c.Slot, "uid") })
+	add("other host's ID", 4, func(c *hostClaim) { c.ID = fleet.InstanceID(c.ID, "h2", c.Slot, "uid") })
 	add("other service", 5, func(c *hostClaim) { c.Service = "pay" })
 	add("other revision", 6, func(c *hostClaim) { c.Revision = "web-00002" })
 	add("wildcard revision UID", 7, func(c *hostClaim) { c.RevisionUID = "" })

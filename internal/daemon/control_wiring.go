@@ -18,8 +18,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/ingest"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -27,10 +27,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/server/api"
@@ -56,7 +56,7 @@ func (c *controlRole) assemble() {
 			return api.WithErrorCode(c.api.Artifacts.Authorize(ctx, host, digest))
 		},
 		Relays: func() []string { return c.views.Admission.Params().Relays },
-		Admit: func(ctx context.Context, h workload.Host, persisted view.Epoch) (view.Epoch, error) {
+		Admit: func(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, error) {
 			return c.deploy.AdmitHost(ctx, h, persisted)
 		},
 	})

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/relay"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 const heartbeatInterval = time.Second
@@ -179,10 +179,10 @@ func (s *creditServer) authorize(h *host, o *pb.InstanceOffer) error {
 			inSlot++
 		}
 	}
-	if inSlot >= workload.MaxProcessesPerSlot {
+	if inSlot >= fleet.MaxProcessesPerSlot {
 		return fmt.Errorf("the slot already has %d instances", inSlot)
 	}
-	return workload.TokenVerifier(verify).Authorize(o.GetAssignmentToken(), workload.Instance{
+	return fleet.TokenVerifier(verify).Authorize(o.GetAssignmentToken(), fleet.Instance{
 		ID: o.GetInstance(), Host: h.name, Address: o.GetAddress(),
 		Service: o.GetService(), Revision: o.GetRevision(), RevisionUID: o.GetRevisionUid(), Slot: o.GetSlot(),
 	})

@@ -5,9 +5,9 @@ import (
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/relay"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewclient"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 

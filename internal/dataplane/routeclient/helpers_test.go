@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/routestream"
 	"github.com/fairlead-platform/fairlead/internal/dataplane/routeclient"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/routestream"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"

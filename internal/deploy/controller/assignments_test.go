@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -22,7 +22,7 @@ func TestRevocation_FollowsReplacementOfSlot(t *testing.T) {
 				r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 				r.awaitServing(10*time.Second, "hello", "hello-00001")
 				before := r.live("hello-00001")
-				moved := before[slices.IndexFunc(before, func(i workload.Instance) bool { return i.Host == "b" })]
+				moved := before[slices.IndexFunc(before, func(i fleet.Instance) bool { return i.Host == "b" })]
 				g := r.gateways.Gateway("g1")
 				revoked := func(slot string) bool {
 					route, _ := g.Table().Route("hello")
@@ -35,7 +35,7 @@ func TestRevocation_FollowsReplacementOfSlot(t *testing.T) {
 					r.t.Fatal(err)
 				}
 				r.within(time.Minute, "the slot is revoked", func() bool { return revoked(moved.Slot) })
-				ready := slices.DeleteFunc(r.live("hello-00001"), func(i workload.Instance) bool {
+				ready := slices.DeleteFunc(r.live("hello-00001"), func(i fleet.Instance) bool {
 					return revoked(i.Slot) || i.LiveFor < time.Second
 				})
 				if len(ready) != 2 {
@@ -57,7 +57,7 @@ func TestAdmitHost_AddressIsPinnedWhileItHasSlots(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{})
 		admit := func(ip string, confirmed bool, want error) {
-			h := workload.Host{Name: "b", Zone: "z2", IP: ip, IPConfirmed: confirmed}
+			h := fleet.Host{Name: "b", Zone: "z2", IP: ip, IPConfirmed: confirmed}
 			if _, err := c.AdmitHost(r.t.Context(), h, view.Epoch{}); !errors.Is(err, want) {
 				r.t.Errorf("AdmitHost(%+v) = %v, want %v", h, err, want)
 			}
@@ -75,7 +75,7 @@ func TestAdmitHost_AddressIsPinnedWhileItHasSlots(t *testing.T) {
 // rejectingHosts rejects the reports of instances whose revision UID is "old".
 type rejectingHosts struct{ controller.Hosts }
 
-func (h rejectingHosts) States() []workload.HostState {
+func (h rejectingHosts) States() []fleet.HostState {
 	states := h.Hosts.States()
 	for k, s := range states {
 		states[k].Instances = nil

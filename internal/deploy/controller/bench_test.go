@@ -9,11 +9,11 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -22,15 +22,15 @@ import (
 
 // staticCluster provides host and gateway states that never change.
 type staticCluster struct {
-	hosts    []workload.HostState
+	hosts    []fleet.HostState
 	gateways []routing.GatewayState
 	never    chan struct{}
 }
 
 type staticHosts struct{ *staticCluster }
 
-func (s staticHosts) States() []workload.HostState { return s.hosts }
-func (s staticHosts) Changed() <-chan struct{}     { return s.never }
+func (s staticHosts) States() []fleet.HostState { return s.hosts }
+func (s staticHosts) Changed() <-chan struct{}  { return s.never }
 func (s staticHosts) Prepare(context.Context, view.Epoch, string, string, service.Template) error {
 	return nil
 }
@@ -52,7 +52,7 @@ func (s staticGateways) Changed() <-chan struct{}       { return s.never }
 // steadyTerm returns a term with n serving services, each with 20 sagas and 100 events.
 func steadyTerm(tb testing.TB, n int) *term {
 	tb.Helper()
-	w := &staticCluster{never: make(chan struct{}), hosts: []workload.HostState{{Host: workload.Host{Name: "a", Zone: "z"}, Connected: true, Reported: true}}}
+	w := &staticCluster{never: make(chan struct{}), hosts: []fleet.HostState{{Host: fleet.Host{Name: "a", Zone: "z"}, Connected: true, Reported: true}}}
 	c := New(nil, Config{Store: memory.Open(memory.Options{}), Hosts: staticHosts{w}, Gateways: staticGateways{w}, Logger: slog.New(slog.DiscardHandler)})
 	t := idleTerm(tb, c)
 	var docs []store.Document
@@ -69,7 +69,7 @@ func steadyTerm(tb testing.TB, n int) *term {
 		rev := service.Revision{
 			Name: service.RevisionName(name, 1), Service: name, Number: 1, Digest: template.Digest(c.cfg.DigestKey),
 			State: service.RevisionServing, Template: template, Generation: 1, NextIndex: 1,
-			Slots: []service.Slot{{ID: workload.SlotID(service.RevisionName(name, 1), 0), Host: "a", Zone: "z"}},
+			Slots: []service.Slot{{ID: fleet.SlotID(service.RevisionName(name, 1), 0), Host: "a", Zone: "z"}},
 		}
 		d := service.Desired{Service: name, Generation: 1, Template: template, Instances: 1}
 		cat := service.Catalog{
@@ -88,7 +88,7 @@ func steadyTerm(tb testing.TB, n int) *term {
 		for k := range 100 {
 			add(event.KindEvent, fmt.Sprintf("%s.%05d", name, k), event.Event{Service: name})
 		}
-		w.hosts[0].Instances = append(w.hosts[0].Instances, workload.Instance{ID: name, Slot: rev.Slots[0].ID, Service: name, Revision: rev.Name, Host: "a", State: workload.InstanceLive})
+		w.hosts[0].Instances = append(w.hosts[0].Instances, fleet.Instance{ID: name, Slot: rev.Slots[0].ID, Service: name, Revision: rev.Name, Host: "a", State: fleet.InstanceLive})
 	}
 	for i := range 3 {
 		g := fmt.Sprintf("g%d", i)

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // withCallers runs f with n instances of hello-00001 and callers that do not acknowledge views until
@@ -34,7 +34,7 @@ const webCaller = "1 caller (service/web)"
 
 func (r *fixture) liveCount(revision string) (n int) {
 	for _, i := range r.hosts.Running() {
-		if i.Revision == revision && i.State == workload.InstanceLive {
+		if i.Revision == revision && i.State == fleet.InstanceLive {
 			n++
 		}
 	}
@@ -74,7 +74,7 @@ func TestRestart_WaitsForCallers(t *testing.T) {
 	withCallers(t, 2, func(r *fixture, c *replica, p *fakeCallers) {
 		old := r.live("hello-00001")
 		lives := func(id string) bool {
-			return slices.ContainsFunc(r.live("hello-00001"), func(i workload.Instance) bool { return i.ID == id })
+			return slices.ContainsFunc(r.live("hello-00001"), func(i fleet.Instance) bool { return i.ID == id })
 		}
 		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
 		r.within(10*time.Second, "a stop waits for the caller", func() bool { return pendingCallers(c) == webCaller })

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 // clocks tracks how long conditions have lasted, on the leader's monotonic clock. All timers restart

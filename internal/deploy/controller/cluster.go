@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
@@ -30,9 +30,9 @@ type cluster struct {
 func (c *cluster) world() *service.World {
 	sequence := c.mirror.lastSequence()
 	w := &service.World{
-		Hosts:       map[string]workload.HostState{},
-		Instances:   map[string][]workload.Instance{},
-		ByService:   map[string][]workload.Instance{},
+		Hosts:       map[string]fleet.HostState{},
+		Instances:   map[string][]fleet.Instance{},
+		ByService:   map[string][]fleet.Instance{},
 		Expired:     map[string]bool{},
 		Load:        map[string]int{},
 		Gateways:    c.knownGateways(),

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/sqlite"
@@ -40,7 +40,7 @@ func BenchmarkDeployOverSQLite(b *testing.B) {
 	defer port.Close()
 	elector := leader.New(leader.Config{Store: s, LockIsLease: true})
 	c = controller.New(elector, controller.Config{
-		Store: s, Hosts: hosttest.NewSim(workload.Host{Name: "a", Zone: "z"}), Gateways: port, MinReady: minReady,
+		Store: s, Hosts: hosttest.NewSim(fleet.Host{Name: "a", Zone: "z"}), Gateways: port, MinReady: minReady,
 	})
 	close(created)
 	ctx, cancel := context.WithCancel(b.Context())

@@ -20,17 +20,17 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -146,7 +146,7 @@ func newTickFleet(tb testing.TB, st store.Store, services, instances int) *tickF
 		PeerName: func(ctx context.Context) (string, error) {
 			return fmt.Sprint(ctx.Value(tickHostKey{})), nil
 		},
-		Admit: func(context.Context, workload.Host, view.Epoch) (view.Epoch, error) {
+		Admit: func(context.Context, fleet.Host, view.Epoch) (view.Epoch, error) {
 			return f.leadership.Epoch(), nil
 		},
 	})
@@ -190,7 +190,7 @@ func (f *tickFleet) must(err error) {
 func (f *tickFleet) populate(instances int) (writes []store.Write) {
 	add := func(kind, name string, v any) { writes = append(writes, put(key(kind, name), 0, v)) }
 	for i := range instances / instancesPerHost {
-		h := workload.Host{Name: fmt.Sprint("h", i), Zone: fmt.Sprint("z", i%3)}
+		h := fleet.Host{Name: fmt.Sprint("h", i), Zone: fmt.Sprint("z", i%3)}
 		ctx := context.WithValue(f.tb.Context(), tickHostKey{}, h.Name)
 		f.hosts = append(f.hosts, &tickHost{Host: h, ctx: ctx, in: make(chan *pb.AttachRequest)})
 		add(service.KindHost, h.Name, h)
@@ -203,12 +203,12 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 			Name: service.RevisionName(name, 1), Service: name, Number: 1, State: service.RevisionServing,
 		}
 		for i := s; i < instances; i += len(f.clients) {
-			h, slot := f.hosts[i/instancesPerHost], workload.SlotID(rev.Name, rev.NextIndex)
+			h, slot := f.hosts[i/instancesPerHost], fleet.SlotID(rev.Name, rev.NextIndex)
 			rev.NextIndex++
 			rev.Slots = append(rev.Slots, service.Slot{ID: slot, Host: h.Name, Zone: h.Zone})
 			f.instances[i] = &pb.InstanceReport{
 				Id: fmt.Sprintf("%026d", i), Service: name, Revision: rev.Name, Slot: slot,
-				Address: fmt.Sprintf("10.0.%d.%d:80", i/256, i%256), State: string(workload.InstanceLive),
+				Address: fmt.Sprintf("10.0.%d.%d:80", i/256, i%256), State: string(fleet.InstanceLive),
 			}
 			c.outcomes = append(c.outcomes, outcome.Observation{Instance: f.instances[i].GetId(), OK: 20})
 		}
@@ -352,7 +352,7 @@ type tickHostKey struct{}
 // tickHost is a host's attach stream without the transport.
 type tickHost struct {
 	grpc.ServerStream
-	workload.Host
+	fleet.Host
 	ctx context.Context
 	in  chan *pb.AttachRequest
 }

@@ -8,8 +8,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -49,7 +49,7 @@ func (r *fixture) storedNames() []string {
 	for _, g := range list[service.Gateway](r, service.KindGateway, "") {
 		out = append(out, "gateway "+g.Name)
 	}
-	for _, h := range list[workload.Host](r, service.KindHost, "") {
+	for _, h := range list[fleet.Host](r, service.KindHost, "") {
 		out = append(out, "host "+h.Name)
 	}
 	for _, v := range list[service.Revision](r, service.KindRevision, "") {

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -227,7 +227,7 @@ func TestDrainHost_PersistsUntilUndrained(t *testing.T) {
 			}
 		}
 		r.within(promptly, "both instances run on host a", func() bool {
-			return r.liveOn("a", "hello-00001") == 2 && !slices.ContainsFunc(r.hosts.Running(), func(i workload.Instance) bool { return i.Host == "b" })
+			return r.liveOn("a", "hello-00001") == 2 && !slices.ContainsFunc(r.hosts.Running(), func(i fleet.Instance) bool { return i.Host == "b" })
 		})
 		c.stop()
 		c = r.start(options{})

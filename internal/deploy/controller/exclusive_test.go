@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -44,7 +44,7 @@ func (r *fixture) startExclusive(n int) *replica {
 func (r *fixture) forbidOverlap(n int) (stop func()) {
 	return r.poll(func() {
 		all := r.hosts.Running()
-		mixed := slices.ContainsFunc(all, func(i workload.Instance) bool {
+		mixed := slices.ContainsFunc(all, func(i fleet.Instance) bool {
 			return i.Revision != all[0].Revision || i.RestartGeneration != all[0].RestartGeneration
 		})
 		if (mixed || len(all) > n) && !r.t.Failed() {

@@ -15,12 +15,12 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -62,7 +62,7 @@ func withCluster(t *testing.T, gateways int, f func(r *fixture)) {
 		}
 		r := &fixture{
 			t: t, disk: memory.New(memory.Options{}),
-			hosts:    hosttest.NewSim(workload.Host{Name: "a", Zone: "z1"}, workload.Host{Name: "b", Zone: "z2"}),
+			hosts:    hosttest.NewSim(fleet.Host{Name: "a", Zone: "z1"}, fleet.Host{Name: "b", Zone: "z2"}),
 			gateways: gatewaytest.NewSim(names...), finished: make(chan struct{}),
 		}
 		defer close(r.finished)
@@ -358,11 +358,11 @@ func (r *fixture) inconsistency(name string) string {
 }
 
 // live returns the revision's live instances, including those on disconnected hosts.
-func (r *fixture) live(revision string) []workload.Instance {
-	var out []workload.Instance
+func (r *fixture) live(revision string) []fleet.Instance {
+	var out []fleet.Instance
 	for _, h := range r.hosts.States() {
 		for _, i := range h.Instances {
-			if i.Revision == revision && i.State == workload.InstanceLive {
+			if i.Revision == revision && i.State == fleet.InstanceLive {
 				out = append(out, i)
 			}
 		}

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
@@ -48,7 +48,7 @@ func (m *hostMonitor) watchHosts(ctx context.Context) {
 
 // schedulingFingerprint returns a string that changes when a host starts or stops accepting
 // instances.
-func schedulingFingerprint(states []workload.HostState) string {
+func schedulingFingerprint(states []fleet.HostState) string {
 	var b strings.Builder
 	for _, h := range states {
 		if h.Leaving || h.Left || h.UnschedulableReason != "" {
@@ -60,7 +60,7 @@ func schedulingFingerprint(states []workload.HostState) string {
 
 // releaseHosts lets hosts that are shutting down exit once they are empty, or if no other host can
 // take their instances.
-func (m *hostMonitor) releaseHosts(ctx context.Context, states []workload.HostState) {
+func (m *hostMonitor) releaseHosts(ctx context.Context, states []fleet.HostState) {
 	for _, h := range states {
 		if !h.Leaving || !h.Connected {
 			continue
@@ -79,7 +79,7 @@ func (m *hostMonitor) releaseHosts(ctx context.Context, states []workload.HostSt
 }
 
 // canRelease reports whether a host that is shutting down may exit, and returns the command to send.
-func (m *hostMonitor) canRelease(h workload.HostState) (service.Release, bool) {
+func (m *hostMonitor) canRelease(h fleet.HostState) (service.Release, bool) {
 	if !h.Reported {
 		return service.Release{}, false
 	}
@@ -105,7 +105,7 @@ func (m *hostMonitor) canRelease(h workload.HostState) (service.Release, bool) {
 func (m *hostMonitor) watchRejected(ctx context.Context) {
 	for retry.Sleep(ctx, reportTimeout) {
 		var alerts []alert.Alert
-		rejected := map[string][]workload.Instance{}
+		rejected := map[string][]fleet.Instance{}
 		for _, h := range m.hosts.States() {
 			if !h.Connected || len(h.Rejected) == 0 {
 				continue
@@ -123,16 +123,16 @@ func (m *hostMonitor) watchRejected(ctx context.Context) {
 	}
 }
 
-func (m *hostMonitor) stopRejected(ctx context.Context, byService map[string][]workload.Instance) {
+func (m *hostMonitor) stopRejected(ctx context.Context, byService map[string][]fleet.Instance) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	w := m.cluster.world()
 	w.ByService = byService
-	var strays []workload.Instance
+	var strays []fleet.Instance
 	for name := range byService {
 		strays = append(strays, m.mirror.snapshot(name).Strays(w)...)
 	}
-	err := forEachParallel(strays, func(i workload.Instance) error {
+	err := forEachParallel(strays, func(i fleet.Instance) error {
 		stop := service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no valid assignment"}
 		return m.hosts.Stop(ctx, m.leadership.Epoch(), i.Host, stop)
 	})

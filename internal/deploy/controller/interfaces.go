@@ -6,10 +6,10 @@ package controller
 import (
 	"context"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -19,7 +19,7 @@ import (
 type Hosts interface {
 	// States returns the last reported state of every host seen by this leader, including disconnected
 	// ones, sorted by name.
-	States() []workload.HostState
+	States() []fleet.HostState
 	// Changed returns a channel that is closed when States next changes.
 	Changed() <-chan struct{}
 	// Prepare fetches the artifact and checks that the command is executable and that the user and

@@ -9,8 +9,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -126,7 +126,7 @@ func TestLeader_DeposedLeaderIsFenced(t *testing.T) {
 		if !a.Leading() {
 			t.Fatal("the stalled leader stepped down too early for this test")
 		}
-		if _, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "z", Zone: "z"}, view.Epoch{}); err == nil {
+		if _, err := a.AdmitHost(r.t.Context(), fleet.Host{Name: "z", Zone: "z"}, view.Epoch{}); err == nil {
 			t.Error("the store accepted a write from the deposed leader")
 		}
 		r.within(5*time.Second, "the gateway has epoch 2", func() bool {
@@ -168,7 +168,7 @@ func TestLeader_DeposedLeaderIsFenced(t *testing.T) {
 func (r *fixture) runsOn(host, slot string) bool {
 	for _, h := range r.hosts.States() {
 		for _, i := range h.Instances {
-			if h.Name == host && i.Slot == slot && i.State != workload.InstanceExited {
+			if h.Name == host && i.Slot == slot && i.State != fleet.InstanceExited {
 				return true
 			}
 		}
@@ -192,7 +192,7 @@ func TestLeader_AdvancesPastHigherPeerEpoch(t *testing.T) {
 		r.within(time.Second, "replica a is the leader", a.Leading)
 		r.deploy("hello", "one")
 		peerEpoch := view.Epoch{Incarnation: r.store.Incarnation(), Number: 7, Nonce: "another"}
-		e, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, peerEpoch)
+		e, err := a.AdmitHost(r.t.Context(), fleet.Host{Name: "c", Zone: "z3"}, peerEpoch)
 		if err != nil || e.Number != 8 {
 			t.Fatalf("AdmitHost(higher epoch) = %v, %v; want epoch 8", e, err)
 		}
@@ -200,15 +200,15 @@ func TestLeader_AdvancesPastHigherPeerEpoch(t *testing.T) {
 			t.Errorf("alerts = %q, want only the restore alert", a.Alerts())
 		}
 		rival := view.Epoch{Incarnation: r.store.Incarnation(), Number: 8, Nonce: "rival"}
-		if e, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, rival); err != nil || e.Number != 9 {
+		if e, err := a.AdmitHost(r.t.Context(), fleet.Host{Name: "c", Zone: "z3"}, rival); err != nil || e.Number != 9 {
 			t.Errorf("AdmitHost(other nonce) = %v, %v; want epoch 9", e, err)
 		}
 		foreign := view.Epoch{Incarnation: "elsewhere", Number: 70, Nonce: "x"}
-		if e, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "d", Zone: "z3"}, foreign); err != nil || e.Number != 9 {
+		if e, err := a.AdmitHost(r.t.Context(), fleet.Host{Name: "d", Zone: "z3"}, foreign); err != nil || e.Number != 9 {
 			t.Errorf("AdmitHost(other incarnation) = %v, %v; want epoch 9", e, err)
 		}
 		damaged := view.Epoch{Incarnation: r.store.Incarnation(), Number: 1<<64 - 1, Nonce: "x"}
-		if _, err := a.AdmitHost(r.t.Context(), workload.Host{Name: "e", Zone: "z3"}, damaged); !errors.Is(err, errcode.Invalid) || a.Epoch().Number != 9 {
+		if _, err := a.AdmitHost(r.t.Context(), fleet.Host{Name: "e", Zone: "z3"}, damaged); !errors.Is(err, errcode.Invalid) || a.Epoch().Number != 9 {
 			t.Errorf("AdmitHost(maximum epoch) = %v, epoch = %d; want Invalid, 9", err, a.Epoch().Number)
 		}
 		// The deploy in progress continues.
@@ -226,7 +226,7 @@ func TestStandby_RejectsMembershipChanges(t *testing.T) {
 	if _, err := c.AdmitGateway(t.Context(), routing.GatewayState{Name: "g"}); err == nil {
 		t.Error("a gateway was admitted")
 	}
-	if _, err := c.AdmitHost(t.Context(), workload.Host{Name: "h"}, view.Epoch{}); err == nil {
+	if _, err := c.AdmitHost(t.Context(), fleet.Host{Name: "h"}, view.Epoch{}); err == nil {
 		t.Error("a host was admitted")
 	}
 	if c.DeregisterGateway(t.Context(), "g") == nil || c.RetireGateway(t.Context(), "g") == nil {

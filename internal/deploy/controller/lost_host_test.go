@@ -7,9 +7,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -119,7 +119,7 @@ func TestRestore_AlertResolvesWhenGatewaysSync(t *testing.T) {
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		r.gateways.Gateway("g2").Partition()
 		peerEpoch := view.Epoch{Incarnation: r.store.Incarnation(), Number: 7, Nonce: "another"}
-		if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: "c", Zone: "z3"}, peerEpoch); err != nil {
+		if _, err := c.AdmitHost(r.t.Context(), fleet.Host{Name: "c", Zone: "z3"}, peerEpoch); err != nil {
 			t.Fatal(err)
 		}
 		older := func() bool { return c.hasAlert(controller.ReasonStoreRestored) }

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
@@ -83,7 +83,7 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 
 // AdmitHost registers a host and returns the leader's epoch. peerEpoch is the highest epoch that the
 // host has persisted.
-func (c *Controller) AdmitHost(ctx context.Context, h workload.Host, peerEpoch view.Epoch) (view.Epoch, error) {
+func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view.Epoch) (view.Epoch, error) {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
 		return view.Epoch{}, err
@@ -165,7 +165,7 @@ func (c *Controller) RetireGateway(ctx context.Context, name string, with ...sto
 }
 
 func gatewayReachable(s routing.GatewayState) bool {
-	return s.Connected && s.SinceLastSeen < workload.UnreachableAfter
+	return s.Connected && s.SinceLastSeen < fleet.UnreachableAfter
 }
 
 // readmitGateways registers gateways that were removed while unreachable and then resumed on their
@@ -280,7 +280,7 @@ func (m *membership) persistAcks(ctx context.Context) {
 }
 
 // checkAddress prevents a host from redirecting its slots' traffic to another machine.
-func (m *membership) checkAddress(recorded, h workload.Host) error {
+func (m *membership) checkAddress(recorded, h fleet.Host) error {
 	if recorded.Name == "" || recorded.IP == h.IP || h.IPConfirmed || m.mirror.slotsOn(h.Name) == 0 {
 		return nil
 	}

@@ -11,8 +11,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
@@ -423,7 +423,7 @@ func TestCollect_FinishesWhenHostReconnects(t *testing.T) {
 // admit registers a host, as its attach stream would.
 func (r *fixture) admit(c *replica, name string) {
 	r.t.Helper()
-	if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: name, Zone: "z2"}, view.Epoch{}); err != nil {
+	if _, err := c.AdmitHost(r.t.Context(), fleet.Host{Name: name, Zone: "z2"}, view.Epoch{}); err != nil {
 		r.t.Fatal(err)
 	}
 }

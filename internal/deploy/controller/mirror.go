@@ -6,9 +6,9 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -25,7 +25,7 @@ type mirror struct {
 	services map[string]*service.Snapshot            // snapshots are replaced, never modified
 	revoked  map[string][]routetable.SlotRange       // by service; part of the route table
 	gateways map[string]service.Doc[service.Gateway] // by name
-	hosts    map[string]service.Doc[workload.Host]   // by name
+	hosts    map[string]service.Doc[fleet.Host]      // by name
 	claims   map[string]string                       // owning service by DNS name
 	corrupt  map[store.Key]string                    // decode errors of records that belong to no service
 	dirty    map[string]bool                         // services changed since the last takeDirty
@@ -44,7 +44,7 @@ func newMirror(digestKey string) *mirror {
 		revoked:   map[string][]routetable.SlotRange{},
 		services:  map[string]*service.Snapshot{},
 		gateways:  map[string]service.Doc[service.Gateway]{},
-		hosts:     map[string]service.Doc[workload.Host]{},
+		hosts:     map[string]service.Doc[fleet.Host]{},
 		claims:    map[string]string{},
 		corrupt:   map[store.Key]string{},
 		dirty:     map[string]bool{},
@@ -64,7 +64,7 @@ func (m *mirror) load(documents []store.Document, sequence uint64) {
 	}
 	before := m.services
 	m.services = map[string]*service.Snapshot{}
-	m.gateways, m.hosts = map[string]service.Doc[service.Gateway]{}, map[string]service.Doc[workload.Host]{}
+	m.gateways, m.hosts = map[string]service.Doc[service.Gateway]{}, map[string]service.Doc[fleet.Host]{}
 	m.claims, m.corrupt = map[string]string{}, map[store.Key]string{}
 	e := &edit{m: m, before: before, edited: map[string]*service.Snapshot{}}
 	for _, d := range documents {
@@ -185,7 +185,7 @@ func (m *mirror) member(name string) service.Doc[service.Gateway] {
 	return m.gateways[name]
 }
 
-func (m *mirror) host(name string) service.Doc[workload.Host] {
+func (m *mirror) host(name string) service.Doc[fleet.Host] {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.hosts[name]

@@ -5,11 +5,11 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -83,7 +83,7 @@ func (e *edit) put(d store.Document) {
 			e.m.revokedHosts[host] = true
 		}
 	case service.KindHost:
-		if v, ok := decodeRecord[workload.Host](e, d); ok {
+		if v, ok := decodeRecord[fleet.Host](e, d); ok {
 			e.m.hosts[d.Name] = v
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 // provisioner starts existing revisions that are about to receive traffic.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // readiness decides whether instances are ready for traffic.
@@ -120,7 +120,7 @@ func (w *readyTracker) countReady(slots []service.Slot, world *service.World) (n
 	return n, recheck
 }
 
-func (w *readyTracker) checkEligible(s service.Slot, i workload.Instance) bool {
+func (w *readyTracker) checkEligible(s service.Slot, i fleet.Instance) bool {
 	if w.eligible == nil {
 		return true
 	}
@@ -133,13 +133,13 @@ func (w *readyTracker) checkEligible(s service.Slot, i workload.Instance) bool {
 }
 
 // findLive returns a live instance on host with at least the given restart generation.
-func findLive(list []workload.Instance, host string, restartGen int32) (workload.Instance, bool) {
+func findLive(list []fleet.Instance, host string, restartGen int32) (fleet.Instance, bool) {
 	for _, i := range list {
-		if i.State == workload.InstanceLive && i.Host == host && i.RestartGeneration >= restartGen {
+		if i.State == fleet.InstanceLive && i.Host == host && i.RestartGeneration >= restartGen {
 			return i, true
 		}
 	}
-	return workload.Instance{}, false
+	return fleet.Instance{}, false
 }
 
 // awaitReady waits until every slot is ready, or returns an error that explains why one is not.
@@ -194,7 +194,7 @@ func (w *readyTracker) fatal(slots []service.Slot, world *service.World) error {
 }
 
 func (w *readyTracker) crashLoop(s service.Slot, world *service.World) *saga.Failure {
-	replaced := func(i workload.Instance) bool { return i.RestartGeneration < w.restartGeneration }
+	replaced := func(i fleet.Instance) bool { return i.RestartGeneration < w.restartGeneration }
 	i, ok := newest(slices.DeleteFunc(slices.Clone(w.rev.Processes(s.ID, world)), replaced))
 	if !ok {
 		return nil
@@ -205,7 +205,7 @@ func (w *readyTracker) crashLoop(s service.Slot, world *service.World) *saga.Fai
 		w.firstRestarts[s.ID] = i.Restarts
 	}
 	exits, last := i.Restarts-w.firstRestarts[s.ID], i.PreviousExit
-	if i.State == workload.InstanceExited {
+	if i.State == fleet.InstanceExited {
 		exits, last = exits+1, i.Detail
 		if at, seen := w.exitedAt[i.ID]; !seen {
 			w.exitedAt[i.ID] = time.Now()
@@ -269,14 +269,14 @@ func (w *readyTracker) slotNotReady(s service.Slot, world *service.World, reason
 }
 
 // newest returns the slot's most recently started process.
-func newest(list []workload.Instance) (workload.Instance, bool) {
+func newest(list []fleet.Instance) (fleet.Instance, bool) {
 	if len(list) == 0 {
-		return workload.Instance{}, false
+		return fleet.Instance{}, false
 	}
-	return slices.MaxFunc(list, func(a, b workload.Instance) int { return a.Restarts - b.Restarts }), true
+	return slices.MaxFunc(list, func(a, b fleet.Instance) int { return a.Restarts - b.Restarts }), true
 }
 
-func describeInstance(s service.Slot, i workload.Instance) string {
+func describeInstance(s service.Slot, i fleet.Instance) string {
 	state := "is " + string(i.State)
 	if hasExited(i) {
 		state = "exited"

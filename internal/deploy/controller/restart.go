@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // restartSaga replaces the processes of the serving revisions one at a time, least healthy first,
@@ -147,7 +147,7 @@ func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service
 func (rs *restartSaga) atMostOneLive(rev service.Revision, slot service.Slot) bool {
 	n := 0
 	for _, i := range rev.Processes(slot.ID, rs.op.world()) {
-		if i.State == workload.InstanceLive {
+		if i.State == fleet.InstanceLive {
 			n++
 		}
 	}
@@ -194,8 +194,8 @@ func (rs *restartSaga) recordGeneration(_ context.Context, r *saga.Run) error {
 const indefinitely = 100 * 365 * 24 * time.Hour
 
 // outdatedProcesses returns the slot's processes from before the revision's restart generation.
-func outdatedProcesses(rev service.Revision, slot service.Slot, w *service.World) []workload.Instance {
-	return slices.DeleteFunc(slices.Clone(rev.Processes(slot.ID, w)), func(i workload.Instance) bool {
+func outdatedProcesses(rev service.Revision, slot service.Slot, w *service.World) []fleet.Instance {
+	return slices.DeleteFunc(slices.Clone(rev.Processes(slot.ID, w)), func(i fleet.Instance) bool {
 		return i.RestartGeneration >= rev.RestartGeneration || i.Host != slot.Host
 	})
 }

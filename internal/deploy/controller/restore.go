@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/view"
@@ -125,7 +125,7 @@ func (r *recovery) recordHosts(ctx context.Context, names []string) {
 		if r.mirror.host(name).Version != 0 {
 			continue
 		}
-		host := workload.Host{Name: name, Joined: time.Now()}
+		host := fleet.Host{Name: name, Joined: time.Now()}
 		_, err := r.writer.apply(ctx, put(key(service.KindHost, name), 0, host), essential{})
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
 			r.log.Warn("cannot record a host that joined after the backup", "host", name, "error", err)
@@ -141,8 +141,8 @@ func (r *recovery) restoreProgress(w *service.World) service.RestoreProgress {
 		Unreported: r.cluster.unreportedHosts(w),
 		// Hosts that joined after the backup are not in the store, so allow them time to connect.
 		HostsReported: elapsed >= reportTimeout && !slices.ContainsFunc(r.mirror.hostNames(), awaited),
-		Ready: func(i workload.Instance) bool {
-			return i.State == workload.InstanceLive && i.LiveFor >= r.minReady &&
+		Ready: func(i fleet.Instance) bool {
+			return i.State == fleet.InstanceLive && i.LiveFor >= r.minReady &&
 				r.verdicts.Lookup(i.Service, i.ID).Ready
 		},
 	}

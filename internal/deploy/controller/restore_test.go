@@ -10,14 +10,14 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/acks"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/viewwatch"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -148,7 +148,7 @@ func (r *restoreFixture) assertServedFor(d time.Duration) {
 			r.t.Fatalf("endpoints = %+v, want 2 in rotation", v.Endpoints)
 		}
 		for _, e := range v.Endpoints {
-			if !slices.ContainsFunc(r.live(e.Revision), func(i workload.Instance) bool { return i.ID == e.ID }) {
+			if !slices.ContainsFunc(r.live(e.Revision), func(i fleet.Instance) bool { return i.ID == e.ID }) {
 				r.t.Fatalf("the view names %s of %s, which is not live", e.ID, e.Revision)
 			}
 		}
@@ -229,7 +229,7 @@ func afterRestoreWithAbsentHost(t *testing.T, seenByGateway bool, f func(*restor
 		time.Sleep(5 * time.Second)
 		backup := r.backup()
 		r.hosts.Connect("b")
-		if _, err := r.leader.AdmitHost(r.t.Context(), workload.Host{Name: "a"}, view.Epoch{}); err != nil {
+		if _, err := r.leader.AdmitHost(r.t.Context(), fleet.Host{Name: "a"}, view.Epoch{}); err != nil {
 			r.t.Fatal(err)
 		}
 		if err := r.leader.DrainHost(r.t.Context(), "a", true); err != nil {

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -108,4 +108,4 @@ func (m *membership) checkRetirable(name string) error {
 	return nil
 }
 
-func hasExited(i workload.Instance) bool { return i.State == workload.InstanceExited }
+func hasExited(i fleet.Instance) bool { return i.State == fleet.InstanceExited }

@@ -5,15 +5,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 // withUID returns the running instances that have the revision UID.
-func (r *fixture) withUID(uid string) []workload.Instance {
-	return slices.DeleteFunc(r.hosts.Running(), func(i workload.Instance) bool { return i.RevisionUID != uid })
+func (r *fixture) withUID(uid string) []fleet.Instance {
+	return slices.DeleteFunc(r.hosts.Running(), func(i fleet.Instance) bool { return i.RevisionUID != uid })
 }
 
 // forbidTrafficTo fails the test if the gateway may dispatch to an instance with the revision UID

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -102,7 +102,7 @@ type lateReports struct {
 	pending *atomic.Bool
 }
 
-func (h lateReports) States() []workload.HostState {
+func (h lateReports) States() []fleet.HostState {
 	states := h.Hosts.States()
 	for i := range states {
 		states[i].Reported = states[i].Reported && !h.pending.Load()

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
@@ -43,9 +43,9 @@ const (
 // makes the wait uninterruptible.
 func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service.Revision, reason string) (service.Revision, error) {
 	world := st.op.world()
-	var all []workload.Instance
+	var all []fleet.Instance
 	for _, s := range rev.Leaving {
-		all = append(all, slices.DeleteFunc(slices.Clone(rev.Processes(s.ID, world)), func(i workload.Instance) bool { return i.Host != s.Host })...)
+		all = append(all, slices.DeleteFunc(slices.Clone(rev.Processes(s.ID, world)), func(i fleet.Instance) bool { return i.Host != s.Host })...)
 	}
 	if err := st.withdraw(ctx, r, all, reason); err != nil {
 		return rev, err
@@ -55,10 +55,10 @@ func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service
 
 // withdraw removes instances from the view and waits until no caller may pick them. A timeout is only
 // logged, so that an unresponsive caller cannot block a stop forever.
-func (st *stopper) withdraw(ctx context.Context, r *saga.Run, all []workload.Instance, reason string) error {
+func (st *stopper) withdraw(ctx context.Context, r *saga.Run, all []fleet.Instance, reason string) error {
 	var ids []string
 	for _, i := range all {
-		if i.State != workload.InstanceExited {
+		if i.State != fleet.InstanceExited {
 			ids = append(ids, i.ID)
 		}
 	}
@@ -245,7 +245,7 @@ func (st *stopper) stopStrays(ctx context.Context) error {
 	if err := st.withdraw(ctx, nil, strays, "no assignment"); err != nil {
 		return err
 	}
-	err := forEachParallel(strays, func(i workload.Instance) error {
+	err := forEachParallel(strays, func(i fleet.Instance) error {
 		stop := service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no assignment"}
 		if err := st.hosts.Stop(ctx, st.leadership.Epoch(), i.Host, stop); err != nil {
 			return fmt.Errorf("host %s: %w", i.Host, err)
@@ -347,7 +347,7 @@ func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev servic
 // awaitExit waits for rev's predecessors to exit, and stops those that belong to no slot.
 func (st *stopper) awaitExit(ctx context.Context, r *saga.Run, rev service.Revision) error {
 	limit := st.stopTimeout("")
-	var left []workload.Instance
+	var left []fleet.Instance
 	var lastStop time.Time
 	err := st.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
 		w := st.op.world()

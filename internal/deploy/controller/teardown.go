@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
@@ -79,7 +79,7 @@ func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 func (t *teardownSaga) anyProcess() bool {
 	for _, h := range t.hosts.States() {
 		for _, i := range h.Instances {
-			if i.Service == t.op.service && i.State != workload.InstanceExited && h.Connected {
+			if i.Service == t.op.service && i.State != fleet.InstanceExited && h.Connected {
 				return true
 			}
 		}

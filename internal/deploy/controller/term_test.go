@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -64,7 +64,7 @@ func TestTerm_CallbackOrder(t *testing.T) {
 		if l := first.Leader(); l != (leader.Info{}) {
 			t.Errorf("Leader() on the leader = %+v, want zero", l)
 		}
-		_, err := second.AdmitHost(r.t.Context(), workload.Host{Name: "z"}, view.Epoch{})
+		_, err := second.AdmitHost(r.t.Context(), fleet.Host{Name: "z"}, view.Epoch{})
 		var other interface{ Leader() string }
 		if !errors.Is(err, errcode.Unavailable) || !errors.As(err, &other) || other.Leader() != "10.0.0.1:7700" || !strings.Contains(err.Error(), "c0") {
 			t.Errorf("AdmitHost on a standby = %v, want a redirect to c0", err)
@@ -88,7 +88,7 @@ func TestTerm_RaisedEpochReachesSetGateways(t *testing.T) {
 		c := r.start(a.options(""))
 		r.within(5*time.Second, "the replica is the leader", c.Leading)
 		peerEpoch := view.Epoch{Incarnation: r.store.Incarnation(), Number: 40, Nonce: "other"}
-		if _, err := c.AdmitHost(r.t.Context(), workload.Host{Name: "z"}, peerEpoch); err != nil {
+		if _, err := c.AdmitHost(r.t.Context(), fleet.Host{Name: "z"}, peerEpoch); err != nil {
 			t.Fatal(err)
 		}
 		r.within(time.Second, "SetGateways reports the new epoch", func() bool { return slices.Contains(a.all(), "epoch 41, gateways 1") })

@@ -5,10 +5,10 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // next describes the controller's next action.
@@ -53,7 +53,7 @@ func (e *explainer) differences() (out alert.List) {
 func (e *explainer) unreachableHosts() (out alert.List) {
 	count := map[string]int{}
 	for _, i := range e.w.ByService[e.s.Service] {
-		if h := e.w.Hosts[i.Host]; !h.Reachable() && !e.w.Revoked[i.Host] && i.State != workload.InstanceExited {
+		if h := e.w.Hosts[i.Host]; !h.Reachable() && !e.w.Revoked[i.Host] && i.State != fleet.InstanceExited {
 			count[i.Host]++
 		}
 	}

@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // wantLines checks that a section has each wanted line, written as "Reason key=value ...".
@@ -39,8 +39,8 @@ func wantLines(t *testing.T, r Report, title string, wants ...string) {
 func inSyncFacts() Facts {
 	f := deployingFacts()
 	f.Snapshot.Desired.Value.Generation, f.Snapshot.DesiredDigest = 1, "digest of one"
-	f.Snapshot.Revisions, f.World.ByService = f.Snapshot.Revisions[:1], map[string][]workload.Instance{}
-	f.addInstance(1, workload.Instance{ID: "i1", State: workload.InstanceLive, Pid: 4711})
+	f.Snapshot.Revisions, f.World.ByService = f.Snapshot.Revisions[:1], map[string][]fleet.Instance{}
+	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceLive, Pid: 4711})
 	return f
 }
 
@@ -60,7 +60,7 @@ func TestExplain_RoutesDifferFromCatalog(t *testing.T) {
 	f = deployingFacts()
 	f.Snapshot.Desired.Value.Generation, f.Snapshot.DesiredDigest = 1, "digest of one"
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 25, Value: service.Routes{Service: "shop", Plan: plan(2)}}
-	f.addInstance(1, workload.Instance{ID: "i1", State: workload.InstanceExited})
+	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceExited})
 	r := Explain(f)
 	wantLines(t, r, "differences", "RoutesConflict", "AwaitingOperator")
 	wantLines(t, r, "actions", "NeedsOperator")

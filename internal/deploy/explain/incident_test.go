@@ -12,10 +12,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -43,16 +43,16 @@ func deployingFacts() Facts {
 		DesiredDigest: "digest of two",
 	}
 	w := &service.World{
-		Hosts:       map[string]workload.HostState{"h1": {Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true}},
-		Instances:   map[string][]workload.Instance{},
-		ByService:   map[string][]workload.Instance{},
+		Hosts:       map[string]fleet.HostState{"h1": {Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true}},
+		Instances:   map[string][]fleet.Instance{},
+		ByService:   map[string][]fleet.Instance{},
 		Incarnation: incarnation, Sequence: 40,
 	}
 	f := Facts{Snapshot: s, World: w, Leading: true, Now: now}
 	f.setGateway("gw-1", 30, time.Second)
 	f.setGateway("gw-2", 30, time.Second)
-	f.addInstance(1, workload.Instance{ID: "i1", State: workload.InstanceLive, Pid: 4711})
-	f.addInstance(2, workload.Instance{ID: "i2", State: workload.InstanceLive, Pid: 4712})
+	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceLive, Pid: 4711})
+	f.addInstance(2, fleet.Instance{ID: "i2", State: fleet.InstanceLive, Pid: 4712})
 	return f
 }
 
@@ -65,7 +65,7 @@ func revision(n int32, state service.RevisionState) service.Revision {
 	digest := map[int32]string{1: "digest of one", 2: "digest of two"}[n]
 	return service.Revision{
 		Name: name, Service: "shop", Number: n, Digest: digest, State: state, Generation: n,
-		Slots: []service.Slot{{ID: workload.SlotID(name, 0), Host: "h1", Zone: "a"}},
+		Slots: []service.Slot{{ID: fleet.SlotID(name, 0), Host: "h1", Zone: "a"}},
 	}
 }
 
@@ -84,7 +84,7 @@ func version(counter uint64) view.Version {
 // setGateway adds or replaces a gateway that has applied and persisted the given table.
 func (f *Facts) setGateway(name string, table uint64, sinceLastSeen time.Duration) {
 	g := service.KnownGateway{Gateway: service.Gateway{Name: name, Serving: version(table), Persisted: version(table)}, SinceLastSeen: sinceLastSeen}
-	g.State = &routing.GatewayState{Name: name, Connected: sinceLastSeen < workload.UnreachableAfter, SinceLastSeen: sinceLastSeen, Serving: g.Serving, Persisted: g.Persisted}
+	g.State = &routing.GatewayState{Name: name, Connected: sinceLastSeen < fleet.UnreachableAfter, SinceLastSeen: sinceLastSeen, Serving: g.Serving, Persisted: g.Persisted}
 	for i := range f.World.Gateways {
 		if f.World.Gateways[i].Name == name {
 			f.World.Gateways[i] = g
@@ -95,10 +95,10 @@ func (f *Facts) setGateway(name string, table uint64, sinceLastSeen time.Duratio
 }
 
 // addInstance puts an instance in the only slot of revision n.
-func (f *Facts) addInstance(n int32, i workload.Instance) {
+func (f *Facts) addInstance(n int32, i fleet.Instance) {
 	i.Service, i.Revision, i.Host, i.Zone = "shop", service.RevisionName("shop", n), "h1", "a"
-	i.Slot = workload.SlotID(i.Revision, 0)
-	f.World.Instances[i.Slot] = []workload.Instance{i}
+	i.Slot = fleet.SlotID(i.Revision, 0)
+	f.World.Instances[i.Slot] = []fleet.Instance{i}
 	f.World.ByService["shop"] = append(f.World.ByService["shop"], i)
 }
 
@@ -201,9 +201,9 @@ func TestExplain_GatewayPartitionedDuringDeploy(t *testing.T) {
 // attempt.
 func TestExplain_RevisionNeverReady(t *testing.T) {
 	f := deployingFacts()
-	f.World.ByService = map[string][]workload.Instance{}
-	f.addInstance(1, workload.Instance{ID: "i1", State: workload.InstanceLive, Pid: 4711})
-	f.addInstance(2, workload.Instance{ID: "i9", State: workload.InstanceExited, Restarts: 6, ExitStatus: "exit status 3", Detail: "no database"})
+	f.World.ByService = map[string][]fleet.Instance{}
+	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceLive, Pid: 4711})
+	f.addInstance(2, fleet.Instance{ID: "i9", State: fleet.InstanceExited, Restarts: 6, ExitStatus: "exit status 3", Detail: "no database"})
 	f.setDeploy(saga.Record{
 		State: saga.Waiting, Attempt: 2, FailedStep: "ready", Error: "shop-00002.0 is not ready after 1m0s: exit status 3", LastLines: []string{"connecting to db:5432", "no database"},
 		RetryAt: now.Add(time.Minute), Backoff: time.Minute,
@@ -219,8 +219,8 @@ func TestExplain_ExclusiveHandover(t *testing.T) {
 		Service: "shop", Plan: service.WithQueueing(plan(2)), Reason: "deploy of generation 2", At: now.Add(-20 * time.Second),
 	}}
 	f.Snapshot.Revisions[0].Value.Slots, f.Snapshot.Revisions[1].Value.Slots = nil, nil
-	f.World.Instances, f.World.ByService = map[string][]workload.Instance{}, map[string][]workload.Instance{}
-	f.addInstance(1, workload.Instance{ID: "i1", State: workload.InstanceDraining, Pid: 4711})
+	f.World.Instances, f.World.ByService = map[string][]fleet.Instance{}, map[string][]fleet.Instance{}
+	f.addInstance(1, fleet.Instance{ID: "i1", State: fleet.InstanceDraining, Pid: 4711})
 	f.World.Gateways[0].State.Waiting = map[string]int{"shop": 10, "other": 3}
 	f.World.Gateways[1].State.Waiting = map[string]int{"shop": 4}
 	f.setDeploy(saga.Record{State: saga.Running, Attempt: 1, Effects: map[string]string{
@@ -244,8 +244,8 @@ func TestExplain_ExclusiveHandover(t *testing.T) {
 
 	f = deployingFacts()
 	f.Snapshot.Routes = service.Doc[service.Routes]{Version: 30, Value: service.Routes{Service: "shop", Plan: service.WithQueueing(plan(2)), At: now}}
-	f.World.Instances, f.World.ByService = map[string][]workload.Instance{}, map[string][]workload.Instance{}
-	f.addInstance(2, workload.Instance{ID: "i2", State: workload.InstanceStarting, Pid: 4712})
+	f.World.Instances, f.World.ByService = map[string][]fleet.Instance{}, map[string][]fleet.Instance{}
+	f.addInstance(2, fleet.Instance{ID: "i2", State: fleet.InstanceStarting, Pid: 4712})
 	wantLines(t, Explain(f), "routes", "AwaitingStart slot=shop-00002.0")
 	f.Snapshot.Revisions[1].Value.Slots[0].Host = "h2" // the slot moves to another host
 	wantLines(t, Explain(f), "routes", "AwaitingExit slot=shop-00002.0 state=starting")

@@ -5,10 +5,10 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // queue describes the requests that gateways queue during an exclusive handover.
@@ -53,7 +53,7 @@ func (e *explainer) queueCauses() (out alert.List) {
 		return out
 	}
 	for _, slot := range r.Slots {
-		live := slices.ContainsFunc(r.Processes(slot.ID, e.w), func(i workload.Instance) bool { return i.State == workload.InstanceLive })
+		live := slices.ContainsFunc(r.Processes(slot.ID, e.w), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
 		if h := e.w.Hosts[slot.Host]; !h.Reachable() {
 			out = append(out, lastSeen(alert.New("AwaitingHost", "Waiting for instance {slot} on unreachable host {host}.", slot.ID, slot.Host), h.SinceLastSeen))
 		} else if !live {
@@ -71,7 +71,7 @@ func (e *explainer) movedProcesses(r service.Revision) []service.Process {
 	var out []service.Process
 	for _, i := range e.w.ByService[e.s.Service] {
 		matches := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
-		if r.Owns(i) && i.State != workload.InstanceExited && !e.w.IsRetired(i.Host) && !slices.ContainsFunc(r.Slots, matches) {
+		if r.Owns(i) && i.State != fleet.InstanceExited && !e.w.IsRetired(i.Host) && !slices.ContainsFunc(r.Slots, matches) {
 			out = append(out, service.Process{Instance: i, RevisionLabel: r.Name})
 		}
 	}

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -103,7 +103,7 @@ func (e *explainer) processes() (out alert.List) {
 		}
 	}
 	for _, i := range e.w.ByService[e.s.Service] {
-		if i.State != workload.InstanceExited && !e.s.Revision(i.Revision).Value.HasSlot(i) {
+		if i.State != fleet.InstanceExited && !e.s.Revision(i.Revision).Value.HasSlot(i) {
 			out.Add("StrayProcess", "{slot} on {host} is {state} but belongs to no revision.", i.Slot, i.Host, e.w.ProcessState(i))
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 func TestLogs_FailedRevisionRemainsReadableAfterHostRestart(t *testing.T) {

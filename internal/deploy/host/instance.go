@@ -8,8 +8,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
@@ -31,14 +31,14 @@ type instance struct {
 	renewedToken atomic.Pointer[string] // replaces the token in rec
 
 	// The fields below are guarded by supervisor.mu. Those above are set before the instance is shared.
-	state        workload.InstanceState
+	state        fleet.InstanceState
 	exitStatus   string
 	previousExit string // how the slot's previous process failed, if it did
 	// previousLines is the end of the previous process's log.
 	previousLines []string
 	detail        string
 	lastLines     []string
-	selfReport    workload.SelfReport
+	selfReport    fleet.SelfReport
 	liveSince     time.Time     // zero means not live
 	lastLiveFor   time.Duration // length of the last live period
 	lastListening time.Time     // when it was last seen listening on addr
@@ -51,7 +51,7 @@ type instance struct {
 
 func (in *instance) slot() string { return in.rec.Assignment.Slot }
 
-func (in *instance) running() bool { return in.state != workload.InstanceExited }
+func (in *instance) running() bool { return in.state != fleet.InstanceExited }
 
 // monitor registers a running instance with the credit broker, and starts the goroutines that wait
 // for its exit and check its readiness.
@@ -89,7 +89,7 @@ func (sv *supervisor) handleExit(in *instance, status, daemonized string) {
 	lines := in.output.LastLines(20)
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
-	in.state, in.exitStatus, in.lastLines = workload.InstanceExited, status, lines
+	in.state, in.exitStatus, in.lastLines = fleet.InstanceExited, status, lines
 	switch {
 	case daemonized != "":
 		in.detail = daemonized

@@ -18,8 +18,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/selfreport"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
@@ -94,7 +94,7 @@ func (l *launcher) newInstance(r instanceRecord) *instance {
 		rec: r, addr: netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port)),
 		output:  &logs.File{Path: l.dir.Path(dirLogs, r.ID+".log"), MaxSize: l.cfg.MaxLogSize},
 		recheck: make(chan struct{}, 1), done: make(chan struct{}),
-		state: workload.InstanceStarting,
+		state: fleet.InstanceStarting,
 	}
 }
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 func TestLaunch_RejectsDoubleFork(t *testing.T) {

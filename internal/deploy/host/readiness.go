@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 const (
@@ -38,7 +38,7 @@ func (sv *supervisor) runReadinessChecks(in *instance) {
 			nextDeep = time.Now().Add(deepCheckInterval)
 		}
 		sv.mu.Lock()
-		live := in.state == workload.InstanceLive
+		live := in.state == fleet.InstanceLive
 		sv.mu.Unlock()
 		live = sv.applyCheck(in, in.check(sv.ctx, deep, live), scheduled)
 		wait = min(wait*5/4, maxStartingCheckInterval)
@@ -127,15 +127,15 @@ func (sv *supervisor) applyCheck(in *instance, s checkResult, scheduled bool) (l
 	switch {
 	case in.retiring || !in.running():
 		return true // the result no longer matters, so use the slow interval
-	case s.live && old != workload.InstanceLive:
-		in.state, in.detail, in.lastLines, in.liveSince = workload.InstanceLive, "", nil, time.Now()
+	case s.live && old != fleet.InstanceLive:
+		in.state, in.detail, in.lastLines, in.liveSince = fleet.InstanceLive, "", nil, time.Now()
 		in.wasLive = true
 		sv.credits.Offer(in.rec.ID)
 	case s.live && scheduled:
 		sv.credits.Confirm(in.rec.ID)
-	case !s.live && old == workload.InstanceLive:
+	case !s.live && old == fleet.InstanceLive:
 		in.lastLiveFor = in.liveFor()
-		in.state, in.liveSince = workload.InstanceStarting, time.Time{}
+		in.state, in.liveSince = fleet.InstanceStarting, time.Time{}
 	}
 	s = in.trackListenerLocked(s, sv.cfg.Timing.NotListeningTimeout)
 	changed := in.state != old || in.listenerLost

@@ -8,9 +8,9 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
@@ -91,7 +91,7 @@ func instanceReport(in *instance, unavailable map[string]int) *pb.InstanceReport
 	if in.rec.Port != 0 {
 		r.Address = in.addr.String()
 	}
-	if in.state == workload.InstanceLive {
+	if in.state == fleet.InstanceLive {
 		r.LiveFor = durationpb.New(in.liveFor())
 	} else {
 		r.LastLines = in.lastLines
@@ -119,16 +119,16 @@ func (sv *supervisor) removalsReported() bool {
 	return len(sv.pending.removed) == 0
 }
 
-func (sv *supervisor) SelfReport(id string) workload.SelfReport {
+func (sv *supervisor) SelfReport(id string) fleet.SelfReport {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	if in := sv.instances[id]; in != nil {
 		return in.selfReport
 	}
-	return workload.SelfReport{}
+	return fleet.SelfReport{}
 }
 
-func (sv *supervisor) SetSelfReport(id string, report workload.SelfReport) bool {
+func (sv *supervisor) SetSelfReport(id string, report fleet.SelfReport) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	in := sv.instances[id]

@@ -4,12 +4,12 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // withdrawLocked marks an instance as draining and asks all gateways to stop using it.
 func (sv *supervisor) withdrawLocked(in *instance, drain time.Duration) {
-	in.retiring, in.state = true, workload.InstanceDraining
+	in.retiring, in.state = true, fleet.InstanceDraining
 	sv.retireSeq++
 	in.retireSeq = sv.retireSeq
 	if !in.listenerLost {

@@ -3,7 +3,7 @@ package host
 import (
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 // shutdownState tracks a graceful shutdown. The host announces that it is leaving, waits for the

@@ -9,8 +9,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
@@ -102,7 +102,7 @@ func (s *slot) nextActionLocked(closing bool, now time.Time) slotAction {
 			return slotAction{wait: wait}
 		}
 		return slotAction{start: true}
-	case current != nil && current.state == workload.InstanceLive && old != nil:
+	case current != nil && current.state == fleet.InstanceLive && old != nil:
 		if wait := s.rec.Assignment.MinReady - current.liveFor(); wait > 0 {
 			return slotAction{wait: wait}
 		}

@@ -8,8 +8,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/ports"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/process"
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -17,7 +17,7 @@ import (
 // with backoff.
 func (sv *supervisor) start(s *slot) {
 	sv.mu.Lock()
-	id := workload.InstanceID(newID(sv.cfg.Now()), sv.cfg.Name, s.id(), s.rec.Assignment.RevisionUID)
+	id := fleet.InstanceID(newID(sv.cfg.Now()), sv.cfg.Name, s.id(), s.rec.Assignment.RevisionUID)
 	r := instanceRecord{ID: id, Assignment: s.rec.Assignment, Restarts: s.rec.Restarts, Boot: sv.boot}
 	previous := lastFailed(s)
 	sv.mu.Unlock()
@@ -38,7 +38,7 @@ func (sv *supervisor) start(s *slot) {
 	sv.pending.markChangedLocked(in)
 	if err != nil {
 		sv.log.Error("cannot start an instance", "slot", s.id(), "error", err)
-		in.state, in.detail = workload.InstanceExited, err.Error()
+		in.state, in.detail = fleet.InstanceExited, err.Error()
 		in.hostError = !errors.Is(err, errcode.Invalid) || process.IsResourceShortage(err)
 		close(in.done)
 		sv.credits.Exited(r.ID, in.rec.Port, false)

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 // script is an HTTP server that reports which paths it can read. It uses the system Python, which any

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
 func TestWatch_EarlierFailureIsNotReportedAsOwn(t *testing.T) {

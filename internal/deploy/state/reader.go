@@ -9,9 +9,9 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
@@ -22,7 +22,7 @@ import (
 // HostLister lists hosts and the instances that they report.
 type HostLister interface {
 	// States returns every host seen since the leader started.
-	States() []workload.HostState
+	States() []fleet.HostState
 }
 
 // GatewayLister lists gateways and the route table versions that they report.

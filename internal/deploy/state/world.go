@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -37,9 +37,9 @@ func (rd *Reader) readWorld(ctx context.Context, corrupt *[]service.CorruptRecor
 	if err != nil {
 		return nil, err
 	}
-	var hosts []workload.Host
+	var hosts []fleet.Host
 	for _, d := range docs {
-		if h, ok := decode[workload.Host](d, corrupt); ok {
+		if h, ok := decode[fleet.Host](d, corrupt); ok {
 			hosts = append(hosts, h.Value)
 		}
 	}
@@ -51,9 +51,9 @@ func (rd *Reader) readWorld(ctx context.Context, corrupt *[]service.CorruptRecor
 }
 
 // hostsWorld returns a World in which only the host fields are set.
-func (rd *Reader) hostsWorld(known []workload.Host) *service.World {
+func (rd *Reader) hostsWorld(known []fleet.Host) *service.World {
 	w := &service.World{
-		Hosts: map[string]workload.HostState{}, Instances: map[string][]workload.Instance{}, ByService: map[string][]workload.Instance{},
+		Hosts: map[string]fleet.HostState{}, Instances: map[string][]fleet.Instance{}, ByService: map[string][]fleet.Instance{},
 		Draining: map[string]bool{}, Revoked: map[string]bool{}, Expired: map[string]bool{},
 	}
 	retired := map[string]bool{} // keyed by host name
@@ -79,9 +79,9 @@ func (rd *Reader) hostsWorld(known []workload.Host) *service.World {
 }
 
 // ActiveHosts returns the hosts that are not retired, ordered by name.
-func (rd *Reader) ActiveHosts(ctx context.Context) ([]workload.Host, error) {
-	known, err := records.List[workload.Host](ctx, rd.Store, service.KindHost, "")
-	return slices.DeleteFunc(known, func(h workload.Host) bool { return h.Retired }), err
+func (rd *Reader) ActiveHosts(ctx context.Context) ([]fleet.Host, error) {
+	known, err := records.List[fleet.Host](ctx, rd.Store, service.KindHost, "")
+	return slices.DeleteFunc(known, func(h fleet.Host) bool { return h.Retired }), err
 }
 
 // MissingMembers returns warnings if no host or no gateway is connected. It ignores store errors.

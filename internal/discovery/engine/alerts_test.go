@@ -13,8 +13,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -78,12 +78,12 @@ func TestAlerts_NoHealthyInstancesAndGuardTripped(t *testing.T) {
 		}
 		expect("")
 		for i, want := range []string{"", "", "GuardTripped", "NoHealthyInstances GuardTripped"} {
-			r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceStarting)
+			r.hosts.set(fmt.Sprint("i", i+1), fleet.InstanceStarting)
 			time.Sleep(2 * time.Second)
 			expect(want)
 		}
 		for i := range 4 {
-			r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceLive)
+			r.hosts.set(fmt.Sprint("i", i+1), fleet.InstanceLive)
 		}
 		time.Sleep(40 * time.Second)
 		expect("")
@@ -149,8 +149,8 @@ func TestAlerts_NoneForPlannedStop(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		r.hosts.set("i1", workload.InstanceDraining)
-		r.hosts.set("i2", workload.InstanceDraining)
+		r.hosts.set("i1", fleet.InstanceDraining)
+		r.hosts.set("i2", fleet.InstanceDraining)
 		time.Sleep(3 * time.Second)
 		if got := l.alertReasons(t); got != "" {
 			t.Errorf("alerts = %q, want none", got)

@@ -12,8 +12,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -21,17 +21,17 @@ import (
 func TestVerdict_FollowsHostReports(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.hosts.run(3)
-		r.hosts.set("i3", workload.InstanceStarting)
+		r.hosts.set("i3", fleet.InstanceStarting)
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		r.wantVerdicts(l, "i1 eligible serving, i2 eligible serving, i3 unknown starting")
-		r.hosts.set("i1", workload.InstanceStarting) // its ready path fails
-		r.hosts.set("i2", workload.InstanceDraining)
-		r.hosts.set("i3", workload.InstanceLive)
+		r.hosts.set("i1", fleet.InstanceStarting) // its ready path fails
+		r.hosts.set("i2", fleet.InstanceDraining)
+		r.hosts.set("i3", fleet.InstanceLive)
 		time.Sleep(2 * time.Second)
 		r.wantVerdicts(l, "i1 ineligible self-reported-unready, i2 ineligible self-reported-draining, i3 eligible serving")
-		r.hosts.set("i2", workload.InstanceExited)
+		r.hosts.set("i2", fleet.InstanceExited)
 		time.Sleep(2 * time.Second)
 		r.wantVerdicts(l, "i1 ineligible self-reported-unready, i2 ineligible exited, i3 eligible serving")
 		r.hosts.edit(func() { r.hosts.all = r.hosts.all[2:] }) // i1 and i2 are no longer listed
@@ -49,7 +49,7 @@ func TestHistory_RecordsTransitionsWithEvidence(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		r.hosts.set("i1", workload.InstanceStarting)
+		r.hosts.set("i1", fleet.InstanceStarting)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		var got []string
@@ -82,9 +82,9 @@ func TestFailover_RebuildsSameState(t *testing.T) {
 		r.hosts.run(4)
 		first := r.startLeader()
 		time.Sleep(40 * time.Second)
-		r.hosts.set("i2", workload.InstanceStarting)
+		r.hosts.set("i2", fleet.InstanceStarting)
 		time.Sleep(20 * time.Second)
-		r.hosts.set("i3", workload.InstanceStarting)
+		r.hosts.set("i3", fleet.InstanceStarting)
 		r.hosts.edit(func() { r.hosts.sinceLastSeen = time.Minute }) // no more reports
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
@@ -112,7 +112,7 @@ func TestFailover_KeepsVerdictsWhenEvidenceIsLost(t *testing.T) {
 		r.hosts.run(2)
 		first := r.startLeader()
 		time.Sleep(10 * time.Second)
-		r.hosts.set("i2", workload.InstanceStarting)
+		r.hosts.set("i2", fleet.InstanceStarting)
 		time.Sleep(2 * time.Second)
 		r.bucket.setBroken(true)
 		first.stop()
@@ -139,7 +139,7 @@ func TestFailover_DeposedLeaderCannotWrite(t *testing.T) {
 		second := r.startLeader() // the first leader keeps running
 		before, segments := len(r.history()), len(r.bucket.names())
 		second.stop()
-		r.hosts.set("i1", workload.InstanceStarting)
+		r.hosts.set("i1", fleet.InstanceStarting)
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
 		r.wantVerdicts(first, "i1 ineligible self-reported-unready")
@@ -236,7 +236,7 @@ func TestPublish_SlowStoreDoesNotDelayView(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		unblock := l.fake.blockCommits()
-		r.hosts.set("i1", workload.InstanceStarting)
+		r.hosts.set("i1", fleet.InstanceStarting)
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if e, _ := l.View("s").Endpoint("i1"); e.Verdict != view.Ineligible && len(l.View("s").Zones) == 0 {

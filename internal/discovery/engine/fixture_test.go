@@ -24,8 +24,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -230,7 +230,7 @@ func (l *fakeLeader) ReadyPath(string, string) string {
 // fakeHost is a host lister with a single host.
 type fakeHost struct {
 	mu            sync.Mutex
-	all           []workload.Instance
+	all           []fleet.Instance
 	sinceLastSeen time.Duration
 	neverSeen     bool // has not connected to this leader
 	changed       chan struct{}
@@ -239,13 +239,13 @@ type fakeHost struct {
 	left          bool
 }
 
-func (h *fakeHost) States() []workload.HostState {
+func (h *fakeHost) States() []fleet.HostState {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.neverSeen {
 		return nil
 	}
-	return []workload.HostState{{Host: workload.Host{Name: "a", Zone: "z"}, Connected: h.sinceLastSeen == 0, Reported: true, SinceLastSeen: h.sinceLastSeen, Instances: slices.Clone(h.all), FullReports: h.fullReports, RecentlyExited: h.exited, Left: h.left}}
+	return []fleet.HostState{{Host: fleet.Host{Name: "a", Zone: "z"}, Connected: h.sinceLastSeen == 0, Reported: true, SinceLastSeen: h.sinceLastSeen, Instances: slices.Clone(h.all), FullReports: h.fullReports, RecentlyExited: h.exited, Left: h.left}}
 }
 
 func (h *fakeHost) Changed() <-chan struct{} {
@@ -267,15 +267,15 @@ func (h *fakeHost) run(n int) {
 	h.edit(func() {
 		h.all = nil
 		for i := range n {
-			h.all = append(h.all, workload.Instance{
+			h.all = append(h.all, fleet.Instance{
 				ID: fmt.Sprint("i", i+1), Service: "s", Revision: "s-00001", Slot: fmt.Sprint("s-00001.", i), Host: "a", Zone: "z",
-				Address: "127.0.0.1:1", State: workload.InstanceLive,
+				Address: "127.0.0.1:1", State: fleet.InstanceLive,
 			})
 		}
 	})
 }
 
-func (h *fakeHost) set(id string, s workload.InstanceState) {
+func (h *fakeHost) set(id string, s fleet.InstanceState) {
 	h.edit(func() {
 		for i := range h.all {
 			if h.all[i].ID == id {

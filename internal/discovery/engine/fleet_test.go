@@ -24,13 +24,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/prober"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// fleet extends the fixture with one host per zone and real probers on an in-memory network.
-type fleet struct {
+// simFleet extends the fixture with one host per zone and real probers on an in-memory network.
+type simFleet struct {
 	*fixture
 	net     *network
 	zones   *zonedHosts
@@ -46,10 +46,10 @@ type runningProber struct {
 }
 
 // withFleet runs f with the given number of instances and probers in each zone.
-func withFleet(t *testing.T, zoneNames []string, instances, probers int, f func(*fleet)) {
+func withFleet(t *testing.T, zoneNames []string, instances, probers int, f func(*simFleet)) {
 	t.Helper()
 	withFixture(t, func(r *fixture) {
-		fl := &fleet{fixture: r, net: newNetwork(), zones: &zonedHosts{changed: make(chan struct{})}, probers: map[string]*runningProber{}, log: &logBuffer{}}
+		fl := &simFleet{fixture: r, net: newNetwork(), zones: &zonedHosts{changed: make(chan struct{})}, probers: map[string]*runningProber{}, log: &logBuffer{}}
 		for _, z := range zoneNames {
 			fl.zones.run(fl.net, z, instances)
 		}
@@ -70,7 +70,7 @@ func withFleet(t *testing.T, zoneNames []string, instances, probers int, f func(
 	})
 }
 
-func (f *fleet) startProber(name, zone string) {
+func (f *simFleet) startProber(name, zone string) {
 	ctx, end := context.WithCancel(f.t.Context())
 	e := &runningProber{cancel: end, done: make(chan struct{})}
 	e.Role = prober.NewRole(prober.RoleConfig{
@@ -98,14 +98,14 @@ func (f *fleet) startProber(name, zone string) {
 	}()
 }
 
-func (f *fleet) stopProber(name string) {
+func (f *simFleet) stopProber(name string) {
 	f.probers[name].cancel()
 	<-f.probers[name].done
 	delete(f.probers, name)
 }
 
 // failOver starts a new leader and stops the old one.
-func (f *fleet) failOver() {
+func (f *simFleet) failOver() {
 	before := f.leader
 	next := f.startLeader()
 	f.net.mu.Lock()
@@ -119,7 +119,7 @@ type pipe struct {
 	grpc.ClientStream
 	ctx     context.Context
 	s       *scheduler.ProberStream
-	f       *fleet
+	f       *simFleet
 	name    string
 	pending []*pb.ProbeResponse
 }
@@ -264,11 +264,11 @@ func serveConn(c net.Conn, port string) {
 // zonedHosts is a host lister with one host per zone.
 type zonedHosts struct {
 	mu      sync.Mutex
-	hosts   []workload.HostState
+	hosts   []fleet.HostState
 	changed chan struct{}
 }
 
-func (z *zonedHosts) States() []workload.HostState {
+func (z *zonedHosts) States() []fleet.HostState {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	out := slices.Clone(z.hosts)
@@ -284,7 +284,7 @@ func (z *zonedHosts) Changed() <-chan struct{} {
 	return z.changed
 }
 
-func (z *zonedHosts) edit(f func(hosts []workload.HostState)) {
+func (z *zonedHosts) edit(f func(hosts []fleet.HostState)) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	f(z.hosts)
@@ -294,7 +294,7 @@ func (z *zonedHosts) edit(f func(hosts []workload.HostState)) {
 
 // run adds a host with listening instances to zone.
 func (z *zonedHosts) run(n *network, zone string, instances int) {
-	h := workload.HostState{Host: workload.Host{Name: "h-" + zone, Zone: zone}, Connected: true, Reported: true}
+	h := fleet.HostState{Host: fleet.Host{Name: "h-" + zone, Zone: zone}, Connected: true, Reported: true}
 	for i := range instances {
 		h.Instances = append(h.Instances, instanceOf(zone, i))
 		n.set(h.Instances[i].Address, "open")
@@ -304,10 +304,10 @@ func (z *zonedHosts) run(n *network, zone string, instances int) {
 	z.hosts = append(z.hosts, h)
 }
 
-func instanceOf(zone string, i int) workload.Instance {
-	return workload.Instance{
+func instanceOf(zone string, i int) fleet.Instance {
+	return fleet.Instance{
 		ID: fmt.Sprintf("%s%d", zone, i+1), Service: "s", Revision: "s-00001", Slot: fmt.Sprintf("s-00001.%s%d", zone, i), Host: "h-" + zone, Zone: zone,
-		Address: fmt.Sprintf("%s%d:80", zone, i+1), State: workload.InstanceLive,
+		Address: fmt.Sprintf("%s%d:80", zone, i+1), State: fleet.InstanceLive,
 	}
 }
 
@@ -330,7 +330,7 @@ func (l *logBuffer) has(text string) bool {
 }
 
 // counts returns the number of instances with each verdict.
-func (f *fleet) counts() map[view.Verdict]int {
+func (f *simFleet) counts() map[view.Verdict]int {
 	out := map[view.Verdict]int{}
 	all, _ := f.leader.InstanceStatuses("s")
 	for _, s := range all {
@@ -340,7 +340,7 @@ func (f *fleet) counts() map[view.Verdict]int {
 }
 
 // ejections describes every recorded transition to ineligible.
-func (f *fleet) ejections() (out []string) {
+func (f *simFleet) ejections() (out []string) {
 	for _, x := range f.history() {
 		if x.To == eligibility.Ineligible {
 			out = append(out, fmt.Sprintf("%s by %s at %d: %s", x.Instance, x.Rule, x.Tick, x.Reason))
@@ -349,14 +349,14 @@ func (f *fleet) ejections() (out []string) {
 	return out
 }
 
-func (f *fleet) wantNoEjections() {
+func (f *simFleet) wantNoEjections() {
 	f.t.Helper()
 	if out := f.ejections(); len(out) > 0 {
 		f.t.Errorf("%d ejections, want none; first: %s", len(out), out[0])
 	}
 }
 
-func (f *fleet) suspects() (names []string) {
+func (f *simFleet) suspects() (names []string) {
 	all, _, _ := f.leader.Probers()
 	for _, p := range all {
 		if !p.SuspectSince.IsZero() {
@@ -366,7 +366,7 @@ func (f *fleet) suspects() (names []string) {
 	return names
 }
 
-func (f *fleet) status(id string) InstanceStatus {
+func (f *simFleet) status(id string) InstanceStatus {
 	f.t.Helper()
 	all, _ := f.leader.InstanceStatuses("s")
 	for _, s := range all {

@@ -9,9 +9,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // syncClient sends the service's published view to a client in its wire format.
@@ -53,7 +53,7 @@ func TestGuard_ClientsFollowPolicy(t *testing.T) {
 				time.Sleep(3 * time.Second)
 				client := syncClient(r.t, l, "s", nil)
 				for i := range tc.failed {
-					r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceStarting)
+					r.hosts.set(fmt.Sprint("i", i+1), fleet.InstanceStarting)
 				}
 				time.Sleep(3 * time.Second)
 				if tc.decision != assemble.Undecided {

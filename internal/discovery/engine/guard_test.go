@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -28,10 +28,10 @@ func TestDecideGuard_SurvivesFailover(t *testing.T) {
 		if _, err := first.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Accepted}); errcode.CodeOf(err) != errcode.NotFound {
 			t.Errorf("DecideGuard without a trip = %v, want NotFound", err)
 		}
-		r.hosts.set("i1", workload.InstanceStarting)
+		r.hosts.set("i1", fleet.InstanceStarting)
 		time.Sleep(3 * time.Second)
-		r.hosts.set("i2", workload.InstanceStarting)
-		r.hosts.set("i3", workload.InstanceStarting)
+		r.hosts.set("i2", fleet.InstanceStarting)
+		r.hosts.set("i3", fleet.InstanceStarting)
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		in := func(l *runningEngine) int { return l.View("s").InRotation() }
@@ -67,7 +67,7 @@ func TestDecideGuard_SurvivesFailover(t *testing.T) {
 			t.Errorf("%d in rotation after the second failover, want 1; guards = %+v", in(third), third.Guards("s"))
 		}
 		for _, id := range []string{"i1", "i2", "i3"} {
-			r.hosts.set(id, workload.InstanceLive)
+			r.hosts.set(id, fleet.InstanceLive)
 		}
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
@@ -87,8 +87,8 @@ func TestDecideGuard_IsRecordedInHistory(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(3 * time.Second)
-		r.hosts.set("i1", workload.InstanceStarting)
-		r.hosts.set("i2", workload.InstanceStarting)
+		r.hosts.set("i1", fleet.InstanceStarting)
+		r.hosts.set("i2", fleet.InstanceStarting)
 		time.Sleep(3 * time.Second)
 		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Decision: assemble.Declined, By: "ann"}); err != nil {
 			t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -197,7 +197,7 @@ func TestInstances_StoredOnChangeWithTransitions(t *testing.T) {
 			}
 		}
 		for i := range 10 { // readiness changes must not rewrite the instance record
-			r.hosts.set("i1", []workload.InstanceState{workload.InstanceStarting, workload.InstanceLive}[i%2])
+			r.hosts.set("i1", []fleet.InstanceState{fleet.InstanceStarting, fleet.InstanceLive}[i%2])
 			time.Sleep(2 * time.Second)
 		}
 		synctest.Wait()
@@ -221,7 +221,7 @@ func TestFailover_FirstViewOmitsTerminatingInstance(t *testing.T) {
 		r.hosts.run(2)
 		first := r.startLeader()
 		time.Sleep(3 * time.Second)
-		r.hosts.set("i2", workload.InstanceDraining)
+		r.hosts.set("i2", fleet.InstanceDraining)
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
 		first.stop()

@@ -17,7 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -65,7 +65,7 @@ func TestAssignment_EqualsRebuildAcrossProberCapacity(t *testing.T) {
 		c.connect("p")
 		c.run(1)
 		for _, step := range []struct{ add, remove int }{{3, 0}, {0, 1}, {0, 4}, {1, 0}} {
-			c.hosts.edit(func(hosts []workload.HostState) {
+			c.hosts.edit(func(hosts []fleet.HostState) {
 				hosts[0].Instances = hosts[0].Instances[step.remove:]
 				c.add(&hosts[0], step.add)
 			})
@@ -91,7 +91,7 @@ func newChurn(r *fixture, hosts, instances int) *churn {
 		probers: map[*scheduler.ProberStream]map[uint32]scheduler.ProbeTarget{},
 	}
 	for i := range hosts {
-		h := workload.HostState{Connected: true, Reported: true}
+		h := fleet.HostState{Connected: true, Reported: true}
 		h.Name, h.Zone = fmt.Sprint("h", i), fmt.Sprint("z", i%2)
 		c.add(&h, instances)
 		c.hosts.hosts = append(c.hosts.hosts, h)
@@ -102,12 +102,12 @@ func newChurn(r *fixture, hosts, instances int) *churn {
 	return c
 }
 
-func (c *churn) add(h *workload.HostState, n int) {
+func (c *churn) add(h *fleet.HostState, n int) {
 	for range n {
 		c.created++
-		h.Instances = append(h.Instances, workload.Instance{
+		h.Instances = append(h.Instances, fleet.Instance{
 			ID: fmt.Sprintf("i%05d", c.created), Service: "s", Revision: "s-00001", Host: h.Name,
-			Slot: workload.SlotID("s-00001", c.created), Address: "127.0.0.1:1", State: workload.InstanceLive,
+			Slot: fleet.SlotID("s-00001", c.created), Address: "127.0.0.1:1", State: fleet.InstanceLive,
 		})
 	}
 }
@@ -123,7 +123,7 @@ func (c *churn) connect(name string) {
 
 func (c *churn) change(random *rand.Rand) {
 	var withdrawn []string
-	c.hosts.edit(func(hosts []workload.HostState) {
+	c.hosts.edit(func(hosts []fleet.HostState) {
 		h := &hosts[random.IntN(len(hosts))]
 		i := &h.Instances[random.IntN(len(h.Instances))]
 		switch random.IntN(8) {
@@ -132,11 +132,11 @@ func (c *churn) change(random *rand.Rand) {
 		case 1: // an unexplained removal, which needs confirmation
 			h.Instances = h.Instances[:1]
 		case 2:
-			i.State = workload.InstanceExited
+			i.State = fleet.InstanceExited
 		case 3:
 			i.SelfReport.Unready = !i.SelfReport.Unready
 		case 4:
-			i.SelfReport.Dependencies = []workload.DependencyReport{{Name: "db", Degraded: random.IntN(1000)}}
+			i.SelfReport.Dependencies = []fleet.DependencyReport{{Name: "db", Degraded: random.IntN(1000)}}
 		case 5:
 			i.Address = fmt.Sprint("127.0.0.1:", 2+random.IntN(1000))
 		case 6:

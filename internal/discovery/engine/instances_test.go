@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 func TestRemoval_ConfirmedBySecondReport(t *testing.T) {
@@ -68,7 +68,7 @@ func TestRemoval_ImmediateWhenExplained(t *testing.T) {
 		"exit reported": func(h *fakeHost) { h.all, h.exited = nil, []string{"i0", "i1"} },
 		"slot reused":   func(h *fakeHost) { h.all[0].ID = "i2" },
 		"host left":     func(h *fakeHost) { h.all, h.left = nil, true },
-		"draining":      func(h *fakeHost) { h.all[0].State = workload.InstanceDraining },
+		"draining":      func(h *fakeHost) { h.all[0].State = fleet.InstanceDraining },
 	} {
 		t.Run(reason, func(t *testing.T) {
 			withFixture(t, func(r *fixture) {

@@ -14,8 +14,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -43,7 +43,7 @@ func (l *runningEngine) renewFor(t *testing.T, ids []string, d time.Duration) {
 	t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Second) {
 		for _, id := range ids {
-			if err := l.Renew(ann, id, workload.SelfReport{}); err != nil {
+			if err := l.Renew(ann, id, fleet.SelfReport{}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -84,7 +84,7 @@ func TestLease_Lifecycle(t *testing.T) {
 		if v := l.View("m"); v.Endpoints[1].Weight == 0 || v.Endpoints[2].Weight != 0 {
 			t.Errorf("view = %+v, want only the third endpoint ejected", v)
 		}
-		if err := l.Renew(ann, ids[2], workload.SelfReport{}); err != nil { // within the grace period
+		if err := l.Renew(ann, ids[2], fleet.SelfReport{}); err != nil { // within the grace period
 			t.Fatal(err)
 		}
 		l.renewFor(t, ids, 20*time.Second)
@@ -95,7 +95,7 @@ func TestLease_Lifecycle(t *testing.T) {
 		if got := l.verdictsOf("m"); got != "eligible serving, eligible serving" {
 			t.Errorf("verdicts after the grace period: %s", got)
 		}
-		if err := l.Renew(ann, ids[2], workload.SelfReport{}); errcode.CodeOf(err) != errcode.NotFound {
+		if err := l.Renew(ann, ids[2], fleet.SelfReport{}); errcode.CodeOf(err) != errcode.NotFound {
 			t.Errorf("Renew after removal = %v, want NotFound", err)
 		}
 	})
@@ -176,7 +176,7 @@ func TestLease_OnlyRegistrantCanModify(t *testing.T) {
 		time.Sleep(time.Second)
 		ids := l.register(t, 1)
 		const eve = "spiffe://fairlead/operator/eve"
-		if err := l.Renew(eve, ids[0], workload.SelfReport{Unready: true}); errcode.CodeOf(err) != errcode.Forbidden {
+		if err := l.Renew(eve, ids[0], fleet.SelfReport{Unready: true}); errcode.CodeOf(err) != errcode.Forbidden {
 			t.Errorf("Renew by another identity = %v, want Forbidden", err)
 		}
 		if err := l.Deregister(eve, ids[0]); errcode.CodeOf(err) != errcode.Forbidden {
@@ -185,7 +185,7 @@ func TestLease_OnlyRegistrantCanModify(t *testing.T) {
 		if n := l.currentTerm().ingest.Discarded()[evidence.IdentityMismatch]; n != 2 {
 			t.Errorf("%d identity mismatches, want 2", n)
 		}
-		if err := l.Renew(ann, ids[0], workload.SelfReport{Unready: true}); err != nil {
+		if err := l.Renew(ann, ids[0], fleet.SelfReport{Unready: true}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(3 * time.Second)
@@ -287,7 +287,7 @@ func TestLease_RenewalRestoresPreviousVerdict(t *testing.T) {
 		renew := func(ids []string, seconds int) {
 			for range seconds {
 				for _, id := range ids {
-					if err := l.Renew(ann, id, workload.SelfReport{}); err != nil {
+					if err := l.Renew(ann, id, fleet.SelfReport{}); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -296,7 +296,7 @@ func TestLease_RenewalRestoresPreviousVerdict(t *testing.T) {
 			synctest.Wait()
 		}
 		renew(ids, 5)
-		if err := l.Renew(ann, ids[0], workload.SelfReport{Unready: true}); err != nil {
+		if err := l.Renew(ann, ids[0], fleet.SelfReport{Unready: true}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(2 * time.Second)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -35,7 +35,7 @@ func TestPolicy_AppliesOnNextTick(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		for _, id := range []string{"i2", "i3", "i4"} {
-			r.hosts.set(id, workload.InstanceStarting)
+			r.hosts.set(id, fleet.InstanceStarting)
 		}
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
@@ -69,11 +69,11 @@ func TestPolicy_RampOverridesContract(t *testing.T) {
 		p.Ramp = &policy.Ramp{Seconds: 100, Steps: []float64{0.2, 1}}
 		r.setPolicy(p)
 		r.hosts.run(2)
-		r.hosts.set("i2", workload.InstanceStarting)
+		r.hosts.set("i2", fleet.InstanceStarting)
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(110 * time.Second) // i1 is past its ramp
-		r.hosts.set("i2", workload.InstanceLive)
+		r.hosts.set("i2", fleet.InstanceLive)
 		time.Sleep(60 * time.Second) // the contract's ramp would be three steps in
 		synctest.Wait()
 		weight := func(id string) int {
@@ -136,13 +136,13 @@ func TestInstanceStatuses_ExplainSlowStartWeight(t *testing.T) {
 				r.setPolicy(p)
 				r.hosts.run(2)
 				if c.later {
-					r.hosts.set("i2", workload.InstanceStarting)
+					r.hosts.set("i2", fleet.InstanceStarting)
 				}
 				l := r.startLeader()
 				defer l.stop()
 				if c.later {
 					time.Sleep(110 * time.Second)
-					r.hosts.set("i2", workload.InstanceLive)
+					r.hosts.set("i2", fleet.InstanceLive)
 				}
 				time.Sleep(20 * time.Second)
 				synctest.Wait()

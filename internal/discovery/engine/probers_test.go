@@ -16,22 +16,22 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 var threeZones = []string{"a", "b", "c"}
 
-func (f *fleet) advance(d time.Duration) {
+func (f *simFleet) advance(d time.Duration) {
 	f.t.Helper()
 	time.Sleep(d)
 	synctest.Wait()
 }
 
 // setProfile stores the default contract with capability profile p.
-func (f *fleet) setProfile(p eligibility.Profile) {
+func (f *simFleet) setProfile(p eligibility.Profile) {
 	f.t.Helper()
 	c := eligibility.Default()
 	c.Profile = p
@@ -39,7 +39,7 @@ func (f *fleet) setProfile(p eligibility.Profile) {
 }
 
 func TestProbes_NewInstancesBecomeEligibleQuickly(t *testing.T) {
-	withFleet(t, threeZones, 4, 2, func(f *fleet) {
+	withFleet(t, threeZones, 4, 2, func(f *simFleet) {
 		f.advance(4 * time.Second)
 		if c := f.counts(); c[view.Eligible] != 12 {
 			t.Errorf("verdicts = %v, want all eligible", c)
@@ -48,7 +48,7 @@ func TestProbes_NewInstancesBecomeEligibleQuickly(t *testing.T) {
 }
 
 func TestProbers_AllUnreachableAlertsWithoutEjecting(t *testing.T) {
-	withFleet(t, threeZones, 5, 2, func(f *fleet) {
+	withFleet(t, threeZones, 5, 2, func(f *simFleet) {
 		f.setProfile(eligibility.Profile{Probe: true})
 		f.advance(30 * time.Second)
 		assigned, version := f.storedAssignment()
@@ -83,7 +83,7 @@ func TestProbers_AllUnreachableAlertsWithoutEjecting(t *testing.T) {
 }
 
 func TestProbers_AllTimingOutAreSuspect(t *testing.T) {
-	withFleet(t, threeZones, 6, 2, func(f *fleet) {
+	withFleet(t, threeZones, 6, 2, func(f *simFleet) {
 		f.setProfile(eligibility.Profile{Probe: true})
 		f.advance(30 * time.Second)
 		for name := range f.probers {
@@ -107,12 +107,12 @@ func TestProbers_AllTimingOutAreSuspect(t *testing.T) {
 }
 
 func TestIngestOutage_DoesNotEject(t *testing.T) {
-	withFleet(t, threeZones, 5, 2, func(f *fleet) {
+	withFleet(t, threeZones, 5, 2, func(f *simFleet) {
 		f.advance(30 * time.Second)
 		for name := range f.probers {
 			f.net.partition(name, true)
 		}
-		f.zones.edit(func(hosts []workload.HostState) {
+		f.zones.edit(func(hosts []fleet.HostState) {
 			for i := range hosts {
 				hosts[i].SinceLastSeen = time.Minute
 			}
@@ -128,7 +128,7 @@ func TestIngestOutage_DoesNotEject(t *testing.T) {
 func TestProbers_FirewalledProberIsSuspect(t *testing.T) {
 	for _, probers := range []int{1, 2} {
 		t.Run(fmt.Sprint(probers, " probers per zone"), func(t *testing.T) {
-			withFleet(t, threeZones, 6, probers, func(f *fleet) {
+			withFleet(t, threeZones, 6, probers, func(f *simFleet) {
 				f.advance(30 * time.Second)
 				f.net.setFault("p-b1", "refuses")
 				f.advance(time.Minute)
@@ -154,11 +154,11 @@ func TestProbers_FirewalledProberIsSuspect(t *testing.T) {
 
 // withFewTargets runs f with three instances per zone, too few to mark a prober as suspect. After
 // blockProbers, all dials by zone b's probers are refused.
-func withFewTargets(t *testing.T, f func(f *fleet, blockProbers func())) {
+func withFewTargets(t *testing.T, f func(f *simFleet, blockProbers func())) {
 	t.Helper()
 	for _, probers := range []int{1, 2} {
 		t.Run(fmt.Sprint(probers, " probers per zone"), func(t *testing.T) {
-			withFleet(t, threeZones, 3, probers, func(fl *fleet) {
+			withFleet(t, threeZones, 3, probers, func(fl *simFleet) {
 				f(fl, func() {
 					for i := range probers {
 						fl.net.setFault(fmt.Sprintf("p-b%d", i+1), "refuses")
@@ -170,7 +170,7 @@ func withFewTargets(t *testing.T, f func(f *fleet, blockProbers func())) {
 }
 
 func TestProbes_RefusalsOverruledByTraffic(t *testing.T) {
-	withFewTargets(t, func(f *fleet, blockProbers func()) {
+	withFewTargets(t, func(f *simFleet, blockProbers func()) {
 		r, second := f.leader.Reporter("gateway/gw"), uint64(0)
 		calls := func(seconds int) {
 			for range seconds {
@@ -203,7 +203,7 @@ func TestProbes_RefusalsOverruledByTraffic(t *testing.T) {
 }
 
 func TestProbes_RefusalsWithoutTrafficTripGuard(t *testing.T) {
-	withFewTargets(t, func(f *fleet, blockProbers func()) {
+	withFewTargets(t, func(f *simFleet, blockProbers func()) {
 		f.advance(90 * time.Second)
 		blockProbers()
 		f.advance(10 * time.Second)
@@ -223,7 +223,7 @@ func TestProbes_RefusalsWithoutTrafficTripGuard(t *testing.T) {
 }
 
 func TestProbes_UnassignedResultsAreDiscarded(t *testing.T) {
-	withFleet(t, threeZones, 2, 1, func(f *fleet) {
+	withFleet(t, threeZones, 2, 1, func(f *simFleet) {
 		f.advance(10 * time.Second)
 		s, err := f.leader.Prober("p-liar", "z") // zone z has no instances
 		if err != nil {
@@ -250,7 +250,7 @@ func TestProbes_UnassignedResultsAreDiscarded(t *testing.T) {
 func TestProbes_ClosedPortEjectedWithinInterval(t *testing.T) {
 	for _, probers := range []int{1, 2, 3} {
 		t.Run(fmt.Sprint(probers, " probers per zone"), func(t *testing.T) {
-			withFleet(t, []string{"a"}, 12, probers, func(f *fleet) {
+			withFleet(t, []string{"a"}, 12, probers, func(f *simFleet) {
 				f.advance(30 * time.Second)
 				for i := range 5 {
 					x := instanceOf("a", i)
@@ -273,7 +273,7 @@ func TestProbes_ClosedPortEjectedWithinInterval(t *testing.T) {
 
 // reportTraffic reports perSecond requests to each instance for the given seconds, or until the condition
 // holds. A closed port is reported as refused once and then gets no traffic.
-func (f *fleet) reportTraffic(r *Reporter, number *uint64, perSecond uint32, seconds int, until func() bool) {
+func (f *simFleet) reportTraffic(r *Reporter, number *uint64, perSecond uint32, seconds int, until func() bool) {
 	f.t.Helper()
 	for range seconds {
 		var seen []outcome.Observation
@@ -302,7 +302,7 @@ func (f *fleet) reportTraffic(r *Reporter, number *uint64, perSecond uint32, sec
 }
 
 func TestProbes_ClosedPortEjectedAtRelaxedInterval(t *testing.T) {
-	withFleet(t, []string{"a"}, 12, 2, func(f *fleet) {
+	withFleet(t, []string{"a"}, 12, 2, func(f *simFleet) {
 		r, number := f.leader.Reporter("gateway/gw"), uint64(0)
 		f.reportTraffic(r, &number, 20, 60, nil)
 		for i := range 12 {
@@ -323,9 +323,9 @@ func TestProbes_ClosedPortEjectedAtRelaxedInterval(t *testing.T) {
 }
 
 func TestProbes_FailuresOverruledByTraffic(t *testing.T) {
-	withFleet(t, []string{"a"}, 3, 2, func(f *fleet) {
+	withFleet(t, []string{"a"}, 3, 2, func(f *simFleet) {
 		f.leader.fake.setReadyPath("/ready")
-		f.zones.edit(func([]workload.HostState) {})
+		f.zones.edit(func([]fleet.HostState) {})
 		r, number := f.leader.Reporter("gateway/gw"), uint64(0)
 		f.reportTraffic(r, &number, 20, 30, nil)
 		f.net.set(instanceOf("a", 0).Address, "fails")
@@ -342,7 +342,7 @@ func TestProbes_FailuresOverruledByTraffic(t *testing.T) {
 }
 
 func TestProbes_DecideForIdleService(t *testing.T) {
-	withFleet(t, []string{"a"}, 3, 2, func(f *fleet) {
+	withFleet(t, []string{"a"}, 3, 2, func(f *simFleet) {
 		f.leader.fake.setReadyPath("/ready")
 		f.advance(20 * time.Second)
 		if all := strings.Join(f.status("a1").Explanation.Signals, "\n"); !strings.Contains(all, "p-a2: good") || !strings.Contains(all, "too few requests to confirm") {
@@ -377,7 +377,7 @@ func TestProbes_DecideForIdleService(t *testing.T) {
 }
 
 func TestAssignment_SoleAndCrossZoneProbers(t *testing.T) {
-	withFleet(t, threeZones, 3, 0, func(f *fleet) {
+	withFleet(t, threeZones, 3, 0, func(f *simFleet) {
 		f.startProber("p-a1", "a")
 		f.startProber("p-b1", "b")
 		f.startProber("p-b2", "b")
@@ -403,7 +403,7 @@ func TestAssignment_SoleAndCrossZoneProbers(t *testing.T) {
 }
 
 func TestProbers_SelfReportSufficesWithoutAny(t *testing.T) {
-	withFleet(t, threeZones, 2, 0, func(f *fleet) {
+	withFleet(t, threeZones, 2, 0, func(f *simFleet) {
 		f.advance(3 * time.Second)
 		if c := f.counts(); c[view.Eligible] != 6 {
 			t.Errorf("verdicts = %v, want all eligible", c)
@@ -429,7 +429,7 @@ func TestProbers_SelfReportSufficesWithoutAny(t *testing.T) {
 }
 
 // storedAssignment returns the stored targets by prober, and the highest assignment version.
-func (f *fleet) storedAssignment() (targets map[string]string, version uint64) {
+func (f *simFleet) storedAssignment() (targets map[string]string, version uint64) {
 	f.t.Helper()
 	docs, _, err := f.store.List(f.t.Context(), store.Query{Kind: scheduler.KindProber})
 	if err != nil {
@@ -448,7 +448,7 @@ func (f *fleet) storedAssignment() (targets map[string]string, version uint64) {
 }
 
 func TestAssignment_ReplacesUnreachableProber(t *testing.T) {
-	withFleet(t, []string{"a"}, 6, 3, func(f *fleet) {
+	withFleet(t, []string{"a"}, 6, 3, func(f *simFleet) {
 		f.advance(20 * time.Second)
 		before, version := f.storedAssignment()
 		f.net.partition("p-a2", true)
@@ -480,7 +480,7 @@ func TestAssignment_ReplacesUnreachableProber(t *testing.T) {
 }
 
 func TestAssignment_SurvivesFailover(t *testing.T) {
-	withFleet(t, threeZones, 4, 2, func(f *fleet) {
+	withFleet(t, threeZones, 4, 2, func(f *simFleet) {
 		f.advance(20 * time.Second)
 		before, version := f.storedAssignment()
 		for name := range f.probers { // reconnect late, but within the grace period
@@ -515,7 +515,7 @@ func TestAssignment_SurvivesFailover(t *testing.T) {
 func first[A, B any](a A, _ B) A { return a }
 
 func TestAssignment_AppliesOnlyOnceStored(t *testing.T) {
-	withFleet(t, []string{"a"}, 6, 2, func(f *fleet) {
+	withFleet(t, []string{"a"}, 6, 2, func(f *simFleet) {
 		f.advance(20 * time.Second)
 		before, _ := f.storedAssignment()
 		unblock := f.leader.fake.blockCommits()
@@ -537,7 +537,7 @@ func TestAssignment_AppliesOnlyOnceStored(t *testing.T) {
 }
 
 func TestAssignment_PreviousAcceptedDuringHandover(t *testing.T) {
-	withFleet(t, []string{"a"}, 3, 2, func(f *fleet) {
+	withFleet(t, []string{"a"}, 3, 2, func(f *simFleet) {
 		f.advance(20 * time.Second)
 		handle := f.status("a1").Handle
 		in := f.leader.currentTerm().ingest
@@ -560,7 +560,7 @@ func TestAssignment_PreviousAcceptedDuringHandover(t *testing.T) {
 }
 
 func TestProbes_RefusalTriggersSecondProber(t *testing.T) {
-	withFleet(t, []string{"a"}, 12, 2, func(f *fleet) {
+	withFleet(t, []string{"a"}, 12, 2, func(f *simFleet) {
 		f.advance(30 * time.Second)
 		for i := range 5 {
 			x := instanceOf("a", i)
@@ -585,7 +585,7 @@ func TestProbes_RefusalTriggersSecondProber(t *testing.T) {
 }
 
 func TestProbes_IntervalAdapts(t *testing.T) {
-	withFleet(t, []string{"a"}, 1, 1, func(f *fleet) {
+	withFleet(t, []string{"a"}, 1, 1, func(f *simFleet) {
 		interval := func() time.Duration { return f.target("a1").Interval }
 		for interval() == 0 {
 			f.advance(10 * time.Millisecond)
@@ -616,7 +616,7 @@ func TestProbes_IntervalAdapts(t *testing.T) {
 }
 
 // target returns a copy of the scheduler's target, or the zero value.
-func (f *fleet) target(id string) (x scheduler.Target) {
+func (f *simFleet) target(id string) (x scheduler.Target) {
 	f.leader.withTerm(func(t *term) {
 		x = t.probes.Target(id)
 		x.Results = slices.Clone(x.Results)
@@ -625,7 +625,7 @@ func (f *fleet) target(id string) (x scheduler.Target) {
 }
 
 // resetDials returns and resets a prober's dial count.
-func (f *fleet) resetDials(name string) int {
+func (f *simFleet) resetDials(name string) int {
 	f.net.mu.Lock()
 	defer f.net.mu.Unlock()
 	n := f.net.dials[name]
@@ -634,9 +634,9 @@ func (f *fleet) resetDials(name string) int {
 }
 
 func TestProbes_StopWhenInstanceDrains(t *testing.T) {
-	withFleet(t, []string{"a"}, 2, 2, func(f *fleet) {
+	withFleet(t, []string{"a"}, 2, 2, func(f *simFleet) {
 		f.advance(20 * time.Second)
-		f.zones.edit(func(hosts []workload.HostState) { hosts[0].Instances[0].State = workload.InstanceDraining })
+		f.zones.edit(func(hosts []fleet.HostState) { hosts[0].Instances[0].State = fleet.InstanceDraining })
 		f.advance(2 * time.Second)
 		f.net.set(instanceOf("a", 0).Address, "closed")
 		f.advance(20 * time.Second)
@@ -653,7 +653,7 @@ func TestProbes_StopWhenInstanceDrains(t *testing.T) {
 }
 
 func TestProbes_UseUnderHalfPercentOfTraffic(t *testing.T) {
-	withFleet(t, []string{"a"}, 6, 2, func(f *fleet) {
+	withFleet(t, []string{"a"}, 6, 2, func(f *simFleet) {
 		r, number := f.leader.Reporter("gateway/gw"), uint64(0)
 		busy := func(seconds int) { // 20 requests of 1 kB per instance per second
 			for range seconds {
@@ -673,7 +673,7 @@ func TestProbes_UseUnderHalfPercentOfTraffic(t *testing.T) {
 }
 
 // metrics returns the engine's metrics, keyed by name and label values.
-func (f *fleet) metrics() map[string]float64 {
+func (f *simFleet) metrics() map[string]float64 {
 	f.t.Helper()
 	families, err := f.promRegistry.Gather()
 	if err != nil {
@@ -693,7 +693,7 @@ func (f *fleet) metrics() map[string]float64 {
 }
 
 func TestMetrics_ProberStates(t *testing.T) {
-	withFleet(t, []string{"a", "b"}, 6, 2, func(f *fleet) {
+	withFleet(t, []string{"a", "b"}, 6, 2, func(f *simFleet) {
 		f.advance(20 * time.Second)
 		f.net.partition("p-a1", true)
 		f.net.setFault("p-b1", "refuses")
@@ -714,7 +714,7 @@ func TestMetrics_ProberStates(t *testing.T) {
 }
 
 func TestProbes_UseContractCheck(t *testing.T) {
-	withFleet(t, []string{"a"}, 2, 2, func(f *fleet) {
+	withFleet(t, []string{"a"}, 2, 2, func(f *simFleet) {
 		f.leader.fake.setReadyPath("/ready")
 		f.net.set(instanceOf("a", 0).Address, "fails /health")
 		f.advance(20 * time.Second)
@@ -735,7 +735,7 @@ func TestProbes_UseContractCheck(t *testing.T) {
 }
 
 func TestAssignment_FollowsProberZoneChange(t *testing.T) {
-	withFleet(t, []string{"a", "b"}, 2, 2, func(f *fleet) {
+	withFleet(t, []string{"a", "b"}, 2, 2, func(f *simFleet) {
 		f.advance(10 * time.Second)
 		f.stopProber("p-a1")
 		f.startProber("p-a1", "b")
@@ -753,7 +753,7 @@ func TestAssignment_FollowsProberZoneChange(t *testing.T) {
 }
 
 func TestProberStream_NewReplacesOld(t *testing.T) {
-	withFleet(t, []string{"a"}, 2, 0, func(f *fleet) {
+	withFleet(t, []string{"a"}, 2, 0, func(f *simFleet) {
 		f.advance(time.Second)
 		earlier, err := f.leader.Prober("p", "a")
 		if err != nil {
@@ -779,7 +779,7 @@ func TestProberStream_NewReplacesOld(t *testing.T) {
 }
 
 func TestProbers_HandlesAreNotReused(t *testing.T) {
-	withFleet(t, []string{"a"}, 1, 2, func(f *fleet) {
+	withFleet(t, []string{"a"}, 1, 2, func(f *simFleet) {
 		f.advance(5 * time.Second)
 		f.stopProber("p-a1")
 		f.stopProber("p-a2")
@@ -806,7 +806,7 @@ func TestProbers_HandlesAreNotReused(t *testing.T) {
 }
 
 func TestProbes_StartupIntervalExpires(t *testing.T) {
-	withFleet(t, []string{"a"}, 1, 1, func(f *fleet) {
+	withFleet(t, []string{"a"}, 1, 1, func(f *simFleet) {
 		f.leader.fake.setReadyPath("/ready")
 		f.net.set(instanceOf("a", 0).Address, "fails")
 		f.advance(20 * time.Second)

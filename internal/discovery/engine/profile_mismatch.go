@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // recentEvidenceTicks is how long undeclared evidence counts as a mismatch. It must exceed the
@@ -82,7 +82,7 @@ func (t *term) describeSelfReports(name string) map[string][]string {
 	}
 	for _, x := range t.reg.ByService(name) {
 		r := t.inventory.Readiness(x.ID)
-		if d := r.Detail; d != "" && r.State == workload.InstanceStarting {
+		if d := r.Detail; d != "" && r.State == fleet.InstanceStarting {
 			out[x.ID] = append(out[x.ID], "self: host reports: "+d)
 		}
 		for _, d := range r.SelfReport.Dependencies {

@@ -10,10 +10,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -99,7 +99,7 @@ func TestPublish_ExitIsUrgentAndRecordedFirst(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3*time.Second + 300*time.Millisecond)
 		r.wantPublished(f, "begin 1; i1 i2 i3 i4 of 4, 1/1 urgent false")
-		r.hosts.set("i1", workload.InstanceExited)
+		r.hosts.set("i1", fleet.InstanceExited)
 		time.Sleep(2 * urgentWindow)
 		r.wantPublished(f, "i2 i3 i4 of 4, 1/2 urgent true, after its record")
 		time.Sleep(time.Second) // the change to the zone count is deferred

@@ -9,8 +9,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -45,17 +45,17 @@ func (r *fixture) withIncidents(f func(l *runningEngine)) {
 	first := r.startLeader()
 	first.reportTraffic(45, nil)
 	first.reportTraffic(40, map[string]uint32{"i1": 7})
-	r.hosts.set("i2", workload.InstanceStarting)
+	r.hosts.set("i2", fleet.InstanceStarting)
 	first.reportTraffic(5, nil)
-	r.hosts.set("i2", workload.InstanceLive)
+	r.hosts.set("i2", fleet.InstanceLive)
 	first.reportTraffic(60, map[string]uint32{"i3": 3}) // below the ejection threshold
 	first.stop()
 	l := r.startLeader()
 	defer l.stop()
 	synctest.Wait()
-	r.hosts.edit(func() { r.hosts.all[3].State = workload.InstanceExited })
+	r.hosts.edit(func() { r.hosts.all[3].State = fleet.InstanceExited })
 	l.reportTraffic(3, nil)
-	r.hosts.edit(func() { r.hosts.all[3].ID, r.hosts.all[3].State = "i5", workload.InstanceLive })
+	r.hosts.edit(func() { r.hosts.all[3].ID, r.hosts.all[3].State = "i5", fleet.InstanceLive })
 	l.reportTraffic(40, map[string]uint32{"i3": 3})
 	synctest.Wait()
 	f(l)
@@ -107,9 +107,9 @@ func TestReplay_StartsFromRecordedState(t *testing.T) {
 		l := r.startLeader()
 		defer l.stop()
 		time.Sleep(10 * time.Second)
-		r.hosts.set("i2", workload.InstanceStarting) // for longer than the replay's warm-up
+		r.hosts.set("i2", fleet.InstanceStarting) // for longer than the replay's warm-up
 		time.Sleep((warmupTicks + 100) * time.Second)
-		r.hosts.set("i2", workload.InstanceLive)
+		r.hosts.set("i2", fleet.InstanceLive)
 		time.Sleep(40 * time.Second)
 		synctest.Wait()
 		got := l.mustReplay(t, eligibility.Default(), 60*time.Second)

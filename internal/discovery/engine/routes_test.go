@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // routingLeader is a leader whose routes are set by the test.
@@ -70,9 +70,9 @@ func TestPublish_NoEmptyViewDuringFirstDeploy(t *testing.T) {
 		c := newFakeClient(t)
 		p, l, end := r.startUnrouted(c)
 		defer end()
-		r.hosts.start(newInstance("i1", "s-00001", workload.InstanceStarting))
+		r.hosts.start(newInstance("i1", "s-00001", fleet.InstanceStarting))
 		time.Sleep(2 * time.Second)
-		r.hosts.set("i1", workload.InstanceLive)
+		r.hosts.set("i1", fleet.InstanceLive)
 		time.Sleep(4*time.Second + 300*time.Millisecond)
 		synctest.Wait()
 		if c.versions != 0 {
@@ -96,7 +96,7 @@ func TestPublish_NoEmptyViewDuringFirstDeploy(t *testing.T) {
 func TestFailover_NoEmptyViewDuringDeploy(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		_, l, end := r.startUnrouted(nil)
-		r.hosts.start(newInstance("i1", "s-00001", workload.InstanceLive))
+		r.hosts.start(newInstance("i1", "s-00001", fleet.InstanceLive))
 		time.Sleep(3 * time.Second)
 		end()
 		c := newFakeClient(t)
@@ -115,7 +115,7 @@ func TestPublish_RouteChangeIsImmediateUnlessShedding(t *testing.T) {
 		c := newFakeClient(t)
 		p, l, end := r.startUnrouted(c)
 		defer end()
-		r.hosts.start(newInstance("i1", "s-00001", workload.InstanceLive), newInstance("j1", "s-00002", workload.InstanceLive))
+		r.hosts.start(newInstance("i1", "s-00001", fleet.InstanceLive), newInstance("j1", "s-00002", fleet.InstanceLive))
 		l.setRoutes(routeTo("s-00001"))
 		time.Sleep(5*time.Second + 100*time.Millisecond)
 		l.setRoutes(routeTo("s-00002"))
@@ -144,7 +144,7 @@ func TestPublish_BatchesRapidRouteChanges(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		p, l, end := r.startUnrouted(newFakeClient(t))
 		defer end()
-		r.hosts.start(newInstance("i1", "s-00001", workload.InstanceLive), newInstance("j1", "s-00002", workload.InstanceLive))
+		r.hosts.start(newInstance("i1", "s-00001", fleet.InstanceLive), newInstance("j1", "s-00002", fleet.InstanceLive))
 		l.setRoutes(routeTo("s-00001"))
 		time.Sleep(5*time.Second + 100*time.Millisecond)
 		reflects := func(commit uint64) bool {

@@ -11,8 +11,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/policy"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -61,7 +61,7 @@ func TestFailover_KeepsVerdictsWhenEvidenceIsCorrupt(t *testing.T) {
 		r.hosts.run(2)
 		first := r.startLeader()
 		time.Sleep(100 * time.Second)
-		r.hosts.set("i2", workload.InstanceStarting)
+		r.hosts.set("i2", fleet.InstanceStarting)
 		time.Sleep(30 * time.Second)
 		first.stop()
 		r.corruptSegments(1000)
@@ -83,7 +83,7 @@ func TestFailover_VersionsAndTicksAreMonotonic(t *testing.T) {
 		for i, back := range []time.Duration{0, 0, 10 * time.Hour, -10 * time.Hour, 1000 * time.Hour} {
 			r.now = func() time.Time { return time.Now().Add(-back) }
 			l := r.startLeader()
-			r.hosts.set("i1", []workload.InstanceState{workload.InstanceStarting, workload.InstanceLive}[i%2])
+			r.hosts.set("i1", []fleet.InstanceState{fleet.InstanceStarting, fleet.InstanceLive}[i%2])
 			time.Sleep(40 * time.Second)
 			synctest.Wait()
 			f.mu.Lock()
@@ -139,7 +139,7 @@ func TestDecideGuard_SelectsByGroupAndZone(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		for i := range 3 {
-			r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceStarting)
+			r.hosts.set(fmt.Sprint("i", i+1), fleet.InstanceStarting)
 		}
 		time.Sleep(3 * time.Second)
 		if _, err := l.DecideGuard(context.Background(), "s", GuardDecision{Zone: "elsewhere", Decision: assemble.Accepted}); err == nil {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // reportDependency makes an instance report a degraded dependency, in thousandths.
@@ -18,7 +18,7 @@ func (h *fakeHost) reportDependency(id, dependency string, degraded int) {
 	h.edit(func() {
 		for i := range h.all {
 			if h.all[i].ID == id {
-				h.all[i].SelfReport = workload.SelfReport{Dependencies: []workload.DependencyReport{{Name: dependency, Degraded: degraded, Detail: "slow"}}}
+				h.all[i].SelfReport = fleet.SelfReport{Dependencies: []fleet.DependencyReport{{Name: dependency, Degraded: degraded, Detail: "slow"}}}
 			}
 		}
 	})
@@ -76,7 +76,7 @@ func TestSelfReport_IncludesHostDetail(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		r.hosts.edit(func() {
-			r.hosts.all[0].State, r.hosts.all[0].Detail = workload.InstanceStarting, "process 7 is stopped"
+			r.hosts.all[0].State, r.hosts.all[0].Detail = fleet.InstanceStarting, "process 7 is stopped"
 		})
 		time.Sleep(2 * time.Second)
 		r.wantVerdicts(l, "i1 ineligible self-reported-unready, i2 eligible serving")
@@ -84,7 +84,7 @@ func TestSelfReport_IncludesHostDetail(t *testing.T) {
 		if d := cmp.Diff([]string{"self: host reports: process 7 is stopped"}, all[0].SelfReports); d != "" {
 			t.Error(d)
 		}
-		r.hosts.edit(func() { r.hosts.all[0].State = workload.InstanceLive })
+		r.hosts.edit(func() { r.hosts.all[0].State = fleet.InstanceLive })
 		time.Sleep(40 * time.Second)
 		r.wantVerdicts(l, "i1 eligible serving, i2 eligible serving")
 		if all, _ := l.InstanceStatuses("s"); len(all[0].SelfReports) != 0 {
@@ -118,12 +118,12 @@ func TestSelfReport_UnreadyAndDraining(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		r.hosts.edit(func() {
-			r.hosts.all[0].SelfReport = workload.SelfReport{Unready: true}
-			r.hosts.all[1].SelfReport = workload.SelfReport{Draining: true}
+			r.hosts.all[0].SelfReport = fleet.SelfReport{Unready: true}
+			r.hosts.all[1].SelfReport = fleet.SelfReport{Draining: true}
 		})
 		time.Sleep(2 * time.Second)
 		r.wantVerdicts(l, "i1 ineligible self-reported-unready, i2 ineligible self-reported-draining")
-		r.hosts.edit(func() { r.hosts.all[0].SelfReport = workload.SelfReport{} })
+		r.hosts.edit(func() { r.hosts.all[0].SelfReport = fleet.SelfReport{} })
 		time.Sleep(40 * time.Second)
 		r.wantVerdicts(l, "i1 eligible serving, i2 ineligible self-reported-draining")
 	})
@@ -132,12 +132,12 @@ func TestSelfReport_UnreadyAndDraining(t *testing.T) {
 // conflictingHosts adds a second host that claims an instance of the first.
 type conflictingHosts struct{ *fakeHost }
 
-func (p conflictingHosts) States() []workload.HostState {
+func (p conflictingHosts) States() []fleet.HostState {
 	all := p.fakeHost.States()
 	impostor := all[0]
 	impostor.Name = "b"
-	impostor.Instances = []workload.Instance{impostor.Instances[0]}
-	impostor.Instances[0].Host, impostor.Instances[0].State, impostor.Instances[0].Address = "b", workload.InstanceDraining, "127.0.0.1:9"
+	impostor.Instances = []fleet.Instance{impostor.Instances[0]}
+	impostor.Instances[0].Host, impostor.Instances[0].State, impostor.Instances[0].Address = "b", fleet.InstanceDraining, "127.0.0.1:9"
 	return append(all, impostor)
 }
 

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/viewcache"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -122,11 +122,11 @@ func (c *fakeClient) picks() (ids []string) {
 	return ids
 }
 
-func newInstance(id, revision string, s workload.InstanceState) workload.Instance {
-	return workload.Instance{ID: id, Service: "s", Revision: revision, Slot: revision + "." + id, Host: "a", Zone: "z", Address: "127.0.0.1:1", State: s}
+func newInstance(id, revision string, s fleet.InstanceState) fleet.Instance {
+	return fleet.Instance{ID: id, Service: "s", Revision: revision, Slot: revision + "." + id, Host: "a", Zone: "z", Address: "127.0.0.1:1", State: s}
 }
 
-func (h *fakeHost) start(all ...workload.Instance) {
+func (h *fakeHost) start(all ...fleet.Instance) {
 	h.edit(func() { h.all = append(h.all, all...) })
 }
 
@@ -144,11 +144,11 @@ func TestShedding_DelaysOnlyDeferredChanges(t *testing.T) {
 		diedAt, startedAt := map[string]time.Duration{}, map[string]time.Duration{}
 		for n := range 400 { // 40s with ten starts per second and an exit every 4s
 			id := fmt.Sprintf("n%03d", n)
-			r.hosts.start(newInstance(id, "s-00001", workload.InstanceLive))
+			r.hosts.start(newInstance(id, "s-00001", fleet.InstanceLive))
 			startedAt[id] = time.Since(c.started)
 			if n%40 == 39 {
 				dead := fmt.Sprint("i", 1+n/40)
-				r.hosts.set(dead, workload.InstanceExited)
+				r.hosts.set(dead, fleet.InstanceExited)
 				diedAt[dead] = time.Since(c.started)
 			}
 			time.Sleep(100 * time.Millisecond)
@@ -215,20 +215,20 @@ func TestShedding_RolloutKeepsLiveEndpoints(t *testing.T) {
 				defer end()
 				time.Sleep(20 * time.Second) // let the batch window reach its maximum
 				for i := range 3 {
-					r.hosts.start(newInstance(fmt.Sprint("j", i+1), "s-00002", workload.InstanceLive))
+					r.hosts.start(newInstance(fmt.Sprint("j", i+1), "s-00002", fleet.InstanceLive))
 				}
 				time.Sleep(5 * time.Second)
 				l.switched.Store(true)
 				time.Sleep(max(stop, time.Millisecond))
 				for i := range 3 {
 					if stop > 0 {
-						r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceDraining)
+						r.hosts.set(fmt.Sprint("i", i+1), fleet.InstanceDraining)
 					}
 				}
 				time.Sleep(stop / 2)
 				ended := time.Now()
 				for i := range 3 {
-					r.hosts.set(fmt.Sprint("i", i+1), workload.InstanceExited)
+					r.hosts.set(fmt.Sprint("i", i+1), fleet.InstanceExited)
 				}
 				var without time.Duration // time without a live endpoint
 				for range 800 {

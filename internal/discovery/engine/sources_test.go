@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // differences formats DiffSources with one line per source and per difference.
@@ -52,7 +52,7 @@ func TestDiffSources_ComparesHostWithRegistry(t *testing.T) {
 		r.hosts.edit(func() {
 			r.hosts.all[0].Address = "127.0.0.1:2"
 			r.hosts.all[1].ID = "i9"
-			r.hosts.all[2].State = workload.InstanceExited
+			r.hosts.all[2].State = fleet.InstanceExited
 		})
 		expect(`host a: 3 listed, 4 registered, reachable true
 a i1 address: 127.0.0.1:2 127.0.0.1:1
@@ -99,9 +99,9 @@ func TestQuarantines_ListCauses(t *testing.T) {
 		defer l.stop()
 		time.Sleep(3 * time.Second)
 		for range 3 {
-			r.hosts.set("i2", workload.InstanceStarting)
+			r.hosts.set("i2", fleet.InstanceStarting)
 			time.Sleep(3 * time.Second)
-			r.hosts.set("i2", workload.InstanceLive)
+			r.hosts.set("i2", fleet.InstanceLive)
 			time.Sleep(40 * time.Second)
 		}
 		synctest.Wait()
@@ -123,9 +123,9 @@ func TestQuarantines_ListCauses(t *testing.T) {
 		})
 		for range 5 {
 			time.Sleep(100 * time.Second)
-			r.hosts.set("i2", workload.InstanceStarting)
+			r.hosts.set("i2", fleet.InstanceStarting)
 			time.Sleep(3 * time.Second)
-			r.hosts.set("i2", workload.InstanceLive)
+			r.hosts.set("i2", fleet.InstanceLive)
 		}
 		synctest.Wait()
 		all = history.Quarantines(r.history())
@@ -187,7 +187,7 @@ func TestDiffSources_LeaseAndStatic(t *testing.T) {
 		expect("lease caller/x: 2 listed, 2 registered, reachable true\nstatic pay: 2 listed, 2 registered, reachable true")
 		for range 4 {
 			time.Sleep(10 * time.Second)
-			if err := l.Renew("caller/x", one, workload.SelfReport{}); err != nil {
+			if err := l.Renew("caller/x", one, fleet.SelfReport{}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -8,16 +8,16 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // partitionAll cuts off all probers and hosts from the control plane.
-func (f *fleet) partitionAll() {
+func (f *simFleet) partitionAll() {
 	for name := range f.probers {
 		f.net.partition(name, true)
 	}
-	f.zones.edit(func(hosts []workload.HostState) {
+	f.zones.edit(func(hosts []fleet.HostState) {
 		for i := range hosts {
 			hosts[i].SinceLastSeen = time.Minute
 		}
@@ -25,7 +25,7 @@ func (f *fleet) partitionAll() {
 }
 
 func TestIngestOutage_OverruledProbesDoNotEject(t *testing.T) {
-	withFewTargets(t, func(f *fleet, blockProbers func()) {
+	withFewTargets(t, func(f *simFleet, blockProbers func()) {
 		r, number := f.leader.Reporter("gateway/gw"), uint64(0)
 		f.reportTraffic(r, &number, 20, 60, nil)
 		blockProbers()
@@ -56,7 +56,7 @@ func TestFailover_KeepsVerdictsUntilEvidenceIsStale(t *testing.T) {
 		r.hosts.run(2)
 		first := r.startLeader()
 		time.Sleep(100 * time.Second)
-		r.hosts.set("i2", workload.InstanceStarting)
+		r.hosts.set("i2", fleet.InstanceStarting)
 		time.Sleep(30 * time.Second)
 		first.stop()
 		r.corruptSegments(60 / evidence.FlushEvery)

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 func TestWithdraw_RemovesRunningInstanceFromView(t *testing.T) {
@@ -85,11 +85,11 @@ func TestPublish_FirstExitIsImmediateAndNextAreBatched(t *testing.T) {
 			}
 		}
 		expect("before", "[i1 i2 i3 i4]")
-		r.hosts.set("i1", workload.InstanceExited)
+		r.hosts.set("i1", fleet.InstanceExited)
 		time.Sleep(time.Millisecond)
 		expect("after the first exit", "[i2 i3 i4]")
 		for _, id := range []string{"i2", "i3"} {
-			r.hosts.set(id, workload.InstanceExited)
+			r.hosts.set(id, fleet.InstanceExited)
 			time.Sleep(time.Millisecond)
 			expect("within the window", "[i2 i3 i4]")
 		}

@@ -8,7 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // Readiness returns the latest readiness evidence of a registered instance.
@@ -44,8 +44,8 @@ func (in *Inventory) report(from scopeID, id string, r source.Readiness) {
 // evidence converts a report. It ignores dependencies that the contract does not declare.
 func (in *Inventory) evidence(service string, r source.Readiness) eligibility.SelfReport {
 	s := eligibility.SelfReport{
-		Ready:    r.State != workload.InstanceStarting && !r.SelfReport.Unready,
-		Draining: r.State == workload.InstanceDraining || r.SelfReport.Draining,
+		Ready:    r.State != fleet.InstanceStarting && !r.SelfReport.Unready,
+		Draining: r.State == fleet.InstanceDraining || r.SelfReport.Draining,
 	}
 	if len(r.SelfReport.Dependencies) == 0 {
 		return s

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // Source reports instances to the leader.
@@ -84,8 +84,8 @@ type Instance struct {
 
 // Readiness is health evidence. It affects eligibility and never removes an instance.
 type Readiness struct {
-	State      workload.InstanceState
-	SelfReport workload.SelfReport
+	State      fleet.InstanceState
+	SelfReport fleet.SelfReport
 	Detail     string // why a starting instance is not ready
 }
 

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -162,8 +162,8 @@ func NilIfEmpty(s []string) []string {
 }
 
 // SelfReportProto encodes a self-report. It returns nil for the zero report.
-func SelfReportProto(w workload.SelfReport) *pb.SelfReport {
-	if w.Equal(workload.SelfReport{}) {
+func SelfReportProto(w fleet.SelfReport) *pb.SelfReport {
+	if w.Equal(fleet.SelfReport{}) {
 		return nil
 	}
 	p := &pb.SelfReport{Unready: w.Unready, Draining: w.Draining}
@@ -175,10 +175,10 @@ func SelfReportProto(w workload.SelfReport) *pb.SelfReport {
 
 // SelfReport decodes a self-report, dropping its dependencies if they are invalid. It returns the
 // zero report for nil.
-func SelfReport(p *pb.SelfReport) workload.SelfReport {
-	w := workload.SelfReport{Unready: p.GetUnready(), Draining: p.GetDraining()}
+func SelfReport(p *pb.SelfReport) fleet.SelfReport {
+	w := fleet.SelfReport{Unready: p.GetUnready(), Draining: p.GetDraining()}
 	for _, d := range p.GetDependencies() {
-		w.Dependencies = append(w.Dependencies, workload.DependencyReport{Name: d.GetName(), Degraded: int(min(d.GetDegraded(), 1<<20)), Detail: d.GetDetail()})
+		w.Dependencies = append(w.Dependencies, fleet.DependencyReport{Name: d.GetName(), Degraded: int(min(d.GetDegraded(), 1<<20)), Detail: d.GetDetail()})
 	}
 	if w.Validate() != nil {
 		w.Dependencies = nil

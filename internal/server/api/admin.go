@@ -10,11 +10,11 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -149,7 +149,7 @@ func (a *adminAPI) checkHostExists(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	names := convertAll(known, func(h workload.Host) string { return h.Name })
+	names := convertAll(known, func(h fleet.Host) string { return h.Name })
 	return checkKnownName("host", name, names)
 }
 
@@ -227,14 +227,14 @@ func placementWarnings(revisions []service.Revision, catalogs map[string]service
 	return out
 }
 
-func hostProto(h workload.Host, w *service.World) *fairleadv1.HostStatus {
+func hostProto(h fleet.Host, w *service.World) *fairleadv1.HostStatus {
 	s := w.Hosts[h.Name]
 	out := &fairleadv1.HostStatus{
 		Name: h.Name, Zone: h.Zone, Connected: s.Connected, LastSeenAge: durationpb.New(s.SinceLastSeen),
 		Detail: conditionProto(w.DrainStatus(h.Name)), FreeBytes: s.FreeBytes, UnschedulableReason: s.UnschedulableReason,
 	}
 	for _, i := range s.Instances {
-		if i.State != workload.InstanceExited {
+		if i.State != fleet.InstanceExited {
 			out.Instances++
 		}
 	}

@@ -11,9 +11,9 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -140,8 +140,8 @@ func TestAdmin_ListsAndRetiresHostsAndGateways(t *testing.T) {
 		if err != nil || len(g.Msg.Gateways) != 2 || g.Msg.Gateways[0].Connected || !g.Msg.Gateways[1].Connected || g.Msg.Gateways[1].RejectedRoutes[0] != "hello: bad" {
 			t.Errorf("got %v, %v", g, err)
 		}
-		w.put(service.KindHost, "h1", workload.Host{Name: "h1", Zone: "a"})
-		w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []workload.Instance{{State: workload.InstanceLive}, {State: workload.InstanceExited}}}}
+		w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Zone: "a"})
+		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []fleet.Instance{{State: fleet.InstanceLive}, {State: fleet.InstanceExited}}}}
 		h, err := w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{}))
 		if err != nil || len(h.Msg.Hosts) != 1 || h.Msg.Hosts[0].Instances != 1 || h.Msg.Hosts[0].Zone != "a" {
 			t.Errorf("got %v, %v", h, err)
@@ -156,7 +156,7 @@ func TestAdmin_ListsAndRetiresHostsAndGateways(t *testing.T) {
 		if _, err := w.admin.RetireHost(w.ctx, connect.NewRequest(&fairleadv1.RetireHostRequest{Name: "h1"})); err != nil || w.retired[1] != "host h1" {
 			t.Errorf("got %v", err)
 		}
-		w.put(service.KindHost, "h1", workload.Host{Name: "h1", Zone: "a", Retired: true})
+		w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Zone: "a", Retired: true})
 		if h, err = w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{})); err != nil || len(h.Msg.Hosts) != 0 {
 			t.Errorf("retired host is listed: %v, %v", h, err)
 		}
@@ -182,9 +182,9 @@ func (w *fixture) checkDrain(before *fairleadv1.HostStatus) {
 		t.Errorf("draining the only host = %v, %v; want DrainBlocked", d, err)
 	}
 	w.mu.Lock()
-	w.hosts = append(w.hosts, workload.HostState{Host: workload.Host{Name: "h2", Zone: "b"}, Connected: true, FreeBytes: 5 << 30})
+	w.hosts = append(w.hosts, fleet.HostState{Host: fleet.Host{Name: "h2", Zone: "b"}, Connected: true, FreeBytes: 5 << 30})
 	w.mu.Unlock()
-	w.put(service.KindHost, "h2", workload.Host{Name: "h2", Zone: "b"})
+	w.put(service.KindHost, "h2", fleet.Host{Name: "h2", Zone: "b"})
 	h, err := w.admin.ListHosts(w.ctx, connect.NewRequest(&fairleadv1.ListHostsRequest{}))
 	if err != nil || h.Msg.Hosts[0].State != "draining" || h.Msg.Hosts[0].Detail.GetReason() != "HostDraining" || h.Msg.Hosts[1].FreeBytes != 5<<30 {
 		t.Errorf("during drain: %v, %v", h, err)
@@ -203,5 +203,5 @@ func (w *fixture) checkDrain(before *fairleadv1.HostStatus) {
 
 // retire marks a host as retired in the store.
 func (w *fixture) retire(name string) {
-	w.put(service.KindHost, name, workload.Host{Name: name, Retired: true})
+	w.put(service.KindHost, name, fleet.Host{Name: name, Retired: true})
 }

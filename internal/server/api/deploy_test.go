@@ -12,9 +12,9 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
@@ -264,10 +264,10 @@ func TestDeploy_WarnsWithoutHostsOrGateways(t *testing.T) {
 	if got := deploy("1", 0); !strings.Contains(got, "no host has joined") || !strings.Contains(got, "no gateway has joined") || !strings.Contains(got, "token create --role host") {
 		t.Errorf("empty cluster: message = %q", got)
 	}
-	w.put(service.KindHost, "h1", workload.Host{Name: "h1"})
-	w.put(service.KindHost, "h2", workload.Host{Name: "h2"})
+	w.put(service.KindHost, "h1", fleet.Host{Name: "h1"})
+	w.put(service.KindHost, "h2", fleet.Host{Name: "h2"})
 	w.put(service.KindGateway, "gw-a", service.Gateway{Name: "gw-a"})
-	w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1"}, SinceLastSeen: 40 * time.Second}}
+	w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1"}, SinceLastSeen: 40 * time.Second}}
 	w.gateways = []routing.GatewayState{{Name: "gw-a", Connected: true}}
 	want := "no host is connected, so instances cannot start: h1 was last seen 40s ago, h2 has not connected since the control plane started"
 	if got := deploy("2", 1); got != want {

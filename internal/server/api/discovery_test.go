@@ -16,7 +16,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -26,8 +26,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/probe/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -273,9 +273,9 @@ func TestStatus_IncludesAlertsAndVerdicts(t *testing.T) {
 		w.alerts = []alert.Alert{{Reason: "ClientsFailing"}, {Reason: "NeedsOperator"}}
 		w.put(service.KindCatalog, "hello", service.Catalog{Service: "hello", NeedsOperator: "operator action required"})
 		w.put(service.KindRevision, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", State: service.RevisionServing})
-		w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: []workload.Instance{
-			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: workload.InstanceLive},
-			{ID: "i2", Slot: "hello-00001.1", Service: "hello", Revision: "hello-00001", State: workload.InstanceLive},
+		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: []fleet.Instance{
+			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive},
+			{ID: "i2", Slot: "hello-00001.1", Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive},
 		}}}
 		s := w.status()
 		if a := s.GetAlerts(); len(a) != 3 || a[0].Reason != "StoreFull" || a[1].Reason != "ClientsFailing" || a[2].Reason != "NeedsOperator" {

@@ -21,12 +21,12 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
@@ -68,7 +68,7 @@ type fixture struct {
 	bucket    *fakeBucket
 
 	mu       sync.Mutex
-	hosts    []workload.HostState
+	hosts    []fleet.HostState
 	gateways []routing.GatewayState
 	retired  []string
 	stops    []service.PendingStop
@@ -110,7 +110,7 @@ func newFixture(t *testing.T, st store.Store) *fixture {
 
 type hostReader struct{ w *fixture }
 
-func (r hostReader) States() []workload.HostState {
+func (r hostReader) States() []fleet.HostState {
 	r.w.mu.Lock()
 	defer r.w.mu.Unlock()
 	return r.w.hosts
@@ -149,7 +149,7 @@ func (w *fixture) DrainHost(ctx context.Context, name string, drain bool) error 
 	if err != nil {
 		return err
 	}
-	var h workload.Host
+	var h fleet.Host
 	if err := json.Unmarshal(doc.Body, &h); err != nil {
 		return err
 	}

@@ -9,11 +9,11 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/view"
@@ -54,10 +54,10 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		}, down, service.ReasonHostUnreachable, 0},
 		"host retired": {func(w *fixture) {
 			kill(w)
-			w.put(service.KindHost, "h1", workload.Host{Name: "h1", Retired: true})
+			w.put(service.KindHost, "h1", fleet.Host{Name: "h1", Retired: true})
 		}, down, service.ReasonInstancesNotRunning, 0},
 		"host revoked": {func(w *fixture) {
-			w.put(service.KindHost, "h1", workload.Host{Name: "h1"})
+			w.put(service.KindHost, "h1", fleet.Host{Name: "h1"})
 			w.configure(func(c *Config) { c.Revocations = &identity.RevocationList{} })
 			if err := w.config.Revocations.Add([]string{"host/h1"}); err != nil {
 				t.Error(err)
@@ -68,7 +68,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 			w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Withheld: true})
 		}, unknown, service.ReasonRestoring, 0},
 		"one exited": {func(w *fixture) {
-			w.hosts[0].Instances[0].State = workload.InstanceExited
+			w.hosts[0].Instances[0].State = fleet.InstanceExited
 		}, degraded, service.ReasonInstancesNotRunning, 1},
 		"one ineligible": {func(w *fixture) {
 			w.configure(func(c *Config) {
@@ -85,7 +85,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 					Name: "hello-00001", Service: "hello", State: service.RevisionServing,
 					Slots: []service.Slot{{ID: "a", Host: "h1"}, {ID: "b", Host: "h1"}},
 				})
-				w.hosts = []workload.HostState{hostWithSlots(true, 0, "a", "b")}
+				w.hosts = []fleet.HostState{hostWithSlots(true, 0, "a", "b")}
 				otherAlerts := len(w.status().GetAlerts())
 				tc.change(w)
 

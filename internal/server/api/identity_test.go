@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -39,7 +39,7 @@ func TestJoin_UnboundTokenCannotUseExistingName(t *testing.T) {
 		if err := w.join(w.keystore(), newToken(""), "h2"); err != nil {
 			t.Errorf("a new name: %v", err)
 		}
-		w.put(service.KindHost, "h3", workload.Host{Name: "h3", Retired: true})
+		w.put(service.KindHost, "h3", fleet.Host{Name: "h3", Retired: true})
 		if err := w.join(w.keystore(), newToken(""), "h3"); !errors.Is(err, errcode.Exists) {
 			t.Errorf("name of a retired host: %v, want Exists", err)
 		}

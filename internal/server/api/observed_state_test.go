@@ -9,10 +9,10 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // seedServing stores a serving revision with one active and one leaving slot on h1.
@@ -31,10 +31,10 @@ func (w *fixture) seedServing() {
 }
 
 // hostWithSlots returns host h1 with a live process in each slot.
-func hostWithSlots(connected bool, lastSeen time.Duration, slots ...string) workload.HostState {
-	h := workload.HostState{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: connected, SinceLastSeen: lastSeen, Reported: true}
+func hostWithSlots(connected bool, lastSeen time.Duration, slots ...string) fleet.HostState {
+	h := fleet.HostState{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: connected, SinceLastSeen: lastSeen, Reported: true}
 	for _, s := range slots {
-		h.Instances = append(h.Instances, workload.Instance{ID: "i-" + s, Slot: s, Service: "hello", Revision: "hello-00001", State: workload.InstanceLive})
+		h.Instances = append(h.Instances, fleet.Instance{ID: "i-" + s, Slot: s, Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive})
 	}
 	return h
 }
@@ -51,12 +51,12 @@ func (w *fixture) summary() *fairleadv1.ServiceSummary {
 func TestStatus_InstanceOnUnreachableHost(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()
-		w.hosts = []workload.HostState{hostWithSlots(true, time.Second, "hello-00001.0")}
+		w.hosts = []fleet.HostState{hostWithSlots(true, time.Second, "hello-00001.0")}
 		if i, s := w.status().Instances[0], w.summary(); i.State != "live" || i.Detail != "" || s.Health.Healthy != 1 {
 			t.Errorf("reachable host: %v, %v", i, s)
 		}
-		for _, unreachable := range []workload.HostState{hostWithSlots(false, 40*time.Second, "hello-00001.0"), hostWithSlots(true, 40*time.Second, "hello-00001.0")} {
-			w.hosts = []workload.HostState{unreachable}
+		for _, unreachable := range []fleet.HostState{hostWithSlots(false, 40*time.Second, "hello-00001.0"), hostWithSlots(true, 40*time.Second, "hello-00001.0")} {
+			w.hosts = []fleet.HostState{unreachable}
 			w.gateways = nil
 			if i, s := w.status().Instances[0], w.summary(); i.State != "host-unreachable" || i.Detail != "live 40s ago, when host h1 was last seen" || s.Health.Healthy != 0 {
 				t.Errorf("connected %v: %v, %v", unreachable.Connected, i, s)
@@ -74,7 +74,7 @@ func TestStatus_InstanceOnUnreachableHost(t *testing.T) {
 func TestStatus_MarksLeavingAndStraySlots(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()
-		w.hosts = []workload.HostState{hostWithSlots(true, 0, "hello-00001.0", "hello-00001.1", "hello-00001.2")}
+		w.hosts = []fleet.HostState{hostWithSlots(true, 0, "hello-00001.0", "hello-00001.1", "hello-00001.2")}
 		var got []string
 		for _, i := range w.status().Instances {
 			got = append(got, i.Slot+" "+i.SlotState)
@@ -121,7 +121,7 @@ func TestStatus_ReportsMissingCredits(t *testing.T) {
 		w.seedServing()
 		h := hostWithSlots(true, 0, "hello-00001.0", "hello-00001.1")
 		h.Instances[0].UnavailableCredits, h.Instances[1].UnavailableCredits = map[string]int{"gw-b": 5}, map[string]int{"gw-b": 4, "gw-a": 1}
-		w.hosts, w.gateways = []workload.HostState{h}, []routing.GatewayState{w.gatewayAt("gw-a", 1)}
+		w.hosts, w.gateways = []fleet.HostState{h}, []routing.GatewayState{w.gatewayAt("gw-a", 1)}
 		m := w.status().MissingCredits
 		if len(m) != 2 || m[0].Gateway != "gw-a" || !m[0].GatewayConnected || m[0].Credits != 1 || m[1].Gateway != "gw-b" || m[1].GatewayConnected || m[1].Credits != 9 || m[1].Total != 20 {
 			t.Errorf("got %v", m)

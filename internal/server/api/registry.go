@@ -9,9 +9,9 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease/challenge"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
@@ -29,7 +29,7 @@ type RegistryAPI struct {
 type Registry interface {
 	CheckRegistration(lease.Registration) error
 	Register(ctx context.Context, r lease.Registration) (instance string, err error)
-	Renew(registrant, instance string, w workload.SelfReport) error
+	Renew(registrant, instance string, w fleet.SelfReport) error
 	Deregister(registrant, instance string) error
 }
 

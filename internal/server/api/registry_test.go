@@ -18,7 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
@@ -32,8 +32,8 @@ func (l *fakeRegistry) Register(_ context.Context, r lease.Registration) (string
 	l.registered = append(l.registered, r)
 	return "i1", nil
 }
-func (l *fakeRegistry) Renew(string, string, workload.SelfReport) error { return nil }
-func (l *fakeRegistry) Deregister(string, string) error                 { return nil }
+func (l *fakeRegistry) Renew(string, string, fleet.SelfReport) error { return nil }
+func (l *fakeRegistry) Deregister(string, string) error              { return nil }
 
 func TestRegister_RequiresChallenge(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {

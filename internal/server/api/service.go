@@ -16,12 +16,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/settings"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -194,7 +194,7 @@ func (a *serviceAPI) StreamLogs(ctx context.Context, req *connect.Request[fairle
 	}
 	// This check comes last because only hosts know which removed instances have retained logs.
 	w, err := a.state.World(ctx)
-	if err != nil || slices.ContainsFunc(w.ByService[q.Service], func(i workload.Instance) bool { return i.ID == q.Instance }) {
+	if err != nil || slices.ContainsFunc(w.ByService[q.Service], func(i fleet.Instance) bool { return i.ID == q.Instance }) {
 		return err
 	}
 	return errcode.New(errcode.NotFound, "to list instances, run: fairlead instances "+q.Service,

@@ -10,10 +10,10 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -58,8 +58,8 @@ func TestExplain_CombinesStoredAndObservedState(t *testing.T) {
 		g := w.gatewayAt("gw-1", table)
 		g.Persisted = g.Serving
 		w.gateways = []routing.GatewayState{g}
-		w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1"}, Connected: true, Reported: true, Instances: []workload.Instance{
-			{ID: "i1", Slot: "hello-00002.0", Service: "hello", Revision: "hello-00002", State: workload.InstanceLive, Pid: 42},
+		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1"}, Connected: true, Reported: true, Instances: []fleet.Instance{
+			{ID: "i1", Slot: "hello-00002.0", Service: "hello", Revision: "hello-00002", State: fleet.InstanceLive, Pid: 42},
 		}}}
 		w.wantExplanation("hello",
 			"desired: DesiredState", "by:ann", "applied: Applied map[generation:2", "traffic:hello-00002=100",

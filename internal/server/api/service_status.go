@@ -14,10 +14,10 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -200,7 +200,7 @@ func (a *serviceAPI) instances(name string, revisions []service.Revision, w *ser
 	return out
 }
 
-func instanceProto(i workload.Instance, verdict string, w *service.World) *fairleadv1.InstanceStatus {
+func instanceProto(i fleet.Instance, verdict string, w *service.World) *fairleadv1.InstanceStatus {
 	out := &fairleadv1.InstanceStatus{
 		Id: i.ID, Slot: i.Slot, Revision: i.Revision, State: string(w.ProcessState(i)),
 		Pid: int32(i.Pid), Restarts: int32(i.Restarts), Host: i.Host, Zone: i.Zone,
@@ -208,7 +208,7 @@ func instanceProto(i workload.Instance, verdict string, w *service.World) *fairl
 		Address:     i.Address, Detail: i.Detail, ExitStatus: i.ExitStatus,
 	}
 	h := w.Hosts[i.Host]
-	if h.Reachable() || i.State == workload.InstanceExited {
+	if h.Reachable() || i.State == fleet.InstanceExited {
 		return out
 	}
 	reason := fmt.Sprintf("%s %s ago, when host %s was last seen", i.State, h.SinceLastSeen.Round(time.Second), i.Host)
@@ -224,7 +224,7 @@ func instanceProto(i workload.Instance, verdict string, w *service.World) *fairl
 
 // slotState returns "leaving" if the instance's slot is due to stop, "stray" if the instance runs
 // without a slot, and "" otherwise.
-func slotState(i workload.Instance, revisions []service.Revision) string {
+func slotState(i fleet.Instance, revisions []service.Revision) string {
 	matches := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
 	for _, r := range revisions {
 		switch {
@@ -235,7 +235,7 @@ func slotState(i workload.Instance, revisions []service.Revision) string {
 			return "leaving"
 		}
 	}
-	if i.State == workload.InstanceExited {
+	if i.State == fleet.InstanceExited {
 		return ""
 	}
 	return "stray"

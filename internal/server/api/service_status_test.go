@@ -9,11 +9,11 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -42,8 +42,8 @@ func TestStatus_ReportsTrafficRoutesAndInstances(t *testing.T) {
 		}
 		seq := w.put(service.KindRoutes, "hello", service.Routes{Service: "hello", Plan: routetable.Route{Splits: []routetable.Split{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}}}})
 		w.gateways = []routing.GatewayState{w.gatewayAt("gw-a", seq+5), w.gatewayAt("gw-b", seq-1)}
-		w.hosts = []workload.HostState{{Host: workload.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []workload.Instance{
-			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: workload.InstanceLive, Pid: 42, Restarts: 2},
+		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Instances: []fleet.Instance{
+			{ID: "i1", Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", State: fleet.InstanceLive, Pid: 42, Restarts: 2},
 			{ID: "x", Service: "other"},
 		}}}
 
@@ -158,17 +158,17 @@ func TestListServices_IgnoresOtherRevisionUID(t *testing.T) {
 		w.put(service.KindCatalog, "hello", service.Catalog{
 			Service: "hello", ObservedGeneration: 1, Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}},
 		})
-		process := func(uid string) workload.Instance {
-			return workload.Instance{Service: "hello", Revision: "hello-00001", Slot: "s", RevisionUID: uid, State: workload.InstanceLive}
+		process := func(uid string) fleet.Instance {
+			return fleet.Instance{Service: "hello", Revision: "hello-00001", Slot: "s", RevisionUID: uid, State: fleet.InstanceLive}
 		}
 		for _, c := range []struct {
-			runs []workload.Instance
+			runs []fleet.Instance
 			live int32
 		}{
-			{[]workload.Instance{process("before")}, 0},
-			{[]workload.Instance{process("before"), process("now")}, 1},
+			{[]fleet.Instance{process("before")}, 0},
+			{[]fleet.Instance{process("before"), process("now")}, 1},
 		} {
-			w.hosts = []workload.HostState{{Connected: true, Instances: c.runs}}
+			w.hosts = []fleet.HostState{{Connected: true, Instances: c.runs}}
 			r, err := w.services.ListServices(w.ctx, connect.NewRequest(&fairleadv1.ListServicesRequest{}))
 			if err != nil || len(r.Msg.Services) != 1 || r.Msg.Services[0].Health.Healthy != c.live {
 				t.Errorf("%+v: got %v, %v", c.runs, r, err)

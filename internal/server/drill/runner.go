@@ -12,12 +12,12 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"github.com/fairlead-platform/fairlead/internal/dataplane/viewstream"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/dataplane/output/viewstream"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
@@ -39,7 +39,7 @@ type Config struct {
 	Store    store.Store
 	Views    *viewstream.Server
 	Gateways func() []routing.GatewayState
-	Hosts    func() []workload.HostState
+	Hosts    func() []fleet.HostState
 	// RoutingStatus returns the routes and views that each client has of the given services.
 	RoutingStatus func(services []string, subscriptions func(service string) routing.Subscriptions) []routing.Status
 	Log           *slog.Logger

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/peer"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // Signer issues and verifies assignment tokens.
@@ -44,7 +44,7 @@ func (s *Server) assignmentToken(host string, a service.Assignment) (string, err
 	if c == nil {
 		return "", unreachableError(host, ErrNotConnected)
 	}
-	payload, err := json.Marshal(workload.Placement{
+	payload, err := json.Marshal(fleet.Placement{
 		Host: host, IP: c.ip, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Slot: a.Slot,
 	})
 	if err != nil {
@@ -64,12 +64,12 @@ func (s *Server) verifyReport(c *conn, r *pb.HostReport) []error {
 		clear(c.verified)
 	}
 	for i, in := range r.GetInstances() {
-		errs[i] = s.cachingVerifier(c).Authorize(in.GetAssignmentToken(), instanceFromProto(in, workload.Host{Name: c.name}))
+		errs[i] = s.cachingVerifier(c).Authorize(in.GetAssignmentToken(), instanceFromProto(in, fleet.Host{Name: c.name}))
 	}
 	return errs
 }
 
-func (s *Server) cachingVerifier(c *conn) workload.TokenVerifier {
+func (s *Server) cachingVerifier(c *conn) fleet.TokenVerifier {
 	return func(token string) ([]byte, error) {
 		if payload, ok := c.verified[token]; ok {
 			return payload, nil
@@ -84,7 +84,7 @@ func (s *Server) cachingVerifier(c *conn) workload.TokenVerifier {
 
 // acceptLocked reports whether an instance may enter the host's state, given the result of its
 // verification. Rejected instances are kept apart so that the controller can stop them.
-func (s *Server) acceptLocked(a *hostEntry, in workload.Instance, err error) bool {
+func (s *Server) acceptLocked(a *hostEntry, in fleet.Instance, err error) bool {
 	if err == nil && s.cfg.Signer != nil && a.slotIsFull(in) {
 		err = errors.New("the slot has too many instances")
 	}
@@ -98,7 +98,7 @@ func (s *Server) acceptLocked(a *hostEntry, in workload.Instance, err error) boo
 	}
 	size := len(in.ID) + len(in.Service) + len(in.Revision) + len(in.RevisionUID) + len(in.Slot)
 	if len(a.rejected) < maxRejected && size <= maxRejectedBytes {
-		a.rejected = append(a.rejected, workload.Instance{
+		a.rejected = append(a.rejected, fleet.Instance{
 			ID: in.ID, Host: in.Host, Service: in.Service, Revision: in.Revision, RevisionUID: in.RevisionUID, Slot: in.Slot,
 		})
 		if first {
@@ -109,24 +109,24 @@ func (s *Server) acceptLocked(a *hostEntry, in workload.Instance, err error) boo
 }
 
 func (a *hostEntry) dropRejected(id string) {
-	a.rejected = slices.DeleteFunc(a.rejected, func(i workload.Instance) bool { return i.ID == id })
+	a.rejected = slices.DeleteFunc(a.rejected, func(i fleet.Instance) bool { return i.ID == id })
 }
 
-func (a *hostEntry) slotIsFull(in workload.Instance) bool {
+func (a *hostEntry) slotIsFull(in fleet.Instance) bool {
 	others := 0
 	for id, t := range a.instances {
-		if id != in.ID && t.Slot == in.Slot && t.State != workload.InstanceExited {
+		if id != in.ID && t.Slot == in.Slot && t.State != fleet.InstanceExited {
 			others++
 		}
 	}
-	return in.State != workload.InstanceExited && others >= workload.MaxProcessesPerSlot
+	return in.State != fleet.InstanceExited && others >= fleet.MaxProcessesPerSlot
 }
 
 // logFilter drops the lines and errors of a SendLog stream that the host is not authorized to report.
 type logFilter struct {
 	server   *Server
 	host     string
-	verified workload.Placement
+	verified fleet.Placement
 	instance string // to which verified applies
 }
 
@@ -142,7 +142,7 @@ func (f *logFilter) apply(name string, m *pb.SendLogRequest) {
 		if l.GetInstance() != f.instance {
 			f.instance = l.GetInstance()
 			// On error the placement is empty and matches no service.
-			f.verified, _ = workload.TokenVerifier(signer.VerifyAssignment).Placement(l.GetAssignmentToken(), f.host, f.instance)
+			f.verified, _ = fleet.TokenVerifier(signer.VerifyAssignment).Placement(l.GetAssignmentToken(), f.host, f.instance)
 		}
 		return f.verified.Service != name || f.verified.Revision != l.GetRevision()
 	})

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // PlainSigner uses the payload as the token.
@@ -16,12 +16,12 @@ func (PlainSigner) VerifyAssignment(token string) ([]byte, error) { return []byt
 
 func TestLogFilter_DropsUnassignedOutput(t *testing.T) {
 	line := func(host, name string) *pb.LogLine {
-		p := workload.Placement{Host: host, Service: name, Revision: name + "-00001", Slot: name + "-00001.0"}
+		p := fleet.Placement{Host: host, Service: name, Revision: name + "-00001", Slot: name + "-00001.0"}
 		token, err := json.Marshal(p)
 		if err != nil {
 			t.Fatal(err)
 		}
-		id := workload.InstanceID("0000000000000000", host, p.Slot, "")
+		id := fleet.InstanceID("0000000000000000", host, p.Slot, "")
 		return &pb.LogLine{Instance: id, Revision: p.Revision, AssignmentToken: string(token)}
 	}
 	own := line("h1", "web")

@@ -24,7 +24,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -101,16 +101,16 @@ type fixture struct {
 
 	mu        sync.Mutex
 	processes map[string]*exec.Cmd // keyed by host name
-	admit     func(workload.Host, view.Epoch) (view.Epoch, error)
+	admit     func(fleet.Host, view.Epoch) (view.Epoch, error)
 }
 
 func newFixture(t *testing.T, artifacts map[string][]byte, edits ...func(*hostrpc.Config)) *fixture {
 	t.Helper()
 	p := &fixture{dir: t.TempDir(), processes: map[string]*exec.Cmd{}}
-	p.admit = func(workload.Host, view.Epoch) (view.Epoch, error) { return epoch, nil }
+	p.admit = func(fleet.Host, view.Epoch) (view.Epoch, error) { return epoch, nil }
 	cfg := hostrpc.Config{
 		PeerName: peerName, Signer: hostrpc.PlainSigner{},
-		Admit: func(_ context.Context, h workload.Host, persisted view.Epoch) (view.Epoch, error) {
+		Admit: func(_ context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, error) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			return p.admit(h, persisted)
@@ -169,7 +169,7 @@ func (p *fixture) start(t *testing.T, name string) {
 	if line, err := bufio.NewReader(out).ReadString('\n'); err != nil || line != "host runs\n" {
 		t.Fatalf("host %s printed %q: %v", name, line, err)
 	}
-	p.await(t, "host "+name+" reported", func(st workload.HostState) bool {
+	p.await(t, "host "+name+" reported", func(st fleet.HostState) bool {
 		return st.Name == name && st.Connected && st.Reported
 	})
 }
@@ -192,7 +192,7 @@ func (p *fixture) crash(t *testing.T, name string) {
 		t.Fatal(err)
 	}
 	_ = cmd.Wait() // reports the kill signal
-	p.await(t, "host "+name+" gone", func(st workload.HostState) bool { return st.Name == name && !st.Connected })
+	p.await(t, "host "+name+" gone", func(st fleet.HostState) bool { return st.Name == name && !st.Connected })
 }
 
 func (p *fixture) stopHosts(t *testing.T) {
@@ -211,7 +211,7 @@ func (p *fixture) stopHosts(t *testing.T) {
 }
 
 // await waits until some host's state satisfies ok.
-func (p *fixture) await(t *testing.T, desc string, ok func(workload.HostState) bool) workload.HostState {
+func (p *fixture) await(t *testing.T, desc string, ok func(fleet.HostState) bool) fleet.HostState {
 	t.Helper()
 	deadline := time.After(30 * time.Second)
 	for {

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -64,7 +64,7 @@ func FuzzAttach(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in []byte) {
 		s := hostrpc.New(hostrpc.Config{
 			PeerName: func(context.Context) (string, error) { return "h", nil },
-			Admit: func(context.Context, workload.Host, view.Epoch) (view.Epoch, error) {
+			Admit: func(context.Context, fleet.Host, view.Epoch) (view.Epoch, error) {
 				return view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}, nil
 			},
 		})

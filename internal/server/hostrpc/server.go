@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
@@ -33,7 +33,7 @@ type Config struct {
 	PeerName func(ctx context.Context) (string, error)
 	// Admit returns the leader's epoch if the host may attach, given the highest epoch that the host
 	// has persisted. An error is sent to the host as a rejection. It is required.
-	Admit func(ctx context.Context, h workload.Host, persisted view.Epoch) (view.Epoch, error)
+	Admit func(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, error)
 	// Artifacts opens an artifact by digest. If it is nil, every fetch fails.
 	Artifacts func(ctx context.Context, digest string) (io.ReadCloser, error)
 	// AuthorizeArtifact decides whether a host may fetch an artifact that no pending command

@@ -19,8 +19,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -59,7 +59,7 @@ func TestAttach_DeniesOtherHostName(t *testing.T) {
 
 func TestAttach_RejectionIncludesReason(t *testing.T) {
 	p := newFixture(t, nil)
-	p.admit = func(workload.Host, view.Epoch) (view.Epoch, error) {
+	p.admit = func(fleet.Host, view.Epoch) (view.Epoch, error) {
 		return view.Epoch{}, errors.New("leadership lost")
 	}
 	_, m, err := p.dial(t, "alpha", "alpha")
@@ -87,7 +87,7 @@ func TestCommand_TimeoutHasUnknownOutcome(t *testing.T) {
 func TestAttach_IdleHostStaysConnected(t *testing.T) {
 	p := newFixture(t, nil)
 	p.dial(t, "alpha", "alpha")
-	st := p.await(t, "one second without a heartbeat", func(st workload.HostState) bool { return st.SinceLastSeen > time.Second })
+	st := p.await(t, "one second without a heartbeat", func(st fleet.HostState) bool { return st.SinceLastSeen > time.Second })
 	if !st.Connected || st.Reported {
 		t.Errorf("have %+v", st)
 	}
@@ -116,12 +116,12 @@ func TestStepDown_DisconnectsHosts(t *testing.T) {
 		t.Errorf("States = %+v", p.States())
 	}
 	p.BecomeLeader()
-	p.await(t, "reconnection", func(st workload.HostState) bool { return st.Connected && st.Reported })
+	p.await(t, "reconnection", func(st fleet.HostState) bool { return st.Connected && st.Reported })
 }
 
 func TestStepDown_RejectsHostBeingAdmitted(t *testing.T) {
 	p := newFixture(t, nil)
-	p.admit = func(workload.Host, view.Epoch) (view.Epoch, error) {
+	p.admit = func(fleet.Host, view.Epoch) (view.Epoch, error) {
 		p.StepDown("leadership lost")
 		p.BecomeLeader()
 		return epoch, nil
@@ -158,14 +158,14 @@ func TestStepDown_StopsLogStreams(t *testing.T) {
 	}
 }
 
-func (p *fixture) run(t *testing.T, tmpl service.Template) workload.Instance {
+func (p *fixture) run(t *testing.T, tmpl service.Template) fleet.Instance {
 	t.Helper()
 	a := service.Assignment{Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", Group: "hello-00001", Template: tmpl}
 	if err := p.Assign(t.Context(), epoch, "alpha", a); err != nil {
 		t.Fatal(err)
 	}
-	st := p.await(t, "live instance", func(st workload.HostState) bool {
-		return len(st.Instances) == 1 && st.Instances[0].State == workload.InstanceLive
+	st := p.await(t, "live instance", func(st fleet.HostState) bool {
+		return len(st.Instances) == 1 && st.Instances[0].State == fleet.InstanceLive
 	})
 	return st.Instances[0]
 }

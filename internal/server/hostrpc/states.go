@@ -7,8 +7,8 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 )
 
 // livenessGrace is how long a host's instances are assumed to stay live after its last message. Hosts
@@ -21,7 +21,7 @@ const exitRetention = time.Minute
 
 // hostEntry is the state of a host that attached during the current leadership term.
 type hostEntry struct {
-	host        workload.Host
+	host        fleet.Host
 	conn        *conn // nil while disconnected
 	lastSeen    time.Time
 	reported    bool
@@ -31,20 +31,20 @@ type hostEntry struct {
 	fullReports uint64
 	instances   map[string]reportedInstance // keyed by instance ID
 	exited      map[string]time.Time        // when each exited instance was dropped, keyed by ID
-	rejected    []workload.Instance
+	rejected    []fleet.Instance
 	// snapshot caches instances and exited for [Snapshots]. Set it to nil when either changes.
 	snapshot *snapshot
 }
 
 // reportedInstance is an instance's state and the time of its report.
 type reportedInstance struct {
-	workload.Instance
+	fleet.Instance
 	at time.Time
 }
 
 // addConn creates a connection for a host, replacing any previous one. It returns nil if the term in
 // which the host was admitted is over.
-func (s *Server) addConn(h workload.Host, hello *pb.HostHello, term int) *conn {
+func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, term int) *conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if term != s.term {
@@ -142,7 +142,7 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	for _, exits := range []bool{true, false} {
 		for i, m := range r.GetInstances() {
 			in := instanceFromProto(m, a.host)
-			if (in.State == workload.InstanceExited) == exits && s.acceptLocked(a, in, errs[i]) {
+			if (in.State == fleet.InstanceExited) == exits && s.acceptLocked(a, in, errs[i]) {
 				delete(a.exited, in.ID)
 				a.instances[in.ID] = reportedInstance{in, now}
 			}
@@ -154,17 +154,17 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 // clearInstances drops all instances before a full report, remembering those that exited.
 func (a *hostEntry) clearInstances(now time.Time) {
 	for id, t := range a.instances {
-		if t.State == workload.InstanceExited {
+		if t.State == fleet.InstanceExited {
 			a.exited[id] = now
 		}
 	}
 	clear(a.instances)
 }
 
-func instanceFromProto(r *pb.InstanceReport, h workload.Host) workload.Instance {
-	return workload.Instance{
+func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
+	return fleet.Instance{
 		ID: r.GetId(), Slot: r.GetSlot(), Service: r.GetService(), Revision: r.GetRevision(), RevisionUID: r.GetRevisionUid(),
-		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: workload.InstanceState(r.GetState()),
+		Host: h.Name, Zone: h.Zone, Address: r.GetAddress(), State: fleet.InstanceState(r.GetState()),
 		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
 		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(),
 		HostError:  r.GetHostError(),
@@ -186,13 +186,13 @@ func strandedCredits(list []*pb.StrandedCredits) map[string]int {
 
 // States returns every host that has attached, sorted by name. LiveFor is extrapolated to the present
 // for reachable hosts, because they report exits immediately.
-func (s *Server) States() []workload.HostState { return s.list((*hostEntry).state) }
+func (s *Server) States() []fleet.HostState { return s.list((*hostEntry).state) }
 
-func (s *Server) list(state func(*hostEntry, time.Time) workload.HostState) []workload.HostState {
+func (s *Server) list(state func(*hostEntry, time.Time) fleet.HostState) []fleet.HostState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	out := make([]workload.HostState, 0, len(s.hosts))
+	out := make([]fleet.HostState, 0, len(s.hosts))
 	for _, name := range slices.Sorted(maps.Keys(s.hosts)) {
 		out = append(out, state(s.hosts[name], now))
 	}
@@ -200,17 +200,17 @@ func (s *Server) list(state func(*hostEntry, time.Time) workload.HostState) []wo
 }
 
 // summary returns the host's state without its instance lists.
-func (a *hostEntry) summary(now time.Time) workload.HostState {
-	return workload.HostState{
+func (a *hostEntry) summary(now time.Time) fleet.HostState {
+	return fleet.HostState{
 		Host: a.host, Connected: a.conn != nil, SinceLastSeen: now.Sub(a.lastSeen), Reported: a.reported,
 		Leaving: a.leaving, Left: a.left, FreeBytes: a.capacity.GetFreeBytes(), UnschedulableReason: a.capacity.GetUnschedulableReason(),
 		FullReports: a.fullReports,
 	}
 }
 
-func (a *hostEntry) state(now time.Time) workload.HostState {
+func (a *hostEntry) state(now time.Time) fleet.HostState {
 	st := a.summary(now)
-	st.Instances = make([]workload.Instance, 0, len(a.instances))
+	st.Instances = make([]fleet.Instance, 0, len(a.instances))
 	st.RecentlyExited = slices.Sorted(maps.Keys(a.exited))
 	st.Rejected = slices.Clone(a.rejected)
 	until := now
@@ -219,12 +219,12 @@ func (a *hostEntry) state(now time.Time) workload.HostState {
 	}
 	for _, t := range a.instances {
 		in := t.Instance
-		if in.State == workload.InstanceLive {
+		if in.State == fleet.InstanceLive {
 			in.LiveFor += max(until.Sub(t.at), 0)
 		}
 		st.Instances = append(st.Instances, in)
 	}
-	slices.SortFunc(st.Instances, func(x, y workload.Instance) int { return strings.Compare(x.ID, y.ID) })
+	slices.SortFunc(st.Instances, func(x, y fleet.Instance) int { return strings.Compare(x.ID, y.ID) })
 	return st
 }
 
@@ -236,7 +236,7 @@ func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }
 type Snapshots struct{ server *Server }
 
 type snapshot struct {
-	instances []workload.Instance
+	instances []fleet.Instance
 	exited    []string
 }
 
@@ -245,8 +245,8 @@ func (s *Server) Snapshots() Snapshots { return Snapshots{s} }
 
 // States is like [Server.States], but reuses each host's instance slices until its next report.
 // Callers must not modify them, and LiveFor does not advance.
-func (s Snapshots) States() []workload.HostState {
-	return s.server.list(func(a *hostEntry, now time.Time) workload.HostState {
+func (s Snapshots) States() []fleet.HostState {
+	return s.server.list(func(a *hostEntry, now time.Time) fleet.HostState {
 		if a.snapshot == nil {
 			st := a.state(now)
 			a.snapshot = &snapshot{st.Instances, st.RecentlyExited}

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/server/hostrpc"
 )
 
@@ -22,21 +22,21 @@ func TestStates_TrackRecentlyExitedInstances(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	instance := func(id string, s workload.InstanceState) *pb.InstanceReport {
+	instance := func(id string, s fleet.InstanceState) *pb.InstanceReport {
 		return &pb.InstanceReport{Id: id, Service: "s", State: string(s)}
 	}
 	report(&pb.HostReport{Full: true, Instances: []*pb.InstanceReport{
-		instance("forgotten", workload.InstanceLive), instance("gone", workload.InstanceLive), instance("exited", workload.InstanceExited),
+		instance("forgotten", fleet.InstanceLive), instance("gone", fleet.InstanceLive), instance("exited", fleet.InstanceExited),
 	}})
-	p.await(t, "the first full report", func(st workload.HostState) bool {
+	p.await(t, "the first full report", func(st fleet.HostState) bool {
 		return st.FullReports == 1 && len(st.Instances) == 3 && st.RecentlyExited == nil
 	})
 	report(&pb.HostReport{Removed: []string{"gone"}})
-	p.await(t, "the removal", func(st workload.HostState) bool {
+	p.await(t, "the removal", func(st fleet.HostState) bool {
 		return st.FullReports == 1 && slices.Equal(st.RecentlyExited, []string{"gone"})
 	})
 	report(&pb.HostReport{Full: true})
-	p.await(t, "the second full report", func(st workload.HostState) bool {
+	p.await(t, "the second full report", func(st fleet.HostState) bool {
 		return st.FullReports == 2 && len(st.Instances) == 0 && slices.Equal(st.RecentlyExited, []string{"exited", "gone"})
 	})
 }

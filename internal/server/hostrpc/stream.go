@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -82,14 +82,14 @@ func rejectionMessage(reason string) *pb.AttachResponse {
 }
 
 // receiveHello reads the host's hello and checks it against the peer's identity.
-func (s *Server) receiveHello(st stream) (workload.Host, *pb.HostHello, error) {
+func (s *Server) receiveHello(st stream) (fleet.Host, *pb.HostHello, error) {
 	peer, err := s.cfg.PeerName(st.Context())
 	if err != nil {
-		return workload.Host{}, nil, errcode.ToGRPC(errcode.New(errcode.Unauthenticated, "", "cannot authenticate the host: %w", err))
+		return fleet.Host{}, nil, errcode.ToGRPC(errcode.New(errcode.Unauthenticated, "", "cannot authenticate the host: %w", err))
 	}
 	m, err := st.Recv()
 	if err != nil {
-		return workload.Host{}, nil, err
+		return fleet.Host{}, nil, err
 	}
 	hello := m.GetHello()
 	switch {
@@ -101,11 +101,11 @@ func (s *Server) receiveHello(st stream) (workload.Host, *pb.HostHello, error) {
 		err = errcode.New(errcode.Invalid, "", "cannot attach: %.64q is not an IP address", hello.GetIp())
 	}
 	ip := hello.GetIp()
-	h := workload.Host{Name: hello.GetName(), Zone: hello.GetZone(), IP: ip, IPConfirmed: connectsFrom(st.Context(), ip)}
+	h := fleet.Host{Name: hello.GetName(), Zone: hello.GetZone(), IP: ip, IPConfirmed: connectsFrom(st.Context(), ip)}
 	return h, hello, errcode.ToGRPC(err)
 }
 
-func (s *Server) admit(ctx context.Context, h workload.Host, persisted view.Epoch) (view.Epoch, int, error) {
+func (s *Server) admit(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, int, error) {
 	s.mu.Lock()
 	reason, term := s.stepDownReason, s.term
 	s.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/admission"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )

@@ -15,14 +15,14 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
@@ -96,7 +96,7 @@ type replica struct {
 func newCluster(t *testing.T, s store.Store, points *crashpoints.Points, o operation) *cluster {
 	w := &cluster{
 		t: t, store: s, points: points, discovery: o.discovery, log: &syncBuffer{}, closed: make(chan struct{}),
-		hosts:    hosttest.NewSim(workload.Host{Name: "a", Zone: "z1"}, workload.Host{Name: "b", Zone: "z2"}),
+		hosts:    hosttest.NewSim(fleet.Host{Name: "a", Zone: "z1"}, fleet.Host{Name: "b", Zone: "z2"}),
 		gateways: gatewaytest.NewSim("g1", "g2"),
 	}
 	w.caller = w.gateways.NewCaller(gatewaytest.CallerConfig{

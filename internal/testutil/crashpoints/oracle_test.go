@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -43,7 +43,7 @@ func (w *cluster) checkStop(stop service.Stop) string {
 		}
 	}
 	for _, i := range running {
-		if i.Revision == revision && i.Slot != stop.Slot && i.State == workload.InstanceLive {
+		if i.Revision == revision && i.Slot != stop.Slot && i.State == fleet.InstanceLive {
 			live++
 		}
 	}
@@ -90,7 +90,7 @@ func (w *cluster) watch(o operation) {
 func (w *cluster) checkInvariants(o operation) string {
 	live, running := map[string]bool{}, map[string]bool{}
 	for _, i := range w.hosts.Running() {
-		live[i.Revision] = live[i.Revision] || i.State == workload.InstanceLive
+		live[i.Revision] = live[i.Revision] || i.State == fleet.InstanceLive
 		running[fmt.Sprint(i.Revision, " restart ", i.RestartGeneration)] = true
 	}
 	if o.exclusive && len(running) > 1 {
@@ -283,7 +283,7 @@ func (w *cluster) checkProcesses(f snapshot, e expected) string {
 	live, total := map[string]int{}, 0
 	for _, i := range w.hosts.Running() {
 		total++
-		if i.State == workload.InstanceLive {
+		if i.State == fleet.InstanceLive {
 			live[f.release(i.Revision)]++
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
@@ -117,17 +117,17 @@ func (r *reports[T]) filter(states []T) []T {
 	return states
 }
 
-func newHostReports(p *Process) *reports[workload.HostState] {
-	return &reports[workload.HostState]{
-		process: p, visible: map[string]*visibleReport[workload.HostState]{},
-		identify: func(h workload.HostState) (string, string) {
+func newHostReports(p *Process) *reports[fleet.HostState] {
+	return &reports[fleet.HostState]{
+		process: p, visible: map[string]*visibleReport[fleet.HostState]{},
+		identify: func(h fleet.HostState) (string, string) {
 			var b strings.Builder
 			for _, i := range h.Instances {
 				fmt.Fprintf(&b, " %s:%s:%d:%d", i.Slot, i.State, i.RestartGeneration, i.Restarts)
 			}
 			return "host " + h.Name, b.String()
 		},
-		age: func(h workload.HostState, d time.Duration) workload.HostState {
+		age: func(h fleet.HostState, d time.Duration) fleet.HostState {
 			h.SinceLastSeen = max(h.SinceLastSeen, d)
 			h.Instances = slices.Clone(h.Instances)
 			return h

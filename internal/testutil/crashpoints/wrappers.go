@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/model/event"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 	"github.com/fairlead-platform/fairlead/view"
@@ -170,10 +170,10 @@ func (p *Process) Hosts(h controller.Hosts) controller.Hosts {
 type wrappedHosts struct {
 	controller.Hosts
 	process *Process
-	reports *reports[workload.HostState]
+	reports *reports[fleet.HostState]
 }
 
-func (w *wrappedHosts) States() []workload.HostState {
+func (w *wrappedHosts) States() []fleet.HostState {
 	if !w.process.faultReports {
 		return w.Hosts.States()
 	}

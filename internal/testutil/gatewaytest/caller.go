@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // Caller sends simulated requests for one service to every gateway of a [Sim], using real dispatch
@@ -47,7 +47,7 @@ const (
 
 // offeredInstance is an instance as reported by its host.
 type offeredInstance struct {
-	workload.Instance
+	fleet.Instance
 	group     string
 	withdrawn bool
 }
@@ -193,7 +193,7 @@ func (c *Caller) granted(r *router, a *request, g dispatch.Command) {
 }
 
 // allows checks the route directly, independently of dispatch.Rules.
-func (r *router) allows(group string, i workload.Instance) bool {
+func (r *router) allows(group string, i fleet.Instance) bool {
 	found := false
 	for _, s := range r.route.Splits {
 		if s.Group != group {
@@ -230,7 +230,7 @@ func (c *Caller) unrouted(r *router, a *request) {
 }
 
 // Offered adds an instance to every gateway.
-func (c *Caller) Offered(i workload.Instance, group string) {
+func (c *Caller) Offered(i fleet.Instance, group string) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
 	if i.Service != c.cfg.Service {

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
 )
 
@@ -24,7 +24,7 @@ func (c *recordingCaller) advance(n int) {
 }
 
 func (c *recordingCaller) startInstance(instance, revision string) {
-	c.Offered(workload.Instance{ID: instance, Service: "a", Revision: revision}, revision)
+	c.Offered(fleet.Instance{ID: instance, Service: "a", Revision: revision}, revision)
 }
 
 func TestCaller_DetectsViolations(t *testing.T) {

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 	"github.com/fairlead-platform/fairlead/view"
@@ -74,7 +74,7 @@ type Sim struct {
 }
 
 type simHost struct {
-	workload.Host
+	fleet.Host
 	fence               host.Fence
 	connected           bool
 	running             bool // the host process is up; instances can outlive it
@@ -82,7 +82,7 @@ type simHost struct {
 	waiting             []func()
 	lastSeen            time.Time
 	slots               map[string]*simSlot // keyed by slot ID
-	lastReport          []workload.Instance // used while disconnected or stalled
+	lastReport          []fleet.Instance    // used while disconnected or stalled
 	reported            bool                // has sent a report since it connected
 	forgotten           bool                // not seen since the leader started
 	leaving             bool
@@ -91,7 +91,7 @@ type simHost struct {
 }
 
 // NewSim returns a fleet of connected hosts with no instances.
-func NewSim(hosts ...workload.Host) *Sim {
+func NewSim(hosts ...fleet.Host) *Sim {
 	s := &Sim{
 		hosts:  map[string]*simHost{},
 		behave: func(string, service.Assignment) Behaviour { return Behaviour{} },
@@ -135,21 +135,21 @@ func (s *Sim) Commands() []Command {
 }
 
 // States returns the known hosts, sorted by name.
-func (s *Sim) States() []workload.HostState {
+func (s *Sim) States() []fleet.HostState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := make([]workload.HostState, 0, len(s.hosts))
+	out := make([]fleet.HostState, 0, len(s.hosts))
 	for _, h := range s.hosts {
 		if !h.forgotten {
 			out = append(out, h.state())
 		}
 	}
-	slices.SortFunc(out, func(a, b workload.HostState) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(out, func(a, b fleet.HostState) int { return strings.Compare(a.Name, b.Name) })
 	return out
 }
 
-func (h *simHost) state() workload.HostState {
-	st := workload.HostState{Host: h.Host, Connected: h.connected, Reported: h.reported, Leaving: h.leaving, Left: h.left, UnschedulableReason: h.unschedulableReason}
+func (h *simHost) state() fleet.HostState {
+	st := fleet.HostState{Host: h.Host, Connected: h.connected, Reported: h.reported, Leaving: h.leaving, Left: h.left, UnschedulableReason: h.unschedulableReason}
 	if !h.connected || h.stalled {
 		st.SinceLastSeen = time.Since(h.lastSeen)
 		st.Instances = slices.Clone(h.lastReport)
@@ -160,8 +160,8 @@ func (h *simHost) state() workload.HostState {
 }
 
 // instances returns the host's current instances, sorted by ID.
-func (h *simHost) instances() []workload.Instance {
-	var out []workload.Instance
+func (h *simHost) instances() []fleet.Instance {
+	var out []fleet.Instance
 	for _, sl := range h.slots {
 		for _, p := range sl.procs {
 			out = append(out, p.snapshot())
@@ -209,7 +209,7 @@ func (s *Sim) Release(ctx context.Context, e view.Epoch, hostName string, r serv
 	return s.do(ctx, Command{Epoch: e, Host: hostName, Kind: kind}, service.Assignment{}, func(h *simHost) {
 		if h.leaving {
 			for _, in := range h.instances() {
-				if r.Empty && in.State != workload.InstanceExited {
+				if r.Empty && in.State != fleet.InstanceExited {
 					s.killedOnRelease = append(s.killedOnRelease, in.ID)
 				}
 			}
@@ -286,6 +286,6 @@ func (s *Sim) executeLocked(h *simHost, c Command, a service.Assignment, effect 
 	return nil
 }
 
-func sortInstances(list []workload.Instance) {
-	slices.SortFunc(list, func(a, b workload.Instance) int { return strings.Compare(a.ID, b.ID) })
+func sortInstances(list []fleet.Instance) {
+	slices.SortFunc(list, func(a, b fleet.Instance) int { return strings.Compare(a.ID, b.ID) })
 }

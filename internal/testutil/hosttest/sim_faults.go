@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // The methods in this file inject faults. They ignore unknown hosts and instances.
@@ -117,13 +117,13 @@ func (s *Sim) Kill(instance string) {
 }
 
 // Running returns all running instances, including those on disconnected hosts, sorted by ID.
-func (s *Sim) Running() []workload.Instance {
+func (s *Sim) Running() []fleet.Instance {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var out []workload.Instance
+	var out []fleet.Instance
 	for _, h := range s.hosts {
 		for _, in := range h.instances() {
-			if in.State != workload.InstanceExited {
+			if in.State != fleet.InstanceExited {
 				out = append(out, in)
 			}
 		}
@@ -153,7 +153,7 @@ func (h *simHost) adopt() {
 		for _, p := range sl.procs {
 			p.inst.Adopted = true
 			p.retiring = false
-			if p.inst.State == workload.InstanceLive {
+			if p.inst.State == fleet.InstanceLive {
 				p.liveSince = time.Now()
 			}
 		}

@@ -4,15 +4,15 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // InstanceObserver receives the instance updates that real hosts send to gateways. Its methods run
 // with the Sim's lock held and must not call the Sim.
 type InstanceObserver interface {
 	// Offered is called when an instance becomes live and can accept requests.
-	Offered(i workload.Instance, group string)
+	Offered(i fleet.Instance, group string)
 	// Withdrawn is called when an instance stops accepting new requests.
 	Withdrawn(instance string)
 	// Exited is called with the time spent draining, which is negative for an unexpected exit.
@@ -32,7 +32,7 @@ func (s *Sim) SetObserver(p InstanceObserver) {
 const drainCheckInterval = 50 * time.Millisecond
 
 func (s *Sim) markLiveLocked(sl *simSlot, p *simProc) {
-	p.inst.State, p.inst.Detail, p.liveSince = workload.InstanceLive, service.DetailWithPreviousExit("", p.previousExit), time.Now()
+	p.inst.State, p.inst.Detail, p.liveSince = fleet.InstanceLive, service.DetailWithPreviousExit("", p.previousExit), time.Now()
 	if s.observer != nil {
 		s.observer.Offered(p.inst, sl.assignment.Group)
 	}
@@ -40,7 +40,7 @@ func (s *Sim) markLiveLocked(sl *simSlot, p *simProc) {
 
 func (s *Sim) retireLocked(h *simHost, sl *simSlot, p *simProc, drain time.Duration) {
 	p.retiring, p.retired = true, time.Now()
-	p.inst.State = workload.InstanceDraining
+	p.inst.State = fleet.InstanceDraining
 	p.liveSince = time.Time{}
 	if s.observer != nil {
 		s.observer.Withdrawn(p.inst.ID)

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
@@ -23,7 +23,7 @@ type simSlot struct {
 }
 
 type simProc struct {
-	inst         workload.Instance
+	inst         fleet.Instance
 	behaviour    Behaviour
 	template     service.Template
 	liveSince    time.Time // zero means not live
@@ -33,15 +33,15 @@ type simProc struct {
 	timers       []*time.Timer
 }
 
-func (p *simProc) snapshot() workload.Instance {
+func (p *simProc) snapshot() fleet.Instance {
 	in := p.inst
-	if in.State == workload.InstanceLive {
+	if in.State == fleet.InstanceLive {
 		in.LiveFor = time.Since(p.liveSince)
 	}
 	return in
 }
 
-func (p *simProc) running() bool { return p.inst.State != workload.InstanceExited }
+func (p *simProc) running() bool { return p.inst.State != fleet.InstanceExited }
 
 func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 	sl := h.slots[a.Slot]
@@ -104,7 +104,7 @@ func (s *Sim) reconcileLocked(h *simHost, sl *simSlot) {
 		s.startLocked(h, sl)
 		return
 	}
-	if current == nil || old == nil || current.inst.State != workload.InstanceLive {
+	if current == nil || old == nil || current.inst.State != fleet.InstanceLive {
 		return
 	}
 	if wait := sl.assignment.MinReady - time.Since(current.liveSince); wait > 0 {
@@ -141,10 +141,10 @@ func (s *Sim) startLocked(h *simHost, sl *simSlot) {
 	s.started++
 	a := sl.assignment
 	port := 20000 + s.started%12000
-	p := &simProc{behaviour: s.behave(h.Name, a), template: a.Template, inst: workload.Instance{
+	p := &simProc{behaviour: s.behave(h.Name, a), template: a.Template, inst: fleet.Instance{
 		ID: fmt.Sprintf("SIM%010d", s.started), Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
 		Host: h.Name, Zone: h.Zone, Address: fmt.Sprintf("127.0.0.1:%d", port), RestartGeneration: a.RestartGeneration,
-		State: workload.InstanceStarting, Pid: 1000 + s.started, Restarts: sl.restarts,
+		State: fleet.InstanceStarting, Pid: 1000 + s.started, Restarts: sl.restarts,
 		Detail: fmt.Sprintf("does not listen on its PORT %d yet", port),
 	}}
 	if p.behaviour.WrongPort != 0 {
@@ -175,7 +175,7 @@ func exitStatus(b Behaviour) string {
 
 func (s *Sim) becomeLiveLater(h *simHost, sl *simSlot, p *simProc) {
 	live := func() {
-		if p.inst.State == workload.InstanceStarting {
+		if p.inst.State == fleet.InstanceStarting {
 			s.markLiveLocked(sl, p)
 		}
 	}
@@ -203,7 +203,7 @@ func (s *Sim) schedule(h *simHost, sl *simSlot, p *simProc, d time.Duration, f f
 
 // exitLocked marks a process as exited, and schedules a restart if the exit was unexpected.
 func (s *Sim) exitLocked(h *simHost, sl *simSlot, p *simProc, status string) {
-	p.inst.State, p.inst.ExitStatus, p.inst.Detail = workload.InstanceExited, status, status
+	p.inst.State, p.inst.ExitStatus, p.inst.Detail = fleet.InstanceExited, status, status
 	p.inst.HostError = p.behaviour.HostError
 	for _, t := range p.timers {
 		t.Stop()

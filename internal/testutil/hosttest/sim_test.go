@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -16,13 +16,13 @@ import (
 
 var epoch = view.Epoch{Incarnation: "world", Number: 7, Nonce: "leader"}
 
-func fleet() *hosttest.Sim {
-	return hosttest.NewSim(workload.Host{Name: "alpha", Zone: "a"}, workload.Host{Name: "beta", Zone: "b"})
+func simFleet() *hosttest.Sim {
+	return hosttest.NewSim(fleet.Host{Name: "alpha", Zone: "a"}, fleet.Host{Name: "beta", Zone: "b"})
 }
 
 func TestSim_Conformance(t *testing.T) {
 	hosttest.Run(t, func(t *testing.T) hosttest.Harness {
-		sim := fleet()
+		sim := simFleet()
 		sim.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
 			if len(a.Template.Command) == 0 {
 				return hosttest.Behaviour{}
@@ -58,7 +58,7 @@ func assign(t *testing.T, s *hosttest.Sim, slot string) {
 
 func TestSim_UsesVirtualTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := fleet()
+		s := simFleet()
 		s.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: time.Second, ExitAfter: 2500 * time.Millisecond}
 		})
@@ -76,7 +76,7 @@ func TestSim_UsesVirtualTime(t *testing.T) {
 
 func TestSim_AppliesTimedOutCommand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := fleet()
+		s := simFleet()
 		s.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{CommandDelay: time.Second}
 		})
@@ -95,13 +95,13 @@ func TestSim_AppliesTimedOutCommand(t *testing.T) {
 
 func TestSim_DisconnectedHostKeepsLastReport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := fleet()
+		s := simFleet()
 		assign(t, s, "x-00001.0")
 		s.Disconnect("alpha")
 		s.Kill(s.Running()[0].ID)
 		time.Sleep(3 * time.Second)
 		st := s.States()[0]
-		if st.Connected || st.SinceLastSeen != 3*time.Second || st.Instances[0].State != workload.InstanceLive {
+		if st.Connected || st.SinceLastSeen != 3*time.Second || st.Instances[0].State != fleet.InstanceLive {
 			t.Errorf("have %+v, want the live instance of 3 s ago", st)
 		}
 		s.Connect("alpha")
@@ -113,7 +113,7 @@ func TestSim_DisconnectedHostKeepsLastReport(t *testing.T) {
 
 func TestSim_RestartsSlotsAfterPowerOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := fleet()
+		s := simFleet()
 		assign(t, s, "x-00001.0")
 		old := s.Running()[0].ID
 		s.PowerOff("alpha")

@@ -5,14 +5,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Hosts is the interface under test, through which the controller manages hosts.
 type Hosts interface {
-	States() []workload.HostState
+	States() []fleet.HostState
 	Changed() <-chan struct{}
 	Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error
 	Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error
@@ -115,8 +115,8 @@ func (f *fixture) stop(t *testing.T, slot string) {
 }
 
 // instances returns the currently reported instances of a slot.
-func (f *fixture) instances(slot string) []workload.Instance {
-	var out []workload.Instance
+func (f *fixture) instances(slot string) []fleet.Instance {
+	var out []fleet.Instance
 	for _, st := range f.Hosts.States() {
 		for _, in := range st.Instances {
 			if st.Name == f.host && in.Slot == slot {
@@ -132,7 +132,7 @@ const awaitTimeout = 30 * time.Second
 
 // await returns the slot's instances once they satisfy ok. It checks after every change and also
 // polls, because LiveFor increases without a notification.
-func (f *fixture) await(t *testing.T, slot, desc string, ok func([]workload.Instance) bool) []workload.Instance {
+func (f *fixture) await(t *testing.T, slot, desc string, ok func([]fleet.Instance) bool) []fleet.Instance {
 	t.Helper()
 	deadline := time.Now().Add(awaitTimeout)
 	for {
@@ -153,14 +153,14 @@ func (f *fixture) await(t *testing.T, slot, desc string, ok func([]workload.Inst
 	}
 }
 
-func (f *fixture) awaitLive(t *testing.T, slot string) workload.Instance {
+func (f *fixture) awaitLive(t *testing.T, slot string) fleet.Instance {
 	t.Helper()
-	return f.await(t, slot, "one live instance", func(list []workload.Instance) bool {
-		return len(list) == 1 && list[0].State == workload.InstanceLive
+	return f.await(t, slot, "one live instance", func(list []fleet.Instance) bool {
+		return len(list) == 1 && list[0].State == fleet.InstanceLive
 	})[0]
 }
 
 func (f *fixture) awaitNone(t *testing.T, slot string) {
 	t.Helper()
-	f.await(t, slot, "empty slot", func(list []workload.Instance) bool { return len(list) == 0 })
+	f.await(t, slot, "empty slot", func(list []fleet.Instance) bool { return len(list) == 0 })
 }

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -45,7 +45,7 @@ func testAssignStartsInstance(t *testing.T, f *fixture) {
 func testLiveForIncreases(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(Serves, "hello-00001.0"))
 	first := f.awaitLive(t, "hello-00001.0")
-	f.await(t, "hello-00001.0", "growing LiveFor", func(list []workload.Instance) bool {
+	f.await(t, "hello-00001.0", "growing LiveFor", func(list []fleet.Instance) bool {
 		return len(list) == 1 && list[0].LiveFor >= first.LiveFor+150*time.Millisecond
 	})
 }
@@ -78,8 +78,8 @@ func testAssignAfterStop(t *testing.T, f *fixture) {
 	first := f.awaitLive(t, a.Slot)
 	f.stop(t, a.Slot)
 	f.assign(t, a)
-	second := f.await(t, a.Slot, "another live instance", func(list []workload.Instance) bool {
-		return len(list) == 1 && list[0].State == workload.InstanceLive && list[0].ID != first.ID
+	second := f.await(t, a.Slot, "another live instance", func(list []fleet.Instance) bool {
+		return len(list) == 1 && list[0].State == fleet.InstanceLive && list[0].ID != first.ID
 	})[0]
 	if second.Restarts != 0 {
 		t.Errorf("Restarts = %d after a new assignment, want 0", second.Restarts)
@@ -141,30 +141,30 @@ func testNewIncarnationAccepted(t *testing.T, f *fixture) {
 func testRestartAfterExit(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(Exits, "hello-00001.0"))
 	seen := map[string]bool{}
-	f.await(t, "hello-00001.0", "third process", func(list []workload.Instance) bool {
+	f.await(t, "hello-00001.0", "third process", func(list []fleet.Instance) bool {
 		for _, in := range list {
 			seen[in.ID] = true
 			if in.LiveFor > 2*time.Second {
 				t.Errorf("instance %s has LiveFor = %v, but it exits after 200ms", in.ID, in.LiveFor)
 			}
 		}
-		return slices.ContainsFunc(list, func(in workload.Instance) bool { return in.Restarts >= 2 })
+		return slices.ContainsFunc(list, func(in fleet.Instance) bool { return in.Restarts >= 2 })
 	})
 	if len(seen) < 2 {
 		t.Errorf("restarted processes reused an instance ID: %v", seen)
 	}
-	f.await(t, "hello-00001.0", "exited instance with its status", func(list []workload.Instance) bool {
-		return slices.ContainsFunc(list, func(in workload.Instance) bool {
-			return in.State == workload.InstanceExited && in.ExitStatus == "exit status 3"
+	f.await(t, "hello-00001.0", "exited instance with its status", func(list []fleet.Instance) bool {
+		return slices.ContainsFunc(list, func(in fleet.Instance) bool {
+			return in.State == fleet.InstanceExited && in.ExitStatus == "exit status 3"
 		})
 	})
 }
 
 func testReportsPreviousExit(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(Exits, "hello-00001.0"))
-	f.await(t, "hello-00001.0", "restarted process that reports the previous exit", func(list []workload.Instance) bool {
-		return slices.ContainsFunc(list, func(in workload.Instance) bool {
-			return in.State != workload.InstanceExited && strings.Contains(in.Detail, service.DetailWithPreviousExit("", "exit status 3")) &&
+	f.await(t, "hello-00001.0", "restarted process that reports the previous exit", func(list []fleet.Instance) bool {
+		return slices.ContainsFunc(list, func(in fleet.Instance) bool {
+			return in.State != fleet.InstanceExited && strings.Contains(in.Detail, service.DetailWithPreviousExit("", "exit status 3")) &&
 				strings.HasPrefix(in.PreviousExit, "exit status 3")
 		})
 	})
@@ -172,19 +172,19 @@ func testReportsPreviousExit(t *testing.T, f *fixture) {
 
 func testNotListening(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(NeverListens, "hello-00001.0"))
-	f.await(t, "hello-00001.0", "detail that names the port", func(list []workload.Instance) bool {
+	f.await(t, "hello-00001.0", "detail that names the port", func(list []fleet.Instance) bool {
 		if len(list) != 1 {
 			return false
 		}
 		_, port, _ := net.SplitHostPort(list[0].Address)
-		return list[0].State == workload.InstanceStarting && strings.Contains(list[0].Detail, port)
+		return list[0].State == fleet.InstanceStarting && strings.Contains(list[0].Detail, port)
 	})
 }
 
 func testWrongPort(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(WrongPort, "hello-00001.0"))
-	f.await(t, "hello-00001.0", "detail that reports the wrong port", func(list []workload.Instance) bool {
-		if len(list) != 1 || list[0].State != workload.InstanceStarting {
+	f.await(t, "hello-00001.0", "detail that reports the wrong port", func(list []fleet.Instance) bool {
+		if len(list) != 1 || list[0].State != fleet.InstanceStarting {
 			return false
 		}
 		_, port, _ := net.SplitHostPort(list[0].Address)
@@ -199,12 +199,12 @@ func testHigherRestartGeneration(t *testing.T, f *fixture) {
 	a.RestartGeneration, a.MinReady = 1, 300*time.Millisecond
 	const transit = 100 * time.Millisecond // the reported LiveFor lags behind the host's
 	f.assign(t, a)
-	f.await(t, a.Slot, "completed replacement", func(list []workload.Instance) bool {
-		oldServes := slices.ContainsFunc(list, func(in workload.Instance) bool {
-			return in.ID == first.ID && in.State == workload.InstanceLive
+	f.await(t, a.Slot, "completed replacement", func(list []fleet.Instance) bool {
+		oldServes := slices.ContainsFunc(list, func(in fleet.Instance) bool {
+			return in.ID == first.ID && in.State == fleet.InstanceLive
 		})
-		i := slices.IndexFunc(list, func(in workload.Instance) bool { return in.RestartGeneration == 1 })
-		if !oldServes && (i < 0 || list[i].State != workload.InstanceLive || list[i].LiveFor < a.MinReady-transit) {
+		i := slices.IndexFunc(list, func(in fleet.Instance) bool { return in.RestartGeneration == 1 })
+		if !oldServes && (i < 0 || list[i].State != fleet.InstanceLive || list[i].LiveFor < a.MinReady-transit) {
 			t.Fatalf("the old process was withdrawn before the new one reached its minimum ready time: %+v", list)
 		}
 		if len(list) > 2 {
@@ -262,7 +262,7 @@ func testCancelledContext(t *testing.T, f *fixture) {
 }
 
 func testAdoptionAfterCrash(t *testing.T, f *fixture) {
-	var before []workload.Instance
+	var before []fleet.Instance
 	for i := range 2 {
 		slot := fmt.Sprintf("hello-00001.%d", i)
 		f.assign(t, f.assignment(Serves, slot))
@@ -271,8 +271,8 @@ func testAdoptionAfterCrash(t *testing.T, f *fixture) {
 	f.Crash(f.host)
 	f.Connect(f.host)
 	for _, old := range before {
-		now := f.await(t, old.Slot, "adopted instance", func(list []workload.Instance) bool {
-			return len(list) == 1 && list[0].State == workload.InstanceLive && list[0].Adopted
+		now := f.await(t, old.Slot, "adopted instance", func(list []fleet.Instance) bool {
+			return len(list) == 1 && list[0].State == fleet.InstanceLive && list[0].Adopted
 		})[0]
 		if now.ID != old.ID || now.Pid != old.Pid || now.Address != old.Address {
 			t.Errorf("adopted instance = %+v, want the ID, PID and address of %+v", now, old)

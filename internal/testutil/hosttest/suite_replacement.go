@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 func withRevisionUID(uid string, a service.Assignment) service.Assignment {
@@ -25,7 +25,7 @@ func testNewUIDReplacesProcess(t *testing.T, f *fixture) {
 		t.Errorf("revision UID = %q, want old", first.RevisionUID)
 	}
 	f.assign(t, withRevisionUID("new", f.assignment(NeverListens, old.Slot)))
-	f.await(t, old.Slot, "sole process with the new revision UID", func(list []workload.Instance) bool {
+	f.await(t, old.Slot, "sole process with the new revision UID", func(list []fleet.Instance) bool {
 		return len(list) == 1 && list[0].ID != first.ID && list[0].RevisionUID == "new" && list[0].RestartGeneration == 0
 	})
 }
@@ -37,12 +37,12 @@ func testExclusiveNewUIDWaits(t *testing.T, f *fixture) {
 	next := withRevisionUID("new", f.assignment(Serves, old.Slot))
 	next.Template.Handover = service.HandoverExclusive
 	f.assign(t, next)
-	f.await(t, old.Slot, "live process with the new revision UID", func(list []workload.Instance) bool {
-		run := slices.DeleteFunc(list, func(i workload.Instance) bool { return i.State == workload.InstanceExited })
+	f.await(t, old.Slot, "live process with the new revision UID", func(list []fleet.Instance) bool {
+		run := slices.DeleteFunc(list, func(i fleet.Instance) bool { return i.State == fleet.InstanceExited })
 		if len(run) > 1 {
 			t.Fatalf("processes with different revision UIDs overlap: %+v", run)
 		}
-		return len(run) == 1 && run[0].RevisionUID == "new" && run[0].State == workload.InstanceLive
+		return len(run) == 1 && run[0].RevisionUID == "new" && run[0].State == fleet.InstanceLive
 	})
 }
 
@@ -53,12 +53,12 @@ func testExclusiveRestart(t *testing.T, f *fixture) {
 	f.awaitLive(t, a.Slot)
 	a.RestartGeneration, a.MinReady = 1, time.Hour
 	f.assign(t, a)
-	f.await(t, a.Slot, "live replacement", func(list []workload.Instance) bool {
-		run := slices.DeleteFunc(list, func(i workload.Instance) bool { return i.State == workload.InstanceExited })
+	f.await(t, a.Slot, "live replacement", func(list []fleet.Instance) bool {
+		run := slices.DeleteFunc(list, func(i fleet.Instance) bool { return i.State == fleet.InstanceExited })
 		if len(run) > 1 {
 			t.Fatalf("old and new processes overlap: %+v", run)
 		}
-		return len(run) == 1 && run[0].RestartGeneration == 1 && run[0].State == workload.InstanceLive
+		return len(run) == 1 && run[0].RestartGeneration == 1 && run[0].State == fleet.InstanceLive
 	})
 }
 

@@ -24,7 +24,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // Environment variables that give an instance access to the API.
@@ -35,9 +35,9 @@ const (
 
 // Instances stores the latest self-report of each instance.
 type Instances interface {
-	SelfReport(id string) workload.SelfReport
+	SelfReport(id string) fleet.SelfReport
 	// SetSelfReport returns false if the instance does not exist.
-	SetSelfReport(id string, report workload.SelfReport) bool
+	SetSelfReport(id string, report fleet.SelfReport) bool
 }
 
 const (
@@ -189,14 +189,14 @@ type dependencyJSON struct {
 }
 
 // toSelfReport converts and validates the report.
-func (s reportJSON) toSelfReport() (workload.SelfReport, error) {
-	w := workload.SelfReport{Unready: s.Ready != nil && !*s.Ready, Draining: s.Draining}
+func (s reportJSON) toSelfReport() (fleet.SelfReport, error) {
+	w := fleet.SelfReport{Unready: s.Ready != nil && !*s.Ready, Draining: s.Draining}
 	for _, name := range slices.Sorted(maps.Keys(s.Dependencies)) {
-		degraded, err := workload.Thousandths(s.Dependencies[name].Degraded)
+		degraded, err := fleet.Thousandths(s.Dependencies[name].Degraded)
 		if err != nil {
 			return w, fmt.Errorf("dependency %q: %w", name, err)
 		}
-		w.Dependencies = append(w.Dependencies, workload.DependencyReport{Name: name, Degraded: degraded, Detail: s.Dependencies[name].Detail})
+		w.Dependencies = append(w.Dependencies, fleet.DependencyReport{Name: name, Degraded: degraded, Detail: s.Dependencies[name].Detail})
 	}
 	return w, w.Validate()
 }
@@ -220,7 +220,7 @@ func (w *Server) put(rw http.ResponseWriter, r *http.Request) {
 	case err == nil && dec.More():
 		err = errors.New("request body contains more than one JSON value")
 	}
-	report := workload.SelfReport{}
+	report := fleet.SelfReport{}
 	if err == nil {
 		report, err = s.toSelfReport()
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
 // maxHeartbeatAge is how long a host's report counts as current. Hosts send one heartbeat a second.
@@ -20,7 +20,7 @@ const maxHeartbeatAge = 3 * time.Second
 type Lister interface {
 	// States returns every host seen since the leader started. The result must not be modified
 	// afterwards. Returning the same Instances slice for an unchanged host saves comparing it.
-	States() []workload.HostState
+	States() []fleet.HostState
 	// Changed is closed at the next change of States.
 	Changed() <-chan struct{}
 }
@@ -59,7 +59,7 @@ type reader struct {
 
 type report struct {
 	zone      string
-	raw       []workload.Instance
+	raw       []fleet.Instance
 	converted []source.Instance
 	present   bool // seen in the current refresh
 }
@@ -94,20 +94,20 @@ func (r *reader) refresh(bool) {
 	}
 }
 
-func sameInstances(a, b []workload.Instance) bool {
+func sameInstances(a, b []fleet.Instance) bool {
 	return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0] || reflect.DeepEqual(a, b))
 }
 
-func convert(h *workload.HostState) []source.Instance {
+func convert(h *fleet.HostState) []source.Instance {
 	out := make([]source.Instance, len(h.Instances))
 	for k, i := range h.Instances {
 		out[k] = source.Instance{
 			Instance: registry.Instance{
 				ID: i.ID, Service: i.Service, Revision: i.Revision, Slot: i.Slot,
 				Host: h.Name, Zone: h.Zone, Address: i.Address,
-				Listening:   i.State == workload.InstanceLive,
-				Terminating: i.State == workload.InstanceDraining,
-				Gone:        i.State == workload.InstanceExited,
+				Listening:   i.State == fleet.InstanceLive,
+				Terminating: i.State == fleet.InstanceDraining,
+				Gone:        i.State == fleet.InstanceExited,
 			},
 			RevisionUID: i.RevisionUID,
 			Readiness:   source.Readiness{State: i.State, SelfReport: i.SelfReport, Detail: i.Detail},
@@ -118,10 +118,10 @@ func convert(h *workload.HostState) []source.Instance {
 
 // explains reports whether the host reported the instance's exit, shut down with nothing running,
 // or runs another process in the slot.
-func explains(h *workload.HostState, x registry.Instance) bool {
+func explains(h *fleet.HostState, x registry.Instance) bool {
 	_, ended := slices.BinarySearch(h.RecentlyExited, x.ID)
-	return ended || h.Left || slices.ContainsFunc(h.Instances, func(i workload.Instance) bool {
+	return ended || h.Left || slices.ContainsFunc(h.Instances, func(i fleet.Instance) bool {
 		return x.Slot != "" && i.Slot == x.Slot && i.Service == x.Service &&
-			i.State != workload.InstanceExited
+			i.State != fleet.InstanceExited
 	})
 }

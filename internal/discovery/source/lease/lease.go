@@ -14,7 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -193,14 +193,14 @@ func (s *Source) find(registrant, id string) (*lease, error) {
 }
 
 // Renew restarts a lease's TTL and submits the instance's self-report.
-func (s *Source) Renew(registrant, id string, report workload.SelfReport) error {
+func (s *Source) Renew(registrant, id string, report fleet.SelfReport) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	l, err := s.find(registrant, id)
 	if err != nil {
 		return err
 	}
-	s.sink.Report(registrant, id, source.Readiness{State: workload.InstanceLive, SelfReport: report})
+	s.sink.Report(registrant, id, source.Readiness{State: fleet.InstanceLive, SelfReport: report})
 	l.renewed = s.now
 	if l.Expired {
 		l.Expired, l.refusals = false, 0

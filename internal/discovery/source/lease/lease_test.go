@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/sourcetest"
-	"github.com/fairlead-platform/fairlead/internal/model/workload"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
@@ -28,7 +28,7 @@ func TestConformance(t *testing.T) {
 				}
 				for a, id := range ids {
 					if slices.Contains(addresses, a) {
-						err = s.Renew("ann", id, workload.SelfReport{})
+						err = s.Renew("ann", id, fleet.SelfReport{})
 					} else {
 						err = s.Deregister("ann", id)
 						delete(ids, a)

@@ -1,0 +1,85 @@
+package service
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+// ExitEventInterval is the minimum time between exit events for one slot.
+const ExitEventInterval = time.Minute
+
+// SlotExit summarizes the unexpected process exits in one slot of a serving revision.
+type SlotExit struct {
+	Slot       Slot
+	Revision   Revision
+	New        int    // exits since the last event
+	Total      int    // exits under the current assignment
+	LastStatus string // description of the most recent exit
+}
+
+// Text returns the event message.
+func (e SlotExit) Text() string {
+	text := fmt.Sprintf("instance %s on host %s exited unexpectedly", e.Slot.ID, e.Slot.Host)
+	if e.LastStatus != "" {
+		text += ": " + e.LastStatus
+	}
+	if e.New > 1 {
+		text += fmt.Sprintf(" (%d exits since the last event)", e.New)
+	}
+	return text
+}
+
+// UnrecordedExits returns the exits that are due for an event. It covers only revisions in the
+// catalog, because a deploy reports its own exits.
+func (s *Snapshot) UnrecordedExits(w *World) []SlotExit {
+	var out []SlotExit
+	for _, r := range s.Serving() {
+		for _, slot := range r.Value.Slots {
+			i, all, ok := latestProcess(r.Value.Processes(slot.ID, w), slot.Host)
+			if !ok {
+				continue
+			}
+			if n := w.NewExits(SlotKey(slot.ID, r.Value.UID), all); n > 0 {
+				out = append(out, SlotExit{Slot: slot, Revision: r.Value, New: n, Total: all, LastStatus: lastExitText(i)})
+			}
+		}
+	}
+	return out
+}
+
+// latestProcess returns a slot's newest process and the number of unexpected exits in its restart
+// generation.
+func latestProcess(list []fleet.Instance, host string) (last fleet.Instance, exits int, ok bool) {
+	for _, i := range list {
+		if i.Host != host || ok && cmp.Or(cmp.Compare(i.RestartGeneration, last.RestartGeneration), cmp.Compare(i.Restarts, last.Restarts)) < 0 {
+			continue
+		}
+		last, ok = i, true
+	}
+	exits = last.Restarts
+	if last.State == fleet.InstanceExited {
+		exits++
+	}
+	return last, exits, ok
+}
+
+func lastExitText(i fleet.Instance) string {
+	if i.State == fleet.InstanceExited {
+		return ExitText(cmp.Or(i.Detail, i.ExitStatus), i.LastLines)
+	}
+	return i.PreviousExit
+}
+
+func (p planner) planExitEvents() Work {
+	if !slices.ContainsFunc(p.w.ByService[p.s.Service], func(i fleet.Instance) bool { return i.Restarts > 0 || i.State == fleet.InstanceExited }) {
+		return Work{} // fast path
+	}
+	if exits := p.s.UnrecordedExits(p.w); len(exits) > 0 {
+		return Work{Kind: WorkRecordExits, Revision: exits[0].Revision.Name, Reason: exits[0].Text()}
+	}
+	return Work{}
+}

@@ -1,0 +1,131 @@
+package service
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+)
+
+// Release failures are caused by the deployed program or its settings. They are not retried.
+const (
+	FailureCannotStart saga.Code = "CannotStart" // missing command, directory or user
+	FailureCrashLoop   saga.Code = "CrashLoop"   // an instance exited repeatedly
+	FailureNotReady    saga.Code = "NotReady"    // an instance missed the ready timeout
+)
+
+// Platform failures, including [saga.CodePlatformError], are retried with the same revision.
+const (
+	FailureHostUnreachable saga.Code = "HostUnreachable"
+	FailureHostError       saga.Code = "HostError"       // for example, a full disk or no free port
+	FailureTrafficConflict saga.Code = "TrafficConflict" // pinned traffic blocks an exclusive revision
+)
+
+// IsReleaseFailure reports whether code is a release failure.
+func IsReleaseFailure(code saga.Code) bool {
+	return code == FailureCannotStart || code == FailureCrashLoop || code == FailureNotReady
+}
+
+// FailedReleaseHint lists the operator's options after a release failure.
+func FailedReleaseHint(service string, code saga.Code) string {
+	check := "`fairlead logs " + service + "`"
+	if code == FailureCannotStart { // nothing ran, so there are no logs
+		check = "the command, directory and user"
+	}
+	return fmt.Sprintf("The release is not retried automatically. Check %s, then "+
+		"deploy a fix, run `fairlead retry %s`, or discard it with `fairlead abort %[2]s`.", check, service)
+}
+
+// failedSinceRequest reports whether r ended in a release failure after the last deploy, rollback,
+// retry or abort.
+func (d Desired) failedSinceRequest(r saga.Record) bool {
+	return r.State == saga.Failed && IsReleaseFailure(r.Code) && r.Generation >= d.RequestedAt()
+}
+
+// BlockedBy reports whether r is a failed release that the operator has not yet retried, replaced
+// or aborted.
+func (d Desired) BlockedBy(r saga.Record) bool {
+	return d.failedSinceRequest(r) && (r.Kind == WorkDeploy || r.Generation >= d.TrafficGeneration)
+}
+
+// FailedRelease returns the deploy or traffic change that blocks the service's rollout, if any.
+func (s *Snapshot) FailedRelease() (saga.Record, bool) {
+	for _, r := range s.Sagas {
+		if s.Desired.Value.BlockedBy(r.Value) {
+			return r.Value, true
+		}
+	}
+	return saga.Record{}, false
+}
+
+// IsFailedRelease reports whether the named revision's deploy blocks the service's rollout.
+func (s *Snapshot) IsFailedRelease(revision string) bool {
+	return slices.ContainsFunc(s.Sagas, func(r Doc[saga.Record]) bool {
+		return r.Value.Subject == revision && s.Desired.Value.BlockedBy(r.Value)
+	})
+}
+
+// failedGeneration returns the newest generation with a release failure since the template was
+// requested, or zero. Traffic changes count because a rollback is one.
+func (s *Snapshot) failedGeneration() (generation int32) {
+	for _, r := range s.Sagas {
+		if s.Desired.Value.failedSinceRequest(r.Value) {
+			generation = max(generation, r.Value.Generation)
+		}
+	}
+	return generation
+}
+
+func (p planner) trafficFailed() bool {
+	return slices.ContainsFunc(p.s.Sagas, func(r Doc[saga.Record]) bool {
+		return r.Value.Kind == WorkTraffic && p.s.Desired.Value.BlockedBy(r.Value)
+	})
+}
+
+// RolloutIncomplete reports whether r was started by a deploy or traffic change that has not succeeded.
+func (s *Snapshot) RolloutIncomplete(r Revision) bool {
+	return r.State == RevisionPending || r.State == RevisionFailed ||
+		s.Desired.Value.TargetsRevision(r.Name) && !s.Catalog.Value.KeepsRunning(r.Name)
+}
+
+// CrashingSlots returns the slots of r that have been restarted and have no live process.
+func (r Revision) CrashingSlots(w *World) []Slot {
+	return slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool {
+		all := r.Processes(s.ID, w)
+		return slices.ContainsFunc(all, func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }) ||
+			!slices.ContainsFunc(all, func(i fleet.Instance) bool { return i.Restarts > 0 })
+	})
+}
+
+// Retry requests a failed deploy or traffic change again. After a platform failure it skips the
+// remaining backoff.
+func Retry(d Desired, sagas []saga.Record) (Desired, error) {
+	if err := d.checkExists(); err != nil {
+		return Desired{}, err
+	}
+	if !slices.ContainsFunc(sagas, func(r saga.Record) bool {
+		rollout := r.Kind == WorkDeploy || r.Kind == WorkTraffic
+		backingOff := r.Open() && !r.RetryAt.IsZero() && r.Generation > d.Aborted
+		return d.BlockedBy(r) || rollout && backingOff
+	}) {
+		return Desired{}, naming.Invalidf("run `fairlead status "+d.Service+"` to see its rollout",
+			"service %s has no failed deploy to retry", d.Service)
+	}
+	next := d.next(Author{})
+	next.Paused, next.Aborted = false, 0
+	return next, nil
+}
+
+// LastSuccessful returns d without the changes of a deploy or rollback that has not succeeded. A
+// new deploy inherits from it. If no deploy has succeeded yet, it returns d.
+func (d Desired) LastSuccessful(c Catalog, revs []Revision) Desired {
+	if !d.rolloutPending(c, revs) {
+		return d
+	}
+	latest, _ := findRevision(revs, c.Latest)
+	d = d.withSettings(d.PreviousSettings)
+	d.Template, d.Force, d.PreviousSettings = latest.Template.clone(), latest.Force, nil
+	return d
+}

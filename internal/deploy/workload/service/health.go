@@ -1,0 +1,180 @@
+package service
+
+import (
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+// HealthState is a service's ability to serve requests, independent of any rollout.
+type HealthState string
+
+const (
+	HealthUnknown  HealthState = "unknown"
+	HealthReady    HealthState = "ready"    // every desired instance is healthy
+	HealthDegraded HealthState = "degraded" // some are
+	HealthDown     HealthState = "down"     // none is
+)
+
+// HealthReason is the main cause of a HealthState. Its values are part of the API.
+type HealthReason string
+
+const (
+	ReasonNotObserved         HealthReason = "NotObserved"
+	ReasonNoRevision          HealthReason = "NoRevision"
+	ReasonRestoring           HealthReason = "Restoring"
+	ReasonNoInstances         HealthReason = "NoInstances"
+	ReasonHostUnreachable     HealthReason = "HostUnreachable"
+	ReasonHostRevoked         HealthReason = "HostRevoked"
+	ReasonInstancesUnhealthy  HealthReason = "InstancesUnhealthy"
+	ReasonInstancesNotRunning HealthReason = "InstancesNotRunning"
+)
+
+// InstanceHealth classifies one desired instance. Higher values are better.
+type InstanceHealth int
+
+const (
+	InstancePending   InstanceHealth = iota // not running, or not ready yet
+	InstanceUnhealthy                       // ineligible
+	InstanceHealthy
+)
+
+// Health is the status model behind every command that shows how a service is doing. Each desired
+// instance is in exactly one of the four counts.
+type Health struct {
+	Healthy, Unhealthy, Unreachable, Pending int
+	// UnreachableHosts are the hosts of the unreachable instances, sorted.
+	UnreachableHosts []string
+	// HostRevoked is true if a desired instance is on a revoked host. It counts as pending.
+	HostRevoked bool
+	// Observed is false if this control plane has no current information about the instances.
+	Observed bool
+	// Restoring is true while restored routes are withheld. Clients may then be using instances
+	// other than the counted ones.
+	Restoring bool
+	// NoRevision is true if no revision has traffic yet.
+	NoRevision bool
+	// NoneEligible is true if instances have verdicts and none of them is healthy.
+	NoneEligible bool
+}
+
+// Add counts one desired instance.
+func (h *Health) Add(i InstanceHealth) {
+	switch i {
+	case InstanceHealthy:
+		h.Healthy++
+	case InstanceUnhealthy:
+		h.Unhealthy++
+	default:
+		h.Pending++
+	}
+}
+
+// Desired returns the number of instances that should be serving.
+func (h *Health) Desired() int { return h.Healthy + h.Unhealthy + h.Unreachable + h.Pending }
+
+// State derives the state and its reason from the counts.
+func (h *Health) State() (HealthState, HealthReason) {
+	impaired := HealthDegraded
+	if h.Healthy == 0 {
+		impaired = HealthDown
+	}
+	switch {
+	case !h.Observed:
+		return HealthUnknown, ReasonNotObserved
+	case h.Restoring:
+		return HealthUnknown, ReasonRestoring
+	case h.NoRevision:
+		return HealthDown, ReasonNoRevision
+	case h.Unreachable > 0 && h.Healthy == 0 && !h.NoneEligible:
+		// Instances outlive their host process, so they may still be serving.
+		return HealthUnknown, ReasonHostUnreachable
+	case h.HostRevoked:
+		return impaired, ReasonHostRevoked
+	case h.Unreachable > 0:
+		return impaired, ReasonHostUnreachable
+	case h.Unhealthy > 0:
+		return impaired, ReasonInstancesUnhealthy
+	case h.Pending > 0:
+		return impaired, ReasonInstancesNotRunning
+	case h.Healthy == 0:
+		return HealthDown, ReasonNoInstances
+	}
+	return HealthReady, ""
+}
+
+// DeployedHealth computes the health of the revisions that have traffic. It counts stored slots,
+// so a host that has not connected since the control plane started still counts as unreachable.
+// An instance without an entry in verdicts is classified by its host's report alone.
+func DeployedHealth(c Catalog, revisions []Revision, w *World, verdicts map[string]InstanceHealth) Health {
+	h := Health{Observed: true, NoRevision: true, NoneEligible: len(verdicts) > 0}
+	for _, v := range verdicts {
+		h.NoneEligible = h.NoneEligible && v != InstanceHealthy
+	}
+	for _, r := range revisions {
+		if !c.Serves(r.Name) {
+			continue
+		}
+		h.NoRevision = false
+		for _, slot := range r.Slots {
+			if w.Revoked[slot.Host] && !w.IsRetired(slot.Host) {
+				h.Pending++
+				h.HostRevoked = true
+				continue
+			}
+			if w.HostUnreachable(slot.Host) {
+				h.Unreachable++
+				h.UnreachableHosts = append(h.UnreachableHosts, slot.Host)
+				continue
+			}
+			h.Add(r.SlotHealth(slot, w, verdicts))
+		}
+	}
+	slices.Sort(h.UnreachableHosts)
+	h.UnreachableHosts = slices.Compact(h.UnreachableHosts)
+	return h
+}
+
+// SlotHealth returns the health of the slot's best process; there are two during a restart.
+func (r Revision) SlotHealth(slot Slot, w *World, verdicts map[string]InstanceHealth) InstanceHealth {
+	best := InstancePending
+	for _, i := range r.Processes(slot.ID, w) {
+		verdict, evaluated := verdicts[i.ID]
+		if !evaluated {
+			verdict = InstanceHealthy
+		}
+		state := w.ProcessState(i)
+		if state == fleet.InstanceLive || state == fleet.InstanceStarting && verdict == InstanceUnhealthy {
+			best = max(best, verdict)
+		}
+	}
+	return best
+}
+
+// HostUnreachable reports whether a host that should be running is in contact with neither the
+// control plane nor a gateway.
+func (w *World) HostUnreachable(host string) bool {
+	h := w.Hosts[host]
+	return !h.Reachable() && !h.Left && !w.IsRetired(host) && !w.Revoked[host] && w.ReachableOnlyVia(host) == ""
+}
+
+// States that ProcessState returns in place of a host's outdated report.
+const (
+	InstanceHostUnreachable fleet.InstanceState = "host-unreachable"
+	InstanceHostRetired     fleet.InstanceState = "host-retired"
+	InstanceHostRevoked     fleet.InstanceState = "host-revoked"
+)
+
+// ProcessState returns the state to show for a process.
+func (w *World) ProcessState(i fleet.Instance) fleet.InstanceState {
+	switch {
+	case i.State == fleet.InstanceExited:
+	case w.IsRetired(i.Host):
+		return InstanceHostRetired
+	case w.Revoked[i.Host]:
+		return InstanceHostRevoked
+	case w.HostUnreachable(i.Host):
+		return InstanceHostUnreachable
+	}
+	return i.State
+}

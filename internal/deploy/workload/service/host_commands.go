@@ -1,0 +1,92 @@
+package service
+
+import (
+	"strings"
+	"time"
+)
+
+// DetailWithPreviousExit appends the exit status of the slot's previous process, if any, to detail. A
+// crash-looping program is usually observed between exits, when it has no status of its own.
+func DetailWithPreviousExit(detail, before string) string {
+	if before == "" {
+		return detail
+	}
+	before = "previous exit: " + before
+	if detail == "" {
+		return before
+	}
+	return detail + "; " + before
+}
+
+// ExitText returns the exit status followed by the last line of output.
+func ExitText(status string, lines []string) string {
+	if len(lines) == 0 {
+		return status
+	}
+	return status + "; last output: " + lines[len(lines)-1]
+}
+
+// Assignment asks a host to keep one slot running.
+type Assignment struct {
+	Slot     string `json:"slot"`
+	Service  string `json:"service"`
+	Revision string `json:"revision"`
+	// RevisionUID distinguishes revisions that reuse a name. A process in the slot with a different UID
+	// is stopped immediately.
+	RevisionUID string   `json:"revisionUID,omitempty"`
+	Group       string   `json:"group"`
+	Template    Template `json:"template"`
+	// RestartGeneration makes the host replace the process when it increases.
+	RestartGeneration int32 `json:"restartGeneration"`
+	// MinReady is how long a replacement must be live before the old process is withdrawn.
+	MinReady time.Duration `json:"minReady"`
+	// Token is the signed fleet.Placement. It is added when the assignment is sent to the host.
+	Token string `json:"token,omitempty"`
+}
+
+// Stop asks a host to stop a slot. The host withdraws the instance, sends SIGTERM once its requests
+// have finished or Drain has elapsed, and sends SIGKILL 10s later.
+type Stop struct {
+	Slot string `json:"slot"`
+	// RevisionUID restricts the stop to a slot with this UID.
+	RevisionUID string        `json:"revisionUID,omitempty"`
+	Drain       time.Duration `json:"drain"` // zero means 30 s
+	// KeepLogs retains the end of the slot's logs after its processes are removed.
+	KeepLogs bool `json:"keepLogs,omitempty"`
+	// Reason appears in logs and status output.
+	Reason string `json:"reason,omitempty"`
+}
+
+// Release allows a host that is shutting down to exit. Either the host is Empty, or Reason explains
+// why its instances cannot be moved first.
+type Release struct {
+	Empty  bool
+	Reason string
+}
+
+// LogQuery selects instance logs.
+type LogQuery struct {
+	Service  string
+	Instance string // empty means every instance of the service
+	Tail     int    // lines per instance; zero means 100
+	Follow   bool
+	Revision string // empty means every revision
+	// Retained lists the UIDs of the revisions whose retained logs are included.
+	Retained []string
+}
+
+// LogLine is one line of an instance's output.
+type LogLine struct {
+	Instance, Revision, Text string
+}
+
+// ShellQuote joins a command's arguments, quoting them for a POSIX shell where necessary.
+func ShellQuote(command []string) string {
+	out := make([]string, len(command))
+	for i, w := range command {
+		if out[i] = w; w == "" || strings.ContainsAny(w, " \t\n'\"\\$`!*?[](){}<>|&;#~") {
+			out[i] = "'" + strings.ReplaceAll(w, "'", `'\''`) + "'"
+		}
+	}
+	return strings.Join(out, " ")
+}

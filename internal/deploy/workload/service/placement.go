@@ -1,0 +1,228 @@
+package service
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/model/alert"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+// ErrNoHost indicates that placement failed because no host is connected.
+var ErrNoHost = errors.New("no host is connected")
+
+// Grow returns the revision with slots added until it has n. Existing slots do not move. It prefers
+// healthy hosts, then spreads across zones, then across hosts, and breaks ties by load and name.
+func (r Revision) Grow(n int, w *World) (Revision, error) {
+	r.Slots = slices.Clone(r.Slots)
+	for len(r.Slots) < n {
+		h, err := pickHost(r.Slots, w)
+		if err != nil {
+			return r, fmt.Errorf("cannot place an instance of %s: %w", r.Name, err)
+		}
+		r.Slots = append(r.Slots, Slot{ID: fleet.SlotID(r.Name, r.NextIndex), Host: h.Name, Zone: h.Zone})
+		r.NextIndex++
+	}
+	return r, nil
+}
+
+// Shrink moves slots to Leaving until n remain. It picks the fullest zone, then the fullest host,
+// then the newest slot.
+func (r Revision) Shrink(n int) Revision {
+	if n == 0 {
+		r.AwaitingReplacement = nil
+	}
+	r.Slots, r.Leaving = slices.Clone(r.Slots), slices.Clone(r.Leaving)
+	for len(r.Slots) > n {
+		zones, hosts := countSlots(r.Slots)
+		best := 0
+		for i, s := range r.Slots {
+			b := r.Slots[best]
+			if c := cmp.Or(cmp.Compare(zones[s.Zone], zones[b.Zone]), cmp.Compare(hosts[s.Host], hosts[b.Host])); c >= 0 {
+				best = i
+			}
+		}
+		r.Leaving = append(r.Leaving, r.Slots[best])
+		r.Slots = slices.Delete(r.Slots, best, best+1)
+	}
+	return r
+}
+
+// RemoveLeaving removes a stopped slot from Leaving.
+func (r Revision) RemoveLeaving(slot string) Revision {
+	r.Leaving = slices.DeleteFunc(slices.Clone(r.Leaving), func(s Slot) bool { return s.ID == slot })
+	return r
+}
+
+// Reachable reports whether the gateway is connected and recently seen, so that its acknowledgements
+// are current.
+func (g KnownGateway) Reachable() bool { return g.State != nil && g.State.Connected && !g.Stale() }
+
+// GatewaysByHost maps each host to a reachable gateway that reports a connection from it.
+func GatewaysByHost(gateways []KnownGateway) map[string]string {
+	out := map[string]string{}
+	for _, g := range gateways {
+		if !g.Reachable() {
+			continue
+		}
+		for _, host := range g.State.ConnectedHosts {
+			out[host] = g.Name
+		}
+	}
+	return out
+}
+
+// ReachableOnlyVia returns a gateway that the host is connected to while it is partitioned from the
+// control plane, or "" otherwise. Such a host's instances keep serving, but cannot be stopped or
+// replaced.
+func (w *World) ReachableOnlyVia(host string) string {
+	if h := w.Hosts[host]; h.Reachable() || h.Left || w.Revoked[host] {
+		return ""
+	}
+	return w.GatewayByHost[host]
+}
+
+// Lost reports whether the host is retired, or its lease has expired and no gateway is in contact
+// with it.
+func (w *World) Lost(host string) bool { return w.Expired[host] || w.IsRetired(host) }
+
+// IsRetired reports whether an operator retired the host and it has not reconnected.
+func (w *World) IsRetired(host string) bool {
+	return w.Retired != nil && w.Retired(host) && !w.Hosts[host].Connected
+}
+
+// SlotsOnLostHosts returns the slots to move off lost hosts, or nil if no host is reachable. A lost
+// host may still run its processes, so an exclusive revision only leaves retired hosts.
+func (r Revision) SlotsOnLostHosts(w *World) []Slot {
+	if !slices.ContainsFunc(slices.Collect(maps.Values(w.Hosts)), fleet.HostState.Reachable) {
+		return nil
+	}
+	return filter(r.Slots, func(s Slot) bool { return w.Lost(s.Host) && (!r.Exclusive() || w.IsRetired(s.Host)) })
+}
+
+// SlotsOnPartitionedHosts returns the slots on hosts that only gateways can reach.
+func (r Revision) SlotsOnPartitionedHosts(w *World) []Slot {
+	return filter(r.Slots, func(s Slot) bool { return w.ReachableOnlyVia(s.Host) != "" })
+}
+
+// EvictLost moves slots on lost hosts to Leaving, so that they are stopped if the host returns.
+func (r Revision) EvictLost(w *World) Revision {
+	gone := r.SlotsOnLostHosts(w)
+	r.Leaving = append(slices.Clone(r.Leaving), gone...)
+	r.Slots = slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool { return slices.Contains(gone, s) })
+	return r
+}
+
+func pickHost(slots []Slot, w *World) (fleet.Host, error) {
+	zones, hosts := countSlots(slots)
+	var best *fleet.HostState
+	for _, h := range w.Hosts {
+		if !h.Reachable() || w.UnschedulableReason(h.Name) != "" {
+			continue
+		}
+		if best == nil || cmp.Or(
+			cmp.Compare(w.healthPenalty(h.Name), w.healthPenalty(best.Name)),
+			cmp.Compare(zones[h.Zone], zones[best.Zone]),
+			cmp.Compare(hosts[h.Name], hosts[best.Name]),
+			cmp.Compare(w.Load[h.Name], w.Load[best.Name]),
+			cmp.Compare(h.Name, best.Name)) < 0 {
+			best = &h
+		}
+	}
+	if best == nil {
+		return fleet.Host{}, w.placementError()
+	}
+	return best.Host, nil
+}
+
+// healthPenalty returns 1 for an unhealthy host and 0 otherwise.
+func (w *World) healthPenalty(host string) int {
+	if w.UnhealthyReason == nil || w.UnhealthyReason(host) == "" {
+		return 0
+	}
+	return 1
+}
+
+// countSlots returns the number of slots per zone and per host.
+func countSlots(slots []Slot) (zones, hosts map[string]int) {
+	zones, hosts = map[string]int{}, map[string]int{}
+	for _, s := range slots {
+		zones[s.Zone]++
+		hosts[s.Host]++
+	}
+	return zones, hosts
+}
+
+// ExpireRevokedHosts expires the leases of revoked hosts, which cannot reconnect. Call it while
+// building the World, after Hosts and Expired are filled.
+func (w *World) ExpireRevokedHosts() {
+	for name := range w.Revoked {
+		w.Expired[name] = true
+		if h, seen := w.Hosts[name]; seen {
+			h.Connected = false // its stream may not be closed yet
+			w.Hosts[name] = h
+		}
+	}
+}
+
+// RevokedHostAdvice returns the message for a host that is revoked but not retired.
+func RevokedHostAdvice(host string) string {
+	return fmt.Sprintf(
+		"host %s is revoked. Stop its processes, then run `fairlead hosts retire %[1]s`.", host)
+}
+
+// SlotsToRebalance returns the slots whose move would spread the revision more evenly, for example
+// after an outage. It returns nil if the revision is exclusive or any of its hosts is unreachable or
+// draining.
+func (r Revision) SlotsToRebalance(w *World) []Slot {
+	if r.Exclusive() {
+		return nil
+	}
+	for _, s := range r.Slots {
+		if !w.Hosts[s.Host].Reachable() || w.DrainReason(s.Host) != "" {
+			return nil
+		}
+	}
+	var moves []Slot
+	for range r.Slots {
+		shrunk := r.Shrink(len(r.Slots) - 1)
+		from := shrunk.Leaving[len(shrunk.Leaving)-1]
+		to, err := pickHost(shrunk.Slots, w)
+		if err != nil || !r.improvesSpread(from, to) {
+			break
+		}
+		moves = append(moves, from)
+		r.Slots = append(shrunk.Slots, Slot{ID: from.ID, Host: to.Name, Zone: to.Zone})
+	}
+	return moves
+}
+
+// improvesSpread reports whether moving the slot reduces the imbalance between zones, or between
+// hosts in one zone.
+func (r Revision) improvesSpread(from Slot, to fleet.Host) bool {
+	zones, hosts := countSlots(r.Slots)
+	if from.Zone != to.Zone {
+		return zones[from.Zone]-zones[to.Zone] >= 2
+	}
+	return hosts[from.Host]-hosts[to.Name] >= 2
+}
+
+// SpreadWarnings reports whether the revision's slots could be spread over more hosts.
+func (r Revision) SpreadWarnings(w *World) alert.List {
+	moves := r.SlotsToRebalance(w)
+	if len(moves) == 0 {
+		return nil
+	}
+	_, hosts := countSlots(r.Slots)
+	rest := r
+	rest.Slots = r.slotsExcept(moves[:1])
+	to, err := pickHost(rest.Slots, w)
+	if err != nil {
+		return nil
+	}
+	return alert.List{alert.New("UnevenPlacement", "{service}: {instances} of {total} instances are on host {host}, and {spare_host} has capacity. "+
+		"Run `fairlead restart {service}` to spread them.", r.Service, hosts[moves[0].Host], len(r.Slots), moves[0].Host, to.Name)}
+}

@@ -1,0 +1,93 @@
+package service
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+// slotEjected reports whether the slot has running processes and all of them are ejected.
+func (r Revision) slotEjected(s Slot, w *World) bool {
+	if w == nil || w.Ejected == nil {
+		return false
+	}
+	some := false
+	for _, i := range r.Processes(s.ID, w) {
+		if i.State == fleet.InstanceExited {
+			continue
+		}
+		if some = true; !w.Ejected(i.Service, i.ID) {
+			return false
+		}
+	}
+	return some
+}
+
+// ShrinkEjectedFirst is like [Revision.Shrink], but first removes slots with ejected instances,
+// newest first.
+func (r Revision) ShrinkEjectedFirst(n int, w *World) Revision {
+	r.Slots, r.Leaving = slices.Clone(r.Slots), slices.Clone(r.Leaving)
+	for i := len(r.Slots) - 1; i >= 0 && len(r.Slots) > n; i-- {
+		if s := r.Slots[i]; r.slotEjected(s, w) {
+			r.Leaving, r.Slots = append(r.Leaving, s), slices.Delete(r.Slots, i, i+1)
+		}
+	}
+	return r.Shrink(n)
+}
+
+// WorstFirst returns the slots in restart order: empty or ejected, then unverified, then healthy. The
+// sort is stable.
+func (r Revision) WorstFirst(slots []Slot, w *World) []Slot {
+	out := slices.Clone(slots)
+	slices.SortStableFunc(out, func(a, b Slot) int { return r.healthRank(a, w) - r.healthRank(b, w) })
+	return out
+}
+
+// healthRank returns 0 for an empty or ejected slot, 1 for an unverified one and 2 for a healthy one.
+func (r Revision) healthRank(s Slot, w *World) int {
+	running := slices.DeleteFunc(slices.Clone(r.Processes(s.ID, w)), func(i fleet.Instance) bool { return i.State == fleet.InstanceExited })
+	switch {
+	case len(running) == 0 || r.slotEjected(s, w):
+		return 0
+	case w.Unverified != nil && slices.ContainsFunc(running, func(i fleet.Instance) bool { return w.Unverified(i.Service, i.ID) }):
+		return 1
+	}
+	return 2
+}
+
+// minEjectedPerHost is the number of ejected instances needed to consider a host unhealthy.
+const minEjectedPerHost = 2
+
+// UnhealthyHosts returns an alert message, keyed by host, for each host whose live instances are all
+// ejected while their services are healthy elsewhere.
+func (w *World) UnhealthyHosts() map[string]string {
+	unhealthy := map[string]string{}
+	if w.Ejected == nil {
+		return unhealthy
+	}
+	healthyServices, healthyHosts := map[string]bool{}, map[string]bool{}
+	ejected := map[string][]string{} // the service of each ejected instance, by host
+	for _, h := range w.Hosts {
+		for _, i := range h.Instances {
+			switch {
+			case i.State != fleet.InstanceLive:
+			case w.Ejected(i.Service, i.ID):
+				ejected[h.Name] = append(ejected[h.Name], i.Service)
+			default:
+				healthyServices[i.Service], healthyHosts[h.Name] = true, true
+			}
+		}
+	}
+	for host, services := range ejected {
+		slices.Sort(services)
+		elsewhere := slices.Compact(filter(services, func(name string) bool { return healthyServices[name] }))
+		if n := len(services); n >= minEjectedPerHost && !healthyHosts[host] && len(elsewhere) > 0 {
+			unhealthy[host] = fmt.Sprintf("Host %s has no healthy instances (0/%d), although its services (%s) are "+
+				"healthy elsewhere. New instances avoid it. Run `fairlead hosts drain %[1]s`.",
+				host, n, strings.Join(elsewhere, ", "))
+		}
+	}
+	return unhealthy
+}

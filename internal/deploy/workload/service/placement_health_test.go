@@ -1,0 +1,137 @@
+package service
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+)
+
+// parseWorld builds a World from a list of live instances: "host:service+" is in rotation and
+// "host:service-" is ejected.
+func parseWorld(text string) *World {
+	w := &World{Hosts: map[string]fleet.HostState{}, Instances: map[string][]fleet.Instance{}}
+	out := map[string]bool{} // by instance
+	for i, x := range strings.Fields(text) {
+		host, name, _ := strings.Cut(x, ":")
+		id := fmt.Sprint("i", i)
+		out[id] = strings.HasSuffix(name, "-")
+		name = strings.TrimRight(name, "+-")
+		h := w.Hosts[host]
+		h.Host, h.Connected, h.Reported = fleet.Host{Name: host, Zone: host[:1]}, true, true
+		if name != "" {
+			in := fleet.Instance{ID: id, Slot: fmt.Sprintf("%s-00001.%d", name, i), Service: name, Revision: name + "-00001", Host: host, State: fleet.InstanceLive}
+			h.Instances = append(h.Instances, in)
+			w.Instances[in.Slot] = []fleet.Instance{in}
+		}
+		w.Hosts[host] = h
+	}
+	w.Ejected = func(_, instance string) bool { return out[instance] }
+	unhealthy := w.UnhealthyHosts()
+	w.UnhealthyReason = func(host string) string { return unhealthy[host] }
+	return w
+}
+
+func (w *World) revision(name string) Revision {
+	r := Revision{Name: name + "-00001", Service: name}
+	for i := range 10 {
+		id := fleet.SlotID(r.Name, i)
+		if ps := w.Instances[id]; len(ps) > 0 {
+			r.Slots = append(r.Slots, Slot{ID: id, Host: ps[0].Host, Zone: ps[0].Host[:1]})
+		}
+	}
+	return r
+}
+
+func TestShrink_RemovesEjectedFirst(t *testing.T) {
+	for _, x := range []struct {
+		world string
+		n     int
+		left  string
+	}{
+		{"a:s- b:s+ c:s+", 2, "1 2"},
+		{"a:s+ b:s- c:s+", 2, "0 2"},
+		{"a:s- b:s- c:s+", 1, "2"},
+		{"a:s- b:s- c:s+", 2, "0 2"}, // removes only as many as needed, newest first
+		{"a:s+ b:s+ c:s-", 3, "0 1 2"},
+		{"a:s+ b:s+ c:s+", 2, "0 1"}, // default order
+	} {
+		w := parseWorld(x.world)
+		r := w.revision("s").ShrinkEjectedFirst(x.n, w)
+		var left []string
+		for _, s := range r.Slots {
+			left = append(left, strings.TrimPrefix(s.ID, "s-00001."))
+		}
+		if got := strings.Join(left, " "); got != x.left || len(r.Slots)+len(r.Leaving) != 3 {
+			t.Errorf("%s to %d: left %s, want %s", x.world, x.n, got, x.left)
+		}
+	}
+	if r := parseWorld("a:s- b:s+").revision("s").ShrinkEjectedFirst(1, &World{}); len(r.Slots) != 1 {
+		t.Errorf("without verdicts %d slots are left", len(r.Slots))
+	}
+}
+
+func TestWorstFirst_OrdersByHealth(t *testing.T) {
+	for _, x := range []struct{ world, unverified, want string }{
+		{"a:s+ b:s- c:s+", "", "1 0 2"},
+		{"a:s+ b:s+ c:s-", "i0 i2", "2 0 1"},
+		{"a:s+ b:s+ c:s+", "i1 i2", "1 2 0"},
+		{"a:s+ b:s+ c:s+", "", "0 1 2"},
+	} {
+		w := parseWorld(x.world)
+		w.Unverified = func(_, instance string) bool { return slices.Contains(strings.Fields(x.unverified), instance) }
+		r := w.revision("s")
+		var got []string
+		for _, s := range r.WorstFirst(r.Slots, w) {
+			got = append(got, strings.TrimPrefix(s.ID, "s-00001."))
+		}
+		if strings.Join(got, " ") != x.want {
+			t.Errorf("%s, unverified %q: order = %v, want %s", x.world, x.unverified, got, x.want)
+		}
+	}
+	w := parseWorld("a:s+ b:s+")
+	r := w.revision("s")
+	w.Instances[r.Slots[1].ID][0].State = fleet.InstanceExited
+	if got := r.WorstFirst(r.Slots, w); got[0].ID != "s-00001.1" {
+		t.Errorf("first slot = %s, want the one whose instance exited", got[0].ID)
+	}
+}
+
+func TestPlacement_AvoidsUnhealthyHosts(t *testing.T) {
+	for _, x := range []struct {
+		world     string
+		unhealthy string
+		wantHost  string // expected host for the next instance
+	}{
+		{"a:s- a:t- b:s+ b:t+ b:u+", "a", "b"},
+		{"a:s- a:t- b:u+", "", "a"},      // no healthy instance of these services elsewhere to compare with
+		{"a:s- b:s+ b:u+", "", "a"},      // one ejected instance is not enough evidence
+		{"a:s- a:s- a:t+ b:s+", "", "b"}, // the host has a healthy instance
+		{"a:s- a:s-", "", "a"},
+	} {
+		w := parseWorld(x.world)
+		var unhealthy []string
+		for host, reason := range w.UnhealthyHosts() {
+			unhealthy = append(unhealthy, host)
+			if !strings.Contains(reason, "(0/2)") || !strings.Contains(reason, "(s, t)") {
+				t.Errorf("reason = %s, want the counts and services", reason)
+			}
+		}
+		if got := strings.Join(unhealthy, " "); got != x.unhealthy {
+			t.Errorf("%s: unhealthy hosts = %q, want %q", x.world, got, x.unhealthy)
+		}
+		r, err := Revision{Name: "n-00001", Service: "n"}.Grow(1, w)
+		if err != nil || r.Slots[0].Host != x.wantHost && x.unhealthy != "" {
+			t.Errorf("%s: placed on %v, %v", x.world, r.Slots, err)
+		}
+	}
+	w := parseWorld("a:s- a:t- b:s+ b:t+")
+	h := w.Hosts["b"]
+	h.Connected = false
+	w.Hosts["b"] = h
+	if r, err := (Revision{Name: "n-00001"}).Grow(1, w); err != nil || r.Slots[0].Host != "a" {
+		t.Errorf("Grow = %v, %v; want the unhealthy host as a last resort", r.Slots, err)
+	}
+}

@@ -1,0 +1,301 @@
+package service
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Stale reports whether the gateway has been unreachable for so long that rollouts no longer wait for
+// it. It may still use its cached routes.
+func (g KnownGateway) Stale() bool { return g.SinceLastSeen >= fleet.UnreachableAfter }
+
+// TableVersions returns the route table versions that the gateway last reported, or the stored ones
+// if it has not reported to this leader.
+func (g KnownGateway) TableVersions() (serving, persisted view.Version) {
+	if g.State != nil {
+		return g.State.Serving, g.State.Persisted
+	}
+	return g.Serving, g.Persisted
+}
+
+// oldestTable returns the counter of the oldest route table that the gateway may use; zero means any
+// table. unknown is true if the gateway has a table that this store never published, from another
+// incarnation or ahead of the store's sequence.
+func (g KnownGateway) oldestTable(incarnation string, sequence uint64) (counter uint64, unknown bool) {
+	serving, persisted := g.TableVersions()
+	counter = math.MaxUint64
+	for _, v := range []view.Version{serving, persisted} {
+		switch {
+		case v.IsZero():
+			// Any table sent to the gateway may yet be served or persisted.
+			counter = 0
+		case v.Incarnation != incarnation || v.Counter > sequence:
+			return 0, true
+		default:
+			counter = min(counter, v.Counter)
+		}
+	}
+	return counter, false
+}
+
+// HasOrphanedRoute reports whether the gateway serves a route for the service that is missing from
+// the current store.
+func (g KnownGateway) HasOrphanedRoute(service string) bool {
+	return g.State != nil && slices.Contains(g.State.Orphaned, service)
+}
+
+// drifted reports whether the gateway's routes differ from the published table of the same version.
+func (g KnownGateway) drifted() bool { return g.State != nil && g.State.Drifted }
+
+// HasUnknownTable reports whether the gateway has a route table that the store never published.
+func (g KnownGateway) HasUnknownTable(w *World) bool {
+	_, unknown := g.oldestTable(w.Incarnation, w.Sequence)
+	return unknown
+}
+
+// oldestTableFor is like oldestTable, for one service. A gateway that rejected the service's route
+// uses an older one, regardless of the table it acknowledged.
+func (g KnownGateway) oldestTableFor(service string, w *World) (counter uint64, unknown bool) {
+	if g.drifted() {
+		return 0, true
+	}
+	counter, unknown = g.oldestTable(w.Incarnation, w.Sequence)
+	if g.State != nil && g.State.Rejected[service] != "" {
+		return 0, unknown || g.HasOrphanedRoute(service)
+	}
+	return counter, unknown
+}
+
+// Reachability describes which revisions may still receive requests through gateways' route tables or
+// clients' views.
+type Reachability struct {
+	// All is true if a gateway's routes are unknown, so every revision counts as reachable.
+	All bool
+	// revisions maps a reachable revision to a gateway that may use it, or to "" for the current
+	// routes.
+	revisions map[string]string
+	splits    []routetable.Split // the splits that refer to revisions
+	// unknownGateway is the gateway that caused All to be set.
+	unknownGateway string
+	callers        func(revision string) routing.StaleCallers // nil if there are no clients
+}
+
+// Callers returns the clients whose cached views may still include an instance of the revision.
+func (r Reachability) Callers(revision string) routing.StaleCallers {
+	if r.callers == nil {
+		return routing.StaleCallers{}
+	}
+	return r.callers(revision)
+}
+
+// Revision reports whether a gateway may still route to the revision, and why.
+func (r Reachability) Revision(name string) (reason string, reached bool) {
+	if r.All {
+		return fmt.Sprintf("gateway %s has routes that are not in the store", r.unknownGateway), true
+	}
+	g, ok := r.revisions[name]
+	switch {
+	case !ok:
+		return "", false
+	case g == "":
+		return "it is in the current routes", true
+	}
+	return fmt.Sprintf("gateway %s may still route to it", g), true
+}
+
+// Process is like Revision, for one process. It ignores routes to a revision with the same name but a
+// different UID.
+func (r Reachability) Process(i fleet.Instance) (reason string, reached bool) {
+	reason, reached = r.Revision(i.Revision)
+	if r.All || !reached {
+		return reason, reached
+	}
+	routesToProcess := func(s routetable.Split) bool {
+		return s.Allows(i.Revision, i.RevisionUID) || !slices.Contains(s.Allowed, i.Revision) && s.Revision == i.Revision
+	}
+	if !slices.ContainsFunc(r.splits, routesToProcess) {
+		return "", false
+	}
+	return reason, true
+}
+
+// Reachability computes the reachable revisions from the current routes, the earlier routes that
+// gateways may serve or have persisted, and clients' views. The result is conservative, because
+// acknowledgements lag.
+func (s *Snapshot) Reachability(w *World) Reachability {
+	reach := Reachability{revisions: map[string]string{}, callers: routeHistory{s, w}.callers()}
+	reach.add(s.Routes.Value.Plan, "")
+	if r, known := s.FallbackRoutes(); known {
+		reach.add(r, "")
+	}
+	if s.Routes.Value.Withheld {
+		reach.add(routeHistory{s, w}.cachedPlan(), "")
+	}
+	for _, g := range w.Gateways {
+		floor, unknown := g.oldestTableFor(s.Service, w)
+		if unknown {
+			return Reachability{All: true, unknownGateway: g.Name, callers: routeHistory{s, w}.callers()}
+		}
+		for _, p := range (routeHistory{s, w}).plansSince(floor) {
+			reach.add(p, g.Name)
+		}
+	}
+	return reach
+}
+
+// routeHistory determines which earlier routes gateways and clients may still use.
+type routeHistory struct {
+	s *Snapshot
+	w *World
+}
+
+// callers returns a function that looks up the clients that may still pick a revision's instances.
+func (h routeHistory) callers() func(string) routing.StaleCallers {
+	if h.w.MayPick == nil {
+		return nil
+	}
+	return func(revision string) routing.StaleCallers {
+		var ids []string
+		for _, i := range h.w.ByService[h.s.Service] {
+			if i.Revision == revision && i.State != fleet.InstanceExited {
+				ids = append(ids, i.ID)
+			}
+		}
+		if len(ids) == 0 {
+			return routing.StaleCallers{}
+		}
+		return h.w.MayPick(h.s.Service, ids)
+	}
+}
+
+func (r *Reachability) add(p routetable.Route, gateway string) {
+	if p.Deleted {
+		return
+	}
+	for _, split := range p.Splits {
+		if split.Hold {
+			continue // requests are queued, not dispatched
+		}
+		r.splits = append(r.splits, split)
+		for _, rev := range append([]string{split.Revision}, split.Allowed...) {
+			if _, ok := r.revisions[rev]; !ok {
+				r.revisions[rev] = gateway
+			}
+		}
+	}
+}
+
+// plansSince returns the earlier plans that were active at or after counter.
+func (h routeHistory) plansSince(counter uint64) []routetable.Route {
+	var out []routetable.Route
+	ended := h.s.Routes.Version // the sequence at which the plan was replaced
+	for _, p := range h.s.Routes.Value.Earlier {
+		if ended <= counter {
+			break
+		}
+		out = append(out, p.Plan)
+		ended = p.Sequence
+	}
+	return out
+}
+
+// Publish returns the routes record that makes plan current. Earlier plans that no known gateway can
+// still use are dropped.
+func (s *Snapshot) Publish(plan routetable.Route, sagaID, reason string, w *World) Routes {
+	plan.Sequence = 0
+	next := Routes{Service: s.Service, Plan: plan, Saga: sagaID, Reason: reason}
+	if !s.Routes.Exists() {
+		next.Earlier = routeHistory{s, w}.assumedPlans()
+		return next
+	}
+	current := PublishedPlan{Sequence: s.Routes.Version, Plan: s.Routes.Value.Plan}
+	if s.Routes.Value.Withheld {
+		current.Plan = routeHistory{s, w}.cachedPlan()
+		next.Withheld = sagaID == "" // a saga has checked readiness; a repair has not
+	}
+	next.Earlier = append([]PublishedPlan{current}, routeHistory{s, w}.retainedPlans()...)
+	return next
+}
+
+// retainedPlans returns the earlier plans that a gateway may still use.
+func (h routeHistory) retainedPlans() []PublishedPlan {
+	n := 0
+	for _, g := range h.w.Gateways {
+		floor, _ := g.oldestTableFor(h.s.Service, h.w) // zero if unknown
+		n = max(n, len(h.plansSince(floor)))
+	}
+	return slices.Clone(h.s.Routes.Value.Earlier[:n])
+}
+
+// assumedPlans substitutes for a missing or corrupt routes record, which may have routed to any
+// revision that is not retired.
+func (h routeHistory) assumedPlans() []PublishedPlan {
+	var plan routetable.Route
+	for _, r := range h.s.Revisions {
+		if r.Value.State == RevisionRetired {
+			continue
+		}
+		plan.Splits = append(plan.Splits, routetable.Split{Revision: r.Value.Name, Group: r.Value.RequestGroup(), Allowed: []string{r.Value.Name}})
+	}
+	if !h.s.Catalog.Exists() || len(plan.Splits) == 0 || h.s.Catalog.Value.Latest == "" {
+		return nil
+	}
+	plan.Service = h.s.Service
+	return []PublishedPlan{{Plan: plan}}
+}
+
+// AckStatus lists the gateways by whether they have acknowledged a route table.
+type AckStatus struct {
+	// Done is true if at least one gateway has acknowledged and all that have not are stale.
+	Done         bool
+	Acknowledged []string
+	Stale        []string
+	Waiting      []string
+	// Rejected maps a gateway to its reason for rejecting the service's route.
+	Rejected map[string]string
+}
+
+// CheckAcks returns the acknowledgement status of table version v. Pass the current gateways on each
+// call, so that new members are included.
+func CheckAcks(gateways []KnownGateway, v view.Version, service string) AckStatus {
+	s := AckStatus{Rejected: map[string]string{}}
+	for _, g := range gateways {
+		serving, _ := g.TableVersions()
+		order := serving.Compare(v)
+		switch {
+		case g.State != nil && !g.drifted() && (order == view.Same || order == view.Newer):
+			s.Acknowledged = append(s.Acknowledged, g.Name)
+			if reason, ok := g.State.Rejected[service]; ok {
+				s.Rejected[g.Name] = reason
+			}
+		case g.Stale():
+			s.Stale = append(s.Stale, g.Name)
+		default:
+			s.Waiting = append(s.Waiting, g.Name)
+		}
+	}
+	s.Done = len(s.Waiting) == 0 && len(s.Acknowledged) > 0
+	return s
+}
+
+// Text summarizes the status for display.
+func (s AckStatus) Text() string {
+	if len(s.Acknowledged)+len(s.Stale)+len(s.Waiting) == 0 {
+		return "no gateways are registered"
+	}
+	text := fmt.Sprintf("acknowledged by %d of %d gateways", len(s.Acknowledged), len(s.Acknowledged)+len(s.Stale)+len(s.Waiting))
+	if len(s.Stale) > 0 {
+		text += ", unreachable: " + strings.Join(s.Stale, ", ")
+	}
+	if len(s.Waiting) > 0 {
+		text += ", waiting for " + strings.Join(s.Waiting, ", ")
+	}
+	return text
+}

@@ -1,0 +1,80 @@
+package service
+
+import (
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+)
+
+// Unrecorded returns the running instances whose revision is not in the store. After a backup is
+// restored, these are the instances that were deployed since the backup.
+func (s *Snapshot) Unrecorded(w *World) []fleet.Instance {
+	return slices.DeleteFunc(strayFinder{s, w}.unroutedInstances(), func(i fleet.Instance) bool {
+		return s.Revision(i.Revision).Value.Owns(i)
+	})
+}
+
+// unroutedInstances returns the running instances outside the slots that the stored routes lead to.
+func (f strayFinder) unroutedInstances() []fleet.Instance {
+	return filter(f.w.ByService[f.s.Service], func(i fleet.Instance) bool {
+		routed := RoutesTo(f.s.Routes.Value.Plan, i.Revision) && f.s.Revision(i.Revision).Value.HasSlot(i)
+		return !routed && i.State != fleet.InstanceExited && !f.w.IsRetired(i.Host)
+	})
+}
+
+// RestoreProgress is the leader's input to [Snapshot.RestorePending].
+type RestoreProgress struct {
+	// Elapsed is the time since the leader took over.
+	Elapsed time.Duration
+	// HostsReported is true once every host has reported its instances or is considered lost.
+	HostsReported bool
+	// Unreported lists the known hosts whose instances are unknown, including lost hosts.
+	Unreported []string
+	// Ready reports whether an instance can take traffic.
+	Ready func(fleet.Instance) bool
+}
+
+// RestorePending reports whether clients are better served by their cached routes and views than
+// by the routes of a restored store. All routed slots must be ready, or, after a revision's ready
+// timeout, at least one of its slots.
+func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
+	for _, split := range s.Routes.Value.Plan.Splits {
+		rev, ready := s.Revision(split.Revision).Value, 0
+		for _, slot := range rev.Slots {
+			if slices.ContainsFunc(rev.Processes(slot.ID, w), p.Ready) {
+				ready++
+			}
+		}
+		if ready == len(rev.Slots) || ready > 0 && p.Elapsed > rev.Template.ReadyDeadline() {
+			continue
+		}
+		if rev.Exclusive() && len(p.Unreported) > 0 {
+			return true // any of these hosts may run an instance that the backup does not record
+		}
+		// An exclusive revision cannot become ready until the running one has stopped.
+		if !p.HostsReported || !rev.Exclusive() && len((strayFinder{s, w}).unroutedInstances()) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// cachedPlan approximates the lost route that gateways use while the stored one is withheld: it
+// may lead to any running revision. It only delays stops and is never published.
+func (h routeHistory) cachedPlan() routetable.Route {
+	plan := routetable.Route{Service: h.s.Service}
+	for _, i := range h.w.ByService[h.s.Service] {
+		if !RoutesTo(plan, i.Revision) {
+			plan.Splits = append(plan.Splits, routetable.Split{Revision: i.Revision, Allowed: []string{i.Revision}})
+		}
+	}
+	return plan
+}
+
+// startBlocked reports whether restarting the lost slots of an exclusive revision could overlap
+// with a revision that was deployed after the backup.
+func (s *Snapshot) startBlocked(r Revision, w *World) bool {
+	return r.Exclusive() && len(r.MissingSlots(w)) > 0 && (s.Routes.Value.Withheld || len(s.Unrecorded(w)) > 0)
+}

@@ -1,0 +1,149 @@
+package service
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+)
+
+const roleGateway = "gateway"
+
+// Routers returns the status of everything that routes the service's requests: the gateways sorted by
+// name, then the clients in h.
+func (s *Snapshot) Routers(w *World, h routing.Subscriptions) []routing.Router {
+	views := map[string]routing.Subscription{} // by gateway
+	for _, r := range h.Rows {
+		if _, known := views[r.Name]; r.Role == roleGateway && (r.Connected || !known) { // a gateway that moved to a relay also has a disconnected entry
+			views[r.Name] = r
+		}
+	}
+	out := make([]routing.Router, 0, len(w.Gateways)+len(h.Rows))
+	for _, g := range w.Gateways {
+		r := routeHistory{s, w}.gateway(g)
+		r.View, r.Outage = views[g.Name].Version, views[g.Name].Outage
+		out = append(out, r)
+	}
+	for _, r := range h.Rows {
+		if r.Role == roleGateway {
+			continue
+		}
+		x := routing.Router{Role: r.Role, Name: r.Name, Via: r.Via, View: r.Version, Connected: r.Connected, SinceLastSeen: r.SinceLastSeen, Outage: r.Outage, State: r.State()}
+		x.StatusText, x.StaleUntil = r.Describe()
+		out = append(out, x)
+	}
+	return out
+}
+
+// RoutingStatus returns the service's [Snapshot.Routers] together with subscriber counts.
+func (s *Snapshot) RoutingStatus(w *World, h routing.Subscriptions) routing.Status {
+	return routing.Status{
+		Service: s.Service, Published: h.Published, Routers: s.Routers(w, h), Callers: h.Callers, Omitted: h.Omitted, UnreachableRelays: h.UnreachableRelays,
+		Deleting: s.Desired.Value.Deleted,
+	}
+}
+
+func (h routeHistory) gateway(g KnownGateway) routing.Router {
+	r := routing.Router{Role: roleGateway, Name: g.Name}
+	r.State, r.StatusText = g.syncState(h.s, h.w)
+	r.Serving, r.Persisted = g.TableVersions()
+	if g.State != nil {
+		r.Connected, r.SinceLastSeen = g.State.Connected, g.State.SinceLastSeen
+	}
+	floor, unknown := g.oldestTableFor(h.s.Service, h.w)
+	if unknown {
+		r.RoutesUnknown = true
+		r.MayRoute, r.StaleUntil = []string{"anything"}, "it applies and saves the current routes, or is retired"
+		return r
+	}
+	for _, p := range h.plansSince(floor) {
+		for _, split := range p.Splits {
+			for _, rev := range append([]string{split.Revision}, split.Allowed...) {
+				if !split.Hold && !RoutesTo(h.s.Routes.Value.Plan, rev) && !slices.Contains(r.MayRoute, rev) {
+					r.MayRoute = append(r.MayRoute, rev)
+				}
+			}
+		}
+	}
+	if len(r.MayRoute) > 0 {
+		slices.Sort(r.MayRoute)
+		r.StaleUntil = fmt.Sprintf("it applies and saves route version %d or later, or is retired", h.s.Routes.Version)
+	}
+	return r
+}
+
+// syncState returns whether the gateway has the service's published routes, as a code and as text.
+func (g KnownGateway) syncState(s *Snapshot, w *World) (routing.SyncState, string) {
+	switch serving, _ := g.TableVersions(); {
+	case g.State == nil:
+		return routing.SyncDisconnected, "not seen since the current leader was elected"
+	case g.drifted():
+		return routing.SyncDrifted, "routes differ from the published table"
+	case g.State.Rejected[s.Service] != "":
+		return routing.SyncRejected, "rejected the route: " + g.State.Rejected[s.Service]
+	case g.Stale():
+		return routing.SyncDisconnected, "unreachable"
+	case !serving.IsZero() && serving.Incarnation != w.Incarnation:
+		// Counters from different incarnations are not comparable.
+		return routing.SyncBehind, "serves routes from a previous control-plane database"
+	case serving.Counter < s.Routes.Version:
+		return routing.SyncBehind, "has not acknowledged the routes yet"
+	}
+	return routing.SyncCurrent, "current"
+}
+
+// StrandedCredits counts the credits granted to a gateway that hosts can no longer reach. Other
+// gateways cannot use them until that gateway reconnects, restarts, is known to have exited, or is
+// retired.
+type StrandedCredits struct {
+	Gateway string
+	// Credits is the number stranded, out of the Total of all live instances.
+	Credits, Total int
+	// Reachable is true if the control plane can still reach the gateway.
+	Reachable bool
+}
+
+// FindStrandedCredits returns the instances' stranded credits, sorted by gateway.
+func FindStrandedCredits(instances []fleet.Instance, revisions []Revision, w *World) []StrandedCredits {
+	byGateway, total := map[string]int{}, 0
+	for _, i := range instances {
+		if i.State != fleet.InstanceLive || !w.Hosts[i.Host].Reachable() {
+			continue
+		}
+		at := slices.IndexFunc(revisions, func(r Revision) bool { return r.Owns(i) })
+		if at < 0 {
+			continue
+		}
+		total += revisions[at].Template.MaxConcurrency()
+		for gateway, n := range i.UnavailableCredits {
+			byGateway[gateway] += n
+		}
+	}
+	var out []StrandedCredits
+	for gateway, n := range byGateway {
+		reachable := slices.ContainsFunc(w.Gateways, func(g KnownGateway) bool { return g.Name == gateway && g.Reachable() })
+		out = append(out, StrandedCredits{Gateway: gateway, Credits: n, Total: total, Reachable: reachable})
+	}
+	slices.SortFunc(out, func(a, b StrandedCredits) int { return cmp.Compare(a.Gateway, b.Gateway) })
+	return out
+}
+
+// PendingStop is a planned stop that is waiting for clients to stop using its instances.
+type PendingStop struct {
+	Instances []string
+	Reason    string // why the instances are stopping
+	Callers   routing.StaleCallers
+	Until     time.Time // when the stop proceeds regardless; for display only
+}
+
+// Text describes the pending stop.
+func (w PendingStop) Text() string {
+	subject := "stopping instance " + w.Instances[0]
+	if n := len(w.Instances); n > 1 {
+		subject = fmt.Sprintf("stopping %d instances", n)
+	}
+	return fmt.Sprintf("%s (%s): waiting for %s, until %s at the latest", subject, w.Reason, w.Callers.Text(), w.Until.UTC().Format(time.TimeOnly))
+}

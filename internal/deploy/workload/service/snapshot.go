@@ -1,0 +1,266 @@
+package service
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/model/fleet"
+	"github.com/fairlead-platform/fairlead/internal/model/routetable"
+	"github.com/fairlead-platform/fairlead/internal/model/routing"
+)
+
+// Doc is a record and its version in the store. Version is zero if the record does not exist.
+type Doc[T any] struct {
+	Value   T
+	Version uint64
+}
+
+// Exists reports whether the record is in the store.
+func (d Doc[T]) Exists() bool { return d.Version != 0 }
+
+// CorruptRecord describes a store record that cannot be decoded.
+type CorruptRecord struct {
+	Kind, Name string
+	Version    uint64
+	Problem    string
+}
+
+// Snapshot holds all records of one service at a single store sequence. It is immutable, and its
+// slices are shared.
+type Snapshot struct {
+	Service   string
+	Desired   Doc[Desired]
+	Catalog   Doc[Catalog]
+	Routes    Doc[Routes]
+	Revisions []Doc[Revision]    // sorted by number
+	Sagas     []Doc[saga.Record] // sorted by ID
+	Events    []Doc[string]      // names of event records, oldest first
+	Claims    []Doc[string]      // claimed host names, sorted
+	Corrupt   []CorruptRecord
+	// LastRoutes is the last valid plan, if known, while the routes record is corrupt.
+	LastRoutes *routetable.Route
+	// DesiredDigest is the digest of Desired.Template.
+	DesiredDigest string
+}
+
+// World is the runtime state of the cluster as observed by the leader. It is immutable.
+type World struct {
+	// Hosts is keyed by host name.
+	Hosts map[string]fleet.HostState
+	// Instances holds the reported processes, keyed by slot.
+	Instances map[string][]fleet.Instance
+	// ByService holds the same processes, keyed by service.
+	ByService map[string][]fleet.Instance
+	// Expired is true for hosts whose lease has expired and that no reachable gateway is in contact
+	// with.
+	Expired map[string]bool
+	// GatewayByHost maps a host to a reachable gateway that it is connected to.
+	GatewayByHost map[string]string
+	// Retired reports whether an operator retired the host. It may be nil.
+	Retired func(host string) bool
+	// Revoked is the set of hosts whose identity is revoked. Their processes may still run.
+	Revoked map[string]bool
+	// Draining is the set of hosts that an operator is draining.
+	Draining map[string]bool
+	// Load is the number of processes on each host.
+	Load map[string]int
+	// Gateways lists the registered gateways, sorted by name.
+	Gateways []KnownGateway
+	// MayPick returns the clients whose cached views may still include any of the instances. It may be
+	// nil.
+	MayPick func(service string, instances []string) routing.StaleCallers
+	// Incarnation and Sequence identify the store and its last commit.
+	Incarnation string
+	Sequence    uint64
+	// Due reports whether a saga's retry delay has elapsed on the leader's clock.
+	Due func(rec saga.Record) bool
+	// Parked returns why this build cannot run an open saga, or "" if it can.
+	Parked func(rec saga.Record) string
+	// Unreferenced returns how long the leader has observed the revision to be unused.
+	Unreferenced func(revision string) time.Duration
+	// WarmExpired reports whether the revision's rollback window has elapsed.
+	WarmExpired func(revision string) bool
+	// NewExits takes a [SlotKey] and the slot's total number of unexpected exits, and returns how many
+	// are due for an event.
+	NewExits func(key string, all int) int
+	// Stray returns how long the leader has observed the slot with this [SlotKey] running unassigned.
+	Stray func(key string) time.Duration
+	// Ejected reports whether an instance was in rotation and has been ejected. It may be nil.
+	Ejected func(service, instance string) bool
+	// Unverified reports whether an instance is out of rotation or lacks health evidence. It may be
+	// nil.
+	Unverified func(service, instance string) bool
+	// UnhealthyReason returns why placement avoids the host, or "". It may be nil.
+	UnhealthyReason func(host string) string
+}
+
+// KnownGateway is a registered gateway and its current state.
+type KnownGateway struct {
+	Gateway
+	// State is nil if the gateway has not reported to this leader.
+	State *routing.GatewayState
+	// SinceLastSeen is the time since the last contact, on the leader's clock.
+	SinceLastSeen time.Duration
+}
+
+// KnownGateways joins membership records with reported states, which may be in any order. termAge is
+// the time since the leader was elected and caps SinceLastSeen.
+func KnownGateways(members []Gateway, states []routing.GatewayState, termAge time.Duration) []KnownGateway {
+	byName := make(map[string]*routing.GatewayState, len(states))
+	for i := range states {
+		byName[states[i].Name] = &states[i]
+	}
+	out := make([]KnownGateway, 0, len(members))
+	for _, m := range members {
+		k := KnownGateway{Gateway: m, State: byName[m.Name], SinceLastSeen: termAge}
+		if k.State != nil {
+			k.SinceLastSeen = min(k.State.SinceLastSeen, termAge)
+		}
+		out = append(out, k)
+	}
+	return out
+}
+
+// Revision returns the named revision, or the zero Doc.
+func (s *Snapshot) Revision(name string) Doc[Revision] {
+	for _, r := range s.Revisions {
+		if r.Value.Name == name {
+			return r
+		}
+	}
+	return Doc[Revision]{}
+}
+
+// Saga returns the saga with the given ID, or the zero Doc.
+func (s *Snapshot) Saga(id string) Doc[saga.Record] {
+	for _, r := range s.Sagas {
+		if r.Value.ID == id {
+			return r
+		}
+	}
+	return Doc[saga.Record]{}
+}
+
+// NextRevision returns the next revision number. It skips numbers used by running processes,
+// including those of a deleted service or replaced store, so that they are not mistaken for the new
+// revision.
+func (s *Snapshot) NextRevision(w *World) int32 {
+	n := s.Catalog.Value.LastRevision
+	for _, r := range s.Revisions {
+		n = max(n, r.Value.Number)
+	}
+	for _, i := range w.ByService[s.Service] {
+		n = max(n, revisionNumber(s.Service, i.Revision))
+	}
+	// Rejected reports are untrusted, so they cannot raise the number; only their names are skipped.
+	taken := map[int32]bool{}
+	for _, h := range w.Hosts {
+		for _, i := range h.Rejected {
+			taken[revisionNumber(s.Service, i.Revision)] = true
+		}
+	}
+	for taken[n+1] {
+		n++
+	}
+	return n + 1
+}
+
+// revisionNumber parses the number from a revision name. It returns zero if the name does not belong
+// to the service.
+func revisionNumber(service, revision string) int32 {
+	digits, ok := strings.CutPrefix(revision, service+"-")
+	n, err := strconv.ParseInt(digits, 10, 31) // 31 bits, so that n+1 cannot overflow
+	if !ok || err != nil || n < 0 || RevisionName(service, int32(n)) != revision {
+		return 0
+	}
+	return int32(n)
+}
+
+// Empty reports whether the service has no records.
+func (s *Snapshot) Empty() bool {
+	return !s.Desired.Exists() && !s.Catalog.Exists() && !s.Routes.Exists() &&
+		len(s.Revisions)+len(s.Sagas)+len(s.Events)+len(s.Claims)+len(s.Corrupt) == 0
+}
+
+// Referenced reports whether the revision is the latest one or a traffic target.
+func (c Catalog) Referenced(revision string) bool {
+	return c.Latest == revision ||
+		slices.ContainsFunc(c.Traffic, func(p TrafficShare) bool { return p.Revision == revision })
+}
+
+// KeepsRunning reports whether the revision is referenced or kept warm for a rollback.
+func (c Catalog) KeepsRunning(revision string) bool {
+	return c.Referenced(revision) || revision != "" && c.Warm == revision
+}
+
+// RevisionName returns a name such as web-00001.
+func RevisionName(service string, number int32) string {
+	return fmt.Sprintf("%s-%05d", service, number)
+}
+
+// RequestGroup returns the revision's own request group, or the shared one named in its template.
+// Both start with the service name, so services never share a group.
+func (r Revision) RequestGroup() string {
+	if r.Template.Group != "" {
+		return r.Service + "." + r.Template.Group
+	}
+	return r.Name
+}
+
+// Assignment returns the command that makes a host run the given slot.
+func (r Revision) Assignment(slot string, minReady time.Duration) Assignment {
+	return Assignment{
+		Slot: slot, Service: r.Service, Revision: r.Name, RevisionUID: r.UID, Group: r.RequestGroup(),
+		Template: r.Template, RestartGeneration: r.RestartGeneration, MinReady: minReady,
+	}
+}
+
+// Owns reports whether the process has this revision's name and UID.
+func (r Revision) Owns(i fleet.Instance) bool {
+	return i.Revision == r.Name && i.RevisionUID == r.UID
+}
+
+// Processes returns the reported processes in a slot that have this revision's UID.
+func (r Revision) Processes(slot string, w *World) []fleet.Instance {
+	other := func(i fleet.Instance) bool { return i.RevisionUID != r.UID }
+	if list := w.Instances[slot]; !slices.ContainsFunc(list, other) {
+		return list // fast path
+	}
+	return slices.DeleteFunc(slices.Clone(w.Instances[slot]), other)
+}
+
+// ReadyDeadline returns ReadyTimeout or its default.
+func (t Template) ReadyDeadline() time.Duration {
+	return cmp.Or(max(t.ReadyTimeout, 0), time.Minute)
+}
+
+// MaxConcurrency returns Concurrency or its default.
+func (t Template) MaxConcurrency() int {
+	return cmp.Or(max(t.Concurrency, 0), DefaultConcurrency)
+}
+
+// DrainTime returns how long in-flight requests may run after an instance is withdrawn.
+func (t Template) DrainTime() time.Duration {
+	return cmp.Or(max(t.Drain, 0), routetable.DefaultDrain)
+}
+
+// filter returns a new slice with the elements that match, or nil if none does.
+func filter[T any](list []T, match func(T) bool) (out []T) {
+	for _, v := range list {
+		if match(v) {
+			out = append(out, v)
+		}
+	}
+	return out
+}
+
+// HasSlot reports whether the process runs in one of the revision's slots, including leaving ones.
+func (r Revision) HasSlot(i fleet.Instance) bool {
+	matches := func(slot Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host }
+	return r.Owns(i) && (slices.ContainsFunc(r.Slots, matches) || slices.ContainsFunc(r.Leaving, matches))
+}

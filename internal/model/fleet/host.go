@@ -1,0 +1,52 @@
+package fleet
+
+import "time"
+
+// Reachable reports whether the host is connected and was seen recently enough to trust its reports.
+func (h HostState) Reachable() bool { return h.Connected && h.SinceLastSeen < UnreachableAfter }
+
+// UnreachableAfter is how long a host or gateway may send nothing before it is considered
+// unreachable.
+const UnreachableAfter = 5 * time.Second
+
+// Host is the stored record of a host.
+type Host struct {
+	Name   string    `json:"name"`
+	Zone   string    `json:"zone"`
+	Joined time.Time `json:"joined"`
+	// Retired is set when an operator removes the host, so that operations stop waiting for it. The
+	// record remains because slots may refer to it. Reconnecting clears the flag.
+	Retired bool `json:"retired,omitempty"`
+	// Draining is set when an operator has asked to move all instances off the host.
+	Draining bool `json:"draining,omitempty"`
+	// IP is the address of the host's instances.
+	IP string `json:"ip,omitempty"`
+	// IPConfirmed is true if the host's connection comes from IP. It is not stored.
+	IPConfirmed bool `json:"-"`
+}
+
+// HostState is the leader's current information about a host.
+type HostState struct {
+	Host
+	Connected bool
+	// SinceLastSeen is the time since the host's last message, by the leader's monotonic clock.
+	SinceLastSeen time.Duration
+	// Reported is true if the host has listed its instances since it connected.
+	Reported  bool
+	Instances []Instance
+	// Rejected identifies reported instances without a valid assignment. They are not in Instances.
+	Rejected []Instance
+	// FullReports counts the complete instance lists received from the host.
+	FullReports uint64
+	// RecentlyExited has the sorted IDs of instances that were reported as exited within the last
+	// minute and are no longer in Instances.
+	RecentlyExited []string
+	// Leaving is true from the start of a graceful shutdown until the host reconnects.
+	Leaving bool
+	// Left is true if the host confirmed at shutdown that all its instances had stopped.
+	Left bool
+	// FreeBytes is the free disk space for the host's directory, or zero if unknown.
+	FreeBytes int64
+	// UnschedulableReason is set if the host does not accept new instances.
+	UnschedulableReason string
+}

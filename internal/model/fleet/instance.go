@@ -1,0 +1,68 @@
+// Package fleet defines the state that hosts report about themselves and their instances. Both
+// deploy and discovery consume these reports.
+package fleet
+
+import (
+	"crypto/sha256"
+	"encoding/base32"
+	"fmt"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/model/naming"
+)
+
+var ulidEncoding = base32.NewEncoding("0123456789ABCDEFGHJKMNPQRSTVWXYZ")
+
+// InstanceID returns the ID for a process in a slot: the given ULID with its last characters
+// replaced by a hash of the host, slot and revision UID. See [naming.SameSlot].
+func InstanceID(ulid, host, slot, revisionUID string) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", host, slot, revisionUID))
+	tag := ulidEncoding.EncodeToString(sum[:])[:naming.SlotTagLength]
+	return ulid[:naming.InstanceIDLength-naming.SlotTagLength] + tag
+}
+
+// InstanceState is the lifecycle state of an instance's process.
+type InstanceState string
+
+const (
+	InstanceStarting InstanceState = "starting"
+	InstanceLive     InstanceState = "live"     // listens on its port and passes its ready path
+	InstanceDraining InstanceState = "draining" // withdrawn from gateways; gets no new requests
+	InstanceExited   InstanceState = "exited"
+)
+
+// Instance is one process in a slot, as its host last reported it.
+type Instance struct {
+	ID          string        `json:"id"` // unique to this process
+	Slot        string        `json:"slot"`
+	Service     string        `json:"service"`
+	Revision    string        `json:"revision"`
+	RevisionUID string        `json:"revisionUID,omitempty"`
+	Host        string        `json:"host"`
+	Zone        string        `json:"zone"`
+	Address     string        `json:"address"` // host:port that it listens on
+	State       InstanceState `json:"state"`
+	Pid         int           `json:"pid"`
+	// Restarts counts the slot's earlier processes under this assignment.
+	Restarts          int   `json:"restarts"`
+	RestartGeneration int32 `json:"restartGeneration"`
+	// LiveFor is how long the instance had been continuously live when reported, by the host's
+	// monotonic clock. It is zero if the instance is not live.
+	LiveFor time.Duration `json:"liveFor"`
+	// Detail explains the state for display, for example that the process listens on the wrong port.
+	Detail string `json:"detail,omitempty"`
+	// LastLines is the end of the instance's log. It is empty while the instance is live.
+	LastLines []string `json:"lastLines,omitempty"`
+	// ExitStatus is shown as text: "exit status 3", "signal: killed", "unknown (adopted)".
+	ExitStatus string `json:"exitStatus,omitempty"`
+	Adopted    bool   `json:"adopted,omitempty"`
+	// HostError is set if the host, rather than the release, caused the launch to fail.
+	HostError bool `json:"hostError,omitempty"`
+	// PreviousExit has the exit status and last log line of the slot's previous process, if that
+	// process failed.
+	PreviousExit string     `json:"previousExit,omitempty"`
+	SelfReport   SelfReport `json:"selfReport,omitzero"`
+	// UnavailableCredits counts the credits owned by gateways that are disconnected from the host,
+	// keyed by gateway name.
+	UnavailableCredits map[string]int `json:"unavailableCredits,omitempty"`
+}

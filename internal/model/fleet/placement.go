@@ -1,0 +1,70 @@
+package fleet
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"regexp"
+)
+
+// MaxProcessesPerSlot allows for a process and its replacement during a rolling restart.
+const MaxProcessesPerSlot = 2
+
+// Placement is the content of an assignment token: the control plane's signed statement that it
+// assigned a slot to a host. See docs/adr/0028.
+type Placement struct {
+	Host        string `json:"host"`
+	IP          string `json:"ip"`
+	Service     string `json:"service"`
+	Revision    string `json:"revision"`
+	RevisionUID string `json:"uid"`
+	Slot        string `json:"slot"`
+}
+
+// TokenVerifier checks the signature of an assignment token and returns its payload.
+type TokenVerifier func(token string) ([]byte, error)
+
+var instanceIDPattern = regexp.MustCompile(`^[0-9A-Z]{26}$`)
+
+// Placement returns the content of a token if it was issued to the authenticated host and the
+// instance ID belongs to its slot. A host therefore cannot use the ID of another host's instance.
+func (verify TokenVerifier) Placement(token, host, instance string) (Placement, error) {
+	var p Placement
+	payload, err := verify(token)
+	if err == nil {
+		err = json.Unmarshal(payload, &p)
+	}
+	switch {
+	case err != nil:
+		return Placement{}, err
+	case p.Host != host:
+		return Placement{}, fmt.Errorf("slot %s is assigned to another host", p.Slot)
+	case !instanceIDPattern.MatchString(instance) || instance != InstanceID(instance, host, p.Slot, p.RevisionUID):
+		return Placement{}, fmt.Errorf("the instance ID does not belong to slot %s", p.Slot)
+	}
+	return p, nil
+}
+
+// Authorize checks an instance that a host offers or reports against its token. i.Host must be the
+// authenticated name. Revocation is checked separately, with routetable.Route.Revokes.
+func (verify TokenVerifier) Authorize(token string, i Instance) error {
+	p, err := verify.Placement(token, i.Host, i.ID)
+	if err != nil {
+		return err
+	}
+	if i.Service != p.Service || i.Revision != p.Revision || i.RevisionUID != p.RevisionUID || i.Slot != p.Slot {
+		return errors.New("the assignment token is for another slot")
+	}
+	if i.Address == "" && i.State == InstanceExited {
+		return nil // it failed before it was given a port
+	}
+	addr, err := netip.ParseAddrPort(i.Address)
+	if err != nil || addr.String() != i.Address || addr.Addr().String() != p.IP {
+		return fmt.Errorf("the address is not a port on %s", p.IP)
+	}
+	return nil
+}
+
+// SlotID returns a slot's ID, in the form REVISION.INDEX.
+func SlotID(revision string, index int) string { return fmt.Sprintf("%s.%d", revision, index) }
