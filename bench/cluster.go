@@ -14,8 +14,8 @@ import (
 // cluster is a `fairlead up` process with its own data directory.
 type cluster struct {
 	*process
-	program, data                 string
-	api, gateway, ops, hostListen string
+	program, data                 string // paths of the fairlead binary and the data directory
+	api, gateway, ops, hostListen string // listen addresses; ops serves metrics and readiness
 }
 
 // up builds Fairlead, starts a new cluster and waits until its gateway responds.
@@ -32,7 +32,7 @@ func (b *bench) up(ctx context.Context) (*cluster, error) {
 	if p.data, err = os.MkdirTemp(b.dir, "data"); err != nil {
 		return nil, err
 	}
-	p.process, err = start(p.env(), program, "up", "--data", p.data, "--api", p.api, "--gateway", p.gateway, "--ops", p.ops, "--host-listen", p.hostListen)
+	p.process, err = startProcess(p.env(), program, "up", "--data", p.data, "--api", p.api, "--gateway", p.gateway, "--ops", p.ops, "--host-listen", p.hostListen)
 	if err != nil {
 		return nil, err
 	}

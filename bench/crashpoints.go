@@ -11,7 +11,7 @@ import (
 // minCasesPerMinute is the target crash-point throughput on two cores.
 const minCasesPerMinute = 2000
 
-// benchCrashpoints runs the harness as `make test-all` does and counts its cases.
+// benchCrashpoints measures how many fault-injection test cases run per minute.
 func benchCrashpoints(ctx context.Context, b *bench) (*section, error) {
 	const pkg = "./internal/testutil/crashpoints"
 	// Compile first, to exclude build time.
@@ -45,6 +45,6 @@ func benchCrashpoints(ctx context.Context, b *bench) (*section, error) {
 	t := newTargetTable()
 	t.addResult("crash-point cases per minute", fmt.Sprintf("%.0f", rate), fmt.Sprintf("≥ %d on 2 cores", minCasesPerMinute), rate >= minCasesPerMinute)
 	d := table{head: []string{"cases", "fault pairs", "duration"}}
-	d.add(fmt.Sprint(cases), fmt.Sprint(pairs), elapsed.Round(time.Second).String())
+	d.addRow(fmt.Sprint(cases), fmt.Sprint(pairs), elapsed.Round(time.Second).String())
 	return &section{tables: []table{t, d}, notes: []string{"Run without the race detector. One case in 50 is repeated on SQLite and counted once."}}, nil
 }

@@ -38,8 +38,8 @@ func benchDeploy(ctx context.Context, b *bench) (*section, error) {
 		}
 	}
 	t := newTargetTable()
-	t.addResult("deploy time excluding the 3 s readiness period, median of 11", fmt.Sprintf("%.0f ms", median(overhead)), "≤ "+ms(maxDeployOverhead), median(overhead) <= float64(maxDeployOverhead.Milliseconds()))
-	t.addResult("slowest deploy", fmt.Sprintf("%.0f ms", slices.Max(overhead)), "≤ "+ms(maxDeployOverhead), slices.Max(overhead) <= float64(maxDeployOverhead.Milliseconds()))
+	t.addResult("deploy time excluding the 3 s readiness period, median of 11", fmt.Sprintf("%.0f ms", median(overhead)), "≤ "+formatMillis(maxDeployOverhead), median(overhead) <= float64(maxDeployOverhead.Milliseconds()))
+	t.addResult("slowest deploy", fmt.Sprintf("%.0f ms", slices.Max(overhead)), "≤ "+formatMillis(maxDeployOverhead), slices.Max(overhead) <= float64(maxDeployOverhead.Milliseconds()))
 	return &section{tables: []table{t, elapsed.table()}, notes: []string{
 		"Wall-clock time of the command. The first deploy uploads the executable (2 MB) and creates the service; the others create a revision.",
 	}}, nil

@@ -57,7 +57,7 @@ func benchEvaluate(ctx context.Context, b *bench) (*section, error) {
 				met = "yes"
 			}
 		}
-		t.add(append(cells, row.target, met)...)
+		t.addRow(append(cells, row.target, met)...)
 	}
 	return &section{tables: []table{t}, notes: []string{fmt.Sprintf(
 		"450 services in three zones; 2%% of the services have 5%% of the instances each. There is one reporter per instance, each calling 20 instances per second. %s.",

@@ -23,7 +23,7 @@ type fleet struct {
 
 type fleetGateway struct {
 	*process
-	name, address, hostListen string
+	name, address, hostListen string // clients connect to address, and hosts to hostListen
 }
 
 // startFleet starts a fleet and deploys two revisions of the backend as "bench".
@@ -53,6 +53,7 @@ func (b *bench) startFleet(ctx context.Context) (*fleet, error) {
 	return f, nil
 }
 
+// setUp starts every Fairlead process and deploys two revisions of the backend executable.
 func (f *fleet) setUp(ctx context.Context, backend string) error {
 	if err := f.startControl(ctx); err != nil {
 		return err
@@ -82,7 +83,7 @@ func (f *fleet) startRole(ctx context.Context, role string, args ...string) (*pr
 	if role != "control" {
 		args = append(args, "--ops", "127.0.0.1:0")
 	}
-	p, err := start(f.env(), f.program, append([]string{role, "--data", f.data}, args...)...)
+	p, err := startProcess(f.env(), f.program, append([]string{role, "--data", f.data}, args...)...)
 	if err != nil {
 		return nil, err
 	}

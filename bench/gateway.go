@@ -28,7 +28,7 @@ type comparison struct {
 	proxies     []*proxy
 	backendPIDs []int
 	samples     map[string]map[int][]sample // by proxy and connection count; one per round
-	noise       []float64                   // one per sample
+	noise       []float64                   // fraction of CPU used by unrelated processes in each sample
 	// retryBudget is the time remaining for retries and for waiting until the machine is idle.
 	retryBudget time.Duration
 }
@@ -56,7 +56,7 @@ func benchGateway(ctx context.Context, b *bench) (*section, error) {
 	if err := c.runRounds(ctx, b); err != nil {
 		return nil, err
 	}
-	return c.section(b), nil
+	return c.reportSection(b), nil
 }
 
 // setUp starts the other proxies in front of one backend, and Fairlead with its own copy of that
@@ -74,7 +74,7 @@ func (c *comparison) setUp(ctx context.Context, b *bench) (stop func(), err erro
 	if err != nil {
 		return func() {}, err
 	}
-	backend, err := start([]string{"PORT=" + port}, program)
+	backend, err := startProcess([]string{"PORT=" + port}, program)
 	if err != nil {
 		return func() {}, err
 	}
@@ -91,12 +91,12 @@ func (c *comparison) setUp(ctx context.Context, b *bench) (stop func(), err erro
 	return backend.stop, err
 }
 
-func (c *comparison) startFairlead(ctx context.Context, b *bench, program string) (*proxy, error) {
+func (c *comparison) startFairlead(ctx context.Context, b *bench, backendPath string) (*proxy, error) {
 	p, err := b.up(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := p.deploy(ctx, program, 1); err != nil {
+	if _, err := p.deploy(ctx, backendPath, 1); err != nil {
 		p.close()
 		return nil, err
 	}
@@ -157,6 +157,7 @@ func (c *comparison) recordSample(ctx context.Context, b *bench, p *proxy, conne
 	return nil
 }
 
+// measure runs wrk against p once and returns the throughput, latency and CPU use.
 func (c *comparison) measure(ctx context.Context, b *bench, p *proxy, connections int) (sample, error) {
 	before, err := c.cpuUsage(p)
 	if err != nil {
@@ -170,8 +171,8 @@ func (c *comparison) measure(ctx context.Context, b *bench, p *proxy, connection
 	if err != nil {
 		return sample{}, err
 	}
-	all := float64(after.all - before.all)
-	known := float64(after.known - before.known + l.cpu)
+	all := float64(after.machine - before.machine)
+	known := float64(after.proxyAndBackends - before.proxyAndBackends + l.cpu)
 	return sample{
 		wrkResult: l, cpu: time.Duration(after.proxy-before.proxy) * time.Second / ticksPerSecond / time.Duration(l.requests),
 		noise: max(0, all-known) / (b.sample.Seconds() * ticksPerSecond * float64(thisMachine().cores)),
@@ -198,40 +199,40 @@ func waitForIdle(ctx context.Context, limit time.Duration) {
 
 // usageTicks is the CPU time of the proxy, of the proxy plus backends, and of the whole machine.
 type usageTicks struct {
-	proxy, known, all int64
+	proxy, proxyAndBackends, machine int64
 }
 
 func (c *comparison) cpuUsage(p *proxy) (u usageTicks, err error) {
 	if u.proxy, err = processCPU(p.process.pid()); err != nil {
 		return u, err
 	}
-	u.known = u.proxy
+	u.proxyAndBackends = u.proxy
 	for _, pid := range c.backendPIDs {
 		one, err := processCPU(pid)
 		if err != nil {
 			return u, err
 		}
-		u.known += one
+		u.proxyAndBackends += one
 	}
-	u.all, err = machineCPU()
+	u.machine, err = machineCPU()
 	return u, err
 }
 
-func (c *comparison) section(b *bench) *section {
+func (c *comparison) reportSection(b *bench) *section {
 	measured := table{head: []string{"connections", "proxy", "requests/s", "p50", "p99", "CPU per request", "errors"}}
 	targets := newTargetTable()
 	for _, n := range connectionCounts {
 		for _, p := range c.proxies {
 			s := c.samples[p.name][n]
-			measured.add(fmt.Sprint(n), p.name, fmt.Sprintf("%.0f", median(mapSamples(s, rate))),
-				fmt.Sprintf("%.2f ms", median(mapSamples(s, p50))), fmt.Sprintf("%.2f ms", median(mapSamples(s, p99))),
-				fmt.Sprintf("%.0f µs", median(mapSamples(s, cpuPerRequest))), fmt.Sprint(slices.Max(mapSamples(s, failures))))
+			measured.addRow(fmt.Sprint(n), p.name, fmt.Sprintf("%.0f", median(mapSamples(s, requestsPerSecond))),
+				fmt.Sprintf("%.2f ms", median(mapSamples(s, p50Millis))), fmt.Sprintf("%.2f ms", median(mapSamples(s, p99Millis))),
+				fmt.Sprintf("%.0f µs", median(mapSamples(s, cpuMicrosPerRequest))), fmt.Sprint(slices.Max(mapSamples(s, errorCount))))
 		}
 		ours, caddy := c.samples["Fairlead"][n], c.samples["Caddy"][n]
-		rateRatios := ratios(mapSamples(ours, rate), mapSamples(caddy, rate))
+		rateRatios := ratios(mapSamples(ours, requestsPerSecond), mapSamples(caddy, requestsPerSecond))
 		targets.addResult(fmt.Sprintf("requests/s relative to Caddy, %d connections", n), spread(rateRatios, "%.2f"),
 			fmt.Sprintf("≥ %.1f", minThroughputRatio), median(rateRatios) >= minThroughputRatio)
-		p99Ratios := ratios(mapSamples(ours, p99), mapSamples(caddy, p99))
+		p99Ratios := ratios(mapSamples(ours, p99Millis), mapSamples(caddy, p99Millis))
 		targets.addResult(fmt.Sprintf("p99 relative to Caddy, %d connections", n), spread(p99Ratios, "%.2f"),
 			fmt.Sprintf("≤ %.1f", maxP99Ratio), median(p99Ratios) <= maxP99Ratio)
 	}
@@ -242,9 +243,9 @@ func (c *comparison) section(b *bench) *section {
 	for _, p := range c.proxies[1:] {
 		row := []string{p.name}
 		for _, n := range connectionCounts {
-			row = append(row, spread(ratios(mapSamples(c.samples["Fairlead"][n], rate), mapSamples(c.samples[p.name][n], rate)), "%.2f"))
+			row = append(row, spread(ratios(mapSamples(c.samples["Fairlead"][n], requestsPerSecond), mapSamples(c.samples[p.name][n], requestsPerSecond)), "%.2f"))
 		}
-		relative.add(row...)
+		relative.addRow(row...)
 	}
 	return &section{tables: []table{measured, targets, relative}, notes: []string{fmt.Sprintf(
 		"%d interleaved rounds, %s per sample. The load generator, proxy and backend share the CPUs. Parentheses show the range across rounds. "+
@@ -262,8 +263,8 @@ func mapSamples(all []sample, f func(sample) float64) []float64 {
 	return out
 }
 
-func rate(s sample) float64          { return s.rate }
-func p50(s sample) float64           { return float64(s.p50) / float64(time.Millisecond) }
-func p99(s sample) float64           { return float64(s.p99) / float64(time.Millisecond) }
-func cpuPerRequest(s sample) float64 { return float64(s.cpu) / float64(time.Microsecond) }
-func failures(s sample) float64      { return float64(s.errors) }
+func requestsPerSecond(s sample) float64   { return s.rate }
+func p50Millis(s sample) float64           { return float64(s.p50) / float64(time.Millisecond) }
+func p99Millis(s sample) float64           { return float64(s.p99) / float64(time.Millisecond) }
+func cpuMicrosPerRequest(s sample) float64 { return float64(s.cpu) / float64(time.Microsecond) }
+func errorCount(s sample) float64          { return float64(s.errors) }

@@ -36,7 +36,7 @@ func (b *bench) goBench(ctx context.Context, pkg, pattern, unit, benchtime strin
 		}
 	}
 	if len(found) == 0 {
-		return nil, fmt.Errorf("%s has no benchmark %q that reports %s:\n%s", pkg, pattern, unit, tail(out))
+		return nil, fmt.Errorf("%s has no benchmark %q that reports %s:\n%s", pkg, pattern, unit, lastLines(out))
 	}
 	return found, nil
 }
@@ -75,14 +75,14 @@ func benchReconcile(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	t := newTargetTable()
-	t.addResult("one pass over 1,000 unchanged services", spread(scaled(thousand, 1e-6), "%.1f ms"), "≤ "+ms(maxReconcileTime), median(thousand) <= float64(maxReconcileTime))
+	t.addResult("one pass over 1,000 unchanged services", spread(scaled(thousand, 1e-6), "%.1f ms"), "≤ "+formatMillis(maxReconcileTime), median(thousand) <= float64(maxReconcileTime))
 	grown := table{head: []string{"growth", "measured"}}
-	grown.add("one pass over 10,000", spread(scaled(tenfold, 1e-6), "%.1f ms"))
-	grown.add("10,000 / 1,000 (10 is linear)", fmt.Sprintf("%.1f", median(tenfold)/median(thousand)))
+	grown.addRow("one pass over 10,000", spread(scaled(tenfold, 1e-6), "%.1f ms"))
+	grown.addRow("10,000 / 1,000 (10 is linear)", fmt.Sprintf("%.1f", median(tenfold)/median(thousand)))
 	return &section{tables: []table{t, grown}}, nil
 }
 
-func benchCommits(ctx context.Context, b *bench) (*section, error) {
+func benchStoreCommits(ctx context.Context, b *bench) (*section, error) {
 	found, err := b.goBench(ctx, "./internal/platform/store/sqlite", "^BenchmarkCommits", "commits/s", "1s")
 	if err != nil {
 		return nil, err
@@ -92,13 +92,13 @@ func benchCommits(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	t := table{head: []string{"commits", "per second", "speedup"}}
-	t.add("one writer", spread(single, "%.0f"), "1.0")
+	t.addRow("one writer", spread(single, "%.0f"), "1.0")
 	for _, callers := range []string{"8", "100"} {
 		grouped, err := findBySuffix(found, "callers="+callers)
 		if err != nil {
 			return nil, err
 		}
-		t.add(callers+" concurrent writers, group commit", spread(grouped, "%.0f"), fmt.Sprintf("%.1f", median(grouped)/median(single)))
+		t.addRow(callers+" concurrent writers, group commit", spread(grouped, "%.0f"), fmt.Sprintf("%.1f", median(grouped)/median(single)))
 	}
 	return &section{tables: []table{t}, notes: []string{"Each commit writes one 400-byte document to SQLite with `synchronous=FULL` and is durable when it returns."}}, nil
 }

@@ -31,7 +31,7 @@ type corruption struct {
 type healFleet struct {
 	*fleet
 	tables [2]string // the first gateway's table file: previous and current revision
-	file   string
+	file   string    // path of that file
 }
 
 // benchHeal corrupts the route table on a gateway or in the store, and measures the time from restart
@@ -68,10 +68,10 @@ func benchHeal(ctx context.Context, b *bench) (*section, error) {
 			wrong += result.misrouted
 		}
 		slowest := slices.Max(elapsed)
-		t.add(d.name, spread(elapsed, "%.0f ms"), "≤ "+ms(maxRepairTime)+", one pass", map[bool]string{true: "yes", false: "**no**"}[slowest <= float64(maxRepairTime.Milliseconds())], fmt.Sprint(wrong))
+		t.addRow(d.name, spread(elapsed, "%.0f ms"), "≤ "+formatMillis(maxRepairTime)+", one pass", map[bool]string{true: "yes", false: "**no**"}[slowest <= float64(maxRepairTime.Milliseconds())], fmt.Sprint(wrong))
 	}
 	return &section{tables: []table{t}, notes: []string{fmt.Sprintf(
-		"A reconcile pass runs every %s and after each change, and is allowed %s. Each run kills the gateway or control plane, corrupts its route table and restarts it. Time is measured from the startup banner until both gateways serve the correct revision ten times in a row and the status agrees.", reconcileInterval, ms(reconcileBudget))}}, nil
+		"A reconcile pass runs every %s and after each change, and is allowed %s. Each run kills the gateway or control plane, corrupts its route table and restarts it. Time is measured from the startup banner until both gateways serve the correct revision ten times in a row and the status agrees.", reconcileInterval, formatMillis(reconcileBudget))}}, nil
 }
 
 // prepare captures the first gateway's persisted route table for each revision.
@@ -124,6 +124,7 @@ type healResult struct {
 	misrouted int // responses from the wrong revision, excluding errors
 }
 
+// heal applies d, restarts the killed process and times the repair of the routes.
 func (h *healFleet) heal(ctx context.Context, d corruption) (healResult, error) {
 	if err := d.apply(ctx, h); err != nil {
 		return healResult{}, err

@@ -12,12 +12,12 @@ import (
 
 // machine describes the benchmark environment. It deliberately omits the host name.
 type machine struct {
-	cores           int
-	kernel, version string
+	cores             int
+	kernel, goVersion string
 }
 
 func thisMachine() machine {
-	m := machine{cores: runtime.NumCPU(), version: runtime.Version()}
+	m := machine{cores: runtime.NumCPU(), goVersion: runtime.Version()}
 	var u syscall.Utsname
 	if err := syscall.Uname(&u); err == nil {
 		var b []byte
@@ -33,7 +33,7 @@ func thisMachine() machine {
 }
 
 func (m machine) String() string {
-	return fmt.Sprintf("%d cores, Linux %s, %s", m.cores, m.kernel, m.version)
+	return fmt.Sprintf("%d cores, Linux %s, %s", m.cores, m.kernel, m.goVersion)
 }
 
 // commit describes the current Git commit, noting uncommitted changes.

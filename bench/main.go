@@ -33,21 +33,21 @@ var benchmarks = []benchmark{
 	{"rollback", "rollback latency to a warm revision", benchRollback},
 	{"heal", "recovery from a corrupt route table", benchHeal},
 	{"crashpoints", "crash-point test throughput", benchCrashpoints},
-	{"relay", "relay memory per subscriber", benchRelay},
+	{"relay", "relay memory per subscriber", benchRelayMemory},
 	{"evaluate", "health evaluation and view assembly at regional scale", benchEvaluate},
 	{"tick", "CPU time of one whole discovery tick", benchTick},
-	{"pick", "resolver pick latency with 3,000 endpoints", benchPick},
-	{"coldstart", "resolver startup from persisted views", benchColdStart},
+	{"pick", "resolver pick latency with 3,000 endpoints", benchResolverPick},
+	{"coldstart", "resolver startup from persisted views", benchResolverColdStart},
 	{"views", "view fan-out compared with go-control-plane's delta EDS", benchViews},
-	{"commits", "store commit throughput", benchCommits},
+	{"commits", "store commit throughput", benchStoreCommits},
 }
 
 // bench contains the settings shared by all benchmarks.
 type bench struct {
-	dir    string // temporary directory, removed on exit
-	quick  bool
-	runs   int
-	sample time.Duration
+	dir    string        // temporary directory, removed on exit
+	quick  bool          // take fewer and shorter samples
+	runs   int           // repetitions of each measurement
+	sample time.Duration // length of each load run
 }
 
 func main() {
@@ -70,7 +70,7 @@ func run(ctx context.Context) error {
 	flag.Parse()
 	b.quick = *quick
 	b.setDefaults()
-	chosen, err := choose(flag.Args())
+	chosen, err := benchmarksByName(flag.Args())
 	if err != nil {
 		return err
 	}
@@ -99,7 +99,8 @@ func (b *bench) setDefaults() {
 	}
 }
 
-// runAll runs the chosen benchmarks, continuing after failures.
+// runAll runs the chosen benchmarks, continuing after failures. If write is set, it updates
+// RESULTS.md.
 func (b *bench) runAll(ctx context.Context, chosen []benchmark, write bool) error {
 	m, at := thisMachine(), commit() // before -write modifies the tree
 	fmt.Println(m)
@@ -112,7 +113,7 @@ func (b *bench) runAll(ctx context.Context, chosen []benchmark, write bool) erro
 			failed = append(failed, one.name)
 			continue
 		}
-		s.name, s.description, s.command = one.name, one.description, b.command(one.name)
+		s.name, s.description, s.command = one.name, one.description, b.commandToReproduce(one.name)
 		fmt.Print(s.text())
 		if write {
 			if err := writeSection("RESULTS.md", s, m, at); err != nil {
@@ -126,7 +127,7 @@ func (b *bench) runAll(ctx context.Context, chosen []benchmark, write bool) erro
 	return nil
 }
 
-func (b *bench) command(name string) string {
+func (b *bench) commandToReproduce(name string) string {
 	c := "go run . -write"
 	if b.quick {
 		c += " -quick"
@@ -134,7 +135,7 @@ func (b *bench) command(name string) string {
 	return fmt.Sprintf("%s -runs %d -sample %s %s", c, b.runs, b.sample, name)
 }
 
-func choose(args []string) ([]benchmark, error) {
+func benchmarksByName(args []string) ([]benchmark, error) {
 	if len(args) == 0 {
 		return benchmarks, nil
 	}

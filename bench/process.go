@@ -40,7 +40,7 @@ func (o *output) String() string {
 	return o.buf.String()
 }
 
-func start(env []string, name string, args ...string) (*process, error) {
+func startProcess(env []string, name string, args ...string) (*process, error) {
 	p := &process{cmd: exec.Command(name, args...), done: make(chan struct{})}
 	p.cmd.Env = append(os.Environ(), env...)
 	p.cmd.Stdout, p.cmd.Stderr = &p.out, &p.out
@@ -143,12 +143,12 @@ func runCommand(ctx context.Context, dir, name string, args ...string) (string, 
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("%s %s: %w\n%s%s", name, strings.Join(args, " "), err, tail(errs.String()), tail(out.String()))
+		return "", fmt.Errorf("%s %s: %w\n%s%s", name, strings.Join(args, " "), err, lastLines(errs.String()), lastLines(out.String()))
 	}
 	return out.String(), nil
 }
 
-func tail(s string) string {
+func lastLines(s string) string {
 	lines := strings.Split(s, "\n")
 	return strings.Join(lines[max(0, len(lines)-30):], "\n")
 }

@@ -43,33 +43,33 @@ func (b *bench) startPeers(ctx context.Context, backend string) ([]*proxy, error
 	return all, nil
 }
 
-type object = map[string]any
+type jsonObject = map[string]any
 
-// startCaddy raises Caddy's idle connection limit, because the default of 32 would force it to redial
-// with 256 clients.
+// startCaddy starts Caddy as a proxy from listen to backend. It raises the idle connection limit,
+// because the default of 32 would force Caddy to redial with 256 clients.
 func (b *bench) startCaddy(ctx context.Context, listen, backend string) (*process, error) {
 	program, err := b.build(ctx, ".", "./caddy")
 	if err != nil {
 		return nil, err
 	}
-	proxy := object{
+	proxy := jsonObject{
 		"handler":   "reverse_proxy",
-		"upstreams": []object{{"dial": backend}},
-		"transport": object{
+		"upstreams": []jsonObject{{"dial": backend}},
+		"transport": jsonObject{
 			"protocol":    "http",
 			"compression": false,
-			"keep_alive":  object{"enabled": true, "max_idle_conns_per_host": 1024},
+			"keep_alive":  jsonObject{"enabled": true, "max_idle_conns_per_host": 1024},
 		},
 	}
-	route := object{"match": []object{{"host": []string{hostName}}}, "handle": []object{proxy}}
-	config, err := json.Marshal(object{
-		"admin":   object{"disabled": true, "config": object{"persist": false}},
-		"logging": object{"logs": object{"default": object{"writer": object{"output": "discard"}, "level": "ERROR"}}},
-		"apps": object{"http": object{"servers": object{"bench": object{
+	route := jsonObject{"match": []jsonObject{{"host": []string{hostName}}}, "handle": []jsonObject{proxy}}
+	config, err := json.Marshal(jsonObject{
+		"admin":   jsonObject{"disabled": true, "config": jsonObject{"persist": false}},
+		"logging": jsonObject{"logs": jsonObject{"default": jsonObject{"writer": jsonObject{"output": "discard"}, "level": "ERROR"}}},
+		"apps": jsonObject{"http": jsonObject{"servers": jsonObject{"bench": jsonObject{
 			"listen":          []string{listen},
-			"automatic_https": object{"disable": true},
+			"automatic_https": jsonObject{"disable": true},
 			"protocols":       []string{"h1"},
-			"routes":          []object{route},
+			"routes":          []jsonObject{route},
 		}}}},
 	})
 	if err != nil {
@@ -79,7 +79,7 @@ func (b *bench) startCaddy(ctx context.Context, listen, backend string) (*proces
 	if err := os.WriteFile(file, config, 0o644); err != nil {
 		return nil, err
 	}
-	return start([]string{"HOME=" + b.dir, "XDG_DATA_HOME=" + b.dir}, program, file)
+	return startProcess([]string{"HOME=" + b.dir, "XDG_DATA_HOME=" + b.dir}, program, file)
 }
 
 const haproxyConfig = `
@@ -111,7 +111,7 @@ func (b *bench) startHAProxy(_ context.Context, listen, backend string) (*proces
 	if _, err := os.Stat("/usr/sbin/haproxy"); err == nil { // /usr/sbin may not be in PATH
 		name = "/usr/sbin/haproxy"
 	}
-	return start(nil, name, "-db", "-q", "-f", file)
+	return startProcess(nil, name, "-db", "-q", "-f", file)
 }
 
 // startGo returns a function that builds and starts a proxy from this module.
@@ -121,6 +121,6 @@ func (b *bench) startGo(command string) func(ctx context.Context, listen, backen
 		if err != nil {
 			return nil, err
 		}
-		return start(nil, program, listen, backend)
+		return startProcess(nil, program, listen, backend)
 	}
 }

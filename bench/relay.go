@@ -5,11 +5,11 @@ import "context"
 // maxBytesPerSubscriber is the relay's memory target, excluding the transport.
 const maxBytesPerSubscriber = 24 << 10
 
-func benchRelay(ctx context.Context, b *bench) (*section, error) {
+func benchRelayMemory(ctx context.Context, b *bench) (*section, error) {
 	t := table{head: []string{"metric", "measured", "target", "met"}}
 	for _, row := range []struct {
-		figure, unit string
-		limit        float64
+		label, unit string
+		limit       float64
 	}{
 		{"memory per subscriber of ten services, excluding transport", "B/subscriber", maxBytesPerSubscriber},
 		{"transport memory, including the client side", "B/transport", 0},
@@ -28,7 +28,7 @@ func benchRelay(ctx context.Context, b *bench) (*section, error) {
 				met = "yes"
 			}
 		}
-		t.add(row.figure, spread(scaled(all, 1.0/1024), "%.1f KiB"), target, met)
+		t.addRow(row.label, spread(scaled(all, 1.0/1024), "%.1f KiB"), target, met)
 	}
 	return &section{tables: []table{t}}, nil
 }

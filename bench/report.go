@@ -23,13 +23,13 @@ type table struct {
 	rows [][]string
 }
 
-func (t *table) add(cells ...string) { t.rows = append(t.rows, cells) }
+func (t *table) addRow(cells ...string) { t.rows = append(t.rows, cells) }
 
 // newTargetTable returns a table for comparing measurements with targets.
 func newTargetTable() table { return table{head: []string{"metric", "measured", "target", "met"}} }
 
-func (t *table) addResult(figure, measured, target string, met bool) {
-	t.add(figure, measured, target, map[bool]string{true: "yes", false: "**no**"}[met])
+func (t *table) addResult(label, measured, target string, met bool) {
+	t.addRow(label, measured, target, map[bool]string{true: "yes", false: "**no**"}[met])
 }
 
 // text renders the section as Markdown.
@@ -69,31 +69,31 @@ func (t *table) render(b *strings.Builder) {
 	}
 }
 
-const preface = `# Results
+const resultsPreface = `# Results
 
 Run ` + "`make bench`" + ` to print these tables for your machine. Figures are medians, and ratios compare
 measurements of the same round. Across machines, compare ratios rather than absolute figures.
 `
 
 // writeSection replaces or appends s in the results file, preserving the other sections.
-func writeSection(file string, s *section, m machine, at string) error {
+func writeSection(file string, s *section, m machine, gitCommit string) error {
 	old, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	parts := strings.Split(string(old), "\n## ")
-	parts[0] = preface
-	text := fmt.Sprintf("%s: %s\n\n`%s` at %s; %s.\n%s", s.name, s.description, s.command, at, m, s.text())
+	parts[0] = resultsPreface
+	text := fmt.Sprintf("%s: %s\n\n`%s` at %s; %s.\n%s", s.name, s.description, s.command, gitCommit, m, s.text())
 	place := slices.IndexFunc(parts[1:], func(p string) bool { return strings.HasPrefix(p, s.name+":") })
 	if place >= 0 {
 		parts[1+place] = text
 	} else {
 		parts = append(parts, text)
 	}
-	return os.WriteFile(file, []byte(strings.Join(trimmed(parts), "\n\n## ")+"\n"), 0o644)
+	return os.WriteFile(file, []byte(strings.Join(trimSpaceAll(parts), "\n\n## ")+"\n"), 0o644)
 }
 
-func trimmed(parts []string) []string {
+func trimSpaceAll(parts []string) []string {
 	for i, p := range parts {
 		parts[i] = strings.TrimSpace(p)
 	}

@@ -11,11 +11,11 @@ const (
 
 const resolverPackage = "./resolver"
 
-func benchPick(ctx context.Context, b *bench) (*section, error) {
+func benchResolverPick(ctx context.Context, b *bench) (*section, error) {
 	t := newTargetTable()
 	for _, row := range []struct {
-		figure, pattern, unit, format, target string
-		limit                                 float64
+		label, pattern, unit, format, target string
+		limit                                float64
 	}{
 		{"pick and completion, 8 goroutines", "^BenchmarkPick$", "ns/op", "%.0f ns", "≤ 100 ns", maxPick},
 		{"allocations per pick", "^BenchmarkPick$", "allocs/op", "%.0f", "0", 0},
@@ -29,14 +29,14 @@ func benchPick(ctx context.Context, b *bench) (*section, error) {
 		if err != nil {
 			return nil, err
 		}
-		t.addResult(row.figure, spread(all, row.format), row.target, median(all) <= row.limit)
+		t.addResult(row.label, spread(all, row.format), row.target, median(all) <= row.limit)
 	}
 	return &section{tables: []table{t}, notes: []string{
 		"One service with 3,000 endpoints in three zones, one of them local. The p99 is measured on one goroutine and includes reading the clock.",
 	}}, nil
 }
 
-func benchColdStart(ctx context.Context, b *bench) (*section, error) {
+func benchResolverColdStart(ctx context.Context, b *bench) (*section, error) {
 	found, err := b.goBench(ctx, resolverPackage, "^BenchmarkColdStart$", "ns/op", "10x")
 	if err != nil {
 		return nil, err

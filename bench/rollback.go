@@ -47,11 +47,11 @@ func benchRollback(ctx context.Context, b *bench) (*section, error) {
 	t := newTargetTable()
 	sync := percentile(disk.latencies, 0.99)
 	limit := maxRollbackFsyncs * sync
-	t.addResult(fmt.Sprintf("rollback to a warm revision, two gateways, median of %d", n), millis(percentile(elapsed, 0.5)), "≤ "+ms(maxRollback), percentile(elapsed, 0.5) <= maxRollback)
-	t.addResult("rollback, p99", millis(percentile(elapsed, 0.99)), "≤ "+millis(limit)+" (10 × fsync p99)", percentile(elapsed, 0.99) <= limit)
-	t.add("time to completion, median and p99", millis(percentile(finished, 0.5))+", "+millis(percentile(finished, 0.99)), "", "")
+	t.addResult(fmt.Sprintf("rollback to a warm revision, two gateways, median of %d", n), formatFractionalMillis(percentile(elapsed, 0.5)), "≤ "+formatMillis(maxRollback), percentile(elapsed, 0.5) <= maxRollback)
+	t.addResult("rollback, p99", formatFractionalMillis(percentile(elapsed, 0.99)), "≤ "+formatFractionalMillis(limit)+" (10 × fsync p99)", percentile(elapsed, 0.99) <= limit)
+	t.addRow("time to completion, median and p99", formatFractionalMillis(percentile(finished, 0.5))+", "+formatFractionalMillis(percentile(finished, 0.99)), "", "")
 	d := table{head: []string{"interleaved 4 KiB fsync, same disk", "samples", "median", "p99"}}
-	d.add("", fmt.Sprint(len(disk.latencies)), millis(percentile(disk.latencies, 0.5)), millis(sync))
+	d.addRow("", fmt.Sprint(len(disk.latencies)), formatFractionalMillis(percentile(disk.latencies, 0.5)), formatFractionalMillis(sync))
 	return &section{tables: []table{t, d}, notes: []string{
 		"Measured from the API call until both gateways have acknowledged and the view is updated, and until the last step finishes. Times come from the recorded steps, with no watcher attached. Each role is a separate process, and the store is SQLite.",
 	}}, nil
@@ -60,8 +60,8 @@ func benchRollback(ctx context.Context, b *bench) (*section, error) {
 // watchDelay postpones watching a rollback, so that the watcher does not compete with it for CPU.
 const watchDelay = 50 * time.Millisecond
 
-// rollback rolls back to a warm revision. The durations run from the API call to the recorded step
-// times, which use the same clock.
+// rollback rolls back to a revision that is still running. It returns the times from the API call
+// until the gateways acknowledged the routes, and until the last step finished.
 func (f *fleet) rollback(ctx context.Context, to string) (acknowledged, finished time.Duration, err error) {
 	type request struct {
 		Service string `json:"service"`
@@ -92,7 +92,7 @@ func (f *fleet) stepFinishTimes(ctx context.Context, generation int) (map[string
 	defer body.Close()
 	done := map[string]time.Time{}
 	for {
-		m, err := nextMessage(body)
+		m, err := readDeployProgress(body)
 		if err != nil {
 			return nil, fmt.Errorf("cannot watch the deployment: %w", err)
 		}
@@ -122,6 +122,7 @@ func newFsyncSampler(dir string) (*fsyncSampler, error) {
 	return &fsyncSampler{file: file}, err
 }
 
+// sample records the latency of n writes of 4 KiB, each followed by fsync.
 func (s *fsyncSampler) sample(n int) error {
 	block := make([]byte, 4<<10)
 	for range n {
@@ -145,6 +146,6 @@ func percentile(all []time.Duration, p float64) time.Duration {
 	return s[int(p*float64(len(s)-1))]
 }
 
-func millis(d time.Duration) string {
+func formatFractionalMillis(d time.Duration) string {
 	return fmt.Sprintf("%.1f ms", float64(d)/float64(time.Millisecond))
 }

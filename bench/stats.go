@@ -26,7 +26,7 @@ func ratios(over, under []float64) []float64 {
 	return all
 }
 
-func ms(d time.Duration) string {
+func formatMillis(d time.Duration) string {
 	return fmt.Sprintf("%.0f ms", float64(d)/float64(time.Millisecond))
 }
 

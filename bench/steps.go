@@ -39,7 +39,7 @@ func (s stepTimes) read(ctx context.Context, p *cluster, generation int) error {
 	defer body.Close()
 	elapsed := map[string]time.Duration{}
 	for {
-		m, err := nextMessage(body)
+		m, err := readDeployProgress(body)
 		if err != nil {
 			return fmt.Errorf("cannot watch the deployment: %w", err)
 		}
@@ -92,7 +92,7 @@ func addEnvelope(message []byte) []byte {
 	return append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))), message...)
 }
 
-func nextMessage(r io.Reader) (progress, error) {
+func readDeployProgress(r io.Reader) (progress, error) {
 	var prefix [5]byte
 	if _, err := io.ReadFull(r, prefix[:]); err != nil {
 		return progress{}, err
@@ -113,7 +113,7 @@ func (s stepTimes) table() table {
 	t := table{head: []string{"step", "median", "longest"}}
 	for _, step := range sagaSteps {
 		if all := s[step]; len(all) > 0 {
-			t.add(step, fmt.Sprintf("%.0f ms", median(all)), fmt.Sprintf("%.0f ms", slices.Max(all)))
+			t.addRow(step, fmt.Sprintf("%.0f ms", median(all)), fmt.Sprintf("%.0f ms", slices.Max(all)))
 		}
 	}
 	return t

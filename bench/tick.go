@@ -18,6 +18,7 @@ Excluded: gRPC, TLS, assignment token checks, delivery to subscribers (see views
 rows (see evaluate), and the deployment controller, which still reads every instance several times a
 second. This is therefore not the cost of a whole leader.`
 
+// benchTick measures the CPU time of one second of discovery work at 6,000 and 60,000 instances.
 func benchTick(ctx context.Context, b *bench) (*section, error) {
 	// One sample takes over three minutes, so each is a separate run with its own timeout.
 	once := *b

@@ -31,7 +31,7 @@ func benchUp(ctx context.Context, b *bench) (*section, error) {
 		p.close()
 	}
 	s := newTargetTable()
-	s.addResult("startup to first gateway response", spread(elapsed, "%.0f ms"), "≤ "+ms(maxStartup), median(elapsed) <= float64(maxStartup.Milliseconds()))
+	s.addResult("startup to first gateway response", spread(elapsed, "%.0f ms"), "≤ "+formatMillis(maxStartup), median(elapsed) <= float64(maxStartup.Milliseconds()))
 	if err := b.measureIdle(ctx, &s); err != nil {
 		return nil, err
 	}
@@ -63,7 +63,8 @@ func (b *bench) measureIdle(ctx context.Context, t *table) error {
 	return p.recordMemory(ctx, t, "anonymous memory, idle, one service deployed")
 }
 
-func (p *cluster) recordMemory(ctx context.Context, t *table, figure string) error {
+// recordMemory lets the cluster idle, then adds its memory use to t as a labeled row.
+func (p *cluster) recordMemory(ctx context.Context, t *table, label string) error {
 	select {
 	case <-time.After(idleFor):
 	case <-ctx.Done():
@@ -73,6 +74,6 @@ func (p *cluster) recordMemory(ctx context.Context, t *table, figure string) err
 	if err != nil {
 		return err
 	}
-	t.addResult(figure, fmt.Sprintf("%.1f MiB", float64(kib)/1024), fmt.Sprintf("≤ %d MiB", maxIdleKiB>>10), kib <= maxIdleKiB)
+	t.addResult(label, fmt.Sprintf("%.1f MiB", float64(kib)/1024), fmt.Sprintf("≤ %d MiB", maxIdleKiB>>10), kib <= maxIdleKiB)
 	return nil
 }

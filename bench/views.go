@@ -21,30 +21,31 @@ type fanout struct {
 	out                *bufio.Scanner
 	client             *process
 	subscribers        int
-	loadedKiB, baseKiB int64 // server memory with and without subscribers
-	syncTime           time.Duration
+	loadedKiB, baseKiB int64         // server memory with and without subscribers
+	syncTime           time.Duration // until all subscribers had their initial views
 }
 
-// fanoutResult is the server's JSON response to a command.
+// fanoutResult holds the view server's measurements for one benchmark command.
 type fanoutResult struct {
-	P99, P999 float64
+	P99, P999 float64 // acknowledgement latency in ms
 	Churned   *struct {
 		Changes                int
-		Withdrawals, Additions int64
-		In5, In15, In30        float64
-		Window, Behind         float64
+		Withdrawals, Additions int64   // acknowledgement counts
+		In5, In15, In30        float64 // fraction acknowledged within 5, 15 and 30 s
+		Window, Behind         float64 // seconds: longest deferral, and final catch-up time
 	}
-	Bytes             int64
-	CPU               float64
+	Bytes             int64   // sent to subscribers
+	CPU               float64 // seconds
 	HeapKiB, StackKiB int64
 }
 
-func (b *bench) startFanout(ctx context.Context, program string, ours bool, subscribers, endpoints int) (_ *fanout, err error) {
+// startFanout starts a view server (Fairlead or xDS) and waits for its subscribers to sync.
+func (b *bench) startFanout(ctx context.Context, program string, useFairlead bool, subscribers, endpoints int) (_ *fanout, err error) {
 	address, err := freeAddress()
 	if err != nil {
 		return nil, err
 	}
-	args := []string{fmt.Sprintf("-ours=%t", ours), "-subscribers", strconv.Itoa(subscribers), "-endpoints", strconv.Itoa(endpoints)}
+	args := []string{fmt.Sprintf("-ours=%t", useFairlead), "-subscribers", strconv.Itoa(subscribers), "-endpoints", strconv.Itoa(endpoints)}
 	c := &fanout{subscribers: subscribers, server: exec.CommandContext(ctx, program, append(args, "-listen", address)...)}
 	c.server.Stderr = os.Stderr
 	c.server.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
@@ -73,7 +74,7 @@ func (b *bench) startFanout(ctx context.Context, program string, ours bool, subs
 	}
 	c.baseKiB = m.HeapKiB + m.StackKiB
 	startedAt := time.Now()
-	if c.client, err = start(nil, program, append(args, "-subscribe", address)...); err != nil {
+	if c.client, err = startProcess(nil, program, append(args, "-subscribe", address)...); err != nil {
 		return nil, err
 	}
 	if _, err = c.send("await"); err != nil {
@@ -111,8 +112,8 @@ func (c *fanout) kibPerSubscriber() float64 {
 	return float64(c.loadedKiB-c.baseKiB) / float64(c.subscribers)
 }
 
-// measureFailures fails and restores an instance n times and returns the medians. Bytes and CPU are
-// halved, counting each round as two changes.
+// measureFailures fails and restores an instance n times. It returns the medians per failure of the
+// acknowledgement latency (seconds), bytes sent and server CPU time (seconds).
 func (c *fanout) measureFailures(n int) (p99, p999, bytes, cpu float64, err error) {
 	var a, aa, bs, cs []float64
 	for range n {
@@ -154,16 +155,17 @@ func benchViews(ctx context.Context, b *bench) (*section, error) {
 	return s, nil
 }
 
-// measureFanout measures Fairlead with n subscribers.
-func (b *bench) measureFanout(ctx context.Context, program string, t *table, n, rounds int, steady, burst time.Duration) error {
-	c, err := b.startFanout(ctx, program, true, n, 20)
+// measureFanout adds Fairlead's view propagation results to t. It times rounds single failures, then
+// applies a moderate rate of changes for steady and a high rate for burst.
+func (b *bench) measureFanout(ctx context.Context, program string, t *table, subscribers, rounds int, steady, burst time.Duration) error {
+	c, err := b.startFanout(ctx, program, true, subscribers, 20)
 	if err != nil {
 		return err
 	}
 	defer c.stop()
-	label := thousands(n) + " subscribers"
-	t.add(label+": initial sync", fmt.Sprintf("%.0f s", c.syncTime.Seconds()), "", "")
-	t.add(label+": server memory per subscriber, including transport", fmt.Sprintf("%.1f KiB", c.kibPerSubscriber()), "", "")
+	label := formatWithCommas(subscribers) + " subscribers"
+	t.addRow(label+": initial sync", fmt.Sprintf("%.0f s", c.syncTime.Seconds()), "", "")
+	t.addRow(label+": server memory per subscriber, including transport", fmt.Sprintf("%.1f KiB", c.kibPerSubscriber()), "", "")
 	p99, p999, _, _, err := c.measureFailures(rounds)
 	if err != nil {
 		return err
@@ -183,17 +185,18 @@ func (b *bench) measureFanout(ctx context.Context, program string, t *table, n, 
 		h := m.Churned
 		t.addResult(fmt.Sprintf("%s, %s: withdrawals acknowledged in 5 s / in 15 s", label, x.name), fmt.Sprintf("%.3f%% / %.3f%%", 100*h.In5, 100*h.In15), "≥ 99% / 99.9%", h.In5 >= 0.99 && h.In15 >= 0.999)
 		t.addResult(fmt.Sprintf("%s, %s: additions acknowledged in 30 s", label, x.name), fmt.Sprintf("%.3f%%", 100*h.In30), "≥ 99%", h.In30 >= 0.99)
-		t.add(fmt.Sprintf("%s, %s: total changes; maximum addition delay; server cores", label, x.name), fmt.Sprintf("%s; %.0f s; %.2f", thousands(h.Changes), h.Window, m.CPU/(x.d.Seconds()+max(h.Behind, 0))), "", "")
+		t.addRow(fmt.Sprintf("%s, %s: total changes; maximum addition delay; server cores", label, x.name), fmt.Sprintf("%s; %.0f s; %.2f", formatWithCommas(h.Changes), h.Window, m.CPU/(x.d.Seconds()+max(h.Behind, 0))), "", "")
 	}
 	return nil
 }
 
-// compareWithXDS compares Fairlead with go-control-plane at one cluster size.
-func (b *bench) compareWithXDS(ctx context.Context, program string, t *table, n, endpoints, rounds int, churn time.Duration, minByteReduction float64) error {
+// compareWithXDS adds a comparison of Fairlead and go-control-plane to t: rounds single failures,
+// then continuous changes for churn. The target is to send minByteReduction times fewer bytes.
+func (b *bench) compareWithXDS(ctx context.Context, program string, t *table, subscribers, endpoints, rounds int, churn time.Duration, minByteReduction float64) error {
 	type figures struct{ p99, bytes, cpu, each, behind, made float64 }
 	var got [2]figures
 	for i, ours := range []bool{true, false} {
-		c, err := b.startFanout(ctx, program, ours, n, endpoints)
+		c, err := b.startFanout(ctx, program, ours, subscribers, endpoints)
 		if err != nil {
 			return err
 		}
@@ -205,7 +208,7 @@ func (b *bench) compareWithXDS(ctx context.Context, program string, t *table, n,
 				f.behind, f.made = m.Churned.Behind, float64(m.Churned.Changes)/churn.Seconds()
 				if ours {
 					h := m.Churned
-					t.addResult(fmt.Sprintf("%s × %d, 667 changes/s: withdrawals in 5 s / 15 s, additions in 30 s", thousands(n), endpoints),
+					t.addResult(fmt.Sprintf("%s × %d, 667 changes/s: withdrawals in 5 s / 15 s, additions in 30 s", formatWithCommas(subscribers), endpoints),
 						fmt.Sprintf("%.2f%% / %.2f%%, %.2f%%", 100*h.In5, 100*h.In15, 100*h.In30), "≥ 99% / 99.9%, 99%", h.In5 >= 0.99 && h.In15 >= 0.999 && h.In30 >= 0.99)
 				}
 			}
@@ -216,26 +219,26 @@ func (b *bench) compareWithXDS(ctx context.Context, program string, t *table, n,
 		}
 	}
 	o, x := got[0], got[1]
-	size := fmt.Sprintf("%s × %d, one change, ", thousands(n), endpoints)
+	size := fmt.Sprintf("%s × %d, one change, ", formatWithCommas(subscribers), endpoints)
 	t.addResult(size+"p99 latency (peer, ratio)", fmt.Sprintf("%.2f s (%.2f s, %.2f)", o.p99, x.p99, o.p99/x.p99), "≤ 1/2", o.p99 <= x.p99/2)
 	t.addResult(size+"bytes (peer, ratio)", fmt.Sprintf("%.2f MiB (%.1f MiB, 1/%.0f)", o.bytes/(1<<20), x.bytes/(1<<20), x.bytes/o.bytes), fmt.Sprintf("≤ 1/%.0f", minByteReduction), o.bytes <= x.bytes/minByteReduction)
 	t.addResult(size+"server CPU (peer, ratio)", fmt.Sprintf("%.2f s (%.2f s, %.2f)", o.cpu, x.cpu, o.cpu/x.cpu), "≤ 1/3", o.cpu <= x.cpu/3)
-	t.add(size+"server memory per subscriber (peer)", fmt.Sprintf("%.1f KiB (%.1f KiB)", o.each, x.each), "", "")
+	t.addRow(size+"server memory per subscriber (peer)", fmt.Sprintf("%.1f KiB (%.1f KiB)", o.each, x.each), "", "")
 	if churn > 0 {
-		t.add(fmt.Sprintf("%s × %d, 667 changes/s offered for %s: achieved rate, catch-up time (peer)", thousands(n), endpoints, churn),
-			fmt.Sprintf("%.0f, %s (%.0f, %s)", o.made, catchUpText(o.behind), x.made, catchUpText(x.behind)), "", "")
+		t.addRow(fmt.Sprintf("%s × %d, 667 changes/s offered for %s: achieved rate, catch-up time (peer)", formatWithCommas(subscribers), endpoints, churn),
+			fmt.Sprintf("%.0f, %s (%.0f, %s)", o.made, formatCatchUpTime(o.behind), x.made, formatCatchUpTime(x.behind)), "", "")
 	}
 	return nil
 }
 
-func catchUpText(s float64) string {
-	if s < 0 {
+func formatCatchUpTime(seconds float64) string {
+	if seconds < 0 {
 		return "more than 60 s"
 	}
-	return fmt.Sprintf("%.1f s", s)
+	return fmt.Sprintf("%.1f s", seconds)
 }
 
-func thousands(n int) string {
+func formatWithCommas(n int) string {
 	if n < 1000 {
 		return strconv.Itoa(n)
 	}

@@ -6,7 +6,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// member pairs an endpoint in rotation with its statistics, which outlive the table.
+// member is an endpoint that can be picked, with this client's request statistics for it.
 type member struct {
 	*view.Endpoint // points into the view
 	*endpointStats
@@ -24,14 +24,14 @@ type aliasTable struct {
 // aliasSlot is a uniformly chosen entry of an aliasTable. A random value up to threshold selects its
 // member, and a higher one selects the member of slot alias.
 type aliasSlot struct {
-	m         *member
-	n         *endpointStats // n and weight are copied from m to avoid a cache miss
+	member    *member
+	stats     *endpointStats // stats and weight are copied from member to avoid a cache miss
 	weight    int64
 	alias     uint32
 	threshold uint32
 }
 
-// newAliasTable builds a table of the members that have a positive weight.
+// newAliasTable builds a weighted sampler over each members[i] for which weight(i) is positive.
 func newAliasTable(members []*member, weight func(i int) float64) aliasTable {
 	d := aliasTable{slots: make([]aliasSlot, 0, len(members))}
 	shares := make([]float64, 0, len(members)) // weight of each slot, later divided by the mean
@@ -81,7 +81,7 @@ func nextRandom(x uint64) uint64 {
 	return x ^ x>>31
 }
 
-// maxSamples is the number of random attempts before falling back to a linear search.
+// maxSamples is how many random draws a pick makes before it scans all endpoints.
 const maxSamples = 4
 
 // pick samples two members and returns the one with fewer in-flight requests per unit of weight. Ties
@@ -94,19 +94,19 @@ func (d *aliasTable) pick(random uint64) *member {
 		next := nextRandom(random)
 		x, y := d.sample(random), d.sample(next)
 		random = nextRandom(next)
-		xOut, yOut := x.n.ejected.Load(), y.n.ejected.Load()
+		xOut, yOut := x.stats.ejected.Load(), y.stats.ejected.Load()
 		switch {
 		case xOut && yOut:
 			continue
 		case yOut:
-			return x.m
+			return x.member
 		case xOut:
-			return y.m
+			return y.member
 		}
-		if y.n.inflight.Load()*x.weight < x.n.inflight.Load()*y.weight {
-			return y.m
+		if y.stats.inflight.Load()*x.weight < x.stats.inflight.Load()*y.weight {
+			return y.member
 		}
-		return x.m
+		return x.member
 	}
 	return nil
 }

@@ -64,6 +64,7 @@ const (
 	EjectedStale       EjectionReason = "another instance at its address"
 )
 
+// recordOutcome counts one request's result for an endpoint, which may eject it.
 func (p *pool) recordOutcome(n *endpointStats, o Outcome) {
 	switch o {
 	case Good:
@@ -83,8 +84,8 @@ func (p *pool) recordOutcome(n *endpointStats, o Outcome) {
 	}
 }
 
-// recordFailure extends the failure streak and considers ejection at each multiple of
-// ConsecutiveFailures.
+// recordFailure adds weight failures to the endpoint's streak, and considers ejecting it at each
+// multiple of ConsecutiveFailures.
 func (p *pool) recordFailure(n *endpointStats, weight int32, reason EjectionReason) {
 	limit := int32(p.ejection.ConsecutiveFailures)
 	if now := n.failureStreak.Add(weight); now/limit != (now-weight)/limit {
@@ -109,10 +110,11 @@ func (p *pool) maybeEject(n *endpointStats, reason EjectionReason) {
 
 // poolSummary aggregates the statistics of a service's endpoints.
 type poolSummary struct {
-	active, ejected int
+	active, ejected int            // numbers of endpoints
 	results         outlier.Counts // active endpoints only
 }
 
+// summarizeLocked counts the active and ejected endpoints, and the former's recent requests.
 func (p *pool) summarizeLocked() (s poolSummary) {
 	for _, m := range p.members {
 		if m.ejected.Load() {
@@ -151,8 +153,8 @@ func (p *pool) tryEjectLocked(n *endpointStats, reason EjectionReason, now time.
 }
 
 // ejectionDuration returns the length of an ejection that follows the given number of earlier ones.
-func (p *pool) ejectionDuration(times int) time.Duration {
-	return outlier.EjectionTime(times, p.ejection.BaseDuration, p.ejection.MaxDuration)
+func (p *pool) ejectionDuration(priorEjections int) time.Duration {
+	return outlier.EjectionTime(priorEjections, p.ejection.BaseDuration, p.ejection.MaxDuration)
 }
 
 // restoreExpiredLocked restores endpoints whose ejection has expired and reports whether there were

@@ -217,7 +217,7 @@ func TestEjection_Disabled(t *testing.T) {
 }
 
 func TestRetryBudget_RefillsByRatioPlusMinimum(t *testing.T) {
-	b := newBudget(RetryBudget{Ratio: 0.2, MinPerSecond: 10})
+	b := newRetryBucket(RetryBudget{Ratio: 0.2, MinPerSecond: 10})
 	spend := func() (n int) {
 		for b.tryAcquire() {
 			n++

@@ -22,20 +22,20 @@ type endpointStats struct {
 	ok, failed, refused atomic.Uint32
 	bytes               atomic.Uint64
 	timing              outcome.Recorder
-	id                  string
+	id                  string // instance ID; empty for a fallback address
 
 	// Guarded by the pool's lock.
 
 	recent        outlier.Counts // exponentially decayed
-	ejectedUntil  time.Duration
-	ejectionCount int           // consecutive ejections; each doubles the duration
-	restoredAt    time.Duration // when the last ejection expired
+	ejectedUntil  time.Duration  // measured from Open
+	ejectionCount int            // consecutive ejections; each doubles the duration
+	restoredAt    time.Duration  // when the last ejection expired
 	ejectReason   EjectionReason
 }
 
-const endpointStatsSize = 128
+const endpointStatsSize = 128 // bytes: two cache lines
 
-// recentCounts returns the decayed counts plus those since the last tick.
+// recentCounts returns the endpoint's recent successes and failures; older ones count for less.
 func (n *endpointStats) recentCounts() outlier.Counts {
 	return n.recent.Plus(outlier.Counts{OK: float64(n.ok.Load()), Failed: float64(n.failed.Load())})
 }

@@ -36,9 +36,9 @@ type Event struct {
 	Kind              EventKind
 	Service, Instance string
 	Version           view.Version
-	Server            string
+	Server            string // control-plane address
 	Reason            string
-	Count             int
+	Count             int // number of outcome rows, for OutcomesDropped
 }
 
 // eventQueueSize limits the events waiting for the observer. Further events are dropped.
@@ -56,6 +56,7 @@ func (r *Resolver) emit(e Event) {
 	}
 }
 
+// runObserver passes queued events to Config.Observer until ctx is done.
 func (r *Resolver) runObserver(ctx context.Context) {
 	if r.cfg.Observer == nil {
 		return
@@ -70,6 +71,7 @@ func (r *Resolver) runObserver(ctx context.Context) {
 	}
 }
 
+// onClientEvent forwards a connection or view event to Config.Observer.
 func (r *Resolver) onClientEvent(e viewclient.Event) {
 	r.emit(Event{Kind: EventKind(e.Kind), Service: e.Service, Version: e.Version, Server: e.Server, Reason: e.Reason})
 }

@@ -106,8 +106,8 @@ func (p *Pick) DoneWith(o Outcome, measured Measurement) {
 
 // Option restricts or modifies a call to [Resolver.Pick].
 type Option struct {
-	kind  uint8
-	value string
+	kind  uint8  // one of the opt constants
+	value string // instance ID, address, revision or tag, depending on kind
 }
 
 const (
@@ -214,6 +214,7 @@ func (r *Resolver) Pick(service string, options ...Option) (Pick, error) {
 	return Pick{m, p}, nil
 }
 
+// pickWithOptions chooses an endpoint from t that satisfies options.
 func (p *pool) pickWithOptions(t *table, options []Option) (*member, *PickError) {
 	if len(t.members) == 0 {
 		p.calls.unroutable.Add(1)
@@ -269,7 +270,7 @@ func (t *table) find(id string) *member {
 	return t.members[at]
 }
 
-// pickFiltered tries the requested member, if any, then a few random picks, then a linear search.
+// pickFiltered returns an endpoint that matches f, or nil. It prefers requested, which may be nil.
 func (t *table) pickFiltered(f *filter, requested *member) *member {
 	if requested != nil && f.matches(requested) {
 		return requested

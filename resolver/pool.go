@@ -13,14 +13,14 @@ import (
 // pool holds the load-balancing state of one subscribed service.
 type pool struct {
 	service        string
-	zone           string
-	clock          func() time.Duration
+	zone           string               // the client's zone
+	clock          func() time.Duration // time since Open
 	ejection       Ejection
 	errs           pickErrors
-	budget         *budget
+	budget         *retryBucket
 	requestRebuild func() // schedules a call to rebuild
 	emit           func(Event)
-	calls          *callCount // shared by all pools
+	calls          *callCount // request totals across all services; may be nil
 
 	table     atomic.Pointer[table] // nil without a view or fallback; see loadTable
 	needsLoad atomic.Bool           // a persisted view has not been loaded yet
@@ -34,10 +34,12 @@ type pool struct {
 	removed map[string]*endpointStats // keyed by instance ID; retained until all requests are reported
 }
 
-func newPool(service string, cfg *Config, calls *callCount, clock func() time.Duration, requestRebuild func(), event func(Event)) *pool {
+// newPool returns a service's load-balancing state. clock returns the time since Open, and
+// requestRebuild is called after an ejection to schedule [pool.rebuild].
+func newPool(service string, cfg *Config, calls *callCount, clock func() time.Duration, requestRebuild func(), emit func(Event)) *pool {
 	p := &pool{
 		service: service, zone: cfg.Zone, calls: calls, clock: clock, ejection: cfg.Ejection, errs: newPickErrors(service),
-		budget: newBudget(cfg.Retry), requestRebuild: requestRebuild, emit: event, removed: map[string]*endpointStats{},
+		budget: newRetryBucket(cfg.Retry), requestRebuild: requestRebuild, emit: emit, removed: map[string]*endpointStats{},
 	}
 	if addresses := cfg.Fallback[service]; len(addresses) > 0 {
 		for _, a := range addresses {
@@ -86,7 +88,7 @@ func (p *pool) setInitialView(v *view.Service) {
 	}
 }
 
-// current returns the table, or nil if there is no view or fallback.
+// current returns the table from which endpoints are picked, or nil without a view or fallback.
 func (p *pool) current() *table {
 	if t := p.table.Load(); t != nil {
 		return t
@@ -94,8 +96,8 @@ func (p *pool) current() *table {
 	return p.loadTable()
 }
 
-// buildMembersLocked returns the members of v, carrying over their statistics. It relies on both
-// lists being sorted by ID.
+// buildMembersLocked returns v's endpoints in rotation, each with its existing request statistics.
+// v.Endpoints and p.members must be sorted by ID.
 func (p *pool) buildMembersLocked(v *view.Service) []*member {
 	before := p.members
 	storage := make([]member, v.InRotation())
@@ -132,6 +134,7 @@ func (p *pool) buildMembersLocked(v *view.Service) []*member {
 	return out
 }
 
+// acquireStats returns the statistics retained from an instance's removal, or new ones.
 func (p *pool) acquireStats(id string) *endpointStats {
 	if n := p.removed[id]; n != nil {
 		delete(p.removed, id)
@@ -176,22 +179,22 @@ func (p *pool) tick(now time.Duration) (rows []*pb.InstanceOutcomes) {
 	}
 	p.budget.refill(requests)
 	if restored, ejected := p.restoreExpiredLocked(now), p.ejectByRateLocked(now); restored || ejected {
-		p.rebuildLocked()
+		p.rebuildTableLocked()
 	}
 	return rows
 }
 
-// rebuild recomputes the table if endpoints have been ejected.
+// rebuild recomputes the load-balancing table if an endpoint was ejected since it was built.
 func (p *pool) rebuild() {
 	if !p.dirty.Swap(false) {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rebuildLocked()
+	p.rebuildTableLocked()
 }
 
-func (p *pool) rebuildLocked() {
+func (p *pool) rebuildTableLocked() {
 	old := p.table.Load()
 	if old == nil {
 		return
@@ -201,7 +204,7 @@ func (p *pool) rebuildLocked() {
 	p.table.Store(t)
 }
 
-// degradedZones returns the sorted zones in which the fraction guard ignores health.
+// degradedZones returns the sorted zones with so few healthy endpoints that health is ignored.
 func degradedZones(v *view.Service) []string {
 	seen := map[string]bool{}
 	var out []string

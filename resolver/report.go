@@ -11,7 +11,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-// report sends outcome batches over the view stream's connection until ctx is done.
+// report sends queued request outcomes to the control plane over conn until ctx is done.
 func (r *Resolver) report(ctx context.Context, conn grpc.ClientConnInterface) {
 	client := pb.NewEvidenceServiceClient(conn)
 	var stream pb.EvidenceService_ReportOutcomesClient
@@ -60,11 +60,11 @@ func (r *Resolver) countDropped(rows int) {
 	r.emit(Event{Kind: OutcomesDropped, Count: rows})
 }
 
-// callCount counts calls since Open. Completed calls are added once a second, and unroutable calls
-// immediately.
+// callCount counts the application's requests since Open. Completed requests are added once a second,
+// and unroutable ones, for which there was no endpoint, immediately.
 type callCount struct{ good, failed, unroutable atomic.Uint64 }
 
-// totals returns the counts that are reported to the control plane after an outage.
+// totals returns the request counts since Open. Unroutable requests found no endpoint.
 func (c *callCount) totals() (all, failed, unroutable uint64) {
 	failed, unroutable = c.failed.Load(), c.unroutable.Load()
 	return c.good.Load() + failed + unroutable, failed, unroutable

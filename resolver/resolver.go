@@ -38,8 +38,8 @@ type Resolver struct {
 	running   sync.WaitGroup
 
 	calls         callCount
-	dropped       atomic.Uint64 // outcome rows
-	reported      atomic.Uint64
+	dropped       atomic.Uint64 // outcome rows (one endpoint for one second) that were not sent
+	reported      atomic.Uint64 // outcome rows sent to the control plane
 	droppedEvents atomic.Uint64
 
 	mu    sync.Mutex                       // serializes updates to pools
@@ -65,7 +65,8 @@ func Open(ctx context.Context, cfg Config) (*Resolver, error) {
 	return open(ctx, cfg, views, creds)
 }
 
-// open implements Open for a validated Config.
+// open starts a resolver with a validated cfg. views has the client's name and dial options, and
+// creds is the certificate directory to keep renewed, or nil.
 func open(ctx context.Context, cfg Config, views viewclient.Config, creds *credential.Dir) (*Resolver, error) {
 	views.Library, views.Dir, views.Servers = libraryVersion(), filepath.Join(cfg.StateDir, "fairlead", "views"), cfg.Servers
 	views.Relays = viewclient.RelaysFirst
@@ -168,7 +169,7 @@ func (r *Resolver) subscribe(services []string) error {
 
 // newPool returns a pool that loads the service's persisted view on first use.
 func (r *Resolver) newPool(service string) *pool {
-	p := newPool(service, &r.cfg, &r.calls, r.clock, r.requestRebuild, r.emit)
+	p := newPool(service, &r.cfg, &r.calls, r.sinceOpen, r.requestRebuild, r.emit)
 	if !r.views.Has(service) {
 		return p
 	}

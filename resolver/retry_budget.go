@@ -31,21 +31,21 @@ func (b *RetryBudget) validate() error {
 // burstSeconds is how many seconds of unused budget can accumulate.
 const burstSeconds = 10
 
-// budget is the token bucket for one service's retries.
-type budget struct {
+// retryBucket is the token bucket for one service's retries.
+type retryBucket struct {
 	cfg    RetryBudget
 	tokens atomic.Int64 // in thousandths of a retry
 }
 
-func newBudget(cfg RetryBudget) *budget {
-	b := &budget{cfg: cfg}
+func newRetryBucket(cfg RetryBudget) *retryBucket {
+	b := &retryBucket{cfg: cfg}
 	b.tokens.Store(int64(cfg.MinPerSecond) * burstSeconds * 1000)
 	return b
 }
 
 // refill adds the tokens for one second with the given number of requests. The balance is capped at
 // burstSeconds times that amount.
-func (b *budget) refill(requests uint64) {
+func (b *retryBucket) refill(requests uint64) {
 	added := int64(b.cfg.MinPerSecond)*1000 + int64(math.Min(float64(requests)*b.cfg.Ratio*1000, math.MaxInt32))
 	for {
 		old := b.tokens.Load()
@@ -56,7 +56,7 @@ func (b *budget) refill(requests uint64) {
 }
 
 // tryAcquire consumes one retry and reports whether it was available.
-func (b *budget) tryAcquire() bool {
+func (b *retryBucket) tryAcquire() bool {
 	if b.tokens.Add(-1000) >= 0 {
 		return true
 	}

@@ -28,14 +28,14 @@ type table struct {
 	localChance uint32     // probability of using local, scaled to 2^32
 }
 
-// alwaysLocal is the localChance that disables spillover.
+// alwaysLocal is the value of table.localChance at which no request spills over to other zones.
 const alwaysLocal = math.MaxUint32
 
-// newTable builds the table for a caller in the given zone.
+// newTable builds the load-balancing table over v's endpoints for a client in the given zone.
 func newTable(v *view.Service, members []*member, zone string) *table {
 	t := &table{view: v, members: members, localChance: alwaysLocal}
 	z := weighZones(v, usable(members))
-	own, here := z.find(zone)
+	own, here := z.findZone(zone)
 	if zone == "" || v != nil && v.AnyZone || !here || !z.all[own].eligible {
 		t.local = newAliasTable(z.members, z.weight)
 		return t
@@ -72,16 +72,17 @@ type zoneWeights struct {
 	members     []*member
 	zoneIndex   []int // for each member, an index into all
 	all         []zone
-	numEligible int
-	total       float64
+	numEligible int     // number of zones that receive traffic
+	total       float64 // combined weight of those zones
 }
 
 type zone struct {
 	name     string
-	weight   float64
-	eligible bool // the zone is not degraded, or all zones are
+	weight   float64 // sum of the effective weights of the zone's endpoints
+	eligible bool    // receives traffic: it has enough healthy endpoints, or no zone does
 }
 
+// weighZones sums the endpoints' weights by zone and decides which zones receive traffic.
 func weighZones(v *view.Service, members []*member) *zoneWeights {
 	z := &zoneWeights{members: members, zoneIndex: make([]int, len(members))}
 	at := 0
@@ -114,13 +115,14 @@ func weighZones(v *view.Service, members []*member) *zoneWeights {
 	return z
 }
 
-func (z *zoneWeights) find(name string) (at int, found bool) {
+func (z *zoneWeights) findZone(name string) (at int, found bool) {
 	at = slices.IndexFunc(z.all, func(x zone) bool { return x.name == name }) // there are few zones
 	return at, at >= 0
 }
 
+// index returns the position of the named zone in z.all, adding it if necessary.
 func (z *zoneWeights) index(name string) int {
-	if i, found := z.find(name); found {
+	if i, found := z.findZone(name); found {
 		return i
 	}
 	z.all = append(z.all, zone{name: name})
@@ -135,15 +137,15 @@ func (z *zoneWeights) weight(i int) float64 {
 	return float64(z.members[i].effectiveWeight)
 }
 
-// surplus returns the fraction of the zone's weight that exceeds share.
-func (z *zone) surplus(share float64) float64 {
-	if z.weight <= share {
+// surplus returns the fraction of the zone's weight that exceeds the mean weight per zone.
+func (z *zone) surplus(meanWeight float64) float64 {
+	if z.weight <= meanWeight {
 		return 0
 	}
-	return (z.weight - share) / z.weight
+	return (z.weight - meanWeight) / z.weight
 }
 
-// isDegradedZone reports whether the fraction guard ignores health in the zone.
+// isDegradedZone reports whether the zone has so few healthy endpoints that health is ignored.
 func isDegradedZone(v *view.Service, zone string) bool {
 	return v != nil && slices.ContainsFunc(v.Zones, func(s view.ZoneStatus) bool {
 		return v.HealthIgnored(s.Group, zone)

@@ -17,8 +17,8 @@ import (
 func (d *aliasTable) shares(scale float64, into map[string]float64) {
 	for _, s := range d.slots {
 		own := (float64(s.threshold) + 1) / (1 << 32)
-		into[s.m.ID] += scale * own / float64(len(d.slots))
-		into[d.slots[s.alias].m.ID] += scale * (1 - own) / float64(len(d.slots))
+		into[s.member.ID] += scale * own / float64(len(d.slots))
+		into[d.slots[s.alias].member.ID] += scale * (1 - own) / float64(len(d.slots))
 	}
 }
 

@@ -17,8 +17,9 @@ const (
 	maxBatchRows   = 20_000
 )
 
-func (r *Resolver) clock() time.Duration { return time.Since(r.startedAt) }
+func (r *Resolver) sinceOpen() time.Duration { return time.Since(r.startedAt) }
 
+// requestRebuild schedules a rebuild of the load-balancing tables after an ejection.
 func (r *Resolver) requestRebuild() { notify.Signal(r.rebuild) }
 
 func (r *Resolver) applyView(v *view.Service) {
@@ -45,8 +46,9 @@ func (r *Resolver) runTicker(ctx context.Context) {
 	}
 }
 
+// tick updates all ejections and retry budgets, and returns the last second's request outcomes.
 func (r *Resolver) tick() (rows []*pb.InstanceOutcomes) {
-	now := r.clock()
+	now := r.sinceOpen()
 	for _, p := range *r.pools.Load() {
 		rows = append(rows, p.tick(now)...)
 	}

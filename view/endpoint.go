@@ -11,7 +11,7 @@ type Endpoint struct {
 	Zone    string `json:"zone,omitempty"`
 	// Weight is in thousandths and includes slow start. Zero means out of rotation.
 	Weight int `json:"weight"`
-	// Verdict is the endpoint's health, even if the fraction guard keeps it in rotation.
+	// Verdict is the endpoint's health. An unhealthy endpoint keeps its weight if too few would remain.
 	Verdict Verdict `json:"verdict"`
 	// RemovalReason is set if Weight is zero.
 	RemovalReason RemovalReason `json:"removalReason,omitempty"`
@@ -24,7 +24,7 @@ type Endpoint struct {
 // FullWeight is the weight of a healthy endpoint that has completed slow start.
 const FullWeight = 1000
 
-// InRotation reports whether the endpoint is in rotation.
+// InRotation reports whether the endpoint may receive requests, that is, has a positive weight.
 func (e Endpoint) InRotation() bool { return e.Weight > 0 }
 
 // Verdict is the control plane's assessment of an endpoint's health. A newer server may send
@@ -38,7 +38,7 @@ const (
 	Unknown    Verdict = "unknown" // there is no recent evidence, which is not a failure
 )
 
-// InRotation reports whether the verdict leaves an endpoint in rotation.
+// InRotation reports whether an endpoint with this verdict may receive requests.
 func (v Verdict) InRotation() bool { return v != Ineligible }
 
 // RemovalReason is why an endpoint left rotation. After a health or override removal the endpoint

@@ -70,13 +70,14 @@ type Share struct {
 	Unrecognized RawFields `json:"unrecognized,omitempty"`
 }
 
-// ZoneStatus is the fraction guard's status for one request group in one zone.
+// ZoneStatus reports whether enough instances of a request group (the revisions that share a part of
+// the traffic) are healthy in one zone for the unhealthy ones to be taken out of rotation.
 type ZoneStatus struct {
 	Group string `json:"group"`
 	Zone  string `json:"zone,omitempty"` // empty for the pool of small zones
 	// DegradedConfidence is set if health is ignored because too few endpoints would remain.
 	DegradedConfidence bool      `json:"degradedConfidence,omitempty"`
-	Counted            int       `json:"counted"`    // instances that the guard counts
+	Counted            int       `json:"counted"`    // total against which InRotation is compared
 	InRotation         int       `json:"inRotation"` // counted instances that are not ineligible
 	Unrecognized       RawFields `json:"unrecognized,omitempty"`
 }
@@ -132,7 +133,8 @@ func (s *Service) TaggedRevisions(name string) []string {
 	return nil
 }
 
-// HealthIgnored reports whether the fraction guard ignores health for a request group in a zone.
+// HealthIgnored reports whether the unhealthy endpoints of a request group stay in rotation in the
+// zone, because too few would otherwise remain.
 func (s *Service) HealthIgnored(group, zone string) bool {
 	pooled := false
 	for _, m := range s.Zones {
@@ -165,5 +167,5 @@ func (f GuardFloor) MinEndpoints(n int) int {
 	return (n*int(f) + 999) / 1000
 }
 
-// DefaultGuardFloor is the default guard floor, in thousandths.
+// DefaultGuardFloor keeps at least half (500/1000) of the endpoints in rotation, even if unhealthy.
 const DefaultGuardFloor = 500

@@ -34,22 +34,22 @@ type publisher struct {
 	// publishMu guards the next three fields. It is separate from mu so that publishing does not block
 	// changes.
 	publishMu sync.Mutex
-	counter   uint64
+	counter   uint64 // version counter of the last published view
 	published map[string]*view.Service
 	deferred  slo.Deferred
 
 	mu        sync.Mutex
-	target    map[string]*view.Service
-	dirty     map[string]bool
+	target    map[string]*view.Service // latest view of each service, possibly unpublished
+	dirty     map[string]bool          // services changed since the last publication
 	pace      slo.Pacer
 	maxWindow time.Duration // largest deferral window so far
-	changes   int
+	changes   int           // endpoint changes in the current churn run
 }
 
 // urgentBatchDelay is the minimum interval between urgent publications, as in the engine.
 const urgentBatchDelay = 50 * time.Millisecond
 
-func serveFairlead(l net.Listener, z size) implementation {
+func serveFairlead(l net.Listener, z clusterSize) viewServer {
 	s := viewstream.New(viewstream.Config{Unlimited: true, Peer: func(ctx context.Context) (string, string, error) {
 		md, _ := metadata.FromIncomingContext(ctx)
 		if names := md.Get("name"); len(names) == 1 {
@@ -62,9 +62,9 @@ func serveFairlead(l net.Listener, z size) implementation {
 		s: s, start: time.Now(), target: map[string]*view.Service{}, published: map[string]*view.Service{}, dirty: map[string]bool{}, urgent: make(chan struct{}, 1),
 	}
 	for i := range z.services {
-		v := &view.Service{Name: service(i), Zones: []view.ZoneStatus{{Group: service(i) + "-00001", Zone: "a", Counted: z.endpoints, InRotation: z.endpoints}}}
+		v := &view.Service{Name: serviceName(i), Zones: []view.ZoneStatus{{Group: serviceName(i) + "-00001", Zone: "a", Counted: z.endpoints, InRotation: z.endpoints}}}
 		for k := range z.endpoints {
-			v.Endpoints = append(v.Endpoints, view.Endpoint{ID: endpoint(v.Name, k), Revision: v.Name + "-00001", Address: address(k), Zone: "a", Weight: view.FullWeight, Verdict: view.Eligible})
+			v.Endpoints = append(v.Endpoints, view.Endpoint{ID: endpointID(v.Name, k), Revision: v.Name + "-00001", Address: endpointAddress(k), Zone: "a", Weight: view.FullWeight, Verdict: view.Eligible})
 		}
 		viewdiff.Seal(v, nil)
 		p.target[v.Name], p.dirty[v.Name] = v, true
@@ -73,11 +73,11 @@ func serveFairlead(l net.Listener, z size) implementation {
 	g := grpc.NewServer(grpc.Creds(credentials.NewTLS(selfSignedTLS())))
 	s.Register(g)
 	go func() { log.Fatal(g.Serve(l)) }()
-	go p.run()
+	go p.publishLoop()
 	return p
 }
 
-func (p *publisher) run() {
+func (p *publisher) publishLoop() {
 	tick := time.NewTicker(time.Second)
 	var flush <-chan time.Time
 	var lastFlush time.Time
@@ -146,8 +146,9 @@ func (p *publisher) publish(isTick bool) {
 	}
 }
 
-// takePending returns the target views of the services that changed or are due, and clears the dirty
-// set.
+// takePending returns the views awaiting publication, by service, and clears the dirty set. due
+// reports whether a service's deferred changes may be published, which requires isTick, the
+// once-a-second pass. now is the time since startup, and shedding reports overload.
 func (p *publisher) takePending(isTick bool) (targets map[string]view.Service, now time.Duration, due func(string) bool, shedding bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -192,20 +193,20 @@ func (p *publisher) toggle(name string, i int) (out bool) {
 	return out
 }
 
-// await polls one service at a time, because each poll blocks sends for a time proportional to the
-// service's subscribers.
-func (p *publisher) await(z size) {
-	for p.s.Acks.Load().Subscribers != z.subscribers || p.hasPending() {
+// await blocks until all subscribers have acknowledged every update. It polls one service at a time,
+// because each poll blocks sends for a time proportional to the service's subscribers.
+func (p *publisher) await(z clusterSize) {
+	for p.s.Acks.Load().Subscribers != z.subscribers || p.hasUnpublishedChanges() {
 		time.Sleep(100 * time.Millisecond)
 	}
 	for i := range z.services {
-		for !p.isAcknowledged(service(i)) {
+		for !p.allSubscribersAcked(serviceName(i)) {
 			time.Sleep(200 * time.Millisecond)
 		}
 	}
 }
 
-func (p *publisher) hasPending() bool {
+func (p *publisher) hasUnpublishedChanges() bool {
 	p.publishMu.Lock()
 	defer p.publishMu.Unlock()
 	p.mu.Lock()
@@ -213,46 +214,50 @@ func (p *publisher) hasPending() bool {
 	return len(p.deferred.Waiting())+len(p.dirty) > 0
 }
 
-func (p *publisher) isAcknowledged(name string) bool {
-	r, _ := p.s.Acks.Propagation(name)
-	t := p.s.Acks.Tally(name)
+func (p *publisher) allSubscribersAcked(service string) bool {
+	r, _ := p.s.Acks.Propagation(service)
+	t := p.s.Acks.Tally(service)
 	return t.Versions[slo.NumberOf(r.Published)] == t.Subscribers
 }
 
+// acknowledged returns the number of acknowledgements of changes of kind k to service 0.
 func (p *publisher) acknowledged(k slo.Kind) int64 {
-	r, _ := p.s.Acks.Propagation(service(0))
+	r, _ := p.s.Acks.Propagation(serviceName(0))
 	return int64(r.Latency[k].Count())
 }
 
-func (p *publisher) fail(z size) (p99, p999 time.Duration) {
+// failEndpoint removes one endpoint and returns the time until 99% and 99.9% of subscribers ack.
+func (p *publisher) failEndpoint(z clusterSize) (p99, p999 time.Duration) {
 	before, start := p.acknowledged(slo.Withdrawal), time.Now()
-	p.toggle(service(0), z.endpoints/2)
+	p.toggle(serviceName(0), z.endpoints/2)
 	return quantiles(int64(z.subscribers), start, func() int64 { return p.acknowledged(slo.Withdrawal) - before })
 }
 
-func (p *publisher) recover(z size) {
+// restoreEndpoint undoes failEndpoint and waits for all subscribers to acknowledge.
+func (p *publisher) restoreEndpoint(z clusterSize) {
 	for turn := range 2 {
-		for p.hasPending() || !p.isAcknowledged(service(0)) {
+		for p.hasUnpublishedChanges() || !p.allSubscribersAcked(serviceName(0)) {
 			time.Sleep(200 * time.Millisecond)
 		}
 		if turn == 0 {
-			p.toggle(service(0), z.endpoints/2)
+			p.toggle(serviceName(0), z.endpoints/2)
 		}
 	}
 }
 
-func (p *publisher) churn(z size, rate float64, d time.Duration, failures int) churnResult {
+// churn changes random endpoints for d and measures how quickly subscribers acknowledge.
+func (p *publisher) churn(z clusterSize, changesPerSecond float64, d time.Duration, failurePercent int) churnResult {
 	p.mu.Lock()
 	p.maxWindow, p.changes = 0, 0
 	p.mu.Unlock()
 	before := p.ackTotals()
 	start := time.Now()
 	for n := 0; time.Since(start) < d; n++ {
-		if wait := time.Until(start.Add(time.Duration(float64(n) / rate * float64(time.Second)))); wait > 0 {
+		if wait := time.Until(start.Add(time.Duration(float64(n) / changesPerSecond * float64(time.Second)))); wait > 0 {
 			time.Sleep(wait)
 		}
-		name := service(rand.IntN(z.services))
-		p.change(name, z, rand.IntN(100) < failures)
+		name := serviceName(rand.IntN(z.services))
+		p.change(name, z, rand.IntN(100) < failurePercent)
 	}
 	finished := time.Now()
 	// Wait for deferred changes to be published and acknowledged.
@@ -299,8 +304,9 @@ func (p *publisher) ackTotals() (out [3]ackCount) {
 	return out
 }
 
-// change fails, restores or reweights a random endpoint of the service.
-func (p *publisher) change(name string, z size, failure bool) {
+// change updates a random endpoint of the named service. An endpoint out of rotation is restored; any
+// other is removed if failure is set, and reweighted if not.
+func (p *publisher) change(name string, z clusterSize, failure bool) {
 	p.mu.Lock()
 	v := p.target[name]
 	i := rand.IntN(z.endpoints)

@@ -29,65 +29,67 @@ import (
 	"time"
 )
 
-// size describes the simulated cluster.
-type size struct {
-	subscribers, services, endpoints int
+// clusterSize describes the simulated cluster.
+type clusterSize struct {
+	subscribers, services, endpoints int // endpoints is per service
 }
 
 const servicesPerSubscriber = 10
 
-func service(i int) string { return fmt.Sprintf("service-%03d", i) }
+func serviceName(i int) string { return fmt.Sprintf("service-%03d", i) }
 
 // subscriptions returns a subscriber's services: service 0, where failures are injected, and nine
 // others.
-func (z size) subscriptions(subscriber int) []string {
-	out := []string{service(0)}
+func (z clusterSize) subscriptions(subscriber int) []string {
+	out := []string{serviceName(0)}
 	for k := range servicesPerSubscriber - 1 {
-		out = append(out, service(1+(subscriber*(servicesPerSubscriber-1)+k)%(z.services-1)))
+		out = append(out, serviceName(1+(subscriber*(servicesPerSubscriber-1)+k)%(z.services-1)))
 	}
 	return out
 }
 
-func endpoint(service string, i int) string { return fmt.Sprintf("%s-00001.%05d", service, i) }
+func endpointID(service string, i int) string { return fmt.Sprintf("%s-00001.%05d", service, i) }
 
-func address(i int) string { return fmt.Sprintf("10.%d.%d.%d:8080", 1+i/62500, i/250%250, 1+i%250) }
-
-// implementation is a server under test.
-type implementation interface {
-	// await blocks until every subscriber has acknowledged every update.
-	await(z size)
-	// fail removes an endpoint of service 0 and returns the acknowledgement latency.
-	fail(z size) (p99, p999 time.Duration)
-	// recover restores that endpoint and waits for the acknowledgements.
-	recover(z size)
-	// churn makes rate changes per second for d. failures is the percentage that are endpoint failures.
-	churn(z size, rate float64, d time.Duration, failures int) churnResult
+func endpointAddress(i int) string {
+	return fmt.Sprintf("10.%d.%d.%d:8080", 1+i/62500, i/250%250, 1+i%250)
 }
 
-// churnResult summarizes a churn run.
+// viewServer is a server under test.
+type viewServer interface {
+	// await blocks until every subscriber has acknowledged every update.
+	await(z clusterSize)
+	// failEndpoint removes an endpoint of service 0 and returns the acknowledgement latency.
+	failEndpoint(z clusterSize) (p99, p999 time.Duration)
+	// restoreEndpoint restores that endpoint and waits for the acknowledgements.
+	restoreEndpoint(z clusterSize)
+	// churn makes rate changes per second for d, of which failurePercent are endpoint failures.
+	churn(z clusterSize, rate float64, d time.Duration, failurePercent int) churnResult
+}
+
+// churnResult describes how subscribers kept up with a sustained stream of endpoint changes.
 type churnResult struct {
 	Changes                int
 	Withdrawals, Additions int64   // acknowledgement counts
-	In5, In15, In30        float64 // fraction received within 5, 15 and 30 s
+	In5, In15, In30        float64 // fraction acked in time: withdrawals in 5 and 15 s, additions in 30 s
 	Window                 float64 // maximum delay of additions, in seconds
 	Behind                 float64 // seconds from the last change to the last ack; -1 if over a minute
 }
 
 var bytesSent atomic.Int64 // including TLS overhead
 
-type countingListener struct{ net.Listener }
+type byteCountingListener struct{ net.Listener }
 
-type countingConn struct{ net.Conn }
+type byteCountingConn struct{ net.Conn }
 
-func (l countingListener) Accept() (net.Conn, error) {
+func (l byteCountingListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	return countingConn{c}, nil
+	return byteCountingConn{c}, nil
 }
 
-func (c countingConn) Write(b []byte) (int, error) {
+func (c byteCountingConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	bytesSent.Add(int64(n))
 	return n, err
@@ -97,7 +99,7 @@ func main() {
 	ours := flag.Bool("ours", true, "use Fairlead instead of go-control-plane")
 	client := flag.String("subscribe", "", "server address to subscribe to; if empty, run the server")
 	listen := flag.String("listen", "127.0.0.1:0", "address to listen on")
-	var z size
+	var z clusterSize
 	flag.IntVar(&z.subscribers, "subscribers", 1000, "")
 	flag.IntVar(&z.services, "services", 450, "")
 	flag.IntVar(&z.endpoints, "endpoints", 100, "")
@@ -114,27 +116,28 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	var s implementation
+	var s viewServer
 	if *ours {
-		s = serveFairlead(countingListener{l}, z)
+		s = serveFairlead(byteCountingListener{l}, z)
 	} else {
-		s = serveXDS(countingListener{l}, z)
+		s = serveXDS(byteCountingListener{l}, z)
 	}
 	fmt.Println("ready")
 	serveCommands(s, z)
 }
 
-// result is the response to a command.
+// result holds the measurements that the server prints after each benchmark command.
 type result struct {
-	P99, P999 float64      `json:",omitempty"` // ms
+	P99, P999 float64      `json:",omitempty"` // acknowledgement latency in ms
 	Churned   *churnResult `json:",omitempty"`
-	Bytes     int64
-	CPU       float64 // seconds
-	HeapKiB   int64   `json:",omitempty"`
-	StackKiB  int64   `json:",omitempty"`
+	Bytes     int64        // sent to subscribers
+	CPU       float64      // seconds
+	HeapKiB   int64        `json:",omitempty"`
+	StackKiB  int64        `json:",omitempty"`
 }
 
-func serveCommands(s implementation, z size) {
+// serveCommands runs benchmark commands from standard input against s and prints the results.
+func serveCommands(s viewServer, z clusterSize) {
 	in := bufio.NewScanner(os.Stdin)
 	for in.Scan() {
 		args := strings.Fields(in.Text())
@@ -147,11 +150,11 @@ func serveCommands(s implementation, z size) {
 		case "await":
 			s.await(z)
 		case "fail":
-			p99, p999 := s.fail(z)
+			p99, p999 := s.failEndpoint(z)
 			time.Sleep(50 * time.Millisecond) // wait for the last 0.1%
 			a.P99, a.P999 = float64(p99.Microseconds())/1000, float64(p999.Microseconds())/1000
 			a.Bytes, a.CPU = bytesSent.Load()-bytes, cpuSeconds()-cpu
-			s.recover(z)
+			s.restoreEndpoint(z)
 			printResult(a)
 			continue
 		case "churn":

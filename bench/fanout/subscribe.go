@@ -22,7 +22,7 @@ const streamsPerConn = 100
 // runSubscribers opens all streams, four connections at a time to mimic admission control, and then
 // blocks forever. open must arrange for synced to be called once the subscriber has its initial
 // views.
-func runSubscribers(address string, z size, open func(conn *grpc.ClientConn, i int, synced func()) error) {
+func runSubscribers(address string, z clusterSize, open func(conn *grpc.ClientConn, i int, synced func()) error) {
 	creds := credentials.NewTLS(&tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"}})
 	var opened sync.WaitGroup
 	gate := make(chan struct{}, 4)
@@ -51,7 +51,7 @@ func runSubscribers(address string, z size, open func(conn *grpc.ClientConn, i i
 	select {}
 }
 
-func subscribeFairlead(address string, z size) {
+func subscribeFairlead(address string, z clusterSize) {
 	runSubscribers(address, z, func(conn *grpc.ClientConn, i int, synced func()) error {
 		name := fmt.Sprintf("c%05d", i)
 		stream, err := pb.NewSubscriptionServiceClient(conn).Subscribe(metadata.AppendToOutgoingContext(context.Background(), "name", name))
@@ -83,7 +83,7 @@ func newAck(changes ...*pb.ViewChange) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: out}}
 }
 
-// acknowledge responds to every change and heartbeat on stream.
+// acknowledge responds to every change and heartbeat, and calls synced after the initial views.
 func acknowledge(stream pb.SubscriptionService_SubscribeClient, synced func()) {
 	for changes, all := 0, false; ; {
 		m, err := stream.Recv()
@@ -116,7 +116,7 @@ func acknowledge(stream pb.SubscriptionService_SubscribeClient, synced func()) {
 	}
 }
 
-func subscribeXDS(address string, z size) {
+func subscribeXDS(address string, z clusterSize) {
 	runSubscribers(address, z, func(conn *grpc.ClientConn, i int, synced func()) error {
 		stream, err := endpointservice.NewEndpointDiscoveryServiceClient(conn).DeltaEndpoints(context.Background())
 		if err != nil {

@@ -27,7 +27,7 @@ const typeEDS = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignm
 // xdsServer serves go-control-plane's LinearCache, which resends each changed resource in full.
 type xdsServer struct {
 	cache *cache.LinearCache
-	z     size
+	size  clusterSize
 
 	mu      sync.Mutex
 	removed map[string]map[int]bool // removed endpoints, by service and index
@@ -35,11 +35,11 @@ type xdsServer struct {
 	sent    atomic.Int64
 }
 
-func serveXDS(l net.Listener, z size) implementation {
-	x := &xdsServer{z: z, removed: map[string]map[int]bool{}}
+func serveXDS(l net.Listener, z clusterSize) viewServer {
+	x := &xdsServer{size: z, removed: map[string]map[int]bool{}}
 	all := map[string]types.Resource{}
 	for i := range z.services {
-		all[service(i)] = x.assignment(service(i))
+		all[serviceName(i)] = x.loadAssignment(serviceName(i))
 	}
 	x.cache = cache.NewLinearCache(typeEDS, cache.WithInitialResources(all))
 	s := server.NewServer(context.Background(), x.cache, server.CallbackFuncs{
@@ -57,18 +57,18 @@ func serveXDS(l net.Listener, z size) implementation {
 	return x
 }
 
-func (x *xdsServer) assignment(name string) *endpointpb.ClusterLoadAssignment {
+func (x *xdsServer) loadAssignment(name string) *endpointpb.ClusterLoadAssignment {
 	group := &endpointpb.LocalityLbEndpoints{Locality: &core.Locality{Zone: "a"}, LoadBalancingWeight: wrapperspb.UInt32(1)}
-	for i := range x.z.endpoints {
+	for i := range x.size.endpoints {
 		if x.removed[name][i] {
 			continue
 		}
-		host, _, _ := net.SplitHostPort(address(i))
+		host, _, _ := net.SplitHostPort(endpointAddress(i))
 		group.LbEndpoints = append(group.LbEndpoints, &endpointpb.LbEndpoint{
 			HealthStatus: core.HealthStatus_HEALTHY, LoadBalancingWeight: wrapperspb.UInt32(1000),
 			// Include the instance ID and revision, as Fairlead's views do.
 			Metadata: &core.Metadata{FilterMetadata: map[string]*structpb.Struct{"envoy.lb": {Fields: map[string]*structpb.Value{"revision": structpb.NewStringValue(name + "-00001")}}}},
-			HostIdentifier: &endpointpb.LbEndpoint_Endpoint{Endpoint: &endpointpb.Endpoint{Hostname: endpoint(name, i), Address: &core.Address{Address: &core.Address_SocketAddress{SocketAddress: &core.SocketAddress{
+			HostIdentifier: &endpointpb.LbEndpoint_Endpoint{Endpoint: &endpointpb.Endpoint{Hostname: endpointID(name, i), Address: &core.Address{Address: &core.Address_SocketAddress{SocketAddress: &core.SocketAddress{
 				Address: host, PortSpecifier: &core.SocketAddress_PortValue{PortValue: 8080},
 			}}}}},
 		})
@@ -76,6 +76,7 @@ func (x *xdsServer) assignment(name string) *endpointpb.ClusterLoadAssignment {
 	return &endpointpb.ClusterLoadAssignment{ClusterName: name, Endpoints: []*endpointpb.LocalityLbEndpoints{group}}
 }
 
+// toggle removes endpoint i of the named service, or restores it if it was removed.
 func (x *xdsServer) toggle(name string, i int) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -87,13 +88,13 @@ func (x *xdsServer) toggle(name string, i int) {
 	} else {
 		x.removed[name][i] = true
 	}
-	if err := x.cache.UpdateResource(name, x.assignment(name)); err != nil {
+	if err := x.cache.UpdateResource(name, x.loadAssignment(name)); err != nil {
 		log.Fatal(err)
 	}
 }
 
 // await blocks until all responses are acknowledged and the server is idle.
-func (x *xdsServer) await(z size) {
+func (x *xdsServer) await(z clusterSize) {
 	for quiet := 0; quiet < 3; {
 		sent, acks := x.sent.Load(), x.acks.Load()
 		time.Sleep(200 * time.Millisecond)
@@ -103,27 +104,29 @@ func (x *xdsServer) await(z size) {
 	}
 }
 
-func (x *xdsServer) fail(z size) (p99, p999 time.Duration) {
+// failEndpoint removes one endpoint and returns the time until 99% and 99.9% of subscribers ack.
+func (x *xdsServer) failEndpoint(z clusterSize) (p99, p999 time.Duration) {
 	before, start := x.acks.Load(), time.Now()
-	x.toggle(service(0), z.endpoints/2)
+	x.toggle(serviceName(0), z.endpoints/2)
 	return quantiles(int64(z.subscribers), start, func() int64 { return x.acks.Load() - before })
 }
 
-func (x *xdsServer) recover(z size) {
+// restoreEndpoint undoes failEndpoint and waits for all subscribers to acknowledge.
+func (x *xdsServer) restoreEndpoint(z clusterSize) {
 	x.await(z)
-	x.toggle(service(0), z.endpoints/2)
+	x.toggle(serviceName(0), z.endpoints/2)
 	x.await(z)
 }
 
-// churn measures only the number of changes and the time to catch up after the last one.
-func (x *xdsServer) churn(z size, rate float64, d time.Duration, _ int) churnResult {
+// churn changes random endpoints for d and measures how long subscribers then take to catch up.
+func (x *xdsServer) churn(z clusterSize, changesPerSecond float64, d time.Duration, _ int) churnResult {
 	start := time.Now()
 	out := churnResult{Behind: -1}
 	for ; time.Since(start) < d; out.Changes++ {
-		if wait := time.Until(start.Add(time.Duration(float64(out.Changes) / rate * float64(time.Second)))); wait > 0 {
+		if wait := time.Until(start.Add(time.Duration(float64(out.Changes) / changesPerSecond * float64(time.Second)))); wait > 0 {
 			time.Sleep(wait)
 		}
-		x.toggle(service(rand.IntN(z.services)), rand.IntN(z.endpoints))
+		x.toggle(serviceName(rand.IntN(z.services)), rand.IntN(z.endpoints))
 	}
 	finished := time.Now()
 	for time.Since(finished) < time.Minute {

@@ -44,6 +44,7 @@ func (f fileFlag) load(c *invocation) ([]loadedManifest, error) {
 
 const maxInputBytes = 8 << 20
 
+// readBytes returns the contents of the --file input and the directory for resolving relative paths.
 func (f fileFlag) readBytes(c *invocation) (text []byte, dir string, err error) {
 	in, dir := c.env.Stdin, "."
 	if f.File != "-" {
@@ -110,6 +111,7 @@ type applyResult struct {
 	*fairleadv1.DeployResponse
 }
 
+// apply uploads a manifest's executable, if any, and submits its deploy request.
 func (c *invocation) apply(cl *client, d loadedManifest) (applyResult, error) {
 	base, err := c.baseSettings(cl, d.Metadata.Name)
 	if err != nil {
@@ -179,7 +181,7 @@ type diffCmd struct {
 	ShowEnv bool `name:"show-env" help:"Show the values of environment variables."`
 }
 
-// Run exits with ExitFailed if there are differences.
+// Run prints the changes that apply would make, and exits with ExitFailed if there are any.
 func (cmd *diffCmd) Run(c *invocation) error {
 	all, err := cmd.load(c)
 	if err != nil {

@@ -45,7 +45,7 @@ func statFile(f *os.File) (fileState, error) {
 	return fileState{size: info.Size(), modified: info.ModTime(), inode: st.Ino, device: uint64(st.Dev)}, nil
 }
 
-const chunkSize = 256 << 10
+const uploadChunkBytes = 256 << 10
 
 // localArtifact hashes the command's executable. It returns nil if the name contains no slash,
 // because hosts look such commands up in their PATH.
@@ -96,7 +96,7 @@ func (a *artifact) read(consume func([]byte) error) (fileState, error) {
 	if err != nil {
 		return fileState{}, fmt.Errorf("cannot read %s: %w", a.path, err)
 	}
-	buf := make([]byte, chunkSize)
+	buf := make([]byte, uploadChunkBytes)
 	for {
 		n, err := f.Read(buf)
 		if n > 0 {
@@ -122,7 +122,7 @@ func (a *artifact) checkUnchanged(f *os.File, before fileState) error {
 	}
 	reopened, err := os.Open(a.path)
 	if err != nil {
-		return a.changedError()
+		return a.fileChangedError()
 	}
 	defer reopened.Close()
 	now, err := statFile(reopened)
@@ -130,12 +130,12 @@ func (a *artifact) checkUnchanged(f *os.File, before fileState) error {
 		return fmt.Errorf("cannot read %s: %w", a.path, err)
 	}
 	if after != before || now != before {
-		return a.changedError()
+		return a.fileChangedError()
 	}
 	return nil
 }
 
-func (a *artifact) changedError() error {
+func (a *artifact) fileChangedError() error {
 	return errcode.New(errcode.Invalid, "wait until the file is completely written, then deploy again", "%s changed while it was being read; nothing was deployed", a.path)
 }
 
@@ -165,7 +165,7 @@ func (c *invocation) upload(cl *client, a *artifact) error {
 		return apiError(err)
 	}
 	if state != a.state {
-		return a.changedError()
+		return a.fileChangedError()
 	}
 	return nil
 }

@@ -31,7 +31,7 @@ func TestArtifact_RejectsFileChangedDuringRead(t *testing.T) {
 		"removed": os.Remove,
 	} {
 		path := filepath.Join(t.TempDir(), "program")
-		if err := os.WriteFile(path, make([]byte, 3*chunkSize), 0o755); err != nil {
+		if err := os.WriteFile(path, make([]byte, 3*uploadChunkBytes), 0o755); err != nil {
 			t.Fatal(err)
 		}
 		a := &artifact{path: path}

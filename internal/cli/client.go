@@ -103,17 +103,17 @@ func (c *invocation) dialTLS(address string) (*client, error) {
 	return c.newClient(&http.Transport{TLSClientConfig: cfg}, "https://"+address), nil
 }
 
-func (c *invocation) newClient(t *http.Transport, base string) *client {
-	hc := &http.Client{Transport: &slowWarningTransport{next: t, after: slowResponseThreshold, warn: func() {
+func (c *invocation) newClient(t *http.Transport, baseURL string) *client {
+	hc := &http.Client{Transport: &slowWarningTransport{next: t, threshold: slowResponseThreshold, warn: func() {
 		fmt.Fprintln(c.env.Stderr, "fairlead: no response from the API after "+slowResponseThreshold.String()+"; still waiting (the server may be suspended or hung)")
 	}}}
 	return &client{
-		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, base),
-		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, base),
-		registry:                  fairleadv1connect.NewRegistryServiceClient(hc, base),
-		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, base),
-		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, base),
-		admin:                     fairleadv1connect.NewAdminAPIServiceClient(hc, base),
+		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL),
+		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
+		registry:                  fairleadv1connect.NewRegistryServiceClient(hc, baseURL),
+		identity:                  fairleadv1connect.NewIdentityServiceClient(hc, baseURL),
+		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
+		admin:                     fairleadv1connect.NewAdminAPIServiceClient(hc, baseURL),
 		close:                     t.CloseIdleConnections,
 	}
 }
@@ -121,14 +121,14 @@ func (c *invocation) newClient(t *http.Transport, base string) *client {
 // slowWarningTransport calls warn once for each slow request. Streams are exempt because they may be
 // idle.
 type slowWarningTransport struct {
-	next  http.RoundTripper
-	after time.Duration
-	warn  func()
+	next      http.RoundTripper
+	threshold time.Duration
+	warn      func()
 }
 
 func (p *slowWarningTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+") {
-		defer time.AfterFunc(p.after, p.warn).Stop()
+		defer time.AfterFunc(p.threshold, p.warn).Stop()
 	}
 	return p.next.RoundTrip(r)
 }

@@ -24,7 +24,7 @@ func TestSlowWarningTransport_WarnsOnce(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			warnings := 0
-			p := &slowWarningTransport{after: slowResponseThreshold, warn: func() { warnings++ }, next: roundTripFunc(func(*http.Request) (*http.Response, error) {
+			p := &slowWarningTransport{threshold: slowResponseThreshold, warn: func() { warnings++ }, next: roundTripFunc(func(*http.Request) (*http.Response, error) {
 				time.Sleep(x.delay)
 				synctest.Wait()
 				return &http.Response{Body: http.NoBody}, nil

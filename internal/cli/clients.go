@@ -25,7 +25,7 @@ func (cmd *clientsListCmd) Run(c *invocation, cl *client) error {
 			c.out.line("%s", c.out.colorize(red, fmt.Sprintf("clients denied by the service's policy: %d (they may still use cached endpoints)", m.GetDenied())))
 		}
 		if cmd.Versions {
-			c.out.printVersions(m)
+			c.out.printSubscribersPerVersion(m)
 		} else {
 			c.out.printSubscribers(m.GetSubscribers())
 			if m.GetOmitted() > 0 {
@@ -38,7 +38,7 @@ func (cmd *clientsListCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-func (p *printer) printVersions(m *fairleadv1.ListSubscribersResponse) {
+func (p *printer) printSubscribersPerVersion(m *fairleadv1.ListSubscribersResponse) {
 	var rows [][]string
 	known := int32(0)
 	for _, v := range m.GetVersions() {
@@ -76,21 +76,23 @@ func (p *printer) printSubscribers(all []*fairleadv1.SubscriberStatus) {
 	p.printTable("CLIENT VERSION LAG LAST-SEEN LIBRARY ROUTES NOTE", rows)
 }
 
-func lagText(d *durationpb.Duration, hasView bool) string {
+// lagText formats how far a subscriber is behind: lag, or else "current" if it has a view, or "-".
+func lagText(lag *durationpb.Duration, hasView bool) string {
 	switch {
-	case d != nil:
-		return durationText(d)
+	case lag != nil:
+		return durationText(lag)
 	case hasView:
 		return "current"
 	}
 	return "-"
 }
 
+// clientsPropagationCmd shows how quickly a service's updates reach its clients.
 type clientsPropagationCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
-// Run exits with ExitFailed if a propagation objective is missed.
+// Run prints how quickly updates reach clients. It exits with ExitFailed if an objective is missed.
 func (cmd *clientsPropagationCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.GetPropagation(c.ctx, connect.NewRequest(&fairleadv1.GetPropagationRequest{Service: cmd.Name}))
 	if err != nil {
@@ -146,6 +148,7 @@ func (c *invocation) printPropagation(m *fairleadv1.GetPropagationResponse) {
 	}
 }
 
+// upperBoundText formats d as "≤ 12 ms", or "-" if it is nil.
 func upperBoundText(d *durationpb.Duration) string {
 	if d == nil {
 		return "-"

@@ -22,8 +22,8 @@ type contractTestCmd struct {
 	AllowPartial bool `name:"allow-partial" help:"Allow the test to pass even if most of the health data is missing."`
 }
 
-// Run exits with ExitFailed if the contract causes regressions or is unsafe, and with
-// ExitInconclusive if too little evidence was replayed.
+// Run replays recorded health data against a proposed contract. It exits with ExitFailed if the
+// contract causes regressions or is unsafe, and with ExitInconclusive if there is too little data.
 func (cmd *contractTestCmd) Run(c *invocation) error {
 	m, err := c.readContract(cmd.File)
 	if err != nil {
@@ -54,7 +54,7 @@ func (cmd *contractTestCmd) Run(c *invocation) error {
 	return nil
 }
 
-func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, partial bool) {
+func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, allowPartial bool) {
 	p.line("%s, %s to %s: %d s of health data, %d s missing", m.GetService(), formatTime(m.GetFrom()), formatTime(m.GetTo()), m.GetSeconds(), m.GetLostSeconds())
 	p.line("Replaying the current contract reproduces %d of %d recorded health changes.", m.GetReproduced(), m.GetRecorded())
 	p.printRemovals("Removals under the new contract:", m.GetRemovals(), true)
@@ -78,24 +78,25 @@ func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, partial 
 	switch {
 	case m.GetHasRegressions():
 		verdict = p.colorize(red, "Regressions found: the new contract would have removed additional instances or left too few healthy ones.")
-	case m.GetInconclusive() != "" && !partial:
+	case m.GetInconclusive() != "" && !allowPartial:
 		verdict = p.colorize(red, "Inconclusive: use --since to select a period with recorded health data, or pass --allow-partial.")
 	}
 	p.line("\n%s", verdict)
 }
 
-func (p *printer) printRemovals(heading string, all []*fairleadv1.ReplayedRemoval, compare bool) {
+// printRemovals prints the instances that a replayed health contract took out of rotation.
+func (p *printer) printRemovals(heading string, all []*fairleadv1.ReplayedRemoval, compareWithCurrent bool) {
 	if len(all) == 0 {
 		return
 	}
 	columns := "TIME INSTANCE RULE REASON"
-	if compare {
+	if compareWithCurrent {
 		columns = "TIME INSTANCE UNDER-BOTH-CONTRACTS RULE REASON"
 	}
 	var rows [][]string
 	for _, r := range all {
 		row := []string{formatTime(r.GetAt()), r.GetInstance()}
-		if compare {
+		if compareWithCurrent {
 			row = append(row, p.yesOrRedNo(r.GetAlsoUnderCurrent()))
 		}
 		rows = append(rows, append(row, r.GetRule(), r.GetExplanation()))
@@ -124,13 +125,13 @@ func (cmd *contractGetCmd) Run(c *invocation, cl *client) error {
 
 // printConfig prints a contract or policy in the YAML format that `set` accepts, or the whole
 // response if JSON or YAML output is requested.
-func (p *printer) printConfig(response, m proto.Message, declared bool) error {
+func (p *printer) printConfig(response, m proto.Message, customized bool) error {
 	if !p.isTable() {
 		return p.printProto(response)
 	}
 	sanitizeFields(m)
 	origin := "# defaults (not configured for this service)"
-	if declared {
+	if customized {
 		origin = "# configured for this service"
 	}
 	p.line("%s", p.colorize(faint, origin))

@@ -29,6 +29,7 @@ func healthState(h *fairleadv1.ServiceHealth) string {
 	return text
 }
 
+// healthCount formats the healthy and desired instance counts, such as "2/3".
 func healthCount(h *fairleadv1.ServiceHealth) string {
 	return fmt.Sprintf("%d/%d", h.GetHealthy(), h.GetDesired())
 }
@@ -55,29 +56,34 @@ func verdictText(i *fairleadv1.InstanceHealth) string {
 	return i.GetVerdict()
 }
 
+// guardCmd decides on ejections that are blocked because too many instances are unhealthy.
 type guardCmd struct {
 	Accept  guardAcceptCmd  `cmd:"" help:"Remove the unhealthy instances from rotation."`
 	Decline guardDeclineCmd `cmd:"" help:"Keep the unhealthy instances in rotation."`
 }
 
+// guardFlags selects the blocked ejections to accept or decline.
 type guardFlags struct {
 	Name  string `arg:"" noun:"service" help:"Name of the service."`
 	Group string `name:"group" placeholder:"GROUP" help:"Apply only to this request group."`
 	Zone  string `name:"zone" placeholder:"ZONE" help:"Apply only to this zone."`
 }
 
+// guardAcceptCmd approves the ejections that await an operator's decision.
 type guardAcceptCmd struct{ guardFlags }
 
 func (cmd *guardAcceptCmd) Run(c *invocation, cl *client) error {
 	return c.decideGuard(cl, cmd.guardFlags, true)
 }
 
+// guardDeclineCmd rejects the ejections that await an operator's decision.
 type guardDeclineCmd struct{ guardFlags }
 
 func (cmd *guardDeclineCmd) Run(c *invocation, cl *client) error {
 	return c.decideGuard(cl, cmd.guardFlags, false)
 }
 
+// decideGuard accepts or declines the blocked ejections that f selects, and prints the result.
 func (c *invocation) decideGuard(cl *client, f guardFlags, accept bool) error {
 	req := &fairleadv1.DecideGuardRequest{Service: f.Name, Group: f.Group, Zone: f.Zone, Accept: accept}
 	return show(c, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {
@@ -85,22 +91,23 @@ func (c *invocation) decideGuard(cl *client, f guardFlags, accept bool) error {
 	})
 }
 
-// printGuards prints each tripped fraction guard and its effect.
-func (p *printer) printGuards(name string, all []*fairleadv1.GuardState) {
+// printGuards prints the zones where too many of a service's instances are unhealthy, and the effect.
+func (p *printer) printGuards(serviceName string, all []*fairleadv1.GuardState) {
 	for _, g := range all {
 		zone := cmp.Or(g.GetZone(), "zones with too few instances to count separately")
-		p.line("guard     tripped for %s in %s because only %d of %d instances are healthy, since %s: %s", g.GetGroup(), zone, g.GetInRotation(), g.GetCounted(), formatTime(g.GetSince()), guardEffectText(name, g))
+		p.line("guard     tripped for %s in %s because only %d of %d instances are healthy, since %s: %s", g.GetGroup(), zone, g.GetInRotation(), g.GetCounted(), formatTime(g.GetSince()), guardEffectText(serviceName, g))
 	}
 }
 
-func guardEffectText(name string, g *fairleadv1.GuardState) string {
+// guardEffectText describes whether a tripped fraction guard keeps unhealthy instances in rotation.
+func guardEffectText(serviceName string, g *fairleadv1.GuardState) string {
 	switch {
 	case g.GetMode() == "honor":
 		return "unhealthy instances are still removed (mode honor)"
 	case g.GetMode() != "hold":
 		return "routing to all instances regardless of health (mode serve-all)"
 	case g.GetDecision() == "":
-		return "removals need operator approval (mode hold); run `fairlead health guard accept|decline " + name + "`"
+		return "removals need operator approval (mode hold); run `fairlead health guard accept|decline " + serviceName + "`"
 	case g.GetDecision() == "accepted":
 		return "removals accepted by " + orDash(g.GetDecidedBy())
 	}
@@ -128,28 +135,29 @@ func historyRows(m *fairleadv1.ListTransitionsResponse) (rows [][]string) {
 	policies := m.GetPolicies()
 	for _, t := range m.GetTransitions() {
 		for len(policies) > 0 && !policies[0].GetAt().AsTime().After(t.GetAt().AsTime()) {
-			rows, policies = append(rows, policyRow(policies[0])), policies[1:]
+			rows, policies = append(rows, policyChangeRow(policies[0])), policies[1:]
 		}
 		rows = append(rows, []string{formatTime(t.GetAt()), t.GetInstance(), t.GetFrom(), t.GetTo(), t.GetRule(), t.GetExplanation()})
 	}
 	for _, p := range policies {
-		rows = append(rows, policyRow(p))
+		rows = append(rows, policyChangeRow(p))
 	}
 	return rows
 }
 
-func policyRow(p *fairleadv1.PolicyChange) []string {
+func policyChangeRow(p *fairleadv1.PolicyChange) []string {
 	author := cmp.Or(p.GetAuthor(), "unknown")
-	return []string{formatTime(p.GetAt()), "-", "-", "-", p.GetKind(), "set by " + author + ": " + strings.Join(fieldChanges(p), ", ")}
+	return []string{formatTime(p.GetAt()), "-", "-", "-", p.GetKind(), "set by " + author + ": " + strings.Join(formatFieldChanges(p), ", ")}
 }
 
-func fieldChanges(p *fairleadv1.PolicyChange) (out []string) {
+func formatFieldChanges(p *fairleadv1.PolicyChange) (out []string) {
 	for _, f := range p.GetChanges() {
 		out = append(out, fmt.Sprintf("%s %s → %s", f.GetField(), cmp.Or(f.GetOld(), "none"), cmp.Or(f.GetNew(), "none")))
 	}
 	return out
 }
 
+// healthFlapsCmd lists the instances that were quarantined for changing health too often.
 type healthFlapsCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
 }

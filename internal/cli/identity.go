@@ -37,7 +37,7 @@ type identityCallerCmd struct {
 	Force   bool   `name:"force" help:"Overwrite an existing identity in the output directory."`
 }
 
-// Run generates the private key locally and sends only a signing request.
+// Run obtains a caller certificate and writes it to --out. The private key never leaves this machine.
 func (cmd *identityCallerCmd) Run(c *invocation) error {
 	dir, err := filepath.Abs(cmd.Out)
 	if err != nil {
@@ -83,7 +83,7 @@ type identityShowCmd struct {
 	Dir string `arg:"" help:"Identity directory."`
 }
 
-// Run also queries the control plane, because revocation is not recorded in the local files.
+// Run prints the identity in a directory, and asks the control plane whether it is revoked.
 func (cmd *identityShowCmd) Run(c *invocation) error {
 	f, err := credential.Open(cmd.Dir)
 	if err != nil {
@@ -138,7 +138,8 @@ func (p *printer) printIssuedIdentity(dir string) error {
 	return p.printIdentity(f, dir, &revoked, "")
 }
 
-// printIdentity prints an identity along with the results of checkRevoked.
+// printIdentity prints an identity's name, expiry and revocation status. If revoked is nil, detail
+// says why the status is unknown; otherwise it is the address of the server that was asked.
 func (p *printer) printIdentity(f *credential.Dir, dir string, revoked *bool, detail string) error {
 	if !p.isTable() {
 		all := map[string]any{"identity": f.ID(), "directory": dir, "expires": f.NotAfter(), "renewal": f.RenewAt(), "managed": f.Managed(), "revoked": revoked}
@@ -178,7 +179,7 @@ type identityRenewCmd struct {
 	IfDue bool   `name:"if-due" help:"Renew only if a third of the certificate's lifetime has passed. Useful in a daily job."`
 }
 
-// Run authenticates with the identity being renewed, so it needs no operator credential.
+// Run renews a certificate. It authenticates with that certificate, not as an operator.
 func (cmd *identityRenewCmd) Run(c *invocation) error {
 	f, err := credential.Open(cmd.Dir)
 	if err != nil {

@@ -59,12 +59,12 @@ func (cmd *identityListCmd) Run(c *invocation, cl *client) error {
 				state = fmt.Sprintf("issued %d times", x.GetIssueCount())
 			}
 			if x.GetRevoked() != nil {
-				state = "revoked " + formatMinute(x.GetRevoked()) + " by " + cmp.Or(x.GetRevokedBy(), "unknown")
+				state = "revoked " + formatTimeToMinute(x.GetRevoked()) + " by " + cmp.Or(x.GetRevokedBy(), "unknown")
 				if x.GetReason() != "" {
 					state += ": " + x.GetReason()
 				}
 			}
-			rows = append(rows, []string{x.GetRole() + "/" + x.GetName(), formatMinute(x.GetIssued()), cmp.Or(x.GetIssuedBy(), "-"), state})
+			rows = append(rows, []string{x.GetRole() + "/" + x.GetName(), formatTimeToMinute(x.GetIssued()), cmp.Or(x.GetIssuedBy(), "-"), state})
 		}
 		c.out.printTable("IDENTITY ISSUED ISSUED-BY STATE", rows)
 	})

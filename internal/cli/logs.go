@@ -175,9 +175,8 @@ func linesByInstance(entries []*fairleadv1.LogEntry) map[string][]string {
 	return out
 }
 
-// overlap returns the number of leading lines to skip in next: those up to the end of the longest
-// match with a suffix of seen. Ties go to the earliest match, so that repeated lines that may be new
-// are kept.
+// overlap returns how many leading lines of next were already printed, by finding the longest suffix
+// of seen in next. Ties go to the earliest match, so that repeated lines that may be new are kept.
 func overlap(seen, next []string) int {
 	best, drop := 0, 0
 	for end := 1; end <= len(next); end++ {

@@ -79,6 +79,7 @@ func (p *printer) printTable(heading string, rows [][]string) {
 	_ = w.Flush() // nowhere to report a write error
 }
 
+// line prints formatted text followed by a newline.
 func (p *printer) line(format string, args ...any) { fmt.Fprintf(p, format+"\n", args...) }
 
 const (
@@ -151,7 +152,7 @@ func formatBytes(bytes int64) string {
 	return fmt.Sprintf("%d GiB", bytes>>30)
 }
 
-func formatMinute(t *timestamppb.Timestamp) string {
+func formatTimeToMinute(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return "-"
 	}

@@ -163,6 +163,7 @@ func (c *invocation) newProgress() *progress {
 	return p
 }
 
+// step prints a rollout step's status, unless it was already printed.
 func (p *progress) step(s *fairleadv1.StepProgress) {
 	sanitizeFields(s)
 	key := fmt.Sprintf("%d/%s/%s", s.GetAttempt(), s.GetStep(), s.GetState())
@@ -197,6 +198,7 @@ func (p *progress) step(s *fairleadv1.StepProgress) {
 	p.out.line("%s", strings.TrimRight(fmt.Sprintf("%-10s %s%s  %s", s.GetStep(), state, took, text), " "))
 }
 
+// clear erases the temporary line that shows the running step.
 func (p *progress) clear() {
 	if p.lineOpen {
 		fmt.Fprint(p.out, "\r\x1b[K")

@@ -102,6 +102,7 @@ func zoneText(k *fairleadv1.ZoneStatus) string {
 	return "zone " + k.GetZone()
 }
 
+// weightText formats an endpoint's weight as a percentage, or says why it receives no traffic.
 func weightText(e *fairleadv1.ResolvedEndpoint) string {
 	switch {
 	case e.GetEjected():

@@ -44,7 +44,7 @@ type regionFlag struct {
 
 type regionName string
 
-// Validate is called by the parser.
+// Validate rejects a non-empty region name that is not a DNS label.
 func (r regionName) Validate() error {
 	if r != "" && !naming.IsLabel(string(r)) {
 		return fmt.Errorf("invalid region %q: use up to 63 lowercase letters, digits and hyphens", r)
@@ -60,9 +60,9 @@ type artifactsFlag struct {
 	MaxArtifacts uint32 `name:"max-artifacts" placeholder:"MIB" default:"10240" help:"Artifact storage limit in MiB. Above it, unreferenced artifacts are deleted early, oldest first. 0 means no limit. Default: ${default}."`
 }
 
-func (f artifactsFlag) bytes() int64 { return int64(f.MaxArtifacts) << 20 }
+func (f artifactsFlag) limitBytes() int64 { return int64(f.MaxArtifacts) << 20 }
 
-// Validate is called by the parser.
+// Validate rejects a --min-ready value that is not positive.
 func (d minReadyFlag) Validate() error {
 	if d.MinReady <= 0 {
 		return errors.New("--min-ready must be positive")
@@ -86,7 +86,7 @@ type bodyTimeoutFlag struct {
 	BodyTimeout time.Duration `name:"body-timeout" placeholder:"20s" default:"20s" help:"Maximum pause in a request body. After this long, the body must also average 500 bytes per second. Slower requests get a 408 unless the response has started. Default: ${default}."`
 }
 
-// Validate is called by the parser.
+// Validate rejects a --body-timeout value that is not positive.
 func (b bodyTimeoutFlag) Validate() error {
 	if b.BodyTimeout <= 0 {
 		return errors.New("--body-timeout must be positive")
@@ -114,7 +114,7 @@ type upCmd struct {
 
 func (cmd *upCmd) Run(c *invocation) error {
 	return roleError(c.env.Roles.Up(c.ctx, options.Up{
-		Process: c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
+		Process: c.processOptions(logFlags{cmd.LogLevel, cmd.LogFormat, cmd.Pprof}), ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), MinReady: cmd.MinReady, MaxArtifacts: cmd.limitBytes(), ReconnectFloor: int(cmd.ReconnectFloor)}, API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops, Gateway: cmd.Gateway, HostListen: cmd.HostListen,
 		Zones: cmd.Zones, KeepInstances: cmd.KeepInstances, Drain: cmd.Drain, BodyTimeout: cmd.BodyTimeout,
 	}))
 }
@@ -136,7 +136,7 @@ type controlCmd struct {
 func (cmd *controlCmd) Run(c *invocation) error {
 	return roleError(c.env.Roles.Control(c.ctx, options.Control{
 		Process: c.processOptions(cmd.logFlags), API: cmp.Or(c.opts.API, DefaultAPI), Ops: cmd.Ops,
-		ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), CADir: cmd.CADir, Bucket: cmd.Bucket, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifacts: cmd.bytes(), ReconnectFloor: int(cmd.ReconnectFloor)},
+		ControlPlane: options.ControlPlane{Store: cmd.Store, Region: string(cmd.Region), CADir: cmd.CADir, Bucket: cmd.Bucket, Advertise: cmd.Advertise, ReplaceCA: cmd.ReplaceCA, MinReady: cmd.MinReady, MaxArtifacts: cmd.limitBytes(), ReconnectFloor: int(cmd.ReconnectFloor)},
 	}))
 }
 

@@ -9,9 +9,10 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
+// sourceDiffCmd compares the instances that each source reports with those in the registry.
 type sourceDiffCmd struct{}
 
-// Run exits with ExitFailed if a source differs from the registry or cannot be compared.
+// Run compares each source's instances with the registry. It exits with ExitFailed unless all match.
 func (cmd *sourceDiffCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.DiffRuntime(c.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{}))
 	if err != nil {
@@ -74,7 +75,7 @@ func (cmd *staticSetCmd) Run(c *invocation, cl *client) error {
 		address, zone, _ := strings.Cut(e, ",")
 		req.Endpoints = append(req.Endpoints, &fairleadv1.StaticEndpoint{Address: address, Zone: zone})
 	}
-	return c.setStatic(cl, req)
+	return c.setStaticService(cl, req)
 }
 
 type staticDeleteCmd struct {
@@ -82,10 +83,10 @@ type staticDeleteCmd struct {
 }
 
 func (cmd *staticDeleteCmd) Run(c *invocation, cl *client) error {
-	return c.setStatic(cl, &fairleadv1.SetStaticServiceRequest{Service: cmd.Name})
+	return c.setStaticService(cl, &fairleadv1.SetStaticServiceRequest{Service: cmd.Name})
 }
 
-func (c *invocation) setStatic(cl *client, req *fairleadv1.SetStaticServiceRequest) error {
+func (c *invocation) setStaticService(cl *client, req *fairleadv1.SetStaticServiceRequest) error {
 	return show(c, cl.SetStaticService, req, func(m *fairleadv1.SetStaticServiceResponse) {
 		if len(req.GetEndpoints()) == 0 {
 			c.out.line("Deleted static service %s.", req.GetService())

@@ -95,7 +95,7 @@ func (p *printer) printRoutes(r *fairleadv1.RoutesStatus, service string) {
 		return
 	}
 	if r.GetQueuing() {
-		p.line("%s        since %s, %s; see `fairlead explain %s`", p.colorize(red, "queuing"), formatTime(r.GetQueuingSince()), waitingText(r.GetWaiting()), service)
+		p.line("%s        since %s, %s; see `fairlead explain %s`", p.colorize(red, "queuing"), formatTime(r.GetQueuingSince()), waitingRequestsText(r.GetWaiting()), service)
 	}
 	var out []string
 	for _, t := range r.GetTraffic() {
@@ -112,11 +112,11 @@ func (p *printer) printRoutes(r *fairleadv1.RoutesStatus, service string) {
 	p.line("gateways       %d of %d up to date%s", r.GetAcknowledged(), r.GetGateways(), more)
 }
 
-func waitingText(n int32) string {
-	if n == 1 {
+func waitingRequestsText(count int32) string {
+	if count == 1 {
 		return "1 request waiting"
 	}
-	return fmt.Sprintf("%d requests waiting", n)
+	return fmt.Sprintf("%d requests waiting", count)
 }
 
 func unreachableGatewayText(g *fairleadv1.UnreachableGateway) string {

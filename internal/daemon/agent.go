@@ -34,7 +34,7 @@ type agentRole struct {
 	identityDir *credential.Dir    // set when started with --identity
 	resolver    *resolver.Resolver
 	agent       *agent.Agent
-	member      *enroll.Member
+	member      *enroll.Member // joins the cluster and renews the certificate
 	socket      *unixsocket.Listener
 	tcpListener net.Listener // nil without tokens
 	tasks       []*task
@@ -220,7 +220,7 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, p.closeOps()) }()
+	defer func() { err = errors.Join(err, p.closeOpsServer()) }()
 	// Serve persisted views even before joining.
 	a.serve(ctx)
 	addrs := o.Socket

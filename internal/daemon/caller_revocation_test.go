@@ -131,7 +131,7 @@ func subscribeOnce(ctx context.Context, address, identity string) error {
 	if err != nil {
 		return errcode.FromGRPC(err)
 	}
-	hello := &fairleadv1.SubscribeHello{Name: filepath.Base(identity), Session: newID(), CacheEmpty: true, RelaysFailed: true}
+	hello := &fairleadv1.SubscribeHello{Name: filepath.Base(identity), Session: newSessionID(), CacheEmpty: true, RelaysFailed: true}
 	if err := stream.Send(&fairleadv1.SubscribeRequest{Message: &fairleadv1.SubscribeRequest_Hello{Hello: hello}}); err != nil {
 		return errcode.FromGRPC(err)
 	}

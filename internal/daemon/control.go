@@ -70,15 +70,16 @@ type controlRole struct {
 }
 
 // openControl opens the store, CA and bucket. It does not start serving.
-func openControl(ctx context.Context, p *process, opts options.ControlPlane, api string) (*controlRole, error) {
+func openControl(ctx context.Context, p *process, opts options.ControlPlane, apiAddr string) (*controlRole, error) {
 	c := &controlRole{p: p, opts: opts}
-	if err := c.open(ctx, api); err != nil {
-		return nil, errors.Join(err, c.closeAll())
+	if err := c.open(ctx, apiAddr); err != nil {
+		return nil, errors.Join(err, c.runClosers())
 	}
 	return c, nil
 }
 
-func (c *controlRole) open(ctx context.Context, api string) error {
+// open locks the replica's directory and opens its store, CA, identity and bucket.
+func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 	// The lock protects everything opened below.
 	lock, err := lockRoleDir(filepath.Join(c.p.Data, dirControl))
 	if err != nil {
@@ -98,7 +99,7 @@ func (c *controlRole) open(ctx context.Context, api string) error {
 	if c.opts.Region, err = region.Ensure(ctx, c.store, c.opts.Region); err != nil {
 		return err
 	}
-	if err := c.openIdentity(api); err != nil {
+	if err := c.openIdentity(apiAddr); err != nil {
 		return err
 	}
 	if err := c.openBucket(); err != nil {
@@ -140,10 +141,10 @@ func (c *controlRole) close() error {
 		errs = append(errs, c.tlsServer.Close(), c.socketServer.Close(), c.serveTask.stop())
 		c.proxy.Close()
 	}
-	return errors.Join(append(errs, c.closeAll())...)
+	return errors.Join(append(errs, c.runClosers())...)
 }
 
-func (c *controlRole) closeAll() error {
+func (c *controlRole) runClosers() error {
 	var errs []error
 	for _, closer := range slices.Backward(c.closers) {
 		errs = append(errs, closer())
@@ -177,7 +178,7 @@ func (Roles) Control(ctx context.Context, o options.Control) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, p.closeOps()) }()
+	defer func() { err = errors.Join(err, p.closeOpsServer()) }()
 	// Print the banner once a leader is known.
 	if err := pollUntil(ctx, func() bool { return c.leader.Leading() || c.hasSharedStore() && c.leader.Leader().Holder != "" }); err != nil {
 		return nil // interrupted during startup
@@ -220,7 +221,7 @@ func (c *controlRole) openCA(ctx context.Context) (err error) {
 }
 
 // openIdentity loads the replica's keystore and revocation list, and refreshes its credentials.
-func (c *controlRole) openIdentity(api string) error {
+func (c *controlRole) openIdentity(apiAddr string) error {
 	var err error
 	if c.keys, err = openKeys(c.p, filepath.Join(c.p.Data, dirControl), identity.Control, true); err != nil {
 		return err
@@ -230,15 +231,15 @@ func (c *controlRole) openIdentity(api string) error {
 	if err != nil {
 		return err
 	}
-	return c.refreshCredentials(api)
+	return c.refreshCredentials(apiAddr)
 }
 
 // refreshCredentials issues the replica's certificate and the local operator credential if they are
 // missing or due for renewal.
-func (c *controlRole) refreshCredentials(api string) error {
-	host, _, err := net.SplitHostPort(api)
+func (c *controlRole) refreshCredentials(apiAddr string) error {
+	host, _, err := net.SplitHostPort(apiAddr)
 	if err != nil {
-		return errcode.New(errcode.Invalid, "set --api to HOST:PORT", "invalid listen address %q: %w", api, err)
+		return errcode.New(errcode.Invalid, "set --api to HOST:PORT", "invalid listen address %q: %w", apiAddr, err)
 	}
 	if err := c.ca.RefreshControl(c.keys, host); err != nil {
 		return err

@@ -122,11 +122,11 @@ func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error 
 	}
 }
 
-// serveAll serves the three listeners until they are closed.
-func serveAll(c *controlRole, roles, others net.Listener) error {
+// serveAll serves members' gRPC streams, the TLS API and the local socket until all are closed.
+func serveAll(c *controlRole, memberListener, apiListener net.Listener) error {
 	errs := make(chan error, 3)
-	go func() { errs <- serveError("streams", c.grpc.Serve(roles)) }()
-	go func() { errs <- serveError("the API", c.tlsServer.Serve(others)) }()
+	go func() { errs <- serveError("streams", c.grpc.Serve(memberListener)) }()
+	go func() { errs <- serveError("the API", c.tlsServer.Serve(apiListener)) }()
 	go func() {
 		errs <- serveError("the local API", c.socketServer.Serve(c.p.ops.InstrumentListener(c.socket, "socket")))
 	}()

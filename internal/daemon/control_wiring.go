@@ -129,7 +129,8 @@ func (c *controlRole) assemble() {
 	}
 }
 
-// newOutcomeHandler returns the handler for a client's outcome reports.
+// newOutcomeHandler returns a function that ingests the calling client's request results. That
+// function returns false to close the stream.
 func (c *controlRole) newOutcomeHandler(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
 	id, err := reporterID(ctx)
 	if err != nil {
@@ -138,19 +139,20 @@ func (c *controlRole) newOutcomeHandler(ctx context.Context) (func(*pb.ReportOut
 	return ingest.Handler(c.discovery.Reporter(id)), nil
 }
 
-// reporterID returns a reporter's identity. It omits the host, so that the replicas of one service
-// cannot confirm each other's reports.
+// reporterID returns the ROLE/NAME of the peer that reports request outcomes. It omits the host, so
+// that the replicas of one service cannot confirm each other's reports.
 func reporterID(ctx context.Context) (string, error) {
 	role, name, err := peerRole(ctx)
 	return role + "/" + name, err
 }
 
-// newMergedHandler returns the handler for outcome reports aggregated by a relay.
+// newMergedHandler returns a function that ingests request results aggregated by a relay. That
+// function returns false to close the stream.
 func (c *controlRole) newMergedHandler(context.Context) (func(*pb.ReportMergedRequest) bool, error) {
 	return ingest.MergedHandler(c.discovery.Relay()), nil
 }
 
-func newID() string { return ulid.Make().String() }
+func newSessionID() string { return ulid.Make().String() }
 
 func processName() string {
 	host, err := os.Hostname()

@@ -111,7 +111,7 @@ func (p *process) serveOps(address string) (string, error) {
 // closeTimeout limits each shutdown step other than draining.
 const closeTimeout = 2 * time.Second
 
-func (p *process) closeOps() error {
+func (p *process) closeOpsServer() error {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	return p.ops.Shutdown(ctx)

@@ -40,18 +40,18 @@ func dataDirError(dir string, err error) error {
 
 // checkControlData fails if the store URL is invalid, another control process is using the data
 // directory, or the embedded store has an unsupported format. It modifies nothing.
-func checkControlData(data, storeURL string) error {
+func checkControlData(dataDir, storeURL string) error {
 	if err := postgres.CheckURL(storeURL); err != nil {
 		return err
 	}
-	f, err := os.OpenFile(filepath.Join(data, dirControl, fileLock), os.O_RDWR, 0)
+	f, err := os.OpenFile(filepath.Join(dataDir, dirControl, fileLock), os.O_RDWR, 0)
 	if err == nil {
 		err = errors.Join(fsutil.TryLockPID(f), f.Close())
 	}
 	if err = fsutil.IgnoreNotExist(err); err == nil && storeURL == "" {
-		err = sqlite.CheckFormat(filepath.Join(data, dirControl, fileStore))
+		err = sqlite.CheckFormat(filepath.Join(dataDir, dirControl, fileStore))
 	}
-	return dataDirError(data, err)
+	return dataDirError(dataDir, err)
 }
 
 // lockRoleDir initializes a role's directory and locks it until the returned file is closed.

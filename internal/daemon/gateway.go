@@ -30,7 +30,7 @@ type gatewayRole struct {
 	keys    *identity.Keystore
 	gateway *gateway.Gateway
 	routes  *routeclient.Client
-	member  *enroll.Member
+	member  *enroll.Member // joins the cluster and renews the certificate
 	tables  *lateRoutes
 	views   *lateViews
 
@@ -39,7 +39,7 @@ type gatewayRole struct {
 	serveTask  *task
 	renewTask  *task
 	reportTask *task
-	reports    gateway.ReportConfig
+	reports    gateway.ReportConfig // for sending request outcomes to the leader
 
 	revocations    revocationWatcher
 	revocationTask *task
@@ -47,10 +47,10 @@ type gatewayRole struct {
 
 type gatewayConfig struct {
 	enroll.Config
-	public, hostListen string
-	drain              time.Duration
-	bodyTimeout        time.Duration
-	zone               string // empty means no zone preference
+	public, hostListen string        // listen addresses for application traffic and for hosts
+	drain              time.Duration // how long shutdown waits for in-flight requests
+	bodyTimeout        time.Duration // maximum pause in a request body
+	zone               string        // empty means no zone preference
 	// onDrained is called during shutdown, once no requests are in flight.
 	onDrained func()
 }
@@ -67,7 +67,7 @@ func openGateway(p *process, cfg gatewayConfig) (*gatewayRole, error) {
 		return nil, err
 	}
 	// Creating the proxy locks the directory and opens the listeners.
-	session, guard := newID(), rpcauth.Guard{Socket: rpcauth.SocketGatewayHost, Revoked: revoked}
+	session, guard := newSessionID(), rpcauth.Guard{Socket: rpcauth.SocketGatewayHost, Revoked: revoked}
 	g.gateway, err = gateway.New(gateway.Config{
 		Name: cfg.Name, Session: session, Public: cfg.public, HostListen: cfg.hostListen, Dir: dir, Tables: g.tables, Views: g.views,
 		ServerCreds: g.keys.RoleCredentials(identity.ServerOptions{Revoked: revoked}),
@@ -151,8 +151,8 @@ const isolationThreshold = 5 * time.Second
 // controlDialOptions returns the options for dialing the control plane. With several replicas, the
 // connect timeout is short, because a suspended process still accepts TCP connections. With one, the
 // longer default tolerates a burst of reconnects.
-func controlDialOptions(keys *identity.Keystore, servers []string, others ...identity.Role) []grpc.DialOption {
-	options := dialOptions(keys, append([]identity.Role{identity.Control}, others...)...)
+func controlDialOptions(keys *identity.Keystore, servers []string, otherServerRoles ...identity.Role) []grpc.DialOption {
+	options := dialOptions(keys, append([]identity.Role{identity.Control}, otherServerRoles...)...)
 	if len(servers) > 1 {
 		options = append(options, grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: failoverConnectTimeout}))
 	}
@@ -196,10 +196,12 @@ func (g *gatewayRole) stop(deregister bool) error {
 	return errors.Join(err, g.reportTask.stop(), g.routeTask.stop(), g.viewTask.stop(), g.renewTask.stop(), g.revocationTask.stop())
 }
 
-// lateViews is filled in after the gateway is created, because the gateway locks the cache directory.
+// lateViews is a placeholder for the view client, which can be opened only after the gateway has
+// locked the cache directory.
 type lateViews struct{ *viewclient.Client }
 
-// lateRoutes is filled in after the gateway is created, because the route client calls the gateway.
+// lateRoutes is a placeholder for the route client, which calls the gateway and so is created after
+// it.
 type lateRoutes struct{ *routeclient.Client }
 
 // Gateway runs a gateway until ctx is done.

@@ -30,7 +30,7 @@ type hostRole struct {
 type hostConfig struct {
 	enroll.Config
 	zone          string
-	advertise     netip.Addr
+	advertise     netip.Addr    // address at which gateways reach the instances
 	keepInstances bool          // leave instances running on shutdown
 	drainTimeout  time.Duration // how long shutdown waits for instances to move
 }

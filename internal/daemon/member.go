@@ -41,7 +41,7 @@ func (p *process) runMember(ctx context.Context, m *enroll.Member, opsAddr strin
 	if opsAddr, err = p.serveOps(opsAddr); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, p.closeOps()) }()
+	defer func() { err = errors.Join(err, p.closeOpsServer()) }()
 	if !m.Keys.Joined() {
 		if err := m.Join(ctx); err != nil {
 			return ignoreIfCanceled(ctx, err)

@@ -32,7 +32,7 @@ type relayRole struct {
 	member         *enroll.Member
 	listener       net.Listener
 	grpc           *grpc.Server
-	drain          time.Duration
+	drain          time.Duration // how long shutdown waits for subscribers to move
 	upstreamTask   *task
 	serveTask      *task
 	renewTask      *task
@@ -59,7 +59,7 @@ func openRelay(p *process, o options.Relay) (*relayRole, error) {
 	}
 	// The relay serves persisted views until it connects to the control plane.
 	r.relay, err = relay.Open(relay.Config{
-		Name: cfg.Name, Session: newID(), Library: "fairlead relay " + p.Version, Address: advertiseAddr(o.Advertise, r.listener.Addr().String()),
+		Name: cfg.Name, Session: newSessionID(), Library: "fairlead relay " + p.Version, Address: advertiseAddr(o.Advertise, r.listener.Addr().String()),
 		Dir: dir, Servers: cfg.Servers, Dial: controlDialOptions(r.keys, cfg.Servers), Peer: peerRole, Reporter: reporterID, Log: p.log.With("component", "relay"),
 	})
 	if err != nil {

@@ -63,6 +63,7 @@ func (w revocationWatcher) run(ctx context.Context) error {
 	return nil
 }
 
+// watch applies revocations streamed by the replica at address until receiving or saving fails.
 func (w revocationWatcher) watch(ctx context.Context, address string) error {
 	conn, err := grpc.NewClient(address, dialOptions(w.keys, identity.Control)...)
 	if err != nil {

@@ -27,7 +27,7 @@ type localCluster struct {
 	gateway *gatewayRole
 	hosts   []*hostRole
 	probers []*proberRole
-	ops     string
+	ops     string // address of the health and metrics server
 }
 
 // Up runs a control plane, a gateway, hosts and probers until ctx is done.
@@ -55,7 +55,7 @@ func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 	if lc.ops, err = p.serveOps(o.Ops); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, p.closeOps()) }()
+	defer func() { err = errors.Join(err, p.closeOpsServer()) }()
 	if err := lc.awaitLeadership(ctx); err != nil {
 		return ignoreIfCanceled(ctx, err)
 	}
@@ -81,6 +81,7 @@ func (Roles) Up(ctx context.Context, o options.Up) (err error) {
 	return lc.wait(ctx)
 }
 
+// check validates the zone names, data directory and listen addresses before startup.
 func (lc *localCluster) check() error {
 	seen := map[string]bool{}
 	for _, z := range lc.opts.Zones {

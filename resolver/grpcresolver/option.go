@@ -54,7 +54,7 @@ func (s *source) Build(target grpcresolver.Target, cc grpcresolver.ClientConn, _
 	w := &watch{source: s, service: service, cc: cc, config: grpcresolver.State{
 		ServiceConfig: config, Attributes: attributes.New(targetAttr{}, &serviceTarget{s, service}),
 	}, cancel: cancel}
-	w.running.Go(func() { w.run(ctx) })
+	w.running.Go(func() { w.forwardUpdates(ctx) })
 	return w, nil
 }
 
@@ -93,7 +93,7 @@ func (w *watch) Close() {
 	w.running.Wait()
 }
 
-func (w *watch) run(ctx context.Context) {
+func (w *watch) forwardUpdates(ctx context.Context) {
 	var last *view.Service
 	for first := true; ; first = false {
 		changed := w.source.r.Changed()
@@ -119,19 +119,19 @@ func (w *watch) updateState(got resolver.Resolution, err error) {
 	}
 	s := w.config
 	for _, a := range got.Fallback {
-		s.Endpoints = append(s.Endpoints, endpoint(endpointKey{address: a, service: w.service}))
+		s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{address: a, service: w.service}))
 	}
 	if got.View != nil {
 		for _, e := range got.View.Endpoints {
 			if e.InRotation() {
-				s.Endpoints = append(s.Endpoints, endpoint(endpointKey{e.ID, e.Address, w.service}))
+				s.Endpoints = append(s.Endpoints, toGRPCEndpoint(endpointKey{e.ID, e.Address, w.service}))
 			}
 		}
 	}
 	_ = w.cc.UpdateState(s) // the error matters only to resolvers that poll
 }
 
-func endpoint(k endpointKey) grpcresolver.Endpoint {
+func toGRPCEndpoint(k endpointKey) grpcresolver.Endpoint {
 	return grpcresolver.Endpoint{
 		Addresses:  []grpcresolver.Address{{Addr: hostPort(k.address), Attributes: attributes.New(endpointAttr{}, k)}},
 		Attributes: attributes.New(endpointAttr{}, k),

@@ -63,7 +63,7 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 		case c == nil: // the balancer has not received this view yet
 			connecting = true
 		case c.loadState() == connectivity.Ready:
-			return result(c, pick, attempts, unary), nil
+			return newPickResult(c, pick, attempts, unary), nil
 		case c.loadState() == connectivity.TransientFailure:
 			f, _ := c.failure.Load().(connFailure)
 			last = f.err
@@ -84,7 +84,8 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	return balancer.PickResult{}, fmt.Errorf("cannot reach an instance of %s: %w", p.target.service, cmp.Or(last, errClosing))
 }
 
-// pickReady returns any connected endpoint that matches the options.
+// pickReady returns any connected endpoint that matches the target's pick options. attempts, if not
+// nil, records a failure for later retries. Latency is measured only for unary calls.
 func (p *picker) pickReady(attempts *call, unary bool) (balancer.PickResult, bool) {
 	if len(p.ready) == 0 {
 		return balancer.PickResult{}, false
@@ -98,7 +99,7 @@ func (p *picker) pickReady(attempts *call, unary bool) (balancer.PickResult, boo
 		}
 		options := append(slices.Clip(p.target.options), resolver.Instance(k.id))
 		if pick, err := p.target.r.Pick(p.target.service, options...); err == nil {
-			return result(c, pick, attempts, unary), true
+			return newPickResult(c, pick, attempts, unary), true
 		}
 	}
 	return balancer.PickResult{}, false
@@ -112,7 +113,7 @@ func (p *picker) retry(attempts *call, unary bool, options []resolver.Option) (b
 		return balancer.PickResult{}, status.Errorf(codes.Unavailable, "cannot retry the failed call: %v", err)
 	}
 	if c := p.conns[p.target.key(&pick)]; c != nil && c.loadState() == connectivity.Ready {
-		return result(c, pick, attempts, unary), nil
+		return newPickResult(c, pick, attempts, unary), nil
 	} else if c != nil {
 		c.sub.Connect()
 	}
@@ -132,7 +133,7 @@ func (p *picker) pickUntried(attempts *call, unary bool) (balancer.PickResult, b
 			return balancer.PickResult{}, false
 		}
 		if c := p.conns[p.target.key(&pick)]; c != nil && c.loadState() == connectivity.Ready {
-			return result(c, pick, attempts, unary), true
+			return newPickResult(c, pick, attempts, unary), true
 		}
 		tried = append(tried, pick.Exclude())
 		pick.Done(resolver.Unknown)
@@ -140,7 +141,8 @@ func (p *picker) pickUntried(attempts *call, unary bool) (balancer.PickResult, b
 	return balancer.PickResult{}, false
 }
 
-func result(c *connection, pick resolver.Pick, attempts *call, unary bool) balancer.PickResult {
+// newPickResult sends an RPC over c, and reports its outcome to pick when it finishes.
+func newPickResult(c *connection, pick resolver.Pick, attempts *call, unary bool) balancer.PickResult {
 	id, start := pick.ID(), time.Now()
 	return balancer.PickResult{SubConn: c.sub, Done: func(d balancer.DoneInfo) {
 		if attempts != nil && d.Err != nil && d.BytesSent {

@@ -73,7 +73,7 @@ func (t Retries) serviceConfig() string {
 	return string(b)
 }
 
-type callKey struct{}
+type callKey struct{} // context key for an RPC's *call
 
 // call tracks the failed attempts of one RPC.
 type call struct {

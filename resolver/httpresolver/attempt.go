@@ -21,7 +21,7 @@ import (
 
 // attempt is one try of a request against one instance.
 type attempt struct {
-	x        *exchange
+	exchange *exchange
 	pick     resolver.Pick
 	resp     *http.Response
 	err      error
@@ -35,6 +35,7 @@ type attempt struct {
 	latency time.Duration // from then until the response header
 }
 
+// done reports the attempt's outcome, timing and body bytes transferred to the resolver.
 func (a *attempt) done(o resolver.Outcome, bytes uint64) {
 	a.pick.DoneWith(o, resolver.Measurement{Bytes: bytes, Latency: a.latency, Busy: time.Since(a.start)})
 }
@@ -44,14 +45,14 @@ func (a *attempt) send(out *http.Request) {
 	ctx, cancel := context.WithCancel(out.Context())
 	a.cancel = cancel
 	expired := func() bool { return false }
-	if d := a.x.t.attemptTimeout; d > 0 {
+	if d := a.exchange.t.attemptTimeout; d > 0 {
 		timer := time.AfterFunc(d, cancel)
-		expired = func() bool { return !timer.Stop() && a.x.req.Context().Err() == nil }
+		expired = func() bool { return !timer.Stop() && a.exchange.req.Context().Err() == nil }
 	}
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		WroteRequest: func(httptrace.WroteRequestInfo) { a.written.Store(int64(time.Since(a.start))) },
 	})
-	a.resp, a.err = a.x.t.base.RoundTrip(out.WithContext(ctx))
+	a.resp, a.err = a.exchange.t.base.RoundTrip(out.WithContext(ctx))
 	if a.err == nil && a.resp.StatusCode != http.StatusSwitchingProtocols {
 		written := time.Duration(a.written.Load())
 		a.latency = time.Since(a.start) - written
@@ -79,7 +80,7 @@ func (a *attempt) classify() {
 		a.outcome = resolver.Failed
 	case a.timedOut:
 		a.outcome, a.err = resolver.Failed, fmt.Errorf("%w: %w", errAttemptTimeout, err)
-	case cancelled(a.x.req.Context(), err), isResourceExhausted(err):
+	case cancelled(a.exchange.req.Context(), err), isResourceExhausted(err):
 		a.outcome = resolver.Unknown
 	case errors.Is(err, syscall.ECONNREFUSED):
 		a.outcome = resolver.Refused
@@ -102,7 +103,7 @@ func (a *attempt) stale() bool {
 	if id := a.resp.Header.Get(InstanceHeader); id != "" {
 		return !a.pick.Matches(id)
 	}
-	return a.resp.TLS != nil && len(a.resp.TLS.PeerCertificates) > 0 && identityMismatch(a.resp.TLS.PeerCertificates[0].URIs, a.x.service, a.pick.ID())
+	return a.resp.TLS != nil && len(a.resp.TLS.PeerCertificates) > 0 && identityMismatch(a.resp.TLS.PeerCertificates[0].URIs, a.exchange.service, a.pick.ID())
 }
 
 // identityMismatch reports whether a certificate's SPIFFE ID names a different service or slot.
@@ -139,15 +140,15 @@ func (a *attempt) discard() {
 func (a *attempt) deliver() (*http.Response, error) {
 	if a.outcome == resolver.Stale {
 		a.discard()
-		return nil, fmt.Errorf("cannot send a request to %s: %w", a.x.service, ErrStale)
+		return nil, fmt.Errorf("cannot send a request to %s: %w", a.exchange.service, ErrStale)
 	}
 	if a.err != nil {
 		a.done(a.outcome, 0)
 		return nil, a.err
 	}
-	a.resp.Request = a.x.req
+	a.resp.Request = a.exchange.req
 	b := &responseBody{ReadCloser: a.resp.Body, a: a}
-	if a.resp.Body == http.NoBody || a.x.req.Method == http.MethodHead {
+	if a.resp.Body == http.NoBody || a.exchange.req.Method == http.MethodHead {
 		b.finish(a.outcome)
 		return a.resp, nil
 	}
@@ -159,16 +160,16 @@ func (a *attempt) deliver() (*http.Response, error) {
 }
 
 // rewriteRequest returns a copy of req addressed to one instance. The caller sets the body.
-func rewriteRequest(req *http.Request, to string) (*http.Request, error) {
+func rewriteRequest(req *http.Request, address string) (*http.Request, error) {
 	out := req.Clone(req.Context())
 	out.Host = cmp.Or(out.Host, req.URL.Host)
-	if !strings.Contains(to, "://") {
-		out.URL.Host = to
+	if !strings.Contains(address, "://") {
+		out.URL.Host = address
 		return out, nil
 	}
-	u, err := url.Parse(to)
+	u, err := url.Parse(address)
 	if err != nil {
-		return nil, fmt.Errorf("cannot send a request to %q: %w", to, err)
+		return nil, fmt.Errorf("cannot send a request to %q: %w", address, err)
 	}
 	out.URL.Scheme, out.URL.Host, out.Host = u.Scheme, u.Host, u.Host
 	if u.Path != "" && u.Path != "/" {

@@ -35,7 +35,7 @@ func (b *replayableBody) next() (io.ReadCloser, error) {
 	case b.original == nil:
 		return b.req.Body, nil
 	case !b.original.read.Load():
-		return b.original.send(), nil
+		return b.original.markSending(), nil
 	case b.req.GetBody == nil:
 		return nil, errors.New("the body was already read and Request.GetBody is nil")
 	}
@@ -53,7 +53,7 @@ func (b *replayableBody) release() {
 // requestBody defers closing the caller's body while a retry may still need it.
 type requestBody struct {
 	io.ReadCloser
-	read atomic.Bool
+	read atomic.Bool // Read has been called
 
 	mu       sync.Mutex
 	sending  bool // a transport is using the body and will close it
@@ -65,7 +65,8 @@ func (b *requestBody) Read(p []byte) (int, error) {
 	return b.ReadCloser.Read(p)
 }
 
-func (b *requestBody) send() *requestBody {
+// markSending records that a transport is using the body, and returns u.
+func (b *requestBody) markSending() *requestBody {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.sending = true
@@ -81,6 +82,7 @@ func (b *requestBody) Close() error {
 	return nil
 }
 
+// release closes the body after the last attempt, or lets the transport still using it do so.
 func (b *requestBody) release() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -104,7 +106,7 @@ func (b *responseBody) Read(p []byte) (int, error) {
 	case err == nil:
 	case errors.Is(err, io.EOF):
 		b.finish(b.a.outcome)
-	case cancelled(b.a.x.req.Context(), err):
+	case cancelled(b.a.exchange.req.Context(), err):
 		b.finish(resolver.Unknown)
 	default:
 		b.finish(resolver.Failed)
@@ -119,10 +121,11 @@ func (b *responseBody) Close() error {
 	return err
 }
 
+// finish cancels the attempt's context and reports its outcome. Later calls do nothing.
 func (b *responseBody) finish(o resolver.Outcome) {
 	b.once.Do(func() {
 		b.a.cancel()
-		b.a.done(o, b.bytes.Load()+uint64(max(0, b.a.x.req.ContentLength)))
+		b.a.done(o, b.bytes.Load()+uint64(max(0, b.a.exchange.req.ContentLength)))
 	})
 }
 

@@ -38,7 +38,7 @@ var ErrStale = errors.New("the address now belongs to a different instance")
 type Transport struct {
 	r              *resolver.Resolver
 	base           http.RoundTripper
-	attempts       int
+	maxAttempts    int
 	attemptTimeout time.Duration // 0 means no timeout
 	pick           []resolver.Option
 	idempotent     func(*http.Request) bool
@@ -53,7 +53,7 @@ func Base(t http.RoundTripper) Option { return func(x *Transport) { x.base = t }
 
 // Attempts sets the limit on attempts per request, including the first. The default is
 // [DefaultAttempts], and the minimum is 1.
-func Attempts(n int) Option { return func(x *Transport) { x.attempts = max(1, n) } }
+func Attempts(n int) Option { return func(x *Transport) { x.maxAttempts = max(1, n) } }
 
 // AttemptTimeout limits how long each attempt waits for the response header. A timeout counts as a
 // failure and may be retried; see [New]. By default only the request's deadline applies.
@@ -79,17 +79,17 @@ func Idempotent(f func(*http.Request) bool) Option { return func(x *Transport) {
 // Transport errors, truncated responses, timeouts and statuses of 500 or above count as endpoint
 // failures. Canceled requests are not counted.
 func New(r *resolver.Resolver, options ...Option) *Transport {
-	t := &Transport{r: r, attempts: DefaultAttempts, idempotent: isIdempotent}
+	t := &Transport{r: r, maxAttempts: DefaultAttempts, idempotent: isIdempotent}
 	for _, o := range options {
 		o(t)
 	}
 	if t.base == nil {
-		t.base = defaultBase()
+		t.base = defaultBaseTransport()
 	}
 	return t
 }
 
-func defaultBase() http.RoundTripper {
+func defaultBaseTransport() http.RoundTripper {
 	d, ok := http.DefaultTransport.(*http.Transport)
 	if !ok { // the application replaced DefaultTransport
 		return &http.Transport{}
@@ -159,7 +159,7 @@ func (x *exchange) run(pick resolver.Pick) (*http.Response, error) {
 func (x *exchange) pickRetry(a *attempt) (resolver.Pick, bool) {
 	free := a.outcome == resolver.Refused || a.outcome == resolver.Stale || a.unsent
 	retryable := a.unsent || x.t.idempotent(x.req)
-	if !retryable || !x.body.canReplay() || x.req.Context().Err() != nil || len(x.tried) >= maxCandidates || !free && x.counted >= x.t.attempts {
+	if !retryable || !x.body.canReplay() || x.req.Context().Err() != nil || len(x.tried) >= maxCandidates || !free && x.counted >= x.t.maxAttempts {
 		return resolver.Pick{}, false
 	}
 	options := slices.Concat(x.t.pick, x.tried)
@@ -172,7 +172,7 @@ func (x *exchange) pickRetry(a *attempt) (resolver.Pick, bool) {
 
 // attempt sends the request to one instance.
 func (x *exchange) attempt(pick resolver.Pick) *attempt {
-	a := &attempt{x: x, pick: pick, start: time.Now()}
+	a := &attempt{exchange: x, pick: pick, start: time.Now()}
 	x.tried = append(x.tried, pick.Exclude())
 	out, err := rewriteRequest(x.req, pick.Address())
 	if err != nil {

@@ -31,20 +31,20 @@ type collector struct {
 // fairlead_resolver_, and per-service metrics have a "service" label.
 func New(r *resolver.Resolver) prometheus.Collector {
 	c := &collector{r: r}
-	c.add("connected", "Whether the resolver is connected to the control plane (1 or 0).", prometheus.GaugeValue, func(s *resolver.Status) float64 { return boolValue(s.Connected) })
-	c.add("age_seconds", "Seconds since the last message from the control plane or, before the first, since endpoints were last saved to disk.", prometheus.GaugeValue, func(s *resolver.Status) float64 { return s.Age.Seconds() })
-	c.add("views_rejected_total", "Endpoint updates rejected as outdated or inconsistent with the cache.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.RejectedViews) })
-	c.add("outcomes_reported_total", "Request result summaries sent to the control plane. Each covers one endpoint for one second.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Reported) })
-	c.add("outcomes_dropped_total", "Request result summaries dropped because they could not be sent.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Dropped) })
-	c.add("events_dropped_total", "Events dropped because the observer was too slow.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.DroppedEvents) })
-	c.add("panics_total", "Panics recovered in the resolver or its callbacks.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Panics) })
-	c.add("persisted", "Whether cached endpoints are being written to disk successfully (1 or 0).", prometheus.GaugeValue, func(s *resolver.Status) float64 { return boolValue(s.PersistError == "") })
+	c.addGlobalMetric("connected", "Whether the resolver is connected to the control plane (1 or 0).", prometheus.GaugeValue, func(s *resolver.Status) float64 { return boolToFloat(s.Connected) })
+	c.addGlobalMetric("age_seconds", "Seconds since the last message from the control plane or, before the first, since endpoints were last saved to disk.", prometheus.GaugeValue, func(s *resolver.Status) float64 { return s.Age.Seconds() })
+	c.addGlobalMetric("views_rejected_total", "Endpoint updates rejected as outdated or inconsistent with the cache.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.RejectedViews) })
+	c.addGlobalMetric("outcomes_reported_total", "Request result summaries sent to the control plane. Each covers one endpoint for one second.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Reported) })
+	c.addGlobalMetric("outcomes_dropped_total", "Request result summaries dropped because they could not be sent.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Dropped) })
+	c.addGlobalMetric("events_dropped_total", "Events dropped because the observer was too slow.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.DroppedEvents) })
+	c.addGlobalMetric("panics_total", "Panics recovered in the resolver or its callbacks.", prometheus.CounterValue, func(s *resolver.Status) float64 { return float64(s.Panics) })
+	c.addGlobalMetric("persisted", "Whether cached endpoints are being written to disk successfully (1 or 0).", prometheus.GaugeValue, func(s *resolver.Status) float64 { return boolToFloat(s.PersistError == "") })
 	c.addPerService("view_epoch", "Election number of the leader that published the current endpoint list, or 0 if there is none.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Version.Epoch) })
 	c.addPerService("view_counter", "Version of the current endpoint list. Comparable only while view_epoch is unchanged.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Version.Counter) })
-	c.addPerService("view_from_disk", "Whether the current endpoint list was loaded from disk and not yet refreshed (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolValue(s.Source == resolver.SourceDisk) })
-	c.addPerService("view_guarded", "Whether the client retains removed endpoints because an update left too few (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolValue(s.NackReason != "") })
-	c.addPerService("subscription_rejected", "Whether the control plane rejected the subscription (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolValue(s.RejectReason != "") })
-	c.addPerService("fallback", "Whether fallback addresses are in use because no endpoint list has been received (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolValue(s.Fallback) })
+	c.addPerService("view_from_disk", "Whether the current endpoint list was loaded from disk and not yet refreshed (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolToFloat(s.Source == resolver.SourceDisk) })
+	c.addPerService("view_guarded", "Whether the client retains removed endpoints because an update left too few (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolToFloat(s.NackReason != "") })
+	c.addPerService("subscription_rejected", "Whether the control plane rejected the subscription (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolToFloat(s.RejectReason != "") })
+	c.addPerService("fallback", "Whether fallback addresses are in use because no endpoint list has been received (1 or 0).", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return boolToFloat(s.Fallback) })
 	c.addPerService("endpoints", "Endpoints in rotation.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(s.Endpoints) })
 	c.addPerService("degraded_confidence_zones", "Zones in which health is ignored because too few endpoints are healthy.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.DegradedZones)) })
 	c.addPerService("ejected", "Endpoints currently ejected by this client.", prometheus.GaugeValue, func(s *resolver.ServiceStatus) float64 { return float64(len(s.Ejected)) })
@@ -52,19 +52,19 @@ func New(r *resolver.Resolver) prometheus.Collector {
 	return c
 }
 
-func desc(name, help string, labels ...string) *prometheus.Desc {
+func newMetricDesc(name, help string, labels ...string) *prometheus.Desc {
 	return prometheus.NewDesc(prometheus.BuildFQName("fairlead", "resolver", name), help, labels, nil)
 }
 
-func (c *collector) add(name, help string, kind prometheus.ValueType, value func(*resolver.Status) float64) {
-	c.global = append(c.global, resolverMetric{desc(name, help), kind, value})
+func (c *collector) addGlobalMetric(name, help string, kind prometheus.ValueType, value func(*resolver.Status) float64) {
+	c.global = append(c.global, resolverMetric{newMetricDesc(name, help), kind, value})
 }
 
 func (c *collector) addPerService(name, help string, kind prometheus.ValueType, value func(*resolver.ServiceStatus) float64) {
-	c.services = append(c.services, serviceMetric{desc(name, help, "service"), kind, value})
+	c.services = append(c.services, serviceMetric{newMetricDesc(name, help, "service"), kind, value})
 }
 
-func boolValue(b bool) float64 {
+func boolToFloat(b bool) float64 {
 	if b {
 		return 1
 	}

@@ -39,7 +39,7 @@ type Server struct {
 
 	mu       sync.Mutex
 	epoch    view.Epoch
-	counter  uint64
+	counter  uint64                   // version counter of the last published view
 	services map[string]*view.Service // latest view of each service
 	running  *serverRun               // nil while stopped
 	outcomes map[string]Outcomes      // keyed by instance ID
@@ -198,8 +198,9 @@ type serverRun struct {
 	stop  func()
 }
 
+// serve starts the view and outcome gRPC services on l in the background.
 func (srv *Server) serve(l net.Listener) *serverRun {
-	s := &serverRun{views: viewstream.New(viewstream.Config{Peer: peerOf, Unlimited: true})}
+	s := &serverRun{views: viewstream.New(viewstream.Config{Peer: clientIdentity, Unlimited: true})}
 	s.views.Views.Begin(srv.epoch)
 	g := grpc.NewServer(grpc.Creds(srv.tls))
 	s.views.Register(g)
@@ -213,7 +214,7 @@ func (srv *Server) serve(l net.Listener) *serverRun {
 	return s
 }
 
-func peerOf(ctx context.Context) (role, name string, err error) {
+func clientIdentity(ctx context.Context) (role, name string, err error) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
 		return "", "", errors.New("request has no peer information")

@@ -53,7 +53,7 @@ type ControlPlane struct {
 type Up struct {
 	Process
 	ControlPlane
-	API, Ops, Gateway, HostListen string
+	API, Ops, Gateway, HostListen string   // listen addresses: API, metrics, traffic, hosts
 	Zones                         []string // one host per zone; empty means a single host
 	KeepInstances                 bool
 	Drain                         time.Duration // shutdown grace period for requests; zero means 30 s
@@ -64,33 +64,35 @@ type Up struct {
 type Control struct {
 	Process
 	ControlPlane
-	API, Ops string
+	API, Ops string // listen addresses for the API and for health checks and metrics
 }
 
 // Join contains the options that a member needs to join the cluster.
 type Join struct {
 	Name      string
-	Control   []string
-	Token     string
-	TokenFile string // reread on each attempt
+	Control   []string // addresses of the control-plane replicas
+	Token     string   // single-use join token
+	TokenFile string   // reread on each attempt
 }
 
 // Gateway configures `fairlead gateway`.
 type Gateway struct {
 	Process
 	Join
-	Listen, HostListen, Ops string
-	Zone                    string // empty means no zone preference
-	Drain                   time.Duration
-	BodyTimeout             time.Duration // zero means 20 s
+	Listen, HostListen, Ops string        // listen addresses for traffic, hosts and metrics
+	Zone                    string        // empty means no zone preference
+	Drain                   time.Duration // shutdown grace period for requests
+	BodyTimeout             time.Duration // maximum pause in a request body; zero means 20 s
 }
 
 // Host configures `fairlead host`.
 type Host struct {
 	Process
 	Join
-	Zone, Ops, Advertise string
-	KeepInstances        bool
+	Zone          string
+	Ops           string // listen address for health checks and metrics
+	Advertise     string // IP address at which gateways reach the instances
+	KeepInstances bool   // leave instances running on shutdown
 	// DrainTimeout limits how long shutdown waits for instances to move to other hosts.
 	DrainTimeout time.Duration
 }
@@ -99,7 +101,8 @@ type Host struct {
 type Prober struct {
 	Process
 	Join
-	Zone, Ops string
+	Zone string
+	Ops  string // listen address for health checks and metrics
 }
 
 // Agent configures `fairlead agent`.
@@ -108,7 +111,8 @@ type Agent struct {
 	Join
 	// Identity is an existing identity directory, used instead of a join token.
 	Identity string
-	// Listen is used only if Tokens is set.
+	// Socket and Listen are the API's Unix and TCP addresses; Listen requires Tokens. Ops serves
+	// metrics.
 	Socket, Listen, Ops string
 	Zone                string
 	// Workloads maps user IDs to workload names. Nil allows every local user.
@@ -121,7 +125,7 @@ type Agent struct {
 type Relay struct {
 	Process
 	Join
-	Listen, Advertise, Ops string
+	Listen, Advertise, Ops string        // addresses: to bind, to give to clients, and for metrics
 	Drain                  time.Duration // how long shutdown waits for subscribers to move
 }
 

@@ -24,8 +24,8 @@ func (t *Tracker) Collector() prometheus.Collector {
 			if svc.newest == nil {
 				continue
 			}
-			out.Gauge(disconnected, float64(t.sessions[name].absent()), name)
-			tally := svc.tally()
+			out.Gauge(disconnected, float64(t.sessions[name].disconnectedCount()), name)
+			tally := svc.countSubscribersByVersion()
 			out.Gauge(callers, float64(tally.Subscribers), name)
 			out.Gauge(behind, float64(tally.Subscribers-tally.reached(slo.NumberOf(svc.newest.Version))), name)
 		}

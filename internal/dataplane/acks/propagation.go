@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 )
 
-// Propagation returns a service's propagation report, or false if it has no published view.
+// Propagation reports how quickly a service's views reach subscribers, or false if it has none.
 func (t *Tracker) Propagation(service string) (slo.Report, bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -19,10 +19,10 @@ func (t *Tracker) Propagation(service string) (slo.Report, bool) {
 	}
 	svc.mu.Lock()
 	defer svc.mu.Unlock()
-	return t.propagationLocked(service, svc), true
+	return t.propagationReportLocked(service, svc), true
 }
 
-func (t *Tracker) propagationLocked(service string, svc *serviceState) slo.Report {
+func (t *Tracker) propagationReportLocked(service string, svc *serviceState) slo.Report {
 	missing := t.sessions[service].disconnected(t.Now())
 	return slo.Report{
 		Service: service, Published: svc.newest.Version, Callers: svc.callers,
@@ -38,7 +38,7 @@ func (t *Tracker) Propagations() []slo.Report {
 	out := make([]slo.Report, 0, len(t.services))
 	for name, svc := range t.services {
 		if svc.newest != nil {
-			out = append(out, t.propagationLocked(name, svc))
+			out = append(out, t.propagationReportLocked(name, svc))
 		}
 	}
 	return out
@@ -47,7 +47,7 @@ func (t *Tracker) Propagations() []slo.Report {
 // maxListedStale limits the stale subscribers listed in a message.
 const maxListedStale = 5
 
-// MissedObjectives returns a description, keyed by service, of each missed withdrawal objective.
+// MissedObjectives returns a message for each service whose endpoint removals propagate too slowly.
 func (t *Tracker) MissedObjectives() map[string]string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -127,14 +127,14 @@ func (t *Tracker) SetShedding(window time.Duration, reason string) {
 	t.shed, t.shedReason = window, reason
 }
 
-// ShedDelay returns the values last passed to SetShedding.
+// ShedDelay returns how long non-urgent changes are delayed by overload (zero if not), and why.
 func (t *Tracker) ShedDelay() (window time.Duration, reason string) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.shed, t.shedReason
 }
 
-// Lag returns for how long a version later than n has existed. The result is always positive.
+// Lag returns how long version n of a service's view has been outdated. It is always positive.
 func (t *Tracker) Lag(service string, n slo.Number) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -145,21 +145,21 @@ func (t *Tracker) Lag(service string, n slo.Number) time.Duration {
 	return max(t.Now()-since, 1)
 }
 
-// ExpectedWithin returns how much longer a disconnected session counts as stale.
+// ExpectedWithin returns how much longer instance stops wait for a client session to reconnect.
 func (t *Tracker) ExpectedWithin(service string, session uint64) time.Duration {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.sessions[service].awaited(session, t.Now())
+	return t.sessions[service].reconnectTimeLeft(session, t.Now())
 }
 
-// AddOutput includes an output's backlog in Load, so that it can slow down deferred changes.
+// AddOutput registers a callback that returns a view server's send backlog, for Load to combine.
 func (t *Tracker) AddOutput(load func() slo.Load) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.outputs = append(t.outputs, load)
 }
 
-// Load returns the combined backlog of the outputs since the previous call.
+// Load returns the combined send backlog of all view servers since the previous call.
 func (t *Tracker) Load() (sum slo.Load) {
 	t.mu.RLock()
 	outputs := t.outputs

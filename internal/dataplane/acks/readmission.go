@@ -7,20 +7,20 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
-func (t *Tracker) sessionsLocked(service string) *sessions {
+func (t *Tracker) ensureSessionsLocked(service string) *sessions {
 	x := t.sessions[service]
 	if x == nil {
 		x = &sessions{
 			deferrals: &t.deferrals, connections: map[uint64]int{},
-			missing: map[uint64]absence{}, overdue: map[uint64]absence{},
+			missing: map[uint64]disconnection{}, overdue: map[uint64]disconnection{},
 		}
 		t.sessions[service] = x
 	}
 	return x
 }
 
-// SessionCounts returns the number of connected and missing sessions by service, for the next
-// leader's [Tracker.Inherit].
+// SessionCounts returns, by service, how many client processes are connected or expected to
+// reconnect. The next leader passes the result to [Tracker.Inherit].
 func (t *Tracker) SessionCounts() map[string]int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -29,16 +29,17 @@ func (t *Tracker) SessionCounts() map[string]int {
 	for name, x := range t.sessions {
 		// Subscribers can name services that do not exist; those must not grow the record.
 		if svc := t.services[name]; svc != nil && svc.newest != nil || x.inheritedAbsence.wave != nil {
-			counts[name] = len(x.connections) + x.absent()
+			counts[name] = len(x.connections) + x.disconnectedCount()
 		}
 	}
 	return counts
 }
 
 // DeferredUntil returns when all subscribers whose admission was deferred should have retried.
-func (t *Tracker) DeferredUntil() time.Time { return t.startedAt.Add(t.deferrals.until()) }
+func (t *Tracker) DeferredUntil() time.Time { return t.startedAt.Add(t.deferrals.retryDeadline()) }
 
-// Inherit starts waiting for the previous leader's sessions.
+// Inherit starts waiting for the previous leader's clients to reconnect. population is their
+// estimated total, and counts is their number by service.
 func (t *Tracker) Inherit(population int, counts map[string]int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -46,18 +47,18 @@ func (t *Tracker) Inherit(population int, counts map[string]int) {
 	for _, n := range counts {
 		total += max(0, n)
 	}
-	w := *t.joinWaveLocked(min(total, population))
-	a := absence{name: "of the previous leader", since: t.Now(), wave: &w}
+	w := *t.joinReconnectGroupLocked(min(total, population))
+	a := disconnection{name: "of the previous leader", since: t.Now(), wave: &w}
 	for name, n := range counts {
-		x := t.sessionsLocked(name)
+		x := t.ensureSessionsLocked(name)
 		x.inherited, x.inheritedAbsence = max(0, n), a
 	}
 }
 
-// joinWaveLocked queues n disconnected subscribers for readmission.
-func (t *Tracker) joinWaveLocked(n int) *wave {
+// joinReconnectGroupLocked adds n subscribers to the group that is reconnecting, and extends its deadline.
+func (t *Tracker) joinReconnectGroupLocked(n int) *reconnectGroup {
 	if now := t.Now(); t.wave == nil || t.wave.admitted < now {
-		t.wave = &wave{admitted: now}
+		t.wave = &reconnectGroup{admitted: now}
 	}
 	w := t.wave
 	w.admitted = min(w.admitted+t.readmissionTime(n), t.Now()+routing.MaxExtension)
@@ -65,7 +66,7 @@ func (t *Tracker) joinWaveLocked(n int) *wave {
 	return w
 }
 
-// expireLocked stops counting sessions that have missed their deadline.
+// expireLocked stops waiting for disconnected sessions whose reconnect deadline has passed.
 func (t *Tracker) expireLocked() {
 	now, absent := t.Now(), 0
 	for name, x := range t.sessions {
@@ -74,14 +75,14 @@ func (t *Tracker) expireLocked() {
 				svc.ledger.LeaveAll(ledgerPos, n)
 			}
 		}
-		if len(x.connections)+x.absent()+len(x.overdue)+x.inheritedOverdue == 0 {
+		if len(x.connections)+x.disconnectedCount()+len(x.overdue)+x.inheritedOverdue == 0 {
 			delete(t.sessions, name)
 		}
-		absent += x.absent()
+		absent += x.disconnectedCount()
 	}
 	// If the wave returned faster than estimated, later sessions queue only behind what is left.
 	if admitted := now + t.readmissionTime(absent); t.wave != nil && admitted < t.wave.admitted {
-		t.wave = &wave{admitted: admitted}
+		t.wave = &reconnectGroup{admitted: admitted}
 	}
 }
 
@@ -101,10 +102,10 @@ func (t *Tracker) readmissionTime(n int) time.Duration {
 	return admission.TimeToAdmit(n, t.rate) * 3 / 2
 }
 
-// ExpectReconnect records that sub lost its connection, which n processes depended on. Call it
-// before leaving its subscriptions.
+// ExpectReconnect records that sub lost its connection and that n clients should reconnect: 1, or all
+// clients of a relay. Call it before Leave.
 func (t *Tracker) ExpectReconnect(sub *Subscriber, n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	sub.wave = t.joinWaveLocked(n)
+	sub.wave = t.joinReconnectGroupLocked(n)
 }

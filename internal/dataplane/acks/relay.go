@@ -26,7 +26,7 @@ func (t Tally) reached(n slo.Number) (total int) {
 	return total
 }
 
-// reachedFunc is reached for many calls: it avoids iterating over the map each time.
+// reachedFunc returns a fast lookup of how many subscribers acknowledged at least a given version.
 func (t Tally) reachedFunc() func(slo.Number) int {
 	versions, sums := t.NewestFirst(), []int{0}
 	for i, v := range versions {
@@ -46,9 +46,10 @@ func (t Tally) NewestFirst() []slo.Number {
 type Report struct {
 	Tally
 	Service              string
-	Joined, Closed, Lost []uint64
+	Joined, Closed, Lost []uint64 // session IDs: connected, unsubscribed, connection lost
 }
 
+// relayState is what a relay has reported about its subscribers to one service.
 type relayState struct {
 	tally       Tally
 	connections map[uint64]int // by session ID
@@ -67,12 +68,12 @@ func (t *Tracker) Tally(service string) Tally {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	if svc := t.services[service]; svc != nil {
-		return svc.tally()
+		return svc.countSubscribersByVersion()
 	}
 	return Tally{}
 }
 
-func (svc *serviceState) tally() Tally {
+func (svc *serviceState) countSubscribersByVersion() Tally {
 	svc.mu.Lock()
 	defer svc.mu.Unlock()
 	out := Tally{Subscribers: svc.callers, Versions: map[slo.Number]int{}}
@@ -98,10 +99,10 @@ func (t *Tracker) ApplyReports(reports map[*Subscription]Report) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now, w := t.Now(), t.joinWaveLocked(len(lost))
+	now, w := t.Now(), t.joinReconnectGroupLocked(len(lost))
 	for s, r := range reports {
 		if svc := s.service; svc != nil {
-			before, missing := s.relay.tally, s.applySessionChanges(r, t.sessionsLocked(svc.name), w, now)
+			before, missing := s.relay.tally, s.applySessionChanges(r, t.ensureSessionsLocked(svc.name), w, now)
 			svc.ledger.AcknowledgeTotals(before.reachedFunc(), r.reachedFunc(), max(0, before.Subscribers-r.Subscribers-missing), now)
 			svc.callers += r.Subscribers - before.Subscribers
 			s.relay.tally = r.Tally
@@ -109,13 +110,13 @@ func (t *Tracker) ApplyReports(reports map[*Subscription]Report) {
 	}
 }
 
-// relayedAbsence describes a session lost at a relay. Relays report versions only as sums, so it
-// assumes the oldest. It returns nil for a nil wave.
-func (s *Subscription) relayedAbsence(w *wave, now time.Duration) *absence {
+// relayedDisconnection returns the record for a client that disconnected from relay s, or nil if w is nil.
+// Relays report only totals, so it assumes that the client has the oldest reported view.
+func (s *Subscription) relayedDisconnection(w *reconnectGroup, now time.Duration) *disconnection {
 	if w == nil {
 		return nil
 	}
-	a, tally := &absence{name: "at " + s.sub.Identity(), since: now, wave: w}, s.relay.tally
+	a, tally := &disconnection{name: "at " + s.sub.Identity(), since: now, wave: w}, s.relay.tally
 	if v := tally.NewestFirst(); len(v) > 0 && tally.reached(slo.Number{}) == tally.Subscribers {
 		a.applied, a.ledgerPos = v[len(v)-1], v[len(v)-1]
 	}
@@ -125,10 +126,11 @@ func (s *Subscription) relayedAbsence(w *wave, now time.Duration) *absence {
 // maxRelayedSessions bounds the sessions that are tracked for one service at one relay.
 const maxRelayedSessions = 1 << 18
 
-// applySessionChanges returns how many sessions went missing.
-func (s *Subscription) applySessionChanges(r Report, x *sessions, w *wave, now time.Duration) (missing int) {
+// applySessionChanges applies the connects and disconnects in a relay's report to x. It returns how
+// many sessions lost their last connection; they share w's reconnect deadline.
+func (s *Subscription) applySessionChanges(r Report, x *sessions, w *reconnectGroup, now time.Duration) (missing int) {
 	connections := s.relay.connections
-	remove := func(id uint64, a *absence) {
+	remove := func(id uint64, a *disconnection) {
 		if connections[id]--; connections[id] == 0 {
 			delete(connections, id)
 		}
@@ -149,7 +151,7 @@ func (s *Subscription) applySessionChanges(r Report, x *sessions, w *wave, now t
 			x.connect(id, true, now)
 		}
 	}
-	a := s.relayedAbsence(w, now)
+	a := s.relayedDisconnection(w, now)
 	for _, id := range r.Lost {
 		if connections[id] > 0 {
 			remove(id, a)
@@ -158,9 +160,9 @@ func (s *Subscription) applySessionChanges(r Report, x *sessions, w *wave, now t
 	return missing
 }
 
-// disconnectRelayed ends all sessions at a relay.
+// disconnectRelayed marks all clients of relay s as disconnected in x.
 func (s *Subscription) disconnectRelayed(x *sessions, now time.Duration) {
-	a, missing := s.relayedAbsence(s.sub.wave, now), 0
+	a, missing := s.relayedDisconnection(s.sub.wave, now), 0
 	for id, connections := range s.relay.connections {
 		for range connections {
 			if x.disconnect(id, a) {
@@ -185,7 +187,7 @@ func (t *Tracker) TakeReports() (reports []Report) {
 		r := Report{Service: name}
 		t.mu.RLock() // per service, so that publishing does not wait for the whole scan
 		if svc := t.services[name]; svc != nil {
-			r.Tally = svc.tally()
+			r.Tally = svc.countSubscribersByVersion()
 			limit -= svc.takeSessionChanges(&r, limit)
 		}
 		t.mu.RUnlock()
@@ -194,8 +196,8 @@ func (t *Tracker) TakeReports() (reports []Report) {
 	return reports
 }
 
-// takeSessionChanges moves up to limit unreported changes into a relay's tally, and returns how
-// many it moved.
+// takeSessionChanges moves up to limit unreported client connects and disconnects into out, and
+// returns how many it moved.
 func (svc *serviceState) takeSessionChanges(out *Report, limit int) int {
 	svc.mu.Lock()
 	defer svc.mu.Unlock()

@@ -17,34 +17,35 @@ type sessions struct {
 	// connections by session ID. A session has two when it reconnects before its old connection is
 	// known to be dead.
 	connections map[uint64]int
-	missing     map[uint64]absence
+	missing     map[uint64]disconnection
 	// inherited counts the previous leader's sessions that have not returned. Their IDs and
 	// versions are unknown.
 	inherited        int
-	inheritedAbsence absence
+	inheritedAbsence disconnection
 	// Overdue sessions have missed their deadline and left the ledger. They are retained for
 	// maxAbsence, and count as stale again if admissions are deferred.
-	overdue          map[uint64]absence
+	overdue          map[uint64]disconnection
 	inheritedOverdue int
 	deferrals        *deferrals
 	// catchUpUntil is when the session that returned last must have acknowledged the newest view.
 	catchUpUntil time.Duration
 }
 
-// absence describes a missing session.
-type absence struct {
-	name      string     // for status output
-	applied   slo.Number // the oldest view that it may be using
-	ledgerPos slo.Number // the ledger expects acknowledgements of later views
-	since     time.Duration
-	wave      *wave
+// disconnection describes a client session that lost its connection and is expected to reconnect.
+type disconnection struct {
+	name      string          // for status output
+	applied   slo.Number      // the oldest view that it may be using
+	ledgerPos slo.Number      // acknowledgements of later versions are still due
+	since     time.Duration   // when it disconnected, by Tracker.Now
+	wave      *reconnectGroup // determines its reconnect deadline
 }
 
 // maxAbsence is the longest time that a disconnected session counts as stale.
 const maxAbsence = routing.Grace + routing.MaxExtension
 
-func (x *sessions) deadline(a absence) time.Duration {
-	return min(max(a.wave.admitted+a.wave.slack, x.deferrals.until()), a.since+maxAbsence)
+// deadline returns when to stop waiting for a disconnected session, in Tracker.Now time.
+func (x *sessions) deadline(a disconnection) time.Duration {
+	return min(max(a.wave.admitted+a.wave.slack, x.deferrals.retryDeadline()), a.since+maxAbsence)
 }
 
 // deferrals records when all subscribers that were deferred should have retried. A subscriber
@@ -52,8 +53,9 @@ func (x *sessions) deadline(a absence) time.Duration {
 // It is safe for concurrent use.
 type deferrals struct{ deadline atomic.Int64 }
 
-func (d *deferrals) until() time.Duration { return time.Duration(d.deadline.Load()) }
+func (d *deferrals) retryDeadline() time.Duration { return time.Duration(d.deadline.Load()) }
 
+// extend moves the retry deadline to now+wait if that is later. wait is capped at maxAbsence.
 func (d *deferrals) extend(now, wait time.Duration) {
 	next := int64(now + min(wait, maxAbsence))
 	for old := d.deadline.Load(); old < next && !d.deadline.CompareAndSwap(old, next); {
@@ -61,15 +63,15 @@ func (d *deferrals) extend(now, wait time.Duration) {
 	}
 }
 
-// wave is a group of sessions that compete for readmission. They return in random order, so they
-// share one deadline.
-type wave struct {
+// reconnectGroup is a set of clients that compete for rate-limited reconnection. They return in
+// random order, so they share one deadline.
+type reconnectGroup struct {
 	admitted time.Duration // when the admission rate has allowed all of them back
 	slack    time.Duration // for failure detection, backoff and jitter
 }
 
-// connect records a connection. If the session was missing, it returns the session's position in
-// the ledger. Only a session with a cached view can be an inherited one.
+// connect records a connection of session id; cached means that it already has a view. If it was
+// expected to reconnect, returned is true and it owes acknowledgements after version ledgerPos.
 func (x *sessions) connect(id uint64, cached bool, now time.Duration) (ledgerPos slo.Number, returned bool) {
 	x.connections[id]++
 	if x.connections[id] > 1 {
@@ -77,13 +79,14 @@ func (x *sessions) connect(id uint64, cached bool, now time.Duration) (ledgerPos
 	}
 	_, overdue := x.overdue[id]
 	overdue = overdue || cached && x.inheritedOverdue > 0
-	if ledgerPos, returned = x.forget(id, cached); returned || overdue && now < x.deferrals.until() {
+	if ledgerPos, returned = x.forget(id, cached); returned || overdue && now < x.deferrals.retryDeadline() {
 		x.catchUpUntil = now + routing.Grace
 	}
 	return ledgerPos, returned
 }
 
-// forget stops waiting for a session, and reports whether the ledger still awaited it.
+// forget stops waiting for session id to reconnect; cached means that it has a view. awaited reports
+// whether it still owed acknowledgements of the versions after ledgerPos.
 func (x *sessions) forget(id uint64, cached bool) (ledgerPos slo.Number, awaited bool) {
 	if a, ok := x.missing[id]; ok {
 		delete(x.missing, id)
@@ -103,9 +106,9 @@ func (x *sessions) forget(id uint64, cached bool) (ledgerPos slo.Number, awaited
 	return ledgerPos, false
 }
 
-// disconnect removes a connection, and reports whether the session is now missing. A nil absence
-// means that the session unsubscribed.
-func (x *sessions) disconnect(id uint64, a *absence) bool {
+// disconnect removes one connection of session id, and reports whether it is now expected to
+// reconnect. A nil a means that the session unsubscribed.
+func (x *sessions) disconnect(id uint64, a *disconnection) bool {
 	if x.connections[id]--; x.connections[id] > 0 {
 		return false
 	}
@@ -119,13 +122,13 @@ func (x *sessions) disconnect(id uint64, a *absence) bool {
 // anyVersion is later than every published version.
 var anyVersion = slo.Number{Epoch: ^uint64(0)}
 
-// addStale adds the missing sessions that may be using a view older than n. x may be nil.
+// addStale adds to p the disconnected sessions that may use a view older than n. x may be nil.
 func (x *sessions) addStale(p *routing.StaleCallers, n slo.Number, now time.Duration) {
 	if x == nil {
 		return
 	}
 	byName := map[string]int{}
-	add := func(a absence, count int) {
+	add := func(a disconnection, count int) {
 		if left := x.deadline(a) - now; left > 0 {
 			byName[a.name] += count
 			p.Remaining = max(p.Remaining, left)
@@ -134,7 +137,7 @@ func (x *sessions) addStale(p *routing.StaleCallers, n slo.Number, now time.Dura
 	if count := x.inherited + x.inheritedOverdue; count > 0 {
 		add(x.inheritedAbsence, count)
 	}
-	for _, absences := range []map[uint64]absence{x.missing, x.overdue} {
+	for _, absences := range []map[uint64]disconnection{x.missing, x.overdue} {
 		for _, a := range absences {
 			if a.applied.Before(n) {
 				add(a, 1)
@@ -146,21 +149,22 @@ func (x *sessions) addStale(p *routing.StaleCallers, n slo.Number, now time.Dura
 	}
 }
 
-// disconnected returns all missing sessions. x may be nil.
+// disconnected summarizes the sessions that are still expected to reconnect. x may be nil.
 func (x *sessions) disconnected(now time.Duration) (p routing.StaleCallers) {
 	x.addStale(&p, anyVersion, now)
 	return p
 }
 
-// awaited returns how much longer a session counts as missing. x may be nil.
-func (x *sessions) awaited(id uint64, now time.Duration) time.Duration {
+// reconnectTimeLeft returns the time left until session id's reconnect deadline, or zero. x may be nil.
+func (x *sessions) reconnectTimeLeft(id uint64, now time.Duration) time.Duration {
 	if x == nil || x.missing[id].wave == nil {
 		return 0
 	}
 	return max(0, x.deadline(x.missing[id])-now)
 }
 
-// expire marks sessions as overdue and returns their number by ledger position.
+// expire marks sessions past their reconnect deadline as overdue. It returns their number, keyed by
+// the version after which they owed acknowledgements.
 func (x *sessions) expire(now time.Duration) map[slo.Number]int {
 	expired := map[slo.Number]int{}
 	if x.inherited > 0 && now >= x.deadline(x.inheritedAbsence) {
@@ -174,16 +178,15 @@ func (x *sessions) expire(now time.Duration) map[slo.Number]int {
 			delete(x.missing, id)
 		}
 	}
-	maps.DeleteFunc(x.overdue, func(_ uint64, a absence) bool { return now >= a.since+maxAbsence })
+	maps.DeleteFunc(x.overdue, func(_ uint64, a disconnection) bool { return now >= a.since+maxAbsence })
 	if now >= x.inheritedAbsence.since+maxAbsence {
 		x.inheritedOverdue = 0
 	}
 	return expired
 }
 
-// absent counts the missing sessions, including those that expire has yet to mark as overdue.
-// x may be nil.
-func (x *sessions) absent() int {
+// disconnectedCount counts the disconnected sessions that are not yet marked as overdue. x may be nil.
+func (x *sessions) disconnectedCount() int {
 	if x == nil {
 		return 0
 	}

@@ -39,7 +39,7 @@ func (t *Tracker) StaleCallers(service string, instances []string) (p routing.St
 		p = svc.staleCallers(version, until-now)
 	}
 	sessions.addStale(&p, version, now)
-	p.Scanned += sessions.absent()
+	p.Scanned += sessions.disconnectedCount()
 	p.Extended = !p.Empty() && now >= since.At+routing.Grace
 	return p
 }
@@ -67,7 +67,7 @@ func (svc *serviceState) staleCallers(n slo.Number, grace time.Duration) (p rout
 	return p
 }
 
-// newestFirst iterates backwards over the history.
+// newestFirst iterates over the service's recently published views, newest first.
 func (svc *serviceState) newestFirst() iter.Seq[routing.Published] {
 	return func(yield func(routing.Published) bool) {
 		for _, r := range slices.Backward(svc.history) {

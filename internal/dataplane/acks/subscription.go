@@ -16,7 +16,7 @@ const (
 	RoleGateway = "gateway"
 )
 
-// Subscriber is one connection of a process, or a sink, that routes by views.
+// Subscriber is a consumer of views: a client's connection, or an exporter such as a DNS server.
 type Subscriber struct {
 	Role, Name string
 	// Session is unique to the process, and stays the same when it reconnects.
@@ -25,7 +25,7 @@ type Subscriber struct {
 	// for example a DNS TTL or a load balancer's deregistration delay.
 	Delay time.Duration
 
-	wave *wave // set by ExpectReconnect
+	wave *reconnectGroup // set by ExpectReconnect
 }
 
 // Identity returns "role/name".
@@ -34,15 +34,15 @@ func (s *Subscriber) Identity() string { return s.Role + "/" + s.Name }
 // IsRelay reports whether the subscriber serves views to others.
 func (s *Subscriber) IsRelay() bool { return s.Role == RoleRelay }
 
-// Subscription is one subscriber's progress on one service. The output allocates it, must not copy
-// it, and must serialize the calls that use it.
+// Subscription tracks the view version that one subscriber has acknowledged for one service. The view
+// server allocates it, must not copy it, and must serialize the calls that use it.
 type Subscription struct {
 	sub       *Subscriber
 	service   *serviceState // nil unless joined
 	index     int32         // in service.subscriptions
 	reported  bool          // at a relay: the leader has been sent this session
 	applied   view.Version
-	ledgerPos slo.Number  // the ledger expects acknowledgements of later views
+	ledgerPos slo.Number  // acknowledgements of later versions are still due
 	relay     *relayState // nil unless the subscriber is a joined relay
 }
 
@@ -58,7 +58,7 @@ func (t *Tracker) Join(s *Subscription, sub *Subscriber, service string, cached 
 	if s.applied = cached; s.service != nil {
 		return
 	}
-	svc := t.serviceLocked(service)
+	svc := t.ensureServiceLocked(service)
 	*s = Subscription{sub: sub, service: svc, index: int32(len(svc.subscriptions)), applied: cached}
 	svc.subscriptions = append(svc.subscriptions, s)
 	svc.maxDelay = max(svc.maxDelay, sub.Delay)
@@ -71,7 +71,7 @@ func (t *Tracker) Join(s *Subscription, sub *Subscriber, service string, cached 
 	}
 	svc.callers++
 	if !t.cfg.Relay && sub.Role != RoleGateway {
-		if ledgerPos, returned := t.sessionsLocked(service).connect(sub.Session, !cached.IsZero(), t.Now()); returned {
+		if ledgerPos, returned := t.ensureSessionsLocked(service).connect(sub.Session, !cached.IsZero(), t.Now()); returned {
 			s.ledgerPos = ledgerPos
 		}
 	}
@@ -103,7 +103,7 @@ func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 		return
 	}
 	if s.relay != nil {
-		s.disconnectRelayed(t.sessionsLocked(svc.name), t.Now())
+		s.disconnectRelayed(t.ensureSessionsLocked(svc.name), t.Now())
 	} else {
 		svc.callers--
 		if missing := t.disconnectLocked(s, mayHaveView && s.sub.wave != nil); !missing {
@@ -120,16 +120,17 @@ func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 	}
 }
 
-// disconnectLocked reports whether a direct subscriber's session is now missing.
+// disconnectLocked records that a direct subscriber unsubscribed or, if lost, that its connection
+// failed. It reports whether this tracker now waits for it to reconnect.
 func (t *Tracker) disconnectLocked(s *Subscription, lost bool) bool {
 	switch sub, svc := s.sub, s.service; {
 	case sub.Role == RoleGateway:
 	case !t.cfg.Relay:
-		var a *absence
+		var a *disconnection
 		if lost {
-			a = &absence{name: "of " + sub.Identity(), applied: slo.NumberOf(s.applied), ledgerPos: s.ledgerPos, since: t.Now(), wave: sub.wave}
+			a = &disconnection{name: "of " + sub.Identity(), applied: slo.NumberOf(s.applied), ledgerPos: s.ledgerPos, since: t.Now(), wave: sub.wave}
 		}
-		return t.sessionsLocked(svc.name).disconnect(sub.Session, a)
+		return t.ensureSessionsLocked(svc.name).disconnect(sub.Session, a)
 	case s.reported && lost:
 		svc.lost = append(svc.lost, sub.Session)
 	case s.reported:

@@ -22,8 +22,8 @@ type Config struct {
 	Relay bool
 }
 
-// Tracker is shared by all outputs of a process. It is safe for concurrent use, and outputs may
-// call it while holding their own locks.
+// Tracker records the view versions that subscribers have acknowledged, for all view servers of a
+// process. It is safe for concurrent use, and callers may hold their own locks.
 type Tracker struct {
 	cfg       Config
 	startedAt time.Time
@@ -34,15 +34,16 @@ type Tracker struct {
 	mu         sync.RWMutex
 	services   map[string]*serviceState
 	sessions   map[string]*sessions // by service; empty at a relay
-	wave       *wave                // the latest one
+	wave       *reconnectGroup      // the latest group of reconnecting clients
 	rate       int                  // readmissions per admission.Window
 	jitter     time.Duration        // of reconnecting subscribers
 	past       [3]slo.Histogram     // latencies of forgotten services, by kind
-	outputs    []func() slo.Load
-	shed       time.Duration
+	outputs    []func() slo.Load    // send backlog of each view server
+	shed       time.Duration        // delay of non-urgent changes under overload
 	shedReason string
 }
 
+// serviceState holds one service's recent views and its subscribers' acknowledgements.
 type serviceState struct {
 	name          string
 	newest        *view.Service
@@ -52,8 +53,8 @@ type serviceState struct {
 	maxDelay      time.Duration // the largest Subscriber.Delay so far
 	closed, lost  []uint64      // at a relay: ended sessions that the leader does not know of yet
 
-	mu     sync.Mutex // guards ledger and the subscriptions' versions
-	ledger slo.Tracker
+	mu     sync.Mutex  // guards ledger and the subscriptions' versions
+	ledger slo.Tracker // measures acknowledgement latency
 }
 
 // New attaches a Tracker to views. Call it before adding any output to views, so that the tracker
@@ -66,27 +67,27 @@ func New(views *viewwatch.Watch, cfg Config) *Tracker {
 		cfg: cfg, startedAt: cfg.Clock(),
 		services: map[string]*serviceState{}, sessions: map[string]*sessions{},
 	}
-	views.Attach(viewwatch.Consumer{Publish: t.publish, Forget: t.forget, End: t.end})
+	views.Attach(viewwatch.Consumer{Publish: t.recordPublishedView, Forget: t.forgetViews, End: t.end})
 	return t
 }
 
 // Now returns the monotonic time since the tracker was created.
 func (t *Tracker) Now() time.Duration { return t.cfg.Clock().Sub(t.startedAt) }
 
-func (t *Tracker) publish(v *view.Service, kind viewdiff.ChangeKind) {
+func (t *Tracker) recordPublishedView(v *view.Service, kind viewdiff.ChangeKind) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	svc, now := t.serviceLocked(v.Name), t.Now()
+	svc, now := t.ensureServiceLocked(v.Name), t.Now()
 	svc.newest = v
 	svc.history = viewwatch.TrimHistory(append(svc.history, routing.Published{View: v, At: now}),
 		func(p routing.Published) *view.Service { return p.View })
-	svc.ledger.Publish(slo.NumberOf(v.Version), kind, svc.callers+t.sessions[v.Name].absent(), now)
+	svc.ledger.Publish(slo.NumberOf(v.Version), kind, svc.callers+t.sessions[v.Name].disconnectedCount(), now)
 }
 
-func (t *Tracker) forget(service string) {
+func (t *Tracker) forgetViews(service string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	svc := t.serviceLocked(service)
+	svc := t.ensureServiceLocked(service)
 	svc.addLatency(&t.past)
 	svc.newest, svc.history, svc.ledger = nil, nil, slo.Tracker{}
 	if len(svc.subscriptions) == 0 {
@@ -94,6 +95,7 @@ func (t *Tracker) forget(service string) {
 	}
 }
 
+// end discards all view and session state when this process stops publishing views.
 func (t *Tracker) end() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -108,13 +110,14 @@ func (t *Tracker) end() {
 	t.wave, t.shed, t.shedReason = nil, 0, ""
 }
 
-func (t *Tracker) serviceLocked(name string) *serviceState {
+func (t *Tracker) ensureServiceLocked(name string) *serviceState {
 	if t.services[name] == nil {
 		t.services[name] = &serviceState{name: name}
 	}
 	return t.services[name]
 }
 
+// addLatency adds the service's propagation latencies to sum, which is indexed by change kind.
 func (svc *serviceState) addLatency(sum *[3]slo.Histogram) {
 	for k := range sum {
 		sum[k].Merge(&svc.ledger.Latency[k])

@@ -35,8 +35,8 @@ func (f Floor) Limit(population int) int {
 	return max(cmp.Or(int(f), DefaultFloor), population*percent/100)
 }
 
-// Share divides the limit among servers. If the whole population is within the limit, each server
-// gets all of it.
+// Share returns each server's admissions per window for a region with population subscribers. The
+// regional limit is split evenly, unless the whole population fits within it.
 func (f Floor) Share(population, servers int) int {
 	limit := f.Limit(population)
 	if population <= limit || servers <= 1 {
@@ -128,7 +128,7 @@ func (g *Gate) nextFree(c Class) time.Duration {
 	return max(at, belowLimitAt(g.admitted[LowPriority], max(reserved, available), Window), belowLimitAt(g.admitted[LowPriority], g.pace(), Window/10))
 }
 
-// belowLimitAt returns when the trailing span will contain fewer than limit of the times.
+// belowLimitAt returns when a sliding window of length span will hold fewer than limit of times.
 func belowLimitAt(times []time.Duration, limit int, span time.Duration) time.Duration {
 	if len(times) < limit {
 		return 0

@@ -87,7 +87,7 @@ func (f Format) Decode(b []byte, into any) error {
 
 // LoadResult is the outcome of Format.Load.
 type LoadResult struct {
-	Found    bool
+	Found    bool // the file exists and was decoded
 	ModTime  time.Time
 	Warnings []string
 }

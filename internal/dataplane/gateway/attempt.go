@@ -57,6 +57,7 @@ func (x *exchange) try() (retry bool) {
 	return a.handleError(err)
 }
 
+// close returns the instance connection to its pool if it is reusable, or else closes it.
 func (a *attempt) close() {
 	if a.c == nil || a.closed {
 		return
@@ -92,7 +93,7 @@ func (a *attempt) handleError(err error) bool {
 	}
 	// Attempts that sent nothing have a higher limit, because many instances can exit at once.
 	withinLimit := x.retries+1-x.unsent <= maxRetries && x.unsent <= maxUnsent
-	if safe && !x.sent1xx && x.body.canReplay() && withinLimit && x.remaining() > 0 {
+	if safe && !x.sent1xx && x.body.canReplay() && withinLimit && x.timeUntilDeadline() > 0 {
 		x.ticket.Avoid = a.backend.inst
 		return true
 	}

@@ -60,8 +60,8 @@ type body struct {
 	responded  bool // the response has started, so no deadline applies
 }
 
-// prepareBody buffers the body or sets up streaming. It returns false after sending an error
-// response.
+// prepareBody buffers the request body or sets up streaming. expect means that the client awaits 100
+// Continue. It returns false after sending an error response.
 func (x *exchange) prepareBody(expect bool) bool {
 	b := &x.body
 	b.replayable, b.cond.L = true, &b.mu
@@ -126,6 +126,7 @@ func (x *exchange) readBody() bool {
 	return false
 }
 
+// start launches the goroutine that streams the request body, if one is needed.
 func (b *body) start() {
 	if b.src == nil || b.started {
 		return
@@ -394,7 +395,7 @@ func (b *body) stopReader(x *exchange) {
 	<-b.done
 }
 
-func (b *body) release() {
+func (b *body) releaseBuffer() {
 	if b.buf != nil {
 		bodyBuffers.Put(b.buf)
 	}

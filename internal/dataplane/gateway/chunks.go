@@ -21,7 +21,7 @@ func (a *attempt) copyChunked() error {
 	defer copyBuffers.Put(buf)
 	if !a.canCheckFirstChunk() {
 		a.writeHeader()
-		a.flush()
+		a.flushToClient()
 	}
 	src, p := httputil.NewChunkedReader(c.br), *buf
 	if n := c.br.Buffered(); n > 0 {
@@ -40,7 +40,7 @@ func (a *attempt) copyChunked() error {
 			return err
 		}
 		if !a.nextChunkBuffered() {
-			a.flush()
+			a.flushToClient()
 		}
 	}
 }
@@ -87,7 +87,7 @@ func (a *attempt) finish(rest []byte) error {
 		rest = nil
 	}
 	if mayBlock {
-		a.flush()
+		a.flushToClient()
 	}
 	t, err := a.readTrailers()
 	if err != nil {
@@ -132,7 +132,7 @@ func (a *attempt) setTrailers(t http.Header) {
 		}
 		if !known[k] {
 			if !flushed { // force chunked encoding, which trailers require
-				a.flush()
+				a.flushToClient()
 				flushed = true
 			}
 			k = http.TrailerPrefix + k

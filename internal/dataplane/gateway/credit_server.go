@@ -44,7 +44,7 @@ func (s *creditServer) Exchange(stream grpc.BidiStreamingServer[pb.ExchangeReque
 	log := g.log.With("host", h.name)
 	log.Info("host connected", "session", hello.GetSession())
 	received := make(chan error, 1)
-	go func() { received <- s.receive(stream, h, box) }()
+	go func() { received <- s.receiveHostMessages(stream, h, box) }()
 	err = s.send(stream, box, received)
 	log.Info("host disconnected", "error", err)
 	return err
@@ -64,7 +64,8 @@ func (s *creditServer) authenticate(ctx context.Context, hello *pb.CreditHello) 
 	return nil
 }
 
-// send writes queued messages and heartbeats until the stream closes.
+// send writes box's messages and heartbeats to the host until the stream closes. received delivers
+// the receiving goroutine's error.
 func (s *creditServer) send(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], box *outbox, received <-chan error) error {
 	heartbeat := time.NewTicker(heartbeatInterval)
 	defer heartbeat.Stop()
@@ -90,7 +91,7 @@ func (s *creditServer) send(stream grpc.BidiStreamingServer[pb.ExchangeRequest, 
 	}
 }
 
-func (s *creditServer) receive(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], h *host, box *outbox) error {
+func (s *creditServer) receiveHostMessages(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse], h *host, box *outbox) error {
 	for {
 		m, err := stream.Recv()
 		if err != nil {
@@ -168,6 +169,7 @@ func (s *creditServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 // maxPendingRefusals bounds the memory used for a host that does not read its stream.
 const maxPendingRefusals = 4096
 
+// authorize checks that the control plane assigned the offered instance's slot to host h.
 func (s *creditServer) authorize(h *host, o *pb.InstanceOffer) error {
 	verify := s.g.cfg.VerifyAssignment
 	if verify == nil || s.g.router.backend(h, o.GetInstance()) != nil {

@@ -87,6 +87,7 @@ func (l *downstreamListener) scan(ctx context.Context) {
 	}
 }
 
+// scanOnce watches for disconnects on requests older than before, and reports if newer ones remain.
 func (l *downstreamListener) scanOnce(before time.Time) (recheck bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -32,13 +32,13 @@ type exchange struct {
 	sent1xx, forwarded bool
 	unroutable         bool // no route or instance was available
 	status             int
-	retries, unsent    int
+	retries, unsent    int // retried attempts; attempts that sent no bytes
 	// These survive reset. pooledCanceler is used unless the body is streamed.
 	pooledCanceler *canceler
 	queueTimer     *time.Timer // created on first use
 }
 
-var exchanges = sync.Pool{New: func() any {
+var exchangePool = sync.Pool{New: func() any {
 	x := &exchange{pooledCanceler: newCanceler()}
 	x.ticket.ready = make(chan struct{}, 1)
 	x.ticket.Owner = &x.ticket
@@ -47,7 +47,7 @@ var exchanges = sync.Pool{New: func() any {
 
 func (x *exchange) reset() {
 	ready := x.ticket.ready
-	x.body.release()
+	x.body.releaseBuffer()
 	x.pooledCanceler.reset()
 	*x = exchange{pooledCanceler: x.pooledCanceler, queueTimer: x.queueTimer}
 	x.ticket.ready = ready
@@ -62,7 +62,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if c.unreadBody.Load() {
 		panic(http.ErrAbortHandler)
 	}
-	x := exchanges.Get().(*exchange)
+	x := exchangePool.Get().(*exchange)
 	x.g, x.w, x.r, x.client, x.canceler, x.start = g, w, r, c, x.pooledCanceler, time.Now()
 	defer x.finish()
 	x.serve()
@@ -74,12 +74,12 @@ func (x *exchange) finish() {
 	x.body.stop(x)
 	x.stopWatching()
 	elapsed := time.Since(x.start)
-	x.g.metrics.observe(x, elapsed)
+	x.g.metrics.recordRequest(x, elapsed)
 	if l := x.g.cfg.AccessLog; l != nil {
 		l.LogAttrs(context.Background(), 0, "request", x.attrs(elapsed)...)
 	}
 	x.reset()
-	exchanges.Put(x)
+	exchangePool.Put(x)
 }
 
 // stopWatching stops disconnect detection.
@@ -89,6 +89,7 @@ func (x *exchange) stopWatching() {
 	}
 }
 
+// serve routes the request, waits for an instance and proxies to it, retrying when that is safe.
 func (x *exchange) serve() {
 	ix := x.g.router.index.Load()
 	if ix == nil {
@@ -124,7 +125,8 @@ func (x *exchange) serve() {
 	}
 }
 
-// acquirePermit waits for a permit. It returns false if the request has failed.
+// acquirePermit waits until the queue assigns the request to an instance, and returns false if the
+// request failed instead. A retry is exempt from the queue limit.
 func (x *exchange) acquirePermit(retry bool) bool {
 	for {
 		sh := x.chooseGroup()
@@ -178,7 +180,7 @@ func (x *exchange) chooseGroup() *shard {
 // It reports whether the ticket has a decision.
 func (x *exchange) wait(sh *shard) (decided bool) {
 	t := &x.ticket
-	timer := x.timer(time.Until(x.deadline))
+	timer := x.resetQueueTimer(time.Until(x.deadline))
 	defer timer.Stop()
 	for {
 		select {
@@ -197,7 +199,7 @@ func (x *exchange) wait(sh *shard) (decided bool) {
 	}
 }
 
-func (x *exchange) timer(d time.Duration) *time.Timer {
+func (x *exchange) resetQueueTimer(d time.Duration) *time.Timer {
 	if x.queueTimer == nil {
 		x.queueTimer = time.NewTimer(d)
 	} else {
@@ -206,7 +208,7 @@ func (x *exchange) timer(d time.Duration) *time.Timer {
 	return x.queueTimer
 }
 
-// leaveQueue removes a canceled request and releases any permit that was granted concurrently.
+// leaveQueue removes a canceled request, frees any permit granted meanwhile, and returns false.
 func (x *exchange) leaveQueue(sh *shard) bool {
 	t := &x.ticket
 	if !sh.leave(t) {

@@ -44,7 +44,7 @@ func (rt *router) connectedHosts() []string {
 	return out
 }
 
-func (rt *router) host(name string) *host {
+func (rt *router) ensureHost(name string) *host {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	h := rt.hosts[name]
@@ -58,7 +58,7 @@ func (rt *router) host(name string) *host {
 // attach registers a host's new stream, replacing any previous one. The welcome message is a snapshot
 // of the credits held, and only later changes follow it, so no credit is counted twice.
 func (rt *router) attach(name string, welcome *pb.CreditWelcome) (*host, *outbox) {
-	box, h := newOutbox(), rt.host(name)
+	box, h := newOutbox(), rt.ensureHost(name)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	rt.mu.Lock()
@@ -97,7 +97,7 @@ func (rt *router) detach(h *host, box *outbox) {
 	rt.replaceOutbox(box, nil)
 }
 
-// replaceOutbox updates the list of demand recipients. Either argument may be nil.
+// replaceOutbox swaps old for next among the host streams sent queue lengths. Either may be nil.
 func (rt *router) replaceOutbox(old, next *outbox) {
 	boxes := slices.DeleteFunc(slices.Clone(*rt.boxes.Load()), func(o *outbox) bool { return o == old })
 	if next != nil {
@@ -123,7 +123,7 @@ func (rt *router) offer(h *host, o *pb.InstanceOffer) error {
 	defer rt.mu.Unlock()
 	b := rt.backends[o.GetInstance()]
 	if b == nil {
-		b = &backend{shard: rt.shardLocked(key), pool: newPool(o.GetAddress()), host: h}
+		b = &backend{shard: rt.ensureShardLocked(key), pool: newPool(o.GetAddress()), host: h}
 		rt.backends[o.GetInstance()] = b
 	} else if b.host != h || b.shard.key != key || b.inst.Revision != o.GetRevision() ||
 		b.inst.RevisionUID != o.GetRevisionUid() || b.pool.address != o.GetAddress() {
@@ -166,6 +166,7 @@ func (rt *router) withdraw(h *host, id string) {
 	b.shard.execute(b.shard.q.Terminate(id), nil)
 }
 
+// recall gives n credits of instance id back to host h, as they become idle.
 func (rt *router) recall(h *host, id string, n int) {
 	b := rt.backend(h, id)
 	if b == nil {
@@ -237,7 +238,7 @@ func (rt *router) close() {
 // instances of a host that merely disconnects continue to serve. The caller must prevent the host
 // from reconnecting.
 func (g *Gateway) EvictHost(name string) {
-	h := g.router.host(name)
+	h := g.router.ensureHost(name)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if box := h.box.Swap(nil); box != nil {

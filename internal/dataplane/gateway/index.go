@@ -77,6 +77,7 @@ func buildIndex(t *routetable.Table, prepare func(routetable.Route) *service) *i
 	return ix
 }
 
+// claim maps a host name and its tagged variants to r's service, unless the name is taken.
 func (ix *index) claim(r routetable.Route, host string) {
 	if _, taken := ix.hosts[host]; taken {
 		return

@@ -70,7 +70,7 @@ func (l *downstreamListener) linger(c *downstreamConn) bool {
 	}
 	l.lingering[c] = struct{}{}
 	l.lingerWG.Go(func() {
-		defer l.finishLinger(c)
+		defer l.closeLingering(c)
 		if c.in.force(time.Now().Add(lingerTimeout)) == nil {
 			discard(c.TCPConn)
 		}
@@ -89,7 +89,7 @@ func discard(c *net.TCPConn) {
 	}
 }
 
-func (l *downstreamListener) finishLinger(c *downstreamConn) {
+func (l *downstreamListener) closeLingering(c *downstreamConn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.lingering, c)

@@ -17,9 +17,9 @@ type metrics struct {
 	requests   *prometheus.CounterVec // by service and status class
 	latency    prometheus.Histogram
 	retries    prometheus.Counter
-	dropped    prometheus.Counter
+	dropped    prometheus.Counter // outcome rows that could not be reported
 	ejections  prometheus.Counter
-	unanswered prometheus.Counter
+	unanswered prometheus.Counter // requests abandoned at an unresponsive instance
 	noService  *meter
 	calls      calls
 
@@ -29,10 +29,10 @@ type metrics struct {
 	meters map[string]*meter // keyed by service name
 }
 
-// meter holds the counters of one service, by status/100.
+// meter counts one service's requests by HTTP status class, indexed by status/100.
 type meter struct{ class [6]prometheus.Counter }
 
-var classes = [6]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx"}
+var statusClasses = [6]string{"none", "1xx", "2xx", "3xx", "4xx", "5xx"}
 
 func newMetrics() *metrics {
 	m := &metrics{
@@ -72,7 +72,7 @@ func (m *metrics) forService(service string) *meter {
 		return k
 	}
 	k := &meter{}
-	for i, class := range classes {
+	for i, class := range statusClasses {
 		k.class[i] = m.requests.WithLabelValues(service, class)
 	}
 	m.meters[service] = k
@@ -89,7 +89,7 @@ func (g *Gateway) Calls() (all, failed, unroutable uint64) {
 	return c.all.Load(), c.failed.Load(), c.unroutable.Load()
 }
 
-func (m *metrics) observe(x *exchange, elapsed time.Duration) {
+func (m *metrics) recordRequest(x *exchange, elapsed time.Duration) {
 	if x.svc != nil || x.unroutable {
 		m.calls.all.Add(1)
 		switch {
@@ -146,10 +146,10 @@ func (m *metrics) register(r prometheus.Registerer, rt *router) error {
 	return nil
 }
 
-// queueStats contains one group's gauge values.
+// queueStats is a snapshot of one request queue, for metrics.
 type queueStats struct {
 	service, group            string
-	waiting, permits, credits int
+	waiting, permits, credits int // requests queued, in flight, and allowed in flight
 }
 
 func (rt *router) queueStats() []queueStats {

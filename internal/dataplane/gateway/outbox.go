@@ -18,8 +18,8 @@ type outbox struct {
 	welcome   *pb.CreditWelcome
 	refused   map[string]int32    // discarded credits by instance ID
 	returned  map[string]int32    // credits by instance ID
-	withdrawn map[string]struct{} // instance IDs
-	ended     map[string]struct{} // instance IDs
+	withdrawn map[string]struct{} // IDs of instances that get no new requests
+	ended     map[string]struct{} // IDs of exited instances with no connections left
 	demand    map[string]int32    // queue length by group
 }
 
@@ -30,6 +30,7 @@ func newOutbox() *outbox {
 	}
 }
 
+// update runs f under the outbox's lock and wakes the stream's sender.
 func (o *outbox) update(f func()) {
 	o.mu.Lock()
 	f()
@@ -37,6 +38,7 @@ func (o *outbox) update(f func()) {
 	notify.Signal(o.wake)
 }
 
+// command queues the message to the host for a Return, Refuse or Withdraw command.
 func (o *outbox) command(c *dispatch.Command) {
 	o.update(func() {
 		id := c.Instance.ID

@@ -78,7 +78,7 @@ func (p *pool) dial(e *canceler, deadline time.Time) (*upstreamConn, error) {
 	defer p.mu.Unlock()
 	p.dialing--
 	if err != nil {
-		p.doneLocked()
+		p.signalIfDrainedLocked()
 		return nil, err
 	}
 	c, err := newUpstreamConn(nc.(*net.TCPConn), p)
@@ -87,7 +87,7 @@ func (p *pool) dial(e *canceler, deadline time.Time) (*upstreamConn, error) {
 	}
 	if err != nil {
 		nc.Close()
-		p.doneLocked()
+		p.signalIfDrainedLocked()
 		return nil, err
 	}
 	p.live[c] = struct{}{}
@@ -111,10 +111,11 @@ func (p *pool) remove(c *upstreamConn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.live, c)
-	p.doneLocked()
+	p.signalIfDrainedLocked()
 }
 
-func (p *pool) doneLocked() {
+// signalIfDrainedLocked closes p.empty once the pool is closed and has no connections or dials left.
+func (p *pool) signalIfDrainedLocked() {
 	if p.closed && len(p.live) == 0 && p.dialing == 0 {
 		select {
 		case <-p.empty:
@@ -146,7 +147,7 @@ func (p *pool) close() (done <-chan struct{}) {
 	p.closed = true
 	all := slices.Collect(maps.Keys(p.live))
 	p.idle = nil
-	p.doneLocked()
+	p.signalIfDrainedLocked()
 	p.mu.Unlock()
 	p.cancel()
 	for _, c := range all {

@@ -19,7 +19,7 @@ func (x *exchange) prepare() bool {
 	}
 	x.id = r.Header.Get("X-Request-Id")
 	if x.id == "" {
-		x.id = newID()
+		x.id = newRequestID()
 	}
 	for _, v := range r.Header["Connection"] {
 		if hasToken(v, "upgrade") && r.ContentLength == 0 {
@@ -34,7 +34,7 @@ func (x *exchange) expectsContinue() bool {
 	return x.r.ContentLength != 0 && strings.EqualFold(x.r.Header.Get("Expect"), "100-continue")
 }
 
-func newID() string {
+func newRequestID() string {
 	var b [12]byte
 	rand.Read(b[:]) // never fails
 	return hex.EncodeToString(b[:])
@@ -65,7 +65,7 @@ func (x *exchange) writeHead(c *upstreamConn) {
 			writeField(w, k, v)
 		}
 	}
-	x.writeForwarded(c)
+	x.writeForwardedHeaders(c)
 	x.writeFraming(c)
 	w.WriteString("\r\n")
 }
@@ -80,7 +80,7 @@ func isGatewayHeader(key string) bool {
 	return false
 }
 
-func (x *exchange) writeForwarded(c *upstreamConn) {
+func (x *exchange) writeForwardedHeaders(c *upstreamConn) {
 	r, w := x.r, c.bw
 	ip := r.RemoteAddr
 	if i := strings.LastIndexByte(ip, ':'); i >= 0 {
@@ -144,4 +144,4 @@ func (x *exchange) idempotent() bool {
 	return x.svc.limits.Idempotent
 }
 
-func (x *exchange) remaining() time.Duration { return time.Until(x.deadline) }
+func (x *exchange) timeUntilDeadline() time.Duration { return time.Until(x.deadline) }

@@ -111,7 +111,7 @@ func (a *attempt) copyBody(f framing) error {
 	return a.copyN(f.length)
 }
 
-// copyN forwards exactly n bytes.
+// copyN forwards exactly n bytes of the response body to the client.
 func (a *attempt) copyN(n int64) error {
 	src := io.LimitedReader{R: a.c.br, N: n}
 	if err := a.stream(&src); err != nil {
@@ -130,13 +130,13 @@ func (a *attempt) write(p []byte) error {
 	return err
 }
 
-// stream forwards until the end of src.
+// stream copies the response body from src to the client until EOF.
 func (a *attempt) stream(src io.Reader) error {
 	buf := copyBuffers.Get().(*[]byte)
 	defer copyBuffers.Put(buf)
 	for {
 		if a.c.br.Buffered() == 0 {
-			a.flush()
+			a.flushToClient()
 		}
 		n, err := src.Read(*buf)
 		if n > 0 {
@@ -153,7 +153,7 @@ func (a *attempt) stream(src io.Reader) error {
 	}
 }
 
-func (a *attempt) flush() {
+func (a *attempt) flushToClient() {
 	if f, ok := a.x.w.(http.Flusher); ok {
 		f.Flush()
 	}

@@ -121,7 +121,7 @@ func (h head) framing(method string) (framing, error) {
 		}
 	}
 	if cl := h.header["Content-Length"]; len(cl) > 0 {
-		n, err := contentLength(cl)
+		n, err := parseContentLength(cl)
 		if err != nil {
 			return f, err
 		}
@@ -137,7 +137,7 @@ func (h head) framing(method string) (framing, error) {
 	return f, nil
 }
 
-func contentLength(vs []string) (int64, error) {
+func parseContentLength(vs []string) (int64, error) {
 	first := textproto.TrimString(vs[0])
 	for _, v := range vs[1:] {
 		if textproto.TrimString(v) != first {

@@ -77,7 +77,7 @@ func newRouter(meter func(string) *meter, views Views, zone string) *router {
 func (rt *router) apply(t *routetable.Table) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	rt.applyLocked(t)
+	rt.applyTableLocked(t)
 }
 
 // applyInitial installs t unless a table has already been applied.
@@ -85,11 +85,11 @@ func (rt *router) applyInitial(t *routetable.Table) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	if rt.index.Load() == nil {
-		rt.applyLocked(t)
+		rt.applyTableLocked(t)
 	}
 }
 
-func (rt *router) applyLocked(t *routetable.Table) {
+func (rt *router) applyTableLocked(t *routetable.Table) {
 	if t == nil {
 		return
 	}
@@ -101,7 +101,7 @@ func (rt *router) applyLocked(t *routetable.Table) {
 		}
 		groupRules := dispatch.RulesOf(t.Version, r)
 		for _, sp := range r.Splits {
-			sh := rt.shardLocked(dispatch.Key{Service: r.Service, Group: sp.Group})
+			sh := rt.ensureShardLocked(dispatch.Key{Service: r.Service, Group: sp.Group})
 			s.shards = append(s.shards, sh)
 			rules[sh] = groupRules[sp.Group]
 		}
@@ -123,7 +123,7 @@ func (rt *router) waitForUpdate() {
 	defer rt.mu.Unlock()
 }
 
-func (rt *router) shardLocked(k dispatch.Key) *shard {
+func (rt *router) ensureShardLocked(k dispatch.Key) *shard {
 	sh := rt.shards[k]
 	if sh == nil {
 		sh = &shard{key: k, q: rt.newQueue(), router: rt}
@@ -161,8 +161,8 @@ func (rt *router) waiting() map[string]int {
 	return out
 }
 
-// execute runs the queue's commands with sh.mu held. It reports whether self received a decision, and
-// wakes other requests that did.
+// execute runs the queue's commands with sh.mu held. It reports whether self, the caller's request
+// (or nil), was granted, rejected or displaced, and wakes other requests that were.
 func (sh *shard) execute(cs []dispatch.Command, self *ticket) (decided bool) {
 	for i := range cs {
 		c := &cs[i]
@@ -185,7 +185,7 @@ func (sh *shard) execute(cs []dispatch.Command, self *ticket) (decided bool) {
 	return decided
 }
 
-// enqueue submits a request and reports whether it was decided immediately.
+// enqueue submits a request, and returns false if it must wait. A retry ignores the queue limit.
 func (sh *shard) enqueue(t *ticket, now time.Duration, retry bool) bool {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()

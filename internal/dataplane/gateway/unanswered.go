@@ -19,8 +19,8 @@ type stallTracker struct {
 	until  time.Time     // time of the latest disconnect
 }
 
-// recordAbandoned adds a request that waited from sentAt until now at the given read count, and
-// returns the total wait.
+// recordAbandoned adds a request whose client waited from sentAt until now, and returns the total
+// wait. reads counts reads from the instance; a change in it resets the total.
 func (s *stallTracker) recordAbandoned(reads uint64, sentAt, now time.Time) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()

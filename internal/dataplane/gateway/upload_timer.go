@@ -7,7 +7,7 @@ import "time"
 // counts.
 type uploadTimer struct {
 	timeout  time.Duration
-	received int64
+	received int64 // bytes
 	waited   time.Duration
 }
 
@@ -16,6 +16,7 @@ func (p *uploadTimer) next() time.Duration {
 	return min(p.timeout, p.timeout+timeAtMinRate(p.received)-p.waited)
 }
 
+// record accounts for a read that returned n bytes after waiting for d.
 func (p *uploadTimer) record(n int, d time.Duration) {
 	p.received += int64(n)
 	p.waited += d

@@ -70,7 +70,7 @@ func (c *upstreamConn) alive() bool {
 func (c *upstreamConn) Read(b []byte) (int, error) {
 	if c.readLimit < 0 {
 		n, err := c.tcp.Read(b)
-		c.countRead(n)
+		c.countBytesRead(n)
 		return n, err
 	}
 	if c.readLimit == 0 {
@@ -79,14 +79,14 @@ func (c *upstreamConn) Read(b []byte) (int, error) {
 	}
 	n, err := c.tcp.Read(b[:min(len(b), c.readLimit)])
 	c.readLimit -= n
-	c.countRead(n)
+	c.countBytesRead(n)
 	if err != nil {
 		c.readErr = err
 	}
 	return n, err
 }
 
-func (c *upstreamConn) countRead(n int) {
+func (c *upstreamConn) countBytesRead(n int) {
 	if n > 0 {
 		c.received.Add(int64(n))
 		c.pool.reads.Add(1)

@@ -7,22 +7,22 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// A Sink receives one reporter's batches.
+// A Sink receives the batches of request outcomes that one client reports.
 type Sink interface {
 	// AddWireBytes records the size in bytes of a report and of the requests that it covers.
-	AddWireBytes(report, calls uint64)
+	AddWireBytes(reportBytes, trafficBytes uint64)
 	SetCaller(outcome.Caller)
 	// Submit processes a batch. It returns false if this server is not accepting reports.
-	Submit(number uint64, rows []outcome.Observation) bool
+	Submit(sequence uint64, rows []outcome.Observation) bool
 }
 
-// A MergedSink receives one relay's batches. Its methods are as in [Sink].
+// A MergedSink receives the request outcomes that one relay has merged from its clients.
 type MergedSink interface {
-	AddWireBytes(report, calls uint64)
-	Submit(outcome.MergedBatch) bool
+	AddWireBytes(reportBytes, trafficBytes uint64)
+	Submit(outcome.MergedBatch) (accepted bool)
 }
 
-// maxRowBytes limits the traffic that one row can claim.
+// maxRowBytes caps the traffic bytes that one report can claim for one instance.
 const maxRowBytes = 1 << 40
 
 // Handler returns a function for [Config.Reporter] that decodes batches into s.
@@ -65,13 +65,13 @@ func EncodeMerged(s outcome.MergedBatch) *pb.ReportMergedRequest {
 	}
 	for _, x := range s.Rows {
 		row := &pb.MergedOutcomes{
-			Instance: x.Instance, Total: toPart(outcome.Part{Outcomes: x.Outcomes}),
-			Zones: convertAll(x.Zones, toPart), Revisions: convertAll(x.Revisions, toPart),
+			Instance: x.Instance, Total: partToProto(outcome.Part{Outcomes: x.Outcomes}),
+			Zones: convertAll(x.Zones, partToProto), Revisions: convertAll(x.Revisions, partToProto),
 			Requests: x.Stats.Requests, Errors: x.Stats.Errors,
 			BusyMicros: x.Stats.BusyMicros, Latency: x.Stats.Latency,
 		}
 		if len(x.Zones)+len(x.Revisions) > 0 {
-			row.HealthyCallers = toPart(outcome.Part{Outcomes: x.Healthy})
+			row.HealthyCallers = partToProto(outcome.Part{Outcomes: x.Healthy})
 		}
 		m.Rows = append(m.Rows, row)
 	}
@@ -82,9 +82,9 @@ func decodeMerged(m *pb.ReportMergedRequest) outcome.MergedBatch {
 	rows := make([]outcome.Merged, len(m.GetRows()))
 	for i, r := range m.GetRows() {
 		x := &rows[i]
-		x.Instance, x.Outcomes = r.GetInstance(), fromPart(r.GetTotal()).Outcomes
-		x.Zones, x.Revisions = convertAll(r.GetZones(), fromPart), convertAll(r.GetRevisions(), fromPart)
-		x.Healthy = fromPart(r.GetHealthyCallers()).Outcomes
+		x.Instance, x.Outcomes = r.GetInstance(), partFromProto(r.GetTotal()).Outcomes
+		x.Zones, x.Revisions = convertAll(r.GetZones(), partFromProto), convertAll(r.GetRevisions(), partFromProto)
+		x.Healthy = partFromProto(r.GetHealthyCallers()).Outcomes
 		x.Stats.Requests, x.Stats.Errors = r.GetRequests(), r.GetErrors()
 		x.Stats.BusyMicros, x.Stats.Latency = r.GetBusyMicros(), r.GetLatency()
 	}
@@ -94,7 +94,7 @@ func decodeMerged(m *pb.ReportMergedRequest) outcome.MergedBatch {
 	}
 }
 
-func toPart(p outcome.Part) *pb.MergedPart {
+func partToProto(p outcome.Part) *pb.MergedPart {
 	return &pb.MergedPart{
 		Caller: uint32(p.Caller), Ok: p.OK, Failed: p.Failed, Compared: p.Compared, Expected: p.Expected,
 		Reporters: uint64(p.Reporters), FailingReporters: uint64(p.Failing), RefusedReporters: uint64(p.Refused),
@@ -102,7 +102,7 @@ func toPart(p outcome.Part) *pb.MergedPart {
 	}
 }
 
-func fromPart(m *pb.MergedPart) outcome.Part {
+func partFromProto(m *pb.MergedPart) outcome.Part {
 	return outcome.Part{Caller: int(m.GetCaller()), Outcomes: outcome.Outcomes{
 		OK: m.GetOk(), Failed: m.GetFailed(), Compared: m.GetCompared(), Expected: m.GetExpected(),
 		Reporters: outcome.Sketch(m.GetReporters()), Failing: outcome.Sketch(m.GetFailingReporters()), Refused: outcome.Sketch(m.GetRefusedReporters()),

@@ -92,6 +92,8 @@ func (s *probeServer) readHello(st probeStream) (*pb.ProberHello, error) {
 	return hello, nil
 }
 
+// send streams updates and heartbeats to a prober until the session closes, received delivers
+// the receiver's result, or activity signals no incoming message for proberTimeout.
 func send(st probeStream, p Prober, received <-chan error, activity <-chan struct{}) error {
 	heartbeat := time.NewTicker(heartbeatInterval)
 	defer heartbeat.Stop()
@@ -121,6 +123,7 @@ func send(st probeStream, p Prober, received <-chan error, activity <-chan struc
 	}
 }
 
+// receive passes the prober's results and heartbeats to p, and signals activity for each message.
 func receive(st probeStream, p Prober, activity chan<- struct{}) error {
 	for {
 		m, err := st.Recv()

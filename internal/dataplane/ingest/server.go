@@ -28,7 +28,7 @@ type Config struct {
 	Probing ProbeConfig
 }
 
-// Server serves EvidenceService and ProbeService.
+// Server receives request outcomes and probe results over gRPC.
 type Server struct {
 	pb.UnimplementedEvidenceServiceServer
 	cfg Config
@@ -67,6 +67,7 @@ func (s *Server) ReportMerged(stream pb.EvidenceService_ReportMergedServer) erro
 	return receiveAll(stream.Recv, handle, func() error { return stream.SendAndClose(&pb.ReportMergedResponse{}) })
 }
 
+// receiveAll passes each message from recv to handle until that returns false. EOF calls finish.
 func receiveAll[M any](recv func() (M, error), handle func(M) bool, finish func() error) error {
 	for {
 		batch, err := recv()

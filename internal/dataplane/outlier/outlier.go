@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Counts are decayed numbers of request results.
+// Counts holds an instance's successful and failed requests, with older ones weighted less.
 type Counts struct{ OK, Failed float64 }
 
 // Total returns the number of requests.

@@ -28,7 +28,7 @@ var ErrStop = errors.New("client deregistered")
 
 // Rejection is the error for a stream that the server rejected or redirected.
 type Rejection struct {
-	Reason, Leader string
+	Reason, Leader string        // Leader is the address to try next, if known
 	RetryAfter     time.Duration // minimum wait; zero leaves it to the client
 	Alternatives   []string      // other servers to try, if any
 }
@@ -39,8 +39,8 @@ func (r Rejection) Error() string { return "rejected by the server: " + r.Reason
 type Loop struct {
 	// Addresses returns the current servers in order of preference.
 	Addresses  func() []string
-	Jitter     func() float64
-	MaxBackoff time.Duration // zero means backoffCap
+	Jitter     func() float64 // returns a number in [0,1)
+	MaxBackoff time.Duration  // zero means backoffCap
 	// Spread, if set, returns the minimum jitter range for reconnecting.
 	Spread func() time.Duration
 	// Session runs one stream and reports whether it applied any update. ErrStop stops the loop.

@@ -23,14 +23,14 @@ import (
 type aggregator struct {
 	log *slog.Logger
 
-	mu        sync.Mutex
-	merger    *outcome.Merger
-	services  map[string]string        // service names keyed by instance ID
-	views     map[string]*view.Service // the views from which services was built
-	bytes     uint64                   // size of the reports since the last flush
-	calls     uint64                   // calls covered by those reports
-	dropped   uint64                   // rows that failed to send or exceeded the batch limit
-	forbidden uint64                   // rows denied by the caller policy
+	mu           sync.Mutex
+	merger       *outcome.Merger
+	services     map[string]string        // service names keyed by instance ID
+	views        map[string]*view.Service // the views from which services was built
+	reportBytes  uint64                   // size of the reports since the last flush
+	trafficBytes uint64                   // bytes of traffic that those reports cover
+	dropped      uint64                   // rows that failed to send or exceeded the batch limit
+	forbidden    uint64                   // rows denied by the caller policy
 }
 
 func newAggregator(log *slog.Logger) *aggregator {
@@ -61,7 +61,7 @@ func (a *aggregator) indexView(v *view.Service) {
 	}
 }
 
-func (a *aggregator) forget(service string) {
+func (a *aggregator) forgetService(service string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if v := a.views[service]; v != nil {
@@ -72,7 +72,8 @@ func (a *aggregator) forget(service string) {
 	}
 }
 
-// reporter returns the handler for one reporter's stream.
+// reporter returns a handler that merges one client's outcome reports under identity, skipping
+// services that caller may not call. The handler always returns true.
 func (a *aggregator) reporter(identity string, caller authz.Caller) func(*pb.ReportOutcomesRequest) bool {
 	t := outcome.NewStream(identity)
 	return func(m *pb.ReportOutcomesRequest) bool {
@@ -87,8 +88,8 @@ func (a *aggregator) reporter(identity string, caller authz.Caller) func(*pb.Rep
 			allowed = append(allowed, o)
 		}
 		seen, calls := ingest.DecodeRows(allowed)
-		a.bytes += uint64(proto.Size(m))
-		a.calls += calls
+		a.reportBytes += uint64(proto.Size(m))
+		a.trafficBytes += calls
 		t.SetCaller(outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()})
 		a.merger.Add(t, m.GetSequence(), seen)
 		return true
@@ -105,8 +106,8 @@ func (a *aggregator) flush() *pb.ReportMergedRequest {
 		batch.Rows = batch.Rows[:outcome.MaxMergedRows]
 	}
 	m := ingest.EncodeMerged(batch)
-	m.Bytes, m.TrafficBytes = a.bytes, a.calls
-	a.bytes, a.calls = 0, 0
+	m.Bytes, m.TrafficBytes = a.reportBytes, a.trafficBytes
+	a.reportBytes, a.trafficBytes = 0, 0
 	if len(m.Rows) == 0 {
 		return nil
 	}

@@ -35,8 +35,9 @@ func (r *Relay) Drain(ctx context.Context) {
 	}
 }
 
-// drainTime returns the period over which to redirect n subscribers. If time allows, it uses half of
-// the other servers' admission rate, because a rejected subscriber has no stream while it waits.
+// drainTime returns the period over which to redirect n subscribers to a number of other servers
+// (others) that each admit share per window. It uses half that rate if the time left (within) allows,
+// because a rejected subscriber has no stream while it waits.
 func drainTime(n, share, others int, within time.Duration) time.Duration {
 	rate := cmp.Or(share, admission.DefaultFloor) * max(1, others)
 	shortest := admission.TimeToAdmit(n, rate)

@@ -31,7 +31,7 @@ type reportedState struct {
 	relay   *pb.RelayState
 	tallies map[string]*pb.ServiceTally // keyed by service
 
-	deferredUntil time.Time
+	deferredUntil time.Time // when rate-limited subscribers should have retried
 }
 
 // OnWelcome starts serving subscribers under the upstream epoch.
@@ -43,9 +43,9 @@ func (r *Relay) OnWelcome(e view.Epoch, region string) {
 // OnView publishes a received view to subscribers.
 func (r *Relay) OnView(v *view.Service, c viewdiff.Change) { r.publish(v, c.Kind) }
 
-func (r *Relay) publish(v *view.Service, n viewdiff.ChangeKind) {
+func (r *Relay) publish(v *view.Service, kind viewdiff.ChangeKind) {
 	r.outcomes.indexView(v)
-	r.server.Views.Publish(v, n)
+	r.server.Views.Publish(v, kind)
 }
 
 // OnMessage handles admission parameters and roster requests from the control plane.
@@ -65,6 +65,7 @@ func (r *Relay) OnMessage(m *pb.SubscribeResponse) {
 	}
 }
 
+// maxPendingRosters limits the leader's unanswered requests for subscriber lists.
 const maxPendingRosters = 64
 
 func (r *Relay) updateAdmission(p *pb.AdmissionParams) {
@@ -87,7 +88,7 @@ func (r *Relay) OnConnect(ctx context.Context, conn grpc.ClientConnInterface) {
 // Ready returns a channel that is signaled when Next may have a message.
 func (r *Relay) Ready() <-chan struct{} { return r.sendReady }
 
-// Next returns the next message for the control plane, or nil.
+// Next returns the next message for the control plane, or nil. first is true on a new stream.
 func (r *Relay) Next(first bool) (m *pb.SubscribeRequest) {
 	defer func() {
 		if m != nil {
@@ -113,7 +114,8 @@ func (r *Relay) Next(first bool) (m *pb.SubscribeRequest) {
 	return r.tally()
 }
 
-// takeRoster dequeues a roster request. Requests from an earlier stream are discarded.
+// takeRoster dequeues the leader's next request for a subscriber list, if any, and reports whether
+// the relay is draining. first marks a new stream, and discards earlier requests.
 func (r *Relay) takeRoster(first bool) (request *pb.RosterRequest, draining bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -126,7 +128,7 @@ func (r *Relay) takeRoster(first bool) (request *pb.RosterRequest, draining bool
 	return request, r.draining
 }
 
-// tally returns the changes in subscriber progress since the last report, or nil.
+// tally returns a report of the changes in subscribers and their acknowledged versions, or nil.
 func (r *Relay) tally() *pb.SubscribeRequest {
 	now := r.cfg.Clock()
 	if now.Sub(r.lastTally) < tickInterval {

@@ -178,6 +178,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	return r.client.Run(ctx)
 }
 
+// maintain syncs subscriptions, triggers reports and evicts unused views until ctx is done.
 func (r *Relay) maintain(ctx context.Context) {
 	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
@@ -247,6 +248,7 @@ func (r *Relay) syncSubscriptions() {
 	r.client.Subscribe(all...)
 }
 
+// dropAbandoned unsubscribes upstream from services that have neither a view nor a subscriber.
 func (r *Relay) dropAbandoned() {
 	r.mu.Lock()
 	left := slices.Collect(maps.Keys(r.abandoned))
@@ -283,6 +285,6 @@ func (r *Relay) evictIdle() {
 	r.client.Unsubscribe(gone...)
 	for _, s := range gone {
 		r.server.Views.Forget(s)
-		r.outcomes.forget(s)
+		r.outcomes.forgetService(s)
 	}
 }

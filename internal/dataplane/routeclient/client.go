@@ -72,8 +72,8 @@ type Client struct {
 	applied          *routetable.Cache // all OnChange hooks have returned
 	persisted        *routetable.Cache
 	persistErr       error
-	writes           int // successful writes
-	attempted        notify.Broadcast
+	writes           int              // successful writes
+	attempted        notify.Broadcast // after each attempt to write to disk
 	changed          notify.Broadcast
 	hooks            []*func(*routetable.Table) // registered by OnChange
 	needFull         bool                       // a delta did not match the cached table
@@ -219,7 +219,7 @@ func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
 	}
 }
 
-// observeEpoch checks the server's epoch against the fence, and waits for a new one to be persisted.
+// observeEpoch rejects an outdated leader's epoch, and waits briefly for a new one to be persisted.
 func (c *Client) observeEpoch(ctx context.Context, e view.Epoch, opts routetable.ApplyOptions) error {
 	c.mu.Lock()
 	before := c.cache
@@ -257,7 +257,7 @@ func (c *Client) applyDelta(d routetable.Delta, opts routetable.ApplyOptions) er
 	return nil
 }
 
-// warnResultLocked warns about a new incarnation or orphaned routes.
+// warnResultLocked warns if an update came from a new store, or omitted routes still being served.
 func (c *Client) warnResultLocked(result routetable.ApplyResult, e view.Epoch) {
 	if result.NewIncarnation {
 		c.warnLocked(fmt.Sprintf("the control plane's database was replaced (epoch %s)", e))

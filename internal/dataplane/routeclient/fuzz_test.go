@@ -93,7 +93,7 @@ func FuzzServerMessages(f *testing.F) {
 			t.Fatalf("service a is missing: %+v", c.Table().Routes())
 		}
 		c.hello()
-		c.acknowledgement()
+		c.ackMessage()
 		c.Status()
 	})
 }

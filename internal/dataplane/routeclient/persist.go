@@ -23,11 +23,11 @@ func (c *Client) persist() bool {
 		return true
 	}
 	err := tableFile.Save(c.cfg.Path, cache.Snapshot())
-	c.recordPersist(cache, err)
+	c.recordWriteResult(cache, err)
 	return err == nil
 }
 
-func (c *Client) recordPersist(cache *routetable.Cache, err error) {
+func (c *Client) recordWriteResult(cache *routetable.Cache, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err == nil {

@@ -49,7 +49,7 @@ type session struct {
 	stream    pb.RouteService_WatchRoutesClient
 	idleTimer *time.Timer // cancels an idle stream
 	opts      routetable.ApplyOptions
-	applied   bool
+	applied   bool            // a table was applied on this stream
 	welcome   chan struct{}   // closed when the server accepts the stream
 	leaving   *deregistration // written by the sender; read after it exits
 }
@@ -108,9 +108,9 @@ func (s *session) send(ctx context.Context) {
 			welcome, goodbyes = nil, s.client.deregister
 			continue
 		case <-s.client.ack:
-			m = s.client.acknowledgement()
+			m = s.client.ackMessage()
 		case <-heartbeat.C:
-			m = s.client.heartbeat()
+			m = s.client.heartbeatMessage()
 		case g := <-goodbyes:
 			s.leaving, goodbyes = g, nil
 			m = &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Goodbye{Goodbye: &pb.RouteGoodbye{}}}
@@ -135,7 +135,7 @@ func (s *session) receive(ctx context.Context) error {
 			return err
 		}
 		s.idleTimer.Reset(reconnect.IdleTimeout)
-		s.client.markSeen()
+		s.client.recordServerContact()
 		switch m := m.GetMessage().(type) {
 		case *pb.WatchRoutesResponse_Welcome:
 			if err := s.handleWelcome(ctx, m.Welcome, welcomed); err != nil {
@@ -186,7 +186,7 @@ func (s *session) handleRoutes(ctx context.Context, p *pb.RouteDelta) error {
 	return nil
 }
 
-func (c *Client) markSeen() {
+func (c *Client) recordServerContact() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.lastSeen = time.Now()
@@ -218,7 +218,7 @@ func (c *Client) hello() *pb.WatchRoutesRequest {
 	return &pb.WatchRoutesRequest{Message: &pb.WatchRoutesRequest_Hello{Hello: m}}
 }
 
-func (c *Client) heartbeat() *pb.WatchRoutesRequest {
+func (c *Client) heartbeatMessage() *pb.WatchRoutesRequest {
 	b := &pb.Heartbeat{}
 	if c.cfg.ConnectedHosts != nil {
 		b.Hosts = c.cfg.ConnectedHosts()
@@ -240,7 +240,7 @@ func cachedVersionProto(c *routetable.Cache) *pb.SnapshotRef {
 	return wire.SnapshotRefProto(t.Version, t.Digest.String())
 }
 
-func (c *Client) acknowledgement() *pb.WatchRoutesRequest {
+func (c *Client) ackMessage() *pb.WatchRoutesRequest {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m := &pb.RouteAck{Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted)}

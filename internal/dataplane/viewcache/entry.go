@@ -32,7 +32,7 @@ type Entry struct {
 	inherited map[string]bool
 }
 
-// shrinkWindow is how long a health removal counts towards the shrink cap.
+// shrinkWindow is how long an unhealthy endpoint's removal counts towards the limit on removals.
 const shrinkWindow = 10 * time.Minute
 
 // Received returns the view as the server sent it, or nil.
@@ -84,7 +84,8 @@ func (h *Entry) Apply(c viewdiff.Change, now time.Duration) (*Entry, error) {
 	return next, nil
 }
 
-// applyShrinkCap computes the serving view from the received view and the previous entry.
+// applyShrinkCap sets the view to route by. It keeps endpoints of before if the received view is
+// unexpectedly empty, or removes too many as unhealthy.
 func (h *Entry) applyShrinkCap(before *Entry, now time.Duration) {
 	h.serving = h.received
 	old := before.Serving()
@@ -119,7 +120,7 @@ func (h *Entry) applyShrinkCap(before *Entry, now time.Duration) {
 	}
 }
 
-// inherit computes h.inherited from the previous state.
+// inherit records the endpoints of before that only an earlier store incarnation has listed.
 func (h *Entry) inherit(before *Entry) {
 	foreign := before.received.Version.Compare(h.received.Version) == view.Incomparable
 	if !foreign && len(before.inherited) == 0 {
@@ -139,8 +140,8 @@ func (h *Entry) inherit(before *Entry) {
 	}
 }
 
-// trackRemovals updates removedAt and returns the newly removed endpoints that are subject to the
-// shrink cap.
+// trackRemovals records when endpoints left rotation, and returns those that left since before.
+// Deregistered endpoints and operator overrides do not count.
 func (h *Entry) trackRemovals(before *Entry, now time.Duration) (removed []view.Endpoint) {
 	h.removedAt = map[string]time.Duration{}
 	exempt := func(id string) bool {
@@ -181,6 +182,7 @@ func (h *Entry) highestVersion(incarnation string) (view.Version, bool) {
 	return h.highWater[i], true
 }
 
+// advanceHighWater returns the highest version seen per store incarnation, updated with v.
 func (h *Entry) advanceHighWater(v view.Version) (out []view.Version) {
 	if h != nil {
 		out = slices.DeleteFunc(slices.Clone(h.highWater), func(t view.Version) bool { return t.Incarnation == v.Incarnation })

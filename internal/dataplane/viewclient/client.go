@@ -101,7 +101,7 @@ type Client struct {
 	mu                sync.Mutex
 	desired           map[string]bool // nil until subscriptions are first set
 	entries           map[string]*serviceEntry
-	marks             upstreamMarks
+	marks             upstreamMarks   // highest leader epochs seen
 	persistedMarksGen int             // the marksGen that is on disk
 	marksGen          int             // incremented when marks changes
 	pendingDelete     map[string]bool // services whose files must be deleted
@@ -180,10 +180,10 @@ func (c *Client) Has(service string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	x := c.entries[service]
-	return x != nil && !x.empty()
+	return x != nil && !x.hasNoView()
 }
 
-func (x *serviceEntry) empty() bool { return x.current == nil && x.undecoded == nil }
+func (x *serviceEntry) hasNoView() bool { return x.current == nil && x.undecoded == nil }
 
 // SetSubscriptions replaces the subscriptions and deletes all other views from memory and disk. Until
 // it is called, all persisted views are retained.
@@ -199,17 +199,17 @@ func (c *Client) SetSubscriptions(services []string) {
 	for s := range c.entries {
 		if !desired[s] {
 			dropped = append(dropped, s)
-			c.dropLocked(s)
+			c.unsubscribeLocked(s)
 		}
 	}
-	c.addLocked(services)
+	c.subscribeLocked(services)
 }
 
 // Subscribe adds subscriptions.
 func (c *Client) Subscribe(services ...string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.addLocked(services)
+	c.subscribeLocked(services)
 }
 
 // Unsubscribe removes subscriptions and deletes their views from memory and disk.
@@ -218,7 +218,7 @@ func (c *Client) Unsubscribe(services ...string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range services {
-		c.dropLocked(s)
+		c.unsubscribeLocked(s)
 	}
 	notify.Signal(c.edit)
 	notify.Signal(c.dirty)
@@ -229,8 +229,8 @@ func (c *Client) UnsubscribeUnresolved(services ...string) (dropped []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range services {
-		if x := c.entries[s]; x == nil || x.empty() {
-			c.dropLocked(s)
+		if x := c.entries[s]; x == nil || x.hasNoView() {
+			c.unsubscribeLocked(s)
 			dropped = append(dropped, s)
 		}
 	}
@@ -239,7 +239,7 @@ func (c *Client) UnsubscribeUnresolved(services ...string) (dropped []string) {
 	return dropped
 }
 
-func (c *Client) addLocked(services []string) {
+func (c *Client) subscribeLocked(services []string) {
 	if c.desired == nil {
 		c.desired = make(map[string]bool, len(services))
 	}
@@ -253,7 +253,7 @@ func (c *Client) addLocked(services []string) {
 	notify.Signal(c.dirty)
 }
 
-func (c *Client) dropLocked(service string) {
+func (c *Client) unsubscribeLocked(service string) {
 	if delete(c.desired, service); c.entries[service] != nil {
 		delete(c.entries, service)
 		c.pendingDelete[service] = true
@@ -286,6 +286,7 @@ func (c *Client) Load(services ...string) {
 	}
 }
 
+// deliver publishes a service's cached view to Watch, and acknowledges it once it is processed.
 func (c *Client) deliver(service string, kind viewdiff.ChangeKind) {
 	c.delivery.Lock()
 	defer c.delivery.Unlock()
@@ -334,12 +335,12 @@ func (c *Client) Run(ctx context.Context) error {
 	flusher.Go(func() {
 		c.Panics.Restart(flushCtx, "persisting views", func() { cachefile.FlushLoop(flushCtx, c.dirty, c.persist) })
 	})
-	l := reconnect.Loop{Addresses: c.servers.addresses, Jitter: c.cfg.Jitter, MaxBackoff: c.cfg.MaxBackoff, Session: c.safeSession, OnDisconnect: c.onDisconnect, Spread: c.servers.spread}
+	l := reconnect.Loop{Addresses: c.servers.addresses, Jitter: c.cfg.Jitter, MaxBackoff: c.cfg.MaxBackoff, Session: c.safeSession, OnDisconnect: c.onDisconnect, Spread: c.servers.reconnectJitter}
 	l.Run(ctx)
 	return nil
 }
 
-// observeEpoch checks the server's epoch against the fence and records it.
+// observeEpoch records the server's epoch and region. It fails if the epoch is an old leader's.
 func (c *Client) observeEpoch(e view.Epoch, region string, authenticated bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

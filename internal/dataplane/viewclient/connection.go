@@ -21,7 +21,7 @@ type connection struct {
 	lastSeen  time.Time // last contact with the control plane, directly or through a relay
 	outageLog logthrottle.Throttle
 	outage    *outageStart  // nil unless an accepted stream has ended
-	shed      time.Duration // as last announced by the server
+	shed      time.Duration // the server's delay of non-urgent changes under overload
 }
 
 // status returns the fields of Status that describe the connection.
@@ -54,6 +54,7 @@ func (c *connection) outageReport() *pb.OutageReport {
 	return out
 }
 
+// setShedWindow records how long the overloaded server delays non-urgent changes.
 func (c *connection) setShedWindow(window time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

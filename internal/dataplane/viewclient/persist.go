@@ -34,7 +34,8 @@ var (
 	}
 )
 
-// upstreamMarks is the content of marksFile. A relay needs the region to serve from its cache.
+// upstreamMarks holds the highest leader epochs seen, which are persisted to reject old leaders, and
+// the region, which a relay needs to serve from its cache.
 type upstreamMarks struct {
 	fence.Marks `json:"marks"`
 	Region      string `json:"region,omitempty"`
@@ -59,7 +60,7 @@ func (c *Client) load() {
 		}
 	}
 	for i, f := range readViews(c.cfg.Dir, services) {
-		c.addLoaded(services[i], f)
+		c.addViewFromDisk(services[i], f)
 	}
 	got := marksFile.Load(filepath.Join(c.cfg.Dir, marksName), &c.marks)
 	notes := append(got.Warnings, relaysFile.Load(filepath.Join(c.cfg.Dir, relaysName), &c.servers.announced).Warnings...)
@@ -91,7 +92,7 @@ func readViews(dir string, services []string) []loadedView {
 	return out
 }
 
-func (c *Client) addLoaded(service string, f loadedView) {
+func (c *Client) addViewFromDisk(service string, f loadedView) {
 	for _, n := range f.Warnings {
 		c.warnLocked("service " + service + ": " + n)
 	}
@@ -125,7 +126,7 @@ func (c *Client) decodeLocked(service string, x *serviceEntry) {
 
 // persist writes all pending changes and reports whether it succeeded.
 func (c *Client) persist() bool {
-	err := c.write()
+	err := c.writeCacheFiles()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err != nil && (c.persistErr == nil || c.persistErr.Error() != err.Error()) {
@@ -136,23 +137,23 @@ func (c *Client) persist() bool {
 	return err == nil
 }
 
-func (c *Client) write() error {
+func (c *Client) writeCacheFiles() error {
 	if err := c.lock.acquire(c.cfg.Dir); err != nil {
 		return err
 	}
 	var errs []error
-	for service, cached := range c.unpersisted() {
+	for service, cached := range c.unpersistedViews() {
 		err := viewFile.Save(viewPath(c.cfg.Dir, service), cached.Snapshot())
 		if err == nil {
 			c.markPersisted(service, cached)
 		}
 		errs = append(errs, err)
 	}
-	errs = append(errs, c.persistMarks(), c.servers.persist(), c.deleteDropped())
+	errs = append(errs, c.persistHighestEpochs(), c.servers.persist(), c.deleteUnsubscribedFiles())
 	return errors.Join(errs...)
 }
 
-func (c *Client) unpersisted() map[string]*viewcache.Entry {
+func (c *Client) unpersistedViews() map[string]*viewcache.Entry {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	out := map[string]*viewcache.Entry{} // keyed by service
@@ -174,7 +175,7 @@ func (c *Client) markPersisted(service string, cached *viewcache.Entry) {
 	}
 }
 
-func (c *Client) persistMarks() error {
+func (c *Client) persistHighestEpochs() error {
 	c.mu.Lock()
 	marks, gen, persisted := c.marks, c.marksGen, c.persistedMarksGen
 	c.mu.Unlock()
@@ -190,7 +191,7 @@ func (c *Client) persistMarks() error {
 	return err
 }
 
-func (c *Client) deleteDropped() error {
+func (c *Client) deleteUnsubscribedFiles() error {
 	c.mu.Lock()
 	services := slices.Collect(maps.Keys(c.pendingDelete))
 	c.mu.Unlock()

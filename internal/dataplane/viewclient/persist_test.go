@@ -93,7 +93,7 @@ func fillDisk(t testing.TB, dir string, services []string, endpoints int) {
 			t.Fatal(err)
 		}
 	}
-	if err := h.write(); err != nil {
+	if err := h.writeCacheFiles(); err != nil {
 		t.Fatal(err)
 	}
 	h.lock.release()

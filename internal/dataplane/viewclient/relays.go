@@ -31,8 +31,8 @@ type relayList struct {
 }
 
 const (
-	maxRelays = 1000
-	maxSpread = time.Minute
+	maxRelays          = 1000
+	maxReconnectJitter = time.Minute
 )
 
 // serverList chooses the servers to connect to, and persists the relays that they announce.
@@ -69,7 +69,7 @@ func (l *serverList) update(p *pb.AdmissionParams) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.announced.Spread = min(max(0, p.GetSpread().AsDuration()), maxSpread)
+	l.announced.Spread = min(max(0, p.GetSpread().AsDuration()), maxReconnectJitter)
 	l.setRelaysLocked(p.GetRelays())
 }
 
@@ -114,7 +114,7 @@ func (l *serverList) redirectToLeader(address string) error {
 func (l *serverList) addresses() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	relays := l.orderedLocked()
+	relays := l.relaysByPreferenceLocked()
 	switch l.cfg.Relays {
 	case RelaysFirst:
 		return append(relays, l.cfg.Servers...)
@@ -124,7 +124,7 @@ func (l *serverList) addresses() []string {
 	return l.cfg.Servers
 }
 
-func (l *serverList) orderedLocked() []string {
+func (l *serverList) relaysByPreferenceLocked() []string {
 	weight := func(relay string) uint64 {
 		x := fnv.New64a()
 		_, _ = x.Write([]byte(l.cfg.Name + "\x00" + l.cfg.Session + "\x00" + relay)) // hash writes cannot fail
@@ -138,7 +138,7 @@ func (l *serverList) orderedLocked() []string {
 	return slices.DeleteFunc(out, func(a string) bool { return slices.Contains(l.cfg.Servers, a) })
 }
 
-func (l *serverList) spread() time.Duration {
+func (l *serverList) reconnectJitter() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.announced.Spread

@@ -45,7 +45,7 @@ type viewSession struct {
 	subscribed  map[string]bool    // used only by the sender
 	idleTimeout time.Duration      // used only by the receiver
 	closing     <-chan struct{}    // closed when the subscriber shuts down
-	applied     bool
+	applied     bool               // a view was applied on this stream
 }
 
 // safeSession calls session and converts a panic to an error.
@@ -453,7 +453,7 @@ func (c *Client) hello() *pb.SubscribeHello {
 	defer c.mu.Unlock()
 	m := &pb.SubscribeHello{Outage: outage, Name: c.cfg.NameFunc(), Session: c.cfg.Session, Library: c.cfg.Library, CacheEmpty: true, RelaysFailed: c.servers.relaysFailed()}
 	for _, x := range c.entries {
-		m.CacheEmpty = m.CacheEmpty && x.empty()
+		m.CacheEmpty = m.CacheEmpty && x.hasNoView()
 	}
 	return m
 }

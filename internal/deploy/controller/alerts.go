@@ -53,6 +53,7 @@ func (c *Controller) ServiceAlerts(name string) []alert.Alert {
 	return nil
 }
 
+// details holds the machine-readable fields of an alert or step result, such as "host".
 type details = map[string]string
 
 // newAlert returns an alert whose message is template with each $key replaced by that detail.
@@ -73,7 +74,7 @@ type alertSet struct {
 
 type alertKey struct {
 	reason  alert.Reason
-	subject string
+	subject string // the record, service, host or gateway that the alert is about
 }
 
 // replace makes alerts the active set. Those that were already active keep their start time.
@@ -115,6 +116,7 @@ func (s *alertSet) list() []alert.Alert {
 	return slices.Collect(maps.Values(s.active))
 }
 
+// gatewayAlerts returns alerts for unreachable gateways and for problems with their routes.
 func gatewayAlerts(m *mirror, w *service.World) (out []alert.Alert) {
 	orphans := map[string][]string{} // gateways by service
 	for _, g := range w.Gateways {
@@ -152,8 +154,8 @@ func gatewayAlerts(m *mirror, w *service.World) (out []alert.Alert) {
 	return out
 }
 
-// hostAlerts uses the stored membership, so a new leader raises the same alerts once hosts have
-// had time to reconnect.
+// hostAlerts returns alerts for revoked, unreachable and partitioned hosts, and the number that are
+// unreachable. termAge is the time since this replica became the leader.
 func hostAlerts(m *mirror, w *service.World, termAge time.Duration) (out []alert.Alert, unreachable int) {
 	for _, name := range m.hostNames() {
 		absent := termAge
@@ -178,7 +180,7 @@ func hostAlerts(m *mirror, w *service.World, termAge time.Duration) (out []alert
 	return out, unreachable
 }
 
-func recordAlerts(m *mirror) (out []alert.Alert) {
+func corruptRecordAlerts(m *mirror) (out []alert.Alert) {
 	for k, problem := range m.corruptRecords() {
 		out = append(out, newAlert(ReasonUnreadableRecord, details{"record": k.String(), "error": problem},
 			"Store record $record cannot be read: $error."))

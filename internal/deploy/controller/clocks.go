@@ -32,12 +32,13 @@ type exitCount struct {
 	at       time.Time // time of the last event, if any
 }
 
+// retryTimer tracks when a saga that failed may run again.
 type retryTimer struct {
 	attempt    int32
 	undo       bool      // the saga is compensating
 	generation int32     // generation at the last undo attempt
 	retryAt    time.Time // from the record; a change restarts the timer
-	until      time.Time
+	until      time.Time // when the backoff expires
 }
 
 func newClocks() clocks {
@@ -82,6 +83,7 @@ func (c *clocks) retryUndosNow() {
 	}
 }
 
+// unreferencedFor returns how long the revision has been unused. The first call starts the timer.
 func (c *clocks) unreferencedFor(revision string) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -100,39 +102,39 @@ const (
 )
 
 // strayFor returns how long the slot has been running unassigned.
-func (c *clocks) strayFor(key string) time.Duration {
-	return c.unreferencedFor(strayPrefix + key)
+func (c *clocks) strayFor(slotKey string) time.Duration {
+	return c.unreferencedFor(strayPrefix + slotKey)
 }
 
-// warmFor returns how long the revision has been kept warm.
+// warmFor returns how long the revision has been kept running for a fast rollback.
 func (c *clocks) warmFor(revision string) time.Duration {
 	return c.unreferencedFor(warmPrefix + revision)
 }
 
-// newExits returns how many of a slot's exits are due for an event. Exits found at the start of a
-// term are assumed to have been recorded by the previous leader.
-func (c *clocks) newExits(key string, all int, newTerm bool) int {
+// newExits returns how many of a slot's totalExits need an event now. If the leader was just elected
+// (newTerm), it assumes that the previous leader recorded the existing exits.
+func (c *clocks) newExits(slotKey string, totalExits int, newTerm bool) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e, known := c.exits[key]
+	e, known := c.exits[slotKey]
 	switch {
 	case !known && newTerm:
-		c.exits[key] = exitCount{recorded: all}
+		c.exits[slotKey] = exitCount{recorded: totalExits}
 		return 0
-	case all < e.recorded: // the count was reset, e.g. by a restart command
+	case totalExits < e.recorded: // the count was reset, e.g. by a restart command
 		e = exitCount{at: e.at}
-		c.exits[key] = e
+		c.exits[slotKey] = e
 	}
 	if !e.at.IsZero() && time.Since(e.at) < service.ExitEventInterval {
 		return 0
 	}
-	return all - e.recorded
+	return totalExits - e.recorded
 }
 
-func (c *clocks) markExitsRecorded(key string, all int) {
+func (c *clocks) markExitsRecorded(slotKey string, totalExits int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.exits[key] = exitCount{recorded: all, at: time.Now()}
+	c.exits[slotKey] = exitCount{recorded: totalExits, at: time.Now()}
 }
 
 // gatewaysByHost maps each host to a gateway that it is connected to. Reports remain valid for
@@ -155,8 +157,8 @@ func (c *clocks) gatewaysByHost(gateways []service.KnownGateway) map[string]stri
 	return out
 }
 
-// observe clears the timers whose conditions no longer apply in s.
-func (c *clocks) observe(s *service.Snapshot) {
+// clearObsoleteTimers clears the timers whose conditions no longer apply in s.
+func (c *clocks) clearObsoleteTimers(s *service.Snapshot) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range s.Revisions {

@@ -44,7 +44,7 @@ func (c *cluster) world() *service.World {
 		Parked:       parkedReason,
 		Unreferenced: c.clocks.unreferencedFor,
 		Stray:        c.clocks.strayFor,
-		Retired:      c.mirror.retired,
+		Retired:      c.mirror.isHostRetired,
 		Revoked:      c.mirror.copyRevokedHosts(),
 		MayPick:      c.callers.MayPick,
 		Draining:     c.mirror.draining(),
@@ -84,7 +84,7 @@ func (c *cluster) world() *service.World {
 
 // knownGateways returns the stored gateways with their current state.
 func (c *cluster) knownGateways() []service.KnownGateway {
-	return service.KnownGateways(c.mirror.members(), c.gateways.States(), time.Since(c.termStart))
+	return service.KnownGateways(c.mirror.gatewayRecords(), c.gateways.States(), time.Since(c.termStart))
 }
 
 // unreportedHosts returns the hosts, known to the store or to a gateway, whose instances are unknown.

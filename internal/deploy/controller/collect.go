@@ -10,8 +10,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
-// collectSaga stops and retires an unreferenced revision. For a revision that is still in use, it
-// stops only the leaving slots.
+// collectSaga garbage-collects an unused revision: it stops the instances and marks it retired. For a
+// revision that is still in use, it stops only the slots marked for removal.
 type collectSaga struct {
 	op      *operation
 	stopper *stopper
@@ -21,13 +21,13 @@ func (c *collectSaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkCollect, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "stop", Do: c.stopCollected, NoUndo: "unused instances need not be restarted"},
+			{Name: "stop", Do: c.stopUnusedInstances, NoUndo: "unused instances need not be restarted"},
 			{Name: "retire", Do: c.retire, NoUndo: "single atomic commit"},
 		},
 	}
 }
 
-func (c *collectSaga) stopCollected(ctx context.Context, r *saga.Run) error {
+func (c *collectSaga) stopUnusedInstances(ctx context.Context, r *saga.Run) error {
 	s := c.op.snapshot()
 	name := r.Record.Subject
 	rev := s.Revision(name)
@@ -62,6 +62,7 @@ func (c *collectSaga) stopCollected(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
+// retire marks the saga's revision as retired, unless it is in use or is the failed release.
 func (c *collectSaga) retire(_ context.Context, r *saga.Run) error {
 	s := c.op.snapshot()
 	rev := s.Revision(r.Record.Subject)

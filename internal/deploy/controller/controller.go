@@ -51,24 +51,24 @@ type Config struct {
 
 // Intervals, timeouts and limits.
 const (
-	resyncInterval        = 2 * time.Second
-	memberCheckInterval   = time.Second
-	ackPersistInterval    = 10 * time.Second
-	commandTimeout        = 15 * time.Second
-	prepareTimeout        = 2 * time.Minute
-	publishTimeout        = 30 * time.Second
-	absenceTimeout        = time.Hour
-	hostLeaseTTL          = 30 * time.Second
-	gatewayContactTTL     = 10 * time.Second
-	hostRetryTimeout      = 10 * time.Second
-	reportTimeout         = 5 * time.Second
-	routeVerifyTimeout    = 5 * time.Second
+	resyncInterval        = 2 * time.Second  // between passes over all services
+	memberCheckInterval   = time.Second      // between checks of hosts and gateways
+	ackPersistInterval    = 10 * time.Second // between saves of gateways' route table versions
+	commandTimeout        = 15 * time.Second // for a host to accept an assign or stop command
+	prepareTimeout        = 2 * time.Minute  // for a host to fetch and check a program
+	publishTimeout        = 30 * time.Second // for new routes to be applied
+	absenceTimeout        = time.Hour        // until an unreachable gateway is removed
+	hostLeaseTTL          = 30 * time.Second // until an unreachable host counts as lost
+	gatewayContactTTL     = 10 * time.Second // validity of a gateway's report of a connected host
+	hostRetryTimeout      = 10 * time.Second // for all retries of one host command
+	reportTimeout         = 5 * time.Second  // for a host to report its instances
+	routeVerifyTimeout    = 5 * time.Second  // for checking loaded routes against the catalog
 	defaultMinReady       = 3 * time.Second
 	defaultRollbackWindow = 10 * time.Minute
 	pollInterval          = 100 * time.Millisecond
 	initialBackoff        = time.Second
 	maxBackoff            = 30 * time.Second
-	maxBatchSize          = 100
+	maxBatchSize          = 100 // writes per commit
 	hostRetryDelay        = 100 * time.Millisecond
 )
 
@@ -99,7 +99,7 @@ func New(elector *leader.Elector, cfg Config) *Controller {
 	}
 	return &Controller{
 		cfg: cfg, elector: elector, metrics: newMetrics(cfg.Metrics),
-		ids:          &idGenerator{rand: cfg.Rand, entropy: ulid.Monotonic(cfg.Rand, 0)},
+		ids:          &idGenerator{rand: cfg.Rand, monotonicRand: ulid.Monotonic(cfg.Rand, 0)},
 		restoreAlert: &alertSet{log: cfg.Logger},
 	}
 }
@@ -124,7 +124,7 @@ func (c *Controller) current() *term {
 	return nil
 }
 
-// awaitTerm is like current, but waits briefly during start-up and fails instead of returning nil.
+// awaitTerm returns the current leadership term, waiting briefly at start-up. A standby fails.
 func (c *Controller) awaitTerm(ctx context.Context) (*term, error) {
 	c.elector.AwaitTerm(ctx)
 	if t := c.current(); t != nil {
@@ -149,8 +149,8 @@ func (c *Controller) RetryAt(id string) time.Time {
 	return time.Time{}
 }
 
-// AssessHosts sets the placement inputs of w that depend on the leader's clocks and verdicts. It
-// does nothing on a standby.
+// AssessHosts fills in the host information that only the leader has: w.Expired, w.Load and
+// w.UnhealthyReason. It does nothing on a standby.
 func (c *Controller) AssessHosts(w *service.World) {
 	if t := c.current(); t != nil {
 		own := t.cluster.world()

@@ -145,6 +145,7 @@ func evictDisconnected(rev service.Revision, w *service.World) service.Revision 
 	return rev
 }
 
+// placementText returns a summary such as "3 instances on 2 hosts".
 func placementText(slots []service.Slot) string {
 	hosts := map[string]bool{}
 	for _, s := range slots {
@@ -153,6 +154,7 @@ func placementText(slots []service.Slot) string {
 	return fmt.Sprintf("%s on %s", plural(len(slots), "instance"), plural(len(hosts), "host"))
 }
 
+// plural formats a count with its noun, as in "1 host" or "2 hosts".
 func plural(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun
@@ -160,6 +162,7 @@ func plural(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
+// verifyInstalled reports whether all desired slots are placed on connected hosts.
 func (ds *deploySaga) verifyInstalled(_ context.Context, r *saga.Run) (bool, error) {
 	rev, w := ds.op.subject(r), ds.op.world()
 	if len(rev.Value.Slots) != ds.op.snapshot().Desired.Value.Instances {
@@ -183,6 +186,7 @@ func (ds *deploySaga) startInstances(ctx context.Context, r *saga.Run) error {
 	return ds.starter.assign(ctx, r, rev, rev.Slots)
 }
 
+// verifyInstances reports whether no slot is missing and no conflicting revision is running.
 func (ds *deploySaga) verifyInstances(_ context.Context, r *saga.Run) (bool, error) {
 	if ds.op.exclusive(r.Record.Subject) && len(ds.stopper.otherRevisions(r.Record.Subject)) > 0 {
 		return false, nil
@@ -201,6 +205,7 @@ func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
+// verifyReady reports whether all instances of the new revision are still ready.
 func (ds *deploySaga) verifyReady(_ context.Context, r *saga.Run) (bool, error) {
 	rev := ds.op.subject(r).Value
 	n, _ := ds.readiness.tracker(rev, rev.RestartGeneration, false).countReady(rev.Slots, ds.op.world())
@@ -210,21 +215,21 @@ func (ds *deploySaga) verifyReady(_ context.Context, r *saga.Run) (bool, error) 
 // desiredRoutes returns the traffic shares and the matching route that apply once latest is the
 // latest revision.
 func desiredRoutes(s *service.Snapshot, latest string) ([]service.TrafficShare, routetable.Route, error) {
-	parts, err := s.DesiredShares(latest)
+	shares, err := s.DesiredShares(latest)
 	if err != nil {
 		return nil, routetable.Route{}, err
 	}
-	return parts, s.PlanRoutes(parts, s.DesiredFor(latest).AllHostNames()), nil
+	return shares, s.PlanRoutes(shares, s.DesiredFor(latest).AllHostNames()), nil
 }
 
 // publishRoutes publishes the new routes and waits until the gateways and the view reflect them.
 func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
-	parts, plan, err := desiredRoutes(s, r.Record.Subject)
+	shares, plan, err := desiredRoutes(s, r.Record.Subject)
 	if err != nil {
 		return err
 	}
-	others := slices.DeleteFunc(slices.Clone(parts), func(p service.TrafficShare) bool { return p.Revision == r.Record.Subject })
+	others := slices.DeleteFunc(slices.Clone(shares), func(p service.TrafficShare) bool { return p.Revision == r.Record.Subject })
 	if _, err := ds.provisioner.ensureCapacity(ctx, r, others); err != nil {
 		return err
 	}
@@ -243,6 +248,7 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
+// verifyRoutes reports whether the published routes match the desired traffic split.
 func (ds *deploySaga) verifyRoutes(_ context.Context, r *saga.Run) (bool, error) {
 	s := ds.op.snapshot()
 	_, plan, err := desiredRoutes(s, r.Record.Subject)
@@ -253,7 +259,7 @@ func (ds *deploySaga) verifyRoutes(_ context.Context, r *saga.Run) (bool, error)
 // match, it republishes them first.
 func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
-	parts, plan, err := desiredRoutes(s, r.Record.Subject)
+	shares, plan, err := desiredRoutes(s, r.Record.Subject)
 	if err != nil {
 		return err
 	}
@@ -268,7 +274,7 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	}
 	rev, c := s.Revision(r.Record.Subject), s.Catalog
 	rev.Value.State, rev.Value.Reason, rev.Value.Code = service.RevisionServing, "", ""
-	c.Value = s.UpdatedCatalog(parts, rev.Value.Name, time.Now(), ds.rollbackWindow)
+	c.Value = s.UpdatedCatalog(shares, rev.Value.Name, time.Now(), ds.rollbackWindow)
 	c.Value.Hosts = s.Desired.Value.AllHostNames()
 	c.Value.ObservedGeneration = max(c.Value.ObservedGeneration, r.Record.Generation)
 	c.Value.Instances = len(rev.Value.Slots)

@@ -24,12 +24,12 @@ type handover struct {
 
 // checkConflicts fails if the traffic shares require another revision to keep running during an
 // exclusive handover.
-func (h *handover) checkConflicts(name string, parts []service.TrafficShare) error {
+func (h *handover) checkConflicts(name string, shares []service.TrafficShare) error {
 	primary := service.Primary(h.op.snapshot().Catalog.Value.Traffic)
 	if primary == "" || primary == name || !h.op.exclusive(name) {
 		return nil
 	}
-	for _, p := range parts {
+	for _, p := range shares {
 		if p.Revision != name && (p.Percent > 0 || p.Tag != "") {
 			return failure(service.FailureTrafficConflict,
 				"%s and %s cannot run at the same time because the handover is exclusive. Run `%s`, or `fairlead abort %s`",
@@ -142,8 +142,8 @@ func (h *handover) restartPrimary(ctx context.Context, primary, reason string) (
 	return placed, h.starter.assign(ctx, nil, placed, placed.Slots)
 }
 
-// swapSlots queues requests, then records next, in which new slots replace running ones.
-// Assigning the new slots stops the old ones first.
+// swapSlots makes gateways queue requests, then commits the staged writes and next, a revision whose
+// new slots replace running ones. Assigning the new slots stops the old ones first.
 func (h *handover) swapSlots(ctx context.Context, r *saga.Run, next service.Doc[service.Revision], staged ...any) error {
 	if err := h.starter.prepare(ctx, r, next.Value); err != nil {
 		return err

@@ -83,7 +83,7 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 	case service.WorkSlots:
 		return e.repair.repairSlots(ctx, work)
 	case service.WorkObserve:
-		return e.housekeeper.observe(ctx)
+		return e.housekeeper.markGenerationApplied(ctx)
 	case service.WorkExpireWarm:
 		return e.housekeeper.expireWarm(ctx)
 	case service.WorkTrim:
@@ -91,7 +91,7 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 	case service.WorkClaims:
 		return e.housekeeper.releaseClaims(ctx)
 	case service.WorkAdopt:
-		return e.housekeeper.adopt(ctx, work)
+		return e.housekeeper.advanceSagaGeneration(ctx, work)
 	case service.WorkMoveWarm:
 		return e.repair.moveWarm(ctx, work)
 	case service.WorkNeedsOperator:
@@ -146,9 +146,9 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	e.metrics.sagas.WithLabelValues(end.Kind, string(end.State)).Inc()
+	e.metrics.sagaAttempts.WithLabelValues(end.Kind, string(end.State)).Inc()
 	if end.Code != "" && (end.State == saga.Waiting || end.State == saga.Failed) {
-		e.metrics.failures.WithLabelValues(end.Kind, string(end.Code)).Inc()
+		e.metrics.sagaFailures.WithLabelValues(end.Kind, string(end.Code)).Inc()
 	}
 	return err
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// hostMonitor releases hosts that are shutting down and stops instances that have no assignment.
+// hostMonitor lets hosts finish shutting down, and stops instances that have no assignment.
 type hostMonitor struct {
 	leadership *leader.Term
 	mirror     *mirror
@@ -123,6 +123,7 @@ func (m *hostMonitor) watchRejected(ctx context.Context) {
 	}
 }
 
+// stopRejected stops instances without a valid assignment token, once that is safe.
 func (m *hostMonitor) stopRejected(ctx context.Context, byService map[string][]fleet.Instance) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()

@@ -10,14 +10,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/event"
 )
 
-// housekeeper does the work that consists of a single commit.
+// housekeeper performs a service's single-commit maintenance tasks, such as trimming its history.
 type housekeeper struct {
 	op     *operation
 	clocks *clocks
 }
 
-// observe records that the current generation is applied.
-func (h *housekeeper) observe(ctx context.Context) error {
+// markGenerationApplied records that the current generation is applied.
+func (h *housekeeper) markGenerationApplied(ctx context.Context) error {
 	s := h.op.snapshot()
 	c := s.Catalog
 	c.Value.ObservedGeneration = s.Desired.Value.Generation
@@ -34,19 +34,19 @@ func (h *housekeeper) recordNeedsOperator(ctx context.Context, work service.Work
 		a = alert.New("NeedsOperatorResolved", "resolved: {cause}", c.Value.NeedsOperator)
 	}
 	c.Value.NeedsOperator = work.NeedsOperator
-	_, err := h.op.apply(ctx, putCatalog(c), h.op.serviceEvent("needs-operator", a))
+	_, err := h.op.apply(ctx, putCatalog(c), h.op.serviceEventWrite("needs-operator", a))
 	return err
 }
 
-// adopt moves a waiting saga to the current generation without resetting its backoff.
-func (h *housekeeper) adopt(ctx context.Context, work service.Work) error {
+// advanceSagaGeneration moves a waiting saga to the current generation without resetting its backoff.
+func (h *housekeeper) advanceSagaGeneration(ctx context.Context, work service.Work) error {
 	r := work.Saga
 	r.Generation = h.op.snapshot().Desired.Value.Generation
 	_, err := h.op.apply(ctx, put(key(service.KindSaga, r.ID), work.Version, r))
 	return err
 }
 
-// expireWarm stops keeping the previous revision warm, so that it can be collected.
+// expireWarm closes the rollback window, so that the previous revision can be stopped.
 func (h *housekeeper) expireWarm(ctx context.Context) error {
 	c := h.op.snapshot().Catalog
 	c.Value.Warm, c.Value.WarmUntil = "", time.Time{}
@@ -96,7 +96,7 @@ func (h *housekeeper) recordExits(ctx context.Context) error {
 	list := s.UnrecordedExits(h.op.world())
 	var staged []any
 	for _, e := range list {
-		staged = append(staged, h.op.event(saga.Record{Generation: s.Desired.Value.Generation, Subject: e.Revision.Name}, "instance",
+		staged = append(staged, h.op.eventWrite(saga.Record{Generation: s.Desired.Value.Generation, Subject: e.Revision.Name}, "instance",
 			alert.Alert{Reason: "InstanceExited", Message: e.Text(), Details: details{"slot": e.Slot.ID, "host": e.Slot.Host}}))
 	}
 	if _, err := h.op.apply(ctx, staged...); err != nil {

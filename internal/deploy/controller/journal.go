@@ -21,10 +21,11 @@ type journal struct {
 	store      store.Store
 }
 
+// Save commits r, its events and the staged writes if version is current, and returns the new one.
 func (j *journal) Save(ctx context.Context, r saga.Record, version uint64, staged []any) (uint64, error) {
 	before := j.op.snapshot().Saga(r.ID)
 	for _, a := range progressEvents(before.Value, r) {
-		staged = append(staged, j.op.event(r, "step", a))
+		staged = append(staged, j.op.eventWrite(r, "step", a))
 	}
 	k := key(service.KindSaga, r.ID)
 	if r.Kind == service.WorkDelete && r.State == saga.Done {

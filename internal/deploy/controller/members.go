@@ -51,6 +51,7 @@ func (c *Controller) AdmitGateway(ctx context.Context, g routing.GatewayState) (
 	return t.members.admitGateway(ctx, g)
 }
 
+// admitGateway stores the gateway's registration and returns the leader's epoch.
 func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 	if err := m.recovery.observeEpoch(ctx, "gateway "+g.Name, g.Epoch); err != nil {
 		return view.Epoch{}, err
@@ -63,7 +64,7 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 		}
 	}
 	for {
-		old := m.mirror.member(g.Name)
+		old := m.mirror.gatewayRecord(g.Name)
 		next := service.Gateway{
 			Name: g.Name, Session: g.Session, HostAddress: g.HostAddress, Public: g.PublicAddress,
 			Serving: g.Serving, Persisted: g.Persisted, Joined: cmp.Or(old.Value.Joined, time.Now()),
@@ -91,12 +92,12 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 	if err := t.recovery.observeEpoch(ctx, "host "+h.Name, peerEpoch); err != nil {
 		return view.Epoch{}, err
 	}
-	if err := t.members.checkAddress(t.mirror.host(h.Name).Value, h); err != nil {
+	if err := t.members.checkAddress(t.mirror.hostRecord(h.Name).Value, h); err != nil {
 		return view.Epoch{}, err
 	}
 	h.IPConfirmed = false
 	for {
-		old := t.mirror.host(h.Name)
+		old := t.mirror.hostRecord(h.Name)
 		h.Draining = old.Value.Draining
 		h.Joined = cmp.Or(old.Value.Joined, time.Now())
 		if old.Version != 0 && h == old.Value {
@@ -150,18 +151,18 @@ func (c *Controller) DeregisterGateway(ctx context.Context, name string) error {
 // RetireGateway removes a gateway that an operator has confirmed to be stopped. It fails with
 // errcode.NotFound for an unknown gateway, and with errcode.Conflict for a reachable one, whose
 // routes would otherwise go untracked. The given writes are committed atomically with the retirement.
-func (c *Controller) RetireGateway(ctx context.Context, name string, with ...store.Write) error {
+func (c *Controller) RetireGateway(ctx context.Context, name string, extraWrites ...store.Write) error {
 	t := c.current()
 	if t == nil {
 		return c.elector.NotLeading()
 	}
-	if t.mirror.member(name).Version == 0 {
+	if t.mirror.gatewayRecord(name).Version == 0 {
 		return errcode.New(errcode.NotFound, "to list gateways, run: fairlead gateways", "gateway %q not found", name)
 	}
 	if slices.ContainsFunc(c.cfg.Gateways.States(), func(s routing.GatewayState) bool { return s.Name == name && gatewayReachable(s) }) {
 		return errcode.New(errcode.Conflict, "stop its `fairlead gateway` process first", "cannot retire gateway %s: it is connected and routing requests", name)
 	}
-	return t.members.removeGateway(ctx, name, "retired", with...)
+	return t.members.removeGateway(ctx, name, "retired", extraWrites...)
 }
 
 func gatewayReachable(s routing.GatewayState) bool {
@@ -174,7 +175,7 @@ func gatewayReachable(s routing.GatewayState) bool {
 func (m *membership) readmitGateways(ctx context.Context) {
 	seen := map[string]bool{}
 	for _, s := range m.gateways.States() {
-		if ctx.Err() != nil || !gatewayReachable(s) || m.mirror.member(s.Name).Version != 0 {
+		if ctx.Err() != nil || !gatewayReachable(s) || m.mirror.gatewayRecord(s.Name).Version != 0 {
 			continue
 		}
 		if !m.unknown[s.Name] {
@@ -190,13 +191,13 @@ func (m *membership) readmitGateways(ctx context.Context) {
 	m.unknown = seen
 }
 
-func (m *membership) removeGateway(ctx context.Context, name, reason string, with ...store.Write) error {
+func (m *membership) removeGateway(ctx context.Context, name, reason string, extraWrites ...store.Write) error {
 	for {
-		old := m.mirror.member(name)
+		old := m.mirror.gatewayRecord(name)
 		if old.Version == 0 {
 			return nil
 		}
-		_, err := m.writer.apply(ctx, drop(key(service.KindGateway, name), old.Version), with)
+		_, err := m.writer.apply(ctx, drop(key(service.KindGateway, name), old.Version), extraWrites)
 		if err == nil {
 			m.log.Info("gateway removed", "gateway", name, "reason", reason)
 			m.alerts.resolveGateway(name)
@@ -232,7 +233,7 @@ func (m *membership) watchMembers(ctx context.Context) {
 // expireGateways removes gateways that have been unreachable for absenceTimeout. Time counts only
 // while most other gateways are reachable, since otherwise the leader may be the one that is
 // partitioned.
-func (m *membership) expireGateways(ctx context.Context, passed time.Duration) {
+func (m *membership) expireGateways(ctx context.Context, sinceLastCheck time.Duration) {
 	known := m.cluster.knownGateways()
 	reachable := 0
 	for _, g := range known {
@@ -246,7 +247,7 @@ func (m *membership) expireGateways(ctx context.Context, passed time.Duration) {
 			delete(m.absent, g.Name)
 			continue
 		case 2*reachable > len(known)-1:
-			m.absent[g.Name] += passed
+			m.absent[g.Name] += sinceLastCheck
 		}
 		if m.absent[g.Name] < absenceTimeout {
 			continue
@@ -264,7 +265,7 @@ func (m *membership) expireGateways(ctx context.Context, passed time.Duration) {
 // persistAcks stores the route table versions that gateways have acknowledged.
 func (m *membership) persistAcks(ctx context.Context) {
 	for _, g := range m.cluster.knownGateways() {
-		old := m.mirror.member(g.Name)
+		old := m.mirror.gatewayRecord(g.Name)
 		if g.State == nil || old.Version == 0 || g.State.Serving.IsZero() {
 			continue
 		}
@@ -279,7 +280,8 @@ func (m *membership) persistAcks(ctx context.Context) {
 	}
 }
 
-// checkAddress prevents a host from redirecting its slots' traffic to another machine.
+// checkAddress rejects h if it has slots and claims an unconfirmed IP other than the recorded one,
+// which would redirect their traffic to another machine.
 func (m *membership) checkAddress(recorded, h fleet.Host) error {
 	if recorded.Name == "" || recorded.IP == h.IP || h.IPConfirmed || m.mirror.slotsOn(h.Name) == 0 {
 		return nil
@@ -292,6 +294,6 @@ func (m *membership) checkAddress(recorded, h fleet.Host) error {
 func (m *membership) updateAlerts() {
 	w := m.cluster.world()
 	hosts, unreachable := hostAlerts(m.mirror, w, time.Since(m.cluster.termStart))
-	m.alerts.replace(slices.Concat(hosts, gatewayAlerts(m.mirror, w), recordAlerts(m.mirror))...)
+	m.alerts.replace(slices.Concat(hosts, gatewayAlerts(m.mirror, w), corruptRecordAlerts(m.mirror))...)
 	m.metrics.unreachableHosts.Set(float64(unreachable))
 }

@@ -6,17 +6,17 @@ import (
 
 // metrics holds the controller's metrics. They can be used without a registry.
 type metrics struct {
-	pass          prometheus.Histogram
-	services      prometheus.Gauge
-	workers       prometheus.Gauge
-	failed        prometheus.Gauge
-	needsOperator prometheus.Gauge
-	withheld      prometheus.Gauge
-	isLeader      prometheus.Gauge
-	sagas         *prometheus.CounterVec
-	repairs       *prometheus.CounterVec
+	passDuration      prometheus.Histogram
+	services          prometheus.Gauge
+	workers           prometheus.Gauge
+	failingServices   prometheus.Gauge
+	needsOperator     prometheus.Gauge
+	restoringServices prometheus.Gauge
+	isLeader          prometheus.Gauge
+	sagaAttempts      *prometheus.CounterVec
+	repairs           *prometheus.CounterVec
 
-	failures         *prometheus.CounterVec
+	sagaFailures     *prometheus.CounterVec
 	failedReleases   prometheus.Gauge
 	unreachableHosts prometheus.Gauge
 }
@@ -29,35 +29,35 @@ func newMetrics(r *prometheus.Registry) *metrics {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Namespace: "fairlead", Subsystem: "control", Name: name, Help: help}, labels)
 	}
 	m := &metrics{
-		pass: prometheus.NewHistogram(prometheus.HistogramOpts{
+		passDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Namespace: "fairlead", Subsystem: "control", Name: "pass_seconds",
 			Help: "Duration of a reconciliation pass.", Buckets: prometheus.ExponentialBuckets(0.0001, 4, 8),
 		}),
-		services:      gauge("services", "Services examined by the last full reconciliation pass."),
-		workers:       gauge("workers", "Services with an operation in progress."),
-		failed:        gauge("failing_services", "Services waiting for a retry after a reconciliation error."),
-		needsOperator: gauge("needs_operator_services", "Services that require manual action."),
-		withheld:      gauge("restoring_services", "Services restored from a backup whose routes are not published until their instances are ready."),
-		isLeader:      gauge("leading", "1 if this replica is the leader, 0 otherwise."),
-		sagas:         counter("saga_attempts_total", "Attempts at rollouts and other service changes, by kind and resulting state.", "kind", "state"),
-		repairs:       counter("repairs_total", "Repairs of drift between stored and actual state, by kind.", "kind"),
+		services:          gauge("services", "Services examined by the last full reconciliation pass."),
+		workers:           gauge("workers", "Services with an operation in progress."),
+		failingServices:   gauge("failing_services", "Services waiting for a retry after a reconciliation error."),
+		needsOperator:     gauge("needs_operator_services", "Services that require manual action."),
+		restoringServices: gauge("restoring_services", "Services restored from a backup whose routes are not published until their instances are ready."),
+		isLeader:          gauge("leading", "1 if this replica is the leader, 0 otherwise."),
+		sagaAttempts:      counter("saga_attempts_total", "Attempts at rollouts and other service changes, by kind and resulting state.", "kind", "state"),
+		repairs:           counter("repairs_total", "Repairs of drift between stored and actual state, by kind.", "kind"),
 
-		failures:         counter("operation_failures_total", "Failed attempts by operation and reason code.", "kind", "reason"),
+		sagaFailures:     counter("operation_failures_total", "Failed attempts by operation and reason code.", "kind", "reason"),
 		failedReleases:   gauge("failed_releases", "Services with a failed release that is not retried automatically."),
 		unreachableHosts: gauge("unreachable_hosts", "Hosts that are unreachable and not retired."),
 	}
 	if r != nil {
-		r.MustRegister(m.pass, m.services, m.workers, m.failed, m.needsOperator, m.withheld, m.isLeader, m.sagas, m.repairs)
-		r.MustRegister(m.failures, m.failedReleases, m.unreachableHosts)
+		r.MustRegister(m.passDuration, m.services, m.workers, m.failingServices, m.needsOperator, m.restoringServices, m.isLeader, m.sagaAttempts, m.repairs)
+		r.MustRegister(m.sagaFailures, m.failedReleases, m.unreachableHosts)
 	}
 	return m
 }
 
-func (m *metrics) setLeader(yes bool) {
+func (m *metrics) setLeader(isLeader bool) {
 	m.isLeader.Set(0)
 	m.failedReleases.Set(0)
 	m.unreachableHosts.Set(0)
-	if yes {
+	if isLeader {
 		m.isLeader.Set(1)
 	}
 }

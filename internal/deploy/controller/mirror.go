@@ -80,13 +80,13 @@ func (m *mirror) load(documents []store.Document, sequence uint64) {
 }
 
 // apply applies the next commit and reports whether routes, gateways or hosts changed.
-func (m *mirror) apply(c store.Commit) (routes, members, hosts bool) {
+func (m *mirror) apply(c store.Commit) (routes, gateways, hosts bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	e := &edit{m: m, before: m.services, edited: map[string]*service.Snapshot{}}
 	for _, change := range c.Changes {
 		routes = routes || change.Kind == service.KindRoutes
-		members = members || change.Kind == service.KindGateway
+		gateways = gateways || change.Kind == service.KindGateway
 		_, revoked := revokedHost(change.Key)
 		hosts = hosts || revoked || change.Kind == service.KindHost
 		e.drop(change.Key)
@@ -104,9 +104,10 @@ func (m *mirror) apply(c store.Commit) (routes, members, hosts bool) {
 		m.rerouted.Notify()
 	}
 	m.commitLocked(e)
-	return routes, members, hosts
+	return routes, gateways, hosts
 }
 
+// commitLocked installs the edited snapshots and marks their services as changed.
 func (m *mirror) commitLocked(e *edit) {
 	for name, s := range e.edited {
 		if m.services[name] = s; s.Empty() {
@@ -169,8 +170,8 @@ func (m *mirror) takeDirty() []*service.Snapshot {
 	return out
 }
 
-// members returns the registered gateways, sorted by name.
-func (m *mirror) members() (out []service.Gateway) {
+// gatewayRecords returns the registered gateways, sorted by name.
+func (m *mirror) gatewayRecords() (out []service.Gateway) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(m.gateways)) {
@@ -179,13 +180,13 @@ func (m *mirror) members() (out []service.Gateway) {
 	return out
 }
 
-func (m *mirror) member(name string) service.Doc[service.Gateway] {
+func (m *mirror) gatewayRecord(name string) service.Doc[service.Gateway] {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.gateways[name]
 }
 
-func (m *mirror) host(name string) service.Doc[fleet.Host] {
+func (m *mirror) hostRecord(name string) service.Doc[fleet.Host] {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.hosts[name]
@@ -207,7 +208,7 @@ func (m *mirror) draining() map[string]bool {
 	return out
 }
 
-func (m *mirror) retired(host string) bool { return m.host(host).Value.Retired }
+func (m *mirror) isHostRetired(host string) bool { return m.hostRecord(host).Value.Retired }
 
 // corruptRecords returns the decode errors of records that belong to no service.
 func (m *mirror) corruptRecords() map[store.Key]string {
@@ -238,6 +239,7 @@ func (m *mirror) publishedRoutes() ([]routetable.Route, uint64) {
 	return out, m.routesAt
 }
 
+// publishedRoute returns the service's route table entry, or false if it is unknown or withheld.
 func publishedRoute(s *service.Snapshot) (routetable.Route, bool) {
 	if s.Routes.Exists() {
 		r := s.Routes.Value.Plan
@@ -318,6 +320,7 @@ func (m *mirror) updateRevokedLocked(services map[string]*service.Snapshot) (cha
 	return changed
 }
 
+// excludedLocked reports whether the host is retired or revoked.
 func (m *mirror) excludedLocked(host string) bool {
 	return m.hosts[host].Value.Retired || m.revokedHosts[host]
 }

@@ -20,7 +20,7 @@ type edit struct {
 	edited map[string]*service.Snapshot // by service; mutable copies
 }
 
-// lastRoutes returns the service's last valid plan before the edit, or nil.
+// lastRoutes returns the service's last readable route from before the edit, or nil.
 func (e *edit) lastRoutes(name string) *routetable.Route {
 	switch s := e.before[name]; {
 	case s == nil:
@@ -56,6 +56,7 @@ func decodeRecord[T any](e *edit, d store.Document) (service.Doc[T], bool) {
 	return service.Doc[T]{Value: v, Version: d.Version}, true
 }
 
+// put decodes a store record and adds it to the mirror.
 func (e *edit) put(d store.Document) {
 	if owner := state.OwnerOf(d.Key); owner != "" {
 		s := e.mutableSnapshot(owner)
@@ -108,11 +109,11 @@ func (e *edit) drop(k store.Key) {
 		return
 	}
 	if owner := state.OwnerOf(k); owner != "" {
-		dropFrom(e.mutableSnapshot(owner), k)
+		removeRecord(e.mutableSnapshot(owner), k)
 	}
 }
 
-func dropFrom(s *service.Snapshot, k store.Key) {
+func removeRecord(s *service.Snapshot, k store.Key) {
 	s.Corrupt = slices.DeleteFunc(s.Corrupt, func(b service.CorruptRecord) bool { return b.Kind == k.Kind && b.Name == k.Name })
 	switch k.Kind {
 	case service.KindDesired:

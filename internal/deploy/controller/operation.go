@@ -31,6 +31,7 @@ type operation struct {
 	freesSpace bool   // the work frees disk space, so its writes may use the store's reserve
 }
 
+// world returns the current state of all hosts, instances and gateways.
 func (o *operation) world() *service.World { return o.cluster.world() }
 
 // errDeadline is returned by await when the condition is not met in time.
@@ -83,7 +84,7 @@ func (o *operation) await(ctx context.Context, r *saga.Run, limit time.Duration,
 // snapshot returns the service's current records.
 func (o *operation) snapshot() *service.Snapshot { return o.mirror.snapshot(o.service) }
 
-// apply commits writes without saving a saga record.
+// apply atomically commits the staged writes and checks, and returns the commit's sequence.
 func (o *operation) apply(ctx context.Context, staged ...any) (uint64, error) {
 	if o.freesSpace {
 		staged = append(staged, essential{})
@@ -91,12 +92,14 @@ func (o *operation) apply(ctx context.Context, staged ...any) (uint64, error) {
 	return o.writer.apply(ctx, staged...)
 }
 
-func (o *operation) event(r saga.Record, kind string, a alert.Alert) store.Write {
-	return o.writer.event(o.service, r, kind, a)
+// eventWrite builds the write that records a as an event of saga r.
+func (o *operation) eventWrite(r saga.Record, kind string, a alert.Alert) store.Write {
+	return o.writer.eventWrite(o.service, r, kind, a)
 }
 
-func (o *operation) serviceEvent(kind string, a alert.Alert) store.Write {
-	return o.writer.serviceEvent(o.service, kind, a)
+// serviceEventWrite builds the write that records a in the service's event history.
+func (o *operation) serviceEventWrite(kind string, a alert.Alert) store.Write {
+	return o.writer.serviceEventWrite(o.service, kind, a)
 }
 
 // subject returns the revision that the run operates on.

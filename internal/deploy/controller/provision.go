@@ -19,8 +19,8 @@ type provisioner struct {
 
 // ensureCapacity starts the revisions that lack the instances for their traffic share, and waits
 // until they are ready.
-func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, parts []service.TrafficShare) (started int, err error) {
-	for _, p := range parts {
+func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, shares []service.TrafficShare) (started int, err error) {
+	for _, p := range shares {
 		if pr.readiness.hasCapacity(p) {
 			continue
 		}
@@ -32,6 +32,7 @@ func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, parts []
 	return started, nil
 }
 
+// restartRevision starts instances of an existing revision and waits until they are ready.
 func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name string) error {
 	s := pr.op.snapshot()
 	rev, n := s.Revision(name), s.EffectiveDesired().Instances

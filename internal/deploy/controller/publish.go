@@ -48,7 +48,7 @@ func (p *publisher) publish(ctx context.Context, r *saga.Run, plan routetable.Ro
 	r.SetEffect("published", service.PlanText(plan))
 	r.Stage(
 		p.routesWrite(s, plan, r.Record.ID, r.Record.Kind+" of generation "+fmt.Sprint(r.Record.Generation)),
-		p.op.event(r.Record, "routes", routesPublished(plan)),
+		p.op.eventWrite(r.Record, "routes", routesPublishedEvent(plan)),
 	)
 	if err := r.Checkpoint(ctx); err != nil {
 		return fmt.Errorf("cannot publish the routes: %w", err)
@@ -56,8 +56,8 @@ func (p *publisher) publish(ctx context.Context, r *saga.Run, plan routetable.Ro
 	return nil
 }
 
-// awaitAcks waits until every gateway that is not stale, and at least one, has acknowledged the
-// current routes. A nil r makes the wait uninterruptible.
+// awaitAcks waits until every reachable gateway, and at least one, has acknowledged the current routes.
+// A nil r makes the wait uninterruptible.
 func (p *publisher) awaitAcks(ctx context.Context, r *saga.Run) (service.AckStatus, error) {
 	var last service.AckStatus
 	err := p.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
@@ -98,9 +98,9 @@ func (p *publisher) awaitPropagation(ctx context.Context, r *saga.Run) (service.
 	return acks, err
 }
 
-func formatRejections(m map[string]string) string {
+func formatRejections(reasonByGateway map[string]string) string {
 	var out []string
-	for gateway, reason := range m {
+	for gateway, reason := range reasonByGateway {
 		out = append(out, "gateway "+gateway+": "+reason)
 	}
 	slices.Sort(out)
@@ -130,9 +130,8 @@ func (p *publisher) revert(ctx context.Context, reason string) error {
 	return p.awaitReachableAcks(ctx)
 }
 
-// awaitReachableAcks waits until every gateway that is not stale has acknowledged the current routes.
-// It succeeds if there are none, because the stopper separately protects instances that stale
-// gateways may use.
+// awaitReachableAcks waits until every reachable gateway has acknowledged the current routes. It
+// succeeds if there are none, because instances that unreachable gateways may use are not stopped.
 func (p *publisher) awaitReachableAcks(ctx context.Context) error {
 	var last service.AckStatus
 	err := p.op.await(ctx, nil, publishTimeout, func() (bool, time.Duration, error) {
@@ -165,6 +164,7 @@ func (p *publisher) stopQueueing(ctx context.Context, r *saga.Run) error {
 	return err
 }
 
+// staleGateways returns the names of the registered gateways that are unreachable.
 func (p *publisher) staleGateways() []string {
 	var out []string
 	for _, g := range p.op.cluster.knownGateways() {
@@ -175,8 +175,8 @@ func (p *publisher) staleGateways() []string {
 	return out
 }
 
-// routesPublished describes a plan. The "routed" detail lists the revisions that requests can reach.
-func routesPublished(plan routetable.Route) alert.Alert {
+// routesPublishedEvent describes a publication of plan and lists the revisions that it routes to.
+func routesPublishedEvent(plan routetable.Route) alert.Alert {
 	var routed []string
 	for _, s := range plan.Splits {
 		if !s.Hold {

@@ -49,9 +49,10 @@ type readyTracker struct {
 
 type liveInstance struct {
 	id    string
-	since time.Time
+	since time.Time // when the instance became live
 }
 
+// newReadyTracker returns a tracker for rev's processes of restart generation restartGen or later.
 func newReadyTracker(minReady time.Duration, rev service.Revision, restartGen int32) *readyTracker {
 	return &readyTracker{
 		minReady: minReady, rev: rev, restartGeneration: restartGen,
@@ -60,8 +61,8 @@ func newReadyTracker(minReady time.Duration, rev service.Revision, restartGen in
 	}
 }
 
-// tracker returns a readyTracker that also requires a ready verdict. With acceptWasReady, an earlier
-// ready verdict suffices.
+// tracker returns a readyTracker for rev's processes of restart generation restartGen or later that
+// also requires a ready health verdict. With acceptWasReady, a past one suffices.
 func (rd *readiness) tracker(rev service.Revision, restartGen int32, acceptWasReady bool) *readyTracker {
 	w := newReadyTracker(rd.minReady, rev, restartGen)
 	w.reasons = map[string]string{}
@@ -120,6 +121,7 @@ func (w *readyTracker) countReady(slots []service.Slot, world *service.World) (n
 	return n, recheck
 }
 
+// checkEligible reports whether the instance may receive traffic, and records the reason if not.
 func (w *readyTracker) checkEligible(s service.Slot, i fleet.Instance) bool {
 	if w.eligible == nil {
 		return true
@@ -143,9 +145,9 @@ func findLive(list []fleet.Instance, host string, restartGen int32) (fleet.Insta
 }
 
 // awaitReady waits until every slot is ready, or returns an error that explains why one is not.
-func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot, w *readyTracker, limit time.Duration) error {
+func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []service.Slot, w *readyTracker, timeout time.Duration) error {
 	var world *service.World
-	err := rd.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
+	err := rd.op.await(ctx, r, timeout, func() (bool, time.Duration, error) {
 		world = rd.op.world()
 		n, recheck := w.countReady(slots, world)
 		if n == len(slots) {
@@ -158,11 +160,11 @@ func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []servic
 	}
 	n, _ := w.countReady(slots, world)
 	rule := fmt.Sprintf("each must stay live for %s", w.minReady)
-	if limit < w.minReady {
+	if timeout < w.minReady {
 		rule += ", so raise --ready-timeout"
 	}
 	return w.notReady(slots, world, fmt.Sprintf("%d of %d instances became ready within %s (%s)",
-		n, len(slots), limit.Round(time.Second), rule))
+		n, len(slots), timeout.Round(time.Second), rule))
 }
 
 func failure(code saga.Code, format string, args ...any) *saga.Failure {
@@ -193,6 +195,7 @@ func (w *readyTracker) fatal(slots []service.Slot, world *service.World) error {
 	return nil
 }
 
+// crashLoop returns a failure if the slot's process exited over maxRestarts times, or nil.
 func (w *readyTracker) crashLoop(s service.Slot, world *service.World) *saga.Failure {
 	replaced := func(i fleet.Instance) bool { return i.RestartGeneration < w.restartGeneration }
 	i, ok := newest(slices.DeleteFunc(slices.Clone(w.rev.Processes(s.ID, world)), replaced))
@@ -220,8 +223,8 @@ func (w *readyTracker) crashLoop(s service.Slot, world *service.World) *saga.Fai
 		s.ID, s.Host, exits, last)
 }
 
-// notReady classifies a missed ready timeout. A release failure in any slot takes precedence over
-// platform failures in others.
+// notReady returns the error for slots that were not ready in time, prefixed with reason. A failure of
+// the program in any slot takes precedence over platform failures in others.
 func (w *readyTracker) notReady(slots []service.Slot, world *service.World, reason string) error {
 	var first *saga.Failure
 	for _, s := range slots {

@@ -28,8 +28,8 @@ type reconciler struct {
 	metrics     *metrics
 	log         *slog.Logger
 
-	mu       sync.Mutex // guards the maps, which are keyed by service
-	workers  map[string]bool
+	mu       sync.Mutex        // guards the maps, which are keyed by service
+	workers  map[string]bool   // true while the service's worker runs
 	problems map[string]string // problems that need an operator
 	backoffs map[string]serviceBackoff
 }
@@ -57,7 +57,7 @@ func (r *reconciler) reconcile(ctx context.Context) {
 			r.fullPass(ctx, r.allServices())
 			r.feed.retryDeferredOffer()
 			r.reportFailures()
-			r.countFailedReleases()
+			r.updateFailedReleasesGauge()
 		case <-ctx.Done():
 			return
 		}
@@ -86,7 +86,7 @@ func (r *reconciler) pass(ctx context.Context, services []*service.Snapshot) {
 			r.startWorker(ctx, s.Service)
 		}
 	}
-	r.metrics.pass.Observe(time.Since(start).Seconds())
+	r.metrics.passDuration.Observe(time.Since(start).Seconds())
 }
 
 // allServices returns the services that are in the store or have a process on any host.
@@ -120,7 +120,7 @@ func (r *reconciler) canStartWorker(s *service.Snapshot) bool {
 
 // plan returns the service's next work and tracks problems that need an operator.
 func (r *reconciler) plan(s *service.Snapshot, w *service.World) service.Work {
-	r.clocks.observe(s)
+	r.clocks.clearObsoleteTimers(s)
 	work := service.Plan(s, w)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -189,6 +189,7 @@ func sameWork(a, b service.Work) bool {
 	return a.Kind == b.Kind && a.Saga.ID == b.Saga.ID && a.Revision == b.Revision && a.Version == b.Version
 }
 
+// backOff delays the service's next reconciliation. failure is the error message, if any.
 func (r *reconciler) backOff(s *service.Snapshot, failure string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -201,10 +202,10 @@ func (r *reconciler) backOff(s *service.Snapshot, failure string) {
 	r.backoffs[s.Service] = p
 }
 
-func (r *reconciler) resetBackoff(name string) {
+func (r *reconciler) resetBackoff(serviceName string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.backoffs, name)
+	delete(r.backoffs, serviceName)
 }
 
 // reportFailures logs the services that are backing off after an error and updates the metrics.
@@ -218,11 +219,11 @@ func (r *reconciler) reportFailures() {
 			r.log.Warn("cannot reconcile service", "service", name, "error", p.failure, "retry_in", max(time.Until(p.until), 0).Round(time.Second))
 		}
 	}
-	r.metrics.failed.Set(float64(failures))
+	r.metrics.failingServices.Set(float64(failures))
 	r.metrics.needsOperator.Set(float64(len(r.problems)))
 }
 
-func (r *reconciler) countFailedReleases() {
+func (r *reconciler) updateFailedReleasesGauge() {
 	n := 0
 	for _, s := range r.mirror.all() {
 		if _, failed := s.FailedRelease(); failed {
@@ -246,6 +247,7 @@ func (r *reconciler) prune() {
 	maps.DeleteFunc(r.backoffs, func(name string, _ serviceBackoff) bool { return r.mirror.snapshot(name).Empty() })
 }
 
+// needsOperator describes the service's problem that requires manual action, or returns "".
 func (r *reconciler) needsOperator(name string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -28,7 +28,7 @@ func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
 	_, err := rp.op.apply(ctx,
 		rp.publisher.routesWrite(s, s.RepairedRoutes(rp.op.world()), "", work.Reason),
 		checkDoc(service.KindCatalog, rp.op.service, s.Catalog),
-		rp.op.serviceEvent("repair", alert.New("RoutesRepaired", "republished the routes because {cause}", work.Reason)),
+		rp.op.serviceEventWrite("repair", alert.New("RoutesRepaired", "republished the routes because {cause}", work.Reason)),
 	)
 	if err == nil {
 		rp.metrics.repairs.WithLabelValues("routes").Inc()
@@ -57,7 +57,7 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 		return err
 	}
 	rp.metrics.repairs.WithLabelValues("slots").Add(float64(len(lost)))
-	if _, err := rp.op.apply(ctx, rp.op.serviceEvent("repair", alert.New("SlotsReassigned", "restarted missing instances because {cause}", work.Reason))); err != nil {
+	if _, err := rp.op.apply(ctx, rp.op.serviceEventWrite("repair", alert.New("SlotsReassigned", "restarted missing instances because {cause}", work.Reason))); err != nil {
 		return err
 	}
 	err := rp.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
@@ -80,8 +80,8 @@ func (rp *repairer) reassign(ctx context.Context, rev service.Revision, lost []s
 	return err
 }
 
-// moveWarm replaces the warm revision's slots on lost or draining hosts. The next slot repair starts
-// them, and a rollback waits until they are live.
+// moveWarm moves the revision that is kept for fast rollback off lost or draining hosts. The next slot
+// repair starts the new slots, and a rollback waits until they are live.
 func (rp *repairer) moveWarm(ctx context.Context, work service.Work) error {
 	s := rp.op.snapshot()
 	rev := s.Revision(work.Revision)
@@ -90,7 +90,7 @@ func (rp *repairer) moveWarm(ctx context.Context, work service.Work) error {
 		return err
 	}
 	rev.Value = placed
-	if _, err := rp.op.apply(ctx, putRevision(rev), checkDoc(service.KindCatalog, rp.op.service, s.Catalog), rp.op.serviceEvent("repair", alert.New("SlotsMoved", "{cause}; moved to another host", work.Reason))); err != nil {
+	if _, err := rp.op.apply(ctx, putRevision(rev), checkDoc(service.KindCatalog, rp.op.service, s.Catalog), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; moved to another host", work.Reason))); err != nil {
 		return err
 	}
 	rp.metrics.repairs.WithLabelValues("warm").Inc()

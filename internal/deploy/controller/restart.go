@@ -26,13 +26,13 @@ func (rs *restartSaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkRestart, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "replace", Do: rs.replace, NoUndo: "the new processes run the same revision"},
-			{Name: "record", Do: rs.recordGeneration, NoUndo: "single atomic commit"},
+			{Name: "replace", Do: rs.replaceAllProcesses, NoUndo: "the new processes run the same revision"},
+			{Name: "record", Do: rs.recordRestartGeneration, NoUndo: "single atomic commit"},
 		},
 	}
 }
 
-func (rs *restartSaga) replace(ctx context.Context, r *saga.Run) error {
+func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) error {
 	if r.Version() == 0 { // save the saga first, so that status shows this long step
 		if err := r.Checkpoint(ctx); err != nil {
 			return err
@@ -81,6 +81,7 @@ func (rs *restartSaga) rebalance(ctx context.Context, r *saga.Run, name string, 
 	return nil
 }
 
+// moveSlot starts a replacement for old at restartGen, and stops old once the new slot is ready.
 func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], old service.Slot, restartGen int32) error {
 	isOld := func(s service.Slot) bool { return s.ID == old.ID }
 	shrunk := rev.Value
@@ -119,6 +120,7 @@ func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Do
 	return r.Checkpoint(ctx)
 }
 
+// replaceSlot starts a new process in the slot, and stops the old one once the new one is ready.
 func (rs *restartSaga) replaceSlot(ctx context.Context, r *saga.Run, rev service.Revision, slot service.Slot) error {
 	one := []service.Slot{slot}
 	w := rs.readiness.tracker(rev, rev.RestartGeneration, true)
@@ -175,7 +177,7 @@ func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev se
 	return rs.publisher.stopQueueing(ctx, r)
 }
 
-func (rs *restartSaga) recordGeneration(_ context.Context, r *saga.Run) error {
+func (rs *restartSaga) recordRestartGeneration(_ context.Context, r *saga.Run) error {
 	s := rs.op.snapshot()
 	c := s.Catalog
 	for _, rev := range s.Serving() {

@@ -54,6 +54,7 @@ func (r *recovery) withholdRestoredRoutes(ctx context.Context, services ...*serv
 	return nil
 }
 
+// withholdBatch suspends publication of restored routes whose revisions are not ready yet.
 func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot, w *service.World, p service.RestoreProgress) error {
 	var writes []any
 	for _, s := range batch {
@@ -76,7 +77,7 @@ func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot,
 // outside the service's worker, which may be busy with a saga from the backup.
 func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 	withheld := slices.DeleteFunc(r.mirror.all(), func(s *service.Snapshot) bool { return !s.Routes.Value.Withheld })
-	r.metrics.withheld.Set(float64(len(withheld)))
+	r.metrics.restoringServices.Set(float64(len(withheld)))
 	if len(withheld) == 0 {
 		r.alerts.replace()
 		return
@@ -99,7 +100,7 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 		routes.Withheld, routes.At = false, time.Now()
 		_, err := r.writer.apply(ctx,
 			put(key(service.KindRoutes, s.Service), s.Routes.Version, routes),
-			r.writer.serviceEvent(s.Service, "repair", alert.New("RoutesRestored", "published the restored routes: {routes}", service.PlanText(routes.Plan))),
+			r.writer.serviceEventWrite(s.Service, "repair", alert.New("RoutesRestored", "published the restored routes: {routes}", service.PlanText(routes.Plan))),
 		)
 		if err != nil && ctx.Err() == nil {
 			r.log.Warn("cannot publish restored routes", "service", s.Service, "error", err)
@@ -113,6 +114,7 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 	}
 }
 
+// unreportedText returns advice about a host that has not reported since the store was restored.
 func unreportedText(host string) string {
 	return fmt.Sprintf("host %s has not reported since the store was restored and may run an instance; "+
 		"reconnect it, or shut it down and run `fairlead hosts retire %[1]s`", host)
@@ -122,7 +124,7 @@ func unreportedText(host string) string {
 // lose contact with them or the leader changes, and an operator can retire them.
 func (r *recovery) recordHosts(ctx context.Context, names []string) {
 	for _, name := range names {
-		if r.mirror.host(name).Version != 0 {
+		if r.mirror.hostRecord(name).Version != 0 {
 			continue
 		}
 		host := fleet.Host{Name: name, Joined: time.Now()}
@@ -133,6 +135,7 @@ func (r *recovery) recordHosts(ctx context.Context, names []string) {
 	}
 }
 
+// restoreProgress summarizes which hosts and instances are back after a restore from backup.
 func (r *recovery) restoreProgress(w *service.World) service.RestoreProgress {
 	elapsed := time.Since(r.cluster.termStart)
 	awaited := func(host string) bool { return !w.Hosts[host].Reported && !w.Expired[host] && !w.IsRetired(host) }
@@ -189,7 +192,7 @@ func (r *recovery) observeTable(g routing.GatewayState) {
 			"store is at commit $commit. Later changes are lost. Run `fairlead get`."))
 }
 
-// observeGatewayEpochs calls observeEpoch for every gateway.
+// observeGatewayEpochs checks each gateway's epoch for evidence of a restore from backup.
 func (r *recovery) observeGatewayEpochs(ctx context.Context) {
 	for _, g := range r.gateways.States() {
 		if err := r.observeEpoch(ctx, "gateway "+g.Name, g.Epoch); err != nil && ctx.Err() == nil {
@@ -214,7 +217,7 @@ func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 	var staged []any
 	for _, s := range r.mirror.all() {
 		if s.Desired.Exists() {
-			staged = append(staged, r.writer.serviceEvent(s.Service, "store", alert.New(ReasonStoreRestored, "All gateways are in sync again. {cause}", active[0].Message)))
+			staged = append(staged, r.writer.serviceEventWrite(s.Service, "store", alert.New(ReasonStoreRestored, "All gateways are in sync again. {cause}", active[0].Message)))
 		}
 	}
 	for part := range slices.Chunk(staged, maxBatchSize) {

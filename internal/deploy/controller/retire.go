@@ -21,7 +21,7 @@ import (
 // It fails with errcode.NotFound for an unknown host, errcode.Conflict for a connected one, and
 // errcode.Unavailable while its instances may still be serving. A revoked host gets no traffic, so it
 // can be retired immediately.
-func (c *Controller) RetireHost(ctx context.Context, name string, with ...store.Write) error {
+func (c *Controller) RetireHost(ctx context.Context, name string, extraWrites ...store.Write) error {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
 		return err
@@ -33,7 +33,7 @@ func (c *Controller) RetireHost(ctx context.Context, name string, with ...store.
 	}
 	revoked := err == nil
 	for {
-		old := t.mirror.host(name)
+		old := t.mirror.hostRecord(name)
 		if old.Version == 0 || old.Value.Retired {
 			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead hosts", "host %q not found", name)
 		}
@@ -42,7 +42,7 @@ func (c *Controller) RetireHost(ctx context.Context, name string, with ...store.
 		}
 		next := old.Value
 		next.Retired, next.Draining = true, false
-		_, err := t.writer.apply(ctx, put(key(service.KindHost, name), old.Version, next), with)
+		_, err := t.writer.apply(ctx, put(key(service.KindHost, name), old.Version, next), extraWrites)
 		if err == nil {
 			c.cfg.Logger.Info("host retired", "host", name)
 			return nil
@@ -61,7 +61,7 @@ func (c *Controller) DrainHost(ctx context.Context, name string, drain bool) err
 		return err
 	}
 	for {
-		old := t.mirror.host(name)
+		old := t.mirror.hostRecord(name)
 		if old.Version == 0 || old.Value.Retired {
 			return errcode.New(errcode.NotFound, "to list hosts, run: fairlead hosts", "host %q not found", name)
 		}

@@ -75,7 +75,7 @@ func (f *routeFeed) recordDrift(ctx context.Context, gateway string) {
 		if !s.Routes.Exists() || !s.Desired.Exists() {
 			continue
 		}
-		_, err := f.writer.apply(ctx, f.writer.serviceEvent(s.Service, "repair", a), checkDoc(service.KindDesired, s.Service, s.Desired))
+		_, err := f.writer.apply(ctx, f.writer.serviceEventWrite(s.Service, "repair", a), checkDoc(service.KindDesired, s.Service, s.Desired))
 		if err != nil && !errors.Is(err, saga.ErrStale) && ctx.Err() == nil {
 			f.log.Warn("cannot record route drift event", "service", s.Service, "error", err)
 		}
@@ -103,7 +103,7 @@ func (f *routeFeed) offer() {
 	f.gateways.Offer(routetable.NewTable(v, e, routes))
 }
 
-// markUnverified makes offer check the routes against the catalog first. It is called after a listing.
+// markUnverified requires a check of newly loaded routes against the catalog before they are sent.
 func (f *routeFeed) markUnverified() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -116,7 +116,7 @@ func (f *routeFeed) anyUnverified() bool {
 	return slices.ContainsFunc(f.mirror.all(), func(s *service.Snapshot) bool { return s.RoutesUnverified(w) })
 }
 
-// retryDeferredOffer calls offer if a table is waiting for verification.
+// retryDeferredOffer tries again to send gateways a route table that was awaiting verification.
 func (f *routeFeed) retryDeferredOffer() {
 	f.mu.Lock()
 	deferred := !f.unverifiedSince.IsZero()
@@ -138,5 +138,5 @@ func (f *routeFeed) resend() {
 func (f *routeFeed) notifyHosts() {
 	f.mu.Lock() // prevents an older list from overwriting a newer one
 	defer f.mu.Unlock()
-	f.setGateways(f.leadership.Epoch(), f.mirror.members())
+	f.setGateways(f.leadership.Epoch(), f.mirror.gatewayRecords())
 }

@@ -32,11 +32,12 @@ func (sc *scaleSaga) definition() saga.Definition {
 			{Name: "place", Do: sc.place, Verify: sc.verifyPlacement, NoUndo: "extra instances of a serving revision are harmless"},
 			{Name: "ready", Do: sc.awaitReady, Verify: sc.verifyReady, NoUndo: "the instances belong to a serving revision"},
 			{Name: "record", Do: sc.recordCount, NoUndo: "single atomic commit"},
-			{Name: "stop", Do: sc.stopSurplus, NoUndo: "surplus instances need not be restarted"},
+			{Name: "stop", Do: sc.stopSurplusInstances, NoUndo: "surplus instances need not be restarted"},
 		},
 	}
 }
 
+// place chooses the slots to add, move and remove for the desired instance count.
 func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 	s, w := sc.op.snapshot(), sc.op.world()
 	n := s.EffectiveDesired().Instances
@@ -132,6 +133,7 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
+// verifyReady reports whether the instances that remain after scaling are still ready.
 func (sc *scaleSaga) verifyReady(context.Context, *saga.Run) (bool, error) {
 	w := sc.op.world()
 	for _, rev := range sc.op.snapshot().Serving() {
@@ -164,7 +166,7 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-func (sc *scaleSaga) stopSurplus(ctx context.Context, r *saga.Run) error {
+func (sc *scaleSaga) stopSurplusInstances(ctx context.Context, r *saga.Run) error {
 	stopped := 0
 	for _, rev := range sc.op.snapshot().Serving() {
 		if len(rev.Value.Leaving) == 0 {

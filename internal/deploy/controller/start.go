@@ -30,10 +30,10 @@ type starter struct {
 
 // send runs an idempotent command on a host. After a retryable error, it tries again whenever the
 // host is reachable, for up to hostRetryTimeout. If r is nil, it tries once.
-func (st *starter) send(ctx context.Context, r *saga.Run, host string, wait time.Duration, command func(context.Context) error) error {
+func (st *starter) send(ctx context.Context, r *saga.Run, host string, attemptTimeout time.Duration, command func(context.Context) error) error {
 	var deadline time.Time
 	for {
-		err := st.sendOnce(ctx, r, wait, command)
+		err := st.sendOnce(ctx, r, attemptTimeout, command)
 		if r == nil || !isRetryable(err) || ctx.Err() != nil {
 			return err
 		}
@@ -54,8 +54,8 @@ func (st *starter) send(ctx context.Context, r *saga.Run, host string, wait time
 }
 
 // sendOnce runs the command with a timeout, and cancels it if the run is interrupted.
-func (st *starter) sendOnce(ctx context.Context, r *saga.Run, wait time.Duration, command func(context.Context) error) error {
-	callCtx, cancel := context.WithTimeout(ctx, wait)
+func (st *starter) sendOnce(ctx context.Context, r *saga.Run, timeout time.Duration, command func(context.Context) error) error {
+	callCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if r == nil {
 		return command(callCtx)
@@ -65,7 +65,7 @@ func (st *starter) sendOnce(ctx context.Context, r *saga.Run, wait time.Duration
 	go func() {
 		defer close(done)
 		never := func() (bool, time.Duration, error) { return false, 0, nil }
-		if interrupted = st.op.await(callCtx, r, wait, never); callCtx.Err() != nil || errors.Is(interrupted, errDeadline) {
+		if interrupted = st.op.await(callCtx, r, timeout, never); callCtx.Err() != nil || errors.Is(interrupted, errDeadline) {
 			interrupted = nil
 		}
 		if interrupted != nil {

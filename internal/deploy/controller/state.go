@@ -42,8 +42,8 @@ func (s State) Excluded(host string) bool {
 	return s.m.excludedLocked(host)
 }
 
-// Evicted reports whether the service has routed slots on an excluded host that are not replaced
-// yet. A change advances the sequence that Routes returns.
+// Evicted reports whether the service still has routed slots on a revoked or retired host. A change
+// advances the sequence that Routes returns.
 func (s State) Evicted(service string) bool {
 	s.m.mu.Lock()
 	defer s.m.mu.Unlock()

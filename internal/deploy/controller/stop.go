@@ -39,8 +39,8 @@ const (
 	manyCallers          = 2000 // above this, poll less often, because each poll scans all callers
 )
 
-// withdrawAndStop withdraws the revision's leaving slots from the view, then stops them. A nil r
-// makes the wait uninterruptible.
+// withdrawAndStop removes the slots in rev.Leaving from clients' views, stops them, and returns rev
+// without the stopped ones. A nil r makes the wait uninterruptible.
 func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service.Revision, reason string) (service.Revision, error) {
 	world := st.op.world()
 	var all []fleet.Instance
@@ -55,9 +55,9 @@ func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service
 
 // withdraw removes instances from the view and waits until no caller may pick them. A timeout is only
 // logged, so that an unresponsive caller cannot block a stop forever.
-func (st *stopper) withdraw(ctx context.Context, r *saga.Run, all []fleet.Instance, reason string) error {
+func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.Instance, reason string) error {
 	var ids []string
-	for _, i := range all {
+	for _, i := range instances {
 		if i.State != fleet.InstanceExited {
 			ids = append(ids, i.ID)
 		}
@@ -278,16 +278,16 @@ func (st *stopper) otherRevisions(name string) []string {
 
 // checkStoppable fails if a slot that the handover must stop is on an unreachable host, so that
 // requests are not queued in vain.
-func (st *stopper) checkStoppable(name string) error {
+func (st *stopper) checkStoppable(keepRevision string) error {
 	w := st.op.world()
 	var slots []service.Slot
 	for _, rev := range st.op.snapshot().Revisions {
 		slots = append(slots, rev.Value.Leaving...)
-		if rev.Value.Name != name {
+		if rev.Value.Name != keepRevision {
 			slots = append(slots, rev.Value.Slots...)
 		}
 	}
-	for _, p := range st.op.snapshot().OtherProcesses(name, w) {
+	for _, p := range st.op.snapshot().OtherProcesses(keepRevision, w) {
 		slots = append(slots, service.Slot{ID: p.Slot, Host: p.Host})
 	}
 	for _, s := range slots {
@@ -306,7 +306,7 @@ func (st *stopper) checkStoppable(name string) error {
 func (st *stopper) awaitAllReports(ctx context.Context, r *saga.Run) error {
 	var hosts []service.Slot
 	for _, name := range st.mirror.hostNames() {
-		if !st.mirror.retired(name) {
+		if !st.mirror.isHostRetired(name) {
 			hosts = append(hosts, service.Slot{Host: name})
 		}
 	}
@@ -344,7 +344,7 @@ func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev servic
 	return st.awaitExit(ctx, r, rev)
 }
 
-// awaitExit waits for rev's predecessors to exit, and stops those that belong to no slot.
+// awaitExit waits for the processes that rev replaces to exit, and stops unassigned ones.
 func (st *stopper) awaitExit(ctx context.Context, r *saga.Run, rev service.Revision) error {
 	limit := st.stopTimeout("")
 	var left []fleet.Instance
@@ -397,43 +397,44 @@ func (st *stopper) stopOthers(ctx context.Context, r *saga.Run, name string) err
 	return st.stopPredecessors(ctx, r, st.op.snapshot().Revision(name).Value)
 }
 
+// stopUnconfirmed returns the error for a slot that may still run because its host is unreachable.
 func stopUnconfirmed(host, slot string) error {
 	return failure(service.FailureHostUnreachable,
 		"host %s is unreachable and may still run instance %s; if it is shut down permanently, "+
 			"run `fairlead hosts retire %[1]s`", host, slot)
 }
 
-// pendingStops tracks the stops that are waiting for callers, for status output.
+// pendingStops tracks, for status output, instances that cannot stop while clients may use them.
 type pendingStops struct {
 	mu  sync.Mutex
 	all map[string]map[string]service.PendingStop // by service, then first instance
 }
 
-func (s *pendingStops) set(name string, w service.PendingStop) {
+func (s *pendingStops) set(serviceName string, stop service.PendingStop) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.all == nil {
 		s.all = map[string]map[string]service.PendingStop{}
 	}
-	if s.all[name] == nil {
-		s.all[name] = map[string]service.PendingStop{}
+	if s.all[serviceName] == nil {
+		s.all[serviceName] = map[string]service.PendingStop{}
 	}
-	s.all[name][w.Instances[0]] = w
+	s.all[serviceName][stop.Instances[0]] = stop
 }
 
-func (s *pendingStops) remove(name, instance string) {
+func (s *pendingStops) remove(serviceName, firstInstanceID string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if delete(s.all[name], instance); len(s.all[name]) == 0 {
-		delete(s.all, name)
+	if delete(s.all[serviceName], firstInstanceID); len(s.all[serviceName]) == 0 {
+		delete(s.all, serviceName)
 	}
 }
 
 // list returns a service's pending stops, earliest deadline first.
-func (s *pendingStops) list(name string) []service.PendingStop {
+func (s *pendingStops) list(serviceName string) []service.PendingStop {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := slices.Collect(maps.Values(s.all[name]))
+	out := slices.Collect(maps.Values(s.all[serviceName]))
 	slices.SortFunc(out, func(a, b service.PendingStop) int {
 		return cmp.Or(a.Until.Compare(b.Until), cmp.Compare(a.Instances[0], b.Instances[0]))
 	})

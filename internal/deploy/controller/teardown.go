@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
-// teardownSaga deletes a service, even one that only a gateway still has. It removes the tombstone
-// last and conditionally, so a newer desired document survives.
+// teardownSaga deletes a service, even one that remains only in a gateway's routes. It removes the
+// deletion marker last, and only if unchanged, so that a concurrent deploy survives.
 type teardownSaga struct {
 	op        *operation
 	publisher *publisher
@@ -27,15 +27,15 @@ func (t *teardownSaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkDelete, Version: 1,
 		Steps: []saga.StepDefinition{
-			{Name: "withdraw", Do: t.withdraw, Verify: t.withdrawn, NoUndo: forward},
-			{Name: "stop", Do: t.stopAll, Verify: t.allStopped, NoUndo: forward},
+			{Name: "withdraw", Do: t.withdrawRoutes, Verify: t.verifyRoutesWithdrawn, NoUndo: forward},
+			{Name: "stop", Do: t.stopAll, Verify: t.verifyAllSlotsStopped, NoUndo: forward},
 			{Name: "erase", Do: t.erase, NoUndo: forward},
 			{Name: "forget", Do: t.removeTombstone, NoUndo: forward},
 		},
 	}
 }
 
-func (t *teardownSaga) withdraw(ctx context.Context, r *saga.Run) error {
+func (t *teardownSaga) withdrawRoutes(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
 	orphaned := slices.ContainsFunc(t.op.cluster.knownGateways(), func(g service.KnownGateway) bool { return g.HasOrphanedRoute(t.op.service) })
 	if !s.Routes.Exists() && corruptRoutesVersion(s) == 0 && !orphaned {
@@ -52,7 +52,7 @@ func (t *teardownSaga) withdraw(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-func (t *teardownSaga) withdrawn(context.Context, *saga.Run) (bool, error) {
+func (t *teardownSaga) verifyRoutesWithdrawn(context.Context, *saga.Run) (bool, error) {
 	s := t.op.snapshot()
 	return corruptRoutesVersion(s) == 0 && (!s.Routes.Exists() || s.Routes.Value.Plan.Deleted), nil
 }
@@ -76,6 +76,7 @@ func (t *teardownSaga) stopAll(ctx context.Context, r *saga.Run) error {
 	return ignoreError(err, errDeadline) // the hosts have persisted the stop commands
 }
 
+// anyProcess reports whether a connected host still runs a process of the service.
 func (t *teardownSaga) anyProcess() bool {
 	for _, h := range t.hosts.States() {
 		for _, i := range h.Instances {
@@ -87,7 +88,7 @@ func (t *teardownSaga) anyProcess() bool {
 	return false
 }
 
-func (t *teardownSaga) allStopped(context.Context, *saga.Run) (bool, error) {
+func (t *teardownSaga) verifyAllSlotsStopped(context.Context, *saga.Run) (bool, error) {
 	return !slices.ContainsFunc(t.op.snapshot().Revisions, func(d service.Doc[service.Revision]) bool {
 		return len(d.Value.Slots)+len(d.Value.Leaving) > 0
 	}), nil

@@ -29,7 +29,8 @@ type term struct {
 	pending     storeChanges // since the last call to Updated
 }
 
-type storeChanges struct{ listed, routes, gateways, hosts bool }
+// storeChanges records whether the store was fully reloaded, and which kinds of record changed.
+type storeChanges struct{ reloaded, routes, gateways, hosts bool }
 
 func (c *Controller) newTerm(leadership *leader.Term) *term {
 	cfg := &c.cfg
@@ -68,6 +69,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *term {
 	return t
 }
 
+// run runs the reconciler and the host and gateway monitors until ctx is done.
 func (t *term) run(ctx context.Context) {
 	t.metrics.setLeader(true)
 	t.running.Go(func() { t.members.watchMembers(ctx) })
@@ -79,17 +81,20 @@ func (t *term) run(ctx context.Context) {
 	t.running.Wait()
 }
 
+// Load replaces the in-memory copy of the store with a listing taken at sequence.
 func (t *term) Load(documents []store.Document, sequence uint64) {
 	t.mirror.load(documents, sequence)
-	t.pending = storeChanges{listed: true, routes: true, gateways: true}
+	t.pending = storeChanges{reloaded: true, routes: true, gateways: true}
 }
 
+// Apply updates the in-memory copy of the store with one commit.
 func (t *term) Apply(commit store.Commit) {
 	t.pending.routes, t.pending.gateways, t.pending.hosts = t.mirror.apply(commit)
 }
 
+// Updated notifies gateways, hosts and the reconciler of the changes from Load or Apply.
 func (t *term) Updated() {
-	if t.pending.listed {
+	if t.pending.reloaded {
 		t.feed.markUnverified()
 	}
 	if t.pending.hosts {

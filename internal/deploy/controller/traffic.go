@@ -28,7 +28,7 @@ func (t *trafficSaga) definition() saga.Definition {
 		Kind: service.WorkTraffic, Version: 1,
 		Steps: []saga.StepDefinition{
 			{Name: "capacity", Do: t.ensureCapacity, Verify: t.verifyCapacity, DeferSave: true, NoUndo: "unused revisions are collected later"},
-			{Name: "publish", Do: t.publishTraffic, Verify: t.verifyRoutes, Undo: t.restoreTraffic},
+			{Name: "publish", Do: t.publishTraffic, Verify: t.verifyRoutes, Undo: t.restorePreviousRoutes},
 			{Name: "record", Do: t.recordTraffic, NoUndo: "single atomic commit"},
 		},
 		Terminal: service.IsReleaseFailure,
@@ -39,12 +39,12 @@ func (t *trafficSaga) definition() saga.Definition {
 // they are ready.
 func (t *trafficSaga) ensureCapacity(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
-	parts, _, err := desiredRoutes(s, s.TargetLatest())
+	shares, _, err := desiredRoutes(s, s.TargetLatest())
 	if err != nil {
 		return err
 	}
 	r.SetEffect(service.EffectDesiredTraffic, s.DesiredTrafficKey())
-	started, err := t.provisioner.ensureCapacity(ctx, r, parts)
+	started, err := t.provisioner.ensureCapacity(ctx, r, shares)
 	if err != nil {
 		return err
 	}
@@ -56,10 +56,11 @@ func (t *trafficSaga) ensureCapacity(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
+// verifyCapacity reports whether each target revision has enough live instances for its traffic.
 func (t *trafficSaga) verifyCapacity(context.Context, *saga.Run) (bool, error) {
 	s := t.op.snapshot()
-	parts, _, err := desiredRoutes(s, s.TargetLatest())
-	return err == nil && !slices.ContainsFunc(parts, func(p service.TrafficShare) bool { return !t.readiness.hasCapacity(p) }), err
+	shares, _, err := desiredRoutes(s, s.TargetLatest())
+	return err == nil && !slices.ContainsFunc(shares, func(p service.TrafficShare) bool { return !t.readiness.hasCapacity(p) }), err
 }
 
 func (t *trafficSaga) publishTraffic(ctx context.Context, r *saga.Run) error {
@@ -79,13 +80,14 @@ func (t *trafficSaga) publishTraffic(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
+// verifyRoutes reports whether the published routes match the desired traffic split.
 func (t *trafficSaga) verifyRoutes(_ context.Context, _ *saga.Run) (bool, error) {
 	s := t.op.snapshot()
 	_, plan, err := desiredRoutes(s, s.TargetLatest())
 	return err == nil && routetable.SamePlan(s.Routes.Value.Plan, plan), err
 }
 
-func (t *trafficSaga) restoreTraffic(ctx context.Context, r *saga.Run) error {
+func (t *trafficSaga) restorePreviousRoutes(ctx context.Context, r *saga.Run) error {
 	const reason = "the traffic change failed"
 	if r.Record.Effects[service.EffectQueueUntil] != "" || t.op.exclusive(service.Primary(t.op.snapshot().Catalog.Value.Traffic)) {
 		return t.handover.revert(ctx, r, reason)
@@ -93,10 +95,11 @@ func (t *trafficSaga) restoreTraffic(ctx context.Context, r *saga.Run) error {
 	return t.publisher.revert(ctx, reason)
 }
 
+// recordTraffic stages a catalog update with the newly published traffic split.
 func (t *trafficSaga) recordTraffic(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
 	latest := s.TargetLatest()
-	parts, plan, err := desiredRoutes(s, latest)
+	shares, plan, err := desiredRoutes(s, latest)
 	if err != nil {
 		return err
 	}
@@ -104,7 +107,7 @@ func (t *trafficSaga) recordTraffic(ctx context.Context, r *saga.Run) error {
 		return fmt.Errorf("%w: the published routes no longer match the desired traffic", saga.ErrSuperseded)
 	}
 	c := s.Catalog
-	c.Value = s.UpdatedCatalog(parts, latest, time.Now(), t.rollbackWindow)
+	c.Value = s.UpdatedCatalog(shares, latest, time.Now(), t.rollbackWindow)
 	c.Value.Hosts = s.DesiredFor(latest).AllHostNames()
 	r.Stage(putCatalog(c), checkDoc(service.KindRoutes, t.op.service, s.Routes), checkDoc(service.KindDesired, t.op.service, s.Desired))
 	reportServing(r, c.Value)

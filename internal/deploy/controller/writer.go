@@ -20,7 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// writer commits as the leader and waits for the mirror, so that callers read their own writes.
+// writer commits to the store, then waits for the in-memory mirror so that reads see the commit.
 type writer struct {
 	leadership *leader.Term
 	mirror     *mirror
@@ -55,17 +55,17 @@ func (w *writer) apply(ctx context.Context, staged ...any) (uint64, error) {
 	return sequence, w.leadership.Wait(ctx, sequence)
 }
 
-// event returns a write that adds an event of saga r to the named service's history.
-func (w *writer) event(name string, r saga.Record, kind string, a alert.Alert) store.Write {
+// eventWrite returns a write that adds an event of saga r to the named service's history.
+func (w *writer) eventWrite(name string, r saga.Record, kind string, a alert.Alert) store.Write {
 	return put(key(event.KindEvent, name+"."+w.ids.next()), 0, event.Event{
 		Service: name, At: time.Now(), Generation: r.Generation,
 		Revision: r.Subject, Attempt: r.Attempt, Kind: kind,
 	}.With(a))
 }
 
-// serviceEvent is like event, for events that do not belong to a saga.
-func (w *writer) serviceEvent(name, kind string, a alert.Alert) store.Write {
-	return w.event(name, saga.Record{Generation: w.mirror.snapshot(name).Desired.Value.Generation}, kind, a)
+// serviceEventWrite builds the write that records a in the service's history, outside any saga.
+func (w *writer) serviceEventWrite(name, kind string, a alert.Alert) store.Write {
+	return w.eventWrite(name, saga.Record{Generation: w.mirror.snapshot(name).Desired.Value.Generation}, kind, a)
 }
 
 // essential marks a commit that is needed for recovery and may use the store's reserved disk space.
@@ -81,16 +81,19 @@ func put(key store.Key, version uint64, v any) store.Write {
 	return store.Write{Key: key, Expect: version, Body: b}
 }
 
+// drop returns a write that deletes the record if it is still at version.
 func drop(key store.Key, version uint64) store.Write {
 	return store.Write{Key: key, Expect: version, Delete: true}
 }
 
 func key(kind, name string) store.Key { return store.Key{Kind: kind, Name: name} }
 
+// putRevision returns a write that stores the revision if its record is still at d.Version.
 func putRevision(d service.Doc[service.Revision]) store.Write {
 	return put(key(service.KindRevision, d.Value.Name), d.Version, d.Value)
 }
 
+// putCatalog returns a write that stores the catalog if its record is still at d.Version.
 func putCatalog(d service.Doc[service.Catalog]) store.Write {
 	return put(key(service.KindCatalog, d.Value.Service), d.Version, d.Value)
 }
@@ -102,18 +105,18 @@ func checkDoc[T any](kind, name string, d service.Doc[T]) store.Check {
 
 // idGenerator creates ULIDs that sort in the order of their creation.
 type idGenerator struct {
-	mu            sync.Mutex
-	rand, entropy io.Reader
+	mu                  sync.Mutex
+	rand, monotonicRand io.Reader
 }
 
 // next returns a new ULID.
 func (g *idGenerator) next() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	id, err := ulid.New(ulid.Timestamp(time.Now()), g.entropy)
+	id, err := ulid.New(ulid.Timestamp(time.Now()), g.monotonicRand)
 	if errors.Is(err, ulid.ErrMonotonicOverflow) {
-		g.entropy = ulid.Monotonic(g.rand, 0)
-		id, err = ulid.New(ulid.Timestamp(time.Now()), g.entropy)
+		g.monotonicRand = ulid.Monotonic(g.rand, 0)
+		id, err = ulid.New(ulid.Timestamp(time.Now()), g.monotonicRand)
 	}
 	if err != nil { // unique IDs are impossible without randomness
 		panic("controller: cannot generate an ID: " + err.Error())

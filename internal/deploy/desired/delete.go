@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Delete writes a tombstone, unless there is one. A service that only a gateway still routes gets
-// one too, so that its removal is published.
+// Delete marks a service as deleted and returns its generation. It also accepts a service that exists
+// only in a gateway's cached routes, so that the gateway learns of the removal.
 func (w *Writer) Delete(ctx context.Context, r Request) (int32, error) {
 	d, _, err := w.State.Desired(ctx, r.Service)
 	if gateway := w.State.OrphanGateway(r.Service); errors.Is(err, errcode.NotFound) && gateway != "" {

@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Deployment is the input of Deploy.
+// Deployment holds the changes that a deploy request makes to a service.
 type Deployment struct {
 	service.DeployEdit
 	// SetTraffic replaces the whole traffic split with Traffic.

@@ -15,21 +15,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Scale sets the number of instances.
+// Scale sets a service's instance count and returns the new generation.
 func (w *Writer) Scale(ctx context.Context, r Request, instances int) (int32, error) {
 	return w.edit(ctx, r, "scale", func(c *change) (service.Desired, error) {
 		return c.old.Scale(instances, r.Author)
 	})
 }
 
-// Restart replaces every instance.
+// Restart requests the replacement of a service's instances and returns the new generation.
 func (w *Writer) Restart(ctx context.Context, r Request) (int32, error) {
 	return w.edit(ctx, r, "restart", func(c *change) (service.Desired, error) {
 		return c.old.Restart(r.Author), nil
 	})
 }
 
-// SetTraffic changes the traffic split or moves tags.
+// SetTraffic changes the traffic split or points tags at revisions, and returns the new generation.
 func (w *Writer) SetTraffic(ctx context.Context, r Request, split []service.Target, tags map[string]string) (int32, error) {
 	return w.editRollout(ctx, r, "traffic", func(c *change, s rolloutState) (service.Desired, error) {
 		next, err := service.SetTraffic(*c.old, slices.Clone(split), tags, s.revisions)
@@ -38,28 +38,28 @@ func (w *Writer) SetTraffic(ctx context.Context, r Request, split []service.Targ
 	})
 }
 
-// Abort cancels the change in progress.
+// Abort cancels the rollout in progress and returns the new generation.
 func (w *Writer) Abort(ctx context.Context, r Request) (int32, error) {
 	return w.editRollout(ctx, r, "abort", func(c *change, s rolloutState) (service.Desired, error) {
 		return service.Abort(*c.old, s.catalog, s.revisions, s.sagas)
 	})
 }
 
-// Retry runs a failed deploy, rollback or traffic change again.
+// Retry runs a failed deploy, rollback or traffic change again, and returns the new generation.
 func (w *Writer) Retry(ctx context.Context, r Request) (int32, error) {
 	return w.editRollout(ctx, r, "retry", func(c *change, s rolloutState) (service.Desired, error) {
 		return service.Retry(*c.old, s.sagas)
 	})
 }
 
-// Pause stops the change in progress before its next step.
+// Pause stops the rollout in progress before its next step and returns the new generation.
 func (w *Writer) Pause(ctx context.Context, r Request) (int32, error) {
 	return w.editRollout(ctx, r, "pause", func(c *change, _ rolloutState) (service.Desired, error) {
 		return service.Pause(*c.old)
 	})
 }
 
-// Resume continues a paused change.
+// Resume continues a paused rollout and returns the new generation.
 func (w *Writer) Resume(ctx context.Context, r Request) (int32, error) {
 	return w.editRollout(ctx, r, "resume", func(c *change, _ rolloutState) (service.Desired, error) {
 		return service.Resume(*c.old)
@@ -103,8 +103,8 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 	return generation, choice, err
 }
 
-// edit commits the generation that derive returns, unless it is the current one. After a conflict,
-// it reads the service and calls derive again.
+// edit stores the desired state that derive returns, if it changed, and returns its generation. It
+// calls derive again after a write conflict. verb names the change in the event log.
 func (w *Writer) edit(ctx context.Context, r Request, verb string, derive func(*change) (service.Desired, error)) (int32, error) {
 	for attempt := 1; ; attempt++ {
 		old, version, err := w.State.Desired(ctx, r.Service)

@@ -38,9 +38,9 @@ type Request struct {
 	Expected int32
 }
 
-const maxAttempts = 5
+const maxAttempts = 5 // for a write that conflicts with concurrent writes
 
-// change is a new generation under construction.
+// change is an uncommitted update of a service's desired state from old to next.
 type change struct {
 	records.Tx
 	old     *service.Desired // nil for a new service

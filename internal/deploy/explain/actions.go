@@ -12,6 +12,7 @@ import (
 // retireAfter is how long a gateway must be unreachable before retiring it is suggested.
 const retireAfter = time.Minute
 
+// actions returns the suggested next steps for the operator.
 func (e *explainer) actions() (out alert.List) {
 	name, d := e.s.Service, e.s.Desired.Value
 	out = e.orphans()
@@ -36,18 +37,19 @@ func (e *explainer) actions() (out alert.List) {
 		out.Add("NotReady", "The instances did not become ready. Run `fairlead logs {service}`.", name)
 	}
 	for _, g := range e.w.Gateways {
-		hasCredits := slices.ContainsFunc(e.missing, func(m service.StrandedCredits) bool { return m.Gateway == g.Name && !m.Reachable })
+		hasCredits := slices.ContainsFunc(e.strandedCredits, func(m service.StrandedCredits) bool { return m.Gateway == g.Name && !m.Reachable })
 		if g.Stale() && (hasCredits || g.SinceLastSeen >= retireAfter) {
 			out.Add("RetireGateway", "If gateway {gateway} will not return, run `fairlead gateways retire {gateway}`.", g.Name)
 		}
 	}
 	if d.Pinned() != "" && !d.Deleted {
 		out.Add("TrafficPinned", "Traffic is pinned ({traffic}), so new revisions get none. "+
-			"To unpin: `fairlead traffic {service} LATEST=100`.", formatTargets(d.Traffic), name)
+			"To unpin: `fairlead traffic {service} LATEST=100`.", formatTrafficSplit(d.Traffic), name)
 	}
 	return out
 }
 
+// orphans lists the gateways that serve the service although the store has no route for it.
 func (e *explainer) orphans() (out alert.List) {
 	for _, g := range e.w.Gateways {
 		if g.HasOrphanedRoute(e.s.Service) && !e.s.Routes.Value.Withheld {

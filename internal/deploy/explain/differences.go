@@ -29,6 +29,7 @@ func (e *explainer) next() alert.Alert {
 	return alert.New("Idle", "No work is pending.")
 }
 
+// differences lists mismatches between the service's desired, published and running state.
 func (e *explainer) differences() (out alert.List) {
 	d, c := e.s.Desired.Value, e.s.Catalog.Value
 	if r, failed := e.s.FailedRelease(); failed {
@@ -45,12 +46,12 @@ func (e *explainer) differences() (out alert.List) {
 		for _, r := range e.s.Revisions {
 			out = append(out, e.slotDifferences(r.Value)...)
 		}
-		out = append(out, e.unreachableHosts()...)
+		out = append(out, e.describeUnreachableHosts()...)
 	}
 	return append(out, e.DeniedClients...)
 }
 
-func (e *explainer) unreachableHosts() (out alert.List) {
+func (e *explainer) describeUnreachableHosts() (out alert.List) {
 	count := map[string]int{}
 	for _, i := range e.w.ByService[e.s.Service] {
 		if h := e.w.Hosts[i.Host]; !h.Reachable() && !e.w.Revoked[i.Host] && i.State != fleet.InstanceExited {
@@ -59,11 +60,12 @@ func (e *explainer) unreachableHosts() (out alert.List) {
 	}
 	for _, host := range slices.Sorted(maps.Keys(count)) {
 		a := alert.New("HostUnreachable", "Host {host} is unreachable, so the state of its instances ({instances}) may be outdated.", host, count[host])
-		out = append(out, lastSeen(a, e.w.Hosts[host].SinceLastSeen))
+		out = append(out, withLastSeen(a, e.w.Hosts[host].SinceLastSeen))
 	}
 	return out
 }
 
+// routeDifferences explains why the published routes differ from the catalog's, if they do.
 func (e *explainer) routeDifferences() (out alert.List) {
 	if !e.s.Catalog.Exists() || !e.s.Routes.Exists() {
 		return nil
@@ -91,6 +93,7 @@ func (e *explainer) routeDifferences() (out alert.List) {
 	return out
 }
 
+// gatewayDifferences describes how the gateway is out of sync with the published routes.
 func (e *explainer) gatewayDifferences(g service.KnownGateway) (out alert.List) {
 	switch {
 	case e.s.Routes.Value.Withheld:
@@ -100,15 +103,16 @@ func (e *explainer) gatewayDifferences(g service.KnownGateway) (out alert.List) 
 	case g.State != nil && g.State.Drifted:
 		out.Add("GatewayRouteDrift", "Gateway {gateway} has routes that differ from the published ones. "+
 			"No instances are stopped until it has reloaded its routes.", g.Name)
-	case !e.upToDate(g):
+	case !e.hasCurrentRoutes(g):
 		out.Add("GatewayOutdated", "Gateway {gateway} has not applied the published routes ({routes}). "+
 			"Instances that it may route to keep running.", g.Name, service.PlanText(e.s.Routes.Value.Plan))
 	case g.Stale():
-		out = append(out, unreachable(g))
+		out = append(out, unreachableGatewayAlert(g))
 	}
 	return out
 }
 
+// slotDifferences explains why instances of the revision are not live or are being moved.
 func (e *explainer) slotDifferences(r service.Revision) (out alert.List) {
 	draining := slices.IndexFunc(r.Slots, func(s service.Slot) bool { return e.w.DrainReason(s.Host) != "" && !e.w.Hosts[s.Host].Left })
 	revoked := slices.IndexFunc(r.Slots, func(s service.Slot) bool { return e.w.Revoked[s.Host] && !e.w.IsRetired(s.Host) })
@@ -121,7 +125,7 @@ func (e *explainer) slotDifferences(r service.Revision) (out alert.List) {
 		short("DrainBlocked", "Cannot move instances off host {host}: {error}.", r.Slots[draining].Host, e.w.CheckCapacity())
 	case draining >= 0:
 		short("HostDraining", "Instances on host {host} stop when their replacements are live.", r.Slots[draining].Host)
-	case e.countLive(r) == len(r.Slots):
+	case e.countLiveSlots(r) == len(r.Slots):
 	case !e.s.Catalog.Value.Serves(r.Name):
 		if slices.ContainsFunc(e.open, func(o saga.Record) bool { return o.Subject == r.Name }) {
 			short("InstancesStarting", "It receives no traffic until all are live.")

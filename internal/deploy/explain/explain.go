@@ -12,14 +12,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-// Facts is the input of Explain.
+// Facts is the stored and live state of a service, from which Explain builds its report.
 type Facts struct {
 	Snapshot      *service.Snapshot
 	World         *service.World // its functions may be nil
 	Health        service.Health
-	Leading       bool // whether hosts and gateways report to this replica
-	Stops         []service.PendingStop
-	ServiceAlerts alert.List // most severe first
+	Leading       bool                  // whether hosts and gateways report to this replica
+	Stops         []service.PendingStop // instance stops that are waiting for clients
+	ServiceAlerts alert.List            // most severe first
 	DeniedClients alert.List
 	Findings      alert.List // health findings and cluster alerts
 	Now           time.Time
@@ -42,26 +42,27 @@ type Section struct {
 func Explain(f Facts) Report {
 	e := newExplainer(f)
 	return Report{e.s.Service, e.summary(), slices.DeleteFunc([]Section{
-		{"desired", e.desired()},
-		{"rollout", e.sagas()},
-		{"applied", e.catalog()},
-		{"routes", append(e.routes(), e.queue()...)},
-		{"gateways", e.gateways()},
-		{"processes", e.processes()},
+		{"desired", e.describeDesiredState()},
+		{"rollout", e.describeSagas()},
+		{"applied", e.describeCatalog()},
+		{"routes", append(e.describePublishedRoutes(), e.queue()...)},
+		{"gateways", e.describeGateways()},
+		{"processes", e.describeProcesses()},
 		{"differences", append(e.differences(), e.next())},
-		{"revisions", e.revisions()},
+		{"revisions", e.describeRevisions()},
 		{"actions", slices.Concat(e.ServiceAlerts, e.actions(), e.Findings)},
 	}, func(s Section) bool { return len(s.Lines) == 0 })}
 }
 
+// explainer builds the sections of one service's Report.
 type explainer struct {
 	Facts
-	s       *service.Snapshot
-	w       *service.World
-	work    service.Work // the controller's next action
-	reach   service.Reachability
-	open    []saga.Record
-	missing []service.StrandedCredits
+	s               *service.Snapshot
+	w               *service.World
+	work            service.Work              // the controller's next action
+	reach           service.Reachability      // revisions that may still receive requests
+	open            []saga.Record             // unfinished sagas
+	strandedCredits []service.StrandedCredits // request capacity held by disconnected gateways
 }
 
 func newExplainer(f Facts) *explainer {
@@ -88,7 +89,7 @@ func newExplainer(f Facts) *explainer {
 	for i, r := range e.s.Revisions {
 		revisions[i] = r.Value
 	}
-	e.missing = service.FindStrandedCredits(w.ByService[e.s.Service], revisions, e.w)
+	e.strandedCredits = service.FindStrandedCredits(w.ByService[e.s.Service], revisions, e.w)
 	e.work, e.reach = service.Plan(e.s, e.w), e.s.Reachability(e.w)
 	if cause := e.work.NeedsOperator; cause != "" && len(e.ServiceAlerts) == 0 {
 		e.ServiceAlerts = alert.List{alert.New("NeedsOperator", "{cause}", cause)}
@@ -123,11 +124,11 @@ func (e *explainer) summary() alert.Alert {
 	case e.s.Routes.Value.Queueing():
 		return e.queue()[0].And(" {cause}", e.queueCauses()[0].Message)
 	case busy:
-		a = sagaState(r)
+		a = describeSagaState(r)
 	case blocked:
-		a = sagaState(failed)
+		a = describeSagaState(failed)
 	case behind >= 0:
-		a = unreachable(e.w.Gateways[behind])
+		a = unreachableGatewayAlert(e.w.Gateways[behind])
 	case len(e.differences()) > 0:
 		a = alert.New("OutOfSync", "Out of sync; see the differences.")
 	}

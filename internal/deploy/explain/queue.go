@@ -29,6 +29,7 @@ func (e *explainer) queue() (out alert.List) {
 	return append(out, e.queueCauses()...)
 }
 
+// queueCauses lists what must happen before gateways release the service's queued requests.
 func (e *explainer) queueCauses() (out alert.List) {
 	to := service.Primary(e.s.Catalog.Value.Traffic)
 	if splits := e.s.Routes.Value.Plan.Splits; len(splits) > 0 {
@@ -43,7 +44,7 @@ func (e *explainer) queueCauses() (out alert.List) {
 		case e.w.Revoked[p.Host]:
 			a = a.And(" " + service.RevokedHostAdvice("{host}"))
 		case !h.Reachable():
-			a = lastSeen(a, h.SinceLastSeen).And(" If the host will not return, run `fairlead hosts retire {host}`.")
+			a = withLastSeen(a, h.SinceLastSeen).And(" If the host will not return, run `fairlead hosts retire {host}`.")
 		case err == nil && !deadline.Before(e.Now):
 			a = a.And(" Otherwise the handover rolls back at {deadline}.", deadline)
 		}
@@ -55,7 +56,7 @@ func (e *explainer) queueCauses() (out alert.List) {
 	for _, slot := range r.Slots {
 		live := slices.ContainsFunc(r.Processes(slot.ID, e.w), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
 		if h := e.w.Hosts[slot.Host]; !h.Reachable() {
-			out = append(out, lastSeen(alert.New("AwaitingHost", "Waiting for instance {slot} on unreachable host {host}.", slot.ID, slot.Host), h.SinceLastSeen))
+			out = append(out, withLastSeen(alert.New("AwaitingHost", "Waiting for instance {slot} on unreachable host {host}.", slot.ID, slot.Host), h.SinceLastSeen))
 		} else if !live {
 			out.Add("AwaitingStart", "Waiting for instance {slot} on host {host} to start.", slot.ID, slot.Host)
 		}

@@ -11,9 +11,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-func (e *explainer) desired() (out alert.List) {
+func (e *explainer) describeDesiredState() (out alert.List) {
 	if !e.s.Desired.Exists() {
-		return e.unreadable(service.KindDesired)
+		return e.describeCorruptRecords(service.KindDesired)
 	}
 	d := e.s.Desired.Value
 	by := cmp.Or(d.By, "unknown")
@@ -23,10 +23,10 @@ func (e *explainer) desired() (out alert.List) {
 	}
 	out.Add("DesiredState", "Generation {generation} was requested by {by} at {at}: run {instances} x `{command}`.",
 		d.Generation, by, d.At, d.Instances, service.ShellQuote(d.Template.Command))
-	out.Add("DesiredTraffic", "Traffic: {traffic}.", formatTargets(d.Traffic))
+	out.Add("DesiredTraffic", "Traffic: {traffic}.", formatTrafficSplit(d.Traffic))
 	if now := e.s.EffectiveDesired(); now.Instances != d.Instances || !slices.Equal(now.Traffic, d.Traffic) || !slices.Equal(now.HostNames, d.HostNames) {
 		out.Add("PreviousSettings", "Until this is deployed: instances {instances}; traffic {traffic}; host names {host_names}.",
-			now.Instances, formatTargets(now.Traffic), now.AllHostNames())
+			now.Instances, formatTrafficSplit(now.Traffic), now.AllHostNames())
 	}
 	if d.Aborted > 0 {
 		out.Add("Aborted", "Rollouts up to generation {generation} are aborted.", d.Aborted)
@@ -37,7 +37,7 @@ func (e *explainer) desired() (out alert.List) {
 	return out
 }
 
-func (e *explainer) unreadable(kind string) (out alert.List) {
+func (e *explainer) describeCorruptRecords(kind string) (out alert.List) {
 	for _, b := range e.s.Corrupt {
 		if b.Kind == kind {
 			out.Add("UnreadableRecord", "Cannot read {kind} {name} (version {version}): {error}.", kind, b.Name, b.Version, b.Problem)
@@ -46,7 +46,7 @@ func (e *explainer) unreadable(kind string) (out alert.List) {
 	return out
 }
 
-func formatTargets(all []service.Target) string {
+func formatTrafficSplit(all []service.Target) string {
 	var parts []string
 	for _, t := range all {
 		text := fmt.Sprintf("%s=%d", cmp.Or(t.Revision, service.LatestRevision), t.Percent)
@@ -67,18 +67,18 @@ func (e *explainer) traffic() string {
 	if len(all) == 0 {
 		return "none"
 	}
-	return formatTargets(all)
+	return formatTrafficSplit(all)
 }
 
-// sagas describes the failed release and open sagas, or else the last saga that ended.
-func (e *explainer) sagas() (out alert.List) {
+// describeSagas describes the failed release and open sagas, or else the last saga that ended.
+func (e *explainer) describeSagas() (out alert.List) {
 	if r, failed := e.s.FailedRelease(); failed {
-		out = sagaSteps(r)
+		out = describeSagaSteps(r)
 	}
 	for _, r := range e.open {
-		out = append(out, sagaSteps(r)...)
+		out = append(out, describeSagaSteps(r)...)
 	}
-	out = append(out, e.unreadable(service.KindSaga)...)
+	out = append(out, e.describeCorruptRecords(service.KindSaga)...)
 	var last saga.Record
 	for _, r := range e.s.Sagas {
 		if r.Value.Kind != service.WorkCollect && r.Value.Ended.After(last.Ended) {
@@ -86,7 +86,7 @@ func (e *explainer) sagas() (out alert.List) {
 		}
 	}
 	if len(out) == 0 && last.ID != "" {
-		out = append(out, sagaState(last).AndIf(last.Error != "", " Error: {error}.", last.Error))
+		out = append(out, describeSagaState(last).AndIf(last.Error != "", " Error: {error}.", last.Error))
 	}
 	for _, s := range e.Stops {
 		out.Add("StopPending", "Stopping {instances} ({cause}) waits for {clients}, until {until} at the latest.",
@@ -95,8 +95,8 @@ func (e *explainer) sagas() (out alert.List) {
 	return out
 }
 
-func sagaSteps(r saga.Record) (out alert.List) {
-	out = append(out, sagaState(r).AndIf(r.Error != "", " Error: {error}.", r.Error))
+func describeSagaSteps(r saga.Record) (out alert.List) {
+	out = append(out, describeSagaState(r).AndIf(r.Error != "", " Error: {error}.", r.Error))
 	for _, s := range r.Steps {
 		if s.State != "" {
 			out = append(out, alert.New("Step", "Step {step} {state}", s.Name, s.State).AndIf(s.Text != "", ": {result}", s.Text))
@@ -111,7 +111,7 @@ func sagaSteps(r saga.Record) (out alert.List) {
 	return out
 }
 
-func sagaState(r saga.Record) alert.Alert {
+func describeSagaState(r saga.Record) alert.Alert {
 	state := func(reason alert.Reason, template string, values ...any) alert.Alert {
 		return alert.New(reason, "The {kind} operation", r.Kind).AndIf(r.Subject != "", " for {revision}", r.Subject).
 			And(" (generation {generation}, attempt {attempt}) ", r.Generation, r.Attempt).And(template, values...)
@@ -133,9 +133,9 @@ func sagaState(r saga.Record) alert.Alert {
 	return state("OperationRunning", "is at step {step}.", cmp.Or(r.CurrentStep(), "end"))
 }
 
-func (e *explainer) catalog() (out alert.List) {
+func (e *explainer) describeCatalog() (out alert.List) {
 	if !e.s.Catalog.Exists() {
-		return e.unreadable(service.KindCatalog)
+		return e.describeCorruptRecords(service.KindCatalog)
 	}
 	c := e.s.Catalog.Value
 	out.Add("Applied", "Generation {generation} is in effect. Traffic: {traffic}. Latest revision: {latest}.",
@@ -146,10 +146,10 @@ func (e *explainer) catalog() (out alert.List) {
 	return out
 }
 
-func (e *explainer) routes() (out alert.List) {
+func (e *explainer) describePublishedRoutes() (out alert.List) {
 	r := e.s.Routes
 	if !r.Exists() {
-		return e.unreadable(service.KindRoutes)
+		return e.describeCorruptRecords(service.KindRoutes)
 	}
 	out = append(out, alert.New("RoutesPublished", "Published in route version {table}: {routes}", r.Version, service.PlanText(r.Value.Plan)).
 		AndIf(r.Value.Reason != "", " ({cause})", r.Value.Reason))

@@ -5,14 +5,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-// revisions explains why each revision is retained, and until when.
-func (e *explainer) revisions() (out alert.List) {
+// describeRevisions explains why each revision is retained, and until when.
+func (e *explainer) describeRevisions() (out alert.List) {
 	for _, doc := range e.s.Revisions {
 		out = append(out, e.retention(doc.Value)...)
 	}
 	return out
 }
 
+// retention explains why the revision is retained, and until when.
 func (e *explainer) retention(r service.Revision) (out alert.List) {
 	add := func(reason alert.Reason, template string, values ...any) {
 		out = append(out, alert.New(reason, "{revision} ({state}) ", r.Name, r.State).And(template, values...))

@@ -11,29 +11,29 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-func (e *explainer) standbyWarning() (out alert.List) {
+func (e *explainer) warnIfNotLeader() (out alert.List) {
 	if !e.Leading {
 		out.Add("NotLeader", "This replica is not the leader and shows only stored state.")
 	}
 	return out
 }
 
-func (e *explainer) gateways() (out alert.List) {
-	out = e.standbyWarning()
+func (e *explainer) describeGateways() (out alert.List) {
+	out = e.warnIfNotLeader()
 	for _, g := range e.w.Gateways {
-		out = append(out, e.gateway(g)...)
+		out = append(out, e.describeGateway(g)...)
 	}
 	if len(e.w.Gateways) == 0 {
 		out.Add("NoGateways", "No gateways are registered.")
 	}
-	for _, m := range e.missing {
+	for _, m := range e.strandedCredits {
 		out.Add("CreditsUnavailable", "Gateway {gateway} reserves capacity for {credits} of {total} concurrent requests but is disconnected from the hosts. "+
 			"Other gateways cannot use that capacity.", m.Gateway, m.Credits, m.Total)
 	}
 	return out
 }
 
-func (e *explainer) gateway(g service.KnownGateway) (out alert.List) {
+func (e *explainer) describeGateway(g service.KnownGateway) (out alert.List) {
 	active, saved := g.TableVersions()
 	if g.State == nil {
 		out.Add("GatewayLastRoutes", "{gateway} last reported {routes} (route version {table}).", g.Name, e.routesAt(active), active.Counter)
@@ -57,17 +57,17 @@ func (e *explainer) gateway(g service.KnownGateway) (out alert.List) {
 		out.Add("GatewaySavedRoutes", "{gateway} has {routes} on disk (route version {table}).", g.Name, e.routesAt(saved), saved.Counter)
 	}
 	if g.Stale() {
-		out = append(out, unreachable(g))
+		out = append(out, unreachableGatewayAlert(g))
 	}
 	return out
 }
 
-func unreachable(g service.KnownGateway) alert.Alert {
-	return lastSeen(alert.New("GatewayUnreachable", "Gateway {gateway} is unreachable; rollouts do not wait for it.", g.Name), g.SinceLastSeen)
+func unreachableGatewayAlert(g service.KnownGateway) alert.Alert {
+	return withLastSeen(alert.New("GatewayUnreachable", "Gateway {gateway} is unreachable; rollouts do not wait for it.", g.Name), g.SinceLastSeen)
 }
 
-// lastSeen adds the time since the last contact, unless this leader has had none.
-func lastSeen(a alert.Alert, age time.Duration) alert.Alert {
+// withLastSeen appends "Last seen <age> ago" to a, unless age is math.MaxInt64 (never seen).
+func withLastSeen(a alert.Alert, age time.Duration) alert.Alert {
 	return a.AndIf(age != math.MaxInt64, " Last seen {last_seen} ago.", age)
 }
 
@@ -91,15 +91,15 @@ func (e *explainer) routesAt(v view.Version) string {
 	return "no routes for this service"
 }
 
-func (e *explainer) processes() (out alert.List) {
-	out = e.standbyWarning()
+func (e *explainer) describeProcesses() (out alert.List) {
+	out = e.warnIfNotLeader()
 	for _, doc := range e.s.Revisions {
 		r := doc.Value
 		for i, slot := range slices.Concat(r.Slots, r.Leaving) {
 			if i == 0 {
 				out = append(out, e.liveCountAlert("RevisionInstances", r))
 			}
-			out = append(out, e.slot(r, slot, i >= len(r.Slots))...)
+			out = append(out, e.describeSlot(r, slot, i >= len(r.Slots))...)
 		}
 	}
 	for _, i := range e.w.ByService[e.s.Service] {
@@ -110,11 +110,13 @@ func (e *explainer) processes() (out alert.List) {
 	return out
 }
 
+// liveCountAlert returns a report line such as "web-00001: 2/3 instances live."
 func (e *explainer) liveCountAlert(reason alert.Reason, r service.Revision) alert.Alert {
-	return alert.New(reason, "{revision}: {live}/{desired} instances live.", r.Name, e.countLive(r), len(r.Slots))
+	return alert.New(reason, "{revision}: {live}/{desired} instances live.", r.Name, e.countLiveSlots(r), len(r.Slots))
 }
 
-func (e *explainer) slot(r service.Revision, slot service.Slot, leaving bool) (out alert.List) {
+// describeSlot returns a line for each process in the slot. leaving marks a slot being removed.
+func (e *explainer) describeSlot(r service.Revision, slot service.Slot, leaving bool) (out alert.List) {
 	line := func(host string, state any) alert.Alert {
 		return alert.New("Process", "{slot} on {host}", slot.ID, host).AndIf(leaving, " ({slot_state})", "leaving").And(": {state}", state)
 	}
@@ -136,13 +138,13 @@ func (e *explainer) slot(r service.Revision, slot service.Slot, leaving bool) (o
 	return alert.List{line(slot.Host, "not-running")}
 }
 
-func (e *explainer) upToDate(g service.KnownGateway) bool {
+func (e *explainer) hasCurrentRoutes(g service.KnownGateway) bool {
 	serves, _ := g.TableVersions()
 	return serves.Incarnation == e.w.Incarnation && serves.Counter >= e.s.Routes.Version && serves.Counter <= e.w.Sequence &&
 		(g.State == nil || g.State.Rejected[e.s.Service] == "" && !g.State.Drifted)
 }
 
-func (e *explainer) countLive(r service.Revision) int {
+func (e *explainer) countLiveSlots(r service.Revision) int {
 	n := 0
 	for _, slot := range r.Slots {
 		if r.SlotHealth(slot, e.w, nil) == service.InstanceHealthy {

@@ -95,7 +95,7 @@ func (sv *supervisor) adoptLocked(r instanceRecord) (in *instance, running bool)
 	return in, false
 }
 
-// killOrphans kills this host's processes that outlived the main process of their instance.
+// killOrphans kills processes that carry this host's ID (marker) but belong to no adopted instance.
 func killOrphans(marker string, adopted map[string]*instance, log *slog.Logger) error {
 	all, err := process.Discover()
 	for _, p := range all {

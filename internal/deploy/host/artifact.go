@@ -82,7 +82,8 @@ func (a *artifactCache) collect(inUse map[string]bool, before time.Time) error {
 	return errors.Join(errs...)
 }
 
-// copyForUser copies an artifact to an instance's directory, where another user can execute it.
+// copyForUser copies the executable at path into the instance directory base, where another user can
+// run it, and returns the path of the copy.
 func copyForUser(path, base string) (string, error) {
 	to := filepath.Join(base, "program")
 	if err := statedir.CopyFile(path, to, 0); err != nil {

@@ -23,8 +23,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// controlClient keeps a session with the control-plane leader, and passes the commands that the
-// fence accepts to the host's other components.
+// controlClient keeps a session with the control-plane leader and passes its commands to the host's
+// other components. It rejects commands from former leaders.
 type controlClient struct {
 	cfg      Config
 	log      *slog.Logger
@@ -36,7 +36,7 @@ type controlClient struct {
 	shutdown shutdownState
 
 	slots       slotManager
-	prepare     func(context.Context, service.Template) error
+	prepare     func(context.Context, service.Template) error // checks a command and fetches its artifact
 	setGateways func(addresses map[string]string) error
 	setRelays   func(addresses []string)
 	logs        logs.Sender
@@ -53,6 +53,7 @@ type slotManager interface {
 
 func (c *controlClient) connected() bool { return c.leader.Load() != nil }
 
+// applyGateways replaces the gateways that the host connects to, unless a former leader sent m.
 func (c *controlClient) applyGateways(m *pb.GatewayList) error {
 	if err := c.fence.admit(wire.Epoch(m.GetEpoch())); err != nil {
 		return fmt.Errorf("cannot apply the gateway list: %w", err)
@@ -114,7 +115,7 @@ func (c *controlClient) runSession(addr string, outage *logthrottle.Throttle) er
 	return s.receive(idleTimer)
 }
 
-// handshake identifies the host and checks the leader's epoch against the fence.
+// handshake identifies the host to the leader, and fails if the host has seen a newer leader.
 func (c *controlClient) handshake(stream controlStream) error {
 	err := stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: &pb.HostHello{
 		Name: c.cfg.Name, Zone: c.cfg.Zone, Session: c.session, Epoch: wire.EpochProto(c.fence.current()),

@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-const maxEarlierIncarnations = 16
+const maxEarlierIncarnations = 16 // limits the length of Fence.Earlier
 
 // Fence rejects commands from superseded leaders. It is immutable: Evaluate returns the updated
 // fence, which must be persisted before the command runs.
@@ -50,6 +50,7 @@ func (f Fence) Evaluate(e view.Epoch) (FenceResult, error) {
 	return v, nil
 }
 
+// highest returns the highest leader epoch accepted from a store incarnation, or zero.
 func (f Fence) highest(incarnation string) view.Epoch {
 	for _, e := range append([]view.Epoch{f.Current}, f.Earlier...) {
 		if e.Incarnation == incarnation {
@@ -96,7 +97,7 @@ type storedFence struct {
 	fence Fence
 }
 
-// admit returns nil once the epoch has been accepted and persisted.
+// admit persists the leader epoch e, or returns an error if another leader has superseded it.
 func (f *storedFence) admit(e view.Epoch) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -23,7 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// diskCheckInterval is how often logs are rotated and the ballast is refilled.
+// diskCheckInterval is how often logs are rotated and reserved disk space is replenished.
 const diskCheckInterval = 250 * time.Millisecond
 
 // Host connects the components of the host role, and starts and stops them in order.
@@ -62,6 +62,7 @@ func New(cfg Config) (*Host, error) {
 	return h, nil
 }
 
+// assemble loads the stored state, and creates and connects the host's components.
 func (h *Host) assemble(cfg Config) error {
 	registry := &ports.Registry{
 		Dir: cfg.PortDir, Owner: cfg.Dir, First: cfg.PortFirst, Last: cfg.PortLast,
@@ -154,6 +155,7 @@ func (h *Host) flushExits() {
 	}
 }
 
+// startMaintenance starts periodic tasks such as log rotation and certificate renewal.
 func (h *Host) startMaintenance() {
 	every := func(interval time.Duration, task func()) {
 		h.workers.Go(func() {

@@ -23,9 +23,9 @@ type instance struct {
 	rec     instanceRecord
 	addr    netip.AddrPort
 	output  *logs.File
-	adopted bool
+	adopted bool          // started by an earlier host process
 	proc    *process.Tree // nil if it never started
-	recheck chan struct{}
+	recheck chan struct{} // requests an immediate readiness check
 	done    chan struct{} // closed when the process and its descendants have exited
 
 	renewedToken atomic.Pointer[string] // replaces the token in rec
@@ -36,7 +36,7 @@ type instance struct {
 	previousExit string // how the slot's previous process failed, if it did
 	// previousLines is the end of the previous process's log.
 	previousLines []string
-	detail        string
+	detail        string // explains state, for display
 	lastLines     []string
 	selfReport    fleet.SelfReport
 	liveSince     time.Time     // zero means not live
@@ -45,7 +45,7 @@ type instance struct {
 	listenerLost  bool          // it stopped listening and must be replaced
 	hostError     bool          // the host, rather than the release, caused the launch to fail
 	wasLive       bool
-	retiring      bool
+	retiring      bool   // the host is draining or stopping it
 	retireSeq     uint64 // order of withdrawal; 0 if not withdrawn
 }
 
@@ -84,7 +84,8 @@ func (sv *supervisor) awaitExit(in *instance) {
 	sv.handleExit(in, status, daemonized)
 }
 
-// handleExit records an exit and notifies the gateways, the leader and the slot.
+// handleExit records an exit and notifies the gateways, the leader and the slot. daemonized describes
+// a process that the instance left running in the background, if any.
 func (sv *supervisor) handleExit(in *instance, status, daemonized string) {
 	lines := in.output.LastLines(20)
 	sv.mu.Lock()

@@ -43,7 +43,7 @@ const (
 type launcher struct {
 	cfg         Config
 	dir         *statedir.Dir
-	marker      string // see loadMarker
+	marker      string // host ID, set in each instance's environment
 	artifacts   *artifactCache
 	certs       *certs.Manager
 	selfReports *selfreport.Server

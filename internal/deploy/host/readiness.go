@@ -71,7 +71,8 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// check tests whether the instance listens on its port and passes its ready path.
+// check tests whether the instance listens on its port and passes its ready path. If deep or wasLive
+// is set, it also runs a slower search to explain why the instance is not listening.
 func (in *instance) check(ctx context.Context, deep, wasLive bool) checkResult {
 	r := checkResult{SocketState: in.proc.Inspect(in.addr, deep || wasLive)}
 	if !r.Listening() && deep {

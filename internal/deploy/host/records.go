@@ -63,9 +63,9 @@ type instanceRecord struct {
 	Dir        string             `json:"dir,omitempty"` // deleted with the instance
 	// Offered is true if gateways may know about the instance.
 	Offered bool   `json:"offered,omitempty"`
-	Boot    string `json:"boot"`
+	Boot    string `json:"boot"` // the machine's boot ID at launch
 	Pid     int    `json:"pid,omitempty"`
-	Start   uint64 `json:"start,omitempty"`
+	Start   uint64 `json:"start,omitempty"` // process start, in clock ticks since boot
 }
 
 // Check returns an error if the record does not match its file name or has an invalid slot.
@@ -80,6 +80,7 @@ func slotFile(id string) string { return filepath.Join(dirSlots, id+".json") }
 
 func instanceFile(id string) string { return filepath.Join(dirInstances, id+".json") }
 
+// markerRecord stores the random ID by which a host recognizes its own processes.
 type markerRecord struct {
 	Marker string `json:"marker"`
 }

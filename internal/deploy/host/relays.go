@@ -41,6 +41,7 @@ func (l *relayList) viewServers(instance string) []string {
 	return append(relays[:min(len(relays), maxRelays)], l.servers...)
 }
 
+// relayRank returns a hash that gives each instance its own stable ordering of the relays.
 func relayRank(instance, relay string) uint64 {
 	x := fnv.New64a()
 	_, _ = x.Write([]byte(instance + "\x00" + relay)) // never fails

@@ -68,6 +68,7 @@ func (sv *supervisor) nextReport() *pb.HostReport {
 	return r
 }
 
+// instanceReport encodes in for the leader. unavailable counts credits by disconnected gateway.
 func instanceReport(in *instance, unavailable map[string]int) *pb.InstanceReport {
 	a := in.rec.Assignment
 	r := &pb.InstanceReport{
@@ -99,6 +100,7 @@ func instanceReport(in *instance, unavailable map[string]int) *pb.InstanceReport
 	return r
 }
 
+// reportPending returns a channel that is signaled when there are changes to send to the leader.
 func (sv *supervisor) reportPending() <-chan struct{} { return sv.pending.ready }
 
 // reportAll includes every running instance in the next report.

@@ -36,7 +36,7 @@ type session struct {
 
 	sendMu   sync.Mutex
 	reportMu sync.Mutex // keeps reports in order
-	sentFull bool
+	sentFull bool       // the initial report of all instances was sent
 
 	queuesMu sync.Mutex
 	queues   map[string][]*pb.HostCommand // by queueKey; a key is present while its worker runs
@@ -98,10 +98,12 @@ func (s *session) sendLoop() {
 	}
 }
 
+// leavingMessage announces the host's shutdown, and whether all its instances have stopped.
 func leavingMessage(stopped bool) *pb.AttachRequest {
 	return &pb.AttachRequest{Message: &pb.AttachRequest_Leaving{Leaving: &pb.HostLeaving{Stopped: stopped}}}
 }
 
+// receive handles the leader's messages until the stream closes, resetting idleTimer on each.
 func (s *session) receive(idleTimer *time.Timer) error {
 	for {
 		m, err := s.stream.Recv()
@@ -140,6 +142,7 @@ func (s *session) enqueue(c *pb.HostCommand) {
 	s.work.Go(func() { s.runQueue(key, c) })
 }
 
+// runQueue executes c and then the commands queued under key, sending each result to the leader.
 func (s *session) runQueue(key string, c *pb.HostCommand) {
 	for c != nil {
 		err := s.client.execute(s.ctx, c)

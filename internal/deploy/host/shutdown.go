@@ -56,6 +56,7 @@ func (c *controlClient) leave() {
 	}
 }
 
+// logRelease logs whether the leader moved all instances away before letting the host stop.
 func (c *controlClient) logRelease(r service.Release, waited time.Duration) {
 	if r.Empty {
 		c.log.Info("all instances have moved off this host", "waited", waited.Round(time.Millisecond))

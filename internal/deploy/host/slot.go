@@ -56,10 +56,10 @@ func (s *slot) recordFailureLocked(liveFor time.Duration, t Timing) {
 
 // slotAction is the next step in supervising a slot.
 type slotAction struct {
-	start      bool
-	retire     *instance
-	drain      time.Duration
-	reason     string
+	start      bool          // launch a new process
+	retire     *instance     // an instance to drain and stop
+	drain      time.Duration // time allowed for its requests to finish
+	reason     string        // why it is being stopped
 	remove     *instance     // an exited instance to clean up
 	deleteSlot bool          // the slot is stopped and empty
 	wait       time.Duration // time until the next evaluation; zero waits for notify
@@ -121,6 +121,7 @@ func (s *slot) cleanupActionLocked(current *instance) slotAction {
 	return slotAction{}
 }
 
+// stopActionLocked returns the next step in emptying the slot. closing means host shutdown.
 func (s *slot) stopActionLocked(closing bool) slotAction {
 	for _, in := range s.instances {
 		switch {
@@ -146,7 +147,7 @@ func (sv *supervisor) supervise(s *slot) {
 	defer func() {
 		sv.mu.Lock()
 		defer sv.mu.Unlock()
-		s.releaseReservationLocked()
+		s.releaseReservedPortLocked()
 	}()
 	for {
 		sv.mu.Lock()

@@ -94,7 +94,7 @@ func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
 // either by the process that is being replaced or by another program.
 func (sv *supervisor) portFor(s *slot, r instanceRecord) (int, error) {
 	sv.mu.Lock()
-	s.releaseReservationLocked()
+	s.releaseReservedPortLocked()
 	previous := s.rec.Port
 	overlaps := slices.ContainsFunc(s.instances, func(in *instance) bool {
 		return in.running() && !in.listenerLost && in.rec.Port == previous
@@ -135,11 +135,11 @@ func (s *slot) reservePortLocked(crashed *instance) {
 	if crashed.retiring || crashed.rec.Port != s.rec.Port {
 		return
 	}
-	s.releaseReservationLocked()
+	s.releaseReservedPortLocked()
 	s.releasePort, _ = ports.Reserve(crashed.addr) // portFor logs a port that is unavailable
 }
 
-func (s *slot) releaseReservationLocked() {
+func (s *slot) releaseReservedPortLocked() {
 	if s.releasePort != nil {
 		s.releasePort()
 		s.releasePort = nil

@@ -25,14 +25,14 @@ type supervisor struct {
 	ports    *ports.Registry
 	launcher *launcher
 	credits  *credits.Broker
-	boot     string
+	boot     string // the machine's boot ID
 
 	ctx         context.Context // cancelling it stops supervision and leaves the processes running
 	slotWorkers sync.WaitGroup  // one goroutine per slot
 	workers     sync.WaitGroup  // goroutines of instances
 
 	recordLocks [64]sync.Mutex // order the writes of each slot's record; taken before mu
-	seed        maphash.Seed
+	seed        maphash.Seed   // hashes slot IDs to recordLocks
 
 	mu               sync.Mutex
 	running, closing bool

@@ -48,6 +48,7 @@ func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool)
 	return out
 }
 
+// merge returns the settings that the service would have after applying req to base.
 func merge(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fairleadv1.Service {
 	traffic := base.GetTraffic()
 	if req.GetSetTraffic() {
@@ -62,6 +63,7 @@ func merge(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fairleadv1.
 	}
 }
 
+// fieldMap returns a service's settings as text by name, with one entry per environment variable.
 func fieldMap(s *fairleadv1.Service) map[string]string {
 	out := map[string]string{}
 	if s == nil {

@@ -100,7 +100,7 @@ func Parse(text []byte) ([]Service, error) {
 	var out []Service
 	names := map[string]bool{}
 	for i, part := range splitYAML(text) {
-		d, empty, err := parseOne(part)
+		d, empty, err := parseManifest(part)
 		if empty {
 			continue
 		}
@@ -134,7 +134,7 @@ func splitYAML(text []byte) [][]byte {
 	return append(out, part)
 }
 
-func parseOne(text []byte) (d Service, empty bool, err error) {
+func parseManifest(text []byte) (d Service, empty bool, err error) {
 	raw, err := yaml.YAMLToJSONStrict(text)
 	if err != nil {
 		return d, false, errcode.New(errcode.Invalid, "", "invalid YAML: %w", err)

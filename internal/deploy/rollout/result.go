@@ -92,6 +92,7 @@ func (f *watcher) applied(r saga.Record, known bool) bool {
 	return observed == f.generation || observed > f.generation && known && r.State == saga.Done
 }
 
+// sagaResult converts the saga's state to the change's result, or returns nil to keep waiting.
 func (f *watcher) sagaResult(r saga.Record) *Result {
 	switch r.State {
 	case saga.Done:
@@ -140,6 +141,7 @@ func (f *watcher) blockedResult(r saga.Record) *Result {
 	return e
 }
 
+// supersededResult returns the result of a change that a newer request or a deletion replaced.
 func (f *watcher) supersededResult(r saga.Record) *Result {
 	d := f.desired.value
 	author, generation := cmp.Or(d.By, "unknown"), "generation "+fmt.Sprint(d.Generation)

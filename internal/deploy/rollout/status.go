@@ -28,7 +28,8 @@ func CurrentStep(r saga.Record) string {
 	return r.CurrentStep()
 }
 
-// State summarizes a service's latest change.
+// State classifies a service's latest change as "deploying", "complete", "failed", "deleting" or
+// "needs-operator".
 func State(d service.Desired, c service.Catalog, sagas []saga.Record) string {
 	var r saga.Record
 	known, blocked := false, false

@@ -96,6 +96,7 @@ func (f *watcher) run(ctx context.Context, send func(Progress) error) error {
 	}
 }
 
+// watchCommits sends progress for commits after sequence from, and reports if the change finished.
 func (f *watcher) watchCommits(ctx context.Context, from uint64, send func(Progress) error) (bool, error) {
 	w, err := f.store.Watch(ctx, from)
 	if err != nil {
@@ -186,6 +187,7 @@ func applyChange[T any](h *versioned[T], ch store.Change, sequence uint64) bool 
 	return true
 }
 
+// applySaga updates the watcher from a stored saga record, if it concerns the watched change.
 func (f *watcher) applySaga(d store.Document) (changed bool) {
 	if saga.OwnerOf(d.Name) != f.service {
 		return false

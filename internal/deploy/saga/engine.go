@@ -52,6 +52,7 @@ func (e *Engine) Drive(ctx context.Context, d Definition, rec Record, version ui
 	return rec, nil
 }
 
+// attempt runs the saga's remaining steps, undoes them on failure, and returns the updated record.
 func (e *Engine) attempt(ctx context.Context, d Definition, r *Run) (Record, error) {
 	// An interrupted saga is undone without being resumed.
 	if err := r.Interrupted(); err != nil {
@@ -115,7 +116,7 @@ func (e *Engine) runStepOnce(ctx context.Context, d Definition, r *Run) error {
 	if err := r.Interrupted(); err != nil {
 		return err
 	}
-	e.startStep(&r.Record.Steps[r.step])
+	e.markStepRunning(&r.Record.Steps[r.step])
 	if err := d.Steps[r.step].Do(ctx, r); err != nil {
 		return err
 	}
@@ -140,7 +141,7 @@ func (r *Run) completeStep(e *Engine) {
 	s := &rec.Steps[r.step]
 	s.State, s.Took = stepDone, now.Sub(s.Started)
 	if r.step+1 < len(rec.Steps) {
-		e.startStep(&rec.Steps[r.step+1])
+		e.markStepRunning(&rec.Steps[r.step+1])
 		return
 	}
 	rec.State, rec.Ended = Done, now
@@ -148,7 +149,7 @@ func (r *Run) completeStep(e *Engine) {
 	rec.RetryAt, rec.Backoff = time.Time{}, 0
 }
 
-func (e *Engine) startStep(s *Step) {
+func (e *Engine) markStepRunning(s *Step) {
 	if s.State != stepRunning || s.Started.IsZero() {
 		*s = Step{Name: s.Name, State: stepRunning, Started: e.Now()}
 	}
@@ -176,7 +177,7 @@ func (e *Engine) resume(ctx context.Context, d Definition, r *Run) error {
 		return nil
 	}
 	if i := r.nextStep(); i < len(r.Record.Steps) {
-		e.startStep(&r.Record.Steps[i])
+		e.markStepRunning(&r.Record.Steps[i])
 	}
 	return e.save(ctx, r)
 }

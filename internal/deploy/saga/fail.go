@@ -58,14 +58,14 @@ func (r *Run) recordFailure(cause error) {
 	}
 }
 
-// compensate undoes the steps in reverse order and saves the result. It stops at the first undo that
-// fails.
+// compensate undoes the steps in reverse order, stopping at the first error, and saves the result.
+// cause is why the attempt failed; saveErr is the error, if any, from recording that failure.
 func (e *Engine) compensate(ctx context.Context, d Definition, r *Run, cause, saveErr error) (Record, error) {
 	if i := r.Interrupted(); i != nil {
 		cause = i // superseded or aborted since the failure
 		r.Record.Error = i.Error()
 	}
-	undoErr := e.undo(ctx, d, r)
+	undoErr := e.undoSteps(ctx, d, r)
 	if ctx.Err() != nil {
 		return r.Record, ctx.Err()
 	}
@@ -79,7 +79,7 @@ func (e *Engine) compensate(ctx context.Context, d Definition, r *Run, cause, sa
 	return r.Record, nil
 }
 
-func (e *Engine) undo(ctx context.Context, d Definition, r *Run) error {
+func (e *Engine) undoSteps(ctx context.Context, d Definition, r *Run) error {
 	for i, s := range slices.Backward(d.Steps) {
 		if s.Undo == nil {
 			continue
@@ -92,7 +92,7 @@ func (e *Engine) undo(ctx context.Context, d Definition, r *Run) error {
 	return nil
 }
 
-// finishAttempt sets the record's state after compensation.
+// finishAttempt schedules a retry or finishes the saga, given why it failed and any undo error.
 func (r *Run) finishAttempt(e *Engine, d Definition, cause, undoErr error) {
 	rec := &r.Record
 	now := e.Now()

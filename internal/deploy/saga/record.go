@@ -42,7 +42,7 @@ type Record struct {
 	Definition int    `json:"definition"`
 	Owner      string `json:"owner"`             // the service
 	Subject    string `json:"subject,omitempty"` // the revision
-	Generation int32  `json:"generation"`
+	Generation int32  `json:"generation"`        // of the desired state being applied
 	// Attempt counts from 1; a resume after a crash is the same attempt.
 	Attempt int32  `json:"attempt"`
 	State   State  `json:"state"`
@@ -53,7 +53,7 @@ type Record struct {
 	Code Code `json:"code,omitempty"`
 	// FailedStep is the step at which the last attempt failed.
 	FailedStep string   `json:"failedStep,omitempty"`
-	LastLines  []string `json:"lastLines,omitempty"`
+	LastLines  []string `json:"lastLines,omitempty"` // last output of the failed process
 	// RetryAt is for display only; the delay is measured on the leader's monotonic clock.
 	RetryAt time.Time     `json:"retryAt,omitzero"`
 	Backoff time.Duration `json:"backoff,omitempty"`

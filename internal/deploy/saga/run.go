@@ -9,9 +9,9 @@ import (
 type Run struct {
 	// Record is the current progress. Steps update it through the methods of Run.
 	Record  Record
-	version uint64
-	staged  []any
-	step    int
+	version uint64 // of Record in the journal; zero before the first save
+	staged  []any  // writes to commit with the next save
+	step    int    // index of the current step
 	engine  *Engine
 }
 
@@ -24,7 +24,7 @@ func (r *Run) SetText(format string, args ...any) {
 func (r *Run) SetDetails(details map[string]string) { r.Record.Steps[r.step].Details = details }
 
 // Stage adds writes to commit atomically with the next save.
-func (r *Run) Stage(x ...any) { r.staged = append(r.staged, x...) }
+func (r *Run) Stage(writes ...any) { r.staged = append(r.staged, writes...) }
 
 // SetEffect records a side effect of this attempt. It is persisted by the next save.
 func (r *Run) SetEffect(name, value string) {

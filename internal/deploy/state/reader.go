@@ -39,7 +39,7 @@ type Reader struct {
 	// AssessHosts fills in the host availability, load and health that the controller uses for
 	// placement.
 	AssessHosts func(*service.World)
-	// MayPick returns the callers that may still pick one of the instances.
+	// MayPick returns the clients whose cached views may still send requests to the instances.
 	MayPick func(service string, instances []string) routing.StaleCallers
 }
 
@@ -204,6 +204,7 @@ func (rd *Reader) Services(ctx context.Context) (map[string]*Service, error) {
 	)
 }
 
+// each calls visit for every stored record of a kind, decoded as T.
 func each[T any](ctx context.Context, st store.Store, kind string, visit func(T)) error {
 	all, err := records.List[T](ctx, st, kind, "")
 	for _, v := range all {

@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Snapshot returns a service's records and the World. It rereads up to twice if the store changes
-// meanwhile, so a write that depends on the result must still check the records' versions.
+// Snapshot returns a service's records and the state of all hosts and gateways. It rereads up to
+// twice if the store changes meanwhile, so a dependent write must still check record versions.
 func (rd *Reader) Snapshot(ctx context.Context, name string) (*service.Snapshot, *service.World, error) {
 	for attempt := 1; ; attempt++ {
 		s := &service.Snapshot{Service: name}
@@ -88,6 +88,7 @@ func Decode(s *service.Snapshot, d store.Document, digestKey string) {
 	}
 }
 
+// decode parses a stored record. If it is corrupt, decode appends it to broken and returns false.
 func decode[T any](d store.Document, corrupt *[]service.CorruptRecord) (service.Doc[T], bool) {
 	doc := service.Doc[T]{Version: d.Version}
 	if err := json.Unmarshal(d.Body, &doc.Value); err != nil {
@@ -98,6 +99,7 @@ func decode[T any](d store.Document, corrupt *[]service.CorruptRecord) (service.
 	return doc, true
 }
 
+// insertName adds the name and version of d to a list sorted by name.
 func insertName(list []service.Doc[string], d store.Document) []service.Doc[string] {
 	doc := service.Doc[string]{Value: d.Name, Version: d.Version}
 	return insert(list, doc, func(name string) string { return name })

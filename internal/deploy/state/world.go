@@ -21,6 +21,7 @@ func (rd *Reader) World(ctx context.Context) (*service.World, error) {
 	return rd.readWorld(ctx, new([]service.CorruptRecord))
 }
 
+// readWorld returns the state of all hosts and gateways, appending corrupt records to broken.
 func (rd *Reader) readWorld(ctx context.Context, corrupt *[]service.CorruptRecord) (*service.World, error) {
 	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindGateway})
 	if err != nil {
@@ -118,7 +119,8 @@ type memberStatus struct {
 	sinceLastSeen time.Duration
 }
 
-// warnIfNoneConnected returns a warning if no member with the role is connected, or else nil.
+// warnIfNoneConnected returns a warning if no host or gateway (as given by role) is connected, or
+// else nil. effect describes the consequence, and names lists the registered members.
 func warnIfNoneConnected(role, effect string, names []string, statuses map[string]memberStatus) []string {
 	for _, s := range statuses {
 		if s.connected {

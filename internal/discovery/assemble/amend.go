@@ -24,7 +24,8 @@ type poolCounts struct {
 	tripped        bool
 }
 
-// memberFlags records the counts to which a member contributes.
+// memberFlags is a bit set: whether an instance counts for the guard, is in rotation, is fully
+// ramped.
 type memberFlags uint8
 
 const (
@@ -47,7 +48,7 @@ func (m *Member) flags() (f memberFlags) {
 	return f
 }
 
-// newLayout returns a layout in which every member is absent.
+// newLayout returns a layout for the given number of instances, none of which is in the view yet.
 func newLayout(members int) *layout {
 	r := &layout{endpointIndex: make([]int32, members), poolIndex: make([]int32, members), flags: make([]memberFlags, members)}
 	for i := range r.poolIndex {
@@ -56,7 +57,7 @@ func newLayout(members int) *layout {
 	return r
 }
 
-// addPool records a pool of the most recently added routable set.
+// addPool records the instances and counts of pool g, under the request group that was added last.
 func (r *layout) addPool(g *pool, status view.ZoneStatus, members []Member, tripped bool) {
 	for _, i := range g.members {
 		r.shared = r.shared || r.poolIndex[i] != absent
@@ -120,7 +121,8 @@ func (r *layout) setView(v *view.Service) *layout {
 	return r
 }
 
-// recount updates the counts in r. It returns false if more than weights changed.
+// recount updates r's pool counts for the members at the changed indexes. It returns false if more
+// than weights changed.
 func (a *Assembler) recount(r *layout, members []Member, changed []int32) bool {
 	prevSettled := slices.Clone(r.settled)
 	for _, i := range changed {

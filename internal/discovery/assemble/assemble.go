@@ -36,6 +36,7 @@ func (m *Member) endpoint(weight int) view.Endpoint {
 	return e
 }
 
+// counted reports whether the instance counts towards the service's healthy fraction.
 func (m *Member) counted() bool { return m.EverReady && !m.Terminating && !m.Removed }
 
 // Assembly is an unpublished view and the conditions found while building it.
@@ -53,11 +54,11 @@ type Assembly struct {
 // Assembler builds the successive views of one service and tracks its fraction guards.
 type Assembler struct {
 	Policy GuardPolicy
-	last   map[poolKey]guardState
-	layout *layout // nil if the last view cannot be amended
+	last   map[poolKey]guardState // as of the previous view
+	layout *layout                // nil if the last view cannot be amended
 }
 
-// poolKey identifies a pool. Small zones share the pool with an empty zone name.
+// poolKey identifies instances that share a fraction guard. zone is empty for merged small zones.
 type poolKey struct{ group, zone string }
 
 // Assemble builds the view for a route from members sorted by ID. The publisher sets its version,
@@ -105,6 +106,7 @@ func (a *Assembler) Assemble(r routetable.Route, members []Member) Assembly {
 // absent is the weight or index of a member that is not in the view.
 const absent = -1
 
+// endpoints returns an endpoint for each member whose weight is not absent, and records its index.
 func (r *layout) endpoints(members []Member, weights []int) []view.Endpoint {
 	n := 0
 	for _, w := range weights {
@@ -121,7 +123,8 @@ func (r *layout) endpoints(members []Member, weights []int) []view.Endpoint {
 	return out
 }
 
-// weight returns the published weight of a member in rotation, which is never 0.
+// weight returns the nonzero weight of a member in rotation. Slow start applies only if some instance
+// has finished it (settled). ignoreHealth forces the full weight.
 func (m *Member) weight(settled, ignoreHealth bool) int {
 	w := m.Weight
 	if w == 0 { // not evaluated yet, which does not imply unhealthy
@@ -145,6 +148,7 @@ type routableSet struct {
 	allowed []string
 }
 
+// routableSets returns the request groups of a route, each with the revisions that may serve it.
 func routableSets(r routetable.Route) (all []routableSet) {
 	for _, s := range r.Splits {
 		i := slices.IndexFunc(all, func(x routableSet) bool { return x.group == s.Group })
@@ -172,9 +176,9 @@ func membersOf(members []Member, revisions []string) []int32 {
 // fraction guard.
 type pool struct {
 	poolKey
-	members []int32
-	counted int
-	served  []int32
+	members []int32 // indexes into the service's members
+	counted int     // members that count towards the healthy fraction
+	served  []int32 // indexes of the members that receive traffic
 }
 
 // poolByZone groups a set's members by zone. Small zones are merged, because a fraction of one or two

@@ -35,8 +35,8 @@ const (
 	minZoneSize    = 3 // zones with fewer counted instances share a pool
 )
 
-// applyGuard selects the members of g that receive traffic. It runs after all verdicts, so that no
-// scoring bug can bypass it.
+// applyGuard selects the members of g that receive traffic, saves the guard's state in states, and
+// adds any trip or reset to out. It runs after all verdicts, so no scoring bug can bypass it.
 func (a *Assembler) applyGuard(g *pool, members []Member, out *Assembly, states map[poolKey]guardState) view.ZoneStatus {
 	mark := view.ZoneStatus{Group: g.group, Zone: g.zone}
 	counted, in := make([]int32, 0, len(g.members)), make([]int32, 0, len(g.members))
@@ -84,13 +84,13 @@ func (a *Assembler) applyGuard(g *pool, members []Member, out *Assembly, states 
 
 // guardState is the state of a pool's fraction guard between assemblies.
 type guardState struct {
-	tripped   bool
+	tripped   bool            // too few instances are healthy
 	served    map[string]bool // hold mode: IDs in rotation before the trip; nil if unknown
 	decision  Decision
 	covers    map[string]bool // IDs whose ejection was accepted; nil means all
 	pooled    map[string]bool // the small zones in this pool; nil if unknown
-	mark      view.ZoneStatus
-	numServed int
+	mark      view.ZoneStatus // the pool's published instance counts
+	numServed int             // instances that receive traffic
 }
 
 func idsOf(members []Member, indexes []int32) map[string]bool {
@@ -101,6 +101,7 @@ func idsOf(members []Member, indexes []int32) map[string]bool {
 	return out
 }
 
+// untrippedState returns the guard state of a healthy pool. in indexes its members in rotation.
 func (a *Assembler) untrippedState(g *pool, members []Member, in []int32) guardState {
 	if a.Policy.Mode != HoldForOperator {
 		return guardState{}
@@ -108,8 +109,8 @@ func (a *Assembler) untrippedState(g *pool, members []Member, in []int32) guardS
 	return guardState{served: idsOf(members, in), pooled: a.pooledZones(g, members)}
 }
 
-// trips reports whether too few instances are healthy. A tripped guard needs recoveryMargin more to
-// reset.
+// trips reports whether the fraction of instances in rotation, in/counted, is too low. A guard that
+// has already tripped needs recoveryMargin more to reset.
 func (a *Assembler) trips(in, counted int, tripped bool) bool {
 	fraction := cmp.Or(a.Policy.Fraction, view.DefaultGuardFloor)
 	if tripped {

@@ -8,7 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Decision is an operator's response to a guard that tripped in hold mode.
+// Decision is an operator's answer to ejections that the fraction guard holds for approval.
 type Decision string
 
 const (
@@ -59,9 +59,9 @@ func (a *Assembler) updateTripCounts(status view.ZoneStatus) {
 	a.last[at] = m
 }
 
-// Decide applies an operator's decision to a guard tripped in hold mode, and returns false if there
-// is none. The decision lasts until the guard resets, and moves with a zone that joins or leaves the
-// pool of small zones.
+// Decide accepts or declines the ejections that await approval in a request group and zone, and
+// returns false if there are none. The decision lasts until the guard resets, and moves with a zone
+// that joins or leaves the pool of small zones.
 func (a *Assembler) Decide(group, zone string, d Decision) bool {
 	at := poolKey{group, zone}
 	m := a.last[at]
@@ -73,7 +73,7 @@ func (a *Assembler) Decide(group, zone string, d Decision) bool {
 	return true
 }
 
-// Restore loads a trip that another Assembler returned from TrippedGuards.
+// Restore loads the state of a tripped guard, as returned by an earlier leader's TrippedGuards.
 func (a *Assembler) Restore(g TrippedGuard) {
 	m := guardState{tripped: true, served: make(map[string]bool, len(g.Retained)), decision: g.Decision, mark: g.ZoneStatus, numServed: g.Served}
 	for _, id := range g.Retained {

@@ -87,8 +87,8 @@ func (a *Assembler) inheritState(g *pool, members []Member) guardState {
 	return next
 }
 
-// recheckDecision resets an inherited acceptance if it does not cover every unhealthy instance. The
-// uncovered ones stay in rotation until an operator decides.
+// recheckDecision revokes an approval of ejections, carried over from another pool, if other
+// instances are now unhealthy too. Those stay in rotation until an operator decides.
 func (m guardState) recheckDecision(g *pool, members []Member) guardState {
 	if m.decision != Accepted || m.covers == nil {
 		return m

@@ -29,6 +29,7 @@ type assessment struct {
 	corroborated    bool     // the evidence does not depend on one workload identity
 }
 
+// assess computes the instance's failure rates and the freshness of its signals at tick now.
 func (s *State) assess(c *Params, now int64) assessment {
 	stale := func(last int64) bool { return last == 0 || now-last > int64(c.StaleAfter) }
 	a := assessment{
@@ -59,7 +60,7 @@ func (s *State) assess(c *Params, now int64) assessment {
 	return a
 }
 
-// addEpisode adds the findings of the instance's episode.
+// addEpisode updates a from the requests since the instance began to fail more than its peers.
 func (a *assessment) addEpisode(c *Params, s *State) {
 	e := s.Outcomes.Episode
 	enough := s.Outcomes.Last-e.Start >= window && e.Results >= uint64(c.MinRequestVolume/lowTrafficDivisor)
@@ -81,7 +82,7 @@ func (a *assessment) addEpisode(c *Params, s *State) {
 	}
 }
 
-// lowTrafficDivisor lowers the minimum request volume for an episode that has lasted a whole window.
+// lowTrafficDivisor divides MinRequestVolume once an instance has been failing for ten seconds.
 // Clients that eject an instance locally send it very few requests afterwards.
 const lowTrafficDivisor = 5
 

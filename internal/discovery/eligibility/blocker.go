@@ -18,7 +18,7 @@ const (
 	ProbesRequired Blocker = "probes-required"
 )
 
-// blocker returns the first rule that prevents ejection by outcomes.
+// blocker returns the first rule that keeps failed requests from ejecting the instance.
 func (a *assessment) blocker(c *Params) Blocker {
 	enough := a.enoughTraffic || a.accumulated
 	switch {
@@ -42,7 +42,7 @@ func (a *assessment) blocker(c *Params) Blocker {
 	return NotBlocked
 }
 
-// minReportedRate is the failure rate below which no ejection is expected, and so none is blocked.
+// minReportedRate is the failure rate, in thousandths, below which State.Blocker reports nothing.
 const minReportedRate = 50
 
 // Blocker returns the rule that keeps the instance in rotation although its requests fail.

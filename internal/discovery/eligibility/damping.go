@@ -24,7 +24,7 @@ func (c Contract) DampingAt(failRate Permille) DampingDelay {
 // horizon is the simulated time in seconds, long enough for decayed rates to converge.
 const horizon = 600
 
-// probeDelay simulates two probers. The first round fails and later failures are evenly spaced.
+// probeDelay returns the seconds until ejection, or Never, if two probers start to fail at failRate.
 func (c *Params) probeDelay(failRate Permille) int {
 	s := State{}
 	for i := range int64(horizon) {
@@ -47,7 +47,7 @@ func (c *Params) probeDelay(failRate Permille) int {
 	return Never
 }
 
-// outcomeDelay simulates the request results of a busy instance.
+// outcomeDelay returns the seconds until ejection, or Never, if requests start to fail at failRate.
 func (c *Params) outcomeDelay(failRate Permille) int {
 	const rate = 1000
 	s := State{}

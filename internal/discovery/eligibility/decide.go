@@ -91,7 +91,7 @@ func (s *State) onRotationChange(in bool, now int64) {
 	}
 }
 
-// resume restores the verdict that ejectByFact saved.
+// resume restores the verdict that the instance had before an exit, lease expiry or override.
 func (s *State) resume(now int64) {
 	s.Verdict, s.Rule, s.HealthySince = s.Saved.Verdict, s.Saved.Rule, 0
 	if s.Verdict.inRotation(s.Rule) {
@@ -108,7 +108,8 @@ func (s *State) dropOldOutcomes(now int64) {
 	}
 }
 
-// ejectByFact ejects the instance and saves its evidence-based verdict for resume.
+// ejectByFact returns the verdict, rule and weight for an exit, lease expiry or operator override. It
+// saves the previous verdict for resume.
 func (s *State) ejectByFact(rule Rule) (Verdict, Rule, Permille) {
 	switch {
 	case s.Rule.isFact():
@@ -210,6 +211,7 @@ func (s *State) decideRecovery(c *Params, a *assessment, now int64) (Verdict, Ru
 	return s.decideInRotation(c, a, now)
 }
 
+// stayEjected returns the verdict, rule and zero weight of an instance that has not recovered yet.
 func (s *State) stayEjected(now int64) (Verdict, Rule, Permille) {
 	if s.quarantined(now) {
 		return Ineligible, Quarantined, 0

@@ -24,12 +24,12 @@ const (
 	// outlierZ is the z-score that makes an instance an outlier. It is high because the test is
 	// repeated every second.
 	outlierZ = 5
-	// corroborationZ must remain after the workload with the most failures is left out.
+	// corroborationZ is the z-score required without the workload that reports the most failures.
 	corroborationZ = 4
 )
 
-// extend returns the episode after one more row, or nil if the instance does not stand out.
-// The receiver may be nil.
+// extend returns a copy of e with the request results x added, or nil if the instance does not fail
+// more than its peers. The receiver may be nil.
 func (e *Episode) extend(c *Params, x *outcome.Outcomes, now int64) *Episode {
 	if e == nil && x.Failed == 0 {
 		return nil
@@ -51,6 +51,7 @@ func (e *Episode) extend(c *Params, x *outcome.Outcomes, now int64) *Episode {
 	return new(next)
 }
 
+// halve halves all counts, so that older results weigh less.
 func (e *Episode) halve() {
 	e.Sample, e.PeerResults, e.PeerFailed = e.Halved(), e.PeerResults/2, e.PeerFailed/2
 	e.Sources = slices.Clone(e.Sources)
@@ -71,7 +72,7 @@ func (e *Episode) baseline(s outcome.Sample) Permille {
 	return rate
 }
 
-// exceedsBaseline is a two-proportion z-test of s, which is all or part of the episode's sample.
+// exceedsBaseline reports whether s fails more often than the peers, by a z-score above z.
 func (e *Episode) exceedsBaseline(s outcome.Sample, z uint64) bool {
 	rate, baseline := uint64(failureRate(s)), uint64(e.baseline(s))
 	if rate <= baseline {

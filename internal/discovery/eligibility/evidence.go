@@ -43,7 +43,7 @@ type CallerFault struct {
 	Results, Failed uint32
 }
 
-// Evidence is the input for one instance from one sealed tick.
+// Evidence is the health data that arrived for one instance in one tick (second).
 type Evidence struct {
 	Probes []Probe
 	Self   *SelfReport

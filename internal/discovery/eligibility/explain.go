@@ -244,8 +244,8 @@ func (s *State) next(c *Params, out *Explanation, now int64) string {
 	return line
 }
 
-// remainingCondition describes what else the instance needs in order to return once no fact ejects
-// it.
+// remainingCondition returns a clause that says what the instance needs to return to rotation,
+// besides a renewed lease or the end of an override. It is empty if that suffices.
 func (b Decision) remainingCondition() string {
 	switch {
 	case b.Rule == Starting:

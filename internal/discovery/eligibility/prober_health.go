@@ -3,14 +3,14 @@ package eligibility
 // ProberHealth tracks one prober's results over the last interval. If most of its targets fail at
 // once, the prober itself is probably broken or partitioned.
 type ProberHealth struct {
-	interval int64
+	interval int64                   // seconds
 	latest   map[uint32]targetResult // keyed by instance handle
-	failed   int
-	swept    int64 // tick at which expired results were last removed
+	failed   int                     // failures in latest
+	swept    int64                   // tick at which expired results were last removed
 }
 
 type targetResult struct {
-	at     int64
+	at     int64 // tick of the target's latest probe
 	failed bool
 }
 

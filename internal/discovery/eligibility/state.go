@@ -15,7 +15,7 @@ type State struct {
 	Weight  Permille // before the ramp is applied
 	Ready   bool     // has been in rotation at least once; never reset
 	Step    uint8    // current ramp step
-	Saved   Decision // restored once no fact ejects the instance
+	Saved   Decision // restored when a lease expiry or operator override ends
 	Since   int64    // last change of verdict or rule
 
 	Probes   Probes
@@ -69,8 +69,8 @@ type SelfState struct {
 // OutcomeState aggregates an instance's request results.
 type OutcomeState struct {
 	Results, Failed sum // decayed to At
-	Compared        sum
-	Expected        sum
+	Compared        sum // results for which the peers' failure rate is known
+	Expected        sum // failures among Compared that the peers' rate predicts
 	At              int64
 	Last            int64 // tick of the last row
 	LastFailure     int64 // tick of the last row with failures
@@ -94,7 +94,7 @@ type LastCallerFault struct {
 	At int64
 }
 
-const window = 10 // seconds
+const window = 10 // seconds covered by one bucket of request counts
 
 // observe records one tick of evidence without changing the verdict. It ignores signals that are not
 // in the profile; ingestion reports those.
@@ -120,6 +120,7 @@ func (s *State) observe(c *Params, e Evidence, now int64) {
 	}
 }
 
+// observe adds a probe result that arrived at tick now.
 func (p *Probes) observe(c *Params, x Probe, now int64) {
 	slot := p.slot(x.Prober)
 	slot.At, slot.Result = now, x.Result
@@ -196,6 +197,7 @@ func (s *SelfState) observe(c *Params, x SelfReport, now int64) {
 	}
 }
 
+// observe adds request results that arrived at tick now.
 func (o *OutcomeState) observe(c *Params, x outcome.Outcomes, now int64) {
 	x = clampCounts(x)
 	o.rotate(now)
@@ -246,7 +248,7 @@ func (o *OutcomeState) observe(c *Params, x outcome.Outcomes, now int64) {
 	}
 }
 
-// rotate advances to the window that contains now.
+// rotate shifts the ten-second counters so that index 0 covers tick now.
 func (o *OutcomeState) rotate(now int64) {
 	switch now/window - o.At/window {
 	case 0:
@@ -259,7 +261,7 @@ func (o *OutcomeState) rotate(now int64) {
 	o.Count[0], o.Unanswered[0], o.Reporters[0], o.Failing[0], o.Refusing[0] = 0, 0, 0, 0, 0
 }
 
-// recent returns the totals of the current and previous windows at the given tick, without rotating.
+// recent returns the requests and reporters in the ten-second window of tick at and the one before.
 func (o *OutcomeState) recent(at int64) (count, unanswered uint32, reporters, failing outcome.Sketch) {
 	switch at/window - o.At/window {
 	case 0:

@@ -117,7 +117,7 @@ func (r Rule) isSelfReported() bool {
 	return r == SelfReportedDraining || r == SelfReportedUnready || r == DependencyDown
 }
 
-// isFact reports whether the rule is based on [Facts].
+// isFact reports whether the rule is an exit, lease expiry or operator override. See [Facts].
 func (r Rule) isFact() bool { return r == Exited || r == LeaseExpired || r == OperatorEjected }
 
 // IsHardFailure reports whether the rule ejects immediately, without damping.

@@ -46,7 +46,7 @@ const (
 	ReasonViewUpdatesDelayed    alert.Reason = "ViewUpdatesDelayed"
 )
 
-// checkView updates the alerts that follow from a newly assembled view.
+// checkView updates a service's health alerts from its new view.
 func (s *alertSet) checkView(name string, noneHealthy bool, guards []GuardState, eval *evaluate.Evaluator) {
 	unknown, total := eval.StaleCounts(name)
 	if noneHealthy {

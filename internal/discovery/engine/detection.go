@@ -18,15 +18,16 @@ type detectionTimer struct {
 	seconds *prometheus.HistogramVec // nil disables measurement
 
 	// The fields below are guarded by term.mu.
-	bad         map[uint32]badSamples // current failure episode, by instance handle
-	unpublished map[string][]ejection // by service
+	bad         map[uint32]failureSpan // current failure episode, by instance handle
+	unpublished map[string][]ejection  // by service
 }
 
-type badSamples struct{ first, last time.Time }
+// failureSpan holds the times of the first and last failure in an instance's current run of failures.
+type failureSpan struct{ first, last time.Time }
 
 type ejection struct {
 	at   time.Time
-	path string
+	path string // metric label: "hard" for refused connections, otherwise "soft"
 }
 
 func newDetectionHistogram(metrics *prometheus.Registry) *prometheus.HistogramVec {
@@ -40,10 +41,10 @@ func newDetectionHistogram(metrics *prometheus.Registry) *prometheus.HistogramVe
 }
 
 func (d *detectionTimer) reset(v *prometheus.HistogramVec) {
-	d.seconds, d.bad, d.unpublished = v, map[uint32]badSamples{}, map[string][]ejection{}
+	d.seconds, d.bad, d.unpublished = v, map[uint32]failureSpan{}, map[string][]ejection{}
 }
 
-// recordFailure starts or extends an instance's failure episode.
+// recordFailure notes the time of an instance's failure, from which detection latency is measured.
 func (d *detectionTimer) recordFailure(handle uint32, at time.Time) {
 	if d.seconds == nil || handle == 0 {
 		return
@@ -73,7 +74,7 @@ func (d *detectionTimer) recordVerdict(service string, handle uint32, c eligibil
 	d.unpublished[service] = append(d.unpublished[service], ejection{now, path})
 }
 
-// recordPublished observes the publication latency of a service's pending ejections.
+// recordPublished measures how long a service's ejections took to publish, if its view changed.
 func (d *detectionTimer) recordPublished(service string, changed bool, now time.Time) {
 	for _, x := range d.unpublished[service] {
 		if changed { // otherwise the fraction guard kept the instance in rotation
@@ -91,7 +92,7 @@ func (d *detectionTimer) forget(service string) {
 	delete(d.unpublished, service)
 }
 
-// sweep drops finished episodes.
+// sweep forgets instances that have not failed for episodeGap.
 func (d *detectionTimer) sweep(now time.Time) {
-	maps.DeleteFunc(d.bad, func(_ uint32, b badSamples) bool { return now.Sub(b.last) > episodeGap })
+	maps.DeleteFunc(d.bad, func(_ uint32, b failureSpan) bool { return now.Sub(b.last) > episodeGap })
 }

@@ -187,6 +187,7 @@ const (
 	routeWindow  = 2 * time.Millisecond
 )
 
+// run ticks once a second and publishes urgent changes in between, until ctx is done.
 func (t *term) run(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -322,12 +323,12 @@ func (e *Engine) withTerm(f func(*term)) bool {
 	return true
 }
 
-// Store kinds of discovery.
+// Kinds of the documents that discovery keeps in the store.
 const (
 	KindContract = "contract" // health contract, keyed by service
 	KindPolicy   = "policy"   // policy, keyed by service
-	KindGuard    = "guard"    // guard trips in hold mode, keyed by service
-	KindHandles  = "handles"  // the instance handle reservation
+	KindGuard    = "guard"    // ejections that need an operator's approval, keyed by service
+	KindHandles  = "handles"  // the range of numeric instance IDs reserved so far
 )
 
 // Readiness describes whether an instance may receive traffic under its health contract.

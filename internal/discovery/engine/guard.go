@@ -28,28 +28,29 @@ type GuardState struct {
 	By    string    // the operator who decided
 }
 
-// GuardDecision is an operator's decision on guards tripped in hold mode. An empty Group or Zone
-// matches all.
+// GuardDecision accepts or declines ejections that await an operator's approval. An empty Group or
+// Zone matches all.
 type GuardDecision struct {
 	Group, Zone string
 	Decision    assemble.Decision
-	By          string
+	By          string // the operator's identity
 }
 
-// trip is an active guard trip. In hold mode it is stored, so that the retained instances and the
-// operator's decision survive a leader change.
+// trip records that a zone has too few healthy instances. If ejections need an operator's approval,
+// it is stored, so that the retained instances and the decision survive a leader change.
 type trip struct {
 	Group    string            `json:"group"`
 	Zone     string            `json:"zone,omitempty"`
 	Since    time.Time         `json:"since"`
-	Retained []string          `json:"retained"`
+	Retained []string          `json:"retained"` // IDs of the instances kept in rotation
 	Decision assemble.Decision `json:"decision,omitempty"`
 	By       string            `json:"by,omitempty"`
-	Covers   []string          `json:"covers,omitempty"`
+	Covers   []string          `json:"covers,omitempty"` // IDs whose ejection was accepted; empty means all
 	pending  bool              // the decision is recorded but not applied yet
 }
 
-type tripDoc struct {
+// storedTrips is the stored list of a service's tripped fraction guards.
+type storedTrips struct {
 	Trips []trip `json:"trips"`
 }
 
@@ -63,6 +64,7 @@ type guardTracker struct {
 	services map[string]serviceTrips // only those with a tripped guard
 }
 
+// serviceTrips holds the tripped fraction guards of one service.
 type serviceTrips struct {
 	trips  []trip
 	stored string // the document last queued for the store, or empty
@@ -90,7 +92,7 @@ func (gt *guardTracker) states(name string) (out []GuardState) {
 	return out
 }
 
-// update syncs a service's trips with the evaluator, timestamps new ones, and returns their states.
+// update copies a service's tripped guards from the evaluator, timestamps new ones, and returns them.
 func (gt *guardTracker) update(name string) []GuardState {
 	old := gt.services[name].trips
 	states := gt.states(name)
@@ -110,12 +112,12 @@ func (gt *guardTracker) update(name string) []GuardState {
 	return states
 }
 
-// set replaces the trips of a service, and stores them if they await an operator.
+// set replaces a service's tripped guards, and stores them if ejections need an operator's approval.
 func (gt *guardTracker) set(name string, trips []trip) {
 	key := store.Key{Kind: KindGuard, Name: name}
 	stored := ""
 	if len(trips) > 0 && gt.policy(name).Guard.Mode == assemble.HoldForOperator {
-		stored = string(encode(tripDoc{trips}))
+		stored = string(encode(storedTrips{trips}))
 	}
 	switch stored {
 	case gt.services[name].stored:
@@ -129,10 +131,10 @@ func (gt *guardTracker) set(name string, trips []trip) {
 	}
 }
 
-// restore loads the trips that an earlier leader stored.
+// restore loads the tripped guards and operator decisions that an earlier leader stored.
 func (gt *guardTracker) restore(docs []store.Document) {
 	for _, d := range docs {
-		var x tripDoc
+		var x storedTrips
 		if err := json.Unmarshal(d.Body, &x); err != nil {
 			gt.log.Warn("skipping a corrupt fraction guard record; no instances are removed as a result", "record", d.Key, "error", err)
 			continue

@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// newArchiver connects the archiver to the term.
+// newArchiver returns the archiver that moves old transitions and evidence to the bucket.
 func (t *term) newArchiver() *history.Archiver {
 	cfg := t.engine.cfg
 	return &history.Archiver{

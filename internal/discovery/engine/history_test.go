@@ -323,7 +323,7 @@ func TestHandles_ReservedAhead(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var h handles
+		var h handleReservation
 		if err := json.Unmarshal(d.Body, &h); err != nil {
 			t.Fatal(err)
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// newInventory connects the sources to the term.
+// newInventory returns an inventory of the sources. handles holds earlier handles by instance ID.
 func (t *term) newInventory(sources []source.Source, handles map[string]uint32) *inventory.Inventory {
 	return inventory.New(inventory.Config{
 		Lock: &t.mu, Sources: sources, Registry: t.reg, Eval: t.eval, Ingest: t.ingest,
@@ -37,7 +37,7 @@ func (t *term) removeInstance(x registry.Instance) {
 	t.probes.Remove(x.ID)
 }
 
-// evaluateExited evaluates the instances that have exited since the last tick.
+// evaluateExited ejects instances that exited since the last tick and returns the records to store.
 func (t *term) evaluateExited() (out []history.Record) {
 	at := t.engine.cfg.Now().UTC()
 	for _, row := range t.inventory.Exited() {

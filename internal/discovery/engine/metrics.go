@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Classes of wire bytes, in addition to scheduler.WireClass.
+// Values of the class label of the wire_bytes_total metric, besides scheduler.WireClass.
 const (
 	outcomeBytes = "outcomes" // outcome reports
 	callBytes    = "calls"    // the reported requests
@@ -27,6 +27,7 @@ func scrapeTerm(e *Engine, scrape func(*term, telemetry.Samples)) func(telemetry
 	}
 }
 
+// newCollector exports metrics on verdicts, evidence and delayed view updates.
 func newCollector(e *Engine) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: metricPrefix}
 	instancesDesc := c.Desc("instances", "Instances by health status.", "service", "verdict")
@@ -109,6 +110,7 @@ func newProberCollector(e *Engine) prometheus.Collector {
 	return c
 }
 
+// newStateCollector exports metrics on sources, archiving, alerts and flapping.
 func newStateCollector(e *Engine) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: metricPrefix}
 	lagDesc := c.Desc("source_lag_seconds", "Seconds since a discovery source (hosts, leases or static endpoints) last reported its instances. Absent until its first report to this leader.", "source", "name")

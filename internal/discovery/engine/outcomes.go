@@ -59,11 +59,13 @@ func (e *Engine) Reporter(identity string) *Reporter {
 	return &Reporter{engine: e, r: evidence.NewReporter(identity), caller: authz.Caller{Role: role, Name: name}}
 }
 
-// SetCaller sets the origin to which later reports are attributed.
+// SetCaller sets the client zone and revision to which later reports are attributed.
 func (r *Reporter) SetCaller(c outcome.Caller) { r.from = c }
 
-// AddWireBytes counts the size of a report and of the calls that it describes.
-func (r *Reporter) AddWireBytes(report, calls uint64) { r.engine.addWireBytes(report, calls) }
+// AddWireBytes adds the bytes of a report, and of the requests it covers, to the traffic metrics.
+func (r *Reporter) AddWireBytes(reportBytes, requestBytes uint64) {
+	r.engine.addWireBytes(reportBytes, requestBytes)
+}
 
 func (e *Engine) addWireBytes(report, calls uint64) {
 	if t := e.currentTerm(); t != nil {
@@ -74,7 +76,7 @@ func (e *Engine) addWireBytes(report, calls uint64) {
 
 // Submit ingests one second of outcomes. Outcomes for services whose policy denies the caller are
 // discarded and counted. It returns false if this replica is not the leader.
-func (r *Reporter) Submit(number uint64, seen []outcome.Observation) bool {
+func (r *Reporter) Submit(sequence uint64, observations []outcome.Observation) bool {
 	t := r.engine.currentTerm()
 	if t == nil {
 		return false
@@ -85,7 +87,7 @@ func (r *Reporter) Submit(number uint64, seen []outcome.Observation) bool {
 	r.rows = r.rows[:0]
 	forbidden, denied, last := 0, false, ""
 	t.mu.Lock()
-	for i, o := range seen {
+	for i, o := range observations {
 		x := r.lookup(i, o.Instance)
 		if x.service != last {
 			allowed := t.eval.Callers(x.service)
@@ -102,11 +104,11 @@ func (r *Reporter) Submit(number uint64, seen []outcome.Observation) bool {
 	}
 	t.mu.Unlock()
 	t.ingest.Discard(outcome.NotAllowed, forbidden)
-	t.ingest.AddOutcomes(r.r, evidence.Batch{Number: number, Caller: r.from, Rows: r.rows})
+	t.ingest.AddOutcomes(r.r, evidence.Batch{Number: sequence, Caller: r.from, Rows: r.rows})
 	for i := range r.rows {
 		r.rows[i].Timing = nil // do not retain it
 	}
-	if slices.ContainsFunc(seen, func(o outcome.Observation) bool { return o.Refused > 0 }) {
+	if slices.ContainsFunc(observations, func(o outcome.Observation) bool { return o.Refused > 0 }) {
 		t.requestFlush()
 	}
 	return true
@@ -121,9 +123,11 @@ type Relay struct {
 // Relay returns a Relay for a new stream.
 func (e *Engine) Relay() *Relay { return &Relay{engine: e} }
 
-// AddWireBytes counts the size of the reports that the relay received and of the calls that they
-// describe.
-func (r *Relay) AddWireBytes(report, calls uint64) { r.engine.addWireBytes(report, calls) }
+// AddWireBytes adds the bytes of the reports that the relay received, and of the requests they cover,
+// to the traffic metrics.
+func (r *Relay) AddWireBytes(reportBytes, requestBytes uint64) {
+	r.engine.addWireBytes(reportBytes, requestBytes)
+}
 
 // Submit ingests one second of merged outcomes. It returns false if this replica is not the leader.
 func (r *Relay) Submit(m outcome.MergedBatch) bool {

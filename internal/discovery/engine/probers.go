@@ -7,7 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// newScheduler connects the probe scheduler to the term.
+// newScheduler returns a probe scheduler that resumes from the stored prober records.
 func (t *term) newScheduler(stored []store.Document) *scheduler.Scheduler {
 	return scheduler.New(scheduler.Config{
 		Lock: &t.mu, Eval: t.eval, Ingest: t.ingest, Log: t.log, Now: t.engine.cfg.Now,
@@ -44,14 +44,14 @@ func (e *Engine) Probers() (all []scheduler.ProberState, unassigned int, leading
 // ErrNotLeader is returned while the engine has no active term.
 var ErrNotLeader = errors.New("this replica is not the leader or is still starting")
 
-// describeProbes adds the prober assignment to the evidence lines of an instance.
-func (t *term) describeProbes(id, service string, classes []string) []string {
-	if !t.settings.declared(service).Profile.Probe || len(classes) == 0 {
-		return classes
+// describeProbes adds a line that names an instance's probers to the lines that explain its health.
+func (t *term) describeProbes(id, service string, lines []string) []string {
+	if !t.settings.declared(service).Profile.Probe || len(lines) == 0 {
+		return lines
 	}
 	if !t.settings.effective(service).Profile.Probe {
-		classes[0] = "probes: no prober is running"
-		return classes
+		lines[0] = "probes: no prober is running"
+		return lines
 	}
-	return append(classes, t.probes.Describe(id))
+	return append(lines, t.probes.Describe(id))
 }

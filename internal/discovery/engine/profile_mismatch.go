@@ -12,8 +12,8 @@ import (
 // 10-tick interval at which healthy traffic is reported.
 const recentEvidenceTicks = 25
 
-// ProfileMismatch is an evidence class for which a service's capability profile disagrees with the
-// evidence received.
+// ProfileMismatch is a health signal that a service declares but does not send, or sends but does not
+// declare.
 type ProfileMismatch struct {
 	Class string // probes, self or outcomes
 	Text  string // the problem and its fix
@@ -55,7 +55,7 @@ func (t *term) profileMismatches(name string) (out []ProfileMismatch, noOutcomes
 	return out, noOutcomes
 }
 
-// CapabilityMismatches compares a service's capability profile with the evidence received.
+// CapabilityMismatches returns the signals that a service declares but does not send, or vice versa.
 func (e *Engine) CapabilityMismatches(name string) (out []ProfileMismatch) {
 	e.withTerm(func(t *term) { out, _ = t.profileMismatches(name) })
 	return out

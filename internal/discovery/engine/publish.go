@@ -14,7 +14,7 @@ import (
 type viewPublisher struct {
 	mu             sync.Locker // the term's
 	views          Publisher
-	shed           func(window time.Duration, reason string)
+	shed           func(window time.Duration, reason string) // announces delays caused by overload
 	eval           *evaluate.Evaluator
 	services       serviceMap
 	log            *slog.Logger
@@ -65,7 +65,7 @@ func (vp *viewPublisher) publish(onTick bool) (routesApplied bool) {
 	return routesApplied
 }
 
-// adjustWindow adapts the batch window to the load and announces any shedding.
+// adjustWindow sets how long non-urgent changes are batched, and notifies subscribers of overload.
 func (vp *viewPublisher) adjustWindow(load slo.Load) {
 	vp.mu.Lock()
 	_, before := vp.pacer.Shedding()

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// warmupTicks are replayed under the current contract before the window, to restore the scores.
+	// warmupTicks is how many earlier ticks a replay runs first, to restore the failure rates.
 	warmupTicks = 1800
 	// sameEventTicks is the maximum distance at which ejections or guard trips under two contracts
 	// count as the same event.
@@ -210,11 +210,12 @@ func replayMembers(records []history.Record, registered []evaluate.Registration,
 	return out
 }
 
-func replayMember(own []history.Record, past evaluate.History) (m evaluate.InstanceHistory, ok bool) {
-	first := own[0]
+// replayMember builds an instance's history from its transitions. ok is false if it exited before past.
+func replayMember(transitions []history.Record, past evaluate.History) (m evaluate.InstanceHistory, ok bool) {
+	first := transitions[0]
 	m.Row, m.RegisteredAt = first.Row, first.State.RegisteredAt
 	m.Row.Gone, m.Row.Terminating, m.Row.EverReady = false, false, false
-	for _, r := range own {
+	for _, r := range transitions {
 		if r.Tick < past.From { // the last record before the window gives the initial state
 			m.Row, m.State, m.Facts = r.Row, &r.State, nil
 			continue
@@ -290,6 +291,7 @@ func (r Removal) same(x Removal) bool {
 	return r.Instance == x.Instance && r.At.Sub(x.At).Abs() <= sameEventTicks*time.Second
 }
 
+// trips returns the fraction guard trips of the proposed replay, marking those that base has too.
 func trips(proposed, base evaluate.ReplayResult, timeOf func(int64) time.Time) (out []GuardTrip) {
 	for _, x := range proposed.Trips {
 		out = append(out, GuardTrip{

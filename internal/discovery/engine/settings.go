@@ -17,8 +17,8 @@ type settings struct {
 	policies  map[string]policy.Policy
 	readAt    uint64 // store sequence
 
-	outcomesOnly func(service string) bool
-	canProbe     func() bool
+	outcomesOnly func(service string) bool // whether request results are the only health signal
+	canProbe     func() bool               // whether any prober is registered
 }
 
 // readSettings reloads the settings if they have changed. It returns false if the store fails.
@@ -102,7 +102,8 @@ func (s *settings) effective(name string) eligibility.Contract {
 	return s.adjust(name, s.declared(name))
 }
 
-// adjust applies the policy's ramp, and relies on self-reports if there is no prober.
+// adjust returns c with the service's slow start policy. Without a prober, self-reports replace
+// probes.
 func (s *settings) adjust(name string, c eligibility.Contract) eligibility.Contract {
 	if c.Profile.Self && !s.canProbe() {
 		c.Profile.Probe, c.Check = false, nil

@@ -44,7 +44,7 @@ type term struct {
 	ingest   *evidence.Ingest
 	records  *history.Writer
 	archiver *history.Archiver
-	handles  handles
+	handles  handleReservation
 	tasks    sync.WaitGroup
 	flush    chan struct{} // signals a full evidence segment
 	urgent   chan struct{} // signals a change that must not wait for the tick
@@ -104,12 +104,12 @@ func (e *Engine) startTerm(ctx context.Context, l Leader) *term {
 
 // storedState is the discovery state read from the store at the start of a term.
 type storedState struct {
-	probers         []store.Document
-	owners          []store.Document
-	handles         map[string]uint32            // by instance ID
+	probers         []store.Document             // registered probers and their targets
+	owners          []store.Document             // which source owns each service name
+	handles         map[string]uint32            // numeric handle of each instance, by instance ID
 	lastTransitions map[string]history.Record    // by instance ID
 	instances       map[string]registry.Instance // by instance ID
-	trips           []store.Document             // guard trips in hold mode
+	trips           []store.Document             // ejections that need an operator's approval
 }
 
 // load reads the stored state and the settings.
@@ -234,18 +234,18 @@ func (t *term) loadEvidence(ctx context.Context, from, last int64) (evidence.Ret
 	return retained, last
 }
 
-// Instance handles are reserved in blocks, so that none is reused even if its instance left no record.
+// handleBlock is how many numeric instance IDs are reserved at once, so that no leader reuses one.
 const handleBlock = 1 << 12
 
 var handlesKey = store.Key{Kind: KindHandles, Name: "instances"}
 
-// handles is the stored reservation. Only the tick loop uses it.
-type handles struct {
+// handleReservation records which numeric instance IDs (handles) are reserved. Only the tick loop uses it.
+type handleReservation struct {
 	Next uint32 `json:"next"` // the first handle that is not reserved
 }
 
-func (h *handles) load(ctx context.Context, st store.Store, log *slog.Logger) error {
-	*h = handles{}
+func (h *handleReservation) load(ctx context.Context, st store.Store, log *slog.Logger) error {
+	*h = handleReservation{}
 	d, err := st.Get(ctx, handlesKey)
 	if errors.Is(err, store.ErrNotFound) {
 		return nil
@@ -256,12 +256,12 @@ func (h *handles) load(ctx context.Context, st store.Store, log *slog.Logger) er
 	return err
 }
 
-// reserve stores a new block if less than half a block remains after the next unused handle.
-func (h *handles) reserve(ctx context.Context, term Term, next uint32) error {
+// reserve stores a reservation of more handles if few remain after next, the first unused one.
+func (h *handleReservation) reserve(ctx context.Context, term Term, next uint32) error {
 	if next+handleBlock/2 < h.Next {
 		return nil
 	}
-	want := handles{next + handleBlock}
+	want := handleReservation{next + handleBlock}
 	err := term.Commit(ctx, []store.Write{{Key: handlesKey, Unconditional: true, Body: encode(want)}})
 	if err == nil {
 		*h = want

@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
-const sweepEvery = 60 // ticks
+const sweepEvery = 60 // ticks between cleanups of deleted services and old failure times
 
 // tick runs the once-per-second discovery cycle.
 func (t *term) tick(ctx context.Context) {
@@ -62,6 +62,7 @@ func (t *term) tick(ctx context.Context) {
 	}
 }
 
+// evaluateTick applies a tick's evidence and returns a record of each verdict change.
 func (t *term) evaluateTick(tick evidence.Tick) (out []history.Record) {
 	at := t.engine.cfg.Now().UTC()
 	for _, x := range t.eval.Advance(tick) {
@@ -103,7 +104,8 @@ func (t *term) flushUrgent(ctx context.Context) {
 	}
 }
 
-// evaluateRefused applies the current tick's hard failures early if they eject an instance.
+// evaluateRefused ejects instances that refuse connections, mid-tick, and returns the records to
+// store.
 func (t *term) evaluateRefused() (out []history.Record) {
 	at := t.engine.cfg.Now().UTC()
 	t.ingest.SealEarly(func(r evidence.TickRow) bool {

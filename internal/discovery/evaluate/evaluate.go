@@ -40,11 +40,12 @@ type Evaluator struct {
 	lastTransitions int             // number of transitions in the previous tick
 }
 
+// instance is the evaluator's state for one registered instance.
 type instance struct {
 	service    *service
 	row        registry.Instance
 	overridden bool  // ejected by an operator
-	stale      bool  // its member is out of date
+	stale      bool  // its entry in service.members is out of date
 	index      int32 // in service.members
 	state      eligibility.State
 	due        int64 // next evaluation tick, or 0
@@ -128,6 +129,7 @@ func (e *Evaluator) RemoveService(name string) {
 	delete(e.touched, name)
 }
 
+// service returns the state of the named service, creating it if needed.
 func (e *Evaluator) service(name string) *service {
 	s := e.services[name]
 	if s == nil {
@@ -178,8 +180,8 @@ func (e *Evaluator) ApplyExit(row registry.Instance) (t Transition, ok bool) {
 	}, true
 }
 
-// ApplyEarly applies a row of the next tick now if it ejects the instance for a hard failure, and
-// otherwise changes nothing. The sealed tick must contain the same row, which is then skipped.
+// ApplyEarly applies an instance's evidence ahead of the next tick if refused connections eject it,
+// and otherwise changes nothing. That tick must contain the same row, which is then skipped.
 func (e *Evaluator) ApplyEarly(r evidence.TickRow) (t Transition, ejected bool) {
 	x := e.instances.Get(r.Instance)
 	if x == nil || x.state.EvaluatedAt > e.now || x.state.Verdict == eligibility.Ineligible || x.state.Rule == eligibility.Starting {
@@ -224,7 +226,7 @@ func (e *Evaluator) ProbeHints(handle uint32) (starting, enoughTraffic bool) {
 	return x.state.Rule == eligibility.Starting, x.state.HasEnoughTraffic(x.service.params, e.now)
 }
 
-// PortEvidence returns [eligibility.State.PortEvidence] for an instance.
+// PortEvidence reports whether an instance recently accepted connections, and whether it refused any.
 func (e *Evaluator) PortEvidence(handle uint32) (answers, refuses bool) {
 	if x := e.instances.Get(handle); x != nil {
 		return x.state.PortEvidence(e.now)
@@ -232,8 +234,8 @@ func (e *Evaluator) PortEvidence(handle uint32) (answers, refuses bool) {
 	return false, false
 }
 
-// ConfirmRemoval records that the row just entered for the service is a confirmed removal. If no
-// endpoint is left, the view is marked empty, so that clients drop their cached endpoints.
+// ConfirmRemoval records that the service's last SetInstance was a verified removal. If no endpoint
+// is left, the view is marked empty, so that clients drop their cached endpoints.
 func (e *Evaluator) ConfirmRemoval(name string) { e.service(name).removalConfirmed = true }
 
 // ServiceOf returns the name of an instance's service, and whether the instance is known.
@@ -315,6 +317,7 @@ const maxPreallocated = 1000
 // ones.
 const scheduleHorizon = 4 * 3600
 
+// evaluate applies evidence to instance x, whose handle is h, and appends any transition to out.
 func (e *Evaluator) evaluate(h uint32, x *instance, ev eligibility.Evidence, out []Transition) []Transition {
 	if x.state.EvaluatedAt >= e.now { // already covered by a recorded transition or ApplyEarly
 		if x.due <= e.now {

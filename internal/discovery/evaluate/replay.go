@@ -86,6 +86,7 @@ func runReplay(run replayer) ReplayResult {
 	return run.out
 }
 
+// replayer runs a service's recorded evidence through a new Evaluator.
 type replayer struct {
 	History
 	proposed        *eligibility.Contract // proposed contract, or nil for a plain replay
@@ -98,6 +99,7 @@ type replayer struct {
 	out             ReplayResult
 }
 
+// setUp indexes the history by tick and creates the evaluator.
 func (t *replayer) setUp() {
 	t.ticks, t.registrations, t.facts = map[int64]evidence.Tick{}, map[int64][]InstanceHistory{}, map[int64][]Fact{}
 	t.start = t.From
@@ -150,6 +152,7 @@ func (t *replayer) route() routetable.Route {
 	return r
 }
 
+// step replays tick n and collects its verdict changes and fraction guard trips.
 func (t *replayer) step(n int64) {
 	for _, m := range t.registrations[n] {
 		t.eval.SetInstance(m.Row, m.State)
@@ -174,6 +177,7 @@ func (t *replayer) step(n int64) {
 	}
 }
 
+// trips rebuilds the changed views and returns the fraction guards that tripped at tick n.
 func (t *replayer) trips(n int64) (out []Trip) {
 	for _, name := range t.eval.Touched() {
 		for _, m := range t.eval.Publish(name, true).Tripped {

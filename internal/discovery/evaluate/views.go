@@ -189,6 +189,7 @@ func (s *service) exited(id string) bool {
 	return !found || s.instances[i].row.Gone
 }
 
+// routes reports whether the service's route allows traffic to the revision.
 func (s *service) routes(revision string) bool {
 	return slices.ContainsFunc(s.route.Splits, func(p routetable.Split) bool { return slices.Contains(p.Allowed, revision) })
 }
@@ -218,7 +219,7 @@ type service struct {
 	evicted          bool // see Evaluator.SetEvicted
 }
 
-// invalidate marks an instance's member as out of date.
+// invalidate marks an instance as changed, so that the next view recomputes its endpoint.
 func (s *service) invalidate(x *instance) {
 	if !x.stale && !s.needsRebuild {
 		x.stale, s.stale = true, append(s.stale, x)
@@ -238,7 +239,7 @@ func (s *service) assemble() assemble.Assembly {
 	return s.assembler.Assemble(s.route, s.members)
 }
 
-// refreshMembers updates members and returns the changed indexes, or nil after a full rebuild.
+// refreshMembers copies instance state to s.members. It returns the changed indexes, or nil for all.
 func (s *service) refreshMembers() (changed []int32) {
 	if s.needsRebuild {
 		slices.SortFunc(s.instances, func(a, b *instance) int { return cmp.Compare(a.row.ID, b.row.ID) })
@@ -258,6 +259,7 @@ func (s *service) refreshMembers() (changed []int32) {
 	return changed
 }
 
+// member converts an instance to the input of view assembly.
 func (s *service) member(x *instance) assemble.Member {
 	return assemble.Member{
 		Endpoint: view.Endpoint{

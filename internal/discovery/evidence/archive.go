@@ -135,7 +135,7 @@ func parseSegmentName(name, prefix string) (first, last int64, ok bool) {
 // Retained is evidence read from an [Archive].
 type Retained struct {
 	Ticks []Tick
-	Names map[uint32]InstanceRef
+	Names map[uint32]InstanceRef // the instances in Ticks, by handle
 	// Last is the number of the newest tick. For [Archive.Load] it includes unreadable segments.
 	Last int64
 }

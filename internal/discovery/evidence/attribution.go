@@ -14,7 +14,7 @@ const (
 	attributionWindow = 8
 	// minAttributionResults is the number of recent results needed to attribute failures to callers.
 	minAttributionResults = 10
-	// attributionLinger is the number of seconds that an attribution outlasts its evidence.
+	// attributionLinger is how many seconds callers stay at fault after they last failed everywhere.
 	attributionLinger = 5
 )
 
@@ -48,7 +48,8 @@ func (g *callerGroup) sampleAt(now int64) *groupSample {
 	return t
 }
 
-// observe records the results p of the group's failing reporters at one instance, whose total is all.
+// observe records one instance's request results: p from this group's failing clients, all from
+// everyone.
 func (g *callerGroup) observe(handle uint32, p *outcome.CallerOutcomes, all outcome.Outcomes, now int64) {
 	t, n := g.sampleAt(now), p.OK+p.Failed
 	if t.called++; 2*p.Failed < n {
@@ -89,7 +90,7 @@ func (g *callerGroup) stale(now int64) bool {
 	return !g.atFault(now)
 }
 
-// addTally adds a reporter's totals to its caller group.
+// addTally adds a client's request totals to those of its zone or revision, as selected by k.
 func (in *Ingest) addTally(s *service, k outcome.Dimension, t outcome.Tally) {
 	if t.Caller == (outcome.Label{}) {
 		s.lastUnlabeled[k] = in.tick
@@ -141,8 +142,8 @@ func (in *Ingest) attributeFailures(s *service) {
 	}
 }
 
-// mergeBreakdown adds the breakdown to the row, except for callers at fault, and returns the excluded
-// counts. Zones take precedence over revisions because their overlap is unknown.
+// mergeBreakdown adds the per-zone or per-revision results to o.row, except for callers at fault,
+// whose counts it returns. Zones take precedence because their overlap with revisions is unknown.
 func (o *entry) mergeBreakdown(now int64) (excluded outcome.Counts) {
 	if len(o.parts[outcome.ByZone]) == 0 {
 		return excluded
@@ -238,7 +239,7 @@ type Attribution struct {
 	Since    int64 // tick
 }
 
-// Attributions returns the active attributions, sorted by service and caller.
+// Attributions returns the callers whose failures are being ignored, sorted by service and caller.
 func (in *Ingest) Attributions() (out []Attribution) {
 	in.mu.Lock()
 	defer in.mu.Unlock()

@@ -4,11 +4,12 @@ package evidence
 // frees empty pages. The zero value is an empty map.
 type HandleMap[T any] struct{ pages []*page[T] }
 
-const pageBits = 10
+const pageBits = 10 // log2 of the number of handles in a HandleMap page
 
+// page holds the values of a HandleMap for one range of consecutive handles.
 type page[T any] struct {
 	at [1 << pageBits]*T
-	n  int
+	n  int // non-nil values
 }
 
 // Get returns the value for handle, or nil.

@@ -8,7 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// successBatchTicks is the number of failure-free seconds that are sealed as one row.
+// successBatchTicks is how many failure-free seconds are combined into one record of evidence.
 const successBatchTicks = 10
 
 // Instance describes an instance for which evidence is accepted.
@@ -41,7 +41,7 @@ type Ingest struct {
 	bytes          map[string]uint64 // bytes received, by signal
 }
 
-// entry is an instance's unsealed evidence: the current tick and any batched successes.
+// entry buffers an instance's evidence until it is written (sealed) into a Tick.
 type entry struct {
 	// Fields are ordered by how often they are used, so that a tick reads few cache lines.
 	pass           uint64 // last pass over a batch that included the instance
@@ -161,6 +161,7 @@ func (in *Ingest) RemoveInstance(handle uint32) {
 	}
 }
 
+// markDirty queues an instance's buffered evidence for the next Seal.
 func (in *Ingest) markDirty(o *entry) {
 	if !o.dirty {
 		o.dirty = true

@@ -3,7 +3,7 @@ package evidence
 import "github.com/fairlead-platform/fairlead/internal/model/outcome"
 
 // Relay is the state of one relay's stream. It is not safe for concurrent use.
-type Relay struct{ last uint64 }
+type Relay struct{ last uint64 } // last is the sequence number of the latest batch
 
 // MergedRow is an [outcome.Merged] with the instance ID resolved to a handle.
 type MergedRow struct {
@@ -25,7 +25,8 @@ type MergedBatch struct {
 // maxMergedReports limits a batch's claimed report count so that row totals cannot overflow.
 const maxMergedReports = 1 << 20
 
-// AddMerged records a relay's batch.
+// AddMerged records request results that a relay has summed over its clients, discarding invalid
+// ones.
 func (in *Ingest) AddMerged(r *Relay, b MergedBatch) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -71,7 +72,7 @@ func (in *Ingest) AddMerged(r *Relay, b MergedBatch) {
 	}
 }
 
-// parseLabels returns a batch's labels, indexed from 1.
+// parseLabels parses callers' zone and revision names. texts[i] is at index i+1; index 0 means none.
 func (in *Ingest) parseLabels(texts []string) []outcome.Label {
 	out := make([]outcome.Label, len(texts)+1)
 	for i, text := range texts {
@@ -104,7 +105,7 @@ func (in *Ingest) addGroup(g *outcome.Group, reports uint32, names []outcome.Lab
 	in.addTally(s, k, t)
 }
 
-// merge adds a relay's row to the entry.
+// merge adds request results x from a relay. partition splits x by caller, as indexes into names.
 func (o *entry) merge(x *outcome.Outcomes, partition *outcome.Partition, names []outcome.Label) {
 	if len(partition.Zones) == 0 {
 		outcome.Join(&o.row, *x)

@@ -82,20 +82,20 @@ func (in *Ingest) AddOutcomes(r *Reporter, b Batch) {
 	}
 }
 
-// resolvedRow is a batch row's entry and capped counts.
+// resolvedRow pairs an instance's evidence buffer with the request counts that a client reported.
 type resolvedRow struct {
 	o         *entry
-	n, failed uint32
+	n, failed uint32 // total and failed requests, after the per-client cap
 }
 
-// firstInPass reports whether this is the instance's first row in the given pass over a batch.
+// firstInPass marks the instance as seen in a numbered scan of a batch. It is false for a duplicate.
 func (o *entry) firstInPass(pass uint64) bool {
 	first := o.pass != pass
 	o.pass = pass
 	return first
 }
 
-// resolve returns a row's entry and capped counts, or nil if the row must be discarded.
+// resolve returns the reported instance and its capped request counts, or nil if row is unusable.
 func (in *Ingest) resolve(row *outcome.Row) (o *entry, n, failed uint32) {
 	o = in.instances.Get(row.Instance)
 	if o == nil || !o.hasOutcomes || !row.Valid() {
@@ -105,7 +105,7 @@ func (in *Ingest) resolve(row *outcome.Row) (o *entry, n, failed uint32) {
 	return o, n, failed
 }
 
-// discardRow counts a row that resolve rejected.
+// discardRow counts an unusable client report under the reason for which it was rejected.
 func (in *Ingest) discardRow(row *outcome.Row) {
 	switch o := in.instances.Get(row.Instance); {
 	case o == nil:
@@ -118,7 +118,8 @@ func (in *Ingest) discardRow(row *outcome.Row) {
 	}
 }
 
-// add adds a row to the current tick. shared is set if other streams use the reporter's identity.
+// add records a client's request results for one instance. all is the client's total for the service.
+// shared is set if other streams use the client's identity.
 func (in *Ingest) add(r *Reporter, shared bool, f resolvedRow, all outcome.Counts, row *outcome.Row) {
 	if f.n == 0 {
 		return
@@ -162,8 +163,8 @@ func (o *entry) fillPeerBaseline() {
 	}
 }
 
-// maxPeerRatio limits a row's peer results, per own result and instance of the service. Without
-// it, an instance that was idle for long would be compared mostly with its peers' past.
+// maxPeerRatio caps the peer results in a comparison at this multiple of own results × instances.
+// Otherwise an instance that was long idle would be compared mostly with its peers' past.
 const maxPeerRatio = 4
 
 // countPeers records in the open row what the other instances served since this instance last had

@@ -67,7 +67,7 @@ func (in *Ingest) AddProbes(prober uint32, results []ProbeResult) {
 	}
 }
 
-// probeCount returns the number of unsealed results from a prober.
+// probeCount returns how many of a prober's results are buffered for the instance.
 func (o *entry) probeCount(prober uint32) (n int) {
 	for _, p := range o.probes {
 		if p.Prober == prober {

@@ -8,7 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// Tick is one sealed second of evidence. It is immutable.
+// Tick is the health evidence of all instances for one completed second. It is immutable.
 type Tick struct {
 	Number int64
 	// NewLeader marks a leader's first tick, when reporters may not have reconnected yet.
@@ -129,7 +129,7 @@ func (in *Ingest) SealEarly(accept func(TickRow) bool) {
 	in.refused = in.refused[:0]
 }
 
-// markRefused makes an entry a candidate for SealEarly.
+// markRefused queues an instance that refused a connection, for evaluation before the tick ends.
 func (in *Ingest) markRefused(o *entry) {
 	if !o.refused {
 		o.refused = true

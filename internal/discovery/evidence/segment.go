@@ -111,19 +111,19 @@ func Decode(r io.Reader) (*Segment, error) {
 }
 
 func appendTick(b []byte, t Tick) []byte {
-	b = append(binary.AppendVarint(b, t.Number), flag(t.NewLeader))
+	b = append(binary.AppendVarint(b, t.Number), boolByte(t.NewLeader))
 	b = binary.AppendUvarint(b, uint64(len(t.Rows)))
 	for _, r := range t.Rows {
 		b = binary.AppendUvarint(b, uint64(r.Instance))
 		b = binary.AppendUvarint(b, uint64(len(r.Probes)))
 		for _, p := range r.Probes {
 			b = binary.AppendUvarint(b, uint64(p.Prober))
-			b = append(b, byte(p.Result), flag(p.Suspect))
+			b = append(b, byte(p.Result), boolByte(p.Suspect))
 			b = binary.AppendUvarint(b, uint64(p.Count))
 		}
-		b = append(b, flag(r.Self != nil))
+		b = append(b, boolByte(r.Self != nil))
 		if r.Self != nil {
-			b = append(b, flag(r.Self.Ready), flag(r.Self.Draining))
+			b = append(b, boolByte(r.Self.Ready), boolByte(r.Self.Draining))
 			b = binary.AppendUvarint(b, uint64(len(r.Self.Dependencies)))
 			for _, d := range r.Self.Dependencies {
 				b = binary.AppendUvarint(b, uint64(d))
@@ -140,7 +140,7 @@ func appendTick(b []byte, t Tick) []byte {
 			b = appendSources(b, o.Sources)
 		}
 		b = appendCallerFault(b, r.CallerFault)
-		b = append(b, flag(r.Stats != nil))
+		b = append(b, boolByte(r.Stats != nil))
 		if s := r.Stats; s != nil {
 			b = appendNumbers(b, uint64(s.Requests), uint64(s.Errors), s.BusyMicros, uint64(len(s.Latency)))
 			b = appendNumbers(b, s.Latency...)
@@ -167,17 +167,18 @@ func appendSources(b []byte, sources outcome.Sources) []byte {
 }
 
 func appendCallerFault(b []byte, c *eligibility.CallerFault) []byte {
-	if b = append(b, flag(c != nil)); c == nil {
+	if b = append(b, boolByte(c != nil)); c == nil {
 		return b
 	}
-	b = append(b, flag(c.Revision))
+	b = append(b, boolByte(c.Revision))
 	b = binary.AppendUvarint(b, uint64(len(c.Caller)))
 	b = append(b, c.Caller...)
 	b = binary.AppendUvarint(b, uint64(c.Results))
 	return binary.AppendUvarint(b, uint64(c.Failed))
 }
 
-func flag(on bool) byte {
+// boolByte encodes a bool as 1 or 0.
+func boolByte(on bool) byte {
 	if on {
 		return 1
 	}
@@ -190,6 +191,7 @@ type decoder struct {
 	bad bool
 }
 
+// number reads an unsigned varint.
 func (d *decoder) number() uint64 {
 	n, size := binary.Uvarint(d.b)
 	if size <= 0 {

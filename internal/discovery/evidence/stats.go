@@ -9,6 +9,7 @@ import (
 // statsWindow is the number of seconds for which a sealed row counts in [Ingest.RecentStats].
 const statsWindow = 30
 
+// sealedStats holds an instance's request statistics and the tick in which they were recorded.
 type sealedStats struct {
 	tick  int64
 	stats *outcome.Stats

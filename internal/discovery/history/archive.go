@@ -44,7 +44,7 @@ type ArchivedDocument struct {
 	Body        json.RawMessage `json:"body"`
 }
 
-// archiveHeader is the first line of a part.
+// archiveHeader is the first line of a history file in the bucket.
 type archiveHeader struct {
 	Format  string    `json:"format"`
 	Service string    `json:"service"`
@@ -184,7 +184,7 @@ func (a Archive) readPart(ctx context.Context, name string) (docs []ArchivedDocu
 	return docs, nil
 }
 
-// Trim deletes the parts whose retention has expired.
+// Trim deletes the history files whose retention has expired.
 func (a Archive) Trim(ctx context.Context, now time.Time) error {
 	list, err := a.bucket.List(ctx, ArchivePrefix)
 	if err != nil {

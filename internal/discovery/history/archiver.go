@@ -18,7 +18,7 @@ import (
 
 const (
 	ArchiveInterval = 20 * time.Second
-	CollectEvery    = 3 // rounds
+	CollectEvery    = 3 // archive intervals between cleanups of deleted services
 	// Once a record is older than ArchiveAfterTicks, all records older than ArchiveMinAgeTicks are
 	// archived with it, so that a quiet service has few parts.
 	ArchiveAfterTicks  = 24 * 3600
@@ -82,9 +82,9 @@ func (a *Archiver) trackWrite(write func() error) error {
 	return err
 }
 
-// collect cleans up after services that are orphans for the second time in a row, which spares
-// a service that is being created.
-func (a *Archiver) collect(ctx context.Context, before map[string][]store.Write) map[string][]store.Write {
+// collectOrphans cleans up the records of deleted services, and returns the result of Orphans for the next
+// call's before. A service must be in both, which spares one that is being created.
+func (a *Archiver) collectOrphans(ctx context.Context, before map[string][]store.Write) map[string][]store.Write {
 	orphans := a.Orphans(a.Writer.services())
 	for name, deletes := range orphans {
 		if before[name] == nil {
@@ -116,7 +116,7 @@ func (a *Archiver) RunRecords(ctx context.Context) {
 		}
 		err := a.archiveRound(ctx)
 		if round%CollectEvery == 0 {
-			orphans = a.collect(ctx, orphans)
+			orphans = a.collectOrphans(ctx, orphans)
 		}
 		if now := a.Now(); now.Sub(trimmed) >= archiveTrimInterval {
 			trimmed = now
@@ -128,6 +128,7 @@ func (a *Archiver) RunRecords(ctx context.Context) {
 	}
 }
 
+// archiveRound moves transitions and policy changes beyond the store's limits to the bucket.
 func (a *Archiver) archiveRound(ctx context.Context) error {
 	now := a.Tick()
 	var all []error
@@ -214,7 +215,8 @@ func (a *Archiver) archiveAll(ctx context.Context, name string) error {
 	return nil
 }
 
-// RunEvidence writes a segment on each signal from full and when ctx ends, and trims old segments.
+// RunEvidence writes buffered evidence to the bucket on each signal from full and when ctx is done.
+// It also deletes old evidence.
 func (a *Archiver) RunEvidence(ctx context.Context, full <-chan struct{}) {
 	for written := 0; ; written++ {
 		select {

@@ -36,7 +36,7 @@ const (
 // Writer stores transitions in order, together with changed instances. It is safe for concurrent use.
 type Writer struct {
 	commit func(context.Context, []store.Write) error
-	names  *ownership.Tracker
+	names  *ownership.Tracker // which source owns each service name
 	log    *slog.Logger
 
 	mu        sync.Mutex
@@ -52,10 +52,11 @@ type Writer struct {
 	wake      chan struct{}                    // capacity 1
 	stored    map[string][]entry               // by service, oldest first
 	last      map[string]map[string]lastChange // by service, then by instance ID
-	dropped   uint64
-	lateCount uint64
+	dropped   uint64                           // transitions lost because the queue was full
+	lateCount uint64                           // transitions that took effect before they were stored
 }
 
+// pendingRecord is a verdict transition that waits to be stored.
 type pendingRecord struct {
 	Record
 	sentAsLate bool // value of Late in the last write
@@ -68,7 +69,7 @@ type lastChange struct {
 	name string // of the record
 }
 
-// entry is one record in the store.
+// entry identifies a stored transition or policy change.
 type entry struct {
 	key      store.Key
 	instance string
@@ -215,10 +216,11 @@ func (r *Writer) nextBatch() (writes []store.Write) {
 	return writes
 }
 
-func (r *Writer) finishBatch(done bool) (more bool) {
+// finishBatch dequeues the in-flight writes if they were committed, and reports whether any remain.
+func (r *Writer) finishBatch(committed bool) (more bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if done {
+	if committed {
 		rewrite := r.pending[:0:0]
 		for _, w := range r.pending[:r.writing] {
 			r.index(w.Record)
@@ -236,7 +238,7 @@ func (r *Writer) finishBatch(done bool) (more bool) {
 	}
 	r.writing, r.posting = 0, 0
 	left := len(r.pending) + len(r.rows) + len(r.posts)
-	if left == 0 && done {
+	if left == 0 && committed {
 		select {
 		case <-r.written: // already closed
 		default:
@@ -263,7 +265,7 @@ func (r *Writer) Counts() (late, dropped uint64) {
 // maxPendingPosts limits the writes queued by Post while the store is unavailable.
 const maxPendingPosts = 1000
 
-// Post adds a write to the next batch.
+// Post queues an arbitrary store write for the next commit, without waiting for it.
 func (r *Writer) Post(w store.Write) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -12,19 +12,19 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 )
 
-// DefaultMaxLag applies to sources that set no Traits.MaxLag.
+// DefaultMaxLag is the age at which a source's data is stale, unless it sets Traits.MaxLag.
 const DefaultMaxLag = 10 * time.Second
 
-// SourceState compares one scope of a source with the registry.
+// SourceState summarizes one scope of a source, such as a host: its instance counts and data age.
 type SourceState struct {
 	Source             registry.Source
-	Name               string // of the scope
-	Listed, Registered int
+	Name               string        // of the scope
+	Listed, Registered int           // running instances at the source and in the registry
 	Reported           bool          // whether the scope has been reported in this term
 	Lag, MaxLag        time.Duration // the age of its data, and the source's limit
 }
 
-// Current reports whether the scope's data is current.
+// Current reports whether the source has reported on this scope within its maximum lag.
 func (s SourceState) Current() bool { return s.Reported && s.Lag < cmp.Or(s.MaxLag, DefaultMaxLag) }
 
 // Values of Difference.Kind. Any other value is the name of a field.
@@ -68,6 +68,7 @@ func (in *Inventory) Compare(useCache bool) (states []SourceState, differences [
 	return states, differences
 }
 
+// compareListing returns how a scope's listing differs from the registry, and fills in state.
 func (in *Inventory) compareListing(sc *scope, useCache bool, state *SourceState) []Difference {
 	state.Reported, state.Lag = !sc.listing.Partial, sc.listing.Age
 	if !sc.failingSince.IsZero() {
@@ -84,6 +85,7 @@ func (in *Inventory) compareListing(sc *scope, useCache bool, state *SourceState
 	return in.differences(sc)
 }
 
+// compareRenewals returns a difference for each expired lease in rows, and fills in state.
 func (in *Inventory) compareRenewals(rows []registry.Instance, state *SourceState) (out []Difference) {
 	state.Reported, state.Lag = true, math.MaxInt64
 	for _, x := range rows {
@@ -97,6 +99,7 @@ func (in *Inventory) compareRenewals(rows []registry.Instance, state *SourceStat
 	return out
 }
 
+// differences returns the instances on which a scope's listing and the registry disagree.
 func (in *Inventory) differences(sc *scope) (out []Difference) {
 	listed := map[string]bool{}
 	for _, i := range sc.instances() {
@@ -148,6 +151,7 @@ func compareFields(want, got registry.Instance) (out []Difference) {
 	return out
 }
 
+// running returns the registered instances of a scope that are not gone.
 func (in *Inventory) running(id scopeID) []registry.Instance {
 	return slices.DeleteFunc(in.reg.InScope(id.source, id.name), isGone)
 }

@@ -25,11 +25,11 @@ const (
 	WithdrawTicks = 90
 )
 
-// Deployments is the controller's state, as it concerns sources with the Deployed trait.
+// Deployments is the controller state needed to track the instances that Fairlead deploys.
 type Deployments interface {
 	HasService(service string) bool
 	StoppingSlots(service string) (slots []string)
-	Excluded(scope string) bool
+	Excluded(scope string) bool // whether the host is revoked or retired
 }
 
 // Config connects an Inventory to the tick loop. All fields are required.
@@ -46,10 +46,10 @@ type Config struct {
 	Route     func(service string) routetable.Route
 	Contract  func(service string) eligibility.Contract
 	Persist   func(context.Context, registry.Instance) error
-	Wake      func()
+	Wake      func() // requests publication before the next tick
 	OnChange  func(registry.Instance)
 	OnRemove  func(registry.Instance)
-	OnUnready func(handle uint32, at time.Time)
+	OnUnready func(handle uint32, at time.Time) // a once-ready instance is unready or draining
 }
 
 // Inventory holds the sources' reports for one leadership term. Callers must hold Config.Lock,
@@ -98,7 +98,7 @@ func (in *Inventory) state(id string) *instanceState {
 	return in.instances[id]
 }
 
-// sinkOf returns an empty sink for a stored instance whose source is no longer configured.
+// sinkOf returns the sink of an instance's source, or an empty one if it is no longer configured.
 func (in *Inventory) sinkOf(x registry.Instance) *sink {
 	for _, s := range in.sinks {
 		if s.name == x.Source {
@@ -137,7 +137,7 @@ func (in *Inventory) Start(ctx context.Context, group *sync.WaitGroup) {
 	}
 }
 
-// Refresh asks the sources to bring their listings up to date.
+// Refresh asks the sources to update their listings. tick is true for the once-per-second call.
 func (in *Inventory) Refresh(tick bool) {
 	for _, s := range in.sinks {
 		if s.refresh != nil {
@@ -172,6 +172,7 @@ func (in *Inventory) Tick() {
 	in.removeGone(now)
 }
 
+// markExcludedGone marks all instances on revoked or retired hosts as gone.
 func (in *Inventory) markExcludedGone(s *sink) {
 	for name := range in.reg.Scopes(s.name) {
 		if !s.excluded(name) {
@@ -205,6 +206,7 @@ func (in *Inventory) removeGone(now int64) {
 	}
 }
 
+// put adds or updates an instance in the registry and calls OnChange.
 func (in *Inventory) put(x registry.Instance) {
 	x, _ = in.reg.Put(x)
 	if !x.Gone {
@@ -256,6 +258,7 @@ func (in *Inventory) ApplyRoute(route routetable.Route) {
 	}
 }
 
+// terminate marks a running instance as terminating, and reports whether that is a change.
 func (in *Inventory) terminate(x registry.Instance) bool {
 	if x.Gone || x.Terminating {
 		return false
@@ -272,7 +275,7 @@ func (in *Inventory) Unconfirmed(service string) bool {
 	})
 }
 
-// OutcomesOnly reports whether all instances of a service come from a source with that trait.
+// OutcomesOnly reports whether a service's source supports neither probes nor self-reports.
 func (in *Inventory) OutcomesOnly(service string) bool {
 	return slices.ContainsFunc(in.sinks, func(s *sink) bool {
 		return s.traits.OutcomesOnly && in.reg.AllFromSource(service, s.name)

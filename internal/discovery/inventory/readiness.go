@@ -14,6 +14,7 @@ import (
 // Readiness returns the latest readiness evidence of a registered instance.
 func (in *Inventory) Readiness(id string) source.Readiness { return in.state(id).readiness }
 
+// reportAll submits the readiness of each running instance as health evidence.
 func (in *Inventory) reportAll(sc *scope, instances []source.Instance) {
 	for _, i := range instances {
 		if !i.Gone {
@@ -41,7 +42,7 @@ func (in *Inventory) report(from scopeID, id string, r source.Readiness) {
 	state.readiness, state.renewedAt = r, in.cfg.Eval.Now()
 }
 
-// evidence converts a report. It ignores dependencies that the contract does not declare.
+// evidence converts a source's readiness report to a self-report, omitting undeclared dependencies.
 func (in *Inventory) evidence(service string, r source.Readiness) eligibility.SelfReport {
 	s := eligibility.SelfReport{
 		Ready:    r.State != fleet.InstanceStarting && !r.SelfReport.Unready,
@@ -62,8 +63,9 @@ func (in *Inventory) evidence(service string, r source.Readiness) eligibility.Se
 	return s
 }
 
-func (in *Inventory) summarize(sc *scope) *synced {
-	out := &synced{}
+// summarize counts a scope's running instances and splits them into ready and unready.
+func (in *Inventory) summarize(sc *scope) *listingSummary {
+	out := &listingSummary{}
 	for _, i := range sc.instances() {
 		if i.Gone {
 			continue

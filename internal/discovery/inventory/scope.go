@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
+// scopeID identifies a part of a source that is listed as a unit, such as one host.
 type scopeID struct {
 	source registry.Source
 	name   string
@@ -18,20 +19,20 @@ type scopeID struct {
 
 func (id scopeID) owns(x registry.Instance) bool { return x.Source == id.source && x.Scope == id.name }
 
-// scope holds the latest listing of one scope.
+// scope holds the latest list of instances from one part of a source, such as a host.
 type scope struct {
 	scopeID
-	deployed     bool
+	deployed     bool // Fairlead deploys these instances
 	listing      source.Listing
 	events       []source.Instance // not merged into the listing yet
 	failingSince time.Time
-	serial       uint64  // of the last listing that counted as independent
-	countedAt    int64   // tick at which it counted
-	synced       *synced // nil if the listing must be applied
+	serial       uint64          // of the last listing that could confirm a removal
+	countedAt    int64           // tick at which that listing was applied
+	synced       *listingSummary // nil if the listing must be applied
 }
 
-// synced summarizes a listing that the registry fully reflects.
-type synced struct {
+// listingSummary summarizes a listing that the registry fully reflects.
+type listingSummary struct {
 	running int
 	ready   []evidence.SelfReport
 	unready []source.Instance // processed in each tick to measure detection latency
@@ -72,7 +73,7 @@ func (in *Inventory) changedScopes() (out []*scope) {
 	return out
 }
 
-// accepts rejects instances of other scopes, and those that exited before they were registered.
+// accepts reports whether scope id may update i: it owns the instance, or i is new and running.
 func (in *Inventory) accepts(id scopeID, i source.Instance) bool {
 	x, known := in.reg.Get(i.ID)
 	return id.owns(x) || !known && !i.Gone
@@ -139,7 +140,7 @@ func revoked(route routetable.Route, i source.Instance) bool {
 	})
 }
 
-// PendingRemovals describes the unconfirmed removals of a service.
+// PendingRemovals counts a service's instances that are no longer listed but not confirmed as gone.
 type PendingRemovals struct {
 	Missing, Total int
 	Scopes         []string // each as "SOURCE SCOPE", sorted

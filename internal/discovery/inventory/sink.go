@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
-// sink implements source.Sink for one source.
+// sink receives the instance reports of one source and applies them to the inventory.
 type sink struct {
 	in      *Inventory
 	name    registry.Source
@@ -23,20 +23,24 @@ type sink struct {
 	scopes  map[string]*scope // those with a listing, by name
 }
 
+// lock locks the inventory and returns the lock, for the caller to release.
 func (s *sink) lock() sync.Locker {
 	s.in.cfg.Lock.Lock()
 	return s.in.cfg.Lock
 }
 
+// excluded reports whether the scope is a revoked or retired host.
 func (s *sink) excluded(scope string) bool {
 	return s.traits.Deployed && s.in.cfg.Deployments.Excluded(scope)
 }
 
+// Start marks the source as started. refresh updates its listings; tick is true once a second.
 func (s *sink) Start(refresh func(tick bool)) {
 	s.refresh = refresh
 	close(s.started)
 }
 
+// Wake requests that exits be published before the next tick.
 func (s *sink) Wake() { s.in.cfg.Wake() }
 
 func (s *sink) CountUnauthorized() { s.in.cfg.Ingest.Discard(evidence.IdentityMismatch, 1) }
@@ -49,6 +53,7 @@ func (s *sink) Instances() (out []registry.Instance) {
 	return out
 }
 
+// List replaces the instance lists of the given scopes, from the next tick.
 func (s *sink) List(listings ...source.Listing) {
 	defer s.lock().Unlock()
 	for _, l := range listings {
@@ -88,6 +93,7 @@ func (s *sink) Report(scope, id string, r source.Readiness) {
 	s.in.report(scopeID{s.name, scope}, id, r)
 }
 
+// Fail records that a scope cannot be listed. Its instances stay registered.
 func (s *sink) Fail(scope string, err error) {
 	s.in.cfg.Log.Warn("cannot list instances; keeping those already registered",
 		"source", s.name, "scope", scope, "error", err)
@@ -100,6 +106,7 @@ func (s *sink) Fail(scope string, err error) {
 	}
 }
 
+// Forget discards a scope's listing. Its instances stay registered.
 func (s *sink) Forget(scope string) {
 	defer s.lock().Unlock()
 	delete(s.scopes, scope)
@@ -135,6 +142,7 @@ func (s *sink) Create(ctx context.Context, x registry.Instance) error {
 	return nil
 }
 
+// Conflict returns an error if an instance of another source has the address.
 func (s *sink) Conflict(address string) error {
 	defer s.lock().Unlock()
 	return s.conflict(address)

@@ -60,8 +60,8 @@ func (s *Store) Policy(ctx context.Context, name string) (p policy.Policy, decla
 	return p, declared, err
 }
 
-// SetContract validates, stores and returns a contract. Static services supply only outcomes, which
-// is their profile unless hasProfile is set.
+// SetContract validates, stores and returns a health contract. hasProfile means that the user set
+// c.Profile; otherwise a static service defaults to request outcomes only.
 func (s *Store) SetContract(ctx context.Context, r Request, c eligibility.Contract, hasProfile bool) (eligibility.Contract, error) {
 	owner, err := ownership.Owner(ctx, s.Records, r.Service)
 	if err != nil {

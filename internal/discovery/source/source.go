@@ -61,7 +61,7 @@ type Sink interface {
 	Registrar
 }
 
-// Registrar is the part of Sink for sources whose only record of an instance is the registry.
+// Registrar is the part of Sink that serves instances that register themselves.
 type Registrar interface {
 	// Conflict returns an error if the address belongs to another source.
 	Conflict(address string) error
@@ -120,7 +120,7 @@ type Listing struct {
 	Age time.Duration
 }
 
-// ConfirmTicks is the number of ticks after which a watched listing counts as a new one.
+// ConfirmTicks is how long a listing with Watching set must stay unchanged to confirm a removal.
 const ConfirmTicks = 10
 
 // AllScopes makes Sink.Fail apply to every scope of the source.

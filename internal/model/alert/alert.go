@@ -40,7 +40,7 @@ func (a Alert) And(template string, values ...any) Alert {
 	a.Message += placeholder.ReplaceAllStringFunc(template, func(match string) string {
 		key := match[1 : len(match)-1]
 		if _, ok := details[key]; !ok && len(values) > 0 {
-			details[key], values = format(values[0]), values[1:]
+			details[key], values = formatDetailValue(values[0]), values[1:]
 		}
 		return details[key]
 	})
@@ -55,7 +55,7 @@ func (a Alert) AndIf(ok bool, template string, values ...any) Alert {
 	return a.And(template, values...)
 }
 
-func format(value any) string {
+func formatDetailValue(value any) string {
 	switch v := value.(type) {
 	case time.Time:
 		return v.UTC().Format(time.RFC3339)
@@ -70,7 +70,7 @@ func format(value any) string {
 // List is a sequence of alerts.
 type List []Alert
 
-// Add appends the result of New.
+// Add appends an alert whose message is template with each {key} replaced by the next value.
 func (l *List) Add(reason Reason, template string, values ...any) {
 	*l = append(*l, New(reason, template, values...))
 }

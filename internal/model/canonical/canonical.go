@@ -14,11 +14,12 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Message is an encoding under construction. Each method appends to it and returns the result.
+// Message is a deterministic protobuf encoding. Each method appends to it and returns the result.
 type Message []byte
 
 func (m Message) varint(n uint64) Message { return binary.AppendUvarint(m, n) }
 
+// delimited appends s as a length-delimited protobuf field with the given number.
 func (m Message) delimited(field uint64, s string) Message {
 	return append(m.varint(field<<3|2).varint(uint64(len(s))), s...)
 }

@@ -55,7 +55,7 @@ type Instance struct {
 	LastLines []string `json:"lastLines,omitempty"`
 	// ExitStatus is shown as text: "exit status 3", "signal: killed", "unknown (adopted)".
 	ExitStatus string `json:"exitStatus,omitempty"`
-	Adopted    bool   `json:"adopted,omitempty"`
+	Adopted    bool   `json:"adopted,omitempty"` // taken over from an earlier host process
 	// HostError is set if the host, rather than the release, caused the launch to fail.
 	HostError bool `json:"hostError,omitempty"`
 	// PreviousExit has the exit status and last log line of the slot's previous process, if that

@@ -47,7 +47,7 @@ func ParseLabel(text string) (n Label, ok bool) {
 	return unique.Make(text), true
 }
 
-// origin caches the parsed labels of a reporter's latest [Caller].
+// origin caches a reporting client's zone and revision as validated labels.
 type origin struct {
 	caller  Caller
 	labels  [Dimensions]Label
@@ -70,7 +70,7 @@ func (o *origin) set(c Caller) {
 // labeled reports whether the reporter has a zone or a revision.
 func (o *origin) labeled() bool { return o.labels != [Dimensions]Label{} }
 
-// CallerOutcomes is one second of an instance's results from callers with the same label.
+// CallerOutcomes is one second of an instance's results from callers in one zone or revision.
 type CallerOutcomes struct {
 	Caller Label // zero for unlabeled callers and labels beyond the limit
 	Outcomes
@@ -84,7 +84,7 @@ type CallerOutcomes struct {
 // them.
 type Breakdown []CallerOutcomes
 
-// Add adds x under label c.
+// Add adds request results x to the entry for callers with zone or revision c.
 func (ps *Breakdown) Add(c Label, x Outcomes) {
 	at := ps.find(c)
 	if at < 0 && c != (Label{}) && ps.numLabels() == MaxLabels {
@@ -134,7 +134,7 @@ func (ps *Breakdown) last() (at int) {
 	return at
 }
 
-// Total returns the sum of row and its breakdown.
+// Total returns an instance's results from healthy reporters (row) plus failing ones (breakdown).
 func Total(row Outcomes, breakdown *[Dimensions]Breakdown) Outcomes {
 	for i := range breakdown[ByZone] { // both dimensions have the same total
 		Join(&row, breakdown[ByZone][i].Outcomes)
@@ -142,7 +142,7 @@ func Total(row Outcomes, breakdown *[Dimensions]Breakdown) Outcomes {
 	return row
 }
 
-// Tally sums one second of a service's results from callers with the same label.
+// Tally sums one second of a service's request results from callers in one zone or revision.
 type Tally struct {
 	Caller             Label
 	Results, Failed    uint64
@@ -154,9 +154,9 @@ func (t *Tally) Add(o *Tally) {
 	t.Reporters, t.Failing = t.Reporters|o.Reporters, t.Failing|o.Failing
 }
 
-// FindOrInsert returns the index of the entry for label c, creating it if needed. As in [Breakdown],
-// only the first [MaxLabels] labels in hash order are kept. overflow reports that a label was
-// dropped; the index is -1 if that label is c.
+// FindOrInsert returns the index of the entry whose label, as given by name, is c, and calls create
+// if there is none. Only the first [MaxLabels] labels in hash order are kept. overflow reports that a
+// label was dropped; the index is -1 if that label is c.
 func FindOrInsert[T any](all *[]T, c Label, name func(T) Label, create func() T) (at int, overflow bool) {
 	if at = slices.IndexFunc(*all, func(x T) bool { return name(x) == c }); at >= 0 {
 		return at, false

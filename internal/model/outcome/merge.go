@@ -29,19 +29,19 @@ type Partition struct {
 	Healthy          Outcomes
 }
 
-// Part is a [CallerOutcomes] whose label is a 1-based index into [MergedBatch.Callers], or 0 if
-// unlabeled.
+// Part holds an instance's request results from callers in one zone or revision. Caller is the
+// 1-based index of that name in [MergedBatch.Callers], or 0 if the name is unknown.
 type Part struct {
 	Caller int
 	Outcomes
 }
 
-// Group is a service's [Tally] for one zone or revision. Caller is as in [Part]; a group with Caller
-// 0 only indicates that there were unlabeled callers.
+// Group sums a service's request results from callers in one zone or revision. A group with Caller 0
+// only indicates that some callers reported no zone or revision.
 type Group struct {
 	Service            string
-	Revision           bool
-	Caller             int
+	Revision           bool // Caller names a revision rather than a zone
+	Caller             int  // 1-based index into MergedBatch.Callers
 	Results, Failed    uint64
 	Reporters, Failing Sketch // Failing: reporters with at least 50% errors
 }
@@ -66,10 +66,10 @@ type Merger struct {
 	Service func(instance string) (service string, known bool)
 
 	rows       map[string]*pendingRow // keyed by instance ID
-	order      []*pendingRow
-	second     int64
-	reports    int
-	passes     uint64
+	order      []*pendingRow          // values of rows, in order of first report
+	second     int64                  // number of calls to Seal
+	reports    int                    // reports merged in this second
+	passes     uint64                 // numbers each scan of a report, to detect duplicate rows
 	discarded  map[Reason]uint64
 	batch      map[string]Counts               // the current report's totals, keyed by service
 	tallies    map[string]*[Dimensions][]Tally // keyed by service
@@ -82,16 +82,17 @@ type Merger struct {
 type pendingRow struct {
 	Merged
 	stats Accumulator
-	parts [Dimensions]Breakdown
-	pass  uint64 // last pass over a report that included the instance
+	parts [Dimensions]Breakdown // results of failing reporters, by zone and by revision
+	pass  uint64                // last pass over a report that included the instance
 }
 
-// NewMerger returns an empty Merger.
+// NewMerger returns an empty Merger. service looks up the service that an instance belongs to.
 func NewMerger(service func(instance string) (string, bool)) *Merger {
 	return &Merger{Service: service, rows: map[string]*pendingRow{}, discarded: map[Reason]uint64{}, batch: map[string]Counts{}, tallies: map[string]*[Dimensions][]Tally{}, unlabeled: map[string]*[Dimensions]bool{}, identities: Identities{}, quotas: map[string]*Quota{}}
 }
 
-// Add merges one report. Invalid rows and rows for unknown instances are discarded individually.
+// Add merges the report with the given sequence number from stream t. Invalid rows and rows for
+// unknown instances are discarded individually.
 func (m *Merger) Add(t *Stream, number uint64, rows []Observation) {
 	if !t.Admit(number, len(rows), m.second, m.discarded) {
 		return
@@ -126,6 +127,7 @@ func (m *Merger) Add(t *Stream, number uint64, rows []Observation) {
 	}
 }
 
+// row converts s and looks up its service. ok is false for invalid counts or an unknown instance.
 func (m *Merger) row(s *Observation) (service string, row Row, ok bool) {
 	row = Row{OK: s.OK, Failed: s.Failed, Refused: s.Refused, Unanswered: s.Unanswered, Timing: s.Timing}
 	service, ok = m.Service(s.Instance)
@@ -153,6 +155,8 @@ func (m *Merger) firstInPass(instance string, pass uint64) bool {
 	return first
 }
 
+// add merges a reporter's results for one instance. all is its total across the service, and
+// shared is true if other streams use its identity and therefore share its limit.
 func (m *Merger) add(t *Stream, shared bool, instance string, all Counts, row Row) {
 	n, failed := row.Capped()
 	if n == 0 {
@@ -241,6 +245,7 @@ func (s *MergedBatch) labelIndex(c Label, indexes map[Label]int) int {
 	return at
 }
 
+// encodeParts converts ps to wire form, replacing each label with its index in s.Callers.
 func (s *MergedBatch) encodeParts(ps Breakdown, indexes map[Label]int) (out []Part) {
 	for _, p := range ps {
 		out = append(out, Part{s.labelIndex(p.Caller, indexes), p.Outcomes})

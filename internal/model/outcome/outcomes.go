@@ -39,7 +39,7 @@ func (s Sketch) With(hash uint64) Sketch { return s | 1<<(hash%64) }
 // Count estimates the size of the set. Hash collisions make it too low for large sets.
 func (s Sketch) Count() int { return bits.OnesCount64(uint64(s)) }
 
-// Sample returns the row's counts.
+// Sample returns the request and failure counts of x, without the sets of reporters.
 func (x Outcomes) Sample() Sample {
 	return Sample{uint64(x.OK) + uint64(x.Failed), uint64(x.Failed), uint64(x.Compared), x.Expected}
 }

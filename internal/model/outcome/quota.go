@@ -10,6 +10,7 @@ import (
 // caller. Those streams share one reporter's [Quota].
 type Identities map[uint64]identityState // keyed by identity hash
 
+// identityState records which stream last reported under an identity. Ticks are seconds.
 type identityState struct {
 	stream *Stream // most recent stream
 	at     int64   // tick of its last report
@@ -30,6 +31,7 @@ func (s Identities) Shared(t *Stream, now int64) bool {
 // expiryInterval is the number of ticks between sweeps for inactive entries.
 const expiryInterval = 64
 
+// Expire periodically removes identities that have stopped reporting. now is in seconds.
 func (s Identities) Expire(now int64) {
 	if now%expiryInterval == 0 {
 		maps.DeleteFunc(s, func(_ uint64, x identityState) bool { return now-x.at > 1 })
@@ -43,6 +45,7 @@ type Quota struct {
 	usage [64]quotaUsage
 }
 
+// quotaUsage counts one identity's request results against its per-second limit.
 type quotaUsage struct {
 	prev, cur  uint16 // results in the previous and current second
 	ok, failed uint16 // fractional results carried over, in 1/65536
@@ -73,6 +76,7 @@ func (v *Quota) Scale(x Outcomes, now int64) Outcomes {
 	return x
 }
 
+// rotate advances the usage counters to the second now.
 func (v *Quota) rotate(now int64) {
 	if v.tick == now {
 		return

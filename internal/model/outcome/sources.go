@@ -6,7 +6,8 @@ import (
 	"strings"
 )
 
-// Sample counts request results at one instance. Compared and Expected are as in [Outcomes].
+// Sample counts requests to one instance. Compared counts those whose reporter also called other
+// instances, and Expected is the failures predicted from those instances, in thousandths.
 type Sample struct{ Results, Failed, Compared, Expected uint64 }
 
 func (s Sample) Plus(o Sample) Sample {
@@ -59,7 +60,7 @@ func (ss Sources) Merge(more Sources) Sources {
 	return out[:min(len(out), MaxSources)]
 }
 
-// Attribution names the identities, as a suffix for an explanation.
+// Attribution returns text such as "; failures reported by gateway/a", or "" if ss is empty.
 func (ss Sources) Attribution() string {
 	if len(ss) == 0 {
 		return ""

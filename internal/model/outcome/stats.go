@@ -22,7 +22,7 @@ type Timing struct {
 // Histogram lists the non-empty latency buckets in ascending order, each as count*32 + index.
 type Histogram []uint64
 
-const buckets = 32
+const buckets = 32 // number of latency histogram buckets
 
 // bounds holds the upper bound of each bucket, from 0.5 ms to 23 s. The last bucket also holds all
 // longer durations. The bounds are part of the wire and segment formats.
@@ -61,10 +61,10 @@ type Accumulator struct {
 	latency          [buckets]uint32
 }
 
-// maxBusy limits the busy time per request.
+// maxBusy limits the duration that one request adds to Timing.BusyMicros.
 const maxBusy = time.Hour
 
-// AddRow adds a valid row.
+// AddRow adds the request counts and timings of r, which must be valid.
 func (a *Accumulator) AddRow(r *Row) { a.add(r.OK+r.Failed, r.Failed, r.Timing) }
 
 // Add adds s, clamping values that are inconsistent with its request count.
@@ -108,8 +108,8 @@ type Recorder struct {
 	latency atomic.Pointer[[buckets]atomic.Uint32]
 }
 
-// Record adds an attempt. Durations that are not positive are ignored; latency must be zero unless
-// the attempt succeeded.
+// Record adds a request attempt's time to first byte (latency) and total duration (busy). Values that
+// are not positive are ignored; latency must be zero unless the attempt succeeded.
 func (r *Recorder) Record(latency, busy time.Duration) {
 	if busy > 0 {
 		r.busyMicros.Add(uint64(min(busy, maxBusy).Microseconds()))

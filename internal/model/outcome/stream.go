@@ -3,10 +3,10 @@ package outcome
 // Stream is the state of one reporter's connection to a relay or server.
 type Stream struct {
 	identity string
-	hash     uint64
-	last     uint64
+	hash     uint64 // of identity
+	last     uint64 // highest batch sequence number seen
 	limiter  batchLimiter
-	from     origin
+	from     origin // the reporter's zone and revision
 }
 
 // SetCaller sets the reporter's zone and revision for subsequent batches.
@@ -17,8 +17,8 @@ func NewStream(identity string) *Stream {
 	return &Stream{identity: identity, hash: reporterHash(identity)}
 }
 
-// Admit reports whether a batch counts in the current tick. Rejected rows and invalid caller names
-// are added to discarded.
+// Admit reports whether to accept a batch, given its sequence number, row count and the current
+// second. It counts the rows of rejected batches, and invalid caller names, in discarded.
 func (t *Stream) Admit(number uint64, rows int, now int64, discarded map[Reason]uint64) bool {
 	switch {
 	case rows > MaxRows:
@@ -68,9 +68,9 @@ func reporterHash(identity string) uint64 {
 	return h ^ h>>32 // the sketch reads the low bits
 }
 
-// Compare rates capped counts against the reporter's results at the service's other instances in
-// the same second; against earlier seconds, a shared fault would look like an outlier everywhere.
-// The totals in all include this instance.
+// Compare returns the Outcomes of n requests to one instance, comparing their failure rate with the
+// reporter's rate at other instances. all is its total for the service, including this instance, in
+// the same second: against earlier seconds, a shared fault would make every instance an outlier.
 func (t *Stream) Compare(all Counts, n, failed uint32, refused bool) (x Outcomes) {
 	reporter := t.hash
 	x.OK, x.Failed, x.Reporters = n-failed, failed, x.Reporters.With(reporter)

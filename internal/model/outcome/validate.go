@@ -3,7 +3,7 @@ package outcome
 // MaxMergedRows limits the rows in a relay's batch. A larger batch is rejected entirely.
 const MaxMergedRows = 100_000
 
-// SumsTo reports whether the partition is empty or adds up to x in both dimensions.
+// SumsTo reports whether the partition is empty or adds up to x both by zone and by revision.
 func (a *Partition) SumsTo(x *Outcomes) bool {
 	if len(a.Zones)+len(a.Revisions) == 0 {
 		return true
@@ -11,6 +11,7 @@ func (a *Partition) SumsTo(x *Outcomes) bool {
 	return a.partsSumTo(x, a.Zones) && a.partsSumTo(x, a.Revisions)
 }
 
+// partsSumTo reports whether parts are valid and, together with a.Healthy, add up to x.
 func (a *Partition) partsSumTo(x *Outcomes, parts []Part) bool {
 	if len(parts) == 0 || len(parts) > MaxLabels+1 || !validSources(&a.Healthy) {
 		return false

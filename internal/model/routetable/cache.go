@@ -65,11 +65,11 @@ func (c *Cache) Orphaned() []string {
 	return slices.Sorted(maps.Keys(c.orphaned))
 }
 
-// ReasonOrphaned prefixes the NACK reason of an orphaned service.
+// ReasonOrphaned prefixes the report of a cached route that is missing from the received table.
 const ReasonOrphaned = "orphaned: "
 
-// NackReasons returns a new map of the reasons for rejected and orphaned routes, keyed by service, or
-// nil if there are none.
+// NackReasons returns, by service, why the served route differs from the received table: it was
+// rejected, or is missing without a deletion. The map is a copy, or nil if there are no entries.
 func (c *Cache) NackReasons() map[string]string {
 	if c == nil || len(c.rejected)+len(c.orphaned) == 0 {
 		return nil
@@ -89,6 +89,7 @@ func (c *Cache) highWaterMarks() fence.Marks {
 	return c.marks
 }
 
+// mark returns the highest epoch and version accepted from a store incarnation, or nil.
 func (c *Cache) mark(incarnation string) *fence.Mark { return c.highWaterMarks().Find(incarnation) }
 
 // ApplyOptions controls which updates a Cache accepts.

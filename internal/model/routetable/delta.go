@@ -117,7 +117,7 @@ func (t *Table) Diff(old *Table) (changed []Route, dropped []string) {
 			}
 		}
 	}
-	slices.SortFunc(changed, byService)
+	slices.SortFunc(changed, compareByService)
 	slices.Sort(dropped)
 	return changed, dropped
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// servingBuilder builds the serving table of a Cache.
+// servingBuilder builds the table used for routing, keeping old routes for invalid or missing ones.
 type servingBuilder struct {
 	*editor
 	rejected map[string]string       // reason, keyed by service
@@ -48,8 +48,8 @@ func (s *servingBuilder) pruneRejections(received *Table) {
 	maps.DeleteFunc(s.rejected, func(service string, _ string) bool { return received.entry(service) == nil })
 }
 
-// dropOrOrphan handles services missing from the received table: tombstones are dropped, and live
-// routes become orphans. It returns the new orphans.
+// dropOrOrphan handles the services in gone, which the received table no longer lists. It drops the
+// deleted ones, keeps serving the others as of table last, and returns those newly kept.
 func (s *servingBuilder) dropOrOrphan(gone []string, last *Table) []string {
 	var orphans []string
 	for _, service := range gone {
@@ -98,6 +98,7 @@ func (s *servingBuilder) releaseClaimedHosts(changed []Route) {
 	}
 }
 
+// removeHosts removes from a service's route the host names that claimed maps to another service.
 func (s *servingBuilder) removeHosts(service string, claimed map[string]string) {
 	existing := s.t.entry(service)
 	if existing == nil {

@@ -44,7 +44,7 @@ func (c *Cache) Snapshot() Snapshot {
 			s.Retained = append(s.Retained, RetainedRoute{Route: r, Orphaned: v})
 		}
 	}
-	slices.SortFunc(s.Retained, func(a, b RetainedRoute) int { return byService(a.Route, b.Route) })
+	slices.SortFunc(s.Retained, func(a, b RetainedRoute) int { return compareByService(a.Route, b.Route) })
 	return s
 }
 
@@ -69,6 +69,7 @@ func Restore(s Snapshot, validate func(Route) error) *Cache {
 	return c
 }
 
+// restore serves the saved route k if it is valid and received has no valid route for its service.
 func (s *servingBuilder) restore(k RetainedRoute, received *Table, validate func(Route) error) {
 	service := k.Route.Service
 	_, replaces := s.rejected[service]

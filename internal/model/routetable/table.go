@@ -90,11 +90,11 @@ func (t *Table) Routes() []Route {
 			out = append(out, e.route)
 		}
 	}
-	slices.SortFunc(out, byService)
+	slices.SortFunc(out, compareByService)
 	return out
 }
 
-func byService(a, b Route) int { return strings.Compare(a.Service, b.Service) }
+func compareByService(a, b Route) int { return strings.Compare(a.Service, b.Service) }
 
 // Len counts the routes, tombstones included.
 func (t *Table) Len() int {
@@ -104,7 +104,7 @@ func (t *Table) Len() int {
 	return t.count
 }
 
-// shardOf is FNV-1a, folded to one byte.
+// shardOf returns the index of the shard that holds a service's route, using an FNV-1a hash.
 func shardOf(service string) int {
 	h := uint32(2166136261)
 	for i := range len(service) {
@@ -116,9 +116,10 @@ func shardOf(service string) int {
 // editor builds a table from an earlier one; it copies a shard when it first changes it.
 type editor struct {
 	t     Table
-	owned [shardCount]bool
+	owned [shardCount]bool // shards already copied, and so safe to modify
 }
 
+// edit returns a copy-on-write editor of from, which may be nil.
 func edit(from *Table) *editor {
 	b := &editor{}
 	if from != nil {

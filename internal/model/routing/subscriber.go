@@ -57,11 +57,11 @@ type Subscription struct {
 	Role, Name string
 	// Via is the relay that it subscribes through, or empty for this server.
 	Via       string
-	Library   string
+	Library   string // client library name and version
 	Connected bool
 	// Session identifies the process.
 	Session uint64
-	// ExpectedWithin is how much longer a disconnected subscriber counts as stale.
+	// ExpectedWithin is how much longer the control plane waits for the subscriber to reconnect.
 	ExpectedWithin time.Duration
 	// Version is the last version acknowledged or reported as cached, or zero.
 	Version view.Version
@@ -163,7 +163,7 @@ const (
 	SyncDrifted
 )
 
-// State classifies the subscriber.
+// State returns whether the subscriber has the latest view and, if not, why.
 func (s Subscription) State() SyncState {
 	switch {
 	case s.DeniedFor > 0:

@@ -22,7 +22,7 @@ const (
 
 // Load describes the publisher's load in the last second.
 type Load struct {
-	TickDuration time.Duration
+	TickDuration time.Duration // time taken by the last evaluation cycle
 	// SendDelay is the p90 of the time that ready senders waited to be scheduled.
 	SendDelay time.Duration
 	// Subscribers counts connected subscribers, and Stuck those that have pending updates but have not
@@ -47,12 +47,12 @@ func (l Load) SaturationReason() string {
 // Pacer adapts the batch window for deferred changes to the load. The zero value is ready to use.
 type Pacer struct {
 	extra            time.Duration // added to MinBatchWindow
-	unsaturatedTicks int
-	reason           string
-	episodes         uint64
+	unsaturatedTicks int           // seconds without overload since the last adjustment
+	reason           string        // cause of the latest overload
+	episodes         uint64        // periods of overload so far
 }
 
-// Step adjusts the window. It must be called once per second.
+// Step lengthens the batch window under overload and shortens it after. Call it once per second.
 func (p *Pacer) Step(l Load) {
 	reason := l.SaturationReason()
 	switch {
@@ -79,10 +79,10 @@ func (p *Pacer) Shedding() (reason string, ok bool) {
 	return p.reason, true
 }
 
-// Episodes returns the number of times that shedding has started.
+// Episodes returns the number of periods in which overload has extended the batch window.
 func (p *Pacer) Episodes() uint64 { return p.episodes }
 
-// Deferred tracks the services that have unpublished deferred changes.
+// Deferred tracks the services whose non-urgent view changes are waiting to be published.
 type Deferred struct {
 	since map[string]time.Duration // time of the oldest pending change, keyed by service
 }

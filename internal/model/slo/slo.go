@@ -57,7 +57,7 @@ var objectives = [...]Objective{
 	{Addition, 0.99, 30 * time.Second},
 }
 
-// Number orders the versions of one incarnation.
+// Number is the sortable part of a view version: the leader's epoch and the version counter.
 type Number struct{ Epoch, Counter uint64 }
 
 // NumberOf returns the epoch and counter of v.

@@ -30,16 +30,17 @@ type Tracker struct {
 	rotatedAt    time.Duration // start of the current window
 }
 
+// publication tracks the acknowledgements of one published view version.
 type publication struct {
 	number          Number
 	at              time.Duration
 	kind            viewdiff.ChangeKind
-	expected, acked int
+	expected, acked int                  // numbers of subscribers
 	inTime          [len(objectives)]int // timely acknowledgements per objective
 	finalized       bool                 // included in Tracker.past
 }
 
-// sums holds one window's acknowledgement counts per objective.
+// sums counts, per latency objective, the acknowledgements that were due and those that met it.
 type sums struct{ due, inTime [len(objectives)]int }
 
 // Publish records a version and the number of acknowledgements expected for it.
@@ -73,6 +74,7 @@ func (t *Tracker) AcknowledgeTotals(before, now func(Number) int, left int, at t
 	}
 }
 
+// acknowledge counts acknowledgements from a number of callers and adds their delay to latency.
 func (p *publication) acknowledge(callers int, now time.Duration, latency *[numKinds]Histogram) {
 	callers = min(callers, p.expected-p.acked)
 	if callers <= 0 {
@@ -95,9 +97,10 @@ func (p *publication) acknowledge(callers int, now time.Duration, latency *[numK
 // Leave stops expecting one departed caller to acknowledge the versions after the given one.
 func (t *Tracker) Leave(after Number) { t.leave(t.indexAfter(after), 1) }
 
-// LeaveAll is Leave for several callers.
+// LeaveAll stops expecting a number of departed callers to acknowledge versions newer than after.
 func (t *Tracker) LeaveAll(after Number, callers int) { t.leave(t.indexAfter(after), callers) }
 
+// leave expects that many fewer callers to acknowledge the publications from index from onward.
 func (t *Tracker) leave(from, callers int) {
 	for i := from; i < len(t.publications); i++ {
 		if p := &t.publications[i]; !p.finalized {
@@ -179,6 +182,7 @@ func (t *Tracker) finalize(p *publication, now time.Duration) {
 	}
 }
 
+// add counts the due and the timely acknowledgements of p toward each objective that applies.
 func (s *sums) add(p *publication, now time.Duration) {
 	for i, objective := range objectives {
 		if !objective.Kind.matches(p.kind) {
@@ -199,7 +203,7 @@ type Report struct {
 	Published view.Version
 	// Callers counts the callers connected directly or through a relay.
 	Callers int
-	// Disconnected subscribers count as stale for at most ExpectedWithin from now.
+	// Disconnected counts subscribers that are awaited to reconnect, for at most ExpectedWithin.
 	Disconnected   int
 	ExpectedWithin time.Duration
 	// Latency is indexed by [Kind] and covers the current leadership term.

@@ -21,7 +21,7 @@ type Change struct {
 	Service              string
 	Base, To             view.Version // Base is zero in a full update
 	Epoch                view.Epoch
-	Deleted, Empty, Shed bool
+	Deleted, Empty, Shed bool              // copied from view.Service
 	Attributes           *view.Attributes  // nil if unchanged
 	Put                  []view.Endpoint   // added or modified, sorted by ID
 	Removed              []view.Removal    // sorted by ID

@@ -84,6 +84,7 @@ func endpointDigest(e *view.Endpoint) Digest {
 		Text(8, e.Region).Int(9, int64(e.RemovalReason)).Raw(e.Unrecognized))
 }
 
+// statusDigest hashes a view's name, Deleted and Empty flags, and zone statuses.
 func statusDigest(s *view.Service) Digest {
 	buf := make(canonical.Message, 0, 256)
 	d := Hash(append(buf, 's').Text(1, s.Name).Bool(5, s.Deleted).Bool(6, s.Empty))

@@ -22,7 +22,7 @@ func (k ChangeKind) Urgent() bool { return k&Withdraws != 0 }
 // Planned reports whether the removal of an endpoint is planned.
 type Planned func(id string) bool
 
-// Kind classifies the difference.
+// Kind returns flags for whether the diff withdraws failing endpoints, removes them or adds any.
 func (d *Diff) Kind(planned Planned) (k ChangeKind) {
 	if d.from != nil && newlyTripped(d.from.Zones, d.to.Zones) {
 		k = Withdraws
@@ -41,17 +41,17 @@ func (d *Diff) Kind(planned Planned) (k ChangeKind) {
 	return cmp.Or(k, Adds)
 }
 
-// UrgentChanges is the part of a Diff that cannot be deferred: unplanned removals, weights
-// lowered by health, and guard trips. A planned removal is deferred, so that it never overtakes
-// an earlier addition.
+// UrgentChanges is the part of a Diff that must be sent at once: unplanned removals, weights lowered
+// by health, and zones where the fraction guard started limiting ejections. A planned removal is
+// deferred, so that it never overtakes an earlier addition.
 type UrgentChanges struct {
 	published, target *view.Service
 	lowered           []view.Endpoint // sorted by ID
 	removed           []view.Removal  // sorted by ID
-	tripped           bool
+	tripped           bool            // the fraction guard became active in a zone
 }
 
-// Urgent returns the urgent part of the difference.
+// Urgent returns the changes that must be sent at once to move traffic away from failures.
 func (d *Diff) Urgent(planned Planned) UrgentChanges {
 	u := UrgentChanges{published: d.from, target: d.to, tripped: newlyTripped(d.from.Zones, d.to.Zones)}
 	for _, p := range d.pairs {
@@ -90,6 +90,7 @@ func lowered(before, after *view.Endpoint) bool {
 		(after.Verdict == view.Degraded || after.Verdict != before.Verdict || after.Weight == 0)
 }
 
+// newlyTripped reports whether the fraction guard has started limiting ejections in any zone.
 func newlyTripped(before, after []view.ZoneStatus) bool {
 	return slices.ContainsFunc(after, func(a view.ZoneStatus) bool {
 		return a.DegradedConfidence && !slices.ContainsFunc(before, func(b view.ZoneStatus) bool {

@@ -9,22 +9,23 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Queue feeds one consumer from its own goroutine. It holds at most one entry per service.
+// Queue delivers views to one consumer from its own goroutine, queuing at most one per service.
 type Queue struct {
 	watch   *Watch
-	in, out *Consumer
+	in, out *Consumer  // in enqueues the Watch's events; out is the subscriber
 	changed *sync.Cond // on Watch.mu, which guards the fields below
 
 	pending                  map[string]change
-	urgent, deferred         []string // the keys of pending
-	processed                map[string]update
-	beginPending, endPending bool // events that are still to be delivered
+	urgent, deferred         []string          // the keys of pending
+	processed                map[string]update // last view delivered, by service
+	beginPending, endPending bool              // events that are still to be delivered
 	closed                   bool
 }
 
+// change combines the events for one service that a consumer has not received yet.
 type change struct {
 	kind      viewdiff.ChangeKind
-	forgotten bool
+	forgotten bool // the view was dropped, so Forget must be called first
 }
 
 // Subscribe adds a consumer that may block without delaying the publisher or other consumers. It
@@ -90,6 +91,7 @@ func (q *Queue) run() {
 	}
 }
 
+// processFirst removes the first service from list and delivers its pending change to the consumer.
 func (q *Queue) processFirst(list *[]string) {
 	service := (*list)[0]
 	*list = (*list)[1:]
@@ -107,6 +109,7 @@ func (q *Queue) processFirst(list *[]string) {
 	}
 }
 
+// unlocked releases the Watch's lock while it calls f.
 func (q *Queue) unlocked(f func()) {
 	q.watch.mu.Unlock()
 	defer q.watch.mu.Lock()

@@ -35,10 +35,11 @@ type Watch struct {
 	queues    []*Queue
 }
 
+// update is a published view and its position in the order of publication.
 type update struct {
 	view      *view.Service
 	sequence  uint64
-	delivered func() // optional
+	delivered func() // optional; called once all consumers have processed view
 }
 
 // Attach adds a consumer that runs on the publisher's goroutine, before those added later. It is
@@ -126,7 +127,7 @@ func (w *Watch) deliverLocked(v *view.Service, kind viewdiff.ChangeKind, deliver
 	w.confirmLocked(v.Name)
 }
 
-// confirmLocked reports the progress of the slowest consumer to the source.
+// confirmLocked calls the delivered callback of the service's newest view that all consumers have.
 func (w *Watch) confirmLocked(service string) {
 	oldest := w.latest[service]
 	for _, q := range w.queues {

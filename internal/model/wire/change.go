@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// ChangeProto encodes a change. Its epoch is omitted if it equals that of the stream's welcome.
+// ChangeProto encodes a view change, omitting its epoch if that is welcome, the handshake's epoch.
 func ChangeProto(c viewdiff.Change, welcome view.Epoch) *pb.ViewChange {
 	p := &pb.ViewChange{
 		Service: c.Service, BaseEpoch: c.Base.Epoch, BaseCounter: c.Base.Counter, Counter: c.To.Counter,
@@ -33,7 +33,7 @@ func ChangeProto(c viewdiff.Change, welcome view.Epoch) *pb.ViewChange {
 	return p
 }
 
-// Change decodes a change, given the region and epoch of the stream's welcome.
+// Change decodes a view change, given the region and leader epoch from the stream's handshake.
 func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, error) {
 	if n := len(p.GetDigest()); n != 16 {
 		return viewdiff.Change{}, fmt.Errorf("cannot decode a view change for %s: digest has %d bytes, expected 16", p.GetService(), n)
@@ -45,8 +45,8 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 		Service: p.Service, Epoch: e, Digest: viewdiff.DigestFromBytes([16]byte(p.Digest)),
 		To:      view.Version{Region: region, Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.Counter},
 		Deleted: p.Deleted, Empty: p.Empty, Shed: p.Shed, Kind: viewdiff.ChangeKind(p.Kind),
-		Put: convert(p.Put, endpoint), Removed: convert(p.Removed, removal),
-		Zones: convert(p.Zones, zoneStatus), SameZones: p.ZonesUnchanged,
+		Put: convert(p.Put, decodeEndpoint), Removed: convert(p.Removed, decodeRemoval),
+		Zones: convert(p.Zones, decodeZoneStatus), SameZones: p.ZonesUnchanged,
 	}
 	if p.BaseCounter != 0 {
 		c.Base = view.Version{Region: region, Incarnation: e.Incarnation, Epoch: p.BaseEpoch, Counter: p.BaseCounter}
@@ -55,7 +55,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 		c.Attributes = &view.Attributes{
 			Protocol: view.Protocol(a.Protocol), Owner: a.Owner, Labels: a.Labels,
 			Callers: a.AllowedCallers, AnyZone: a.AnyZone, GuardFloor: view.GuardFloor(a.GuardFloor),
-			Tags: convert(a.Tags, tag), Shares: convert(a.Shares, share), Unrecognized: unknownFields(a),
+			Tags: convert(a.Tags, decodeTag), Shares: convert(a.Shares, decodeShare), Unrecognized: unknownFields(a),
 		}
 	}
 	return c, nil
@@ -69,7 +69,7 @@ func endpointProto(e view.Endpoint) *pb.Endpoint {
 	})
 }
 
-func endpoint(p *pb.Endpoint) view.Endpoint {
+func decodeEndpoint(p *pb.Endpoint) view.Endpoint {
 	return view.Endpoint{
 		ID: p.Id, Revision: p.Revision, Address: p.Address, Region: p.Region, Zone: p.Zone,
 		Weight: int(p.Weight), Verdict: viewdiff.VerdictOf(int32(p.Verdict)), Unrecognized: unknownFields(p),
@@ -81,7 +81,7 @@ func removalProto(r view.Removal) *pb.EndpointRemoval {
 	return &pb.EndpointRemoval{Id: r.ID, Reason: pb.RemovalReason(r.Reason)}
 }
 
-func removal(p *pb.EndpointRemoval) view.Removal {
+func decodeRemoval(p *pb.EndpointRemoval) view.Removal {
 	return view.Removal{ID: p.Id, Reason: view.RemovalReason(p.Reason)}
 }
 
@@ -92,7 +92,7 @@ func zoneStatusProto(m view.ZoneStatus) *pb.ZoneStatus {
 	})
 }
 
-func zoneStatus(p *pb.ZoneStatus) view.ZoneStatus {
+func decodeZoneStatus(p *pb.ZoneStatus) view.ZoneStatus {
 	return view.ZoneStatus{
 		Group: p.Group, Zone: p.Zone, DegradedConfidence: p.DegradedConfidence,
 		Counted: int(p.Counted), InRotation: int(p.InRotation), Unrecognized: unknownFields(p),
@@ -103,7 +103,7 @@ func tagProto(t view.Tag) *pb.RouteTag {
 	return withUnknownFields(t.Unrecognized, &pb.RouteTag{Name: t.Name, Revisions: t.Revisions})
 }
 
-func tag(p *pb.RouteTag) view.Tag {
+func decodeTag(p *pb.RouteTag) view.Tag {
 	return view.Tag{Name: p.Name, Revisions: p.Revisions, Unrecognized: unknownFields(p)}
 }
 
@@ -111,7 +111,7 @@ func shareProto(s view.Share) *pb.RouteShare {
 	return withUnknownFields(s.Unrecognized, &pb.RouteShare{Percent: clampUint32(s.Percent), Revisions: s.Revisions})
 }
 
-func share(p *pb.RouteShare) view.Share {
+func decodeShare(p *pb.RouteShare) view.Share {
 	return view.Share{Percent: int(min(p.Percent, 100)), Revisions: p.Revisions, Unrecognized: unknownFields(p)}
 }
 

@@ -77,7 +77,7 @@ func RouteProto(r routetable.Route) *pb.Route {
 func Route(p *pb.Route) routetable.Route {
 	r := routetable.Route{
 		Service: p.GetService(), Sequence: p.GetSequence(), Deleted: p.GetDeleted(),
-		Hosts: NilIfEmpty(p.GetHosts()), Limits: limits(p.GetLimits()), Unrecognized: unknownFields(p),
+		Hosts: NilIfEmpty(p.GetHosts()), Limits: decodeLimits(p.GetLimits()), Unrecognized: unknownFields(p),
 	}
 	for _, s := range p.GetRevoked() {
 		r.Revoked = append(r.Revoked, routetable.SlotRange{
@@ -113,7 +113,7 @@ func limitsProto(l routetable.Limits) *pb.Limits {
 	})
 }
 
-func limits(p *pb.Limits) routetable.Limits {
+func decodeLimits(p *pb.Limits) routetable.Limits {
 	return routetable.Limits{
 		MaxWaiting: int(p.GetMaxWaiting()), FirstByte: p.GetFirstByte().AsDuration(),
 		Drain: p.GetDrain().AsDuration(), Idempotent: p.GetIdempotent(), Unrecognized: unknownFields(p),

@@ -47,14 +47,14 @@ func Check(c Caller, service string, allowed []string) error {
 		return nil
 	}
 	for _, entry := range allowed {
-		if c.matches(entry) {
+		if c.matchesAllowEntry(entry) {
 			return nil
 		}
 	}
 	return &DeniedError{c, service}
 }
 
-func (c Caller) matches(entry string) bool {
+func (c Caller) matchesAllowEntry(entry string) bool {
 	role, rest, _ := strings.Cut(entry, "/")
 	name, workload, hasWorkload := strings.Cut(rest, "/")
 	if role != c.Role || name != "*" && name != c.Name {

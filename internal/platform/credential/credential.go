@@ -27,7 +27,7 @@ type Credential struct {
 	Bundle []*x509.Certificate // trusted certificate authorities
 	TLS    tls.Certificate
 
-	files Files
+	files Files // the PEM data from which it was parsed
 }
 
 // ID returns the SPIFFE ID, such as spiffe://fairlead/caller/batch.

@@ -45,7 +45,7 @@ func (d *Dir) Reload() error {
 	for i, name := range []string{FileKey, FileCert, FileBundle} {
 		stats[i], _ = os.Stat(filepath.Join(d.dir, name)) // Read reports the error
 	}
-	if slices.EqualFunc(stats, d.stats, unchanged) {
+	if slices.EqualFunc(stats, d.stats, fileUnchanged) {
 		return d.err
 	}
 	d.stats = stats
@@ -61,7 +61,7 @@ func (d *Dir) Reload() error {
 	return d.err
 }
 
-func unchanged(a, b os.FileInfo) bool {
+func fileUnchanged(a, b os.FileInfo) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
@@ -132,7 +132,7 @@ func (d *Dir) NotAfter() time.Time {
 // RenewAt returns the time at which renewal is due.
 func (d *Dir) RenewAt() time.Time { return field(d, (*Credential).RenewAt) }
 
-// Managed reports whether a host renews the credential.
+// Managed reports whether a Fairlead host renews the credential, so that this process need not.
 func (d *Dir) Managed() bool {
 	_, err := os.Stat(filepath.Join(d.dir, FileManaged))
 	return err == nil
@@ -146,7 +146,8 @@ func (d *Dir) TLS(roles ...string) *tls.Config {
 	return ClientTLS(d, time.Now, roles...)
 }
 
-// Run renews the credential, unless it is managed, until ctx is done. onError may be nil.
+// Run renews the credential with sign until ctx is done, unless a host renews it. onError, if not
+// nil, receives each failure.
 func (d *Dir) Run(ctx context.Context, sign SignFunc, onError func(error)) {
 	Renewer{Paused: d.Managed, OnError: onError}.RunWhenIssued(ctx, d, sign)
 }

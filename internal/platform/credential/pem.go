@@ -40,7 +40,7 @@ func NewKey() (Key, error) {
 
 // ParseKey decodes exactly one ECDSA private key.
 func ParseKey(content []byte) (Key, error) {
-	parsed, err := decodeOne(content, pemKey, x509.ParsePKCS8PrivateKey)
+	parsed, err := parseSinglePEMBlock(content, pemKey, x509.ParsePKCS8PrivateKey)
 	if err != nil {
 		return Key{}, err
 	}
@@ -65,7 +65,7 @@ func (k Key) Request() ([]byte, error) {
 
 // ParseRequest decodes a certificate request and checks that it is signed by its P-256 key.
 func ParseRequest(content []byte) (*x509.CertificateRequest, error) {
-	csr, err := decodeOne(content, pemCSR, x509.ParseCertificateRequest)
+	csr, err := parseSinglePEMBlock(content, pemCSR, x509.ParseCertificateRequest)
 	if err != nil {
 		return nil, fmt.Errorf("cannot parse certificate request: %w", err)
 	}
@@ -78,7 +78,7 @@ func ParseRequest(content []byte) (*x509.CertificateRequest, error) {
 	return csr, nil
 }
 
-func decodeOne[T any](content []byte, blockType string, parse func([]byte) (T, error)) (zero T, _ error) {
+func parseSinglePEMBlock[T any](content []byte, blockType string, parse func([]byte) (T, error)) (zero T, _ error) {
 	block, rest := pem.Decode(content)
 	if block == nil || block.Type != blockType || len(bytes.TrimSpace(rest)) != 0 {
 		return zero, fmt.Errorf("expected exactly one PEM block of type %s", blockType)

@@ -105,7 +105,7 @@ func (r Renewer) Run(ctx context.Context, s Store, sign SignFunc) error {
 			retry.Sleep(ctx, wait)
 			continue
 		}
-		if err = r.attempt(ctx, s, sign); err == nil {
+		if err = r.renewOnce(ctx, s, sign); err == nil {
 			backoff.Reset()
 			continue
 		}
@@ -117,7 +117,7 @@ func (r Renewer) Run(ctx context.Context, s Store, sign SignFunc) error {
 	return ctx.Err()
 }
 
-func (r Renewer) attempt(ctx context.Context, s Store, sign SignFunc) error {
+func (r Renewer) renewOnce(ctx context.Context, s Store, sign SignFunc) error {
 	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
 	if err := Renew(ctx, s, sign); err != nil {

@@ -89,7 +89,7 @@ func (v Verifier) VerifyChain(chain []*x509.Certificate) error {
 		at = leaf.NotAfter
 	}
 	_, err := leaf.Verify(x509.VerifyOptions{
-		Roots: pool(v.Roots), Intermediates: pool(chain[1:]), CurrentTime: at,
+		Roots: newCertPool(v.Roots), Intermediates: newCertPool(chain[1:]), CurrentTime: at,
 		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
 	})
 	if errors.As(err, new(x509.UnknownAuthorityError)) {
@@ -101,7 +101,7 @@ func (v Verifier) VerifyChain(chain []*x509.Certificate) error {
 	return nil
 }
 
-func pool(certs []*x509.Certificate) *x509.CertPool {
+func newCertPool(certs []*x509.Certificate) *x509.CertPool {
 	p := x509.NewCertPool()
 	for _, c := range certs {
 		p.AddCert(c)
@@ -109,10 +109,10 @@ func pool(certs []*x509.Certificate) *x509.CertPool {
 	return p
 }
 
-type subject struct{ role, name string }
+type spiffeSubject struct{ role, name string }
 
 // subjectOf returns the zero subject unless the certificate's only URI is a SPIFFE ID.
-func subjectOf(c *x509.Certificate) (s subject) {
+func subjectOf(c *x509.Certificate) (s spiffeSubject) {
 	if len(c.URIs) == 1 && c.URIs[0].Scheme == "spiffe" && c.URIs[0].Host != "" {
 		s.role, s.name, _ = strings.Cut(strings.TrimPrefix(c.URIs[0].Path, "/"), "/")
 	}

@@ -191,9 +191,9 @@ func TestContextErrors_RoundTrip(t *testing.T) {
 
 func TestReadDetail_IgnoresUnknownDetails(t *testing.T) {
 	e := &Error{Code: Conflict}
-	e.readDetail((&Error{Code: "king"}).info())
+	e.readDetail((&Error{Code: "king"}).toErrorInfo())
 	e.readDetail(wrapperspb.String("x"))
-	foreign := (&Error{Code: NotFound}).info()
+	foreign := (&Error{Code: NotFound}).toErrorInfo()
 	foreign.Domain = "elsewhere"
 	e.readDetail(foreign)
 	if e.Code != Conflict {

@@ -27,7 +27,7 @@ func ToConnect(err error) *connect.Error {
 	e := asError(err)
 	out := connect.NewError(wireCode(err, e.Code), errors.New(e.Message))
 	// Marshaling a few strings is not expected to fail.
-	if d, derr := connect.NewErrorDetail(e.info()); derr == nil {
+	if d, derr := connect.NewErrorDetail(e.toErrorInfo()); derr == nil {
 		out.AddDetail(d)
 	}
 	return out
@@ -49,7 +49,7 @@ func ToGRPC(err error) error {
 	}
 	e := asError(err)
 	st := status.New(codes.Code(wireCode(err, e.Code)), e.Message)
-	if detailed, derr := st.WithDetails(e.info()); derr == nil {
+	if detailed, derr := st.WithDetails(e.toErrorInfo()); derr == nil {
 		st = detailed
 	}
 	return st.Err()
@@ -58,7 +58,7 @@ func ToGRPC(err error) error {
 // FromGRPC is like [FromConnect], for an error from a gRPC client.
 func FromGRPC(err error) error { return FromConnect(err) }
 
-func (e *Error) info() *errdetails.ErrorInfo {
+func (e *Error) toErrorInfo() *errdetails.ErrorInfo {
 	info := &errdetails.ErrorInfo{Reason: string(e.Code), Domain: detailDomain}
 	info.Metadata = map[string]string{detailHint: e.Hint, detailReason: e.Reason}
 	maps.DeleteFunc(info.Metadata, func(_, v string) bool { return v == "" })
@@ -150,6 +150,7 @@ func fromWire(err error) *Error {
 	return out
 }
 
+// readDetail copies the code, hint and reason from an RPC error detail, if it is Fairlead's.
 func (e *Error) readDetail(v any) {
 	info, ok := v.(*errdetails.ErrorInfo)
 	if !ok || info.GetDomain() != detailDomain || !Code(info.GetReason()).Known() {
@@ -159,7 +160,7 @@ func (e *Error) readDetail(v any) {
 	e.Reason = info.GetMetadata()[detailReason]
 }
 
-// wireCause keeps errors.Is(err, context.Canceled) true across the wire.
+// wireCause joins err with the context error that status c stands for, if any, so errors.Is works.
 func wireCause(err error, c connect.Code) error {
 	switch {
 	case c == connect.CodeCanceled && !errors.Is(err, context.Canceled):

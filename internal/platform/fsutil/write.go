@@ -45,6 +45,7 @@ func writeAll(data []byte) func(*os.File) error {
 	}
 }
 
+// commit writes tmp with fill, syncs and closes it, and renames it to path.
 func commit(tmp *os.File, path string, fill func(*os.File) error) error {
 	err := fill(tmp)
 	if err == nil {
@@ -65,6 +66,7 @@ func SyncDir(dir string) error { return syncDir(os.Open(dir)) }
 // SyncDirIn is SyncDir for a directory within root.
 func SyncDirIn(root *os.Root, dir string) error { return syncDir(root.Open(dir)) }
 
+// syncDir syncs and closes the directory d. If opening d failed with err, it returns err.
 func syncDir(d *os.File, err error) error {
 	if err != nil {
 		return err

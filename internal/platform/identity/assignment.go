@@ -11,8 +11,9 @@ import (
 	"strings"
 )
 
-// SignAssignment returns a token that carries payload and the CA's signature. Equal payloads give
-// equal tokens, so repeating an assignment changes nothing.
+// SignAssignment signs payload, which assigns an instance to a host, and returns a token with both
+// payload and signature. Equal payloads give equal tokens, so repeating an assignment changes
+// nothing.
 func (ca *CA) SignAssignment(payload []byte) (string, error) {
 	encoded := base64.RawURLEncoding.EncodeToString(payload)
 	signature, err := ca.key.Private.Sign(nil, assignmentDigest(encoded), crypto.SHA256) // RFC 6979
@@ -49,7 +50,8 @@ func verifyAssignment(token string, roots ...*x509.Certificate) ([]byte, error) 
 	return nil, errors.New("the assignment token is missing or has an invalid signature")
 }
 
-// assignmentDigest has a prefix so that the signature cannot be mistaken for a certificate's.
+// assignmentDigest returns the hash to sign for an assignment token. The payload is prefixed so that
+// the signature cannot be mistaken for a certificate's.
 func assignmentDigest(payload string) []byte {
 	sum := sha256.Sum256([]byte("fairlead assignment\x00" + payload))
 	return sum[:]

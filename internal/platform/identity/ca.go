@@ -46,7 +46,7 @@ type CA struct {
 	opt  CAOptions
 	key  credential.Key
 	cert *x509.Certificate
-	lock *os.File
+	lock *os.File // lock on the CA's directory; nil after Close
 }
 
 // HasCA reports whether dir contains a CA key.
@@ -152,7 +152,7 @@ func (ca *CA) checkTrustDomain() error {
 
 func (ca *CA) selfSign() (*x509.Certificate, error) {
 	id := ID{TrustDomain: ca.opt.TrustDomain, Role: Control, Name: "ca"}
-	if err := id.check(); err != nil {
+	if err := id.validate(); err != nil {
 		return nil, err
 	}
 	now := ca.opt.Now()
@@ -166,10 +166,10 @@ func (ca *CA) selfSign() (*x509.Certificate, error) {
 		IsCA:                  true,
 		MaxPathLenZero:        true,
 	}
-	return ca.create(template, template, &ca.key.Private.PublicKey)
+	return ca.signCertificate(template, template, &ca.key.Private.PublicKey)
 }
 
-func (ca *CA) create(template, parent *x509.Certificate, pub *ecdsa.PublicKey) (*x509.Certificate, error) {
+func (ca *CA) signCertificate(template, parent *x509.Certificate, pub *ecdsa.PublicKey) (*x509.Certificate, error) {
 	// CreateCertificate generates a random serial number.
 	der, err := x509.CreateCertificate(rand.Reader, template, parent, pub, ca.key.Private)
 	if err != nil {

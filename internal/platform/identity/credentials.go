@@ -84,7 +84,8 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	return closeAfter(conn, p.NotAfter.Sub(now()), stop), info, nil
 }
 
-// IsRole reports whether [ServerCredentials] accept the connection.
+// IsRole reports whether the peer may use the internal gRPC services: it negotiated HTTP/2 and has an
+// unexpired certificate for a role other than operator or control.
 func IsRole(cs tls.ConnectionState, now time.Time) bool {
 	_, err := rolePeer(cs, now)
 	return err == nil
@@ -125,6 +126,7 @@ type expiringConn struct {
 	unregister func() // removes the revocation callback
 }
 
+// closeAfter wraps conn so that it closes after d. The wrapper's Close also calls unregister.
 func closeAfter(conn net.Conn, d time.Duration, unregister func()) net.Conn {
 	return &expiringConn{conn, time.AfterFunc(d, func() { _ = conn.Close() }), unregister}
 }

@@ -69,7 +69,7 @@ func ParseID(s string) (ID, error) {
 	if !ok {
 		return ID{}, fmt.Errorf("cannot parse identity %q: expected spiffe://<trust domain>/<role>/<name>", s)
 	}
-	if err := id.check(); err != nil {
+	if err := id.validate(); err != nil {
 		return ID{}, fmt.Errorf("cannot parse identity %q: %w", s, err)
 	}
 	return id, nil
@@ -83,7 +83,7 @@ func (id ID) String() string {
 // IsZero reports whether id is empty.
 func (id ID) IsZero() bool { return id == ID{} }
 
-func (id ID) check() error {
+func (id ID) validate() error {
 	if !id.Role.Known() {
 		return fmt.Errorf("role %q is not one of %v", string(id.Role), Roles())
 	}

@@ -21,7 +21,7 @@ const (
 	damagedExt   = ".damaged" // appended to the names of corrupt files
 )
 
-// roleLayout has no separate bundle file, so switching to a new CA is atomic.
+// roleLayout names a Keystore's files. It has no bundle file, so switching to a new CA is atomic.
 var roleLayout = credential.Layout{Key: fileKey, Cert: fileIdentity}
 
 // ErrNotJoined reports that the keystore has no certificate yet.
@@ -132,7 +132,7 @@ func (k *Keystore) Current() (*credential.Credential, error) {
 	return k.current, nil
 }
 
-// Joined reports whether the role has joined.
+// Joined reports whether the keystore has a certificate, which it gets by joining the cluster.
 func (k *Keystore) Joined() bool {
 	_, err := k.Current()
 	return err == nil
@@ -207,6 +207,7 @@ func (k *Keystore) Install(certPEM, bundlePEM []byte) error {
 	return nil
 }
 
+// acceptLocked checks that c is currently valid and has the keystore's role and identity.
 func (k *Keystore) acceptLocked(c *credential.Credential) error {
 	switch id, err := ParseID(c.ID()); {
 	case err != nil:

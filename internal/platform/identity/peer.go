@@ -71,15 +71,15 @@ func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 	}, nil
 }
 
-type peerKey struct{}
+type peerContextKey struct{}
 
 // ContextWithPeer returns a context that carries p.
 func ContextWithPeer(ctx context.Context, p Peer) context.Context {
-	return context.WithValue(ctx, peerKey{}, p)
+	return context.WithValue(ctx, peerContextKey{}, p)
 }
 
 // PeerFromContext returns the peer stored in ctx, or an anonymous peer.
 func PeerFromContext(ctx context.Context) Peer {
-	p, _ := ctx.Value(peerKey{}).(Peer)
+	p, _ := ctx.Value(peerContextKey{}).(Peer)
 	return p
 }

@@ -56,14 +56,16 @@ func Redeem(ctx context.Context, tokens TokenStore, req JoinRequest, trustDomain
 	return ID{}, err
 }
 
+// redemption is a parsed request to exchange a join token for an identity.
 type redemption struct {
 	tok         Token
 	req         JoinRequest
-	key         string
+	key         string // SHA-256 of the requester's public key, in hex
 	trustDomain string
 	now         time.Time
 }
 
+// attempt verifies the join token, marks it as used and returns the identity to issue.
 func (r redemption) attempt(ctx context.Context, tokens TokenStore) (ID, error) {
 	rec, version, err := tokens.Token(ctx, r.tok.ID)
 	if err != nil {
@@ -72,7 +74,7 @@ func (r redemption) attempt(ctx context.Context, tokens TokenStore) (ID, error) 
 	if err := r.tok.Verify(rec, r.now); err != nil {
 		return ID{}, err
 	}
-	id, err := r.identity(rec)
+	id, err := r.identityToIssue(rec)
 	if err != nil {
 		return ID{}, err
 	}
@@ -89,7 +91,7 @@ func (r redemption) attempt(ctx context.Context, tokens TokenStore) (ID, error) 
 	return id, nil
 }
 
-func (r redemption) identity(rec TokenRecord) (ID, error) {
+func (r redemption) identityToIssue(rec TokenRecord) (ID, error) {
 	if r.req.Role != "" && r.req.Role != rec.Role {
 		return ID{}, fmt.Errorf("%w for role %s: it was created for role %s", ErrTokenInvalid, r.req.Role, rec.Role)
 	}
@@ -98,7 +100,7 @@ func (r redemption) identity(rec TokenRecord) (ID, error) {
 		return ID{}, fmt.Errorf("%w for the name %q: it was created for %q", ErrTokenInvalid, name, rec.Name)
 	}
 	id := ID{TrustDomain: r.trustDomain, Role: rec.Role, Name: name}
-	if err := id.check(); err != nil {
+	if err := id.validate(); err != nil {
 		return ID{}, err
 	}
 	return id, nil

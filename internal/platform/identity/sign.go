@@ -17,8 +17,8 @@ import (
 type SignOption func(*signOptions)
 
 type signOptions struct {
-	hosts       []string
-	serviceHost string
+	hosts       []string // DNS names and IP addresses to include in the certificate
+	serviceHost string   // the host to which a service identity is issued
 }
 
 // ForHost records the host to which a service identity is issued, which distinguishes the service's
@@ -36,7 +36,7 @@ func WithHosts(hosts ...string) SignOption {
 
 // Sign issues a certificate for id and the request's public key. It ignores any names in the request.
 func (ca *CA) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, error) {
-	if err := id.check(); err != nil {
+	if err := id.validate(); err != nil {
 		return nil, fmt.Errorf("cannot sign certificate: %w", err)
 	}
 	if id.TrustDomain != ca.opt.TrustDomain {
@@ -46,19 +46,19 @@ func (ca *CA) Sign(csrPEM []byte, id ID, opts ...SignOption) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign %s: %w", id, err)
 	}
-	template, err := ca.template(id, opts)
+	template, err := ca.certificateTemplate(id, opts)
 	if err != nil {
 		return nil, fmt.Errorf("cannot sign %s: %w", id, err)
 	}
 	// credential.ParseRequest accepts only ECDSA keys.
-	cert, err := ca.create(template, ca.cert, csr.PublicKey.(*ecdsa.PublicKey))
+	cert, err := ca.signCertificate(template, ca.cert, csr.PublicKey.(*ecdsa.PublicKey))
 	if err != nil {
 		return nil, err
 	}
 	return credential.EncodeCerts(cert), nil
 }
 
-func (ca *CA) template(id ID, opts []SignOption) (*x509.Certificate, error) {
+func (ca *CA) certificateTemplate(id ID, opts []SignOption) (*x509.Certificate, error) {
 	now := ca.opt.Now()
 	if now.Before(ca.cert.NotBefore) || !now.Before(ca.cert.NotAfter) {
 		return nil, fmt.Errorf("invalid CA: %w", &credential.ClockError{Cert: ca.cert, Now: now})
@@ -82,10 +82,10 @@ func (ca *CA) template(id ID, opts []SignOption) (*x509.Certificate, error) {
 	if s.serviceHost != "" {
 		t.Subject.OrganizationalUnit = []string{s.serviceHost}
 	}
-	return t, addHosts(t, id.Role, s.hosts)
+	return t, addSubjectAltNames(t, id.Role, s.hosts)
 }
 
-func addHosts(t *x509.Certificate, role Role, hosts []string) error {
+func addSubjectAltNames(t *x509.Certificate, role Role, hosts []string) error {
 	if role != Control {
 		if len(hosts) > 0 {
 			return fmt.Errorf("host names are allowed only in control-plane certificates, not for role %s", role)
@@ -147,6 +147,7 @@ func (ca *CA) RefreshControl(k *Keystore, host string) error {
 // Issued reports whether this CA issued c.
 func (ca *CA) Issued(c *credential.Credential) bool { return ca.key.Matches(c.Bundle[0]) }
 
+// isFresh reports whether this CA issued c and c is not yet due for renewal.
 func (ca *CA) isFresh(c *credential.Credential) bool {
 	return ca.Issued(c) && ca.opt.Now().Before(c.RenewAt())
 }

@@ -40,7 +40,7 @@ func (k *Keystore) ClientTLS(expect ...Role) *tls.Config {
 	return withLeafCheck(cfg)
 }
 
-// withLeafCheck extends cfg.VerifyConnection with checkLeaf.
+// withLeafCheck makes cfg also reject peer certificates that have a bad ID or are not yet valid.
 func withLeafCheck(cfg *tls.Config) *tls.Config {
 	verify := cfg.VerifyConnection
 	cfg.VerifyConnection = func(cs tls.ConnectionState) error {

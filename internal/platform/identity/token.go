@@ -77,7 +77,7 @@ func NewToken(role Role, name, fingerprint string, now time.Time, ttl time.Durat
 	}
 	t := Token{ID: encodeBase32(random[:tokenIDBytes]), secret: encodeBase32(random[tokenIDBytes:]), CAFingerprint: fingerprint[:fingerprintHexLen]}
 	rec := TokenRecord{ID: t.ID, Role: role, Name: name, SecretHash: t.secretHash(), CreatedAt: now, ExpiresAt: now.Add(ttl)}
-	return t.text(), rec, nil
+	return t.encodeWithSecret(), rec, nil
 }
 
 // ParseToken parses "fl1.<id>.<secret>.<CA fingerprint>". Its errors never include the token.
@@ -99,7 +99,7 @@ func (t Token) String() string { return tokenVersion + "." + t.ID + ".***." + t.
 // GoString redacts the secret, like String.
 func (t Token) GoString() string { return t.String() }
 
-func (t Token) text() string {
+func (t Token) encodeWithSecret() string {
 	return strings.Join([]string{tokenVersion, t.ID, t.secret, t.CAFingerprint}, ".")
 }
 
@@ -124,9 +124,9 @@ func encodeBase32(b []byte) string {
 	return base32.NewEncoding(tokenAlphabet).WithPadding(base32.NoPadding).EncodeToString(b)
 }
 
-func isBase32(s string, size int) bool {
+func isBase32(s string, decodedLen int) bool {
 	b, err := base32.NewEncoding(tokenAlphabet).WithPadding(base32.NoPadding).DecodeString(s)
-	return err == nil && len(b) == size && encodeBase32(b) == s
+	return err == nil && len(b) == decodedLen && encodeBase32(b) == s
 }
 
 func isHex(s string, chars int) bool {

@@ -224,7 +224,7 @@ func FuzzParseToken(f *testing.F) {
 			}
 			return
 		}
-		if got := tok.text(); got != strings.TrimSpace(s) {
+		if got := tok.encodeWithSecret(); got != strings.TrimSpace(s) {
 			t.Errorf("%q was read as %q", s, got)
 		}
 	})
@@ -239,7 +239,7 @@ func FuzzParseID(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if id.String() != s || id.check() != nil || strings.ContainsAny(id.Name, "/\\") || strings.HasPrefix(id.Name, ".") {
+		if id.String() != s || id.validate() != nil || strings.ContainsAny(id.Name, "/\\") || strings.HasPrefix(id.Name, ".") {
 			t.Errorf("%q was read as %+v", s, id)
 		}
 	})

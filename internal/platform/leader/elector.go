@@ -76,7 +76,7 @@ func (e *Elector) Run(ctx context.Context, tasks ...Task) {
 	}
 }
 
-// lead runs t, and a further term after each suspension. It returns why leadership ended.
+// lead runs tasks for term t, and again after each Suspend. It returns why leadership ended.
 func (e *Elector) lead(ctx context.Context, t *Term, tasks []Task) error {
 	for {
 		if err := e.runTerm(ctx, t, tasks); !errors.Is(err, errSuspended) || ctx.Err() != nil {
@@ -92,6 +92,7 @@ func (e *Elector) lead(ctx context.Context, t *Term, tasks []Task) error {
 	}
 }
 
+// runTerm runs tasks and renews the lease until term t ends, and returns why it ended.
 func (e *Elector) runTerm(parent context.Context, t *Term, tasks []Task) (err error) {
 	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)

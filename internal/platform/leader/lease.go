@@ -33,14 +33,16 @@ var (
 
 var errExpired = fmt.Errorf("the lease could not be renewed for %s", leaseDuration)
 
+// epochRecord is the stored result of the latest leader election.
 type epochRecord struct {
 	Number     uint64    `json:"number"`
-	Nonce      string    `json:"nonce"`
-	Holder     string    `json:"holder,omitempty"`
+	Nonce      string    `json:"nonce"`            // random; unique even if Number is reused
+	Holder     string    `json:"holder,omitempty"` // the leader's name
 	Address    string    `json:"address,omitempty"`
 	AcquiredAt time.Time `json:"acquiredAt"`
 }
 
+// heartbeatRecord is the leader's latest lease renewal. Nonce identifies the leader's epoch.
 type heartbeatRecord struct {
 	Nonce string    `json:"nonce"`
 	At    time.Time `json:"at"`
@@ -53,7 +55,7 @@ type lease struct {
 	epochVersion, heartbeatVersion uint64
 
 	epoch    epochRecord
-	released bool
+	released bool // the leader gave up the lease
 }
 
 func readLease(ctx context.Context, s store.Store) (lease, error) {
@@ -117,7 +119,7 @@ func (e *Elector) reasonToAcquire(l lease, age time.Duration) string {
 	return ""
 }
 
-// acquire writes the next epoch, provided that the lease is still l.
+// acquire makes this replica the leader if the stored lease is still l. reason is for the log.
 func (e *Elector) acquire(ctx context.Context, l lease, reason string) (*Term, error) {
 	t := &Term{cfg: e.cfg, reason: reason, acquired: time.Now(), nonces: map[string]bool{}}
 	t.version = l.epochVersion
@@ -149,7 +151,8 @@ func (t *Term) keepAlive(ctx context.Context) {
 	}
 }
 
-// heartbeat does not retry a commit with an unknown outcome, because the next one replaces it.
+// heartbeat writes a lease renewal, or gives up the lease if released is set. It does not retry a
+// commit with an unknown outcome, because the next heartbeat replaces it.
 func (t *Term) heartbeat(ctx context.Context, released bool) error {
 	fence := t.fence()
 	body, err := json.Marshal(heartbeatRecord{Nonce: t.Epoch().Nonce, At: time.Now(), Released: released})

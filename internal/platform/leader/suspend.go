@@ -26,18 +26,20 @@ func (e *Elector) Suspend(d time.Duration) error {
 	return nil
 }
 
-// Resume ends the current suspension, if any.
+// Resume ends the simulated control-plane outage that Suspend started, if any.
 func (e *Elector) Resume() { e.resume(e.suspension()) }
 
-// Suspended reports whether a suspension is in progress.
+// Suspended reports whether a control-plane outage simulated by Suspend is in progress.
 func (e *Elector) Suspended() bool { return e.suspension() != nil }
 
+// suspension returns a channel that is closed when the simulated outage ends, or nil if none.
 func (e *Elector) suspension() chan struct{} {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.resumed
 }
 
+// resume ends the simulated outage that the channel identifies, if it is still in progress.
 func (e *Elector) resume(suspension chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

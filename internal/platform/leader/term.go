@@ -43,23 +43,24 @@ func (t *Term) Done() <-chan struct{} { return t.done }
 // Sequence returns a store sequence that advances whenever a document of one of the kinds changes.
 func (t *Term) Sequence(kinds ...string) uint64 { return t.cache.LastChange(kinds...) }
 
-// Wait blocks until the tasks' indexes contain the commit with the given sequence.
+// Wait blocks until the leader's in-memory indexes contain the store commit with that sequence.
 func (t *Term) Wait(ctx context.Context, sequence uint64) error { return t.cache.Wait(ctx, sequence) }
 
-// Epoch returns the epoch that fences the term's commands. RaiseEpoch changes it.
+// Epoch returns the leader epoch, by which peers detect a former leader. RaiseEpoch changes it.
 func (t *Term) Epoch() view.Epoch {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.epoch
 }
 
+// fence returns a precondition that fails a commit if the leader epoch has changed.
 func (t *Term) fence() store.Check {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return store.Check{Key: epochKey, Version: t.version}
 }
 
-// Commit is Apply for plain writes. With none, it verifies that this replica is still the leader.
+// Commit stores writes atomically if this replica is still the leader. With none, it only checks.
 func (t *Term) Commit(ctx context.Context, writes []store.Write) error {
 	_, err := t.Apply(ctx, store.Apply{Writes: writes})
 	return err
@@ -106,12 +107,12 @@ func (t *Term) resolveConflict(c *store.ConflictError) error {
 		t.cancel(ErrDeposed)
 		return ErrDeposed
 	}
-	t.adoptLocked(r, c.Current.Version)
+	t.setEpochLocked(r, c.Current.Version)
 	return nil
 }
 
-func (t *Term) adoptLocked(r epochRecord, version uint64) {
-	t.version = version
+func (t *Term) setEpochLocked(r epochRecord, recordVersion uint64) {
+	t.version = recordVersion
 	t.epoch = view.Epoch{Incarnation: t.cfg.Store.Incarnation(), Number: r.Number, Nonce: r.Nonce}
 }
 
@@ -126,6 +127,7 @@ func (t *Term) RaiseEpoch(ctx context.Context, above uint64) error {
 	return err
 }
 
+// writeEpoch stores a leader epoch greater than both above and the current one, if checks pass.
 func (t *Term) writeEpoch(ctx context.Context, above uint64, checks ...store.Check) error {
 	next := epochRecord{Nonce: newID(), Holder: t.cfg.Name, Address: t.cfg.Address, AcquiredAt: time.Now()}
 	t.mu.Lock()
@@ -142,7 +144,7 @@ func (t *Term) writeEpoch(ctx context.Context, above uint64, checks ...store.Che
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if err == nil && sequence > t.version {
-		t.adoptLocked(next, sequence)
+		t.setEpochLocked(next, sequence)
 	}
 	return err
 }

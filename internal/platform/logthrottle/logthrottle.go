@@ -22,8 +22,8 @@ type Throttle struct {
 	// Grace is how long failures must persist before the first one is logged.
 	Grace time.Duration
 
-	since, next time.Time
-	wait        time.Duration
+	since, next time.Time     // time of the first failure, and earliest time to log again
+	wait        time.Duration // current interval between log messages
 }
 
 // Failed records a failure and reports whether to log it.

@@ -26,7 +26,7 @@ const (
 // ErrTaken means that another source owns the name.
 var ErrTaken = errors.New("already exists")
 
-// Record assigns a service name to a source.
+// Record names the source of instances (Host, Lease or Static) that owns a service name.
 type Record struct {
 	Service string `json:"service"`
 	Source  string `json:"source"`
@@ -50,13 +50,13 @@ func Claim(ctx context.Context, st store.Store, service, source string) (store.W
 			"%s %w as a %s service", service, ErrTaken, Adjective(r.Source))
 	}
 	body, err := json.Marshal(Record{Service: service, Source: source})
-	return store.Write{Key: key(service), Expect: version, Body: body}, err
+	return store.Write{Key: ownerKey(service), Expect: version, Body: body}, err
 }
 
 // Release returns the write that frees the name. The write is unconditional, so the owner must
 // commit it together with a conditional deletion of its last record of the service.
 func Release(service string) store.Write {
-	return store.Write{Key: key(service), Unconditional: true, Delete: true}
+	return store.Write{Key: ownerKey(service), Unconditional: true, Delete: true}
 }
 
 // Adjective describes a source's services in messages, as in "a deployed service".
@@ -64,4 +64,4 @@ func Adjective(source string) string {
 	return cmp.Or(map[string]string{Host: "deployed", Lease: "registered"}[source], source)
 }
 
-func key(service string) store.Key { return store.Key{Kind: Kind, Name: service} }
+func ownerKey(service string) store.Key { return store.Key{Kind: Kind, Name: service} }

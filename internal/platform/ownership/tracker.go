@@ -19,9 +19,9 @@ type Tracker struct {
 	commit func(context.Context, []store.Write) error
 
 	mu      sync.Mutex
-	owners  map[store.Key]Record // instance records that exist or may exist
-	counts  map[Record]int
-	claimed map[Record]bool // committed, and not being released
+	owners  map[store.Key]Record // service and source of each instance record that may exist
+	counts  map[Record]int       // number of instance records per service and source
+	claimed map[Record]bool      // name claims that are stored and not being released
 }
 
 // NewTracker returns a Tracker that reads from st and writes with commit.
@@ -32,7 +32,7 @@ func NewTracker(st store.Store, commit func(context.Context, []store.Write) erro
 	}
 }
 
-// Track counts an instance record that is already stored.
+// Track registers the stored instance record at key as a use of owner's service name.
 func (t *Tracker) Track(owner Record, key store.Key) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -42,8 +42,8 @@ func (t *Tracker) Track(owner Record, key store.Key) {
 	}
 }
 
-// Create commits an instance record, with the claim if one is needed. After an error the record
-// may exist, so the caller must delete it through Commit.
+// Create commits the instance record w, and claims the service name for owner if necessary. After an
+// error the record may exist, so the caller must delete it through Commit.
 func (t *Tracker) Create(ctx context.Context, owner Record, w store.Write) error {
 	t.Track(owner, w.Key) // from here on, no release starts
 	for {
@@ -62,13 +62,13 @@ func (t *Tracker) Create(ctx context.Context, owner Record, w store.Write) error
 			t.claimed[owner] = true
 			t.mu.Unlock()
 		}
-		if !lostRace(err) {
+		if !isOwnershipConflict(err) {
 			return err
 		}
 	}
 }
 
-// Commit commits any writes, and with them releases each name whose last records they delete.
+// Commit stores writes, and frees each service name whose last instance record they delete.
 func (t *Tracker) Commit(ctx context.Context, writes []store.Write) error {
 	all := slices.Clip(writes)
 	for owner := range t.vacated(writes) {
@@ -79,10 +79,10 @@ func (t *Tracker) Commit(ctx context.Context, writes []store.Write) error {
 		// Check again, because the version may be that of a concurrent Create. A later Create
 		// rewrites the record, so either it or this release conflicts.
 		if stored == owner && t.vacated(writes)[owner] {
-			all = append(all, store.Write{Key: key(owner.Service), Expect: version, Delete: true})
+			all = append(all, store.Write{Key: ownerKey(owner.Service), Expect: version, Delete: true})
 		}
 	}
-	if err := t.commit(ctx, all); lostRace(err) {
+	if err := t.commit(ctx, all); isOwnershipConflict(err) {
 		return t.Commit(ctx, writes)
 	} else if err != nil {
 		return err
@@ -100,7 +100,7 @@ func (t *Tracker) Commit(ctx context.Context, writes []store.Write) error {
 	return nil
 }
 
-// vacated returns the owners that the writes leave without records, and marks them unclaimed.
+// vacated returns the name claims whose last instance record writes delete, and marks them unclaimed.
 func (t *Tracker) vacated(writes []store.Write) map[Record]bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -116,7 +116,7 @@ func (t *Tracker) vacated(writes []store.Write) map[Record]bool {
 	return vacated
 }
 
-func lostRace(err error) bool {
+func isOwnershipConflict(err error) bool {
 	conflict := store.AsConflict(err)
 	return conflict != nil && conflict.Key.Kind == Kind
 }

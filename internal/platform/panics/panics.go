@@ -14,8 +14,8 @@ import (
 
 // Recorder recovers panics. The zero value is ready, and it is safe for concurrent use.
 type Recorder struct {
-	n    atomic.Uint64
-	last atomic.Value // string
+	n    atomic.Uint64 // number of recovered panics
+	last atomic.Value  // string: message and stack of the latest panic
 }
 
 // Count returns the number of recovered panics.

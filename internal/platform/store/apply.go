@@ -137,6 +137,7 @@ func (a Apply) Digest() Digest {
 
 // Writes to a hash.Hash never fail.
 
+// putKey adds k to h. Writes to a hash.Hash never fail.
 func putKey(h hash.Hash, k Key) {
 	putBytes(h, []byte(k.Kind))
 	putBytes(h, []byte(k.Name))

@@ -28,6 +28,7 @@ func (o *Ops) InstrumentListener(l net.Listener, name string) net.Listener {
 	return &instrumentedListener{Listener: l, log: o.log.With("listener", name), failures: o.acceptErrors.WithLabelValues(name), now: time.Now}
 }
 
+// instrumentedListener counts and logs the Accept errors of a listener.
 type instrumentedListener struct {
 	net.Listener
 	log      *slog.Logger

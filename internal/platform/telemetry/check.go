@@ -11,7 +11,7 @@ import (
 type checkResult struct {
 	name string
 	err  error
-	note Note
+	note Note // optional message from a readiness check that passed
 }
 
 // Note is returned by a readiness check in place of an error, to pass with an informational message.
@@ -26,8 +26,8 @@ type check struct {
 
 	mu      sync.Mutex
 	pending chan struct{} // closed when the current run finishes; nil if idle
-	since   time.Time
-	last    error // result of the last finished run
+	since   time.Time     // when the latest run started
+	last    error         // result of the last finished run
 }
 
 func (o *Ops) runChecks() []checkResult {
@@ -91,6 +91,7 @@ func (c *check) runRecovering() (err error) {
 	return c.run()
 }
 
+// outcome returns the readiness check's result if done is closed, and otherwise a timeout error.
 func (c *check) outcome(done <-chan struct{}) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

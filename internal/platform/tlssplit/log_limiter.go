@@ -20,6 +20,7 @@ type logLimiter struct {
 	sources map[string]*sourceState // keyed by remote host and error
 }
 
+// sourceState counts the handshake warnings suppressed for one host and error since loggedAt.
 type sourceState struct {
 	loggedAt   time.Time
 	suppressed int

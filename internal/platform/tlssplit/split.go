@@ -38,10 +38,11 @@ func (o Splitter) Split(ln net.Listener, cfg *tls.Config) (matched, others net.L
 	s := &split{Splitter: o, ln: ln, cfg: withHelloTracking(cfg), slots: make(chan struct{}, o.MaxHandshakes), open: 2, failed: make(chan struct{})}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.matched, s.others = newSubListener(s), newSubListener(s)
-	s.running.Go(s.accept)
+	s.running.Go(s.acceptLoop)
 	return s.matched, s.others
 }
 
+// split accepts TLS connections on ln and routes each to the matched or others listener.
 type split struct {
 	Splitter
 	ln              net.Listener
@@ -64,7 +65,7 @@ type split struct {
 	failed    chan struct{}
 }
 
-func (s *split) accept() {
+func (s *split) acceptLoop() {
 	defer close(s.failed)
 	for {
 		if !s.acquireSlot() {
@@ -150,7 +151,7 @@ type handshakeConn struct {
 	evicted    atomic.Bool // closed by evictIdle
 }
 
-// withHelloTracking returns a copy of cfg that sets gotHello on each connection.
+// withHelloTracking returns a copy of cfg that marks each connection when its ClientHello arrives.
 func withHelloTracking(cfg *tls.Config) *tls.Config {
 	next := cfg.GetConfigForClient
 	cfg = cfg.Clone()
@@ -238,6 +239,7 @@ func (s *split) release() error {
 	return err
 }
 
+// subListener is one of the two listeners that Splitter.Split returns.
 type subListener struct {
 	split *split
 	conns chan *tls.Conn

@@ -32,12 +32,12 @@ type stringRule func(string) (string, error)
 // stringRules overrides the default rule, by Message.field or by field name. Informational fields
 // are shortened instead of rejected, so that a long error message cannot disconnect a host.
 var stringRules = map[string]stringRule{
-	"zone":     require(Label),
-	"revision": require(Label),
+	"zone":     ruleFromValidator(Label),
+	"revision": ruleFromValidator(Label),
 
-	"RegisterRequest.address": require(Address),
-	"InstanceReport.address":  require(Address),
-	"InstanceOffer.address":   require(Address),
+	"RegisterRequest.address": ruleFromValidator(Address),
+	"InstanceReport.address":  ruleFromValidator(Address),
+	"InstanceOffer.address":   ruleFromValidator(Address),
 	"RelayState.address":      listenerAddress,
 	"credit_address":          listenerAddress,
 	"public_address":          listenerAddress,
@@ -55,26 +55,27 @@ var stringRules = map[string]stringRule{
 	"previous_exit":                  singleLine(maxText),
 	"reason":                         singleLine(maxText),
 	"unschedulable_reason":           singleLine(maxText),
-	"error":                          multiLine,
-	"last_lines":                     multiLine,
+	"error":                          truncateText,
+	"last_lines":                     truncateText,
 }
 
-// checkedByHandler lists fields that this package leaves alone.
+// checkedByHandler lists the request fields that API handlers validate instead of this package.
 var checkedByHandler = map[string]bool{
 	"DeployRequest.template": true, // commands and environment values are arbitrary text
 	"Subscription.service":   true, // one bad name must not end the client's other subscriptions
 	"SubscriptionEdit.drop":  true,
 }
 
-func require(check func(string) error) stringRule {
+func ruleFromValidator(check func(string) error) stringRule {
 	return func(s string) (string, error) { return s, check(s) }
 }
 
-// listenerAddress ignores case, because the default is the machine's host name.
-func listenerAddress(s string) (string, error) { return require(Address)(strings.ToLower(s)) }
+// listenerAddress validates HOST:PORT after lowercasing it, since it defaults to the machine's name.
+func listenerAddress(s string) (string, error) { return ruleFromValidator(Address)(strings.ToLower(s)) }
 
-func multiLine(s string) (string, error) { return truncate(s, maxText), nil }
+func truncateText(s string) (string, error) { return truncate(s, maxText), nil }
 
+// singleLine returns a rule that truncates to limit bytes and blanks unprintable characters.
 func singleLine(limit int) stringRule {
 	return func(s string) (string, error) {
 		return strings.Map(func(r rune) rune {
@@ -112,7 +113,7 @@ func checkMessage(m protoreflect.Message) error {
 	if len(m.GetUnknown()) > 0 {
 		m.SetUnknown(nil)
 	}
-	for _, f := range fieldsOf(m.Descriptor()) {
+	for _, f := range fieldsToValidate(m.Descriptor()) {
 		if !m.Has(f.desc) {
 			continue
 		}
@@ -123,7 +124,7 @@ func checkMessage(m protoreflect.Message) error {
 	return nil
 }
 
-// field is a variable-size field and its limits.
+// field is a variable-size protobuf field and the rule that validates its strings.
 type field struct {
 	desc protoreflect.FieldDescriptor
 	rule stringRule
@@ -131,7 +132,7 @@ type field struct {
 
 var fieldCache sync.Map // message descriptor to []field
 
-func fieldsOf(message protoreflect.MessageDescriptor) []field {
+func fieldsToValidate(message protoreflect.MessageDescriptor) []field {
 	if cached, ok := fieldCache.Load(message); ok {
 		return cached.([]field)
 	}
@@ -144,7 +145,7 @@ func fieldsOf(message protoreflect.MessageDescriptor) []field {
 		if checkedByHandler[qualified] || !variable && name != "csr_pem" {
 			continue
 		}
-		f := field{desc, require(Identifier)}
+		f := field{desc, ruleFromValidator(Identifier)}
 		for _, key := range []string{name, qualified} {
 			if rule := stringRules[key]; rule != nil {
 				f.rule = rule
@@ -186,6 +187,7 @@ func (f field) checkMap(entries protoreflect.Map) error {
 	return nil
 }
 
+// checkValue validates one value of the field, and calls set if the field's rule rewrites it.
 func (f field) checkValue(kind protoreflect.Kind, v protoreflect.Value, set func(protoreflect.Value)) error {
 	switch kind {
 	case protoreflect.MessageKind:
@@ -203,7 +205,7 @@ func (f field) checkValue(kind protoreflect.Kind, v protoreflect.Value, set func
 	}
 }
 
-// Unary is a grpc.UnaryServerInterceptor that applies [Request].
+// Unary is a gRPC interceptor that enforces the field limits of [Request] on unary calls.
 func Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	if err := Request(req); err != nil {
 		return nil, errcode.ToGRPC(err)
@@ -211,14 +213,14 @@ func Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.Unar
 	return next(ctx, req)
 }
 
-// Stream is a grpc.StreamServerInterceptor that applies [Request] to every received message.
+// Stream is a gRPC interceptor that enforces the field limits of [Request] on each received message.
 func Stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	return next(srv, stream{ss})
+	return next(srv, validatingStream{ss})
 }
 
-type stream struct{ grpc.ServerStream }
+type validatingStream struct{ grpc.ServerStream }
 
-func (s stream) RecvMsg(m any) error {
+func (s validatingStream) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(m); err != nil {
 		return err
 	}

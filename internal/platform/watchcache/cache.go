@@ -52,7 +52,7 @@ func Open(ctx context.Context, s store.Store, log *slog.Logger, indexes ...Index
 	return c, nil
 }
 
-// Notify calls Updated on every index.
+// Notify signals every index that all indexes are up to date, by calling its Updated method.
 func (c *Cache) Notify() {
 	for _, index := range c.indexes {
 		index.Updated()
@@ -63,18 +63,18 @@ func (c *Cache) Notify() {
 // when ctx is done or the store is closed or rolled back.
 func (c *Cache) Run(ctx context.Context) error {
 	for {
-		err := c.watch(ctx)
+		err := c.applyWatchedCommits(ctx)
 		if ctx.Err() == nil {
 			c.log.Warn("store watch failed; listing again", "error", err)
 		}
-		if err := c.relist(ctx); err != nil {
+		if err := c.reloadWithRetry(ctx); err != nil {
 			return err
 		}
 		c.Notify()
 	}
 }
 
-func (c *Cache) watch(ctx context.Context) error {
+func (c *Cache) applyWatchedCommits(ctx context.Context) error {
 	defer c.watcher.Close()
 	for ctx.Err() == nil {
 		commit, err := c.watcher.Next(ctx)
@@ -87,7 +87,7 @@ func (c *Cache) watch(ctx context.Context) error {
 	return ctx.Err()
 }
 
-func (c *Cache) relist(ctx context.Context) error {
+func (c *Cache) reloadWithRetry(ctx context.Context) error {
 	for ; ctx.Err() == nil; retry.Sleep(ctx, relistDelay) {
 		err := c.list(ctx)
 		if err == nil || errors.Is(err, store.ErrFuture) || errors.Is(err, store.ErrClosed) {
@@ -97,6 +97,7 @@ func (c *Cache) relist(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// list loads all documents into the indexes and opens a watch from that snapshot.
 func (c *Cache) list(ctx context.Context) error {
 	for {
 		documents, sequence, err := c.store.List(ctx, store.Query{})

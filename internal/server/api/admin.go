@@ -22,7 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 )
 
-// adminAPI implements AdminAPIService.
+// adminAPI serves cluster administration RPCs: join tokens, hosts, gateways and cluster information.
 type adminAPI struct {
 	store      store.Store
 	state      *state.Reader
@@ -37,7 +37,7 @@ type adminAPI struct {
 func (a *adminAPI) CreateToken(ctx context.Context, req *connect.Request[fairleadv1.CreateTokenRequest]) (*connect.Response[fairleadv1.CreateTokenResponse], error) {
 	m := req.Msg
 	token, expires, err := a.enrollment.CreateToken(ctx, identity.Role(m.GetRole()), m.GetName(), m.GetTtl().AsDuration())
-	return respond(&fairleadv1.CreateTokenResponse{Token: token, ExpiresAt: timestamp(expires)}, err)
+	return respond(&fairleadv1.CreateTokenResponse{Token: token, ExpiresAt: timestampProto(expires)}, err)
 }
 
 // ListGateways returns the registered gateways and their live state, sorted by name.
@@ -218,6 +218,7 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 	return connect.NewResponse(out), nil
 }
 
+// placementWarnings reports the revisions in use whose instances are poorly spread.
 func placementWarnings(revisions []service.Revision, catalogs map[string]service.Catalog, w *service.World) (out []*fairleadv1.Condition) {
 	for _, r := range revisions {
 		if catalogs[r.Service].Referenced(r.Name) {

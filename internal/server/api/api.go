@@ -104,16 +104,15 @@ func principal(ctx context.Context) string { return identity.PeerFromContext(ctx
 type Discovery interface {
 	// InstanceStatuses returns a service's instances, or false if there is no health data yet.
 	InstanceStatuses(service string) ([]engine.InstanceStatus, bool)
-	// CapabilityMismatches returns the differences between a service's capability profile and the
-	// evidence received.
+	// CapabilityMismatches compares the health signals that a service declares with those received.
 	CapabilityMismatches(service string) []engine.ProfileMismatch
 	// Probers returns all probers and the number of instances without one. observing is false if there
 	// is no health data yet.
 	Probers() (all []scheduler.ProberState, unprobed int, observing bool)
-	// Guards returns a service's tripped fraction guards.
+	// Guards returns a service's fraction guards that tripped because too many instances are unhealthy.
 	Guards(service string) []engine.GuardState
-	// DecideGuard applies an operator's decision to the matching guards that await one, and returns
-	// them.
+	// DecideGuard accepts or declines ejections that await an operator's approval, and returns the
+	// affected guards.
 	DecideGuard(ctx context.Context, service string, d engine.GuardDecision) ([]engine.GuardState, error)
 }
 
@@ -140,7 +139,8 @@ type Views interface {
 	ShedDelay() (window time.Duration, reason string)
 }
 
-// Diagnostics compares sources with the registry and replays evidence.
+// Diagnostics finds instances on which a source and the registry disagree, and tests health
+// contracts.
 type Diagnostics interface {
 	DiffSources() (sources []inventory.SourceState, differences []inventory.Difference, observing bool)
 	// ReplayContract evaluates a proposed contract against a service's retained evidence.

@@ -27,7 +27,7 @@ func serviceProto(d service.Desired) *fairleadv1.Service {
 		HostNames:         d.HostNames,
 		RestartGeneration: d.RestartGeneration,
 		UpdatedBy:         d.By,
-		UpdatedAt:         timestamp(d.At),
+		UpdatedAt:         timestampProto(d.At),
 		Paused:            d.Paused,
 		Traffic:           convertAll(d.Traffic, targetProto),
 	}
@@ -37,7 +37,7 @@ func targetProto(t service.Target) *fairleadv1.TrafficTarget {
 	return &fairleadv1.TrafficTarget{Revision: t.Revision, Percent: int32(t.Percent), Tag: t.Tag}
 }
 
-func timestamp(t time.Time) *timestamppb.Timestamp {
+func timestampProto(t time.Time) *timestamppb.Timestamp {
 	if t.IsZero() {
 		return nil
 	}
@@ -53,7 +53,7 @@ func fromMessage(m proto.Message, record any) error {
 	return json.Unmarshal(text, record)
 }
 
-// toMessage is the inverse of fromMessage.
+// toMessage fills the protobuf message m from a Go struct that has the same JSON form.
 func toMessage(record any, m proto.Message) error {
 	text, err := json.Marshal(record)
 	if err != nil {
@@ -81,10 +81,11 @@ func viewSubscribers(views Views, name string) (published string, out []*fairlea
 	return views.Published(name).String(), out
 }
 
-func pendingStops(leader Leader, name string) (out []*fairleadv1.PendingStop) {
-	for _, w := range leader.PendingStops(name) {
+// pendingStops lists a service's instance stops that await client acknowledgements.
+func pendingStops(leader Leader, serviceName string) (out []*fairleadv1.PendingStop) {
+	for _, w := range leader.PendingStops(serviceName) {
 		out = append(out, &fairleadv1.PendingStop{
-			Instances: w.Instances, Clients: int32(w.Callers.Callers), ClientNames: w.Callers.Names, Deadline: timestamp(w.Until), Message: w.Text(),
+			Instances: w.Instances, Clients: int32(w.Callers.Callers), ClientNames: w.Callers.Names, Deadline: timestampProto(w.Until), Message: w.Text(),
 		})
 	}
 	return out
@@ -94,7 +95,7 @@ func conditionProto(a alert.Alert) *fairleadv1.Condition {
 	if a.Reason == "" {
 		return nil
 	}
-	return &fairleadv1.Condition{Reason: string(a.Reason), Details: a.Details, Since: timestamp(a.Since), Message: a.Message}
+	return &fairleadv1.Condition{Reason: string(a.Reason), Details: a.Details, Since: timestampProto(a.Since), Message: a.Message}
 }
 
 func conditionsProto(lists ...[]alert.Alert) []*fairleadv1.Condition {

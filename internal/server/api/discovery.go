@@ -26,7 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// discoveryAPI implements DiscoveryAPIService.
+// discoveryAPI serves operator RPCs for instance health, service settings, subscribers and drills.
 type discoveryAPI struct {
 	store       store.Store
 	state       *state.Reader
@@ -65,12 +65,13 @@ func instanceHealthProto(s engine.InstanceStatus, w *service.World) *fairleadv1.
 	return &fairleadv1.InstanceHealth{
 		Id: s.ID, Revision: s.Revision, Slot: s.Slot, Host: s.Host, Zone: s.Zone, Address: s.Address,
 		Verdict: string(s.Verdict), Rule: s.Rule.String(), Weight: float64(s.PublishedWeight) / view.FullWeight,
-		Since: timestamp(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),
+		Since: timestampProto(s.ChangedAt), Terminating: s.Terminating, Changes: int32(s.Flaps), Confidence: confidenceProto(s),
 		HostUnreachable: s.Host != "" && w.HostUnreachable(s.Host),
 	}
 }
 
-// confidenceProto returns nil if the verdict is not based on evidence.
+// confidenceProto describes how complete and recent an instance's health signals are. It returns nil
+// if the verdict does not depend on them.
 func confidenceProto(s engine.InstanceStatus) *fairleadv1.Confidence {
 	if !s.Rule.IsEvidenceBased() && s.Rule != eligibility.Starting {
 		return nil
@@ -131,7 +132,7 @@ func (a *discoveryAPI) ListTransitions(ctx context.Context, req *connect.Request
 			return nil, err
 		}
 		for _, c := range changes {
-			p := &fairleadv1.PolicyChange{At: timestamp(c.At), Author: c.By, Kind: c.Kind}
+			p := &fairleadv1.PolicyChange{At: timestampProto(c.At), Author: c.By, Kind: c.Kind}
 			for _, f := range c.Changes {
 				p.Changes = append(p.Changes, &fairleadv1.FieldChange{Field: f.Field, Old: f.Old, New: f.New})
 			}
@@ -153,6 +154,7 @@ func requestStatsProto(s outcome.Stats) *fairleadv1.RequestStats {
 	return m
 }
 
+// DecideGuard accepts or declines ejections that await an operator's approval.
 func (a *discoveryAPI) DecideGuard(ctx context.Context, req *connect.Request[fairleadv1.DecideGuardRequest]) (*connect.Response[fairleadv1.DecideGuardResponse], error) {
 	m := req.Msg
 	if err := a.health.checkServiceExists(ctx, m.GetService()); err != nil {
@@ -169,7 +171,7 @@ func (a *discoveryAPI) DecideGuard(ctx context.Context, req *connect.Request[fai
 func guardProto(g engine.GuardState) *fairleadv1.GuardState {
 	return &fairleadv1.GuardState{
 		Group: g.Group, Zone: g.Zone, Mode: string(g.Mode), Counted: int32(g.Counted), InRotation: int32(g.InRotation), Served: int32(g.Served),
-		Decision: string(g.Decision), DecidedBy: g.By, Since: timestamp(g.Since),
+		Decision: string(g.Decision), DecidedBy: g.By, Since: timestampProto(g.Since),
 	}
 }
 
@@ -180,7 +182,7 @@ func (a *discoveryAPI) ListProbers(context.Context, *connect.Request[fairleadv1.
 	for _, p := range all {
 		m := &fairleadv1.ProberStatus{
 			Name: p.Name, Zone: p.Zone, Connected: p.Connected, LastSeenAge: durationpb.New(p.SinceLastSeen), Targets: int32(p.Targets), CrossZoneTargets: int32(p.CrossZone),
-			Assignment: p.Assignment, Expired: p.Unreachable, Suspect: !p.SuspectSince.IsZero(), SuspectSince: timestamp(p.SuspectSince), SuspectReason: p.SuspectReason,
+			Assignment: p.Assignment, Expired: p.Unreachable, Suspect: !p.SuspectSince.IsZero(), SuspectSince: timestampProto(p.SuspectSince), SuspectReason: p.SuspectReason,
 		}
 		if !p.LastProbe.IsZero() {
 			m.LastProbeAge = durationpb.New(max(time.Since(p.LastProbe), 0))
@@ -193,6 +195,7 @@ func (a *discoveryAPI) ListProbers(context.Context, *connect.Request[fairleadv1.
 // flapLookback is the minimum span of history that ListFlaps searches.
 const flapLookback = 24 * time.Hour
 
+// DiffRuntime compares the instances that each source reports with those in the registry.
 func (a *discoveryAPI) DiffRuntime(context.Context, *connect.Request[fairleadv1.DiffRuntimeRequest]) (*connect.Response[fairleadv1.DiffRuntimeResponse], error) {
 	out := &fairleadv1.DiffRuntimeResponse{}
 	sources, differences, observing := a.diagnostics.DiffSources()
@@ -214,6 +217,7 @@ func (a *discoveryAPI) DiffRuntime(context.Context, *connect.Request[fairleadv1.
 	return connect.NewResponse(out), nil
 }
 
+// ListFlaps lists a service's instances that were quarantined for changing health too often.
 func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairleadv1.ListFlapsRequest]) (*connect.Response[fairleadv1.ListFlapsResponse], error) {
 	name := req.Msg.GetService()
 	cutoff := time.Now().Add(-flapLookback)
@@ -232,7 +236,7 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairl
 	}
 	for _, q := range history.Quarantines(all) {
 		m := &fairleadv1.Quarantine{
-			Instance: q.Instance, At: timestamp(q.At), Duration: durationpb.New(time.Duration(q.Seconds) * time.Second),
+			Instance: q.Instance, At: timestampProto(q.At), Duration: durationpb.New(time.Duration(q.Seconds) * time.Second),
 			Active: until[q.Instance] != 0 && until[q.Instance] == q.State.Quarantine.Until,
 		}
 		m.CausedBy = convertAll(q.Causes, transitionProto)
@@ -241,15 +245,15 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairl
 	return connect.NewResponse(out), nil
 }
 
-// transitions returns a service's transitions in order. It reads the store, then the archive for as
-// long as more returns true. If the archive cannot be read, incomplete gives the reason. An unknown
-// service is an error.
-func (a *discoveryAPI) transitions(ctx context.Context, name string, more func([]history.Record) bool) (all []history.Record, incomplete string, err error) {
+// transitions returns a service's verdict changes in order. It reads the store, then the archive
+// while needMore returns true for the records so far. If the archive cannot be read, incomplete gives
+// the reason. An unknown service is an error.
+func (a *discoveryAPI) transitions(ctx context.Context, name string, needMore func([]history.Record) bool) (all []history.Record, incomplete string, err error) {
 	all, err = records.List[history.Record](ctx, a.store, history.KindTransition, name+".")
 	if err != nil {
 		return nil, "", err
 	}
-	all, err = history.NewArchive(a.bucket).Transitions(ctx, name, all, more)
+	all, err = history.NewArchive(a.bucket).Transitions(ctx, name, all, needMore)
 	if err != nil {
 		incomplete = err.Error()
 	}
@@ -263,7 +267,7 @@ func (a *discoveryAPI) transitions(ctx context.Context, name string, more func([
 
 func transitionProto(r history.Record) *fairleadv1.Transition {
 	return &fairleadv1.Transition{
-		At: timestamp(r.At), Instance: r.Instance, From: r.From.String(), To: r.To.String(), Rule: r.Rule.String(),
+		At: timestampProto(r.At), Instance: r.Instance, From: r.From.String(), To: r.To.String(), Rule: r.Rule.String(),
 		Weight: float64(r.Weight) / 1000, Explanation: r.Reason, Evidence: r.Classes, Quarantined: r.Quarantined, Late: r.Late,
 	}
 }

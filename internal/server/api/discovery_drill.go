@@ -28,21 +28,22 @@ type Drills interface {
 	Stop() error
 }
 
-func drillDuration(d *durationpb.Duration) time.Duration {
+func drillDurationOrDefault(d *durationpb.Duration) time.Duration {
 	if d == nil {
 		return drill.DefaultDuration
 	}
 	return d.AsDuration()
 }
 
+// PrepareDrill checks that a simulated outage can start, and warns of clients that may misroute.
 func (a *discoveryAPI) PrepareDrill(_ context.Context, req *connect.Request[fairleadv1.PrepareDrillRequest]) (*connect.Response[fairleadv1.PrepareDrillResponse], error) {
-	duration := drillDuration(req.Msg.GetDuration())
+	duration := drillDurationOrDefault(req.Msg.GetDuration())
 	participants, warnings, err := a.drills.Prepare(duration)
 	return respond(&fairleadv1.PrepareDrillResponse{Duration: durationpb.New(duration), Participants: int32(participants), Warnings: conditionsProto(warnings)}, err)
 }
 
 func (a *discoveryAPI) StartDrill(ctx context.Context, req *connect.Request[fairleadv1.StartDrillRequest]) (*connect.Response[fairleadv1.StartDrillResponse], error) {
-	if err := a.drills.Start(ctx, drillDuration(req.Msg.GetDuration())); err != nil {
+	if err := a.drills.Start(ctx, drillDurationOrDefault(req.Msg.GetDuration())); err != nil {
 		return nil, err
 	}
 	return connect.NewResponse(&fairleadv1.StartDrillResponse{Drill: a.lastDrill()}), nil
@@ -69,7 +70,7 @@ func (a *discoveryAPI) lastDrill() *fairleadv1.Drill {
 		return nil
 	}
 	out := &fairleadv1.Drill{
-		Id: d.ID, State: string(d.State), At: timestamp(at), Duration: durationpb.New(d.Duration), Elapsed: durationpb.New(elapsed), Aborted: d.Aborted, Participants: int32(len(d.Participants)), Warnings: conditionsProto(d.Warnings),
+		Id: d.ID, State: string(d.State), At: timestampProto(at), Duration: durationpb.New(d.Duration), Elapsed: durationpb.New(elapsed), Aborted: d.Aborted, Participants: int32(len(d.Participants)), Warnings: conditionsProto(d.Warnings),
 	}
 	for _, p := range d.Participants {
 		if p.Reconnected {

@@ -87,7 +87,8 @@ func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairl
 	return respond(&fairleadv1.SetPolicyResponse{Policy: out}, toMessage(p, out))
 }
 
-// settingsRequest returns a request that is conditional on the service not being deleted.
+// settingsRequest prepares a change to a service's contract or policy. The change commits only if the
+// service has not been modified or deleted in the meantime.
 func (a *discoveryAPI) settingsRequest(ctx context.Context, name string) (settings.Request, error) {
 	desired, version, _, err := records.Get[service.Desired](ctx, a.store, service.KindDesired, name)
 	if err == nil && version == 0 {
@@ -137,19 +138,19 @@ func (a *discoveryAPI) TestContract(ctx context.Context, req *connect.Request[fa
 
 func replayProto(t engine.ReplayResult) *fairleadv1.TestContractResponse {
 	out := &fairleadv1.TestContractResponse{
-		HasRegressions: t.HasRegressions(), From: timestamp(t.From), To: timestamp(t.To), Seconds: int32(t.Seconds), LostSeconds: int32(t.Lost),
+		HasRegressions: t.HasRegressions(), From: timestampProto(t.From), To: timestampProto(t.To), Seconds: int32(t.Seconds), LostSeconds: int32(t.Lost),
 		Inconclusive: t.Inconclusive(), Recorded: int32(t.Recorded), Reproduced: int32(t.Reproduced), Removals: convertAll(t.Removals, removalProto), AvoidedRemovals: convertAll(t.AvoidedRemovals, removalProto),
 	}
 	for _, x := range t.Trips {
 		out.Trips = append(out.Trips, &fairleadv1.ReplayedGuardTrip{
-			At: timestamp(x.At), Group: x.Group, Zone: x.Zone, InRotation: int32(x.InRotation), Counted: int32(x.Counted), AlsoUnderCurrent: x.AlsoCurrent,
+			At: timestampProto(x.At), Group: x.Group, Zone: x.Zone, InRotation: int32(x.InRotation), Counted: int32(x.Counted), AlsoUnderCurrent: x.AlsoCurrent,
 		})
 	}
 	return out
 }
 
 func removalProto(r engine.Removal) *fairleadv1.ReplayedRemoval {
-	return &fairleadv1.ReplayedRemoval{Instance: r.Instance, At: timestamp(r.At), Rule: r.Rule.String(), Explanation: r.Reason, AlsoUnderCurrent: r.AlsoCurrent}
+	return &fairleadv1.ReplayedRemoval{Instance: r.Instance, At: timestampProto(r.At), Rule: r.Rule.String(), Explanation: r.Reason, AlsoUnderCurrent: r.AlsoCurrent}
 }
 
 // SetStaticService replaces a static service's endpoints, or deletes the service if there are none.

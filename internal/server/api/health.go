@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// healthReader joins deployment state with discovery's verdicts.
+// healthReader computes a service's health from its deployment state and its instances' verdicts.
 type healthReader struct {
 	state     *state.Reader
 	leader    Leader
@@ -48,7 +48,7 @@ func (hr *healthReader) registeredHealth(name string) service.Health {
 	return h
 }
 
-// snapshotHealth returns the health of a service of any source.
+// snapshotHealth returns the health of the service in s, whether deployed, self-registered or static.
 func (hr *healthReader) snapshotHealth(s *service.Snapshot, w *service.World) service.Health {
 	if s.Empty() {
 		return hr.registeredHealth(s.Service)
@@ -104,8 +104,9 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 	return err
 }
 
-func (hr *healthReader) sortedInstances(name string) ([]engine.InstanceStatus, bool) {
-	all, observing := hr.discovery.InstanceStatuses(name)
+// sortedInstances returns a service's instances by revision and slot, or false if there is no data yet.
+func (hr *healthReader) sortedInstances(serviceName string) ([]engine.InstanceStatus, bool) {
+	all, observing := hr.discovery.InstanceStatuses(serviceName)
 	slices.SortFunc(all, func(x, y engine.InstanceStatus) int {
 		return cmp.Or(cmp.Compare(x.Revision, y.Revision), cmp.Compare(x.Slot, y.Slot), cmp.Compare(x.ID, y.ID))
 	})

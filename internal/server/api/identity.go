@@ -16,7 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/enrollment"
 )
 
-// identityAPI implements IdentityService for the Connect and gRPC adapters.
+// identityAPI serves the RPCs that issue, renew and revoke certificates, over both Connect and gRPC.
 type identityAPI struct {
 	enrollment *enrollment.Service
 }
@@ -44,6 +44,7 @@ func (i identityConnect) IssueCaller(ctx context.Context, req *connect.Request[f
 	return respond(&fairleadv1.IssueCallerResponse{CertificatePem: cert, BundlePem: i.api.enrollment.CA.Bundle()}, err)
 }
 
+// IssueService signs a service's certificate for a host that runs the service.
 func (a *identityAPI) IssueService(ctx context.Context, m *fairleadv1.IssueServiceRequest) (*fairleadv1.IssueServiceResponse, error) {
 	cert, err := a.enrollment.IssueService(ctx, m.GetService(), m.GetCsrPem())
 	if err != nil {
@@ -71,6 +72,7 @@ func (i identityConnect) IssueService(ctx context.Context, req *connect.Request[
 	return respond(i.api.IssueService(ctx, req.Msg))
 }
 
+// identityGRPC adapts identityAPI to the gRPC server that cluster members use.
 type identityGRPC struct {
 	fairleadv1.UnimplementedIdentityServiceServer
 	api *identityAPI

@@ -18,7 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// RegistryAPI implements RegistryService.
+// RegistryAPI serves the RPCs by which instances register themselves and renew their leases.
 type RegistryAPI struct {
 	store      store.Store
 	registry   Registry
@@ -33,8 +33,8 @@ type Registry interface {
 	Deregister(registrant, instance string) error
 }
 
-// Register issues an address challenge or, if the request includes one, verifies it and registers the
-// instance.
+// Register adds an instance in two calls. The first returns a challenge for the instance to serve at
+// its address, as proof of ownership. The second verifies it and grants a lease.
 func (a *RegistryAPI) Register(ctx context.Context, req *connect.Request[fairleadv1.RegisterRequest]) (*connect.Response[fairleadv1.RegisterResponse], error) {
 	m := req.Msg
 	caller := identity.PeerFromContext(ctx).ID

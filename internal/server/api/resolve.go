@@ -13,11 +13,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
-// ResolveAPI implements ResolveService.
+// ResolveAPI serves one-off lookups of a service's endpoints.
 type ResolveAPI struct {
 	views    Views
 	health   *healthReader
-	onDenied func(error)
+	onDenied func(error) // called when a service's policy denies a lookup
 }
 
 // Resolve returns a service's published view if its policy allows the caller.

@@ -28,7 +28,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// serviceAPI implements ServiceAPIService.
+// serviceAPI serves the RPCs that deploy, change and inspect services.
 type serviceAPI struct {
 	store     store.Store
 	state     *state.Reader
@@ -43,7 +43,7 @@ type serviceAPI struct {
 	settings  *settings.Store
 }
 
-// GetService returns a service's desired state, even if it is a tombstone.
+// GetService returns a service's desired state, even if the service is being deleted.
 func (a *serviceAPI) GetService(ctx context.Context, req *connect.Request[fairleadv1.GetServiceRequest]) (*connect.Response[fairleadv1.GetServiceResponse], error) {
 	d, _, err := a.state.Desired(ctx, req.Msg.GetService())
 	if err != nil {
@@ -124,7 +124,7 @@ func (a *serviceAPI) ListEvents(ctx context.Context, req *connect.Request[fairle
 	out := &fairleadv1.ListEventsResponse{}
 	for _, e := range events[max(0, len(events)-limit):] {
 		out.Events = append(out.Events, &fairleadv1.Event{
-			At: timestamp(e.At), Generation: e.Generation, Revision: e.Revision, Attempt: e.Attempt, Kind: e.Kind, Text: e.Text,
+			At: timestampProto(e.At), Generation: e.Generation, Revision: e.Revision, Attempt: e.Attempt, Kind: e.Kind, Text: e.Text,
 			Reason: string(e.Reason), Details: e.Details,
 		})
 	}

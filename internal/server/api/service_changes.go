@@ -17,7 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
-// Deploy writes the next generation, provided that the current one is the one the caller read.
+// Deploy stores a service's new desired state, unless it has changed since the caller read it.
 func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1.DeployRequest]) (*connect.Response[fairleadv1.DeployResponse], error) {
 	m := req.Msg
 	d := desired.Deployment{
@@ -58,14 +58,14 @@ func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[f
 		for _, s := range p.Steps {
 			out.Steps = append(out.Steps, &fairleadv1.StepProgress{
 				Step: s.Name, State: s.State, Text: s.Text, Duration: wire.DurationProto(s.Took),
-				StartedAt: timestamp(s.Started), Attempt: p.Attempt, Revision: p.Revision,
+				StartedAt: timestampProto(s.Started), Attempt: p.Attempt, Revision: p.Revision,
 			})
 		}
 		if e := p.Result; e != nil {
 			out.Result = &fairleadv1.DeploymentResult{
 				Outcome: e.Outcome, Revision: e.Revision, Reason: e.Reason, ReasonCode: e.ReasonCode,
 				Hint: e.Hint, Serving: e.Serving, Traffic: convertAll(e.Traffic, trafficProto), Step: e.Step, LastLines: e.LastLines,
-				RetryAt: timestamp(e.RetryAt),
+				RetryAt: timestampProto(e.RetryAt),
 			}
 			if !e.Deleted {
 				out.Result.Url = a.url(naming.LocalHost(m.GetService()))
@@ -101,11 +101,13 @@ func (a *serviceAPI) RollbackService(ctx context.Context, req *connect.Request[f
 	}, err)
 }
 
+// AbortService cancels and undoes a service's rollout, or discards a failed release.
 func (a *serviceAPI) AbortService(ctx context.Context, req *connect.Request[fairleadv1.AbortServiceRequest]) (*connect.Response[fairleadv1.AbortServiceResponse], error) {
 	generation, err := a.writer.Abort(ctx, changeRequest(ctx, req.Msg))
 	return respond(&fairleadv1.AbortServiceResponse{Generation: generation}, err)
 }
 
+// RetryService retries a failed deploy, rollback or traffic change.
 func (a *serviceAPI) RetryService(ctx context.Context, req *connect.Request[fairleadv1.RetryServiceRequest]) (*connect.Response[fairleadv1.RetryServiceResponse], error) {
 	generation, err := a.writer.Retry(ctx, changeRequest(ctx, req.Msg))
 	return respond(&fairleadv1.RetryServiceResponse{Generation: generation}, err)

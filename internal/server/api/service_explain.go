@@ -32,7 +32,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	r := explain.Explain(explain.Facts{
 		Snapshot: s, World: w, Health: health, Leading: a.leader.Leading(), Stops: a.leader.PendingStops(name), Now: time.Now(),
 		ServiceAlerts: a.serviceAlerts(ctx, name, s.Catalog.Value), DeniedClients: a.deniedClients(ctx, name),
-		Findings: slices.Concat(healthAlerts(health), a.findings(name), a.leader.Alerts()),
+		Findings: slices.Concat(healthAlerts(health), a.healthFindings(name), a.leader.Alerts()),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: conditionProto(r.Summary), Health: healthProto(health)}
 	for _, section := range r.Sections {
@@ -41,8 +41,8 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	return connect.NewResponse(out), nil
 }
 
-// findings returns a service's capability mismatches and failing instances.
-func (a *serviceAPI) findings(name string) (lines alert.List) {
+// healthFindings reports failing instances, and health signals that differ from those the service declares.
+func (a *serviceAPI) healthFindings(name string) (lines alert.List) {
 	for _, m := range a.discovery.CapabilityMismatches(name) {
 		lines.Add("CapabilityMismatch", "The {class} health data does not match the service's health-check settings: {cause}", m.Class, m.Text)
 	}

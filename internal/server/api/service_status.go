@@ -43,7 +43,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 		DesiredTraffic:     convertAll(d.Traffic, targetProto),
 		Pinned:             d.Pinned() != "",
 		Warm:               catalog.Warm,
-		WarmUntil:          timestamp(catalog.WarmUntil),
+		WarmUntil:          timestampProto(catalog.WarmUntil),
 		Traffic:            convertAll(catalog.Traffic, trafficProto),
 	}
 	w, err := a.state.World(ctx)
@@ -82,6 +82,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	return connect.NewResponse(out), nil
 }
 
+// missingCreditsProto converts the request capacity allocated to gateways that hosts cannot reach.
 func missingCreditsProto(m service.StrandedCredits) *fairleadv1.MissingCredits {
 	return &fairleadv1.MissingCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable}
 }
@@ -107,7 +108,7 @@ func (a *serviceAPI) protocolAlerts(ctx context.Context, name string) (out alert
 
 func revisionProto(r service.Revision) *fairleadv1.RevisionStatus {
 	return &fairleadv1.RevisionStatus{
-		Name: r.Name, State: string(r.State), Digest: r.Digest, CreatedAt: timestamp(r.CreatedAt), Reason: r.Reason,
+		Name: r.Name, State: string(r.State), Digest: r.Digest, CreatedAt: timestampProto(r.CreatedAt), Reason: r.Reason,
 		ReasonCode: r.Code,
 	}
 }
@@ -125,7 +126,7 @@ func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	}
 	return &fairleadv1.DeploymentStatus{
 		Revision: r.Subject, Attempt: r.Attempt, State: deploymentState(r.State), Step: rollout.CurrentStep(r),
-		Error: r.Error, RetryAt: timestamp(r.RetryAt), Generation: r.Generation, Kind: r.Kind,
+		Error: r.Error, RetryAt: timestampProto(r.RetryAt), Generation: r.Generation, Kind: r.Kind,
 		Held: r.PauseReason, ReasonCode: string(r.Code),
 	}
 }
@@ -161,7 +162,7 @@ func (a *serviceAPI) routesStatus(name string, doc service.Routes, version uint6
 		out.Traffic = append(out.Traffic, &fairleadv1.RouteTraffic{Revision: s.Revision, Percent: int32(s.Percent), RequestGroup: s.Group, Tag: s.Tag})
 	}
 	if out.Queuing = doc.Queueing(); out.Queuing {
-		out.QueuingSince = timestamp(doc.At)
+		out.QueuingSince = timestampProto(doc.At)
 	}
 	for _, g := range w.Gateways {
 		serving, _ := g.TableVersions()

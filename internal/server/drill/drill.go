@@ -49,7 +49,8 @@ const (
 // Participant is a process that was connected when the drill started.
 type Participant struct {
 	Role, Name string
-	// Reconnected is set once it connects again, ReconnectedAfter after the control plane resumed.
+	// Reconnected is set once it connects again. ReconnectedAfter is measured from the end of the
+	// outage.
 	Reconnected      bool
 	ReconnectedAfter time.Duration
 	// Report is nil for hosts and relays, which route no requests, and for restarted processes.
@@ -64,7 +65,7 @@ type Participant struct {
 // Report counts the calls that a client made while it was disconnected.
 type Report struct {
 	Disconnected              time.Duration
-	Calls, Failed, Unroutable uint64
+	Calls, Failed, Unroutable uint64 // total, failed at an instance, and without an endpoint
 }
 
 // Connection describes a currently connected process.
@@ -80,7 +81,7 @@ type Drill struct {
 	State        State
 	Participants []Participant // sorted by role and name
 	Aborted      bool
-	// Floor is the configured admission floor, which determines how long reconnecting may take.
+	// Floor is the minimum rate at which subscribers are admitted, which bounds the time to reconnect.
 	Floor admission.Floor `json:"-"`
 	// Warnings is the result of [Warnings] at the start.
 	Warnings alert.List
@@ -119,7 +120,8 @@ func (d *Drill) StartRecovery(now time.Duration) {
 	}
 }
 
-// ObserveConnections marks the participants found in conns as reconnected.
+// ObserveConnections marks a participant as reconnected if conns, the current connections, includes
+// it.
 func (d *Drill) ObserveConnections(now time.Duration, conns []Connection) {
 	if d.State != Recovery {
 		return
@@ -215,24 +217,24 @@ func (d *Drill) Verdict() (v Verdict) {
 		}
 	}
 	if len(missing) > 0 {
-		v.Violations.Add("NotReconnected", "{count} of {total} clients did not reconnect: {clients}.", len(missing), len(d.Participants), formatList(missing))
+		v.Violations.Add("NotReconnected", "{count} of {total} clients did not reconnect: {clients}.", len(missing), len(d.Participants), joinTruncated(missing))
 	}
 	v.addRouterResults(d, missing)
 	v.Notes = append(v.Notes, d.Warnings...)
 	if len(late) > 0 {
-		v.Notes.Add("SlowReconnect", "These clients took longer than {limit} to reconnect: {clients}.", limit, formatList(late))
+		v.Notes.Add("SlowReconnect", "These clients took longer than {limit} to reconnect: {clients}.", limit, joinTruncated(late))
 	}
 	if len(before) > 0 {
-		v.Notes.Add("StaleBeforeDrill", "These clients appeared connected but had lost contact before the drill: {clients}.", formatList(before))
+		v.Notes.Add("StaleBeforeDrill", "These clients appeared connected but had lost contact before the drill: {clients}.", joinTruncated(before))
 	}
 	if len(viaRelay) > 0 {
-		v.Notes.Add("SwitchedToRelay", "These clients switched to a relay: {clients}.", formatList(viaRelay))
+		v.Notes.Add("SwitchedToRelay", "These clients switched to a relay: {clients}.", joinTruncated(viaRelay))
 	}
 	if len(restarted) > 0 {
-		v.Notes.Add("Restarted", "These clients restarted and lost their request counts: {clients}.", formatList(restarted))
+		v.Notes.Add("Restarted", "These clients restarted and lost their request counts: {clients}.", joinTruncated(restarted))
 	}
 	if len(unreported) > 0 {
-		v.Notes.Add("NoRequestCounts", "These clients reported no request counts: {clients}.", formatList(unreported))
+		v.Notes.Add("NoRequestCounts", "These clients reported no request counts: {clients}.", joinTruncated(unreported))
 	}
 	if v.Failed > 0 {
 		v.Notes.Add("InstanceErrors", "{count} requests failed at an instance, unrelated to the drill.", v.Failed)
@@ -250,7 +252,8 @@ func (d *Drill) Verdict() (v Verdict) {
 	return v
 }
 
-// addRouterResults adds routing regressions to v, except for routers already reported as missing.
+// addRouterResults adds a violation for gateways and clients that lost routing state during d. It
+// skips those in missing, the ROLE/NAME of participants that never reconnected.
 func (v *Verdict) addRouterResults(d *Drill, missing []string) {
 	v.RoutersChecked = len(d.Routers)
 	var regressed []string
@@ -261,7 +264,7 @@ func (v *Verdict) addRouterResults(d *Drill, missing []string) {
 		}
 	}
 	if len(regressed) > 0 {
-		v.Violations.Add("RoutingRegressed", "{count} of {total} clients lost routing state: {clients}.", len(regressed), len(d.Routers), formatList(regressed))
+		v.Violations.Add("RoutingRegressed", "{count} of {total} clients lost routing state: {clients}.", len(regressed), len(d.Routers), joinTruncated(regressed))
 	}
 	v.Violations = append(v.Violations, d.violations...)
 	if len(d.baseline) == 0 {
@@ -281,7 +284,7 @@ func sendsRequests(role string) bool {
 
 const maxListed = 10
 
-func formatList(all []string) string {
+func joinTruncated(all []string) string {
 	text := strings.Join(all[:min(len(all), maxListed)], ", ")
 	if more := len(all) - maxListed; more > 0 {
 		text += fmt.Sprintf(" and %d more", more)

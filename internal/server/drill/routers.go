@@ -13,7 +13,8 @@ import (
 
 const roleGateway = "gateway"
 
-// Router compares a gateway, or all clients with one identity, before and after the outage.
+// Router holds the routing state, before and after the outage, of one gateway or of all client
+// processes that share an identity.
 type Router struct {
 	Role, Name string
 	// Before and After count its connected processes.
@@ -30,19 +31,20 @@ type Router struct {
 
 func (r Router) id() string { return r.Role + "/" + r.Name }
 
-// routerKey is an identity, which may be shared by many processes.
+// routerKey identifies a gateway or client. Many processes may share one key.
 type routerKey struct{ role, name string }
 
 // routerState aggregates the routing state of one identity's processes for one service.
 type routerState struct {
-	processes, withoutView int          // connected processes only
+	processes, withoutView int          // connected processes, and those among them that have no view
 	oldestView             view.Version // zero if no process has a view
-	current                bool
-	serving                view.Version
-	drifted                bool // the gateway's routes are unknown or differ from the published ones
+	current                bool         // every process has the latest view
+	serving                view.Version // a gateway's active route table
+	drifted                bool         // the gateway's routes are unknown or differ from the published ones
 	lastSeenAge            time.Duration
 }
 
+// routerStates summarizes a service's routing status for each gateway and client identity.
 func routerStates(s routing.Status) map[routerKey]routerState {
 	out := map[routerKey]routerState{}
 	for _, r := range s.Routers {
@@ -89,7 +91,7 @@ func Warnings(statuses []routing.Status) (out alert.List) {
 		unreachable = append(unreachable, s.UnreachableRelays...)
 	}
 	for key, services := range withoutView {
-		out.Add("NoView", "{role}/{name} has no cached endpoints for {services}, so those requests will fail.", key.role, key.name, formatList(services))
+		out.Add("NoView", "{role}/{name} has no cached endpoints for {services}, so those requests will fail.", key.role, key.name, joinTruncated(services))
 	}
 	for _, warnings := range gateways {
 		out = append(out, warnings...)
@@ -146,8 +148,8 @@ func (d *Drill) CheckRouting(now time.Duration, statuses []routing.Status) {
 	}
 }
 
-// markReconnectedViaRelay marks participants found at a relay as reconnected, and collects their
-// outage reports.
+// markReconnectedViaRelay marks the drill's clients that a relay lists as connected, and records
+// their request counts for the outage.
 func (d *Drill) markReconnectedViaRelay(now time.Duration, statuses []routing.Status) {
 	reports := map[routerKey][]*routing.OutageReport{}
 	for _, s := range statuses {
@@ -168,7 +170,7 @@ func (d *Drill) markReconnectedViaRelay(now time.Duration, statuses []routing.St
 	}
 	for i := range d.Participants {
 		p := &d.Participants[i]
-		r := d.router(p.Role, p.Name)
+		r := d.findRouter(p.Role, p.Name)
 		if p.Reconnected || r == nil || r.After < r.Before {
 			continue
 		}
@@ -181,7 +183,7 @@ func (d *Drill) markReconnectedViaRelay(now time.Duration, statuses []routing.St
 	}
 }
 
-func (d *Drill) router(role, name string) *Router {
+func (d *Drill) findRouter(role, name string) *Router {
 	for i := range d.Routers {
 		if d.Routers[i].Role == role && d.Routers[i].Name == name {
 			return &d.Routers[i]
@@ -212,14 +214,15 @@ func (d *Drill) compare(statuses []routing.Status) {
 	slices.SortFunc(d.Routers, func(a, b Router) int { return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name)) })
 }
 
-func (d *Drill) compareService(all map[routerKey]*Router, before, after routing.Status) {
+// compareService records in routers how each one's state for a service changed across the outage.
+func (d *Drill) compareService(routers map[routerKey]*Router, before, after routing.Status) {
 	states := routerStates(after)
 	complete := before.Omitted == 0 && after.Omitted == 0 // absence from a truncated list proves nothing
 	for key, old := range routerStates(before) {
-		r := all[key]
+		r := routers[key]
 		if r == nil {
 			r = &Router{Role: key.role, Name: key.name}
-			all[key] = r
+			routers[key] = r
 		}
 		cur := states[key]
 		r.Before, r.After = max(r.Before, old.processes), max(r.After, cur.processes)

@@ -65,7 +65,7 @@ func TestCheckRouting_ReportsMissingRouters(t *testing.T) {
 	if v := d.Verdict(); d.State != Finished || !v.Passed || v.RoutersChecked != 5 {
 		t.Errorf("all recovered: %s, %+v", d.State, v)
 	}
-	if r := d.router("service", "job"); r.Services != 1 || r.Current != 0 || len(r.Violations) > 0 {
+	if r := d.findRouter("service", "job"); r.Services != 1 || r.Current != 0 || len(r.Violations) > 0 {
 		t.Errorf("client with an unchanged view: %+v", r)
 	}
 
@@ -93,7 +93,7 @@ func TestCheckRouting_DetectsUnknownRoutes(t *testing.T) {
 	after := before
 	after.RoutesUnknown = true
 	d := checkedDrill(routingStatus(version(1, 5), before), routingStatus(version(1, 5), after))
-	if got := d.router("gateway", "g").Violations; len(got) != 1 || got[0].Reason != "RouteTableRegressed" {
+	if got := d.findRouter("gateway", "g").Violations; len(got) != 1 || got[0].Reason != "RouteTableRegressed" {
 		t.Errorf("violations = %v, want RouteTableRegressed", got)
 	}
 }
@@ -103,7 +103,7 @@ func TestCheckRouting_DetectsVersionRegression(t *testing.T) {
 	d := checkedDrill(before, routingStatus(version(4, 6), gateway("g", version(3, 3)), caller("web", version(3, 4))))
 	d.CheckRouting(time.Minute+recoveryTimeout, []routing.Status{routingStatus(version(4, 6), gateway("g", version(3, 3)), caller("web", version(3, 4)))})
 	v := d.Verdict()
-	if text := codes(d.router("gateway", "g").Violations) + codes(d.router("service", "web").Violations); v.Passed || !strings.Contains(text, "RouteTableRegressed[after:i/3/3") || !strings.Contains(text, "ViewRegressed[after:i/3/4") {
+	if text := codes(d.findRouter("gateway", "g").Violations) + codes(d.findRouter("service", "web").Violations); v.Passed || !strings.Contains(text, "RouteTableRegressed[after:i/3/3") || !strings.Contains(text, "ViewRegressed[after:i/3/4") {
 		t.Errorf("%+v", v)
 	}
 }

@@ -71,7 +71,7 @@ func (d *Runner) Close() {
 	d.wg.Wait()
 }
 
-func (d *Runner) now() time.Duration { return time.Since(d.createdAt) }
+func (d *Runner) sinceCreated() time.Duration { return time.Since(d.createdAt) }
 
 // connections returns the connected subscribers, gateways and hosts.
 func (d *Runner) connections() (all []Connection) {
@@ -151,7 +151,7 @@ func (d *Runner) Start(ctx context.Context, duration time.Duration) error {
 	if err := d.checkStartLocked(duration); err != nil { // another drill may have started
 		return err
 	}
-	next := New(ulid.Make().String(), duration, d.connections(), statuses, d.now())
+	next := New(ulid.Make().String(), duration, d.connections(), statuses, d.sinceCreated())
 	next.Floor = d.cfg.Views.Admission.Params().Floor
 	at := time.Now().UTC()
 	if err := d.record(ctx, next, at); err != nil {
@@ -167,7 +167,7 @@ func (d *Runner) Start(ctx context.Context, duration time.Duration) error {
 }
 
 // run monitors a drill until it finishes or the Runner is closed.
-func (d *Runner) run(last *Drill, at time.Time, abort <-chan struct{}) {
+func (d *Runner) run(drill *Drill, startedAt time.Time, abort <-chan struct{}) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -180,25 +180,25 @@ func (d *Runner) run(last *Drill, at time.Time, abort <-chan struct{}) {
 			return
 		}
 		if d.poll() {
-			d.finish(last, at)
+			d.finish(drill, startedAt)
 			return
 		}
 	}
 }
 
 // finish records and logs the result of a drill.
-func (d *Runner) finish(last *Drill, at time.Time) {
+func (d *Runner) finish(drill *Drill, startedAt time.Time) {
 	d.mu.Lock()
 	d.running = false
 	d.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
 	defer cancel()
-	if err := d.record(ctx, last, at); err != nil {
+	if err := d.record(ctx, drill, startedAt); err != nil {
 		d.cfg.Log.Warn("cannot record the drill result", "error", err)
 	}
-	v := last.Verdict()
+	v := drill.Verdict()
 	d.cfg.Log.Info("drill finished", "passed", v.Passed, "violations", v.Violations, "calls", v.Calls)
-	d.recordEvents(ctx, last, v)
+	d.recordEvents(ctx, drill, v)
 }
 
 // poll advances the drill and reports whether it has finished.
@@ -210,22 +210,23 @@ func (d *Runner) poll() bool {
 	statuses := d.routingStatus() // queries relays, so it must run without the lock
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.last.CheckRouting(d.now(), statuses)
+	d.last.CheckRouting(d.sinceCreated(), statuses)
 	return d.last.State == Finished
 }
 
-// pollConnections updates the drill from the current leadership state and connections.
+// pollConnections records whether the outage is over and which participants have reconnected. It
+// reports whether the drill has finished, and whether CheckRouting should run now.
 func (d *Runner) pollConnections() (finished, checkDue bool) {
 	leading := d.cfg.Leader.Leading()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.last.State == Outage && !d.cfg.Leader.Suspended() && leading {
-		d.last.StartRecovery(d.now())
+		d.last.StartRecovery(d.sinceCreated())
 	}
 	if d.last.State == Recovery {
-		d.last.ObserveConnections(d.now(), d.connections())
+		d.last.ObserveConnections(d.sinceCreated(), d.connections())
 	}
-	return d.last.State == Finished, d.last.RoutingCheckDue(d.now())
+	return d.last.State == Finished, d.last.RoutingCheckDue(d.sinceCreated())
 }
 
 // Last returns a copy of the latest drill, or nil, with its start time and elapsed time.
@@ -237,7 +238,7 @@ func (d *Runner) Last() (last *Drill, at time.Time, elapsed time.Duration) {
 	}
 	x := *d.last
 	x.Participants, x.Routers = slices.Clone(d.last.Participants), slices.Clone(d.last.Routers)
-	return &x, d.startedAt, d.last.Elapsed(d.now())
+	return &x, d.startedAt, d.last.Elapsed(d.sinceCreated())
 }
 
 // Stop aborts the current outage. The drill continues with its recovery phase.
@@ -268,8 +269,9 @@ type drillRecord struct {
 // retainedDrills is the number of past drill records to keep.
 const retainedDrills = 20
 
-func (d *Runner) record(ctx context.Context, x *Drill, at time.Time) error {
-	r := drillRecord{At: at, Duration: x.Duration.String(), State: x.State, Aborted: x.Aborted, Participants: len(x.Participants), Warnings: x.Warnings}
+// record stores a drill's state and deletes the oldest drill records.
+func (d *Runner) record(ctx context.Context, x *Drill, startedAt time.Time) error {
+	r := drillRecord{At: startedAt, Duration: x.Duration.String(), State: x.State, Aborted: x.Aborted, Participants: len(x.Participants), Warnings: x.Warnings}
 	if x.State == Finished {
 		r.Verdict = new(x.Verdict())
 	}

@@ -41,7 +41,7 @@ type Service struct {
 	enforcers sync.Map // *[]string of enforced revocations to the peer that reported them
 }
 
-func principal(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
+func peerName(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
 
 // Renew issues a new certificate for the peer's identity, even if it has expired. A host can renew
 // a service's identity only while it runs the service.
@@ -82,7 +82,7 @@ func (s *Service) IssueCaller(ctx context.Context, name string, csr []byte, reis
 	if err := s.claimName(ctx, id, "", reissue); err != nil {
 		return nil, err
 	}
-	s.Log.Info("caller identity issued", "identity", id.String(), "by", principal(ctx))
+	s.Log.Info("caller identity issued", "identity", id.String(), "by", peerName(ctx))
 	return cert, nil
 }
 
@@ -109,17 +109,17 @@ func (s *Service) IssueService(ctx context.Context, name string, csr []byte) ([]
 	return cert, nil
 }
 
-// Issued records that a name is in use.
+// Issued records that a certificate was issued for an identity, which reserves its name.
 type Issued struct {
 	Role  identity.Role `json:"role"`
 	Name  string        `json:"name"`
 	At    time.Time     `json:"at"` // most recent issue
 	By    string        `json:"by,omitempty"`
 	Token string        `json:"token,omitempty"` // ID of the join token, if one was used
-	Count uint32        `json:"count"`
+	Count uint32        `json:"count"`           // times issued, excluding renewals
 }
 
-func issuedKey(role identity.Role, name string) store.Key {
+func issuedRecordKey(role identity.Role, name string) store.Key {
 	return store.Key{Kind: service.KindIdentity, Name: string(role) + "." + name}
 }
 
@@ -129,7 +129,7 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, token string, r
 	if err := s.checkNotRevoked(ctx, id.Role, id.Name); err != nil {
 		return err
 	}
-	key := issuedKey(id.Role, id.Name)
+	key := issuedRecordKey(id.Role, id.Name)
 	rec, version, found, err := records.Get[Issued](ctx, s.Store, key.Kind, key.Name)
 	switch {
 	case err != nil:
@@ -137,7 +137,7 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, token string, r
 	case token != "" && rec.Token == token:
 		return nil
 	case found && !reissue && token != "":
-		return nameInUse(id.Role, id.Name)
+		return nameInUseError(id.Role, id.Name)
 	case found && !reissue:
 		return errcode.New(errcode.Exists,
 			"to renew it, run `fairlead identity renew DIR`; to issue it for another key, add --reissue; if the key is lost or stolen, run `fairlead identity revoke "+id.Name+"` and use a new name",
@@ -146,7 +146,7 @@ func (s *Service) claimName(ctx context.Context, id identity.ID, token string, r
 	var tx records.Tx
 	tx.Check(service.KindRevoked, key.Name, 0)
 	tx.Put(key.Kind, key.Name, version, Issued{
-		Role: id.Role, Name: id.Name, At: s.Now(), By: principal(ctx), Token: token, Count: rec.Count + 1,
+		Role: id.Role, Name: id.Name, At: s.Now(), By: peerName(ctx), Token: token, Count: rec.Count + 1,
 	})
 	err = tx.Commit(ctx, s.Store)
 	if store.AsConflict(err) != nil {

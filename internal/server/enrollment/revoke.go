@@ -28,13 +28,13 @@ type Revocation struct {
 	Reason string        `json:"reason,omitempty"`
 }
 
-func revokedKey(role identity.Role, name string) store.Key {
+func revocationRecordKey(role identity.Role, name string) store.Key {
 	return store.Key{Kind: service.KindRevoked, Name: string(role) + "." + name}
 }
 
 // checkNotRevoked returns a Forbidden error if the store has a revocation for the identity.
 func (s *Service) checkNotRevoked(ctx context.Context, role identity.Role, name string) error {
-	rec, _, found, err := records.Get[Revocation](ctx, s.Store, service.KindRevoked, revokedKey(role, name).Name)
+	rec, _, found, err := records.Get[Revocation](ctx, s.Store, service.KindRevoked, revocationRecordKey(role, name).Name)
 	if err != nil || !found {
 		return err
 	}
@@ -57,18 +57,19 @@ func (s *Service) Revoke(ctx context.Context, subject, reason string) (identity.
 	})
 }
 
-// RevokeWith passes the revocation record to commit and then enforces it. If the identity is
-// already revoked, commit receives no writes, which preserves the original author and reason.
+// RevokeWith revokes an identity as part of the caller's transaction: commit must store the writes
+// passed to it. If the identity is already revoked there are none, which preserves the original
+// record.
 func (s *Service) RevokeWith(
 	ctx context.Context, role identity.Role, name, reason string, commit func(...store.Write) error,
 ) error {
-	key := revokedKey(role, name)
+	key := revocationRecordKey(role, name)
 	if _, err := s.Store.Get(ctx, key); err == nil {
 		return commit()
 	} else if !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
-	rec := Revocation{Role: role, Name: name, At: s.Now(), By: principal(ctx), Reason: reason}
+	rec := Revocation{Role: role, Name: name, At: s.Now(), By: peerName(ctx), Reason: reason}
 	body, err := json.Marshal(rec)
 	if err != nil {
 		return fmt.Errorf("cannot encode a revocation: %w", err)
@@ -113,7 +114,8 @@ func (s *Service) SyncRevocations(ctx context.Context) error {
 	return nil
 }
 
-// TrackEnforced includes a peer's revocations in Alerts until stop is called.
+// TrackEnforced records the revoked identities (ROLE/NAME) that a gateway or relay knows, until stop
+// is called. Alerts reports those that the control plane lacks.
 func (s *Service) TrackEnforced(peer identity.Peer, subjects []string) (stop func()) {
 	s.enforcers.Store(&subjects, peer)
 	return func() { s.enforcers.Delete(&subjects) }

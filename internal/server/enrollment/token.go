@@ -103,15 +103,15 @@ func (s *Service) Join(ctx context.Context, req identity.JoinRequest) ([]byte, e
 func (s *Service) checkNameUnused(ctx context.Context, role identity.Role, name string) error {
 	// A restored store may lack the record of a join, so members and subscribers count too.
 	if s.Subscribed(role, name) {
-		return nameInUse(role, name)
+		return nameInUseError(role, name)
 	}
-	keys := []store.Key{issuedKey(role, name)}
-	if kind := memberKinds[role]; kind != "" {
+	keys := []store.Key{issuedRecordKey(role, name)}
+	if kind := recordKindByRole[role]; kind != "" {
 		keys = append(keys, store.Key{Kind: kind, Name: name})
 	}
 	for _, key := range keys {
 		if _, err := s.Store.Get(ctx, key); err == nil {
-			return nameInUse(role, name)
+			return nameInUseError(role, name)
 		} else if !errors.Is(err, store.ErrNotFound) {
 			return err
 		}
@@ -119,13 +119,13 @@ func (s *Service) checkNameUnused(ctx context.Context, role identity.Role, name 
 	return nil
 }
 
-var memberKinds = map[identity.Role]string{
+var recordKindByRole = map[identity.Role]string{
 	identity.Host:    service.KindHost,
 	identity.Gateway: service.KindGateway,
 	identity.Prober:  scheduler.KindProber,
 }
 
-func nameInUse(role identity.Role, name string) error {
+func nameInUseError(role identity.Role, name string) error {
 	return errcode.New(errcode.Exists, fmt.Sprintf("to let it rejoin, run `fairlead token create --role %s --name %s`", role, name),
 		"%s %q already exists, and the token was not created for that name", role, name)
 }

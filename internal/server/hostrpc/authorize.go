@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-// Signer issues and verifies assignment tokens.
+// Signer issues and verifies tokens that prove that a slot was assigned to a host.
 type Signer interface {
 	SignAssignment(payload []byte) (string, error)
 	VerifyAssignment(token string) ([]byte, error)
@@ -36,6 +36,7 @@ func connectsFrom(ctx context.Context, ip string) bool {
 	return err == nil && source == ip
 }
 
+// assignmentToken returns signed proof that a was assigned to host, or "" if there is no Signer.
 func (s *Server) assignmentToken(host string, a service.Assignment) (string, error) {
 	if s.cfg.Signer == nil {
 		return "", nil
@@ -53,8 +54,8 @@ func (s *Server) assignmentToken(host string, a service.Assignment) (string, err
 	return s.cfg.Signer.SignAssignment(payload)
 }
 
-// verifyReport returns one result for each reported instance. It checks signatures, so it must not
-// run under the server's lock.
+// verifyReport checks each reported instance's assignment token and returns one error, or nil, per
+// instance. Signature checks are slow, so it must not run under the server's lock.
 func (s *Server) verifyReport(c *conn, r *pb.HostReport) []error {
 	errs := make([]error, len(r.GetInstances()))
 	if s.cfg.Signer == nil {
@@ -69,6 +70,7 @@ func (s *Server) verifyReport(c *conn, r *pb.HostReport) []error {
 	return errs
 }
 
+// cachingVerifier returns an assignment token verifier that remembers the valid tokens seen on c.
 func (s *Server) cachingVerifier(c *conn) fleet.TokenVerifier {
 	return func(token string) ([]byte, error) {
 		if payload, ok := c.verified[token]; ok {
@@ -84,13 +86,13 @@ func (s *Server) cachingVerifier(c *conn) fleet.TokenVerifier {
 
 // acceptLocked reports whether an instance may enter the host's state, given the result of its
 // verification. Rejected instances are kept apart so that the controller can stop them.
-func (s *Server) acceptLocked(a *hostEntry, in fleet.Instance, err error) bool {
-	if err == nil && s.cfg.Signer != nil && a.slotIsFull(in) {
-		err = errors.New("the slot has too many instances")
+func (s *Server) acceptLocked(a *hostEntry, in fleet.Instance, verifyErr error) bool {
+	if verifyErr == nil && s.cfg.Signer != nil && a.slotIsFull(in) {
+		verifyErr = errors.New("the slot has too many instances")
 	}
 	first := len(a.rejected) == 0
-	a.dropRejected(in.ID)
-	if err == nil {
+	a.forgetRejectedInstance(in.ID)
+	if verifyErr == nil {
 		return true
 	}
 	if s.cfg.Rejected != nil {
@@ -102,16 +104,17 @@ func (s *Server) acceptLocked(a *hostEntry, in fleet.Instance, err error) bool {
 			ID: in.ID, Host: in.Host, Service: in.Service, Revision: in.Revision, RevisionUID: in.RevisionUID, Slot: in.Slot,
 		})
 		if first {
-			s.log.Warn("rejected a host's report about an instance", "host", in.Host, "slot", in.Slot, "error", err)
+			s.log.Warn("rejected a host's report about an instance", "host", in.Host, "slot", in.Slot, "error", verifyErr)
 		}
 	}
 	return false
 }
 
-func (a *hostEntry) dropRejected(id string) {
+func (a *hostEntry) forgetRejectedInstance(id string) {
 	a.rejected = slices.DeleteFunc(a.rejected, func(i fleet.Instance) bool { return i.ID == id })
 }
 
+// slotIsFull reports whether accepting the instance would exceed its slot's process limit.
 func (a *hostEntry) slotIsFull(in fleet.Instance) bool {
 	others := 0
 	for id, t := range a.instances {
@@ -126,16 +129,17 @@ func (a *hostEntry) slotIsFull(in fleet.Instance) bool {
 type logFilter struct {
 	server   *Server
 	host     string
-	verified fleet.Placement
-	instance string // to which verified applies
+	verified fleet.Placement // from the last assignment token checked
+	instance string          // to which verified applies
 }
 
-func (f *logFilter) apply(name string, m *pb.SendLogRequest) {
+// apply removes from m the lines and errors that the host may not report for the service.
+func (f *logFilter) apply(serviceName string, m *pb.SendLogRequest) {
 	signer := f.server.cfg.Signer
 	if signer == nil {
 		return
 	}
-	if m.GetError() != "" && !f.server.runsService(f.host, name) {
+	if m.GetError() != "" && !f.server.runsService(f.host, serviceName) {
 		m.Error = "" // an error ends the request for all hosts
 	}
 	m.Lines = slices.DeleteFunc(m.GetLines(), func(l *pb.LogLine) bool {
@@ -144,16 +148,16 @@ func (f *logFilter) apply(name string, m *pb.SendLogRequest) {
 			// On error the placement is empty and matches no service.
 			f.verified, _ = fleet.TokenVerifier(signer.VerifyAssignment).Placement(l.GetAssignmentToken(), f.host, f.instance)
 		}
-		return f.verified.Service != name || f.verified.Revision != l.GetRevision()
+		return f.verified.Service != serviceName || f.verified.Revision != l.GetRevision()
 	})
 }
 
-func (s *Server) runsService(host, name string) bool {
+func (s *Server) runsService(host, serviceName string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a := s.hosts[host]; a != nil {
 		for _, t := range a.instances {
-			if t.Service == name {
+			if t.Service == serviceName {
 				return true
 			}
 		}

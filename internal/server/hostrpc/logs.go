@@ -88,7 +88,8 @@ func (s *Server) startLogRequest(req *logRequest) (sent bool) {
 	return len(req.conns) > 0
 }
 
-// sendLocked sends the request to a host, unless its send queue is full.
+// sendLocked asks a host for the last tail lines per instance (-1 for none), unless its queue is
+// full.
 func (req *logRequest) sendLocked(c *conn, tail int) {
 	m := &pb.LogRequest{
 		Id: req.id, Service: req.query.Service, Instance: req.query.Instance, TailLines: int32(tail), Follow: req.query.Follow,
@@ -119,6 +120,7 @@ func (req *logRequest) addHost(c *conn) {
 	}
 }
 
+// cancel asks the host on c to stop sending logs.
 func (req *logRequest) cancel(c *conn) {
 	select {
 	case c.out <- &pb.AttachResponse{Message: &pb.AttachResponse_Log{Log: &pb.LogRequest{Id: req.id, Cancel: true}}}:

@@ -24,14 +24,14 @@ type hostEntry struct {
 	host        fleet.Host
 	conn        *conn // nil while disconnected
 	lastSeen    time.Time
-	reported    bool
+	reported    bool // a full instance report has arrived on its latest stream
 	leaving     bool // it announced a shutdown on its latest stream
 	left        bool // it reported that all its instances have stopped
 	capacity    *pb.HostCapacity
-	fullReports uint64
+	fullReports uint64                      // number of full instance reports received
 	instances   map[string]reportedInstance // keyed by instance ID
 	exited      map[string]time.Time        // when each exited instance was dropped, keyed by ID
-	rejected    []fleet.Instance
+	rejected    []fleet.Instance            // reported instances that failed authorization
 	// snapshot caches instances and exited for [Snapshots]. Set it to nil when either changes.
 	snapshot *snapshot
 }
@@ -136,7 +136,7 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	for _, id := range r.GetRemoved() {
 		delete(a.instances, id)
 		a.exited[id] = now
-		a.dropRejected(id)
+		a.forgetRejectedInstance(id)
 	}
 	// Apply exits first, to free their slots for successors.
 	for _, exits := range []bool{true, false} {
@@ -172,7 +172,8 @@ func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 	}
 }
 
-// strandedCredits sums credits by gateway name. It returns nil for an empty list.
+// strandedCredits sums, by gateway name, an instance's request capacity that is allocated to
+// disconnected gateways. It returns nil for an empty list.
 func strandedCredits(list []*pb.StrandedCredits) map[string]int {
 	var out map[string]int
 	for _, a := range list {
@@ -188,6 +189,7 @@ func strandedCredits(list []*pb.StrandedCredits) map[string]int {
 // for reachable hosts, because they report exits immediately.
 func (s *Server) States() []fleet.HostState { return s.list((*hostEntry).state) }
 
+// list returns the result of calling state for each host, sorted by host name.
 func (s *Server) list(state func(*hostEntry, time.Time) fleet.HostState) []fleet.HostState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -235,12 +237,13 @@ func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }
 // Snapshots lists a server's hosts without copying the instances of unchanged hosts.
 type Snapshots struct{ server *Server }
 
+// snapshot caches one host's instances and the IDs of those that recently exited.
 type snapshot struct {
 	instances []fleet.Instance
 	exited    []string
 }
 
-// Snapshots returns a host lister for callers that poll often and do not need LiveFor.
+// Snapshots returns a cached host lister for callers that poll often and do not need current uptimes.
 func (s *Server) Snapshots() Snapshots { return Snapshots{s} }
 
 // States is like [Server.States], but reuses each host's instance slices until its next report.
@@ -257,5 +260,5 @@ func (s Snapshots) States() []fleet.HostState {
 	})
 }
 
-// Changed is [Server.Changed].
+// Changed returns a channel that is closed when a host's state next changes.
 func (s Snapshots) Changed() <-chan struct{} { return s.server.Changed() }

@@ -48,7 +48,7 @@ func (c *conn) close(reason string) {
 	})
 }
 
-// Attach serves one host's stream.
+// Attach admits a host, then sends it commands and receives its reports until it disconnects.
 func (s *Server) Attach(st stream) error {
 	h, hello, err := s.receiveHello(st)
 	if err != nil {
@@ -64,7 +64,7 @@ func (s *Server) Attach(st stream) error {
 		s.log.Log(st.Context(), level, "host rejected", "name", h.Name, "error", err)
 		return st.Send(rejectionMessage(err.Error()))
 	}
-	if err := st.Send(&pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: &pb.HostWelcome{Epoch: wire.EpochProto(epoch), Relays: s.relays()}}}); err != nil {
+	if err := st.Send(&pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: &pb.HostWelcome{Epoch: wire.EpochProto(epoch), Relays: s.relayAddresses()}}}); err != nil {
 		return err
 	}
 	c := s.addConn(h, hello, term)
@@ -105,6 +105,7 @@ func (s *Server) receiveHello(st stream) (fleet.Host, *pb.HostHello, error) {
 	return h, hello, errcode.ToGRPC(err)
 }
 
+// admit checks that a host may connect, and returns the leader's epoch and the current s.term.
 func (s *Server) admit(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, int, error) {
 	s.mu.Lock()
 	reason, term := s.stepDownReason, s.term
@@ -116,7 +117,7 @@ func (s *Server) admit(ctx context.Context, h fleet.Host, persisted view.Epoch) 
 	return epoch, term, err
 }
 
-func (s *Server) relays() []string {
+func (s *Server) relayAddresses() []string {
 	if s.cfg.Relays == nil {
 		return nil
 	}
@@ -132,7 +133,7 @@ func (s *Server) send(st stream, c *conn, received <-chan error) error {
 		select {
 		case m = <-c.out:
 		case <-heartbeat.C:
-			m = &pb.AttachResponse{Message: &pb.AttachResponse_Heartbeat{Heartbeat: &pb.HostHeartbeat{Relays: s.relays()}}}
+			m = &pb.AttachResponse{Message: &pb.AttachResponse_Heartbeat{Heartbeat: &pb.HostHeartbeat{Relays: s.relayAddresses()}}}
 		case err := <-received:
 			return err
 		case <-c.closed:
@@ -147,6 +148,7 @@ func (s *Server) send(st stream, c *conn, received <-chan error) error {
 	}
 }
 
+// receive applies a host's reports, command results and heartbeats until the stream fails.
 func (s *Server) receive(st stream, c *conn) error {
 	for {
 		m, err := st.Recv()
@@ -212,8 +214,8 @@ func (s *Server) FetchArtifact(r *pb.FetchArtifactRequest, st grpc.ServerStreami
 	}
 }
 
-// authorizeArtifact checks pending commands first, because a host prepares a revision before its
-// slots are recorded.
+// authorizeArtifact returns an error unless the calling host may download the artifact. Pending
+// commands count too, because a host prepares a revision before its slots are recorded.
 func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
 	if s.cfg.AuthorizeArtifact == nil {
 		return nil

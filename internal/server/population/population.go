@@ -23,7 +23,7 @@ const (
 
 var key = store.Key{Kind: service.KindPopulation, Name: "subscribers"}
 
-// Counts is the stored record.
+// Counts is the stored number of view subscribers, in total and per service.
 type Counts struct {
 	Subscribers int `json:"subscribers"`
 	// Services is the number of subscribers that the next leader must wait for, by service.
@@ -44,12 +44,12 @@ func Load(ctx context.Context, s store.Store, log *slog.Logger) (counts Counts) 
 	return counts
 }
 
-// Recorder keeps the stored counts current during a leader's term.
+// Recorder periodically stores the subscriber counts while this replica is the leader.
 type Recorder struct {
-	Subscribers func() int
-	Services    func() map[string]int
+	Subscribers func() int            // current total
+	Services    func() map[string]int // current subscribers, keyed by service
 	Commit      func(context.Context, []store.Write) error
-	Floor       admission.Floor
+	Floor       admission.Floor // minimum rate at which subscribers are admitted
 	Log         *slog.Logger
 }
 

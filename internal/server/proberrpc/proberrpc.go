@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
-// Stream implements ingest.Prober for one connected prober.
+// Stream converts one prober's assignments and results to and from protobuf messages.
 type Stream struct{ *scheduler.ProberStream }
 
 // Updates returns the messages that are waiting to be sent to the prober.
@@ -34,7 +34,7 @@ func (s Stream) Updates() (out []*pb.ProbeResponse) {
 	return out
 }
 
-// Receive passes a batch of probe results to the scheduler.
+// Receive passes a batch of probe results to the scheduler. It returns false if the stream is closed.
 func (s Stream) Receive(m *pb.ProbeBatch) bool {
 	samples := make([]scheduler.ProbeResult, len(m.GetSamples()))
 	for i, l := range m.GetSamples() {

@@ -21,6 +21,7 @@ func (w *Proxy) Register(s grpc.ServiceRegistrar, registry *api.RegistryAPI, res
 	fairleadv1.RegisterResolveServiceServer(s, server)
 }
 
+// workloadServer serves registration and endpoint lookups, forwarding to the leader on a standby.
 type workloadServer struct {
 	fairleadv1.UnimplementedRegistryServiceServer
 	fairleadv1.UnimplementedResolveServiceServer
@@ -45,10 +46,10 @@ func (r workloadServer) Resolve(ctx context.Context, m *fairleadv1.ResolveReques
 	return serveOrForward(ctx, r.proxy, m, r.resolver.Resolve)
 }
 
-type method[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)
+type unaryHandler[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)
 
 // serveOrForward calls local on the leader, and forwards the request to the leader on a standby.
-func serveOrForward[Req, Resp any](ctx context.Context, w *Proxy, m *Req, local method[Req, Resp]) (*Resp, error) {
+func serveOrForward[Req, Resp any](ctx context.Context, w *Proxy, m *Req, local unaryHandler[Req, Resp]) (*Resp, error) {
 	req := connect.NewRequest(m)
 	if !w.cfg.IsStandby() {
 		resp, err := local(ctx, req)

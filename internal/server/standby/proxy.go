@@ -119,11 +119,11 @@ func (w *Proxy) Wrap(local http.Handler) http.Handler {
 			defer cancel()
 			r = r.WithContext(ctx)
 		}
-		w.proxy(leader.Address).ServeHTTP(rw, r)
+		w.reverseProxyTo(leader.Address).ServeHTTP(rw, r)
 	})
 }
 
-func (w *Proxy) proxy(address string) *httputil.ReverseProxy {
+func (w *Proxy) reverseProxyTo(address string) *httputil.ReverseProxy {
 	return &httputil.ReverseProxy{
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "https", Host: address})
@@ -137,6 +137,7 @@ func (w *Proxy) proxy(address string) *httputil.ReverseProxy {
 	}
 }
 
+// fail responds with an Unavailable error that says that the request needs the leader.
 func (w *Proxy) fail(rw http.ResponseWriter, r *http.Request, cause error) {
 	err := errcode.New(errcode.Unavailable, "retry in a few seconds, or select another replica with --api; deploy, get, rollout history and events still work",
 		"this request requires the leader: %w", cause)

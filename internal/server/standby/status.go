@@ -41,7 +41,7 @@ func Ready(election *leader.Elector) error {
 	return errors.New("this replica is a standby, and no leader is known")
 }
 
-// Gateways lists gateways on any replica.
+// Gateways lists the cluster's gateways: from memory on the leader, and from the store on a standby.
 type Gateways struct {
 	Leading func() bool
 	Live    func() []routing.GatewayState

@@ -70,10 +70,10 @@ type Points struct {
 	mu      sync.Mutex
 	active  bool
 	plan    Plan
-	process int
+	process int            // number of the current controller process
 	count   map[string]int // occurrences of each call in the current process
 	seen    []Point
-	hit     []string
+	hit     []string      // point name and fault of each injection
 	closed  chan struct{} // closed by Close
 }
 
@@ -125,9 +125,11 @@ func (p *Points) Hit() []string {
 	return p.hit[:len(p.hit):len(p.hit)]
 }
 
+// callName names a store transaction as an injection point, or returns "" if it is not one.
 func (p *Points) callName(a store.Apply) string { return applyName(a) }
 
-// reach records a call and returns its planned fault, if any.
+// reach records a call by the numbered controller process, and the faults that apply to it. It
+// returns the fault to inject, or "", and the delay to use if that fault delays the call.
 func (p *Points) reach(process int, call string, faults []Fault) (Fault, time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -167,7 +169,7 @@ type injector interface {
 // Process represents one run of a controller. Its wrappers reject calls after it crashes.
 type Process struct {
 	injector injector
-	number   int
+	number   int // 0 for the first run, incremented at each restart
 	kill     func()
 	// faultReports makes watched commits and host and gateway reports injection points too.
 	faultReports bool

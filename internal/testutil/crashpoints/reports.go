@@ -117,6 +117,7 @@ func (r *reports[T]) filter(states []T) []T {
 	return states
 }
 
+// newHostReports returns a filter that drops, delays or reorders the host reports that p sees.
 func newHostReports(p *Process) *reports[fleet.HostState] {
 	return &reports[fleet.HostState]{
 		process: p, visible: map[string]*visibleReport[fleet.HostState]{},
@@ -135,6 +136,7 @@ func newHostReports(p *Process) *reports[fleet.HostState] {
 	}
 }
 
+// newGatewayReports returns a filter that drops, delays or reorders gateway reports for p.
 func newGatewayReports(p *Process) *reports[routing.GatewayState] {
 	return &reports[routing.GatewayState]{
 		process: p, visible: map[string]*visibleReport[routing.GatewayState]{},

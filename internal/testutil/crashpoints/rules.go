@@ -44,6 +44,7 @@ func NewRules(path string) *Rules { return &Rules{path: filepath.Clean(path)} }
 // NewProcess returns a Process controlled by r. kill must terminate the OS process and not return.
 func (r *Rules) NewProcess(kill func()) *Process { return &Process{injector: r, kill: kill} }
 
+// callName describes a store transaction in the form that [Rule.Call] is matched against.
 func (r *Rules) callName(a store.Apply) string {
 	if applyName(a) == "" {
 		return ""
@@ -64,6 +65,7 @@ func (r *Rules) callName(a store.Apply) string {
 	return b.String()
 }
 
+// reach returns the fault and delay of the first active rule that matches call, if any.
 func (r *Rules) reach(_ int, call string, _ []Fault) (Fault, time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -134,6 +136,7 @@ func (r *Rules) recordHit(rule Rule, call string) (used bool, err error) {
 	return used, err
 }
 
+// sleep waits for d. It always returns true, because the wait cannot be canceled.
 func (r *Rules) sleep(d time.Duration) bool {
 	time.Sleep(d)
 	return true

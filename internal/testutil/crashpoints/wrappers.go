@@ -30,7 +30,8 @@ func (p *Process) call(name string, faults []Fault, do func() error) error {
 	return p.command(name, faults, do, func() {})
 }
 
-// command is like call, but calls unblockNext before the delay of a Reordered fault.
+// command runs do with the fault planned for the named call, if any. For a Reordered fault it first
+// calls unblockNext, which lets later commands overtake this one.
 func (p *Process) command(name string, faults []Fault, do func() error, unblockNext func()) error {
 	if p.Crashed() {
 		return ErrCrashed
@@ -71,16 +72,16 @@ func (p *Process) command(name string, faults []Fault, do func() error, unblockN
 	}
 }
 
-// Store wraps a controller's store. Closing it leaves the wrapped one open.
-func (p *Process) Store(s store.Store) store.Store { return &wrappedStore{s, p} }
+// Store returns s with fault injection added. Closing the result leaves s open.
+func (p *Process) Store(s store.Store) store.Store { return &faultInjectingStore{s, p} }
 
-type wrappedStore struct {
+type faultInjectingStore struct {
 	store.Store
 	process *Process
 }
 
 // Apply injects faults into writes for services, but not into membership or leadership writes.
-func (w *wrappedStore) Apply(ctx context.Context, a store.Apply) (res store.Result, err error) {
+func (w *faultInjectingStore) Apply(ctx context.Context, a store.Apply) (res store.Result, err error) {
 	name := w.process.injector.callName(a)
 	do := func() error {
 		if w.process.Crashed() {
@@ -128,7 +129,7 @@ func applyName(a store.Apply) string {
 	return "apply " + strings.Join(names[:min(len(names), 4)], "+")
 }
 
-func (w *wrappedStore) Get(ctx context.Context, k store.Key) (d store.Document, err error) {
+func (w *faultInjectingStore) Get(ctx context.Context, k store.Key) (d store.Document, err error) {
 	do := func() error {
 		d, err = w.Store.Get(ctx, k)
 		return err
@@ -141,7 +142,7 @@ func (w *wrappedStore) Get(ctx context.Context, k store.Key) (d store.Document, 
 	return d, err
 }
 
-func (w *wrappedStore) List(ctx context.Context, q store.Query) (list []store.Document, sequence uint64, err error) {
+func (w *faultInjectingStore) List(ctx context.Context, q store.Query) (list []store.Document, sequence uint64, err error) {
 	err = w.process.call("list "+q.Kind, readFaults, func() error {
 		list, sequence, err = w.Store.List(ctx, q)
 		return err
@@ -149,7 +150,7 @@ func (w *wrappedStore) List(ctx context.Context, q store.Query) (list []store.Do
 	return list, sequence, err
 }
 
-func (w *wrappedStore) Watch(ctx context.Context, from uint64) (out store.Watcher, err error) {
+func (w *faultInjectingStore) Watch(ctx context.Context, from uint64) (out store.Watcher, err error) {
 	err = w.process.call("watch", readFaults, func() error {
 		out, err = w.Store.Watch(ctx, from)
 		return err
@@ -160,28 +161,29 @@ func (w *wrappedStore) Watch(ctx context.Context, from uint64) (out store.Watche
 	return out, err
 }
 
-func (w *wrappedStore) Close() error { return nil }
+func (w *faultInjectingStore) Close() error { return nil }
 
-// Hosts wraps a controller's hosts.
+// Hosts returns h with faults injected into its commands and reports.
 func (p *Process) Hosts(h controller.Hosts) controller.Hosts {
-	return &wrappedHosts{h, p, newHostReports(p)}
+	return &faultInjectingHosts{h, p, newHostReports(p)}
 }
 
-type wrappedHosts struct {
+type faultInjectingHosts struct {
 	controller.Hosts
 	process *Process
 	reports *reports[fleet.HostState]
 }
 
-func (w *wrappedHosts) States() []fleet.HostState {
+func (w *faultInjectingHosts) States() []fleet.HostState {
 	if !w.process.faultReports {
 		return w.Hosts.States()
 	}
 	return w.reports.filter(w.Hosts.States())
 }
 
-// command sends a host command in slot order. A delayed command takes effect even after ctx is done.
-func (w *wrappedHosts) command(ctx context.Context, name, slot string, do func(context.Context) error) error {
+// command runs do, a host command, with fault injection after the slot's earlier commands. A delayed
+// command takes effect even after ctx is done.
+func (w *faultInjectingHosts) command(ctx context.Context, name, slot string, do func(context.Context) error) error {
 	errc := make(chan error, 1)
 	previous, done := w.process.enqueue(slot)
 	go func() {
@@ -199,44 +201,44 @@ func (w *wrappedHosts) command(ctx context.Context, name, slot string, do func(c
 	}
 }
 
-func (w *wrappedHosts) Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error {
+func (w *faultInjectingHosts) Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error {
 	return w.command(ctx, "prepare "+revision+" on "+host, revision+" on "+host, func(ctx context.Context) error {
 		return w.Hosts.Prepare(ctx, e, host, revision, t)
 	})
 }
 
-func (w *wrappedHosts) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
+func (w *faultInjectingHosts) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
 	return w.command(ctx, "assign "+a.Slot, a.Slot, func(ctx context.Context) error { return w.Hosts.Assign(ctx, e, host, a) })
 }
 
-func (w *wrappedHosts) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
+func (w *faultInjectingHosts) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
 	return w.command(ctx, "stop "+s.Slot, s.Slot, func(ctx context.Context) error { return w.Hosts.Stop(ctx, e, host, s) })
 }
 
-func (w *wrappedHosts) Release(ctx context.Context, e view.Epoch, host string, r service.Release) error {
+func (w *faultInjectingHosts) Release(ctx context.Context, e view.Epoch, host string, r service.Release) error {
 	return w.command(ctx, "release "+host, host, func(ctx context.Context) error { return w.Hosts.Release(ctx, e, host, r) })
 }
 
-// Gateways wraps a controller's gateways.
+// Gateways returns g with faults injected into route publication and gateway reports.
 func (p *Process) Gateways(g controller.Gateways) controller.Gateways {
-	return &wrappedGateways{g, p, newGatewayReports(p)}
+	return &faultInjectingGateways{g, p, newGatewayReports(p)}
 }
 
-type wrappedGateways struct {
+type faultInjectingGateways struct {
 	controller.Gateways
 	process *Process
 	reports *reports[routing.GatewayState]
 }
 
-func (w *wrappedGateways) States() []routing.GatewayState {
+func (w *faultInjectingGateways) States() []routing.GatewayState {
 	if !w.process.faultReports {
 		return w.Gateways.States()
 	}
 	return w.reports.filter(w.Gateways.States())
 }
 
-// Offer never blocks, so a delayed offer is delivered from another goroutine.
-func (w *wrappedGateways) Offer(t *routetable.Table) {
+// Offer sends t to the gateways, subject to injected faults. It does not block, even for a delay.
+func (w *faultInjectingGateways) Offer(t *routetable.Table) {
 	if w.process.Crashed() {
 		return
 	}

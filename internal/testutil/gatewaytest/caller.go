@@ -39,17 +39,17 @@ type CallerConfig struct {
 	OnViolation func(description string)
 }
 
-// The credits per instance and gateway, and the request deadline.
+// The limit on concurrent requests from one gateway to one instance, and the request timeout.
 const (
-	creditsEach = 8
-	firstByte   = time.Minute
+	creditsPerInstance = 8
+	firstByteTimeout   = time.Minute
 )
 
 // offeredInstance is an instance as reported by its host.
 type offeredInstance struct {
 	fleet.Instance
-	group     string
-	withdrawn bool
+	group     string // the request group that it serves
+	withdrawn bool   // it accepts no new requests
 }
 
 // NewCaller creates the Sim's only Caller. Drive it with [Caller.Tick].
@@ -61,7 +61,7 @@ func (s *Sim) NewCaller(cfg CallerConfig) *Caller {
 	return c
 }
 
-func (c *Caller) now() time.Duration { return time.Since(c.start) }
+func (c *Caller) sinceStart() time.Duration { return time.Since(c.start) }
 
 // routerFor returns a running gateway's router, updated to its current table.
 func (c *Caller) routerFor(g *Gateway) *router {
@@ -79,8 +79,9 @@ func (c *Caller) routerFor(g *Gateway) *router {
 	return r
 }
 
+// offer makes an instance available to its group's queued and future requests.
 func (r *router) offer(p *offeredInstance) {
-	_, cs := r.queue(p.group).Offer(p.ID, p.Revision, p.RevisionUID, creditsEach)
+	_, cs := r.queueForGroup(p.group).Offer(p.ID, p.Revision, p.RevisionUID, creditsPerInstance)
 	r.execute(p.group, cs)
 }
 
@@ -101,9 +102,9 @@ func (g *Gateway) dropRequestsLocked() {
 	}
 }
 
-// Tick completes due requests and sends a new one to each running gateway. Every eighth request takes
-// long ticks; the others take one.
-func (c *Caller) Tick(long int64) {
+// Tick completes due requests and sends a new one to each running gateway. Every eighth request lasts
+// slowRequestTicks calls to Tick; the others last one.
+func (c *Caller) Tick(slowRequestTicks int64) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
 	c.ticks++
@@ -113,7 +114,7 @@ func (c *Caller) Tick(long int64) {
 		}
 		r := c.routerFor(g)
 		r.tick()
-		if reason := c.overdueLocked(r); reason != "" && !c.cfg.Exclusive && !c.unserved() {
+		if reason := c.overdueLocked(r); reason != "" && !c.cfg.Exclusive && !c.downtimeAllowed() {
 			c.violationf("%s", reason)
 		}
 		if g.cache.Serving() == nil {
@@ -122,9 +123,9 @@ func (c *Caller) Tick(long int64) {
 		r.arrivals++
 		a := &request{number: r.arrivals, until: 1}
 		if a.number%8 == 0 {
-			a.until = long
+			a.until = slowRequestTicks
 		}
-		a.Arrived, a.Deadline, a.Owner = c.now(), c.now()+firstByte, a
+		a.Arrived, a.Deadline, a.Owner = c.sinceStart(), c.sinceStart()+firstByteTimeout, a
 		r.choose(a, false)
 	}
 }
@@ -140,7 +141,7 @@ func (c *Caller) violationf(format string, a ...any) {
 	c.cfg.OnViolation(fmt.Sprintf(format, a...))
 }
 
-func (c *Caller) unserved() bool { return c.cfg.Unserved != nil && c.cfg.Unserved() }
+func (c *Caller) downtimeAllowed() bool { return c.cfg.Unserved != nil && c.cfg.Unserved() }
 
 // Overdue describes a request that has been queued for too long, or returns "".
 func (c *Caller) Overdue() string {
@@ -154,12 +155,13 @@ func (c *Caller) Overdue() string {
 	return ""
 }
 
+// overdueLocked describes a request that has been queued at r for too long, or returns "".
 func (c *Caller) overdueLocked(r *router) string {
 	for _, a := range r.waiting { // in order of arrival
-		if a.done || a.in != nil {
+		if a.done || a.instance != nil {
 			continue
 		}
-		if waited := c.now() - a.Arrived; waited > c.cfg.Wait {
+		if waited := c.sinceStart() - a.Arrived; waited > c.cfg.Wait {
 			return fmt.Sprintf("gateway %s: a request for group %s has been queued for %s", r.gateway, a.group, waited)
 		}
 		break
@@ -167,23 +169,23 @@ func (c *Caller) overdueLocked(r *router) string {
 	return ""
 }
 
-// granted validates and records a permit.
-func (c *Caller) granted(r *router, a *request, g dispatch.Command) {
-	a.in, a.rules, a.until = g.Instance, g.Rules, c.ticks+a.until
-	p := c.instances[a.in.ID]
+// recordDispatch records that a request was dispatched, and checks that its instance may serve it.
+func (c *Caller) recordDispatch(r *router, a *request, g dispatch.Command) {
+	a.instance, a.rules, a.until = g.Instance, g.Rules, c.ticks+a.until
+	p := c.instances[a.instance.ID]
 	if p == nil || p.withdrawn {
-		c.violationf("gateway %s dispatched a request to withdrawn instance %s of %s", r.gateway, a.in.ID, a.in.Revision)
-	} else if p.Revision != a.in.Revision {
-		c.violationf("instance %s belongs to revision %s, not %s", a.in.ID, p.Revision, a.in.Revision)
+		c.violationf("gateway %s dispatched a request to withdrawn instance %s of %s", r.gateway, a.instance.ID, a.instance.Revision)
+	} else if p.Revision != a.instance.Revision {
+		c.violationf("instance %s belongs to revision %s, not %s", a.instance.ID, p.Revision, a.instance.Revision)
 	}
 	if r.table == nil || a.rules.Table != r.table.Version || p != nil && !r.allows(a.group, p.Instance) {
-		c.violationf("gateway %s dispatched a request for group %s to %s, which route table %s does not allow", r.gateway, a.group, a.in.Revision, a.rules.Text)
+		c.violationf("gateway %s dispatched a request for group %s to %s, which route table %s does not allow", r.gateway, a.group, a.instance.Revision, a.rules.Text)
 	}
 	if c.cfg.Exclusive {
 		for _, other := range c.routers {
 			for _, b := range other.inFlight {
-				if !b.done && b.in.Revision != a.in.Revision {
-					c.violationf("gateway %s dispatched a request to %s while %s is still serving one at gateway %s", r.gateway, a.in.Revision, b.in.Revision, other.gateway)
+				if !b.done && b.instance.Revision != a.instance.Revision {
+					c.violationf("gateway %s dispatched a request to %s while %s is still serving one at gateway %s", r.gateway, a.instance.Revision, b.instance.Revision, other.gateway)
 					break
 				}
 			}
@@ -192,7 +194,8 @@ func (c *Caller) granted(r *router, a *request, g dispatch.Command) {
 	r.inFlight = append(r.inFlight, a)
 }
 
-// allows checks the route directly, independently of dispatch.Rules.
+// allows reports whether the current route lets instance i serve the group's requests. It does not
+// use dispatch.Rules, which is under test.
 func (r *router) allows(group string, i fleet.Instance) bool {
 	found := false
 	for _, s := range r.route.Splits {
@@ -207,29 +210,30 @@ func (r *router) allows(group string, i fleet.Instance) bool {
 	return found && !r.route.Deleted
 }
 
-func (c *Caller) answered(r *router, a *request) {
-	if p := c.instances[a.in.ID]; p == nil {
-		c.violationf("gateway %s received a response from exited instance %s of %s", r.gateway, a.in.ID, a.in.Revision)
+func (c *Caller) recordResponse(r *router, a *request) {
+	if p := c.instances[a.instance.ID]; p == nil {
+		c.violationf("gateway %s received a response from exited instance %s of %s", r.gateway, a.instance.ID, a.instance.Revision)
 	}
-	c.responses[a.in.Revision]++
+	c.responses[a.instance.Revision]++
 }
 
-// rejected checks that a rejection is legitimate. An exclusive handover may outlast the request
-// deadline.
-func (c *Caller) rejected(r *router, a *request, reason dispatch.Reason, free int) {
-	if free > 0 && !a.late || !c.cfg.Exclusive && !c.unserved() {
-		c.violationf("gateway %s rejected a request for %s (%s) while %d credits were free", r.gateway, a.group, reason, free)
+// checkRejection reports a violation if a request was rejected although instances had spare capacity
+// (freeCredits, in requests) or the service should have been available.
+func (c *Caller) checkRejection(r *router, a *request, reason dispatch.Reason, freeCredits int) {
+	if freeCredits > 0 && !a.late || !c.cfg.Exclusive && !c.downtimeAllowed() {
+		c.violationf("gateway %s rejected a request for %s (%s) while %d credits were free", r.gateway, a.group, reason, freeCredits)
 	}
 }
 
-func (c *Caller) unrouted(r *router, a *request) {
+// failUnrouted fails a request that has no route, a violation unless downtime is allowed.
+func (c *Caller) failUnrouted(r *router, a *request) {
 	a.done = true
-	if !c.unserved() {
+	if !c.downtimeAllowed() {
 		c.violationf("gateway %s has no route for a request", r.gateway)
 	}
 }
 
-// Offered adds an instance to every gateway.
+// Offered makes instance i available at every gateway for the group's requests.
 func (c *Caller) Offered(i fleet.Instance, group string) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
@@ -254,7 +258,7 @@ func (c *Caller) Withdrawn(instance string) {
 	p.withdrawn = true
 	for _, name := range slices.Sorted(maps.Keys(c.routers)) {
 		r := c.routers[name]
-		r.execute(p.group, r.queue(p.group).Terminate(instance))
+		r.execute(p.group, r.queueForGroup(p.group).Terminate(instance))
 	}
 }
 
@@ -271,7 +275,7 @@ func (c *Caller) Exited(instance string, drained time.Duration) {
 	for _, name := range slices.Sorted(maps.Keys(c.routers)) {
 		r := c.routers[name]
 		for _, a := range r.inFlight {
-			if a.done || a.in.ID != instance {
+			if a.done || a.instance.ID != instance {
 				continue
 			}
 			a.done = true
@@ -279,7 +283,7 @@ func (c *Caller) Exited(instance string, drained time.Duration) {
 				c.violationf("gateway %s lost a request: instance %s of %s was stopped %s after it was withdrawn", name, instance, p.Revision, drained)
 			}
 		}
-		r.execute(p.group, r.queue(p.group).Remove(instance))
+		r.execute(p.group, r.queueForGroup(p.group).Remove(instance))
 	}
 }
 

@@ -18,11 +18,11 @@ type Gateway struct {
 	// Guarded by the Sim's lock.
 	cache       *routetable.Cache // in memory
 	persisted   *routetable.Cache // on the simulated disk
-	starts      int
+	starts      int               // number of times started
 	down        bool
 	partitioned bool
-	partitions  int // healed partitions; each forces a reconnect
-	lag         time.Duration
+	partitions  int           // healed partitions; each forces a reconnect
+	lag         time.Duration // delay before each route table is applied
 	persistErr  error
 	rejections  map[string]string // rejection reason by service
 	hosts       []string          // connected hosts
@@ -77,7 +77,7 @@ func (g *Gateway) Resume() {
 	g.sim.change(func(time.Time) {
 		g.partitioned = false
 		for _, p := range g.sim.publishers {
-			if st := p.stateLocked(g.name); st != nil {
+			if st := p.gatewayStateLocked(g.name); st != nil {
 				st.unreachable = false
 			}
 		}
@@ -124,6 +124,7 @@ func (g *Gateway) Tamper(service string, edit func(routetable.Route) routetable.
 	})
 }
 
+// tamperedLocked returns a copy of h with edit applied to the service's route.
 func (g *Gateway) tamperedLocked(h *routetable.Cache, service string, edit func(routetable.Route) routetable.Route) *routetable.Cache {
 	s := h.Snapshot()
 	for i, r := range s.Routes {
@@ -164,9 +165,9 @@ func (g *Gateway) SetConnectedHosts(hosts ...string) {
 			return
 		}
 		for _, p := range g.sim.publishers {
-			if s := p.stateLocked(g.name); s != nil && s.Connected {
+			if s := p.gatewayStateLocked(g.name); s != nil && s.Connected {
 				s.ConnectedHosts = hosts
-				p.changedLocked()
+				p.notifyChangedLocked()
 			}
 		}
 	})
@@ -177,7 +178,7 @@ func (g *Gateway) Goodbye(ctx context.Context) error {
 	g.sim.mu.Lock()
 	var publishers []*SimPublisher
 	for _, p := range g.sim.publishers {
-		if p.stateLocked(g.name) != nil {
+		if p.gatewayStateLocked(g.name) != nil {
 			publishers = append(publishers, p)
 		}
 	}
@@ -190,7 +191,7 @@ func (g *Gateway) Goodbye(ctx context.Context) error {
 				continue
 			}
 		}
-		g.sim.change(func(time.Time) { p.removeLocked(g.name) })
+		g.sim.change(func(time.Time) { p.removeGatewayLocked(g.name) })
 	}
 	if failed != nil {
 		return failed
@@ -206,8 +207,8 @@ func (g *Gateway) validateLocked(r routetable.Route) error {
 	return r.Validate()
 }
 
-// helloLocked returns the state that the gateway reports.
-func (g *Gateway) helloLocked() routing.GatewayState {
+// reportedStateLocked returns the state that the gateway reports.
+func (g *Gateway) reportedStateLocked() routing.GatewayState {
 	s := routing.GatewayState{
 		Name: g.name, Session: fmt.Sprintf("%s-%d", g.name, g.starts),
 		HostAddress: g.name + ":7000", PublicAddress: g.name + ":8080",

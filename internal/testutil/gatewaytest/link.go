@@ -19,25 +19,26 @@ type link struct {
 	g *Gateway
 	p *SimPublisher
 
-	admitted       bool
-	starts         int // the gateway's counters at admission
-	partitions     int
+	admitted       bool // the publisher accepted the connection
+	starts         int  // the gateway's start count when it connected
+	partitions     int  // the gateway's partition count when it connected
 	retryAt        time.Time
 	due            time.Time         // when the pending table is applied; zero if there is none
 	applied        *routetable.Table // not resent unless offered again
 	rejected       *routetable.Table // not retried
-	acked          *routetable.Cache
-	ackedPersisted *routetable.Cache
-	ackedErr       error
+	acked          *routetable.Cache // last acknowledged routes in memory
+	ackedPersisted *routetable.Cache // last acknowledged routes on disk
+	ackedErr       error             // last reported disk write error
 }
 
+// run connects the gateway and delivers route tables to it until the publisher closes.
 func (l *link) run() {
 	s := l.g.sim
 	for l.p.ctx.Err() == nil {
 		s.mu.Lock()
 		wake := s.wake.Wait()
 		wait, admit := l.stepLocked(time.Now())
-		hello := l.g.helloLocked()
+		hello := l.g.reportedStateLocked()
 		starts, partitions := l.g.starts, l.g.partitions
 		s.mu.Unlock()
 		if admit {
@@ -65,6 +66,7 @@ func (l *link) sleep(wake <-chan struct{}, wait time.Duration) {
 	}
 }
 
+// admit asks the controller to accept a connecting gateway, and returns the leader's epoch.
 func (l *link) admit(hello routing.GatewayState) (view.Epoch, error) {
 	if l.p.cfg.Admit == nil {
 		return view.Epoch{}, nil
@@ -72,8 +74,8 @@ func (l *link) admit(hello routing.GatewayState) (view.Epoch, error) {
 	return l.p.cfg.Admit(l.p.ctx, hello)
 }
 
-// admittedLocked handles the result of Admit, unless the gateway has since been stopped or
-// partitioned.
+// admittedLocked completes a gateway's connection, given the epoch or error from Admit. It does
+// nothing if the gateway's start or partition count has changed from the one given.
 func (l *link) admittedLocked(e view.Epoch, err error, hello routing.GatewayState, starts, partitions int, now time.Time) {
 	g := l.g
 	if g.down || g.partitioned || g.starts != starts || g.partitions != partitions || l.p.ctx.Err() != nil {
@@ -87,7 +89,7 @@ func (l *link) admittedLocked(e view.Epoch, err error, hello routing.GatewayStat
 	l.due, l.applied, l.rejected, l.acked, l.ackedPersisted, l.ackedErr = time.Time{}, nil, nil, nil, nil, nil
 	l.p.updateStateLocked(hello)
 	if l.p.newest != nil {
-		l.p.stateLocked(g.name).Sent = l.p.newest.Version
+		l.p.gatewayStateLocked(g.name).Sent = l.p.newest.Version
 	}
 	if e.IsZero() {
 		return
@@ -129,6 +131,8 @@ func (l *link) stepLocked(now time.Time) (wait time.Duration, admit bool) {
 	return wait, false
 }
 
+// applyLocked gives the gateway the newest route table once its simulated lag has passed. It
+// returns the time until it should be called again, or -1 if nothing is pending.
 func (l *link) applyLocked(now time.Time) time.Duration {
 	g, t := l.g, l.p.newest
 	if t == nil || t == l.rejected {
@@ -169,5 +173,5 @@ func (l *link) ackLocked() {
 		return
 	}
 	l.acked, l.ackedPersisted, l.ackedErr = g.cache, g.persisted, g.persistErr
-	l.p.updateStateLocked(g.helloLocked())
+	l.p.updateStateLocked(g.reportedStateLocked())
 }

@@ -37,6 +37,7 @@ type SimPublisher struct {
 	changed notify.Broadcast
 }
 
+// simState is a publisher's record of one simulated gateway.
 type simState struct {
 	routing.GatewayState
 	unreachable bool
@@ -90,7 +91,7 @@ func (p *SimPublisher) Close() {
 	})
 }
 
-func (p *SimPublisher) stateLocked(name string) *simState {
+func (p *SimPublisher) gatewayStateLocked(name string) *simState {
 	for _, s := range p.states {
 		if s.Name == name {
 			return s
@@ -101,7 +102,7 @@ func (p *SimPublisher) stateLocked(name string) *simState {
 
 // updateStateLocked records a gateway's reported state.
 func (p *SimPublisher) updateStateLocked(g routing.GatewayState) {
-	s := p.stateLocked(g.Name)
+	s := p.gatewayStateLocked(g.Name)
 	if s == nil {
 		s = &simState{}
 		p.states = append(p.states, s)
@@ -113,11 +114,11 @@ func (p *SimPublisher) updateStateLocked(g routing.GatewayState) {
 	}
 	s.GatewayState, s.unreachable = g, false
 	slices.SortFunc(p.states, func(a, b *simState) int { return strings.Compare(a.Name, b.Name) })
-	p.changedLocked()
+	p.notifyChangedLocked()
 }
 
-func (p *SimPublisher) disconnectLocked(name string, now time.Time) {
-	s := p.stateLocked(name)
+func (p *SimPublisher) disconnectLocked(gateway string, now time.Time) {
+	s := p.gatewayStateLocked(gateway)
 	if s == nil || !s.Connected {
 		return
 	}
@@ -125,22 +126,22 @@ func (p *SimPublisher) disconnectLocked(name string, now time.Time) {
 	if !s.unreachable {
 		s.unreachable, s.lastSeen = true, now
 	}
-	p.changedLocked()
+	p.notifyChangedLocked()
 }
 
-func (p *SimPublisher) removeLocked(name string) {
+func (p *SimPublisher) removeGatewayLocked(name string) {
 	p.states = slices.DeleteFunc(p.states, func(s *simState) bool { return s.Name == name })
-	p.changedLocked()
+	p.notifyChangedLocked()
 }
 
-func (p *SimPublisher) changedLocked() {
+func (p *SimPublisher) notifyChangedLocked() {
 	p.changed.Notify()
 }
 
 // markUnreachableLocked freezes a gateway's last-seen time at every publisher.
 func (s *Sim) markUnreachableLocked(g *Gateway, now time.Time) {
 	for _, p := range s.publishers {
-		if st := p.stateLocked(g.name); st != nil && !st.unreachable {
+		if st := p.gatewayStateLocked(g.name); st != nil && !st.unreachable {
 			st.unreachable, st.lastSeen = true, now
 		}
 	}

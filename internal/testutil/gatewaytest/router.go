@@ -19,22 +19,23 @@ type router struct {
 	queues    map[string]*dispatch.Queue // keyed by group
 	inFlight  []*request
 	waiting   []*request // may include requests that have left the queue
-	displaced []*request // need a new group
-	arrivals  int
+	displaced []*request // removed from their queue by a route change, and not yet requeued
+	arrivals  int        // number of requests received
 }
 
+// request is a simulated client request at a gateway.
 type request struct {
 	dispatch.Request
-	number int
-	group  string
-	in     *dispatch.Instance // nil while queued
-	until  int64              // duration in ticks while queued, then the completion tick
-	rules  *dispatch.Rules
-	done   bool
-	late   bool // requeued after its deadline passed between ticks
+	number   int // position in the order of arrival
+	group    string
+	instance *dispatch.Instance // nil while queued
+	until    int64              // duration in ticks while queued, then the completion tick
+	rules    *dispatch.Rules
+	done     bool
+	late     bool // requeued after its deadline passed between ticks
 }
 
-func (r *router) queue(group string) *dispatch.Queue {
+func (r *router) queueForGroup(group string) *dispatch.Queue {
 	q := r.queues[group]
 	if q == nil {
 		q = dispatch.NewQueue()
@@ -54,7 +55,7 @@ func (r *router) apply(t *routetable.Table) {
 	r.chooser = dispatch.NewChooser(r.route.Splits)
 	rules := dispatch.RulesOf(t.Version, r.route)
 	for g := range rules {
-		r.queue(g)
+		r.queueForGroup(g)
 	}
 	// Update the routed groups first, so that displaced requests can use any of them.
 	for _, unrouted := range []bool{false, true} {
@@ -71,37 +72,39 @@ func (r *router) apply(t *routetable.Table) {
 	}
 }
 
-// choose selects a group for a request and enqueues it.
+// choose queues a request for one of the route's traffic splits. displaced means that a route change
+// removed it from an earlier queue.
 func (r *router) choose(a *request, displaced bool) {
 	at := -1
 	if r.chooser != nil {
 		at = r.chooser.Choose("", uint32(a.number)*0x9E3779B1)
 	}
 	if at < 0 {
-		r.c.unrouted(r, a)
+		r.c.failUnrouted(r, a)
 		return
 	}
 	a.group = r.route.Splits[at].Group
-	enter := r.queue(a.group).Arrive
+	enter := r.queueForGroup(a.group).Arrive
 	if displaced {
-		a.late = r.c.now() >= a.Deadline
-		enter = r.queue(a.group).Rejoin
+		a.late = r.c.sinceStart() >= a.Deadline
+		enter = r.queueForGroup(a.group).Rejoin
 	}
-	r.execute(a.group, enter(&a.Request, r.c.now()))
-	if a.in == nil && !a.done && !displaced {
+	r.execute(a.group, enter(&a.Request, r.c.sinceStart()))
+	if a.instance == nil && !a.done && !displaced {
 		r.waiting = append(r.waiting, a)
 	}
 }
 
+// execute carries out a group queue's decisions to dispatch, reject or requeue requests.
 func (r *router) execute(group string, cs []dispatch.Command) {
 	for _, c := range slices.Clone(cs) {
 		switch c.Verb {
 		case dispatch.Grant:
-			r.c.granted(r, c.Request.Owner.(*request), c)
+			r.c.recordDispatch(r, c.Request.Owner.(*request), c)
 		case dispatch.Reject:
 			a := c.Request.Owner.(*request)
 			a.done = true
-			r.c.rejected(r, a, c.Reason, r.queue(group).Free())
+			r.c.checkRejection(r, a, c.Reason, r.queueForGroup(group).Free())
 		case dispatch.Displace:
 			r.displaced = append(r.displaced, c.Request.Owner.(*request))
 		}
@@ -121,15 +124,15 @@ func (r *router) tick() {
 			continue
 		}
 		a.done = true
-		r.c.answered(r, a)
-		r.execute(a.group, r.queue(a.group).Release(a.in))
+		r.c.recordResponse(r, a)
+		r.execute(a.group, r.queueForGroup(a.group).Release(a.instance))
 	}
-	r.waiting = slices.DeleteFunc(r.waiting, func(a *request) bool { return a.done || a.in != nil })
+	r.waiting = slices.DeleteFunc(r.waiting, func(a *request) bool { return a.done || a.instance != nil })
 	for _, a := range r.waiting {
-		if r.c.now() < a.Deadline {
+		if r.c.sinceStart() < a.Deadline {
 			break // in order of arrival
 		}
-		r.execute(a.group, r.queue(a.group).Expire(&a.Request, r.c.now()))
+		r.execute(a.group, r.queueForGroup(a.group).Expire(&a.Request, r.c.sinceStart()))
 	}
 }
 
@@ -137,7 +140,7 @@ func (r *router) tick() {
 func (r *router) busy(instance string) int {
 	n := 0
 	for _, a := range r.inFlight {
-		if !a.done && a.in.ID == instance {
+		if !a.done && a.instance.ID == instance {
 			n++
 		}
 	}

@@ -55,7 +55,7 @@ func (s *Sim) AddLagging(name string, lag time.Duration) *Gateway {
 	for _, p := range s.publishers {
 		s.connectLocked(g, p)
 	}
-	s.wakeLocked()
+	s.wakeLinksLocked()
 	return g
 }
 
@@ -106,7 +106,7 @@ func (s *Sim) connectLocked(g *Gateway, p *SimPublisher) {
 	s.links.Go(l.run)
 }
 
-func (s *Sim) wakeLocked() {
+func (s *Sim) wakeLinksLocked() {
 	s.wake.Notify()
 }
 
@@ -115,5 +115,5 @@ func (s *Sim) change(f func(now time.Time)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f(time.Now())
-	s.wakeLocked()
+	s.wakeLinksLocked()
 }

@@ -48,21 +48,21 @@ func Run(t *testing.T, open func(t *testing.T) Env) {
 		name string
 		test func(*suite)
 	}{
-		{"OfferBeforeConnect", testOfferBeforeConnect},
-		{"OfferAfterConnect", testOfferAfterConnect},
-		{"NothingIsSentBeforeAdmission", testAdmission},
-		{"NewestOfferWins", testNewestOfferWins},
-		{"RestartUsesPersistedTable", testRestart},
-		{"UnreachableGatewayStaysListed", testUnreachable},
+		{"OfferBeforeConnect", testTablePublishedBeforeConnect},
+		{"OfferAfterConnect", testTablePublishedAfterConnect},
+		{"NothingIsSentBeforeAdmission", testNothingIsSentBeforeAdmission},
+		{"NewestOfferWins", testNewestRouteTableWins},
+		{"RestartUsesPersistedTable", testRestartUsesPersistedTable},
+		{"UnreachableGatewayStaysListed", testUnreachableGatewayStaysListed},
 		{"PartitionDoesNotDelayOthers", testPartitionIsolation},
-		{"NewLeaderVersionIsAcknowledged", testNewLeader},
-		{"OlderEpochIsFenced", testOlderEpoch},
+		{"NewLeaderVersionIsAcknowledged", testNewLeaderVersionIsAcknowledged},
+		{"OlderEpochIsFenced", testOlderEpochIsRejected},
 		{"PersistFailureIsReported", testPersistFailure},
 		{"RejectedRouteDoesNotBlockOthers", testRejectedRoute},
-		{"EmptyNewIncarnationKeepsRoutes", testEmptyNewIncarnation},
+		{"EmptyNewIncarnationKeepsRoutes", testRoutesSurviveStoreLoss},
 		{"TamperedTableIsReplaced", testTamperedTable},
 		{"DeregistrationMustBeRecorded", testDeregistration},
-		{"AcknowledgedTableIsInUse", testAcknowledgement},
+		{"AcknowledgedTableIsInUse", testAcknowledgedTableIsInUse},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := open(t)
@@ -121,22 +121,23 @@ func (s *suite) assertRoute(g Subject, service, revision string) {
 // leader builds route tables for one epoch.
 type leader view.Epoch
 
-func term(incarnation string, n uint64) leader {
-	return leader{Incarnation: incarnation, Number: n, Nonce: "nonce"}
+func newLeader(incarnation string, epochNumber uint64) leader {
+	return leader{Incarnation: incarnation, Number: epochNumber, Nonce: "nonce"}
 }
 
+// admit accepts any connecting gateway and returns the leader's epoch.
 func (l leader) admit(context.Context, routing.GatewayState) (view.Epoch, error) {
 	return view.Epoch(l), nil
 }
 
 // table builds a route table from alternating service and revision names.
-func (l leader) table(counter uint64, pairs ...string) *routetable.Table {
+func (l leader) table(versionCounter uint64, pairs ...string) *routetable.Table {
 	var routes []routetable.Route
 	for i := 0; i < len(pairs); i += 2 {
 		routes = append(routes, routetable.Route{
-			Service: pairs[i], Sequence: counter, Hosts: []string{pairs[i] + ".localhost"},
+			Service: pairs[i], Sequence: versionCounter, Hosts: []string{pairs[i] + ".localhost"},
 			Splits: []routetable.Split{{Revision: pairs[i+1], Percent: 100, Group: pairs[i+1], Allowed: []string{pairs[i+1]}}},
 		})
 	}
-	return routetable.NewTable(view.Version{Incarnation: l.Incarnation, Epoch: l.Number, Counter: counter}, view.Epoch(l), routes)
+	return routetable.NewTable(view.Version{Incarnation: l.Incarnation, Epoch: l.Number, Counter: versionCounter}, view.Epoch(l), routes)
 }

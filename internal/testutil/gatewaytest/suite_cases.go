@@ -15,8 +15,8 @@ import (
 
 type states = map[string]routing.GatewayState // keyed by gateway name
 
-func testOfferBeforeConnect(s *suite) {
-	l := term("i", 1)
+func testTablePublishedBeforeConnect(s *suite) {
+	l := newLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	t := l.table(1, "a", "a-1")
 	c.Offer(t)
@@ -25,8 +25,8 @@ func testOfferBeforeConnect(s *suite) {
 	s.assertRoute(g, "a", "a-1")
 }
 
-func testOfferAfterConnect(s *suite) {
-	l := term("i", 1)
+func testTablePublishedAfterConnect(s *suite) {
+	l := newLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	Await(s.T, c, "g is connected", func(m states) bool { return m["g"].Connected })
@@ -44,8 +44,8 @@ func testOfferAfterConnect(s *suite) {
 	}
 }
 
-func testAdmission(s *suite) {
-	l := term("i", 1)
+func testNothingIsSentBeforeAdmission(s *suite) {
+	l := newLeader("i", 1)
 	var open atomic.Bool
 	var asked atomic.Int32
 	c := s.Server(PublisherConfig{Admit: func(context.Context, routing.GatewayState) (view.Epoch, error) {
@@ -66,8 +66,8 @@ func testAdmission(s *suite) {
 	s.awaitSynced(c, "g", t.Version)
 }
 
-func testNewestOfferWins(s *suite) {
-	l := term("i", 1)
+func testNewestRouteTableWins(s *suite) {
+	l := newLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	var t *routetable.Table
@@ -80,8 +80,8 @@ func testNewestOfferWins(s *suite) {
 	s.assertRoute(g, "a", "a-200")
 }
 
-func testRestart(s *suite) {
-	l := term("i", 1)
+func testRestartUsesPersistedTable(s *suite) {
+	l := newLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	t := l.table(1, "a", "a-1")
@@ -107,8 +107,8 @@ func testRestart(s *suite) {
 	}
 }
 
-func testUnreachable(s *suite) {
-	l := term("i", 1)
+func testUnreachableGatewayStaysListed(s *suite) {
+	l := newLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	one, two := l.table(1, "a", "a-1"), l.table(2, "a", "a-2")
@@ -129,7 +129,7 @@ func testUnreachable(s *suite) {
 }
 
 func testPartitionIsolation(s *suite) {
-	l := term("i", 1)
+	l := newLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g, other := s.Gateway("g"), s.Gateway("h")
 	one := l.table(1, "a", "a-1")
@@ -152,8 +152,8 @@ func testPartitionIsolation(s *suite) {
 	s.awaitSynced(c, "g", last.Version)
 }
 
-func testNewLeader(s *suite) {
-	old, l := term("i", 1), term("i", 2)
+func testNewLeaderVersionIsAcknowledged(s *suite) {
+	old, l := newLeader("i", 1), newLeader("i", 2)
 	c := s.Server(PublisherConfig{Admit: old.admit})
 	s.Gateway("g")
 	one := old.table(5, "a", "a-1")
@@ -166,8 +166,8 @@ func testNewLeader(s *suite) {
 	s.awaitSynced(c, "g", two.Version)
 }
 
-func testOlderEpoch(s *suite) {
-	old, l := term("i", 1), term("i", 2)
+func testOlderEpochIsRejected(s *suite) {
+	old, l := newLeader("i", 1), newLeader("i", 2)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	one := l.table(1, "a", "a-1")
@@ -188,7 +188,7 @@ func testOlderEpoch(s *suite) {
 		s.Errorf("gateway applied a table from an older epoch: %+v", st)
 	}
 	c.Close()
-	next := term("i", 3)
+	next := newLeader("i", 3)
 	c = s.Server(PublisherConfig{Admit: next.admit})
 	two := next.table(2, "a", "a-2")
 	c.Offer(two)
@@ -196,7 +196,7 @@ func testOlderEpoch(s *suite) {
 }
 
 func testPersistFailure(s *suite) {
-	l := term("i", 1)
+	l := newLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	one, two := l.table(1, "a", "a-1"), l.table(2, "a", "a-2")
@@ -216,7 +216,7 @@ func testPersistFailure(s *suite) {
 }
 
 func testRejectedRoute(s *suite) {
-	l := term("i", 1)
+	l := newLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	one, two := l.table(1, "a", "a-1", "b", "b-1"), l.table(2, "a", "a-2", "b", "b-2")
@@ -241,8 +241,8 @@ func testRejectedRoute(s *suite) {
 	s.assertRoute(g, "a", "a-3")
 }
 
-func testEmptyNewIncarnation(s *suite) {
-	old, l := term("i", 7), term("j", 1)
+func testRoutesSurviveStoreLoss(s *suite) {
+	old, l := newLeader("i", 7), newLeader("j", 1)
 	c := s.Server(PublisherConfig{Admit: old.admit})
 	g := s.Gateway("g")
 	one := old.table(70, "a", "a-1")
@@ -266,7 +266,7 @@ func testEmptyNewIncarnation(s *suite) {
 }
 
 func testDeregistration(s *suite) {
-	l := term("i", 1)
+	l := newLeader("i", 1)
 	var open atomic.Bool
 	c := s.Server(PublisherConfig{Admit: l.admit, Goodbye: func(_ context.Context, name string) error {
 		if !open.Load() || name != "g" {
@@ -291,8 +291,8 @@ func testDeregistration(s *suite) {
 	Await(s.T, c, "g is deregistered", func(m states) bool { return len(m) == 0 })
 }
 
-func testAcknowledgement(s *suite) {
-	l := term("i", 1)
+func testAcknowledgedTableIsInUse(s *suite) {
+	l := newLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	for i := range uint64(50) {
@@ -314,7 +314,7 @@ func testAcknowledgement(s *suite) {
 }
 
 func testTamperedTable(s *suite) {
-	l := term("i", 1)
+	l := newLeader("i", 1)
 	c := s.Server(PublisherConfig{Admit: l.admit})
 	g := s.Gateway("g")
 	t := l.table(1, "a", "a-1", "b", "b-1")

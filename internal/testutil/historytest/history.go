@@ -38,10 +38,11 @@ func Parse(b []byte) ([]event.Event, error) {
 // steps lists the steps of a deploy, in order.
 var steps = [...]string{"queue", "install", "instances", "ready", "routes", "finalize"}
 
-const ready, finalize = 3, 5
+const ready, finalize = 3, 5 // indexes of these deploy steps in steps
 
+// history is a service's state, reconstructed from the events checked so far.
 type history struct {
-	complete      bool
+	complete      bool               // no old events have been truncated
 	deploys       map[string]*deploy // by revision
 	highest       int                // highest revision number so far
 	needsOperator bool
@@ -99,7 +100,7 @@ func (h *history) checkOperation(e event.Event) error {
 	return nil
 }
 
-// revisions returns the list in a required detail.
+// revisions returns the revision names listed in e.Details[key], or an error if key is absent.
 func revisions(e event.Event, key string) ([]string, error) {
 	list, ok := e.Details[key]
 	if !ok {
@@ -137,20 +138,20 @@ func (h *history) activeDeploy(e event.Event) (*deploy, error) {
 	return d, nil
 }
 
-func (h *history) checkStepDone(e event.Event, kind, step string) error {
+func (h *history) checkStepDone(e event.Event, operation, step string) error {
 	switch {
-	case kind == "deploy":
+	case operation == "deploy":
 		return h.checkDeployStep(e, slices.Index(steps[:], step))
-	case kind == "traffic" && step == "record":
+	case operation == "traffic" && step == "record":
 		return h.recordCatalog(e)
-	case kind == "collect" && e.Details["collected"] != "":
+	case operation == "collect" && e.Details["collected"] != "":
 		return h.checkCollected(e)
 	}
 	return nil
 }
 
-func (h *history) checkDeployStep(e event.Event, step int) error {
-	if step == 0 {
+func (h *history) checkDeployStep(e event.Event, stepIndex int) error {
+	if stepIndex == 0 {
 		return h.checkNewRevision(e)
 	}
 	d, err := h.activeDeploy(e)
@@ -158,7 +159,7 @@ func (h *history) checkDeployStep(e event.Event, step int) error {
 		return err
 	}
 	switch {
-	case step < 0:
+	case stepIndex < 0:
 		return fmt.Errorf("unknown deploy step")
 	case d.failing:
 		return fmt.Errorf("a step completed before the failed attempt was rolled back")
@@ -166,11 +167,11 @@ func (h *history) checkDeployStep(e event.Event, step int) error {
 		return fmt.Errorf("attempt %d continued after failing", d.attempt)
 	case !d.awaitingRetry && e.Attempt > d.attempt:
 		return fmt.Errorf("attempt %d started although attempt %d has not failed", e.Attempt, d.attempt)
-	case step > d.step+1:
-		return fmt.Errorf("step %s completed before step %s", steps[step], steps[d.step+1])
+	case stepIndex > d.step+1:
+		return fmt.Errorf("step %s completed before step %s", steps[stepIndex], steps[d.step+1])
 	}
-	d.step, d.attempt, d.awaitingRetry = step, e.Attempt, false
-	if step == finalize {
+	d.step, d.attempt, d.awaitingRetry = stepIndex, e.Attempt, false
+	if stepIndex == finalize {
 		d.outcome = "finalized"
 		return h.recordCatalog(e)
 	}
@@ -196,11 +197,11 @@ func (h *history) checkNewRevision(e event.Event) error {
 
 // checkFailure checks an event that reports a failed step, a scheduled retry or an abandoned
 // operation.
-func (h *history) checkFailure(e event.Event, kind string) error {
-	if kind == "traffic" && e.Reason != "StepFailed" {
+func (h *history) checkFailure(e event.Event, operation string) error {
+	if operation == "traffic" && e.Reason != "StepFailed" {
 		h.routed = h.recorded // the routes were rolled back
 	}
-	if kind != "deploy" {
+	if operation != "deploy" {
 		return nil
 	}
 	d, err := h.activeDeploy(e)
@@ -240,12 +241,14 @@ func (h *history) checkRoutes(e event.Event) error {
 	return nil
 }
 
+// recordCatalog records the revisions that e lists as serving.
 func (h *history) recordCatalog(e event.Event) (err error) {
 	h.recorded, err = revisions(e, "serving")
 	h.routed = h.recorded
 	return err
 }
 
+// checkCollected returns an error if the garbage-collected revision was unknown or still in use.
 func (h *history) checkCollected(e event.Event) error {
 	switch d := h.deploys[e.Revision]; {
 	case d == nil && h.complete:

@@ -83,17 +83,18 @@ func runProgram(p Program) error {
 			os.Exit(3)
 		})
 	case FloodsLog:
-		go flood()
+		go floodStdout()
 	}
 	return serve("127.0.0.1:"+port, p)
 }
 
-func flood() {
+func floodStdout() {
 	for i := 0; ; i++ {
 		fmt.Println("line", strconv.Itoa(i), "of filler output, written continuously to fill the log")
 	}
 }
 
+// serve runs an HTTP server on addr that behaves as test program p.
 func serve(addr string, p Program) error {
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
@@ -109,17 +110,17 @@ func serve(addr string, p Program) error {
 			http.Error(w, "not now", http.StatusServiceUnavailable)
 		case p == ClosesListener && r.URL.Path == "/close":
 			l.Close()
-			hello(w)
+			writeGreeting(w)
 		case p == BlocksRequests && r.URL.Path == "/keep":
 			w.WriteHeader(http.StatusOK)
 			_ = http.NewResponseController(w).Flush()
 			<-release
 		case p == BlocksRequests && r.URL.Path == "/release":
 			close(release)
-			hello(w)
+			writeGreeting(w)
 		case p == Prints:
 			fmt.Println("request", r.URL.Path)
-			hello(w)
+			writeGreeting(w)
 		case p == Env:
 			dir, _ := os.Getwd()
 			fmt.Fprintf(w, "uid=%d\ngid=%d\ncwd=%s\n", os.Getuid(), os.Getgid(), dir)
@@ -129,7 +130,7 @@ func serve(addr string, p Program) error {
 				fmt.Fprintln(w, kv)
 			}
 		default:
-			hello(w)
+			writeGreeting(w)
 		}
 	}))
 	if p == ClosesListener {
@@ -138,4 +139,4 @@ func serve(addr string, p Program) error {
 	return err
 }
 
-func hello(w io.Writer) { fmt.Fprintf(w, "hello from %d\n", os.Getpid()) }
+func writeGreeting(w io.Writer) { fmt.Fprintf(w, "hello from %d\n", os.Getpid()) }

@@ -67,26 +67,26 @@ type Sim struct {
 	hosts           map[string]*simHost // keyed by name
 	changed         notify.Broadcast
 	behave          func(host string, a service.Assignment) Behaviour
-	started         int
+	started         int // number of processes started
 	log             []Command
 	observer        InstanceObserver
-	killedOnRelease []string // instance IDs
+	killedOnRelease []string // IDs of instances still running when their host was released as empty
 }
 
 type simHost struct {
 	fleet.Host
-	fence               host.Fence
+	fence               host.Fence // rejects commands from former leaders
 	connected           bool
-	running             bool // the host process is up; instances can outlive it
-	stalled             bool // connected, but no messages are delivered
-	waiting             []func()
+	running             bool     // the host process is up; instances can outlive it
+	stalled             bool     // connected, but no messages are delivered
+	waiting             []func() // command deliveries postponed while stalled
 	lastSeen            time.Time
 	slots               map[string]*simSlot // keyed by slot ID
 	lastReport          []fleet.Instance    // used while disconnected or stalled
 	reported            bool                // has sent a report since it connected
 	forgotten           bool                // not seen since the leader started
-	leaving             bool
-	left                bool
+	leaving             bool                // graceful shutdown has started
+	left                bool                // graceful shutdown has finished
 	unschedulableReason string
 }
 
@@ -178,7 +178,7 @@ func (s *Sim) Changed() <-chan struct{} {
 	return s.changed.Wait()
 }
 
-func (s *Sim) changedLocked() {
+func (s *Sim) notifyChangedLocked() {
 	s.changed.Notify()
 }
 
@@ -197,7 +197,7 @@ func (s *Sim) Assign(ctx context.Context, e view.Epoch, hostName string, a servi
 // Stop drains and removes a slot.
 func (s *Sim) Stop(ctx context.Context, e view.Epoch, hostName string, st service.Stop) error {
 	c := Command{Epoch: e, Host: hostName, Kind: "stop", Slot: st.Slot}
-	return s.do(ctx, c, service.Assignment{Slot: st.Slot}, func(h *simHost) { s.stopLocked(h, st) })
+	return s.do(ctx, c, service.Assignment{Slot: st.Slot}, func(h *simHost) { s.stopSlotLocked(h, st) })
 }
 
 // Release lets a leaving host stop its remaining instances and shut down.
@@ -218,7 +218,8 @@ func (s *Sim) Release(ctx context.Context, e view.Epoch, hostName string, r serv
 	})
 }
 
-// do sends a command and waits for its result until ctx is done.
+// do sends c to its host, which runs effect if it accepts the command, and waits for the result until
+// ctx is done. The assignment selects the simulated [Behaviour].
 func (s *Sim) do(ctx context.Context, c Command, a service.Assignment, effect func(*simHost)) error {
 	result := make(chan error, 1)
 	if err := s.send(ctx, c, a, func(h *simHost) { result <- s.executeLocked(h, c, a, effect) }); err != nil {
@@ -237,7 +238,8 @@ func (s *Sim) do(ctx context.Context, c Command, a service.Assignment, effect fu
 	}
 }
 
-// send calls deliver after any CommandDelay or, for a stalled host, when it resumes.
+// send simulates the transmission of c: it calls deliver after any CommandDelay configured for the
+// assignment or, for a stalled host, when it resumes.
 func (s *Sim) send(ctx context.Context, c Command, a service.Assignment, deliver func(*simHost)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -264,7 +266,7 @@ func (s *Sim) send(ctx context.Context, c Command, a service.Assignment, deliver
 	return nil
 }
 
-// executeLocked checks a command's epoch as a real host does, and applies the command.
+// executeLocked logs c and runs effect, unless the host rejects c's epoch or the assignment.
 func (s *Sim) executeLocked(h *simHost, c Command, a service.Assignment, effect func(*simHost)) error {
 	if !h.running {
 		return errcode.New(errcode.Unknown, "", "result of the command to host %q is unknown: the host stopped", h.Name)
@@ -282,7 +284,7 @@ func (s *Sim) executeLocked(h *simHost, c Command, a service.Assignment, effect 
 		return fmt.Errorf("host %q rejected the command: %w", h.Name, err)
 	}
 	effect(h)
-	s.changedLocked()
+	s.notifyChangedLocked()
 	return nil
 }
 

@@ -108,7 +108,7 @@ func (s *Sim) Kill(instance string) {
 				if p.inst.ID == instance && p.running() {
 					s.exitLocked(h, sl, p, "signal: killed")
 					s.reconcileLocked(h, sl)
-					s.changedLocked()
+					s.notifyChangedLocked()
 					return
 				}
 			}
@@ -137,7 +137,7 @@ func (s *Sim) updateHost(hostName string, f func(*simHost)) {
 	defer s.mu.Unlock()
 	if h := s.hosts[hostName]; h != nil {
 		f(h)
-		s.changedLocked()
+		s.notifyChangedLocked()
 	}
 }
 
@@ -148,6 +148,7 @@ func (h *simHost) freeze() {
 	}
 }
 
+// adopt simulates a restarted host taking over the processes that survived its crash.
 func (h *simHost) adopt() {
 	for _, sl := range h.slots {
 		for _, p := range sl.procs {

@@ -38,6 +38,7 @@ func (s *Sim) markLiveLocked(sl *simSlot, p *simProc) {
 	}
 }
 
+// retireLocked stops new requests to p and lets it drain for at most the given duration.
 func (s *Sim) retireLocked(h *simHost, sl *simSlot, p *simProc, drain time.Duration) {
 	p.retiring, p.retired = true, time.Now()
 	p.inst.State = fleet.InstanceDraining

@@ -22,14 +22,15 @@ type simSlot struct {
 	pending    *time.Timer // the scheduled restart, or nil
 }
 
+// simProc is the simulated process of one instance.
 type simProc struct {
 	inst         fleet.Instance
 	behaviour    Behaviour
 	template     service.Template
 	liveSince    time.Time // zero means not live
-	retiring     bool
-	retired      time.Time
-	previousExit string
+	retiring     bool      // draining before a planned stop
+	retired      time.Time // when draining started
+	previousExit string    // exit status of the slot's previous process
 	timers       []*time.Timer
 }
 
@@ -60,7 +61,7 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 	s.reconcileLocked(h, sl)
 }
 
-func (s *Sim) stopLocked(h *simHost, st service.Stop) {
+func (s *Sim) stopSlotLocked(h *simHost, st service.Stop) {
 	sl := h.slots[st.Slot]
 	if sl == nil || st.RevisionUID != sl.assignment.RevisionUID {
 		return
@@ -101,7 +102,7 @@ func (s *Sim) reconcileLocked(h *simHost, sl *simSlot) {
 		return
 	}
 	if current == nil && alive < 2 && sl.pending == nil {
-		s.startLocked(h, sl)
+		s.startProcessLocked(h, sl)
 		return
 	}
 	if current == nil || old == nil || current.inst.State != fleet.InstanceLive {
@@ -137,7 +138,7 @@ func (s *Sim) drainSlotLocked(h *simHost, sl *simSlot) {
 	}
 }
 
-func (s *Sim) startLocked(h *simHost, sl *simSlot) {
+func (s *Sim) startProcessLocked(h *simHost, sl *simSlot) {
 	s.started++
 	a := sl.assignment
 	port := 20000 + s.started%12000
@@ -197,7 +198,7 @@ func (s *Sim) schedule(h *simHost, sl *simSlot, p *simProc, d time.Duration, f f
 		}
 		f()
 		s.reconcileLocked(h, sl)
-		s.changedLocked()
+		s.notifyChangedLocked()
 	}))
 }
 
@@ -220,6 +221,6 @@ func (s *Sim) exitLocked(h *simHost, sl *simSlot, p *simProc, status string) {
 		defer s.mu.Unlock()
 		sl.pending = nil
 		s.reconcileLocked(h, sl)
-		s.changedLocked()
+		s.notifyChangedLocked()
 	})
 }

@@ -65,11 +65,11 @@ func Run(t *testing.T, open func(t *testing.T) Harness) {
 		{"Instance_ReportsPreviousExit", testReportsPreviousExit},
 		{"Instance_NotLiveUntilListening", testNotListening},
 		{"Instance_ReportsWrongPort", testWrongPort},
-		{"Restart_WaitsForReplacement", testHigherRestartGeneration},
-		{"Restart_ExclusiveStopsOldProcessFirst", testExclusiveRestart},
-		{"Restart_IgnoresLowerGeneration", testLowerRestartGeneration},
+		{"Restart_WaitsForReplacement", testRestartWaitsForReplacement},
+		{"Restart_ExclusiveStopsOldProcessFirst", testExclusiveRestartStopsOldProcessFirst},
+		{"Restart_IgnoresLowerGeneration", testLowerRestartGenerationIsIgnored},
 		{"Assign_NewRevisionUIDReplacesProcess", testNewUIDReplacesProcess},
-		{"Assign_ExclusiveWaitsForOldRevisionUID", testExclusiveNewUIDWaits},
+		{"Assign_ExclusiveWaitsForOldRevisionUID", testExclusiveRevisionWaitsForOldProcess},
 		{"Stop_IgnoresOtherRevisionUID", testStopIgnoresOtherUID},
 		{"Prepare_RejectsMissingCommand", testPrepareMissingCommand},
 		{"Prepare_StartsNoProcess", testPrepareStartsNothing},
@@ -160,7 +160,7 @@ func (f *fixture) awaitLive(t *testing.T, slot string) fleet.Instance {
 	})[0]
 }
 
-func (f *fixture) awaitNone(t *testing.T, slot string) {
+func (f *fixture) awaitEmptySlot(t *testing.T, slot string) {
 	t.Helper()
 	f.await(t, slot, "empty slot", func(list []fleet.Instance) bool { return len(list) == 0 })
 }

@@ -66,7 +66,7 @@ func testStopRemovesInstance(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(Serves, "hello-00001.0"))
 	f.awaitLive(t, "hello-00001.0")
 	f.stop(t, "hello-00001.0")
-	f.awaitNone(t, "hello-00001.0")
+	f.awaitEmptySlot(t, "hello-00001.0")
 	f.stop(t, "hello-00001.0") // Stop is idempotent
 }
 
@@ -86,6 +86,7 @@ func testAssignAfterStop(t *testing.T, f *fixture) {
 	}
 }
 
+// isFenced reports whether err is a host's rejection of an outdated or conflicting leader epoch.
 func isFenced(err error) bool {
 	return errors.Is(err, errcode.Superseded) || errors.Is(err, errcode.Conflict)
 }
@@ -131,7 +132,7 @@ func testNewIncarnationAccepted(t *testing.T, f *fixture) {
 	old := f.Epoch
 	f.Epoch.Incarnation, f.Epoch.Number = "new-incarnation", 1
 	f.stop(t, a.Slot)
-	f.awaitNone(t, a.Slot)
+	f.awaitEmptySlot(t, a.Slot)
 	old.Number--
 	if err := f.Hosts.Assign(t.Context(), old, f.host, a); !isFenced(err) {
 		t.Errorf("Assign with an older epoch of the previous incarnation = %v, want a fencing error", err)
@@ -192,7 +193,7 @@ func testWrongPort(t *testing.T, f *fixture) {
 	})
 }
 
-func testHigherRestartGeneration(t *testing.T, f *fixture) {
+func testRestartWaitsForReplacement(t *testing.T, f *fixture) {
 	a := f.assignment(Serves, "hello-00001.0")
 	f.assign(t, a)
 	first := f.awaitLive(t, a.Slot)
@@ -214,7 +215,7 @@ func testHigherRestartGeneration(t *testing.T, f *fixture) {
 	})
 }
 
-func testLowerRestartGeneration(t *testing.T, f *fixture) {
+func testLowerRestartGenerationIsIgnored(t *testing.T, f *fixture) {
 	a := f.assignment(Serves, "hello-00001.0")
 	a.RestartGeneration = 2
 	f.assign(t, a)

@@ -30,7 +30,7 @@ func testNewUIDReplacesProcess(t *testing.T, f *fixture) {
 	})
 }
 
-func testExclusiveNewUIDWaits(t *testing.T, f *fixture) {
+func testExclusiveRevisionWaitsForOldProcess(t *testing.T, f *fixture) {
 	old := withRevisionUID("old", f.assignment(Serves, "hello-00001.0"))
 	f.assign(t, old)
 	f.awaitLive(t, old.Slot)
@@ -46,7 +46,7 @@ func testExclusiveNewUIDWaits(t *testing.T, f *fixture) {
 	})
 }
 
-func testExclusiveRestart(t *testing.T, f *fixture) {
+func testExclusiveRestartStopsOldProcessFirst(t *testing.T, f *fixture) {
 	a := f.assignment(Serves, "hello-00001.0")
 	a.Template.Handover = service.HandoverExclusive
 	f.assign(t, a)
@@ -77,5 +77,5 @@ func testStopIgnoresOtherUID(t *testing.T, f *fixture) {
 	if err := f.Hosts.Stop(t.Context(), f.Epoch, f.host, service.Stop{Slot: a.Slot, RevisionUID: "new", Drain: time.Second}); err != nil {
 		t.Fatal(err)
 	}
-	f.awaitNone(t, a.Slot)
+	f.awaitEmptySlot(t, a.Slot)
 }

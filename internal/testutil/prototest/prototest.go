@@ -26,9 +26,9 @@ func Newer[M proto.Message](t testing.TB, m M) M {
 			t.Fatalf("%s: a new field must take the next number and not be a map or oneof", f.FullName())
 		case f.IsList():
 			list := r.Mutable(f).List()
-			list.Append(value(t, f, list.NewElement()))
+			list.Append(sampleValue(t, f, list.NewElement()))
 		default:
-			r.Set(f, value(t, f, r.NewField(f)))
+			r.Set(f, sampleValue(t, f, r.NewField(f)))
 		}
 	}
 	if r.Descriptor().ParentFile().Package() == "fairlead.v1" {
@@ -37,7 +37,8 @@ func Newer[M proto.Message](t testing.TB, m M) M {
 	return m
 }
 
-func value(t testing.TB, f protoreflect.FieldDescriptor, zero protoreflect.Value) protoreflect.Value {
+// sampleValue returns a non-default value for field f. For a message field, it fills in zero.
+func sampleValue(t testing.TB, f protoreflect.FieldDescriptor, zero protoreflect.Value) protoreflect.Value {
 	if f.Message() != nil {
 		Newer(t, zero.Message().Interface())
 		return zero

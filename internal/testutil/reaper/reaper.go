@@ -32,13 +32,13 @@ func Start() {
 	if os.Getenv(envDir) != "" {
 		return // a descendant of the test binary
 	}
-	if err := setUp(); err != nil {
+	if err := setUpTempDirAndReaper(); err != nil {
 		fmt.Fprintln(os.Stderr, "cannot start the test process reaper:", err)
 		os.Exit(1)
 	}
 }
 
-func setUp() error {
+func setUpTempDirAndReaper() error {
 	dir, err := os.MkdirTemp("", "flt")
 	if err != nil {
 		return err

@@ -43,7 +43,7 @@ func (r Reason) String() string { return [...]string{"none", "full", "deadline"}
 type Command struct {
 	Verb     Verb
 	Reason   Reason
-	N        int
+	N        int // number of credits or, for Demand, of queued requests
 	Request  *Request
 	Instance *Instance
 	// Rules are the rules under which a Grant was issued.

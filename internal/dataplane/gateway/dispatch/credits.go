@@ -1,10 +1,10 @@
 package dispatch
 
-// Register adds a new instance with its slot. It receives no requests before [Queue.Offer].
+// Register adds an instance to the queue. It gets no requests until [Queue.Offer] gives it credits.
 func (q *Queue) Register(in *Instance) { q.instances[in.ID] = in }
 
-// Offer adds credits to an instance and returns it, creating it or clearing its Refused state as
-// needed. Credits for a terminating instance are returned immediately.
+// Offer allows instance id to take grant more concurrent requests, creating it or clearing its
+// Refused state as needed. Credits for a terminating instance go straight back to its host.
 func (q *Queue) Offer(id, revision, revisionUID string, grant int) (*Instance, []Command) {
 	q.resetCommands()
 	grant = max(0, grant)
@@ -15,9 +15,9 @@ func (q *Queue) Offer(id, revision, revisionUID string, grant int) (*Instance, [
 	}
 	if in.state == Terminating {
 		if grant > 0 {
-			q.emit(Command{Verb: Return, Instance: in, N: grant})
+			q.appendCommand(Command{Verb: Return, Instance: in, N: grant})
 		}
-		return in, q.emit(Command{Verb: Withdraw, Instance: in})
+		return in, q.appendCommand(Command{Verb: Withdraw, Instance: in})
 	}
 	in.owned += grant
 	in.owed = max(0, in.owed-grant)
@@ -38,13 +38,13 @@ func (q *Queue) Terminate(id string) []Command {
 	if in == nil {
 		return nil
 	}
-	if n := in.idle(); n > 0 {
-		q.emit(Command{Verb: Return, Instance: in, N: n})
+	if n := in.idleCredits(); n > 0 {
+		q.appendCommand(Command{Verb: Return, Instance: in, N: n})
 		in.owned -= n
 	}
 	in.state, in.owed = Terminating, 0
 	q.updateSelectable()
-	q.emit(Command{Verb: Withdraw, Instance: in})
+	q.appendCommand(Command{Verb: Withdraw, Instance: in})
 	return q.dispatch()
 }
 
@@ -56,13 +56,13 @@ func (q *Queue) Recall(id string, n int) []Command {
 	if in == nil || in.state != Live || n <= 0 {
 		return nil
 	}
-	if give := min(n, in.idle()); give > 0 {
+	if give := min(n, in.idleCredits()); give > 0 {
 		in.owned -= give
 		n -= give
 		if in.selectable {
 			q.free -= give
 		}
-		q.emit(Command{Verb: Return, Instance: in, N: give})
+		q.appendCommand(Command{Verb: Return, Instance: in, N: give})
 	}
 	in.owed = min(max(in.owed, n), in.owned)
 	return q.dispatch()
@@ -76,13 +76,13 @@ func (q *Queue) Refused(in *Instance) []Command {
 	if in.state == Gone {
 		return nil
 	}
-	n := in.idle()
+	n := in.idleCredits()
 	in.owned -= n
 	if in.state == Live {
 		in.state, in.owed = Refused, 0
 	}
 	if n > 0 {
-		q.emit(Command{Verb: Refuse, Instance: in, N: n})
+		q.appendCommand(Command{Verb: Refuse, Instance: in, N: n})
 	}
 	q.updateSelectable()
 	return q.dispatch()
@@ -98,6 +98,6 @@ func (q *Queue) Remove(id string) []Command {
 	in.state, in.owned, in.owed = Gone, 0, 0
 	delete(q.instances, id)
 	q.updateSelectable()
-	q.emit(Command{Verb: Close, Instance: in})
+	q.appendCommand(Command{Verb: Close, Instance: in})
 	return q.dispatch()
 }

@@ -27,18 +27,18 @@ const (
 	maxEjectionTime          = 5 * time.Minute
 )
 
-// record is an instance's recent request and ejection history.
-type record struct {
+// requestHistory is an instance's recent request and ejection history.
+type requestHistory struct {
 	outlier.Counts
 	consecutive uint32 // failures since the last success
 	ejected     bool
-	until       time.Duration
+	until       time.Duration // when the current ejection expires
 	ejections   int           // consecutive ejections
 	restoredAt  time.Duration // when the last ejection expired
 }
 
 // failing reports whether the instance is a candidate for ejection.
-func (r *record) failing() bool {
+func (r *requestHistory) failing() bool {
 	return r.consecutive >= ejectConsecutiveFailures || r.Total() >= ejectMinRequests && r.FailureRate() >= ejectFailureRate
 }
 
@@ -60,7 +60,7 @@ func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, 
 	return ejections, q.dispatch()
 }
 
-// recordAll updates the records and reports whether any ejection expired.
+// recordAll adds results, keyed by instance ID, to the history and reports if an ejection expired.
 func (q *Queue) recordAll(results map[string]Results, now time.Duration) (restored bool) {
 	for _, r := range q.records {
 		r.Counts = r.Decayed()
@@ -71,7 +71,7 @@ func (q *Queue) recordAll(results map[string]Results, now time.Duration) (restor
 		}
 		r := q.records[id]
 		if r == nil {
-			r = &record{}
+			r = &requestHistory{}
 			q.records[id] = r
 		}
 		r.Counts = r.Plus(outlier.Counts{OK: float64(s.OK), Failed: float64(s.Failed)})
@@ -81,7 +81,7 @@ func (q *Queue) recordAll(results map[string]Results, now time.Duration) (restor
 	}
 	for id, r := range q.records {
 		if r.ejected && now >= r.until {
-			*r = record{consecutive: ejectConsecutiveFailures - 1, ejections: r.ejections, restoredAt: now} // one more failure ejects it again
+			*r = requestHistory{consecutive: ejectConsecutiveFailures - 1, ejections: r.ejections, restoredAt: now} // one more failure ejects it again
 			restored = true
 		}
 		expired := r.Total() < 0.5 && r.consecutive == 0 && now-r.restoredAt > ejectionDuration(r.ejections)
@@ -132,6 +132,6 @@ func (q *Queue) ejectOutliers(now time.Duration) (ejections []Ejection) {
 }
 
 // ejectionDuration returns the length of an ejection that follows the given number of earlier ones.
-func ejectionDuration(times int) time.Duration {
-	return outlier.EjectionTime(times, baseEjectionTime, maxEjectionTime)
+func ejectionDuration(earlierEjections int) time.Duration {
+	return outlier.EjectionTime(earlierEjections, baseEjectionTime, maxEjectionTime)
 }

@@ -35,9 +35,10 @@ func (s EndpointStatus) rank() (r rank) {
 	return r
 }
 
+// rank is an instance's selection priority by health and zone. Lower ranks are used first.
 type rank uint8
 
-const ranks = 4
+const numRanks = 4
 
 // EndpointStatuses returns the status of each endpoint, keyed by instance ID, for a gateway in the
 // given zone. It returns nil if s is nil. An empty zone disables zone preference.
@@ -72,7 +73,7 @@ func prefersZone(s *view.Service, group, zone string) bool {
 	return zoneWeights[zone] > 0 && zoneWeights[zone]*len(zoneWeights) >= total
 }
 
-// SetStatuses applies a new view. It cannot enable an instance that the rules do not allow.
+// SetStatuses sets health and weights by instance ID. It cannot enable what the route forbids.
 func (q *Queue) SetStatuses(statuses map[string]EndpointStatus) []Command {
 	q.resetCommands()
 	q.statuses = statuses
@@ -118,7 +119,7 @@ func (q *Queue) updateSelectable() {
 	healthy, credits := 0, 0
 	for _, in := range all {
 		in.selectable = in.state == Live && q.rules != nil && q.rules.Allows(in.Revision, in.RevisionUID) &&
-			!q.rules.revokes(in.Slot)
+			!q.rules.isSlotRevoked(in.Slot)
 		in.weight, in.rank = view.FullWeight, 0
 		if s, known := q.statuses[in.ID]; known {
 			in.weight, in.rank = s.Weight, s.rank()
@@ -140,7 +141,7 @@ func (q *Queue) updateSelectable() {
 		in.selectable = in.selectable && in.weight > 0
 		if in.selectable {
 			q.selectable = append(q.selectable, in)
-			q.free += in.idle()
+			q.free += in.idleCredits()
 			q.uneven = q.uneven || in.weight != q.selectable[0].weight || in.rank != q.selectable[0].rank
 		}
 	}

@@ -48,18 +48,18 @@ type Instance struct {
 // State returns the instance's lifecycle state.
 func (in *Instance) State() State { return in.state }
 
-// Owned returns the number of credits, including those in use.
+// Owned returns how many concurrent requests (credits) this gateway may send to the instance.
 func (in *Instance) Owned() int { return in.owned }
 
-// InUse returns the number of outstanding permits.
+// InUse returns the number of requests in flight to the instance.
 func (in *Instance) InUse() int { return in.inUse }
 
 // Selectable reports whether the instance may receive requests.
 func (in *Instance) Selectable() bool { return in.selectable }
 
-func (in *Instance) idle() int { return max(0, in.owned-in.inUse) }
+func (in *Instance) idleCredits() int { return max(0, in.owned-in.inUse) }
 
-// lessBusy compares in-use/share without dividing.
+// lessBusy reports whether in has fewer requests in flight than o, relative to weighted capacity.
 func (in *Instance) lessBusy(o *Instance) bool {
 	return uint64(in.inUse)*o.share() < uint64(o.inUse)*in.share()
 }

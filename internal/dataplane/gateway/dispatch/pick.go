@@ -2,7 +2,7 @@ package dispatch
 
 import "math/rand/v2"
 
-// loadBlindRate is the recent failure rate from which an instance's low load is ignored.
+// loadBlindRate is the failure rate from which an instance is no longer preferred for being idle.
 const loadBlindRate = 0.1
 
 // SetRandom replaces the source of the queue's random choices, to make a simulation repeatable.
@@ -21,7 +21,7 @@ func (q *Queue) randomBelow(n uint64) uint64 {
 // No choice follows a fixed order. If it did, a periodic pattern of failing requests would reach
 // the same instance every time and get it ejected.
 func (q *Queue) pick(avoid *Instance) *Instance {
-	for r := range rank(ranks) {
+	for r := range rank(numRanks) {
 		if in := q.pickInRank(r, avoid); in != nil {
 			return in
 		}
@@ -111,6 +111,7 @@ func (q *Queue) draw(matches func(*Instance) bool) *Instance {
 	return nil
 }
 
+// available reports whether in has rank r, can take another request, and is not avoid.
 func (in *Instance) available(r rank, avoid *Instance) bool {
 	return in.rank == r && in.inUse < in.owned && in != avoid
 }

@@ -16,21 +16,21 @@ type Queue struct {
 	rules          *Rules // nil if the group has no route
 	instances      map[string]*Instance
 	selectable     []*Instance
-	free           int                       // idle credits of selectable instances
-	random         *rand.Rand                // nil means the runtime's unpredictable generator
-	ties           []*Instance               // scratch space for leastBusy
-	statuses       map[string]EndpointStatus // keyed by instance ID; immutable; nil without a view
-	uneven         bool                      // selectable instances differ in weight or rank
-	failingOpen    bool                      // ejected instances are selectable too
-	records        map[string]*record        // keyed by instance ID
+	free           int                        // idle credits of selectable instances
+	random         *rand.Rand                 // nil means the runtime's unpredictable generator
+	ties           []*Instance                // scratch space for leastBusy
+	statuses       map[string]EndpointStatus  // keyed by instance ID; immutable; nil without a view
+	uneven         bool                       // selectable instances differ in weight or rank
+	failingOpen    bool                       // ejected instances are selectable too
+	records        map[string]*requestHistory // keyed by instance ID
 	waiting        fifo
-	reportedDemand int
-	out            []Command
+	reportedDemand int       // queue length last reported to hosts
+	out            []Command // result of the current call
 }
 
 // NewQueue returns an empty queue with no rules.
 func NewQueue() *Queue {
-	return &Queue{instances: map[string]*Instance{}, records: map[string]*record{}}
+	return &Queue{instances: map[string]*Instance{}, records: map[string]*requestHistory{}}
 }
 
 // Waiting returns the number of queued requests.
@@ -70,7 +70,7 @@ func (q *Queue) SetRules(r *Rules) []Command {
 		next := w.next
 		if r == nil || !r.Admits(w.Tag) {
 			q.waiting.remove(w)
-			q.emit(Command{Verb: Displace, Request: w})
+			q.appendCommand(Command{Verb: Displace, Request: w})
 		}
 		w = next
 	}
@@ -92,14 +92,14 @@ func (q *Queue) enqueue(r *Request, now time.Duration, retry bool) []Command {
 	q.resetCommands()
 	switch {
 	case q.rules == nil || !q.rules.Admits(r.Tag):
-		return q.emit(Command{Verb: Displace, Request: r})
+		return q.appendCommand(Command{Verb: Displace, Request: r})
 	case now >= r.Deadline:
-		return q.emit(Command{Verb: Reject, Reason: DeadlineExceeded, Request: r})
+		return q.appendCommand(Command{Verb: Reject, Reason: DeadlineExceeded, Request: r})
 	case q.free > 0 && q.waiting.n == 0:
 		q.grant(r)
 		return q.out
 	case !retry && q.waiting.n >= q.rules.MaxWaiting:
-		return q.emit(Command{Verb: Reject, Reason: Full, Request: r})
+		return q.appendCommand(Command{Verb: Reject, Reason: Full, Request: r})
 	}
 	q.waiting.insert(r)
 	return q.dispatch()
@@ -122,7 +122,7 @@ func (q *Queue) Expire(r *Request, now time.Duration) []Command {
 		return nil
 	}
 	q.waiting.remove(r)
-	q.emit(Command{Verb: Reject, Reason: DeadlineExceeded, Request: r})
+	q.appendCommand(Command{Verb: Reject, Reason: DeadlineExceeded, Request: r})
 	return q.dispatch()
 }
 
@@ -135,11 +135,11 @@ func (q *Queue) Release(in *Instance) []Command {
 		return nil
 	case in.state != Live:
 		in.owned--
-		q.emit(Command{Verb: Return, Instance: in, N: 1})
+		q.appendCommand(Command{Verb: Return, Instance: in, N: 1})
 	case in.owed > 0:
 		in.owed--
 		in.owned--
-		q.emit(Command{Verb: Return, Instance: in, N: 1})
+		q.appendCommand(Command{Verb: Return, Instance: in, N: 1})
 	case in.selectable:
 		q.free++
 		if q.waiting.n == 0 {
@@ -151,7 +151,7 @@ func (q *Queue) Release(in *Instance) []Command {
 
 func (q *Queue) resetCommands() { q.out = q.out[:0] }
 
-func (q *Queue) emit(c Command) []Command {
+func (q *Queue) appendCommand(c Command) []Command {
 	q.out = append(q.out, c)
 	return q.out
 }
@@ -165,15 +165,15 @@ func (q *Queue) dispatch() []Command {
 	}
 	if n := q.waiting.n; n != q.reportedDemand && (n == 0 || q.reportedDemand == 0 || n >= 2*q.reportedDemand || 2*n <= q.reportedDemand) {
 		q.reportedDemand = n
-		q.emit(Command{Verb: Demand, N: n})
+		q.appendCommand(Command{Verb: Demand, N: n})
 	}
 	return q.out
 }
 
-// grant issues a permit to r. A credit must be free.
+// grant assigns r to an instance, using one of its credits. A credit must be free.
 func (q *Queue) grant(r *Request) {
 	in := q.pick(r.Avoid)
 	in.inUse++
 	q.free--
-	q.emit(Command{Verb: Grant, Request: r, Instance: in, Rules: q.rules})
+	q.appendCommand(Command{Verb: Grant, Request: r, Instance: in, Rules: q.rules})
 }

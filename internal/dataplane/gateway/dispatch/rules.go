@@ -36,12 +36,14 @@ func (r *Rules) Allows(revision, revisionUID string) bool {
 	return !r.Hold && !slices.ContainsFunc(r.Splits, func(s routetable.Split) bool { return !s.Allows(revision, revisionUID) })
 }
 
-// allowsName is Allows for an endpoint of a view, which has no revision UID.
+// allowsName reports whether the named revision may receive requests, without checking its UID.
 func (r *Rules) allowsName(revision string) bool {
 	return !r.Hold && !slices.ContainsFunc(r.Splits, func(s routetable.Split) bool { return !slices.Contains(s.Allowed, revision) })
 }
 
-func (r *Rules) revokes(slot string) bool { return routetable.Route{Revoked: r.Revoked}.Revokes(slot) }
+func (r *Rules) isSlotRevoked(slot string) bool {
+	return routetable.Route{Revoked: r.Revoked}.Revokes(slot)
+}
 
 // Admits reports whether a request with the given tag, which may be empty, is routed to this group.
 func (r *Rules) Admits(tag string) bool {
@@ -78,7 +80,7 @@ func RulesOf(v view.Version, route routetable.Route) map[string]*Rules {
 	return out
 }
 
-// Chooser picks a split of one route. It is immutable.
+// Chooser assigns a request to one of a route's traffic splits, by tag or share. It is immutable.
 type Chooser struct {
 	upTo  []uint64 // cumulative percentages
 	total uint64

@@ -51,7 +51,7 @@ const (
 	maxUnresolved = 200
 )
 
-// Agent serves the local API.
+// Agent serves endpoint lookups and load-balancing picks to programs on the same machine.
 type Agent struct {
 	cfg     Config
 	picks   *pickTable

@@ -27,8 +27,9 @@ type pickTable struct {
 	byWorkload map[string]*list.List    // oldest first
 }
 
+// openPick is an endpoint chosen for a workload's request, whose outcome is not yet reported.
 type openPick struct {
-	name, workload, service string
+	name, workload, service string // name is the pick ID
 	pick                    resolver.Pick
 	since                   time.Time
 }
@@ -52,8 +53,8 @@ func (p *pickTable) add(workload, service string, pick resolver.Pick) string {
 	return name
 }
 
-// longestLocked returns the longest list, so that a workload that never reports evicts only its own
-// picks.
+// longestLocked returns the picks of the workload that has the most. Evicting from these keeps a
+// workload that never reports outcomes from affecting others.
 func (p *pickTable) longestLocked() (longest *list.List) {
 	for _, l := range p.byWorkload {
 		if longest == nil || l.Len() > longest.Len() {
@@ -64,10 +65,10 @@ func (p *pickTable) longestLocked() (longest *list.List) {
 }
 
 // take removes and returns a pick if it belongs to the workload.
-func (p *pickTable) take(workload, name string) (*openPick, bool) {
+func (p *pickTable) take(workload, pickID string) (*openPick, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	e := p.open[name]
+	e := p.open[pickID]
 	if e == nil || e.Value.(*openPick).workload != workload {
 		return nil, false
 	}

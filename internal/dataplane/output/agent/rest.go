@@ -27,7 +27,7 @@ func (a *Agent) getResolve(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	resp, err := a.Resolve(r.Context(), connect.NewRequest(m))
-	a.reply(w, "Resolve", message(resp), err)
+	a.reply(w, "Resolve", messageOrNil(resp), err)
 }
 
 // getPick handles GET /v1/pick/SERVICE.
@@ -47,13 +47,13 @@ func (a *Agent) getPick(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	resp, err := a.Pick(r.Context(), connect.NewRequest(m))
-	a.reply(w, "Pick", message(resp), err)
+	a.reply(w, "Pick", messageOrNil(resp), err)
 }
 
 // postOutcomes handles POST /v1/outcomes, whose body is a JSON ReportRequest.
 func (a *Agent) postOutcomes(w http.ResponseWriter, r *http.Request) {
 	m := &fairleadv1.ReportRequest{}
-	body, err := readAll(r)
+	body, err := readLimitedBody(r)
 	if err == nil {
 		if err = protojson.Unmarshal(body, m); err != nil {
 			err = errcode.New(errcode.Invalid, `send {"outcomes":[{"pick":"…","outcome":"good"}]}`, "cannot parse the report: %w", err)
@@ -64,16 +64,16 @@ func (a *Agent) postOutcomes(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	resp, err := a.Report(r.Context(), connect.NewRequest(m))
-	a.reply(w, "Report", message(resp), err)
+	a.reply(w, "Report", messageOrNil(resp), err)
 }
 
 // getStatus handles GET /v1/status.
 func (a *Agent) getStatus(w http.ResponseWriter, r *http.Request) {
 	resp, err := a.GetAgent(r.Context(), connect.NewRequest(&fairleadv1.GetAgentRequest{}))
-	a.reply(w, "GetAgent", message(resp), err)
+	a.reply(w, "GetAgent", messageOrNil(resp), err)
 }
 
-func message[T any](resp *connect.Response[T]) *T {
+func messageOrNil[T any](resp *connect.Response[T]) *T {
 	if resp == nil {
 		return nil
 	}

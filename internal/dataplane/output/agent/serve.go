@@ -121,7 +121,7 @@ func (a *Agent) handler(authenticate func(*http.Request) (string, error)) http.H
 			return
 		}
 		if err := a.limiter.acquire(workload); err != nil {
-			a.count("any", err)
+			a.countRequest("any", err)
 			writeError(w, r, err)
 			return
 		}
@@ -144,7 +144,7 @@ func (a *Agent) errorInterceptor(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		resp, err := next(ctx, req)
 		procedure := req.Spec().Procedure
-		a.count(procedure[strings.LastIndex(procedure, "/")+1:], err)
+		a.countRequest(procedure[strings.LastIndex(procedure, "/")+1:], err)
 		if err != nil {
 			return nil, errcode.ToConnect(err)
 		}
@@ -152,7 +152,7 @@ func (a *Agent) errorInterceptor(next connect.UnaryFunc) connect.UnaryFunc {
 	}
 }
 
-func (a *Agent) count(method string, err error) {
+func (a *Agent) countRequest(method string, err error) {
 	code := "ok"
 	if err != nil {
 		code = string(errcode.CodeOf(err))
@@ -162,7 +162,7 @@ func (a *Agent) count(method string, err error) {
 
 // reply counts a /v1/ request and writes its JSON response.
 func (a *Agent) reply(w http.ResponseWriter, method string, m proto.Message, err error) {
-	a.count(method, err)
+	a.countRequest(method, err)
 	if err != nil {
 		writeJSONError(w, err)
 		return
@@ -197,7 +197,7 @@ func writeJSONError(w http.ResponseWriter, err error) {
 
 const maxBodyBytes = 4 << 20
 
-func readAll(r *http.Request) ([]byte, error) {
+func readLimitedBody(r *http.Request) ([]byte, error) {
 	body, err := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes+1))
 	switch {
 	case err != nil:

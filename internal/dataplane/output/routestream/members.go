@@ -38,7 +38,7 @@ func (s *Server) addMember(gs *gatewayStream, g routing.GatewayState, e view.Epo
 	return true
 }
 
-func (s *Server) disconnect(gs *gatewayStream) {
+func (s *Server) markDisconnected(gs *gatewayStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.streams[gs.name] == gs {
@@ -70,7 +70,7 @@ func (s *Server) markSeen(gs *gatewayStream) {
 	}
 }
 
-func (s *Server) acknowledge(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
+func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.members[gs.name]
@@ -140,7 +140,7 @@ func (s *Server) checkDriftLocked(g *routing.GatewayState, wasDrifted bool) {
 	}
 }
 
-// drifted reports whether the gateway needs a full table.
+// drifted reports whether the gateway's routes differ from the published table of that version.
 func (s *Server) drifted(gs *gatewayStream) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

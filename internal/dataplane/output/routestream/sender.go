@@ -12,7 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// send sends the welcome message, then heartbeats and coalesced deltas up to the newest table.
+// send sends a welcome with the leader's epoch, then heartbeats and route updates until the stream
+// closes. cached identifies the table that the gateway already has.
 func (gs *gatewayStream) send(epoch view.Epoch, cached *pb.SnapshotRef) error {
 	welcome := &pb.RouteWelcome{Epoch: wire.EpochProto(epoch)}
 	if err := gs.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Welcome{Welcome: welcome}}); err != nil {

@@ -47,12 +47,12 @@ func (s *Server) WatchRoutes(stream pb.RouteService_WatchRoutesServer) error {
 	f.ctx, f.cancel = context.WithCancel(stream.Context())
 	defer f.cancel()
 	go f.read()
-	hello, err := f.hello()
+	hello, err := f.awaitHello()
 	if err != nil {
 		return err
 	}
 	s.replace(f)
-	defer s.disconnect(f)
+	defer s.markDisconnected(f)
 	g := stateFromHello(hello)
 	epoch, err := s.cfg.Admit(f.ctx, g)
 	if err != nil {
@@ -84,7 +84,7 @@ func (gs *gatewayStream) read() {
 	}
 }
 
-func (gs *gatewayStream) hello() (*pb.RouteHello, error) {
+func (gs *gatewayStream) awaitHello() (*pb.RouteHello, error) {
 	select {
 	case m, ok := <-gs.in:
 		if !ok {
@@ -144,7 +144,8 @@ func (gs *gatewayStream) serve(epoch view.Epoch, cached *pb.SnapshotRef) error {
 	return err
 }
 
-// listen handles the gateway's messages. failed reports whether the sender has already exited.
+// listen handles the gateway's messages until the stream closes. sent delivers the sending
+// goroutine's result, and failed reports whether that goroutine has already exited.
 func (gs *gatewayStream) listen(epoch view.Epoch, sent <-chan error) (err error, failed bool) {
 	for {
 		select {
@@ -166,10 +167,11 @@ func (gs *gatewayStream) listen(epoch view.Epoch, sent <-chan error) (err error,
 	}
 }
 
-func (gs *gatewayStream) handle(m *pb.WatchRoutesRequest, epoch view.Epoch) (leaves bool, err error) {
+// handle processes one message from the gateway, and reports whether the gateway deregistered.
+func (gs *gatewayStream) handle(m *pb.WatchRoutesRequest, epoch view.Epoch) (deregistered bool, err error) {
 	switch m := m.GetMessage().(type) {
 	case *pb.WatchRoutesRequest_Ack:
-		gs.s.acknowledge(gs, m.Ack, epoch)
+		gs.s.recordAck(gs, m.Ack, epoch)
 	case *pb.WatchRoutesRequest_Heartbeat:
 		gs.s.handleHeartbeat(gs, m.Heartbeat)
 	case *pb.WatchRoutesRequest_Goodbye:

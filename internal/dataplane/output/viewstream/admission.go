@@ -67,7 +67,7 @@ type Admission struct {
 	sentSpread time.Duration // the jitter last sent to all subscribers
 }
 
-// gate has its own lock, so that rejections do not contend with open streams.
+// gate rate-limits new streams. It has its own lock, so rejections do not slow down open streams.
 type gate struct {
 	sync.Mutex
 	limiter            *admission.Gate // nil means unlimited
@@ -88,7 +88,7 @@ func (a *Admission) Params() AdmissionParams {
 	return a.index.params
 }
 
-// Restore restores the previous leader's [Admission.Population] and [acks.Tracker.SessionCounts].
+// Restore adopts the previous leader's subscriber counts: the region's total, and those by service.
 func (a *Admission) Restore(population int, sessions map[string]int) {
 	a.index.mu.Lock()
 	defer a.index.mu.Unlock()
@@ -132,8 +132,8 @@ func (a *Admission) setParamsLocked(d AdmissionParams) {
 	}
 }
 
-// recomputeLocked derives the parameters from the connected subscribers and relays. It does nothing
-// on a relay.
+// recomputeLocked updates the relay list and admission rate from the connected subscribers and
+// relays. It does nothing on a relay.
 func (a *Admission) recomputeLocked() {
 	if a.atRelay {
 		return
@@ -184,8 +184,8 @@ func isPriorityRole(role string) bool {
 	return role == "gateway" || role == "host" || role == acks.RoleRelay
 }
 
-// admit returns nil or a ResourceExhausted status with a retry delay. Call it before any expensive
-// work.
+// admit applies the rate limit to a new stream, and returns ResourceExhausted with a retry delay if
+// it is exceeded. Call it before any expensive work.
 func (a *Admission) admit(role string, hello *pb.SubscribeHello) error {
 	c := admission.LowPriority
 	if isPriorityRole(role) || hello.GetCacheEmpty() {

@@ -50,6 +50,7 @@ func (f *frame) encoded(stream pb.SubscriptionService_SubscribeServer) (*grpc.Pr
 	return &f.msg, f.err
 }
 
+// encodedPart returns the change as protobuf bytes that can be concatenated into a batch.
 func (f *frame) encodedPart() ([]byte, error) {
 	f.partOnce.Do(func() {
 		f.part, f.partErr = proto.Marshal(&pb.ViewChanges{Changes: []*pb.ViewChange{f.proto()}})

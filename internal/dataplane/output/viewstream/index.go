@@ -29,7 +29,7 @@ type index struct {
 	relaysOpen  int                    // number of open streams from relays
 }
 
-func (ix *index) topicLocked(service string) *topic {
+func (ix *index) ensureTopicLocked(service string) *topic {
 	t := ix.topics[service]
 	if t == nil {
 		t = &topic{name: service, frames: map[frameKey]*frame{}, denied: map[*subscriber]struct{}{}}
@@ -69,7 +69,7 @@ const closedRetention = time.Hour
 // pruneInterval limits how often closed streams are scanned, because connections arrive in bursts.
 const pruneInterval = time.Minute
 
-func (ix *index) pruneLocked(now time.Time) {
+func (ix *index) pruneClosedStreamsLocked(now time.Time) {
 	if now.Sub(ix.prunedAt) < pruneInterval {
 		return
 	}
@@ -86,6 +86,6 @@ func (ix *index) pruneLocked(now time.Time) {
 	}
 }
 
-func (ix *index) version(n slo.Number) view.Version {
+func (ix *index) fullVersion(n slo.Number) view.Version {
 	return view.Version{Region: ix.region, Incarnation: ix.epoch.Incarnation, Epoch: n.Epoch, Counter: n.Counter}
 }

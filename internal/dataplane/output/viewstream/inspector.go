@@ -56,7 +56,7 @@ func outageFromProto(a *pb.OutageReport) *routing.OutageReport {
 	if a == nil {
 		return nil
 	}
-	return &routing.OutageReport{Duration: millis(a.GetDurationMs()), Calls: a.GetCalls(), Failed: a.GetFailed(), Unroutable: a.GetUnroutable()}
+	return &routing.OutageReport{Duration: durationFromMillis(a.GetDurationMs()), Calls: a.GetCalls(), Failed: a.GetFailed(), Unroutable: a.GetUnroutable()}
 }
 
 // Published returns the version of a service's newest view, or zero.

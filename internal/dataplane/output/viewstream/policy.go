@@ -50,7 +50,7 @@ func (s *Server) reauthorizeLocked(t *topic) {
 	}
 }
 
-// deniedCountLocked implements [Inspector.DeniedCount].
+// deniedCountLocked counts subscribers that are denied access but may still use a cached view.
 func (t *topic) deniedCountLocked(service string) (n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

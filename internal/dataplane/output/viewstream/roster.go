@@ -22,7 +22,7 @@ const (
 type rosterQuery struct {
 	pending map[*subscriber]bool // relays that have not responded
 	rows    []routing.Subscription
-	omitted int
+	omitted int           // subscriptions beyond the row limit
 	lost    []string      // relays that disconnected before responding
 	done    chan struct{} // closed when pending is empty
 }
@@ -55,9 +55,9 @@ func (in *Inspector) Subscriptions(ctx context.Context, service string, limit in
 	return out
 }
 
-// queryRelays returns the local subscriptions and requests rosters. The query is nil if no relay has
-// subscribers.
-func (in *Inspector) queryRelays(service string, limit int) (out routing.Subscriptions, a *rosterQuery, number uint64) {
+// queryRelays returns up to limit local subscriptions to a service, and asks relays for theirs. It
+// also returns the pending query (nil if no relay has subscribers) and its ID.
+func (in *Inspector) queryRelays(service string, limit int) (out routing.Subscriptions, query *rosterQuery, queryID uint64) {
 	in.index.mu.Lock()
 	defer in.index.mu.Unlock()
 	out = in.subscriptionsLocked(service, limit)
@@ -65,20 +65,20 @@ func (in *Inspector) queryRelays(service string, limit int) (out routing.Subscri
 	if t == nil {
 		return out, nil, 0
 	}
-	a = &rosterQuery{pending: map[*subscriber]bool{}, done: make(chan struct{})}
+	query = &rosterQuery{pending: map[*subscriber]bool{}, done: make(chan struct{})}
 	in.lastQueryID++
 	for h := range t.subscriptions.all() {
 		if sub := h.sub; sub.IsRelay() && h.progress.Relayed().Subscribers+int(h.deniedAtRelay) > 0 {
-			a.pending[sub] = true
+			query.pending[sub] = true
 			sub.rosterRequests = append(sub.rosterRequests, &pb.RosterRequest{RequestId: in.lastQueryID, Service: service, Limit: uint32(limit)})
 			sub.wakeSender()
 		}
 	}
-	if len(a.pending) == 0 {
+	if len(query.pending) == 0 {
 		return out, nil, 0
 	}
-	in.queries[in.lastQueryID] = a
-	return out, a, in.lastQueryID
+	in.queries[in.lastQueryID] = query
+	return out, query, in.lastQueryID
 }
 
 func (in *Inspector) subscriptionsLocked(service string, limit int) routing.Subscriptions {
@@ -92,7 +92,7 @@ func (in *Inspector) subscriptionsLocked(service string, limit int) routing.Subs
 		all := in.acks.Tally(service)
 		out.Callers, out.Denied = all.Subscribers, t.deniedCountLocked(service)
 		for _, n := range all.NewestFirst() {
-			x := routing.VersionCount{Version: in.index.version(n), Subscribers: all.Versions[n]}
+			x := routing.VersionCount{Version: in.index.fullVersion(n), Subscribers: all.Versions[n]}
 			if t.newest != nil && n.Before(slo.NumberOf(t.newest.Version)) {
 				x.Behind = in.acks.Lag(service, n)
 			}
@@ -111,6 +111,7 @@ func (in *Inspector) subscriptionsLocked(service string, limit int) routing.Subs
 	return out
 }
 
+// rowLocked describes one subscription for status output, as of the given time.
 func (in *Inspector) rowLocked(sub *subscriber, t *topic, h *subscription, at time.Time) routing.Subscription {
 	out := routing.Subscription{
 		Role: sub.Role, Name: sub.Name, Library: sub.hello.GetLibrary(), Connected: sub.open, Version: h.progress.Applied(), NackReason: h.nackReason,
@@ -147,7 +148,7 @@ func (in *Inspector) Roster(request *pb.RosterRequest) *pb.Roster {
 	return out
 }
 
-// handleRosterLocked records a relay's roster. Unsolicited ones are ignored.
+// handleRosterLocked adds a relay's subscriber list to the query that requested it, if any.
 func (in *Inspector) handleRosterLocked(sub *subscriber, m *pb.Roster) {
 	a := in.queries[m.GetRequestId()]
 	if a == nil || !a.pending[sub] {
@@ -157,12 +158,12 @@ func (in *Inspector) handleRosterLocked(sub *subscriber, m *pb.Roster) {
 	for _, e := range m.GetEntries()[:min(len(m.GetEntries()), MaxRows)] {
 		row := routing.Subscription{
 			Role: e.GetRole(), Name: e.GetName(), Via: sub.Name, Library: e.GetLibrary(), Connected: e.GetConnected(),
-			Behind: millis(e.GetBehindMs()), SinceLastSeen: millis(e.GetLastSeenAgeMs()), NackReason: e.GetNackReason(),
-			DeniedFor: millis(e.GetDeniedMs()), Outage: outageFromProto(e.GetOutage()),
+			Behind: durationFromMillis(e.GetBehindMs()), SinceLastSeen: durationFromMillis(e.GetLastSeenAgeMs()), NackReason: e.GetNackReason(),
+			DeniedFor: durationFromMillis(e.GetDeniedMs()), Outage: outageFromProto(e.GetOutage()),
 			Session: e.GetSession(), ExpectedWithin: in.acks.ExpectedWithin(m.GetService(), e.GetSession()),
 		}
 		if e.GetCounter() > 0 {
-			row.Version = in.index.version(slo.Number{Epoch: e.GetEpoch(), Counter: e.GetCounter()})
+			row.Version = in.index.fullVersion(slo.Number{Epoch: e.GetEpoch(), Counter: e.GetCounter()})
 		}
 		row.Current = t != nil && t.newest != nil && row.Version == t.newest.Version
 		a.rows = append(a.rows, row)
@@ -178,8 +179,11 @@ func outageProto(a *routing.OutageReport) *pb.OutageReport {
 	return &pb.OutageReport{DurationMs: uint64(a.Duration.Milliseconds()), Calls: a.Calls, Failed: a.Failed, Unroutable: a.Unroutable}
 }
 
-func millis(n uint64) time.Duration { return time.Duration(min(n, 1<<40)) * time.Millisecond }
+func durationFromMillis(n uint64) time.Duration {
+	return time.Duration(min(n, 1<<40)) * time.Millisecond
+}
 
+// answeredLocked stops waiting for relay sub, and completes the query if it was the last.
 func (q *rosterQuery) answeredLocked(sub *subscriber) {
 	if !q.pending[sub] {
 		return

@@ -32,7 +32,7 @@ func (h *subscription) queueLocked(urgent bool, now time.Duration) bool {
 		return false
 	}
 	sub := h.sub
-	if sub.welcomed && sub.queuedAt == 0 && sub.sending.Load() == 0 && !sub.hasQueuedLocked() {
+	if sub.welcomed && sub.queuedAt == 0 && sub.sending.Load() == 0 && !sub.hasQueuedViewsLocked() {
 		sub.queuedAt = now
 	}
 	if h.queued = true; urgent {
@@ -177,28 +177,29 @@ func (sub *subscriber) sendChanges(frames []*frame) error {
 const maxRejectionsPerMessage = 2000
 
 // next returns either a control message or changes appended to buf, and whether more may be queued.
-func (s *sender) next(sub *subscriber, buf []*frame) (frames []*frame, other *pb.SubscribeResponse, more bool) {
+func (s *sender) next(sub *subscriber, buf []*frame) (frames []*frame, control *pb.SubscribeResponse, more bool) {
 	frames, more, only := s.nextChanges(sub, buf)
 	if only {
 		return frames, nil, more
 	}
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
-	if other = s.nextControlMessageLocked(sub); other != nil {
-		return nil, other, true
+	if control = s.nextControlMessageLocked(sub); control != nil {
+		return nil, control, true
 	}
 	frames = s.takeAllLocked(sub, buf)
-	return frames, nil, sub.hasQueuedLocked()
+	return frames, nil, sub.hasQueuedViewsLocked()
 }
 
-// nextChanges is the read-locked fast path of next. only is false if a control message is pending.
-func (s *sender) nextChanges(sub *subscriber, buf []*frame) (frames []*frame, more, only bool) {
+// nextChanges appends a batch of sub's view changes to buf under a read lock, and reports whether
+// more are queued. The last result is false if a control message must be sent first.
+func (s *sender) nextChanges(sub *subscriber, buf []*frame) (frames []*frame, more, ok bool) {
 	s.index.mu.RLock()
 	defer s.index.mu.RUnlock()
 	if sub.open && (!sub.welcomed || sub.epoch != s.index.epoch || sub.paramsChanged) || len(sub.rejected)+len(sub.rosterRequests) > 0 {
 		return nil, false, false
 	}
-	return s.takeAllLocked(sub, buf), sub.hasQueuedLocked(), true
+	return s.takeAllLocked(sub, buf), sub.hasQueuedViewsLocked(), true
 }
 
 // takeAllLocked appends one batch of changes to buf.
@@ -272,7 +273,7 @@ func (s *sender) takeLocked(sub *subscriber) *frame {
 	return nil
 }
 
-func (sub *subscriber) hasQueuedLocked() bool { return len(sub.urgent)+len(sub.deferred) > 0 }
+func (sub *subscriber) hasQueuedViewsLocked() bool { return len(sub.urgent)+len(sub.deferred) > 0 }
 
 // popLocked dequeues a subscription, urgent ones first, or returns nil.
 func (sub *subscriber) popLocked() (h *subscription, urgent bool) {
@@ -300,6 +301,7 @@ func (s *sender) load() slo.Load {
 	return out
 }
 
+// delays is a histogram of how long view changes wait before they are sent.
 type delays struct {
 	sync.Mutex
 	slo.Histogram

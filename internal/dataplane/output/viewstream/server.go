@@ -165,7 +165,7 @@ func (s *Server) broadcast(v *view.Service, kind viewdiff.ChangeKind) {
 func (s *Server) publish(v *view.Service, digest viewdiff.Digest, kind viewdiff.ChangeKind) (toWake []*subscriber) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
-	t := s.index.topicLocked(v.Name)
+	t := s.index.ensureTopicLocked(v.Name)
 	policyChanged := t.newest == nil || !slices.Equal(t.newest.Callers, v.Callers)
 	now := s.Acks.Now()
 	t.publish(v, digest, kind, now)
@@ -185,7 +185,7 @@ func (s *Server) publish(v *view.Service, digest viewdiff.Digest, kind viewdiff.
 func (s *Server) forget(service string) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
-	t := s.index.topicLocked(service)
+	t := s.index.ensureTopicLocked(service)
 	t.newest, t.recent = nil, nil
 	clear(t.frames)
 	for sub := range t.denied {

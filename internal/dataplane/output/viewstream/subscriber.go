@@ -46,7 +46,7 @@ type subscriber struct {
 	hello         *pb.SubscribeHello
 	epoch         view.Epoch // from the last welcome message
 	open          bool       // admitted and not yet disconnected
-	left          bool
+	left          bool       // the stream's handler has returned
 	lastSeen      time.Time
 	subscriptions map[string]*subscription // keyed by service
 	urgent        []*subscription          // urgent and deferred are the send queues
@@ -116,7 +116,7 @@ func (s *Server) Subscribe(stream pb.SubscriptionService_SubscribeServer) error 
 	return sub.serve(read)
 }
 
-// serve runs the sender until the stream closes, fails or is aborted.
+// serve runs the sender until the stream closes. read delivers the reading goroutine's result.
 func (sub *subscriber) serve(read <-chan error) error {
 	sent := make(chan error, 1)
 	go func() { sent <- sub.send() }()
@@ -207,7 +207,7 @@ func (s *Server) addSubscriber(sub *subscriber, hello *pb.SubscribeHello) {
 	if old := s.index.subscribers[sub.key()]; old != nil {
 		old.abort(&pb.StreamRejection{Reason: "replaced by a newer stream from the same subscriber"})
 	}
-	s.index.pruneLocked(now)
+	s.index.pruneClosedStreamsLocked(now)
 	s.index.replaceLocked(sub)
 	sub.Session = sessionID(sub.key())
 	sub.open, sub.claimsEmptyCache = true, hello.GetCacheEmpty()
@@ -292,7 +292,7 @@ func (s *Server) handleRequest(sub *subscriber, m *pb.SubscribeRequest) error {
 	}
 	switch m := m.GetMessage().(type) {
 	case *pb.SubscribeRequest_Edit:
-		return s.editLocked(sub, m.Edit)
+		return s.editSubscriptionsLocked(sub, m.Edit)
 	case *pb.SubscribeRequest_Tally:
 		sub.applyTallyLocked(s.Acks, m.Tally)
 	case *pb.SubscribeRequest_Relay:
@@ -314,11 +314,11 @@ func (s *Server) handleAcks(sub *subscriber, applied []*pb.AppliedView) {
 	}
 	sub.lastSeen = s.cfg.Clock()
 	for _, a := range applied {
-		s.appliedLocked(sub, a)
+		s.recordAckLocked(sub, a)
 	}
 }
 
-func (s *Server) editLocked(sub *subscriber, e *pb.SubscriptionEdit) error {
+func (s *Server) editSubscriptionsLocked(sub *subscriber, e *pb.SubscriptionEdit) error {
 	for _, name := range e.GetDrop() {
 		if h := sub.subscriptions[name]; h != nil {
 			s.unlistLocked(name, h)
@@ -334,7 +334,7 @@ func (s *Server) editLocked(sub *subscriber, e *pb.SubscriptionEdit) error {
 			sub.rejected = append(sub.rejected, rejection)
 			continue
 		}
-		s.addLocked(sub, a)
+		s.addSubscriptionLocked(sub, a)
 	}
 	if len(sub.rejected)+len(sub.deferred) > maxQueued {
 		return status.Errorf(codes.ResourceExhausted, "the subscriber is not reading: more than %d responses are queued", maxQueued)
@@ -372,8 +372,8 @@ func (s *Server) checkSubscriptionLocked(sub *subscriber, service string) *pb.Se
 	return nil
 }
 
-func (s *Server) addLocked(sub *subscriber, a *pb.Subscription) {
-	t := s.index.topicLocked(a.GetService())
+func (s *Server) addSubscriptionLocked(sub *subscriber, a *pb.Subscription) {
+	t := s.index.ensureTopicLocked(a.GetService())
 	h := sub.subscriptions[a.GetService()]
 	if h == nil {
 		h = &subscription{sub: sub, topic: t}
@@ -395,7 +395,8 @@ func (s *Server) addLocked(sub *subscriber, a *pb.Subscription) {
 	}
 }
 
-func (s *Server) appliedLocked(sub *subscriber, a *pb.AppliedView) {
+// recordAckLocked records a subscriber's acknowledgement of a view, ignoring unpublished versions.
+func (s *Server) recordAckLocked(sub *subscriber, a *pb.AppliedView) {
 	h := sub.subscriptions[a.GetService()]
 	if h == nil || h.topic.newest == nil {
 		return

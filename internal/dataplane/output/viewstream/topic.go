@@ -19,13 +19,14 @@ type topic struct {
 	newest        *view.Service
 	digest        viewdiff.Digest // of newest
 	publishedAt   time.Duration
-	recent        []retained // the newest is last
+	recent        []recentView // the newest is last
 	frames        map[frameKey]*frame
 	subscriptions subscriptionList
 	denied        map[*subscriber]struct{} // denied by the caller policy
 }
 
-type retained struct {
+// recentView is a recent view, kept so that subscribers that have it can be sent a delta.
+type recentView struct {
 	view   *view.Service
 	digest viewdiff.Digest
 	kind   viewdiff.ChangeKind // relative to the previous view
@@ -33,8 +34,8 @@ type retained struct {
 
 func (t *topic) publish(v *view.Service, digest viewdiff.Digest, kind viewdiff.ChangeKind, now time.Duration) {
 	t.newest, t.digest, t.publishedAt = v, digest, now
-	t.recent = viewwatch.TrimHistory(append(t.recent, retained{v, digest, kind}),
-		func(r retained) *view.Service { return r.view })
+	t.recent = viewwatch.TrimHistory(append(t.recent, recentView{v, digest, kind}),
+		func(r recentView) *view.Service { return r.view })
 	clear(t.frames)
 }
 
@@ -74,7 +75,7 @@ func (t *topic) frame(base *view.Service, digest viewdiff.Digest, epoch view.Epo
 	return f
 }
 
-// since returns the combined kind, and the removals, of the retained versions after base.
+// since returns the kinds of change and the endpoint removals in the recent views after base.
 func (t *topic) since(base *view.Service) (kind viewdiff.ChangeKind, removed []view.Removal) {
 	if base == nil {
 		return viewdiff.Adds, nil

@@ -56,8 +56,8 @@ type Manager struct {
 	Connected func() bool // reports whether the control plane is reachable
 	Log       *slog.Logger
 
-	mu     sync.Mutex // serializes renewals
-	outage logthrottle.Throttle
+	mu     sync.Mutex           // serializes renewals
+	outage logthrottle.Throttle // limits warnings while renewals fail
 }
 
 func (m *Manager) serviceDir(service string) string { return filepath.Join(m.Dir, service) }
@@ -79,6 +79,7 @@ func (m *Manager) Install(ctx context.Context, in Instance) {
 	}
 }
 
+// copyTo writes the service's cached certificate and key into the instance's directory.
 func (m *Manager) copyTo(in Instance) error {
 	files, err := credential.Load(m.serviceDir(in.Service))
 	if err != nil || in.Dir == "" {
@@ -125,6 +126,7 @@ func (m *Manager) needsRenewal(service string) bool {
 	return err != nil || time.Now().After(f.RenewAt()) || m.caChanged(service)
 }
 
+// caChanged reports whether the service's cached CA bundle differs from the one the host trusts.
 func (m *Manager) caChanged(service string) bool {
 	if m.Issuer.Bundle == nil {
 		return false
@@ -157,6 +159,7 @@ func (m *Manager) renew(ctx context.Context, service string, timeout time.Durati
 	return false
 }
 
+// issue obtains a certificate for a new key and caches both on disk.
 func (m *Manager) issue(ctx context.Context, service string) error {
 	key, err := credential.NewKey()
 	if err != nil {
@@ -186,6 +189,7 @@ func RemoteIssuer(keys *identity.Keystore, servers []string) Issuer {
 	}}
 }
 
+// issueAt asks the control-plane replica at address to sign a service's certificate request.
 func issueAt(ctx context.Context, keys *identity.Keystore, address, service string, csr []byte) (cert, bundle []byte, err error) {
 	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(identity.ClientCredentials(keys, identity.Control)))
 	if err != nil {

@@ -21,6 +21,7 @@ func (l *ledger) eligibleGateways(p *pool) []string {
 	return out
 }
 
+// balanceAll grants the free credits of every instance to gateways.
 func (l *ledger) balanceAll() []transfer {
 	var out []transfer
 	for _, instance := range slices.Sorted(maps.Keys(l.pools)) {
@@ -85,9 +86,9 @@ func (l *ledger) recallSurplus(instance string, p *pool) []transfer {
 	return out
 }
 
-// recallFor recalls up to waiting credits of the request group from other gateways, on behalf of
-// gateway. It normally takes only spare credits. If rotate is set, it also takes single credits from
-// busy gateways, so that none starves.
+// recallFor asks other gateways to return credits, because gateway has waiting requests queued for
+// the request group. It normally asks only for spare credits. If rotate is set, it also takes single
+// credits from busy gateways, so that none starves.
 func (l *ledger) recallFor(gateway, group string, waiting int, rotate bool) []transfer {
 	var out []transfer
 	recalled := 0

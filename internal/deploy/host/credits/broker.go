@@ -52,9 +52,10 @@ type Instance struct {
 	Recheck    func()        // requests a readiness check after a refused connection
 }
 
+// instance tracks what the gateways have been sent about a running instance.
 type instance struct {
 	Instance
-	offered, retiring bool
+	offered, retiring bool            // announced to gateways; being withdrawn from them
 	withdrawn         map[string]bool // gateways that acknowledged the withdrawal
 }
 
@@ -205,7 +206,7 @@ func (b *Broker) Offer(id string) {
 	}
 }
 
-// Confirm resumes grants to gateways whose connections the instance refused.
+// Confirm records that an instance is ready, so gateways that failed to connect get credits again.
 func (b *Broker) Confirm(id string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -12,10 +12,10 @@ type ledger struct {
 	gateways map[string]*gatewayState // keyed by name
 }
 
-// pool holds the credits of one instance.
+// pool holds one instance's credits. A credit lets a gateway send one request at a time.
 type pool struct {
-	group string
-	size  int
+	group string         // request group that the instance serves
+	size  int            // total credits: the instance's concurrency
 	owned map[string]int // positive credit counts, keyed by gateway
 	// unreported is the set of gateways that have yet to report their credits for an adopted instance.
 	// No credits are granted until it is empty.
@@ -27,8 +27,8 @@ type pool struct {
 	recalled map[string]int
 	// lastReturn has the sequence number of each gateway's latest return, for breaking ties.
 	lastReturn map[string]uint64
-	returns    uint64
-	withdrawn  bool // no further credits are granted
+	returns    uint64 // sequence number of the latest return
+	withdrawn  bool   // no further credits are granted
 }
 
 // gatewayState is a gateway's connection state and demand.
@@ -40,13 +40,14 @@ type gatewayState struct {
 // transfer grants credits to a gateway or recalls idle ones from it.
 type transfer struct {
 	gateway, instance string
-	grant, recall     int
+	grant, recall     int // numbers of credits
 }
 
 func newLedger() *ledger {
 	return &ledger{pools: map[string]*pool{}, gateways: map[string]*gatewayState{}}
 }
 
+// outstanding returns the number of credits that gateways own.
 func (p *pool) outstanding() int {
 	sum := 0
 	for _, n := range p.owned {
@@ -55,8 +56,10 @@ func (p *pool) outstanding() int {
 	return sum
 }
 
+// free returns the number of credits that no gateway owns.
 func (p *pool) free() int { return p.size - p.outstanding() }
 
+// set records that the gateway owns n credits.
 func (p *pool) set(gateway string, n int) {
 	if n <= 0 {
 		delete(p.owned, gateway)
@@ -167,8 +170,8 @@ func (l *ledger) reclaim(gateway, instance string) []transfer {
 	return l.balance(instance, p)
 }
 
-// connect replaces a gateway's balances with those that it reports; a restarted gateway reports none.
-// Credits in excess of an instance's capacity are recalled.
+// connect marks a gateway as connected and records its holdings: the credits that it reports, by
+// instance ID (none after a restart). Credits in excess of an instance's capacity are recalled.
 func (l *ledger) connect(gateway string, balances map[string]int) []transfer {
 	g := l.gateways[gateway]
 	if g == nil {
@@ -223,7 +226,7 @@ func (l *ledger) suspend(gateway, instance string, n int) []transfer {
 	return l.balance(instance, p)
 }
 
-// resume lifts all suspensions after the instance has passed a readiness check.
+// resume grants an instance's credits again to the gateways that had failed to connect to it.
 func (l *ledger) resume(instance string) []transfer {
 	p := l.pools[instance]
 	if p == nil || len(p.suspended) == 0 {

@@ -35,6 +35,7 @@ func (b *Broker) newLink(name, addr string) *link {
 	return l
 }
 
+// runLink keeps a stream open to the link's gateway, reconnecting until ctx is done.
 func (b *Broker) runLink(ctx context.Context, l *link) {
 	defer l.cancel()
 	for ctx.Err() == nil {
@@ -176,6 +177,7 @@ func (b *Broker) handleDisconnect(l *link) {
 	}
 }
 
+// receive handles a gateway's messages until the stream closes.
 func (b *Broker) receive(l *link, stream creditStream) error {
 	for {
 		m, err := stream.Recv()

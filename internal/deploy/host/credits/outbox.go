@@ -12,19 +12,19 @@ import (
 // so a stalled gateway costs at most one entry per instance.
 type outbox struct {
 	mu      sync.Mutex
-	open    bool // updates are dropped while there is no stream
-	order   []string
+	open    bool                      // updates are dropped while there is no stream
+	order   []string                  // keys of pending, oldest first
 	pending map[string]*pendingUpdate // keyed by instance ID; "" is the Synced message
-	ready   chan struct{}
+	ready   chan struct{}             // signaled when an update is queued
 }
 
 // pendingUpdate combines the unsent updates for one instance.
 type pendingUpdate struct {
-	in        *instance // set if an offer is pending
-	grant     int
-	recall    int
-	terminate bool
-	drain     time.Duration
+	in        *instance     // set if an offer is pending
+	grant     int           // credits to give to the gateway
+	recall    int           // credits to ask it to return
+	terminate bool          // the gateway must stop using the instance
+	drain     time.Duration // time allowed for requests in flight
 	exited    bool
 }
 
@@ -40,6 +40,7 @@ func (o *outbox) reset(open bool) {
 	clear(o.pending)
 }
 
+// put calls change on the instance's queued update, creating the update if needed.
 func (o *outbox) put(instance string, change func(*pendingUpdate)) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -56,22 +57,27 @@ func (o *outbox) put(instance string, change func(*pendingUpdate)) {
 	notify.Signal(o.ready)
 }
 
+// offer queues a message that announces the instance and gives the gateway grant more credits.
 func (o *outbox) offer(in *instance, grant int) {
 	o.put(in.ID, func(d *pendingUpdate) { d.in, d.grant = in, d.grant+grant })
 }
 
+// recall queues a request for the gateway to return n of the instance's credits.
 func (o *outbox) recall(instance string, n int) {
 	o.put(instance, func(d *pendingUpdate) { d.recall += n })
 }
 
+// terminate queues a request to stop using the instance and finish its requests within drain.
 func (o *outbox) terminate(instance string, drain time.Duration) {
 	o.put(instance, func(d *pendingUpdate) { d.terminate, d.drain = true, drain })
 }
 
+// exited queues a notice that the instance has exited.
 func (o *outbox) exited(instance string) {
 	o.put(instance, func(d *pendingUpdate) { d.exited = true })
 }
 
+// synced queues the message that marks the end of the initial state on a new stream.
 func (o *outbox) synced() { o.put("", func(*pendingUpdate) {}) }
 
 // pop removes the oldest entry and returns its messages, or nil if the outbox is empty.

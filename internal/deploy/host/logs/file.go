@@ -28,8 +28,8 @@ type File struct {
 
 // position is a read offset in a File. It remains valid across rotations.
 type position struct {
-	gen int
-	off int64
+	gen int   // number of rotations before the read
+	off int64 // bytes from the start of the file
 }
 
 func (l *File) rotatedPath() string { return l.Path + ".1" }
@@ -99,7 +99,7 @@ func (l *File) Inherit(previous *File, exitStatus string) error {
 	return nil
 }
 
-// discard deletes all existing output. Readers continue with the next output written.
+// discard deletes all output, given the current file's size. Readers resume with new output.
 func (l *File) discard(size int64) error {
 	err := errors.Join(fsutil.IgnoreNotExist(os.Remove(l.rotatedPath()+".new")), fsutil.IgnoreNotExist(os.Remove(l.rotatedPath())), os.Truncate(l.Path, 0))
 	l.gen++
@@ -179,6 +179,7 @@ func (l *File) LastLines(n int) []string {
 	return out
 }
 
+// readEnd returns up to limit bytes from the end of a file, and the file's size.
 func readEnd(path string, limit int64) ([]byte, int64, error) {
 	f, err := os.Open(path)
 	if err != nil {

@@ -71,6 +71,7 @@ func (dir Retained) list() ([]Source, error) {
 	return out, fsutil.IgnoreNotExist(err)
 }
 
+// prune deletes the oldest logs beyond the per-service and per-host limits.
 func (dir Retained) prune() error {
 	all, err := dir.list()
 	total, perService := 0, map[string]int{}

@@ -140,12 +140,12 @@ func (r *reader) readTail(req *pb.LogRequest) ([]*pb.LogLine, error) {
 	r.pos = at
 	var out []*pb.LogLine
 	for _, text := range lines {
-		out = append(out, r.line(text))
+		out = append(out, r.newLogLine(text))
 	}
 	return out, nil
 }
 
-func (r *reader) line(text []byte) *pb.LogLine {
+func (r *reader) newLogLine(text []byte) *pb.LogLine {
 	return &pb.LogLine{
 		Instance: r.in.ID, Revision: r.in.Revision, Text: bytes.Clone(text),
 		AssignmentToken: r.in.Token,
@@ -172,14 +172,14 @@ func (r *reader) readLines(flush bool) ([]*pb.LogLine, error) {
 				break
 			}
 			if end < 0 {
-				out, r.partial = append(out, r.line(r.partial)), nil
+				out, r.partial = append(out, r.newLogLine(r.partial)), nil
 				break
 			}
-			out, r.partial = append(out, r.line(r.partial[:end])), r.partial[end+1:]
+			out, r.partial = append(out, r.newLogLine(r.partial[:end])), r.partial[end+1:]
 		}
 	}
 	if flush && len(r.partial) > 0 {
-		out, r.partial = append(out, r.line(r.partial)), nil
+		out, r.partial = append(out, r.newLogLine(r.partial)), nil
 	}
 	return out, nil
 }

@@ -34,8 +34,8 @@ type portEntry struct {
 // users on the machine. Ports whose files belong to another user are skipped.
 type Registry struct {
 	Dir         string
-	Owner       string
-	First, Last int
+	Owner       string // this host's state directory
+	First, Last int    // inclusive port range
 	Now         func() time.Time
 	ReuseDelay  time.Duration
 }

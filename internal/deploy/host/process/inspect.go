@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// SocketState is the result of Inspect.
+// SocketState describes whether an instance is listening on its assigned address.
 type SocketState struct {
 	Detail  string // why the instance cannot serve; may be empty after a shallow check
 	Unknown bool   // the machine's sockets could not be listed
@@ -111,7 +111,8 @@ func (t *Tree) sessionMembers(deep bool) (pids []int, detached []Info) {
 	return pids, detached
 }
 
-// matchSockets finds the socket in own that listens on want, or describes the mismatch.
+// matchSockets finds the instance's socket that listens on want, or describes the mismatch. all lists
+// the machine's listeners, and own maps the instance's socket inodes to their /proc links.
 func matchSockets(all []listener, own map[uint64]string, want netip.AddrPort) SocketState {
 	var addrs []netip.AddrPort
 	socket := &ownSocket{}
@@ -129,7 +130,7 @@ func matchSockets(all []listener, own map[uint64]string, want netip.AddrPort) So
 	}
 	r, detail := matchListeners(addrs, want)
 	if r == maybeReachable && !canDial(want) {
-		r, detail = unreachable, fmt.Sprintf("listens on [::]:%d for IPv6 only; bind to %s or %s", want.Port(), wildcard(want.Addr()), want.Addr())
+		r, detail = unreachable, fmt.Sprintf("listens on [::]:%d for IPv6 only; bind to %s or %s", want.Port(), wildcardAddress(want.Addr()), want.Addr())
 	}
 	if r == unreachable {
 		return SocketState{Detail: detail}

@@ -89,7 +89,7 @@ func matchListeners(own []netip.AddrPort, want netip.AddrPort) (reachability, st
 	case best == maybeReachable:
 		return maybeReachable, ""
 	case len(samePort) > 0:
-		return unreachable, fmt.Sprintf("listens on %s only; bind to %s or %s", joinSorted(samePort), wildcard(want.Addr()), want.Addr())
+		return unreachable, fmt.Sprintf("listens on %s only; bind to %s or %s", joinSorted(samePort), wildcardAddress(want.Addr()), want.Addr())
 	case len(otherPort) > 0:
 		return unreachable, fmt.Sprintf("listens on %s, not on its PORT %d; listen on $PORT, or pass '$(PORT)' in single quotes as an argument", joinSorted(otherPort), want.Port())
 	default:
@@ -102,7 +102,7 @@ func NotListening(port int) string {
 	return fmt.Sprintf("does not listen on its PORT %d yet", port)
 }
 
-func wildcard(a netip.Addr) string {
+func wildcardAddress(a netip.Addr) string {
 	if a.Is6() {
 		return "[::]"
 	}

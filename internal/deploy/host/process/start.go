@@ -24,6 +24,7 @@ type Spec struct {
 	Output *os.File // stdout and stderr
 }
 
+// environ formats env as sorted KEY=VALUE strings.
 func environ(env map[string]string) []string {
 	out := make([]string, 0, len(env))
 	for _, k := range slices.Sorted(maps.Keys(env)) {

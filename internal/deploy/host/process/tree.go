@@ -20,14 +20,14 @@ import (
 // its parent, so descendants are recorded while the parent is alive. Making the host a subreaper
 // would not show which instance an orphan belongs to, and would not survive a host restart.
 type Tree struct {
-	leader      *Handle
+	leader      *Handle     // the main process
 	child       *os.Process // nil if adopted
 	instance    string
-	descendants atomic.Value // map[int]uint64, replaced as a whole
+	descendants atomic.Value // map[int]uint64: start times by PID, replaced as a whole
 
 	// Used only by Inspect.
 	socket        *ownSocket
-	stoppedChecks int
+	stoppedChecks int // consecutive checks that found the listener suspended
 }
 
 // Start starts an instance's main process.
@@ -88,6 +88,7 @@ func (t *Tree) Descendants() map[int]uint64 {
 	return known
 }
 
+// record replaces the tree's known descendants with members.
 func (t *Tree) record(members []Info) {
 	known := make(map[int]uint64, len(members))
 	for _, p := range members {

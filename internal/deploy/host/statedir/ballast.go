@@ -45,7 +45,7 @@ func (b *Ballast) retryWhileFull(do func() error) error {
 	}
 }
 
-// Shrink frees ballastStep bytes. It returns false if it cannot free any.
+// Shrink frees some reserved space after the disk-full error cause, and reports whether it did.
 func (b *Ballast) Shrink(cause error) bool {
 	if b == nil {
 		return false
@@ -67,7 +67,7 @@ func (b *Ballast) Shrink(cause error) bool {
 	return true
 }
 
-// Refill restores a shrunken ballast once twice its size is free. Otherwise it does nothing.
+// Refill reserves the space that Shrink released, once twice the full reservation is free.
 func (b *Ballast) Refill() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -76,6 +76,7 @@ func (b *Ballast) Refill() {
 	}
 }
 
+// fillLocked tries to reserve the disk space, and records and logs a failure or recovery.
 func (b *Ballast) fillLocked() {
 	err := b.reserve()
 	switch {
@@ -87,6 +88,7 @@ func (b *Ballast) fillLocked() {
 	b.fillErr = err
 }
 
+// reserve grows the ballast file to its full size, unless the disk is nearly full.
 func (b *Ballast) reserve() error {
 	f, err := os.OpenFile(b.path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {

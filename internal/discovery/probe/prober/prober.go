@@ -58,10 +58,10 @@ type Prober struct {
 
 type targetState struct {
 	Target
-	next      time.Time
-	staggered bool // next includes the target's offset within the interval
+	next      time.Time // when the next probe is due
+	staggered bool      // next includes the target's offset within the interval
 	inFlight  bool
-	removed   bool
+	removed   bool // no longer assigned to this prober
 }
 
 // New returns a Prober with no targets.
@@ -222,6 +222,7 @@ func (p *Prober) crossCheck(ctx context.Context, from *targetState) {
 	}
 }
 
+// crossCheckTargets picks other targets to probe after from refused a connection. It is rate limited.
 func (p *Prober) crossCheckTargets(from *targetState) (others []*targetState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -216,7 +216,7 @@ func (r *Role) probeNow(m *pb.ProbeNow) {
 	}
 }
 
-// markDisconnected drops results until a new stream supplies handles.
+// markDisconnected records that the stream has closed. Results are dropped until it reconnects.
 func (r *Role) markDisconnected() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

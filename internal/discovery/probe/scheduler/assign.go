@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// Node is a prober or a target.
+// Node is the ID and zone of a prober, or of an instance to be probed.
 type Node struct{ ID, Zone string }
 
 // Assignment lists the probers of one target: up to two, or none if all are at capacity.
@@ -49,10 +49,11 @@ func Assign(probers []Node, targets []Node, capacity int) map[string]Assignment 
 	return out
 }
 
+// candidate is a prober to which targets can be assigned.
 type candidate struct {
 	name     string
-	seed     uint64
-	capacity int
+	seed     uint64 // hash of the name
+	capacity int    // how many more targets it can take
 }
 
 // rotateFrom rotates the sorted names to start at the first one that is not less than from.
@@ -61,7 +62,7 @@ func rotateFrom(names []string, from string) []string {
 	return slices.Concat(names[at:], names[:at])
 }
 
-// choose reserves the two highest-ranked probers that have capacity.
+// choose picks up to two probers for the target with the given hash, and reduces their capacity.
 func choose(all []*candidate, target uint64) (names []string) {
 	var first, second *candidate
 	var high, next uint64

@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// plan holds the inputs and results of one assignment computation.
+// plan holds the inputs and results of one assignment of instances to probers.
 type plan struct {
 	probers []Node
 	targets []Node
@@ -46,6 +46,7 @@ func (sc *Scheduler) Run(ctx context.Context) {
 	}
 }
 
+// assign computes, stores and applies the assignment of probers. It returns false if the store fails.
 func (sc *Scheduler) assign(ctx context.Context) (done bool) {
 	p := sc.plan()
 	if p == nil {
@@ -71,7 +72,7 @@ func (sc *Scheduler) assign(ctx context.Context) (done bool) {
 	return true
 }
 
-// abandon discards a plan and makes the next one a full plan.
+// abandon discards a computed prober assignment, so that the next one recomputes all targets.
 func (sc *Scheduler) abandon(p *plan) {
 	sc.cfg.Lock.Lock()
 	defer sc.cfg.Lock.Unlock()
@@ -117,6 +118,7 @@ func (sc *Scheduler) plan() *plan {
 	return out
 }
 
+// compute assigns probers to the plan's targets and lists the targets and records that change.
 func (p *plan) compute() {
 	if len(p.probers) == 0 { // no prober is reachable, so keep the assignment
 		p.assignments = p.before
@@ -166,7 +168,7 @@ func (p *plan) writes() []store.Write {
 	return writes
 }
 
-// install activates a plan that has been stored.
+// install puts a stored assignment into effect and notifies the affected probers.
 func (sc *Scheduler) install(p *plan) {
 	if len(p.changed) > 0 {
 		sc.version = p.version

@@ -222,7 +222,7 @@ func (sc *Scheduler) forget(m *proberMember) {
 	}
 }
 
-// updateAvailable recomputes the result of Available.
+// updateAvailable records whether any prober is registered and has not expired.
 func (sc *Scheduler) updateAvailable() {
 	sc.available = false
 	for _, m := range sc.members {
@@ -242,7 +242,7 @@ func (sc *Scheduler) updateAllUnreachable(reachable int) {
 	}
 }
 
-// updateSuspects syncs the suspect probers with the ingest and logs changes.
+// updateSuspects marks the probers whose probes mostly fail as suspect, and logs changes.
 func (sc *Scheduler) updateSuspects() {
 	suspects := sc.cfg.Ingest.SuspectProbers()
 	for _, m := range sc.sortedMembers() {

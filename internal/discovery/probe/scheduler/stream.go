@@ -185,7 +185,7 @@ func (s *ProberStream) NextUpdate() (n ProberUpdate) {
 }
 
 // Submit ingests a batch of probe results. It returns false if the stream is closed.
-func (s *ProberStream) Submit(number uint64, results []ProbeResult) bool {
+func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 	sc := s.sc
 	sc.cfg.Lock.Lock()
 	defer sc.cfg.Lock.Unlock()
@@ -193,11 +193,11 @@ func (s *ProberStream) Submit(number uint64, results []ProbeResult) bool {
 		return false
 	}
 	s.markSeen()
-	if number <= s.last {
+	if sequence <= s.last {
 		sc.cfg.Ingest.Discard(outcome.Repeated, len(results))
 		return true
 	}
-	s.last = number
+	s.last = sequence
 	bytes := uint64(0)
 	batch := make([]evidence.ProbeResult, len(results))
 	for i, r := range results {
@@ -306,5 +306,5 @@ func (sc *Scheduler) describeProber(x *Target, m *proberMember) string {
 	return " (" + strings.Join(notes, ", ") + ")"
 }
 
-// WireClass is the class under which the ingest counts the bytes of probes.
+// WireClass is the metric label for the network bytes that probes use.
 const WireClass = "probes"

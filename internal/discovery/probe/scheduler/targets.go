@@ -109,7 +109,7 @@ func (sc *Scheduler) checkFor(x registry.Instance, c eligibility.Contract) eligi
 	return eligibility.ProbeCheck{Kind: "tcp"}
 }
 
-// Remove deletes the target of an instance.
+// Remove stops probing the instance with the given ID.
 func (sc *Scheduler) Remove(id string) {
 	if x := sc.targets[id]; x != nil {
 		delete(sc.targets, id)

@@ -57,6 +57,7 @@ type reader struct {
 	listings []source.Listing   // reused buffer
 }
 
+// report caches one host's instances, as reported and as converted for the sink.
 type report struct {
 	zone      string
 	raw       []fleet.Instance
@@ -64,6 +65,7 @@ type report struct {
 	present   bool // seen in the current refresh
 }
 
+// refresh sends every host's current instances to the sink, and drops hosts that are gone.
 func (r *reader) refresh(bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -81,7 +83,7 @@ func (r *reader) refresh(bool) {
 			Scope: h.Name, Instances: c.converted, Partial: !h.Reported,
 			Serial: h.FullReports, Watching: h.Connected, Age: h.SinceLastSeen,
 			ReadinessCurrent: h.Connected && h.SinceLastSeen <= maxHeartbeatAge,
-			Explains:         func(x registry.Instance) bool { return explains(h, x) },
+			Explains:         func(x registry.Instance) bool { return omissionExpected(h, x) },
 		})
 	}
 	r.sink.List(r.listings...)
@@ -116,9 +118,9 @@ func convert(h *fleet.HostState) []source.Instance {
 	return out
 }
 
-// explains reports whether the host reported the instance's exit, shut down with nothing running,
+// omissionExpected reports whether the host reported the instance's exit, shut down with nothing running,
 // or runs another process in the slot.
-func explains(h *fleet.HostState, x registry.Instance) bool {
+func omissionExpected(h *fleet.HostState, x registry.Instance) bool {
 	_, ended := slices.BinarySearch(h.RecentlyExited, x.ID)
 	return ended || h.Left || slices.ContainsFunc(h.Instances, func(i fleet.Instance) bool {
 		return x.Slot != "" && i.Slot == x.Slot && i.Service == x.Service &&

@@ -19,7 +19,8 @@ const (
 	refusalsToRemove  = 2  // consecutive
 )
 
-// expireLeases expires leases that were not renewed, and removes them after the grace period.
+// expireLeases expires leases that were not renewed, and removes them after the grace period. It acts
+// only on the once-per-second call, for which tick is true.
 func (s *Source) expireLeases(tick bool) {
 	if !tick {
 		return

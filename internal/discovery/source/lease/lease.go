@@ -66,12 +66,12 @@ type Source struct {
 
 type lease struct {
 	registry.Instance
-	renewed  int64 // tick
+	renewed  int64 // tick of the last renewal
 	pending  bool  // not on disk yet
 	refusals int   // consecutive refused port checks since it expired
 }
 
-// New returns a Source.
+// New returns a Source that rejects registrations until Run is called.
 func New(cfg Config) *Source {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	s := &Source{cfg: cfg, removed: prometheus.NewCounter(prometheus.CounterOpts{
@@ -222,6 +222,7 @@ func (s *Source) Deregister(registrant, id string) error {
 	return nil
 }
 
+// update reports a lease's changed instance to the sink, and drops the lease if it is gone.
 func (s *Source) update(l *lease) {
 	if l.Gone {
 		delete(s.leases, l.ID)

@@ -31,7 +31,7 @@ type Guard struct {
 func LocalMiddleware(name string, next http.Handler) http.Handler {
 	guard := Guard{Socket: SocketLocal}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		guard.serve(w, r, identity.LocalOperator(name), next)
+		guard.authorizeAndServe(w, r, identity.LocalOperator(name), next)
 	})
 }
 
@@ -40,7 +40,7 @@ func LocalMiddleware(name string, next http.Handler) http.Handler {
 // control-plane replica.
 const PrincipalHeader = "Fairlead-Principal"
 
-// HTTP guards a handler that is served over TLS.
+// HTTP wraps a handler that is served over TLS, rejecting unauthorized or revoked peers.
 func (g Guard) HTTP(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.TLS == nil {
@@ -59,11 +59,11 @@ func (g Guard) HTTP(next http.Handler) http.Handler {
 			WriteError(w, r, errcode.Wrap(errcode.Unauthenticated, "", err))
 			return
 		}
-		guard.serve(w, r, p, next)
+		guard.authorizeAndServe(w, r, p, next)
 	})
 }
 
-func (g Guard) serve(w http.ResponseWriter, r *http.Request, p identity.Peer, next http.Handler) {
+func (g Guard) authorizeAndServe(w http.ResponseWriter, r *http.Request, p identity.Peer, next http.Handler) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	stop := g.Revoked.OnRevoke(p, cancel)
@@ -97,7 +97,7 @@ func WriteError(w http.ResponseWriter, r *http.Request, err error) {
 	http.Error(w, text, status)
 }
 
-// Unary is a grpc.UnaryServerInterceptor.
+// Unary is a gRPC interceptor that rejects unary calls from unauthorized or revoked peers.
 func (g Guard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	ctx, err := g.admit(ctx, info.FullMethod)
 	if err != nil {
@@ -106,7 +106,7 @@ func (g Guard) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, h
 	return handler(ctx, req)
 }
 
-// Stream is a grpc.StreamServerInterceptor.
+// Stream is a gRPC interceptor that rejects streams from unauthorized or revoked peers.
 func (g Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	ctx, err := g.admit(ss.Context(), info.FullMethod)
 	if err != nil {
@@ -115,6 +115,7 @@ func (g Guard) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo
 	return handler(srv, &authorizedStream{ServerStream: ss, ctx: ctx})
 }
 
+// admit authorizes a gRPC call and returns a context that carries the peer's identity.
 func (g Guard) admit(ctx context.Context, procedure string) (context.Context, error) {
 	p, err := g.grpcPeer(ctx)
 	if err != nil {
@@ -170,6 +171,7 @@ func (g Guard) now() time.Time {
 	return g.Now()
 }
 
+// authorizedStream is a server stream whose context carries the authenticated peer.
 type authorizedStream struct {
 	grpc.ServerStream
 	ctx context.Context

@@ -22,22 +22,22 @@ func Run(t *testing.T, open func(t *testing.T) bucket.Bucket) {
 	for name, test := range map[string]func(*testing.T, bucket.Bucket){
 		"RoundTrip":                       testRoundTrip,
 		"NotFound":                        testNotFound,
-		"PutIfAbsent_RejectsExistingName": testIfAbsent,
-		"PutIfAbsent_OneWinner":           testIfAbsentRace,
+		"PutIfAbsent_RejectsExistingName": testPutIfAbsent,
+		"PutIfAbsent_OneWinner":           testConcurrentPutIfAbsent,
 		"Put_ReplacesAtomically":          testReplace,
 		"Put_FailureChangesNothing":       testFailedPut,
 		"List_OrderAndPrefix":             testList,
 		"Delete_Idempotent":               testDelete,
-		"Retention":                       testRetained,
+		"Retention":                       testRetentionProtectsBlob,
 		"InvalidNames":                    testBadNames,
-		"ConcurrentReadsAndWrites":        testConcurrent,
+		"ConcurrentReadsAndWrites":        testConcurrentReadsAndWrites,
 		"CanceledContext":                 testCanceledContext,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, open(t)) })
 	}
 }
 
-func put(t *testing.T, b bucket.Bucket, name, content string) bucket.Info {
+func mustPut(t *testing.T, b bucket.Bucket, name, content string) bucket.Info {
 	t.Helper()
 	i, err := b.Put(t.Context(), name, strings.NewReader(content), false)
 	if err != nil {
@@ -46,7 +46,7 @@ func put(t *testing.T, b bucket.Bucket, name, content string) bucket.Info {
 	return i
 }
 
-func read(b bucket.Bucket, name string) (string, bucket.Info, error) {
+func readBlob(b bucket.Bucket, name string) (string, bucket.Info, error) {
 	r, i, err := b.Open(context.Background(), name)
 	if err != nil {
 		return "", i, err
@@ -57,7 +57,7 @@ func read(b bucket.Bucket, name string) (string, bucket.Info, error) {
 
 func wantContent(t *testing.T, b bucket.Bucket, name, content string) {
 	t.Helper()
-	got, _, err := read(b, name)
+	got, _, err := readBlob(b, name)
 	if err != nil || got != content {
 		t.Fatalf("blob %s = %.40q (%d bytes), %v; want %.40q", name, got, len(got), err, content)
 	}
@@ -73,12 +73,12 @@ func wantError(t *testing.T, got, want error) {
 func testRoundTrip(t *testing.T, b bucket.Bucket) {
 	big := bytes.Repeat([]byte("0123456789abcdef\x00\xff"), 200_000)
 	for name, content := range map[string]string{"empty": "", "a": "x", "a/b": "y", "a/b/c d/é=+.%2f": "z", "a.": "w", "big": string(big)} {
-		i := put(t, b, name, content)
+		i := mustPut(t, b, name, content)
 		if i.Name != name || i.Size != int64(len(content)) || time.Since(i.Modified).Abs() > time.Hour {
 			t.Fatalf("Put(%s) returned incorrect info %+v", name, i)
 		}
 		wantContent(t, b, name, content)
-		_, opened, _ := read(b, name)
+		_, opened, _ := readBlob(b, name)
 		stat, err := b.Stat(t.Context(), name)
 		if err != nil || stat.Size != i.Size || stat.Name != name || opened.Size != i.Size || opened.Name != name {
 			t.Fatalf("blob %s: info differs from Put: Stat = %+v, Open = %+v, error %v", name, stat, opened, err)
@@ -88,7 +88,7 @@ func testRoundTrip(t *testing.T, b bucket.Bucket) {
 }
 
 func testNotFound(t *testing.T, b bucket.Bucket) {
-	put(t, b, "a/b", "x")
+	mustPut(t, b, "a/b", "x")
 	for _, name := range []string{"a", "b", "a/b/c", "a/c"} {
 		_, _, err := b.Open(t.Context(), name)
 		wantError(t, err, bucket.ErrNotFound)
@@ -97,7 +97,7 @@ func testNotFound(t *testing.T, b bucket.Bucket) {
 	}
 }
 
-func testIfAbsent(t *testing.T, b bucket.Bucket) {
+func testPutIfAbsent(t *testing.T, b bucket.Bucket) {
 	if _, err := b.Put(t.Context(), "a/b", strings.NewReader("first"), true); err != nil {
 		t.Fatal(err)
 	}
@@ -106,23 +106,23 @@ func testIfAbsent(t *testing.T, b bucket.Bucket) {
 	wantContent(t, b, "a/b", "first")
 }
 
-func testRetained(t *testing.T, b bucket.Bucket) {
+func testRetentionProtectsBlob(t *testing.T, b bucket.Bucket) {
 	retained := bucket.WithRetention("a/b", time.Now())
-	put(t, b, retained, "first")
+	mustPut(t, b, retained, "first")
 	wantError(t, b.Delete(t.Context(), retained), bucket.ErrRetained)
 	_, err := b.Put(t.Context(), retained, strings.NewReader("second"), false)
 	wantError(t, err, bucket.ErrExists)
 	wantContent(t, b, retained, "first")
 	expired := bucket.WithRetention("a/b", time.Now().AddDate(0, 0, -1))
-	put(t, b, expired, "old")
+	mustPut(t, b, expired, "old")
 	if err := b.Delete(t.Context(), expired); err != nil {
 		t.Fatalf("Delete after the retention date: %v", err)
 	}
-	_, _, err = read(b, expired)
+	_, _, err = readBlob(b, expired)
 	wantError(t, err, bucket.ErrNotFound)
 }
 
-func testIfAbsentRace(t *testing.T, b bucket.Bucket) {
+func testConcurrentPutIfAbsent(t *testing.T, b bucket.Bucket) {
 	var wg sync.WaitGroup
 	winners := make(chan string, 8)
 	for i := range 8 {
@@ -144,12 +144,12 @@ func testIfAbsentRace(t *testing.T, b bucket.Bucket) {
 }
 
 func testReplace(t *testing.T, b bucket.Bucket) {
-	put(t, b, "a", "first")
+	mustPut(t, b, "a", "first")
 	r, _, err := b.Open(t.Context(), "a")
 	if err != nil {
 		t.Fatal(err)
 	}
-	put(t, b, "a", "second one")
+	mustPut(t, b, "a", "second one")
 	old, err := io.ReadAll(r)
 	if err := errors.Join(err, r.Close()); err != nil || string(old) != "first" {
 		t.Fatalf("reader opened before Put got %q, %v; want the old content", old, err)
@@ -158,7 +158,7 @@ func testReplace(t *testing.T, b bucket.Bucket) {
 }
 
 func testFailedPut(t *testing.T, b bucket.Bucket) {
-	put(t, b, "a", "first")
+	mustPut(t, b, "a", "first")
 	errRead := errors.New("injected read error")
 	for _, name := range []string{"a", "new"} {
 		source := io.MultiReader(strings.NewReader(strings.Repeat("x", 1<<20)), iotest.ErrReader(errRead))
@@ -187,7 +187,7 @@ func testList(t *testing.T, b bucket.Bucket) {
 	}
 	names := []string{"a", "a-b", "a/b", "a/b/c", "a/bc", "a/d", "ab/c", "b", "é"}
 	for _, n := range slices.Backward(names) {
-		put(t, b, n, n)
+		mustPut(t, b, n, n)
 	}
 	for prefix, want := range map[string][]string{
 		"": names, "a": names[:7], "a/": names[2:6], "a/b": names[2:5], "a/b/": names[3:4], "a/b/c": names[3:4],
@@ -211,8 +211,8 @@ func testList(t *testing.T, b bucket.Bucket) {
 }
 
 func testDelete(t *testing.T, b bucket.Bucket) {
-	put(t, b, "a/b", "x")
-	put(t, b, "a", "y")
+	mustPut(t, b, "a/b", "x")
+	mustPut(t, b, "a", "y")
 	for range 2 {
 		if err := b.Delete(t.Context(), "a/b"); err != nil {
 			t.Fatal(err)
@@ -221,7 +221,7 @@ func testDelete(t *testing.T, b bucket.Bucket) {
 	_, err := b.Stat(t.Context(), "a/b")
 	wantError(t, err, bucket.ErrNotFound)
 	wantContent(t, b, "a", "y")
-	put(t, b, "a/b", "again")
+	mustPut(t, b, "a/b", "again")
 	wantContent(t, b, "a/b", "again")
 }
 
@@ -240,13 +240,13 @@ func testBadNames(t *testing.T, b bucket.Bucket) {
 	}
 	longest := strings.Repeat(strings.Repeat("x", bucket.MaxPart)+"/", 2)
 	longest += strings.Repeat("x", bucket.MaxName-len(longest))
-	put(t, b, longest, "x")
+	mustPut(t, b, longest, "x")
 	wantContent(t, b, longest, "x")
 }
 
-func testConcurrent(t *testing.T, b bucket.Bucket) {
+func testConcurrentReadsAndWrites(t *testing.T, b bucket.Bucket) {
 	content := func(i int) string { return strings.Repeat(string(rune('a'+i)), 50_000+i) }
-	put(t, b, "shared", content(0))
+	mustPut(t, b, "shared", content(0))
 	var wg sync.WaitGroup
 	for i := range 4 {
 		wg.Go(func() {
@@ -263,7 +263,7 @@ func testConcurrent(t *testing.T, b bucket.Bucket) {
 		})
 		wg.Go(func() {
 			for range 20 {
-				got, info, err := read(b, "shared")
+				got, info, err := readBlob(b, "shared")
 				if err != nil || info.Size != int64(len(got)) || got != content(int(got[0]-'a')) {
 					t.Errorf("inconsistent read: got %d of %d bytes, error %v", len(got), info.Size, err)
 					return
@@ -279,7 +279,7 @@ func testConcurrent(t *testing.T, b bucket.Bucket) {
 }
 
 func testCanceledContext(t *testing.T, b bucket.Bucket) {
-	put(t, b, "a", "x")
+	mustPut(t, b, "a", "x")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, err := b.Put(ctx, "a", strings.NewReader("y"), false)

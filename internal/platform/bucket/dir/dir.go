@@ -54,11 +54,12 @@ const leftoverAge = 24 * time.Hour
 // OpenShared is like Open, but preserves recent temporary files, which other processes may be
 // writing.
 func OpenShared(dir string) (*Bucket, error) {
-	return openBucket(dir, isOld)
+	return openBucket(dir, isAbandonedTempFile)
 }
 
-func isOld(st fs.FileInfo) bool { return time.Since(st.ModTime()) > leftoverAge }
+func isAbandonedTempFile(st fs.FileInfo) bool { return time.Since(st.ModTime()) > leftoverAge }
 
+// openBucket opens the bucket in dir, deleting the temporary files that leftover selects.
 func openBucket(dir string, leftover func(fs.FileInfo) bool) (*Bucket, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -71,6 +72,7 @@ func openBucket(dir string, leftover func(fs.FileInfo) bool) (*Bucket, error) {
 	return &Bucket{dir: dir, root: root}, nil
 }
 
+// openRoot opens or creates a bucket directory, deleting the temporary files that leftover selects.
 func openRoot(dir string, leftover func(fs.FileInfo) bool) (_ *os.Root, err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, wrapDiskFull(err)
@@ -157,7 +159,7 @@ func blobInfo(name string, st fs.FileInfo) bucket.Info {
 }
 
 func (b *Bucket) Open(ctx context.Context, name string) (io.ReadCloser, bucket.Info, error) {
-	if err := checkRequest(ctx, name); err != nil {
+	if err := checkContextAndName(ctx, name); err != nil {
 		return nil, bucket.Info{}, err
 	}
 	root, err := b.currentRoot()
@@ -176,7 +178,7 @@ func (b *Bucket) Open(ctx context.Context, name string) (io.ReadCloser, bucket.I
 }
 
 func (b *Bucket) Stat(ctx context.Context, name string) (bucket.Info, error) {
-	if err := checkRequest(ctx, name); err != nil {
+	if err := checkContextAndName(ctx, name); err != nil {
 		return bucket.Info{}, err
 	}
 	root, err := b.currentRoot()
@@ -190,7 +192,7 @@ func (b *Bucket) Stat(ctx context.Context, name string) (bucket.Info, error) {
 	return blobInfo(name, st), nil
 }
 
-func checkRequest(ctx context.Context, name string) error {
+func checkContextAndName(ctx context.Context, name string) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}

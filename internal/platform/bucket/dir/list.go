@@ -41,6 +41,7 @@ func parents(prefix string) []string {
 	return strings.Split(prefix[:i], "/")
 }
 
+// listing collects the blobs whose names start with prefix during a directory walk.
 type listing struct {
 	ctx    context.Context
 	prefix string

@@ -22,7 +22,7 @@ func (b *Bucket) currentRoot() (*os.Root, error) {
 	if b.isCurrent(b.root) {
 		return b.root, nil
 	}
-	root, err := openRoot(b.dir, isOld)
+	root, err := openRoot(b.dir, isAbandonedTempFile)
 	if err != nil {
 		return nil, fmt.Errorf("cannot reopen bucket directory %s after it was removed or replaced: %w", b.dir, err)
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 func (b *Bucket) Put(ctx context.Context, name string, r io.Reader, ifAbsent bool) (bucket.Info, error) {
-	if err := checkRequest(ctx, name); err != nil {
+	if err := checkContextAndName(ctx, name); err != nil {
 		return bucket.Info{}, err
 	}
 	root, err := b.writableRoot()
@@ -123,7 +123,7 @@ func mkdirAll(root *os.Root, dir string) error {
 
 // Delete removes a blob. It leaves empty directories, because a concurrent Put may need them.
 func (b *Bucket) Delete(ctx context.Context, name string) error {
-	if err := checkRequest(ctx, name); err != nil {
+	if err := checkContextAndName(ctx, name); err != nil {
 		return err
 	}
 	if until, retained := bucket.RetainedUntil(name); retained && time.Now().Before(until) {

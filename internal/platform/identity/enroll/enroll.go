@@ -42,7 +42,7 @@ type Config struct {
 	Token       string
 }
 
-func (c Config) token(ctx context.Context) (string, error) {
+func (c Config) joinToken(ctx context.Context) (string, error) {
 	if c.CreateToken != nil {
 		return c.CreateToken(ctx, c.Role, c.Name)
 	}
@@ -71,12 +71,12 @@ func (c Config) hint() string {
 	return create + " and pass the token with --token or --token-file"
 }
 
-// Member maintains one role's identity.
+// Member obtains and renews the certificate of one cluster member, such as a gateway or host.
 type Member struct {
 	Keys *identity.Keystore
 
 	cfg           Config
-	connected     func() bool
+	connected     func() bool // reports whether the member is connected to the control plane
 	log           *slog.Logger
 	mismatchGauge prometheus.Gauge
 
@@ -95,18 +95,18 @@ func New(cfg Config, keys *identity.Keystore, connected func() bool, log *slog.L
 		ConstLabels: prometheus.Labels{"role": role, "name": cfg.Name},
 	})
 	ops.Registry().MustRegister(m.mismatchGauge)
-	ops.AddCheck("identity of "+role+" "+cfg.Name, m.ready)
+	ops.AddCheck("identity of "+role+" "+cfg.Name, m.checkReady)
 	return m
 }
 
-func (m *Member) ready() error {
+func (m *Member) checkReady() error {
 	_, err := m.Keys.Current()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return cmp.Or(err, m.mismatch)
 }
 
-func (m *Member) setMismatch(err error) {
+func (m *Member) setCAMismatch(err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch {
@@ -142,7 +142,7 @@ func (m *Member) Join(ctx context.Context) error {
 }
 
 func (m *Member) joinOnce(ctx context.Context) error {
-	token, err := m.cfg.token(ctx)
+	token, err := m.cfg.joinToken(ctx)
 	if err != nil {
 		return err
 	}
@@ -174,13 +174,13 @@ func (m *Member) Run(ctx context.Context) error {
 			if mismatch == nil {
 				continue
 			}
-			m.setMismatch(mismatch)
+			m.setCAMismatch(mismatch)
 			if err := m.joinOnce(ctx); err != nil {
 				m.log.Debug("cannot rejoin the cluster; retrying", "error", err)
 				continue
 			}
 		}
-		m.setMismatch(nil)
+		m.setCAMismatch(nil)
 	}
 	return nil
 }

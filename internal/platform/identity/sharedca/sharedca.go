@@ -42,16 +42,16 @@ func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identi
 		return nil, fmt.Errorf("cannot open the CA: %w", err)
 	}
 	if bound && !exists {
-		return nil, recorded.mismatch(dir + " contains no CA")
+		return nil, recorded.caMismatchError(dir + " contains no CA")
 	}
 	a, err := identity.OpenCA(dir, identity.CAOptions{Shared: true})
 	if err != nil || a.Fingerprint() == recorded.Fingerprint {
 		return a, err
 	}
 	if bound {
-		return nil, errors.Join(recorded.mismatch(dir+" contains a different CA"), a.Close())
+		return nil, errors.Join(recorded.caMismatchError(dir+" contains a different CA"), a.Close())
 	}
-	if err := bind(ctx, s, a.Fingerprint(), doc.Version); err != nil {
+	if err := recordCAFingerprint(ctx, s, a.Fingerprint(), doc.Version); err != nil {
 		return nil, errors.Join(err, a.Close())
 	}
 	return a, nil
@@ -59,14 +59,14 @@ func Open(ctx context.Context, s store.Store, dir string, replace bool) (*identi
 
 const copyHint = "copy the CA directory from another replica, or point --ca-dir at it"
 
-func (r record) mismatch(problem string) error {
+func (r record) caMismatchError(problem string) error {
 	hint := copyHint + "; if it is lost, use --new-ca and join every role again with a new token"
 	return errcode.New(errcode.Invalid, hint, "%s: the store has used CA %s since %s",
 		problem, r.Fingerprint, r.Since.Format(time.RFC3339))
 }
 
-// bind records the fingerprint, unless another replica has changed the record since version.
-func bind(ctx context.Context, s store.Store, fingerprint string, version uint64) error {
+// recordCAFingerprint records the fingerprint, unless another replica has changed the record since version.
+func recordCAFingerprint(ctx context.Context, s store.Store, fingerprint string, version uint64) error {
 	body, err := json.Marshal(record{Fingerprint: fingerprint, Since: time.Now()})
 	if err != nil {
 		return err

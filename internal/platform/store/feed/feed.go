@@ -30,13 +30,13 @@ type Log struct {
 // Feed delivers commits to watchers. It is safe for concurrent use.
 type Feed struct {
 	log     Log
-	alive   context.Context
+	alive   context.Context // canceled when the store closes or fails
 	changed notify.Broadcast
 
 	mu             sync.Mutex
-	base, newest   uint64
-	commits        []store.Commit // all commits in (base, newest]
-	bytes          int
+	base, newest   uint64          // commit sequences that bound the cache
+	commits        []store.Commit  // all commits in (base, newest]
+	bytes          int             // total size of the cached document bodies
 	watchers       context.Context // parent of the watchers started since the last Invalidate
 	cancelWatchers context.CancelCauseFunc
 }
@@ -66,11 +66,11 @@ func (f *Feed) Append(previous uint64, commits []store.Commit) bool {
 	}
 	for _, c := range commits {
 		f.commits, f.newest = append(f.commits, c), c.Sequence
-		f.bytes += size(c)
+		f.bytes += totalBodyBytes(c)
 	}
 	n := 0
 	for ; len(f.commits)-n > maxCommits || f.bytes > maxBytes; n++ {
-		f.bytes -= size(f.commits[n])
+		f.bytes -= totalBodyBytes(f.commits[n])
 		f.base = f.commits[n].Sequence
 	}
 	f.commits = slices.Delete(f.commits, 0, n)
@@ -78,7 +78,7 @@ func (f *Feed) Append(previous uint64, commits []store.Commit) bool {
 	return true
 }
 
-func size(c store.Commit) (n int) {
+func totalBodyBytes(c store.Commit) (n int) {
 	for _, change := range c.Changes {
 		n += len(change.Body)
 	}

@@ -20,7 +20,7 @@ func (f *Feed) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	case err != nil:
 		return nil, fmt.Errorf("cannot watch from sequence %d: %w", from, err)
 	case from < floor:
-		return nil, tooOld(from, floor)
+		return nil, prunedSequenceError(from, floor)
 	case from > newest:
 		return nil, fmt.Errorf("cannot watch from sequence %d: %w (the latest is %d)", from, store.ErrFuture, newest)
 	}
@@ -29,17 +29,18 @@ func (f *Feed) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	return w, nil
 }
 
-func tooOld(from, floor uint64) error {
-	return fmt.Errorf("cannot watch from sequence %d: %w (pruned through %d)", from, store.ErrTooOld, floor)
+func prunedSequenceError(requested, prunedThrough uint64) error {
+	return fmt.Errorf("cannot watch from sequence %d: %w (pruned through %d)", requested, store.ErrTooOld, prunedThrough)
 }
 
+// watcher delivers a Feed's commits in order to one consumer.
 type watcher struct {
 	feed    *Feed
 	alive   context.Context
 	cancel  context.CancelFunc
 	from    uint64         // the last sequence delivered
 	pending []store.Commit // read from the log but not yet delivered
-	err     error          // final
+	err     error          // once set, returned by every call to Next
 }
 
 func (w *watcher) Next(ctx context.Context) (store.Commit, error) {
@@ -82,7 +83,7 @@ func (w *watcher) step(ctx context.Context) (c store.Commit, err error) {
 	return c, err
 }
 
-// Close may be called while Next waits.
+// Close stops the watcher. It may be called while Next waits.
 func (w *watcher) Close() { w.cancel() }
 
 // Rows is the result of an SQL query.
@@ -105,7 +106,7 @@ func Scan(rows Rows, from uint64, byteLimit int) (commits []store.Commit, newest
 			return nil, 0, err
 		}
 		if from < floor {
-			return nil, 0, tooOld(from, floor)
+			return nil, 0, prunedSequenceError(from, floor)
 		}
 		if n := len(commits); n == 0 || commits[n-1].Sequence != uint64(sequence.Int64) {
 			if !sequence.Valid || byteLimit < 0 {

@@ -94,7 +94,7 @@ func (b *Backend) commitLocked(a store.Apply, digest store.Digest) {
 		}
 	}
 	now := b.options.Now()
-	b.log = append(b.log, entry{commit: c, at: now})
+	b.log = append(b.log, logEntry{commit: c, at: now})
 	record := applyRecord{id: a.ID, digest: digest, sequence: b.sequence, at: now}
 	b.applied[a.ID] = record
 	b.appliedOrder = append(b.appliedOrder, record)

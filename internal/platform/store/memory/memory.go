@@ -34,7 +34,7 @@ type Backend struct {
 	documents map[string]map[string]store.Document
 	sequence  uint64
 	// log contains all commits in (floor, sequence].
-	log   []entry
+	log   []logEntry
 	floor uint64
 	// applied is keyed by apply ID. appliedOrder has the same records, oldest first.
 	applied      map[string]applyRecord
@@ -43,11 +43,12 @@ type Backend struct {
 	wake notify.Broadcast
 }
 
-type entry struct {
+type logEntry struct {
 	commit store.Commit
 	at     time.Time
 }
 
+// applyRecord remembers a committed Apply, so that a retry is not committed again.
 type applyRecord struct {
 	id       string
 	digest   store.Digest
@@ -77,10 +78,10 @@ func (b *Backend) Open() *Store {
 	return &Store{backend: b, done: make(chan struct{})}
 }
 
-// Open returns a handle on a new Backend.
+// Open returns a new, empty in-memory store.
 func Open(o Options) *Store { return New(o).Open() }
 
-// Store is one handle on a Backend.
+// Store is a store.Store that simulates one process's connection to an in-memory Backend.
 type Store struct {
 	backend *Backend
 	once    sync.Once

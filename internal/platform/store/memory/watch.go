@@ -18,7 +18,7 @@ func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	defer b.mu.Unlock()
 	b.pruneLocked()
 	if from < b.floor {
-		return nil, b.tooOldLocked(from)
+		return nil, b.prunedSequenceErrorLocked(from)
 	}
 	if from > b.sequence {
 		return nil, fmt.Errorf("cannot watch from sequence %d: %w (the latest is %d)", from, store.ErrFuture, b.sequence)
@@ -26,7 +26,7 @@ func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	return &watcher{store: s, from: from, done: make(chan struct{})}, nil
 }
 
-func (b *Backend) tooOldLocked(from uint64) error {
+func (b *Backend) prunedSequenceErrorLocked(from uint64) error {
 	return fmt.Errorf("cannot watch from sequence %d: %w (pruned through %d)", from, store.ErrTooOld, b.floor)
 }
 
@@ -74,7 +74,7 @@ func (w *watcher) poll(ctx context.Context) (store.Commit, <-chan struct{}, erro
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if w.from < b.floor {
-		return store.Commit{}, nil, b.tooOldLocked(w.from)
+		return store.Commit{}, nil, b.prunedSequenceErrorLocked(w.from)
 	}
 	if w.from == b.sequence {
 		return store.Commit{}, b.wake.Wait(), nil
@@ -87,5 +87,5 @@ func (w *watcher) poll(ctx context.Context) (store.Commit, <-chan struct{}, erro
 	return c, nil, nil
 }
 
-// Close may be called while Next waits.
+// Close stops the watcher. It may be called while Next waits.
 func (w *watcher) Close() { w.once.Do(func() { close(w.done) }) }

@@ -126,8 +126,8 @@ func (db *database) prepareSession(ctx context.Context, conn *pgx.Conn) error {
 func (db *database) configureSession(ctx context.Context, conn *pgx.Conn) error {
 	l := db.options.timeouts
 	settings := [][2]string{
-		{"lock_timeout", milliseconds(l.lock)},
-		{"idle_in_transaction_session_timeout", milliseconds(l.idle)},
+		{"lock_timeout", formatMilliseconds(l.lock)},
+		{"idle_in_transaction_session_timeout", formatMilliseconds(l.idle)},
 		{"tcp_keepalives_idle", "10"},
 		{"tcp_keepalives_interval", "5"},
 		{"tcp_keepalives_count", "3"},
@@ -138,7 +138,7 @@ func (db *database) configureSession(ctx context.Context, conn *pgx.Conn) error 
 		{"jit", "off"},
 	}
 	if serverVersion(conn) >= 170000 {
-		settings = append(settings, [2]string{"transaction_timeout", milliseconds(l.lock + l.commit)})
+		settings = append(settings, [2]string{"transaction_timeout", formatMilliseconds(l.lock + l.commit)})
 	}
 	var b pgx.Batch
 	b.Queue(`SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') <> 'remote_apply'`)
@@ -148,7 +148,7 @@ func (db *database) configureSession(ctx context.Context, conn *pgx.Conn) error 
 	return conn.SendBatch(ctx, &b).Close()
 }
 
-func milliseconds(d time.Duration) string { return fmt.Sprintf("%dms", max(d.Milliseconds(), 1)) }
+func formatMilliseconds(d time.Duration) string { return fmt.Sprintf("%dms", max(d.Milliseconds(), 1)) }
 
 // serverVersion returns a number such as 150018, or zero if the version is unknown.
 func serverVersion(conn *pgx.Conn) int {
@@ -182,12 +182,13 @@ func (db *database) checkSettings(ctx context.Context, conn *pgx.Conn) error {
 	return nil
 }
 
-func describeDurability(standbys, fsync string) string {
+// describeDurability explains which failures a commit survives, given two server settings.
+func describeDurability(synchronousStandbyNames, fsync string) string {
 	switch {
 	case fsync == "off":
 		return "does not survive power loss: the server runs with fsync=off"
-	case standbys != "":
-		return fmt.Sprintf("survives a crash, power loss and the loss of the server's disk: each commit waits for a synchronous standby (%s)", standbys)
+	case synchronousStandbyNames != "":
+		return fmt.Sprintf("survives a crash, power loss and the loss of the server's disk: each commit waits for a synchronous standby (%s)", synchronousStandbyNames)
 	}
 	return "survives a crash and power loss, but not the loss of the server's disk: no synchronous standby is configured"
 }

@@ -75,7 +75,7 @@ func (w *writer) lookup(ctx context.Context, batch []*queue.Request) (map[string
 	var b pgx.Batch
 	b.Queue(q.begin)
 	b.Queue(q.lock, q.lockKey)
-	b.Queue(q.applied, t.ids()).Query(t.scanApplied)
+	b.Queue(q.applied, t.encodedApplyIDs()).Query(t.scanApplyRecords)
 	b.Queue(q.countRecovery)
 	b.Queue("COMMIT").Exec(checkCommitted)
 	w.db.warned.Store(false)

@@ -42,7 +42,7 @@ type Options struct {
 	faults   faults
 }
 
-// timeouts can be shortened by tests. Zero fields get default values.
+// timeouts holds the time limits of database operations. Zero fields get default values.
 type timeouts struct {
 	connect time.Duration // opening and preparing a connection
 	read    time.Duration // one read

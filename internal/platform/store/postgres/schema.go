@@ -14,9 +14,9 @@ import (
 
 // head is the store's metadata, from the single row of the head table.
 type head struct {
-	version     int
-	incarnation string
-	sequence    uint64
+	version     int    // data format version
+	incarnation string // random ID assigned when the store was created
+	sequence    uint64 // of the newest commit
 }
 
 func (db *database) readHead(ctx context.Context, conn *pgx.Conn) (head, error) {

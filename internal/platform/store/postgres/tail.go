@@ -34,8 +34,9 @@ func (s *Store) tailLog() {
 	}
 }
 
-// tailOnce reads the log until the connection fails. It listens before reading, so that no commit is
-// missed, and also polls in case a notification is lost.
+// tailOnce passes new commits to watchers until its connection fails, calling ready whenever it has
+// caught up. It listens before reading, so that no commit is missed, and also polls in case a
+// notification is lost.
 func (s *Store) tailOnce(ready func()) error {
 	conn, err := s.db.connect(s.db.alive)
 	if err != nil {
@@ -92,14 +93,14 @@ func (s *Store) awaitCommit(conn *pgx.Conn) error {
 	}
 }
 
-// refreshSettings calls checkSettings with a timeout.
+// refreshSettings verifies the server's settings again and updates the durability guarantee.
 func (s *Store) refreshSettings(conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(s.db.alive, s.db.options.timeouts.connect)
 	defer cancel()
 	return s.db.checkSettings(ctx, conn)
 }
 
-// catchUp reads the log until the feed is up to date.
+// catchUp reads the commit log on conn until every commit is available to watchers.
 func (s *Store) catchUp(conn *pgx.Conn) error {
 	for {
 		more, err := s.readNextPage(conn)
@@ -109,6 +110,7 @@ func (s *Store) catchUp(conn *pgx.Conn) error {
 	}
 }
 
+// readNextPage passes the next page of the commit log to watchers and reports whether more remain.
 func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
 	ctx, cancel := context.WithTimeout(s.db.alive, s.db.options.timeouts.read)
 	defer cancel()

@@ -24,7 +24,7 @@ type applyRecord struct {
 	digest   []byte
 }
 
-type response struct {
+type applyResponse struct {
 	result store.Result
 	err    error
 }
@@ -32,7 +32,7 @@ type response struct {
 // changeIndex locates a change within transaction.commits.
 type changeIndex struct{ commit, position int }
 
-// transaction holds the uncommitted state of one batch.
+// transaction holds the uncommitted state of a batch of write requests in one SQL transaction.
 type transaction struct {
 	batch     []*queue.Request
 	head      head
@@ -40,9 +40,9 @@ type transaction struct {
 	applied   map[string]applyRecord       // keyed by apply ID
 	current   map[store.Key]store.Document // Body is set only if this batch wrote it
 
-	responses []response
+	responses []applyResponse // one per request in batch
 	commits   []store.Commit
-	digests   [][]byte
+	digests   [][]byte                  // request hashes, one per commit
 	last      map[store.Key]changeIndex // the batch's last change to each key
 }
 
@@ -50,10 +50,10 @@ func newTransaction(batch []*queue.Request) *transaction {
 	return &transaction{batch: batch, applied: map[string]applyRecord{}, current: map[store.Key]store.Document{}, last: map[store.Key]changeIndex{}}
 }
 
-func (t *transaction) ids() []string {
+func (t *transaction) encodedApplyIDs() []string {
 	ids := make([]string, len(t.batch))
 	for i, r := range t.batch {
-		ids[i] = encodeID(r.Apply.ID)
+		ids[i] = escapeApplyID(r.Apply.ID)
 	}
 	return ids
 }
@@ -78,25 +78,25 @@ func (t *transaction) keys() (kinds, names []string) {
 	return kinds, names
 }
 
-func (t *transaction) scanSequences(rows pgx.Rows) error {
+func (t *transaction) scanAllocatedSequences(rows pgx.Rows) error {
 	var err error
 	t.sequences, err = pgx.CollectRows(rows, pgx.RowTo[uint64])
 	return err
 }
 
-func (t *transaction) scanApplied(rows pgx.Rows) error {
+func (t *transaction) scanApplyRecords(rows pgx.Rows) error {
 	for rows.Next() {
 		var id string
 		var d applyRecord
 		if err := rows.Scan(&id, &d.sequence, &d.digest); err != nil {
 			return err
 		}
-		t.applied[decodeID(id)] = d
+		t.applied[unescapeApplyID(id)] = d
 	}
 	return rows.Err()
 }
 
-func (t *transaction) scanVersions(rows pgx.Rows) error {
+func (t *transaction) scanDocumentVersions(rows pgx.Rows) error {
 	for rows.Next() {
 		var d store.Document
 		if err := rows.Scan(&d.Kind, &d.Name, &d.Version); err != nil {
@@ -107,11 +107,12 @@ func (t *transaction) scanVersions(rows pgx.Rows) error {
 	return rows.Err()
 }
 
+// evaluateAll applies each request of the batch in memory and records its response.
 func (t *transaction) evaluateAll() {
-	t.responses = make([]response, len(t.batch))
+	t.responses = make([]applyResponse, len(t.batch))
 	for i, r := range t.batch {
 		result, err := t.evaluate(r)
-		t.responses[i] = response{result: result, err: err}
+		t.responses[i] = applyResponse{result: result, err: err}
 	}
 }
 
@@ -137,6 +138,7 @@ func (t *transaction) evaluate(r *queue.Request) (store.Result, error) {
 	return store.Result{Sequence: c.Sequence}, nil
 }
 
+// replay returns the original result for a retried request, or an error if its content differs.
 func (d applyRecord) replay(r *queue.Request) (store.Result, error) {
 	if !bytes.Equal(d.digest, r.Digest[:]) {
 		return store.Result{}, fmt.Errorf("%w: ID %s was already used with different content at sequence %d", store.ErrInvalid, r.Apply.ID, d.sequence)
@@ -182,7 +184,7 @@ func (t *transaction) queueLog(q *queries, b *pgx.Batch, now func() time.Time) i
 	var columns changeColumns
 	rows := 0
 	for _, c := range t.commits {
-		sequences, ids = append(sequences, int64(c.Sequence)), append(ids, encodeID(c.ApplyID))
+		sequences, ids = append(sequences, int64(c.Sequence)), append(ids, escapeApplyID(c.ApplyID))
 		for i, x := range c.Changes {
 			if columns.bytes > maxStatementBytes {
 				columns.queue(q, b)
@@ -202,7 +204,7 @@ type changeColumns struct {
 	positions    []int32
 	kinds, names []string
 	bodies       []*string
-	bytes        int
+	bytes        int // total size of bodies
 }
 
 func (c *changeColumns) add(sequence uint64, position int, x store.Change) {
@@ -217,6 +219,7 @@ func (c *changeColumns) add(sequence uint64, position int, x store.Change) {
 	c.bytes += len(x.Body)
 }
 
+// queue adds an INSERT of the accumulated rows to b, and resets c.
 func (c *changeColumns) queue(q *queries, b *pgx.Batch) {
 	if len(c.sequences) > 0 {
 		b.Queue(q.changes, c.sequences, c.positions, c.kinds, c.names, c.bodies)
@@ -246,22 +249,22 @@ func (t *transaction) queueDocuments(q *queries, b *pgx.Batch) {
 	}
 }
 
-// encodeID escapes NUL, which is valid in an apply ID but not in a text column.
-func encodeID(id string) string {
+// escapeApplyID escapes NUL, which is valid in an apply ID but not in a text column.
+func escapeApplyID(id string) string {
 	if !strings.ContainsAny(id, "\\\x00") {
 		return id
 	}
 	return strings.NewReplacer(`\`, `\\`, "\x00", `\0`).Replace(id)
 }
 
-func decodeID(id string) string {
+func unescapeApplyID(id string) string {
 	if !strings.Contains(id, `\`) {
 		return id
 	}
 	return strings.NewReplacer(`\\`, `\`, `\0`, "\x00").Replace(id)
 }
 
-// conflicting returns the conflicts whose body is not known yet.
+// conflicting returns the batch's version conflicts that still lack the stored document's body.
 func (t *transaction) conflicting() []*store.ConflictError {
 	var all []*store.ConflictError
 	for _, a := range t.responses {

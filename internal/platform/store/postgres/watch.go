@@ -19,6 +19,7 @@ func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	return s.feed.Watch(ctx, from)
 }
 
+// logBounds returns the newest commit sequence, and the one through which the log is pruned.
 func (s *Store) logBounds(ctx context.Context) (newest, floor uint64, err error) {
 	err = s.runRead(ctx, func(ctx context.Context) error {
 		return s.pool.QueryRow(ctx, s.db.queries.bounds).Scan(&newest, &floor)
@@ -55,7 +56,7 @@ func (s *Store) readLog(ctx context.Context, db querier, from uint64) ([]store.C
 	defer rows.Close()
 	commits, newest, err := feed.Scan(rows, from, math.MaxInt)
 	for i := range commits {
-		commits[i].ApplyID = decodeID(commits[i].ApplyID)
+		commits[i].ApplyID = unescapeApplyID(commits[i].ApplyID)
 	}
 	return commits, newest, err
 }

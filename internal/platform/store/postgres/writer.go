@@ -96,7 +96,7 @@ var (
 type inDoubtError struct {
 	cause     error
 	commits   []store.Commit
-	responses []response // valid if the commit succeeded
+	responses []applyResponse // valid if the commit succeeded
 }
 
 func (e *inDoubtError) Error() string { return "the commit was not acknowledged: " + e.cause.Error() }
@@ -193,14 +193,14 @@ func (w *writer) readQueries(t *transaction) *pgx.Batch {
 	b.Queue(q.head).QueryRow(func(row pgx.Row) error {
 		return row.Scan(&t.head.version, &t.head.incarnation, &t.head.sequence)
 	})
-	b.Queue(q.sequences, len(t.batch)).Query(t.scanSequences)
-	ids := t.ids()
+	b.Queue(q.sequences, len(t.batch)).Query(t.scanAllocatedSequences)
+	ids := t.encodedApplyIDs()
 	for id := range w.inDoubt {
-		ids = append(ids, encodeID(id))
+		ids = append(ids, escapeApplyID(id))
 	}
-	b.Queue(q.applied, ids).Query(t.scanApplied)
+	b.Queue(q.applied, ids).Query(t.scanApplyRecords)
 	kinds, names := t.keys()
-	b.Queue(q.versions, kinds, names).Query(t.scanVersions)
+	b.Queue(q.versions, kinds, names).Query(t.scanDocumentVersions)
 	return b
 }
 

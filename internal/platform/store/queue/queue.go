@@ -26,7 +26,7 @@ const (
 // it, which avoids store.ErrUnknown.
 const cancelGrace = 100 * time.Millisecond
 
-// Request is a pending Apply.
+// Request is a store write (an Apply) that is waiting for the writer goroutine to commit it.
 type Request struct {
 	Apply     store.Apply
 	Digest    store.Digest
@@ -66,7 +66,7 @@ func (r *Request) Bytes() int {
 
 // Queue holds requests for the writer goroutine. It is safe for concurrent use.
 type Queue struct {
-	backend string // see New
+	backend string // names the storage in timeout errors
 
 	mu      sync.Mutex
 	waiting []*Request

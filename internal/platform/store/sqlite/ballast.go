@@ -22,6 +22,7 @@ type ballast struct {
 	full atomic.Bool // set only by the writer goroutine
 }
 
+// newBallast returns the store's disk space reserve, which is not yet allocated.
 func newBallast(o Options) *ballast {
 	return &ballast{path: o.Path + ".ballast", size: o.Ballast}
 }
@@ -33,13 +34,13 @@ func (b *ballast) release() bool {
 	return b.allocatedBytes() > b.size/8 && os.Truncate(b.path, b.size/8) == nil
 }
 
-// releaseAll is like release, but frees the entire ballast.
+// releaseAll marks the disk full, frees all reserved space and reports whether there was any.
 func (b *ballast) releaseAll() bool {
 	b.full.Store(true)
 	return b.allocatedBytes() > 0 && os.Remove(b.path) == nil
 }
 
-// restore tries to reallocate a released ballast, and reports whether it did.
+// restore tries to reserve disk space again after the disk was full, and reports whether it did.
 func (b *ballast) restore() bool {
 	return b.full.Load() && b.allocate() == nil
 }
@@ -51,6 +52,7 @@ func (b *ballast) allocate() error {
 	return err
 }
 
+// reserve grows the file that reserves disk space to its full size, if the disk has room.
 func (b *ballast) reserve() error {
 	allocated := b.allocatedBytes()
 	if allocated >= b.size && b.size > 0 {

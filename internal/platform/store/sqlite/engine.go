@@ -51,21 +51,21 @@ CREATE TABLE changes (
 
 // logState describes the extent of the commit log.
 type logState struct {
-	incarnation     string
-	sequence, floor uint64
-	logBytes        int64
-	oldest          int64 // time of the oldest retained commit in Unix milliseconds, or zero
+	incarnation     string // random ID assigned when the store was created
+	sequence, floor uint64 // the newest commit, and the last pruned one
+	logBytes        int64  // total size of the document bodies in the log
+	oldest          int64  // time of the oldest retained commit in Unix milliseconds, or zero
 }
 
 // engine holds the database connections: one for writes, two for reads and one for checkpoints.
 type engine struct {
-	writers      *sql.DB
+	writers      *sql.DB // the pool that owns writer
 	writer       *sql.Conn
 	readers      *sql.DB
 	checkpointer *sql.DB
 
-	get, list, listAll, log, head *sql.Stmt // on readers
-	apply                         statements
+	get, list, listAll, log, head *sql.Stmt   // prepared on readers
+	apply                         statements  // prepared on writer
 	prepared                      []*sql.Stmt // all statements, for closing
 }
 
@@ -97,6 +97,7 @@ func connect(o Options) (_ *engine, _ logState, err error) {
 	return e, p, err
 }
 
+// dsn returns the SQLite connection URL for path. settings alternates keys and values.
 func dsn(path string, settings ...string) string {
 	u := url.URL{Scheme: "file", OmitHost: true, Path: path}
 	q := url.Values{}
@@ -232,6 +233,7 @@ type preparer interface {
 	PrepareContext(ctx context.Context, query string) (*sql.Stmt, error)
 }
 
+// prepare prepares each SQL text in queries and stores the statement where its value points.
 func (e *engine) prepare(ctx context.Context, p preparer, queries map[string]**sql.Stmt) error {
 	for query, stmt := range queries {
 		var err error

@@ -56,7 +56,7 @@ func (f *openFiles) acquire() error {
 	return nil
 }
 
-// lockOffset is beyond both SQLite's own lock range and any possible file size.
+// lockOffset is the byte of the database file to lock, beyond SQLite's locks and any file size.
 const lockOffset = 1 << 62
 
 // lockDatabase locks the database file, which excludes a second process even if the lock file was
@@ -150,6 +150,7 @@ func (s *Store) checkFilesLocked() error {
 	return nil
 }
 
+// markGone permanently fails writes and watches because the files were removed or replaced.
 func (s *Store) markGone(cause error) {
 	s.goneOnce.Do(func() {
 		s.goneErr = fmt.Errorf("%w; writes are disabled, and existing data is readable only until this process exits: "+
@@ -160,7 +161,7 @@ func (s *Store) markGone(cause error) {
 	})
 }
 
-// goneError returns the error recorded by markGone, or nil.
+// goneError returns an error if the store's files are known to have been removed or replaced.
 func (s *Store) goneError() error {
 	select {
 	case <-s.gone:

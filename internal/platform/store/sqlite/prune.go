@@ -65,8 +65,8 @@ func (t *transaction) raiseFloor(floor uint64, freed int64) error {
 	return nil
 }
 
-// eachCommit visits the commits after the given one, oldest first, until visit
-// returns false.
+// eachCommit calls visit with the sequence, Unix time in milliseconds and size in bytes of up to
+// pruneLimit commits that follow sequence after, oldest first, until visit returns false.
 func (t *transaction) eachCommit(after uint64, visit func(sequence uint64, at, size int64) bool) (err error) {
 	rows, err := t.listCommits.QueryContext(t.ctx, after, pruneLimit)
 	if err != nil {

@@ -45,7 +45,7 @@ func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint
 	var list []store.Document
 	var sequence uint64
 	err := s.runRead(ctx, func(e *engine) (err error) {
-		list, sequence, err = e.listKind(ctx, q)
+		list, sequence, err = e.listDocuments(ctx, q)
 		return err
 	})
 	if err != nil {
@@ -54,7 +54,7 @@ func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint
 	return list, sequence, nil
 }
 
-func (e *engine) listKind(ctx context.Context, q store.Query) (_ []store.Document, sequence uint64, err error) {
+func (e *engine) listDocuments(ctx context.Context, q store.Query) (_ []store.Document, sequence uint64, err error) {
 	rows, err := e.queryList(ctx, q)
 	if err != nil {
 		return nil, 0, err
@@ -100,18 +100,19 @@ func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	return s.feed.Watch(ctx, from)
 }
 
+// logBounds returns the newest commit sequence, and the one through which the log is pruned.
 func (s *Store) logBounds(ctx context.Context) (newest, floor uint64, err error) {
 	err = s.runRead(ctx, func(e *engine) error { return e.head.QueryRowContext(ctx).Scan(&newest, &floor) })
 	return newest, floor, cmp.Or(err, s.goneError())
 }
 
-func (s *Store) readLog(ctx context.Context, from uint64) (commits []store.Commit, err error) {
+func (s *Store) readLog(ctx context.Context, afterSequence uint64) (commits []store.Commit, err error) {
 	err = s.runRead(ctx, func(e *engine) error {
-		rows, err := e.log.QueryContext(ctx, from, from+maxReadCommits)
+		rows, err := e.log.QueryContext(ctx, afterSequence, afterSequence+maxReadCommits)
 		if err != nil {
 			return err
 		}
-		commits, _, err = feed.Scan(rows, from, maxReadBytes)
+		commits, _, err = feed.Scan(rows, afterSequence, maxReadBytes)
 		return errors.Join(err, rows.Close())
 	})
 	return commits, err

@@ -137,7 +137,7 @@ func open(o Options) (_ *Store, err error) {
 	return s, nil
 }
 
-// start opens the engine, releasing the ballast if the disk is full.
+// start opens the database and sets up watches. On a full disk it first frees the reserved space.
 func (s *Store) start() error {
 	e, p, err := s.acquireAndOpen()
 	if errors.Is(err, store.ErrFull) && s.ballast.releaseAll() {

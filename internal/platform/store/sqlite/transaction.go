@@ -35,7 +35,7 @@ func (s *statements) queries() map[string]**sql.Stmt {
 	}
 }
 
-// transaction holds the uncommitted state of one batch.
+// transaction holds the uncommitted state of a batch of write requests in one SQL transaction.
 type transaction struct {
 	*statements
 	ctx     context.Context
@@ -46,14 +46,14 @@ type transaction struct {
 
 // apply executes one request. It checks all conditions before writing, so a conflict needs no
 // rollback.
-func (t *transaction) apply(r *queue.Request, full bool) (store.Result, error) {
+func (t *transaction) apply(r *queue.Request, diskFull bool) (store.Result, error) {
 	if result, found, err := t.findApplied(r); found || err != nil {
 		return result, err
 	}
 	if err := r.Apply.CheckVersions(t.lookup); err != nil {
 		return store.Result{}, err
 	}
-	if full && !r.Apply.Essential && !r.Apply.OnlyDeletes() {
+	if diskFull && !r.Apply.Essential && !r.Apply.OnlyDeletes() {
 		return store.Result{}, errSpaceReserved
 	}
 	sequence := t.state.sequence + 1

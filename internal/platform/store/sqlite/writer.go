@@ -64,8 +64,8 @@ func (s *Store) writeBatch(batch []*queue.Request) {
 	}
 }
 
-// failBatch fails a batch that wrote nothing. A retry of an in-doubt Apply gets store.ErrUnknown
-// again.
+// failBatch fails every request of a batch that wrote nothing. A request whose earlier attempt may
+// have been committed gets store.ErrUnknown again.
 func (s *Store) failBatch(batch []*queue.Request, cause error) {
 	for _, r := range batch {
 		if s.inDoubt[r.Apply.ID] {
@@ -121,7 +121,8 @@ func (s *Store) tryBatch(batch []*queue.Request) error {
 	return nil
 }
 
-func (s *Store) transact(batch []*queue.Request) ([]response, error) {
+// transact runs the batch in one SQL transaction and returns one response per request.
+func (s *Store) transact(batch []*queue.Request) ([]applyResponse, error) {
 	ctx := context.Background() // one caller must not cancel the whole batch
 	e := s.engine
 	if err := e.exec(ctx, "BEGIN IMMEDIATE"); err != nil {
@@ -163,15 +164,15 @@ func (s *Store) commit(ctx context.Context, e *engine) error {
 	return &commitError{cause: err}
 }
 
-type response struct {
+type applyResponse struct {
 	result store.Result
 	err    error
 }
 
 // applyAll applies each request within t. A conflict fails only its own request, but a database error
 // fails the batch.
-func (s *Store) applyAll(t *transaction, batch []*queue.Request) ([]response, error) {
-	responses := make([]response, len(batch))
+func (s *Store) applyAll(t *transaction, batch []*queue.Request) ([]applyResponse, error) {
+	responses := make([]applyResponse, len(batch))
 	for i, r := range batch {
 		result, err := t.apply(r, s.ballast.full.Load())
 		if errors.Is(err, errSpaceReserved) {
@@ -179,7 +180,7 @@ func (s *Store) applyAll(t *transaction, batch []*queue.Request) ([]response, er
 		} else if err != nil && store.AsConflict(err) == nil && !errors.Is(err, store.ErrInvalid) {
 			return nil, err
 		}
-		responses[i] = response{result: result, err: err}
+		responses[i] = applyResponse{result: result, err: err}
 	}
 	return responses, nil
 }

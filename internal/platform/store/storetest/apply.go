@@ -11,21 +11,21 @@ import (
 
 var applyTests = map[string]func(*testing.T, Harness){
 	"Apply_CompareAndSwap":                 testCompareAndSwap,
-	"Apply_Unconditional":                  testUnconditional,
-	"Apply_Atomic":                         testAtomic,
-	"Apply_Checks":                         testChecks,
-	"Apply_ConflictReturnsCurrentDocument": testConflict,
+	"Apply_Unconditional":                  testUnconditionalWrites,
+	"Apply_Atomic":                         testApplyIsAtomic,
+	"Apply_Checks":                         testVersionPreconditions,
+	"Apply_ConflictReturnsCurrentDocument": testConflictReturnsCurrentDocument,
 	"Apply_ConflictDoesNotFailBatch":       testBatchedConflicts,
-	"Apply_OneConcurrentWriterWins":        testRace,
-	"Apply_VersionsAreNotReused":           testVersions,
-	"Apply_PreservesBody":                  testBodies,
-	"Apply_RejectsInvalidInput":            testInvalid,
+	"Apply_OneConcurrentWriterWins":        testOneConcurrentWriterWins,
+	"Apply_VersionsAreNotReused":           testVersionsAreNotReused,
+	"Apply_PreservesBody":                  testBodiesArePreserved,
+	"Apply_RejectsInvalidInput":            testInvalidApplyIsRejected,
 	"List_OrderAndSequence":                testList,
 	"List_ConsistentDuringWrites":          testListUnderWrites,
 }
 
 func testCompareAndSwap(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	f.wantDocument("a", 0, "")
 	v1 := f.mustApply(put("a", 0, `1`))
 	f.wantDocument("a", v1, `1`)
@@ -43,8 +43,8 @@ func testCompareAndSwap(t *testing.T, h Harness) {
 	f.wantConflict(remove("a", 0))
 }
 
-func testUnconditional(t *testing.T, h Harness) {
-	f := open(t, h)
+func testUnconditionalWrites(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	unconditional := func(w store.Write) store.Write { w.Unconditional = true; return w }
 	f.wantDocument("a", f.mustApply(unconditional(put("a", 0, `1`))), `1`)
 	f.wantDocument("a", f.mustApply(unconditional(put("a", 77, `2`))), `2`)
@@ -55,8 +55,8 @@ func testUnconditional(t *testing.T, h Harness) {
 	wantEqual(t, f.next(f.watch(before)), store.Commit{Sequence: noop, ApplyID: fmt.Sprintf("apply-%d", f.ids.Load())})
 }
 
-func testAtomic(t *testing.T, h Harness) {
-	f := open(t, h)
+func testApplyIsAtomic(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	v := f.mustApply(put("a", 0, `1`), put("b", 0, `1`), store.Write{Key: key("other", "a"), Body: []byte(`1`)})
 	f.wantDocument("a", v, `1`)
 	f.wantDocument("b", v, `1`)
@@ -69,8 +69,8 @@ func testAtomic(t *testing.T, h Harness) {
 	wantEqual(t, sequence, v)
 }
 
-func testChecks(t *testing.T, h Harness) {
-	f := open(t, h)
+func testVersionPreconditions(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	lease := f.mustApply(put("lease", 0, `1`))
 	try := func(name string, checks ...store.Check) error {
 		_, err := f.Apply(f.ctx, store.Apply{ID: f.nextID(), Checks: checks, Writes: []store.Write{put(name, 0, `1`)}})
@@ -95,8 +95,8 @@ func testChecks(t *testing.T, h Harness) {
 	}
 }
 
-func testConflict(t *testing.T, h Harness) {
-	f := open(t, h)
+func testConflictReturnsCurrentDocument(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	v := f.mustApply(put("a", 0, `{"is":"there"}`))
 	existing := store.Document{Key: key("thing", "a"), Version: v, Body: []byte(`{"is":"there"}`)}
 	wantEqual(t, *f.wantConflict(put("a", 0, `2`)), store.ConflictError{Key: existing.Key, Current: existing})
@@ -107,7 +107,7 @@ func testConflict(t *testing.T, h Harness) {
 // testBatchedConflicts writes concurrently, so that engines batch the requests. Every second Apply
 // conflicts on its second write.
 func testBatchedConflicts(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	taken := f.mustApply(put("taken", 0, `1`))
 	const n = 200
 	errs := make([]error, n)
@@ -140,8 +140,8 @@ func testBatchedConflicts(t *testing.T, h Harness) {
 	f.wantDocument("taken", taken, `1`)
 }
 
-func testRace(t *testing.T, h Harness) {
-	f := open(t, h)
+func testOneConcurrentWriterWins(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	version := f.mustApply(put("a", 0, `0`))
 	for range 20 {
 		var wg sync.WaitGroup
@@ -164,8 +164,8 @@ func testRace(t *testing.T, h Harness) {
 	}
 }
 
-func testVersions(t *testing.T, h Harness) {
-	f := open(t, h)
+func testVersionsAreNotReused(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	seen := map[uint64]bool{}
 	last := uint64(0)
 	for range 5 {
@@ -180,15 +180,15 @@ func testVersions(t *testing.T, h Harness) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	f = open(t, h)
+	f = openFixture(t, h)
 	f.ids.Store(1000)
 	if v := f.mustApply(put("a", 0, `1`)); v <= last {
 		t.Fatalf("got version %d after reopening, want greater than %d", v, last)
 	}
 }
 
-func testBodies(t *testing.T, h Harness) {
-	f := open(t, h)
+func testBodiesArePreserved(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	start := f.mustApply(put("start", 0, `1`))
 	bodies := []string{
 		`null`, `""`, `0`, `{"b":1,"a":2,"b":3}`, " {\n\t\"spaced\" : 1e0 } ", `1.000000000000000000000001`,
@@ -214,8 +214,8 @@ func testBodies(t *testing.T, h Harness) {
 	}
 }
 
-func testInvalid(t *testing.T, h Harness) {
-	f := open(t, h)
+func testInvalidApplyIsRejected(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	good := put("a", 0, `1`)
 	with := func(change func(*store.Write)) []store.Write {
 		w := put("b", 0, `1`)
@@ -250,7 +250,7 @@ func testInvalid(t *testing.T, h Harness) {
 }
 
 func testList(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	list, sequence := f.list("")
 	if len(list) != 0 || sequence != 0 {
 		t.Fatalf("List of a new store = %v at sequence %d, want no documents at 0", list, sequence)
@@ -278,7 +278,7 @@ func testList(t *testing.T, h Harness) {
 // testListUnderWrites updates two documents together. In a consistent snapshot, both versions equal
 // the snapshot's sequence.
 func testListUnderWrites(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	v := f.mustApply(put("a", 0, `0`), put("b", 0, `0`))
 	var writer sync.WaitGroup
 	stop := make(chan struct{})

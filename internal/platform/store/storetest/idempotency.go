@@ -13,18 +13,18 @@ import (
 )
 
 var idempotencyTests = map[string]func(*testing.T, Harness){
-	"ApplyID_Deduplicates":                testRepeated,
-	"ApplyID_DeduplicatesAfterReopen":     testRepeatedAfterReopen,
-	"ApplyID_DeduplicatesConcurrentCalls": testRepeatedConcurrently,
-	"ApplyID_RejectsDifferentContent":     testOtherContent,
+	"ApplyID_Deduplicates":                testRetryIsDeduplicated,
+	"ApplyID_DeduplicatesAfterReopen":     testRetryIsDeduplicatedAfterReopen,
+	"ApplyID_DeduplicatesConcurrentCalls": testConcurrentRetriesCommitOnce,
+	"ApplyID_RejectsDifferentContent":     testReusedIDRejectsDifferentContent,
 	"ApplyID_AcceptsAnyText":              testArbitraryIDs,
-	"ApplyID_ReusableAfterConflict":       testRepeatedAfterConflict,
+	"ApplyID_ReusableAfterConflict":       testIDIsReusableAfterConflict,
 	"ApplyID_RetainedForOneHour":          testIDRetention,
 	"Apply_AccurateResultAfterTimeout":    testApplyTimeout,
 }
 
-func testRepeated(t *testing.T, h Harness) {
-	f := open(t, h)
+func testRetryIsDeduplicated(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	a := store.Apply{ID: "once", Writes: []store.Write{put("a", 0, `1`)}}
 	first, err := f.Apply(f.ctx, a)
 	if err != nil || first.Repeated {
@@ -44,8 +44,8 @@ func testRepeated(t *testing.T, h Harness) {
 	wantEqual(t, sequence, first.Sequence+1)
 }
 
-func testRepeatedAfterReopen(t *testing.T, h Harness) {
-	f := open(t, h)
+func testRetryIsDeduplicatedAfterReopen(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	a := store.Apply{ID: "once", Writes: []store.Write{put("a", 0, `1`)}}
 	first, err := f.Apply(f.ctx, a)
 	if err != nil {
@@ -54,7 +54,7 @@ func testRepeatedAfterReopen(t *testing.T, h Harness) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	f = open(t, h)
+	f = openFixture(t, h)
 	second, err := f.Apply(f.ctx, a)
 	if err != nil {
 		t.Fatal(err)
@@ -65,8 +65,8 @@ func testRepeatedAfterReopen(t *testing.T, h Harness) {
 	wantError(t, err, store.ErrInvalid)
 }
 
-func testRepeatedConcurrently(t *testing.T, h Harness) {
-	f := open(t, h)
+func testConcurrentRetriesCommitOnce(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	var wg sync.WaitGroup
 	results := make([]store.Result, 16)
 	for i := range results {
@@ -91,8 +91,8 @@ func testRepeatedConcurrently(t *testing.T, h Harness) {
 	wantEqual(t, sequence, results[0].Sequence)
 }
 
-func testOtherContent(t *testing.T, h Harness) {
-	f := open(t, h)
+func testReusedIDRejectsDifferentContent(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	base := store.Apply{ID: "once", Checks: []store.Check{{Key: key("thing", "none")}}, Writes: []store.Write{put("a", 0, `1`)}}
 	if _, err := f.Apply(f.ctx, base); err != nil {
 		t.Fatal(err)
@@ -116,7 +116,7 @@ func testOtherContent(t *testing.T, h Harness) {
 }
 
 func testArbitraryIDs(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	w := f.watch(0)
 	for i, id := range []string{"\x00", `\0`, `\\0`, "\\\x00", "a\nb", " a", "a ", "A", "a", "żółw", "'", strings.Repeat("é", store.MaxID/2)} {
 		a := store.Apply{ID: id, Writes: []store.Write{put(fmt.Sprint(i), 0, `1`)}}
@@ -133,8 +133,8 @@ func testArbitraryIDs(t *testing.T, h Harness) {
 	}
 }
 
-func testRepeatedAfterConflict(t *testing.T, h Harness) {
-	f := open(t, h)
+func testIDIsReusableAfterConflict(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	v := f.mustApply(put("a", 0, `1`))
 	a := store.Apply{ID: "again", Writes: []store.Write{put("a", 0, `2`)}}
 	if _, err := f.Apply(f.ctx, a); store.AsConflict(err) == nil {
@@ -149,7 +149,7 @@ func testRepeatedAfterConflict(t *testing.T, h Harness) {
 
 func testIDRetention(t *testing.T, h Harness) {
 	clock := newClock()
-	f := openWith(t, h, Options{Now: clock.now})
+	f := openFixtureWith(t, h, Options{Now: clock.now})
 	a := store.Apply{ID: "once", Writes: []store.Write{put("a", 0, `1`)}}
 	first, err := f.Apply(f.ctx, a)
 	if err != nil {
@@ -169,7 +169,7 @@ func testIDRetention(t *testing.T, h Harness) {
 // testApplyTimeout checks that an Apply whose context expires reports its outcome accurately: success
 // means written, ErrUnknown is resolved by retrying, and any other error means not written.
 func testApplyTimeout(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	var wg sync.WaitGroup
 	for i := range 8 {
 		wg.Go(func() {

@@ -13,14 +13,14 @@ import (
 
 var lifecycleTests = map[string]func(*testing.T, Harness){
 	"Open_PreservesData":           testReopen,
-	"Close_FailsLaterCalls":        testClosed,
+	"Close_FailsLaterCalls":        testCallsFailAfterClose,
 	"Close_CompletesPendingWrites": testCloseUnderLoad,
 	"CanceledContext":              testCanceledContext,
 	"Open_SecondHandle":            testHandles,
 }
 
 func testReopen(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	incarnation := f.Incarnation()
 	if len(incarnation) < 16 {
 		t.Fatalf("incarnation %q is too short to be random", incarnation)
@@ -34,15 +34,15 @@ func testReopen(t *testing.T, h Harness) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	f = open(t, h)
+	f = openFixture(t, h)
 	got, sequence := f.list("")
 	wantEqual(t, got, want)
 	wantEqual(t, sequence, at)
 	wantEqual(t, f.Incarnation(), incarnation)
 }
 
-func testClosed(t *testing.T, h Harness) {
-	f := open(t, h)
+func testCallsFailAfterClose(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	f.mustApply(put("a", 0, `1`))
 	for range 2 {
 		if err := f.Close(); err != nil {
@@ -61,7 +61,7 @@ func testClosed(t *testing.T, h Harness) {
 
 // testCloseUnderLoad checks that exactly the acknowledged writes survive a concurrent Close.
 func testCloseUnderLoad(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	const writers = 16
 	var wg sync.WaitGroup
 	var mu sync.Mutex
@@ -93,7 +93,7 @@ func testCloseUnderLoad(t *testing.T, h Harness) {
 		t.Fatal(err)
 	}
 	wg.Wait()
-	f = open(t, h)
+	f = openFixture(t, h)
 	list, _ := f.list("thing")
 	wantEqual(t, len(list), len(done))
 	for _, d := range list {
@@ -112,7 +112,7 @@ func checkError(t testing.TB, got, want error) {
 }
 
 func testCanceledContext(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	ctx, cancel := context.WithCancel(f.ctx)
 	cancel()
 	_, err := f.Apply(ctx, store.Apply{ID: f.nextID(), Writes: []store.Write{put("a", 0, `1`)}})
@@ -129,7 +129,7 @@ func testCanceledContext(t *testing.T, h Harness) {
 
 // testHandles checks that a second handle either shares the first one's documents or fails to open.
 func testHandles(t *testing.T, h Harness) {
-	one := open(t, h)
+	one := openFixture(t, h)
 	v := one.mustApply(put("a", 0, `1`))
 	if !h.Shared {
 		_, err := h.OpenSecond(t)

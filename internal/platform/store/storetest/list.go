@@ -9,8 +9,8 @@ import (
 )
 
 var listTests = map[string]func(*testing.T, Harness){
-	"List_SelectsInBytewiseOrder":    listSelects,
-	"List_PagesAreSeparateSnapshots": listPages,
+	"List_SelectsInBytewiseOrder":    testListFiltersAndOrder,
+	"List_PagesAreSeparateSnapshots": testListPagination,
 }
 
 // page returns the names that match q, separated by commas, and the sequence.
@@ -26,9 +26,9 @@ func (f *fixture) page(q store.Query) (string, uint64) {
 	return strings.Join(names, ","), sequence
 }
 
-func listSelects(t *testing.T, h Harness) {
+func testListFiltersAndOrder(t *testing.T, h Harness) {
 	const all = " ,Ab,a,a ,a%,a%b,a\\,a_b,ab,aé,a\U0010ffffz,b"
-	f := open(t, h)
+	f := openFixture(t, h)
 	for _, name := range slices.Backward(strings.Split(all, ",")) {
 		f.mustApply(put(name, 0, "1"))
 	}
@@ -55,8 +55,8 @@ func listSelects(t *testing.T, h Harness) {
 	}
 }
 
-func listPages(t *testing.T, h Harness) {
-	f := open(t, h)
+func testListPagination(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	v := f.mustApply(put("b", 0, "1"), put("c", 0, "1"), put("d", 0, "1"), put("f", 0, "1"))
 	first, from := f.page(store.Query{Limit: 2})
 	changed := f.mustApply(put("a", 0, "1"), remove("c", v), remove("d", v), put("e", 0, "1"))

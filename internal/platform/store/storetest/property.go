@@ -13,15 +13,15 @@ import (
 )
 
 var propertyTests = map[string]func(*testing.T, Harness){
-	"Apply_MatchesModel": testModel,
+	"Apply_MatchesModel": testMatchesReferenceModel,
 }
 
 // model is a minimal reference implementation of store.Store.
 type model struct {
 	documents map[store.Key]store.Document
-	applied   map[string]store.Apply
-	sequences map[string]uint64
-	sequence  uint64
+	applied   map[string]store.Apply // committed requests, by apply ID
+	sequences map[string]uint64      // commit sequences, by apply ID
+	sequence  uint64                 // of the newest commit
 }
 
 // apply updates the model and returns the expected outcome, in the format of describeResult. next is
@@ -71,8 +71,8 @@ func describeResult(r store.Result, err error) string {
 	return "done"
 }
 
-func testModel(t *testing.T, h Harness) {
-	f := open(t, h)
+func testMatchesReferenceModel(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	runs := 0
 	rapid.Check(t, func(rt *rapid.T) {
 		runs++
@@ -95,6 +95,7 @@ func testModel(t *testing.T, h Harness) {
 	})
 }
 
+// compare checks that a List of kind, and a watch from sequence start, both match the model.
 func compare(rt *rapid.T, f *fixture, m *model, kind string, start uint64) {
 	list, sequence, err := f.List(f.ctx, store.Query{Kind: kind})
 	if err != nil || sequence != m.sequence {

@@ -50,12 +50,12 @@ type fixture struct {
 	testing.TB
 	store.Store
 	ctx context.Context
-	ids *atomic.Int64
+	ids *atomic.Int64 // counter for unique apply IDs
 }
 
-func open(t testing.TB, h Harness) *fixture { return openWith(t, h, Options{}) }
+func openFixture(t testing.TB, h Harness) *fixture { return openFixtureWith(t, h, Options{}) }
 
-func openWith(t testing.TB, h Harness, o Options) *fixture {
+func openFixtureWith(t testing.TB, h Harness, o Options) *fixture {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
@@ -66,12 +66,12 @@ func openWith(t testing.TB, h Harness, o Options) *fixture {
 
 func key(kind, name string) store.Key { return store.Key{Kind: kind, Name: name} }
 
-func put(name string, expect uint64, body string) store.Write {
-	return store.Write{Key: key("thing", name), Expect: expect, Body: []byte(body)}
+func put(name string, expectedVersion uint64, body string) store.Write {
+	return store.Write{Key: key("thing", name), Expect: expectedVersion, Body: []byte(body)}
 }
 
-func remove(name string, expect uint64) store.Write {
-	return store.Write{Key: key("thing", name), Expect: expect, Delete: true}
+func remove(name string, expectedVersion uint64) store.Write {
+	return store.Write{Key: key("thing", name), Expect: expectedVersion, Delete: true}
 }
 
 // nextID returns an unused apply ID.
@@ -118,6 +118,7 @@ func (f *fixture) wantDocument(name string, version uint64, body string) {
 	wantEqual(f, d, store.Document{Key: key("thing", name), Version: version, Body: []byte(body)})
 }
 
+// list returns the documents of a kind (all if it is empty) and the snapshot's sequence.
 func (f *fixture) list(kind string) ([]store.Document, uint64) {
 	f.Helper()
 	list, sequence, err := f.List(f.ctx, store.Query{Kind: kind})
@@ -127,11 +128,11 @@ func (f *fixture) list(kind string) ([]store.Document, uint64) {
 	return list, sequence
 }
 
-func (f *fixture) watch(from uint64) store.Watcher {
+func (f *fixture) watch(afterSequence uint64) store.Watcher {
 	f.Helper()
-	w, err := f.Watch(f.ctx, from)
+	w, err := f.Watch(f.ctx, afterSequence)
 	if err != nil {
-		f.Fatalf("watch from %d: %v", from, err)
+		f.Fatalf("watch from %d: %v", afterSequence, err)
 	}
 	f.Cleanup(w.Close)
 	return w

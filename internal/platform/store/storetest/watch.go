@@ -16,15 +16,15 @@ var watchTests = map[string]func(*testing.T, Harness){
 	"Watch_DeliversCommitsInOrder":         testWatch,
 	"Watch_WaitsForNextCommit":             testWatchWaits,
 	"Watch_ResumesWithoutGapsOrDuplicates": testWatchResumes,
-	"Watch_RejectsPrunedSequence":          testTooOld,
-	"Watch_FailsAfterFallingBehind":        testFellBehind,
-	"Watch_RejectsFutureSequence":          testFuture,
+	"Watch_RejectsPrunedSequence":          testWatchRejectsPrunedSequence,
+	"Watch_FailsAfterFallingBehind":        testWatchFailsAfterFallingBehind,
+	"Watch_RejectsFutureSequence":          testWatchRejectsFutureSequence,
 	"Watch_ContinuesFromList":              testListThenWatch,
 	"Watch_ErrorsArePermanent":             testWatchErrors,
 }
 
 func testWatch(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	w := f.watch(0)
 	v1 := f.mustApply(put("b", 0, `1`), put("a", 0, `1`))
 	v2 := f.mustApply(put("a", v1, `2`), remove("b", v1))
@@ -40,14 +40,14 @@ func testWatch(t *testing.T, h Harness) {
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	f = open(t, h)
+	f = openFixture(t, h)
 	w = f.watch(0)
 	wantEqual(t, f.next(w), first)
 	wantEqual(t, f.next(w), second)
 }
 
 func testWatchWaits(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	w := f.watch(0)
 	got := make(chan store.Commit)
 	go func() {
@@ -71,7 +71,7 @@ func testWatchWaits(t *testing.T, h Harness) {
 // testWatchResumes restarts watchers at random during concurrent writes. Each must see every commit
 // once and arrive at the final state.
 func testWatchResumes(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	const writers, perWriter = 8, 60
 	var writing, watching sync.WaitGroup
 	lastKnown := make(chan struct{}) // closed when the last sequence is known
@@ -79,7 +79,7 @@ func testWatchResumes(t *testing.T, h Harness) {
 	for i := range writers {
 		handle := f
 		if h.Shared {
-			handle = open(t, h)
+			handle = openFixture(t, h)
 			handle.ids.Store(int64(1_000_000 * (i + 1)))
 		}
 		writing.Go(func() { writeAtRandom(handle, rand.New(rand.NewPCG(1, uint64(i))), perWriter) })
@@ -104,7 +104,7 @@ func testWatchResumes(t *testing.T, h Harness) {
 	}
 }
 
-// writeAtRandom calls WriteAtRandom with the fixture's apply IDs.
+// writeAtRandom makes n random commits to the fixture's store, and fails the test on error.
 func writeAtRandom(f *fixture, r *rand.Rand, n int) {
 	if err := WriteAtRandom(f.ctx, f, f.nextID, r, n); err != nil {
 		f.Errorf("writer: %v", err)
@@ -182,7 +182,8 @@ func (m *Mirror) Add(c store.Commit) error {
 	return nil
 }
 
-// watchUntil adds commits up to *last, restarting the watch at random.
+// watchUntil applies watched commits up to sequence *last, restarting the watch at random. *last is
+// valid once lastKnown is closed.
 func (m *Mirror) watchUntil(s *fixture, r *rand.Rand, lastKnown <-chan struct{}, last *uint64) {
 	for {
 		w, err := s.Watch(s.ctx, m.Sequence)
@@ -228,9 +229,9 @@ func asMap(list []store.Document) map[store.Key]store.Document {
 	return m
 }
 
-func testTooOld(t *testing.T, h Harness) {
+func testWatchRejectsPrunedSequence(t *testing.T, h Harness) {
 	clock := newClock()
-	f := openWith(t, h, Options{Now: clock.now})
+	f := openFixtureWith(t, h, Options{Now: clock.now})
 	first := f.mustApply(put("a", 0, `1`))
 	clock.advance(2 * time.Hour)
 	f.mustApply(put("b", 0, `1`))
@@ -246,9 +247,9 @@ func testTooOld(t *testing.T, h Harness) {
 	wantEqual(t, f.next(f.watch(last-1)).Sequence, last)
 }
 
-func testFellBehind(t *testing.T, h Harness) {
+func testWatchFailsAfterFallingBehind(t *testing.T, h Harness) {
 	clock := newClock()
-	f := openWith(t, h, Options{Now: clock.now})
+	f := openFixtureWith(t, h, Options{Now: clock.now})
 	w := f.watch(0)
 	first := f.mustApply(put("a", 0, `1`))
 	wantEqual(t, f.next(w).Sequence, first)
@@ -266,8 +267,8 @@ func testFellBehind(t *testing.T, h Harness) {
 	wantError(t, err, store.ErrTooOld)
 }
 
-func testFuture(t *testing.T, h Harness) {
-	f := open(t, h)
+func testWatchRejectsFutureSequence(t *testing.T, h Harness) {
+	f := openFixture(t, h)
 	_, err := f.Watch(f.ctx, 1)
 	wantError(t, err, store.ErrFuture)
 	v := f.mustApply(put("a", 0, `1`))
@@ -278,7 +279,7 @@ func testFuture(t *testing.T, h Harness) {
 
 // testListThenWatch checks that a watch from a List's sequence misses no concurrent writes.
 func testListThenWatch(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	var writing sync.WaitGroup
 	for i := range 4 {
 		writing.Go(func() { writeAtRandom(f, rand.New(rand.NewPCG(3, uint64(i))), 100) })
@@ -303,7 +304,7 @@ func testListThenWatch(t *testing.T, h Harness) {
 }
 
 func testWatchErrors(t *testing.T, h Harness) {
-	f := open(t, h)
+	f := openFixture(t, h)
 	first := f.mustApply(put("a", 0, `1`))
 
 	ctx, cancel := context.WithCancel(f.ctx)

@@ -46,10 +46,11 @@ type Verifier struct {
 	open map[string]challenge // by token
 }
 
+// challenge is a pending proof that a registrant controls an address.
 type challenge struct {
 	registration lease.Registration
-	content      string
-	since        time.Time
+	content      string    // random text that the address must serve
+	since        time.Time // when it was issued
 }
 
 // Issue opens a challenge: the address must serve content at path. The content is independent of

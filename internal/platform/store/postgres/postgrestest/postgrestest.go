@@ -54,7 +54,7 @@ func Start(t testing.TB, settings ...string) *Server {
 
 // New is like Start, but the caller must call Remove. It is for use in TestMain.
 func New(settings ...string) (*Server, error) {
-	s, err := prepare(settings)
+	s, err := newUnstartedServer(settings)
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ func New(settings ...string) (*Server, error) {
 	return s, nil
 }
 
-func prepare(settings []string) (*Server, error) {
+func newUnstartedServer(settings []string) (*Server, error) {
 	binDir, err := findBinDir()
 	if err != nil {
 		return nil, err
@@ -112,8 +112,8 @@ func isFile(path string) bool {
 	return err == nil && st.Mode().IsRegular()
 }
 
-func majorVersion(path string) int {
-	n, err := strconv.Atoi(strings.Split(path, "/")[4])
+func majorVersion(postgresBinary string) int {
+	n, err := strconv.Atoi(strings.Split(postgresBinary, "/")[4])
 	if err != nil {
 		return 0
 	}
@@ -216,7 +216,7 @@ func (s *Server) stopWith(signal os.Signal) error {
 // Standby starts a streaming standby of s, and removes it when the test finishes.
 func (s *Server) Standby(t testing.TB) *Server {
 	t.Helper()
-	standby, err := prepare(s.settings)
+	standby, err := newUnstartedServer(s.settings)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,22 +23,22 @@ type Proxy struct {
 	// URL connects to the server through the proxy.
 	URL string
 
-	socket   string
+	socket   string // path of the server's Unix socket
 	listener net.Listener
 	running  sync.WaitGroup
 
 	mu        sync.Mutex
-	links     map[*link]bool // open connections
-	armed     bool
+	links     map[*proxiedConn]bool // open connections
+	armed     bool                  // whether cut is in effect
 	cut       Cut
-	target    *link // the first connection on which a client sent data after Arm
-	forwarded Cut   // bytes forwarded on target
+	target    *proxiedConn // the first connection on which a client sent data after Arm
+	forwarded Cut          // bytes forwarded on target
 	refusing  bool
 }
 
-type link struct{ client, server net.Conn }
+type proxiedConn struct{ client, server net.Conn }
 
-func (l *link) close() {
+func (l *proxiedConn) close() {
 	_ = l.client.Close()
 	_ = l.server.Close()
 }
@@ -53,7 +53,7 @@ func (s *Server) Proxy(t testing.TB) *Proxy {
 	p := &Proxy{
 		URL:    fmt.Sprintf("postgres://postgres@%s/postgres?sslmode=disable", l.Addr()),
 		socket: filepath.Join(s.Dir, ".s.PGSQL.5432"), listener: l,
-		links: map[*link]bool{},
+		links: map[*proxiedConn]bool{},
 	}
 	p.running.Go(p.accept)
 	t.Cleanup(p.close)
@@ -71,7 +71,7 @@ func (p *Proxy) close() {
 	p.running.Wait()
 }
 
-// Arm applies c to the next connection on which a client sends data.
+// Arm makes the proxy drop the next connection on which a client sends, at c's byte limits.
 func (p *Proxy) Arm(c Cut) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -94,7 +94,7 @@ func (p *Proxy) DisconnectAll() {
 	}
 }
 
-// Allow disarms the proxy and accepts new connections again.
+// Allow cancels any pending connection failure and accepts new connections again.
 func (p *Proxy) Allow() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -125,7 +125,7 @@ func (p *Proxy) forward(client net.Conn) error {
 	if err != nil {
 		return err
 	}
-	l := &link{client: client, server: server}
+	l := &proxiedConn{client: client, server: server}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.refusing {
@@ -138,7 +138,7 @@ func (p *Proxy) forward(client net.Conn) error {
 	return nil
 }
 
-func (p *Proxy) copy(l *link, from, to net.Conn, fromClient bool) {
+func (p *Proxy) copy(l *proxiedConn, from, to net.Conn, fromClient bool) {
 	defer func() {
 		l.close()
 		p.mu.Lock()
@@ -155,7 +155,7 @@ func (p *Proxy) copy(l *link, from, to net.Conn, fromClient bool) {
 }
 
 // allowed returns how many of n bytes to forward, and whether to close the connection afterwards.
-func (p *Proxy) allowed(l *link, n int, fromClient bool) (pass int, cut bool) {
+func (p *Proxy) allowed(l *proxiedConn, n int, fromClient bool) (pass int, cut bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.armed && p.target == nil && fromClient && n > 0 {
