@@ -161,7 +161,7 @@ func TestHost_DrainUndrainAndRetire(t *testing.T) {
 
 	// With no host to move to, the instances stay and the drain is reported as blocked.
 	out := p.must("hosts", "drain", "h2").stdout
-	if !strings.Contains(out, "left per service: hello=2") || !strings.Contains(out, "(h1: drain requested)") {
+	if !strings.Contains(out, "left per service: hello=2") || !strings.Contains(out, "h1: drain requested") {
 		t.Errorf("drain output = %q, want the blocked instances and the cause", out)
 	}
 	if out := p.must("explain", "hello", "-o", "json").stdout; !strings.Contains(out, "DrainBlocked") {
