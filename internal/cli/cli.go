@@ -157,7 +157,7 @@ func Run(ctx context.Context, env Env) int {
 		return exited
 	}
 	if err != nil {
-		fmt.Fprintf(env.Stderr, "fairlead: %v\n%s\n", err, usageHint(err, env.Args))
+		fmt.Fprintf(env.Stderr, "fairlead: %s\n%s\n", parseErrorText(err), usageHint(err, env.Args))
 		return ExitInvalid
 	}
 	if opts.Data == "" {
@@ -220,6 +220,14 @@ func exitCode(err error) int {
 		return ExitInvalid
 	}
 	return ExitFailed
+}
+
+// parseErrorText rewords the parser's errors about numbers.
+func parseErrorText(err error) string {
+	if flag, ok := strings.CutPrefix(err.Error(), "unknown flag -"); ok && strings.IndexAny(flag, "0123456789") == 0 {
+		return "a negative number is not allowed here"
+	}
+	return strings.Replace(err.Error(), "a valid 32 bit int", "a whole number (not too large)", 1)
 }
 
 // usageHint suggests a fix for a command line that failed to parse.

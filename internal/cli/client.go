@@ -28,6 +28,7 @@ const (
 	dialTimeout = 10 * time.Second
 	// slowResponseThreshold is how long a request may take before a warning is printed.
 	slowResponseThreshold = 10 * time.Second
+	unreachableHint       = "check that the control plane is running and that --api matches the API address it printed"
 )
 
 // client bundles the clients of all API services.
@@ -75,7 +76,7 @@ func (c *invocation) dialSocket(path string) (*client, error) {
 	dial := func(ctx context.Context) (net.Conn, error) { return unixsocket.Dial(ctx, path) }
 	probe, err := dial(c.ctx)
 	if err != nil {
-		return nil, &unreachableError{fmt.Errorf("cannot reach the API: %w", err)}
+		return nil, &unreachableError{errcode.New(errcode.Unavailable, unreachableHint, "cannot reach the API: %w", err)}
 	}
 	first := make(chan net.Conn, 1) // reused for the first request
 	first <- probe
@@ -97,7 +98,7 @@ func (c *invocation) dialTLS(address string) (*client, error) {
 	}
 	probe, err := (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: cfg}).DialContext(c.ctx, "tcp", address)
 	if err != nil {
-		return nil, &unreachableError{fmt.Errorf("cannot reach the API at %s: %w", address, err)}
+		return nil, &unreachableError{errcode.New(errcode.Unavailable, unreachableHint, "cannot reach the API at %s: %w", address, err)}
 	}
 	_ = probe.Close() // only a reachability check
 	return c.newClient(&http.Transport{TLSClientConfig: cfg}, "https://"+address), nil

@@ -58,10 +58,13 @@ func (c *invocation) explainInstance(cl *client, service, instance string) error
 		c.out.line("next      %s", m.GetNext())
 		c.out.printGuards(m.GetService(), m.GetGuards())
 		if m.GetView() != "" {
-			c.out.line("endpoints version %s, %s", m.GetView(), viewSubscribersText(m.GetSubscribers()))
+			c.out.line("endpoints version %s, %s", versionCounter(m.GetView()), viewSubscribersText(m.GetSubscribers()))
 		}
 	})
 }
+
+// versionCounter returns the last component of a route or endpoint version.
+func versionCounter(v string) string { return v[strings.LastIndex(v, "/")+1:] }
 
 // viewSubscribersText lists subscribers, grouped as up to date, outdated or denied.
 func viewSubscribersText(all []*fairleadv1.ViewSubscriber) string {
@@ -76,13 +79,13 @@ func viewSubscribersText(all []*fairleadv1.ViewSubscriber) string {
 		}
 		switch {
 		case h.GetDeniedFor() != nil:
-			denied = append(denied, fmt.Sprintf("%s at %s", text, h.GetVersion()))
+			denied = append(denied, fmt.Sprintf("%s at %s", text, versionCounter(h.GetVersion())))
 		case h.GetCurrent():
 			current = append(current, text)
 		case h.GetVersion() == "":
 			outdated = append(outdated, text+" with no endpoint list")
 		default:
-			outdated = append(outdated, text+" at "+h.GetVersion())
+			outdated = append(outdated, text+" at "+versionCounter(h.GetVersion()))
 		}
 	}
 	out := "not used by any client"

@@ -36,7 +36,7 @@ func (cmd *resolveCmd) Run(c *invocation) error {
 }
 
 func (p *printer) printView(m *fairleadv1.ResolveResponse) {
-	p.line("%s at version %s (store ID %s), %s", p.colorize(bold, m.GetService()), m.GetVersion(), m.GetIncarnation(), viewOriginText(m))
+	p.line("%s at version %s, %s", p.colorize(bold, m.GetService()), versionCounter(m.GetVersion()), viewOriginText(m))
 	for _, f := range [][2]string{{"protocol", m.GetProtocol()}, {"region", m.GetRegion()}, {"owner", m.GetOwner()}} {
 		if f[1] != "" {
 			p.line("%-9s %s", f[0], f[1])

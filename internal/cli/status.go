@@ -48,7 +48,7 @@ func (p *printer) printStatus(s *fairleadv1.GetStatusResponse) {
 	p.printRoutes(s.GetRoutes(), s.GetService())
 	p.printMissingCredits(s.GetMissingCredits())
 	if s.GetView() != "" {
-		p.line("endpoints      version %s, %s", s.GetView(), viewSubscribersText(s.GetSubscribers()))
+		p.line("endpoints      version %s, %s", versionCounter(s.GetView()), viewSubscribersText(s.GetSubscribers()))
 	}
 	if n := s.GetDenied(); n > 0 {
 		p.line("denied         clients denied by policy: %d (they may still use cached endpoints); see `fairlead clients list %s`", n, s.GetService())
@@ -101,7 +101,7 @@ func (p *printer) printRoutes(r *fairleadv1.RoutesStatus, service string) {
 	for _, t := range r.GetTraffic() {
 		out = append(out, fmt.Sprintf("%s %d%%", t.GetRevision(), t.GetPercent()))
 	}
-	p.line("routes         %s  version %s", orDash(strings.Join(out, ", ")), r.GetVersion())
+	p.line("routes         %s  version %s", orDash(strings.Join(out, ", ")), versionCounter(r.GetVersion()))
 	more := ""
 	if len(r.GetBehind()) > 0 {
 		more = "; outdated: " + strings.Join(r.GetBehind(), ", ")

@@ -37,7 +37,7 @@ func TestStatus_PrintsGatewayAndHostProblems(t *testing.T) {
 generation     2 desired, 1 applied
 traffic        -
 queuing        since 2026-03-14 15:09:26, 14 requests waiting; see ` + "`fairlead explain shop`" + `
-routes         shop-00002 100%  version 7f/3/11
+routes         shop-00002 100%  version 11
 gateways       1 of 3 up to date; outdated: gw-c; unreachable: gw-b for 3 m 12 s, gw-c since the leader was elected
 warning        capacity for 3 of 200 concurrent requests is reserved for gateway gw-a, which is connected to the control plane but not to the service's hosts
 warning        capacity for 30 of 200 concurrent requests is reserved for gateway gw-b, which is unreachable; if it is permanently down, run: fairlead gateways retire gw-b

@@ -68,7 +68,7 @@ func (x *exchange) local() bool {
 
 // unknownHostMessage returns the 404 text, which lists known host names and an example request.
 func unknownHostMessage(ix *index, r *http.Request) string {
-	text := fmt.Sprintf("no service matches host name %.255q", cleanHost(r.Host))
+	text := fmt.Sprintf("no route for host name %.255q", cleanHost(r.Host))
 	if len(ix.known) == 0 {
 		return text + "; the gateway has no routes yet"
 	}

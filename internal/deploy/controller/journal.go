@@ -65,7 +65,7 @@ func progressEvents(before, after saga.Record) (out alert.List) {
 	}
 	for i, s := range after.Steps {
 		if s.State == "done" && (i >= len(before.Steps) || before.Steps[i].State != "done") {
-			add("StepDone", " finished step {step}: {result}", s.Name, s.Text)
+			add("StepDone", " step \"{step}\" done: {result}", s.Name, s.Text)
 			maps.Copy(out[len(out)-1].Details, s.Details)
 		}
 	}
@@ -81,7 +81,7 @@ func progressEvents(before, after saga.Record) (out alert.List) {
 	case saga.Waiting:
 		add("RetryScheduled", " will be retried in {backoff}", after.Backoff)
 	case saga.Superseded, saga.Failed:
-		add("OperationEnded", " did not complete: {error}", after.Error)
+		add("OperationEnded", " was abandoned; original cause: {error}", after.Error)
 	}
 	return out
 }

@@ -179,7 +179,7 @@ func secondDeploy(t *testing.T, at int, m faultMode) (points int) {
 			}
 		}
 		for _, step := range []string{"queue", "install", "instances", "ready", "routes", "finalize"} {
-			if !recorded["deploy finished step "+step] {
+			if !recorded[`deploy step "`+step+`" done`] {
 				t.Errorf("no event for step %s", step)
 			}
 		}

@@ -26,7 +26,7 @@ func (e *explainer) next() alert.Alert {
 	case len(e.ServiceAlerts) > 0:
 		return alert.New("AwaitingOperator", "Next: wait for an operator; see the actions.")
 	}
-	return alert.New("Idle", "No work is pending.")
+	return alert.New("Idle", "No rollout is queued.")
 }
 
 // differences lists mismatches between the service's desired, published and running state.

@@ -138,7 +138,7 @@ func (e *explainer) describeCatalog() (out alert.List) {
 		return e.describeCorruptRecords(service.KindCatalog)
 	}
 	c := e.s.Catalog.Value
-	out.Add("Applied", "Generation {generation} is in effect. Traffic: {traffic}. Latest revision: {latest}.",
+	out.Add("Applied", "Generation {generation} is in effect. Traffic: {traffic}. Last successful revision: {latest}.",
 		c.ObservedGeneration, e.traffic(), cmp.Or(c.Latest, "none"))
 	if c.ObservedGeneration == 0 {
 		out[0].Message = "No rollout has completed yet."

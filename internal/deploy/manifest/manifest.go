@@ -147,7 +147,7 @@ func parseManifest(text []byte) (d Service, empty bool, err error) {
 		return d, false, errcode.New(errcode.Invalid, "", "invalid YAML: %w", err)
 	}
 	if bad := unknownFields("", tree, reflect.TypeFor[Service]()); len(bad) > 0 {
-		return d, false, errcode.New(errcode.Invalid, "see docs/reference/manifest.md for the supported fields", "unknown field %s", strings.Join(bad, ", "))
+		return d, false, errcode.New(errcode.Invalid, "see docs/reference/manifest.md for the supported fields", `unknown field "%s"`, strings.Join(bad, `", "`))
 	}
 	if err := json.Unmarshal(raw, &d); err != nil {
 		return d, false, decodeError(err)

@@ -13,9 +13,9 @@ const minimalManifest = "apiVersion: fairlead.dev/v1\nkind: Service\nmetadata: {
 
 func TestParse_RejectsInvalidManifests(t *testing.T) {
 	for name, c := range map[string]struct{ text, wantErr string }{
-		"unknown field":            {minimalManifest + "status: {}\n", "unknown field status"},
-		"several unknown fields":   {strings.Replace(minimalManifest, "command: [python3]", "image: x, ports: [], command: [python3]", 1), "unknown field spec.template.spec.containers[0].image, spec.template.spec.containers[0].ports"},
-		"wrong case":               {strings.Replace(minimalManifest, "kind:", "Kind:", 1), "unknown field Kind"},
+		"unknown field":            {minimalManifest + "status: {}\n", `unknown field "status"`},
+		"several unknown fields":   {strings.Replace(minimalManifest, "command: [python3]", "image: x, ports: [], command: [python3]", 1), `unknown field "spec.template.spec.containers[0].image", "spec.template.spec.containers[0].ports"`},
+		"wrong case":               {strings.Replace(minimalManifest, "kind:", "Kind:", 1), `unknown field "Kind"`},
 		"duplicate field":          {minimalManifest + "kind: Service\n", "already set in map"},
 		"not YAML":                 {"a: [", "invalid YAML"},
 		"not a mapping":            {"- a\n", "the manifest must be a mapping, got array"},

@@ -75,7 +75,7 @@ func (a *serviceAPI) outlierFindings(service string) (lines alert.List) {
 	instances, _ := a.discovery.InstanceStatuses(service)
 	for _, x := range instances {
 		if x.Rule == eligibility.FailingRequests || x.Explanation.Blocker != eligibility.NotBlocked {
-			lines.Add("InstanceFailing", "Instance {instance} is {verdict} ({rule}): {cause}", x.ID, x.Verdict, x.Rule, x.Explanation.Reason)
+			lines.Add("InstanceFailing", "Instance {instance}: {cause}. Verdict: {verdict} (rule {rule}).", x.ID, x.Explanation.Reason, x.Verdict, x.Rule)
 		}
 	}
 	if more := len(lines) - maxOutlierFindings; more > 0 {

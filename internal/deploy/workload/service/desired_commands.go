@@ -378,7 +378,7 @@ func Abort(d Desired, c Catalog, revs []Revision, open []saga.Record) (Desired, 
 		if aborting {
 			return Desired{}, naming.Invalidf("", "the operation on service %s is already being aborted", d.Service)
 		}
-		return Desired{}, naming.Invalidf("to return to the previous revision, run: fairlead rollback "+d.Service, "service %s has no operation in progress to abort", d.Service)
+		return Desired{}, naming.Invalidf("to see whether there is a revision to roll back to, run: fairlead rollout history "+d.Service, "service %s has no operation in progress to abort", d.Service)
 	}
 	if kinds[WorkScale] && len(kinds) == 1 && (c.Instances == 0 || c.Instances == d.Instances) {
 		return Desired{}, naming.Invalidf("set the instance count explicitly: fairlead scale "+d.Service+" N",
