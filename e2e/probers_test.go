@@ -139,6 +139,9 @@ func TestProbers_DetectFailuresAndFailSafe(t *testing.T) {
 // explain shows the probe result.
 func (p *cluster) breakOnePerZone(service string, sig syscall.Signal, rule, wantResult string) {
 	p.t.Helper()
+	eventually(p.t, "both hosts have reported their instances", func() bool {
+		return len(p.liveOn(service, "h1")) == 2 && len(p.liveOn(service, "h2")) == 2
+	})
 	broken := map[string]string{} // instance ID by zone
 	for _, i := range p.status(service).Instances {
 		if broken[i.Zone] != "" {
