@@ -72,7 +72,7 @@ func (p *cluster) run(ctx context.Context, args ...string) (string, error) {
 	return runCommand(ctx, p.data, "env", append(append(p.env(), p.program), args...)...)
 }
 
-// deploy deploys the backend as "bench". Changing n creates a new revision.
+// deploy deploys the executable backend as service "bench". A different n forces a new revision.
 func (p *cluster) deploy(ctx context.Context, backend string, n int) (string, error) {
 	return p.run(ctx, "deploy", "bench", "--env", fmt.Sprintf("N=%d", n), "--concurrency", "1024", "--", backend)
 }

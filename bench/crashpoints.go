@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// minCasesPerMinute is the target crash-point throughput on two cores.
+// minCasesPerMinute is the target rate of fault-injection test cases on two cores.
 const minCasesPerMinute = 2000
 
 // benchCrashpoints measures how many fault-injection test cases run per minute.

@@ -7,7 +7,7 @@ import (
 
 // Discovery performance targets for a region of 60,000 instances.
 const (
-	minRowRate        = 1.2e6 // outcome rows per second on one core
+	minRowRate        = 1.2e6 // request summaries ingested per second on one core
 	maxPartialPass    = 10e6  // ns per pass with 1% of instances changed
 	maxFullPass       = 250e6 // ns per pass with all instances changed
 	maxFailureLatency = 5e6   // ns from an instance failure to the updated view
@@ -18,7 +18,8 @@ const (
 
 var evaluateSizes = []string{"=10000", targetSize, "=240000"}
 
-// evaluateRow pairs a target with the Go benchmark that measures it.
+// evaluateRow is one row of the health-evaluation report. It names a Go benchmark, how to scale and
+// format its result, and the target that met checks. figure is the row's label.
 type evaluateRow struct {
 	figure, pkg, pattern, unit, benchtime string
 	scale                                 float64

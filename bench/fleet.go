@@ -152,8 +152,8 @@ func (f *fleet) call(ctx context.Context, method string, request, response any) 
 	return json.Unmarshal(text, response)
 }
 
-// isServing reports whether the routes and catalog send all traffic to revision and both gateways
-// have acknowledged it.
+// isServing reports whether revision is recorded as serving, the routes send all traffic to it, and
+// both gateways have acknowledged those routes.
 func (f *fleet) isServing(ctx context.Context, revision string) (bool, error) {
 	out, err := f.run(ctx, "status", "bench", "-o", "json")
 	if err != nil {

@@ -23,7 +23,7 @@ const (
 
 var connectionCounts = []int{1, 32, 256}
 
-// comparison is the state of the gateway benchmark.
+// comparison holds the proxies that the gateway benchmark compares, and their measurements.
 type comparison struct {
 	proxies     []*proxy
 	backendPIDs []int
@@ -131,7 +131,8 @@ func (c *comparison) runRounds(ctx context.Context, b *bench) error {
 	return nil
 }
 
-// recordSample measures p, retrying noisy runs, and records the least noisy one.
+// recordSample measures proxy p under load. It repeats the run if unrelated processes used too much
+// CPU, and records the least disturbed one.
 func (c *comparison) recordSample(ctx context.Context, b *bench, p *proxy, connections int) error {
 	startedAt := time.Now()
 	waitForIdle(ctx, c.retryBudget)

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// A repair must finish within one reconcile interval plus the time allowed for the pass and the
-// gateways' acknowledgements.
+// The time allowed for repairing a corrupt route table: the wait for the controller's next reconcile
+// pass, plus a budget for that pass and the gateways' acknowledgements.
 const (
 	reconcileInterval = 2 * time.Second
 	reconcileBudget   = 500 * time.Millisecond

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// Targets for a rollback to a warm revision.
+// Latency targets for a rollback to a revision whose instances are still running.
 const (
 	maxRollback       = 50 * time.Millisecond
 	maxRollbackFsyncs = 10 // multiple of the fsync p99

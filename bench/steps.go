@@ -30,7 +30,7 @@ type progress struct {
 	Result *struct{ Outcome string }
 }
 
-// read records the step durations of a finished generation.
+// read fetches and records the step durations of the finished deploy with the given generation.
 func (s stepTimes) read(ctx context.Context, p *cluster, generation int) error {
 	body, err := p.watch(ctx, generation)
 	if err != nil {
@@ -58,7 +58,7 @@ func (s stepTimes) read(ctx context.Context, p *cluster, generation int) error {
 	return nil
 }
 
-// watch opens a WatchDeployment stream for a generation of "bench".
+// watch streams the progress of the "bench" service's deploy with the given generation.
 func (p *cluster) watch(ctx context.Context, generation int) (io.ReadCloser, error) {
 	body := addEnvelope(fmt.Appendf(nil, `{"service":"bench","generation":%d}`, generation))
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://api/fairlead.v1.ServiceAPIService/WatchDeployment", bytes.NewReader(body))

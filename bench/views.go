@@ -155,8 +155,9 @@ func benchViews(ctx context.Context, b *bench) (*section, error) {
 	return s, nil
 }
 
-// measureFanout adds Fairlead's view propagation results to t. It times rounds single failures, then
-// applies a moderate rate of changes for steady and a high rate for burst.
+// measureFanout measures how fast endpoint changes reach subscribers, and adds the results to t.
+// rounds is the number of single endpoint failures to time. steady and burst are the durations of two
+// further phases, with a moderate and a high rate of changes.
 func (b *bench) measureFanout(ctx context.Context, program string, t *table, subscribers, rounds int, steady, burst time.Duration) error {
 	c, err := b.startFanout(ctx, program, true, subscribers, 20)
 	if err != nil {
@@ -190,8 +191,9 @@ func (b *bench) measureFanout(ctx context.Context, program string, t *table, sub
 	return nil
 }
 
-// compareWithXDS adds a comparison of Fairlead and go-control-plane to t: rounds single failures,
-// then continuous changes for churn. The target is to send minByteReduction times fewer bytes.
+// compareWithXDS compares Fairlead with Envoy's go-control-plane and adds the results to t. rounds is
+// the number of single endpoint failures to time, and churn is the duration of a phase of continuous
+// changes. Fairlead's target is to send minByteReduction times fewer bytes.
 func (b *bench) compareWithXDS(ctx context.Context, program string, t *table, subscribers, endpoints, rounds int, churn time.Duration, minByteReduction float64) error {
 	type figures struct{ p99, bytes, cpu, each, behind, made float64 }
 	var got [2]figures

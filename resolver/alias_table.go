@@ -21,8 +21,8 @@ type aliasTable struct {
 	total float64 // sum of the weights
 }
 
-// aliasSlot is a uniformly chosen entry of an aliasTable. A random value up to threshold selects its
-// member, and a higher one selects the member of slot alias.
+// aliasSlot is one equally likely entry of an aliasTable. Once it is drawn, a random number up to
+// threshold selects its own member, and a higher one selects the member at index alias.
 type aliasSlot struct {
 	member    *member
 	stats     *endpointStats // stats and weight are copied from member to avoid a cache miss
@@ -84,8 +84,9 @@ func nextRandom(x uint64) uint64 {
 // maxSamples is how many random draws a pick makes before it scans all endpoints.
 const maxSamples = 4
 
-// pick samples two members and returns the one with fewer in-flight requests per unit of weight. Ties
-// go to the first, which preserves the weights. It returns nil if every sample was ejected.
+// pick draws two endpoints at random and returns the one with fewer in-flight requests per unit of
+// weight. Ties go to the first, so that idle endpoints are picked in proportion to their weights. It
+// returns nil if the table is empty or repeated draws find only ejected endpoints.
 func (d *aliasTable) pick(random uint64) *member {
 	if len(d.slots) == 0 {
 		return nil

@@ -136,8 +136,8 @@ func (c *Config) dialOptions() []grpc.DialOption {
 	return append([]grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(c.TLS))}, c.Dial...)
 }
 
-// loadIdentity returns the client name and dial options for the control plane. creds is nil with
-// custom credentials. An empty identity directory is accepted, because a host may populate it later.
+// loadIdentity returns the client's name and dial options in views, and its certificate directory in
+// creds (nil with custom credentials). The directory may be empty, as a host may fill it later.
 func loadIdentity(cfg *Config) (views viewclient.Config, creds *credential.Dir, err error) {
 	if cfg.hasCustomCredentials() {
 		return viewclient.Config{Name: cfg.Name, Dial: cfg.dialOptions()}, nil, nil

@@ -84,8 +84,8 @@ func (p *pool) recordOutcome(n *endpointStats, o Outcome) {
 	}
 }
 
-// recordFailure adds weight failures to the endpoint's streak, and considers ejecting it at each
-// multiple of ConsecutiveFailures.
+// recordFailure adds weight to the endpoint's count of consecutive failures. Each time the count
+// reaches or passes another multiple of ConsecutiveFailures, the endpoint may be ejected.
 func (p *pool) recordFailure(n *endpointStats, weight int32, reason EjectionReason) {
 	limit := int32(p.ejection.ConsecutiveFailures)
 	if now := n.failureStreak.Add(weight); now/limit != (now-weight)/limit {
@@ -93,7 +93,7 @@ func (p *pool) recordFailure(n *endpointStats, weight int32, reason EjectionReas
 	}
 }
 
-// maybeEject ejects the endpoint if the configuration allows it, and schedules a table rebuild.
+// maybeEject suspends a failing endpoint if [Ejection] allows it, and schedules a table rebuild.
 func (p *pool) maybeEject(n *endpointStats, reason EjectionReason) {
 	if p.ejection.Disabled {
 		return
@@ -114,7 +114,7 @@ type poolSummary struct {
 	results         outlier.Counts // active endpoints only
 }
 
-// summarizeLocked counts the active and ejected endpoints, and the former's recent requests.
+// summarizeLocked counts active and ejected endpoints, and sums the active ones' recent requests.
 func (p *pool) summarizeLocked() (s poolSummary) {
 	for _, m := range p.members {
 		if m.ejected.Load() {
@@ -127,8 +127,8 @@ func (p *pool) summarizeLocked() (s poolSummary) {
 	return s
 }
 
-// tryEjectLocked ejects n and updates s, unless the ejection limit is reached or n is no worse than
-// its peers. It reports whether n was ejected.
+// tryEjectLocked temporarily stops using endpoint n, updates the totals in s and returns true. It
+// returns false if too many endpoints are already ejected or n fails no more than the others.
 func (p *pool) tryEjectLocked(n *endpointStats, reason EjectionReason, now time.Duration, s *poolSummary) bool {
 	if n.ejected.Load() {
 		return false
@@ -187,7 +187,7 @@ func (p *pool) ejectByRateLocked(now time.Duration) (changed bool) {
 	return changed
 }
 
-// EjectedEndpoint describes an endpoint that this client has ejected.
+// EjectedEndpoint is an endpoint that this client temporarily avoids because its requests failed.
 type EjectedEndpoint struct {
 	ID, Address string
 	Reason      EjectionReason

@@ -40,8 +40,8 @@ func (n *endpointStats) recentCounts() outlier.Counts {
 	return n.recent.Plus(outlier.Counts{OK: float64(n.ok.Load()), Failed: float64(n.failed.Load())})
 }
 
-// flush moves the counts since the last tick into recent and returns them for reporting, or nil if
-// there were no requests.
+// flush returns the request counts since the previous flush, or nil if there were no requests. It
+// adds them to n.recent and resets them.
 func (n *endpointStats) flush() *pb.InstanceOutcomes {
 	n.recent = n.recent.Decayed()
 	if n.ok.Load() == 0 && n.failed.Load() == 0 {

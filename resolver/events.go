@@ -18,8 +18,8 @@ const (
 	ViewApplied EventKind = viewclient.ViewApplied
 	// ViewRejected means that an update was rejected for Event.Reason. The cached view stays in use.
 	ViewRejected EventKind = viewclient.ViewRejected
-	// ViewGuarded means that an update was applied, but the client retained endpoints because it would
-	// have left too few.
+	// ViewGuarded means that an update would have left too few endpoints, so the client applied it but
+	// kept using some of the previous ones.
 	ViewGuarded EventKind = viewclient.ViewGuarded
 	// SubscriptionRejected means that the server rejected the subscription to a service for
 	// Event.Reason.
@@ -27,7 +27,7 @@ const (
 	// EndpointEjected and EndpointReturned mark the start and end of an [Ejection].
 	EndpointEjected  EventKind = "endpoint ejected"
 	EndpointReturned EventKind = "endpoint returned"
-	// OutcomesDropped means that Event.Count outcome rows could not be reported.
+	// OutcomesDropped means that Event.Count per-endpoint request summaries could not be sent.
 	OutcomesDropped EventKind = "outcomes dropped"
 )
 

@@ -142,7 +142,7 @@ func Revision(name string) Option { return Option{optRevision, name} }
 // tag matches nothing, and fallback addresses have no tags.
 func Tag(name string) Option { return Option{optTag, name} }
 
-// RequireVerified selects only endpoints for which [Verified] is true.
+// RequireVerified selects only endpoints whose health has been confirmed; see [Verified].
 func RequireVerified() Option { return Option{kind: optRequireVerified} }
 
 // PreferVerified is like [RequireVerified], but has no effect if no verified endpoint matches.
@@ -152,7 +152,7 @@ func PreferVerified() Option { return Option{kind: optPreferVerified} }
 // with [ErrRetryBudget].
 func Retry() Option { return Option{kind: optRetry} }
 
-// Verified reports whether e has probes or self-reports and its verdict is eligible or degraded.
+// Verified reports whether probes or self-reports confirm that e can serve, even if degraded.
 func Verified(e view.Endpoint) bool {
 	return !e.HealthUnknown && (e.Verdict == view.Eligible || e.Verdict == view.Degraded)
 }
@@ -270,7 +270,8 @@ func (t *table) find(id string) *member {
 	return t.members[at]
 }
 
-// pickFiltered returns an endpoint that matches f, or nil. It prefers requested, which may be nil.
+// pickFiltered returns an endpoint that matches f, or nil. If the caller asked for a specific
+// instance, it is passed as requested and tried first.
 func (t *table) pickFiltered(f *filter, requested *member) *member {
 	if requested != nil && f.matches(requested) {
 		return requested

@@ -70,7 +70,7 @@ func (p *pool) setViewLocked(v *view.Service) {
 	p.needsLoad.Store(false)
 }
 
-// loadTable loads the persisted view, if that is still pending, and returns the table.
+// loadTable returns the load-balancing table, first loading the view cached on disk if needed.
 func (p *pool) loadTable() *table {
 	if p.needsLoad.Load() {
 		p.load()
@@ -134,7 +134,7 @@ func (p *pool) buildMembersLocked(v *view.Service) []*member {
 	return out
 }
 
-// acquireStats returns the statistics retained from an instance's removal, or new ones.
+// acquireStats returns an instance's request statistics: those saved by retireStats, or new ones.
 func (p *pool) acquireStats(id string) *endpointStats {
 	if n := p.removed[id]; n != nil {
 		delete(p.removed, id)
@@ -143,8 +143,8 @@ func (p *pool) acquireStats(id string) *endpointStats {
 	return &endpointStats{id: id}
 }
 
-// retireStats retains a removed endpoint's unreported outcomes, and its ejection state in case it
-// returns.
+// retireStats saves the statistics of an endpoint that was removed, so that its last requests are
+// still reported and an ejection still applies if the endpoint comes back.
 func (p *pool) retireStats(n *endpointStats) {
 	if n.id != "" {
 		p.removed[n.id] = n

@@ -54,7 +54,7 @@ func (r *Resolver) warnReportFailed(stream pb.EvidenceService_ReportOutcomesClie
 	r.views.Warn("cannot report request results to the control plane: " + err.Error())
 }
 
-// countDropped records outcome rows that could not be sent.
+// countDropped counts per-endpoint request summaries that could not be sent to the control plane.
 func (r *Resolver) countDropped(rows int) {
 	r.dropped.Add(uint64(rows))
 	r.emit(Event{Kind: OutcomesDropped, Count: rows})

@@ -170,6 +170,6 @@ func (r *Resolver) PersistedServices() []string {
 
 // Watch calls f with the current view of each subscribed service before it returns, and then with
 // each change, until cancel is called. Calls are sequential and may repeat a view; f must not modify
-// it. A slow f skips to the latest view and does not delay picks, but a view is acknowledged only
-// after f returns, so planned stops wait for it.
+// it. A slow f skips to the latest view and does not delay picks. It does delay planned stops of
+// instances, which wait for an acknowledgement that is sent only after f returns.
 func (r *Resolver) Watch(f func(*view.Service)) (cancel func()) { return r.views.OnChange(f) }

@@ -43,8 +43,8 @@ func newRetryBucket(cfg RetryBudget) *retryBucket {
 	return b
 }
 
-// refill adds the tokens for one second with the given number of requests. The balance is capped at
-// burstSeconds times that amount.
+// refill adds the retries earned in the last second, given how many requests completed in it. The
+// bucket holds at most burstSeconds times that amount.
 func (b *retryBucket) refill(requests uint64) {
 	added := int64(b.cfg.MinPerSecond)*1000 + int64(math.Min(float64(requests)*b.cfg.Ratio*1000, math.MaxInt32))
 	for {

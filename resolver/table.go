@@ -167,8 +167,8 @@ func (t *table) pick() *member {
 	return t.search(nil)
 }
 
-// search scans all members and returns a weighted random match, or nil. It returns an ejected member
-// only if no other matches. A nil filter matches every member with an effective weight.
+// search scans all endpoints and picks one that matches f at random by weight, or returns nil.
+// Ejected endpoints are a last resort. A nil f matches all that the traffic split gives requests.
 func (t *table) search(f *filter) *member {
 	var found, ejected *member
 	var weight, ejectedWeight uint64

@@ -55,8 +55,8 @@ func (r *Resolver) tick() (rows []*pb.InstanceOutcomes) {
 	return rows
 }
 
-// enqueueOutcomes queues rows for reporting without blocking. Rows that do not fit are dropped and
-// counted.
+// enqueueOutcomes queues per-endpoint request summaries for the control plane without blocking. Those
+// that do not fit in the queue are dropped and counted.
 func (r *Resolver) enqueueOutcomes(rows []*pb.InstanceOutcomes) {
 	for batch := range slices.Chunk(rows, maxBatchRows) {
 		select {

@@ -6,12 +6,12 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// weightPerPercent is the effective weight of 1% of traffic when a route has several shares.
+// weightPerPercent is the total endpoint weight that stands for 1% of a traffic split.
 const weightPerPercent = 1 << 20
 
-// setEffectiveWeights divides each traffic share among its members in proportion to their weights.
-// Members of a 0% share get none, and can be picked only by instance, revision or tag. Revisions
-// without a share get traffic only if no other member does.
+// setEffectiveWeights applies v's traffic split: it divides each share's percentage among its
+// endpoints in proportion to their weights. Endpoints of a 0% share can be picked only by instance,
+// revision or tag. Revisions outside the split get traffic only if no other does.
 func setEffectiveWeights(v *view.Service, members []*member) {
 	totals := make([]int64, len(v.Shares)) // total member weight of each share
 	activeShares := 0

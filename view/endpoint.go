@@ -9,9 +9,10 @@ type Endpoint struct {
 	Address string `json:"address"`
 	Region  string `json:"region,omitempty"`
 	Zone    string `json:"zone,omitempty"`
-	// Weight is in thousandths and includes slow start. Zero means out of rotation.
+	// Weight is the endpoint's relative share of requests, where [FullWeight] is normal. It is lower
+	// while traffic to the endpoint ramps up. Zero means that it receives no requests.
 	Weight int `json:"weight"`
-	// Verdict is the endpoint's health. An unhealthy endpoint keeps its weight if too few would remain.
+	// Verdict is the endpoint's health. If too few are healthy, unhealthy ones keep their weight.
 	Verdict Verdict `json:"verdict"`
 	// RemovalReason is set if Weight is zero.
 	RemovalReason RemovalReason `json:"removalReason,omitempty"`
@@ -21,7 +22,7 @@ type Endpoint struct {
 	Unrecognized RawFields `json:"unrecognized,omitempty"`
 }
 
-// FullWeight is the weight of a healthy endpoint that has completed slow start.
+// FullWeight is the weight of a healthy endpoint whose traffic has finished ramping up.
 const FullWeight = 1000
 
 // InRotation reports whether the endpoint may receive requests, that is, has a positive weight.
@@ -41,13 +42,13 @@ const (
 // InRotation reports whether an endpoint with this verdict may receive requests.
 func (v Verdict) InRotation() bool { return v != Ineligible }
 
-// RemovalReason is why an endpoint left rotation. After a health or override removal the endpoint
-// stays in the view with weight 0. After a source or planned removal it is no longer listed.
+// RemovalReason is why an endpoint stopped receiving requests. With RemovedByHealth or
+// RemovedByOverride it stays in the view with weight 0. With the others it is no longer listed.
 type RemovalReason int32
 
 const (
-	RemovedByHealth   RemovalReason = iota + 1 // it failed its health contract
-	RemovedBySource                            // its source reported that it no longer exists
+	RemovedByHealth   RemovalReason = iota + 1 // it was judged unhealthy
+	RemovedBySource                            // whoever registered it reported it gone
 	RemovedByPlan                              // it is stopping, or its revision is not routed
 	RemovedByOverride                          // an operator took it out of rotation
 )

@@ -6,7 +6,8 @@ import (
 	"strings"
 )
 
-// Service is the view of one service. It lists the endpoints of the routed revisions.
+// Service is a view: a versioned snapshot of what clients need in order to call one service. It lists
+// the endpoints of the revisions in the service's route.
 type Service struct {
 	Name    string  `json:"name"`
 	Version Version `json:"version"`
@@ -38,8 +39,8 @@ type Attributes struct {
 	AnyZone    bool       `json:"anyZone,omitempty"`
 	GuardFloor GuardFloor `json:"guardFloor,omitempty"`
 	Tags       []Tag      `json:"tags,omitempty"` // sorted by name
-	// Shares divide requests between revisions. A revision without a share is used only if no
-	// share has an endpoint in rotation.
+	// Shares divide requests between revisions. A revision that is in no share receives requests only
+	// if none of the shares has a usable endpoint.
 	Shares []Share `json:"shares,omitempty"`
 
 	Unrecognized RawFields `json:"unrecognized,omitempty"`
@@ -77,7 +78,7 @@ type ZoneStatus struct {
 	Zone  string `json:"zone,omitempty"` // empty for the pool of small zones
 	// DegradedConfidence is set if health is ignored because too few endpoints would remain.
 	DegradedConfidence bool      `json:"degradedConfidence,omitempty"`
-	Counted            int       `json:"counted"`    // total against which InRotation is compared
+	Counted            int       `json:"counted"`    // instances considered in the decision
 	InRotation         int       `json:"inRotation"` // counted instances that are not ineligible
 	Unrecognized       RawFields `json:"unrecognized,omitempty"`
 }
@@ -149,14 +150,14 @@ func (s *Service) HealthIgnored(group, zone string) bool {
 	return pooled
 }
 
-// GuardFloor is the fraction of a service's endpoints, in thousandths, that a client keeps in
-// rotation when health would remove more. Zero means the default, one half.
+// GuardFloor is the minimum fraction of a service's endpoints, in thousandths, that a client keeps
+// using even if they are reported unhealthy. Zero means the default, one half.
 type GuardFloor int32
 
-// NoFloor makes clients follow health even if no endpoint is left.
+// NoFloor lets clients stop using every unhealthy endpoint, even if that leaves none.
 const NoFloor GuardFloor = -1
 
-// MinEndpoints returns how many of n endpoints must stay in rotation.
+// MinEndpoints returns how many of n endpoints a client must keep using, even if unhealthy.
 func (f GuardFloor) MinEndpoints(n int) int {
 	switch {
 	case f == NoFloor:

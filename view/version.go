@@ -53,8 +53,8 @@ func (e Epoch) Compare(other Epoch) Order {
 	}
 }
 
-// Version identifies one state of a view or route table. For a route table, Counter is the store
-// sequence number that the table reflects.
+// Version identifies one state of a view or route table. Incarnation and Epoch identify the leader's
+// term; see [Epoch]. A route table's Counter is the store sequence number it reflects.
 type Version struct {
 	Region      string `json:"region,omitempty"`
 	Incarnation string `json:"incarnation"`

@@ -23,8 +23,8 @@ import (
 
 var epoch = view.Epoch{Incarnation: "01JDXH3W8PZ6QK2M4N5R7S9TVW", Number: 1, Nonce: "n"}
 
-// publisher mimics the discovery engine. It publishes urgent changes almost immediately, and deferred
-// changes once per second, or less often under load.
+// publisher mimics how the control plane publishes endpoint changes. Urgent ones (failures) go out
+// almost immediately. The rest are deferred and sent once per second, or less often under load.
 type publisher struct {
 	s     *viewstream.Server
 	start time.Time
@@ -46,7 +46,7 @@ type publisher struct {
 	changes   int           // endpoint changes in the current churn run
 }
 
-// urgentBatchDelay is the minimum interval between urgent publications, as in the engine.
+// urgentBatchDelay is the minimum time between publications of failures, as in the control plane.
 const urgentBatchDelay = 50 * time.Millisecond
 
 func serveFairlead(l net.Listener, z clusterSize) viewServer {
@@ -110,7 +110,8 @@ func (p *publisher) publishLoop() {
 	}
 }
 
-// publish publishes urgent changes and, if isTick is set, the deferred changes that are due.
+// publish sends endpoint failures to subscribers. On the once-a-second pass (isTick), it also sends
+// the less urgent changes that have waited long enough.
 func (p *publisher) publish(isTick bool) {
 	p.publishMu.Lock()
 	defer p.publishMu.Unlock()
@@ -146,9 +147,9 @@ func (p *publisher) publish(isTick bool) {
 	}
 }
 
-// takePending returns the views awaiting publication, by service, and clears the dirty set. due
-// reports whether a service's deferred changes may be published, which requires isTick, the
-// once-a-second pass. now is the time since startup, and shedding reports overload.
+// takePending returns the unpublished views by service name, and clears p.dirty. due reports whether
+// a service's non-urgent changes may be sent too; it is false unless this is the once-a-second pass
+// (isTick). now is the time since startup, and shedding reports overload.
 func (p *publisher) takePending(isTick bool) (targets map[string]view.Service, now time.Duration, due func(string) bool, shedding bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -220,7 +221,7 @@ func (p *publisher) allSubscribersAcked(service string) bool {
 	return t.Versions[slo.NumberOf(r.Published)] == t.Subscribers
 }
 
-// acknowledged returns the number of acknowledgements of changes of kind k to service 0.
+// acknowledged counts subscribers' acknowledgements of changes of kind k to the first service.
 func (p *publisher) acknowledged(k slo.Kind) int64 {
 	r, _ := p.s.Acks.Propagation(serviceName(0))
 	return int64(r.Latency[k].Count())
@@ -288,7 +289,7 @@ func (p *publisher) churn(z clusterSize, changesPerSecond float64, d time.Durati
 
 type ackCount struct{ total, onTime int64 }
 
-// ackTotals returns the total and on-time acknowledgements for each objective, across all services.
+// ackTotals counts total and on-time acknowledgements for each latency target in slo.Objectives.
 func (p *publisher) ackTotals() (out [3]ackCount) {
 	for _, r := range p.s.Acks.Propagations() {
 		for i, objective := range slo.Objectives() {

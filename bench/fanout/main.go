@@ -69,7 +69,7 @@ type viewServer interface {
 // churnResult describes how subscribers kept up with a sustained stream of endpoint changes.
 type churnResult struct {
 	Changes                int
-	Withdrawals, Additions int64   // acknowledgement counts
+	Withdrawals, Additions int64   // acknowledgements of endpoint removals and additions
 	In5, In15, In30        float64 // fraction acked in time: withdrawals in 5 and 15 s, additions in 30 s
 	Window                 float64 // maximum delay of additions, in seconds
 	Behind                 float64 // seconds from the last change to the last ack; -1 if over a minute

@@ -19,9 +19,9 @@ import (
 
 const streamsPerConn = 100
 
-// runSubscribers opens all streams, four connections at a time to mimic admission control, and then
-// blocks forever. open must arrange for synced to be called once the subscriber has its initial
-// views.
+// runSubscribers calls open to start each subscriber's stream, and then blocks forever. It sets up
+// four connections at a time, to mimic a server that limits new clients. open must arrange for synced
+// to be called once subscriber i has its initial views.
 func runSubscribers(address string, z clusterSize, open func(conn *grpc.ClientConn, i int, synced func()) error) {
 	creds := credentials.NewTLS(&tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"}})
 	var opened sync.WaitGroup

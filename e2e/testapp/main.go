@@ -185,8 +185,9 @@ func sleep(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// execute appends ?key= to $LEDGER/executed, sleeps for ?for=, and responds with the revision and
-// instance.
+// execute appends the "key" query parameter to the file $LEDGER/executed, so that tests can count how
+// often a request ran. It then sleeps for the duration in the "for" parameter, and responds with the
+// revision and instance.
 func execute(w http.ResponseWriter, r *http.Request) {
 	d, errD := time.ParseDuration(r.URL.Query().Get("for"))
 	f, errF := os.OpenFile(filepath.Join(os.Getenv("LEDGER"), "executed"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
@@ -203,7 +204,7 @@ func execute(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, "%s %s %s\n", os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"), version)
 }
 
-// zeros sends ?n= zero bytes.
+// zeros responds with as many zero bytes as the "n" query parameter specifies.
 func zeros(w http.ResponseWriter, r *http.Request) {
 	n, err := strconv.ParseInt(r.URL.Query().Get("n"), 10, 64)
 	if err != nil {
@@ -254,7 +255,7 @@ func echo(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// ticks sends ?n= server-sent events at intervals of ?every=.
+// ticks streams server-sent events. Query parameters set their number (n) and interval (every).
 func ticks(w http.ResponseWriter, r *http.Request) {
 	n, errN := strconv.Atoi(r.URL.Query().Get("n"))
 	every, errD := time.ParseDuration(r.URL.Query().Get("every"))

@@ -67,8 +67,8 @@ type applyCmd struct {
 	waitFlags
 }
 
-// Run submits each manifest, conditional on the service's current generation, and then waits for the
-// rollouts.
+// Run submits each manifest and then waits for the rollouts. A manifest is rejected if someone else
+// changes its service in the meantime.
 func (cmd *applyCmd) Run(c *invocation) error {
 	all, err := cmd.load(c)
 	if err != nil {
@@ -95,7 +95,8 @@ func (cmd *applyCmd) Run(c *invocation) error {
 	return c.applyError(submitted, failed)
 }
 
-// applyError replaces ExitInvalid, which means that nothing changed, once a manifest was written.
+// applyError returns the error with which `apply` exits. ExitInvalid promises that nothing changed,
+// so if an earlier manifest made a change, such an error is printed and replaced by ExitFailed.
 func (c *invocation) applyError(submitted []applyResult, err error) error {
 	written := slices.ContainsFunc(submitted, func(a applyResult) bool { return !a.GetUnchanged() })
 	if err == nil || !written || exitCode(err) != ExitInvalid {

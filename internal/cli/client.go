@@ -191,7 +191,7 @@ func printMessage[M proto.Message](p *printer, m M, render func(M)) error {
 	return nil
 }
 
-// submit calls an RPC that starts op, and waits for the generation that it returns.
+// submit calls the RPC that starts op, then prints the operation's progress until it finishes.
 func submit[Req, Resp any, Msg interface {
 	*Resp
 	GetGeneration() int32

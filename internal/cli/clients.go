@@ -76,7 +76,7 @@ func (p *printer) printSubscribers(all []*fairleadv1.SubscriberStatus) {
 	p.printTable("CLIENT VERSION LAG LAST-SEEN LIBRARY ROUTES NOTE", rows)
 }
 
-// lagText formats how far a subscriber is behind: lag, or else "current" if it has a view, or "-".
+// lagText formats a client's update delay. With none, it returns "current", or "-" if !hasView.
 func lagText(lag *durationpb.Duration, hasView bool) string {
 	switch {
 	case lag != nil:

@@ -22,8 +22,8 @@ type contractTestCmd struct {
 	AllowPartial bool `name:"allow-partial" help:"Allow the test to pass even if most of the health data is missing."`
 }
 
-// Run replays recorded health data against a proposed contract. It exits with ExitFailed if the
-// contract causes regressions or is unsafe, and with ExitInconclusive if there is too little data.
+// Run tests proposed health-check settings against recorded health data. It exits with ExitFailed if
+// they are unsafe or remove more instances, and with ExitInconclusive if data is insufficient.
 func (cmd *contractTestCmd) Run(c *invocation) error {
 	m, err := c.readContract(cmd.File)
 	if err != nil {
@@ -84,7 +84,8 @@ func (p *printer) printContractTest(m *fairleadv1.TestContractResponse, allowPar
 	p.line("\n%s", verdict)
 }
 
-// printRemovals prints the instances that a replayed health contract took out of rotation.
+// printRemovals lists the instances that the tested health-check settings would take out of traffic.
+// compareWithCurrent adds a column that shows whether the current settings would too.
 func (p *printer) printRemovals(heading string, all []*fairleadv1.ReplayedRemoval, compareWithCurrent bool) {
 	if len(all) == 0 {
 		return

@@ -39,8 +39,8 @@ type deployCmd struct {
 	waitFlags
 }
 
-// Run uploads the executable, submits the deploy conditional on the current generation, and waits for
-// the rollout.
+// Run uploads the executable, submits the deploy and waits for the rollout. The deploy is rejected if
+// someone else has changed the service since Run read its settings.
 func (cmd *deployCmd) Run(c *invocation) error {
 	if err := cmd.check(c); err != nil {
 		return err
@@ -117,7 +117,7 @@ func (cmd *deployCmd) check(c *invocation) error {
 	return nil
 }
 
-// baseSettings returns the settings that a deploy starts from, or nil for a new service.
+// baseSettings returns the settings that omitted deploy flags inherit, or nil for a new service.
 func (c *invocation) baseSettings(cl *client, name string) (*fairleadv1.Service, error) {
 	resp, err := cl.GetService(c.ctx, connect.NewRequest(&fairleadv1.GetServiceRequest{Service: name}))
 	if err = apiError(err); errors.Is(err, errcode.NotFound) {

@@ -34,7 +34,7 @@ func (cmd *gatewaysListCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-// gatewayViewsText returns the number of views that g has cached, noting any that are outdated.
+// gatewayViewsText formats how many endpoint lists g has cached, noting any that are outdated.
 func gatewayViewsText(g *fairleadv1.GatewayStatus) string {
 	out := fmt.Sprint(g.GetViews())
 	if n := g.GetViewsBehind(); n > 0 {

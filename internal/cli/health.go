@@ -48,7 +48,7 @@ func (p *printer) printHealth(h *fairleadv1.ServiceHealth) {
 	}
 }
 
-// verdictText returns an instance's verdict, qualified if its host is unreachable.
+// verdictText returns an instance's health state, with a note if its host is unreachable.
 func verdictText(i *fairleadv1.InstanceHealth) string {
 	if i.GetHostUnreachable() {
 		return i.GetVerdict() + "," + string(service.InstanceHostUnreachable)
@@ -56,34 +56,36 @@ func verdictText(i *fairleadv1.InstanceHealth) string {
 	return i.GetVerdict()
 }
 
-// guardCmd decides on ejections that are blocked because too many instances are unhealthy.
+// guardCmd lets an operator decide whether unhealthy instances stop receiving traffic, when so many
+// have failed at once that a safety limit (the guard) blocks their automatic removal.
 type guardCmd struct {
 	Accept  guardAcceptCmd  `cmd:"" help:"Remove the unhealthy instances from rotation."`
 	Decline guardDeclineCmd `cmd:"" help:"Keep the unhealthy instances in rotation."`
 }
 
-// guardFlags selects the blocked ejections to accept or decline.
+// guardFlags selects the instances to which `health guard accept` or `decline` applies.
 type guardFlags struct {
 	Name  string `arg:"" noun:"service" help:"Name of the service."`
 	Group string `name:"group" placeholder:"GROUP" help:"Apply only to this request group."`
 	Zone  string `name:"zone" placeholder:"ZONE" help:"Apply only to this zone."`
 }
 
-// guardAcceptCmd approves the ejections that await an operator's decision.
+// guardAcceptCmd takes unhealthy instances out of traffic although too many failed at once.
 type guardAcceptCmd struct{ guardFlags }
 
 func (cmd *guardAcceptCmd) Run(c *invocation, cl *client) error {
 	return c.decideGuard(cl, cmd.guardFlags, true)
 }
 
-// guardDeclineCmd rejects the ejections that await an operator's decision.
+// guardDeclineCmd keeps sending traffic to unhealthy instances when too many failed at once.
 type guardDeclineCmd struct{ guardFlags }
 
 func (cmd *guardDeclineCmd) Run(c *invocation, cl *client) error {
 	return c.decideGuard(cl, cmd.guardFlags, false)
 }
 
-// decideGuard accepts or declines the blocked ejections that f selects, and prints the result.
+// decideGuard approves or declines taking the unhealthy instances that f selects out of traffic, and
+// prints the result.
 func (c *invocation) decideGuard(cl *client, f guardFlags, accept bool) error {
 	req := &fairleadv1.DecideGuardRequest{Service: f.Name, Group: f.Group, Zone: f.Zone, Accept: accept}
 	return show(c, cl.DecideGuard, req, func(m *fairleadv1.DecideGuardResponse) {
@@ -99,7 +101,7 @@ func (p *printer) printGuards(serviceName string, all []*fairleadv1.GuardState) 
 	}
 }
 
-// guardEffectText describes whether a tripped fraction guard keeps unhealthy instances in rotation.
+// guardEffectText says whether a zone with too many unhealthy instances still sends them traffic.
 func guardEffectText(serviceName string, g *fairleadv1.GuardState) string {
 	switch {
 	case g.GetMode() == "honor":
@@ -130,7 +132,7 @@ func (cmd *healthHistoryCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-// historyRows merges verdict transitions and policy changes in chronological order.
+// historyRows returns table rows for instance health changes and policy changes, oldest first.
 func historyRows(m *fairleadv1.ListTransitionsResponse) (rows [][]string) {
 	policies := m.GetPolicies()
 	for _, t := range m.GetTransitions() {

@@ -96,9 +96,8 @@ func (cmd *identityShowCmd) Run(c *invocation) error {
 // revocationCheckTimeout limits checkRevoked, so that an identity can be shown during an outage.
 const revocationCheckTimeout = 3 * time.Second
 
-// checkRevoked makes a request as f to learn whether it is revoked; any RPC would do. On success,
-// detail is the address of the server that responded. Otherwise revoked is nil and detail is the
-// error.
+// checkRevoked learns whether the identity in f is revoked by using it for an arbitrary API call. If
+// a server answers, detail is its address. Otherwise revoked is nil and detail is the error.
 func (c *invocation) checkRevoked(f *credential.Dir) (revoked *bool, detail string) {
 	addresses, err := c.serverAddresses()
 	if err != nil {

@@ -42,7 +42,7 @@ func signalsText(c *fairleadv1.Confidence) string {
 	return fmt.Sprintf("%d/%d reporting, last %s ago", len(c.GetFreshClasses()), c.GetDeclared(), c.GetAge().AsDuration())
 }
 
-// explainInstance prints an instance's verdict and the evidence behind it.
+// explainInstance prints an instance's health state and the health signals that led to it.
 func (c *invocation) explainInstance(cl *client, service, instance string) error {
 	req := &fairleadv1.ExplainInstanceRequest{Service: service, Instance: instance}
 	return show(c, cl.ExplainInstance, req, func(m *fairleadv1.ExplainInstanceResponse) {

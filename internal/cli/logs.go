@@ -75,11 +75,11 @@ type logReader struct {
 	resumed map[string]bool
 }
 
-// resumeLines is the total number of lines requested after a reconnect. It fits in one batch from a
-// host.
+// resumeLines is the total number of past log lines requested after a reconnect, to recover those
+// that were missed. It is small enough for a host to send them in one batch.
 const resumeLines = 200
 
-// markResumed enables duplicate detection for each instance's next batch.
+// markResumed records a reconnect, so that each instance's next lines are checked for duplicates.
 func (r *logReader) markResumed() {
 	r.resumed = map[string]bool{}
 	for id := range r.recent {
@@ -176,7 +176,7 @@ func linesByInstance(entries []*fairleadv1.LogEntry) map[string][]string {
 }
 
 // overlap returns how many leading lines of next were already printed, by finding the longest suffix
-// of seen in next. Ties go to the earliest match, so that repeated lines that may be new are kept.
+// of seen in next. If it occurs twice, the first match is used so that no new line is lost.
 func overlap(seen, next []string) int {
 	best, drop := 0, 0
 	for end := 1; end <= len(next); end++ {

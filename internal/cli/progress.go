@@ -30,7 +30,8 @@ type operation struct {
 	wait       waitFlags
 }
 
-// kind returns the kind of change to watch, or "" to wait for everything in the generation.
+// kind returns the type of operation to wait for, such as "scale". For commands such as deploy it
+// returns "", which means waiting for all the work that the change causes.
 func (op operation) kind() string {
 	switch op.verb {
 	case "scale", "restart", "traffic", "pause", "resume", "abort":

@@ -83,7 +83,7 @@ func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 	p.printTable("INSTANCE ADDRESS ZONE VERDICT WEIGHT HEALTH-DATA REVISION", rows)
 }
 
-// viewOriginText describes the origin and age of a view.
+// viewOriginText describes where the endpoint list in m came from and how old it is.
 func viewOriginText(m *fairleadv1.ResolveResponse) string {
 	age := durationText(m.GetAge())
 	switch {
@@ -115,6 +115,7 @@ func weightText(e *fairleadv1.ResolvedEndpoint) string {
 	return formatPercent(float64(e.GetWeight()) / 1000)
 }
 
+// healthKnownText says whether an endpoint's health data is "available" or "missing".
 func healthKnownText(e *fairleadv1.ResolvedEndpoint) string {
 	if e.GetHealthUnknown() {
 		return "missing"

@@ -9,10 +9,11 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-// sourceDiffCmd compares the instances that each source reports with those in the registry.
+// sourceDiffCmd checks that discovery matches the deployed, self-registered and static instances.
 type sourceDiffCmd struct{}
 
-// Run compares each source's instances with the registry. It exits with ExitFailed unless all match.
+// Run lists the instances on which discovery and their source (hosts, self-registration or a static
+// list) disagree. It exits with ExitFailed unless all match.
 func (cmd *sourceDiffCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.DiffRuntime(c.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{}))
 	if err != nil {

@@ -126,7 +126,8 @@ func unreachableGatewayText(g *fairleadv1.UnreachableGateway) string {
 	return g.GetName() + " for " + durationText(g.GetLastSeenAge())
 }
 
-// printMissingCredits reports request capacity that is allocated to unreachable gateways.
+// printMissingCredits prints how many credits (permits for one concurrent request to an instance) are
+// unusable because they are reserved for unreachable gateways.
 func (p *printer) printMissingCredits(all []*fairleadv1.MissingCredits) {
 	for _, m := range all {
 		text := fmt.Sprintf("capacity for %d of %d concurrent requests is reserved for gateway %s, which ", m.GetCredits(), m.GetTotal(), m.GetGateway())

@@ -61,8 +61,8 @@ type rollbackCmd struct {
 	waitFlags
 }
 
-// Run prints the target chosen by a dry run, then rolls back on the condition that the target has not
-// changed.
+// Run asks the server which revision a rollback would restore, and prints it. Unless --dry-run is
+// set, it then rolls back, provided that the server would still choose that revision.
 func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.RollbackServiceRequest{Service: cmd.Name, To: cmd.To, DryRun: true}
 	choice, err := cl.RollbackService(c.ctx, connect.NewRequest(req))

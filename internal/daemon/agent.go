@@ -24,7 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// agentRole runs an agent: a resolver, the local API and certificate renewal.
+// agentRole runs an agent, which looks up service endpoints for programs on the same machine.
 type agentRole struct {
 	p           *process
 	opts        options.Agent
@@ -97,7 +97,7 @@ func (a *agentRole) open() error {
 	return nil
 }
 
-// checkReady succeeds if the agent is connected or has persisted views to serve.
+// checkReady succeeds if the agent is connected to a server or has endpoints cached on disk.
 func (a *agentRole) checkReady() error {
 	if s := a.resolver.Status(); !s.Connected && len(a.resolver.PersistedServices()) == 0 {
 		return errors.New("no endpoints are cached, and the control plane is unreachable")

@@ -69,7 +69,7 @@ type controlRole struct {
 	closers             []func() error // run in reverse order
 }
 
-// openControl opens the store, CA and bucket. It does not start serving.
+// openControl opens a replica's store, CA and artifact storage. It does not start serving.
 func openControl(ctx context.Context, p *process, opts options.ControlPlane, apiAddr string) (*controlRole, error) {
 	c := &controlRole{p: p, opts: opts}
 	if err := c.open(ctx, apiAddr); err != nil {

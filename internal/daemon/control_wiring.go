@@ -129,8 +129,8 @@ func (c *controlRole) assemble() {
 	}
 }
 
-// newOutcomeHandler returns a function that ingests the calling client's request results. That
-// function returns false to close the stream.
+// newOutcomeHandler returns the handler for a stream on which a client reports whether its requests
+// succeeded. The handler passes each report to discovery, and returns false to close the stream.
 func (c *controlRole) newOutcomeHandler(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
 	id, err := reporterID(ctx)
 	if err != nil {
@@ -139,15 +139,15 @@ func (c *controlRole) newOutcomeHandler(ctx context.Context) (func(*pb.ReportOut
 	return ingest.Handler(c.discovery.Reporter(id)), nil
 }
 
-// reporterID returns the ROLE/NAME of the peer that reports request outcomes. It omits the host, so
-// that the replicas of one service cannot confirm each other's reports.
+// reporterID returns the ROLE/NAME of the client that reports request results. It omits the host, so
+// that all replicas of a service count as one reporter and cannot confirm each other's reports.
 func reporterID(ctx context.Context) (string, error) {
 	role, name, err := peerRole(ctx)
 	return role + "/" + name, err
 }
 
-// newMergedHandler returns a function that ingests request results aggregated by a relay. That
-// function returns false to close the stream.
+// newMergedHandler returns the handler for a stream on which a relay sends the merged request results
+// of its clients. The handler returns false to close the stream.
 func (c *controlRole) newMergedHandler(context.Context) (func(*pb.ReportMergedRequest) bool, error) {
 	return ingest.MergedHandler(c.discovery.Relay()), nil
 }
@@ -162,7 +162,6 @@ func processName() string {
 	return fmt.Sprintf("%s/%d", host, os.Getpid())
 }
 
-// peerName returns the name of the authenticated peer.
 func peerName(ctx context.Context) (string, error) {
 	p := identity.PeerFromContext(ctx)
 	if p.Anonymous() {
@@ -183,7 +182,7 @@ func (c *controlRole) openArtifact(ctx context.Context, digest string) (io.ReadC
 	return r, err
 }
 
-// viewStatus combines subscriber and acknowledgement state for the API.
+// viewStatus tells the API which clients subscribe to endpoint updates and have acknowledged them.
 type viewStatus struct {
 	*viewstream.Inspector
 	*acks.Tracker
@@ -228,7 +227,7 @@ func checkPort(ctx context.Context, address string) error {
 	return conn.Close()
 }
 
-// verdictAdapter exposes the discovery engine's readiness verdicts to the deploy controller.
+// verdictAdapter lets the deploy controller ask the discovery engine whether an instance is ready.
 type verdictAdapter struct{ *engine.Engine }
 
 func (v verdictAdapter) Lookup(service, instance string) controller.Verdict {
@@ -236,8 +235,8 @@ func (v verdictAdapter) Lookup(service, instance string) controller.Verdict {
 	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Reason: r.Reason}
 }
 
-// denialMetrics counts requests denied by service policies. Denied outcome reports are counted as
-// discarded evidence instead.
+// denialMetrics counts the endpoint subscriptions and lookups that service policies deny. Denied
+// reports of request results are counted elsewhere, as discarded health data.
 type denialMetrics struct{ total *prometheus.CounterVec }
 
 func newDenialMetrics(r *prometheus.Registry) denialMetrics {

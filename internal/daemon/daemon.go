@@ -138,7 +138,7 @@ func startTask(ctx context.Context, f func(context.Context) error) *task {
 	return r
 }
 
-// stop cancels the task and returns its error. A nil task was never started.
+// stop cancels the task, waits for it and returns its error. It does nothing on a nil task.
 func (r *task) stop() error {
 	if r == nil {
 		return nil

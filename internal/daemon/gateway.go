@@ -24,7 +24,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
-// gatewayRole runs a gateway: the proxy, its route and view clients, and certificate renewal.
+// gatewayRole runs a gateway: its proxy, its route and endpoint updates, and certificate renewal.
 type gatewayRole struct {
 	p       *process
 	keys    *identity.Keystore
@@ -125,7 +125,7 @@ func (g *gatewayRole) checkReady() error {
 	}
 }
 
-// registerAgeMetrics exports the age of the cached route table and views.
+// registerAgeMetrics exports the age of the gateway's cached route table and endpoint lists.
 func (g *gatewayRole) registerAgeMetrics() {
 	for name, age := range map[string]func() time.Duration{
 		"table": func() time.Duration { return g.routes.Status().Age },
@@ -139,8 +139,8 @@ func (g *gatewayRole) registerAgeMetrics() {
 	}
 }
 
-// isIsolated reports whether the gateway has been without view updates for longer than
-// isolationThreshold.
+// isIsolated reports whether the gateway has been cut off from the control plane's endpoint updates
+// for longer than isolationThreshold.
 func (g *gatewayRole) isIsolated() bool {
 	s := g.views.Status()
 	return !s.Connected && s.Age > isolationThreshold
@@ -196,12 +196,12 @@ func (g *gatewayRole) stop(deregister bool) error {
 	return errors.Join(err, g.reportTask.stop(), g.routeTask.stop(), g.viewTask.stop(), g.renewTask.stop(), g.revocationTask.stop())
 }
 
-// lateViews is a placeholder for the view client, which can be opened only after the gateway has
-// locked the cache directory.
+// lateViews lets the gateway be created before its client for views (endpoint lists). Client is set
+// later, because it can be opened only after the gateway has locked the cache directory.
 type lateViews struct{ *viewclient.Client }
 
-// lateRoutes is a placeholder for the route client, which calls the gateway and so is created after
-// it.
+// lateRoutes lets the gateway be created before its client for route updates. Client is set later,
+// because creating it requires the gateway.
 type lateRoutes struct{ *routeclient.Client }
 
 // Gateway runs a gateway until ctx is done.

@@ -59,7 +59,7 @@ func openHost(p *process, cfg hostConfig) (*hostRole, error) {
 	return h, nil
 }
 
-// serve adopts existing instances and starts supervising them.
+// serve starts the host, which takes over any instances that its previous process left running.
 func (h *hostRole) serve(ctx context.Context) {
 	h.runTask = startTask(ctx, h.host.Run)
 	h.renewTask = startTask(ctx, h.member.Run)

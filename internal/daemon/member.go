@@ -20,8 +20,8 @@ func (p *process) roleDir(role identity.Role, name string) string {
 	return filepath.Join(p.Data, string(role), name)
 }
 
-// openKeys initializes a role's directory and opens the keystore in it. replaceCorrupt is for roles
-// that can obtain a new identity without an operator.
+// openKeys initializes a role's directory and opens its keystore. If replaceCorrupt is set, a corrupt
+// identity is discarded; set it only if the role can rejoin without an operator.
 func openKeys(p *process, dir string, role identity.Role, replaceCorrupt bool) (*identity.Keystore, error) {
 	if err := dataformat.InitRoleDir(dir); err != nil {
 		return nil, dataDirError(dir, err)
@@ -35,8 +35,9 @@ func openKeys(p *process, dir string, role identity.Role, replaceCorrupt bool) (
 	return identity.OpenKeystore(dir, opts...)
 }
 
-// runMember opens the ops port, joins if necessary, calls serve, and waits until ctx is done or the
-// task that serve returns has ended. A role that has joined before starts without the control plane.
+// runMember starts the health and metrics server, joins the cluster if necessary, and calls serve. It
+// then waits until ctx is done or the task that serve returned has ended. A role that has joined
+// before can start while the control plane is down.
 func (p *process) runMember(ctx context.Context, m *enroll.Member, opsAddr string, serve func(opsAddr string) *task) (err error) {
 	if opsAddr, err = p.serveOps(opsAddr); err != nil {
 		return err

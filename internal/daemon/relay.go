@@ -71,7 +71,7 @@ func openRelay(p *process, o options.Relay) (*relayRole, error) {
 	return r, nil
 }
 
-// checkReady succeeds if the relay can serve views.
+// checkReady succeeds if the relay can serve endpoint lists to clients.
 func (r *relayRole) checkReady() error {
 	if !r.relay.CanServe() {
 		return errors.New("no endpoints are cached, and the control plane has not been reached")
@@ -94,7 +94,8 @@ func (r *relayRole) serve(ctx context.Context) {
 	r.renewTask = startTask(ctx, r.member.Run)
 }
 
-// stop drains subscribers before disconnecting, so that the control plane learns of the shutdown.
+// stop shuts the relay down. It stays connected to the control plane while its clients move
+// elsewhere, so that the control plane learns of the shutdown.
 func (r *relayRole) stop() error {
 	if r.upstreamTask == nil {
 		return errors.Join(r.listener.Close(), r.lock.Close())

@@ -104,7 +104,7 @@ func hostName(zone string) string { return "host-" + zone }
 
 func proberName(zone string) string { return "prober-" + zone }
 
-// leadershipTimeout is slightly longer than a crashed leader's lease takes to expire.
+// leadershipTimeout limits the wait to become leader. It just outlasts a crashed leader's lease.
 const leadershipTimeout = 12 * time.Second
 
 // awaitLeadership waits for the local replica to be elected. `up` cannot run as a standby: its

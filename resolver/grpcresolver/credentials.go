@@ -12,9 +12,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// Credentials wraps c, which must use TLS with SPIFFE certificates, to detect reused addresses. The
-// handshake fails if the server belongs to a different service or slot than the picked endpoint. The
-// call then uses another endpoint, and no failure is reported.
+// Credentials wraps c, which must use TLS with SPIFFE certificates, to detect that another instance
+// has taken over an endpoint's address. The handshake fails if the certificate names a different
+// service or slot (a replica's identity across restarts). The call then uses another endpoint, and no
+// failure is reported.
 func Credentials(c credentials.TransportCredentials) credentials.TransportCredentials {
 	return verifyingCredentials{c}
 }

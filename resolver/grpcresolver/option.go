@@ -110,8 +110,8 @@ func (w *watch) forwardUpdates(ctx context.Context) {
 	}
 }
 
-// updateState sends the endpoints in rotation to the ClientConn. Errors other than ErrNotSubscribed
-// are left to the picker.
+// updateState sends the service's usable endpoints to gRPC. If err is ErrNotSubscribed, it reports
+// that instead. Other errors are ignored here, because each RPC sees them when it picks.
 func (w *watch) updateState(got resolver.Resolution, err error) {
 	if errors.Is(err, resolver.ErrNotSubscribed) {
 		w.cc.ReportError(err)

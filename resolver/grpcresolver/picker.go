@@ -105,8 +105,8 @@ func (p *picker) pickReady(attempts *call, unary bool) (balancer.PickResult, boo
 	return balancer.PickResult{}, false
 }
 
-// retry picks an endpoint for a retry, charging the budget once. It uses only ready connections and
-// does not wait.
+// retry picks an endpoint for another attempt at a failed RPC, spending one retry from the service's
+// retry budget. If no untried endpoint is connected, it fails instead of waiting.
 func (p *picker) retry(attempts *call, unary bool, options []resolver.Option) (balancer.PickResult, error) {
 	pick, err := p.target.r.Pick(p.target.service, options...)
 	if err != nil { // a status error stops grpc-go from retrying

@@ -65,7 +65,7 @@ func (b *requestBody) Read(p []byte) (int, error) {
 	return b.ReadCloser.Read(p)
 }
 
-// markSending records that a transport is using the body, and returns u.
+// markSending records that a transport is using the body, and returns b.
 func (b *requestBody) markSending() *requestBody {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -21,7 +21,7 @@ const (
 	// DefaultAttempts is the default limit on attempts per request, including the first. Attempts that
 	// fail to connect or reach the wrong instance are not counted.
 	DefaultAttempts = 3
-	// maxCandidates limits the instances tried per request, including uncounted attempts.
+	// maxCandidates limits the instances tried per request, even if connecting to them fails.
 	maxCandidates = 8
 	// InstanceHeader is the response header in which a server can return its instance ID. If it differs
 	// from the picked instance, the address was reused: no failure is reported, and the request is
@@ -139,7 +139,7 @@ type exchange struct {
 	counted int               // attempts that may have reached the picked instance
 }
 
-// run makes attempts until one is final or no retry is allowed.
+// run sends the request to the picked instance, and retries failures on others while allowed.
 func (x *exchange) run(pick resolver.Pick) (*http.Response, error) {
 	for {
 		a := x.attempt(pick)

@@ -166,7 +166,7 @@ func (srv *Server) Stop() {
 	}
 }
 
-// Restart stops the server if it is running, starts it with the next epoch and republishes its views.
+// Restart stops the server if it is running, starts it as a new leader and republishes its views.
 func (srv *Server) Restart() error {
 	srv.Stop()
 	srv.mu.Lock()

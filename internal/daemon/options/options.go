@@ -45,7 +45,7 @@ type ControlPlane struct {
 	MaxArtifacts int64
 	// Region names the region of a new cluster. Empty accepts the stored region.
 	Region string
-	// ReconnectFloor is the minimum number of subscribers admitted per 10 s; zero means 500.
+	// ReconnectFloor is the lowest limit on new client connections per 10 s; zero means 500.
 	ReconnectFloor int
 }
 

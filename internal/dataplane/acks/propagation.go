@@ -67,7 +67,7 @@ func (t *Tracker) MissedObjectives() map[string]string {
 	return out
 }
 
-// describeStaleLocked lists the subscribers that have not acknowledged the last withdrawal.
+// describeStaleLocked lists the subscribers that have not acknowledged the last endpoint removal.
 func (t *Tracker) describeStaleLocked(svc *serviceState, now time.Duration) string {
 	last, ok := svc.ledger.Last(slo.Withdrawal)
 	if !ok {
@@ -145,7 +145,8 @@ func (t *Tracker) Lag(service string, n slo.Number) time.Duration {
 	return max(t.Now()-since, 1)
 }
 
-// ExpectedWithin returns how much longer instance stops wait for a client session to reconnect.
+// ExpectedWithin returns the time left for a disconnected client session to reconnect. Planned stops
+// of the service's instances wait that long for it.
 func (t *Tracker) ExpectedWithin(service string, session uint64) time.Duration {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

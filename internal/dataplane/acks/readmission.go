@@ -35,7 +35,7 @@ func (t *Tracker) SessionCounts() map[string]int {
 	return counts
 }
 
-// DeferredUntil returns when all subscribers whose admission was deferred should have retried.
+// DeferredUntil returns when all subscribers refused by the rate limit should have retried.
 func (t *Tracker) DeferredUntil() time.Time { return t.startedAt.Add(t.deferrals.retryDeadline()) }
 
 // Inherit starts waiting for the previous leader's clients to reconnect. population is their

@@ -127,7 +127,7 @@ func (s *Subscription) relayedDisconnection(w *reconnectGroup, now time.Duration
 const maxRelayedSessions = 1 << 18
 
 // applySessionChanges applies the connects and disconnects in a relay's report to x. It returns how
-// many sessions lost their last connection; they share w's reconnect deadline.
+// many client sessions lost their last connection, and expects those to reconnect by w's deadline.
 func (s *Subscription) applySessionChanges(r Report, x *sessions, w *reconnectGroup, now time.Duration) (missing int) {
 	connections := s.relay.connections
 	remove := func(id uint64, a *disconnection) {

@@ -40,7 +40,7 @@ type disconnection struct {
 	wave      *reconnectGroup // determines its reconnect deadline
 }
 
-// maxAbsence is the longest time that a disconnected session counts as stale.
+// maxAbsence is the longest time that a disconnected client can delay stopping an instance.
 const maxAbsence = routing.Grace + routing.MaxExtension
 
 // deadline returns when to stop waiting for a disconnected session, in Tracker.Now time.
@@ -48,9 +48,9 @@ func (x *sessions) deadline(a disconnection) time.Duration {
 	return min(max(a.wave.admitted+a.wave.slack, x.deferrals.retryDeadline()), a.since+maxAbsence)
 }
 
-// deferrals records when all subscribers that were deferred should have retried. A subscriber
-// names its services only after admission, so this time applies to every missing session.
-// It is safe for concurrent use.
+// deferrals records when all subscribers refused by the connection rate limit should have retried. A
+// refused subscriber has not yet named its services, so this time applies to every disconnected
+// session. It is safe for concurrent use.
 type deferrals struct{ deadline atomic.Int64 }
 
 func (d *deferrals) retryDeadline() time.Duration { return time.Duration(d.deadline.Load()) }
@@ -163,8 +163,8 @@ func (x *sessions) reconnectTimeLeft(id uint64, now time.Duration) time.Duration
 	return max(0, x.deadline(x.missing[id])-now)
 }
 
-// expire marks sessions past their reconnect deadline as overdue. It returns their number, keyed by
-// the version after which they owed acknowledgements.
+// expire marks sessions past their reconnect deadline as overdue. It returns how many it marked,
+// grouped by the newest view version that each no longer needed to acknowledge.
 func (x *sessions) expire(now time.Duration) map[slo.Number]int {
 	expired := map[slo.Number]int{}
 	if x.inherited > 0 && now >= x.deadline(x.inheritedAbsence) {

@@ -77,7 +77,7 @@ func (t *Tracker) Join(s *Subscription, sub *Subscriber, service string, cached 
 	}
 }
 
-// Ack records that the subscriber is using version v and no earlier one. The output must have
+// Ack records that the subscriber is using view version v and no earlier one. The caller must have
 // checked that v was published.
 func (t *Tracker) Ack(s *Subscription, v view.Version) {
 	t.mu.RLock()

@@ -57,8 +57,8 @@ type serviceState struct {
 	ledger slo.Tracker // measures acknowledgement latency
 }
 
-// New attaches a Tracker to views. Call it before adding any output to views, so that the tracker
-// knows of a view before a subscriber can use it.
+// New returns a Tracker that observes views. Call it before attaching any view server to views, so
+// that the tracker knows of a view before a subscriber can use it.
 func New(views *viewwatch.Watch, cfg Config) *Tracker {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now

@@ -13,7 +13,7 @@ import (
 const (
 	// Window is the sliding window over which admissions are counted.
 	Window = 10 * time.Second
-	// DefaultFloor is the floor that applies unless one is configured.
+	// DefaultFloor is the default for the lowest limit on a region's admissions per Window.
 	DefaultFloor = 500
 	// burst is how many subscribers a gate admits at once before it paces them.
 	burst = 50
@@ -136,8 +136,8 @@ func belowLimitAt(times []time.Duration, limit int, span time.Duration) time.Dur
 	return times[len(times)-limit] + span
 }
 
-// pace returns the low-priority admissions allowed per tenth of a window, with headroom for uneven
-// jitter.
+// pace returns how many low-priority subscribers may connect per tenth of a Window. It allows a
+// margin, because their randomized retries arrive unevenly.
 func (g *Gate) pace() int { return max(min(burst, g.limit), g.limit/10+g.limit/50) }
 
 // scheduleRetry assigns the class's next retry time and returns the delay until then.
@@ -161,7 +161,7 @@ type Population struct {
 	peak, previousPeak int
 }
 
-// peakPeriod is the minimum time for which a peak counts.
+// peakPeriod is the minimum time for which Population remembers its highest subscriber count.
 const peakPeriod = time.Hour
 
 // RestorePopulation returns a Population with a size that was persisted before a restart.

@@ -160,7 +160,8 @@ const (
 	SourceStream = "stream"
 )
 
-// FlushDelay batches changes, and lets their acknowledgements go out before the write starts.
+// FlushDelay is the wait between a change and its write to disk. It batches changes, and lets their
+// acknowledgements go out first.
 const FlushDelay = 5 * time.Millisecond
 
 // FlushLoop calls flush after each signal on dirty, every second while flush reports failure, and

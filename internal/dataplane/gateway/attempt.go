@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// attempt is one try at sending a request to an instance, under one permit.
+// attempt is one try at sending a request to the instance that the queue assigned to it.
 type attempt struct {
 	x       *exchange
 	backend *backend
@@ -33,7 +33,7 @@ type attempt struct {
 	reuse, closed bool
 }
 
-// try sends the request under the current permit and reports whether it should be retried.
+// try sends the request to its assigned instance and reports whether it should be retried.
 func (x *exchange) try() (retry bool) {
 	a := attempt{x: x, backend: x.ticket.inst.Owner.(*backend)}
 	refused, start := false, time.Now()
@@ -235,7 +235,6 @@ func earlier(a, b time.Time) time.Time {
 	return b
 }
 
-// unexpectedEOF converts io.EOF to io.ErrUnexpectedEOF.
 func unexpectedEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF

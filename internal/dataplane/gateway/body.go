@@ -250,8 +250,8 @@ func (b *body) writeTrailers(c *upstreamConn) {
 	c.bw.WriteString("\r\n")
 }
 
-// attach directs the body to c, after the request header, and sends the buffered part. deadline is
-// the first-byte deadline, excluding upload time.
+// attach makes c the body's destination and sends the part buffered so far. The request header must
+// be written first. deadline is when the response must start, not counting upload time.
 func (b *body) attach(c *upstreamConn, deadline time.Time) error {
 	if b.src == nil {
 		c.bw.Write(b.buffered)
@@ -274,8 +274,8 @@ func (b *body) attach(c *upstreamConn, deadline time.Time) error {
 	return nil
 }
 
-// detach stops writing to c and reports whether it can be reused, which requires keep and a fully
-// written request. Otherwise it closes c.
+// detach stops writing the body to c. It returns true, meaning that c can be reused, if keep is set
+// and the whole request was written. Otherwise it closes c.
 func (b *body) detach(c *upstreamConn, keep bool) bool {
 	if b.src == nil {
 		if keep = keep && b.sent; !keep {
@@ -296,7 +296,7 @@ func (b *body) detach(c *upstreamConn, keep bool) bool {
 	return keep && b.sent
 }
 
-// markResponded clears the first-byte deadline.
+// markResponded records that the response has started, and clears the deadline for its first byte.
 func (b *body) markResponded(c *upstreamConn) error {
 	b.deadlineMu.Lock()
 	defer b.deadlineMu.Unlock()

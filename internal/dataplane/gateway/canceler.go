@@ -19,7 +19,6 @@ type canceler struct {
 
 type closer interface{ Close() }
 
-// closerFunc adapts a function to closer.
 type closerFunc func()
 
 func (f closerFunc) Close() { f() }

@@ -52,8 +52,8 @@ func (a *attempt) nextChunkBuffered() bool {
 	return err == nil && bytes.IndexByte(bytes.TrimPrefix(b, []byte("\r\n")), '\n') >= 0
 }
 
-// canCheckFirstChunk reports whether the buffer contains body data, the final chunk, invalid framing
-// or a partial chunk header.
+// canCheckFirstChunk reports whether the response's first chunk has begun to arrive and can be
+// validated: the buffer holds body data, the final chunk, invalid framing or a partial chunk header.
 func (a *attempt) canCheckFirstChunk() bool {
 	b, err := a.c.br.Peek(a.c.br.Buffered())
 	if err != nil || len(b) == 0 {

@@ -18,7 +18,8 @@ import (
 
 const heartbeatInterval = time.Second
 
-// creditServer serves the streams on which hosts offer instances and credits.
+// creditServer serves the streams on which hosts announce their instances and grant credits. Each
+// credit lets this gateway send one concurrent request to an instance.
 type creditServer struct {
 	pb.UnimplementedCreditServiceServer
 	g *Gateway
@@ -142,8 +143,8 @@ func (s *creditServer) removeInstance(h *host, id string) {
 	})
 }
 
-// acceptOffer adds an offered instance if its slot was assigned to the host. Otherwise it refuses
-// the credits, which makes the host offer again later. The caller holds h.mu.
+// acceptOffer adds the instance that a host announces in o, if the control plane assigned it to that
+// host. Otherwise it sends a refusal, and the host tries again later. The caller holds h.mu.
 func (s *creditServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 	id := o.GetInstance()
 	err := s.authorize(h, o)
@@ -166,7 +167,7 @@ func (s *creditServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 	})
 }
 
-// maxPendingRefusals bounds the memory used for a host that does not read its stream.
+// maxPendingRefusals limits the refusal messages queued for a host that does not read its stream.
 const maxPendingRefusals = 4096
 
 // authorize checks that the control plane assigned the offered instance's slot to host h.

@@ -55,7 +55,7 @@ func (l *downstreamListener) remove(c *downstreamConn) {
 	delete(l.open, c)
 }
 
-// wakeUp wakes the scanner after a request has started.
+// wakeUp tells the goroutine that scans for long-running requests that a request has started.
 func (l *downstreamListener) wakeUp() {
 	if l.sleeping.Load() && l.sleeping.CompareAndSwap(true, false) {
 		notify.Signal(l.wake)

@@ -82,7 +82,6 @@ func (x *exchange) finish() {
 	exchangePool.Put(x)
 }
 
-// stopWatching stops disconnect detection.
 func (x *exchange) stopWatching() {
 	if !x.client.finishRequest() {
 		x.pooledCanceler = newCanceler()

@@ -73,7 +73,7 @@ func New(cfg Config) (*Gateway, error) {
 // PublicAddr returns the address that accepts client requests.
 func (g *Gateway) PublicAddr() net.Addr { return g.public.Addr() }
 
-// HostAddr returns the address that accepts the hosts' credit streams.
+// HostAddr returns the address to which hosts connect to announce their instances and capacity.
 func (g *Gateway) HostAddr() net.Addr { return g.hostListener.Addr() }
 
 // TableVersion returns the version of the route table in use, or zero if there is none.
@@ -84,7 +84,7 @@ func (g *Gateway) TableVersion() view.Version {
 	return view.Version{}
 }
 
-// ConnectedHosts returns the sorted names of the hosts with an open credit stream.
+// ConnectedHosts returns the sorted names of the hosts with an open stream to this gateway.
 func (g *Gateway) ConnectedHosts() []string { return g.router.connectedHosts() }
 
 // Waiting returns the number of queued requests for each service that has any.

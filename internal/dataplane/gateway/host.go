@@ -55,8 +55,9 @@ func (rt *router) ensureHost(name string) *host {
 	return h
 }
 
-// attach registers a host's new stream, replacing any previous one. The welcome message is a snapshot
-// of the credits held, and only later changes follow it, so no credit is counted twice.
+// attach registers a host's new stream, replacing any previous one. It fills welcome, the first
+// message, with the request capacity (credits) that the gateway holds for the host's instances. Only
+// later changes follow it, so no credit is counted twice.
 func (rt *router) attach(name string, welcome *pb.CreditWelcome) (*host, *outbox) {
 	box, h := newOutbox(), rt.ensureHost(name)
 	h.mu.Lock()
@@ -97,7 +98,7 @@ func (rt *router) detach(h *host, box *outbox) {
 	rt.replaceOutbox(box, nil)
 }
 
-// replaceOutbox swaps old for next among the host streams sent queue lengths. Either may be nil.
+// replaceOutbox replaces old with next in the list of connected hosts' outboxes. Either may be nil.
 func (rt *router) replaceOutbox(old, next *outbox) {
 	boxes := slices.DeleteFunc(slices.Clone(*rt.boxes.Load()), func(o *outbox) bool { return o == old })
 	if next != nil {
@@ -113,7 +114,7 @@ func (rt *router) broadcastDemand(group string, n int) {
 	}
 }
 
-// offer adds an offered instance and its credits.
+// offer registers the instance that host h announces in o, and adds the request capacity granted.
 func (rt *router) offer(h *host, o *pb.InstanceOffer) error {
 	key := dispatch.Key{Service: o.GetService(), Group: o.GetGroup()}
 	if o.GetInstance() == "" || key.Service == "" || key.Group == "" || o.GetRevision() == "" || o.GetAddress() == "" {
@@ -152,7 +153,7 @@ func (rt *router) backend(h *host, id string) *backend {
 	return nil
 }
 
-// withdraw stops dispatching to an instance. An unknown instance is acknowledged immediately.
+// withdraw stops new requests to instance id and confirms this to host h, even if id is unknown.
 func (rt *router) withdraw(h *host, id string) {
 	b := rt.backend(h, id)
 	if b == nil {
@@ -166,7 +167,7 @@ func (rt *router) withdraw(h *host, id string) {
 	b.shard.execute(b.shard.q.Terminate(id), nil)
 }
 
-// recall gives n credits of instance id back to host h, as they become idle.
+// recall gives host h back the capacity for n concurrent requests to instance id, as it frees up.
 func (rt *router) recall(h *host, id string, n int) {
 	b := rt.backend(h, id)
 	if b == nil {

@@ -61,7 +61,8 @@ func closeIfBodyUnread(c net.Conn, s http.ConnState) {
 	}
 }
 
-// linger drains c in the background. It returns false after stopLingering.
+// linger discards c's remaining input in the background before closing it, so that a TCP reset does
+// not destroy the response. It returns false after stopLingering.
 func (l *downstreamListener) linger(c *downstreamConn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -103,7 +104,7 @@ func (l *downstreamListener) isLingering(c *downstreamConn) bool {
 	return ok
 }
 
-// stopLingering closes all lingering connections and prevents new ones.
+// stopLingering closes the connections kept open only to discard input, and prevents new ones.
 func (l *downstreamListener) stopLingering() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

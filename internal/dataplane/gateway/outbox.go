@@ -8,8 +8,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
-// outbox buffers outgoing messages for one credit stream. Updates are coalesced, so its size is
-// bounded by the number of instances and groups.
+// outbox buffers the messages waiting to be sent to one host. Updates are merged, so its size is
+// bounded by the number of instances and request groups.
 type outbox struct {
 	wake     chan struct{} // capacity 1
 	replaced chan struct{} // closed when a newer stream takes its place
@@ -53,8 +53,8 @@ func (o *outbox) command(c *dispatch.Command) {
 	})
 }
 
-// dropCredits discards an instance's pending credit updates, which the welcome snapshot already
-// reflects.
+// dropCredits discards the unsent messages about an instance's returned or refused capacity. The
+// stream's first message (the welcome) already accounts for them.
 func (o *outbox) dropCredits(instance string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -134,8 +134,8 @@ func (rt *router) ensureShardLocked(k dispatch.Key) *shard {
 	return sh
 }
 
-// pruneLocked deletes unused shards. A request that still refers to one is displaced and selects a
-// group again.
+// pruneLocked deletes the queues that have no route, requests or instances. A request that still
+// refers to a deleted queue is routed again.
 func (rt *router) pruneLocked() {
 	for k, sh := range rt.shards {
 		sh.mu.Lock()
@@ -211,14 +211,14 @@ func (sh *shard) expire(t *ticket, now time.Duration) bool {
 	return sh.execute(sh.q.Expire(&t.Request, now), t)
 }
 
-// release frees a permit after its attempt has finished.
+// release frees the capacity that a request held on this instance, once its attempt has finished.
 func (b *backend) release() {
 	b.shard.mu.Lock()
 	b.shard.execute(b.shard.q.Release(b.inst), nil)
 	b.shard.mu.Unlock()
 }
 
-// releaseRefused frees a permit whose connection was refused.
+// releaseRefused is like release, but also suspends the instance because it refused the connection.
 func (b *backend) releaseRefused() {
 	b.shard.mu.Lock()
 	b.shard.execute(b.shard.q.Refused(b.inst), nil)

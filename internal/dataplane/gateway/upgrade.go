@@ -41,8 +41,8 @@ func (x *exchange) validUpgrade(upgrade []string) bool {
 	return named
 }
 
-// switchProtocols forwards a 101 response and tunnels between the connections. The permit is held
-// until both directions close.
+// switchProtocols forwards a 101 response and tunnels between the client and the instance. The
+// request counts against the instance's concurrency limit until both directions close.
 func (a *attempt) switchProtocols(h head) error {
 	x, c := a.x, a.c
 	if to := h.header["Upgrade"]; !x.validUpgrade(to) {

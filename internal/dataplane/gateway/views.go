@@ -49,7 +49,7 @@ func (rt *router) subscribeLocked(ix *index) {
 	}
 }
 
-// failOpen calls [dispatch.Queue.FailOpen] on every queue.
+// failOpen lets each queue use unhealthy instances if it has waited too long for a healthy one.
 func (rt *router) failOpen(now time.Duration) {
 	rt.mu.Lock()
 	shards := slices.Collect(maps.Values(rt.shards))

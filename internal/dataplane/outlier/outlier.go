@@ -30,7 +30,8 @@ func (c Counts) FailureRate() float64 {
 const (
 	// minSample is the number of results below which counts decay slowly.
 	minSample = 32
-	// minLogLikelihoodRatio is reached by chance in fewer than one of a million comparisons.
+	// minLogLikelihoodRatio is the threshold for deciding that two failure rates differ. Chance alone
+	// reaches it in fewer than one of a million comparisons.
 	minLogLikelihoodRatio = 14
 )
 

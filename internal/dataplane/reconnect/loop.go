@@ -84,9 +84,10 @@ func (l Loop) Run(ctx context.Context) {
 	}
 }
 
-// backoff returns minDelay plus jitter. After an unexpected disconnection many clients reconnect
-// together, so the jitter spans at least Spread. A redirected or deferred client is already scheduled
-// and needs less: a tenth of minDelay, in case the server gave every client the same delay.
+// backoff returns the wait before reconnecting: minDelay plus random jitter. After an unexpected
+// disconnection many clients reconnect together, so the jitter spans at least Spread. If the server
+// redirected the client or chose its delay, a tenth of minDelay is enough to separate clients that
+// were given the same delay.
 func (l Loop) backoff(attempt int, minDelay time.Duration, redirected bool) time.Duration {
 	limit := min(cmp.Or(l.MaxBackoff, backoffCap), backoffBase<<min(attempt, 10))
 	if minDelay > 0 || redirected {

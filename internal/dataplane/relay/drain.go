@@ -35,9 +35,9 @@ func (r *Relay) Drain(ctx context.Context) {
 	}
 }
 
-// drainTime returns the period over which to redirect n subscribers to a number of other servers
-// (others) that each admit share per window. It uses half that rate if the time left (within) allows,
-// because a rejected subscriber has no stream while it waits.
+// drainTime returns how long to spend redirecting n subscribers. others is the number of remaining
+// servers, each of which admits share subscribers per admission.Window. A rejected subscriber has no
+// stream while it waits, so it uses only half that rate if the time left (within) allows.
 func drainTime(n, share, others int, within time.Duration) time.Duration {
 	rate := cmp.Or(share, admission.DefaultFloor) * max(1, others)
 	shortest := admission.TimeToAdmit(n, rate)

@@ -34,7 +34,7 @@ type reportedState struct {
 	deferredUntil time.Time // when rate-limited subscribers should have retried
 }
 
-// OnWelcome starts serving subscribers under the upstream epoch.
+// OnWelcome starts serving subscribers under the leader epoch that the control plane announced.
 func (r *Relay) OnWelcome(e view.Epoch, region string) {
 	r.server.SetRegion(region)
 	r.server.Views.Begin(e)
@@ -48,7 +48,7 @@ func (r *Relay) publish(v *view.Service, kind viewdiff.ChangeKind) {
 	r.server.Views.Publish(v, kind)
 }
 
-// OnMessage handles admission parameters and roster requests from the control plane.
+// OnMessage handles the control plane's connection rate limits and requests for subscriber lists.
 func (r *Relay) OnMessage(m *pb.SubscribeResponse) {
 	switch m := m.GetMessage().(type) {
 	case *pb.SubscribeResponse_Admission:

@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
-// epochWait limits how long applying a table waits for its new epoch to be persisted.
+// epochWait limits how long a route update waits for a new leader's epoch to be written to disk.
 const epochWait = time.Second
 
 var tableFile = cachefile.Format{Magic: "fairlead-table", Description: "the route table", Version: 1}

@@ -217,7 +217,8 @@ type dirLock struct{ file *os.File }
 
 const lockName = "lock"
 
-// errDirInUse is not fatal: views are still cached in memory.
+// errDirInUse means that another process has locked the cache directory. It is not fatal: views are
+// still cached in memory.
 var errDirInUse = errors.New("the directory is locked by another process; give each process its own")
 
 func (l *dirLock) acquire(dir string) error {

@@ -25,7 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// maxHeartbeatInterval caps the interval that a server can announce.
+// maxHeartbeatInterval is the longest time between heartbeats that the client accepts from a server.
 const maxHeartbeatInterval = time.Minute
 
 // closeTimeout limits how long shutdown waits for the server to confirm the end of the stream.
@@ -311,7 +311,7 @@ func (s *viewSession) applyChange(ctx context.Context, p *pb.ViewChange) error {
 	return nil
 }
 
-// requestFull makes the sender request full views.
+// requestFull has the sending goroutine ask for the services' complete views instead of deltas.
 func (s *viewSession) requestFull(ctx context.Context, services ...string) {
 	select {
 	case s.resync <- services:
@@ -337,7 +337,8 @@ func (s *viewSession) retryLater(ctx context.Context, refused []*pb.ServiceRejec
 // isLimitExceeded reports whether a rejection was caused by capacity rather than policy.
 func isLimitExceeded(r *pb.ServiceRejection) bool { return r.GetRetry().AsDuration() > 0 }
 
-// fullViewRequest returns a request for the services that are still subscribed, or nil.
+// fullViewRequest builds a request for the full views of those services that are still subscribed. It
+// returns nil if none are.
 func (s *viewSession) fullViewRequest(services []string) *pb.SubscribeRequest {
 	e := &pb.SubscriptionEdit{}
 	for _, service := range services {
@@ -351,7 +352,8 @@ func (s *viewSession) fullViewRequest(services []string) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Edit{Edit: e}}
 }
 
-// pendingEdits updates subscribed to the desired set and returns the difference, or nil.
+// pendingEdits returns a request that changes the stream's subscriptions to the ones the client
+// wants, or nil if they already match. It applies the same changes to subscribed.
 func (c *Client) pendingEdits(subscribed map[string]bool) *pb.SubscribeRequest {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -128,14 +128,14 @@ type Event struct {
 	Version                       view.Version
 }
 
-// Epoch returns the epoch last received, or the one on disk after a restart.
+// Epoch returns the leader's epoch (its term) as last received, or as read from disk at startup.
 func (c *Client) Epoch() view.Epoch {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.marks.Last()
 }
 
-// Region returns the region that came with Epoch.
+// Region returns the region name that a server last reported, or that was read from disk.
 func (c *Client) Region() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

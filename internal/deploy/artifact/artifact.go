@@ -39,14 +39,14 @@ type Store struct {
 	requested  sync.Map     // digest to the time.Time of the last Has or Put
 }
 
-// Pin blocks collection until release is called. Hold it from Check until the record that refers
-// to the artifact is committed.
+// Pin prevents the deletion of unused artifacts until release is called. Call it before Check, and
+// release it once the record that refers to the artifact is committed.
 func (s *Store) Pin() (release func()) {
 	s.collecting.RLock()
 	return s.collecting.RUnlock
 }
 
-// Check returns an error unless the digest is empty or stored.
+// Check returns an error unless an artifact with the digest is stored. An empty digest is accepted.
 func (s *Store) Check(ctx context.Context, digest string) error {
 	if digest == "" {
 		return nil
@@ -59,7 +59,7 @@ func (s *Store) Check(ctx context.Context, digest string) error {
 	return err
 }
 
-// Has reports whether an artifact is stored, and if so restarts its grace period.
+// Has reports whether an artifact is stored, and if so postpones its garbage collection.
 func (s *Store) Has(ctx context.Context, digest string) (bool, error) {
 	if err := service.CheckDigest(digest); err != nil {
 		return false, err
@@ -123,7 +123,7 @@ func (v *verifier) Read(p []byte) (int, error) {
 	return n, io.EOF
 }
 
-// Authorize returns nil if the host has a slot of a revision that uses the artifact.
+// Authorize allows a host to download an artifact only if it is assigned a revision that uses it.
 func (s *Store) Authorize(ctx context.Context, host, digest string) error {
 	if err := service.CheckDigest(digest); err != nil {
 		return err

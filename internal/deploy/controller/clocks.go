@@ -10,8 +10,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
-// clocks tracks how long conditions have lasted, on the leader's monotonic clock. All timers restart
-// with each term.
+// clocks holds the controller's timers, such as retry delays and how long a revision has been unused.
+// They use the leader's monotonic clock, and restart whenever a leader is elected.
 type clocks struct {
 	mu           sync.Mutex
 	waiting      map[string]retryTimer     // by saga ID
@@ -45,8 +45,9 @@ func newClocks() clocks {
 	return clocks{waiting: map[string]retryTimer{}, unreferenced: map[string]time.Time{}, exits: map[string]exitCount{}, contacts: map[string]gatewayContact{}}
 }
 
-// due reports whether the saga's backoff has elapsed since this leader first saw it waiting. A failed
-// undo blocks new requests, so each new generation retries it once immediately.
+// due reports whether saga r may be retried: its backoff has elapsed since this leader first saw it
+// waiting. A failed undo blocks new requests, so it is also retried once, immediately, whenever the
+// generation of the service's desired state increases.
 func (c *clocks) due(r saga.Record, generation int32) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -71,7 +72,7 @@ func (c *clocks) retryTime(id string) time.Time {
 	return c.waiting[id].until
 }
 
-// retryUndosNow skips the remaining backoff of all compensating sagas.
+// retryUndosNow makes every saga whose undo failed due for an immediate retry.
 func (c *clocks) retryUndosNow() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -101,7 +102,7 @@ const (
 	warmPrefix  = "warm "
 )
 
-// strayFor returns how long the slot has been running unassigned.
+// strayFor returns how long a host has been running a slot that is not assigned to it.
 func (c *clocks) strayFor(slotKey string) time.Duration {
 	return c.unreferencedFor(strayPrefix + slotKey)
 }
@@ -111,8 +112,8 @@ func (c *clocks) warmFor(revision string) time.Duration {
 	return c.unreferencedFor(warmPrefix + revision)
 }
 
-// newExits returns how many of a slot's totalExits need an event now. If the leader was just elected
-// (newTerm), it assumes that the previous leader recorded the existing exits.
+// newExits returns how many of a slot's process exits should now be added to the event history. A
+// newly elected leader (newTerm) assumes that its predecessor recorded the existing ones.
 func (c *clocks) newExits(slotKey string, totalExits int, newTerm bool) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()

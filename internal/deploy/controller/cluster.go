@@ -87,7 +87,8 @@ func (c *cluster) knownGateways() []service.KnownGateway {
 	return service.KnownGateways(c.mirror.gatewayRecords(), c.gateways.States(), time.Since(c.termStart))
 }
 
-// unreportedHosts returns the hosts, known to the store or to a gateway, whose instances are unknown.
+// unreportedHosts returns the hosts that have not told this leader which instances they run. It
+// considers every host that is known to the store or to a gateway.
 func (c *cluster) unreportedHosts(w *service.World) []string {
 	names := slices.AppendSeq(c.mirror.hostNames(), maps.Keys(w.GatewayByHost))
 	slices.Sort(names)

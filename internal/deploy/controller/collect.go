@@ -62,7 +62,8 @@ func (c *collectSaga) stopUnusedInstances(ctx context.Context, r *saga.Run) erro
 	return nil
 }
 
-// retire marks the saga's revision as retired, unless it is in use or is the failed release.
+// retire marks the saga's revision as retired. It skips a revision that is still in use, or whose
+// failed deploy is waiting for an operator to retry, replace or abort it.
 func (c *collectSaga) retire(_ context.Context, r *saga.Run) error {
 	s := c.op.snapshot()
 	rev := s.Revision(r.Record.Subject)

@@ -27,9 +27,9 @@ type Config struct {
 	Store    store.Store
 	Hosts    Hosts
 	Gateways Gateways
-	// Callers tracks the clients that route by views. If nil, the controller waits only for gateways.
+	// Callers tracks clients that call instances directly. If nil, only gateways are awaited.
 	Callers Callers
-	// Verdicts gates the readiness of new instances. If nil, every live instance is eligible.
+	// Verdicts supplies the health of new instances. If nil, every live one counts as healthy.
 	Verdicts Verdicts
 	// MinReady is how long an instance must be continuously live to be ready. The default is 3s.
 	MinReady time.Duration
@@ -158,8 +158,8 @@ func (c *Controller) AssessHosts(w *service.World) {
 	}
 }
 
-// PendingStops returns the service's stops that are waiting for callers to acknowledge a withdrawal.
-// It returns nil on a standby.
+// PendingStops returns the service's planned instance stops that are waiting for clients to stop
+// using those instances. It returns nil if this replica is not the leader.
 func (c *Controller) PendingStops(name string) []service.PendingStop {
 	if t := c.current(); t != nil {
 		return t.stops.list(name)

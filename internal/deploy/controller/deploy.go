@@ -42,7 +42,7 @@ func (ds *deploySaga) definition() saga.Definition {
 	}
 }
 
-// createRevision stages the new revision's record and reserves its number in the catalog.
+// createRevision adds the new revision's record and number to the saga's next commit.
 func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	d := s.Desired.Value
@@ -70,7 +70,7 @@ func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 	return nil
 }
 
-// install places the revision's slots and has each host check that it can run the program.
+// install chooses hosts for the new instances and has each check that it can run the program.
 func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 	rev := ds.op.subject(r)
 	parts, _, err := desiredRoutes(ds.op.snapshot(), rev.Value.Name)
@@ -91,8 +91,8 @@ func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-// placeAndPrepare places the slots and prepares their hosts. If a host is full or unresponsive, it
-// repeats the placement until the ready timeout expires.
+// placeAndPrepare chooses hosts for rev's instances and has them fetch and check the program. If a
+// host is full or unresponsive, it chooses again until the ready timeout expires.
 func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev service.Revision) (service.Revision, error) {
 	for {
 		limit := rev.Template.ReadyDeadline() - time.Since(ds.op.started)
@@ -186,7 +186,8 @@ func (ds *deploySaga) startInstances(ctx context.Context, r *saga.Run) error {
 	return ds.starter.assign(ctx, r, rev, rev.Slots)
 }
 
-// verifyInstances reports whether no slot is missing and no conflicting revision is running.
+// verifyInstances reports whether connected hosts still have their instances of the new revision and,
+// if revisions must not overlap, no other revision is running.
 func (ds *deploySaga) verifyInstances(_ context.Context, r *saga.Run) (bool, error) {
 	if ds.op.exclusive(r.Record.Subject) && len(ds.stopper.otherRevisions(r.Record.Subject)) > 0 {
 		return false, nil
@@ -212,8 +213,8 @@ func (ds *deploySaga) verifyReady(_ context.Context, r *saga.Run) (bool, error) 
 	return n == len(rev.Slots), nil
 }
 
-// desiredRoutes returns the traffic shares and the matching route that apply once latest is the
-// latest revision.
+// desiredRoutes returns the requested traffic split and the route that implements it. Traffic that
+// follows the latest revision goes to the revision named by latest.
 func desiredRoutes(s *service.Snapshot, latest string) ([]service.TrafficShare, routetable.Route, error) {
 	shares, err := s.DesiredShares(latest)
 	if err != nil {
@@ -255,8 +256,8 @@ func (ds *deploySaga) verifyRoutes(_ context.Context, r *saga.Run) (bool, error)
 	return err == nil && s.Routes.Exists() && routetable.SamePlan(s.Routes.Value.Plan, plan), err
 }
 
-// finalize records the new revision and its traffic in the catalog. If the published routes no longer
-// match, it republishes them first.
+// finalize completes a deploy by recording the new revision and its traffic as successfully applied.
+// If the published routes no longer match that traffic, it republishes them first.
 func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	shares, plan, err := desiredRoutes(s, r.Record.Subject)
@@ -284,8 +285,8 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-// resumeDeploy marks the revision as pending again, waits for its hosts to report, and reassigns
-// missing slots.
+// resumeDeploy prepares an interrupted or retried deploy to continue. It marks the revision as
+// pending, waits for its hosts to report their instances, and starts any that are missing.
 func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 	rev := ds.op.subject(r)
 	if !rev.Exists() {
@@ -310,8 +311,8 @@ func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-// unpublish restores the catalog's routes after a failed deploy. If a previous leader already
-// restored them, it still waits for the gateways to acknowledge.
+// unpublish restores the last successfully applied routes after a failed deploy. If a previous leader
+// already restored them, it still waits for the gateways to acknowledge.
 func (ds *deploySaga) unpublish(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	reason := "the deploy of " + r.Record.Subject + " failed"

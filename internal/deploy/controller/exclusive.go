@@ -22,8 +22,8 @@ type handover struct {
 	starter   *starter
 }
 
-// checkConflicts fails if the traffic shares require another revision to keep running during an
-// exclusive handover.
+// checkConflicts fails if shares needs a revision other than the named one to keep running, although
+// the handover is exclusive and must therefore stop all other revisions.
 func (h *handover) checkConflicts(name string, shares []service.TrafficShare) error {
 	primary := service.Primary(h.op.snapshot().Catalog.Value.Traffic)
 	if primary == "" || primary == name || !h.op.exclusive(name) {
@@ -39,8 +39,8 @@ func (h *handover) checkConflicts(name string, shares []service.TrafficShare) er
 	return nil
 }
 
-// stopOldRevisions makes gateways queue requests for plan, then stops all revisions except the named
-// one.
+// stopOldRevisions stops all revisions except the named one. It first publishes the route plan with
+// queueing enabled, so that gateways hold requests while nothing is running.
 func (h *handover) stopOldRevisions(ctx context.Context, r *saga.Run, name string, plan routetable.Route) error {
 	if len(h.stopper.otherRevisions(name)) == 0 {
 		return nil
@@ -115,7 +115,8 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 	return h.publisher.revert(ctx, reason)
 }
 
-// restartPrimary queues requests, stops all other revisions and starts the primary one.
+// restartPrimary brings back the revision that had the most traffic before a failed handover. It
+// makes gateways queue requests, and stops all other revisions first.
 func (h *handover) restartPrimary(ctx context.Context, primary, reason string) (service.Revision, error) {
 	var none service.Revision
 	s := h.op.snapshot()
@@ -142,8 +143,9 @@ func (h *handover) restartPrimary(ctx context.Context, primary, reason string) (
 	return placed, h.starter.assign(ctx, nil, placed, placed.Slots)
 }
 
-// swapSlots makes gateways queue requests, then commits the staged writes and next, a revision whose
-// new slots replace running ones. Assigning the new slots stops the old ones first.
+// swapSlots begins replacing instances that must not overlap with their successors. It makes gateways
+// queue requests, then commits the staged writes and next, the revision with its new slots. The old
+// instances stop later, just before the new slots are assigned to hosts.
 func (h *handover) swapSlots(ctx context.Context, r *saga.Run, next service.Doc[service.Revision], staged ...any) error {
 	if err := h.starter.prepare(ctx, r, next.Value); err != nil {
 		return err

@@ -25,7 +25,6 @@ type executor struct {
 	metrics     *metrics
 }
 
-// newExecutor wires the components of one operation on the named service.
 func (c *Controller) newExecutor(t *term, name string, work service.Work) *executor {
 	cfg := &c.cfg
 	op := &operation{
@@ -106,7 +105,8 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 	return e.runSaga(ctx, s, work)
 }
 
-// definition returns the saga of the given kind. A zero executor suffices for inspecting it.
+// definition returns the steps of the given kind of saga. It also works on a zero executor, provided
+// that the steps are not run.
 func (e *executor) definition(kind string) (saga.Definition, bool) {
 	switch kind {
 	case service.WorkDeploy:

@@ -99,9 +99,9 @@ func (m *hostMonitor) canRelease(h fleet.HostState) (service.Release, bool) {
 	return service.Release{}, false
 }
 
-// watchRejected raises an alert for instances without a valid assignment token, and stops them by the
-// rules for strays. Honest hosts have such instances after the CA was replaced. This runs outside the
-// workers, so that forged reports cannot delay a service's operations.
+// watchRejected raises an alert for instances that a host reports without a valid assignment token,
+// and stops them like other unassigned processes. Honest hosts have such instances after the CA was
+// replaced. It runs outside the service workers, so that forged reports cannot delay them.
 func (m *hostMonitor) watchRejected(ctx context.Context) {
 	for retry.Sleep(ctx, reportTimeout) {
 		var alerts []alert.Alert

@@ -25,8 +25,8 @@ func (h *housekeeper) markGenerationApplied(ctx context.Context) error {
 	return err
 }
 
-// recordNeedsOperator stores or clears the NeedsOperator message in the catalog, so that it survives
-// a change of leader.
+// recordNeedsOperator stores or clears the message that says why the service needs manual action, so
+// that the message survives a change of leader.
 func (h *housekeeper) recordNeedsOperator(ctx context.Context, work service.Work) error {
 	c := h.op.snapshot().Catalog
 	a := alert.New(ReasonNeedsOperator, "manual action required: {cause}", work.NeedsOperator)
@@ -38,7 +38,8 @@ func (h *housekeeper) recordNeedsOperator(ctx context.Context, work service.Work
 	return err
 }
 
-// advanceSagaGeneration moves a waiting saga to the current generation without resetting its backoff.
+// advanceSagaGeneration updates a saga that awaits a retry to the current generation of the desired
+// state. The time of the retry does not change.
 func (h *housekeeper) advanceSagaGeneration(ctx context.Context, work service.Work) error {
 	r := work.Saga
 	r.Generation = h.op.snapshot().Desired.Value.Generation
@@ -82,7 +83,7 @@ func (h *housekeeper) releaseClaims(ctx context.Context) error {
 	return err
 }
 
-// dropRoutes removes the route tombstone of a deleted service.
+// dropRoutes deletes the routes record that told gateways that the service was deleted.
 func (h *housekeeper) dropRoutes(ctx context.Context) error {
 	s := h.op.snapshot()
 	_, err := h.op.apply(ctx, drop(key(service.KindRoutes, h.op.service), s.Routes.Version), checkDoc(service.KindDesired, h.op.service, s.Desired))

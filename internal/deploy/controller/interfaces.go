@@ -71,7 +71,8 @@ func (noopVerdicts) Lookup(string, string) Verdict { return Verdict{Ready: true,
 
 func (noopVerdicts) Changed() <-chan struct{} { return nil }
 
-// Callers coordinates with the clients that pick instances from views.
+// Callers tracks the clients that bypass gateways and pick instances from a view, which is a
+// service's published list of endpoints.
 type Callers interface {
 	// ViewReflects reports whether the service's published view includes the routes of the given commit
 	// or a later one, and if not, why.
@@ -84,7 +85,7 @@ type Callers interface {
 	Changed() <-chan struct{}
 }
 
-// noopCallers is used when no client routes by views.
+// noopCallers implements Callers for a cluster in which all requests go through gateways.
 type noopCallers struct{}
 
 func (noopCallers) ViewReflects(string, uint64) (string, bool) { return "", true }

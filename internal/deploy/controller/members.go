@@ -123,8 +123,8 @@ func (c *Controller) AdmitProber(ctx context.Context, name string, peerEpoch vie
 	return t.recovery.observeEpoch(ctx, "prober "+name, peerEpoch)
 }
 
-// trackLostHosts logs newly lost hosts. When one reconnects or is retired, failed undos are retried
-// immediately, since they may have been waiting for it.
+// trackLostHosts logs hosts that are newly considered lost. When one reconnects or is retired, sagas
+// that failed to undo their changes are retried at once, as they may have needed that host.
 func (m *membership) trackLostHosts() {
 	w, now := m.cluster.world(), map[string]bool{} // true for hosts that are lost and not retired
 	for name := range w.Expired {
@@ -280,8 +280,8 @@ func (m *membership) persistAcks(ctx context.Context) {
 	}
 }
 
-// checkAddress rejects h if it has slots and claims an unconfirmed IP other than the recorded one,
-// which would redirect their traffic to another machine.
+// checkAddress rejects a host's change of IP if it has instances and the new address is not confirmed
+// as its own. Such a change could redirect the instances' traffic to another machine.
 func (m *membership) checkAddress(recorded, h fleet.Host) error {
 	if recorded.Name == "" || recorded.IP == h.IP || h.IPConfirmed || m.mirror.slotsOn(h.Name) == 0 {
 		return nil

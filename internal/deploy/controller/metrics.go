@@ -4,7 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// metrics holds the controller's metrics. They can be used without a registry.
+// metrics holds the controller's Prometheus metrics. They work even if they are not registered.
 type metrics struct {
 	passDuration      prometheus.Histogram
 	services          prometheus.Gauge

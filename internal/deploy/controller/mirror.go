@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// mirror is a decoded in-memory copy of the store, always consistent at a single sequence. It is
-// updated by load and apply.
+// mirror is a decoded in-memory copy of the store. It always shows the state as of a single commit,
+// and is updated by load and apply.
 type mirror struct {
 	digestKey string
 
@@ -223,9 +223,9 @@ func (m *mirror) hostNames() []string {
 	return slices.Collect(maps.Keys(m.hosts))
 }
 
-// publishedRoutes returns all published routes and the sequence of their last change. A corrupt
-// routes record is replaced by its fallback, so that the service stays in the route table. Without a
-// fallback the route is unknown, and is omitted rather than marked as deleted.
+// publishedRoutes returns all published routes and the store sequence of their last change. For a
+// corrupt record it substitutes the last known good route, so that the service stays in the route
+// table. If there is none, the service is omitted rather than marked as deleted.
 func (m *mirror) publishedRoutes() ([]routetable.Route, uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -239,7 +239,8 @@ func (m *mirror) publishedRoutes() ([]routetable.Route, uint64) {
 	return out, m.routesAt
 }
 
-// publishedRoute returns the service's route table entry, or false if it is unknown or withheld.
+// publishedRoute returns the service's route table entry. It returns false if the route is unknown,
+// or is being held back because the store was restored from a backup.
 func publishedRoute(s *service.Snapshot) (routetable.Route, bool) {
 	if s.Routes.Exists() {
 		r := s.Routes.Value.Plan
@@ -270,7 +271,7 @@ func (m *mirror) markAllDirty() {
 	}
 }
 
-// slotsOn counts the slots on a host, including leaving ones.
+// slotsOn counts the instances placed on a host, including those that are marked to stop.
 func (m *mirror) slotsOn(host string) int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -303,8 +304,8 @@ func (m *mirror) lastSequence() uint64 {
 
 func (m *mirror) wakeReconciler() { notify.Signal(m.wake) }
 
-// updateRevokedLocked recomputes the revoked slots of the given services and reports whether the
-// route table changes as a result.
+// updateRevokedLocked recomputes which of the services' slots (instance placements) must no longer
+// receive traffic, and reports whether the route table changes as a result.
 func (m *mirror) updateRevokedLocked(services map[string]*service.Snapshot) (changed bool) {
 	for name, s := range services {
 		route, _ := publishedRoute(s)

@@ -46,7 +46,7 @@ func (e *edit) mutableSnapshot(name string) *service.Snapshot {
 	return s
 }
 
-// decodeRecord decodes a record whose key names no service, and tracks it if it is corrupt.
+// decodeRecord decodes d, whose key names no service. On failure it lists d in mirror.corrupt.
 func decodeRecord[T any](e *edit, d store.Document) (service.Doc[T], bool) {
 	var v T
 	if err := json.Unmarshal(d.Body, &v); err != nil {
@@ -90,7 +90,6 @@ func (e *edit) put(d store.Document) {
 	}
 }
 
-// drop removes the record with key k.
 func (e *edit) drop(k store.Key) {
 	delete(e.m.corrupt, k)
 	switch k.Kind {

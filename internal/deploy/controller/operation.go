@@ -81,7 +81,6 @@ func (o *operation) await(ctx context.Context, r *saga.Run, limit time.Duration,
 	}
 }
 
-// snapshot returns the service's current records.
 func (o *operation) snapshot() *service.Snapshot { return o.mirror.snapshot(o.service) }
 
 // apply atomically commits the staged writes and checks, and returns the commit's sequence.
@@ -107,15 +106,16 @@ func (o *operation) subject(r *saga.Run) service.Doc[service.Revision] {
 	return o.snapshot().Revision(r.Record.Subject)
 }
 
-// exclusive reports whether the named revision or the primary one requires an exclusive handover.
+// exclusive reports whether old instances must stop before new ones start, because the named revision
+// or the one with the most traffic forbids overlap.
 func (o *operation) exclusive(name string) bool {
 	s := o.snapshot()
 	primary := service.Primary(s.Catalog.Value.Traffic)
 	return s.Revision(name).Value.Exclusive() || s.Revision(primary).Value.Exclusive()
 }
 
-// awaitReports gives the slots' hosts time to report after a change of leader. A timeout is not an
-// error.
+// awaitReports waits for the slots' hosts to tell a new leader which instances they run. A timeout is
+// not an error.
 func (o *operation) awaitReports(ctx context.Context, r *saga.Run, slots []service.Slot) error {
 	limit := reportTimeout - time.Since(o.cluster.termStart)
 	err := o.await(ctx, r, max(limit, 0), func() (bool, time.Duration, error) {
@@ -128,8 +128,8 @@ func (o *operation) awaitReports(ctx context.Context, r *saga.Run, slots []servi
 	return ignoreError(err, errDeadline)
 }
 
-// awaitFirstReports waits briefly for hosts that have just connected. Until a host reports, its
-// unassigned slots cannot be distinguished from running ones.
+// awaitFirstReports waits briefly for newly connected hosts to list their instances. Until then, the
+// controller cannot tell which of the slots already run and which must be started.
 func (o *operation) awaitFirstReports(ctx context.Context, r *saga.Run, slots []service.Slot) error {
 	err := o.await(ctx, r, reportTimeout, func() (bool, time.Duration, error) {
 		hosts := o.world().Hosts

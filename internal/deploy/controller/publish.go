@@ -24,7 +24,7 @@ type publisher struct {
 	callers    Callers
 }
 
-// routesWrite returns a write that publishes plan, conditional on the current routes version.
+// routesWrite returns a write that publishes plan unless the routes changed since snapshot s.
 func (p *publisher) routesWrite(s *service.Snapshot, plan routetable.Route, sagaID, reason string) store.Write {
 	version := s.Routes.Version
 	if !s.Routes.Exists() {
@@ -79,8 +79,8 @@ func (p *publisher) awaitAcks(ctx context.Context, r *saga.Run) (service.AckStat
 	return last, err
 }
 
-// awaitPropagation waits until the gateways have acknowledged the current routes and the published
-// view reflects them.
+// awaitPropagation waits until the gateways have acknowledged the current routes, and the endpoint
+// list published to clients reflects them.
 func (p *publisher) awaitPropagation(ctx context.Context, r *saga.Run) (service.AckStatus, error) {
 	acks, err := p.awaitAcks(ctx, r)
 	if err != nil {
@@ -107,8 +107,8 @@ func formatRejections(reasonByGateway map[string]string) string {
 	return strings.Join(out, "; ")
 }
 
-// revert republishes the catalog's routes if they differ from the current ones, and waits for the
-// gateways. It runs after failures, so newer requests do not interrupt it.
+// revert republishes the last successfully applied routes if the current ones differ, and waits for
+// the gateways. It runs after failures, so newer requests do not interrupt it.
 func (p *publisher) revert(ctx context.Context, reason string) error {
 	s := p.op.snapshot()
 	want := s.CatalogRoutes()
@@ -150,7 +150,7 @@ func (p *publisher) currentVersion() view.Version {
 	return view.Version{Incarnation: e.Incarnation, Epoch: e.Number, Counter: p.op.snapshot().Routes.Version}
 }
 
-// stopQueueing republishes the catalog's routes if this run made gateways queue requests.
+// stopQueueing restores the service's normal routes if this run made gateways queue requests.
 func (p *publisher) stopQueueing(ctx context.Context, r *saga.Run) error {
 	s := p.op.snapshot()
 	want := s.CatalogRoutes()

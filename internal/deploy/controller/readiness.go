@@ -52,7 +52,7 @@ type liveInstance struct {
 	since time.Time // when the instance became live
 }
 
-// newReadyTracker returns a tracker for rev's processes of restart generation restartGen or later.
+// newReadyTracker tracks rev's readiness, ignoring processes from before restart restartGen.
 func newReadyTracker(minReady time.Duration, rev service.Revision, restartGen int32) *readyTracker {
 	return &readyTracker{
 		minReady: minReady, rev: rev, restartGeneration: restartGen,
@@ -61,8 +61,8 @@ func newReadyTracker(minReady time.Duration, rev service.Revision, restartGen in
 	}
 }
 
-// tracker returns a readyTracker for rev's processes of restart generation restartGen or later that
-// also requires a ready health verdict. With acceptWasReady, a past one suffices.
+// tracker is like newReadyTracker, but instances must also pass their health checks. If
+// acceptWasReady is true, it is enough that an instance passed them at some earlier time.
 func (rd *readiness) tracker(rev service.Revision, restartGen int32, acceptWasReady bool) *readyTracker {
 	w := newReadyTracker(rd.minReady, rev, restartGen)
 	w.reasons = map[string]string{}
@@ -77,11 +77,12 @@ func (rd *readiness) tracker(rev service.Revision, restartGen int32, acceptWasRe
 	return w
 }
 
-// revertVerdictTimeout limits the wait for a verdict when a failed handover is reverted, because
-// requests are queued meanwhile.
+// revertVerdictTimeout limits the wait for health checks when the old revision is restarted after a
+// failed deploy, because gateways queue requests meanwhile.
 const revertVerdictTimeout = 15 * time.Second
 
-// revertTracker returns a tracker that stops waiting for verdicts after revertVerdictTimeout.
+// revertTracker tracks the readiness of an old revision that is restarted after a failed deploy. It
+// stops waiting for health checks after revertVerdictTimeout.
 func (rd *readiness) revertTracker(rev service.Revision) *readyTracker {
 	w := rd.tracker(rev, 0, false)
 	w.verdictTimeout = revertVerdictTimeout
@@ -174,8 +175,8 @@ func failure(code saga.Code, format string, args ...any) *saga.Failure {
 // maxRestarts is how often an instance may be restarted during a rollout. One more exit fails it.
 const maxRestarts = 3
 
-// crashLoopDelay detects a crash loop that began before the wait. Hosts delay a restart this long
-// only after more than maxRestarts consecutive exits.
+// crashLoopDelay is the restart delay that shows that an instance is already in a crash loop. Hosts
+// delay a restart this long only after more than maxRestarts consecutive exits.
 const crashLoopDelay = 3 * time.Second
 
 // fatal returns a failure if waiting longer is pointless: a host is lost or an instance keeps exiting.

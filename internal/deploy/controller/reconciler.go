@@ -64,14 +64,14 @@ func (r *reconciler) reconcile(ctx context.Context) {
 	}
 }
 
-// fullPass runs a pass over all services and records their number.
+// fullPass reconciles every service once and updates the metric that counts services.
 func (r *reconciler) fullPass(ctx context.Context, all []*service.Snapshot) {
 	r.metrics.services.Set(float64(len(all)))
 	r.pass(ctx, all)
 }
 
-// pass plans each idle service and starts a worker for those with work. A failure in one service does
-// not delay the others.
+// pass starts a worker for each of the services that has work to do and no worker yet. A failure in
+// one service does not delay the others.
 func (r *reconciler) pass(ctx context.Context, services []*service.Snapshot) {
 	if len(services) == 0 {
 		return

@@ -11,7 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// repairer corrects routes and instances that have drifted from the catalog.
+// repairer corrects routes and instances that differ from the last successfully applied state.
 type repairer struct {
 	op        *operation
 	recovery  *recovery
@@ -22,7 +22,7 @@ type repairer struct {
 	metrics   *metrics
 }
 
-// repairRoutes republishes the catalog's routes.
+// repairRoutes republishes the service's last successfully applied routes.
 func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
 	s := rp.op.snapshot()
 	_, err := rp.op.apply(ctx,
@@ -67,8 +67,8 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	return ignoreError(err, errDeadline)
 }
 
-// reassign starts lost slots again. If another revision of an exclusive service is running, as
-// after a store restore, this takes a full handover.
+// reassign restarts instances that are missing on their hosts. If revisions must not overlap and
+// another one is running, as after a store restore, it first queues requests and stops that one.
 func (rp *repairer) reassign(ctx context.Context, rev service.Revision, lost []service.Slot, reason string) error {
 	if !rp.op.exclusive(rev.Name) || len(rp.op.snapshot().OtherProcesses(rev.Name, rp.op.world())) == 0 {
 		return rp.starter.assign(ctx, nil, rev, lost)

@@ -156,8 +156,8 @@ func (rs *restartSaga) atMostOneLive(rev service.Revision, slot service.Slot) bo
 	return n <= 1
 }
 
-// restartExclusive stops all processes of the revision, then starts new ones on the same hosts.
-// The restart generation is recorded with the new slots, so repair completes an interrupted restart.
+// restartExclusive stops all processes of the revision, then starts new ones on the same hosts. It
+// stores restartGen with the new slots, so that routine repair can finish an interrupted restart.
 func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], restartGen int32) error {
 	if rev.Value.RestartGeneration < restartGen {
 		catalog := rs.op.snapshot().Catalog

@@ -35,9 +35,9 @@ type recovery struct {
 	log          *slog.Logger
 }
 
-// withholdRestoredRoutes is called on evidence that the store was restored from a backup. It
-// withholds the routes that predate this term and may lead to revisions that no longer run.
-// See docs/adr/0033.
+// withholdRestoredRoutes is called on evidence that the store was restored from a backup. It suspends
+// publication of routes that were written before this leader took over and may lead to revisions that
+// no longer run. See docs/adr/0033.
 func (r *recovery) withholdRestoredRoutes(ctx context.Context, services ...*service.Snapshot) error {
 	w := r.cluster.world()
 	progress := r.restoreProgress(w)
@@ -201,8 +201,8 @@ func (r *recovery) observeGatewayEpochs(ctx context.Context) {
 	}
 }
 
-// resolveRestoreAlert clears the StoreRestored alert once every gateway is reachable, serves a table
-// of this epoch and has no unknown table. It first adds an event to each service.
+// resolveRestoreAlert clears the StoreRestored alert once every gateway is reachable, serves this
+// leader's route table and has none unknown to the store. It first adds an event to each service.
 func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 	active := r.restoreAlert.list()
 	if len(active) == 0 || time.Since(r.cluster.termStart) < reportTimeout {
@@ -233,6 +233,6 @@ func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 	}
 }
 
-// maxEpochGap is how many changes of leader a restored store may have missed. Peers' epochs cannot
-// be verified, so the limit counts from the start of the term and repeated claims do not add up.
+// maxEpochGap limits how far a peer may raise the leader's epoch (election number) after a store
+// restore. Peers' claims cannot be verified, so the limit covers all raises in one term together.
 const maxEpochGap = 10_000

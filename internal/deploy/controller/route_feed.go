@@ -46,7 +46,7 @@ type drift struct {
 // driftEventInterval limits how often one gateway's drift adds an event to every service.
 const driftEventInterval = time.Minute
 
-// repairDrift resends the full route table to gateways that have drifted from it.
+// repairDrift resends the full route table to gateways whose copy differs from the published one.
 func (f *routeFeed) repairDrift(ctx context.Context) {
 	drifted := false
 	for _, g := range f.gateways.States() {
@@ -68,7 +68,7 @@ func (f *routeFeed) repairDrift(ctx context.Context) {
 	}
 }
 
-// recordDrift adds a drift event to every routed service.
+// recordDrift notes in every routed service's history that the gateway had incorrect routes.
 func (f *routeFeed) recordDrift(ctx context.Context, gateway string) {
 	a := alert.New(ReasonGatewayRouteDrift, "the routes on gateway {gateway} differed from the published table; resent the full table", gateway)
 	for _, s := range f.mirror.all() {
@@ -82,10 +82,10 @@ func (f *routeFeed) recordDrift(ctx context.Context, gateway string) {
 	}
 }
 
-// offer builds the route table and offers it to the gateways. Routes that were just loaded from the
-// store may have been edited or corrupted. If they differ from the catalog, the offer is deferred
-// until reconciliation resolves the difference or routeVerifyTimeout elapses. Gateways use their
-// cached tables meanwhile.
+// offer builds the route table and makes it the one that is sent to gateways. Routes that were just
+// loaded from the store may have been edited or corrupted. If they differ from the last successfully
+// applied state, sending is deferred until reconciliation resolves the difference or
+// routeVerifyTimeout elapses. Gateways use their cached tables meanwhile.
 func (f *routeFeed) offer() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -103,14 +103,15 @@ func (f *routeFeed) offer() {
 	f.gateways.Offer(routetable.NewTable(v, e, routes))
 }
 
-// markUnverified requires a check of newly loaded routes against the catalog before they are sent.
+// markUnverified holds back newly loaded routes until they have been checked for corruption.
 func (f *routeFeed) markUnverified() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.unverifiedSince = time.Now()
 }
 
-// anyUnverified reports whether any service's routes have an unresolved mismatch with its catalog.
+// anyUnverified reports whether any service's stored routes differ from its last successfully applied
+// state in a way that reconciliation has not resolved yet.
 func (f *routeFeed) anyUnverified() bool {
 	w := f.cluster.world()
 	return slices.ContainsFunc(f.mirror.all(), func(s *service.Snapshot) bool { return s.RoutesUnverified(w) })
@@ -126,7 +127,7 @@ func (f *routeFeed) retryDeferredOffer() {
 	}
 }
 
-// resend offers the current table even if it is unchanged.
+// resend hands the current route table to the gateways again, even if it is unchanged.
 func (f *routeFeed) resend() {
 	f.mu.Lock()
 	f.offered, f.offeredEpoch = 0, view.Epoch{}

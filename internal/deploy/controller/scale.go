@@ -87,8 +87,9 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-// failPlacement returns cause. If an operator requested the scale and no host has capacity, it first
-// saves the saga so that the failure is visible. An unsaved saga is retried on each pass.
+// failPlacement returns cause, the error from choosing hosts. If an operator requested the scale and
+// no host has capacity, it first saves the saga so that the operator sees the failure. A saga that
+// was never saved is simply retried at each reconciliation.
 func (sc *scaleSaga) failPlacement(ctx context.Context, r *saga.Run, cause error) error {
 	requested := sc.op.snapshot().Catalog.Value.ObservedGeneration < r.Record.Generation
 	if r.Version() > 0 || !requested || !errors.Is(cause, service.ErrNoCapacity) {
@@ -109,8 +110,8 @@ func (sc *scaleSaga) verifyPlacement(context.Context, *saga.Run) (bool, error) {
 	return true, nil
 }
 
-// slotsToAwait returns the retained slots, except those on partitioned hosts, which are serving but
-// cannot report.
+// slotsToAwait returns the slots that must be ready before scaling finishes. It omits those moving
+// off draining hosts, and those whose hosts still serve but cannot reach the control plane.
 func slotsToAwait(rev service.Revision, w *service.World) []service.Slot {
 	cutOff := rev.SlotsOnPartitionedHosts(w)
 	return slices.DeleteFunc(slices.Clone(rev.RetainedSlots(w)), func(s service.Slot) bool { return slices.Contains(cutOff, s) })
@@ -145,7 +146,7 @@ func (sc *scaleSaga) verifyReady(context.Context, *saga.Run) (bool, error) {
 	return true, nil
 }
 
-// recordCount stores the new instance count and marks slots on draining hosts as leaving.
+// recordCount stores the new instance count and marks instances on draining hosts to be stopped.
 func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	if err := sc.publisher.stopQueueing(ctx, r); err != nil {
 		return err

@@ -103,7 +103,7 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 	})
 }
 
-// assign makes hosts run the slots at the revision's restart generation.
+// assign tells each slot's host to keep an instance of rev running in that slot.
 func (st *starter) assign(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot) error {
 	return st.assignWithMinReady(ctx, r, rev, slots, st.minReady)
 }
@@ -127,7 +127,7 @@ func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev serv
 	})
 }
 
-// excludeFullHosts modifies w so that placement skips the hosts passed to markFull.
+// excludeFullHosts modifies w so that hosts that are out of disk space get no new instances.
 func (st *starter) excludeFullHosts(w *service.World) *service.World {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -42,8 +42,8 @@ func (s State) Excluded(host string) bool {
 	return s.m.excludedLocked(host)
 }
 
-// Evicted reports whether the service still has routed slots on a revoked or retired host. A change
-// advances the sequence that Routes returns.
+// Evicted reports whether a revision in the service's routes still has an instance placed on a
+// revoked or retired host. When the answer changes, the sequence that Routes returns advances.
 func (s State) Evicted(service string) bool {
 	s.m.mu.Lock()
 	defer s.m.mu.Unlock()

@@ -53,8 +53,8 @@ func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service
 	return st.stopLeaving(ctx, rev, reason)
 }
 
-// withdraw removes instances from the view and waits until no caller may pick them. A timeout is only
-// logged, so that an unresponsive caller cannot block a stop forever.
+// withdraw removes instances from the published endpoint list and waits until no client may still
+// pick them. A timeout is only logged, so that an unresponsive client cannot block a stop forever.
 func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.Instance, reason string) error {
 	var ids []string
 	for _, i := range instances {
@@ -116,9 +116,9 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 	return nil
 }
 
-// stopLeaving stops the revision's leaving slots and returns the revision without those that hosts
-// confirmed. Slots on disconnected hosts remain for a later pass, without an error. Slots on retired
-// hosts are dropped; if the host returns, they are stopped as strays.
+// stopLeaving stops the slots in rev.Leaving and returns rev without those that hosts confirmed.
+// Slots on disconnected hosts remain for a later attempt, without an error. Slots on retired hosts
+// are dropped; if such a host returns, its processes are stopped as unassigned.
 func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason string) (service.Revision, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
@@ -150,8 +150,8 @@ func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason
 	return rev, err
 }
 
-// stopUnrouted withdraws and stops all of a revision's slots. It does nothing if the catalog
-// references the revision or a gateway may route to it.
+// stopUnrouted removes the named revision's instances from discovery and stops them. It does nothing
+// if the service still uses the revision or a gateway may route to it.
 func (st *stopper) stopUnrouted(ctx context.Context, r *saga.Run, name, reason string) error {
 	s := st.op.snapshot()
 	rev := s.Revision(name)
@@ -225,8 +225,8 @@ func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, name, reas
 	return nil
 }
 
-// dropExpiredSlots removes leaving slots on hosts whose lease has expired. If such a host returns,
-// its processes are stopped as strays.
+// dropExpiredSlots gives up on stopping the slots in rev.Leaving whose host's lease has expired, and
+// returns rev without them. If such a host returns, its processes are stopped as unassigned.
 func (st *stopper) dropExpiredSlots(rev service.Revision) service.Revision {
 	hosts := st.op.world().Hosts
 	rev.Leaving = slices.DeleteFunc(slices.Clone(rev.Leaving), func(s service.Slot) bool {
@@ -276,8 +276,8 @@ func (st *stopper) otherRevisions(name string) []string {
 	return out
 }
 
-// checkStoppable fails if a slot that the handover must stop is on an unreachable host, so that
-// requests are not queued in vain.
+// checkStoppable fails if a revision other than keepRevision has an instance on an unreachable host.
+// This keeps gateways from queueing requests for a stop that cannot complete.
 func (st *stopper) checkStoppable(keepRevision string) error {
 	w := st.op.world()
 	var slots []service.Slot
@@ -319,9 +319,9 @@ func (st *stopper) awaitAllReports(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-// stopPredecessors stops the service's leaving slots and waits until no process runs outside
-// rev's slots. Every assignment of an exclusive service passes through it, so an operation cannot
-// overlap processes even when it follows one that was interrupted.
+// stopPredecessors stops the instances marked for removal and waits until the service has no process
+// outside rev's slots. It precedes every start in a service that forbids overlap, so old and new
+// processes never run together, even after an interrupted operation.
 func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev service.Revision) error {
 	if err := st.awaitAllReports(ctx, r); err != nil {
 		return err
@@ -372,7 +372,7 @@ func (st *stopper) awaitExit(ctx context.Context, r *saga.Run, rev service.Revis
 }
 
 // stopTimeout returns how long to wait for all revisions except the named one to exit. It includes
-// the delay before strays are stopped.
+// the grace period before unassigned processes are stopped.
 func (st *stopper) stopTimeout(name string) time.Duration {
 	limit := commandTimeout
 	for _, other := range st.otherRevisions(name) {

@@ -133,8 +133,8 @@ func (t *teardownSaga) pendingDeletes(self string) []any {
 	return out
 }
 
-// removeTombstone deletes the tombstone, conditional on its version, and the host name claims. If the
-// service was deployed again, it leaves both in place.
+// removeTombstone deletes the record that marks the service as deleted, and frees its host names. If
+// that record has changed because the service was deployed again, it leaves both in place.
 func (t *teardownSaga) removeTombstone(_ context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
 	if s.Desired.Exists() && !s.Desired.Value.Deleted {

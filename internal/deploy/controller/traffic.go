@@ -12,8 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// trafficSaga moves traffic or host names between revisions. If they are all running, its first
-// write publishes the routes.
+// trafficSaga moves traffic or host names between existing revisions. If none of them has to be
+// started, the new routes are published in the saga's very first commit.
 type trafficSaga struct {
 	op             *operation
 	readiness      *readiness
@@ -95,7 +95,7 @@ func (t *trafficSaga) restorePreviousRoutes(ctx context.Context, r *saga.Run) er
 	return t.publisher.revert(ctx, reason)
 }
 
-// recordTraffic stages a catalog update with the newly published traffic split.
+// recordTraffic records the published traffic split as applied, in the saga's next commit.
 func (t *trafficSaga) recordTraffic(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
 	latest := s.TargetLatest()

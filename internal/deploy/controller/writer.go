@@ -109,7 +109,6 @@ type idGenerator struct {
 	rand, monotonicRand io.Reader
 }
 
-// next returns a new ULID.
 func (g *idGenerator) next() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()

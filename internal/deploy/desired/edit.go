@@ -128,15 +128,15 @@ func (w *Writer) edit(ctx context.Context, r Request, verb string, derive func(*
 	}
 }
 
-// rolloutState holds the controller's records of a service.
+// rolloutState holds the records in which the controller tracks a service's revisions and deploys.
 type rolloutState struct {
 	catalog   service.Catalog
 	revisions []service.Revision
 	sagas     []saga.Record
 }
 
-// editRollout is edit for changes that depend on the controller's progress. The commit is also
-// conditional on the catalog, so a rollout that finishes meanwhile causes a new decision.
+// editRollout is like edit, but also gives derive the rollout's progress. If the controller updates
+// the service's Catalog before the commit, as it does when a rollout ends, derive is called again.
 func (w *Writer) editRollout(ctx context.Context, r Request, verb string, derive func(*change, rolloutState) (service.Desired, error)) (int32, error) {
 	return w.edit(ctx, r, verb, func(c *change) (next service.Desired, err error) {
 		catalog, version, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, r.Service)

@@ -49,7 +49,8 @@ type change struct {
 	verb    string // for the event log
 }
 
-// commit atomically writes the generation, its claims on the service and host names, and an event.
+// commit atomically stores the new desired state and an event, and reserves the service's name and
+// host names so that no other service can take them.
 func (w *Writer) commit(ctx context.Context, c *change) error {
 	name := c.next.Service
 	c.Essential = c.next.Deleted
@@ -87,8 +88,8 @@ func addEvent(tx *records.Tx, e event.Event) {
 	tx.Put(event.KindEvent, e.Service+"."+ulid.Make().String(), 0, e)
 }
 
-// claimHostName claims a host name that is free or whose owner no longer exists. The controller
-// releases a claim once no route uses the name.
+// claimHostName reserves a host name for c's service, unless another existing service owns it. The
+// controller releases the name once no route uses it.
 func (w *Writer) claimHostName(ctx context.Context, c *change, host string) error {
 	claim, version, found, err := records.Get[service.HostClaim](ctx, w.Store, service.KindHostName, host)
 	switch {

@@ -65,7 +65,7 @@ func (e *explainer) describeUnreachableHosts() (out alert.List) {
 	return out
 }
 
-// routeDifferences explains why the published routes differ from the catalog's, if they do.
+// routeDifferences explains any mismatch between the published and the last applied routes.
 func (e *explainer) routeDifferences() (out alert.List) {
 	if !e.s.Catalog.Exists() || !e.s.Routes.Exists() {
 		return nil

@@ -58,7 +58,7 @@ func formatTrafficSplit(all []service.Target) string {
 	return cmp.Or(strings.Join(parts, ", "), service.LatestRevision+"=100")
 }
 
-// traffic formats the catalog's traffic split.
+// traffic formats the service's last successfully applied traffic split.
 func (e *explainer) traffic() string {
 	var all []service.Target
 	for _, p := range e.s.Catalog.Value.Traffic {
@@ -70,7 +70,7 @@ func (e *explainer) traffic() string {
 	return formatTrafficSplit(all)
 }
 
-// describeSagas describes the failed release and open sagas, or else the last saga that ended.
+// describeSagas describes a blocking failure and unfinished operations, or else the last to end.
 func (e *explainer) describeSagas() (out alert.List) {
 	if r, failed := e.s.FailedRelease(); failed {
 		out = describeSagaSteps(r)

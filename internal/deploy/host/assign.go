@@ -54,9 +54,9 @@ func (sv *supervisor) assign(a service.Assignment) error {
 	return nil
 }
 
-// nextRecord returns the slot's record after applying a, or reports that it is unchanged. An
-// assignment with an older restart generation can only update the token. One with a different
-// revision UID always replaces the record.
+// nextRecord returns the slot's record after applying a, or reports that it is unchanged. If a
+// predates the slot's last requested restart, only its signed token is applied. An assignment for a
+// different revision UID always replaces the record.
 func (sv *supervisor) nextRecord(a service.Assignment) (next slotRecord, unchanged bool, err error) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

@@ -42,7 +42,7 @@ type controlClient struct {
 	logs        logs.Sender
 }
 
-// slotManager is the part of the supervisor that the control plane drives.
+// slotManager starts and stops instances as the control plane commands, and reports their state.
 type slotManager interface {
 	assign(service.Assignment) error
 	stop(service.Stop) error

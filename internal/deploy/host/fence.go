@@ -16,20 +16,20 @@ const maxEarlierIncarnations = 16 // limits the length of Fence.Earlier
 type Fence struct {
 	// Current is the last accepted epoch, or zero if there is none.
 	Current view.Epoch `json:"current"`
-	// Earlier has the highest epoch of each previous store incarnation, newest first, so that their
-	// stale leaders are also rejected.
+	// Earlier has the highest epoch seen before each time the store was recreated or restored, newest
+	// first, so that stale leaders of those earlier stores are also rejected.
 	Earlier []view.Epoch `json:"earlier,omitempty"`
 }
 
-// FenceResult is the result of accepting an epoch.
+// FenceResult describes how accepting a leader's epoch changed the host's record of known leaders.
 type FenceResult struct {
 	Fence          Fence
 	Changed        bool // Fence must be persisted before the command runs
 	NewIncarnation bool // the epoch is from a different store incarnation
 }
 
-// Evaluate accepts or rejects an epoch. It returns [errcode.Superseded] for an older epoch, and
-// [errcode.Conflict] for one with the same number but a different nonce.
+// Evaluate decides whether to obey the leader with epoch e. It returns [errcode.Superseded] if a
+// newer leader is known, and [errcode.Conflict] if another leader used the same epoch number.
 func (f Fence) Evaluate(e view.Epoch) (FenceResult, error) {
 	if e.Incarnation == "" {
 		return FenceResult{}, errcode.New(errcode.Invalid, "", "the command has no leader epoch")
@@ -71,9 +71,9 @@ func checkEpoch(e, highest view.Epoch) error {
 	}
 }
 
-// loadFence reads the fence. It is stored as two checksummed copies, so that corruption neither
-// admits a stale leader nor locks out the current one. The newer valid copy is used. If both are
-// corrupt, an operator must intervene.
+// loadFence reads the highest leader epochs that the host has accepted. They are stored twice, with
+// checksums, so that corruption neither admits a stale leader nor locks out the current one. The
+// newer valid copy is used. If both are corrupt, an operator must intervene.
 func loadFence(f *statedir.Dir) (Fence, error) {
 	copies, err := statedir.ReadTwice[Fence](f, fileFence)
 	switch {
@@ -90,7 +90,7 @@ func loadFence(f *statedir.Dir) (Fence, error) {
 	}
 }
 
-// storedFence is a Fence that survives restarts. It is safe for concurrent use.
+// storedFence keeps the highest accepted leader epochs on disk. It is safe for concurrent use.
 type storedFence struct {
 	dir   *statedir.Dir
 	mu    sync.Mutex

@@ -145,8 +145,8 @@ func (h *Host) Run(ctx context.Context) error {
 	return h.credits.SaveExits()
 }
 
-// flushExits waits briefly for connected peers to learn that the instances have exited. Other peers
-// learn it when the host next starts.
+// flushExits waits briefly for the leader and connected gateways to learn that the instances have
+// exited. Those that are disconnected learn it when the host next starts.
 func (h *Host) flushExits() {
 	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(reportBatchDelay) {
 		if _, awaited := h.credits.PendingExits(); !awaited && (!h.Connected() || h.supervisor.removalsReported()) {

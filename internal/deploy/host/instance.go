@@ -137,7 +137,7 @@ func (sv *supervisor) removeInstanceFiles(in *instance) {
 	}
 }
 
-// token returns the instance's proof of assignment. It is safe for concurrent use.
+// token returns signed proof that this host may run the instance. It is safe for concurrent use.
 func (in *instance) token() string {
 	if token := in.renewedToken.Load(); token != nil {
 		return *token

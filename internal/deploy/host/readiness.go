@@ -113,8 +113,8 @@ func checkReadyPath(ctx context.Context, addr netip.AddrPort, path string) strin
 	return ""
 }
 
-// applyCheck updates the instance's state from a readiness check. Only a scheduled check resumes
-// credit grants after a refused connection, to avoid a tight loop of grants, failures and rechecks.
+// applyCheck updates the instance's state from a readiness check. Gateways whose connections it
+// refused may use it again only after a scheduled check, to avoid a tight loop of failed retries.
 func (sv *supervisor) applyCheck(in *instance, s checkResult, scheduled bool) (live bool) {
 	if s.live && !in.rec.Offered {
 		in.rec.Offered = true // recorded before any gateway can hold credits

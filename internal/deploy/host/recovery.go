@@ -41,9 +41,10 @@ func findMainProcesses(marker string) (map[string]process.Found, error) {
 	return leaders, err
 }
 
-// rebuildSlotsLocked recreates corrupt slot records from their instances' records or processes. It
-// also recreates the missing slot of a running instance with a valid record. The instance with the
-// highest restart generation wins or, if revision UIDs differ, the one that started last.
+// rebuildSlotsLocked recreates corrupt slot records from their instances' records or processes, and
+// the missing slot record of any running instance with a valid record. If several instances claim a
+// slot, it copies the assignment with the highest restart generation. If they belong to different
+// revisions, it copies that of the instance that started last.
 func (rc *recovery) rebuildSlotsLocked() {
 	found := map[string]slotRecord{} // keyed by slot
 	started := map[string]uint64{}   // start time of the process behind each found record
@@ -83,8 +84,9 @@ func (rc *recovery) rebuildSlotsLocked() {
 	}
 }
 
-// adoptUnrecordedLocked adopts processes that have no complete record. A process joins its slot if
-// that is still assigned and not full. Otherwise it gets a temporary slot that drains and stops it.
+// adoptUnrecordedLocked takes over running processes that have no complete record. A process rejoins
+// its slot if that is still assigned and not full, and is otherwise drained and stopped. rebuilt
+// lists the instances that rejoined, and lost those that exited in the meantime.
 func (rc *recovery) adoptUnrecordedLocked() (rebuilt, lost []*instance) {
 	for _, id := range slices.Sorted(maps.Keys(rc.leaders)) {
 		if rc.records[id].Pid != 0 {
@@ -121,9 +123,9 @@ func (rc *recovery) saveRebuilt(list []*instance) {
 	}
 }
 
-// rebuildRecord reconstructs an instance's record from its environment, assuming that it was offered
-// to gateways. The request group and template are copied from another record of the revision, or else
-// inferred until the next assignment. On error, it returns a partial record.
+// rebuildRecord reconstructs an instance's record from its environment, assuming that gateways know
+// about the instance. The request group and template are copied from another record of the revision,
+// or else inferred until the next assignment. On error, it returns a partial record.
 func (rc *recovery) rebuildRecord(id string, p process.Found) (instanceRecord, error) {
 	r := instanceRecord{ID: id, Boot: rc.boot, Pid: p.PID, Start: p.Start, Offered: true, Dir: rc.findInstanceDir(id)}
 	if stored, ok := rc.records[id]; ok {

@@ -68,7 +68,8 @@ func (sv *supervisor) nextReport() *pb.HostReport {
 	return r
 }
 
-// instanceReport encodes in for the leader. unavailable counts credits by disconnected gateway.
+// instanceReport encodes an instance's state for the leader. unavailable is how much of its capacity
+// each disconnected gateway may still hold.
 func instanceReport(in *instance, unavailable map[string]int) *pb.InstanceReport {
 	a := in.rec.Assignment
 	r := &pb.InstanceReport{

@@ -51,9 +51,9 @@ func (sv *supervisor) retire(in *instance, drain time.Duration, reason string) {
 	}
 }
 
-// awaitDrained waits until the instance's credits are returned, and returns false at the deadline. It
-// stops waiting early if only disconnected gateways own credits and the instance has no connections,
-// or if too many revisions are draining.
+// awaitDrained waits until gateways have finished their requests to the instance, and returns false
+// at the deadline. It stops waiting early if only disconnected gateways remain and the instance has
+// no connections, or if too many revisions are draining.
 func (sv *supervisor) awaitDrained(in *instance, deadline time.Time) bool {
 	for {
 		if sv.credits.AwaitDrained(in.rec.ID, min(sv.cfg.Timing.CheckInterval, time.Until(deadline))) {

@@ -111,7 +111,7 @@ func (s *slot) nextActionLocked(closing bool, now time.Time) slotAction {
 	return s.cleanupActionLocked(current)
 }
 
-// cleanupActionLocked selects an exited instance for removal if it was retired or has a successor.
+// cleanupActionLocked picks an exited instance to remove: one that the host stopped or has replaced.
 func (s *slot) cleanupActionLocked(current *instance) slotAction {
 	for _, in := range s.instances {
 		if !in.running() && (in.retiring || current != nil) {
@@ -193,8 +193,8 @@ func (s *slot) wait(ctx context.Context, d time.Duration) bool {
 	return true
 }
 
-// removeInstance removes an exited instance and its files, retaining its log if the stop requested
-// that.
+// removeInstance removes an exited instance and its files. It keeps a copy of the log if the control
+// plane asked for that when it stopped the slot.
 func (sv *supervisor) removeInstance(s *slot, in *instance) {
 	sv.mu.Lock()
 	keepLogs := s.rec.Stop != nil && s.rec.Stop.KeepLogs

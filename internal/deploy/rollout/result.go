@@ -82,8 +82,8 @@ func (f *watcher) pausedOrAborted() (saga.Record, bool) {
 	return newest, f.kind == kindAbort
 }
 
-// applied reports whether the watched generation is fully applied. If the catalog is at a later
-// generation, this one's saga must have completed; otherwise it may have been superseded.
+// applied reports whether the watched change has taken full effect. If a later change has been
+// applied since, this one's saga r must be known and done, or it may have been superseded.
 func (f *watcher) applied(r saga.Record, known bool) bool {
 	observed := f.catalog.value.ObservedGeneration
 	if known && r.Open() {
@@ -171,7 +171,8 @@ func (f *watcher) newResult(outcome string, r saga.Record, reason string) *Resul
 	return e
 }
 
-// pinnedTrafficHint returns a hint if pinned traffic left the new revision with none, or else "".
+// pinnedTrafficHint returns advice if the new revision got no traffic because all of it is assigned
+// to other revisions by name. Otherwise it returns "".
 func (f *watcher) pinnedTrafficHint(r saga.Record) string {
 	pinned := f.desired.value.Pinned()
 	if r.Kind != service.WorkDeploy || f.controlsRollout() && f.kind != kindResume || pinned == "" || f.catalog.value.Serves(f.catalog.value.Latest) {

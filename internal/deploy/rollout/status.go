@@ -54,7 +54,8 @@ func State(d service.Desired, c service.Catalog, sagas []saga.Record) string {
 	return "complete"
 }
 
-// newer reports whether a is more current than b. Within a generation, open sagas take precedence.
+// newer reports whether saga a is more current than b. It prefers the higher generation, then an
+// unfinished saga, then the later start.
 func newer(a, b saga.Record) bool {
 	switch {
 	case a.Generation != b.Generation:

@@ -222,8 +222,8 @@ func (f *watcher) controlsRollout() bool {
 	return f.kind == kindPause || f.kind == kindResume || f.kind == kindAbort
 }
 
-// affectsSaga reports whether the watched pause, resume or abort applies to r. The saga must have
-// been open when first seen.
+// affectsSaga reports whether the watched pause, resume or abort applies to saga r. A finished saga
+// counts only if the watcher was already tracking it (known).
 func (f *watcher) affectsSaga(r saga.Record, known bool) bool {
 	if !f.controlsRollout() || r.Generation > f.generation || !known && !r.Open() {
 		return false

@@ -9,8 +9,8 @@ import (
 // Definition lists the steps of one kind of saga. It is immutable.
 type Definition struct {
 	Kind string
-	// Version is incremented when the meaning of a record changes. Records of other versions are
-	// parked.
+	// Version is incremented when the meaning of a record changes. Records of other versions are not
+	// run; see [ErrParked].
 	Version int
 	Steps   []StepDefinition
 	// Resume, if set, restores the saga's preconditions. It is called once each time a stored record is

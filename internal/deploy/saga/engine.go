@@ -182,8 +182,8 @@ func (e *Engine) resume(ctx context.Context, d Definition, r *Run) error {
 	return e.save(ctx, r)
 }
 
-// rewind resets the first completed step that fails verification, and all later steps. It reports
-// whether there was such a step.
+// rewind finds the first completed step whose effect is no longer in place, and marks it and all
+// later steps to run again. It reports whether there was such a step.
 func (e *Engine) rewind(ctx context.Context, d Definition, r *Run) (bool, error) {
 	n := r.nextStep()
 	for i := range n {

@@ -40,7 +40,6 @@ func (e *Engine) fail(ctx context.Context, d Definition, r *Run, cause error) (R
 	return e.compensate(ctx, d, r, cause, saveErr)
 }
 
-// recordFailure copies the cause of a failed attempt into the record.
 func (r *Run) recordFailure(cause error) {
 	rec := &r.Record
 	rec.Error, rec.FailedStep, rec.LastLines = cause.Error(), rec.CurrentStep(), nil

@@ -58,7 +58,7 @@ func (rd *Reader) Revisions(ctx context.Context, name string) ([]service.Revisio
 	return slices.DeleteFunc(all, func(r service.Revision) bool { return r.Service != name }), err
 }
 
-// Sagas returns a service's sagas other than garbage collection, oldest first.
+// Sagas returns a service's multi-step operations, except garbage collection, oldest first.
 func (rd *Reader) Sagas(ctx context.Context, name string) ([]saga.Record, error) {
 	all, err := records.List[saga.Record](ctx, rd.Store, service.KindSaga, name+".")
 	all = slices.DeleteFunc(all, func(r saga.Record) bool { return r.Owner != name || r.Kind == service.WorkCollect })
@@ -82,8 +82,8 @@ func (rd *Reader) CheckAssigned(ctx context.Context, host, name string) error {
 	return errcode.New(errcode.Forbidden, "", "host %s has no assigned instance of service %q", host, name)
 }
 
-// OrphanGateway returns a gateway that serves the service by a route missing from the store, or ""
-// if there is none.
+// OrphanGateway returns the name of a gateway that still serves the service from a cached route that
+// is missing from the store, or "" if there is none.
 func (rd *Reader) OrphanGateway(name string) string {
 	for _, g := range rd.Gateways.States() {
 		if slices.Contains(g.Orphaned, name) {
@@ -156,7 +156,8 @@ func editDistance(a, b string) int {
 	return row[len(b)]
 }
 
-// SelectLogs validates the revision filter of q and selects the retained logs to include.
+// SelectLogs checks that the revision in q, if any, exists. It then lists in q.Retained the revisions
+// for which hosts should also send the saved logs of failed instances.
 func (rd *Reader) SelectLogs(ctx context.Context, d service.Desired, q *service.LogQuery) error {
 	revisions, err := rd.Revisions(ctx, q.Service)
 	if err != nil {

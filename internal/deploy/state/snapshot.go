@@ -88,7 +88,7 @@ func Decode(s *service.Snapshot, d store.Document, digestKey string) {
 	}
 }
 
-// decode parses a stored record. If it is corrupt, decode appends it to broken and returns false.
+// decode parses a stored record. If that fails, it appends the record to corrupt and returns false.
 func decode[T any](d store.Document, corrupt *[]service.CorruptRecord) (service.Doc[T], bool) {
 	doc := service.Doc[T]{Version: d.Version}
 	if err := json.Unmarshal(d.Body, &doc.Value); err != nil {

@@ -21,7 +21,7 @@ func (rd *Reader) World(ctx context.Context) (*service.World, error) {
 	return rd.readWorld(ctx, new([]service.CorruptRecord))
 }
 
-// readWorld returns the state of all hosts and gateways, appending corrupt records to broken.
+// readWorld returns the state of all hosts and gateways, appending unreadable records to corrupt.
 func (rd *Reader) readWorld(ctx context.Context, corrupt *[]service.CorruptRecord) (*service.World, error) {
 	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindGateway})
 	if err != nil {
@@ -113,7 +113,6 @@ func (rd *Reader) MissingMembers(ctx context.Context) []string {
 	return out
 }
 
-// memberStatus is the connection status of a host or gateway.
 type memberStatus struct {
 	connected     bool
 	sinceLastSeen time.Duration

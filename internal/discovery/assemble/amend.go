@@ -24,8 +24,8 @@ type poolCounts struct {
 	tripped        bool
 }
 
-// memberFlags is a bit set: whether an instance counts for the guard, is in rotation, is fully
-// ramped.
+// memberFlags records whether an instance counts towards the service's healthy fraction, is in
+// rotation, and has finished slow start.
 type memberFlags uint8
 
 const (
@@ -121,8 +121,8 @@ func (r *layout) setView(v *view.Service) *layout {
 	return r
 }
 
-// recount updates r's pool counts for the members at the changed indexes. It returns false if more
-// than weights changed.
+// recount updates r's per-zone instance counts for the members at the changed indexes. It returns
+// false if more than weights changed, in which case the view must be rebuilt in full.
 func (a *Assembler) recount(r *layout, members []Member, changed []int32) bool {
 	prevSettled := slices.Clone(r.settled)
 	for _, i := range changed {

@@ -123,8 +123,9 @@ func (r *layout) endpoints(members []Member, weights []int) []view.Endpoint {
 	return out
 }
 
-// weight returns the nonzero weight of a member in rotation. Slow start applies only if some instance
-// has finished it (settled). ignoreHealth forces the full weight.
+// weight returns the nonzero routing weight of an instance. It is reduced for slow start only if
+// settled is true, meaning that some instance has finished slow start. If ignoreHealth is true, the
+// instance gets the full weight.
 func (m *Member) weight(settled, ignoreHealth bool) int {
 	w := m.Weight
 	if w == 0 { // not evaluated yet, which does not imply unhealthy
@@ -172,8 +173,8 @@ func membersOf(members []Member, revisions []string) []int32 {
 	return indexes
 }
 
-// pool holds a routable set's members in one zone, or in several small zones. Each pool has its own
-// fraction guard.
+// pool is a set of instances whose healthy fraction is checked together: those that serve one request
+// group in one zone, or in several small zones.
 type pool struct {
 	poolKey
 	members []int32 // indexes into the service's members
@@ -210,8 +211,8 @@ func poolByZone(group string, members []Member, indexes []int32) (all []pool) {
 	return all
 }
 
-// Floor returns the guard floor of the most recently assembled view. There is none if the policy
-// or an operator has chosen to follow health below the guard's fraction.
+// Floor returns the minimum healthy fraction to publish with the latest view. It returns NoFloor if
+// the policy or an operator allows unhealthy instances to be ejected however few remain.
 func (a *Assembler) Floor() view.GuardFloor {
 	if a.Policy.Mode == Honor {
 		return view.NoFloor

@@ -35,8 +35,9 @@ const (
 	minZoneSize    = 3 // zones with fewer counted instances share a pool
 )
 
-// applyGuard selects the members of g that receive traffic, saves the guard's state in states, and
-// adds any trip or reset to out. It runs after all verdicts, so no scoring bug can bypass it.
+// applyGuard selects the instances of g that receive traffic, overriding ejections as the policy
+// directs if too few are healthy. It saves the guard's state in states and notes in out if the guard
+// tripped or reset. It runs after all verdicts, so no scoring bug can bypass it.
 func (a *Assembler) applyGuard(g *pool, members []Member, out *Assembly, states map[poolKey]guardState) view.ZoneStatus {
 	mark := view.ZoneStatus{Group: g.group, Zone: g.zone}
 	counted, in := make([]int32, 0, len(g.members)), make([]int32, 0, len(g.members))

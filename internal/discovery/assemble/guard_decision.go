@@ -19,8 +19,8 @@ const (
 	Declined Decision = "declined"
 )
 
-// TrippedGuard describes a tripped fraction guard for one request group in a zone or a pool of small
-// zones.
+// TrippedGuard describes a zone, or a pool of small zones, in which too few of a request group's
+// instances are healthy, so that the fraction guard has activated (tripped).
 type TrippedGuard struct {
 	view.ZoneStatus
 	// Served is the number of endpoints that still receive traffic.
@@ -49,7 +49,7 @@ func (a *Assembler) TrippedGuards() (all []TrippedGuard) {
 	return all
 }
 
-// updateTripCounts refreshes the instance counts of a tripped guard.
+// updateTripCounts refreshes the instance counts saved for a zone with too few healthy instances.
 func (a *Assembler) updateTripCounts(status view.ZoneStatus) {
 	at := poolKey{status.Group, status.Zone}
 	m := a.last[at]

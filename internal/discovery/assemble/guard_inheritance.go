@@ -25,8 +25,8 @@ func (a *Assembler) previousPool(group, zone string) (m guardState, at poolKey, 
 	return m, at, known && m.pooled[zone]
 }
 
-// pooledZones returns the zones in the pool of small zones. It returns nil for other pools and
-// outside hold mode.
+// pooledZones returns the names of the small zones that were merged into g. It returns nil if g is an
+// ordinary zone or the guard mode is not HoldForOperator.
 func (a *Assembler) pooledZones(g *pool, members []Member) map[string]bool {
 	if a.Policy.Mode != HoldForOperator || g.zone != "" {
 		return nil

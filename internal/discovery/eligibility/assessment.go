@@ -82,8 +82,8 @@ func (a *assessment) addEpisode(c *Params, s *State) {
 	}
 }
 
-// lowTrafficDivisor divides MinRequestVolume once an instance has been failing for ten seconds.
-// Clients that eject an instance locally send it very few requests afterwards.
+// lowTrafficDivisor lowers the number of results needed for an ejection (MinRequestVolume) after ten
+// seconds of failures, because clients that eject an instance locally send it few requests.
 const lowTrafficDivisor = 5
 
 // degraded reports whether requests fail often enough to lower the weight. It applies hysteresis to
@@ -97,30 +97,30 @@ func (a *assessment) degraded(c *Params, s *State) bool {
 	return (a.enoughTraffic || a.accumulated) && failing && a.compared && a.excessRate >= c.OutlierMargin/2 && a.quorum
 }
 
-// probesOverruled reports whether enough requests succeeded to outweigh failing probes. If traffic
-// stops, this holds until a probe arrives more than two windows later.
+// probesOverruled reports whether enough requests succeeded to outweigh failing probes. Those
+// successes stop counting once a probe arrives more than 20 seconds after them.
 func (s *State) probesOverruled() bool {
 	return s.Outcomes.LastHealthy != 0 && s.Probes.Last <= s.Outcomes.LastHealthy+2*window
 }
 
-// probeRefusalsCount reports whether refused probes eject the instance. If many requests succeed, the
-// probers' network path is the likely cause, and occasional request failures are no confirmation. One
-// refused client is, since it stops sending requests afterwards.
+// probeRefusalsCount reports whether refused probe connections are grounds for ejection. While many
+// requests succeed, the probers' network is the likely cause, so the refusals count only if a client
+// was refused too or traffic stopped after a failure.
 func (s *State) probeRefusalsCount() bool {
 	return !s.probesOverruled() || s.Outcomes.LastRefusal != 0 && s.Outcomes.LastRefusal >= s.Probes.Refused-window || s.trafficStoppedAfterFailure()
 }
 
-// trafficStoppedAfterFailure reports whether the last request results include a failure, are no later
-// than the refused probes, and were followed by another probe. The error rate misses this case
-// because the final tick also contains earlier successes.
+// trafficStoppedAfterFailure reports whether requests ended with a failure by the time probes were
+// refused, and had not resumed by a later probe. This suggests a closed port, which the error rate
+// misses because the last second of traffic also contains successes.
 func (s *State) trafficStoppedAfterFailure() bool {
 	o, p := &s.Outcomes, &s.Probes
 	return o.Last == o.LastFailure && o.LastFailure <= p.Refused+1 && p.Last >= o.LastFailure+outcomeWait
 }
 
-// failingWithoutProbes reports whether requests are failing while probes are stale or come from a
-// suspect prober. It needs fewer results than ejection by outcomes alone, but still requires
-// corroboration.
+// failingWithoutProbes reports whether requests are failing while probe results are stale or
+// unreliable. It needs fewer results than an ejection based on requests alone, but the evidence still
+// must not depend on a single client workload.
 func (a *assessment) failingWithoutProbes(c *Params, s *State, now int64) bool {
 	probesStopped := c.outcomesCanEject() && s.Probes.Last != 0 && s.Outcomes.Last-max(s.Probes.Last, c.LeaderSince) > int64(c.StaleAfter)
 	suspected := s.Probes.LastSuspect != 0 && now-s.Probes.LastSuspect <= int64(c.StaleAfter)

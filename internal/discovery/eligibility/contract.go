@@ -135,7 +135,7 @@ func (c Contract) Validate() error {
 	return errors.Join(errs...)
 }
 
-// probesCanEject reports whether failing probes eject an instance without confirmation by outcomes.
+// probesCanEject reports whether failing probes can eject an instance even if no requests fail.
 func (c *Contract) probesCanEject() bool {
 	return c.MinWeightOnProbeFailure == 0 || !c.Profile.Outcomes
 }
@@ -143,8 +143,8 @@ func (c *Contract) probesCanEject() bool {
 // outcomesCanEject reports whether failing requests eject an instance without confirmation by probes.
 func (c *Contract) outcomesCanEject() bool { return c.MinWeightOnErrors == 0 || !c.Profile.Probe }
 
-// validateMinWeights requires that at least one signal can eject without the other, because each
-// misses failures that the other detects.
+// validateMinWeights checks that the minimum weights let either failing probes or failing requests
+// eject an instance on their own, because each misses failures that the other detects.
 func (c Contract) validateMinWeights() (errs []error) {
 	for _, x := range []struct {
 		name   string

@@ -12,10 +12,10 @@ type DampingDelay struct{ Probes, Outcomes int }
 // Never is the delay for a failure rate that is too low to cause an ejection.
 const Never = 1 << 30
 
-// Damping returns the delay in detecting a total failure after a perfect history.
+// Damping returns how long it takes to eject a healthy instance that starts to fail completely.
 func (c Contract) Damping() DampingDelay { return c.DampingAt(1000) }
 
-// DampingAt returns the delay in detecting the given failure rate after a perfect history.
+// DampingAt returns how long it takes to eject a healthy instance that starts to fail at failRate.
 func (c Contract) DampingAt(failRate Permille) DampingDelay {
 	t := Prepare(c)
 	return DampingDelay{Probes: t.probeDelay(failRate), Outcomes: t.outcomeDelay(failRate)}

@@ -6,8 +6,8 @@ import (
 	"strconv"
 )
 
-// sum is a decayed count in units of 1/65536. Fixed-point arithmetic gives the same result on every
-// machine.
+// sum is a count of samples in which older ones weigh less. It is a fixed-point number in units of
+// 1/65536, so that every machine computes the same result.
 type sum uint64
 
 const one sum = 1 << 16

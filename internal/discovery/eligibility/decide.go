@@ -219,8 +219,8 @@ func (s *State) stayEjected(now int64) (Verdict, Rule, Permille) {
 	return Ineligible, s.Rule, 0
 }
 
-// ejectedByOutcomes reports whether recovery must be verified with real requests. This includes
-// quarantine, whose original cause is not recorded.
+// ejectedByOutcomes reports whether failed client requests ejected the instance, so that real
+// requests must verify its recovery. Quarantine counts too, because its cause is not recorded.
 func (s *State) ejectedByOutcomes() bool {
 	switch s.Rule {
 	case FailingRequests, ClientConnectionRefused, FailingWithoutProbes, Quarantined:

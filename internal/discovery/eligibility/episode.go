@@ -24,7 +24,8 @@ const (
 	// outlierZ is the z-score that makes an instance an outlier. It is high because the test is
 	// repeated every second.
 	outlierZ = 5
-	// corroborationZ is the z-score required without the workload that reports the most failures.
+	// corroborationZ is the z-score by which an instance must still fail more than its peers when the
+	// client workload that reports the most failures is left out.
 	corroborationZ = 4
 )
 
@@ -86,8 +87,8 @@ func (e *Episode) exceedsBaseline(s outcome.Sample, z uint64) bool {
 	return gap*gap*s.Results*peerShare > z*z*variance*1000
 }
 
-// corroborated reports whether the evidence holds without the workload identity that reported the
-// most failures. Counting reporters would not do: any stray error would confirm a false report.
+// corroborated reports whether the instance still appears faulty without the client workload that
+// reported the most failures. Merely counting clients would let a stray error confirm a lie.
 func (e *Episode) corroborated(c *Params, z uint64) bool {
 	i := slices.IndexFunc(e.Sources, func(s outcome.Source) bool { return !s.IsGateway() })
 	if i < 0 {

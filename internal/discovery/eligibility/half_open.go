@@ -1,6 +1,7 @@
 package eligibility
 
-// An instance that was ejected by request outcomes is half-open while its recovery is tested.
+// An instance that was ejected for failing requests must pass a half-open test, in which it receives
+// limited traffic to show that it has recovered.
 const (
 	// halfOpenSuccesses is the number of successful requests needed to pass.
 	halfOpenSuccesses = 10
@@ -12,18 +13,20 @@ const (
 	halfOpenIdle = 60
 )
 
-// halfOpenPassed reports whether the instance has served enough requests without failing more than
-// its peers, or its service has no traffic to test it with.
+// halfOpenPassed reports whether an ejected instance has passed its recovery test: it served enough
+// requests without failing more than its peers, or the service has no traffic to test it with.
 func (s *State) halfOpenPassed(c *Params, now int64) bool {
 	return s.HalfOpenOK >= halfOpenSuccesses && s.Outcomes.Episode == nil || now >= s.halfOpenIdleAt(c)
 }
 
-// halfOpenIdleAt returns the tick at which the half-open test passes if the service gets no more requests.
+// halfOpenIdleAt returns the tick at which an ejected instance passes its recovery (half-open) test
+// by default, if the service gets no more requests to test it with.
 func (s *State) halfOpenIdleAt(c *Params) int64 {
 	return max(s.HalfOpenSince, s.Outcomes.Last, c.LastTraffic, c.LeaderSince) + s.halfOpenIdleWait()
 }
 
-// halfOpenIdleWait is longer for a half-open test with failures, so that a short pause does not excuse them.
+// halfOpenIdleWait returns the seconds without traffic after which a recovery (half-open) test passes
+// by default. The wait is longer after failures, so that a short pause does not excuse them.
 func (s *State) halfOpenIdleWait() int64 {
 	if s.Outcomes.Episode != nil {
 		return maxEpisodeGap

@@ -2,14 +2,14 @@ package eligibility
 
 import "math"
 
-// defaultSteps is the weight at each step of the default ramp.
+// defaultSteps lists the weights, in thousandths, that an instance goes through during slow start.
 var defaultSteps = []Permille{100, 250, 500, 750, 1000}
 
 // rampDoneStep is the Step of a finished ramp. It remains valid if steps are added later.
 const rampDoneStep = math.MaxUint8
 
-// advanceRamp moves to the next ramp step when due, and reports whether it did. The ramp needs only
-// time, so it also finishes without traffic.
+// advanceRamp raises the instance's weight to the next slow start step when that is due, and reports
+// whether it did. Slow start needs only time, so it also finishes without traffic.
 func (s *State) advanceRamp(c *Params, a *assessment, now int64) bool {
 	switch {
 	case s.Verdict == Ineligible || s.Rule == Starting || s.RampDone(c):
@@ -32,12 +32,12 @@ func (s *State) advanceRamp(c *Params, a *assessment, now int64) bool {
 	return true
 }
 
-// RampWeight returns the fraction of its weight that the instance has at its current ramp step. View
-// assembly ignores it if all instances are ramping.
+// RampWeight returns the fraction of its weight that the instance has at its current slow start step.
+// It is ignored if all instances are still in slow start.
 func (s *State) RampWeight(c *Params) Permille { return c.steps[min(int(s.Step), len(c.steps)-1)] }
 
-// RampDone reports whether the instance has finished its ramp.
+// RampDone reports whether the instance has finished slow start, the gradual rise to full weight.
 func (s *State) RampDone(c *Params) bool { return int(s.Step) >= len(c.steps)-1 }
 
-// stepSeconds returns the duration of one ramp step.
+// stepSeconds returns how long an instance stays at each weight during slow start.
 func (c *Params) stepSeconds() int64 { return int64(c.Ramp) / int64(len(c.steps)-1) }

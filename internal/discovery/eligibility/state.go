@@ -96,8 +96,8 @@ type LastCallerFault struct {
 
 const window = 10 // seconds covered by one bucket of request counts
 
-// observe records one tick of evidence without changing the verdict. It ignores signals that are not
-// in the profile; ingestion reports those.
+// observe records one second of health evidence without changing the verdict. It ignores signals that
+// the health contract does not enable; package evidence reports those.
 func (s *State) observe(c *Params, e Evidence, now int64) {
 	for _, p := range e.Probes {
 		if c.Profile.Probe {
@@ -147,7 +147,7 @@ func (p *Probes) observe(c *Params, x Probe, now int64) {
 	}
 }
 
-// slot returns the prober's slot, replacing the older one if the prober has none.
+// slot returns where a prober's latest result is kept. A new prober replaces the older of the two.
 func (p *Probes) slot(prober uint32) *Slot {
 	for i := range p.Slots {
 		if p.Slots[i].At != 0 && p.Slots[i].Prober == prober {
@@ -162,8 +162,8 @@ func (p *Probes) slot(prober uint32) *Slot {
 	return old
 }
 
-// closed reports whether both probers were refused on their last probe, or the only prober was
-// refused twice.
+// closed reports whether the instance's port appears closed: it refused the last connection from both
+// probers, or two in a row from its only prober.
 func (p *Probes) closed(c *Params, now int64) bool {
 	active, refused, twice := 0, 0, false
 	for _, s := range p.Slots {

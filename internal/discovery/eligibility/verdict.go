@@ -120,7 +120,7 @@ func (r Rule) isSelfReported() bool {
 // isFact reports whether the rule is an exit, lease expiry or operator override. See [Facts].
 func (r Rule) isFact() bool { return r == Exited || r == LeaseExpired || r == OperatorEjected }
 
-// IsHardFailure reports whether the rule ejects immediately, without damping.
+// IsHardFailure reports whether the rule ejects at once, without waiting for failures to add up.
 func (r Rule) IsHardFailure() bool {
 	return r == ProbeConnectionRefused || r == ClientConnectionRefused
 }

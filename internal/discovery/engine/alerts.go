@@ -121,7 +121,7 @@ func (t *term) checkAlerts() {
 	}
 }
 
-// checkPropagation updates the alerts about clients that acknowledge withdrawals late.
+// checkPropagation updates the alerts about clients that are slow to acknowledge endpoint removals.
 func (t *term) checkPropagation() {
 	missed := t.engine.cfg.Acks.MissedObjectives()
 	t.mu.Lock()

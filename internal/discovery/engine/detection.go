@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 )
 
-// episodeGap is the failure-free time after which a failure starts a new episode.
+// episodeGap is the failure-free time after which an instance's next failure is timed as a new one.
 const episodeGap = 30 * time.Second
 
 // detectionTimer measures the latency from an instance's first failure to its ejection, and from

@@ -62,7 +62,7 @@ type Deployments interface {
 	ReadyPath(service, revision string) string
 }
 
-// Leader combines the engine's inputs for one term.
+// Leader gives the engine access to the current leadership term and to the state of deployments.
 type Leader interface {
 	Term
 	Deployments
@@ -311,7 +311,7 @@ func (e *Engine) View(name string) (out *view.Service) {
 	return out
 }
 
-// withTerm calls f with the current term locked. It returns false if there is no term.
+// withTerm calls f with the leader's state locked. It returns false if this replica is not leading.
 func (e *Engine) withTerm(f func(*term)) bool {
 	t := e.currentTerm()
 	if t == nil {

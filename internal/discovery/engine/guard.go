@@ -19,8 +19,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// GuardState describes a tripped fraction guard for one request group in a zone or a pool of small
-// zones.
+// GuardState describes, for operators, a zone or pool of small zones in which too few of a request
+// group's instances are healthy, and any decision on ejecting the unhealthy ones.
 type GuardState struct {
 	assemble.TrippedGuard
 	Mode  assemble.GuardMode
@@ -49,7 +49,7 @@ type trip struct {
 	pending  bool              // the decision is recorded but not applied yet
 }
 
-// storedTrips is the stored list of a service's tripped fraction guards.
+// storedTrips is the store document that lists a service's zones with too few healthy instances.
 type storedTrips struct {
 	Trips []trip `json:"trips"`
 }
@@ -64,13 +64,13 @@ type guardTracker struct {
 	services map[string]serviceTrips // only those with a tripped guard
 }
 
-// serviceTrips holds the tripped fraction guards of one service.
+// serviceTrips tracks the zones in which one service has too few healthy instances.
 type serviceTrips struct {
 	trips  []trip
 	stored string // the document last queued for the store, or empty
 }
 
-// states returns a service's tripped guards.
+// states returns the guard state of each zone in which a service has too few healthy instances.
 func (gt *guardTracker) states(name string) (out []GuardState) {
 	mode := cmp.Or(gt.policy(name).Guard.Mode, assemble.ServeAll)
 	for _, g := range gt.eval.TrippedGuards(name) {
@@ -171,7 +171,7 @@ func (gt *guardTracker) recordDecision(name string, d GuardDecision) (decided []
 	return decided, nil
 }
 
-// Guards returns a service's tripped fraction guards.
+// Guards returns the guard state of each zone in which a service has too few healthy instances.
 func (e *Engine) Guards(name string) (out []GuardState) {
 	e.withTerm(func(t *term) { out = t.guards.states(name) })
 	return out
@@ -179,8 +179,8 @@ func (e *Engine) Guards(name string) (out []GuardState) {
 
 const decisionWriteTimeout = 5 * time.Second
 
-// DecideGuard stores and then applies an operator's decision on tripped guards. If the write times out, it
-// applies the decision anyway and returns an error.
+// DecideGuard stores and then applies an operator's decision on ejections that await approval. If the
+// write times out, it applies the decision anyway and returns an error.
 func (e *Engine) DecideGuard(ctx context.Context, name string, d GuardDecision) ([]GuardState, error) {
 	t := e.currentTerm()
 	if t == nil {

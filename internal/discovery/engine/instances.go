@@ -9,7 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// newInventory returns an inventory of the sources. handles holds earlier handles by instance ID.
+// newInventory returns an inventory of the instances that the sources report. handles maps instance
+// IDs to the numeric IDs that earlier leaders assigned.
 func (t *term) newInventory(sources []source.Source, handles map[string]uint32) *inventory.Inventory {
 	return inventory.New(inventory.Config{
 		Lock: &t.mu, Sources: sources, Registry: t.reg, Eval: t.eval, Ingest: t.ingest,

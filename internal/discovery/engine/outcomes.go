@@ -10,8 +10,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/authz"
 )
 
-// A second counts as a failure for detection latency if at least 1/badSampleDivisor of an instance's
-// requests fail, which is well above a healthy error rate.
+// badSampleDivisor sets when the detection latency metric considers an instance to be failing: when
+// at least 1/badSampleDivisor of its requests fail in a second, well above a healthy rate.
 const badSampleDivisor = 7
 
 // Reporter receives the request outcomes on one caller's stream. It is not safe for concurrent use.
@@ -33,7 +33,7 @@ type cachedInstance struct {
 	handle      uint32
 }
 
-// lookup resolves the instance at position i of a report.
+// lookup returns an instance's numeric ID and service, cached by its position i in the report.
 func (r *Reporter) lookup(i int, id string) cachedInstance {
 	if i < len(r.cache) && r.cache[i].id == id {
 		return r.cache[i]

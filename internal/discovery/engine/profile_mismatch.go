@@ -8,8 +8,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-// recentEvidenceTicks is how long undeclared evidence counts as a mismatch. It must exceed the
-// 10-tick interval at which healthy traffic is reported.
+// recentEvidenceTicks is how long a warning lasts after a service sends a health signal that its
+// contract does not enable. It must exceed the 10 ticks between reports of healthy traffic.
 const recentEvidenceTicks = 25
 
 // ProfileMismatch is a health signal that a service declares but does not send, or sends but does not
@@ -31,11 +31,11 @@ var (
 	}
 )
 
-// noOutcomesText is a note and not a mismatch, because an idle service also has no outcomes.
+// noOutcomesText is shown for a service with no request results, which is normal if it is idle.
 const noOutcomesText = "outcomes: none received; the service is idle, or its callers do not use a gateway, resolver or agent"
 
-// profileMismatches returns a service's mismatches, and whether outcomes are declared but were never
-// received.
+// profileMismatches returns the health signals that a service declares but does not send, or vice
+// versa. noOutcomes is true if it declares request outcomes and none were ever received.
 func (t *term) profileMismatches(name string) (out []ProfileMismatch, noOutcomes bool) {
 	declared := t.settings.declared(name).Profile
 	for _, class := range t.ingest.Undeclared(name, recentEvidenceTicks).Without(declared).Signals() {
@@ -61,7 +61,7 @@ func (e *Engine) CapabilityMismatches(name string) (out []ProfileMismatch) {
 	return out
 }
 
-// profileFindings returns the mismatches and notes on a service's profile as display lines.
+// profileFindings describes how a service's declared health signals differ from those received.
 func (t *term) profileFindings(name string) (lines []string) {
 	all, noOutcomes := t.profileMismatches(name)
 	for _, m := range all {

@@ -108,8 +108,8 @@ func (e *Engine) ReplayContract(ctx context.Context, name string, c eligibility.
 	return out, nil
 }
 
-// firstTick returns the first tick of the window in which the service had instances, regardless of
-// retained evidence.
+// firstTick returns the tick at which a replay of the last given seconds starts. It is never before
+// the service's first instance was registered, and does not depend on what evidence is retained.
 func firstTick(past evaluate.History, seconds int64) int64 {
 	born := past.To
 	for _, m := range past.Members {
@@ -251,8 +251,8 @@ func countRetainedTicks(past evaluate.History) (n int) {
 	return n
 }
 
-// countReproduced counts the recorded transitions in the window, and those that base reproduces at
-// the same tick.
+// countReproduced returns how many verdict changes were recorded in the replayed period, and how many
+// of those also occur, at the same tick, in the replay base.
 func countReproduced(base evaluate.ReplayResult, records []history.Record, past evaluate.History) (recorded, same int) {
 	type change struct {
 		handle uint32
@@ -291,7 +291,8 @@ func (r Removal) same(x Removal) bool {
 	return r.Instance == x.Instance && r.At.Sub(x.At).Abs() <= sameEventTicks*time.Second
 }
 
-// trips returns the fraction guard trips of the proposed replay, marking those that base has too.
+// trips returns the occasions on which the proposed contract left too few healthy instances in a
+// zone. It marks those that also occur in base, the replay of the current contract.
 func trips(proposed, base evaluate.ReplayResult, timeOf func(int64) time.Time) (out []GuardTrip) {
 	for _, x := range proposed.Trips {
 		out = append(out, GuardTrip{

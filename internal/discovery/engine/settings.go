@@ -102,8 +102,8 @@ func (s *settings) effective(name string) eligibility.Contract {
 	return s.adjust(name, s.declared(name))
 }
 
-// adjust returns c with the service's slow start policy. Without a prober, self-reports replace
-// probes.
+// adjust returns contract c with the slow start settings from the service's policy. If no prober is
+// registered, the result relies on self-reports instead of probes.
 func (s *settings) adjust(name string, c eligibility.Contract) eligibility.Contract {
 	if c.Profile.Self && !s.canProbe() {
 		c.Profile.Probe, c.Check = false, nil

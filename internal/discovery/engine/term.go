@@ -256,7 +256,8 @@ func (h *handleReservation) load(ctx context.Context, st store.Store, log *slog.
 	return err
 }
 
-// reserve stores a reservation of more handles if few remain after next, the first unused one.
+// reserve reserves another block of numeric instance IDs in the store if the current one is running
+// out. next is the first unused ID.
 func (h *handleReservation) reserve(ctx context.Context, term Term, next uint32) error {
 	if next+handleBlock/2 < h.Next {
 		return nil

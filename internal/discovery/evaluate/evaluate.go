@@ -180,8 +180,9 @@ func (e *Evaluator) ApplyExit(row registry.Instance) (t Transition, ok bool) {
 	}, true
 }
 
-// ApplyEarly applies an instance's evidence ahead of the next tick if refused connections eject it,
-// and otherwise changes nothing. That tick must contain the same row, which is then skipped.
+// ApplyEarly ejects an instance without waiting for the next tick if the refused connections in r
+// warrant it, and otherwise changes nothing. After an ejection, the next tick must also contain r,
+// which is not applied twice.
 func (e *Evaluator) ApplyEarly(r evidence.TickRow) (t Transition, ejected bool) {
 	x := e.instances.Get(r.Instance)
 	if x == nil || x.state.EvaluatedAt > e.now || x.state.Verdict == eligibility.Ineligible || x.state.Rule == eligibility.Starting {
@@ -313,8 +314,7 @@ func (e *Evaluator) setLeaderSince(at int64) {
 // maxPreallocated limits the initial capacity of a tick's transition list.
 const maxPreallocated = 1000
 
-// scheduleHorizon is how many ticks ahead evaluations are scheduled. New evidence supersedes later
-// ones.
+// scheduleHorizon is the furthest ahead, in ticks, that an instance's next evaluation is scheduled.
 const scheduleHorizon = 4 * 3600
 
 // evaluate applies evidence to instance x, whose handle is h, and appends any transition to out.

@@ -64,7 +64,7 @@ type ReplayResult struct {
 	Trips       []Trip
 }
 
-// Trip records that the fraction guard started to override health at Tick.
+// Trip records the tick at which too few of a zone's instances were left healthy during a replay.
 type Trip struct {
 	Tick int64
 	view.ZoneStatus

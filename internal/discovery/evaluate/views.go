@@ -155,7 +155,7 @@ func (s *service) allTerminating() bool {
 		!slices.ContainsFunc(s.instances, func(x *instance) bool { return !x.row.Terminating && !x.row.Gone })
 }
 
-// planned reports whether an instance's removal is planned. s.instances must be sorted.
+// planned reports whether an instance is being removed on purpose. s.instances must be sorted.
 func (s *service) planned(id string) bool {
 	i, found := slices.BinarySearchFunc(s.instances, id, func(x *instance, id string) int { return cmp.Compare(x.row.ID, id) })
 	if !found {
@@ -326,7 +326,7 @@ func (e *Evaluator) status(s *service, x *instance) InstanceStatus {
 	return st
 }
 
-// TrippedGuards returns the groups and zones of a service in which the fraction guard has tripped.
+// TrippedGuards returns a service's request groups and zones that have too few healthy instances.
 func (e *Evaluator) TrippedGuards(name string) []assemble.TrippedGuard {
 	if s := e.services[name]; s != nil {
 		return s.assembler.TrippedGuards()
@@ -334,8 +334,8 @@ func (e *Evaluator) TrippedGuards(name string) []assemble.TrippedGuard {
 	return nil
 }
 
-// Decide applies an operator's decision to a tripped guard. It returns false if no such guard is
-// waiting for one.
+// Decide accepts or declines the ejections that await an operator's approval in a service's request
+// group and zone. It returns false if there are none.
 func (e *Evaluator) Decide(name, group, zone string, d assemble.Decision) bool {
 	s := e.services[name]
 	if s == nil || !s.assembler.Decide(group, zone, d) {
@@ -345,7 +345,7 @@ func (e *Evaluator) Decide(name, group, zone string, d assemble.Decision) bool {
 	return true
 }
 
-// Restore restores the persisted state of a tripped guard.
+// Restore loads the guard state that an earlier leader saved for a zone short of healthy instances.
 func (e *Evaluator) Restore(name string, g assemble.TrippedGuard) {
 	e.service(name).assembler.Restore(g)
 }

@@ -48,8 +48,8 @@ func (g *callerGroup) sampleAt(now int64) *groupSample {
 	return t
 }
 
-// observe records one instance's request results: p from this group's failing clients, all from
-// everyone.
+// observe records whether an instance failed for this group of callers while it served others. p
+// holds the instance's results from the group's failing clients, and all those from every client.
 func (g *callerGroup) observe(handle uint32, p *outcome.CallerOutcomes, all outcome.Outcomes, now int64) {
 	t, n := g.sampleAt(now), p.OK+p.Failed
 	if t.called++; 2*p.Failed < n {
@@ -63,9 +63,9 @@ func (g *callerGroup) observe(handle uint32, p *outcome.CallerOutcomes, all outc
 	}
 }
 
-// failsEverywhere reports whether the callers, rather than the instances, are at fault: most of them
-// fail, on nearly all instances and at least two, while other callers succeed on at least half of
-// those.
+// failsEverywhere reports whether the callers, rather than the instances, are at fault. Most of the
+// group's callers must be failing, on at least two instances and three quarters of those they call,
+// while other callers succeed on at least half of the same instances.
 func (g *callerGroup) failsEverywhere(now int64) bool {
 	sum := groupSample{}
 	for at := now; at > now-attributionWindow && sum.Results < minAttributionResults; at-- {
@@ -80,7 +80,7 @@ func (g *callerGroup) failsEverywhere(now int64) bool {
 // atFault reports whether the group's failures are excluded from evidence at tick now.
 func (g *callerGroup) atFault(now int64) bool { return g.since != 0 && now <= g.until }
 
-// stale reports whether the group has no recent results or attribution.
+// stale reports whether the callers have no recent results and are no longer blamed for failures.
 func (g *callerGroup) stale(now int64) bool {
 	for i := range g.samples {
 		if t := g.samples[i].tick; t != 0 && t > now-attributionWindow {
@@ -125,8 +125,8 @@ func (in *Ingest) observeGroups(o *entry) {
 	}
 }
 
-// attributeFailures determines, at the end of a tick, which of a service's caller groups are at
-// fault.
+// attributeFailures decides, at the end of a tick, which client zones or revisions are themselves to
+// blame for their failed requests to s. Those failures do not count against the instances.
 func (in *Ingest) attributeFailures(s *service) {
 	for k := range outcome.Dimensions {
 		for _, g := range s.groups[k] {
@@ -142,8 +142,9 @@ func (in *Ingest) attributeFailures(s *service) {
 	}
 }
 
-// mergeBreakdown adds the per-zone or per-revision results to o.row, except for callers at fault,
-// whose counts it returns. Zones take precedence because their overlap with revisions is unknown.
+// mergeBreakdown adds the request results kept per client zone or revision to the instance's total.
+// It leaves out clients that are to blame for their own failures, and returns their counts. If both a
+// zone and a revision are to blame, only the zone is left out, because their overlap is unknown.
 func (o *entry) mergeBreakdown(now int64) (excluded outcome.Counts) {
 	if len(o.parts[outcome.ByZone]) == 0 {
 		return excluded
@@ -172,26 +173,26 @@ func (o *entry) mergeBreakdown(now int64) (excluded outcome.Counts) {
 	return excluded
 }
 
-// isExcluded reports whether p has failures from a group that is at fault.
+// isExcluded reports whether p has failures that are blamed on the callers instead of the instance.
 func (o *entry) isExcluded(k outcome.Dimension, p *outcome.CallerOutcomes, now int64) bool {
 	return p.Failed > 0 && slices.ContainsFunc(o.service.groups[k], func(g *callerGroup) bool { return g.caller == p.Caller && g.atFault(now) })
 }
 
-// hasMultipleGroups reports whether the service has several caller groups, counting unlabeled callers
-// as one.
+// hasMultipleGroups reports whether the service is called from several zones or revisions, as
+// selected by k. Callers that did not state theirs count as one more group.
 func (s *service) hasMultipleGroups(k outcome.Dimension, now int64) bool {
 	return len(s.groups[k]) > 1 || len(s.groups[k]) > 0 && s.lastUnlabeled[k] != 0 && now-s.lastUnlabeled[k] < attributionWindow
 }
 
-// groupKey identifies a service's caller group.
+// groupKey identifies the callers of a service that share a zone or a revision.
 type groupKey struct {
 	service *service
 	kind    outcome.Dimension
 	caller  outcome.Label
 }
 
-// refusalsByGroup counts, for each caller group, the instances that refused only that group in this
-// tick.
+// refusalsByGroup counts, for each client zone or revision, the instances that refused connections
+// from it and from no other in this tick.
 func (in *Ingest) refusalsByGroup() map[groupKey]int {
 	out := map[groupKey]int{}
 	for _, o := range in.refused {
@@ -204,7 +205,8 @@ func (in *Ingest) refusalsByGroup() map[groupKey]int {
 	return out
 }
 
-// soleRefusedGroup returns the caller group that had all of the instance's refusals, or nil.
+// soleRefusedGroup returns the results of the only client zone or revision whose connections the
+// instance refused. It returns nil unless there is exactly one.
 func (o *entry) soleRefusedGroup(k outcome.Dimension) *outcome.CallerOutcomes {
 	refusing := outcome.Total(o.row, &o.parts).Refused
 	for i := range o.parts[k] {
@@ -215,8 +217,9 @@ func (o *entry) soleRefusedGroup(k outcome.Dimension) *outcome.CallerOutcomes {
 	return nil
 }
 
-// mayBeCallerFault reports whether only one of several caller groups was refused, both here and at
-// other instances, and no prober was. The cause is then unknown until the end of the tick.
+// mayBeCallerFault reports whether refused connections may be the clients' fault: only one of several
+// client zones or revisions was refused, other instances refused it too, and no prober was refused.
+// The cause is then unknown until the end of the tick.
 func (o *entry) mayBeCallerFault(refusals map[groupKey]int, now int64) bool {
 	if slices.ContainsFunc(o.probes, func(p eligibility.Probe) bool { return p.Result == eligibility.Refused }) {
 		return false

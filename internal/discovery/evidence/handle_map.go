@@ -1,7 +1,7 @@
 package evidence
 
-// HandleMap maps instance handles to values. Handles are sequential, so it uses a paged array, and
-// frees empty pages. The zero value is an empty map.
+// HandleMap maps handles, the numeric IDs of instances, to values. Handles are sequential, so it uses
+// a paged array, and frees empty pages. The zero value is an empty map.
 type HandleMap[T any] struct{ pages []*page[T] }
 
 const pageBits = 10 // log2 of the number of handles in a HandleMap page

@@ -21,7 +21,8 @@ type Instance struct {
 	Probers, PreviousProbers []uint32
 }
 
-// Ingest accumulates evidence and seals it into ticks. It is safe for concurrent use.
+// Ingest collects health reports and groups them into one-second Ticks. It is safe for concurrent
+// use.
 type Ingest struct {
 	mu             sync.Mutex
 	instances      HandleMap[entry]
@@ -169,7 +170,7 @@ func (in *Ingest) markDirty(o *entry) {
 	}
 }
 
-// Reasons that apply only to probes and self-reports.
+// Reasons for discarding a probe result or self-report.
 const (
 	NotAssigned      outcome.Reason = "not-assigned"      // the prober is not assigned to the instance
 	IdentityMismatch outcome.Reason = "identity-mismatch" // a self-report about another instance
@@ -204,8 +205,8 @@ func (in *Ingest) RecordBytes(signal string, bytes uint64) {
 	in.bytes[signal] += bytes
 }
 
-// Undeclared returns the signals received for a service within the given number of ticks that are not
-// in its profile. This never includes probes, which run only if declared.
+// Undeclared returns the health signals that arrived for a service in the last given ticks although
+// its contract does not enable them. This never includes probes, which run only if enabled.
 func (in *Ingest) Undeclared(name string, ticks int) (p eligibility.Profile) {
 	in.mu.Lock()
 	defer in.mu.Unlock()

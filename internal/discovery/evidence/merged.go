@@ -5,7 +5,7 @@ import "github.com/fairlead-platform/fairlead/internal/model/outcome"
 // Relay is the state of one relay's stream. It is not safe for concurrent use.
 type Relay struct{ last uint64 } // last is the sequence number of the latest batch
 
-// MergedRow is an [outcome.Merged] with the instance ID resolved to a handle.
+// MergedRow holds the request results for one instance, summed by a relay over its clients.
 type MergedRow struct {
 	Instance uint32
 	outcome.Outcomes
@@ -13,7 +13,7 @@ type MergedRow struct {
 	Stats outcome.Stats
 }
 
-// MergedBatch is an [outcome.MergedBatch] with instance IDs resolved to handles.
+// MergedBatch is one second of request results from a relay, with instances identified by number.
 type MergedBatch struct {
 	Number  uint64
 	Reports uint32 // number of reports merged; bounds the plausible counts

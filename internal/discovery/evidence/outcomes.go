@@ -145,8 +145,8 @@ func (in *Ingest) add(r *Reporter, shared bool, f resolvedRow, all outcome.Count
 	}
 }
 
-// fillPeerBaseline handles reporters that called no other instance in this tick, by comparing their
-// results with the peers' failure rate across all reporters.
+// fillPeerBaseline estimates the failures to expect for clients that called only this instance in
+// this tick. It uses the failure rate that all clients saw at the service's other instances.
 func (o *entry) fillPeerBaseline() {
 	uncompared := uint64(o.row.OK + o.row.Failed - o.row.Compared)
 	others := o.service.current.Results - uint64(o.row.OK+o.row.Failed)
@@ -163,13 +163,14 @@ func (o *entry) fillPeerBaseline() {
 	}
 }
 
-// maxPeerRatio caps the peer results in a comparison at this multiple of own results × instances.
-// Otherwise an instance that was long idle would be compared mostly with its peers' past.
+// maxPeerRatio limits how many results from other instances an instance is compared with: at most
+// maxPeerRatio times its own results times the number of instances. Otherwise an instance that was
+// long idle would be compared mostly with old results.
 const maxPeerRatio = 4
 
-// countPeers records in the open row what the other instances served since this instance last had
-// results. At low traffic, two instances are rarely called in the same second. The service's total
-// must already include the open second.
+// countPeers records in o.row the requests that the other instances served since this one last had
+// results, because at low traffic two instances are rarely called in the same second. The service's
+// total must already include the current second.
 func (o *entry) countPeers() {
 	var own outcome.Counts
 	if own.AddRow(o.row); own.Results == 0 {

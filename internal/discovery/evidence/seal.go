@@ -25,7 +25,7 @@ type TickRow struct {
 	Stats *outcome.Stats
 }
 
-// Seal returns the current tick and starts the next.
+// Seal ends the current one-second tick, returns its health evidence, and starts the next tick.
 func (in *Ingest) Seal() Tick {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -43,8 +43,8 @@ func (in *Ingest) Seal() Tick {
 	return t
 }
 
-// sealService appends a service's rows for this tick. Sealing takes several passes, and one
-// service's instances fit in the CPU cache where the whole fleet does not.
+// sealService finalizes a service's evidence for this tick and appends it to rows. This takes several
+// passes, so working on one service at a time keeps the data in the CPU cache.
 func (in *Ingest) sealService(s *service, rows []TickRow) []TickRow {
 	for _, o := range s.dirty {
 		if o.early != in.tick {
@@ -94,9 +94,9 @@ func (in *Ingest) sealService(s *service, rows []TickRow) []TickRow {
 	return rows
 }
 
-// SealEarly offers rows with refused connections to accept before the tick is over, and seals those
-// for which it returns true. Later evidence for these instances goes into the next tick, so a replay
-// sees the same rows. Refusals that may be the callers' fault wait for Seal.
+// SealEarly calls accept, before the tick ends, with the evidence of each instance that refused a
+// connection. If accept returns true, that evidence is final and later reports go into the next tick,
+// so a replay sees the same rows. Refusals that may be the callers' fault wait for Seal.
 func (in *Ingest) SealEarly(accept func(TickRow) bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -137,8 +137,8 @@ func (in *Ingest) markRefused(o *entry) {
 	}
 }
 
-// markSuspectProbes flags failures from suspect probers. It runs at sealing, when the tick's results
-// have arrived.
+// markSuspectProbes flags the instance's failed probes as unreliable if most of their prober's
+// targets are failing. It runs when the tick's evidence is finalized, after the results arrived.
 func (in *Ingest) markSuspectProbes(o *entry) {
 	if !o.probeChanged {
 		return
@@ -149,9 +149,9 @@ func (in *Ingest) markSuspectProbes(o *entry) {
 	}
 }
 
-// seal returns the entry's evidence if anything failed or changed, or a success batch is due.
-// Batching is suspended for two ticks after a mix of refusals and successes, because whether traffic
-// continues shows if the port is still open.
+// seal returns the instance's buffered evidence if anything failed or changed, or its batched
+// successes are due. After a tick with both refused and successful requests, successes are not
+// batched for two ticks, because they show that the port is still open.
 func (o *entry) seal(now int64) (e eligibility.Evidence, ok bool) {
 	if o.batchStart == 0 {
 		o.batchStart = now

@@ -6,7 +6,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// statsWindow is the number of seconds for which a sealed row counts in [Ingest.RecentStats].
+// statsWindow is the number of seconds of request statistics that [Ingest.RecentStats] covers.
 const statsWindow = 30
 
 // sealedStats holds an instance's request statistics and the tick in which they were recorded.
@@ -31,7 +31,7 @@ func (o *entry) expireStats(now int64) {
 	o.recent = slices.DeleteFunc(o.recent, func(s sealedStats) bool { return now-s.tick >= statsWindow })
 }
 
-// RecentStats sums an instance's unsealed requests and those sealed within statsWindow.
+// RecentStats sums an instance's requests of the last statsWindow seconds and those still buffered.
 func (in *Ingest) RecentStats(handle uint32) outcome.Stats {
 	in.mu.Lock()
 	defer in.mu.Unlock()

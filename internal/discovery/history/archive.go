@@ -28,8 +28,8 @@ const (
 	maxPartBytes  = 256 << 20 // uncompressed
 )
 
-// Archive stores history in the bucket as immutable parts. Each part belongs to one service and is
-// retained until the date in its name.
+// Archive stores history in the bucket as immutable files, called parts. Each part belongs to one
+// service and is retained until the date in its name.
 type Archive struct{ bucket bucket.Bucket }
 
 // NewArchive returns the archive in b.
@@ -95,8 +95,8 @@ func encodePart(h archiveHeader, lines []byte) ([]byte, error) {
 	return z.EncodeAll(lines, append(head, '\n')), z.Close()
 }
 
-// Read calls visit for each of a service's parts, newest first, until it returns false. Unreadable
-// parts are skipped and reported in the error.
+// Read calls visit with the documents in each of a service's archive files, newest file first, until
+// visit returns false. Unreadable files are skipped and reported in the error.
 func (a Archive) Read(ctx context.Context, name string, visit func([]ArchivedDocument) (more bool)) error {
 	list, err := a.bucket.List(ctx, ArchivePrefix+name+"/")
 	if err != nil {
@@ -140,7 +140,7 @@ func (a Archive) Transitions(ctx context.Context, name string, all []Record, mor
 	return all, err
 }
 
-// partEndTime returns the suffix of a part's name that starts with the time of its newest document.
+// partEndTime returns the tail of an archive file's name, starting at its newest document's time.
 func partEndTime(name string) string {
 	_, span, _ := strings.Cut(strings.TrimPrefix(name, ArchivePrefix), "/")
 	_, to, _ := strings.Cut(span, "-")

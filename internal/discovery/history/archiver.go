@@ -66,7 +66,7 @@ func (a *Archiver) Outage() (time.Duration, error) {
 	return time.Since(a.failingSince), a.failure
 }
 
-// trackWrite tracks the result of a write. A write that hangs counts as failing from its start.
+// trackWrite calls write and records its result for Outage. It counts as failing until it returns.
 func (a *Archiver) trackWrite(write func() error) error {
 	a.mu.Lock()
 	if a.failingSince.IsZero() {
@@ -82,8 +82,9 @@ func (a *Archiver) trackWrite(write func() error) error {
 	return err
 }
 
-// collectOrphans cleans up the records of deleted services, and returns the result of Orphans for the next
-// call's before. A service must be in both, which spares one that is being created.
+// collectOrphans archives the records and deletes the settings of services that no longer exist. To
+// spare a service that is being created, it acts only on those that were also missing in before, the
+// previous call's result. It returns the services that are missing now.
 func (a *Archiver) collectOrphans(ctx context.Context, before map[string][]store.Write) map[string][]store.Write {
 	orphans := a.Orphans(a.Writer.services())
 	for name, deletes := range orphans {

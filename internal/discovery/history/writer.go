@@ -294,7 +294,7 @@ func (w instanceWrite) write(id string) store.Write {
 	return store.Write{Key: key, Unconditional: true, Body: b}
 }
 
-// persistentFields returns x without the fields that every listing refreshes.
+// persistentFields returns x without the fields that need no storing because its source resends them.
 func persistentFields(x registry.Instance) registry.Instance {
 	x.Listening, x.Expired, x.Missing = false, false, 0
 	return x
@@ -388,8 +388,8 @@ func (r *Writer) Persist(ctx context.Context, x registry.Instance) error {
 	return err
 }
 
-// Adopt takes over the instances that a source stored with Persist in earlier terms, and releases
-// the source's names that have no readable instance.
+// Adopt resumes tracking the instances that earlier leaders stored for a source with Persist. It
+// releases the source's ownership of any service name that has no instance in rows.
 func (r *Writer) Adopt(source registry.Source, rows map[string]registry.Instance, owners []store.Document) {
 	used := map[string]bool{}
 	for id, x := range rows {

@@ -44,7 +44,8 @@ type Difference struct {
 	SourceValue, RegistryValue string // the values in the source and in the registry
 }
 
-// Compare compares every scope with the registry. With useCache, it skips scopes known to match.
+// Compare returns the state of each source, and where its instances differ from the registry's. With
+// useCache, it skips the instance lists that are already known to match.
 func (in *Inventory) Compare(useCache bool) (states []SourceState, differences []Difference) {
 	for _, s := range in.sinks {
 		names := slices.AppendSeq(slices.Collect(maps.Keys(s.scopes)), in.reg.Scopes(s.name))

@@ -98,7 +98,7 @@ func (in *Inventory) state(id string) *instanceState {
 	return in.instances[id]
 }
 
-// sinkOf returns the sink of an instance's source, or an empty one if it is no longer configured.
+// sinkOf returns the report receiver for x's source, or an empty one if the source was removed.
 func (in *Inventory) sinkOf(x registry.Instance) *sink {
 	for _, s := range in.sinks {
 		if s.name == x.Source {
@@ -146,7 +146,8 @@ func (in *Inventory) Refresh(tick bool) {
 	}
 }
 
-// Tick applies the listings that changed, and renews the readiness evidence of the others.
+// Tick updates the registry from the sources' instance lists that have changed. For unchanged lists,
+// it resubmits the instances' readiness so that it does not become stale.
 func (in *Inventory) Tick() {
 	now := in.cfg.Eval.Now() + 1
 	for _, s := range in.sinks {
@@ -216,8 +217,8 @@ func (in *Inventory) put(x registry.Instance) {
 	in.cfg.OnChange(x)
 }
 
-// Invalidate makes the next tick apply the listing of the instance's scope again. It must be called
-// after any change in how that listing is interpreted, such as a new contract.
+// Invalidate makes the next tick reprocess the source's instance list that contains x. It must be
+// called after any change in how that list is interpreted, such as a new health contract.
 func (in *Inventory) Invalidate(x registry.Instance) {
 	if sc := in.sinkOf(x).scopes[x.Scope]; sc != nil {
 		sc.synced = nil
@@ -248,7 +249,8 @@ func (in *Inventory) Withdraw(service, id string) bool {
 	return in.terminate(x)
 }
 
-// ApplyRoute withdraws the instances that a new route revokes, even if their scope is unreachable.
+// ApplyRoute marks the instances that a new route bars from traffic as terminating, even if their
+// host is unreachable.
 func (in *Inventory) ApplyRoute(route routetable.Route) {
 	for _, x := range in.reg.ByService(route.Service) {
 		in.Invalidate(x)
@@ -268,7 +270,7 @@ func (in *Inventory) terminate(x registry.Instance) bool {
 	return true
 }
 
-// Unconfirmed reports whether a service has stored instances that have not been listed in this term.
+// Unconfirmed reports whether a service has stored instances not yet reported to this leader.
 func (in *Inventory) Unconfirmed(service string) bool {
 	return slices.ContainsFunc(in.reg.ByService(service), func(x registry.Instance) bool {
 		return !x.Gone && in.state(x.ID).unconfirmed

@@ -23,7 +23,7 @@ func (in *Inventory) reportAll(sc *scope, instances []source.Instance) {
 	}
 }
 
-// report submits readiness evidence. A scope may report only on its own instances.
+// report submits an instance's readiness as health evidence, if the instance belongs to from.
 func (in *Inventory) report(from scopeID, id string, r source.Readiness) {
 	x, known := in.reg.Get(id)
 	if !known || x.Gone {

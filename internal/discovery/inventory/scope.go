@@ -31,7 +31,7 @@ type scope struct {
 	synced       *listingSummary // nil if the listing must be applied
 }
 
-// listingSummary summarizes a listing that the registry fully reflects.
+// listingSummary caches the readiness in a source's instance list once the registry matches it.
 type listingSummary struct {
 	running int
 	ready   []evidence.SelfReport
@@ -73,7 +73,8 @@ func (in *Inventory) changedScopes() (out []*scope) {
 	return out
 }
 
-// accepts reports whether scope id may update i: it owns the instance, or i is new and running.
+// accepts reports whether a report about instance i from scope id, such as a host, may be applied. It
+// may if i is registered in that scope, or is new and running.
 func (in *Inventory) accepts(id scopeID, i source.Instance) bool {
 	x, known := in.reg.Get(i.ID)
 	return id.owns(x) || !known && !i.Gone

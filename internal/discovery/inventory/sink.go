@@ -93,7 +93,7 @@ func (s *sink) Report(scope, id string, r source.Readiness) {
 	s.in.report(scopeID{s.name, scope}, id, r)
 }
 
-// Fail records that a scope cannot be listed. Its instances stay registered.
+// Fail records that a scope, such as a host, cannot list its instances. They stay registered.
 func (s *sink) Fail(scope string, err error) {
 	s.in.cfg.Log.Warn("cannot list instances; keeping those already registered",
 		"source", s.name, "scope", scope, "error", err)
@@ -106,7 +106,7 @@ func (s *sink) Fail(scope string, err error) {
 	}
 }
 
-// Forget discards a scope's listing. Its instances stay registered.
+// Forget discards the instance list of a scope, such as a host. Its instances stay registered.
 func (s *sink) Forget(scope string) {
 	defer s.lock().Unlock()
 	delete(s.scopes, scope)

@@ -69,7 +69,7 @@ func New(last uint32) *Registry {
 	}
 }
 
-// Handle returns an instance's handle and service, or 0 if it is unknown. It is cheaper than Get.
+// Handle returns an instance's numeric ID (0 if unknown) and service. It is cheaper than Get.
 func (r *Registry) Handle(id string) (handle uint32, service string) {
 	if x := r.instances[id]; x != nil {
 		return x.Handle, x.Service
@@ -85,7 +85,7 @@ func (r *Registry) Get(id string) (Instance, bool) {
 	return Instance{}, false
 }
 
-// ByHandle returns the instance with the given handle.
+// ByHandle returns the instance with the given numeric ID (handle).
 func (r *Registry) ByHandle(h uint32) (Instance, bool) {
 	if x := r.handles[h]; x != nil {
 		return *x, true
@@ -121,7 +121,7 @@ func (r *Registry) ServicesFrom(source Source) []string {
 	return slices.Sorted(maps.Keys(r.sources[source]))
 }
 
-// Next returns the handle that the next new instance will get.
+// Next returns the numeric ID (handle) that the next new instance will get.
 func (r *Registry) Next() uint32 { return r.next }
 
 // Len returns the number of instances.

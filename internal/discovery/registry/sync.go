@@ -11,7 +11,7 @@ type Listing struct {
 	Instances []Instance
 }
 
-// SyncResult describes the effects of a listing.
+// SyncResult describes how [Registry.Sync] changed the registered instances.
 type SyncResult struct {
 	Changed     []Instance // added or modified
 	Gone        []Instance // removed by this listing
@@ -25,9 +25,9 @@ const maxUnexplainedShare = 500
 // listingsToConfirm is the number of listings that must omit an instance to confirm its removal.
 const listingsToConfirm = 2
 
-// Sync applies a listing. explained reports whether an omission is expected, because the instance
-// exited or was asked to stop. Unexplained omissions above maxUnexplainedShare need confirmation,
-// even for a service with a single instance in the scope.
+// Sync updates the registry to match a source's list of instances. explained reports whether an
+// omitted instance is known to have exited or been asked to stop. If other omissions exceed
+// maxUnexplainedShare of a service, even one with a single instance, a second list must confirm them.
 func (r *Registry) Sync(l Listing, explained func(Instance) bool) SyncResult {
 	var out SyncResult
 	listed := make(map[string]bool, len(l.Instances))
@@ -66,7 +66,8 @@ func (r *Registry) covered(l Listing) map[string][]*Instance {
 	return out
 }
 
-// markMissing marks an omitted instance as gone or, if hold is set, as awaiting confirmation.
+// markMissing marks an instance that its source no longer lists as gone. If hold is set, that waits
+// until listingsToConfirm lists have omitted it; a repeated list does not count again.
 func (r *Registry) markMissing(x Instance, hold, repeated bool, out *SyncResult) {
 	if hold && repeated && x.Missing > 0 {
 		return

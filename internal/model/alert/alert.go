@@ -32,7 +32,8 @@ func New(reason Reason, template string, values ...any) Alert {
 	return Alert{Reason: reason}.And(template, values...)
 }
 
-// And returns a copy of a with the template appended to its message. Existing keys take no value.
+// And returns a copy of a with the template appended to its message. A {key} that is already in
+// Details reuses that value, and each new {key} takes the next of values.
 func (a Alert) And(template string, values ...any) Alert {
 	details := map[string]string{}
 	maps.Copy(details, a.Details)

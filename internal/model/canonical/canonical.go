@@ -72,5 +72,5 @@ func (m Message) Duration(field uint64, d time.Duration) Message {
 // Nested appends a message field, even if the message is empty.
 func (m Message) Nested(field uint64, sub Message) Message { return m.delimited(field, string(sub)) }
 
-// Raw appends unrecognized fields. It must be called last.
+// Raw appends already encoded fields that this program does not recognize. It must be called last.
 func (m Message) Raw(f view.RawFields) Message { return append(m, f...) }

@@ -21,20 +21,22 @@ var (
 	ErrOtherRegion       = errors.New("the update's region differs from that of the cached views")
 )
 
-// Mark is a high-water mark: the highest epoch and version accepted from one incarnation.
+// Mark is the highest leader epoch and version that a client has accepted from one incarnation of the
+// control plane's store. Recreating or restoring the store starts a new incarnation.
 type Mark struct {
 	Epoch view.Epoch `json:"epoch"`
 	// Version is the route table version, or zero if no table was applied.
 	Version view.Version `json:"version"`
 }
 
-// Marks is an immutable list of high-water marks, one per incarnation, most recently seen last.
+// Marks lists the highest leader epoch accepted from each incarnation of the store (a restore starts
+// a new one), most recently seen last. It is immutable.
 type Marks []Mark
 
-// MaxMarks bounds how many incarnations are remembered.
+// MaxMarks limits for how many recreated or restored stores a client remembers the highest epoch.
 const MaxMarks = 8
 
-// Last returns the highest epoch of the most recently seen incarnation.
+// Last returns the epoch of the leader that the client accepted most recently, or zero.
 func (m Marks) Last() view.Epoch {
 	if len(m) == 0 {
 		return view.Epoch{}
@@ -60,8 +62,8 @@ func (m Marks) ObserveEpoch(e view.Epoch, authenticated bool) (next Marks, forei
 	return m.With(mark), foreign, nil
 }
 
-// Check returns an error if updates from epoch e must be rejected. foreign is true if its incarnation
-// differs from the last one seen.
+// Check returns an error if updates from the leader with epoch e must be rejected. foreign is true if
+// that leader uses a different store incarnation than the last one, for example after a restore.
 func (m Marks) Check(e view.Epoch, authenticated bool) (foreign bool, err error) {
 	last := m.Last()
 	if last.IsZero() {
@@ -88,7 +90,7 @@ func (m Marks) Check(e view.Epoch, authenticated bool) (foreign bool, err error)
 	return foreign, nil
 }
 
-// Find returns the mark of an incarnation, or nil.
+// Find returns the highest epoch and version accepted from the given store incarnation, or nil.
 func (m Marks) Find(incarnation string) *Mark {
 	for i := range m {
 		if m[i].Epoch.Incarnation == incarnation {

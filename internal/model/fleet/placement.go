@@ -46,7 +46,7 @@ func (verify TokenVerifier) Placement(token, host, instance string) (Placement, 
 	return p, nil
 }
 
-// Authorize checks an instance that a host offers or reports against its token. i.Host must be the
+// Authorize checks that the signed token entitles a host to run instance i. i.Host must be the host's
 // authenticated name. Revocation is checked separately, with routetable.Route.Revokes.
 func (verify TokenVerifier) Authorize(token string, i Instance) error {
 	p, err := verify.Placement(token, i.Host, i.ID)

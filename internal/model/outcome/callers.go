@@ -8,7 +8,7 @@ import (
 	"unique"
 )
 
-// Caller is a reporter's own zone and revision. Empty fields are unknown.
+// Caller is the zone and revision of a client that reports request results. Empty means unknown.
 type Caller struct{ Zone, Revision string }
 
 // Dimension is an attribute by which callers are grouped.
@@ -67,7 +67,7 @@ func (o *origin) set(c Caller) {
 	}
 }
 
-// labeled reports whether the reporter has a zone or a revision.
+// labeled reports whether the client gave a valid zone or revision name.
 func (o *origin) labeled() bool { return o.labels != [Dimensions]Label{} }
 
 // CallerOutcomes is one second of an instance's results from callers in one zone or revision.
@@ -114,8 +114,8 @@ func (ps *Breakdown) find(c Label) int {
 	return -1
 }
 
-// numLabels returns the number of labeled entries. Below the limit it may count the unlabeled entry
-// too.
+// numLabels counts the entries that name a zone or revision, for comparison with MaxLabels. In a list
+// shorter than that limit, it saves a search by counting the unnamed entry too.
 func (ps *Breakdown) numLabels() int {
 	if len(*ps) < MaxLabels || ps.find(Label{}) < 0 {
 		return len(*ps)
@@ -134,7 +134,8 @@ func (ps *Breakdown) last() (at int) {
 	return at
 }
 
-// Total returns an instance's results from healthy reporters (row) plus failing ones (breakdown).
+// Total returns all request results for an instance: those in row, plus those kept apart in breakdown
+// because they came from clients whose requests mostly failed.
 func Total(row Outcomes, breakdown *[Dimensions]Breakdown) Outcomes {
 	for i := range breakdown[ByZone] { // both dimensions have the same total
 		Join(&row, breakdown[ByZone][i].Outcomes)
@@ -154,9 +155,9 @@ func (t *Tally) Add(o *Tally) {
 	t.Reporters, t.Failing = t.Reporters|o.Reporters, t.Failing|o.Failing
 }
 
-// FindOrInsert returns the index of the entry whose label, as given by name, is c, and calls create
-// if there is none. Only the first [MaxLabels] labels in hash order are kept. overflow reports that a
-// label was dropped; the index is -1 if that label is c.
+// FindOrInsert returns the index in all of the entry with label c, adding one from create if needed.
+// name returns an entry's label. Only the first [MaxLabels] labels in hash order are kept. overflow
+// reports that a label was dropped; the index is -1 if that label is c.
 func FindOrInsert[T any](all *[]T, c Label, name func(T) Label, create func() T) (at int, overflow bool) {
 	if at = slices.IndexFunc(*all, func(x T) bool { return name(x) == c }); at >= 0 {
 		return at, false

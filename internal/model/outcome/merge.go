@@ -6,15 +6,15 @@ import (
 	"slices"
 )
 
-// Observation is one reporter's results for one instance in one second. Unlike [Row] it uses the
-// instance ID, because relays do not know registry handles.
+// Observation is one client's request results for one instance in one second. Unlike [Row], it names
+// the instance by ID, because relays do not know the numbers that the server assigns to instances.
 type Observation struct {
 	Instance                        string
 	OK, Failed, Refused, Unanswered uint32  // Failed includes Refused and Unanswered
 	Timing                          *Timing // nil if not measured
 }
 
-// Merged is one second of an instance's results from all reporters of a relay.
+// Merged sums one second of request results for an instance from all clients of a relay.
 type Merged struct {
 	Instance string
 	Outcomes
@@ -22,8 +22,9 @@ type Merged struct {
 	Stats Stats
 }
 
-// Partition splits a merged row into the results of failing reporters, grouped once by zone and once
-// by revision, and those of healthy reporters. It is empty if no reporter is failing.
+// Partition splits an instance's request results by client. Those from clients whose requests mostly
+// failed are grouped once by zone and once by revision, and the rest are in Healthy. It is empty if
+// there are no such clients.
 type Partition struct {
 	Zones, Revisions []Part
 	Healthy          Outcomes
@@ -46,7 +47,7 @@ type Group struct {
 	Reporters, Failing Sketch // Failing: reporters with at least 50% errors
 }
 
-// MergedBatch is one second of a relay's merged reports.
+// MergedBatch is what a relay sends each second: the sum of its clients' request results.
 type MergedBatch struct {
 	Number  uint64   // increases on a stream; set by the sender
 	Rows    []Merged // in order of first report
@@ -55,7 +56,7 @@ type MergedBatch struct {
 	Reports int      // number of reports merged
 }
 
-// MaxCallers limits the labels in a [MergedBatch]. Further callers are sent as unlabeled.
+// MaxCallers limits the zone and revision names in a [MergedBatch]. Further names are omitted.
 const MaxCallers = 10_000
 
 // Merger combines reports at a relay by the same rules as the server, so that the totals do not
@@ -141,8 +142,8 @@ func (m *Merger) discardReason(row *Row) Reason {
 	return OutOfRange
 }
 
-// firstInPass reports whether this is the instance's first row in the given pass. It creates the
-// pending row if needed.
+// firstInPass detects duplicate rows: it returns true only the first time an instance is seen in the
+// scan of a report numbered pass. It also creates the instance's entry in m.rows if needed.
 func (m *Merger) firstInPass(instance string, pass uint64) bool {
 	x := m.rows[instance]
 	if x == nil {
@@ -177,7 +178,7 @@ func (m *Merger) add(t *Stream, shared bool, instance string, all Counts, row Ro
 	}
 }
 
-// addTally adds a reporter's totals to its zone or revision.
+// addTally adds a client's request totals for a service to those of its zone or revision.
 func (m *Merger) addTally(service string, k Dimension, t Tally) {
 	if t.Caller == (Label{}) {
 		if m.unlabeled[service] == nil {
@@ -195,7 +196,7 @@ func (m *Merger) addTally(service string, k Dimension, t Tally) {
 	}
 }
 
-// Seal returns the current second's batch and starts the next.
+// Seal ends the current second and returns the reports merged during it as one batch.
 func (m *Merger) Seal() MergedBatch {
 	out := MergedBatch{Reports: m.reports}
 	indexes := map[Label]int{} // 1-based index into Callers

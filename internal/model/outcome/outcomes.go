@@ -30,7 +30,7 @@ type Outcomes struct {
 	Sources Sources
 }
 
-// Sketch is an approximate set of reporters, each hashed to one of 64 bits.
+// Sketch is an approximate set of clients that reported results, each hashed to one of 64 bits.
 type Sketch uint64
 
 // With returns s with the reporter that has the given identity hash added.
@@ -57,9 +57,9 @@ const (
 	failingMargin = 100
 )
 
-// Row is one reporter's results for one instance in one second.
+// Row counts the results of one client's requests to one instance in one second.
 type Row struct {
-	Instance uint32 // registry handle
+	Instance uint32 // the number that the server's registry assigned to it
 	OK       uint32
 	Failed   uint32 // includes Refused and Unanswered
 	Refused  uint32
@@ -98,7 +98,7 @@ func (row *Row) Capped() (n, failed uint32) {
 	return n, failed
 }
 
-// Join adds x to other outcomes of the same instance and second.
+// Join adds the request results in x to *to. Both must be for the same instance and second.
 func Join(to *Outcomes, x Outcomes) {
 	to.OK += x.OK
 	to.Failed += x.Failed

@@ -6,8 +6,8 @@ import (
 	"math/bits"
 )
 
-// Identities detects identities that report over several streams, such as the processes of one
-// caller. Those streams share one reporter's [Quota].
+// Identities detects clients that report request results over several streams under one identity,
+// such as the processes of one service. Those streams share one limit on results; see [Quota].
 type Identities map[uint64]identityState // keyed by identity hash
 
 // identityState records which stream last reported under an identity. Ticks are seconds.
@@ -28,7 +28,7 @@ func (s Identities) Shared(t *Stream, now int64) bool {
 	return x.shared != 0 && now-x.shared <= 1
 }
 
-// expiryInterval is the number of ticks between sweeps for inactive entries.
+// expiryInterval is the number of seconds between sweeps for clients that have stopped reporting.
 const expiryInterval = 64
 
 // Expire periodically removes identities that have stopped reporting. now is in seconds.
@@ -38,8 +38,8 @@ func (s Identities) Expire(now int64) {
 	}
 }
 
-// Quota enforces [Cap] for one instance across streams that share an identity. It has a fixed size:
-// identities that hash to the same [Sketch] bit share a limit.
+// Quota limits streams with the same client identity to a total of [Cap] results per second for one
+// instance. To keep its size fixed, identities that hash to the same one of 64 entries share a limit.
 type Quota struct {
 	tick  int64
 	usage [64]quotaUsage
@@ -52,8 +52,9 @@ type quotaUsage struct {
 	refused    bool   // a refusal has been counted this second
 }
 
-// Scale reduces one stream's results to its proportional share of the identity's limit. Fractions
-// carry over to the next report, but each second's first refusal counts immediately.
+// Scale reduces the request counts in x so that all streams of its client together count for about
+// [Cap] results per second. Fractions carry over to the next report, but each second's first refused
+// connection counts immediately.
 func (v *Quota) Scale(x Outcomes, now int64) Outcomes {
 	v.rotate(now)
 	n := x.OK + x.Failed

@@ -26,7 +26,7 @@ func (s Sample) Halved() Sample {
 	return Sample{s.Results / 2, s.Failed / 2, s.Compared / 2, s.Expected / 2}
 }
 
-// Source sums the reports of one identity that contained failures.
+// Source names a client that saw requests to an instance fail, and sums its reports with failures.
 type Source struct {
 	Identity string // ROLE/NAME
 	Sample

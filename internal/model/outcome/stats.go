@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Stats describes the requests to one instance without the per-reporter caps. A single reporter can
-// dominate these numbers, so verdicts do not use them.
+// Stats holds the raw counts and timings of requests to one instance. No limit per client applies, so
+// one client can dominate these numbers, and health decisions do not use them.
 type Stats struct {
 	Requests, Errors uint32
 	Timing

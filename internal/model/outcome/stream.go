@@ -1,6 +1,6 @@
 package outcome
 
-// Stream is the state of one reporter's connection to a relay or server.
+// Stream is the state of a connection on which a client reports request results to a relay or server.
 type Stream struct {
 	identity string
 	hash     uint64 // of identity
@@ -39,14 +39,14 @@ func (t *Stream) Admit(number uint64, rows int, now int64, discarded map[Reason]
 	return true
 }
 
-// batchLimiter limits a reporter's batches per tick, so that extra batches cannot bypass [Cap].
+// batchLimiter limits a client's reports per second, so that it cannot bypass [Cap] by sending more.
 type batchLimiter struct {
 	tick  int64
 	count int
 }
 
-// MaxBatches limits a reporter's batches per tick. It allows for two reporting intervals that arrive
-// in one tick, each split into two batches.
+// MaxBatches limits the batches of request results accepted from a client per second. It allows for
+// two reporting intervals that arrive in the same second, each split into two batches.
 const MaxBatches = 4
 
 // allow counts a batch and reports whether it is within the limit.
@@ -58,7 +58,8 @@ func (b *batchLimiter) allow(tick int64) bool {
 	return b.count <= MaxBatches
 }
 
-// reporterHash is a fixed FNV-1a hash, so that sketches from different machines can be combined.
+// reporterHash hashes a client identity with FNV-1a, so that all machines give it the same Sketch
+// bit.
 func reporterHash(identity string) uint64 {
 	const prime = 1099511628211
 	h := uint64(14695981039346656037)
@@ -92,8 +93,9 @@ func (t *Stream) Compare(all Counts, n, failed uint32, refused bool) (x Outcomes
 	return x
 }
 
-// Record adds x to row, or to the per-caller breakdown if most of the reporter's requests to the
-// service failed. It names the reporter as the source of any failures.
+// Record adds the client's results x to an instance's totals in row, naming the client as the source
+// of any failures. If the client has a zone or revision, and at least half of its requests to the
+// service (all) failed, x is added to breakdown instead.
 func (t *Stream) Record(row *Outcomes, breakdown *[Dimensions]Breakdown, all Counts, x Outcomes) {
 	if x.Failed > 0 {
 		x.Sources = Sources{{Identity: t.identity, Sample: x.Sample()}}

@@ -30,7 +30,8 @@ func (a *Partition) partsSumTo(x *Outcomes, parts []Part) bool {
 		sum.Unanswered == x.Unanswered
 }
 
-// Plausible reports whether x could be the sum of the given number of capped reports.
+// Plausible reports whether the counts in x are consistent, and could be the sum of the given number
+// of client reports with at most [Cap] results each.
 func Plausible(x *Outcomes, reports uint32) bool {
 	all := uint64(x.OK) + uint64(x.Failed)
 	return all <= Cap*uint64(reports) && uint64(x.Reporters.Count()) <= uint64(reports) && (all == 0) == (x.Reporters == 0) &&
@@ -43,7 +44,7 @@ func Plausible(x *Outcomes, reports uint32) bool {
 // maxIdentity limits the length of an identity in a relay's report, in bytes.
 const maxIdentity = 512
 
-// validSources reports whether the sources that a relay sent are consistent with their row.
+// validSources reports whether the per-client counts in x.Sources are consistent with x's totals.
 func validSources(x *Outcomes) bool {
 	row := x.Sample()
 	for _, s := range x.Sources {
@@ -55,7 +56,7 @@ func validSources(x *Outcomes) bool {
 	return len(x.Sources) <= MaxSources
 }
 
-// Reason is why evidence was discarded.
+// Reason is why a report about an instance's health was discarded.
 type Reason string
 
 // Reasons for discarding a report. Each is a metric label.

@@ -35,8 +35,8 @@ func (c *Cache) Received() *Table {
 	return c.received
 }
 
-// Serving returns the table to use for routing: the received table, with the previous routes of
-// rejected and orphaned services. Both have the same version.
+// Serving returns the table to use for routing: the received table, plus the previous route of each
+// service whose new route is invalid or is missing without a deletion. Both have the same version.
 func (c *Cache) Serving() *Table {
 	if c == nil {
 		return nil
@@ -44,12 +44,12 @@ func (c *Cache) Serving() *Table {
 	return c.serving
 }
 
-// Epoch returns the highest epoch of the most recently seen incarnation.
+// Epoch returns the epoch of the leader that the cache accepted most recently.
 func (c *Cache) Epoch() view.Epoch {
 	return c.highWaterMarks().Last()
 }
 
-// EpochOf returns the highest epoch accepted for an incarnation, or zero.
+// EpochOf returns the highest leader epoch accepted from the given store incarnation, or zero.
 func (c *Cache) EpochOf(incarnation string) view.Epoch {
 	if m := c.mark(incarnation); m != nil {
 		return m.Epoch
@@ -103,9 +103,9 @@ type ApplyOptions struct {
 
 // ApplyResult describes the effects of an update that a client should report.
 type ApplyResult struct {
-	// NewIncarnation is true if the incarnation differs from the last one seen.
+	// NewIncarnation is true if the sender's store differs from the last one seen, as after a restore.
 	NewIncarnation bool
-	// Orphaned lists the newly orphaned services, sorted.
+	// Orphaned lists, sorted, the services newly missing from the table but still served from cache.
 	Orphaned []string
 }
 
@@ -165,7 +165,8 @@ func validateDelta(d Delta) error {
 	return nil
 }
 
-// updateServing computes the serving table after d and returns the newly orphaned services.
+// updateServing rebuilds the table used for routing after d. It returns the services that have just
+// disappeared from the received table without being deleted, whose old routes stay in use.
 func (c *Cache) updateServing(d Delta, before *Cache, validate func(Route) error) []string {
 	s := servingBuilder{
 		editor:   edit(before.Serving()),

@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// SamePlan reports whether two routes are equal, ignoring sequences and revoked slots.
+// SamePlan reports whether two routes direct traffic identically, ignoring Sequence and Revoked.
 func SamePlan(a, b Route) bool {
 	return a.Service == b.Service && a.Deleted == b.Deleted && a.Limits == b.Limits &&
 		slices.Equal(a.Hosts, b.Hosts) && slices.EqualFunc(a.Splits, b.Splits, sameSplit)
@@ -63,7 +63,7 @@ type Route struct {
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
-// Split sends a share of a service's requests to a request group.
+// Split sends a share of a service's requests to one queue, which the allowed revisions serve.
 type Split struct {
 	Revision string `json:"revision"`
 	// Percent is 0 to 100. A split with 0 is reachable only by tag.
@@ -83,7 +83,7 @@ type Split struct {
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
-// Allows reports whether the revision with the given name and UID may serve the group, ignoring Hold.
+// Allows reports whether the revision with this name and UID may serve s's requests, ignoring Hold.
 func (s Split) Allows(revision, uid string) bool {
 	for i, name := range s.Allowed {
 		if name == revision && (i >= len(s.RevisionUIDs) || s.RevisionUIDs[i] == uid) {

@@ -15,7 +15,7 @@ type servingBuilder struct {
 	orphaned map[string]view.Version // last version that listed each service
 }
 
-// add applies a received entry. If it is rejected, the previous route remains.
+// add serves a received route if it is valid. Otherwise the service keeps its previous route.
 func (s *servingBuilder) add(e *entry, validate func(Route) error) {
 	if e == nil { // a drop overrides a change in the same delta
 		return
@@ -75,8 +75,8 @@ func (s *servingBuilder) dropOrOrphan(gone []string, last *Table) []string {
 	return orphans
 }
 
-// releaseClaimedHosts removes from retained routes the host names that a changed route claims, so
-// that each name maps to one service.
+// releaseClaimedHosts keeps each host name mapped to one service. If a changed route uses a name, the
+// name is removed from any old route that is still served in place of an invalid or missing one.
 func (s *servingBuilder) releaseClaimedHosts(changed []Route) {
 	if len(s.rejected)+len(s.orphaned) == 0 {
 		return

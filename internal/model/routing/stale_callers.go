@@ -13,12 +13,12 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Grace is how long connected callers have to acknowledge a view without an instance, counted from
-// its publication. It does not apply to gateways: what they may route to is never stopped.
+// Grace is how long the controller waits for connected callers to acknowledge an instance's removal
+// before stopping it, counted from the removal's publication. Gateways are awaited without limit.
 const Grace = 15 * time.Second
 
-// MaxExtension limits how long one operation waits beyond Grace for disconnected callers, summed
-// over all its stops.
+// MaxExtension limits how long an operation such as a deploy waits beyond Grace for disconnected
+// callers before it stops instances. The limit applies to the sum of all its waits.
 const MaxExtension = 240 * time.Second
 
 // MaxNames limits the length of StaleCallers.Names.
@@ -78,9 +78,9 @@ type Published struct {
 	At   time.Duration
 }
 
-// FirstViewWithout returns the earliest view from which on none of the instances is in rotation.
+// FirstViewWithout returns the view since which none of the instances has been eligible for traffic.
 // newestFirst must have no gaps; views older than its last are assumed to list the instances. ok is
-// false if there are no views or the newest has one of the instances in rotation.
+// false if there are no views or the newest still sends traffic to one of the instances.
 func FirstViewWithout(newestFirst iter.Seq[Published], instances []string) (since Published, ok bool) {
 	for p := range newestFirst {
 		if anyInRotation(p.View, instances) {

@@ -38,8 +38,8 @@ func (s Subscription) Describe() (status, until string) {
 	return status, fmt.Sprintf("it acknowledges the newest endpoints, or %s have passed", remaining)
 }
 
-// describeDenied describes a subscriber denied by policy. It is never awaited, because it receives no
-// further views to acknowledge.
+// describeDenied returns status text for a subscriber that the service's policy denies access. The
+// control plane never waits for such a subscriber, because it receives no more views to acknowledge.
 func (s Subscription) describeDenied() string {
 	age := ""
 	if s.Behind > 0 {
@@ -150,7 +150,7 @@ type GatewayState struct {
 	Waiting map[string]int
 }
 
-// SyncState compares a router's routes or view with the published version.
+// SyncState says whether a gateway or caller has the latest routes or endpoints and, if not, why.
 type SyncState int32
 
 // The values match the API's SyncState enum, which documents them.

@@ -44,7 +44,8 @@ func (l Load) SaturationReason() string {
 	return ""
 }
 
-// Pacer adapts the batch window for deferred changes to the load. The zero value is ready to use.
+// Pacer decides how long non-urgent endpoint changes are batched before they are published, and
+// extends that window under overload. The zero value is ready to use.
 type Pacer struct {
 	extra            time.Duration // added to MinBatchWindow
 	unsaturatedTicks int           // seconds without overload since the last adjustment
@@ -68,10 +69,10 @@ func (p *Pacer) Step(l Load) {
 	}
 }
 
-// Window returns the current maximum delay of a deferred change.
+// Window returns how long a non-urgent change may currently wait before it is published.
 func (p *Pacer) Window() time.Duration { return MinBatchWindow + p.extra }
 
-// Shedding reports whether the window is extended because of overload, and why.
+// Shedding reports whether overload is delaying non-urgent changes longer than usual, and why.
 func (p *Pacer) Shedding() (reason string, ok bool) {
 	if p.extra == 0 {
 		return "", false

@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Kind classifies a change for measuring its propagation.
+// Kind classifies a change to a service's endpoints, for measuring how fast it reaches clients.
 type Kind int
 
 const (

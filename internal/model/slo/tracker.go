@@ -13,8 +13,8 @@ const (
 	// MaxPublications is the number of versions tracked per service. Acknowledgements of older ones are
 	// not measured.
 	MaxPublications = 256
-	// Window is the rotation period of the totals. Objectives are evaluated over the current and the
-	// previous window.
+	// Window is the length of the periods in which acknowledgements are totaled. Latency objectives are
+	// evaluated over the current and the previous period.
 	Window = 5 * time.Minute
 )
 
@@ -100,7 +100,7 @@ func (t *Tracker) Leave(after Number) { t.leave(t.indexAfter(after), 1) }
 // LeaveAll stops expecting a number of departed callers to acknowledge versions newer than after.
 func (t *Tracker) LeaveAll(after Number, callers int) { t.leave(t.indexAfter(after), callers) }
 
-// leave expects that many fewer callers to acknowledge the publications from index from onward.
+// leave stops expecting a number of departed callers to acknowledge t.publications[from:].
 func (t *Tracker) leave(from, callers int) {
 	for i := from; i < len(t.publications); i++ {
 		if p := &t.publications[i]; !p.finalized {
@@ -118,8 +118,8 @@ func (t *Tracker) indexAfter(after Number) int {
 	return i
 }
 
-// StaleSince returns the publication time of the first tracked version after the given one, or false
-// if there is none.
+// StaleSince returns when a subscriber at version after became outdated: the publication time of the
+// next tracked version. behind is false if there is no newer version.
 func (t *Tracker) StaleSince(after Number) (at time.Duration, behind bool) {
 	if i := t.indexAfter(after); i < len(t.publications) {
 		return t.publications[i].at, true
@@ -137,7 +137,7 @@ func (t *Tracker) Last(k Kind) (n Number, ok bool) {
 	return Number{}, false
 }
 
-// Compliance measures an objective over the evaluation window.
+// Compliance counts how many recent acknowledgements of view changes met a latency objective.
 type Compliance struct {
 	Objective
 	// Due counts the acknowledgements received or overdue, and InTime those that met the deadline.
@@ -174,7 +174,7 @@ func (t *Tracker) Evaluate(now time.Duration) []Compliance {
 // maxDeadline is the longest deadline of any objective.
 var maxDeadline = slices.MaxFunc(objectives[:], func(a, b Objective) int { return cmp.Compare(a.Within, b.Within) }).Within
 
-// finalize adds p to the current window's totals, once.
+// finalize adds p's acknowledgement counts to the current period's totals, unless it already has.
 func (t *Tracker) finalize(p *publication, now time.Duration) {
 	if !p.finalized {
 		p.finalized = true

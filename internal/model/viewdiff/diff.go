@@ -16,7 +16,7 @@ type Diff struct {
 	pairs    []pair        // sorted by ID
 }
 
-// pair is an endpoint that differs. A side on which it is not listed is nil.
+// pair holds a changed endpoint. before is nil if it was added, and after is nil if it was removed.
 type pair struct{ before, after *view.Endpoint }
 
 // Between compares two views. from may be nil.
@@ -41,7 +41,7 @@ func BetweenAt(from, to *view.Service, indexes []int32) Diff {
 	return d
 }
 
-// Seal caches the digest of the target view, whose content must not be modified afterwards.
+// Seal computes the newer view's digest and stores it there. That view must not change afterwards.
 func (d *Diff) Seal() {
 	s, old := d.to, d.from
 	if old == nil || old.Sum == (Digest{}) {
@@ -77,8 +77,8 @@ func (d *Diff) Removed() (removed []view.Endpoint) {
 	return removed
 }
 
-// Differing yields the endpoints that differ between two sorted lists. A side on which an
-// endpoint is not listed is nil.
+// Differing yields the old and new value of each endpoint that differs between two sorted lists. The
+// old value is nil for an added endpoint, and the new value is nil for a removed one.
 func Differing(from, to []view.Endpoint) iter.Seq2[*view.Endpoint, *view.Endpoint] {
 	return func(yield func(before, after *view.Endpoint) bool) {
 		i, k := 0, 0

@@ -61,7 +61,7 @@ func DigestOf(s *view.Service) Digest {
 	return d
 }
 
-// Seal caches the digest of s, computing it incrementally if old is sealed. old may be nil.
+// Seal stores the digest of s in s.Sum, deriving it from old.Sum if that is set. old may be nil.
 func Seal(s, old *view.Service) {
 	d := Between(old, s)
 	d.Seal()

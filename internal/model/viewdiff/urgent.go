@@ -19,7 +19,7 @@ const (
 // Urgent reports whether the change is sent ahead of others.
 func (k ChangeKind) Urgent() bool { return k&Withdraws != 0 }
 
-// Planned reports whether the removal of an endpoint is planned.
+// Planned reports whether an endpoint was removed on purpose, as in a deploy, and not by a failure.
 type Planned func(id string) bool
 
 // Kind returns flags for whether the diff withdraws failing endpoints, removes them or adds any.
@@ -42,13 +42,13 @@ func (d *Diff) Kind(planned Planned) (k ChangeKind) {
 }
 
 // UrgentChanges is the part of a Diff that must be sent at once: unplanned removals, weights lowered
-// by health, and zones where the fraction guard started limiting ejections. A planned removal is
-// deferred, so that it never overtakes an earlier addition.
+// by health, and zones that have just hit the limit on ejecting unhealthy endpoints. A planned
+// removal is deferred, so that it never overtakes an earlier addition.
 type UrgentChanges struct {
 	published, target *view.Service
 	lowered           []view.Endpoint // sorted by ID
 	removed           []view.Removal  // sorted by ID
-	tripped           bool            // the fraction guard became active in a zone
+	tripped           bool            // a zone has just hit the ejection limit
 }
 
 // Urgent returns the changes that must be sent at once to move traffic away from failures.
@@ -83,14 +83,14 @@ func (u *UrgentChanges) View() *view.Service {
 	return out
 }
 
-// lowered reports whether an endpoint lost weight because of its health. This includes a restart
-// of slow start after a recovery, and the end of the guard's protection.
+// lowered reports whether an endpoint lost weight because of its health: its weight fell, and it is
+// degraded, has a new health verdict or now gets no traffic at all.
 func lowered(before, after *view.Endpoint) bool {
 	return after.Weight < before.Weight &&
 		(after.Verdict == view.Degraded || after.Verdict != before.Verdict || after.Weight == 0)
 }
 
-// newlyTripped reports whether the fraction guard has started limiting ejections in any zone.
+// newlyTripped reports whether any zone has just hit the limit on ejecting unhealthy endpoints.
 func newlyTripped(before, after []view.ZoneStatus) bool {
 	return slices.ContainsFunc(after, func(a view.ZoneStatus) bool {
 		return a.DegradedConfidence && !slices.ContainsFunc(before, func(b view.ZoneStatus) bool {

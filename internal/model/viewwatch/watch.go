@@ -12,8 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Consumer receives the events of the Watch methods of the same names, one at a time. Only Publish
-// is required. Views are shared and must not be modified.
+// Consumer holds the callbacks that a Watch runs, one at a time, when its methods of the same names
+// are called. Only Publish is required. Views are shared and must not be modified.
 type Consumer struct {
 	Begin   func(view.Epoch)
 	Publish func(*view.Service, viewdiff.ChangeKind)
@@ -73,7 +73,8 @@ func (w *Watch) attachLocked(c *Consumer) {
 	}
 }
 
-// Begin starts accepting views of epoch e, and forgets those of other incarnations.
+// Begin starts accepting views from the leader with epoch e. It drops views that came from another
+// incarnation of the store, such as the one before a restore.
 func (w *Watch) Begin(e view.Epoch) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -106,9 +107,9 @@ func (w *Watch) Publish(v *view.Service, kind viewdiff.ChangeKind) {
 	}
 }
 
-// Deliver is Publish for a source that checks epochs and versions itself. It calls delivered once
-// every consumer has processed v or a later view. That call may be repeated, is skipped if the
-// slowest consumer skips v, and must not call the Watch.
+// Deliver is like Publish, but leaves checking the epoch and version to the caller. It calls
+// delivered once every consumer has processed v or a later view. delivered may run more than once,
+// does not run if the slowest consumer skips v, and must not call the Watch.
 func (w *Watch) Deliver(v *view.Service, kind viewdiff.ChangeKind, delivered func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -127,7 +128,8 @@ func (w *Watch) deliverLocked(v *view.Service, kind viewdiff.ChangeKind, deliver
 	w.confirmLocked(v.Name)
 }
 
-// confirmLocked calls the delivered callback of the service's newest view that all consumers have.
+// confirmLocked finds the newest view of the service that every consumer has processed, and runs the
+// callback that was passed to Deliver with it.
 func (w *Watch) confirmLocked(service string) {
 	oldest := w.latest[service]
 	for _, q := range w.queues {

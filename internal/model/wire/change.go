@@ -12,7 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// ChangeProto encodes a view change, omitting its epoch if that is welcome, the handshake's epoch.
+// ChangeProto encodes a view change. welcome is the leader epoch sent in the stream's handshake; the
+// change's epoch is omitted if it is the same.
 func ChangeProto(c viewdiff.Change, welcome view.Epoch) *pb.ViewChange {
 	p := &pb.ViewChange{
 		Service: c.Service, BaseEpoch: c.Base.Epoch, BaseCounter: c.Base.Counter, Counter: c.To.Counter,

@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// replaceTimeout is how long Open waits for mismatched files, which a writer replaces one by one.
+// replaceTimeout is how long Open waits for another process to finish replacing the credential's
+// files. They are replaced one by one, so they may briefly not match each other.
 const replaceTimeout = time.Second
 
 // Dir is the credential directory of a caller or service. It reloads the files when they change.
@@ -103,7 +104,7 @@ func (d *Dir) Install(certPEM, bundlePEM []byte) error {
 	return d.Reload()
 }
 
-// field applies get to the current credential, if there is one.
+// field returns the value that get extracts from d's credential, or zero if none is loaded.
 func field[T any](d *Dir, get func(*Credential) T) (value T) {
 	if c, err := d.Current(); err == nil {
 		value = get(c)

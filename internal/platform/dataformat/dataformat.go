@@ -65,7 +65,7 @@ func InitRoleDir(dir string) error {
 	return fsutil.WriteFile(filepath.Join(dir, MarkerFile), fmt.Appendf(nil, "%d\n", Version))
 }
 
-// checkRoleDir returns fs.ErrNotExist if no role has used dir.
+// checkRoleDir verifies dir's data format version. It returns fs.ErrNotExist if dir is unused.
 func checkRoleDir(dir string) error {
 	// Look for state before reading the marker: a concurrent first start writes the marker first.
 	used := slices.ContainsFunc([]string{"lock", "gateway.lock", "routes", "slots"}, func(name string) bool {

@@ -98,8 +98,8 @@ func wireCode(err error, c Code) connect.Code {
 	}
 }
 
-// codeFromWire maps an RPC status that has no Fairlead error detail. FailedPrecondition becomes
-// Invalid, because retrying the same request will not help.
+// codeFromWire returns the Code for an RPC status that has no Fairlead error detail.
+// FailedPrecondition becomes Invalid, because retrying the same request will not help.
 func codeFromWire(c connect.Code) Code {
 	switch c {
 	case connect.CodeInvalidArgument, connect.CodeOutOfRange, connect.CodeFailedPrecondition, connect.CodeUnimplemented:
@@ -160,7 +160,8 @@ func (e *Error) readDetail(v any) {
 	e.Reason = info.GetMetadata()[detailReason]
 }
 
-// wireCause joins err with the context error that status c stands for, if any, so errors.Is works.
+// wireCause makes errors.Is recognize a canceled or timed-out RPC: if status c is one of those, it
+// joins err with the corresponding context error.
 func wireCause(err error, c connect.Code) error {
 	switch {
 	case c == connect.CodeCanceled && !errors.Is(err, context.Canceled):

@@ -21,7 +21,8 @@ const (
 	damagedExt   = ".damaged" // appended to the names of corrupt files
 )
 
-// roleLayout names a Keystore's files. It has no bundle file, so switching to a new CA is atomic.
+// roleLayout names a Keystore's files. The CA certificates share a file with the role's own
+// certificate, so that switching to a new CA replaces both atomically.
 var roleLayout = credential.Layout{Key: fileKey, Cert: fileIdentity}
 
 // ErrNotJoined reports that the keystore has no certificate yet.
@@ -156,8 +157,8 @@ func (k *Keystore) Bundle() ([]byte, error) {
 	return credential.EncodeCerts(c.Bundle...), nil
 }
 
-// NewCSR returns a certificate request. A new key is persisted first, so that a join that is
-// repeated after a crash uses the key to which its token is already bound.
+// NewCSR returns a certificate signing request, first generating and saving a key if there is none. A
+// join that is retried after a crash thus uses the same key, as its join token requires.
 func (k *Keystore) NewCSR() (_ []byte, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

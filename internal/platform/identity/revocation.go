@@ -85,7 +85,7 @@ func (r *RevocationList) Add(subjects []string) error {
 	return nil
 }
 
-// insert adds subjects to the set and returns the callbacks of those that are new.
+// insert marks ROLE/NAME subjects as revoked, and returns the OnRevoke callbacks of new ones.
 func (r *RevocationList) insert(subjects []string) (callbacks []*func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -149,8 +149,8 @@ func (r *RevocationList) OnRevoke(p Peer, disconnect func()) (stop func()) {
 	}
 }
 
-// RevocableIDs returns the identities whose revocation denies the peer. A host has the keys of
-// its services, so their certificates are revoked with it.
+// RevocableIDs returns the identities that must all be unrevoked for the peer to have access. For a
+// service they include its host, because the host holds the service's private key.
 func (p Peer) RevocableIDs() []ID {
 	switch {
 	case p.Anonymous():
@@ -162,7 +162,8 @@ func (p Peer) RevocableIDs() []ID {
 	}
 }
 
-// ParseRevocable parses ROLE/NAME, or the NAME of a caller. Every role but control is revocable.
+// ParseRevocable parses an identity to revoke, given as ROLE/NAME. A bare NAME has the role Caller.
+// Control-plane identities are rejected, because they cannot be revoked.
 func ParseRevocable(s string) (role Role, name string, err error) {
 	role, name = Caller, s
 	if r, n, ok := strings.Cut(s, "/"); ok {

@@ -76,7 +76,8 @@ func (e *Elector) Run(ctx context.Context, tasks ...Task) {
 	}
 }
 
-// lead runs tasks for term t, and again after each Suspend. It returns why leadership ended.
+// lead runs tasks while this replica is the leader, starting with term t, and restarts them after
+// each outage simulated by Suspend. It returns the reason that leadership ended.
 func (e *Elector) lead(ctx context.Context, t *Term, tasks []Task) error {
 	for {
 		if err := e.runTerm(ctx, t, tasks); !errors.Is(err, errSuspended) || ctx.Err() != nil {
@@ -133,17 +134,17 @@ func (e *Elector) setTerm(t *Term) {
 	e.termChanged.Notify()
 }
 
-// Term returns the current term, or nil if this replica is not leading.
+// Term returns this replica's current period of leadership, or nil if it is not the leader.
 func (e *Elector) Term() *Term {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.term
 }
 
-// Leading reports whether a term is running.
+// Leading reports whether this replica is currently acting as the leader.
 func (e *Elector) Leading() bool { return e.Term() != nil }
 
-// Epoch returns the current epoch, or zero if this replica is not leading.
+// Epoch returns the epoch that identifies this replica's leadership, or zero if it is not leading.
 func (e *Elector) Epoch() view.Epoch {
 	if t := e.Term(); t != nil {
 		return t.Epoch()
@@ -151,8 +152,8 @@ func (e *Elector) Epoch() view.Epoch {
 	return view.Epoch{}
 }
 
-// AwaitTerm waits up to a second for a term to begin if no other replica can lead, so that the
-// first requests after a start need not be retried.
+// AwaitTerm waits up to a second for this replica to become the leader, but only if it is the sole
+// candidate. This saves clients from retrying the first requests after startup.
 func (e *Elector) AwaitTerm(ctx context.Context) {
 	if changed := e.termChanged.Wait(); e.cfg.LockIsLease && !e.Leading() {
 		select {

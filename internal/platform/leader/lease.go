@@ -78,7 +78,7 @@ func readLease(ctx context.Context, s store.Store) (lease, error) {
 	return l, nil
 }
 
-// campaign polls the lease until it acquires it or the store fails.
+// campaign polls the leader lease until this replica becomes the leader or the store fails.
 func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 	var last lease
 	var since time.Time // when last was first seen
@@ -104,7 +104,8 @@ func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 	return nil, ctx.Err()
 }
 
-// reasonToAcquire returns why a lease of the given age is available, or "" if it is not.
+// reasonToAcquire returns why this replica may take over the leader lease l, or "" if it may not. age
+// is the time since the lease was last seen to change.
 func (e *Elector) reasonToAcquire(l lease, age time.Duration) string {
 	switch {
 	case l.epochVersion == 0:
@@ -128,7 +129,8 @@ func (e *Elector) acquire(ctx context.Context, l lease, reason string) (*Term, e
 	return t, err
 }
 
-// keepAlive renews the lease, and ends the term before a candidate can consider it expired.
+// keepAlive renews the leader lease periodically. If renewals keep failing, it gives up leadership
+// before another replica can consider the lease expired.
 func (t *Term) keepAlive(ctx context.Context) {
 	if t.cfg.LockIsLease {
 		return
@@ -167,7 +169,8 @@ func (t *Term) heartbeat(ctx context.Context, released bool) error {
 	return err
 }
 
-// release lets a standby take over at once. All tasks must have returned.
+// release gives up the leader lease, so that a standby need not wait for it to expire. All of the
+// leader's tasks must have returned.
 func (t *Term) release(ctx context.Context) {
 	if t.cfg.LockIsLease {
 		return

@@ -49,8 +49,8 @@ func (e *Elector) resume(suspension chan struct{}) {
 	}
 }
 
-// awaitResume renews t's lease until the suspension ends, and returns the next term. That term has
-// a new epoch, because its tasks restart their version counters.
+// awaitResume keeps renewing the leader lease until the simulated outage ends, and returns the next
+// leadership term. That term has a new epoch, because its tasks restart their version counters.
 func (e *Elector) awaitResume(ctx context.Context, t *Term) (*Term, error) {
 	renewed := time.Now()
 	for resumed := e.suspension(); resumed != nil; {

@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// ErrDeposed means that a write was rejected because the term's epoch has been superseded.
+// ErrDeposed means that a write was rejected because another replica has become the leader.
 var ErrDeposed = errors.New("another replica is the leader")
 
 const commitRetryDelay = 100 * time.Millisecond
@@ -37,7 +37,7 @@ type Term struct {
 	nonces  map[string]bool // of every epoch that this term has tried to write
 }
 
-// Done is closed when the term ends.
+// Done returns a channel that is closed when this period of leadership ends.
 func (t *Term) Done() <-chan struct{} { return t.done }
 
 // Sequence returns a store sequence that advances whenever a document of one of the kinds changes.
@@ -53,7 +53,8 @@ func (t *Term) Epoch() view.Epoch {
 	return t.epoch
 }
 
-// fence returns a precondition that fails a commit if the leader epoch has changed.
+// fence returns a commit precondition that rejects the writes of a former leader: it fails if the
+// stored leader epoch has changed.
 func (t *Term) fence() store.Check {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -66,8 +67,8 @@ func (t *Term) Commit(ctx context.Context, writes []store.Write) error {
 	return err
 }
 
-// Apply assigns a an ID, commits it if the epoch is still current, and returns its sequence.
-// If the epoch has been superseded, Apply ends the term and returns ErrDeposed.
+// Apply commits the transaction a under a new ID and returns the commit's sequence number. If another
+// replica has become the leader, it instead ends the term and returns ErrDeposed.
 func (t *Term) Apply(ctx context.Context, a store.Apply) (uint64, error) {
 	checks := slices.Clip(a.Checks)
 	for {
@@ -83,7 +84,8 @@ func (t *Term) Apply(ctx context.Context, a store.Apply) (uint64, error) {
 	}
 }
 
-// applyUntilKnown repeats a under one ID until its outcome is known or cannot be learned.
+// applyUntilKnown commits the transaction a, retrying while the store cannot tell whether it
+// succeeded and may still find out. All attempts share one ID, so a is committed at most once.
 func (t *Term) applyUntilKnown(ctx context.Context, a store.Apply) (uint64, error) {
 	a.ID = newID()
 	for {
@@ -97,8 +99,8 @@ func (t *Term) applyUntilKnown(ctx context.Context, a store.Apply) (uint64, erro
 	}
 }
 
-// resolveConflict handles a conflict on the epoch record. It adopts the stored epoch if this term
-// wrote it, and otherwise ends the term.
+// resolveConflict handles a commit that failed because the stored leader epoch changed. If this
+// leader made that change itself, it adopts the new epoch. Otherwise it stops leading.
 func (t *Term) resolveConflict(c *store.ConflictError) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

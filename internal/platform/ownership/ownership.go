@@ -16,14 +16,14 @@ import (
 // Kind is the store kind of ownership records, which are named after the service.
 const Kind = "owner"
 
-// Sources that can own a service name.
+// Sources of instances. Each service name belongs to at most one of them.
 const (
 	Host   = "host"
 	Lease  = "lease"
 	Static = "static"
 )
 
-// ErrTaken means that another source owns the name.
+// ErrTaken means that a service name already belongs to another source of instances.
 var ErrTaken = errors.New("already exists")
 
 // Record names the source of instances (Host, Lease or Static) that owns a service name.
@@ -32,14 +32,15 @@ type Record struct {
 	Source  string `json:"source"`
 }
 
-// Owner returns the source that owns the name, or "" if the name is free.
+// Owner returns which source (Host, Lease or Static) owns the service name, or "" if it is free.
 func Owner(ctx context.Context, st store.Store, service string) (string, error) {
 	r, _, _, err := records.Get[Record](ctx, st, Kind, service)
 	return r.Source, err
 }
 
-// Claim returns the write that assigns the name to source, or an error wrapping ErrTaken. Commit it
-// with the source's first record of the service. It conflicts with any concurrent claim or release.
+// Claim returns the store write that reserves a service name for source (Host, Lease or Static), or
+// an error wrapping ErrTaken. Commit it with the source's first record of the service. It conflicts
+// with any concurrent claim or release.
 func Claim(ctx context.Context, st store.Store, service, source string) (store.Write, error) {
 	r, version, found, err := records.Get[Record](ctx, st, Kind, service)
 	if err != nil {
@@ -59,7 +60,7 @@ func Release(service string) store.Write {
 	return store.Write{Key: ownerKey(service), Unconditional: true, Delete: true}
 }
 
-// Adjective describes a source's services in messages, as in "a deployed service".
+// Adjective returns the word that messages use for a source's services, e.g. "deployed" for Host.
 func Adjective(source string) string {
 	return cmp.Or(map[string]string{Host: "deployed", Lease: "registered"}[source], source)
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Tracker claims and releases names for sources that store one record per instance. It requires
-// that all those records are created and deleted through it, and that their keys are not reused.
-// It is safe for concurrent use, but commits that delete those records must not overlap.
+// Tracker reserves a service name when its first instance record is stored, and frees it when the
+// last is deleted. All those records must be created and deleted through it, and their keys never
+// reused. It is safe for concurrent use, but commits that delete those records must not overlap.
 type Tracker struct {
 	store  store.Store
 	commit func(context.Context, []store.Write) error
@@ -32,7 +32,8 @@ func NewTracker(st store.Store, commit func(context.Context, []store.Write) erro
 	}
 }
 
-// Track registers the stored instance record at key as a use of owner's service name.
+// Track counts the existing instance record at key, so that owner keeps its service name until that
+// record is deleted.
 func (t *Tracker) Track(owner Record, key store.Key) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -100,7 +101,8 @@ func (t *Tracker) Commit(ctx context.Context, writes []store.Write) error {
 	return nil
 }
 
-// vacated returns the name claims whose last instance record writes delete, and marks them unclaimed.
+// vacated returns the ownership records of the services that will have no instances left once writes
+// is committed. It also marks their names as no longer claimed.
 func (t *Tracker) vacated(writes []store.Write) map[Record]bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

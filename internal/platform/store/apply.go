@@ -135,8 +135,6 @@ func (a Apply) Digest() Digest {
 	return Digest(h.Sum(nil))
 }
 
-// Writes to a hash.Hash never fail.
-
 // putKey adds k to h. Writes to a hash.Hash never fail.
 func putKey(h hash.Hash, k Key) {
 	putBytes(h, []byte(k.Kind))

@@ -34,8 +34,8 @@ func (q Query) Validate() error {
 // afterAllNames sorts after every valid name.
 var afterAllNames = strings.Repeat(string(utf8.MaxRune), MaxName/utf8.UTFMax+1)
 
-// Range returns the index range of a valid query with a kind: from <= name < to within kind.
-// If no key can have the query's kind or prefix, all results are empty, which matches nothing.
+// Range returns the bounds of the keys that q selects: those of the kind with from <= name < to. q
+// must be valid and have a Kind. If no key can have its kind or prefix, all results are empty.
 func (q Query) Range() (kind, from, to string) {
 	if (Key{Kind: q.Kind, Name: cmp.Or(q.Prefix, "any")}).Validate() != nil {
 		return "", "", ""

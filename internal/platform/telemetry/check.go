@@ -58,8 +58,8 @@ func (o *Ops) runChecks() []checkResult {
 	return out
 }
 
-// start starts a run unless one is in progress, and returns a channel that is closed when it
-// finishes.
+// start runs the readiness check in the background unless it is already running, and returns a
+// channel that is closed when that run finishes.
 func (c *check) start() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()

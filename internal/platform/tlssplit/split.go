@@ -89,8 +89,8 @@ func (s *split) acceptLoop() {
 	}
 }
 
-// acquireSlot waits for a handshake slot, and returns false if the listener is closed. While waiting
-// it evicts idle connections, which could otherwise block all other clients.
+// acquireSlot waits until MaxHandshakes allows another handshake, and returns false if the listener
+// is closed. While waiting it closes idle connections, which could otherwise block all clients.
 func (s *split) acquireSlot() bool {
 	for {
 		select {

@@ -218,7 +218,7 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 	return connect.NewResponse(out), nil
 }
 
-// placementWarnings reports the revisions in use whose instances are poorly spread.
+// placementWarnings warns of revisions in use whose instances share too few hosts or zones.
 func placementWarnings(revisions []service.Revision, catalogs map[string]service.Catalog, w *service.World) (out []*fairleadv1.Condition) {
 	for _, r := range revisions {
 		if catalogs[r.Service].Referenced(r.Name) {

@@ -49,12 +49,12 @@ type Leader interface {
 	// Alerts returns the alerts that concern the whole cluster.
 	Alerts() []alert.Alert
 	ServiceAlerts(service string) []alert.Alert
-	// RetryAt returns the time of a saga's next retry, or zero if none is scheduled. Retry timers
-	// restart when the leader changes.
+	// RetryAt returns when a saga (a multi-step operation, such as a deploy) will next be retried, or
+	// zero if no retry is scheduled. Retry timers restart when the leader changes.
 	RetryAt(saga string) time.Time
 	// AssessHosts fills in the host health and load that the controller uses for placement.
 	AssessHosts(*service.World)
-	// PendingStops returns a service's planned stops that are waiting for client acknowledgements.
+	// PendingStops lists the instances that cannot stop until clients confirm their removal.
 	PendingStops(service string) []service.PendingStop
 	// RetireGateway removes a gateway and commits writes in the same transaction.
 	RetireGateway(ctx context.Context, name string, writes ...store.Write) error
@@ -100,7 +100,7 @@ type Config struct {
 // principal returns the authenticated name to record as the author of a change.
 func principal(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
 
-// Discovery provides the health state of the discovery engine.
+// Discovery reports the health of instances and the state of the probers that check them.
 type Discovery interface {
 	// InstanceStatuses returns a service's instances, or false if there is no health data yet.
 	InstanceStatuses(service string) ([]engine.InstanceStatus, bool)
@@ -109,14 +109,15 @@ type Discovery interface {
 	// Probers returns all probers and the number of instances without one. observing is false if there
 	// is no health data yet.
 	Probers() (all []scheduler.ProberState, unprobed int, observing bool)
-	// Guards returns a service's fraction guards that tripped because too many instances are unhealthy.
+	// Guards lists the zones where so many of a service's instances are unhealthy that the safety limit
+	// on taking them out of traffic applies.
 	Guards(service string) []engine.GuardState
-	// DecideGuard accepts or declines ejections that await an operator's approval, and returns the
-	// affected guards.
+	// DecideGuard records whether an operator allows unhealthy instances to be taken out of traffic
+	// beyond the safety limit. It returns the affected entries of Guards.
 	DecideGuard(ctx context.Context, service string, d engine.GuardDecision) ([]engine.GuardState, error)
 }
 
-// Views provides the published views and the state of their subscribers.
+// Views reports on views (each service's versioned endpoint list) and on their subscribers.
 type Views interface {
 	// Published returns the version of a service's latest view, or zero if there is none.
 	Published(service string) view.Version
@@ -134,16 +135,16 @@ type Views interface {
 	// Propagation returns a service's acknowledgement latencies, or false if this replica has published
 	// no view of it.
 	Propagation(service string) (slo.Report, bool)
-	// ShedDelay returns the delay that load shedding imposes on deferred changes, and its cause. It is
-	// zero when not shedding.
+	// ShedDelay returns how long non-urgent updates are being delayed because of overload, and the
+	// reason. The delay is zero when there is no overload.
 	ShedDelay() (window time.Duration, reason string)
 }
 
-// Diagnostics finds instances on which a source and the registry disagree, and tests health
-// contracts.
+// Diagnostics checks that discovery knows the same instances as their sources (hosts,
+// self-registration and static lists), and tests proposed health-check settings.
 type Diagnostics interface {
 	DiffSources() (sources []inventory.SourceState, differences []inventory.Difference, observing bool)
-	// ReplayContract evaluates a proposed contract against a service's retained evidence.
+	// ReplayContract applies proposed health-check settings to a service's recorded health data.
 	ReplayContract(ctx context.Context, service string, c eligibility.Contract, since time.Duration) (engine.ReplayResult, error)
 }
 

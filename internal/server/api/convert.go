@@ -44,7 +44,7 @@ func timestampProto(t time.Time) *timestamppb.Timestamp {
 	return timestamppb.New(t)
 }
 
-// fromMessage copies the populated fields of m to a record that has the same JSON form.
+// fromMessage copies the populated fields of m to record, a Go struct with the same JSON form.
 func fromMessage(m proto.Message, record any) error {
 	text, err := protojson.Marshal(m)
 	if err != nil {
@@ -70,7 +70,7 @@ func respond[T any](m *T, err error) (*connect.Response[T], error) {
 	return connect.NewResponse(m), nil
 }
 
-// viewSubscribers returns a service's published view version and its subscribers.
+// viewSubscribers returns the version of a service's latest endpoint list, and its subscribers.
 func viewSubscribers(views Views, name string) (published string, out []*fairleadv1.ViewSubscriber) {
 	for _, h := range views.ServiceSubscribers(name) {
 		out = append(out, &fairleadv1.ViewSubscriber{
@@ -81,7 +81,7 @@ func viewSubscribers(views Views, name string) (published string, out []*fairlea
 	return views.Published(name).String(), out
 }
 
-// pendingStops lists a service's instance stops that await client acknowledgements.
+// pendingStops lists a service's instances that cannot stop until clients confirm their removal.
 func pendingStops(leader Leader, serviceName string) (out []*fairleadv1.PendingStop) {
 	for _, w := range leader.PendingStops(serviceName) {
 		out = append(out, &fairleadv1.PendingStop{

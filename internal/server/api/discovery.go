@@ -71,7 +71,7 @@ func instanceHealthProto(s engine.InstanceStatus, w *service.World) *fairleadv1.
 }
 
 // confidenceProto describes how complete and recent an instance's health signals are. It returns nil
-// if the verdict does not depend on them.
+// if the instance's health was decided by a rule that does not use those signals.
 func confidenceProto(s engine.InstanceStatus) *fairleadv1.Confidence {
 	if !s.Rule.IsEvidenceBased() && s.Rule != eligibility.Starting {
 		return nil
@@ -112,7 +112,7 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *connect.Request
 	return connect.NewResponse(out), nil
 }
 
-// ListTransitions returns the history of verdict and settings changes, oldest first.
+// ListTransitions returns the changes to a service's instance health and settings, oldest first.
 func (a *discoveryAPI) ListTransitions(ctx context.Context, req *connect.Request[fairleadv1.ListTransitionsRequest]) (*connect.Response[fairleadv1.ListTransitionsResponse], error) {
 	name, instance := req.Msg.GetService(), req.Msg.GetInstance()
 	limit := cmp.Or(max(int(req.Msg.GetLimit()), 0), 100)
@@ -154,7 +154,8 @@ func requestStatsProto(s outcome.Stats) *fairleadv1.RequestStats {
 	return m
 }
 
-// DecideGuard accepts or declines ejections that await an operator's approval.
+// DecideGuard records whether an operator allows unhealthy instances to be taken out of traffic when
+// too many of them have failed at once.
 func (a *discoveryAPI) DecideGuard(ctx context.Context, req *connect.Request[fairleadv1.DecideGuardRequest]) (*connect.Response[fairleadv1.DecideGuardResponse], error) {
 	m := req.Msg
 	if err := a.health.checkServiceExists(ctx, m.GetService()); err != nil {
@@ -195,7 +196,7 @@ func (a *discoveryAPI) ListProbers(context.Context, *connect.Request[fairleadv1.
 // flapLookback is the minimum span of history that ListFlaps searches.
 const flapLookback = 24 * time.Hour
 
-// DiffRuntime compares the instances that each source reports with those in the registry.
+// DiffRuntime compares the deployed, self-registered and static instances with those in discovery.
 func (a *discoveryAPI) DiffRuntime(context.Context, *connect.Request[fairleadv1.DiffRuntimeRequest]) (*connect.Response[fairleadv1.DiffRuntimeResponse], error) {
 	out := &fairleadv1.DiffRuntimeResponse{}
 	sources, differences, observing := a.diagnostics.DiffSources()
@@ -245,9 +246,9 @@ func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairl
 	return connect.NewResponse(out), nil
 }
 
-// transitions returns a service's verdict changes in order. It reads the store, then the archive
-// while needMore returns true for the records so far. If the archive cannot be read, incomplete gives
-// the reason. An unknown service is an error.
+// transitions returns the health changes of a service's instances, in order. It reads the store, then
+// adds archived records for as long as needMore returns true. If the archive cannot be read,
+// incomplete gives the reason. An unknown service is an error.
 func (a *discoveryAPI) transitions(ctx context.Context, name string, needMore func([]history.Record) bool) (all []history.Record, incomplete string, err error) {
 	all, err = records.List[history.Record](ctx, a.store, history.KindTransition, name+".")
 	if err != nil {

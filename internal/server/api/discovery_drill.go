@@ -61,7 +61,7 @@ func (a *discoveryAPI) StopDrill(context.Context, *connect.Request[fairleadv1.St
 	return respond(&fairleadv1.StopDrillResponse{}, a.drills.Stop())
 }
 
-// maxDrillEntries limits the participants and routers listed in a response.
+// maxDrillEntries limits the length of each list of processes in the report of an outage drill.
 const maxDrillEntries = 1000
 
 func (a *discoveryAPI) lastDrill() *fairleadv1.Drill {

@@ -47,8 +47,8 @@ func (a *discoveryAPI) SetContract(ctx context.Context, req *connect.Request[fai
 	return respond(&fairleadv1.SetContractResponse{Contract: out}, toMessage(c, out))
 }
 
-// contractFromProto overlays m on the default contract. A profile in m replaces the default profile
-// entirely.
+// contractFromProto applies the health-check settings in m over the defaults. If m has a profile (the
+// health signals that the service declares), it replaces the default profile entirely.
 func contractFromProto(m *fairleadv1.HealthContract) (eligibility.Contract, error) {
 	c := eligibility.Default()
 	if m.GetProfile() != nil {
@@ -103,11 +103,11 @@ func (a *discoveryAPI) settingsRequest(ctx context.Context, name string) (settin
 
 const (
 	defaultReplayWindow = 6 * time.Hour
-	maxReplayWindow     = 7 * 24 * time.Hour // the evidence retention period
+	maxReplayWindow     = 7 * 24 * time.Hour // how long health data is kept
 )
 
-// TestContract replays retained evidence against a contract. It also accepts unsafe contracts,
-// because the replay shows why they are unsafe.
+// TestContract shows how proposed health-check settings would have judged a service's recorded health
+// data. It also accepts unsafe settings, because the result shows why they are unsafe.
 func (a *discoveryAPI) TestContract(ctx context.Context, req *connect.Request[fairleadv1.TestContractRequest]) (*connect.Response[fairleadv1.TestContractResponse], error) {
 	name := req.Msg.GetService()
 	if err := a.health.checkServiceExists(ctx, name); err != nil {

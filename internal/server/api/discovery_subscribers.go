@@ -64,7 +64,7 @@ func subscriberProto(r routing.Subscription) *fairleadv1.SubscriberStatus {
 // maxListedClients limits the stale or denied clients named in a response.
 const maxListedClients = 10
 
-// GetPropagation reports how quickly subscribers acknowledge a service's view updates.
+// GetPropagation reports how quickly clients acknowledge changes to a service's endpoints.
 func (a *discoveryAPI) GetPropagation(ctx context.Context, req *connect.Request[fairleadv1.GetPropagationRequest]) (*connect.Response[fairleadv1.GetPropagationResponse], error) {
 	name := req.Msg.GetService()
 	out := &fairleadv1.GetPropagationResponse{Service: name}
@@ -97,7 +97,7 @@ func latencyProto(k slo.Kind, h *slo.Histogram) *fairleadv1.PropagationLatency {
 	return &fairleadv1.PropagationLatency{Kind: k.String(), Acknowledged: int64(h.Count()), P50: at(0.5), P99: at(0.99), P999: at(0.999)}
 }
 
-// ListRouters lists a service's gateways and clients, and the revisions that each may still reach.
+// ListRouters lists a service's gateways and clients, and the revisions each may still route to.
 func (a *discoveryAPI) ListRouters(ctx context.Context, req *connect.Request[fairleadv1.ListRoutersRequest]) (*connect.Response[fairleadv1.ListRoutersResponse], error) {
 	name := req.Msg.GetService()
 	s, w, err := a.state.Snapshot(ctx, name)

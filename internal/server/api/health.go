@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// healthReader computes a service's health from its deployment state and its instances' verdicts.
+// healthReader computes a service's health from its deployment state and its instances' health.
 type healthReader struct {
 	state     *state.Reader
 	leader    Leader
@@ -36,7 +36,7 @@ func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes,
 	return h
 }
 
-// registeredHealth returns the health of a leased or static service.
+// registeredHealth returns the health of a service with self-registered or static instances.
 func (hr *healthReader) registeredHealth(name string) service.Health {
 	all, observing := hr.sortedInstances(name)
 	h := service.Health{Observed: observing}
@@ -70,7 +70,7 @@ func instanceHealth(s engine.InstanceStatus) service.InstanceHealth {
 	return service.InstanceHealthy
 }
 
-// healthAlerts derives a service's alerts from its health, so they last as long as their cause.
+// healthAlerts returns alerts for the problems in h. They are computed on demand, not stored.
 func healthAlerts(h service.Health) (out alert.List) {
 	if h.Unreachable > 0 {
 		out.Add("InstancesUnsupervised", "Host unreachable: {unreachable} of {total} instances are unsupervised. Run `fairlead hosts`.",

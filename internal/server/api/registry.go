@@ -71,7 +71,7 @@ func allowedService(id identity.ID) string {
 	return id.Name
 }
 
-// RenewLease extends a lease and updates the instance's self-report.
+// RenewLease extends an instance's registration and records the health it reports for itself.
 func (a *RegistryAPI) RenewLease(ctx context.Context, req *connect.Request[fairleadv1.RenewLeaseRequest]) (*connect.Response[fairleadv1.RenewLeaseResponse], error) {
 	caller := identity.PeerFromContext(ctx).ID
 	err := a.registry.Renew(caller.String(), req.Msg.GetInstance(), wire.SelfReport(req.Msg.GetSelfReport()))

@@ -20,7 +20,7 @@ type ResolveAPI struct {
 	onDenied func(error) // called when a service's policy denies a lookup
 }
 
-// Resolve returns a service's published view if its policy allows the caller.
+// Resolve returns a service's published endpoints if the service's policy allows the caller.
 func (a *ResolveAPI) Resolve(ctx context.Context, req *connect.Request[fairleadv1.ResolveRequest]) (*connect.Response[fairleadv1.ResolveResponse], error) {
 	name := req.Msg.GetService()
 	caller := identity.PeerFromContext(ctx).ID
@@ -37,7 +37,7 @@ func (a *ResolveAPI) Resolve(ctx context.Context, req *connect.Request[fairleadv
 	return connect.NewResponse(m), nil
 }
 
-// noViewError distinguishes an unknown service from one that has no view yet.
+// noViewError explains a failed lookup: the service is unknown or has no published endpoints yet.
 func (a *ResolveAPI) noViewError(ctx context.Context, name string) error {
 	if err := a.health.checkServiceExists(ctx, name); err != nil {
 		return err

@@ -64,7 +64,7 @@ func (a *serviceAPI) GetService(ctx context.Context, req *connect.Request[fairle
 	return connect.NewResponse(out), nil
 }
 
-// ListServices summarizes the services of all sources, sorted by name.
+// ListServices summarizes all deployed, self-registered and static services, sorted by name.
 func (a *serviceAPI) ListServices(ctx context.Context, _ *connect.Request[fairleadv1.ListServicesRequest]) (*connect.Response[fairleadv1.ListServicesResponse], error) {
 	deployed, err := a.state.Services(ctx)
 	if err != nil {

@@ -40,7 +40,7 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 	}, err)
 }
 
-// changeRequest extracts the fields that all change requests share.
+// changeRequest builds the common part of a change: its service, author and expected generation.
 func changeRequest(ctx context.Context, m interface{ GetService() string }) desired.Request {
 	r := desired.Request{Service: m.GetService(), Author: service.Author{By: principal(ctx), At: time.Now()}}
 	if m, ok := m.(interface{ GetExpectedGeneration() int32 }); ok {
@@ -49,7 +49,7 @@ func changeRequest(ctx context.Context, m interface{ GetService() string }) desi
 	return r
 }
 
-// WatchDeployment streams the steps and result of one generation as they are committed.
+// WatchDeployment streams the progress and result of one submitted change to a service.
 func (a *serviceAPI) WatchDeployment(ctx context.Context, req *connect.Request[fairleadv1.WatchDeploymentRequest], stream *connect.ServerStream[fairleadv1.WatchDeploymentResponse]) error {
 	m := req.Msg
 	target := rollout.Target{Service: m.GetService(), Generation: m.GetGeneration(), Kind: m.GetKind()}
@@ -127,15 +127,15 @@ func targetFromProto(t *fairleadv1.TrafficTarget) service.Target {
 	return service.Target{Revision: t.GetRevision(), Percent: int(t.GetPercent()), Tag: t.GetTag()}
 }
 
-// DeleteService writes a tombstone unless one exists. A service known only to a gateway also gets
-// one, so that its deletion is published.
+// DeleteService marks a service as deleted, unless it is already marked. This also works for a
+// service that only a gateway still knows, so that the gateway is told to drop it.
 func (a *serviceAPI) DeleteService(ctx context.Context, req *connect.Request[fairleadv1.DeleteServiceRequest]) (*connect.Response[fairleadv1.DeleteServiceResponse], error) {
 	generation, err := a.writer.Delete(ctx, changeRequest(ctx, req.Msg))
 	return respond(&fairleadv1.DeleteServiceResponse{Generation: generation}, err)
 }
 
-// DeleteRevision deletes a revision that has no instances or references. The write is conditional on
-// every record used for that check.
+// DeleteRevision deletes a revision if it has no instances and nothing refers to it. The deletion
+// commits only if none of the records read for that check has changed in the meantime.
 func (a *serviceAPI) DeleteRevision(ctx context.Context, req *connect.Request[fairleadv1.DeleteRevisionRequest]) (*connect.Response[fairleadv1.DeleteRevisionResponse], error) {
 	err := a.writer.DeleteRevision(ctx, changeRequest(ctx, req.Msg), req.Msg.GetRevision())
 	return respond(&fairleadv1.DeleteRevisionResponse{}, err)

@@ -49,7 +49,7 @@ func (a *serviceAPI) healthFindings(name string) (lines alert.List) {
 	return append(lines, a.outlierFindings(name)...)
 }
 
-// deniedClients lists clients that the policy denies but that still have a view.
+// deniedClients lists clients that a service's policy denies but that still cache its endpoints.
 func (a *serviceAPI) deniedClients(ctx context.Context, name string) (out alert.List) {
 	n := int32(a.views.DeniedCount(name))
 	if n == 0 {
@@ -69,8 +69,8 @@ func (a *serviceAPI) deniedClients(ctx context.Context, name string) (out alert.
 
 const maxOutlierFindings = 10
 
-// outlierFindings lists the instances ejected for request errors, and those whose ejection a rule
-// blocks.
+// outlierFindings lists the instances that were taken out of traffic because their requests fail, and
+// those that would have been if a safety rule had not prevented it.
 func (a *serviceAPI) outlierFindings(service string) (lines alert.List) {
 	instances, _ := a.discovery.InstanceStatuses(service)
 	for _, x := range instances {

@@ -82,7 +82,8 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *connect.Request[fairlea
 	return connect.NewResponse(out), nil
 }
 
-// missingCreditsProto converts the request capacity allocated to gateways that hosts cannot reach.
+// missingCreditsProto converts a count of unusable credits to its API form. A credit lets a gateway
+// send one concurrent request to an instance; it is unusable if the host cannot reach that gateway.
 func missingCreditsProto(m service.StrandedCredits) *fairleadv1.MissingCredits {
 	return &fairleadv1.MissingCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable}
 }
@@ -97,7 +98,7 @@ func (a *serviceAPI) serviceAlerts(ctx context.Context, name string, c service.C
 	return append(out, a.protocolAlerts(ctx, name)...)
 }
 
-// protocolAlerts reports a policy that makes gateways reject a deployed service's requests.
+// protocolAlerts warns if a service's policy sets a non-HTTP protocol, which gateways reject.
 func (a *serviceAPI) protocolAlerts(ctx context.Context, name string) (out alert.List) {
 	if p, _, err := a.settings.Policy(ctx, name); err == nil && p.Protocol != "" && p.Protocol != view.HTTP {
 		out.Add("UnsupportedProtocol", "The policy sets protocol {protocol}, so gateways respond with 501. "+
@@ -113,7 +114,7 @@ func revisionProto(r service.Revision) *fairleadv1.RevisionStatus {
 	}
 }
 
-// deploymentProto returns the status of the open saga, or of the latest one if none is open.
+// deploymentProto returns the status of the unfinished operation, or else of the latest one.
 func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	if len(sagas) == 0 {
 		return nil
@@ -131,6 +132,7 @@ func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	}
 }
 
+// deploymentState returns the state shown to users. Undoing an operation counts as running.
 func deploymentState(s saga.State) string {
 	switch s {
 	case saga.Compensating:
@@ -223,8 +225,8 @@ func instanceProto(i fleet.Instance, verdict string, w *service.World) *fairlead
 	return out
 }
 
-// slotState returns "leaving" if the instance's slot is due to stop, "stray" if the instance runs
-// without a slot, and "" otherwise.
+// slotState compares an instance with the slots (planned placements on hosts) of its revision. It
+// returns "leaving" if its slot is being removed, "stray" if it runs without one, and otherwise "".
 func slotState(i fleet.Instance, revisions []service.Revision) string {
 	matches := func(s service.Slot) bool { return s.ID == i.Slot && s.Host == i.Host }
 	for _, r := range revisions {
@@ -242,7 +244,7 @@ func slotState(i fleet.Instance, revisions []service.Revision) string {
 	return "stray"
 }
 
-// verdicts returns a service's verdicts, keyed by instance ID.
+// verdicts returns the health state of each of a service's instances, keyed by instance ID.
 func (a *serviceAPI) verdicts(name string) map[string]string {
 	out := map[string]string{}
 	all, _ := a.health.sortedInstances(name)

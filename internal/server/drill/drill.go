@@ -20,20 +20,20 @@ const (
 	MinDuration     = 5 * time.Second
 	DefaultDuration = 30 * time.Second
 	MaxDuration     = time.Hour
-	// recoveryTimeout limits the wait for participants to reconnect. It covers the stream idle timeout
-	// plus the readmission of a whole fleet.
+	// recoveryTimeout limits the wait for participants to reconnect. It allows for detecting a dead
+	// stream, and then for the rate-limited reconnection of every client.
 	recoveryTimeout = 4 * time.Minute
 	// Routing state is checked every checkInterval, or every slowCheckInterval while participants are
 	// missing, because querying relays is slow.
 	checkInterval     = 500 * time.Millisecond
 	slowCheckInterval = 10 * time.Second
-	// reconnectGrace is the time allowed for reconnecting, in addition to admission delay. It covers
-	// retry backoff and late detection of a broken stream.
+	// reconnectGrace is the time allowed for reconnecting, beyond the wait that the server's rate limit
+	// imposes. It covers retry backoff and late detection of a broken stream.
 	reconnectGrace = 10 * time.Second
 )
 
-// RoleRouteStream is the pseudo-role that distinguishes a gateway's route stream from its view
-// stream.
+// RoleRouteStream is the Participant.Role of a gateway's connection for route updates. A gateway has
+// a second connection, for endpoint updates, and a drill tracks the two separately.
 const RoleRouteStream = "routes"
 
 // State is the phase of a drill.
@@ -81,16 +81,16 @@ type Drill struct {
 	State        State
 	Participants []Participant // sorted by role and name
 	Aborted      bool
-	// Floor is the minimum rate at which subscribers are admitted, which bounds the time to reconnect.
+	// Floor is the lowest value of the server's rate limit on reconnecting clients.
 	Floor admission.Floor `json:"-"`
 	// Warnings is the result of [Warnings] at the start.
 	Warnings alert.List
-	// Routers holds the latest comparison with the baseline, sorted by role and name.
+	// Routers compares each gateway and client before and after, sorted by role and name.
 	Routers []Router
 
 	baseline                                    []routing.Status // routing state before the outage
 	relayed                                     bool             // at least one router uses a relay
-	violations                                  alert.List       // those not attributable to a single router
+	violations                                  alert.List       // problems not tied to one gateway or client
 	startedAt, resumedAt, checkedAt, finishedAt time.Duration
 }
 
@@ -176,13 +176,13 @@ type Verdict struct {
 	MaxStaleness time.Duration
 	// RecoveryTime is the time until the last participant reconnected.
 	RecoveryTime time.Duration
-	// RoutersChecked is the number of routers compared with the baseline. MaxLastSeenAge is the largest
-	// LastSeenAge among them.
+	// RoutersChecked counts the gateways and clients whose routing state was compared before and after
+	// the outage. MaxLastSeenAge is the longest time since any of them was heard from.
 	RoutersChecked int
 	MaxLastSeenAge time.Duration
 }
 
-// Verdict evaluates a finished drill.
+// Verdict reports whether a finished drill passed, with its violations and request counts.
 func (d *Drill) Verdict() (v Verdict) {
 	var missing, unreported, restarted, late, before, viaRelay []string
 	limit := d.reconnectLimit()
@@ -272,7 +272,7 @@ func (v *Verdict) addRouterResults(d *Drill, missing []string) {
 	}
 }
 
-// reconnectLimit returns how long reconnecting is expected to take, given the admission rate.
+// reconnectLimit returns the time allowed for all participants to reconnect under the rate limit.
 func (d *Drill) reconnectLimit() time.Duration {
 	n := len(d.Participants)
 	return reconnectGrace + admission.TimeToAdmit(n, d.Floor.Limit(n)).Truncate(time.Second)

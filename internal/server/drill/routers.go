@@ -19,8 +19,8 @@ type Router struct {
 	Role, Name string
 	// Before and After count its connected processes.
 	Before, After int
-	// Services counts the views that it had before the outage, and Current those that are now up to
-	// date.
+	// Services counts the services whose endpoints it had cached before the outage. Current counts
+	// those for which it now has the latest endpoints.
 	Services, Current int
 	// Serving is the version of a gateway's active route table.
 	Serving     view.Version
@@ -34,7 +34,8 @@ func (r Router) id() string { return r.Role + "/" + r.Name }
 // routerKey identifies a gateway or client. Many processes may share one key.
 type routerKey struct{ role, name string }
 
-// routerState aggregates the routing state of one identity's processes for one service.
+// routerState summarizes the routes and view (endpoint list) of one service, as held by a gateway or
+// by all client processes that share an identity.
 type routerState struct {
 	processes, withoutView int          // connected processes, and those among them that have no view
 	oldestView             view.Version // zero if no process has a view
@@ -71,8 +72,8 @@ func routerStates(s routing.Status) map[routerKey]routerState {
 	return out
 }
 
-// Warnings identifies routers that may misroute during an outage: clients without a view, and
-// outdated or unreachable gateways.
+// Warnings identifies the processes that may misroute requests during a control-plane outage: clients
+// without cached endpoints, and gateways that are outdated or unreachable.
 func Warnings(statuses []routing.Status) (out alert.List) {
 	withoutView := map[routerKey][]string{} // service names
 	gateways := map[string]alert.List{}
@@ -133,8 +134,8 @@ func (d *Drill) RoutingCheckDue(now time.Duration) bool {
 	return d.State == Recovery && now-max(d.checkedAt, d.resumedAt) >= interval
 }
 
-// CheckRouting compares the current routing state with the baseline. It finishes the drill once every
-// router has recovered or the recovery timeout has passed.
+// CheckRouting compares the current routing state with that from before the outage. It finishes the
+// drill once every gateway and client has recovered, or the recovery timeout has passed.
 func (d *Drill) CheckRouting(now time.Duration, statuses []routing.Status) {
 	if d.State != Recovery {
 		return
@@ -192,7 +193,7 @@ func (d *Drill) findRouter(role, name string) *Router {
 	return nil
 }
 
-// compare rebuilds d.Routers and d.violations from the baseline and the current statuses.
+// compare rebuilds d.Routers and d.violations by comparing statuses with those before the outage.
 func (d *Drill) compare(statuses []routing.Status) {
 	byService := make(map[string]routing.Status, len(statuses))
 	for _, s := range statuses {
@@ -214,7 +215,8 @@ func (d *Drill) compare(statuses []routing.Status) {
 	slices.SortFunc(d.Routers, func(a, b Router) int { return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.Name, b.Name)) })
 }
 
-// compareService records in routers how each one's state for a service changed across the outage.
+// compareService compares one service's routing state before and after the outage, and adds the
+// result for each gateway and client to its entry in routers.
 func (d *Drill) compareService(routers map[routerKey]*Router, before, after routing.Status) {
 	states := routerStates(after)
 	complete := before.Omitted == 0 && after.Omitted == 0 // absence from a truncated list proves nothing
@@ -246,7 +248,7 @@ func (d *Drill) compareService(routers map[routerKey]*Router, before, after rout
 	}
 }
 
-// addOnce appends a unless it is zero or already present.
+// addOnce appends an alert to the list, unless the alert is empty or already listed.
 func addOnce(l *alert.List, a alert.Alert) {
 	same := func(b alert.Alert) bool { return a.Reason == b.Reason && maps.Equal(a.Details, b.Details) }
 	if a.Reason != "" && !slices.ContainsFunc(*l, same) {
@@ -254,7 +256,8 @@ func addOnce(l *alert.List, a alert.Alert) {
 	}
 }
 
-// findRegression describes how cur is worse than old, or returns the zero Alert.
+// findRegression returns an alert if, between old and cur, a gateway or client lost its routes or
+// endpoints or went back to an older version of them. Otherwise it returns the zero Alert.
 func findRegression(service string, key routerKey, old, cur routerState) alert.Alert {
 	switch {
 	case key.role == roleGateway && !old.serving.IsZero() && cur.serving.IsZero():

@@ -22,7 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// storeTimeout limits recording the result of a drill.
+// storeTimeout limits the time spent writing a drill's result to the store.
 const storeTimeout = 2 * time.Second
 
 // Leadership is the leader election that a drill suspends.

@@ -31,14 +31,14 @@ type Service struct {
 	CA    CA
 	// Revocations is this server's copy of the revocation list.
 	Revocations *identity.RevocationList
-	// Subscribed reports whether an identity subscribes to views.
+	// Subscribed reports whether an identity is subscribed to endpoint updates.
 	Subscribed func(role identity.Role, name string) bool
 	// CheckAssigned returns an error unless the host runs the service.
 	CheckAssigned func(ctx context.Context, host, service string) error
 	Now           func() time.Time
 	Log           *slog.Logger
 
-	enforcers sync.Map // *[]string of enforced revocations to the peer that reported them
+	enforcers sync.Map // key: *[]string of revoked identities; value: the peer that enforces them
 }
 
 func peerName(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
@@ -69,7 +69,8 @@ func (s *Service) Renew(ctx context.Context, csr []byte) ([]byte, error) {
 	return cert, nil
 }
 
-// IssueCaller issues a caller's certificate. A name that is in use requires reissue.
+// IssueCaller issues a certificate for a client that does not run on a Fairlead host. If the name is
+// already in use, it fails unless reissue is set.
 func (s *Service) IssueCaller(ctx context.Context, name string, csr []byte, reissue bool) ([]byte, error) {
 	if err := identity.CheckName(name); err != nil {
 		return nil, errcode.Wrap(errcode.Invalid, "", err)
@@ -123,8 +124,9 @@ func issuedRecordKey(role identity.Role, name string) store.Key {
 	return store.Key{Kind: service.KindIdentity, Name: string(role) + "." + name}
 }
 
-// claimName records an identity before its certificate is returned. Of concurrent claims, one
-// succeeds. A name that is in use needs reissue, unless the same join token is being retried.
+// claimName reserves an identity's name in the store before its certificate is returned. If several
+// requests claim a name at once, only one succeeds. A name that is already in use is an error, unless
+// reissue is set or the same join token is being retried.
 func (s *Service) claimName(ctx context.Context, id identity.ID, token string, reissue bool) error {
 	if err := s.checkNotRevoked(ctx, id.Role, id.Name); err != nil {
 		return err

@@ -58,8 +58,8 @@ func (s *Service) Revoke(ctx context.Context, subject, reason string) (identity.
 }
 
 // RevokeWith revokes an identity as part of the caller's transaction: commit must store the writes
-// passed to it. If the identity is already revoked there are none, which preserves the original
-// record.
+// passed to it. If the identity is already revoked, commit receives no writes, so that the original
+// revocation record is preserved.
 func (s *Service) RevokeWith(
 	ctx context.Context, role identity.Role, name, reason string, commit func(...store.Write) error,
 ) error {
@@ -85,11 +85,11 @@ func (s *Service) RevokeWith(
 	return nil
 }
 
-// ErrRevocationsNotSaved means that all revocations are enforced, but a copy was not written.
+// ErrRevocationsNotSaved means that all revocations are in effect, but persisting them failed.
 var ErrRevocationsNotSaved = errors.New("cannot save revocations")
 
-// SyncRevocations merges the store's revocations and this server's local copy in both directions.
-// The store lacks some after it has been restored from a backup.
+// SyncRevocations adds the store's revocations to this server's local list, and the reverse. The
+// reverse is needed because a store restored from a backup lacks the later revocations.
 func (s *Service) SyncRevocations(ctx context.Context) error {
 	local, _ := s.Revocations.List() // before the store, so a concurrent revocation does not look lost
 	docs, _, err := s.Store.List(ctx, store.Query{Kind: service.KindRevoked})

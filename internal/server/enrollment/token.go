@@ -20,8 +20,8 @@ import (
 
 const maxTokenTTL = 30 * 24 * time.Hour
 
-// CreateToken returns a single-use join token and its expiry. An empty name lets the bearer choose
-// an unused one, and a zero ttl selects the default.
+// CreateToken returns a single-use join token and its expiry. If name is empty, the token's holder
+// may join under any unused name. A zero ttl selects the default lifetime.
 func (s *Service) CreateToken(ctx context.Context, role identity.Role, name string, ttl time.Duration) (token string, expires time.Time, err error) {
 	if !slices.Contains([]identity.Role{identity.Host, identity.Gateway, identity.Prober, identity.Relay, identity.Agent, identity.Caller}, role) {
 		return "", expires, errcode.New(errcode.Invalid, "set --role to host, gateway, prober, relay, agent or caller", "cannot create a join token for role %q", role)

@@ -14,13 +14,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-// Signer issues and verifies tokens that prove that a slot was assigned to a host.
+// Signer issues and verifies tokens that prove that a host was told to run an instance.
 type Signer interface {
 	SignAssignment(payload []byte) (string, error)
 	VerifyAssignment(token string) ([]byte, error)
 }
 
-// Limits on the rejected reports retained per host.
+// Limits on the number of unauthorized instances remembered per host, and on the size of each.
 const (
 	maxRejected      = 256
 	maxRejectedBytes = 512
@@ -84,8 +84,9 @@ func (s *Server) cachingVerifier(c *conn) fleet.TokenVerifier {
 	}
 }
 
-// acceptLocked reports whether an instance may enter the host's state, given the result of its
-// verification. Rejected instances are kept apart so that the controller can stop them.
+// acceptLocked reports whether to trust a host's report of an instance: verifyErr must be nil and, if
+// assignments are signed, slotIsFull must be false. Rejected instances go in a.rejected, so that the
+// controller can stop them.
 func (s *Server) acceptLocked(a *hostEntry, in fleet.Instance, verifyErr error) bool {
 	if verifyErr == nil && s.cfg.Signer != nil && a.slotIsFull(in) {
 		verifyErr = errors.New("the slot has too many instances")
@@ -114,7 +115,8 @@ func (a *hostEntry) forgetRejectedInstance(id string) {
 	a.rejected = slices.DeleteFunc(a.rejected, func(i fleet.Instance) bool { return i.ID == id })
 }
 
-// slotIsFull reports whether accepting the instance would exceed its slot's process limit.
+// slotIsFull reports whether accepting the instance would put too many running processes in its slot
+// (the host's assignment to run one replica).
 func (a *hostEntry) slotIsFull(in fleet.Instance) bool {
 	others := 0
 	for id, t := range a.instances {
@@ -129,8 +131,8 @@ func (a *hostEntry) slotIsFull(in fleet.Instance) bool {
 type logFilter struct {
 	server   *Server
 	host     string
-	verified fleet.Placement // from the last assignment token checked
-	instance string          // to which verified applies
+	verified fleet.Placement // the placement that the last checked token proves
+	instance string          // ID of the instance that verified describes
 }
 
 // apply removes from m the lines and errors that the host may not report for the service.

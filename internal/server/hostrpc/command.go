@@ -24,7 +24,7 @@ func (s *Server) Prepare(ctx context.Context, e view.Epoch, host, revision strin
 	})
 }
 
-// Assign asks a host to run and supervise an instance in a slot.
+// Assign asks a host to start the instance that the assignment describes, and to keep it running.
 func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
 	token, err := s.assignmentToken(host, a)
 	if err != nil {
@@ -40,7 +40,7 @@ func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a servic
 	})
 }
 
-// Stop asks a host to drain and stop a slot.
+// Stop asks a host to drain and stop the instance that it runs for an earlier Assign.
 func (s *Server) Stop(ctx context.Context, e view.Epoch, host string, st service.Stop) error {
 	return s.sendCommand(ctx, host, &pb.HostCommand{
 		Epoch: wire.EpochProto(e),

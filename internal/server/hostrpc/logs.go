@@ -88,8 +88,8 @@ func (s *Server) startLogRequest(req *logRequest) (sent bool) {
 	return len(req.conns) > 0
 }
 
-// sendLocked asks a host for the last tail lines per instance (-1 for none), unless its queue is
-// full.
+// sendLocked sends the log request to the host on c, asking for the last tail lines of each instance
+// (-1 for none). It skips the host if the connection's send queue is full.
 func (req *logRequest) sendLocked(c *conn, tail int) {
 	m := &pb.LogRequest{
 		Id: req.id, Service: req.query.Service, Instance: req.query.Instance, TailLines: int32(tail), Follow: req.query.Follow,
@@ -111,7 +111,7 @@ func (req *logRequest) sendLocked(c *conn, tail int) {
 	}()
 }
 
-// addHost extends a follow request to a newly attached host, for new lines only.
+// addHost asks a host that connected during `logs --follow` to stream its new log lines too.
 func (req *logRequest) addHost(c *conn) {
 	if req.query.Follow {
 		req.mu.Lock()
@@ -188,7 +188,6 @@ func (s *Server) findLogRequest(id, host string) (*logRequest, *conn) {
 	return nil, nil
 }
 
-// abort fails the request with err.
 func (req *logRequest) abort(err error) {
 	select {
 	case req.fail <- err:

@@ -31,8 +31,8 @@ var (
 type Config struct {
 	// PeerName returns the peer's authenticated name, which must match its hello. It is required.
 	PeerName func(ctx context.Context) (string, error)
-	// Admit returns the leader's epoch if the host may attach, given the highest epoch that the host
-	// has persisted. An error is sent to the host as a rejection. It is required.
+	// Admit decides whether a host may connect, given the highest epoch (leadership term) that it has
+	// persisted. It returns the leader's epoch, or an error to send to the host. It is required.
 	Admit func(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, error)
 	// Artifacts opens an artifact by digest. If it is nil, every fetch fails.
 	Artifacts func(ctx context.Context, digest string) (io.ReadCloser, error)
@@ -41,7 +41,7 @@ type Config struct {
 	AuthorizeArtifact func(ctx context.Context, host, digest string) error
 	// Relays, if set, returns the relay addresses that hosts pass to their instances.
 	Relays func() []string
-	// Signer issues and verifies assignment tokens. If it is nil, claims need no token.
+	// Signer issues and verifies assignment tokens. If it is nil, reported instances need no token.
 	Signer Signer
 	// Rejected, if set, is called for each rejected instance report.
 	Rejected func(host string)

@@ -15,8 +15,8 @@ import (
 // send a heartbeat every second.
 const livenessGrace = 2 * time.Second
 
-// exitRetention is how long an exit is remembered after the host stops reporting the instance.
-// Consumers poll every second.
+// exitRetention is how long an instance's exit is remembered after its host stops reporting it. It is
+// long enough for readers of the host's state, which poll every second, to see the exit.
 const exitRetention = time.Minute
 
 // hostEntry is the state of a host that attached during the current leadership term.
@@ -42,8 +42,8 @@ type reportedInstance struct {
 	at time.Time
 }
 
-// addConn creates a connection for a host, replacing any previous one. It returns nil if the term in
-// which the host was admitted is over.
+// addConn registers a new connection for a host, replacing any previous one. It returns nil if term
+// is outdated, which means that this replica has stepped down since it admitted the host.
 func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, term int) *conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -172,8 +172,8 @@ func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 	}
 }
 
-// strandedCredits sums, by gateway name, an instance's request capacity that is allocated to
-// disconnected gateways. It returns nil for an empty list.
+// strandedCredits returns, for each disconnected gateway in list, how many of an instance's credits
+// (permits for one concurrent request) are reserved for it. It returns nil for an empty list.
 func strandedCredits(list []*pb.StrandedCredits) map[string]int {
 	var out map[string]int
 	for _, a := range list {
@@ -185,8 +185,8 @@ func strandedCredits(list []*pb.StrandedCredits) map[string]int {
 	return out
 }
 
-// States returns every host that has attached, sorted by name. LiveFor is extrapolated to the present
-// for reachable hosts, because they report exits immediately.
+// States returns every host that has connected, sorted by name. On reachable hosts, which report
+// exits at once, each live instance's LiveFor also includes the time since it was last reported.
 func (s *Server) States() []fleet.HostState { return s.list((*hostEntry).state) }
 
 // list returns the result of calling state for each host, sorted by host name.

@@ -34,7 +34,7 @@ type conn struct {
 	once        sync.Once
 	closeReason string // if not empty, sent to the host before closing
 
-	ip       string            // of the host's instances
+	ip       string            // IP address of the host's instances
 	verified map[string][]byte // payloads by token; used only by the receiving goroutine
 
 	pending sync.Map // pendingCommand by command ID
@@ -214,8 +214,8 @@ func (s *Server) FetchArtifact(r *pb.FetchArtifactRequest, st grpc.ServerStreami
 	}
 }
 
-// authorizeArtifact returns an error unless the calling host may download the artifact. Pending
-// commands count too, because a host prepares a revision before its slots are recorded.
+// authorizeArtifact returns an error unless the calling host may download the artifact. A pending
+// Prepare command also grants access, because it precedes any record that the host runs the revision.
 func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
 	if s.cfg.AuthorizeArtifact == nil {
 		return nil

@@ -23,7 +23,7 @@ const (
 
 var key = store.Key{Kind: service.KindPopulation, Name: "subscribers"}
 
-// Counts is the stored number of view subscribers, in total and per service.
+// Counts is the stored number of clients subscribed to endpoint updates, in total and per service.
 type Counts struct {
 	Subscribers int `json:"subscribers"`
 	// Services is the number of subscribers that the next leader must wait for, by service.
@@ -53,8 +53,8 @@ type Recorder struct {
 	Log         *slog.Logger
 }
 
-// Run stores the counts whenever a service's count changes or the admission limit changes by 5%,
-// until ctx is done.
+// Run stores the subscriber counts until ctx is done. It writes only if a service's count changed, or
+// if the total changed enough to move the reconnection rate limit by 5%.
 func (r Recorder) Run(ctx context.Context, stored Counts) {
 	for retry.Sleep(ctx, recordInterval) {
 		now := Counts{Subscribers: r.Subscribers(), Services: r.Services()}

@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/api"
 )
 
-// Register serves the registry and resolve APIs to workloads, which use gRPC on the role listener.
+// Register adds the instance registration and endpoint lookup APIs, used by applications, to s.
 func (w *Proxy) Register(s grpc.ServiceRegistrar, registry *api.RegistryAPI, resolver *api.ResolveAPI) {
 	server := workloadServer{proxy: w, registry: registry, resolver: resolver}
 	fairleadv1.RegisterRegistryServiceServer(s, server)

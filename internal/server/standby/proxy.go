@@ -29,8 +29,8 @@ type Config struct {
 	TLS       func() *tls.Config // returns a new client configuration with this replica's identity
 }
 
-// Proxy forwards requests that need the leader's in-memory state, on behalf of the authenticated
-// caller. Requests that need only the store are served locally.
+// Proxy forwards API requests from a standby replica to the leader, on behalf of the authenticated
+// caller, if they need the leader's in-memory state. Other requests are served locally.
 type Proxy struct {
 	cfg         Config
 	transport   *http.Transport
@@ -55,8 +55,8 @@ func NewProxy(cfg Config) *Proxy {
 // Close closes idle connections to the leader.
 func (w *Proxy) Close() { w.transport.CloseIdleConnections() }
 
-// dial authenticates with the control role, the only one that may forward another principal's
-// request.
+// dial connects to the leader with this replica's control-plane certificate. No other role may make
+// requests on behalf of another caller.
 func (w *Proxy) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	cfg := w.cfg.TLS()
 	cfg.NextProtos = []string{"h2", "http/1.1"}

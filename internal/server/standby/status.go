@@ -14,8 +14,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// maxLeaseAge is the lease age at which the leader is presumed down. The lease is renewed and polled
-// every second.
+// maxLeaseAge is how long the leader may go without renewing its lease before a standby presumes it
+// down. The leader renews the lease, and standbys read it, every second.
 const maxLeaseAge = 3 * time.Second
 
 // Describe explains, for users, which replica a standby considers the leader.

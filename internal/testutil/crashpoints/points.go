@@ -48,7 +48,7 @@ var (
 	ErrInjected = errors.New("injected failure")
 )
 
-// Point identifies the Nth occurrence of a call within one controller process.
+// Point is a place where a fault can be injected: the Nth time one controller process makes Call.
 type Point struct {
 	// Process numbers the controller processes. Process 0 received the original request.
 	Process int
@@ -111,25 +111,25 @@ func (p *Points) sleep(d time.Duration) bool {
 	}
 }
 
-// Seen returns the points reached so far, in order.
+// Seen returns the calls recorded so far, in order. Each is a place where a fault can be injected.
 func (p *Points) Seen() []Point {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.seen[:len(p.seen):len(p.seen)]
 }
 
-// Hit returns the point name and fault of each injection so far.
+// Hit lists the faults injected so far, each with the name of the call that it affected.
 func (p *Points) Hit() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.hit[:len(p.hit):len(p.hit)]
 }
 
-// callName names a store transaction as an injection point, or returns "" if it is not one.
+// callName returns the name of a store transaction in a [Plan], or "" if it is exempt from faults.
 func (p *Points) callName(a store.Apply) string { return applyName(a) }
 
-// reach records a call by the numbered controller process, and the faults that apply to it. It
-// returns the fault to inject, or "", and the delay to use if that fault delays the call.
+// reach records that a controller process is about to make call, which supports the given faults. It
+// returns the fault planned for the call, or "", and how long a delaying fault should last.
 func (p *Points) reach(process int, call string, faults []Fault) (Fault, time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -158,20 +158,20 @@ func (p *Points) nextProcess() int {
 
 // injector chooses the fault for each call.
 type injector interface {
-	// callName returns the name of an Apply, or "" if it is not an injection point.
+	// callName names a store transaction, or returns "" if it is exempt from faults.
 	callName(a store.Apply) string
-	// reach returns the fault for a call, if any, and the delay for a Late fault.
+	// reach runs before a call, and returns the fault to inject, if any, and a Late fault's delay.
 	reach(process int, call string, faults []Fault) (Fault, time.Duration)
 	// sleep waits for d. It returns false if the delayed call should be dropped.
 	sleep(d time.Duration) bool
 }
 
-// Process represents one run of a controller. Its wrappers reject calls after it crashes.
+// Process is one run of a controller. After it crashes, its store, host and gateway calls fail.
 type Process struct {
 	injector injector
 	number   int // 0 for the first run, incremented at each restart
 	kill     func()
-	// faultReports makes watched commits and host and gateway reports injection points too.
+	// faultReports extends faults to store watches and to reports from hosts and gateways.
 	faultReports bool
 
 	mu      sync.Mutex
@@ -179,8 +179,8 @@ type Process struct {
 	last    map[string]chan struct{} // by slot; closed when its latest command completes
 }
 
-// enqueue orders the commands for a slot. The caller waits for previous, unless it is nil, and calls
-// done to let the next command proceed.
+// enqueue puts a host command in line behind earlier ones for the same slot. The caller waits for
+// previous, unless it is nil, and calls done to let the next command proceed.
 func (p *Process) enqueue(slot string) (previous <-chan struct{}, done func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -193,8 +193,8 @@ func (p *Process) enqueue(slot string) (previous <-chan struct{}, done func()) {
 	return previous, sync.OnceFunc(func() { close(ch) })
 }
 
-// NewProcess returns the next Process, or process 0 if first is set. kill is called once when it
-// crashes, and must not block.
+// NewProcess represents a start of the controller: the original one if first is set, and otherwise a
+// restart. kill is called once when the process crashes, and must not block.
 func (p *Points) NewProcess(first bool, kill func()) *Process {
 	n := 0
 	if !first {

@@ -13,14 +13,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Faults for the controller's inputs. Each watched commit and each change in a host or gateway report
-// is an injection point.
+// The faults that can be injected into what the controller receives: each commit from a store watch,
+// and each changed report from a host or gateway.
 var (
 	watchFaults  = []Fault{ErrorBefore, Twice, Late}
 	reportFaults = []Fault{ErrorBefore, Swapped, Late}
 )
 
-// resendDelay is how long a lost report stays hidden, until its sender would have reported again.
+// resendDelay is the simulated time until a host or gateway repeats a report that was lost.
 const resendDelay = 4 * time.Second
 
 // wrappedWatcher delays or duplicates commits, or fails the watch.
@@ -79,7 +79,8 @@ type reports[T any] struct {
 	visible map[string]*visibleReport[T] // by host or gateway name
 }
 
-// filter returns the states that the controller should see. Each changed state is an injection point.
+// filter returns the states that the controller should see. To simulate a lost, late or reordered
+// report, it temporarily replaces a changed state with the previous one, in place.
 func (r *reports[T]) filter(states []T) []T {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -65,7 +65,7 @@ func (r *Rules) callName(a store.Apply) string {
 	return b.String()
 }
 
-// reach returns the fault and delay of the first active rule that matches call, if any.
+// reach runs before each call. It returns the fault and delay of the rule that applies, if any.
 func (r *Rules) reach(_ int, call string, _ []Fault) (Fault, time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -79,7 +79,7 @@ func (r *Rules) reach(_ int, call string, _ []Fault) (Fault, time.Duration) {
 	return rule.Fault, rule.Delay
 }
 
-// find returns the first active rule that matches call, and records the hit.
+// find returns the first rule that matches call and is not used up, and logs its use.
 func (r *Rules) find(call string) (Rule, bool, error) {
 	text, err := os.ReadFile(r.path)
 	if os.IsNotExist(err) || err == nil && len(text) == 0 {
@@ -116,8 +116,8 @@ func (r Rule) matches(call string) bool {
 	return len(r.Call) > 0
 }
 
-// recordHit reports whether the rule has been used before. It logs the hit unless the rule is
-// exhausted.
+// recordHit logs in the ".hit" file that rule was applied to call, and reports whether it had been
+// applied before. A one-time rule that was already applied is not logged again.
 func (r *Rules) recordHit(rule Rule, call string) (used bool, err error) {
 	f, err := os.OpenFile(r.path+".hit", os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {

@@ -25,7 +25,8 @@ var (
 	offerFaults   = []Fault{CrashBefore, CrashAfter, Twice, Late}
 )
 
-// call runs do with the planned fault, if any. do may run twice, or after its caller has timed out.
+// call runs do, injecting the fault planned for the named call, if any. faults lists those that the
+// call supports. A fault may make do run twice, or after its caller has timed out.
 func (p *Process) call(name string, faults []Fault, do func() error) error {
 	return p.command(name, faults, do, func() {})
 }
@@ -98,8 +99,8 @@ func (w *faultInjectingStore) Apply(ctx context.Context, a store.Apply) (res sto
 	return res, err
 }
 
-// applyName names an Apply after the records that it writes. It returns "" if the Apply has only
-// membership, leadership or event writes.
+// applyName names a store transaction after the records that it writes. It returns "" if they are all
+// membership, leadership or event records, which are exempt from faults.
 func applyName(a store.Apply) string {
 	var names []string
 	for _, w := range a.Writes {

@@ -45,7 +45,7 @@ const (
 	firstByteTimeout   = time.Minute
 )
 
-// offeredInstance is an instance as reported by its host.
+// offeredInstance is an instance that its host has announced to the gateways as able to serve.
 type offeredInstance struct {
 	fleet.Instance
 	group     string // the request group that it serves
@@ -79,7 +79,7 @@ func (c *Caller) routerFor(g *Gateway) *router {
 	return r
 }
 
-// offer makes an instance available to its group's queued and future requests.
+// offer adds an instance to its request queue, so that waiting and future requests can use it.
 func (r *router) offer(p *offeredInstance) {
 	_, cs := r.queueForGroup(p.group).Offer(p.ID, p.Revision, p.RevisionUID, creditsPerInstance)
 	r.execute(p.group, cs)
@@ -194,8 +194,8 @@ func (c *Caller) recordDispatch(r *router, a *request, g dispatch.Command) {
 	r.inFlight = append(r.inFlight, a)
 }
 
-// allows reports whether the current route lets instance i serve the group's requests. It does not
-// use dispatch.Rules, which is under test.
+// allows reports whether the current route lets instance i serve requests from the named queue. It
+// decides independently of dispatch.Rules, because that is the code under test.
 func (r *router) allows(group string, i fleet.Instance) bool {
 	found := false
 	for _, s := range r.route.Splits {
@@ -225,7 +225,8 @@ func (c *Caller) checkRejection(r *router, a *request, reason dispatch.Reason, f
 	}
 }
 
-// failUnrouted fails a request that has no route, a violation unless downtime is allowed.
+// failUnrouted fails a request that has no route. Unless the service is allowed to be unavailable, it
+// also reports an invariant violation.
 func (c *Caller) failUnrouted(r *router, a *request) {
 	a.done = true
 	if !c.downtimeAllowed() {
@@ -233,7 +234,7 @@ func (c *Caller) failUnrouted(r *router, a *request) {
 	}
 }
 
-// Offered makes instance i available at every gateway for the group's requests.
+// Offered tells every gateway that instance i can now serve requests from the queue named group.
 func (c *Caller) Offered(i fleet.Instance, group string) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
@@ -247,7 +248,7 @@ func (c *Caller) Offered(i fleet.Instance, group string) {
 	}
 }
 
-// Withdrawn stops dispatching to an instance.
+// Withdrawn tells every gateway to send no new requests to the instance.
 func (c *Caller) Withdrawn(instance string) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
@@ -262,8 +263,8 @@ func (c *Caller) Withdrawn(instance string) {
 	}
 }
 
-// Exited removes an exited instance. In-flight requests are a violation if it was stopped before its
-// drain timeout, indicated by drained >= 0.
+// Exited removes an instance from every gateway. drained is how long it drained, or negative if it
+// was allowed to lose requests. Otherwise, each request still in flight is reported as a violation.
 func (c *Caller) Exited(instance string, drained time.Duration) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()

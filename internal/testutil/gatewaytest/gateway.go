@@ -48,8 +48,8 @@ func (g *Gateway) Persisted() *routetable.Table {
 	return g.persisted.Serving()
 }
 
-// Lag delays applying and acknowledging each table by d. Tables offered in the meantime are
-// coalesced.
+// Lag makes the gateway wait d before it applies and acknowledges a route table. If more tables are
+// published in the meantime, it applies only the newest.
 func (g *Gateway) Lag(d time.Duration) {
 	g.sim.change(func(time.Time) { g.lag = d })
 }
@@ -173,7 +173,7 @@ func (g *Gateway) SetConnectedHosts(hosts ...string) {
 	})
 }
 
-// Goodbye deregisters the gateway from every publisher and stops it.
+// Goodbye simulates a graceful shutdown: the gateway deregisters from every controller and stops.
 func (g *Gateway) Goodbye(ctx context.Context) error {
 	g.sim.mu.Lock()
 	var publishers []*SimPublisher

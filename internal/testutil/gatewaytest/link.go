@@ -24,8 +24,8 @@ type link struct {
 	partitions     int  // the gateway's partition count when it connected
 	retryAt        time.Time
 	due            time.Time         // when the pending table is applied; zero if there is none
-	applied        *routetable.Table // not resent unless offered again
-	rejected       *routetable.Table // not retried
+	applied        *routetable.Table // last table applied; not resent unless published again
+	rejected       *routetable.Table // last table rejected; not retried
 	acked          *routetable.Cache // last acknowledged routes in memory
 	ackedPersisted *routetable.Cache // last acknowledged routes on disk
 	ackedErr       error             // last reported disk write error
@@ -74,8 +74,8 @@ func (l *link) admit(hello routing.GatewayState) (view.Epoch, error) {
 	return l.p.cfg.Admit(l.p.ctx, hello)
 }
 
-// admittedLocked completes a gateway's connection, given the epoch or error from Admit. It does
-// nothing if the gateway's start or partition count has changed from the one given.
+// admittedLocked handles the controller's answer (e or err) to a connecting gateway. starts and
+// partitions are the gateway's counters when it asked; if either changed, the answer is ignored.
 func (l *link) admittedLocked(e view.Epoch, err error, hello routing.GatewayState, starts, partitions int, now time.Time) {
 	g := l.g
 	if g.down || g.partitioned || g.starts != starts || g.partitions != partitions || l.p.ctx.Err() != nil {
@@ -108,8 +108,9 @@ func (l *link) disconnectLocked(now time.Time) {
 	l.p.disconnectLocked(l.g.name, now)
 }
 
-// stepLocked advances the connection. It returns the time until the next step, negative to wait for a
-// change, and whether Admit must be called.
+// stepLocked delivers and acknowledges any route table that is due. wait is the time until it should
+// run again, or negative if only a state change requires that. admit is true if the gateway must
+// first ask the controller to accept its connection.
 func (l *link) stepLocked(now time.Time) (wait time.Duration, admit bool) {
 	g := l.g
 	if g.down || g.partitioned {
@@ -163,7 +164,7 @@ func (l *link) applyLocked(now time.Time) time.Duration {
 	return -1
 }
 
-// ackLocked persists the current table if possible and acknowledges any change.
+// ackLocked saves the gateway's route table if it can, and reports any change to the publisher.
 func (l *link) ackLocked() {
 	g := l.g
 	if g.persistErr == nil {

@@ -44,7 +44,7 @@ type simState struct {
 	lastSeen    time.Time // valid only while unreachable
 }
 
-// Offer sends t to every gateway. It ignores a table older than the last one of the same incarnation.
+// Offer sends route table t to every gateway, unless a newer one from the same store was sent.
 func (p *SimPublisher) Offer(t *routetable.Table) {
 	p.sim.change(func(time.Time) {
 		if p.newest != nil && t.Version.Compare(p.newest.Version) == view.Older {

@@ -95,7 +95,7 @@ func (r *router) choose(a *request, displaced bool) {
 	}
 }
 
-// execute carries out a group queue's decisions to dispatch, reject or requeue requests.
+// execute carries out the named queue's decisions to dispatch, reject or requeue requests.
 func (r *router) execute(group string, cs []dispatch.Command) {
 	for _, c := range slices.Clone(cs) {
 		switch c.Verb {
@@ -111,7 +111,7 @@ func (r *router) execute(group string, cs []dispatch.Command) {
 	}
 }
 
-// tick completes due requests and expires overdue ones.
+// tick completes requests whose simulated duration is over, and expires those queued too long.
 func (r *router) tick() {
 	inFlight := r.inFlight
 	r.inFlight = nil

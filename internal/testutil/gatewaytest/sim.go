@@ -13,8 +13,8 @@ import (
 )
 
 // Sim is a set of simulated gateways shared by any number of controllers. Every running gateway
-// connects to every open publisher, so a deposed leader can still reach it and must be fenced by its
-// epoch.
+// connects to every attached controller, so tests can check that it rejects the route tables of a
+// former leader.
 type Sim struct {
 	mu         sync.Mutex
 	gateways   []*Gateway // ordered by name
@@ -110,7 +110,7 @@ func (s *Sim) wakeLinksLocked() {
 	s.wake.Notify()
 }
 
-// change calls f with the lock held and wakes every link.
+// change calls f with the lock held, then wakes every gateway connection to act on the new state.
 func (s *Sim) change(f func(now time.Time)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -48,7 +48,7 @@ type history struct {
 	needsOperator bool
 	deleted       int32    // generation of the latest delete request
 	routed        []string // revisions in the latest published routes
-	recorded      []string // serving revisions in the catalog
+	recorded      []string // revisions last recorded as serving
 }
 
 // deploy is the progress of one revision's deployment.
@@ -109,7 +109,8 @@ func revisions(e event.Event, key string) ([]string, error) {
 	return strings.Fields(strings.ReplaceAll(list, ",", " ")), nil
 }
 
-// checkNeedsOperator checks an event that raises or resolves the NeedsOperator condition.
+// checkNeedsOperator tracks whether the service is flagged as needing manual intervention. It returns
+// an error if e clears a flag that was never raised.
 func (h *history) checkNeedsOperator(e event.Event) error {
 	resolved := e.Reason == "NeedsOperatorResolved"
 	if resolved && h.complete && !h.needsOperator {
@@ -119,7 +120,7 @@ func (h *history) checkNeedsOperator(e event.Event) error {
 	return nil
 }
 
-// activeDeploy returns the deploy to which e belongs, or nil if it predates a truncated history.
+// activeDeploy returns the deploy that e belongs to, or nil if its first events were discarded.
 func (h *history) activeDeploy(e event.Event) (*deploy, error) {
 	d := h.deploys[e.Revision]
 	switch {
@@ -218,8 +219,8 @@ func (h *history) checkFailure(e event.Event, operation string) error {
 	return nil
 }
 
-// checkRoutes checks that published routes point only to finalized revisions, or to the event's own
-// revision once it is ready.
+// checkRoutes checks that the routes published in e point only to revisions whose deploy has
+// finished, or to the revision being deployed once it is ready.
 func (h *history) checkRoutes(e event.Event) error {
 	routed, err := revisions(e, "routed")
 	if err != nil {

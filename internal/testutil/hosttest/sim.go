@@ -188,19 +188,19 @@ func (s *Sim) Prepare(ctx context.Context, e view.Epoch, hostName, revision stri
 	return s.do(ctx, c, service.Assignment{Revision: revision, Template: t}, func(*simHost) {})
 }
 
-// Assign starts or updates a slot.
+// Assign tells a host to keep an instance running as a describes, starting one if needed.
 func (s *Sim) Assign(ctx context.Context, e view.Epoch, hostName string, a service.Assignment) error {
 	c := Command{Epoch: e, Host: hostName, Kind: "assign", Slot: a.Slot, Revision: a.Revision, RestartGeneration: a.RestartGeneration}
 	return s.do(ctx, c, a, func(h *simHost) { s.assignLocked(h, a) })
 }
 
-// Stop drains and removes a slot.
+// Stop tells a host to drain and stop the instances of a slot, and then to forget the slot.
 func (s *Sim) Stop(ctx context.Context, e view.Epoch, hostName string, st service.Stop) error {
 	c := Command{Epoch: e, Host: hostName, Kind: "stop", Slot: st.Slot}
 	return s.do(ctx, c, service.Assignment{Slot: st.Slot}, func(h *simHost) { s.stopSlotLocked(h, st) })
 }
 
-// Release lets a leaving host stop its remaining instances and shut down.
+// Release tells a host that is shutting down that it may stop its remaining instances and exit.
 func (s *Sim) Release(ctx context.Context, e view.Epoch, hostName string, r service.Release) error {
 	kind := "release"
 	if r.Empty {
@@ -238,8 +238,8 @@ func (s *Sim) do(ctx context.Context, c Command, a service.Assignment, effect fu
 	}
 }
 
-// send simulates the transmission of c: it calls deliver after any CommandDelay configured for the
-// assignment or, for a stalled host, when it resumes.
+// send simulates sending command c to its host. It calls deliver after the [Behaviour.CommandDelay]
+// configured for assignment a. If the host is stalled, delivery waits until it resumes.
 func (s *Sim) send(ctx context.Context, c Command, a service.Assignment, deliver func(*simHost)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

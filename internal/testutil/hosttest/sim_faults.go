@@ -18,8 +18,8 @@ func (s *Sim) Disconnect(hostName string) {
 	})
 }
 
-// Connect undoes Disconnect, Crash or Stall. After a crash, the host adopts its instances and their
-// LiveFor restarts at zero.
+// Connect undoes Disconnect, Crash or Stall. After a crash, the host takes over its surviving
+// instances, and the time for which they have been live (LiveFor) restarts at zero.
 func (s *Sim) Connect(hostName string) {
 	s.updateHost(hostName, func(h *simHost) {
 		if !h.running {
@@ -70,8 +70,8 @@ func (s *Sim) SetUnschedulable(hostName, reason string) {
 	s.updateHost(hostName, func(h *simHost) { h.unschedulableReason = reason })
 }
 
-// KilledOnRelease returns the instances that were still running when the controller released their
-// host as empty.
+// KilledOnRelease returns the IDs of instances that were killed because the controller let their host
+// shut down in the belief that it had none left.
 func (s *Sim) KilledOnRelease() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -141,7 +141,8 @@ func (s *Sim) updateHost(hostName string, f func(*simHost)) {
 	}
 }
 
-// freeze saves the host's last report, unless it is already disconnected or stalled.
+// freeze saves the host's current instances, which the controller keeps seeing while the host is
+// unreachable. It does nothing if the host is already disconnected or stalled.
 func (h *simHost) freeze() {
 	if h.connected && !h.stalled {
 		h.lastReport, h.lastSeen = h.instances(), time.Now()

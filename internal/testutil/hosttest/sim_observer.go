@@ -21,8 +21,8 @@ type InstanceObserver interface {
 	Busy(instance string) bool
 }
 
-// SetObserver sends future instance updates to p. A withdrawn instance then exits once it is no
-// longer busy or its drain timeout expires.
+// SetObserver sends future instance updates to p. From then on, a draining instance exits once p
+// reports that it has no requests in flight, or its drain timeout expires.
 func (s *Sim) SetObserver(p InstanceObserver) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -49,7 +49,8 @@ func (s *Sim) retireLocked(h *simHost, sl *simSlot, p *simProc, drain time.Durat
 	s.drainLocked(h, sl, p, drain, max(min(p.behaviour.DrainFor, drain), time.Millisecond))
 }
 
-// drainLocked stops a process after wait. A busy process gets until the drain timeout.
+// drainLocked schedules process p to exit after wait. If p still has requests in flight then, the
+// exit is postponed until they finish or p has used up its drain timeout, drain.
 func (s *Sim) drainLocked(h *simHost, sl *simSlot, p *simProc, drain, wait time.Duration) {
 	s.schedule(h, sl, p, wait, func() {
 		switch {

@@ -11,7 +11,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// simSlot is a simulated slot. It has up to two running processes, plus the last one that exited.
+// simSlot is one replica of a revision on a simulated host, and lasts across process restarts. It has
+// up to two running processes (during a replacement), plus the last one that exited.
 type simSlot struct {
 	assignment service.Assignment
 	stopped    bool
@@ -71,7 +72,7 @@ func (s *Sim) stopSlotLocked(h *simHost, st service.Stop) {
 	s.reconcileLocked(h, sl)
 }
 
-// reconcileLocked moves a slot one step toward its desired state.
+// reconcileLocked starts or stops a slot's processes to bring it closer to its assignment.
 func (s *Sim) reconcileLocked(h *simHost, sl *simSlot) {
 	if h.slots[sl.assignment.Slot] != sl || !h.running {
 		return

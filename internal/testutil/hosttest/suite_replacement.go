@@ -14,8 +14,9 @@ func withRevisionUID(uid string, a service.Assignment) service.Assignment {
 	return a
 }
 
-// testNewUIDReplacesProcess covers a recreated service that reuses a slot name. The old process stops
-// regardless of its restart generation and of whether the new one becomes live.
+// testNewUIDReplacesProcess checks that when a deleted and recreated service reuses a slot name, the
+// old service's process is stopped. That must hold whatever its restart generation, and even if the
+// new process never becomes live.
 func testNewUIDReplacesProcess(t *testing.T, f *fixture) {
 	old := withRevisionUID("old", f.assignment(Serves, "hello-00001.0"))
 	old.RestartGeneration = 3

@@ -12,8 +12,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 
-// Newer sets every field of m, using undefined enum values, and adds an unknown field to every
-// message in it. It fails the test on fields whose encoding order is not stable.
+// Newer makes m look as if a newer server had sent it, and returns m. It sets every field, uses
+// undefined enum values, and adds an unknown field to m and each nested message. It fails the test on
+// fields whose encoding order is not stable.
 func Newer[M proto.Message](t testing.TB, m M) M {
 	r := m.ProtoReflect()
 	for i := range r.Descriptor().Fields().Len() {
@@ -37,7 +38,8 @@ func Newer[M proto.Message](t testing.TB, m M) M {
 	return m
 }
 
-// sampleValue returns a non-default value for field f. For a message field, it fills in zero.
+// sampleValue returns a non-default value for field f. If f is a message field, the argument zero
+// must be an empty message, which is populated and returned.
 func sampleValue(t testing.TB, f protoreflect.FieldDescriptor, zero protoreflect.Value) protoreflect.Value {
 	if f.Message() != nil {
 		Newer(t, zero.Message().Interface())
@@ -59,8 +61,8 @@ func Bytes(t testing.TB, m proto.Message) []byte {
 	return b
 }
 
-// NewerView returns a full view built with Newer. Its digest is computed from the protobuf
-// library's encoding, independently of package canonical.
+// NewerView returns a complete view of service as a newer server might send it; see [Newer]. Its
+// digest comes from the protobuf library's encoding, so it can check Fairlead's own encoder.
 func NewerView(t testing.TB, service string) *pb.ViewChange {
 	e, z, a := Newer(t, &pb.Endpoint{}), Newer(t, &pb.ZoneStatus{}), Newer(t, &pb.ViewAttributes{})
 	a.AllowedCallers = []string{"caller/*", "relay/*"}

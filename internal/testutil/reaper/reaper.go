@@ -15,7 +15,8 @@ import (
 	"time"
 )
 
-// envDir passes the test binary's temporary directory to its descendants, which identifies them.
+// envDir is the environment variable that marks a process as a descendant of the test binary. Its
+// value is the binary's temporary directory.
 const envDir = "FAIRLEAD_TEST_REAPER_DIR"
 
 // reaperArg makes a test binary run as the reaper.

@@ -30,8 +30,8 @@ func (q *Queue) Offer(id, revision, revisionUID string, grant int) (*Instance, [
 	return in, q.dispatch()
 }
 
-// Terminate stops dispatching to an instance. Idle credits are returned immediately and the rest as
-// their permits are released.
+// Terminate stops dispatching to an instance and gives its request capacity (credits) back to its
+// host: unused credits immediately, and the rest as requests finish.
 func (q *Queue) Terminate(id string) []Command {
 	q.resetCommands()
 	in := q.instances[id]
@@ -48,8 +48,8 @@ func (q *Queue) Terminate(id string) []Command {
 	return q.dispatch()
 }
 
-// Recall returns n credits to the host: idle ones immediately and the rest as their permits are
-// released. A repeated recall does not add to a pending one.
+// Recall gives n of an instance's credits (one per concurrent request) back to its host: unused ones
+// immediately, and the rest as requests finish. A repeated recall does not add to a pending one.
 func (q *Queue) Recall(id string, n int) []Command {
 	q.resetCommands()
 	in := q.instances[id]
@@ -68,8 +68,9 @@ func (q *Queue) Recall(id string, n int) []Command {
 	return q.dispatch()
 }
 
-// Refused releases a permit whose connection was refused, and suspends the instance until it is
-// offered again. Idle credits are discarded and the rest are returned as their permits are released.
+// Refused ends a request whose connection the instance refused, and suspends the instance until the
+// next [Queue.Offer]. Its unused request capacity (credits) is discarded, and the rest goes back to
+// its host as requests finish.
 func (q *Queue) Refused(in *Instance) []Command {
 	q.resetCommands()
 	in.inUse--

@@ -73,7 +73,8 @@ func prefersZone(s *view.Service, group, zone string) bool {
 	return zoneWeights[zone] > 0 && zoneWeights[zone]*len(zoneWeights) >= total
 }
 
-// SetStatuses sets health and weights by instance ID. It cannot enable what the route forbids.
+// SetStatuses sets health and weights by instance ID. An instance that the route table forbids gets
+// no requests, whatever its status.
 func (q *Queue) SetStatuses(statuses map[string]EndpointStatus) []Command {
 	q.resetCommands()
 	q.statuses = statuses
@@ -81,12 +82,12 @@ func (q *Queue) SetStatuses(statuses map[string]EndpointStatus) []Command {
 	return q.dispatch()
 }
 
-// FailOpenDelay is how long a request waits before ejected instances are used, if no healthy instance
-// has any credits at this gateway.
+// FailOpenDelay is how long a request waits before unhealthy (ejected) instances are used, if no
+// healthy instance has any request capacity assigned to this gateway.
 const FailOpenDelay = time.Second
 
-// FailOpen enables ejected instances if a request has waited for [FailOpenDelay] and no healthy
-// instance has credits. This lasts until a healthy instance gets a credit.
+// FailOpen starts using unhealthy (ejected) instances if a request has waited for [FailOpenDelay] and
+// no healthy instance has capacity assigned to this gateway. This lasts until one does.
 func (q *Queue) FailOpen(now time.Duration) []Command {
 	q.resetCommands()
 	if q.failingOpen || q.waiting.n == 0 || now-q.waiting.head.Arrived < FailOpenDelay {
@@ -97,8 +98,8 @@ func (q *Queue) FailOpen(now time.Duration) []Command {
 	return q.dispatch()
 }
 
-// expectsHealthyOffer reports whether the view has a healthy, allowed instance that no host has
-// offered yet. This is normal at startup, when hosts connect one by one.
+// expectsHealthyOffer reports whether the view has a healthy, routable instance that its host has not
+// yet announced to this gateway. This is normal at startup, when hosts connect one by one.
 func (q *Queue) expectsHealthyOffer() bool {
 	if q.rules == nil {
 		return false
@@ -147,9 +148,9 @@ func (q *Queue) updateSelectable() {
 	}
 }
 
-// share returns the instance's relative capacity: credits times weight.
+// share returns the instance's relative capacity: its concurrent request limit times its weight.
 func (in *Instance) share() uint64 { return uint64(in.owned) * uint64(in.weight) }
 
-// maxPermits returns the weighted concurrency limit, at least 1, that applies while other instances
-// have free credits.
+// maxPermits returns the instance's limit on concurrent requests, scaled by its weight and at least
+// 1. The limit applies only while other instances have spare capacity.
 func (in *Instance) maxPermits() int { return max(1, in.owned*in.weight/view.FullWeight) }

@@ -2,7 +2,8 @@ package dispatch
 
 import "math/rand/v2"
 
-// loadBlindRate is the failure rate from which an instance is no longer preferred for being idle.
+// loadBlindRate is the failure rate at which picks stop preferring an instance for its low load. An
+// instance that fails quickly looks idle, and would otherwise attract more requests.
 const loadBlindRate = 0.1
 
 // SetRandom replaces the source of the queue's random choices, to make a simulation repeatable.
@@ -57,7 +58,8 @@ func (q *Queue) pickInRank(r rank, avoid *Instance) *Instance {
 	return q.draw(func(in *Instance) bool { return in.weight == highest && in.available(r, avoid) })
 }
 
-// candidate returns a random instance, regardless of load, and the highest weight in the rank.
+// candidate draws a random instance of priority r, regardless of load. It also returns the highest
+// weight among the instances of that priority.
 func (q *Queue) candidate(r rank) (drawn *Instance, highest int) {
 	if !q.uneven {
 		drawn = q.selectable[q.randomBelow(uint64(len(q.selectable)))]

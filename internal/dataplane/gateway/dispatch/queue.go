@@ -36,7 +36,7 @@ func NewQueue() *Queue {
 // Waiting returns the number of queued requests.
 func (q *Queue) Waiting() int { return q.waiting.n }
 
-// Free returns the number of credits available for new requests.
+// Free returns how many more requests can be dispatched to instances without waiting.
 func (q *Queue) Free() int { return q.free }
 
 // ReportedDemand returns the queue length in the last Demand command.
@@ -60,8 +60,8 @@ func (q *Queue) Idle() bool {
 	return q.rules == nil && q.waiting.n == 0 && len(q.instances) == 0
 }
 
-// SetRules replaces the rules; nil means that the group has no route. Existing permits are
-// unaffected.
+// SetRules replaces the queue's routing rules; nil means that it has no route. Requests already
+// assigned to an instance are unaffected.
 func (q *Queue) SetRules(r *Rules) []Command {
 	q.resetCommands()
 	q.rules = r
@@ -77,13 +77,14 @@ func (q *Queue) SetRules(r *Rules) []Command {
 	return q.dispatch()
 }
 
-// Arrive submits a new request, which is granted, rejected, displaced or queued.
+// Arrive submits a new request. It is assigned to an instance, queued, rejected, or handed back
+// because the route table no longer sends it to this queue.
 func (q *Queue) Arrive(r *Request, now time.Duration) []Command {
 	return q.enqueue(r, now, false)
 }
 
-// Rejoin resubmits a retried or displaced request. It keeps its position by arrival time and is
-// exempt from the queue limit.
+// Rejoin resubmits a request that is being retried or was moved by a route change. It keeps its
+// position by arrival time and is exempt from the queue limit.
 func (q *Queue) Rejoin(r *Request, now time.Duration) []Command {
 	return q.enqueue(r, now, true)
 }
@@ -126,7 +127,8 @@ func (q *Queue) Expire(r *Request, now time.Duration) []Command {
 	return q.dispatch()
 }
 
-// Release frees one permit on an instance. The caller must have finished using the connection.
+// Release frees the capacity that one request held on in. The request must be done with its
+// connection.
 func (q *Queue) Release(in *Instance) []Command {
 	q.resetCommands()
 	in.inUse--
@@ -156,7 +158,8 @@ func (q *Queue) appendCommand(c Command) []Command {
 	return q.out
 }
 
-// dispatch grants free credits to queued requests in order and reports significant changes in demand.
+// dispatch assigns queued requests, in order, to instances with spare capacity. It also reports
+// significant changes in the queue's length.
 func (q *Queue) dispatch() []Command {
 	for q.free > 0 && q.waiting.n > 0 {
 		r := q.waiting.head
@@ -170,7 +173,7 @@ func (q *Queue) dispatch() []Command {
 	return q.out
 }
 
-// grant assigns r to an instance, using one of its credits. A credit must be free.
+// grant assigns r to an instance. At least one selectable instance must have spare capacity.
 func (q *Queue) grant(r *Request) {
 	in := q.pick(r.Avoid)
 	in.inUse++

@@ -83,7 +83,7 @@ func New(cfg Config) (*Agent, error) {
 	return a, cfg.Resolver.Subscribe(before...)
 }
 
-// Run expires unreported picks until ctx is done.
+// Run expires the endpoint picks whose request outcomes are never reported, until ctx is done.
 func (a *Agent) Run(ctx context.Context) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -119,7 +119,7 @@ func (a *Agent) subscribe(name string) error {
 	return nil
 }
 
-// pruneUnresolvedLocked drops the oldest unresolved subscriptions beyond maxUnresolved.
+// pruneUnresolvedLocked keeps only the newest maxUnresolved subscriptions that have no view yet.
 func (a *Agent) pruneUnresolvedLocked() {
 	unresolved := a.unresolved[:0]
 	for _, name := range a.unresolved {
@@ -158,8 +158,8 @@ func (a *Agent) resolve(ctx context.Context, workload, name string, wait time.Du
 	return r, err
 }
 
-// deniedError counts and returns a denial by the control plane. Any cached view predates the policy
-// change and must not be served.
+// deniedError counts and returns the error for a service that the control plane forbids this agent to
+// call. Any cached view predates that decision and must not be served.
 func (a *Agent) deniedError(name, reason string) error {
 	a.denied.Add(1)
 	return errcode.New(errcode.Forbidden, "", "the control plane denied this agent access to %s: %s", name, reason)

@@ -17,8 +17,8 @@ const (
 	pickTTL = 2 * time.Minute
 )
 
-// pickTable tracks picks that await an outcome. Each has an unguessable ID that only its workload can
-// use.
+// pickTable tracks the endpoints picked for requests whose outcomes are not yet reported. Each pick
+// has an unguessable ID that only the program (workload) that requested it can use.
 type pickTable struct {
 	now func() time.Time
 

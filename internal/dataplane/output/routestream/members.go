@@ -121,8 +121,8 @@ func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 	}
 }
 
-// checkDriftLocked compares the gateway's digest with that of the table offered at the same version.
-// An empty digest means that the gateway detected a mismatch itself.
+// checkDriftLocked checks whether a gateway's routes differ from the published table of the same
+// version, by comparing digests. An empty digest means that the gateway found a mismatch itself.
 func (s *Server) checkDriftLocked(g *routing.GatewayState, wasDrifted bool) {
 	g.Drifted = false
 	if s.newest == nil || g.Serving.IsZero() || g.Serving.Incarnation != s.newest.Version.Incarnation {

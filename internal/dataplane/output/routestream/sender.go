@@ -47,7 +47,7 @@ func (gs *gatewayStream) send(epoch view.Epoch, cached *pb.SnapshotRef) error {
 	}
 }
 
-// sendRejection sends the reason for an abort, if the stream is still open.
+// sendRejection tells the gateway why the server is ending its stream, if it is still open.
 func (gs *gatewayStream) sendRejection() error {
 	gs.once.Do(func() {})
 	if gs.rejection == nil || gs.stream.Context().Err() != nil {
@@ -83,7 +83,7 @@ type frame struct {
 }
 
 // frame returns the encoded delta to t from the last table sent, or else from the gateway's cached
-// version. A drifted gateway gets the full table.
+// version. A gateway whose routes differ from the published ones gets the full table.
 func (s *Server) frame(gs *gatewayStream, last *routetable.Table, cached *pb.SnapshotRef, t *routetable.Table) (*grpc.PreparedMsg, error) {
 	switch {
 	case s.drifted(gs):
@@ -106,8 +106,9 @@ func (s *Server) frame(gs *gatewayStream, last *routetable.Table, cached *pb.Sna
 	return &fr.msg, fr.err
 }
 
-// chooseDelta selects the cheapest usable delta. If one based only on sequence numbers does not
-// match, the gateway's digest check fails and it requests a full table.
+// chooseDelta returns the cache key and a builder for the cheapest update to table t. It starts from
+// last if known, or else from the gateway's cached version. If that version's content differs from
+// the server's, the gateway's digest check fails and it requests a full table.
 func chooseDelta(last *routetable.Table, cached *pb.SnapshotRef, t *routetable.Table) (frameKey, func() routetable.Delta) {
 	v := wire.Version(cached.GetVersion())
 	switch {

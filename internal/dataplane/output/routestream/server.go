@@ -63,8 +63,8 @@ type member struct {
 	lastSeen time.Time
 }
 
-// maxRecent limits the tables retained as delta bases for reconnecting gateways. They share unchanged
-// routes.
+// maxRecent limits the old route tables kept so that a reconnecting gateway can be sent only what
+// changed. The tables share the memory of unchanged routes.
 const maxRecent = 64
 
 // New returns a Server with no table.

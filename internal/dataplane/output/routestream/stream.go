@@ -125,8 +125,8 @@ func (gs *gatewayStream) reject(err error) error {
 	return gs.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Rejection{Rejection: r}})
 }
 
-// stuckTimeout limits the wait for the sender to exit. Returning from the handler unblocks a stalled
-// one.
+// stuckTimeout limits how long a closing stream waits for its sending goroutine to exit. The gRPC
+// handler then returns, which unblocks a stalled Send.
 const stuckTimeout = 200 * time.Millisecond
 
 // serve runs until the gateway deregisters or the stream fails or is aborted.
@@ -188,7 +188,7 @@ func (gs *gatewayStream) handle(m *pb.WatchRoutesRequest, epoch view.Epoch) (der
 	return false, nil
 }
 
-// abort cancels the stream without waiting. The sender delivers r unless it is stalled.
+// abort cancels the stream without waiting. The gateway is sent r unless sending is stalled.
 func (gs *gatewayStream) abort(r *pb.StreamRejection) {
 	gs.once.Do(func() {
 		gs.rejection = r

@@ -104,7 +104,7 @@ func (a *Admission) Counts() (admitted, rejected [2]uint64) {
 	return a.gate.admitted, a.gate.rejected
 }
 
-// minBroadcastSpread is the jitter below which changes are not worth a message to every subscriber.
+// minBroadcastSpread is the reconnect jitter below which a new value is not sent to all clients.
 const minBroadcastSpread = 250 * time.Millisecond
 
 func (a *Admission) setParamsLocked(d AdmissionParams) {

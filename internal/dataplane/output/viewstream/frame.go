@@ -13,14 +13,14 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// frameKey identifies the base of a change to the newest view. The zero key means a full view.
+// frameKey identifies a cached delta by the view that it starts from. Zero means a full view.
 type frameKey struct {
 	base   view.Version
 	digest viewdiff.Digest
 }
 
-// frame is a change whose encodings, standalone and batched, are computed once and shared between
-// streams.
+// frame is an update from one view of a service to another. It caches its encodings, as a message of
+// its own and as part of a batch, so that all streams can share them.
 type frame struct {
 	base, to *view.Service // base may be nil
 	epoch    view.Epoch    // from the preceding welcome message

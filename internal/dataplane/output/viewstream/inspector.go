@@ -100,8 +100,8 @@ func (in *Inspector) ServiceSubscribers(service string) []routing.Subscription {
 	return out
 }
 
-// deniedForLocked returns how long a subscriber with a cached view has been denied, or zero.
-// Disconnected subscribers are checked against the current policy.
+// deniedForLocked returns how long a subscriber with a cached view has been denied access to the
+// service, or zero. Disconnected subscribers are checked against the current caller policy.
 func (in *Inspector) deniedForLocked(sub *subscriber, t *topic, h *subscription) time.Duration {
 	if !h.denied || h.progress.Applied().IsZero() || !sub.open && (t == nil || t.newest == nil || authz.Check(sub.caller(), t.newest.Name, t.newest.Callers) == nil) {
 		return 0
@@ -109,8 +109,8 @@ func (in *Inspector) deniedForLocked(sub *subscriber, t *topic, h *subscription)
 	return max(in.acks.Now()-h.deniedAt, 1)
 }
 
-// DeniedCount returns the number of denied subscribers, including those of relays, that may still use
-// a cached view.
+// DeniedCount counts the subscribers, including those of relays, that the service's caller policy
+// denies but that may still route by a cached view.
 func (in *Inspector) DeniedCount(service string) int {
 	in.index.mu.RLock()
 	defer in.index.mu.RUnlock()

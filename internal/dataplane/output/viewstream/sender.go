@@ -25,8 +25,8 @@ type sender struct {
 	delays    delays
 }
 
-// queueLocked queues the subscription for sending, and reports whether the caller must wake the
-// sender.
+// queueLocked schedules the service's newest view to be sent to this subscriber, and reports whether
+// the caller must wake the stream's sending goroutine.
 func (h *subscription) queueLocked(urgent bool, now time.Duration) bool {
 	if h.urgent || h.queued && !urgent {
 		return false
@@ -132,7 +132,7 @@ func (s *sender) age() *durationpb.Duration {
 	return nil
 }
 
-// sendRejection sends the reason for an abort, if the stream is still open.
+// sendRejection tells the subscriber why the server is ending its stream, if it is still open.
 func (sub *subscriber) sendRejection() error {
 	sub.once.Do(func() {})
 	if sub.rejection == nil || sub.stream.Context().Err() != nil {
@@ -202,7 +202,7 @@ func (s *sender) nextChanges(sub *subscriber, buf []*frame) (frames []*frame, mo
 	return s.takeAllLocked(sub, buf), sub.hasQueuedViewsLocked(), true
 }
 
-// takeAllLocked appends one batch of changes to buf.
+// takeAllLocked dequeues as many of sub's view changes as fit one message, and appends them to buf.
 func (s *sender) takeAllLocked(sub *subscriber, buf []*frame) []*frame {
 	for endpoints := 0; len(buf) < maxBatchChanges && endpoints < maxBatchEndpoints; {
 		f := s.takeLocked(sub)

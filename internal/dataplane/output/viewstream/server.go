@@ -141,7 +141,7 @@ func (s *Server) SetRegion(region string) {
 	s.index.region = region
 }
 
-// begin accepts subscribers under epoch e. Open streams stay open and are welcomed again.
+// begin starts accepting subscribers under leader epoch e, and announces e on the open streams.
 func (s *Server) begin(e view.Epoch) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()

@@ -25,8 +25,8 @@ import (
 const (
 	// helloTimeout limits the wait for a stream's first message.
 	helloTimeout = 15 * time.Second
-	// stuckTimeout limits the wait for the sender to exit. Returning from the handler unblocks a
-	// stalled one.
+	// stuckTimeout limits how long a closing stream waits for its sending goroutine to exit. The gRPC
+	// handler then returns, which unblocks a stalled Send.
 	stuckTimeout = 200 * time.Millisecond
 	// maxQueued limits a stream's unsent views and rejections. A subscriber that exceeds it is
 	// disconnected.
@@ -181,7 +181,7 @@ func (sub *subscriber) finalStatus(err error) error {
 	return status.Error(codes.Canceled, "stream closed")
 }
 
-// abort cancels the stream without waiting. The sender delivers r unless it is stalled.
+// abort cancels the stream without waiting. The client is sent r unless sending is stalled.
 func (sub *subscriber) abort(r *pb.StreamRejection) {
 	sub.once.Do(func() {
 		sub.rejection = r
@@ -264,7 +264,7 @@ func (s *Server) releaseLocked(sub *subscriber) {
 	}
 }
 
-// unlistLocked detaches a subscription from its topic and the tracker.
+// unlistLocked removes h from the service's subscriptions and stops tracking its acknowledgements.
 func (s *Server) unlistLocked(service string, h *subscription) {
 	t := h.topic
 	s.Acks.Leave(&h.progress, !h.version.IsZero())
@@ -414,8 +414,8 @@ func (s *Server) recordAckLocked(sub *subscriber, a *pb.AppliedView) {
 	s.Acks.Ack(&h.progress, v)
 }
 
-// sessionID identifies a subscriber process at every server. The key includes the authenticated
-// identity, so a subscriber cannot return or close on behalf of another identity.
+// sessionID derives an ID for a subscriber process that is the same at every server. key includes the
+// authenticated identity, so no subscriber can resume or close another identity's session.
 func sessionID(key string) uint64 {
 	sum := sha256.Sum256([]byte(key))
 	return binary.BigEndian.Uint64(sum[:])

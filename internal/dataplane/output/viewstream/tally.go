@@ -38,7 +38,8 @@ func tallyFromProto(x *pb.ServiceTally) acks.Tally {
 	return out
 }
 
-// Tallies returns a relay's report for all services. Each session change is returned once.
+// Tallies returns a relay's subscriber counts and acknowledged view versions for each service. Each
+// client connect or disconnect is included in only one call's result.
 func (in *Inspector) Tallies() (out []*pb.ServiceTally) {
 	for _, r := range in.acks.TakeReports() {
 		m := &pb.ServiceTally{

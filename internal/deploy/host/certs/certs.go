@@ -38,7 +38,7 @@ const (
 	issueTimeout      = 10 * time.Second
 )
 
-// Instance is a recipient of a service's certificate.
+// Instance identifies a process on this host that needs a copy of its service's certificate.
 type Instance struct {
 	ID, Service string
 	Dir         string // the instance's own directory; empty if it has none

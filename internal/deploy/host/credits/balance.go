@@ -30,8 +30,9 @@ func (l *ledger) balanceAll() []transfer {
 	return out
 }
 
-// balance grants all of an instance's free credits. Gateways with queued requests come first, then
-// those with the fewest credits. Ties go to the gateway that least recently returned a credit.
+// balance gives gateways all of an instance's unowned credits (permits for one concurrent request).
+// Gateways with queued requests come first, then those with the fewest credits. Ties go to the
+// gateway that least recently returned a credit.
 func (l *ledger) balance(instance string, p *pool) []transfer {
 	eligible := l.eligibleGateways(p)
 	if len(eligible) == 0 {
@@ -54,7 +55,8 @@ func (l *ledger) balance(instance string, p *pool) []transfer {
 	return out
 }
 
-// rank returns a gateway's priority. The lowest value gets the next free credit.
+// rank orders the gateways that compete for p's spare capacity, lowest first. Gateways with queued
+// requests precede idle ones, and within each class those that own less capacity come first.
 func (l *ledger) rank(p *pool, gateway string) int {
 	owned, hasQueue := p.owned[gateway], l.gateways[gateway].waiting[p.group] > 0
 	switch {
@@ -67,8 +69,8 @@ func (l *ledger) rank(p *pool, gateway string) int {
 	}
 }
 
-// recallSurplus recalls credits above an even share from gateways with no queued requests. It is
-// called when a gateway connects.
+// recallSurplus asks gateways with no queued requests to return what they hold beyond an even share
+// of the instance's capacity. It makes room for a gateway that has just connected.
 func (l *ledger) recallSurplus(instance string, p *pool) []transfer {
 	eligible := l.eligibleGateways(p)
 	if len(eligible) < 2 {
@@ -86,9 +88,9 @@ func (l *ledger) recallSurplus(instance string, p *pool) []transfer {
 	return out
 }
 
-// recallFor asks other gateways to return credits, because gateway has waiting requests queued for
-// the request group. It normally asks only for spare credits. If rotate is set, it also takes single
-// credits from busy gateways, so that none starves.
+// recallFor frees capacity for a gateway with queued requests by asking other gateways to return
+// credits for the group's instances, at most one per waiting request. It normally asks only for spare
+// credits. If rotate is set, it also takes single credits from busy gateways, so that none starves.
 func (l *ledger) recallFor(gateway, group string, waiting int, rotate bool) []transfer {
 	var out []transfer
 	recalled := 0
@@ -116,8 +118,8 @@ func (l *ledger) recallFor(gateway, group string, waiting int, rotate bool) []tr
 	return out
 }
 
-// spareCredits returns how many credits can be recalled from a gateway at once: the excess over an
-// even share if it has queued requests, otherwise half of its credits, rounded up.
+// spareCredits returns how many of p's credits a gateway can be asked to give back at once: the
+// excess over an even share if it has queued requests, otherwise half of its credits, rounded up.
 func (l *ledger) spareCredits(p *pool, gateway string, eligible int) int {
 	owned := p.owned[gateway] - p.recalled[gateway]
 	if l.gateways[gateway].waiting[p.group] > 0 {
@@ -126,9 +128,10 @@ func (l *ledger) spareCredits(p *pool, gateway string, eligible int) int {
 	return (owned + 1) / 2
 }
 
-// shouldTransfer reports whether fairness requires moving a credit of the group between two gateways,
-// counting those already recalled for the recipient. The donor must have at least two more or, if
-// there are fewer credits than gateways, have some while the recipient has none.
+// shouldTransfer reports whether gateway from should give gateway to one credit for the group's
+// instances. It should if it owns at least two more. If there are fewer credits than gateways, it
+// should if it has some and the recipient has none. recalled counts credits that are already being
+// returned for the recipient.
 func (l *ledger) shouldTransfer(to string, recalled int, from, group string) bool {
 	owned, other, all, eligible := recalled, 0, 0, 0
 	for _, p := range l.pools {

@@ -42,7 +42,7 @@ type Config struct {
 	OnChange func()
 }
 
-// Instance describes a running instance. Its functions must not block or take locks.
+// Instance is a process whose capacity gateways share. Its functions must not block or take locks.
 type Instance struct {
 	ID         string
 	Assignment service.Assignment
@@ -59,9 +59,9 @@ type instance struct {
 	withdrawn         map[string]bool // gateways that acknowledged the withdrawal
 }
 
-// Broker keeps a stream to each known gateway and distributes credits over them. It is safe for
-// concurrent use. Add, Offer, Confirm, Withdraw, Exited and Unavailable neither block nor call
-// OnChange, so the caller may hold its own lock.
+// Broker divides each instance's capacity among gateways as credits, each of which permits one
+// concurrent request. It is safe for concurrent use. Add, Offer, Confirm, Withdraw, Exited and
+// Unavailable neither block nor call OnChange, so the caller may hold its own lock.
 type Broker struct {
 	cfg          Config
 	log          *slog.Logger
@@ -160,7 +160,7 @@ func (b *Broker) applyGateways(list map[string]string) {
 	notify.Signal(b.exitsChanged)
 }
 
-// sendLocked queues grants and recalls for their gateways.
+// sendLocked queues a message for each transfer, giving capacity to a gateway or asking for it back.
 func (b *Broker) sendLocked(transfers []transfer) {
 	for _, m := range transfers {
 		l, in := b.links[m.gateway], b.instances[m.instance]
@@ -175,14 +175,14 @@ func (b *Broker) sendLocked(transfers []transfer) {
 	}
 }
 
-// notify announces a change in the gateways' state. The lock must not be held.
+// notify wakes waiters and calls OnChange after a gateway's state changed. b.mu must not be held.
 func (b *Broker) notify() {
 	b.changed.Notify()
 	b.cfg.OnChange()
 }
 
-// Add registers a running instance. If an earlier host process offered it, no credits are granted
-// until every known gateway has reported how many it holds.
+// Add registers a running instance. offered means that an earlier host process announced it to
+// gateways; its capacity is then not shared out until every gateway has reported how much it holds.
 func (b *Broker) Add(in Instance, offered bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -192,7 +192,7 @@ func (b *Broker) Add(in Instance, offered bool) {
 	}
 }
 
-// Offer announces a running instance to the gateways and grants its credits. It is idempotent.
+// Offer announces an instance to the gateways and divides its capacity among them. It is idempotent.
 func (b *Broker) Offer(id string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -206,14 +206,14 @@ func (b *Broker) Offer(id string) {
 	}
 }
 
-// Confirm records that an instance is ready, so gateways that failed to connect get credits again.
+// Confirm records that an instance is ready, so gateways that failed to connect may use it again.
 func (b *Broker) Confirm(id string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.sendLocked(b.ledger.resume(id))
 }
 
-// Withdraw stops granting a running instance's credits and asks all gateways to stop using it.
+// Withdraw asks all gateways to stop using an instance, and gives them no more of its capacity.
 func (b *Broker) Withdraw(id string, drain time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -224,15 +224,16 @@ func (b *Broker) Withdraw(id string, drain time.Duration) {
 	}
 }
 
-// Unavailable returns the instance's credits that disconnected gateways may hold, by gateway.
+// Unavailable returns, by gateway name, how much of an instance's capacity (in concurrent requests)
+// cannot be redistributed because a disconnected gateway may still be using it.
 func (b *Broker) Unavailable(id string) map[string]int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.ledger.unavailable(id)
 }
 
-// Outstanding returns how many of the instance's credits gateways may hold, and whether any of those
-// gateways is connected.
+// Outstanding returns how many concurrent requests gateways may still send to the instance, and
+// whether any of the gateways that may send them is connected.
 func (b *Broker) Outstanding(id string) (credits int, connected bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -246,8 +247,8 @@ func (b *Broker) connectedLocked(gateway string) bool {
 	return b.links[gateway] != nil && b.links[gateway].connected
 }
 
-// AwaitWithdrawn waits until every gateway that is connected or may hold credits has acknowledged
-// the withdrawal. It returns false on timeout.
+// AwaitWithdrawn waits until every gateway that is connected or may still use the instance has
+// confirmed that it will send it no new requests. It returns false on timeout.
 func (b *Broker) AwaitWithdrawn(id string, timeout time.Duration) bool {
 	return b.await(id, timeout, func(in *instance) bool {
 		for name := range b.ledger.gateways {
@@ -259,7 +260,7 @@ func (b *Broker) AwaitWithdrawn(id string, timeout time.Duration) bool {
 	})
 }
 
-// AwaitDrained waits until all of the instance's credits are returned. It returns false on timeout.
+// AwaitDrained waits for gateways to give back all the instance's capacity. It is false on timeout.
 func (b *Broker) AwaitDrained(id string, timeout time.Duration) bool {
 	return b.await(id, timeout, func(*instance) bool { return b.ledger.outstanding(id) == 0 })
 }

@@ -16,8 +16,8 @@ type pendingExit struct {
 	Waiting []string `json:"waiting"`
 }
 
-// Exited removes an instance, which need not have been added. If it was ever offered, its port
-// stays allocated until every known gateway has acknowledged the exit.
+// Exited records the exit of an instance, which need not have been added. offered means that gateways
+// were told about it; its port then stays allocated until all of them have acknowledged the exit.
 func (b *Broker) Exited(id string, port int, offered bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// ledger tracks which gateway owns each credit. It has no clock or I/O: its methods return the
-// transfers to send. An instance's owned and free credits always add up to its concurrency.
+// ledger tracks which gateway owns each credit: a permit for one concurrent request to an instance.
+// An instance's owned and free credits always add up to its concurrency limit. The ledger has no
+// clock or I/O; its methods return the messages to send.
 type ledger struct {
 	pools    map[string]*pool         // keyed by instance ID
 	gateways map[string]*gatewayState // keyed by name
@@ -31,13 +32,13 @@ type pool struct {
 	withdrawn  bool   // no further credits are granted
 }
 
-// gatewayState is a gateway's connection state and demand.
+// gatewayState records whether a gateway is connected and how many requests it has queued.
 type gatewayState struct {
 	connected bool
 	waiting   map[string]int // queued requests by request group; always positive
 }
 
-// transfer grants credits to a gateway or recalls idle ones from it.
+// transfer gives a gateway some of an instance's capacity, or asks it to return unused capacity.
 type transfer struct {
 	gateway, instance string
 	grant, recall     int // numbers of credits
@@ -47,7 +48,7 @@ func newLedger() *ledger {
 	return &ledger{pools: map[string]*pool{}, gateways: map[string]*gatewayState{}}
 }
 
-// outstanding returns the number of credits that gateways own.
+// outstanding returns how many concurrent requests all gateways together may send to the instance.
 func (p *pool) outstanding() int {
 	sum := 0
 	for _, n := range p.owned {
@@ -56,10 +57,10 @@ func (p *pool) outstanding() int {
 	return sum
 }
 
-// free returns the number of credits that no gateway owns.
+// free returns the instance's capacity, in concurrent requests, that no gateway has been given.
 func (p *pool) free() int { return p.size - p.outstanding() }
 
-// set records that the gateway owns n credits.
+// set records that the gateway may send n concurrent requests to the instance.
 func (p *pool) set(gateway string, n int) {
 	if n <= 0 {
 		delete(p.owned, gateway)
@@ -95,8 +96,8 @@ func (p *pool) removeGateway(gateway string) {
 	delete(p.lastReturn, gateway)
 }
 
-// addInstance creates an instance's credit pool. Any gateway may own credits of an adopted instance,
-// so none are granted until all gateways have reported.
+// addInstance divides a capacity of size concurrent requests among gateways. For an instance adopted
+// from an earlier host process, that is postponed until all gateways report what they already hold.
 func (l *ledger) addInstance(instance, group string, size int, adopted bool) []transfer {
 	p := &pool{
 		group: group, size: max(size, 1), owned: map[string]int{},
@@ -111,7 +112,7 @@ func (l *ledger) addInstance(instance, group string, size int, adopted bool) []t
 	return l.balance(instance, p)
 }
 
-// withdraw stops granting an instance's credits. Gateways return theirs as requests finish.
+// withdraw stops sharing out an instance's capacity. Gateways return theirs as requests finish.
 func (l *ledger) withdraw(instance string) {
 	if p := l.pools[instance]; p != nil {
 		p.withdrawn = true
@@ -120,8 +121,8 @@ func (l *ledger) withdraw(instance string) {
 
 func (l *ledger) removeInstance(instance string) { delete(l.pools, instance) }
 
-// outstanding returns how many of an instance's credits gateways own. A gateway that has not reported
-// counts as owning one.
+// outstanding returns how many concurrent requests gateways may still send to an instance. A gateway
+// that has not reported its share since the host restarted counts as one.
 func (l *ledger) outstanding(instance string) int {
 	p := l.pools[instance]
 	if p == nil {
@@ -130,14 +131,14 @@ func (l *ledger) outstanding(instance string) int {
 	return p.outstanding() + len(p.unreported)
 }
 
-// mayOwn reports whether the gateway owns credits of the instance or has yet to report.
+// mayOwn reports whether the gateway holds some of the instance's capacity, or has not said yet.
 func (l *ledger) mayOwn(gateway, instance string) bool {
 	p := l.pools[instance]
 	return p != nil && (p.owned[gateway] > 0 || p.unreported[gateway])
 }
 
-// unavailable returns the credits of an instance that disconnected gateways may own, keyed by
-// gateway, or nil if there are none.
+// unavailable returns how many concurrent requests each disconnected gateway may still send to the
+// instance, keyed by gateway name, or nil if there are none.
 func (l *ledger) unavailable(instance string) map[string]int {
 	p := l.pools[instance]
 	if p == nil {
@@ -160,7 +161,7 @@ func (l *ledger) unavailable(instance string) map[string]int {
 	return out
 }
 
-// reclaim redistributes an instance's credits that were owned by a gateway whose process exited.
+// reclaim gives an exited gateway's share of an instance's capacity to the other gateways.
 func (l *ledger) reclaim(gateway, instance string) []transfer {
 	p := l.pools[instance]
 	if p == nil {
@@ -170,8 +171,8 @@ func (l *ledger) reclaim(gateway, instance string) []transfer {
 	return l.balance(instance, p)
 }
 
-// connect marks a gateway as connected and records its holdings: the credits that it reports, by
-// instance ID (none after a restart). Credits in excess of an instance's capacity are recalled.
+// connect marks a gateway as connected. balances is the capacity that it says it holds, by instance
+// ID (none after a restart). It is asked to return any that exceeds an instance's limit.
 func (l *ledger) connect(gateway string, balances map[string]int) []transfer {
 	g := l.gateways[gateway]
 	if g == nil {
@@ -194,7 +195,7 @@ func (l *ledger) connect(gateway string, balances map[string]int) []transfer {
 	return out
 }
 
-// disconnect clears a gateway's demand. The gateway may still be serving, so it keeps its credits.
+// disconnect forgets a gateway's queued requests. It may still be serving, so it keeps its credits.
 func (l *ledger) disconnect(gateway string) {
 	if g := l.gateways[gateway]; g != nil {
 		g.connected, g.waiting = false, map[string]int{}
@@ -236,7 +237,7 @@ func (l *ledger) resume(instance string) []transfer {
 	return l.balance(instance, p)
 }
 
-// Bounds on a gateway's demand, which may name groups that have no instance on this host yet.
+// Limits on the queues that a gateway reports, which need not have an instance on this host yet.
 const (
 	maxDemandGroups = 4096
 	maxGroupName    = 256
@@ -260,8 +261,8 @@ func (l *ledger) setDemand(gateway, group string, waiting int) []transfer {
 	return append(out, l.recallFor(gateway, group, waiting, false)...)
 }
 
-// rebalance repeats the recalls for all queued requests, because busy credits may have become idle,
-// and rotates credits among busy gateways. It is called every rebalanceInterval.
+// rebalance asks gateways again to give up capacity for those with queued requests, because some may
+// have become idle. It also makes busy gateways take turns. It is called every rebalanceInterval.
 func (l *ledger) rebalance() []transfer {
 	var out []transfer
 	for _, p := range l.pools {

@@ -15,8 +15,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// link maintains the credit stream to one gateway, reconnecting until the gateway is removed. A
-// disconnected gateway keeps its credits.
+// link maintains the stream on which the host shares instance capacity with one gateway. It
+// reconnects until the gateway is removed. A disconnected gateway keeps the capacity it was given.
 type link struct {
 	name, addr string
 	out        *outbox
@@ -124,9 +124,9 @@ func sendAll(ctx context.Context, out *outbox, stream creditStream) error {
 	}
 }
 
-// handleWelcome records the credits that a newly connected gateway reports, and sends it all offers,
-// withdrawals and exits. If peer is not nil, it watches that process for exit. It returns false if
-// the link has been removed.
+// handleWelcome records the capacity that a newly connected gateway says it holds, and tells it which
+// instances are available, draining or exited. If peer, the gateway's local process, is not nil, it
+// is watched for exit. The result is false if the link has been removed.
 func (b *Broker) handleWelcome(l *link, w *pb.CreditWelcome, peer *process.Handle) bool {
 	defer b.notify()
 	b.mu.Lock()

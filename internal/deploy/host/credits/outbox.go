@@ -20,7 +20,7 @@ type outbox struct {
 
 // pendingUpdate combines the unsent updates for one instance.
 type pendingUpdate struct {
-	in        *instance     // set if an offer is pending
+	in        *instance     // set if the instance is to be announced
 	grant     int           // credits to give to the gateway
 	recall    int           // credits to ask it to return
 	terminate bool          // the gateway must stop using the instance
@@ -57,7 +57,7 @@ func (o *outbox) put(instance string, change func(*pendingUpdate)) {
 	notify.Signal(o.ready)
 }
 
-// offer queues a message that announces the instance and gives the gateway grant more credits.
+// offer queues a message that announces the instance and permits grant more concurrent requests.
 func (o *outbox) offer(in *instance, grant int) {
 	o.put(in.ID, func(d *pendingUpdate) { d.in, d.grant = in, d.grant+grant })
 }

@@ -38,7 +38,7 @@ func (b *Broker) unwatchGatewayLocked(name string) {
 	}
 }
 
-// reclaimAfterExit waits for a gateway's process to exit and reclaims its credits.
+// reclaimAfterExit waits for a gateway's process to exit, then frees the instance capacity it held.
 func (b *Broker) reclaimAfterExit(name string, p *process.Handle) {
 	if !p.Wait(b.ctx) {
 		return // the watch was replaced, or the host is stopping
@@ -53,8 +53,8 @@ func (b *Broker) reclaimAfterExit(name string, p *process.Handle) {
 	p.Close()
 }
 
-// reclaim frees an exited gateway's credits for each instance that has no half-closed connections. It
-// reports whether any credits remain to be reclaimed.
+// reclaim frees the capacity that an exited gateway held. It skips instances with half-closed
+// connections, which may still be serving its requests, and reports whether another call is needed.
 func (b *Broker) reclaim(name string, p *process.Handle) (more bool) {
 	open := map[string]bool{} // keyed by instance ID
 	for id, addr := range b.instancesToReclaim(name, p) {

@@ -195,7 +195,7 @@ func readEnd(path string, limit int64) ([]byte, int64, error) {
 	return b, off + int64(len(b)), err
 }
 
-// Remove deletes the current and the rotated file.
+// Remove deletes both the current log file and the rotated one.
 func (l *File) Remove() error {
 	return errors.Join(fsutil.IgnoreNotExist(os.Remove(l.Path)), fsutil.IgnoreNotExist(os.Remove(l.rotatedPath())))
 }

@@ -94,9 +94,9 @@ func (h *Handle) Wait(ctx context.Context) bool {
 	return stop() && err == nil
 }
 
-// OpenPeer opens the process that a peer claims to be. It returns nil if the process is on another
-// machine, in another PID namespace, or gone. If the PID has been reused, the exit of the process
-// that now has it still proves that the peer has exited.
+// OpenPeer opens the process that a peer, such as a gateway, reports as its own, so that its exit can
+// be awaited. It returns nil if the process is on another machine, in another PID namespace, or gone.
+// PID reuse is harmless, because it means that the peer has already exited.
 func OpenPeer(bootID, pidNamespace string, pid int) *Handle {
 	boot, bootErr := BootID()
 	namespace, err := os.Readlink("/proc/self/ns/pid")

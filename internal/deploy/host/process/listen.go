@@ -11,7 +11,6 @@ import (
 	"strings"
 )
 
-// listener is a listening TCP socket.
 type listener struct {
 	addr  netip.AddrPort
 	inode uint64

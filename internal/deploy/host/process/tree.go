@@ -114,7 +114,7 @@ func TrackDescendants(trees []*Tree) error {
 
 func (t *Tree) snapshot() treeSnapshot { return treeSnapshot{t.leader, t.instance, t.Descendants()} }
 
-// treeSnapshot is a snapshot of the facts that identify the processes of a Tree.
+// treeSnapshot holds what is needed to recognize an instance's processes during a scan of /proc.
 type treeSnapshot struct {
 	leader      *Handle
 	instance    string

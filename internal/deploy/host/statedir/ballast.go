@@ -35,7 +35,7 @@ func IsDiskFull(err error) bool {
 	return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)
 }
 
-// retryWhileFull calls do, shrinking the ballast and retrying for as long as the disk is full.
+// retryWhileFull calls do. While do fails on a full disk, it frees some reserved space and retries.
 func (b *Ballast) retryWhileFull(do func() error) error {
 	for {
 		err := do()
@@ -45,7 +45,7 @@ func (b *Ballast) retryWhileFull(do func() error) error {
 	}
 }
 
-// Shrink frees some reserved space after the disk-full error cause, and reports whether it did.
+// Shrink frees some reserved disk space and reports whether it did. cause is the disk-full error.
 func (b *Ballast) Shrink(cause error) bool {
 	if b == nil {
 		return false
@@ -67,7 +67,7 @@ func (b *Ballast) Shrink(cause error) bool {
 	return true
 }
 
-// Refill reserves the space that Shrink released, once twice the full reservation is free.
+// Refill regrows the file that reserves disk space, once the disk has twice its full size free.
 func (b *Ballast) Refill() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -125,8 +125,8 @@ func allocate(f *os.File) error {
 	return f.Sync()
 }
 
-// Health returns [errcode.Exhausted] while the disk is full. Instances keep running, and the
-// remaining ballast is used to record stops and restarts.
+// Health returns [errcode.Exhausted] while the disk is full. Instances keep running, and the host
+// uses disk space that it reserved earlier to record stops and restarts.
 func (f *Dir) Health() error {
 	b := f.Ballast
 	b.mu.Lock()

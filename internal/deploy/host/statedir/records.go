@@ -43,7 +43,6 @@ func addChecksum(b []byte) []byte {
 	return append(out, sumKey+checksum(b)+`"}`...)
 }
 
-// verifyChecksum verifies and removes the checksum.
 func verifyChecksum(b []byte) ([]byte, error) {
 	at := len(b) - len(sumKey) - sumLen - len(`"}`)
 	if at < 1 || !bytes.HasPrefix(b[at:], []byte(sumKey)) {

@@ -6,14 +6,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// ActiveSlots returns the slots whose hosts are entitled to the revision's traffic and identity.
+// ActiveSlots returns the slots (instance placements) that may receive the revision's traffic and use
+// its identity: the current ones, and outgoing ones whose replacements are not ready yet.
 func (r Revision) ActiveSlots() []Slot {
 	awaiting := func(s Slot) bool { return slices.Contains(r.AwaitingReplacement, s.ID) }
 	return slices.Concat(r.Slots, filter(r.Leaving, awaiting))
 }
 
-// RevokedSlots returns the slots of a route's revisions that were assigned once and are no longer
-// active, or are on an excluded host. evicted is true if an active slot is on such a host.
+// RevokedSlots returns the slots of route's revisions that must no longer receive traffic, because
+// they were removed or their host is excluded. evicted is true if an active slot is on such a host.
 func (s *Snapshot) RevokedSlots(
 	route routetable.Route, excluded func(host string) bool,
 ) (revoked []routetable.SlotRange, evicted bool) {

@@ -156,7 +156,6 @@ func CheckEnvName(name string) error {
 	return nil
 }
 
-// isPath reports whether p is a valid HTTP request path.
 func isPath(p string) bool {
 	_, err := url.ParseRequestURI(p)
 	return err == nil && !strings.ContainsAny(p, " #\t\r\n")

@@ -66,7 +66,7 @@ func (d Desired) editedTraffic(parts []Target, tags map[string]string, known []R
 	return normalizeTargets(list), nil
 }
 
-// checkExists returns an error if d is empty or a tombstone.
+// checkExists returns an error if the service was never deployed or is marked as deleted.
 func (d Desired) checkExists() error {
 	if d.Deleted || d.Service == "" {
 		return naming.Invalidf("create the service with `fairlead deploy`", "service %q does not exist or is being deleted", d.Service)
@@ -74,7 +74,7 @@ func (d Desired) checkExists() error {
 	return nil
 }
 
-// resolveTargets validates parts and returns them with the existing tags added.
+// resolveTargets validates a requested traffic split and returns it with d's existing tags added.
 func (d Desired) resolveTargets(parts []Target, known []Revision) ([]Target, error) {
 	current := d.Traffic
 	if len(current) == 0 {
@@ -175,8 +175,8 @@ func (d Desired) moveTag(list []Target, tag, revision string, known []Revision) 
 	return addTag(list, tag, name), nil
 }
 
-// normalizeTargets drops pinned targets that have neither traffic nor a tag. It returns nil for the
-// default of 100% to the latest revision.
+// normalizeTargets drops targets that name a revision but give it neither traffic nor a tag. It
+// returns nil for the default of 100% to the latest revision.
 func normalizeTargets(list []Target) []Target {
 	list = slices.DeleteFunc(slices.Clone(list), func(t Target) bool { return t.Percent == 0 && t.Tag == "" && t.Revision != "" })
 	if len(list) == 1 && list[0] == (Target{Percent: 100}) {
@@ -185,8 +185,8 @@ func normalizeTargets(list []Target) []Target {
 	return list
 }
 
-// checkGroupConflicts rejects routing to two revisions in one request group, because queued requests
-// do not identify a revision.
+// checkGroupConflicts rejects routing to two revisions that share a request group (a gateway queue),
+// because a queued request does not record which revision it is for.
 func (d Desired) checkGroupConflicts(known []Revision) error {
 	revisionByGroup := map[string]string{}
 	for _, t := range d.Traffic {
@@ -236,10 +236,10 @@ type RollbackChoice struct {
 	Warm bool
 }
 
-// ChooseRollback selects the target of a rollback. If to is empty, it considers revisions older than
-// the newest serving one: first the one with the most traffic, then former primaries. Repeated
-// rollbacks therefore only move backward. Otherwise it selects to, unless that revision is missing,
-// pending, or already pinned with all traffic.
+// ChooseRollback selects the revision to roll back to. If to names one, it must exist, not be
+// deploying, and not already have all traffic pinned to it. Otherwise the candidates are the
+// revisions older than the newest serving one, so repeated rollbacks only move backward. It prefers
+// the one with the most traffic now, then the one that most recently had the largest share.
 func ChooseRollback(d Desired, c Catalog, revs []Revision, to string) (RollbackChoice, error) {
 	if err := d.checkExists(); err != nil {
 		return RollbackChoice{}, err
@@ -402,7 +402,7 @@ func Abort(d Desired, c Catalog, revs []Revision, open []saga.Record) (Desired, 
 	return next, next.Validate()
 }
 
-// targets returns the traffic targets that reproduce the catalog's traffic.
+// targets expresses the last applied traffic split as a value for Desired.Traffic.
 func (c Catalog) targets() []Target {
 	if len(c.Traffic) == 1 && c.servesAll(c.Latest) && c.Traffic[0].Tag == "" {
 		return nil

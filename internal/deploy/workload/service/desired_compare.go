@@ -12,8 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/canonical"
 )
 
-// Digest identifies the template's content as "sha256:" and 64 hex digits. It is keyed, so that
-// it cannot be used to confirm a guessed environment. The field numbers are those of common.proto.
+// Digest hashes the template to "sha256:" and 64 hex digits. The hash is keyed, so that it cannot
+// confirm a guess at secret environment values. Fields are encoded as numbered in common.proto.
 func (t Template) Digest(key string) string {
 	mac := hmac.New(sha256.New, []byte(key))
 	mac.Write(canonical.Message{}.List(1, t.Command).Text(2, t.Artifact).Map(3, t.Env).Text(4, t.Dir).

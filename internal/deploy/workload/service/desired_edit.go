@@ -105,8 +105,8 @@ func (d *Desired) setTraffic(e DeployEdit, catalog Catalog) error {
 	return nil
 }
 
-// pinnedTargets returns targets that pin the catalog's current traffic and tags by revision name, or
-// nil if no revision has traffic.
+// pinnedTargets returns the current traffic split and tags with every revision named explicitly, so
+// that a new deploy does not move them. It returns nil if no revision has traffic.
 func pinnedTargets(c Catalog) []Target {
 	var out []Target
 	sum := 0
@@ -164,7 +164,7 @@ func (d Desired) Restart(a Author) Desired {
 	return next
 }
 
-// Delete returns d's tombstone, which retains the settings for display.
+// Delete returns the next generation of d, marked as deleted. Its settings remain for display.
 func (d Desired) Delete(a Author) Desired {
 	next := d.next(a)
 	next.Deleted = true
@@ -183,7 +183,7 @@ func (d Desired) next(a Author) Desired {
 	return n
 }
 
-// nextInRelease is like next, for changes such as scaling that do not request a new rollout.
+// nextInRelease returns d's next generation for a change that needs no rollout, such as scaling.
 func (d Desired) nextInRelease(a Author) Desired {
 	n := d.next(a)
 	n.RequestedGeneration = d.RequestedAt()
@@ -202,8 +202,8 @@ func (t Template) clone() Template {
 	return t
 }
 
-// Pinned describes the pinned traffic, such as "100% web-00001". It returns "" if any traffic follows
-// the latest revision.
+// Pinned describes a traffic split that is fixed to named revisions, such as "100% web-00001". It
+// returns "" if any traffic follows the latest revision.
 func (d Desired) Pinned() string {
 	var shares []string
 	for _, t := range d.Traffic {

@@ -21,7 +21,7 @@ func (d Desired) withSettings(s *Settings) Desired {
 	return d
 }
 
-// rolloutPending reports whether the service has a deployed revision that differs from d.
+// rolloutPending reports whether d asks for a new revision to replace the latest deployed one.
 func (d Desired) rolloutPending(c Catalog, revs []Revision) bool {
 	latest, ok := findRevision(revs, c.Latest)
 	return ok && (latest.Force != d.Force || !latest.Template.equal(d.Template))

@@ -31,8 +31,8 @@ func (w *World) UnschedulableReason(host string) string {
 	return cmp.Or(w.DrainReason(host), w.Hosts[host].UnschedulableReason)
 }
 
-// placementError returns [ErrNoHost], which may be transient, or [ErrNoCapacity] with each host's
-// reason.
+// placementError explains why no host can take an instance. It returns [ErrNoHost], which may be
+// transient, or [ErrNoCapacity] with each host's reason.
 func (w *World) placementError() error {
 	var reason []string
 	for _, name := range slices.Sorted(maps.Keys(w.Hosts)) {
@@ -74,8 +74,8 @@ func (r Revision) slotsExcept(slots []Slot) []Slot {
 // RetainedSlots returns the slots that remain once draining hosts are emptied.
 func (r Revision) RetainedSlots(w *World) []Slot { return r.slotsExcept(r.SlotsOnDrainingHosts(w)) }
 
-// Resize returns the revision with n retained slots. Slots on lost hosts move to Leaving. To preserve
-// capacity, slots on draining hosts remain in addition until [Revision.EvictDraining].
+// Resize returns the revision scaled to n instances. Those on lost hosts are marked to stop. Those on
+// draining hosts do not count toward n, but keep serving until [Revision.EvictDraining].
 func (r Revision) Resize(n int, w *World) (Revision, error) {
 	r = r.EvictLost(w)
 	drains := r.SlotsOnDrainingHosts(w)
@@ -85,7 +85,7 @@ func (r Revision) Resize(n int, w *World) (Revision, error) {
 	return r, err
 }
 
-// EvictDraining moves slots on draining hosts to Leaving, provided that at least n others remain.
+// EvictDraining marks instances on draining hosts to be stopped, if at least n others remain.
 func (r Revision) EvictDraining(n int, w *World) Revision {
 	drains := r.SlotsOnDrainingHosts(w)
 	if stay := r.slotsExcept(drains); len(stay) >= n {

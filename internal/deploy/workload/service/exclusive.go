@@ -9,8 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// displaced reports whether r must stay stopped because another revision has the traffic and one
-// of the two is exclusive.
+// displaced reports whether r must stay stopped because another revision has the traffic and one of
+// the two forbids running alongside other revisions.
 func (s *Snapshot) displaced(r Revision) bool {
 	primary := Primary(s.Catalog.Value.Traffic)
 	return primary != "" && primary != r.Name && (r.Exclusive() || s.Revision(primary).Value.Exclusive())
@@ -28,8 +28,8 @@ func (r Revision) Predecessors(w *World) []fleet.Instance {
 	})
 }
 
-// exclusiveStrayAfter gives a host time to report that a stopped slot is draining, so that a second
-// stop does not change its drain timeout.
+// exclusiveStrayAfter is how long an unassigned process may run in a service that forbids overlap. It
+// lets the host report a stop in progress, whose drain timeout a second stop would change.
 const exclusiveStrayAfter = 2 * time.Second
 
 // strayDelay returns how long a process may run without a slot before it is stopped.
@@ -85,7 +85,8 @@ func (d Desired) UnpinCommand() string {
 	return command
 }
 
-// planLostExclusive raises an alert for an exclusive instance that cannot be replaced safely.
+// planLostExclusive asks for an operator if an instance that must not overlap with its replacement
+// may still be running on an unreachable or revoked host.
 func (p planner) planLostExclusive() Work {
 	r := p.s.Revision(Primary(p.s.Catalog.Value.Traffic)).Value
 	if !r.Exclusive() {

@@ -33,8 +33,8 @@ func (e SlotExit) Text() string {
 	return text
 }
 
-// UnrecordedExits returns the exits that are due for an event. It covers only revisions in the
-// catalog, because a deploy reports its own exits.
+// UnrecordedExits returns the unexpected process exits that should now be added to the event history.
+// It covers only deployed revisions, because a deploy in progress reports its own exits.
 func (s *Snapshot) UnrecordedExits(w *World) []SlotExit {
 	var out []SlotExit
 	for _, r := range s.Serving() {
@@ -51,8 +51,8 @@ func (s *Snapshot) UnrecordedExits(w *World) []SlotExit {
 	return out
 }
 
-// latestProcess returns a slot's newest process and the number of unexpected exits in its restart
-// generation.
+// latestProcess returns the newest of a slot's processes on host, and the number of unexpected exits
+// since the last requested restart.
 func latestProcess(list []fleet.Instance, host string) (last fleet.Instance, exits int, ok bool) {
 	for _, i := range list {
 		if i.Host != host || ok && cmp.Or(cmp.Compare(i.RestartGeneration, last.RestartGeneration), cmp.Compare(i.Restarts, last.Restarts)) < 0 {

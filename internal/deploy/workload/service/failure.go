@@ -23,7 +23,7 @@ const (
 	FailureTrafficConflict saga.Code = "TrafficConflict" // pinned traffic blocks an exclusive revision
 )
 
-// IsReleaseFailure reports whether code is a release failure.
+// IsReleaseFailure reports whether code blames the program or its settings, not the platform.
 func IsReleaseFailure(code saga.Code) bool {
 	return code == FailureCannotStart || code == FailureCrashLoop || code == FailureNotReady
 }
@@ -38,8 +38,8 @@ func FailedReleaseHint(service string, code saga.Code) string {
 		"deploy a fix, run `fairlead retry %s`, or discard it with `fairlead abort %[2]s`.", check, service)
 }
 
-// failedSinceRequest reports whether r ended in a release failure after the last deploy, rollback,
-// retry or abort.
+// failedSinceRequest reports whether saga r failed because of the deployed program or its settings,
+// and no deploy, rollback, retry or abort has been requested since.
 func (d Desired) failedSinceRequest(r saga.Record) bool {
 	return r.State == saga.Failed && IsReleaseFailure(r.Code) && r.Generation >= d.RequestedAt()
 }
@@ -67,8 +67,8 @@ func (s *Snapshot) IsFailedRelease(revision string) bool {
 	})
 }
 
-// failedGeneration returns the newest generation with a release failure since the template was
-// requested, or zero. Traffic changes count because a rollback is one.
+// failedGeneration returns the newest generation that failed because of the program or its settings
+// since the last deploy, rollback, retry or abort, or zero. Failed traffic changes count too.
 func (s *Snapshot) failedGeneration() (generation int32) {
 	for _, r := range s.Sagas {
 		if s.Desired.Value.failedSinceRequest(r.Value) {

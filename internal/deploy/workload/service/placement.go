@@ -29,8 +29,8 @@ func (r Revision) Grow(n int, w *World) (Revision, error) {
 	return r, nil
 }
 
-// Shrink moves slots to Leaving until n remain. It picks the fullest zone, then the fullest host,
-// then the newest slot.
+// Shrink marks instances to be stopped until n remain. Each time, it takes the zone with the most
+// instances, the host with the most in that zone, and the newest instance on that host.
 func (r Revision) Shrink(n int) Revision {
 	if n == 0 {
 		r.AwaitingReplacement = nil
@@ -210,7 +210,7 @@ func (r Revision) improvesSpread(from Slot, to fleet.Host) bool {
 	return hosts[from.Host]-hosts[to.Name] >= 2
 }
 
-// SpreadWarnings reports whether the revision's slots could be spread over more hosts.
+// SpreadWarnings returns a warning if the revision's instances could be spread more evenly.
 func (r Revision) SpreadWarnings(w *World) alert.List {
 	moves := r.SlotsToRebalance(w)
 	if len(moves) == 0 {

@@ -8,7 +8,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-// slotEjected reports whether the slot has running processes and all of them are ejected.
+// slotEjected reports whether the slot has running processes and all of them were taken out of
+// rotation as unhealthy.
 func (r Revision) slotEjected(s Slot, w *World) bool {
 	if w == nil || w.Ejected == nil {
 		return false
@@ -25,8 +26,8 @@ func (r Revision) slotEjected(s Slot, w *World) bool {
 	return some
 }
 
-// ShrinkEjectedFirst is like [Revision.Shrink], but first removes slots with ejected instances,
-// newest first.
+// ShrinkEjectedFirst is like [Revision.Shrink], but starts with the instances that were taken out of
+// rotation as unhealthy, newest first.
 func (r Revision) ShrinkEjectedFirst(n int, w *World) Revision {
 	r.Slots, r.Leaving = slices.Clone(r.Slots), slices.Clone(r.Leaving)
 	for i := len(r.Slots) - 1; i >= 0 && len(r.Slots) > n; i-- {
@@ -37,15 +38,15 @@ func (r Revision) ShrinkEjectedFirst(n int, w *World) Revision {
 	return r.Shrink(n)
 }
 
-// WorstFirst returns the slots in restart order: empty or ejected, then unverified, then healthy. The
-// sort is stable.
+// WorstFirst returns the slots in restart order: those with no process or an unhealthy one, then
+// those whose health is unconfirmed, then healthy ones. The sort is stable.
 func (r Revision) WorstFirst(slots []Slot, w *World) []Slot {
 	out := slices.Clone(slots)
 	slices.SortStableFunc(out, func(a, b Slot) int { return r.healthRank(a, w) - r.healthRank(b, w) })
 	return out
 }
 
-// healthRank returns 0 for an empty or ejected slot, 1 for an unverified one and 2 for a healthy one.
+// healthRank returns 0 for an empty or unhealthy slot, 1 if health is unconfirmed, or else 2.
 func (r Revision) healthRank(s Slot, w *World) int {
 	running := slices.DeleteFunc(slices.Clone(r.Processes(s.ID, w)), func(i fleet.Instance) bool { return i.State == fleet.InstanceExited })
 	switch {
@@ -57,11 +58,11 @@ func (r Revision) healthRank(s Slot, w *World) int {
 	return 2
 }
 
-// minEjectedPerHost is the number of ejected instances needed to consider a host unhealthy.
+// minEjectedPerHost is how many instances must be unhealthy before their host is suspected.
 const minEjectedPerHost = 2
 
-// UnhealthyHosts returns an alert message, keyed by host, for each host whose live instances are all
-// ejected while their services are healthy elsewhere.
+// UnhealthyHosts returns an alert message, keyed by host, for each host whose live instances were all
+// taken out of rotation as unhealthy while their services are healthy elsewhere.
 func (w *World) UnhealthyHosts() map[string]string {
 	unhealthy := map[string]string{}
 	if w.Ejected == nil {

@@ -152,7 +152,7 @@ func (p planner) allGatewaysPersistedRoutes() bool {
 	return true
 }
 
-// planOpen selects an open saga to resume. If blocking is true, no other work may run for the
+// planOpen selects an unfinished saga to resume. If blocking is true, no other work may run for the
 // service.
 func (p planner) planOpen() (work Work, blocking bool) {
 	for _, doc := range p.s.Sagas {
@@ -302,7 +302,8 @@ func (p planner) planTraffic() Work {
 	return Work{Kind: WorkTraffic, Reason: fmt.Sprintf("generation %d changes traffic or host names", p.s.Desired.Value.Generation)}
 }
 
-// Serving returns the revisions that the catalog refers to and that may run.
+// Serving returns the revisions that should be running: the latest one and the traffic targets,
+// except any that must not overlap with the revision that has the traffic.
 func (s *Snapshot) Serving() []Doc[Revision] {
 	var out []Doc[Revision]
 	for _, r := range s.Revisions {
@@ -338,7 +339,7 @@ func (p planner) planRestart() Work {
 	return Work{}
 }
 
-// planObserve advances the observed generation when the desired state needs no further work.
+// planObserve plans to mark the desired state as applied once it needs no further work.
 func (p planner) planObserve() Work {
 	c, d := p.s.Catalog.Value, p.s.Desired.Value
 	if c.Latest == "" || c.ObservedGeneration >= d.Generation {

@@ -60,8 +60,8 @@ func (g KnownGateway) HasUnknownTable(w *World) bool {
 	return unknown
 }
 
-// oldestTableFor is like oldestTable, for one service. A gateway that rejected the service's route
-// uses an older one, regardless of the table it acknowledged.
+// oldestTableFor returns the oldest route table that the gateway may use for the service; see
+// oldestTable. If it rejected the service's route, that is older than the table it acknowledged.
 func (g KnownGateway) oldestTableFor(service string, w *World) (counter uint64, unknown bool) {
 	if g.drifted() {
 		return 0, true
@@ -110,8 +110,8 @@ func (r Reachability) Revision(name string) (reason string, reached bool) {
 	return fmt.Sprintf("gateway %s may still route to it", g), true
 }
 
-// Process is like Revision, for one process. It ignores routes to a revision with the same name but a
-// different UID.
+// Process reports whether a gateway may still route to process i, and why. It ignores routes to a
+// revision with the same name but a different UID.
 func (r Reachability) Process(i fleet.Instance) (reason string, reached bool) {
 	reason, reached = r.Revision(i.Revision)
 	if r.All || !reached {
@@ -192,7 +192,7 @@ func (r *Reachability) add(p routetable.Route, gateway string) {
 	}
 }
 
-// plansSince returns the earlier plans that were active at or after counter.
+// plansSince returns the service's former routes that were in route table counter or a later one.
 func (h routeHistory) plansSince(counter uint64) []routetable.Route {
 	var out []routetable.Route
 	ended := h.s.Routes.Version // the sequence at which the plan was replaced
@@ -206,8 +206,8 @@ func (h routeHistory) plansSince(counter uint64) []routetable.Route {
 	return out
 }
 
-// Publish returns the routes record that makes plan current. Earlier plans that no known gateway can
-// still use are dropped.
+// Publish returns a routes record with plan as the current route. The record keeps previous routes
+// only if a known gateway may still use them.
 func (s *Snapshot) Publish(plan routetable.Route, sagaID, reason string, w *World) Routes {
 	plan.Sequence = 0
 	next := Routes{Service: s.Service, Plan: plan, Saga: sagaID, Reason: reason}
@@ -224,7 +224,7 @@ func (s *Snapshot) Publish(plan routetable.Route, sagaID, reason string, w *Worl
 	return next
 }
 
-// retainedPlans returns the earlier plans that a gateway may still use.
+// retainedPlans returns the service's previously published routes that a gateway may still use.
 func (h routeHistory) retainedPlans() []PublishedPlan {
 	n := 0
 	for _, g := range h.w.Gateways {
@@ -234,8 +234,8 @@ func (h routeHistory) retainedPlans() []PublishedPlan {
 	return slices.Clone(h.s.Routes.Value.Earlier[:n])
 }
 
-// assumedPlans substitutes for a missing or corrupt routes record, which may have routed to any
-// revision that is not retired.
+// assumedPlans returns a worst-case route history for use when the routes record is missing or
+// corrupt. It assumes that gateways may route to any revision that is not retired.
 func (h routeHistory) assumedPlans() []PublishedPlan {
 	var plan routetable.Route
 	for _, r := range h.s.Revisions {

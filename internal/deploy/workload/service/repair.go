@@ -12,8 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
-// planRepairRoutes compares the published routes with the catalog. The catalog takes precedence
-// unless only the published routes have live instances.
+// planRepairRoutes plans to restore the last successfully applied routes if the published ones
+// differ. It keeps the published routes if only they lead to live instances.
 func (p planner) planRepairRoutes() Work {
 	want, published := p.s.CatalogRoutes(), p.s.Routes.Value.Plan
 	switch routeCheck(p).compareRoutes() {
@@ -35,7 +35,7 @@ const (
 	routesDiffer        // mismatch; republish from the catalog
 )
 
-// routeCheck compares the published routes with the catalog and the live instances.
+// routeCheck compares the published routes with the last applied state and the live instances.
 type routeCheck struct {
 	s *Snapshot
 	w *World
@@ -84,8 +84,8 @@ func (s *Snapshot) RoutesUnverified(w *World) bool {
 	return c == routesUnknown || c == routesDiffer
 }
 
-// RepairedRoutes returns the catalog's routes, set to queue requests if one of their revisions has no
-// live instance.
+// RepairedRoutes returns the last successfully applied routes, set to queue requests if one of their
+// revisions has no live instance.
 func (s *Snapshot) RepairedRoutes(w *World) routetable.Route {
 	want := s.CatalogRoutes()
 	if s.UnavailableRevision(want, w) != "" {
@@ -110,7 +110,7 @@ func (s *Snapshot) UnavailableRevision(r routetable.Route, w *World) string {
 	return ""
 }
 
-// mismatchMessage explains why the published routes override the catalog, and how to resolve it.
+// mismatchMessage tells the operator why published was kept instead of want, and what to do.
 func (p planner) mismatchMessage(published, want routetable.Route) string {
 	move := "fairlead traffic " + p.s.Service
 	for _, split := range published.Splits {
@@ -129,8 +129,8 @@ func (c routeCheck) awaitingReports(r routetable.Route) bool {
 	})
 }
 
-// awaitingReports reports whether the revision has a slot on a host that has neither reported nor
-// expired.
+// awaitingReports reports whether any of the revision's hosts has yet to list its instances to this
+// leader. Hosts whose lease has expired are ignored.
 func (r Revision) awaitingReports(w *World) bool {
 	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return !w.Hosts[s.Host].Reported && !w.Expired[s.Host] })
 }
@@ -203,7 +203,7 @@ func (r Revision) hasLiveInstance(w *World) bool {
 	return false
 }
 
-// planRepairSlots finds slots of serving or warm revisions that are missing on their hosts.
+// planRepairSlots plans to restart instances that should run but are missing on their hosts.
 func (p planner) planRepairSlots() Work {
 	for _, r := range p.s.Revisions {
 		if !p.s.Catalog.Value.KeepsRunning(r.Value.Name) || p.s.displaced(r.Value) || p.s.startBlocked(r.Value, p.w) {
@@ -241,7 +241,7 @@ func (p planner) planDeployAfterCleanup() Work {
 	return work
 }
 
-// planCollect finds a revision that the catalog, sagas, desired state and gateways no longer use.
+// planCollect plans to stop and retire a revision that nothing uses or routes to any more.
 func (p planner) planCollect() Work {
 	for _, work := range p.collectable(1) {
 		return work
@@ -249,7 +249,7 @@ func (p planner) planCollect() Work {
 	return Work{}
 }
 
-// collectable returns collection work for up to limit revisions.
+// collectable returns the work that stops the unused instances of up to limit revisions.
 func (p planner) collectable(limit int) (all []Work) {
 	var reach *Reachability
 	for _, doc := range p.s.Revisions {
@@ -293,8 +293,8 @@ func stoppable(slots []Slot, w *World) bool {
 	return slices.ContainsFunc(slots, func(s Slot) bool { return w.Hosts[s.Host].Connected || w.IsRetired(s.Host) })
 }
 
-// RetentionReason returns why the revision must not be collected, or "". It does not consider
-// gateways' cached routes.
+// RetentionReason returns why the revision must not be stopped and retired yet, or "". It does not
+// consider gateways' cached routes.
 func (s *Snapshot) RetentionReason(r Revision) string {
 	if s.Catalog.Value.Referenced(r.Name) {
 		return "it is the latest revision or a traffic target"
@@ -385,8 +385,8 @@ func (p planner) planClaims() Work {
 	return Work{Kind: WorkClaims, Reason: "unused host names can be released"}
 }
 
-// UnusedClaims returns the claims on host names that are absent from the desired state, the catalog
-// and the published routes.
+// UnusedClaims returns the DNS names that the service has reserved but that no longer appear in its
+// desired state, last applied state or published routes.
 func (s *Snapshot) UnusedClaims() []Doc[string] {
 	return filter(s.Claims, func(c Doc[string]) bool {
 		return !slices.Contains(s.Desired.Value.HostNames, c.Value) && !slices.Contains(s.Catalog.Value.Hosts, c.Value) &&

@@ -24,7 +24,7 @@ func (f strayFinder) unroutedInstances() []fleet.Instance {
 	})
 }
 
-// RestoreProgress is the leader's input to [Snapshot.RestorePending].
+// RestoreProgress describes which hosts and instances are back after a restore from backup.
 type RestoreProgress struct {
 	// Elapsed is the time since the leader took over.
 	Elapsed time.Duration
@@ -36,9 +36,9 @@ type RestoreProgress struct {
 	Ready func(fleet.Instance) bool
 }
 
-// RestorePending reports whether clients are better served by their cached routes and views than
-// by the routes of a restored store. All routed slots must be ready, or, after a revision's ready
-// timeout, at least one of its slots.
+// RestorePending reports whether routes restored from a backup must still be held back, because
+// clients are better served by their cached ones. A revision stops delaying the routes once all its
+// instances are ready, or, after its ready timeout, at least one.
 func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
 	for _, split := range s.Routes.Value.Plan.Splits {
 		rev, ready := s.Revision(split.Revision).Value, 0
@@ -61,8 +61,8 @@ func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
 	return false
 }
 
-// cachedPlan approximates the lost route that gateways use while the stored one is withheld: it
-// may lead to any running revision. It only delays stops and is never published.
+// cachedPlan guesses the route that gateways still have cached after a restore from backup, by
+// assuming that it leads to every running revision. It only delays stops and is never published.
 func (h routeHistory) cachedPlan() routetable.Route {
 	plan := routetable.Route{Service: h.s.Service}
 	for _, i := range h.w.ByService[h.s.Service] {
@@ -73,8 +73,8 @@ func (h routeHistory) cachedPlan() routetable.Route {
 	return plan
 }
 
-// startBlocked reports whether restarting the lost slots of an exclusive revision could overlap
-// with a revision that was deployed after the backup.
+// startBlocked reports whether r's missing instances must not start yet after a store restore: r
+// forbids overlap, and a revision deployed after the backup may still be running.
 func (s *Snapshot) startBlocked(r Revision, w *World) bool {
 	return r.Exclusive() && len(r.MissingSlots(w)) > 0 && (s.Routes.Value.Withheld || len(s.Unrecorded(w)) > 0)
 }

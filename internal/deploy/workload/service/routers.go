@@ -95,9 +95,9 @@ func (g KnownGateway) syncState(s *Snapshot, w *World) (routing.SyncState, strin
 	return routing.SyncCurrent, "current"
 }
 
-// StrandedCredits counts the credits granted to a gateway that hosts can no longer reach. Other
-// gateways cannot use them until that gateway reconnects, restarts, is known to have exited, or is
-// retired.
+// StrandedCredits is request capacity reserved for a gateway that hosts can no longer reach. One
+// credit permits one concurrent request. Other gateways cannot use the credits until that gateway
+// reconnects, restarts, is known to have exited, or is retired.
 type StrandedCredits struct {
 	Gateway string
 	// Credits is the number stranded, out of the Total of all live instances.
@@ -106,7 +106,8 @@ type StrandedCredits struct {
 	Reachable bool
 }
 
-// FindStrandedCredits returns the instances' stranded credits, sorted by gateway.
+// FindStrandedCredits returns how much of the instances' request capacity is reserved for each
+// gateway that their hosts cannot reach, sorted by gateway.
 func FindStrandedCredits(instances []fleet.Instance, revisions []Revision, w *World) []StrandedCredits {
 	byGateway, total := map[string]int{}, 0
 	for _, i := range instances {

@@ -193,7 +193,7 @@ func (c Catalog) Referenced(revision string) bool {
 		slices.ContainsFunc(c.Traffic, func(p TrafficShare) bool { return p.Revision == revision })
 }
 
-// KeepsRunning reports whether the revision is referenced or kept warm for a rollback.
+// KeepsRunning reports whether the revision is the latest, a traffic target or kept for rollback.
 func (c Catalog) KeepsRunning(revision string) bool {
 	return c.Referenced(revision) || revision != "" && c.Warm == revision
 }
@@ -203,8 +203,8 @@ func RevisionName(service string, number int32) string {
 	return fmt.Sprintf("%s-%05d", service, number)
 }
 
-// RequestGroup returns the revision's own request group, or the shared one named in its template.
-// Both start with the service name, so services never share a group.
+// RequestGroup names the gateway queue for the revision's requests: its own, or a shared one from its
+// template. Both names start with the service name, so services never share a group.
 func (r Revision) RequestGroup() string {
 	if r.Template.Group != "" {
 		return r.Service + "." + r.Template.Group

@@ -37,8 +37,8 @@ func (s *Snapshot) DesiredShares(latest string) ([]TrafficShare, error) {
 	return parts, checkGroupConflicts(parts)
 }
 
-// checkGroupConflicts rejects routing to two revisions in one request group, because queued requests
-// do not identify a revision.
+// checkGroupConflicts rejects routing to two revisions that share a request group (a gateway queue),
+// because a queued request does not record which revision it is for.
 func checkGroupConflicts(parts []TrafficShare) error {
 	revisionByGroup := map[string]string{}
 	for _, p := range parts {
@@ -68,8 +68,8 @@ func (s *Snapshot) TargetLatest() string {
 	return latest
 }
 
-// EffectDesiredTraffic names the saga effect that stores the [Snapshot.DesiredTrafficKey] of a
-// traffic change.
+// EffectDesiredTraffic is the key in saga.Record.Effects under which a traffic change stores the
+// [Snapshot.DesiredTrafficKey] of the split that it is applying.
 const EffectDesiredTraffic = "desired traffic"
 
 // DesiredTrafficKey returns a string that changes whenever the desired traffic or host names do.
@@ -81,9 +81,9 @@ func (s *Snapshot) DesiredTrafficKey() string {
 	return fmt.Sprint(parts, s.EffectiveDesired().AllHostNames())
 }
 
-// UpdatedCatalog returns the catalog with the given traffic and latest revision. A replaced primary
-// revision is added to the history. Once it has no traffic it is kept warm, unless the handover is
-// exclusive.
+// UpdatedCatalog returns the service's applied state with the given traffic and latest revision. A
+// revision that loses the largest share is added to the rollback history. Once it has no traffic, it
+// keeps running for the duration warm, unless revisions must not overlap.
 func (s *Snapshot) UpdatedCatalog(parts []TrafficShare, latest string, now time.Time, warm time.Duration) Catalog {
 	c := s.Catalog.Value
 	before, after := Primary(c.Traffic), Primary(parts)
@@ -131,8 +131,8 @@ func addShare(parts []TrafficShare, p TrafficShare) []TrafficShare {
 	return append(parts, p)
 }
 
-// PlanRoutes builds the route for the given traffic and host names, using the primary revision's
-// limits.
+// PlanRoutes builds the route for the given traffic and host names. Request limits come from the
+// revision with the largest share.
 func (s *Snapshot) PlanRoutes(parts []TrafficShare, hosts []string) routetable.Route {
 	r := routetable.Route{Service: s.Service, Hosts: slices.Clone(hosts)}
 	primary := TrafficShare{Percent: -1}
@@ -155,7 +155,7 @@ func (s *Snapshot) PlanRoutes(parts []TrafficShare, hosts []string) routetable.R
 	return r
 }
 
-// CatalogRoutes returns the route that corresponds to the catalog.
+// CatalogRoutes builds the route for the last successfully applied traffic split and host names.
 func (s *Snapshot) CatalogRoutes() routetable.Route {
 	c := s.Catalog.Value
 	return s.PlanRoutes(c.Traffic, c.Hosts)

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// planExpireWarm releases the warm revision once its rollback window has elapsed.
+// planExpireWarm plans to release the revision kept for fast rollback once its window has ended.
 func (p planner) planExpireWarm() Work {
 	c := p.s.Catalog.Value
 	if c.Warm == "" || !p.w.WarmExpired(c.Warm) {
@@ -15,7 +15,7 @@ func (p planner) planExpireWarm() Work {
 	return Work{Kind: WorkExpireWarm, Revision: c.Warm, Reason: "the fast rollback window for " + c.Warm + " has expired"}
 }
 
-// planMoveWarm moves the warm revision off lost or draining hosts, so that a rollback stays fast.
+// planMoveWarm plans to move the revision kept for fast rollback off lost or draining hosts.
 func (p planner) planMoveWarm() Work {
 	r := p.s.Revision(p.s.Catalog.Value.Warm).Value
 	gone := r.SlotsOnLostHosts(p.w)
@@ -29,7 +29,7 @@ func (p planner) planMoveWarm() Work {
 	return Work{Kind: WorkMoveWarm, Revision: r.Name, Reason: fmt.Sprintf("instance %s, kept warm for rollback, must move off host %s (%s)", gone[0].ID, gone[0].Host, reason)}
 }
 
-// unrouted returns slots, or nil if a gateway may still route to r.
+// unrouted returns slots unchanged if no gateway can still route to revision r, and otherwise nil.
 func (s *Snapshot) unrouted(r Revision, slots []Slot, w *World) []Slot {
 	if len(slots) == 0 {
 		return nil
@@ -40,8 +40,8 @@ func (s *Snapshot) unrouted(r Revision, slots []Slot, w *World) []Slot {
 	return slots
 }
 
-// RelocateWarm returns the warm revision with its slots on lost hosts replaced. Slots on draining
-// hosts are replaced too, unless a gateway may route to them.
+// RelocateWarm returns the revision kept for fast rollback with its slots on lost hosts replaced.
+// Slots on draining hosts are replaced too, unless a gateway may route to them.
 func (s *Snapshot) RelocateWarm(w *World) (Revision, error) {
 	r := s.Revision(s.Catalog.Value.Warm).Value
 	n := len(r.Slots)

@@ -39,8 +39,8 @@ type queuedResult struct {
 
 func newOutbox() *outbox { return &outbox{ready: make(chan struct{}, 1)} }
 
-// setHandles sets the instance handles, which are valid only on the current stream. Results without a
-// handle are dropped.
+// setHandles sets the numeric IDs (handles) that identify instances on the current stream. Results
+// for instances that have none are dropped.
 func (o *outbox) setHandles(handles map[string]uint32) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -144,7 +144,6 @@ func (sc *Scheduler) addMember(m *proberMember) {
 	sc.maxHandle = max(sc.maxHandle, m.Handle)
 }
 
-// sortedMembers returns the probers sorted by name.
 func (sc *Scheduler) sortedMembers() []*proberMember {
 	out := slices.Collect(maps.Values(sc.members))
 	slices.SortFunc(out, func(a, b *proberMember) int { return cmp.Compare(a.Name, b.Name) })
@@ -206,8 +205,8 @@ func (sc *Scheduler) CheckProbers() {
 	sc.updateSuspects()
 }
 
-// forget removes an expired prober. The record with the highest handle is retained, so that handles
-// are not reused.
+// forget removes a prober that has been unreachable for too long. The record with the highest numeric
+// ID (handle) stays in the store, so that IDs are not reused.
 func (sc *Scheduler) forget(m *proberMember) {
 	m.expired = true
 	sc.cfg.Log.Info("removing a prober that has been unreachable for too long", "prober", m.Name, "zone", m.Zone)

@@ -225,7 +225,8 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 	return true
 }
 
-// routine reports whether a probe result is a plain success with no earlier result to replace.
+// routine reports whether r need not be saved for display, because it is a plain success and the
+// target has no saved result to replace.
 func (x *Target) routine(r ProbeResult) bool {
 	return r.Result == eligibility.Good && r.Detail == "" && len(x.Results) == 0
 }

@@ -13,8 +13,8 @@ const (
 	// StartupInterval is the probe interval until the first verdict, for at most startupTicks.
 	StartupInterval = 500 * time.Millisecond
 	startupTicks    = 60
-	// RelaxedSeconds caps the relaxed interval used while request outcomes suffice, so that a closed
-	// port is still detected within 10s.
+	// RelaxedSeconds caps the longer probe interval used for instances whose traffic already shows
+	// their health, so that a closed port is still detected within 10s.
 	RelaxedSeconds = 8
 	// maxIntervalSeconds is the longest probe interval that a contract may set.
 	maxIntervalSeconds = 10
@@ -51,8 +51,8 @@ func (x *Target) assignedTo(prober uint32) bool {
 	return !x.stopped && slices.Contains(x.Probers, prober)
 }
 
-// Track updates the target of an instance, which is probed from when it first listens until it
-// is terminating.
+// Track starts, updates or stops the probing of an instance. An instance is probed from when it first
+// listens until it is terminating.
 func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract) {
 	old := sc.targets[x.ID]
 	ready := x.Listening || x.EverReady || old != nil
@@ -134,7 +134,7 @@ func (sc *Scheduler) reassign(x *Target, probers []uint32) {
 	sc.cfg.OnAssigned(x.id)
 }
 
-// expireHandovers stops accepting results from previous probers whose handover has passed.
+// expireHandovers stops accepting results from an instance's former probers after HandoverTicks.
 func (sc *Scheduler) expireHandovers(now int64) {
 	for id := range sc.inHandover {
 		if x := sc.targets[id]; now >= x.handoverEnd {

@@ -110,7 +110,7 @@ func (e *ForbiddenError) Hint() string {
 	}
 }
 
-// subjectOf returns the subject under which the access table lists the peer.
+// subjectOf classifies a peer for the access rules: as Anonymous, as Expired, or by its role.
 func subjectOf(p identity.Peer) Subject {
 	switch {
 	case p.Anonymous():

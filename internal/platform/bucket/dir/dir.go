@@ -143,7 +143,7 @@ func blobName(filePath string) (string, bool) {
 	return namePrefix(dir) + file, ok
 }
 
-// namePrefix returns the common name prefix of the blobs in dir.
+// namePrefix converts a directory's path to the prefix that the names of all blobs in it share.
 func namePrefix(dir string) string {
 	var name strings.Builder
 	for part := range strings.SplitSeq(strings.Trim(dir, "/"), "/") {

@@ -59,7 +59,8 @@ func (c Config) joinToken(ctx context.Context) (string, error) {
 	return c.Token, nil
 }
 
-// hint explains how to supply a token. A name that has joined before needs a token bound to it.
+// hint returns advice for the operator on how to supply a join token. A member that has joined before
+// needs a token that was created for its name.
 func (c Config) hint() string {
 	create := fmt.Sprintf("run `fairlead token create --role %s --name %s`", c.Role, c.Name)
 	switch {

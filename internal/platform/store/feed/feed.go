@@ -56,8 +56,8 @@ func (f *Feed) Sequence() uint64 {
 	return f.newest
 }
 
-// Append publishes the commits that directly follow previous. If the feed does not end at previous,
-// it does nothing and returns false.
+// Append delivers new commits to watchers. previous is the sequence number just before them; if that
+// is not the feed's newest sequence, Append does nothing and returns false.
 func (f *Feed) Append(previous uint64, commits []store.Commit) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -107,8 +107,8 @@ func (f *Feed) resetLocked(sequence uint64) {
 	f.changed.Notify()
 }
 
-// after returns a copy of the commit after from, or a channel to wait on if there is none yet. It
-// returns neither if the commit is no longer cached.
+// after returns a copy of the first commit after sequence number from, or a channel to wait on if
+// there is none yet. It returns neither if the commit is no longer cached.
 func (f *Feed) after(from uint64) (store.Commit, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

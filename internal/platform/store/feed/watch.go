@@ -59,7 +59,8 @@ func (w *watcher) Next(ctx context.Context) (store.Commit, error) {
 	return store.Commit{}, w.err
 }
 
-// step returns the next commit, or a zero commit after waiting or reading the log.
+// step returns the next commit if it is in memory. Otherwise it waits for one or reads the database's
+// log, and returns a zero commit so that the caller tries again.
 func (w *watcher) step(ctx context.Context) (c store.Commit, err error) {
 	if len(w.pending) > 0 {
 		c, w.pending = w.pending[0], w.pending[1:]

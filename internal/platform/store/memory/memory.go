@@ -73,7 +73,7 @@ func New(o Options) *Backend {
 	}
 }
 
-// Open returns a new handle. Closing it stops its watchers and does not affect other handles.
+// Open returns a new Store that shares b's data. Closing it stops only its own watchers.
 func (b *Backend) Open() *Store {
 	return &Store{backend: b, done: make(chan struct{})}
 }

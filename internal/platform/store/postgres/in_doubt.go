@@ -40,7 +40,8 @@ func (w *writer) resolveInDoubt(batch []*queue.Request, lost *inDoubtError) {
 	}
 }
 
-// committed reports whether the apply records in found show that the commit succeeded.
+// committed reports whether the unacknowledged COMMIT took effect. found holds the committed requests
+// that were read back from the database, by apply ID.
 func (e *inDoubtError) committed(found map[string]applyRecord) bool {
 	for _, c := range e.commits {
 		if found[c.ApplyID].sequence == c.Sequence {
@@ -50,7 +51,8 @@ func (e *inDoubtError) committed(found map[string]applyRecord) bool {
 	return false
 }
 
-// lookupWithRetry retries lookup until it succeeds, ctx is done or the store is closed.
+// lookupWithRetry asks the database which requests of the batch were committed. It retries until it
+// succeeds, ctx is done or the store is closed.
 func (w *writer) lookupWithRetry(ctx context.Context, batch []*queue.Request) (map[string]applyRecord, error) {
 	backoff := newBackoff()
 	for {

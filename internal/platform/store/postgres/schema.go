@@ -28,7 +28,7 @@ func (db *database) readHead(ctx context.Context, conn *pgx.Conn) (head, error) 
 	return h, nil
 }
 
-// checkHead verifies that h has a supported format and the incarnation that was originally opened.
+// checkHead verifies that metadata h has a supported format and is from the store first opened.
 func (db *database) checkHead(h head) error {
 	if err := dataformat.Check(h.version); err != nil {
 		return err

@@ -11,8 +11,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// tailLog copies the commits of all processes into the feed until the store is closed. It uses a
-// dedicated connection.
+// tailLog follows the database's commit log on a dedicated connection, and passes the commits of all
+// processes to this store's watchers until the store is closed.
 func (s *Store) tailLog() {
 	backoff := newBackoff()
 	lost := false
@@ -74,7 +74,7 @@ func (s *Store) listen(conn *pgx.Conn) (listening bool, _ error) {
 	return true, nil
 }
 
-// awaitCommit waits for notification of a commit that the feed lacks, or for the poll interval.
+// awaitCommit waits until PostgreSQL announces an unseen commit, or the poll interval passes.
 func (s *Store) awaitCommit(conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(s.db.alive, s.db.options.timeouts.poll)
 	defer cancel()

@@ -27,8 +27,8 @@ func (s *Store) logBounds(ctx context.Context) (newest, floor uint64, err error)
 	return newest, floor, err
 }
 
-// awaitLog retries until it has read commits after from. If the server has lost them, tailLog
-// invalidates the feed, which cancels ctx.
+// awaitLog reads the commits after sequence number from, retrying until it gets some. If the server
+// has lost those commits, tailLog ends the wait by causing ctx to be canceled.
 func (s *Store) awaitLog(ctx context.Context, from uint64) (commits []store.Commit, err error) {
 	backoff := newBackoff()
 	for {

@@ -72,8 +72,8 @@ func (w *writer) writeBatch(batch []*queue.Request) {
 	w.inDoubt.AddAbandoned(batch)
 }
 
-// failBatch fails a batch that wrote nothing. A retry of an in-doubt Apply gets store.ErrUnknown
-// again.
+// failBatch fails every request of a batch that wrote nothing. A request whose earlier attempt may
+// have been committed gets store.ErrUnknown again.
 func (w *writer) failBatch(batch []*queue.Request, cause error) {
 	cause = classifyError(cause)
 	for _, r := range batch {
@@ -182,8 +182,8 @@ func (w *writer) begin(batch []*queue.Request) (*transaction, error) {
 	return t, nil
 }
 
-// readQueries returns the first round trip. The lock is a separate statement, so that the later ones
-// see all commits by its previous holders.
+// readQueries returns the statements that take the write lock and read the state that t needs. The
+// lock is a separate statement, so that the reads see all commits by its previous holders.
 func (w *writer) readQueries(t *transaction) *pgx.Batch {
 	q, b := &w.db.queries, &pgx.Batch{}
 	b.Queue(q.begin)
@@ -257,7 +257,7 @@ func (w *writer) fillConflicts(ctx context.Context, t *transaction) error {
 	return rows.Err()
 }
 
-// writeQueries returns the second round trip: the writes, the notification and COMMIT.
+// writeQueries returns the statements that write t's changes, notify listeners and commit.
 func (w *writer) writeQueries(t *transaction) *pgx.Batch {
 	q, b := &w.db.queries, &pgx.Batch{}
 	rows := t.queueLog(q, b, w.db.options.Now)

@@ -102,7 +102,8 @@ func (q *Queue) Apply(ctx context.Context, a store.Apply) (store.Result, error) 
 	}
 }
 
-// abandon cancels r or, if the writer has claimed it, waits up to cancelGrace for its result.
+// abandon handles a request whose caller's context is done. It cancels r if r is still queued. If r
+// is already being committed, it waits up to cancelGrace for the result.
 func (q *Queue) abandon(ctx context.Context, r *Request) (store.Result, error) {
 	if r.claimed.CompareAndSwap(false, true) {
 		return store.Result{}, ctx.Err()
@@ -147,8 +148,8 @@ func (q *Queue) Close() {
 	notify.Signal(q.wake)
 }
 
-// NextBatch waits for requests and claims them. It returns an empty batch if idle fires first. After
-// Close, it fails the remaining requests and reports closed.
+// NextBatch waits for queued requests and takes a batch to commit. It returns an empty batch if the
+// idle timer fires first. After Close, it fails the remaining requests and reports closed.
 func (q *Queue) NextBatch(idle <-chan time.Time) (batch []*Request, closed bool) {
 	for {
 		batch, closed := q.dequeue()
@@ -192,11 +193,12 @@ func (q *Queue) dequeue() (batch []*Request, closed bool) {
 	return batch, false
 }
 
-// maxInDoubt limits the size of an InDoubtSet. If an evicted ID is retried while the database is
-// failing, the resulting "nothing was written" error is true only of the retry.
+// maxInDoubt limits how many writes with an unknown outcome are remembered. If a forgotten one is
+// retried while the database is failing, the "nothing was written" error is true only of the retry.
 const maxInDoubt = 4096
 
-// InDoubtSet holds the apply IDs that returned store.ErrUnknown and have not been looked up since.
+// InDoubtSet holds the IDs of writes that may or may not have been committed: they failed with
+// store.ErrUnknown and have not been looked up in the database since.
 type InDoubtSet map[string]bool
 
 // Add adds id, evicting an arbitrary ID if the set is full.

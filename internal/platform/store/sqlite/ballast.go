@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ballastHeadroom is the number of bytes that must remain free after the ballast is allocated, so
-// that the ballast itself does not fill the disk.
+// ballastHeadroom is the number of bytes that must remain free after allocating the ballast (the file
+// that reserves emergency disk space), so that the ballast itself does not fill the disk.
 const ballastHeadroom = 1 << 20
 
 // ballast is a file that reserves disk space. It is released when a write finds the disk full, and
@@ -27,8 +27,8 @@ func newBallast(o Options) *ballast {
 	return &ballast{path: o.Path + ".ballast", size: o.Ballast}
 }
 
-// release marks the disk full and frees all but one eighth of the ballast. It reports whether it
-// freed any space.
+// release records that the disk is full, and frees seven eighths of the reserved disk space so that
+// essential writes can proceed. It reports whether it freed any space.
 func (b *ballast) release() bool {
 	b.full.Store(true)
 	return b.allocatedBytes() > b.size/8 && os.Truncate(b.path, b.size/8) == nil
@@ -45,7 +45,7 @@ func (b *ballast) restore() bool {
 	return b.full.Load() && b.allocate() == nil
 }
 
-// allocate reserves the space, and marks the disk full if that fails.
+// allocate sets disk space aside for emergencies. If that fails, it records that the disk is full.
 func (b *ballast) allocate() error {
 	err := b.reserve()
 	b.full.Store(err != nil)

@@ -31,7 +31,7 @@ func (s *Store) detectExternalWrites() {
 	s.feed.Invalidate(p.sequence, fmt.Errorf("another program modified the store: %w", store.ErrTooOld))
 }
 
-// initDataVersion records the data_version of a newly opened engine.
+// initDataVersion saves SQLite's data_version counter, to detect later writes by other programs.
 func (s *Store) initDataVersion(e *engine) error {
 	if err := e.writer.QueryRowContext(context.Background(), "PRAGMA data_version").Scan(&s.dataVersion); err != nil {
 		return fmt.Errorf("cannot read the SQLite data_version: %w", err)

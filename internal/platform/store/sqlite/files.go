@@ -73,7 +73,7 @@ func lockDatabase(f *os.File) error {
 	return nil
 }
 
-// trackWAL records the WAL files of a newly opened engine.
+// trackWAL remembers the current write-ahead log files, so that check can detect their removal.
 func (f *openFiles) trackWAL() error {
 	wal := map[string]fs.FileInfo{}
 	for _, path := range []string{f.path + "-wal", f.path + "-shm"} {

@@ -52,7 +52,8 @@ func (t *transaction) pruneBySize(o Options) error {
 	return t.raiseFloor(upto, freed)
 }
 
-// raiseFloor deletes the changes up to sequence floor. freed is their total size in bytes.
+// raiseFloor deletes the change history up to commit sequence floor, which becomes the oldest point
+// from which a watch can start. freed is the size of the deleted changes in bytes.
 func (t *transaction) raiseFloor(floor uint64, freed int64) error {
 	if floor <= t.state.floor {
 		return nil

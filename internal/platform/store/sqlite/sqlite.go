@@ -158,7 +158,7 @@ func (s *Store) start() error {
 	return nil
 }
 
-// acquireAndOpen locks the database file, creating it if necessary, and opens an engine.
+// acquireAndOpen locks the database file, creating it if necessary, and connects to it.
 func (s *Store) acquireAndOpen() (*engine, logState, error) {
 	if err := s.files.acquire(); err != nil {
 		return nil, logState{}, err
@@ -166,7 +166,7 @@ func (s *Store) acquireAndOpen() (*engine, logState, error) {
 	return s.openEngine()
 }
 
-// openEngine opens an engine on the locked file and tracks its WAL files.
+// openEngine connects to the already locked database, and remembers its write-ahead log files.
 func (s *Store) openEngine() (*engine, logState, error) {
 	e, p, err := connect(s.options)
 	if err != nil {

@@ -123,7 +123,7 @@ func (t *transaction) writeOne(c *store.Commit, w store.Write) error {
 	return nil
 }
 
-// finish prunes the log and updates the head row.
+// finish prunes the commit log and saves the log's new bounds and size in the head table.
 func (t *transaction) finish(o Options) error {
 	if err := t.pruneByAge(o); err != nil {
 		return err

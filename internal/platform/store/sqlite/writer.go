@@ -38,8 +38,8 @@ func (s *Store) runWriter() {
 	}
 }
 
-// writeBatch commits the batch in one transaction. If the disk is full, it releases the ballast and
-// retries once.
+// writeBatch commits the batch in one transaction. If the disk is full, it frees the disk space that
+// the store reserved for this case and retries once.
 func (s *Store) writeBatch(batch []*queue.Request) {
 	if s.needsReopen {
 		if err := s.reopen(); err != nil {
@@ -224,8 +224,8 @@ func (s *Store) resolveRequest(t *transaction, r *queue.Request, cause error) {
 	r.Complete(result, err)
 }
 
-// reopen replaces the engine. It commits a write before allowing reads, so that all visible data is
-// durable. If the disk is not writable, the old engine continues to serve reads.
+// reopen replaces the database connections. It commits a write before allowing reads, so that all
+// visible data is durable. If the disk is not writable, the old connections keep serving reads.
 func (s *Store) reopen() error {
 	if err := s.checkFiles(); err != nil {
 		return err

@@ -127,7 +127,7 @@ func testCanceledContext(t *testing.T, h Harness) {
 	wantError(t, err, context.Canceled)
 }
 
-// testHandles checks that a second handle either shares the first one's documents or fails to open.
+// testHandles checks that opening a store a second time either shares its documents or fails.
 func testHandles(t *testing.T, h Harness) {
 	one := openFixture(t, h)
 	v := one.mustApply(put("a", 0, `1`))

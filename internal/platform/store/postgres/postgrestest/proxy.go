@@ -71,7 +71,8 @@ func (p *Proxy) close() {
 	p.running.Wait()
 }
 
-// Arm makes the proxy drop the next connection on which a client sends, at c's byte limits.
+// Arm schedules a connection failure: the proxy picks the next connection on which a client sends
+// data, and closes it after forwarding the number of bytes that c allows.
 func (p *Proxy) Arm(c Cut) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
