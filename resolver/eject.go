@@ -128,7 +128,7 @@ func (p *pool) summarizeLocked() (s poolSummary) {
 }
 
 // tryEjectLocked temporarily stops using endpoint n, updates the totals in s and returns true. It
-// returns false if too many endpoints are already ejected or n fails no more than the others.
+// returns false if n is already ejected, too few would remain, or n's soft failures match its peers'.
 func (p *pool) tryEjectLocked(n *endpointStats, reason EjectionReason, now time.Duration, s *poolSummary) bool {
 	if n.ejected.Load() {
 		return false

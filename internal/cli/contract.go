@@ -23,7 +23,7 @@ type contractTestCmd struct {
 }
 
 // Run tests proposed health-check settings against recorded health data. It exits with ExitFailed if
-// they are unsafe or remove more instances, and with ExitInconclusive if data is insufficient.
+// they are unsafe or cause a new ejection or guard trip, and ExitInconclusive on too little data.
 func (cmd *contractTestCmd) Run(c *invocation) error {
 	m, err := c.readContract(cmd.File)
 	if err != nil {

@@ -86,8 +86,8 @@ func (l Loop) Run(ctx context.Context) {
 
 // backoff returns the wait before reconnecting: minDelay plus random jitter. After an unexpected
 // disconnection many clients reconnect together, so the jitter spans at least Spread. If the server
-// redirected the client or chose its delay, a tenth of minDelay is enough to separate clients that
-// were given the same delay.
+// redirected the client or chose its delay, Spread is ignored and the jitter spans at least a tenth
+// of minDelay, to separate clients that were given the same delay.
 func (l Loop) backoff(attempt int, minDelay time.Duration, redirected bool) time.Duration {
 	limit := min(cmp.Or(l.MaxBackoff, backoffCap), backoffBase<<min(attempt, 10))
 	if minDelay > 0 || redirected {

@@ -121,7 +121,7 @@ func (h *Entry) applyShrinkCap(before *Entry, now time.Duration) {
 }
 
 // inherit records which endpoints of before were listed only before the control plane's store was
-// replaced or restored. Their absence from the new store's views is not a removal.
+// replaced. Their absence from the new store's views is subject to the limit on removals.
 func (h *Entry) inherit(before *Entry) {
 	foreign := before.received.Version.Compare(h.received.Version) == view.Incomparable
 	if !foreign && len(before.inherited) == 0 {

@@ -54,8 +54,8 @@ func (l *serverList) record(address string, accepted bool) {
 	}
 }
 
-// relaysFailed reports whether the client has failed to connect to relays, in which case the control
-// plane should serve it instead of redirecting it to one.
+// relaysFailed reports whether relays are disabled or every announced one has failed, in which case
+// the control plane should serve this client instead of redirecting it to one.
 func (l *serverList) relaysFailed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

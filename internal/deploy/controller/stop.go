@@ -276,7 +276,7 @@ func (st *stopper) otherRevisions(name string) []string {
 	return out
 }
 
-// checkStoppable fails if a revision other than keepRevision has an instance on an unreachable host.
+// checkStoppable fails if an unreachable host has an instance that is leaving or not of keepRevision.
 // This keeps gateways from queueing requests for a stop that cannot complete.
 func (st *stopper) checkStoppable(keepRevision string) error {
 	w := st.op.world()

@@ -16,7 +16,7 @@ const maxEarlierIncarnations = 16 // limits the length of Fence.Earlier
 type Fence struct {
 	// Current is the last accepted epoch, or zero if there is none.
 	Current view.Epoch `json:"current"`
-	// Earlier has the highest epoch seen before each time the store was recreated or restored, newest
+	// Earlier has the highest epoch seen before each time the store was replaced by a new one, newest
 	// first, so that stale leaders of those earlier stores are also rejected.
 	Earlier []view.Epoch `json:"earlier,omitempty"`
 }

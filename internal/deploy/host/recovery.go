@@ -44,7 +44,7 @@ func findMainProcesses(marker string) (map[string]process.Found, error) {
 // rebuildSlotsLocked recreates corrupt slot records from their instances' records or processes, and
 // the missing slot record of any running instance with a valid record. If several instances claim a
 // slot, it copies the assignment with the highest restart generation. If they belong to different
-// revisions, it copies that of the instance that started last.
+// revision UIDs, it copies that of the instance that started last.
 func (rc *recovery) rebuildSlotsLocked() {
 	found := map[string]slotRecord{} // keyed by slot
 	started := map[string]uint64{}   // start time of the process behind each found record

@@ -12,10 +12,10 @@ type DampingDelay struct{ Probes, Outcomes int }
 // Never is the delay for a failure rate that is too low to cause an ejection.
 const Never = 1 << 30
 
-// Damping returns how long it takes to eject a healthy instance that starts to fail completely.
+// Damping returns the time to eject an instance that fails completely after a perfect history.
 func (c Contract) Damping() DampingDelay { return c.DampingAt(1000) }
 
-// DampingAt returns how long it takes to eject a healthy instance that starts to fail at failRate.
+// DampingAt returns the time to eject an instance that fails at failRate after a perfect history.
 func (c Contract) DampingAt(failRate Permille) DampingDelay {
 	t := Prepare(c)
 	return DampingDelay{Probes: t.probeDelay(failRate), Outcomes: t.outcomeDelay(failRate)}

@@ -27,7 +27,7 @@ const listingsToConfirm = 2
 
 // Sync updates the registry to match a source's list of instances. explained reports whether an
 // omitted instance is known to have exited or been asked to stop. If other omissions exceed
-// maxUnexplainedShare of a service, even one with a single instance, a second list must confirm them.
+// maxUnexplainedShare of a service's instances in the scope (even one), a second list must agree.
 func (r *Registry) Sync(l Listing, explained func(Instance) bool) SyncResult {
 	var out SyncResult
 	listed := make(map[string]bool, len(l.Instances))

@@ -22,18 +22,18 @@ var (
 )
 
 // Mark is the highest leader epoch and version that a client has accepted from one incarnation of the
-// control plane's store. Recreating or restoring the store starts a new incarnation.
+// control plane's store. Recreating the store starts a new incarnation; restoring a backup does not.
 type Mark struct {
 	Epoch view.Epoch `json:"epoch"`
 	// Version is the route table version, or zero if no table was applied.
 	Version view.Version `json:"version"`
 }
 
-// Marks lists the highest leader epoch accepted from each incarnation of the store (a restore starts
-// a new one), most recently seen last. It is immutable.
+// Marks lists the highest leader epoch accepted from each incarnation of the store (recreating it
+// starts a new one), most recently seen last. It is immutable.
 type Marks []Mark
 
-// MaxMarks limits for how many recreated or restored stores a client remembers the highest epoch.
+// MaxMarks limits for how many store incarnations a client remembers the highest epoch.
 const MaxMarks = 8
 
 // Last returns the epoch of the leader that the client accepted most recently, or zero.
@@ -63,7 +63,7 @@ func (m Marks) ObserveEpoch(e view.Epoch, authenticated bool) (next Marks, forei
 }
 
 // Check returns an error if updates from the leader with epoch e must be rejected. foreign is true if
-// that leader uses a different store incarnation than the last one, for example after a restore.
+// that leader uses a different store incarnation than the last one, as when the store is recreated.
 func (m Marks) Check(e view.Epoch, authenticated bool) (foreign bool, err error) {
 	last := m.Last()
 	if last.IsZero() {

@@ -103,7 +103,7 @@ type ApplyOptions struct {
 
 // ApplyResult describes the effects of an update that a client should report.
 type ApplyResult struct {
-	// NewIncarnation is true if the sender's store differs from the last one seen, as after a restore.
+	// NewIncarnation is true if the sender's store has a different ID than the last one seen.
 	NewIncarnation bool
 	// Orphaned lists, sorted, the services newly missing from the table but still served from cache.
 	Orphaned []string

@@ -14,7 +14,7 @@ import (
 )
 
 // Grace is how long the controller waits for connected callers to acknowledge an instance's removal
-// before stopping it, counted from the removal's publication. Gateways are awaited without limit.
+// before stopping it, counted from the removal's publication. What gateways may use is never stopped.
 const Grace = 15 * time.Second
 
 // MaxExtension limits how long an operation such as a deploy waits beyond Grace for disconnected

@@ -74,7 +74,7 @@ func (w *Watch) attachLocked(c *Consumer) {
 }
 
 // Begin starts accepting views from the leader with epoch e. It drops views that came from another
-// incarnation of the store, such as the one before a restore.
+// incarnation of the store, such as the one before it was recreated.
 func (w *Watch) Begin(e view.Epoch) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -257,7 +257,7 @@ func addOnce(l *alert.List, a alert.Alert) {
 }
 
 // findRegression returns an alert if, between old and cur, a gateway or client lost its routes or
-// endpoints or went back to an older version of them. Otherwise it returns the zero Alert.
+// endpoints, went back to an older version, or drifted from the published routes; else a zero Alert.
 func findRegression(service string, key routerKey, old, cur routerState) alert.Alert {
 	switch {
 	case key.role == roleGateway && !old.serving.IsZero() && cur.serving.IsZero():

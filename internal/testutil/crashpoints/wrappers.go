@@ -100,7 +100,7 @@ func (w *faultInjectingStore) Apply(ctx context.Context, a store.Apply) (res sto
 }
 
 // applyName names a store transaction after the records that it writes. It returns "" if they are all
-// membership, leadership or event records, which are exempt from faults.
+// membership or leadership records or added events, which are exempt from faults.
 func applyName(a store.Apply) string {
 	var names []string
 	for _, w := range a.Writes {

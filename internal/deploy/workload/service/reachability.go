@@ -207,7 +207,7 @@ func (h routeHistory) plansSince(counter uint64) []routetable.Route {
 }
 
 // Publish returns a routes record with plan as the current route. The record keeps previous routes
-// only if a known gateway may still use them.
+// if a known gateway may still use them, and always keeps the one that plan replaces.
 func (s *Snapshot) Publish(plan routetable.Route, sagaID, reason string, w *World) Routes {
 	plan.Sequence = 0
 	next := Routes{Service: s.Service, Plan: plan, Saga: sagaID, Reason: reason}
