@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// minReady is the default --min-ready, which is subtracted from the measured times.
+// The benchmark times this many deploys. Each must wait minReady (the default --min-ready) for its
+// instance to stay healthy, and should take at most maxDeployOverhead longer than that.
 const (
 	minReady          = 3 * time.Second
 	maxDeployOverhead = 300 * time.Millisecond

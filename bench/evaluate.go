@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// Discovery performance targets for a region of 60,000 instances.
+// Performance targets for evaluating the health of a region of 60,000 instances.
 const (
 	minRowRate        = 1.2e6 // request summaries ingested per second on one core
 	maxPartialPass    = 10e6  // ns per pass with 1% of instances changed
@@ -16,10 +16,12 @@ const (
 	targetSize        = "=60000"
 )
 
+// evaluateSizes are the suffixes of the sub-benchmark names, which give the number of instances.
 var evaluateSizes = []string{"=10000", targetSize, "=240000"}
 
-// evaluateRow is one row of the health-evaluation report. It names a Go benchmark, how to scale and
-// format its result, and the target that met checks. figure is the row's label.
+// evaluateRow is a report row, labeled figure, that shows one metric (unit) of the Go benchmarks
+// matching pattern in pkg. The value is multiplied by scale for display. target describes the goal,
+// and met reports whether the unscaled value reaches it.
 type evaluateRow struct {
 	figure, pkg, pattern, unit, benchtime string
 	scale                                 float64
@@ -40,6 +42,7 @@ func evaluateRows() []evaluateRow {
 	}
 }
 
+// benchEvaluate measures the time and memory needed to evaluate the health of a region's instances.
 func benchEvaluate(ctx context.Context, b *bench) (*section, error) {
 	t := table{head: []string{"metric", "10,000", "60,000", "240,000", "target at 60,000", "met"}}
 	for _, row := range evaluateRows() {

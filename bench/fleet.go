@@ -26,7 +26,7 @@ type fleetGateway struct {
 	name, address, hostListen string // clients connect to address, and hosts to hostListen
 }
 
-// startFleet starts a fleet and deploys two revisions of the backend as "bench".
+// startFleet starts a control plane, two gateways and a host, and deploys service "bench" twice.
 func (b *bench) startFleet(ctx context.Context) (*fleet, error) {
 	backend, err := b.buildBackend(ctx)
 	if err != nil {

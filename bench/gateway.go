@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Gateway targets, as ratios to Caddy.
+// Targets for the gateway's throughput and p99 latency, each divided by Caddy's.
 const (
 	minThroughputRatio = 1.3
 	maxP99Ratio        = 1.0

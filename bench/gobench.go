@@ -9,10 +9,11 @@ import (
 	"time"
 )
 
-// maxReconcileTime is the target for one pass over 1,000 unchanged services.
+// maxReconcileTime is the target time for the controller to check 1,000 unchanged services.
 const maxReconcileTime = 200 * time.Millisecond
 
-// goBench runs Go benchmarks and returns each run's value for unit, keyed by benchmark name.
+// goBench runs the Go benchmarks in pkg that match pattern. It returns every run's value of the
+// metric unit, such as "ns/op", keyed by benchmark name.
 func (b *bench) goBench(ctx context.Context, pkg, pattern, unit, benchtime string) (map[string][]float64, error) {
 	out, err := runCommand(ctx, "..", "go", "test", "-run", "^$", "-bench", pattern,
 		"-benchtime", benchtime, "-count", strconv.Itoa(b.runs), "-timeout", "9m", pkg)

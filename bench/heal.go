@@ -27,10 +27,10 @@ type corruption struct {
 	apply func(context.Context, *healFleet) error
 }
 
-// healFleet is a fleet whose route tables are corrupted and repaired.
+// healFleet is a running cluster whose route tables are corrupted to measure how fast it recovers.
 type healFleet struct {
 	*fleet
-	tables [2]string // the first gateway's table file: previous and current revision
+	tables [2]string // the first gateway's route file, as saved for revisions 1 and 2
 	file   string    // path of that file
 }
 
@@ -94,8 +94,8 @@ func (h *healFleet) prepare(ctx context.Context) error {
 	return nil
 }
 
-// corruptFile kills the first gateway and overwrites its route table, or deletes it if the content is
-// empty.
+// corruptFile returns a function that kills the first gateway and overwrites its route table file
+// with the result of content. An empty result deletes the file.
 func corruptFile(content func(*healFleet) string) func(context.Context, *healFleet) error {
 	return func(_ context.Context, h *healFleet) error {
 		h.gateways[0].kill()
@@ -106,7 +106,7 @@ func corruptFile(content func(*healFleet) string) func(context.Context, *healFle
 	}
 }
 
-// corruptStore kills the control plane and runs a SQL statement on its store.
+// corruptStore returns a function that kills the control plane and runs the SQL on its store.
 func corruptStore(statement string) func(context.Context, *healFleet) error {
 	return func(ctx context.Context, h *healFleet) error {
 		h.kill()
@@ -124,7 +124,7 @@ type healResult struct {
 	misrouted int // responses from the wrong revision, excluding errors
 }
 
-// heal applies d, restarts the killed process and times the repair of the routes.
+// heal corrupts a route table with d, restarts the process that d killed, and times the repair.
 func (h *healFleet) heal(ctx context.Context, d corruption) (healResult, error) {
 	if err := d.apply(ctx, h); err != nil {
 		return healResult{}, err

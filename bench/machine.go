@@ -48,7 +48,7 @@ func commit() string {
 // ticksPerSecond is USER_HZ, the unit of CPU time in /proc.
 const ticksPerSecond = 100
 
-// processCPU returns the CPU time used by a process, in ticks.
+// processCPU returns the CPU time used by a process, in clock ticks of 10 ms.
 func processCPU(pid int) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -64,7 +64,7 @@ func processCPU(pid int) (int64, error) {
 	return user + system, err
 }
 
-// machineCPU returns the CPU time used by all processes, in ticks.
+// machineCPU returns the CPU time used by all processes, in clock ticks of 10 ms.
 func machineCPU() (int64, error) {
 	b, err := os.ReadFile("/proc/stat")
 	if err != nil {

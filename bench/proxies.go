@@ -114,7 +114,7 @@ func (b *bench) startHAProxy(_ context.Context, listen, backend string) (*proces
 	return startProcess(nil, name, "-db", "-q", "-f", file)
 }
 
-// startGo returns a function that builds and starts a proxy from this module.
+// startGo returns a function that builds and starts the Go proxy in the directory named command.
 func (b *bench) startGo(command string) func(ctx context.Context, listen, backend string) (*process, error) {
 	return func(ctx context.Context, listen, backend string) (*process, error) {
 		program, err := b.build(ctx, ".", "./"+command)

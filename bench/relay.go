@@ -2,7 +2,7 @@ package main
 
 import "context"
 
-// maxBytesPerSubscriber is the relay's memory target, excluding the transport.
+// maxBytesPerSubscriber is a relay's memory target per subscribed client, excluding the connection.
 const maxBytesPerSubscriber = 24 << 10
 
 func benchRelayMemory(ctx context.Context, b *bench) (*section, error) {

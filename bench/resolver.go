@@ -4,9 +4,9 @@ import "context"
 
 // Resolver performance targets.
 const (
-	maxPick      = 100  // ns
-	maxPickP99   = 1000 // ns
-	maxColdStart = 50e6 // ns
+	maxPick      = 100  // ns to pick an endpoint, on average
+	maxPickP99   = 1000 // ns to pick an endpoint, at the 99th percentile
+	maxColdStart = 50e6 // ns from Open to the first pick, using the disk cache
 )
 
 const resolverPackage = "./resolver"

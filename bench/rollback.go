@@ -13,7 +13,7 @@ import (
 // Latency targets for a rollback to a revision whose instances are still running.
 const (
 	maxRollback       = 50 * time.Millisecond
-	maxRollbackFsyncs = 10 // multiple of the fsync p99
+	maxRollbackFsyncs = 10 // limit on the rollback p99, as a multiple of the disk's fsync p99
 )
 
 // benchRollback alternates between two running revisions. It measures the time from the API call to
@@ -57,7 +57,7 @@ func benchRollback(ctx context.Context, b *bench) (*section, error) {
 	}}, nil
 }
 
-// watchDelay postpones watching a rollback, so that the watcher does not compete with it for CPU.
+// watchDelay is the wait before reading a rollback's progress, so that reading does not slow it.
 const watchDelay = 50 * time.Millisecond
 
 // rollback rolls back to a revision that is still running. It returns the times from the API call
@@ -83,7 +83,7 @@ func (f *fleet) rollback(ctx context.Context, to string) (acknowledged, finished
 	return elapsed["publish"].Sub(startedAt), elapsed["record"].Sub(startedAt), err
 }
 
-// stepFinishTimes waits for a generation to succeed and returns when each step finished.
+// stepFinishTimes waits for the given generation's rollout, and returns when each step finished.
 func (f *fleet) stepFinishTimes(ctx context.Context, generation int) (map[string]time.Time, error) {
 	body, err := f.watch(ctx, generation)
 	if err != nil {
@@ -138,7 +138,7 @@ func (s *fsyncSampler) sample(n int) error {
 	return nil
 }
 
-func (s *fsyncSampler) close() { s.file.Close() } // scratch file
+func (s *fsyncSampler) close() { s.file.Close() } // the error is ignored, as the data is not needed
 
 // percentile returns the p-quantile of all, for p between 0 and 1.
 func percentile(all []time.Duration, p float64) time.Duration {

@@ -17,7 +17,7 @@ func median[T cmp.Ordered](all []T) T {
 	return s[(len(s)-1)/2]
 }
 
-// ratios divides two series element by element.
+// ratios returns over[i]/under[i] for each index that both slices have.
 func ratios(over, under []float64) []float64 {
 	all := make([]float64, 0, len(over))
 	for i := range min(len(over), len(under)) {

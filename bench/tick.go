@@ -5,6 +5,7 @@ import (
 	"fmt"
 )
 
+// tickNote is printed below benchTick's results. A tick is one second of health evaluation work.
 const tickNote = `The figure is process CPU time (getrusage, with garbage collection at the daemon's GOGC=400),
 averaged over 120 ticks in real time. There are 450 services, 50 instances per host, and 9 or 90
 probers. In every second one host replaces one instance, every host sends a heartbeat, every
@@ -18,7 +19,8 @@ Excluded: gRPC, TLS, assignment token checks, delivery to subscribers (see views
 rows (see evaluate), and the deployment controller, which still reads every instance several times a
 second. This is therefore not the cost of a whole leader.`
 
-// benchTick measures the CPU time of one second of discovery work at 6,000 and 60,000 instances.
+// benchTick measures the CPU time of a tick, the control plane's once-a-second cycle of evaluating
+// health and publishing endpoints, at 6,000 and 60,000 instances.
 func benchTick(ctx context.Context, b *bench) (*section, error) {
 	// One sample takes over three minutes, so each is a separate run with its own timeout.
 	once := *b

@@ -14,8 +14,8 @@ const (
 	idleFor    = 10 * time.Second
 )
 
-// benchUp measures startup with an empty data directory. The first run, which loads the binary from
-// disk, is included.
+// benchUp measures the idle memory of `fairlead up`, and its startup time with an empty data
+// directory. The first run, which loads the binary from disk, is included.
 func benchUp(ctx context.Context, b *bench) (*section, error) {
 	if _, err := b.build(ctx, "..", "./cmd/fairlead"); err != nil {
 		return nil, err
@@ -43,7 +43,7 @@ func benchUp(ctx context.Context, b *bench) (*section, error) {
 		"Memory is RssAnon of the `fairlead up` process after %s idle. The binary is %.1f MiB.", idleFor, float64(info.Size())/(1<<20))}}, nil
 }
 
-// measureIdle records idle memory with no services and with one.
+// measureIdle adds an idle cluster's memory use to t, before and after deploying one service.
 func (b *bench) measureIdle(ctx context.Context, t *table) error {
 	p, err := b.up(ctx)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// fanout is a view server process and a second process that runs its subscribers.
+// fanout is a pair of processes: a server that streams endpoint lists, and its simulated clients.
 type fanout struct {
 	server             *exec.Cmd
 	in                 io.WriteCloser
@@ -25,21 +25,23 @@ type fanout struct {
 	syncTime           time.Duration // until all subscribers had their initial views
 }
 
-// fanoutResult holds the view server's measurements for one benchmark command.
+// fanoutResult holds the measurements that the ./fanout server prints after one command. Churned is
+// set only by the "churn" command, which changes endpoints continuously.
 type fanoutResult struct {
 	P99, P999 float64 // acknowledgement latency in ms
 	Churned   *struct {
 		Changes                int
-		Withdrawals, Additions int64   // acknowledgement counts
+		Withdrawals, Additions int64   // acknowledgements of endpoint removals and additions
 		In5, In15, In30        float64 // fraction acknowledged within 5, 15 and 30 s
-		Window, Behind         float64 // seconds: longest deferral, and final catch-up time
+		Window, Behind         float64 // seconds: longest publishing delay; last change to last ack
 	}
 	Bytes             int64   // sent to subscribers
 	CPU               float64 // seconds
 	HeapKiB, StackKiB int64
 }
 
-// startFanout starts a view server (Fairlead or xDS) and waits for its subscribers to sync.
+// startFanout runs program (the ./fanout binary) as a Fairlead or xDS server, and again as its
+// subscribers. It waits until they have their initial data. endpoints is the number per service.
 func (b *bench) startFanout(ctx context.Context, program string, useFairlead bool, subscribers, endpoints int) (_ *fanout, err error) {
 	address, err := freeAddress()
 	if err != nil {
@@ -126,7 +128,7 @@ func (c *fanout) measureFailures(n int) (p99, p999, bytes, cpu float64, err erro
 	return median(a), median(aa), median(bs), median(cs), nil
 }
 
-// benchViews measures the propagation of changes to many subscribers.
+// benchViews measures how fast changes to views (services' endpoint lists) reach many subscribers.
 func benchViews(ctx context.Context, b *bench) (*section, error) {
 	program, err := b.build(ctx, ".", "./fanout")
 	if err != nil {

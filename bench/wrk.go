@@ -17,7 +17,7 @@ type wrkResult struct {
 	rate     float64       // per second
 	p50, p99 time.Duration // request latency
 	errors   int64         // socket errors and responses other than 2xx or 3xx
-	cpu      int64         // ticks that wrk itself used
+	cpu      int64         // CPU time of wrk itself, in clock ticks of 10 ms
 }
 
 // summaryScript makes wrk print machine-readable results. It adds no per-request work.
@@ -29,7 +29,7 @@ function done(summary, latency, requests)
 end
 `
 
-// wrk sends load to address for d.
+// wrk runs the wrk HTTP load generator against address for d, with host as the Host header.
 func (b *bench) wrk(ctx context.Context, address, host string, connections int, d time.Duration) (wrkResult, error) {
 	script := filepath.Join(b.dir, "summary.lua")
 	if err := os.WriteFile(script, []byte(summaryScript), 0o644); err != nil {

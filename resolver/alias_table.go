@@ -64,7 +64,7 @@ func newAliasTable(members []*member, weight func(i int) float64) aliasTable {
 	return d
 }
 
-// sample returns a weighted random slot. The table must not be empty.
+// sample uses the given random bits to choose a slot by weight. The table must not be empty.
 func (d *aliasTable) sample(random uint64) *aliasSlot {
 	s := &d.slots[(random>>32)*uint64(len(d.slots))>>32]
 	if uint32(random) <= s.threshold {

@@ -34,8 +34,8 @@ const MaxServices = 2000
 
 // Config configures a [Resolver]. On a Fairlead host, only StateDir and Services need to be set.
 type Config struct {
-	// StateDir is the directory under which views are persisted across restarts. It is required, and is
-	// created if it does not exist.
+	// StateDir is the directory in which each service's view (its endpoints, weights and health) is
+	// cached across restarts. It is required, and is created if it does not exist.
 	StateDir string
 	// Services lists the services to subscribe to, at most [MaxServices]. [Resolver.Subscribe] adds
 	// more.
@@ -54,8 +54,8 @@ type Config struct {
 	// and Zone are reported with outcomes, so that failures seen only by the callers of one revision or
 	// zone are not attributed to the instances they call.
 	Revision string
-	// Fallback maps service names to addresses that are used until the service has a view. Their
-	// outcomes are not reported.
+	// Fallback maps service names to addresses that are used until the service's endpoints are known.
+	// The outcomes of requests to these addresses are not reported to the control plane.
 	Fallback map[string][]string
 	// InitialFetchTimeout limits how long Open waits for services with no cached view and no fallback.
 	// The default is 1s; a negative value disables waiting. Open does not fail on timeout.
@@ -136,8 +136,9 @@ func (c *Config) dialOptions() []grpc.DialOption {
 	return append([]grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(c.TLS))}, c.Dial...)
 }
 
-// loadIdentity returns the client's name and dial options in views, and its certificate directory in
-// creds (nil with custom credentials). The directory may be empty, as a host may fill it later.
+// loadIdentity prepares to authenticate to the control plane. In views it sets only the client's name
+// and dial options. creds is the certificate directory, or nil if cfg has custom credentials. An
+// empty directory is not an error, because the host may write the certificate later.
 func loadIdentity(cfg *Config) (views viewclient.Config, creds *credential.Dir, err error) {
 	if cfg.hasCustomCredentials() {
 		return viewclient.Config{Name: cfg.Name, Dial: cfg.dialOptions()}, nil, nil

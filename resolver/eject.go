@@ -54,7 +54,7 @@ func (e *Ejection) validate() error {
 	return nil
 }
 
-// EjectionReason is the reason that an endpoint was ejected.
+// EjectionReason is why the client temporarily stopped using an endpoint; see [Ejection].
 type EjectionReason string
 
 const (
@@ -64,7 +64,7 @@ const (
 	EjectedStale       EjectionReason = "another instance at its address"
 )
 
-// recordOutcome counts one request's result for an endpoint, which may eject it.
+// recordOutcome counts one request's result in n. Failures may suspend use of that endpoint.
 func (p *pool) recordOutcome(n *endpointStats, o Outcome) {
 	switch o {
 	case Good:
@@ -84,8 +84,8 @@ func (p *pool) recordOutcome(n *endpointStats, o Outcome) {
 	}
 }
 
-// recordFailure adds weight to the endpoint's count of consecutive failures. Each time the count
-// reaches or passes another multiple of ConsecutiveFailures, the endpoint may be ejected.
+// recordFailure counts one failed request as weight consecutive failures of endpoint n. Whenever the
+// count crosses a multiple of ConsecutiveFailures, it tries to eject n for the given reason.
 func (p *pool) recordFailure(n *endpointStats, weight int32, reason EjectionReason) {
 	limit := int32(p.ejection.ConsecutiveFailures)
 	if now := n.failureStreak.Add(weight); now/limit != (now-weight)/limit {
@@ -93,7 +93,7 @@ func (p *pool) recordFailure(n *endpointStats, weight int32, reason EjectionReas
 	}
 }
 
-// maybeEject suspends a failing endpoint if [Ejection] allows it, and schedules a table rebuild.
+// maybeEject temporarily stops picking the failing endpoint n, if the [Ejection] limits allow it.
 func (p *pool) maybeEject(n *endpointStats, reason EjectionReason) {
 	if p.ejection.Disabled {
 		return
@@ -110,8 +110,8 @@ func (p *pool) maybeEject(n *endpointStats, reason EjectionReason) {
 
 // poolSummary aggregates the statistics of a service's endpoints.
 type poolSummary struct {
-	active, ejected int            // numbers of endpoints
-	results         outlier.Counts // active endpoints only
+	active, ejected int            // endpoints in use, and those suspended for failing
+	results         outlier.Counts // recent successes and failures of the active endpoints
 }
 
 // summarizeLocked counts active and ejected endpoints, and sums the active ones' recent requests.
@@ -152,13 +152,13 @@ func (p *pool) tryEjectLocked(n *endpointStats, reason EjectionReason, now time.
 	return true
 }
 
-// ejectionDuration returns the length of an ejection that follows the given number of earlier ones.
+// ejectionDuration returns how long to avoid a failing endpoint. Each prior ejection doubles it.
 func (p *pool) ejectionDuration(priorEjections int) time.Duration {
 	return outlier.EjectionTime(priorEjections, p.ejection.BaseDuration, p.ejection.MaxDuration)
 }
 
-// restoreExpiredLocked restores endpoints whose ejection has expired and reports whether there were
-// any.
+// restoreExpiredLocked resumes using the endpoints whose ejection period has ended, and reports
+// whether there were any. now is the time elapsed since the resolver was opened.
 func (p *pool) restoreExpiredLocked(now time.Duration) (changed bool) {
 	for _, m := range p.members {
 		if m.ejected.Load() && now >= m.ejectedUntil {
@@ -172,7 +172,8 @@ func (p *pool) restoreExpiredLocked(now time.Duration) (changed bool) {
 	return changed
 }
 
-// ejectByRateLocked ejects endpoints that reach FailureRate and reports whether there were any.
+// ejectByRateLocked suspends the endpoints whose recent failure rate reaches Ejection.FailureRate,
+// and reports whether it suspended any. now is the time elapsed since the resolver was opened.
 func (p *pool) ejectByRateLocked(now time.Duration) (changed bool) {
 	if p.ejection.Disabled {
 		return false
@@ -195,7 +196,7 @@ type EjectedEndpoint struct {
 	Remaining time.Duration
 }
 
-// ejected returns the currently ejected endpoints, sorted by ID.
+// ejected returns the endpoints that are being avoided because their requests failed, sorted by ID.
 func (p *pool) ejected() []EjectedEndpoint {
 	p.mu.Lock()
 	defer p.mu.Unlock()

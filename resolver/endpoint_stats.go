@@ -18,7 +18,7 @@ type endpointStats struct {
 	inflight      atomic.Int64
 	ejected       atomic.Bool // if set, picked only as a last resort
 	failureStreak atomic.Int32
-	// Since the last tick.
+	// Request totals since the last call to flush.
 	ok, failed, refused atomic.Uint32
 	bytes               atomic.Uint64
 	timing              outcome.Recorder
@@ -26,7 +26,7 @@ type endpointStats struct {
 
 	// Guarded by the pool's lock.
 
-	recent        outlier.Counts // exponentially decayed
+	recent        outlier.Counts // successes and failures; older ones count for less
 	ejectedUntil  time.Duration  // measured from Open
 	ejectionCount int            // consecutive ejections; each doubles the duration
 	restoredAt    time.Duration  // when the last ejection expired

@@ -7,8 +7,8 @@ var (
 	// ErrNotSubscribed means that the service is not in Config.Services and was not passed to
 	// Subscribe.
 	ErrNotSubscribed = errors.New("not subscribed to the service")
-	// ErrNoView means that the service has no view, either from the control plane or on disk, and no
-	// fallback.
+	// ErrNoView means that the service's endpoint list has been neither received from the control plane
+	// nor found on disk, and Config.Fallback has no addresses for it.
 	ErrNoView = errors.New("no endpoint list has been received from the control plane yet")
 	// ErrNoEndpoint means that the view has no usable endpoint, for example because the service was
 	// deleted or scaled to zero.

@@ -14,7 +14,7 @@ const (
 	// Connected and Disconnected report the state of the connection to Event.Server.
 	Connected    EventKind = viewclient.Connected
 	Disconnected EventKind = viewclient.Disconnected
-	// ViewApplied means that a new view of a service is in use.
+	// ViewApplied means that a new view (a service's endpoints, weights and health) is in use.
 	ViewApplied EventKind = viewclient.ViewApplied
 	// ViewRejected means that an update was rejected for Event.Reason. The cached view stays in use.
 	ViewRejected EventKind = viewclient.ViewRejected
@@ -38,7 +38,7 @@ type Event struct {
 	Version           view.Version
 	Server            string // control-plane address
 	Reason            string
-	Count             int // number of outcome rows, for OutcomesDropped
+	Count             int // for OutcomesDropped, how many request summaries were lost
 }
 
 // eventQueueSize limits the events waiting for the observer. Further events are dropped.
@@ -71,7 +71,7 @@ func (r *Resolver) runObserver(ctx context.Context) {
 	}
 }
 
-// onClientEvent forwards a connection or view event to Config.Observer.
+// onClientEvent forwards an event from the control-plane client to Config.Observer.
 func (r *Resolver) onClientEvent(e viewclient.Event) {
 	r.emit(Event{Kind: EventKind(e.Kind), Service: e.Service, Version: e.Version, Server: e.Server, Reason: e.Reason})
 }

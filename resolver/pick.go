@@ -22,8 +22,8 @@ const (
 	Failed
 	// Refused means that the connection was refused.
 	Refused
-	// Stale means that the address now belongs to a different instance, other than a restart in the
-	// same slot. It ejects the endpoint but is not reported as a failure.
+	// Stale means that the address now belongs to a different instance, and not just a restart of the
+	// picked one. The client stops using the endpoint for a while, but reports no failure.
 	Stale
 )
 
@@ -39,7 +39,7 @@ type Pick struct {
 	p *pool
 }
 
-// Endpoint returns the picked endpoint. For a fallback, only Address is meaningful.
+// Endpoint returns the picked endpoint. If it is from Config.Fallback, only Address is meaningful.
 func (p *Pick) Endpoint() view.Endpoint {
 	if p.m == nil {
 		return view.Endpoint{}
@@ -47,7 +47,7 @@ func (p *Pick) Endpoint() view.Endpoint {
 	return *p.m.Endpoint
 }
 
-// ID returns the instance ID, or "" for a fallback address.
+// ID returns the picked instance's ID, or "" if the address came from Config.Fallback.
 func (p *Pick) ID() string {
 	if p.m == nil {
 		return ""
@@ -73,7 +73,7 @@ func (p *Pick) Address() string {
 // Done records the request's outcome. Calls after the first do nothing.
 func (p *Pick) Done(o Outcome) { p.DoneWith(o, Measurement{}) }
 
-// Measurement describes one attempt. Leave a field zero if it was not measured.
+// Measurement is the size and timing of one request attempt. Leave unmeasured fields zero.
 type Measurement struct {
 	// Bytes is the approximate size of the request and response.
 	Bytes uint64
@@ -132,7 +132,7 @@ func (p *Pick) Exclude() Option {
 	return Exclude(p.ID())
 }
 
-// Instance selects the instance with the given ID, which must be in rotation.
+// Instance restricts a pick to the instance with the given ID, which must have a positive weight.
 func Instance(id string) Option { return Option{optInstance, id} }
 
 // Revision selects the instances of the named revision.
@@ -145,11 +145,11 @@ func Tag(name string) Option { return Option{optTag, name} }
 // RequireVerified selects only endpoints whose health has been confirmed; see [Verified].
 func RequireVerified() Option { return Option{kind: optRequireVerified} }
 
-// PreferVerified is like [RequireVerified], but has no effect if no verified endpoint matches.
+// PreferVerified picks an endpoint whose health is confirmed if possible, and any other if not.
 func PreferVerified() Option { return Option{kind: optPreferVerified} }
 
-// Retry charges the pick to the service's [RetryBudget]. If the budget is exhausted, the pick fails
-// with [ErrRetryBudget].
+// Retry marks a pick as the retry of a failed request, which counts against the service's
+// [RetryBudget]. If the budget is exhausted, the pick fails with [ErrRetryBudget].
 func Retry() Option { return Option{kind: optRetry} }
 
 // Verified reports whether probes or self-reports confirm that e can serve, even if degraded.
@@ -160,7 +160,7 @@ func Verified(e view.Endpoint) bool {
 // filter matches endpoints against pick options.
 type filter struct {
 	options  []Option
-	verified bool // match only verified endpoints
+	verified bool // match only endpoints whose health is confirmed
 	explicit bool // an instance, revision or tag was requested, so the traffic split is ignored
 	tagged   []string
 	byTag    bool // match only the revisions in tagged
@@ -261,7 +261,7 @@ func intersect(a, b []string) []string {
 	return slices.DeleteFunc(slices.Clone(a), func(s string) bool { return !slices.Contains(b, s) })
 }
 
-// find returns the member with the given ID, or nil if it is not in rotation.
+// find returns the endpoint with the given instance ID, or nil if the table does not have it.
 func (t *table) find(id string) *member {
 	at := sort.Search(len(t.members), func(i int) bool { return t.members[i].ID >= id })
 	if at == len(t.members) || t.members[at].ID != id {

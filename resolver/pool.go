@@ -34,8 +34,9 @@ type pool struct {
 	removed map[string]*endpointStats // keyed by instance ID; retained until all requests are reported
 }
 
-// newPool returns a service's load-balancing state. clock returns the time since Open, and
-// requestRebuild is called after an ejection to schedule [pool.rebuild].
+// newPool returns a service's load-balancing state. calls holds the request totals of all services,
+// clock returns the time since Open, and emit receives events. requestRebuild must schedule
+// [pool.rebuild]; it is called when a failing endpoint is suspended.
 func newPool(service string, cfg *Config, calls *callCount, clock func() time.Duration, requestRebuild func(), emit func(Event)) *pool {
 	p := &pool{
 		service: service, zone: cfg.Zone, calls: calls, clock: clock, ejection: cfg.Ejection, errs: newPickErrors(service),
@@ -54,7 +55,7 @@ func newPool(service string, cfg *Config, calls *callCount, clock func() time.Du
 	return p
 }
 
-// setView makes subsequent picks use v.
+// setView replaces the endpoints and weights that the pool picks from with those in v.
 func (p *pool) setView(v *view.Service) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -79,7 +80,7 @@ func (p *pool) loadTable() *table {
 	return p.table.Load()
 }
 
-// setInitialView applies v unless the pool already has a view.
+// setInitialView applies v, the endpoint list cached on disk, unless the pool already has one.
 func (p *pool) setInitialView(v *view.Service) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -88,7 +89,7 @@ func (p *pool) setInitialView(v *view.Service) {
 	}
 }
 
-// current returns the table from which endpoints are picked, or nil without a view or fallback.
+// current returns the service's load-balancing table, or nil if its endpoints are not yet known.
 func (p *pool) current() *table {
 	if t := p.table.Load(); t != nil {
 		return t
@@ -151,7 +152,8 @@ func (p *pool) retireStats(n *endpointStats) {
 	}
 }
 
-// tick returns the last second's outcomes, refills the retry budget and updates ejections.
+// tick runs once a second to refill the retry budget, and to suspend or restore failing endpoints. It
+// returns each instance's request counts since the previous call. now is the time since Open.
 func (p *pool) tick(now time.Duration) (rows []*pb.InstanceOutcomes) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -204,7 +206,7 @@ func (p *pool) rebuildTableLocked() {
 	p.table.Store(t)
 }
 
-// degradedZones returns the sorted zones with so few healthy endpoints that health is ignored.
+// degradedZones returns, sorted, the zones that use unhealthy endpoints for lack of healthy ones.
 func degradedZones(v *view.Service) []string {
 	seen := map[string]bool{}
 	var out []string

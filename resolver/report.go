@@ -44,7 +44,7 @@ func (r *Resolver) report(ctx context.Context, conn grpc.ClientConnInterface) {
 	}
 }
 
-// warnReportFailed records a warning with the cause of a failed report.
+// warnReportFailed records a warning that request outcomes could not be sent to the control plane.
 func (r *Resolver) warnReportFailed(stream pb.EvidenceService_ReportOutcomesClient, err error) {
 	if errors.Is(err, io.EOF) && stream != nil {
 		if _, reason := stream.CloseAndRecv(); reason != nil { // does not block, because the stream is closed

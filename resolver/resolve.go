@@ -10,11 +10,11 @@ import (
 
 // Resolution is a snapshot of the resolver's state for one service.
 type Resolution struct {
-	// View is the view used for picks, or nil if Fallback is in use. It must not be modified.
+	// View holds the service's endpoints, or is nil if Fallback is in use. It must not be modified.
 	View *view.Service
 	// Fallback lists the addresses from Config.Fallback while there is no view.
 	Fallback []string
-	// Source is SourceDisk or SourceStream; empty for a fallback.
+	// Source is where View came from: SourceDisk or SourceStream. It is empty if View is nil.
 	Source string
 	// Connected reports whether the control plane is connected. Age is the time since its last message
 	// or, before the first, since the newest view was persisted.
@@ -29,7 +29,7 @@ type Resolution struct {
 	// was a capacity limit, in which case the subscription is retried automatically.
 	RejectReason  string
 	LimitExceeded bool
-	// Ejected lists the endpoints that this client has ejected, sorted by ID.
+	// Ejected lists the endpoints that this client avoids because their requests failed, by ID.
 	Ejected []EjectedEndpoint
 }
 
@@ -60,8 +60,8 @@ func (r *Resolver) Resolve(service string) (Resolution, error) {
 
 // Status is a snapshot of a resolver's connection, subscriptions and counters.
 type Status struct {
-	// Connected reports whether the resolver is connected to the address Server. Age is as in
-	// [Resolution].
+	// Connected reports whether the resolver is connected to the control plane at address Server. Age
+	// is the time since the control plane's last message; see [Resolution].
 	Connected bool
 	Server    string
 	Age       time.Duration
@@ -73,7 +73,7 @@ type Status struct {
 	Services []ServiceStatus
 	// RejectedViews counts updates that were outdated or inconsistent with the cached view.
 	RejectedViews uint64
-	// Reported and Dropped count outcome rows. A row covers one endpoint for one second.
+	// Reported and Dropped count the per-endpoint, per-second request summaries sent and lost.
 	Reported, Dropped uint64
 	// DroppedEvents counts events dropped because Config.Observer was too slow.
 	DroppedEvents uint64
@@ -86,14 +86,14 @@ type Status struct {
 	Warnings []string
 }
 
-// Origins of a view.
+// Where a service's endpoint list came from: nowhere yet, the disk cache, or the control plane.
 const (
 	SourceNone   = cachefile.SourceNone
 	SourceDisk   = cachefile.SourceDisk
 	SourceStream = cachefile.SourceStream
 )
 
-// ViewStatus describes the cached view of one service.
+// ViewStatus describes the resolver's cached copy of one service's view (its endpoint list).
 type ViewStatus struct {
 	Service string
 	// Version is the version received from the server, and PersistedVersion the one on disk. Each is
@@ -152,12 +152,12 @@ func (p *pool) status(v ViewStatus) ServiceStatus {
 	return s
 }
 
-// Changed returns a channel that is closed when the connection or a view next changes. Ages and
-// counters do not trigger it.
+// Changed returns a channel that is closed at the next change to the control-plane connection or to
+// any service's view (its endpoint list). Changes to the counters and Age in [Status] do not count.
 func (r *Resolver) Changed() <-chan struct{} { return r.views.Changed() }
 
-// PersistedServices returns the services that have a view on disk, including those that only an
-// earlier run subscribed to.
+// PersistedServices returns the services whose endpoints are cached on disk, including those that
+// only an earlier run subscribed to.
 func (r *Resolver) PersistedServices() []string {
 	var out []string
 	for _, v := range r.views.Status().Views {
@@ -168,8 +168,9 @@ func (r *Resolver) PersistedServices() []string {
 	return out
 }
 
-// Watch calls f with the current view of each subscribed service before it returns, and then with
-// each change, until cancel is called. Calls are sequential and may repeat a view; f must not modify
-// it. A slow f skips to the latest view and does not delay picks. It does delay planned stops of
-// instances, which wait for an acknowledgement that is sent only after f returns.
+// Watch calls f with the current view (endpoint list) of each subscribed service before it returns,
+// and then on each change until cancel is called. Calls are sequential and may repeat a view, which f
+// must not modify. A slow f misses intermediate views but does not delay [Resolver.Pick]. It does
+// delay the control plane, which waits for clients to acknowledge an instance's removal before it
+// stops the instance. The acknowledgement is sent only after f returns.
 func (r *Resolver) Watch(f func(*view.Service)) (cancel func()) { return r.views.OnChange(f) }

@@ -31,7 +31,7 @@ type Resolver struct {
 	identity  *credential.Dir // nil with custom credentials
 	views     *viewclient.Client
 	startedAt time.Time
-	rebuild   chan struct{} // signaled after an ejection
+	rebuild   chan struct{} // signaled when the load-balancing tables are out of date
 	batches   chan *pb.ReportOutcomesRequest
 	events    chan Event
 	cancel    context.CancelFunc
@@ -126,19 +126,19 @@ func (r *Resolver) warnRenewalFailed(err error) {
 	r.views.Warn("cannot renew the client certificate: " + err.Error())
 }
 
-// Close stops the resolver and waits for cached views to be persisted. Pick keeps working from the
-// cache, but outcomes are no longer reported.
+// Close stops the resolver and waits for its cache to be written to disk. Pick keeps working from the
+// cache, but outcomes are no longer reported. Close waits up to 3 seconds for the server.
 //
-// Call Close before the process exits. Otherwise planned stops of the subscribed services wait 15
-// seconds or more for this client to reconnect. Close waits up to 3 seconds for the server.
+// Call Close before the process exits. Otherwise the control plane waits 15 seconds or more for
+// this client to reconnect before it stops instances of the subscribed services.
 func (r *Resolver) Close() error {
 	r.cancel()
 	r.running.Wait()
 	return nil
 }
 
-// Subscribe adds subscriptions. Persisted views are usable immediately; use [Resolver.Await] to wait
-// for others. It returns an error if a name is empty or the total would exceed [MaxServices].
+// Subscribe starts tracking more services. Those cached on disk are usable at once; use
+// [Resolver.Await] for others. It fails if a name is empty or the total would exceed [MaxServices].
 func (r *Resolver) Subscribe(services ...string) error {
 	if err := r.subscribe(services); err != nil {
 		return err
@@ -167,7 +167,7 @@ func (r *Resolver) subscribe(services []string) error {
 	return nil
 }
 
-// newPool returns a pool that loads the service's persisted view on first use.
+// newPool returns a service's load-balancing state, which reads the disk cache on first use.
 func (r *Resolver) newPool(service string) *pool {
 	p := newPool(service, &r.cfg, &r.calls, r.sinceOpen, r.requestRebuild, r.emit)
 	if !r.views.Has(service) {
@@ -182,7 +182,7 @@ func (r *Resolver) newPool(service string) *pool {
 	return p
 }
 
-// Unsubscribe removes subscriptions and deletes their views from memory and disk.
+// Unsubscribe stops tracking the services and deletes their endpoints from memory and disk.
 func (r *Resolver) Unsubscribe(services ...string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -194,8 +194,8 @@ func (r *Resolver) Unsubscribe(services ...string) {
 	r.views.Unsubscribe(services...)
 }
 
-// Await waits until each service has a view. If ctx is done first, the error wraps ctx.Err(). A
-// rejected subscription does not interrupt the wait; see [Resolver.Status].
+// Await waits until each service's endpoint list is known. If ctx is done first, the error wraps
+// ctx.Err(). Await keeps waiting even if the server rejects a subscription; see [Resolver.Status].
 func (r *Resolver) Await(ctx context.Context, services ...string) error {
 	for {
 		changed := r.views.Changed()

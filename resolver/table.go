@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// table is the immutable structure that picks use, precomputed from a view.
+// table is an immutable load-balancing table from which one service's endpoints are picked.
 //
 // Zone preference assumes that callers are spread evenly over the n zones that have endpoints. If W
 // is the total weight, a zone with at least W/n serves all of its own callers. A smaller zone serves
@@ -53,7 +53,7 @@ func newTable(v *view.Service, members []*member, zone string) *table {
 	return t
 }
 
-// usable returns the members that are not ejected, or all members if every one is.
+// usable returns the endpoints that are not suspended for failing, or all of them if every one is.
 func usable(members []*member) []*member {
 	out := make([]*member, 0, len(members))
 	for _, m := range members {
@@ -67,7 +67,7 @@ func usable(members []*member) []*member {
 	return out
 }
 
-// zoneWeights holds the total effective weight of each zone.
+// zoneWeights groups a service's endpoints by zone and sums their load-balancing weights.
 type zoneWeights struct {
 	members     []*member
 	zoneIndex   []int // for each member, an index into all
@@ -129,7 +129,7 @@ func (z *zoneWeights) index(name string) int {
 	return len(z.all) - 1
 }
 
-// weight returns the effective weight of member i, or 0 if its zone is not eligible.
+// weight returns the load-balancing weight of z.members[i], or 0 if its zone receives no traffic.
 func (z *zoneWeights) weight(i int) float64 {
 	if z.members[i].effectiveWeight == 0 || !z.all[z.zoneIndex[i]].eligible {
 		return 0
@@ -145,14 +145,14 @@ func (z *zone) surplus(meanWeight float64) float64 {
 	return (z.weight - meanWeight) / z.weight
 }
 
-// isDegradedZone reports whether the zone has so few healthy endpoints that health is ignored.
+// isDegradedZone reports whether the zone uses its unhealthy endpoints because too few are healthy.
 func isDegradedZone(v *view.Service, zone string) bool {
 	return v != nil && slices.ContainsFunc(v.Zones, func(s view.ZoneStatus) bool {
 		return v.HealthIgnored(s.Group, zone)
 	})
 }
 
-// pick chooses a member, or returns nil if none can receive traffic.
+// pick chooses an endpoint by zone, weight and load, or returns nil if none can receive traffic.
 func (t *table) pick() *member {
 	d, random := &t.local, rand.Uint64()
 	if t.localChance != alwaysLocal && len(t.spillover.slots) > 0 {
@@ -167,8 +167,8 @@ func (t *table) pick() *member {
 	return t.search(nil)
 }
 
-// search scans all endpoints and picks one that matches f at random by weight, or returns nil.
-// Ejected endpoints are a last resort. A nil f matches all that the traffic split gives requests.
+// search scans all endpoints and picks one that matches f at random by weight, or returns nil. A nil
+// f matches any endpoint that has a share of the traffic. Ejected endpoints are a last resort.
 func (t *table) search(f *filter) *member {
 	var found, ejected *member
 	var weight, ejectedWeight uint64

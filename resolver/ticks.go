@@ -19,7 +19,7 @@ const (
 
 func (r *Resolver) sinceOpen() time.Duration { return time.Since(r.startedAt) }
 
-// requestRebuild schedules a rebuild of the load-balancing tables after an ejection.
+// requestRebuild asks runTicker to rebuild the load-balancing tables without the ejected endpoints.
 func (r *Resolver) requestRebuild() { notify.Signal(r.rebuild) }
 
 func (r *Resolver) applyView(v *view.Service) {
@@ -28,7 +28,7 @@ func (r *Resolver) applyView(v *view.Service) {
 	}
 }
 
-// runTicker collects outcomes every second and rebuilds tables after ejections.
+// runTicker queues request outcomes every second, and rebuilds load-balancing tables on demand.
 func (r *Resolver) runTicker(ctx context.Context) {
 	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
@@ -46,7 +46,7 @@ func (r *Resolver) runTicker(ctx context.Context) {
 	}
 }
 
-// tick updates all ejections and retry budgets, and returns the last second's request outcomes.
+// tick runs each service's once-a-second upkeep, and returns that second's results per instance.
 func (r *Resolver) tick() (rows []*pb.InstanceOutcomes) {
 	now := r.sinceOpen()
 	for _, p := range *r.pools.Load() {

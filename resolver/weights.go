@@ -9,9 +9,9 @@ import (
 // weightPerPercent is the total endpoint weight that stands for 1% of a traffic split.
 const weightPerPercent = 1 << 20
 
-// setEffectiveWeights applies v's traffic split: it divides each share's percentage among its
-// endpoints in proportion to their weights. Endpoints of a 0% share can be picked only by instance,
-// revision or tag. Revisions outside the split get traffic only if no other does.
+// setEffectiveWeights sets each member's effectiveWeight from v's traffic split. Each percentage is
+// divided among the endpoints of its revisions, in proportion to their weights. Revisions at 0% get
+// no weight. Revisions that the split omits get weight only if no other revision has any.
 func setEffectiveWeights(v *view.Service, members []*member) {
 	totals := make([]int64, len(v.Shares)) // total member weight of each share
 	activeShares := 0

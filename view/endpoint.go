@@ -12,9 +12,10 @@ type Endpoint struct {
 	// Weight is the endpoint's relative share of requests, where [FullWeight] is normal. It is lower
 	// while traffic to the endpoint ramps up. Zero means that it receives no requests.
 	Weight int `json:"weight"`
-	// Verdict is the endpoint's health. If too few are healthy, unhealthy ones keep their weight.
+	// Verdict is the endpoint's health. If too few endpoints are healthy, the unhealthy ones keep a
+	// positive Weight and still receive requests.
 	Verdict Verdict `json:"verdict"`
-	// RemovalReason is set if Weight is zero.
+	// RemovalReason explains why Weight is zero. It is unset otherwise.
 	RemovalReason RemovalReason `json:"removalReason,omitempty"`
 	// HealthUnknown is set if the endpoint has neither probes nor self-reports.
 	HealthUnknown bool `json:"healthUnknown,omitempty"`
@@ -39,11 +40,11 @@ const (
 	Unknown    Verdict = "unknown" // there is no recent evidence, which is not a failure
 )
 
-// InRotation reports whether an endpoint with this verdict may receive requests.
+// InRotation reports whether an endpoint with this health may get requests: all but Ineligible may.
 func (v Verdict) InRotation() bool { return v != Ineligible }
 
 // RemovalReason is why an endpoint stopped receiving requests. With RemovedByHealth or
-// RemovedByOverride it stays in the view with weight 0. With the others it is no longer listed.
+// RemovedByOverride it stays in Service.Endpoints with weight 0. Otherwise it is no longer listed.
 type RemovalReason int32
 
 const (
@@ -61,8 +62,8 @@ func (r RemovalReason) String() string {
 	return [...]string{"health", "source", "planned", "override"}[r-1]
 }
 
-// Removal records why an endpoint is no longer listed. Reason is zero if the removal is older
-// than the history that the server retains.
+// Removal records why the endpoint with this ID was dropped from a service's endpoint list. Reason is
+// zero if the removal is older than the history that the server retains.
 type Removal struct {
 	ID     string
 	Reason RemovalReason

@@ -12,8 +12,8 @@ type Service struct {
 	Name    string  `json:"name"`
 	Version Version `json:"version"`
 	Epoch   Epoch   `json:"epoch"`
-	// Deleted is set if the service no longer exists, and Empty if it intentionally has no
-	// instances. Without either, clients that receive no endpoints keep their previous ones.
+	// Deleted is set if the service no longer exists, and Empty if it intentionally has no instances.
+	// If neither is set, clients distrust an empty Endpoints list and keep their previous endpoints.
 	Deleted bool `json:"deleted,omitempty"`
 	Empty   bool `json:"empty,omitempty"`
 	// Shed is set while an overloaded server delays changes that are not urgent.
@@ -28,12 +28,12 @@ type Service struct {
 	Sum [2]uint64 `json:"-"`
 }
 
-// Attributes are the parts of a view that come from the service's policy and route.
+// Attributes are the service-wide settings that clients receive along with a service's endpoints.
 type Attributes struct {
 	Protocol Protocol          `json:"protocol,omitempty"`
 	Owner    string            `json:"owner,omitempty"`
 	Labels   map[string]string `json:"labels,omitempty"`
-	// Callers lists the identities that may subscribe. If it is empty, all may.
+	// Callers lists the client identities that may look up the service. If it is empty, all may.
 	Callers []string `json:"callers,omitempty"`
 	// AnyZone disables the clients' preference for their own zone.
 	AnyZone    bool       `json:"anyZone,omitempty"`
@@ -71,20 +71,20 @@ type Share struct {
 	Unrecognized RawFields `json:"unrecognized,omitempty"`
 }
 
-// ZoneStatus reports whether enough instances of a request group (the revisions that share a part of
-// the traffic) are healthy in one zone for the unhealthy ones to be taken out of rotation.
+// ZoneStatus reports whether a zone has enough healthy instances to stop sending requests to its
+// unhealthy ones. It covers one Group: a set of revisions that serve the same part of the traffic.
 type ZoneStatus struct {
 	Group string `json:"group"`
-	Zone  string `json:"zone,omitempty"` // empty for the pool of small zones
+	Zone  string `json:"zone,omitempty"` // empty for the entry that combines all small zones
 	// DegradedConfidence is set if health is ignored because too few endpoints would remain.
 	DegradedConfidence bool      `json:"degradedConfidence,omitempty"`
 	Counted            int       `json:"counted"`    // instances considered in the decision
-	InRotation         int       `json:"inRotation"` // counted instances that are not ineligible
+	InRotation         int       `json:"inRotation"` // how many of Counted are fit to serve
 	Unrecognized       RawFields `json:"unrecognized,omitempty"`
 }
 
-// RawFields holds encoded fields from a newer server, so that they can be verified, cached and
-// forwarded. Applications can ignore it.
+// RawFields holds encoded fields that a newer server sent and this version does not know. They are
+// kept so that the message can be verified, cached and forwarded. Applications can ignore them.
 type RawFields string
 
 // MarshalText encodes the fields in hexadecimal.
@@ -108,7 +108,7 @@ func (s *Service) Endpoint(id string) (Endpoint, bool) {
 	return s.Endpoints[i], true
 }
 
-// InRotation returns the number of endpoints in rotation. s may be nil.
+// InRotation returns the number of endpoints that may receive requests. s may be nil.
 func (s *Service) InRotation() (n int) {
 	if s == nil {
 		return 0
@@ -134,8 +134,8 @@ func (s *Service) TaggedRevisions(name string) []string {
 	return nil
 }
 
-// HealthIgnored reports whether the unhealthy endpoints of a request group stay in rotation in the
-// zone, because too few would otherwise remain.
+// HealthIgnored reports whether unhealthy endpoints in the zone still receive requests because too
+// few are healthy. group names the set of revisions to check, as in [ZoneStatus].
 func (s *Service) HealthIgnored(group, zone string) bool {
 	pooled := false
 	for _, m := range s.Zones {
@@ -168,5 +168,5 @@ func (f GuardFloor) MinEndpoints(n int) int {
 	return (n*int(f) + 999) / 1000
 }
 
-// DefaultGuardFloor keeps at least half (500/1000) of the endpoints in rotation, even if unhealthy.
+// DefaultGuardFloor makes clients keep using half (500/1000) of the endpoints, even if unhealthy.
 const DefaultGuardFloor = 500

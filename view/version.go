@@ -33,7 +33,7 @@ const (
 	Older        Order = -1
 	Same         Order = 0
 	Newer        Order = 1
-	Incomparable Order = 2 // different incarnations or regions
+	Incomparable Order = 2 // they come from different stores or regions
 	Conflicting  Order = 3 // two leaders claim the same epoch number
 )
 
@@ -53,8 +53,9 @@ func (e Epoch) Compare(other Epoch) Order {
 	}
 }
 
-// Version identifies one state of a view or route table. Incarnation and Epoch identify the leader's
-// term; see [Epoch]. A route table's Counter is the store sequence number it reflects.
+// Version identifies one state of a service's endpoint list or of a route table. Incarnation is the
+// store's random ID, Epoch numbers the control-plane leader's term, and Counter orders the changes
+// within that term. A route table's Counter is the store sequence number it reflects.
 type Version struct {
 	Region      string `json:"region,omitempty"`
 	Incarnation string `json:"incarnation"`

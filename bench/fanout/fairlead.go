@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
+// epoch is the fixed control-plane leadership term under which the benchmark publishes.
 var epoch = view.Epoch{Incarnation: "01JDXH3W8PZ6QK2M4N5R7S9TVW", Number: 1, Nonce: "n"}
 
 // publisher mimics how the control plane publishes endpoint changes. Urgent ones (failures) go out
@@ -42,7 +43,7 @@ type publisher struct {
 	target    map[string]*view.Service // latest view of each service, possibly unpublished
 	dirty     map[string]bool          // services changed since the last publication
 	pace      slo.Pacer
-	maxWindow time.Duration // largest deferral window so far
+	maxWindow time.Duration // longest delay imposed on non-urgent changes so far
 	changes   int           // endpoint changes in the current churn run
 }
 
@@ -170,7 +171,7 @@ func (p *publisher) takePending(isTick bool) (targets map[string]view.Service, n
 	return targets, now, due, shedding
 }
 
-// toggle moves an endpoint into or out of rotation and reports whether it is now out.
+// toggle fails endpoint i of the named service and returns true, or restores it if it had failed.
 func (p *publisher) toggle(name string, i int) (out bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -246,7 +247,8 @@ func (p *publisher) restoreEndpoint(z clusterSize) {
 	}
 }
 
-// churn changes random endpoints for d and measures how quickly subscribers acknowledge.
+// churn changes random endpoints for d and measures how quickly subscribers acknowledge. About
+// failurePercent of the changes are endpoint failures.
 func (p *publisher) churn(z clusterSize, changesPerSecond float64, d time.Duration, failurePercent int) churnResult {
 	p.mu.Lock()
 	p.maxWindow, p.changes = 0, 0
@@ -305,8 +307,8 @@ func (p *publisher) ackTotals() (out [3]ackCount) {
 	return out
 }
 
-// change updates a random endpoint of the named service. An endpoint out of rotation is restored; any
-// other is removed if failure is set, and reweighted if not.
+// change updates a random endpoint of the named service. If the endpoint had failed, it recovers.
+// Otherwise it fails if failure is true, and gets a new weight if failure is false.
 func (p *publisher) change(name string, z clusterSize, failure bool) {
 	p.mu.Lock()
 	v := p.target[name]

@@ -54,7 +54,7 @@ func endpointAddress(i int) string {
 	return fmt.Sprintf("10.%d.%d.%d:8080", 1+i/62500, i/250%250, 1+i%250)
 }
 
-// viewServer is a server under test.
+// viewServer is a server under test (Fairlead or xDS) that streams endpoint lists to subscribers.
 type viewServer interface {
 	// await blocks until every subscriber has acknowledged every update.
 	await(z clusterSize)
@@ -70,7 +70,7 @@ type viewServer interface {
 type churnResult struct {
 	Changes                int
 	Withdrawals, Additions int64   // acknowledgements of endpoint removals and additions
-	In5, In15, In30        float64 // fraction acked in time: withdrawals in 5 and 15 s, additions in 30 s
+	In5, In15, In30        float64 // fraction of removals acked within 5 s and 15 s, and of additions within 30 s
 	Window                 float64 // maximum delay of additions, in seconds
 	Behind                 float64 // seconds from the last change to the last ack; -1 if over a minute
 }
@@ -221,7 +221,7 @@ func selfSignedTLS() *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, MinVersion: tls.VersionTLS13, NextProtos: []string{"h2"}}
 }
 
-// quantiles polls count and returns the times at which it reached 99% and 99.9% of total.
+// quantiles polls count and returns how long after start it reached 99% and 99.9% of total.
 func quantiles(total int64, start time.Time, count func() int64) (p99, p999 time.Duration) {
 	for p999 == 0 && time.Since(start) < 2*time.Minute {
 		n := count()

@@ -83,7 +83,7 @@ func newAck(changes ...*pb.ViewChange) *pb.SubscribeRequest {
 	return &pb.SubscribeRequest{Message: &pb.SubscribeRequest_Applied{Applied: out}}
 }
 
-// acknowledge responds to every change and heartbeat, and calls synced after the initial views.
+// acknowledge answers each change and heartbeat. It calls synced once it has every service's data.
 func acknowledge(stream pb.SubscriptionService_SubscribeClient, synced func()) {
 	for changes, all := 0, false; ; {
 		m, err := stream.Recv()

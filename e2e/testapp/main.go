@@ -87,7 +87,8 @@ func main() {
 	}
 }
 
-// lockOrExit locks a file for the life of the process. On failure, it records the conflict and exits.
+// lockOrExit locks path for the life of the process, so that tests can detect overlapping instances.
+// If it cannot, it writes path+".conflict" and exits.
 func lockOrExit(path string) {
 	fd, err := syscall.Open(path, syscall.O_CREAT|syscall.O_RDWR|syscall.O_CLOEXEC, 0o600)
 	if err == nil {

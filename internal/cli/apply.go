@@ -95,8 +95,8 @@ func (cmd *applyCmd) Run(c *invocation) error {
 	return c.applyError(submitted, failed)
 }
 
-// applyError returns the error with which `apply` exits. ExitInvalid promises that nothing changed,
-// so if an earlier manifest made a change, such an error is printed and replaced by ExitFailed.
+// applyError returns the error with which `apply` exits, normally err. Exit code ExitInvalid means
+// that nothing changed, so if an earlier manifest did change a service, ExitFailed is used instead.
 func (c *invocation) applyError(submitted []applyResult, err error) error {
 	written := slices.ContainsFunc(submitted, func(a applyResult) bool { return !a.GetUnchanged() })
 	if err == nil || !written || exitCode(err) != ExitInvalid {

@@ -114,7 +114,7 @@ func (a *artifact) read(consume func([]byte) error) (fileState, error) {
 	return before, a.checkUnchanged(f, before)
 }
 
-// checkUnchanged verifies that both f and the file now at a.path still match before.
+// checkUnchanged returns an error if the open file f, or the file now at a.path, differs from before.
 func (a *artifact) checkUnchanged(f *os.File, before fileState) error {
 	after, err := statFile(f)
 	if err != nil {

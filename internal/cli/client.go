@@ -168,7 +168,7 @@ func apiError(err error) error {
 
 type unaryRPC[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)
 
-// show calls a unary RPC and passes the response to printMessage.
+// show calls a unary RPC and prints the response: as JSON or YAML if requested, or else with render.
 func show[Req, Resp any, Msg interface {
 	*Resp
 	proto.Message

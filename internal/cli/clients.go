@@ -76,7 +76,8 @@ func (p *printer) printSubscribers(all []*fairleadv1.SubscriberStatus) {
 	p.printTable("CLIENT VERSION LAG LAST-SEEN LIBRARY ROUTES NOTE", rows)
 }
 
-// lagText formats a client's update delay. With none, it returns "current", or "-" if !hasView.
+// lagText formats how far a client is behind on endpoint updates. If lag is nil, it returns "current"
+// if the client has an endpoint list (hasView), and "-" if it has none.
 func lagText(lag *durationpb.Duration, hasView bool) string {
 	switch {
 	case lag != nil:
@@ -92,7 +93,7 @@ type clientsPropagationCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
-// Run prints how quickly updates reach clients. It exits with ExitFailed if an objective is missed.
+// Run prints how quickly updates reach clients. It exits with ExitFailed if a latency SLO is missed.
 func (cmd *clientsPropagationCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.GetPropagation(c.ctx, connect.NewRequest(&fairleadv1.GetPropagationRequest{Service: cmd.Name}))
 	if err != nil {

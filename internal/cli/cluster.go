@@ -8,7 +8,7 @@ import (
 
 type clusterInfoCmd struct{}
 
-// Run describes the replica that it connects to, which may be a standby.
+// Run prints the version, store and alerts of the replica that it connects to, leader or not.
 func (cmd *clusterInfoCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.GetInfoRequest{}
 	return show(c, cl.admin.GetInfo, req, func(m *fairleadv1.GetInfoResponse) {

@@ -116,6 +116,7 @@ type contractGetCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
+// Run prints a service's health-check settings.
 func (cmd *contractGetCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.GetContract(c.ctx, connect.NewRequest(&fairleadv1.GetContractRequest{Service: cmd.Name}))
 	if err != nil {
@@ -124,8 +125,8 @@ func (cmd *contractGetCmd) Run(c *invocation, cl *client) error {
 	return c.out.printConfig(resp.Msg, resp.Msg.GetContract(), resp.Msg.GetDeclared())
 }
 
-// printConfig prints a contract or policy in the YAML format that `set` accepts, or the whole
-// response if JSON or YAML output is requested.
+// printConfig prints m, a service's health-check settings or policy, as YAML that `set` accepts.
+// customized is false if m holds the defaults. With -o json or yaml, it prints response instead.
 func (p *printer) printConfig(response, m proto.Message, customized bool) error {
 	if !p.isTable() {
 		return p.printProto(response)
@@ -152,6 +153,7 @@ type contractSetCmd struct {
 	File string `short:"f" name:"file" required:"" placeholder:"FILE|-" help:"YAML health contract, or - for standard input. Omitted fields use their defaults."`
 }
 
+// Run replaces a service's health-check settings with those in the file.
 func (cmd *contractSetCmd) Run(c *invocation) error {
 	m, err := c.readContract(cmd.File)
 	if err != nil {

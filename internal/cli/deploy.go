@@ -134,7 +134,8 @@ func (c *invocation) baseSettings(cl *client, name string) (*fairleadv1.Service,
 	return resp.Msg.GetService(), nil
 }
 
-// request builds the deploy request by applying the flags to base.
+// request builds the deploy request by applying the flags to base, the service's inherited settings.
+// file is the executable to upload. Either may be nil.
 func (cmd *deployCmd) request(base *fairleadv1.Service, file *artifact) (*fairleadv1.DeployRequest, error) {
 	flags := service.DeployFlags{
 		Command: cmd.Command, Env: cmd.Env, Dir: cmd.Dir, HostNames: cmd.HostName, ReadyPath: cmd.ReadyPath, User: cmd.User,
@@ -167,7 +168,8 @@ func (cmd *deployCmd) request(base *fairleadv1.Service, file *artifact) (*fairle
 	return req, nil
 }
 
-// toDesired converts the fields of s that are needed to merge deploy flags.
+// toDesired converts s to its internal form, keeping only the fields that deploy flags are merged
+// with.
 func toDesired(s *fairleadv1.Service) *service.Desired {
 	if s == nil {
 		return nil

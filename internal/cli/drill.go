@@ -35,7 +35,7 @@ To stop early, run 'fairlead cluster drill end'. The drill finishes on time even
 command is killed.
 `
 
-// Run starts the drill and waits for it. It exits with ExitFailed if the drill fails.
+// Run starts a simulated control-plane outage and waits for it. A failed drill exits with ExitFailed.
 func (cmd *drillControlPlaneCmd) Run(c *invocation, cl *client) error {
 	// Check the preconditions before prompting.
 	ready, err := cl.PrepareDrill(c.ctx, connect.NewRequest(&fairleadv1.PrepareDrillRequest{Duration: durationpb.New(cmd.For)}))

@@ -63,16 +63,19 @@ type guardCmd struct {
 	Decline guardDeclineCmd `cmd:"" help:"Keep the unhealthy instances in rotation."`
 }
 
-// guardFlags selects the instances to which `health guard accept` or `decline` applies.
+// guardFlags selects the unhealthy instances that an operator decides to remove from traffic or keep.
+// A request group is a set of revisions that share one request queue.
 type guardFlags struct {
 	Name  string `arg:"" noun:"service" help:"Name of the service."`
 	Group string `name:"group" placeholder:"GROUP" help:"Apply only to this request group."`
 	Zone  string `name:"zone" placeholder:"ZONE" help:"Apply only to this zone."`
 }
 
-// guardAcceptCmd takes unhealthy instances out of traffic although too many failed at once.
+// guardAcceptCmd overrides the safety limit on taking many unhealthy instances out of traffic at
+// once.
 type guardAcceptCmd struct{ guardFlags }
 
+// Run approves taking the selected unhealthy instances out of traffic.
 func (cmd *guardAcceptCmd) Run(c *invocation, cl *client) error {
 	return c.decideGuard(cl, cmd.guardFlags, true)
 }
@@ -80,6 +83,7 @@ func (cmd *guardAcceptCmd) Run(c *invocation, cl *client) error {
 // guardDeclineCmd keeps sending traffic to unhealthy instances when too many failed at once.
 type guardDeclineCmd struct{ guardFlags }
 
+// Run keeps the selected unhealthy instances in traffic.
 func (cmd *guardDeclineCmd) Run(c *invocation, cl *client) error {
 	return c.decideGuard(cl, cmd.guardFlags, false)
 }
@@ -93,7 +97,7 @@ func (c *invocation) decideGuard(cl *client, f guardFlags, accept bool) error {
 	})
 }
 
-// printGuards prints the zones where too many of a service's instances are unhealthy, and the effect.
+// printGuards lists the zones with too many unhealthy instances, and whether those still get traffic.
 func (p *printer) printGuards(serviceName string, all []*fairleadv1.GuardState) {
 	for _, g := range all {
 		zone := cmp.Or(g.GetZone(), "zones with too few instances to count separately")
@@ -159,11 +163,12 @@ func formatFieldChanges(p *fairleadv1.PolicyChange) (out []string) {
 	return out
 }
 
-// healthFlapsCmd lists the instances that were quarantined for changing health too often.
+// healthFlapsCmd lists the instances that were kept out of traffic for changing health too often.
 type healthFlapsCmd struct {
 	Name string `arg:"" noun:"service" help:"Name of the service."`
 }
 
+// Run lists the instances that were kept out of traffic for changing health too often.
 func (cmd *healthFlapsCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListFlapsRequest{Service: cmd.Name}
 	return show(c, cl.ListFlaps, req, func(m *fairleadv1.ListFlapsResponse) {

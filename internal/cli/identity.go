@@ -96,8 +96,8 @@ func (cmd *identityShowCmd) Run(c *invocation) error {
 // revocationCheckTimeout limits checkRevoked, so that an identity can be shown during an outage.
 const revocationCheckTimeout = 3 * time.Second
 
-// checkRevoked learns whether the identity in f is revoked by using it for an arbitrary API call. If
-// a server answers, detail is its address. Otherwise revoked is nil and detail is the error.
+// checkRevoked tests whether the identity in f is revoked by making an API call with it. If a server
+// answers, detail is that server's address. If none does, revoked is nil and detail is the error.
 func (c *invocation) checkRevoked(f *credential.Dir) (revoked *bool, detail string) {
 	addresses, err := c.serverAddresses()
 	if err != nil {

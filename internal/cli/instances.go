@@ -63,10 +63,11 @@ func (c *invocation) explainInstance(cl *client, service, instance string) error
 	})
 }
 
-// versionCounter returns the last component of a route or endpoint version.
+// versionCounter shortens a route or endpoint version for display, to the counter after its last
+// slash.
 func versionCounter(v string) string { return v[strings.LastIndex(v, "/")+1:] }
 
-// viewSubscribersText lists subscribers, grouped as up to date, outdated or denied.
+// viewSubscribersText lists the clients of a service's endpoints as up to date, outdated or denied.
 func viewSubscribersText(all []*fairleadv1.ViewSubscriber) string {
 	var current, outdated, denied []string
 	for _, h := range all {

@@ -175,8 +175,9 @@ func linesByInstance(entries []*fairleadv1.LogEntry) map[string][]string {
 	return out
 }
 
-// overlap returns how many leading lines of next were already printed, by finding the longest suffix
-// of seen in next. If it occurs twice, the first match is used so that no new line is lost.
+// overlap returns how many leading lines of next to skip because they were already printed. seen
+// holds the last lines printed. It finds the longest suffix of seen that occurs in next, and skips to
+// the end of its first occurrence, so that no new line is lost.
 func overlap(seen, next []string) int {
 	best, drop := 0, 0
 	for end := 1; end <= len(next); end++ {

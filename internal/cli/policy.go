@@ -80,8 +80,8 @@ func (c *invocation) readYAML(file, kind, hint string, m proto.Message) error {
 	return nil
 }
 
-// decodeErrorText removes protobuf type names from a protojson error, along with its position,
-// which refers to the intermediate JSON and not to the user's YAML.
+// decodeErrorText rewords a protojson error for users. It removes protobuf type names, and the line
+// number, which refers to the intermediate JSON and not to the user's YAML.
 func decodeErrorText(err error) string {
 	text := regexp.MustCompile(`^proto:.(.*?\(line \d+:\d+\): )?`).ReplaceAllString(err.Error(), "")
 	m := regexp.MustCompile(`^invalid value for (\w+) field (\w+): (.*)`).FindStringSubmatch(text)

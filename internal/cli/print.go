@@ -82,6 +82,7 @@ func (p *printer) printTable(heading string, rows [][]string) {
 // line prints formatted text followed by a newline.
 func (p *printer) line(format string, args ...any) { fmt.Fprintf(p, format+"\n", args...) }
 
+// ANSI codes for terminal colors and styles.
 const (
 	green = "32"
 	red   = "31"

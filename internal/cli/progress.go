@@ -24,9 +24,9 @@ type waitFlags struct {
 // operation identifies a submitted change that a command waits for.
 type operation struct {
 	service    string
-	generation int32
+	generation int32  // the version of the desired state that the change created
 	verb       string // the command's name
-	tag        string // if set, the URL of this tag is printed
+	tag        string // if set, print the URL of the revision with this tag
 	wait       waitFlags
 }
 

@@ -35,6 +35,7 @@ func (cmd *resolveCmd) Run(c *invocation) error {
 	return show(c, cl.resolve.Resolve, req, c.out.printView)
 }
 
+// printView prints a service's endpoints and routing settings.
 func (p *printer) printView(m *fairleadv1.ResolveResponse) {
 	p.line("%s at version %s, %s", p.colorize(bold, m.GetService()), versionCounter(m.GetVersion()), viewOriginText(m))
 	for _, f := range [][2]string{{"protocol", m.GetProtocol()}, {"region", m.GetRegion()}, {"owner", m.GetOwner()}} {

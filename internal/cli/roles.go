@@ -74,7 +74,7 @@ type storeFlag struct {
 	Store string `name:"store" env:"FAIRLEAD_STORE" placeholder:"URL" help:"PostgreSQL database for cluster state, as postgres://USER@HOST/DATABASE. Default: SQLite in the data directory."`
 }
 
-// roleError wraps err so that an unavailable dependency results in ExitUnreachable.
+// roleError wraps a server's error so that it exits with ExitUnreachable if a dependency is down.
 func roleError(err error) error {
 	if errcode.CodeOf(err) == errcode.Unavailable {
 		return &unreachableError{err}

@@ -82,7 +82,8 @@ func sanitizeMessage(m protoreflect.Message) {
 	})
 }
 
-// sanitizeValue returns a replacement and true if v is a string. Messages are sanitized in place.
+// sanitizeValue escapes the control characters in v, a value of field f. For a string, it returns the
+// escaped copy and true. Otherwise it returns v and false; a message is escaped in place.
 func sanitizeValue(f protoreflect.FieldDescriptor, v protoreflect.Value) (protoreflect.Value, bool) {
 	switch f.Kind() {
 	case protoreflect.StringKind:

@@ -12,8 +12,8 @@ import (
 // sourceDiffCmd checks that discovery matches the deployed, self-registered and static instances.
 type sourceDiffCmd struct{}
 
-// Run lists the instances on which discovery and their source (hosts, self-registration or a static
-// list) disagree. It exits with ExitFailed unless all match.
+// Run compares the instances that service discovery knows with those that hosts, self-registration
+// and static lists report. It prints the differences, and exits with ExitFailed unless all match.
 func (cmd *sourceDiffCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.DiffRuntime(c.ctx, connect.NewRequest(&fairleadv1.DiffRuntimeRequest{}))
 	if err != nil {
@@ -59,6 +59,7 @@ func (p *printer) printSourceDiff(m *fairleadv1.DiffRuntimeResponse) {
 	p.printTable("SOURCE NAME SERVICE INSTANCE DIFFERENCE IN-SOURCE IN-REGISTRY", rows)
 }
 
+// staticCmd manages static services, whose endpoints an operator lists by hand.
 type staticCmd struct {
 	Set    staticSetCmd    `cmd:"" help:"Create a static service, or replace all of its endpoints."`
 	List   staticListCmd   `cmd:"" help:"List static services and their endpoints."`

@@ -62,8 +62,8 @@ func (cmd *sourceRegisterCmd) Run(c *invocation) error {
 	return c.keepRegistered(cl, registered.Msg.GetInstance())
 }
 
-// serveChallenge proves ownership of the instance's address by serving the content in m there, from a
-// file in --webroot or from a temporary HTTP server, until cleanup is called.
+// serveChallenge serves the challenge in m at the instance's address, to prove ownership of that
+// address. It uses a file in --webroot, or else a temporary HTTP server, until cleanup is called.
 func (cmd *sourceRegisterCmd) serveChallenge(m *fairleadv1.RegisterResponse) (cleanup func() error, err error) {
 	if cmd.Webroot != "" {
 		file := filepath.Join(cmd.Webroot, filepath.FromSlash(m.GetPath()))

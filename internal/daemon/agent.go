@@ -36,7 +36,7 @@ type agentRole struct {
 	agent       *agent.Agent
 	member      *enroll.Member // joins the cluster and renews the certificate
 	socket      *unixsocket.Listener
-	tcpListener net.Listener // nil without tokens
+	tcpListener net.Listener // nil unless access tokens are configured
 	tasks       []*task
 	servers     []*http.Server
 }

@@ -78,7 +78,7 @@ func openControl(ctx context.Context, p *process, opts options.ControlPlane, api
 	return c, nil
 }
 
-// open locks the replica's directory and opens its store, CA, identity and bucket.
+// open locks the replica's directory and opens its store, CA, identity and artifact storage.
 func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 	// The lock protects everything opened below.
 	lock, err := lockRoleDir(filepath.Join(c.p.Data, dirControl))
@@ -130,7 +130,7 @@ func (c *controlRole) resign() error {
 	return errors.Join(c.maintenanceTask.stop(), c.revocationTask.stop(), c.electionTask.stop())
 }
 
-// close resigns, stops the servers and releases all resources, in that order.
+// close gives up leadership, stops the servers and releases all resources, in that order.
 func (c *controlRole) close() error {
 	errs := []error{c.resign()}
 	if c.drills != nil {
@@ -190,8 +190,8 @@ func (Roles) Control(ctx context.Context, o options.Control) (err error) {
 	return nil
 }
 
-// onLeadershipChange accepts hosts and gateways when this replica is elected. When it loses
-// leadership, they are disconnected so that they find the new leader.
+// onLeadershipChange starts accepting hosts and gateways when this replica becomes the leader. When
+// it loses leadership, it disconnects them so that they find the new leader.
 func (c *controlRole) onLeadershipChange(isLeader bool) {
 	if isLeader {
 		c.hosts.BecomeLeader()

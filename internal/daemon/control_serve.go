@@ -122,7 +122,7 @@ func (c *controlRole) runMaintenance(ctx context.Context, apiAddr string) error 
 	}
 }
 
-// serveAll serves members' gRPC streams, the TLS API and the local socket until all are closed.
+// serveAll serves cluster members' gRPC streams, the TLS API and the local socket until all close.
 func serveAll(c *controlRole, memberListener, apiListener net.Listener) error {
 	errs := make(chan error, 3)
 	go func() { errs <- serveError("streams", c.grpc.Serve(memberListener)) }()

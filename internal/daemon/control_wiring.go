@@ -139,8 +139,8 @@ func (c *controlRole) newOutcomeHandler(ctx context.Context) (func(*pb.ReportOut
 	return ingest.Handler(c.discovery.Reporter(id)), nil
 }
 
-// reporterID returns the ROLE/NAME of the client that reports request results. It omits the host, so
-// that all replicas of a service count as one reporter and cannot confirm each other's reports.
+// reporterID returns "ROLE/NAME" for the client that is reporting request results. All instances of a
+// calling service share this ID, so they do not count as independent witnesses of a failure.
 func reporterID(ctx context.Context) (string, error) {
 	role, name, err := peerRole(ctx)
 	return role + "/" + name, err
@@ -188,7 +188,7 @@ type viewStatus struct {
 	*acks.Tracker
 }
 
-// runDiscovery is the leader task that runs the discovery engine and stores subscriber counts.
+// runDiscovery runs service discovery, and saves subscriber counts, while this replica is the leader.
 func (c *controlRole) runDiscovery(ctx context.Context, l *leader.Term) {
 	known := population.Load(ctx, c.store, c.p.log)
 	c.views.Admission.Restore(known.Subscribers, known.Services)
@@ -202,7 +202,7 @@ func (c *controlRole) runDiscovery(ctx context.Context, l *leader.Term) {
 	c.discovery.Run(ctx, l, c.deploy.State())
 }
 
-// proberHooks connects prober streams to the discovery engine.
+// proberHooks returns the callbacks that admit a prober and connect it to the discovery engine.
 func (c *controlRole) proberHooks() ingest.ProbeConfig {
 	return ingest.ProbeConfig{
 		Admit: func(ctx context.Context, hello *pb.ProberHello) error {
@@ -218,7 +218,7 @@ func (c *controlRole) proberHooks() ingest.ProbeConfig {
 	}
 }
 
-// checkPort opens and closes a TCP connection.
+// checkPort returns an error unless address accepts a TCP connection.
 func checkPort(ctx context.Context, address string) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -235,8 +235,7 @@ func (v verdictAdapter) Lookup(service, instance string) controller.Verdict {
 	return controller.Verdict{Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, Reason: r.Reason}
 }
 
-// denialMetrics counts the endpoint subscriptions and lookups that service policies deny. Denied
-// reports of request results are counted elsewhere, as discarded health data.
+// denialMetrics counts the endpoint subscriptions and lookups that a service's access policy denies.
 type denialMetrics struct{ total *prometheus.CounterVec }
 
 func newDenialMetrics(r *prometheus.Registry) denialMetrics {

@@ -29,9 +29,9 @@ import (
 type Roles struct{}
 
 // SignalContext returns a context that is canceled by SIGINT, SIGTERM or SIGHUP. A second SIGINT or
-// SIGTERM exits immediately, leaving instances for the next start to adopt. SIGHUP never forces an
-// exit, because both the shell and the kernel send one when a terminal closes. If SIGHUP was ignored
-// at startup, it stays ignored.
+// SIGTERM exits immediately, leaving instances running for the next start to take over. SIGHUP never
+// forces an exit, because both the shell and the kernel send one when a terminal closes. If SIGHUP
+// was ignored at startup, it stays ignored.
 func SignalContext() (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.Background())
 	signals := make(chan os.Signal, 2)
@@ -126,8 +126,8 @@ type task struct {
 	err    error // set before done is closed
 }
 
-// startTask runs f until stop is called. It ignores cancellation of ctx, so that tasks can be stopped
-// in a defined order.
+// startTask runs f in a goroutine until the returned task is stopped. Canceling ctx does not stop it,
+// so that shutdown can stop tasks in a defined order.
 func startTask(ctx context.Context, f func(context.Context) error) *task {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	r := &task{cancel: cancel, done: make(chan struct{})}
@@ -164,12 +164,12 @@ func setCloseOnExec() error {
 	return nil
 }
 
-// gcPercent trades memory for tail latency. The live heap is small, so at the default of 100 a busy
-// gateway collects often enough for GC assists to dominate its slowest requests (see
-// bench/RESULTS.md). releaseMemory keeps idle usage low.
+// gcPercent is the default GOGC value. It trades memory for tail latency: at Go's default of 100, a
+// busy gateway collects its small heap so often that garbage collection dominates its slowest
+// requests (see bench/RESULTS.md). releaseMemory keeps idle usage low.
 const gcPercent = 400
 
-// tuneMemory applies gcPercent unless GOGC is set.
+// tuneMemory makes garbage collection less frequent, unless the user has set GOGC.
 func tuneMemory() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(gcPercent)

@@ -15,7 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/server/standby"
 )
 
-// Names within the data directory. Roles other than control use DATA/ROLE/NAME.
+// The control plane's files in the data directory. Other roles use a ROLE/NAME subdirectory.
 const (
 	dirControl = "control"
 	dirCA      = "ca"
@@ -94,7 +94,8 @@ func classifyStoreError(err error) error {
 	return err
 }
 
-// printStoreInfo prints a shared store's durability guarantee and, on a standby, the current leader.
+// printStoreInfo prints a shared store's durability guarantee, and the leader if it is another
+// replica.
 func (c *controlRole) printStoreInfo() {
 	if !c.hasSharedStore() {
 		return

@@ -146,11 +146,12 @@ func (g *gatewayRole) isIsolated() bool {
 	return !s.Connected && s.Age > isolationThreshold
 }
 
+// isolationThreshold is how long a disconnected gateway waits before it considers itself cut off.
 const isolationThreshold = 5 * time.Second
 
-// controlDialOptions returns the options for dialing the control plane. With several replicas, the
-// connect timeout is short, because a suspended process still accepts TCP connections. With one, the
-// longer default tolerates a burst of reconnects.
+// controlDialOptions returns the options for dialing the control plane, or a server with one of
+// otherServerRoles. With several servers, the connect timeout is short, so that a frozen one is
+// skipped quickly. With one, the longer default lets it work through a burst of reconnects.
 func controlDialOptions(keys *identity.Keystore, servers []string, otherServerRoles ...identity.Role) []grpc.DialOption {
 	options := dialOptions(keys, append([]identity.Role{identity.Control}, otherServerRoles...)...)
 	if len(servers) > 1 {
@@ -196,12 +197,12 @@ func (g *gatewayRole) stop(deregister bool) error {
 	return errors.Join(err, g.reportTask.stop(), g.routeTask.stop(), g.viewTask.stop(), g.renewTask.stop(), g.revocationTask.stop())
 }
 
-// lateViews lets the gateway be created before its client for views (endpoint lists). Client is set
-// later, because it can be opened only after the gateway has locked the cache directory.
+// lateViews is a placeholder for the gateway's client for endpoint updates. Client is set after the
+// gateway is created, because it can be opened only once the gateway has locked the cache directory.
 type lateViews struct{ *viewclient.Client }
 
-// lateRoutes lets the gateway be created before its client for route updates. Client is set later,
-// because creating it requires the gateway.
+// lateRoutes is a placeholder for the gateway's client for route updates. The gateway and that client
+// each need the other, so Client is set after the gateway is created.
 type lateRoutes struct{ *routeclient.Client }
 
 // Gateway runs a gateway until ctx is done.

@@ -20,7 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/validate"
 )
 
-// relayRole runs a relay, its gRPC server and certificate renewal.
+// relayRole runs a relay, which passes the control plane's endpoint updates on to clients.
 type relayRole struct {
 	p              *process
 	lock           *os.File
@@ -107,7 +107,7 @@ func (r *relayRole) stop() error {
 	return errors.Join(r.serveTask.stop(), r.upstreamTask.stop(), r.renewTask.stop(), r.revocationTask.stop(), r.lock.Close())
 }
 
-// Relay runs a relay until ctx is done.
+// Relay runs a relay, which passes endpoint updates on to clients, until ctx is done.
 func (Roles) Relay(ctx context.Context, o options.Relay) (err error) {
 	p, err := newProcess(o.Process)
 	if err != nil {

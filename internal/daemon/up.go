@@ -104,11 +104,11 @@ func hostName(zone string) string { return "host-" + zone }
 
 func proberName(zone string) string { return "prober-" + zone }
 
-// leadershipTimeout limits the wait to become leader. It just outlasts a crashed leader's lease.
+// leadershipTimeout limits the wait to become leader. It allows a crashed leader's lease to expire.
 const leadershipTimeout = 12 * time.Second
 
-// awaitLeadership waits for the local replica to be elected. `up` cannot run as a standby: its
-// gateway and hosts would wait forever, and their names could collide with those of the leader's.
+// awaitLeadership waits for the local replica to become the leader. `fairlead up` needs this: under
+// another leader, its gateway and hosts would wait forever, and their names might already be in use.
 func (lc *localCluster) awaitLeadership(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, leadershipTimeout)
 	defer cancel()
@@ -162,7 +162,7 @@ func (lc *localCluster) open() error {
 	return nil
 }
 
-// join enrolls each member that has no certificate from the current CA.
+// join obtains a certificate for each gateway, host and prober that has none from the current CA.
 func (lc *localCluster) join(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	members := []*enroll.Member{lc.gateway.member}
@@ -241,8 +241,8 @@ func (lc *localCluster) stopHosts() error {
 	return group.Wait()
 }
 
-// close resigns leadership first, so that stopping the hosts does not fail a running deploy. It then
-// stops the probers, the gateway (which stops the hosts once drained) and any remaining hosts.
+// close shuts the cluster down. It gives up leadership first, so that stopping the hosts does not
+// fail a running deploy. It then stops the probers, drains the gateway, and stops the hosts.
 func (lc *localCluster) close() error {
 	errs := []error{lc.control.resign()}
 	for _, r := range lc.probers {

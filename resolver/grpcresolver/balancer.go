@@ -48,7 +48,7 @@ type connFailure struct{ err error }
 
 func (c *connection) loadState() connectivity.State { return connectivity.State(c.state.Load()) }
 
-// outcome classifies the connection's last failure.
+// outcome classifies the last failure to connect as Stale (wrong instance), Refused or Failed.
 func (c *connection) outcome() resolver.Outcome {
 	f, _ := c.failure.Load().(connFailure)
 	switch {

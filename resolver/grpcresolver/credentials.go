@@ -41,6 +41,7 @@ func (c verifyingCredentials) Clone() credentials.TransportCredentials {
 	return verifyingCredentials{c.TransportCredentials.Clone()}
 }
 
+// identityMismatch reports whether a SPIFFE ID names a different service or replica than k does.
 func identityMismatch(id *url.URL, k endpointKey) bool {
 	return naming.IdentityMismatch(id.Path, k.service, k.id)
 }

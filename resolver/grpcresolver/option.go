@@ -31,7 +31,7 @@ func Option(r *resolver.Resolver, options ...resolver.Option) grpc.DialOption {
 	return grpc.WithResolvers(&source{r: r, options: options})
 }
 
-// source is a gRPC resolver builder. It holds the resolver and the settings used for picks.
+// source is the gRPC resolver builder for fairlead:/// targets. It gets their endpoints from r.
 type source struct {
 	r       *resolver.Resolver
 	options []resolver.Option
@@ -75,7 +75,7 @@ type endpointKey struct{ id, address, service string }
 // Equal is used by grpc-go to compare attributes.
 func (k endpointKey) Equal(o any) bool { return k == o }
 
-// watch forwards a service's view updates to one ClientConn.
+// watch is the gRPC resolver of one ClientConn. It sends cc each change to a service's endpoints.
 type watch struct {
 	source  *source
 	service string

@@ -21,12 +21,12 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// maxCandidates limits the endpoints considered in one pick.
+// maxCandidates limits how many endpoints an RPC considers while looking for a ready connection.
 const maxCandidates = 8
 
-// InstanceTrailer is the trailer in which a server can return its instance ID. If it differs from the
-// picked instance, the address was reused and the outcome is [resolver.Stale]. A restarted instance
-// in the same slot and revision is accepted.
+// InstanceTrailer is the trailer in which a server can return its instance ID. If that is not the
+// instance the client chose, the address was reused and the outcome is [resolver.Stale]. A restart of
+// the chosen replica counts as the same instance.
 const InstanceTrailer = "fairlead-instance"
 
 // picker chooses a connection for each call. It is replaced whenever a connection changes state.
@@ -84,8 +84,8 @@ func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	return balancer.PickResult{}, fmt.Errorf("cannot reach an instance of %s: %w", p.target.service, cmp.Or(last, errClosing))
 }
 
-// pickReady returns any connected endpoint that matches the target's pick options. attempts, if not
-// nil, records a failure for later retries. Latency is measured only for unary calls.
+// pickReady returns any connected endpoint that matches the target's options, or false if none does.
+// It passes attempts (the RPC's failures so far, or nil) and unary on to newPickResult.
 func (p *picker) pickReady(attempts *call, unary bool) (balancer.PickResult, bool) {
 	if len(p.ready) == 0 {
 		return balancer.PickResult{}, false
@@ -124,7 +124,7 @@ func (p *picker) retry(attempts *call, unary bool, options []resolver.Option) (b
 	return balancer.PickResult{}, status.Errorf(codes.Unavailable, "cannot retry the failed call: no other instance of %s is connected", p.target.service)
 }
 
-// pickUntried returns a connected endpoint that the call has not tried.
+// pickUntried returns a connected endpoint on which the RPC has not yet failed, if it finds one.
 func (p *picker) pickUntried(attempts *call, unary bool) (balancer.PickResult, bool) {
 	tried := attempts.retryOptions()[1:] // skip the Retry option: the budget is already charged
 	for range maxCandidates {
@@ -141,7 +141,8 @@ func (p *picker) pickUntried(attempts *call, unary bool) (balancer.PickResult, b
 	return balancer.PickResult{}, false
 }
 
-// newPickResult sends an RPC over c, and reports its outcome to pick when it finishes.
+// newPickResult tells gRPC to send an RPC over c and then report its outcome to pick. A failure is
+// also added to attempts, if not nil. Latency is measured only for unary (non-streaming) RPCs.
 func newPickResult(c *connection, pick resolver.Pick, attempts *call, unary bool) balancer.PickResult {
 	id, start := pick.ID(), time.Now()
 	return balancer.PickResult{SubConn: c.sub, Done: func(d balancer.DoneInfo) {

@@ -88,7 +88,7 @@ func (c *call) recordFailure(pick *resolver.Pick) {
 	c.tried = append(c.tried, pick.Exclude())
 }
 
-// retryOptions returns the Retry option followed by the exclusions, or nil for the first attempt.
+// retryOptions returns [resolver.Retry], then options to skip failed endpoints; nil if none failed.
 func (c *call) retryOptions() []resolver.Option {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -32,7 +32,7 @@ type attempt struct {
 
 	start   time.Time
 	written atomic.Int64  // time from start until the whole request was written
-	latency time.Duration // from then until the response header
+	latency time.Duration // time from the end of the request to the response header
 }
 
 // done reports the attempt's outcome, timing and body bytes transferred to the resolver.
@@ -106,12 +106,12 @@ func (a *attempt) stale() bool {
 	return a.resp.TLS != nil && len(a.resp.TLS.PeerCertificates) > 0 && identityMismatch(a.resp.TLS.PeerCertificates[0].URIs, a.exchange.service, a.pick.ID())
 }
 
-// identityMismatch reports whether a certificate's SPIFFE ID names a different service or slot.
+// identityMismatch reports whether a certificate's SPIFFE URI names another service or replica.
 func identityMismatch(uris []*url.URL, service, instance string) bool {
 	return len(uris) == 1 && uris[0].Scheme == "spiffe" && naming.IdentityMismatch(uris[0].Path, service, instance)
 }
 
-// final reports whether the result should be returned without considering a retry.
+// final reports whether this attempt's response or error is of a kind that is never retried.
 func (a *attempt) final() bool {
 	if a.err != nil {
 		return a.outcome == resolver.Unknown && !a.unsent
@@ -135,8 +135,8 @@ func (a *attempt) discard() {
 	}
 }
 
-// deliver returns the attempt's result. If the response has a body, the outcome is reported when the
-// body is consumed or closed.
+// deliver returns the attempt's response or error for RoundTrip to pass to its caller. It reports the
+// outcome to the resolver, but waits until the response body, if any, is consumed or closed.
 func (a *attempt) deliver() (*http.Response, error) {
 	if a.outcome == resolver.Stale {
 		a.discard()

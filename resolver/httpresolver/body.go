@@ -24,7 +24,7 @@ func newReplayableBody(req *http.Request) *replayableBody {
 	return b
 }
 
-// canReplay reports whether next can supply the body again.
+// canReplay reports whether the request body can be sent again in a retry.
 func (b *replayableBody) canReplay() bool {
 	return b.original == nil || !b.original.read.Load() || b.req.GetBody != nil
 }

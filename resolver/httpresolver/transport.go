@@ -23,9 +23,9 @@ const (
 	DefaultAttempts = 3
 	// maxCandidates limits the instances tried per request, even if connecting to them fails.
 	maxCandidates = 8
-	// InstanceHeader is the response header in which a server can return its instance ID. If it differs
-	// from the picked instance, the address was reused: no failure is reported, and the request is
-	// retried if possible. A restarted instance in the same slot and revision is accepted.
+	// InstanceHeader is the response header in which a server can return its instance ID. If that is
+	// neither the picked instance nor a restart of it, the address was reused. The request is then
+	// retried if possible, and no failure is reported.
 	InstanceHeader = "Fairlead-Instance"
 )
 
@@ -59,7 +59,7 @@ func Attempts(n int) Option { return func(x *Transport) { x.maxAttempts = max(1,
 // failure and may be retried; see [New]. By default only the request's deadline applies.
 func AttemptTimeout(d time.Duration) Option { return func(x *Transport) { x.attemptTimeout = d } }
 
-// PickOptions applies options to every pick.
+// PickOptions sets the options, such as [resolver.Tag], used to choose each request's instance.
 func PickOptions(options ...resolver.Option) Option { return func(x *Transport) { x.pick = options } }
 
 // Idempotent sets the function that reports whether a request is safe to retry after reaching an
@@ -136,7 +136,7 @@ type exchange struct {
 	service string
 	body    *replayableBody
 	tried   []resolver.Option // excludes the instances already tried
-	counted int               // attempts that may have reached the picked instance
+	counted int               // attempts that count toward the transport's maxAttempts
 }
 
 // run sends the request to the picked instance, and retries failures on others while allowed.
@@ -155,7 +155,7 @@ func (x *exchange) run(pick resolver.Pick) (*http.Response, error) {
 	}
 }
 
-// pickRetry picks another instance if the request may be retried.
+// pickRetry picks another instance after attempt a failed. It returns false if it cannot retry.
 func (x *exchange) pickRetry(a *attempt) (resolver.Pick, bool) {
 	free := a.outcome == resolver.Refused || a.outcome == resolver.Stale || a.unsent
 	retryable := a.unsent || x.t.idempotent(x.req)

@@ -46,7 +46,7 @@ type Server struct {
 	changed  notify.Broadcast         // notified when outcomes change
 }
 
-// Outcomes holds the totals that clients reported for one instance.
+// Outcomes sums the results and durations that clients reported for requests to one instance.
 type Outcomes struct {
 	OK, Failed, Refused uint64
 	Busy                time.Duration
@@ -134,7 +134,7 @@ func (srv *Server) Set(service string, endpoints ...view.Endpoint) {
 	srv.Publish(view.Service{Name: service, Endpoints: endpoints})
 }
 
-// Publish publishes v, overwriting its version and epoch.
+// Publish sends v to the service's subscribers. The server assigns its Version and Epoch.
 func (srv *Server) Publish(v view.Service) {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()
@@ -185,7 +185,8 @@ func (srv *Server) Restart() error {
 	return nil
 }
 
-// NewIncarnation makes the next Restart simulate a control plane that has lost its store.
+// NewIncarnation changes the store ID, so the next Restart simulates a control plane with a new
+// store.
 func (srv *Server) NewIncarnation() {
 	srv.mu.Lock()
 	defer srv.mu.Unlock()

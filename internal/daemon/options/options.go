@@ -26,14 +26,14 @@ type Process struct {
 	Version        string
 	LogLevel       string // debug, info, warn or error
 	LogFormat      string // text or json
-	Pprof          bool   // serve pprof even on a non-loopback ops address
+	Pprof          bool   // serve pprof even if the metrics address is not loopback
 }
 
 // ControlPlane contains the options shared by `fairlead up` and `fairlead control`.
 type ControlPlane struct {
 	Store  string // PostgreSQL URL; empty selects SQLite
 	CADir  string // empty selects a subdirectory of the data directory
-	Bucket string // empty selects a subdirectory of the data directory
+	Bucket string // artifact storage; empty selects a subdirectory of the data directory
 	// Advertise is the API address given to other members. It defaults to the listen address.
 	Advertise string
 	// ReplaceCA allows this replica's CA to replace the one recorded in the store.
@@ -45,7 +45,7 @@ type ControlPlane struct {
 	MaxArtifacts int64
 	// Region names the region of a new cluster. Empty accepts the stored region.
 	Region string
-	// ReconnectFloor is the lowest limit on new client connections per 10 s; zero means 500.
+	// ReconnectFloor is how many new client connections per 10 s are always allowed; zero means 500.
 	ReconnectFloor int
 }
 
@@ -67,12 +67,12 @@ type Control struct {
 	API, Ops string // listen addresses for the API and for health checks and metrics
 }
 
-// Join contains the options that a member needs to join the cluster.
+// Join contains the options that a process needs to join the cluster.
 type Join struct {
 	Name      string
 	Control   []string // addresses of the control-plane replicas
 	Token     string   // single-use join token
-	TokenFile string   // reread on each attempt
+	TokenFile string   // file that holds the token; reread on each attempt
 }
 
 // Gateway configures `fairlead gateway`.
@@ -111,13 +111,13 @@ type Agent struct {
 	Join
 	// Identity is an existing identity directory, used instead of a join token.
 	Identity string
-	// Socket and Listen are the API's Unix and TCP addresses; Listen requires Tokens. Ops serves
-	// metrics.
+	// Socket and Listen are the Unix and TCP addresses of the agent's API. Listen is used only if
+	// Tokens is set. Ops is the listen address for health checks and metrics.
 	Socket, Listen, Ops string
 	Zone                string
-	// Workloads maps user IDs to workload names. Nil allows every local user.
+	// Workloads maps the Unix user IDs that may use Socket to program names. Nil allows every user.
 	Workloads map[uint32]string
-	// Tokens is the path of an optional file of "WORKLOAD TOKEN" lines.
+	// Tokens is the path of an optional file of "WORKLOAD TOKEN" lines that authenticate TCP clients.
 	Tokens string
 }
 

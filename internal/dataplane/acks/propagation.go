@@ -9,7 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 )
 
-// Propagation reports how quickly a service's views reach subscribers, or false if it has none.
+// Propagation reports how quickly a service's views (versioned endpoint lists) reach subscribers. It
+// returns false if no view of the service has been published.
 func (t *Tracker) Propagation(service string) (slo.Report, bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -31,7 +32,7 @@ func (t *Tracker) propagationReportLocked(service string, svc *serviceState) slo
 	}
 }
 
-// Propagations returns the reports of all services, in no particular order.
+// Propagations reports, for each service in any order, how fast endpoint changes reach clients.
 func (t *Tracker) Propagations() []slo.Report {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -44,7 +45,7 @@ func (t *Tracker) Propagations() []slo.Report {
 	return out
 }
 
-// maxListedStale limits the stale subscribers listed in a message.
+// maxListedStale is the most out-of-date subscribers that a slow-propagation message names.
 const maxListedStale = 5
 
 // MissedObjectives returns a message for each service whose endpoint removals propagate too slowly.
@@ -119,8 +120,8 @@ func (t *Tracker) describeStaleLocked(svc *serviceState, now time.Duration) stri
 	return text
 }
 
-// SetShedding records how long non-urgent changes are delayed under overload, and why. Zero means no
-// overload. Heartbeats carry the window to subscribers.
+// SetShedding records that overload delays non-urgent endpoint changes by window, and why. Zero means
+// no overload. Heartbeats pass the delay on to subscribers.
 func (t *Tracker) SetShedding(window time.Duration, reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

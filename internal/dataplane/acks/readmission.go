@@ -55,7 +55,8 @@ func (t *Tracker) Inherit(population int, counts map[string]int) {
 	}
 }
 
-// joinReconnectGroupLocked adds n subscribers to the group that is reconnecting, and extends its deadline.
+// joinReconnectGroupLocked adds n subscribers to the group that is waiting to reconnect, extends the
+// group's deadline by the time that the rate limit needs to admit them, and returns the group.
 func (t *Tracker) joinReconnectGroupLocked(n int) *reconnectGroup {
 	if now := t.Now(); t.wave == nil || t.wave.admitted < now {
 		t.wave = &reconnectGroup{admitted: now}
@@ -86,18 +87,19 @@ func (t *Tracker) expireLocked() {
 	}
 }
 
-// Defer records that a subscriber was refused admission and should have retried within d.
+// Defer records that the connection rate limit refused a subscriber, which should retry within d.
 func (t *Tracker) Defer(d time.Duration) { t.deferrals.extend(t.Now(), d) }
 
-// SetReadmission sets how many subscribers can reconnect per admission.Window, and their jitter.
+// SetReadmission sets the inputs for estimating reconnect deadlines: rate subscribers can reconnect
+// per admission.Window, each after a random delay of up to jitter.
 func (t *Tracker) SetReadmission(rate int, jitter time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.rate, t.jitter = rate, jitter
 }
 
-// readmissionTime estimates how long n subscribers take to be admitted. It adds half for
-// subscribers that spread unevenly over the servers.
+// readmissionTime estimates how long n subscribers take to reconnect under the rate limit. It adds
+// 50% because subscribers spread unevenly over the servers.
 func (t *Tracker) readmissionTime(n int) time.Duration {
 	return admission.TimeToAdmit(n, t.rate) * 3 / 2
 }

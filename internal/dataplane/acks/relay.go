@@ -42,7 +42,8 @@ func (t Tally) NewestFirst() []slo.Number {
 	return slices.SortedFunc(maps.Keys(t.Versions), func(a, b slo.Number) int { return b.Compare(a) })
 }
 
-// Report is a relay's tally of one service, with the session changes since its previous report.
+// Report tells the leader about a relay's subscribers to one service: how many there are, and which
+// have connected or disconnected since the previous report.
 type Report struct {
 	Tally
 	Service              string
@@ -55,7 +56,7 @@ type relayState struct {
 	connections map[uint64]int // by session ID
 }
 
-// Relayed returns the tally that a relay last reported. It is empty for other subscribers.
+// Relayed returns the subscriber counts last reported by relay s, or zero if s is not a relay.
 func (s *Subscription) Relayed() Tally {
 	if s.relay == nil {
 		return Tally{}
@@ -63,7 +64,7 @@ func (s *Subscription) Relayed() Tally {
 	return s.relay.tally
 }
 
-// Tally counts a service's subscribers, with the subscribers of relays in place of the relays.
+// Tally counts a service's subscribers. It counts the clients behind each relay, not the relay.
 func (t *Tracker) Tally(service string) Tally {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -110,8 +111,9 @@ func (t *Tracker) ApplyReports(reports map[*Subscription]Report) {
 	}
 }
 
-// relayedDisconnection returns the record for a client that disconnected from relay s, or nil if w is nil.
-// Relays report only totals, so it assumes that the client has the oldest reported view.
+// relayedDisconnection describes a client that lost its connection to relay s and should reconnect
+// with group w. It returns nil if w is nil. Relays do not report versions per client, so the client
+// is assumed to have the oldest view version that the relay reported.
 func (s *Subscription) relayedDisconnection(w *reconnectGroup, now time.Duration) *disconnection {
 	if w == nil {
 		return nil
@@ -177,7 +179,8 @@ func (s *Subscription) disconnectRelayed(x *sessions, now time.Duration) {
 // maxSessionChanges keeps one relay tally well below gRPC's message size limit.
 const maxSessionChanges = 50_000
 
-// TakeReports returns a relay's reports for the leader. Each session change is returned once.
+// TakeReports returns the per-service subscriber reports that this relay sends to the leader. Each
+// client connect or disconnect is returned only once.
 func (t *Tracker) TakeReports() (reports []Report) {
 	t.mu.RLock()
 	names := slices.Sorted(maps.Keys(t.services))

@@ -10,9 +10,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 )
 
-// sessions tracks which processes use one service's view, at the leader or at any relay. A session
-// that loses its last connection is missing until it returns or its deadline passes.
-// See docs/adr/0034. It is guarded by Tracker.mu.
+// sessions tracks the client processes (one session each) that subscribe to a service, directly or
+// through a relay. A session that loses its last connection is "missing" until it reconnects or its
+// reconnect deadline passes. See docs/adr/0034. It is guarded by Tracker.mu.
 type sessions struct {
 	// connections by session ID. A session has two when it reconnects before its old connection is
 	// known to be dead.
@@ -22,8 +22,8 @@ type sessions struct {
 	// versions are unknown.
 	inherited        int
 	inheritedAbsence disconnection
-	// Overdue sessions have missed their deadline and left the ledger. They are retained for
-	// maxAbsence, and count as stale again if admissions are deferred.
+	// Overdue sessions missed their reconnect deadline and are no longer waited for. They are kept for
+	// maxAbsence, because the wait resumes if the connection rate limit refuses clients.
 	overdue          map[uint64]disconnection
 	inheritedOverdue int
 	deferrals        *deferrals
@@ -35,7 +35,7 @@ type sessions struct {
 type disconnection struct {
 	name      string          // for status output
 	applied   slo.Number      // the oldest view that it may be using
-	ledgerPos slo.Number      // acknowledgements of later versions are still due
+	ledgerPos slo.Number      // it has yet to acknowledge the view versions after this one
 	since     time.Duration   // when it disconnected, by Tracker.Now
 	wave      *reconnectGroup // determines its reconnect deadline
 }
@@ -66,12 +66,13 @@ func (d *deferrals) extend(now, wait time.Duration) {
 // reconnectGroup is a set of clients that compete for rate-limited reconnection. They return in
 // random order, so they share one deadline.
 type reconnectGroup struct {
-	admitted time.Duration // when the admission rate has allowed all of them back
-	slack    time.Duration // for failure detection, backoff and jitter
+	admitted time.Duration // when the rate limit will have let all reconnect, by Tracker.Now
+	slack    time.Duration // extra time allowed for failure detection, backoff and jitter
 }
 
-// connect records a connection of session id; cached means that it already has a view. If it was
-// expected to reconnect, returned is true and it owes acknowledgements after version ledgerPos.
+// connect records a new connection of client session id. cached means that the client already has the
+// service's endpoints. returned reports whether it was expected to reconnect, in which case it has
+// yet to acknowledge the view versions after ledgerPos.
 func (x *sessions) connect(id uint64, cached bool, now time.Duration) (ledgerPos slo.Number, returned bool) {
 	x.connections[id]++
 	if x.connections[id] > 1 {
@@ -85,8 +86,9 @@ func (x *sessions) connect(id uint64, cached bool, now time.Duration) (ledgerPos
 	return ledgerPos, returned
 }
 
-// forget stops waiting for session id to reconnect; cached means that it has a view. awaited reports
-// whether it still owed acknowledgements of the versions after ledgerPos.
+// forget stops waiting for client session id to reconnect. cached means that the client has cached
+// endpoints, so it may be one of the previous leader's. awaited reports whether it was still being
+// waited for, in which case it has yet to acknowledge the view versions after ledgerPos.
 func (x *sessions) forget(id uint64, cached bool) (ledgerPos slo.Number, awaited bool) {
 	if a, ok := x.missing[id]; ok {
 		delete(x.missing, id)
@@ -119,7 +121,7 @@ func (x *sessions) disconnect(id uint64, a *disconnection) bool {
 	return a != nil
 }
 
-// anyVersion is later than every published version.
+// anyVersion is later than every published version, so an "older than" filter matches them all.
 var anyVersion = slo.Number{Epoch: ^uint64(0)}
 
 // addStale adds to p the disconnected sessions that may use a view older than n. x may be nil.
@@ -164,7 +166,7 @@ func (x *sessions) reconnectTimeLeft(id uint64, now time.Duration) time.Duration
 }
 
 // expire marks sessions past their reconnect deadline as overdue. It returns how many it marked,
-// grouped by the newest view version that each no longer needed to acknowledge.
+// keyed by the view version after which their acknowledgements were still outstanding.
 func (x *sessions) expire(now time.Duration) map[slo.Number]int {
 	expired := map[slo.Number]int{}
 	if x.inherited > 0 && now >= x.deadline(x.inheritedAbsence) {

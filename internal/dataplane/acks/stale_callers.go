@@ -10,10 +10,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 )
 
-// StaleCallers returns the callers whose views may still name one of the instances. Connected callers
-// count until they acknowledge a view without them, for at most routing.Grace plus their Delay.
-// Disconnected callers count until they return or their expected readmission time has passed.
-// Gateways are not included.
+// StaleCallers returns the clients whose cached endpoint lists may still include one of instances. A
+// connected client counts until it acknowledges a list without them, for at most routing.Grace plus
+// its Subscriber.Delay. A disconnected client counts until it reconnects or its reconnect deadline
+// passes. Gateways are not included.
 func (t *Tracker) StaleCallers(service string, instances []string) (p routing.StaleCallers) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

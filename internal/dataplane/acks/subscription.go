@@ -12,7 +12,8 @@ import (
 const (
 	// RoleRelay sends no requests itself, and reports the progress of its own subscribers.
 	RoleRelay = "relay"
-	// RoleGateway is limited by route tables and credits, so its views do not delay stops.
+	// RoleGateway sends requests only where route tables and hosts allow, so stopping an instance does
+	// not wait for it to acknowledge a view.
 	RoleGateway = "gateway"
 )
 
@@ -42,16 +43,16 @@ type Subscription struct {
 	index     int32         // in service.subscriptions
 	reported  bool          // at a relay: the leader has been sent this session
 	applied   view.Version
-	ledgerPos slo.Number  // acknowledgements of later versions are still due
+	ledgerPos slo.Number  // it has yet to acknowledge the view versions after this one
 	relay     *relayState // nil unless the subscriber is a joined relay
 }
 
 // Applied returns the version that the subscriber is using, or zero if it has none.
 func (s *Subscription) Applied() view.Version { return s.applied }
 
-// Join records that sub is using the cached version of a service's view (zero for none), and
-// expects it to acknowledge the views published from now on. Joining again only resets the version.
-// The subscription lasts until Leave or the watch's End.
+// Join starts s as sub's subscription to a service's views (versioned endpoint lists). cached is the
+// version that sub already has, or zero, and sub must acknowledge views published from now on.
+// Joining again only resets the version. s lasts until Leave, or until publishing ends.
 func (t *Tracker) Join(s *Subscription, sub *Subscriber, service string, cached view.Version) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -93,8 +94,8 @@ func (t *Tracker) Ack(s *Subscription, v view.Version) {
 	s.applied = v
 }
 
-// Leave ends a subscription. After ExpectReconnect, a subscriber that may have a view counts as
-// stale until it returns or its expected readmission time has passed.
+// Leave ends a subscription. mayHaveView means that the subscriber may have cached endpoints. If so,
+// and ExpectReconnect was called, the tracker waits for it until its reconnect deadline.
 func (t *Tracker) Leave(s *Subscription, mayHaveView bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -1,6 +1,6 @@
-// Package acks tracks which version of each view every subscriber has acknowledged, whatever
-// protocol delivers the views. It finds clients that may still pick an instance, which delays planned
-// stops, and it measures propagation. See docs/adr/0038.
+// Package acks tracks which version of each view (a service's endpoint list) every subscriber has
+// acknowledged, over any protocol. It finds the clients that may still call an instance, so that
+// stopping the instance can wait for them, and it measures propagation. See docs/adr/0038.
 package acks
 
 import (
@@ -18,7 +18,8 @@ import (
 type Config struct {
 	// Clock must be monotonic; nil means time.Now.
 	Clock func() time.Time
-	// Relay leaves the tracking of disconnected sessions to the leader; see [Tracker.TakeReports].
+	// Relay is set in a relay process, which reports disconnects to the leader and does not wait for
+	// clients to reconnect; see [Tracker.TakeReports].
 	Relay bool
 }
 

@@ -27,10 +27,11 @@ const (
 	retryGrace = 3 * time.Second
 )
 
-// Floor is the minimum number of admissions per window in a region. Zero means DefaultFloor.
+// Floor is the lowest value that a region's limit on new subscriber connections per Window can take,
+// however few subscribers it has. Zero means DefaultFloor.
 type Floor int
 
-// Limit returns the number of admissions per window for a region's population.
+// Limit returns how many of population subscribers may connect per Window: 5%, but at least f.
 func (f Floor) Limit(population int) int {
 	return max(cmp.Or(int(f), DefaultFloor), population*percent/100)
 }

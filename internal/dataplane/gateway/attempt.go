@@ -26,7 +26,8 @@ type attempt struct {
 	bodyAttached bool
 	// responseStarted is set once the first response byte has arrived.
 	responseStarted bool
-	// The instance's read count and the group's response count before the request was sent.
+	// Counts of reads from this instance, and of responses from all instances that share its queue,
+	// taken before sending. If the client gives up, they show if only this instance was silent.
 	readsBefore, responsesBefore uint64
 	clientWriteFailed            bool
 	// reuse is set if the response is complete and the connection can be pooled.

@@ -20,8 +20,8 @@ var (
 	copyBuffers = sync.Pool{New: func() any { b := make([]byte, copyBufferSize); return &b }}
 )
 
-// body forwards a request body to an instance. A small body is read completely before a permit is
-// acquired. Others are streamed by a goroutine (run) while the response is read, and the first 64 KiB
+// body forwards a request body to an instance. A small body is read completely before an instance is
+// assigned. Others are streamed by a goroutine (run) while the response is read, and the first 64 KiB
 // are buffered for retries.
 type body struct {
 	src     io.ReadCloser // nil if the body is empty or fully buffered

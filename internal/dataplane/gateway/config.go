@@ -25,7 +25,7 @@ type Tables interface {
 	OnChange(f func(*routetable.Table)) (cancel func())
 }
 
-// Views supplies the views of the routed services.
+// Views supplies each routed service's view: its instances, with their health and weights.
 type Views interface {
 	// SetSubscriptions replaces the set of subscribed services. It does not block.
 	SetSubscriptions(services []string)
@@ -38,12 +38,13 @@ type Views interface {
 type Config struct {
 	// Name identifies the gateway. It is required.
 	Name string
-	// Session identifies this process; credits do not carry over between sessions. It is required.
+	// Session is unique to this run of the process. Request capacity that hosts granted to an earlier
+	// session does not carry over. It is required.
 	Session string
 	// Public is the listen address for client requests. Port 0 picks a free port.
 	Public string
-	// HostListen is the listen address for the hosts' credit streams. Port 0 picks a free port, which
-	// is persisted in Dir and reused after a restart.
+	// HostListen is the address where hosts connect to announce instances and their capacity. Port 0
+	// picks a free port, which is persisted in Dir and reused after a restart.
 	HostListen string
 	// Dir is the data directory, which is locked while the gateway runs. It is required.
 	Dir string
@@ -58,8 +59,8 @@ type Config struct {
 	// PeerName returns the authenticated name of a connecting host. If nil, hosts are not
 	// authenticated.
 	PeerName func(ctx context.Context) (string, error)
-	// VerifyAssignment checks the signature of an offer's assignment token and returns its payload.
-	// If it is nil, offers need no token.
+	// VerifyAssignment verifies the signed token with which a host proves that an instance was assigned
+	// to it, and returns the token's payload. If it is nil, hosts need no token.
 	VerifyAssignment func(token string) ([]byte, error)
 	// Logger may be nil to discard logs.
 	Logger *slog.Logger

@@ -25,8 +25,8 @@ type creditServer struct {
 	g *Gateway
 }
 
-// Exchange serves one host's credit stream. It sends and receives in separate goroutines and returns when
-// either fails.
+// Exchange serves the stream on which one host announces its instances and their request capacity. It
+// sends and receives in separate goroutines and returns when either fails.
 func (s *creditServer) Exchange(stream grpc.BidiStreamingServer[pb.ExchangeRequest, pb.ExchangeResponse]) error {
 	first, err := stream.Recv()
 	if err != nil {
@@ -104,7 +104,7 @@ func (s *creditServer) receiveHostMessages(stream grpc.BidiStreamingServer[pb.Ex
 	}
 }
 
-// handle processes one message. It returns false if the stream has been replaced.
+// handle applies a message from host h. It returns false if box's stream is no longer current.
 func (s *creditServer) handle(h *host, box *outbox, m *pb.ExchangeRequest) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -170,7 +170,7 @@ func (s *creditServer) acceptOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 // maxPendingRefusals limits the refusal messages queued for a host that does not read its stream.
 const maxPendingRefusals = 4096
 
-// authorize checks that the control plane assigned the offered instance's slot to host h.
+// authorize checks that the control plane assigned the instance announced in o to host h.
 func (s *creditServer) authorize(h *host, o *pb.InstanceOffer) error {
 	verify := s.g.cfg.VerifyAssignment
 	if verify == nil || s.g.router.backend(h, o.GetInstance()) != nil {

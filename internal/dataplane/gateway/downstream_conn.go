@@ -37,8 +37,8 @@ type downstreamConn struct {
 	canceler *canceler // of the watched request, or nil
 	since    time.Time
 	ctx      context.Context // of the request
-	// watched is set once disconnect detection has started, either in peek, which closes peeked when it
-	// exits, or through the request context, until unwatch is called.
+	// watched is set once disconnect detection has started. It uses either a peek goroutine, which
+	// closes peeked when it exits, or a callback on the request context, which unwatch removes.
 	watched bool
 	peeked  chan struct{}
 	unwatch func() bool
@@ -106,8 +106,8 @@ func (c *downstreamConn) finishRequest() bool {
 	return true
 }
 
-// watchIfSlow starts disconnect detection if the current request started before the given time. It
-// reports whether a newer request needs to be checked again.
+// watchIfSlow starts disconnect detection if the current request started before the given time.
+// recheck is true if the request started later, so the caller must try again.
 func (c *downstreamConn) watchIfSlow(before time.Time) (recheck bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

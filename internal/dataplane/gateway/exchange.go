@@ -82,6 +82,7 @@ func (x *exchange) finish() {
 	exchangePool.Put(x)
 }
 
+// stopWatching stops checking whether the client has disconnected.
 func (x *exchange) stopWatching() {
 	if !x.client.finishRequest() {
 		x.pooledCanceler = newCanceler()
@@ -149,8 +150,8 @@ func (x *exchange) acquirePermit(retry bool) bool {
 	}
 }
 
-// chooseGroup selects a request group of x's service under the current route table. It returns nil
-// after sending an error response.
+// chooseGroup selects the queue for the request, by the service's current traffic split. It returns
+// nil after sending an error response.
 func (x *exchange) chooseGroup() *shard {
 	ix := x.g.router.index.Load()
 	svc := ix.services[x.svc.name]
@@ -175,8 +176,8 @@ func (x *exchange) chooseGroup() *shard {
 	return svc.shards[i]
 }
 
-// wait blocks until the queue decides on the request, the deadline passes or the request is canceled.
-// It reports whether the ticket has a decision.
+// wait blocks until queue sh assigns the request to an instance, rejects it (as on timeout) or hands
+// it back. It then returns true, with the result in x.ticket, or false if canceled first.
 func (x *exchange) wait(sh *shard) (decided bool) {
 	t := &x.ticket
 	timer := x.resetQueueTimer(time.Until(x.deadline))
@@ -207,7 +208,7 @@ func (x *exchange) resetQueueTimer(d time.Duration) *time.Timer {
 	return x.queueTimer
 }
 
-// leaveQueue removes a canceled request, frees any permit granted meanwhile, and returns false.
+// leaveQueue dequeues a canceled request and frees any capacity it was given. It returns false.
 func (x *exchange) leaveQueue(sh *shard) bool {
 	t := &x.ticket
 	if !sh.leave(t) {

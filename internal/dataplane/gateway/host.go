@@ -11,20 +11,20 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/dataplane/gateway/dispatch"
 )
 
-// host is the gateway's state for one host. Its instances and credits remain valid while it is
-// disconnected.
+// host is the gateway's state for one host. Its instances, and the request capacity that it granted
+// for them, remain usable while it is disconnected.
 type host struct {
 	name string
-	box  atomic.Pointer[outbox] // nil while disconnected
+	box  atomic.Pointer[outbox] // messages to send to the host; nil while disconnected
 
 	mu              sync.Mutex
-	offered         map[string]bool // IDs of the instances offered on the current stream
-	instances       map[string]bool // IDs of the host's backends, from any stream
-	rejectionLogged bool            // on the current stream
+	offered         map[string]bool // IDs of the instances announced on the current stream
+	instances       map[string]bool // IDs of the instances announced on any stream
+	rejectionLogged bool            // a rejected announcement was logged on the current stream
 }
 
 // send queues a command for the host. Commands are dropped while it is disconnected, because the next
-// stream starts with the current credit counts.
+// stream starts by restating the request capacity that the gateway holds for each instance.
 func (h *host) send(c *dispatch.Command) {
 	if box := h.box.Load(); box != nil {
 		box.command(c)
@@ -55,9 +55,9 @@ func (rt *router) ensureHost(name string) *host {
 	return h
 }
 
-// attach registers a host's new stream, replacing any previous one. It fills welcome, the first
-// message, with the request capacity (credits) that the gateway holds for the host's instances. Only
-// later changes follow it, so no credit is counted twice.
+// attach registers a new stream from the named host, replacing any previous one. It fills welcome,
+// the first message, with the request capacity that the gateway holds for each of the host's
+// instances. The returned outbox gets only later changes, so nothing is counted twice.
 func (rt *router) attach(name string, welcome *pb.CreditWelcome) (*host, *outbox) {
 	box, h := newOutbox(), rt.ensureHost(name)
 	h.mu.Lock()
@@ -90,7 +90,7 @@ func (rt *router) attach(name string, welcome *pb.CreditWelcome) (*host, *outbox
 	return h, box
 }
 
-// detach unregisters a stream without affecting a newer one.
+// detach unregisters the stream to host h that box feeds, without affecting a newer stream.
 func (rt *router) detach(h *host, box *outbox) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
@@ -107,7 +107,7 @@ func (rt *router) replaceOutbox(old, next *outbox) {
 	rt.boxes.Store(&boxes)
 }
 
-// broadcastDemand sends a group's queue length to every connected host.
+// broadcastDemand tells every connected host that n requests are waiting in group's queue.
 func (rt *router) broadcastDemand(group string, n int) {
 	for _, box := range *rt.boxes.Load() {
 		box.update(func() { box.demand[group] = int32(n) })

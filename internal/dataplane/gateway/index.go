@@ -31,7 +31,7 @@ type service struct {
 	deleted bool
 	chooser *dispatch.Chooser
 	splits  []routetable.Split
-	shards  []*shard // parallel to splits
+	shards  []*shard // the request queue of each split
 	limits  routetable.Limits
 	meter   *meter
 }
@@ -43,8 +43,9 @@ func (s *service) firstByteTimeout() time.Duration {
 	return routetable.DefaultFirstByte
 }
 
-// buildIndex indexes a table. If host names conflict, a live service wins over a deleted one,
-// NAME.localhost over a declared name, and an older route over a newer one.
+// buildIndex indexes a route table by host name, using prepare to convert each route. A contested
+// name goes to a live service over a deleted one, then to the service for which it is the default
+// NAME.localhost, then to the older route.
 func buildIndex(t *routetable.Table, prepare func(routetable.Route) *service) *index {
 	ix := &index{version: t.Version, hosts: map[string]target{}, services: map[string]*service{}}
 	routes := t.Routes()
@@ -77,7 +78,7 @@ func buildIndex(t *routetable.Table, prepare func(routetable.Route) *service) *i
 	return ix
 }
 
-// claim maps a host name and its tagged variants to r's service, unless the name is taken.
+// claim routes host, and TAG---host for each of r's tags, to r's service, unless host is taken.
 func (ix *index) claim(r routetable.Route, host string) {
 	if _, taken := ix.hosts[host]; taken {
 		return

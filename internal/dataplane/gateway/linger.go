@@ -13,8 +13,8 @@ import (
 // reads it. Such connections are half-closed instead, and drained until the client closes them or
 // lingerTimeout passes.
 
-// Close closes the connection and cancels any request in flight. A second call does not interrupt
-// lingering.
+// Close closes the connection and cancels any request in flight. Unread input is first discarded in
+// the background, and a second call does not interrupt that.
 func (c *downstreamConn) Close() error {
 	if c.closing.Swap(true) && c.listener.isLingering(c) {
 		return nil

@@ -9,15 +9,15 @@ import (
 )
 
 // outbox buffers the messages waiting to be sent to one host. Updates are merged, so its size is
-// bounded by the number of instances and request groups.
+// bounded by the number of instances and request queues.
 type outbox struct {
 	wake     chan struct{} // capacity 1
 	replaced chan struct{} // closed when a newer stream takes its place
 
 	mu        sync.Mutex
 	welcome   *pb.CreditWelcome
-	refused   map[string]int32    // discarded credits by instance ID
-	returned  map[string]int32    // credits by instance ID
+	refused   map[string]int32    // request capacity discarded after a refusal, by instance ID
+	returned  map[string]int32    // request capacity given back to the host, by instance ID
 	withdrawn map[string]struct{} // IDs of instances that get no new requests
 	ended     map[string]struct{} // IDs of exited instances with no connections left
 	demand    map[string]int32    // queue length by group
@@ -38,7 +38,8 @@ func (o *outbox) update(f func()) {
 	notify.Signal(o.wake)
 }
 
-// command queues the message to the host for a Return, Refuse or Withdraw command.
+// command queues a message telling the host that an instance's request capacity was given back
+// (Return) or discarded (Refuse), or that it gets no new requests (Withdraw).
 func (o *outbox) command(c *dispatch.Command) {
 	o.update(func() {
 		id := c.Instance.ID
@@ -53,8 +54,8 @@ func (o *outbox) command(c *dispatch.Command) {
 	})
 }
 
-// dropCredits discards the unsent messages about an instance's returned or refused capacity. The
-// stream's first message (the welcome) already accounts for them.
+// dropCredits discards the unsent messages about request capacity (credits) given up for an instance.
+// A new stream calls it because its first message states the remaining capacity.
 func (o *outbox) dropCredits(instance string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

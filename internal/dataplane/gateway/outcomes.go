@@ -45,7 +45,7 @@ func (a *attempt) recordOutcome(err error) {
 	}
 }
 
-// flush returns and resets the counts. It returns nil if there are no results.
+// flush returns the counts as a report on instance id, or nil if there are none, and resets them.
 func (s *outcomeCounters) flush(id string) *pb.InstanceOutcomes {
 	// Read the subsets of failed first, so that a concurrent update counts as a plain failure.
 	r := &pb.InstanceOutcomes{Instance: id, Refused: s.refused.Swap(0), Unanswered: s.unanswered.Swap(0), Ok: s.ok.Swap(0), Failed: s.failed.Swap(0)}
@@ -57,8 +57,8 @@ func (s *outcomeCounters) flush(id string) *pb.InstanceOutcomes {
 	return r
 }
 
-// flushOutcomes returns and resets the outcomes of all instances. If the control plane is
-// disconnected, it also ejects outliers.
+// flushOutcomes returns and resets the request outcomes of all instances. If disconnected from the
+// control plane, it also ejects (temporarily stops using) those that fail more than their peers.
 func (rt *router) flushOutcomes(disconnected bool, now time.Duration) ([]*pb.InstanceOutcomes, []dispatch.Ejection) {
 	rt.mu.Lock()
 	rows := rt.finalOutcomes

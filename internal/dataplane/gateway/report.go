@@ -15,7 +15,7 @@ import (
 
 const (
 	reportInterval = time.Second
-	// maxPendingBatches limits unsent batches. More are dropped, since old outcomes have little value.
+	// maxPendingBatches limits the unsent batches of request outcomes. Further ones are dropped.
 	maxPendingBatches = 3
 	maxBatchRows      = 20_000
 )
@@ -27,7 +27,7 @@ type ReportConfig struct {
 	// Dial contains the dial options, including credentials.
 	Dial []grpc.DialOption
 	// Disconnected, if set, reports whether the control plane has been unreachable long enough for
-	// views to be stale. This enables local outlier ejection.
+	// health data to be stale. The gateway then decides by itself to avoid failing instances.
 	Disconnected func() bool
 	// Zone is the gateway's zone, if known.
 	Zone string
@@ -64,7 +64,7 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 	}
 }
 
-// sendReports sends batches to the current control-plane server.
+// sendReports sends batches of request outcomes to the control plane, dropping any that fail.
 func (g *Gateway) sendReports(ctx context.Context, cfg ReportConfig, batches <-chan *pb.ReportOutcomesRequest) {
 	var s *reportStream
 	defer func() { s.close() }()
@@ -96,7 +96,7 @@ func (g *Gateway) sendReports(ctx context.Context, cfg ReportConfig, batches <-c
 	}
 }
 
-// reportStream is an outcome stream to one server.
+// reportStream is a gRPC stream that sends request outcomes to one control-plane server.
 type reportStream struct {
 	address string
 	conn    *grpc.ClientConn

@@ -31,7 +31,7 @@ type router struct {
 	newQueue func() *dispatch.Queue // replaced in tests
 }
 
-// shard is one request group's queue and its lock.
+// shard holds the request queue for one group of instances (by default, a revision) and its lock.
 type shard struct {
 	key dispatch.Key
 	mu  sync.Mutex
@@ -161,8 +161,8 @@ func (rt *router) waiting() map[string]int {
 	return out
 }
 
-// execute runs the queue's commands with sh.mu held. It reports whether self, the caller's request
-// (or nil), was granted, rejected or displaced, and wakes other requests that were.
+// execute runs the queue's commands with sh.mu held, and wakes the requests that they assign, reject
+// or reroute. self, the caller's own request or nil, is not woken: decided is true instead.
 func (sh *shard) execute(cs []dispatch.Command, self *ticket) (decided bool) {
 	for i := range cs {
 		c := &cs[i]
@@ -195,7 +195,7 @@ func (sh *shard) enqueue(t *ticket, now time.Duration, retry bool) bool {
 	return sh.execute(sh.q.Arrive(&t.Request, now), t)
 }
 
-// leave removes a request from the queue. It returns false if the request was already decided.
+// leave removes a request from the queue. It returns false if the request was no longer waiting.
 func (sh *shard) leave(t *ticket) bool {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()

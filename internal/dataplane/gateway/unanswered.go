@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// DefaultAbandonedAfter is the default for [Config.AbandonedAfter]. It equals the default probe
-// interval and exceeds typical GC pauses, cold starts and disk stalls. A working instance with enough
-// traffic to be evaluated sends data several times a second, however slow each response is.
+// DefaultAbandonedAfter is how long, by default, an instance must send nothing before clients that
+// give up on it count as its failures. It equals the default probe interval and exceeds typical GC
+// pauses, cold starts and disk stalls. A busy, working instance sends data far more often.
 const DefaultAbandonedAfter = 5 * time.Second
 
 // stallTracker measures how long clients waited for an instance before disconnecting. Any data from
@@ -19,8 +19,8 @@ type stallTracker struct {
 	until  time.Time     // time of the latest disconnect
 }
 
-// recordAbandoned adds a request whose client waited from sentAt until now, and returns the total
-// wait. reads counts reads from the instance; a change in it resets the total.
+// recordAbandoned records that a client waited from sentAt until now and gave up. It returns the
+// total of such waits since reads, the count of reads from the instance, last changed.
 func (s *stallTracker) recordAbandoned(reads uint64, sentAt, now time.Time) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -33,7 +33,7 @@ func (s *stallTracker) recordAbandoned(reads uint64, sentAt, now time.Time) time
 	return s.waited
 }
 
-// snapshotActivity saves the instance's and group's activity counters before the request is sent.
+// snapshotActivity saves counters that later show if the instance or its peers have sent anything.
 func (a *attempt) snapshotActivity() {
 	a.readsBefore, a.responsesBefore = a.backend.pool.reads.Load(), a.backend.shard.responses.Load()
 }

@@ -98,8 +98,8 @@ func (a *attempt) switchProtocols(h head) error {
 	return nil
 }
 
-// splice copies in both directions until both have closed, or until upgradeLinger after the first one
-// closes.
+// splice copies between client and instance until both directions have closed, or until upgradeLinger
+// after the first one closes. c is the pooled connection that wraps instance.
 func (g *Gateway) splice(client, instance *net.TCPConn, c *upstreamConn) {
 	c.pool.tunnels.Add(1)
 	defer func() {

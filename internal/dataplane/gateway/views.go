@@ -9,8 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// applyView updates a service's instance weights. Once it returns, no request is dispatched under an
-// older view.
+// applyView updates a service's instance health and weights from endpoint list v. Once it returns, no
+// request is dispatched using an older list.
 func (rt *router) applyView(v *view.Service) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
@@ -25,7 +25,7 @@ func (rt *router) applyView(v *view.Service) {
 	}
 }
 
-// subscribeLocked subscribes to the views of the routed services and drops all other views.
+// subscribeLocked subscribes to the endpoints of ix's live services, and drops all others.
 func (rt *router) subscribeLocked(ix *index) {
 	if rt.viewSource == nil {
 		return

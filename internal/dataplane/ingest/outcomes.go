@@ -43,7 +43,7 @@ func MergedHandler(s MergedSink) func(*pb.ReportMergedRequest) bool {
 	}
 }
 
-// DecodeRows converts a reporter's rows, and sums the bytes of the requests that they cover.
+// DecodeRows decodes a client's per-instance request outcomes, and sums their traffic in bytes.
 func DecodeRows(rows []*pb.InstanceOutcomes) (out []outcome.Observation, bytes uint64) {
 	out = make([]outcome.Observation, len(rows))
 	timings := make([]outcome.Timing, len(rows))
@@ -58,7 +58,7 @@ func DecodeRows(rows []*pb.InstanceOutcomes) (out []outcome.Observation, bytes u
 	return out, bytes
 }
 
-// EncodeMerged converts a relay's batch to protobuf.
+// EncodeMerged converts the request outcomes that a relay merged from its clients to protobuf.
 func EncodeMerged(s outcome.MergedBatch) *pb.ReportMergedRequest {
 	m := &pb.ReportMergedRequest{
 		Sequence: s.Number, Reporters: uint32(s.Reports), Callers: s.Callers, Groups: convertAll(s.Groups, toGroup),
@@ -94,6 +94,7 @@ func decodeMerged(m *pb.ReportMergedRequest) outcome.MergedBatch {
 	}
 }
 
+// partToProto encodes the request outcomes from one subset of callers, such as a zone.
 func partToProto(p outcome.Part) *pb.MergedPart {
 	return &pb.MergedPart{
 		Caller: uint32(p.Caller), Ok: p.OK, Failed: p.Failed, Compared: p.Compared, Expected: p.Expected,
@@ -102,6 +103,7 @@ func partToProto(p outcome.Part) *pb.MergedPart {
 	}
 }
 
+// partFromProto decodes the request outcomes from one subset of callers, such as a zone.
 func partFromProto(m *pb.MergedPart) outcome.Part {
 	return outcome.Part{Caller: int(m.GetCaller()), Outcomes: outcome.Outcomes{
 		OK: m.GetOk(), Failed: m.GetFailed(), Compared: m.GetCompared(), Expected: m.GetExpected(),
@@ -110,6 +112,7 @@ func partFromProto(m *pb.MergedPart) outcome.Part {
 	}}
 }
 
+// toGroup encodes a group of callers' request totals as protobuf.
 func toGroup(g outcome.Group) *pb.MergedGroup {
 	return &pb.MergedGroup{
 		Service: g.Service, Revision: g.Revision, Caller: uint32(g.Caller), Results: g.Results, Failed: g.Failed,
@@ -117,6 +120,7 @@ func toGroup(g outcome.Group) *pb.MergedGroup {
 	}
 }
 
+// fromGroup decodes a group of callers' request totals from protobuf.
 func fromGroup(m *pb.MergedGroup) outcome.Group {
 	return outcome.Group{
 		Service: m.GetService(), Revision: m.GetRevision(), Caller: int(m.GetCaller()), Results: m.GetResults(), Failed: m.GetFailed(),
@@ -124,6 +128,7 @@ func fromGroup(m *pb.MergedGroup) outcome.Group {
 	}
 }
 
+// toSource encodes one reporting client's request and failure counts as protobuf.
 func toSource(s outcome.Source) *pb.FailureSource {
 	return &pb.FailureSource{
 		Identity: s.Identity, Results: s.Results, Failed: s.Failed,
@@ -131,6 +136,7 @@ func toSource(s outcome.Source) *pb.FailureSource {
 	}
 }
 
+// fromSource decodes one reporting client's request and failure counts from protobuf.
 func fromSource(m *pb.FailureSource) outcome.Source {
 	return outcome.Source{Identity: m.GetIdentity(), Sample: outcome.Sample{
 		Results: m.GetResults(), Failed: m.GetFailed(),

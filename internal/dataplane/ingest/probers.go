@@ -22,8 +22,8 @@ const (
 
 // ProbeConfig connects the server to the probe scheduler.
 type ProbeConfig struct {
-	// Admit checks a connecting prober, whose hello carries the highest epoch that it has seen. An
-	// error is returned to the prober.
+	// Admit checks a connecting prober, whose hello carries the highest epoch (leader term) that it has
+	// seen. An error is returned to the prober.
 	Admit func(ctx context.Context, hello *pb.ProberHello) error
 	// Open starts the session of an admitted prober.
 	Open func(hello *pb.ProberHello) (Prober, error)
@@ -92,8 +92,8 @@ func (s *probeServer) readHello(st probeStream) (*pb.ProberHello, error) {
 	return hello, nil
 }
 
-// send streams updates and heartbeats to a prober until the session closes, received delivers
-// the receiver's result, or activity signals no incoming message for proberTimeout.
+// send streams updates and heartbeats to a prober. It returns when p's session closes, when the
+// receiving goroutine sends its result on received, or after proberTimeout with no activity.
 func send(st probeStream, p Prober, received <-chan error, activity <-chan struct{}) error {
 	heartbeat := time.NewTicker(heartbeatInterval)
 	defer heartbeat.Stop()

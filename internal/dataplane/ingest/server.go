@@ -67,7 +67,8 @@ func (s *Server) ReportMerged(stream pb.EvidenceService_ReportMergedServer) erro
 	return receiveAll(stream.Recv, handle, func() error { return stream.SendAndClose(&pb.ReportMergedResponse{}) })
 }
 
-// receiveAll passes each message from recv to handle until that returns false. EOF calls finish.
+// receiveAll passes each message from recv to handle. It fails with Unavailable if handle returns
+// false. At the end of the stream, it returns the result of finish.
 func receiveAll[M any](recv func() (M, error), handle func(M) bool, finish func() error) error {
 	for {
 		batch, err := recv()

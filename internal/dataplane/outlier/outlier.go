@@ -1,5 +1,5 @@
-// Package outlier provides the statistics that gateways and resolvers share for local ejection.
-// The control plane's verdicts are computed in package eligibility.
+// Package outlier provides the statistics that gateways and resolvers use to eject (temporarily
+// avoid) failing instances. The control plane judges health separately, in package eligibility.
 package outlier
 
 import (
@@ -45,16 +45,17 @@ func (c Counts) Decayed() Counts {
 	return Counts{c.OK * factor, c.Failed * factor}
 }
 
-// WorseThan reports whether an instance fails more than twice as often as its peers, and its
-// results or its current streak of failures are unlikely to be chance. The latter is assumed if no
-// peer failed recently, or if the instance has not succeeded since an earlier ejection.
+// WorseThan reports whether an instance fails more than twice as often as peers, and not by chance.
+// Chance is ruled out if c or streak (its consecutive failures) is statistically significant, if no
+// peer failed recently, or if it was ejected before (ejections > 0) and has not succeeded since.
 func (c Counts) WorseThan(peers Counts, streak, ejections int) bool {
 	relapsed := ejections > 0 && c.OK == 0
 	return c.FailureRate() > 2*peers.FailureRate() &&
 		(relapsed || peers.Failed < 0.25 || exceeds(c, peers) || exceeds(Counts{Failed: float64(streak)}, peers))
 }
 
-// EjectionTime returns the length of an ejection that follows the given number of earlier ones.
+// EjectionTime returns how long to avoid an instance: base, doubled for each earlier ejection, up to
+// limit.
 func EjectionTime(earlier int, base, limit time.Duration) time.Duration {
 	for ; earlier > 0 && base < limit; earlier-- {
 		base *= 2

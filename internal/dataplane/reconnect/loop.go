@@ -41,7 +41,7 @@ type Loop struct {
 	Addresses  func() []string
 	Jitter     func() float64 // returns a number in [0,1)
 	MaxBackoff time.Duration  // zero means backoffCap
-	// Spread, if set, returns the minimum jitter range for reconnecting.
+	// Spread, if set, returns the minimum range of the random delay before reconnecting.
 	Spread func() time.Duration
 	// Session runs one stream and reports whether it applied any update. ErrStop stops the loop.
 	Session      func(ctx context.Context, address string) (applied bool, err error)

@@ -72,8 +72,8 @@ func (a *aggregator) forgetService(service string) {
 	}
 }
 
-// reporter returns a handler that merges one client's outcome reports under identity, skipping
-// services that caller may not call. The handler always returns true.
+// reporter returns a handler that merges one client's request outcomes and attributes them to
+// identity, skipping services that caller may not call. The handler always returns true (accepted).
 func (a *aggregator) reporter(identity string, caller authz.Caller) func(*pb.ReportOutcomesRequest) bool {
 	t := outcome.NewStream(identity)
 	return func(m *pb.ReportOutcomesRequest) bool {
@@ -96,7 +96,7 @@ func (a *aggregator) reporter(identity string, caller authz.Caller) func(*pb.Rep
 	}
 }
 
-// flush returns the rows merged since the last call, or nil if there are none.
+// flush returns the request outcomes merged since the last call, or nil if there are none.
 func (a *aggregator) flush() *pb.ReportMergedRequest {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -116,7 +116,7 @@ func (a *aggregator) flush() *pb.ReportMergedRequest {
 
 const flushInterval = time.Second
 
-// send forwards a batch every second until ctx is done.
+// send forwards the merged request outcomes to the control plane every second until ctx is done.
 func (a *aggregator) send(ctx context.Context, conn grpc.ClientConnInterface) {
 	a.flush() // discard outcomes collected while disconnected
 	var stream pb.EvidenceService_ReportMergedClient

@@ -36,8 +36,8 @@ func (r *Relay) Drain(ctx context.Context) {
 }
 
 // drainTime returns how long to spend redirecting n subscribers. others is the number of remaining
-// servers, each of which admits share subscribers per admission.Window. A rejected subscriber has no
-// stream while it waits, so it uses only half that rate if the time left (within) allows.
+// servers, each of which admits share subscribers per admission.Window. To avoid rejections, it plans
+// for as little as half that rate, as far as within, the time available, allows.
 func drainTime(n, share, others int, within time.Duration) time.Duration {
 	rate := cmp.Or(share, admission.DefaultFloor) * max(1, others)
 	shortest := admission.TimeToAdmit(n, rate)

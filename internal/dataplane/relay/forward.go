@@ -34,7 +34,7 @@ type reportedState struct {
 	deferredUntil time.Time // when rate-limited subscribers should have retried
 }
 
-// OnWelcome starts serving subscribers under the leader epoch that the control plane announced.
+// OnWelcome starts serving subscribers once the control plane has announced its leader term e.
 func (r *Relay) OnWelcome(e view.Epoch, region string) {
 	r.server.SetRegion(region)
 	r.server.Views.Begin(e)
@@ -85,7 +85,7 @@ func (r *Relay) OnConnect(ctx context.Context, conn grpc.ClientConnInterface) {
 	r.outcomes.send(ctx, conn)
 }
 
-// Ready returns a channel that is signaled when Next may have a message.
+// Ready returns a channel signaled when [Relay.Next] may have a message for the control plane.
 func (r *Relay) Ready() <-chan struct{} { return r.sendReady }
 
 // Next returns the next message for the control plane, or nil. first is true on a new stream.

@@ -1,6 +1,7 @@
-// Package relay fans views out to subscribers on behalf of the control plane, and aggregates their
-// outcome reports. A relay caches views on disk and forwards them unchanged, so subscribers can move
-// between servers without fetching full views. The control plane sets its admission rate.
+// Package relay distributes views (services' endpoint lists) to subscribers on behalf of the control
+// plane, and merges the request outcomes that they report. A relay caches views on disk and forwards
+// them unchanged, so subscribers can move between servers without fetching full views. The control
+// plane sets the rate at which it accepts connections.
 package relay
 
 import (
@@ -38,14 +39,14 @@ type Config struct {
 	// Servers lists the control-plane addresses, and Dial supplies the credentials.
 	Servers []string
 	Dial    []grpc.DialOption
-	// Authenticated is passed to [viewclient.Config].
+	// Authenticated reports whether a control-plane server is trusted; see [viewclient.Config].
 	Authenticated func(*peer.Peer) bool
 	// Peer returns the identity in a stream's client certificate.
 	Peer func(ctx context.Context) (role, name string, err error)
-	// Reporter returns the ID by which the control plane distinguishes reporters. The default is
-	// "role/name".
+	// Reporter returns the ID to which a client's reported request outcomes are attributed. The default
+	// is "role/name".
 	Reporter func(ctx context.Context) (string, error)
-	// OnDenied is passed to [viewstream.Config].
+	// OnDenied, if set, is called when a client subscribes to a service that it may not call.
 	OnDenied func(err error)
 	// Linger is how long a view stays cached after its last subscriber leaves. The default is one hour.
 	Linger time.Duration
@@ -74,7 +75,7 @@ type Relay struct {
 	mu        sync.Mutex           // must not be held while calling server
 	lastUsed  map[string]time.Time // when each service last had a subscriber
 	abandoned map[string]bool      // services in lastUsed with no subscriber and no view
-	rosters   []*pb.RosterRequest  // pending requests
+	rosters   []*pb.RosterRequest  // the leader's pending requests for subscriber lists
 	draining  bool
 }
 
@@ -143,7 +144,7 @@ func (r *Relay) Register(s grpc.ServiceRegistrar) {
 	ingest.New(ingest.Config{Reporter: r.reporter}).Register(s)
 }
 
-// reporter authenticates an outcome stream and returns its handler.
+// reporter authenticates a client that reports request outcomes, and returns a handler for them.
 func (r *Relay) reporter(ctx context.Context) (func(*pb.ReportOutcomesRequest) bool, error) {
 	id, err := r.cfg.Reporter(ctx)
 	if err != nil {
@@ -204,7 +205,8 @@ func (r *Relay) tick() {
 	notify.Signal(r.sendReady)
 }
 
-// reserve requests an upstream subscription to a service, unless the relay is full.
+// reserve counts service towards MaxServices and schedules a subscription to it at the control plane.
+// It fails if the relay is full.
 func (r *Relay) reserve(service string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -219,8 +221,8 @@ func (r *Relay) reserve(service string) error {
 	return nil
 }
 
-// release immediately frees the reservation of a service with no view and no subscribers, so that
-// unknown names cannot fill the relay.
+// release stops counting a service with no endpoint list and no subscribers towards MaxServices, so
+// that unknown names cannot fill the relay.
 func (r *Relay) release(service string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -77,7 +77,7 @@ type Client struct {
 	changed          notify.Broadcast
 	hooks            []*func(*routetable.Table) // registered by OnChange
 	needFull         bool                       // a delta did not match the cached table
-	helloIncarnation string                     // selects the epoch sent in hello; empty means the latest
+	helloIncarnation string                     // store whose epoch is sent on connecting; empty means the latest
 	connected        string                     // the server's address; empty while disconnected
 	lastSeen         time.Time
 	outageLog        logthrottle.Throttle
@@ -169,8 +169,8 @@ func (c *Client) OnChange(f func(*routetable.Table)) (cancel func()) {
 	}
 }
 
-// activate stores the table, runs the hooks and then acknowledges it. Storing comes first so that
-// code registering a hook concurrently can read the table.
+// activate makes cache's route table current, calls the OnChange callbacks and then acknowledges the
+// table. It is made current first so that code calling OnChange concurrently can read it.
 func (c *Client) activate(cache *routetable.Cache) {
 	t := cache.Serving()
 	c.table.Store(t)
@@ -219,7 +219,8 @@ func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
 	}
 }
 
-// observeEpoch rejects an outdated leader's epoch, and waits briefly for a new one to be persisted.
+// observeEpoch records the server's epoch (leader term), and fails if it is an outdated leader's. If
+// the epoch is new, it waits briefly for it to be written to disk.
 func (c *Client) observeEpoch(ctx context.Context, e view.Epoch, opts routetable.ApplyOptions) error {
 	c.mu.Lock()
 	before := c.cache

@@ -200,7 +200,8 @@ func (c *Client) onConnect(address string) {
 	c.changed.Notify()
 }
 
-// hello returns the stream's first message. Omitting the digest requests a full table.
+// hello returns the stream's first message, which identifies the gateway and its cached table. If a
+// delta failed to apply, it omits the table's digest so that the server sends a full table.
 func (c *Client) hello() *pb.WatchRoutesRequest {
 	c.mu.Lock()
 	defer c.mu.Unlock()

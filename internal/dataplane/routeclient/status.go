@@ -15,9 +15,9 @@ type Status struct {
 	// PersistedVersion is the version on disk. PersistError is set if the last write failed.
 	PersistedVersion view.Version
 	PersistError     string
-	// Epoch is the highest epoch of the most recently seen incarnation.
+	// Epoch is the highest leader term seen from the most recently seen control-plane store.
 	Epoch view.Epoch
-	// Source is one of the cachefile.Source constants.
+	// Source is where the table came from: "disk", "stream", or empty if there is none.
 	Source string
 	// Connected reports whether Server has accepted the stream.
 	Connected bool

@@ -1,5 +1,5 @@
-// Package viewcache holds a client's last-known-good view of a service and applies updates to it,
-// subject to epoch fencing and the shrink cap.
+// Package viewcache holds a client's last-known-good view (endpoint list) of a service and applies
+// updates to it. It rejects outdated updates, and limits how fast endpoints can be removed.
 package viewcache
 
 import (
@@ -18,9 +18,9 @@ import (
 //
 // Updates take effect immediately, with these safeguards:
 //   - A view with no endpoints leaves the previous ones in use, unless it is marked Deleted or Empty.
-//   - Health removals within ten minutes cannot take the service below its [view.GuardFloor]. Source,
-//     planned and override removals apply at once and do not count towards the floor.
-//   - An endpoint's absence from a new incarnation does not count as a source or planned removal.
+//   - Removals for poor health in any ten minutes must leave the [view.GuardFloor] share in use.
+//     Deregistrations, planned stops and operator overrides apply at once and do not count.
+//   - An endpoint missing from a new incarnation (a replaced store) does not count as deregistered.
 //   - Views from another region are rejected.
 type Entry struct {
 	received, serving *view.Service
@@ -59,9 +59,9 @@ func (h *Entry) NackReason() string {
 	return h.nackReason
 }
 
-// Apply returns the entry that results from c, whose epoch the caller must have checked. now is a
-// monotonic time. On error it returns h; the caller should request a full view after ErrBase or
-// ErrDigest, and disconnect otherwise.
+// Apply returns the entry that results from update c. The caller must have checked that c is not from
+// an outdated leader. now is a monotonic time. On error it returns h; the caller should request a
+// full view after viewdiff.ErrBase or ErrDigest, and disconnect otherwise.
 func (h *Entry) Apply(c viewdiff.Change, now time.Duration) (*Entry, error) {
 	if c.Service == "" || c.To.Incarnation == "" || c.To.Incarnation != c.Epoch.Incarnation || c.To.Epoch != c.Epoch.Number {
 		return h, fmt.Errorf("cannot apply endpoint update %s of %q in epoch %s: %w", c.To, c.Service, c.Epoch, viewdiff.ErrMalformed)
@@ -84,8 +84,9 @@ func (h *Entry) Apply(c viewdiff.Change, now time.Duration) (*Entry, error) {
 	return next, nil
 }
 
-// applyShrinkCap sets the view to route by. It keeps endpoints of before if the received view is
-// unexpectedly empty, or removes too many as unhealthy.
+// applyShrinkCap sets the endpoints to route to, and limits how far that list shrinks. If the
+// received list is unexpectedly empty, or removes too many endpoints as unhealthy, it keeps endpoints
+// from before, the previous entry.
 func (h *Entry) applyShrinkCap(before *Entry, now time.Duration) {
 	h.serving = h.received
 	old := before.Serving()
@@ -141,8 +142,8 @@ func (h *Entry) inherit(before *Entry) {
 	}
 }
 
-// trackRemovals records when endpoints left rotation, and returns those that left since before.
-// Deregistered endpoints and operator overrides do not count.
+// trackRemovals records when endpoints stopped receiving traffic, and returns those removed since the
+// previous entry, before. Deregistered endpoints and operator overrides do not count.
 func (h *Entry) trackRemovals(before *Entry, now time.Duration) (removed []view.Endpoint) {
 	h.removedAt = map[string]time.Duration{}
 	exempt := func(id string) bool {
@@ -164,7 +165,7 @@ func (h *Entry) trackRemovals(before *Entry, now time.Duration) (removed []view.
 	return removed
 }
 
-// retain keeps the given endpoints in rotation in the serving view.
+// retain keeps routing to the given endpoints, although the received endpoint list removed them.
 func (h *Entry) retain(retained []view.Endpoint) {
 	serving := *h.received
 	serving.Endpoints = viewdiff.Merge(h.received.Endpoints, retained, nil)
@@ -172,6 +173,7 @@ func (h *Entry) retain(retained []view.Endpoint) {
 	h.serving = &serving
 }
 
+// highestVersion returns the newest version seen from the store with ID incarnation, if any.
 func (h *Entry) highestVersion(incarnation string) (view.Version, bool) {
 	if h == nil {
 		return view.Version{}, false
@@ -183,7 +185,7 @@ func (h *Entry) highestVersion(incarnation string) (view.Version, bool) {
 	return h.highWater[i], true
 }
 
-// advanceHighWater returns the highest version seen per store incarnation, updated with v.
+// advanceHighWater returns the highest version seen from each control-plane store, updated with v.
 func (h *Entry) advanceHighWater(v view.Version) (out []view.Version) {
 	if h != nil {
 		out = slices.DeleteFunc(slices.Clone(h.highWater), func(t view.Version) bool { return t.Incarnation == v.Incarnation })
@@ -201,7 +203,7 @@ type ServiceSnapshot struct {
 	Removed    []string       `json:"removed,omitempty"`
 	NackReason string         `json:"nackReason,omitempty"`
 	HighWater  []view.Version `json:"highWater"`
-	// Inherited lists the endpoints known only from an earlier incarnation, sorted.
+	// Inherited lists the IDs of endpoints not listed since the store was replaced, sorted.
 	Inherited []string `json:"inherited,omitempty"`
 }
 
@@ -217,8 +219,8 @@ func (h *Entry) Snapshot() ServiceSnapshot {
 	return s
 }
 
-// RestoreService rebuilds an Entry from a snapshot. Health removals are dated now, because monotonic
-// times do not survive a restart.
+// RestoreService rebuilds an Entry from a snapshot. It treats recent removals of unhealthy endpoints
+// as having happened at now, because monotonic times do not survive a restart.
 func RestoreService(s ServiceSnapshot, now time.Duration) *Entry {
 	h := &Entry{received: &s.Received, serving: &s.Received, removedAt: make(map[string]time.Duration, len(s.Removed)), nackReason: s.NackReason, highWater: s.HighWater}
 	for _, id := range s.Removed {

@@ -1,5 +1,5 @@
-// Package viewclient subscribes to service views and caches them in memory and on disk. It is used
-// by the resolver, relays and gateways.
+// Package viewclient subscribes to views (services' versioned endpoint lists) and caches them in
+// memory and on disk. It is used by the resolver, relays and gateways.
 package viewclient
 
 import (
@@ -47,7 +47,7 @@ type Config struct {
 	// Leader, if set, returns the address of the control-plane leader while the application is
 	// connected to it, and otherwise "". The subscription then moves from a relay to that address.
 	Leader func() string
-	// Forwarder is set only by relays.
+	// Forwarder, set only by relays, receives the updates to pass on to their own subscribers.
 	Forwarder Forwarder
 	// Dial must include transport credentials.
 	Dial []grpc.DialOption
@@ -93,8 +93,8 @@ type Client struct {
 	running atomic.Bool
 	lock    dirLock // used only by the flush goroutine
 
-	// Watch carries the guarded views. A view is acknowledged once all consumers have processed it.
-	// Views cached on disk appear after Load or LoadAll.
+	// Watch publishes the views to route by. A view is acknowledged once all consumers have processed
+	// it. Views cached on disk appear after Load or LoadAll.
 	Watch    viewwatch.Watch
 	delivery sync.Mutex // orders updates to Watch; taken before mu
 
@@ -260,8 +260,8 @@ func (c *Client) unsubscribeLocked(service string) {
 	}
 }
 
-// OnChange subscribes f to Watch, and returns once f has processed the cached views. cancel does
-// not wait for a call in progress.
+// OnChange calls f with each cached endpoint list and every later update, until cancel is called. It
+// returns once f has processed the cached ones. cancel does not wait for a call in progress.
 func (c *Client) OnChange(f func(*view.Service)) (cancel func()) {
 	q := c.Watch.Subscribe(viewwatch.Consumer{Publish: func(v *view.Service, _ viewdiff.ChangeKind) {
 		c.Panics.Catch("applying a view", func() { f(v) })
@@ -271,7 +271,7 @@ func (c *Client) OnChange(f func(*view.Service)) (cancel func()) {
 	return q.Close
 }
 
-// LoadAll calls Load for every cached service.
+// LoadAll publishes every cached endpoint list to the consumers of c.Watch.
 func (c *Client) LoadAll() {
 	c.mu.Lock()
 	services := slices.Sorted(maps.Keys(c.entries))
@@ -279,7 +279,8 @@ func (c *Client) LoadAll() {
 	c.Load(services...)
 }
 
-// Load publishes the cached views of services to Watch, and removes those that have none.
+// Load publishes the cached endpoint lists of services to the consumers of c.Watch. A service with no
+// cached list is removed from c.Watch.
 func (c *Client) Load(services ...string) {
 	for _, service := range services {
 		c.deliver(service, viewdiff.Adds)
@@ -340,7 +341,8 @@ func (c *Client) Run(ctx context.Context) error {
 	return nil
 }
 
-// observeEpoch records the server's epoch and region. It fails if the epoch is an old leader's.
+// observeEpoch records the server's epoch (leader term) and region, and fails for an outdated leader.
+// authenticated reports whether the connection to the server is trusted.
 func (c *Client) observeEpoch(e view.Epoch, region string, authenticated bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -399,7 +401,7 @@ func (c *Client) updateCache(change viewdiff.Change) (received *view.Service, er
 // Forwarder connects a relay to its upstream stream. No method is called concurrently with itself,
 // and only OnConnect may block.
 type Forwarder interface {
-	// OnWelcome is called with the epoch of subsequent views.
+	// OnWelcome is called with the epoch (leader term) and region of the views that follow.
 	OnWelcome(e view.Epoch, region string)
 	// OnView is called with each view as received, before it is acknowledged.
 	OnView(v *view.Service, c viewdiff.Change)

@@ -35,13 +35,14 @@ func (c *connection) status() Status {
 	return s
 }
 
-// outageStart records the time and call counts at a disconnection.
+// outageStart records when the connection was lost, and the application's request totals then.
 type outageStart struct {
 	at                      time.Time
 	all, failed, unroutable uint64
 }
 
-// outageReport returns the call counts since the last disconnection, or nil if they are unknown.
+// outageReport returns how long the client has been disconnected, and how many requests the
+// application made, failed or could not route meanwhile. It returns nil if that is unknown.
 func (c *connection) outageReport() *pb.OutageReport {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -64,7 +65,8 @@ func (c *connection) setShedWindow(window time.Duration) {
 	}
 }
 
-// markSeen records contact with the control plane. ago is nonzero if a relay reports stale views.
+// markSeen records that the control plane was last heard from at now minus ago. ago is zero unless
+// the server is a relay that has itself lost contact with the control plane.
 func (c *connection) markSeen(ago time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

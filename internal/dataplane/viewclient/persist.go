@@ -34,8 +34,8 @@ var (
 	}
 )
 
-// upstreamMarks holds the highest leader epochs seen, which are persisted to reject old leaders, and
-// the region, which a relay needs to serve from its cache.
+// upstreamMarks is what the client persists about the control plane: the highest epochs (leader
+// terms) seen, to reject old leaders, and the region, which a relay needs to serve from its cache.
 type upstreamMarks struct {
 	fence.Marks `json:"marks"`
 	Region      string `json:"region,omitempty"`

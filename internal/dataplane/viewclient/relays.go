@@ -93,7 +93,8 @@ func (l *serverList) handleRejection(p *pb.StreamRejection) error {
 	return r
 }
 
-// redirectToLeader returns a redirect if address is a relay and Config.Leader names a leader.
+// redirectToLeader moves the client from a relay back to the control plane. It returns a redirect
+// error if the current server, address, is a relay and Config.Leader names a leader, or else nil.
 func (l *serverList) redirectToLeader(address string) error {
 	if l.cfg.Leader == nil {
 		return nil

@@ -101,8 +101,8 @@ type Conn interface {
 	Close() error
 }
 
-// dial creates a connection that calls onAccept before the TLS handshake. The session then extends
-// its timeout, because redialing during a reconnect storm would only add load.
+// dial creates a gRPC connection that calls onAccept after connecting but before the TLS handshake,
+// so that the caller can extend its timeout: redialing a busy server would only add load.
 func (c *Config) dial(address string, onAccept func()) (Conn, error) {
 	options := []grpc.DialOption{grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(reconnect.MaxMessageSize))}
 	if !proxied(address) { // a custom dialer would bypass grpc-go's proxy support
@@ -256,8 +256,8 @@ func (s *viewSession) handleHeartbeat(b *pb.Heartbeat) (idleTimeout time.Duratio
 	return max(reconnect.IdleTimeout, 3*next)
 }
 
-// handleWelcome adopts the server's epoch. A relay repeats the welcome message when the leader
-// changes.
+// handleWelcome adopts the epoch (leader term), region and relay list in the server's welcome.
+// repeated means that it is not the stream's first: a relay sends another when the leader changes.
 func (s *viewSession) handleWelcome(w *pb.SubscribeWelcome, repeated bool) error {
 	p, ok := peer.FromContext(s.stream.Context())
 	e := wire.Epoch(w.GetEpoch())
@@ -402,7 +402,8 @@ func (c *Client) resetAcks() {
 	notify.Signal(c.ack)
 }
 
-// pendingAcks returns the acknowledgements that have not been sent, or nil.
+// pendingAcks returns a message acknowledging the newly applied views, or nil, and marks them as
+// acknowledged. It skips views that came from a different store than the server's epoch e.
 func (c *Client) pendingAcks(e view.Epoch) *pb.SubscribeRequest {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -448,7 +449,8 @@ func (c *Client) onDisconnect(ctx context.Context, address string, err error) {
 	}
 }
 
-// hello returns the stream's first message, which determines its admission priority.
+// hello returns the stream's first message. It identifies the client and says whether its cache is
+// empty, which gives it priority under the server's connection rate limit.
 func (c *Client) hello() *pb.SubscribeHello {
 	outage := c.conn.outageReport()
 	c.mu.Lock()

@@ -35,7 +35,7 @@ type ViewStatus struct {
 	// Version is the version received, and PersistedVersion the one on disk. Each is zero if there is
 	// none.
 	Version, PersistedVersion view.Version
-	// Source is one of the cachefile.Source constants.
+	// Source is where the view came from: "disk", "stream", or empty if there is none.
 	Source string
 	// NackReason explains why the view in use differs from the one received, if it does.
 	NackReason string
@@ -61,7 +61,8 @@ func (c *Client) Status() Status {
 	return s
 }
 
-// ServiceStatus returns the status of one view and of the connection.
+// ServiceStatus returns the status of service's cached endpoints, the time since the last contact
+// with the control plane, and whether a server is connected.
 func (c *Client) ServiceStatus(service string) (v ViewStatus, age time.Duration, connected bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -112,7 +113,8 @@ func (c *Client) warnLocked(text string) {
 
 const maxWarnings = 16
 
-// Kinds of [Event].
+// Kinds of [Event]. A view is a service's endpoint list. ViewGuarded means that an update removed too
+// many endpoints, so the client kept using some of them.
 const (
 	Connected            = "connected"
 	Disconnected         = "disconnected"

@@ -65,7 +65,7 @@ func newAlert(reason alert.Reason, d details, template string) alert.Alert {
 // alertSet holds the active alerts of one component and logs changes to them.
 type alertSet struct {
 	log *slog.Logger
-	// done freezes the set. All peers disconnect when a term ends, which must not raise alerts.
+	// Once done is closed, replace does nothing: peers disconnect normally when leadership ends.
 	done <-chan struct{}
 
 	mu     sync.Mutex

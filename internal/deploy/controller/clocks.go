@@ -26,7 +26,7 @@ type gatewayContact struct {
 	at      time.Time
 }
 
-// exitCount tracks how many of a slot's unexpected exits have been recorded as events.
+// exitCount tracks how many of an instance's crashes have been added to the event history.
 type exitCount struct {
 	recorded int
 	at       time.Time // time of the last event, if any
@@ -35,9 +35,9 @@ type exitCount struct {
 // retryTimer tracks when a saga that failed may run again.
 type retryTimer struct {
 	attempt    int32
-	undo       bool      // the saga is compensating
-	generation int32     // generation at the last undo attempt
-	retryAt    time.Time // from the record; a change restarts the timer
+	undo       bool      // the saga is undoing its steps
+	generation int32     // generation of the desired state at the last undo attempt
+	retryAt    time.Time // copy of saga.Record.RetryAt; a change restarts the timer
 	until      time.Time // when the backoff expires
 }
 
@@ -102,7 +102,7 @@ const (
 	warmPrefix  = "warm "
 )
 
-// strayFor returns how long a host has been running a slot that is not assigned to it.
+// strayFor returns how long a host has been running an instance that is not assigned to it.
 func (c *clocks) strayFor(slotKey string) time.Duration {
 	return c.unreferencedFor(strayPrefix + slotKey)
 }
@@ -158,7 +158,7 @@ func (c *clocks) gatewaysByHost(gateways []service.KnownGateway) map[string]stri
 	return out
 }
 
-// clearObsoleteTimers clears the timers whose conditions no longer apply in s.
+// clearObsoleteTimers drops timers that s no longer needs, as when a revision is back in use.
 func (c *clocks) clearObsoleteTimers(s *service.Snapshot) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/leader"
 )
 
-// cluster combines the stored membership with the live state of hosts, gateways and discovery.
+// cluster combines the stored lists of hosts and gateways with their live state and instance health.
 type cluster struct {
 	leadership     *leader.Term
 	mirror         *mirror

@@ -27,19 +27,19 @@ type Config struct {
 	Store    store.Store
 	Hosts    Hosts
 	Gateways Gateways
-	// Callers tracks clients that call instances directly. If nil, only gateways are awaited.
+	// Callers tracks clients that bypass gateways. If nil, rollouts wait only for gateways.
 	Callers Callers
 	// Verdicts supplies the health of new instances. If nil, every live one counts as healthy.
 	Verdicts Verdicts
 	// MinReady is how long an instance must be continuously live to be ready. The default is 3s.
 	MinReady time.Duration
-	// RollbackWindow is how long the previous primary revision keeps running for a fast rollback. The
+	// RollbackWindow is how long a replaced revision keeps running, to allow a fast rollback. The
 	// default is 10m; a negative value disables it.
 	RollbackWindow time.Duration
-	// DigestKey is the HMAC key for template digests. It defaults to the store's incarnation.
+	// DigestKey is the HMAC key for hashing revision settings. It defaults to Store.Incarnation().
 	DigestKey string
-	// SetGateways, if set, is called when the epoch or the list of gateways that hosts must dial
-	// changes. It must not block.
+	// SetGateways, if set, receives the gateways that hosts must dial. It is called when that list or
+	// the leader changes, and must not block.
 	SetGateways func(view.Epoch, []service.Gateway)
 	// Logger is optional.
 	Logger *slog.Logger
@@ -62,7 +62,7 @@ const (
 	gatewayContactTTL     = 10 * time.Second // validity of a gateway's report of a connected host
 	hostRetryTimeout      = 10 * time.Second // for all retries of one host command
 	reportTimeout         = 5 * time.Second  // for a host to report its instances
-	routeVerifyTimeout    = 5 * time.Second  // for checking loaded routes against the catalog
+	routeVerifyTimeout    = 5 * time.Second  // for a new leader to check the stored routes
 	defaultMinReady       = 3 * time.Second
 	defaultRollbackWindow = 10 * time.Minute
 	pollInterval          = 100 * time.Millisecond
@@ -78,8 +78,8 @@ type Controller struct {
 	elector *leader.Elector
 	metrics *metrics
 	ids     *idGenerator
-	latest  atomic.Pointer[term] // may have ended, or not have started yet
-	// restoreAlert outlives the term, because the next term cannot detect the same restore.
+	latest  atomic.Pointer[term] // most recent leadership term; not necessarily running
+	// restoreAlert reports a restore from backup. It is kept here, as later terms cannot detect it.
 	restoreAlert *alertSet
 }
 
@@ -116,7 +116,7 @@ func (c *Controller) Task() leader.Task {
 	}
 }
 
-// current returns the running term, or nil if this replica is not leading.
+// current returns the state of this replica's leadership term, or nil if it is not the leader.
 func (c *Controller) current() *term {
 	if t := c.latest.Load(); t != nil && t.leadership == c.elector.Term() {
 		return t
@@ -124,7 +124,7 @@ func (c *Controller) current() *term {
 	return nil
 }
 
-// awaitTerm returns the current leadership term, waiting briefly at start-up. A standby fails.
+// awaitTerm is like current, but waits briefly for an election and fails if not the leader.
 func (c *Controller) awaitTerm(ctx context.Context) (*term, error) {
 	c.elector.AwaitTerm(ctx)
 	if t := c.current(); t != nil {
@@ -149,8 +149,8 @@ func (c *Controller) RetryAt(id string) time.Time {
 	return time.Time{}
 }
 
-// AssessHosts fills in the host information that only the leader has: w.Expired, w.Load and
-// w.UnhealthyReason. It does nothing on a standby.
+// AssessHosts tells w which hosts are lost (Expired), how many instances each runs (Load) and why any
+// is unhealthy (UnhealthyReason). It does nothing unless this replica is the leader.
 func (c *Controller) AssessHosts(w *service.World) {
 	if t := c.current(); t != nil {
 		own := t.cluster.world()
@@ -167,8 +167,9 @@ func (c *Controller) PendingStops(name string) []service.PendingStop {
 	return nil
 }
 
-// RoutingStatuses returns the routing status of every stored service and of the extra ones, sorted by
-// name. subscribers looks up a service's view subscribers. It returns nil on a standby.
+// RoutingStatuses returns the routing status of every stored service and of those named in extra,
+// sorted by name. subscribers returns the clients that watch a service's endpoints. The result is nil
+// if this replica is not the leader.
 func (c *Controller) RoutingStatuses(extra []string, subscribers func(service string) routing.Subscriptions) []routing.Status {
 	t := c.current()
 	if t == nil {

@@ -130,8 +130,8 @@ func ignoreError(err, expected error) error {
 	return err
 }
 
-// evictDisconnected moves slots on disconnected hosts to Leaving, so that the rollout does not wait
-// for them. They are stopped when the host reconnects.
+// evictDisconnected returns rev with its instances on disconnected hosts marked for removal, so that
+// the rollout does not wait for them. They are stopped when the host reconnects.
 func evictDisconnected(rev service.Revision, w *service.World) service.Revision {
 	slots := rev.Slots
 	rev.Slots, rev.Leaving = nil, slices.Clone(rev.Leaving)
@@ -162,7 +162,7 @@ func plural(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// verifyInstalled reports whether all desired slots are placed on connected hosts.
+// verifyInstalled reports whether every requested instance is placed on a connected host.
 func (ds *deploySaga) verifyInstalled(_ context.Context, r *saga.Run) (bool, error) {
 	rev, w := ds.op.subject(r), ds.op.world()
 	if len(rev.Value.Slots) != ds.op.snapshot().Desired.Value.Instances {
@@ -186,8 +186,8 @@ func (ds *deploySaga) startInstances(ctx context.Context, r *saga.Run) error {
 	return ds.starter.assign(ctx, r, rev, rev.Slots)
 }
 
-// verifyInstances reports whether connected hosts still have their instances of the new revision and,
-// if revisions must not overlap, no other revision is running.
+// verifyInstances reports whether no instance of the new revision is missing from a connected host.
+// If the service forbids overlapping revisions, all other revisions must also have stopped.
 func (ds *deploySaga) verifyInstances(_ context.Context, r *saga.Run) (bool, error) {
 	if ds.op.exclusive(r.Record.Subject) && len(ds.stopper.otherRevisions(r.Record.Subject)) > 0 {
 		return false, nil
@@ -223,7 +223,7 @@ func desiredRoutes(s *service.Snapshot, latest string) ([]service.TrafficShare, 
 	return shares, s.PlanRoutes(shares, s.DesiredFor(latest).AllHostNames()), nil
 }
 
-// publishRoutes publishes the new routes and waits until the gateways and the view reflect them.
+// publishRoutes publishes the new routes and waits until gateways and discovery reflect them.
 func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	shares, plan, err := desiredRoutes(s, r.Record.Subject)
@@ -334,8 +334,8 @@ func (ds *deploySaga) stopRevision(ctx context.Context, r *saga.Run) error {
 	return ds.stopper.stopUnrouted(ctx, nil, r.Record.Subject, "deploy failed")
 }
 
-// recordFailure marks the revision as failed, or as retired if its deploy was superseded and it has
-// no slots left.
+// recordFailure marks the revision as failed; end is the saga's resulting state. If a newer request
+// replaced the deploy and no instances are left, it marks the revision as retired instead.
 func (ds *deploySaga) recordFailure(r *saga.Run, end saga.State) {
 	rev := ds.op.subject(r)
 	if !rev.Exists() || ds.op.snapshot().Catalog.Value.Referenced(rev.Value.Name) {

@@ -12,8 +12,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// handover replaces the instances of an exclusive service without overlap. Every gateway first
-// acknowledges that it queues requests, then the old instances stop, and then the new ones start.
+// handover replaces the instances of an exclusive service, whose old and new instances must never run
+// together. Every gateway first confirms that it queues requests, then the old instances stop, and
+// then the new ones start.
 type handover struct {
 	op        *operation
 	readiness *readiness
@@ -22,8 +23,8 @@ type handover struct {
 	starter   *starter
 }
 
-// checkConflicts fails if shares needs a revision other than the named one to keep running, although
-// the handover is exclusive and must therefore stop all other revisions.
+// checkConflicts fails if the named revision must run alone, but the traffic split in shares also
+// routes to another revision.
 func (h *handover) checkConflicts(name string, shares []service.TrafficShare) error {
 	primary := service.Primary(h.op.snapshot().Catalog.Value.Traffic)
 	if primary == "" || primary == name || !h.op.exclusive(name) {
@@ -77,9 +78,9 @@ func (h *handover) queueRequests(ctx context.Context, r *saga.Run, keep string, 
 	return nil
 }
 
-// revert undoes an exclusive handover. If the primary revision was stopped, it queues requests, stops
-// the new revision, restarts the primary and restores its routes. If the primary does not become
-// ready and a newer request has superseded the saga, requests stay queued for that rollout.
+// revert undoes a failed handover. If the previously serving revision was stopped, it queues
+// requests, stops the new revision, restarts the old one and restores its routes. If the old one does
+// not become ready and a newer rollout is waiting, requests stay queued for that rollout.
 func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error {
 	s := h.op.snapshot()
 	primary := service.Primary(s.Catalog.Value.Traffic)

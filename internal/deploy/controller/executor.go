@@ -153,7 +153,7 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 	return err
 }
 
-// interrupt returns an error if the saga was aborted or superseded.
+// interrupt returns an error if an operator aborted the saga or a newer request replaced it.
 func (e *executor) interrupt(r saga.Record) error {
 	if reason := e.op.snapshot().AbortReason(r); reason != "" {
 		return fmt.Errorf("%w: %s", saga.ErrAborted, reason)

@@ -99,9 +99,9 @@ func (m *hostMonitor) canRelease(h fleet.HostState) (service.Release, bool) {
 	return service.Release{}, false
 }
 
-// watchRejected raises an alert for instances that a host reports without a valid assignment token,
-// and stops them like other unassigned processes. Honest hosts have such instances after the CA was
-// replaced. It runs outside the service workers, so that forged reports cannot delay them.
+// watchRejected alerts on and stops instances whose host lacks a valid token proving that they were
+// assigned to it. This happens if a report is forged, or after the CA is replaced. It runs in its own
+// goroutine, so that forged reports cannot delay rollouts.
 func (m *hostMonitor) watchRejected(ctx context.Context) {
 	for retry.Sleep(ctx, reportTimeout) {
 		var alerts []alert.Alert
@@ -123,7 +123,7 @@ func (m *hostMonitor) watchRejected(ctx context.Context) {
 	}
 }
 
-// stopRejected stops instances without a valid assignment token, once that is safe.
+// stopRejected stops instances that their hosts cannot prove were assigned, once that is safe.
 func (m *hostMonitor) stopRejected(ctx context.Context, byService map[string][]fleet.Instance) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()

@@ -16,7 +16,7 @@ type housekeeper struct {
 	clocks *clocks
 }
 
-// markGenerationApplied records that the current generation is applied.
+// markGenerationApplied records that the latest version of the desired state has taken effect.
 func (h *housekeeper) markGenerationApplied(ctx context.Context) error {
 	s := h.op.snapshot()
 	c := s.Catalog
@@ -47,7 +47,7 @@ func (h *housekeeper) advanceSagaGeneration(ctx context.Context, work service.Wo
 	return err
 }
 
-// expireWarm closes the rollback window, so that the previous revision can be stopped.
+// expireWarm ends the period in which the previous revision keeps running for a fast rollback.
 func (h *housekeeper) expireWarm(ctx context.Context) error {
 	c := h.op.snapshot().Catalog
 	c.Value.Warm, c.Value.WarmUntil = "", time.Time{}
@@ -72,7 +72,7 @@ func (h *housekeeper) trim(ctx context.Context) error {
 	return err
 }
 
-// releaseClaims releases the host names that the service no longer uses.
+// releaseClaims frees the HTTP host names that the service reserved but no longer uses.
 func (h *housekeeper) releaseClaims(ctx context.Context) error {
 	s := h.op.snapshot()
 	staged := []any{checkDoc(service.KindDesired, h.op.service, s.Desired), checkDoc(service.KindRoutes, h.op.service, s.Routes)}
@@ -83,7 +83,7 @@ func (h *housekeeper) releaseClaims(ctx context.Context) error {
 	return err
 }
 
-// dropRoutes deletes the routes record that told gateways that the service was deleted.
+// dropRoutes removes a deleted service's routes record, which was kept only to notify gateways.
 func (h *housekeeper) dropRoutes(ctx context.Context) error {
 	s := h.op.snapshot()
 	_, err := h.op.apply(ctx, drop(key(service.KindRoutes, h.op.service), s.Routes.Version), checkDoc(service.KindDesired, h.op.service, s.Desired))

@@ -14,8 +14,8 @@ import (
 )
 
 // Hosts sends commands to hosts and reports their state. Commands are idempotent, and one that
-// returns an error may still have taken effect. Each carries the leader's epoch; a host rejects
-// epochs below the highest it has persisted.
+// returns an error may still have taken effect. Each carries an epoch, which increases with every
+// election. A host rejects epochs below the highest it has persisted, which locks out old leaders.
 type Hosts interface {
 	// States returns the last reported state of every host seen by this leader, including disconnected
 	// ones, sorted by name.
@@ -38,7 +38,7 @@ type Hosts interface {
 // Gateways distributes route tables to gateways and reports their state.
 type Gateways interface {
 	// Offer sets the table to send to current and future gateways, without blocking. t carries the
-	// leader's epoch. Offering the same table again resends it in full to gateways that have drifted.
+	// leader's epoch. Repeating the call resends the whole table to gateways whose copy differs.
 	Offer(t *routetable.Table)
 	// States returns every gateway seen by this leader, including disconnected ones, sorted by name.
 	States() []routing.GatewayState
@@ -53,13 +53,13 @@ type Verdicts interface {
 	Changed() <-chan struct{}
 }
 
-// Verdict is an instance's eligibility for traffic under its service's health contract.
+// Verdict says whether an instance is healthy enough to receive traffic.
 type Verdict struct {
 	Ready bool
 	// WasReady is true if the instance has ever been ready. Clients route around later failures, so
 	// those need not block an operation.
 	WasReady bool
-	// NoEvidence is true if no reporter currently observes the instance. A ready instance stays ready.
+	// NoEvidence is true if nothing is reporting on the instance's health. If ready, it stays ready.
 	NoEvidence bool
 	Reason     string // why the instance is not known to be ready
 }

@@ -21,7 +21,8 @@ type journal struct {
 	store      store.Store
 }
 
-// Save commits r, its events and the staged writes if version is current, and returns the new one.
+// Save atomically commits r, its progress events and the staged writes, provided that the stored
+// record is still at version. It returns the record's new version.
 func (j *journal) Save(ctx context.Context, r saga.Record, version uint64, staged []any) (uint64, error) {
 	before := j.op.snapshot().Saga(r.ID)
 	for _, a := range progressEvents(before.Value, r) {

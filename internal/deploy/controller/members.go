@@ -40,9 +40,9 @@ type membership struct {
 	lost    map[string]bool          // hosts that were lost at the last check
 }
 
-// AdmitGateway registers a gateway with its route table versions and returns the leader's epoch. No
-// routes may be sent to the gateway before it returns. It fails with errcode.Unavailable on a
-// standby.
+// AdmitGateway stores a connecting gateway and its route table versions, and returns the epoch that
+// identifies this leader's term. No routes may be sent to the gateway before it returns. It fails
+// with errcode.Unavailable if this replica is not the leader.
 func (c *Controller) AdmitGateway(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
@@ -82,8 +82,8 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 	}
 }
 
-// AdmitHost registers a host and returns the leader's epoch. peerEpoch is the highest epoch that the
-// host has persisted.
+// AdmitHost registers a connecting host and returns the epoch that identifies this leader's term.
+// peerEpoch, the highest epoch that the host has saved, is used to detect a restored store.
 func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view.Epoch) (view.Epoch, error) {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
@@ -113,8 +113,8 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 	}
 }
 
-// AdmitProber returns an error if this replica cannot accept the prober. peerEpoch is the highest
-// epoch that the prober has seen.
+// AdmitProber returns an error if this replica cannot accept a connecting health prober. peerEpoch,
+// the latest leadership term that the prober has seen, is used to detect a restored store.
 func (c *Controller) AdmitProber(ctx context.Context, name string, peerEpoch view.Epoch) error {
 	t, err := c.awaitTerm(ctx)
 	if err != nil {
@@ -280,8 +280,8 @@ func (m *membership) persistAcks(ctx context.Context) {
 	}
 }
 
-// checkAddress rejects a host's change of IP if it has instances and the new address is not confirmed
-// as its own. Such a change could redirect the instances' traffic to another machine.
+// checkAddress rejects a connecting host h that has instances, if its IP differs from the recorded
+// one and is unverified. Such a change could redirect the instances' traffic to another machine.
 func (m *membership) checkAddress(recorded, h fleet.Host) error {
 	if recorded.Name == "" || recorded.IP == h.IP || h.IPConfirmed || m.mirror.slotsOn(h.Name) == 0 {
 		return nil

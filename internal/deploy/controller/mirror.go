@@ -20,10 +20,10 @@ type mirror struct {
 
 	mu       sync.Mutex
 	sequence uint64
-	// routesAt is the sequence of the last commit that changed a routes record or revoked a slot.
+	// routesAt is the sequence number of the last commit that changed the route table.
 	routesAt uint64
 	services map[string]*service.Snapshot            // snapshots are replaced, never modified
-	revoked  map[string][]routetable.SlotRange       // by service; part of the route table
+	revoked  map[string][]routetable.SlotRange       // instances barred from traffic, by service
 	gateways map[string]service.Doc[service.Gateway] // by name
 	hosts    map[string]service.Doc[fleet.Host]      // by name
 	claims   map[string]string                       // owning service by DNS name
@@ -55,7 +55,7 @@ func newMirror(digestKey string) *mirror {
 	}
 }
 
-// load replaces the mirror's contents with a listing taken at sequence.
+// load replaces the mirror's contents with documents, the store's records as of commit sequence.
 func (m *mirror) load(documents []store.Document, sequence uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -79,7 +79,7 @@ func (m *mirror) load(documents []store.Document, sequence uint64) {
 	m.commitLocked(e)
 }
 
-// apply applies the next commit and reports whether routes, gateways or hosts changed.
+// apply updates the mirror with the next commit and reports which kinds of records it changed.
 func (m *mirror) apply(c store.Commit) (routes, gateways, hosts bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -252,7 +252,7 @@ func publishedRoute(s *service.Snapshot) (routetable.Route, bool) {
 	return r, known
 }
 
-// corruptRoutesVersion returns the version of the routes record if it is corrupt, or zero.
+// corruptRoutesVersion returns the store version of s's routes record if undecodable, or else zero.
 func corruptRoutesVersion(s *service.Snapshot) uint64 {
 	for _, b := range s.Corrupt {
 		if b.Kind == service.KindRoutes {
@@ -321,7 +321,7 @@ func (m *mirror) updateRevokedLocked(services map[string]*service.Snapshot) (cha
 	return changed
 }
 
-// excludedLocked reports whether the host is retired or revoked.
+// excludedLocked reports whether an operator has retired the host or revoked its identity.
 func (m *mirror) excludedLocked(host string) bool {
 	return m.hosts[host].Value.Retired || m.revokedHosts[host]
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// edit is a copy-on-write update of the mirror's snapshots.
+// edit is a pending update of the mirror. It copies each service's snapshot before changing it.
 type edit struct {
 	m      *mirror
 	before map[string]*service.Snapshot // by service; read-only
@@ -46,7 +46,7 @@ func (e *edit) mutableSnapshot(name string) *service.Snapshot {
 	return s
 }
 
-// decodeRecord decodes d, whose key names no service. On failure it lists d in mirror.corrupt.
+// decodeRecord decodes a cluster-wide record. On failure it notes the error and returns false.
 func decodeRecord[T any](e *edit, d store.Document) (service.Doc[T], bool) {
 	var v T
 	if err := json.Unmarshal(d.Body, &v); err != nil {

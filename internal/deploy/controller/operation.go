@@ -28,7 +28,7 @@ type operation struct {
 	service    string
 	started    time.Time
 	uid        string // unique part of a new saga's ID
-	freesSpace bool   // the work frees disk space, so its writes may use the store's reserve
+	freesSpace bool   // the work frees disk space, so it may write even when space is low
 }
 
 // world returns the current state of all hosts, instances and gateways.
@@ -91,7 +91,7 @@ func (o *operation) apply(ctx context.Context, staged ...any) (uint64, error) {
 	return o.writer.apply(ctx, staged...)
 }
 
-// eventWrite builds the write that records a as an event of saga r.
+// eventWrite builds the store write that adds a to the event history, on behalf of saga r.
 func (o *operation) eventWrite(r saga.Record, kind string, a alert.Alert) store.Write {
 	return o.writer.eventWrite(o.service, r, kind, a)
 }
@@ -101,7 +101,7 @@ func (o *operation) serviceEventWrite(kind string, a alert.Alert) store.Write {
 	return o.writer.serviceEventWrite(o.service, kind, a)
 }
 
-// subject returns the revision that the run operates on.
+// subject returns the revision that the running saga r acts on, such as the one being deployed.
 func (o *operation) subject(r *saga.Run) service.Doc[service.Revision] {
 	return o.snapshot().Revision(r.Record.Subject)
 }

@@ -17,8 +17,8 @@ type provisioner struct {
 	handover  *handover
 }
 
-// ensureCapacity starts the revisions that lack the instances for their traffic share, and waits
-// until they are ready.
+// ensureCapacity starts each revision in shares that has too few instances to take its traffic, and
+// waits until it is ready. It returns the number of revisions started.
 func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, shares []service.TrafficShare) (started int, err error) {
 	for _, p := range shares {
 		if pr.readiness.hasCapacity(p) {

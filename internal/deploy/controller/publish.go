@@ -17,14 +17,14 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// publisher writes a service's routes and waits for gateways and views to apply them.
+// publisher stores a service's routes and waits for gateways and discovery to apply them.
 type publisher struct {
 	op         *operation
 	leadership *leader.Term
 	callers    Callers
 }
 
-// routesWrite returns a write that publishes plan unless the routes changed since snapshot s.
+// routesWrite builds the store write that publishes plan. It conflicts if s's routes are outdated.
 func (p *publisher) routesWrite(s *service.Snapshot, plan routetable.Route, sagaID, reason string) store.Write {
 	version := s.Routes.Version
 	if !s.Routes.Exists() {
@@ -56,8 +56,8 @@ func (p *publisher) publish(ctx context.Context, r *saga.Run, plan routetable.Ro
 	return nil
 }
 
-// awaitAcks waits until every reachable gateway, and at least one, has acknowledged the current routes.
-// A nil r makes the wait uninterruptible.
+// awaitAcks waits until every reachable gateway has acknowledged the current routes. At least one
+// must do so. If r is nil, an abort or a newer request cannot interrupt the wait.
 func (p *publisher) awaitAcks(ctx context.Context, r *saga.Run) (service.AckStatus, error) {
 	var last service.AckStatus
 	err := p.op.await(ctx, r, publishTimeout, func() (bool, time.Duration, error) {
@@ -130,8 +130,9 @@ func (p *publisher) revert(ctx context.Context, reason string) error {
 	return p.awaitReachableAcks(ctx)
 }
 
-// awaitReachableAcks waits until every reachable gateway has acknowledged the current routes. It
-// succeeds if there are none, because instances that unreachable gateways may use are not stopped.
+// awaitReachableAcks waits until every reachable gateway has acknowledged the current routes. Unlike
+// awaitAcks, it succeeds if no gateway is reachable. That is safe because instances keep running
+// while an unreachable gateway may route to them.
 func (p *publisher) awaitReachableAcks(ctx context.Context) error {
 	var last service.AckStatus
 	err := p.op.await(ctx, nil, publishTimeout, func() (bool, time.Duration, error) {

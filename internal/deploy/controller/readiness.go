@@ -21,8 +21,8 @@ type readiness struct {
 	minReady time.Duration
 }
 
-// readyTracker tracks which slots are ready, meaning that one process has been continuously live for
-// minReady. A slot that stops being live starts over.
+// readyTracker tracks which of a revision's slots (instance placements) are ready. A slot is ready
+// once its process has been live for minReady without interruption.
 type readyTracker struct {
 	minReady          time.Duration
 	rev               service.Revision
@@ -31,13 +31,13 @@ type readyTracker struct {
 	// lines holds each slot's last reported output. It is retained because a crash-looping process is
 	// usually observed between exits, with no output.
 	lines map[string][]string
-	// eligible is an optional additional readiness check.
+	// eligible, if set, reports whether the instance also passes its health checks.
 	eligible func(instance string) (ok bool, reason string)
-	// verdictTimeout is how long after minReady an instance counts as ready even if it is ineligible.
-	// Zero means never.
+	// verdictTimeout limits the wait for eligible after minReady has passed. The instance then counts
+	// as ready anyway. Zero means no limit.
 	verdictTimeout time.Duration
 	reasons        map[string]string // why each slot's instance is ineligible
-	// unevaluated reports whether discovery has no verdict for the instance. It is set with eligible.
+	// unevaluated reports whether the instance's health is still unknown. It is set if eligible is.
 	unevaluated func(instance string) bool
 	// unreachable holds the hosts that were unreachable at any time during the wait.
 	unreachable map[string]bool
@@ -52,7 +52,8 @@ type liveInstance struct {
 	since time.Time // when the instance became live
 }
 
-// newReadyTracker tracks rev's readiness, ignoring processes from before restart restartGen.
+// newReadyTracker returns a tracker for rev. It ignores processes whose restart generation is below
+// restartGen, because a requested restart is replacing them.
 func newReadyTracker(minReady time.Duration, rev service.Revision, restartGen int32) *readyTracker {
 	return &readyTracker{
 		minReady: minReady, rev: rev, restartGeneration: restartGen,
@@ -135,7 +136,7 @@ func (w *readyTracker) checkEligible(s service.Slot, i fleet.Instance) bool {
 	return ok
 }
 
-// findLive returns a live instance on host with at least the given restart generation.
+// findLive returns a live instance on host, skipping any that predate restart request restartGen.
 func findLive(list []fleet.Instance, host string, restartGen int32) (fleet.Instance, bool) {
 	for _, i := range list {
 		if i.State == fleet.InstanceLive && i.Host == host && i.RestartGeneration >= restartGen {
@@ -224,8 +225,8 @@ func (w *readyTracker) crashLoop(s service.Slot, world *service.World) *saga.Fai
 		s.ID, s.Host, exits, last)
 }
 
-// notReady returns the error for slots that were not ready in time, prefixed with reason. A failure of
-// the program in any slot takes precedence over platform failures in others.
+// notReady returns the error for instances that were not ready in time, prefixed with reason. If
+// several failed, it prefers a failure caused by the deployed program to one caused by Fairlead.
 func (w *readyTracker) notReady(slots []service.Slot, world *service.World, reason string) error {
 	var first *saga.Failure
 	for _, s := range slots {
@@ -272,7 +273,7 @@ func (w *readyTracker) slotNotReady(s service.Slot, world *service.World, reason
 	return failure(code, "%s: %s", reason, text)
 }
 
-// newest returns the slot's most recently started process.
+// newest returns the most-restarted, and so latest, process in list, or false if list is empty.
 func newest(list []fleet.Instance) (fleet.Instance, bool) {
 	if len(list) == 0 {
 		return fleet.Instance{}, false

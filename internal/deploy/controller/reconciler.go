@@ -34,12 +34,12 @@ type reconciler struct {
 	backoffs map[string]serviceBackoff
 }
 
-// serviceBackoff delays a service's work after a failure that no saga recorded.
+// serviceBackoff delays a service's reconciliation after its work failed or made no progress.
 type serviceBackoff struct {
 	until   time.Time
 	delay   time.Duration
 	desired uint64 // version of the desired state; a change cancels the backoff
-	failure string // logged after each full pass; empty if the work merely repeated
+	failure string // error to log; empty if the work only failed to make progress
 }
 
 // reconcile processes changed services immediately, and all services every resyncInterval.

@@ -36,8 +36,8 @@ func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
 	return err
 }
 
-// repairSlots reassigns slots that are missing on their hosts, and waits briefly for the hosts to
-// report them.
+// repairSlots restarts instances of work.Revision that their hosts should run but do not report. It
+// then waits briefly for them to appear.
 func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	exclusive := rp.op.snapshot().Revision(work.Revision).Value.Exclusive()
 	if wait := reportTimeout - time.Since(rp.op.cluster.termStart); exclusive && wait > 0 {
@@ -80,8 +80,8 @@ func (rp *repairer) reassign(ctx context.Context, rev service.Revision, lost []s
 	return err
 }
 
-// moveWarm moves the revision that is kept for fast rollback off lost or draining hosts. The next slot
-// repair starts the new slots, and a rollback waits until they are live.
+// moveWarm picks new hosts for the revision that is kept running for a fast rollback, when its hosts
+// are lost or draining. It only stores the placement; repairSlots starts the instances.
 func (rp *repairer) moveWarm(ctx context.Context, work service.Work) error {
 	s := rp.op.snapshot()
 	rev := s.Revision(work.Revision)
@@ -97,7 +97,7 @@ func (rp *repairer) moveWarm(ctx context.Context, work service.Work) error {
 	return nil
 }
 
-// stopStrays stops processes that have no assignment and waits briefly for them to exit.
+// stopStrays stops processes that no revision accounts for and waits briefly for them to exit.
 func (rp *repairer) stopStrays(ctx context.Context, work service.Work) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout+withdrawTimeout+routing.MaxExtension)
 	defer cancel()

@@ -11,8 +11,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-// restartSaga replaces the processes of the serving revisions one at a time, least healthy first,
-// and rebalances them across hosts. Exclusive revisions use restartExclusive instead.
+// restartSaga replaces the processes of the serving revisions one at a time, least healthy first, and
+// rebalances them across hosts. Revisions that forbid overlap are stopped completely first.
 type restartSaga struct {
 	op        *operation
 	readiness *readiness
@@ -65,8 +65,8 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 	return nil
 }
 
-// rebalance moves unevenly placed slots to other hosts, one at a time. Each new instance is ready
-// before the old one is withdrawn.
+// rebalance spreads the named revision's instances evenly over the hosts, as part of restart number
+// restartGen. It moves one at a time, and stops the old instance once the new one is ready.
 func (rs *restartSaga) rebalance(ctx context.Context, r *saga.Run, name string, restartGen int32) error {
 	for range rs.op.snapshot().Revision(name).Value.Slots {
 		rev, w := rs.op.snapshot().Revision(name), rs.op.world()
@@ -81,7 +81,8 @@ func (rs *restartSaga) rebalance(ctx context.Context, r *saga.Run, name string, 
 	return nil
 }
 
-// moveSlot starts a replacement for old at restartGen, and stops old once the new slot is ready.
+// moveSlot moves instance old to a newly chosen host, as part of restart number restartGen. It stops
+// old once the replacement is ready.
 func (rs *restartSaga) moveSlot(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], old service.Slot, restartGen int32) error {
 	isOld := func(s service.Slot) bool { return s.ID == old.ID }
 	shrunk := rev.Value
@@ -156,8 +157,8 @@ func (rs *restartSaga) atMostOneLive(rev service.Revision, slot service.Slot) bo
 	return n <= 1
 }
 
-// restartExclusive stops all processes of the revision, then starts new ones on the same hosts. It
-// stores restartGen with the new slots, so that routine repair can finish an interrupted restart.
+// restartExclusive stops all of rev's processes, then starts new ones on the same hosts. It first
+// stores the restart's number, restartGen, so that an interrupted restart can be finished later.
 func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], restartGen int32) error {
 	if rev.Value.RestartGeneration < restartGen {
 		catalog := rs.op.snapshot().Catalog
@@ -192,10 +193,10 @@ func (rs *restartSaga) recordRestartGeneration(_ context.Context, r *saga.Run) e
 	return nil
 }
 
-// indefinitely is a MinReady value that keeps the old process running until the slot is reassigned.
+// indefinitely, used as Assignment.MinReady, keeps a host from stopping the old process by itself.
 const indefinitely = 100 * 365 * 24 * time.Hour
 
-// outdatedProcesses returns the slot's processes from before the revision's restart generation.
+// outdatedProcesses returns the slot's processes that predate rev's latest requested restart.
 func outdatedProcesses(rev service.Revision, slot service.Slot, w *service.World) []fleet.Instance {
 	return slices.DeleteFunc(slices.Clone(rev.Processes(slot.ID, w)), func(i fleet.Instance) bool {
 		return i.RestartGeneration >= rev.RestartGeneration || i.Host != slot.Host

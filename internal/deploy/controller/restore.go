@@ -18,8 +18,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// recovery detects that the store was restored from a backup, and withholds outdated routes until
-// their revisions run again.
+// recovery detects that the store was restored from a backup. It then holds the restored routes back
+// from gateways until the revisions that they point to are running again.
 type recovery struct {
 	leadership   *leader.Term
 	mirror       *mirror
@@ -73,8 +73,8 @@ func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot,
 	return err
 }
 
-// releaseRestoredRoutes publishes withheld routes whose revisions have become ready. It runs
-// outside the service's worker, which may be busy with a saga from the backup.
+// releaseRestoredRoutes publishes routes from a restored backup once their revisions are ready. It
+// does not use the service's worker goroutine, which may be busy with an operation from the backup.
 func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 	withheld := slices.DeleteFunc(r.mirror.all(), func(s *service.Snapshot) bool { return !s.Routes.Value.Withheld })
 	r.metrics.restoringServices.Set(float64(len(withheld)))
@@ -151,9 +151,9 @@ func (r *recovery) restoreProgress(w *service.World) service.RestoreProgress {
 	}
 }
 
-// observeEpoch handles a peer whose epoch is newer than or conflicts with the leader's, which
-// indicates a restored store. It raises the leader's epoch above the peer's, so that no epoch is
-// reused.
+// observeEpoch checks the epoch (election number) that a peer last saw. If it is newer than or
+// conflicts with the leader's, the store was restored from a backup. The leader then alerts, holds
+// back the restored routes and raises its own epoch above the peer's, so that none is reused.
 func (r *recovery) observeEpoch(ctx context.Context, peer string, peerEpoch view.Epoch) error {
 	order := peerEpoch.Compare(r.leadership.Epoch())
 	if peerEpoch.IsZero() || order != view.Newer && order != view.Conflicting {
@@ -192,7 +192,7 @@ func (r *recovery) observeTable(g routing.GatewayState) {
 			"store is at commit $commit. Later changes are lost. Run `fairlead get`."))
 }
 
-// observeGatewayEpochs checks each gateway's epoch for evidence of a restore from backup.
+// observeGatewayEpochs detects a restored store from gateways that have seen a later election.
 func (r *recovery) observeGatewayEpochs(ctx context.Context) {
 	for _, g := range r.gateways.States() {
 		if err := r.observeEpoch(ctx, "gateway "+g.Name, g.Epoch); err != nil && ctx.Err() == nil {
@@ -202,7 +202,8 @@ func (r *recovery) observeGatewayEpochs(ctx context.Context) {
 }
 
 // resolveRestoreAlert clears the StoreRestored alert once every gateway is reachable, serves this
-// leader's route table and has none unknown to the store. It first adds an event to each service.
+// leader's route table and no longer holds a table that the restored store does not know. It first
+// notes the restore in each service's event history.
 func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 	active := r.restoreAlert.list()
 	if len(active) == 0 || time.Since(r.cluster.termStart) < reportTimeout {

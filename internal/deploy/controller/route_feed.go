@@ -31,9 +31,9 @@ type routeFeed struct {
 	drifts map[string]drift // by gateway; used only by repairDrift
 
 	mu              sync.Mutex
-	offered         uint64     // sequence of the last table offered
-	offeredEpoch    view.Epoch // epoch of that table
-	unverifiedSince time.Time  // when the store was listed; zero once its routes are checked
+	offered         uint64     // store sequence of the last table sent to gateways
+	offeredEpoch    view.Epoch // leadership term in which that table was sent
+	unverifiedSince time.Time  // when routes were loaded; zero once checked for corruption
 }
 
 // drift tracks a gateway whose routes differed from the published table of the same version, for
@@ -43,7 +43,7 @@ type drift struct {
 	lastEvent time.Time
 }
 
-// driftEventInterval limits how often one gateway's drift adds an event to every service.
+// driftEventInterval is the minimum time between events about one gateway's incorrect routes.
 const driftEventInterval = time.Minute
 
 // repairDrift resends the full route table to gateways whose copy differs from the published one.

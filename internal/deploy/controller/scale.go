@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
-// scaleSaga brings each serving revision to the desired size and off lost or draining hosts. New
-// instances are ready before old ones stop, unless the service is exclusive.
+// scaleSaga sets each serving revision's instance count and moves instances off lost or draining
+// hosts. New instances are ready before old ones stop, unless the service forbids overlap.
 type scaleSaga struct {
 	op        *operation
 	readiness *readiness
@@ -37,7 +37,7 @@ func (sc *scaleSaga) definition() saga.Definition {
 	}
 }
 
-// place chooses the slots to add, move and remove for the desired instance count.
+// place decides which instances to add, move and remove to reach the desired count, and where.
 func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 	s, w := sc.op.snapshot(), sc.op.world()
 	n := s.EffectiveDesired().Instances

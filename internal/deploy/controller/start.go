@@ -108,8 +108,8 @@ func (st *starter) assign(ctx context.Context, r *saga.Run, rev service.Revision
 	return st.assignWithMinReady(ctx, r, rev, slots, st.minReady)
 }
 
-// assignWithMinReady is like assign, but sets how long a new process must be live before the host
-// withdraws the one it replaces.
+// assignWithMinReady tells each slot's host to run an instance of rev. minReady is how long a new
+// process must be live before the host shuts down the one that it replaces.
 func (st *starter) assignWithMinReady(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, minReady time.Duration) error {
 	if len(slots) > 0 && st.op.exclusive(rev.Name) {
 		if err := st.stopper.stopPredecessors(ctx, r, rev); err != nil {

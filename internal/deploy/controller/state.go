@@ -7,10 +7,11 @@ import (
 // State gives other leader tasks read access to deployments. It is safe for concurrent use.
 type State struct{ m *mirror }
 
-// State returns the current term's state. Call it only from a task of the controller's elector.
+// State returns read access to the leader's deployment records. Call it only from a leader task that
+// is run by the same elector as the controller.
 func (c *Controller) State() State { return State{c.latest.Load().mirror} }
 
-// Routes returns the published routes and the sequence of their last change.
+// Routes returns the published routes and the number of the store commit that last changed them.
 func (s State) Routes() ([]routetable.Route, uint64) { return s.m.publishedRoutes() }
 
 // RoutesChanged returns a channel that is closed when Routes next changes.
@@ -25,7 +26,7 @@ func (s State) IsActive(service string) bool {
 	return d.Exists() && !d.Value.Deleted
 }
 
-// StoppingSlots returns the service's slots that are recorded as about to stop.
+// StoppingSlots returns the slot IDs of the service's instances that are marked to be stopped.
 func (s State) StoppingSlots(service string) (slots []string) {
 	for _, r := range s.m.snapshot(service).Revisions {
 		for _, slot := range r.Value.Leaving {
@@ -35,7 +36,7 @@ func (s State) StoppingSlots(service string) (slots []string) {
 	return slots
 }
 
-// Excluded reports whether the host is revoked or retired.
+// Excluded reports whether the host is barred from traffic because it was revoked or retired.
 func (s State) Excluded(host string) bool {
 	s.m.mu.Lock()
 	defer s.m.mu.Unlock()

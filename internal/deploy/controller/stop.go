@@ -28,19 +28,19 @@ type stopper struct {
 	callers    Callers
 	metrics    *metrics
 
-	extended time.Duration // how much of routing.MaxExtension the operation has used
+	extended time.Duration // extra time spent waiting for clients; at most routing.MaxExtension
 }
 
 const (
-	// withdrawTimeout limits how long a stop waits for callers: the longest delay in publishing the
-	// view, plus the callers' grace period.
+	// withdrawTimeout limits how long a stop waits for clients to stop using an instance. It is the
+	// longest delay in publishing a new endpoint list, plus the time that clients get to apply it.
 	withdrawTimeout      = slo.MaxBatchWindow + routing.Grace
 	withdrawPollInterval = 50 * time.Millisecond
 	manyCallers          = 2000 // above this, poll less often, because each poll scans all callers
 )
 
-// withdrawAndStop removes the slots in rev.Leaving from clients' views, stops them, and returns rev
-// without the stopped ones. A nil r makes the wait uninterruptible.
+// withdrawAndStop takes the instances marked for removal (rev.Leaving) out of discovery, stops them,
+// and returns rev without the stopped ones. If r is nil, newer requests cannot interrupt it.
 func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service.Revision, reason string) (service.Revision, error) {
 	world := st.op.world()
 	var all []fleet.Instance
@@ -116,9 +116,9 @@ func (st *stopper) withdraw(ctx context.Context, r *saga.Run, instances []fleet.
 	return nil
 }
 
-// stopLeaving stops the slots in rev.Leaving and returns rev without those that hosts confirmed.
-// Slots on disconnected hosts remain for a later attempt, without an error. Slots on retired hosts
-// are dropped; if such a host returns, its processes are stopped as unassigned.
+// stopLeaving stops the instances marked for removal (rev.Leaving), and returns rev without those
+// whose stop was confirmed. Those on disconnected hosts remain for a later attempt, without an error.
+// Those on retired hosts are dropped, and are stopped as unassigned if the host returns.
 func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason string) (service.Revision, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
@@ -225,8 +225,8 @@ func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, name, reas
 	return nil
 }
 
-// dropExpiredSlots gives up on stopping the slots in rev.Leaving whose host's lease has expired, and
-// returns rev without them. If such a host returns, its processes are stopped as unassigned.
+// dropExpiredSlots returns rev without the instances that await a stop on hosts that have been gone
+// for hostLeaseTTL. If such a host returns, its processes are stopped as unassigned.
 func (st *stopper) dropExpiredSlots(rev service.Revision) service.Revision {
 	hosts := st.op.world().Hosts
 	rev.Leaving = slices.DeleteFunc(slices.Clone(rev.Leaving), func(s service.Slot) bool {
@@ -239,7 +239,7 @@ func (st *stopper) dropExpiredSlots(rev service.Revision) service.Revision {
 	return rev
 }
 
-// stopStrays withdraws and stops processes that have no assignment.
+// stopStrays removes processes that no revision accounts for from discovery, then stops them.
 func (st *stopper) stopStrays(ctx context.Context) error {
 	strays := st.op.snapshot().Strays(st.op.world())
 	if err := st.withdraw(ctx, nil, strays, "no assignment"); err != nil {

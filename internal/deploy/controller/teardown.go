@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/ownership"
 )
 
-// teardownSaga deletes a service, even one that remains only in a gateway's routes. It removes the
-// deletion marker last, and only if unchanged, so that a concurrent deploy survives.
+// teardownSaga deletes a service, even one that remains only in a gateway's routes. The record that
+// requests the deletion is removed last, and only if no concurrent deploy has overwritten it.
 type teardownSaga struct {
 	op        *operation
 	publisher *publisher
@@ -94,7 +94,7 @@ func (t *teardownSaga) verifyAllSlotsStopped(context.Context, *saga.Run) (bool, 
 	}), nil
 }
 
-// erase deletes the events, sagas, revisions and finally the catalog, in batches.
+// erase deletes the service's events, sagas, revisions and finally its applied state, in batches.
 func (t *teardownSaga) erase(ctx context.Context, r *saga.Run) error {
 	n := 0
 	for {
@@ -111,8 +111,8 @@ func (t *teardownSaga) erase(ctx context.Context, r *saga.Run) error {
 	return nil
 }
 
-// pendingDeletes returns the writes that delete the service's events, revisions, catalog, and all
-// sagas except self.
+// pendingDeletes returns the writes that delete the service's events, revisions, applied state and
+// sagas. It spares the saga with ID self, which is performing the deletion.
 func (t *teardownSaga) pendingDeletes(self string) []any {
 	s := t.op.snapshot()
 	var out []any

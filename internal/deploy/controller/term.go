@@ -10,8 +10,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// term holds the controller's components for one term of leadership. As the controller's
-// watchcache.Index, it passes store changes on to them.
+// term holds the components that the controller creates each time this replica becomes the leader. It
+// implements watchcache.Index to receive store changes and pass them on to those components.
 type term struct {
 	leadership  *leader.Term
 	mirror      *mirror
@@ -81,7 +81,7 @@ func (t *term) run(ctx context.Context) {
 	t.running.Wait()
 }
 
-// Load replaces the in-memory copy of the store with a listing taken at sequence.
+// Load replaces the in-memory copy of the store with documents, its records as of commit sequence.
 func (t *term) Load(documents []store.Document, sequence uint64) {
 	t.mirror.load(documents, sequence)
 	t.pending = storeChanges{reloaded: true, routes: true, gateways: true}

@@ -71,8 +71,8 @@ func (w *writer) serviceEventWrite(name, kind string, a alert.Alert) store.Write
 // essential marks a commit that is needed for recovery and may use the store's reserved disk space.
 type essential struct{}
 
-// put returns a write of v that is conditional on version. Zero requires that the record does not
-// exist.
+// put returns a write that stores v as JSON if the record is still at version. Version zero requires
+// that the record does not exist.
 func put(key store.Key, version uint64, v any) store.Write {
 	b, err := json.Marshal(v)
 	if err != nil { // all record types are encodable
@@ -93,7 +93,7 @@ func putRevision(d service.Doc[service.Revision]) store.Write {
 	return put(key(service.KindRevision, d.Value.Name), d.Version, d.Value)
 }
 
-// putCatalog returns a write that stores the catalog if its record is still at d.Version.
+// putCatalog returns a write that stores a service's applied state if it is still at d.Version.
 func putCatalog(d service.Doc[service.Catalog]) store.Write {
 	return put(key(service.KindCatalog, d.Value.Service), d.Version, d.Value)
 }

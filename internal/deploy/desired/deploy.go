@@ -77,8 +77,8 @@ func (w *Writer) deploy(ctx context.Context, r Request, d Deployment) (Result, e
 	return Result{Generation: c.next.Generation, Message: strings.Join(append(deployNotes(c.next), w.State.MissingMembers(ctx)...), "\n")}, nil
 }
 
-// startChange reads a service's desired state, and returns a conflict unless it has the expected
-// generation.
+// startChange begins an update by reading the service's desired state. It returns a conflict if the
+// stored generation differs from the given one. Zero expects a new or deleted service.
 func (w *Writer) startChange(ctx context.Context, name string, generation int32) (change, error) {
 	old, version, found, err := records.Get[service.Desired](ctx, w.Store, service.KindDesired, name)
 	if err != nil {

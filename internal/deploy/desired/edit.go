@@ -68,9 +68,9 @@ func (w *Writer) Resume(ctx context.Context, r Request) (int32, error) {
 
 // RollbackOptions is the input of Rollback.
 type RollbackOptions struct {
-	To               string // empty selects the revision that served previously
-	ExpectedRevision string // if set, selecting another revision is a conflict
-	DryRun           bool   // only select, and return the current generation
+	To               string // the target revision; empty means the one that served previously
+	ExpectedRevision string // if set, the rollback fails unless it picks this revision
+	DryRun           bool   // report the target revision without changing anything
 }
 
 // Rollback pins all traffic to an earlier revision and restores its configuration.
@@ -135,8 +135,8 @@ type rolloutState struct {
 	sagas     []saga.Record
 }
 
-// editRollout is like edit, but also gives derive the rollout's progress. If the controller updates
-// the service's Catalog before the commit, as it does when a rollout ends, derive is called again.
+// editRollout is like edit, but also passes the service's revisions and rollout progress to derive.
+// If the applied state (Catalog) changes before the commit, derive is called again.
 func (w *Writer) editRollout(ctx context.Context, r Request, verb string, derive func(*change, rolloutState) (service.Desired, error)) (int32, error) {
 	return w.edit(ctx, r, verb, func(c *change) (next service.Desired, err error) {
 		catalog, version, _, err := records.Get[service.Catalog](ctx, w.Store, service.KindCatalog, r.Service)

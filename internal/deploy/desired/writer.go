@@ -44,9 +44,9 @@ const maxAttempts = 5 // for a write that conflicts with concurrent writes
 type change struct {
 	records.Tx
 	old     *service.Desired // nil for a new service
-	version uint64           // of old
+	version uint64           // store version of old
 	next    service.Desired
-	verb    string // for the event log
+	verb    string // names the change in the event log, such as "scale"
 }
 
 // commit atomically stores the new desired state and an event, and reserves the service's name and

@@ -32,13 +32,13 @@ type Report struct {
 	Sections []Section
 }
 
-// Section describes one record or component.
+// Section is a titled part of a Report, such as "routes" or "gateways".
 type Section struct {
 	Title string
 	Lines alert.List
 }
 
-// Explain builds the report. Empty sections are omitted.
+// Explain builds the report that `fairlead explain` shows for a service, without empty sections.
 func Explain(f Facts) Report {
 	e := newExplainer(f)
 	return Report{e.s.Service, e.summary(), slices.DeleteFunc([]Section{
@@ -97,7 +97,7 @@ func newExplainer(f Facts) *explainer {
 	return e
 }
 
-// currentSaga returns the open saga, ignoring garbage collection.
+// currentSaga returns the service's unfinished operation, if any, ignoring revision cleanup.
 func (e *explainer) currentSaga() (saga.Record, bool) {
 	i := slices.IndexFunc(e.open, func(r saga.Record) bool { return r.Kind != service.WorkCollect })
 	if i < 0 {
@@ -106,7 +106,7 @@ func (e *explainer) currentSaga() (saga.Record, bool) {
 	return e.open[i], true
 }
 
-// summary returns the most severe condition.
+// summary returns the report's headline, which describes the service's most severe condition.
 func (e *explainer) summary() alert.Alert {
 	r, busy := e.currentSaga()
 	failed, blocked := e.s.FailedRelease()

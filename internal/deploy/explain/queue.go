@@ -11,7 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// queue describes the requests that gateways queue during an exclusive handover.
+// queue describes the requests that gateways are holding back for the service, and why.
 func (e *explainer) queue() (out alert.List) {
 	if !e.s.Routes.Value.Queueing() {
 		return nil
@@ -67,7 +67,7 @@ func (e *explainer) queueCauses() (out alert.List) {
 	return out
 }
 
-// movedProcesses returns the revision's processes in slots that it no longer has.
+// movedProcesses returns r's processes that still run although they were moved or removed.
 func (e *explainer) movedProcesses(r service.Revision) []service.Process {
 	var out []service.Process
 	for _, i := range e.w.ByService[e.s.Service] {

@@ -70,7 +70,8 @@ func (e *explainer) traffic() string {
 	return formatTrafficSplit(all)
 }
 
-// describeSagas describes a blocking failure and unfinished operations, or else the last to end.
+// describeSagas describes the service's unfinished operations and any failed one that awaits an
+// operator. If there are none, it describes the operation that ended last.
 func (e *explainer) describeSagas() (out alert.List) {
 	if r, failed := e.s.FailedRelease(); failed {
 		out = describeSagaSteps(r)
@@ -133,6 +134,7 @@ func describeSagaState(r saga.Record) alert.Alert {
 	return state("OperationRunning", "is at step {step}.", cmp.Or(r.CurrentStep(), "end"))
 }
 
+// describeCatalog describes the service's last successfully applied state.
 func (e *explainer) describeCatalog() (out alert.List) {
 	if !e.s.Catalog.Exists() {
 		return e.describeCorruptRecords(service.KindCatalog)

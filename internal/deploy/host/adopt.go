@@ -13,8 +13,8 @@ import (
 )
 
 // adopt takes over the instances that a previous host process left running, records those that have
-// exited, and stops those without a slot. Corrupt records are rebuilt from other records or from the
-// running processes.
+// exited, and stops those no longer assigned. corruptSlots names the slots with corrupt records,
+// which are rebuilt from instance records or from the running processes.
 func (sv *supervisor) adopt(corruptSlots map[string]bool) error {
 	records, _, err := statedir.ReadAll[instanceRecord](sv.dir, dirInstances)
 	if err != nil {

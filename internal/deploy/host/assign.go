@@ -16,7 +16,7 @@ func (sv *supervisor) recordLock(slot string) *sync.Mutex {
 	return &sv.recordLocks[maphash.String(sv.seed, slot)%uint64(len(sv.recordLocks))]
 }
 
-// assign persists an assignment and starts or updates its slot.
+// assign saves the leader's order to run one replica, and starts or updates its supervision.
 func (sv *supervisor) assign(a service.Assignment) error {
 	if !statedir.SafeName.MatchString(a.Slot) || a.Service == "" || a.Revision == "" {
 		return errcode.New(errcode.Invalid, "", "cannot assign slot %q of revision %q: missing or invalid slot, service or revision name", a.Slot, a.Revision)
@@ -54,9 +54,9 @@ func (sv *supervisor) assign(a service.Assignment) error {
 	return nil
 }
 
-// nextRecord returns the slot's record after applying a, or reports that it is unchanged. If a
-// predates the slot's last requested restart, only its signed token is applied. An assignment for a
-// different revision UID always replaces the record.
+// nextRecord returns what to store on disk for assignment a, or reports that nothing would change. If
+// a is older than the last restart requested for its slot, only the stored token is updated. An
+// assignment for a different revision UID always replaces the record.
 func (sv *supervisor) nextRecord(a service.Assignment) (next slotRecord, unchanged bool, err error) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

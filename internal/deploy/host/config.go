@@ -76,8 +76,8 @@ type Config struct {
 type Timing struct {
 	InitialBackoff      time.Duration // first restart delay, doubled on each failure (100ms)
 	MaxBackoff          time.Duration // maximum restart delay (30s)
-	BackoffReset        time.Duration // time live after which the restart delay is reset (10s)
-	WithdrawTimeout     time.Duration // for gateways to acknowledge a withdrawal (15s)
+	BackoffReset        time.Duration // uptime while ready that resets the restart delay (10s)
+	WithdrawTimeout     time.Duration // wait for gateways to stop routing to an instance (15s)
 	KillTimeout         time.Duration // from SIGTERM to SIGKILL (10s)
 	PortReuseDelay      time.Duration // before a released port goes to another slot (10m)
 	CheckInterval       time.Duration // between readiness checks of a live instance (1s)

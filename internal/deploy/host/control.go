@@ -115,7 +115,7 @@ func (c *controlClient) runSession(addr string, outage *logthrottle.Throttle) er
 	return s.receive(idleTimer)
 }
 
-// handshake identifies the host to the leader, and fails if the host has seen a newer leader.
+// handshake identifies the host to the leader. It fails if the host already knows a newer leader.
 func (c *controlClient) handshake(stream controlStream) error {
 	err := stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: &pb.HostHello{
 		Name: c.cfg.Name, Zone: c.cfg.Zone, Session: c.session, Epoch: wire.EpochProto(c.fence.current()),
@@ -142,7 +142,7 @@ func (c *controlClient) handshake(stream controlStream) error {
 	return nil
 }
 
-// execute runs a command. If it returns nil, any change to stored state is durable.
+// execute runs a command from the leader. If it returns nil, any change to stored state is on disk.
 func (c *controlClient) execute(ctx context.Context, cmd *pb.HostCommand) error {
 	if err := c.fence.admit(wire.Epoch(cmd.GetEpoch())); err != nil {
 		return err

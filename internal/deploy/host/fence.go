@@ -9,12 +9,12 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-const maxEarlierIncarnations = 16 // limits the length of Fence.Earlier
+const maxEarlierIncarnations = 16 // how many replaced stores' leaders a Fence remembers
 
 // Fence rejects commands from superseded leaders. It is immutable: Evaluate returns the updated
 // fence, which must be persisted before the command runs.
 type Fence struct {
-	// Current is the last accepted epoch, or zero if there is none.
+	// Current is the epoch (leadership term) of the last accepted leader, or zero if there is none.
 	Current view.Epoch `json:"current"`
 	// Earlier has the highest epoch seen before each time the store was replaced by a new one, newest
 	// first, so that stale leaders of those earlier stores are also rejected.
@@ -25,7 +25,7 @@ type Fence struct {
 type FenceResult struct {
 	Fence          Fence
 	Changed        bool // Fence must be persisted before the command runs
-	NewIncarnation bool // the epoch is from a different store incarnation
+	NewIncarnation bool // the leader uses a different store, such as one restored from a backup
 }
 
 // Evaluate decides whether to obey the leader with epoch e. It returns [errcode.Superseded] if a
@@ -50,7 +50,7 @@ func (f Fence) Evaluate(e view.Epoch) (FenceResult, error) {
 	return v, nil
 }
 
-// highest returns the highest leader epoch accepted from a store incarnation, or zero.
+// highest returns the newest leader epoch accepted from the store with the given ID, or zero.
 func (f Fence) highest(incarnation string) view.Epoch {
 	for _, e := range append([]view.Epoch{f.Current}, f.Earlier...) {
 		if e.Incarnation == incarnation {

@@ -37,7 +37,7 @@ type Host struct {
 	control      *controlClient
 	corruptSlots map[string]bool // slots whose records were corrupt at startup
 
-	ctx     context.Context // outlives Run's context, because draining needs the streams
+	ctx     context.Context // outlives Run's context, to stay connected while instances drain
 	cancel  context.CancelFunc
 	workers sync.WaitGroup
 }

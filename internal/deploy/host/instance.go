@@ -43,18 +43,18 @@ type instance struct {
 	lastLiveFor   time.Duration // length of the last live period
 	lastListening time.Time     // when it was last seen listening on addr
 	listenerLost  bool          // it stopped listening and must be replaced
-	hostError     bool          // the host, rather than the release, caused the launch to fail
+	hostError     bool          // the launch failed because of the host, not the program
 	wasLive       bool
 	retiring      bool   // the host is draining or stopping it
-	retireSeq     uint64 // order of withdrawal; 0 if not withdrawn
+	retireSeq     uint64 // order in which instances began to stop; 0 if not stopping
 }
 
 func (in *instance) slot() string { return in.rec.Assignment.Slot }
 
 func (in *instance) running() bool { return in.state != fleet.InstanceExited }
 
-// monitor registers a running instance with the credit broker, and starts the goroutines that wait
-// for its exit and check its readiness.
+// monitor registers a running instance with the broker that shares its capacity among gateways, and
+// starts the goroutines that wait for its exit and check its readiness.
 func (sv *supervisor) monitor(in *instance) {
 	sv.credits.Add(credits.Instance{
 		ID: in.rec.ID, Assignment: in.rec.Assignment, Addr: in.addr, Drain: drainTimeout(in),
@@ -111,7 +111,7 @@ func (sv *supervisor) handleExit(in *instance, status, daemonized string) {
 	sv.log.Info("instance exited", "instance", in.rec.ID, "slot", in.slot(), "status", status, "live_for", liveFor)
 }
 
-// liveFor returns how long the instance has been continuously live.
+// liveFor returns how long the instance has been ready without interruption, or 0 if it is not.
 func (in *instance) liveFor() time.Duration {
 	if in.liveSince.IsZero() {
 		return 0
@@ -145,8 +145,8 @@ func (in *instance) token() string {
 	return in.rec.Assignment.Token
 }
 
-// renewTokenLocked gives a running instance the token of its slot's latest assignment. The token
-// changes when the host's address or the CA does.
+// renewTokenLocked copies a's token, the signed proof that this host may run the instance, to the
+// running instance. The token changes when the host's address or the CA does.
 func (sv *supervisor) renewTokenLocked(in *instance, a service.Assignment) {
 	if a.Token != in.token() && sameRevisionUID(a, in.rec.Assignment) {
 		in.renewedToken.Store(&a.Token)

@@ -34,7 +34,7 @@ const (
 	envToken             = "FAIRLEAD_ASSIGNMENT" // not a secret: it is valid only with the host's key
 	envPort              = "PORT"
 	envIdentity          = "FAIRLEAD_IDENTITY" // directory with the service's certificate
-	envServers           = "FAIRLEAD_SERVERS"  // addresses that serve views
+	envServers           = "FAIRLEAD_SERVERS"  // addresses for endpoint discovery
 	envZone              = "FAIRLEAD_ZONE"
 )
 
@@ -50,7 +50,7 @@ type launcher struct {
 	relays      *relayList
 }
 
-// prepare fetches the artifact and checks that the command can be run.
+// prepare checks that the template's command can run here, and downloads its executable, if any.
 func (l *launcher) prepare(ctx context.Context, t service.Template) error {
 	if err := l.checkTemplate(t); err != nil || t.Artifact == "" {
 		return err

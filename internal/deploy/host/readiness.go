@@ -17,7 +17,7 @@ import (
 const (
 	initialCheckInterval     = 10 * time.Millisecond  // increases after each failed check
 	maxStartingCheckInterval = 250 * time.Millisecond // applies while the instance is not live
-	deepCheckInterval        = time.Second            // see process.Tree.Inspect
+	deepCheckInterval        = time.Second            // between searches for why it is not listening
 	readyPathTimeout         = time.Second
 	reportedLogLines         = 8
 )
@@ -71,8 +71,8 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// check tests whether the instance listens on its port and passes its ready path. If deep or wasLive
-// is set, it also runs a slower search to explain why the instance is not listening.
+// check tests whether the instance listens on its port and passes its HTTP readiness check. With
+// deep, or if it was ready before (wasLive), a slower search explains why it is not listening.
 func (in *instance) check(ctx context.Context, deep, wasLive bool) checkResult {
 	r := checkResult{SocketState: in.proc.Inspect(in.addr, deep || wasLive)}
 	if !r.Listening() && deep {
@@ -113,8 +113,9 @@ func checkReadyPath(ctx context.Context, addr netip.AddrPort, path string) strin
 	return ""
 }
 
-// applyCheck updates the instance's state from a readiness check. Gateways whose connections it
-// refused may use it again only after a scheduled check, to avoid a tight loop of failed retries.
+// applyCheck updates the instance's state from a readiness check. scheduled means that a timer
+// started the check. Only such a check lets gateways retry an instance that refused their
+// connections, which avoids a tight loop of failures.
 func (sv *supervisor) applyCheck(in *instance, s checkResult, scheduled bool) (live bool) {
 	if s.live && !in.rec.Offered {
 		in.rec.Offered = true // recorded before any gateway can hold credits
@@ -155,9 +156,9 @@ func (sv *supervisor) applyCheck(in *instance, s checkResult, scheduled bool) (l
 	return s.live
 }
 
-// trackListenerLocked marks a previously live instance for replacement once it has not listened for
-// timeout. A failing ready path does not count: a shared dependency may be down, and restarting would
-// not help.
+// trackListenerLocked marks a once-ready instance for replacement if its port has been closed for
+// timeout, and returns s with an explanation added. A failing HTTP readiness check does not count: a
+// shared dependency may be down, and restarting would not help.
 func (in *instance) trackListenerLocked(s checkResult, timeout time.Duration) checkResult {
 	switch {
 	case s.Listening():

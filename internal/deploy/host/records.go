@@ -34,7 +34,7 @@ func openStateDir(root string, log *slog.Logger) (*statedir.Dir, error) {
 	return statedir.Open(root, log, dirSlots, dirInstances, dirLogs, dirWork, dirArtifacts)
 }
 
-// slotRecord is the persisted desired state of a slot.
+// slotRecord is the on-disk form of a slot: an assignment to keep one instance running.
 type slotRecord struct {
 	Assignment service.Assignment `json:"assignment"`
 	Stop       *service.Stop      `json:"stop,omitempty"` // non-nil if the slot is stopping

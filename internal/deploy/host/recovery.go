@@ -27,8 +27,8 @@ type recovery struct {
 	adoptLocked   func(instanceRecord) (in *instance, running bool)
 }
 
-// findMainProcesses returns the oldest session leader of each instance of this host. A main process
-// always leads a session, and any descendant that does so started later.
+// findMainProcesses returns the main process of each instance, by instance ID, on the host whose ID
+// is marker. The main process is the instance's oldest session leader.
 func findMainProcesses(marker string) (map[string]process.Found, error) {
 	all, err := process.Discover()
 	leaders := map[string]process.Found{}
@@ -84,9 +84,9 @@ func (rc *recovery) rebuildSlotsLocked() {
 	}
 }
 
-// adoptUnrecordedLocked takes over running processes that have no complete record. A process rejoins
-// its slot if that is still assigned and not full, and is otherwise drained and stopped. rebuilt
-// lists the instances that rejoined, and lost those that exited in the meantime.
+// adoptUnrecordedLocked takes over running processes that have no complete record on disk. A process
+// is kept if its slot is still assigned and has room, and is otherwise drained and stopped. rebuilt
+// lists the instances that were kept, and lost lists those that exited in the meantime.
 func (rc *recovery) adoptUnrecordedLocked() (rebuilt, lost []*instance) {
 	for _, id := range slices.Sorted(maps.Keys(rc.leaders)) {
 		if rc.records[id].Pid != 0 {
@@ -123,9 +123,9 @@ func (rc *recovery) saveRebuilt(list []*instance) {
 	}
 }
 
-// rebuildRecord reconstructs an instance's record from its environment, assuming that gateways know
-// about the instance. The request group and template are copied from another record of the revision,
-// or else inferred until the next assignment. On error, it returns a partial record.
+// rebuildRecord reconstructs an instance's record from the environment of its process p, assuming
+// that gateways know about the instance. Other settings are copied from another record of the same
+// revision or, failing that, inferred. On error, it returns a partial record.
 func (rc *recovery) rebuildRecord(id string, p process.Found) (instanceRecord, error) {
 	r := instanceRecord{ID: id, Boot: rc.boot, Pid: p.PID, Start: p.Start, Offered: true, Dir: rc.findInstanceDir(id)}
 	if stored, ok := rc.records[id]; ok {
@@ -175,8 +175,8 @@ func (rc *recovery) findAssignment(a service.Assignment) (service.Assignment, bo
 	return service.Assignment{}, false
 }
 
-// inferTemplate derives a template from a running process, so that the host can restart it until the
-// control plane resends the assignment.
+// inferTemplate reconstructs a running process's command, environment and directory, so that the host
+// can restart it even before the control plane resends those settings.
 func inferTemplate(p process.Found, r instanceRecord) service.Template {
 	t := service.Template{Env: map[string]string{}}
 	args, dir := p.Command()

@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 )
 
-// relayList stores the relay addresses last received from the control plane.
+// relayList stores the addresses of relays, which serve endpoints on the control plane's behalf.
 type relayList struct {
 	dir     *statedir.Dir
 	servers []string                 // control-plane addresses for instances
@@ -23,9 +23,9 @@ type relaysRecord struct {
 // maxRelays limits the number of relay addresses passed to an instance.
 const maxRelays = 8
 
-// viewServers returns the addresses from which an instance fetches views. Relays come first, shuffled
-// per instance to spread the load, followed by control-plane replicas as a fallback. New instances
-// can therefore get views during a control-plane outage.
+// viewServers returns the addresses from which an instance fetches other services' endpoints. Relays
+// (caching servers) come first, shuffled per instance to spread the load, and then control-plane
+// replicas. New instances can therefore find endpoints during a control-plane outage.
 func (l *relayList) viewServers(instance string) []string {
 	if len(l.servers) == 0 {
 		return nil

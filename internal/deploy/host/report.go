@@ -14,8 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/notify"
 )
 
-// pendingReport tracks the instances that changed or were removed since the last report to the
-// leader.
+// pendingReport tracks the instance changes and removals that the leader has not been sent yet.
 type pendingReport struct {
 	dirty   map[string]bool // instance IDs
 	removed map[string]bool // instance IDs
@@ -37,7 +36,7 @@ func (o *pendingReport) markRemovedLocked(in *instance) {
 	notify.Signal(o.ready)
 }
 
-// fullReport returns all slots and instances, and clears the pending changes.
+// fullReport returns the state of all slots and instances for the leader, and clears unsent changes.
 func (sv *supervisor) fullReport() *pb.HostReport {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
@@ -104,7 +103,7 @@ func instanceReport(in *instance, unavailable map[string]int) *pb.InstanceReport
 // reportPending returns a channel that is signaled when there are changes to send to the leader.
 func (sv *supervisor) reportPending() <-chan struct{} { return sv.pending.ready }
 
-// reportAll includes every running instance in the next report.
+// reportAll makes the next report to the leader include every running instance, changed or not.
 func (sv *supervisor) reportAll() {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

@@ -20,8 +20,8 @@ func (sv *supervisor) withdrawLocked(in *instance, drain time.Duration) {
 	sv.pending.markChangedLocked(in)
 }
 
-// retire stops a withdrawn instance gracefully. It waits for gateways to acknowledge the withdrawal
-// and for requests to finish, then sends SIGTERM and, if necessary, SIGKILL.
+// retire gracefully stops an instance that gateways were told to stop using. It waits for them to
+// confirm, allows drain for requests to finish, then sends SIGTERM and, if necessary, SIGKILL.
 func (sv *supervisor) retire(in *instance, drain time.Duration, reason string) {
 	started := time.Now()
 	sv.log.Info("draining instance", "instance", in.rec.ID, "slot", in.slot(), "drain", drain, "reason", reason)
@@ -77,8 +77,8 @@ func (sv *supervisor) awaitDrained(in *instance, deadline time.Time) bool {
 // of WebSocket connections. Beyond the limit, the oldest is stopped.
 const maxDrainingRevisions = 5
 
-// exceedsDrainLimit reports whether at least maxDrainingRevisions other revisions of the service were
-// withdrawn after the instance and are still draining.
+// exceedsDrainLimit reports whether the instance should be stopped early, because at least
+// maxDrainingRevisions other revisions of its service began draining after it and are still running.
 func (sv *supervisor) exceedsDrainLimit(in *instance) bool {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()

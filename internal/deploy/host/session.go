@@ -15,8 +15,7 @@ import (
 
 const (
 	heartbeatInterval = time.Second
-	// sessionIdleTimeout is how long a session stays open without a message or heartbeat from the
-	// leader.
+	// sessionIdleTimeout is how long the leader may be silent before the host disconnects.
 	sessionIdleTimeout = 5 * time.Second
 	// reportBatchDelay is how long changes accumulate between reports.
 	reportBatchDelay = 5 * time.Millisecond
@@ -48,8 +47,8 @@ func (s *session) send(m *pb.AttachRequest) error {
 	return s.stream.Send(m)
 }
 
-// flushReport sends a full report on the first call and any changes on later calls. It reports
-// whether there was anything to send.
+// flushReport sends the leader the state of all instances on the first call, and only changes on
+// later calls. It reports whether there was anything to send.
 func (s *session) flushReport() (sent bool, err error) {
 	s.reportMu.Lock()
 	defer s.reportMu.Unlock()

@@ -22,8 +22,8 @@ func newShutdownState() shutdownState {
 	}
 }
 
-// leave announces the shutdown and waits until the leader releases the host, LeaveTimeout expires, or
-// the control plane becomes unreachable.
+// leave announces the host's shutdown, so that the leader can move its instances elsewhere. It
+// returns when the leader permits it to stop or becomes unreachable, or after LeaveTimeout.
 func (c *controlClient) leave() {
 	close(c.shutdown.leaving)
 	if c.cfg.LeaveTimeout <= 0 {
@@ -65,7 +65,7 @@ func (c *controlClient) logRelease(r service.Release, waited time.Duration) {
 	c.log.Warn("cannot move instances to other hosts; stopping them", "reason", r.Reason)
 }
 
-// release records the leader's permission to stop.
+// release passes the leader's permission to shut down to the waiting [controlClient.leave] call.
 func (c *controlClient) release(r service.Release) {
 	select {
 	case <-c.shutdown.released: // replace an earlier release

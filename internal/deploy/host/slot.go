@@ -35,7 +35,8 @@ func newSlot(r slotRecord) *slot { return &slot{rec: r, wake: make(chan struct{}
 
 func (s *slot) notify() { notify.Signal(s.wake) }
 
-// recordExitLocked wakes the slot, and counts a failure if its current instance exited unexpectedly.
+// recordExitLocked wakes the slot's goroutine after an instance exits. If the current instance exited
+// unexpectedly, it schedules a restart. liveFor is how long the instance had been ready.
 func (s *slot) recordExitLocked(in *instance, liveFor time.Duration, t Timing) {
 	defer s.notify()
 	if in.retiring || in.rec.Assignment.RestartGeneration < s.rec.Assignment.RestartGeneration || !sameRevisionUID(in.rec.Assignment, s.rec.Assignment) {
@@ -44,7 +45,8 @@ func (s *slot) recordExitLocked(in *instance, liveFor time.Duration, t Timing) {
 	s.recordFailureLocked(liveFor, t)
 }
 
-// recordFailureLocked counts a restart and schedules it with backoff.
+// recordFailureLocked counts a restart and schedules it with exponential backoff. The backoff starts
+// over if liveFor, the time that the failed instance had been ready, is at least t.BackoffReset.
 func (s *slot) recordFailureLocked(liveFor time.Duration, t Timing) {
 	s.rec.Restarts++
 	if liveFor >= t.BackoffReset {
@@ -121,7 +123,8 @@ func (s *slot) cleanupActionLocked(current *instance) slotAction {
 	return slotAction{}
 }
 
-// stopActionLocked returns the next step in emptying the slot. closing means host shutdown.
+// stopActionLocked returns the next step in stopping and removing the slot's instances. closing is
+// true if the whole host is shutting down.
 func (s *slot) stopActionLocked(closing bool) slotAction {
 	for _, in := range s.instances {
 		switch {
@@ -142,7 +145,7 @@ func drainTimeout(in *instance) time.Duration {
 
 func drainOrDefault(d time.Duration) time.Duration { return cmp.Or(max(d, 0), 30*time.Second) }
 
-// supervise runs a slot's actions until the slot is deleted or the host stops.
+// supervise starts, restarts and stops a slot's instances until it is deleted or the host stops.
 func (sv *supervisor) supervise(s *slot) {
 	defer func() {
 		sv.mu.Lock()

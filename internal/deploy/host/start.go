@@ -89,9 +89,9 @@ func (sv *supervisor) launch(s *slot, r instanceRecord) (*instance, error) {
 	return in, sv.launcher.start(sv.ctx, in, user)
 }
 
-// portFor claims the port for a slot's next process. A slot keeps its port, so that cached views
-// stay usable while the control plane is down. It gets a new port only if the old one is in use,
-// either by the process that is being replaced or by another program.
+// portFor claims the port for a slot's next process. The port normally survives restarts, so that
+// clients' cached endpoints stay valid while the control plane is down. A new port is chosen only if
+// the old one is still in use, by the process being replaced or by another program.
 func (sv *supervisor) portFor(s *slot, r instanceRecord) (int, error) {
 	sv.mu.Lock()
 	s.releaseReservedPortLocked()
@@ -129,8 +129,7 @@ func (sv *supervisor) savePort(s *slot, a service.Assignment, port int) error {
 	return sv.dir.Write(slotFile(a.Slot), rec)
 }
 
-// reservePortLocked keeps other programs off the port of a crashed process until its successor
-// starts.
+// reservePortLocked keeps other programs off a crashed instance's port until it is restarted.
 func (s *slot) reservePortLocked(crashed *instance) {
 	if crashed.retiring || crashed.rec.Port != s.rec.Port {
 		return

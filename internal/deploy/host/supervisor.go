@@ -16,8 +16,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/host/statedir"
 )
 
-// supervisor keeps an instance running in each assigned slot. It calls the credit broker with mu
-// held, so that gateways see an instance's state changes in order.
+// supervisor keeps one instance running for each assignment (slot) from the leader. It notifies
+// gateways through the credits field with mu held, so that they see state changes in order.
 type supervisor struct {
 	cfg      Config
 	log      *slog.Logger
@@ -38,7 +38,7 @@ type supervisor struct {
 	running, closing bool
 	slots            map[string]*slot
 	instances        map[string]*instance
-	retireSeq        uint64 // number of instances withdrawn so far
+	retireSeq        uint64 // number of instances that have begun draining so far
 	pending          pendingReport
 }
 

@@ -63,5 +63,5 @@ func (d Service) Request(artifact string) (*fairleadv1.DeployRequest, error) {
 	return req, nil
 }
 
-// seconds converts n without overflow. Validation rejects values that are out of range.
+// seconds converts n seconds to a Duration without overflow. Out-of-range values are rejected later.
 func seconds(n int) time.Duration { return time.Duration(wire.ClampInt32(n)) * time.Second }

@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workload/service"
 )
 
-// Result describes how a change finished.
+// Result describes how a change to a service, such as a deploy or rollback, finished.
 type Result struct {
 	Outcome  string // "done", "failed", "superseded" or "deleted"
 	Revision string
@@ -26,7 +26,8 @@ type Result struct {
 	Traffic    []service.TrafficShare
 }
 
-// result returns the result of the watched generation, or nil if it is still in progress.
+// result returns the result of the watched change, or nil if it is still in progress. r is the saga
+// that applies the change; known is false if there is no such saga.
 func (f *watcher) result(r saga.Record, known bool) *Result {
 	d, c := f.desired.value, f.catalog.value
 	// A deploy that waits for a retry takes on the generation of later edits.
@@ -57,8 +58,8 @@ func (f *watcher) result(r saga.Record, known bool) *Result {
 	return nil
 }
 
-// inProgress reports whether a saga is running or rolling back. Such a saga records its own result,
-// since a later generation, such as a pause or scale, does not necessarily supersede it.
+// inProgress reports whether saga r is running its steps or undoing them. If so, the watcher waits
+// for its result even after a newer request, which may be only a pause or a scale.
 func inProgress(r saga.Record) bool { return r.State == saga.Running || r.State == saga.Compensating }
 
 // pausedOrAborted reports whether the watched pause or abort has taken effect, and returns the
@@ -82,8 +83,8 @@ func (f *watcher) pausedOrAborted() (saga.Record, bool) {
 	return newest, f.kind == kindAbort
 }
 
-// applied reports whether the watched change has taken full effect. If a later change has been
-// applied since, this one's saga r must be known and done, or it may have been superseded.
+// applied reports whether the watched change has taken full effect. r is its saga, if known is true.
+// If a later change has been applied since, only a successful r proves that this one was too.
 func (f *watcher) applied(r saga.Record, known bool) bool {
 	observed := f.catalog.value.ObservedGeneration
 	if known && r.Open() {

@@ -12,7 +12,8 @@ type RetrySchedule interface {
 	RetryAt(saga string) time.Time
 }
 
-// NextRetry returns when a saga is retried. The stored time may be that of an earlier leader.
+// NextRetry returns when saga r will be retried. It prefers the current leader's schedule to
+// r.RetryAt, which an earlier leader may have written.
 func NextRetry(r saga.Record, retries RetrySchedule) time.Time {
 	if at := retries.RetryAt(r.ID); r.Open() && !r.RetryAt.IsZero() && !at.IsZero() {
 		return at

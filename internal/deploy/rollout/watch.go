@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Target identifies the change to watch.
+// Target identifies the change to watch by the generation of the desired state that requested it.
 type Target struct {
 	Service    string
 	Generation int32
@@ -96,7 +96,8 @@ func (f *watcher) run(ctx context.Context, send func(Progress) error) error {
 	}
 }
 
-// watchCommits sends progress for commits after sequence from, and reports if the change finished.
+// watchCommits follows the store's commits after sequence number from, and sends progress updates. It
+// returns true once the watched change has finished.
 func (f *watcher) watchCommits(ctx context.Context, from uint64, send func(Progress) error) (bool, error) {
 	w, err := f.store.Watch(ctx, from)
 	if err != nil {
@@ -117,8 +118,8 @@ func (f *watcher) watchCommits(ctx context.Context, from uint64, send func(Progr
 	}
 }
 
-// snapshot reads the service's records at one store sequence, which it returns. They must be
-// consistent: a catalog newer than the sagas would report completion before the last steps.
+// snapshot loads the service's records as of a single commit, and returns its sequence number. Mixing
+// commits could make the watcher report completion before it has reported the last steps.
 func (f *watcher) snapshot(ctx context.Context) (uint64, error) {
 	for {
 		sequence, err := f.read(ctx)
@@ -128,8 +129,8 @@ func (f *watcher) snapshot(ctx context.Context) (uint64, error) {
 	}
 }
 
-// read loads the records and returns the sequence at which it listed the sagas. The other records may
-// be newer.
+// read loads the service's sagas, desired state and applied state into f. It returns the store
+// sequence number at which the sagas were read; the other two records may be newer.
 func (f *watcher) read(ctx context.Context) (uint64, error) {
 	docs, seq, err := f.store.List(ctx, store.Query{Kind: service.KindSaga, Prefix: f.service + "."})
 	if err != nil {
@@ -169,8 +170,8 @@ func (f *watcher) applyCommit(c store.Commit) bool {
 	return changed
 }
 
-// applyChange updates h from a newer change and reports whether it did. It ignores corrupt records,
-// which the controller reports.
+// applyChange updates record h from ch, if that commit's sequence is newer, and reports whether it
+// did. It ignores corrupt records, which the controller reports.
 func applyChange[T any](h *versioned[T], ch store.Change, sequence uint64) bool {
 	if sequence <= h.version {
 		return false
@@ -237,8 +238,8 @@ func (f *watcher) affectsSaga(r saga.Record, known bool) bool {
 	return false
 }
 
-// currentSaga returns the newest saga of the watched kind. If there is none and the service has no
-// traffic yet, it returns the newest of any kind, which must succeed first.
+// currentSaga returns the newest saga of the watched kind, if any. A service without traffic must
+// finish its first deploy before anything else, so in that case it falls back to any kind of saga.
 func (f *watcher) currentSaga() (saga.Record, bool) {
 	var newest, matching versioned[saga.Record]
 	for _, h := range f.sagas {

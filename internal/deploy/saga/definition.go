@@ -36,8 +36,8 @@ type StepDefinition struct {
 	// Undo inspects the actual state and reverts only what the saga changed. It is called regardless of
 	// the step's recorded state and must be idempotent.
 	Undo func(ctx context.Context, r *Run) error
-	// DeferSave marks a step that is cheap to repeat. If it stages nothing, its completion is recorded
-	// with the next save.
+	// DeferSave marks a step that is cheap to repeat. Unless the step has writes of its own to commit,
+	// its completion is not stored until the record is next saved.
 	DeferSave bool
 	// NoUndo documents why the step needs no Undo. Exactly one of the two is set.
 	NoUndo string
@@ -71,7 +71,7 @@ type Failure struct {
 
 func (f *Failure) Error() string { return f.Reason }
 
-// New returns the initial record of a saga.
+// New returns the initial record of a saga that applies the given generation of the desired state.
 func (d Definition) New(id Identity, generation int32) Record {
 	r := Record{
 		ID: id.String(), Kind: d.Kind, Definition: d.Version, Owner: id.Owner, Subject: id.Subject,
@@ -83,7 +83,7 @@ func (d Definition) New(id Identity, generation int32) Record {
 	return r
 }
 
-// Accepts returns an error wrapping ErrParked unless r was written by this definition.
+// Accepts returns an error wrapping ErrParked unless r has d's kind, version and step names.
 func (d Definition) Accepts(r Record) error {
 	if r.Kind != d.Kind || r.Definition != d.Version {
 		return fmt.Errorf("%w: operation %s is %s version %d, but this build supports %s version %d",

@@ -21,7 +21,7 @@ type Engine struct {
 	Journal Journal
 	// Now supplies the time for timestamps and step durations.
 	Now func() time.Time
-	// Interrupt, if set, returns an error to cancel the run at its next wait.
+	// Interrupt, if set, is polled while a saga runs. It cancels the saga by returning an error.
 	Interrupt func(Record) error
 	// PauseReason, if set, returns a non-empty reason to pause the run before its current step. The
 	// first step of a new saga is never paused.
@@ -96,7 +96,7 @@ func (e *Engine) checkPaused(ctx context.Context, r *Run) (bool, error) {
 	return true, nil
 }
 
-// maxStaleAttempts limits how often a step runs while it keeps failing with ErrStale.
+// maxStaleAttempts is how many times a step is tried if its writes keep conflicting (ErrStale).
 const maxStaleAttempts = 5
 
 // runStep runs the current step, then records its completion and the start of the next step in one

@@ -23,10 +23,10 @@ func (r *Run) SetText(format string, args ...any) {
 // SetDetails replaces the machine-readable results of the current step.
 func (r *Run) SetDetails(details map[string]string) { r.Record.Steps[r.step].Details = details }
 
-// Stage adds writes to commit atomically with the next save.
+// Stage queues store writes, which are committed atomically with the saga's record at its next save.
 func (r *Run) Stage(writes ...any) { r.staged = append(r.staged, writes...) }
 
-// SetEffect records a side effect of this attempt. It is persisted by the next save.
+// SetEffect notes a side effect of this attempt in Record.Effects. The next save persists it.
 func (r *Run) SetEffect(name, value string) {
 	if r.Record.Effects == nil {
 		r.Record.Effects = map[string]string{}

@@ -36,14 +36,13 @@ type Reader struct {
 	Hosts       HostLister
 	Gateways    GatewayLister
 	Revocations *identity.RevocationList
-	// AssessHosts fills in the host availability, load and health that the controller uses for
-	// placement.
+	// AssessHosts fills in each host's availability, load and health, as used to place instances.
 	AssessHosts func(*service.World)
-	// MayPick returns the clients whose cached views may still send requests to the instances.
+	// MayPick returns the clients whose cached endpoint lists may still include the instances.
 	MayPick func(service string, instances []string) routing.StaleCallers
 }
 
-// Desired returns a service's desired state, which may be a tombstone, and its version.
+// Desired returns a service's desired state, even if it is marked deleted, and its store version.
 func (rd *Reader) Desired(ctx context.Context, name string) (service.Desired, uint64, error) {
 	d, version, found, err := records.Get[service.Desired](ctx, rd.Store, service.KindDesired, name)
 	if err == nil && !found {
@@ -68,7 +67,7 @@ func (rd *Reader) Sagas(ctx context.Context, name string) ([]saga.Record, error)
 	return all, err
 }
 
-// CheckAssigned returns an error unless the host has an active slot of the service.
+// CheckAssigned returns an error unless the host is assigned an instance of the named service.
 func (rd *Reader) CheckAssigned(ctx context.Context, host, name string) error {
 	all, err := rd.Revisions(ctx, name)
 	if err != nil {
@@ -177,7 +176,7 @@ func (rd *Reader) SelectLogs(ctx context.Context, d service.Desired, q *service.
 	return nil
 }
 
-// Service holds the readable records of one deployed service.
+// Service holds the stored records of one deployed service, omitting any that are corrupt.
 type Service struct {
 	Desired   service.Desired
 	Catalog   service.Catalog

@@ -61,8 +61,8 @@ func OwnerOf(k store.Key) string {
 	return ""
 }
 
-// Decode adds one of the service's records to s, which must not be shared yet. A corrupt record is
-// added to s.Corrupt instead. digestKey is the key for template digests.
+// Decode parses the stored record d into s, which must not be shared yet. A corrupt record goes to
+// s.Corrupt instead. digestKey is the key with which the desired revision's settings are hashed.
 func Decode(s *service.Snapshot, d store.Document, digestKey string) {
 	switch d.Kind {
 	case service.KindDesired:

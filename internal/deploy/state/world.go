@@ -51,7 +51,7 @@ func (rd *Reader) readWorld(ctx context.Context, corrupt *[]service.CorruptRecor
 	return w, nil
 }
 
-// hostsWorld returns a World in which only the host fields are set.
+// hostsWorld combines the stored hosts (known) with their latest reports. It leaves out gateways.
 func (rd *Reader) hostsWorld(known []fleet.Host) *service.World {
 	w := &service.World{
 		Hosts: map[string]fleet.HostState{}, Instances: map[string][]fleet.Instance{}, ByService: map[string][]fleet.Instance{},
@@ -79,7 +79,7 @@ func (rd *Reader) hostsWorld(known []fleet.Host) *service.World {
 	return w
 }
 
-// ActiveHosts returns the hosts that are not retired, ordered by name.
+// ActiveHosts returns the hosts that no operator has removed, ordered by name.
 func (rd *Reader) ActiveHosts(ctx context.Context) ([]fleet.Host, error) {
 	known, err := records.List[fleet.Host](ctx, rd.Store, service.KindHost, "")
 	return slices.DeleteFunc(known, func(h fleet.Host) bool { return h.Retired }), err

@@ -13,14 +13,15 @@ type layout struct {
 	poolIndex     []int32       // per member: index in pools, or absent
 	flags         []memberFlags // per member
 	pools         []poolCounts
-	settled       []int // per routable set: members in rotation and past slow start
-	shared        bool  // some member belongs to two sets
+	settled       []int // per request group: instances in rotation and past slow start
+	shared        bool  // some instance serves two request groups
 }
 
-// poolCounts holds a pool's instance counts and guard status.
+// poolCounts holds the instance counts of one zone, or of several merged small zones. tripped is true
+// if too few of the instances are healthy.
 type poolCounts struct {
 	view.ZoneStatus
-	set, zoneIndex int // indexes of the routable set and of the view's zone status
+	set, zoneIndex int // indexes into layout.settled and the view's Zones
 	tripped        bool
 }
 
@@ -57,7 +58,8 @@ func newLayout(members int) *layout {
 	return r
 }
 
-// addPool records the instances and counts of pool g, under the request group that was added last.
+// addPool records the instances and counts of g under the request group (class of requests) that was
+// added last. tripped is true if too few of those instances are healthy.
 func (r *layout) addPool(g *pool, status view.ZoneStatus, members []Member, tripped bool) {
 	for _, i := range g.members {
 		r.shared = r.shared || r.poolIndex[i] != absent

@@ -1,5 +1,5 @@
-// Package assemble builds a service's view from its route and its instances' verdicts, and
-// applies the fraction guard.
+// Package assemble builds a service's view, the endpoint list that clients route by. It applies the
+// fraction guard, which can keep unhealthy instances in rotation if too few are healthy.
 package assemble
 
 import (
@@ -11,7 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Member combines an instance's registry state with its verdict.
+// Member is one instance of a service, with its registry state and health verdict.
 type Member struct {
 	view.Endpoint // Weight does not include slow start
 	// Ramp is the slow start multiplier in thousandths. Settled is true once slow start has finished.
@@ -39,10 +39,10 @@ func (m *Member) endpoint(weight int) view.Endpoint {
 // counted reports whether the instance counts towards the service's healthy fraction.
 func (m *Member) counted() bool { return m.EverReady && !m.Terminating && !m.Removed }
 
-// Assembly is an unpublished view and the conditions found while building it.
+// Assembly is a service's newly built endpoint list (view), with the health problems found in it.
 type Assembly struct {
 	View view.Service
-	// Tripped and Untripped list the guards that changed state. They are not published.
+	// Zones that just fell below the minimum healthy fraction, or recovered. Not published.
 	Tripped, Untripped []view.ZoneStatus
 	// NoneHealthy is true if the service has counted instances and all are ineligible.
 	NoneHealthy bool
@@ -51,14 +51,16 @@ type Assembly struct {
 	changedIndexes []int32         // endpoints that may differ from base
 }
 
-// Assembler builds the successive views of one service and tracks its fraction guards.
+// Assembler builds the successive endpoint lists (views) of one service. It remembers which zones
+// have too few healthy instances.
 type Assembler struct {
 	Policy GuardPolicy
 	last   map[poolKey]guardState // as of the previous view
 	layout *layout                // nil if the last view cannot be amended
 }
 
-// poolKey identifies instances that share a fraction guard. zone is empty for merged small zones.
+// poolKey identifies the instances whose healthy fraction is checked together: those that serve one
+// class of requests (group) in one zone. zone is empty for merged small zones.
 type poolKey struct{ group, zone string }
 
 // Assemble builds the view for a route from members sorted by ID. The publisher sets its version,
@@ -140,16 +142,16 @@ func (m *Member) weight(settled, ignoreHealth bool) int {
 	return w
 }
 
-// ejected reports whether only its verdict keeps the member out of rotation.
+// ejected reports whether poor health or an operator is all that keeps traffic from the instance.
 func (m *Member) ejected() bool { return !m.Verdict.InRotation() && !m.Terminating && !m.Removed }
 
-// routableSet is a request group and the revisions that may serve it.
+// routableSet names a class of requests (group) and the revisions that are allowed to serve it.
 type routableSet struct {
 	group   string
 	allowed []string
 }
 
-// routableSets returns the request groups of a route, each with the revisions that may serve it.
+// routableSets returns each class of requests in a route, with the revisions that may serve it.
 func routableSets(r routetable.Route) (all []routableSet) {
 	for _, s := range r.Splits {
 		i := slices.IndexFunc(all, func(x routableSet) bool { return x.group == s.Group })
@@ -182,8 +184,8 @@ type pool struct {
 	served  []int32 // indexes of the members that receive traffic
 }
 
-// poolByZone groups a set's members by zone. Small zones are merged, because a fraction of one or two
-// instances is not meaningful.
+// poolByZone groups the members at the given indexes by zone. Small zones are merged, because the
+// healthy fraction of one or two instances is not meaningful.
 func poolByZone(group string, members []Member, indexes []int32) (all []pool) {
 	for _, i := range indexes {
 		m := &members[i]

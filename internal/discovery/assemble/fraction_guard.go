@@ -35,9 +35,9 @@ const (
 	minZoneSize    = 3 // zones with fewer counted instances share a pool
 )
 
-// applyGuard selects the instances of g that receive traffic, overriding ejections as the policy
-// directs if too few are healthy. It saves the guard's state in states and notes in out if the guard
-// tripped or reset. It runs after all verdicts, so no scoring bug can bypass it.
+// applyGuard selects the instances of g that receive traffic. If too few are healthy, the policy may
+// keep unhealthy ones. It saves the result in states, and notes in out if such a shortage began or
+// ended. It runs after all health verdicts, so no scoring bug can bypass it.
 func (a *Assembler) applyGuard(g *pool, members []Member, out *Assembly, states map[poolKey]guardState) view.ZoneStatus {
 	mark := view.ZoneStatus{Group: g.group, Zone: g.zone}
 	counted, in := make([]int32, 0, len(g.members)), make([]int32, 0, len(g.members))
@@ -83,10 +83,11 @@ func (a *Assembler) applyGuard(g *pool, members []Member, out *Assembly, states 
 	return mark
 }
 
-// guardState is the state of a pool's fraction guard between assemblies.
+// guardState remembers whether a pool (a zone, or merged small zones) has too few healthy instances,
+// and what an operator decided about ejecting the unhealthy ones.
 type guardState struct {
 	tripped   bool            // too few instances are healthy
-	served    map[string]bool // hold mode: IDs in rotation before the trip; nil if unknown
+	served    map[string]bool // HoldForOperator: IDs in rotation before that; nil if unknown
 	decision  Decision
 	covers    map[string]bool // IDs whose ejection was accepted; nil means all
 	pooled    map[string]bool // the small zones in this pool; nil if unknown
@@ -102,7 +103,8 @@ func idsOf(members []Member, indexes []int32) map[string]bool {
 	return out
 }
 
-// untrippedState returns the guard state of a healthy pool. in indexes its members in rotation.
+// untrippedState returns the state to remember for g while enough of its instances are healthy. in
+// holds the indexes of the members that are in rotation.
 func (a *Assembler) untrippedState(g *pool, members []Member, in []int32) guardState {
 	if a.Policy.Mode != HoldForOperator {
 		return guardState{}
@@ -110,8 +112,8 @@ func (a *Assembler) untrippedState(g *pool, members []Member, in []int32) guardS
 	return guardState{served: idsOf(members, in), pooled: a.pooledZones(g, members)}
 }
 
-// trips reports whether the fraction of instances in rotation, in/counted, is too low. A guard that
-// has already tripped needs recoveryMargin more to reset.
+// trips reports whether the fraction of instances in rotation, in/counted, is below the policy's
+// minimum. If it was already too low (tripped), the minimum is raised by recoveryMargin.
 func (a *Assembler) trips(in, counted int, tripped bool) bool {
 	fraction := cmp.Or(a.Policy.Fraction, view.DefaultGuardFloor)
 	if tripped {

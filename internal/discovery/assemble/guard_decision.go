@@ -8,7 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Decision is an operator's answer to ejections that the fraction guard holds for approval.
+// Decision is an operator's answer to whether to eject unhealthy instances when few would remain.
 type Decision string
 
 const (
@@ -28,11 +28,11 @@ type TrippedGuard struct {
 	Decision Decision
 	// Retained lists the instances in rotation before the trip, sorted. It is set only in hold mode.
 	Retained []string
-	// Covers lists the instances to which an inherited acceptance applies, sorted. Empty means all.
+	// Covers lists the instances whose ejection an Accepted decision allows, sorted. Empty means all.
 	Covers []string
 }
 
-// TrippedGuards returns the tripped guards, sorted by group and zone.
+// TrippedGuards returns the zones that have too few healthy instances, sorted by group and zone.
 func (a *Assembler) TrippedGuards() (all []TrippedGuard) {
 	for _, m := range a.last {
 		if !m.tripped {
@@ -73,7 +73,7 @@ func (a *Assembler) Decide(group, zone string, d Decision) bool {
 	return true
 }
 
-// Restore loads the state of a tripped guard, as returned by an earlier leader's TrippedGuards.
+// Restore loads what an earlier leader saved about a zone with too few healthy instances.
 func (a *Assembler) Restore(g TrippedGuard) {
 	m := guardState{tripped: true, served: make(map[string]bool, len(g.Retained)), decision: g.Decision, mark: g.ZoneStatus, numServed: g.Served}
 	for _, id := range g.Retained {

@@ -1,8 +1,8 @@
 package assemble
 
-// previousState returns a pool's guard state from the last assembly. In hold mode, a zone that joins
-// or leaves the pool of small zones keeps its operator decision, as long as that decision covers all
-// unhealthy instances.
+// previousState returns g's state as of the previous view. In HoldForOperator mode, an operator's
+// decision about ejections follows a zone that is merged with other small zones or split from them,
+// as long as the decision covers all unhealthy instances.
 func (a *Assembler) previousState(g *pool, members []Member) guardState {
 	prev := a.last[g.poolKey]
 	if a.Policy.Mode != HoldForOperator {
@@ -14,7 +14,8 @@ func (a *Assembler) previousState(g *pool, members []Member) guardState {
 	return prev.recheckDecision(g, members)
 }
 
-// previousPool returns the state and key of the pool that last contained a zone, if any.
+// previousPool returns the state and key under which the previous view checked a zone's healthy
+// fraction, alone or merged with other small zones. known is false if the zone is not found.
 func (a *Assembler) previousPool(group, zone string) (m guardState, at poolKey, known bool) {
 	at = poolKey{group, zone}
 	if m, known = a.last[at]; known {
@@ -38,7 +39,7 @@ func (a *Assembler) pooledZones(g *pool, members []Member) map[string]bool {
 	return zones
 }
 
-// membersMoved reports whether any member of g was previously in another pool.
+// membersMoved reports whether a zone in g was just merged with, or split from, the small zones.
 func (a *Assembler) membersMoved(g *pool, members []Member) bool {
 	for _, i := range g.members {
 		if _, at, known := a.previousPool(g.group, members[i].Zone); known && at != g.poolKey {
@@ -48,7 +49,8 @@ func (a *Assembler) membersMoved(g *pool, members []Member) bool {
 	return false
 }
 
-// inheritState derives a pool's guard state from its members' previous pools.
+// inheritState returns g's state after zones were merged or split. An operator's earlier decision
+// about ejections carries over, unless another unhealthy instance now needs one.
 func (a *Assembler) inheritState(g *pool, members []Member) guardState {
 	next := guardState{served: map[string]bool{}, covers: map[string]bool{}}
 	needsDecision, declined, accepted := false, false, false

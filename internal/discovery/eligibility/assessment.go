@@ -7,7 +7,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// assessment summarizes an instance's signals at one tick.
+// assessment summarizes an instance's probes, self-reports and request results at one moment. Peers
+// are the service's other instances, and reporters are the clients that report results.
 type assessment struct {
 	probesStale, selfStale, outcomesStale, allStale bool
 
@@ -17,13 +18,13 @@ type assessment struct {
 	compared         bool     // whether peerErrorRate is available
 	peerErrorRate    Permille // for the same reporters
 	count            uint32   // request results in the last 10 to 20 seconds
-	unanswered       uint32   // included in count
+	unanswered       uint32   // requests in count that got no response
 	reporters        outcome.Sketch
 	failingReporters outcome.Sketch // reporters with more failures here than on peers
 	enoughTraffic    bool
 	quorum           bool // enough reporters see failures
 
-	accumulated     bool     // traffic is low, so the error rates cover the whole episode
+	accumulated     bool     // traffic is low, so the rates cover all requests since failures began
 	recentErrorRate Permille // the failure rate of the last seconds, even if accumulated
 	significant     bool     // the difference from the peers is not chance
 	corroborated    bool     // the evidence does not depend on one workload identity
@@ -154,7 +155,7 @@ func (a *assessment) probersDisagree(c *Params, s *State) bool {
 	return !a.probesStale && s.Probes.isCurrent(c, x) && s.Probes.isCurrent(c, y) && (x.Result == Good) != (y.Result == Good)
 }
 
-// isCurrent reports whether x is within two probe intervals of the newest result.
+// isCurrent reports whether probe result x is at most two probe intervals older than the newest.
 func (p *Probes) isCurrent(c *Params, x Slot) bool {
 	return x.At != 0 && p.Last-x.At <= 2*int64(c.ProbeInterval)
 }
@@ -177,7 +178,7 @@ func (a *assessment) lastProbesPassed(s *State) bool {
 	return good
 }
 
-// nextDue returns the next tick at which the verdict could change without new evidence.
+// nextDue returns the next second at which time alone could change the instance's health verdict.
 func (s *State) nextDue(c *Params, now int64) int64 {
 	next := int64(math.MaxInt64)
 	at := func(t int64) {

@@ -2,13 +2,13 @@ package eligibility
 
 // Confidence describes how much evidence supports a verdict.
 type Confidence struct {
-	// Fresh lists the profile's signals that are not stale.
+	// Fresh lists the enabled health signals that have recent samples.
 	Fresh Profile
-	// Age is the age of the newest sample in ticks, or negative if there is none.
+	// Age is the age of the newest sample in seconds, or negative if there is none.
 	Age int64
 }
 
-// Confidence returns the available evidence at tick now. It does not affect the verdict.
+// Confidence returns how recent the instance's health signals are. It does not affect the verdict.
 func (s *State) Confidence(c *Params, now int64) Confidence {
 	a, p := s.assess(c, now), c.Profile
 	last := int64(0)

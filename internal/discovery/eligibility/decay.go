@@ -59,8 +59,8 @@ func (d decay) after(s sum, seconds int64) sum {
 	return sum(hi<<32 | lo>>32)
 }
 
-// spread returns the decayed value of n results that arrived evenly over the last span seconds, so
-// that a batch weighs no more than the same results reported every second.
+// spread returns the weighted count of n results that arrived evenly over the last span seconds.
+// Older results weigh less, so a batch counts no more than if it had been reported every second.
 func (d decay) spread(n sum, span int) sum {
 	if span <= 1 {
 		return n

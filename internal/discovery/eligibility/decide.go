@@ -1,9 +1,9 @@
 package eligibility
 
-// Params is a prepared contract with the service-wide context needed for evaluation.
+// Params holds a service's health thresholds and the other inputs that all its instances share.
 type Params struct {
 	Contract
-	// ProberName returns a prober's display name. If nil, the handle is shown.
+	// ProberName returns a prober's display name. If nil, its numeric ID is shown.
 	ProberName func(prober uint32) string
 	// LeaderSince is the tick at which the current leader started to receive evidence. Reporters need
 	// time to reconnect after it.
@@ -12,7 +12,7 @@ type Params struct {
 	LastTraffic int64
 
 	decay decay
-	steps []Permille // at least two; the last is 1000
+	steps []Permille // slow start weights; at least two, and the last is 1000
 }
 
 // Prepare returns the parameters for c, which must have passed [Contract.Validate].
@@ -34,14 +34,14 @@ type Change struct {
 	FromWeight, Weight Permille
 }
 
-// Advance records one tick of evidence and then calls [State.Evaluate].
+// Advance records one second of health evidence, then returns the results of [State.Evaluate].
 func (s *State) Advance(c *Params, e Evidence, f Facts, now int64) (ch Change, changed bool, due int64) {
 	s.observe(c, e, now)
 	return s.Evaluate(c, f, now)
 }
 
-// Evaluate updates the verdict from the recorded evidence. It returns the change, if any, and the
-// tick at which it must be called again even if no evidence arrives.
+// Evaluate updates the instance's health verdict from the recorded evidence, and returns the change,
+// if any. due is the second at which it must be called again even if no evidence arrives.
 func (s *State) Evaluate(c *Params, f Facts, now int64) (ch Change, changed bool, due int64) {
 	s.EvaluatedAt = now
 	ch = Change{From: s.Verdict, FromRule: s.Rule, FromWeight: s.Weight}
@@ -75,12 +75,12 @@ func (s *State) Evaluate(c *Params, f Facts, now int64) (ch Change, changed bool
 	return ch, false, s.nextDue(c, now)
 }
 
-// lastSampleAt returns the tick of the latest sample of any signal.
+// lastSampleAt returns the second of the latest probe, self-report or request result.
 func (s *State) lastSampleAt() int64 {
 	return max(s.Probes.Last, s.Self.At, s.Outcomes.Last, s.Outcomes.Refused)
 }
 
-// onRotationChange resets recovery and ramp progress when the instance enters or leaves rotation.
+// onRotationChange restarts recovery and slow start when the instance enters (in) or leaves rotation.
 func (s *State) onRotationChange(in bool, now int64) {
 	s.HealthySince = 0
 	s.Step, s.StepSince = 0, now
@@ -121,7 +121,7 @@ func (s *State) ejectByFact(rule Rule) (Verdict, Rule, Permille) {
 	return Ineligible, rule, 0
 }
 
-// decide returns the verdict, rule and weight. The first matching rule wins.
+// decide returns the instance's health verdict, the first rule that matched, and its routing weight.
 func (s *State) decide(c *Params, f Facts, a *assessment, now int64) (Verdict, Rule, Permille) {
 	switch {
 	case f.Exited:
@@ -151,7 +151,7 @@ func (s *State) decide(c *Params, f Facts, a *assessment, now int64) (Verdict, R
 	return s.decideInRotation(c, a, now)
 }
 
-// ejectionRule returns the first evidence-based rule that ejects the instance, if any.
+// ejectionRule returns the first rule by which probes, self-reports or requests eject the instance.
 func (s *State) ejectionRule(c *Params, a *assessment, now int64) (Rule, bool) {
 	switch {
 	case s.Probes.Refused != 0 && !a.probesStale && s.probeRefusalsCount():
@@ -176,7 +176,7 @@ func (s *State) ejectionRule(c *Params, a *assessment, now int64) (Rule, bool) {
 	return 0, false
 }
 
-// decideStarting evaluates an instance that has never been in rotation.
+// decideStarting returns the verdict, rule and weight of an instance that has never been ready.
 func (s *State) decideStarting(c *Params, a *assessment, now int64) (Verdict, Rule, Permille) {
 	waited := now-s.RegisteredAt > int64(c.StaleAfter)
 	switch {
@@ -190,7 +190,8 @@ func (s *State) decideStarting(c *Params, a *assessment, now int64) (Verdict, Ru
 	return s.decideInRotation(c, a, now)
 }
 
-// decideRecovery evaluates an ejected instance to which no ejection rule applies any longer.
+// decideRecovery returns the verdict, rule and weight of an ejected instance that has stopped
+// failing. It stays ejected until it has appeared healthy for the whole recovery period.
 func (s *State) decideRecovery(c *Params, a *assessment, now int64) (Verdict, Rule, Permille) {
 	if !s.appearsHealthy(c, a) {
 		s.HealthySince = 0

@@ -6,11 +6,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// Episode accumulates results for as long as an instance fails more often than its peers. It is
-// bounded by the number of results rather than by time, so low traffic delays detection but does
-// not prevent it. Copies of a [State] share it, so it is immutable.
+// Episode accumulates an instance's request results while it fails more often than the service's
+// other instances (its peers). It is bounded by count rather than time, so low traffic delays
+// detection but does not prevent it. Copies of a [State] share it, so it is immutable.
 type Episode struct {
-	Start int64 // tick
+	Start int64 // second of the first failure
 	outcome.Sample
 	PeerResults, PeerFailed uint64 // at the service's other instances during the episode
 	Sources                 outcome.Sources
@@ -62,9 +62,9 @@ func (e *Episode) halve() {
 	e.Sources = slices.DeleteFunc(e.Sources, func(s outcome.Source) bool { return s.Failed == 0 })
 }
 
-// baseline is the failure rate that s would have at a typical peer: the higher of the peers' rate
-// over the episode, and their rate for the same reporters in the same seconds. The first exists at
-// any traffic level. The second accounts for faulty clients and for the start of a shared outage.
+// baseline returns the failure rate expected if other instances had served the requests in s. It is
+// the higher of their overall rate, which exists at any traffic level, and their rate for the same
+// clients in the same seconds, which accounts for faulty clients and new shared outages.
 func (e *Episode) baseline(s outcome.Sample) Permille {
 	rate := share(sum(e.PeerFailed), sum(e.PeerResults))
 	if 2*s.Compared >= s.Results {

@@ -19,7 +19,7 @@ func (r Result) String() string { return results[min(int(r), len(results)-1)] }
 
 // Probe is one probe result, or a batch of successes, from one prober for one instance.
 type Probe struct {
-	Prober uint32 // registry handle
+	Prober uint32 // the prober's numeric ID
 	Result Result
 	Count  uint16 // number of probes; above 1 only for successes
 	// Suspect is set if most of the prober's targets are failing. Its failures then need confirmation
@@ -27,7 +27,7 @@ type Probe struct {
 	Suspect bool
 }
 
-// SelfReport is a workload's report of its own health. It can only lower a verdict.
+// SelfReport is an instance's report of its own health. It cannot overrule other signs of failure.
 type SelfReport struct {
 	Ready    bool
 	Draining bool

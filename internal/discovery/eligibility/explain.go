@@ -211,7 +211,7 @@ func (x CallerFault) Name() string {
 	return "zone " + x.Caller
 }
 
-// next describes what would change the verdict, and sets out.Ramp if that is the ramp.
+// next tells an operator what would change the verdict. During slow start, it also sets out.Ramp.
 func (s *State) next(c *Params, out *Explanation, now int64) string {
 	switch {
 	case s.Rule == Exited:

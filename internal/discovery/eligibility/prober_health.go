@@ -4,7 +4,7 @@ package eligibility
 // once, the prober itself is probably broken or partitioned.
 type ProberHealth struct {
 	interval int64                   // seconds
-	latest   map[uint32]targetResult // keyed by instance handle
+	latest   map[uint32]targetResult // keyed by numeric instance ID
 	failed   int                     // failures in latest
 	swept    int64                   // tick at which expired results were last removed
 }

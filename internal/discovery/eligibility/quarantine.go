@@ -23,8 +23,8 @@ func (s *State) recordFlap(now int64) bool {
 	return s.Flaps[0] != 0 && now-s.Flaps[0] < FlapWindow
 }
 
-// RecentFlaps returns the number of evidence-based moves in or out of rotation within [FlapWindow],
-// up to five.
+// RecentFlaps returns how often health signals moved the instance in or out of rotation within the
+// last [FlapWindow] seconds, up to five.
 func (s *State) RecentFlaps(now int64) (n int) {
 	for _, t := range s.Flaps {
 		if t != 0 && now-t < FlapWindow {

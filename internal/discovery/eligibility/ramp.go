@@ -5,7 +5,7 @@ import "math"
 // defaultSteps lists the weights, in thousandths, that an instance goes through during slow start.
 var defaultSteps = []Permille{100, 250, 500, 750, 1000}
 
-// rampDoneStep is the Step of a finished ramp. It remains valid if steps are added later.
+// rampDoneStep is State.Step once slow start has finished. It stays valid if steps are added later.
 const rampDoneStep = math.MaxUint8
 
 // advanceRamp raises the instance's weight to the next slow start step when that is due, and reports

@@ -4,17 +4,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// State is the evaluation state of one instance. For a new instance, set only RegisteredAt. State is
-// plain data: it is stored with each transition, and rebuilds start from it. All times are ticks.
+// State holds one instance's health verdict and the evidence for it. For a new instance, set only
+// RegisteredAt. It is plain data, stored with each change of verdict so that evaluation can resume
+// from it. All times are in seconds.
 type State struct {
 	RegisteredAt int64
 	EvaluatedAt  int64
 
 	Verdict Verdict
 	Rule    Rule
-	Weight  Permille // before the ramp is applied
+	Weight  Permille // before the reduction for slow start
 	Ready   bool     // has been in rotation at least once; never reset
-	Step    uint8    // current ramp step
+	Step    uint8    // current slow start step
 	Saved   Decision // restored when a lease expiry or operator override ends
 	Since   int64    // last change of verdict or rule
 
@@ -23,7 +24,7 @@ type State struct {
 	Outcomes OutcomeState
 
 	HealthySince  int64 // start of the recovery period, or 0
-	HalfOpenSince int64 // start of the half-open test, or 0
+	HalfOpenSince int64 // start of the recovery test with limited traffic (half-open), or 0
 	StepSince     int64 // start of the current ramp step
 
 	NeedsHalfOpen bool   `json:",omitempty"` // ejected by outcomes, and no half-open test has passed since
@@ -39,14 +40,14 @@ type Decision struct {
 	Rule    Rule
 }
 
-// Probes aggregates an instance's probe results.
+// Probes aggregates an instance's probe results. Times are ticks (seconds).
 type Probes struct {
-	Total, Failed sum // decayed to At
+	Total, Failed sum // counts as of At, in which older probes weigh less
 	At            int64
 	Last          int64 // tick of the last counted result
 	Slots         [2]Slot
 	Refused       int64 // tick since which the port is considered closed, or 0
-	LastSuspect   int64 // tick of the last failure from a suspect prober
+	LastSuspect   int64 // tick of the last failure from a prober whose targets mostly fail
 }
 
 // Slot is the latest result from one of an instance's two probers.
@@ -66,29 +67,29 @@ type SelfState struct {
 	At              int64    // 0 if there has been no report
 }
 
-// OutcomeState aggregates an instance's request results.
+// OutcomeState aggregates an instance's request results. Times are ticks (seconds).
 type OutcomeState struct {
-	Results, Failed sum // decayed to At
+	Results, Failed sum // counts as of At, in which older requests weigh less
 	Compared        sum // results for which the peers' failure rate is known
 	Expected        sum // failures among Compared that the peers' rate predicts
 	At              int64
-	Last            int64 // tick of the last row
-	LastFailure     int64 // tick of the last row with failures
+	Last            int64 // tick of the last result
+	LastFailure     int64 // tick of the last failure
 	Refused         int64 // tick since which several clients are refused, or 0
-	LastRefusal     int64 // tick of the last row with a refused connection
+	LastRefusal     int64 // tick of the last refused connection
 	LastHealthy     int64 // last tick with enough traffic and a low error rate; 0 if none, or if failing since
 
-	// Two windows of ten seconds, that of At and the one before.
+	// Index 0 covers the ten-second window that contains At, and index 1 the window before.
 	Count, Unanswered            [2]uint32
 	Reporters, Failing, Refusing [2]outcome.Sketch
 
 	Episode        *Episode        `json:",omitempty"` // nil unless the instance fails more than its peers
-	RefusalSources outcome.Sources `json:",omitempty"` // of the latest rows with refused connections
+	RefusalSources outcome.Sources `json:",omitempty"` // clients that failed during the latest refusals
 
 	CallerFault *LastCallerFault `json:",omitempty"` // immutable; nil if results were never excluded
 }
 
-// LastCallerFault is the most recent [CallerFault] and its tick.
+// LastCallerFault records when failed requests were last blamed on the callers, not the instance.
 type LastCallerFault struct {
 	CallerFault
 	At int64
@@ -261,7 +262,8 @@ func (o *OutcomeState) rotate(now int64) {
 	o.Count[0], o.Unanswered[0], o.Reporters[0], o.Failing[0], o.Refusing[0] = 0, 0, 0, 0, 0
 }
 
-// recent returns the requests and reporters in the ten-second window of tick at and the one before.
+// recent covers the ten-second window that contains at, and the one before. It returns the numbers of
+// all and of unanswered requests, the clients that reported, and those that saw excess failures.
 func (o *OutcomeState) recent(at int64) (count, unanswered uint32, reporters, failing outcome.Sketch) {
 	switch at/window - o.At/window {
 	case 0:
@@ -272,7 +274,7 @@ func (o *OutcomeState) recent(at int64) (count, unanswered uint32, reporters, fa
 	return 0, 0, 0, 0
 }
 
-// isQuorum reports whether some contains at least two reporters and a quarter of all.
+// isQuorum reports whether the clients in some number at least two, and a quarter of those in all.
 func isQuorum(some, all outcome.Sketch) bool {
 	n := some.Count()
 	return n >= 2 && 4*n >= all.Count()

@@ -46,7 +46,8 @@ const (
 	ReasonViewUpdatesDelayed    alert.Reason = "ViewUpdatesDelayed"
 )
 
-// checkView updates a service's health alerts from its new view.
+// checkView raises or resolves a service's alerts for having no healthy instances, too few of them
+// (in the zones that guards lists), or no recent health data.
 func (s *alertSet) checkView(name string, noneHealthy bool, guards []GuardState, eval *evaluate.Evaluator) {
 	unknown, total := eval.StaleCounts(name)
 	if noneHealthy {
@@ -69,6 +70,7 @@ func (s *alertSet) checkView(name string, noneHealthy bool, guards []GuardState,
 	}
 }
 
+// guardAlert returns the alert that the named service has too few healthy instances in some zones.
 func guardAlert(name string, guards []GuardState) alert.Alert {
 	var groups []string
 	effect := "Unhealthy instances receive no traffic, so the others may be overloaded."
@@ -95,7 +97,7 @@ func guardAlert(name string, guards []GuardState) alert.Alert {
 	return a
 }
 
-// checkAlerts updates the alerts that follow from a tick's listings and request outcomes.
+// checkAlerts updates the alerts for missing instances and for clients that fail on every instance.
 func (t *term) checkAlerts() {
 	unconfirmed, clients := t.inventory.PendingRemovals(), map[string][]string{}
 	for _, c := range t.ingest.Attributions() {

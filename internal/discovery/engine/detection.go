@@ -13,12 +13,12 @@ import (
 const episodeGap = 30 * time.Second
 
 // detectionTimer measures the latency from an instance's first failure to its ejection, and from
-// ejection to publication. Hard (undamped) and soft failures are measured separately.
+// ejection to publication. Refused connections, which eject at once, are measured separately.
 type detectionTimer struct {
 	seconds *prometheus.HistogramVec // nil disables measurement
 
 	// The fields below are guarded by term.mu.
-	bad         map[uint32]failureSpan // current failure episode, by instance handle
+	bad         map[uint32]failureSpan // current run of failures, by numeric instance ID
 	unpublished map[string][]ejection  // by service
 }
 
@@ -59,7 +59,7 @@ func (d *detectionTimer) recordFailure(handle uint32, at time.Time) {
 	d.bad[handle] = b
 }
 
-// recordVerdict observes the detection latency if c is an ejection caused by evidence.
+// recordVerdict measures the time since the instance began to fail, if c ejects it for poor health.
 func (d *detectionTimer) recordVerdict(service string, handle uint32, c eligibility.Change, now time.Time) {
 	b, ok := d.bad[handle]
 	if d.seconds == nil || !ok || c.To != eligibility.Ineligible || c.From == eligibility.Ineligible || !c.Rule.IsEvidenceBased() {

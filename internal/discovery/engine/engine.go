@@ -32,10 +32,10 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Term is the part of leader.Term that the engine uses. It is safe for concurrent use.
+// Term is one replica's period as leader (see leader.Term). It is safe for concurrent use.
 type Term interface {
 	Epoch() view.Epoch
-	// Commit writes atomically, fenced by the epoch. With no writes it verifies leadership.
+	// Commit writes atomically, unless leadership was lost. With no writes it only checks that.
 	Commit(ctx context.Context, writes []store.Write) error
 	// Sequence advances whenever a document of one of the kinds changes.
 	Sequence(kinds ...string) uint64
@@ -55,7 +55,7 @@ type Deployments interface {
 	StoppingSlots(service string) []string
 	// Excluded reports whether the host is revoked or retired.
 	Excluded(host string) bool
-	// Evicted reports whether the service has routed slots on an excluded host that are not
+	// Evicted reports whether the service lost serving instances on an excluded host that are not
 	// replaced yet. A change advances the sequence that Routes returns.
 	Evicted(service string) bool
 	// ReadyPath returns the path of the revision's readiness check, or "" if it has none.
@@ -68,7 +68,8 @@ type Leader interface {
 	Deployments
 }
 
-// Publisher receives views in order and does not wait for subscribers. See viewwatch.Watch.
+// Publisher sends services' endpoint lists (views) to subscribers, in order and without waiting for
+// them. Begin and End mark a period of leadership. See viewwatch.Watch.
 type Publisher interface {
 	Begin(view.Epoch)
 	Publish(*view.Service, viewdiff.ChangeKind)
@@ -80,11 +81,11 @@ type Publisher interface {
 type AckTracker interface {
 	// StaleCallers returns the callers whose views may still name one of the instances.
 	StaleCallers(service string, instances []string) routing.StaleCallers
-	// MissedObjectives describes, by service, where withdrawals miss the propagation objective.
+	// MissedObjectives describes, by service, where endpoint removals reach clients too slowly.
 	MissedObjectives() map[string]string
 	// Load returns the backlog since the previous call.
 	Load() slo.Load
-	// SetShedding announces how long deferred changes are delayed because of load; zero ends shedding.
+	// SetShedding announces how long overload delays non-urgent changes; zero means it is over.
 	SetShedding(window time.Duration, reason string)
 }
 
@@ -179,9 +180,9 @@ func (e *Engine) Run(ctx context.Context, leadership Term, deployments Deploymen
 	t.run(ctx)
 }
 
-// Minimum intervals between flushes outside the tick. The first change is flushed immediately, and
-// later ones are batched. Routes have a shorter window because they arrive in one commit and a
-// rollout is waiting for the view.
+// Minimum intervals between publications outside the once-per-second cycle. The first change is
+// published immediately, and later ones are batched. Routes have a shorter window because they arrive
+// in one commit and a rollout is waiting for them.
 const (
 	urgentWindow = 50 * time.Millisecond
 	routeWindow  = 2 * time.Millisecond
@@ -238,9 +239,9 @@ type InstanceStatus struct {
 	ChangedAt time.Time
 	// SelfReports describes each reported dependency and its effect.
 	SelfReports []string
-	// Findings describes problems with the service's capability profile and their fixes.
+	// Findings describes health signals that are enabled but not received, or vice versa.
 	Findings []string
-	// Declared is the service's capability profile.
+	// Declared lists the health signals that the service enables.
 	Declared eligibility.Profile
 	// PublishedWeight is the weight in the view in thousandths, or 0 if the instance is not listed.
 	PublishedWeight int

@@ -52,8 +52,8 @@ func (t *term) checkErrorRates(tick evidence.Tick) {
 	}
 }
 
-// advance completes a tick and reports whether the alert is active. It stays active until fewer than
-// a quarter of requests fail or traffic almost stops.
+// advance ends one second of counting and reports whether the high error rate alert is active. It
+// stays active until fewer than a quarter of requests fail or traffic almost stops.
 func (f *errorRate) advance() bool {
 	mostFailed := f.results >= errorRateMinRequests && 2*f.failed >= f.results
 	f.failingTicks++

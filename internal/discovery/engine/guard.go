@@ -19,8 +19,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// GuardState describes, for operators, a zone or pool of small zones in which too few of a request
-// group's instances are healthy, and any decision on ejecting the unhealthy ones.
+// GuardState describes, for operators, a zone (or several merged small zones) with too few healthy
+// instances, and any decision on ejecting the unhealthy ones.
 type GuardState struct {
 	assemble.TrippedGuard
 	Mode  assemble.GuardMode
@@ -54,14 +54,15 @@ type storedTrips struct {
 	Trips []trip `json:"trips"`
 }
 
-// guardTracker records when fraction guards tripped and what operators decided about them.
+// guardTracker records when zones fell below their minimum fraction of healthy instances, and whether
+// operators approved ejecting the unhealthy ones.
 type guardTracker struct {
 	eval     *evaluate.Evaluator
 	policy   func(service string) policy.Policy
 	records  *history.Writer
 	now      func() time.Time
 	log      *slog.Logger
-	services map[string]serviceTrips // only those with a tripped guard
+	services map[string]serviceTrips // only those with such a zone
 }
 
 // serviceTrips tracks the zones in which one service has too few healthy instances.
@@ -70,7 +71,7 @@ type serviceTrips struct {
 	stored string // the document last queued for the store, or empty
 }
 
-// states returns the guard state of each zone in which a service has too few healthy instances.
+// states describes each zone in which the named service has too few healthy instances.
 func (gt *guardTracker) states(name string) (out []GuardState) {
 	mode := cmp.Or(gt.policy(name).Guard.Mode, assemble.ServeAll)
 	for _, g := range gt.eval.TrippedGuards(name) {
@@ -92,7 +93,7 @@ func (gt *guardTracker) states(name string) (out []GuardState) {
 	return out
 }
 
-// update copies a service's tripped guards from the evaluator, timestamps new ones, and returns them.
+// update refreshes and returns a service's zones with too few healthy instances, dating new ones.
 func (gt *guardTracker) update(name string) []GuardState {
 	old := gt.services[name].trips
 	states := gt.states(name)
@@ -112,7 +113,8 @@ func (gt *guardTracker) update(name string) []GuardState {
 	return states
 }
 
-// set replaces a service's tripped guards, and stores them if ejections need an operator's approval.
+// set replaces the list of a service's zones that have too few healthy instances. It also stores the
+// list if ejections need an operator's approval.
 func (gt *guardTracker) set(name string, trips []trip) {
 	key := store.Key{Kind: KindGuard, Name: name}
 	stored := ""
@@ -131,7 +133,7 @@ func (gt *guardTracker) set(name string, trips []trip) {
 	}
 }
 
-// restore loads the tripped guards and operator decisions that an earlier leader stored.
+// restore loads the stored zones with too few healthy instances, and operators' decisions on them.
 func (gt *guardTracker) restore(docs []store.Document) {
 	for _, d := range docs {
 		var x storedTrips
@@ -146,7 +148,8 @@ func (gt *guardTracker) restore(docs []store.Document) {
 	}
 }
 
-// recordDecision queues a decision and its audit record for writing, and returns the affected guards.
+// recordDecision queues an operator's decision on ejections, and its audit record, for writing to the
+// store. It returns the zones to which the decision applies.
 func (gt *guardTracker) recordDecision(name string, d GuardDecision) (decided []GuardState, err error) {
 	if mode := gt.policy(name).Guard.Mode; mode != assemble.HoldForOperator {
 		return nil, errcode.New(errcode.Invalid, "to require approval, set guard.mode to hold: fairlead policy set "+name+" -f FILE", "no decision is needed: the fraction guard of service %s is in mode %s", name, cmp.Or(mode, assemble.ServeAll))
@@ -171,7 +174,7 @@ func (gt *guardTracker) recordDecision(name string, d GuardDecision) (decided []
 	return decided, nil
 }
 
-// Guards returns the guard state of each zone in which a service has too few healthy instances.
+// Guards describes each zone in which the named service has too few healthy instances.
 func (e *Engine) Guards(name string) (out []GuardState) {
 	e.withTerm(func(t *term) { out = t.guards.states(name) })
 	return out

@@ -30,7 +30,8 @@ func (t *term) newArchiver() *history.Archiver {
 	}
 }
 
-// orphans returns the writes that delete the settings of services that no longer exist, by service.
+// orphans returns, by service, the writes that delete the settings of services that no longer exist.
+// It checks the given names and every service that has settings.
 func (t *term) orphans(names []string) map[string][]store.Write {
 	t.mu.Lock()
 	defer t.mu.Unlock()

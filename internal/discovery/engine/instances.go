@@ -21,7 +21,7 @@ func (t *term) newInventory(sources []source.Source, handles map[string]uint32) 
 	}, handles)
 }
 
-// updateInstance passes a new or changed instance to the other components.
+// updateInstance passes a new or changed instance on to health evaluation, probing and storage.
 func (t *term) updateInstance(x registry.Instance) {
 	if t.services[x.Service] == nil {
 		t.applySettings(x.Service)
@@ -52,7 +52,8 @@ func (t *term) evaluateExited() (out []history.Record) {
 	return out
 }
 
-// DiffSources compares the sources with the registry. It returns false if this server is not the leader.
+// DiffSources compares the registered instances with those that hosts and other sources report. It
+// returns false if this replica is not the leader.
 func (e *Engine) DiffSources() ([]inventory.SourceState, []inventory.Difference, bool) {
 	return e.compareSources(false)
 }
@@ -69,7 +70,7 @@ func (e *Engine) compareSources(useCache bool) ([]inventory.SourceState, []inven
 	return states, differences, true
 }
 
-// trackInstance registers an instance with the probe scheduler and the evidence ingest.
+// trackInstance schedules probes for an instance and starts to accept health reports about it.
 func (t *term) trackInstance(x registry.Instance) {
 	t.probes.Track(x, t.settings.effective(x.Service))
 	t.registerWithIngest(x)

@@ -18,7 +18,7 @@ const (
 
 const metricPrefix = "fairlead_discovery_"
 
-// scrapeTerm reads metrics from the current term. It reports nothing between terms.
+// scrapeTerm returns a metrics callback that calls scrape only while this replica is the leader.
 func scrapeTerm(e *Engine, scrape func(*term, telemetry.Samples)) func(telemetry.Samples) {
 	return func(out telemetry.Samples) {
 		if t := e.currentTerm(); t != nil {

@@ -114,7 +114,7 @@ func (r *Reporter) Submit(sequence uint64, observations []outcome.Observation) b
 	return true
 }
 
-// Relay receives the merged outcomes on one relay's stream. It is not safe for concurrent use.
+// Relay receives request results that a relay summed over its clients. Not safe for concurrent use.
 type Relay struct {
 	engine *Engine
 	r      evidence.Relay

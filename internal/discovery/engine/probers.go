@@ -26,7 +26,7 @@ func (t *term) newScheduler(stored []store.Document) *scheduler.Scheduler {
 	}, stored)
 }
 
-// Prober opens the stream of a prober, given the name in its identity.
+// Prober connects the named prober, and returns the stream for its assignments and results.
 func (e *Engine) Prober(name, zone string) (s *scheduler.ProberStream, err error) {
 	e.withTerm(func(t *term) { s = t.probes.Connect(name, zone) })
 	if s == nil {
@@ -41,7 +41,7 @@ func (e *Engine) Probers() (all []scheduler.ProberState, unassigned int, leading
 	return all, unassigned, leading
 }
 
-// ErrNotLeader is returned while the engine has no active term.
+// ErrNotLeader is returned while this replica is not the leader, or is still loading its state.
 var ErrNotLeader = errors.New("this replica is not the leader or is still starting")
 
 // describeProbes adds a line that names an instance's probers to the lines that explain its health.

@@ -28,9 +28,9 @@ type viewPublisher struct {
 	publishedRoutesAt uint64 // routesAt as of the last publication
 }
 
-// publish publishes the changed views. Urgent changes are sent immediately, and deferred ones on the
-// tick at which they are due. Route changes are deferred only under overload, because rollouts wait
-// for them. It reports whether a route change reached the views.
+// publish sends changed endpoint lists (views) to subscribers, and reports whether they include a
+// route change. Urgent changes go at once; others wait for the once-per-second call (onTick) at which
+// they are due. Route changes wait only under overload, because rollouts depend on them.
 func (vp *viewPublisher) publish(onTick bool) (routesApplied bool) {
 	vp.mu.Lock()
 	defer vp.mu.Unlock()
@@ -137,8 +137,8 @@ func (e *Engine) MayPick(service string, instances []string) routing.StaleCaller
 // After that the stored instances are published, since an unreachable host may still run them.
 const confirmTimeout = 5 * time.Second
 
-// deferFirstView reports whether the term's first view of a service must wait. The store can be
-// older than the views that clients have cached, so its instances may have stopped long ago.
+// deferFirstView reports whether a new leader must wait before it first publishes a service's
+// endpoints. The store can be older than clients' caches, and list instances that stopped long ago.
 func (t *term) deferFirstView(name string) bool {
 	if t.eval.View(name) != nil {
 		return false

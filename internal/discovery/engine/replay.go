@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	// warmupTicks is how many earlier ticks a replay runs first, to restore the failure rates.
+	// warmupTicks is how many earlier seconds a replay runs first, to restore the failure rates.
 	warmupTicks = 1800
-	// sameEventTicks is the maximum distance at which ejections or guard trips under two contracts
-	// count as the same event.
+	// sameEventTicks is how many seconds apart two replays may see an ejection, or a shortage of
+	// healthy instances, for it to count as the same event.
 	sameEventTicks = 60
 )
 
@@ -38,7 +38,7 @@ type ReplayResult struct {
 	Trips                []GuardTrip
 }
 
-// Removal is an ejection that occurred during a replay.
+// Removal is an ejection that occurred when recorded health data was replayed to test a contract.
 type Removal struct {
 	Instance string
 	At       time.Time
@@ -48,7 +48,8 @@ type Removal struct {
 	AlsoCurrent bool
 }
 
-// GuardTrip is a fraction guard trip that occurred during a replay.
+// GuardTrip is a moment in a replay at which a proposed health contract left too few healthy
+// instances in a zone: InRotation out of Counted. AlsoCurrent means the current contract did too.
 type GuardTrip struct {
 	At                  time.Time
 	Group, Zone         string
@@ -56,8 +57,8 @@ type GuardTrip struct {
 	AlsoCurrent         bool
 }
 
-// HasRegressions reports whether the proposed contract causes an ejection or guard trip that the
-// current one does not.
+// HasRegressions reports whether the proposed health contract ejects an instance, or leaves too few
+// healthy ones in a zone, where the current contract does not.
 func (t ReplayResult) HasRegressions() bool {
 	return slices.ContainsFunc(t.Removals, func(r Removal) bool { return !r.AlsoCurrent }) ||
 		slices.ContainsFunc(t.Trips, func(r GuardTrip) bool { return !r.AlsoCurrent })
@@ -72,7 +73,8 @@ func (t ReplayResult) Inconclusive() string {
 	return ""
 }
 
-// ReplayContract evaluates a proposed contract against retained evidence, going back by since.
+// ReplayContract reports what health contract c would have done with a service's recorded health
+// data. since is the length of the period to replay, which ends now.
 func (e *Engine) ReplayContract(ctx context.Context, name string, c eligibility.Contract, since time.Duration) (ReplayResult, error) {
 	t := e.currentTerm()
 	if t == nil {
@@ -118,7 +120,7 @@ func firstTick(past evaluate.History, seconds int64) int64 {
 	return max(past.To-seconds+1, born, 1)
 }
 
-// loadReplayInput loads a service's retained evidence, transitions and earlier contracts.
+// loadReplayInput loads the history needed to replay the given number of a service's latest seconds.
 func (t *term) loadReplayInput(ctx context.Context, name string, seconds int64) (evaluate.History, []history.Record, error) {
 	t.mu.Lock()
 	past := evaluate.History{Service: name, Contract: t.settings.effective(name), Guard: t.settings.policy(name).Guard.Policy(), To: t.eval.Now()}
@@ -161,8 +163,8 @@ func (t *term) loadTransitions(ctx context.Context, name string, since time.Time
 	return all, nil
 }
 
-// earlierContracts returns the replaced contracts that applied during the window or its warm-up, each
-// with its last tick.
+// earlierContracts returns the service's former health contracts that a replay of past needs, each
+// with the second at which it was replaced.
 func (t *term) earlierContracts(ctx context.Context, name string, past evaluate.History) (out []evaluate.PastContract, err error) {
 	changes, err := records.List[history.PolicyChange](ctx, t.engine.cfg.Store, history.KindPolicyChange, name+".")
 	if err != nil {
@@ -189,8 +191,8 @@ func (t *term) earlierContracts(ctx context.Context, name string, past evaluate.
 	return out, nil
 }
 
-// replayMembers returns the instances that existed in the window, with their initial states and later
-// registry changes.
+// replayMembers returns the instances that existed during the period that past covers, with their
+// initial states and later registry changes.
 func replayMembers(records []history.Record, registered []evaluate.Registration, past evaluate.History) (out []evaluate.InstanceHistory) {
 	byHandle := map[uint32][]history.Record{}
 	for _, r := range records {
@@ -210,7 +212,8 @@ func replayMembers(records []history.Record, registered []evaluate.Registration,
 	return out
 }
 
-// replayMember builds an instance's history from its transitions. ok is false if it exited before past.
+// replayMember builds an instance's history from its recorded health changes. ok is false if the
+// instance exited before the period that past covers.
 func replayMember(transitions []history.Record, past evaluate.History) (m evaluate.InstanceHistory, ok bool) {
 	first := transitions[0]
 	m.Row, m.RegisteredAt = first.Row, first.State.RegisteredAt
@@ -232,7 +235,7 @@ func replayMember(transitions []history.Record, past evaluate.History) (m evalua
 	return m, true
 }
 
-// stateBefore approximates an instance's state before the transition r.
+// stateBefore approximates an instance's health state at second at, before the change recorded in r.
 func stateBefore(r history.Record, at int64) *eligibility.State {
 	s := &eligibility.State{RegisteredAt: r.State.RegisteredAt, EvaluatedAt: at, Verdict: r.From, Rule: r.FromRule, Since: at, Weight: 1000, Ready: r.FromRule != eligibility.Starting}
 	if r.From == eligibility.Ineligible {
@@ -241,7 +244,7 @@ func stateBefore(r history.Record, at int64) *eligibility.State {
 	return s
 }
 
-// countRetainedTicks returns the number of ticks in the window that have evidence.
+// countRetainedTicks returns how many seconds from past.From to past.To have recorded health data.
 func countRetainedTicks(past evaluate.History) (n int) {
 	for _, t := range past.Ticks {
 		if t.Number >= past.From && t.Number <= past.To {
@@ -251,8 +254,8 @@ func countRetainedTicks(past evaluate.History) (n int) {
 	return n
 }
 
-// countReproduced returns how many verdict changes were recorded in the replayed period, and how many
-// of those also occur, at the same tick, in the replay base.
+// countReproduced returns how many verdict changes were recorded in the period that past covers, and
+// how many of them also occur, at the same second, in base, a replay of that period.
 func countReproduced(base evaluate.ReplayResult, records []history.Record, past evaluate.History) (recorded, same int) {
 	type change struct {
 		handle uint32
@@ -276,7 +279,7 @@ func countReproduced(base evaluate.ReplayResult, records []history.Record, past 
 	return recorded, same
 }
 
-// removals returns the ejections that evidence caused in a replay.
+// removals returns a replay's ejections for poor health. timeOf converts tick numbers to times.
 func removals(t evaluate.ReplayResult, timeOf func(int64) time.Time) (out []Removal) {
 	for _, x := range t.Transitions {
 		if x.To == eligibility.Ineligible && x.From != eligibility.Ineligible && x.Rule.IsEvidenceBased() && x.Rule != eligibility.SelfReportedDraining {
@@ -305,8 +308,8 @@ func trips(proposed, base evaluate.ReplayResult, timeOf func(int64) time.Time) (
 	return out
 }
 
-// tickClock returns a function that estimates a tick's time for display, from the preceding record or
-// else from now.
+// tickClock returns a function that converts a tick (a numbered second) to a time for display. It
+// counts from the closest earlier record, or else back from now, which is the time of tick last.
 func tickClock(records []history.Record, last int64, now time.Time) func(tick int64) time.Time {
 	return func(tick int64) time.Time {
 		i, _ := slices.BinarySearchFunc(records, tick+1, func(r history.Record, at int64) int { return cmp.Compare(r.Tick, at) })

@@ -7,7 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/viewdiff"
 )
 
-// serviceState is the tick loop's state for a service that has a route or an instance.
+// serviceState is what the engine tracks for a service that has a route or an instance.
 type serviceState struct {
 	route        routetable.Route
 	routed       bool     // the controller publishes a route
@@ -42,7 +42,7 @@ func (t *term) reconfigure(name string) {
 	}
 }
 
-// syncRoutes passes the current epoch and published routes to the evaluator.
+// syncRoutes passes the leader's current epoch and latest routes on to the code that builds views.
 func (t *term) syncRoutes() {
 	if e := t.leader.Epoch(); e != t.eval.Epoch {
 		t.engine.cfg.Views.Begin(e)

@@ -49,8 +49,8 @@ func (t *term) readSettings(ctx context.Context) bool {
 	return true
 }
 
-// readDeclared decodes the documents of a kind over their defaults. An invalid document is replaced
-// by its entry in fallback, if there is one.
+// readDeclared decodes the stored documents of a kind, by name, with defaults for omitted fields. An
+// invalid one is replaced by its entry in fallback, if any. It returns false if the store fails.
 func readDeclared[T interface{ Validate() error }](
 	ctx context.Context, cfg Config, kind string, defaults func() T, fallback map[string]T,
 ) (map[string]T, bool) {
@@ -85,7 +85,7 @@ func (s *settings) policy(name string) policy.Policy {
 	return policy.DefaultPolicy()
 }
 
-// declared returns a service's contract, limited to the evidence that its source supports.
+// declared returns a service's health contract, without the signals its instances cannot supply.
 func (s *settings) declared(name string) eligibility.Contract {
 	c, ok := s.contracts[name]
 	if !ok {
@@ -97,7 +97,7 @@ func (s *settings) declared(name string) eligibility.Contract {
 	return c
 }
 
-// effective returns the contract by which a service is evaluated.
+// effective returns a service's health contract, adjusted for its policy and the available probers.
 func (s *settings) effective(name string) eligibility.Contract {
 	return s.adjust(name, s.declared(name))
 }

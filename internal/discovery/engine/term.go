@@ -36,7 +36,7 @@ const (
 	maxRebuildTicks = 1800
 )
 
-// term connects the components of discovery for one leadership term, and runs their tick loop.
+// term holds the components of discovery while this replica leads, and runs them once per second.
 type term struct {
 	engine   *Engine
 	leader   Leader
@@ -46,7 +46,7 @@ type term struct {
 	archiver *history.Archiver
 	handles  handleReservation
 	tasks    sync.WaitGroup
-	flush    chan struct{} // signals a full evidence segment
+	flush    chan struct{} // signals that buffered evidence is due to be archived
 	urgent   chan struct{} // signals a change that must not wait for the tick
 
 	// One lock guards the remaining components, so that a tick is atomic.
@@ -61,7 +61,7 @@ type term struct {
 	settings  settings
 	services  serviceMap
 	detection detectionTimer
-	sealed    uint64    // ticks in this term
+	sealed    uint64    // seconds (ticks) processed so far
 	sealedAt  time.Time // of the last tick
 }
 
@@ -181,8 +181,8 @@ func (t *term) rebuild(ctx context.Context, stored storedState) bool {
 	return true
 }
 
-// restoreInstances returns the stored instances that still exist, their last recorded states, the
-// tick to replay from, and the tick of the latest transition.
+// restoreInstances returns the stored instances that still exist, and their last recorded health
+// states by numeric ID. Replay starts at second from; last is the second of the latest change.
 func (t *term) restoreInstances(stored storedState, sources []source.Source) (rows []registry.Instance, states map[uint32]*eligibility.State, from, last int64) {
 	states = map[uint32]*eligibility.State{}
 	from = math.MaxInt64
@@ -212,8 +212,9 @@ func (t *term) restoreInstances(stored storedState, sources []source.Source) (ro
 	return rows, states, min(from, last), last
 }
 
-// loadEvidence returns the evidence after tick from, and the last tick number used. If the bucket
-// cannot supply that number, it uses Unix time, which tick numbers never exceed.
+// loadEvidence returns the archived health data after tick (second) from, and the highest tick number
+// used so far, which is at least last. If the bucket cannot supply that number, it uses Unix time,
+// which tick numbers never exceed.
 func (t *term) loadEvidence(ctx context.Context, from, last int64) (evidence.Retained, int64) {
 	loadCtx, cancel := context.WithTimeout(ctx, evidenceLoadTimeout)
 	defer cancel()

@@ -62,7 +62,7 @@ func (t *term) tick(ctx context.Context) {
 	}
 }
 
-// evaluateTick applies a tick's evidence and returns a record of each verdict change.
+// evaluateTick applies one second of health evidence and returns a record of each verdict change.
 func (t *term) evaluateTick(tick evidence.Tick) (out []history.Record) {
 	at := t.engine.cfg.Now().UTC()
 	for _, x := range t.eval.Advance(tick) {
@@ -104,8 +104,8 @@ func (t *term) flushUrgent(ctx context.Context) {
 	}
 }
 
-// evaluateRefused ejects instances that refuse connections, mid-tick, and returns the records to
-// store.
+// evaluateRefused ejects instances that refuse connections, without waiting for the once-per-second
+// evaluation. It returns the history records to store.
 func (t *term) evaluateRefused() (out []history.Record) {
 	at := t.engine.cfg.Now().UTC()
 	t.ingest.SealEarly(func(r evidence.TickRow) bool {

@@ -19,20 +19,19 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Evaluator maintains the verdicts and views of all services in memory. [Rebuild] restores it from
-// the registry, the recorded transitions and later ticks.
+// Evaluator maintains each instance's health verdict and each service's endpoint list (view) in
+// memory. It advances in one-second ticks. [Rebuild] restores it after a leader change.
 type Evaluator struct {
 	Version view.Version // region, incarnation and epoch for new views; Counter is unused
 	Epoch   view.Epoch
-	// Prober returns a prober's name for explanations. If nil, the handle is shown.
+	// Prober returns a prober's name for explanations. If nil, its numeric ID is shown.
 	Prober func(handle uint32) string
-	// Shedding is set while deferred changes are delayed longer than normal. Views that omit changes
-	// are then flagged.
+	// Shedding is set while overload delays non-urgent changes. Views that omit some are flagged.
 	Shedding bool
 
 	instances       evidence.HandleMap[instance]
 	services        map[string]*service // keyed by name
-	due             map[int64][]uint32  // handles to evaluate, keyed by tick
+	due             map[int64][]uint32  // numeric IDs of the instances to evaluate, by tick
 	now             int64
 	leaderSince     int64           // the current leader's first tick
 	counter         uint64          // last view version, shared by all services so that none is reused
@@ -52,7 +51,7 @@ type instance struct {
 	listed     int64 // its key in Evaluator.due; not listed if in the past
 }
 
-// New returns an empty Evaluator whose next tick is now+1.
+// New returns an empty Evaluator that stamps its views with v and e, and starts at second now+1.
 func New(v view.Version, e view.Epoch, now int64) *Evaluator {
 	return &Evaluator{
 		Version: v, Epoch: e, now: now,
@@ -60,7 +59,7 @@ func New(v view.Version, e view.Epoch, now int64) *Evaluator {
 	}
 }
 
-// Now returns the number of the last tick applied.
+// Now returns the number of the last second (tick) that was evaluated.
 func (e *Evaluator) Now() int64 { return e.now }
 
 // Transition is a change of one instance's verdict, or of the rule behind it.
@@ -80,8 +79,8 @@ type Transition struct {
 // mass changes.
 func (t *Transition) Explain() eligibility.Explanation { return t.State.Explain(t.params, t.Tick) }
 
-// SetService sets a service's health contract and guard policy. Its instances are reevaluated at the
-// next tick.
+// SetService sets a service's health contract and minimum healthy fraction. Its instances are
+// reevaluated in the next second.
 func (e *Evaluator) SetService(name string, c eligibility.Contract, g assemble.GuardPolicy) {
 	s := e.service(name)
 	if s.profileSince == 0 || s.params.Profile != c.Profile {
@@ -105,8 +104,8 @@ func (e *Evaluator) SetRoute(r routetable.Route) {
 	e.touched[r.Service] = true
 }
 
-// SetAttributes sets the attributes that come from a service's policy (policy.Policy.Attributes).
-// The evaluator adds the tags, shares and guard floor.
+// SetAttributes sets the policy settings that are published with a service's endpoints. The evaluator
+// adds the route's tags and traffic shares, and the minimum healthy fraction.
 func (e *Evaluator) SetAttributes(name string, a view.Attributes) {
 	e.service(name).declared = a
 	e.touched[name] = true
@@ -163,9 +162,8 @@ func (e *Evaluator) SetInstance(row registry.Instance, recorded *eligibility.Sta
 	e.touched[row.Service] = true
 }
 
-// ApplyExit ejects an exited instance without waiting for the next tick, since that needs no
-// evidence. It returns false if the instance is unknown, has not exited, or already had a transition
-// in the last tick.
+// ApplyExit ejects an exited instance without waiting for the once-per-second evaluation. It returns
+// false if the instance is unknown, has not exited, or changed verdict in the last evaluation.
 func (e *Evaluator) ApplyExit(row registry.Instance) (t Transition, ok bool) {
 	x := e.instances.Get(row.Handle)
 	if x == nil || !row.Gone || x.state.Since >= e.now {
@@ -235,8 +233,8 @@ func (e *Evaluator) PortEvidence(handle uint32) (answers, refuses bool) {
 	return false, false
 }
 
-// ConfirmRemoval records that the service's last SetInstance was a verified removal. If no endpoint
-// is left, the view is marked empty, so that clients drop their cached endpoints.
+// ConfirmRemoval records that the service's most recently updated instance is verified to be gone. If
+// no endpoint is left, the view is marked empty, so that clients drop their cached endpoints.
 func (e *Evaluator) ConfirmRemoval(name string) { e.service(name).removalConfirmed = true }
 
 // ServiceOf returns the name of an instance's service, and whether the instance is known.
@@ -255,8 +253,8 @@ func (e *Evaluator) SetOperatorEjected(handle uint32, ejected bool) {
 	}
 }
 
-// schedule sets an instance's next evaluation tick. An earlier entry in e.due is left in place and
-// moved when reached, because new evidence postpones most evaluations repeatedly.
+// schedule sets the second at which instance x is next evaluated. If x is already queued for an
+// earlier one, it is requeued only then, because new evidence postpones most evaluations repeatedly.
 func (e *Evaluator) schedule(handle uint32, x *instance, at int64) {
 	if x.due = at; x.listed <= e.now || at < x.listed {
 		x.listed = at
@@ -264,8 +262,8 @@ func (e *Evaluator) schedule(handle uint32, x *instance, at int64) {
 	}
 }
 
-// Advance applies the next tick, ignoring ticks that were already applied. The caller must commit the
-// returned transitions before publishing views.
+// Advance applies one second of health evidence, unless it was already applied, and returns the
+// verdict changes. The caller must store them before publishing views.
 func (e *Evaluator) Advance(t evidence.Tick) (out []Transition) {
 	if t.Number <= e.now {
 		return nil
@@ -303,7 +301,7 @@ func (e *Evaluator) Advance(t evidence.Tick) (out []Transition) {
 	return out
 }
 
-// setLeaderSince records the tick at which evidence collection restarted.
+// setLeaderSince records the second at which health data resumed after a leader change or a gap.
 func (e *Evaluator) setLeaderSince(at int64) {
 	e.leaderSince = at
 	for _, s := range e.services {
@@ -311,13 +309,13 @@ func (e *Evaluator) setLeaderSince(at int64) {
 	}
 }
 
-// maxPreallocated limits the initial capacity of a tick's transition list.
+// maxPreallocated limits the initial capacity of the list of one second's verdict changes.
 const maxPreallocated = 1000
 
-// scheduleHorizon is the furthest ahead, in ticks, that an instance's next evaluation is scheduled.
+// scheduleHorizon is the furthest ahead, in seconds, that an instance's evaluation is scheduled.
 const scheduleHorizon = 4 * 3600
 
-// evaluate applies evidence to instance x, whose handle is h, and appends any transition to out.
+// evaluate applies ev to instance x, whose numeric ID is h, and appends any verdict change to out.
 func (e *Evaluator) evaluate(h uint32, x *instance, ev eligibility.Evidence, out []Transition) []Transition {
 	if x.state.EvaluatedAt >= e.now { // already covered by a recorded transition or ApplyEarly
 		if x.due <= e.now {

@@ -51,14 +51,14 @@ type InstanceHistory struct {
 	Facts []Fact // in order
 }
 
-// Fact is an instance's registry state as of Tick.
+// Fact records an instance's registration and operator override at one second (Tick) of a replay.
 type Fact struct {
 	Tick            int64
 	Row             registry.Instance
 	OperatorEjected bool
 }
 
-// ReplayResult lists the transitions and guard trips between [History.From] and [History.To].
+// ReplayResult lists a replay's verdict changes, and when zones ran short of healthy instances.
 type ReplayResult struct {
 	Transitions []Transition
 	Trips       []Trip
@@ -121,7 +121,7 @@ func (t *replayer) setUp() {
 	t.eval.SetRoute(t.route())
 }
 
-// applyContract switches to the contract for tick n.
+// applyContract switches to the health contract, past or proposed, that applies at second n.
 func (t *replayer) applyContract(n int64) {
 	original := t.contractAt(n)
 	if t.proposed == nil || n < t.From {
@@ -137,8 +137,8 @@ func (t *replayer) applyContract(n int64) {
 	}
 }
 
-// route returns a route with one group per revision. Retired revisions do not trip the guard, because
-// exited and terminating instances are not counted.
+// route returns a route for the replay, under which each revision's healthy fraction is checked
+// separately. Retired revisions do not look unhealthy: exited and stopping instances do not count.
 func (t *replayer) route() routetable.Route {
 	r := routetable.Route{Service: t.Service}
 	seen := map[string]bool{}
@@ -152,7 +152,7 @@ func (t *replayer) route() routetable.Route {
 	return r
 }
 
-// step replays tick n and collects its verdict changes and fraction guard trips.
+// step replays second n and adds its verdict changes and shortages of healthy instances to t.out.
 func (t *replayer) step(n int64) {
 	for _, m := range t.registrations[n] {
 		t.eval.SetInstance(m.Row, m.State)
@@ -177,7 +177,7 @@ func (t *replayer) step(n int64) {
 	}
 }
 
-// trips rebuilds the changed views and returns the fraction guards that tripped at tick n.
+// trips returns the zones that fell below their minimum fraction of healthy instances at second n.
 func (t *replayer) trips(n int64) (out []Trip) {
 	for _, name := range t.eval.Touched() {
 		for _, m := range t.eval.Publish(name, true).Tripped {
@@ -214,7 +214,7 @@ type Registration struct {
 	RegisteredAt int64
 }
 
-// Registrations returns a service's instances, sorted by handle.
+// Registrations returns a service's instances and when each was added, sorted by numeric ID.
 func (e *Evaluator) Registrations(name string) (out []Registration) {
 	for _, x := range e.instancesOf(name) {
 		out = append(out, Registration{x.row, x.state.RegisteredAt})

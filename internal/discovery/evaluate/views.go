@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Published is the result of [Evaluator.Publish].
+// Published is a service's endpoint list (view) after [Evaluator.Publish], and how it changed.
 type Published struct {
 	View *view.Service
 	// Changed reports whether View is a new version.
@@ -91,9 +91,9 @@ func (e *Evaluator) Publish(name string, all bool) Published {
 	return out
 }
 
-// SetEvicted records whether a service lost slots to a revoked or retired host and still lacks
-// their replacements. If so, a view without endpoints is authoritative: a client that kept its
-// previous endpoints would keep calling that host.
+// SetEvicted records whether a service lost instances on a revoked or retired host and still lacks
+// their replacements. If so, clients are told to accept an empty endpoint list, because with their
+// previous endpoints they would keep calling that host.
 func (e *Evaluator) SetEvicted(name string, evicted bool) {
 	if s := e.services[name]; s != nil && s.evicted != evicted {
 		s.evicted, s.routeChanged = evicted, true
@@ -101,7 +101,7 @@ func (e *Evaluator) SetEvicted(name string, evicted bool) {
 	}
 }
 
-// attributes returns the attributes for the next view.
+// attributes returns the policy and routing settings to publish with the service's endpoints.
 func (s *service) attributes() view.Attributes {
 	a := s.declared
 	a.Tags, a.Shares, a.GuardFloor = s.tags, s.shares, s.assembler.Floor()
@@ -128,8 +128,8 @@ func (e *Evaluator) issue(s *service, v *view.Service) {
 	s.published = v
 }
 
-// SetEpoch switches to a new epoch. It returns the published views with new versions, sorted by
-// service.
+// SetEpoch switches to a new leadership epoch. It returns every published view with a new version in
+// that epoch, sorted by service.
 func (e *Evaluator) SetEpoch(epoch view.Epoch) (reissued []*view.Service) {
 	if epoch == e.Epoch {
 		return nil
@@ -155,7 +155,8 @@ func (s *service) allTerminating() bool {
 		!slices.ContainsFunc(s.instances, func(x *instance) bool { return !x.row.Terminating && !x.row.Gone })
 }
 
-// planned reports whether an instance is being removed on purpose. s.instances must be sorted.
+// planned reports whether an instance's removal is planned: it is terminating, or its revision is no
+// longer routed. s.instances must be sorted.
 func (s *service) planned(id string) bool {
 	i, found := slices.BinarySearchFunc(s.instances, id, func(x *instance, id string) int { return cmp.Compare(x.row.ID, id) })
 	if !found {
@@ -165,7 +166,7 @@ func (s *service) planned(id string) bool {
 	return row.Terminating || !s.routes(row.Revision)
 }
 
-// deferRemovals records the planned removals that are not published yet.
+// deferRemovals remembers which endpoints are leaving on purpose but stay published for now.
 func (s *service) deferRemovals(removed []view.Endpoint) {
 	for _, e := range removed {
 		if e.InRotation() && s.planned(e.ID) && !s.exited(e.ID) {
@@ -199,7 +200,7 @@ func (s *service) routes(revision string) bool {
 type service struct {
 	name         string
 	params       *eligibility.Params
-	profileSince int64 // tick of the last profile change
+	profileSince int64 // tick at which the enabled health signals last changed
 	assembler    assemble.Assembler
 	route        routetable.Route
 	routed       bool            // SetRoute has been called
@@ -259,7 +260,7 @@ func (s *service) refreshMembers() (changed []int32) {
 	return changed
 }
 
-// member converts an instance to the input of view assembly.
+// member returns an instance's endpoint and health, in the form from which views are built.
 func (s *service) member(x *instance) assemble.Member {
 	return assemble.Member{
 		Endpoint: view.Endpoint{
@@ -334,8 +335,8 @@ func (e *Evaluator) TrippedGuards(name string) []assemble.TrippedGuard {
 	return nil
 }
 
-// Decide accepts or declines the ejections that await an operator's approval in a service's request
-// group and zone. It returns false if there are none.
+// Decide accepts or declines the ejections that await an operator's approval, for one class of a
+// service's requests (group) in one zone. It returns false if there are none.
 func (e *Evaluator) Decide(name, group, zone string, d assemble.Decision) bool {
 	s := e.services[name]
 	if s == nil || !s.assembler.Decide(group, zone, d) {
@@ -345,7 +346,7 @@ func (e *Evaluator) Decide(name, group, zone string, d assemble.Decision) bool {
 	return true
 }
 
-// Restore loads the guard state that an earlier leader saved for a zone short of healthy instances.
+// Restore loads what an earlier leader saved about a service's zone with too few healthy instances.
 func (e *Evaluator) Restore(name string, g assemble.TrippedGuard) {
 	e.service(name).assembler.Restore(g)
 }
@@ -385,8 +386,8 @@ func (e *Evaluator) StaleCounts(name string) (stale, inRotation int) {
 	return stale, inRotation
 }
 
-// ReceivedSignals returns the signals ever received for a service's instances. conclusive reports
-// whether an instance has run under the current profile long enough for all signals to arrive.
+// ReceivedSignals returns the health signals ever received for a service's instances. conclusive is
+// true if some instance has run long enough that every enabled signal should have arrived.
 func (e *Evaluator) ReceivedSignals(name string) (p eligibility.Profile, conclusive bool) {
 	s := e.services[name]
 	if s == nil {
@@ -400,8 +401,8 @@ func (e *Evaluator) ReceivedSignals(name string) (p eligibility.Profile, conclus
 	return p, conclusive
 }
 
-// Flapping returns a service's number of evidence-based rotation changes in the last ten minutes, and
-// its number of quarantined instances.
+// Flapping returns how often health signals moved a service's instances in or out of rotation in the
+// last ten minutes, and how many instances are quarantined for doing so too often.
 func (e *Evaluator) Flapping(name string) (changes, quarantined int) {
 	for _, x := range e.instancesOf(name) {
 		changes += x.state.RecentFlaps(e.now)

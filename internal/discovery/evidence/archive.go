@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/bucket"
 )
 
-// Archive stores sealed ticks in a bucket as segments and reads them back. While the bucket is
-// unavailable it buffers up to maxPending ticks and then drops the oldest.
+// Archive stores ticks (one second of health evidence each) in a bucket, several to a file, and reads
+// them back. While the bucket is unavailable it buffers up to maxPending, dropping the oldest.
 type Archive struct {
 	bucket bucket.Bucket
 	prefix string
@@ -32,12 +32,12 @@ const (
 	maxPending = 600
 )
 
-// NewArchive returns the archive for one incarnation of the store.
+// NewArchive returns the archive in b for the store whose unique ID is incarnation.
 func NewArchive(b bucket.Bucket, incarnation string) *Archive {
 	return &Archive{bucket: b, prefix: "evidence/" + incarnation + "/"}
 }
 
-// Add buffers a sealed tick, resolving its handles with lookup, and reports whether a flush is due.
+// Add buffers one second of evidence and reports whether Flush is due. lookup names its instances.
 func (a *Archive) Add(t Tick, lookup func(handle uint32) (InstanceRef, bool)) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -60,21 +60,21 @@ func (a *Archive) Add(t Tick, lookup func(handle uint32) (InstanceRef, bool)) bo
 	return true
 }
 
-// Dropped returns the number of ticks lost because the bucket was unavailable.
+// Dropped returns the seconds of evidence that were lost because the bucket was unavailable.
 func (a *Archive) Dropped() uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.dropped
 }
 
-// Pending returns the number of ticks not yet written to the bucket.
+// Pending returns the seconds of evidence that are not yet written to the bucket.
 func (a *Archive) Pending() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return len(a.pending)
 }
 
-// Flush writes the pending ticks as one segment. On error they remain pending.
+// Flush writes the buffered evidence to the bucket as one file. On error it remains buffered.
 func (a *Archive) Flush(ctx context.Context) error {
 	a.mu.Lock()
 	s := Segment{Incarnation: strings.TrimSuffix(strings.TrimPrefix(a.prefix, "evidence/"), "/"), Ticks: a.pending}
@@ -154,8 +154,8 @@ func (a *Archive) Last(ctx context.Context) (last int64, err error) {
 	return last, nil
 }
 
-// Load returns the stored ticks after since. If some segments are unreadable, it returns the rest
-// along with an error.
+// Load returns the stored evidence with tick numbers above since. If some files are unreadable, it
+// returns the rest along with an error.
 func (a *Archive) Load(ctx context.Context, since int64) (Retained, error) {
 	out := Retained{Names: map[uint32]InstanceRef{}}
 	list, err := a.bucket.List(ctx, a.prefix)
@@ -202,8 +202,8 @@ func (a *Archive) read(ctx context.Context, name string) (*Segment, error) {
 	return s, nil
 }
 
-// Trim deletes segments whose ticks are older than oldest, and then the oldest
-// until no more than maxBytes are left.
+// Trim deletes the files whose evidence all predates tick number oldest. It then deletes more files,
+// earliest first, until no more than maxBytes are left.
 func (a *Archive) Trim(ctx context.Context, oldest, maxBytes int64) error {
 	list, err := a.bucket.List(ctx, a.prefix)
 	if err != nil {
@@ -262,8 +262,8 @@ func (a *Archive) snapshotPending() (ticks []Tick, names []InstanceRef) {
 	return slices.Clone(a.pending), a.instancesIn(a.pending)
 }
 
-// appendTicks adds the service's rows from the ticks after since. It keeps empty ticks, because they
-// differ from lost ones.
+// appendTicks adds one service's evidence from the ticks numbered above since. names gives each
+// instance's service. Empty ticks are kept, so that a quiet second does not look like lost data.
 func (o *Retained) appendTicks(ticks []Tick, names []InstanceRef, since int64, service string) {
 	inService := map[uint32]bool{}
 	for _, n := range names {

@@ -22,11 +22,11 @@ const (
 type callerGroup struct {
 	caller  outcome.Label
 	samples [attributionWindow]groupSample // ring buffer indexed by tick
-	since   int64                          // first tick at fault, or 0
-	until   int64                          // last tick at fault
+	since   int64                          // first second in which failures were blamed on these callers, or 0
+	until   int64                          // last such second
 }
 
-// groupSample is one second of a caller group's results.
+// groupSample is one second of request results from the clients in one zone or revision.
 type groupSample struct {
 	tick int64
 	outcome.Tally
@@ -77,7 +77,7 @@ func (g *callerGroup) failsEverywhere(now int64) bool {
 		sum.failingInstances.Count() >= 2 && 2*sum.Tally.Failing.Count() > sum.Reporters.Count()
 }
 
-// atFault reports whether the group's failures are excluded from evidence at tick now.
+// atFault reports whether these callers, not the instances, are currently blamed for their failures.
 func (g *callerGroup) atFault(now int64) bool { return g.since != 0 && now <= g.until }
 
 // stale reports whether the callers have no recent results and are no longer blamed for failures.
@@ -108,7 +108,7 @@ func (in *Ingest) addTally(s *service, k outcome.Dimension, t outcome.Tally) {
 
 func (g *callerGroup) name() outcome.Label { return g.caller }
 
-// observeGroups records an instance's failures in the caller groups that reported them.
+// observeGroups records an instance's failures under each client zone and revision that saw them.
 func (in *Ingest) observeGroups(o *entry) {
 	if len(o.parts[outcome.ByZone]) == 0 {
 		return
@@ -261,7 +261,7 @@ func (in *Ingest) Attributions() (out []Attribution) {
 	return out
 }
 
-// LabelOverflows returns how often a caller group was dropped because a service had too many.
+// LabelOverflows returns how often a service had too many client zones or revisions to track.
 func (in *Ingest) LabelOverflows() uint64 {
 	in.mu.Lock()
 	defer in.mu.Unlock()

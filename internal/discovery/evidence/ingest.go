@@ -17,7 +17,7 @@ type Instance struct {
 	ID      string
 	Service string
 	Profile eligibility.Profile
-	// The handles of the currently and previously assigned probers.
+	// The numeric IDs of the currently and previously assigned probers.
 	Probers, PreviousProbers []uint32
 }
 
@@ -42,7 +42,7 @@ type Ingest struct {
 	bytes          map[string]uint64 // bytes received, by signal
 }
 
-// entry buffers an instance's evidence until it is written (sealed) into a Tick.
+// entry buffers an instance's health evidence until it is written (sealed) into a one-second Tick.
 type entry struct {
 	// Fields are ordered by how often they are used, so that a tick reads few cache lines.
 	pass           uint64 // last pass over a batch that included the instance
@@ -63,7 +63,7 @@ type entry struct {
 
 	row       outcome.Outcomes                      // this tick, excluding parts
 	stats     outcome.Accumulator                   // since the last sealed row
-	parts     [outcome.Dimensions]outcome.Breakdown // results from failing reporters
+	parts     [outcome.Dimensions]outcome.Breakdown // results of failing clients, by their zone and revision
 	counted   outcome.Counts                        // the service's total when this instance last had results
 	successes outcome.Outcomes                      // batched from earlier ticks
 
@@ -80,24 +80,24 @@ type entry struct {
 	passingBuf, probersBuf [2]uint32
 }
 
-// service is the per-service ingestion state.
+// service holds one service's request totals and buffered health evidence. A tick is one second.
 type service struct {
 	name          string
 	instances     int
 	current       outcome.Counts                     // all results of the current tick
-	total         outcome.Counts                     // all sealed results
+	total         outcome.Counts                     // all results of finished ticks
 	groups        [outcome.Dimensions][]*callerGroup // recently active callers
-	lastUnlabeled [outcome.Dimensions]int64          // last tick with an unlabeled caller
-	lastLabeled   int64                              // last tick with a labeled caller
+	lastUnlabeled [outcome.Dimensions]int64          // last tick with a caller of unknown zone or revision
+	lastLabeled   int64                              // last tick with a caller that stated one
 	last          int64                              // last tick with any results
 
-	dirty []*entry // instances with unsealed evidence
+	dirty []*entry // instances with buffered evidence
 	free  []*entry // unused entries
 
-	undeclared struct{ self, outcomes int64 } // last tick with a signal that is not in the profile
+	undeclared struct{ self, outcomes int64 } // last tick at which a disabled signal arrived
 }
 
-// New returns an Ingest whose first tick is last+1. probeInterval is in seconds.
+// New returns an Ingest that numbers its one-second Ticks from last+1. probeInterval is in seconds.
 func New(last int64, probeInterval int) *Ingest {
 	return &Ingest{
 		services: map[string]*service{}, proberHealth: map[uint32]*eligibility.ProberHealth{}, identities: outcome.Identities{}, interval: probeInterval, tick: last + 1, first: last + 1,
@@ -177,14 +177,14 @@ const (
 	TooOld           outcome.Reason = "too-old"           // the probe result is stale
 )
 
-// Discarded returns the number of discarded rows by reason.
+// Discarded returns the number of discarded health reports by reason.
 func (in *Ingest) Discarded() map[outcome.Reason]uint64 {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	return maps.Clone(in.discarded)
 }
 
-// Discard counts n rows that the caller rejected before ingestion.
+// Discard counts n health reports that the caller rejected instead of passing them to the Ingest.
 func (in *Ingest) Discard(reason outcome.Reason, n int) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -205,8 +205,8 @@ func (in *Ingest) RecordBytes(signal string, bytes uint64) {
 	in.bytes[signal] += bytes
 }
 
-// Undeclared returns the health signals that arrived for a service in the last given ticks although
-// its contract does not enable them. This never includes probes, which run only if enabled.
+// Undeclared returns the health signals that a service sent recently although its contract does not
+// enable them. ticks is how many seconds to look back. Probes never appear: they run only if enabled.
 func (in *Ingest) Undeclared(name string, ticks int) (p eligibility.Profile) {
 	in.mu.Lock()
 	defer in.mu.Unlock()

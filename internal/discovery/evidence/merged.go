@@ -2,7 +2,7 @@ package evidence
 
 import "github.com/fairlead-platform/fairlead/internal/model/outcome"
 
-// Relay is the state of one relay's stream. It is not safe for concurrent use.
+// Relay detects duplicate batches of request results from one relay. Not safe for concurrent use.
 type Relay struct{ last uint64 } // last is the sequence number of the latest batch
 
 // MergedRow holds the request results for one instance, summed by a relay over its clients.
@@ -84,7 +84,8 @@ func (in *Ingest) parseLabels(texts []string) []outcome.Label {
 	return out
 }
 
-// addGroup records a relay's totals for one caller group, unless they are implausible.
+// addGroup records a relay's request totals for one client zone or revision, names[g.Caller]. It
+// discards totals that are inconsistent, or too large for the given number of client reports.
 func (in *Ingest) addGroup(g *outcome.Group, reports uint32, names []outcome.Label) {
 	t := outcome.Tally{Results: g.Results, Failed: g.Failed, Reporters: g.Reporters, Failing: g.Failing}
 	if g.Caller > 0 && g.Caller < len(names) {
@@ -105,7 +106,8 @@ func (in *Ingest) addGroup(g *outcome.Group, reports uint32, names []outcome.Lab
 	in.addTally(s, k, t)
 }
 
-// merge adds request results x from a relay. partition splits x by caller, as indexes into names.
+// merge adds request results x from a relay. partition breaks x down by client zone and revision,
+// which it identifies by their indexes in names.
 func (o *entry) merge(x *outcome.Outcomes, partition *outcome.Partition, names []outcome.Label) {
 	if len(partition.Zones) == 0 {
 		outcome.Join(&o.row, *x)

@@ -88,7 +88,8 @@ type resolvedRow struct {
 	n, failed uint32 // total and failed requests, after the per-client cap
 }
 
-// firstInPass marks the instance as seen in a numbered scan of a batch. It is false for a duplicate.
+// firstInPass reports whether this is the first time that the instance appears in the current scan of
+// a client's report, and marks it as seen. pass is a number that is unique to the scan.
 func (o *entry) firstInPass(pass uint64) bool {
 	first := o.pass != pass
 	o.pass = pass

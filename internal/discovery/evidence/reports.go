@@ -19,7 +19,7 @@ type ProbeResult struct {
 
 const (
 	maxProbeAge = 10 * time.Second
-	// maxProbesPerTick limits one prober's unsealed results for an instance. It allows for two
+	// maxProbesPerTick limits one prober's buffered results for an instance. It allows for two
 	// scheduled probes, three follow-up probes after a refusal, and a stalled stream's backlog.
 	maxProbesPerTick = 8
 )
@@ -77,7 +77,7 @@ func (o *entry) probeCount(prober uint32) (n int) {
 	return n
 }
 
-// SuspectProbers returns the sorted handles of the probers for which most targets are failing.
+// SuspectProbers returns the sorted numeric IDs of the probers for which most targets are failing.
 func (in *Ingest) SuspectProbers() (probers []uint32) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -110,7 +110,7 @@ func (in *Ingest) AddSelfReport(reporter, instance uint32, s eligibility.SelfRep
 
 // SelfReport is an instance's report about itself.
 type SelfReport struct {
-	Instance uint32 // handle
+	Instance uint32 // numeric ID
 	Self     eligibility.SelfReport
 }
 

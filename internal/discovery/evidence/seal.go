@@ -13,10 +13,10 @@ type Tick struct {
 	Number int64
 	// NewLeader marks a leader's first tick, when reporters may not have reconnected yet.
 	NewLeader bool
-	Rows      []TickRow // sorted by handle
+	Rows      []TickRow // sorted by numeric instance ID
 }
 
-// TickRow is a tick's evidence for one instance.
+// TickRow is the health evidence recorded for one instance in a one-second Tick.
 type TickRow struct {
 	Instance uint32
 	eligibility.Evidence
@@ -43,8 +43,8 @@ func (in *Ingest) Seal() Tick {
 	return t
 }
 
-// sealService finalizes a service's evidence for this tick and appends it to rows. This takes several
-// passes, so working on one service at a time keeps the data in the CPU cache.
+// sealService finalizes a service's evidence for this second and appends it to rows. This takes
+// several passes, so working on one service at a time keeps the data in the CPU cache.
 func (in *Ingest) sealService(s *service, rows []TickRow) []TickRow {
 	for _, o := range s.dirty {
 		if o.early != in.tick {
@@ -94,9 +94,10 @@ func (in *Ingest) sealService(s *service, rows []TickRow) []TickRow {
 	return rows
 }
 
-// SealEarly calls accept, before the tick ends, with the evidence of each instance that refused a
-// connection. If accept returns true, that evidence is final and later reports go into the next tick,
-// so a replay sees the same rows. Refusals that may be the callers' fault wait for Seal.
+// SealEarly lets instances that refused a connection be ejected before the current second ends. It
+// calls accept with the evidence of each. If accept returns true, that evidence is final and later
+// reports count towards the next second, so a replay sees the same data. Refusals that may be the
+// callers' fault wait for Seal.
 func (in *Ingest) SealEarly(accept func(TickRow) bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -129,7 +130,7 @@ func (in *Ingest) SealEarly(accept func(TickRow) bool) {
 	in.refused = in.refused[:0]
 }
 
-// markRefused queues an instance that refused a connection, for evaluation before the tick ends.
+// markRefused queues an instance that refused a connection, for evaluation before this second ends.
 func (in *Ingest) markRefused(o *entry) {
 	if !o.refused {
 		o.refused = true
@@ -149,9 +150,9 @@ func (in *Ingest) markSuspectProbes(o *entry) {
 	}
 }
 
-// seal returns the instance's buffered evidence if anything failed or changed, or its batched
-// successes are due. After a tick with both refused and successful requests, successes are not
-// batched for two ticks, because they show that the port is still open.
+// seal removes and returns the instance's buffered evidence at the end of second now. Routine
+// successes are held back (ok is false) and returned in periodic batches. Batching pauses for two
+// seconds after a mix of refused and successful requests, as successes show that the port is open.
 func (o *entry) seal(now int64) (e eligibility.Evidence, ok bool) {
 	if o.batchStart == 0 {
 		o.batchStart = now
@@ -221,7 +222,7 @@ func coalesceProbes(probes []eligibility.Probe) (out []eligibility.Probe) {
 	return out
 }
 
-// addSuccesses adds a failure-free row to a batch.
+// addSuccesses adds the failure-free request results in row to the running total run.
 func addSuccesses(run *outcome.Outcomes, row outcome.Outcomes) {
 	run.OK += row.OK
 	run.PeerResults += row.PeerResults

@@ -14,22 +14,24 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/outcome"
 )
 
-// Segment is a self-contained sequence of ticks. It is stored as a JSON header line followed by the
-// ticks, compressed and checksummed with zstd.
+// Segment is one archive file of health evidence, with a Tick for each second. It is stored as a JSON
+// header line followed by the ticks, compressed and checksummed with zstd. Incarnation is the unique
+// ID of the cluster's store.
 type Segment struct {
 	Incarnation string
 	Instances   []InstanceRef
 	Ticks       []Tick
 }
 
-// InstanceRef maps a handle in a segment to its instance.
+// InstanceRef names the instance behind a numeric ID (Handle) in archived health evidence.
 type InstanceRef struct {
 	Handle  uint32 `json:"handle"`
 	ID      string `json:"id"`
 	Service string `json:"service"`
 }
 
-// segmentHeader is the first line of a segment.
+// segmentHeader is the first line of an archive file of health evidence. First and Last number the
+// seconds that it covers, and Incarnation is the unique ID of the cluster's store.
 type segmentHeader struct {
 	Format      string        `json:"format"`
 	Incarnation string        `json:"incarnation"`
@@ -44,7 +46,7 @@ const (
 	maxHeadLine = 64 << 20
 )
 
-// ErrSegment indicates a segment that is truncated, corrupt or in an unsupported format.
+// ErrSegment indicates an evidence file that is truncated, corrupt or in an unsupported format.
 var ErrSegment = errors.New("invalid health data file")
 
 // Encode writes the segment, which must have at least one tick.
@@ -110,6 +112,7 @@ func Decode(r io.Reader) (*Segment, error) {
 	return s, nil
 }
 
+// appendTick appends the binary encoding of one second of health evidence to b.
 func appendTick(b []byte, t Tick) []byte {
 	b = append(binary.AppendVarint(b, t.Number), boolByte(t.NewLeader))
 	b = binary.AppendUvarint(b, uint64(len(t.Rows)))
@@ -156,6 +159,7 @@ func appendNumbers[T uint32 | uint64](b []byte, numbers ...T) []byte {
 	return b
 }
 
+// appendSources appends the binary encoding of each client identity's request counts to b.
 func appendSources(b []byte, sources outcome.Sources) []byte {
 	b = binary.AppendUvarint(b, uint64(len(sources)))
 	for _, s := range sources {
@@ -166,6 +170,7 @@ func appendSources(b []byte, sources outcome.Sources) []byte {
 	return b
 }
 
+// appendCallerFault appends the encoding of c, the failures blamed on callers, to b. c may be nil.
 func appendCallerFault(b []byte, c *eligibility.CallerFault) []byte {
 	if b = append(b, boolByte(c != nil)); c == nil {
 		return b
@@ -222,6 +227,7 @@ func (d *decoder) count() int {
 	return int(n)
 }
 
+// tick reads one second of health evidence.
 func (d *decoder) tick() (t Tick) {
 	number, size := binary.Varint(d.b)
 	if size <= 0 {
@@ -239,6 +245,7 @@ func (d *decoder) tick() (t Tick) {
 	return t
 }
 
+// row reads one instance's health evidence.
 func (d *decoder) row() TickRow {
 	r := TickRow{Instance: uint32(d.number())}
 	for range d.count() {

@@ -9,7 +9,7 @@ import (
 // statsWindow is the number of seconds of request statistics that [Ingest.RecentStats] covers.
 const statsWindow = 30
 
-// sealedStats holds an instance's request statistics and the tick in which they were recorded.
+// sealedStats holds an instance's finalized request statistics and the second they were recorded.
 type sealedStats struct {
 	tick  int64
 	stats *outcome.Stats

@@ -39,7 +39,7 @@ func NewArchive(b bucket.Bucket) Archive { return Archive{b} }
 type ArchivedDocument struct {
 	Kind        string          `json:"kind"`
 	Name        string          `json:"name"`
-	Incarnation string          `json:"incarnation"` // of the original store
+	Incarnation string          `json:"incarnation"` // unique ID of the store that it came from
 	At          time.Time       `json:"at"`
 	Body        json.RawMessage `json:"body"`
 }
@@ -54,8 +54,8 @@ type archiveHeader struct {
 	Until   time.Time `json:"until"` // end of retention
 }
 
-// Write durably stores a service's documents as one part, sorted by time. Writing the same documents
-// again yields the same part.
+// Write durably stores the named service's documents as one archive file, sorted by time. Writing the
+// same documents again yields the same file. Retention is counted from now.
 func (a Archive) Write(ctx context.Context, name string, docs []ArchivedDocument, now time.Time) error {
 	docs = slices.Clone(docs)
 	slices.SortStableFunc(docs, func(x, y ArchivedDocument) int { return cmp.Or(x.At.Compare(y.At), cmp.Compare(x.Name, y.Name)) })
@@ -82,7 +82,7 @@ func (a Archive) Write(ctx context.Context, name string, docs []ArchivedDocument
 	return nil
 }
 
-// encodePart returns a JSON header line followed by the compressed, checksummed lines.
+// encodePart returns an archive file: h as a JSON line, then lines, compressed and checksummed.
 func encodePart(h archiveHeader, lines []byte) ([]byte, error) {
 	head, err := json.Marshal(h)
 	if err != nil {
@@ -117,8 +117,8 @@ func (a Archive) Read(ctx context.Context, name string, visit func([]ArchivedDoc
 	return errors.Join(all...)
 }
 
-// Transitions merges a service's archived transitions into all and sorts them by time. It reads older
-// parts as long as more returns true for the records so far.
+// Transitions adds a service's archived health changes to all, and returns them sorted by time. It
+// keeps reading older archive files as long as more returns true for the records so far.
 func (a Archive) Transitions(ctx context.Context, name string, all []Record, more func([]Record) bool) ([]Record, error) {
 	seen := make(map[string]bool, len(all)) // by record name
 	for _, r := range all {

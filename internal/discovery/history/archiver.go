@@ -19,8 +19,8 @@ import (
 const (
 	ArchiveInterval = 20 * time.Second
 	CollectEvery    = 3 // archive intervals between cleanups of deleted services
-	// Once a record is older than ArchiveAfterTicks, all records older than ArchiveMinAgeTicks are
-	// archived with it, so that a quiet service has few parts.
+	// Once a record is older than ArchiveAfterTicks seconds, all those older than ArchiveMinAgeTicks
+	// are archived with it, so that a quiet service has few archive files.
 	ArchiveAfterTicks  = 24 * 3600
 	ArchiveMinAgeTicks = 12 * 3600
 	// MaxStoredPolicyChanges is the number of policy changes per service that stay in the store.
@@ -30,13 +30,13 @@ const (
 
 // Retention of evidence in the bucket.
 const (
-	trimEvery              = 600           // ticks
-	evidenceRetentionTicks = 7 * 24 * 3600 // ticks
+	trimEvery              = 600           // seconds
+	evidenceRetentionTicks = 7 * 24 * 3600 // seconds
 	maxEvidenceBytes       = 1 << 30
 )
 
-// Archiver moves old records and evidence to the bucket outside the tick, so that a slow bucket
-// delays no verdict. All exported fields are required.
+// Archiver moves old health records and evidence to the bucket in the background, so that a slow
+// bucket does not delay health decisions. All exported fields are required.
 type Archiver struct {
 	Store      store.Store
 	Archive    Archive
@@ -66,7 +66,7 @@ func (a *Archiver) Outage() (time.Duration, error) {
 	return time.Since(a.failingSince), a.failure
 }
 
-// trackWrite calls write and records its result for Outage. It counts as failing until it returns.
+// trackWrite calls write and records its result for Outage. A write that hangs counts as failing.
 func (a *Archiver) trackWrite(write func() error) error {
 	a.mu.Lock()
 	if a.failingSince.IsZero() {
@@ -238,8 +238,8 @@ func (a *Archiver) RunEvidence(ctx context.Context, full <-chan struct{}) {
 	}
 }
 
-// flushEvidence writes a segment. It verifies leadership first, to avoid overwriting a successor's
-// segment.
+// flushEvidence writes the buffered health evidence to the bucket. It verifies leadership first, to
+// avoid overwriting a newer leader's file.
 func (a *Archiver) flushEvidence(ctx context.Context) {
 	err := a.Writer.commit(ctx, nil)
 	if err == nil {

@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Record is a stored verdict transition. It includes an explanation for operators and the state from
-// which a new leader rebuilds.
+// Record is a stored change of an instance's health verdict. It includes an explanation for operators
+// and the state from which a new leader resumes.
 type Record struct {
 	Service  string    `json:"service"`
 	Instance string    `json:"instance"`
@@ -30,7 +30,7 @@ type Record struct {
 	Quarantined bool `json:"quarantined,omitempty"`
 
 	Reason  string   `json:"reason"`
-	Classes []string `json:"classes"` // summary of each evidence class
+	Classes []string `json:"classes"` // one line each on probes, self-reports and requests
 	Next    string   `json:"next"`    // the condition for the next transition
 
 	// Late is true if the transition took effect before it was stored, because the store was slow.
@@ -40,7 +40,7 @@ type Record struct {
 	State eligibility.State `json:"state"`
 }
 
-// NewRecord returns the record of a transition.
+// NewRecord returns the record of health change t, which happened to instance row at the given time.
 func NewRecord(t evaluate.Transition, row registry.Instance, at time.Time) Record {
 	explanation := t.Explain()
 	return Record{
@@ -51,8 +51,8 @@ func NewRecord(t evaluate.Transition, row registry.Instance, at time.Time) Recor
 	}
 }
 
-// Key returns the record's store key. Keys sort by tick within a service, and are unique because an
-// instance has at most one transition per tick.
+// Key returns the record's store key. Keys sort chronologically within a service, and are unique
+// because an instance's verdict changes at most once per second.
 func (r Record) Key() store.Key {
 	return store.Key{Kind: KindTransition, Name: fmt.Sprintf("%s.%012d.%d", r.Service, r.Tick, r.Row.Handle)}
 }
@@ -66,7 +66,8 @@ func (r Record) write() store.Write {
 	return store.Write{Key: r.Key(), Unconditional: true, Body: b}
 }
 
-// PolicyChange is the audit record of a contract change, policy change or guard decision.
+// PolicyChange is the audit record of a change to a service's health contract or policy, or of an
+// operator's decision on ejections that needed approval (Kind "guard").
 type PolicyChange struct {
 	Service string        `json:"service"`
 	At      time.Time     `json:"at"`
@@ -120,7 +121,7 @@ func Quarantines(all []Record) (out []Quarantine) {
 	return out
 }
 
-// isFlap reports whether r is an ejection or recovery caused by evidence.
+// isFlap reports whether r counts as flapping: an ejection or recovery caused by health signals.
 func (r Record) isFlap() bool {
 	out := (r.From == eligibility.Ineligible) != (r.To == eligibility.Ineligible)
 	return out && r.FromRule != eligibility.Starting && r.FromRule.IsEvidenceBased() && r.Rule.IsEvidenceBased()

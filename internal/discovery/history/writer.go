@@ -33,7 +33,8 @@ const (
 	FinalWriteTimeout = time.Second // for flushing at the end of a term
 )
 
-// Writer stores transitions in order, together with changed instances. It is safe for concurrent use.
+// Writer stores changes of health verdict (transitions) in order and in the background, together with
+// changed instances. It is safe for concurrent use.
 type Writer struct {
 	commit func(context.Context, []store.Write) error
 	names  *ownership.Tracker // which source owns each service name
@@ -76,7 +77,7 @@ type entry struct {
 	tick     int64
 }
 
-// NewWriter returns a Writer. The commit function must be fenced by the leader's epoch.
+// NewWriter returns a Writer. commit must fail once this replica is no longer the leader.
 func NewWriter(st store.Store, commit func(context.Context, []store.Write) error, log *slog.Logger) *Writer {
 	names := ownership.NewTracker(st, commit)
 	r := &Writer{
@@ -110,7 +111,7 @@ func (r *Writer) ChangedAt(service, instance string) time.Time {
 	return r.last[service][instance].at
 }
 
-// Put queues transitions and staged writes, and waits up to commitWait for them to be stored.
+// Put queues the records, and waits up to commitWait for them and other new writes to be stored.
 func (r *Writer) Put(ctx context.Context, all []Record) {
 	written, queued := r.Queue(all)
 	if !queued {
@@ -126,8 +127,8 @@ func (r *Writer) Put(ctx context.Context, all []Record) {
 	}
 }
 
-// Queue starts writing transitions and staged writes, and returns a channel that is closed when all
-// are stored. It returns false if nothing is new, even if earlier writes are pending.
+// Queue starts storing the records and any writes added by Stage, StageDelete or Post. written is
+// closed when all are stored. queued is false if nothing is new, even if earlier writes are pending.
 func (r *Writer) Queue(all []Record) (written <-chan struct{}, queued bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -255,7 +256,7 @@ func (r *Writer) services() []string {
 	return slices.Collect(maps.Keys(r.stored))
 }
 
-// Counts returns the numbers of transitions that were stored late or never.
+// Counts returns how many health changes took effect before being stored, and how many were lost.
 func (r *Writer) Counts() (late, dropped uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -320,7 +321,7 @@ func (r *Writer) StageDelete(id string) {
 }
 
 // archivable returns a service's records that exceed the count or age limit. It excludes each
-// registered instance's last record, which a rebuild needs.
+// registered instance's last record, from which a new leader resumes.
 func (r *Writer) archivable(service string, now int64, registered func(id string) bool) (excess []entry) {
 	list := r.entries(service)
 	last := map[string]string{} // record name by instance ID
@@ -378,8 +379,8 @@ func (r *Writer) Stored() (n int) {
 	return n
 }
 
-// Persist stores an instance synchronously. Its source owns the service name until the last such
-// instance is deleted.
+// Persist stores an instance synchronously and reserves its service's name for the instance's source,
+// such as leases. The name is released when the last instance stored this way is deleted.
 func (r *Writer) Persist(ctx context.Context, x registry.Instance) error {
 	err := r.names.Create(ctx, ownerOf(x), instanceWrite{row: persistentFields(x)}.write(x.ID))
 	if err != nil {
@@ -388,8 +389,9 @@ func (r *Writer) Persist(ctx context.Context, x registry.Instance) error {
 	return err
 }
 
-// Adopt resumes tracking the instances that earlier leaders stored for a source with Persist. It
-// releases the source's ownership of any service name that has no instance in rows.
+// Adopt takes over the service names that earlier leaders reserved for a source with Persist. rows
+// holds the stored instances and owners the stored reservations. Names for which the source has no
+// instance left are released.
 func (r *Writer) Adopt(source registry.Source, rows map[string]registry.Instance, owners []store.Document) {
 	used := map[string]bool{}
 	for id, x := range rows {

@@ -20,11 +20,11 @@ type SourceState struct {
 	Source             registry.Source
 	Name               string        // of the scope
 	Listed, Registered int           // running instances at the source and in the registry
-	Reported           bool          // whether the scope has been reported in this term
+	Reported           bool          // whether it has reported to the current leader
 	Lag, MaxLag        time.Duration // the age of its data, and the source's limit
 }
 
-// Current reports whether the source has reported on this scope within its maximum lag.
+// Current reports whether the source has reported its instances within its maximum lag.
 func (s SourceState) Current() bool { return s.Reported && s.Lag < cmp.Or(s.MaxLag, DefaultMaxLag) }
 
 // Values of Difference.Kind. Any other value is the name of a field.
@@ -38,7 +38,7 @@ const (
 // Difference is a disagreement between a source and the registry about an instance.
 type Difference struct {
 	Source                     registry.Source
-	Name                       string // of the scope
+	Name                       string // the reporting part of the source, such as a host
 	Service, Instance          string
 	Kind                       string
 	SourceValue, RegistryValue string // the values in the source and in the registry
@@ -69,7 +69,8 @@ func (in *Inventory) Compare(useCache bool) (states []SourceState, differences [
 	return states, differences
 }
 
-// compareListing returns how a scope's listing differs from the registry, and fills in state.
+// compareListing returns how the instances listed by sc, such as a host, differ from the registry. It
+// fills in state's counts and lag. With useCache, it skips a list that is known to match.
 func (in *Inventory) compareListing(sc *scope, useCache bool, state *SourceState) []Difference {
 	state.Reported, state.Lag = !sc.listing.Partial, sc.listing.Age
 	if !sc.failingSince.IsZero() {
@@ -100,7 +101,7 @@ func (in *Inventory) compareRenewals(rows []registry.Instance, state *SourceStat
 	return out
 }
 
-// differences returns the instances on which a scope's listing and the registry disagree.
+// differences returns where the registry disagrees with the instances listed by sc, such as a host.
 func (in *Inventory) differences(sc *scope) (out []Difference) {
 	listed := map[string]bool{}
 	for _, i := range sc.instances() {
@@ -152,7 +153,7 @@ func compareFields(want, got registry.Instance) (out []Difference) {
 	return out
 }
 
-// running returns the registered instances of a scope that are not gone.
+// running returns the registered instances that id, such as a host, reported and that are not gone.
 func (in *Inventory) running(id scopeID) []registry.Instance {
 	return slices.DeleteFunc(in.reg.InScope(id.source, id.name), isGone)
 }

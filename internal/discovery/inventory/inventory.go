@@ -1,5 +1,5 @@
-// Package inventory runs the sources and reconciles the registry with what they report. It
-// implements source.Sink, and treats all sources alike apart from their traits.
+// Package inventory keeps the registry of instances in line with what the sources (hosts, leases and
+// static endpoints) report. It implements source.Sink, and tells sources apart only by Traits.
 package inventory
 
 import (
@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	// LingerTicks is how long an instance stays visible after it is gone.
+	// LingerTicks is how many seconds an instance stays visible after it is gone.
 	LingerTicks = 2
-	// WithdrawTicks is how long a planned stop stays in effect if the source does not report it.
-	// An unacknowledged stop command may be executed late.
+	// WithdrawTicks is how many seconds an instance that is due to stop counts as terminating without
+	// confirmation by its source. An unacknowledged stop command may be executed late.
 	WithdrawTicks = 90
 )
 
@@ -32,7 +32,7 @@ type Deployments interface {
 	Excluded(scope string) bool // whether the host is revoked or retired
 }
 
-// Config connects an Inventory to the tick loop. All fields are required.
+// Config connects an Inventory to the rest of discovery. All fields are required.
 type Config struct {
 	// Lock guards the Inventory, Registry and Eval. It is held for all callbacks except Persist and Wake.
 	Lock        sync.Locker
@@ -52,8 +52,8 @@ type Config struct {
 	OnUnready func(handle uint32, at time.Time) // a once-ready instance is unready or draining
 }
 
-// Inventory holds the sources' reports for one leadership term. Callers must hold Config.Lock,
-// except for Start and Refresh.
+// Inventory keeps the leader's registry in line with the instances that hosts and other sources
+// report. Callers must hold Config.Lock, except for Start and Refresh.
 type Inventory struct {
 	cfg                 Config
 	reg                 *registry.Registry
@@ -66,14 +66,15 @@ type Inventory struct {
 
 // instanceState is what the inventory knows about an instance beyond its registry entry.
 type instanceState struct {
-	handle      uint32 // from an earlier term, or zero
-	unconfirmed bool   // loaded from the store and not listed in this term
+	handle      uint32 // numeric ID assigned by an earlier leader, or zero
+	unconfirmed bool   // loaded from the store and not yet reported to this leader
 	renewedAt   int64  // tick of the last Create or Report
 	goneAt      int64  // tick since which it is gone and unlisted, or zero
 	readiness   source.Readiness
 }
 
-// New returns an Inventory. Instances keep the handles that they had in earlier terms, given by ID.
+// New returns an Inventory. handles maps instance IDs to the numeric IDs that earlier leaders
+// assigned, which the instances keep.
 func New(cfg Config, handles map[string]uint32) *Inventory {
 	in := &Inventory{
 		cfg: cfg, reg: cfg.Registry, instances: map[string]*instanceState{},
@@ -108,7 +109,8 @@ func (in *Inventory) sinkOf(x registry.Instance) *sink {
 	return &sink{}
 }
 
-// Restore registers a stored instance as of a tick, without calling OnChange.
+// Restore registers an instance loaded from the store, without calling OnChange. tick is the current
+// second.
 func (in *Inventory) Restore(x registry.Instance, tick int64) registry.Instance {
 	state, deployed := in.state(x.ID), in.sinkOf(x).traits.Deployed
 	state.renewedAt, state.unconfirmed = tick+1, deployed
@@ -119,7 +121,7 @@ func (in *Inventory) Restore(x registry.Instance, tick int64) registry.Instance 
 	return x
 }
 
-// Start runs the sources in the group until ctx ends, and returns when all have started.
+// Start runs each source in a goroutine of group until ctx ends, and returns when all have started.
 func (in *Inventory) Start(ctx context.Context, group *sync.WaitGroup) {
 	for i, s := range in.sinks {
 		group.Go(func() { in.cfg.Sources[i].Run(ctx, s) })
@@ -225,7 +227,7 @@ func (in *Inventory) Invalidate(x registry.Instance) {
 	}
 }
 
-// Exited returns the registered instances whose exit has been listed since the last tick.
+// Exited returns the instances that a source reports as exited but the registry still has running.
 func (in *Inventory) Exited() (out []registry.Instance) {
 	for _, sc := range in.changedScopes() {
 		for _, i := range sc.instances() {
@@ -238,7 +240,8 @@ func (in *Inventory) Exited() (out []registry.Instance) {
 	return out
 }
 
-// Withdraw treats an instance as terminating for WithdrawTicks, and reports whether that is a change.
+// Withdraw marks an instance as terminating for WithdrawTicks seconds, ahead of a planned stop. It
+// returns false if the instance is unknown, gone or already terminating.
 func (in *Inventory) Withdraw(service, id string) bool {
 	x, known := in.reg.Get(id)
 	if !known || x.Service != service {
@@ -277,14 +280,15 @@ func (in *Inventory) Unconfirmed(service string) bool {
 	})
 }
 
-// OutcomesOnly reports whether a service's source supports neither probes nor self-reports.
+// OutcomesOnly reports whether request results are a service's only possible health signal, because
+// the source of its instances supports neither probes nor self-reports.
 func (in *Inventory) OutcomesOnly(service string) bool {
 	return slices.ContainsFunc(in.sinks, func(s *sink) bool {
 		return s.traits.OutcomesOnly && in.reg.AllFromSource(service, s.name)
 	})
 }
 
-// Undeployed returns the sorted revisions of each service that has no deployment.
+// Undeployed returns the sorted revisions of each registered service that Fairlead does not deploy.
 func (in *Inventory) Undeployed() map[string][]string {
 	out := map[string][]string{}
 	for _, s := range in.sinks {

@@ -23,7 +23,8 @@ func (in *Inventory) reportAll(sc *scope, instances []source.Instance) {
 	}
 }
 
-// report submits an instance's readiness as health evidence, if the instance belongs to from.
+// report submits an instance's readiness as health evidence. It is discarded unless the sender, from,
+// is the host or other reporter that registered the instance.
 func (in *Inventory) report(from scopeID, id string, r source.Readiness) {
 	x, known := in.reg.Get(id)
 	if !known || x.Gone {
@@ -63,7 +64,7 @@ func (in *Inventory) evidence(service string, r source.Readiness) eligibility.Se
 	return s
 }
 
-// summarize counts a scope's running instances and splits them into ready and unready.
+// summarize counts the running instances listed by sc, such as a host, and groups them by readiness.
 func (in *Inventory) summarize(sc *scope) *listingSummary {
 	out := &listingSummary{}
 	for _, i := range sc.instances() {
@@ -83,7 +84,7 @@ func (in *Inventory) summarize(sc *scope) *listingSummary {
 	return out
 }
 
-// Verify returns an error if the cached state of a scope differs from a recomputation.
+// Verify returns an error if the cached summary of any source's instance list is out of date.
 func (in *Inventory) Verify() error {
 	for _, s := range in.sinks {
 		for _, sc := range s.scopes {

@@ -44,7 +44,7 @@ func sameListing(a, b source.Listing) bool {
 		len(x) == len(y) && (len(x) == 0 || &x[0] == &y[0])
 }
 
-// instances returns the listing as amended by later events, so that applying it does not undo them.
+// instances returns the last full instance list, updated with the single changes reported since.
 func (sc *scope) instances() []source.Instance {
 	if len(sc.events) > 0 {
 		var merged []source.Instance
@@ -60,7 +60,7 @@ func (sc *scope) instances() []source.Instance {
 	return sc.listing.Instances
 }
 
-// changedScopes returns the scopes that may differ from the registry, in a stable order.
+// changedScopes returns the sources' instance lists that may differ from the registry, by name order.
 func (in *Inventory) changedScopes() (out []*scope) {
 	for _, s := range in.sinks {
 		for _, sc := range s.scopes {
@@ -73,14 +73,15 @@ func (in *Inventory) changedScopes() (out []*scope) {
 	return out
 }
 
-// accepts reports whether a report about instance i from scope id, such as a host, may be applied. It
-// may if i is registered in that scope, or is new and running.
+// accepts reports whether the reporter id, such as a host, may update instance i. It may if it
+// registered i, or if i is new and running.
 func (in *Inventory) accepts(id scopeID, i source.Instance) bool {
 	x, known := in.reg.Get(i.ID)
 	return id.owns(x) || !known && !i.Gone
 }
 
-// apply updates the registry from a scope's listing and submits its readiness evidence.
+// apply updates the registry from the instances listed by sc, such as a host, and submits their
+// readiness as health evidence.
 func (in *Inventory) apply(sc *scope, now int64) {
 	l := registry.Listing{Source: sc.source, Scope: sc.name}
 	l.Repeated = sc.countedAt != 0 && sc.serial == sc.listing.Serial &&
@@ -121,7 +122,8 @@ func (in *Inventory) apply(sc *scope, now int64) {
 	}
 }
 
-// entry returns the registry entry that a reported instance should have.
+// entry returns the registry entry for instance i as reported by id, such as a host. deployed is true
+// if Fairlead deployed the instance.
 func (in *Inventory) entry(id scopeID, deployed bool, i source.Instance) registry.Instance {
 	x := i.Instance
 	x.Source, x.Scope, x.Handle = id.source, id.name, 0
@@ -147,7 +149,7 @@ type PendingRemovals struct {
 	Scopes         []string // each as "SOURCE SCOPE", sorted
 }
 
-// PendingRemovals returns the unconfirmed removals by service.
+// PendingRemovals counts, by service, the instances that are missing but not confirmed as gone.
 func (in *Inventory) PendingRemovals() map[string]PendingRemovals {
 	out := map[string]PendingRemovals{}
 	for name := range in.withPendingRemovals {
@@ -169,5 +171,5 @@ func (in *Inventory) PendingRemovals() map[string]PendingRemovals {
 	return out
 }
 
-// UnconfirmedTotal returns the number of removals that have needed confirmation in this term.
+// UnconfirmedTotal returns how often this leader kept a missing instance to await a second check.
 func (in *Inventory) UnconfirmedTotal() uint64 { return in.unconfirmedTotal }

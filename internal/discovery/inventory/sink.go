@@ -34,15 +34,17 @@ func (s *sink) excluded(scope string) bool {
 	return s.traits.Deployed && s.in.cfg.Deployments.Excluded(scope)
 }
 
-// Start marks the source as started. refresh updates its listings; tick is true once a second.
+// Start marks the source as started. The inventory will call refresh to ask for up-to-date instance
+// lists, with tick set to true on its regular once-per-second call.
 func (s *sink) Start(refresh func(tick bool)) {
 	s.refresh = refresh
 	close(s.started)
 }
 
-// Wake requests that exits be published before the next tick.
+// Wake requests that instance exits be published without waiting for the once-per-second update.
 func (s *sink) Wake() { s.in.cfg.Wake() }
 
+// CountUnauthorized counts a request that was rejected because of its sender's identity.
 func (s *sink) CountUnauthorized() { s.in.cfg.Ingest.Discard(evidence.IdentityMismatch, 1) }
 
 func (s *sink) Instances() (out []registry.Instance) {
@@ -53,7 +55,7 @@ func (s *sink) Instances() (out []registry.Instance) {
 	return out
 }
 
-// List replaces the instance lists of the given scopes, from the next tick.
+// List replaces the instance lists of some scopes, such as hosts. They apply within a second.
 func (s *sink) List(listings ...source.Listing) {
 	defer s.lock().Unlock()
 	for _, l := range listings {
@@ -112,6 +114,7 @@ func (s *sink) Forget(scope string) {
 	delete(s.scopes, scope)
 }
 
+// PortEvidence reports whether probers or clients recently reached an instance, or were refused.
 func (s *sink) PortEvidence(id string) (reached, refused bool) {
 	defer s.lock().Unlock()
 	handle, _ := s.in.reg.Handle(id)

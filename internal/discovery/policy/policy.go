@@ -1,5 +1,5 @@
-// Package policy defines a service's discovery policy: its owner, labels, protocol, zone
-// preference, fraction guard, slow start and allowed callers.
+// Package policy defines a service's discovery policy: its owner, labels, protocol, zone preference,
+// minimum healthy fraction, slow start and allowed callers.
 package policy
 
 import (
@@ -37,9 +37,9 @@ type Policy struct {
 	AllowedCallers []string `json:"allowedCallers,omitempty"`
 }
 
-// Guard is the user-facing configuration of the fraction guard.
+// Guard configures what happens (Mode) when too few of a service's instances are healthy.
 type Guard struct {
-	Fraction float64            `json:"fraction"` // minimum healthy fraction per request group and zone
+	Fraction float64            `json:"fraction"` // minimum healthy fraction, per zone and class of requests
 	Mode     assemble.GuardMode `json:"mode"`
 }
 
@@ -63,7 +63,7 @@ func (p Policy) Attributes() view.Attributes {
 	}
 }
 
-// Policy converts g to the form that the assembler uses.
+// Policy converts g to its internal form, with the minimum healthy fraction in thousandths.
 func (g Guard) Policy() assemble.GuardPolicy {
 	return assemble.GuardPolicy{Fraction: int(math.Round(g.Fraction * 1000)), Mode: g.Mode}
 }
@@ -71,7 +71,7 @@ func (g Guard) Policy() assemble.GuardPolicy {
 // Limits on policy fields.
 const (
 	minFraction = 0.1
-	// A fraction outside this range requires force: the guard would trip almost never or almost always.
+	// A minimum healthy fraction outside this range needs force: it would apply almost never or always.
 	lowFraction, highFraction      = 0.2, 0.9
 	minRampSeconds, maxRampSeconds = 60, 3600
 	maxRampSteps                   = 20

@@ -23,7 +23,7 @@ const (
 // Instance is the identity, location and lifecycle state of a registered instance.
 type Instance struct {
 	ID       string `json:"id"`
-	Handle   uint32 `json:"handle"` // identifies the instance in evidence; never reused within an incarnation
+	Handle   uint32 `json:"handle"` // numeric ID used in health evidence; never reused within a store
 	Service  string `json:"service"`
 	Revision string `json:"revision,omitempty"`
 	Slot     string `json:"slot,omitempty"`
@@ -34,7 +34,7 @@ type Instance struct {
 	Source  Source `json:"source"`
 	// Scope is the part of its source that reports it, such as a host or a registering identity.
 	Scope string `json:"scope,omitempty"`
-	// Expired means that it was not renewed in time.
+	// Expired means that its lease was not renewed in time.
 	Expired bool `json:"expired,omitempty"`
 	// Listening is true if the source reports that the instance is serving, and Terminating if it was
 	// asked to stop.
@@ -60,7 +60,7 @@ type Registry struct {
 	next      uint32
 }
 
-// New returns an empty Registry whose first handle is last+1.
+// New returns an empty Registry that assigns numeric instance IDs starting at last+1.
 func New(last uint32) *Registry {
 	return &Registry{
 		instances: map[string]*Instance{}, handles: map[uint32]*Instance{}, gone: map[string]*Instance{},
@@ -96,7 +96,7 @@ func (r *Registry) ByHandle(h uint32) (Instance, bool) {
 // ByService returns a service's instances, sorted by ID.
 func (r *Registry) ByService(service string) []Instance { return sortedCopy(r.services[service]) }
 
-// InScope returns the instances of one scope of a source, sorted by ID.
+// InScope returns the instances reported by one part of a source, such as one host, sorted by ID.
 func (r *Registry) InScope(source Source, scope string) []Instance {
 	return sortedCopy(r.scopes[source][scope])
 }
@@ -107,7 +107,7 @@ func (r *Registry) All() iter.Seq[*Instance] { return maps.Values(r.instances) }
 // Gone returns the instances that have exited but are not removed yet, sorted by ID.
 func (r *Registry) Gone() []Instance { return sortedCopy(r.gone) }
 
-// Scopes iterates over the scopes of a source that have instances.
+// Scopes iterates over the parts of a source, such as individual hosts, that have instances.
 func (r *Registry) Scopes(source Source) iter.Seq[string] { return maps.Keys(r.scopes[source]) }
 
 // AllFromSource reports whether a service has instances and all of them come from the source.
@@ -128,7 +128,7 @@ func (r *Registry) Next() uint32 { return r.next }
 func (r *Registry) Len() int { return len(r.instances) }
 
 // Put adds or replaces an instance, and returns the stored value and whether it changed. An existing
-// instance keeps its Handle and EverReady. A new one is assigned a handle if it has none.
+// instance keeps its numeric ID (Handle) and EverReady. A new one gets a Handle if it has none.
 func (r *Registry) Put(x Instance) (Instance, bool) {
 	old := r.instances[x.ID]
 	switch {
@@ -160,7 +160,7 @@ func (r *Registry) insert(x Instance) {
 	}
 }
 
-// Remove deletes an instance. Its handle is not reused.
+// Remove deletes an instance. Its numeric ID is not reused.
 func (r *Registry) Remove(id string) {
 	x := r.instances[id]
 	if x == nil {

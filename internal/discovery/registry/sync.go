@@ -1,6 +1,8 @@
 package registry
 
-import "slices"
+import (
+	"slices"
+)
 
 // Listing holds all instances in one scope of a source, such as the processes on a host.
 type Listing struct {
@@ -18,11 +20,12 @@ type SyncResult struct {
 	Unconfirmed []Instance // omitted, but retained until another listing confirms it
 }
 
-// maxUnexplainedShare is the share of a service's instances, in thousandths, that one listing may
-// remove without confirmation. It matches the default guard fraction.
+// maxUnexplainedShare is the share of a service's instances, in thousandths, that may vanish from a
+// source's list for no known reason and be removed without a second list to confirm it. It matches
+// the default minimum healthy fraction.
 const maxUnexplainedShare = 500
 
-// listingsToConfirm is the number of listings that must omit an instance to confirm its removal.
+// listingsToConfirm is how many of a source's lists must omit an instance to confirm it is gone.
 const listingsToConfirm = 2
 
 // Sync updates the registry to match a source's list of instances. explained reports whether an
@@ -55,7 +58,7 @@ func (r *Registry) Sync(l Listing, explained func(Instance) bool) SyncResult {
 	return out
 }
 
-// covered returns the running instances that the listing is expected to contain, by service.
+// covered returns, by service, the running instances registered by l's sender, such as a host.
 func (r *Registry) covered(l Listing) map[string][]*Instance {
 	out := map[string][]*Instance{}
 	for _, x := range r.scopes[l.Source][l.Scope] {
@@ -66,8 +69,9 @@ func (r *Registry) covered(l Listing) map[string][]*Instance {
 	return out
 }
 
-// markMissing marks an instance that its source no longer lists as gone. If hold is set, that waits
-// until listingsToConfirm lists have omitted it; a repeated list does not count again.
+// markMissing handles an instance that its source no longer lists, and adds the result to out. The
+// instance is marked gone at once or, if hold is set, when listingsToConfirm lists have omitted it.
+// repeated means that this list was seen before, so it does not count again.
 func (r *Registry) markMissing(x Instance, hold, repeated bool, out *SyncResult) {
 	if hold && repeated && x.Missing > 0 {
 		return

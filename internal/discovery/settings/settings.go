@@ -60,8 +60,8 @@ func (s *Store) Policy(ctx context.Context, name string) (p policy.Policy, decla
 	return p, declared, err
 }
 
-// SetContract validates, stores and returns a health contract. hasProfile means that the user set
-// c.Profile; otherwise a static service defaults to request outcomes only.
+// SetContract validates, stores and returns a health contract. hasProfile means that the user chose
+// the health signals in c.Profile. If not, a service of static endpoints uses only request results.
 func (s *Store) SetContract(ctx context.Context, r Request, c eligibility.Contract, hasProfile bool) (eligibility.Contract, error) {
 	owner, err := ownership.Owner(ctx, s.Records, r.Service)
 	if err != nil {
@@ -92,7 +92,8 @@ func (s *Store) SetPolicy(ctx context.Context, r Request, p policy.Policy, force
 	return replace(ctx, s.Records, r, engine.KindPolicy, "policy", policy.DefaultPolicy(), p)
 }
 
-// replace commits a setting together with a record of the change. It overwrites a corrupt setting.
+// replace stores next as a service's setting of the given kind, even over a corrupt one. The same
+// commit adds an audit record, of type label, that compares next with the old value or defaults.
 func replace[T any](ctx context.Context, st store.Store, r Request, kind, label string, defaults, next T) error {
 	old, version, declared, err := records.Get[T](ctx, st, kind, r.Service)
 	corrupt := errcode.CodeOf(err) == errcode.NeedsOperator

@@ -25,8 +25,8 @@ type Source interface {
 
 // Traits are the fixed properties of a source. The zero value suits an external orchestrator.
 type Traits struct {
-	// Deployed means that Fairlead deploys the instances. The controller supplies their routes,
-	// plans their stops and can exclude a scope.
+	// Deployed means that Fairlead deploys the instances. The controller supplies their routes, plans
+	// their stops and can exclude a revoked or retired host.
 	Deployed bool
 	// OutcomesOnly means that the instances are not probed and send no self-reports.
 	OutcomesOnly bool
@@ -37,10 +37,12 @@ type Traits struct {
 	MaxLag time.Duration
 }
 
-// Sink receives the reports of one source. It is safe for concurrent use.
+// Sink receives one source's reports of which instances exist. A scope is a part of the source, such
+// as one host, and a listing is a scope's full list of instances. Listings are applied once per
+// second, at each tick. A Sink is safe for concurrent use.
 type Sink interface {
-	// Start lets the term begin. If refresh is not nil, it is called before listings are read:
-	// sequentially before each tick, and at any other time with tick false. It delays the caller,
+	// Start signals that the source is ready. If refresh is not nil, it is called before listings are
+	// read: sequentially before each tick, and at any other time with tick false. It delays the caller,
 	// so a source must query remote systems from its own goroutine instead.
 	Start(refresh func(tick bool))
 	// Instances returns the source's registered instances, including those of earlier terms.
@@ -74,7 +76,7 @@ type Registrar interface {
 	CountUnauthorized()
 }
 
-// Instance is an instance as its source sees it. The sink sets Source and Handle.
+// Instance is an instance as its source reports it. Discovery fills in the Source and Handle fields.
 type Instance struct {
 	registry.Instance
 	// RevisionUID distinguishes revisions that have had the same name.
@@ -82,7 +84,8 @@ type Instance struct {
 	Readiness   Readiness
 }
 
-// Readiness is health evidence. It affects eligibility and never removes an instance.
+// Readiness is a source's report of whether an instance can serve. It affects whether the instance
+// receives traffic, but never deregisters it.
 type Readiness struct {
 	State      fleet.InstanceState
 	SelfReport fleet.SelfReport
@@ -97,9 +100,9 @@ type Event struct {
 	Verified bool
 }
 
-// Listing holds all instances of a scope. A registered instance that it omits is removed. If it
-// omits more than half of a service's instances in the scope without explanation, they are kept
-// until a second listing confirms the removal.
+// Listing holds all instances in one part (scope) of a source, such as a host. Registered instances
+// that it omits are removed. If it omits more than half of a service's instances in the scope without
+// explanation, they are kept until a second listing confirms the removal.
 type Listing struct {
 	Scope string
 	// Instances must not be modified afterwards. Passing the same slice again costs nothing.
@@ -114,14 +117,15 @@ type Listing struct {
 	// Explains reports whether the source knows why an instance is omitted. It may be nil, and
 	// must not block.
 	Explains func(registry.Instance) bool
-	// ReadinessCurrent submits the Readiness of the instances in every tick.
+	// ReadinessCurrent means that the instances' Readiness counts as fresh evidence every second.
 	ReadinessCurrent bool
 	// Age is the time since the source last had contact with the scope.
 	Age time.Duration
 }
 
-// ConfirmTicks is how long a listing with Watching set must stay unchanged to confirm a removal.
+// ConfirmTicks is how many seconds a continuously watched instance list (Listing.Watching) must stay
+// unchanged to confirm that the instances it omits are gone.
 const ConfirmTicks = 10
 
-// AllScopes makes Sink.Fail apply to every scope of the source.
+// AllScopes tells Sink.Fail that the whole source is unreadable, not just one part such as a host.
 const AllScopes = ""

@@ -11,7 +11,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Errors with which a client rejects an update.
+// Errors with which a client rejects an update. An epoch is one leader's term. An incarnation is one
+// lifetime of the control plane's store; recreating or restoring the store starts a new one.
 var (
 	ErrOlderEpoch        = errors.New("the sender was replaced by a newer leader")
 	ErrEpochConflict     = errors.New("two leaders claim the same epoch")
@@ -44,9 +45,9 @@ func (m Marks) Last() view.Epoch {
 	return m[len(m)-1].Epoch
 }
 
-// ObserveEpoch checks and records the epoch that a leader announces. foreign is true if the
-// incarnation changed. An error wraps ErrOlderEpoch, ErrEpochConflict, ErrFormerIncarnation,
-// ErrUnauthenticated or ErrMalformed, and m is returned unchanged.
+// ObserveEpoch checks a leader's epoch e and returns m with it recorded. foreign is true if the
+// leader uses a different store than the last one, which requires an authenticated sender. An error
+// wraps one of this package's errors or viewdiff.ErrMalformed, and m is returned unchanged.
 func (m Marks) ObserveEpoch(e view.Epoch, authenticated bool) (next Marks, foreign bool, err error) {
 	if e.Incarnation == "" {
 		return m, false, fmt.Errorf("cannot accept a leader epoch without an incarnation: %w", viewdiff.ErrMalformed)
@@ -90,7 +91,7 @@ func (m Marks) Check(e view.Epoch, authenticated bool) (foreign bool, err error)
 	return foreign, nil
 }
 
-// Find returns the highest epoch and version accepted from the given store incarnation, or nil.
+// Find returns the highest leader epoch and version accepted from the store with that ID, or nil.
 func (m Marks) Find(incarnation string) *Mark {
 	for i := range m {
 		if m[i].Epoch.Incarnation == incarnation {
@@ -100,7 +101,7 @@ func (m Marks) Find(incarnation string) *Mark {
 	return nil
 }
 
-// With returns a copy of m that ends with mark, replacing any mark of the same incarnation.
+// With returns a copy of m with mark as its newest entry, replacing any entry for the same store.
 func (m Marks) With(mark Mark) Marks {
 	out := slices.DeleteFunc(slices.Clone(m), func(old Mark) bool {
 		return old.Epoch.Incarnation == mark.Epoch.Incarnation

@@ -5,8 +5,7 @@ import "time"
 // Reachable reports whether the host is connected and was seen recently enough to trust its reports.
 func (h HostState) Reachable() bool { return h.Connected && h.SinceLastSeen < UnreachableAfter }
 
-// UnreachableAfter is how long a host or gateway may send nothing before it is considered
-// unreachable.
+// UnreachableAfter is how long a host or gateway may be silent before it counts as unreachable.
 const UnreachableAfter = 5 * time.Second
 
 // Host is the stored record of a host.

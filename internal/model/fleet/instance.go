@@ -13,8 +13,8 @@ import (
 
 var ulidEncoding = base32.NewEncoding("0123456789ABCDEFGHJKMNPQRSTVWXYZ")
 
-// InstanceID returns the ID for a process in a slot: the given ULID with its last characters
-// replaced by a hash of the host, slot and revision UID. See [naming.SameSlot].
+// InstanceID returns the ID for a new process: ulid with its last characters replaced by a hash of
+// the other arguments. Restarts of one replica (slot) thus share a suffix; see [naming.SameSlot].
 func InstanceID(ulid, host, slot, revisionUID string) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", host, slot, revisionUID))
 	tag := ulidEncoding.EncodeToString(sum[:])[:naming.SlotTagLength]
@@ -31,7 +31,7 @@ const (
 	InstanceExited   InstanceState = "exited"
 )
 
-// Instance is one process in a slot, as its host last reported it.
+// Instance is one process of a service, as its host last reported it.
 type Instance struct {
 	ID          string        `json:"id"` // unique to this process
 	Slot        string        `json:"slot"`
@@ -56,13 +56,13 @@ type Instance struct {
 	// ExitStatus is shown as text: "exit status 3", "signal: killed", "unknown (adopted)".
 	ExitStatus string `json:"exitStatus,omitempty"`
 	Adopted    bool   `json:"adopted,omitempty"` // taken over from an earlier host process
-	// HostError is set if the host, rather than the release, caused the launch to fail.
+	// HostError is set if the launch failed because of the host rather than the deployed program.
 	HostError bool `json:"hostError,omitempty"`
 	// PreviousExit has the exit status and last log line of the slot's previous process, if that
 	// process failed.
 	PreviousExit string     `json:"previousExit,omitempty"`
 	SelfReport   SelfReport `json:"selfReport,omitzero"`
-	// UnavailableCredits counts the credits owned by gateways that are disconnected from the host,
-	// keyed by gateway name.
+	// UnavailableCredits is the capacity, in concurrent requests, held by each gateway that is
+	// disconnected from the host, keyed by gateway name.
 	UnavailableCredits map[string]int `json:"unavailableCredits,omitempty"`
 }

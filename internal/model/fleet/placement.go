@@ -27,8 +27,8 @@ type TokenVerifier func(token string) ([]byte, error)
 
 var instanceIDPattern = regexp.MustCompile(`^[0-9A-Z]{26}$`)
 
-// Placement returns the content of a token if it was issued to the authenticated host and the
-// instance ID belongs to its slot. A host therefore cannot use the ID of another host's instance.
+// Placement verifies a signed assignment token and returns its content. The token must have been
+// issued to host and must match the instance ID, so a host cannot claim another host's instance.
 func (verify TokenVerifier) Placement(token, host, instance string) (Placement, error) {
 	var p Placement
 	payload, err := verify(token)
@@ -66,5 +66,5 @@ func (verify TokenVerifier) Authorize(token string, i Instance) error {
 	return nil
 }
 
-// SlotID returns a slot's ID, in the form REVISION.INDEX.
+// SlotID returns the ID of a revision's numbered replica (a slot), in the form REVISION.INDEX.
 func SlotID(revision string, index int) string { return fmt.Sprintf("%s.%d", revision, index) }

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// SelfReport is the health that an instance reports about itself. It can lower the instance's
-// eligibility but never raise it. The zero value has no effect.
+// SelfReport is the health that an instance reports about itself. It can make the instance count as
+// less healthy, but never as more healthy. The zero value has no effect.
 type SelfReport struct {
 	Unready      bool               `json:"unready,omitempty"`
 	Draining     bool               `json:"draining,omitempty"`

@@ -9,15 +9,15 @@ const (
 	SlotTagLength    = 10
 )
 
-// SameSlot reports whether two instance IDs are equal, or belong to processes of the same slot and
-// revision. A client that picked one of them can accept a response from the other.
+// SameSlot reports whether two instance IDs are equal, or name restarts of the same replica (slot) of
+// a revision. A client that picked one of them can accept a response from the other.
 func SameSlot(a, b string) bool {
 	const tag = InstanceIDLength - SlotTagLength
 	return a == b || len(a) == InstanceIDLength && len(b) == InstanceIDLength && a[tag:] == b[tag:]
 }
 
-// IdentityMismatch reports whether the path of a SPIFFE ID has the form /service/SERVICE[/INSTANCE]
-// and names a different service or slot.
+// IdentityMismatch reports whether a SPIFFE ID's path, /service/SERVICE[/INSTANCE], names another
+// service or instance than expected. Restarts of the instance, and other forms of path, are accepted.
 func IdentityMismatch(path, service, instance string) bool {
 	parts := strings.Split(strings.TrimPrefix(path, "/"), "/")
 	if len(parts) < 2 || parts[0] != "service" {

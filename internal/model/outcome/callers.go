@@ -21,7 +21,7 @@ const (
 )
 
 const (
-	// MaxLabels limits the distinct labels tracked per dimension, for an instance or a service.
+	// MaxLabels limits how many caller zones, and caller revisions, an instance or service tracks.
 	MaxLabels = 8
 	// MaxLabelLength limits a zone or revision name, in bytes.
 	MaxLabelLength = 64
@@ -36,7 +36,7 @@ func labelLess(a, b Label) bool {
 	return x < y || x == y && a.Value() < b.Value()
 }
 
-// ParseLabel converts untrusted text to a label and reports whether it is valid.
+// ParseLabel converts an untrusted zone or revision name to a Label, and reports whether it is valid.
 func ParseLabel(text string) (n Label, ok bool) {
 	switch {
 	case text == "":
@@ -76,8 +76,8 @@ type CallerOutcomes struct {
 	Outcomes
 }
 
-// Breakdown groups by label an instance's results from failing reporters: those for which at least
-// half of the second's requests to the service failed.
+// Breakdown groups an instance's request results by caller zone or revision. It covers only clients
+// that saw at least half of their requests to the service fail in that second.
 //
 // Only the first [MaxLabels] labels in hash order get their own entry, and each such entry is
 // complete. The result therefore does not depend on the order of reports or on the relays that merged
@@ -114,8 +114,8 @@ func (ps *Breakdown) find(c Label) int {
 	return -1
 }
 
-// numLabels counts the entries that name a zone or revision, for comparison with MaxLabels. In a list
-// shorter than that limit, it saves a search by counting the unnamed entry too.
+// numLabels returns the number of entries to compare with MaxLabels. The entry for unnamed callers is
+// excluded only once the list has reached that length, which saves a search in shorter lists.
 func (ps *Breakdown) numLabels() int {
 	if len(*ps) < MaxLabels || ps.find(Label{}) < 0 {
 		return len(*ps)
@@ -123,7 +123,7 @@ func (ps *Breakdown) numLabels() int {
 	return len(*ps) - 1
 }
 
-// last returns the index of the label that sorts last.
+// last returns the index of the entry to evict first, whose label is last in hash order, or -1.
 func (ps *Breakdown) last() (at int) {
 	at = -1
 	for i := range *ps {
@@ -147,7 +147,7 @@ func Total(row Outcomes, breakdown *[Dimensions]Breakdown) Outcomes {
 type Tally struct {
 	Caller             Label
 	Results, Failed    uint64
-	Reporters, Failing Sketch // Failing: reporters with at least 50% errors
+	Reporters, Failing Sketch // all clients, and those with at least 50% errors
 }
 
 func (t *Tally) Add(o *Tally) {
@@ -155,9 +155,9 @@ func (t *Tally) Add(o *Tally) {
 	t.Reporters, t.Failing = t.Reporters|o.Reporters, t.Failing|o.Failing
 }
 
-// FindOrInsert returns the index in all of the entry with label c, adding one from create if needed.
-// name returns an entry's label. Only the first [MaxLabels] labels in hash order are kept. overflow
-// reports that a label was dropped; the index is -1 if that label is c.
+// FindOrInsert returns the index of the entry in *all for which name returns c, adding create() if
+// there is none. The list keeps only the [MaxLabels] labels with the lowest hashes. overflow is true
+// if a label had to be dropped, and the index is -1 if the dropped label is c itself.
 func FindOrInsert[T any](all *[]T, c Label, name func(T) Label, create func() T) (at int, overflow bool) {
 	if at = slices.IndexFunc(*all, func(x T) bool { return name(x) == c }); at >= 0 {
 		return at, false

@@ -44,7 +44,7 @@ type Group struct {
 	Revision           bool // Caller names a revision rather than a zone
 	Caller             int  // 1-based index into MergedBatch.Callers
 	Results, Failed    uint64
-	Reporters, Failing Sketch // Failing: reporters with at least 50% errors
+	Reporters, Failing Sketch // all clients, and those with at least 50% errors
 }
 
 // MergedBatch is what a relay sends each second: the sum of its clients' request results.
@@ -52,16 +52,16 @@ type MergedBatch struct {
 	Number  uint64   // increases on a stream; set by the sender
 	Rows    []Merged // in order of first report
 	Groups  []Group  // sorted by service
-	Callers []string // labels that parts and groups refer to
+	Callers []string // zone and revision names, which Rows and Groups refer to by index
 	Reports int      // number of reports merged
 }
 
 // MaxCallers limits the zone and revision names in a [MergedBatch]. Further names are omitted.
 const MaxCallers = 10_000
 
-// Merger combines reports at a relay by the same rules as the server, so that the totals do not
-// depend on the path. Its memory use is proportional to the number of instances. It is not safe for
-// concurrent use.
+// Merger sums the request results that clients report to a relay. It uses the server's rules, so that
+// totals are the same with or without a relay. Its memory use is proportional to the number of
+// instances. It is not safe for concurrent use.
 type Merger struct {
 	// Service returns an instance's service according to the relay's cached views.
 	Service func(instance string) (service string, known bool)
@@ -83,7 +83,7 @@ type Merger struct {
 type pendingRow struct {
 	Merged
 	stats Accumulator
-	parts [Dimensions]Breakdown // results of failing reporters, by zone and by revision
+	parts [Dimensions]Breakdown // results from clients whose requests mostly failed
 	pass  uint64                // last pass over a report that included the instance
 }
 
@@ -128,7 +128,8 @@ func (m *Merger) Add(t *Stream, number uint64, rows []Observation) {
 	}
 }
 
-// row converts s and looks up its service. ok is false for invalid counts or an unknown instance.
+// row converts a client's request counts for one instance to a Row, and looks up the instance's
+// service. ok is false if the counts are invalid or the instance is unknown.
 func (m *Merger) row(s *Observation) (service string, row Row, ok bool) {
 	row = Row{OK: s.OK, Failed: s.Failed, Refused: s.Refused, Unanswered: s.Unanswered, Timing: s.Timing}
 	service, ok = m.Service(s.Instance)
@@ -142,8 +143,8 @@ func (m *Merger) discardReason(row *Row) Reason {
 	return OutOfRange
 }
 
-// firstInPass detects duplicate rows: it returns true only the first time an instance is seen in the
-// scan of a report numbered pass. It also creates the instance's entry in m.rows if needed.
+// firstInPass reports whether this is the instance's first row in the current scan of a client's
+// report. pass is that scan's unique number. It creates the instance's entry in m.rows if needed.
 func (m *Merger) firstInPass(instance string, pass uint64) bool {
 	x := m.rows[instance]
 	if x == nil {
@@ -156,8 +157,8 @@ func (m *Merger) firstInPass(instance string, pass uint64) bool {
 	return first
 }
 
-// add merges a reporter's results for one instance. all is its total across the service, and
-// shared is true if other streams use its identity and therefore share its limit.
+// add merges row, the request results of client t for one instance. all is the client's total for the
+// whole service. shared means that other streams use t's identity and share its per-second limit.
 func (m *Merger) add(t *Stream, shared bool, instance string, all Counts, row Row) {
 	n, failed := row.Capped()
 	if n == 0 {
@@ -235,7 +236,8 @@ func (m *Merger) Seal() MergedBatch {
 	return out
 }
 
-// labelIndex returns the 1-based index of c in Callers, adding it if there is space, or 0.
+// labelIndex returns the 1-based index of the zone or revision name c in s.Callers, adding it if
+// needed. It returns 0 if c is empty or does not fit. indexes caches the names already added.
 func (s *MergedBatch) labelIndex(c Label, indexes map[Label]int) int {
 	at, known := indexes[c]
 	if !known && c != (Label{}) && len(s.Callers) < MaxCallers {

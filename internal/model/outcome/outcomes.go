@@ -23,8 +23,8 @@ type Outcomes struct {
 	Failing,
 	// Refused contains the reporters whose connection was refused.
 	Refused Sketch
-	// PeerResults and PeerFailed count results at the service's other instances since this
-	// instance's previous results. They are set when the row is sealed.
+	// PeerResults and PeerFailed count results at the service's other instances since this instance's
+	// previous results. They are set when the second ends.
 	PeerResults, PeerFailed uint32
 	// Sources names the reporters of the failures.
 	Sources Sources
@@ -44,9 +44,9 @@ func (x Outcomes) Sample() Sample {
 	return Sample{uint64(x.OK) + uint64(x.Failed), uint64(x.Failed), uint64(x.Compared), x.Expected}
 }
 
-// Limits on one reporter's batch.
+// Limits on the request results that one client reports.
 const (
-	// Cap is the number of results that count per reporter, instance and second.
+	// Cap is the most results that count from one client, per instance and second.
 	Cap = 20
 	// MaxCount is the largest plausible count in a row.
 	MaxCount = 1 << 20

@@ -10,14 +10,15 @@ import (
 // such as the processes of one service. Those streams share one limit on results; see [Quota].
 type Identities map[uint64]identityState // keyed by identity hash
 
-// identityState records which stream last reported under an identity. Ticks are seconds.
+// identityState records which stream last reported request results under a client identity.
 type identityState struct {
 	stream *Stream // most recent stream
-	at     int64   // tick of its last report
-	shared int64   // last tick with reports from several streams, or 0
+	at     int64   // second of its last report
+	shared int64   // last second in which several streams used the identity, or 0
 }
 
-// Shared records a report on t, and reports whether other streams recently used the same identity.
+// Shared records that stream t sent a report at second now. It reports whether another stream has
+// recently used the same client identity.
 func (s Identities) Shared(t *Stream, now int64) bool {
 	x := s[t.hash]
 	if x.stream != nil && x.stream != t && now-x.at <= 1 {
@@ -77,7 +78,7 @@ func (v *Quota) Scale(x Outcomes, now int64) Outcomes {
 	return x
 }
 
-// rotate advances the usage counters to the second now.
+// rotate starts counting for the second now, keeping the preceding second's counts in prev.
 func (v *Quota) rotate(now int64) {
 	if v.tick == now {
 		return

@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// Sample counts requests to one instance. Compared counts those whose reporter also called other
-// instances, and Expected is the failures predicted from those instances, in thousandths.
+// Sample counts requests to one instance. Compared counts the requests from clients that also called
+// other instances. Expected is how many of those would have failed at the other instances' failure
+// rate, multiplied by 1000.
 type Sample struct{ Results, Failed, Compared, Expected uint64 }
 
 func (s Sample) Plus(o Sample) Sample {
@@ -41,7 +42,7 @@ const MaxSources = 8
 // shared and must not be modified.
 type Sources []Source
 
-// Merge returns the sum of two lists.
+// Merge returns both lists combined, summing each client's counts and keeping the top [MaxSources].
 func (ss Sources) Merge(more Sources) Sources {
 	if len(more) == 0 {
 		return ss

@@ -13,7 +13,7 @@ type Stats struct {
 	Timing
 }
 
-// Timing holds the durations of a set of attempts.
+// Timing holds the durations of a set of request attempts.
 type Timing struct {
 	BusyMicros uint64    // total duration, whatever the result
 	Latency    Histogram // time to first byte of successful attempts
@@ -24,8 +24,8 @@ type Histogram []uint64
 
 const buckets = 32 // number of latency histogram buckets
 
-// bounds holds the upper bound of each bucket, from 0.5 ms to 23 s. The last bucket also holds all
-// longer durations. The bounds are part of the wire and segment formats.
+// bounds holds the upper bound of each latency bucket, from 0.5 ms to 23 s. The last bucket also
+// holds all longer durations. The bounds are part of the wire and storage formats.
 var bounds = func() (b [buckets]time.Duration) {
 	for i := range b {
 		b[i] = [2]time.Duration{500_000, 707_107}[i%2] << (i / 2)

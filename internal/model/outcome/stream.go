@@ -49,7 +49,7 @@ type batchLimiter struct {
 // two reporting intervals that arrive in the same second, each split into two batches.
 const MaxBatches = 4
 
-// allow counts a batch and reports whether it is within the limit.
+// allow counts a batch received in the second tick, and reports whether it is within [MaxBatches].
 func (b *batchLimiter) allow(tick int64) bool {
 	if b.tick != tick {
 		*b = batchLimiter{tick: tick}
@@ -58,8 +58,7 @@ func (b *batchLimiter) allow(tick int64) bool {
 	return b.count <= MaxBatches
 }
 
-// reporterHash hashes a client identity with FNV-1a, so that all machines give it the same Sketch
-// bit.
+// reporterHash hashes a client identity with FNV-1a, so that the result is the same on all machines.
 func reporterHash(identity string) uint64 {
 	const prime = 1099511628211
 	h := uint64(14695981039346656037)
@@ -69,9 +68,10 @@ func reporterHash(identity string) uint64 {
 	return h ^ h>>32 // the sketch reads the low bits
 }
 
-// Compare returns the Outcomes of n requests to one instance, comparing their failure rate with the
-// reporter's rate at other instances. all is its total for the service, including this instance, in
-// the same second: against earlier seconds, a shared fault would make every instance an outlier.
+// Compare returns the Outcomes of a client's n requests to one instance, judged against its failure
+// rate at other instances. refused means that a connection was refused. all is the client's total for
+// the service, including these requests. It must cover the same second, or a fault that hits every
+// instance would make each look worse than the rest.
 func (t *Stream) Compare(all Counts, n, failed uint32, refused bool) (x Outcomes) {
 	reporter := t.hash
 	x.OK, x.Failed, x.Reporters = n-failed, failed, x.Reporters.With(reporter)
@@ -109,7 +109,7 @@ func (t *Stream) Record(row *Outcomes, breakdown *[Dimensions]Breakdown, all Cou
 	}
 }
 
-// Tally returns the reporter's totals for a service, labeled with its zone or revision.
+// Tally labels f, the client's request totals for a service, with its zone or revision, as k selects.
 func (t *Stream) Tally(k Dimension, f Counts) Tally {
 	out := Tally{Caller: t.from.labels[k], Results: f.Results, Failed: f.Failed, Reporters: Sketch(0).With(t.hash)}
 	if f.mostlyFailed() {

@@ -3,7 +3,8 @@ package outcome
 // MaxMergedRows limits the rows in a relay's batch. A larger batch is rejected entirely.
 const MaxMergedRows = 100_000
 
-// SumsTo reports whether the partition is empty or adds up to x both by zone and by revision.
+// SumsTo reports whether the per-zone and per-revision request counts, each together with a.Healthy,
+// add up to the instance's total x. An empty partition always passes.
 func (a *Partition) SumsTo(x *Outcomes) bool {
 	if len(a.Zones)+len(a.Revisions) == 0 {
 		return true

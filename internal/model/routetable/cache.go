@@ -13,11 +13,11 @@ import (
 // Cache is a client's route state: the table received, the table being served, and the reasons for
 // any difference. It is immutable, and a nil Cache is empty.
 //
-//   - Within an incarnation, versions and epochs never decrease.
-//   - Another incarnation is accepted only as a full table over an authenticated stream.
-//   - Only a tombstone removes a route. A route that is merely absent is served as an orphan.
+//   - For one control-plane store, versions and epochs never decrease.
+//   - A recreated or restored store must send a full table over an authenticated stream.
+//   - Only an explicit deletion removes a route. One that is merely absent (an orphan) stays served.
 //   - If a route is rejected, its predecessor is served and the rest of the table is applied.
-//   - Orphans and predecessors lose the host names that another service now claims.
+//   - Routes kept in these two ways lose the host names that another service now claims.
 type Cache struct {
 	received *Table
 	serving  *Table
@@ -49,7 +49,7 @@ func (c *Cache) Epoch() view.Epoch {
 	return c.highWaterMarks().Last()
 }
 
-// EpochOf returns the highest leader epoch accepted from the given store incarnation, or zero.
+// EpochOf returns the highest leader epoch accepted from the store with the given ID, or zero.
 func (c *Cache) EpochOf(incarnation string) view.Epoch {
 	if m := c.mark(incarnation); m != nil {
 		return m.Epoch
@@ -65,7 +65,7 @@ func (c *Cache) Orphaned() []string {
 	return slices.Sorted(maps.Keys(c.orphaned))
 }
 
-// ReasonOrphaned prefixes the report of a cached route that is missing from the received table.
+// ReasonOrphaned starts the message for a route that is still served although the table omits it.
 const ReasonOrphaned = "orphaned: "
 
 // NackReasons returns, by service, why the served route differs from the received table: it was
@@ -89,15 +89,14 @@ func (c *Cache) highWaterMarks() fence.Marks {
 	return c.marks
 }
 
-// mark returns the highest epoch and version accepted from a store incarnation, or nil.
+// mark returns the highest leader epoch and table version accepted from the given store, or nil.
 func (c *Cache) mark(incarnation string) *fence.Mark { return c.highWaterMarks().Find(incarnation) }
 
 // ApplyOptions controls which updates a Cache accepts.
 type ApplyOptions struct {
 	// Authenticated is true if the sender was verified to be the control plane.
 	Authenticated bool
-	// Validate, if set, returns an error for a route that cannot be served. It is not called for
-	// tombstones.
+	// Validate, if set, returns an error for a route that cannot be served. Deletions skip it.
 	Validate func(Route) error
 }
 

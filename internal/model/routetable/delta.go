@@ -15,7 +15,7 @@ type Delta struct {
 	To   view.Version
 	// Epoch is the sender's epoch.
 	Epoch view.Epoch
-	// Changed includes tombstones.
+	// Changed lists new and modified routes, including deletion markers (tombstones).
 	Changed []Route
 	// Dropped lists the services whose tombstones every known gateway has persisted.
 	Dropped []string
@@ -53,9 +53,9 @@ func (t *Table) Apply(d Delta) (*Table, error) {
 	return b.build(d.To, d.Epoch), nil
 }
 
-// Delta returns the routes and tombstones written after base. known reports whether this control
-// plane published base. The result is a full table if base is unknown, zero, from another
-// incarnation, newer than t or below t.Floor.
+// Delta returns the changes that bring a client from version base up to t. known says whether this
+// control plane published base. The result is the full table if base is unknown, zero, from another
+// store, newer than t, or older than the retained history (t.Floor).
 func (t *Table) Delta(base view.Version, known bool) Delta {
 	order := base.Compare(t.Version)
 	if !known || base.IsZero() || order == view.Incomparable || order == view.Newer ||
@@ -80,7 +80,7 @@ func (t *Table) FullDelta() Delta {
 }
 
 // DeltaFrom returns the exact delta from old to t, including dropped services. It returns a full
-// table if old is nil or from another incarnation.
+// table if old is nil or comes from a different store, for example from before a restore.
 func (t *Table) DeltaFrom(old *Table) Delta {
 	if old == nil || old.Version.IsZero() || old.Version.Compare(t.Version) == view.Incomparable {
 		return t.FullDelta()

@@ -47,8 +47,7 @@ func DigestOf(r Route) viewdiff.Digest {
 // Route is one service's entry in the route table.
 type Route struct {
 	Service string `json:"service"`
-	// Sequence is the store sequence of the commit that wrote the route. It increases with every
-	// change.
+	// Sequence is the number of the store commit that wrote the route. It grows with every change.
 	Sequence uint64 `json:"sequence"`
 	// Deleted marks the tombstone of a deleted service.
 	Deleted bool `json:"deleted,omitempty"`
@@ -58,7 +57,7 @@ type Route struct {
 	// by tag. Without splits, requests receive a 503.
 	Splits []Split `json:"splits,omitempty"`
 	Limits Limits  `json:"limits"`
-	// Revoked lists the slots of the routed revisions that must no longer receive requests.
+	// Revoked lists the replicas (slots) that must no longer receive requests.
 	Revoked      []SlotRange    `json:"revoked,omitempty"`
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
@@ -68,7 +67,7 @@ type Split struct {
 	Revision string `json:"revision"`
 	// Percent is 0 to 100. A split with 0 is reachable only by tag.
 	Percent int `json:"percent"`
-	// Group is the request group (queue) that the requests wait in.
+	// Group names the gateway queue that the requests wait in.
 	Group string `json:"group"`
 	// Allowed lists the revisions whose instances may serve the group. It is never empty.
 	Allowed []string `json:"allowed"`
@@ -99,7 +98,7 @@ type Limits struct {
 	MaxWaiting int `json:"maxWaiting,omitempty"`
 	// FirstByte limits the time to the first response byte, including queueing. The default is 60s.
 	FirstByte time.Duration `json:"firstByte,omitempty"`
-	// Drain is how long requests dispatched before a handover may continue. The default is 30s.
+	// Drain is how long requests in flight may continue after a revision switch. The default is 30s.
 	Drain time.Duration `json:"drain,omitempty"`
 	// Idempotent declares all of the service's requests safe to retry.
 	Idempotent   bool           `json:"idempotent,omitempty"`
@@ -121,7 +120,7 @@ func (r Route) Shares() (shares []view.Share) {
 	return shares
 }
 
-// SlotRange is the slots of a revision with Start <= index < End.
+// SlotRange selects a revision's numbered replicas (slots) with Start <= index < End.
 type SlotRange struct {
 	Revision     string         `json:"revision"`
 	Start        int            `json:"start"`
@@ -139,7 +138,8 @@ func SlotIndex(revision, slot string) (index int, ok bool) {
 	return index, err == nil
 }
 
-// Revokes reports whether the slot was taken away from its host.
+// Revokes reports whether the route forbids requests to a replica (slot) because the control plane
+// has cancelled its assignment to a host.
 func (r Route) Revokes(slot string) bool {
 	return slices.ContainsFunc(r.Revoked, func(s SlotRange) bool {
 		index, ok := SlotIndex(s.Revision, slot)

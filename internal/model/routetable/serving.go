@@ -43,13 +43,14 @@ func validateRoute(r Route, validate func(Route) error) error {
 	return validate(r)
 }
 
-// pruneRejections clears the rejections of services that are not in the received table.
+// pruneRejections forgets the route validation errors of services that are not in the received table.
 func (s *servingBuilder) pruneRejections(received *Table) {
 	maps.DeleteFunc(s.rejected, func(service string, _ string) bool { return received.entry(service) == nil })
 }
 
-// dropOrOrphan handles the services in gone, which the received table no longer lists. It drops the
-// deleted ones, keeps serving the others as of table last, and returns those newly kept.
+// dropOrOrphan handles the services in gone, which the previous table (last) listed but the new one
+// does not. Explicitly deleted services are dropped. The others become orphans, whose old routes stay
+// in use. It returns the new orphans, sorted.
 func (s *servingBuilder) dropOrOrphan(gone []string, last *Table) []string {
 	var orphans []string
 	for _, service := range gone {
@@ -98,7 +99,8 @@ func (s *servingBuilder) releaseClaimedHosts(changed []Route) {
 	}
 }
 
-// removeHosts removes from a service's route the host names that claimed maps to another service.
+// removeHosts strips from a service's route the host names that now belong to another service.
+// claimed maps each host name to its owner.
 func (s *servingBuilder) removeHosts(service string, claimed map[string]string) {
 	existing := s.t.entry(service)
 	if existing == nil {

@@ -14,14 +14,15 @@ type Snapshot struct {
 	// Routes holds the routes as received.
 	Routes   []Route         `json:"routes"`
 	Retained []RetainedRoute `json:"retained,omitempty"`
-	// Marks holds the high-water marks, most recently seen last.
+	// Marks has the highest leader epoch and version accepted from each store, most recent last.
 	Marks []fence.Mark `json:"marks"`
 }
 
 // RetainedRoute is an earlier route that is served in place of a rejected or missing one.
 type RetainedRoute struct {
 	Route Route `json:"route"`
-	// Orphaned is the last version that listed the route, or zero if its successor was rejected.
+	// Orphaned is the last table version that listed a now missing route. It is zero if the route is
+	// kept because its replacement was invalid.
 	Orphaned view.Version `json:"orphaned,omitzero"`
 }
 
@@ -48,8 +49,7 @@ func (c *Cache) Snapshot() Snapshot {
 	return s
 }
 
-// Restore rebuilds a Cache from s. It validates every route again and does not serve those that now
-// fail.
+// Restore rebuilds a Cache from s. Routes that no longer pass validation are not served.
 func Restore(s Snapshot, validate func(Route) error) *Cache {
 	c := &Cache{marks: s.Marks}
 	if s.Version.IsZero() {

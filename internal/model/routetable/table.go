@@ -17,8 +17,8 @@ type Table struct {
 	// Epoch identifies the sending leader. Its nonce distinguishes leaders with the same number.
 	Epoch  view.Epoch
 	Digest viewdiff.Digest
-	// Floor is the counter below which tombstones may have been dropped, so that a delta from an older
-	// base could miss a deletion. It is zero if none were dropped.
+	// Floor is the oldest version counter from which a delta can be built, because records of earlier
+	// deletions may have been discarded. It is zero if none were.
 	Floor uint64
 
 	shards [shardCount]*shard // nil if empty

@@ -6,7 +6,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// OutageReport counts the calls that a client made while it could not reach any view server.
+// OutageReport counts the calls that a client made while it was cut off from endpoint updates.
 type OutageReport struct {
 	Duration                  time.Duration
 	Calls, Failed, Unroutable uint64
@@ -20,7 +20,7 @@ type Router struct {
 	// Serving and Persisted are the versions of a gateway's active and on-disk route tables, or zero if
 	// unknown.
 	Serving, Persisted view.Version
-	// View is the last acknowledged version, or zero.
+	// View is the version of the service's endpoint list that it last acknowledged, or zero.
 	View      view.Version
 	Connected bool
 	// SinceLastSeen is zero for a disconnected router that this leader has never seen.
@@ -42,7 +42,7 @@ type Router struct {
 // Status is a snapshot of the gateways and callers that may route one service's requests.
 type Status struct {
 	Service string
-	// Published is the latest view version, or zero.
+	// Published is the latest version of the service's endpoint list, or zero.
 	Published view.Version
 	Routers   []Router
 	// Callers counts all connected callers, and Omitted those not listed in Routers.

@@ -24,8 +24,8 @@ const MaxExtension = 240 * time.Second
 // MaxNames limits the length of StaleCallers.Names.
 const MaxNames = 5
 
-// StaleCallers describes the callers whose cached views still let them pick an instance. The zero
-// value means that there are none.
+// StaleCallers describes the clients that may still send requests to an instance, because their
+// cached endpoint lists (views) include it. The zero value means that there are none.
 type StaleCallers struct {
 	// Reason is set if the callers cannot be counted, because the current view still lists the instance
 	// or is unknown.
@@ -41,10 +41,10 @@ type StaleCallers struct {
 	Extended bool
 }
 
-// Empty reports whether no caller can still pick the instance.
+// Empty reports whether it is known that no client can still send requests to the instance.
 func (p StaleCallers) Empty() bool { return p.Reason == "" && p.Callers == 0 }
 
-// Add counts n callers. It calls name only while there are fewer than MaxNames names.
+// Add counts n more callers. If Names is not full, it appends name() to describe them.
 func (p *StaleCallers) Add(n int, name func() string) {
 	if n <= 0 {
 		return
@@ -72,15 +72,15 @@ func (p StaleCallers) Text() string {
 	return fmt.Sprintf("%d callers (%s)", p.Callers, names)
 }
 
-// Published is a view and its publication time on the publisher's clock.
+// Published is a service's endpoint list and when it was published, by the publisher's clock.
 type Published struct {
 	View *view.Service
 	At   time.Duration
 }
 
-// FirstViewWithout returns the view since which none of the instances has been eligible for traffic.
-// newestFirst must have no gaps; views older than its last are assumed to list the instances. ok is
-// false if there are no views or the newest still sends traffic to one of the instances.
+// FirstViewWithout finds when the instances stopped receiving traffic. It returns the earliest view
+// (endpoint list) such that neither it nor any later one routes to them. newestFirst is the history,
+// without gaps; anything older is assumed to route to them. ok is false if there is no such view.
 func FirstViewWithout(newestFirst iter.Seq[Published], instances []string) (since Published, ok bool) {
 	for p := range newestFirst {
 		if anyInRotation(p.View, instances) {

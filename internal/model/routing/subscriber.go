@@ -7,8 +7,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Describe returns display text for the subscriber's status, and for when the control plane will stop
-// waiting for it. until is empty if there is no wait.
+// Describe returns two texts for display: the subscriber's status, and the condition on which
+// rollouts will stop waiting for it to catch up. until is empty if they are not waiting.
 func (s Subscription) Describe() (status, until string) {
 	if s.DeniedFor > 0 {
 		return s.describeDenied(), ""
@@ -52,7 +52,7 @@ func (s Subscription) describeDenied() string {
 	return status + "; does not delay stopping instances"
 }
 
-// Subscription is the last reported state of one subscriber to a service's view.
+// Subscription is the last reported state of one client that watches a service's endpoints (view).
 type Subscription struct {
 	Role, Name string
 	// Via is the relay that it subscribes through, or empty for this server.
@@ -79,7 +79,7 @@ type Subscription struct {
 	Outage *OutageReport
 }
 
-// Subscriptions summarizes a service's subscribers and their view versions.
+// Subscriptions summarizes the clients that watch a service's endpoints, and how current they are.
 type Subscriptions struct {
 	Service   string
 	Published view.Version // zero if there is no view
@@ -110,7 +110,7 @@ type Subscriber struct {
 	Role, Name, Session, Library string
 	Connected                    bool
 	SinceLastSeen                time.Duration
-	// Views counts its cached views, and Behind the outdated ones.
+	// Views counts its cached endpoint lists, one per service, and Behind the outdated ones.
 	Views, Behind int
 	// Outage is the report sent on reconnecting, or nil.
 	Outage *OutageReport
@@ -144,7 +144,7 @@ type GatewayState struct {
 	Orphaned []string
 	// PersistError is set if the gateway cannot write its table to disk.
 	PersistError string
-	// ConnectedHosts lists the hosts with an open credit stream, as last reported.
+	// ConnectedHosts lists the hosts that are connected to the gateway, as last reported.
 	ConnectedHosts []string
 	// Waiting counts queued requests by service, as last reported.
 	Waiting map[string]int

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// MinBatchWindow and MaxBatchWindow bound how long deferred changes are batched.
+	// MinBatchWindow and MaxBatchWindow bound how long non-urgent endpoint changes are batched.
 	MinBatchWindow = time.Second
 	MaxBatchWindow = 25 * time.Second
 	// maxSendDelay is the scheduling delay above which the publisher is saturated.
@@ -20,7 +20,7 @@ const (
 	recoveryTicks = 3
 )
 
-// Load describes the publisher's load in the last second.
+// Load describes how busy the publisher of endpoint updates was in the last second.
 type Load struct {
 	TickDuration time.Duration // time taken by the last evaluation cycle
 	// SendDelay is the p90 of the time that ready senders waited to be scheduled.
@@ -53,7 +53,8 @@ type Pacer struct {
 	episodes         uint64        // periods of overload so far
 }
 
-// Step lengthens the batch window under overload and shortens it after. Call it once per second.
+// Step doubles the batching delay if l shows overload, and halves it again after a few calm seconds.
+// Call it once per second.
 func (p *Pacer) Step(l Load) {
 	reason := l.SaturationReason()
 	switch {
@@ -101,9 +102,9 @@ func (d *Deferred) Add(service string, now time.Duration) {
 // Done records that service has no pending changes.
 func (d *Deferred) Done(service string) { delete(d.since, service) }
 
-// Due reports whether the service's changes must be published now to stay within window, assuming one
-// call per MinBatchWindow. Services are spread over the second half of an extended window to avoid
-// bursts.
+// Due reports whether the service's pending changes must be published now, so that they wait no
+// longer than window. It must be called every MinBatchWindow. For a longer window, each service gets
+// its own deadline between window/2 and window, so that they are not all published at once.
 func (d *Deferred) Due(service string, now, window time.Duration) bool {
 	since, pending := d.since[service]
 	if !pending {

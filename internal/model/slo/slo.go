@@ -19,7 +19,7 @@ type Kind int
 
 const (
 	Withdrawal Kind = iota // moves traffic away from failing endpoints
-	Removal                // removes endpoints by plan
+	Removal                // removes endpoints on purpose, as in a deploy
 	Addition               // any other change
 	numKinds
 )
@@ -29,7 +29,7 @@ func Kinds() []Kind { return []Kind{Withdrawal, Removal, Addition} }
 
 func (k Kind) String() string { return [...]string{"withdrawal", "removal", "addition"}[k] }
 
-// matches reports whether a change with flags n is measured under k.
+// matches reports whether an endpoint change with flags n counts toward the latency of kind k.
 func (k Kind) matches(n viewdiff.ChangeKind) bool {
 	switch k {
 	case Withdrawal:
@@ -47,8 +47,8 @@ type Objective struct {
 	Within   time.Duration
 }
 
-// Objectives returns the objectives that apply to every service. Planned removals have none, because
-// stopping an instance waits for their propagation.
+// Objectives returns the targets for how fast endpoint changes must reach clients. Intentional
+// removals have no target, because stopping an instance already waits for clients to learn of it.
 func Objectives() []Objective { return objectives[:] }
 
 var objectives = [...]Objective{

@@ -40,7 +40,7 @@ type publication struct {
 	finalized       bool                 // included in Tracker.past
 }
 
-// sums counts, per latency objective, the acknowledgements that were due and those that met it.
+// sums counts, per latency objective, the acknowledgements received or overdue, and those on time.
 type sums struct{ due, inTime [len(objectives)]int }
 
 // Publish records a version and the number of acknowledgements expected for it.
@@ -59,9 +59,9 @@ func (t *Tracker) Acknowledge(after, to Number, callers int, now time.Duration) 
 	}
 }
 
-// AcknowledgeTotals records the progress of a group that reports only totals, such as a relay's
-// callers. before and now return how many callers had reached a version in the previous and the
-// current report. left is the number of callers that departed.
+// AcknowledgeTotals records acknowledgements from clients that are reported only as counts, such as
+// those behind a relay. now(v) is how many have reached version v, and before(v) is that count in the
+// previous report. left is how many have departed since, and at is the current time.
 func (t *Tracker) AcknowledgeTotals(before, now func(Number) int, left int, at time.Duration) {
 	for i := range t.publications {
 		p := &t.publications[i]
@@ -94,10 +94,11 @@ func (p *publication) acknowledge(callers int, now time.Duration, latency *[numK
 	}
 }
 
-// Leave stops expecting one departed caller to acknowledge the versions after the given one.
+// Leave records that a client departed at version after, so it will not acknowledge newer versions.
 func (t *Tracker) Leave(after Number) { t.leave(t.indexAfter(after), 1) }
 
-// LeaveAll stops expecting a number of departed callers to acknowledge versions newer than after.
+// LeaveAll records that the given number of clients departed at version after, and so will not
+// acknowledge newer versions.
 func (t *Tracker) LeaveAll(after Number, callers int) { t.leave(t.indexAfter(after), callers) }
 
 // leave stops expecting a number of departed callers to acknowledge t.publications[from:].
@@ -118,8 +119,8 @@ func (t *Tracker) indexAfter(after Number) int {
 	return i
 }
 
-// StaleSince returns when a subscriber at version after became outdated: the publication time of the
-// next tracked version. behind is false if there is no newer version.
+// StaleSince returns when the given version became outdated, which is when the next tracked version
+// was published. behind is false if there is no newer version.
 func (t *Tracker) StaleSince(after Number) (at time.Duration, behind bool) {
 	if i := t.indexAfter(after); i < len(t.publications) {
 		return t.publications[i].at, true
@@ -147,7 +148,7 @@ type Compliance struct {
 // Missed reports whether the objective was violated.
 func (s Compliance) Missed() bool { return float64(s.InTime) < s.Fraction*float64(s.Due) }
 
-// Evaluate returns the compliance with each objective.
+// Evaluate returns, for each latency objective, how many recent acknowledgements met its deadline.
 func (t *Tracker) Evaluate(now time.Duration) []Compliance {
 	if now-t.rotatedAt >= Window {
 		t.past[1], t.past[0], t.rotatedAt = t.past[0], sums{}, now
@@ -182,7 +183,8 @@ func (t *Tracker) finalize(p *publication, now time.Duration) {
 	}
 }
 
-// add counts the due and the timely acknowledgements of p toward each objective that applies.
+// add adds the acknowledgements of one published version to the totals of each latency objective that
+// applies to it. Missing acknowledgements count as due once the deadline has passed.
 func (s *sums) add(p *publication, now time.Duration) {
 	for i, objective := range objectives {
 		if !objective.Kind.matches(p.kind) {
@@ -196,14 +198,14 @@ func (s *sums) add(p *publication, now time.Duration) {
 	}
 }
 
-// Report summarizes the propagation latency of a service's view.
+// Report summarizes how quickly changes to a service's endpoints reach its clients.
 type Report struct {
 	Service string
 	// Published is the latest version, or zero.
 	Published view.Version
 	// Callers counts the callers connected directly or through a relay.
 	Callers int
-	// Disconnected counts subscribers that are awaited to reconnect, for at most ExpectedWithin.
+	// Disconnected counts subscribers expected to reconnect, and ExpectedWithin limits that wait.
 	Disconnected   int
 	ExpectedWithin time.Duration
 	// Latency is indexed by [Kind] and covers the current leadership term.

@@ -16,7 +16,7 @@ var (
 	ErrMalformed = errors.New("malformed update")
 )
 
-// Change updates a service's view from one version to another.
+// Change updates a service's view (its endpoints and routing settings) from one version to another.
 type Change struct {
 	Service              string
 	Base, To             view.Version // Base is zero in a full update
@@ -34,9 +34,9 @@ type Change struct {
 // Full reports whether the change replaces the whole view.
 func (c *Change) Full() bool { return c.Base.IsZero() }
 
-// NewChange returns the change from old to s, or a full update if old is nil or from another
-// incarnation. If the change coalesces several versions, history holds their removals, oldest
-// first.
+// NewChange returns the update that turns view old into s. It is a full update if old is nil or from
+// a different store. history lists the endpoint removals of any versions in between, oldest first, so
+// that their reasons are included.
 func NewChange(old, s *view.Service, history ...view.Removal) Change {
 	c := Change{
 		Service: s.Name, To: s.Version, Epoch: s.Epoch, Deleted: s.Deleted, Empty: s.Empty,

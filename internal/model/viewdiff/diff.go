@@ -30,7 +30,8 @@ func Between(from, to *view.Service) Diff {
 	return d
 }
 
-// BetweenAt is Between for views with the same endpoints that differ only at the given indexes.
+// BetweenAt is a faster [Between] for views that list the same endpoint IDs in the same order. It
+// compares only the endpoints at the given indexes.
 func BetweenAt(from, to *view.Service, indexes []int32) Diff {
 	d := Diff{from: from, to: to}
 	for _, i := range indexes {

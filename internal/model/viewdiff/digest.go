@@ -48,8 +48,7 @@ func (d Digest) String() string      { return hex.EncodeToString(d.Bytes()) }
 func (d Digest) Add(o Digest) Digest { return Digest{d[0] + o[0], d[1] + o[1]} }
 func (d Digest) Sub(o Digest) Digest { return Digest{d[0] - o[0], d[1] - o[1]} }
 
-// DigestOf returns the digest of a view's content: everything except Version, Epoch, Shed and
-// Removed.
+// DigestOf hashes a view's content, which is every field except Version, Epoch, Shed and Removed.
 func DigestOf(s *view.Service) Digest {
 	if s.Sum != (Digest{}) {
 		return s.Sum
@@ -61,7 +60,8 @@ func DigestOf(s *view.Service) Digest {
 	return d
 }
 
-// Seal stores the digest of s in s.Sum, deriving it from old.Sum if that is set. old may be nil.
+// Seal computes the digest of s and stores it in s.Sum. old is the previous view, or nil; if it has a
+// digest, only the differences are hashed.
 func Seal(s, old *view.Service) {
 	d := Between(old, s)
 	d.Seal()
@@ -75,7 +75,7 @@ func SetAttributes(s *view.Service, a view.Attributes) {
 	}
 }
 
-// The field numbers below are those of view.proto. The first byte distinguishes the entry types.
+// endpointDigest hashes an endpoint using view.proto's field numbers, after a byte marking its type.
 
 func endpointDigest(e *view.Endpoint) Digest {
 	return Hash(append(make(canonical.Message, 0, 256), 'e').
@@ -109,8 +109,8 @@ func attributesDigest(a *view.Attributes) Digest {
 
 var verdicts = []view.Verdict{"", view.Eligible, view.Degraded, view.Ineligible, view.Unknown}
 
-// VerdictOf returns the verdict with the given enum number. An unrecognized number is preserved
-// as its decimal text.
+// VerdictOf returns the health verdict with the given protobuf enum number. An unrecognized number is
+// preserved as its decimal text.
 func VerdictOf(n int32) view.Verdict {
 	if n >= 0 && int(n) < len(verdicts) {
 		return verdicts[n]
@@ -118,7 +118,7 @@ func VerdictOf(n int32) view.Verdict {
 	return view.Verdict(strconv.Itoa(int(n)))
 }
 
-// VerdictNumber is the inverse of VerdictOf.
+// VerdictNumber returns the protobuf enum number of a health verdict.
 func VerdictNumber(v view.Verdict) int32 {
 	n := slices.Index(verdicts, v)
 	if n < 0 {

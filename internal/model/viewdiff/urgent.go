@@ -7,22 +7,23 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// ChangeKind is a set of flags that describe a change. Zero is treated as Adds.
+// ChangeKind is a set of flags that describe a change to a service's endpoints. Zero means Adds.
 type ChangeKind uint8
 
 const (
 	Withdraws ChangeKind = 1 << iota // moves traffic away from failing endpoints
-	Removes                          // removes endpoints by plan
+	Removes                          // removes endpoints on purpose, as in a deploy
 	Adds                             // adds endpoints, raises weights or changes anything else
 )
 
-// Urgent reports whether the change is sent ahead of others.
+// Urgent reports whether the change moves traffic away from failures, and so is sent first.
 func (k ChangeKind) Urgent() bool { return k&Withdraws != 0 }
 
 // Planned reports whether an endpoint was removed on purpose, as in a deploy, and not by a failure.
 type Planned func(id string) bool
 
-// Kind returns flags for whether the diff withdraws failing endpoints, removes them or adds any.
+// Kind classifies the diff: it may move traffic away from failing endpoints, remove endpoints on
+// purpose, or make other changes. planned identifies the intentional removals.
 func (d *Diff) Kind(planned Planned) (k ChangeKind) {
 	if d.from != nil && newlyTripped(d.from.Zones, d.to.Zones) {
 		k = Withdraws
@@ -51,7 +52,8 @@ type UrgentChanges struct {
 	tripped           bool            // a zone has just hit the ejection limit
 }
 
-// Urgent returns the changes that must be sent at once to move traffic away from failures.
+// Urgent returns the changes that must be sent at once to move traffic away from failures. planned
+// identifies the endpoints that were removed on purpose, which can wait.
 func (d *Diff) Urgent(planned Planned) UrgentChanges {
 	u := UrgentChanges{published: d.from, target: d.to, tripped: newlyTripped(d.from.Zones, d.to.Zones)}
 	for _, p := range d.pairs {

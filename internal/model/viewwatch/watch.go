@@ -21,7 +21,8 @@ type Consumer struct {
 	End     func()
 }
 
-// Watch holds the latest views. The zero value is ready, and it is safe for concurrent use.
+// Watch holds each service's latest endpoint list (view) and passes updates on to consumers. The zero
+// value is ready, and it is safe for concurrent use.
 type Watch struct {
 	// AllowEarlierEpochs lets a relay publish cached views from before the current epoch.
 	AllowEarlierEpochs bool
@@ -107,9 +108,9 @@ func (w *Watch) Publish(v *view.Service, kind viewdiff.ChangeKind) {
 	}
 }
 
-// Deliver is like Publish, but leaves checking the epoch and version to the caller. It calls
-// delivered once every consumer has processed v or a later view. delivered may run more than once,
-// does not run if the slowest consumer skips v, and must not call the Watch.
+// Deliver is like Publish, but does not check v's epoch or version. The delivered callback runs once
+// every consumer has caught up to v, unless the slowest one skips straight to a later view. It may
+// run more than once, and must not call the Watch.
 func (w *Watch) Deliver(v *view.Service, kind viewdiff.ChangeKind, delivered func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -169,13 +170,14 @@ func (w *Watch) End() {
 	}
 }
 
-// Limits on the history of one service that a consumer retains.
+// Limits on how many past views of a service a consumer retains, and on their total endpoints.
 const (
 	MaxHistoryViews     = 64
 	MaxHistoryEndpoints = 50_000
 )
 
-// TrimHistory returns the longest suffix of history within the limits, and at least one entry.
+// TrimHistory drops the oldest entries until history fits MaxHistoryViews and MaxHistoryEndpoints,
+// but always keeps the newest (last) one. viewOf returns an entry's view.
 func TrimHistory[T any](history []T, viewOf func(T) *view.Service) []T {
 	kept, endpoints := 0, 0
 	for _, entry := range slices.Backward(history) {

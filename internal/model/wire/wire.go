@@ -94,7 +94,7 @@ func Route(p *pb.Route) routetable.Route {
 	return r
 }
 
-// ReparseRoute decodes the fields of a cached route that were unrecognized when it was written.
+// ReparseRoute decodes the fields of a cached route that an older Fairlead saved as unknown bytes.
 func ReparseRoute(r routetable.Route) routetable.Route {
 	var p pb.Route
 	if b, err := proto.Marshal(RouteProto(r)); err != nil || proto.Unmarshal(b, &p) != nil {

@@ -1,6 +1,6 @@
 // Package authz decides which callers may use a service. The control plane, relays and agents apply
 // the same check to every subscription, query and report. The allow list comes from the service's
-// policy and is distributed in its view. By default all callers are allowed.
+// policy and is distributed along with its endpoints. By default all callers are allowed.
 package authz
 
 import (
@@ -11,7 +11,7 @@ import (
 // Caller identifies the origin of a request, by its certificate or by the agent socket it used.
 type Caller struct {
 	Role, Name string
-	// Workload names a workload on an agent's machine. It is empty for the agent itself.
+	// Workload names the local program that called through an agent. It is empty for the agent itself.
 	Workload string
 }
 

@@ -1,6 +1,6 @@
-// Package bucket defines the interface to object storage, which holds artifacts, evidence segments
-// and history. Blobs have slash-separated names and are immutable by convention. Implementations must
-// pass the buckettest suite.
+// Package bucket defines the interface to object storage, which holds uploaded programs, recorded
+// health observations and history. Blobs have slash-separated names and are immutable by convention.
+// Implementations must pass the buckettest suite.
 package bucket
 
 import (

@@ -23,8 +23,8 @@ type Dir struct {
 
 	mu     sync.Mutex
 	loaded *Credential   // the latest valid credential, or nil
-	stats  []os.FileInfo // of the files at the latest read; nil entries are missing files
-	err    error         // of the latest read
+	stats  []os.FileInfo // file metadata at the latest read; nil entries are missing files
+	err    error         // the error from the latest read
 }
 
 // Open loads the credential in dir. The Dir is usable even after an error such as [ErrNotFound]: it
@@ -139,7 +139,8 @@ func (d *Dir) Managed() bool {
 	return err == nil
 }
 
-// TLS returns a client configuration for servers with one of the roles, by default control or relay.
+// TLS returns a client configuration that presents this credential and accepts only servers that have
+// one of the given roles. If none are given, it accepts the control plane and relays.
 func (d *Dir) TLS(roles ...string) *tls.Config {
 	if len(roles) == 0 {
 		roles = []string{"control", "relay"}
@@ -147,8 +148,8 @@ func (d *Dir) TLS(roles ...string) *tls.Config {
 	return ClientTLS(d, time.Now, roles...)
 }
 
-// Run renews the credential with sign until ctx is done, unless a host renews it. onError, if not
-// nil, receives each failure.
+// Run calls sign to renew the credential whenever it is due, until ctx is done. It skips renewal
+// while a Fairlead host manages the credential. onError, if not nil, receives each failure.
 func (d *Dir) Run(ctx context.Context, sign SignFunc, onError func(error)) {
 	Renewer{Paused: d.Managed, OnError: onError}.RunWhenIssued(ctx, d, sign)
 }

@@ -31,8 +31,8 @@ type Layout struct {
 // Files holds the PEM contents of a credential's files.
 type Files struct {
 	Key, Cert, Bundle []byte
-	Owner             *Owner // of the written files; nil means the current user
-	Managed           bool   // write FileManaged
+	Owner             *Owner // who will own the written files; nil means the current user
+	Managed           bool   // also write the marker file that says a host renews the credential
 }
 
 // Owner identifies a local user.

@@ -14,8 +14,8 @@ import (
 
 const (
 	renewTimeout = 30 * time.Second
-	// recheckInterval limits each wait: timers stop while a machine is suspended, the clock may
-	// change, and another process may replace the credential.
+	// recheckInterval is the longest sleep between checks of whether renewal is due. One long timer
+	// would miss a machine suspension, a clock change, or another process replacing the credential.
 	recheckInterval = time.Hour
 )
 

@@ -51,7 +51,7 @@ type Verifier struct {
 	Now         time.Time
 }
 
-// VerifyServer is VerifyChain, and also requires an unexpired leaf with one of the roles.
+// VerifyServer checks that chain is trusted, and that its leaf is unexpired and has one of roles.
 func (v Verifier) VerifyServer(chain []*x509.Certificate, roles ...string) error {
 	if err := v.VerifyChain(chain); err != nil {
 		return err
@@ -111,7 +111,7 @@ func newCertPool(certs []*x509.Certificate) *x509.CertPool {
 
 type spiffeSubject struct{ role, name string }
 
-// subjectOf returns the role and name in c's SPIFFE ID, or zero unless that ID is c's only URI.
+// subjectOf returns the role and name in c's SPIFFE ID. Both are empty if c has any other URI.
 func subjectOf(c *x509.Certificate) (s spiffeSubject) {
 	if len(c.URIs) == 1 && c.URIs[0].Scheme == "spiffe" && c.URIs[0].Host != "" {
 		s.role, s.name, _ = strings.Cut(strings.TrimPrefix(c.URIs[0].Path, "/"), "/")
@@ -136,7 +136,8 @@ func (e *ClockError) Error() string {
 		id, FormatAge(e.Now.Sub(e.Cert.NotAfter)), FormatAge(offset))
 }
 
-// FormatAge rounds d to the largest unit that it contains at least twice, as in "3 days".
+// FormatAge formats d as rounded days, hours, minutes or seconds, as in "3 days". It uses the largest
+// unit that fits into d at least twice.
 func FormatAge(d time.Duration) string {
 	for _, u := range []struct {
 		unit time.Duration

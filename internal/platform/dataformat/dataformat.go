@@ -19,7 +19,7 @@ import (
 // Version is the only format that this binary reads and writes.
 const Version = 2
 
-// MarkerFile contains the format version of a role's directory.
+// MarkerFile names the file in each role's data directory that records its format version.
 const MarkerFile = "format"
 
 // ErrIncompatible reports data in a format other than Version.
@@ -39,8 +39,8 @@ func Check(version int) error {
 		ErrIncompatible, age, version, Version, action)
 }
 
-// CheckDataDir checks the format of every role directory within data, without modifying anything.
-// It skips those that it cannot read, which may belong to roles that other users run.
+// CheckDataDir checks the format version of each role's subdirectory of the directory data, without
+// modifying anything. It skips unreadable ones, which may belong to other users' processes.
 func CheckDataDir(data string) error {
 	for _, pattern := range []string{"control", "gateway/*", "host/*", "relay/*", "agent/*", "prober/*"} {
 		dirs, _ := fs.Glob(os.DirFS(data), pattern) // the patterns are valid
@@ -53,8 +53,8 @@ func CheckDataDir(data string) error {
 	return nil
 }
 
-// InitRoleDir checks the format of a role's directory, or creates and marks it if it is new. Call
-// it before writing anything else there.
+// InitRoleDir checks the format version of the directory in which a role keeps its state. If it is
+// new, InitRoleDir creates it and writes MarkerFile. Call it before writing anything else there.
 func InitRoleDir(dir string) error {
 	if err := checkRoleDir(dir); !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -49,7 +49,7 @@ type Error struct {
 	Code    Code
 	Message string
 	Hint    string // suggested next step; may be empty
-	Reason  string // optional CamelCase refinement of Code
+	Reason  string // optional machine-readable cause, such as ReasonRevoked
 	cause   error  // not sent over the wire
 }
 
@@ -111,7 +111,7 @@ func asError(err error) *Error {
 	return &Error{Code: Internal, Message: err.Error(), cause: err}
 }
 
-// ReasonRevoked refines Forbidden: the caller's identity is revoked.
+// ReasonRevoked is the Reason of a Forbidden error when the caller's identity has been revoked.
 const ReasonRevoked = "IdentityRevoked"
 
 // HasReason reports whether a local or remote error has the given Reason.

@@ -65,7 +65,7 @@ func (e *Error) toErrorInfo() *errdetails.ErrorInfo {
 	return info
 }
 
-// wireCode returns the RPC status for c. Connect and gRPC use the same numbers.
+// wireCode returns the gRPC or Connect status for c. It uses err only to detect cancellation.
 func wireCode(err error, c Code) connect.Code {
 	if c == Timeout && errors.Is(err, context.Canceled) {
 		return connect.CodeCanceled
@@ -160,8 +160,8 @@ func (e *Error) readDetail(v any) {
 	e.Reason = info.GetMetadata()[detailReason]
 }
 
-// wireCause makes errors.Is recognize a canceled or timed-out RPC: if status c is one of those, it
-// joins err with the corresponding context error.
+// wireCause joins err with context.Canceled or context.DeadlineExceeded if the RPC status c reports a
+// cancellation or timeout, so that errors.Is recognizes it. Otherwise it returns err.
 func wireCause(err error, c connect.Code) error {
 	switch {
 	case c == connect.CodeCanceled && !errors.Is(err, context.Canceled):

@@ -25,7 +25,7 @@ func TryLockShared(f *os.File) error { return flock(f, true, false) }
 // Lock is like TryLock, but waits for the lock.
 func Lock(f *os.File) error { return flock(f, false, true) }
 
-// OpenLocked opens or creates path and calls lock on it.
+// OpenLocked opens or creates the file at path and locks it with lock, for example TryLock.
 func OpenLocked(path string, lock func(*os.File) error) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -52,7 +52,8 @@ func LockPIDFile(path string) (*os.File, error) {
 	return f, nil
 }
 
-// TryLockPID is TryLock for a file that contains its holder's pid. It does not modify the file.
+// TryLockPID locks f exclusively without modifying it. If f is already locked, it returns ErrLocked
+// with the holder's pid, read from f. If that process has exited, it first retries briefly.
 func TryLockPID(f *os.File) error {
 	for deadline := time.Now().Add(orphanTimeout); ; time.Sleep(10 * time.Millisecond) {
 		if err := TryLock(f); !errors.Is(err, ErrLocked) {

@@ -28,8 +28,8 @@ func Write(path string, fill func(*os.File) error) error {
 	return commit(tmp, path, fill)
 }
 
-// RewriteFile is WriteFile for a path that has a single writer. Its temporary file is always
-// path+".tmp", so repeated crashes do not accumulate temporary files.
+// RewriteFile atomically replaces path with data. Only one writer may use path at a time, because the
+// temporary file is always path+".tmp"; repeated crashes thus leave at most one behind.
 func RewriteFile(path string, data []byte) error {
 	tmp, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -66,7 +66,7 @@ func SyncDir(dir string) error { return syncDir(os.Open(dir)) }
 // SyncDirIn is SyncDir for a directory within root.
 func SyncDirIn(root *os.Root, dir string) error { return syncDir(root.Open(dir)) }
 
-// syncDir syncs and closes the directory d. If opening d failed with err, it returns err.
+// syncDir takes the results of opening a directory. It syncs and closes d, or returns err if set.
 func syncDir(d *os.File, err error) error {
 	if err != nil {
 		return err

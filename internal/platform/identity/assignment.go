@@ -12,8 +12,7 @@ import (
 )
 
 // SignAssignment signs payload, which assigns an instance to a host, and returns a token with both
-// payload and signature. Equal payloads give equal tokens, so repeating an assignment changes
-// nothing.
+// payload and signature. Signing is deterministic: the same payload always gives the same token.
 func (ca *CA) SignAssignment(payload []byte) (string, error) {
 	encoded := base64.RawURLEncoding.EncodeToString(payload)
 	signature, err := ca.key.Private.Sign(nil, assignmentDigest(encoded), crypto.SHA256) // RFC 6979
@@ -23,12 +22,13 @@ func (ca *CA) SignAssignment(payload []byte) (string, error) {
 	return encoded + "." + base64.RawURLEncoding.EncodeToString(signature), nil
 }
 
-// VerifyAssignment returns the payload of a token that this CA signed.
+// VerifyAssignment checks that this CA signed token (see SignAssignment) and returns its payload.
 func (ca *CA) VerifyAssignment(token string) ([]byte, error) {
 	return verifyAssignment(token, ca.cert)
 }
 
-// VerifyAssignment returns the payload of a token that a trusted CA signed.
+// VerifyAssignment checks that a trusted CA signed token, and returns the token's payload, which
+// assigns an instance to a host.
 func (k *Keystore) VerifyAssignment(token string) ([]byte, error) {
 	m, err := k.Current()
 	if err != nil {
@@ -50,8 +50,8 @@ func verifyAssignment(token string, roots ...*x509.Certificate) ([]byte, error) 
 	return nil, errors.New("the assignment token is missing or has an invalid signature")
 }
 
-// assignmentDigest returns the hash to sign for an assignment token. The payload is prefixed so that
-// the signature cannot be mistaken for a certificate's.
+// assignmentDigest returns the hash to sign for a token that assigns an instance to a host. The
+// payload is prefixed so that the signature cannot be mistaken for a certificate's.
 func assignmentDigest(payload string) []byte {
 	sum := sha256.Sum256([]byte("fairlead assignment\x00" + payload))
 	return sum[:]

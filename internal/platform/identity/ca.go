@@ -33,7 +33,7 @@ const (
 // CAOptions configures [OpenCA]. All fields are optional.
 type CAOptions struct {
 	TrustDomain string           // defaults to DefaultTrustDomain
-	Lifetime    time.Duration    // of issued certificates; defaults to DefaultLifetime
+	Lifetime    time.Duration    // validity of issued certificates; default DefaultLifetime
 	Now         func() time.Time // defaults to time.Now
 	// Shared allows concurrent use of the directory by other processes that also set Shared. This is
 	// safe because the files never change after creation.

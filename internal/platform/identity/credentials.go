@@ -38,14 +38,14 @@ func NamedClientCredentials(k *Keystore, role Role, name string) credentials.Tra
 }
 
 // ServerCredentials returns gRPC credentials for a listener that has already completed the TLS
-// handshake. They accept only connections that satisfy [IsRole], and close each one when its
-// certificate expires or is revoked, so that no stream outlives its identity.
+// handshake. They accept only peers that may use the internal gRPC services (see [IsRole]), and close
+// each connection when its certificate expires or is revoked.
 func ServerCredentials(revoked *RevocationList) credentials.TransportCredentials {
 	return serverCreds{revoked: revoked}
 }
 
-// RoleCredentials is like [ServerCredentials], but also performs the TLS handshake. It is for
-// dedicated listeners, such as the one on which a gateway accepts hosts.
+// RoleCredentials returns gRPC server credentials that perform the TLS handshake and then check the
+// peer as [ServerCredentials] does. Use them on gRPC-only ports, such as a gateway's for hosts.
 func (k *Keystore) RoleCredentials(opt ServerOptions) credentials.TransportCredentials {
 	opt.NextProtos = []string{"h2"}
 	return serverCreds{tlsConfig: k.ServerTLS(opt), revoked: opt.Revoked}

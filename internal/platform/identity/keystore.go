@@ -36,7 +36,7 @@ func WithClock(now func() time.Time) KeystoreOption {
 	return func(k *Keystore) { k.now = now }
 }
 
-// ForRole makes Install reject certificates for any other role.
+// ForRole restricts a keystore to one role: it refuses to install a certificate for any other.
 func ForRole(role Role) KeystoreOption {
 	return func(k *Keystore) { k.role = role }
 }
@@ -47,12 +47,12 @@ func ResetIfCorrupt(report func(error)) KeystoreOption {
 	return func(k *Keystore) { k.onCorrupt = report }
 }
 
-// Keystore holds the credential of a joined role. The key is generated once and survives renewals.
-// It is safe for concurrent use; the lock on the role's directory excludes other processes.
+// Keystore holds the key and certificate of a cluster member, such as a host. The key is generated
+// once and survives renewals. It is safe for concurrent use, but only by a single process.
 type Keystore struct {
 	dir       string
 	now       func() time.Time
-	role      Role        // empty accepts any
+	role      Role        // the role that certificates must have; empty accepts any
 	onCorrupt func(error) // if nil, corrupt files are an error
 	sessions  sessionCache
 
@@ -100,7 +100,7 @@ func (k *Keystore) load() error {
 	return err
 }
 
-// discardCorrupt renames the keystore's files if ResetIfCorrupt is set.
+// discardCorrupt moves corrupt files aside if ResetIfCorrupt is set, or else fails with cause.
 func (k *Keystore) discardCorrupt(cause error) (err error) {
 	if k.onCorrupt == nil {
 		return fmt.Errorf("%w: restore it from a backup, or remove %s and %s and join again with a new token",
@@ -123,7 +123,7 @@ func makePrivateDir(dir string) error {
 	return os.Chmod(dir, 0o700)
 }
 
-// Current returns the role's credential, even if it has expired, or ErrNotJoined.
+// Current returns the stored credential, even if it has expired, or ErrNotJoined if there is none.
 func (k *Keystore) Current() (*credential.Credential, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -139,7 +139,7 @@ func (k *Keystore) Joined() bool {
 	return err == nil
 }
 
-// ID returns the role's identity, or ErrNotJoined.
+// ID returns the identity in the stored certificate, or ErrNotJoined if there is none.
 func (k *Keystore) ID() (ID, error) {
 	c, err := k.Current()
 	if err != nil {

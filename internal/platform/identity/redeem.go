@@ -17,8 +17,8 @@ type TokenStore interface {
 	// Token returns the record and its version, or an error wrapping ErrTokenInvalid if it does not
 	// exist.
 	Token(ctx context.Context, id string) (TokenRecord, uint64, error)
-	// UseToken replaces the record if it is still at version, and otherwise returns an error wrapping
-	// ErrTokenRace. After any other error, the write may have taken effect.
+	// UseToken stores rec, which marks a token as used. It returns ErrTokenRace if the stored record is
+	// no longer at version. After any other error, the write may have taken effect.
 	UseToken(ctx context.Context, rec TokenRecord, version uint64) error
 }
 
@@ -33,8 +33,9 @@ type JoinRequest struct {
 	CSR   []byte // PEM
 }
 
-// Redeem marks a token as used and returns the identity to issue. Only one key can redeem a token.
-// That key may repeat the request until the token expires, in case the response was lost.
+// Redeem marks a join token as used and returns the identity to issue. The token is then tied to the
+// public key in req.CSR: only a request with that key can redeem it again before it expires, for
+// example after a lost response.
 func Redeem(ctx context.Context, tokens TokenStore, req JoinRequest, trustDomain string, now time.Time) (ID, error) {
 	tok, err := ParseToken(req.Token)
 	if err != nil {

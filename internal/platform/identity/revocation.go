@@ -62,8 +62,8 @@ func (r *RevocationList) Contains(id ID) bool {
 	return r.revoked[id.subject()]
 }
 
-// Add revokes identities and closes their open connections and requests. An error means that the
-// revocations are enforced but not persisted; the next call retries the write.
+// Add revokes subjects, each given as ROLE/NAME, and closes their open connections and requests. An
+// error means that the revocations are enforced but not persisted; the next call retries the write.
 func (r *RevocationList) Add(subjects []string) error {
 	for _, disconnect := range r.insert(subjects) {
 		(*disconnect)()
@@ -112,16 +112,15 @@ func (r *RevocationList) UnrevokedName(role Role, name string) string {
 	return id.Name
 }
 
-// List returns the revoked identities in sorted order, and a channel that is closed on the next
-// change.
+// List returns the revoked identities, sorted, and a channel that is closed on the next change.
 func (r *RevocationList) List() (revoked []string, changed <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Sorted(maps.Keys(r.revoked)), r.changed.Wait()
 }
 
-// OnRevoke calls disconnect if the peer is revoked before stop is called. Check for an earlier
-// revocation after registering, so that none is missed.
+// OnRevoke arranges for disconnect to be called when p is revoked; stop cancels that. It does not
+// fire for earlier revocations, so the caller must check for those after OnRevoke returns.
 func (r *RevocationList) OnRevoke(p Peer, disconnect func()) (stop func()) {
 	if r == nil {
 		return func() {}

@@ -104,8 +104,7 @@ func addSubjectAltNames(t *x509.Certificate, role Role, hosts []string) error {
 	return nil
 }
 
-// Issue signs and installs a certificate for a keystore in the CA's own process, without a join
-// token.
+// Issue signs a certificate for id and installs it directly in k, without needing a join token.
 func (ca *CA) Issue(k *Keystore, id ID, opts ...SignOption) error {
 	csr, err := k.NewCSR()
 	if err != nil {

@@ -1,6 +1,6 @@
-// Package leader elects one control-plane replica through a lease in the store, and runs tasks on
-// it for as long as it leads. Tasks write through the [Term], which fences every commit with the
-// leader's epoch.
+// Package leader elects one control-plane replica through a lease in the store, and runs tasks on it
+// for as long as it leads. Tasks write through the [Term], which makes every commit conditional on
+// the epoch (the election number), so that a former leader cannot write.
 package leader
 
 import (
@@ -27,15 +27,15 @@ type Config struct {
 	Name, Address string
 	// LockIsLease means that only one process can open the store, so no lease is needed.
 	LockIsLease bool
-	// OnChange is called with true before any task runs, and with false when they are canceled.
+	// OnChange is called with true before the leader's tasks start, and false when leadership ends.
 	OnChange func(leading bool)
 	Logger   *slog.Logger
 }
 
-// Task is work that runs only on the leader, once per term.
+// Task is work that runs only on the leader. It is started each time a replica becomes the leader.
 type Task struct {
-	// Index, if set, returns the task's index of the store for a new term. It must not write. The
-	// indexes of all tasks are loaded before any task runs.
+	// Index, if set, returns the task's in-memory index of stored documents. It must not write to the
+	// store. The indexes of all tasks are loaded before any task runs.
 	Index func(*Term) watchcache.Index
 	// Run must return when ctx is done. The next term does not begin until it has.
 	Run func(ctx context.Context, t *Term)
@@ -50,7 +50,7 @@ type Elector struct {
 	term      *Term         // nil on a standby
 	other     Info          // the leader that this standby last saw
 	renewedAt time.Time     // when that leader's lease was last seen to change
-	resumed   chan struct{} // closed when the suspension ends; nil if not suspended
+	resumed   chan struct{} // closed when an outage simulated by Suspend ends; nil if none
 }
 
 // New returns an Elector that does nothing until Run is called.
@@ -62,7 +62,8 @@ func New(cfg Config) *Elector {
 	return &Elector{cfg: cfg}
 }
 
-// Run alternates between campaigning and leading until ctx is done and all tasks have returned.
+// Run repeatedly tries to become the leader, and runs tasks whenever this replica leads. It returns
+// once ctx is done and all tasks have returned.
 func (e *Elector) Run(ctx context.Context, tasks ...Task) {
 	for ; ctx.Err() == nil; retry.Sleep(ctx, pollInterval) {
 		problem := "cannot acquire leadership"
@@ -93,7 +94,7 @@ func (e *Elector) lead(ctx context.Context, t *Term, tasks []Task) error {
 	}
 }
 
-// runTerm runs tasks and renews the lease until term t ends, and returns why it ended.
+// runTerm runs tasks and renews the lease until leadership period t ends, and returns why it ended.
 func (e *Elector) runTerm(parent context.Context, t *Term, tasks []Task) (err error) {
 	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
@@ -144,7 +145,7 @@ func (e *Elector) Term() *Term {
 // Leading reports whether this replica is currently acting as the leader.
 func (e *Elector) Leading() bool { return e.Term() != nil }
 
-// Epoch returns the epoch that identifies this replica's leadership, or zero if it is not leading.
+// Epoch identifies the election that made this replica the leader. It is zero on a standby.
 func (e *Elector) Epoch() view.Epoch {
 	if t := e.Term(); t != nil {
 		return t.Epoch()
@@ -164,10 +165,10 @@ func (e *Elector) AwaitTerm(ctx context.Context) {
 	}
 }
 
-// Info describes the leader as a standby sees it.
+// Info describes the current leader, as seen by a replica that is not leading.
 type Info struct {
-	Holder  string // empty if no leader is known
-	Address string // of the leader's API; may be empty
+	Holder  string // the leader's name; empty if no leader is known
+	Address string // the leader's API address; may be empty
 	// LeaseAge is the time since a renewal was last seen. It also grows if the store is down.
 	LeaseAge time.Duration
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Kind is the store kind of the leadership records.
+// Kind is the document kind under which leader election records are stored.
 const Kind = "leader"
 
 const (
@@ -25,7 +25,8 @@ const (
 	releaseTimeout = time.Second
 )
 
-// Renewals have their own record, so that they do not conflict with commits that check the epoch.
+// Store keys of the latest election result and the latest lease renewal. They are separate because
+// every commit by the leader requires the election record to be unchanged.
 var (
 	epochKey     = store.Key{Kind: Kind, Name: "epoch"}
 	heartbeatKey = store.Key{Kind: Kind, Name: "heartbeat"}
@@ -42,7 +43,7 @@ type epochRecord struct {
 	AcquiredAt time.Time `json:"acquiredAt"`
 }
 
-// heartbeatRecord is the leader's latest lease renewal. Nonce identifies the leader's epoch.
+// heartbeatRecord is the leader's latest lease renewal. Nonce identifies the election that it won.
 type heartbeatRecord struct {
 	Nonce string    `json:"nonce"`
 	At    time.Time `json:"at"`

@@ -11,8 +11,8 @@ import (
 
 var errSuspended = errors.New("the leader is suspended for a drill")
 
-// Suspend simulates a control-plane outage of length d. It ends the term but keeps the lease, so
-// that no standby takes over. It returns at once, with errcode.Unavailable on a standby.
+// Suspend simulates a control-plane outage of length d. It stops the leader's tasks but keeps its
+// lease, so no standby takes over. It returns at once, with errcode.Unavailable on a standby.
 func (e *Elector) Suspend(d time.Duration) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -49,8 +49,9 @@ func (e *Elector) resume(suspension chan struct{}) {
 	}
 }
 
-// awaitResume keeps renewing the leader lease until the simulated outage ends, and returns the next
-// leadership term. That term has a new epoch, because its tasks restart their version counters.
+// awaitResume keeps renewing the leader lease until the outage simulated by Suspend ends. It then
+// re-elects this replica and returns the new term. A new election number is needed because the
+// leader's tasks restart their version counters.
 func (e *Elector) awaitResume(ctx context.Context, t *Term) (*Term, error) {
 	renewed := time.Now()
 	for resumed := e.suspension(); resumed != nil; {

@@ -21,32 +21,32 @@ const commitRetryDelay = 100 * time.Millisecond
 
 // Term is one uninterrupted period of leadership. It is safe for concurrent use.
 type Term struct {
-	// FirstCommit and FirstEpoch are the store sequence and epoch number that began the term.
+	// FirstCommit and FirstEpoch are the store commit number and election number at the term's start.
 	FirstCommit, FirstEpoch uint64
 
 	cfg      Config
 	reason   string    // why the lease was available
-	acquired time.Time // taken before the commit, so that the lease is never overestimated
+	acquired time.Time // when the lease was requested, which is no later than when it began
 	cache    *watchcache.Cache
 	cancel   context.CancelCauseFunc
 	done     <-chan struct{}
 
 	mu      sync.Mutex
 	epoch   view.Epoch
-	version uint64          // of the epoch record
-	nonces  map[string]bool // of every epoch that this term has tried to write
+	version uint64          // store version of the election record
+	nonces  map[string]bool // random IDs of the election records that this term tried to write
 }
 
 // Done returns a channel that is closed when this period of leadership ends.
 func (t *Term) Done() <-chan struct{} { return t.done }
 
-// Sequence returns a store sequence that advances whenever a document of one of the kinds changes.
+// Sequence returns a commit number that grows whenever a stored document of one of kinds changes.
 func (t *Term) Sequence(kinds ...string) uint64 { return t.cache.LastChange(kinds...) }
 
 // Wait blocks until the leader's in-memory indexes contain the store commit with that sequence.
 func (t *Term) Wait(ctx context.Context, sequence uint64) error { return t.cache.Wait(ctx, sequence) }
 
-// Epoch returns the leader epoch, by which peers detect a former leader. RaiseEpoch changes it.
+// Epoch returns the ID of this leader's election, by which peers tell it from a former leader.
 func (t *Term) Epoch() view.Epoch {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -54,14 +54,15 @@ func (t *Term) Epoch() view.Epoch {
 }
 
 // fence returns a commit precondition that rejects the writes of a former leader: it fails if the
-// stored leader epoch has changed.
+// stored election record has changed.
 func (t *Term) fence() store.Check {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return store.Check{Key: epochKey, Version: t.version}
 }
 
-// Commit stores writes atomically if this replica is still the leader. With none, it only checks.
+// Commit stores writes atomically, or returns ErrDeposed if this replica is no longer the leader.
+// Pass no writes to check leadership only.
 func (t *Term) Commit(ctx context.Context, writes []store.Write) error {
 	_, err := t.Apply(ctx, store.Apply{Writes: writes})
 	return err
@@ -84,8 +85,8 @@ func (t *Term) Apply(ctx context.Context, a store.Apply) (uint64, error) {
 	}
 }
 
-// applyUntilKnown commits the transaction a, retrying while the store cannot tell whether it
-// succeeded and may still find out. All attempts share one ID, so a is committed at most once.
+// applyUntilKnown commits transaction a and returns its sequence number. It retries while the outcome
+// is unknown, unless the store is gone. Attempts share one ID, so a commits at most once.
 func (t *Term) applyUntilKnown(ctx context.Context, a store.Apply) (uint64, error) {
 	a.ID = newID()
 	for {
@@ -99,8 +100,8 @@ func (t *Term) applyUntilKnown(ctx context.Context, a store.Apply) (uint64, erro
 	}
 }
 
-// resolveConflict handles a commit that failed because the stored leader epoch changed. If this
-// leader made that change itself, it adopts the new epoch. Otherwise it stops leading.
+// resolveConflict handles a commit that failed because the stored election record changed. If this
+// leader wrote that record itself, it adopts it and returns nil. Otherwise it stops leading.
 func (t *Term) resolveConflict(c *store.ConflictError) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -118,9 +119,9 @@ func (t *Term) setEpochLocked(r epochRecord, recordVersion uint64) {
 	t.epoch = view.Epoch{Incarnation: t.cfg.Store.Incarnation(), Number: r.Number, Nonce: r.Nonce}
 }
 
-// RaiseEpoch continues the term with an epoch above the given number. A leader needs this when
-// its store was restored from a backup and peers have seen later epochs. If calls overlap, one of
-// them takes effect.
+// RaiseEpoch makes the leader's epoch (its election number) greater than above, without ending its
+// leadership. A leader needs this when its store was restored from a backup and peers have seen later
+// epochs. If calls overlap, one of them takes effect.
 func (t *Term) RaiseEpoch(ctx context.Context, above uint64) error {
 	err := t.writeEpoch(ctx, above)
 	if conflict := store.AsConflict(err); conflict != nil {
@@ -129,7 +130,8 @@ func (t *Term) RaiseEpoch(ctx context.Context, above uint64) error {
 	return err
 }
 
-// writeEpoch stores a leader epoch greater than both above and the current one, if checks pass.
+// writeEpoch stores a new election record that names this replica as the leader, provided that checks
+// hold. The record's number is max(above, current number) + 1.
 func (t *Term) writeEpoch(ctx context.Context, above uint64, checks ...store.Check) error {
 	next := epochRecord{Nonce: newID(), Holder: t.cfg.Name, Address: t.cfg.Address, AcquiredAt: time.Now()}
 	t.mu.Lock()

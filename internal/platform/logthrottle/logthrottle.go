@@ -8,7 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// ReconnectGrace is a grace period for streams that is long enough for the peer to restart.
+// ReconnectGrace is how long a broken stream goes unlogged, which gives its peer time to restart.
 const ReconnectGrace = 5 * time.Second
 
 const (

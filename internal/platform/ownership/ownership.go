@@ -1,5 +1,6 @@
-// Package ownership records which source owns each service name. A source claims the name in the
-// commit that writes its first record of the service, and releases it with the last.
+// Package ownership ensures that a service gets its instances from only one source: deployment on
+// hosts, registration, or a static list. A source claims the service's name in the commit that writes
+// its first record of the service, and releases the name when it deletes the last.
 package ownership
 
 import (
@@ -13,10 +14,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
-// Kind is the store kind of ownership records, which are named after the service.
+// Kind is the document kind under which a [Record] is stored, keyed by service name.
 const Kind = "owner"
 
-// Sources of instances. Each service name belongs to at most one of them.
+// Sources of a service's instances: deployed on Fairlead hosts, registered under a renewable lease,
+// or listed statically. Each service name belongs to at most one source.
 const (
 	Host   = "host"
 	Lease  = "lease"
@@ -54,13 +56,13 @@ func Claim(ctx context.Context, st store.Store, service, source string) (store.W
 	return store.Write{Key: ownerKey(service), Expect: version, Body: body}, err
 }
 
-// Release returns the write that frees the name. The write is unconditional, so the owner must
-// commit it together with a conditional deletion of its last record of the service.
+// Release returns the store write that frees a service name for reuse. It is unconditional, so the
+// owner must commit it together with a conditional deletion of its last record of the service.
 func Release(service string) store.Write {
 	return store.Write{Key: ownerKey(service), Unconditional: true, Delete: true}
 }
 
-// Adjective returns the word that messages use for a source's services, e.g. "deployed" for Host.
+// Adjective describes a source of instances in messages: "deployed", "registered" or "static".
 func Adjective(source string) string {
 	return cmp.Or(map[string]string{Host: "deployed", Lease: "registered"}[source], source)
 }

@@ -32,8 +32,8 @@ func NewTracker(st store.Store, commit func(context.Context, []store.Write) erro
 	}
 }
 
-// Track counts the existing instance record at key, so that owner keeps its service name until that
-// record is deleted.
+// Track tells the Tracker about an instance record that is already stored at key. The service name in
+// owner then stays reserved at least until that record is deleted.
 func (t *Tracker) Track(owner Record, key store.Key) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -26,8 +26,8 @@ func FullJitter(d time.Duration) time.Duration { return rand.N(max(d, 0) + 1) }
 // EqualJitter returns a random duration in [d/2, d].
 func EqualJitter(d time.Duration) time.Duration { return d - FullJitter(d/2) }
 
-// Double returns the delay that follows previous in a sequence that doubles from initial to limit.
-// It is for callers that store the delay themselves; previous is zero before the first retry.
+// Double returns the next backoff delay: twice previous, but at least initial and at most limit. It
+// is for callers that store the delay themselves; previous is zero before the first retry.
 func Double(previous, initial, limit time.Duration) time.Duration {
 	return min(max(2*previous, initial), limit)
 }

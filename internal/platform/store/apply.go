@@ -10,7 +10,7 @@ import (
 	"unicode/utf8"
 )
 
-// Size limits, in bytes. Exceeding one results in ErrInvalid.
+// Maximum bytes in a transaction ID and in a document's kind, name and body. More is ErrInvalid.
 const (
 	MaxID   = 64
 	MaxKind = 64
@@ -18,7 +18,7 @@ const (
 	MaxBody = 4 << 20
 )
 
-// Digest is a hash of an Apply's checks and writes.
+// Digest is a hash of a transaction's checks and writes, used to recognize a retry.
 type Digest [sha256.Size]byte
 
 // Validate returns an error wrapping ErrInvalid if a is malformed or exceeds a size limit.
@@ -116,7 +116,7 @@ func (a Apply) CheckVersions(lookup func(Key) (Document, error)) error {
 	return nil
 }
 
-// Digest returns a hash that distinguishes a retry of a from a different Apply with the same ID.
+// Digest hashes a's checks and writes, to tell a retry from another transaction that reuses its ID.
 func (a Apply) Digest() Digest {
 	h := sha256.New()
 	putNumber(h, uint64(len(a.Checks)))

@@ -34,8 +34,8 @@ func (q Query) Validate() error {
 // afterAllNames sorts after every valid name.
 var afterAllNames = strings.Repeat(string(utf8.MaxRune), MaxName/utf8.UTFMax+1)
 
-// Range returns the bounds of the keys that q selects: those of the kind with from <= name < to. q
-// must be valid and have a Kind. If no key can have its kind or prefix, all results are empty.
+// Range converts q to a key range: documents of that kind match if from <= name < to. q must be valid
+// and have a Kind. It returns empty strings if no valid key can have q's Kind and Prefix.
 func (q Query) Range() (kind, from, to string) {
 	if (Key{Kind: q.Kind, Name: cmp.Or(q.Prefix, "any")}).Validate() != nil {
 		return "", "", ""

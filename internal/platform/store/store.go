@@ -12,7 +12,7 @@ import (
 
 // Key names one document.
 type Key struct {
-	Kind string // lower-case noun, e.g. "desired"
+	Kind string // the type of document, as a lower-case noun, e.g. "leader"
 	Name string // unique within its kind, e.g. a service name
 }
 
@@ -28,7 +28,7 @@ type Document struct {
 	Body []byte
 }
 
-// Write creates, replaces or deletes one document within an Apply.
+// Write creates, replaces or deletes one document within a transaction ([Apply]).
 type Write struct {
 	Key
 	// Expect is the version that the document must have. Zero means that it must not exist.
@@ -41,14 +41,14 @@ type Write struct {
 	Body   []byte
 }
 
-// Check makes an Apply conditional on the version of a document that it does not write. A zero
-// Version means that the document must not exist.
+// Check makes a transaction ([Apply]) conditional on the version of a document that it does not
+// write. A zero Version means that the document must not exist.
 type Check struct {
 	Key
 	Version uint64
 }
 
-// Apply is a set of checks and writes that is committed atomically.
+// Apply is a transaction: a set of checks and writes that is committed atomically.
 type Apply struct {
 	// ID is a required idempotency key of at most 64 bytes, retained for at least an hour. Repeating an
 	// Apply returns its original result. Reusing an ID with different checks or writes fails with
@@ -71,7 +71,7 @@ type Result struct {
 	Repeated bool
 }
 
-// Commit holds the changes made by one Apply, as delivered to watchers.
+// Commit holds the changes made by one transaction ([Apply]), as delivered to watchers.
 type Commit struct {
 	Sequence uint64
 	ApplyID  string
@@ -106,8 +106,8 @@ type Store interface {
 	// those commits have been pruned; the caller should List and watch from the returned sequence. It
 	// returns ErrFuture if from is greater than the latest sequence.
 	Watch(ctx context.Context, from uint64) (Watcher, error)
-	// Incarnation returns a random ID generated when the store was created. Sequences are comparable
-	// only within one incarnation.
+	// Incarnation returns a random ID generated when the store was created. Commit sequence numbers are
+	// comparable only between stores with the same ID.
 	Incarnation() string
 	Guarantee() Guarantee
 	// Close stops all watchers and releases locks. Later calls fail with ErrClosed.
@@ -158,5 +158,5 @@ func AsConflict(err error) *ConflictError {
 	return c
 }
 
-// Retention is how long a store retains commits for watchers, and apply IDs for deduplication.
+// Retention is how long a store keeps commits for watchers, and transaction IDs to detect retries.
 const Retention = time.Hour

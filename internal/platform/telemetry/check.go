@@ -14,7 +14,8 @@ type checkResult struct {
 	note Note // optional message from a readiness check that passed
 }
 
-// Note is returned by a readiness check in place of an error, to pass with an informational message.
+// Note is an error value that counts as success. A readiness check returns one to pass while still
+// showing a message in /readyz.
 type Note string
 
 func (r Note) Error() string { return string(r) }

@@ -35,7 +35,7 @@ type Ops struct {
 	profile bool // serve pprof on non-loopback addresses too
 }
 
-// NewOps returns a server that is not yet listening. log defaults to slog.Default.
+// NewOps returns a health and metrics server that is not yet listening. log may be nil.
 func NewOps(log *slog.Logger) *Ops {
 	log = cmp.Or(log, slog.Default())
 	o := &Ops{log: log, registry: prometheus.NewRegistry(), acceptErrors: newAcceptErrors()}
@@ -55,9 +55,8 @@ func (o *Ops) EnableProfiling() {
 // Registry returns the registry served at /metrics.
 func (o *Ops) Registry() *prometheus.Registry { return o.registry }
 
-// AddCheck adds or replaces a readiness check. The check passes if run returns nil or a [Note] within
-// two seconds. Each /readyz request runs all checks in parallel, but a check never overlaps with
-// itself.
+// AddCheck adds or replaces a readiness check, which passes if run returns nil or a [Note] within two
+// seconds. Each /readyz request runs all checks in parallel, but calls to run never overlap.
 func (o *Ops) AddCheck(name string, run func() error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 const (
 	// failureLogInterval is the minimum time between warnings for the same host and error.
 	failureLogInterval = time.Minute
-	// maxSources limits the number of tracked sources. Any others share one entry.
+	// maxSources limits how many pairs of host and error are tracked. Any others share one entry.
 	maxSources = 1000
 )
 
@@ -35,8 +35,8 @@ func hostOf(a net.Addr) string {
 	return host
 }
 
-// allow records a failure and reports whether to log it. If so, it also returns the number of
-// failures suppressed since the source's last warning.
+// allow records a failed handshake for source (a remote host and error) and reports whether to log
+// it. If so, it also returns the number of failures suppressed since that source's last warning.
 func (l *logLimiter) allow(source string, now time.Time) (suppressed int, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -19,7 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/retry"
 )
 
-// Splitter configures how a listener is split. Only Match is required.
+// Splitter divides the connections of one TLS port between two listeners. Only Match is required.
 type Splitter struct {
 	// Match selects the connections for the first listener.
 	Match func(cs tls.ConnectionState, now time.Time) bool
@@ -29,8 +29,8 @@ type Splitter struct {
 	MaxHandshakes    int           // limit on concurrent handshakes; defaults to 512
 }
 
-// Split returns two listeners whose connections are *tls.Conn values with a completed handshake.
-// It closes ln when both are closed.
+// Split accepts connections on ln and completes their TLS handshakes. It delivers each *tls.Conn to
+// matched if o.Match returns true, and otherwise to others. It closes ln when both are closed.
 func (o Splitter) Split(ln net.Listener, cfg *tls.Config) (matched, others net.Listener) {
 	o.Log = cmp.Or(o.Log, slog.Default())
 	o.HandshakeTimeout = cmp.Or(o.HandshakeTimeout, 10*time.Second)
@@ -48,7 +48,7 @@ type split struct {
 	ln              net.Listener
 	cfg             *tls.Config
 	matched, others *subListener
-	slots           chan struct{} // semaphore, held from accept to delivery
+	slots           chan struct{} // semaphore that enforces MaxHandshakes
 
 	ctx     context.Context // canceled when both sublisteners are closed
 	cancel  context.CancelFunc
@@ -58,7 +58,7 @@ type split struct {
 
 	mu        sync.Mutex
 	pending   []*handshakeConn // may not have sent a ClientHello; oldest first
-	evictions int              // evictions since loggedAt
+	evictions int              // idle connections closed since the warning at loggedAt
 	loggedAt  time.Time
 	open      int   // number of open sublisteners
 	err       error // the final Accept error; set before failed is closed
@@ -138,7 +138,7 @@ func (s *split) removePending(x *handshakeConn) {
 }
 
 const (
-	// helloTimeout is how long a client may take to send its ClientHello while all slots are in use.
+	// helloTimeout is how long a client may take to send its ClientHello at the MaxHandshakes limit.
 	helloTimeout        = time.Second
 	evictionLogInterval = 10 * time.Second
 )
@@ -220,8 +220,8 @@ func (s *split) handshakeFailed(raw *handshakeConn, err error) {
 	_ = raw.Close()
 }
 
-// release records that a sublistener was closed. After the second, it closes the underlying listener
-// and waits for all goroutines.
+// release records that one of the two listeners returned by Split was closed. Once both are, it
+// closes the underlying listener and waits for all goroutines.
 func (s *split) release() error {
 	s.mu.Lock()
 	s.open--

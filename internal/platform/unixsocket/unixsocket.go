@@ -27,7 +27,7 @@ func Dial(ctx context.Context, path string) (net.Conn, error) {
 	return (&net.Dialer{}).DialContext(ctx, "unix", short)
 }
 
-// maxSocketPath is the kernel's limit in bytes.
+// maxSocketPath is the longest Unix socket path that the kernel accepts, in bytes.
 const maxSocketPath = 107
 
 // ShortPath returns an equivalent socket path within the kernel's 107-byte limit, using a descriptor
@@ -44,8 +44,7 @@ func ShortPath(path string) (short string, release func(), err error) {
 	return fmt.Sprintf("/proc/self/fd/%d/%s", fd, filepath.Base(path)), release, nil
 }
 
-// CheckUnused returns an error unless path is missing or is a stale socket, which Listen can safely
-// replace.
+// CheckUnused returns an error unless path is missing or is a socket on which nothing listens.
 func CheckUnused(path string) error {
 	info, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {

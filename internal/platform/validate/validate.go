@@ -1,6 +1,6 @@
-// Package validate bounds the fields of API requests before handlers see them. It works from the
-// protobuf descriptors, so a new field is bounded by default. Handlers remain responsible for
-// authorization and for the meaning of each value.
+// Package validate limits the size and format of API request fields before handlers see them. It
+// works from the protobuf descriptors, so a new field is limited by default. Handlers remain
+// responsible for authorization and for the meaning of each value.
 package validate
 
 import (
@@ -23,14 +23,15 @@ const (
 	maxIdentifier = 512     // bytes in a string that has no other rule
 	maxText       = 4096    // bytes in diagnostic text
 	maxCSR        = 8192    // bytes in a certificate request
-	maxElements   = 100_000 // in a list or map
+	maxElements   = 100_000 // elements in a list or map
 )
 
-// A stringRule returns the value to use for a non-empty string, or rejects it.
+// A stringRule validates a string field of a request, and returns its possibly shortened value.
 type stringRule func(string) (string, error)
 
-// stringRules overrides the default rule, by Message.field or by field name. Informational fields
-// are shortened instead of rejected, so that a long error message cannot disconnect a host.
+// stringRules holds the rules for request fields that are not validated as an [Identifier], keyed by
+// Message.field or by field name. Informational fields are shortened instead of rejected, so that a
+// long error message cannot disconnect a host.
 var stringRules = map[string]stringRule{
 	"zone":     ruleFromValidator(Label),
 	"revision": ruleFromValidator(Label),
@@ -70,7 +71,7 @@ func ruleFromValidator(check func(string) error) stringRule {
 	return func(s string) (string, error) { return s, check(s) }
 }
 
-// listenerAddress validates HOST:PORT after lowercasing it, since it defaults to the machine's name.
+// listenerAddress lowercases s, as machine names may have capitals, and validates it as HOST:PORT.
 func listenerAddress(s string) (string, error) { return ruleFromValidator(Address)(strings.ToLower(s)) }
 
 func truncateText(s string) (string, error) { return truncate(s, maxText), nil }

@@ -16,7 +16,7 @@ func checkLength(n, limit int) error {
 	return nil
 }
 
-// Identifier accepts up to 512 bytes of printable text.
+// Identifier returns an error unless s is at most 512 bytes of printable text.
 func Identifier(s string) error {
 	if err := checkLength(len(s), maxIdentifier); err != nil {
 		return err
@@ -27,7 +27,7 @@ func Identifier(s string) error {
 	return nil
 }
 
-// Label accepts a zone or revision: up to 128 printable ASCII characters, without spaces.
+// Label validates a zone or revision name: up to 128 printable ASCII characters, without spaces.
 func Label(s string) error {
 	if err := checkLength(len(s), maxLabel); err != nil {
 		return err

@@ -23,7 +23,7 @@ type Index interface {
 	Load(documents []store.Document, sequence uint64)
 	// Apply adds the next commit.
 	Apply(store.Commit)
-	// Updated is called once a listing or commit is in every index. Side effects belong here.
+	// Updated is called once every index has received a Load or Apply. Side effects belong here.
 	Updated()
 }
 
@@ -42,8 +42,8 @@ type Cache struct {
 	kindAt   map[string]uint64 // sequence of the last commit to each kind
 }
 
-// Open loads the store into the indexes. The caller must then call Notify, when it is ready for
-// the indexes' side effects, and Run.
+// Open loads all of the store's documents into indexes. The caller must then call Notify, which runs
+// their Updated callbacks for the first time, and Run, which keeps them current.
 func Open(ctx context.Context, s store.Store, log *slog.Logger, indexes ...Index) (*Cache, error) {
 	c := &Cache{store: s, log: log, indexes: indexes}
 	if err := c.list(ctx); err != nil {
@@ -59,8 +59,8 @@ func (c *Cache) Notify() {
 	}
 }
 
-// Run applies commits, and lists the store again whenever the watch fails. It returns an error
-// when ctx is done or the store is closed or rolled back.
+// Run applies each new commit to the indexes, and reloads them whenever the watch fails. It returns
+// an error when ctx is done, or the store is closed or has reverted to an earlier state.
 func (c *Cache) Run(ctx context.Context) error {
 	for {
 		err := c.applyWatchedCommits(ctx)
@@ -157,7 +157,7 @@ func (c *Cache) Wait(ctx context.Context, sequence uint64) error {
 	}
 }
 
-// LastChange returns the last sequence at which a document of one of the kinds may have changed.
+// LastChange returns the number of the last commit that may have changed a document of these kinds.
 func (c *Cache) LastChange(kinds ...string) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()

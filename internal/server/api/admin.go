@@ -91,7 +91,7 @@ func (a *adminAPI) RetireGateway(ctx context.Context, req *connect.Request[fairl
 	return respond(&fairleadv1.RetireGatewayResponse{}, a.enrollment.RevokeWith(ctx, identity.Gateway, name, "retired", retire))
 }
 
-// checkKnownName returns a NotFound error unless names contains name.
+// checkKnownName returns a NotFound error unless names contains name. role labels name in the error.
 func checkKnownName(role, name string, names []string) error {
 	if slices.Contains(names, name) {
 		return nil
@@ -218,7 +218,8 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *connect.Request[fairleadv1.
 	return connect.NewResponse(out), nil
 }
 
-// placementWarnings warns of revisions in use whose instances share too few hosts or zones.
+// placementWarnings warns of revisions in use whose instances are spread over too few hosts or zones.
+// catalogs, keyed by service name, records which revisions are in use.
 func placementWarnings(revisions []service.Revision, catalogs map[string]service.Catalog, w *service.World) (out []*fairleadv1.Condition) {
 	for _, r := range revisions {
 		if catalogs[r.Service].Referenced(r.Name) {

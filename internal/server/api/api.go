@@ -1,6 +1,6 @@
-// Package api serves the operator, registry and identity APIs over Connect, gRPC and JSON. Each
-// service has one handler type, in the files named after it. Handlers translate and authorize; the
-// rules are in the packages that [New] connects them to.
+// Package api serves the operator, registry and identity APIs over Connect, gRPC and JSON. Each RPC
+// service has one handler type, in the files named after it. Handlers only convert messages and
+// authorize callers; the business logic is in the packages that [New] connects them to.
 package api
 
 import (
@@ -106,11 +106,11 @@ type Discovery interface {
 	InstanceStatuses(service string) ([]engine.InstanceStatus, bool)
 	// CapabilityMismatches compares the health signals that a service declares with those received.
 	CapabilityMismatches(service string) []engine.ProfileMismatch
-	// Probers returns all probers and the number of instances without one. observing is false if there
-	// is no health data yet.
+	// Probers returns all probers, and the number of instances that no prober checks. observing is
+	// false if the control plane has no health data yet.
 	Probers() (all []scheduler.ProberState, unprobed int, observing bool)
-	// Guards lists the zones where so many of a service's instances are unhealthy that the safety limit
-	// on taking them out of traffic applies.
+	// Guards lists the zones where a service's guard is active. A guard is a safety limit that stops
+	// too many unhealthy instances from being taken out of traffic at once.
 	Guards(service string) []engine.GuardState
 	// DecideGuard records whether an operator allows unhealthy instances to be taken out of traffic
 	// beyond the safety limit. It returns the affected entries of Guards.
@@ -143,12 +143,14 @@ type Views interface {
 // Diagnostics checks that discovery knows the same instances as their sources (hosts,
 // self-registration and static lists), and tests proposed health-check settings.
 type Diagnostics interface {
+	// DiffSources lists the mismatches. observing is false if discovery has no data yet.
 	DiffSources() (sources []inventory.SourceState, differences []inventory.Difference, observing bool)
-	// ReplayContract applies proposed health-check settings to a service's recorded health data.
+	// ReplayContract shows how the proposed health-check settings c would have judged a service's
+	// recorded health data. since is how much recent history to replay, such as 6 hours.
 	ReplayContract(ctx context.Context, service string, c eligibility.Contract, since time.Duration) (engine.ReplayResult, error)
 }
 
-// API holds one handler per service, and the components that the daemon also calls directly.
+// API holds one handler per RPC service, and the components that the daemon also calls directly.
 type API struct {
 	Artifacts  *artifact.Store
 	Enrollment *enrollment.Service

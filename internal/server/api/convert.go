@@ -62,7 +62,7 @@ func toMessage(record any, m proto.Message) error {
 	return protojson.Unmarshal(text, m)
 }
 
-// respond returns m, or err if it is not nil.
+// respond wraps m in a Connect response, or returns err if it is not nil.
 func respond[T any](m *T, err error) (*connect.Response[T], error) {
 	if err != nil {
 		return nil, err

@@ -26,7 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// discoveryAPI serves operator RPCs for instance health, service settings, subscribers and drills.
+// discoveryAPI serves operator RPCs for instance health, service settings, clients and outage drills.
 type discoveryAPI struct {
 	store       store.Store
 	state       *state.Reader
@@ -169,6 +169,7 @@ func (a *discoveryAPI) DecideGuard(ctx context.Context, req *connect.Request[fai
 	return respond(&fairleadv1.DecideGuardResponse{Decided: convertAll(all, guardProto)}, err)
 }
 
+// guardProto converts the state of a zone's safety limit on removing instances to its API form.
 func guardProto(g engine.GuardState) *fairleadv1.GuardState {
 	return &fairleadv1.GuardState{
 		Group: g.Group, Zone: g.Zone, Mode: string(g.Mode), Counted: int32(g.Counted), InRotation: int32(g.InRotation), Served: int32(g.Served),
@@ -193,10 +194,11 @@ func (a *discoveryAPI) ListProbers(context.Context, *connect.Request[fairleadv1.
 	return connect.NewResponse(out), nil
 }
 
-// flapLookback is the minimum span of history that ListFlaps searches.
+// flapLookback is the minimum history searched for instances whose health changed too often.
 const flapLookback = 24 * time.Hour
 
-// DiffRuntime compares the deployed, self-registered and static instances with those in discovery.
+// DiffRuntime reports mismatches between the instances that service discovery knows and those that
+// hosts, self-registration and static lists report.
 func (a *discoveryAPI) DiffRuntime(context.Context, *connect.Request[fairleadv1.DiffRuntimeRequest]) (*connect.Response[fairleadv1.DiffRuntimeResponse], error) {
 	out := &fairleadv1.DiffRuntimeResponse{}
 	sources, differences, observing := a.diagnostics.DiffSources()
@@ -218,7 +220,7 @@ func (a *discoveryAPI) DiffRuntime(context.Context, *connect.Request[fairleadv1.
 	return connect.NewResponse(out), nil
 }
 
-// ListFlaps lists a service's instances that were quarantined for changing health too often.
+// ListFlaps lists a service's instances that were kept out of traffic for changing health too often.
 func (a *discoveryAPI) ListFlaps(ctx context.Context, req *connect.Request[fairleadv1.ListFlapsRequest]) (*connect.Response[fairleadv1.ListFlapsResponse], error) {
 	name := req.Msg.GetService()
 	cutoff := time.Now().Add(-flapLookback)
@@ -273,6 +275,7 @@ func transitionProto(r history.Record) *fairleadv1.Transition {
 	}
 }
 
+// evidenceProto converts a summary of an instance's health data to its API form.
 func evidenceProto(s eligibility.Summary) *fairleadv1.EvidenceSummary {
 	age := func(seconds int64) *durationpb.Duration {
 		if seconds < 0 {

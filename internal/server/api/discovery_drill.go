@@ -17,8 +17,8 @@ import (
 
 // Drills runs simulated control-plane outages.
 type Drills interface {
-	// Prepare returns the number of connected participants and warnings about those that may misroute.
-	// It returns an error if a drill cannot start.
+	// Prepare returns the number of connected processes that the outage would affect, and warnings
+	// about those that may misroute requests. It returns an error if a drill cannot start.
 	Prepare(duration time.Duration) (participants int, warnings alert.List, err error)
 	// Start suspends the control plane for the given duration.
 	Start(ctx context.Context, duration time.Duration) error

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/records"
 )
 
+// GetContract returns a service's health-check settings.
 func (a *discoveryAPI) GetContract(ctx context.Context, req *connect.Request[fairleadv1.GetContractRequest]) (*connect.Response[fairleadv1.GetContractResponse], error) {
 	name := req.Msg.GetService()
 	if err := a.health.checkServiceExists(ctx, name); err != nil {
@@ -31,6 +32,7 @@ func (a *discoveryAPI) GetContract(ctx context.Context, req *connect.Request[fai
 	return respond(&fairleadv1.GetContractResponse{Service: name, Contract: out, Declared: declared}, toMessage(c, out))
 }
 
+// SetContract replaces a service's health-check settings.
 func (a *discoveryAPI) SetContract(ctx context.Context, req *connect.Request[fairleadv1.SetContractRequest]) (*connect.Response[fairleadv1.SetContractResponse], error) {
 	r, err := a.settingsRequest(ctx, req.Msg.GetService())
 	if err != nil {
@@ -47,8 +49,8 @@ func (a *discoveryAPI) SetContract(ctx context.Context, req *connect.Request[fai
 	return respond(&fairleadv1.SetContractResponse{Contract: out}, toMessage(c, out))
 }
 
-// contractFromProto applies the health-check settings in m over the defaults. If m has a profile (the
-// health signals that the service declares), it replaces the default profile entirely.
+// contractFromProto returns the default health-check settings, overridden by the fields set in m. If
+// m has a profile (the health signals that the service provides), it replaces the default one whole.
 func contractFromProto(m *fairleadv1.HealthContract) (eligibility.Contract, error) {
 	c := eligibility.Default()
 	if m.GetProfile() != nil {
@@ -87,8 +89,8 @@ func (a *discoveryAPI) SetPolicy(ctx context.Context, req *connect.Request[fairl
 	return respond(&fairleadv1.SetPolicyResponse{Policy: out}, toMessage(p, out))
 }
 
-// settingsRequest prepares a change to a service's contract or policy. The change commits only if the
-// service has not been modified or deleted in the meantime.
+// settingsRequest prepares a change to the named service's health-check settings or policy. The
+// change commits only if the service has not been modified or deleted in the meantime.
 func (a *discoveryAPI) settingsRequest(ctx context.Context, name string) (settings.Request, error) {
 	desired, version, _, err := records.Get[service.Desired](ctx, a.store, service.KindDesired, name)
 	if err == nil && version == 0 {
@@ -136,6 +138,7 @@ func (a *discoveryAPI) TestContract(ctx context.Context, req *connect.Request[fa
 	return connect.NewResponse(out), nil
 }
 
+// replayProto converts the result of testing health-check settings on past data to its API form.
 func replayProto(t engine.ReplayResult) *fairleadv1.TestContractResponse {
 	out := &fairleadv1.TestContractResponse{
 		HasRegressions: t.HasRegressions(), From: timestampProto(t.From), To: timestampProto(t.To), Seconds: int32(t.Seconds), LostSeconds: int32(t.Lost),
@@ -153,8 +156,8 @@ func removalProto(r engine.Removal) *fairleadv1.ReplayedRemoval {
 	return &fairleadv1.ReplayedRemoval{Instance: r.Instance, At: timestampProto(r.At), Rule: r.Rule.String(), Explanation: r.Reason, AlsoUnderCurrent: r.AlsoCurrent}
 }
 
-// SetStaticService replaces a static service's endpoints, or deletes the service if there are none.
-// Existing endpoints keep their IDs.
+// SetStaticService replaces the endpoints of a service whose addresses are listed by hand. An empty
+// list deletes the service. Existing endpoints keep their IDs.
 func (a *discoveryAPI) SetStaticService(ctx context.Context, req *connect.Request[fairleadv1.SetStaticServiceRequest]) (*connect.Response[fairleadv1.SetStaticServiceResponse], error) {
 	var endpoints []static.Endpoint
 	for _, e := range req.Msg.GetEndpoints() {

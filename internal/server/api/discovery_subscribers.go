@@ -61,7 +61,7 @@ func subscriberProto(r routing.Subscription) *fairleadv1.SubscriberStatus {
 	}
 }
 
-// maxListedClients limits the stale or denied clients named in a response.
+// maxListedClients limits how many out-of-date or access-denied clients a response names.
 const maxListedClients = 10
 
 // GetPropagation reports how quickly clients acknowledge changes to a service's endpoints.

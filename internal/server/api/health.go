@@ -21,7 +21,8 @@ type healthReader struct {
 	discovery Discovery
 }
 
-// deployedHealth returns the health of a service that runs on hosts.
+// deployedHealth returns the health of a service that Fairlead runs on its hosts. c records which of
+// its revisions are in use, and w is the live state of the cluster.
 func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes, revisions []service.Revision, w *service.World) service.Health {
 	if !hr.leader.Leading() {
 		return service.Health{}
@@ -104,7 +105,8 @@ func (hr *healthReader) checkServiceExists(ctx context.Context, name string) err
 	return err
 }
 
-// sortedInstances returns a service's instances by revision and slot, or false if there is no data yet.
+// sortedInstances returns a service's instances, sorted by revision and then by position within the
+// revision. It returns false if there is no health data yet.
 func (hr *healthReader) sortedInstances(serviceName string) ([]engine.InstanceStatus, bool) {
 	all, observing := hr.discovery.InstanceStatuses(serviceName)
 	slices.SortFunc(all, func(x, y engine.InstanceStatus) int {

@@ -39,6 +39,7 @@ func (a *identityAPI) Renew(ctx context.Context, m *fairleadv1.RenewRequest) (*f
 	return &fairleadv1.RenewResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, nil
 }
 
+// IssueCaller signs a certificate for a client program that Fairlead does not run.
 func (i identityConnect) IssueCaller(ctx context.Context, req *connect.Request[fairleadv1.IssueCallerRequest]) (*connect.Response[fairleadv1.IssueCallerResponse], error) {
 	cert, err := i.api.enrollment.IssueCaller(ctx, req.Msg.GetName(), req.Msg.GetCsrPem(), req.Msg.GetReissue())
 	return respond(&fairleadv1.IssueCallerResponse{CertificatePem: cert, BundlePem: i.api.enrollment.CA.Bundle()}, err)
@@ -53,8 +54,8 @@ func (a *identityAPI) IssueService(ctx context.Context, m *fairleadv1.IssueServi
 	return &fairleadv1.IssueServiceResponse{CertificatePem: cert, BundlePem: a.enrollment.CA.Bundle()}, nil
 }
 
-// identityConnect serves IdentityService over Connect to operators, expired identities and anonymous
-// clients.
+// identityConnect adapts identityAPI to the Connect protocol. It serves operators, and clients whose
+// certificate has expired or that have none yet.
 type identityConnect struct {
 	fairleadv1connect.UnimplementedIdentityServiceHandler
 	api *identityAPI
@@ -102,7 +103,7 @@ func (i identityConnect) RevokeIdentity(ctx context.Context, req *connect.Reques
 	return respond(&fairleadv1.RevokeIdentityResponse{Identity: id.String()}, err)
 }
 
-// ListIdentities lists the identities that joined, were issued to callers, or were revoked.
+// ListIdentities lists the identities issued to cluster members and clients, and the revoked ones.
 func (i identityConnect) ListIdentities(ctx context.Context, _ *connect.Request[fairleadv1.ListIdentitiesRequest]) (*connect.Response[fairleadv1.ListIdentitiesResponse], error) {
 	issued, revoked, err := i.api.enrollment.List(ctx)
 	if err != nil {

@@ -25,7 +25,7 @@ type RegistryAPI struct {
 	challenges *challenge.Verifier
 }
 
-// Registry manages the leases of self-registered instances.
+// Registry manages the leases of self-registered instances. A registrant is the caller's identity.
 type Registry interface {
 	CheckRegistration(lease.Registration) error
 	Register(ctx context.Context, r lease.Registration) (instance string, err error)

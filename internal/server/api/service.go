@@ -131,8 +131,8 @@ func (a *serviceAPI) ListEvents(ctx context.Context, req *connect.Request[fairle
 	return connect.NewResponse(out), nil
 }
 
-// url returns the URL of a host name, using the port of a gateway, preferably a connected one. It
-// omits the port if no gateway is known.
+// url returns the URL at which clients reach the given DNS name through a gateway. It takes the port
+// from a gateway, preferably a connected one, and omits the port if no gateway is known.
 func (a *serviceAPI) url(host string) string {
 	address := ""
 	for _, g := range a.gateways.States() {

@@ -17,7 +17,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
-// Deploy stores a service's new desired state, unless it has changed since the caller read it.
+// Deploy stores a service's new desired state. It fails if the stored state has changed since the
+// caller read it.
 func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1.DeployRequest]) (*connect.Response[fairleadv1.DeployResponse], error) {
 	m := req.Msg
 	d := desired.Deployment{
@@ -40,7 +41,8 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *connect.Request[fairleadv1
 	}, err)
 }
 
-// changeRequest builds the common part of a change: its service, author and expected generation.
+// changeRequest returns what every change to a service needs: the service's name, the author, and the
+// version of the desired state that the caller expects to replace, if m gives one.
 func changeRequest(ctx context.Context, m interface{ GetService() string }) desired.Request {
 	r := desired.Request{Service: m.GetService(), Author: service.Author{By: principal(ctx), At: time.Now()}}
 	if m, ok := m.(interface{ GetExpectedGeneration() int32 }); ok {
@@ -127,8 +129,8 @@ func targetFromProto(t *fairleadv1.TrafficTarget) service.Target {
 	return service.Target{Revision: t.GetRevision(), Percent: int(t.GetPercent()), Tag: t.GetTag()}
 }
 
-// DeleteService marks a service as deleted, unless it is already marked. This also works for a
-// service that only a gateway still knows, so that the gateway is told to drop it.
+// DeleteService marks a service as deleted, unless it is already marked. It also accepts a service
+// that is missing from the store but still routed by a gateway, so that the gateway drops its routes.
 func (a *serviceAPI) DeleteService(ctx context.Context, req *connect.Request[fairleadv1.DeleteServiceRequest]) (*connect.Response[fairleadv1.DeleteServiceResponse], error) {
 	generation, err := a.writer.Delete(ctx, changeRequest(ctx, req.Msg))
 	return respond(&fairleadv1.DeleteServiceResponse{Generation: generation}, err)

@@ -14,8 +14,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/alert"
 )
 
-// ExplainService compares a service's stored and observed state. It also handles corrupt records and
-// services known only to a gateway.
+// ExplainService reports a service's problems and their causes, by comparing its stored and observed
+// state. It works even if the service's records are corrupt, or only a gateway knows the service.
 func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fairleadv1.ExplainServiceRequest]) (*connect.Response[fairleadv1.ExplainServiceResponse], error) {
 	name := req.Msg.GetService()
 	s, w, err := a.state.Snapshot(ctx, name)
@@ -41,7 +41,8 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *connect.Request[fa
 	return connect.NewResponse(out), nil
 }
 
-// healthFindings reports failing instances, and health signals that differ from those the service declares.
+// healthFindings returns alerts for a service's failing instances, and for health data that does not
+// match what its health-check settings say to expect.
 func (a *serviceAPI) healthFindings(name string) (lines alert.List) {
 	for _, m := range a.discovery.CapabilityMismatches(name) {
 		lines.Add("CapabilityMismatch", "The {class} health data does not match the service's health-check settings: {cause}", m.Class, m.Text)
@@ -67,10 +68,11 @@ func (a *serviceAPI) deniedClients(ctx context.Context, name string) (out alert.
 	return out
 }
 
+// maxOutlierFindings limits how many failing instances `fairlead explain` lists.
 const maxOutlierFindings = 10
 
-// outlierFindings lists the instances that were taken out of traffic because their requests fail, and
-// those that would have been if a safety rule had not prevented it.
+// outlierFindings returns an alert for each instance that was taken out of traffic because its
+// requests fail, and for each failing instance that a safety rule keeps in traffic.
 func (a *serviceAPI) outlierFindings(service string) (lines alert.List) {
 	instances, _ := a.discovery.InstanceStatuses(service)
 	for _, x := range instances {

@@ -88,7 +88,8 @@ func missingCreditsProto(m service.StrandedCredits) *fairleadv1.MissingCredits {
 	return &fairleadv1.MissingCredits{Gateway: m.Gateway, Credits: int32(m.Credits), Total: int32(m.Total), GatewayConnected: m.Reachable}
 }
 
-// serviceAlerts returns the leader's alerts and those that follow from stored records.
+// serviceAlerts returns the named service's alerts: those raised by the leader, those about its
+// policy, and any request for operator action recorded in c.
 func (a *serviceAPI) serviceAlerts(ctx context.Context, name string, c service.Catalog) alert.List {
 	const reason = "NeedsOperator"
 	out := a.leader.ServiceAlerts(name)
@@ -114,7 +115,8 @@ func revisionProto(r service.Revision) *fairleadv1.RevisionStatus {
 	}
 }
 
-// deploymentProto returns the status of the unfinished operation, or else of the latest one.
+// deploymentProto returns the status of one of sagas, a service's multi-step operations such as
+// deploys. It picks the unfinished one, or else the latest, and returns nil if there are none.
 func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	if len(sagas) == 0 {
 		return nil
@@ -132,7 +134,7 @@ func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	}
 }
 
-// deploymentState returns the state shown to users. Undoing an operation counts as running.
+// deploymentState returns an operation's state as shown to users. One being undone is "running".
 func deploymentState(s saga.State) string {
 	switch s {
 	case saga.Compensating:
@@ -143,8 +145,8 @@ func deploymentState(s saga.State) string {
 	return string(s)
 }
 
-// routesStatus compares the published routes with those that gateways serve. Acknowledgements from
-// unreachable gateways are not counted.
+// routesStatus reports which gateways have acknowledged doc, the named service's published routes.
+// version is doc's store version, or 0 if it does not exist. Unreachable gateways do not count.
 func (a *serviceAPI) routesStatus(name string, doc service.Routes, version uint64, w *service.World) *fairleadv1.RoutesStatus {
 	out := &fairleadv1.RoutesStatus{Gateways: int32(len(w.Gateways))}
 	for _, g := range w.Gateways {
@@ -188,7 +190,7 @@ func unreachableGatewayProto(g service.KnownGateway) *fairleadv1.UnreachableGate
 	return out
 }
 
-// instances returns a service's instances on all hosts, sorted by revision and slot.
+// instances returns a service's instances on all hosts, sorted by revision and position within it.
 func (a *serviceAPI) instances(name string, revisions []service.Revision, w *service.World) []*fairleadv1.InstanceStatus {
 	var out []*fairleadv1.InstanceStatus
 	verdicts := a.verdicts(name)

@@ -20,11 +20,11 @@ const (
 	MinDuration     = 5 * time.Second
 	DefaultDuration = 30 * time.Second
 	MaxDuration     = time.Hour
-	// recoveryTimeout limits the wait for participants to reconnect. It allows for detecting a dead
-	// stream, and then for the rate-limited reconnection of every client.
+	// recoveryTimeout limits the wait for processes to reconnect after the outage. It leaves time to
+	// detect a dead stream, and then for every client to reconnect under the server's rate limit.
 	recoveryTimeout = 4 * time.Minute
-	// Routing state is checked every checkInterval, or every slowCheckInterval while participants are
-	// missing, because querying relays is slow.
+	// Routing state is checked every checkInterval. While some processes have not reconnected, it is
+	// checked only every slowCheckInterval, because querying relays is slow.
 	checkInterval     = 500 * time.Millisecond
 	slowCheckInterval = 10 * time.Second
 	// reconnectGrace is the time allowed for reconnecting, beyond the wait that the server's rate limit
@@ -53,7 +53,7 @@ type Participant struct {
 	// outage.
 	Reconnected      bool
 	ReconnectedAfter time.Duration
-	// Report is nil for hosts and relays, which route no requests, and for restarted processes.
+	// Report holds its request counts. It is nil if the process restarted or routes no requests.
 	Report *Report
 	// Session identifies the process. A different session after the outage indicates a restart.
 	Session   string
@@ -68,34 +68,35 @@ type Report struct {
 	Calls, Failed, Unroutable uint64 // total, failed at an instance, and without an endpoint
 }
 
-// Connection describes a currently connected process.
+// Connection describes a process that is connected to the control plane. Session changes when the
+// process restarts. Report counts its calls during its last disconnection, and may be nil.
 type Connection struct {
 	Role, Name, Session string
 	Report              *Report
 }
 
-// Drill tracks one simulated outage. Its methods take the time as a monotonic offset.
+// Drill tracks one simulated control-plane outage. All its times are readings of a monotonic clock.
 type Drill struct {
 	ID           string
 	Duration     time.Duration
 	State        State
 	Participants []Participant // sorted by role and name
 	Aborted      bool
-	// Floor is the lowest value of the server's rate limit on reconnecting clients.
+	// Floor is the minimum rate at which the server lets clients reconnect.
 	Floor admission.Floor `json:"-"`
-	// Warnings is the result of [Warnings] at the start.
+	// Warnings names the processes that, when the drill started, were at risk of misrouting.
 	Warnings alert.List
-	// Routers compares each gateway and client before and after, sorted by role and name.
+	// Routers holds each gateway's and client's state before and after, sorted by role and name.
 	Routers []Router
 
 	baseline                                    []routing.Status // routing state before the outage
-	relayed                                     bool             // at least one router uses a relay
+	relayed                                     bool             // a gateway or client uses a relay
 	violations                                  alert.List       // problems not tied to one gateway or client
 	startedAt, resumedAt, checkedAt, finishedAt time.Duration
 }
 
-// New returns a drill in the Outage state, with the given connections and routing state as its
-// baseline.
+// New returns a drill whose simulated outage starts at now and lasts for duration. conns and statuses
+// are the connections and routing state before the outage, for comparison afterwards.
 func New(id string, duration time.Duration, conns []Connection, statuses []routing.Status, now time.Duration) *Drill {
 	d := &Drill{ID: id, Duration: duration, State: Outage, startedAt: now, baseline: statuses, Warnings: Warnings(statuses)}
 	for _, s := range conns {
@@ -120,8 +121,7 @@ func (d *Drill) StartRecovery(now time.Duration) {
 	}
 }
 
-// ObserveConnections marks a participant as reconnected if conns, the current connections, includes
-// it.
+// ObserveConnections marks each of the drill's processes that appears in conns as reconnected.
 func (d *Drill) ObserveConnections(now time.Duration, conns []Connection) {
 	if d.State != Recovery {
 		return
@@ -252,8 +252,8 @@ func (d *Drill) Verdict() (v Verdict) {
 	return v
 }
 
-// addRouterResults adds a violation for gateways and clients that lost routing state during d. It
-// skips those in missing, the ROLE/NAME of participants that never reconnected.
+// addRouterResults adds a violation to v if gateways or clients lost routing state during the drill.
+// It skips the processes that never reconnected, which missing lists as "ROLE/NAME".
 func (v *Verdict) addRouterResults(d *Drill, missing []string) {
 	v.RoutersChecked = len(d.Routers)
 	var regressed []string
@@ -272,7 +272,7 @@ func (v *Verdict) addRouterResults(d *Drill, missing []string) {
 	}
 }
 
-// reconnectLimit returns the time allowed for all participants to reconnect under the rate limit.
+// reconnectLimit returns the time allowed for all processes to reconnect after the outage.
 func (d *Drill) reconnectLimit() time.Duration {
 	n := len(d.Participants)
 	return reconnectGrace + admission.TimeToAdmit(n, d.Floor.Limit(n)).Truncate(time.Second)
@@ -282,6 +282,7 @@ func sendsRequests(role string) bool {
 	return role != "host" && role != "relay" && role != "prober" && role != RoleRouteStream
 }
 
+// maxListed limits how many names one alert message lists.
 const maxListed = 10
 
 func joinTruncated(all []string) string {

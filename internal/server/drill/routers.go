@@ -124,8 +124,8 @@ func gatewayWarnings(service string, r routing.Router) (out alert.List) {
 	return out
 }
 
-// RoutingCheckDue reports whether it is time to call CheckRouting. Checks continue at a lower rate
-// while participants are missing, because they may have reconnected through a relay.
+// RoutingCheckDue reports whether it is time to call CheckRouting. While some processes have not
+// reconnected directly, checks still run, less often, to find those that switched to a relay.
 func (d *Drill) RoutingCheckDue(now time.Duration) bool {
 	interval := checkInterval
 	if !d.allReconnected() && now-d.resumedAt < recoveryTimeout {
@@ -149,8 +149,8 @@ func (d *Drill) CheckRouting(now time.Duration, statuses []routing.Status) {
 	}
 }
 
-// markReconnectedViaRelay marks the drill's clients that a relay lists as connected, and records
-// their request counts for the outage.
+// markReconnectedViaRelay marks clients as reconnected if they came back through a relay instead of
+// directly, and records how many requests they made during the outage.
 func (d *Drill) markReconnectedViaRelay(now time.Duration, statuses []routing.Status) {
 	reports := map[routerKey][]*routing.OutageReport{}
 	for _, s := range statuses {

@@ -25,7 +25,7 @@ import (
 // storeTimeout limits the time spent writing a drill's result to the store.
 const storeTimeout = 2 * time.Second
 
-// Leadership is the leader election that a drill suspends.
+// Leadership controls this replica's role as leader. A drill suspends it to simulate an outage.
 type Leadership interface {
 	Leading() bool
 	Suspend(time.Duration) error
@@ -40,13 +40,13 @@ type Config struct {
 	Views    *viewstream.Server
 	Gateways func() []routing.GatewayState
 	Hosts    func() []fleet.HostState
-	// RoutingStatus returns the routes and views that each client has of the given services.
+	// RoutingStatus returns, per service, the routes and endpoints each gateway and client holds.
 	RoutingStatus func(services []string, subscriptions func(service string) routing.Subscriptions) []routing.Status
 	Log           *slog.Logger
 }
 
-// Runner runs one drill at a time. A drill finishes on schedule even if its requester has
-// disconnected.
+// Runner runs drills (simulated control-plane outages), one at a time. A drill finishes on schedule
+// even if the operator who started it has disconnected.
 type Runner struct {
 	cfg       Config
 	createdAt time.Time
@@ -100,7 +100,7 @@ func (d *Runner) connections() (all []Connection) {
 // routingStatusTimeout limits the time spent querying relays for their subscribers.
 const routingStatusTimeout = 10 * time.Second
 
-// routingStatus returns the routing state of all published services, or nil on a standby.
+// routingStatus returns the routing state of all published services, or nil if not the leader.
 func (d *Runner) routingStatus() []routing.Status {
 	ctx, cancel := context.WithTimeout(context.Background(), routingStatusTimeout)
 	defer cancel()
@@ -132,7 +132,7 @@ func (d *Runner) checkStartLocked(duration time.Duration) error {
 	return nil
 }
 
-// Prepare checks that a drill can start, and returns the number of participants and any [Warnings].
+// Prepare checks that a drill can start, and returns the connected process count and [Warnings].
 func (d *Runner) Prepare(duration time.Duration) (participants int, warnings alert.List, err error) {
 	if err := d.checkStart(duration); err != nil {
 		return 0, nil, err

@@ -24,8 +24,8 @@ type CA interface {
 	TrustDomain() string
 }
 
-// Service issues and revokes identities. Its methods take the acting peer from the context, and
-// return certificates in PEM format.
+// Service issues and revokes identities. Its methods read the authenticated caller from the context,
+// and return certificates in PEM format.
 type Service struct {
 	Store store.Store
 	CA    CA
@@ -43,8 +43,8 @@ type Service struct {
 
 func peerName(ctx context.Context) string { return identity.PeerFromContext(ctx).ID.Name }
 
-// Renew issues a new certificate for the peer's identity, even if it has expired. A host can renew
-// a service's identity only while it runs the service.
+// Renew issues a new certificate for the caller's identity, even if its current one has expired. A
+// service's certificate is renewed only while the host that it was issued to still runs the service.
 func (s *Service) Renew(ctx context.Context, csr []byte) ([]byte, error) {
 	p := identity.PeerFromContext(ctx)
 	if p.Anonymous() || p.Local {

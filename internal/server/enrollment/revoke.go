@@ -42,7 +42,7 @@ func (s *Service) checkNotRevoked(ctx context.Context, role identity.Role, name 
 		"the identity of %s %s was revoked on %s by %s", role, name, rec.At.UTC().Format("2006-01-02 15:04 UTC"), cmp.Or(rec.By, "an unknown user"))
 }
 
-// Revoke permanently revokes the identity named ROLE/NAME.
+// Revoke permanently revokes the identity that subject names as "ROLE/NAME".
 func (s *Service) Revoke(ctx context.Context, subject, reason string) (identity.ID, error) {
 	const maxReason = 500
 	role, name, err := identity.ParseRevocable(subject)
@@ -88,8 +88,8 @@ func (s *Service) RevokeWith(
 // ErrRevocationsNotSaved means that all revocations are in effect, but persisting them failed.
 var ErrRevocationsNotSaved = errors.New("cannot save revocations")
 
-// SyncRevocations adds the store's revocations to this server's local list, and the reverse. The
-// reverse is needed because a store restored from a backup lacks the later revocations.
+// SyncRevocations copies missing revocations both ways between the store and this server's local
+// list. The store can lack some if it was restored from a backup taken before they were made.
 func (s *Service) SyncRevocations(ctx context.Context) error {
 	local, _ := s.Revocations.List() // before the store, so a concurrent revocation does not look lost
 	docs, _, err := s.Store.List(ctx, store.Query{Kind: service.KindRevoked})
@@ -114,15 +114,15 @@ func (s *Service) SyncRevocations(ctx context.Context) error {
 	return nil
 }
 
-// TrackEnforced records the revoked identities (ROLE/NAME) that a gateway or relay knows, until stop
-// is called. Alerts reports those that the control plane lacks.
+// TrackEnforced records that peer, a gateway or relay, treats subjects ("ROLE/NAME") as revoked.
+// Until stop is called, [Service.Alerts] reports any that the control plane does not list as revoked.
 func (s *Service) TrackEnforced(peer identity.Peer, subjects []string) (stop func()) {
 	s.enforcers.Store(&subjects, peer)
 	return func() { s.enforcers.Delete(&subjects) }
 }
 
-// Alerts reports revocations that a connected gateway or relay enforces but the control plane lacks,
-// which happens when its whole data directory is restored.
+// Alerts reports revocations that a connected gateway or relay enforces but the control plane lacks.
+// This happens when the control plane's whole data directory is restored from a backup.
 func (s *Service) Alerts() (alerts alert.List) {
 	const maxListed = 10
 	for subjects, peer := range s.enforcers.Range {

@@ -98,8 +98,8 @@ func (s *Service) Join(ctx context.Context, req identity.JoinRequest) ([]byte, e
 	return cert, nil
 }
 
-// checkNameUnused returns an error if the name is in use. It prevents the bearer of an unnamed token
-// from impersonating an existing member.
+// checkNameUnused returns an error if the name is in use. This stops the holder of a join token that
+// is not tied to a name from impersonating an existing cluster member.
 func (s *Service) checkNameUnused(ctx context.Context, role identity.Role, name string) error {
 	// A restored store may lack the record of a join, so members and subscribers count too.
 	if s.Subscribed(role, name) {

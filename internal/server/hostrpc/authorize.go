@@ -20,7 +20,7 @@ type Signer interface {
 	VerifyAssignment(token string) ([]byte, error)
 }
 
-// Limits on the number of unauthorized instances remembered per host, and on the size of each.
+// These limit the number and size of the unauthorized instance reports remembered for each host.
 const (
 	maxRejected      = 256
 	maxRejectedBytes = 512
@@ -36,7 +36,7 @@ func connectsFrom(ctx context.Context, ip string) bool {
 	return err == nil && source == ip
 }
 
-// assignmentToken returns signed proof that a was assigned to host, or "" if there is no Signer.
+// assignmentToken returns signed proof that host was told to run an instance, or "" without a Signer.
 func (s *Server) assignmentToken(host string, a service.Assignment) (string, error) {
 	if s.cfg.Signer == nil {
 		return "", nil
@@ -54,8 +54,8 @@ func (s *Server) assignmentToken(host string, a service.Assignment) (string, err
 	return s.cfg.Signer.SignAssignment(payload)
 }
 
-// verifyReport checks each reported instance's assignment token and returns one error, or nil, per
-// instance. Signature checks are slow, so it must not run under the server's lock.
+// verifyReport checks the signed proof that the host was told to run each instance in r, and returns
+// one error, or nil, per instance. It is slow, so it must not run under the server's lock.
 func (s *Server) verifyReport(c *conn, r *pb.HostReport) []error {
 	errs := make([]error, len(r.GetInstances()))
 	if s.cfg.Signer == nil {
@@ -70,7 +70,7 @@ func (s *Server) verifyReport(c *conn, r *pb.HostReport) []error {
 	return errs
 }
 
-// cachingVerifier returns an assignment token verifier that remembers the valid tokens seen on c.
+// cachingVerifier returns a token verifier that caches valid tokens on c to skip repeated checks.
 func (s *Server) cachingVerifier(c *conn) fleet.TokenVerifier {
 	return func(token string) ([]byte, error) {
 		if payload, ok := c.verified[token]; ok {
@@ -84,9 +84,9 @@ func (s *Server) cachingVerifier(c *conn) fleet.TokenVerifier {
 	}
 }
 
-// acceptLocked reports whether to trust a host's report of an instance: verifyErr must be nil and, if
-// assignments are signed, slotIsFull must be false. Rejected instances go in a.rejected, so that the
-// controller can stop them.
+// acceptLocked reports whether to trust a host's report of an instance. It refuses if the instance's
+// token failed verification (verifyErr) or, when tokens are in use, if too many processes claim to be
+// the same replica. It adds refused instances to a.rejected, so that the controller can stop them.
 func (s *Server) acceptLocked(a *hostEntry, in fleet.Instance, verifyErr error) bool {
 	if verifyErr == nil && s.cfg.Signer != nil && a.slotIsFull(in) {
 		verifyErr = errors.New("the slot has too many instances")
@@ -127,11 +127,11 @@ func (a *hostEntry) slotIsFull(in fleet.Instance) bool {
 	return in.State != fleet.InstanceExited && others >= fleet.MaxProcessesPerSlot
 }
 
-// logFilter drops the lines and errors of a SendLog stream that the host is not authorized to report.
+// logFilter drops log lines and errors that a host sends for instances it was never told to run.
 type logFilter struct {
 	server   *Server
 	host     string
-	verified fleet.Placement // the placement that the last checked token proves
+	verified fleet.Placement // what the last checked token allows the host to run
 	instance string          // ID of the instance that verified describes
 }
 

@@ -51,7 +51,7 @@ func (s *Server) Stop(ctx context.Context, e view.Epoch, host string, st service
 	})
 }
 
-// Release allows a host that is shutting down to exit.
+// Release tells a host that is waiting to shut down that it may now exit.
 func (s *Server) Release(ctx context.Context, e view.Epoch, host string, r service.Release) error {
 	return s.sendCommand(ctx, host, &pb.HostCommand{
 		Epoch:   wire.EpochProto(e),
@@ -89,7 +89,7 @@ func (s *Server) sendCommand(ctx context.Context, host string, cmd *pb.HostComma
 	}
 }
 
-// pendingCommand is a command that awaits its result.
+// pendingCommand is a command sent to a host that has not answered yet.
 type pendingCommand struct {
 	artifact string                 // digest that the host may fetch in the meantime, if any
 	result   chan *pb.CommandResult // buffered
@@ -108,7 +108,7 @@ func (s *Server) hostConn(host string) *conn {
 	return nil
 }
 
-// resultError converts a failed result to an error with the host's code. It returns nil on success.
+// resultError returns the error that a host reported for a command, or nil if it succeeded.
 func resultError(r *pb.CommandResult) error {
 	if r.GetError() == "" {
 		return nil
@@ -120,8 +120,8 @@ func resultError(r *pb.CommandResult) error {
 	return errcode.New(code, "", "%s", r.GetError())
 }
 
-// SetGateways sends the gateway list to all current and future hosts. It has no effect after
-// StepDown.
+// SetGateways sends the gateway list to every connected host, and to those that connect later. e is
+// the leader's term. It has no effect once this replica has stopped being the leader.
 func (s *Server) SetGateways(e view.Epoch, gs []service.Gateway) {
 	list := &pb.GatewayList{Epoch: wire.EpochProto(e)}
 	for _, g := range gs {

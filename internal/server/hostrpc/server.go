@@ -29,19 +29,19 @@ var (
 
 // Config configures a Server.
 type Config struct {
-	// PeerName returns the peer's authenticated name, which must match its hello. It is required.
+	// PeerName returns the authenticated name of the calling host. It is required.
 	PeerName func(ctx context.Context) (string, error)
 	// Admit decides whether a host may connect, given the highest epoch (leadership term) that it has
 	// persisted. It returns the leader's epoch, or an error to send to the host. It is required.
 	Admit func(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, error)
 	// Artifacts opens an artifact by digest. If it is nil, every fetch fails.
 	Artifacts func(ctx context.Context, digest string) (io.ReadCloser, error)
-	// AuthorizeArtifact decides whether a host may fetch an artifact that no pending command
-	// names. If it is nil, every fetch is allowed.
+	// AuthorizeArtifact decides whether a host may download an artifact. It is skipped while the host
+	// is executing a Prepare command for that artifact. If it is nil, every download is allowed.
 	AuthorizeArtifact func(ctx context.Context, host, digest string) error
 	// Relays, if set, returns the relay addresses that hosts pass to their instances.
 	Relays func() []string
-	// Signer issues and verifies assignment tokens. If it is nil, reported instances need no token.
+	// Signer proves which instances a host was told to run. If it is nil, all reports are trusted.
 	Signer Signer
 	// Rejected, if set, is called for each rejected instance report.
 	Rejected func(host string)
@@ -61,7 +61,7 @@ type Server struct {
 	gateways       *pb.GatewayList        // nil until SetGateways
 	logRequests    map[string]*logRequest // keyed by request ID
 	stepDownReason string                 // empty while hosts are accepted
-	term           int                    // incremented on step-down to invalidate admissions in progress
+	term           int                    // counts StepDown calls, to detect one while a host connects
 }
 
 // New returns a Server with no hosts.
@@ -73,9 +73,9 @@ func New(cfg Config) *Server {
 // Register adds HostControlService to a gRPC server.
 func (s *Server) Register(r grpc.ServiceRegistrar) { pb.RegisterHostControlServiceServer(r, s) }
 
-// StepDown closes all streams and log requests with the given reason and discards all host state.
-// Until BecomeLeader is called, the server rejects hosts, including those already being admitted, and ignores
-// SetGateways.
+// StepDown is called when this replica stops being the leader. It closes all streams and log requests
+// with the given reason, and discards all host state. Until BecomeLeader is called, the server
+// rejects hosts, including those in the middle of connecting, and ignores SetGateways.
 func (s *Server) StepDown(reason string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -19,7 +19,7 @@ const livenessGrace = 2 * time.Second
 // long enough for readers of the host's state, which poll every second, to see the exit.
 const exitRetention = time.Minute
 
-// hostEntry is the state of a host that attached during the current leadership term.
+// hostEntry is the state of a host that has connected since this replica became the leader.
 type hostEntry struct {
 	host        fleet.Host
 	conn        *conn // nil while disconnected
@@ -42,8 +42,8 @@ type reportedInstance struct {
 	at time.Time
 }
 
-// addConn registers a new connection for a host, replacing any previous one. It returns nil if term
-// is outdated, which means that this replica has stepped down since it admitted the host.
+// addConn registers a new connection for a host, replacing any previous one. term is the value of
+// s.term when the host was admitted. If this replica has lost leadership since, it returns nil.
 func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, term int) *conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -86,7 +86,8 @@ func (s *Server) removeConn(c *conn) {
 	}
 }
 
-// updateHost records that a message arrived, with its disk status or departure notice, if any.
+// updateHost marks the host on c as just seen, and records its disk status or shutdown notice, if
+// any.
 func (s *Server) updateHost(c *conn, capacity *pb.HostCapacity, leaving *pb.HostLeaving) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -151,7 +152,7 @@ func (s *Server) applyReport(c *conn, r *pb.HostReport) {
 	s.changed.Notify()
 }
 
-// clearInstances drops all instances before a full report, remembering those that exited.
+// clearInstances empties a host's instance list before it is replaced, remembering which had exited.
 func (a *hostEntry) clearInstances(now time.Time) {
 	for id, t := range a.instances {
 		if t.State == fleet.InstanceExited {
@@ -185,8 +186,8 @@ func strandedCredits(list []*pb.StrandedCredits) map[string]int {
 	return out
 }
 
-// States returns every host that has connected, sorted by name. On reachable hosts, which report
-// exits at once, each live instance's LiveFor also includes the time since it was last reported.
+// States returns every host that has connected, sorted by name. On reachable hosts, a live instance's
+// uptime (LiveFor) is extended to the present, because the host would have reported an exit at once.
 func (s *Server) States() []fleet.HostState { return s.list((*hostEntry).state) }
 
 // list returns the result of calling state for each host, sorted by host name.
@@ -234,7 +235,7 @@ func (a *hostEntry) state(now time.Time) fleet.HostState {
 // time.
 func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }
 
-// Snapshots lists a server's hosts without copying the instances of unchanged hosts.
+// Snapshots is a cheaper way to poll a Server's hosts: it caches each host's list of instances.
 type Snapshots struct{ server *Server }
 
 // snapshot caches one host's instances and the IDs of those that recently exited.
@@ -246,8 +247,8 @@ type snapshot struct {
 // Snapshots returns a cached host lister for callers that poll often and do not need current uptimes.
 func (s *Server) Snapshots() Snapshots { return Snapshots{s} }
 
-// States is like [Server.States], but reuses each host's instance slices until its next report.
-// Callers must not modify them, and LiveFor does not advance.
+// States returns every host's state, like [Server.States], but caches a host's instances until its
+// next report. Callers must not modify the slices. Instance uptimes do not advance between reports.
 func (s Snapshots) States() []fleet.HostState {
 	return s.server.list(func(a *hostEntry, now time.Time) fleet.HostState {
 		if a.snapshot == nil {

@@ -26,7 +26,8 @@ const (
 
 type stream = grpc.BidiStreamingServer[pb.AttachRequest, pb.AttachResponse]
 
-// conn is a host's Attach stream. Each has its own sender, so a stalled host does not delay others.
+// conn is one host's connection. Each has its own sending goroutine, so a stalled host delays no
+// other.
 type conn struct {
 	name        string
 	out         chan *pb.AttachResponse
@@ -35,7 +36,7 @@ type conn struct {
 	closeReason string // if not empty, sent to the host before closing
 
 	ip       string            // IP address of the host's instances
-	verified map[string][]byte // payloads by token; used only by the receiving goroutine
+	verified map[string][]byte // cache of valid tokens' payloads; only the receiving goroutine uses it
 
 	pending sync.Map // pendingCommand by command ID
 }
@@ -81,7 +82,7 @@ func rejectionMessage(reason string) *pb.AttachResponse {
 	return &pb.AttachResponse{Message: &pb.AttachResponse_Rejection{Rejection: &pb.HostRejection{Reason: reason}}}
 }
 
-// receiveHello reads the host's hello and checks it against the peer's identity.
+// receiveHello reads a host's first message, and checks that the name in it matches its certificate.
 func (s *Server) receiveHello(st stream) (fleet.Host, *pb.HostHello, error) {
 	peer, err := s.cfg.PeerName(st.Context())
 	if err != nil {
@@ -105,7 +106,8 @@ func (s *Server) receiveHello(st stream) (fleet.Host, *pb.HostHello, error) {
 	return h, hello, errcode.ToGRPC(err)
 }
 
-// admit checks that a host may connect, and returns the leader's epoch and the current s.term.
+// admit checks that a host may connect. persisted is the highest epoch (leadership term) that the
+// host has saved. It returns the leader's epoch, and the value of s.term to pass to addConn.
 func (s *Server) admit(ctx context.Context, h fleet.Host, persisted view.Epoch) (view.Epoch, int, error) {
 	s.mu.Lock()
 	reason, term := s.stepDownReason, s.term
@@ -124,7 +126,8 @@ func (s *Server) relayAddresses() []string {
 	return s.cfg.Relays()
 }
 
-// send writes queued messages and heartbeats until the receiver exits or c is closed.
+// send writes queued messages and heartbeats to a host until c closes or received yields a read
+// error.
 func (s *Server) send(st stream, c *conn, received <-chan error) error {
 	heartbeat := time.NewTicker(heartbeatInterval)
 	defer heartbeat.Stop()
@@ -214,8 +217,8 @@ func (s *Server) FetchArtifact(r *pb.FetchArtifactRequest, st grpc.ServerStreami
 	}
 }
 
-// authorizeArtifact returns an error unless the calling host may download the artifact. A pending
-// Prepare command also grants access, because it precedes any record that the host runs the revision.
+// authorizeArtifact returns an error unless the calling host may download the artifact. A host that
+// is being asked to prepare it always may, since the store does not yet show that the host needs it.
 func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
 	if s.cfg.AuthorizeArtifact == nil {
 		return nil

@@ -1,5 +1,5 @@
-// Package population stores the number of view subscribers, so that a new leader knows how fast to
-// admit them and how many to wait for when they all reconnect.
+// Package population stores how many clients subscribe to endpoint updates. When they all reconnect
+// after a failover, the new leader uses the count to pace them and to know how many to wait for.
 package population
 
 import (
@@ -53,8 +53,9 @@ type Recorder struct {
 	Log         *slog.Logger
 }
 
-// Run stores the subscriber counts until ctx is done. It writes only if a service's count changed, or
-// if the total changed enough to move the reconnection rate limit by 5%.
+// Run saves the subscriber counts until ctx is done. stored holds the counts saved so far. It writes
+// only if a service's count changed, or the total changed enough to move the reconnection limit by
+// 5%.
 func (r Recorder) Run(ctx context.Context, stored Counts) {
 	for retry.Sleep(ctx, recordInterval) {
 		now := Counts{Subscribers: r.Subscribers(), Services: r.Services()}

@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/wire"
 )
 
-// Stream converts one prober's assignments and results to and from protobuf messages.
+// Stream converts one prober's probe targets and results to and from protobuf messages.
 type Stream struct{ *scheduler.ProberStream }
 
 // Updates returns the messages that are waiting to be sent to the prober.
@@ -46,7 +46,8 @@ func (s Stream) Receive(m *pb.ProbeBatch) bool {
 	return s.ProberStream.Submit(m.GetSequence(), samples)
 }
 
-// resultFromProto maps unknown results to an out-of-range value, which the scheduler discards.
+// resultFromProto converts a probe result. An unknown one becomes a value that the scheduler
+// discards.
 func resultFromProto(r pb.ProbeResult) eligibility.Result {
 	switch r {
 	case pb.ProbeResult_PROBE_RESULT_GOOD:

@@ -1,5 +1,5 @@
 // Package region records the name of a cluster's region. The name is fixed at the first start,
-// because clients reject views from a region other than that of their cached views.
+// because clients that have cached endpoints from one region reject updates from any other.
 package region
 
 import (

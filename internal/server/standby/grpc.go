@@ -21,7 +21,8 @@ func (w *Proxy) Register(s grpc.ServiceRegistrar, registry *api.RegistryAPI, res
 	fairleadv1.RegisterResolveServiceServer(s, server)
 }
 
-// workloadServer serves registration and endpoint lookups, forwarding to the leader on a standby.
+// workloadServer serves instance registration and endpoint lookups to applications. If this replica
+// is not the leader, it forwards them to the leader.
 type workloadServer struct {
 	fairleadv1.UnimplementedRegistryServiceServer
 	fairleadv1.UnimplementedResolveServiceServer
@@ -48,7 +49,8 @@ func (r workloadServer) Resolve(ctx context.Context, m *fairleadv1.ResolveReques
 
 type unaryHandler[Req, Resp any] = func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error)
 
-// serveOrForward calls local on the leader, and forwards the request to the leader on a standby.
+// serveOrForward handles m with local if this replica is the leader, or else forwards m to the
+// leader.
 func serveOrForward[Req, Resp any](ctx context.Context, w *Proxy, m *Req, local unaryHandler[Req, Resp]) (*Resp, error) {
 	req := connect.NewRequest(m)
 	if !w.cfg.IsStandby() {

@@ -63,8 +63,8 @@ func (w *Proxy) dial(ctx context.Context, network, address string) (net.Conn, er
 	return (&tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: cfg}).DialContext(ctx, network, address)
 }
 
-// leaderOnlyProcedures lists the procedures that a standby forwards. The value is true for streams,
-// which have no timeout.
+// leaderOnlyProcedures has a key for each RPC that other replicas must forward to the leader. The
+// value says whether the RPC streams; streaming RPCs are forwarded without a timeout.
 var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.ServiceAPIServiceGetStatusProcedure:         false,
 	fairleadv1connect.ServiceAPIServiceListServicesProcedure:      false,
@@ -101,7 +101,8 @@ var leaderOnlyProcedures = map[string]bool{
 	fairleadv1connect.AdminAPIServiceUndrainHostProcedure:         false,
 }
 
-// Wrap forwards leader-only procedures while this replica is a standby.
+// Wrap returns a handler that serves requests with local. While this replica is not the leader, the
+// handler instead forwards the requests that only the leader can answer.
 func (w *Proxy) Wrap(local http.Handler) http.Handler {
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		streaming, leaderOnly := leaderOnlyProcedures[r.URL.Path]

@@ -29,7 +29,8 @@ func Describe(l leader.Info) string {
 	return fmt.Sprintf("this replica is a standby; the leader is %s at %s", l.Holder, l.Address)
 }
 
-// Ready returns nil if this replica leads, is suspended by a drill, or sees a live leader.
+// Ready returns nil if this replica is the leader, knows of a live leader, or is simulating an
+// outage.
 func Ready(election *leader.Elector) error {
 	other := election.Leader()
 	switch {
@@ -49,7 +50,8 @@ type Gateways struct {
 	Log     *slog.Logger
 }
 
-// States returns the live states on the leader. A standby lists the stored gateways as disconnected.
+// States returns each gateway's live state if this replica is the leader. Otherwise it reads the
+// gateways from the store and reports them as disconnected.
 func (g Gateways) States() []routing.GatewayState {
 	if g.Leading() {
 		return g.Live()

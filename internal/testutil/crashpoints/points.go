@@ -29,8 +29,8 @@ const (
 	Unknown Fault = "unknown outcome"
 	// Twice makes the call twice.
 	Twice Fault = "duplicated"
-	// Late delays the call past all grace periods. Store callers wait for it, while callers of a host
-	// time out. Commands for the same slot stay in order, as on a stream.
+	// Late delays the call by [Delay]. A store call blocks that long, while a host command times out.
+	// Commands for the same slot (replica) stay in order, as on a stream.
 	Late Fault = "late"
 	// Reordered delays a host command and lets later commands for the same slot overtake it.
 	Reordered Fault = "late and out of order"
@@ -42,7 +42,7 @@ const (
 // publication timeout and a host's lease.
 const Delay = 65 * time.Second
 
-// Errors returned by the wrappers.
+// Errors that a controller's store, host and gateway calls return when a fault is injected.
 var (
 	ErrCrashed  = errors.New("the controller has crashed")
 	ErrInjected = errors.New("injected failure")
@@ -61,7 +61,7 @@ type Point struct {
 // Name returns an identifier that is stable across runs.
 func (p Point) Name() string { return fmt.Sprintf("%d:%s#%d", p.Process, p.Call, p.N) }
 
-// Plan maps point names to the faults to inject. Each is injected once.
+// Plan says which fault to inject at which call, keyed by [Point.Name]. Each is injected once.
 type Plan map[string]Fault
 
 // Points records the calls of successive controller processes and injects the faults in a Plan. It is
@@ -77,7 +77,7 @@ type Points struct {
 	closed  chan struct{} // closed by Close
 }
 
-// New returns Points that are inactive until Start is called.
+// New returns a call recorder that injects the faults in plan. It is inactive until Start.
 func New(plan Plan) *Points {
 	return &Points{plan: plan, count: map[string]int{}, closed: make(chan struct{})}
 }
@@ -96,7 +96,7 @@ func (p *Points) Stop() {
 	p.active = false
 }
 
-// Close cancels delayed calls.
+// Close cancels the calls that are still waiting out an injected delay.
 func (p *Points) Close() { close(p.closed) }
 
 // sleep waits for d. It returns false if Close is called first.
@@ -147,7 +147,7 @@ func (p *Points) reach(process int, call string, faults []Fault) (Fault, time.Du
 	return f, Delay
 }
 
-// nextProcess resets the call counts and returns the next process number.
+// nextProcess records a controller restart: it resets the call counts and returns the run's number.
 func (p *Points) nextProcess() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -160,7 +160,7 @@ func (p *Points) nextProcess() int {
 type injector interface {
 	// callName names a store transaction, or returns "" if it is exempt from faults.
 	callName(a store.Apply) string
-	// reach runs before a call, and returns the fault to inject, if any, and a Late fault's delay.
+	// reach runs before a call, and returns which of faults to inject, if any, and for how long.
 	reach(process int, call string, faults []Fault) (Fault, time.Duration)
 	// sleep waits for d. It returns false if the delayed call should be dropped.
 	sleep(d time.Duration) bool
@@ -179,8 +179,8 @@ type Process struct {
 	last    map[string]chan struct{} // by slot; closed when its latest command completes
 }
 
-// enqueue puts a host command in line behind earlier ones for the same slot. The caller waits for
-// previous, unless it is nil, and calls done to let the next command proceed.
+// enqueue puts a host command in line behind earlier ones for the same slot (replica). The caller
+// waits for previous to close, unless it is nil, and calls done to let the next command proceed.
 func (p *Process) enqueue(slot string) (previous <-chan struct{}, done func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -23,7 +23,7 @@ var (
 // resendDelay is the simulated time until a host or gateway repeats a report that was lost.
 const resendDelay = 4 * time.Second
 
-// wrappedWatcher delays or duplicates commits, or fails the watch.
+// wrappedWatcher is a store watcher that injects faults: it delays or repeats commits, or fails.
 type wrappedWatcher struct {
 	store.Watcher
 	process   *Process
@@ -61,7 +61,7 @@ func (w *wrappedWatcher) Next(ctx context.Context) (store.Commit, error) {
 	return c, ctx.Err()
 }
 
-// visibleReport is the state of one host or gateway as the controller sees it.
+// visibleReport is the host or gateway state shown to the controller, which a fault may keep stale.
 type visibleReport[T any] struct {
 	state       T
 	fingerprint string    // detects changes to state
@@ -69,7 +69,7 @@ type visibleReport[T any] struct {
 	staleUntil  time.Time // when newer reports become visible again
 }
 
-// reports injects faults into host or gateway reports.
+// reports drops, delays or reorders the host or gateway states (of type T) that a controller reads.
 type reports[T any] struct {
 	process  *Process
 	identify func(T) (name, fingerprint string)

@@ -18,9 +18,9 @@ import (
 type Rule struct {
 	// ID must be unique among all rules ever written to the file.
 	ID string `json:"id"`
-	// Call lists substrings that must all occur in the call's name. The name of an Apply is "apply"
-	// followed by "KIND NAME" for each write, with a "-" prefix for deletions. An event is followed by
-	// its [EventName].
+	// Call lists substrings that must all occur in the call's name. A store transaction is named
+	// "apply" followed by "KIND NAME" for each record it writes, with a "-" prefix for deletions. For
+	// an event record, its [EventName] is appended.
 	Call  []string `json:"call"`
 	Fault Fault    `json:"fault"`
 	// Always injects the fault into every matching call. Otherwise it is injected once across all
@@ -41,7 +41,7 @@ type Rules struct {
 // NewRules returns Rules for the file at path, which need not exist yet.
 func NewRules(path string) *Rules { return &Rules{path: filepath.Clean(path)} }
 
-// NewProcess returns a Process controlled by r. kill must terminate the OS process and not return.
+// NewProcess returns a Process that injects r's faults. kill must end the OS process, not return.
 func (r *Rules) NewProcess(kill func()) *Process { return &Process{injector: r, kill: kill} }
 
 // callName describes a store transaction in the form that [Rule.Call] is matched against.
@@ -79,7 +79,8 @@ func (r *Rules) reach(_ int, call string, _ []Fault) (Fault, time.Duration) {
 	return rule.Fault, rule.Delay
 }
 
-// find returns the first rule that matches call and is not used up, and logs its use.
+// find returns the first rule that matches call, and logs its use. It skips one-time rules that have
+// already been applied.
 func (r *Rules) find(call string) (Rule, bool, error) {
 	text, err := os.ReadFile(r.path)
 	if os.IsNotExist(err) || err == nil && len(text) == 0 {

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
+// The faults that apply to store writes, store reads, host commands and route table publications.
 var (
 	writeFaults   = []Fault{CrashBefore, CrashAfter, ErrorBefore, ErrorAfter, Unknown, Twice, Late}
 	readFaults    = []Fault{CrashBefore, CrashAfter, ErrorBefore}
@@ -31,8 +32,8 @@ func (p *Process) call(name string, faults []Fault, do func() error) error {
 	return p.command(name, faults, do, func() {})
 }
 
-// command runs do with the fault planned for the named call, if any. For a Reordered fault it first
-// calls unblockNext, which lets later commands overtake this one.
+// command runs do, injecting whichever of faults is planned for the named call, if any. For a
+// Reordered fault it first calls unblockNext, which lets later commands overtake this one.
 func (p *Process) command(name string, faults []Fault, do func() error, unblockNext func()) error {
 	if p.Crashed() {
 		return ErrCrashed
@@ -182,8 +183,8 @@ func (w *faultInjectingHosts) States() []fleet.HostState {
 	return w.reports.filter(w.Hosts.States())
 }
 
-// command runs do, a host command, with fault injection after the slot's earlier commands. A delayed
-// command takes effect even after ctx is done.
+// command waits for earlier commands to the same slot (replica), and then runs do with any fault
+// planned for the named call. A delayed command takes effect even after ctx is done.
 func (w *faultInjectingHosts) command(ctx context.Context, name, slot string, do func(context.Context) error) error {
 	errc := make(chan error, 1)
 	previous, done := w.process.enqueue(slot)

@@ -29,7 +29,7 @@ type Caller struct {
 // CallerConfig specifies the service to call and the invariants to check.
 type CallerConfig struct {
 	Service string
-	// Wait is the longest acceptable time in the queue.
+	// Wait is the longest time that a request may be queued at a gateway.
 	Wait time.Duration
 	// Exclusive requires that two revisions never serve at once, and allows requests to exceed Wait.
 	Exclusive bool
@@ -48,11 +48,11 @@ const (
 // offeredInstance is an instance that its host has announced to the gateways as able to serve.
 type offeredInstance struct {
 	fleet.Instance
-	group     string // the request group that it serves
+	group     string // name of the gateway queue whose requests it serves
 	withdrawn bool   // it accepts no new requests
 }
 
-// NewCaller creates the Sim's only Caller. Drive it with [Caller.Tick].
+// NewCaller creates the Sim's only simulated client, which sends requests on each [Caller.Tick].
 func (s *Sim) NewCaller(cfg CallerConfig) *Caller {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,7 +63,7 @@ func (s *Sim) NewCaller(cfg CallerConfig) *Caller {
 
 func (c *Caller) sinceStart() time.Duration { return time.Since(c.start) }
 
-// routerFor returns a running gateway's router, updated to its current table.
+// routerFor returns a running gateway's request queues, updated to its current route table.
 func (c *Caller) routerFor(g *Gateway) *router {
 	r := c.routers[g.name]
 	if r == nil {
@@ -85,7 +85,7 @@ func (r *router) offer(p *offeredInstance) {
 	r.execute(p.group, cs)
 }
 
-// syncRouterLocked applies the gateway's current table to its queues.
+// syncRouterLocked applies the gateway's current route table to its request queues, if it has any.
 func (g *Gateway) syncRouterLocked() {
 	if c := g.sim.caller; c != nil && !g.down {
 		c.routerFor(g)
@@ -102,8 +102,8 @@ func (g *Gateway) dropRequestsLocked() {
 	}
 }
 
-// Tick completes due requests and sends a new one to each running gateway. Every eighth request lasts
-// slowRequestTicks calls to Tick; the others last one.
+// Tick advances the simulation one step: it completes due requests and sends a new one to each
+// running gateway. Every eighth request lasts slowRequestTicks steps; the others last one.
 func (c *Caller) Tick(slowRequestTicks int64) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()
@@ -169,7 +169,7 @@ func (c *Caller) overdueLocked(r *router) string {
 	return ""
 }
 
-// recordDispatch records that a request was dispatched, and checks that its instance may serve it.
+// recordDispatch records that g assigned request a to an instance, and checks that this is allowed.
 func (c *Caller) recordDispatch(r *router, a *request, g dispatch.Command) {
 	a.instance, a.rules, a.until = g.Instance, g.Rules, c.ticks+a.until
 	p := c.instances[a.instance.ID]
@@ -217,8 +217,8 @@ func (c *Caller) recordResponse(r *router, a *request) {
 	c.responses[a.instance.Revision]++
 }
 
-// checkRejection reports a violation if a request was rejected although instances had spare capacity
-// (freeCredits, in requests) or the service should have been available.
+// checkRejection reports a violation if request a was rejected although instances had room for it or
+// the service should have been available. freeCredits is how many more requests they could take.
 func (c *Caller) checkRejection(r *router, a *request, reason dispatch.Reason, freeCredits int) {
 	if freeCredits > 0 && !a.late || !c.cfg.Exclusive && !c.downtimeAllowed() {
 		c.violationf("gateway %s rejected a request for %s (%s) while %d credits were free", r.gateway, a.group, reason, freeCredits)
@@ -263,8 +263,9 @@ func (c *Caller) Withdrawn(instance string) {
 	}
 }
 
-// Exited removes an instance from every gateway. drained is how long it drained, or negative if it
-// was allowed to lose requests. Otherwise, each request still in flight is reported as a violation.
+// Exited removes an instance from every gateway, and reports each request still in flight to it as a
+// violation. drained is how long the instance was given to finish its requests. A negative value
+// means that losing them is expected, and suppresses the violations.
 func (c *Caller) Exited(instance string, drained time.Duration) {
 	c.sim.mu.Lock()
 	defer c.sim.mu.Unlock()

@@ -41,7 +41,7 @@ func (g *Gateway) Table() *routetable.Table {
 	return g.cache.Serving()
 }
 
-// Persisted returns the table that the gateway would use after a restart.
+// Persisted returns the route table on the gateway's disk, which it would use after a restart.
 func (g *Gateway) Persisted() *routetable.Table {
 	g.sim.mu.Lock()
 	defer g.sim.mu.Unlock()
@@ -54,7 +54,7 @@ func (g *Gateway) Lag(d time.Duration) {
 	g.sim.change(func(time.Time) { g.lag = d })
 }
 
-// Partition drops all traffic in both directions without closing the connection.
+// Partition drops all traffic between the gateway and controllers, without closing the connections.
 func (g *Gateway) Partition() {
 	g.sim.change(func(now time.Time) {
 		g.sim.markUnreachableLocked(g, now)
@@ -62,7 +62,7 @@ func (g *Gateway) Partition() {
 	})
 }
 
-// Heal undoes Partition and reconnects.
+// Heal ends a simulated network partition, and makes the gateway reconnect to the controllers.
 func (g *Gateway) Heal() {
 	g.sim.change(func(time.Time) {
 		if g.partitioned {
@@ -72,7 +72,7 @@ func (g *Gateway) Heal() {
 	})
 }
 
-// Resume undoes Partition and keeps the existing connection.
+// Resume ends a simulated network partition. Unlike Heal, it keeps the existing connections.
 func (g *Gateway) Resume() {
 	g.sim.change(func(time.Time) {
 		g.partitioned = false
@@ -114,7 +114,7 @@ func (g *Gateway) Restart() {
 	g.Start()
 }
 
-// Tamper edits a route on disk and in memory, leaving the checksums valid.
+// Tamper simulates corruption: it edits a route on disk and in memory, but keeps checksums valid.
 func (g *Gateway) Tamper(service string, edit func(routetable.Route) routetable.Route) {
 	g.sim.change(func(time.Time) {
 		g.persisted = g.tamperedLocked(g.persisted, service, edit)
@@ -135,13 +135,13 @@ func (g *Gateway) tamperedLocked(h *routetable.Cache, service string, edit func(
 	return routetable.Restore(s, g.validateLocked)
 }
 
-// LoseDisk erases the disk without affecting memory.
+// LoseDisk erases the gateway's saved route table. It keeps serving the one in memory.
 func (g *Gateway) LoseDisk() {
 	g.sim.change(func(time.Time) { g.persisted = nil })
 }
 
-// FailPersist makes disk writes fail with err. A nil err restores them and persists the current
-// table.
+// FailPersist makes the gateway's disk writes fail with err. A nil err lets them succeed again, and
+// the gateway then saves its current route table.
 func (g *Gateway) FailPersist(err error) {
 	g.sim.change(func(time.Time) { g.persistErr = err })
 }
@@ -207,7 +207,7 @@ func (g *Gateway) validateLocked(r routetable.Route) error {
 	return r.Validate()
 }
 
-// reportedStateLocked returns the state that the gateway reports.
+// reportedStateLocked returns the status that the gateway would now send to a controller.
 func (g *Gateway) reportedStateLocked() routing.GatewayState {
 	s := routing.GatewayState{
 		Name: g.name, Session: fmt.Sprintf("%s-%d", g.name, g.starts),

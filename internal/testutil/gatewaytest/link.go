@@ -13,8 +13,8 @@ import (
 // retryDelay is how long a rejected gateway waits before reconnecting.
 const retryDelay = time.Second
 
-// link is a connection between a gateway and a publisher. Its fields are guarded by the Sim's lock
-// and modified only by run.
+// link is the simulated connection over which one controller sends route tables to one gateway. Its
+// fields are guarded by the Sim's lock and modified only by run.
 type link struct {
 	g *Gateway
 	p *SimPublisher
@@ -74,8 +74,9 @@ func (l *link) admit(hello routing.GatewayState) (view.Epoch, error) {
 	return l.p.cfg.Admit(l.p.ctx, hello)
 }
 
-// admittedLocked handles the controller's answer (e or err) to a connecting gateway. starts and
-// partitions are the gateway's counters when it asked; if either changed, the answer is ignored.
+// admittedLocked completes a gateway's connection attempt. hello is the state that it sent, and e or
+// err is the controller's answer. starts and partitions are how often the gateway had started and
+// been partitioned when it asked. If either has changed since, the answer is stale and ignored.
 func (l *link) admittedLocked(e view.Epoch, err error, hello routing.GatewayState, starts, partitions int, now time.Time) {
 	g := l.g
 	if g.down || g.partitioned || g.starts != starts || g.partitions != partitions || l.p.ctx.Err() != nil {

@@ -13,7 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// PublisherConfig contains the controller's callbacks. They are called from the Sim's goroutines.
+// PublisherConfig holds the callbacks that tell a controller when gateways connect and leave. They
+// are called from the Sim's goroutines.
 type PublisherConfig struct {
 	// Admit is called when a gateway connects, before any table is sent. On error the gateway retries
 	// within a second. If nil, all gateways are admitted.
@@ -22,7 +23,7 @@ type PublisherConfig struct {
 	Goodbye func(ctx context.Context, name string) error
 }
 
-// SimPublisher connects one controller to the gateways of a [Sim].
+// SimPublisher sends one controller's route tables to a [Sim]'s gateways and tracks their state.
 type SimPublisher struct {
 	sim    *Sim
 	cfg    PublisherConfig
@@ -31,7 +32,7 @@ type SimPublisher struct {
 
 	// Guarded by the Sim's lock.
 	newest  *routetable.Table
-	offered map[view.Version]string // digest of each offered version
+	offered map[view.Version]string // digest of each route table passed to Offer
 	states  []*simState             // ordered by name
 	links   []*link                 // ordered by name
 	changed notify.Broadcast
@@ -138,7 +139,7 @@ func (p *SimPublisher) notifyChangedLocked() {
 	p.changed.Notify()
 }
 
-// markUnreachableLocked freezes a gateway's last-seen time at every publisher.
+// markUnreachableLocked makes each controller that still hears from g record it as last seen now.
 func (s *Sim) markUnreachableLocked(g *Gateway, now time.Time) {
 	for _, p := range s.publishers {
 		if st := p.gatewayStateLocked(g.name); st != nil && !st.unreachable {

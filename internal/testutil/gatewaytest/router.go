@@ -16,7 +16,7 @@ type router struct {
 	table     *routetable.Table
 	route     routetable.Route
 	chooser   *dispatch.Chooser
-	queues    map[string]*dispatch.Queue // keyed by group
+	queues    map[string]*dispatch.Queue // keyed by the Group of the route's traffic splits
 	inFlight  []*request
 	waiting   []*request // may include requests that have left the queue
 	displaced []*request // removed from their queue by a route change, and not yet requeued
@@ -29,10 +29,10 @@ type request struct {
 	number   int // position in the order of arrival
 	group    string
 	instance *dispatch.Instance // nil while queued
-	until    int64              // duration in ticks while queued, then the completion tick
+	until    int64              // in calls to Caller.Tick: its duration if queued, else its end
 	rules    *dispatch.Rules
 	done     bool
-	late     bool // requeued after its deadline passed between ticks
+	late     bool // a route change requeued it after its deadline
 }
 
 func (r *router) queueForGroup(group string) *dispatch.Queue {
@@ -45,7 +45,7 @@ func (r *router) queueForGroup(group string) *dispatch.Queue {
 	return q
 }
 
-// apply installs t if it differs from the current table.
+// apply switches to route table t, if it is new, and requeues waiting requests that t reroutes.
 func (r *router) apply(t *routetable.Table) {
 	if t == nil || t == r.table {
 		return

@@ -45,7 +45,7 @@ func (s *Sim) Close() {
 // Add starts one more gateway, with an empty disk.
 func (s *Sim) Add(name string) *Gateway { return s.AddLagging(name, 0) }
 
-// AddLagging is like Add, with [Gateway.Lag] set from the start.
+// AddLagging starts one more gateway, which waits for lag before it applies each route table.
 func (s *Sim) AddLagging(name string, lag time.Duration) *Gateway {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,7 +71,7 @@ func (s *Sim) Gateway(name string) *Gateway {
 	return nil
 }
 
-// PossibleTables returns every table that a gateway uses now or would use after a restart.
+// PossibleTables returns every route table that a gateway uses now or would use after a restart.
 func (s *Sim) PossibleTables() []*routetable.Table {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -86,7 +86,7 @@ func (s *Sim) PossibleTables() []*routetable.Table {
 	return out
 }
 
-// Attach creates a publisher for one controller and connects every gateway to it.
+// Attach connects all gateways to a new controller, and returns its means of sending them routes.
 func (s *Sim) Attach(cfg PublisherConfig) *SimPublisher {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -20,7 +20,7 @@ type Env interface {
 	Close()
 }
 
-// Server is a [Publisher] that can be shut down.
+// Server is the control-plane side under test: it sends route tables to gateways until closed.
 type Server interface {
 	Publisher
 	Close()
@@ -102,7 +102,7 @@ func Await(t *testing.T, p Publisher, description string, ok func(states map[str
 	}
 }
 
-// awaitSynced waits until gateway g serves and has persisted version v.
+// awaitSynced waits until the gateway named g uses route table version v and has saved it to disk.
 func (s *suite) awaitSynced(p Publisher, g string, v view.Version) {
 	s.Helper()
 	Await(s.T, p, g+" serves and has persisted "+v.String(), func(states map[string]routing.GatewayState) bool {
@@ -118,7 +118,7 @@ func (s *suite) assertRoute(g Subject, service, revision string) {
 	}
 }
 
-// leader builds route tables for one epoch.
+// leader is a fake control-plane leader. The route tables that it builds carry its epoch (term).
 type leader view.Epoch
 
 func newLeader(incarnation string, epochNumber uint64) leader {

@@ -38,7 +38,7 @@ func Parse(b []byte) ([]event.Event, error) {
 // steps lists the steps of a deploy, in order.
 var steps = [...]string{"queue", "install", "instances", "ready", "routes", "finalize"}
 
-const ready, finalize = 3, 5 // indexes of these deploy steps in steps
+const ready, finalize = 3, 5 // positions of "ready" and "finalize" in the steps array
 
 // history is a service's state, reconstructed from the events checked so far.
 type history struct {
@@ -85,7 +85,7 @@ func (h *history) checkEvent(e event.Event) error {
 	return nil
 }
 
-// checkOperation checks an event that reports the progress of an operation.
+// checkOperation returns an error if e, a progress event of a deploy or the like, is out of order.
 func (h *history) checkOperation(e event.Event) error {
 	switch kind := e.Details["kind"]; {
 	case !slices.Contains([]string{"deploy", "traffic", "scale", "restart", "collect", "delete"}, kind):
@@ -120,7 +120,8 @@ func (h *history) checkNeedsOperator(e event.Event) error {
 	return nil
 }
 
-// activeDeploy returns the deploy that e belongs to, or nil if its first events were discarded.
+// activeDeploy returns the deploy that e belongs to, or nil if it predates the retained events. It
+// returns an error if that deploy has finished, or if e is from an outdated attempt or generation.
 func (h *history) activeDeploy(e event.Event) (*deploy, error) {
 	d := h.deploys[e.Revision]
 	switch {
@@ -196,8 +197,8 @@ func (h *history) checkNewRevision(e event.Event) error {
 	return nil
 }
 
-// checkFailure checks an event that reports a failed step, a scheduled retry or an abandoned
-// operation.
+// checkFailure records a failed step, a scheduled retry or the abandonment of an operation, such as
+// "deploy". It returns an error if e cannot follow the earlier events of its deploy.
 func (h *history) checkFailure(e event.Event, operation string) error {
 	if operation == "traffic" && e.Reason != "StepFailed" {
 		h.routed = h.recorded // the routes were rolled back
@@ -242,7 +243,7 @@ func (h *history) checkRoutes(e event.Event) error {
 	return nil
 }
 
-// recordCatalog records the revisions that e lists as serving.
+// recordCatalog notes which revisions the service's stored state lists as serving, according to e.
 func (h *history) recordCatalog(e event.Event) (err error) {
 	h.recorded, err = revisions(e, "serving")
 	h.routed = h.recorded

@@ -47,7 +47,7 @@ func Main() {
 	os.Exit(0)
 }
 
-// TemplateOf returns a template that runs p using the current test binary.
+// TemplateOf returns the command and environment that make the current test binary run program p.
 func TemplateOf(p Program) service.Template {
 	if p == Missing {
 		return service.Template{Command: []string{"no-such-command-anywhere"}}

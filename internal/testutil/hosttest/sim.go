@@ -26,7 +26,7 @@ const (
 // Behaviour configures a simulated process and its host. With the zero value, the process is ready
 // immediately and runs until it is stopped.
 type Behaviour struct {
-	// ReadyAfter is the time from start to live.
+	// ReadyAfter is how long the process takes from starting to accepting requests.
 	ReadyAfter time.Duration
 	// ExitAfter is the time from start until the process crashes. Zero means never.
 	ExitAfter time.Duration
@@ -105,7 +105,7 @@ func NewSim(hosts ...fleet.Host) *Sim {
 	return s
 }
 
-// AnnounceLeader simulates a new leader's handshake. Connected hosts then reject earlier epochs.
+// AnnounceLeader tells connected hosts of a new leader's term e, so they reject earlier leaders.
 func (s *Sim) AnnounceLeader(e view.Epoch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -119,8 +119,8 @@ func (s *Sim) AnnounceLeader(e view.Epoch) {
 	}
 }
 
-// SetBehaviour sets the function that is consulted for each command and process start. It must not
-// call the Sim.
+// SetBehaviour sets the function that decides how a host and its process behave for an assignment. f
+// is called for each command and process start, and must not call the Sim.
 func (s *Sim) SetBehaviour(f func(host string, a service.Assignment) Behaviour) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -182,19 +182,19 @@ func (s *Sim) notifyChangedLocked() {
 	s.changed.Notify()
 }
 
-// Prepare records a prepare command. It starts no process.
+// Prepare simulates asking a host to get ready to run a revision. It starts no process.
 func (s *Sim) Prepare(ctx context.Context, e view.Epoch, hostName, revision string, t service.Template) error {
 	c := Command{Epoch: e, Host: hostName, Kind: "prepare", Revision: revision}
 	return s.do(ctx, c, service.Assignment{Revision: revision, Template: t}, func(*simHost) {})
 }
 
-// Assign tells a host to keep an instance running as a describes, starting one if needed.
+// Assign tells a host to keep an instance running for the assignment. e is the sender's leader term.
 func (s *Sim) Assign(ctx context.Context, e view.Epoch, hostName string, a service.Assignment) error {
 	c := Command{Epoch: e, Host: hostName, Kind: "assign", Slot: a.Slot, Revision: a.Revision, RestartGeneration: a.RestartGeneration}
 	return s.do(ctx, c, a, func(h *simHost) { s.assignLocked(h, a) })
 }
 
-// Stop tells a host to drain and stop the instances of a slot, and then to forget the slot.
+// Stop tells a host to drain and stop the instances of a slot (one replica), and then forget it.
 func (s *Sim) Stop(ctx context.Context, e view.Epoch, hostName string, st service.Stop) error {
 	c := Command{Epoch: e, Host: hostName, Kind: "stop", Slot: st.Slot}
 	return s.do(ctx, c, service.Assignment{Slot: st.Slot}, func(h *simHost) { s.stopSlotLocked(h, st) })
@@ -218,8 +218,8 @@ func (s *Sim) Release(ctx context.Context, e view.Epoch, hostName string, r serv
 	})
 }
 
-// do sends c to its host, which runs effect if it accepts the command, and waits for the result until
-// ctx is done. The assignment selects the simulated [Behaviour].
+// do sends command c to its host and waits for the result until ctx is done. If the host accepts c,
+// it runs effect. The assignment a is used only to look up the simulated [Behaviour].
 func (s *Sim) do(ctx context.Context, c Command, a service.Assignment, effect func(*simHost)) error {
 	result := make(chan error, 1)
 	if err := s.send(ctx, c, a, func(h *simHost) { result <- s.executeLocked(h, c, a, effect) }); err != nil {
@@ -266,7 +266,8 @@ func (s *Sim) send(ctx context.Context, c Command, a service.Assignment, deliver
 	return nil
 }
 
-// executeLocked logs c and runs effect, unless the host rejects c's epoch or the assignment.
+// executeLocked logs command c and applies it to h by calling effect. It fails instead if h is down,
+// c comes from a former leader, or the [Behaviour] for assignment a says to reject it.
 func (s *Sim) executeLocked(h *simHost, c Command, a service.Assignment, effect func(*simHost)) error {
 	if !h.running {
 		return errcode.New(errcode.Unknown, "", "result of the command to host %q is unknown: the host stopped", h.Name)

@@ -9,8 +9,8 @@ import (
 
 // The methods in this file inject faults. They ignore unknown hosts and instances.
 
-// Disconnect breaks the host's stream. Its instances keep running, States returns its last report,
-// and commands fail with errcode.Unavailable.
+// Disconnect cuts the host off from the controller. Its instances keep running, States returns its
+// last report, and commands fail with errcode.Unavailable.
 func (s *Sim) Disconnect(hostName string) {
 	s.updateHost(hostName, func(h *simHost) {
 		h.freeze()
@@ -54,12 +54,12 @@ func (s *Sim) Crash(hostName string) {
 	})
 }
 
-// Leave starts a graceful shutdown, as SIGTERM does. Release or FinishLeaving completes it.
+// Leave starts a host's graceful shutdown, as SIGTERM does. Release or FinishLeaving completes it.
 func (s *Sim) Leave(hostName string) {
 	s.updateHost(hostName, func(h *simHost) { h.leaving = true })
 }
 
-// FinishLeaving stops a leaving host and its instances, as if its shutdown had timed out.
+// FinishLeaving ends a host's graceful shutdown as if it had timed out, killing its instances.
 func (s *Sim) FinishLeaving(hostName string) {
 	s.updateHost(hostName, s.finishLeavingLocked)
 }
@@ -84,7 +84,7 @@ func (s *Sim) finishLeavingLocked(h *simHost) {
 	h.connected, h.running, h.left, h.lastReport = false, false, true, nil
 }
 
-// PowerOff kills the host and all its instances. After Connect, it restarts its assigned slots.
+// PowerOff kills the host and all its instances. After Connect, the host starts replacements.
 func (s *Sim) PowerOff(hostName string) {
 	s.updateHost(hostName, func(h *simHost) {
 		h.freeze()

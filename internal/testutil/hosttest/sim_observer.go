@@ -11,7 +11,7 @@ import (
 // InstanceObserver receives the instance updates that real hosts send to gateways. Its methods run
 // with the Sim's lock held and must not call the Sim.
 type InstanceObserver interface {
-	// Offered is called when an instance becomes live and can accept requests.
+	// Offered is called when an instance can start serving the gateway request queue named group.
 	Offered(i fleet.Instance, group string)
 	// Withdrawn is called when an instance stops accepting new requests.
 	Withdrawn(instance string)
@@ -49,8 +49,8 @@ func (s *Sim) retireLocked(h *simHost, sl *simSlot, p *simProc, drain time.Durat
 	s.drainLocked(h, sl, p, drain, max(min(p.behaviour.DrainFor, drain), time.Millisecond))
 }
 
-// drainLocked schedules process p to exit after wait. If p still has requests in flight then, the
-// exit is postponed until they finish or p has used up its drain timeout, drain.
+// drainLocked makes process p exit once it has no requests in flight or has been draining for longer
+// than the timeout drain. wait is the delay before it first checks.
 func (s *Sim) drainLocked(h *simHost, sl *simSlot, p *simProc, drain, wait time.Duration) {
 	s.schedule(h, sl, p, wait, func() {
 		switch {

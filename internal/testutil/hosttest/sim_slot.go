@@ -72,7 +72,7 @@ func (s *Sim) stopSlotLocked(h *simHost, st service.Stop) {
 	s.reconcileLocked(h, sl)
 }
 
-// reconcileLocked starts or stops a slot's processes to bring it closer to its assignment.
+// reconcileLocked starts or stops the processes of replica sl to match what the controller assigned.
 func (s *Sim) reconcileLocked(h *simHost, sl *simSlot) {
 	if h.slots[sl.assignment.Slot] != sl || !h.running {
 		return
@@ -123,7 +123,7 @@ func drainTimeout(t service.Template) time.Duration {
 	return t.Drain
 }
 
-// drainSlotLocked retires a stopped slot's processes, and deletes the slot once all have exited.
+// drainSlotLocked gracefully stops the processes of replica sl, and deletes sl once all have exited.
 func (s *Sim) drainSlotLocked(h *simHost, sl *simSlot) {
 	if sl.pending != nil {
 		sl.pending.Stop()
@@ -189,7 +189,8 @@ func (s *Sim) becomeLiveLater(h *simHost, sl *simSlot, p *simProc) {
 	s.reconcileLocked(h, sl)
 }
 
-// schedule calls f after d and reconciles the slot, unless the process has exited by then.
+// schedule waits for d in the background. If process p is still running, it then calls f and starts
+// or stops the processes of replica sl as needed.
 func (s *Sim) schedule(h *simHost, sl *simSlot, p *simProc, d time.Duration, f func()) {
 	p.timers = append(p.timers, time.AfterFunc(d, func() {
 		s.mu.Lock()

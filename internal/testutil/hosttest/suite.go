@@ -114,7 +114,7 @@ func (f *fixture) stop(t *testing.T, slot string) {
 	}
 }
 
-// instances returns the currently reported instances of a slot.
+// instances returns the instances that the default host reports for a slot (one replica).
 func (f *fixture) instances(slot string) []fleet.Instance {
 	var out []fleet.Instance
 	for _, st := range f.Hosts.States() {
@@ -130,8 +130,8 @@ func (f *fixture) instances(slot string) []fleet.Instance {
 // awaitTimeout is generous, to allow for heavily loaded machines.
 const awaitTimeout = 30 * time.Second
 
-// await returns the slot's instances once they satisfy ok. It checks after every change and also
-// polls, because LiveFor increases without a notification.
+// await waits until the instances of a slot (one replica) satisfy ok, and returns them. On timeout it
+// fails the test, naming desc. It also polls, because LiveFor grows without a notification.
 func (f *fixture) await(t *testing.T, slot, desc string, ok func([]fleet.Instance) bool) []fleet.Instance {
 	t.Helper()
 	deadline := time.Now().Add(awaitTimeout)

@@ -42,6 +42,7 @@ func testAssignStartsInstance(t *testing.T, f *fixture) {
 	}
 }
 
+// testLiveForIncreases checks that LiveFor, how long an instance has been able to serve, grows.
 func testLiveForIncreases(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(Serves, "hello-00001.0"))
 	first := f.awaitLive(t, "hello-00001.0")
@@ -125,6 +126,7 @@ func testConflictingEpochRejected(t *testing.T, f *fixture) {
 	f.awaitLive(t, "hello-00001.0")
 }
 
+// testNewIncarnationAccepted checks that a host obeys the first leader of a newly created store.
 func testNewIncarnationAccepted(t *testing.T, f *fixture) {
 	a := f.assignment(Serves, "hello-00001.0")
 	f.assign(t, a)
@@ -215,6 +217,7 @@ func testRestartWaitsForReplacement(t *testing.T, f *fixture) {
 	})
 }
 
+// testLowerRestartGenerationIsIgnored checks that an outdated restart request restarts nothing.
 func testLowerRestartGenerationIsIgnored(t *testing.T, f *fixture) {
 	a := f.assignment(Serves, "hello-00001.0")
 	a.RestartGeneration = 2
@@ -262,6 +265,7 @@ func testCancelledContext(t *testing.T, f *fixture) {
 	}
 }
 
+// testAdoptionAfterCrash checks that a restarted host takes over its still-running instances.
 func testAdoptionAfterCrash(t *testing.T, f *fixture) {
 	var before []fleet.Instance
 	for i := range 2 {

@@ -14,9 +14,9 @@ func withRevisionUID(uid string, a service.Assignment) service.Assignment {
 	return a
 }
 
-// testNewUIDReplacesProcess checks that when a deleted and recreated service reuses a slot name, the
-// old service's process is stopped. That must hold whatever its restart generation, and even if the
-// new process never becomes live.
+// testNewUIDReplacesProcess checks that a host stops a deleted service's process when a recreated
+// service (with a new revision UID) reuses its replica name. That must hold however often the old
+// service was restarted, and even if the new process never becomes ready.
 func testNewUIDReplacesProcess(t *testing.T, f *fixture) {
 	old := withRevisionUID("old", f.assignment(Serves, "hello-00001.0"))
 	old.RestartGeneration = 3
@@ -63,6 +63,7 @@ func testExclusiveRestartStopsOldProcessFirst(t *testing.T, f *fixture) {
 	})
 }
 
+// testStopIgnoresOtherUID checks that a stop meant for a deleted revision spares its namesake.
 func testStopIgnoresOtherUID(t *testing.T, f *fixture) {
 	a := withRevisionUID("new", f.assignment(Serves, "hello-00001.0"))
 	f.assign(t, a)

@@ -65,7 +65,7 @@ func (p *Port) Listen(t testing.TB) net.Listener {
 	return l
 }
 
-// Free uses ports below the instance range (from 20000) and the ephemeral range (from 32768).
+// The ports that [Free] hands out. They are below those of instances (20000+) and ephemeral ports.
 const firstPort, numPorts = 10000, 9000
 
 var portCounter atomic.Int32

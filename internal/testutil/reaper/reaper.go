@@ -19,7 +19,7 @@ import (
 // value is the binary's temporary directory.
 const envDir = "FAIRLEAD_TEST_REAPER_DIR"
 
-// reaperArg makes a test binary run as the reaper.
+// reaperArg is the argument that makes a test binary kill leftover processes instead of testing.
 const reaperArg = "test-reaper"
 
 // Start points TMPDIR at a new directory and starts the reaper. When the test binary exits, the
@@ -56,8 +56,8 @@ func setUpTempDirAndReaper() error {
 	return os.Setenv("TMPDIR", dir)
 }
 
-// startReaper starts the reaper, which acts when the returned descriptor is closed. The descriptor is
-// not an *os.File, which the garbage collector could close early.
+// startReaper starts a process that, once fd is closed, kills every process that mentions dir. fd is
+// a raw descriptor because the garbage collector could close an *os.File early.
 func startReaper(dir string) (fd int, err error) {
 	self, err := os.Executable()
 	if err != nil {

@@ -4,12 +4,12 @@ package dispatch
 type Verb uint8
 
 const (
-	// Grant gives Request a permit that uses one credit of Instance.
+	// Grant assigns Request to Instance. It uses one credit (capacity for one concurrent request).
 	Grant Verb = iota + 1
 	// Reject fails Request for Reason.
 	Reject
-	// Displace returns Request because the route table no longer sends it to this group. The caller
-	// selects another group and calls Rejoin.
+	// Displace hands Request back because the route table no longer sends it to this queue. The caller
+	// selects another queue and calls Rejoin.
 	Displace
 	// Return gives N credits of Instance back to its host.
 	Return
@@ -19,7 +19,7 @@ const (
 	Withdraw
 	// Close closes all connections to Instance, whose process has exited.
 	Close
-	// Demand reports that N requests wait in this group and no credit is free.
+	// Demand tells hosts that N requests are queued because no instance has spare capacity.
 	Demand
 )
 
@@ -27,7 +27,7 @@ func (v Verb) String() string {
 	return [...]string{"none", "grant", "reject", "displace", "return", "refuse", "withdraw", "close", "demand"}[v]
 }
 
-// Reason is the cause of a rejection.
+// Reason is why a Queue rejected a request.
 type Reason uint8
 
 const (
@@ -39,11 +39,11 @@ const (
 
 func (r Reason) String() string { return [...]string{"none", "full", "deadline"}[r] }
 
-// Command is an action that the caller must perform. Fields that its verb does not use are zero.
+// Command is an action that a Queue asks its caller to perform. Fields unused by Verb are zero.
 type Command struct {
 	Verb     Verb
 	Reason   Reason
-	N        int // number of credits or, for Demand, of queued requests
+	N        int // request capacity given up or, for Demand, the queue's length
 	Request  *Request
 	Instance *Instance
 	// Rules are the rules under which a Grant was issued.

@@ -1,10 +1,11 @@
 package dispatch
 
-// Register adds an instance to the queue. It gets no requests until [Queue.Offer] gives it credits.
+// Register adds an instance to the queue. It gets no requests until [Queue.Offer] adds capacity.
 func (q *Queue) Register(in *Instance) { q.instances[in.ID] = in }
 
-// Offer allows instance id to take grant more concurrent requests, creating it or clearing its
-// Refused state as needed. Credits for a terminating instance go straight back to its host.
+// Offer applies a host's announcement that instance id can take grant more concurrent requests. It
+// creates the instance or clears its Refused state as needed. If the instance is terminating, the
+// capacity goes straight back to its host.
 func (q *Queue) Offer(id, revision, revisionUID string, grant int) (*Instance, []Command) {
 	q.resetCommands()
 	grant = max(0, grant)
@@ -48,8 +49,9 @@ func (q *Queue) Terminate(id string) []Command {
 	return q.dispatch()
 }
 
-// Recall gives n of an instance's credits (one per concurrent request) back to its host: unused ones
-// immediately, and the rest as requests finish. A repeated recall does not add to a pending one.
+// Recall handles a host's demand to lower instance id's concurrent request limit by n. Unused
+// capacity goes back to the host immediately, and the rest as requests finish. A repeated recall does
+// not add to a pending one.
 func (q *Queue) Recall(id string, n int) []Command {
 	q.resetCommands()
 	in := q.instances[id]
@@ -89,7 +91,7 @@ func (q *Queue) Refused(in *Instance) []Command {
 	return q.dispatch()
 }
 
-// Remove deletes an instance whose process has exited, and discards its credits.
+// Remove deletes an instance whose process has exited, and discards its request capacity.
 func (q *Queue) Remove(id string) []Command {
 	q.resetCommands()
 	in := q.instances[id]

@@ -16,9 +16,9 @@ type Ejection struct {
 	Duration time.Duration
 }
 
-// Local ejection follows the same rules as the resolver's. It needs consecutive failures or a high
-// failure rate, clearly above that of the peers. At most half of a group is ejected, and never its
-// last instance.
+// Thresholds for ejecting (temporarily not using) an instance, as in the resolver. Ejection needs
+// consecutive failures or a high failure rate, clearly above that of the peers. At most half of a
+// queue's instances are ejected, and never the last one.
 const (
 	ejectConsecutiveFailures = 5
 	ejectMinRequests         = 20
@@ -42,9 +42,9 @@ func (r *requestHistory) failing() bool {
 	return r.consecutive >= ejectConsecutiveFailures || r.Total() >= ejectMinRequests && r.FailureRate() >= ejectFailureRate
 }
 
-// EvaluateOutliers records one second of results and expires old ejections. It ejects outliers only
-// while disconnected from the control plane, because an ejected instance produces no outcomes for the
-// control plane to evaluate.
+// EvaluateOutliers records one second of request results, keyed by instance ID, and ends expired
+// ejections. It ejects (temporarily stops using) failing instances only if disconnected from the
+// control plane, which otherwise needs their request outcomes to judge their health.
 func (q *Queue) EvaluateOutliers(results map[string]Results, disconnected bool, now time.Duration) (ejections []Ejection, cs []Command) {
 	q.resetCommands()
 	if len(results) == 0 && len(q.records) == 0 {

@@ -6,21 +6,21 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// EndpointStatus is an instance's status according to the view. Instances missing from the view have
-// full weight.
+// EndpointStatus is an instance's health and weight in the control plane's endpoint list. Instances
+// missing from that list have full weight.
 type EndpointStatus struct {
 	// Weight is in thousandths. Zero means ejected: used only if no other instance can serve.
 	Weight int
-	// Revision determines whether an instance that has not been offered yet would be allowed.
+	// Revision is used to check the route before the instance's host has announced it.
 	Revision string
-	// HealthIgnored is set if the fraction guard overrides health for the instance's group or zone.
-	// Other instances are preferred.
+	// HealthIgnored is set if so many instances in this one's group or zone are unhealthy that health
+	// is disregarded there. Other instances are preferred.
 	HealthIgnored bool
 	// RemoteZone is set if the instance is outside the preferred zone. It ranks below local instances
 	// with the same HealthIgnored value.
 	RemoteZone bool
-	// Excluded means that the instance gets no requests even if no other instance can serve them:
-	// it is out of rotation and the service has no guard floor.
+	// Excluded means that the instance gets no requests even if no other instance can serve them: it is
+	// out of rotation, and the service's policy disables falling back to unhealthy instances.
 	Excluded bool
 }
 
@@ -40,8 +40,8 @@ type rank uint8
 
 const numRanks = 4
 
-// EndpointStatuses returns the status of each endpoint, keyed by instance ID, for a gateway in the
-// given zone. It returns nil if s is nil. An empty zone disables zone preference.
+// EndpointStatuses returns the status of s's endpoints by instance ID, or nil if s is nil. group is
+// the queue's Key.Group, and zone is the gateway's zone; empty disables zone preference.
 func EndpointStatuses(s *view.Service, group, zone string) map[string]EndpointStatus {
 	if s == nil {
 		return nil
@@ -57,8 +57,8 @@ func EndpointStatuses(s *view.Service, group, zone string) map[string]EndpointSt
 	return out
 }
 
-// prefersZone reports whether instances in zone are used first. The policy must allow it and the zone
-// must have at least the average weight, since a smaller zone would be overloaded.
+// prefersZone reports whether instances in zone are used first. The policy must allow it, and their
+// total weight must reach the average per zone, since a smaller zone would be overloaded.
 func prefersZone(s *view.Service, group, zone string) bool {
 	if zone == "" || s.AnyZone || s.HealthIgnored(group, zone) {
 		return false
@@ -86,8 +86,8 @@ func (q *Queue) SetStatuses(statuses map[string]EndpointStatus) []Command {
 // healthy instance has any request capacity assigned to this gateway.
 const FailOpenDelay = time.Second
 
-// FailOpen starts using unhealthy (ejected) instances if a request has waited for [FailOpenDelay] and
-// no healthy instance has capacity assigned to this gateway. This lasts until one does.
+// FailOpen starts using unhealthy instances if a request has waited for [FailOpenDelay] and this
+// gateway has been granted no capacity on any healthy instance. It stops when some is granted.
 func (q *Queue) FailOpen(now time.Duration) []Command {
 	q.resetCommands()
 	if q.failingOpen || q.waiting.n == 0 || now-q.waiting.head.Arrived < FailOpenDelay {
@@ -112,8 +112,8 @@ func (q *Queue) expectsHealthyOffer() bool {
 	return false
 }
 
-// updateSelectable recomputes which instances may receive requests: the live and allowed ones,
-// excluding ejected ones unless there is no alternative.
+// updateSelectable recomputes which instances may receive requests: the live ones that the route
+// allows. Unhealthy (ejected) instances are included only if there is no alternative.
 func (q *Queue) updateSelectable() {
 	q.selectable, q.free, q.uneven = q.selectable[:0], 0, false
 	all := q.Instances()

@@ -11,11 +11,11 @@ type State uint8
 const (
 	// Live instances receive requests if their revision is allowed.
 	Live State = iota
-	// Refused instances refused a connection and are unused until offered again.
+	// Refused instances refused a connection and are unused until their host announces them again.
 	Refused
 	// Terminating instances never receive another request.
 	Terminating
-	// Gone instances have exited. Their credits are discarded.
+	// Gone instances have exited. Their request capacity is discarded.
 	Gone
 )
 
@@ -26,17 +26,17 @@ type Instance struct {
 	ID, Revision string
 	// RevisionUID distinguishes revisions that reuse a name.
 	RevisionUID string
-	// Slot is set by [Queue.Register].
+	// Slot names the replica position that the instance fills. Set it before [Queue.Register].
 	Slot string
 	// Owner is opaque data for the caller.
 	Owner any
 
 	state State
-	// owned counts credits, including those in use. inUse counts permits, and exceeds owned only in
-	// state Gone.
+	// owned is how many concurrent requests the host lets this gateway send. inUse counts requests in
+	// flight, and exceeds owned only in state Gone.
 	owned, inUse int
-	// owed counts recalled credits that are still in use. Returning them takes priority over queued
-	// requests.
+	// owed is capacity that the host has asked back but that requests still use. Returning it takes
+	// priority over queued requests.
 	owed int
 	// selectable is set if the instance is live, allowed by the route, and in rotation or failing open.
 	selectable bool
@@ -57,6 +57,7 @@ func (in *Instance) InUse() int { return in.inUse }
 // Selectable reports whether the instance may receive requests.
 func (in *Instance) Selectable() bool { return in.selectable }
 
+// idleCredits returns how many more concurrent requests the instance has capacity for.
 func (in *Instance) idleCredits() int { return max(0, in.owned-in.inUse) }
 
 // lessBusy reports whether in has fewer requests in flight than o, relative to weighted capacity.

@@ -16,11 +16,9 @@ func (q *Queue) randomBelow(n uint64) uint64 {
 	return rand.Uint64N(n)
 }
 
-// pick chooses an instance with a free credit, from the best rank that has one. It returns avoid
-// only if no other instance has a free credit.
-//
-// No choice follows a fixed order. If it did, a periodic pattern of failing requests would reach
-// the same instance every time and get it ejected.
+// pick chooses an instance with spare capacity, preferring healthy and local ones. It returns avoid
+// only if no other has capacity. Choices are random: with a fixed order, a periodic pattern of
+// failing requests would reach the same instance every time and make it look unhealthy.
 func (q *Queue) pick(avoid *Instance) *Instance {
 	for r := range rank(numRanks) {
 		if in := q.pickInRank(r, avoid); in != nil {
@@ -30,9 +28,9 @@ func (q *Queue) pick(avoid *Instance) *Instance {
 	return avoid
 }
 
-// pickInRank draws an instance at random, and replaces a busy one with the least busy one. An
-// instance with reduced weight gets only its share of the requests, however idle it is. The result
-// is nil if no instance of the rank is available.
+// pickInRank chooses a random instance of priority r other than avoid or, if that one is busy, the
+// least busy one. An instance with reduced weight gets only its share of the requests, however idle
+// it is. The result is nil if no instance of that priority has spare capacity.
 func (q *Queue) pickInRank(r rank, avoid *Instance) *Instance {
 	drawn, highest := q.candidate(r)
 	if drawn == nil {
@@ -73,8 +71,8 @@ func (q *Queue) candidate(r rank) (drawn *Instance, highest int) {
 	return q.draw(func(in *Instance) bool { return in.rank == r }), highest
 }
 
-// leastBusy returns the least busy available instance of at least minWeight. Ties are broken at
-// random.
+// leastBusy returns the least loaded instance, other than avoid, that has priority r, spare capacity
+// and a weight of at least minWeight. It breaks ties at random, and may return nil.
 func (q *Queue) leastBusy(r rank, minWeight int, avoid *Instance) *Instance {
 	ties := q.ties[:0]
 	for _, in := range q.selectable {
@@ -92,7 +90,7 @@ func (q *Queue) leastBusy(r rank, minWeight int, avoid *Instance) *Instance {
 	return ties[q.randomBelow(uint64(len(ties)))]
 }
 
-// draw returns a random selectable instance that matches, weighted by share, or nil.
+// draw picks a matching selectable instance at random, by capacity times weight, or returns nil.
 func (q *Queue) draw(matches func(*Instance) bool) *Instance {
 	var total uint64
 	for _, in := range q.selectable {
@@ -113,7 +111,7 @@ func (q *Queue) draw(matches func(*Instance) bool) *Instance {
 	return nil
 }
 
-// available reports whether in has rank r, can take another request, and is not avoid.
+// available reports whether in has selection priority r, has spare capacity, and is not avoid.
 func (in *Instance) available(r rank, avoid *Instance) bool {
 	return in.rank == r && in.inUse < in.owned && in != avoid
 }

@@ -8,20 +8,19 @@ import (
 	"time"
 )
 
-// Queue dispatches one request group's requests to its instances by weight and load. Requests wait in
-// arrival order while no credit is free.
-//
-// It is not safe for concurrent use. Returned commands are valid until the next call.
+// Queue assigns requests to one group of instances (by default, one revision's) by weight and load.
+// Requests wait in arrival order while no instance has spare capacity. It is not safe for concurrent
+// use. Its methods return commands for the caller to run, valid until the next call.
 type Queue struct {
 	rules          *Rules // nil if the group has no route
 	instances      map[string]*Instance
 	selectable     []*Instance
-	free           int                        // idle credits of selectable instances
+	free           int                        // spare request capacity of selectable instances
 	random         *rand.Rand                 // nil means the runtime's unpredictable generator
 	ties           []*Instance                // scratch space for leastBusy
 	statuses       map[string]EndpointStatus  // keyed by instance ID; immutable; nil without a view
 	uneven         bool                       // selectable instances differ in weight or rank
-	failingOpen    bool                       // ejected instances are selectable too
+	failingOpen    bool                       // unhealthy instances are used as a last resort
 	records        map[string]*requestHistory // keyed by instance ID
 	waiting        fifo
 	reportedDemand int       // queue length last reported to hosts
@@ -39,10 +38,10 @@ func (q *Queue) Waiting() int { return q.waiting.n }
 // Free returns how many more requests can be dispatched to instances without waiting.
 func (q *Queue) Free() int { return q.free }
 
-// ReportedDemand returns the queue length in the last Demand command.
+// ReportedDemand returns the queue length last reported to hosts, in a Demand command.
 func (q *Queue) ReportedDemand() int { return q.reportedDemand }
 
-// Rules returns the current rules, or nil if the group has no route.
+// Rules returns the queue's routing rules, or nil if the route table does not use this queue.
 func (q *Queue) Rules() *Rules { return q.rules }
 
 // Instance returns the instance with the given ID, or nil.

@@ -3,11 +3,11 @@ package dispatch
 import "time"
 
 // Request is a queue entry. The caller allocates it and sets the exported fields, and may reuse it
-// once it has been granted, rejected, displaced or removed.
+// once the queue has assigned it to an instance, rejected it, handed it back or removed it.
 type Request struct {
 	// Arrived and Deadline use the caller's monotonic clock. The queue is ordered by Arrived.
 	Arrived, Deadline time.Duration
-	// Tag is the tag that selected the split, or empty if it was selected by percentage.
+	// Tag is the traffic tag in the host name (TAG---HOST), or empty if routed by percentage.
 	Tag string
 	// Avoid is the instance that failed the previous attempt. It is used only if no other is free.
 	Avoid *Instance

@@ -7,27 +7,27 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Key identifies a queue. Group names are scoped to their service.
+// Key identifies a queue by service and instance group (by default, one group per revision).
 type Key struct{ Service, Group string }
 
-// Rules is the part of the route table that applies to one group. It is immutable.
+// Rules is the part of the route table that applies to one [Queue]. It is immutable.
 type Rules struct {
 	// Table is the route table version.
 	Table view.Version
 	// Text is Table, formatted for response headers and logs.
 	Text string
-	// Splits lists the splits that use the group. A queued request does not record its split, so an
-	// instance must be allowed by all of them.
+	// Splits lists the shares of the service's traffic that go to this queue. A queued request does not
+	// record its split, so an instance must be allowed by all of them.
 	Splits []routetable.Split
 	// Hold keeps all requests queued.
 	Hold bool
 	// MaxWaiting is the queue limit for new requests. It is never zero.
 	MaxWaiting int
-	// Untagged is set if the group receives a percentage of untagged traffic.
+	// Untagged is set if the queue receives a percentage of the requests that have no tag.
 	Untagged bool
-	// Tags lists the tags that route to the group.
+	// Tags lists the host name prefixes (TAG---HOST) that route to the queue.
 	Tags []string
-	// Revoked slots receive no requests.
+	// Revoked lists the slots (replica positions) whose instances must receive no requests.
 	Revoked []routetable.SlotRange
 }
 
@@ -45,7 +45,7 @@ func (r *Rules) isSlotRevoked(slot string) bool {
 	return routetable.Route{Revoked: r.Revoked}.Revokes(slot)
 }
 
-// Admits reports whether a request with the given tag, which may be empty, is routed to this group.
+// Admits reports whether requests with this traffic tag (empty for none) are routed to the queue.
 func (r *Rules) Admits(tag string) bool {
 	if tag == "" {
 		return r.Untagged
@@ -53,8 +53,9 @@ func (r *Rules) Admits(tag string) bool {
 	return slices.Contains(r.Tags, tag)
 }
 
-// RulesOf returns the rules for each group of a route, keyed by group name. A deleted route has none.
-// If splits share a group, the restrictions of all of them apply.
+// RulesOf returns the rules for each of a route's queues, keyed by group name. v is the route table's
+// version. A deleted route has no rules. If several traffic splits share a queue, the restrictions of
+// all of them apply.
 func RulesOf(v view.Version, route routetable.Route) map[string]*Rules {
 	out := map[string]*Rules{}
 	if route.Deleted {
@@ -100,8 +101,8 @@ func NewChooser(splits []routetable.Split) *Chooser {
 	return c
 }
 
-// Choose returns the index of the split for a request, or -1 if there is none. Untagged requests are
-// assigned by draw, which must be uniformly random.
+// Choose returns the index of the traffic split with the given tag, or -1 if there is none. If tag is
+// empty, it chooses by the splits' percentages, using the uniformly random number draw.
 func (c *Chooser) Choose(tag string, draw uint32) int {
 	if tag != "" {
 		if i, ok := c.tags[tag]; ok {

@@ -1,7 +1,7 @@
-// Package agent exposes a resolver to local programs in any language, over a Unix socket or a
-// loopback port. It identifies each workload by user ID or bearer token and enforces the services'
-// caller policies. Requests are served from cached views, and wait for the control plane only if they
-// ask to.
+// Package agent exposes a resolver to local programs (workloads) in any language, over a Unix socket
+// or a loopback port. It identifies each workload by user ID or bearer token and enforces which
+// services it may call. Requests are served from cached endpoint lists (views), and wait for the
+// control plane only if they ask to.
 package agent
 
 import (
@@ -24,12 +24,12 @@ import (
 // Config configures an Agent. Resolver, Role and Name are required.
 type Config struct {
 	Resolver *resolver.Resolver
-	// Role and Name identify the agent in caller policies.
+	// Role and Name identify the agent in each service's list of allowed callers.
 	Role, Name string
 	// Identity, if set, returns the agent's SPIFFE ID for status output.
 	Identity func() string
-	// Workloads maps user IDs to workload names on the Unix socket. If it is nil, every user is
-	// accepted as "uid-N".
+	// Workloads names the local programs (workloads) that use the Unix socket, by user ID. If it is
+	// nil, every user is accepted as "uid-N".
 	Workloads map[uint32]string
 	// Tokens maps bearer tokens to workload names on the loopback port.
 	Tokens map[string]string
@@ -44,10 +44,10 @@ type Config struct {
 }
 
 const (
-	// maxWait limits how long a request can wait for a service's first view.
+	// maxWait limits how long a request can wait for a service's first endpoint list.
 	maxWait = time.Second
-	// maxUnresolved limits subscriptions without a view, so that unknown service names do not
-	// accumulate.
+	// maxUnresolved limits the subscriptions that have received no endpoint list, so that unknown
+	// service names do not accumulate.
 	maxUnresolved = 200
 )
 
@@ -83,7 +83,7 @@ func New(cfg Config) (*Agent, error) {
 	return a, cfg.Resolver.Subscribe(before...)
 }
 
-// Run expires the endpoint picks whose request outcomes are never reported, until ctx is done.
+// Run expires the endpoints handed out by Pick whose outcome is never reported, until ctx is done.
 func (a *Agent) Run(ctx context.Context) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -119,7 +119,7 @@ func (a *Agent) subscribe(name string) error {
 	return nil
 }
 
-// pruneUnresolvedLocked keeps only the newest maxUnresolved subscriptions that have no view yet.
+// pruneUnresolvedLocked keeps the newest maxUnresolved of the subscriptions awaiting endpoints.
 func (a *Agent) pruneUnresolvedLocked() {
 	unresolved := a.unresolved[:0]
 	for _, name := range a.unresolved {
@@ -134,7 +134,8 @@ func (a *Agent) pruneUnresolvedLocked() {
 	a.unresolved = unresolved
 }
 
-// resolve returns a service's view if the workload may call it, waiting up to wait for a first view.
+// resolve returns the endpoints of service name, if workload (a local program) may call it. If none
+// are cached yet, it waits for up to wait, capped at maxWait.
 func (a *Agent) resolve(ctx context.Context, workload, name string, wait time.Duration) (resolver.Resolution, error) {
 	if err := a.subscribe(name); err != nil {
 		return resolver.Resolution{}, err
@@ -165,7 +166,8 @@ func (a *Agent) deniedError(name, reason string) error {
 	return errcode.New(errcode.Forbidden, "", "the control plane denied this agent access to %s: %s", name, reason)
 }
 
-// authorize checks the service's caller policy and counts denials.
+// authorize checks workload against allowed, the callers that service name permits, and counts
+// denials.
 func (a *Agent) authorize(workload, name string, allowed []string) error {
 	err := authz.Check(authz.Caller{Role: a.cfg.Role, Name: a.cfg.Name, Workload: workload}, name, allowed)
 	if err == nil {
@@ -175,7 +177,7 @@ func (a *Agent) authorize(workload, name string, allowed []string) error {
 	return errcode.Wrap(errcode.Forbidden, "", err)
 }
 
-// noViewError explains why a service has no view.
+// noViewError explains why the agent has no cached endpoint list (view) for service name.
 func (a *Agent) noViewError(name string) error {
 	s := a.cfg.Resolver.Status()
 	for _, v := range s.Services {

@@ -8,7 +8,7 @@ import (
 
 const defaultMaxConcurrent = 256
 
-// limiter caps each workload's concurrent requests, so that none can monopolize the agent.
+// limiter caps each local program's concurrent requests, so that none can monopolize the agent.
 type limiter struct {
 	limit int
 

@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// maxOpenPicks limits unreported picks. Beyond it, the workload with the most loses its oldest.
+	// maxOpenPicks limits the picks (endpoints handed out) whose request outcome is not yet reported.
+	// Beyond it, the oldest pick of the program with the most is dropped.
 	maxOpenPicks = 20_000
 	// pickTTL is how long an unreported pick counts as in flight.
 	pickTTL = 2 * time.Minute
@@ -38,7 +39,7 @@ func newPickTable(now func() time.Time) *pickTable {
 	return &pickTable{now: now, open: map[string]*list.Element{}, byWorkload: map[string]*list.List{}}
 }
 
-// add stores a pick and returns its ID.
+// add records an endpoint chosen for workload, and returns an ID for reporting the outcome.
 func (p *pickTable) add(workload, service string, pick resolver.Pick) string {
 	name := rand.Text()
 	p.mu.Lock()
@@ -53,8 +54,8 @@ func (p *pickTable) add(workload, service string, pick resolver.Pick) string {
 	return name
 }
 
-// longestLocked returns the picks of the workload that has the most. Evicting from these keeps a
-// workload that never reports outcomes from affecting others.
+// longestLocked returns the longest of the programs' lists of unreported endpoint picks. Evicting
+// from it keeps a program that never reports outcomes from affecting others.
 func (p *pickTable) longestLocked() (longest *list.List) {
 	for _, l := range p.byWorkload {
 		if longest == nil || l.Len() > longest.Len() {
@@ -84,7 +85,7 @@ func (p *pickTable) removeLocked(e *list.Element) *openPick {
 	return o
 }
 
-// dropLocked finishes a pick without affecting the endpoint's health.
+// dropLocked discards an endpoint pick with no reported outcome, without affecting health.
 func (p *pickTable) dropLocked(e *list.Element) { p.removeLocked(e).pick.Done(resolver.Unknown) }
 
 func (p *pickTable) dropAll() { p.dropOlder(math.MinInt64) }

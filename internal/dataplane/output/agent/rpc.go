@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/resolver"
 )
 
-// Resolve returns the agent's cached view of a service.
+// Resolve returns the agent's cached endpoint list for a service.
 func (a *Agent) Resolve(ctx context.Context, req *connect.Request[fairleadv1.ResolveRequest]) (*connect.Response[fairleadv1.ResolveResponse], error) {
 	name := req.Msg.GetService()
 	r, err := a.resolve(ctx, workloadFromContext(ctx), name, req.Msg.GetWait().AsDuration())
@@ -93,8 +93,8 @@ func pickError(err error) error {
 // maxOutcomes limits the outcomes in one report.
 const maxOutcomes = 10_000
 
-// Report records the outcomes of picks. It discards and counts those that are unknown or belong to
-// another workload.
+// Report records the outcomes of requests to endpoints returned by [Agent.Pick]. It discards and
+// counts those whose pick ID is unknown or was issued to another program.
 func (a *Agent) Report(ctx context.Context, req *connect.Request[fairleadv1.ReportRequest]) (*connect.Response[fairleadv1.ReportResponse], error) {
 	all, workload := req.Msg.GetOutcomes(), workloadFromContext(ctx)
 	if len(all) > maxOutcomes {

@@ -44,6 +44,7 @@ func (a *Agent) SocketContext(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, socketPeerKey{}, socketPeer{workload, err})
 }
 
+// peerWorkload names the program at the other end of Unix socket c, based on its user ID.
 func (a *Agent) peerWorkload(c net.Conn) (string, error) {
 	sc, ok := c.(interface{ NetConn() net.Conn }) // listeners may wrap the connection
 	for ok {

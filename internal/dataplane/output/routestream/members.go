@@ -20,8 +20,8 @@ func (s *Server) replace(gs *gatewayStream) {
 	s.streams[gs.name] = gs
 }
 
-// addMember records an admitted gateway. It returns false if gs was replaced or aborted during
-// admission.
+// addMember records g as the state of the gateway on stream gs; e is only logged. It returns false if
+// gs was replaced or aborted while Config.Admit ran.
 func (s *Server) addMember(gs *gatewayStream, g routing.GatewayState, e view.Epoch) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,8 +121,9 @@ func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 	}
 }
 
-// checkDriftLocked checks whether a gateway's routes differ from the published table of the same
-// version, by comparing digests. An empty digest means that the gateway found a mismatch itself.
+// checkDriftLocked sets g.Drifted if the gateway's routes differ from the published table of the same
+// version, and counts and logs this unless it already wasDrifted. It compares digests; an empty one
+// means that the gateway found a mismatch itself.
 func (s *Server) checkDriftLocked(g *routing.GatewayState, wasDrifted bool) {
 	g.Drifted = false
 	if s.newest == nil || g.Serving.IsZero() || g.Serving.Incarnation != s.newest.Version.Incarnation {

@@ -56,8 +56,8 @@ func (gs *gatewayStream) sendRejection() error {
 	return gs.stream.Send(&pb.WatchRoutesResponse{Message: &pb.WatchRoutesResponse_Rejection{Rejection: gs.rejection}})
 }
 
-// next returns the newest table and a channel that the next Offer closes. It records the table as
-// sent in advance, because a message can arrive even if Send fails.
+// next returns the newest route table, and a channel that is closed when another is published. It
+// marks the table as sent to gs in advance, because a message can arrive even if Send fails.
 func (s *Server) next(gs *gatewayStream) (*routetable.Table, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -67,15 +67,15 @@ func (s *Server) next(gs *gatewayStream) (*routetable.Table, <-chan struct{}) {
 	return s.newest, s.offered.Wait()
 }
 
-// frameKey identifies a delta. An empty digest means a delta by sequence number, and a zero base
-// means a full table.
+// frameKey is the cache key of a route table update from version base (zero for a full table) to
+// version to. digest is the base table's, or empty if the update is computed from its version alone.
 type frameKey struct {
 	base   view.Version
 	digest string
 	to     view.Version
 }
 
-// frame is a delta that is encoded once and shared between streams.
+// frame is a route table update that is encoded once and shared between gateways' streams.
 type frame struct {
 	once sync.Once
 	msg  grpc.PreparedMsg
@@ -121,8 +121,8 @@ func chooseDelta(last *routetable.Table, cached *pb.SnapshotRef, t *routetable.T
 	return frameKey{base: d.Base, to: t.Version}, func() routetable.Delta { return d }
 }
 
-// findBase returns the table that a gateway has cached, or nil if it is not retained. A gateway with
-// the same content as t needs only the new version.
+// findBase returns the table that a gateway has cached, as the base for a delta to t, or nil if the
+// server no longer has it. If its content equals t's, the result is t with the cached version.
 func (s *Server) findBase(cached *pb.SnapshotRef, t *routetable.Table) *routetable.Table {
 	v, digest := wire.Version(cached.GetVersion()), cached.GetDigest()
 	if v.IsZero() || digest == "" || v.Compare(t.Version) == view.Incomparable || v.Compare(t.Version) == view.Newer {

@@ -56,7 +56,7 @@ type Server struct {
 	standby bool                      // between StepDown and BecomeLeader
 }
 
-// member is an admitted gateway.
+// member is the server's record of a registered gateway, whether or not it is still connected.
 type member struct {
 	state    routing.GatewayState
 	stream   *gatewayStream // the last admitted stream, which may be closed
@@ -93,9 +93,9 @@ func ServerOptions() []grpc.ServerOption {
 	}
 }
 
-// Offer publishes t to current and future gateways without waiting for them. It ignores older
-// versions of the same incarnation, and all tables between StepDown and BecomeLeader. Drifted gateways
-// receive t in full, even if it was offered before.
+// Offer publishes t to current and future gateways without waiting for them. It ignores a table older
+// than the current one, and all tables between StepDown and BecomeLeader. Gateways whose routes
+// differ from the published ones receive t in full, even if it was published before.
 func (s *Server) Offer(t *routetable.Table) {
 	if t == nil {
 		return
@@ -135,8 +135,7 @@ func shareUnchanged(last, t *routetable.Table) *routetable.Table {
 	return out
 }
 
-// States returns every gateway that has been admitted, connected or not,
-// ordered by name.
+// States returns every registered gateway, connected or not, ordered by name.
 func (s *Server) States() []routing.GatewayState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -152,8 +151,8 @@ func (s *Server) States() []routing.GatewayState {
 	return out
 }
 
-// Changed returns a channel that is closed when States next changes. SinceLastSeen and Waiting do not
-// trigger it.
+// Changed returns a channel that is closed when the result of [Server.States] next changes, ignoring
+// changes to the gateways' last-seen times and queue lengths.
 func (s *Server) Changed() <-chan struct{} { return s.changed.Wait() }
 
 // StepDown redirects all streams to leader and discards all gateway and table state, which another

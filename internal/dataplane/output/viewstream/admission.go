@@ -17,7 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routing"
 )
 
-// AdmissionParams holds a region's relay list and admission limits.
+// AdmissionParams holds a region's relay list and its rate limits for new subscriber connections.
 type AdmissionParams struct {
 	// Relays lists the addresses of the available relays.
 	Relays []string
@@ -34,8 +34,8 @@ func (p AdmissionParams) Equal(o AdmissionParams) bool {
 	return p.Population == o.Population && p.Share == o.Share && p.Floor == o.Floor && slices.Equal(p.Relays, o.Relays)
 }
 
-// spread is the reconnect jitter: the time the region needs to admit one server's subscribers.
-// It is capped at one window, beyond which servers assign retry times.
+// spread returns the longest random delay that clients should add before reconnecting: the time that
+// the region needs to admit one server's subscribers, capped at admission.Window.
 func (p AdmissionParams) spread() time.Duration {
 	perServer := p.Population / max(1, len(p.Relays))
 	return min(admission.Window, admission.TimeToAdmit(perServer, p.Floor.Limit(p.Population)))
@@ -74,14 +74,14 @@ type gate struct {
 	admitted, rejected [2]uint64       // by class
 }
 
-// SetParams applies the parameters that a relay received from the leader.
+// SetParams applies the relay list and connection rate limits that a relay got from the leader.
 func (a *Admission) SetParams(d AdmissionParams) {
 	a.index.mu.Lock()
 	defer a.index.mu.Unlock()
 	a.setParamsLocked(d)
 }
 
-// Params returns the current parameters.
+// Params returns the current relay list and connection rate limits.
 func (a *Admission) Params() AdmissionParams {
 	a.index.mu.Lock()
 	defer a.index.mu.Unlock()
@@ -104,7 +104,7 @@ func (a *Admission) Counts() (admitted, rejected [2]uint64) {
 	return a.gate.admitted, a.gate.rejected
 }
 
-// minBroadcastSpread is the reconnect jitter below which a new value is not sent to all clients.
+// minBroadcastSpread is the smallest reconnect jitter (spread) worth announcing to all clients.
 const minBroadcastSpread = 250 * time.Millisecond
 
 func (a *Admission) setParamsLocked(d AdmissionParams) {

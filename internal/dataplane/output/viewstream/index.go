@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// index holds the topics, the streams and the subscriptions that link them.
+// index holds the server's topics (one per service), its client streams and their subscriptions.
 type index struct {
 	// mu is held for reading while a stream takes changes or acknowledges them, so that streams do
 	// not wait for each other. They then write only their own state, or hold the topic's lock.
@@ -38,7 +38,7 @@ func (ix *index) ensureTopicLocked(service string) *topic {
 	return t
 }
 
-// dropLocked forgets a topic that has neither a view nor subscribers.
+// dropLocked deletes service's topic t, and returns true, if it has no view and no subscribers.
 func (ix *index) dropLocked(service string, t *topic) (gone bool) {
 	if gone = t.newest == nil && t.subscriptions.count == 0; gone {
 		delete(ix.topics, service)
@@ -86,6 +86,7 @@ func (ix *index) pruneClosedStreamsLocked(now time.Time) {
 	}
 }
 
+// fullVersion expands n to a view.Version by adding the server's region and store ID.
 func (ix *index) fullVersion(n slo.Number) view.Version {
 	return view.Version{Region: ix.region, Incarnation: ix.epoch.Incarnation, Epoch: n.Epoch, Counter: n.Counter}
 }

@@ -19,7 +19,7 @@ type Inspector struct {
 	clock func() time.Time
 
 	// Guarded by index.mu.
-	queries     map[uint64]*rosterQuery // unanswered roster requests, by number
+	queries     map[uint64]*rosterQuery // pending requests for relays' subscriber lists, by ID
 	lastQueryID uint64
 }
 
@@ -59,7 +59,7 @@ func outageFromProto(a *pb.OutageReport) *routing.OutageReport {
 	return &routing.OutageReport{Duration: durationFromMillis(a.GetDurationMs()), Calls: a.GetCalls(), Failed: a.GetFailed(), Unroutable: a.GetUnroutable()}
 }
 
-// Published returns the version of a service's newest view, or zero.
+// Published returns the version of a service's newest endpoint list, or zero if it has none.
 func (in *Inspector) Published(service string) view.Version {
 	if v, _ := in.Newest(service); v != nil {
 		return v.Version
@@ -109,8 +109,8 @@ func (in *Inspector) deniedForLocked(sub *subscriber, t *topic, h *subscription)
 	return max(in.acks.Now()-h.deniedAt, 1)
 }
 
-// DeniedCount counts the subscribers, including those of relays, that the service's caller policy
-// denies but that may still route by a cached view.
+// DeniedCount counts the subscribers, including those behind relays, that are not allowed to call the
+// service but may still do so using cached endpoints.
 func (in *Inspector) DeniedCount(service string) int {
 	in.index.mu.RLock()
 	defer in.index.mu.RUnlock()

@@ -8,8 +8,8 @@ import (
 // caller returns the identity that caller policies are checked against.
 func (sub *subscriber) caller() authz.Caller { return authz.Caller{Role: sub.Role, Name: sub.Name} }
 
-// authorizeLocked reports whether the newest view's caller policy, if there is one, allows sub. A
-// denied subscriber is notified, and resumes if the policy later allows it.
+// authorizeLocked reports whether service's list of allowed callers, if any, permits sub. A denied
+// subscriber is notified, and gets no endpoint updates until the list permits it.
 func (s *Server) authorizeLocked(sub *subscriber, t *topic, service string) bool {
 	var err error
 	if t.newest != nil {
@@ -35,7 +35,7 @@ func (s *Server) authorizeLocked(sub *subscriber, t *topic, service string) bool
 	return false
 }
 
-// reauthorizeLocked rechecks all subscribers after a policy change.
+// reauthorizeLocked rechecks all of t's subscribers after the service's allowed callers change.
 func (s *Server) reauthorizeLocked(t *topic) {
 	service := t.newest.Name
 	for h := range t.subscriptions.all() {

@@ -193,7 +193,7 @@ func (q *rosterQuery) answeredLocked(sub *subscriber) {
 	}
 }
 
-// abandonQueriesLocked stops waiting for a disconnected relay.
+// abandonQueriesLocked marks disconnected relay sub as lost in pending subscriber-list queries.
 func (in *Inspector) abandonQueriesLocked(sub *subscriber) {
 	for _, a := range in.queries {
 		if a.pending[sub] {

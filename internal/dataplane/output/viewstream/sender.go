@@ -98,8 +98,8 @@ func (s *sender) nextHeartbeat() (m *pb.Heartbeat, next time.Duration) {
 	return m, next
 }
 
-// sessionUpdateLocked returns a welcome message for a new stream or epoch, updated admission
-// parameters, or nil.
+// sessionUpdateLocked returns the stream-level message that sub is due, or nil: a welcome if the
+// stream or the leader's term (epoch) is new, or else the changed relay list and connection limits.
 func (s *sender) sessionUpdateLocked(sub *subscriber) *pb.SubscribeResponse {
 	switch {
 	case !sub.open:
@@ -121,7 +121,7 @@ func (s *sender) sessionUpdateLocked(sub *subscriber) *pb.SubscribeResponse {
 	return nil
 }
 
-// age returns the age of a disconnected relay's views, and otherwise nil.
+// age returns how long this relay has been cut off from the control plane, or nil if it is not.
 func (s *sender) age() *durationpb.Duration {
 	if s.viewAge == nil {
 		return nil
@@ -176,7 +176,8 @@ func (sub *subscriber) sendChanges(frames []*frame) error {
 
 const maxRejectionsPerMessage = 2000
 
-// next returns either a control message or changes appended to buf, and whether more may be queued.
+// next returns what to send to sub next: either a control message, such as a welcome, or endpoint
+// updates appended to buf. more reports whether further messages may be queued.
 func (s *sender) next(sub *subscriber, buf []*frame) (frames []*frame, control *pb.SubscribeResponse, more bool) {
 	frames, more, only := s.nextChanges(sub, buf)
 	if only {
@@ -191,8 +192,8 @@ func (s *sender) next(sub *subscriber, buf []*frame) (frames []*frame, control *
 	return frames, nil, sub.hasQueuedViewsLocked()
 }
 
-// nextChanges appends a batch of sub's view changes to buf under a read lock, and reports whether
-// more are queued. The last result is false if a control message must be sent first.
+// nextChanges appends a batch of sub's endpoint updates to buf under a read lock, and reports whether
+// more are queued. ok is false if a control message, such as a welcome, must be sent first.
 func (s *sender) nextChanges(sub *subscriber, buf []*frame) (frames []*frame, more, ok bool) {
 	s.index.mu.RLock()
 	defer s.index.mu.RUnlock()
@@ -216,7 +217,7 @@ func (s *sender) takeAllLocked(sub *subscriber, buf []*frame) []*frame {
 	return buf
 }
 
-// nextControlMessageLocked returns a message that must precede any changes, or nil.
+// nextControlMessageLocked returns a message due before endpoint updates (e.g. a welcome), or nil.
 func (s *sender) nextControlMessageLocked(sub *subscriber) *pb.SubscribeResponse {
 	if m := s.sessionUpdateLocked(sub); m != nil {
 		return m
@@ -275,7 +276,7 @@ func (s *sender) takeLocked(sub *subscriber) *frame {
 
 func (sub *subscriber) hasQueuedViewsLocked() bool { return len(sub.urgent)+len(sub.deferred) > 0 }
 
-// popLocked dequeues a subscription, urgent ones first, or returns nil.
+// popLocked dequeues a subscription that has an update to send, urgent ones first, or returns nil.
 func (sub *subscriber) popLocked() (h *subscription, urgent bool) {
 	switch {
 	case len(sub.urgent) > 0:

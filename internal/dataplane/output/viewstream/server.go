@@ -1,6 +1,6 @@
-// Package viewstream streams service views to subscribers as deltas, and records their
-// acknowledgements. Every stream has its own sender, which skips to the newest view, so a stalled
-// subscriber does not delay others.
+// Package viewstream streams views (services' versioned endpoint lists) to subscribers as deltas, and
+// records their acknowledgements. Every stream has its own sender, which skips to the newest view, so
+// a stalled subscriber does not delay others.
 package viewstream
 
 import (
@@ -26,8 +26,8 @@ import (
 
 // Config configures a Server. Its functions must be safe for concurrent use.
 type Config struct {
-	// Views supplies the views, and Acks must be attached to it. If both are nil, the server is the
-	// only output and creates its own.
+	// Views supplies the endpoint lists to stream, and Acks must be a tracker that observes Views. If
+	// both are nil, the server creates its own.
 	Views *viewwatch.Watch
 	Acks  *acks.Tracker
 	// Peer returns the identity in a stream's client certificate, which the hello message must match.
@@ -38,8 +38,8 @@ type Config struct {
 	Leader func() string
 	// Clock must be monotonic; nil means time.Now.
 	Clock func() time.Time
-	// Relay is set on relays, which receive their admission parameters from the leader and may serve
-	// views from earlier epochs.
+	// Relay is set on relays, which receive their connection rate limits from the leader and may serve
+	// views published by earlier leaders.
 	Relay bool
 	// Age returns the time since a relay's last contact with the control plane. It is nil on the
 	// leader.
@@ -50,7 +50,7 @@ type Config struct {
 	// Release, if set, is called when a reserved service with no view loses its last subscriber. It
 	// must not call the Server.
 	Release func(service string)
-	// Floor is the minimum admission rate of the region. Relays receive it from the leader.
+	// Floor is the region's lowest connection rate limit. Relays receive it from the leader.
 	Floor admission.Floor
 	// Unlimited disables admission rate limiting.
 	Unlimited bool
@@ -66,8 +66,8 @@ const (
 	maxRelayServices = 20_000
 )
 
-// Server serves SubscriptionService while the view watch is between Begin and End. It manages the
-// lifetime of streams and subscriptions.
+// Server streams services' endpoint lists (views) to subscribers over gRPC, and manages their streams
+// and subscriptions. It accepts subscribers only between Views.Begin and Views.End.
 type Server struct {
 	pb.UnimplementedSubscriptionServiceServer
 
@@ -134,7 +134,7 @@ func (s *Server) Collector() prometheus.Collector {
 // Register registers the gRPC service with r.
 func (s *Server) Register(r grpc.ServiceRegistrar) { pb.RegisterSubscriptionServiceServer(r, s) }
 
-// SetRegion sets the region of subsequent views.
+// SetRegion sets the region name that is announced to subscribers and used in view versions.
 func (s *Server) SetRegion(region string) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
@@ -161,7 +161,7 @@ func (s *Server) broadcast(v *view.Service, kind viewdiff.ChangeKind) {
 	}
 }
 
-// publish queues v and returns the subscribers to wake.
+// publish queues v for its subscribers, and returns those whose sending goroutines must be woken.
 func (s *Server) publish(v *view.Service, digest viewdiff.Digest, kind viewdiff.ChangeKind) (toWake []*subscriber) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
@@ -194,7 +194,7 @@ func (s *Server) forget(service string) {
 	s.index.dropLocked(service, t)
 }
 
-// end redirects all streams and discards all state, which another leader will make obsolete.
+// end runs when this server stops publishing. It redirects all streams and discards all state.
 func (s *Server) end() {
 	leader := s.cfg.Leader()
 	s.index.mu.Lock()
@@ -249,9 +249,9 @@ func (s *Server) redirectionLocked(sub *subscriber, leader string) *pb.StreamRej
 // drainState holds the addresses that a draining server redirects to.
 type drainState struct{ others []string }
 
-// Drain redirects all streams to others, in random order over period. New streams are redirected
-// immediately. If ctx is done early, the remaining streams close at once, with retry delays that
-// preserve the schedule.
+// Drain redirects all streams to the servers at the addresses in others, in random order over period.
+// New streams are redirected immediately. If ctx is done early, the remaining streams close at once,
+// and each client is told to wait for its turn before reconnecting.
 func (s *Server) Drain(ctx context.Context, period time.Duration, others []string) {
 	s.index.mu.Lock()
 	s.draining = &drainState{others: others}

@@ -33,8 +33,8 @@ const (
 	maxQueued = 20_000
 )
 
-// subscriber is one stream, shared by the handler, a reader and a sender goroutine. Once the sender
-// starts, only it may send. Mutable state is guarded by index.mu.
+// subscriber is the server's side of one client's stream, shared by the gRPC handler, a reader and a
+// sender goroutine. Once the sender starts, only it may send. index.mu guards mutable state.
 type subscriber struct {
 	acks.Subscriber
 	s      *Server
@@ -189,8 +189,8 @@ func (sub *subscriber) abort(r *pb.StreamRejection) {
 	})
 }
 
-// addSubscriber registers an admitted stream in place of any earlier one, unless it must now be
-// redirected.
+// addSubscriber registers a stream that passed the rate limit, replacing any earlier one from the
+// same process. It redirects the stream instead if it now belongs on another server.
 func (s *Server) addSubscriber(sub *subscriber, hello *pb.SubscribeHello) {
 	leader := s.cfg.Leader()
 	s.index.mu.Lock()

@@ -6,7 +6,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/slo"
 )
 
-// Limits on a relay's tally of one service.
+// Limits on the distinct view versions and the subscribers that a relay can report per service.
 const (
 	maxTallyVersions    = 64
 	maxRelaySubscribers = 1 << 24

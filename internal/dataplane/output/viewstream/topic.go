@@ -39,8 +39,8 @@ func (t *topic) publish(v *view.Service, digest viewdiff.Digest, kind viewdiff.C
 	clear(t.frames)
 }
 
-// base returns the view that a subscriber has cached, or nil if it is not retained. A subscriber with
-// the newest content needs only the new version.
+// base returns the recent view with version v and digest, to compute a subscriber's delta from, or
+// nil if none is kept. If digest matches the newest view, it returns that view relabeled as v.
 func (t *topic) base(v view.Version, digest viewdiff.Digest) *view.Service {
 	if v.IsZero() || v.Compare(t.newest.Version) == view.Incomparable || v.Compare(t.newest.Version) == view.Newer {
 		return nil
@@ -58,7 +58,8 @@ func (t *topic) base(v view.Version, digest viewdiff.Digest) *view.Service {
 	return nil
 }
 
-// frame returns the shared change from base to the newest view. A nil base gives the full view.
+// frame returns the cached update from base, which has digest, to the newest view. A nil base gives
+// the full view. epoch is the leader term announced to the subscribers.
 func (t *topic) frame(base *view.Service, digest viewdiff.Digest, epoch view.Epoch) *frame {
 	t.mu.Lock()
 	defer t.mu.Unlock()

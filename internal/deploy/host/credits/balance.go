@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// eligibleGateways returns the sorted names of the gateways that can be granted credits from p.
+// eligibleGateways returns the sorted names of the gateways that may be given p's request capacity.
 func (l *ledger) eligibleGateways(p *pool) []string {
 	if p.withdrawn || len(p.unreported) > 0 {
 		return nil
@@ -21,7 +21,7 @@ func (l *ledger) eligibleGateways(p *pool) []string {
 	return out
 }
 
-// balanceAll grants the free credits of every instance to gateways.
+// balanceAll divides every instance's unallocated request capacity among the gateways.
 func (l *ledger) balanceAll() []transfer {
 	var out []transfer
 	for _, instance := range slices.Sorted(maps.Keys(l.pools)) {
@@ -55,8 +55,8 @@ func (l *ledger) balance(instance string, p *pool) []transfer {
 	return out
 }
 
-// rank orders the gateways that compete for p's spare capacity, lowest first. Gateways with queued
-// requests precede idle ones, and within each class those that own less capacity come first.
+// rank returns a gateway's priority for receiving p's spare capacity; the lowest is served first.
+// Gateways with queued requests come before idle ones, then those with less capacity come first.
 func (l *ledger) rank(p *pool, gateway string) int {
 	owned, hasQueue := p.owned[gateway], l.gateways[gateway].waiting[p.group] > 0
 	switch {
@@ -88,9 +88,9 @@ func (l *ledger) recallSurplus(instance string, p *pool) []transfer {
 	return out
 }
 
-// recallFor frees capacity for a gateway with queued requests by asking other gateways to return
-// credits for the group's instances, at most one per waiting request. It normally asks only for spare
-// credits. If rotate is set, it also takes single credits from busy gateways, so that none starves.
+// recallFor asks other gateways to return capacity for a gateway whose requests are queued for a
+// group of instances. waiting is the queue's length, and limits how much is requested. Normally only
+// spare capacity is requested. With rotate, busy gateways also give some up, so that none starves.
 func (l *ledger) recallFor(gateway, group string, waiting int, rotate bool) []transfer {
 	var out []transfer
 	recalled := 0
@@ -118,8 +118,9 @@ func (l *ledger) recallFor(gateway, group string, waiting int, rotate bool) []tr
 	return out
 }
 
-// spareCredits returns how many of p's credits a gateway can be asked to give back at once: the
-// excess over an even share if it has queued requests, otherwise half of its credits, rounded up.
+// spareCredits returns how much of p's capacity, in concurrent requests, a gateway can be asked to
+// return. A gateway with queued requests keeps an even share among the eligible gateways. Any other
+// gateway returns half of what it holds, rounded up.
 func (l *ledger) spareCredits(p *pool, gateway string, eligible int) int {
 	owned := p.owned[gateway] - p.recalled[gateway]
 	if l.gateways[gateway].waiting[p.group] > 0 {
@@ -128,10 +129,10 @@ func (l *ledger) spareCredits(p *pool, gateway string, eligible int) int {
 	return (owned + 1) / 2
 }
 
-// shouldTransfer reports whether gateway from should give gateway to one credit for the group's
-// instances. It should if it owns at least two more. If there are fewer credits than gateways, it
-// should if it has some and the recipient has none. recalled counts credits that are already being
-// returned for the recipient.
+// shouldTransfer reports whether fairness requires moving one credit (a permit for one concurrent
+// request to the group's instances) between two gateways. The donor, from, must hold at least two
+// more than the recipient. If credits are fewer than gateways, the donor must hold some and the
+// recipient none. recalled counts credits that are already on their way to the recipient.
 func (l *ledger) shouldTransfer(to string, recalled int, from, group string) bool {
 	owned, other, all, eligible := recalled, 0, 0, 0
 	for _, p := range l.pools {

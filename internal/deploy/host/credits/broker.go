@@ -47,8 +47,8 @@ type Instance struct {
 	ID         string
 	Assignment service.Assignment
 	Addr       netip.AddrPort
-	Drain      time.Duration // announced to gateways that connect after the withdrawal
-	Token      func() string // returns the current assignment token
+	Drain      time.Duration // time allowed for requests in flight when the instance stops
+	Token      func() string // returns signed proof that this host may run the instance
 	Recheck    func()        // requests a readiness check after a refused connection
 }
 
@@ -80,7 +80,8 @@ type Broker struct {
 	processes map[string]*process.Handle // local gateway processes, by name
 }
 
-// Open loads the stored gateways and unacknowledged exits. The broker runs until ctx is done.
+// Open returns a Broker that runs until ctx is done. It loads from disk the gateways' addresses and
+// the instance exits that they have yet to acknowledge.
 func Open(ctx context.Context, cfg Config) (*Broker, error) {
 	stored, err := statedir.ReadOrReset[map[string]string](cfg.Dir, fileGateways)
 	if err != nil {
@@ -99,8 +100,8 @@ func Open(ctx context.Context, cfg Config) (*Broker, error) {
 	return b, nil
 }
 
-// Start connects to the stored gateways. Add all adopted instances first, because any other instance
-// is reported to gateways as exited.
+// Start connects to the gateways saved on disk. Call Add first for each instance that survived a host
+// restart, because gateways are told that all other instances have exited.
 func (b *Broker) Start() {
 	b.applyGateways(b.stored)
 	b.workers.Go(func() {
@@ -122,7 +123,7 @@ func (b *Broker) Start() {
 // Wait blocks until the broker's goroutines have returned.
 func (b *Broker) Wait() { b.workers.Wait() }
 
-// SetGateways stores the gateways' addresses by name, and then applies them.
+// SetGateways saves the gateways' addresses by name, connects to new ones and drops the unlisted.
 func (b *Broker) SetGateways(addresses map[string]string) error {
 	if err := b.cfg.Dir.WriteTwice(fileGateways, addresses); err != nil {
 		return err
@@ -131,8 +132,8 @@ func (b *Broker) SetGateways(addresses map[string]string) error {
 	return nil
 }
 
-// applyGateways replaces the set of known gateways. Removed gateways lose their credits and no longer
-// need to acknowledge anything.
+// applyGateways connects to the gateways in list, which maps names to addresses. Other gateways are
+// disconnected and lose their share of capacity, and their acknowledgments are no longer awaited.
 func (b *Broker) applyGateways(list map[string]string) {
 	defer b.notify()
 	b.mu.Lock()
@@ -213,7 +214,7 @@ func (b *Broker) Confirm(id string) {
 	b.sendLocked(b.ledger.resume(id))
 }
 
-// Withdraw asks all gateways to stop using an instance, and gives them no more of its capacity.
+// Withdraw asks all gateways to stop using an instance and to finish its requests within drain.
 func (b *Broker) Withdraw(id string, drain time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -73,7 +73,8 @@ func (b *Broker) acknowledgeExit(gateway, instance string) {
 	}
 }
 
-// releasePorts releases the ports of fully acknowledged exits and persists the remaining exits.
+// releasePorts frees the ports of instances whose exit every gateway has acknowledged, and saves the
+// remaining exits to disk.
 func (b *Broker) releasePorts() {
 	b.mu.Lock()
 	done := map[string]*pendingExit{} // keyed by instance ID

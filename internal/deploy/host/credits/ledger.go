@@ -15,7 +15,7 @@ type ledger struct {
 
 // pool holds one instance's credits. A credit lets a gateway send one request at a time.
 type pool struct {
-	group string         // request group that the instance serves
+	group string         // names the instances that share a gateway request queue
 	size  int            // total credits: the instance's concurrency
 	owned map[string]int // positive credit counts, keyed by gateway
 	// unreported is the set of gateways that have yet to report their credits for an adopted instance.
@@ -35,13 +35,13 @@ type pool struct {
 // gatewayState records whether a gateway is connected and how many requests it has queued.
 type gatewayState struct {
 	connected bool
-	waiting   map[string]int // queued requests by request group; always positive
+	waiting   map[string]int // queue lengths by group of instances; always positive
 }
 
 // transfer gives a gateway some of an instance's capacity, or asks it to return unused capacity.
 type transfer struct {
 	gateway, instance string
-	grant, recall     int // numbers of credits
+	grant, recall     int // concurrent requests to give, and to ask back
 }
 
 func newLedger() *ledger {
@@ -69,7 +69,7 @@ func (p *pool) set(gateway string, n int) {
 	p.owned[gateway] = n
 }
 
-// setGateways replaces the known gateways and redistributes the credits of those removed.
+// setGateways replaces the known gateways and redistributes the capacity that removed ones held.
 func (l *ledger) setGateways(names []string) []transfer {
 	for _, name := range names {
 		if l.gateways[name] == nil {
@@ -195,14 +195,15 @@ func (l *ledger) connect(gateway string, balances map[string]int) []transfer {
 	return out
 }
 
-// disconnect forgets a gateway's queued requests. It may still be serving, so it keeps its credits.
+// disconnect forgets a gateway's queued requests. It may still be serving, so it keeps its capacity.
 func (l *ledger) disconnect(gateway string) {
 	if g := l.gateways[gateway]; g != nil {
 		g.connected, g.waiting = false, map[string]int{}
 	}
 }
 
-// returnCredits redistributes n credits that a gateway returned, up to the number that it owned.
+// returnCredits records that a gateway gave back capacity for n concurrent requests to the instance,
+// and redistributes it. n is capped at what the gateway held.
 func (l *ledger) returnCredits(gateway, instance string, n int) []transfer {
 	p := l.pools[instance]
 	if p == nil || n <= 0 || l.gateways[gateway] == nil {
@@ -215,8 +216,8 @@ func (l *ledger) returnCredits(gateway, instance string, n int) []transfer {
 	return l.balance(instance, p)
 }
 
-// suspend takes back n credits from a gateway whose connection the instance refused. The gateway gets
-// no more until resume is called.
+// suspend takes back capacity for n concurrent requests from a gateway whose connection the instance
+// refused. The gateway gets no more of that instance's capacity until resume is called.
 func (l *ledger) suspend(gateway, instance string, n int) []transfer {
 	p := l.pools[instance]
 	if p == nil || l.gateways[gateway] == nil {
@@ -227,7 +228,7 @@ func (l *ledger) suspend(gateway, instance string, n int) []transfer {
 	return l.balance(instance, p)
 }
 
-// resume grants an instance's credits again to the gateways that had failed to connect to it.
+// resume shares an instance's capacity again with the gateways that had failed to connect to it.
 func (l *ledger) resume(instance string) []transfer {
 	p := l.pools[instance]
 	if p == nil || len(p.suspended) == 0 {
@@ -237,13 +238,14 @@ func (l *ledger) resume(instance string) []transfer {
 	return l.balance(instance, p)
 }
 
-// Limits on the queues that a gateway reports, which need not have an instance on this host yet.
+// Limits on how many request queues a gateway may report, and on the length of their names.
 const (
 	maxDemandGroups = 4096
 	maxGroupName    = 256
 )
 
-// setDemand records how many requests a gateway has queued for a group, and finds credits for them.
+// setDemand records how many requests a gateway has queued for a group of instances, and returns the
+// transfers that move capacity to that gateway.
 func (l *ledger) setDemand(gateway, group string, waiting int) []transfer {
 	g := l.gateways[gateway]
 	if g == nil || !g.connected {

@@ -21,8 +21,8 @@ type outbox struct {
 // pendingUpdate combines the unsent updates for one instance.
 type pendingUpdate struct {
 	in        *instance     // set if the instance is to be announced
-	grant     int           // credits to give to the gateway
-	recall    int           // credits to ask it to return
+	grant     int           // additional concurrent requests that the gateway may send
+	recall    int           // capacity, in concurrent requests, to ask it to return
 	terminate bool          // the gateway must stop using the instance
 	drain     time.Duration // time allowed for requests in flight
 	exited    bool
@@ -57,12 +57,13 @@ func (o *outbox) put(instance string, change func(*pendingUpdate)) {
 	notify.Signal(o.ready)
 }
 
-// offer queues a message that announces the instance and permits grant more concurrent requests.
+// offer queues an announcement of the instance. grant is the number of concurrent requests to add to
+// the gateway's allowance.
 func (o *outbox) offer(in *instance, grant int) {
 	o.put(in.ID, func(d *pendingUpdate) { d.in, d.grant = in, d.grant+grant })
 }
 
-// recall queues a request for the gateway to return n of the instance's credits.
+// recall queues a message asking the gateway to give back capacity for n concurrent requests.
 func (o *outbox) recall(instance string, n int) {
 	o.put(instance, func(d *pendingUpdate) { d.recall += n })
 }
@@ -72,7 +73,6 @@ func (o *outbox) terminate(instance string, drain time.Duration) {
 	o.put(instance, func(d *pendingUpdate) { d.terminate, d.drain = true, drain })
 }
 
-// exited queues a notice that the instance has exited.
 func (o *outbox) exited(instance string) {
 	o.put(instance, func(d *pendingUpdate) { d.exited = true })
 }

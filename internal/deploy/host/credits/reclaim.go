@@ -79,8 +79,8 @@ func (b *Broker) reclaim(name string, p *process.Handle) (more bool) {
 	return more
 }
 
-// instancesToReclaim marks an exited gateway as disconnected. It returns the addresses of the
-// instances whose credits the gateway may own, keyed by instance ID.
+// instancesToReclaim marks the named gateway, whose process p has exited, as disconnected. It returns
+// the addresses of the instances whose capacity it may still hold, by instance ID.
 func (b *Broker) instancesToReclaim(name string, p *process.Handle) map[string]netip.AddrPort {
 	b.mu.Lock()
 	defer b.mu.Unlock()

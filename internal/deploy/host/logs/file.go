@@ -70,8 +70,8 @@ func (l *File) Rotate() error {
 	return nil
 }
 
-// Inherit appends the exit status to the previous process's log and makes that this log's rotated
-// file, so that the logs of a crash-looping instance show why it failed.
+// Inherit moves the previous process's log, with exitStatus appended, into this log as its older
+// (rotated) file. The logs of a crash-looping instance thus show why it last failed.
 func (l *File) Inherit(previous *File, exitStatus string) error {
 	previous.mu.Lock()
 	defer previous.mu.Unlock()
@@ -99,7 +99,7 @@ func (l *File) Inherit(previous *File, exitStatus string) error {
 	return nil
 }
 
-// discard deletes all output, given the current file's size. Readers resume with new output.
+// discard empties the log, whose current file has size bytes. Readers resume with new output.
 func (l *File) discard(size int64) error {
 	err := errors.Join(fsutil.IgnoreNotExist(os.Remove(l.rotatedPath()+".new")), fsutil.IgnoreNotExist(os.Remove(l.rotatedPath())), os.Truncate(l.Path, 0))
 	l.gen++

@@ -28,7 +28,7 @@ func (dir Retained) tokenPath(instance string) string {
 	return filepath.Join(string(dir), instance+".token")
 }
 
-// Add saves the end of an exited instance's log, which includes that of the process before it.
+// Add saves the last output of an exited instance, so that it can be read after cleanup.
 func (dir Retained) Add(in Source) error {
 	var text []byte
 	for _, path := range []string{in.File.rotatedPath(), in.File.Path} {
@@ -55,7 +55,7 @@ func (dir Retained) Add(in Source) error {
 	return errors.Join(os.WriteFile(filepath.Join(string(dir), name), text, 0o600), dir.prune())
 }
 
-// list returns the retained instances, oldest first.
+// list returns the saved logs, one per instance, oldest first.
 func (dir Retained) list() ([]Source, error) {
 	entries, err := os.ReadDir(string(dir))
 	var out []Source

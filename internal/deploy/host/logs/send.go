@@ -23,7 +23,7 @@ const (
 // Source is the log of one instance.
 type Source struct {
 	ID, Service, Revision, RevisionUID string
-	Token                              string // the assignment token
+	Token                              string // signed proof that this host may run the instance
 	File                               *File
 }
 
@@ -41,7 +41,8 @@ type reader struct {
 	partial []byte // an unterminated line
 }
 
-// Send answers one request on a new stream. It follows the logs until ctx is done, if requested.
+// Send streams the logs that req selects to the control plane. If req asks to follow them, it keeps
+// sending new lines until ctx is done.
 func (s Sender) Send(ctx context.Context, client pb.HostControlServiceClient, req *pb.LogRequest) error {
 	stream, err := client.SendLog(ctx)
 	if err != nil {
@@ -107,7 +108,7 @@ func (s Sender) newLines(req *pb.LogRequest, readers map[string]*reader) ([]*pb.
 	return out, nil
 }
 
-// logSources returns the current and retained instances that match the request, oldest first.
+// logSources returns the matching logs of current instances and of failed past ones, oldest first.
 func (s Sender) logSources(req *pb.LogRequest) ([]Source, error) {
 	all := s.Current()
 	if len(req.GetRetained()) > 0 {

@@ -199,7 +199,7 @@ func Reserve(addr netip.AddrPort) (release func(), err error) {
 	return release, nil
 }
 
-// Reclaim transfers a port from an earlier process of the same slot to instance.
+// Reclaim gives a restarted instance the port of the process that it replaces.
 func (p *Registry) Reclaim(addr netip.AddrPort, instance string) error {
 	var unavailable error
 	transfer := func(e *portEntry) bool {

@@ -13,7 +13,7 @@ import (
 
 // SocketState describes whether an instance is listening on its assigned address.
 type SocketState struct {
-	Detail  string // why the instance cannot serve; may be empty after a shallow check
+	Detail  string // why the instance cannot serve; may be empty unless Inspect had deep set
 	Unknown bool   // the machine's sockets could not be listed
 	Stopped bool   // the listening process is stopped, although its socket accepts connections
 

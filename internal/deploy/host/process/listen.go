@@ -96,7 +96,7 @@ func matchListeners(own []netip.AddrPort, want netip.AddrPort) (reachability, st
 	}
 }
 
-// NotListening describes an instance that has no listening socket.
+// NotListening returns the status message for an instance that is not listening on its port.
 func NotListening(port int) string {
 	return fmt.Sprintf("does not listen on its PORT %d yet", port)
 }

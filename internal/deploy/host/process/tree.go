@@ -45,7 +45,7 @@ func Start(instance string, spec Spec) (*Tree, error) {
 	return &Tree{leader: leader, child: child, instance: instance}, nil
 }
 
-// Adopt takes over a running main process, given the values that ID returned.
+// Adopt takes over an instance's running main process, given its PID and start time from [Tree.ID].
 func Adopt(instance string, pid int, start uint64) (*Tree, error) {
 	leader, err := openHandle(pid, start)
 	if err != nil {
@@ -204,8 +204,8 @@ func (f treeSnapshot) killAll(timeout time.Duration) error {
 // daemonizeWait is how long Daemonized waits for a forked child to leave the session.
 const daemonizeWait = 250 * time.Millisecond
 
-// Daemonized describes a process that keeps running after the main process exited with status 0,
-// or returns "" if there is none. Call it between Wait and Reap.
+// Daemonized returns a message naming a process that was left in the background when the main process
+// exited with status 0, or "" if there is none. Call it between Wait and Reap.
 func (t *Tree) Daemonized() string {
 	if p, err := Stat(t.leader.pid); err == nil && p.Start == t.leader.start && p.exit != 0 {
 		return ""

@@ -67,7 +67,7 @@ func (b *Ballast) Shrink(cause error) bool {
 	return true
 }
 
-// Refill regrows the file that reserves disk space, once the disk has twice its full size free.
+// Refill restores the reserve of disk space, provided that at least twice that amount is free.
 func (b *Ballast) Refill() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -82,7 +82,7 @@ func (f *Dir) renameCorrupt(name string, cause error) error {
 	return nil
 }
 
-// ReadAll returns the valid records in a subdirectory, keyed by name, and the names of the corrupt
+// ReadAll returns the valid records in the subdirectory kind, by name, and the names of the corrupt
 // ones. Corrupt records are logged and renamed, and are reported until a valid record replaces them.
 func ReadAll[T checker](f *Dir, kind string) (map[string]T, map[string]bool, error) {
 	entries, err := os.ReadDir(f.Path(kind))

@@ -13,8 +13,9 @@ func (r Revision) ActiveSlots() []Slot {
 	return slices.Concat(r.Slots, filter(r.Leaving, awaiting))
 }
 
-// RevokedSlots returns the slots of route's revisions that must no longer receive traffic, because
-// they were removed or their host is excluded. evicted is true if an active slot is on such a host.
+// RevokedSlots returns the instances of route's revisions that must no longer receive traffic, as
+// ranges of slot numbers. They were either removed, or are on a host for which excluded is true.
+// evicted reports whether a revision still relies on an instance on such a host.
 func (s *Snapshot) RevokedSlots(
 	route routetable.Route, excluded func(host string) bool,
 ) (revoked []routetable.SlotRange, evicted bool) {

@@ -196,7 +196,7 @@ func (t Template) checkNumbers() error {
 	return nil
 }
 
-// checkHandover validates the handover mode and the request group.
+// checkHandover checks that t.Handover is empty or "exclusive", and t.Group is empty or a DNS label.
 func (t Template) checkHandover() error {
 	if t.Handover != "" && t.Handover != HandoverExclusive {
 		return naming.Invalidf("omit the handover mode, or use "+HandoverExclusive+" if two revisions must never run at the same time", "unknown handover mode %q", t.Handover)

@@ -17,9 +17,9 @@ const LatestRevision = "LATEST"
 // The commands in this file return the next generation of the desired state; the caller sets its
 // author. They return an input error if the command is invalid or would change nothing.
 
-// SetTraffic changes the traffic split and tags. The percentages in parts must add up to 100; empty
-// parts keep the current split. tags maps a tag to a revision, or to "" to remove it; other tags are
-// unchanged. Each revision must be in known or be [LatestRevision].
+// SetTraffic returns d with a new traffic split and tags. parts is the new split, which must add up
+// to 100%; if empty, the split is kept. tags maps each tag to change to a revision, or to "" to
+// remove it. Each revision must be in known, the service's revisions, or be [LatestRevision].
 func SetTraffic(d Desired, parts []Target, tags map[string]string, known []Revision) (Desired, error) {
 	if err := d.checkExists(); err != nil {
 		return Desired{}, err
@@ -52,7 +52,8 @@ func SetTraffic(d Desired, parts []Target, tags map[string]string, known []Revis
 	return next, next.Validate()
 }
 
-// editedTraffic returns d's targets with parts and tags applied; see [SetTraffic].
+// editedTraffic returns d.Traffic with the new split (parts) and the tag changes applied. known lists
+// the service's revisions.
 func (d Desired) editedTraffic(parts []Target, tags map[string]string, known []Revision) ([]Target, error) {
 	list, err := d.resolveTargets(parts, known)
 	if err != nil {
@@ -74,7 +75,8 @@ func (d Desired) checkExists() error {
 	return nil
 }
 
-// resolveTargets validates a requested traffic split and returns it with d's existing tags added.
+// resolveTargets checks the requested split (parts) against the service's revisions (known), and
+// returns it with d's existing tags added. If parts is empty, it returns the current split.
 func (d Desired) resolveTargets(parts []Target, known []Revision) ([]Target, error) {
 	current := d.Traffic
 	if len(current) == 0 {
@@ -136,8 +138,7 @@ func findRevision(known []Revision, name string) (Revision, bool) {
 	return known[i], true
 }
 
-// addTag tags the revision's target. If that target already has another tag, addTag appends a 0%
-// target.
+// addTag puts tag on the revision's entry in list, or appends a 0% entry if it has no untagged one.
 func addTag(list []Target, tag, revision string) []Target {
 	for i, t := range list {
 		if t.Tag == tag {
@@ -151,6 +152,7 @@ func addTag(list []Target, tag, revision string) []Target {
 	return append(list, Target{Revision: revision, Tag: tag})
 }
 
+// moveTag returns list with tag moved to revision, or removed if revision is "".
 func (d Desired) moveTag(list []Target, tag, revision string, known []Revision) ([]Target, error) {
 	if err := naming.CheckTag(d.Service, tag); err != nil {
 		return nil, err
@@ -236,10 +238,10 @@ type RollbackChoice struct {
 	Warm bool
 }
 
-// ChooseRollback selects the revision to roll back to. If to names one, it must exist, not be
-// deploying, and not already have all traffic pinned to it. Otherwise the candidates are the
-// revisions older than the newest serving one, so repeated rollbacks only move backward. It prefers
-// the one with the most traffic now, then the one that most recently had the largest share.
+// ChooseRollback selects the revision to roll back to. A revision named by to must exist, not be
+// deploying, and not already have all traffic pinned to it. If to is empty, only revisions older than
+// the newest serving one qualify, so repeated rollbacks keep moving backward. It picks the one with
+// the most traffic or, if none has any, the one that most recently had the largest share.
 func ChooseRollback(d Desired, c Catalog, revs []Revision, to string) (RollbackChoice, error) {
 	if err := d.checkExists(); err != nil {
 		return RollbackChoice{}, err
@@ -267,6 +269,7 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, to string) (RollbackC
 		"cannot roll back: found no revision that served before %s", current.Name)
 }
 
+// chooseNamed validates a rollback to the revision that the user named in to.
 func chooseNamed(d Desired, c Catalog, revs []Revision, to string) (RollbackChoice, error) {
 	r, ok := findRevision(revs, to)
 	switch {
@@ -288,7 +291,7 @@ func chooseNamed(d Desired, c Catalog, revs []Revision, to string) (RollbackChoi
 	return RollbackChoice{Revision: to, Code: code, Reason: reason, Warm: r.isWarm(d)}, nil
 }
 
-// isWarm reports whether the revision has enough slots to take all traffic immediately.
+// isWarm reports whether the revision still has enough instances to take all traffic immediately.
 func (r Revision) isWarm(d Desired) bool {
 	return r.State == RevisionServing && len(r.Slots) >= max(d.Instances, 1)
 }
@@ -354,10 +357,10 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 	return next
 }
 
-// Abort cancels the operations in progress and discards a failed release. Each attempt stops at its
-// next wait, is undone and is not retried. The desired state reverts to match the serving state: the
+// Abort returns a desired state that cancels the operations in progress and discards a failed deploy.
+// The operations are undone and not retried. What they changed reverts to what is serving: the
 // template and settings for a deploy, the split for a traffic change, and the instance count for a
-// scale. open lists the service's sagas.
+// scale. c is the last applied state, and open lists the service's operations.
 func Abort(d Desired, c Catalog, revs []Revision, open []saga.Record) (Desired, error) {
 	if err := d.checkExists(); err != nil {
 		return Desired{}, err

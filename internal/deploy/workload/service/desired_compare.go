@@ -23,8 +23,8 @@ func (t Template) Digest(key string) string {
 	return "sha256:" + hex.EncodeToString(mac.Sum(nil))
 }
 
-// UpToDate reports whether deploying next would change nothing: it matches old, old has been applied,
-// and the serving revisions use its template. A different Force counts as a change.
+// UpToDate reports whether deploying next would change nothing: it equals the current desired state
+// old (including Force), old has been applied, and the serving revisions use its template.
 func UpToDate(old *Desired, next Desired, catalog Catalog, revs []Revision) bool {
 	if old == nil || old.Deleted || catalog.NeedsOperator != "" {
 		return false
@@ -54,7 +54,7 @@ func (t Template) equal(o Template) bool {
 	return reflect.DeepEqual(t.clone(), o.clone())
 }
 
-// Serving describes which revisions receive traffic.
+// Serving describes which revisions receive traffic, as in "web-00002 serves all traffic".
 func (c Catalog) Serving() string {
 	parts := filter(c.Traffic, func(p TrafficShare) bool { return p.Percent > 0 })
 	switch len(parts) {

@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/naming"
 )
 
-// Author records who created a generation and when. It is for display only.
+// Author records who changed a service's desired state, and when. It is for display only.
 type Author struct {
 	By string
 	At time.Time
@@ -32,9 +32,9 @@ type DeployEdit struct {
 	Author
 }
 
-// Deploy applies e to old and returns the next generation. If old is nil or a tombstone, it creates
-// the service. catalog and revs are the service's current records. Invalid requests return an input
-// error.
+// Deploy returns the desired state that results from applying request e to old, or an error if e is
+// invalid. If old is nil or marked as deleted, it creates the named service. catalog is the service's
+// last applied state, and revs are its revisions.
 func Deploy(old *Desired, name string, e DeployEdit, catalog Catalog, revs []Revision) (Desired, error) {
 	next := Desired{Service: name, Generation: 1, Instances: 1}
 	if old != nil {
@@ -183,7 +183,7 @@ func (d Desired) next(a Author) Desired {
 	return n
 }
 
-// nextInRelease returns d's next generation for a change that needs no rollout, such as scaling.
+// nextInRelease increments d's generation for a change that is not a new deploy, such as scaling.
 func (d Desired) nextInRelease(a Author) Desired {
 	n := d.next(a)
 	n.RequestedGeneration = d.RequestedAt()

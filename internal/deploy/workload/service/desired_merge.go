@@ -25,8 +25,8 @@ type DeployFlags struct {
 	ReadyTimeout   *time.Duration
 }
 
-// Merge applies the flags to base and returns the resulting template and host names. For a new
-// service, base is nil or a tombstone.
+// Merge applies the flags to base, the current desired state, and returns the resulting template and
+// host names. For a new service, base is nil or marked as deleted.
 func (f DeployFlags) Merge(base *Desired) (Template, []string, error) {
 	var t Template
 	var hosts []string

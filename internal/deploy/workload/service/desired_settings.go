@@ -2,7 +2,7 @@ package service
 
 import "slices"
 
-// Settings is the part of the desired state that is independent of the template.
+// Settings is the part of the desired state that can change without creating a new revision.
 type Settings struct {
 	Instances int      `json:"instances"`
 	HostNames []string `json:"hostNames,omitempty"`
@@ -38,8 +38,8 @@ func (d Desired) servingSettings(c Catalog, revs []Revision) *Settings {
 	return d.settings()
 }
 
-// DesiredFor returns the desired state that applies when the named revision is the latest. Settings
-// changed by a deploy take effect only with that deploy's revision.
+// DesiredFor returns the desired state to use while latest is the latest revision. If a deploy has
+// yet to replace that revision, the instance count, host names and traffic keep their old values.
 func (s *Snapshot) DesiredFor(latest string) Desired {
 	d := s.Desired.Value
 	if r := s.Revision(latest); r.Exists() && !s.matchesDesired(r.Value) {
@@ -48,5 +48,5 @@ func (s *Snapshot) DesiredFor(latest string) Desired {
 	return d
 }
 
-// EffectiveDesired returns the desired state that applies to the serving revisions.
+// EffectiveDesired returns the desired state, without the Settings of a deploy yet to succeed.
 func (s *Snapshot) EffectiveDesired() Desired { return s.DesiredFor(s.TargetLatest()) }

@@ -52,8 +52,8 @@ func (w *World) CheckCapacity() error {
 	return err
 }
 
-// SlotsOnDrainingHosts returns the slots to move off draining hosts, or nil if no other host has
-// capacity. An exclusive revision only leaves a host that can confirm the stop.
+// SlotsOnDrainingHosts returns the instances to move off draining hosts, or nil if no other host has
+// room. If r forbids overlap, unreachable hosts are skipped, as they cannot confirm a stop.
 func (r Revision) SlotsOnDrainingHosts(w *World) []Slot {
 	out := filter(r.Slots, func(s Slot) bool {
 		return w.DrainReason(s.Host) != "" && !w.Lost(s.Host) && (!r.Exclusive() || w.Hosts[s.Host].Reachable())
@@ -71,7 +71,7 @@ func (r Revision) slotsExcept(slots []Slot) []Slot {
 	return slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool { return slices.Contains(slots, s) })
 }
 
-// RetainedSlots returns the slots that remain once draining hosts are emptied.
+// RetainedSlots returns r's instance placements, except those that must move off draining hosts.
 func (r Revision) RetainedSlots(w *World) []Slot { return r.slotsExcept(r.SlotsOnDrainingHosts(w)) }
 
 // Resize returns the revision scaled to n instances. Those on lost hosts are marked to stop. Those on

@@ -16,9 +16,9 @@ func (s *Snapshot) displaced(r Revision) bool {
 	return primary != "" && primary != r.Name && (r.Exclusive() || s.Revision(primary).Value.Exclusive())
 }
 
-// Predecessors returns the processes that must exit before a process of the exclusive revision r
-// starts: every process of the service outside r's current slots. Processes on retired hosts are
-// assumed to have exited.
+// Predecessors returns the service's processes that are not current instances of r. If revisions must
+// not overlap, these have to exit before r starts. Processes on retired hosts are assumed to have
+// exited.
 func (r Revision) Predecessors(w *World) []fleet.Instance {
 	return slices.DeleteFunc(slices.Clone(w.ByService[r.Service]), func(i fleet.Instance) bool {
 		current := r.Owns(i) && slices.ContainsFunc(r.Slots, func(s Slot) bool {
@@ -28,11 +28,12 @@ func (r Revision) Predecessors(w *World) []fleet.Instance {
 	})
 }
 
-// exclusiveStrayAfter is how long an unassigned process may run in a service that forbids overlap. It
-// lets the host report a stop in progress, whose drain timeout a second stop would change.
+// exclusiveStrayAfter is how long an unassigned process may run in a service that forbids overlap.
+// The delay lets the host report that the process is already stopping, because a second stop command
+// would override its drain timeout.
 const exclusiveStrayAfter = 2 * time.Second
 
-// strayDelay returns how long a process may run without a slot before it is stopped.
+// strayDelay returns how long the unassigned process i may keep running before it is stopped.
 func (f strayFinder) strayDelay(i fleet.Instance) time.Duration {
 	switch primary := f.s.Revision(Primary(f.s.Catalog.Value.Traffic)).Value; {
 	case f.s.startBlocked(primary, f.w):
@@ -43,7 +44,7 @@ func (f strayFinder) strayDelay(i fleet.Instance) time.Duration {
 	return StrayAfter
 }
 
-// ReplaceSlots moves each of the old slots to Leaving and adds a new one on the same host.
+// ReplaceSlots marks each instance in old to be stopped, and places a new one on the same host.
 func (r Revision) ReplaceSlots(old []Slot) Revision {
 	r.Leaving, r.Slots = slices.Concat(r.Leaving, old), slices.Clone(r.Slots)
 	for i, s := range r.Slots {
@@ -55,8 +56,8 @@ func (r Revision) ReplaceSlots(old []Slot) Revision {
 	return r
 }
 
-// CheckExclusive rejects a deploy whose exclusive handover would have to stop a revision that traffic
-// or a tag is pinned to.
+// CheckExclusive rejects a deploy that must stop the old revisions before it starts the new one, if
+// traffic or a tag is still pinned to one of them.
 func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {
 	primary, _ := findRevision(revs, Primary(c.Traffic))
 	if !d.rolloutPending(c, revs) || d.Template.Handover != HandoverExclusive && !primary.Exclusive() {
@@ -108,8 +109,8 @@ func (p planner) planLostExclusive() Work {
 	return Work{}
 }
 
-// EffectQueueUntil names the saga effect that records that an exclusive handover is queueing
-// requests. Its value is the deadline for the old instances to stop, in RFC 3339 format.
+// EffectQueueUntil is a key in saga.Record.Effects. It is set when gateways must queue requests while
+// the old instances stop. Its value is the deadline for that stop, in RFC 3339 format.
 const EffectQueueUntil = "queue until"
 
 // Process is an instance labeled with its revision.

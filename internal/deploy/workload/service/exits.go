@@ -9,7 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/fleet"
 )
 
-// ExitEventInterval is the minimum time between exit events for one slot.
+// ExitEventInterval is the minimum time between history events about one instance's crashes.
 const ExitEventInterval = time.Minute
 
 // SlotExit summarizes the unexpected process exits in one slot of a serving revision.

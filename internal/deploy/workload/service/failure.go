@@ -28,7 +28,7 @@ func IsReleaseFailure(code saga.Code) bool {
 	return code == FailureCannotStart || code == FailureCrashLoop || code == FailureNotReady
 }
 
-// FailedReleaseHint lists the operator's options after a release failure.
+// FailedReleaseHint tells the operator what to do after the deployed program failed with code.
 func FailedReleaseHint(service string, code saga.Code) string {
 	check := "`fairlead logs " + service + "`"
 	if code == FailureCannotStart { // nothing ran, so there are no logs
@@ -44,13 +44,13 @@ func (d Desired) failedSinceRequest(r saga.Record) bool {
 	return r.State == saga.Failed && IsReleaseFailure(r.Code) && r.Generation >= d.RequestedAt()
 }
 
-// BlockedBy reports whether r is a failed release that the operator has not yet retried, replaced
-// or aborted.
+// BlockedBy reports whether operation r blocks further rollout: it failed because of the program or
+// its settings, and the operator has not yet retried, replaced or aborted it.
 func (d Desired) BlockedBy(r saga.Record) bool {
 	return d.failedSinceRequest(r) && (r.Kind == WorkDeploy || r.Generation >= d.TrafficGeneration)
 }
 
-// FailedRelease returns the deploy or traffic change that blocks the service's rollout, if any.
+// FailedRelease returns the failed deploy or traffic change that awaits an operator, if any.
 func (s *Snapshot) FailedRelease() (saga.Record, bool) {
 	for _, r := range s.Sagas {
 		if s.Desired.Value.BlockedBy(r.Value) {
@@ -60,7 +60,7 @@ func (s *Snapshot) FailedRelease() (saga.Record, bool) {
 	return saga.Record{}, false
 }
 
-// IsFailedRelease reports whether the named revision's deploy blocks the service's rollout.
+// IsFailedRelease reports whether the named revision's deploy failed and awaits an operator.
 func (s *Snapshot) IsFailedRelease(revision string) bool {
 	return slices.ContainsFunc(s.Sagas, func(r Doc[saga.Record]) bool {
 		return r.Value.Subject == revision && s.Desired.Value.BlockedBy(r.Value)
@@ -99,8 +99,8 @@ func (r Revision) CrashingSlots(w *World) []Slot {
 	})
 }
 
-// Retry requests a failed deploy or traffic change again. After a platform failure it skips the
-// remaining backoff.
+// Retry returns a desired state that requests a failed deploy or traffic change again. If an
+// automatic retry is already scheduled, it then runs immediately.
 func Retry(d Desired, sagas []saga.Record) (Desired, error) {
 	if err := d.checkExists(); err != nil {
 		return Desired{}, err

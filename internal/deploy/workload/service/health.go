@@ -35,7 +35,7 @@ type InstanceHealth int
 
 const (
 	InstancePending   InstanceHealth = iota // not running, or not ready yet
-	InstanceUnhealthy                       // ineligible
+	InstanceUnhealthy                       // failing its health checks
 	InstanceHealthy
 )
 
@@ -49,12 +49,12 @@ type Health struct {
 	HostRevoked bool
 	// Observed is false if this control plane has no current information about the instances.
 	Observed bool
-	// Restoring is true while restored routes are withheld. Clients may then be using instances
-	// other than the counted ones.
+	// Restoring is true after a restore from backup, until the restored routes are published. Clients
+	// may then be using instances other than the counted ones.
 	Restoring bool
 	// NoRevision is true if no revision has traffic yet.
 	NoRevision bool
-	// NoneEligible is true if instances have verdicts and none of them is healthy.
+	// NoneEligible is true if health results exist, and none of them shows a healthy instance.
 	NoneEligible bool
 }
 
@@ -103,9 +103,9 @@ func (h *Health) State() (HealthState, HealthReason) {
 	return HealthReady, ""
 }
 
-// DeployedHealth computes the health of the revisions that have traffic. It counts stored slots,
-// so a host that has not connected since the control plane started still counts as unreachable.
-// An instance without an entry in verdicts is classified by its host's report alone.
+// DeployedHealth computes the health of the revisions that have traffic. It counts instances from the
+// store, so those on hosts that have not connected yet count as unreachable. verdicts holds health
+// check results by instance ID; an instance without one is healthy if it is live.
 func DeployedHealth(c Catalog, revisions []Revision, w *World, verdicts map[string]InstanceHealth) Health {
 	h := Health{Observed: true, NoRevision: true, NoneEligible: len(verdicts) > 0}
 	for _, v := range verdicts {
@@ -135,7 +135,8 @@ func DeployedHealth(c Catalog, revisions []Revision, w *World, verdicts map[stri
 	return h
 }
 
-// SlotHealth returns the health of the slot's best process; there are two during a restart.
+// SlotHealth returns the health of one instance, given health check results by instance ID. During a
+// restart the slot has two processes, and the healthier one counts.
 func (r Revision) SlotHealth(slot Slot, w *World, verdicts map[string]InstanceHealth) InstanceHealth {
 	best := InstancePending
 	for _, i := range r.Processes(slot.ID, w) {
@@ -165,7 +166,7 @@ const (
 	InstanceHostRevoked     fleet.InstanceState = "host-revoked"
 )
 
-// ProcessState returns the state to show for a process.
+// ProcessState returns i's state for display, or its host's state if the report may be outdated.
 func (w *World) ProcessState(i fleet.Instance) fleet.InstanceState {
 	switch {
 	case i.State == fleet.InstanceExited:

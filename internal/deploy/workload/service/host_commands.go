@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// DetailWithPreviousExit appends the exit status of the slot's previous process, if any, to detail. A
-// crash-looping program is usually observed between exits, when it has no status of its own.
+// DetailWithPreviousExit appends before, the previous process's exit status (if any), to the status
+// text detail. Otherwise a crash-looping program that has just restarted would show no error.
 func DetailWithPreviousExit(detail, before string) string {
 	if before == "" {
 		return detail
@@ -26,7 +26,7 @@ func ExitText(status string, lines []string) string {
 	return status + "; last output: " + lines[len(lines)-1]
 }
 
-// Assignment asks a host to keep one slot running.
+// Assignment asks a host to keep one instance running. Slot names that instance across restarts.
 type Assignment struct {
 	Slot     string `json:"slot"`
 	Service  string `json:"service"`
@@ -38,14 +38,14 @@ type Assignment struct {
 	Template    Template `json:"template"`
 	// RestartGeneration makes the host replace the process when it increases.
 	RestartGeneration int32 `json:"restartGeneration"`
-	// MinReady is how long a replacement must be live before the old process is withdrawn.
+	// MinReady is how long a replacement must be live before the old process stops taking traffic.
 	MinReady time.Duration `json:"minReady"`
-	// Token is the signed fleet.Placement. It is added when the assignment is sent to the host.
+	// Token is signed proof that the host may run this instance. It is added just before sending.
 	Token string `json:"token,omitempty"`
 }
 
-// Stop asks a host to stop a slot. The host withdraws the instance, sends SIGTERM once its requests
-// have finished or Drain has elapsed, and sends SIGKILL 10s later.
+// Stop asks a host to stop an instance. The host stops giving it new requests, sends SIGTERM once its
+// requests have finished or Drain has elapsed, and sends SIGKILL 10s later.
 type Stop struct {
 	Slot string `json:"slot"`
 	// RevisionUID restricts the stop to a slot with this UID.
@@ -71,7 +71,7 @@ type LogQuery struct {
 	Tail     int    // lines per instance; zero means 100
 	Follow   bool
 	Revision string // empty means every revision
-	// Retained lists the UIDs of the revisions whose retained logs are included.
+	// Retained lists revisions, by UID, whose saved logs from stopped instances are included.
 	Retained []string
 }
 

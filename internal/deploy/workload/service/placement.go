@@ -14,8 +14,8 @@ import (
 // ErrNoHost indicates that placement failed because no host is connected.
 var ErrNoHost = errors.New("no host is connected")
 
-// Grow returns the revision with slots added until it has n. Existing slots do not move. It prefers
-// healthy hosts, then spreads across zones, then across hosts, and breaks ties by load and name.
+// Grow returns the revision with instances added until it has n. Existing ones do not move. It
+// prefers healthy hosts, then spreads across zones and hosts, and breaks ties by load and name.
 func (r Revision) Grow(n int, w *World) (Revision, error) {
 	r.Slots = slices.Clone(r.Slots)
 	for len(r.Slots) < n {
@@ -51,7 +51,7 @@ func (r Revision) Shrink(n int) Revision {
 	return r
 }
 
-// RemoveLeaving removes a stopped slot from Leaving.
+// RemoveLeaving returns r with slot removed from Leaving, its list of instances awaiting a stop.
 func (r Revision) RemoveLeaving(slot string) Revision {
 	r.Leaving = slices.DeleteFunc(slices.Clone(r.Leaving), func(s Slot) bool { return s.ID == slot })
 	return r
@@ -85,8 +85,8 @@ func (w *World) ReachableOnlyVia(host string) string {
 	return w.GatewayByHost[host]
 }
 
-// Lost reports whether the host is retired, or its lease has expired and no gateway is in contact
-// with it.
+// Lost reports whether the host is considered gone: it is retired or revoked, or has been out of
+// contact with the control plane for too long and no gateway is connected to it.
 func (w *World) Lost(host string) bool { return w.Expired[host] || w.IsRetired(host) }
 
 // IsRetired reports whether an operator retired the host and it has not reconnected.
@@ -94,8 +94,8 @@ func (w *World) IsRetired(host string) bool {
 	return w.Retired != nil && w.Retired(host) && !w.Hosts[host].Connected
 }
 
-// SlotsOnLostHosts returns the slots to move off lost hosts, or nil if no host is reachable. A lost
-// host may still run its processes, so an exclusive revision only leaves retired hosts.
+// SlotsOnLostHosts returns the instances to move off lost hosts, or nil if no host is reachable. They
+// may still be running, so if r forbids overlap, they move only once their host is retired.
 func (r Revision) SlotsOnLostHosts(w *World) []Slot {
 	if !slices.ContainsFunc(slices.Collect(maps.Values(w.Hosts)), fleet.HostState.Reachable) {
 		return nil
@@ -108,7 +108,7 @@ func (r Revision) SlotsOnPartitionedHosts(w *World) []Slot {
 	return filter(r.Slots, func(s Slot) bool { return w.ReachableOnlyVia(s.Host) != "" })
 }
 
-// EvictLost moves slots on lost hosts to Leaving, so that they are stopped if the host returns.
+// EvictLost marks r's instances on lost hosts for removal; they are stopped if the host returns.
 func (r Revision) EvictLost(w *World) Revision {
 	gone := r.SlotsOnLostHosts(w)
 	r.Leaving = append(slices.Clone(r.Leaving), gone...)
@@ -138,7 +138,7 @@ func pickHost(slots []Slot, w *World) (fleet.Host, error) {
 	return best.Host, nil
 }
 
-// healthPenalty returns 1 for an unhealthy host and 0 otherwise.
+// healthPenalty returns 1 for an unhealthy host and 0 otherwise, so healthy hosts sort first.
 func (w *World) healthPenalty(host string) int {
 	if w.UnhealthyReason == nil || w.UnhealthyReason(host) == "" {
 		return 0
@@ -156,8 +156,8 @@ func countSlots(slots []Slot) (zones, hosts map[string]int) {
 	return zones, hosts
 }
 
-// ExpireRevokedHosts expires the leases of revoked hosts, which cannot reconnect. Call it while
-// building the World, after Hosts and Expired are filled.
+// ExpireRevokedHosts marks hosts whose identity was revoked as lost, since they cannot reconnect.
+// Call it while building the World, after Hosts and Expired are filled.
 func (w *World) ExpireRevokedHosts() {
 	for name := range w.Revoked {
 		w.Expired[name] = true
@@ -174,9 +174,9 @@ func RevokedHostAdvice(host string) string {
 		"host %s is revoked. Stop its processes, then run `fairlead hosts retire %[1]s`.", host)
 }
 
-// SlotsToRebalance returns the slots whose move would spread the revision more evenly, for example
-// after an outage. It returns nil if the revision is exclusive or any of its hosts is unreachable or
-// draining.
+// SlotsToRebalance returns the instances to move so that the revision is spread evenly over zones and
+// hosts, for example after an outage. It returns nil if the revision forbids overlapping instances,
+// or if any of its hosts is unreachable or draining.
 func (r Revision) SlotsToRebalance(w *World) []Slot {
 	if r.Exclusive() {
 		return nil

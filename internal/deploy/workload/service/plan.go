@@ -18,14 +18,14 @@ const (
 	WorkRestart         = "restart"
 	WorkDelete          = "delete"
 	WorkCollect         = "collect"
-	WorkRoutes          = "repair-routes" // republish routes from the catalog
+	WorkRoutes          = "repair-routes" // republish the last successfully applied routes
 	WorkSlots           = "repair-slots"  // reassign slots that are missing on their hosts
-	WorkObserve         = "observe"       // update the catalog's observed generation
+	WorkObserve         = "observe"       // mark the desired state as applied
 	WorkTrim            = "trim"          // delete history beyond the retention limits
-	WorkDropRoutes      = "drop-routes"   // delete a route tombstone that all gateways persisted
+	WorkDropRoutes      = "drop-routes"   // remove a deleted service's routes record
 	WorkClaims          = "claims"        // release unused host names
 	CollectAfter        = 10 * time.Second
-	maxCollectBacklog   = 10 // with more unused revisions, collection precedes deploys
+	maxCollectBacklog   = 10 // with more unused revisions, cleanup runs before deploys
 	MaxRetiredRevisions = 20
 	MaxFinishedSagas    = 20
 	MaxEvents           = 500
@@ -33,8 +33,8 @@ const (
 	eventSlack          = 50
 	WorkRecordExits     = "record-exits"   // add events for unexpected exits
 	WorkStrays          = "stop-strays"    // stop processes that have no slot
-	WorkExpireWarm      = "expire-warm"    // stop keeping the previous revision warm
-	WorkMoveWarm        = "move-warm"      // move warm slots off lost or draining hosts
+	WorkExpireWarm      = "expire-warm"    // stop keeping the previous revision for a rollback
+	WorkMoveWarm        = "move-warm"      // move that revision off lost or draining hosts
 	WorkNeedsOperator   = "needs-operator" // set or clear Catalog.NeedsOperator
 	WorkAdopt           = "adopt"          // move a waiting deploy to a newer generation
 	StrayAfter          = time.Minute
@@ -109,6 +109,7 @@ func (s *Snapshot) corruptRecordMessage() string {
 	return ""
 }
 
+// planDelete starts or resumes the service's deletion. If blocking is true, nothing else may run.
 func (p planner) planDelete() (work Work, blocking bool) {
 	for _, r := range p.s.Sagas {
 		if r.Value.Kind != WorkDelete || !r.Value.Open() {
@@ -152,8 +153,8 @@ func (p planner) allGatewaysPersistedRoutes() bool {
 	return true
 }
 
-// planOpen selects an unfinished saga to resume. If blocking is true, no other work may run for the
-// service.
+// planOpen selects an unfinished operation (an open saga) to resume. If blocking is true, no other
+// work may run for the service.
 func (p planner) planOpen() (work Work, blocking bool) {
 	for _, doc := range p.s.Sagas {
 		r := doc.Value
@@ -207,9 +208,9 @@ func (s *Snapshot) AbortReason(r saga.Record) string {
 	return ""
 }
 
-// PauseReason returns a message if the saga must pause before its current step, or "" otherwise. A
-// saga does not pause before recording routes that it has published, or while an exclusive handover
-// is queueing requests.
+// PauseReason returns a message if an operator's pause holds saga r before its current step, or ""
+// otherwise. A pause does not hold the final step, which only records the published routes, and has
+// no effect while gateways are queueing the service's requests.
 func (s *Snapshot) PauseReason(r saga.Record) string {
 	if !s.Desired.Value.Paused || r.Kind != WorkDeploy && r.Kind != WorkTraffic {
 		return ""
@@ -250,7 +251,7 @@ func (s *Snapshot) SupersededReason(r saga.Record) string {
 	return ""
 }
 
-// matchesDesired reports whether the revision has the desired template and Force value.
+// matchesDesired reports whether r has the desired template, with no forced redeploy since.
 func (s *Snapshot) matchesDesired(r Revision) bool {
 	return r.Digest == s.DesiredDigest && r.Force == s.Desired.Value.Force
 }
@@ -302,8 +303,8 @@ func (p planner) planTraffic() Work {
 	return Work{Kind: WorkTraffic, Reason: fmt.Sprintf("generation %d changes traffic or host names", p.s.Desired.Value.Generation)}
 }
 
-// Serving returns the revisions that should be running: the latest one and the traffic targets,
-// except any that must not overlap with the revision that has the traffic.
+// Serving returns the revisions that should be running: the latest one and those in the traffic
+// split. It omits any that is forbidden to run alongside the revision with the most traffic.
 func (s *Snapshot) Serving() []Doc[Revision] {
 	var out []Doc[Revision]
 	for _, r := range s.Revisions {
@@ -356,6 +357,7 @@ func (p planner) planObserve() Work {
 	return Work{Kind: WorkObserve, Reason: fmt.Sprintf("generation %d is applied", d.Generation)}
 }
 
+// anyOpen reports whether any operation other than revision cleanup is unfinished.
 func (p planner) anyOpen() bool {
 	return slices.ContainsFunc(p.s.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind != WorkCollect })
 }

@@ -16,8 +16,8 @@ import (
 // it. It may still use its cached routes.
 func (g KnownGateway) Stale() bool { return g.SinceLastSeen >= fleet.UnreachableAfter }
 
-// TableVersions returns the route table versions that the gateway last reported, or the stored ones
-// if it has not reported to this leader.
+// TableVersions returns the versions of the route tables that the gateway is serving and has saved to
+// disk. It uses the stored values if the gateway has not reported to this leader.
 func (g KnownGateway) TableVersions() (serving, persisted view.Version) {
 	if g.State != nil {
 		return g.State.Serving, g.State.Persisted
@@ -25,9 +25,9 @@ func (g KnownGateway) TableVersions() (serving, persisted view.Version) {
 	return g.Serving, g.Persisted
 }
 
-// oldestTable returns the counter of the oldest route table that the gateway may use; zero means any
-// table. unknown is true if the gateway has a table that this store never published, from another
-// incarnation or ahead of the store's sequence.
+// oldestTable returns the version counter of the oldest route table that the gateway may use; zero
+// means any table. incarnation is the store's ID and sequence its latest commit. unknown is true if
+// the gateway has a table from another store, or from a commit that this store does not have.
 func (g KnownGateway) oldestTable(incarnation string, sequence uint64) (counter uint64, unknown bool) {
 	serving, persisted := g.TableVersions()
 	counter = math.MaxUint64
@@ -60,8 +60,9 @@ func (g KnownGateway) HasUnknownTable(w *World) bool {
 	return unknown
 }
 
-// oldestTableFor returns the oldest route table that the gateway may use for the service; see
-// oldestTable. If it rejected the service's route, that is older than the table it acknowledged.
+// oldestTableFor returns the version counter of the oldest route table that the gateway may use for
+// the service. It is zero (any table) if the gateway rejected the service's route. unknown is true if
+// the store has no record of the gateway's routes.
 func (g KnownGateway) oldestTableFor(service string, w *World) (counter uint64, unknown bool) {
 	if g.drifted() {
 		return 0, true
@@ -73,21 +74,21 @@ func (g KnownGateway) oldestTableFor(service string, w *World) (counter uint64, 
 	return counter, unknown
 }
 
-// Reachability describes which revisions may still receive requests through gateways' route tables or
-// clients' views.
+// Reachability describes which revisions may still receive requests, given the routes that gateways
+// have cached and the endpoint lists that clients have cached.
 type Reachability struct {
 	// All is true if a gateway's routes are unknown, so every revision counts as reachable.
 	All bool
 	// revisions maps a reachable revision to a gateway that may use it, or to "" for the current
 	// routes.
 	revisions map[string]string
-	splits    []routetable.Split // the splits that refer to revisions
+	splits    []routetable.Split // traffic splits of all routes that may be in use
 	// unknownGateway is the gateway that caused All to be set.
 	unknownGateway string
 	callers        func(revision string) routing.StaleCallers // nil if there are no clients
 }
 
-// Callers returns the clients whose cached views may still include an instance of the revision.
+// Callers returns the clients whose cached endpoints may still include an instance of the revision.
 func (r Reachability) Callers(revision string) routing.StaleCallers {
 	if r.callers == nil {
 		return routing.StaleCallers{}
@@ -126,9 +127,9 @@ func (r Reachability) Process(i fleet.Instance) (reason string, reached bool) {
 	return reason, true
 }
 
-// Reachability computes the reachable revisions from the current routes, the earlier routes that
-// gateways may serve or have persisted, and clients' views. The result is conservative, because
-// acknowledgements lag.
+// Reachability determines which revisions may still receive requests. It considers the current
+// routes, older routes that gateways may have in memory or on disk, and clients' cached endpoints. It
+// may include too many revisions, because acknowledgements lag.
 func (s *Snapshot) Reachability(w *World) Reachability {
 	reach := Reachability{revisions: map[string]string{}, callers: routeHistory{s, w}.callers()}
 	reach.add(s.Routes.Value.Plan, "")
@@ -192,7 +193,7 @@ func (r *Reachability) add(p routetable.Route, gateway string) {
 	}
 }
 
-// plansSince returns the service's former routes that were in route table counter or a later one.
+// plansSince returns the former routes that a gateway may use if its table version is >= counter.
 func (h routeHistory) plansSince(counter uint64) []routetable.Route {
 	var out []routetable.Route
 	ended := h.s.Routes.Version // the sequence at which the plan was replaced
@@ -253,7 +254,7 @@ func (h routeHistory) assumedPlans() []PublishedPlan {
 
 // AckStatus lists the gateways by whether they have acknowledged a route table.
 type AckStatus struct {
-	// Done is true if at least one gateway has acknowledged and all that have not are stale.
+	// Done is true if at least one gateway has acknowledged and the rest are unreachable (Stale).
 	Done         bool
 	Acknowledged []string
 	Stale        []string
@@ -262,8 +263,8 @@ type AckStatus struct {
 	Rejected map[string]string
 }
 
-// CheckAcks returns the acknowledgement status of table version v. Pass the current gateways on each
-// call, so that new members are included.
+// CheckAcks reports which gateways have acknowledged route table v, and which rejected the service's
+// route. Pass the current gateways on each call, so that new ones are included.
 func CheckAcks(gateways []KnownGateway, v view.Version, service string) AckStatus {
 	s := AckStatus{Rejected: map[string]string{}}
 	for _, g := range gateways {

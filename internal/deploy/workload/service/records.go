@@ -34,8 +34,8 @@ const (
 type Desired struct {
 	Service    string `json:"service"`
 	Generation int32  `json:"generation"`
-	// Deleted marks a tombstone. The controller tears down the service, then deletes this record if its
-	// version is unchanged.
+	// Deleted requests the service's deletion. The controller tears the service down, then removes this
+	// record unless it has changed meanwhile.
 	Deleted   bool     `json:"deleted,omitempty"`
 	Template  Template `json:"template"`
 	Instances int      `json:"instances"`
@@ -89,9 +89,9 @@ type Template struct {
 	// Concurrency limits concurrent requests per instance. Zero means [DefaultConcurrency].
 	Concurrency    int           `json:"concurrency,omitempty"`
 	RequestTimeout time.Duration `json:"requestTimeout,omitempty"` // zero means 60 s
-	Drain          time.Duration `json:"drain,omitempty"`          // zero means 30 s
+	Drain          time.Duration `json:"drain,omitempty"`          // time to finish requests; zero means 30 s
 	ReadyTimeout   time.Duration `json:"readyTimeout,omitempty"`   // zero means 60 s
-	// Group is a shared request group; empty means the revision's own.
+	// Group names a gateway request queue to share. If empty, the revision has its own.
 	Group string `json:"group,omitempty"`
 	// Handover is [HandoverExclusive], or empty if revisions may overlap.
 	Handover   string `json:"handover,omitempty"`
@@ -109,8 +109,8 @@ type RevisionState string
 
 const (
 	RevisionPending RevisionState = "pending" // being deployed
-	RevisionServing RevisionState = "serving" // deployed and not yet collected
-	RevisionRetired RevisionState = "retired" // stopped and collected
+	RevisionServing RevisionState = "serving" // deployed and not yet retired
+	RevisionRetired RevisionState = "retired" // stopped because it is no longer used
 	RevisionFailed  RevisionState = "failed"  // its last attempt failed
 )
 
@@ -139,7 +139,7 @@ type Revision struct {
 	AwaitingReplacement []string `json:"awaitingReplacement,omitempty"`
 	// NextIndex is the index of the next slot. Indexes are never reused.
 	NextIndex int `json:"nextIndex,omitempty"`
-	// RestartGeneration is the restart generation that the slots run.
+	// RestartGeneration is the last Desired.RestartGeneration applied to the instances.
 	RestartGeneration int32 `json:"restartGeneration,omitempty"`
 	// Reason is a human-readable explanation of State.
 	Reason string `json:"reason,omitempty"`
@@ -163,8 +163,8 @@ type Routes struct {
 	// Earlier lists the previous plans that a gateway may still use, newest first. A plan is pruned
 	// once every known gateway serves and has persisted a later one.
 	Earlier []PublishedPlan `json:"earlier,omitempty"`
-	// Withheld keeps Plan out of route tables and views after the store was restored from a
-	// backup. Clients use their cached routes and views until Plan's revisions are ready.
+	// Withheld keeps Plan from gateways and clients after the store was restored from a backup. They
+	// use their cached routes until Plan's revisions are ready.
 	Withheld bool `json:"withheld,omitempty"`
 	// Saga is the ID of the saga that published Plan, if any.
 	Saga   string `json:"saga,omitempty"`
@@ -173,12 +173,12 @@ type Routes struct {
 	At time.Time `json:"at,omitzero"`
 }
 
-// Queueing reports whether the current plan makes gateways queue requests.
+// Queueing reports whether the route makes gateways queue requests instead of forwarding them.
 func (r Routes) Queueing() bool {
 	return slices.ContainsFunc(r.Plan.Splits, func(p routetable.Split) bool { return p.Hold })
 }
 
-// PublishedPlan is a route and the store sequence at which it took effect.
+// PublishedPlan is a route and the sequence number of the store commit that published it.
 type PublishedPlan struct {
 	Sequence uint64           `json:"sequence"`
 	Plan     routetable.Route `json:"plan"`
@@ -201,7 +201,7 @@ type Catalog struct {
 	Instances int `json:"instances,omitempty"`
 	// NeedsOperator describes a problem that requires manual action, if any.
 	NeedsOperator string `json:"needsOperator,omitempty"`
-	// Earlier lists the former primary revisions, newest first.
+	// Earlier lists the revisions that used to be primary (have the most traffic), newest first.
 	Earlier []PastPrimary `json:"earlier,omitempty"`
 	// Warm is the previous primary revision while it is kept running for a fast rollback. WarmUntil is
 	// for display only; the leader's own clock determines the expiry.
@@ -216,7 +216,7 @@ type PastPrimary struct {
 	Ended    time.Time `json:"ended"`
 }
 
-// TrafficShare is one revision's share of the traffic in the catalog.
+// TrafficShare is one revision's share of the traffic. Group names its request queue in gateways.
 type TrafficShare struct {
 	Revision string `json:"revision"`
 	Percent  int    `json:"percent"`

@@ -27,12 +27,12 @@ func (p planner) planRepairRoutes() Work {
 	return Work{}
 }
 
-// Results of compareRoutes.
+// Results of comparing the published routes with those of the last successful rollout.
 const (
 	routesAgree         = iota
 	routesKeepPublished // mismatch; only the published routes can serve
 	routesUnknown       // mismatch; not yet known which can serve
-	routesDiffer        // mismatch; republish from the catalog
+	routesDiffer        // mismatch; republish the rollout's routes
 )
 
 // routeCheck compares the published routes with the last applied state and the live instances.
@@ -65,8 +65,8 @@ func (c routeCheck) compareRoutes() int {
 	return routesDiffer
 }
 
-// RoutesUnverified reports whether the published routes differ from the catalog, no running saga
-// accounts for the difference, and reconciliation has not resolved it yet.
+// RoutesUnverified reports whether the stored routes may be corrupt: they differ from those of the
+// last successful rollout, no running operation explains that, and no repair has settled it yet.
 func (s *Snapshot) RoutesUnverified(w *World) bool {
 	if !s.Desired.Exists() || s.Desired.Value.Deleted || s.corruptRecordMessage() != "" {
 		return false
@@ -110,7 +110,8 @@ func (s *Snapshot) UnavailableRevision(r routetable.Route, w *World) string {
 	return ""
 }
 
-// mismatchMessage tells the operator why published was kept instead of want, and what to do.
+// mismatchMessage tells the operator that the published routes were kept because the last applied
+// ones (want) lead to no live instance, and what to do about it.
 func (p planner) mismatchMessage(published, want routetable.Route) string {
 	move := "fairlead traffic " + p.s.Service
 	for _, split := range published.Splits {
@@ -122,7 +123,7 @@ func (p planner) mismatchMessage(published, want routetable.Route) string {
 		PlanText(published), PlanText(want), move)
 }
 
-// awaitingReports reports whether any revision with traffic in r is waiting for a host report.
+// awaitingReports reports whether a host that route r relies on has yet to list its instances.
 func (c routeCheck) awaitingReports(r routetable.Route) bool {
 	return slices.ContainsFunc(r.Splits, func(split routetable.Split) bool {
 		return split.Percent > 0 && c.s.Revision(split.Revision).Value.awaitingReports(c.w)
@@ -130,7 +131,7 @@ func (c routeCheck) awaitingReports(r routetable.Route) bool {
 }
 
 // awaitingReports reports whether any of the revision's hosts has yet to list its instances to this
-// leader. Hosts whose lease has expired are ignored.
+// leader. It ignores hosts that have been unreachable long enough to count as lost.
 func (r Revision) awaitingReports(w *World) bool {
 	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return !w.Hosts[s.Host].Reported && !w.Expired[s.Host] })
 }
@@ -147,8 +148,8 @@ func (p planner) planRejectedRoute() Work {
 	return Work{}
 }
 
-// FallbackRoutes returns a substitute for a corrupt routes record: the last valid plan, or else the
-// catalog's routes. known is false if the record is intact or there is no substitute.
+// FallbackRoutes returns the route to use while the routes record is corrupt: the last readable one,
+// or else the last applied one. known is false if the record is intact or neither exists.
 func (s *Snapshot) FallbackRoutes() (r routetable.Route, known bool) {
 	switch {
 	case !s.routesCorrupt():
@@ -180,7 +181,7 @@ func (s *Snapshot) routesCorrupt() bool {
 	return slices.ContainsFunc(s.Corrupt, func(b CorruptRecord) bool { return b.Kind == KindRoutes })
 }
 
-// canServe reports whether r has traffic and every revision with a share has a live instance.
+// canServe reports whether r sends traffic somewhere, and only to revisions with a live instance.
 func (c routeCheck) canServe(r routetable.Route) bool {
 	live := false
 	for _, split := range r.Splits {
@@ -288,7 +289,7 @@ func (p planner) collectable(limit int) (all []Work) {
 	return all
 }
 
-// stoppable reports whether any of the slots is on a connected or retired host.
+// stoppable reports whether any slot can be stopped now, because its host is connected or retired.
 func stoppable(slots []Slot, w *World) bool {
 	return slices.ContainsFunc(slots, func(s Slot) bool { return w.Hosts[s.Host].Connected || w.IsRetired(s.Host) })
 }
@@ -335,8 +336,8 @@ func (s *Snapshot) AbandonedReason(r Revision) string {
 	return ""
 }
 
-// planStrays finds processes that have no slot, typically because their host was disconnected when
-// the slot was removed.
+// planStrays plans to stop processes that no revision accounts for, typically because their host was
+// disconnected when they were removed.
 func (p planner) planStrays() Work {
 	if strays := p.s.Strays(p.w); len(strays) > 0 {
 		return Work{Kind: WorkStrays, Reason: fmt.Sprintf("instance %s is running on host %s but belongs to no revision", strays[0].Slot, strays[0].Host)}
@@ -344,7 +345,8 @@ func (p planner) planStrays() Work {
 	return Work{}
 }
 
-// Strays returns the running processes that have had no slot for a grace period and are safe to stop.
+// Strays returns the running processes that no revision has accounted for during a grace period, and
+// that are safe to stop.
 func (s *Snapshot) Strays(w *World) []fleet.Instance {
 	if s.Routes.Value.Withheld {
 		return nil
@@ -368,7 +370,7 @@ func (s *Snapshot) Strays(w *World) []fleet.Instance {
 	return out
 }
 
-// SlotKey returns a key for a slot that is unique even if the revision's name is reused.
+// SlotKey joins a slot ID and its revision's UID into a key that is unique even if names are reused.
 func SlotKey(slot, uid string) string { return slot + " " + uid }
 
 // strayFinder identifies running instances that the service's records do not account for.
@@ -377,7 +379,7 @@ type strayFinder struct {
 	w *World
 }
 
-// planClaims finds claims on host names that the service no longer uses.
+// planClaims plans to free the DNS names that the service has reserved but no longer uses.
 func (p planner) planClaims() Work {
 	if len(p.s.UnusedClaims()) == 0 {
 		return Work{}

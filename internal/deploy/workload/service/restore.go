@@ -16,7 +16,7 @@ func (s *Snapshot) Unrecorded(w *World) []fleet.Instance {
 	})
 }
 
-// unroutedInstances returns the running instances outside the slots that the stored routes lead to.
+// unroutedInstances returns the running instances to which the stored routes send no requests.
 func (f strayFinder) unroutedInstances() []fleet.Instance {
 	return filter(f.w.ByService[f.s.Service], func(i fleet.Instance) bool {
 		routed := RoutesTo(f.s.Routes.Value.Plan, i.Revision) && f.s.Revision(i.Revision).Value.HasSlot(i)
@@ -36,9 +36,9 @@ type RestoreProgress struct {
 	Ready func(fleet.Instance) bool
 }
 
-// RestorePending reports whether routes restored from a backup must still be held back, because
-// clients are better served by their cached ones. A revision stops delaying the routes once all its
-// instances are ready, or, after its ready timeout, at least one.
+// RestorePending reports whether routes restored from a backup must still be held back, so that
+// clients keep using their cached ones. It waits for all instances of each routed revision to be
+// ready. After the revision's ready timeout, one ready instance is enough.
 func (s *Snapshot) RestorePending(w *World, p RestoreProgress) bool {
 	for _, split := range s.Routes.Value.Plan.Splits {
 		rev, ready := s.Revision(split.Revision).Value, 0

@@ -46,6 +46,7 @@ func (s *Snapshot) RoutingStatus(w *World, h routing.Subscriptions) routing.Stat
 	}
 }
 
+// gateway returns g's routing status, including the old revisions that it may still route to.
 func (h routeHistory) gateway(g KnownGateway) routing.Router {
 	r := routing.Router{Role: roleGateway, Name: g.Name}
 	r.State, r.StatusText = g.syncState(h.s, h.w)

@@ -30,8 +30,8 @@ type CorruptRecord struct {
 	Problem    string
 }
 
-// Snapshot holds all records of one service at a single store sequence. It is immutable, and its
-// slices are shared.
+// Snapshot holds all records of one service as of a single store commit. Its slices are shared, so it
+// must not be modified.
 type Snapshot struct {
 	Service   string
 	Desired   Doc[Desired]
@@ -42,7 +42,7 @@ type Snapshot struct {
 	Events    []Doc[string]      // names of event records, oldest first
 	Claims    []Doc[string]      // claimed host names, sorted
 	Corrupt   []CorruptRecord
-	// LastRoutes is the last valid plan, if known, while the routes record is corrupt.
+	// LastRoutes is the last readable route, if known. It is set only while Routes is corrupt.
 	LastRoutes *routetable.Route
 	// DesiredDigest is the digest of Desired.Template.
 	DesiredDigest string
@@ -56,8 +56,8 @@ type World struct {
 	Instances map[string][]fleet.Instance
 	// ByService holds the same processes, keyed by service.
 	ByService map[string][]fleet.Instance
-	// Expired is true for hosts whose lease has expired and that no reachable gateway is in contact
-	// with.
+	// Expired is true for hosts that have been unreachable long enough to count as lost, and that no
+	// reachable gateway is in contact with.
 	Expired map[string]bool
 	// GatewayByHost maps a host to a reachable gateway that it is connected to.
 	GatewayByHost map[string]string
@@ -71,29 +71,29 @@ type World struct {
 	Load map[string]int
 	// Gateways lists the registered gateways, sorted by name.
 	Gateways []KnownGateway
-	// MayPick returns the clients whose cached views may still include any of the instances. It may be
-	// nil.
+	// MayPick returns the clients whose cached endpoint lists may still include any of the instances.
+	// It may be nil.
 	MayPick func(service string, instances []string) routing.StaleCallers
 	// Incarnation and Sequence identify the store and its last commit.
 	Incarnation string
 	Sequence    uint64
 	// Due reports whether a saga's retry delay has elapsed on the leader's clock.
 	Due func(rec saga.Record) bool
-	// Parked returns why this build cannot run an open saga, or "" if it can.
+	// Parked returns why this build cannot resume an unfinished saga, or "" if it can.
 	Parked func(rec saga.Record) string
 	// Unreferenced returns how long the leader has observed the revision to be unused.
 	Unreferenced func(revision string) time.Duration
-	// WarmExpired reports whether the revision's rollback window has elapsed.
+	// WarmExpired reports whether the revision has been kept for a fast rollback for long enough.
 	WarmExpired func(revision string) bool
 	// NewExits takes a [SlotKey] and the slot's total number of unexpected exits, and returns how many
-	// are due for an event.
+	// should now be added to the event history.
 	NewExits func(key string, all int) int
 	// Stray returns how long the leader has observed the slot with this [SlotKey] running unassigned.
 	Stray func(key string) time.Duration
-	// Ejected reports whether an instance was in rotation and has been ejected. It may be nil.
+	// Ejected reports whether a once-ready instance now fails its health checks. It may be nil.
 	Ejected func(service, instance string) bool
-	// Unverified reports whether an instance is out of rotation or lacks health evidence. It may be
-	// nil.
+	// Unverified reports whether an instance is not ready, or nothing is reporting on its health. It
+	// may be nil.
 	Unverified func(service, instance string) bool
 	// UnhealthyReason returns why placement avoids the host, or "". It may be nil.
 	UnhealthyReason func(host string) string
@@ -212,7 +212,8 @@ func (r Revision) RequestGroup() string {
 	return r.Name
 }
 
-// Assignment returns the command that makes a host run the given slot.
+// Assignment returns the command that makes a host run an instance of r in the given slot. minReady
+// is how long a new process must be live before it replaces an old one.
 func (r Revision) Assignment(slot string, minReady time.Duration) Assignment {
 	return Assignment{
 		Slot: slot, Service: r.Service, Revision: r.Name, RevisionUID: r.UID, Group: r.RequestGroup(),
@@ -234,7 +235,7 @@ func (r Revision) Processes(slot string, w *World) []fleet.Instance {
 	return slices.DeleteFunc(slices.Clone(w.Instances[slot]), other)
 }
 
-// ReadyDeadline returns ReadyTimeout or its default.
+// ReadyDeadline returns how long instances may take to become ready: ReadyTimeout or its default.
 func (t Template) ReadyDeadline() time.Duration {
 	return cmp.Or(max(t.ReadyTimeout, 0), time.Minute)
 }
@@ -244,7 +245,7 @@ func (t Template) MaxConcurrency() int {
 	return cmp.Or(max(t.Concurrency, 0), DefaultConcurrency)
 }
 
-// DrainTime returns how long in-flight requests may run after an instance is withdrawn.
+// DrainTime returns how long a stopping instance may take to finish its in-flight requests.
 func (t Template) DrainTime() time.Duration {
 	return cmp.Or(max(t.Drain, 0), routetable.DefaultDrain)
 }
@@ -259,7 +260,7 @@ func filter[T any](list []T, match func(T) bool) (out []T) {
 	return out
 }
 
-// HasSlot reports whether the process runs in one of the revision's slots, including leaving ones.
+// HasSlot reports whether process i is one of r's recorded instances, even one marked to stop.
 func (r Revision) HasSlot(i fleet.Instance) bool {
 	matches := func(slot Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host }
 	return r.Owns(i) && (slices.ContainsFunc(r.Slots, matches) || slices.ContainsFunc(r.Leaving, matches))

@@ -10,9 +10,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/model/routetable"
 )
 
-// DesiredShares resolves the desired traffic targets, treating latest as the latest revision. Every
-// other target must exist. Retired revisions are allowed, because they are restarted before they get
-// traffic.
+// DesiredShares returns the requested traffic split with every revision named. The share that follows
+// the latest revision goes to the one named by latest. All others must exist, but may be retired,
+// because a retired revision is restarted before it gets traffic.
 func (s *Snapshot) DesiredShares(latest string) ([]TrafficShare, error) {
 	targets := s.DesiredFor(latest).Traffic
 	if len(targets) == 0 {
@@ -53,8 +53,8 @@ func checkGroupConflicts(parts []TrafficShare) error {
 	return nil
 }
 
-// TargetLatest returns the revision that becomes the latest without a deploy: the target of a
-// requested rollback, or else the catalog's latest.
+// TargetLatest returns the existing revision that should count as the latest: the target of a
+// requested rollback, or else the one that is currently recorded as the latest.
 func (s *Snapshot) TargetLatest() string {
 	latest := s.Catalog.Value.Latest
 	if r := s.Revision(latest); r.Exists() && s.matchesDesired(r.Value) {
@@ -68,8 +68,8 @@ func (s *Snapshot) TargetLatest() string {
 	return latest
 }
 
-// EffectDesiredTraffic is the key in saga.Record.Effects under which a traffic change stores the
-// [Snapshot.DesiredTrafficKey] of the split that it is applying.
+// EffectDesiredTraffic is the key in saga.Record.Effects under which a traffic change notes the split
+// that it is applying, so that it can detect a newer request for a different split.
 const EffectDesiredTraffic = "desired traffic"
 
 // DesiredTrafficKey returns a string that changes whenever the desired traffic or host names do.
@@ -81,9 +81,10 @@ func (s *Snapshot) DesiredTrafficKey() string {
 	return fmt.Sprint(parts, s.EffectiveDesired().AllHostNames())
 }
 
-// UpdatedCatalog returns the service's applied state with the given traffic and latest revision. A
-// revision that loses the largest share is added to the rollback history. Once it has no traffic, it
-// keeps running for the duration warm, unless revisions must not overlap.
+// UpdatedCatalog returns the service's applied state with the traffic split set to parts and the
+// given latest revision. A revision that loses the largest share is added to the rollback history.
+// Once it has no traffic, it keeps running for the duration warm to allow a fast rollback, unless
+// revisions must not overlap.
 func (s *Snapshot) UpdatedCatalog(parts []TrafficShare, latest string, now time.Time, warm time.Duration) Catalog {
 	c := s.Catalog.Value
 	before, after := Primary(c.Traffic), Primary(parts)
@@ -119,7 +120,7 @@ func Primary(parts []TrafficShare) string {
 // service.
 func (r Revision) Exclusive() bool { return r.Template.Handover == HandoverExclusive }
 
-// addShare appends p, or merges it into a share with the same revision and a compatible tag.
+// addShare appends p to parts, or merges it into the same revision's share unless tags conflict.
 func addShare(parts []TrafficShare, p TrafficShare) []TrafficShare {
 	for i, o := range parts {
 		if o.Revision == p.Revision && (o.Tag == p.Tag || o.Tag == "" || p.Tag == "") {
@@ -131,8 +132,8 @@ func addShare(parts []TrafficShare, p TrafficShare) []TrafficShare {
 	return append(parts, p)
 }
 
-// PlanRoutes builds the route for the given traffic and host names. Request limits come from the
-// revision with the largest share.
+// PlanRoutes builds the route that splits requests for the DNS names in hosts according to parts.
+// Request limits come from the revision with the largest share.
 func (s *Snapshot) PlanRoutes(parts []TrafficShare, hosts []string) routetable.Route {
 	r := routetable.Route{Service: s.Service, Hosts: slices.Clone(hosts)}
 	primary := TrafficShare{Percent: -1}

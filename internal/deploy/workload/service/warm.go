@@ -6,7 +6,8 @@ import (
 	"slices"
 )
 
-// planExpireWarm plans to release the revision kept for fast rollback once its window has ended.
+// planExpireWarm plans to stop keeping the previous revision running once the period for a fast
+// rollback has ended.
 func (p planner) planExpireWarm() Work {
 	c := p.s.Catalog.Value
 	if c.Warm == "" || !p.w.WarmExpired(c.Warm) {
@@ -40,8 +41,8 @@ func (s *Snapshot) unrouted(r Revision, slots []Slot, w *World) []Slot {
 	return slots
 }
 
-// RelocateWarm returns the revision kept for fast rollback with its slots on lost hosts replaced.
-// Slots on draining hosts are replaced too, unless a gateway may route to them.
+// RelocateWarm moves the revision that is kept running for a fast rollback off lost hosts, and
+// returns it. It also moves it off draining hosts, unless a gateway may still route to it.
 func (s *Snapshot) RelocateWarm(w *World) (Revision, error) {
 	r := s.Revision(s.Catalog.Value.Warm).Value
 	n := len(r.Slots)

@@ -99,7 +99,8 @@ func (p *Prober) Assign(targets []Target) {
 	notify.Signal(p.wake)
 }
 
-// offset returns a target's offset within its interval, hashed from its ID and the prober's name.
+// offset returns how far into each interval a target is probed. It hashes the target's ID and the
+// prober's name, to spread probes over time.
 func (p *Prober) offset(t Target) time.Duration {
 	h := fnv.New64a()
 	h.Write([]byte(p.cfg.Name))
@@ -222,7 +223,8 @@ func (p *Prober) crossCheck(ctx context.Context, from *targetState) {
 	}
 }
 
-// crossCheckTargets picks other targets to probe after from refused a connection. It is rate limited.
+// crossCheckTargets picks a few other targets to probe when the target from has refused a connection,
+// to test the prober's own network. It returns nil if it did so too recently.
 func (p *Prober) crossCheckTargets(from *targetState) (others []*targetState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -56,7 +56,7 @@ type Role struct {
 	// epoch is the highest leader epoch seen. It need not be persisted, because probes change nothing
 	// and only the leader accepts results.
 	epoch     view.Epoch
-	targets   map[uint32]Target // by handle on the current stream
+	targets   map[uint32]Target // by the numeric ID used on the current stream
 	connected bool
 }
 
@@ -165,8 +165,8 @@ func (r *Role) runStream(ctx context.Context, address string, outage *logthrottl
 	}
 }
 
-// applyAssignment applies a full or incremental assignment. Each stream starts with one full
-// assignment, which replaces all handles.
+// applyAssignment updates the instances to probe as the control plane directs. Each stream starts
+// with one full assignment, which replaces all targets; later ones carry only changes.
 func (r *Role) applyAssignment(a *pb.ProbeAssignment) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -83,7 +83,7 @@ func (sc *Scheduler) abandon(p *plan) {
 // maxRecordsPerCommit is small because each record can list MaxTargets instances.
 const maxRecordsPerCommit = 50
 
-// plan snapshots the inputs of an assignment. It returns nil if nothing has changed.
+// plan snapshots the probers and the instances to assign to them. It returns nil if nothing changed.
 func (sc *Scheduler) plan() *plan {
 	sc.cfg.Lock.Lock()
 	defer sc.cfg.Lock.Unlock()
@@ -199,6 +199,7 @@ func (sc *Scheduler) install(p *plan) {
 	}
 }
 
+// handlesOf returns the sorted numeric IDs of the named probers.
 func (sc *Scheduler) handlesOf(names []string) (handles []uint32) {
 	for _, name := range names {
 		if m := sc.members[name]; m != nil {

@@ -29,9 +29,9 @@ const (
 	ReconnectGrace = 10 * time.Second
 	// ForgetAfter is how long an unreachable prober stays registered.
 	ForgetAfter = time.Hour
-	// HandoverTicks is how long results from a target's previous probers are still accepted.
+	// HandoverTicks is how many seconds results from a target's previous probers are still accepted.
 	HandoverTicks = 10
-	// WatchTicks is how long a probe result counts as current. It equals the longest probe interval.
+	// WatchTicks is how many seconds a probe result counts as current: the longest probe interval.
 	WatchTicks = maxIntervalSeconds
 )
 
@@ -58,7 +58,7 @@ func (r ProberRecord) write() store.Write {
 // KindProber is the store kind of a ProberRecord, keyed by prober name.
 const KindProber = "prober"
 
-// Config connects a Scheduler to the tick loop.
+// Config connects a Scheduler to the rest of discovery.
 type Config struct {
 	// Lock guards the Scheduler and Eval. It is held for all callbacks except Commit.
 	Lock   sync.Locker
@@ -77,8 +77,8 @@ type Config struct {
 	OnRefused      func()                            // a connection was refused, which is urgent
 }
 
-// Scheduler holds the probers and their targets for one leadership term. Callers must hold
-// Config.Lock, except for Run, Close and the methods of ProberStream.
+// Scheduler assigns instances (targets) to probers while this replica leads. Both have numeric IDs,
+// called handles. Callers must hold Config.Lock, except for Run, Close and ProberStream's methods.
 type Scheduler struct {
 	cfg    Config
 	closed bool
@@ -116,10 +116,10 @@ type proberMember struct {
 	unreachable  bool          // its targets go to other probers
 	expired      bool          // unreachable for longer than ForgetAfter
 	lastProbe    time.Time     // zero if no result has arrived
-	suspectSince time.Time     // zero unless suspect
+	suspectSince time.Time     // zero unless most of its probes fail
 }
 
-// invalidate schedules a full reassignment.
+// invalidate schedules the reassignment of all instances to probers.
 func (sc *Scheduler) invalidate() {
 	sc.stale = true
 	notify.Signal(sc.wake)
@@ -172,7 +172,8 @@ func New(cfg Config, docs []store.Document) *Scheduler {
 	return sc
 }
 
-// CheckProbers updates which probers are unreachable or suspect. It is called in each tick.
+// CheckProbers marks the probers that are unreachable or whose probes mostly fail. It is called once
+// per second.
 func (sc *Scheduler) CheckProbers() {
 	now := time.Now()
 	reachable, anyOverdue := 0, false
@@ -271,7 +272,7 @@ type ProberState struct {
 	CrossZone     int       // number of targets in other zones
 	Assignment    uint64    // assignment version
 	LastProbe     time.Time // zero if no result has arrived
-	SuspectSince  time.Time // zero unless suspect
+	SuspectSince  time.Time // zero unless most of its probes fail
 	SuspectReason string
 }
 

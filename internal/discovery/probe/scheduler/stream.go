@@ -44,19 +44,19 @@ type ProbeTarget struct {
 
 // ProberUpdate holds the changes to send to a prober.
 type ProberUpdate struct {
-	// Assignment is true if the fields through Dropped must be sent. Full is true if Targets is the
-	// complete assignment.
+	// Assignment is true if the prober's targets must be sent; otherwise only ProbeNow matters. Full is
+	// true if Targets lists all of them rather than the changes.
 	Assignment, Full bool
 	Epoch            view.Epoch
 	Version          uint64
 	Targets          []ProbeTarget
 	Dropped          []uint32
-	ProbeNow         []uint32 // handles to probe immediately
+	ProbeNow         []uint32 // numeric IDs of instances to probe immediately
 }
 
 // ProbeResult is one result reported by a prober.
 type ProbeResult struct {
-	Instance uint32 // handle
+	Instance uint32 // numeric ID
 	Result   eligibility.Result
 	Age      time.Duration
 	Bytes    int    // approximate network usage
@@ -225,8 +225,8 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 	return true
 }
 
-// routine reports whether r need not be saved for display, because it is a plain success and the
-// target has no saved result to replace.
+// routine reports whether r is a plain success for a target with no saved results. Such a result need
+// not be saved for display.
 func (x *Target) routine(r ProbeResult) bool {
 	return r.Result == eligibility.Good && r.Detail == "" && len(x.Results) == 0
 }

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// StartupInterval is the probe interval until the first verdict, for at most startupTicks.
+	// StartupInterval is the probe interval of a starting instance, for at most startupTicks seconds.
 	StartupInterval = 500 * time.Millisecond
 	startupTicks    = 60
 	// RelaxedSeconds caps the longer probe interval used for instances whose traffic already shows
@@ -20,7 +20,7 @@ const (
 	maxIntervalSeconds = 10
 )
 
-// Target is the probe state of an instance.
+// Target is the probe state of an instance. Handles are numeric IDs, and ticks are seconds.
 type Target struct {
 	id, zone string
 	handle   uint32
@@ -84,8 +84,8 @@ func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract) {
 	sc.targetChanged(x.ID)
 }
 
-// storedProbers returns an instance's probers according to the stored assignment, from which a new
-// term resumes.
+// storedProbers returns the numeric IDs of an instance's probers in the stored assignment, from which
+// a new leader resumes. crossZone is true if any of them is outside the given zone.
 func (sc *Scheduler) storedProbers(instance, zone string) (handles []uint32, crossZone bool) {
 	for _, m := range sc.members {
 		if _, found := slices.BinarySearch(m.Targets, instance); found {
@@ -134,7 +134,7 @@ func (sc *Scheduler) reassign(x *Target, probers []uint32) {
 	sc.cfg.OnAssigned(x.id)
 }
 
-// expireHandovers stops accepting results from an instance's former probers after HandoverTicks.
+// expireHandovers stops accepting results from instances' former probers once their grace ends.
 func (sc *Scheduler) expireHandovers(now int64) {
 	for id := range sc.inHandover {
 		if x := sc.targets[id]; now >= x.handoverEnd {
@@ -145,8 +145,8 @@ func (sc *Scheduler) expireHandovers(now int64) {
 	}
 }
 
-// Tick expires previous assignments, and updates the intervals of targets that are starting or
-// have new evidence.
+// Tick runs once per second. It stops accepting results from probers replaced a while ago, and
+// updates the probe intervals of instances that are starting or have new evidence in tick.
 func (sc *Scheduler) Tick(tick evidence.Tick) {
 	sc.expireHandovers(tick.Number)
 	update := func(handle uint32) {
@@ -162,8 +162,8 @@ func (sc *Scheduler) Tick(tick evidence.Tick) {
 	}
 }
 
-// setInterval sets a target's probe interval: short until the first verdict, long while request
-// outcomes suffice, and otherwise the contract's interval, which is given in seconds.
+// setInterval sets how often an instance is probed: normally every interval seconds, more often while
+// it starts, and less often while it has enough traffic to show its health.
 func (sc *Scheduler) setInterval(x *Target, interval int, now int64) {
 	starting, enough := sc.cfg.Eval.ProbeHints(x.handle)
 	old := x.Interval

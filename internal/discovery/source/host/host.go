@@ -1,4 +1,4 @@
-// Package host is the source of instances that run on Fairlead hosts. Each host is a scope.
+// Package host tells discovery which instances run on Fairlead hosts, with one list per host.
 package host
 
 import (
@@ -25,7 +25,7 @@ type Lister interface {
 	Changed() <-chan struct{}
 }
 
-// Source converts host reports to listings.
+// Source tells discovery which instances the hosts report.
 type Source struct{ Hosts Lister }
 
 func (Source) Name() registry.Source { return registry.Host }
@@ -47,7 +47,7 @@ func (s Source) Run(ctx context.Context, sink source.Sink) {
 	}
 }
 
-// reader caches converted reports, so that an unchanged host costs one comparison.
+// reader passes hosts' instance lists to the sink. It caches them, so unchanged hosts cost little.
 type reader struct {
 	hosts Lister
 	sink  source.Sink
@@ -118,8 +118,8 @@ func convert(h *fleet.HostState) []source.Instance {
 	return out
 }
 
-// omissionExpected reports whether the host reported the instance's exit, shut down with nothing running,
-// or runs another process in the slot.
+// omissionExpected reports whether there is a known reason why host h no longer lists instance x: it
+// reported the exit, shut down with nothing running, or runs another process in x's place.
 func omissionExpected(h *fleet.HostState, x registry.Instance) bool {
 	_, ended := slices.BinarySearch(h.RecentlyExited, x.ID)
 	return ended || h.Left || slices.ContainsFunc(h.Instances, func(i fleet.Instance) bool {

@@ -54,9 +54,9 @@ func (s *Source) expireLeases(tick bool) {
 	}
 }
 
-// checkPorts removes instances whose lease has expired and whose port refuses connections.
-// Expiry alone may mean that only the path to the control plane is broken, so the fraction guard
-// may keep such instances in rotation. The checks run outside the tick, until ctx ends.
+// checkPorts periodically removes instances whose lease has expired and whose port refuses
+// connections, until ctx ends. Expiry alone may mean that only the path to the control plane is
+// broken, so expired instances can stay in rotation if too few others are healthy.
 func (s *Source) checkPorts(ctx context.Context) {
 	limit := make(chan struct{}, maxPortChecks)
 	for s.cfg.CheckPort != nil && ctx.Err() == nil {
@@ -81,8 +81,9 @@ func (s *Source) checkPorts(ctx context.Context) {
 	}
 }
 
-// recordPortCheck combines a check's result with the evidence from probers and clients. Any
-// success outweighs refusals, because a firewall can reject both the renewals and the check.
+// recordPortCheck records an attempt to connect to an instance whose lease expired, and removes the
+// instance after repeated refusals. Any success, including a prober's or client's, outweighs
+// refusals, because a firewall can reject both the renewals and this check.
 func (s *Source) recordPortCheck(l *lease, result error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,5 +1,5 @@
-// Package lease is the source of instances that register themselves and renew a lease. Each
-// registering identity is a scope.
+// Package lease is the source of instances that register themselves and renew a lease. They are
+// grouped by the identity that registered them.
 package lease
 
 import (
@@ -18,7 +18,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/errcode"
 )
 
-// Leases age in ticks, so they do not expire while there is no leader or the leader is stalled.
+// Leases age in ticks, which the leader counts once per second, so they do not expire while there is
+// no leader or the leader is stalled.
 const (
 	// TTLTicks is how long a lease lasts without renewal.
 	TTLTicks = 30
@@ -59,7 +60,7 @@ type Source struct {
 	removed prometheus.Counter
 
 	mu     sync.Mutex
-	sink   source.Sink       // nil between terms
+	sink   source.Sink       // nil unless this replica leads
 	now    int64             // tick
 	leases map[string]*lease // by instance ID
 }
@@ -88,7 +89,7 @@ func (*Source) Name() registry.Source { return registry.Lease }
 
 func (*Source) Traits() source.Traits { return source.Traits{Renewed: true, MaxLag: TTL + time.Second} }
 
-// Run serves leases for one term. Every stored lease starts the term with a full TTL.
+// Run serves leases until ctx ends with this replica's leadership. Stored leases get a fresh TTL.
 func (s *Source) Run(ctx context.Context, sink source.Sink) {
 	s.mu.Lock()
 	s.sink, s.leases = sink, map[string]*lease{}

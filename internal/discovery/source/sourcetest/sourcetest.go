@@ -78,7 +78,7 @@ type Leader struct {
 	mu        sync.Mutex
 }
 
-// NewLeader starts a term, which ends with the test.
+// NewLeader starts a simulated leader that runs s until the test ends.
 func NewLeader(t *testing.T, s source.Source) *Leader {
 	l := &Leader{t: t, source: s, stop: func() {}, reg: registry.New(0)}
 	l.Restart()
@@ -86,7 +86,7 @@ func NewLeader(t *testing.T, s source.Source) *Leader {
 	return l
 }
 
-// Restart begins a new term with the registered instances of the previous one.
+// Restart simulates a change of leader, keeping the registered instances.
 func (l *Leader) Restart() {
 	l.stop()
 	l.eval = evaluate.New(view.Version{}, view.Epoch{}, 1)
@@ -108,7 +108,7 @@ func (l *Leader) Restart() {
 	l.inventory.Start(ctx, &group)
 }
 
-// Tick runs n ticks, one second apart.
+// Tick runs the leader's once-per-second update n times, one second apart.
 func (l *Leader) Tick(n int) {
 	for range n {
 		time.Sleep(time.Second)

@@ -1,5 +1,5 @@
 // Package static is the source of endpoints that an operator declares, such as a third party's API.
-// Each service is a scope.
+// It reports one list of endpoints per service.
 package static
 
 import (

@@ -11,14 +11,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/identity"
 )
 
-// Socket names a kind of listening socket.
+// Socket names a kind of listening socket. Each kind has its own access rules.
 type Socket string
 
-// Listening sockets.
+// The listening sockets on which Fairlead processes serve RPCs.
 const (
 	SocketControl     Socket = "control"      // the control plane's API and streams, over TLS
-	SocketRelay       Socket = "relay"        // callers dial relays
-	SocketGatewayHost Socket = "gateway-host" // hosts dial gateways
+	SocketRelay       Socket = "relay"        // a relay's listener for its subscribers
+	SocketGatewayHost Socket = "gateway-host" // a gateway's listener for hosts
 	SocketLocal       Socket = "local"        // the API, over a Unix socket
 )
 
@@ -84,7 +84,7 @@ func Rules() []Rule {
 // ErrForbidden is wrapped by every error from [Authorize].
 var ErrForbidden = errors.New("forbidden")
 
-// ForbiddenError describes a denied call.
+// ForbiddenError reports that no access rule lets Peer call the RPC Procedure on Socket.
 type ForbiddenError struct {
 	Peer      identity.Peer
 	Subject   Subject
@@ -138,13 +138,13 @@ func Authorize(socket Socket, procedure string, peer identity.Peer) error {
 	return &ForbiddenError{Peer: peer, Subject: subject, Socket: socket, Procedure: procedure}
 }
 
-// hasRule reports whether any rule covers the procedure.
+// hasRule reports whether the access table lists the RPC method for any peer or socket.
 func hasRule(procedure string) bool {
 	procedure = strings.TrimPrefix(procedure, "/")
 	return slices.ContainsFunc(Rules(), func(r Rule) bool { return r.covers(procedure) })
 }
 
-// allowedPathsHint lists the paths that subject may call on the socket.
+// allowedPathsHint returns an error hint listing the RPC paths that subject may call on socket.
 func allowedPathsHint(socket Socket, subject Subject) string {
 	var paths []string
 	for _, r := range Rules() {

@@ -23,11 +23,11 @@ type Guard struct {
 	// Now defaults to time.Now. Expiry is checked per call, because a connection can outlive its
 	// certificate.
 	Now func() time.Time
-	// Revoked is checked on every call. It may be nil.
+	// Revoked lists the identities whose calls are always rejected. It may be nil.
 	Revoked *identity.RevocationList
 }
 
-// LocalMiddleware guards a handler on a Unix socket, treating every client as the named operator.
+// LocalMiddleware authorizes Unix socket requests, treating every client as the named operator.
 func LocalMiddleware(name string, next http.Handler) http.Handler {
 	guard := Guard{Socket: SocketLocal}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -21,8 +21,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/fsutil"
 )
 
-// Blob a/b is stored at blobs/+a/=b. The prefixes allow both a and a/b to be blobs. Writes in
-// progress are in tmp.
+// The blob named a/b is stored at blobs/+a/=b. Directories and files get different prefixes so that
+// blobs named a and a/b can both exist. Writes in progress are in tmp.
 const (
 	blobsDir   = "blobs"
 	tmpDir     = "tmp"
@@ -30,8 +30,8 @@ const (
 	filePrefix = "="
 )
 
-// Bucket stores blobs in a directory, which it reopens if the directory is removed or replaced. The
-// caller must exclude other processes unless all of them use [OpenShared].
+// Bucket stores blobs in a directory, which it reopens if the directory is removed or replaced.
+// Several processes may use the same directory only if all of them open it with [OpenShared].
 type Bucket struct {
 	// Log, if set before first use, receives a warning when a directory is reopened or recreated.
 	Log *slog.Logger
@@ -51,15 +51,14 @@ func Open(dir string) (*Bucket, error) {
 // leftoverAge is the age at which a temporary file in a shared directory is considered abandoned.
 const leftoverAge = 24 * time.Hour
 
-// OpenShared is like Open, but preserves recent temporary files, which other processes may be
-// writing.
+// OpenShared is like Open, but keeps recent temporary files, which other processes may be writing.
 func OpenShared(dir string) (*Bucket, error) {
 	return openBucket(dir, isAbandonedTempFile)
 }
 
 func isAbandonedTempFile(st fs.FileInfo) bool { return time.Since(st.ModTime()) > leftoverAge }
 
-// openBucket opens the bucket in dir, deleting the temporary files that leftover selects.
+// openBucket opens the bucket in dir, and deletes each temporary file for which leftover is true.
 func openBucket(dir string, leftover func(fs.FileInfo) bool) (*Bucket, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -72,7 +71,7 @@ func openBucket(dir string, leftover func(fs.FileInfo) bool) (*Bucket, error) {
 	return &Bucket{dir: dir, root: root}, nil
 }
 
-// openRoot opens or creates a bucket directory, deleting the temporary files that leftover selects.
+// openRoot opens or creates dir, and deletes each temporary file for which leftover is true.
 func openRoot(dir string, leftover func(fs.FileInfo) bool) (_ *os.Root, err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, wrapDiskFull(err)
@@ -136,7 +135,7 @@ func blobPath(name string) string {
 	return blobsDir + "/" + strings.Join(parts, "/")
 }
 
-// blobName is the inverse of blobPath. It returns false if the file is not a blob.
+// blobName returns the name of the blob stored at filePath, or false if the file is not a blob.
 func blobName(filePath string) (string, bool) {
 	dir, file := path.Split(filePath)
 	file, ok := strings.CutPrefix(file, filePrefix)

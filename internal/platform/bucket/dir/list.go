@@ -32,7 +32,7 @@ func (b *Bucket) List(ctx context.Context, prefix string) ([]bucket.Info, error)
 	return l.found, nil
 }
 
-// parents returns the directory components of prefix, or nil if they do not form a valid name.
+// parents returns the directories in a blob name prefix (a and b for "a/b/c"), or nil if invalid.
 func parents(prefix string) []string {
 	i := strings.LastIndex(prefix, "/")
 	if i < 0 || bucket.CheckName(prefix[:i]) != nil {

@@ -43,7 +43,7 @@ func (b *Bucket) isCurrent(root *os.Root) bool {
 	return err == nil && os.SameFile(got, want)
 }
 
-// writableRoot is like currentRoot, but also recreates missing subdirectories.
+// writableRoot returns the bucket's open directory, recreating it or its subdirectories if missing.
 func (b *Bucket) writableRoot() (*os.Root, error) {
 	root, err := b.currentRoot()
 	if err != nil {
@@ -65,7 +65,7 @@ func (b *Bucket) warn(msg string) {
 	}
 }
 
-// ensureSubdirs creates the missing subdirectories of root and reports whether there were any.
+// ensureSubdirs creates root's blobs and tmp directories, and reports whether either was missing.
 func ensureSubdirs(root *os.Root) (created bool, err error) {
 	for _, f := range []string{tmpDir, blobsDir} {
 		err := root.Mkdir(f, 0o700)

@@ -86,7 +86,7 @@ func (r contextReader) Read(p []byte) (int, error) {
 	return r.r.Read(p)
 }
 
-// commit durably moves the temporary file to its final path.
+// commit durably moves the file tmp to filePath. If ifAbsent is set, it fails when filePath exists.
 func commit(root *os.Root, tmp, filePath string, ifAbsent bool) error {
 	if err := mkdirAll(root, path.Dir(filePath)); err != nil {
 		return err

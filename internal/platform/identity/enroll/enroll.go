@@ -30,7 +30,7 @@ const (
 	dialTimeout   = 5 * time.Second
 )
 
-// Config describes how a role obtains its identity.
+// Config describes how a process, such as a gateway or host, obtains its certificate.
 type Config struct {
 	Role    identity.Role
 	Name    string
@@ -122,8 +122,8 @@ func (m *Member) setCAMismatch(err error) {
 	m.mismatch = err
 }
 
-// Join obtains an identity, retrying while the control plane is unreachable. A rejected token is
-// final unless it came from a file, which the operator can update.
+// Join exchanges a join token for a certificate, retrying while the control plane is unreachable. It
+// gives up if the token is rejected, unless it came from a file that the operator can update.
 func (m *Member) Join(ctx context.Context) error {
 	for logged := ""; ; {
 		err := m.joinOnce(ctx)
@@ -159,7 +159,7 @@ func (m *Member) joinOnce(ctx context.Context) error {
 	return err
 }
 
-// Run renews the certificate and watches for a replaced CA until ctx is done.
+// Run keeps the certificate renewed, and rejoins if the cluster's CA changes, until ctx is done.
 func (m *Member) Run(ctx context.Context) error {
 	renewer := credential.Renewer{
 		OnRenew: func(c *credential.Credential) { m.log.Info("identity renewed", "until", c.Leaf.NotAfter) },
@@ -186,7 +186,7 @@ func (m *Member) Run(ctx context.Context) error {
 	return nil
 }
 
-// checkCA returns an error only if the first reachable server uses a different CA.
+// checkCA returns an error only if the first reachable control-plane server has an untrusted CA.
 func (m *Member) checkCA(ctx context.Context) error {
 	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: dialTimeout}, Config: m.Keys.ClientTLS(identity.Control)}
 	for _, address := range m.cfg.Servers {

@@ -19,7 +19,7 @@ import (
 
 var recordKey = store.Key{Kind: leader.Kind, Name: "ca"}
 
-// record identifies the CA to which a store is bound.
+// record identifies the CA that all replicas sharing a store must use, and when it was chosen.
 type record struct {
 	Fingerprint string    `json:"fingerprint"`
 	Since       time.Time `json:"since"`
@@ -65,7 +65,8 @@ func (r record) caMismatchError(problem string) error {
 		problem, r.Fingerprint, r.Since.Format(time.RFC3339))
 }
 
-// recordCAFingerprint records the fingerprint, unless another replica has changed the record since version.
+// recordCAFingerprint saves which CA all replicas must use. version is that of the record when it was
+// read; the call fails if another replica has recorded a different CA since.
 func recordCAFingerprint(ctx context.Context, s store.Store, fingerprint string, version uint64) error {
 	body, err := json.Marshal(record{Fingerprint: fingerprint, Since: time.Now()})
 	if err != nil {

@@ -13,17 +13,17 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Limits of the cache.
+// Size limits of a Feed's in-memory cache of recent commits.
 const (
 	maxCommits = 512
-	maxBytes   = 1 << 20 // of document bodies
+	maxBytes   = 1 << 20 // total size of document bodies
 )
 
-// Log reads a database's commit log. Sequences increase but may have gaps.
+// Log reads a database's commit log. Commit sequence numbers increase but may have gaps.
 type Log struct {
 	// Bounds returns the newest sequence, and the sequence up to which the log has been pruned.
 	Bounds func(ctx context.Context) (newest, floor uint64, err error)
-	// Read returns one or more whole commits that directly follow from. An error ends the watcher.
+	// Read returns one or more whole commits directly after sequence from. An error ends the watcher.
 	Read func(ctx context.Context, from uint64) ([]store.Commit, error)
 }
 
@@ -41,15 +41,15 @@ type Feed struct {
 	cancelWatchers context.CancelCauseFunc
 }
 
-// New returns a feed for a log that ends at sequence. When ctx is canceled, watchers fail with its
-// cause, or with store.ErrClosed if it has none.
+// New returns a Feed over log, whose newest commit has the given sequence number. When ctx is
+// canceled, watchers fail with its cause, or with store.ErrClosed if it has none.
 func New(ctx context.Context, sequence uint64, log Log) *Feed {
 	f := &Feed{log: log, alive: ctx, base: sequence, newest: sequence}
 	f.watchers, f.cancelWatchers = context.WithCancelCause(ctx)
 	return f
 }
 
-// Sequence returns the newest sequence known to the feed.
+// Sequence returns the sequence number of the newest commit known to the feed.
 func (f *Feed) Sequence() uint64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -92,8 +92,8 @@ func (f *Feed) Reset(sequence uint64) {
 	f.resetLocked(sequence)
 }
 
-// Invalidate is like Reset, but ends the current watchers with cause. It is for changes that the log
-// does not record, after which watchers must list again.
+// Invalidate empties the cache, continues from sequence, and fails all current watchers with cause.
+// Use it when documents changed without a log entry, so that watchers must list them again.
 func (f *Feed) Invalidate(sequence uint64, cause error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Watch returns a watcher for the commits after from. See store.Store.
+// Watch returns a watcher for the commits after sequence number from. See store.Store.
 func (f *Feed) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	f.mu.Lock()
 	parent := f.watchers // read first, so that a concurrent Invalidate ends this watcher
@@ -94,9 +94,10 @@ type Rows interface {
 	Err() error
 }
 
-// Scan assembles the commits after from, stopping at the first commit boundary beyond byteLimit.
-// The columns are the log's newest sequence and floor; the commit's sequence and apply ID (NULL if
-// there are no commits); and the change's kind, name and body (NULL if there are no changes).
+// Scan groups rows, one per document change, into the commits after sequence number from. It stops
+// between commits once their bodies exceed byteLimit. Each row holds: the log's newest and last
+// pruned sequence numbers; the commit's sequence number and transaction ID (NULL if there are no
+// commits); and the document's kind, name and body (NULL if the commit has no changes).
 func Scan(rows Rows, from uint64, byteLimit int) (commits []store.Commit, newest uint64, err error) {
 	for rows.Next() {
 		var floor uint64

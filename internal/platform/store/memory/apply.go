@@ -55,7 +55,7 @@ func (s *Store) List(ctx context.Context, q store.Query) ([]store.Document, uint
 	return list, b.sequence, nil
 }
 
-// Apply commits a. It never returns store.ErrUnknown.
+// Apply commits the transaction a. The outcome is always known: it never returns store.ErrUnknown.
 func (s *Store) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
 	if err := s.checkOpen(ctx); err != nil {
 		return store.Result{}, err
@@ -121,7 +121,7 @@ func (b *Backend) writeLocked(w store.Write) (store.Change, bool) {
 	return store.Change{Document: d}, true
 }
 
-// pruneLocked drops commits and apply IDs that are past their retention.
+// pruneLocked forgets the commits and transaction IDs that are too old to be retained.
 func (b *Backend) pruneLocked() {
 	cutoff := b.options.Now().Add(-store.Retention)
 	n := 0

@@ -18,9 +18,9 @@ import (
 type Options struct {
 	// Now is the clock for retention. The default is time.Now.
 	Now func() time.Time
-	// KeepCommits, if positive, limits the commits retained for watchers. It does not affect apply IDs.
+	// KeepCommits, if positive, limits the commits kept for watchers, but not the transaction IDs.
 	KeepCommits int
-	// Incarnation defaults to a random value.
+	// Incarnation is the ID that distinguishes this database from others. The default is random.
 	Incarnation string
 }
 
@@ -33,10 +33,10 @@ type Backend struct {
 	// documents is keyed by kind, then name.
 	documents map[string]map[string]store.Document
 	sequence  uint64
-	// log contains all commits in (floor, sequence].
+	// log holds all commits after floor, which is the sequence number of the last pruned commit.
 	log   []logEntry
 	floor uint64
-	// applied is keyed by apply ID. appliedOrder has the same records, oldest first.
+	// applied holds committed transactions by ID. appliedOrder has the same records, oldest first.
 	applied      map[string]applyRecord
 	appliedOrder []applyRecord
 	// wake is notified by each commit.
@@ -90,6 +90,7 @@ type Store struct {
 
 var _ store.Store = (*Store)(nil)
 
+// Incarnation returns the ID that the database was given when it was created.
 func (s *Store) Incarnation() string { return s.backend.options.Incarnation }
 
 func (s *Store) Guarantee() store.Guarantee {

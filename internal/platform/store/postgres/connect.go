@@ -27,7 +27,7 @@ type database struct {
 	config      *pgxpool.Config
 	queries     queries
 	alive       context.Context // canceled when the store is closed
-	incarnation string          // empty until the schema has been read
+	incarnation string          // the store's unique ID; empty until the schema has been read
 	guarantee   atomic.Pointer[store.Guarantee]
 	warned      atomic.Bool // the server sent a warning during the current commit
 }

@@ -30,8 +30,7 @@ func sqlState(err error) string {
 	return ""
 }
 
-// classifyError wraps err with store.ErrFull, store.ErrReadOnly or an explanation of a lock timeout,
-// where applicable.
+// classifyError wraps err with store.ErrFull, store.ErrReadOnly or a lock timeout hint, if one fits.
 func classifyError(err error) error {
 	switch sqlState(err) {
 	case codeDiskFull:

@@ -12,10 +12,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
 
-// resolveInDoubt determines the outcome of an unacknowledged COMMIT and completes the batch. On a new
-// connection it takes the write lock, which waits for the old transaction, and looks up the apply
-// IDs. It then commits a write to ensure that the rows it read are durable and replicated. If this
-// fails, the requests get store.ErrUnknown.
+// resolveInDoubt finds out whether batch was committed after the reply to its COMMIT was lost, and
+// answers its requests. It reconnects, takes the write lock to wait for the old transaction, and
+// looks up the requests' IDs. It then commits a write to ensure that the rows it read are durable and
+// replicated. If any step fails, the requests get store.ErrUnknown.
 func (w *writer) resolveInDoubt(batch []*queue.Request, lost *inDoubtError) {
 	w.db.options.Log.Warn("a commit was not acknowledged; checking whether it succeeded", "store", w.db.location(), "applies", len(batch), "error", lost.cause)
 	ctx, cancel := context.WithTimeout(context.Background(), w.db.options.timeouts.resolve)
@@ -67,6 +67,7 @@ func (w *writer) lookupWithRetry(ctx context.Context, batch []*queue.Request) (m
 	}
 }
 
+// lookup reconnects and returns the requests in batch that the database has committed, by ID.
 func (w *writer) lookup(ctx context.Context, batch []*queue.Request) (map[string]applyRecord, error) {
 	conn, err := w.db.connect(ctx)
 	if err != nil {

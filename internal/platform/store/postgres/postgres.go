@@ -29,9 +29,9 @@ type Options struct {
 	URL string
 	// Schema contains the store's tables and is created if necessary. The default is "fairlead".
 	Schema string
-	// Retention is how long commits and apply IDs are retained. The default is store.Retention.
+	// Retention is how long commits and transaction IDs are kept. The default is store.Retention.
 	Retention time.Duration
-	// LogRows limits the changes retained for watchers, but not apply IDs. The default is 500,000.
+	// LogRows limits the document changes kept for watchers, but not transaction IDs. Default 500,000.
 	LogRows int64
 	// Now is the clock for retention. The default is the server's clock, which all processes share.
 	Now func() time.Time
@@ -49,7 +49,7 @@ type timeouts struct {
 	lock    time.Duration // acquiring the write lock
 	idle    time.Duration // inactivity after which the server aborts a transaction
 	commit  time.Duration // writing and committing one batch
-	resolve time.Duration // looking up an in-doubt commit
+	resolve time.Duration // finding out whether an unacknowledged commit succeeded
 	poll    time.Duration // interval between log reads without a notification
 }
 
@@ -80,8 +80,8 @@ func (l timeouts) withDefaults() timeouts {
 	return l
 }
 
-// poolSize is the number of connections for Get, List and lagging watchers. The writer and the log
-// tailer each have one more.
+// poolSize is the number of connections for Get, List and lagging watchers. The goroutines that write
+// commits and follow the commit log each have their own connection.
 const poolSize = 4
 
 // Store is a store.Store backed by PostgreSQL.
@@ -137,6 +137,7 @@ func (s *Store) start(ctx context.Context) error {
 	return nil
 }
 
+// Incarnation returns the random ID that the store was given when it was created.
 func (s *Store) Incarnation() string { return s.db.incarnation }
 
 // Guarantee returns the durability implied by the server's settings when they were last checked.
@@ -153,9 +154,9 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Apply commits a. It returns store.ErrUnknown only if ctx is done during the commit, or if the
-// connection fails during the commit and the outcome cannot be looked up. It ignores a.Essential,
-// because this engine reserves no disk space.
+// Apply commits the transaction a. It returns store.ErrUnknown only if ctx is done during the commit,
+// or if the connection fails during the commit and the outcome cannot be looked up. It ignores
+// a.Essential, because this store keeps no disk space in reserve for essential writes.
 func (s *Store) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
 	return s.queue.Apply(ctx, a)
 }

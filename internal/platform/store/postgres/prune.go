@@ -10,7 +10,7 @@ import (
 const (
 	// pruneLimit is the maximum number of commits or changes selected for pruning per transaction.
 	pruneLimit = 4096
-	// pruneFraction is the number of prunings per retention period.
+	// The commit log is pruned once every Retention/pruneFraction.
 	pruneFraction = 64
 )
 
@@ -21,7 +21,7 @@ func (w *writer) now() time.Time {
 	return time.Now()
 }
 
-// pruneIfDue prunes part of the log if pruning is due, and reports whether more remains.
+// pruneIfDue deletes a batch of old commits if it is time to, and reports whether more remain.
 func (w *writer) pruneIfDue() bool {
 	now := w.now()
 	if w.conn == nil || w.db.isClosed() || now.Sub(w.prunedAt) < w.db.options.Retention/pruneFraction {
@@ -70,7 +70,7 @@ func (w *writer) prune(ctx context.Context) (more bool, _ error) {
 	return expiredCount == pruneLimit || excess > expired, w.deleteLog(ctx, expired, upto)
 }
 
-// deleteLog deletes commits and changes up to the given sequences, and commits the transaction.
+// deleteLog deletes rows of the commits and changes tables up to the given sequences, and commits.
 func (w *writer) deleteLog(ctx context.Context, commitsUpTo, changesUpTo int64) error {
 	q, conn := &w.db.queries, w.conn
 	if _, err := conn.Exec(ctx, q.pruneCommits, commitsUpTo); err != nil {

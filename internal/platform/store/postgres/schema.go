@@ -16,7 +16,7 @@ import (
 type head struct {
 	version     int    // data format version
 	incarnation string // random ID assigned when the store was created
-	sequence    uint64 // of the newest commit
+	sequence    uint64 // sequence number of the newest commit
 }
 
 func (db *database) readHead(ctx context.Context, conn *pgx.Conn) (head, error) {
@@ -28,7 +28,7 @@ func (db *database) readHead(ctx context.Context, conn *pgx.Conn) (head, error) 
 	return h, nil
 }
 
-// checkHead verifies that metadata h has a supported format and is from the store first opened.
+// checkHead fails if metadata h has an unsupported format or shows that the database was replaced.
 func (db *database) checkHead(h head) error {
 	if err := dataformat.Check(h.version); err != nil {
 		return err
@@ -74,8 +74,7 @@ func (db *database) isInitialized(ctx context.Context, conn *pgx.Conn) (bool, er
 	return hasHead, nil
 }
 
-// createSchema creates the schema and its tables, under a lock in case several processes start at
-// once.
+// createSchema creates the schema and its tables, under a lock in case processes start together.
 func (db *database) createSchema(ctx context.Context, conn *pgx.Conn) (err error) {
 	tx, err := conn.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
 	if err != nil {

@@ -41,7 +41,7 @@ CREATE TABLE {s}.changes (
 );
 `
 
-// queries holds the SQL statements for one schema.
+// queries holds the SQL statements for one schema. See the templates method for their text.
 type queries struct {
 	schema                                      string
 	tables, initHead, head                      string
@@ -136,7 +136,7 @@ func (q *queries) templates() map[*string]string {
 	}
 }
 
-// lockKey derives an advisory lock key from the schema name.
+// lockKey hashes a schema name and a purpose, such as "prune", into a PostgreSQL advisory lock key.
 func lockKey(schema, purpose string) int64 {
 	h := fnv.New64a()
 	h.Write([]byte("fairlead/" + schema + "/" + purpose)) // a hash never returns an error

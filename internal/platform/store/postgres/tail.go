@@ -135,7 +135,8 @@ func (s *Store) readNextPage(conn *pgx.Conn) (more bool, _ error) {
 	return commits[len(commits)-1].Sequence < newest, nil
 }
 
-// skipPruned advances the feed past pruned commits. Watchers that need them get store.ErrTooOld.
+// skipPruned resumes reading the commit log after its pruned part. Watchers that still need a pruned
+// commit get store.ErrTooOld.
 func (s *Store) skipPruned(ctx context.Context, conn *pgx.Conn) error {
 	var sequence, floor uint64
 	if err := conn.QueryRow(ctx, s.db.queries.bounds).Scan(&sequence, &floor); err != nil {

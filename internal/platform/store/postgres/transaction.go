@@ -15,10 +15,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
 
-// maxStatementBytes is the total body size after which a new statement is started.
+// maxStatementBytes is the total size of documents beyond which an INSERT is split into several.
 const maxStatementBytes = 16 << 20
 
-// applyRecord is the stored record of a committed Apply.
+// applyRecord holds the sequence number and hash of a committed write request, to detect retries.
 type applyRecord struct {
 	sequence uint64
 	digest   []byte
@@ -37,7 +37,7 @@ type transaction struct {
 	batch     []*queue.Request
 	head      head
 	sequences []uint64                     // unused commit sequences, ascending; empty on a read-only server
-	applied   map[string]applyRecord       // keyed by apply ID
+	applied   map[string]applyRecord       // requests that are already committed, by ID
 	current   map[store.Key]store.Document // Body is set only if this batch wrote it
 
 	responses []applyResponse // one per request in batch
@@ -172,7 +172,8 @@ func checkCommitted(tag pgconn.CommandTag) error {
 	return nil
 }
 
-// queueLog queues inserts for the commits and their changes, and returns the number of changes.
+// queueLog adds to b the INSERTs that record t's commits and document changes, and returns the number
+// of changes. now timestamps the commits; if it is nil, the server's clock does.
 func (t *transaction) queueLog(q *queries, b *pgx.Batch, now func() time.Time) int64 {
 	var at *time.Time
 	if now != nil {
@@ -227,8 +228,8 @@ func (c *changeColumns) queue(q *queries, b *pgx.Batch) {
 	*c = changeColumns{}
 }
 
-// queueDocuments queues the final state of each document. The server copies bodies from the changes
-// table, so that each is sent only once.
+// queueDocuments adds to b the statements that store or delete each document that t changed. The
+// server copies bodies from the changes table, so that each is sent only once.
 func (t *transaction) queueDocuments(q *queries, b *pgx.Batch) {
 	var kinds, names []string
 	var sequences []int64
@@ -249,7 +250,7 @@ func (t *transaction) queueDocuments(q *queries, b *pgx.Batch) {
 	}
 }
 
-// escapeApplyID escapes NUL, which is valid in an apply ID but not in a text column.
+// escapeApplyID escapes NUL, which is valid in a transaction ID but not in a text column.
 func escapeApplyID(id string) string {
 	if !strings.ContainsAny(id, "\\\x00") {
 		return id
@@ -264,7 +265,7 @@ func unescapeApplyID(id string) string {
 	return strings.NewReplacer(`\\`, `\`, `\0`, "\x00").Replace(id)
 }
 
-// conflicting returns the batch's version conflicts that still lack the stored document's body.
+// conflicting returns the batch's conflict errors whose Current.Body has yet to be loaded.
 func (t *transaction) conflicting() []*store.ConflictError {
 	var all []*store.ConflictError
 	for _, a := range t.responses {

@@ -13,13 +13,13 @@ import (
 // maxReadCommits limits the number of commits in one read of the log.
 const maxReadCommits = 64
 
-// Watch returns a watcher that waits while the server is unreachable, and fails with store.ErrFuture
-// if the server has lost commits.
+// Watch returns a watcher for the commits after sequence number from. The watcher waits while the
+// server is unreachable, and fails with store.ErrFuture if the server has lost commits.
 func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	return s.feed.Watch(ctx, from)
 }
 
-// logBounds returns the newest commit sequence, and the one through which the log is pruned.
+// logBounds returns the sequence numbers of the newest commit and of the last pruned one (floor).
 func (s *Store) logBounds(ctx context.Context) (newest, floor uint64, err error) {
 	err = s.runRead(ctx, func(ctx context.Context) error {
 		return s.pool.QueryRow(ctx, s.db.queries.bounds).Scan(&newest, &floor)

@@ -21,7 +21,7 @@ type writer struct {
 
 	conn     *pgx.Conn // nil while disconnected
 	inDoubt  queue.InDoubtSet
-	prunedAt time.Time // according to writer.now
+	prunedAt time.Time // when the commit log was last pruned
 }
 
 // run commits batches and prunes the log until the queue is closed.
@@ -134,6 +134,7 @@ func (w *writer) tryBatch(batch []*queue.Request) error {
 	return nil
 }
 
+// orClosed returns store.ErrClosed if the store has been closed, and err otherwise.
 func (w *writer) orClosed(err error) error {
 	if w.db.isClosed() {
 		return store.ErrClosed
@@ -141,8 +142,8 @@ func (w *writer) orClosed(err error) error {
 	return err
 }
 
-// abort rolls back the transaction. If the connection is lost or the rollback fails, it drops the
-// connection, which makes the server roll back.
+// abort rolls back the transaction. If lost is set, meaning that the connection is broken, or if the
+// rollback fails, it drops the connection, which makes the server roll back.
 func (w *writer) abort(lost bool) {
 	ctx, cancel := context.WithTimeout(w.db.alive, w.db.options.timeouts.connect)
 	defer cancel()
@@ -154,8 +155,8 @@ func (w *writer) abort(lost bool) {
 	w.dropConnection()
 }
 
-// begin takes the write lock, allocates sequences and reads the current versions in one round trip,
-// and then evaluates the batch.
+// begin starts an SQL transaction for batch: it takes the write lock, allocates commit numbers and
+// reads document versions. It then computes each request's result in memory, without writing.
 func (w *writer) begin(batch []*queue.Request) (*transaction, error) {
 	l := w.db.options.timeouts
 	ctx, cancel := context.WithTimeout(w.db.alive, l.lock+l.read)

@@ -16,10 +16,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// Limits of one batch.
+// Limits of a batch of write requests that are committed together.
 const (
 	maxBatchRequests = 256
-	maxBatchBytes    = 4 << 20 // of bodies
+	maxBatchBytes    = 4 << 20 // total size of document bodies
 )
 
 // cancelGrace is how long a canceled Apply waits for a commit in progress. Most commits finish within
@@ -30,7 +30,7 @@ const cancelGrace = 100 * time.Millisecond
 type Request struct {
 	Apply     store.Apply
 	Digest    store.Digest
-	claimed   atomic.Bool // by the writer, or by a caller that cancels it
+	claimed   atomic.Bool // set once the writer takes the request or its caller cancels it
 	abandoned atomic.Bool // the caller stopped waiting and may have received store.ErrUnknown
 
 	done   chan struct{} // closed once result and err are set
@@ -194,14 +194,14 @@ func (q *Queue) dequeue() (batch []*Request, closed bool) {
 }
 
 // maxInDoubt limits how many writes with an unknown outcome are remembered. If a forgotten one is
-// retried while the database is failing, the "nothing was written" error is true only of the retry.
+// retried and fails, the error says "nothing was written" even if the first attempt was committed.
 const maxInDoubt = 4096
 
 // InDoubtSet holds the IDs of writes that may or may not have been committed: they failed with
 // store.ErrUnknown and have not been looked up in the database since.
 type InDoubtSet map[string]bool
 
-// Add adds id, evicting an arbitrary ID if the set is full.
+// Add records that the write with this ID may have committed. A full set evicts an arbitrary ID.
 func (s InDoubtSet) Add(id string) {
 	for other := range s {
 		if len(s) < maxInDoubt {

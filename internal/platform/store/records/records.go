@@ -62,12 +62,13 @@ type Tx struct {
 	err error // first encoding error
 }
 
-// Check requires a record to have the version; zero requires it to be absent.
+// Check makes the commit fail unless the record is at version. Zero means that it must not exist.
 func (t *Tx) Check(kind, name string, version uint64) {
 	t.Checks = append(t.Checks, store.Check{Key: store.Key{Kind: kind, Name: name}, Version: version})
 }
 
-// Put replaces the given version of a record; zero creates it. Commit reports encoding errors.
+// Put adds a write of value as JSON. The stored record must be at version, or absent if version is
+// zero. An encoding error is returned later, by Commit.
 func (t *Tx) Put(kind, name string, version uint64, value any) {
 	key := store.Key{Kind: kind, Name: name}
 	body, err := json.Marshal(value)
@@ -77,12 +78,12 @@ func (t *Tx) Put(kind, name string, version uint64, value any) {
 	t.Add(store.Write{Key: key, Expect: version, Body: body})
 }
 
-// Delete removes the given version of a record.
+// Delete adds the deletion of a record. The commit fails unless the record is still at version.
 func (t *Tx) Delete(kind, name string, version uint64) {
 	t.Add(store.Write{Key: store.Key{Kind: kind, Name: name}, Expect: version, Delete: true})
 }
 
-// Add appends prepared writes.
+// Add appends already encoded writes to the transaction.
 func (t *Tx) Add(writes ...store.Write) { t.Writes = append(t.Writes, writes...) }
 
 // Commit applies the transaction, unless it is empty. If the outcome is unknown, it retries under

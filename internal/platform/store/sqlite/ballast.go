@@ -19,7 +19,7 @@ const ballastHeadroom = 1 << 20
 type ballast struct {
 	path string
 	size int64
-	full atomic.Bool // set only by the writer goroutine
+	full atomic.Bool // whether the disk is full; set only by the writer goroutine
 }
 
 // newBallast returns the store's disk space reserve, which is not yet allocated.

@@ -9,16 +9,16 @@ import (
 )
 
 // WAL checkpoints run in the background, because a commit that checkpoints is several times slower.
-// If the WAL still reaches autoCheckpointFactor times the threshold, SQLite checkpoints during a
-// commit.
+// If the WAL still grows to autoCheckpointFactor times the size that triggers a background
+// checkpoint, SQLite checkpoints during a commit.
 const (
 	autoCheckpointFactor = 4
 	pageBytes            = 4096
-	pagesPerCommit       = 8 // estimated overhead for the head row and indexes
+	pagesPerCommit       = 8 // estimated pages of metadata and indexes that a commit writes
 )
 
-// trackWALGrowth estimates the pages that commits added to the WAL, and requests a checkpoint at the
-// threshold.
+// trackWALGrowth estimates the pages that commits added to the write-ahead log, and requests a
+// background checkpoint once Options.checkpointPages have accumulated.
 func (s *Store) trackWALGrowth(commits []store.Commit) {
 	for _, c := range commits {
 		s.walPages += pagesPerCommit

@@ -16,7 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/dataformat"
 )
 
-// applicationID is "Fair" in ASCII, kept in PRAGMA application_id.
+// applicationID ("Fair" in ASCII) marks a SQLite file as Fairlead's, via PRAGMA application_id.
 const applicationID = 0x46616972
 
 const schema = `
@@ -233,7 +233,7 @@ type preparer interface {
 	PrepareContext(ctx context.Context, query string) (*sql.Stmt, error)
 }
 
-// prepare prepares each SQL text in queries and stores the statement where its value points.
+// prepare prepares each key of queries as SQL on p, and assigns the statement to *queries[key].
 func (e *engine) prepare(ctx context.Context, p preparer, queries map[string]**sql.Stmt) error {
 	for query, stmt := range queries {
 		var err error

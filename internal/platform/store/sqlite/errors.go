@@ -42,7 +42,8 @@ func classifyError(err error) error {
 	return err
 }
 
-// diagnoseError is like classifyError, but finds the cause of a generic I/O error with a test write.
+// diagnoseError wraps err with store.ErrFull or store.ErrReadOnly, where applicable. For a generic
+// I/O error, it finds the cause by writing a test file next to the database at path.
 func diagnoseError(path string, err error) error {
 	err = classifyError(err)
 	if code := primaryCode(err); code != codes.SQLITE_IOERR && code != codes.SQLITE_CANTOPEN {
@@ -85,7 +86,7 @@ func (e adviceError) Error() string {
 
 func (e adviceError) Unwrap() error { return e.cause }
 
-// probeWrite writes and removes an 8 KiB file next to the database.
+// probeWrite tests whether the disk accepts writes, using a temporary 8 KiB file next to path.
 func probeWrite(path string) error {
 	name := path + ".probe"
 	err := os.WriteFile(name, make([]byte, 8<<10), 0o600)

@@ -15,7 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store"
 )
 
-// checkInterval is how often an idle store checks its files.
+// checkInterval is how often an idle store checks that no one else removed or changed its files.
 const checkInterval = time.Second
 
 // openFiles tracks the store's files to detect their removal or replacement. SQLite keeps writing to
@@ -26,13 +26,11 @@ type openFiles struct {
 	database *os.File // nil until acquire; see close
 	// locked identifies the lock and database files, by path.
 	locked map[string]fs.FileInfo
-	// wal identifies the current engine's WAL and WAL index files, by path. It is nil without an
-	// engine.
+	// wal identifies the write-ahead log and its index, by path. It is nil while disconnected.
 	wal map[string]fs.FileInfo
 }
 
-// acquire opens or creates the database file and locks it. SQLite copies its 0600 mode to the WAL
-// files.
+// acquire opens or creates the database file and locks it. SQLite copies its 0600 mode to the WAL.
 func (f *openFiles) acquire() error {
 	if f.database != nil {
 		return nil
@@ -121,8 +119,8 @@ func goneIfMissing(path string, err error) error {
 	return nil
 }
 
-// close releases the locks. Close the engine first, because closing any descriptor of the database
-// file drops SQLite's own locks.
+// close releases the file locks. Close the SQLite connections first, because closing any descriptor
+// of the database file drops SQLite's own locks.
 func (f *openFiles) close() error {
 	var err error
 	if f.database != nil {
@@ -131,8 +129,8 @@ func (f *openFiles) close() error {
 	return errors.Join(err, f.lock.Close())
 }
 
-// checkFiles verifies the store's files and stops all watchers if they are gone. Only the writer
-// goroutine may call it, because the files stay open until it exits.
+// checkFiles returns an error, and stops all watchers, if the store's files were removed or replaced.
+// Only the writer goroutine may call it, because the files stay open until it exits.
 func (s *Store) checkFiles() error {
 	if err := s.goneError(); err != nil {
 		return err

@@ -3,8 +3,8 @@ package sqlite
 // pruneLimit is the maximum number of commits pruned per batch.
 const pruneLimit = 4096
 
-// pruneByAge deletes expired commits and their apply IDs. To work in bulk, it waits until the oldest
-// commit is overdue by 1/64 of the retention.
+// pruneByAge deletes commits older than o.Retention, with the IDs that detect their retries. To
+// delete in bulk, it does nothing until the oldest commit exceeds that age by o.Retention/64.
 func (t *transaction) pruneByAge(o Options) error {
 	retention := o.Retention.Milliseconds()
 	if t.state.oldest == 0 || t.state.oldest >= t.now-retention-retention/64 {
@@ -35,8 +35,8 @@ func (t *transaction) pruneByAge(o Options) error {
 	return t.raiseFloor(upto, freed)
 }
 
-// pruneBySize shrinks an oversized log to three quarters of Options.LogBytes by deleting the oldest
-// changes. It retains apply IDs.
+// pruneBySize shrinks an oversized commit log to three quarters of o.LogBytes by deleting the oldest
+// document changes. It keeps the transaction IDs, so that retries are still detected.
 func (t *transaction) pruneBySize(o Options) error {
 	if t.state.logBytes <= o.LogBytes {
 		return nil
@@ -66,8 +66,8 @@ func (t *transaction) raiseFloor(floor uint64, freed int64) error {
 	return nil
 }
 
-// eachCommit calls visit with the sequence, Unix time in milliseconds and size in bytes of up to
-// pruneLimit commits that follow sequence after, oldest first, until visit returns false.
+// eachCommit visits the commits whose sequence number is greater than after, oldest first. It stops
+// after pruneLimit commits or when visit returns false. at is in Unix milliseconds, size in bytes.
 func (t *transaction) eachCommit(after uint64, visit func(sequence uint64, at, size int64) bool) (err error) {
 	rows, err := t.listCommits.QueryContext(t.ctx, after, pruneLimit)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 const (
 	queryGet  = `SELECT version, body FROM documents WHERE kind = ? AND name = ?`
 	queryHead = `SELECT sequence, floor FROM head`
-	// The rowid condition proves that head has one row, so the index supplies the order.
+	// The rowid condition tells SQLite's planner that head has one row, so it can skip sorting.
 	queryList = `SELECT h.sequence, d.kind, d.name, d.version, d.body
 		FROM head h LEFT JOIN documents d ON d.kind = ? AND d.name >= ? AND d.name < ?
 		WHERE h.rowid = (SELECT rowid FROM head) ORDER BY d.name LIMIT ?`
@@ -84,7 +84,7 @@ func (e *engine) queryList(ctx context.Context, q store.Query) (*sql.Rows, error
 	return e.list.QueryContext(ctx, kind, from, to, cmp.Or(q.Limit, -1))
 }
 
-// Limits of one read of the log.
+// Limits on how much of the commit log one query reads for a watcher.
 const (
 	maxReadCommits = 64
 	maxReadBytes   = 1 << 20
@@ -100,7 +100,7 @@ func (s *Store) Watch(ctx context.Context, from uint64) (store.Watcher, error) {
 	return s.feed.Watch(ctx, from)
 }
 
-// logBounds returns the newest commit sequence, and the one through which the log is pruned.
+// logBounds returns the sequence numbers of the newest commit and of the last pruned one (floor).
 func (s *Store) logBounds(ctx context.Context) (newest, floor uint64, err error) {
 	err = s.runRead(ctx, func(e *engine) error { return e.head.QueryRowContext(ctx).Scan(&newest, &floor) })
 	return newest, floor, cmp.Or(err, s.goneError())

@@ -30,10 +30,10 @@ type Options struct {
 	Path string
 	// Ballast is the number of bytes reserved for deletes and essential writes on a full disk.
 	Ballast int64
-	// Retention is how long commits and apply IDs are retained. The default is store.Retention.
+	// Retention is how long commits and transaction IDs are kept. The default is store.Retention.
 	Retention time.Duration
-	// LogBytes limits the total size of the bodies retained for watchers. It does not affect apply IDs.
-	// The default is 64 MiB.
+	// LogBytes limits the total size of the document changes kept for watchers. Transaction IDs are
+	// kept regardless. The default is 64 MiB.
 	LogBytes int64
 	// Now is the clock for retention. The default is time.Now.
 	Now func() time.Time
@@ -63,7 +63,7 @@ func (o Options) withDefaults() Options {
 type Store struct {
 	options     Options
 	files       *openFiles
-	ballast     *ballast // owned by the writer goroutine after Open
+	ballast     *ballast // reserved disk space; owned by the writer goroutine after Open
 	incarnation string
 	queue       *queue.Queue
 	feed        *feed.Feed
@@ -178,14 +178,15 @@ func (s *Store) openEngine() (*engine, logState, error) {
 	return e, p, nil
 }
 
+// Incarnation returns the random ID that the store was given when it was created.
 func (s *Store) Incarnation() string { return s.incarnation }
 
 func (s *Store) Guarantee() store.Guarantee {
 	return store.Guarantee{Engine: "sqlite", Description: "survives a crash and power loss, but not the loss of its disk"}
 }
 
-// Full reports whether the disk was full at the last write. If so, Apply accepts only deletes and
-// essential writes.
+// Full reports whether the disk was full at the last write. If so, the store accepts only deletions
+// and transactions that set [store.Apply.Essential].
 func (s *Store) Full() bool { return s.ballast.full.Load() }
 
 // Close waits for any commit in progress, closes the database and releases its locks.
@@ -210,7 +211,7 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// runRead calls read with the current engine, and records any corruption that it finds.
+// runRead calls read with the open database connections, and records any corruption it reports.
 func (s *Store) runRead(ctx context.Context, read func(*engine) error) error {
 	if err := ctx.Err(); err != nil {
 		return err

@@ -44,8 +44,8 @@ type transaction struct {
 	commits []store.Commit
 }
 
-// apply executes one request. It checks all conditions before writing, so a conflict needs no
-// rollback.
+// apply executes one write request. It checks all conditions before writing, so a conflict needs no
+// rollback. If diskFull is set, it accepts only deletions and requests marked Essential.
 func (t *transaction) apply(r *queue.Request, diskFull bool) (store.Result, error) {
 	if result, found, err := t.findApplied(r); found || err != nil {
 		return result, err
@@ -74,7 +74,7 @@ func (t *transaction) apply(r *queue.Request, diskFull bool) (store.Result, erro
 	return store.Result{Sequence: sequence}, nil
 }
 
-// findApplied returns the result of an earlier Apply with the same ID, if any.
+// findApplied returns the original result if a request with r's ID has already been committed.
 func (t *transaction) findApplied(r *queue.Request) (_ store.Result, found bool, _ error) {
 	var sequence uint64
 	var digest []byte

@@ -10,9 +10,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/platform/store/queue"
 )
 
-// Apply commits a. It returns store.ErrUnknown only if, during the commit, ctx is done, the disk
-// fails and the database cannot be reopened, or the files are removed (with store.ErrGone). Retries
-// may return it too, until the outcome can be looked up.
+// Apply commits the transaction a. It returns store.ErrUnknown only if one of these interrupts the
+// commit: ctx is done; the disk fails and the database cannot be reopened; or the files are removed
+// (also store.ErrGone). Retries may return it too, until the outcome can be looked up.
 func (s *Store) Apply(ctx context.Context, a store.Apply) (store.Result, error) {
 	return s.queue.Apply(ctx, a)
 }
@@ -87,7 +87,7 @@ func (s *Store) failInDoubt(r *queue.Request, cause error) {
 	s.failRequest(r, fmt.Errorf("%w: %w", store.ErrUnknown, s.withAdvice(cause)))
 }
 
-// failRequest completes r with err. The apply ID is only logged, because it is of no use to users.
+// failRequest completes r with err. It logs the request's ID instead of adding it to the error.
 func (s *Store) failRequest(r *queue.Request, err error) {
 	s.options.Log.Debug("store write failed", "apply", r.Apply.ID, "error", err)
 	r.Complete(store.Result{}, err)
@@ -187,8 +187,8 @@ func (s *Store) applyAll(t *transaction, batch []*queue.Request) ([]applyRespons
 
 var errSpaceReserved = errors.New("the remaining disk space is reserved for deletes and essential writes")
 
-// resolveInDoubt determines the outcome of a failed COMMIT by reopening the database and looking up
-// the apply IDs. If that also fails, the requests get store.ErrUnknown.
+// resolveInDoubt finds out whether batch was written despite a failed COMMIT, by reopening the
+// database and looking up each request's ID. If that also fails, the requests get store.ErrUnknown.
 func (s *Store) resolveInDoubt(batch []*queue.Request, failed *commitError) {
 	cause := diagnoseError(s.options.Path, failed.cause)
 	s.needsReopen = true
@@ -206,7 +206,8 @@ func (s *Store) resolveInDoubt(batch []*queue.Request, failed *commitError) {
 	}
 }
 
-// resolveRequest completes r according to whether the failed commit reached the disk.
+// resolveRequest handles r after a COMMIT failed with cause. It looks r up through t, and reports
+// success to r's caller if the write nevertheless reached the disk, or an error otherwise.
 func (s *Store) resolveRequest(t *transaction, r *queue.Request, cause error) {
 	result, found, err := t.findApplied(r)
 	if err == nil && found {

@@ -104,8 +104,8 @@ func testConflictReturnsCurrentDocument(t *testing.T, h Harness) {
 	wantEqual(t, *f.wantConflict(put("b", v, `2`)), store.ConflictError{Key: key("thing", "b"), Expected: v})
 }
 
-// testBatchedConflicts writes concurrently, so that engines batch the requests. Every second Apply
-// conflicts on its second write.
+// testBatchedConflicts checks that a conflicting transaction does not affect others in the same
+// batch. It writes concurrently to cause batching, and half of the transactions conflict.
 func testBatchedConflicts(t *testing.T, h Harness) {
 	f := openFixture(t, h)
 	taken := f.mustApply(put("taken", 0, `1`))
@@ -275,8 +275,8 @@ func testList(t *testing.T, h Harness) {
 	}
 }
 
-// testListUnderWrites updates two documents together. In a consistent snapshot, both versions equal
-// the snapshot's sequence.
+// testListUnderWrites checks that List returns a consistent snapshot while two documents are being
+// updated together: both versions must equal the snapshot's sequence number.
 func testListUnderWrites(t *testing.T, h Harness) {
 	f := openFixture(t, h)
 	v := f.mustApply(put("a", 0, `0`), put("b", 0, `0`))

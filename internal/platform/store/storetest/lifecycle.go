@@ -103,7 +103,7 @@ func testCloseUnderLoad(t *testing.T, h Harness) {
 	}
 }
 
-// checkError is a non-fatal wantError, for use outside the test goroutine.
+// checkError fails the test unless got wraps want. It is safe outside the test goroutine.
 func checkError(t testing.TB, got, want error) {
 	t.Helper()
 	if got == nil || !errors.Is(got, want) {

@@ -13,7 +13,7 @@ var listTests = map[string]func(*testing.T, Harness){
 	"List_PagesAreSeparateSnapshots": testListPagination,
 }
 
-// page returns the names that match q, separated by commas, and the sequence.
+// page returns the comma-separated names of the documents that match q, and List's sequence number.
 func (f *fixture) page(q store.Query) (string, uint64) {
 	f.Helper()
 	q.Kind = "thing"

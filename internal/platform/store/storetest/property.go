@@ -21,11 +21,11 @@ type model struct {
 	documents map[store.Key]store.Document
 	applied   map[string]store.Apply // committed requests, by apply ID
 	sequences map[string]uint64      // commit sequences, by apply ID
-	sequence  uint64                 // of the newest commit
+	sequence  uint64                 // sequence number of the newest commit
 }
 
-// apply updates the model and returns the expected outcome, in the format of describeResult. next is
-// the sequence that the engine assigned, if it committed.
+// apply runs transaction a on the model and returns the expected outcome, such as "done" or
+// "repeated". next is the sequence number that the real store assigned, if it committed a.
 func (m *model) apply(a store.Apply, next uint64) (outcome string) {
 	if earlier, ok := m.applied[a.ID]; ok {
 		if reflect.DeepEqual(earlier, a) {
@@ -125,7 +125,7 @@ func compare(rt *rapid.T, f *fixture, m *model, kind string, start uint64) {
 	}
 }
 
-// drawApply generates an Apply from a small set of names and IDs, usually with current versions.
+// drawApply generates a random transaction on a few documents, usually expecting their versions in m.
 func drawApply(rt *rapid.T, m *model, kind string) store.Apply {
 	names := rapid.SampledFrom([]string{"a", "b", "c"})
 	version := func(k store.Key) uint64 {

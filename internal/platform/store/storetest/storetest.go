@@ -17,18 +17,18 @@ import (
 
 // Harness provides access to one isolated, initially empty store.
 type Harness struct {
-	// Open opens the store. Its data must persist after all handles are closed.
+	// Open opens the store. Its data must persist when it is closed and opened again.
 	Open func(t testing.TB, o Options) store.Store
-	// OpenSecond tries to open another handle while one is open.
+	// OpenSecond tries to open the same store again while it is still open.
 	OpenSecond func(t testing.TB) (store.Store, error)
-	// Shared is true if the engine supports concurrent handles, including from other processes.
+	// Shared is true if the store can be open several times at once, including in other processes.
 	// Otherwise OpenSecond must fail with fsutil.ErrLocked.
 	Shared bool
 }
 
 // Options configures Harness.Open.
 type Options struct {
-	// Now, if set, overrides the engine's clock for retention.
+	// Now, if set, replaces the clock by which the store expires old commits.
 	Now func() time.Time
 }
 
@@ -50,7 +50,7 @@ type fixture struct {
 	testing.TB
 	store.Store
 	ctx context.Context
-	ids *atomic.Int64 // counter for unique apply IDs
+	ids *atomic.Int64 // counter for unique transaction IDs
 }
 
 func openFixture(t testing.TB, h Harness) *fixture { return openFixtureWith(t, h, Options{}) }
@@ -74,10 +74,10 @@ func remove(name string, expectedVersion uint64) store.Write {
 	return store.Write{Key: key("thing", name), Expect: expectedVersion, Delete: true}
 }
 
-// nextID returns an unused apply ID.
+// nextID returns an unused transaction ID.
 func (f *fixture) nextID() string { return fmt.Sprintf("apply-%d", f.ids.Add(1)) }
 
-// tryApply applies the writes with a new apply ID.
+// tryApply commits the writes in a new transaction and returns the commit's sequence number.
 func (f *fixture) tryApply(writes ...store.Write) (uint64, error) {
 	r, err := f.Apply(f.ctx, store.Apply{ID: f.nextID(), Writes: writes})
 	return r.Sequence, err

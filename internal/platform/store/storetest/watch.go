@@ -152,7 +152,7 @@ func randomWrite(ctx context.Context, s store.Store, r *rand.Rand, name string) 
 // Mirror is a copy of a store's documents, maintained from watched commits.
 type Mirror struct {
 	Documents map[store.Key]store.Document
-	Sequence  uint64 // of the last commit added
+	Sequence  uint64 // sequence number of the last commit added
 	Commits   int    // number of commits added
 }
 
@@ -182,8 +182,8 @@ func (m *Mirror) Add(c store.Commit) error {
 	return nil
 }
 
-// watchUntil applies watched commits up to sequence *last, restarting the watch at random. *last is
-// valid once lastKnown is closed.
+// watchUntil copies commits from s into m up to sequence number *last, restarting the watch at
+// random. Another goroutine sets *last and then closes lastKnown.
 func (m *Mirror) watchUntil(s *fixture, r *rand.Rand, lastKnown <-chan struct{}, last *uint64) {
 	for {
 		w, err := s.Watch(s.ctx, m.Sequence)

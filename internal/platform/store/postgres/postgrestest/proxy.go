@@ -79,7 +79,7 @@ func (p *Proxy) Arm(c Cut) {
 	p.armed, p.cut, p.target, p.forwarded = true, c, nil, Cut{}
 }
 
-// Forwarded returns the bytes forwarded on the connection that Arm selected.
+// Forwarded returns the bytes sent in each direction on the connection that Arm chose to break.
 func (p *Proxy) Forwarded() Cut {
 	p.mu.Lock()
 	defer p.mu.Unlock()
