@@ -10,8 +10,8 @@ import (
 const weightPerPercent = 1 << 20
 
 // setEffectiveWeights sets each member's effectiveWeight from v's traffic split. Each percentage is
-// divided among the endpoints of its revisions, in proportion to their weights. Revisions at 0% get
-// no weight. Revisions that the split omits get weight only if no other revision has any.
+// divided among the endpoints of its revisions, in proportion to their weights. Those at 0% can be
+// picked only by instance, revision or tag. Omitted revisions get traffic only if no other does.
 func setEffectiveWeights(v *view.Service, members []*member) {
 	totals := make([]int64, len(v.Shares)) // total member weight of each share
 	activeShares := 0

@@ -20,7 +20,7 @@ import (
 //   - A view with no endpoints leaves the previous ones in use, unless it is marked Deleted or Empty.
 //   - Removals for poor health in any ten minutes must leave the [view.GuardFloor] share in use.
 //     Deregistrations, planned stops and operator overrides apply at once and do not count.
-//   - An endpoint missing from a new incarnation (a replaced store) does not count as deregistered.
+//   - Absence from a new incarnation (a newly created store) is not a deregistration or planned stop.
 //   - Views from another region are rejected.
 type Entry struct {
 	received, serving *view.Service

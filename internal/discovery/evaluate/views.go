@@ -387,7 +387,7 @@ func (e *Evaluator) StaleCounts(name string) (stale, inRotation int) {
 }
 
 // ReceivedSignals returns the health signals ever received for a service's instances. conclusive is
-// true if some instance has run long enough that every enabled signal should have arrived.
+// true if some instance has run long enough, since the enabled signals changed, for all to arrive.
 func (e *Evaluator) ReceivedSignals(name string) (p eligibility.Profile, conclusive bool) {
 	s := e.services[name]
 	if s == nil {

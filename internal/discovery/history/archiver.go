@@ -66,7 +66,7 @@ func (a *Archiver) Outage() (time.Duration, error) {
 	return time.Since(a.failingSince), a.failure
 }
 
-// trackWrite calls write and records its result for Outage. A write that hangs counts as failing.
+// trackWrite calls write and records its result for Outage. It counts as failing until it returns.
 func (a *Archiver) trackWrite(write func() error) error {
 	a.mu.Lock()
 	if a.failingSince.IsZero() {

@@ -41,7 +41,7 @@ type Traits struct {
 // as one host, and a listing is a scope's full list of instances. Listings are applied once per
 // second, at each tick. A Sink is safe for concurrent use.
 type Sink interface {
-	// Start signals that the source is ready. If refresh is not nil, it is called before listings are
+	// Start unblocks discovery, which waits for it. A non-nil refresh is called before listings are
 	// read: sequentially before each tick, and at any other time with tick false. It delays the caller,
 	// so a source must query remote systems from its own goroutine instead.
 	Start(refresh func(tick bool))

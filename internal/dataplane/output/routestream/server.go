@@ -93,8 +93,8 @@ func ServerOptions() []grpc.ServerOption {
 	}
 }
 
-// Offer publishes t to current and future gateways without waiting for them. It ignores a table older
-// than the current one, and all tables between StepDown and BecomeLeader. Gateways whose routes
+// Offer publishes t to current and future gateways without waiting for them. It ignores older tables
+// from the same store, and all tables between StepDown and BecomeLeader. Gateways whose routes
 // differ from the published ones receive t in full, even if it was published before.
 func (s *Server) Offer(t *routetable.Table) {
 	if t == nil {
